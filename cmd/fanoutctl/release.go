@@ -20,6 +20,10 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// This file implements "fanoutctl release". A release file names a product, its version, its images and a
+// plan. Headquarters recognizes a file by its checksum, so applying the same file again starts no second
+// rollout. It answers with the earlier rollout instead, which reportEarlierRollout then prints.
+
 func (a *app) releaseCommand() *cobra.Command {
 	return parentCommand(&cobra.Command{
 		Use:   "release",
@@ -113,8 +117,8 @@ func (a *app) prepareRelease(req *adminv1.StartRolloutRequest, file string) erro
 	return nil
 }
 
-// reportActiveRollout handles a promotion whose rollout was started earlier, and has not ended. With --wait, it
-// follows the rollout to its end. Otherwise it prints the current state.
+// reportActiveRollout is reportEarlierRollout for an earlier rollout that has not ended. With --wait, it
+// follows the rollout to its end, except in a dry run. Otherwise it prints the current state.
 func (a *app) reportActiveRollout(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
 	rollout := started.GetRollout()
 	id := screen.Clean(rollout.GetId())
@@ -134,8 +138,10 @@ func (a *app) reportActiveRollout(ctx context.Context, c *client.Client, p *prom
 	return a.print(view.PromotionOf(started, false, &now))
 }
 
-// reportEarlierRollout handles a promotion that starts no rollout, because one was started earlier from the same release file
-// or with the same images. It prints that rollout, and returns an error with the exit code for its result.
+// reportEarlierRollout handles a "promote" or "release apply" that starts no rollout, because one was started
+// earlier from the same release file or with the same images. started is the response of headquarters, which
+// has that earlier rollout. It prints the rollout, and returns nil or an error with the exit code for its
+// result.
 func (a *app) reportEarlierRollout(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
 	if !catalog.Ended(started.GetRollout()) {
 		return a.reportActiveRollout(ctx, c, p, started)
@@ -146,7 +152,8 @@ func (a *app) reportEarlierRollout(ctx context.Context, c *client.Client, p *pro
 	return a.reportEndedRelease(ctx, c, p, started)
 }
 
-// reportEndedPromotion is reportEarlierRollout for a promotion without a release file, if the earlier rollout has ended.
+// reportEndedPromotion is reportEarlierRollout for a promotion without a release file, if the earlier rollout
+// has ended.
 func (a *app) reportEndedPromotion(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
 	rollout := started.GetRollout()
 	unserved, failure := checkImagesServed(ctx, c, rollout, started.GetVersions())
@@ -165,7 +172,9 @@ func (a *app) reportEndedPromotion(ctx context.Context, c *client.Client, p *pro
 	return rolloutVerdict(doc.Rollout)
 }
 
-// reportEndedRelease is reportEarlierRollout for a release file, if the earlier rollout has ended.
+// reportEndedRelease is reportEarlierRollout for a release file, if the earlier rollout has ended. A rollout
+// that has not succeeded is always an error. Groups that it left out, and sites that fail to serve its images,
+// are an error only with --wait.
 func (a *app) reportEndedRelease(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
 	rollout := started.GetRollout()
 	name := screen.Clean(rollout.GetRelease().GetName() + " " + rollout.GetRelease().GetVersion())
@@ -174,9 +183,11 @@ func (a *app) reportEndedRelease(ctx context.Context, c *client.Client, p *promo
 
 	var failure error
 	if rollout.GetPhase() == catalog.RolloutSucceeded {
-		// Only one message is printed. Replaced images take precedence over groups that were left out, and those over
-		// sites that don't serve the images.
+		// Only one message is printed, and each step below replaces the previous one. From the least to the
+		// most important, they are about sites that don't serve the images, groups that the rollout left out,
+		// and images that were replaced since.
 		var text string
+		// nil selects all images of the rollout.
 		text, failure = checkImagesServed(ctx, c, rollout, nil)
 		text = cmp.Or(text, fmt.Sprintf("Nothing to do: release %s has succeeded with rollout %s.", name, id))
 		if leftOut := view.LeftOut(rollout); len(leftOut) > 0 {
@@ -316,8 +327,8 @@ offline, skipped or failed; 4 not applied, or not at its end yet.`,
 // releaseStatus finds the newest rollout that was started from a release file, and prints it. It returns an
 // error with the exit code for the state of that rollout, or for the lack of one.
 func (a *app) releaseStatus(ctx context.Context, c *client.Client, release *catalogv1.ReleaseFile) error {
-	// last is the newest rollout of the same product, and found is the newest one from this exact file. The agent sends
-	// the newest rollouts first.
+	// The agent sends the newest rollouts first. Parts lets it send the list in several messages, so that it
+	// need not leave out the oldest ones.
 	var newestOfProduct, newestOfFile *catalogv1.Rollout
 	req := &adminv1.RolloutsRequest{Archived: true, Parts: true}
 	err := streamRollouts(ctx, c, req, func(r *adminv1.RolloutsResponse) error {
@@ -336,6 +347,7 @@ func (a *app) releaseStatus(ctx context.Context, c *client.Client, release *cata
 		return nil
 	})
 
+	// If the rollout was found, err is only errFound.
 	if newestOfFile != nil {
 		return a.printRelease(ctx, c, newestOfFile.GetId(), newestOfProduct)
 	}
@@ -358,8 +370,9 @@ func (a *app) releaseStatus(ctx context.Context, c *client.Client, release *cata
 // errFound stops reading a stream of rollouts when the wanted one is found.
 var errFound = errors.New("found")
 
-// printRelease prints the rollout with the given ID, and returns an error with the exit code for its state.
-// last is the newest rollout of the same product, which may be the same one.
+// printRelease prints the rollout with the given ID. It returns an error with the exit code unless that
+// rollout has succeeded in all groups. newestOfProduct is the newest rollout of the same product, which may be
+// the same one.
 func (a *app) printRelease(ctx context.Context, c *client.Client, id string, newestOfProduct *catalogv1.Rollout) error {
 	resp, err := getRollouts(ctx, c, id)
 	if err != nil {

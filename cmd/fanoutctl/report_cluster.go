@@ -22,8 +22,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// reportFlags are the flags of "report", which tells a site which images run at a cluster. A cluster is any place that
-// runs images, such as a Kubernetes cluster or a machine with Podman.
+// reportFlags are the flags of "report", which tells a site which images run at a cluster. A cluster is any
+// place that runs images, such as a Kubernetes cluster or a machine with Podman.
+//
+// The command has two modes. By default it sends one report, with the images that the flags name (reportOnce).
+// With --kubernetes it finds the images itself, and reports until it is stopped (reportKubernetes).
 type reportFlags struct {
 	cluster, tokenFile string
 	ttl                time.Duration
@@ -191,8 +194,8 @@ var (
 )
 
 // checkReportedName returns an error for a name that the site could not match to any image, because a failure
-// of that image would go unnoticed. If there is a digest, the site matches by the digest, so the name does not
-// matter.
+// of that image would go unnoticed. If there is a digest, the site matches by the digest, so only a list of
+// several images is rejected.
 func checkReportedName(name, digest string) error {
 	switch {
 	case strings.ContainsAny(name+digest, ",; \t\n"):

@@ -31,6 +31,13 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
+// This file implements "fanoutctl restore", which rebuilds headquarters after it was lost. It has four forms:
+//
+//	restore FILE            writes the files of a backup, before the agent runs (restoreFiles)
+//	restore --finish        lets the groups follow the restored agent (finishRestore)
+//	restore --fresh         starts an empty catalog in place of a restore (startFresh)
+//	restore --from-standby  turns a standby into headquarters (restoreFromStandby)
+
 func (a *app) restoreCommand() *cobra.Command {
 	var dirs []string
 	var noService, finish, fresh bool
@@ -60,6 +67,7 @@ starts an empty catalog instead, without policies, roles and revocations. docs/b
 			switch {
 			case finish && fresh:
 				return errors.New("use either --finish or --fresh")
+				// The flags of --finish are stored in this message, so its size is 0 unless one of them is set.
 			case proto.Size(&finishing.order) > 0 && !finish:
 				return errors.New("--dry-run, --skip-offline, --replace and --without-policies need --finish")
 			case finish || fresh:
@@ -91,9 +99,10 @@ starts an empty catalog instead, without policies, roles and revocations. docs/b
 	return cmd
 }
 
-// restoreFiles is the first step of a restore. It writes the configuration, the keys and the catalog of the
-// backup called name to this machine, and prints what to do next. The configuration and the keys must lie
-// below dirs. Unless noService is true, it also sets up the systemd service.
+// restoreFiles is the first step of a restore. It writes the configuration, the keys and the catalog of a
+// backup to this machine, and prints what to do next. name is the backup's file, or "-" for stdin. The
+// configuration and the keys must lie below dirs. When run as root under systemd, it also sets up the service,
+// unless noService is true.
 func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noService bool) error {
 	// Check everything that can be checked before anything is written.
 	archive, savedCatalog, err := a.readBackup(name)
@@ -101,6 +110,8 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 		return err
 	}
 
+	// The restored agent must start without its former members, and must not treat the old tags of its
+	// registry as pushes. StartAlone edits the configuration in the archive accordingly.
 	configFile := archive.Config.Path
 	changes, err := archive.StartAlone()
 	if err != nil {
@@ -111,6 +122,7 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 		}
 	}
 
+	// ownPod is nil unless this command runs in a pod of the Helm chart.
 	ownPod := pod.Find(a.env)
 	if ownPod != nil {
 		if err := checkBackupOfPod(archive, ownPod); err != nil {
@@ -174,8 +186,9 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 	return a.awaitPod(ctx)
 }
 
-// writeRestoredFiles writes the catalog and the missing files of a plan, and returns their paths. It leaves out the
-// catalog if cfg is nil.
+// writeRestoredFiles writes the catalog, and the files of the backup that this machine lacks (plan.Missing).
+// It returns the paths that it has written. cfg is nil if the restored configuration is not valid, and the
+// catalog is then left out.
 func writeRestoredFiles(
 	archive *backup.Archive, plan *backup.Plan, cfg *config.Config, savedCatalog []byte,
 ) (written []string, _ error) {
@@ -189,6 +202,7 @@ func writeRestoredFiles(
 				Hint: "Check the disk of " + screen.Clean(cfg.DataDir) + ", and run the command again, as root or as the agent's user.",
 			}
 		}
+		// The path is empty if the same catalog was already there.
 		if path != "" {
 			written = append(written, path)
 		}
@@ -239,6 +253,7 @@ func nextRestoreCommand(cfg *config.Config, name string) string {
 		return "fanoutctl catalog restore - < FILE"
 	case cfg == nil:
 		return "fanoutctl catalog restore " + phrase.ShellQuote(name)
+		// fanoutctl finds these two sockets without --server.
 	case cfg.Fabric.Socket == dataSocket || cfg.Fabric.Socket == runSocket:
 		return "fanoutctl restore --finish"
 	}

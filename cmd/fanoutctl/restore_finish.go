@@ -20,7 +20,8 @@ const groupAnswerTimeout = 30 * time.Second
 
 // finishFlags are the flags of "restore --finish".
 type finishFlags struct {
-	yes   bool
+	yes bool
+	// order has the flags that are sent to the agent.
 	order treev1.RecoveryOrder
 }
 
@@ -71,11 +72,13 @@ func (a *app) finishRestore(ctx context.Context, c *client.Client, flags *finish
 	return a.print(restored.Of(r.GetReport()))
 }
 
-// awaitAnswers polls the restored headquarters until it has loaded the backup, and all groups have answered it
-// or groupAnswerTimeout has passed. It returns the last report.
+// awaitAnswers polls the restored headquarters until it has loaded the backup, and all groups directly below
+// it have reported their records or groupAnswerTimeout has passed. It returns the last report. It stops
+// earlier after an error, if the restore is already finished, or if the old headquarters still answers.
 func (a *app) awaitAnswers(ctx context.Context, c *client.Client) (*treev1.RecoveryReport, error) {
 	deadline := time.Now().Add(groupAnswerTimeout)
 	for first := true; ; first = false {
+		// A dry run only fetches the report. After an error r is nil, so isFinal is true and err is returned.
 		r, err := client.Call(ctx, c.FinishRestore, &adminv1.FinishRestoreRequest{Order: &treev1.RecoveryOrder{DryRun: true}})
 		report := r.GetReport()
 		if r.GetLoading() {
@@ -83,6 +86,7 @@ func (a *app) awaitAnswers(ctx context.Context, c *client.Client) (*treev1.Recov
 			deadline = time.Now().Add(groupAnswerTimeout)
 		}
 
+		// Former is an address at which the old headquarters still answers.
 		moreMayCome := len(report.GetMissing()) > 0 && !report.GetFinished() && report.GetFormer() == ""
 		isFinal := !r.GetLoading() && !moreMayCome
 		if isFinal || time.Now().After(deadline) {

@@ -37,8 +37,11 @@ import (
 )
 
 // This file implements "restore --from-standby", which turns a standby into headquarters. A standby is a site
-// at another place that keeps a copy of the catalog and of the keys of headquarters. Package backup describes
-// the steps.
+// at another place that keeps a copy of the catalog and of the keys of headquarters. There are three steps:
+//
+//  1. leaveStandby saves the catalog, and replaces the configuration of the running agent.
+//  2. The agent restarts by itself as the only member of headquarters, and awaitRestart waits for that.
+//  3. finishRestore lets the groups follow it, as after a restore from a backup.
 
 const (
 	// restartTimeout is how long the agent of a standby may take to stop, and to start again as headquarters.
@@ -49,6 +52,7 @@ const (
 
 // standbySite is a standby that becomes the first site of a new headquarters.
 type standbySite struct {
+	// firstSite is the state of "fanoutctl init", whose steps for setting up a registry are reused here.
 	firstSite
 	// configFile is the path of the standby's configuration, and configText is the content that it had when the
 	// command started.
@@ -119,6 +123,7 @@ func (a *app) restoreFromStandby(ctx context.Context, standby *standbySite, fini
 	case !finishing.yes && !a.canAsk:
 		err = wrongUsage("confirmation is required, but this is not a terminal", "To finish without confirmation, use --yes.")
 	case standby.config.Raft.Standby:
+		// This is the usual case: the site is still a standby.
 		err = a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 			return a.leaveStandby(ctx, c, standby)
 		})
@@ -241,6 +246,7 @@ func (a *app) leaveStandby(ctx context.Context, c *client.Client, standby *stand
 // chooseRegistry completes the settings of the registry from the flags. Unlike "fanoutctl init", it rejects a
 // registry that does not work, because all groups are waiting for this headquarters.
 func (a *app) chooseRegistry(ctx context.Context, standby *standbySite) error {
+	// The empty password means that it is read from the password file.
 	found, err := discover.Registry(ctx, &standby.Registry, "", standby.configFile)
 	works := found.Login == discover.LoginWorks || found.Login == discover.LoginNotNeeded
 	switch {
@@ -256,7 +262,7 @@ func (a *app) chooseRegistry(ctx context.Context, standby *standbySite) error {
 	}
 
 	a.addNote(&standby.firstSite, found.String())
-	// Only the port of the registry is used.
+	// FindPorts chooses all ports of a new site, but only that of the registry is used.
 	if _, err := standby.FindPorts(); err != nil {
 		return err
 	}
@@ -283,6 +289,7 @@ func (a *app) saveStandbyCatalog(ctx context.Context, c *client.Client, standby 
 
 	standby.Settings = groupconfig.Configured(saved.Settings())
 	publish := standby.Settings.GetPublish()
+	// An external registry may already have old tags, which headquarters must not publish as new pushes.
 	mayPublishOldTags := publish != nil && publish.Existing != "ignore"
 	if standby.Registry.URL != "" && mayPublishOldTags {
 		publish.Existing = "ignore"
@@ -316,6 +323,7 @@ func (s *standbySite) certifyHosts() error {
 		return nil
 	}
 
+	// The empty trust domain means the one that the CA's certificate names.
 	authority, err := identity.LoadAuthority(s.config.Authority.Dir, "")
 	if err != nil {
 		return fmt.Errorf("--registry-host needs the certificate authority: %w", err)
@@ -337,6 +345,7 @@ func (a *app) awaitRestart(ctx context.Context, standby *standbySite) error {
 
 	began := time.Now()
 	for time.Since(began) < restartTimeout {
+		// Until the agent has converted its data, an answer could still come from the standby.
 		if !backup.IsLeavingStandby(standby.config) {
 			if err := a.withClient(ctx, askMembers); err == nil {
 				return nil

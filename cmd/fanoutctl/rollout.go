@@ -21,6 +21,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
+// This file has the commands that list, show and watch rollouts, and followRollout, which is also behind --wait
+// of the commands that start or roll back a rollout. The commands that change a rollout are in steer.go.
+//
+// The functions whose names end in Verdict turn the result of a rollout into the result of the command: nil
+// for success, or an exitError with the exit code.
+
 func (a *app) rolloutCommand() *cobra.Command {
 	cmd := parentCommand(&cobra.Command{
 		Use:   "rollout",
@@ -84,7 +90,8 @@ An agent below headquarters lists how far the recent rollouts are in its region,
 	return cmd
 }
 
-// getRollouts returns the current state of the rollout with the given ID, or of all rollouts if id is "".
+// getRollouts returns the current state of the rollout with the given ID. If id is "", it returns all rollouts
+// that are not archived.
 func getRollouts(ctx context.Context, c *client.Client, id string) (*adminv1.RolloutsResponse, error) {
 	var last *adminv1.RolloutsResponse
 	err := streamRollouts(ctx, c, &adminv1.RolloutsRequest{Id: id}, func(r *adminv1.RolloutsResponse) error {
@@ -98,6 +105,7 @@ func getRollouts(ctx context.Context, c *client.Client, id string) (*adminv1.Rol
 // those that ended up to a year ago.
 func listRollouts(ctx context.Context, c *client.Client, archived bool) (*adminv1.RolloutsResponse, error) {
 	all := &adminv1.RolloutsResponse{}
+	// Parts lets the agent send a long list in several messages, so that it need not leave out the oldest.
 	req := &adminv1.RolloutsRequest{Archived: archived, Parts: archived}
 	err := streamRollouts(ctx, c, req, func(r *adminv1.RolloutsResponse) error {
 		all.Rollouts = append(all.Rollouts, r.GetRollouts()...)
@@ -202,14 +210,16 @@ const (
 	awaitSuccess
 	// awaitRollback is like awaitSuccess, but a completed rollback counts as success.
 	awaitRollback
-	// awaitFrozen is like awaitRollback, but also waits for frozen groups that are rolled back after the rollback of the
-	// other groups has ended.
+	// awaitFrozen is like awaitRollback, for "rollback --frozen" after the rollback of the other groups has
+	// ended. The rollout then counts as ended from the start, so this mode waits until each group is rolled
+	// back or has failed.
 	awaitFrozen
 )
 
 // followRollout prints the progress of a rollout until it ends, and returns an error with the exit code for
 // its result. It reconnects if the connection is lost.
 func (a *app) followRollout(ctx context.Context, c *client.Client, id string, mode followMode) error {
+	// With --wait and JSON or YAML output, stdout is reserved for the final document.
 	watcher := &rolloutWatcher{app: a, printsProgress: mode == watchAll || a.flags.output == "table"}
 	if mode != watchAll {
 		watcher.log = &rolloutLog{}
@@ -219,6 +229,7 @@ func (a *app) followRollout(ctx context.Context, c *client.Client, id string, mo
 		watcher.display = a.newDisplay()
 	}
 
+	// note reports a lost connection. Unless the table is redrawn in place, each message is printed only once.
 	printed := textSet{}
 	note := func(text string) {
 		if watcher.drawsInPlace() {
@@ -242,6 +253,7 @@ func (a *app) followRollout(ctx context.Context, c *client.Client, id string, mo
 		if !doc.Over() {
 			return nil
 		}
+		// Keep waiting while some groups have neither been rolled back nor failed.
 		if mode == awaitFrozen && len(groupsNotRolledBack(doc, catalog.GroupFailed)) > 0 {
 			return nil
 		}
@@ -249,6 +261,7 @@ func (a *app) followRollout(ctx context.Context, c *client.Client, id string, mo
 	}
 
 	err := a.retryOnDisconnect(ctx, c, &responded, note, func(ctx context.Context) error {
+		// The timeout 0 means no limit, because a rollout may not change for a long time.
 		err := client.ReceiveEach(ctx, 0, c.Rollouts, &adminv1.RolloutsRequest{Id: id, Watch: true}, onResponse)
 		if err == nil {
 			err = errors.New("the agent closed the connection before the rollout ended; to see its state, run: fanoutctl rollout show " + id)
@@ -275,6 +288,7 @@ func (a *app) followRollout(ctx context.Context, c *client.Client, id string, mo
 	if watcher.last == nil {
 		return err
 	}
+	// The rollout itself has ended, so a timeout only means that some groups are not rolled back yet.
 	if mode == awaitFrozen && errors.Is(err, errTimeout) {
 		return rollbackVerdict(*watcher.last)
 	}
@@ -350,6 +364,7 @@ func (w *rolloutWatcher) show(doc view.Rollout) error {
 func groupsNotRolledBack(r view.Rollout, except ...string) (groups []string) {
 	for _, w := range r.Waves {
 		for _, g := range w.Groups {
+			// Attempts counts how often the group got the release.
 			if g.Attempts > 0 && g.Phase != catalog.GroupRolledBack && !slices.Contains(except, g.Phase) {
 				groups = append(groups, g.Group)
 			}
@@ -375,13 +390,14 @@ func (a *app) printFailedGroups(r view.Rollout) {
 }
 
 // rolloutVerdict returns nil if a rollout that has ended has succeeded in all groups, and otherwise an error
-// with the exit code.
+// with the exit code. It is only a partial success if groups were skipped or not completed, or if the release
+// is failing in a wave that awaits health.
 func rolloutVerdict(r view.Rollout) error {
 	return endVerdict(r, catalog.RolloutSucceeded, "succeeded", r.Partial())
 }
 
 // rollbackVerdict is like rolloutVerdict, for a user who has asked for the rollback. It returns nil if all
-// groups were rolled back.
+// groups were rolled back, and none keeps the image because it had it before the rollout.
 func rollbackVerdict(r view.Rollout) error {
 	return endVerdict(r, catalog.RolloutRolledBack, "was rolled back", groupsNotRolledBack(r))
 }
@@ -399,8 +415,9 @@ func keptImageVerdict(r view.Rollout) error {
 	}
 }
 
-// endVerdict returns an error with the exit code unless a rollout has ended in wantPhase, and has left out no
-// groups. result describes that phase in the error text, such as "succeeded".
+// endVerdict returns an error with the exit code if a rollout has not ended in wantPhase, if leftOut names any
+// groups, or if some groups keep the image after a rollback (KeptBy). result describes wantPhase in the error
+// text, such as "succeeded".
 func endVerdict(rollout view.Rollout, wantPhase, result string, leftOut []string) error {
 	keptHint := ""
 	if len(rollout.KeptBy) > 0 {

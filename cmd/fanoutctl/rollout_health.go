@@ -12,6 +12,8 @@ import (
 // printHealth prints warnings about the workloads of a rollout that has ended. It names the groups in which
 // the release is not healthy, does not run at all, or still runs after a rollback.
 func (a *app) printHealth(rollout view.Rollout) {
+	// rollout.Undone is set if the rollout was rolled back. g.Running is what the clusters of a group have
+	// reported about the release, and is nil if there is nothing to report.
 	var lines, groupsNotRunning []string
 	for _, w := range rollout.Waves {
 		for _, g := range w.Groups {

@@ -38,7 +38,8 @@ type rolloutLog struct {
 // It removes the groups that the log does not name from a copy of the state, compares that copy with the previous one,
 // and drops the lines that were printed before.
 func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) (lines []string) {
-	// During a rollback the log leaves out the workloads, because the output at its end names those that still run.
+	// During a rollback the log leaves out the workloads, because the output at its end names those that still
+	// run. Undone is set once somebody has rolled the rollout back.
 	wasRolledBack := l.last != nil && l.last.Undone != nil
 
 	// Count all groups, and keep only those that the log names.
@@ -49,7 +50,8 @@ func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) (lines []stri
 		doc.Waves[i].Groups = nil
 		total += len(w.Groups)
 		for _, g := range w.Groups {
-			// A group that the wave still waits for is not completed, even if it succeeded before it stopped answering.
+			// Awaited has the groups that can't get the release now, but that the wave waits for. Such a group
+			// is not completed, even if it succeeded before it stopped answering.
 			if !slices.Contains(doc.Awaited, g.Group) {
 				groupsByPhase[g.Phase]++
 			}
@@ -77,7 +79,8 @@ func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) (lines []stri
 
 	l.prepareComparison(doc)
 
-	// Compute the changes twice. The lines with timestamps are printed, and those without identify repetitions.
+	// Compute the changes twice: with timestamps, and then without, by clearing AsOf. The first lines are
+	// printed, and the second identify repetitions.
 	withTime := doc.Changes(l.last)
 	doc.AsOf = nil
 	for i, text := range doc.Changes(l.last) {
@@ -101,8 +104,9 @@ func (l *rolloutLog) prepareComparison(doc view.Rollout) {
 		return
 	}
 
-	// A change of only the reason gets a line if the wave waits for particular groups, because a person may then have
-	// to act. Otherwise it is hidden.
+	// Reason explains the phase of the rollout. A change of only that text gets a line if the wave waits for
+	// particular groups, because a person may then have to act. Otherwise it is hidden, by making both states
+	// equal.
 	if len(doc.Awaited) == 0 {
 		l.last.Reason = doc.Reason
 	}
@@ -112,7 +116,8 @@ func (l *rolloutLog) prepareComparison(doc view.Rollout) {
 		l.printed.texts.Clear()
 	}
 
-	// The same applies when a soak stops. Otherwise the last line of the log could claim that the soak continues.
+	// The same applies when the soak time of a wave stops advancing. Otherwise the last line of the log could
+	// claim that the soak continues.
 	isStopped := func(w view.RolloutWave) bool { return w.SoakStopped }
 	if slices.ContainsFunc(doc.Waves, isStopped) && !slices.ContainsFunc(l.last.Waves, isStopped) {
 		l.printed.texts.Clear()

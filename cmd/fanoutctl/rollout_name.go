@@ -31,8 +31,9 @@ func (a *app) withRollout(ctx context.Context, name string, f func(ctx context.C
 }
 
 // resolveRolloutID returns the ID of the rollout that a user means by name, which is an ID, a prefix of an ID,
-// a ref or a repository. It searches the archived rollouts only if no recent one matches. An unknown ID is
-// returned unchanged, and the agent then rejects it.
+// a ref or a repository. It searches the archived rollouts only if no recent one matches. It returns an error
+// if several rollouts match, or if none has the ref. An unknown ID is returned unchanged, and the agent then
+// rejects it.
 func resolveRolloutID(ctx context.Context, c *client.Client, name string) (string, error) {
 	isRef := strings.ContainsAny(name, ":/")
 	mayBePrefix := len(name) >= minIDPrefixLength && len(name) < rolloutIDLength
@@ -70,6 +71,7 @@ func resolveRolloutID(ctx context.Context, c *client.Client, name string) (strin
 func matchingRolloutIDs(newestFirst []view.RolloutSummary, name string) (ids []string) {
 	matchesName := func(ref view.RolloutRef) bool {
 		isRepositoryOfRef := strings.Contains(name, "/") && strings.HasPrefix(ref.Ref, name+":")
+		// Source is the ref from which the image was promoted, such as app/web:1.4 for app/web:live.
 		return ref.Ref == name || ref.Source == name || isRepositoryOfRef
 	}
 

@@ -22,6 +22,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
+// This file has what all commands share: the command tree with the global flags, the connection to the agent,
+// and the output. A typical command calls withClient, converts the agent's response to a document of package
+// view, and passes that to print, which writes it as text, JSON or YAML. A command that watches for changes
+// prints its documents through a display, and reconnects with retryOnDisconnect.
+
 // app has the state that all commands share. There is one for each run of the program.
 type app struct {
 	stdin  io.Reader
@@ -349,7 +354,8 @@ func (a *app) withTimeout(ctx context.Context) (context.Context, context.CancelF
 }
 
 // withClient calls f with a client for the agent, and with a context that is limited by --timeout. It passes
-// the error of f through explainError.
+// the error of f through explainError. After a success, it records whether the address belongs to one site or
+// to a load balancer, for the checks of later commands.
 func (a *app) withClient(ctx context.Context, f func(context.Context, *client.Client) error) error {
 	c, err := a.connect()
 	if err != nil {

@@ -52,6 +52,7 @@ the default. Only headquarters shows rollouts, and it shows conflicts only for t
 // report only on itself.
 func statusOf(ctx context.Context, c *client.Client, group string) (_ view.Status, noLeaderReason string, err error) {
 	var tree view.Tree
+	// If group is empty and the user may view only one region, retryInRegion sets group to that region.
 	err = retryInRegion(ctx, c, &group, func() error {
 		return client.ReceiveEach(ctx, client.ResponseTimeout, c.Tree, &adminv1.TreeRequest{Group: group}, func(r *adminv1.TreeResponse) error {
 			tree = view.TreeOf(r)

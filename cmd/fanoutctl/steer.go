@@ -18,7 +18,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// steerAction describes a subcommand of "rollout" that controls a rollout, such as "pause" or "rollback".
+// steerAction describes a subcommand of "rollout" that controls ("steers") a rollout, such as "pause" or
+// "rollback". All of them send the same request with different verbs, so steerCommand builds them all from the
+// table steerActions.
 type steerAction struct {
 	// verb is the name of the subcommand, and the verb of the request. short and long are its help.
 	verb, short, long string
@@ -28,8 +30,8 @@ type steerAction struct {
 	// confirmation is the question to ask before the action, with %s for the rollout's ID. It is empty if the action
 	// needs no confirmation.
 	confirmation string
-	// pastValues are the values of --past, which names a blocker that the rollout should ignore. If there are none, the
-	// subcommand has no such flag.
+	// pastValues are the values of --past, which names a blocker that the rollout should go past, such as a
+	// failed check. If there are none, the subcommand has no such flag.
 	pastValues []string
 	// appliesTo selects the rollouts that shell completion offers for the action.
 	appliesTo func(*catalogv1.Rollout) bool
@@ -107,6 +109,7 @@ While a rollout is being rolled back, this only ends the wait: all groups still 
 		short:        "Undo a rollout in all groups",
 		confirmation: "Roll back rollout %s? All groups return to their previous images.",
 		appliesTo: func(r *catalogv1.Rollout) bool {
+			// A settled rollout can't be rolled back any more.
 			return !r.GetSettled() && r.GetPhase() != catalog.RolloutRollingBack
 		},
 		long: `Return all groups that have the release to their previous images, all at once. A group that does not
@@ -239,8 +242,10 @@ func (a *app) confirmSteer(ctx context.Context, c *client.Client, action steerAc
 	if err != nil {
 		return err
 	}
+	// Settled means that it is too late for a rollback, and Undone is nil if none has begun. There is no point
+	// in asking then: the agent will refuse, and give the reason.
 	if action.verb == catalog.SteerRollback && doc.Settled && doc.Undone == nil {
-		return nil // It is too late for a rollback. The agent will refuse it, and give the reason.
+		return nil
 	}
 
 	fmt.Fprint(a.stderr, a.textOf(doc, a.stderrCaps))
@@ -251,8 +256,9 @@ func (a *app) confirmSteer(ctx context.Context, c *client.Client, action steerAc
 	return a.confirm(ctx, question, "the rollout was not changed")
 }
 
-// warnOfIncompleteRollouts warns if a rollback returns some groups to an earlier release that never reached all groups,
-// and so may be bad too. It is for --yes, because otherwise the confirmation has the same warning.
+// warnOfIncompleteRollouts warns if a rollback returns some groups to the images of an earlier rollout that
+// never reached all groups (HalfWay), and so may be bad too. It is for --yes, because otherwise the
+// confirmation has the same warning.
 func (a *app) warnOfIncompleteRollouts(ctx context.Context, c *client.Client, id string) {
 	r, err := getRollouts(ctx, c, id)
 	if err != nil {
@@ -282,8 +288,12 @@ func (a *app) warnOfKeptImages(r *catalogv1.Rollout) {
 }
 
 // describeRollbackEffects returns sentences about the less obvious effects of a rollback, to append to its
-// confirmation. They name the refs that stay because another rollout has changed them since or needs the same
-// image, the tags that are deleted, and the incomplete rollouts to which some groups return.
+// confirmation. They name:
+//
+//   - the refs that stay, because another rollout needs the same image (SharedWith) or has changed them
+//     since (SupersededBy)
+//   - the tags that are deleted
+//   - the earlier rollouts that never reached all groups, and to whose images some groups return (HalfWay)
 func describeRollbackEffects(rollout view.Rollout) string {
 	// refsByRollout has the refs that stay, by the ID of the rollout that is the reason.
 	refsByRollout := map[string][]string{}
@@ -315,12 +325,14 @@ func describeRollbackEffects(rollout view.Rollout) string {
 func refsAddedBy(rollout view.Rollout) (refs []string) {
 	for i, ref := range rollout.Refs {
 		added := false
+		// A ref that another rollout has changed or still needs is not deleted.
 		replaced := ref.SupersededBy != "" || rollout.SharedWith[ref.Ref] != ""
 		for _, w := range rollout.Waves {
 			for _, g := range w.Groups {
 				if i >= len(g.Before) {
 					continue
 				}
+				// Before has the group's digest of each ref before the rollout, or "" if it lacked the tag.
 				before := g.Before[i]
 				if before == "" {
 					added = true
@@ -354,7 +366,8 @@ func (s steerAction) question(rollout view.Rollout) string {
 	case s.verb != catalog.SteerAbort || !isRollingBack:
 		return s.confirmation
 	case rollout.Undone == nil:
-		// Headquarters runs an older version, in which an abort really stops the rollback.
+		// Headquarters has not recorded who began the rollback, so it runs an older version, in which an abort
+		// really stops the rollback.
 		return "Abort the rollback of rollout %s? Groups that have not gone back keep the release."
 	}
 	return "Stop waiting for rollout %s? All groups still return to their previous images, the last ones when they can."
@@ -368,6 +381,8 @@ func (a *app) steerRollout(ctx context.Context, c *client.Client, req *adminv1.S
 		return err
 	}
 
+	// Unchanged is the reason why the action had no effect. Undone records the rollback, and its field Frozen
+	// is set if the rollback includes frozen groups.
 	changed := resp.GetUnchanged() == ""
 	includesFrozen := resp.GetRollout().GetUndone().GetFrozen() != nil
 	if !changed {
@@ -376,7 +391,8 @@ func (a *app) steerRollout(ctx context.Context, c *client.Client, req *adminv1.S
 	if req.GetPast() == catalog.PastFreezes && changed && !includesFrozen {
 		fmt.Fprintln(a.stderr, "Frozen groups keep their tags: headquarters is too old to take them back. Upgrade its agents.")
 	}
-	// If the agent itself lists the kept images, keptImageVerdict reports them.
+	// Groups that had the image before the rollout keep it. If the agent lists those images (Kept),
+	// keptImageVerdict reports them. Otherwise they are worked out here.
 	if req.GetVerb() == catalog.SteerRollback && len(resp.GetRollout().GetKept()) == 0 {
 		a.warnOfKeptImages(resp.GetRollout())
 	}

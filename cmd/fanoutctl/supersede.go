@@ -16,8 +16,9 @@ import (
 // leaveAnswer is the answer to askOthers that leaves the other refs of a superseded rollout as they are.
 const leaveAnswer = "leave"
 
-// addOthersFlag adds --others. A new rollout can supersede an active one that also has other refs. The flag
-// decides what happens to those refs.
+// addOthersFlag adds --others. A new rollout can supersede (replace) an active one that also has other refs.
+// The flag decides what happens to those refs. For example, if a rollout of app/web alone supersedes one of
+// app/web and app/db, the other ref is app/db.
 func (a *app) addOthersFlag(cmd *cobra.Command, req *adminv1.StartRolloutRequest) {
 	cmd.Flags().StringVar(&req.Others, "others", "", "with --supersede: finish or rollback the other refs of these rollouts (default: they stay as they are)")
 	a.completeFlag(cmd, "others", fixedCompletion(catalog.OthersFinish, catalog.OthersRollback))
@@ -32,6 +33,7 @@ func (a *app) askOthers(ctx context.Context, req *adminv1.StartRolloutRequest, s
 
 	var partlyReleased []string
 	for _, s := range superseded {
+		// Left has the other refs, and Released is the number of groups that have them already.
 		if s.GetReleased() > 0 && len(s.GetLeft()) > 0 {
 			partlyReleased = append(partlyReleased, fmt.Sprintf("%s, which rollout %s released to %d of %d groups",
 				strings.Join(s.GetLeft(), ", "), s.GetId(), s.GetReleased(), s.GetGroups()))

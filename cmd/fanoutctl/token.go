@@ -134,7 +134,7 @@ func (a *app) tokenCreateCommand() *cobra.Command {
 }
 
 // printNewToken creates a join token for a site or a user, and prints the command line that uses it. The token
-// is generated here, and headquarters gets only its key.
+// is generated here. Headquarters gets only a key that is derived from it, and so never stores the secret.
 func (a *app) printNewToken(ctx context.Context, c *client.Client, req *adminv1.CreateTokenRequest, helm *helmLine) error {
 	token := join.NewToken()
 	req.Key = token.Key()
@@ -150,6 +150,7 @@ func (a *app) printNewToken(ctx context.Context, c *client.Client, req *adminv1.
 	}
 
 	// An older agent ignores the fields that it does not support, so check that the stored token has them.
+	// "Root" in the error texts means the leader.
 	if req.Standby && !resp.GetToken().GetStandby() {
 		return &advice.Error{
 			What: "the root of headquarters is too old for --standby",

@@ -24,8 +24,12 @@ import (
 // and a number.
 var podNamePattern = regexp.MustCompile(`^([a-z](?:[a-z0-9-]{0,48}[a-z0-9])?)-(0|[1-9][0-9]?)$`)
 
-// helmLine builds the helm command that "token create --helm" prints, which passes a join token to a pod. With --image,
-// the command installs a new Helm release. Otherwise it upgrades the existing one.
+// helmLine builds the helm command that "token create --helm" prints, which passes a join token to a pod. With
+// --image, the command installs a new Helm release. Otherwise it upgrades the existing one.
+//
+// Each pod is a site, and each Helm release is a group: the release sz has the sites sz-0, sz-1 and so on. In
+// this file, "release" always means a Helm release. The methods are called in this order: check, adaptToGroup,
+// and, once headquarters has stored the token, command.
 type helmLine struct {
 	// These fields are the values of the flags. enabled is --helm.
 	enabled                          bool
@@ -91,9 +95,9 @@ func splitPodName(name string) (prefix string, number int, ok bool) {
 	return parts[1], number, true
 }
 
-// adaptToGroup adjusts h and req to the pods that the group already has. The number of replicas must cover those
-// pods, so that they stay. The new pod gets their registry hosts unless req names some, because one Service is
-// in front of all pods.
+// adaptToGroup adjusts h and req to the pods that the group already has. The number of replicas must cover
+// those pods, so that they stay. The new pod gets their registry hosts unless req names some, because one
+// Service is in front of all pods. It returns an error if the group's members don't fit the Helm release.
 func (h *helmLine) adaptToGroup(ctx context.Context, c *client.Client, req *adminv1.CreateTokenRequest) error {
 	req.ShareHosts = true
 

@@ -18,6 +18,7 @@ import (
 
 func (a *app) treeCommand() *cobra.Command {
 	var watch bool
+	// displayed is the tree together with the flags that select which parts are printed.
 	var displayed view.Picture
 	cmd := &cobra.Command{
 		Use:   "tree [GROUP]",
@@ -78,6 +79,8 @@ this agent knows itself, and the exit code is 1.`,
 
 					return errors.Join(show(displayed), partialAnswerError(watch, r.GetNoRoot()))
 				}
+				// If no group is given and the user may view only one region, retryInRegion asks for that
+				// region.
 				return retryInRegion(ctx, c, &req.Group, func() error {
 					return client.ReceiveEach(ctx, silenceLimit(watch), c.Tree, req, showTree)
 				})
@@ -184,6 +187,7 @@ func (a *app) streamDocuments(
 		return a.withClient(ctx, func(ctx context.Context, c *client.Client) error { return call(ctx, c, a.print) })
 	}
 
+	// retryOnDisconnect resets responded before each attempt, so everResponded is needed too.
 	responded := false
 	everResponded := false
 	err := a.withClient(ctx, func(ctx context.Context, c *client.Client) error {

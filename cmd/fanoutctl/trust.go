@@ -173,6 +173,7 @@ func createKeys(dir string, ttl time.Duration) (view.SigningKeys, error) {
 		return view.SigningKeys{}, err
 	}
 
+	// The list has the valid signing keys, and expires at Ends. Its version grows with each change.
 	keyList := &trust.Document{Version: 1, Ends: time.Now().Add(ttl), Keys: []ed25519.PublicKey{signingPublic}}
 	return writeSigningKey(dir, rootKey, signingKey, keyList)
 }
@@ -194,6 +195,7 @@ func changeKeys(dir string, ttl time.Duration, change keyChange) (none view.Sign
 		return none, fmt.Errorf("reading the signing key: %w", err)
 	}
 	rootPublic := rootKey.Public().(ed25519.PublicKey)
+	// The file of the signing key also has the current list. DecodeSigning verifies it with the root key.
 	_, _, current, err := trust.DecodeSigning([]ed25519.PublicKey{rootPublic}, data)
 	if err != nil {
 		return none, fmt.Errorf("%s: %w", path, err)

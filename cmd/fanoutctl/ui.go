@@ -41,8 +41,8 @@ region, that is the default.`,
 					return err
 				}
 
-				// withClient does this only when its function returns, which here is when the user ends the
-				// command.
+				// Record now whether the address belongs to one site or to a load balancer. withClient does
+				// that only when its function returns, which here is when the user ends the command.
 				a.peers.learn(ctx, c)
 
 				page, err := ui.New(reader)

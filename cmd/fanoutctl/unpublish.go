@@ -154,6 +154,7 @@ func (a *app) unpublish(ctx context.Context, ref string, wait, ask bool) error {
 		}
 
 		progress := a.newProgress([]string{ref}, true)
+		// For a deletion, a site counts as delivered when the tag is gone there.
 		show := func(t siteTally) {
 			text := fmt.Sprintf("revision %d, deleted at %d of %s", resp.GetRevision(), t.Delivered, view.Plural(t.Sites, "site"))
 			if t.Failed > 0 {
@@ -171,6 +172,8 @@ func (a *app) unpublish(ctx context.Context, ref string, wait, ask bool) error {
 			doc.Sites = &sites
 			doc.AsOf = &asOf
 		}
+		// The deletion is recorded even if the wait has failed, so it is printed before that error is
+		// returned.
 		if err := a.printDeletion(doc); err != nil {
 			return err
 		}
@@ -207,6 +210,7 @@ func (a *app) confirmUnpublish(ctx context.Context, c *client.Client, ref string
 	}
 
 	sites := getSiteStates(ctx, c, ref)
+	// If the sites' states are not available, ask without a number.
 	if sites == nil {
 		return a.confirm(ctx, fmt.Sprintf("Delete %s at every site?", ref), "the tag was not deleted")
 	}
@@ -225,7 +229,7 @@ func (a *app) confirmUnpublish(ctx context.Context, c *client.Client, ref string
 }
 
 // tagBehindDigest returns the tagged ref that the agent would delete for a ref of the form REPOSITORY@DIGEST.
-// It returns "" if the digest is pinned, if ref has another form, or if the agent can't resolve it.
+// It returns "" if the digest is or was pinned, if ref has another form, or if the agent can't resolve it.
 func tagBehindDigest(ctx context.Context, c *client.Client, ref string) string {
 	given := pasted.Parse(ref)
 	if given.Tag != "" || given.Digest == "" {
@@ -241,7 +245,8 @@ func tagBehindDigest(ctx context.Context, c *client.Client, ref string) string {
 		return ""
 	}
 
-	// For a deletion, the agent prefers a pin to the tag even if the pin has ended.
+	// For a deletion, the agent prefers a pin to the tag, even if the pin has ended. A revision above 0 means
+	// that the catalog has a record of the pin.
 	pin := catalog.PinRef(resolved.FullRepository(), given.Digest)
 	if lookUp(pin.String()).GetRevision() > 0 {
 		return ""

@@ -19,6 +19,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
+// This file implements "unpublish --lost". After a restore, the catalog can have tags whose images exist
+// nowhere. The command first asks the members of headquarters which content they can't find
+// (lostAtHeadquarters). It then checks each tag at all sites, and spares it, that is, does not delete it, if a
+// site may still serve something under that tag (reasonToSpare).
+
 // maxNamedLost is the maximum number of sites or refs that one sentence of "unpublish --lost" names.
 const maxNamedLost = 10
 
@@ -127,12 +132,15 @@ func lostAtHeadquarters(ctx context.Context, c *client.Client) (refs []string, _
 	}
 
 	for _, m := range groups[0].GetMembers() {
+		// Trouble is the condition that a member reports about itself.
 		if m.GetTrouble().GetExactCause() == cause.RestoreUnfinished {
 			return nil, &advice.Error{
 				What: "no group follows this headquarters yet, so every image looks lost",
 				Hint: "Run: fanoutctl status",
 			}
 		}
+		// Pending refs are those in which the member's registry differs from the catalog. Only they can be
+		// lost.
 		if m.GetPending() == 0 || states.OfSite(m).Silent() {
 			continue
 		}
@@ -170,7 +178,8 @@ func (d *lostImages) reasonToSpare(ctx context.Context, c *client.Client, ref st
 
 	var silent []string
 	for _, site := range where.GetSites() {
-		// A site whose registry is read-only or full counts as offline, but can still report which image it serves.
+		// A site whose registry is read-only or full counts as offline, and gives that as its Outage. It can
+		// still report which image it serves.
 		knowsImage := site.GetOutage() != "" && site.GetDigest() != ""
 		isSilent := site.GetOffline() && !knowsImage
 

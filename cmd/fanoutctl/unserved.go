@@ -31,6 +31,7 @@ func checkImagesServed(
 		maxLines           = 10
 	)
 	if len(images) == 0 {
+		// Items are the refs that the rollout has changed. Unchanged are those that all groups had already.
 		images = imagesOfItems(slices.Concat(rollout.GetItems(), rollout.GetUnchanged()))
 	}
 
@@ -54,6 +55,7 @@ func checkImagesServed(
 	for i, image := range images {
 		for _, s := range answers[i] {
 			state := states.Ref(s.State)
+			// The site may have the image, but its rules for pulls keep clients from getting it.
 			refused := s.Cause == cause.PullRule
 			needsImage := !state.Is(states.Unsubscribed, states.NoRegistry)
 			servesImage := s.Digest == image.GetTo().GetDigest() && !refused

@@ -13,7 +13,11 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// siteTally counts the sites that subscribe to a ref by their state.
+// siteTally counts the sites that subscribe to a ref by their state. The commands that wait for a delivery or
+// a deletion use it.
+//
+// Count.Left is not the number of remaining sites. It counts the sites that leave the ref alone: it is not
+// delivered there, and won't be until a person or a rollout acts.
 type siteTally struct {
 	states.Count
 	// byState has the number of sites in each state. It is nil if only the totals in Count are known.
@@ -45,8 +49,7 @@ func (t siteTally) describeUndelivered() string {
 		}
 	}
 
-	// Count.Left counts all sites that will not change by themselves. Apart from these three states, they are
-	// the sites at which somebody has changed the tag.
+	// Apart from these three states, Count.Left counts the sites at which somebody has changed the tag.
 	held := t.byState[states.Held]
 	expired := t.byState[states.Expired]
 	unpublished := t.byState[states.Unpublished]
@@ -93,6 +96,7 @@ func (a *app) awaitDeletion(
 	}
 
 	err := a.retryOnDisconnect(ctx, c, &responded, note, func(ctx context.Context) error {
+		// The timeout 0 means no limit, because the state may not change for a long time.
 		return client.ReceiveEach(ctx, 0, c.Where, &adminv1.WhereRequest{Ref: ref, Watch: true}, onResponse)
 	})
 	if errors.Is(err, errDone) {

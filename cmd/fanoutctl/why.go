@@ -45,6 +45,8 @@ suggested).`,
 			}
 
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+				// If ref has no tag, or has a digest, the agent must have seen the latest pushes to resolve
+				// it.
 				discoverPushes(ctx, c, ref)
 				r, err := client.Call(ctx, c.Why, &adminv1.WhyRequest{Ref: ref, Site: args[1]})
 				if err != nil {

@@ -18,6 +18,16 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
+// This file decides which member of the group gets the calls: the current member. A probe is a Version call,
+// which finds a member in one of three states:
+//
+//   - ready: it can answer for the group.
+//   - up but not ready: it answers, but only for itself, for example while the group elects a leader.
+//   - down: it can't be reached, or belongs to another group.
+//
+// choose probes the members, and makes the first ready one current. From then on, monitor probes the current
+// member in the background, and calls choose again if it is no longer ready.
+
 const (
 	// headStart is how long a member may be silent before the next member is probed, too. It is also the pause
 	// between two probes of the same member.
@@ -49,13 +59,15 @@ type probeResult struct {
 // choice is the member that was chosen to get the calls, with the result of the probe that led to the choice.
 type choice struct {
 	probeResult
-	// tenure is canceled when a different member is chosen, or the client is closed.
+	// tenure is a context that lasts as long as this member is current. It is canceled when a different member
+	// is chosen, or the client is closed. Repeatable calls are canceled with it, so that they move to the new
+	// member.
 	tenure    context.Context
 	endTenure context.CancelFunc
 }
 
-// probe asks one member whether it is ready to answer for its group. If confirm is true, the member first
-// checks that it still reaches its leader.
+// probe asks one member whether it is ready to answer for its group. If confirmLeader is true, the member
+// first checks that it still reaches its leader.
 func (c *Client) probe(ctx context.Context, m *member, confirmLeader bool) probeResult {
 	req := &adminv1.VersionRequest{Members: true, Confirm: confirmLeader}
 	version, err := adminv1.NewAdminServiceClient(m.conn).Version(ctx, req)
@@ -90,6 +102,7 @@ func (c *Client) probeUntilReady(ctx context.Context, members []*member, electio
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
+	// A member counts as silent until its first probe has ended.
 	results := make([]probeResult, len(members))
 	for i, m := range members {
 		results[i] = probeResult{member: m, err: m.wrapError(errNoResponse)}
@@ -168,6 +181,7 @@ func (c *Client) currentChoice(ctx context.Context) (*choice, error) {
 // wants to replace, or nil for the first choice. The same member may be chosen again.
 //
 // If no member is ready, choose takes a member that is up, since that member can still report its own state.
+// If all are down, it returns an error, and the current member stays.
 func (c *Client) choose(ctx context.Context, previous *choice) (*choice, error) {
 	if c.choosing.Lock(ctx) != nil {
 		return nil, status.FromContextError(ctx.Err()).Err()
@@ -181,6 +195,7 @@ func (c *Client) choose(ctx context.Context, previous *choice) (*choice, error) 
 		return nil, err
 	}
 
+	// Wait for an election for at most half of the caller's time, and not at all if there is only one member.
 	members := c.candidates()
 	electionTimeout := maxElectionWait
 	if deadline, ok := ctx.Deadline(); ok {
@@ -260,7 +275,7 @@ func (c *Client) monitor() {
 		cancel()
 		c.learnMembers(result)
 
-		// A member that was not ready when it was chosen was only a makeshift, so it is reconsidered, too.
+		// A member that was not ready when it was chosen was only a last resort, so it is reconsidered, too.
 		shouldReconsider := result.err != nil || current.err != nil
 		if shouldReconsider && c.hasSeveralMembers() {
 			_, _ = c.choose(c.lifetime, current) // if no member answers, the current member keeps getting the calls
@@ -317,8 +332,9 @@ func (e *otherGroupError) Error() string {
 	return fmt.Sprintf("the agent at %s belongs to group %s, not to %s", e.addr, e.group, e.want)
 }
 
-// learnMembers replaces the learned addresses by the addresses that a ready member has reported, and passes
-// them to Config.Learn.
+// learnMembers replaces the learned addresses by the addresses of the group's members that a probe has
+// returned, and passes them to Config.Learn. It does nothing if Config.Learn is nil, or the probe has returned
+// none.
 func (c *Client) learnMembers(result probeResult) {
 	addresses := result.version.GetMemberAddresses()
 	if c.cfg.Learn == nil || len(addresses) == 0 {

@@ -125,12 +125,13 @@ type Config struct {
 	// Servers are the configured addresses. There must be at least one.
 	Servers Addresses
 
+	// At most one of Identity, Login and Reporter is used. If none is set, the client does not use TLS.
+	//
 	// Identity provides the user's certificate. It is nil if the user has none.
 	Identity *identity.Source
 	// Login identifies the user by a token instead of a certificate.
 	Login *Login
-	// Reporter is the token of a reporter, which is used instead of Identity and Login. If none of the three is
-	// set, the client does not use TLS.
+	// Reporter is the token with which a reporter authenticates. It takes precedence over Identity and Login.
 	Reporter reporter.Token
 
 	// ConnectTimeout is the time limit for establishing a connection. If it is 0, the default is used.
@@ -179,7 +180,11 @@ func (l *Login) RequireTransportSecurity() bool { return true }
 // isPlaintext reports whether the connections are made without TLS.
 func (c *Config) isPlaintext() bool { return c.Identity == nil && c.Login == nil && c.Reporter == "" }
 
-// Client is a client of a group. It connects with the first call, and is safe for concurrent use.
+// Client is a client of a group. It has a connection (a member) for each address, and sends all calls to one
+// of them, the current member. The addresses are those in Config.Servers, and the learned ones, which the
+// group has reported. The methods of AdminServiceClient go through router, which fails over to another member.
+//
+// A Client connects with the first call, and is safe for concurrent use.
 type Client struct {
 	adminv1.AdminServiceClient
 	cfg   Config

@@ -30,7 +30,7 @@ var errNotLoopback = errors.New("not a loopback address")
 // or the agent can't answer now, so a retry may help.
 func IsUnavailable(err error) bool { return status.Code(unwrapStatus(err)) == codes.Unavailable }
 
-// unwrapStatus returns the gRPC error that an advice.Problem wraps. It returns any other error unchanged.
+// unwrapStatus returns the gRPC error that an advice.Error wraps. It returns any other error unchanged.
 func unwrapStatus(err error) error {
 	var adviceErr *advice.Error
 	if errors.As(err, &adviceErr) && adviceErr.Err != nil {
@@ -39,8 +39,8 @@ func unwrapStatus(err error) error {
 	return err
 }
 
-// Explain converts the gRPC error of a call to an advice.Problem, which describes what has happened and what
-// the user can do. Other errors are returned unchanged.
+// Explain converts the gRPC error of a call to an advice.Error, which describes what has happened and what the
+// user can do. Other errors, and those that are explained already, are returned unchanged.
 func (c *Client) Explain(err error) error {
 	var adviceErr *advice.Error
 	if err == nil || errors.As(err, &adviceErr) {
@@ -62,7 +62,8 @@ func (c *Client) Explain(err error) error {
 	message := screen.Clean(callStatus.Message())
 	advise := func(what, hint string) error { return &advice.Error{What: what, Hint: hint, Err: err} }
 
-	// If the agent has sent its own advice, that is better than the general hints below.
+	// The agent may have attached a condition (Trouble) with the text of its fix (Mend). That is better than
+	// the general hints below.
 	for _, detail := range callStatus.Details() {
 		if condition, ok := detail.(*treev1.Trouble); ok && condition.GetMend() != "" {
 			return advise(message, "What to do: "+screen.Clean(condition.GetMend()))
@@ -112,6 +113,8 @@ func (m *member) explainUnavailable(server string, err error) error {
 	advise := func(what, hint string) error { return &advice.Error{What: what, Hint: hint, Err: err} }
 	message := screen.Clean(wording.Of(err))
 
+	// The connection was established if the agent has answered, or if it was lost during the call. "Root" in
+	// the hint means the leader.
 	var callErr *callerr.Error
 	connectFailed := errors.As(err, &callErr) && !callErr.Answered() && !errors.Is(callErr.Cause(), callerr.ErrLost)
 	if !connectFailed {

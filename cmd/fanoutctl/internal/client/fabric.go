@@ -24,7 +24,8 @@ func PartialAnswerError(noLeaderReason string) error {
 	return errors.New("the output shows only what this agent knows itself: " + screen.Clean(noLeaderReason))
 }
 
-// Fabric implements replication.Fabric with calls to an agent.
+// Fabric implements replication.Fabric with calls to an agent. The commands that replace Harbor's replication
+// rules by fanout use it to read and change the fabric.
 type Fabric struct{ Agent *Client }
 
 // Tree returns all groups and sites. It fails if the agent can't reach the leader of its group.
@@ -51,7 +52,8 @@ func (f Fabric) Images(ctx context.Context) (refs []catalog.Ref, err error) {
 	return refs, err
 }
 
-// Access returns the table with the grants and takeovers.
+// Access returns the table with the grants and takeovers. A takeover records that fanout delivers some
+// repositories in place of one of Harbor's replication rules.
 func (f Fabric) Access(ctx context.Context) (*catalogv1.Access, error) {
 	r, err := Call(ctx, f.Agent.Access, &adminv1.AccessRequest{})
 	return r.GetAccess(), err
@@ -74,6 +76,8 @@ func (f Fabric) ServedDigests(ctx context.Context, site string, refs []string) (
 	resp, err := Call(ctx, f.Agent.Receipts, req)
 
 	served := map[string]string{}
+	// A receipt is the site's statement about one ref. Asked means that the site has looked the ref up in its
+	// registry, and Shown is the digest that the registry serves.
 	for _, receipt := range resp.GetReceipts() {
 		if receipt.GetAsked() {
 			served[receipt.GetRef()] = receipt.GetShown()

@@ -15,6 +15,15 @@ import (
 	"github.com/fanout-io/fanout/internal/transport/callerr"
 )
 
+// This file sends each call to a member of the group, and fails over to another member. A call consists of one
+// or more attempts. After an attempt has failed with UNAVAILABLE, the next step depends on the call:
+//
+//   - A call that was never sent, because there was no connection, is tried again.
+//   - A repeatable call, which does no harm if an agent gets it twice, is tried again.
+//   - Any other call may have taken effect. It fails with an error that says how to check that.
+//
+// Uploads, and calls that are about one agent rather than its group, never move to another member.
+
 // maxAttempts limits how often one call is sent.
 const maxAttempts = 5
 
@@ -107,8 +116,8 @@ func (c *Client) newCall(ctx context.Context, method string, req any) (_ *routed
 		return nil, err
 	}
 
-	// With an ID from the client, the start of a rollout becomes repeatable. Older agents support neither such IDs
-	// nor member addresses, so the addresses show whether the agent is new enough.
+	// With an ID from the client, the start of a rollout becomes repeatable. Older agents support neither such
+	// IDs nor member addresses, so addresses in the answer to the probe show that the agent is new enough.
 	supportsRolloutIDs := len(call.choice.version.GetMemberAddresses()) > 0
 	if supportsRolloutIDs && c.hasSeveralMembers() {
 		call.req = withRolloutID(req)
@@ -151,7 +160,7 @@ func (c *routedCall) startAttempt(ctx context.Context) (_ context.Context, done 
 // context.
 func (c *routedCall) attemptError(ctx context.Context, err error) error {
 	// An attempt that was canceled by a change of the current member, and not by the caller, counts as
-	// UNAVAILABLE.
+	// UNAVAILABLE. The tenure of a choice ends when another member becomes current.
 	replaced := c.choice != nil && c.choice.tenure.Err() != nil
 	if replaced && ctx.Err() == nil && status.Code(err) == codes.Canceled {
 		err = errReplaced
@@ -173,9 +182,10 @@ func (c *routedCall) prepareRetry(ctx context.Context, err error) error {
 	}
 
 	if isAgentAnswer(err) {
-		// A member that was ready gets a second attempt, since its leader may just have failed. If it refuses
-		// again, something else is unavailable, such as a site. A member that was not ready gets no second
-		// attempt, since it was chosen only because no member is ready.
+		// The member itself has answered with UNAVAILABLE. If it was ready when it was chosen (choice.err is
+		// nil), the call is tried again, since its leader may just have failed. If the same member refuses
+		// again, something else is unavailable, such as a site. If it was not ready, the call ends, since it
+		// was chosen only because no member is ready.
 		if c.lastRefusedBy == c.choice.member || c.choice.err != nil {
 			return err
 		}

@@ -22,8 +22,10 @@ func isAboutOneAgent(req any) bool {
 	case *adminv1.AcceptClockRequest:
 		return true
 	case *adminv1.DoctorRequest:
+		// Here limits the checks to the agent that receives the request.
 		return req.GetHere()
 	case *adminv1.BugReportRequest:
+		// Without a site, the report is about the agent that receives the request.
 		return req.GetSite() == ""
 	}
 	return false
@@ -66,8 +68,9 @@ func isRepeatable(method string, req any) bool {
 }
 
 // isResumable reports whether a stream may be restarted after some of its messages have arrived. That is true
-// for a publish: its messages describe a state, so it does no harm to receive them twice. Watches are not
-// resumed here, because they reconnect by themselves.
+// for the publish of one ref, but not for that of all existing tags: the messages about one ref describe a
+// state, so it does no harm to receive them twice. Watches are not resumed here, because they reconnect by
+// themselves.
 func isResumable(req any) bool {
 	publish, ok := req.(*adminv1.PublishRequest)
 	return ok && !publish.GetExisting()

@@ -12,7 +12,8 @@ import (
 
 // addContext adds a context for server to the user's configuration file at path. It changes neither the
 // current context nor any other. The new context is named "demo", or "demo-2" and so on if that name is taken.
-// The returned function remove undoes the change.
+// If one of those names already has the same context, that is reused. The returned function remove undoes the
+// change.
 func addContext(path, server string) (name string, remove func() error, err error) {
 	conf, err := userconf.Load(path)
 	if err != nil {
@@ -29,12 +30,14 @@ func addContext(path, server string) (name string, remove func() error, err erro
 		name = fmt.Sprintf("demo-%d", n)
 	}
 
+	// readErr is examined by remove, which deletes the file if it did not exist before.
 	originalFile, readErr := os.ReadFile(path)
 	originalCurrent := conf.Current
 	conf.Contexts[name] = demoContext
 	writtenFile, _ := conf.Marshal() // if this fails, Save below returns the error
 
 	remove = func() error {
+		// Drop the addresses of members that commands have learned through this context.
 		userconf.MembersOf(path, name, demoContext).Forget()
 
 		// If nobody has changed the file since, it is restored byte for byte, which keeps the user's comments.

@@ -31,8 +31,9 @@ const (
 	pollInterval = 200 * time.Millisecond
 )
 
-// stage prints the texts of the demo and runs its commands. The first error cancels ctx, and after that the
-// methods do nothing. So the code of the story needs no error checks.
+// stage is where the story, the demo's guided tour, is played: it prints the texts and runs the commands of
+// fanoutctl. The first error cancels ctx, and after that the methods do nothing. So the code of the story
+// needs no error checks.
 type stage struct {
 	Options
 	*Fabric

@@ -14,6 +14,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
+// This file is the script of the story, the demo's guided tour in five chapters. It pushes versions of one
+// sample image, and names them by number: for version 2, tag(2) is "1.2" and ref(2) is "demo/hello:1.2".
+//
+// There are no error checks, because the first error cancels s.ctx, and the methods of stage then do nothing.
+
 // linkRate is the bandwidth limit of each link during the story.
 const linkRate = "4 Mbit/s"
 
@@ -266,8 +271,8 @@ func (s *stage) push(version int) (size int64) {
 	return size
 }
 
-// describeServing returns a sentence about how many registries serve a version under the tag name. It asks the
-// registries themselves, not the agents.
+// describeServing returns a sentence about how many registries serve a version of the sample image under
+// servedTag, which is the version's own tag or "stable". It asks the registries themselves, not the agents.
 func (s *stage) describeServing(servedTag string, version int) string {
 	want := s.digestAt(s.Sites[headquartersIndex], tag(version))
 	serving := 0

@@ -73,7 +73,8 @@ type resource struct {
 	onlyMetadata bool
 }
 
-// These are the resources that the reporter lists. Sources and appliers belong to Flux.
+// These are the resources that the reporter lists. The first two belong to Flux: a source fetches an artifact
+// with manifests from a registry, and an applier applies them to the cluster.
 var (
 	sourceResource = resource{
 		kind:     kindOCIRepository,

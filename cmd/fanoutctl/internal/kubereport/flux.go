@@ -35,6 +35,10 @@ var (
 // In Flux, a source (an OCIRepository) fetches the artifact, and an applier (a Kustomization or a HelmRelease)
 // applies its manifests. The artifact is healthy if the applier has applied it, and everything that the
 // applier has created is healthy.
+//
+// In this file, a revision is Flux's name for one version of an artifact, and a ref identifies an object of
+// Kubernetes. A verdict is healthy, starting (a rollout waits) or failing (it may be rolled back). An
+// observation is a verdict on one image or artifact.
 type fluxEvaluator struct {
 	now      time.Time
 	appliers []applier
@@ -110,6 +114,7 @@ func applierFromLabels(labels map[string]string) ref {
 // revisionDigest returns the digest in a revision of Flux, which has the form [TAG@]DIGEST. It returns "" if
 // there is none.
 func revisionDigest(revision string) string {
+	// digestOf needs the "@", which a revision without a tag lacks.
 	return cmp.Or(digestOf(revision), digestOf("@"+revision))
 }
 
@@ -165,7 +170,8 @@ func (e *fluxEvaluator) evaluate() (observations []observation) {
 			})
 		}
 
-		// The cluster may still have the manifests of earlier artifacts. They are only reported as present.
+		// The cluster may still have the manifests of earlier artifacts. They get the role Present, which says
+		// that they are there, but proves nothing about their health.
 		for _, digest := range []string{a.attemptedDigest(), a.appliedDigest()} {
 			if digest != "" {
 				outdated := starting("%s has not replaced these manifests yet", a.ref())
@@ -226,6 +232,7 @@ func (e *fluxEvaluator) evaluateApplier(a *applier, visited map[ref]bool) verdic
 	}
 
 	for _, obs := range e.observationsByApplier[a.ref()] {
+		// The role Present is that of a pod that proves nothing, such as one of an earlier template.
 		if obs.role != running.Present {
 			add(obs.verdict)
 		}
@@ -249,6 +256,7 @@ func (e *fluxEvaluator) ownVerdict(a *applier) (_ verdict, appliedAt time.Time) 
 	fetched := e.fetchedDigest(a)
 	hasUntriedArtifact := fetched != "" && fetched != a.attemptedDigest()
 	isBehind := hasUntriedArtifact || ready.ObservedGeneration != a.Metadata.Generation
+	// wasApplied is true if what the applier has last tried was applied, now or at an earlier interval.
 	wasApplied := a.appliedDigest() == a.attemptedDigest() && a.Status.ObservedGeneration == a.Metadata.Generation
 
 	// Ready is unknown for a short time whenever Flux applies the same revision again. That must not interrupt

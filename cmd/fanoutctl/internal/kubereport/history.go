@@ -25,6 +25,13 @@ const (
 // The checks in this file use the history to decide between two verdicts. A recent failure gives the verdict
 // "starting", which only makes a rollout wait. A failure that lasts or repeats gives the verdict "failing",
 // which can roll a release back.
+//
+// Failures that follow each other within the grace period form one incident. For example, with a grace period
+// of a minute, a container that crashes once is starting until it has run for a minute. If it keeps crashing
+// for a minute, it is failing. It is also failing if its image has three short incidents per pod within an
+// hour.
+//
+// A service here is a workload whose pods should keep running, unlike a Job. It is not a Kubernetes Service.
 type tracker struct {
 	grace     time.Duration // see DefaultGrace
 	histories map[ref]*history
@@ -36,16 +43,18 @@ func newTracker(grace time.Duration) *tracker {
 
 // history records what has happened to a workload since it got its current pod template.
 type history struct {
-	grace      time.Duration
-	templateID string // see workload.templateID
+	grace time.Duration
+	// templateID is a string that changes when the workload gets a new pod template.
+	templateID string
 
 	// lastSeen and previouslySeen are the times of the last two rounds in which the workload existed.
 	lastSeen, previouslySeen time.Time
 
 	// updateFinished is true once the update to this template has finished. It then stays true.
 	updateFinished bool
-	// unproven has the observations to report if the service is stopped or deleted now, before its images have
-	// proven healthy. It is set until the update has finished, and during an incident. Otherwise it is nil.
+	// unproven has the observations (verdicts on images) to report if the service is stopped or deleted now,
+	// before its images have proven healthy. It is set until the update has finished, and during an incident.
+	// Otherwise it is nil.
 	unproven []observation
 
 	// incidents has the incidents that are not over yet.
@@ -187,6 +196,7 @@ func (h *history) checkCrashes(ctr podContainer, podCount int, now time.Time) ve
 	inc.lastFailure = crash.FinishedAt
 	inc.lastSeen = now
 
+	// The container is down until now, unless it runs again.
 	downUntil := now
 	if currentRun != nil {
 		downUntil = crash.FinishedAt
@@ -201,9 +211,9 @@ func (h *history) checkCrashes(ctr podContainer, podCount int, now time.Time) ve
 	return starting("%s", reason)
 }
 
-// checkLostPods checks whether a workload has lost any of its ended pods, as pod.isLost defines it. The
-// verdict is starting for a grace period after the latest loss. It is failing if losses have continued for a
-// grace period.
+// checkLostPods checks whether a workload has lost any of its ended pods. A pod is lost if it should have kept
+// running, but has ended through its own fault, for example by filling a volume. The verdict is starting for a
+// grace period after the latest loss. It is failing if losses have continued for a grace period.
 func (h *history) checkLostPods(ended []*pod, now time.Time) verdict {
 	lost := slices.DeleteFunc(slices.Clone(ended), func(p *pod) bool { return !p.isLost(ended) })
 	if len(lost) == 0 {

@@ -7,6 +7,14 @@ import (
 	"github.com/fanout-io/fanout/internal/rules/running"
 )
 
+// This file evaluates the workloads that end: Jobs, CronJobs and pods without an owner. It returns
+// observations. Each is a verdict (healthy, starting or failing) on one image, with a role that says how the
+// image is used:
+//
+//   - Job: one run of a Job.
+//   - Scheduled: the template of a CronJob, which does not run now.
+//   - Present: the image is there, but its verdict proves nothing.
+
 // Kubernetes may keep a Job or a pod indefinitely after it has ended, although it no longer runs. So its
 // result is reported only for a limited time, which is longer for a failure.
 const (
@@ -34,8 +42,8 @@ func (c *controller) jobResult() (verdict, time.Time) {
 	return starting("%s has not completed", c.ref()), time.Time{}
 }
 
-// markSuperseded marks each ended Job of a CronJob as superseded, except for the Job that ended last. All
-// workloads must have a controller.
+// markSuperseded marks each ended Job of a CronJob as superseded, except for the Job that ended last. So only
+// the latest result of a CronJob is reported. All workloads must have a controller.
 func markSuperseded(workloads []*workload) {
 	lastEnd := map[ref]time.Time{} // by CronJob
 	for _, w := range workloads {
@@ -75,6 +83,7 @@ func (w *workload) evaluateJob(now time.Time) (observations []observation) {
 			}
 			return worse(w.history.checkStartError(ctr, now), result)
 		}
+		// The 0 leaves the pod out of the counts of ready and expected pods.
 		observations = append(observations, observePod(p, 0, check)...)
 	}
 
@@ -84,7 +93,8 @@ func (w *workload) evaluateJob(now time.Time) (observations []observation) {
 		observations[i].role = running.Job
 		observations[i].isHook = annotations.HelmHook != "" || annotations.ArgoHook != ""
 
-		// A running Job is starting, so each run of a CronJob would interrupt a soak if it had the role of a job.
+		// The verdict of a running Job is "starting", so each run of a CronJob would interrupt a soak if it
+		// had the role Job.
 		if isRunningForCronJob && !observations[i].isFailing() {
 			observations[i].role = running.Present
 		}

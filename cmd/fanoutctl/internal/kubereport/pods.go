@@ -7,6 +7,10 @@ import (
 	"time"
 )
 
+// This file interprets the status of single pods and containers. Its main task is to tell failures that an
+// image has caused from those that it has not, such as the reboot of a node, because only the former may roll a
+// release back. The checks return a verdict: healthy, starting (a rollout waits) or failing.
+
 const (
 	// minReadyDuration is how long a pod must have been ready to count as healthy. A pod without a readiness
 	// probe is ready even in the short time before its first crash.
@@ -39,8 +43,8 @@ func (p *pod) wasDisrupted() bool {
 // shouldKeepRunning reports whether the pod should keep running, which means that its restart policy is Always.
 func (p *pod) shouldKeepRunning() bool { return cmp.Or(p.Spec.RestartPolicy, "Always") == "Always" }
 
-// isLost reports whether an ended pod of a service has ended through its own fault, for example because it has
-// filled a volume. siblings are the ended pods of the same workload.
+// isLost reports whether an ended pod that should have kept running has ended through its own fault, for
+// example because it has filled a volume. siblings are the ended pods of the same workload.
 //
 // Kubernetes sets the condition DisruptionTarget on a pod that it ends for the sake of the node. Such a pod is
 // not lost, with one exception: if it is evicted and is itself the replacement of an evicted pod, the workload
@@ -92,8 +96,8 @@ func (p *pod) sandboxChangedAt() time.Time {
 	return p.Status.Conditions.get("PodReadyToStartContainers").LastTransitionTime
 }
 
-// checkReadiness returns healthy if the pod has been ready for minReadyTime, and at least for
-// minReadyDuration. Otherwise it returns a starting verdict.
+// checkReadiness returns healthy if the pod has been ready for minReadyDuration, and for workloadMinimum,
+// which is the minReadySeconds of its workload. Otherwise it returns a starting verdict.
 func (p *pod) checkReadiness(now time.Time, workloadMinimum time.Duration) verdict {
 	ready := p.Status.Conditions.get("Ready")
 	scheduled := p.Status.Conditions.get("PodScheduled")
@@ -211,8 +215,8 @@ func (c podContainer) endedWithNode(end *termination) bool {
 	return wasLost || c.pod.sandboxChangedAt().Sub(end.FinishedAt) > statusLag
 }
 
-// checkLostReadiness returns a failing verdict for a container that was ready, but has not been ready for the
-// time limit. Otherwise it returns healthy.
+// checkLostReadiness returns a failing verdict for a container that has not been ready for the duration limit,
+// and that either was ready before or is in a crash loop. Otherwise it returns healthy.
 //
 // It reads the condition ContainersReady, and so ignores a node that is down: that changes only the condition
 // Ready of the node's pods.

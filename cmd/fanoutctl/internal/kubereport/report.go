@@ -16,6 +16,10 @@ import (
 	"github.com/fanout-io/fanout/internal/rules/running"
 )
 
+// This file builds the report of one round. Each check of a pod or a container returns a verdict. An
+// observation ties a verdict to an image and to the workload that uses it. buildReport collects the
+// observations of all workloads, and merges those of the same image into one entry with the worst verdict.
+
 // verdict is the result of a check: a state, and the reason for it.
 //
 // A failing image can roll back a release everywhere, while a starting image only makes a wave wait. So the
@@ -87,7 +91,12 @@ type observation struct {
 	// ready and total are the numbers of ready and of expected pods that this observation adds to the image's counts.
 	ready, total uint32
 
-	// workload is the workload that uses the image, and role is how it uses it. The zero role is running.Service.
+	// workload is the workload that uses the image, and role is how it uses it:
+	//
+	//   - running.Service, the zero value: its pods should keep running.
+	//   - running.Job: it is one run of a Job.
+	//   - running.Scheduled or running.Stopped: only a pod template names the image.
+	//   - running.Present: the image is there but proves nothing, as in a pod of an earlier template.
 	workload ref
 	role     catalogv1.WorkloadRole
 	// isHook is true for a Job that Helm or Argo CD runs as a step of an installation.
@@ -121,7 +130,8 @@ func (t *tracker) buildReport(all *objects, now time.Time) *adminv1.ReportCluste
 		observations = append(observations, w.observations...)
 	}
 
-	// Flux's artifacts come last, since their verdicts depend on the observations of the workloads.
+	// Add the workloads that were deleted before they became healthy, and the CronJobs. Flux's artifacts come
+	// last, since their verdicts depend on the observations of the workloads.
 	observations = append(observations, t.endRound(now)...)
 	observations = append(observations, evaluateCronJobs(all.cronJobs)...)
 	observations = append(observations, newFluxEvaluator(all, workloads, now).evaluate()...)
@@ -194,8 +204,8 @@ func reportEntries(observations []observation) (report []*adminv1.ReportedImage)
 			entry.LastLoss = timestamppb.New(obs.lastLoss)
 		}
 
-		// An entry that the site would reject gets a placeholder for its name, or is dropped if it has no
-		// digest.
+		// If the site would reject the entry, it gets a placeholder for its name. Without a digest, nothing
+		// would then identify the image, so it is dropped.
 		if _, err := running.ReadImage(entry); err != nil {
 			if entry.Digest == "" {
 				continue
