@@ -49,7 +49,8 @@ func (a *app) finishRestore(ctx context.Context, c *client.Client, flags *finish
 		// The agent refuses to finish while the old headquarters answers, or while a group that is required has not
 		// answered. The report then explains the error, and there is no point in asking.
 		lacksGroups := len(report.GetMissing()) > 0 && !flags.order.SkipOffline
-		willRefuse := report.GetFormer() != "" || lacksGroups
+		oldHeadquartersAnswers := report.GetFormer() != ""
+		willRefuse := oldHeadquartersAnswers || lacksGroups
 		if willRefuse || !flags.yes {
 			fmt.Fprint(a.stderr, a.textOf(restored.Of(report), a.stderrCaps))
 		}

@@ -77,7 +77,8 @@ this agent knows itself, and the exit code is 1.`,
 							"connect to an agent of %[2]s.\n", screen.Clean(groups[0].Group), screen.Clean(req.GetGroup()))
 					}
 
-					return errors.Join(show(displayed), partialAnswerError(watch, r.GetNoRoot()))
+					noLeaderReason := r.GetNoRoot()
+					return errors.Join(show(displayed), partialAnswerError(watch, noLeaderReason))
 				}
 				// If no group is given and the user may view only one region, retryInRegion asks for that
 				// region.

@@ -172,7 +172,8 @@ func (d *lostImages) reasonToSpare(ctx context.Context, c *client.Client, ref st
 	if err != nil {
 		return "", err
 	}
-	if where.GetNoRoot() != "" {
+	hasLeader := where.GetNoRoot() == ""
+	if !hasLeader {
 		return "", &advice.Error{What: "headquarters has no leader, so it can't ask the sites", Hint: "Try again later."}
 	}
 

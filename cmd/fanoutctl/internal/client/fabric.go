@@ -32,7 +32,8 @@ type Fabric struct{ Agent *Client }
 func (f Fabric) Tree(ctx context.Context) (tree *adminv1.TreeResponse, err error) {
 	err = ReceiveEach(ctx, ResponseTimeout, f.Agent.Tree, &adminv1.TreeRequest{}, func(r *adminv1.TreeResponse) error {
 		tree = r
-		return PartialAnswerError(r.GetNoRoot())
+		noLeaderReason := r.GetNoRoot()
+		return PartialAnswerError(noLeaderReason)
 	})
 	return tree, err
 }
