@@ -9,7 +9,10 @@ const freshWait = 10 * time.Second
 
 // Order has the facts that decide whether a tag, whose content has arrived at the site, must wait for older
 // tags. Retention rules of registries keep the images that were pushed last, so a site puts the tags of a
-// repository oldest first.
+// repository oldest first. For example, app:2 waits for app:1, even if its content has arrived first.
+//
+// A "fresh push" is a new image that was published while the site was following the catalog. All other images
+// are the site's backlog.
 type Order struct {
 	// Behind means that an older tag of the repository is still being delivered, or may be.
 	Behind bool
@@ -18,13 +21,13 @@ type Order struct {
 	// Fresh means that the tag was pushed while the site was following the catalog, so it is not part of a
 	// backlog. OldestFresh is the same for the oldest tag that is still being delivered.
 	Fresh, OldestFresh bool
-	// Pending is how long the site has had the record.
+	// Pending is how long ago the site received this tag's record.
 	Pending time.Duration
 }
 
-// Waits reports whether the tag must wait for older tags, and for how long at most. If maxWait is 0, it waits
-// until they are put. An urgent image never waits. A fresh push waits only briefly for other fresh pushes, and
-// not at all for a backlog.
+// Waits reports whether the tag must wait for older tags, and for how long at most. If waits is true and
+// maxWait is 0, the tag waits without a limit, until the older tags are put. An urgent image never waits. A
+// fresh push waits only briefly for other fresh pushes, and not at all for a backlog.
 func (o Order) Waits() (waits bool, maxWait time.Duration) {
 	if !o.Behind || o.Urgent {
 		return false, 0
@@ -38,14 +41,17 @@ func (o Order) Waits() (waits bool, maxWait time.Duration) {
 	return true, freshWait - o.Pending
 }
 
-// Successor describes what replaces an image while that image is being delivered: a new record of its ref, or
-// the newer images that subscribe.keep prefers.
+// Successor describes what replaces an image while that image is being delivered. That is a new record of the
+// same ref, or newer tags that take its place because the setting subscribe.keep limits the number of tags.
+//
+// For example, app:latest is pushed again while a site is still fetching the earlier push. Interrupts decides
+// whether the site finishes that delivery first.
 type Successor struct {
 	// SameImage means that the successor makes the tag point to the same image as the record that is being
 	// delivered.
 	SameImage bool
-	// Ahead means that the delivery only fetches an image, and does not move the tag yet. StillNeeded means
-	// that the new record needs that image, too.
+	// Ahead describes the running delivery: it fetches an image ahead of time, and does not move the tag.
+	// StillNeeded means that the new record still needs the image that the delivery is fetching.
 	Ahead, StillNeeded bool
 	// Outranks means that the new record is urgent, or has a higher priority than the delivery.
 	Outranks bool
@@ -56,9 +62,10 @@ type Successor struct {
 	Sooner bool
 }
 
-// Interrupts reports whether the delivery must end. A delivery continues as long as it is the quickest way to
-// a newer image than the site has. Otherwise, a slow site would never complete any image while pushes keep
-// coming.
+// Interrupts reports whether the running delivery must end. A delivery that moves the tag continues as long as
+// it is the quickest way to a newer image than the site has. Otherwise, a slow site would never complete any
+// image while pushes keep coming. A delivery that only fetches ahead continues only if SameImage and
+// StillNeeded are both true.
 func (s Successor) Interrupts() bool {
 	if s.SameImage {
 		return s.Ahead && !s.StillNeeded

@@ -13,13 +13,15 @@ import (
 )
 
 // maxManifests is the maximum number of manifests in the closure of a record. The closure consists of the
-// record's target, its referrers, and all manifests that these list, directly or indirectly.
+// record's target (the manifest to which the tag must point), its referrers (such as signatures), and all
+// manifests that these list, directly or indirectly.
 const maxManifests = 1 << 16
 
 var (
-	// ErrNotLive means that a plan was requested for a record without a target.
+	// ErrNotLive means that a plan was requested for a record that is a deletion, or has no target.
 	ErrNotLive = errors.New("record shows nothing")
-	// ErrMalformed means that the manifests of a record contradict each other.
+	// ErrMalformed means that the manifests of a record contradict each other, name an invalid blob, or are
+	// too many.
 	ErrMalformed = errors.New("malformed closure")
 )
 
@@ -80,8 +82,8 @@ const (
 	FetchBlob
 	// PutManifest uploads a manifest by digest.
 	PutManifest
-	// PutReferrer uploads a manifest by digest and, if the registry has no referrers API, adds it to the
-	// fallback index of its subject.
+	// PutReferrer uploads a manifest by digest. If the registry has no referrers API, it also adds the
+	// manifest to the index that lists the referrers of its subject under a special tag.
 	PutReferrer
 	// PutTag uploads the target with the tag.
 	PutTag
@@ -129,11 +131,14 @@ type Plan struct {
 	BytesToFetch int64
 }
 
-// NewPlan returns the plan that makes a ref match a live record. manifests has the available manifests by
-// digest.
+// NewPlan returns the plan that makes a ref match a record. It returns ErrNotLive if the record is a deletion
+// or has no target. manifests contains the manifests that the caller has read so far, by digest. These are
+// called "available".
 //
-// A manifest that is not available counts as complete if the registry has it, except for the record's target.
-// If the plan needs other manifests, NewPlan returns an error that wraps a *MissingError with all of them.
+// If a manifest is not available but the registry has it, the plan assumes that the registry has its content,
+// too. The record's target must always be available. If the plan needs more manifests, NewPlan returns an
+// error that wraps a *MissingError with their digests. These may list further manifests, so the caller may
+// need several rounds.
 func NewPlan(ref catalog.Ref, rec *catalogv1.Record, manifests map[string]Manifest, have Have) (Plan, error) {
 	target := rec.GetTarget().GetDigest()
 	if rec.GetDeleted() || target == "" {

@@ -6,17 +6,22 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// This file has the rules that Decide applies in shadow mode. They use the three sides of Merge: Ours is the
+// tag in this site's registry, Theirs is the catalog's record, and Base is the digest that this site has
+// stored as the last one that it delivered or published.
+//
 // In shadow mode, another tool, such as Harbor's replication, fills the registries. Pushes to headquarters are
 // still published, so that the sites below have records to compare with. Changes that the agent would make in
 // a registry are only reported.
 //
-// Below headquarters, no state is stored. At headquarters, the state after a publication is stored as usual.
+// Below headquarters, no base is stored. At headquarters, the base is stored after a publication, as usual.
 // But a change that may come from Harbor's replication or from a backup counts neither as a push nor as a
-// deletion, and the stored state is then forgotten. So when the mode ends, the changes that others have made
-// meanwhile are neither drift nor conflicts.
+// deletion, and the base is then forgotten. So when the mode ends, the changes that others have made meanwhile
+// are neither drift nor conflicts.
 
-// recallUnseenDeletion handles a deletion that the registry has reported, although this site never stored that
-// the tag matched the record. The step Recall stores that base, so that Merge then detects the deletion, too.
+// recallUnseenDeletion handles a tag that was deleted at headquarters before this site had stored the record's
+// image as its base. Without that base, Merge can't tell a deleted tag from one that has not arrived yet. If
+// the registry has reported the deletion, the step Recall makes the caller store the base and decide again.
 func (d *decider) recallUnseenDeletion() {
 	isMissing := d.Ours.Digest == "" && catalog.TagDigest(d.Theirs) != ""
 	if d.Place != Headquarters || !isMissing || d.Deletion.GetRestore() {
@@ -24,6 +29,9 @@ func (d *decider) recallUnseenDeletion() {
 	}
 
 	isUnseen := d.BaseRevision < d.Theirs.GetRevision()
+
+	// Own means that the record was published from this registry's storage, so the registry has had its image.
+	// ImageDeleted means that the report of the deletion names that image.
 	ownTagDeleted := d.DeletionReported && d.Own
 	isReported := d.ImageDeleted || ownTagDeleted
 	if isUnseen && isReported {
@@ -49,25 +57,32 @@ func (d *decider) watchUnlessPublishing() {
 }
 
 // requireUserChange lets a deletion, or the push of an older image, be published only if it certainly comes
-// from a user. A restored backup and Harbor's replication look the same, since both bring back an earlier
-// state.
+// from a user. A restored backup and Harbor's replication can look like such a change, since both bring back
+// an earlier state. Only verdicts that publish reach this rule.
 func (d *decider) requireUserChange() {
 	isGone := d.Ours.Digest == ""
+
+	// Deletion is the catalog's entry for a deletion of the tag at this site. DeletionReported means that the
+	// registry has reported one.
 	isKnownDeletion := d.Deletion != nil || d.DeletionReported
 
-	// Each case that returns keeps the verdict. The other cases reject it.
+	// Each case that returns keeps the verdict. The other cases continue below the switch, which replaces it.
 	switch {
 	case !isGone && !slices.Contains(d.Theirs.GetHistory(), d.Ours.Digest):
-		return // the image is new
+		// The tag points to an image that is not among the record's earlier targets, so it is a new push.
+		return
 	case d.Deletion.GetRestore():
 		// An operator wants the tag back.
 	case isGone && isKnownDeletion:
-		return // a deletion is listed only after it has passed this check
+		// The registry has reported the deletion, or the catalog lists it, which happens only after it has
+		// passed this check.
+		return
 	case !d.Own:
 		// The record comes from another registry, so this one may just be behind.
 	case !isGone && d.PushedAt.After(d.Theirs.GetPublishedAt().AsTime()):
 		return // the older image was pushed again
 	default:
+		// If the question is not answered yet, ask makes the caller answer it and decide again.
 		if byUser, answered := d.ask(ChangedByUser); byUser || !answered {
 			return
 		}

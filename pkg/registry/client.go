@@ -45,7 +45,9 @@ const (
 // MaxEntries is the maximum number of entries in one manifest.
 const MaxEntries = registry.MaxEntries
 
-// These are the repositories that agents use for their own purposes, by their names at headquarters.
+// These are the repositories that agents use for their own purposes, by their names at headquarters. They
+// contain, in this order, the markers (see [MarkerTag]), the test pushes that check a registry, and hold tags
+// (see [IsHoldTag]).
 const (
 	MarkerRepository  = registry.MarkerRepository
 	ScratchRepository = registry.ScratchRepository
@@ -130,7 +132,8 @@ var (
 	ErrInvalid            = registry.ErrInvalid
 )
 
-// ErrNoList means that the fallback tag of a manifest points to something other than a list of referrers.
+// ErrNoList means that the fallback tag of a manifest (see [FallbackTag]) points to something other than a
+// list of referrers.
 var ErrNoList = registry.ErrNoList
 
 // ErrEvent means that an event of a webhook has an invalid name.
@@ -206,7 +209,7 @@ type TokenServiceError = registry.TokenServiceError
 // VisitFunc is called for a manifest after all its children.
 type VisitFunc = registry.VisitFunc
 
-// Collect returns the Closure of the manifest root. It reads the manifests with get.
+// Collect returns the Closure of the manifest that root describes. It reads the manifests with get.
 func Collect(ctx context.Context, get GetFunc, root *Descriptor) (Closure, error) {
 	return registry.Collect(ctx, get, root)
 }

@@ -59,11 +59,11 @@ type EmbeddedConfig struct {
 	// not block.
 	WhyMissing func(repo, tag string) string
 
-	// Missing, if set, may serve content that the registry lacks. It is asked before WhyMissing. Only the
-	// agent can implement it.
+	// Missing, if set, provides content that a client pulls and the registry lacks. It is asked before
+	// WhyMissing. Its type is internal, so only the agent can implement it.
 	Missing registry.Missing
-	// Forget, if set, is called before a collection removes content from a repository. If it fails, the
-	// collection ends.
+	// Forget, if set, is called before a collection removes content from a repository, so that the caller can
+	// drop these digests from its caches. If it fails, the collection ends.
 	Forget func(repo string, digests ...string) error
 
 	// Collected, if set, is called with the result of each collection.

@@ -31,7 +31,8 @@ func (e *Registry) admit(next http.Handler) http.Handler {
 			ReadCloser: r.Body,
 			remaining:  r.ContentLength,
 			admit: func(bytes int64) error {
-				// Admit may call Reclaim, which must not remove this upload.
+				// Admit may free space with Reclaim, which must not remove this upload. So record it as a
+				// write of an unfinished push. The first request of an upload has no ID yet.
 				if !inProcess && uploadID.MatchString(id) {
 					e.collector.pushes.record(repo, id, true)
 				}
@@ -47,6 +48,7 @@ func (e *Registry) admit(next http.Handler) http.Handler {
 			return
 		}
 
+		// The upload is refused, so Reclaim may remove what it has written.
 		e.collector.pushes.forget(repo, id)
 		// Read the rest of the body, or a client that is still sending would only see a broken connection.
 		_, _ = io.Copy(io.Discard, r.Body)

@@ -54,8 +54,9 @@ type gate struct {
 	users *files.Reloaded[*htpasswd.Users]
 	// pulls is Config.Pulls, and may be nil.
 	pulls func() *Pulls
-	// isProbe reports whether a request pulls the probe image (see serveProbe), and is therefore exempt from the
-	// rules of its repository. The probe's guarded tags are not exempt.
+	// isProbe reports whether a request pulls the probe, an empty image with which a node tests where its
+	// pulls go. Such a request is exempt from the rules of its repository. isProbe is false for probe tags
+	// that end in ".guarded", which need the same login as other images.
 	isProbe func(*http.Request) bool
 
 	env    *env.Env
@@ -152,8 +153,9 @@ var (
 // clients in this process are always allowed.
 func (g *gate) wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// Get the rules even for a client in this process, which must not put an image before the rules for
-		// that image are stored.
+		// Get the rules even for a client in this process, although it is not checked. The call of
+		// Config.Pulls must come first, because that client must not put an image before the rules for that
+		// image are stored.
 		rules := g.currentRules()
 		if isInProcess(r.Context()) {
 			next.ServeHTTP(w, r)
@@ -213,7 +215,8 @@ func (g *gate) issuesTokens(rules *pullRules) bool {
 	return g.checksPasswords(rules) && g.allowsAnonymousPull()
 }
 
-// authorize identifies the client of a request. If the request is not allowed, the error is the reason.
+// authorize identifies the client of a request. If the request is not allowed, the error is the reason. A
+// request that anybody may send usually returns the zero client, whatever its credentials are.
 func (g *gate) authorize(r *http.Request, rules *pullRules) (client, error) {
 	repo := rawRepositoryOf(r)
 	push := isPush(r)
@@ -222,7 +225,8 @@ func (g *gate) authorize(r *http.Request, rules *pullRules) (client, error) {
 	authAllowsAnybody := g.isOpen || isAnonymousPull
 	isAllowedAnonymously := !repoNeedsLogin && authAllowsAnybody
 
-	// A node's login is checked even before any repository needs it, so that a wrong login is found in time.
+	// A node that always sends its own login marks its requests with NodeLoginHeader. That login is checked at
+	// /v2/ even before any repository needs it, so that a wrong login is found in time.
 	testsNodeLogin := r.URL.Path == "/v2/" && r.Header.Get(probe.NodeLoginHeader) != "" && len(rules.Accounts) > 0
 	if name, password, ok := r.BasicAuth(); ok && testsNodeLogin {
 		caller, _, err := g.verifyPassword(r.Context(), rules, name, password)
@@ -236,6 +240,8 @@ func (g *gate) authorize(r *http.Request, rules *pullRules) (client, error) {
 		return client{}, nil
 	}
 
+	// Try the password or the token first, and then the certificate. A pull account counts only if neither
+	// identifies a user.
 	caller, err := g.authenticate(r, rules)
 	if caller.isUser || err != nil {
 		return caller, err
@@ -258,6 +264,9 @@ func (g *gate) authorize(r *http.Request, rules *pullRules) (client, error) {
 		}
 		return caller, nil
 	}
+
+	// The request names no repository. Without a token it is refused, so that the challenge tells the client
+	// how to log in.
 	if isAllowedAnonymously && caller.hasAnonymousToken {
 		return caller, nil
 	}

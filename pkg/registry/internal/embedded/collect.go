@@ -16,7 +16,7 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 )
 
-// errCollecting means that another process is collecting garbage in the same storage.
+// errCollecting means that another collection, usually of another process, is running in the same storage.
 var errCollecting = errors.New("another registry with the same folder is collecting garbage")
 
 // Collection is the result of one garbage collection.
@@ -40,12 +40,17 @@ func (c *Collection) add(other Collection) {
 }
 
 // collector is the garbage collector. It removes the content that nothing needs and that was not used during
-// the grace period. The registry serves requests meanwhile: the comment of usage explains why that is safe.
+// the grace period. The "cutoff" of a collection is the time before which content must have been last used to
+// be removed.
 //
 // The storage has each blob once, and a repository has a link, which is a small file, to each of its blobs and
 // manifests. The collector works on one repository after another. In each, it removes the manifests before the
 // links to their blobs. At the end, it removes the blobs to which no repository links. So the storage is
 // consistent whenever the collector is interrupted.
+//
+// The registry serves requests meanwhile. That is safe because a request first sets the modification time of
+// each object (a blob or a link) on which it relies, and moveAndRemove checks that time again before the
+// object is gone.
 type collector struct {
 	*usage
 	// dir is the directory of the embedded registry.
@@ -55,7 +60,8 @@ type collector struct {
 
 	// keep returns the digests that must stay in a repository although no tag needs them. It may be nil.
 	keep func(repo string) (map[string]bool, error)
-	// forget is called before content is removed from a repository. It may be nil.
+	// forget is called before content is removed from a repository, so that caches can drop the digests. It
+	// may be nil.
 	forget func(repo string, digests ...string) error
 
 	// keepPrevious returns how long a manifest stays after a tag has moved away from it. It may be nil.
@@ -88,7 +94,8 @@ func (c *collector) atStep(op string) error {
 }
 
 // run collects garbage once. If a repository is unreadable, run continues with the others and returns the
-// error at the end. It returns errCollecting if another process is collecting.
+// error at the end. It stops at once with errRemoving or errKeepUnknown. It returns errCollecting if another
+// collection of the same storage is running.
 func (c *collector) run(ctx context.Context) (sum Collection, err error) {
 	// The times of files mean nothing while the machine's clock may be wrong.
 	if c.env.ClockDoubt() != nil {
@@ -110,6 +117,9 @@ func (c *collector) run(ctx context.Context) (sum Collection, err error) {
 	if err != nil {
 		return sum, fmt.Errorf("listing repositories: %w", err)
 	}
+
+	// Repair the links for SHA-512 digests first, because the collection may remove the intact links that a
+	// repair needs. The links for the digests in unrepaired must stay.
 	unrepaired := c.repairLongLinks(repos)
 
 	var errs []error
@@ -137,8 +147,8 @@ func (c *collector) run(ctx context.Context) (sum Collection, err error) {
 	return sum, errors.Join(append(errs, err)...)
 }
 
-// errRemoving marks an error that ends the whole collection, since a file may have been moved aside and not
-// restored.
+// errRemoving marks an error during a removal, or from Config.Forget just before it. It ends the whole
+// collection, since a file may have been moved aside and not restored.
 var errRemoving = errors.New("removing unneeded content")
 
 // errKeepUnknown marks an error that ends the collection, since the collector cannot determine which content
@@ -243,6 +253,8 @@ func (c *collector) readReferences(digest string) (references, error) {
 		return refs, fmt.Errorf("manifest %s: %w", digest, err)
 	}
 
+	// A referrer may name this manifest by its SHA-512 digest, or by the half of that digest that fits into a
+	// tag.
 	long, half := digests.SHA512Names(content)
 	refs.aliases = []string{long, half}
 	return refs, nil
@@ -281,6 +293,7 @@ func (c *collector) moveAndRemove(dir, stampFile string, cutoff time.Time) (remo
 		return false, err
 	}
 
+	// "take", "judge" and "remove" are the tests' names for the move, the second check, and the removal.
 	if err := c.atStep("take"); err != nil {
 		return false, err
 	}

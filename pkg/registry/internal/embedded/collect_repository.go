@@ -22,14 +22,23 @@ type tagLink struct {
 	movedAt      time.Time
 }
 
-// repositoryView is the state of a repository at the beginning of its collection, and the result of marking it.
+// repositoryView is the state of a repository at the beginning of its collection, and the result of marking
+// it.
+//
+// The storage has each blob once. A repository consists of links, which are small files: one for each manifest
+// (the distribution registry calls these "revisions"), one for each blob ("layers", including configs), and
+// one for each tag. Collecting a repository removes only links. collectBlobs then removes the blobs that have
+// none.
+//
+// In this file, cutoff is the beginning of the grace period: nothing that was used at or after it is removed.
 type repositoryView struct {
 	collector *collector
 	repo      string
 
 	// revisions contains the digests of the repository's manifests, each with the time of its last use.
 	revisions map[string]time.Time
-	// deletedManifests are the digests of deleted manifests whose directories still exist.
+	// deletedManifests are the digests of manifests that were deleted before the cutoff, and whose directories
+	// still exist.
 	deletedManifests []string
 	tags             []tagLink
 
@@ -40,8 +49,8 @@ type repositoryView struct {
 }
 
 // collectRepository collects the garbage of one repository by mark and sweep. It marks the manifests that must
-// stay, and removes the other manifests and then the links to blobs that no manifest needs. It removes nothing
-// that was used at or after the cutoff, and none of the links in unrepaired (see repairLongLinks).
+// stay, and removes the other manifests and then the links to blobs that no manifest needs. unrepaired
+// contains the SHA-512 digests whose links repairLongLinks could not repair. Their links stay.
 func (c *collector) collectRepository(ctx context.Context, repo string, unrepaired map[string]bool,
 	cutoff time.Time) (sum Collection, err error) {
 	view := &repositoryView{collector: c, repo: repo, references: map[string]references{}, kept: map[string]bool{}}
@@ -56,6 +65,7 @@ func (c *collector) collectRepository(ctx context.Context, repo string, unrepair
 		}
 	}
 
+	// The images to which tags pointed until recently stay, too.
 	if err := view.eachPrevious(func(image entry) error { return view.markKept(image.digest) }); err != nil {
 		return sum, err
 	}
@@ -119,12 +129,13 @@ func (v *repositoryView) read(cutoff time.Time) error {
 	return nil
 }
 
-// mark marks the manifests that must stay: the targets of tags, the digests in needed, and the manifests that
-// were used at or after the cutoff. It also marks all content below a marked manifest, and its referrers, such
-// as signatures.
+// mark marks the manifests that must stay: the targets of tags, the digests in keepDigests, and the manifests
+// that were used at or after the cutoff. It also marks all content below a marked manifest, and its referrers,
+// such as signatures.
 //
-// A fallback tag points to the list of a manifest's referrers. Unless it has moved recently, it stays only if
-// that manifest, its subject, stays. mark returns the fallback tags that do not stay.
+// A fallback tag, sha256-HEX, points to the list of the referrers of the manifest with that digest, its
+// subject. Unless the tag has moved since the cutoff, it stays only if its subject stays. mark returns the
+// fallback tags that do not stay.
 func (v *repositoryView) mark(keepDigests map[string]bool, cutoff time.Time) (fallbackTags []tagLink, err error) {
 	for _, t := range v.tags {
 		_, isFallback := oci.IsFallbackTag(t.name)
@@ -214,6 +225,7 @@ func (v *repositoryView) markKept(manifest string) error {
 		if err != nil {
 			return err
 		}
+		// Referrers may name the manifest by its aliases, which are the forms of its SHA-512 digest.
 		for _, alias := range refs.aliases {
 			v.kept[alias] = true
 		}
@@ -284,7 +296,8 @@ func (v *repositoryView) forget(digests []string) error {
 	return nil
 }
 
-// pruneTagHistory removes the manifests that no longer exist from the history of each tag.
+// pruneTagHistory removes the manifests that no longer exist from the history of each tag. That history is a
+// directory with a link to each manifest to which the tag has pointed.
 func (v *repositoryView) pruneTagHistory(cutoff time.Time) error {
 	for _, t := range v.tags {
 		historyDir := v.collector.historyPath(v.repo, t.name)
@@ -309,9 +322,11 @@ func (v *repositoryView) pruneTagHistory(cutoff time.Time) error {
 }
 
 // removeLayers removes the links to the blobs that no manifest of the repository refers to, and returns their
-// number. It lists the manifests again, because some that were selected for removal may have been used and
-// kept in the meantime. A manifest that is put after this listing is safe too, since its put renews the blobs
-// to which it refers.
+// number. The links for keepDigests and unrepaired stay.
+//
+// It lists the manifests again, because some that were selected for removal may have been used and kept in the
+// meantime. A manifest that is put after this listing is safe too, since its put marks the blobs to which it
+// refers as used.
 func (v *repositoryView) removeLayers(ctx context.Context, keepDigests, unrepaired map[string]bool,
 	cutoff time.Time) (n int, err error) {
 	manifests, err := listEntries(v.collector.revisionsPath(v.repo), linkFile)
@@ -339,10 +354,14 @@ func (v *repositoryView) removeLayers(ctx context.Context, keepDigests, unrepair
 		return 0, err
 	}
 
-	// The registry finds a blob that is requested by its SHA-512 digest through the link by SHA-256. So that link must
-	// stay as long as the link by SHA-512 (the "long link") does. In descending order, long links are removed first.
+	// The registry finds a blob that is requested by its SHA-512 digest through the link by SHA-256. So that
+	// link must stay as long as the link by SHA-512 (the "long link") does. In descending order, long links
+	// are removed first.
 	slices.SortStableFunc(layers, func(a, b entry) int { return strings.Compare(b.digest, a.digest) })
 	mustStay := func(l entry) bool { return referenced[l.digest] || keepDigests[l.digest] || !l.lastUsed.Before(cutoff) }
+
+	// Keep the link by SHA-256 for each long link that stays. An "unresolved" long link does not contain the
+	// SHA-256 digest, so resolveByContent must look for its blob among those that are about to be removed.
 	unresolved := map[string]bool{}
 	for _, l := range layers {
 		if !digests.IsSHA512(l.digest) || !l.exists || !mustStay(l) {

@@ -80,11 +80,13 @@ type Registry struct {
 	cfg Config
 	ln  net.Listener
 	log *slog.Logger
-	// secret signs the state of uploads. The key for tokens is derived from it.
+	// secret signs the state of an upload, which the distribution registry passes to the client in the
+	// upload's URL. The key for tokens is derived from it.
 	secret string
 
 	collector *collector
-	gate      *gate
+	// gate decides which clients may do what.
+	gate *gate
 	// inProcess is the listener for clients in this process.
 	inProcess *memoryListener
 }

@@ -11,7 +11,8 @@ import (
 	"github.com/fanout-io/fanout/internal/registry/oci"
 )
 
-// This file removes damaged files when a request runs into them.
+// This file removes damaged files when a request runs into them. A link file is a small file that contains a
+// digest, and records that a repository has a blob or a manifest, or where a tag points.
 //
 // The registry replaces its files atomically. So a link file that contains no digest, or a manifest that does
 // not match its digest, cannot be a write in progress. It is damage, for example from a power cut, and the
@@ -58,6 +59,8 @@ func (e *Registry) healReference(ctx context.Context, repo, reference string) {
 		return
 	}
 
+	// The digest may belong to a blob or to a manifest, so check both links. The content is checked only if
+	// the repository has an intact link to it as a manifest.
 	u.dropBadLink(filepath.Join(u.layerPath(repo, reference), linkFile))
 	if u.dropBadLink(filepath.Join(u.revisionPath(repo, reference), linkFile)) == "" {
 		return

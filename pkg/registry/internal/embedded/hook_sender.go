@@ -22,7 +22,7 @@ const (
 	// hookQueueSize is the number of notifications that may wait. Further ones are dropped.
 	hookQueueSize   = 1024
 	maxHookAttempts = 5
-	// hookTimeout limits one attempt.
+	// hookTimeout limits one attempt over HTTP.
 	hookTimeout = 5 * time.Second
 	// hookRetryDelay is the pause after the first failed attempt. It grows with the square of the attempts.
 	hookRetryDelay = 200 * time.Millisecond

@@ -54,8 +54,11 @@ func (g *gate) authenticate(r *http.Request, rules *pullRules) (client, error) {
 }
 
 // verifyPassword checks a name and a password, and returns the client and the stored hash that the password
-// matches. A user and a pull account may have the same name. The password then decides which of them has
-// logged in.
+// matches. It returns errPassword if there is no such hash.
+//
+// A user of the htpasswd file and a pull account may have the same name. The password then decides which of
+// them has logged in. An unknown name is checked against the users, or against the accounts if there is no
+// htpasswd file.
 func (g *gate) verifyPassword(ctx context.Context, rules *pullRules, name, password string) (_ client, hash []byte, err error) {
 	isAccount := rules.accounts.Has(name)
 	if g.users != nil {
@@ -86,7 +89,8 @@ func (g *gate) refuse(w http.ResponseWriter, r *http.Request, rules *pullRules, 
 	pullAccountHelps := rules.restrictsPulls() && !isWrite
 	passwordHelps := g.users != nil || pullAccountHelps
 
-	// If a node's own login does not suffice, a challenge makes its runtime try the pull secret of the pod.
+	// A pull account that may not read the repository normally gets a final 403. But NodeLoginHeader marks a
+	// node that has sent its own login, and a challenge makes its runtime try the pull secret of the pod.
 	mayHavePodSecret := r.Header.Get(probe.NodeLoginHeader) != ""
 	isFinallyOutOfScope := errors.Is(err, errAccountScope) && !mayHavePodSecret
 
@@ -101,6 +105,7 @@ func (g *gate) refuse(w http.ResponseWriter, r *http.Request, rules *pullRules, 
 		status = http.StatusForbidden
 		code = "DENIED"
 	case g.issuesTokens(rules) && expectsToken(r):
+		// The challenge contains this registry's address, whose port a proxy may have dropped from the request.
 		if shouldAskForPort(r) {
 			askForPort(w, r)
 			return

@@ -64,6 +64,7 @@ func (e *Registry) answerMisses(next http.Handler) http.Handler {
 // answerManifest responds to the pull of a manifest that the registry lacks, with the manifest from
 // Config.Missing or with the reason for its absence. It returns false, and writes nothing, if it has neither.
 func (e *Registry) answerManifest(w http.ResponseWriter, r *http.Request, repo, reference string) bool {
+	// miss has no reason unless the error of Config.Missing contains one.
 	miss := &registry.Miss{}
 	if e.cfg.Missing != nil {
 		m, err := e.cfg.Missing.Manifest(r.Context(), repo, reference)
@@ -82,6 +83,7 @@ func (e *Registry) answerManifest(w http.ResponseWriter, r *http.Request, repo, 
 		return false
 	}
 
+	// containerd would not print the reason from the body of the response.
 	if resolvesAtMirror(r) {
 		if written := writeStatusLine(w, miss.Reason); written {
 			return true
@@ -144,6 +146,7 @@ func resolvesAtMirror(r *http.Request) bool {
 
 	isDocker := strings.HasPrefix(agent, "docker/") && strings.Contains(agent, " containerd-client/")
 	usesContainerd := isDocker || strings.HasPrefix(agent, "containerd/")
+	// containerd names the original registry in the parameter ns when it asks a mirror.
 	asksMirror := r.Method == http.MethodHead && r.URL.Query().Has("ns")
 	// Before a push, both clients accept only the media type that they push.
 	isPull := strings.Contains(accept, "oci.image.manifest") && strings.Contains(accept, "oci.image.index")

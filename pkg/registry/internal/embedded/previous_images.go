@@ -34,6 +34,8 @@ func (v *repositoryView) eachPrevious(visit func(entry) error) error {
 		return nil
 	}
 
+	// Believed is the current time, except that it stands still while the machine's clock may be wrong. So a
+	// jump of the clock expires nothing.
 	since := v.collector.env.Believed().Add(-v.collector.keepPrevious())
 	for _, t := range v.tags {
 		if _, fallback := oci.IsFallbackTag(t.name); fallback {

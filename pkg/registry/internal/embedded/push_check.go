@@ -6,8 +6,11 @@ import (
 )
 
 // isCheckBeforePush reports whether a request for a manifest may come from a client that checks whether it can
-// skip pushing that manifest. Nodes begin their pulls with the same HEAD request, so the two can only be
-// distinguished by the known behaviour of each client.
+// skip pushing that manifest. Such a client must not be served a manifest that the storage lacks (see
+// answerMisses), or it would skip the push. Nodes begin their pulls with the same HEAD request, so the two can
+// only be distinguished by the known behaviour of each client.
+//
+// An "open" registry has no Auth, so everybody may push to it.
 func (g *gate) isCheckBeforePush(r *http.Request) bool {
 	if r.Method != http.MethodHead {
 		return false

@@ -16,10 +16,12 @@ const (
 	maxParts = 10_000
 )
 
-// pushTracker tracks the parts of clients' unfinished pushes, so that Reclaim spares them despite its short grace
-// period. A part is an upload, or content to which no manifest or tag refers yet.
+// pushTracker tracks the parts of clients' unfinished pushes. A part is an upload, or content to which no
+// manifest or tag refers yet, so it looks like garbage. Reclaim, the collection for a disk that is short of
+// space, has a grace period that may be shorter than a push. It spares the tracked parts instead.
 //
-// The state is only in memory. After a restart, Reclaim may remove such a part, and the client must then push again.
+// The state is only in memory. After a restart, Reclaim may remove such a part, and the client must then push
+// again.
 type pushTracker struct {
 	mu sync.Mutex
 	// parts contains the time at which a client last used each part.
@@ -33,7 +35,7 @@ type pushTracker struct {
 type pushPart struct{ repo, name string }
 
 // record records that a client has written a part or, if isWrite is false, has asked whether the registry has
-// it.
+// it. The part is not recorded if too many are tracked already.
 func (p *pushTracker) record(repo, name string, isWrite bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

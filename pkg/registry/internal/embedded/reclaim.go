@@ -10,8 +10,14 @@ import (
 	"time"
 )
 
-// ReclaimOptions configures Reclaim, which is a garbage collection for a disk that is short of space.
-// registry.ReclaimOptions describes the fields.
+// ReclaimOptions configures Reclaim, which is a garbage collection for a disk that is short of space. It gives
+// up some of the protections of a regular collection:
+//
+//   - Grace shortens the time for which unused content and uploads stay.
+//   - PreviousUntil drops the previous images of tags that moved at or before that time.
+//   - IgnoreKeep drops the content that only Config.Keep protects.
+//
+// Uploading, if set, reports whether the caller will continue an upload, which then stays.
 type ReclaimOptions struct {
 	Grace         time.Duration
 	PreviousUntil time.Time
@@ -20,7 +26,7 @@ type ReclaimOptions struct {
 }
 
 // forReclaim returns a copy of the collector that applies opts. Its grace period may be too short to protect
-// the unfinished pushes of clients, so it keeps their parts explicitly.
+// the unfinished pushes of clients, so it explicitly keeps what these have pushed so far.
 func (c *collector) forReclaim(opts ReclaimOptions) *collector {
 	reclaiming := *c
 	reclaiming.grace = min(c.grace, opts.Grace)
@@ -76,8 +82,9 @@ func (e *Registry) Reclaim(ctx context.Context, opts ReclaimOptions) error {
 	return errors.Join(uploadsErr, err)
 }
 
-// Reclaimable contains the numbers of bytes that Reclaim could free. registry.Reclaimable describes the
-// fields.
+// Reclaimable contains the numbers of bytes that Reclaim could free. Garbage is content that nothing needs,
+// and Expendable is content that only expendable tags need. Previous is the content of previous images, by the
+// value of ReclaimOptions.PreviousUntil that frees it.
 type Reclaimable struct {
 	Garbage, Expendable int64
 	Previous            map[time.Time]int64
@@ -116,7 +123,8 @@ func (e *Registry) Reclaimable(ctx context.Context, opts ReclaimOptions,
 		survey.followLongLinks(c, repo)
 	}
 
-	// Add the size of each blob that need not stay to one of the three sums.
+	// Add the size of each blob that need not stay to one of the three sums. If linkedDigests fails, there is
+	// nothing to add, and its error is returned below.
 	linked, err := c.linkedDigests(ctx)
 	for digest := range linked {
 		if survey.needed[digest] {
@@ -189,7 +197,8 @@ func (s retentionSurvey) followLongLinks(c *collector, repo string) {
 }
 
 // markRepository marks the content of a repository as a collection would after the grace period, and records
-// the results in the survey.
+// the results in the survey. To mark a manifest is to add it and all content below it to view.kept. needed
+// contains the digests that must stay although no tag needs them.
 func (s retentionSurvey) markRepository(c *collector, repo string, needed map[string]bool,
 	expendable func(repo, tag string) bool) error {
 	view := &repositoryView{collector: c, repo: repo, references: map[string]references{}, kept: map[string]bool{}}

@@ -18,13 +18,16 @@ import (
 	"github.com/fanout-io/fanout/internal/registry/oci"
 )
 
-// Blobs are stored by their SHA-256 digests. A "long link" is a repository's link file for the SHA-512 digest
-// of a blob. It must contain the SHA-256 digest, and the repository also needs a link for that digest. So a
-// link is followed for one step only.
+// The storage has each blob once, under its SHA-256 digest. A repository has a link, a small file that
+// contains a digest, for each of its blobs. A "long link" is the link for the SHA-512 digest of a blob. It
+// must contain the SHA-256 digest, and the repository also needs a link for that digest:
+//
+//	_layers/sha512/LONG/link     contains sha256:SHORT
+//	_layers/sha256/SHORT/link    contains sha256:SHORT
 //
 // When the distribution registry mounts a blob from another repository, it writes the requested digest into
-// the link. A long link then points to itself, and is called "unresolved". linkingDriver prevents that, but an
-// existing storage may still contain such links.
+// the link. A long link then contains sha512:LONG, so it points to itself, and is called "unresolved".
+// linkingDriver prevents that, but an existing storage may still contain such links.
 
 // errUnresolved means that a long link does not contain a SHA-256 digest.
 var errUnresolved = errors.New("the link does not name a stored blob")
@@ -131,7 +134,8 @@ func writeLink(dir, target string) error {
 
 // repairLongLinks resolves the unresolved long links. It runs before a collection, because that may remove the
 // last intact link to a blob. It returns the digests whose repair has failed, for example on a full disk. The
-// links for these digests must stay in all repositories.
+// links for these digests must stay in all repositories. A digest to which no repository has an intact link is
+// not returned, and is left to resolveByContent.
 func (c *collector) repairLongLinks(repos []string) (unrepaired map[string]bool) {
 	unrepaired = map[string]bool{}
 	for _, repo := range repos {

@@ -83,7 +83,7 @@ func requestsOnlyPulls(form url.Values) bool {
 }
 
 // scopesNeedLogin reports whether a token is requested for something that not everybody may do. Everybody may
-// pull the probe image (see serveProbe).
+// pull the probe, an empty image with which a node tests where its pulls go.
 func scopesNeedLogin(form url.Values, rules *pullRules) bool {
 	return !requestsOnlyPulls(form) || slices.ContainsFunc(scopesOf(form), func(scope string) bool {
 		repo := strings.TrimSuffix(strings.TrimPrefix(scope, "repository:"), ":pull")

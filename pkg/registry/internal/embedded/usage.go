@@ -23,7 +23,8 @@ import (
 )
 
 const (
-	// maxRenewAfter is the upper limit of usage.renewAfter. It must be well below the grace period of Reclaim.
+	// maxRenewAfter is the upper limit of usage.renewAfter. It must be well below the grace period of Reclaim,
+	// the collection for a disk that is short of space.
 	maxRenewAfter = time.Second
 	// clockSlack is how far the modification times that the file system sets may lag behind the clock.
 	clockSlack = 100 * time.Millisecond
@@ -50,7 +51,9 @@ type usage struct {
 	renewAfter time.Duration
 	// leftOut returns the entries of an index that a repository need not have.
 	leftOut func(index []byte) map[string]bool
-	pushes  pushTracker
+	// pushes tracks what the unfinished pushes of clients have uploaded or asked for, so that Reclaim spares
+	// it.
+	pushes pushTracker
 
 	mu sync.Mutex
 	// runningWrites contains the start time of each running write request, by an ID that trackWrite assigns.
@@ -137,8 +140,12 @@ func (u *usage) renewForRequest(r *http.Request) error {
 		return nil
 	}
 
-	// A repository name may contain slashes, so the path is read from its end. repo returns the name that is
-	// followed by tail more parts.
+	// A repository name may contain slashes, so the path is read from its end. repoWithoutLast returns the
+	// name that remains without the last tail parts. The paths are:
+	//
+	//	REPO/manifests/REFERENCE
+	//	REPO/blobs/uploads/ID
+	//	REPO/blobs/DIGEST
 	parts := strings.Split(path, "/")
 	n := len(parts)
 	last := parts[n-1]
@@ -165,7 +172,8 @@ func (u *usage) renewForRequest(r *http.Request) error {
 	return nil
 }
 
-// recordPushPart protects content on which the push of an outside client may rely from Reclaim.
+// recordPushPart records that the push of a client outside this process may rely on some content, so that
+// Reclaim does not remove it.
 func (u *usage) recordPushPart(r *http.Request, repo, digest string) {
 	if !isInProcess(r.Context()) {
 		u.pushes.record(repo, digest, isPush(r))
@@ -190,7 +198,8 @@ func (u *usage) renewForManifest(r *http.Request, repo, reference string) error 
 }
 
 // renewOldTarget renews the manifest of a tag that is about to be moved or deleted, so that the grace period
-// starts now.
+// starts now. It also records that manifest as a previous image of the tag. It does nothing if tag is a
+// digest.
 func (u *usage) renewOldTarget(repo, tag string) error {
 	if !oci.ValidTag(tag) {
 		return nil
@@ -227,6 +236,7 @@ func (u *usage) prepareManifestPut(r *http.Request, repo, reference string) erro
 
 	u.healBeforePut(repo, content, refs.all)
 	errs := []error{u.renewManifest(repo, oci.DigestOf(content))}
+	// A digest may belong to a blob or to a manifest. Renewing a file that does not exist has no effect.
 	for _, d := range refs.all {
 		errs = append(errs, u.renewBlob(repo, d), u.renewManifest(repo, d))
 	}
@@ -290,7 +300,8 @@ func (u *usage) renewBlob(repo, digest string) error {
 		return u.renewStored(repo, digest)
 	}
 
-	// For a SHA-512 digest, the link contains the SHA-256 digest under which the blob is stored.
+	// For a SHA-512 digest, the link (a "long link") contains the SHA-256 digest under which the blob is
+	// stored. An unresolved link lacks that digest, and is repaired from the link of another repository.
 	stored, err := u.readLongLink(repo, digest)
 	if errors.Is(err, errUnresolved) {
 		err = u.resolveLongLink(repo, digest) // this renews the blob and its links
