@@ -18,8 +18,8 @@ type Order struct {
 	Behind bool
 	// Urgent means that the image is marked as urgent.
 	Urgent bool
-	// Fresh means that the tag was pushed while the site was following the catalog, so it is not part of a
-	// backlog. OldestFresh is the same for the oldest tag that is still being delivered.
+	// Fresh means that this tag is a fresh push.
+	// OldestFresh means that the repository's oldest tag that is still being delivered is a fresh push.
 	Fresh, OldestFresh bool
 	// Pending is how long ago the site received this tag's record.
 	Pending time.Duration

@@ -170,7 +170,8 @@ func (e *Embedded) URL() string { return e.server.URL() }
 func (e *Embedded) Client(cfg Config) (*Client, error) {
 	cfg.URL = e.URL()
 	cfg.Env = e.env
-	if e.server.Open() && cfg.Transport != nil {
+	hasNoTLSOrAuth := e.server.Open()
+	if hasNoTLSOrAuth && cfg.Transport != nil {
 		return New(cfg)
 	}
 

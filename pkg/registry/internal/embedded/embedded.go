@@ -237,16 +237,16 @@ func (e *Registry) Run(ctx context.Context) error {
 	}()
 
 	// Wrap the distribution registry from the inside out. A request passes these handlers in the reverse order.
-	handler := keepLongDigest(app)
-	handler = hooks.watch(handler)
-	handler = e.collector.renewOnUse(handler)
-	handler = e.heal(handler)
-	handler = e.answerMisses(handler)
-	handler = e.admit(handler)
-	handler = privateRepository(e.cfg.Private).guard(handler)
-	handler = keepClientPort(handler)
-	handler = e.serveProbe(handler)
-	handler = e.gate.wrap(handler)
+	handler := keepLongDigest(app)                            // answers with the SHA-512 digest if the request has used one
+	handler = hooks.watch(handler)                            // sends notifications of changes
+	handler = e.collector.renewOnUse(handler)                 // protects the requested content from a collection
+	handler = e.heal(handler)                                 // removes damaged files after a server error
+	handler = e.answerMisses(handler)                         // serves or explains content that the storage lacks
+	handler = e.admit(handler)                                // refuses uploads that do not fit on the disk
+	handler = privateRepository(e.cfg.Private).guard(handler) // hides the agent's own content
+	handler = keepClientPort(handler)                         // makes Location work behind a proxy
+	handler = e.serveProbe(handler)                           // serves the test image for "fanoutctl node check"
+	handler = e.gate.wrap(handler)                            // checks logins
 	if wrap := e.cfg.Env.OrReal().WrapRegistry; wrap != nil {
 		handler = wrap(handler)
 	}
