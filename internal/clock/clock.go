@@ -58,8 +58,8 @@ type Clock struct {
 // Doubt describes why the machine's clock is not believed. A Clock replaces its Doubt, and never modifies it.
 //
 // At first, only Offset and Began are set. The other fields are set once other agents have refuted the
-// machine's clock, by reporting a different time. Blamed then says whether this machine is the one that is
-// wrong, and Corrected says whether Clock.Now is usable anyway. The two are independent.
+// machine's clock, by reporting a different time. Blamed then reports whether the evidence points to this
+// machine, and Corrected reports whether Clock.Now is usable anyway. The two are independent.
 type Doubt struct {
 	// Offset is how far the machine's clock is ahead of Clock.Now. It is negative if that clock is behind.
 	Offset time.Duration
