@@ -14,11 +14,13 @@ import (
 // called a place: it records that one repository has one digest. A digest can be both a blob and a manifest in
 // one repository, for example if a saved manifest is used as a layer. So the two have separate keys:
 //
-//	digest repository          a blob; the value is blobFlag and, if it is known, the size in eight bytes
-//	digest repository "@" mark a manifest; see Mark
+//	digest repository            a blob; the value is blobFlag and, if it is known, the size in eight bytes
+//	digest repository "@" mark   a manifest; the mark names a fact about it, such as HasManifest
 //
-// The first version of fanout wrote the plain key for blobs and manifests alike, with an empty value. Such an entry
-// only makes the repository a possible source of a mount. For everything else, the agent asks the registry again.
+// Functions with the parameter suffix take "" for a blob, and "@" with the mark for a manifest.
+//
+// The first version of fanout wrote the key without a mark for blobs and manifests alike, with an empty value.
+// Such an entry makes the repository a possible source of a mount (BlobRepositories), but HasBlob ignores it.
 
 const (
 	// blobFlag is the first byte of the value of a blob's entry.
@@ -135,7 +137,8 @@ func (s *Store) AddSizedBlobs(repo string, sizes map[string]int64) error {
 	return nil
 }
 
-// RemoveBlob removes the record that repo has these blobs.
+// RemoveBlob removes the record that repo has these blobs. The records of manifests with the same digests
+// stay.
 func (s *Store) RemoveBlob(repo string, digests ...string) error {
 	return s.forget(repo, digests, "")
 }

@@ -25,7 +25,8 @@ var (
 	bucketCheckpoints = []byte("checkpoints")  // digest → checkpoint
 	bucketSketches    = []byte("sketches")     // sequence number → see sketches.go
 
-	// keyManifestBytes is the key in bucketState for the total cost of all cached manifests.
+	// keyManifestBytes is the key in bucketState for the total size of all cached manifests, as manifestCost
+	// counts it.
 	keyManifestBytes = []byte("manifest-bytes")
 )
 
@@ -33,9 +34,10 @@ var (
 // crashes while the cache is open, the whole cache is discarded: see openMarker. A transaction that finds
 // damage discards the file, and runs again on an empty database.
 //
-// Checkpoints refer to files that are not synced either. So they are valid only within one boot of the
-// machine, even after a clean stop. The transaction that records a new boot also removes the checkpoints of
-// the previous boot, and runs before all other transactions.
+// A checkpoint is the saved state of the hash of a blob that is still arriving. It refers to files that are
+// not synced either. So it is valid only within one boot of the machine, even after a clean stop. The
+// transaction that records a new boot also removes the checkpoints of the previous boot, and runs before all
+// other transactions.
 type cache struct {
 	path          string
 	markerPath    string
@@ -170,6 +172,7 @@ func (c *cache) openDB() error {
 		return nil
 	}
 
+	// After damage, Close could wait forever for a lock that the failed transaction still holds.
 	if db != nil && !errors.Is(err, ErrDamaged) {
 		_ = db.Close()
 	}
@@ -289,6 +292,7 @@ func (c *cache) replace(damaged *bolt.DB, cause error) error {
 
 // close syncs and closes the database, and then removes the marker.
 func (c *cache) close() error {
+	// An error only makes the order in which manifests are evicted less exact.
 	_ = c.flushTouched()
 
 	c.mu.Lock()

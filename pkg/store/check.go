@@ -16,9 +16,9 @@ import (
 // keyFormat, so that this program does not mistake them for damage.
 const formatVersion = 1
 
-// IncarnationIn returns the incarnation of the store in a directory (see Store.Incarnation), or "" if there is
-// no store. It changes nothing in the directory. It reads all of meta.db, and returns an error if that file is
-// damaged (ErrDamaged) or was written by a newer version.
+// IncarnationIn returns the incarnation of the store in a directory, which is the store's random ID, or "" if
+// there is no store. It changes nothing in the directory. It reads all of meta.db, and returns an error if
+// that file is damaged (ErrDamaged) or was written by a newer version.
 func IncarnationIn(dir string) (incarnation string, err error) {
 	err = boltfile.Check(filepath.Join(dir, "meta.db"), func(tx *bolt.Tx) error {
 		if err := checkMeta(tx); err != nil {

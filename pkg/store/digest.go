@@ -11,7 +11,8 @@ import (
 
 // key is the form in which the store uses a digest in file names and database keys. For a SHA-256 digest, it
 // is the 32 bytes of the hash. For a SHA-512 digest, it is the SHA-256 hash of the digest's text. So the data
-// of versions without SHA-512 stays valid, and those versions never look up the new keys.
+// that older versions of fanout without SHA-512 have written stays valid, and those versions never look up the
+// new keys.
 type key [sha256.Size]byte
 
 const (

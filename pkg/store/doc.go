@@ -12,7 +12,7 @@
 //	spool/ingest/<hex>.pieces    a header, then a 4-byte mark per piece: its CRC-32C, or 0 if it is missing
 //	spool/blobs/<hex>.<size>     committed content; its modification time is the time of its last use
 //	spool/unproved/<hex>.<size>  content committed before the machine was restarted, and not verified since
-//	spool/trash/<n>              files that are being deleted, and the files of open windows
+//	spool/trash/<n>              files that are being deleted, and the ring buffer of each open [Window]
 //
 // The directories blobs and unproved are the only index of committed content, so the index is never outdated.
 //
@@ -82,8 +82,8 @@
 // There are two bbolt databases. meta.db is synced, and holds the data that exists nowhere else: the store's random
 // ID ([Store.Incarnation]), the state of each ref ([RefState]), and small values ([Store.PutValue]). cache.db is not
 // synced, and holds data that can be read or computed again: an index of the content of this site's registry,
-// manifests, sketches of layers, and checkpoints. cache.db is discarded if it is damaged, or if the machine crashed
-// while it was open.
+// manifests, sketches (short descriptions that help to find similar layers), and checkpoints. cache.db is discarded
+// if it is damaged, or if the machine crashed while it was open.
 //
 // Both files reuse their free pages, and Open compacts a file that is mostly free. Pages that were read do not stay
 // in the resident memory of the process. See internal/files/boltfile.

@@ -15,7 +15,18 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
-// entry is the state of one blob in the spool, which is either committed or still being received by an ingest.
+// entry is the state of one blob in the spool. All readers and the writer of the blob share it. An entry is in
+// one of these states:
+//
+//	unfinished, not ready   it is being created, or was found on disk and has not been opened since
+//	unfinished, ready       its pieces can be written and read; this is called an ingest
+//	committed               its content is complete, and has matched the digest
+//	committed, unverified   it was committed before the machine restarted, and must be hashed again
+//
+// An unfinished blob has two files. The .data file has the content. The .pieces file has a header, and a mark
+// (a checksum) for each piece that was written. The files are open only while the entry has a reader or a
+// writer. Call create for a new entry, and prepare before using an existing one.
+//
 // After its removal from the spool, the entry lives on while a reader has it open.
 type entry struct {
 	spool *Spool
@@ -59,8 +70,9 @@ type entry struct {
 	firstMissing int    // the index of the first piece that is not present
 	waiters      []*waiter
 
-	// hashing works as a lock for hash: only the goroutine that has set it may use the hash, and can do so without
-	// holding mu. That goroutine writes hashed and checkpointed with mu held.
+	// hashing works as a lock for hash: only the goroutine that has set it may use the hash, and can do so
+	// without holding mu. That goroutine writes hashed and checkpointed with mu held. A checkpoint is the
+	// state of the hash, saved in cache.db so that a restarted process can continue from there.
 	hashing      bool
 	hash         hash.Hash
 	hashed       int64 // the number of hashed bytes; always whole pieces, or size
@@ -279,8 +291,8 @@ func (e *entry) install(state ingestState) error {
 	return nil
 }
 
-// prepare makes the entry usable for a reader or a writer. It opens the files if they are closed, and restores
-// an ingest that an earlier process left behind.
+// prepare makes the entry usable for a reader or a writer. It opens the files if they are closed, restores an
+// ingest that an earlier process left behind, and hashes an unverified blob.
 func (e *entry) prepare() error {
 	e.prepareMu.Lock()
 	defer e.prepareMu.Unlock()

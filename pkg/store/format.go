@@ -11,8 +11,9 @@ import (
 	"time"
 )
 
-// This file defines two binary formats: the .pieces file of an ingest, and a checkpoint of its hash. All numbers are
-// little-endian.
+// This file defines two binary formats for an ingest, which is a blob that is still being received. The
+// .pieces file records which pieces of the blob are present. A checkpoint saves the state of its hash. All
+// numbers are little-endian.
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 

@@ -10,8 +10,13 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// A blob is hashed while it arrives, so that Commit has little left to do. Pieces arrive in any order, but must be
-// hashed in order. So after each write, the writer hashes the present pieces that follow the hashed part of the blob.
+// A blob is hashed while it arrives, so that Commit has little left to do. Pieces arrive in any order, but
+// must be hashed in order. So after each write, the writer hashes the present pieces that follow the hashed
+// part of the blob. For example, if pieces 0, 2 and 3 are present, only piece 0 is hashed. The write of piece
+// 1 then hashes 1, 2 and 3.
+//
+// One goroutine at a time uses the hash: the one that has set entry.hashing. From time to time it saves the
+// state of the hash in cache.db, as a checkpoint from which a restarted process continues.
 
 // maxCatchUpBytes limits how much a writer hashes in addition to its own bytes when its pieces close a gap, so
 // that its stream does not stop for long. Later writes and Commit hash the rest.
@@ -66,9 +71,10 @@ func (e *entry) advanceHash(p []byte, off, budget int64) error {
 	return nil
 }
 
-// hashPiece adds the n bytes at the offset from to the hash. It takes them from p if they are there, and
-// otherwise reads them from data. p is the part of the blob that starts at the offset off. If hashPiece fails,
-// the hash is unchanged. Only the goroutine that has set hashing may call it.
+// hashPiece adds the n bytes of the blob at the offset pieceAt to the hash. written, which may be nil, is a
+// part of the blob that starts at the offset writtenAt. hashPiece takes the bytes from there if it can, and
+// otherwise reads them from data. If it fails, the hash is unchanged. Only the goroutine that has set hashing
+// may call it.
 func (e *entry) hashPiece(written []byte, writtenAt, pieceAt, n int64, data *file) error {
 	isInMemory := pieceAt >= writtenAt && pieceAt+n <= writtenAt+int64(len(written))
 	if isInMemory {
@@ -154,7 +160,7 @@ func (e *entry) saveCheckpoint(hashed int64) {
 }
 
 // forgetCheckpoint removes the checkpoint of this ingest. It leaves the checkpoint of a later ingest of the
-// same blob.
+// same blob, which has another nonce (the random ID of an ingest).
 func (e *entry) forgetCheckpoint() {
 	e.mu.Lock()
 	ingestNonce := e.nonce

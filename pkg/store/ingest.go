@@ -167,11 +167,13 @@ func (in *Ingest) NewReader() *Reader {
 	sp := in.entry.spool
 
 	sp.mu.Lock()
+	// Count the reader as a user of the entry, so that the blob is not evicted.
 	var err error
 	switch {
 	case sp.closed:
 		err = ErrClosed
 	case e.lruElem == nil:
+		// The entry was removed from the spool, and e.err is the reason.
 		e.mu.Lock()
 		err = e.err
 		e.mu.Unlock()
@@ -190,10 +192,10 @@ func (in *Ingest) NewReader() *Reader {
 	return &Reader{entry: e}
 }
 
-// Commit publishes the blob after verifying its size and digest. If pieces are missing, it returns
-// ErrIncomplete. If the content does not match, it removes the content, makes all readers fail, and returns
-// ErrDigestMismatch. After any other error the ingest stays open: call Commit again, or close it and open a
-// new ingest.
+// Commit verifies the size and the digest of the blob, marks it as complete, and ends the ingest. If pieces
+// are missing, it returns ErrIncomplete. If the content does not match (ErrDigestMismatch) or its file is
+// damaged (ErrDamaged), it removes the content, makes all readers fail, and ends the ingest. After any other
+// error the ingest stays open: call Commit again, or close it and open a new ingest.
 func (in *Ingest) Commit() error {
 	in.lifetimeMu.Lock()
 	defer in.lifetimeMu.Unlock()
@@ -276,8 +278,8 @@ func (in *Ingest) verify() error {
 		return nil
 	}
 	if e.resumed {
-		// The hash was restored from a checkpoint, which may be wrong although the content is right. Hash everything
-		// again before blaming the source.
+		// The hash was restored from a checkpoint, its state as an earlier process saved it. That may be wrong
+		// although the content is right. Hash everything again from disk before blaming the source.
 		e.hash = digests.New(e.digest())
 		for off := int64(0); off < e.size; off += PieceSize {
 			if err := e.hashPiece(nil, 0, off, min(PieceSize, e.size-off), data); err != nil {
@@ -328,7 +330,7 @@ func (in *Ingest) Close() error {
 	e := in.entry
 	sp := in.entry.spool
 
-	// Save a checkpoint, so that the next process does not hash the same bytes again.
+	// Save the state of the hash as a checkpoint, so that the next process does not hash the same bytes again.
 	e.acquireHash()
 	e.mu.Lock()
 	hashed := e.hashed

@@ -18,6 +18,14 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
+// This file restores the spool from disk, in two steps. When the store opens, Spool.load lists the blobs without
+// reading their content. When an ingest (an unfinished blob) is first used, entry.load checks which of its pieces
+// are really present.
+//
+// An ingest has a .data file with the content, and a .pieces file with a mark for each piece: its checksum, or 0 if
+// it is missing. It may also have a checkpoint in cache.db, which is the state of the hash after the first pieces.
+// An "unverified" blob was committed before the machine restarted, and has not been hashed since.
+
 // foundEntry is an entry that Spool.load has found on disk, with the time of its last use.
 type foundEntry struct {
 	entry    *entry
@@ -343,6 +351,8 @@ func (e *entry) readCheckpoint(h header) (checkpoint, error) {
 	}
 
 	cp, err := decodeCheckpoint(raw)
+	// The nonce is the random ID of an ingest. A checkpoint with another one is left from an earlier ingest of
+	// this blob.
 	belongsToIngest := cp.nonce == h.nonce && cp.size == h.size
 	if raw == nil || err != nil || !belongsToIngest {
 		return checkpoint{hash: digests.New(e.digest())}, nil

@@ -16,7 +16,8 @@ import (
 //	bucketManifestUse  digest → sequence number of the last use (8 bytes), cost (8 bytes)
 //	bucketManifestLRU  sequence number of the last use → digest
 //
-// So the first key of bucketManifestLRU leads to the manifest that is evicted next.
+// So the first key of bucketManifestLRU leads to the manifest that is evicted next. The cost of a manifest is
+// the number of bytes that it counts against the limit of the cache.
 
 const (
 	// maxMediaType is the maximum length of a media type, whose length is stored in one byte.

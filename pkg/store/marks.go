@@ -9,6 +9,9 @@ import (
 
 // Mark is a recorded fact about a manifest in a repository of this site's registry. Like the records of
 // AddBlobs, it is only a hint, and may be lost.
+//
+// Blobs and marks share one index in cache.db. The key of a blob is the digest and the repository (the "plain"
+// key, with the suffix ""). The key of a mark has "@" and the mark as a suffix.
 type Mark string
 
 // These are the marks. The first version of fanout had only Listed and Begun, and stored them in the same way.
@@ -17,7 +20,8 @@ const (
 	HasManifest Mark = "manifest"
 	// Listed means that the repository lists the manifest as a referrer of its subject.
 	Listed Mark = "referrers"
-	// Begun means that a delivery of the manifest to the repository has started.
+	// Begun means that a delivery of the manifest to the repository has started. With it, a later attempt does
+	// not count the content that an earlier attempt has fetched as a saved transfer.
 	Begun Mark = "begun"
 )
 
@@ -91,8 +95,9 @@ func (s *Store) Marked(repo string, mark Mark, digest string) (bool, error) {
 	return v != nil, err
 }
 
-// MayHold reports whether the records show that a repository has a manifest. It also accepts an entry from the
-// first version of fanout, which may be about a blob with the same digest.
+// MayHold reports whether the records show that a repository has a manifest. It has nothing to do with hold
+// tags. It also accepts an entry from the first version of fanout, which has the plain key and an empty value,
+// and may be about a blob with the same digest.
 func (s *Store) MayHold(repo, digest string) (bool, error) {
 	if held, err := s.Marked(repo, HasManifest, digest); held || err != nil {
 		return held, err

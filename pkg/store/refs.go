@@ -22,11 +22,16 @@ func checkName(what, s string) error {
 	return nil
 }
 
-// RefState records what this site last delivered or published for a ref, which is a repository and a tag.
+// RefState records what this site last delivered or published for a ref, which is a repository and a tag. The
+// agent compares it with the registry and the catalog, to find out which of the two has changed.
 //
-// Base and Intent are digests, and are empty for an absent tag. The caller defines their meaning. It stores an
-// intent before it writes the tag. Epoch identifies the history of the catalog to which the two revisions
-// belong. It is empty in entries from versions without epochs.
+// Base is the digest that the site last delivered or published, or "" for an absent tag. Intent is the digest
+// that the site is about to give the tag. It is stored before the tag is written, so that the site recognizes
+// its own write after a crash. BaseRevision and IntentRevision are the revisions of the records from which
+// these digests came.
+//
+// Epoch identifies the history of the catalog to which the two revisions belong. It is empty in entries from
+// older versions of fanout, which had no epochs.
 type RefState struct {
 	Base           string    `json:"base,omitempty"`
 	BaseRevision   uint64    `json:"baseRevision,omitempty"`
@@ -44,8 +49,8 @@ type RefState struct {
 
 	// Receipt describes how the image in Base came to this site. It is nil if that is unknown.
 	Receipt *Receipt `json:"receipt,omitempty"`
-	// Name is the name that the repository had in the registry at that time, if it differs from the name in
-	// the ref.
+	// Name is the name that the repository had in the registry when this state was stored, if it differs from
+	// the name in the ref.
 	Name string `json:"name,omitempty"`
 	// Platforms are the delivered platforms of an index. Empty means all.
 	Platforms string `json:"platforms,omitempty"`
@@ -122,9 +127,9 @@ func (s *Store) PutRefState(ref string, st RefState) error {
 	return nil
 }
 
-// LastReceipt returns the time of the latest receipt that PutRefState has stored, or the zero time if there is
-// none. The first call for a directory reads all states and stores the result. That call must not run
-// concurrently with PutRefState.
+// LastReceipt returns when content last came to this site: the latest Receipt.At that PutRefState has stored,
+// or the zero time if there is none. The first call for a store's directory reads all states and stores the
+// result. That call must not run concurrently with PutRefState.
 func (s *Store) LastReceipt() (last time.Time, err error) {
 	known := false
 	err = s.view("meta.receipt.get", func(tx *bolt.Tx) error {
@@ -185,7 +190,9 @@ func (s *Store) refStates(prefix []byte, yield func(ref string, st RefState) boo
 		st  RefState
 	}
 	const batchSize = 256
-	const statesPerPage = 8 // an estimate, for counting the pages that were read
+	// statesPerPage is an estimate. The pages that were read are counted, so that their memory is released
+	// from time to time.
+	const statesPerPage = 8
 
 	items := make([]item, 0, batchSize)
 	next := prefix

@@ -5,8 +5,8 @@ import (
 	"path/filepath"
 )
 
-// The spool shares its disk with other data. So in addition to its fixed limit, it respects the free space
-// that Config.Room reports, and gives space back on request.
+// The spool shares its disk with other data. So in addition to its fixed limit, it respects the "room", which
+// is the number of bytes that Config.Room still allows it to write, and gives space back on request.
 
 // limitLocked returns how many bytes the spool may hold now: the bytes that it has written plus the room on
 // the disk, but at least minLimit and at most limit. The caller holds sp.mu.
@@ -18,7 +18,8 @@ func (sp *Spool) limitLocked() int64 {
 		return sp.limit
 	}
 
-	// The room must be measured again, after Unwritten has been read: see Footprint.
+	// Measure the room again, after reading Unwritten. In the other order, bytes that arrive in between would
+	// count both as written and as room.
 	written := sp.used - sp.footprintLocked().Unwritten
 	room := min(sp.room(), sp.limit)
 	return min(max(written+room, sp.minLimit), sp.limit)
@@ -42,6 +43,7 @@ func (sp *Spool) Footprint() Footprint {
 }
 
 func (sp *Spool) footprintLocked() Footprint {
+	// A window, the ring buffer for a blob that does not fit, counts as unwritten with its whole capacity.
 	f := Footprint{Unwritten: sp.windowBytes}
 	for _, e := range sp.entries {
 		if !e.committed {

@@ -29,7 +29,7 @@ type Status struct {
 	Digest string
 	// Size is the size of the whole blob, Received is the number of bytes that are present (in any order), and
 	// Hashed is the number of bytes that have been hashed. For an unfinished blob that nobody has opened since
-	// the store was opened, Received is taken from the marks on disk without a check, and Hashed is 0.
+	// the store was opened, Received is taken from the blob's .pieces file without a check, and Hashed is 0.
 	Size, Received, Hashed int64
 	Committed              bool
 	// StartedAt is zero if an earlier process committed the blob.
@@ -41,8 +41,9 @@ type Counters struct {
 	// HashedBytes is the number of bytes that were hashed for ingests, including bytes that were hashed again
 	// after a mismatch.
 	HashedBytes int64
-	// ReadBackBytes is the number of bytes that were read from disk to check them: against their marks when an
-	// ingest was reopened, or against the digest when a blob was verified after a restart of the machine.
+	// ReadBackBytes is the number of bytes that were read from disk to check them: against the checksums of
+	// their pieces when an ingest was reopened, or against the digest when a blob was verified after a restart
+	// of the machine.
 	ReadBackBytes int64
 	// EvictedBlobs and EvictedBytes count the blobs that were removed to make space. Unfinished ingests count
 	// with their full size.
@@ -51,8 +52,11 @@ type Counters struct {
 	Mismatches int64
 }
 
-// Spool is a disk cache of limited size through which blobs pass. The package comment describes its files and
-// guarantees.
+// Spool is a disk cache of limited size through which blobs pass. Call Ingest to write a blob, and Open to
+// read it, even while it is arriving. A blob is "committed" once it is complete and has matched its digest. If
+// a blob does not fit, call Window, which passes it through a ring buffer to a single reader.
+//
+// The package comment describes the files and the guarantees.
 type Spool struct {
 	dir   string
 	disk  disk
@@ -62,9 +66,10 @@ type Spool struct {
 	// limit is Config.SpoolBytes. While the disk is short of space, the effective limit is lower, down to minLimit.
 	limit    int64
 	minLimit int64
-	// room is Config.Room, and may be nil.
+	// room returns how many more bytes the spool may write to its disk. It is Config.Room, and may be nil.
 	room func() int64
-	// checkpointEvery is the number of bytes that are hashed between two checkpoints.
+	// checkpointEvery is the number of bytes that are hashed between two checkpoints. A checkpoint is the
+	// saved state of a blob's hash, from which a restarted process continues.
 	checkpointEvery int64
 	// trashSeq numbers the files in the trash directory.
 	trashSeq atomic.Uint64

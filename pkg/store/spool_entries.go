@@ -9,9 +9,12 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// This file adds entries to the spool, counts their users, and evicts and removes them. Methods whose names end in
-// Locked require that the caller holds Spool.mu. Deleting a large file is slow, so these methods only move files to
-// the trash directory and return them as "trash". The caller must pass that to unlink after it has released the lock.
+// This file adds entries to the spool, counts their users, and evicts and removes them. An entry is the state
+// of one blob, which is either committed (complete and verified) or an unfinished ingest.
+//
+// Methods whose names end in Locked require that the caller holds Spool.mu. Deleting a large file is slow, so
+// these methods only move files to the trash directory and return them as "trash". The caller must pass that
+// to deleteDropped after it has released the lock.
 
 // claimWriter finds or creates the entry of a blob, and makes the caller its writer. If isNew is true, the
 // entry's prepareMu is locked, and the caller must call entry.create. trash may be non-empty even with an
@@ -119,8 +122,8 @@ func (sp *Spool) drop(e *entry, cause error) {
 	sp.deleteDropped(trash)
 }
 
-// droppedEntry is an entry that was removed from the spool, but whose file and checkpoint unlink still has to
-// delete.
+// droppedEntry is an entry that was removed from the spool. deleteDropped still has to delete its file, and
+// its checkpoint (the saved state of its hash) in cache.db.
 type droppedEntry struct {
 	entry *entry
 	// path is the entry's content in the trash directory. It is empty if the file could not be moved there.
@@ -192,6 +195,7 @@ func (sp *Spool) lookup(k key, digest string) (*entry, error) {
 	return e, nil
 }
 
+// release ends a use of an entry that has increased its openCount, such as a lookup.
 func (sp *Spool) release(e *entry) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()

@@ -53,11 +53,11 @@ type Config struct {
 
 	// ManifestBytes limits the size of the cache of manifests. 0 means DefaultManifestBytes.
 	ManifestBytes int64
-	// CheckpointBytes is how much of a blob is hashed between two checkpoints. 0 means
-	// DefaultCheckpointBytes.
+	// CheckpointBytes is how much of a blob is hashed between two checkpoints, which save the state of the
+	// hash for a restart. 0 means DefaultCheckpointBytes.
 	CheckpointBytes int64
 
-	// Incarnation, if set, replaces the stored incarnation: see Store.Incarnation.
+	// Incarnation, if set, replaces the stored ID of the store: see Store.Incarnation.
 	Incarnation string
 	// Logger may be nil.
 	Logger *slog.Logger
@@ -158,7 +158,8 @@ func Open(cfg Config) (_ *Store, err error) {
 		return nil, err
 	}
 
-	// This check must come before openCache, which overwrites the marker of the earlier boot.
+	// This check must come before openCache, which overwrites the file that names the boot in which the cache
+	// was open.
 	if crashedWhileOpen(cfg.Dir, boot) {
 		if err := s.PutValue(PowerCutKey, []byte(boot)); err != nil {
 			return nil, fmt.Errorf("recording a power cut: %w", err)
@@ -187,8 +188,8 @@ func Open(cfg Config) (_ *Store, err error) {
 		return nil, fmt.Errorf("opening the spool: %w", err)
 	}
 
-	// Record the new boot only after the blobs of the earlier boot have been set aside. Otherwise a crash in
-	// between would make them count as committed in this boot.
+	// Record the new boot only after load has moved the blobs of the earlier boot to the directory for
+	// unverified blobs. Otherwise a crash in between would make them count as verified in this boot.
 	if lastBoot != boot {
 		put := func(tx *bolt.Tx) error { return tx.Bucket(bucketState).Put(keyBoot, []byte(boot)) }
 		if err := s.update("spool.boot.put", put); err != nil {

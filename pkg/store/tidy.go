@@ -19,7 +19,7 @@ type Place struct {
 }
 
 // Stored returns a digest in the form that Places and DropManifests use. A SHA-256 digest stays as it is. A
-// SHA-512 digest becomes the SHA-256 digest of its text.
+// SHA-512 digest becomes the SHA-256 digest of its text. An invalid digest becomes all zeros.
 func Stored(digest string) string {
 	k, _ := parseDigest(digest)
 	return k.String()
@@ -29,6 +29,7 @@ func Stored(digest string) string {
 // returns true. It starts at the digest from, or at the beginning if from is empty. inUse must not use the
 // store.
 func (s *Store) Places(from string, limit int, inUse func(digest string) bool) (places []Place, err error) {
+	// An empty from is no digest, and gives the zero key, which comes before all others.
 	start, _ := parseDigest(from)
 	err = s.cache.view("cache.blobs.scan", func(tx *bolt.Tx) error {
 		places = nil
@@ -42,7 +43,7 @@ func (s *Store) Places(from string, limit int, inUse func(digest string) bool) (
 				continue
 			}
 
-			// A manifest has a key for each of its marks, but is listed only once.
+			// A manifest has a key for each fact (Mark) that is recorded about it, but is listed only once.
 			isDuplicate := len(places) > 0 && places[len(places)-1] == p
 			if !isDuplicate {
 				places = append(places, p)
@@ -96,7 +97,7 @@ func (s *Store) DropManifests(inUse func(digest string) bool) (err error) {
 }
 
 // scanCounter returns a function to call for each key during a scan of cache.db. That function counts about
-// one read for each page: see countingRead.
+// one read for each page, so that the memory of the pages is released from time to time.
 func (s *Store) scanCounter(tx *bolt.Tx) func() {
 	const keysPerPage = 32
 	keys := 0

@@ -94,8 +94,9 @@ func (e *entry) compareWithDigest(f *file) error {
 	return nil
 }
 
-// ensureVerified verifies a blob if it is still unverified. Afterwards the blob is either committed or
-// removed.
+// ensureVerified verifies a blob if it is still unverified, by opening it. If that finds damage, the blob is
+// removed, and ensureVerified returns nil. It returns an error only if the blob could not be opened and is
+// still unverified.
 func (sp *Spool) ensureVerified(k key, digest string) error {
 	if !sp.isUnverified(k) {
 		return nil
@@ -118,7 +119,8 @@ func (sp *Spool) isUnverified(k key) bool {
 	return e != nil && e.unverified
 }
 
-// Verify reads a committed blob and removes it if it does not match its digest (ErrDigestMismatch).
+// Verify reads a committed blob, and removes it if it does not match its digest (ErrDigestMismatch) or its
+// file is damaged (ErrDamaged). It returns ErrIncomplete for a blob that is not committed.
 func (sp *Spool) Verify(ctx context.Context, digest string) error {
 	r, err := sp.Open(digest)
 	if err != nil {

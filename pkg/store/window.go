@@ -18,11 +18,14 @@ import (
 const maxWindow = 64 << 20
 
 // Window lets a blob pass through the spool when the spool cannot hold all of it. It is a ring buffer on disk
-// that holds a sliding range of the blob.
+// that holds a sliding range of the blob:
 //
-// A window has one writer and one reader. The writer uses the same methods as for an Ingest, and calls Admit
-// to wait for space. The reader calls Free for the bytes that it no longer needs, which moves the window
-// forward. A window does not survive the process.
+//	0            begin             front                  begin+capacity        size
+//	|-- freed ---|---- present ----|-- missing or ahead --|-- no space yet -----|
+//
+// A window has one writer and one reader. The writer calls Admit to wait for space, WriteAt for pieces in any
+// order, and at last Commit. The reader calls Wait and ReadAt, and then Free for the bytes that it no longer
+// needs, which moves the window forward. A window does not survive the process.
 type Window struct {
 	spool    *Spool
 	digest   string
@@ -118,7 +121,8 @@ func windowCapacity(limit, size int64) int64 {
 // WindowRoom returns how many bytes of a blob of that size can be in a window at once.
 func (sp *Spool) WindowRoom(size int64) int64 { return windowCapacity(sp.minLimit, size) }
 
-// addWindow reserves the space for a window. The caller must pass the dropped entries to unlink.
+// addWindow reserves the space for a window, and may evict blobs for it. The caller must pass the dropped
+// entries to deleteDropped.
 func (sp *Spool) addWindow(w *Window) ([]droppedEntry, error) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()

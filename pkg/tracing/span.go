@@ -15,6 +15,10 @@ type Key string
 
 // These are the keys of attributes. Those without the prefix "fanout." follow the conventions of
 // OpenTelemetry.
+//
+// Present is the number of an image's bytes that the registry already had. How is the way in which a blob came
+// into a repository: "mounted", "fetched" or "present". Sources are the sites that sent a blob, and Bytes is
+// how much each of them sent.
 const (
 	Digest    Key = "oci.manifest.digest"
 	ErrorType Key = "error.type"

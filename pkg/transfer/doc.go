@@ -17,10 +17,10 @@
 //
 //   - Nothing is committed before the spool has verified the digest of the whole blob. The offset, length and
 //     CRC-32C of each message are checked before its bytes are written.
-//   - A flight fetches from one source at a time, over several streams. A group member gets only complete
-//     content, or content of a flight that is not fetching from another member, and a flight marks itself
-//     before it asks a member. So members cannot wait for each other in a circle, and a member may wait for
-//     as long as a queue, a limit or a link takes.
+//   - A flight fetches from one source at a time, over several streams.
+//   - The members of a group cannot wait for each other in a circle. A member serves another member only complete
+//     content, or content of a flight that is not itself fetching from a member. A flight records that it fetches
+//     from a member before it asks one. So a member may safely wait for as long as a queue, a limit or a link takes.
 //   - Ranges are requested in order, so that a site can follow its source closely. From outside the group, a site
 //     requests only as much as the link carries in a short time. Under a rate limit, it sends a request only when
 //     the limit has allowed the bytes of all earlier requests.
