@@ -58,17 +58,17 @@ type entry struct {
 	err        error     // the reason why the entry can no longer be used, or nil
 	data       *file     // the content; nil while the entry is not open
 	piecesFile *file     // the .pieces file of an open ingest
-	nonce      nonce
-	started    time.Time
-	updated    time.Time
+	nonce      nonce     // the random ID of this ingest, which ties checkpoints to it
+	started    time.Time // when the ingest began
+	updated    time.Time // when a piece was last written, or the file's modification time after a restart
 
 	// ready is set once the fields below match the files on disk.
 	ready        bool
-	present      bitset // the pieces that have been written
-	busy         bitset // the pieces that are being written
-	received     int64  // the number of bytes in the present pieces
-	firstMissing int    // the index of the first piece that is not present
-	waiters      []*waiter
+	present      bitset    // the pieces that have been written
+	busy         bitset    // the pieces that are being written
+	received     int64     // the number of bytes in the present pieces
+	firstMissing int       // the index of the first piece that is not present
+	waiters      []*waiter // the readers' calls that wait for a piece
 
 	// hashing works as a lock for hash: only the goroutine that has set it may use the hash, and can do so
 	// without holding mu. That goroutine writes hashed and checkpointed with mu held. A checkpoint is the
