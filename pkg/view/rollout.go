@@ -26,7 +26,11 @@ type Rollouts struct {
 }
 
 // RolloutSummary is a rollout without the details of its waves and groups. A rollout moves some tags to new
-// images, in one wave of groups after another. These images together are its release.
+// images, in one wave of groups after another. These images together are its release. The stored rollout has
+// an item for each ref that it moves.
+//
+// A later rollout that promotes the same ref supersedes this one for that ref. If this one is still running at
+// that time, the later one is said to take the ref over.
 type RolloutSummary struct {
 	ID    string       `json:"id"`
 	Refs  []RolloutRef `json:"refs"`
@@ -91,13 +95,13 @@ type RolloutRef struct {
 	Digest string `json:"digest"`
 	// Source is the ref from which the digest was promoted.
 	Source string `json:"source"`
-	// SupersededBy is the ID of the rollout that took over this ref.
+	// SupersededBy is the ID of a later rollout of the same ref. It is empty if there is none.
 	SupersededBy string `json:"supersededBy,omitempty"`
-	// Shared is set if the ref stayed in a rollback, since SupersededBy needs the same image.
+	// Shared means that a rollback did not restore this ref, because the later rollout needs the same image.
 	Shared bool `json:"shared,omitempty"`
 
-	// supersededAfterEnd means that this rollout has ended, and that SupersededBy did not take over the ref
-	// while this rollout was running.
+	// supersededAfterEnd means that this rollout has ended, and that the later rollout of this ref did not
+	// take it over while this one was running.
 	supersededAfterEnd bool
 }
 
@@ -151,6 +155,8 @@ type RolloutWave struct {
 	Opened *time.Time     `json:"opened,omitempty"`
 	Closed *time.Time     `json:"closed,omitempty"`
 
+	// MaxConcurrent is how many groups get the release at a time. MaxFailures is how many groups may fail
+	// before the action in OnFailure is taken.
 	MaxConcurrent uint32 `json:"maxConcurrent"`
 	MaxFailures   uint32 `json:"maxFailures"`
 	// SoakSeconds is how long the rollout waits after the wave, and SoakedSeconds is how much of that has
@@ -160,9 +166,11 @@ type RolloutWave struct {
 	// DeadlineSeconds limits how long a group may take. It is 0 if there is no limit.
 	DeadlineSeconds float64 `json:"deadlineSeconds"`
 	// Window lists the time spans in which the wave may move tags. If it is empty, any time is allowed.
-	Window    []string `json:"window,omitempty"`
-	OnFailure string   `json:"onFailure"`
-	OnOffline string   `json:"onOffline"`
+	Window []string `json:"window,omitempty"`
+	// OnFailure is what the rollout does if too many groups fail, and OnOffline is what it does about a group
+	// that is offline.
+	OnFailure string `json:"onFailure"`
+	OnOffline string `json:"onOffline"`
 	// NeedsCanary means that the wave must not skip all its groups as long as no group has tested the release.
 	NeedsCanary bool `json:"needsCanary,omitempty"`
 	// AwaitHealthy means that a group counts as done only while its clusters report the release as healthy.
@@ -233,7 +241,12 @@ type RolloutGate struct {
 	baseline string // the value that a baseline gate has measured
 }
 
-// RolloutSite is the state of one ref at one site, as a line in the proof of delivery.
+// RolloutSite is the state of one ref at one site. It is called a line, because it is one line in the proof of
+// delivery, which is the table of sites in the audit report.
+//
+// A line describes what this rollout did, even if the tag has changed since. So the rollout stores a receipt
+// for each site: the time at which the site got the release, or was rolled back. siteLineOf chooses between
+// this stored data and the site's current state.
 type RolloutSite struct {
 	Site  string `json:"site"`
 	Group string `json:"group"`
@@ -248,7 +261,8 @@ type RolloutSite struct {
 	Reason string     `json:"reason"`
 	// Got is when the site got the release. It is set only if the site has been rolled back since.
 	Got *time.Time `json:"got,omitempty"`
-	// Version is the version of Digest, such as "2.5.0", as in a Where.
+	// Version is the version of Digest, such as "2.5.0". It is taken from another tag of the same image, and
+	// is empty if it is not known.
 	Version string `json:"version,omitempty"`
 }
 
@@ -459,7 +473,7 @@ func servedSince(rollout *catalogv1.Rollout, group string, refIndex int, digest 
 	return nil
 }
 
-// takenOverSiteLine completes the line for a ref that another rollout took over, with the image that the site
+// takenOverSiteLine completes the line for a ref that a later rollout superseded, with the image that the site
 // had until then. before is the group's digest before the rollout. receipt is the stored receipt of the site,
 // or nil if there is none.
 func takenOverSiteLine(
@@ -468,11 +482,15 @@ func takenOverSiteLine(
 ) RolloutSite {
 	takenBy, takenAt := catalog.TakenOver(rollout, item)
 	gotAt := receipt.GetAt()
+
+	// Back means that the site was rolled back. At is then the time of the rollback, and Got is when it got
+	// the release.
 	if receipt.GetBack() {
 		gotAt = receipt.GetGot()
 	}
 
-	// Archived receipts have whole seconds, so the time of the takeover is truncated too.
+	// takenAt is zero if the later rollout did not take the ref over while this one ran. Archived receipts
+	// have whole seconds, so the time of the takeover is truncated too.
 	gotBeforeTakeover := false
 	if gotAt != nil {
 		gotBeforeTakeover = takenAt.IsZero() || gotAt.AsTime().Before(takenAt.Truncate(time.Second))
@@ -496,11 +514,13 @@ func takenOverSiteLine(
 	return line
 }
 
-// storedSiteLine returns the line for one ref at one site from the data that the rollout has stored. The rollout
-// stores a receipt when a site gets the release or is rolled back. After the end of the rollout, a site
-// without a receipt gets the outcome of its group.
+// storedSiteLine returns the line for one ref at one site from the data that the rollout has stored. ok is
+// false if the caller must use the site's current state instead. The main cases are:
 //
-// ok is false if the caller must use the site's current state instead.
+//   - A later rollout superseded the ref: the line describes the time before that.
+//   - The site has a receipt: it got the release or, if the receipt has Back set, it was rolled back.
+//   - The site has no receipt, and the rollout has ended without completing its group: the line has the
+//     outcome of the group.
 func storedSiteLine(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIndex int) (line RolloutSite, ok bool) {
 	groupIndex := slices.IndexFunc(rollout.GetGroups(), func(g *catalogv1.RolloutGroup) bool {
 		return g.GetGroup() == site.GetGroup()
@@ -520,7 +540,8 @@ func storedSiteLine(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIn
 	receipt := findReceipt(group, site.GetSite())
 	line = RolloutSite{Site: site.GetSite(), Group: site.GetGroup(), Ref: item.GetRepository() + ":" + item.GetTag()}
 
-	// A site is also unsubscribed if it keeps only newer tags.
+	// The rollout does not concern a site that neither subscribes to the ref nor has a receipt. A site with a
+	// receipt can be unsubscribed now, for example because it keeps only newer tags. Its receipt still counts.
 	isUnsubscribed := states.Of(current) == states.Unsubscribed
 	if receipt == nil && isUnsubscribed {
 		return RolloutSite{}, false
@@ -794,7 +815,8 @@ func secondsOf(d *durationpb.Duration) float64 {
 func (r RolloutSummary) Over() bool { return catalog.Ended(&catalogv1.Rollout{Phase: r.Phase}) }
 
 // Partial returns the groups in which a successful rollout fell short: the groups that it skipped or did not
-// complete, and the groups in which the release is failing although their wave awaits health.
+// complete, and the groups in which the release is failing although their wave awaits health. It does not
+// check that the rollout has succeeded.
 func (r Rollout) Partial() (groups []string) {
 	for _, w := range r.Waves {
 		for _, g := range w.Groups {

@@ -13,6 +13,9 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
+// This file has the Text methods of Where and of several small documents, followed by the helpers that format
+// numbers, sizes and times for the whole package.
+
 // maxUnconfirmedNames is the number of names to which the list of unconfirmed sites is shortened.
 const maxUnconfirmedNames = 3
 
@@ -23,6 +26,9 @@ func (w Where) Text(s Style) string {
 		return Images{Images: w.Tags}.Text(s) + "\nTo see each site, run: fanoutctl where " + Clean(w.Tags[0].Ref) + "\n"
 	}
 
+	// The heading names the image that the tag should point to. Held is an image that waits for a promotion or
+	// a wave. Without a digest, the ref is deleted, and a site counts as delivered once it has deleted the
+	// tag.
 	target := w.Digest
 	summary := SitesSummary(w.Sites)
 	switch {
@@ -38,6 +44,7 @@ func (w Where) Text(s Style) string {
 	}
 	head := fmt.Sprintf("%s  %s  revision %s\n\n", s.paint(bold, Clean(w.Ref)), Clean(target), countText(w.Revision))
 
+	// A long table displays the sites that need attention, and only counts the others.
 	displayed := w.Sites
 	hidden := []Site(nil)
 	if s.folds(len(w.Sites)) {
@@ -45,6 +52,7 @@ func (w Where) Text(s Style) string {
 		displayed, hidden = hideRepeatedWaiting(displayed, hidden)
 	}
 
+	// Collect the fixes (Site.Mend) for the section "What to do".
 	var todo todos
 	for _, site := range slices.Concat(displayed, hidden) {
 		// The fix for an unpublished push is displayed with that push, by unpublishedText.
@@ -183,7 +191,11 @@ func SitesText(s Style, sites []Site, now *time.Time) string {
 }
 
 // digestText returns the digest that the site serves, or served at its last report. If another digest is to
-// follow, it returns both, with an arrow between them.
+// follow, it returns both, with an arrow between them. In place of a missing first digest, it writes:
+//
+//   - "unknown" if the site does not answer, and it is not known what its tag pointed to at its last report
+//   - "?" in the other cases in which the state of the ref at the site is unknown
+//   - "none" if the site does not have the tag
 func (x Site) digestText() string {
 	current := cmp.Or(x.Digest, x.LastDigest)
 	next := cmp.Or(x.Held, x.Want)
@@ -340,7 +352,8 @@ func (c RestoredCatalog) Text(Style) string {
 		recordsText(c.Records), Clean(c.From), countText(c.Revision), Clean(c.Epoch))
 }
 
-// Text names the accepted epoch and the epoch that it replaces, and describes the data that the group loses.
+// Text names the accepted epoch and the epoch that it replaces (Held), and describes the data that the group
+// loses.
 func (e AcceptedEpoch) Text(Style) string {
 	text := fmt.Sprintf("accepted epoch %s; it replaces epoch %s at revision %s\n",
 		Clean(e.Epoch), Clean(cmp.Or(e.Held, "(none)")), countText(e.HeldRevision))
@@ -410,6 +423,8 @@ func (d Contexts) Text(s Style) string {
 func (p Publish) Text(s Style) string {
 	line := fmt.Sprintf("%s  %s  revision %s  %s", s.paint(bold, Clean(p.Ref)), Clean(cmp.Or(p.Digest, "unknown digest")),
 		countText(p.Revision), Plural(int(p.Copies), "copy", "copies")) + pinnedUntilText(p.PinnedUntil)
+
+	// A ref with "@" is a pin, because Clean writes a pin as REPOSITORY@DIGEST.
 	if p.PinnedUntil == nil && strings.Contains(Clean(p.Ref), "@") {
 		line += "  pinned without an end"
 	}
