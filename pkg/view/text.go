@@ -375,7 +375,8 @@ func recordsText(n uint64) string {
 func (d MemberAdded) Text(Style) string {
 	site := Clean(d.Member.Site)
 	addr := Clean(d.Member.RaftAddress)
-	if d.Member.ID != "" {
+	isMember := d.Member.ID != ""
+	if isMember {
 		return fmt.Sprintf("%s at %s is already a member\n", site, addr)
 	}
 	return fmt.Sprintf("%s at %s can join the group; start its agent with raft.members listing itself and at least one current member\n", site, addr)
