@@ -23,6 +23,7 @@ import (
 // Rollout.Changes prints what has changed while a command watches one. The text of one rollout has a header, a
 // table with a row for each wave and group, and a hint with the next command. A note is a wrapped text below a
 // row of the table.
+
 const (
 	// textWidth is the width to which notes are wrapped.
 	textWidth = 80
