@@ -25,7 +25,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// joiner holds the flags and the state of "fanoutd join".
+// joiner holds the flags and the state of "fanoutd join". The embedded Enrollment gets the certificate and
+// writes the configuration. Its field Site has the values of most flags, and its callbacks Waiting and Found
+// print messages for the user.
+//
+// The command may be run again on a site that has joined. It then compares the flags with that site's
+// configuration, and does only the remaining steps.
 type joiner struct {
 	join.Enrollment
 
@@ -151,6 +156,7 @@ func (j *joiner) run(cmd *cobra.Command, addresses []string) error {
 	}
 
 	site := &j.Site
+	// systemd is nil if the agent can't be installed as a service.
 	systemd := service.Find(site.Dir)
 	if j.service && systemd == nil {
 		return errors.New("--service needs systemd, root, and the usual --dir " + service.ConfigDir + "; run the command without it to run the agent here")
@@ -292,7 +298,7 @@ func (j *joiner) setUpService(ctx context.Context, systemd *service.Systemd, doc
 }
 
 // enroll gets the certificate and writes the configuration, unless the site already has them. It returns the
-// path of the configuration. site is nil if this machine has not joined yet.
+// path of the configuration. existingSite is nil if this machine has not joined yet.
 func (j *joiner) enroll(ctx context.Context, systemd *service.Systemd, existingSite *existing.Site) (_ string, err error) {
 	// Print the reason for a retry only when it changes.
 	lastReason := ""
@@ -322,6 +328,7 @@ func (j *joiner) enroll(ctx context.Context, systemd *service.Systemd, existingS
 	if !isNew && !j.ifMissing {
 		fmt.Fprintf(j.stderr, "This site joined before: %s is used, and not the token. To join again, remove that file first.\n", file)
 	}
+	// DescribeClients says who can reach an embedded registry.
 	if cfg, err := loadConfig(file, nil); err == nil && serving.DescribeClients(cfg) != "" {
 		j.Found("Registry: " + serving.DescribeClients(cfg) + ". The settings of headquarters can require a login for pulls.")
 	}
@@ -331,11 +338,13 @@ func (j *joiner) enroll(ctx context.Context, systemd *service.Systemd, existingS
 // prepareNewSite checks the data directory and the registry before the token is used. With --service, it also
 // copies the registry's password and CA files to a place where the service can read them.
 func (j *joiner) prepareNewSite(ctx context.Context, systemd *service.Systemd) error {
+	// The argument false means that the site does not found a new fabric.
 	if err := agent.CheckData(j.Site.DataDir, j.Site.Name, false); err != nil {
 		return err
 	}
 
 	j.Site.Registry.URL = j.harbor.Address(j.Site.Registry.URL)
+	// With the empty password, the one in the password file is tried.
 	found, err := discover.Registry(ctx, &j.Site.Registry, "", filepath.Join(j.Site.Dir, join.ConfigFile))
 	if err != nil {
 		return err

@@ -12,9 +12,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/join"
 )
 
-// checkExistingSite compares the flags with a site that has joined before. Without --if-missing, most
-// differences cause only a warning. The reason is that this command may be used to start the agent every time,
-// and an edited configuration must not prevent that.
+// checkExistingSite compares the flags with a site that has joined before. With --if-missing, every difference
+// is an error. Without it, most differences cause only a warning. The reason is that this command may be used
+// to start the agent every time, and an edited configuration must not prevent that.
 func (j *joiner) checkExistingSite(site *existing.Site, isFlagSet func(flag string) bool) error {
 	want := j.Site
 	if !isFlagSet("data-dir") && want.DataDir == service.DataDir {
@@ -27,7 +27,7 @@ func (j *joiner) checkExistingSite(site *existing.Site, isFlagSet func(flag stri
 	}
 
 	// With --harbor-setup, another registry in the flags is always an error. Otherwise the user would believe
-	// that this other Harbor was set up.
+	// that this other Harbor was set up. The hint is empty unless the flags name another registry.
 	hint := site.RegistryHint(want.Registry)
 	setsUpOtherHarbor := j.harbor.Wanted && hint != ""
 	if j.ifMissing || setsUpOtherHarbor {

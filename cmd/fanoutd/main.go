@@ -158,7 +158,7 @@ type configSource interface {
 var grpcLoggerOnce sync.Once
 
 // runSupervisor runs the agent with the configuration cfg until ctx ends. On SIGHUP it reloads the
-// configuration from source.
+// configuration from source. It reports the agent's state to systemd, if that has started it.
 func runSupervisor(ctx context.Context, stderr io.Writer, source configSource, cfg *config.Config, level string) error {
 	logger, err := newLogger(stderr, level)
 	if err != nil {
@@ -206,7 +206,8 @@ func runSupervisor(ctx context.Context, stderr io.Writer, source configSource, c
 
 	go notifier.reportHealth(ctx, supervisor.Serving(), supervisor.Alive)
 	cancelNotification := context.AfterFunc(ctx, func() {
-		// A standby that becomes headquarters continues in this process, and systemd would wait for the process to end.
+		// A standby that becomes headquarters continues in this process. If systemd were notified of a stop,
+		// it would wait for the process to end.
 		if !isLeavingStandby(ctx) {
 			notifier.notifyStopping()
 		}

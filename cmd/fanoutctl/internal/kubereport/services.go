@@ -8,9 +8,20 @@ import (
 	"github.com/fanout-io/fanout/internal/rules/running"
 )
 
-// evaluateService returns the observations of a service, which is a workload whose pods should keep running.
-// An observation is a verdict on the image of one container: "healthy", "starting", which makes a rollout
-// wait, or "failing", which can roll a release back.
+// This file decides whether the images of a service are healthy. A service is a workload whose pods should keep
+// running, such as a Deployment. It has nothing to do with the Kubernetes kind Service.
+//
+// A verdict is "healthy", "starting", which makes a rollout wait, or "failing", which can roll a release back.
+// worse(a, b) returns the worse of two. An observation is the verdict on the image of one container. It also has:
+//
+//   - a total: how many expected pods it adds to the image's count, as in "2 of 3 pods are ready";
+//   - a role: running.Service for an image in service, running.Present for one in a pod that proves nothing about
+//     its health, and running.Stopped for one in the template of a service without pods.
+//
+// The current pods (w.current) are those of the workload's newest pod template. An update is Kubernetes' replacement
+// of the old pods by current ones. w.history keeps what the reporter has seen since the template last changed.
+
+// evaluateService returns the observations of a service, and updates its history.
 //
 // It first checks each container, and then the service as a whole. A broken container fails only its own
 // image. But the service is then not healthy, so all its other images are reported as "starting".
@@ -49,13 +60,15 @@ func (w *workload) evaluateService(now time.Time) (observations []observation) {
 	case len(w.current) == 0:
 		// No pod has been created yet, so the template provides the images.
 		observations = observePod(w.templatePod(), missing, func(podContainer) verdict {
+			// The zero time means that no container runs.
 			return worse(serviceVerdict, w.checkDeadline(time.Time{}))
 		})
 	case serviceVerdict == healthy:
 		observations = w.healthyObservations(readyPods)
 	}
 
-	// No image is in a better state than the service as a whole.
+	// No image is in a better state than the service as a whole. lastLoss is when the service last lost a pod
+	// or crashed repeatedly, which restarts the soak of a rollout.
 	for i := range observations {
 		if observations[i].role == running.Service {
 			observations[i].verdict = worse(observations[i].verdict, serviceVerdict)
@@ -122,11 +135,12 @@ func (w *workload) checkDeadline(containerStarted time.Time) verdict {
 	return failing(time.Time{}, "%s: %s", w.ref, joinReason(progress.Reason, detail))
 }
 
-// checkReadiness returns the current pods that are ready, and a verdict that is healthy if they are enough. update is
-// the verdict of checkUpdate. When the update has finished, checkReadiness records that in the workload's history.
+// checkReadiness returns the current pods that are ready, and a verdict that is healthy if they are enough.
+// update is the verdict of checkUpdate. When the update has finished, checkReadiness records that in the
+// workload's history.
 //
-// Until the update has finished, all pods must be ready. After that, a quarter of them may be unready, as during the
-// rolling update of a Deployment, and pods that are just being added do not count.
+// Until the update has finished, all pods must be ready. After that, a quarter of them may be unready, as
+// during the rolling update of a Deployment, and pods that are just being added do not count.
 func (w *workload) checkReadiness(now time.Time, update verdict) (ready map[*pod]bool, _ verdict) {
 	ctrl := cmp.Or(w.controller, &controller{})
 	minReadyTime := time.Duration(ctrl.Spec.MinReadySeconds) * time.Second
@@ -198,9 +212,12 @@ func (w *workload) checkSameImages() verdict {
 	return healthy
 }
 
-// recordUnproven stores in the history what to report if the service is stopped or deleted now. Unless
-// isProven is true, the service has never been ready or has a broken container. Its images then remain
-// starting, because stopping the service must not make them look healthy.
+// recordUnproven stores in the history what to report if the service is stopped or deleted now. isProven means
+// that the update has finished and no container is broken. Otherwise the images are unproven: they remain
+// "starting", because stopping the service must not make them look healthy.
+//
+// It only clears the stored observations if the workload has no controller, or if Kubernetes has not processed
+// the controller's newest spec yet.
 func (w *workload) recordUnproven(observations []observation, isProven bool) {
 	h := w.history
 	h.unproven = nil
@@ -222,7 +239,8 @@ func (w *workload) recordUnproven(observations []observation, isProven bool) {
 
 // evaluateStopped returns the observations of a service that has no current pod and needs none, for example
 // because it is scaled to zero. The images of its template are healthy, unless recordUnproven has stored them
-// as unproven.
+// as unproven. A service without a controller has no known template, so only stored observations are returned
+// for it.
 func (w *workload) evaluateStopped() []observation {
 	if w.controller == nil || w.history.unproven != nil {
 		return slices.Clone(w.history.unproven)

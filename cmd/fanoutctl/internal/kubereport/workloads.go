@@ -11,9 +11,16 @@ import (
 
 // workload is the set of pods that have the same owner, such as a Deployment or a Job. A pod without an owner
 // is a workload of its own.
+//
+// In each round of the reporter, findWorkloads builds the workloads, and evaluate turns each into
+// observations. An observation is the verdict (healthy, starting or failing) on the image of one container.
+// Its role says how the workload uses the image: as a service whose pods should keep running, as a job, or
+// only as "present" in a pod that proves nothing about the image's health.
 type workload struct {
-	ref ref // identifies the owner
-	// controller is the owner. It is nil if the reporter does not read the owner's kind, or the pod has no owner.
+	// ref is the kind, namespace and name of the owner. It is not the ref of an image.
+	ref ref
+	// controller is the owner's object: its spec with the pod template, and its status. It is nil if the
+	// reporter does not read the owner's kind, or the pod has no owner.
 	controller *controller
 	// labels are the labels of the controller, or of the first pod if controller is nil.
 	labels map[string]string
@@ -83,7 +90,7 @@ func findWorkloads(all *objects) (workloads []*workload) {
 }
 
 // isObserved reports whether Kubernetes has processed the controller's newest spec, so that its status is up
-// to date.
+// to date. The word comes from Kubernetes' observedGeneration, and is unrelated to the type observation.
 func (c *controller) isObserved() bool { return c.Status.ObservedGeneration >= c.Metadata.Generation }
 
 // isCurrent reports whether a pod is known to have the controller's newest template. replicaSet is the
@@ -184,8 +191,9 @@ func (w *workload) templatePod() *pod { return &pod{Spec: w.controller.Spec.Temp
 // observePod returns an observation for each container of a pod, with the verdict that check returns for the
 // container.
 //
-// total is the number of expected pods that this pod stands for. It is counted once for each image, even if
-// several containers have that image. If total is 0, the pod is not counted.
+// The report counts the ready and the expected pods of each image, as in "2 of 3 pods are ready". total is how
+// many expected pods this pod adds: 1 for itself, more if it also stands for pods that are missing, and 0 if
+// it is not counted. It is added once for each image, even if several containers have that image.
 func observePod(p *pod, total int, check func(podContainer) verdict) (observations []observation) {
 	for _, ctr := range p.containers() {
 		obs := ctr.observation(check(ctr))

@@ -58,8 +58,8 @@ func FallbackEntries(registriesYAML []byte, names []string) (found []string, err
 	return found, nil
 }
 
-// replacedNames returns the registry names from whose original host the nodes must not pull. These are all
-// names that are not also the host of a source.
+// replacedNames returns the registry hosts in image names from which the nodes must not pull. These are all of
+// m.Names, except the hosts of the site registries that the nodes use (m.Sources).
 func (m *Mirror) replacedNames() []string {
 	return slices.DeleteFunc(slices.Clone(m.Names), func(name string) bool {
 		return slices.ContainsFunc(m.Sources, func(s Source) bool { return s.host == name })

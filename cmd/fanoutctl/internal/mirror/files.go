@@ -16,8 +16,12 @@ import (
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
 )
 
-// Each file for the nodes begins with a head of two lines. The first line marks the file as written by
-// "fanoutctl mirror". The second has a checksum of the rest, the body, which reveals later edits.
+// The files for the nodes are installed either by Mirror.Write, or by a shell script that runs on the node
+// (Mirror.Script). Neither may destroy changes that the user has made to an earlier copy.
+//
+// So each file begins with a head of two lines. The first line marks the file as written by "fanoutctl
+// mirror". The second has a checksum of the rest, the body, which reveals later edits. Files from older
+// versions have only the first line.
 const (
 	header = "# Written by fanoutctl mirror.\n"
 
@@ -128,8 +132,8 @@ func (m *Mirror) Write(dir string) error {
 // The result is empty if the existing file is kept, and includes a copy of it if lines of the user might be
 // lost.
 //
-// It returns an error if the replacement would destroy the user's work or a login, or if the new content is
-// based on guessed settings.
+// It returns an error if the replacement would destroy the user's work or a login. It also refuses to change
+// an existing file if a site could not be asked for its settings, so that the new content is only a guess.
 func (m *Mirror) planWrites(location, old string, newFile File) ([]File, error) {
 	recordedSum, isEdited := recordedChecksum(old)
 	switch {

@@ -32,8 +32,9 @@ func (m *Mirror) mappedProjects() []string {
 	return slices.Compact(slices.Sorted(maps.Values(m.Projects)))
 }
 
-// checkLogin asks the site of the first source which logins the nodes need. If the nodes have a pull account,
-// it checks that account. Otherwise it warns if a mapped project requires a login.
+// checkLogin asks the site of the nodes' first registry which logins they need. If the nodes have a pull
+// account, it checks that account. Otherwise it never fails, and only warns if one of mappedProjects is
+// closed, which means that it requires a login.
 func (m *Mirror) checkLogin(opts Options) error {
 	site := m.Sources[0].Site
 	mapped := m.mappedProjects()
@@ -69,6 +70,7 @@ func (m *Mirror) checkAccount(site string, logins *adminv1.NodeLogins) error {
 
 	// The account must cover each mapped project that requires a login.
 	for _, project := range logins.GetClosedProjects() {
+		// The pattern stands for all repositories of the project.
 		if !pattern.Covers(allowed, []string{project + "/*/**"}) {
 			m.warn("%s may not pull all of %s, which needs a login; add '%[2]s/**' with 'fanoutctl pull-account update'",
 				m.account, project)

@@ -15,7 +15,11 @@ import (
 
 // In this package, a "name" is the registry host at the start of an image's name. It belongs either to
 // headquarters, or to a foreign registry such as docker.io. Headquarters keeps the images of a foreign
-// registry in a project.
+// registry in a project. For example, with --name docker.io=hub, the image docker.io/library/nginx is the
+// repository hub/library/nginx.
+//
+// A "source" is the registry of a site from which the nodes pull. Its rules (the setting registry.names) may
+// store a repository under another name than headquarters does.
 
 var validProject = regexp.MustCompile(`^[a-z0-9]+([._-][a-z0-9]+)*$`)
 

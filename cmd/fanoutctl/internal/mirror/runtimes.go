@@ -9,6 +9,14 @@ import (
 	"strings"
 )
 
+// This file generates the files of each container runtime. They send the pulls for each name to the sources:
+//
+//   - A name is the registry host in the names of images, such as hq.example.com or docker.io.
+//   - A source is the registry of a site. The runtime tries the sources in the order of m.Sources.
+//
+// A source may store repositories under other names than headquarters, by the rules of its setting registry.names. A
+// runtime "follows" such a rule if its files can express the same renaming. Each format can express only some rules.
+
 // caFileName is the name of a file with CA certificates. Podman and CRI-O read each file whose name ends with
 // .crt.
 const caFileName = "fanout-ca.crt"
@@ -71,10 +79,12 @@ type prefixRule struct {
 	wildcard string
 }
 
-// prefixRules returns the rules for a name at a source that the runtime can follow, and warns of the other rules.
+// prefixRules returns the rules for a name at a source that the runtime can follow, and warns of the other
+// rules.
 //
-// canFollow decides about each rule, and also gets the rules that it has accepted so far. It is called in the reverse
-// order of the site's rules, since the last rule is the widest. The result has that reverse order, too.
+// canFollow decides about each rule, and also gets the rules that it has accepted so far. A site applies its
+// first matching rule, so its widest rule comes last. canFollow is called in the reverse order, with the
+// widest rule first. The result has that reverse order, too.
 func (m *Mirror) prefixRules(
 	name string, source Source, canFollow func(rule prefixRule, accepted []prefixRule) bool,
 ) (accepted []prefixRule) {
@@ -244,7 +254,7 @@ func (m *Mirror) registryTables(name string) (text string) {
 }
 
 // addRancherFiles adds the files of k3s or RKE2: registries.yaml, the setting that turns off the fallback to
-// the original registry, and the CAs.
+// the original registry, and the CAs. It removes from m.Sources the sources that these runtimes can't use.
 func (m *Mirror) addRancherFiles() {
 	dir := path.Dir(RegistriesFile(m.Runtime))
 

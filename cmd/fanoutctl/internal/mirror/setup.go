@@ -19,8 +19,8 @@ import (
 type Setup struct {
 	// Group is the group from which the node should pull.
 	Group string `yaml:"group"`
-	// Forbidden is the group from which the node must not pull, which is headquarters. It is empty if
-	// headquarters is one of the node's sources.
+	// Forbidden is the group from which the node must not pull, which is headquarters. It is empty if the node
+	// is set up to pull from a registry of headquarters.
 	Forbidden string `yaml:"forbidden,omitempty"`
 	// Names are the hosts of headquarters, as they appear in the names of images.
 	Names []string `yaml:"names"`
@@ -84,8 +84,8 @@ func (m *Mirror) addSetup(group string) error {
 	return nil
 }
 
-// describeRegistry returns the entry of a source in the Setup. Its repositories have the names under which the source
-// stores them.
+// describeRegistry returns the entry in the Setup for a registry from which the nodes pull. Its repositories
+// have the names under which that registry stores them.
 func (m *Mirror) describeRegistry(s Source) Registry {
 	names, _ := rename.New(s.rules) // the site has already validated its rules
 	foreign := map[string]string{}

@@ -28,7 +28,7 @@ type Options struct {
 	Names []string
 	// Address replaces the address of the site's registry, if it is not empty.
 	Address string
-	// Parent adds the registries of the parent group as further sources.
+	// Parent lets the nodes also pull from the registries of the parent group, after those of their own group.
 	Parent bool
 
 	// Authority returns the CA certificates of a site's registry, in DER. For the site "", it returns the CA
@@ -43,6 +43,10 @@ type Options struct {
 }
 
 // New returns the files for the nodes that pull from opts.Site. tree has all groups that the agent knows.
+//
+// It first collects the sources, which are the registries from which the nodes pull. Then it determines the
+// names, which are the registry hosts in image names whose pulls go to those sources. Last, it generates the
+// runtime's files.
 func New(tree []*adminv1.TreeGroup, opts Options) (*Mirror, error) {
 	m := &Mirror{
 		SchemaVersion: view.SchemaVersion,
@@ -81,6 +85,7 @@ func New(tree []*adminv1.TreeGroup, opts Options) (*Mirror, error) {
 				Hint: "Leave out --parent, or ask an agent of a group above.",
 			}
 		}
+		// opts.Site and opts.Address apply only to the nodes' own group.
 		if err := m.addGroup(groups[parent], Options{Authority: opts.Authority}); err != nil {
 			return nil, err
 		}
@@ -180,6 +185,8 @@ func (m *Mirror) addSite(group string, member *adminv1.TreeMember, address strin
 	if !hosts.Remote(parsed.Hostname()) {
 		m.warn("only a node on the machine of %s reaches %s; for other nodes, use --address", source.Site, source.URL)
 	}
+	// An empty Registry means that the tree has no recent report of the site, and so lacks its rename rules,
+	// too.
 	if member.GetRegistry() == "" {
 		m.guessedSite = source.Site
 		m.warn("%s has not reported lately, so the files ignore its registry.names, if it has any", source.Site)
@@ -203,6 +210,7 @@ func (m *Mirror) fetchCAs(source Source, opts Options) (text string, err error) 
 		if !source.embedded {
 			return "", nil
 		}
+		// The empty site asks for the fabric's CA.
 		certs, err = opts.Authority("")
 	}
 
@@ -225,7 +233,8 @@ func (m *Mirror) fetchCAs(source Source, opts Options) (text string, err error) 
 func registryURLs(member *adminv1.TreeMember) []string {
 	urls := member.GetRegistryUrls()
 	if len(urls) == 0 && member.GetRegistryType() != "embedded" {
-		// An older agent reports no URLs, so the field Registry is used instead.
+		// An older agent reports no list of URLs, so its single address is used. Fields returns an empty list
+		// if that is empty.
 		urls = strings.Fields(member.GetRegistry())
 	}
 

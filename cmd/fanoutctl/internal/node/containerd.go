@@ -13,8 +13,9 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/mirror"
 )
 
-// containerd is a runtime that is used through the CRI. Unlike with other such runtimes, its configuration is
-// checked, too.
+// containerd is a runtime that is used through the Container Runtime Interface (CRI). Unlike with other such
+// runtimes, its configuration is checked, too: some settings make it ignore the node's files, which are the
+// hosts.toml files that "fanoutctl mirror" has written.
 type containerd struct {
 	cri
 	// configPath is the path of containerd's configuration. If it is empty, the default path is used.

@@ -17,14 +17,16 @@ import (
 const checkUnknown = "unknown"
 
 // checkFallback checks that the runtime does not fall back to headquarters for images that the site lacks. It
-// lets the runtime pull a probe, a test image that only headquarters serves, and returns false if that pull
-// succeeds.
+// lets the runtime pull the probe, an empty test image of embedded registries, with a tag that only
+// headquarters serves. It returns false if that pull succeeds. c.setup.Forbidden is the group of headquarters,
+// and c.setup.Names are its registry hosts.
 //
-// badSetting is the result of runtime.inspect. If it is not nil, a failure gets no fix, because that setting
-// is reported with its own fix.
+// badSetting is a setting that makes the runtime ignore the node's files, or nil. If there is one, a failure
+// gets no fix, because that setting is reported with its own fix.
 func (c *checker) checkFallback(ctx context.Context, badSetting *problem) bool {
 	if c.setup.Forbidden == "" {
-		return true // headquarters is one of the node's sources
+		// The node is set up to pull from headquarters, so that is not a fallback.
+		return true
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
@@ -68,7 +70,8 @@ func (c *checker) headquartersServesProbe(ctx context.Context, name string) bool
 }
 
 // checkRegistriesFile reports the entries in registries.yaml that make k3s or RKE2 fall back to the original
-// host. A Harbor does not serve the probe, so checkFallback can't detect a fallback to a Harbor.
+// host. It is needed because a Harbor does not serve the probe, so checkFallback can't detect a fallback to a
+// Harbor.
 func (c *checker) checkRegistriesFile() {
 	file := mirror.RegistriesFile(c.runtimeName)
 	if file == "" {

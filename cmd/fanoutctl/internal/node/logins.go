@@ -20,6 +20,9 @@ import (
 )
 
 // login is an account with its password. The zero value means that there is no login.
+//
+// A check knows two logins. The given login comes from the command line, and stands for the pull secret of a
+// pod. The node's own login is in the runtime's files, and is used for pulls that have no such secret.
 type login struct{ user, password string }
 
 // givenLogin returns the login from the command line. The test pulls use it in place of a pod's pull secret.
@@ -100,8 +103,9 @@ func (c *checker) openRegistryRefuses(ctx context.Context, r mirror.Registry, ac
 	return resp.StatusCode == http.StatusUnauthorized || resp.StatusCode == http.StatusForbidden
 }
 
-// checkPassword reports whether all usable registries accept a login. If one refuses it, checkPassword records
-// a failure with the advice fix. The zero login is always accepted.
+// checkPassword reports whether none of the usable registries refuses a login. Other errors, such as a
+// timeout, do not count. If a registry refuses it, checkPassword records a failure with the advice fix. The
+// zero login is always accepted.
 func (c *checker) checkPassword(ctx context.Context, usable []mirror.Registry, account login, fix string) bool {
 	if account.user == "" {
 		return true
@@ -123,9 +127,9 @@ func (c *checker) checkPassword(ctx context.Context, usable []mirror.Registry, a
 	return true
 }
 
-// checkPullsWithoutPodSecret checks the pulls that the node must make without the secret of a pod: the images of foreign
-// registries such as docker.io, and the pause image. hasProbe is true if the site serves the probe, the test
-// image of embedded registries.
+// checkPullsWithoutPodSecret checks the pulls that the node must make without the secret of a pod: the images
+// of foreign registries such as docker.io, and the pause image. hasProbe is true if the site serves the probe,
+// the test image of embedded registries.
 func (c *checker) checkPullsWithoutPodSecret(ctx context.Context, r mirror.Registry, hasProbe bool) {
 	const giveLogin = "give the node a login for it with 'fanoutctl mirror --pull-account'"
 	for _, name := range c.setup.Foreign {

@@ -55,6 +55,9 @@ type Options struct {
 // Check checks the container runtimes of this machine. A failed check is part of the result, and not an error.
 // Check returns an error if the machine is not set up as a node, if a setup file can't be read, or if ctx
 // ends.
+//
+// A setup file is what "fanoutctl mirror" leaves on a node for each runtime. It lists the node's group, its
+// registries, and the files that were written for the runtime.
 func Check(ctx context.Context, opts Options) (*view.Node, error) {
 	opts.now = time.Now
 	opts.originalURL = func(name string) string { return "https://" + name }
@@ -141,6 +144,7 @@ func (c *checker) pass(check, detail string) {
 
 // report records the result of a check. The state is a value such as view.CheckWarn.
 func (c *checker) report(check, state string, p *problem) {
+	// Mend is the released name of the field for the fix.
 	result := view.Check{Name: check, State: state, Detail: p.detail, Mend: p.fix}
 	if p.err != nil {
 		result.Error = p.err.Error()
@@ -187,7 +191,7 @@ func (c *checker) run(ctx context.Context) {
 	}
 }
 
-// checkFiles reports whether the node has all its files.
+// checkFiles reports whether the node has all files that its setup file lists. If not, it records a failure.
 func (c *checker) checkFiles() bool {
 	missing := slices.DeleteFunc(slices.Clone(c.setup.Files), func(file string) bool {
 		_, err := os.Stat(filepath.Join(c.root, file))

@@ -27,8 +27,11 @@ type testImage struct {
 	isMarker bool
 }
 
-// checkPulls makes the test pulls. It reports whether the runtime has pulled the test image from the site and
-// has not fallen back to headquarters. badSetting is the result of runtime.inspect, and may be nil.
+// checkPulls makes the test pulls, one under each registry host that the node redirects to its site. It
+// reports whether the runtime has pulled the test image from the site and has not fallen back to headquarters.
+//
+// usable are the site's registries that answer, and must not be empty. badSetting is a setting that makes the
+// runtime ignore the node's files, or nil.
 func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, badSetting *problem) bool {
 	image, noImage := c.findTestImage(ctx, usable)
 	if noImage != nil {
@@ -39,6 +42,8 @@ func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, badS
 		} else {
 			c.report("pull", view.CheckWarn, noImage)
 		}
+		// There is no test image, but these checks work without one. The argument false means that the site
+		// serves no probe.
 		c.checkPullsWithoutPodSecret(ctx, usable[0], false)
 		c.checkFallback(ctx, badSetting)
 		return false
@@ -164,7 +169,8 @@ func (c *checker) findTestImage(ctx context.Context, usable []mirror.Registry) (
 		tag := registry.MarkerTag(r.Site)
 		noImage.err = c.resolveTag(ctx, r, account, r.Marker, tag)
 		if noImage.err == nil {
-			// If the site has renamed the repository, the node's files may or may not translate the name.
+			// The site may store the marker under another repository name (r.Marker). The node's files may or
+			// may not translate the usual name to that one, so both are tried.
 			refs := slices.Compact([]string{registry.MarkerRepository + ":" + tag, r.Marker + ":" + tag})
 			return testImage{refs: refs, source: r.Site, isMarker: true}, nil
 		}

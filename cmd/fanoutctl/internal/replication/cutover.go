@@ -13,6 +13,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
+// This file carries out a cutover and its undo. Both follow a plan, which has one change for each replication rule of
+// Harbor, and both leave their progress in two places:
+//
+//   - A takeover is an entry at headquarters that makes sites deliver a rule's repositories although they are in shadow
+//     mode. Each site reports the names of the takeovers that it applies.
+//   - The cutover note is a remark in the description of the disabled rule. It has the name of the takeover.
+
 // pollInterval is the time between two requests while an operation waits for Harbor or the sites.
 const pollInterval = time.Second
 
@@ -53,7 +60,7 @@ func (m Migration) Cutover(ctx context.Context, req Request, force bool) ([]view
 }
 
 // takeOver makes the sites deliver in place of the rules, which the caller has disabled. It returns one
-// document for each rule.
+// document for each rule, after all reachable sites have started to deliver.
 func (m Migration) takeOver(ctx context.Context, s *state, planned changes) (docs []view.Cutover, err error) {
 	var patterns []string
 	for _, c := range planned {
@@ -71,6 +78,8 @@ func (m Migration) takeOver(ctx context.Context, s *state, planned changes) (doc
 			return nil, err
 		}
 	}
+
+	// The new takeovers may cover those of rules that were deleted in Harbor. These old ones end now.
 	if err := m.endTakeovers(ctx, planned); err != nil {
 		return nil, err
 	}
@@ -105,7 +114,7 @@ func (m Migration) Undo(ctx context.Context, req Request) (docs []view.Cutover, 
 	replaced := filter(planned, func(c *change) bool { return len(c.takeoversToEnd) > 0 })
 	waiting, err := m.giveBack(ctx, current, replaced)
 	if err != nil {
-		// The text of an advice.Problem already lists the disabled rules.
+		// The text of an advice.Error already lists the disabled rules.
 		if !errors.As(err, new(*advice.Error)) {
 			m.reportUnfinished(replaced.inHarbor(), "Run the command again.")
 		}
@@ -129,9 +138,10 @@ func (m Migration) Undo(ctx context.Context, req Request) (docs []view.Cutover, 
 	return docs, nil
 }
 
-// giveBack ends the takeovers, waits until the sites have stopped delivering, and then enables the rules. It
-// returns the unreachable sites of each change. If there is a rule to enable, an unreachable site is an error,
-// because that site may still deliver.
+// giveBack ends the takeovers, waits until the sites have stopped delivering, and then restores the rules.
+// That enables each rule, unless a person had disabled it before the cutover. It returns the unreachable sites
+// of each change. If there is a rule to restore, an unreachable site is an error, because that site may still
+// deliver.
 func (m Migration) giveBack(ctx context.Context, s *state, planned changes) (waiting map[*change][]string, err error) {
 	// Disable the rules first, because somebody may have enabled a rule or removed its cutover note.
 	inHarbor := planned.inHarbor()
@@ -188,8 +198,8 @@ func (c *change) document() view.Cutover {
 // disable disables the rules in Harbor. It returns the changes whose rules may now be disabled, even if it
 // also returns an error.
 //
-// The request that disables a rule also stores the name of the takeover, and whether a person had already
-// disabled the rule. So both facts survive an interruption.
+// Harbor.Replace disables a rule and writes its cutover note in one request. The note has the name of the
+// takeover, and says whether a person had already disabled the rule. So both facts survive an interruption.
 func (m Migration) disable(ctx context.Context, planned changes) (disabled changes, err error) {
 	for i, c := range planned {
 		replace := m.Harbor.Replace

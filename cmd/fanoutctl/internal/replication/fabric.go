@@ -24,7 +24,9 @@ type fabric struct {
 // member is a site of the tree.
 type member struct {
 	view.Member
-	takeovers []string // the names of the takeovers that the site reports as active
+	// takeovers are the names of the takeovers that the site reports as active. A takeover makes a site in
+	// shadow mode deliver repositories in place of one of Harbor's rules.
+	takeovers []string
 }
 
 // fabricOf converts an agent's description of the tree.
@@ -55,7 +57,7 @@ func fabricOf(resp *adminv1.TreeResponse) fabric {
 func isBelowHeadquarters(g view.Group) bool { return strings.Contains(g.Group, "/") }
 
 // inShadowMode reports whether a site only compares and reports. Such a site delivers nothing but the
-// repositories of its takeovers.
+// repositories of its takeovers. Mode is empty for all other sites.
 func inShadowMode(m member) bool { return m.Mode != "" }
 
 func isUnreachable(m member) bool { return states.Site(m.State) == states.Unreachable }
@@ -80,8 +82,8 @@ func (f fabric) nonShadowSites(sites []string) (names []string) {
 	return names
 }
 
-// sitesAt returns the sites whose registry is r, an endpoint of a rule. It returns nil if r matches several
-// different registries.
+// sitesAt returns the sites whose registry is r, the source or destination of a replication rule. It returns
+// nil if the address of r is ambiguous, because it matches sites with different registries.
 func (f fabric) sitesAt(r harbor.Registry) (sites []string) {
 	found := filter(f.members, func(m member) bool { return r.MayBeAt(m.Registry) })
 	for _, m := range found {

@@ -16,11 +16,17 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
+// This file reads the facts that an operation needs, and changes nothing. There are three sets of them:
+//
+//   - readState reads the rules and the fabric, for every operation.
+//   - readDeliveryFacts reads what is needed to compare a rule with fanout, for a report or a cutover.
+//   - observe reads what has really arrived at the sites, only for a report.
+
 const (
 	// parallelCalls is the number of requests that are sent at the same time.
 	parallelCalls = 16
-	// maxLookupRefs is the maximum number of refs in one call of Fabric.ServedDigests, which requests
-	// receipts from a site.
+	// maxLookupRefs is the maximum number of refs that one call of Fabric.ServedDigests looks up in a site's
+	// registry.
 	maxLookupRefs = 1000
 )
 
@@ -47,8 +53,8 @@ func (m Migration) readState(ctx context.Context) (*state, error) {
 	return newState(m.Harbor.URL(), policies, fabricOf(tree), images, access), nil
 }
 
-// readDeliveryFacts reads the settings and other facts that determine what headquarters would deliver in place of the
-// listed rules.
+// readDeliveryFacts reads the settings and other facts that determine what headquarters would deliver in place
+// of the listed rules.
 func (m Migration) readDeliveryFacts(ctx context.Context, s *state, list []harborRule) (facts deliveryFacts, err error) {
 	// Only headquarters and the groups at either end of a rule are needed.
 	headquarters := ""
@@ -100,8 +106,8 @@ func (m Migration) readRepositories(ctx context.Context) ([]string, error) {
 	return slices.DeleteFunc(names, isProxyCache), err
 }
 
-// firstWithTags returns the first maxNamed repositories that have tags, which is as many as a note lists. The
-// check is needed because Harbor also lists repositories whose tags have all been deleted.
+// firstWithTags returns the first maxNamed repositories that have tags, which is as many as a message to the
+// user lists. The check is needed because Harbor also lists repositories whose tags have all been deleted.
 func (m Migration) firstWithTags(ctx context.Context, repositories []string) (found []string, err error) {
 	for _, name := range repositories {
 		tagged, err := m.Harbor.HasTags(ctx, name)
@@ -118,8 +124,9 @@ func (m Migration) firstWithTags(ctx context.Context, repositories []string) (fo
 	return found, nil
 }
 
-// observe reads the backlogs of the sites, the runs of the rules since the given time, and the labels of the
-// differing images that a rule may select by label.
+// observe reads the refs that differ from the catalog at each site, and the runs of the rules since the given
+// time. For a rule that selects images by label, it also reads the labels of the differing images. It can't do
+// that for a rule that pulls, since those images are in another Harbor.
 func (m Migration) observe(ctx context.Context, s *state, since time.Time) (observed observation, err error) {
 	var sites []string
 	for _, site := range s.fabric.shadowMembers() {
@@ -165,6 +172,8 @@ func (m Migration) readBacklog(ctx context.Context, site string) (result backlog
 		// Prefer the digest that the registry serves now to the one that the site has reported.
 		served := m.readServedDigests(ctx, site, page.GetRefs())
 		for _, pending := range page.GetRefs() {
+			// at is the site's report on the ref: Digest is the image that its registry has, and Want is the
+			// one that it should have.
 			at := pending.GetAt()
 			digest, wasLookedUp := served[pending.GetRef()]
 			if !wasLookedUp {
@@ -193,7 +202,8 @@ func (m Migration) readServedDigests(
 ) map[string]string {
 	var refs []string
 	for _, entry := range pending[:min(len(pending), maxLookupRefs)] {
-		// A site with very many pending refs does not report their digests.
+		// Look up a ref whose reported digest is wrong or empty. It may be empty only because a site with very
+		// many pending refs does not report their digests.
 		at := entry.GetAt()
 		if at.GetDigest() != at.GetWant() || at.GetDigest() == "" {
 			refs = append(refs, entry.GetRef())
@@ -220,7 +230,8 @@ func (m Migration) readRuns(ctx context.Context, rule harborRule, since time.Tim
 	return runs, nil
 }
 
-// imageOf returns the image in the rule's source registry to which a difference refers.
+// imageOf returns the image in the rule's source registry to which a difference refers. It names the image by
+// the digest that the site should have, or else by the digest that it has, or else by the tag.
 func (r harborRule) imageOf(d view.ShadowDifference) image {
 	ref, _ := catalog.ParseRef(d.Ref) // a rule selects only valid refs
 	return image{r.Source(ref.Repository), cmp.Or(d.Want, d.Digest, ref.Tag)}

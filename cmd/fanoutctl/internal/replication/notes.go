@@ -17,6 +17,13 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// This file finds out whether fanout would deliver the same images as one of Harbor's replication rules. The result is
+// a review with notes, which are sentences for the user. They are unrelated to the cutover note, which is the remark
+// that a cutover writes into the description of a rule.
+//
+// A rule sends from a source registry to a destination registry. A takeover makes the sites of that destination deliver
+// in place of the rule, although they are in shadow mode. The rule is then "replaced".
+
 // maxNamed is the maximum number of names that a note lists.
 const maxNamed = 3
 
@@ -89,7 +96,8 @@ func (r *review) checkSites() {
 	}
 }
 
-// whyUnreliable returns why the report of a site can't be relied on, or "" if it can.
+// whyUnreliable returns why the report of a site can't be relied on, or "" if it can. In these texts, "show"
+// means that the site's registry serves an image.
 func whyUnreliable(m member) string {
 	switch states.Site(m.State) {
 	case states.Unreachable:
@@ -102,6 +110,8 @@ func whyUnreliable(m member) string {
 	case states.SiteUnknown:
 		return m.Site + " has not reported yet what it shows"
 	case states.Degraded:
+		// Mend is the advice on how to fix the site. If it is empty, the sentence that introduces it is cut
+		// off.
 		const fix = ". To fix it, "
 		return strings.TrimSuffix(m.Site+" is degraded: "+m.Reason+fix+m.Mend, fix)
 	}
@@ -123,6 +133,7 @@ func (r *review) checkSource() {
 }
 
 // checkLeftOver adds a note if fanout delivers repositories under the rule's name that the rule does not send.
+// That happens if somebody has changed the rule after a cutover, or has reused its name.
 func (r *review) checkLeftOver() {
 	text := "fanout still delivers %s, which a rule of this name sent earlier, and a cutover of this rule ends that"
 	if !r.rule.hasCutoverNote() {
@@ -179,6 +190,7 @@ func (r *review) checkSelection() {
 func (r *review) checkNames() {
 	mixedNote := ""
 	for _, site := range r.rule.destinationSites {
+		// The site has already validated its rename rules.
 		renames, _ := rename.New(r.fabric.renameRules[site])
 
 		// owners maps a name at the site to the repository for which both fanout and the rule use that name.
@@ -220,6 +232,9 @@ func (r *review) checkGroups() {
 			continue
 		}
 
+		// In a group's description, Demand is the repositories to which the group and the groups below it
+		// subscribe, and nil means all. Keep is how many of the newest tags of each repository it keeps, and 0
+		// means all.
 		description := r.facts.groups[g.Group]
 		isGranted := func(name string) bool { return catalog.MayHave(r.access, g.Group, name) }
 		isSubscribed := func(name string) bool {
@@ -245,7 +260,8 @@ func (r *review) checkGroups() {
 // group gets a repository.
 //
 // The result contains a whole pattern in place of its repositories if the group gets none of them, or if it
-// gets all existing ones but would not get new ones.
+// gets all existing ones but would not get new ones. For example, it has "shop/**" if the group gets nothing
+// of shop, but "shop/db" if the group lacks only that repository.
 func (r harborRule) undelivered(isDelivered func(string) bool) (names []string) {
 	for _, pattern := range r.patterns {
 		matching := filter(r.selectedRepositories, func(name string) bool {

@@ -10,6 +10,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
+// This file plans a cutover (planCutover) or an undo (planUndo), without I/O. It uses these terms:
+//
+//   - A takeover makes sites in shadow mode deliver in place of a rule, which is then "replaced". Its name is
+//     RULE@HOST, with the host of the rule's Harbor. Older versions used only RULE.
+//   - The cutover note is a remark in the description of a replaced rule. It has the name of the takeover.
+//   - A takeover is orphaned if this Harbor has no rule of its name, and foreign if its name has another Harbor's host.
+//     A rule supersedes an orphaned takeover of this Harbor if it covers all its sites and repositories.
+//   - Two rules overlap if they send the same repository to the same registry. They must be replaced and given back
+//     together, or Harbor and fanout would both write that repository.
+
 // Request names the rules that are replaced or given back together.
 type Request struct {
 	// Rules are the names of the rules in Harbor.
@@ -28,7 +38,8 @@ type change struct {
 	deleted bool
 	// affectedSites are the sites that start or stop delivering.
 	affectedSites []string
-	// takeoversToEnd are the names of the takeovers that the change ends.
+	// takeoversToEnd are the names of the takeovers that the change ends. For a cutover, these are the
+	// takeovers that the rule supersedes. For an undo, they are those that deliver in place of the rule.
 	takeoversToEnd []string
 	// wasDisabled means that a person, not fanout, has disabled the rule. An undo leaves it disabled.
 	wasDisabled bool
@@ -103,7 +114,7 @@ func (s *state) newChange(rule harborRule, sites []string) (*change, error) {
 
 // changeForDeletedRule handles a name that no rule in Harbor has. For an undo, it returns the change that ends
 // the takeover of that name. For a cutover, or if there is no such takeover, it returns an error that lists
-// what exists.
+// the existing rules.
 func (s *state) changeForDeletedRule(name string, undo bool) (*change, error) {
 	hint := "It has no rules."
 	if len(s.rules) > 0 {
@@ -140,6 +151,7 @@ func (s *state) changeForDeletedRule(name string, undo bool) (*change, error) {
 // planCutover returns the changes that replace the requested rules. Its error explains why they can't be
 // replaced.
 func (s *state) planCutover(req Request) (changes, error) {
+	// The argument false means that this is not an undo.
 	planned, err := s.findChanges(req, false)
 	if err != nil {
 		return nil, err
@@ -189,6 +201,7 @@ func (s *state) checkSameDelivery(list []harborRule, facts deliveryFacts) error 
 // planUndo returns the changes that give the requested rules back to Harbor. Its error explains why they can't
 // be given back. A change with an empty takeoversToEnd has nothing to do.
 func (s *state) planUndo(req Request) (changes, error) {
+	// The argument true means an undo, for which a rule may have been deleted in Harbor.
 	planned, err := s.findChanges(req, true)
 	if err != nil {
 		return nil, err
@@ -279,8 +292,8 @@ func (s *state) wasDisabledByPerson(c *change) bool {
 		return c.policy.DisabledBefore()
 	}
 
-	// The rule is disabled and has no cutover note. It counts as disabled by fanout only if sites deliver in its
-	// place, and it was not created again after the takeover.
+	// The rule is disabled and has no cutover note. A person has disabled it if it is newer than the takeover
+	// of its name, or if no site delivers in its place. Otherwise it counts as disabled by fanout.
 	predatesRule := func(t takeover) bool {
 		return t.isNamedAfter(c.harborRule) && !t.changedAt.IsZero() && c.policy.Created.After(t.changedAt)
 	}
@@ -374,7 +387,8 @@ func (s *state) commandFor(list []harborRule, takeoverNames ...string) string {
 	return cutoverCommand(strings.Join(names, " "), s.url)
 }
 
-// undoCommand returns the command that ends the takeover of another Harbor's rule.
+// undoCommand returns the command that ends the takeover of another Harbor's rule. The name of t must have the
+// form RULE@HOST.
 func (s *state) undoCommand(t takeover) string {
 	at := strings.LastIndexByte(t.name, '@')
 	name := t.name[:at]

@@ -36,12 +36,14 @@ func Differs(doc view.ShadowReport) bool {
 		slices.ContainsFunc(doc.Rules, func(r view.ShadowRule) bool { return len(r.Differences) > 0 })
 }
 
-// Incomplete reports whether some images were not compared.
+// Incomplete reports whether some images were not compared. That is the case if the report has notes, which
+// are about sites of headquarters, or if a rule is marked as Unknown: its sites may serve other images than
+// they report.
 func Incomplete(doc view.ShadowReport) bool {
 	return len(doc.Notes) > 0 || slices.ContainsFunc(doc.Rules, func(r view.ShadowRule) bool { return r.Unknown })
 }
 
-// observation contains the facts that only a report needs, in addition to the state and the supply.
+// observation contains the facts that only a report needs, in addition to the state and the deliveryFacts.
 type observation struct {
 	backlogs map[string]backlog           // by site
 	runs     map[int64][]harbor.Execution // by rule ID, newest first
@@ -90,7 +92,8 @@ func (s *state) report(facts deliveryFacts, observed observation) view.ShadowRep
 		}
 	}
 
-	// List the deleted rules in whose place fanout still delivers.
+	// List the rules that were deleted in this Harbor, and in whose place fanout still delivers. Their
+	// takeovers, which make sites in shadow mode deliver, have remained.
 	for _, t := range s.orphanedTakeovers() {
 		if s.isOwn(t) && s.hasEffect(t) {
 			doc.Deleted = append(doc.Deleted, s.displayName(t))
@@ -132,6 +135,8 @@ func (s *state) reportRule(rule harborRule, facts deliveryFacts, observed observ
 	}
 
 	r := s.review(rule, facts)
+	// A cutover marks and disables the rule first, and lets fanout deliver afterwards. It is unfinished if it
+	// was interrupted between these steps.
 	out.Unfinished = rule.hasCutoverNote() && !out.Replaced && !out.Enabled
 	if out.Unfinished {
 		r.note("nobody delivers these images: run the cutover again, or undo it")
@@ -175,8 +180,8 @@ func (r *review) filterByLabels(
 }
 
 // failedRuns returns the failed runs among runs, which are ordered newest first. The caller sets repaired if
-// the destination lacks nothing now. Otherwise a failed run counts as repaired only if a later complete run
-// has succeeded.
+// the destination lacks nothing now. Otherwise a failed run counts as repaired only if a later run has
+// succeeded that was not triggered by an event.
 func failedRuns(runs []harbor.Execution, repaired bool) []view.FailedRun {
 	failed := []view.FailedRun{}
 	for _, run := range runs {

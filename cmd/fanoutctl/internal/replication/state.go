@@ -16,7 +16,8 @@ type state struct {
 	url   string // the address of Harbor
 	rules []harborRule
 
-	fabric       fabric
+	fabric fabric
+	// access is the table of headquarters with the grants and the takeovers.
 	access       *catalogv1.Access
 	takeovers    []takeover    // the takeovers for the rules of all Harbors
 	images       []catalog.Ref // the images in the catalog of headquarters
@@ -37,11 +38,18 @@ func newState(url string, policies []harbor.Policy, f fabric, images []catalog.R
 }
 
 // harborRule is a replication rule of Harbor, together with the sites at its two ends and the repositories
-// that it selects.
+// that it selects. A rule either pushes from this Harbor to another registry, or pulls from another registry
+// into this Harbor.
+//
+// A repository can have three names: at headquarters, in the sending registry, and at the destination. The
+// embedded Selection translates between them. Its methods Repository and Tag report whether the rule sends a
+// repository, by its name at headquarters, or a tag.
 type harborRule struct {
 	*rules.Selection
-	policy       *harbor.Policy
-	takeoverName string // the name under which fanout replaces the rule, or would replace it
+	policy *harbor.Policy
+	// takeoverName is the name of the takeover that makes sites deliver in place of the rule, whether or not
+	// it exists yet.
+	takeoverName string
 
 	sourceSites      []string // the sites of the sending registry
 	destination      string   // the address of the receiving registry
@@ -75,7 +83,8 @@ func (s *state) ruleOf(policy *harbor.Policy) harborRule {
 		destinationNames: map[string]bool{},
 	}
 
-	// If no site has the destination's address, the user has named the sites for the cutover.
+	// If no site has the destination's address, use the sites of the rule's takeover, which the user has named
+	// in an earlier cutover.
 	if t, ok := s.findTakeover(rule.takeoverName); ok && len(rule.destinationSites) == 0 {
 		rule.destinationSites = t.sites
 	}
@@ -135,7 +144,8 @@ func (s *state) overlappingRules(rule harborRule, match func(harborRule) bool) [
 
 // masters returns the rule's destination sites that belong to headquarters, so that users push there, too.
 // Their Harbor usually has a rule that sends images back, which can't be seen from this Harbor. masters
-// returns nil once fanout has replaced a rule that sends to the source of this rule.
+// returns nil if a takeover delivers to a source site of this rule, because the rule that sends back has then
+// been replaced.
 func (s *state) masters(rule harborRule) []string {
 	for _, t := range catalog.Takeovers(s.access) {
 		if slices.ContainsFunc(rule.sourceSites, func(site string) bool { return slices.Contains(t.Sites, site) }) {

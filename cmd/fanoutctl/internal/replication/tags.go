@@ -10,13 +10,18 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// A replication rule of Harbor selects tags with its tag filters, and fanout selects them with the setting
+// subscribe.tags of each group. This file compares the two. In it, "the rule" is Harbor's rule, and a "tag rule" is an
+// entry of subscribe.tags.
+
 // tagFilterOf returns a group's setting subscribe.tags. It returns nil if the group gets all tags.
 func (r *review) tagFilterOf(g view.Group) *catalogv1.TagFilter {
 	return r.facts.groups[g.Group].GetKeepRule().GetTags()
 }
 
 // tagFiltersAgree reports whether every destination group of the rule has the rule's tag filters in its
-// setting subscribe.tags.
+// setting subscribe.tags. It returns false if no destination group is known, or if that setting can't express
+// the filters.
 func (r *review) tagFiltersAgree() bool {
 	include, exclude, ok := rules.Tags(r.rule.policy)
 	destinations := filter(r.fabric.groups, r.rule.sendsToGroup)
@@ -32,8 +37,8 @@ func (r *review) tagFiltersAgree() bool {
 	return true
 }
 
-// hasTagPatterns reports whether a filter contains all given include and exclude patterns, either at its top level
-// or in one of its rules. The top-level exclude patterns also count for each rule.
+// hasTagPatterns reports whether a filter contains all given include and exclude patterns, either at its top
+// level or in one of its tag rules. The top-level exclude patterns also count for each tag rule.
 func hasTagPatterns(f *catalogv1.TagFilter, include, exclude []string) bool {
 	if containsAll(f.GetInclude(), include) && containsAll(f.GetExclude(), exclude) {
 		return true
@@ -82,6 +87,7 @@ func (r *review) checkTags() {
 			return selects != nil && !selects(ref.Tag)
 		})
 
+		// Without a known destination group, no filter applies, so fanout would deliver every tag.
 		isExtra := !ruleSends && len(destinations) == 0
 		for _, g := range destinations {
 			selects := filterAt(g, ref.Repository)
@@ -90,9 +96,10 @@ func (r *review) checkTags() {
 				// The group gets all tags.
 				isExtra = isExtra || !ruleSends
 			case !catalog.IsRelease(ref.Tag):
-				// A signature or a pin follows its image, whatever the filter is.
+				// The tag belongs to a signature or a pin. These follow their image, whatever the filter is.
 			case selects(ref.Tag):
-				// The group's filter may combine several rules, so the tag is only extra if none of them sends it.
+				// The group's filter may stand for several of Harbor's rules, so the tag is only extra if none
+				// of them sends it.
 				sendsRef := func(other harborRule) bool {
 					return other.sendsToGroup(g) && other.Repository(ref.Repository) && other.Tag(ref.Tag)
 				}

@@ -14,11 +14,12 @@ import (
 )
 
 // A takeover makes sites in shadow mode deliver repositories in place of one of Harbor's replication rules. A
-// cutover creates it. Since then, somebody may have deleted the rule in Harbor, or created it again with
-// another name or without the cutover note that fanout adds to its description.
+// cutover creates it, and headquarters stores it in its access table, beside the grants. Since then, somebody
+// may have deleted the rule in Harbor, or created it again with another name or without the cutover note that
+// fanout adds to its description. This file works out which takeovers belong to which rules.
 //
-// The name of a takeover is RULE@HOST, because several Harbors may have rules of the same name. Earlier
-// versions used only RULE.
+// The name of a takeover is RULE@HOST, because several Harbors may have rules of the same name. Older versions
+// used only RULE.
 type takeover struct {
 	name  string
 	sites []string
@@ -89,6 +90,7 @@ func (s *state) findTakeover(name string) (takeover, bool) {
 
 // takeoverName returns the name under which fanout has replaced a rule, or would replace it.
 func (s *state) takeoverName(p *harbor.Policy) string {
+	// If the rule has a cutover note, the name in that note applies.
 	if name := p.ReplacedAs(); name != "" {
 		return name
 	}
@@ -109,8 +111,8 @@ func (s *state) isOwn(t takeover) bool { return strings.HasSuffix(t.name, s.take
 // isForeign reports whether a takeover is for a rule of another Harbor. It returns false for a name without a host.
 func (s *state) isForeign(t takeover) bool { return strings.Contains(t.name, "@") && !s.isOwn(t) }
 
-// hasEffect reports whether a takeover still has a site that is not live, which is normally a site in shadow
-// mode. Live sites deliver without a takeover.
+// hasEffect reports whether a takeover still has a site that may need it. A site that has a registry and has
+// left shadow mode does not, because it delivers without a takeover.
 func (s *state) hasEffect(t takeover) bool {
 	return len(s.fabric.nonShadowSites(t.sites)) < len(t.sites)
 }
@@ -154,7 +156,8 @@ func (s *state) overlappingTakeovers(rule harborRule) []takeover {
 			return true
 		}
 
-		// The site may rename a repository of the takeover to a name that the rule gives to another repository.
+		// The site may rename a repository of the takeover to a name that the rule gives to another
+		// repository. The site has already validated its rename rules.
 		renames, _ := rename.New(s.fabric.renameRules[t.sites[i]])
 		return slices.ContainsFunc(s.repositories, func(repository string) bool {
 			isTakenOver := catalog.MatchPatterns(t.repositories, nil, repository)
@@ -177,10 +180,12 @@ func (s *state) isReplaced(rule harborRule) bool {
 // not send them. That happens if somebody has changed the rule or reused its name. Both a cutover and an undo
 // end the delivery of these patterns.
 func (s *state) leftOverPatterns(rule harborRule) []string {
+	// If there is no such takeover, t has no repositories, and the result is empty.
 	t, _ := s.findTakeover(rule.takeoverName)
 	sendsElsewhere := !rule.hasCutoverNote() && !t.isWithinSitesOf(rule)
 
 	return filter(t.repositories, func(pattern string) bool {
+		// A plain name without wildcards delivers nothing unless headquarters has that repository.
 		mayMatch := plan.IsPattern(pattern) || slices.Contains(s.repositories, pattern)
 		if !mayMatch {
 			return false

@@ -19,8 +19,10 @@ const (
 	maxTaken = 20 // refs that headquarters takes back
 )
 
-// Report is the result of "restore --finish". It mirrors treev1.RecoveryReport, which describes the fields in
-// full.
+// Report is the result of "restore --finish". It mirrors treev1.RecoveryReport.
+//
+// Headquarters "takes back" a ref or a setting when it adopts the newer value that the groups have. A group
+// "follows" when it has accepted the restored headquarters in place of the old one.
 type Report struct {
 	SchemaVersion int    `json:"schemaVersion"`
 	Finished      bool   `json:"finished"`   // headquarters publishes, and serves its groups

@@ -80,6 +80,7 @@ func (j *Job) Run(ctx context.Context, oldRef, newRef string) (doc view.Savings,
 			j.oldSource.images[0].Platform, j.newSource.images[0].Platform)
 	}
 
+	// The plan counts each changed layer at its full size. Subtract what each delta saves.
 	for _, t := range tasks {
 		if err := j.measure(ctx, t); err != nil {
 			return doc, err
@@ -91,8 +92,8 @@ func (j *Job) Run(ctx context.Context, oldRef, newRef string) (doc view.Savings,
 	return doc, nil
 }
 
-// plan returns the result as it would be without any deltas, and the deltas to try. The tasks point into the
-// result.
+// plan returns the result as it would be without any deltas, and the deltas to try. Each task points to its
+// layer's row in the result. A row's Reason says why the layer gets no delta.
 func (j *Job) plan() (doc view.Savings, tasks []deltaTask) {
 	doc = view.Savings{
 		SchemaVersion: view.SchemaVersion,
@@ -152,7 +153,8 @@ func (j *Job) plan() (doc view.Savings, tasks []deltaTask) {
 
 // mostSimilarBase returns the base that an agent would choose for the target layer. bases must not be empty.
 func (j *Job) mostSimilarBase(ctx context.Context, target layerdelta.Blob, bases []layerdelta.Blob) layerdelta.Blob {
-	// A base with this similarity is good enough, and the other bases need not be downloaded.
+	// A base that has this fraction of the target's content is good enough, and the other bases need not be
+	// downloaded.
 	const sufficientShare = 0.95
 
 	if len(bases) == 1 {
@@ -215,6 +217,8 @@ func (j *Job) measure(ctx context.Context, task deltaTask) error {
 		Scratch:   scratch.File,
 		Memory:    int64(2 * config.LeastDeltaMemory),
 	})
+	// The delta is useless if the receiver can't compress the layer to the same bytes again. The recipe
+	// describes how to do that.
 	if errors.Is(err, layerdelta.ErrNoRecipe) {
 		row.Reason = view.NoDeltaCompression
 		return nil
@@ -226,6 +230,7 @@ func (j *Job) measure(ctx context.Context, task deltaTask) error {
 	row.Builder = delta.Builder
 	row.DeltaBytes = delta.Size
 	row.RecipeBytes = delta.Recipe
+	// The delta is only sent if it is sufficiently smaller than the layer.
 	switch {
 	case float64(delta.Size) < layerdelta.MaxDeltaShare*float64(row.Bytes):
 		row.SentBytes = delta.Size

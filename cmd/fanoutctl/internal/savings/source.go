@@ -64,8 +64,8 @@ func isLoopback(host string) bool {
 	return strings.HasSuffix("."+name, ".localhost") || net.ParseIP(name).IsLoopback()
 }
 
-// connect creates the registry client, and returns the manifest of the source. It falls back to plain HTTP
-// only if TLS gets no answer, and only for a loopback host or an insecure job.
+// connect creates the registry client, which refuses all writes, and returns the manifest of the source. It
+// falls back to plain HTTP only if TLS gets no answer, and only for a loopback host or an insecure job.
 func (s *source) connect(ctx context.Context, j *Job) (m registry.Manifest, err error) {
 	allowsPlainHTTP := j.Insecure || isLoopback(s.Host)
 	for _, scheme := range []string{"https://", "http://"} {
@@ -119,6 +119,8 @@ func (s *source) load(ctx context.Context, j *Job, platforms registry.PlatformSe
 		return err
 	}
 
+	// Walk has fetched only the manifests of the selected platforms. Images skips the others, so it gets no
+	// platform to filter by. Its error is returned after the loop.
 	storedManifest := func(digest string) ([]byte, error) { return manifests[digest], nil }
 	images, err := layerdelta.Images(topManifest.Digest, "", storedManifest)
 	for _, m := range images {
@@ -155,6 +157,7 @@ func (s *source) platformOf(ctx context.Context, config layerdelta.Blob) (string
 
 	content, err := io.ReadAll(r)
 	var c struct{ OS, Architecture, Variant string }
+	// A config that is not valid JSON names no platform.
 	_ = json.Unmarshal(content, &c)
 	return path.Join(c.OS, c.Architecture, c.Variant), err
 }

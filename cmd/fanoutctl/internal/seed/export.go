@@ -26,6 +26,12 @@ import (
 	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"
 )
 
+// An export asks the agent which images a group lacks, and writes them to the disk one after another. Then it writes
+// the metadata: index.json, and the inventory, which lists the digests of all files on the disk.
+//
+// A full disk is not an error. The result then lists the refs that did not fit, and the user exports them to a further
+// disk with --after, which omits the content of the earlier disks. An interrupted export continues when it is run again.
+
 // reserveFile is a placeholder that occupies space while an export writes blobs. It is removed at the end, so
 // that the index and the inventory fit even if the blobs have filled the disk.
 const reserveFile = tempDir + "/reserve"
@@ -51,7 +57,8 @@ type Job struct {
 	disk                  layout
 	doc                   view.Seed // the result so far
 	doneBytes, totalBytes int64     // the progress in bytes
-	// maxFreeBytes is an upper bound for the free space on the disk. It is huge until a write finds the disk full.
+	// maxFreeBytes is an upper bound for the free space on the disk. It is huge until a write finds the disk
+	// full, and negative if nothing fits.
 	maxFreeBytes int64
 }
 
@@ -84,8 +91,8 @@ func (j *Job) addNote(format string, args ...any) {
 	j.doc.Notes = append(j.doc.Notes, fmt.Sprintf(format, args...))
 }
 
-// countNotTransferred counts a blob that the job has not transferred, and lists its ref. The calls for the blobs of one
-// ref must be consecutive.
+// countNotTransferred counts a blob that the job has not transferred, and lists its ref. The result calls
+// these blobs "left". The calls for the blobs of one ref must be consecutive.
 func (j *Job) countNotTransferred(ref string, size int64) {
 	countBlob(&j.doc.Left, size)
 	refs := j.doc.LeftRefs
@@ -94,7 +101,8 @@ func (j *Job) countNotTransferred(ref string, size int64) {
 	}
 }
 
-// listMissing returns the images that a group lacks. An empty group stands for the agent's own group.
+// listMissing returns the images that a group lacks. An empty group stands for the agent's own group. Each
+// image lists only its missing blobs, without those that an earlier image lists.
 func (j *Job) listMissing(ctx context.Context, group string) (images []*seedv1.ListSeedResponse, err error) {
 	collect := func(image *seedv1.ListSeedResponse) error {
 		for _, b := range slices.Concat(image.GetManifests(), image.GetBlobs()) {
@@ -106,6 +114,7 @@ func (j *Job) listMissing(ctx context.Context, group string) (images []*seedv1.L
 		return nil
 	}
 
+	// The timeout 0 means no limit.
 	err = client.ReceiveEach(ctx, 0, j.Agent.ListSeed, &seedv1.ListSeedRequest{Group: group}, collect)
 	return images, err
 }
@@ -392,8 +401,9 @@ func (j *Job) checkImage(ctx context.Context, image *seedv1.ListSeedResponse) (n
 	return neededBytes, nil
 }
 
-// exportWrapper writes the OCI index through which other programs find an image in Docker's format; see
-// layout.wrapper. An import does not need that index, so a full disk is not an error.
+// exportWrapper writes the wrapper of a tagged image in Docker's format. That is an OCI index which lists the
+// image, because programs such as skopeo ignore Docker's format in index.json. An import does not need the
+// wrapper, so a full disk is not an error.
 func (j *Job) exportWrapper(ctx context.Context, image *seedv1.ListSeedResponse) error {
 	manifests := image.GetManifests()
 	if !image.GetTagged() || len(manifests) == 0 {
@@ -446,6 +456,7 @@ func (j *Job) exportFile(ctx context.Context, req *seedv1.ReadSeedRequest, size 
 		// A power failure may have damaged the partial file that was continued, so start again without it.
 		return j.exportFile(ctx, req, size)
 	case isDiskFull(err):
+		// The free space is at most what this file has reached, and less than its whole size.
 		j.maxFreeBytes = min(written, size-1)
 		return errDiskFull
 	case err == nil:

@@ -28,7 +28,8 @@ func (j *Job) Import(ctx context.Context) (_ view.Seed, refused bool, err error)
 	j.doc.WrittenFor = j.disk.groups()
 	j.doc.OtherGroup = !isMeantFor(j.doc.WrittenFor, j.Group)
 
-	// The total for the progress is the size of the missing blobs that the disk has.
+	// The total for the progress is the size of the missing blobs that the disk has. The empty group stands
+	// for the agent's own.
 	images, err := j.listMissing(ctx, "")
 	if err != nil {
 		return j.doc, false, err
@@ -62,8 +63,8 @@ func (j *Job) Import(ctx context.Context) (_ view.Seed, refused bool, err error)
 // serveImport runs the stream of an import until the agent ends it. The agent drives the import: it requests
 // ranges of blobs, and reports the outcome for each blob.
 func (j *Job) serveImport(ctx context.Context) (refused bool, _ error) {
-	// The inventory lists the blobs that this disk should have. Without it, a missing file looks the same as a
-	// blob that is on another disk.
+	// The inventory lists the blobs that this disk should have. It is optional, so the error is ignored.
+	// Without it, a missing file looks the same as a blob that is on another disk, and is not reported.
 	expected, _ := readInventory(filepath.Join(j.Dir, InventoryFile))
 
 	ctx, cancel := context.WithCancel(ctx)

@@ -105,7 +105,8 @@ func (l layout) groups() []string {
 
 // isMeantFor reports whether a disk that was written for groups is meant for group. That is the case if group
 // is one of these groups, or is below one of them. Any group may be given by only the last parts of its path.
-// A disk that names no groups is meant for every group.
+// For example, a disk for hq/gd is meant for hq/gd, hq/gd/sz and gd. A disk that names no groups is meant for
+// every group.
 func isMeantFor(groups []string, group string) bool {
 	return len(groups) == 0 || slices.ContainsFunc(groups, func(g string) bool {
 		return strings.Contains("/"+group+"/", "/"+g+"/") || strings.HasSuffix(g, "/"+group)
@@ -233,7 +234,8 @@ func (l layout) index(ctx context.Context, images []*seedv1.ListSeedResponse) v1
 			}
 			index.Manifests = append(index.Manifests, entry)
 
-			// A tagged image in Docker's format gets a second entry with the same tag, for its wrapper.
+			// A tagged image in Docker's format gets a second entry with the same tag, for the OCI index that
+			// wraps it.
 			wrapper, _ := l.wrapper(manifest)
 			if wrapper != nil && isTagged && l.verified[wrapper.GetDigest()] {
 				entry.MediaType = wrapper.GetMediaType()
@@ -290,6 +292,7 @@ func (l layout) isComplete(ctx context.Context, manifest *catalogv1.Descriptor, 
 		content, err := l.ReadFile(blobPath(digest))
 		return registry.Manifest{MediaType: mediaTypes[digest], Digest: digest, Content: content}, err
 	}
+	// The zero selector selects all platforms.
 	content, err := registry.PlatformSelector{}.Survey(context.Background(), get, manifest)
 	if err != nil {
 		return false

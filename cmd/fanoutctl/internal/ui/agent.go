@@ -15,6 +15,9 @@ import (
 )
 
 // Agent implements web.Fabric and web.Changes with calls to an agent. Those interfaces describe the methods.
+//
+// A call of client.ReceiveEach with the timeout 0 waits for each message without a limit. In requests, the
+// field Of names what the request is about, and Region is its default.
 type Agent struct {
 	Client *client.Client
 	// Group is the agent's group.
@@ -85,7 +88,8 @@ func (a Agent) Make(ctx context.Context, c web.Change) error {
 func (a Agent) Allowed(ctx context.Context, changes []web.Change) []web.Change {
 	roles, err := client.Call(ctx, a.Client.Access, &adminv1.AccessRequest{})
 
-	// The right to steer a rollout depends on that rollout. It is read again only if a change has another ID.
+	// The right to steer a rollout, such as to pause or approve it, depends on that rollout. It is read again
+	// only if a change has another ID.
 	var rollout *catalogv1.Rollout
 	storeRollout := func(r *adminv1.RolloutsResponse) error {
 		if list := r.GetRollouts(); len(list) > 0 {

@@ -17,7 +17,8 @@ import (
 // of headquarters, and a command could reach another site than the user has named.
 //
 // Each line has the form "ADDRESS GROUP [SITE]". SITE is the name of a site if the address is that site's own.
-// It is * if any member of the group may answer there, as behind a load balancer.
+// It is * if any member of the group may answer there, as behind a load balancer. Check writes the line
+// without SITE at the first contact. Learn adds a line with SITE once the agent has reported its own address.
 type Known struct {
 	// Path is the path of the file. If it is empty, nothing is recorded.
 	Path string

@@ -12,7 +12,8 @@ import (
 )
 
 // Login contains the tokens of a login with OpenID Connect, and the settings to renew them. It is valid for
-// the agents of one trust domain, and its tokens are sent to no other agents.
+// the agents of one trust domain, which is the name of a fabric in its certificates. Its tokens are sent to no
+// other agents.
 type Login struct {
 	Issuer       string `json:"issuer"`
 	ClientID     string `json:"clientID"`

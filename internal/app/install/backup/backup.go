@@ -55,6 +55,7 @@ func List(file string, lookupEnv func(string) (string, bool)) (*Contents, error)
 		return nil, err
 	}
 
+	// Trust.Root is the file with the public root key. Names that are not set are dropped below.
 	names := []string{file, cfg.Trust.Root, cfg.Trust.Key, cfg.Access.Initial, cfg.OIDC.ClientSecretFile, cfg.OIDC.CAFile}
 	// config.Check is only called to collect the names of all other files. Its error is ignored, because the
 	// faults that it finds stop neither an agent nor its backup.

@@ -36,6 +36,7 @@ func (a *Archive) StartAlone() (changes []string, err error) {
 		changes = append(changes, "raft.members was removed, so that the agent starts alone. The other members can join again.")
 	}
 
+	// publish.existing decides what happens to the tags that the registry already has.
 	existing := valueOf(valueOf(top, "publish"), "existing")
 	if existing.Value != "" && existing.Value != "ignore" {
 		existing.SetString("ignore")

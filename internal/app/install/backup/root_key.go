@@ -8,7 +8,8 @@ import (
 )
 
 // RootKeyFile returns the path of the private root key if the key is still where "fanoutctl init" has written
-// it, and otherwise "". No backup contains that key, so it would be lost with the machine.
+// it, beside the public key (trust.root). Otherwise it returns "". No backup contains that key, so it would be
+// lost with the machine.
 func RootKeyFile(c *config.Config) string {
 	if c.Trust.Root == "" {
 		return ""

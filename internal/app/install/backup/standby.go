@@ -59,7 +59,8 @@ func LeaveStandby(cfg *config.Config) error {
 
 	dir := cfg.DataDir
 	formerDir := filepath.Join(cfg.DataDir, formerStandbyDir)
-	// The store is only opened to find out whether an agent still has it locked.
+	// The store is only opened to find out whether an agent still has it locked. The result and all other
+	// errors do not matter.
 	if _, err := store.IncarnationIn(filepath.Join(dir, "store")); errors.Is(err, boltfile.ErrLocked) {
 		return err
 	}
@@ -92,8 +93,8 @@ func LeaveStandby(cfg *config.Config) error {
 }
 
 // AsHeadquarters turns the configuration of a standby into the configuration of the only member of
-// headquarters. It copies the registry and the settings of the group from the configuration other, and keeps
-// all remaining keys with their comments.
+// headquarters. It copies the registry and the settings of the group from the configuration source, and keeps
+// all remaining keys of standby with their comments.
 func AsHeadquarters(standby, source []byte) ([]byte, error) {
 	doc, err := parseConfig(standby)
 	if err != nil {
@@ -112,6 +113,8 @@ func AsHeadquarters(standby, source []byte) ([]byte, error) {
 	for _, key := range []string{"registry", "publish", "labels", "subscribe", "drift"} {
 		copyKey(top, sourceTop, key)
 	}
+
+	// Of the section "holds", only the duration is copied, unless the standby has no such section.
 	if holds := valueOf(top, "holds"); holds.Kind == yaml.MappingNode {
 		copyKey(holds, valueOf(sourceTop, "holds"), "duration")
 	} else {

@@ -181,7 +181,8 @@ func requestIdentity(ctx context.Context, r config.Registry) (registry.Identity,
 	return c.Identify(ctx)
 }
 
-// describe tries the login of a registry that has answered, and returns the finding for the user.
+// describe tries the login of a registry that has answered, and returns the finding for the user. If password
+// is empty, it uses the content of reg.PasswordFile.
 func (f finder) describe(ctx context.Context, reg config.Registry, id registry.Identity, password string) Finding {
 	text := "Found an OCI registry at " + reg.URL
 	if id.Type == registry.TypeHarbor {
@@ -192,6 +193,7 @@ func (f finder) describe(ctx context.Context, reg config.Registry, id registry.I
 	}
 
 	switch {
+	// id.Login reports whether the registry asks for a login.
 	case !id.Login:
 		return Finding{Text: text + ". It needs no login.", Login: LoginNotNeeded}
 	case reg.Username == "":

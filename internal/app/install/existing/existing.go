@@ -77,7 +77,8 @@ func (s *Site) Conflict(differences []string, want config.Registry) error {
 }
 
 // RegistryHint explains to the user how to change the site's registry to want, the registry that the flags
-// name. It returns "" if want has no address, or is the registry that the site already has.
+// name. It returns "" if want has no address, or is the registry that the site already has. "That file" in the
+// hint is the configuration, which the caller's message names.
 func (s *Site) RegistryHint(want config.Registry) string {
 	have := s.Config.Registry
 	hasAddress := want.URL != "" && want.URL != "embedded" && want.URL != "none"
@@ -91,6 +92,7 @@ func (s *Site) RegistryHint(want config.Registry) string {
 	if !strings.Contains(url, "://") {
 		url = "https://" + url
 	}
+	// The argument true adds the flag with which the command also edits the configuration.
 	command := harbor.SetupCommand(phrase.ShellQuote(url), s.File, true)
 	if want.CAFile != "" {
 		command += " --ca-file " + phrase.ShellQuote(want.CAFile)

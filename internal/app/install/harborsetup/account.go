@@ -18,6 +18,17 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
+// This file sets up the robot account with which the agent logs in to Harbor. It compares two configurations: s.agent
+// is the agent as it is configured now, and s.want is what it should have afterwards.
+//
+// Harbor returns the secret of an account, its password, only when it creates or renews it. So the secret of an existing
+// account must be found in a password file on this machine. Renewing it locks out everybody who has the old one, so that
+// is only done if the agent owns the account, which means that the account's description names this site. Other
+// accounts may be shared with other agents.
+//
+// There are up to three password files: the wanted one (s.want.passwordFile), the one that the agent reads now
+// (s.agent.password), and otherPasswordFile, which takes the secret if the wanted one has another account's password.
+
 // account is a robot account in Harbor that the site's agent uses, or could use.
 type account struct {
 	name  string        // the name without Harbor's prefix
@@ -41,6 +52,7 @@ func (s *Setup) setUpAccount(ctx context.Context) (*account, error) {
 	if err := harborrights.CheckVersion(version); err != nil {
 		return nil, err
 	}
+	// The agent needs the rights for webhooks only if there is an address for them.
 	rights := harborrights.For(version, s.want.hookURL != "")
 	s.noteUnavailableRights(version, rights)
 	if err := s.checkFiles(); err != nil {
@@ -143,7 +155,9 @@ func (s *Setup) readAccount(ctx context.Context, name string) (acct *account, er
 	return acct, err
 }
 
-// findAccount returns the account that the site should use. That account may not exist yet.
+// findAccount returns the account that the site should use. It prefers an account that can log in, then one
+// that can be repaired, and then one that does not exist yet. It returns an error if all possible accounts
+// belong to others.
 func (s *Setup) findAccount(ctx context.Context) (*account, error) {
 	var candidates []*account
 	for _, name := range s.agent.accountNames(s.opts.Robot, s.robotPrefix) {
@@ -285,8 +299,9 @@ func (s *Setup) repairAccount(ctx context.Context, acct *account, missing []harb
 	return harbor.Updated, err
 }
 
-// setUpPassword stores the secret of an account in its password file. If no secret is known, it first gets a
-// new one from Harbor, which creates the account with the given rights if it does not exist.
+// setUpPassword stores the secret of an account in its password file, and sets s.want.passwordFile to that
+// file. If no secret is known, it first gets a new one from Harbor, which creates the account with the given
+// rights if it does not exist. It returns harbor.Created if the file gets new content.
 func (s *Setup) setUpPassword(ctx context.Context, acct *account, rights []harbor.Right) (harbor.Change, error) {
 	file, err := s.passwordFile(acct)
 	if err != nil {
@@ -325,8 +340,8 @@ func (s *Setup) setUpPassword(ctx context.Context, acct *account, rights []harbo
 		}
 	}
 
-	// The running agent may read another file, whose password no longer works, so repair that file, too. If this user
-	// is not permitted to, the agent works again as soon as it has the new settings.
+	// The running agent may read another file, whose password no longer works, so repair that file, too. A
+	// lack of permission is ignored, because the agent works again as soon as it has the new configuration.
 	agentUsesAccount := s.agent.usesThisHarbor && s.agent.uses(acct)
 	isOutdated := agentFile.text != "" && agentFile.text != acct.secret
 	if agentFile.path != file.path && agentUsesAccount && isOutdated {
