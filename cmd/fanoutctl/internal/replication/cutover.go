@@ -198,8 +198,8 @@ func (c *change) document() view.Cutover {
 // disable disables the rules in Harbor. It returns the changes whose rules may now be disabled, even if it
 // also returns an error.
 //
-// Harbor.Replace disables a rule and writes its cutover note in one request. The note has the name of the
-// takeover, and says whether a person had already disabled the rule. So both facts survive an interruption.
+// Harbor.Replace disables a rule and writes its cutover note in one request. The note records the name of the
+// takeover, and whether a person had already disabled the rule. So both facts survive an interruption.
 func (m Migration) disable(ctx context.Context, planned changes) (disabled changes, err error) {
 	for i, c := range planned {
 		replace := m.Harbor.Replace
