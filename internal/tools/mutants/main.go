@@ -69,8 +69,8 @@ var mutants = []mutant{
 	{
 		guarantee: "a rollback names the sites that keep the release: ignore those that no longer subscribe",
 		file:      "pkg/agent/internal/rollout/leftovers.go",
-		old:       "if !watched && verdict.State != states.Unsubscribed {",
-		broken:    "if !watched {",
+		old:       "if !isInShadow && verdict.State != states.Unsubscribed {",
+		broken:    "if !isInShadow {",
 		sim:       "TestDroppedRepository", simSays: "explained: the rollback",
 	},
 	{
@@ -143,8 +143,8 @@ var mutants = []mutant{
 	{
 		guarantee: "a record never goes back: accept an older revision",
 		file:      "pkg/catalog/follow.go",
-		old:       "held.Revision < rec.Revision || m.outdated(ref)",
-		broken:    "true || held.Revision < rec.Revision || m.outdated(ref)",
+		old:       "stored.Revision < rec.Revision || m.isOfReplacedEpoch(ref)",
+		broken:    "true || stored.Revision < rec.Revision || m.isOfReplacedEpoch(ref)",
 		pkg:       "./pkg/catalog", test: "TestScenarios",
 		says: "--- FAIL: TestScenarios/follow",
 		sim:  "TestOlderRecordFromAnotherParent", simSays: "monotonic: ",
@@ -185,8 +185,8 @@ var mutants = []mutant{
 	{
 		guarantee: "publish succeeds only with enough copies: don't wait for them",
 		file:      "pkg/agent/internal/api/admin/publish_follow.go",
-		old:       "progress.Done = ended && progress.GetCopies() >= progress.GetCopiesWanted()",
-		broken:    "progress.Done = ended && progress.GetRevision() > 0",
+		old:       "progress.Done = sitesAreDone && progress.GetCopies() >= progress.GetCopiesWanted()",
+		broken:    "progress.Done = sitesAreDone && progress.GetRevision() > 0",
 		sim:       "TestPublishWaitsForTheSecondCopy", simSays: "durable: publish has succeeded, but only 1",
 	},
 	{

@@ -113,7 +113,7 @@ func TestJournal_ShortContact(t *testing.T) {
 	}
 }
 
-// A group has its origin from when it joins until it is forgotten, also under a new leader.
+// A group has its prehistory from when it joins until it is forgotten, also under a new leader.
 func TestJournal_Origins(t *testing.T) {
 	var stored []*episode
 	for hour, step := range [][2]string{
