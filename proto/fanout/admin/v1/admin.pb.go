@@ -31,7 +31,7 @@ const (
 // ProbeRegistryRequest names a random blob that the caller has just written to its own registry.
 type ProbeRegistryRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// digest of the blob, which is in the repository fanout/marker.
+	// digest is the digest of the blob, which is in the repository fanout/marker.
 	Digest string `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
 	// member describes the caller.
 	Member        *RegistryUser `protobuf:"bytes,2,opt,name=member,proto3" json:"member,omitempty"`
@@ -143,7 +143,7 @@ type RegistryUser struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// site is the name of the member.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
-	// shared is registry.shared in its configuration. Empty: the key is not set.
+	// shared is the value of registry.shared in the member's configuration. It is empty if the key is not set.
 	Shared string `protobuf:"bytes,2,opt,name=shared,proto3" json:"shared,omitempty"`
 	// layout is equal at members that have the same registry.names and subscribe.platforms.
 	Layout        string `protobuf:"bytes,3,opt,name=layout,proto3" json:"layout,omitempty"`
@@ -207,8 +207,8 @@ type UnusedRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// epoch is the epoch of the revisions.
 	Epoch string `protobuf:"bytes,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// runs are pairs of numbers: how many revisions to skip, starting at 0, and how many of the next ones are meant.
-	// They name at most 50,000 revisions.
+	// runs encodes a set of at most 50,000 revisions as pairs of numbers. Starting at revision 0, the first number of
+	// a pair is how many revisions to skip, and the second is how many of the following revisions are in the set.
 	Runs []uint64 `protobuf:"varint,2,rep,packed,name=runs,proto3" json:"runs,omitempty"`
 	// here asks only about the agent's own registry.
 	Here          bool `protobuf:"varint,3,opt,name=here,proto3" json:"here,omitempty"`
@@ -316,10 +316,11 @@ func (x *UnusedResponse) GetRuns() []uint64 {
 // ReceiptsRequest asks a site for receipts.
 type ReceiptsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// site to ask. Empty means this agent.
+	// site is the site to ask. If it is empty, this agent's site is used.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
-	// refs have the form REPOSITORY:TAG; at most 1000. With a nonce, REPOSITORY asks a site of headquarters for the tags at
-	// which its registry may have a new push; the receipts name them.
+	// refs lists at most 1000 refs in the form REPOSITORY:TAG. If nonce is set, an entry may also be only a
+	// REPOSITORY. It asks a site of headquarters for the tags to which its registry may have received a new push, and
+	// the receipts name those tags.
 	Refs []string `protobuf:"bytes,2,rep,name=refs,proto3" json:"refs,omitempty"`
 	// nonce is random and has at most 64 bytes. With it, the site also asks its registry, and signs the nonce
 	// with the receipts, so that no agent on the route can repeat an earlier answer. A site without a certificate
@@ -385,7 +386,7 @@ type ReceiptsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// receipts are in the order of the refs.
 	Receipts []*DeliveryReceipt `protobuf:"bytes,1,rep,name=receipts,proto3" json:"receipts,omitempty"`
-	// signature is over all receipts; see pkg/trust.
+	// signature covers all receipts; see pkg/trust.
 	Signature []byte `protobuf:"bytes,2,opt,name=signature,proto3" json:"signature,omitempty"`
 	// certificates are the certificate of the site and those between it and its authority, in DER.
 	Certificates  [][]byte `protobuf:"bytes,3,rep,name=certificates,proto3" json:"certificates,omitempty"`
@@ -444,29 +445,30 @@ func (x *ReceiptsResponse) GetCertificates() [][]byte {
 	return nil
 }
 
-// DeliveryReceipt confirms what the registry of a site shows.
+// DeliveryReceipt confirms what the registry of a site serves.
 type DeliveryReceipt struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ref has the form REPOSITORY:TAG.
 	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
 	// epoch is the epoch of the catalog in which the revision was counted.
 	Epoch string `protobuf:"bytes,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// revision is that of the record that was delivered.
+	// revision is the revision of the record that was delivered.
 	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	// digest is what the tag shows; empty if it does not exist.
+	// digest is the digest that the tag points to. It is empty if the tag does not exist.
 	Digest string `protobuf:"bytes,4,opt,name=digest,proto3" json:"digest,omitempty"`
-	// accepted means that the digest was set at the site, and that its settings accept that.
+	// accepted means that the tag was set to this digest at the site itself, and that the site's settings allow that.
 	Accepted bool `protobuf:"varint,5,opt,name=accepted,proto3" json:"accepted,omitempty"`
-	// asked means that the registry has answered now. Only with a nonce in the request.
+	// asked means that the site asked its registry for this request, and got an answer. It is set only if the request
+	// has a nonce.
 	Asked bool `protobuf:"varint,6,opt,name=asked,proto3" json:"asked,omitempty"`
-	// shown is the digest that the registry answered; empty if the tag does not exist.
+	// shown is the digest that the registry served when it was asked. It is empty if the tag does not exist.
 	Shown string `protobuf:"bytes,7,opt,name=shown,proto3" json:"shown,omitempty"`
 	// bytes_received is how much was fetched from other sites for the digest. It is not signed.
 	BytesReceived int64 `protobuf:"varint,8,opt,name=bytes_received,json=bytesReceived,proto3" json:"bytes_received,omitempty"`
-	// bytes_saved is how much more that would have been without deltas. It is not signed.
+	// bytes_saved is how many more bytes would have been fetched without deltas. It is not signed.
 	BytesSaved int64 `protobuf:"varint,9,opt,name=bytes_saved,json=bytesSaved,proto3" json:"bytes_saved,omitempty"`
-	// refusal is set if the registry has the tag and refuses to serve the image. Then shown is empty. It is not
-	// signed.
+	// refusal is set if the registry has the tag and refuses to serve the image. Then the field shown is empty. It is
+	// not signed.
 	Refusal       *v1.Trouble `protobuf:"bytes,10,opt,name=refusal,proto3" json:"refusal,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -578,41 +580,43 @@ type PublishRequest struct {
 	// ref has the form REPOSITORY:TAG, without a registry host. The default tag is "latest". REPOSITORY@DIGEST
 	// pins that digest.
 	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
-	// wait continues the stream until every site in scope shows the image.
+	// wait continues the stream until every site in scope serves the image.
 	Wait bool `protobuf:"varint,2,opt,name=wait,proto3" json:"wait,omitempty"`
-	// existing asks for a list and publishes nothing: the refs that registries of headquarters had before
-	// fanout and that are not published. ref is empty then. Each ref comes in its own response; the last
-	// response has done set and no ref.
+	// existing asks for a list and publishes nothing: the refs that registries of headquarters had before fanout and
+	// that are not published. In that case, ref must be empty. Each ref comes in its own response; the last response
+	// has done set and no ref.
 	Existing bool `protobuf:"varint,25,opt,name=existing,proto3" json:"existing,omitempty"`
-	// repositories are patterns that limit the list of existing refs, as in publish.repositories. Empty means
-	// all.
+	// repositories are patterns that limit the list of existing refs, as in publish.repositories. If it is empty, all
+	// are selected.
 	Repositories []string `protobuf:"bytes,26,rep,name=repositories,proto3" json:"repositories,omitempty"`
-	// look names a ref to check; ref is empty then, and nothing is published. The single response describes
-	// what the registry of this agent shows under the ref that the catalog does not have. Agents of
-	// headquarters use this to ask each other. An older agent ignores look, finds no ref and returns
-	// INVALID_ARGUMENT.
+	// look names a ref to check without publishing it. In that case, ref is empty. The single response describes what
+	// this agent's registry serves under that ref and the catalog does not have yet. Agents of headquarters use this
+	// to ask each other. An older agent ignores look, finds no ref and returns INVALID_ARGUMENT.
 	Look string `protobuf:"bytes,20,opt,name=look,proto3" json:"look,omitempty"`
 	// image_ids are images to pin, as HOST/REPOSITORY@DIGEST with the names that a site's registry has. ref is
 	// empty then. Each gets a response for every repository that has its digest, and at least one, in any order. The
 	// last response has done set and no image_id. An older agent finds no ref and returns INVALID_ARGUMENT.
 	ImageIds []string `protobuf:"bytes,30,rep,name=image_ids,json=imageIds,proto3" json:"image_ids,omitempty"`
-	// pin_for is how long the digest in ref, or those in image_ids, stay pinned at least. Absent: without an end.
+	// pin_for is the minimum time for which the digest in ref, or the digests in image_ids, stay pinned. If it is
+	// absent, the pins never expire.
 	PinFor *durationpb.Duration `protobuf:"bytes,31,opt,name=pin_for,json=pinFor,proto3" json:"pin_for,omitempty"`
 	// urgent sends the image before all other content.
 	Urgent bool `protobuf:"varint,40,opt,name=urgent,proto3" json:"urgent,omitempty"`
 	// exact_ref has the form REPOSITORY:TAG@DIGEST, and publishes the tag only if it has that digest. ref is empty
 	// then. An older agent, which would pin the digest of such a ref, finds no ref and returns INVALID_ARGUMENT.
 	ExactRef string `protobuf:"bytes,41,opt,name=exact_ref,json=exactRef,proto3" json:"exact_ref,omitempty"`
-	// goal limits what wait waits for. An older agent ignores it, and waits for every site.
+	// goal limits the sites that the call waits for if wait is set. An older agent ignores it, and waits for every
+	// site.
 	Goal *WaitGoal `protobuf:"bytes,42,opt,name=goal,proto3" json:"goal,omitempty"`
-	// failover means that the caller prefers another member, so the push may be in another registry. The agent then asks
-	// the other members before it accepts the image in its own. An older agent ignores it.
+	// failover means that this agent is not the caller's first choice among the members, so the push may be in
+	// another registry. The agent then asks the other members before it accepts the image in its own. An older agent
+	// ignores it.
 	Failover bool `protobuf:"varint,43,opt,name=failover,proto3" json:"failover,omitempty"`
 	// resumed means that the caller has seen the ref published, and only continues to wait. failover has no effect then.
 	Resumed bool `protobuf:"varint,44,opt,name=resumed,proto3" json:"resumed,omitempty"`
-	// subjects turns look into a question about what is attached to these manifests in the ref's repository. The first
-	// one is the ref's image. The response has referrers, signature_tags and subjects. An older agent ignores the field,
-	// and answers without subjects.
+	// subjects changes the meaning of look: the call then asks what is attached to these manifests in the ref's
+	// repository. The first manifest is the ref's image. The answer is in the fields referrers, signature_tags and
+	// subjects of the response. An older agent ignores this field, and answers without subjects.
 	Subjects      []string `protobuf:"bytes,45,rep,name=subjects,proto3" json:"subjects,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -742,13 +746,14 @@ func (x *PublishRequest) GetSubjects() []string {
 // WaitGoal says which sites must have an image. It does not change where the image goes.
 type WaitGoal struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// groups are patterns that select the sites. Each must leave a site to wait for. Empty means all.
+	// groups are patterns that select the sites. Each pattern must select at least one site to wait for. If it is
+	// empty, all are selected.
 	Groups []string `protobuf:"bytes,1,rep,name=groups,proto3" json:"groups,omitempty"`
 	// min_sites is how many of the selected sites must have the image. Without a minimum, all must have it.
 	MinSites uint32 `protobuf:"varint,2,opt,name=min_sites,json=minSites,proto3" json:"min_sites,omitempty"`
 	// min_percent is that minimum as a share of the selected sites, including offline ones. It is rounded up.
 	MinPercent uint32 `protobuf:"varint,3,opt,name=min_percent,json=minPercent,proto3" json:"min_percent,omitempty"`
-	// skip_offline waits for all selected sites that are not offline. A minimum must be reached, too.
+	// skip_offline waits for all selected sites that are not offline. If a minimum is set, it must also be reached.
 	SkipOffline bool `protobuf:"varint,4,opt,name=skip_offline,json=skipOffline,proto3" json:"skip_offline,omitempty"`
 	// staged also counts the sites where the content waits for a promotion or a wave.
 	Staged        bool `protobuf:"varint,5,opt,name=staged,proto3" json:"staged,omitempty"`
@@ -826,9 +831,9 @@ type PublishResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ref has the form REPOSITORY:TAG.
 	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
-	// digest of the published image.
+	// digest is the digest of the published image.
 	Digest string `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
-	// revision of the record; 0 while there is none.
+	// revision is the revision of the record. It is 0 while there is none.
 	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	// copies is the number of registries at headquarters that have the complete image. Registries that share
 	// their storage count once. It includes copies_below.
@@ -837,7 +842,7 @@ type PublishResponse struct {
 	CopiesWanted uint32 `protobuf:"varint,5,opt,name=copies_wanted,json=copiesWanted,proto3" json:"copies_wanted,omitempty"`
 	// sites is the number of sites in scope.
 	Sites uint32 `protobuf:"varint,6,opt,name=sites,proto3" json:"sites,omitempty"`
-	// delivered is the number of sites that show the image.
+	// delivered is the number of sites that serve the image.
 	Delivered uint32 `protobuf:"varint,7,opt,name=delivered,proto3" json:"delivered,omitempty"`
 	// failed is the number of sites where delivery failed. They try again.
 	Failed uint32 `protobuf:"varint,8,opt,name=failed,proto3" json:"failed,omitempty"`
@@ -849,8 +854,8 @@ type PublishResponse struct {
 	Message string `protobuf:"bytes,11,opt,name=message,proto3" json:"message,omitempty"`
 	// where is the status of each site. Only the last message of a publish with wait has it.
 	Where []*SiteRef `protobuf:"bytes,12,rep,name=where,proto3" json:"where,omitempty"`
-	// left is the number of sites that show something else and will not change, for example because a user
-	// changed the tag there.
+	// left is the number of sites that serve a different image and will keep it, for example because a user changed
+	// the tag there.
 	Left uint32 `protobuf:"varint,13,opt,name=left,proto3" json:"left,omitempty"`
 	// found is the answer to look: "nothing" (nothing newer than the catalog), "new" (a push that can be
 	// published) or "kept" (a push that can't be published; message gives the reason).
@@ -861,13 +866,13 @@ type PublishResponse struct {
 	Referrers []*v11.Descriptor `protobuf:"bytes,22,rep,name=referrers,proto3" json:"referrers,omitempty"`
 	// image_id is the entry of image_ids that this response is about.
 	ImageId string `protobuf:"bytes,30,opt,name=image_id,json=imageId,proto3" json:"image_id,omitempty"`
-	// outcome is what became of it: "pinned", "extended", "unchanged", "skipped" or "failed". message gives the
-	// reason for the last two.
+	// outcome is the result for that entry: "pinned", "extended", "unchanged", "skipped" or "failed". message gives
+	// the reason for the last two.
 	Outcome string `protobuf:"bytes,31,opt,name=outcome,proto3" json:"outcome,omitempty"`
-	// pinned_until is when the pin ends. Absent: the ref is no pin, or the pin does not end.
+	// pinned_until is when the pin expires. It is absent if the ref is not a pin, or if the pin never expires.
 	PinnedUntil *timestamppb.Timestamp `protobuf:"bytes,32,opt,name=pinned_until,json=pinnedUntil,proto3" json:"pinned_until,omitempty"`
 	// sites_wanted is how many sites must have the image. It is set only if the agent follows the request's goal.
-	// Then sites, delivered, failed and left count as the goal says.
+	// Then sites, delivered, failed and left are counted by the rules of the goal.
 	SitesWanted uint32 `protobuf:"varint,40,opt,name=sites_wanted,json=sitesWanted,proto3" json:"sites_wanted,omitempty"`
 	// urgent means that the image is sent before all other content. An older agent says that only in message.
 	Urgent bool `protobuf:"varint,41,opt,name=urgent,proto3" json:"urgent,omitempty"`
@@ -877,7 +882,7 @@ type PublishResponse struct {
 	// subjects are the manifests that a look with subjects has examined: those of the request, the manifests below them,
 	// and what is attached to any of these.
 	Subjects []string `protobuf:"bytes,43,rep,name=subjects,proto3" json:"subjects,omitempty"`
-	// signature_tags are their tags of cosign's scheme that the registry has, and that are not published.
+	// signature_tags are the cosign-style tags of those subjects that exist in the registry and are not published.
 	SignatureTags []string `protobuf:"bytes,44,rep,name=signature_tags,json=signatureTags,proto3" json:"signature_tags,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1084,7 +1089,7 @@ func (x *PublishResponse) GetSignatureTags() []string {
 // TreeRequest selects a subtree.
 type TreeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// group is the top of the subtree. Empty means everything that this agent knows.
+	// group is the top of the subtree. If it is empty, the answer has everything that this agent knows.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// watch continues the stream with each change.
 	Watch bool `protobuf:"varint,2,opt,name=watch,proto3" json:"watch,omitempty"`
@@ -1153,21 +1158,21 @@ type TreeResponse struct {
 	AsOf *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=as_of,json=asOf,proto3" json:"as_of,omitempty"`
 	// groups are sorted so that parents come before children.
 	Groups []*TreeGroup `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"`
-	// cut_off is set if the group that answers, or a group above it, is attached to no parent. Absent if no
+	// cut_off is set if the group that answers, or a group above it, is attached to no parent. It is absent if no
 	// such group is known.
 	CutOff *v1.CutOff `protobuf:"bytes,3,opt,name=cut_off,json=cutOff,proto3" json:"cut_off,omitempty"`
-	// no_root describes why the agent's group has no root. Only a root knows the whole subtree, so the response
-	// then has only what this agent knows itself. Empty if a root answered.
+	// no_root describes why the agent's group has no leader ("root" means the leader). Only a leader knows the whole
+	// subtree, so the response then has only what this agent knows itself. It is empty if a leader answered.
 	NoRoot string `protobuf:"bytes,4,opt,name=no_root,json=noRoot,proto3" json:"no_root,omitempty"`
 	// unpublished are known pushes to registries of headquarters that are not published yet. The list is
 	// bounded.
 	Unpublished []*v1.PendingRef `protobuf:"bytes,20,rep,name=unpublished,proto3" json:"unpublished,omitempty"`
 	// unpublished_total is the number of such pushes, listed or not.
 	UnpublishedTotal uint64 `protobuf:"varint,21,opt,name=unpublished_total,json=unpublishedTotal,proto3" json:"unpublished_total,omitempty"`
-	// unread are registries of headquarters that may have newer pushes which this agent does not know about.
+	// unread lists the registries of headquarters that may have newer pushes which this agent does not know about.
 	Unread []*v1.UnreadRegistry `protobuf:"bytes,22,rep,name=unread,proto3" json:"unread,omitempty"`
-	// access_open_since is since when everybody with a user certificate may do everything. Absent: roles apply, or the
-	// agent has no TLS, so that only users of its machine can call it.
+	// access_open_since is the time since which everybody with a user certificate may do everything. It is absent if
+	// roles apply, or if the agent has no TLS, so that only users of its machine can call it.
 	AccessOpenSince *timestamppb.Timestamp `protobuf:"bytes,23,opt,name=access_open_since,json=accessOpenSince,proto3" json:"access_open_since,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -1262,15 +1267,15 @@ func (x *TreeResponse) GetAccessOpenSince() *timestamppb.Timestamp {
 // TreeGroup is the status of one group.
 type TreeGroup struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// group is its path.
+	// group is the path of the group.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	// parent is the group it is attached to. Empty at headquarters.
+	// parent is the group it is attached to. It is empty at headquarters.
 	Parent string `protobuf:"bytes,2,opt,name=parent,proto3" json:"parent,omitempty"`
 	// tier is the level in the tree; headquarters is 0.
 	Tier uint32 `protobuf:"varint,3,opt,name=tier,proto3" json:"tier,omitempty"`
-	// root is the site that leads the group.
+	// root is the name of the site that is the group's leader.
 	Root string `protobuf:"bytes,4,opt,name=root,proto3" json:"root,omitempty"`
-	// term is the raft term of the root.
+	// term is the raft term of the leader.
 	Term uint64 `protobuf:"varint,5,opt,name=term,proto3" json:"term,omitempty"`
 	// state is the worst state of its members.
 	State string `protobuf:"bytes,6,opt,name=state,proto3" json:"state,omitempty"`
@@ -1278,8 +1283,8 @@ type TreeGroup struct {
 	Revision uint64 `protobuf:"varint,7,opt,name=revision,proto3" json:"revision,omitempty"`
 	// lag is how many revisions the group is behind headquarters, as far as this agent knows.
 	Lag uint64 `protobuf:"varint,8,opt,name=lag,proto3" json:"lag,omitempty"`
-	// lag_seconds is the time since headquarters committed the oldest record that the group lacks, or that one
-	// of its members lacks or does not show as it should, as far as this agent knows. 0 if there is none.
+	// lag_seconds is the time since headquarters committed the oldest record that the group lacks, or that one of its
+	// members lacks or does not serve as it should, as far as this agent knows. It is 0 if there is none.
 	LagSeconds float64 `protobuf:"fixed64,9,opt,name=lag_seconds,json=lagSeconds,proto3" json:"lag_seconds,omitempty"`
 	// members are sorted by name.
 	Members []*TreeMember `protobuf:"bytes,10,rep,name=members,proto3" json:"members,omitempty"`
@@ -1289,51 +1294,60 @@ type TreeGroup struct {
 	LastContact *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=last_contact,json=lastContact,proto3" json:"last_contact,omitempty"`
 	// carrier is the site that fetches content from the parent group.
 	Carrier string `protobuf:"bytes,13,opt,name=carrier,proto3" json:"carrier,omitempty"`
-	// labels of the group.
+	// labels are the labels of the group.
 	Labels map[string]string `protobuf:"bytes,14,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// freeze is the active freeze of the group itself. Absent if there is none.
+	// freeze is the active freeze of the group itself. It is absent if there is none.
 	Freeze *v11.Freeze `protobuf:"bytes,15,opt,name=freeze,proto3" json:"freeze,omitempty"`
-	// worst is the worst state of the group and all groups below it.
+	// worst is the worst state among the group and all groups below it.
 	Worst string `protobuf:"bytes,20,opt,name=worst,proto3" json:"worst,omitempty"`
 	// worst_at is the group that has this state.
 	WorstAt string `protobuf:"bytes,21,opt,name=worst_at,json=worstAt,proto3" json:"worst_at,omitempty"`
 	// bytes_left is how much its members together still have to fetch.
 	BytesLeft int64 `protobuf:"varint,22,opt,name=bytes_left,json=bytesLeft,proto3" json:"bytes_left,omitempty"`
-	// eta_seconds is the time until the slowest member has fetched everything, at the current rate. 0 if
+	// eta_seconds is the time until the slowest member has fetched everything, at the current rate. It is 0 if
 	// nothing is left or there is no estimate.
 	EtaSeconds float64 `protobuf:"fixed64,23,opt,name=eta_seconds,json=etaSeconds,proto3" json:"eta_seconds,omitempty"`
-	// detached_since is set while the group is attached to no parent, and is when that began. Absent at
+	// detached_since is set while the group is attached to no parent, and is when that began. It is absent at
 	// headquarters.
 	DetachedSince *timestamppb.Timestamp `protobuf:"bytes,24,opt,name=detached_since,json=detachedSince,proto3" json:"detached_since,omitempty"`
-	// answers means that the group's root can be reached. state may still be "unreachable", because of another
+	// answers means that the group's leader can be reached. state may still be "unreachable", because of another
 	// member.
 	Answers bool `protobuf:"varint,25,opt,name=answers,proto3" json:"answers,omitempty"`
-	// display_name is how people call the group. Empty: headquarters has given it none.
+	// display_name is the name of the group that is displayed to people. It is empty if headquarters has not set one.
 	DisplayName string `protobuf:"bytes,30,opt,name=display_name,json=displayName,proto3" json:"display_name,omitempty"`
-	// open_projects are private at headquarters, but a site of this group serves them without a login, and the settings
-	// don't say that this is meant. Only the leader of headquarters knows them.
+	// open_projects lists the projects that are private at headquarters, but that a site of this group serves without
+	// a login, although the settings do not say that this is intended. Only the leader of headquarters knows them.
 	OpenProjects []string `protobuf:"bytes,170,rep,name=open_projects,json=openProjects,proto3" json:"open_projects,omitempty"`
-	// no_fallback means that there is a group above this group's parent, but no setting lets this group use it.
+	// no_fallback means that there is a group above this group's parent, but no setting lets this group use it as a
+	// fallback parent.
 	NoFallback bool `protobuf:"varint,220,opt,name=no_fallback,json=noFallback,proto3" json:"no_fallback,omitempty"`
-	// mixed_projects are sorted by name. Only headquarters has them.
+	// mixed_projects lists the projects that are private in one Harbor of headquarters and public in another, sorted
+	// by name. It is set only for headquarters.
 	MixedProjects []*MixedProject `protobuf:"bytes,180,rep,name=mixed_projects,json=mixedProjects,proto3" json:"mixed_projects,omitempty"`
-	// lost_tags are sorted by site. Only headquarters has them.
+	// lost_tags counts the tags that have disappeared from each registry of headquarters, sorted by site. It is set
+	// only for headquarters.
 	LostTags []*LostTags `protobuf:"bytes,181,rep,name=lost_tags,json=lostTags,proto3" json:"lost_tags,omitempty"`
-	// mixed_settings are sorted, and at most 100. Only headquarters has them.
+	// mixed_settings is a sorted list of at most 100 settings in which the Harbors of headquarters differ. It is set
+	// only for headquarters.
 	MixedSettings []*MixedSetting `protobuf:"bytes,182,rep,name=mixed_settings,json=mixedSettings,proto3" json:"mixed_settings,omitempty"`
-	// own_reason is reason without the part that is the reason of a member. Older agents do not send it.
+	// own_reason is reason without the part that repeats the reason of a member. Older agents do not send it.
 	OwnReason *string `protobuf:"bytes,195,opt,name=own_reason,json=ownReason,proto3,oneof" json:"own_reason,omitempty"`
-	// ignored_logins are the Group documents whose pull.login an earlier list hides from this group.
+	// ignored_logins names the Group documents whose pull.login has no effect on this group, because a group uses
+	// only the first list that applies to it.
 	IgnoredLogins []string `protobuf:"bytes,270,rep,name=ignored_logins,json=ignoredLogins,proto3" json:"ignored_logins,omitempty"`
-	// unlisted_projects are public, but need a login, because the list of public projects is full. Only headquarters has them.
+	// unlisted_projects lists the projects that are public but still need a login, because the list of public
+	// projects is full. It is set only for headquarters.
 	UnlistedProjects []string `protobuf:"bytes,271,rep,name=unlisted_projects,json=unlistedProjects,proto3" json:"unlisted_projects,omitempty"`
-	// missed_images are in the catalog, and clients have repeatedly failed to pull them from the group.
+	// missed_images lists the images that are in the catalog, but that clients have repeatedly failed to pull from
+	// the group.
 	MissedImages []string `protobuf:"bytes,272,rep,name=missed_images,json=missedImages,proto3" json:"missed_images,omitempty"`
 	// on_demand means that a site of the group fetches images on demand.
 	OnDemand bool `protobuf:"varint,273,opt,name=on_demand,json=onDemand,proto3" json:"on_demand,omitempty"`
-	// troubles are as in GroupHealth. A group that does not answer has none.
+	// troubles lists the conditions of the group as a whole, as in GroupHealth. It is empty if the group does not
+	// answer.
 	Troubles []*v1.Trouble `protobuf:"bytes,274,rep,name=troubles,proto3" json:"troubles,omitempty"`
-	// may_be_offline_until is set while the group is offline, and the key maxOffline allows that.
+	// may_be_offline_until is the time until which the key maxOffline allows the group to be offline. It is set only
+	// while the group is offline and the key allows that.
 	MayBeOfflineUntil *timestamppb.Timestamp `protobuf:"bytes,275,opt,name=may_be_offline_until,json=mayBeOfflineUntil,proto3" json:"may_be_offline_until,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
@@ -1607,16 +1621,16 @@ func (x *TreeGroup) GetMayBeOfflineUntil() *timestamppb.Timestamp {
 	return nil
 }
 
-// MixedSetting is a robot, or the rules of a project, in which the Harbors of headquarters differ.
+// MixedSetting is a robot account, or the rules of a project, in which the Harbors of headquarters differ.
 type MixedSetting struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// kind is as in HarborSettings.
+	// kind has the same meaning as in HarborSettings.
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
-	// name is that of the robot or the project.
+	// name is the name of the robot or the project.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// present_at are the sites that have it.
 	PresentAt []string `protobuf:"bytes,3,rep,name=present_at,json=presentAt,proto3" json:"present_at,omitempty"`
-	// missing_at are those that lack it. If there are none, its content differs.
+	// missing_at are the sites that lack it. If the list is empty, the sites differ in the content of the setting.
 	MissingAt     []string `protobuf:"bytes,4,rep,name=missing_at,json=missingAt,proto3" json:"missing_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1820,11 +1834,11 @@ func (x *LostTags) GetSince() *timestamppb.Timestamp {
 // TreeMember is the status of one site.
 type TreeMember struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// site is its name.
+	// site is the name of the site.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
-	// state of the site.
+	// state is the state of the site.
 	State string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
-	// registry is the address of its registry. Empty for a witness.
+	// registry is the address of its registry. It is empty for a witness.
 	Registry string `protobuf:"bytes,3,opt,name=registry,proto3" json:"registry,omitempty"`
 	// revision is the latest catalog revision that the site has seen.
 	Revision uint64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -1834,44 +1848,49 @@ type TreeMember struct {
 	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
 	// rate is the current transfer rate in bytes per second.
 	Rate int64 `protobuf:"varint,7,opt,name=rate,proto3" json:"rate,omitempty"`
-	// pending is the number of refs that the site does not show as it should.
+	// pending is the number of refs that the site does not serve as it should.
 	Pending uint64 `protobuf:"varint,8,opt,name=pending,proto3" json:"pending,omitempty"`
 	// last_contact is when the site was last seen.
 	LastContact *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=last_contact,json=lastContact,proto3" json:"last_contact,omitempty"`
-	// version of its agent.
+	// version is the version of its agent.
 	Version string `protobuf:"bytes,10,opt,name=version,proto3" json:"version,omitempty"`
 	// registry_type is harbor, oci, embedded or none.
 	RegistryType string `protobuf:"bytes,11,opt,name=registry_type,json=registryType,proto3" json:"registry_type,omitempty"`
 	// lag is the number of revisions that the site has not seen.
 	Lag uint64 `protobuf:"varint,20,opt,name=lag,proto3" json:"lag,omitempty"`
-	// lag_seconds is the time since headquarters committed the oldest record that the site has not seen or does
-	// not show as it should. 0 if there is none.
+	// lag_seconds is the time since headquarters committed the oldest record that the site has not seen or does not
+	// serve as it should. It is 0 if there is none.
 	LagSeconds float64 `protobuf:"fixed64,21,opt,name=lag_seconds,json=lagSeconds,proto3" json:"lag_seconds,omitempty"`
-	// eta_seconds is the time until the site has fetched everything, at the current rate. 0 if nothing is left
+	// eta_seconds is the time until the site has fetched everything, at the current rate. It is 0 if nothing is left
 	// or there is no estimate.
 	EtaSeconds float64 `protobuf:"fixed64,22,opt,name=eta_seconds,json=etaSeconds,proto3" json:"eta_seconds,omitempty"`
-	// disk has the spool and the raft log. Absent if not known.
+	// disk describes the disk that holds the spool and the raft log. It is absent if it is not known.
 	Disk *v1.Disk `protobuf:"bytes,23,opt,name=disk,proto3" json:"disk,omitempty"`
-	// registry_disk has the data of an embedded registry. Absent if there is none, or if not known.
+	// registry_disk describes the disk that holds the data of an embedded registry. It is absent if there is none, or
+	// if it is not known.
 	RegistryDisk *v1.Disk `protobuf:"bytes,24,opt,name=registry_disk,json=registryDisk,proto3" json:"registry_disk,omitempty"`
-	// certificate_expires is when the site's certificate expires. Absent if it has none, or if not known.
+	// certificate_expires is when the site's certificate expires. It is absent if it has none, or if it is not known.
 	CertificateExpires *timestamppb.Timestamp `protobuf:"bytes,25,opt,name=certificate_expires,json=certificateExpires,proto3" json:"certificate_expires,omitempty"`
-	// certificate_renews means that the certificate renews itself, and that this works.
+	// certificate_renews means that the certificate is renewed automatically, and that the renewal works.
 	CertificateRenews bool `protobuf:"varint,73,opt,name=certificate_renews,json=certificateRenews,proto3" json:"certificate_renews,omitempty"`
-	// existing_images is the number of images that were in the site's registry before fanout and are not
-	// published. At headquarters only.
+	// existing_images is the number of images that were in the site's registry before fanout and are not published.
+	// It is set only at headquarters.
 	ExistingImages uint64 `protobuf:"varint,30,opt,name=existing_images,json=existingImages,proto3" json:"existing_images,omitempty"`
-	// existing_since is when the agent found the first of them. Absent if there are none, or if not known.
+	// existing_since is when the agent found the first of them. It is absent if there are none, or if it is not
+	// known.
 	ExistingSince *timestamppb.Timestamp `protobuf:"bytes,37,opt,name=existing_since,json=existingSince,proto3" json:"existing_since,omitempty"`
-	// trouble describes the problem behind reason, and how to fix it. Absent if none is known.
+	// trouble describes the condition behind reason, and how to fix it. It is absent if none is known.
 	Trouble *v1.Trouble `protobuf:"bytes,31,opt,name=trouble,proto3" json:"trouble,omitempty"`
-	// platforms are those that the site's registry receives of each multi-platform image. Empty means all.
+	// platforms lists the platforms of each multi-platform image that the site's registry receives. If it is empty,
+	// the registry receives all platforms.
 	Platforms []string `protobuf:"bytes,32,rep,name=platforms,proto3" json:"platforms,omitempty"`
 	// registry_open means that everybody who reaches the site's registry can push and delete images.
 	RegistryOpen bool `protobuf:"varint,33,opt,name=registry_open,json=registryOpen,proto3" json:"registry_open,omitempty"`
-	// registry_open_since is since when that is known. Absent if registry_open is not set, or if not known.
+	// registry_open_since is the time since which the registry is known to be open. It is absent if registry_open is
+	// not set, or if the time is not known.
 	RegistryOpenSince *timestamppb.Timestamp `protobuf:"bytes,36,opt,name=registry_open_since,json=registryOpenSince,proto3" json:"registry_open_since,omitempty"`
-	// safekeeping is as in the site's health, but numbers stand for its checksums.
+	// safekeeping says how well a member of headquarters is prepared for the loss of its machine. It is copied from
+	// the site's health report, with each checksum replaced by a number.
 	Safekeeping *v1.Safekeeping `protobuf:"bytes,220,opt,name=safekeeping,proto3" json:"safekeeping,omitempty"`
 	// faults describe settings that can't do what their author meant, each with its fix.
 	Faults []string `protobuf:"bytes,120,rep,name=faults,proto3" json:"faults,omitempty"`
@@ -1879,36 +1898,39 @@ type TreeMember struct {
 	Shadow *v1.Shadow `protobuf:"bytes,34,opt,name=shadow,proto3" json:"shadow,omitempty"`
 	// registry_names map repositories to other names in the site's registry. The first match applies.
 	RegistryNames []*v1.RegistryName `protobuf:"bytes,35,rep,name=registry_names,json=registryNames,proto3" json:"registry_names,omitempty"`
-	// since is when state began. Absent if not known.
+	// since is when state began. It is absent if it is not known.
 	Since *timestamppb.Timestamp `protobuf:"bytes,80,opt,name=since,proto3" json:"since,omitempty"`
-	// accepted_missing is the number of tags that the registry lacks, and that the settings or the shadow mode
-	// leave like that.
+	// accepted_missing is the number of tags that the registry lacks, and that stay missing because of the settings
+	// or the shadow mode.
 	AcceptedMissing uint64 `protobuf:"varint,110,opt,name=accepted_missing,json=acceptedMissing,proto3" json:"accepted_missing,omitempty"`
-	// accepted_changed is the same for tags that show another image, or should be deleted.
+	// accepted_changed is like accepted_missing, but counts the tags that point to another image or should be
+	// deleted.
 	AcceptedChanged uint64 `protobuf:"varint,111,opt,name=accepted_changed,json=acceptedChanged,proto3" json:"accepted_changed,omitempty"`
-	// registry_urls are the addresses under which clients reach the site's registry. Empty: an embedded registry serves
-	// only its own machine, or an agent is older.
+	// registry_urls are the addresses under which clients reach the site's registry. It is empty if an embedded
+	// registry serves only its own machine, or an agent is older.
 	RegistryUrls []string `protobuf:"bytes,130,rep,name=registry_urls,json=registryUrls,proto3" json:"registry_urls,omitempty"`
-	// external_url is the address that a Harbor of headquarters gives to its users, often that of a load balancer.
-	// Empty: the site has no such Harbor, that Harbor has never answered, or an agent is older.
+	// external_url is the address that a Harbor of headquarters gives to its users, often that of a load balancer. It
+	// is empty if the site has no such Harbor, if that Harbor has never answered, or if an agent is older.
 	ExternalUrl string `protobuf:"bytes,131,opt,name=external_url,json=externalUrl,proto3" json:"external_url,omitempty"`
 	// shares_registry_with are the other members of the group that use the same registry, or the same storage.
 	SharesRegistryWith []string `protobuf:"bytes,150,rep,name=shares_registry_with,json=sharesRegistryWith,proto3" json:"shares_registry_with,omitempty"`
-	// expiries are the certificates, keys and accounts that the site depends on, and that end.
+	// expiries are the certificates, keys and accounts that the site depends on, and that expire.
 	Expiries []*v1.Expiry `protobuf:"bytes,160,rep,name=expiries,proto3" json:"expiries,omitempty"`
-	// reason_sentence is reason for translations.
+	// reason_sentence is the text of reason in a form that can be translated.
 	ReasonSentence *v1.Sentence `protobuf:"bytes,161,opt,name=reason_sentence,json=reasonSentence,proto3" json:"reason_sentence,omitempty"`
-	// other_troubles are as in SiteHealth.
+	// other_troubles lists the site's conditions other than the one in trouble, as in SiteHealth.
 	OtherTroubles []*v1.Trouble `protobuf:"bytes,162,rep,name=other_troubles,json=otherTroubles,proto3" json:"other_troubles,omitempty"`
-	// all_troubles is as in SiteHealth.
+	// all_troubles means that the site has no conditions beyond those listed, as in SiteHealth.
 	AllTroubles bool `protobuf:"varint,164,opt,name=all_troubles,json=allTroubles,proto3" json:"all_troubles,omitempty"`
-	// authorities are the certificate authorities that the site uses. Absent if it has no certificate, or if not known.
+	// authorities are the certificate authorities that the site uses. It is absent if it has no certificate, or if it
+	// is not known.
 	Authorities *v1.AuthorityKeys `protobuf:"bytes,163,opt,name=authorities,proto3" json:"authorities,omitempty"`
 	// registry_fails means that the agent can't use its registry.
 	RegistryFails bool `protobuf:"varint,189,opt,name=registry_fails,json=registryFails,proto3" json:"registry_fails,omitempty"`
 	// read_only means that the registry accepts no pushes.
 	ReadOnly bool `protobuf:"varint,190,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
-	// catching_up is as in SiteHealth.
+	// catching_up means that the site was offline and may still lack images that were published meanwhile. See
+	// SiteHealth.
 	CatchingUp bool `protobuf:"varint,191,opt,name=catching_up,json=catchingUp,proto3" json:"catching_up,omitempty"`
 	// standby means that the site is a standby of headquarters.
 	Standby bool `protobuf:"varint,180,opt,name=standby,proto3" json:"standby,omitempty"`
@@ -2267,7 +2289,7 @@ type WhereRequest struct {
 	Reported bool `protobuf:"varint,3,opt,name=reported,proto3" json:"reported,omitempty"`
 	// group limits the answer to the sites of this group and of those below it. An older agent ignores it.
 	Group string `protobuf:"bytes,4,opt,name=group,proto3" json:"group,omitempty"`
-	// running asks for WhereResponse.running, unless reported is set.
+	// running asks for WhereResponse.running, unless the field reported is set.
 	Running       bool `protobuf:"varint,260,opt,name=running,proto3" json:"running,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2343,9 +2365,9 @@ type WhereResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ref has the form REPOSITORY:TAG.
 	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
-	// revision of its record.
+	// revision is the revision of its record.
 	Revision uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	// digest that the record names. Empty if the ref is deleted.
+	// digest is the digest that the record names. It is empty if the ref is deleted.
 	Digest string `protobuf:"bytes,3,opt,name=digest,proto3" json:"digest,omitempty"`
 	// as_of is the time of this status.
 	AsOf *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=as_of,json=asOf,proto3" json:"as_of,omitempty"`
@@ -2355,26 +2377,26 @@ type WhereResponse struct {
 	CutOff *v1.CutOff `protobuf:"bytes,6,opt,name=cut_off,json=cutOff,proto3" json:"cut_off,omitempty"`
 	// no_root has the same meaning as in TreeResponse.
 	NoRoot string `protobuf:"bytes,7,opt,name=no_root,json=noRoot,proto3" json:"no_root,omitempty"`
-	// held is the digest that waits for a promotion or a rollout wave, while the agent's group shows another
-	// digest or none. Empty if nothing waits.
+	// held is the digest that waits for a promotion or a rollout wave, while the agent's group serves another digest
+	// or none. It is empty if nothing waits.
 	Held string `protobuf:"bytes,8,opt,name=held,proto3" json:"held,omitempty"`
 	// unpublished are pushes of the ref to registries of headquarters that are not published yet.
 	Unpublished []*v1.PendingRef `protobuf:"bytes,20,rep,name=unpublished,proto3" json:"unpublished,omitempty"`
-	// notes add what the states of the sites do not show, for example that another push of the ref lost to
+	// notes give information that is not in the states of the sites, for example that another push of the ref lost to
 	// this one.
 	Notes []string `protobuf:"bytes,21,rep,name=notes,proto3" json:"notes,omitempty"`
 	// unread has the same meaning as in TreeResponse.
 	Unread []*v1.UnreadRegistry `protobuf:"bytes,22,rep,name=unread,proto3" json:"unread,omitempty"`
-	// size of the complete image in bytes. 0 if not known.
+	// size is the size of the complete image in bytes. It is 0 if it is not known.
 	Size int64 `protobuf:"varint,23,opt,name=size,proto3" json:"size,omitempty"`
 	// purged are the digests of the images that the record purges.
 	Purged []string `protobuf:"bytes,30,rep,name=purged,proto3" json:"purged,omitempty"`
-	// version is the version of digest, such as 2.5.0: the tag from which the image was promoted, or a numbered tag that it
-	// also has. Empty if none is known, or if the ref's own tag is the version.
+	// version is the version of digest, such as 2.5.0: the tag from which the image was promoted, or a numbered tag
+	// that it also has. It is empty if none is known, or if the ref's own tag is the version.
 	Version string `protobuf:"bytes,50,opt,name=version,proto3" json:"version,omitempty"`
-	// held_version is the same for held.
+	// held_version is like version, but for the digest in held.
 	HeldVersion string `protobuf:"bytes,51,opt,name=held_version,json=heldVersion,proto3" json:"held_version,omitempty"`
-	// running has the groups whose clusters report, in the order of sites.
+	// running has an entry for each group whose clusters send reports, in the same order as sites.
 	Running       []*GroupRunning `protobuf:"bytes,60,rep,name=running,proto3" json:"running,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2522,7 +2544,7 @@ func (x *WhereResponse) GetRunning() []*GroupRunning {
 	return nil
 }
 
-// GroupRunning says what the clusters of a group run of a repository.
+// GroupRunning says which images of a repository run at the clusters of a group.
 type GroupRunning struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// group is the path of the group.
@@ -2598,20 +2620,20 @@ func (x *GroupRunning) GetVersions() map[string]string {
 // SiteRef is the status of one ref at one site.
 type SiteRef struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// site is its name.
+	// site is the name of the site.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
-	// group of the site.
+	// group is the group of the site.
 	Group string `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
-	// state is delivered, delivering, waiting, failed, held, drifted, accepted (the settings allow the
-	// difference) or unsubscribed. It is unknown if the site has not reported, and unpublished at a site of
-	// headquarters whose registry shows a push that is not published yet. It is expired if headquarters has
-	// deleted the tag, and the site is not known to have the image.
+	// state is delivered, delivering, waiting, failed, held, drifted, accepted (the settings allow the difference) or
+	// unsubscribed. It is unknown if the site has not reported, and unpublished at a site of headquarters whose
+	// registry serves a push that is not published yet. It is expired if headquarters has deleted the tag, and the
+	// site is not known to have the image.
 	State string `protobuf:"bytes,3,opt,name=state,proto3" json:"state,omitempty"`
-	// digest that the site shows.
+	// digest is the digest that the site serves.
 	Digest string `protobuf:"bytes,4,opt,name=digest,proto3" json:"digest,omitempty"`
-	// want is the digest that it should show.
+	// want is the digest that the site should serve.
 	Want string `protobuf:"bytes,5,opt,name=want,proto3" json:"want,omitempty"`
-	// reason describes why it does not show that digest.
+	// reason describes why it does not serve that digest.
 	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
 	// since is when this state began.
 	Since *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=since,proto3" json:"since,omitempty"`
@@ -2621,44 +2643,47 @@ type SiteRef struct {
 	NextAttempt *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=next_attempt,json=nextAttempt,proto3" json:"next_attempt,omitempty"`
 	// attempts is the number of failures in a row.
 	Attempts uint32 `protobuf:"varint,10,opt,name=attempts,proto3" json:"attempts,omitempty"`
-	// trouble describes why the ref is not delivered, if that is known. For a delivered ref, it describes why
-	// the image can't be pulled from the site's registry.
+	// trouble describes the condition that keeps the ref from being delivered, if it is known. For a delivered ref,
+	// it describes why the image can't be pulled from the site's registry.
 	Trouble *v1.Trouble `protobuf:"bytes,11,opt,name=trouble,proto3" json:"trouble,omitempty"`
-	// held is the digest that waits at this site for a promotion or a rollout wave. Empty if nothing waits.
+	// held is the digest that waits at this site for a promotion or a rollout wave. It is empty if nothing waits.
 	Held string `protobuf:"bytes,12,opt,name=held,proto3" json:"held,omitempty"`
 	// registry_ref is the ref in the site's own registry, if the repository has another name there.
 	RegistryRef string `protobuf:"bytes,20,opt,name=registry_ref,json=registryRef,proto3" json:"registry_ref,omitempty"`
 	// confirmed means that the site has asked its registry for the digest just now. Otherwise the digest is what
 	// follows from the site's reports.
 	Confirmed bool `protobuf:"varint,21,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
-	// purge is set if the record is a purge: purged; awaiting-gc (the manifests are deleted, and the registry's
-	// garbage collection has not removed the layers yet); waiting; kept (another record has the image); refused;
-	// or too-old (the agent, or one above it, only deletes the tag). state is delivered for the first two.
+	// purge is the state of the purge at this site, and is set only if the record is a purge. It is one of: purged;
+	// awaiting-gc (the manifests are deleted, and the registry's garbage collection has not removed the layers yet);
+	// waiting; kept (another record has the image); refused; or too-old (the agent, or one above it, only deletes the
+	// tag). state is delivered for the first two.
 	Purge string `protobuf:"bytes,30,opt,name=purge,proto3" json:"purge,omitempty"`
-	// bytes_received is how much the site fetched from other sites for the digest. 0 if the site was not asked.
+	// bytes_received is how much the site fetched from other sites for the digest. It is 0 if the site was not asked.
 	BytesReceived int64 `protobuf:"varint,31,opt,name=bytes_received,json=bytesReceived,proto3" json:"bytes_received,omitempty"`
 	// bytes_saved is how much more that would have been without deltas.
 	BytesSaved int64 `protobuf:"varint,32,opt,name=bytes_saved,json=bytesSaved,proto3" json:"bytes_saved,omitempty"`
-	// offline means that the site is unreachable, or the group through which it reports. A site from which a new
-	// root has not heard yet is not offline. A site is also offline if its registry can store nothing.
+	// offline means that the site, or the group through which it reports, is unreachable. A site that has not yet
+	// reported to a new leader is not offline. A site is also offline if its registry can't store anything.
 	Offline bool `protobuf:"varint,40,opt,name=offline,proto3" json:"offline,omitempty"`
-	// outage says why the registry can store nothing. It is set some seconds before offline is. Empty: the registry
-	// works, or the site is unreachable.
+	// outage says why the registry can't store anything. It is set some seconds before offline is set. It is empty if
+	// the registry works, or if the site is unreachable.
 	Outage string `protobuf:"bytes,43,opt,name=outage,proto3" json:"outage,omitempty"`
-	// keeps_whole means that the site takes all platforms of the image, and does not remove it for newer ones.
-	// Absent: that is not known.
+	// keeps_whole means that the site receives all platforms of the image, and does not remove the image when newer
+	// ones arrive. It is absent if that is not known.
 	KeepsWhole *bool `protobuf:"varint,41,opt,name=keeps_whole,json=keepsWhole,proto3,oneof" json:"keeps_whole,omitempty"`
-	// stand_in is the member whose report gives the state, since both use one registry and this site can't report on it.
+	// stand_in is the member from whose report the state is taken. It is set if both sites use the same registry and
+	// this site can't report on it.
 	StandIn string `protobuf:"bytes,42,opt,name=stand_in,json=standIn,proto3" json:"stand_in,omitempty"`
 	// version is the version of digest, or else of last_digest, as in WhereResponse.
 	Version string `protobuf:"bytes,50,opt,name=version,proto3" json:"version,omitempty"`
 	// last_seen is the time of the last report of a site that does not answer.
 	LastSeen *timestamppb.Timestamp `protobuf:"bytes,51,opt,name=last_seen,json=lastSeen,proto3" json:"last_seen,omitempty"`
-	// last_digest is what the tag showed there at last_seen. Empty: the site did not have the tag, unless last_unknown is set.
+	// last_digest is the digest that the tag pointed to at the site at the time last_seen. If it is empty and
+	// last_unknown is not set, the site did not have the tag.
 	LastDigest string `protobuf:"bytes,52,opt,name=last_digest,json=lastDigest,proto3" json:"last_digest,omitempty"`
-	// last_unknown means that it is not known what the tag showed at last_seen.
+	// last_unknown means that it is not known what the tag pointed to at last_seen.
 	LastUnknown bool `protobuf:"varint,53,opt,name=last_unknown,json=lastUnknown,proto3" json:"last_unknown,omitempty"`
-	// reason_sentence is reason for translations.
+	// reason_sentence is the text of reason in a form that can be translated.
 	ReasonSentence *v1.Sentence `protobuf:"bytes,60,opt,name=reason_sentence,json=reasonSentence,proto3" json:"reason_sentence,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -2879,7 +2904,7 @@ func (x *SiteRef) GetReasonSentence() *v1.Sentence {
 // PendingRequest names one site.
 type PendingRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// site is its name.
+	// site is the name of the site.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
 	// watch continues the stream with each change.
 	Watch bool `protobuf:"varint,2,opt,name=watch,proto3" json:"watch,omitempty"`
@@ -2944,9 +2969,9 @@ func (x *PendingRequest) GetAll() bool {
 // PendingResponse lists the pending refs of a site.
 type PendingResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// site is its name.
+	// site is the name of the site.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
-	// group of the site.
+	// group is the group of the site.
 	Group string `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
 	// as_of is the time of this status.
 	AsOf *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=as_of,json=asOf,proto3" json:"as_of,omitempty"`
@@ -3023,14 +3048,14 @@ func (x *PendingResponse) GetRefsTotal() uint64 {
 	return 0
 }
 
-// PendingAtSite is a ref that a site does not show as it should.
+// PendingAtSite is a ref that a site does not serve as it should.
 type PendingAtSite struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ref has the form REPOSITORY:TAG.
 	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
 	// at is the status of the ref at the site, as in WhereResponse.
 	At *SiteRef `protobuf:"bytes,2,opt,name=at,proto3" json:"at,omitempty"`
-	// trouble describes why the ref is not delivered. Absent if no problem is known.
+	// trouble describes why the ref is not delivered. It is absent if no problem is known.
 	Trouble       *v1.Trouble `protobuf:"bytes,3,opt,name=trouble,proto3" json:"trouble,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3092,7 +3117,7 @@ type WhyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ref has the form REPOSITORY:TAG.
 	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
-	// site that should show the ref.
+	// site is the site that should serve the ref.
 	Site string `protobuf:"bytes,2,opt,name=site,proto3" json:"site,omitempty"`
 	// here asks only this agent; it does not ask others. Agents set it when they forward a request.
 	Here          bool `protobuf:"varint,3,opt,name=here,proto3" json:"here,omitempty"`
@@ -3156,25 +3181,26 @@ type WhyResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ref has the form REPOSITORY:TAG.
 	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
-	// site named in the request.
+	// site is the site that the request names.
 	Site string `protobuf:"bytes,2,opt,name=site,proto3" json:"site,omitempty"`
-	// digest that the site should show. Empty if it should show none.
+	// digest is the digest that the site should serve. It is empty if it should serve none.
 	Digest string `protobuf:"bytes,3,opt,name=digest,proto3" json:"digest,omitempty"`
-	// revision of the record that the site should have.
+	// revision is the revision of the record that the site should have.
 	Revision uint64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	// answer is the explanation in one sentence.
 	Answer string `protobuf:"bytes,5,opt,name=answer,proto3" json:"answer,omitempty"`
-	// mend is what the user can do to fix the problem. Empty if there is nothing to do.
+	// mend is the suggested fix: what the user can do about the problem. It is empty if there is nothing to do.
 	Mend string `protobuf:"bytes,6,opt,name=mend,proto3" json:"mend,omitempty"`
 	// as_of is the time of this status.
 	AsOf *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=as_of,json=asOf,proto3" json:"as_of,omitempty"`
 	// hops are the groups on the route, from the top down. The last hop is the site.
 	Hops []*WhyHop `protobuf:"bytes,8,rep,name=hops,proto3" json:"hops,omitempty"`
-	// state of the ref at the site.
+	// state is the state of the ref at the site.
 	State string `protobuf:"bytes,9,opt,name=state,proto3" json:"state,omitempty"`
-	// cause is one of a fixed list, as in Trouble. Empty if there is no problem.
+	// cause says why the ref is not delivered. It is a word from a fixed list, as in Trouble. It is empty if there is
+	// no problem.
 	Cause string `protobuf:"bytes,10,opt,name=cause,proto3" json:"cause,omitempty"`
-	// notes for the user, for example that the route above the agent's group is not included.
+	// notes are remarks for the user, for example that the route above the agent's group is not included.
 	Notes []string `protobuf:"bytes,11,rep,name=notes,proto3" json:"notes,omitempty"`
 	// unpublished has the same meaning as in WhereResponse.
 	Unpublished []*v1.PendingRef `protobuf:"bytes,20,rep,name=unpublished,proto3" json:"unpublished,omitempty"`
@@ -3182,9 +3208,9 @@ type WhyResponse struct {
 	ExactCause string `protobuf:"bytes,21,opt,name=exact_cause,json=exactCause,proto3" json:"exact_cause,omitempty"`
 	// version has the same meaning as in WhereResponse.
 	Version string `protobuf:"bytes,50,opt,name=version,proto3" json:"version,omitempty"`
-	// answer_sentence is answer for translations.
+	// answer_sentence is the text of answer in a form that can be translated.
 	AnswerSentence *v1.Sentence `protobuf:"bytes,60,opt,name=answer_sentence,json=answerSentence,proto3" json:"answer_sentence,omitempty"`
-	// mend_sentence is mend for translations.
+	// mend_sentence is the text of mend in a form that can be translated.
 	MendSentence  *v1.Sentence `protobuf:"bytes,61,opt,name=mend_sentence,json=mendSentence,proto3" json:"mend_sentence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3335,21 +3361,21 @@ func (x *WhyResponse) GetMendSentence() *v1.Sentence {
 // WhyHop is one group on the route. The last hop is the site itself.
 type WhyHop struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// group is its path.
+	// group is the path of the group.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	// root is the site that leads the group.
+	// root is the name of the site that is the group's leader.
 	Root string `protobuf:"bytes,2,opt,name=root,proto3" json:"root,omitempty"`
-	// parent is the group it is attached to. Empty if there is none.
+	// parent is the group it is attached to. It is empty if there is none.
 	Parent string `protobuf:"bytes,3,opt,name=parent,proto3" json:"parent,omitempty"`
-	// detached_since is set while the group is attached to no parent, and is when that began. Absent at
+	// detached_since is set while the group is attached to no parent, and is when that began. It is absent at
 	// headquarters.
 	DetachedSince *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=detached_since,json=detachedSince,proto3" json:"detached_since,omitempty"`
 	// carrier is the site that fetches content from the parent group.
 	Carrier string `protobuf:"bytes,5,opt,name=carrier,proto3" json:"carrier,omitempty"`
-	// site is the member whose status of the ref this hop shows. For the last hop it is the site in question,
+	// site is the member whose status of the ref this hop describes. For the last hop it is the site in question,
 	// otherwise the member from which the groups below can get the ref first.
 	Site string `protobuf:"bytes,6,opt,name=site,proto3" json:"site,omitempty"`
-	// state of the ref at that site, as in SiteRef.
+	// state is the state of the ref at that site, as in SiteRef.
 	State string `protobuf:"bytes,7,opt,name=state,proto3" json:"state,omitempty"`
 	// revision is the latest catalog revision that the group has.
 	Revision uint64 `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -3359,9 +3385,9 @@ type WhyHop struct {
 	Reason string `protobuf:"bytes,10,opt,name=reason,proto3" json:"reason,omitempty"`
 	// since is when this state began.
 	Since *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=since,proto3" json:"since,omitempty"`
-	// trouble describes the problem that delays the ref. Absent if none is known.
+	// trouble describes the condition that delays the ref. It is absent if none is known.
 	Trouble *v1.Trouble `protobuf:"bytes,12,opt,name=trouble,proto3" json:"trouble,omitempty"`
-	// blob that the site is waiting for. Absent if there is none.
+	// blob is the blob that the site is waiting for. It is absent if there is none.
 	Blob *v1.BlobProgress `protobuf:"bytes,13,opt,name=blob,proto3" json:"blob,omitempty"`
 	// bytes_left is how much the site still has to fetch for the ref.
 	BytesLeft int64 `protobuf:"varint,14,opt,name=bytes_left,json=bytesLeft,proto3" json:"bytes_left,omitempty"`
@@ -3371,28 +3397,29 @@ type WhyHop struct {
 	NextAttempt *timestamppb.Timestamp `protobuf:"bytes,16,opt,name=next_attempt,json=nextAttempt,proto3" json:"next_attempt,omitempty"`
 	// last_contact is when the group or site was last seen.
 	LastContact *timestamppb.Timestamp `protobuf:"bytes,17,opt,name=last_contact,json=lastContact,proto3" json:"last_contact,omitempty"`
-	// live means that it answered now. Otherwise the hop shows what it reported at last_contact.
+	// live means that the group or site answered this request. Otherwise the hop has what it reported at
+	// last_contact.
 	Live bool `protobuf:"varint,18,opt,name=live,proto3" json:"live,omitempty"`
-	// away describes why it could not be asked now.
+	// away describes why the group or site could not be asked now.
 	Away string `protobuf:"bytes,19,opt,name=away,proto3" json:"away,omitempty"`
-	// digest that the site shows.
+	// digest is the digest that the site serves.
 	Digest string `protobuf:"bytes,20,opt,name=digest,proto3" json:"digest,omitempty"`
-	// receipt describes the delivery. Absent if it is not known how the ref was delivered.
+	// receipt describes the delivery. It is absent if it is not known how the ref was delivered.
 	Receipt *Receipt `protobuf:"bytes,21,opt,name=receipt,proto3" json:"receipt,omitempty"`
 	// registry is the address of the site's registry.
 	Registry string `protobuf:"bytes,22,opt,name=registry,proto3" json:"registry,omitempty"`
-	// link describes a problem with the connection between the group and its parent. Empty if none is known.
+	// link describes a problem with the connection between the group and its parent. It is empty if none is known.
 	Link string `protobuf:"bytes,23,opt,name=link,proto3" json:"link,omitempty"`
-	// epoch of the catalog that the group has.
+	// epoch is the epoch of the catalog that the group has.
 	Epoch string `protobuf:"bytes,24,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// site_away means that only the site does not answer; other members of its group do.
 	SiteAway bool `protobuf:"varint,25,opt,name=site_away,json=siteAway,proto3" json:"site_away,omitempty"`
-	// ahead means that the site gets only the content now, as in PendingRef.
+	// ahead means that the site receives only the content for now, and that its tag stays as it is. See PendingRef.
 	Ahead bool `protobuf:"varint,26,opt,name=ahead,proto3" json:"ahead,omitempty"`
 	// report_expected means that the group or site has not reported yet to a leader that was just elected, and
 	// should do so within seconds. Until then it is not known whether it works.
 	ReportExpected bool `protobuf:"varint,27,opt,name=report_expected,json=reportExpected,proto3" json:"report_expected,omitempty"`
-	// reason_sentence is reason for translations.
+	// reason_sentence is the text of reason in a form that can be translated.
 	ReasonSentence *v1.Sentence `protobuf:"bytes,40,opt,name=reason_sentence,json=reasonSentence,proto3" json:"reason_sentence,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -3629,7 +3656,7 @@ type Receipt struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// at is the time of the delivery.
 	At *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`
-	// bytes is how much was fetched from other sites. 0 if the site had all content already, perhaps in another
+	// bytes is how much was fetched from other sites. It is 0 if the site had all content already, perhaps in another
 	// repository.
 	Bytes int64 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// sources are the sites that sent content, sorted by how much they sent, largest first.
@@ -3820,23 +3847,23 @@ func (x *TopResponse) GetAbsent() []*Absent {
 // Transfer is one blob that a site fetches from another site.
 type Transfer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// group of the site that fetches.
+	// group is the group of the site that fetches.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	// site that fetches.
+	// site is the site that fetches.
 	Site string `protobuf:"bytes,2,opt,name=site,proto3" json:"site,omitempty"`
-	// from_group is the group of the source. Empty if not known.
+	// from_group is the group of the source. It is empty if it is not known.
 	FromGroup string `protobuf:"bytes,3,opt,name=from_group,json=fromGroup,proto3" json:"from_group,omitempty"`
 	// from is the site that sends the blob. Empty while there is no source.
 	From string `protobuf:"bytes,4,opt,name=from,proto3" json:"from,omitempty"`
-	// ref that needs the blob, in the form REPOSITORY:TAG.
+	// ref is the ref that needs the blob, in the form REPOSITORY:TAG.
 	Ref string `protobuf:"bytes,5,opt,name=ref,proto3" json:"ref,omitempty"`
-	// digest of the blob.
+	// digest is the digest of the blob.
 	Digest string `protobuf:"bytes,6,opt,name=digest,proto3" json:"digest,omitempty"`
-	// size in bytes.
+	// size is the size of the blob in bytes.
 	Size int64 `protobuf:"varint,7,opt,name=size,proto3" json:"size,omitempty"`
 	// have is the number of bytes received.
 	Have int64 `protobuf:"varint,8,opt,name=have,proto3" json:"have,omitempty"`
-	// rate in bytes per second.
+	// rate is the transfer rate in bytes per second.
 	Rate int64 `protobuf:"varint,9,opt,name=rate,proto3" json:"rate,omitempty"`
 	// pieces is the number of pieces in the blob.
 	Pieces uint64 `protobuf:"varint,10,opt,name=pieces,proto3" json:"pieces,omitempty"`
@@ -3846,7 +3873,7 @@ type Transfer struct {
 	Since *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=since,proto3" json:"since,omitempty"`
 	// queued means that the transfer is waiting for its turn.
 	Queued bool `protobuf:"varint,13,opt,name=queued,proto3" json:"queued,omitempty"`
-	// error of the last source that was tried, if nothing has arrived since.
+	// error is the error of the last source that was tried, if nothing has arrived since.
 	Error         string `protobuf:"bytes,14,opt,name=error,proto3" json:"error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3983,10 +4010,10 @@ func (x *Transfer) GetError() string {
 // Absent is a site or group that did not answer.
 type Absent struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// group that did not answer, or the group of the site that did not.
+	// group is the group that did not answer, or the group of the site that did not.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	// site that did not answer. Empty if the group could not be asked at all; then nothing is known about the
-	// groups below it either.
+	// site is the site that did not answer. It is empty if the group could not be asked at all; then nothing is known
+	// about the groups below it either.
 	Site string `protobuf:"bytes,2,opt,name=site,proto3" json:"site,omitempty"`
 	// reason describes why there is no answer.
 	Reason        string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
@@ -4048,7 +4075,7 @@ func (x *Absent) GetReason() string {
 // DescribeRequest names a group, a site or a ref.
 type DescribeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// name of the group, site or ref. If a name is ambiguous, write group/NAME, site/NAME or ref/NAME;
+	// name is the name of the group, site or ref. If a name is ambiguous, write group/NAME, site/NAME or ref/NAME;
 	// otherwise the call returns INVALID_ARGUMENT.
 	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -4097,15 +4124,15 @@ type DescribeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// kind is group, site or ref.
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
-	// name without the kind as prefix.
+	// name is the name without the kind as a prefix.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// as_of is the time of this status.
 	AsOf *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=as_of,json=asOf,proto3" json:"as_of,omitempty"`
 	// group is the group with its members. For a site, it is the site's group with the site as its only member.
 	Group *TreeGroup `protobuf:"bytes,4,opt,name=group,proto3" json:"group,omitempty"`
-	// demand is what the group and the groups below it subscribe to. Absent means everything.
+	// demand is what the group and the groups below it subscribe to. If it is absent, they subscribe to everything.
 	Demand *v11.Scope `protobuf:"bytes,5,opt,name=demand,proto3" json:"demand,omitempty"`
-	// keep is how many of the newest tags of each repository the group shows. 0 means all.
+	// keep is how many of the newest tags of each repository the group serves. If it is 0, the group serves all tags.
 	Keep uint32 `protobuf:"varint,6,opt,name=keep,proto3" json:"keep,omitempty"`
 	// parents are the fabric addresses of the parent group, in the order in which they are tried.
 	Parents []string `protobuf:"bytes,7,rep,name=parents,proto3" json:"parents,omitempty"`
@@ -4113,41 +4140,42 @@ type DescribeResponse struct {
 	FallbackParents []string `protobuf:"bytes,8,rep,name=fallback_parents,json=fallbackParents,proto3" json:"fallback_parents,omitempty"`
 	// children are the groups attached to this group, without their members.
 	Children []*TreeGroup `protobuf:"bytes,9,rep,name=children,proto3" json:"children,omitempty"`
-	// pending are the refs that the site does not show as it should.
+	// pending lists the refs that the site does not serve as it should.
 	Pending *PendingResponse `protobuf:"bytes,10,opt,name=pending,proto3" json:"pending,omitempty"`
-	// record of the ref.
+	// record is the record of the ref.
 	Record *v11.Record `protobuf:"bytes,11,opt,name=record,proto3" json:"record,omitempty"`
-	// sites are the status of the ref at each site.
+	// sites has the status of the ref at each site.
 	Sites []*SiteRef `protobuf:"bytes,12,rep,name=sites,proto3" json:"sites,omitempty"`
-	// conflicts over the ref, or conflicts that a push at the site lost.
+	// conflicts lists the conflicts over the ref, or the conflicts that a push at the site lost.
 	Conflicts []*ConflictInfo `protobuf:"bytes,13,rep,name=conflicts,proto3" json:"conflicts,omitempty"`
-	// rollouts that change the ref, or active rollouts that include the group. Newest first.
+	// rollouts lists the rollouts that change the ref, or the active rollouts that include the group, newest first.
 	Rollouts []*v11.Rollout `protobuf:"bytes,14,rep,name=rollouts,proto3" json:"rollouts,omitempty"`
-	// policy that applies to the ref's repository. Absent if there is none.
+	// policy is the policy that applies to the ref's repository. It is absent if there is none.
 	Policy *v11.Policy `protobuf:"bytes,15,opt,name=policy,proto3" json:"policy,omitempty"`
-	// events about the group, site or ref, oldest first. The list is bounded.
+	// events lists the events about the group, site or ref, oldest first. The list is bounded.
 	Events []*EventsResponse `protobuf:"bytes,16,rep,name=events,proto3" json:"events,omitempty"`
 	// notes describe what is missing in this response.
 	Notes []string `protobuf:"bytes,17,rep,name=notes,proto3" json:"notes,omitempty"`
-	// servers are the raft members of the group. For a site, only its own.
+	// servers are the raft members of the group. For a site, the list has only that site.
 	Servers []*MemberInfo `protobuf:"bytes,18,rep,name=servers,proto3" json:"servers,omitempty"`
-	// transfers to the sites of the group, or to the site.
+	// transfers lists the transfers to the sites of the group, or to the site.
 	Transfers []*Transfer `protobuf:"bytes,19,rep,name=transfers,proto3" json:"transfers,omitempty"`
-	// incarnation of the site.
+	// incarnation is the incarnation of the site.
 	Incarnation string `protobuf:"bytes,20,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	// image_bytes is the total size of the image, with each blob counted once. 0 if not known.
+	// image_bytes is the total size of the image, with each blob counted once. It is 0 if it is not known.
 	ImageBytes int64 `protobuf:"varint,21,opt,name=image_bytes,json=imageBytes,proto3" json:"image_bytes,omitempty"`
-	// platforms in the ref's index, in the form OS/ARCHITECTURE[/VARIANT].
+	// platforms lists the platforms in the ref's index, in the form OS/ARCHITECTURE[/VARIANT].
 	Platforms []string `protobuf:"bytes,22,rep,name=platforms,proto3" json:"platforms,omitempty"`
 	// headquarters means that an agent of headquarters answered. Only headquarters knows policies, rollouts and
 	// conflicts.
 	Headquarters bool `protobuf:"varint,23,opt,name=headquarters,proto3" json:"headquarters,omitempty"`
-	// shown is the record as the group of the agent that answered shows it: with one target, and without releases.
-	// Absent if the agent is older.
+	// shown is the record in the form that the answering agent's group serves: it has one target and no releases. It
+	// is absent if the agent is older.
 	Shown *v11.Record `protobuf:"bytes,24,opt,name=shown,proto3" json:"shown,omitempty"`
-	// settings are those on which all members of the group agree. Only members of the group know them.
+	// settings are the settings on which all members of the group agree. Only members of the group know them.
 	Settings *v11.GroupSettings `protobuf:"bytes,25,opt,name=settings,proto3" json:"settings,omitempty"`
-	// keep_rule is absent if the group shows everything, or if its keep counts tags.
+	// keep_rule is the rule by which the group selects the tags that it serves. It is absent if the group serves
+	// everything, or if its keep setting is a number of tags.
 	KeepRule *v11.KeepRule `protobuf:"bytes,30,opt,name=keep_rule,json=keepRule,proto3" json:"keep_rule,omitempty"`
 	// values are the group's settings that headquarters can set, each with its source.
 	Values        []*GroupValue `protobuf:"bytes,40,rep,name=values,proto3" json:"values,omitempty"`
@@ -4377,15 +4405,17 @@ func (x *DescribeResponse) GetValues() []*GroupValue {
 // ImagesRequest selects repositories.
 type ImagesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// repository is a name or a doublestar pattern. Empty means all.
+	// repository is a name or a doublestar pattern. If it is empty, all are selected.
 	Repository string `protobuf:"bytes,1,opt,name=repository,proto3" json:"repository,omitempty"`
 	// all includes signature tags (such as sha256-….sig) and tombstones.
 	All bool `protobuf:"varint,2,opt,name=all,proto3" json:"all,omitempty"`
-	// local returns what this agent has, which may be out of date. It also works while the group has no root.
+	// local returns what this agent has, which may be out of date. It also works while the group has no leader.
 	Local bool `protobuf:"varint,3,opt,name=local,proto3" json:"local,omitempty"`
-	// contains selects the images whose ref or digest has a text, which may be a pasted reference. Older agents ignore it.
+	// contains selects the images whose ref or digest contains this text, which may be a pasted reference. Older
+	// agents ignore it.
 	Contains string `protobuf:"bytes,4,opt,name=contains,proto3" json:"contains,omitempty"`
-	// newest selects that many images, those that were published last. 0 means all. Older agents ignore it.
+	// newest limits the answer to this number of the most recently published images. If it is 0, there is no limit.
+	// Older agents ignore it.
 	Newest        uint32 `protobuf:"varint,5,opt,name=newest,proto3" json:"newest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4461,13 +4491,13 @@ type ImagesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ref has the form REPOSITORY:TAG.
 	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
-	// digest that the record names.
+	// digest is the digest that the record names.
 	Digest string `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
-	// media_type of the image.
+	// media_type is the media type of the image.
 	MediaType string `protobuf:"bytes,3,opt,name=media_type,json=mediaType,proto3" json:"media_type,omitempty"`
-	// size of the complete image in bytes. 0 if not known.
+	// size is the size of the complete image in bytes. It is 0 if it is not known.
 	Size int64 `protobuf:"varint,4,opt,name=size,proto3" json:"size,omitempty"`
-	// revision of the record.
+	// revision is the revision of the record.
 	Revision uint64 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
 	// published_at has the same meaning as in the record.
 	PublishedAt *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=published_at,json=publishedAt,proto3" json:"published_at,omitempty"`
@@ -4481,18 +4511,18 @@ type ImagesResponse struct {
 	Deleted bool `protobuf:"varint,10,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	// delivered is the number of sites that have the image.
 	Delivered uint32 `protobuf:"varint,11,opt,name=delivered,proto3" json:"delivered,omitempty"`
-	// sites is the number of sites that should have it. 0: delivered and sites are not known.
+	// sites is the number of sites that should have it. If it is 0, neither delivered nor sites is known.
 	Sites uint32 `protobuf:"varint,12,opt,name=sites,proto3" json:"sites,omitempty"`
-	// held is the digest that waits for a promotion or a wave, if the agent's group has another one or none. Then delivered
-	// counts the sites that have this one.
+	// held is the digest that waits for a promotion or a wave, while the agent's group serves another digest or none.
+	// If it is set, delivered counts the sites that have the held digest.
 	Held string `protobuf:"bytes,13,opt,name=held,proto3" json:"held,omitempty"`
 	// expired means that the registries of headquarters have deleted the tag. Sites that have the image keep it.
 	Expired bool `protobuf:"varint,20,opt,name=expired,proto3" json:"expired,omitempty"`
-	// pinned_until is when the pin ends. Absent: the ref is no pin, or the pin does not end.
+	// pinned_until is when the pin expires. It is absent if the ref is not a pin, or if the pin never expires.
 	PinnedUntil *timestamppb.Timestamp `protobuf:"bytes,30,opt,name=pinned_until,json=pinnedUntil,proto3" json:"pinned_until,omitempty"`
 	// version has the same meaning as in WhereResponse.
 	Version string `protobuf:"bytes,50,opt,name=version,proto3" json:"version,omitempty"`
-	// held_version is the same for held.
+	// held_version is like version, but for the digest in held.
 	HeldVersion   string `protobuf:"bytes,51,opt,name=held_version,json=heldVersion,proto3" json:"held_version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4652,8 +4682,8 @@ type EventsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// follow continues the stream with new events.
 	Follow bool `protobuf:"varint,1,opt,name=follow,proto3" json:"follow,omitempty"`
-	// of selects events about one group, site or ref, collected from all agents concerned. The name has the
-	// same form as in DescribeRequest. Empty means all events of this agent.
+	// of selects events about one group, site or ref, collected from all agents concerned. The name has the same form
+	// as in DescribeRequest. If it is empty, all events of this agent are selected.
 	Of string `protobuf:"bytes,2,opt,name=of,proto3" json:"of,omitempty"`
 	// here returns only events of this agent. Agents set it when they forward a request.
 	Here          bool `protobuf:"varint,3,opt,name=here,proto3" json:"here,omitempty"`
@@ -4715,15 +4745,15 @@ func (x *EventsRequest) GetHere() bool {
 // EventsResponse is one event. Equal events in a row are counted, not repeated.
 type EventsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// time of the last occurrence.
+	// time is the time of the last occurrence.
 	Time *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=time,proto3" json:"time,omitempty"`
 	// type is Normal or Warning.
 	Type string `protobuf:"bytes,2,opt,name=type,proto3" json:"type,omitempty"`
 	// reason is one of a fixed list, such as "Published".
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
-	// site where it happened.
+	// site is the site where it happened.
 	Site string `protobuf:"bytes,4,opt,name=site,proto3" json:"site,omitempty"`
-	// ref that the event is about. May be empty.
+	// ref is the ref that the event is about. It may be empty.
 	Ref string `protobuf:"bytes,5,opt,name=ref,proto3" json:"ref,omitempty"`
 	// message describes the event for the user.
 	Message string `protobuf:"bytes,6,opt,name=message,proto3" json:"message,omitempty"`
@@ -4731,17 +4761,17 @@ type EventsResponse struct {
 	Count uint32 `protobuf:"varint,7,opt,name=count,proto3" json:"count,omitempty"`
 	// first is the time of the first occurrence.
 	First *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=first,proto3" json:"first,omitempty"`
-	// run identifies one run of the site's agent, from start to exit. Empty if the agent is too old to number
+	// run identifies one run of the site's agent, from start to exit. It is empty if the agent is too old to number
 	// its events.
 	Run string `protobuf:"bytes,9,opt,name=run,proto3" json:"run,omitempty"`
-	// number of the event in that run, starting at 1. An event that occurs again gets a new number. Clients use
-	// run and number to find new events, because clocks can be set back.
+	// number is the sequence number of the event in that run, starting at 1. An event that occurs again gets a new
+	// number. Clients use run and number to find new events, because clocks can be set back.
 	Number uint64 `protobuf:"varint,10,opt,name=number,proto3" json:"number,omitempty"`
 	// error is the full error, if message has only a summary.
 	Error string `protobuf:"bytes,11,opt,name=error,proto3" json:"error,omitempty"`
 	// refs are all refs that the event is about, if they are several.
 	Refs []string `protobuf:"bytes,12,rep,name=refs,proto3" json:"refs,omitempty"`
-	// message_sentence is message for translations.
+	// message_sentence is the text of message in a form that can be translated.
 	MessageSentence *v1.Sentence `protobuf:"bytes,13,opt,name=message_sentence,json=messageSentence,proto3" json:"message_sentence,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -4871,11 +4901,11 @@ func (x *EventsResponse) GetMessageSentence() *v1.Sentence {
 // EpisodesRequest selects a part of the history of problems.
 type EpisodesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// of names a site, or a group with the groups below it, as in EventsRequest. Empty means all.
+	// of names a site, or a group with the groups below it, as in EventsRequest. If it is empty, all are selected.
 	Of string `protobuf:"bytes,1,opt,name=of,proto3" json:"of,omitempty"`
 	// since leaves out the episodes that ended before it.
 	Since *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=since,proto3" json:"since,omitempty"`
-	// last replaces since by a time that is so long ago, by the agent's clock.
+	// last is an alternative to since: the period starts this long ago, by the agent's clock.
 	Last          *durationpb.Duration `protobuf:"bytes,3,opt,name=last,proto3" json:"last,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4935,22 +4965,23 @@ func (x *EpisodesRequest) GetLast() *durationpb.Duration {
 // EpisodesResponse is a part of the history of problems.
 type EpisodesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// episodes, ordered by their start.
+	// episodes are ordered by their start.
 	Episodes []*v11.Episode `protobuf:"bytes,1,rep,name=episodes,proto3" json:"episodes,omitempty"`
 	// since is the start of the time that the answer covers.
 	Since *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=since,proto3" json:"since,omitempty"`
-	// as_of is its end.
+	// as_of is the end of the time that the answer covers.
 	AsOf *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=as_of,json=asOf,proto3" json:"as_of,omitempty"`
-	// group is the group that the request names, or that of the site. Empty if it names a ref, which has no episodes.
+	// group is the group that the request names, or that of the site. It is empty if it names a ref, which has no
+	// episodes.
 	Group string `protobuf:"bytes,4,opt,name=group,proto3" json:"group,omitempty"`
-	// recorded_since is when the agent's group began to record. Absent if it has not begun.
+	// recorded_since is when the agent's group began to record. It is absent if it has not begun.
 	RecordedSince *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=recorded_since,json=recordedSince,proto3" json:"recorded_since,omitempty"`
 	// volatile means that only the leader's memory has the latest episodes, because a member is too old or the disk fails.
 	Volatile bool `protobuf:"varint,6,opt,name=volatile,proto3" json:"volatile,omitempty"`
 	// site is the agent that answered.
 	Site string `protobuf:"bytes,7,opt,name=site,proto3" json:"site,omitempty"`
-	// group_recorded_since has, by the path of a group, when the agent's group began to record it. That is usually when it
-	// joined the tree. Nothing is recorded of a group that is missing here.
+	// group_recorded_since maps the path of a group to the time when the agent's group began to record its episodes.
+	// That is usually when it joined the tree. Nothing is recorded about a group that is not in the map.
 	GroupRecordedSince map[string]*timestamppb.Timestamp `protobuf:"bytes,8,rep,name=group_recorded_since,json=groupRecordedSince,proto3" json:"group_recorded_since,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
@@ -5045,7 +5076,7 @@ func (x *EpisodesResponse) GetGroupRecordedSince() map[string]*timestamppb.Times
 // MembersRequest names a group.
 type MembersRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// group is the agent's own group or one below it. Empty means its own.
+	// group is the agent's own group or one below it. If it is empty, the agent's own group is used.
 	Group         string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5091,7 +5122,7 @@ func (x *MembersRequest) GetGroup() string {
 // MembersResponse lists the members of a group.
 type MembersResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// group that has these members.
+	// group is the group that has these members.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// members are sorted by name. They include sites that were added but have not joined yet.
 	Members []*MemberInfo `protobuf:"bytes,2,rep,name=members,proto3" json:"members,omitempty"`
@@ -5156,11 +5187,11 @@ func (x *MembersResponse) GetLevel() uint32 {
 // MemberInfo describes one member of a group.
 type MemberInfo struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// site is its name.
+	// site is the name of the site.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
-	// id of its raft server, which consists of site and incarnation.
+	// id is the ID of the member's raft server, which consists of the site and its incarnation.
 	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
-	// role is root, follower or standby. Empty if the site has not joined yet.
+	// role is "root" (the leader), "follower" or "standby". It is empty if the site has not joined yet.
 	Role string `protobuf:"bytes,3,opt,name=role,proto3" json:"role,omitempty"`
 	// voter means that the member has a vote.
 	Voter bool `protobuf:"varint,4,opt,name=voter,proto3" json:"voter,omitempty"`
@@ -5168,7 +5199,7 @@ type MemberInfo struct {
 	RaftAddress string `protobuf:"bytes,5,opt,name=raft_address,json=raftAddress,proto3" json:"raft_address,omitempty"`
 	// fabric_address has the form HOST:PORT.
 	FabricAddress string `protobuf:"bytes,6,opt,name=fabric_address,json=fabricAddress,proto3" json:"fabric_address,omitempty"`
-	// state of the site; "pending" if it has not joined yet.
+	// state is the state of the site. It is "pending" if the site has not joined yet.
 	State string `protobuf:"bytes,7,opt,name=state,proto3" json:"state,omitempty"`
 	// registry_type is harbor, oci, embedded or none.
 	RegistryType string `protobuf:"bytes,8,opt,name=registry_type,json=registryType,proto3" json:"registry_type,omitempty"`
@@ -5276,7 +5307,8 @@ type VersionRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// members asks for member_addresses and unavailable, with which a client chooses a member of the group.
 	Members bool `protobuf:"varint,1,opt,name=members,proto3" json:"members,omitempty"`
-	// confirm, with members, lets the agent first check that it reaches a root that still leads.
+	// confirm makes the agent first check that it can reach a leader that still leads the group. It applies only if
+	// members is set.
 	Confirm       bool `protobuf:"varint,2,opt,name=confirm,proto3" json:"confirm,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5329,23 +5361,23 @@ func (x *VersionRequest) GetConfirm() bool {
 // VersionResponse describes the agent.
 type VersionResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// version of the agent.
+	// version is the version of the agent.
 	Version string `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
-	// site of the agent.
+	// site is the site of the agent.
 	Site string `protobuf:"bytes,2,opt,name=site,proto3" json:"site,omitempty"`
-	// group of the agent.
+	// group is the group of the agent.
 	Group string `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
-	// now is the time that the agent goes by.
+	// now is the current time as the agent uses it.
 	Now *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=now,proto3" json:"now,omitempty"`
 	// fabric_address is where others reach this agent: HOST:PORT.
 	FabricAddress string `protobuf:"bytes,5,opt,name=fabric_address,json=fabricAddress,proto3" json:"fabric_address,omitempty"`
-	// machine_time is what the clock of the machine shows. It is set only if the agent neither believes that, nor has
+	// machine_time is the time of the machine's clock. It is set only if the agent distrusts that clock and has not
 	// learned the time from another agent.
 	MachineTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=machine_time,json=machineTime,proto3" json:"machine_time,omitempty"`
-	// member_addresses are the fabric addresses of all members of the group. They are empty with unavailable, since
-	// they may be out of date then. An older agent sends none.
+	// member_addresses are the fabric addresses of all members of the group. The list is empty if unavailable is set,
+	// since it may be out of date then. An older agent sends none.
 	MemberAddresses []string `protobuf:"bytes,20,rep,name=member_addresses,json=memberAddresses,proto3" json:"member_addresses,omitempty"`
-	// unavailable is why the agent can't answer for its group now. Empty: it can.
+	// unavailable is why the agent can't answer for its group now. It is empty if the agent can answer.
 	Unavailable   string `protobuf:"bytes,21,opt,name=unavailable,proto3" json:"unavailable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5474,14 +5506,14 @@ func (*AcceptClockRequest) Descriptor() ([]byte, []int) {
 	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{46}
 }
 
-// AcceptClockResponse has the time that an agent goes by from now on.
+// AcceptClockResponse has the time that an agent uses from now on.
 type AcceptClockResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// site of the agent.
+	// site is the site of the agent.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
-	// now is that time.
+	// now is the current time as the agent uses it.
 	Now *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=now,proto3" json:"now,omitempty"`
-	// changed is false if the agent believed its clock already.
+	// changed is false if the agent trusted its clock already.
 	Changed       bool `protobuf:"varint,3,opt,name=changed,proto3" json:"changed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5589,9 +5621,9 @@ type UnpublishResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ref has the form REPOSITORY:TAG.
 	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
-	// digest that the ref had before.
+	// digest is the digest that the ref had before.
 	Digest string `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
-	// revision of the tombstone.
+	// revision is the revision of the tombstone.
 	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	// undo_until is when the tombstone may be removed. Until then, Undo can restore the ref.
 	UndoUntil *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=undo_until,json=undoUntil,proto3" json:"undo_until,omitempty"`
@@ -5599,7 +5631,7 @@ type UnpublishResponse struct {
 	Already bool `protobuf:"varint,5,opt,name=already,proto3" json:"already,omitempty"`
 	// deleted_by is the user who deleted it, as in the record.
 	DeletedBy string `protobuf:"bytes,6,opt,name=deleted_by,json=deletedBy,proto3" json:"deleted_by,omitempty"`
-	// deleted_at is when the root of headquarters recorded the deletion.
+	// deleted_at is when the leader of headquarters recorded the deletion.
 	DeletedAt     *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=deleted_at,json=deletedAt,proto3" json:"deleted_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5687,9 +5719,9 @@ func (x *UnpublishResponse) GetDeletedAt() *timestamppb.Timestamp {
 // PurgeRequest names what to remove for good.
 type PurgeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// ref has the form REPOSITORY:TAG. The tag of a pin stands for its digest, even if there is no such pin.
+	// ref has the form REPOSITORY:TAG. The tag of a pin stands for its digest, even if that pin does not exist.
 	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
-	// dry_run changes nothing.
+	// dry_run only returns what would be purged, and changes nothing.
 	DryRun        bool `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5742,15 +5774,15 @@ func (x *PurgeRequest) GetDryRun() bool {
 // PurgeResponse describes a purge.
 type PurgeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// deletion describes the tombstone. It has no undo_until, and already means that it was a purge before. After
-	// a dry run it has only the ref.
+	// deletion describes the tombstone. It has no undo_until, and its field already means that the ref was purged
+	// before. After a dry run it has only the ref.
 	Deletion *UnpublishResponse `protobuf:"bytes,1,opt,name=deletion,proto3" json:"deletion,omitempty"`
 	// purged are the digests of the images.
 	Purged []string `protobuf:"bytes,2,rep,name=purged,proto3" json:"purged,omitempty"`
 	// kept_by are the other tags and pins of the repository that have one of the images. No site removes such an
 	// image while they have it.
 	KeptBy []string `protobuf:"bytes,3,rep,name=kept_by,json=keptBy,proto3" json:"kept_by,omitempty"`
-	// elsewhere are the tags and pins of other repositories that have one of the images, or a manifest of one. They
+	// elsewhere lists the tags and pins of other repositories that have one of the images, or a manifest of one. They
 	// are not affected.
 	Elsewhere []string `protobuf:"bytes,4,rep,name=elsewhere,proto3" json:"elsewhere,omitempty"`
 	// shared are the digests of the manifests that stay, because other images of the repository have them, too.
@@ -5884,13 +5916,13 @@ type UndoResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ref has the form REPOSITORY:TAG.
 	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
-	// digest that the ref has again.
+	// digest is the digest that the ref has again.
 	Digest string `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
-	// revision of the record.
+	// revision is the revision of the record.
 	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	// waiting are the sites that show the ref only after a promotion, since a policy stages the repository.
+	// waiting lists the sites that serve the ref only after a promotion, since a policy stages the repository.
 	Waiting []string `protobuf:"bytes,10,rep,name=waiting,proto3" json:"waiting,omitempty"`
-	// rolled_back is why the image should not be promoted. Absent if there is no reason.
+	// rolled_back says why the image should not be promoted. It is absent if there is no such reason.
 	RolledBack    *RolledBack `protobuf:"bytes,11,opt,name=rolled_back,json=rolledBack,proto3" json:"rolled_back,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6060,13 +6092,13 @@ type ConflictInfo struct {
 	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
 	// loser is the push that lost.
 	Loser *ConflictSide `protobuf:"bytes,2,opt,name=loser,proto3" json:"loser,omitempty"`
-	// winner is what the ref showed when the conflict was detected. It may have been replaced since.
+	// winner is what the ref pointed to when the conflict was detected. It may have been replaced since.
 	Winner *ConflictSide `protobuf:"bytes,3,opt,name=winner,proto3" json:"winner,omitempty"`
 	// noted_at is when the conflict was listed.
 	NotedAt *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=noted_at,json=notedAt,proto3" json:"noted_at,omitempty"`
 	// reason describes why this push lost.
 	Reason string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
-	// now is what the ref shows now. Its digest is empty if the ref is deleted.
+	// now is what the ref points to now. Its digest is empty if the ref is deleted.
 	Now           *ConflictSide `protobuf:"bytes,6,opt,name=now,proto3" json:"now,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6144,24 +6176,24 @@ func (x *ConflictInfo) GetNow() *ConflictSide {
 	return nil
 }
 
-// ConflictSide is one of the two pushes, or what the ref shows now.
+// ConflictSide is one of the two pushes, or what the ref points to now.
 type ConflictSide struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// digest that was pushed.
+	// digest is the digest that was pushed.
 	Digest string `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
-	// site whose registry received the push. Empty if a user published the digest and no registry received a
-	// push.
+	// site is the site whose registry received the push. It is empty if a user published the digest and no registry
+	// received a push.
 	Site string `protobuf:"bytes,2,opt,name=site,proto3" json:"site,omitempty"`
-	// pushed_at is when the registry was first seen to show the digest. Absent if not known.
+	// pushed_at is when the registry was first seen to serve the digest. It is absent if it is not known.
 	PushedAt *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=pushed_at,json=pushedAt,proto3" json:"pushed_at,omitempty"`
-	// published_by has the same meaning as in the record. Empty for the loser.
+	// published_by has the same meaning as in the record. It is empty for the loser.
 	PublishedBy string `protobuf:"bytes,4,opt,name=published_by,json=publishedBy,proto3" json:"published_by,omitempty"`
-	// pushed_by is the user who pushed it, as named by the site's registry. Empty if the registry did not name
+	// pushed_by is the user who pushed it, as named by the site's registry. It is empty if the registry did not name
 	// one.
 	PushedBy string `protobuf:"bytes,5,opt,name=pushed_by,json=pushedBy,proto3" json:"pushed_by,omitempty"`
-	// revision of the record. 0 for the loser.
+	// revision is the revision of the record. It is 0 for the loser.
 	Revision uint64 `protobuf:"varint,6,opt,name=revision,proto3" json:"revision,omitempty"`
-	// version names digest, as in WhereResponse.
+	// version is the version of digest, as in WhereResponse.
 	Version       string `protobuf:"bytes,7,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6251,7 +6283,7 @@ type SettleConflictRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ref has the form REPOSITORY:TAG.
 	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
-	// keep is the digest that the ref should show.
+	// keep is the digest that the ref should point to.
 	Keep          string `protobuf:"bytes,2,opt,name=keep,proto3" json:"keep,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6306,9 +6338,9 @@ type SettleConflictResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ref has the form REPOSITORY:TAG.
 	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
-	// digest that the ref shows now.
+	// digest is the digest that the ref points to now.
 	Digest string `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
-	// revision of its record.
+	// revision is the revision of its record.
 	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	// settled is the number of conflicts that were resolved.
 	Settled uint32 `protobuf:"varint,4,opt,name=settled,proto3" json:"settled,omitempty"`
@@ -6383,16 +6415,17 @@ func (x *SettleConflictResponse) GetLosers() []string {
 	return nil
 }
 
-// DeletionsRequest is empty.
+// DeletionsRequest selects the deletions to list.
 type DeletionsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// limit is the size of a page. A page has all deletions of a ref, so it may be larger. 0 means no pages. Older agents
-	// ignore it.
+	// limit is the size of a page. A page has all deletions of a ref, so it may be larger. If it is 0, the list is
+	// not divided into pages. Older agents ignore it.
 	Limit uint32 `protobuf:"varint,1,opt,name=limit,proto3" json:"limit,omitempty"`
-	// after is next of the previous page.
+	// after is the value of next from the previous page.
 	After string `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`
-	// group is a group below headquarters; empty: the agent's own. Such a group lists the tags that a waiting change of
-	// its subscription would remove. Older agents ignore it.
+	// group is a group below headquarters. If it is empty, the agent's own group is used. A group below headquarters
+	// lists the tags that would be removed by a change of its subscription that waits for approval. Older agents
+	// ignore this field.
 	Group         string `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6454,11 +6487,12 @@ type DeletionsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// deletions are sorted by ref and site.
 	Deletions []*DeletionInfo `protobuf:"bytes,1,rep,name=deletions,proto3" json:"deletions,omitempty"`
-	// next is empty on the last page.
+	// next is the value of after that requests the next page. It is empty on the last page.
 	Next string `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
 	// group is set if the deletions are those of a group below headquarters.
 	Group string `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
-	// subscriptions are the waiting changes of the group that answers, and of the groups below it.
+	// subscriptions are the subscription changes that wait for approval at the group that answers, and at the groups
+	// below it.
 	Subscriptions []*WaitingSubscription `protobuf:"bytes,4,rep,name=subscriptions,proto3" json:"subscriptions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6529,7 +6563,7 @@ type WaitingSubscription struct {
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// summary says what the change would remove.
 	Summary string `protobuf:"bytes,2,opt,name=summary,proto3" json:"summary,omitempty"`
-	// mend says what to do.
+	// mend is the suggested fix, which says what the user can do.
 	Mend          string `protobuf:"bytes,3,opt,name=mend,proto3" json:"mend,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6591,9 +6625,10 @@ type DeletionInfo struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ref has the form REPOSITORY:TAG.
 	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
-	// digest that the ref still shows at other sites.
+	// digest is the digest that the ref still points to at other sites.
 	Digest string `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
-	// site whose registry no longer has the tag, or the path of the group whose subscription would remove it.
+	// site is the site whose registry no longer has the tag, or the path of the group whose subscription would remove
+	// it.
 	Site string `protobuf:"bytes,3,opt,name=site,proto3" json:"site,omitempty"`
 	// noted_at is when the deletion was listed.
 	NotedAt *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=noted_at,json=notedAt,proto3" json:"noted_at,omitempty"`
@@ -6686,10 +6721,10 @@ type AllowDeletionsRequest struct {
 	Refs []string `protobuf:"bytes,1,rep,name=refs,proto3" json:"refs,omitempty"`
 	// all selects every deletion that waits for approval, so refs is not needed.
 	All bool `protobuf:"varint,2,opt,name=all,proto3" json:"all,omitempty"`
-	// group is a group below headquarters whose waiting subscription is approved. Older agents ignore it, so do not set
-	// all with it.
+	// group is a group below headquarters whose waiting subscription change is to be approved. Older agents ignore
+	// it, so do not also set the field all.
 	Group string `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
-	// here lets only this agent remove tags. The root of group sets it when it asks its members.
+	// here lets only this agent remove tags. The leader of group sets it when it asks its members.
 	Here          bool `protobuf:"varint,4,opt,name=here,proto3" json:"here,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6922,14 +6957,14 @@ func (x *RestoreDeletionsResponse) GetSettled() uint32 {
 // AddMemberRequest names a site that may join the group.
 type AddMemberRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// site is its name.
+	// site is the name of the site.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
 	// raft_address has the form HOST:PORT.
 	RaftAddress string `protobuf:"bytes,2,opt,name=raft_address,json=raftAddress,proto3" json:"raft_address,omitempty"`
-	// group is the agent's own group or one below it. Empty means its own.
+	// group is the agent's own group or one below it. If it is empty, the agent's own group is used.
 	Group string `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
-	// again accepts a site that is a member already, also at another address: its agent tells the group where it
-	// is.
+	// again accepts a site that is already a member, even at another address. Its agent reports its address to the
+	// group.
 	Again         bool `protobuf:"varint,4,opt,name=again,proto3" json:"again,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7000,7 +7035,7 @@ type AddMemberResponse struct {
 	Member *MemberInfo `protobuf:"bytes,1,opt,name=member,proto3" json:"member,omitempty"`
 	// members are all members of the group.
 	Members []*MemberInfo `protobuf:"bytes,2,rep,name=members,proto3" json:"members,omitempty"`
-	// settings are those on which all members agree.
+	// settings are the settings on which all members agree.
 	Settings      *v11.GroupSettings `protobuf:"bytes,3,opt,name=settings,proto3" json:"settings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7060,7 +7095,7 @@ func (x *AddMemberResponse) GetSettings() *v11.GroupSettings {
 // RemoveMemberRequest names the member to remove.
 type RemoveMemberRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// site is its name.
+	// site is the name of the site.
 	Site          string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7106,7 +7141,7 @@ func (x *RemoveMemberRequest) GetSite() string {
 // RemoveMemberResponse confirms the removal.
 type RemoveMemberResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// warnings name the access that the site keeps.
+	// warnings name the access that the site still has after its removal.
 	Warnings      []string `protobuf:"bytes,1,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7152,7 +7187,7 @@ func (x *RemoveMemberResponse) GetWarnings() []string {
 // ForgetGroupRequest names the group to forget.
 type ForgetGroupRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// group is its path.
+	// group is the path of the group.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// dry_run changes nothing and returns what would be forgotten.
 	DryRun        bool `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
@@ -7209,7 +7244,7 @@ type ForgetGroupResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// groups are paths, parents before children.
 	Groups []string `protobuf:"bytes,1,rep,name=groups,proto3" json:"groups,omitempty"`
-	// sites in these groups, sorted by name.
+	// sites are the sites in these groups, sorted by name.
 	Sites []string `protobuf:"bytes,2,rep,name=sites,proto3" json:"sites,omitempty"`
 	// rollouts are the IDs of rollouts that skip one of the groups.
 	Rollouts []string `protobuf:"bytes,3,rep,name=rollouts,proto3" json:"rollouts,omitempty"`
@@ -7277,10 +7312,10 @@ func (x *ForgetGroupResponse) GetRevoked() bool {
 	return false
 }
 
-// LeadRequest names the member that should become root.
+// LeadRequest names the member that should become the leader.
 type LeadRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// site is its name. Empty means any other member.
+	// site is the name of the site. If it is empty, any other member is chosen.
 	Site          string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7323,10 +7358,10 @@ func (x *LeadRequest) GetSite() string {
 	return ""
 }
 
-// LeadResponse names the new root.
+// LeadResponse names the new leader.
 type LeadResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// site is its name.
+	// site is the name of the site.
 	Site          string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7505,11 +7540,11 @@ type RestoreCatalogResponse struct {
 	Epoch string `protobuf:"bytes,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// from is the epoch of the saved catalog.
 	From string `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
-	// revision at which the catalog continues.
+	// revision is the revision at which the catalog continues.
 	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	// records is the number of restored records, including tombstones.
 	Records uint64 `protobuf:"varint,4,opt,name=records,proto3" json:"records,omitempty"`
-	// report says what was taken back from the groups. Absent: an older agent.
+	// report says what was recovered from the groups. It is absent if the agent is older.
 	Report        *v1.RecoveryReport `protobuf:"bytes,5,opt,name=report,proto3" json:"report,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7583,9 +7618,9 @@ func (x *RestoreCatalogResponse) GetReport() *v1.RecoveryReport {
 // AcceptEpochRequest names the epoch to accept.
 type AcceptEpochRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// epoch to accept. Empty means the one that the parent offers now.
+	// epoch is the epoch to accept. If it is empty, the epoch that the parent offers now is accepted.
 	Epoch string `protobuf:"bytes,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// move_back gives up the tags and settings of the group that are newer than the backup of headquarters.
+	// move_back discards the tags and settings of the group that are newer than the backup of headquarters.
 	MoveBack      bool `protobuf:"varint,2,opt,name=move_back,json=moveBack,proto3" json:"move_back,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7638,14 +7673,14 @@ func (x *AcceptEpochRequest) GetMoveBack() bool {
 // AcceptEpochResponse names the new epoch and the one it replaces.
 type AcceptEpochResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// epoch that was accepted.
+	// epoch is the epoch that was accepted.
 	Epoch string `protobuf:"bytes,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// held is the epoch that was replaced.
+	// held is the epoch that the group had before, and that was replaced.
 	Held string `protobuf:"bytes,2,opt,name=held,proto3" json:"held,omitempty"`
 	// held_revision is the last revision that the group had of the replaced epoch.
 	HeldRevision uint64 `protobuf:"varint,3,opt,name=held_revision,json=heldRevision,proto3" json:"held_revision,omitempty"`
-	// loses describes what the group has and the accepted catalog lacks. Empty: nothing, or the parent does not
-	// offer that epoch now.
+	// loses describes what the group has and the accepted catalog lacks. It is empty if nothing is lost, or if the
+	// parent does not offer that epoch now.
 	Loses         string `protobuf:"bytes,4,opt,name=loses,proto3" json:"loses,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7712,7 +7747,7 @@ func (x *AcceptEpochResponse) GetLoses() string {
 // ViewRequest names a site.
 type ViewRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// site to ask. Empty means this agent.
+	// site is the site to ask. If it is empty, this agent's site is used.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
 	// within limits the view to refs that are in every one of these scopes.
 	Within        []*v11.Scope `protobuf:"bytes,2,rep,name=within,proto3" json:"within,omitempty"`
@@ -7767,17 +7802,17 @@ func (x *ViewRequest) GetWithin() []*v11.Scope {
 // ViewResponse is a digest of a site's catalog.
 type ViewResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// site that answered.
+	// site is the site that answered.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
-	// group of the site.
+	// group is the group of the site.
 	Group string `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
-	// epoch of the catalog.
+	// epoch is the epoch of the catalog.
 	Epoch string `protobuf:"bytes,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// revision is the latest catalog revision that the site has.
 	Revision uint64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	// view is a digest of all refs, their targets and their referrers.
 	View string `protobuf:"bytes,5,opt,name=view,proto3" json:"view,omitempty"`
-	// scope of the group. Absent at headquarters, which has everything.
+	// scope is the scope of the group. It is absent at headquarters, which has everything.
 	Scope *v11.Scope `protobuf:"bytes,6,opt,name=scope,proto3" json:"scope,omitempty"`
 	// partial is set if the group has a partial catalog. Then view covers only the tags that the group keeps.
 	Partial       *v11.Partial `protobuf:"bytes,7,opt,name=partial,proto3" json:"partial,omitempty"`
@@ -7867,7 +7902,7 @@ func (x *ViewResponse) GetPartial() *v11.Partial {
 // VerifyRequest selects what to check, and how thoroughly.
 type VerifyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// site to verify. Empty means every site that this agent knows.
+	// site is the site to verify. If it is empty, every site that this agent knows is verified.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
 	// deep reads and hashes every manifest and blob. Otherwise the check only asks whether they exist.
 	Deep bool `protobuf:"varint,2,opt,name=deep,proto3" json:"deep,omitempty"`
@@ -7875,7 +7910,7 @@ type VerifyRequest struct {
 	Repair bool `protobuf:"varint,3,opt,name=repair,proto3" json:"repair,omitempty"`
 	// tags_only compares the digests of the tags, without checking the content of the images.
 	TagsOnly bool `protobuf:"varint,4,opt,name=tags_only,json=tagsOnly,proto3" json:"tags_only,omitempty"`
-	// list returns every ref with what the registry shows, not only the differences.
+	// list returns every ref with what the registry serves, not only the differences.
 	List bool `protobuf:"varint,5,opt,name=list,proto3" json:"list,omitempty"`
 	// within limits the check to refs that are in every one of these scopes.
 	Within        []*v11.Scope `protobuf:"bytes,6,rep,name=within,proto3" json:"within,omitempty"`
@@ -7958,9 +7993,9 @@ func (x *VerifyRequest) GetWithin() []*v11.Scope {
 // VerifyResponse is one result of verifying a site.
 type VerifyResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// site that was checked.
+	// site is the site that was checked.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
-	// group of the site.
+	// group is the group of the site.
 	Group string `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
 	// what holds the result.
 	//
@@ -8067,7 +8102,7 @@ type isVerifyResponse_What interface {
 }
 
 type VerifyResponse_Progress struct {
-	// progress is sent from time to time, so that the client can tell a busy agent from one that hangs.
+	// progress is sent from time to time, so that the client can distinguish a busy agent from one that hangs.
 	Progress *VerifyProgress `protobuf:"bytes,3,opt,name=progress,proto3,oneof"`
 }
 
@@ -8077,7 +8112,7 @@ type VerifyResponse_Ref struct {
 }
 
 type VerifyResponse_Difference struct {
-	// difference that was found. With repair, one that is still there afterwards.
+	// difference is a difference that was found. With repair, it is one that remains after the repair.
 	Difference *Difference `protobuf:"bytes,5,opt,name=difference,proto3,oneof"`
 }
 
@@ -8167,16 +8202,16 @@ func (x *VerifyProgress) GetRepairing() bool {
 	return false
 }
 
-// VerifiedRef is what a registry shows for a ref of the catalog.
+// VerifiedRef is what a registry serves for a ref of the catalog.
 type VerifiedRef struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ref has the form REPOSITORY:TAG.
 	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
 	// want is the digest in the site's catalog.
 	Want string `protobuf:"bytes,2,opt,name=want,proto3" json:"want,omitempty"`
-	// revision of the site's record.
+	// revision is the revision of the site's record.
 	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	// shown is the digest in the registry. Empty if there is none.
+	// shown is the digest that the registry serves. It is empty if there is none.
 	Shown string `protobuf:"bytes,4,opt,name=shown,proto3" json:"shown,omitempty"`
 	// referrers is the number of the record's referrers that the registry lists.
 	Referrers     uint32 `protobuf:"varint,5,opt,name=referrers,proto3" json:"referrers,omitempty"`
@@ -8249,17 +8284,17 @@ func (x *VerifiedRef) GetReferrers() uint32 {
 	return 0
 }
 
-// Difference is something that a site does not show as its catalog requires.
+// Difference is something that a site does not serve as its catalog requires.
 type Difference struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// ref has the form REPOSITORY:TAG. Empty if the difference concerns the whole site.
+	// ref has the form REPOSITORY:TAG. It is empty if the difference concerns the whole site.
 	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
 	// kind is missing-tag, other-digest, missing-manifest, missing-blob, wrong-bytes, missing-referrer,
 	// catalog-behind, catalog-unknown or unreadable. More may be added.
 	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
-	// digest of what is missing or wrong.
+	// digest is the digest of what is missing or wrong.
 	Digest string `protobuf:"bytes,3,opt,name=digest,proto3" json:"digest,omitempty"`
-	// shown is what the registry has instead. May be empty.
+	// shown is what the registry serves instead. It may be empty.
 	Shown string `protobuf:"bytes,4,opt,name=shown,proto3" json:"shown,omitempty"`
 	// reason describes the difference, in the registry's own words if it returned any.
 	Reason string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
@@ -8363,13 +8398,13 @@ type VerifyDone struct {
 	State string `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"`
 	// reason describes why a site is unreachable or unknown.
 	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
-	// epoch of the site's catalog.
+	// epoch is the epoch of the site's catalog.
 	Epoch string `protobuf:"bytes,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// revision is the latest catalog revision that the site has.
 	Revision uint64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	// view is the digest of the site's catalog, limited to what the request selects.
 	View string `protobuf:"bytes,5,opt,name=view,proto3" json:"view,omitempty"`
-	// shown is the digest of what the registry shows, computed in the same way as view.
+	// shown is the digest of what the registry serves, computed in the same way as view.
 	Shown string `protobuf:"bytes,6,opt,name=shown,proto3" json:"shown,omitempty"`
 	// refs is the number of refs checked.
 	Refs uint64 `protobuf:"varint,7,opt,name=refs,proto3" json:"refs,omitempty"`
@@ -8559,16 +8594,17 @@ func (x *DoctorRequest) GetTestNotify() bool {
 // DoctorResponse has the results for one site.
 type DoctorResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// site that was checked.
+	// site is the site that was checked.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
-	// group of the site.
+	// group is the group of the site.
 	Group string `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
 	// checks are in a fixed order. A site that can't be reached has a single check that reports this.
 	Checks []*Check `protobuf:"bytes,3,rep,name=checks,proto3" json:"checks,omitempty"`
-	// settings are checksums of the settings that must be equal at all members of the group and are not in its catalog,
-	// by key. Empty: the agent does not report them.
+	// settings maps a key to the checksum of its value. It covers the settings that must be equal at all members of
+	// the group and are not in its catalog. It is empty if the agent does not report them.
 	Settings map[string]string `protobuf:"bytes,10,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// essentials are those that apply to this member. Empty: none does, or the agent does not report them.
+	// essentials lists the essentials that apply to this member. It is empty if none applies, or if the agent does
+	// not report them.
 	Essentials    []*Essential `protobuf:"bytes,11,rep,name=essentials,proto3" json:"essentials,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8642,7 +8678,8 @@ func (x *DoctorResponse) GetEssentials() []*Essential {
 // ExamineRequest names the site to check.
 type ExamineRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// site to check. Empty means this agent. A person may name a group instead, which means all its members.
+	// site is the site to check. If it is empty, this agent's site is used. A person may name a group instead, which
+	// means all its members.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
 	// members also checks the other members of the site's group.
 	Members       bool `protobuf:"varint,2,opt,name=members,proto3" json:"members,omitempty"`
@@ -8697,7 +8734,7 @@ func (x *ExamineRequest) GetMembers() bool {
 // ExamineResponse has the results of the checks.
 type ExamineResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// sites that were checked.
+	// sites has the results for each site that was checked.
 	Sites         []*DoctorResponse `protobuf:"bytes,1,rep,name=sites,proto3" json:"sites,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8743,7 +8780,7 @@ func (x *ExamineResponse) GetSites() []*DoctorResponse {
 // BugReportRequest names the site to report on.
 type BugReportRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// site to report on. Empty means this agent.
+	// site is the site to report on. If it is empty, this agent's site is used.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
 	// client_version is the version of the caller's program, which the report lists.
 	ClientVersion string `protobuf:"bytes,2,opt,name=client_version,json=clientVersion,proto3" json:"client_version,omitempty"`
@@ -8798,7 +8835,7 @@ func (x *BugReportRequest) GetClientVersion() string {
 // BugReportResponse is a part of a report.
 type BugReportResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// site that made the report.
+	// site is the site that made the report.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
 	// data is the next part of a tar archive that is compressed with gzip.
 	Data          []byte `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
@@ -8853,15 +8890,16 @@ func (x *BugReportResponse) GetData() []byte {
 // Essential is something that each member needs on its own machine, so that the group can lose any other machine.
 type Essential struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// name is that of the check that reports a difference between members, such as "backup".
+	// name is the name of the check that reports a difference between members, such as "backup".
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// version is 0 if the member lacks it. A higher one is newer.
+	// version is the version that the member has, or 0 if the member lacks the essential. A higher version is newer.
 	Version uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
-	// checksum of its content. Members with the same checksum are equal, whatever their versions. Empty: there is none.
+	// checksum is the checksum of its content. Members with the same checksum are equal, whatever their versions. It
+	// is empty if there is no checksum.
 	Checksum string `protobuf:"bytes,3,opt,name=checksum,proto3" json:"checksum,omitempty"`
 	// problem describes what is wrong if another member has a higher version. "{site}" stands for that member.
 	Problem string `protobuf:"bytes,4,opt,name=problem,proto3" json:"problem,omitempty"`
-	// mend is how to fix that, with the same placeholder.
+	// mend is the suggested fix for that problem. It uses the same placeholder.
 	Mend          string `protobuf:"bytes,5,opt,name=mend,proto3" json:"mend,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8941,7 +8979,7 @@ type Check struct {
 	State string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
 	// detail describes the result.
 	Detail string `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"`
-	// mend is how to fix the problem. Empty if state is ok.
+	// mend is the suggested fix for the problem. It is empty if state is ok.
 	Mend string `protobuf:"bytes,4,opt,name=mend,proto3" json:"mend,omitempty"`
 	// error is the full error, if detail has only a summary.
 	Error         string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
@@ -9017,15 +9055,15 @@ func (x *Check) GetError() string {
 // StartRolloutRequest describes what to promote, and how.
 type StartRolloutRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// refs have the form REPOSITORY:TAG[@DIGEST]. Without a digest, the one that headquarters shows is
-	// promoted. REPOSITORY can be a pattern; then there is no digest.
+	// refs have the form REPOSITORY:TAG[@DIGEST]. Without a digest, the one that headquarters serves is promoted.
+	// REPOSITORY can be a pattern; then there is no digest.
 	Refs []string `protobuf:"bytes,1,rep,name=refs,proto3" json:"refs,omitempty"`
-	// as is the tag to change instead of each ref's own tag. Empty means its own.
+	// as is the tag to change. If it is empty, each ref's own tag is changed.
 	As string `protobuf:"bytes,2,opt,name=as,proto3" json:"as,omitempty"`
-	// to is the repository in which the tags change. Empty means each ref's own. The content is mounted, not
-	// copied.
+	// to is the repository in which the tags change. If it is empty, each ref's own repository is used. The content
+	// is mounted, not copied.
 	To string `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
-	// plan is the content of a plan file in YAML. Empty means one wave with every group.
+	// plan is the content of a plan file in YAML. If it is empty, the plan has one wave with every group.
 	Plan []byte `protobuf:"bytes,4,opt,name=plan,proto3" json:"plan,omitempty"`
 	// plan_name is the name of that file, for messages.
 	PlanName string `protobuf:"bytes,5,opt,name=plan_name,json=planName,proto3" json:"plan_name,omitempty"`
@@ -9033,34 +9071,36 @@ type StartRolloutRequest struct {
 	Supersede bool `protobuf:"varint,6,opt,name=supersede,proto3" json:"supersede,omitempty"`
 	// dry_run starts nothing and returns what would happen.
 	DryRun bool `protobuf:"varint,7,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	// others is what happens to the refs of superseded rollouts that are not named here: "finish" or "rollback".
-	// Empty: their rollout is aborted, and they stay as they are.
+	// others is what happens to the refs of superseded rollouts that are not named here: "finish" or "rollback". If
+	// it is empty, their rollout is aborted, and they stay as they are.
 	Others string `protobuf:"bytes,10,opt,name=others,proto3" json:"others,omitempty"`
 	// stored_plan is the name of a plan that headquarters keeps. It is used if plan is empty.
 	StoredPlan string `protobuf:"bytes,11,opt,name=stored_plan,json=storedPlan,proto3" json:"stored_plan,omitempty"`
-	// release is the release file from which the rollout is started. Absent: none. If the last rollout of this release
-	// was started from the same file, the call returns that one and starts nothing. If plan is set, it is the release
-	// file with a plan of its own.
+	// release is the release file from which the rollout is started, if any. If the last rollout of this release was
+	// started from the same file, the call returns that rollout and starts nothing. If the release file has its own
+	// plan, the field plan holds the release file.
 	Release *v11.ReleaseFile `protobuf:"bytes,12,opt,name=release,proto3" json:"release,omitempty"`
 	// again starts a rollout even if the last one was started from the same release file.
 	Again bool `protobuf:"varint,20,opt,name=again,proto3" json:"again,omitempty"`
-	// despite_rollback is why images that were rolled back are promoted although a policy refuses that. Empty: they are
-	// refused.
+	// despite_rollback is the reason for promoting images that were rolled back, although a policy forbids that. If
+	// it is empty, such images are refused.
 	DespiteRollback string `protobuf:"bytes,21,opt,name=despite_rollback,json=despiteRollback,proto3" json:"despite_rollback,omitempty"`
 	// urgent sends the images before all other content.
 	Urgent bool `protobuf:"varint,30,opt,name=urgent,proto3" json:"urgent,omitempty"`
 	// rollout_id is the ID for the new rollout: ten random characters from a-z and 2-7. If the caller has started a
-	// rollout with it, the call returns that one, so it is safe to repeat. Empty: the agent chooses an ID, as an older
-	// one always does.
+	// rollout with it, the call returns that one, so it is safe to repeat. If it is empty, the agent chooses an ID,
+	// as an older one always does.
 	RolloutId string `protobuf:"bytes,40,opt,name=rollout_id,json=rolloutId,proto3" json:"rollout_id,omitempty"`
-	// accept_running means that the caller waits for the result, whichever rollout brings it. If one with the same images
-	// and plan is running, the call returns that one and starts nothing. An older agent refuses the call then.
+	// accept_running means that the caller waits for the result, no matter which rollout produces it. If a rollout
+	// with the same images and plan is running, the call returns that rollout and starts nothing. An older agent
+	// refuses the call in that case.
 	AcceptRunning bool `protobuf:"varint,41,opt,name=accept_running,json=acceptRunning,proto3" json:"accept_running,omitempty"`
 	// skip_offline accepts the published image of a tag that has never moved, even if a registry of headquarters can't
 	// be asked for a newer push.
 	SkipOffline bool `protobuf:"varint,42,opt,name=skip_offline,json=skipOffline,proto3" json:"skip_offline,omitempty"`
-	// publish_referrers is for a dry run that precedes a start. If the rollout exists, no start follows, so the dry run
-	// publishes the new signatures and other referrers of its images. An older agent ignores it.
+	// publish_referrers is meant for a dry run that precedes the real call. If the rollout already exists, no real
+	// call follows, so the dry run itself publishes the new signatures and other referrers of the rollout's images.
+	// An older agent ignores it.
 	PublishReferrers bool `protobuf:"varint,43,opt,name=publish_referrers,json=publishReferrers,proto3" json:"publish_referrers,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
@@ -9220,18 +9260,19 @@ type StartRolloutResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// rollout is its current status. With dry_run, it is the initial status, without an ID.
 	Rollout *v11.Rollout `protobuf:"bytes,1,opt,name=rollout,proto3" json:"rollout,omitempty"`
-	// warnings about the plan.
+	// warnings are about the plan.
 	Warnings []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	// preflight has the status of each site that the rollout would reach. Only with dry_run.
+	// preflight has the status of each site that the rollout would reach. It is set only with dry_run.
 	Preflight []*PreflightSite `protobuf:"bytes,3,rep,name=preflight,proto3" json:"preflight,omitempty"`
-	// versions describes for each ref what the waves show now, and what they would show. Only with dry_run.
+	// versions describes for each ref what the waves serve now, and what they would serve. It is set only with
+	// dry_run.
 	Versions []*VersionChange `protobuf:"bytes,10,rep,name=versions,proto3" json:"versions,omitempty"`
 	// rolled_back lists images of this rollout that were rolled back before.
 	RolledBack []*RolledBack `protobuf:"bytes,11,rep,name=rolled_back,json=rolledBack,proto3" json:"rolled_back,omitempty"`
 	// superseded lists rollouts of the same refs that this one ends or takes refs from.
 	Superseded []*SupersededRollout `protobuf:"bytes,13,rep,name=superseded,proto3" json:"superseded,omitempty"`
-	// existing means that this call starts nothing, since rollout was started earlier: from the same release file, or, without
-	// a file, with the same images for all groups. See also accept_running.
+	// existing means that this call starts nothing, because the returned rollout was started earlier: from the same
+	// release file, or, without a file, with the same images for all groups. See also accept_running.
 	Existing      bool `protobuf:"varint,20,opt,name=existing,proto3" json:"existing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -9319,11 +9360,11 @@ func (x *StartRolloutResponse) GetExisting() bool {
 // SupersededRollout is a rollout that loses refs to a new one.
 type SupersededRollout struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// id of the rollout.
+	// id is the ID of the rollout.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// phase of the rollout before that.
+	// phase is the phase that the rollout had before it was superseded.
 	Phase string `protobuf:"bytes,2,opt,name=phase,proto3" json:"phase,omitempty"`
-	// left are its other refs, in the form REPOSITORY:TAG.
+	// left lists the rollout's other refs, which the new rollout does not take, in the form REPOSITORY:TAG.
 	Left []string `protobuf:"bytes,3,rep,name=left,proto3" json:"left,omitempty"`
 	// released is the number of groups that have these refs already.
 	Released uint32 `protobuf:"varint,4,opt,name=released,proto3" json:"released,omitempty"`
@@ -9401,14 +9442,14 @@ func (x *SupersededRollout) GetGroups() uint32 {
 // ImageVersion describes an image for people.
 type ImageVersion struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// digest of the image. Empty: the tag does not exist.
+	// digest is the digest of the image. It is empty if the tag does not exist.
 	Digest string `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
-	// version is its label org.opencontainers.image.version, or else the tag from which it was promoted. Empty: none is
-	// known.
+	// version is its label org.opencontainers.image.version, or else the tag from which it was promoted. It is empty
+	// if none is known.
 	Version string `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
-	// revision is its label org.opencontainers.image.revision. Empty: it has none.
+	// revision is its label org.opencontainers.image.revision. It is empty if the image has no such label.
 	Revision string `protobuf:"bytes,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	// created is when it was built. Absent: not known.
+	// created is when it was built. It is absent if it is not known.
 	Created       *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=created,proto3" json:"created,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -9541,7 +9582,7 @@ type RolledBack struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ref has the form REPOSITORY:TAG.
 	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
-	// digest of the image.
+	// digest is the digest of the image.
 	Digest string `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
 	// rollout is the ID of the rollout that was rolled back, or ended by the gate.
 	Rollout string `protobuf:"bytes,3,opt,name=rollout,proto3" json:"rollout,omitempty"`
@@ -9639,28 +9680,28 @@ func (x *RolledBack) GetRefused() bool {
 // PreflightSite is the status of a site before a rollout.
 type PreflightSite struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// site is its name.
+	// site is the name of the site.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
-	// group of the site.
+	// group is the group of the site.
 	Group string `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
 	// wave is the name of its wave.
 	Wave string `protobuf:"bytes,3,opt,name=wave,proto3" json:"wave,omitempty"`
-	// state of the site, as in TreeMember.
+	// state is the state of the site, as in TreeMember.
 	State string `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
 	// reason describes the problem, if the site has one.
 	Reason string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
 	// bytes_missing is how much the site would have to fetch.
 	BytesMissing int64 `protobuf:"varint,6,opt,name=bytes_missing,json=bytesMissing,proto3" json:"bytes_missing,omitempty"`
-	// seconds is the estimated time to fetch that, at the rates last measured at the site and at the groups
-	// above it. Negative if not known.
+	// seconds is the estimated time to fetch that, at the rates last measured at the site and at the groups above it.
+	// It is negative if it is not known.
 	Seconds float64 `protobuf:"fixed64,7,opt,name=seconds,proto3" json:"seconds,omitempty"`
-	// shows has the digest that the site shows now for each ref, in the order of the refs. A digest is empty if
-	// the site shows none.
+	// shows lists the digest that the site serves now for each ref, in the order of the refs. A digest is empty if
+	// the site serves none.
 	Shows []string `protobuf:"bytes,8,rep,name=shows,proto3" json:"shows,omitempty"`
 	// checks are the results of Ready: whether the site's registry answers, and whether there is enough free
 	// space for the missing content.
 	Checks []*Check `protobuf:"bytes,9,rep,name=checks,proto3" json:"checks,omitempty"`
-	// mixed_seconds is for how long the site is expected to show a part of the refs, as in ReadyResponse.
+	// mixed_seconds is how long the site is expected to serve a mix of old and new images, as in ReadyResponse.
 	MixedSeconds  float64 `protobuf:"fixed64,10,opt,name=mixed_seconds,json=mixedSeconds,proto3" json:"mixed_seconds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -9769,9 +9810,9 @@ func (x *PreflightSite) GetMixedSeconds() float64 {
 // RegistryAuthorityRequest names a site.
 type RegistryAuthorityRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// site is its name. Empty asks for the authorities of the fabric.
+	// site is the name of the site. If it is empty, the call returns the authorities of the fabric.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
-	// projects are projects of headquarters from which the site's nodes pull without the secret of a pod.
+	// projects are projects of headquarters from which the site's nodes pull without a pod's pull secret.
 	Projects []string `protobuf:"bytes,2,rep,name=projects,proto3" json:"projects,omitempty"`
 	// pull_account is the name of the account with which they do that. It may be empty.
 	PullAccount   string `protobuf:"bytes,3,opt,name=pull_account,json=pullAccount,proto3" json:"pull_account,omitempty"`
@@ -9833,9 +9874,10 @@ func (x *RegistryAuthorityRequest) GetPullAccount() string {
 // RegistryAuthorityResponse has certificates.
 type RegistryAuthorityResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// certificates of the authorities (DER). Empty: the agent knows of none, so clients use those of their system.
+	// certificates are the certificates of the authorities, in DER. If the list is empty, the agent knows of none, so
+	// clients use those of their system.
 	Certificates [][]byte `protobuf:"bytes,1,rep,name=certificates,proto3" json:"certificates,omitempty"`
-	// logins is absent if the agent is older.
+	// logins says what the site's nodes need to pull from the requested projects. It is absent if the agent is older.
 	Logins        *NodeLogins `protobuf:"bytes,2,opt,name=logins,proto3" json:"logins,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -9888,7 +9930,7 @@ func (x *RegistryAuthorityResponse) GetLogins() *NodeLogins {
 // NodeLogins says what the nodes of a site need to pull from some projects.
 type NodeLogins struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// closed_projects are those of the request that are not known to be open to everybody.
+	// closed_projects are the requested projects that are not known to be open to everybody.
 	ClosedProjects []string `protobuf:"bytes,1,rep,name=closed_projects,json=closedProjects,proto3" json:"closed_projects,omitempty"`
 	// account_repositories are the patterns of the account in the request. There are none if it is not valid at the site.
 	AccountRepositories []string `protobuf:"bytes,2,rep,name=account_repositories,json=accountRepositories,proto3" json:"account_repositories,omitempty"`
@@ -9943,7 +9985,7 @@ func (x *NodeLogins) GetAccountRepositories() []string {
 // ReadyRequest describes the content that a site would receive.
 type ReadyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// site to ask. Empty means this agent.
+	// site is the site to ask. If it is empty, this agent's site is used.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
 	// needs has one entry per repository.
 	Needs         []*Need `protobuf:"bytes,2,rep,name=needs,proto3" json:"needs,omitempty"`
@@ -9998,16 +10040,17 @@ func (x *ReadyRequest) GetNeeds() []*Need {
 // Need is the content that one repository would receive.
 type Need struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// repository that would receive the content.
+	// repository is the repository that would receive the content.
 	Repository string `protobuf:"bytes,1,opt,name=repository,proto3" json:"repository,omitempty"`
-	// bytes that are missing there.
+	// bytes is the number of bytes that the repository lacks.
 	Bytes int64 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// largest is the size of the largest blob, in bytes.
 	Largest int64 `protobuf:"varint,3,opt,name=largest,proto3" json:"largest,omitempty"`
 	// counted is the number of bytes that may count against the quota of the repository's project. It includes
 	// content that is only mounted from another repository.
 	Counted int64 `protobuf:"varint,4,opt,name=counted,proto3" json:"counted,omitempty"`
-	// digest is that of the image. If the site holds it outside of the repository, it counts when it is mounted.
+	// digest is the digest of the image. If the site holds the image outside of the repository, the image counts
+	// against the quota when it is mounted.
 	Digest        string `protobuf:"bytes,5,opt,name=digest,proto3" json:"digest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -10081,16 +10124,16 @@ func (x *Need) GetDigest() string {
 // ReadyResponse describes whether a site can receive the content.
 type ReadyResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// site that was asked.
+	// site is the site that was asked.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
-	// group of the site.
+	// group is the group of the site.
 	Group string `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
 	// checks are in a fixed order. A check without a definite result has the state "unknown".
 	Checks []*Check `protobuf:"bytes,3,rep,name=checks,proto3" json:"checks,omitempty"`
-	// rate is the speed of the last transfer to the site, in bytes per second. 0 if it is not known.
+	// rate is the speed of the last transfer to the site, in bytes per second. It is 0 if it is not known.
 	Rate int64 `protobuf:"varint,4,opt,name=rate,proto3" json:"rate,omitempty"`
-	// mixed_seconds is for how long the site is expected to show a part of the refs, while their tags change. 0 if the
-	// agent has moved no tag since it started.
+	// mixed_seconds is how long the site is expected to serve a mix of old and new images while the tags change. It
+	// is 0 if the agent has moved no tag since it started.
 	MixedSeconds float64 `protobuf:"fixed64,10,opt,name=mixed_seconds,json=mixedSeconds,proto3" json:"mixed_seconds,omitempty"`
 	// expected_saving is how many of the missing bytes deltas are expected to save.
 	ExpectedSaving int64 `protobuf:"varint,11,opt,name=expected_saving,json=expectedSaving,proto3" json:"expected_saving,omitempty"`
@@ -10173,14 +10216,15 @@ func (x *ReadyResponse) GetExpectedSaving() int64 {
 // RolloutsRequest selects rollouts.
 type RolloutsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// id of one rollout. Empty means all that are stored.
+	// id is the ID of one rollout. If it is empty, all stored rollouts are selected.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// watch continues the stream with each change.
 	Watch bool `protobuf:"varint,2,opt,name=watch,proto3" json:"watch,omitempty"`
 	// archived also lists rollouts that ended up to a year ago, without their groups and history.
 	Archived bool `protobuf:"varint,10,opt,name=archived,proto3" json:"archived,omitempty"`
-	// parts accepts an answer in several messages, each with the next part of the list. Without it, there is one message,
-	// which leaves out the oldest archived rollouts if there are too many. It has no effect with watch.
+	// parts means that the client accepts an answer in several messages, each with the next part of the list. Without
+	// it, there is one message, which leaves out the oldest archived rollouts if there are too many. It has no effect
+	// with watch.
 	Parts bool `protobuf:"varint,11,opt,name=parts,proto3" json:"parts,omitempty"`
 	// regional lets an agent below headquarters answer a request for the list, with RolloutsResponse.regional.
 	Regional      bool `protobuf:"varint,50,opt,name=regional,proto3" json:"regional,omitempty"`
@@ -10260,18 +10304,20 @@ type RolloutsResponse struct {
 	Rollouts []*v11.Rollout `protobuf:"bytes,1,rep,name=rollouts,proto3" json:"rollouts,omitempty"`
 	// as_of is the time of this status.
 	AsOf *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=as_of,json=asOf,proto3" json:"as_of,omitempty"`
-	// sites has the status of each site, as proof of delivery. Only if the request names one rollout.
+	// sites has the status of each site, as proof of delivery. It is set only if the request names one rollout.
 	Sites []*RolloutSite `protobuf:"bytes,3,rep,name=sites,proto3" json:"sites,omitempty"`
-	// shared has the refs that would stay if the rollout was rolled back now, since a later rollout needs the same image, and
-	// the ID of that rollout. Only if the request names one rollout.
+	// shared maps each ref that a rollback would now leave unchanged, because a later rollout needs the same image,
+	// to the ID of that later rollout. It is set only if the request names one rollout.
 	Shared map[string]string `protobuf:"bytes,4,rep,name=shared,proto3" json:"shared,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// without_wave has the groups that are in no wave of the plan, so they don't get the release. Only if the request names one
-	// rollout that can still be rolled back.
+	// without_wave has the groups that are in no wave of the plan, so they don't get the release. It is set only if
+	// the request names one rollout that can still be rolled back.
 	WithoutWave []string `protobuf:"bytes,5,rep,name=without_wave,json=withoutWave,proto3" json:"without_wave,omitempty"`
-	// half_way has the IDs of other rollouts to whose images some groups return when this one is rolled back, while others never had
-	// them. Only if the request names one rollout.
+	// half_way lists the IDs of the earlier rollouts that a rollback of this one would leave half done: some groups
+	// would return to their images, while other groups never had them. It is set only if the request names one
+	// rollout.
 	HalfWay []string `protobuf:"bytes,6,rep,name=half_way,json=halfWay,proto3" json:"half_way,omitempty"`
-	// regional replaces rollouts below headquarters. The rollout whose refs changed last comes first.
+	// regional is set in place of rollouts if an agent below headquarters answers. The rollout whose refs changed
+	// last comes first.
 	Regional      []*RegionalRollout `protobuf:"bytes,50,rep,name=regional,proto3" json:"regional,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -10361,10 +10407,11 @@ type RegionalRollout struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// id is the ID of the rollout.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// refs are those that a group of the region subscribes to.
+	// refs are the refs that a group of the region subscribes to.
 	Refs []*RegionalRollout_Ref `protobuf:"bytes,2,rep,name=refs,proto3" json:"refs,omitempty"`
-	// groups has the state of each such group by its path: held (the rollout has not given it the images, or has taken them
-	// back), waiting (it should show them, and a site does not yet), delivered, or superseded (by a later rollout).
+	// groups maps the path of each group that subscribes to one of the refs to its state: held (the rollout has not
+	// given it the images, or has taken them back), waiting (it should serve them, and a site does not yet),
+	// delivered, or superseded (by a later rollout).
 	Groups        map[string]string `protobuf:"bytes,3,rep,name=groups,proto3" json:"groups,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -10424,11 +10471,11 @@ func (x *RegionalRollout) GetGroups() map[string]string {
 // RolloutSite is the status of one site in a rollout.
 type RolloutSite struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// site is its name.
+	// site is the name of the site.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
-	// group of the site.
+	// group is the group of the site.
 	Group string `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
-	// refs are what the site shows, in the order of the rollout's items, and then of its unchanged refs.
+	// refs are what the site serves, in the order of the rollout's items, and then of its unchanged refs.
 	Refs          []*SiteRef `protobuf:"bytes,3,rep,name=refs,proto3" json:"refs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -10488,16 +10535,16 @@ func (x *RolloutSite) GetRefs() []*SiteRef {
 // SteerRolloutRequest is an operator's command for a rollout.
 type SteerRolloutRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// id of the rollout.
+	// id is the ID of the rollout.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// verb is pause, resume, approve, reject, skip, retry, abort, rollback or continue.
 	Verb string `protobuf:"bytes,2,opt,name=verb,proto3" json:"verb,omitempty"`
-	// group to skip or retry.
+	// group is the group to skip or retry.
 	Group string `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
-	// reason for the command, for other users to read.
+	// reason is the reason for the command, for other users to read.
 	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
-	// past is what the verb continue ignores: check, window or failures. With the verb rollback, freezes means that
-	// groups that are frozen go back, too.
+	// past names what the verb continue ignores: "check", "window" or "failures". With the verb rollback, the value
+	// "freezes" means that frozen groups are rolled back, too.
 	Past          string `protobuf:"bytes,10,opt,name=past,proto3" json:"past,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -10573,7 +10620,7 @@ type SteerRolloutResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// rollout is its current status.
 	Rollout *v11.Rollout `protobuf:"bytes,1,opt,name=rollout,proto3" json:"rollout,omitempty"`
-	// unchanged describes why the command changed nothing. Empty if it did.
+	// unchanged describes why the command changed nothing. It is empty if the command changed something.
 	Unchanged     string `protobuf:"bytes,2,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -10663,7 +10710,7 @@ func (*PoliciesRequest) Descriptor() ([]byte, []int) {
 // PoliciesResponse lists the delivery policies.
 type PoliciesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// policies in their order.
+	// policies are the policies, in their order.
 	Policies      []*v11.Policy `protobuf:"bytes,1,rep,name=policies,proto3" json:"policies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -10709,7 +10756,7 @@ func (x *PoliciesResponse) GetPolicies() []*v11.Policy {
 // SetPoliciesRequest changes the delivery policies.
 type SetPoliciesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// policies in their order.
+	// policies are the policies, in their order.
 	Policies []*v11.Policy `protobuf:"bytes,1,rep,name=policies,proto3" json:"policies,omitempty"`
 	// upsert replaces policies that have the same names, in place, and adds the others at the end. Without
 	// upsert, the new list replaces all policies.
@@ -10775,7 +10822,7 @@ func (x *SetPoliciesRequest) GetRemove() []string {
 // SetPoliciesResponse lists the policies after the change.
 type SetPoliciesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// policies in their order.
+	// policies are the policies, in their order.
 	Policies []*v11.Policy `protobuf:"bytes,1,rep,name=policies,proto3" json:"policies,omitempty"`
 	// warnings name the patterns that apply to no repository now.
 	Warnings []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
@@ -10922,7 +10969,8 @@ func (x *PlansResponse) GetPlans() []*v11.StoredPlan {
 // SetPlanRequest stores a plan, or deletes some.
 type SetPlanRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// file is the content of a plan file in YAML. It replaces the plan of the same name. Empty: none is stored.
+	// file is the content of a plan file in YAML. It replaces the plan of the same name. If it is empty, no plan is
+	// stored.
 	File []byte `protobuf:"bytes,1,opt,name=file,proto3" json:"file,omitempty"`
 	// file_name is the name of that file, for messages.
 	FileName string `protobuf:"bytes,2,opt,name=file_name,json=fileName,proto3" json:"file_name,omitempty"`
@@ -10988,7 +11036,7 @@ type SetPlanResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// plans are sorted by name.
 	Plans []*v11.StoredPlan `protobuf:"bytes,1,rep,name=plans,proto3" json:"plans,omitempty"`
-	// unchanged means that the plan was stored before.
+	// unchanged means that the plan was already stored.
 	Unchanged bool `protobuf:"varint,2,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
 	// warnings point to likely mistakes in the plan, such as groups that don't exist now.
 	Warnings []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
@@ -11096,7 +11144,8 @@ func (*AccessRequest) Descriptor() ([]byte, []int) {
 // AccessResponse describes who may do what.
 type AccessResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// access is the table. Absent: none was applied, and everybody with a user certificate may do everything.
+	// access is the access table. If it is absent, no table was applied, and everybody with a user certificate may do
+	// everything.
 	Access *v11.Access `protobuf:"bytes,1,opt,name=access,proto3" json:"access,omitempty"`
 	// caller is the name of the user who asks, as bindings name it.
 	Caller        string `protobuf:"bytes,2,opt,name=caller,proto3" json:"caller,omitempty"`
@@ -11148,14 +11197,14 @@ func (x *AccessResponse) GetCaller() string {
 	return ""
 }
 
-// LoginRequired is a detail of UNAUTHENTICATED, where people can log in with OpenID Connect.
+// LoginRequired is an error detail of UNAUTHENTICATED. It is sent if people can log in with OpenID Connect.
 type LoginRequired struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// issuer is the URL of the login server.
 	Issuer string `protobuf:"bytes,1,opt,name=issuer,proto3" json:"issuer,omitempty"`
-	// client_id is the name of the fabric there.
+	// client_id is the fabric's client ID at the login server.
 	ClientId string `protobuf:"bytes,2,opt,name=client_id,json=clientId,proto3" json:"client_id,omitempty"`
-	// scopes are what a login asks for, separated by spaces. Empty: the usual ones.
+	// scopes are what a login asks for, separated by spaces. If it is empty, the default scopes are used.
 	Scopes        string `protobuf:"bytes,3,opt,name=scopes,proto3" json:"scopes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -11215,8 +11264,8 @@ func (x *LoginRequired) GetScopes() string {
 // SetAccessRequest replaces the table of who may do what.
 type SetAccessRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// access has the new bindings, grants and allow_self_approval. Absent: the table is removed, and everything
-	// is allowed.
+	// access has the new bindings, grants and allow_self_approval. If it is absent, the table is removed, and
+	// everything is allowed.
 	Access *v11.Access `protobuf:"bytes,1,opt,name=access,proto3" json:"access,omitempty"`
 	// force applies the table even if the caller then can't change it again.
 	Force         bool `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
@@ -11335,11 +11384,11 @@ func (x *SetAccessResponse) GetRemovedProtections() []string {
 // CallsRequest selects calls.
 type CallsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// since is the time of the first call. Absent: all that are kept.
+	// since selects the calls from this time on. If it is absent, all stored calls are selected.
 	Since *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=since,proto3" json:"since,omitempty"`
-	// user is the name of a user. Empty: all.
+	// user selects the calls of the user with this name. If it is empty, the calls of all users are selected.
 	User string `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
-	// ref is a ref, or a repository. Empty: all calls.
+	// ref selects the calls about this ref or repository. If it is empty, all calls are selected.
 	Ref string `protobuf:"bytes,3,opt,name=ref,proto3" json:"ref,omitempty"`
 	// here asks only for the calls to this agent.
 	Here          bool `protobuf:"varint,4,opt,name=here,proto3" json:"here,omitempty"`
@@ -11414,8 +11463,8 @@ type CallsResponse struct {
 	Site string `protobuf:"bytes,2,opt,name=site,proto3" json:"site,omitempty"`
 	// user is the name of the user, as bindings write it.
 	User string `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
-	// identity is the identity in the user's certificate, or the login server and its ID of the user; empty: the
-	// call came through the agent's socket.
+	// identity is the identity in the user's certificate, or the login server and its ID of the user. It is empty if
+	// the call came through the agent's socket.
 	Identity string `protobuf:"bytes,4,opt,name=identity,proto3" json:"identity,omitempty"`
 	// action is the method that was called.
 	Action string `protobuf:"bytes,5,opt,name=action,proto3" json:"action,omitempty"`
@@ -11427,7 +11476,7 @@ type CallsResponse struct {
 	Result string `protobuf:"bytes,8,opt,name=result,proto3" json:"result,omitempty"`
 	// message explains a refusal or a failure, or is the reason that the user gave.
 	Message string `protobuf:"bytes,9,opt,name=message,proto3" json:"message,omitempty"`
-	// missing means that the member site could not be asked; message has the reason.
+	// missing means that the member named in site could not be asked; message has the reason.
 	Missing       bool `protobuf:"varint,10,opt,name=missing,proto3" json:"missing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -11536,11 +11585,12 @@ func (x *CallsResponse) GetMissing() bool {
 // SetFreezeRequest freezes or thaws a group.
 type SetFreezeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// group to freeze or thaw: the agent's own, or one below it. Empty: the agent's own group.
+	// group is the group to freeze or thaw: the agent's own, or one below it. If it is empty, the agent's own group
+	// is used.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// thaw ends the freeze. The fields below are not used then.
 	Thaw bool `protobuf:"varint,2,opt,name=thaw,proto3" json:"thaw,omitempty"`
-	// reason for the freeze, for other users to read.
+	// reason is the reason for the freeze, for other users to read.
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	// until is when the freeze ends.
 	Until *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=until,proto3" json:"until,omitempty"`
@@ -11618,13 +11668,13 @@ func (x *SetFreezeRequest) GetException() *v11.FreezeException {
 // SetFreezeResponse describes the active freeze.
 type SetFreezeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// freeze of the group. Absent if there is none.
+	// freeze is the freeze of the group. It is absent if there is none.
 	Freeze *v11.Freeze `protobuf:"bytes,1,opt,name=freeze,proto3" json:"freeze,omitempty"`
 	// shorter lists refs that are frozen for less time than the group, shortest first.
 	Shorter []*SetFreezeResponse_Shorter `protobuf:"bytes,2,rep,name=shorter,proto3" json:"shorter,omitempty"`
 	// thawed means that a freeze was active and has ended. Agents of older versions do not set it.
 	Thawed bool `protobuf:"varint,3,opt,name=thawed,proto3" json:"thawed,omitempty"`
-	// above are the freezes of the groups above that still apply after a thaw.
+	// above lists the freezes of the groups above this one that still apply after a thaw.
 	Above         []*v11.Freeze `protobuf:"bytes,4,rep,name=above,proto3" json:"above,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -11695,7 +11745,7 @@ type RevokeRequest struct {
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
 	// user is the name of a user, as roles name it, such as "alice" or "hq/guangdong/bob".
 	User string `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
-	// group is the group of the site. Empty: the one that headquarters knows.
+	// group is the group of the site. If it is empty, the group that headquarters knows for the site is used.
 	Group string `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
 	// undo accepts the certificates again.
 	Undo          bool `protobuf:"varint,4,opt,name=undo,proto3" json:"undo,omitempty"`
@@ -11823,8 +11873,8 @@ type PullAccountsResponse struct {
 	Accounts []*v11.PullAccount `protobuf:"bytes,1,rep,name=accounts,proto3" json:"accounts,omitempty"`
 	// revoked are the names of the accounts that were revoked, and not created again.
 	Revoked []string `protobuf:"bytes,2,rep,name=revoked,proto3" json:"revoked,omitempty"`
-	// behind are the sites, in this group or below, that have not confirmed the current accounts and rules. A site with a
-	// Harbor is behind while a robot there differs from its account.
+	// behind lists the sites, in this group or below, that have not confirmed the current accounts and rules. A site
+	// with a Harbor is behind while a robot there differs from its account.
 	Behind []string `protobuf:"bytes,3,rep,name=behind,proto3" json:"behind,omitempty"`
 	// group is the group of the agent that answers.
 	Group string `protobuf:"bytes,4,opt,name=group,proto3" json:"group,omitempty"`
@@ -11832,7 +11882,7 @@ type PullAccountsResponse struct {
 	SecretChecked bool `protobuf:"varint,5,opt,name=secret_checked,json=secretChecked,proto3" json:"secret_checked,omitempty"`
 	// secret is the one that has matched, if any.
 	Secret *v11.PullSecret `protobuf:"bytes,6,opt,name=secret,proto3" json:"secret,omitempty"`
-	// revoked_until has a time for each account. Its secrets that were created up to that time are revoked.
+	// revoked_until maps each account to a time. The account's secrets that were created up to that time are revoked.
 	RevokedUntil  map[string]*timestamppb.Timestamp `protobuf:"bytes,7,rep,name=revoked_until,json=revokedUntil,proto3" json:"revoked_until,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -11920,14 +11970,15 @@ func (x *PullAccountsResponse) GetRevokedUntil() map[string]*timestamppb.Timesta
 // ChangePullAccountRequest changes one pull account. It never has a secret.
 type ChangePullAccountRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// name of the account.
+	// name is the name of the account.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// verb is "create", "update", "rotate" (add a second secret), "finish" (revoke the older one), "abort" (withdraw
 	// the newer one) or "revoke".
 	Verb string `protobuf:"bytes,2,opt,name=verb,proto3" json:"verb,omitempty"`
-	// groups are as in PullAccount, for "create" and "update". An update leaves them unchanged if there are none.
+	// groups have the same meaning as in PullAccount, for "create" and "update". An update leaves them unchanged if
+	// there are none.
 	Groups []string `protobuf:"bytes,3,rep,name=groups,proto3" json:"groups,omitempty"`
-	// repositories are like groups.
+	// repositories have the same meaning as in PullAccount, and follow the same rules as groups.
 	Repositories []string `protobuf:"bytes,4,rep,name=repositories,proto3" json:"repositories,omitempty"`
 	// hash is the bcrypt hash of the new secret, for "create" and "rotate".
 	Hash          []byte `protobuf:"bytes,5,opt,name=hash,proto3" json:"hash,omitempty"`
@@ -12003,7 +12054,7 @@ func (x *ChangePullAccountRequest) GetHash() []byte {
 // ChangePullAccountResponse has the result.
 type ChangePullAccountResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// account is absent if it is revoked.
+	// account is the account after the change. It is absent if the account is revoked.
 	Account *v11.PullAccount `protobuf:"bytes,1,opt,name=account,proto3" json:"account,omitempty"`
 	// warnings name patterns that select nothing, and the sites that do not follow the change by themselves.
 	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
@@ -12174,10 +12225,11 @@ func (x *CredentialsRequest) GetHere() bool {
 	return false
 }
 
-// CredentialsResponse has no secrets. It has only lists, so that answers can be merged.
+// CredentialsResponse lists the credentials of a person, without their secrets. All its fields are lists, so that
+// answers can be merged.
 type CredentialsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// passwords are those of the person.
+	// passwords are the person's entries in htpasswd files.
 	Passwords []*CredentialsResponse_Password `protobuf:"bytes,1,rep,name=passwords,proto3" json:"passwords,omitempty"`
 	// reporters are the tokens that the person created.
 	Reporters []*CredentialsResponse_Reporter `protobuf:"bytes,2,rep,name=reporters,proto3" json:"reporters,omitempty"`
@@ -12187,9 +12239,9 @@ type CredentialsResponse struct {
 	Joins []*CallsResponse `protobuf:"bytes,4,rep,name=joins,proto3" json:"joins,omitempty"`
 	// login_servers has the OIDC issuer of each agent that has one.
 	LoginServers []string `protobuf:"bytes,5,rep,name=login_servers,json=loginServers,proto3" json:"login_servers,omitempty"`
-	// absent are the agents that did not answer.
+	// absent lists the agents that did not answer.
 	Absent []*Absent `protobuf:"bytes,6,rep,name=absent,proto3" json:"absent,omitempty"`
-	// unreadable are the agents that could not read one of their files.
+	// unreadable lists the agents that could not read one of their files.
 	Unreadable    []*Absent `protobuf:"bytes,7,rep,name=unreadable,proto3" json:"unreadable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -12283,7 +12335,7 @@ type TakeOverRequest struct {
 	Sites []string `protobuf:"bytes,2,rep,name=sites,proto3" json:"sites,omitempty"`
 	// repositories are patterns of what the rule replicates, by the names at headquarters.
 	Repositories []string `protobuf:"bytes,3,rep,name=repositories,proto3" json:"repositories,omitempty"`
-	// undo gives all repositories of the rule back. The other fields are not used then.
+	// undo returns all repositories of the rule to Harbor's replication. The other fields are not used then.
 	Undo          bool `protobuf:"varint,4,opt,name=undo,proto3" json:"undo,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -12389,24 +12441,24 @@ type CreateTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// group is the path of its group, which may be new.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	// site is its name.
+	// site is the name of the site.
 	Site string `protobuf:"bytes,2,opt,name=site,proto3" json:"site,omitempty"`
 	// key is the public key of the token (Ed25519). The token itself stays with the caller.
 	Key []byte `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
-	// valid is how long the token can be used; 24 hours if it is absent.
+	// valid is how long the token can be used. The default is 24 hours.
 	Valid *durationpb.Duration `protobuf:"bytes,4,opt,name=valid,proto3" json:"valid,omitempty"`
 	// registry_hosts are the host names and IP addresses under which clients reach the site's embedded registry.
 	RegistryHosts []string `protobuf:"bytes,5,rep,name=registry_hosts,json=registryHosts,proto3" json:"registry_hosts,omitempty"`
 	// user asks for the token of a user instead. Then group, site and registry_hosts must be empty.
 	User string `protobuf:"bytes,6,opt,name=user,proto3" json:"user,omitempty"`
-	// certificate_lifetime is how long the user's certificate is valid; 90 days if it is absent.
+	// certificate_lifetime is how long the user's certificate is valid. The default is 90 days.
 	CertificateLifetime *durationpb.Duration `protobuf:"bytes,7,opt,name=certificate_lifetime,json=certificateLifetime,proto3" json:"certificate_lifetime,omitempty"`
 	// share_hosts allows registry_hosts that other members of the group have, because a load balancer is in front of them.
 	ShareHosts bool `protobuf:"varint,8,opt,name=share_hosts,json=shareHosts,proto3" json:"share_hosts,omitempty"`
 	// standby asks for the token of a standby. Then group must be headquarters, or empty.
 	Standby bool `protobuf:"varint,180,opt,name=standby,proto3" json:"standby,omitempty"`
-	// reporter asks a group to store the token of a reporter instead. Of the other fields, only group counts. It is this
-	// agent's group if it is empty.
+	// reporter asks a group to store the token of a reporter instead. Of the other fields, only group is used. If
+	// group is empty, this agent's group is used.
 	Reporter      *v11.ReporterToken `protobuf:"bytes,240,opt,name=reporter,proto3" json:"reporter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -12515,7 +12567,7 @@ func (x *CreateTokenRequest) GetReporter() *v11.ReporterToken {
 // CreateTokenResponse has what the site needs besides the token.
 type CreateTokenResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// token as it was stored.
+	// token is the token as it was stored.
 	Token *v11.JoinToken `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
 	// addresses are the fabric addresses of agents that the site can ask.
 	Addresses []string `protobuf:"bytes,2,rep,name=addresses,proto3" json:"addresses,omitempty"`
@@ -12588,8 +12640,8 @@ func (x *CreateTokenResponse) GetWarnings() []string {
 // TokensRequest selects the tokens to list.
 type TokensRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// group asks only for the reporters of this group. Empty: those of this agent's group, and at headquarters also the
-	// join tokens.
+	// group asks only for the reporters of this group. If it is empty, the call lists the reporters of this agent's
+	// group, and at headquarters also the join tokens.
 	Group         string `protobuf:"bytes,240,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -12635,7 +12687,7 @@ func (x *TokensRequest) GetGroup() string {
 // TokensResponse lists tokens.
 type TokensResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// tokens by group and site.
+	// tokens are the join tokens, sorted by group and site.
 	Tokens []*v11.JoinToken `protobuf:"bytes,1,rep,name=tokens,proto3" json:"tokens,omitempty"`
 	// reporters are the tokens of the reporters of group.
 	Reporters []*v11.ReporterToken `protobuf:"bytes,240,rep,name=reporters,proto3" json:"reporters,omitempty"`
@@ -12880,7 +12932,7 @@ func (x *BudgetsResponse) GetBudgets() []*v11.Budget {
 	return nil
 }
 
-// ApplySettingsRequest has the documents of some files, those of each kind in their order.
+// ApplySettingsRequest has the documents of one or more files. The documents of each kind keep their order.
 type ApplySettingsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// budgets are the documents of the kind Budget.
@@ -12891,20 +12943,21 @@ type ApplySettingsRequest struct {
 	Plans []*PlanDocument `protobuf:"bytes,3,rep,name=plans,proto3" json:"plans,omitempty"`
 	// groups are the documents of the kind Group.
 	Groups []*v11.GroupConfig `protobuf:"bytes,4,rep,name=groups,proto3" json:"groups,omitempty"`
-	// access replaces the roles and grants. Absent: they stay.
+	// access replaces the roles and grants. If it is absent, they do not change.
 	Access *v11.Access `protobuf:"bytes,5,opt,name=access,proto3" json:"access,omitempty"`
-	// prune deletes the documents that the request lacks, of the kinds that it has.
+	// prune deletes the stored documents that are not in the request, but only of the kinds that the request
+	// contains.
 	Prune bool `protobuf:"varint,6,opt,name=prune,proto3" json:"prune,omitempty"`
-	// prune_all deletes the documents that the request lacks, of all kinds except Access.
+	// prune_all deletes the stored documents that are not in the request, of all kinds except Access.
 	PruneAll bool `protobuf:"varint,7,opt,name=prune_all,json=pruneAll,proto3" json:"prune_all,omitempty"`
-	// allow_removals is as in GroupConfigs.
+	// allow_removals approves the removal of the tags that these settings remove, as in GroupConfigs.
 	AllowRemovals bool `protobuf:"varint,8,opt,name=allow_removals,json=allowRemovals,proto3" json:"allow_removals,omitempty"`
-	// force is as in SetAccessRequest.
+	// force has the same meaning as in SetAccessRequest.
 	Force bool `protobuf:"varint,9,opt,name=force,proto3" json:"force,omitempty"`
 	// dry_run returns the same response or error, and changes nothing. It needs only the role viewer.
 	DryRun bool `protobuf:"varint,10,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	// expect is the checksum from a dry run. The call fails with ABORTED if the settings have changed since.
-	// Empty: the documents are merged into the current settings.
+	// expect is the checksum from a dry run. The call fails with ABORTED if the settings have changed since. If it is
+	// empty, the documents are merged into the current settings.
 	Expect        string `protobuf:"bytes,11,opt,name=expect,proto3" json:"expect,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -13024,7 +13077,7 @@ type PlanDocument struct {
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// file is one YAML document.
 	File []byte `protobuf:"bytes,2,opt,name=file,proto3" json:"file,omitempty"`
-	// file_name is for messages.
+	// file_name is the name of the file, for use in messages.
 	FileName      string `protobuf:"bytes,3,opt,name=file_name,json=fileName,proto3" json:"file_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -13181,11 +13234,13 @@ type SettingChange struct {
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// action is unchanged, created, changed, moved or deleted.
 	Action string `protobuf:"bytes,3,opt,name=action,proto3" json:"action,omitempty"`
-	// position is the place in the order of precedence, from 1. 0: the document has none.
+	// position is the place in the order of precedence, starting at 1. It is 0 if the document has no such place.
 	Position uint32 `protobuf:"varint,4,opt,name=position,proto3" json:"position,omitempty"`
-	// lines are those of its YAML that go, after "- ", and those that come, after "+ ".
+	// lines is a diff of the document's YAML. Removed lines have the prefix "- ",
+	// and added lines have the prefix "+ ".
 	Lines []string `protobuf:"bytes,5,rep,name=lines,proto3" json:"lines,omitempty"`
-	// kept means that the request prunes and lacks the document, which stays because of its kind.
+	// kept means that the request prunes and does not contain the document, but the document stays because of its
+	// kind.
 	Kept          bool `protobuf:"varint,6,opt,name=kept,proto3" json:"kept,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -13407,13 +13462,14 @@ type GroupEffect struct {
 	Groups []string `protobuf:"bytes,1,rep,name=groups,proto3" json:"groups,omitempty"`
 	// fetched is the number of tags that a group gets.
 	Fetched uint64 `protobuf:"varint,2,opt,name=fetched,proto3" json:"fetched,omitempty"`
-	// fetched_bytes is the size of their blobs that it lacks, without deltas. 0: none, or not known.
+	// fetched_bytes is the size of their blobs that it lacks, without deltas. It is 0 if there are none, or if the
+	// size is not known.
 	FetchedBytes int64 `protobuf:"varint,3,opt,name=fetched_bytes,json=fetchedBytes,proto3" json:"fetched_bytes,omitempty"`
 	// removed is the number of tags that it removes.
 	Removed uint64 `protobuf:"varint,4,opt,name=removed,proto3" json:"removed,omitempty"`
 	// left is the number of tags that stay in its registries, and no longer follow headquarters.
 	Left uint64 `protobuf:"varint,5,opt,name=left,proto3" json:"left,omitempty"`
-	// waits says why the removals would wait for approval. Empty: they would not.
+	// waits says why the removals would wait for approval. It is empty if they would not wait.
 	Waits         string `protobuf:"bytes,6,opt,name=waits,proto3" json:"waits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -13531,7 +13587,7 @@ func (*GroupConfigsRequest) Descriptor() ([]byte, []int) {
 // GroupConfigsResponse has the agent's copy of the settings of groups.
 type GroupConfigsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// configs is absent if there are none.
+	// configs are the settings of groups. The field is absent if there are none.
 	Configs       *v11.GroupConfigs `protobuf:"bytes,1,opt,name=configs,proto3" json:"configs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -13577,7 +13633,7 @@ func (x *GroupConfigsResponse) GetConfigs() *v11.GroupConfigs {
 // SetGroupConfigsRequest changes the settings of groups.
 type SetGroupConfigsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// configs replace all of them.
+	// configs replace the settings of all groups.
 	Configs       *v11.GroupConfigs `protobuf:"bytes,1,opt,name=configs,proto3" json:"configs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -13669,13 +13725,14 @@ func (x *SetGroupConfigsResponse) GetRemovedProtections() []string {
 // GroupValue is one key of a group's settings.
 type GroupValue struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// key is as in the configuration, such as subscribe.keep or labels.tier.
+	// key is written as in the configuration, such as subscribe.keep or labels.tier.
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// value is text for people.
+	// value is the value of the key, formatted for people.
 	Value string `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	// own means that the value is from the group's configuration.
 	Own bool `protobuf:"varint,3,opt,name=own,proto3" json:"own,omitempty"`
-	// document names the Group document that sets the key. With own, the group overrides it. Empty: none sets it.
+	// document names the Group document that sets the key. If own is set, the group overrides that document. It is
+	// empty if no document sets the key.
 	Document      string `protobuf:"bytes,4,opt,name=document,proto3" json:"document,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -13870,9 +13927,9 @@ func (x *SetBudgetsResponse) GetRemovedProtections() []string {
 // OverrideRateRequest sets or ends the override of a group.
 type OverrideRateRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// group is the path of the group. Empty: the agent's own.
+	// group is the path of the group. If it is empty, the agent's own group is used.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	// override replaces the current one. The agent sets its user. Absent: the current one ends.
+	// override replaces the current one. The agent sets its user. If it is absent, the current override ends.
 	Override      *v11.RateOverride `protobuf:"bytes,2,opt,name=override,proto3" json:"override,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -13927,7 +13984,7 @@ type OverrideRateResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// group is the path of the group.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	// override is absent if there is none.
+	// override is the active override. It is absent if there is none.
 	Override      *v11.RateOverride `protobuf:"bytes,2,opt,name=override,proto3" json:"override,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -13980,7 +14037,8 @@ func (x *OverrideRateResponse) GetOverride() *v11.RateOverride {
 // LinksRequest selects links.
 type LinksRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// group limits the answer to the links of this group and of those below it. Empty: the agent's own group.
+	// group limits the answer to the links of this group and of those below it. If it is empty, the agent's own group
+	// is used.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// here asks only for the part that this agent has counted.
 	Here bool `protobuf:"varint,2,opt,name=here,proto3" json:"here,omitempty"`
@@ -14116,29 +14174,30 @@ type Link struct {
 	Carrier string `protobuf:"bytes,3,opt,name=carrier,proto3" json:"carrier,omitempty"`
 	// rate is the rate at which bytes arrive now, in bits per second.
 	Rate int64 `protobuf:"varint,4,opt,name=rate,proto3" json:"rate,omitempty"`
-	// capacity is the rate at which the link was last seen full, in bits per second. 0: not known.
+	// capacity is the rate at which the link was last seen full, in bits per second. It is 0 if it is not known.
 	Capacity int64 `protobuf:"varint,5,opt,name=capacity,proto3" json:"capacity,omitempty"`
-	// budget is the limit of the link. Absent: it never has one.
+	// budget is the limit of the link. It is absent if the link never has a limit.
 	Budget *LinkBudget `protobuf:"bytes,6,opt,name=budget,proto3" json:"budget,omitempty"`
-	// children is the limit of all links to the group's children together. Absent: they never have one.
+	// children is the limit of all links to the group's children together. It is absent if they never have a limit.
 	Children *LinkBudget `protobuf:"bytes,7,opt,name=children,proto3" json:"children,omitempty"`
 	// backlog is the content that the group lacks, highest class first.
 	Backlog []*LinkBacklog `protobuf:"bytes,8,rep,name=backlog,proto3" json:"backlog,omitempty"`
-	// bytes_today have crossed the link in both directions since midnight.
+	// bytes_today is the number of bytes that have crossed the link in both directions since midnight.
 	BytesToday int64 `protobuf:"varint,9,opt,name=bytes_today,json=bytesToday,proto3" json:"bytes_today,omitempty"`
-	// bytes_month have crossed it since the first day of the month.
+	// bytes_month is the number of bytes that have crossed the link since the first day of the month.
 	BytesMonth int64 `protobuf:"varint,10,opt,name=bytes_month,json=bytesMonth,proto3" json:"bytes_month,omitempty"`
 	// timezone is the zone in which days begin.
 	Timezone string `protobuf:"bytes,11,opt,name=timezone,proto3" json:"timezone,omitempty"`
 	// day has samples of the last 24 hours, oldest first.
 	Day []*LinkSample `protobuf:"bytes,12,rep,name=day,proto3" json:"day,omitempty"`
-	// unknown says why rates, backlog and bytes are not known. Empty: they are.
+	// unknown says why rates, backlog and bytes are not known. It is empty if they are known.
 	Unknown string `protobuf:"bytes,13,opt,name=unknown,proto3" json:"unknown,omitempty"`
 	// saved_today is how many more bytes would have crossed the link since midnight without deltas.
 	SavedToday int64 `protobuf:"varint,14,opt,name=saved_today,json=savedToday,proto3" json:"saved_today,omitempty"`
-	// saved_month is the same since the first day of the month.
+	// saved_month is like saved_today, but counts since the first day of the month.
 	SavedMonth int64 `protobuf:"varint,15,opt,name=saved_month,json=savedMonth,proto3" json:"saved_month,omitempty"`
-	// bytes_last_month have crossed the link in the month before this one. Absent: an agent is older.
+	// bytes_last_month is the number of bytes that crossed the link in the month before this one. It is absent if an
+	// agent is older.
 	BytesLastMonth *int64 `protobuf:"varint,16,opt,name=bytes_last_month,json=bytesLastMonth,proto3,oneof" json:"bytes_last_month,omitempty"`
 	// saved_last_month is like saved_month for that month.
 	SavedLastMonth int64 `protobuf:"varint,17,opt,name=saved_last_month,json=savedLastMonth,proto3" json:"saved_last_month,omitempty"`
@@ -14295,22 +14354,23 @@ func (x *Link) GetSavedLastMonth() int64 {
 	return 0
 }
 
-// LinkBudget is a limit now, and its next change.
+// LinkBudget describes the current bandwidth limit and its next change.
 type LinkBudget struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// name is that of the budget. Empty: there is only an override or a limit in the configuration.
+	// name is the name of the budget. It is empty if there is only an override or a limit in the configuration.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// rate is in bits per second. 0: no content passes. Negative: there is no limit now.
+	// rate is in bits per second. If it is 0, no content passes. If it is negative, there is no limit now.
 	Rate int64 `protobuf:"varint,2,opt,name=rate,proto3" json:"rate,omitempty"`
-	// next_change is when the rate changes. Absent: never.
+	// next_change is when the rate changes. It is absent if the rate never changes.
 	NextChange *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=next_change,json=nextChange,proto3" json:"next_change,omitempty"`
 	// next_rate is the rate from then on.
 	NextRate int64 `protobuf:"varint,4,opt,name=next_rate,json=nextRate,proto3" json:"next_rate,omitempty"`
-	// override applies now. Absent: none does.
+	// override is the active override. It is absent if there is none.
 	Override *v11.RateOverride `protobuf:"bytes,5,opt,name=override,proto3" json:"override,omitempty"`
 	// urgent_exceeds means that the rate does not apply to urgent content.
 	UrgentExceeds bool `protobuf:"varint,6,opt,name=urgent_exceeds,json=urgentExceeds,proto3" json:"urgent_exceeds,omitempty"`
-	// configured is the carrier's limits.download or limits.upload, in bits per second. 0: none.
+	// configured is the carrier's limits.download or limits.upload, in bits per second. It is 0 if there is no such
+	// limit.
 	Configured    int64 `protobuf:"varint,7,opt,name=configured,proto3" json:"configured,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -14404,7 +14464,8 @@ type LinkBacklog struct {
 	Refs uint64 `protobuf:"varint,2,opt,name=refs,proto3" json:"refs,omitempty"`
 	// bytes is the size of the content.
 	Bytes int64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	// done_at is an estimate of when this class and those before it have arrived. Absent: not known, or never.
+	// done_at is an estimate of when this class and those before it have arrived. It is absent if that is not known,
+	// or will never happen.
 	DoneAt        *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=done_at,json=doneAt,proto3" json:"done_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -14473,7 +14534,7 @@ type LinkSample struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// start is when the quarter began.
 	Start *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=start,proto3" json:"start,omitempty"`
-	// bytes have arrived in it.
+	// bytes is the number of bytes that arrived in that quarter of an hour.
 	Bytes int64 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// budget is the highest limit that applied in it, as in LinkBudget.rate.
 	Budget        int64 `protobuf:"varint,3,opt,name=budget,proto3" json:"budget,omitempty"`
@@ -14569,7 +14630,7 @@ func (*CheckStandbyRequest) Descriptor() ([]byte, []int) {
 	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{174}
 }
 
-// CheckStandbyResponse is empty if nothing speaks against that.
+// CheckStandbyResponse is empty if nothing prevents the standby from becoming headquarters.
 type CheckStandbyResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// headquarters is a fabric address at which headquarters still answers, and has a leader.
@@ -14627,7 +14688,7 @@ func (x *CheckStandbyResponse) GetProblem() string {
 // FinishRestoreRequest finishes the restore of headquarters.
 type FinishRestoreRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// order says how.
+	// order says how to finish the restore.
 	Order *v1.RecoveryOrder `protobuf:"bytes,1,opt,name=order,proto3" json:"order,omitempty"`
 	// fresh starts an empty catalog at a headquarters that has lost its data. The order is ignored.
 	Fresh         bool `protobuf:"varint,160,opt,name=fresh,proto3" json:"fresh,omitempty"`
@@ -14684,7 +14745,7 @@ type FinishRestoreResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// report is what the groups know.
 	Report *v1.RecoveryReport `protobuf:"bytes,1,opt,name=report,proto3" json:"report,omitempty"`
-	// loading answers a dry run while the agent still loads the backup. There is no report then.
+	// loading is set in the answer to a dry run while the agent is still loading the backup. There is no report then.
 	Loading       bool `protobuf:"varint,160,opt,name=loading,proto3" json:"loading,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -14734,18 +14795,19 @@ func (x *FinishRestoreResponse) GetLoading() bool {
 	return false
 }
 
-// Now describes what some waves show now.
+// Now describes what some waves serve now.
 type VersionChange_Now struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// waves are the names of the waves.
 	Waves []string `protobuf:"bytes,1,rep,name=waves,proto3" json:"waves,omitempty"`
-	// groups is the number of groups in these waves that show it.
+	// groups is the number of groups in these waves that serve it.
 	Groups uint32 `protobuf:"varint,2,opt,name=groups,proto3" json:"groups,omitempty"`
-	// image is what they show.
+	// image is what they serve.
 	Image *ImageVersion `protobuf:"bytes,3,opt,name=image,proto3" json:"image,omitempty"`
 	// backwards means that the promoted image is older.
 	Backwards bool `protobuf:"varint,4,opt,name=backwards,proto3" json:"backwards,omitempty"`
-	// tag is set if the ref does not exist there yet: the newest tag of the repository, which shows image.
+	// tag is set if the ref does not exist in these waves yet. It is the newest tag of the repository, and points
+	// to image.
 	Tag           string `protobuf:"bytes,5,opt,name=tag,proto3" json:"tag,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -14947,7 +15009,7 @@ func (x *SetFreezeResponse_Shorter) GetExample() string {
 // Password is a user in an htpasswd file.
 type CredentialsResponse_Password struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// site has the file.
+	// site is the site that has the file.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
 	// file is its path.
 	File string `protobuf:"bytes,2,opt,name=file,proto3" json:"file,omitempty"`
@@ -15011,9 +15073,9 @@ func (x *CredentialsResponse_Password) GetUser() string {
 // Reporter is the token of a reporter.
 type CredentialsResponse_Reporter struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// group has the token.
+	// group is the group that stores the token.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	// token lacks its secret part.
+	// token is the token without its secret part.
 	Token         *v11.ReporterToken `protobuf:"bytes,2,opt,name=token,proto3" json:"token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

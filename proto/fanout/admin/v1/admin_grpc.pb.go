@@ -99,10 +99,10 @@ const (
 // AdminService is the API that fanoutctl and the web page use. An agent answers for its group and all groups
 // below it. The service listens on the fabric address and on the local socket.
 type AdminServiceClient interface {
-	// Publish publishes the image that a registry of headquarters has under a ref, and streams the progress:
-	// first the new record, then updates until enough copies exist and, with wait, until every site in scope
-	// shows the image. A member that is not the root, or that lacks the content, forwards the request. The last
-	// message has done set.
+	// Publish publishes the image that a registry of headquarters has under a ref, and streams the progress: first
+	// the new record, then updates until enough copies exist and, with wait, until every site in scope serves the
+	// image. A member that is not the leader, or that lacks the content, forwards the request. The last message has
+	// the field done set.
 	// FAILED_PRECONDITION: the agent is not at headquarters, or publish.repositories excludes the ref.
 	// NOT_FOUND: no registry of headquarters has the ref.
 	Publish(ctx context.Context, in *PublishRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[PublishResponse], error)
@@ -112,7 +112,7 @@ type AdminServiceClient interface {
 	// Where returns the status of one ref at every site. With watch, it sends a new status after each change.
 	// NOT_FOUND: the ref is not in the catalog.
 	Where(ctx context.Context, in *WhereRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WhereResponse], error)
-	// Pending lists the refs that a site does not show as it should. With watch, it sends a new list after each
+	// Pending lists the refs that a site does not serve as it should. With watch, it sends a new list after each
 	// change.
 	// NOT_FOUND: this agent does not know the site.
 	Pending(ctx context.Context, in *PendingRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[PendingResponse], error)
@@ -130,11 +130,12 @@ type AdminServiceClient interface {
 	Budgets(ctx context.Context, in *BudgetsRequest, opts ...grpc.CallOption) (*BudgetsResponse, error)
 	// GroupConfigs returns the settings that headquarters gives to groups.
 	GroupConfigs(ctx context.Context, in *GroupConfigsRequest, opts ...grpc.CallOption) (*GroupConfigsResponse, error)
-	// SetGroupConfigs replaces them, at headquarters.
+	// SetGroupConfigs replaces the settings that headquarters gives to groups. It works only at headquarters.
 	SetGroupConfigs(ctx context.Context, in *SetGroupConfigsRequest, opts ...grpc.CallOption) (*SetGroupConfigsResponse, error)
 	// ApplySettings merges documents into the settings of headquarters. It makes all changes or none.
 	ApplySettings(ctx context.Context, in *ApplySettingsRequest, opts ...grpc.CallOption) (*ApplySettingsResponse, error)
-	// CheckSettings returns the error with which headquarters would refuse one of some changes. It changes nothing.
+	// CheckSettings returns the error with which headquarters would refuse one of the given changes. It changes
+	// nothing.
 	CheckSettings(ctx context.Context, in *CheckSettingsRequest, opts ...grpc.CallOption) (*CheckSettingsResponse, error)
 	// SetBudgets changes the budgets of links, at headquarters.
 	SetBudgets(ctx context.Context, in *SetBudgetsRequest, opts ...grpc.CallOption) (*SetBudgetsResponse, error)
@@ -152,12 +153,12 @@ type AdminServiceClient interface {
 	Members(ctx context.Context, in *MembersRequest, opts ...grpc.CallOption) (*MembersResponse, error)
 	// Version returns the version of the agent.
 	Version(ctx context.Context, in *VersionRequest, opts ...grpc.CallOption) (*VersionResponse, error)
-	// Unpublish deletes a ref: its record becomes a tombstone, and every site removes the tag. Headquarters
-	// only. If the ref is deleted already, nothing changes and the response has already set.
+	// Unpublish deletes a ref: its record becomes a tombstone, and every site removes the tag. It works only at
+	// headquarters. If the ref is deleted already, nothing changes and the response has the field already set.
 	// NOT_FOUND: the ref is not in the catalog.
 	Unpublish(ctx context.Context, in *UnpublishRequest, opts ...grpc.CallOption) (*UnpublishResponse, error)
-	// Purge deletes a ref, and makes every site remove its images for good. It is a call of its own, so that an
-	// older agent refuses it.
+	// Purge deletes a ref, and makes every site remove its images for good. It is a separate call, so that an older
+	// agent refuses it.
 	Purge(ctx context.Context, in *PurgeRequest, opts ...grpc.CallOption) (*PurgeResponse, error)
 	// Undo publishes a deleted ref again.
 	// FAILED_PRECONDITION: the ref is not deleted, or no site has its content any more.
@@ -165,10 +166,10 @@ type AdminServiceClient interface {
 	// Conflicts lists unresolved conflicts: pushes at headquarters that lost to another push of the same
 	// ref.
 	Conflicts(ctx context.Context, in *ConflictsRequest, opts ...grpc.CallOption) (*ConflictsResponse, error)
-	// SettleConflict resolves the conflicts of one ref. It publishes the digest to keep, unless the ref shows
-	// it already, and removes the conflicts from the list.
+	// SettleConflict resolves the conflicts of one ref. It publishes the digest to keep, unless the ref points to it
+	// already, and removes the conflicts from the list.
 	SettleConflict(ctx context.Context, in *SettleConflictRequest, opts ...grpc.CallOption) (*SettleConflictResponse, error)
-	// Deletions lists tags that disappeared from a registry of headquarters but are still shown elsewhere.
+	// Deletions lists tags that disappeared from a registry of headquarters but are still served elsewhere.
 	Deletions(ctx context.Context, in *DeletionsRequest, opts ...grpc.CallOption) (*DeletionsResponse, error)
 	// AllowDeletions approves listed deletions: the records become tombstones, and every site removes the tags.
 	// NOT_FOUND: no deletion of a ref is listed.
@@ -183,11 +184,9 @@ type AdminServiceClient interface {
 	RemoveMember(ctx context.Context, in *RemoveMemberRequest, opts ...grpc.CallOption) (*RemoveMemberResponse, error)
 	// Lead transfers leadership to another member.
 	Lead(ctx context.Context, in *LeadRequest, opts ...grpc.CallOption) (*LeadResponse, error)
-	// ForgetGroup removes a group that is gone for good, and all groups below it, from every group above.
-	// Headquarters only. Rollouts skip the removed groups. If such a group attaches again, it counts as a new
-	// one.
-	// FAILED_PRECONDITION: one of the groups is attached, or has not reported yet. NOT_FOUND: the group is not
-	// known.
+	// ForgetGroup removes a group that is gone for good, and all groups below it, from every group above. It works
+	// only at headquarters. Rollouts skip the removed groups. If such a group attaches again, it counts as a new one.
+	// FAILED_PRECONDITION: one of the groups is attached, or has not reported yet. NOT_FOUND: the group is not known.
 	ForgetGroup(ctx context.Context, in *ForgetGroupRequest, opts ...grpc.CallOption) (*ForgetGroupResponse, error)
 	// SaveCatalog streams a snapshot of the catalog, for RestoreCatalog.
 	SaveCatalog(ctx context.Context, in *SaveCatalogRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[SaveCatalogResponse], error)
@@ -195,18 +194,18 @@ type AdminServiceClient interface {
 	RestoreCatalog(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[RestoreCatalogRequest, RestoreCatalogResponse], error)
 	// AcceptEpoch lets this group follow a catalog that does not continue the one it has.
 	AcceptEpoch(ctx context.Context, in *AcceptEpochRequest, opts ...grpc.CallOption) (*AcceptEpochResponse, error)
-	// FinishRestore reports what the groups know beyond the backup of a restored headquarters, takes that back, and lets
-	// them follow.
+	// FinishRestore reports what the groups have that is newer than the backup of a restored headquarters. It
+	// recovers that data, and lets the groups follow the restored catalog.
 	FinishRestore(ctx context.Context, in *FinishRestoreRequest, opts ...grpc.CallOption) (*FinishRestoreResponse, error)
-	// CheckStandby reports what speaks against making this standby headquarters. It is not forwarded.
-	// FAILED_PRECONDITION: the agent is no standby.
+	// CheckStandby reports what prevents this standby from becoming headquarters. It is not forwarded.
+	// FAILED_PRECONDITION: the agent is not a standby.
 	CheckStandby(ctx context.Context, in *CheckStandbyRequest, opts ...grpc.CallOption) (*CheckStandbyResponse, error)
-	// AcceptClock makes this agent believe the clock of its machine. It is not forwarded.
+	// AcceptClock makes this agent trust the clock of its machine. It is not forwarded.
 	AcceptClock(ctx context.Context, in *AcceptClockRequest, opts ...grpc.CallOption) (*AcceptClockResponse, error)
-	// StartRollout starts a rollout, which promotes refs. With dry_run, it only returns what it would do.
-	// Headquarters only.
-	// INVALID_ARGUMENT: the plan is not valid; the message lists every mistake. FAILED_PRECONDITION: another
-	// rollout is changing a ref, or a ref is not published.
+	// StartRollout starts a rollout, which promotes refs. With dry_run, it only returns what it would do. It works
+	// only at headquarters.
+	// INVALID_ARGUMENT: the plan is not valid; the message lists every mistake. FAILED_PRECONDITION: another rollout
+	// is changing a ref, or a ref is not published.
 	StartRollout(ctx context.Context, in *StartRolloutRequest, opts ...grpc.CallOption) (*StartRolloutResponse, error)
 	// Rollouts streams all stored rollouts, or one of them. With watch, it sends them again after each change.
 	// NOT_FOUND: no such rollout is stored.
@@ -216,63 +215,67 @@ type AdminServiceClient interface {
 	SteerRollout(ctx context.Context, in *SteerRolloutRequest, opts ...grpc.CallOption) (*SteerRolloutResponse, error)
 	// Policies lists the delivery policies.
 	Policies(ctx context.Context, in *PoliciesRequest, opts ...grpc.CallOption) (*PoliciesResponse, error)
-	// SetPolicies replaces all policies or, with upsert, only those with the same names. Headquarters only.
+	// SetPolicies replaces all policies or, with upsert, only those with the same names. It works only at
+	// headquarters.
 	SetPolicies(ctx context.Context, in *SetPoliciesRequest, opts ...grpc.CallOption) (*SetPoliciesResponse, error)
 	// Plans lists the plans that headquarters keeps.
 	Plans(ctx context.Context, in *PlansRequest, opts ...grpc.CallOption) (*PlansResponse, error)
-	// SetPlan stores a plan, or deletes some. Headquarters only.
+	// SetPlan stores a plan, or deletes some. It works only at headquarters.
 	// FAILED_PRECONDITION: a member of headquarters is too old.
 	SetPlan(ctx context.Context, in *SetPlanRequest, opts ...grpc.CallOption) (*SetPlanResponse, error)
 	// Access returns who may do what, as the agent's group knows it.
 	Access(ctx context.Context, in *AccessRequest, opts ...grpc.CallOption) (*AccessResponse, error)
-	// SetAccess replaces the table of who may do what. Headquarters only.
-	// FAILED_PRECONDITION: the caller would lose the right to change it again, or a member of headquarters is
-	// too old.
+	// SetAccess replaces the table of who may do what. It works only at headquarters.
+	// FAILED_PRECONDITION: the caller would lose the right to change it again, or a member of headquarters is too
+	// old.
 	SetAccess(ctx context.Context, in *SetAccessRequest, opts ...grpc.CallOption) (*SetAccessResponse, error)
 	// Calls streams the calls that changed something, or tried to, at the members of the agent's group, oldest
 	// first.
 	Calls(ctx context.Context, in *CallsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[CallsResponse], error)
-	// Revoke refuses the certificates of a site or user that were issued until now, or accepts them again.
-	// Headquarters only.
+	// Revoke refuses the certificates of a site or user that were issued until now, or accepts them again. It works
+	// only at headquarters.
 	// FAILED_PRECONDITION: nothing would change, or the site leads headquarters.
 	Revoke(ctx context.Context, in *RevokeRequest, opts ...grpc.CallOption) (*RevokeResponse, error)
-	// Credentials finds the credentials of a person that a revocation does not end. Only agents call it.
+	// Credentials finds the credentials of a person that stay valid after a revocation. Only agents call it.
 	Credentials(ctx context.Context, in *CredentialsRequest, opts ...grpc.CallOption) (*CredentialsResponse, error)
 	// PullAccounts lists the pull accounts, as this group knows them.
 	PullAccounts(ctx context.Context, in *PullAccountsRequest, opts ...grpc.CallOption) (*PullAccountsResponse, error)
 	// ChangePullAccount creates, changes or revokes a pull account, at headquarters.
 	ChangePullAccount(ctx context.Context, in *ChangePullAccountRequest, opts ...grpc.CallOption) (*ChangePullAccountResponse, error)
-	// TakeOver lets sites in shadow mode change some repositories, instead of a replication rule of Harbor, or takes that
-	// back. Headquarters only.
+	// TakeOver lets sites in shadow mode change the given repositories in place of a Harbor replication rule, or
+	// reverses an earlier takeover. It works only at headquarters.
 	TakeOver(ctx context.Context, in *TakeOverRequest, opts ...grpc.CallOption) (*TakeOverResponse, error)
-	// CreateToken lets a site join a group once. Headquarters only.
-	// FAILED_PRECONDITION: no member of headquarters has an authority, or the site can't be in this group.
+	// CreateToken creates a token with which a site can join a group once. It works only at headquarters,
+	// except for the token of a reporter, which its group stores.
+	// FAILED_PRECONDITION: no member of headquarters has a certificate authority, or the site can't be in this group.
 	CreateToken(ctx context.Context, in *CreateTokenRequest, opts ...grpc.CallOption) (*CreateTokenResponse, error)
-	// Tokens lists the tokens that have not ended. Headquarters only.
+	// Tokens lists the tokens that are still valid. Only headquarters lists join tokens. Each group lists the tokens
+	// of its reporters.
 	Tokens(ctx context.Context, in *TokensRequest, opts ...grpc.CallOption) (*TokensResponse, error)
-	// DeleteToken deletes a token. A certificate that a site got for it stays valid. Headquarters only.
+	// DeleteToken deletes a token. A certificate that a site got for it stays valid. A join token is deleted at
+	// headquarters, and the token of a reporter at its group.
 	// NOT_FOUND: there is no such token.
 	DeleteToken(ctx context.Context, in *DeleteTokenRequest, opts ...grpc.CallOption) (*DeleteTokenResponse, error)
 	// SetFreeze freezes or thaws the agent's group. While a group is frozen, its tags and those of the groups
 	// below it do not change.
 	SetFreeze(ctx context.Context, in *SetFreezeRequest, opts ...grpc.CallOption) (*SetFreezeResponse, error)
-	// View returns a digest of a site's catalog in one round trip. Two sites with equal digests should show the
-	// same images.
+	// View returns a digest of a site's catalog in one round trip. Two sites with equal digests should serve the same
+	// images.
 	// NOT_FOUND: this agent does not know the site.
 	View(ctx context.Context, in *ViewRequest, opts ...grpc.CallOption) (*ViewResponse, error)
-	// Verify compares sites with the catalog: first the digests of their views, then what their registries
-	// really show. Messages of several sites may be interleaved; the last message of each site has done set.
-	// With repair, a site fixes the differences it can, and checks them again.
+	// Verify compares sites with the catalog: first the digests of their views, then what their registries really
+	// serve. Messages of several sites may be interleaved; the last message of each site has done set. With repair, a
+	// site fixes the differences it can, and checks them again.
 	// NOT_FOUND: this agent does not know the site.
 	Verify(ctx context.Context, in *VerifyRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[VerifyResponse], error)
 	// Doctor checks for current and future problems at this agent and at each other member of its group that
 	// can be reached, and suggests a fix for each problem. It sends one message per site.
 	Doctor(ctx context.Context, in *DoctorRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[DoctorResponse], error)
-	// Examine makes the checks of Doctor at a site of this group or of a group below. A site that can't be reached has
+	// Examine runs the checks of Doctor at a site of this group or of a group below. A site that can't be reached has
 	// a single check that says why.
 	// NOT_FOUND: this agent does not know the site.
 	Examine(ctx context.Context, in *ExamineRequest, opts ...grpc.CallOption) (*ExamineResponse, error)
-	// BugReport returns an archive with what a report of a bug needs from a site. It has no secrets.
+	// BugReport returns an archive with the data of a site that a bug report needs. It has no secrets.
 	// NOT_FOUND: this agent does not know the site.
 	// FAILED_PRECONDITION: its agent, or one on the route, can't be reached or is too old.
 	BugReport(ctx context.Context, in *BugReportRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[BugReportResponse], error)
@@ -284,14 +287,16 @@ type AdminServiceClient interface {
 	// UNAVAILABLE: the site can't be reached.
 	RegistryAuthority(ctx context.Context, in *RegistryAuthorityRequest, opts ...grpc.CallOption) (*RegistryAuthorityResponse, error)
 	// Receipts returns what a site has delivered, signed with the key of its certificate, so that no agent on the
-	// route can claim it. FAILED_PRECONDITION: the site has no certificate. UNAVAILABLE: the site can't be reached.
+	// route can forge the answer. FAILED_PRECONDITION: the site has no certificate. UNAVAILABLE: the site can't be
+	// reached.
 	Receipts(ctx context.Context, in *ReceiptsRequest, opts ...grpc.CallOption) (*ReceiptsResponse, error)
-	// Unused returns which of some expired records no site of the agent's group, or below it, has. A site that does
-	// not answer counts as having all.
+	// Unused returns those of the given expired records that no site in or below the agent's group has. A site that
+	// does not answer is assumed to have all of them.
 	Unused(ctx context.Context, in *UnusedRequest, opts ...grpc.CallOption) (*UnusedResponse, error)
 	// ProbeRegistry finds out whether two members of a group use the same registry. Only members call it.
 	ProbeRegistry(ctx context.Context, in *ProbeRegistryRequest, opts ...grpc.CallOption) (*ProbeRegistryResponse, error)
-	// ReportCluster tells the agent's group what runs at one of its clusters. It replaces the cluster's last report.
+	// ReportCluster reports to the agent's group what runs at one of its clusters. It replaces the cluster's last
+	// report.
 	ReportCluster(ctx context.Context, in *ReportClusterRequest, opts ...grpc.CallOption) (*ReportClusterResponse, error)
 	// Running asks a group how some images run at its clusters. Only agents call it.
 	Running(ctx context.Context, in *RunningRequest, opts ...grpc.CallOption) (*RunningResponse, error)
@@ -1113,10 +1118,10 @@ func (c *adminServiceClient) Running(ctx context.Context, in *RunningRequest, op
 // AdminService is the API that fanoutctl and the web page use. An agent answers for its group and all groups
 // below it. The service listens on the fabric address and on the local socket.
 type AdminServiceServer interface {
-	// Publish publishes the image that a registry of headquarters has under a ref, and streams the progress:
-	// first the new record, then updates until enough copies exist and, with wait, until every site in scope
-	// shows the image. A member that is not the root, or that lacks the content, forwards the request. The last
-	// message has done set.
+	// Publish publishes the image that a registry of headquarters has under a ref, and streams the progress: first
+	// the new record, then updates until enough copies exist and, with wait, until every site in scope serves the
+	// image. A member that is not the leader, or that lacks the content, forwards the request. The last message has
+	// the field done set.
 	// FAILED_PRECONDITION: the agent is not at headquarters, or publish.repositories excludes the ref.
 	// NOT_FOUND: no registry of headquarters has the ref.
 	Publish(*PublishRequest, grpc.ServerStreamingServer[PublishResponse]) error
@@ -1126,7 +1131,7 @@ type AdminServiceServer interface {
 	// Where returns the status of one ref at every site. With watch, it sends a new status after each change.
 	// NOT_FOUND: the ref is not in the catalog.
 	Where(*WhereRequest, grpc.ServerStreamingServer[WhereResponse]) error
-	// Pending lists the refs that a site does not show as it should. With watch, it sends a new list after each
+	// Pending lists the refs that a site does not serve as it should. With watch, it sends a new list after each
 	// change.
 	// NOT_FOUND: this agent does not know the site.
 	Pending(*PendingRequest, grpc.ServerStreamingServer[PendingResponse]) error
@@ -1144,11 +1149,12 @@ type AdminServiceServer interface {
 	Budgets(context.Context, *BudgetsRequest) (*BudgetsResponse, error)
 	// GroupConfigs returns the settings that headquarters gives to groups.
 	GroupConfigs(context.Context, *GroupConfigsRequest) (*GroupConfigsResponse, error)
-	// SetGroupConfigs replaces them, at headquarters.
+	// SetGroupConfigs replaces the settings that headquarters gives to groups. It works only at headquarters.
 	SetGroupConfigs(context.Context, *SetGroupConfigsRequest) (*SetGroupConfigsResponse, error)
 	// ApplySettings merges documents into the settings of headquarters. It makes all changes or none.
 	ApplySettings(context.Context, *ApplySettingsRequest) (*ApplySettingsResponse, error)
-	// CheckSettings returns the error with which headquarters would refuse one of some changes. It changes nothing.
+	// CheckSettings returns the error with which headquarters would refuse one of the given changes. It changes
+	// nothing.
 	CheckSettings(context.Context, *CheckSettingsRequest) (*CheckSettingsResponse, error)
 	// SetBudgets changes the budgets of links, at headquarters.
 	SetBudgets(context.Context, *SetBudgetsRequest) (*SetBudgetsResponse, error)
@@ -1166,12 +1172,12 @@ type AdminServiceServer interface {
 	Members(context.Context, *MembersRequest) (*MembersResponse, error)
 	// Version returns the version of the agent.
 	Version(context.Context, *VersionRequest) (*VersionResponse, error)
-	// Unpublish deletes a ref: its record becomes a tombstone, and every site removes the tag. Headquarters
-	// only. If the ref is deleted already, nothing changes and the response has already set.
+	// Unpublish deletes a ref: its record becomes a tombstone, and every site removes the tag. It works only at
+	// headquarters. If the ref is deleted already, nothing changes and the response has the field already set.
 	// NOT_FOUND: the ref is not in the catalog.
 	Unpublish(context.Context, *UnpublishRequest) (*UnpublishResponse, error)
-	// Purge deletes a ref, and makes every site remove its images for good. It is a call of its own, so that an
-	// older agent refuses it.
+	// Purge deletes a ref, and makes every site remove its images for good. It is a separate call, so that an older
+	// agent refuses it.
 	Purge(context.Context, *PurgeRequest) (*PurgeResponse, error)
 	// Undo publishes a deleted ref again.
 	// FAILED_PRECONDITION: the ref is not deleted, or no site has its content any more.
@@ -1179,10 +1185,10 @@ type AdminServiceServer interface {
 	// Conflicts lists unresolved conflicts: pushes at headquarters that lost to another push of the same
 	// ref.
 	Conflicts(context.Context, *ConflictsRequest) (*ConflictsResponse, error)
-	// SettleConflict resolves the conflicts of one ref. It publishes the digest to keep, unless the ref shows
-	// it already, and removes the conflicts from the list.
+	// SettleConflict resolves the conflicts of one ref. It publishes the digest to keep, unless the ref points to it
+	// already, and removes the conflicts from the list.
 	SettleConflict(context.Context, *SettleConflictRequest) (*SettleConflictResponse, error)
-	// Deletions lists tags that disappeared from a registry of headquarters but are still shown elsewhere.
+	// Deletions lists tags that disappeared from a registry of headquarters but are still served elsewhere.
 	Deletions(context.Context, *DeletionsRequest) (*DeletionsResponse, error)
 	// AllowDeletions approves listed deletions: the records become tombstones, and every site removes the tags.
 	// NOT_FOUND: no deletion of a ref is listed.
@@ -1197,11 +1203,9 @@ type AdminServiceServer interface {
 	RemoveMember(context.Context, *RemoveMemberRequest) (*RemoveMemberResponse, error)
 	// Lead transfers leadership to another member.
 	Lead(context.Context, *LeadRequest) (*LeadResponse, error)
-	// ForgetGroup removes a group that is gone for good, and all groups below it, from every group above.
-	// Headquarters only. Rollouts skip the removed groups. If such a group attaches again, it counts as a new
-	// one.
-	// FAILED_PRECONDITION: one of the groups is attached, or has not reported yet. NOT_FOUND: the group is not
-	// known.
+	// ForgetGroup removes a group that is gone for good, and all groups below it, from every group above. It works
+	// only at headquarters. Rollouts skip the removed groups. If such a group attaches again, it counts as a new one.
+	// FAILED_PRECONDITION: one of the groups is attached, or has not reported yet. NOT_FOUND: the group is not known.
 	ForgetGroup(context.Context, *ForgetGroupRequest) (*ForgetGroupResponse, error)
 	// SaveCatalog streams a snapshot of the catalog, for RestoreCatalog.
 	SaveCatalog(*SaveCatalogRequest, grpc.ServerStreamingServer[SaveCatalogResponse]) error
@@ -1209,18 +1213,18 @@ type AdminServiceServer interface {
 	RestoreCatalog(grpc.ClientStreamingServer[RestoreCatalogRequest, RestoreCatalogResponse]) error
 	// AcceptEpoch lets this group follow a catalog that does not continue the one it has.
 	AcceptEpoch(context.Context, *AcceptEpochRequest) (*AcceptEpochResponse, error)
-	// FinishRestore reports what the groups know beyond the backup of a restored headquarters, takes that back, and lets
-	// them follow.
+	// FinishRestore reports what the groups have that is newer than the backup of a restored headquarters. It
+	// recovers that data, and lets the groups follow the restored catalog.
 	FinishRestore(context.Context, *FinishRestoreRequest) (*FinishRestoreResponse, error)
-	// CheckStandby reports what speaks against making this standby headquarters. It is not forwarded.
-	// FAILED_PRECONDITION: the agent is no standby.
+	// CheckStandby reports what prevents this standby from becoming headquarters. It is not forwarded.
+	// FAILED_PRECONDITION: the agent is not a standby.
 	CheckStandby(context.Context, *CheckStandbyRequest) (*CheckStandbyResponse, error)
-	// AcceptClock makes this agent believe the clock of its machine. It is not forwarded.
+	// AcceptClock makes this agent trust the clock of its machine. It is not forwarded.
 	AcceptClock(context.Context, *AcceptClockRequest) (*AcceptClockResponse, error)
-	// StartRollout starts a rollout, which promotes refs. With dry_run, it only returns what it would do.
-	// Headquarters only.
-	// INVALID_ARGUMENT: the plan is not valid; the message lists every mistake. FAILED_PRECONDITION: another
-	// rollout is changing a ref, or a ref is not published.
+	// StartRollout starts a rollout, which promotes refs. With dry_run, it only returns what it would do. It works
+	// only at headquarters.
+	// INVALID_ARGUMENT: the plan is not valid; the message lists every mistake. FAILED_PRECONDITION: another rollout
+	// is changing a ref, or a ref is not published.
 	StartRollout(context.Context, *StartRolloutRequest) (*StartRolloutResponse, error)
 	// Rollouts streams all stored rollouts, or one of them. With watch, it sends them again after each change.
 	// NOT_FOUND: no such rollout is stored.
@@ -1230,63 +1234,67 @@ type AdminServiceServer interface {
 	SteerRollout(context.Context, *SteerRolloutRequest) (*SteerRolloutResponse, error)
 	// Policies lists the delivery policies.
 	Policies(context.Context, *PoliciesRequest) (*PoliciesResponse, error)
-	// SetPolicies replaces all policies or, with upsert, only those with the same names. Headquarters only.
+	// SetPolicies replaces all policies or, with upsert, only those with the same names. It works only at
+	// headquarters.
 	SetPolicies(context.Context, *SetPoliciesRequest) (*SetPoliciesResponse, error)
 	// Plans lists the plans that headquarters keeps.
 	Plans(context.Context, *PlansRequest) (*PlansResponse, error)
-	// SetPlan stores a plan, or deletes some. Headquarters only.
+	// SetPlan stores a plan, or deletes some. It works only at headquarters.
 	// FAILED_PRECONDITION: a member of headquarters is too old.
 	SetPlan(context.Context, *SetPlanRequest) (*SetPlanResponse, error)
 	// Access returns who may do what, as the agent's group knows it.
 	Access(context.Context, *AccessRequest) (*AccessResponse, error)
-	// SetAccess replaces the table of who may do what. Headquarters only.
-	// FAILED_PRECONDITION: the caller would lose the right to change it again, or a member of headquarters is
-	// too old.
+	// SetAccess replaces the table of who may do what. It works only at headquarters.
+	// FAILED_PRECONDITION: the caller would lose the right to change it again, or a member of headquarters is too
+	// old.
 	SetAccess(context.Context, *SetAccessRequest) (*SetAccessResponse, error)
 	// Calls streams the calls that changed something, or tried to, at the members of the agent's group, oldest
 	// first.
 	Calls(*CallsRequest, grpc.ServerStreamingServer[CallsResponse]) error
-	// Revoke refuses the certificates of a site or user that were issued until now, or accepts them again.
-	// Headquarters only.
+	// Revoke refuses the certificates of a site or user that were issued until now, or accepts them again. It works
+	// only at headquarters.
 	// FAILED_PRECONDITION: nothing would change, or the site leads headquarters.
 	Revoke(context.Context, *RevokeRequest) (*RevokeResponse, error)
-	// Credentials finds the credentials of a person that a revocation does not end. Only agents call it.
+	// Credentials finds the credentials of a person that stay valid after a revocation. Only agents call it.
 	Credentials(context.Context, *CredentialsRequest) (*CredentialsResponse, error)
 	// PullAccounts lists the pull accounts, as this group knows them.
 	PullAccounts(context.Context, *PullAccountsRequest) (*PullAccountsResponse, error)
 	// ChangePullAccount creates, changes or revokes a pull account, at headquarters.
 	ChangePullAccount(context.Context, *ChangePullAccountRequest) (*ChangePullAccountResponse, error)
-	// TakeOver lets sites in shadow mode change some repositories, instead of a replication rule of Harbor, or takes that
-	// back. Headquarters only.
+	// TakeOver lets sites in shadow mode change the given repositories in place of a Harbor replication rule, or
+	// reverses an earlier takeover. It works only at headquarters.
 	TakeOver(context.Context, *TakeOverRequest) (*TakeOverResponse, error)
-	// CreateToken lets a site join a group once. Headquarters only.
-	// FAILED_PRECONDITION: no member of headquarters has an authority, or the site can't be in this group.
+	// CreateToken creates a token with which a site can join a group once. It works only at headquarters,
+	// except for the token of a reporter, which its group stores.
+	// FAILED_PRECONDITION: no member of headquarters has a certificate authority, or the site can't be in this group.
 	CreateToken(context.Context, *CreateTokenRequest) (*CreateTokenResponse, error)
-	// Tokens lists the tokens that have not ended. Headquarters only.
+	// Tokens lists the tokens that are still valid. Only headquarters lists join tokens. Each group lists the tokens
+	// of its reporters.
 	Tokens(context.Context, *TokensRequest) (*TokensResponse, error)
-	// DeleteToken deletes a token. A certificate that a site got for it stays valid. Headquarters only.
+	// DeleteToken deletes a token. A certificate that a site got for it stays valid. A join token is deleted at
+	// headquarters, and the token of a reporter at its group.
 	// NOT_FOUND: there is no such token.
 	DeleteToken(context.Context, *DeleteTokenRequest) (*DeleteTokenResponse, error)
 	// SetFreeze freezes or thaws the agent's group. While a group is frozen, its tags and those of the groups
 	// below it do not change.
 	SetFreeze(context.Context, *SetFreezeRequest) (*SetFreezeResponse, error)
-	// View returns a digest of a site's catalog in one round trip. Two sites with equal digests should show the
-	// same images.
+	// View returns a digest of a site's catalog in one round trip. Two sites with equal digests should serve the same
+	// images.
 	// NOT_FOUND: this agent does not know the site.
 	View(context.Context, *ViewRequest) (*ViewResponse, error)
-	// Verify compares sites with the catalog: first the digests of their views, then what their registries
-	// really show. Messages of several sites may be interleaved; the last message of each site has done set.
-	// With repair, a site fixes the differences it can, and checks them again.
+	// Verify compares sites with the catalog: first the digests of their views, then what their registries really
+	// serve. Messages of several sites may be interleaved; the last message of each site has done set. With repair, a
+	// site fixes the differences it can, and checks them again.
 	// NOT_FOUND: this agent does not know the site.
 	Verify(*VerifyRequest, grpc.ServerStreamingServer[VerifyResponse]) error
 	// Doctor checks for current and future problems at this agent and at each other member of its group that
 	// can be reached, and suggests a fix for each problem. It sends one message per site.
 	Doctor(*DoctorRequest, grpc.ServerStreamingServer[DoctorResponse]) error
-	// Examine makes the checks of Doctor at a site of this group or of a group below. A site that can't be reached has
+	// Examine runs the checks of Doctor at a site of this group or of a group below. A site that can't be reached has
 	// a single check that says why.
 	// NOT_FOUND: this agent does not know the site.
 	Examine(context.Context, *ExamineRequest) (*ExamineResponse, error)
-	// BugReport returns an archive with what a report of a bug needs from a site. It has no secrets.
+	// BugReport returns an archive with the data of a site that a bug report needs. It has no secrets.
 	// NOT_FOUND: this agent does not know the site.
 	// FAILED_PRECONDITION: its agent, or one on the route, can't be reached or is too old.
 	BugReport(*BugReportRequest, grpc.ServerStreamingServer[BugReportResponse]) error
@@ -1298,14 +1306,16 @@ type AdminServiceServer interface {
 	// UNAVAILABLE: the site can't be reached.
 	RegistryAuthority(context.Context, *RegistryAuthorityRequest) (*RegistryAuthorityResponse, error)
 	// Receipts returns what a site has delivered, signed with the key of its certificate, so that no agent on the
-	// route can claim it. FAILED_PRECONDITION: the site has no certificate. UNAVAILABLE: the site can't be reached.
+	// route can forge the answer. FAILED_PRECONDITION: the site has no certificate. UNAVAILABLE: the site can't be
+	// reached.
 	Receipts(context.Context, *ReceiptsRequest) (*ReceiptsResponse, error)
-	// Unused returns which of some expired records no site of the agent's group, or below it, has. A site that does
-	// not answer counts as having all.
+	// Unused returns those of the given expired records that no site in or below the agent's group has. A site that
+	// does not answer is assumed to have all of them.
 	Unused(context.Context, *UnusedRequest) (*UnusedResponse, error)
 	// ProbeRegistry finds out whether two members of a group use the same registry. Only members call it.
 	ProbeRegistry(context.Context, *ProbeRegistryRequest) (*ProbeRegistryResponse, error)
-	// ReportCluster tells the agent's group what runs at one of its clusters. It replaces the cluster's last report.
+	// ReportCluster reports to the agent's group what runs at one of its clusters. It replaces the cluster's last
+	// report.
 	ReportCluster(context.Context, *ReportClusterRequest) (*ReportClusterResponse, error)
 	// Running asks a group how some images run at its clusters. Only agents call it.
 	Running(context.Context, *RunningRequest) (*RunningResponse, error)

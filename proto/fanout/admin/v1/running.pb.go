@@ -29,14 +29,14 @@ type ReportClusterRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// cluster is a name that is unique in the group. It has letters, digits, dots, hyphens and underscores.
 	Cluster string `protobuf:"bytes,1,opt,name=cluster,proto3" json:"cluster,omitempty"`
-	// images has at most 2,000 entries. If several have one digest, the worst state counts.
+	// images has at most 2,000 entries. If several entries have the same digest, the worst state is used.
 	Images []*ReportedImage `protobuf:"bytes,2,rep,name=images,proto3" json:"images,omitempty"`
-	// ttl is how long the states count, up to an hour. Absent: three minutes.
+	// ttl is how long the reported states stay valid, up to an hour. The default is three minutes.
 	Ttl *durationpb.Duration `protobuf:"bytes,3,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	// retire says that the cluster will report no more, so the group forgets it. Then images must be empty.
 	Retire bool `protobuf:"varint,4,opt,name=retire,proto3" json:"retire,omitempty"`
-	// workloads has an entry for each image of each workload, and at most 4,000. If it has any, waves go by them, and not by
-	// images.
+	// workloads has an entry for each image of each workload, and at most 4,000 entries. If it is not empty, waves
+	// use it in place of images.
 	Workloads     []*ReportedImage `protobuf:"bytes,5,rep,name=workloads,proto3" json:"workloads,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -107,27 +107,29 @@ func (x *ReportClusterRequest) GetWorkloads() []*ReportedImage {
 	return nil
 }
 
-// ReportedImage says how the workloads with an image run.
+// ReportedImage describes the state of the workloads that use an image.
 type ReportedImage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// name has the form [HOST/]REPOSITORY[:TAG].
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// digest is that of an index or of one of its manifests. It may be empty if the image was not pulled, and is not healthy.
-	// The entry is then about the image that the tag has.
+	// digest is the digest of an index or of one of its manifests. It may be empty if the image was not pulled and
+	// the state is not healthy. The entry then describes the image that the tag points to.
 	Digest string `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
 	// state is healthy, starting or failing.
 	State string `protobuf:"bytes,3,opt,name=state,proto3" json:"state,omitempty"`
 	// ready is the number of pods or containers that are ready.
 	Ready uint32 `protobuf:"varint,4,opt,name=ready,proto3" json:"ready,omitempty"`
-	// total is the number that should be ready. 0: they are not counted.
+	// total is the number that should be ready. If it is 0, they are not counted.
 	Total uint32 `protobuf:"varint,5,opt,name=total,proto3" json:"total,omitempty"`
 	// reason explains a state other than healthy. A long one is shortened.
 	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
-	// workload is a name such as "Deployment shop/web". It is only for ReportClusterRequest.workloads, like the fields below.
+	// workload is a name such as "Deployment shop/web". This field and those below are used only in
+	// ReportClusterRequest.workloads.
 	Workload string `protobuf:"bytes,7,opt,name=workload,proto3" json:"workload,omitempty"`
 	// role says how the workload uses the image.
 	Role v1.WorkloadRole `protobuf:"varint,8,opt,name=role,proto3,enum=fanout.catalog.v1.WorkloadRole" json:"role,omitempty"`
-	// last_loss is when the workload last lost a pod through its own fault. A later time restarts the group's soak.
+	// last_loss is when the workload last lost a pod because of its own failure. A later time restarts the group's
+	// soak.
 	LastLoss *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=last_loss,json=lastLoss,proto3" json:"last_loss,omitempty"`
 	// hook means that the workload is a Job which Helm or Argo CD runs as a step of an installation.
 	Hook bool `protobuf:"varint,10,opt,name=hook,proto3" json:"hook,omitempty"`
@@ -304,13 +306,14 @@ type RunningRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// group is this agent's group, or one below it.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	// subjects are the images; at most 2,000.
+	// subjects lists at most 2,000 images.
 	Subjects []*RunningSubject `protobuf:"bytes,2,rep,name=subjects,proto3" json:"subjects,omitempty"`
 	// nonce is random and has at most 64 bytes. It is signed with the answer.
 	Nonce []byte `protobuf:"bytes,3,opt,name=nonce,proto3" json:"nonce,omitempty"`
-	// known is the checksum of an earlier answer. The group answers when its own differs from that, or after wait.
+	// known is the checksum of an earlier answer. The group answers when its own checksum differs from it, or when
+	// wait has passed.
 	Known uint64 `protobuf:"fixed64,4,opt,name=known,proto3" json:"known,omitempty"`
-	// wait is at most an hour.
+	// wait is how long the group may wait for a change. It is at most an hour.
 	Wait *durationpb.Duration `protobuf:"bytes,5,opt,name=wait,proto3" json:"wait,omitempty"`
 	// details asks for RunningResult.details.
 	Details       bool `protobuf:"varint,6,opt,name=details,proto3" json:"details,omitempty"`
@@ -403,11 +406,13 @@ type RunningSubject struct {
 	RolledBack bool `protobuf:"varint,4,opt,name=rolled_back,json=rolledBack,proto3" json:"rolled_back,omitempty"`
 	// source_tag is the tag from which the image was promoted. A pod that names it can't pull it while that tag is held.
 	SourceTag string `protobuf:"bytes,5,opt,name=source_tag,json=sourceTag,proto3" json:"source_tag,omitempty"`
-	// released_revision is the first revision that gave the group the image. 0: workloads are not told apart.
+	// released_revision is the first revision that gave the group the image. If it is 0, workloads from before and
+	// after the release are not distinguished.
 	ReleasedRevision uint64 `protobuf:"varint,6,opt,name=released_revision,json=releasedRevision,proto3" json:"released_revision,omitempty"`
-	// replaced are the digests whose workloads must move. Empty: all of the repository must.
+	// replaced lists the digests whose workloads must move to the new image. If it is empty, all workloads of the
+	// repository must move.
 	Replaced []string `protobuf:"bytes,7,rep,name=replaced,proto3" json:"replaced,omitempty"`
-	// beside are other images of the repository that are released at the same time.
+	// beside lists the other images of the repository that are released at the same time.
 	Beside        []string `protobuf:"bytes,8,rep,name=beside,proto3" json:"beside,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -499,14 +504,14 @@ func (x *RunningSubject) GetBeside() []string {
 	return nil
 }
 
-// RunningResponse is signed by the group's leader, unless that has no certificate.
+// RunningResponse is signed by the group's leader, unless the leader has no certificate.
 type RunningResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// answer is an encoded RunningAnswer.
 	Answer []byte `protobuf:"bytes,1,opt,name=answer,proto3" json:"answer,omitempty"`
 	// signature covers the nonce and the answer.
 	Signature []byte `protobuf:"bytes,2,opt,name=signature,proto3" json:"signature,omitempty"`
-	// certificates are as in ReceiptsResponse.
+	// certificates have the same meaning as in ReceiptsResponse.
 	Certificates  [][]byte `protobuf:"bytes,3,rep,name=certificates,proto3" json:"certificates,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -570,7 +575,7 @@ type RunningAnswer struct {
 	Results []*RunningResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
 	// checksum changes when a state changes.
 	Checksum uint64 `protobuf:"fixed64,2,opt,name=checksum,proto3" json:"checksum,omitempty"`
-	// silent are the clusters whose reports have expired, and had the repository of a subject.
+	// silent lists the clusters whose last report contained the repository of a subject and has expired.
 	Silent        []string `protobuf:"bytes,3,rep,name=silent,proto3" json:"silent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -630,11 +635,12 @@ func (x *RunningAnswer) GetSilent() []string {
 // RunningResult says how one image runs.
 type RunningResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// subject is that of the request.
+	// subject is the subject from the request.
 	Subject *RunningSubject `protobuf:"bytes,1,opt,name=subject,proto3" json:"subject,omitempty"`
-	// running sums up all clusters. Absent: none runs the image, or is expected to.
+	// running is the summary of all clusters. It is absent if no cluster runs the image or is expected to run it.
 	Running *v1.Running `protobuf:"bytes,2,opt,name=running,proto3" json:"running,omitempty"`
-	// details has the image and the others of its repository at each cluster, the worst first. The list may be shortened.
+	// details describes this image and the other images of its repository at each cluster, the worst first. The list
+	// may be shortened.
 	Details       []*v1.Running `protobuf:"bytes,3,rep,name=details,proto3" json:"details,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -23,15 +23,15 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Access defines who may do what. Headquarters decides it, and every group below stores a copy, so that it
-// applies while headquarters is away.
+// Access defines who may do what. Headquarters decides it, and every group below stores a copy, so that it applies
+// while headquarters is unreachable.
 type Access struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// version is raised by one with each change.
 	Version uint64 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
 	// bindings give roles to people.
 	Bindings []*AccessBinding `protobuf:"bytes,2,rep,name=bindings,proto3" json:"bindings,omitempty"`
-	// grants limit which repositories groups may have. Empty: every group may have everything.
+	// grants limit which repositories groups may have. If there are none, every group may have everything.
 	Grants []*Grant `protobuf:"bytes,3,rep,name=grants,proto3" json:"grants,omitempty"`
 	// allow_self_approval lets the person who started a rollout approve it.
 	AllowSelfApproval bool `protobuf:"varint,4,opt,name=allow_self_approval,json=allowSelfApproval,proto3" json:"allow_self_approval,omitempty"`
@@ -41,18 +41,18 @@ type Access struct {
 	ChangedBy string `protobuf:"bytes,6,opt,name=changed_by,json=changedBy,proto3" json:"changed_by,omitempty"`
 	// changed_at is when this version was made, by the clock of the state machine.
 	ChangedAt *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=changed_at,json=changedAt,proto3" json:"changed_at,omitempty"`
-	// decided means that the bindings and grants were set, if only to none. Revocations and the authority may come
-	// before.
+	// decided means that the bindings and grants were set, even if they were set to empty lists. The table may have
+	// revocations and an authority before that.
 	Decided bool `protobuf:"varint,8,opt,name=decided,proto3" json:"decided,omitempty"`
 	// signature is the signature of headquarters, as in Record.
 	Signature *Signature `protobuf:"bytes,20,opt,name=signature,proto3" json:"signature,omitempty"`
-	// revocations refuse certificates. SetRevocation changes them.
+	// revocations list the certificates that are refused. SetRevocation changes them.
 	Revocations []*Revocation `protobuf:"bytes,30,rep,name=revocations,proto3" json:"revocations,omitempty"`
-	// authority issues the certificates of sites. Absent: headquarters has none. SetAuthority changes it.
+	// authority issues the certificates of sites. It is absent if headquarters has none. SetAuthority changes it.
 	Authority *Authority `protobuf:"bytes,31,opt,name=authority,proto3" json:"authority,omitempty"`
-	// people are those who have several names, or a name like that of somebody else. Only headquarters has them, since
-	// only headquarters approves rollouts. The state machine doesn't use them, and members that don't know this field
-	// keep it.
+	// people lists the persons who have several names, or whose name resembles that of somebody else. Only
+	// headquarters has them, since only headquarters approves rollouts. The state machine doesn't use them, and
+	// members that don't know this field keep it.
 	People []*Person `protobuf:"bytes,40,rep,name=people,proto3" json:"people,omitempty"`
 	// budgets limit the rates of links. The first one that selects a group applies. SetBudgets changes them. They are
 	// not signed, and members that don't know this field keep it.
@@ -62,14 +62,16 @@ type Access struct {
 	GroupConfigs []byte `protobuf:"bytes,60,opt,name=group_configs,json=groupConfigs,proto3" json:"group_configs,omitempty"`
 	// pull is an encoded PullAccess, so that all versions pass on the bytes that were signed. SetPullAccess changes it.
 	Pull []byte `protobuf:"bytes,70,opt,name=pull,proto3" json:"pull,omitempty"`
-	// pull_hashes are the bcrypt hashes of the secrets in pull. A group gets only those of the accounts that can be valid
-	// there or below. So they are not signed themselves, and count only if pull has their checksums.
+	// pull_hashes are the bcrypt hashes of the secrets in pull. A group gets only those of the accounts that can be
+	// valid there or below. The hashes are therefore not signed themselves, and are valid only if pull has their
+	// checksums.
 	PullHashes [][]byte `protobuf:"bytes,71,rep,name=pull_hashes,json=pullHashes,proto3" json:"pull_hashes,omitempty"`
-	// origins say how new the settings are. Empty: headquarters was never restored, so all are as new as the table. They
-	// are not signed, and members that don't know this field keep it.
+	// origins say how new each setting is. The list is empty if headquarters was never restored, and all settings are
+	// then as new as the table. The origins are not signed, and members that don't know this field keep it.
 	Origins []*SettingOrigin `protobuf:"bytes,170,rep,name=origins,proto3" json:"origins,omitempty"`
-	// merged names the kinds of settings that were newer than the backup. Headquarters has taken them back. A group below
-	// keeps them in place of its parent's. It is not sent to children.
+	// merged names the kinds of settings that were newer than the backup from which headquarters was restored. At
+	// headquarters, these settings were recovered from the groups. A group below headquarters keeps its own settings
+	// of these kinds in place of its parent's. The field is not sent to children.
 	Merged        []string `protobuf:"bytes,171,rep,name=merged,proto3" json:"merged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -236,7 +238,8 @@ type SettingOrigin struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// kind is the kind of the setting.
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
-	// name is that of the setting. Empty: all settings of the kind that have no later origin.
+	// name is the name of the setting. If it is empty, the origin applies to all settings of the kind that have no
+	// later origin.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// epoch is the epoch of that table.
 	Epoch string `protobuf:"bytes,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
@@ -309,7 +312,7 @@ type RestoreAccess struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// access has the settings. Its people, budgets and authority are ignored.
 	Access *Access `protobuf:"bytes,1,opt,name=access,proto3" json:"access,omitempty"`
-	// expect is the version on which they are based; 0: none.
+	// expect is the version of the table on which the settings are based. It is 0 if there was no table.
 	Expect        uint64 `protobuf:"varint,2,opt,name=expect,proto3" json:"expect,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -359,10 +362,10 @@ func (x *RestoreAccess) GetExpect() uint64 {
 	return 0
 }
 
-// Person is somebody who may not approve under one name what they started under another.
+// Person lists the names of one person, so that they cannot approve under one name what they started under another.
 type Person struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// names of the person, as bindings write them.
+	// names are the names of the person, in the form that bindings use.
 	Names         []string `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -480,7 +483,8 @@ type Authority struct {
 	Key []byte `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// trusted are the SHA-256 checksums of the certificates that sites trust, sorted.
 	Trusted [][]byte `protobuf:"bytes,2,rep,name=trusted,proto3" json:"trusted,omitempty"`
-	// changed_at is when its files were changed. Of two members of headquarters, the newer files count.
+	// changed_at is when the authority's files were changed. If two members of headquarters have different files, the
+	// newer ones apply.
 	ChangedAt     *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=changed_at,json=changedAt,proto3" json:"changed_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -546,12 +550,12 @@ type JoinToken struct {
 	Group string `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
 	// site is the name of the site.
 	Site string `protobuf:"bytes,3,opt,name=site,proto3" json:"site,omitempty"`
-	// ends_at is when the token ends.
+	// ends_at is when the token expires.
 	EndsAt *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=ends_at,json=endsAt,proto3" json:"ends_at,omitempty"`
 	// created_by is the user who made the token.
 	CreatedBy string `protobuf:"bytes,5,opt,name=created_by,json=createdBy,proto3" json:"created_by,omitempty"`
-	// used_by is the SHA-256 checksum of the public key (SubjectPublicKeyInfo) of the site that used the token.
-	// That site may use it again. Empty: not used yet.
+	// used_by is the SHA-256 checksum of the public key (SubjectPublicKeyInfo) of the site that used the token. That
+	// site may use it again. It is empty if the token was not used yet.
 	UsedBy []byte `protobuf:"bytes,6,opt,name=used_by,json=usedBy,proto3" json:"used_by,omitempty"`
 	// created_at is when the token was made. Tokens of older versions lack this and the following fields.
 	CreatedAt *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
@@ -697,7 +701,7 @@ func (x *JoinToken) GetStandby() bool {
 // AddToken adds a token. It requires feature level 2.
 type AddToken struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// token to add. The state machine sets created_by.
+	// token is the token to add. The state machine sets its created_by.
 	Token         *JoinToken `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -786,8 +790,8 @@ func (x *DeleteToken) GetKey() []byte {
 	return nil
 }
 
-// UseToken marks a token as used. It is refused if the token has ended, belongs to another site, or was used
-// with another key. It requires feature level 2.
+// UseToken marks a token as used. It is refused if the token has expired, belongs to another site, or was used with
+// another key. It requires feature level 2.
 type UseToken struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// key is the public key of the token.
@@ -860,13 +864,14 @@ func (x *UseToken) GetUsedBy() []byte {
 	return nil
 }
 
-// SetRevocation revokes the certificates of a site or user, or makes them valid again. Headquarters only. It
-// requires feature level 2.
+// SetRevocation revokes the certificates of a site or user, or makes them valid again. It is used only at
+// headquarters, and requires feature level 2.
 type SetRevocation struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// revocation to add. The state machine sets at and by, unless at is set, as when a saved catalog is restored.
+	// revocation is the revocation to add. The state machine sets at and by, unless at is set, as when a saved
+	// catalog is restored.
 	Revocation *Revocation `protobuf:"bytes,1,opt,name=revocation,proto3" json:"revocation,omitempty"`
-	// undo removes the revocation with this id.
+	// undo means that the revocation with the same id is removed instead.
 	Undo          bool `protobuf:"varint,2,opt,name=undo,proto3" json:"undo,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -916,10 +921,11 @@ func (x *SetRevocation) GetUndo() bool {
 	return false
 }
 
-// SetAuthority stores which authority issues certificates. Headquarters only. It requires feature level 2.
+// SetAuthority stores which authority issues certificates. It is used only at headquarters, and requires feature
+// level 2.
 type SetAuthority struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// authority replaces the one before if its files are newer.
+	// authority replaces the stored authority if its files are newer.
 	Authority     *Authority `protobuf:"bytes,1,opt,name=authority,proto3" json:"authority,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -972,9 +978,9 @@ type AccessBinding struct {
 	Users []string `protobuf:"bytes,2,rep,name=users,proto3" json:"users,omitempty"`
 	// teams are the groups that the OIDC provider reports for a person.
 	Teams []string `protobuf:"bytes,3,rep,name=teams,proto3" json:"teams,omitempty"`
-	// groups are patterns of group paths. Empty: all groups.
+	// groups are patterns of group paths. If there are none, the role applies to all groups.
 	Groups []string `protobuf:"bytes,4,rep,name=groups,proto3" json:"groups,omitempty"`
-	// repositories are patterns of repositories. Empty: all repositories.
+	// repositories are patterns of repositories. If there are none, the role applies to all repositories.
 	Repositories  []string `protobuf:"bytes,5,rep,name=repositories,proto3" json:"repositories,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1104,10 +1110,11 @@ func (x *Grant) GetRepositories() []string {
 // SetAccess replaces the access table. It requires feature level 2.
 type SetAccess struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// access is the new table. At headquarters the state machine sets its version, epoch, changed_by and
-	// changed_at; below headquarters it is as the parent reported it. Absent: everything is allowed.
+	// access is the new table. At headquarters the state machine sets its version, epoch, changed_by and changed_at;
+	// below headquarters it is as the parent reported it. If it is absent, everything is allowed.
 	Access *Access `protobuf:"bytes,1,opt,name=access,proto3" json:"access,omitempty"`
-	// expect is the version on which the new table is based. It is used at headquarters only; 0: none.
+	// expect is the version on which the new table is based. It is used at headquarters only. It is 0 if there was no
+	// table.
 	Expect        uint64 `protobuf:"varint,2,opt,name=expect,proto3" json:"expect,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -31,7 +31,7 @@ type Budget struct {
 	Groups []string `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"`
 	// match_labels are labels that a group must have.
 	MatchLabels map[string]string `protobuf:"bytes,3,rep,name=match_labels,json=matchLabels,proto3" json:"match_labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// timezone is the IANA name of the zone of the periods. Empty: UTC.
+	// timezone is the IANA name of the zone of the periods. If it is empty, the zone is UTC.
 	Timezone string `protobuf:"bytes,4,opt,name=timezone,proto3" json:"timezone,omitempty"`
 	// link is the schedule of the link from the parent to the group. The first period that covers a time applies.
 	// Outside of all periods there is no limit.
@@ -128,11 +128,12 @@ type RatePeriod struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// days has a bit for each day on which the period begins. Bit 0 is Sunday.
 	Days uint32 `protobuf:"varint,1,opt,name=days,proto3" json:"days,omitempty"`
-	// from is the minute of the day at which it begins, from 0 to 1439.
+	// from is the minute of the day at which the period begins, from 0 to 1439.
 	From uint32 `protobuf:"varint,2,opt,name=from,proto3" json:"from,omitempty"`
-	// to is the minute at which it ends, up to 1440. If that is not after from, it is on the next day.
+	// to is the minute of the day at which the period ends, up to 1440. If it is not greater than from, the period
+	// ends on the next day.
 	To uint32 `protobuf:"varint,3,opt,name=to,proto3" json:"to,omitempty"`
-	// rate is in bits per second. 0: no content passes. Negative: there is no limit.
+	// rate is the limit in bits per second. If it is 0, no content is sent. If it is negative, there is no limit.
 	Rate          int64 `protobuf:"varint,4,opt,name=rate,proto3" json:"rate,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -199,7 +200,7 @@ func (x *RatePeriod) GetRate() int64 {
 // RateOverride replaces the schedule of one group's link for some time.
 type RateOverride struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// rate is as in RatePeriod.
+	// rate has the same meaning as in RatePeriod.
 	Rate int64 `protobuf:"varint,1,opt,name=rate,proto3" json:"rate,omitempty"`
 	// until is when the schedule applies again.
 	Until *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=until,proto3" json:"until,omitempty"`
@@ -318,7 +319,7 @@ func (x *SetBudgets) GetBudgets() []*Budget {
 // SetRateOverride sets the override of the group.
 type SetRateOverride struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// override replaces the current one. Absent: that ends.
+	// override replaces the current override. If it is absent, the current override ends.
 	Override      *RateOverride `protobuf:"bytes,1,opt,name=override,proto3" json:"override,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

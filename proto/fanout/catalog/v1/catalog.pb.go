@@ -27,7 +27,8 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Obstacle is what keeps a rollout from changing a group, if a decision depends on it.
+// Obstacle is a blocker that prevents a rollout from changing a group. It has values only for the blockers on which
+// a decision depends.
 type Obstacle int32
 
 const (
@@ -41,7 +42,8 @@ const (
 	Obstacle_OBSTACLE_FREEZE Obstacle = 3
 	// OBSTACLE_SHADOW means that all sites of the group are in shadow mode.
 	Obstacle_OBSTACLE_SHADOW Obstacle = 4
-	// OBSTACLE_SILENCE means that a group has the release, but none of its sites answers. Feature level 10.
+	// OBSTACLE_SILENCE means that a group has the release, but none of its sites answers. It requires feature level
+	// 10.
 	Obstacle_OBSTACLE_SILENCE Obstacle = 5
 )
 
@@ -210,7 +212,7 @@ const (
 	RolloutStep_KIND_UNSPECIFIED RolloutStep_Kind = 0
 	// KIND_STARTED is the first step.
 	RolloutStep_KIND_STARTED RolloutStep_Kind = 1
-	// KIND_STARTED_DESPITE_ROLLBACK gives the reason why images that were rolled back ship again.
+	// KIND_STARTED_DESPITE_ROLLBACK gives the reason why images that were rolled back are released again.
 	RolloutStep_KIND_STARTED_DESPITE_ROLLBACK RolloutStep_Kind = 2
 	// KIND_SUPERSEDED means that another rollout took over some or all refs.
 	RolloutStep_KIND_SUPERSEDED RolloutStep_Kind = 3
@@ -327,7 +329,8 @@ func (RolloutStep_Kind) EnumDescriptor() ([]byte, []int) {
 	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{79, 0}
 }
 
-// Phase is the state of a headquarters. Only in PHASE_UNSPECIFIED does it publish, and serve its groups.
+// Phase is the state of a headquarters during and after a restore. Headquarters publishes and serves its groups
+// only in PHASE_UNSPECIFIED.
 type Recovery_Phase int32
 
 const (
@@ -480,34 +483,36 @@ type Record struct {
 	// published_by is the user, or "webhook" or "sweep". It is "webhook (NAME)" if the registry reported who
 	// pushed.
 	PublishedBy string `protobuf:"bytes,7,opt,name=published_by,json=publishedBy,proto3" json:"published_by,omitempty"`
-	// origin is the site whose registry had the target when the change was proposed or, for a tombstone, no
-	// longer had the tag. Empty: there was no such registry, and a person requested the change.
+	// origin is the site whose registry had the target when the change was proposed or, for a tombstone, no longer
+	// had the tag. It is empty if there was no such registry, and a person requested the change.
 	Origin string `protobuf:"bytes,8,opt,name=origin,proto3" json:"origin,omitempty"`
-	// pushed_at is when the target was pushed to the registry of the origin. Absent: not known.
+	// pushed_at is when the target was pushed to the registry of the origin. It is absent if the time is not known.
 	PushedAt *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=pushed_at,json=pushedAt,proto3" json:"pushed_at,omitempty"`
 	// deleted marks a tombstone.
 	Deleted bool `protobuf:"varint,10,opt,name=deleted,proto3" json:"deleted,omitempty"`
-	// history has the digests of earlier targets, newest first; at most ten.
+	// history has the digests of at most ten earlier targets, newest first.
 	History []string `protobuf:"bytes,11,rep,name=history,proto3" json:"history,omitempty"`
 	// sum is the rolling hash of the catalog after this change, see Position.sum.
 	Sum []byte `protobuf:"bytes,12,opt,name=sum,proto3" json:"sum,omitempty"`
 	// traceparent is the trace of the publish, as defined in W3C Trace Context. It may be empty.
 	Traceparent string `protobuf:"bytes,13,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
-	// releases give some groups a different target, oldest first. If there are any, deleted applies only to the
+	// releases give some groups a different target, oldest first. They are also called layers (not those of an
+	// image), and the record's own target is called the base. If there are any releases, deleted applies only to the
 	// groups that no release names.
 	Releases []*Release `protobuf:"bytes,14,rep,name=releases,proto3" json:"releases,omitempty"`
-	// max_freeze limits how long a freeze can keep a group from changing this tag. Absent: no limit.
+	// max_freeze limits how long a freeze can keep a group from changing this tag. If it is absent, there is no
+	// limit.
 	MaxFreeze *durationpb.Duration `protobuf:"bytes,15,opt,name=max_freeze,json=maxFreeze,proto3" json:"max_freeze,omitempty"`
 	// removal_traceparent is the trace of the change that made this record a tombstone, in the form of
 	// traceparent. It may be empty. It is not part of any sum, because an agent that does not know this field
 	// stores the record without it.
 	RemovalTraceparent string `protobuf:"bytes,16,opt,name=removal_traceparent,json=removalTraceparent,proto3" json:"removal_traceparent,omitempty"`
 	// signature is the signature of headquarters. It is added when headquarters sends the record, so that
-	// headquarters itself stores none. It is not part of any sum. Absent: the record is not signed.
+	// headquarters itself stores none. It is not part of any sum. It is absent if the record is not signed.
 	Signature *Signature `protobuf:"bytes,20,opt,name=signature,proto3" json:"signature,omitempty"`
-	// lifecycle is set from feature level 5 on. It is not part of any sum, and has a signature of its own. An
-	// older agent keeps it as unknown data, and may send the record on without it. It must remain the field with
-	// the highest number, so that both write the same bytes.
+	// lifecycle is set from feature level 5 on. It is not part of any sum, and has a signature of its own. An older
+	// agent keeps it as unknown data, and may send the record on without it. It must remain the field with the
+	// highest number, so that older and newer agents write the same bytes.
 	Lifecycle     *Lifecycle `protobuf:"bytes,21,opt,name=lifecycle,proto3" json:"lifecycle,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -669,41 +674,43 @@ func (x *Record) GetLifecycle() *Lifecycle {
 	return nil
 }
 
-// Lifecycle says how long the image of a record stays.
+// Lifecycle has the data that decides how long sites keep the image of a record.
 type Lifecycle struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// ordered_at gives the target its place among the releases of its repository. It is the time of the push if
-	// the registry tells it, else the date of the image if that is plausible, else a time that it shares with its
-	// neighbours. Of equal times, the higher version is newer. Absent: pushed_at counts, or else published_at.
+	// ordered_at is the time by which the target is sorted among the releases of its repository. It is the time of
+	// the push if the registry reports it, or else the date of the image if that is plausible. Otherwise it is a time
+	// that the target shares with its neighbours in that order. If two times are equal, the higher version counts as
+	// newer. If the field is absent, pushed_at is used, or else published_at.
 	OrderedAt *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=ordered_at,json=orderedAt,proto3" json:"ordered_at,omitempty"`
 	// expired_at is when the last registry of headquarters was found without the tag. Sites that have the image
 	// keep it, and no other site gets it. In a tombstone it means that no site has the image any more.
 	ExpiredAt *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=expired_at,json=expiredAt,proto3" json:"expired_at,omitempty"`
-	// purged are the digests of images that every site must remove from the repository, sorted. Only a tombstone
-	// has them. Each is also listed by a tombstone under the ref of its pin, which a push to the tag does not
-	// replace.
+	// purged are the digests of images that every site must remove from the repository, sorted. Only a tombstone has
+	// them. Each digest is also listed in a second tombstone, under the ref of the image's pin. A push to the tag
+	// does not replace that tombstone.
 	Purged []string `protobuf:"bytes,3,rep,name=purged,proto3" json:"purged,omitempty"`
-	// pinned_until is when a pin ends. Absent: the record is no pin, or the pin does not end.
+	// pinned_until is when a pin ends. It is absent if the record is not a pin, or if the pin does not end.
 	PinnedUntil *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=pinned_until,json=pinnedUntil,proto3" json:"pinned_until,omitempty"`
 	// indexes list the children of the record's targets that are indexes, so that the signatures of a child can
 	// follow its index. The children of an index without an entry are not known.
 	Indexes []*Index `protobuf:"bytes,10,rep,name=indexes,proto3" json:"indexes,omitempty"`
-	// urgent_until is the time until which the content of the record goes before all other content. Absent: it is not
-	// urgent.
+	// urgent_until is the time until which the content of the record is sent before all other content. It is absent
+	// if the record is not urgent.
 	UrgentUntil *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=urgent_until,json=urgentUntil,proto3" json:"urgent_until,omitempty"`
-	// promoted_at is when the last rollout of the tag started. It is set from feature level 9 on, and survives all later
-	// changes of the record. It is not signed, since older agents could not verify the lifecycle then. It only decides
-	// which published tags a group keeps beyond the newest ones.
+	// promoted_at is when the last rollout of the tag started. It is set from feature level 9 on, and survives all
+	// later changes of the record. It is not signed, because older agents would then fail to verify the lifecycle. It
+	// only decides which published tags a group keeps beyond the newest ones.
 	PromotedAt *timestamppb.Timestamp `protobuf:"bytes,21,opt,name=promoted_at,json=promotedAt,proto3" json:"promoted_at,omitempty"`
-	// promoted_for_all_at is promoted_at of the last rollout that has become the base. It applies to the groups that no
-	// release names. Otherwise it is like promoted_at.
+	// promoted_for_all_at is the promoted_at of the last rollout whose image has become the base of the record. It
+	// applies to the groups that no release names. In all other respects it is like promoted_at.
 	PromotedForAllAt *timestamppb.Timestamp `protobuf:"bytes,22,opt,name=promoted_for_all_at,json=promotedForAllAt,proto3" json:"promoted_for_all_at,omitempty"`
-	// decisions date the images of the record that were chosen before the last restore of headquarters. An image without
-	// an entry is as new as the record. They are not signed, like promoted_at. They only decide whether a site keeps a
-	// tag that it has, or moves it to a signed image. Feature level 10.
+	// decisions record when the images of the record were chosen, for those that were chosen before the last restore
+	// of headquarters. An image without an entry is as new as the record. Like promoted_at, the decisions are not
+	// signed. They only determine whether a site keeps a tag as it is, or moves it to a signed image. It requires
+	// feature level 10.
 	Decisions []*Decision `protobuf:"bytes,30,rep,name=decisions,proto3" json:"decisions,omitempty"`
-	// withdrawn are the last images of the record that were rolled back after a restore of headquarters. Otherwise they
-	// are like decisions.
+	// withdrawn are the last images of the record that were rolled back after a restore of headquarters. In all other
+	// respects they are like decisions.
 	Withdrawn     []*Decision `protobuf:"bytes,31,rep,name=withdrawn,proto3" json:"withdrawn,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -812,7 +819,7 @@ func (x *Lifecycle) GetWithdrawn() []*Decision {
 // Index lists the manifests under an index. Each digest is cut to its first 16 hexadecimal digits.
 type Index struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// digest is that of the index.
+	// digest is the digest of the index.
 	Digest string `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
 	// children are the digests of the manifests under it, at any depth.
 	Children      []string `protobuf:"bytes,2,rep,name=children,proto3" json:"children,omitempty"`
@@ -867,7 +874,7 @@ func (x *Index) GetChildren() []string {
 // Position describes how far a group has followed the catalog of headquarters.
 type Position struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// epoch is the epoch of the catalog; empty if nothing was received yet.
+	// epoch is the epoch of the catalog. It is empty if nothing was received yet.
 	Epoch string `protobuf:"bytes,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// revision is the revision up to which every change in the scope was received.
 	Revision uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -942,7 +949,7 @@ type Ancestor struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// position is the last position in the earlier epoch. Its scope is empty.
 	Position *Position `protobuf:"bytes,1,opt,name=position,proto3" json:"position,omitempty"`
-	// whole means that the next epoch began with all records of this one. Feature level 5.
+	// whole means that the next epoch began with all records of this one. It requires feature level 5.
 	Whole bool `protobuf:"varint,2,opt,name=whole,proto3" json:"whole,omitempty"`
 	// adopted means that the records came from a group below headquarters, so their releases lack the other groups.
 	Adopted       bool `protobuf:"varint,3,opt,name=adopted,proto3" json:"adopted,omitempty"`
@@ -1008,11 +1015,12 @@ type Subscription struct {
 	Repositories []string `protobuf:"bytes,1,rep,name=repositories,proto3" json:"repositories,omitempty"`
 	// exclude are doublestar patterns. A repository must match none of them.
 	Exclude []string `protobuf:"bytes,2,rep,name=exclude,proto3" json:"exclude,omitempty"`
-	// keep is the number of newest tags that the group's own registries keep of each repository; 0: all. It is
-	// not part of the demand, because groups below may need more tags.
+	// keep is the number of newest tags that the group's own registries keep of each repository. If it is 0, they
+	// keep all tags. It is not part of the demand (the Scope that the group requests from its parent), because groups
+	// below may need more tags.
 	Keep uint32 `protobuf:"varint,3,opt,name=keep,proto3" json:"keep,omitempty"`
-	// tags selects the tags that the group's own registries show. Absent: all. It is not part of the demand
-	// either.
+	// tags selects the tags that the group's own registries serve. If it is absent, they serve all tags. Like keep,
+	// it is not part of the demand.
 	Tags          *TagFilter `protobuf:"bytes,4,opt,name=tags,proto3" json:"tags,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1079,9 +1087,9 @@ func (x *Subscription) GetTags() *TagFilter {
 // TagFilter selects tags by patterns and version ranges.
 type TagFilter struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// include: a tag must match one of these. Empty: all tags do.
+	// include lists the patterns and ranges of which a tag must match one. If it is empty, all tags match.
 	Include []string `protobuf:"bytes,1,rep,name=include,proto3" json:"include,omitempty"`
-	// exclude: a tag must match none of these, in any repository.
+	// exclude lists the patterns and ranges that a tag must not match. It applies in every repository.
 	Exclude []string `protobuf:"bytes,2,rep,name=exclude,proto3" json:"exclude,omitempty"`
 	// rules replace include in the repositories that they name. A tag must be selected by one of them.
 	Rules         []*TagRule `protobuf:"bytes,3,rep,name=rules,proto3" json:"rules,omitempty"`
@@ -1145,9 +1153,9 @@ type TagRule struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// repositories are doublestar patterns.
 	Repositories []string `protobuf:"bytes,1,rep,name=repositories,proto3" json:"repositories,omitempty"`
-	// include: a tag must match one of these. Empty: all tags do.
+	// include lists the patterns and ranges of which a tag must match one. If it is empty, all tags match.
 	Include []string `protobuf:"bytes,2,rep,name=include,proto3" json:"include,omitempty"`
-	// exclude: a tag must match none of these.
+	// exclude lists the patterns and ranges that a tag must not match.
 	Exclude       []string `protobuf:"bytes,3,rep,name=exclude,proto3" json:"exclude,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1204,11 +1212,11 @@ func (x *TagRule) GetExclude() []string {
 	return nil
 }
 
-// KeepRule says that a group uses the rule of feature level 5 for what its own registries show: keep counts the
-// images of the selected tags, and signatures follow their images.
+// KeepRule means that a group uses the rule of feature level 5 to decide what its own registries serve. Under that
+// rule, Subscription.keep counts the images of the selected tags, and signatures follow their images.
 type KeepRule struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// tags selects the tags. Absent: all.
+	// tags selects the tags. If it is absent, all tags are selected.
 	Tags *TagFilter `protobuf:"bytes,1,opt,name=tags,proto3" json:"tags,omitempty"`
 	// live means that the group also fetches its live and pinned images, with their tags, however old they are. It is set
 	// from feature level 9 on.
@@ -1261,17 +1269,17 @@ func (x *KeepRule) GetLive() bool {
 	return false
 }
 
-// Partial describes a catalog that has only the records from which a group can tell what its own registries show.
-// Only a group without groups below it has one. Feature level 5.
+// Partial describes a partial catalog, which has only the records that a group needs to decide what its own
+// registries serve. Only a group without groups below it has such a catalog. It requires feature level 5.
 type Partial struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// group is the path of the group.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	// keep is as in Subscription.
+	// keep has the same meaning as in Subscription.
 	Keep uint32 `protobuf:"varint,2,opt,name=keep,proto3" json:"keep,omitempty"`
-	// tags is as in Subscription.
+	// tags has the same meaning as in Subscription.
 	Tags *TagFilter `protobuf:"bytes,3,opt,name=tags,proto3" json:"tags,omitempty"`
-	// live is as in KeepRule. An older parent ignores it.
+	// live has the same meaning as in KeepRule. An older parent ignores it.
 	Live          bool `protobuf:"varint,4,opt,name=live,proto3" json:"live,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1338,13 +1346,13 @@ func (x *Partial) GetLive() bool {
 // Holding describes the records that a group has received completely.
 type Holding struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// revision is the revision up to which it has them.
+	// revision is the revision up to which the group has received the records.
 	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
-	// sum is the sum at that revision.
+	// sum is the rolling hash of the catalog at that revision: see Position.sum.
 	Sum []byte `protobuf:"bytes,2,opt,name=sum,proto3" json:"sum,omitempty"`
-	// demand selects their repositories. Absent: the group has no such records.
+	// demand selects the repositories of the records. It is absent if the group has no such records.
 	Demand *Scope `protobuf:"bytes,3,opt,name=demand,proto3" json:"demand,omitempty"`
-	// partial selects among the records of each repository. Absent: the group has all of them.
+	// partial selects among the records of each repository. It is absent if the group has all of them.
 	Partial       *Partial `protobuf:"bytes,4,opt,name=partial,proto3" json:"partial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1472,19 +1480,20 @@ type Member struct {
 	// removed means that the site was removed from the group. The entry stays, so that the site's agent cannot
 	// join again just because a configuration file still lists it.
 	Removed bool `protobuf:"varint,6,opt,name=removed,proto3" json:"removed,omitempty"`
-	// removed_at is when the site was removed. Absent: an older agent removed it. The state machine doesn't use it, and
-	// an older agent keeps it as unknown data.
+	// removed_at is when the site was removed. It is absent if an older agent removed the site. The state machine
+	// doesn't use this field, and an older agent keeps it as unknown data.
 	RemovedAt *timestamppb.Timestamp `protobuf:"bytes,220,opt,name=removed_at,json=removedAt,proto3" json:"removed_at,omitempty"`
-	// shared is a name that is common to all members whose registries share one storage and one database.
-	// Empty: the registry has its own storage.
+	// shared is a name that is common to all members whose registries share one storage and one database. It is empty
+	// if the registry has its own storage.
 	Shared string `protobuf:"bytes,7,opt,name=shared,proto3" json:"shared,omitempty"`
-	// level is the newest feature level that the agent supports; 0: that of the first release.
+	// level is the newest feature level that the agent supports. The value 0 is the level of fanout's first version.
 	Level uint32 `protobuf:"varint,8,opt,name=level,proto3" json:"level,omitempty"`
 	// registry_urls are the addresses under which clients reach the member's registry, such as
 	// "https://gd.example.com:5000". The state machine doesn't use them, and an older agent keeps them as unknown data.
 	RegistryUrls []string `protobuf:"bytes,9,rep,name=registry_urls,json=registryUrls,proto3" json:"registry_urls,omitempty"`
-	// external_url is the address that a Harbor of headquarters gives to its users, often that of a load balancer.
-	// Empty: not known. The state machine doesn't use it, and an older agent keeps it as unknown data.
+	// external_url is the address that a Harbor of headquarters gives to its users, often that of a load balancer. It
+	// is empty if the address is not known. The state machine doesn't use it, and an older agent keeps it as unknown
+	// data.
 	ExternalUrl string `protobuf:"bytes,10,opt,name=external_url,json=externalUrl,proto3" json:"external_url,omitempty"`
 	// standby means that the member never gets a vote. The state machine doesn't use it.
 	Standby       bool `protobuf:"varint,180,opt,name=standby,proto3" json:"standby,omitempty"`
@@ -1619,10 +1628,10 @@ type GroupSettings struct {
 	Drift *DriftSettings `protobuf:"bytes,4,opt,name=drift,proto3" json:"drift,omitempty"`
 	// siblings allows the exchange of blobs with sibling groups.
 	Siblings bool `protobuf:"varint,5,opt,name=siblings,proto3" json:"siblings,omitempty"`
-	// hold_time is how long content is held for an undo or a rollback. Absent: seven days.
+	// hold_time is how long content is held for an undo or a rollback. If it is absent, the time is seven days.
 	HoldTime *durationpb.Duration `protobuf:"bytes,6,opt,name=hold_time,json=holdTime,proto3" json:"hold_time,omitempty"`
-	// own are the values that the configuration of the group's root sets. Absent: headquarters has changed none of the
-	// fields above. Feature level 8.
+	// own are the values that the configuration of the group's leader sets. The field is absent if headquarters has
+	// changed none of the fields above. This field requires feature level 8.
 	Own           *GroupValues `protobuf:"bytes,7,opt,name=own,proto3" json:"own,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1769,9 +1778,9 @@ type GroupConfig struct {
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// groups are paths and patterns. A group must match one of them.
 	Groups []string `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"`
-	// values are what it sets.
+	// values are the settings that the document sets.
 	Values *GroupValues `protobuf:"bytes,3,opt,name=values,proto3" json:"values,omitempty"`
-	// display_name is how people call the group. It needs a single path in groups.
+	// display_name is the name of the group that is displayed to people. It requires that groups has a single path.
 	DisplayName string `protobuf:"bytes,4,opt,name=display_name,json=displayName,proto3" json:"display_name,omitempty"`
 	// pull says who may pull at the groups. No configuration can override it. The state machine doesn't use it, and an
 	// older agent passes it on.
@@ -1779,10 +1788,11 @@ type GroupConfig struct {
 	// fallback lets the groups use the group above their parent while no parent answers. The state machine doesn't use
 	// it, and an older agent passes it on.
 	Fallback *bool `protobuf:"varint,220,opt,name=fallback,proto3,oneof" json:"fallback,omitempty"`
-	// on_demand lets embedded registries fetch what subscribe.keep and subscribe.tags leave out when a client pulls it.
-	// Otherwise it is like fallback.
+	// on_demand lets embedded registries fetch an image that subscribe.keep and subscribe.tags leave out, when a
+	// client pulls it. The state machine doesn't use it, and an older agent passes it on.
 	OnDemand *bool `protobuf:"varint,221,opt,name=on_demand,json=onDemand,proto3,oneof" json:"on_demand,omitempty"`
-	// max_offline is how long the groups may be offline before that is a problem. Otherwise it is like fallback.
+	// max_offline is how long the groups may be offline before that is a problem. The state machine doesn't use it,
+	// and an older agent passes it on.
 	MaxOffline    *durationpb.Duration `protobuf:"bytes,222,opt,name=max_offline,json=maxOffline,proto3" json:"max_offline,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1877,11 +1887,12 @@ func (x *GroupConfig) GetMaxOffline() *durationpb.Duration {
 // PullRules say who may pull from the registries of a group.
 type PullRules struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// private is what applies to projects that are private at headquarters. With "login", they need a login. Otherwise a
-	// site may serve them without one: "report" lists that as a problem, and "open" means that it is meant. Empty: a later
-	// document decides, or "report".
+	// private is the rule for projects that are private at headquarters. With "login", a pull requires a login. With
+	// the other values, a site may serve these projects without one: "report" lists that as a problem, and "open"
+	// means that it is intended. If the field is empty, a later document decides. If none does, "report" applies.
 	Private string `protobuf:"bytes,1,opt,name=private,proto3" json:"private,omitempty"`
-	// login are the repositories that need a login, whatever their projects are. Absent: a later document decides, or none.
+	// login are the repositories that need a login, whatever their projects are. If the field is absent, a later
+	// document decides. If none does, the list is empty.
 	Login         *Patterns `protobuf:"bytes,2,opt,name=login,proto3" json:"login,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1934,19 +1945,19 @@ func (x *PullRules) GetLogin() *Patterns {
 // GroupValues are those keys of a group's settings that a document or a configuration file sets. Others are absent.
 type GroupValues struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// labels are keys of their own.
+	// labels are the labels of the group. Each label counts as a separate key of the settings.
 	Labels map[string]string `protobuf:"bytes,1,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// repositories is as in Subscription.
+	// repositories has the same meaning as in Subscription.
 	Repositories *Patterns `protobuf:"bytes,2,opt,name=repositories,proto3" json:"repositories,omitempty"`
-	// exclude is as in Subscription.
+	// exclude has the same meaning as in Subscription.
 	Exclude *Patterns `protobuf:"bytes,3,opt,name=exclude,proto3" json:"exclude,omitempty"`
-	// keep is as in Subscription.
+	// keep has the same meaning as in Subscription.
 	Keep *uint32 `protobuf:"varint,4,opt,name=keep,proto3,oneof" json:"keep,omitempty"`
-	// tags is as in Subscription. An empty filter selects all tags.
+	// tags has the same meaning as in Subscription. An empty filter selects all tags.
 	Tags *TagFilter `protobuf:"bytes,5,opt,name=tags,proto3" json:"tags,omitempty"`
-	// drift_changed is as in DriftSettings.
+	// drift_changed has the same meaning as in DriftSettings.
 	DriftChanged string `protobuf:"bytes,6,opt,name=drift_changed,json=driftChanged,proto3" json:"drift_changed,omitempty"`
-	// drift_deleted is as in DriftSettings.
+	// drift_deleted has the same meaning as in DriftSettings.
 	DriftDeleted  string `protobuf:"bytes,7,opt,name=drift_deleted,json=driftDeleted,proto3" json:"drift_deleted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2031,10 +2042,10 @@ func (x *GroupValues) GetDriftDeleted() string {
 	return ""
 }
 
-// Patterns is a list of doublestar patterns that may be absent.
+// Patterns wraps a list of doublestar patterns, so that an absent list differs from an empty one.
 type Patterns struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// patterns may be empty.
+	// patterns is the list. It may be empty.
 	Patterns      []string `protobuf:"bytes,1,rep,name=patterns,proto3" json:"patterns,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2080,7 +2091,7 @@ func (x *Patterns) GetPatterns() []string {
 // SetGroupConfigs replaces the settings that headquarters gives to groups.
 type SetGroupConfigs struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// configs is as group_configs in Access.
+	// configs is an encoded GroupConfigs, like Access.group_configs.
 	Configs       []byte `protobuf:"bytes,1,opt,name=configs,proto3" json:"configs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2136,8 +2147,8 @@ type PublishSettings struct {
 	Deletes string `protobuf:"bytes,4,opt,name=deletes,proto3" json:"deletes,omitempty"`
 	// copies is the number of registries that must have the complete image before a publish is acknowledged.
 	Copies uint32 `protobuf:"varint,5,opt,name=copies,proto3" json:"copies,omitempty"`
-	// delete_limit is how many deleted tags are propagated within an hour without an approval. 0: ten, or one in
-	// twenty of all tags if that is more. Feature level 5.
+	// delete_limit is how many deleted tags are propagated within an hour without an approval. If it is 0, the limit
+	// is ten tags or 5% of all tags, whichever is more. It requires feature level 5.
 	DeleteLimit uint32 `protobuf:"varint,10,opt,name=delete_limit,json=deleteLimit,proto3" json:"delete_limit,omitempty"`
 	// digests are doublestar patterns of repositories in which images that are pushed without a tag are pinned.
 	Digests       []string `protobuf:"bytes,30,rep,name=digests,proto3" json:"digests,omitempty"`
@@ -2291,15 +2302,18 @@ type Group struct {
 	Demand *Scope `protobuf:"bytes,3,opt,name=demand,proto3" json:"demand,omitempty"`
 	// sites are the sites of the group, sorted.
 	Sites []*GroupSite `protobuf:"bytes,4,rep,name=sites,proto3" json:"sites,omitempty"`
-	// keep is the number of newest tags that the group's own registries keep of each repository; 0: all.
+	// keep is the number of newest tags that the group's own registries keep of each repository. If it is 0, they
+	// keep all tags.
 	Keep uint32 `protobuf:"varint,5,opt,name=keep,proto3" json:"keep,omitempty"`
-	// keep_rule is absent if the group shows everything, or if its keep counts tags. An older agent keeps it as
-	// unknown data, and writes the same bytes.
+	// keep_rule is the rule for what the group's registries serve. It is absent if the group serves everything, or if
+	// its keep counts tags instead of images. An older agent keeps it as unknown data, and writes the same bytes.
 	KeepRule *KeepRule `protobuf:"bytes,6,opt,name=keep_rule,json=keepRule,proto3" json:"keep_rule,omitempty"`
-	// own are the values that the group's configuration sets. Absent: the group is too old to obey GroupConfigs.
+	// own are the values that the group's configuration sets. The field is absent if the group's agents are too old
+	// to apply GroupConfigs.
 	Own *GroupValues `protobuf:"bytes,7,opt,name=own,proto3" json:"own,omitempty"`
-	// leftovers are the repositories in which a site of the group has reported tags that the group no longer wants, or
-	// may have some since the group began to want less. Absent: none. An older agent keeps it as unknown data.
+	// leftovers selects the repositories that have tags which the group no longer wants. Either a site of the group
+	// has reported such tags, or it may have some because the group now wants less than before. The field is absent
+	// if there are no such repositories. An older agent keeps it as unknown data.
 	Leftovers     *Scope `protobuf:"bytes,8,opt,name=leftovers,proto3" json:"leftovers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2398,7 +2412,7 @@ type GroupSite struct {
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
 	// registry_type is harbor, oci, embedded or none (a witness).
 	RegistryType string `protobuf:"bytes,2,opt,name=registry_type,json=registryType,proto3" json:"registry_type,omitempty"`
-	// registry_urls are those of the Member.
+	// registry_urls has the same meaning as in Member.
 	RegistryUrls  []string `protobuf:"bytes,3,rep,name=registry_urls,json=registryUrls,proto3" json:"registry_urls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2466,10 +2480,10 @@ type Command struct {
 	Actor string `protobuf:"bytes,2,opt,name=actor,proto3" json:"actor,omitempty"`
 	// changes are applied in order. Each is accepted or refused on its own.
 	Changes []*Change `protobuf:"bytes,3,rep,name=changes,proto3" json:"changes,omitempty"`
-	// level selects the rules by which the entry is applied. It is the lowest feature level of the group's
-	// members when the leader wrote the entry. 0: the rules of the first release.
+	// level selects the rules by which the entry is applied. It is the lowest feature level of the group's members
+	// when the leader wrote the entry. The value 0 selects the rules of fanout's first version.
 	Level uint32 `protobuf:"varint,4,opt,name=level,proto3" json:"level,omitempty"`
-	// time_doubted means that the proposer does not believe its clock, so that the true time may be later. From feature
+	// time_doubted means that the proposer does not trust its clock, so that the true time may be later. From feature
 	// level 7 on, such a command moves no time back, and settles no rollout because of its age.
 	TimeDoubted bool `protobuf:"varint,5,opt,name=time_doubted,json=timeDoubted,proto3" json:"time_doubted,omitempty"`
 	// checksum is a random ID. If it is set, each member reports the checksums of its state after this entry
@@ -3081,17 +3095,17 @@ type Change_Found struct {
 }
 
 type Change_Publish struct {
-	// publish sets a record. Headquarters only.
+	// publish sets a record. It is used only at headquarters.
 	Publish *Publish `protobuf:"bytes,2,opt,name=publish,proto3,oneof"`
 }
 
 type Change_Unpublish struct {
-	// unpublish makes a record a tombstone. Headquarters only.
+	// unpublish makes a record a tombstone. It is used only at headquarters.
 	Unpublish *Unpublish `protobuf:"bytes,3,opt,name=unpublish,proto3,oneof"`
 }
 
 type Change_Import struct {
-	// import applies records from the parent. Not at headquarters.
+	// import applies records from the parent. It is not used at headquarters.
 	Import *Import `protobuf:"bytes,4,opt,name=import,proto3,oneof"`
 }
 
@@ -3126,53 +3140,56 @@ type Change_Prune struct {
 }
 
 type Change_NoteConflict struct {
-	// note_conflict adds a conflict to the list. Headquarters only.
+	// note_conflict adds a conflict to the list. It is used only at headquarters.
 	NoteConflict *NoteConflict `protobuf:"bytes,11,opt,name=note_conflict,json=noteConflict,proto3,oneof"`
 }
 
 type Change_SettleConflict struct {
-	// settle_conflict removes a conflict from the list. Headquarters only.
+	// settle_conflict removes a conflict from the list. It is used only at headquarters.
 	SettleConflict *SettleConflict `protobuf:"bytes,12,opt,name=settle_conflict,json=settleConflict,proto3,oneof"`
 }
 
 type Change_AcceptEpoch struct {
-	// accept_epoch lets the next resync replace the group's records with those of a catalog that does not
-	// continue the current one. Not at headquarters.
+	// accept_epoch lets the next resync replace the group's records with those of a catalog that does not continue
+	// the current one. It is not used at headquarters.
 	AcceptEpoch *AcceptEpoch `protobuf:"bytes,13,opt,name=accept_epoch,json=acceptEpoch,proto3,oneof"`
 }
 
 type Change_RestoreCatalog struct {
-	// restore_catalog restores a saved catalog. Headquarters only, and only while nothing was published.
+	// restore_catalog restores a saved catalog. It is used only at headquarters, and only while nothing was
+	// published.
 	RestoreCatalog *RestoreCatalog `protobuf:"bytes,14,opt,name=restore_catalog,json=restoreCatalog,proto3,oneof"`
 }
 
 type Change_NoteDeletion struct {
-	// note_deletion lists a tag that was deleted from a registry. Headquarters only.
+	// note_deletion lists a tag that was deleted from a registry. It is used only at headquarters.
 	NoteDeletion *NoteDeletion `protobuf:"bytes,15,opt,name=note_deletion,json=noteDeletion,proto3,oneof"`
 }
 
 type Change_SettleDeletion struct {
-	// settle_deletion removes a deletion from the list, or marks the tag to be restored. Headquarters only.
+	// settle_deletion removes a deletion from the list, or marks the tag to be restored. It is used only at
+	// headquarters.
 	SettleDeletion *SettleDeletion `protobuf:"bytes,16,opt,name=settle_deletion,json=settleDeletion,proto3,oneof"`
 }
 
 type Change_StartRollout struct {
-	// start_rollout starts a rollout. Headquarters only.
+	// start_rollout starts a rollout. It is used only at headquarters.
 	StartRollout *StartRollout `protobuf:"bytes,20,opt,name=start_rollout,json=startRollout,proto3,oneof"`
 }
 
 type Change_SteerRollout struct {
-	// steer_rollout applies an operator's command to a rollout. Headquarters only.
+	// steer_rollout applies an operator's command to a rollout. It is used only at headquarters.
 	SteerRollout *SteerRollout `protobuf:"bytes,21,opt,name=steer_rollout,json=steerRollout,proto3,oneof"`
 }
 
 type Change_ObserveRollout struct {
-	// observe_rollout reports what the leader of headquarters observed of a rollout. Headquarters only.
+	// observe_rollout reports what the leader of headquarters observed of a rollout. It is used only at
+	// headquarters.
 	ObserveRollout *ObserveRollout `protobuf:"bytes,22,opt,name=observe_rollout,json=observeRollout,proto3,oneof"`
 }
 
 type Change_SetPolicies struct {
-	// set_policies replaces the delivery policies. Headquarters only.
+	// set_policies replaces the delivery policies. It is used only at headquarters.
 	SetPolicies *SetPolicies `protobuf:"bytes,23,opt,name=set_policies,json=setPolicies,proto3,oneof"`
 }
 
@@ -3182,7 +3199,7 @@ type Change_SetFreeze struct {
 }
 
 type Change_SetFreezesAbove struct {
-	// set_freezes_above stores the freezes of the groups above. Not at headquarters.
+	// set_freezes_above stores the freezes of the groups above. It is not used at headquarters.
 	SetFreezesAbove *SetFreezesAbove `protobuf:"bytes,25,opt,name=set_freezes_above,json=setFreezesAbove,proto3,oneof"`
 }
 
@@ -3192,62 +3209,65 @@ type Change_SetLevel struct {
 }
 
 type Change_SetAccess struct {
-	// set_access sets who may do what. Feature level 2.
+	// set_access sets who may do what. It requires feature level 2.
 	SetAccess *SetAccess `protobuf:"bytes,41,opt,name=set_access,json=setAccess,proto3,oneof"`
 }
 
 type Change_ReplaceRecords struct {
-	// replace_records replaces records that can't be verified. Feature level 2.
+	// replace_records replaces records that can't be verified. It requires feature level 2.
 	ReplaceRecords *ReplaceRecords `protobuf:"bytes,50,opt,name=replace_records,json=replaceRecords,proto3,oneof"`
 }
 
 type Change_AddToken struct {
-	// add_token adds a token with which a site can join. Headquarters only. Feature level 2.
+	// add_token adds a token with which a site can join. It is used only at headquarters, and requires feature
+	// level 2.
 	AddToken *AddToken `protobuf:"bytes,60,opt,name=add_token,json=addToken,proto3,oneof"`
 }
 
 type Change_DeleteToken struct {
-	// delete_token deletes a token. Feature level 2.
+	// delete_token deletes a token. It requires feature level 2.
 	DeleteToken *DeleteToken `protobuf:"bytes,61,opt,name=delete_token,json=deleteToken,proto3,oneof"`
 }
 
 type Change_UseToken struct {
-	// use_token marks a token as used. Feature level 2.
+	// use_token marks a token as used. It requires feature level 2.
 	UseToken *UseToken `protobuf:"bytes,62,opt,name=use_token,json=useToken,proto3,oneof"`
 }
 
 type Change_SetRevocation struct {
-	// set_revocation revokes certificates. Feature level 2.
+	// set_revocation revokes certificates. It requires feature level 2.
 	SetRevocation *SetRevocation `protobuf:"bytes,63,opt,name=set_revocation,json=setRevocation,proto3,oneof"`
 }
 
 type Change_SetAuthority struct {
-	// set_authority sets which authority issues certificates. Feature level 2.
+	// set_authority sets which authority issues certificates. It requires feature level 2.
 	SetAuthority *SetAuthority `protobuf:"bytes,64,opt,name=set_authority,json=setAuthority,proto3,oneof"`
 }
 
 type Change_ArchiveRollout struct {
-	// archive_rollout replaces an ended rollout by its archived form. Headquarters only. Feature level 3.
+	// archive_rollout replaces an ended rollout by its archived form. It is used only at headquarters, and requires
+	// feature level 3.
 	ArchiveRollout *ArchiveRollout `protobuf:"bytes,70,opt,name=archive_rollout,json=archiveRollout,proto3,oneof"`
 }
 
 type Change_SetPlan struct {
-	// set_plan stores or deletes a plan. Headquarters only. Feature level 3.
+	// set_plan stores or deletes a plan. It is used only at headquarters, and requires feature level 3.
 	SetPlan *SetPlan `protobuf:"bytes,71,opt,name=set_plan,json=setPlan,proto3,oneof"`
 }
 
 type Change_AddFreezeException struct {
-	// add_freeze_exception adds an exception to the active freeze of this group. Feature level 3.
+	// add_freeze_exception adds an exception to the active freeze of this group. It requires feature level 3.
 	AddFreezeException *FreezeException `protobuf:"bytes,72,opt,name=add_freeze_exception,json=addFreezeException,proto3,oneof"`
 }
 
 type Change_Expire struct {
-	// expire lets records expire, or leave the catalog. Headquarters only. Feature level 5.
+	// expire marks records as expired, or turns expired records into tombstones. It is used only at headquarters,
+	// and requires feature level 5.
 	Expire *Expire `protobuf:"bytes,80,opt,name=expire,proto3,oneof"`
 }
 
 type Change_Shed struct {
-	// shed drops records that a partial catalog does not need. Feature level 5.
+	// shed drops records that a partial catalog does not need. It requires feature level 5.
 	Shed *Shed `protobuf:"bytes,81,opt,name=shed,proto3,oneof"`
 }
 
@@ -3257,57 +3277,60 @@ type Change_SetBudgets struct {
 }
 
 type Change_SetRateOverride struct {
-	// set_rate_override replaces the budget of this group's link for some time, or ends that.
+	// set_rate_override replaces the budget of this group's link for some time, or ends such an override.
 	SetRateOverride *SetRateOverride `protobuf:"bytes,101,opt,name=set_rate_override,json=setRateOverride,proto3,oneof"`
 }
 
 type Change_SetGroupConfigs struct {
-	// set_group_configs replaces the settings of groups, at headquarters. Feature level 8.
+	// set_group_configs replaces the settings of groups, at headquarters. It requires feature level 8.
 	SetGroupConfigs *SetGroupConfigs `protobuf:"bytes,110,opt,name=set_group_configs,json=setGroupConfigs,proto3,oneof"`
 }
 
 type Change_ApplySettings struct {
-	// apply_settings makes several changes of settings, or none of them, at headquarters. Feature level 9.
+	// apply_settings makes several changes of settings atomically, at headquarters. It requires feature level 9.
 	ApplySettings *ApplySettings `protobuf:"bytes,111,opt,name=apply_settings,json=applySettings,proto3,oneof"`
 }
 
 type Change_SetPullAccess struct {
-	// set_pull_access replaces the pull accounts and the public projects, at headquarters. Feature level 9.
+	// set_pull_access replaces the pull accounts and the public projects, at headquarters. It requires feature
+	// level 9.
 	SetPullAccess *SetPullAccess `protobuf:"bytes,112,opt,name=set_pull_access,json=setPullAccess,proto3,oneof"`
 }
 
 type Change_NoteFreezes struct {
-	// note_freezes stores what the frozen groups report. Feature level 9.
+	// note_freezes stores what the frozen groups report. It requires feature level 9.
 	NoteFreezes *NoteFreezes `protobuf:"bytes,130,opt,name=note_freezes,json=noteFreezes,proto3,oneof"`
 }
 
 type Change_NoteEpisodes struct {
-	// note_episodes changes the history of problems. Feature level 9.
+	// note_episodes changes the history of problems. It requires feature level 9.
 	NoteEpisodes *NoteEpisodes `protobuf:"bytes,140,opt,name=note_episodes,json=noteEpisodes,proto3,oneof"`
 }
 
 type Change_SetRecovery struct {
-	// set_recovery needs feature level 10.
+	// set_recovery replaces what the group stores about a restore of headquarters. It requires feature level 10.
 	SetRecovery *SetRecovery `protobuf:"bytes,150,opt,name=set_recovery,json=setRecovery,proto3,oneof"`
 }
 
 type Change_TakeBack struct {
-	// take_back needs feature level 10.
+	// take_back returns a record that is newer than the backup to a restored headquarters. It requires feature
+	// level 10.
 	TakeBack *TakeBack `protobuf:"bytes,151,opt,name=take_back,json=takeBack,proto3,oneof"`
 }
 
 type Change_RestoreAccess struct {
-	// restore_access needs feature level 10.
+	// restore_access replaces the settings in the access table of a restored headquarters. It requires feature
+	// level 10.
 	RestoreAccess *RestoreAccess `protobuf:"bytes,170,opt,name=restore_access,json=restoreAccess,proto3,oneof"`
 }
 
 type Change_NoteCluster struct {
-	// note_cluster needs feature level 10.
+	// note_cluster stores or removes a cluster of this group. It requires feature level 10.
 	NoteCluster *NoteCluster `protobuf:"bytes,180,opt,name=note_cluster,json=noteCluster,proto3,oneof"`
 }
 
 type Change_SetReporterToken struct {
-	// set_reporter_token needs feature level 10.
+	// set_reporter_token stores or deletes the token of a reporter. It requires feature level 10.
 	SetReporterToken *SetReporterToken `protobuf:"bytes,240,opt,name=set_reporter_token,json=setReporterToken,proto3,oneof"`
 }
 
@@ -3411,9 +3434,10 @@ type ApplySettings struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// changes set budgets, policies, plans, the settings of groups and the access table. They are made in their order.
 	Changes []*Change `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"`
-	// access_version is that of the access table that was read. The table also has the budgets and the settings of groups.
+	// access_version is the version of the access table that was read. The table also has the budgets and the
+	// settings of groups.
 	AccessVersion uint64 `protobuf:"varint,2,opt,name=access_version,json=accessVersion,proto3" json:"access_version,omitempty"`
-	// policies are those that were read.
+	// policies are the policies that the author has read.
 	Policies []*Policy `protobuf:"bytes,3,rep,name=policies,proto3" json:"policies,omitempty"`
 	// plans_sum is a SHA-256 checksum of the names and files of the plans that were read.
 	PlansSum      []byte `protobuf:"bytes,4,opt,name=plans_sum,json=plansSum,proto3" json:"plans_sum,omitempty"`
@@ -3479,7 +3503,7 @@ func (x *ApplySettings) GetPlansSum() []byte {
 	return nil
 }
 
-// ReplaceRecords replaces records that this group can't verify by those that its parent has now. Not at
+// ReplaceRecords replaces records that this group can't verify by those that its parent has now. It is not used at
 // headquarters. It requires feature level 2.
 type ReplaceRecords struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3581,12 +3605,13 @@ func (x *ReplaceRecord) GetExpect() uint64 {
 	return 0
 }
 
-// SetLevel raises the feature level of the group. All later commands are written at this level. The first
-// release does not know this change and stops at it, so it never applies a command by other rules than the
-// rest of the group.
+// SetLevel raises the feature level of the group. All later commands are written at this level. The first version
+// of fanout does not know this change and stops at it, so it never applies a command by other rules than the rest
+// of the group.
 type SetLevel struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// level is supported by all members. A level that is not higher than the current one changes nothing.
+	// level is the new feature level, which all members support. A level that is not higher than the current one
+	// changes nothing.
 	Level         uint32 `protobuf:"varint,1,opt,name=level,proto3" json:"level,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3681,7 +3706,7 @@ type Publish struct {
 	// revision is the revision of this change. It must be the last revision plus one, otherwise the change is
 	// refused.
 	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
-	// expect is the revision of the record that the publisher saw; 0: there was no record.
+	// expect is the revision of the record that the publisher saw. It is 0 if there was no record.
 	Expect uint64 `protobuf:"varint,2,opt,name=expect,proto3" json:"expect,omitempty"`
 	// repository is the repository of the ref.
 	Repository string `protobuf:"bytes,3,opt,name=repository,proto3" json:"repository,omitempty"`
@@ -3705,13 +3730,15 @@ type Publish struct {
 	// them for a new push. The record gets a new revision even if its target is unchanged. At least one of the
 	// digests, or the target, must be in the list of conflicts.
 	Settles []string `protobuf:"bytes,11,rep,name=settles,proto3" json:"settles,omitempty"`
-	// ordered_at has the same meaning as in Lifecycle. It counts only if the target changes. Feature level 5.
+	// ordered_at has the same meaning as in Lifecycle. It is used only if the target changes. It requires feature
+	// level 5.
 	OrderedAt *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=ordered_at,json=orderedAt,proto3" json:"ordered_at,omitempty"`
-	// children are the digests of the manifests under the target, if it is an index. Feature level 5.
+	// children are the digests of the manifests under the target, if it is an index. This field requires feature
+	// level 5.
 	Children []string `protobuf:"bytes,30,rep,name=children,proto3" json:"children,omitempty"`
-	// pin says how long and where a digest is pinned. The tag must be that of a pin. Feature level 5.
+	// pin says how long and where a digest is pinned. The tag must be that of a pin. It requires feature level 5.
 	Pin *Pin `protobuf:"bytes,40,opt,name=pin,proto3" json:"pin,omitempty"`
-	// urgent makes the record urgent for some days, also if it has this target already.
+	// urgent makes the record urgent for some days, even if it already has this target.
 	Urgent        bool `protobuf:"varint,50,opt,name=urgent,proto3" json:"urgent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3852,12 +3879,13 @@ func (x *Publish) GetUrgent() bool {
 	return false
 }
 
-// Pin is what a publish asks of a pin. It never shortens a pin, and never takes it from a group.
+// Pin has the duration and the groups that a publish requests for a pin. It never shortens an existing pin, and
+// never removes it from a group.
 type Pin struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// until is when the pin ends. Absent: it does not end.
+	// until is when the pin ends. If it is absent, the pin does not end.
 	Until *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=until,proto3" json:"until,omitempty"`
-	// groups get the pin although delivery is staged, since a promotion gave them the image. Sorted.
+	// groups get the pin although delivery is staged, since a promotion gave them the image. They are sorted.
 	Groups []string `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"`
 	// all_groups is like groups, for all groups that exist now or join later.
 	AllGroups     bool `protobuf:"varint,3,opt,name=all_groups,json=allGroups,proto3" json:"all_groups,omitempty"`
@@ -3934,12 +3962,12 @@ type Unpublish struct {
 	Observed bool `protobuf:"varint,6,opt,name=observed,proto3" json:"observed,omitempty"`
 	// traceparent becomes the removal_traceparent of the record.
 	Traceparent string `protobuf:"bytes,7,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
-	// purge also orders every site to remove the images of the ref for good. The record may be a tombstone
-	// already. Feature level 5.
+	// purge also orders every site to remove the images of the ref for good. The record may be a tombstone already.
+	// It requires feature level 5.
 	Purge bool `protobuf:"varint,20,opt,name=purge,proto3" json:"purge,omitempty"`
 	// target is the image to purge if the ref is that of a pin and has no record.
 	Target *Descriptor `protobuf:"bytes,21,opt,name=target,proto3" json:"target,omitempty"`
-	// decided is set if the change repeats a purge that a restore has lost. Feature level 10.
+	// decided is set if the change repeats a purge that a restore has lost. It requires feature level 10.
 	Decided       *Decision `protobuf:"bytes,30,opt,name=decided,proto3" json:"decided,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4045,9 +4073,9 @@ func (x *Unpublish) GetDecided() *Decision {
 	return nil
 }
 
-// Import applies records from the parent. A record is applied if its revision is higher than that of the
-// existing record. A resync is a series of imports with the same resync ID. The last one has end set and
-// drops all records that the series did not contain, except those that a difference leaves in place.
+// Import applies records from the parent. A record is applied if its revision is higher than that of the existing
+// record. A resync is a series of imports with the same resync ID. The last one has end set and drops all records
+// that the series did not contain, except those that stay because the field difference is set.
 type Import struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// records are in revision order.
@@ -4057,25 +4085,26 @@ type Import struct {
 	Position *Position `protobuf:"bytes,2,opt,name=position,proto3" json:"position,omitempty"`
 	// ancestors are the ancestors of the position's epoch. They are set in the first import of an epoch.
 	Ancestors []*Ancestor `protobuf:"bytes,3,rep,name=ancestors,proto3" json:"ancestors,omitempty"`
-	// resync is the random ID of the resync; empty: this import is not part of one.
+	// resync is the random ID of the resync. It is empty if this import is not part of a resync.
 	Resync string `protobuf:"bytes,4,opt,name=resync,proto3" json:"resync,omitempty"`
 	// end marks the last import of the resync.
 	End bool `protobuf:"varint,5,opt,name=end,proto3" json:"end,omitempty"`
-	// demand is the demand from which the scope hash of the position was computed. Absent: not known.
+	// demand is the demand from which the scope hash of the position was computed. It is absent if the demand is not
+	// known.
 	Demand *Scope `protobuf:"bytes,6,opt,name=demand,proto3" json:"demand,omitempty"`
 	// pruned is the revision up to which the parent has dropped tombstones. It is set at the end of a resync.
 	// Refs that the resync did not contain may have been deleted by such a tombstone, and the groups below must
 	// not miss that.
 	Pruned uint64 `protobuf:"varint,7,opt,name=pruned,proto3" json:"pruned,omitempty"`
 	// since is set within a resync: every change in the new scope after this revision, up to the revision of
-	// position, has been received with this import. Absent: not known.
+	// position, has been received with this import. It is absent if no such revision is known.
 	Since *uint64 `protobuf:"varint,20,opt,name=since,proto3,oneof" json:"since,omitempty"`
-	// difference means that the resync leaves out what the group held before it. The first import of a resync
-	// decides. Feature level 5.
+	// difference means that the resync omits the records that the group already had before it. The value in the first
+	// import applies to the whole resync. It requires feature level 5.
 	Difference bool `protobuf:"varint,30,opt,name=difference,proto3" json:"difference,omitempty"`
-	// partial is set if the catalog is a partial one after the resync. Feature level 5.
+	// partial is set if the catalog is a partial one after the resync. It requires feature level 5.
 	Partial *Partial `protobuf:"bytes,31,opt,name=partial,proto3" json:"partial,omitempty"`
-	// frozen_tags are those of the records. Feature level 9.
+	// frozen_tags are the FrozenTag entries that belong to the records. This field requires feature level 9.
 	FrozenTags    []*FrozenTag `protobuf:"bytes,40,rep,name=frozen_tags,json=frozenTags,proto3" json:"frozen_tags,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4188,12 +4217,13 @@ func (x *Import) GetFrozenTags() []*FrozenTag {
 	return nil
 }
 
-// Shed drops records from a partial catalog. Those that it needs stay.
+// Shed drops records from a partial catalog. Records that the catalog needs are not dropped.
 type Shed struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// revisions are those of records whose tags no registry of the group has.
+	// revisions identify the records to drop. No registry of the group has their tags.
 	Revisions []uint64 `protobuf:"varint,1,rep,packed,name=revisions,proto3" json:"revisions,omitempty"`
-	// seen is the revision of the catalog when that was found. Repositories that have changed since keep their records.
+	// seen is the revision of the catalog when these records were chosen. Repositories that have changed since keep
+	// their records.
 	Seen          uint64 `protobuf:"varint,2,opt,name=seen,proto3" json:"seen,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4257,7 +4287,7 @@ type ResyncProgress struct {
 	Demand *Scope `protobuf:"bytes,4,opt,name=demand,proto3" json:"demand,omitempty"`
 	// pruned is the revision up to which the parent had dropped tombstones.
 	Pruned uint64 `protobuf:"varint,5,opt,name=pruned,proto3" json:"pruned,omitempty"`
-	// difference is as in Import.
+	// difference has the same meaning as in Import.
 	Difference    bool `protobuf:"varint,6,opt,name=difference,proto3" json:"difference,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4626,7 +4656,7 @@ type Prune struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// through is the last revision whose tombstone is dropped.
 	Through uint64 `protobuf:"varint,1,opt,name=through,proto3" json:"through,omitempty"`
-	// early means that a member or a group below may not have applied these tombstones. Feature level 5.
+	// early means that a member or a group below may not have applied these tombstones. It requires feature level 5.
 	Early         bool `protobuf:"varint,2,opt,name=early,proto3" json:"early,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4688,7 +4718,7 @@ type Conflict struct {
 	Target *Descriptor `protobuf:"bytes,3,opt,name=target,proto3" json:"target,omitempty"`
 	// site is the site in whose registry the target was observed.
 	Site string `protobuf:"bytes,4,opt,name=site,proto3" json:"site,omitempty"`
-	// pushed_at is when the target was first seen in that registry. Absent: not known.
+	// pushed_at is when the target was first seen in that registry. It is absent if the time is not known.
 	PushedAt *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=pushed_at,json=pushedAt,proto3" json:"pushed_at,omitempty"`
 	// noted_at is when the conflict was listed, by the clock of the state machine.
 	NotedAt *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=noted_at,json=notedAt,proto3" json:"noted_at,omitempty"`
@@ -4698,7 +4728,8 @@ type Conflict struct {
 	Revision uint64 `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
 	// reason explains the conflict.
 	Reason string `protobuf:"bytes,9,opt,name=reason,proto3" json:"reason,omitempty"`
-	// pushed_by is the user who pushed the target that lost, as reported by the registry. Empty: not reported.
+	// pushed_by is the user who pushed the target that lost, as reported by the registry. It is empty if the registry
+	// reported no user.
 	PushedBy string `protobuf:"bytes,10,opt,name=pushed_by,json=pushedBy,proto3" json:"pushed_by,omitempty"`
 	// winner_site is the origin of the record that won. This field and the following ones are copies, because
 	// the record may have changed before an operator sees the conflict.
@@ -4896,7 +4927,7 @@ type SettleConflict struct {
 	Repository string `protobuf:"bytes,1,opt,name=repository,proto3" json:"repository,omitempty"`
 	// tag is the tag of the ref.
 	Tag string `protobuf:"bytes,2,opt,name=tag,proto3" json:"tag,omitempty"`
-	// digest is the digest that lost; empty: all conflicts of the ref.
+	// digest is the digest that lost. If it is empty, all conflicts of the ref are removed.
 	Digest        string `protobuf:"bytes,3,opt,name=digest,proto3" json:"digest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4969,7 +5000,7 @@ type Deletion struct {
 	// restore means that an operator wants the tag to be restored at the site.
 	Restore bool `protobuf:"varint,6,opt,name=restore,proto3" json:"restore,omitempty"`
 	// expires means that the deletion is not propagated, and never held. The record expires when all registries of
-	// headquarters have deleted the tag. Feature level 5.
+	// headquarters have deleted the tag. It requires feature level 5.
 	Expires       bool `protobuf:"varint,7,opt,name=expires,proto3" json:"expires,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5136,11 +5167,11 @@ func (x *NoteDeletion) GetExpires() bool {
 	return false
 }
 
-// Expire lets records expire whose tags all registries of headquarters have deleted. Each gets a new revision.
-// Records that have changed since, or that must stay, are left as they are.
+// Expire marks records as expired after all registries of headquarters have deleted their tags. Each record gets a
+// new revision. Records that have changed since, or that must stay, are left as they are.
 type Expire struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// revisions are those of the records.
+	// revisions identify the records.
 	Revisions []uint64 `protobuf:"varint,1,rep,packed,name=revisions,proto3" json:"revisions,omitempty"`
 	// unused means that the records have expired already, and that no site has their images. They become tombstones.
 	Unused        bool `protobuf:"varint,2,opt,name=unused,proto3" json:"unused,omitempty"`
@@ -5199,7 +5230,7 @@ type SettleDeletion struct {
 	Repository string `protobuf:"bytes,1,opt,name=repository,proto3" json:"repository,omitempty"`
 	// tag is the tag of the ref.
 	Tag string `protobuf:"bytes,2,opt,name=tag,proto3" json:"tag,omitempty"`
-	// site is the site of the deletion; empty: all deletions of the ref.
+	// site is the site of the deletion. If it is empty, all deletions of the ref are resolved.
 	Site string `protobuf:"bytes,3,opt,name=site,proto3" json:"site,omitempty"`
 	// restore means that the site should restore the tag. Otherwise the deletion is removed from the list,
 	// because the tag exists again.
@@ -5340,13 +5371,16 @@ type RestoreCatalog struct {
 	Rollouts []*Rollout `protobuf:"bytes,9,rep,name=rollouts,proto3" json:"rollouts,omitempty"`
 	// policies are the policies that were active. They are set in the last part.
 	Policies []*Policy `protobuf:"bytes,10,rep,name=policies,proto3" json:"policies,omitempty"`
-	// freeze is the freeze of headquarters' own group. It is set in the last part. Absent: none.
+	// freeze is the freeze of headquarters' own group. It is set in the last part. It is absent if there was no
+	// freeze.
 	Freeze *Freeze `protobuf:"bytes,11,opt,name=freeze,proto3" json:"freeze,omitempty"`
-	// released are the release files that were applied. They are set in the last part. Feature level 3.
+	// released are the release files that were applied. They are set in the last part. This field requires feature
+	// level 3.
 	Released []*Released `protobuf:"bytes,20,rep,name=released,proto3" json:"released,omitempty"`
-	// pruned_early is the revision of the last early prune. It is set in the last part. Feature level 5.
+	// pruned_early is the revision of the last early prune: see Prune.early. It is set in the last part. It requires
+	// feature level 5.
 	PrunedEarly uint64 `protobuf:"varint,40,opt,name=pruned_early,json=prunedEarly,proto3" json:"pruned_early,omitempty"`
-	// recovery comes with the last part. Feature level 10.
+	// recovery is the state of the restore. It is set in the last part. It requires feature level 10.
 	Recovery      *Recovery `protobuf:"bytes,150,opt,name=recovery,proto3" json:"recovery,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5730,32 +5764,33 @@ type SnapshotItem_Rollout struct {
 }
 
 type SnapshotItem_Archived struct {
-	// archived is a rollout that ended up to a year ago. They are sorted by their end. Feature level 3.
+	// archived is a rollout that ended up to a year ago. These items are sorted by the time at which the rollouts
+	// ended. It requires feature level 3.
 	Archived *ArchivedRollout `protobuf:"bytes,21,opt,name=archived,proto3,oneof"`
 }
 
 type SnapshotItem_FreezeBelow struct {
-	// freeze_below is the freeze of a group below. Feature level 9.
+	// freeze_below is the freeze of a group below. It requires feature level 9.
 	FreezeBelow *Freeze `protobuf:"bytes,30,opt,name=freeze_below,json=freezeBelow,proto3,oneof"`
 }
 
 type SnapshotItem_FrozenTag struct {
-	// frozen_tag is what a tag shows in frozen groups. Feature level 9.
+	// frozen_tag is what a tag points to in frozen groups. It requires feature level 9.
 	FrozenTag *FrozenTag `protobuf:"bytes,31,opt,name=frozen_tag,json=frozenTag,proto3,oneof"`
 }
 
 type SnapshotItem_Episode struct {
-	// episode is a part of the history of problems. Feature level 9.
+	// episode is a part of the history of problems. It requires feature level 9.
 	Episode *Episode `protobuf:"bytes,40,opt,name=episode,proto3,oneof"`
 }
 
 type SnapshotItem_Cluster struct {
-	// cluster is a cluster of this group. Feature level 10.
+	// cluster is a cluster of this group. It requires feature level 10.
 	Cluster *Cluster `protobuf:"bytes,50,opt,name=cluster,proto3,oneof"`
 }
 
 type SnapshotItem_ReporterToken struct {
-	// reporter_token is a token of this group. Feature level 10.
+	// reporter_token is a token of this group. It requires feature level 10.
 	ReporterToken *ReporterToken `protobuf:"bytes,240,opt,name=reporter_token,json=reporterToken,proto3,oneof"`
 }
 
@@ -5789,11 +5824,11 @@ func (*SnapshotItem_Cluster) isSnapshotItem_Kind() {}
 
 func (*SnapshotItem_ReporterToken) isSnapshotItem_Kind() {}
 
-// SnapshotHeader contains the single values of the state.
+// SnapshotHeader contains the parts of the state that are not stored as separate items.
 type SnapshotHeader struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// format is the format of the snapshot: 2 if level is set, so that versions without levels refuse it;
-	// otherwise 1.
+	// format is the format of the snapshot. It is 2 if level is set, so that versions without feature levels refuse
+	// the snapshot. Otherwise it is 1.
 	Format uint32 `protobuf:"varint,1,opt,name=format,proto3" json:"format,omitempty"`
 	// position is the position of the catalog.
 	Position *Position `protobuf:"bytes,2,opt,name=position,proto3" json:"position,omitempty"`
@@ -5801,62 +5836,69 @@ type SnapshotHeader struct {
 	Ancestors []*Ancestor `protobuf:"bytes,3,rep,name=ancestors,proto3" json:"ancestors,omitempty"`
 	// clock is the clock of the state machine.
 	Clock *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=clock,proto3" json:"clock,omitempty"`
-	// settings are the settings of the group. Absent: they were never set.
+	// settings are the settings of the group. The field is absent if they were never set.
 	Settings *GroupSettings `protobuf:"bytes,5,opt,name=settings,proto3" json:"settings,omitempty"`
-	// resync is the ID of the current resync; empty: there is none.
+	// resync is the ID of the current resync. It is empty if no resync is in progress.
 	Resync string `protobuf:"bytes,6,opt,name=resync,proto3" json:"resync,omitempty"`
 	// founded means that the catalog was founded here, so this group is headquarters. Otherwise the catalog was
 	// imported, or is empty.
 	Founded bool `protobuf:"varint,7,opt,name=founded,proto3" json:"founded,omitempty"`
-	// demand is the demand from which the scope hash of the position was computed. Absent: not known.
+	// demand is the demand from which the scope hash of the position was computed. It is absent if the demand is not
+	// known.
 	Demand *Scope `protobuf:"bytes,8,opt,name=demand,proto3" json:"demand,omitempty"`
 	// pruned is the revision up to which tombstones were dropped.
 	Pruned uint64 `protobuf:"varint,9,opt,name=pruned,proto3" json:"pruned,omitempty"`
-	// accepted is the accepted epoch, with which the next resync may replace the current one. Empty: none.
+	// accepted is the accepted epoch, with which the next resync may replace the current one. It is empty if no epoch
+	// was accepted.
 	Accepted string `protobuf:"bytes,10,opt,name=accepted,proto3" json:"accepted,omitempty"`
 	// replacing means that the current resync brings the accepted epoch.
 	Replacing bool `protobuf:"varint,11,opt,name=replacing,proto3" json:"replacing,omitempty"`
-	// restoring is the ID of the current restore; empty: there is none.
+	// restoring is the ID of the current restore. It is empty if no restore is in progress.
 	Restoring string `protobuf:"bytes,12,opt,name=restoring,proto3" json:"restoring,omitempty"`
 	// policies are the delivery policies, in order.
 	Policies []*Policy `protobuf:"bytes,20,rep,name=policies,proto3" json:"policies,omitempty"`
-	// freeze is the freeze of this group. Absent: none.
+	// freeze is the freeze of this group. It is absent if there is no freeze.
 	Freeze *Freeze `protobuf:"bytes,21,opt,name=freeze,proto3" json:"freeze,omitempty"`
 	// freezes_above are the freezes of the groups above.
 	FreezesAbove []*Freeze `protobuf:"bytes,22,rep,name=freezes_above,json=freezesAbove,proto3" json:"freezes_above,omitempty"`
-	// level is the feature level of the group; 0: that of the first release.
+	// level is the feature level of the group. The value 0 is the level of fanout's first version.
 	Level uint32 `protobuf:"varint,40,opt,name=level,proto3" json:"level,omitempty"`
-	// progress is the progress of the current resync. Absent: there is none, or it cannot be resumed.
+	// progress is the progress of the current resync. It is absent if there is no resync, or if the resync cannot be
+	// resumed.
 	Progress *ResyncProgress `protobuf:"bytes,45,opt,name=progress,proto3" json:"progress,omitempty"`
-	// served describes what the groups below are served from during a resync. Absent: there is no resync, or no
-	// records are known to be complete.
+	// served describes what the groups below are served from during a resync. It is absent if there is no resync, or
+	// if no records are known to be complete.
 	Served *Served `protobuf:"bytes,46,opt,name=served,proto3" json:"served,omitempty"`
-	// access defines who may do what. Absent: everything is allowed.
+	// access defines who may do what. If it is absent, everything is allowed.
 	Access *Access `protobuf:"bytes,50,opt,name=access,proto3" json:"access,omitempty"`
-	// tokens with which sites can join. Headquarters only.
+	// tokens are the tokens with which sites can join. This field is used only at headquarters.
 	Tokens []*JoinToken `protobuf:"bytes,60,rep,name=tokens,proto3" json:"tokens,omitempty"`
-	// plans are the stored plans, sorted by name. Headquarters only. Feature level 3.
+	// plans are the stored plans, sorted by name. This field is used only at headquarters, and requires feature level
+	// 3.
 	Plans []*StoredPlan `protobuf:"bytes,70,rep,name=plans,proto3" json:"plans,omitempty"`
-	// released are the release files that were applied, in that order. Headquarters only. Feature level 3.
+	// released are the release files that were applied, in that order. This field is used only at headquarters, and
+	// requires feature level 3.
 	Released []*Released `protobuf:"bytes,71,rep,name=released,proto3" json:"released,omitempty"`
-	// archived are the last of the archived rollouts, sorted by their end, in a saved catalog, which older versions can
-	// read. Otherwise they are items of their own. Headquarters only.
+	// archived are the most recent archived rollouts, sorted by the time at which they ended. The field is used in a
+	// saved catalog, so that older versions can read that catalog. Otherwise archived rollouts are separate snapshot
+	// items. This field is used only at headquarters.
 	Archived []*ArchivedRollout `protobuf:"bytes,72,rep,name=archived,proto3" json:"archived,omitempty"`
-	// undone are images that were rolled back by rollouts that are no longer stored whole, oldest first. Headquarters only.
-	// Feature level 3.
+	// undone are images that were rolled back by rollouts that are no longer stored whole, oldest first. This field
+	// is used only at headquarters, and requires feature level 3.
 	Undone []*UndoneImage `protobuf:"bytes,73,rep,name=undone,proto3" json:"undone,omitempty"`
-	// rate_override replaces the budget of this group's link. Absent: none.
+	// rate_override replaces the budget of this group's link. It is absent if there is no override.
 	RateOverride *RateOverride `protobuf:"bytes,100,opt,name=rate_override,json=rateOverride,proto3" json:"rate_override,omitempty"`
-	// partial is set if the catalog is a partial one. Feature level 5.
+	// partial is set if the catalog is a partial one. It requires feature level 5.
 	Partial *Partial `protobuf:"bytes,110,opt,name=partial,proto3" json:"partial,omitempty"`
-	// was_complete means that the group had all that demand and partial select when the current resync began.
-	// Feature level 5.
+	// was_complete means that the group had all records that the fields demand and partial select when the current
+	// resync began. It requires feature level 5.
 	WasComplete bool `protobuf:"varint,111,opt,name=was_complete,json=wasComplete,proto3" json:"was_complete,omitempty"`
-	// difference means that the current resync is a difference. Feature level 5.
+	// difference means that the current resync omits the records that the group already had: see Import.difference.
+	// It requires feature level 5.
 	Difference bool `protobuf:"varint,112,opt,name=difference,proto3" json:"difference,omitempty"`
-	// pruned_early is the revision of the last early prune. Feature level 5.
+	// pruned_early is the revision of the last early prune: see Prune.early. It requires feature level 5.
 	PrunedEarly uint64 `protobuf:"varint,113,opt,name=pruned_early,json=prunedEarly,proto3" json:"pruned_early,omitempty"`
-	// recovery is as in SetRecovery.
+	// recovery is what the group stores about a restore of headquarters. SetRecovery changes it.
 	Recovery      *Recovery `protobuf:"bytes,150,opt,name=recovery,proto3" json:"recovery,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6207,7 +6249,7 @@ func (x *SnapshotTrailer) GetSha256() []byte {
 // paths. It does not change after the rollout has started.
 type Plan struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// name is the name of the plan; empty: it was generated for this rollout.
+	// name is the name of the plan. It is empty if the plan was generated for this rollout.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// timezone is the time zone of the windows, as in the IANA database.
 	Timezone string `protobuf:"bytes,2,opt,name=timezone,proto3" json:"timezone,omitempty"`
@@ -6284,7 +6326,7 @@ type Wave struct {
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// groups are the paths of the groups, sorted. Each group is in one wave only.
 	Groups []string `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"`
-	// max_concurrent is the number of groups that can be updated at the same time; at least 1.
+	// max_concurrent is the number of groups that can be updated at the same time. It is at least 1.
 	MaxConcurrent uint32 `protobuf:"varint,3,opt,name=max_concurrent,json=maxConcurrent,proto3" json:"max_concurrent,omitempty"`
 	// max_failures is the number of groups that may fail. If more groups fail, on_failure applies.
 	MaxFailures uint32 `protobuf:"varint,4,opt,name=max_failures,json=maxFailures,proto3" json:"max_failures,omitempty"`
@@ -6294,29 +6336,30 @@ type Wave struct {
 	Before []*Gate `protobuf:"bytes,6,rep,name=before,proto3" json:"before,omitempty"`
 	// after are the gates that must pass after the soak.
 	After []*Gate `protobuf:"bytes,7,rep,name=after,proto3" json:"after,omitempty"`
-	// window limits when groups are released. Absent: at any time.
+	// window limits when groups are released. If it is absent, they can be released at any time.
 	Window *Window `protobuf:"bytes,8,opt,name=window,proto3" json:"window,omitempty"`
 	// on_failure is pause, abort or rollback.
 	OnFailure string `protobuf:"bytes,9,opt,name=on_failure,json=onFailure,proto3" json:"on_failure,omitempty"`
 	// on_offline is wait, skip or fail.
 	OnOffline string `protobuf:"bytes,10,opt,name=on_offline,json=onOffline,proto3" json:"on_offline,omitempty"`
-	// deadline limits how long a group may take after its release, and how long its rollback may take. It also
-	// limits how long a group may wait for its release after the wave has opened, because it is offline or
-	// lacks the content. Zero: no limit.
+	// deadline limits how long a group may take after its release, and how long its rollback may take. It also limits
+	// how long a group may wait for its release after the wave has opened, because it is offline or lacks the
+	// content. If it is zero, there is no limit.
 	Deadline *durationpb.Duration `protobuf:"bytes,11,opt,name=deadline,proto3" json:"deadline,omitempty"`
-	// patterns are the patterns of groups that the plan file names. A group that joins during the rollout is added
-	// to the first wave whose patterns or labels match it. Feature level 3.
+	// patterns are the patterns of groups that the plan file names. A group that joins during the rollout is added to
+	// the first wave whose patterns or labels match it. This field requires feature level 3.
 	Patterns []string `protobuf:"bytes,20,rep,name=patterns,proto3" json:"patterns,omitempty"`
 	// match_labels are the labels that the plan file names instead of patterns.
 	MatchLabels map[string]string `protobuf:"bytes,21,rep,name=match_labels,json=matchLabels,proto3" json:"match_labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// needs_canary means that the wave does not skip all its groups while no group below headquarters has the release.
-	// It is set if other waves follow or with await_healthy, unless the plan file sets on_offline. Feature level 9.
+	// needs_canary means that the wave must not skip all of its groups as long as no group below headquarters has the
+	// release. It is set if other waves follow or if await_healthy is set, unless the plan file sets on_offline. It
+	// requires feature level 9.
 	NeedsCanary bool `protobuf:"varint,22,opt,name=needs_canary,json=needsCanary,proto3" json:"needs_canary,omitempty"`
-	// await_healthy means that a group counts only while its clusters report the release as healthy. Feature level 10,
-	// like the field below.
+	// await_healthy means that a group counts as successful only while its clusters report the release as healthy. It
+	// requires feature level 10.
 	AwaitHealthy bool `protobuf:"varint,23,opt,name=await_healthy,json=awaitHealthy,proto3" json:"await_healthy,omitempty"`
-	// soak_needs_contact means that unreachable groups matter during the soak. It is set unless the plan file sets
-	// on_offline to skip.
+	// soak_needs_contact means that the soak takes into account whether the groups are reachable. It is set unless
+	// the plan file sets on_offline to skip. It requires feature level 10.
 	SoakNeedsContact bool `protobuf:"varint,24,opt,name=soak_needs_contact,json=soakNeedsContact,proto3" json:"soak_needs_contact,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
@@ -6551,7 +6594,7 @@ func (*Gate_Approval) isGate_Kind() {}
 
 func (*Gate_Check) isGate_Kind() {}
 
-// Approval has no fields yet.
+// Approval is a gate that a person must approve. It has no fields yet.
 type Approval struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -6597,19 +6640,21 @@ type Check struct {
 	Interval *durationpb.Duration `protobuf:"bytes,2,opt,name=interval,proto3" json:"interval,omitempty"`
 	// timeout is the time after which the gate fails.
 	Timeout *durationpb.Duration `protobuf:"bytes,3,opt,name=timeout,proto3" json:"timeout,omitempty"`
-	// query is a PromQL query, which the Prometheus server at the URL answers. Empty: the URL itself is requested.
-	// Feature level 3, like the fields below.
+	// query is a PromQL query, which the Prometheus server at the URL answers. If it is empty, the URL itself is
+	// requested. This field and the fields below require feature level 3.
 	Query string `protobuf:"bytes,10,opt,name=query,proto3" json:"query,omitempty"`
-	// success_condition holds for good answers. If it is empty, and failure_condition too, a 2xx status passes the gate.
+	// success_condition is the condition that a good answer meets. If it and failure_condition are both empty, a 2xx
+	// status passes the gate.
 	SuccessCondition string `protobuf:"bytes,11,opt,name=success_condition,json=successCondition,proto3" json:"success_condition,omitempty"`
-	// failure_condition holds for bad answers. If both conditions are set and neither holds, the answer does not count.
+	// failure_condition is the condition that a bad answer meets. If both conditions are set and an answer meets
+	// neither, that answer does not count.
 	FailureCondition string `protobuf:"bytes,12,opt,name=failure_condition,json=failureCondition,proto3" json:"failure_condition,omitempty"`
-	// count is how many answers are needed. 0: one.
+	// count is how many answers are needed. The value 0 means one answer.
 	Count uint32 `protobuf:"varint,13,opt,name=count,proto3" json:"count,omitempty"`
 	// failure_limit is how many of them may be bad.
 	FailureLimit uint32 `protobuf:"varint,14,opt,name=failure_limit,json=failureLimit,proto3" json:"failure_limit,omitempty"`
-	// baseline is "compare" if the conditions compare a JSON document with the one before the release, and "measure" if
-	// the gate keeps that document for the checks of the same URL. Empty: neither.
+	// baseline is "compare" if the conditions compare a JSON document with the one before the release, and "measure"
+	// if the gate keeps that document for the checks of the same URL. It is empty if the gate does neither.
 	Baseline      string `protobuf:"bytes,15,opt,name=baseline,proto3" json:"baseline,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6758,13 +6803,13 @@ func (x *Window) GetAllow() []string {
 // group, the last one applies.
 type Release struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// target is the target for these groups. Absent: they do not have the tag.
+	// target is the target for these groups. If it is absent, they do not have the tag.
 	Target *Descriptor `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
 	// referrers are the referrers of the target, as in Record.
 	Referrers []*Descriptor `protobuf:"bytes,2,rep,name=referrers,proto3" json:"referrers,omitempty"`
 	// groups are the paths of the groups, sorted.
 	Groups []string `protobuf:"bytes,3,rep,name=groups,proto3" json:"groups,omitempty"`
-	// rollout is the ID of the rollout that made the release. Empty: it is a push to a repository with staged
+	// rollout is the ID of the rollout that made the release. It is empty for a push to a repository with staged
 	// delivery, which only headquarters' own group has.
 	Rollout string `protobuf:"bytes,4,opt,name=rollout,proto3" json:"rollout,omitempty"`
 	// traceparent is the trace of the promotion or of that push, as in Record. It is not part of any sum,
@@ -6849,16 +6894,16 @@ type Policy struct {
 	Repositories []string `protobuf:"bytes,2,rep,name=repositories,proto3" json:"repositories,omitempty"`
 	// delivery is cascade or staged.
 	Delivery string `protobuf:"bytes,3,opt,name=delivery,proto3" json:"delivery,omitempty"`
-	// max_freeze limits how long a freeze can keep a group from changing tags of these repositories. Zero: no
-	// limit.
+	// max_freeze limits how long a freeze can keep a group from changing tags of these repositories. If it is zero,
+	// there is no limit.
 	MaxFreeze *durationpb.Duration `protobuf:"bytes,4,opt,name=max_freeze,json=maxFreeze,proto3" json:"max_freeze,omitempty"`
-	// rolled_back is "refuse" if a release that was rolled back can't be promoted again. Empty: it needs a
-	// confirmation.
+	// rolled_back is "refuse" if a release that was rolled back can't be promoted again. If it is empty, such a
+	// promotion needs a confirmation.
 	RolledBack string `protobuf:"bytes,10,opt,name=rolled_back,json=rolledBack,proto3" json:"rolled_back,omitempty"`
-	// approval is "required" if groups below headquarters get a release only after a person has approved it. The delivery
-	// is staged then. Empty: the plan decides.
+	// approval is "required" if groups below headquarters get a release only after a person has approved it. The
+	// delivery is staged then. If the field is empty, the plan decides.
 	Approval string `protobuf:"bytes,11,opt,name=approval,proto3" json:"approval,omitempty"`
-	// plan is the name of the stored plan for promotions that name none. Feature level 11.
+	// plan is the name of the stored plan for promotions that name none. It requires feature level 11.
 	Plan          string `protobuf:"bytes,12,opt,name=plan,proto3" json:"plan,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6946,7 +6991,7 @@ func (x *Policy) GetPlan() string {
 // Rollout is the state of one promotion.
 type Rollout struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// id is random and short.
+	// id is a short random ID that identifies the rollout.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// items are the refs that are changed together.
 	Items []*RolloutItem `protobuf:"bytes,2,rep,name=items,proto3" json:"items,omitempty"`
@@ -6969,11 +7014,11 @@ type Rollout struct {
 	Actor string `protobuf:"bytes,10,opt,name=actor,proto3" json:"actor,omitempty"`
 	// started is when the rollout started, by the clock of the state machine.
 	Started *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=started,proto3" json:"started,omitempty"`
-	// ended is when the rollout ended. Absent: it has not ended.
+	// ended is when the rollout ended. It is absent if the rollout has not ended.
 	Ended *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=ended,proto3" json:"ended,omitempty"`
 	// steps are the history of the rollout, oldest first. The oldest steps are dropped if there are too many.
 	Steps []*RolloutStep `protobuf:"bytes,13,rep,name=steps,proto3" json:"steps,omitempty"`
-	// superseded_by is the ID of the rollout that replaced this one; empty: none.
+	// superseded_by is the ID of the rollout that replaced this one. It is empty if no rollout did.
 	SupersededBy string `protobuf:"bytes,14,opt,name=superseded_by,json=supersededBy,proto3" json:"superseded_by,omitempty"`
 	// version increases with every change of the rollout.
 	Version uint64 `protobuf:"varint,15,opt,name=version,proto3" json:"version,omitempty"`
@@ -6984,23 +7029,24 @@ type Rollout struct {
 	Settled bool `protobuf:"varint,17,opt,name=settled,proto3" json:"settled,omitempty"`
 	// traceparent is the trace of the promotion, as in Record. It is not part of any sum.
 	Traceparent string `protobuf:"bytes,18,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
-	// release is the release file from which the rollout was started. Absent: it was started without one.
-	// Feature level 3, like the fields below.
+	// release is the release file from which the rollout was started. It is absent if the rollout was started without
+	// one. This field and the fields below require feature level 3.
 	Release *ReleaseFile `protobuf:"bytes,20,opt,name=release,proto3" json:"release,omitempty"`
-	// undone describes who rolled the rollout back. Absent: it was not rolled back.
+	// undone describes who rolled the rollout back. It is absent if the rollout was not rolled back.
 	Undone *Undone `protobuf:"bytes,21,opt,name=undone,proto3" json:"undone,omitempty"`
-	// unchanged are refs that were promoted together with the items, but which all groups showed already. The rollout
-	// neither holds them nor takes them back. If there are no items, it ends at once.
+	// unchanged are refs that were promoted together with the items, but whose images all groups already served. The
+	// rollout neither holds these refs nor rolls them back. If there are no items, it ends at once.
 	Unchanged []*RolloutItem `protobuf:"bytes,22,rep,name=unchanged,proto3" json:"unchanged,omitempty"`
 	// urgent makes the records that the rollout changes urgent.
 	Urgent bool `protobuf:"varint,30,opt,name=urgent,proto3" json:"urgent,omitempty"`
-	// why is reason with its ID and arguments. Feature level 11.
+	// why is the field reason in a form that can be translated, with an ID and arguments. It requires feature level
+	// 11.
 	Why *Reason `protobuf:"bytes,31,opt,name=why,proto3" json:"why,omitempty"`
-	// kept are the images that some groups still serve after the rollback, since they had them before the rollout. It is not
-	// stored: headquarters adds it to its answers.
+	// kept are the images that some groups still serve after the rollback, since they had them before the rollout.
+	// The field is not stored. Headquarters adds it to its responses.
 	Kept []*KeptImage `protobuf:"bytes,32,rep,name=kept,proto3" json:"kept,omitempty"`
-	// restored means that the rollout was under way when the backup was made from which headquarters was restored. So any of
-	// its groups may have got the release. Feature level 11.
+	// restored means that headquarters was restored from a backup that was made while the rollout was in progress.
+	// Any of the rollout's groups may therefore have received the release. It requires feature level 11.
 	Restored      bool `protobuf:"varint,33,opt,name=restored,proto3" json:"restored,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7227,16 +7273,17 @@ type RolloutItem struct {
 	Target *Descriptor `protobuf:"bytes,5,opt,name=target,proto3" json:"target,omitempty"`
 	// referrers are the referrers of the target.
 	Referrers []*Descriptor `protobuf:"bytes,6,rep,name=referrers,proto3" json:"referrers,omitempty"`
-	// superseded_by is the ID of the rollout that covers this ref: its layer lies above this rollout's. Empty:
-	// none does. Feature level 3.
+	// superseded_by is the ID of the rollout that covers this ref, which means that its layer (its entry in
+	// Record.releases) is above the layer of this rollout. It is empty if no rollout covers the ref. It requires
+	// feature level 3.
 	SupersededBy string `protobuf:"bytes,10,opt,name=superseded_by,json=supersededBy,proto3" json:"superseded_by,omitempty"`
-	// replaced is set when the image of superseded_by has become the base. The layer of this item then names
-	// only groups that the other rollout left out. Feature level 3.
+	// replaced is set when the image of superseded_by has become the base, which is the record's own target. The
+	// layer of this item then names only groups that the other rollout left out. It requires feature level 3.
 	Replaced bool `protobuf:"varint,11,opt,name=replaced,proto3" json:"replaced,omitempty"`
-	// shared is set when the rollout was rolled back, but superseded_by needs the same image. The ref stayed in
-	// the groups of that rollout. Feature level 3.
+	// shared is set when the rollout was rolled back, but superseded_by needs the same image. The ref stayed in the
+	// groups of that rollout. It requires feature level 3.
 	Shared bool `protobuf:"varint,12,opt,name=shared,proto3" json:"shared,omitempty"`
-	// cover says why superseded_by is set. Feature level 4.
+	// cover says why superseded_by is set. It requires feature level 4.
 	Cover         *Cover `protobuf:"bytes,20,opt,name=cover,proto3" json:"cover,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7342,7 +7389,8 @@ func (x *RolloutItem) GetCover() *Cover {
 	return nil
 }
 
-// Cover says how a rollout's ref came to lie below another rollout.
+// Cover says why another rollout has a layer above this rollout's layer in the record of a ref: see
+// Record.releases.
 type Cover struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// kind is the reason.
@@ -7416,7 +7464,7 @@ type ReleaseFile struct {
 	// sha256 is the hash of the file's content, in hex. The same file continues its rollout; another one is a new
 	// release.
 	Sha256 string `protobuf:"bytes,3,opt,name=sha256,proto3" json:"sha256,omitempty"`
-	// notes are for people.
+	// notes are free text for people to read.
 	Notes         string `protobuf:"bytes,4,opt,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7481,14 +7529,14 @@ func (x *ReleaseFile) GetNotes() string {
 }
 
 // Released is a release file that was applied. It is remembered longer than its rollout, so that an old file does
-// not start another one. Feature level 3.
+// not start another one. It requires feature level 3.
 type Released struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// release is the file, without its notes.
 	Release *ReleaseFile `protobuf:"bytes,1,opt,name=release,proto3" json:"release,omitempty"`
 	// rollout is the ID of the rollout.
 	Rollout string `protobuf:"bytes,2,opt,name=rollout,proto3" json:"rollout,omitempty"`
-	// phase is that of the rollout.
+	// phase is the phase of the rollout.
 	Phase string `protobuf:"bytes,3,opt,name=phase,proto3" json:"phase,omitempty"`
 	// at is when the rollout started.
 	At            *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=at,proto3" json:"at,omitempty"`
@@ -7563,7 +7611,8 @@ type Undone struct {
 	At *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=at,proto3" json:"at,omitempty"`
 	// reason is what the user wrote, or the failure.
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
-	// frozen says who had groups go back that are frozen, and why. Absent: they keep their tags.
+	// frozen says who extended the rollback to frozen groups, and why. If it is absent, frozen groups keep their
+	// tags.
 	Frozen        *Exception `protobuf:"bytes,4,opt,name=frozen,proto3" json:"frozen,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7627,7 +7676,8 @@ func (x *Undone) GetFrozen() *Exception {
 	return nil
 }
 
-// UndoneImage is an image that was rolled back, or refused by a gate, and not promoted successfully since. Feature level 3.
+// UndoneImage is an image that was rolled back, or refused by a gate, and not promoted successfully since. It
+// requires feature level 3.
 type UndoneImage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// digest is the digest of the image.
@@ -7636,7 +7686,7 @@ type UndoneImage struct {
 	Rollout string `protobuf:"bytes,2,opt,name=rollout,proto3" json:"rollout,omitempty"`
 	// undone describes who rolled it back.
 	Undone *Undone `protobuf:"bytes,3,opt,name=undone,proto3" json:"undone,omitempty"`
-	// wave is the name of the wave whose gate refused the image. Empty: it was rolled back.
+	// wave is the name of the wave whose gate refused the image. It is empty if the image was rolled back.
 	Wave          string `protobuf:"bytes,4,opt,name=wave,proto3" json:"wave,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7710,20 +7760,22 @@ type RolloutWave struct {
 	Phase string `protobuf:"bytes,2,opt,name=phase,proto3" json:"phase,omitempty"`
 	// reason explains the phase.
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
-	// opened is when the gates before the wave had passed and its window was open. Absent: not opened yet.
+	// opened is when the gates before the wave had passed and its window was open. It is absent if the wave has not
+	// opened yet.
 	Opened *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=opened,proto3" json:"opened,omitempty"`
-	// closed is when the wave ended. Absent: it has not ended.
+	// closed is when the wave ended. It is absent if the wave has not ended.
 	Closed *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=closed,proto3" json:"closed,omitempty"`
 	// soaked is how long the wave has soaked, as the sum of the elapsed time that leaders reported.
 	Soaked *durationpb.Duration `protobuf:"bytes,6,opt,name=soaked,proto3" json:"soaked,omitempty"`
 	// gates are the gates that have passed or are being checked. Those before the wave come first.
 	Gates []*RolloutGate `protobuf:"bytes,7,rep,name=gates,proto3" json:"gates,omitempty"`
-	// exceptions are what a person decided to ignore in this wave. Feature level 3.
+	// exceptions are what a person decided to ignore in this wave. This field requires feature level 3.
 	Exceptions []*Exception `protobuf:"bytes,10,rep,name=exceptions,proto3" json:"exceptions,omitempty"`
-	// why is reason with its ID and arguments. Feature level 11.
+	// why is the field reason in a form that can be translated, with an ID and arguments. It requires feature level
+	// 11.
 	Why *Reason `protobuf:"bytes,11,opt,name=why,proto3" json:"why,omitempty"`
-	// soaks_by_group means that each group has its own soak, and that soaked is the shortest of them. It is set when a wave
-	// that awaits health opens. Feature level 11, like the field below.
+	// soaks_by_group means that each group has its own soak, and that soaked is the shortest of them. It is set when
+	// a wave that awaits health opens. This field and the field below require feature level 11.
 	SoaksByGroup bool `protobuf:"varint,12,opt,name=soaks_by_group,json=soaksByGroup,proto3" json:"soaks_by_group,omitempty"`
 	// tested are the indexes of the items that were healthy in a group of the wave, sorted.
 	Tested        []uint32 `protobuf:"varint,13,rep,packed,name=tested,proto3" json:"tested,omitempty"`
@@ -7932,13 +7984,13 @@ type RolloutGate struct {
 	Waited *durationpb.Duration `protobuf:"bytes,8,opt,name=waited,proto3" json:"waited,omitempty"`
 	// at is when the gate last changed.
 	At *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=at,proto3" json:"at,omitempty"`
-	// answers are the last answers of a check, oldest first. Feature level 3, like the fields below.
+	// answers are the last answers of a check, oldest first. This field and the fields below require feature level 3.
 	Answers []*GateAnswer `protobuf:"bytes,10,rep,name=answers,proto3" json:"answers,omitempty"`
 	// good is the number of good answers since the gate last began.
 	Good uint32 `protobuf:"varint,11,opt,name=good,proto3" json:"good,omitempty"`
 	// bad is the number of bad answers since then.
 	Bad uint32 `protobuf:"varint,13,opt,name=bad,proto3" json:"bad,omitempty"`
-	// skipped is the reason that a person gave to continue without this gate. Empty: nobody did.
+	// skipped is the reason that a person gave to continue without this gate. It is empty if nobody skipped the gate.
 	Skipped       string `protobuf:"bytes,12,opt,name=skipped,proto3" json:"skipped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8070,14 +8122,14 @@ type GateAnswer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// at is the time of the answer, by the clock of the state machine, which sets it.
 	At *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`
-	// value is the answer, as conditions see it.
+	// value is the answer in the form in which the conditions evaluate it.
 	Value string `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	// baseline is the value before the release. Empty: it was not asked for.
+	// baseline is the value before the release. It is empty if that value was not requested.
 	Baseline string `protobuf:"bytes,3,opt,name=baseline,proto3" json:"baseline,omitempty"`
 	// verdict is good, bad, or empty if neither condition held.
 	Verdict string `protobuf:"bytes,4,opt,name=verdict,proto3" json:"verdict,omitempty"`
-	// document has the parts of a JSON document with which conditions compare later ones. Only a gate that measures a
-	// baseline has it.
+	// document has the parts of a JSON document with which the conditions compare later documents. Only a gate that
+	// measures a baseline has it.
 	Document      []byte `protobuf:"bytes,5,opt,name=document,proto3" json:"document,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8160,10 +8212,10 @@ type RolloutGroup struct {
 	Phase string `protobuf:"bytes,3,opt,name=phase,proto3" json:"phase,omitempty"`
 	// reason explains the phase.
 	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
-	// before has the digest that the group had for each item before the rollout, in the order of the items.
-	// Empty: the tag did not exist.
+	// before has the digest that the group had for each item before the rollout, in the order of the items. An entry
+	// is empty if the tag did not exist.
 	Before []string `protobuf:"bytes,5,rep,name=before,proto3" json:"before,omitempty"`
-	// released is when the group got the release. Absent: not released yet.
+	// released is when the group got the release. It is absent if the group has not got the release yet.
 	Released *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=released,proto3" json:"released,omitempty"`
 	// since is when the group entered its phase.
 	Since *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=since,proto3" json:"since,omitempty"`
@@ -8182,28 +8234,31 @@ type RolloutGroup struct {
 	// receipts confirm which sites got the release or have returned to what they had before, sorted by site.
 	// They stay even if the site gets something else later.
 	Receipts []*RolloutReceipt `protobuf:"bytes,12,rep,name=receipts,proto3" json:"receipts,omitempty"`
-	// obstacle is what programs need to know of reason. Feature level 6.
+	// obstacle is the machine-readable part of reason: it says what blocks the group. It requires feature level 6.
 	Obstacle Obstacle `protobuf:"varint,13,opt,name=obstacle,proto3,enum=fanout.catalog.v1.Obstacle" json:"obstacle,omitempty"`
 	// awaited means that the group can't get the release now, and that its wave waits for it: see Wave.needs_canary.
-	// Feature level 9.
+	// It requires feature level 9.
 	Awaited bool `protobuf:"varint,14,opt,name=awaited,proto3" json:"awaited,omitempty"`
-	// running is what the group's clusters last reported of the release while the rollout observed them. After a rollback, it
-	// is set while the release may still run there. Absent: nothing was reported. Feature level 10.
+	// running is what the group's clusters last reported of the release while the rollout observed them. After a
+	// rollback, it is set while the release may still run there. It is absent if nothing was reported. It requires
+	// feature level 10.
 	Running *Running `protobuf:"bytes,15,opt,name=running,proto3" json:"running,omitempty"`
-	// why is reason with its ID and arguments. Feature level 11.
+	// why is the field reason in a form that can be translated, with an ID and arguments. It requires feature level
+	// 11.
 	Why *Reason `protobuf:"bytes,16,opt,name=why,proto3" json:"why,omitempty"`
-	// keeps_release means that the group serves one of Rollout.kept. It is not stored either.
+	// keeps_release means that the group serves one of the images in Rollout.kept. Like that field, it is not stored.
 	KeepsRelease bool `protobuf:"varint,17,opt,name=keeps_release,json=keepsRelease,proto3" json:"keeps_release,omitempty"`
-	// released_revision is the first revision that gave the group the release. Feature level 11, like the fields below.
+	// released_revision is the first revision that gave the group the release. This field and the fields below
+	// require feature level 11.
 	ReleasedRevision uint64 `protobuf:"varint,18,opt,name=released_revision,json=releasedRevision,proto3" json:"released_revision,omitempty"`
 	// soaked is how long the release has been healthy in the group, if its wave has soaks_by_group.
 	Soaked *durationpb.Duration `protobuf:"bytes,19,opt,name=soaked,proto3" json:"soaked,omitempty"`
 	// last_loss is the latest Running.last_loss so far.
 	LastLoss *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=last_loss,json=lastLoss,proto3" json:"last_loss,omitempty"`
-	// soak_restarts is how often a loss has restarted the soak.
+	// soak_restarts is how often the loss of a pod has restarted the soak: see last_loss.
 	SoakRestarts uint32 `protobuf:"varint,21,opt,name=soak_restarts,json=soakRestarts,proto3" json:"soak_restarts,omitempty"`
-	// nothing_to_stage means that the group was ready only because it wanted none of the images, or was in shadow mode.
-	// So it may lack those in before, too.
+	// nothing_to_stage means that the group was ready only because it wanted none of the images, or was in shadow
+	// mode. It may therefore also lack the images in the field before.
 	NothingToStage bool `protobuf:"varint,22,opt,name=nothing_to_stage,json=nothingToStage,proto3" json:"nothing_to_stage,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -8402,7 +8457,7 @@ type RolloutReceipt struct {
 	At *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=at,proto3" json:"at,omitempty"`
 	// back means that the site has returned to what it had before.
 	Back bool `protobuf:"varint,3,opt,name=back,proto3" json:"back,omitempty"`
-	// got is when the site had got the release, if it has returned since. Feature level 3.
+	// got is when the site had got the release, if it has returned since. It requires feature level 3.
 	Got           *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=got,proto3" json:"got,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8477,9 +8532,9 @@ type RolloutStep struct {
 	Text string `protobuf:"bytes,3,opt,name=text,proto3" json:"text,omitempty"`
 	// phase is the phase of the rollout after the change that contained this step.
 	Phase string `protobuf:"bytes,4,opt,name=phase,proto3" json:"phase,omitempty"`
-	// wave is the name of the wave that was open or next at that time; empty: all waves had ended.
+	// wave is the name of the wave that was open or next at that time. It is empty if all waves had ended.
 	Wave string `protobuf:"bytes,5,opt,name=wave,proto3" json:"wave,omitempty"`
-	// kind says what happened. Feature level 4, like the fields below.
+	// kind says what happened. This field and the fields below require feature level 4.
 	Kind RolloutStep_Kind `protobuf:"varint,10,opt,name=kind,proto3,enum=fanout.catalog.v1.RolloutStep_Kind" json:"kind,omitempty"`
 	// wave_phase is the phase that the wave entered, in a step of KIND_WAVE.
 	WavePhase string `protobuf:"bytes,11,opt,name=wave_phase,json=wavePhase,proto3" json:"wave_phase,omitempty"`
@@ -8487,15 +8542,17 @@ type RolloutStep struct {
 	Joined string `protobuf:"bytes,12,opt,name=joined,proto3" json:"joined,omitempty"`
 	// returned_by is the ID of the rollout whose rollback returned refs, in a step of KIND_BACK.
 	ReturnedBy string `protobuf:"bytes,13,opt,name=returned_by,json=returnedBy,proto3" json:"returned_by,omitempty"`
-	// lost_right is as in SteerRollout, in a step of KIND_PAUSED.
+	// lost_right is the person whose loss of a right paused the rollout, in a step of KIND_PAUSED: see
+	// SteerRollout.lost_right.
 	LostRight string `protobuf:"bytes,14,opt,name=lost_right,json=lostRight,proto3" json:"lost_right,omitempty"`
-	// reason is the part of text that says why a person steered the rollout, or why it stopped or went back.
-	// Feature level 6.
+	// reason is the part of text that says why a person steered the rollout, or why it stopped or was rolled back. It
+	// requires feature level 6.
 	Reason string `protobuf:"bytes,15,opt,name=reason,proto3" json:"reason,omitempty"`
 	// awaited is the path of the first group that a wave begins to wait for, in a step of KIND_WARNING: see
-	// RolloutGroup.awaited. Feature level 9.
+	// RolloutGroup.awaited. It requires feature level 9.
 	Awaited string `protobuf:"bytes,16,opt,name=awaited,proto3" json:"awaited,omitempty"`
-	// what is text with its ID and arguments. Feature level 11.
+	// what is the field text in a form that can be translated, with an ID and arguments. It requires feature level
+	// 11.
 	What          *Reason `protobuf:"bytes,17,opt,name=what,proto3" json:"what,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8622,18 +8679,18 @@ func (x *RolloutStep) GetWhat() *Reason {
 	return nil
 }
 
-// StartRollout starts a rollout. Headquarters only.
+// StartRollout starts a rollout. It is used only at headquarters.
 type StartRollout struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// rollout has the id, items and plan. The state machine sets all other fields.
 	Rollout *Rollout `protobuf:"bytes,1,opt,name=rollout,proto3" json:"rollout,omitempty"`
 	// supersede ends other rollouts of the same refs.
 	Supersede bool `protobuf:"varint,2,opt,name=supersede,proto3" json:"supersede,omitempty"`
-	// others is what happens to the refs of superseded rollouts that this one does not have: "finish" or
-	// "rollback". Empty: their rollout is aborted, and they stay as they are. Feature level 3.
+	// others is what happens to the refs of superseded rollouts that this one does not have: "finish" or "rollback".
+	// If it is empty, their rollout is aborted, and they stay as they are. It requires feature level 3.
 	Others string `protobuf:"bytes,10,opt,name=others,proto3" json:"others,omitempty"`
-	// despite_rollback is why images that were rolled back are promoted although a policy refuses that. It stays in the
-	// history of the rollout. Empty: they are refused. Feature level 3.
+	// despite_rollback is why images that were rolled back are promoted although a policy refuses that. It stays in
+	// the history of the rollout. If it is empty, such images are refused. It requires feature level 3.
 	DespiteRollback string `protobuf:"bytes,11,opt,name=despite_rollback,json=despiteRollback,proto3" json:"despite_rollback,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -8703,17 +8760,18 @@ type SteerRollout struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// id is the ID of the rollout.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// verb is pause, resume, approve, reject, skip, retry, abort or rollback; from feature level 3 also continue.
+	// verb is pause, resume, approve, reject, skip, retry, abort or rollback. From feature level 3 on, it can also be
+	// continue.
 	Verb string `protobuf:"bytes,2,opt,name=verb,proto3" json:"verb,omitempty"`
 	// group is the path of the group to skip or retry.
 	Group string `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
 	// reason explains the command. It may be empty.
 	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
-	// past is what the verb continue ignores: check, window or failures. With the verb rollback, freezes means that
-	// groups that are frozen go back, too. Feature level 3.
+	// past is what the verb continue ignores: check, window or failures. With the verb rollback, the value freezes
+	// means that frozen groups are also rolled back. It requires feature level 3.
 	Past string `protobuf:"bytes,10,opt,name=past,proto3" json:"past,omitempty"`
-	// lost_right is set when fanout pauses a rollout because the person who started or approved it lost the right
-	// to do so. It is the name of that person. Feature level 4.
+	// lost_right is set when fanout pauses a rollout because the person who started or approved it lost the right to
+	// do so. It is the name of that person. It requires feature level 4.
 	LostRight     string `protobuf:"bytes,20,opt,name=lost_right,json=lostRight,proto3" json:"lost_right,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8799,7 +8857,7 @@ type ObserveRollout struct {
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// groups are the groups that were observed.
 	Groups []*ObservedGroup `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"`
-	// check is the check that was made. Absent: none.
+	// check is the check that was made. It is absent if no check was made.
 	Check *ObservedCheck `protobuf:"bytes,3,opt,name=check,proto3" json:"check,omitempty"`
 	// elapsed is the time since this leader's last observation of the rollout, by its monotonic clock. It is
 	// not set in the first observation of a term.
@@ -8809,7 +8867,8 @@ type ObserveRollout struct {
 	WindowOpen bool `protobuf:"varint,5,opt,name=window_open,json=windowOpen,proto3" json:"window_open,omitempty"`
 	// seen is the version of the rollout that the leader had before it observed the groups.
 	Seen uint64 `protobuf:"varint,6,opt,name=seen,proto3" json:"seen,omitempty"`
-	// joined are groups that joined since the rollout started and that its plan includes. Feature level 3.
+	// joined are groups that joined since the rollout started and that its plan includes. This field requires feature
+	// level 3.
 	Joined        []*JoinedGroup `protobuf:"bytes,10,rep,name=joined,proto3" json:"joined,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8962,19 +9021,21 @@ type ObservedGroup struct {
 	// sites are the sites that match the catalog, if that can be a result of the rollout. They are sorted by
 	// name.
 	Sites []string `protobuf:"bytes,4,rep,name=sites,proto3" json:"sites,omitempty"`
-	// obstacle is what programs need to know of reason. The catalog ignores it below feature level 6.
+	// obstacle is the machine-readable part of reason: it says what blocks the group. The catalog ignores it below
+	// feature level 6.
 	Obstacle Obstacle `protobuf:"varint,5,opt,name=obstacle,proto3,enum=fanout.catalog.v1.Obstacle" json:"obstacle,omitempty"`
-	// running is as in RolloutGroup. Feature level 10, like the field below.
+	// running has the same meaning as in RolloutGroup. This field and the field below require feature level 10.
 	Running *Running `protobuf:"bytes,6,opt,name=running,proto3" json:"running,omitempty"`
 	// contact says whether a group that is delivered still answers.
 	Contact Contact `protobuf:"varint,7,opt,name=contact,proto3,enum=fanout.catalog.v1.Contact" json:"contact,omitempty"`
-	// why is reason with its ID and arguments. Feature level 11.
+	// why is the field reason in a form that can be translated, with an ID and arguments. It requires feature level
+	// 11.
 	Why *Reason `protobuf:"bytes,8,opt,name=why,proto3" json:"why,omitempty"`
-	// confirmed means that the group has answered a new question since the time of its soak was over.
+	// confirmed means that the group has answered a new request that was sent after its soak time had ended.
 	Confirmed bool `protobuf:"varint,9,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
 	// tested are the indexes of the items that are healthy in the group, and not yet in RolloutWave.tested.
 	Tested []uint32 `protobuf:"varint,10,rep,packed,name=tested,proto3" json:"tested,omitempty"`
-	// nothing_to_stage is as in RolloutGroup.
+	// nothing_to_stage has the same meaning as in RolloutGroup.
 	NothingToStage bool `protobuf:"varint,11,opt,name=nothing_to_stage,json=nothingToStage,proto3" json:"nothing_to_stage,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -9102,7 +9163,8 @@ type ObservedCheck struct {
 	Detail string `protobuf:"bytes,5,opt,name=detail,proto3" json:"detail,omitempty"`
 	// took is the duration of the attempt.
 	Took *durationpb.Duration `protobuf:"bytes,6,opt,name=took,proto3" json:"took,omitempty"`
-	// answer is what a check with conditions measured. Absent: it got no answer. Feature level 3.
+	// answer is what a check with conditions measured. It is absent if the check got no answer. It requires feature
+	// level 3.
 	Answer        *GateAnswer `protobuf:"bytes,10,opt,name=answer,proto3" json:"answer,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -9187,7 +9249,8 @@ func (x *ObservedCheck) GetAnswer() *GateAnswer {
 	return nil
 }
 
-// ArchivedRollout is an ended rollout that can no longer be rolled back. It is kept for a year. Feature level 3.
+// ArchivedRollout is an ended rollout that can no longer be rolled back. It is kept for a year. It requires feature
+// level 3.
 type ArchivedRollout struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// id is the ID of the rollout.
@@ -9251,7 +9314,8 @@ func (x *ArchivedRollout) GetData() []byte {
 	return nil
 }
 
-// ArchiveRollout replaces an ended rollout by its archived form. Headquarters only. Feature level 3.
+// ArchiveRollout replaces an ended rollout by its archived form. It is used only at headquarters, and requires
+// feature level 3.
 type ArchiveRollout struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// rollout is the archived form.
@@ -9297,7 +9361,7 @@ func (x *ArchiveRollout) GetRollout() *ArchivedRollout {
 	return nil
 }
 
-// StoredPlan is a plan file that headquarters keeps, so that promotions can name it. Feature level 3.
+// StoredPlan is a plan file that headquarters keeps, so that promotions can name it. It requires feature level 3.
 type StoredPlan struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// name is the name of the plan.
@@ -9370,12 +9434,12 @@ func (x *StoredPlan) GetAt() *timestamppb.Timestamp {
 	return nil
 }
 
-// SetPlan stores or deletes a plan. Headquarters only. Feature level 3.
+// SetPlan stores or deletes a plan. It is used only at headquarters, and requires feature level 3.
 type SetPlan struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// name is the name of the plan.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// file is the content of the plan file. Empty: the plan is deleted.
+	// file is the content of the plan file. If it is empty, the plan is deleted.
 	File          []byte `protobuf:"bytes,2,opt,name=file,proto3" json:"file,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -9502,10 +9566,10 @@ type Freeze struct {
 	Since *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=since,proto3" json:"since,omitempty"`
 	// until is when the freeze ends. It is always set.
 	Until *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=until,proto3" json:"until,omitempty"`
-	// exceptions are the rollbacks that change tags in spite of the freeze. Feature level 3.
+	// exceptions are the rollbacks that change tags in spite of the freeze. This field requires feature level 3.
 	Exceptions []*FreezeException `protobuf:"bytes,10,rep,name=exceptions,proto3" json:"exceptions,omitempty"`
-	// revision is the last revision that the group had when the freeze started. Feature level 9. Absent: the freeze
-	// keeps away what was published after since.
+	// revision is the last revision that the group had when the freeze started. If it is absent, the freeze blocks
+	// what was published after the time in since. It requires feature level 9.
 	Revision      *uint64 `protobuf:"varint,20,opt,name=revision,proto3,oneof" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -9590,7 +9654,7 @@ func (x *Freeze) GetRevision() uint64 {
 	return 0
 }
 
-// FreezeException lets a rollout that was rolled back go back in a frozen group, too.
+// FreezeException allows the rollback of a rollout to change tags in a frozen group.
 type FreezeException struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// rollout is the ID of the rollout.
@@ -9601,7 +9665,7 @@ type FreezeException struct {
 	At *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=at,proto3" json:"at,omitempty"`
 	// reason is what the user wrote.
 	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
-	// returns are the tags that go back. All others stay as they are.
+	// returns are the tags that are rolled back. All other tags stay as they are.
 	Returns       []*FrozenReturn `protobuf:"bytes,6,rep,name=returns,proto3" json:"returns,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -9672,18 +9736,20 @@ func (x *FreezeException) GetReturns() []*FrozenReturn {
 	return nil
 }
 
-// FrozenReturn has a frozen tag go back to the image from before a rollout.
+// FrozenReturn moves a frozen tag back to the image that it had before a rollout.
 type FrozenReturn struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// repository is the repository of the ref.
 	Repository string `protobuf:"bytes,1,opt,name=repository,proto3" json:"repository,omitempty"`
 	// tag is the tag of the ref.
 	Tag string `protobuf:"bytes,2,opt,name=tag,proto3" json:"tag,omitempty"`
-	// digest is the image that was rolled back. If the tag shows another one, it stays as it is.
+	// digest is the image that was rolled back. If the tag points to another one, it stays as it is.
 	Digest string `protobuf:"bytes,3,opt,name=digest,proto3" json:"digest,omitempty"`
-	// before is the image that the tag shows instead. Empty: the tag did not exist, and is removed.
+	// before is the image that the tag points to after the rollback. If it is empty, the tag did not exist before the
+	// rollout, and is removed.
 	Before string `protobuf:"bytes,4,opt,name=before,proto3" json:"before,omitempty"`
-	// groups are the paths of the groups for which this holds, sorted. Empty: all that no other entry names.
+	// groups are the paths of the groups to which this entry applies, sorted. If the list is empty, the entry applies
+	// to all groups that no other entry names.
 	Groups        []string `protobuf:"bytes,5,rep,name=groups,proto3" json:"groups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -9757,10 +9823,10 @@ func (x *FrozenReturn) GetGroups() []string {
 // SetFreeze sets or removes the freeze of this group. It is allowed in any group.
 type SetFreeze struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// freeze is the new freeze. Absent: the freeze is removed.
+	// freeze is the new freeze. If it is absent, the freeze is removed.
 	Freeze *Freeze `protobuf:"bytes,1,opt,name=freeze,proto3" json:"freeze,omitempty"`
 	// restored means that the group had this freeze before it lost its data. The freeze keeps its start and its
-	// exceptions. Feature level 9.
+	// exceptions. It requires feature level 9.
 	Restored      bool `protobuf:"varint,2,opt,name=restored,proto3" json:"restored,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -9810,7 +9876,8 @@ func (x *SetFreeze) GetRestored() bool {
 	return false
 }
 
-// SetFreezesAbove stores the freezes of the groups above, as the parent reported them. Not at headquarters.
+// SetFreezesAbove stores the freezes of the groups above, as the parent reported them. It is not used at
+// headquarters.
 type SetFreezesAbove struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// freezes are the active freezes above, sorted by group.
@@ -9856,14 +9923,15 @@ func (x *SetFreezesAbove) GetFreezes() []*Freeze {
 	return nil
 }
 
-// NoteFreezes stores what the frozen groups report, and drops what only ended freezes needed.
+// NoteFreezes stores what the frozen groups report, and drops the data that was needed only for freezes that have
+// ended.
 type NoteFreezes struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// below are new or changed freezes of groups below this one.
 	Below []*Freeze `protobuf:"bytes,1,rep,name=below,proto3" json:"below,omitempty"`
 	// thawed are the groups below this one whose freezes have ended.
 	Thawed []string `protobuf:"bytes,2,rep,name=thawed,proto3" json:"thawed,omitempty"`
-	// tags have only reports, which are added to the stored ones.
+	// tags have new reports, which are added to the stored ones. They have no former records.
 	Tags          []*FrozenTag `protobuf:"bytes,3,rep,name=tags,proto3" json:"tags,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -9920,7 +9988,7 @@ func (x *NoteFreezes) GetTags() []*FrozenTag {
 	return nil
 }
 
-// FrozenTag says what a tag shows in frozen groups, where its record does not.
+// FrozenTag says which image a tag points to in frozen groups, if its current record does not say that.
 type FrozenTag struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// repository is the repository of the tag.
@@ -9929,7 +9997,7 @@ type FrozenTag struct {
 	Tag string `protobuf:"bytes,2,opt,name=tag,proto3" json:"tag,omitempty"`
 	// former are the records that were current when a freeze started.
 	Former []*FormerRecord `protobuf:"bytes,3,rep,name=former,proto3" json:"former,omitempty"`
-	// reports are from groups that show another image than that record says.
+	// reports come from groups that serve a different image than the former record says.
 	Reports       []*FrozenReport `protobuf:"bytes,4,rep,name=reports,proto3" json:"reports,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -9996,7 +10064,7 @@ func (x *FrozenTag) GetReports() []*FrozenReport {
 // FormerRecord is a record that was replaced during a freeze.
 type FormerRecord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// record is the record. Absent: the tag did not exist yet.
+	// record is the record. It is absent if the tag did not exist yet.
 	Record *Record `protobuf:"bytes,1,opt,name=record,proto3" json:"record,omitempty"`
 	// replaced_by is the revision of the next record.
 	ReplacedBy uint64 `protobuf:"varint,2,opt,name=replaced_by,json=replacedBy,proto3" json:"replaced_by,omitempty"`
@@ -10062,7 +10130,7 @@ type FrozenReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// group is the path of the group.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	// digest is the digest that its tag shows.
+	// digest is the digest that the tag points to in that group.
 	Digest string `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
 	// since is the start of the freeze for which the report counts.
 	Since         *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
@@ -10124,11 +10192,11 @@ func (x *FrozenReport) GetSince() *timestamppb.Timestamp {
 // Decision says in which change an image was chosen for a tag, or withdrawn from it.
 type Decision struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// digest is that of the image. Empty: the tag should not exist.
+	// digest is the digest of the image. It is empty if the tag should not exist.
 	Digest string `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
-	// epoch is the epoch of the change. Empty: it is older than all others.
+	// epoch is the epoch of the change. If it is empty, the change is older than all others.
 	Epoch string `protobuf:"bytes,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// revision is that of the change. It may be later than the backup of that epoch.
+	// revision is the revision of the change. It may be later than the backup of that epoch.
 	Revision      uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -10188,28 +10256,32 @@ func (x *Decision) GetRevision() uint64 {
 // Recovery is what a group stores about a restore of headquarters.
 type Recovery struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// phase applies at headquarters.
+	// phase is the phase of the restore. It is used only at headquarters.
 	Phase Recovery_Phase `protobuf:"varint,1,opt,name=phase,proto3,enum=fanout.catalog.v1.Recovery_Phase" json:"phase,omitempty"`
 	// succession counts the finished restores that have led to this headquarters.
 	Succession uint32 `protobuf:"varint,2,opt,name=succession,proto3" json:"succession,omitempty"`
-	// replaces are the epochs of other successors that a person has decided against.
+	// replaces are the epochs of other successors that a person has rejected. A successor is a headquarters that was
+	// restored to replace an earlier one.
 	Replaces []string `protobuf:"bytes,3,rep,name=replaces,proto3" json:"replaces,omitempty"`
 	// former_addresses are the fabric addresses of the headquarters that was saved.
 	FormerAddresses []string `protobuf:"bytes,4,rep,name=former_addresses,json=formerAddresses,proto3" json:"former_addresses,omitempty"`
-	// held are repositories that may have lost a policy. Their pushes wait while they have none.
+	// held are patterns of the repositories that may have lost their policy in the restore. Pushes to such a
+	// repository wait as long as it has no policy.
 	Held []string `protobuf:"bytes,5,rep,name=held,proto3" json:"held,omitempty"`
 	// without_policies means that a person has confirmed that no policy is missing.
 	WithoutPolicies bool `protobuf:"varint,6,opt,name=without_policies,json=withoutPolicies,proto3" json:"without_policies,omitempty"`
 	// successor is the fabric address of the headquarters that has replaced this one.
 	Successor string `protobuf:"bytes,7,opt,name=successor,proto3" json:"successor,omitempty"`
-	// move_back_to applies below headquarters. It is the epoch for which a person has given up all that is newer.
+	// move_back_to is used below headquarters. It is the epoch to which a person has ordered the group to move back,
+	// giving up everything that is newer.
 	MoveBackTo string `protobuf:"bytes,8,opt,name=move_back_to,json=moveBackTo,proto3" json:"move_back_to,omitempty"`
-	// awaited_groups are the provinces at the end of the restore, until one of them has followed. Feature level 11.
+	// awaited_groups are the child groups of headquarters at the end of the restore. The list is cleared when one of
+	// them has followed the restored headquarters. This field requires feature level 11.
 	AwaitedGroups []string `protobuf:"bytes,9,rep,name=awaited_groups,json=awaitedGroups,proto3" json:"awaited_groups,omitempty"`
-	// finished_at is when the restore was last finished. Feature level 11.
+	// finished_at is when the restore was last finished. It requires feature level 11.
 	FinishedAt *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=finished_at,json=finishedAt,proto3" json:"finished_at,omitempty"`
-	// former_alive is an address at which the old headquarters has answered after that, and before any group had followed.
-	// The phase is PHASE_WAITING again. Feature level 11.
+	// former_alive is an address at which the old headquarters answered after finished_at, and before any group had
+	// followed the restored one. The phase then returns to PHASE_WAITING. It requires feature level 11.
 	FormerAlive   string `protobuf:"bytes,11,opt,name=former_alive,json=formerAlive,proto3" json:"former_alive,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -10377,19 +10449,21 @@ func (x *SetRecovery) GetRecovery() *Recovery {
 	return nil
 }
 
-// TakeBack gives a restored headquarters a record that it has published after its backup.
+// TakeBack returns to a restored headquarters a record that was published after the backup was made.
 type TakeBack struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// record has the image of all groups as its base, and at most the release of a staged push, unless undecided is set.
+	// record is the returned record. Unless undecided is set, its base (its own target) is the image for all groups,
+	// and it has no releases except possibly that of a staged push.
 	Record *Record `protobuf:"bytes,1,opt,name=record,proto3" json:"record,omitempty"`
-	// decided is when that base was chosen.
+	// decided identifies the change in which that base was chosen.
 	Decided *Decision `protobuf:"bytes,2,opt,name=decided,proto3" json:"decided,omitempty"`
 	// keep_rollouts means that the restored record gives all groups that image already, so its rollouts stay.
 	KeepRollouts bool `protobuf:"varint,3,opt,name=keep_rollouts,json=keepRollouts,proto3" json:"keep_rollouts,omitempty"`
-	// expect is the revision of the record that a late answer changes. Feature level 11.
+	// expect is the revision of the record to replace, if a group answers after the restore has finished. It requires
+	// feature level 11.
 	Expect uint64 `protobuf:"varint,4,opt,name=expect,proto3" json:"expect,omitempty"`
-	// undecided means that the releases of record go on top of those that headquarters has, and that its base stays.
-	// Feature level 11.
+	// undecided means that a person must still choose the image. The releases of the field record are added on top of
+	// those that headquarters has, and the base at headquarters does not change. It requires feature level 11.
 	Undecided     bool `protobuf:"varint,5,opt,name=undecided,proto3" json:"undecided,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -10463,9 +10537,10 @@ func (x *TakeBack) GetUndecided() bool {
 // Reason is a text of a rollout in a form that readers can translate. It is the stored form of fanout.tree.v1.Sentence.
 type Reason struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// id is a fixed word. Empty: the text is a name, a number, or the words of a person or of another program.
+	// id is a fixed word that identifies the text. It is empty if the text is a name, a number, or the words of a
+	// person or of another program.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// text is the English text. An argument that has an ID is stored without it.
+	// text is the English text. An argument that has an ID is stored without its text.
 	Text string `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
 	// args are the arguments, in the order that the id defines.
 	Args          []*Reason `protobuf:"bytes,3,rep,name=args,proto3" json:"args,omitempty"`
@@ -10524,12 +10599,12 @@ func (x *Reason) GetArgs() []*Reason {
 	return nil
 }
 
-// KeptImage is an image that a rollback does not take back.
+// KeptImage is an image that some groups still serve after a rollback: see Rollout.kept.
 type KeptImage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// ref has the image.
+	// ref is the ref that has the image.
 	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
-	// earlier is the digest that the ref had before that image. Empty: it had none.
+	// earlier is the digest that the ref had before that image. It is empty if the ref had no earlier image.
 	Earlier       string `protobuf:"bytes,2,opt,name=earlier,proto3" json:"earlier,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -34,7 +34,8 @@ const (
 	WorkloadRole_WORKLOAD_ROLE_SCHEDULED WorkloadRole = 2
 	// WORKLOAD_ROLE_STOPPED is a service without a current pod. Its state is starting if it never became ready.
 	WorkloadRole_WORKLOAD_ROLE_STOPPED WorkloadRole = 3
-	// WORKLOAD_ROLE_PRESENT is a pod that proves nothing, such as one of an earlier template.
+	// WORKLOAD_ROLE_PRESENT is a pod that says nothing about the health of a release, such as one of an earlier
+	// template.
 	WorkloadRole_WORKLOAD_ROLE_PRESENT WorkloadRole = 4
 )
 
@@ -86,13 +87,13 @@ func (WorkloadRole) EnumDescriptor() ([]byte, []int) {
 // Cluster is what a group stores of the last report of a cluster: which images run there, but not their health.
 type Cluster struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// name is unique in the group.
+	// name is the name of the cluster. It is unique in the group.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// images are sorted by repository and digest.
+	// images are the images that run at the cluster, sorted by repository and digest.
 	Images []*ClusterImage `protobuf:"bytes,2,rep,name=images,proto3" json:"images,omitempty"`
 	// reported_at is the time of the report. A report with the same images is stored only every few hours.
 	ReportedAt *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=reported_at,json=reportedAt,proto3" json:"reported_at,omitempty"`
-	// workloads are sorted. Feature level 11.
+	// workloads are the workloads of the cluster, sorted. This field requires feature level 11.
 	Workloads     []*ClusterWorkload `protobuf:"bytes,4,rep,name=workloads,proto3" json:"workloads,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -161,7 +162,7 @@ type ClusterImage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// repository is the name that the cluster uses, without a host. It may differ from the name in the catalog.
 	Repository string `protobuf:"bytes,1,opt,name=repository,proto3" json:"repository,omitempty"`
-	// digest is that of an index or of one of its manifests.
+	// digest is the digest of an index or of one of its manifests.
 	Digest        string `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -211,10 +212,10 @@ func (x *ClusterImage) GetDigest() string {
 	return ""
 }
 
-// NoteCluster stores a cluster of this group, or forgets it. Feature level 10.
+// NoteCluster stores a cluster of this group, or forgets it. It requires feature level 10.
 type NoteCluster struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// cluster replaces the one with its name.
+	// cluster replaces the stored cluster with the same name.
 	Cluster *Cluster `protobuf:"bytes,1,opt,name=cluster,proto3" json:"cluster,omitempty"`
 	// forget removes the cluster with that name instead.
 	Forget        bool `protobuf:"varint,2,opt,name=forget,proto3" json:"forget,omitempty"`
@@ -266,8 +267,8 @@ func (x *NoteCluster) GetForget() bool {
 	return false
 }
 
-// Running says how an image runs at a cluster. A summary of several images or clusters has the values of the worst one,
-// and the counts of all.
+// Running says how an image runs at a cluster. A summary of several images or clusters has the values of the one in
+// the worst state, but counts the pods or containers of all.
 type Running struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// state is healthy, starting, failing, not-deployed, unused or unknown. Clusters report only the first three.
@@ -278,14 +279,15 @@ type Running struct {
 	Digest string `protobuf:"bytes,3,opt,name=digest,proto3" json:"digest,omitempty"`
 	// ready is the number of pods or containers that are ready.
 	Ready uint32 `protobuf:"varint,4,opt,name=ready,proto3" json:"ready,omitempty"`
-	// total is the number that should be ready. 0: the cluster does not count them.
+	// total is the number of pods or containers that should be ready. It is 0 if the cluster does not count them.
 	Total uint32 `protobuf:"varint,5,opt,name=total,proto3" json:"total,omitempty"`
 	// reason explains a state other than healthy.
 	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
-	// repository is set if the cluster runs another image of it instead. The state is then not-deployed, and reason is that of
-	// the other image.
+	// repository is set if the cluster runs another image of this repository instead. The state is then not-deployed,
+	// and reason refers to the other image.
 	Repository string `protobuf:"bytes,7,opt,name=repository,proto3" json:"repository,omitempty"`
-	// last_loss is the latest ReportedImage.last_loss. Feature level 11, like the field below.
+	// last_loss is when a workload last lost a pod: it is the latest ReportedImage.last_loss. This field and the
+	// field below require feature level 11.
 	LastLoss *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=last_loss,json=lastLoss,proto3" json:"last_loss,omitempty"`
 	// without_tag are a few workloads that name a tag which the rollback has removed.
 	WithoutTag    []string `protobuf:"bytes,9,rep,name=without_tag,json=withoutTag,proto3" json:"without_tag,omitempty"`
@@ -386,14 +388,15 @@ func (x *Running) GetWithoutTag() []string {
 	return nil
 }
 
-// ReporterToken is what a group stores of the token of a reporter. Nobody can report with it.
+// ReporterToken is what a group stores of the token of a reporter. This data is not enough to send reports.
 type ReporterToken struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// name tells people who has the token. Several tokens may have the same one.
+	// name identifies the owner of the token to people. Several tokens may have the same name.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// key is the public key that the reporter shows (Ed25519).
+	// key is the public key (Ed25519) with which the reporter identifies itself.
 	Key []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	// agent_seed is the seed of the private key that the members show to this reporter. No answer has it.
+	// agent_seed is the seed of the private key with which the members identify themselves to this reporter. It is
+	// never included in a response.
 	AgentSeed []byte `protobuf:"bytes,3,opt,name=agent_seed,json=agentSeed,proto3" json:"agent_seed,omitempty"`
 	// created_by is the user who made the token.
 	CreatedBy string `protobuf:"bytes,4,opt,name=created_by,json=createdBy,proto3" json:"created_by,omitempty"`
@@ -468,10 +471,10 @@ func (x *ReporterToken) GetCreatedAt() *timestamppb.Timestamp {
 	return nil
 }
 
-// SetReporterToken stores a token of this group, or deletes it. Feature level 10.
+// SetReporterToken stores a token of this group, or deletes it. It requires feature level 10.
 type SetReporterToken struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// token is the new one.
+	// token is the token to store.
 	Token *ReporterToken `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
 	// delete removes the token with that key instead.
 	Delete        bool `protobuf:"varint,2,opt,name=delete,proto3" json:"delete,omitempty"`
@@ -523,20 +526,21 @@ func (x *SetReporterToken) GetDelete() bool {
 	return false
 }
 
-// ClusterWorkload says since when a workload has an image.
+// ClusterWorkload records since when a workload has used an image.
 type ClusterWorkload struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// name is empty if the reporter names no workloads.
+	// name is the name of the workload. It is empty if the reporter names no workloads.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// repository is as in ClusterImage.
+	// repository has the same meaning as in ClusterImage.
 	Repository string `protobuf:"bytes,2,opt,name=repository,proto3" json:"repository,omitempty"`
 	// tag is the tag by which the workload names the image.
 	Tag string `protobuf:"bytes,3,opt,name=tag,proto3" json:"tag,omitempty"`
-	// digest is empty if the image was not pulled.
+	// digest is the digest of the image. It is empty if the image was not pulled.
 	Digest string `protobuf:"bytes,4,opt,name=digest,proto3" json:"digest,omitempty"`
-	// since is the revision of the group's catalog at the first report of this.
+	// since is the revision that the group's catalog had when the workload was first reported with this image.
 	Since uint64 `protobuf:"varint,5,opt,name=since,proto3" json:"since,omitempty"`
-	// failing means that the workload has had a failure since then which may be older than a release.
+	// failing means that the workload has a failure that may be older than a release. The field since is then the
+	// revision at which the failure was first reported.
 	Failing       bool `protobuf:"varint,6,opt,name=failing,proto3" json:"failing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -22,8 +22,8 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Episode is a time in which a problem existed, or returned after short pauses. Its times are those of the group that
-// recorded it.
+// Episode is a period in which a problem existed, either continuously or with short pauses. Its times come from the
+// clock of the group that recorded it.
 type Episode struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// number identifies the episode in the group that recorded it. It starts at 1.
@@ -36,33 +36,33 @@ type Episode struct {
 	Args map[string]string `protobuf:"bytes,4,rep,name=args,proto3" json:"args,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// severity is error, warning or decision.
 	Severity string `protobuf:"bytes,5,opt,name=severity,proto3" json:"severity,omitempty"`
-	// group had the problem. For a problem of the whole fabric, it is the group that recorded it.
+	// group is the group that had the problem. For a problem of the whole fabric, it is the group that recorded it.
 	Group string `protobuf:"bytes,6,opt,name=group,proto3" json:"group,omitempty"`
-	// site had the problem. May be empty.
+	// site is the site that had the problem. It may be empty.
 	Site string `protobuf:"bytes,7,opt,name=site,proto3" json:"site,omitempty"`
-	// ref is the first ref that had the problem. May be empty.
+	// ref is the first ref that had the problem. It may be empty.
 	Ref string `protobuf:"bytes,8,opt,name=ref,proto3" json:"ref,omitempty"`
-	// rollout is the ID of the rollout that had the problem. May be empty.
+	// rollout is the ID of the rollout that had the problem. It may be empty.
 	Rollout string `protobuf:"bytes,9,opt,name=rollout,proto3" json:"rollout,omitempty"`
-	// state is that of the site, group or rollout, if the problem is a state.
+	// state is the state of the site, group or rollout, if the problem is a state.
 	State string `protobuf:"bytes,10,opt,name=state,proto3" json:"state,omitempty"`
 	// summary describes the problem.
 	Summary string `protobuf:"bytes,11,opt,name=summary,proto3" json:"summary,omitempty"`
-	// affected are the other groups that suffered from it at some time.
+	// affected are the other groups that the problem affected at some time.
 	Affected []string `protobuf:"bytes,12,rep,name=affected,proto3" json:"affected,omitempty"`
-	// group_lost means that the problem is the silence of all sites of the group.
+	// group_lost means that the problem is that no site of the group answers.
 	GroupLost bool `protobuf:"varint,13,opt,name=group_lost,json=groupLost,proto3" json:"group_lost,omitempty"`
 	// count is the number of occurrences.
 	Count uint32 `protobuf:"varint,14,opt,name=count,proto3" json:"count,omitempty"`
-	// start of the first occurrence.
+	// start is when the first occurrence began.
 	Start *timestamppb.Timestamp `protobuf:"bytes,15,opt,name=start,proto3" json:"start,omitempty"`
 	// last_start is the start of the last occurrence.
 	LastStart *timestamppb.Timestamp `protobuf:"bytes,16,opt,name=last_start,json=lastStart,proto3" json:"last_start,omitempty"`
-	// end of the last occurrence. Absent while it lasts.
+	// end is when the last occurrence ended. It is absent while that occurrence lasts.
 	End *timestamppb.Timestamp `protobuf:"bytes,17,opt,name=end,proto3" json:"end,omitempty"`
 	// pause_seconds is the sum of the pauses between the occurrences.
 	PauseSeconds float64 `protobuf:"fixed64,18,opt,name=pause_seconds,json=pauseSeconds,proto3" json:"pause_seconds,omitempty"`
-	// notified means that the targets of notify were told of the problem, and not yet of its end.
+	// notified means that a notification of the problem was sent to the targets of notify, but none of its end yet.
 	Notified      bool `protobuf:"varint,19,opt,name=notified,proto3" json:"notified,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

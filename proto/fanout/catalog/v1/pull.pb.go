@@ -28,7 +28,7 @@ type PullAccess struct {
 	// public_projects are the sorted projects that are public in headquarters' Harbor. All others count as private.
 	// The list is empty unless some group requires a login for private projects.
 	PublicProjects []string `protobuf:"bytes,1,rep,name=public_projects,json=publicProjects,proto3" json:"public_projects,omitempty"`
-	// accounts are sorted by name.
+	// accounts are the pull accounts, sorted by name.
 	Accounts []*PullAccount `protobuf:"bytes,2,rep,name=accounts,proto3" json:"accounts,omitempty"`
 	// projects_unknown means that headquarters was restored, and its Harbor has not listed its projects since. Each site
 	// then keeps the list that it has.
@@ -189,12 +189,13 @@ func (x *PullAccount) GetSecrets() []*PullSecret {
 	return nil
 }
 
-// PullSecret stands for a secret of an account. It reveals nothing about the secret, so every group gets it.
+// PullSecret identifies a secret of an account. It reveals nothing about the secret, so every group gets it.
 type PullSecret struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// hash_sum is the SHA-256 checksum of the secret's bcrypt hash. The hash is in Access.pull_hashes.
 	HashSum []byte `protobuf:"bytes,1,opt,name=hash_sum,json=hashSum,proto3" json:"hash_sum,omitempty"`
-	// created_at is later than that of every earlier secret of the same name, and than its revocation.
+	// created_at is when the secret was added. It is later than the created_at of every earlier secret of an account
+	// with the same name, and later than the revocation of that account.
 	CreatedAt *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
 	// created_by is the user who added the secret.
 	CreatedBy     string `protobuf:"bytes,3,opt,name=created_by,json=createdBy,proto3" json:"created_by,omitempty"`
@@ -253,14 +254,15 @@ func (x *PullSecret) GetCreatedBy() string {
 	return ""
 }
 
-// SetPullAccess replaces two fields of the access table, at headquarters. It requires feature level 9.
+// SetPullAccess replaces the fields pull and pull_hashes of the access table, at headquarters. It requires feature
+// level 9.
 type SetPullAccess struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// pull is as in Access.
+	// pull has the same meaning as in Access.
 	Pull []byte `protobuf:"bytes,1,opt,name=pull,proto3" json:"pull,omitempty"`
-	// hashes is as pull_hashes in Access.
+	// hashes has the same meaning as Access.pull_hashes.
 	Hashes [][]byte `protobuf:"bytes,2,rep,name=hashes,proto3" json:"hashes,omitempty"`
-	// expect is the version of the table on which the change is based; 0: any.
+	// expect is the version of the table on which the change is based. If it is 0, any version is accepted.
 	Expect        uint64 `protobuf:"varint,3,opt,name=expect,proto3" json:"expect,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

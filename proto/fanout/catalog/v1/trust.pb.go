@@ -21,8 +21,8 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Signature proves that headquarters made something. It is the signature of a DSSE envelope whose payload is
-// computed from what is signed; see pkg/trust.
+// Signature proves that headquarters is the author of a record or of an access table. It is the signature of a DSSE
+// envelope whose payload is computed from what is signed; see pkg/trust.
 type Signature struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// key_id identifies the signing key.
@@ -31,15 +31,17 @@ type Signature struct {
 	Value []byte `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	// epoch is the epoch of headquarters' catalog in which a record was signed.
 	Epoch string `protobuf:"bytes,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// released has an entry for each release of a record: the first eight bytes of the SHA-256 of each group
-	// that it names, one after the other. So a group can verify whether a release names it, without the names
-	// of others.
+	// released has an entry for each release of a record. The entry is the concatenation of the first eight bytes of
+	// the SHA-256 hash of each group that the release names. A group can thus verify whether a release names it,
+	// without knowing the names of other groups.
 	Released [][]byte `protobuf:"bytes,4,rep,name=released,proto3" json:"released,omitempty"`
-	// lifecycle is the Ed25519 signature of a record's lifecycle, by the same key. Empty: the record has none.
+	// lifecycle is the Ed25519 signature of a record's lifecycle, by the same key. It is empty if the record has no
+	// lifecycle.
 	Lifecycle []byte `protobuf:"bytes,5,opt,name=lifecycle,proto3" json:"lifecycle,omitempty"`
-	// group_configs is the Ed25519 signature of those of an access table, by the same key. Empty: headquarters is older.
+	// group_configs is the Ed25519 signature of Access.group_configs, by the same key. It is empty if headquarters
+	// runs an older version.
 	GroupConfigs []byte `protobuf:"bytes,6,opt,name=group_configs,json=groupConfigs,proto3" json:"group_configs,omitempty"`
-	// pull is the Ed25519 signature of the field pull of an access table, by the same key. Empty: that field is empty.
+	// pull is the Ed25519 signature of Access.pull, by the same key. It is empty if that field is empty.
 	Pull          []byte `protobuf:"bytes,7,opt,name=pull,proto3" json:"pull,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -26,19 +26,19 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// JoinRequest is signed with a token.
+// JoinRequest asks for the first certificate of a site or user. It is signed with a join token.
 type JoinRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// application is an encoded Application.
 	Application []byte `protobuf:"bytes,1,opt,name=application,proto3" json:"application,omitempty"`
 	// token is the public key of the token (Ed25519).
 	Token []byte `protobuf:"bytes,2,opt,name=token,proto3" json:"token,omitempty"`
-	// signature of application with the private key of the token. So an agent that forwards the request can't
-	// use the token.
+	// signature is the signature of application, made with the private key of the token. That key is not sent, so an
+	// agent that forwards the request can't use the token.
 	Signature []byte `protobuf:"bytes,3,opt,name=signature,proto3" json:"signature,omitempty"`
 	// hops is how often the request was forwarded.
 	Hops uint32 `protobuf:"varint,4,opt,name=hops,proto3" json:"hops,omitempty"`
-	// time is as in RenewRequest.
+	// time has the same meaning as in RenewRequest.
 	Time          *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=time,proto3" json:"time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -112,17 +112,17 @@ func (x *JoinRequest) GetTime() *timestamppb.Timestamp {
 // Application describes the new site or user.
 type Application struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// group is the path of its group.
+	// group is the path of the new site's group.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	// site is its name.
+	// site is the name of the new site.
 	Site string `protobuf:"bytes,2,opt,name=site,proto3" json:"site,omitempty"`
-	// request is a certificate signing request (PKCS #10, DER). Only its key counts.
+	// request is a certificate signing request (PKCS #10, DER). Only its public key is used.
 	Request []byte `protobuf:"bytes,3,opt,name=request,proto3" json:"request,omitempty"`
 	// raft_address is where the other members of the group reach the site: HOST:PORT.
 	RaftAddress string `protobuf:"bytes,4,opt,name=raft_address,json=raftAddress,proto3" json:"raft_address,omitempty"`
 	// user is the name of a user who asks for a certificate. Then group, site and raft_address are empty.
 	User string `protobuf:"bytes,5,opt,name=user,proto3" json:"user,omitempty"`
-	// level is the newest feature level that the site's agent supports; 0: it is older than level 10.
+	// level is the newest feature level that the site's agent supports. It is 0 if the agent is older than level 10.
 	Level         uint32 `protobuf:"varint,180,opt,name=level,proto3" json:"level,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -203,41 +203,45 @@ func (x *Application) GetLevel() uint32 {
 // JoinResponse has what a new site needs for its configuration.
 type JoinResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// chain is the certificate of the site, then those of intermediate authorities (DER).
+	// chain has the certificate of the site, followed by the certificates of intermediate CAs (DER).
 	Chain [][]byte `protobuf:"bytes,1,rep,name=chain,proto3" json:"chain,omitempty"`
 	// authorities are the certificates of the authorities that sites trust (DER).
 	Authorities [][]byte `protobuf:"bytes,2,rep,name=authorities,proto3" json:"authorities,omitempty"`
-	// parents are the fabric addresses of the agents in the group above.
+	// parents are the fabric addresses of the agents in the parent group.
 	Parents []string `protobuf:"bytes,3,rep,name=parents,proto3" json:"parents,omitempty"`
 	// members are the raft addresses of the group's members by name, including the new site.
 	Members map[string]string `protobuf:"bytes,4,rep,name=members,proto3" json:"members,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// settings of the group. Absent: the group is new.
+	// settings are the settings of the group. They are absent if the group is new.
 	Settings *v1.GroupSettings `protobuf:"bytes,5,opt,name=settings,proto3" json:"settings,omitempty"`
-	// trust_root has the public root keys for signed records, as PEM. Empty: headquarters does not sign records.
+	// trust_root has the public root keys for signed records, as PEM. It is empty if headquarters does not sign
+	// records.
 	TrustRoot []byte `protobuf:"bytes,6,opt,name=trust_root,json=trustRoot,proto3" json:"trust_root,omitempty"`
-	// trust_signature of trust_root, with the key of the authority that issued the certificate.
+	// trust_signature is the signature of trust_root, made with the key of the CA that issued the certificate.
 	TrustSignature []byte `protobuf:"bytes,7,opt,name=trust_signature,json=trustSignature,proto3" json:"trust_signature,omitempty"`
 	// trust_key is the file of the signing key, encrypted for the key of the new site. Only members of
 	// headquarters get it.
 	TrustKey []byte `protobuf:"bytes,8,opt,name=trust_key,json=trustKey,proto3" json:"trust_key,omitempty"`
-	// rollout_checks are those of the member that admits the site. Only members of headquarters get them. Absent:
-	// no address may be asked.
+	// rollout_checks has the addresses that the checks of rollouts may call, as configured at the member that admits
+	// the site. Only members of headquarters get it. If it is absent, no address may be called.
 	RolloutChecks *RolloutChecks `protobuf:"bytes,20,opt,name=rollout_checks,json=rolloutChecks,proto3" json:"rollout_checks,omitempty"`
-	// certificate_lifetime is how long the certificates are valid that members of headquarters issue. Only they get it.
-	// Absent: the default.
+	// certificate_lifetime is the lifetime of the certificates that members of headquarters issue. Only members of
+	// headquarters get it. If it is absent, the default applies.
 	CertificateLifetime *durationpb.Duration `protobuf:"bytes,21,opt,name=certificate_lifetime,json=certificateLifetime,proto3" json:"certificate_lifetime,omitempty"`
-	// htpasswd is the file registry.auth.htpasswd of the member that admits the site, encrypted like trust_key. Only
-	// members of headquarters whose token has a host for the registry get it, and standbys. Empty: there is none.
+	// htpasswd is the file registry.auth.htpasswd of the member that admits the site, encrypted like trust_key. It is
+	// sent only to standbys, and to members of headquarters whose token names a host for the registry. It is empty if
+	// there is no such file.
 	Htpasswd []byte `protobuf:"bytes,30,opt,name=htpasswd,proto3" json:"htpasswd,omitempty"`
-	// common_keys are keys of the configuration of the member that admits the site, such as notify, with the files that they
-	// name. They are JSON, encrypted like trust_key. Only members of headquarters get them, and standbys.
+	// common_keys are configuration keys of the member that admits the site, such as notify, together with the files
+	// that they name. They are encoded as JSON and encrypted like trust_key. Only members of headquarters and
+	// standbys get them.
 	CommonKeys []byte `protobuf:"bytes,31,opt,name=common_keys,json=commonKeys,proto3" json:"common_keys,omitempty"`
-	// common_keys_signature is to common_keys what trust_signature is to trust_root.
+	// common_keys_signature is the signature of common_keys, made in the same way as trust_signature.
 	CommonKeysSignature []byte `protobuf:"bytes,32,opt,name=common_keys_signature,json=commonKeysSignature,proto3" json:"common_keys_signature,omitempty"`
-	// htpasswd_changed_at is when that file was last changed. The copy keeps this time, so that it does not count as newer.
+	// htpasswd_changed_at is when the htpasswd file was last changed. The copy keeps this time, so that it does not
+	// count as newer than the original.
 	HtpasswdChangedAt *timestamppb.Timestamp `protobuf:"bytes,33,opt,name=htpasswd_changed_at,json=htpasswdChangedAt,proto3" json:"htpasswd_changed_at,omitempty"`
-	// new_member means that the site's group does not count on a raft log of the site, or that the site creates the group.
-	// An older agent leaves it unset.
+	// new_member means that the site's group does not rely on an existing raft log of the site, or that the site
+	// creates the group. An older agent leaves it unset.
 	NewMember bool `protobuf:"varint,40,opt,name=new_member,json=newMember,proto3" json:"new_member,omitempty"`
 	// standby means that the site must run as a standby of headquarters.
 	Standby       bool `protobuf:"varint,180,opt,name=standby,proto3" json:"standby,omitempty"`
@@ -387,12 +391,12 @@ func (x *JoinResponse) GetStandby() bool {
 	return false
 }
 
-// RolloutChecks has the addresses that the checks of rollouts may ask.
+// RolloutChecks has the addresses that the checks of rollouts may call.
 type RolloutChecks struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// any means all addresses.
+	// any means that all addresses are allowed.
 	Any bool `protobuf:"varint,1,opt,name=any,proto3" json:"any,omitempty"`
-	// origins are the allowed ones otherwise, such as "https://metrics.example.com".
+	// origins are the allowed origins if any is false, such as "https://metrics.example.com".
 	Origins       []string `protobuf:"bytes,2,rep,name=origins,proto3" json:"origins,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -442,17 +446,17 @@ func (x *RolloutChecks) GetOrigins() []string {
 	return nil
 }
 
-// RenewRequest is signed with the key of a certificate.
+// RenewRequest asks for a new certificate. It is signed with the key of the current certificate.
 type RenewRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// chain is the current certificate of the site, then those of intermediate authorities (DER).
+	// chain has the current certificate of the site, followed by the certificates of intermediate CAs (DER).
 	Chain [][]byte `protobuf:"bytes,1,rep,name=chain,proto3" json:"chain,omitempty"`
-	// signature of the certificate with its own key.
+	// signature is the signature of the site's certificate, made with the private key of that certificate.
 	Signature []byte `protobuf:"bytes,2,opt,name=signature,proto3" json:"signature,omitempty"`
 	// hops is how often the request was forwarded.
 	Hops uint32 `protobuf:"varint,3,opt,name=hops,proto3" json:"hops,omitempty"`
-	// time is what the clock of the site's machine shows. It is not signed, and can only confirm to headquarters that
-	// its own machine was off for as long as its clock says.
+	// time is the current time on the clock of the site's machine. It is not signed, so headquarters uses it only to
+	// confirm that its own machine was really switched off for as long as its own clock indicates.
 	Time          *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=time,proto3" json:"time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -519,12 +523,13 @@ func (x *RenewRequest) GetTime() *timestamppb.Timestamp {
 // RenewResponse has the new certificate.
 type RenewResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// chain is the certificate of the site, then those of intermediate authorities (DER).
+	// chain has the certificate of the site, followed by the certificates of intermediate CAs (DER).
 	Chain [][]byte `protobuf:"bytes,1,rep,name=chain,proto3" json:"chain,omitempty"`
 	// authorities are the certificates of the authorities that sites trust (DER).
 	Authorities [][]byte `protobuf:"bytes,2,rep,name=authorities,proto3" json:"authorities,omitempty"`
-	// registry_certificate is for the site's embedded registry (DER). It has the same key and hosts as the first one of
-	// chain, but no identity, and is valid for longer. Empty: the site has no hosts.
+	// registry_certificate is the certificate for the site's embedded registry (DER). It has the same key and hosts
+	// as the first certificate of chain, but it has no identity and is valid for longer. It is empty if the site has
+	// no hosts.
 	RegistryCertificate []byte `protobuf:"bytes,3,opt,name=registry_certificate,json=registryCertificate,proto3" json:"registry_certificate,omitempty"`
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache
@@ -584,7 +589,7 @@ func (x *RenewResponse) GetRegistryCertificate() []byte {
 // CopyAuthorityRequest asks a member of headquarters for the current authority.
 type CopyAuthorityRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// have is the authority that the caller knows. If it is the current one, the answer is empty.
+	// have identifies the CA that the caller knows. If that is the current CA, the response is empty.
 	Have          *v1.Authority `protobuf:"bytes,1,opt,name=have,proto3" json:"have,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -630,11 +635,11 @@ func (x *CopyAuthorityRequest) GetHave() *v1.Authority {
 // CopyAuthorityResponse has the files of the authority.
 type CopyAuthorityResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// certificates is ca.crt.
+	// certificates is the content of the file ca.crt.
 	Certificates []byte `protobuf:"bytes,1,opt,name=certificates,proto3" json:"certificates,omitempty"`
-	// key is ca.key.
+	// key is the content of the file ca.key.
 	Key []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	// retired is retired.crt. Empty: there is none.
+	// retired is the content of the file retired.crt. It is empty if there is no such file.
 	Retired       []byte `protobuf:"bytes,3,opt,name=retired,proto3" json:"retired,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -30,24 +30,30 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// JoinService is served by every agent with TLS on its fabric address. A site without a valid certificate
-// reaches this service, and no other, by offering the TLS protocol "fanout-join". Each request proves itself
-// with a signature, so agents can forward it: to the group above, and at headquarters to a member that has
-// the authority.
+// JoinService is served on the fabric address of every agent that uses TLS. A site without a valid certificate can
+// reach this service, and no other, by offering the TLS protocol "fanout-join".
+//
+// In this package, "authority" means the certificate authority (CA) of the fabric. Requests for certificates are
+// authenticated by their signatures, so agents can forward them: to the parent group and, at headquarters, to a
+// member that has the CA's key.
 type JoinServiceClient interface {
-	// Join exchanges a token for a certificate. It may be repeated with the same key, as after a crash.
-	// PERMISSION_DENIED: the token is not valid, has ended, was used with another key, or is for another site.
-	// UNAVAILABLE: no agent that has the authority could be reached; try again.
+	// Join exchanges a join token for a certificate. The call may be repeated with the same key, for example after a
+	// crash.
+	//
+	// It returns PERMISSION_DENIED if the token is invalid, has expired, was used with another key, or is for another
+	// site. It returns UNAVAILABLE if no agent that has the CA's key could be reached; the caller should try again.
 	Join(ctx context.Context, in *JoinRequest, opts ...grpc.CallOption) (*JoinResponse, error)
-	// Renew exchanges a site's certificate for a new one with the same key. The old one may have ended.
-	// PERMISSION_DENIED: the site was revoked, or removed from its group.
-	// UNAVAILABLE: no agent that has the authority could be reached; try again.
+	// Renew exchanges a site's certificate for a new one with the same key. The old certificate may have expired.
+	//
+	// It returns PERMISSION_DENIED if the site was revoked, or removed from its group. It returns UNAVAILABLE if no
+	// agent that has the CA's key could be reached; the caller should try again.
 	Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*RenewResponse, error)
-	// CopyAuthority sends the authority to another member of headquarters, so that it issues certificates, too. It is
-	// not forwarded: only the TLS connection protects the key.
-	// PERMISSION_DENIED: the caller showed no certificate, or is not a member of headquarters.
-	// FAILED_PRECONDITION: this agent does not have the current authority.
-	// UNAVAILABLE: headquarters has no root now; try again.
+	// CopyAuthority sends the CA's certificates and key to another member of headquarters, so that this member can
+	// issue certificates, too. The call is never forwarded, because only the TLS connection protects the key.
+	//
+	// It returns PERMISSION_DENIED if the caller presented no certificate, or is not a member of headquarters. It
+	// returns FAILED_PRECONDITION if this agent does not have the current CA. It returns UNAVAILABLE if headquarters
+	// has no leader now; the caller should try again.
 	CopyAuthority(ctx context.Context, in *CopyAuthorityRequest, opts ...grpc.CallOption) (*CopyAuthorityResponse, error)
 }
 
@@ -93,24 +99,30 @@ func (c *joinServiceClient) CopyAuthority(ctx context.Context, in *CopyAuthority
 // All implementations must embed UnimplementedJoinServiceServer
 // for forward compatibility.
 //
-// JoinService is served by every agent with TLS on its fabric address. A site without a valid certificate
-// reaches this service, and no other, by offering the TLS protocol "fanout-join". Each request proves itself
-// with a signature, so agents can forward it: to the group above, and at headquarters to a member that has
-// the authority.
+// JoinService is served on the fabric address of every agent that uses TLS. A site without a valid certificate can
+// reach this service, and no other, by offering the TLS protocol "fanout-join".
+//
+// In this package, "authority" means the certificate authority (CA) of the fabric. Requests for certificates are
+// authenticated by their signatures, so agents can forward them: to the parent group and, at headquarters, to a
+// member that has the CA's key.
 type JoinServiceServer interface {
-	// Join exchanges a token for a certificate. It may be repeated with the same key, as after a crash.
-	// PERMISSION_DENIED: the token is not valid, has ended, was used with another key, or is for another site.
-	// UNAVAILABLE: no agent that has the authority could be reached; try again.
+	// Join exchanges a join token for a certificate. The call may be repeated with the same key, for example after a
+	// crash.
+	//
+	// It returns PERMISSION_DENIED if the token is invalid, has expired, was used with another key, or is for another
+	// site. It returns UNAVAILABLE if no agent that has the CA's key could be reached; the caller should try again.
 	Join(context.Context, *JoinRequest) (*JoinResponse, error)
-	// Renew exchanges a site's certificate for a new one with the same key. The old one may have ended.
-	// PERMISSION_DENIED: the site was revoked, or removed from its group.
-	// UNAVAILABLE: no agent that has the authority could be reached; try again.
+	// Renew exchanges a site's certificate for a new one with the same key. The old certificate may have expired.
+	//
+	// It returns PERMISSION_DENIED if the site was revoked, or removed from its group. It returns UNAVAILABLE if no
+	// agent that has the CA's key could be reached; the caller should try again.
 	Renew(context.Context, *RenewRequest) (*RenewResponse, error)
-	// CopyAuthority sends the authority to another member of headquarters, so that it issues certificates, too. It is
-	// not forwarded: only the TLS connection protects the key.
-	// PERMISSION_DENIED: the caller showed no certificate, or is not a member of headquarters.
-	// FAILED_PRECONDITION: this agent does not have the current authority.
-	// UNAVAILABLE: headquarters has no root now; try again.
+	// CopyAuthority sends the CA's certificates and key to another member of headquarters, so that this member can
+	// issue certificates, too. The call is never forwarded, because only the TLS connection protects the key.
+	//
+	// It returns PERMISSION_DENIED if the caller presented no certificate, or is not a member of headquarters. It
+	// returns FAILED_PRECONDITION if this agent does not have the current CA. It returns UNAVAILABLE if headquarters
+	// has no leader now; the caller should try again.
 	CopyAuthority(context.Context, *CopyAuthorityRequest) (*CopyAuthorityResponse, error)
 	mustEmbedUnimplementedJoinServiceServer()
 }

@@ -32,11 +32,11 @@ const (
 	ImportSeedResponse_KIND_UNSPECIFIED ImportSeedResponse_Kind = 0
 	// KIND_READ asks for length bytes at offset. With a length of 0 it asks whether the disk has the blob.
 	ImportSeedResponse_KIND_READ ImportSeedResponse_Kind = 1
-	// KIND_IMPORTED means that the registry has taken the blob from the disk.
+	// KIND_IMPORTED means that the blob was copied from the disk into the registry.
 	ImportSeedResponse_KIND_IMPORTED ImportSeedResponse_Kind = 2
-	// KIND_DAMAGED means that the bytes do not have the digest.
+	// KIND_DAMAGED means that the bytes on the disk do not match the digest.
 	ImportSeedResponse_KIND_DAMAGED ImportSeedResponse_Kind = 3
-	// KIND_REFUSED means that the registry did not take the blob, for a reason.
+	// KIND_REFUSED means that the registry did not accept the blob. The field reason says why.
 	ImportSeedResponse_KIND_REFUSED ImportSeedResponse_Kind = 4
 )
 
@@ -85,10 +85,11 @@ func (ImportSeedResponse_Kind) EnumDescriptor() ([]byte, []int) {
 	return file_fanout_seed_v1_seed_proto_rawDescGZIP(), []int{5, 0}
 }
 
-// ListSeedRequest says whose images are listed.
+// ListSeedRequest selects the group or site whose missing images are listed.
 type ListSeedRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// group is the path of a group below. The list includes what the groups below that one lack. Empty: this site.
+	// group is the path of a group below this site. The list also includes what the groups below that group lack. If
+	// group is empty, the list has what this site lacks.
 	Group         string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -131,20 +132,20 @@ func (x *ListSeedRequest) GetGroup() string {
 	return ""
 }
 
-// ListSeedResponse is an image, or a referrer of one.
+// ListSeedResponse describes an image, or a referrer of an image.
 type ListSeedResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ref is the ref whose record names the image, as REPOSITORY:TAG.
 	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
-	// root is the manifest of the image.
+	// root describes the top-level manifest of the image.
 	Root *v1.Descriptor `protobuf:"bytes,2,opt,name=root,proto3" json:"root,omitempty"`
-	// tagged means that the tag should show this image. Otherwise it is a referrer, or staged.
+	// tagged means that the tag should point to this image. If it is false, the image is a referrer or is staged.
 	Tagged bool `protobuf:"varint,3,opt,name=tagged,proto3" json:"tagged,omitempty"`
 	// manifests are the manifests of the platforms that are needed, children before parents.
 	Manifests []*v1.Descriptor `protobuf:"bytes,4,rep,name=manifests,proto3" json:"manifests,omitempty"`
-	// blobs are the blobs that are lacking, without those that an earlier image of the list has.
+	// blobs are the missing blobs of the image. Blobs that belong to an earlier image of the list are left out.
 	Blobs []*v1.Descriptor `protobuf:"bytes,5,rep,name=blobs,proto3" json:"blobs,omitempty"`
-	// problem says why the content of the image is not listed. Empty: it is listed.
+	// problem says why the content of the image is not listed. It is empty if the content is listed.
 	Problem       string `protobuf:"bytes,6,opt,name=problem,proto3" json:"problem,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -225,11 +226,11 @@ func (x *ListSeedResponse) GetProblem() string {
 // ReadSeedRequest names a blob or a manifest.
 type ReadSeedRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// ref is a ref whose record has the digest under it, as REPOSITORY:TAG.
+	// ref is a ref whose record includes the blob or manifest in its content, as REPOSITORY:TAG.
 	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
 	// digest is the digest of the blob or manifest.
 	Digest string `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
-	// manifest means that it is a manifest.
+	// manifest means that digest names a manifest, not a blob.
 	Manifest bool `protobuf:"varint,3,opt,name=manifest,proto3" json:"manifest,omitempty"`
 	// offset is the first byte to read.
 	Offset        int64 `protobuf:"varint,4,opt,name=offset,proto3" json:"offset,omitempty"`
@@ -341,7 +342,7 @@ func (x *ReadSeedResponse) GetData() []byte {
 	return nil
 }
 
-// ImportSeedRequest answers a question of the agent.
+// ImportSeedRequest is the client's answer to an ImportSeedResponse of the kind KIND_READ.
 type ImportSeedRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// data are the bytes that the agent asked for.
@@ -396,10 +397,10 @@ func (x *ImportSeedRequest) GetAbsent() bool {
 	return false
 }
 
-// ImportSeedResponse is a question or a result for one blob.
+// ImportSeedResponse asks the client for a part of a blob, or reports the result of importing a blob.
 type ImportSeedResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// kind says what the message means. Only KIND_READ is answered.
+	// kind says what the message means. The client answers only KIND_READ.
 	Kind ImportSeedResponse_Kind `protobuf:"varint,1,opt,name=kind,proto3,enum=fanout.seed.v1.ImportSeedResponse_Kind" json:"kind,omitempty"`
 	// ref is the ref that needs the blob.
 	Ref string `protobuf:"bytes,2,opt,name=ref,proto3" json:"ref,omitempty"`

@@ -33,12 +33,14 @@ const (
 // SeedService moves content between an agent and a disk. The client reads and writes the disk, so the agent never
 // opens a path that a caller names.
 type SeedServiceClient interface {
-	// ListSeed lists the images that a group below lacks, or that this site lacks, the newest first.
+	// ListSeed lists the images that a group below this site lacks, or that this site lacks itself. The newest come
+	// first.
 	ListSeed(ctx context.Context, in *ListSeedRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListSeedResponse], error)
 	// ReadSeed reads a blob or a manifest of a published image.
 	ReadSeed(ctx context.Context, in *ReadSeedRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadSeedResponse], error)
-	// ImportSeed puts the blobs that this site lacks into its registry. The agent asks for parts of blobs, and the
-	// client answers each question with one request. The agent ends the call when it has asked for all that it lacks.
+	// ImportSeed puts the blobs that this site lacks into its registry. The agent asks for parts of blobs in its
+	// responses, and the client answers each of these with one request. The agent ends the call when it has asked for
+	// all blobs that it lacks.
 	ImportSeed(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ImportSeedRequest, ImportSeedResponse], error)
 }
 
@@ -108,12 +110,14 @@ type SeedService_ImportSeedClient = grpc.BidiStreamingClient[ImportSeedRequest, 
 // SeedService moves content between an agent and a disk. The client reads and writes the disk, so the agent never
 // opens a path that a caller names.
 type SeedServiceServer interface {
-	// ListSeed lists the images that a group below lacks, or that this site lacks, the newest first.
+	// ListSeed lists the images that a group below this site lacks, or that this site lacks itself. The newest come
+	// first.
 	ListSeed(*ListSeedRequest, grpc.ServerStreamingServer[ListSeedResponse]) error
 	// ReadSeed reads a blob or a manifest of a published image.
 	ReadSeed(*ReadSeedRequest, grpc.ServerStreamingServer[ReadSeedResponse]) error
-	// ImportSeed puts the blobs that this site lacks into its registry. The agent asks for parts of blobs, and the
-	// client answers each question with one request. The agent ends the call when it has asked for all that it lacks.
+	// ImportSeed puts the blobs that this site lacks into its registry. The agent asks for parts of blobs in its
+	// responses, and the client answers each of these with one request. The agent ends the call when it has asked for
+	// all blobs that it lacks.
 	ImportSeed(grpc.BidiStreamingServer[ImportSeedRequest, ImportSeedResponse]) error
 	mustEmbedUnimplementedSeedServiceServer()
 }

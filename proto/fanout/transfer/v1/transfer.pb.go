@@ -23,11 +23,11 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// DeltaStep is what a blob waits for that is to be rebuilt from a delta.
+// DeltaStep is the step that a blob is waiting for while it is to be rebuilt from a delta.
 type DeltaStep int32
 
 const (
-	// DELTA_STEP_UNSPECIFIED means that it waits for none of these.
+	// DELTA_STEP_UNSPECIFIED means that the blob waits for none of these steps.
 	DeltaStep_DELTA_STEP_UNSPECIFIED DeltaStep = 0
 	// DELTA_STEP_BASE is the search for a base, or the wait for a similar layer that is still arriving.
 	DeltaStep_DELTA_STEP_BASE DeltaStep = 1
@@ -86,7 +86,7 @@ type Priority int32
 const (
 	// PRIORITY_UNSPECIFIED comes from an older agent.
 	Priority_PRIORITY_UNSPECIFIED Priority = 0
-	// PRIORITY_BACKLOG fills a site that is new, was away or has lost content.
+	// PRIORITY_BACKLOG is content for a site that is new, was offline or has lost content.
 	Priority_PRIORITY_BACKLOG Priority = 1
 	// PRIORITY_PUSH is an image that was pushed while the site was following the catalog.
 	Priority_PRIORITY_PUSH Priority = 2
@@ -222,8 +222,9 @@ type Caller struct {
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// site is the name of the calling site.
 	Site string `protobuf:"bytes,2,opt,name=site,proto3" json:"site,omitempty"`
-	// checks_bases means that the site forwards a request for a delta only if its sender may read the base. An older agent
-	// forwards fields that it does not know, so its requests must not name another repository.
+	// checks_bases means that the calling site forwards a request for a delta only if the sender of that request may
+	// read the base. An older agent forwards fields that it does not know without this check, so its requests must
+	// not name a base in another repository.
 	ChecksBases   bool `protobuf:"varint,3,opt,name=checks_bases,json=checksBases,proto3" json:"checks_bases,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -293,7 +294,7 @@ type FetchRequest struct {
 	Size int64 `protobuf:"varint,4,opt,name=size,proto3" json:"size,omitempty"`
 	// offset is the offset of the first requested byte.
 	Offset int64 `protobuf:"varint,5,opt,name=offset,proto3" json:"offset,omitempty"`
-	// length is the number of requested bytes; 0: up to the end of the blob.
+	// length is the number of requested bytes. If it is 0, the range extends to the end of the blob.
 	Length int64 `protobuf:"varint,6,opt,name=length,proto3" json:"length,omitempty"`
 	// read_through allows the server to fetch a blob that it lacks from its own sources. For callers in its own
 	// group, only the carrier does this, or the leader at headquarters. For callers in a child group, any
@@ -302,19 +303,22 @@ type FetchRequest struct {
 	// suspect means that content from this site did not match the digest earlier. The server verifies its copy
 	// before it sends it again.
 	Suspect bool `protobuf:"varint,8,opt,name=suspect,proto3" json:"suspect,omitempty"`
-	// report_waiting allows responses that have only the field waiting.
+	// report_waiting allows the server to send responses in which only the field waiting is set.
 	ReportWaiting bool `protobuf:"varint,9,opt,name=report_waiting,json=reportWaiting,proto3" json:"report_waiting,omitempty"`
-	// priority is the class of the work for which the caller needs the blob. A server treats it as urgent only if its
-	// own record is.
+	// priority is the class of the work for which the caller needs the blob. A server treats the request as urgent
+	// only if the record in its own catalog is urgent.
 	Priority Priority `protobuf:"varint,10,opt,name=priority,proto3,enum=fanout.transfer.v1.Priority" json:"priority,omitempty"`
-	// left is how many bytes of the whole image the caller lacks. 0: not known.
+	// left is the number of bytes of the whole image that the caller still lacks. It is 0 if that is not known.
 	Left int64 `protobuf:"varint,11,opt,name=left,proto3" json:"left,omitempty"`
 	// delta is set if digest and size are those of a delta that OfferDelta has returned.
 	Delta *Delta `protobuf:"bytes,12,opt,name=delta,proto3" json:"delta,omitempty"`
-	// id tells this request from the caller's others. 0: it has none. A request for an empty range with the ID of a recent
-	// one asks how far the server has answered that. The response, if there is one, has only the offset after the last byte.
+	// id distinguishes this request from the caller's other requests. It is 0 if the request has no ID.
+	//
+	// A request for an empty range with the ID of a recent request asks how much of that request the server has
+	// answered. The response, if there is one, has only the offset after the last byte that was sent.
 	Id uint64 `protobuf:"varint,13,opt,name=id,proto3" json:"id,omitempty"`
-	// client_waits means that a client waits for the image. It then goes before the rest of PRIORITY_PUSH.
+	// client_waits means that a client is waiting for the image. The image is then sent before the other images of
+	// PRIORITY_PUSH.
 	ClientWaits   bool `protobuf:"varint,14,opt,name=client_waits,json=clientWaits,proto3" json:"client_waits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -455,14 +459,15 @@ type Delta struct {
 	Base string `protobuf:"bytes,1,opt,name=base,proto3" json:"base,omitempty"`
 	// target is the digest of the blob that the caller needs.
 	Target string `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
-	// target_size is its size in bytes.
+	// target_size is the size of the target in bytes.
 	TargetSize int64 `protobuf:"varint,3,opt,name=target_size,json=targetSize,proto3" json:"target_size,omitempty"`
-	// libraries has a bit for each compression library whose known vectors the caller has reproduced, and one for each
-	// later version of the format that it knows.
+	// libraries is a bit mask of what the caller supports. It has one bit for each compression library whose known
+	// test vectors the caller has reproduced, and one bit for each later version of the delta format that the caller
+	// knows.
 	Libraries uint64 `protobuf:"varint,4,opt,name=libraries,proto3" json:"libraries,omitempty"`
-	// base_repository is the repository of the base. Empty: that of the target.
+	// base_repository is the repository of the base. If it is empty, the base is in the repository of the target.
 	BaseRepository string `protobuf:"bytes,5,opt,name=base_repository,json=baseRepository,proto3" json:"base_repository,omitempty"`
-	// base_root is the digest of an image in that repository that has the base. It may be empty.
+	// base_root is the digest of an image in that repository that contains the base. It may be empty.
 	BaseRoot      string `protobuf:"bytes,6,opt,name=base_root,json=baseRoot,proto3" json:"base_root,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -549,10 +554,10 @@ type OfferDeltaRequest struct {
 	Purpose *Purpose `protobuf:"bytes,2,opt,name=purpose,proto3" json:"purpose,omitempty"`
 	// delta names the delta.
 	Delta *Delta `protobuf:"bytes,3,opt,name=delta,proto3" json:"delta,omitempty"`
-	// make means that the caller wants the delta. The answer comes when it is made, or after ten seconds. Without make,
-	// the answer may be an estimate.
+	// make asks the server to make the delta. The response is sent when the delta is ready, or after ten seconds. If
+	// make is false, the response may be an estimate.
 	Make bool `protobuf:"varint,4,opt,name=make,proto3" json:"make,omitempty"`
-	// priority is as in FetchRequest.
+	// priority has the same meaning as in FetchRequest.
 	Priority      Priority `protobuf:"varint,5,opt,name=priority,proto3,enum=fanout.transfer.v1.Priority" json:"priority,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -724,8 +729,8 @@ type FetchResponse struct {
 	// crc32c is the CRC-32C (Castagnoli) of data. It detects corruption in transit before the whole blob is
 	// hashed.
 	Crc32C uint32 `protobuf:"varint,3,opt,name=crc32c,proto3" json:"crc32c,omitempty"`
-	// waiting means that the server is still fetching the next bytes itself, or that they wait for a limit. It
-	// repeats this every ten seconds.
+	// waiting means that the server is still fetching the next bytes itself, or that a limit delays them. The server
+	// repeats this response every ten seconds.
 	Waiting       bool `protobuf:"varint,4,opt,name=waiting,proto3" json:"waiting,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -796,7 +801,7 @@ type FindMissingRequest struct {
 	Caller *Caller `protobuf:"bytes,1,opt,name=caller,proto3" json:"caller,omitempty"`
 	// purpose is the record for which the blobs are needed.
 	Purpose *Purpose `protobuf:"bytes,2,opt,name=purpose,proto3" json:"purpose,omitempty"`
-	// digests are the digests of the blobs; at most 1000.
+	// digests are the digests of the blobs. There are at most 1000.
 	Digests []string `protobuf:"bytes,3,rep,name=digests,proto3" json:"digests,omitempty"`
 	// ask_sources means that the site also asks its own sources for blobs that it lacks.
 	AskSources    bool `protobuf:"varint,4,opt,name=ask_sources,json=askSources,proto3" json:"ask_sources,omitempty"`
@@ -870,8 +875,9 @@ type FindMissingResponse struct {
 	// arriving are the digests of blobs that are incomplete, but are being fetched from outside the caller's
 	// group.
 	Arriving []string `protobuf:"bytes,2,rep,name=arriving,proto3" json:"arriving,omitempty"`
-	// certain means that the missing blobs cannot be obtained. This site has everything that the record needs,
-	// and never had these blobs; or, with ask_sources, its sources reported that they are not available.
+	// certain means that the missing blobs cannot be obtained. Either this site has everything that the record needs
+	// and never had these blobs, or ask_sources was set and the site's sources reported that the blobs are not
+	// available.
 	Certain       bool `protobuf:"varint,3,opt,name=certain,proto3" json:"certain,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -935,7 +941,7 @@ type ManifestsRequest struct {
 	Caller *Caller `protobuf:"bytes,1,opt,name=caller,proto3" json:"caller,omitempty"`
 	// purpose is the record for which the manifests are requested.
 	Purpose *Purpose `protobuf:"bytes,2,opt,name=purpose,proto3" json:"purpose,omitempty"`
-	// digests are the digests of the manifests; at most 1000.
+	// digests are the digests of the manifests. There are at most 1000.
 	Digests []string `protobuf:"bytes,3,rep,name=digests,proto3" json:"digests,omitempty"`
 	// at_hand means that the site should not ask other sites for manifests that it lacks.
 	AtHand        bool `protobuf:"varint,4,opt,name=at_hand,json=atHand,proto3" json:"at_hand,omitempty"`
@@ -1107,7 +1113,7 @@ type DescribeProjectResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// metadata has the settings by their names in Harbor's API, such as public and auto_scan.
 	Metadata map[string]string `protobuf:"bytes,1,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// storage_limit is the quota in bytes; -1: there is none; 0: not known.
+	// storage_limit is the quota in bytes. It is -1 if there is no quota, and 0 if the quota is not known.
 	StorageLimit  int64 `protobuf:"varint,2,opt,name=storage_limit,json=storageLimit,proto3" json:"storage_limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1164,7 +1170,7 @@ type Manifest struct {
 	MediaType string `protobuf:"bytes,1,opt,name=media_type,json=mediaType,proto3" json:"media_type,omitempty"`
 	// digest is the digest of content.
 	Digest string `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
-	// content is the unchanged manifest; at most 4 MiB.
+	// content is the unchanged manifest. Its size is at most 4 MiB.
 	Content       []byte `protobuf:"bytes,3,opt,name=content,proto3" json:"content,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1221,11 +1227,11 @@ func (x *Manifest) GetContent() []byte {
 	return nil
 }
 
-// OlderVersion is a detail of a status. It means that an agent on the route runs a version that does not support
-// some kind of content.
+// OlderVersion is a detail of a gRPC status. It means that an agent on the route runs a version that does not
+// support some kind of content.
 type OlderVersion struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// site is the site with that version. Empty: the one that answers.
+	// site is the site that runs the older version. If it is empty, that is the site that answers.
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
 	// kind is the kind of content, such as "SHA-512".
 	Kind          string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
@@ -1277,18 +1283,20 @@ func (x *OlderVersion) GetKind() string {
 	return ""
 }
 
-// Stop is a detail of a status. It means that a budget stops a link that the content must cross.
+// Stop is a detail of a gRPC status. It means that a budget has stopped a link that the content must cross.
 type Stop struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// reason names the budget and the link.
 	Reason string `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
 	// fix says how a person can lift the stop.
 	Fix string `protobuf:"bytes,2,opt,name=fix,proto3" json:"fix,omitempty"`
-	// seconds is how long the stop lasts, unless somebody lifts it. 0: it has no end.
+	// seconds is how long the stop lasts, unless somebody lifts it. It is 0 if the stop has no end.
 	Seconds float64 `protobuf:"fixed64,3,opt,name=seconds,proto3" json:"seconds,omitempty"`
-	// imported is how many seconds ago a site between that link and the caller got content from a disk. 0: none did.
+	// imported is how many seconds ago a site between that link and the caller imported content from a seed disk. It
+	// is 0 if no such site has done that.
 	Imported float64 `protobuf:"fixed64,4,opt,name=imported,proto3" json:"imported,omitempty"`
-	// sentences is an encoded fanout.tree.v1.Trouble that has only the sentences of reason and fix. It may be empty.
+	// sentences is an encoded fanout.tree.v1.Trouble that has only the translatable forms of reason and fix. It may
+	// be empty.
 	Sentences     []byte `protobuf:"bytes,5,opt,name=sentences,proto3" json:"sentences,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -35,21 +35,25 @@ const (
 // TransferService serves content that a site has or is receiving, or that it can fetch from its own sources
 // if the caller may ask for that. All calls are safe to retry.
 type TransferServiceClient interface {
-	// Fetch streams the bytes of a blob in order, starting at an offset. It can serve a blob that is still
-	// arriving. The stream ends with OK after the last requested byte. NOT_FOUND: this site does not have the
-	// blob and may not fetch it. DATA_LOSS: the content that was sent failed verification, and the receiver
-	// must drop what it got from this site. PERMISSION_DENIED: the blob does not belong to a record in the
-	// caller's scope. UNAVAILABLE: try again, here or at another site.
+	// Fetch streams the bytes of a blob in order, starting at an offset. It can serve a blob that is still arriving.
+	// The stream ends with OK after the last requested byte, or with one of these errors:
+	//
+	// NOT_FOUND means that this site does not have the blob and may not fetch it.
+	// DATA_LOSS means that the content that was sent failed verification. The receiver must drop what it got from
+	// this site.
+	// PERMISSION_DENIED means that the blob does not belong to a record in the caller's scope.
+	// UNAVAILABLE means that the caller should try again, here or at another site.
 	Fetch(ctx context.Context, in *FetchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FetchResponse], error)
 	// FindMissing returns which blobs this site cannot serve immediately.
 	FindMissing(ctx context.Context, in *FindMissingRequest, opts ...grpc.CallOption) (*FindMissingResponse, error)
 	// Manifests streams manifests by digest in the requested order. It omits those that this site lacks.
 	Manifests(ctx context.Context, in *ManifestsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ManifestsResponse], error)
-	// DescribeProject returns how headquarters has set up the project of a repository in Harbor. NOT_FOUND: that
-	// is not known, for example because headquarters has another registry.
+	// DescribeProject returns how headquarters has set up the project of a repository in Harbor. It returns NOT_FOUND
+	// if that is not known, for example because the registry of headquarters is not a Harbor.
 	DescribeProject(ctx context.Context, in *DescribeProjectRequest, opts ...grpc.CallOption) (*DescribeProjectResponse, error)
-	// OfferDelta describes the delta that turns one blob into another. The first site on the way to headquarters that has
-	// both blobs makes it. NOT_FOUND: there is no delta from this base. Without a base, it returns the sketch of the target.
+	// OfferDelta describes the delta that turns one blob (the base) into another (the target). The delta is made by
+	// the first site on the way to headquarters that has both blobs. The call returns NOT_FOUND if there is no delta
+	// from this base. If the request names no base, the call returns the sketch of the target.
 	OfferDelta(ctx context.Context, in *OfferDeltaRequest, opts ...grpc.CallOption) (*OfferDeltaResponse, error)
 }
 
@@ -136,21 +140,25 @@ func (c *transferServiceClient) OfferDelta(ctx context.Context, in *OfferDeltaRe
 // TransferService serves content that a site has or is receiving, or that it can fetch from its own sources
 // if the caller may ask for that. All calls are safe to retry.
 type TransferServiceServer interface {
-	// Fetch streams the bytes of a blob in order, starting at an offset. It can serve a blob that is still
-	// arriving. The stream ends with OK after the last requested byte. NOT_FOUND: this site does not have the
-	// blob and may not fetch it. DATA_LOSS: the content that was sent failed verification, and the receiver
-	// must drop what it got from this site. PERMISSION_DENIED: the blob does not belong to a record in the
-	// caller's scope. UNAVAILABLE: try again, here or at another site.
+	// Fetch streams the bytes of a blob in order, starting at an offset. It can serve a blob that is still arriving.
+	// The stream ends with OK after the last requested byte, or with one of these errors:
+	//
+	// NOT_FOUND means that this site does not have the blob and may not fetch it.
+	// DATA_LOSS means that the content that was sent failed verification. The receiver must drop what it got from
+	// this site.
+	// PERMISSION_DENIED means that the blob does not belong to a record in the caller's scope.
+	// UNAVAILABLE means that the caller should try again, here or at another site.
 	Fetch(*FetchRequest, grpc.ServerStreamingServer[FetchResponse]) error
 	// FindMissing returns which blobs this site cannot serve immediately.
 	FindMissing(context.Context, *FindMissingRequest) (*FindMissingResponse, error)
 	// Manifests streams manifests by digest in the requested order. It omits those that this site lacks.
 	Manifests(*ManifestsRequest, grpc.ServerStreamingServer[ManifestsResponse]) error
-	// DescribeProject returns how headquarters has set up the project of a repository in Harbor. NOT_FOUND: that
-	// is not known, for example because headquarters has another registry.
+	// DescribeProject returns how headquarters has set up the project of a repository in Harbor. It returns NOT_FOUND
+	// if that is not known, for example because the registry of headquarters is not a Harbor.
 	DescribeProject(context.Context, *DescribeProjectRequest) (*DescribeProjectResponse, error)
-	// OfferDelta describes the delta that turns one blob into another. The first site on the way to headquarters that has
-	// both blobs makes it. NOT_FOUND: there is no delta from this base. Without a base, it returns the sketch of the target.
+	// OfferDelta describes the delta that turns one blob (the base) into another (the target). The delta is made by
+	// the first site on the way to headquarters that has both blobs. The call returns NOT_FOUND if there is no delta
+	// from this base. If the request names no base, the call returns the sketch of the target.
 	OfferDelta(context.Context, *OfferDeltaRequest) (*OfferDeltaResponse, error)
 	mustEmbedUnimplementedTransferServiceServer()
 }

@@ -4,8 +4,10 @@
 // 	protoc        (unknown)
 // source: fanout/tree/v1/tree.proto
 
-// Package fanout.tree.v1 is the protocol between the members of a group, and between a child group and its
-// parent. Names in this package use "root" for the leader of a group.
+// Package fanout.tree.v1 is the protocol between the members of a group, and between a child group and its parent.
+//
+// Some names in this package use older words: "root" is the leader of a group (except in "root key"), "trouble" is
+// a condition that a site reports, "mend" is the fix for it, and a tag "shows" the image that it points to.
 
 package treev1
 
@@ -132,17 +134,18 @@ func (*ReportDownResponse) Descriptor() ([]byte, []int) {
 // FindRecordsRequest names a tag or a digest in a repository.
 type FindRecordsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// group is that of the caller.
+	// group is the path of the caller's group.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	// site is the caller.
+	// site is the calling site.
 	Site string `protobuf:"bytes,2,opt,name=site,proto3" json:"site,omitempty"`
-	// epoch is that of the caller's catalog.
+	// epoch is the epoch of the caller's catalog.
 	Epoch string `protobuf:"bytes,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// revision is that of the caller's catalog. A parent that is behind it does not answer.
+	// revision is the revision of the caller's catalog. A parent whose catalog is older does not answer.
 	Revision uint64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
-	// repository has its name at headquarters.
+	// repository is the name of the repository at headquarters.
 	Repository string `protobuf:"bytes,5,opt,name=repository,proto3" json:"repository,omitempty"`
-	// reference is a tag, or the digest of a manifest or a blob. TAG@DIGEST asks for the referrers of a former image.
+	// reference is a tag, or the digest of a manifest or a blob. The form TAG@DIGEST asks for the referrers of an
+	// image that the tag pointed to earlier.
 	Reference     string `protobuf:"bytes,6,opt,name=reference,proto3" json:"reference,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -223,7 +226,8 @@ func (x *FindRecordsRequest) GetReference() string {
 // FindRecordsResponse has signed records.
 type FindRecordsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// records has the record of the tag, or a few whose images for the caller's group probably have the digest.
+	// records has the record of the requested tag. For a digest, it has a few records whose images for the caller's
+	// group probably contain that digest.
 	Records       []*v1.Record `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -275,7 +279,7 @@ type GetTombstonesRequest struct {
 	Site string `protobuf:"bytes,2,opt,name=site,proto3" json:"site,omitempty"`
 	// epoch is the epoch of the catalog.
 	Epoch string `protobuf:"bytes,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// refs have the form REPOSITORY:TAG; at most 500.
+	// refs have the form REPOSITORY:TAG. There are at most 500.
 	Refs          []string `protobuf:"bytes,4,rep,name=refs,proto3" json:"refs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -342,10 +346,12 @@ func (x *GetTombstonesRequest) GetRefs() []string {
 // GetTombstonesResponse has the answer of headquarters.
 type GetTombstonesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// tombstones are those of the refs that are deleted and in the caller's demand, signed like all records. One that
-	// stands for a pruned tombstone has no target, and has the revision of headquarters' last prune.
+	// tombstones has a tombstone for each requested ref that is deleted and is in the caller's demand. They are
+	// signed like all records. If the original tombstone was pruned, its replacement has no target, and has the
+	// revision of headquarters' last prune.
 	Tombstones []*v1.Record `protobuf:"bytes,1,rep,name=tombstones,proto3" json:"tombstones,omitempty"`
-	// pruned_early is the highest revision of an early prune in the groups that the question has passed.
+	// pruned_early is the highest revision of an early prune in the groups that the request has passed through. An
+	// early prune removes tombstones without waiting until every site has applied them.
 	PrunedEarly   uint64 `protobuf:"varint,2,opt,name=pruned_early,json=prunedEarly,proto3" json:"pruned_early,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -402,7 +408,7 @@ type GetRecordsRequest struct {
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// site is the site of the child group's leader.
 	Site string `protobuf:"bytes,2,opt,name=site,proto3" json:"site,omitempty"`
-	// refs have the form REPOSITORY:TAG; at most 500.
+	// refs have the form REPOSITORY:TAG. There are at most 500.
 	Refs          []string `protobuf:"bytes,3,rep,name=refs,proto3" json:"refs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -517,9 +523,10 @@ func (x *GetRecordsResponse) GetAnswered() uint32 {
 // Trust proves which records are those of headquarters. Both parts are DSSE envelopes in JSON; see pkg/trust.
 type Trust struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// document is signed by the root key. It names the signing keys. Absent with Heartbeat.next: unchanged.
+	// document names the signing keys, and is signed by the root key. If it is absent in a heartbeat that has
+	// Heartbeat.next, it is unchanged.
 	Document []byte `protobuf:"bytes,1,opt,name=document,proto3" json:"document,omitempty"`
-	// newest is signed by a signing key. It has the newest revision of headquarters, and ends soon.
+	// newest has the newest revision of headquarters. It is signed by a signing key, and expires after a short time.
 	Newest        []byte `protobuf:"bytes,2,opt,name=newest,proto3" json:"newest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -569,22 +576,24 @@ func (x *Trust) GetNewest() []byte {
 	return nil
 }
 
-// RemindRequest has what headquarters signed in an ancestor of its epoch.
+// RemindRequest carries data that headquarters signed in an ancestor of its current epoch, that is, before a
+// restore.
 type RemindRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// group is the path of the caller's group.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// site is the calling site.
 	Site string `protobuf:"bytes,2,opt,name=site,proto3" json:"site,omitempty"`
-	// access is the table of the group. Only the first of several requests has it.
+	// access is the group's copy of the access table. Only the first of several requests has it.
 	Access *v1.Access `protobuf:"bytes,3,opt,name=access,proto3" json:"access,omitempty"`
-	// records are newer than the backup: first the purges, then other records of repositories with purges; at most 500.
+	// records are at most 500 records that are newer than the backup. The purges come first, followed by the other
+	// records of repositories with purges.
 	Records []*v1.Record `protobuf:"bytes,4,rep,name=records,proto3" json:"records,omitempty"`
-	// answer ends the requests of a child whose parent is recovering.
+	// answer is set in the last request that a child sends to a parent that is recovering from a backup.
 	Answer *RecoveryAnswer `protobuf:"bytes,10,opt,name=answer,proto3" json:"answer,omitempty"`
-	// successor proves to a former headquarters that the child follows another one.
+	// successor proves to a former headquarters that the child now follows another headquarters.
 	Successor *Trust `protobuf:"bytes,11,opt,name=successor,proto3" json:"successor,omitempty"`
-	// successor_address is where the child reaches that one.
+	// successor_address is the address at which the child reaches that other headquarters.
 	SuccessorAddress string `protobuf:"bytes,12,opt,name=successor_address,json=successorAddress,proto3" json:"successor_address,omitempty"`
 	// keys is the signed list of signing keys that the child knows. It may be newer than the backup.
 	Keys          []byte `protobuf:"bytes,13,opt,name=keys,proto3" json:"keys,omitempty"`
@@ -678,14 +687,16 @@ func (x *RemindRequest) GetKeys() []byte {
 	return nil
 }
 
-// RemindResponse says what the parent has now.
+// RemindResponse describes the parent's catalog after the call.
 type RemindResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// changed means that the call has changed the catalog.
 	Changed bool `protobuf:"varint,1,opt,name=changed,proto3" json:"changed,omitempty"`
-	// access_version is the version of headquarters' table; 0 at other parents. Earlier ones may lack the revocations.
+	// access_version is the version of headquarters' access table. Other parents send 0. Earlier versions of the
+	// table may lack the revocations.
 	AccessVersion uint64 `protobuf:"varint,2,opt,name=access_version,json=accessVersion,proto3" json:"access_version,omitempty"`
-	// purged are the images of the verified purges that are purged at the parent, too, as REPOSITORY@DIGEST.
+	// purged are the images from the verified purges of the request that are also purged at the parent, as
+	// REPOSITORY@DIGEST.
 	Purged        []string `protobuf:"bytes,3,rep,name=purged,proto3" json:"purged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -913,7 +924,7 @@ type TunnelRequest_Hello struct {
 }
 
 type TunnelRequest_Data struct {
-	// data is sent by the child; at most 64 KiB.
+	// data is sent by the child. Its size is at most 64 KiB.
 	Data []byte `protobuf:"bytes,2,opt,name=data,proto3,oneof"`
 }
 
@@ -928,7 +939,7 @@ type TunnelHello struct {
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// site is the site of the child group's leader.
 	Site string `protobuf:"bytes,2,opt,name=site,proto3" json:"site,omitempty"`
-	// stream is as in the Hello of the stream with which the child is attached.
+	// stream is the value of Hello.stream in the Attach stream with which the child is attached.
 	Stream        string `protobuf:"bytes,3,opt,name=stream,proto3" json:"stream,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -988,8 +999,8 @@ func (x *TunnelHello) GetStream() string {
 // TunnelResponse is a message from the parent to the child.
 type TunnelResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// data is sent by the parent; at most 64 KiB. It is empty in the first message, which confirms that the
-	// tunnel is open.
+	// data is sent by the parent. Its size is at most 64 KiB. It is empty in the first message, which confirms that
+	// the tunnel is open.
 	Data          []byte `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1151,33 +1162,36 @@ type Hello struct {
 	Labels map[string]string `protobuf:"bytes,5,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// version is the version of the child's software.
 	Version string `protobuf:"bytes,6,opt,name=version,proto3" json:"version,omitempty"`
-	// accepted is an epoch that an operator of the child group has accepted and that the child has not
-	// completely received yet. If it is the parent's epoch, the parent sends the whole catalog instead of
-	// reporting a foreign epoch. Empty: none.
+	// accepted is an epoch that an operator of the child group has accepted and that the child has not completely
+	// received yet. If it is the parent's epoch, the parent sends the whole catalog instead of reporting a foreign
+	// epoch. It is empty if there is no such epoch.
 	Accepted string `protobuf:"bytes,7,opt,name=accepted,proto3" json:"accepted,omitempty"`
-	// progress is the progress of the child's unfinished resync, which the parent resumes if it can. Absent:
-	// none.
+	// progress is the progress of the child's unfinished resync, which the parent resumes if it can. It is absent if
+	// there is no such resync.
 	Progress *v1.ResyncProgress `protobuf:"bytes,20,opt,name=progress,proto3" json:"progress,omitempty"`
 	// relay asks a member that is not the leader to relay the stream to the leader, which the child can't reach.
 	Relay bool `protobuf:"varint,30,opt,name=relay,proto3" json:"relay,omitempty"`
-	// stream is a random ID of this stream. Empty: an older agent.
+	// stream is a random ID of this stream. An older agent omits it.
 	Stream string `protobuf:"bytes,31,opt,name=stream,proto3" json:"stream,omitempty"`
 	// fabric_address is the address that the child group's leader advertises.
 	FabricAddress string `protobuf:"bytes,32,opt,name=fabric_address,json=fabricAddress,proto3" json:"fabric_address,omitempty"`
-	// cloned is what the last heartbeat of an earlier stream said, for a leader that was just elected.
+	// cloned repeats Heartbeat.cloned from the last heartbeat of an earlier stream, so that a newly elected leader
+	// learns of it.
 	Cloned string `protobuf:"bytes,33,opt,name=cloned,proto3" json:"cloned,omitempty"`
 	// rests means that the child understands Heartbeat.next, so heartbeats may slow down while nothing happens.
 	Rests bool `protobuf:"varint,40,opt,name=rests,proto3" json:"rests,omitempty"`
-	// holding is what the child has already, so that a resync can be a difference. Absent: the child can't apply one.
+	// holding describes the records that the child already has, so that a resync can send only the difference. It is
+	// absent if the child can't apply a difference.
 	Holding *v1.Holding `protobuf:"bytes,50,opt,name=holding,proto3" json:"holding,omitempty"`
 	// partial asks for a partial catalog. An older parent sends everything.
 	Partial *v1.Partial `protobuf:"bytes,51,opt,name=partial,proto3" json:"partial,omitempty"`
 	// refs has a hash of four bytes for each ref in the child's catalog, sorted. With them, a resync of a partial
-	// catalog can leave out the records that the child neither needs nor has. Absent: not known.
+	// catalog can leave out the records that the child neither needs nor has. It is absent if that is not known.
 	Refs []byte `protobuf:"bytes,52,opt,name=refs,proto3,oneof" json:"refs,omitempty"`
-	// heard_headquarters is how long ago the child last heard from the headquarters of its epoch. Absent: that is not known.
+	// heard_headquarters is how long ago the child last had contact with the headquarters of its epoch. It is absent
+	// if that is not known.
 	HeardHeadquarters *durationpb.Duration `protobuf:"bytes,60,opt,name=heard_headquarters,json=heardHeadquarters,proto3" json:"heard_headquarters,omitempty"`
-	// headquarters_address is where that was.
+	// headquarters_address is the address at which the child had that contact.
 	HeadquartersAddress string `protobuf:"bytes,61,opt,name=headquarters_address,json=headquartersAddress,proto3" json:"headquarters_address,omitempty"`
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache
@@ -1342,9 +1356,11 @@ func (x *Hello) GetHeadquartersAddress() string {
 // Ack reports what the child group has committed to its raft log.
 type Ack struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// position is stored durably by a majority of the child group. Absent on a stream at rest: unchanged.
+	// position is stored durably by a majority of the child group. On an idle stream, it may be absent if it is
+	// unchanged.
 	Position *v1.Position `protobuf:"bytes,1,opt,name=position,proto3" json:"position,omitempty"`
-	// heartbeat is the number of the last heartbeat that arrived on this stream; 0: none, or an older agent.
+	// heartbeat is the number of the last heartbeat that arrived on this stream. It is 0 if none has arrived, or if
+	// the agent is older.
 	Heartbeat uint64 `protobuf:"varint,2,opt,name=heartbeat,proto3" json:"heartbeat,omitempty"`
 	// children is the number of groups that are attached to the child.
 	Children      uint32 `protobuf:"varint,3,opt,name=children,proto3" json:"children,omitempty"`
@@ -1544,7 +1560,7 @@ func (*AttachResponse_Parents) isAttachResponse_Kind() {}
 // Redirect names the leader of the group.
 type Redirect struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// fabric_address is the address of the leader; empty if there is no leader now.
+	// fabric_address is the address of the leader. It is empty if there is no leader now.
 	FabricAddress string `protobuf:"bytes,1,opt,name=fabric_address,json=fabricAddress,proto3" json:"fabric_address,omitempty"`
 	// group is the group of the member that answers.
 	Group         string `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
@@ -1612,9 +1628,9 @@ type Welcome struct {
 	// foreign_epoch means that the child's catalog does not belong to the history of this one, and that the
 	// child has not accepted this epoch. No records follow.
 	ForeignEpoch bool `protobuf:"varint,6,opt,name=foreign_epoch,json=foreignEpoch,proto3" json:"foreign_epoch,omitempty"`
-	// relay is the site of the member that relays the stream. Empty: the child is connected to the leader.
+	// relay is the site of the member that relays the stream. It is empty if the child is connected to the leader.
 	Relay string `protobuf:"bytes,7,opt,name=relay,proto3" json:"relay,omitempty"`
-	// freezes are those that the child group and the groups below it have reported last. Only a child without a
+	// freezes are the freezes that the child group and the groups below it last reported. Only a child without a
 	// catalog gets them.
 	Freezes []*v1.Freeze `protobuf:"bytes,10,rep,name=freezes,proto3" json:"freezes,omitempty"`
 	// recovering means that the parent is a restored headquarters that sends no records yet. foreign_epoch is set, too.
@@ -1730,9 +1746,9 @@ type Parents struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// members are the members that have a registry. Those whose registry works come first.
 	Members []*ParentMember `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
-	// all has every member of the group, also witnesses and those that are down. Absent: an older agent.
+	// all has every member of the group, including witnesses and members that are down. An older agent omits it.
 	All *GroupAddresses `protobuf:"bytes,2,opt,name=all,proto3" json:"all,omitempty"`
-	// above has the members of the group's own parent, as far as it knows them.
+	// above has the members of the parent group's own parent, as far as the parent group knows them.
 	Above         *GroupAddresses `protobuf:"bytes,3,opt,name=above,proto3" json:"above,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1927,25 +1943,26 @@ type Records struct {
 	Manifests []*v11.Manifest `protobuf:"bytes,2,rep,name=manifests,proto3" json:"manifests,omitempty"`
 	// position is the child's position after these records.
 	Position *v1.Position `protobuf:"bytes,3,opt,name=position,proto3" json:"position,omitempty"`
-	// resync is the ID of a full resync. Empty: the records continue from the child's position.
+	// resync is the ID of a full resync. If it is empty, the records continue from the child's position.
 	Resync string `protobuf:"bytes,4,opt,name=resync,proto3" json:"resync,omitempty"`
 	// end marks the last message of the resync.
 	End bool `protobuf:"varint,5,opt,name=end,proto3" json:"end,omitempty"`
 	// pruned is the revision up to which the sender has dropped tombstones. It is set with a resync.
 	Pruned uint64 `protobuf:"varint,6,opt,name=pruned,proto3" json:"pruned,omitempty"`
-	// since is set within a resync, which sends the newest changes first and then the older ones. Every change
-	// after this revision, up to the revision of position, has been sent. Absent: the parent runs the first
-	// release.
+	// since is set within a resync, which sends the newest changes first and then the older ones. Every change after
+	// this revision, up to the revision of position, has been sent. It is absent if the parent runs the first version
+	// of fanout.
 	Since *uint64 `protobuf:"varint,50,opt,name=since,proto3,oneof" json:"since,omitempty"`
 	// demand is the part of the child's demand that these records and later ones cover. It is set if the parent
-	// itself has received only this part so far. Absent: unchanged on this stream; initially the demand in the
-	// hello.
+	// itself has received only this part so far. If it is absent, the last value on this stream still applies. The
+	// initial value is the demand in the hello.
 	Demand *v1.Scope `protobuf:"bytes,51,opt,name=demand,proto3" json:"demand,omitempty"`
-	// difference is set within a resync that leaves out what the child holds.
+	// difference is set within a resync that leaves out the records that the child already has (see Hello.holding).
 	Difference bool `protobuf:"varint,52,opt,name=difference,proto3" json:"difference,omitempty"`
-	// partial is set within a resync that leads to the partial catalog in the hello.
+	// partial is set within a resync that produces the partial catalog that the hello asked for.
 	Partial bool `protobuf:"varint,53,opt,name=partial,proto3" json:"partial,omitempty"`
-	// frozen_tags are those of the records, if the child can't know them.
+	// frozen_tags say what the tags of these records point to in frozen groups. They are sent if the child can't know
+	// that by itself.
 	FrozenTags    []*v1.FrozenTag `protobuf:"bytes,60,rep,name=frozen_tags,json=frozenTags,proto3" json:"frozen_tags,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2063,29 +2080,30 @@ type Heartbeat struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// position is the position of the parent group.
 	Position *v1.Position `protobuf:"bytes,1,opt,name=position,proto3" json:"position,omitempty"`
-	// time is the parent's current time. Absent, if next is set: all is as in the last heartbeat.
+	// time is the parent's current time. If time is absent and next is set, nothing has changed since the last
+	// heartbeat.
 	Time *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=time,proto3" json:"time,omitempty"`
 	// head is the newest revision of headquarters that the parent knows.
 	Head uint64 `protobuf:"varint,3,opt,name=head,proto3" json:"head,omitempty"`
 	// freezes are the freezes of the parent group and of the groups above it.
 	Freezes []*v1.Freeze `protobuf:"bytes,4,rep,name=freezes,proto3" json:"freezes,omitempty"`
-	// cut_off is set if the parent group, or a group above it, is not attached to a parent. Absent: no such
+	// cut_off is set if the parent group, or a group above it, is not attached to a parent. It is absent if no such
 	// group is known.
 	CutOff *CutOff `protobuf:"bytes,5,opt,name=cut_off,json=cutOff,proto3" json:"cut_off,omitempty"`
-	// unpublished describes unpublished pushes at headquarters in the child's scope. Absent: unchanged since
-	// the last heartbeat of this stream that had it.
+	// unpublished describes unpublished pushes at headquarters in the child's scope. It is absent if it has not
+	// changed since the last heartbeat of this stream that had it.
 	Unpublished *Unpublished `protobuf:"bytes,30,opt,name=unpublished,proto3" json:"unpublished,omitempty"`
-	// access defines who may do what. Absent: unchanged since the last heartbeat of this stream that had it. A
-	// version of 0 means that headquarters has no table.
+	// access is the access table, which defines who may do what. It is absent if it has not changed since the last
+	// heartbeat of this stream that had it. A version of 0 means that headquarters has no table.
 	Access *v1.Access `protobuf:"bytes,40,opt,name=access,proto3" json:"access,omitempty"`
-	// trust has the signing keys and the newest revision of headquarters. Absent: unchanged since the last
-	// heartbeat of this stream that had it, or headquarters does not sign.
+	// trust has the signing keys and the newest revision of headquarters. It is absent if it has not changed since
+	// the last heartbeat of this stream that had it, or if headquarters does not sign records.
 	Trust *Trust `protobuf:"bytes,50,opt,name=trust,proto3" json:"trust,omitempty"`
 	// number grows with each heartbeat that this leader sends to any child in its term.
 	Number uint64 `protobuf:"varint,60,opt,name=number,proto3" json:"number,omitempty"`
-	// cloned describes the agents that each claim to lead the child group. Empty: there is only one.
+	// cloned describes the agents that each claim to lead the child group. It is empty if there is only one.
 	Cloned string `protobuf:"bytes,61,opt,name=cloned,proto3" json:"cloned,omitempty"`
-	// next is the longest time until the next heartbeat. Absent: heartbeats come at their usual rate.
+	// next is the longest time until the next heartbeat. If it is absent, heartbeats come at their usual rate.
 	Next          *durationpb.Duration `protobuf:"bytes,70,opt,name=next,proto3" json:"next,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2489,9 +2507,9 @@ type GroupHealth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// group is the path of the group.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	// parent is the group that it is attached to; empty if it is not attached.
+	// parent is the group that this group is attached to. It is empty if this group is not attached.
 	Parent string `protobuf:"bytes,2,opt,name=parent,proto3" json:"parent,omitempty"`
-	// root is the site of the group's leader; empty if there is no leader.
+	// root is the site of the group's leader. It is empty if there is no leader.
 	Root string `protobuf:"bytes,3,opt,name=root,proto3" json:"root,omitempty"`
 	// term is the raft term of the leader.
 	Term uint64 `protobuf:"varint,4,opt,name=term,proto3" json:"term,omitempty"`
@@ -2512,35 +2530,40 @@ type GroupHealth struct {
 	Demand *v1.Scope `protobuf:"bytes,11,opt,name=demand,proto3" json:"demand,omitempty"`
 	// sites are all members of the group, sorted, including those that are down.
 	Sites []*v1.GroupSite `protobuf:"bytes,12,rep,name=sites,proto3" json:"sites,omitempty"`
-	// keep is the number of newest tags that the group's own registries keep of each repository; 0: all.
+	// keep is the number of newest tags that the group's own registries keep of each repository. If it is 0, they
+	// keep all tags.
 	Keep uint32 `protobuf:"varint,13,opt,name=keep,proto3" json:"keep,omitempty"`
-	// freeze is the freeze of the group itself. Absent: none.
+	// freeze is the freeze of the group itself. It is absent if the group has none.
 	Freeze *v1.Freeze `protobuf:"bytes,14,opt,name=freeze,proto3" json:"freeze,omitempty"`
-	// detached_since is the time since which the group has not been attached to a parent. Absent: it is
-	// attached, or has no parent.
+	// detached_since is the time since which the group has not been attached to a parent. It is absent if the group
+	// is attached, or has no parent.
 	DetachedSince *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=detached_since,json=detachedSince,proto3" json:"detached_since,omitempty"`
 	// parents are the fabric addresses of possible parents, in the order in which the group's leader tries
 	// them.
 	Parents []string `protobuf:"bytes,21,rep,name=parents,proto3" json:"parents,omitempty"`
 	// fallback_parents are tried if none of parents responds.
 	FallbackParents []string `protobuf:"bytes,22,rep,name=fallback_parents,json=fallbackParents,proto3" json:"fallback_parents,omitempty"`
-	// removals are the latest removals of members whose certificates have not been revoked since.
+	// removals are the latest removals of members from the group. A member whose certificate was revoked after its
+	// removal is left out.
 	Removals []*MemberRemoval `protobuf:"bytes,220,rep,name=removals,proto3" json:"removals,omitempty"`
 	// lost means that there is no contact with the group now, or has been none yet. The other fields then have
 	// the last known values. Otherwise they come from the group's own leader.
 	Lost bool `protobuf:"varint,23,opt,name=lost,proto3" json:"lost,omitempty"`
-	// received is the part of its demand whose records the group has received. Absent: all of it, or not known.
+	// received is the part of the group's demand for which the group has received the records. It is absent if the
+	// group has received all of them, or if that is not known.
 	Received *v1.Scope `protobuf:"bytes,24,opt,name=received,proto3" json:"received,omitempty"`
-	// keep_rule is absent if the group shows everything, or if its keep counts tags.
+	// keep_rule is the rule that selects what the group's own registries serve. It is absent if they serve
+	// everything, or if keep counts tags instead of images.
 	KeepRule *v1.KeepRule `protobuf:"bytes,30,opt,name=keep_rule,json=keepRule,proto3" json:"keep_rule,omitempty"`
-	// rate_override replaces the budget of the group's link. Absent: none.
+	// rate_override replaces the budget of the group's link. It is absent if there is no override.
 	RateOverride *v1.RateOverride `protobuf:"bytes,40,opt,name=rate_override,json=rateOverride,proto3" json:"rate_override,omitempty"`
-	// own is as in fanout.catalog.v1.Group.
+	// own has the values that the group's own configuration sets, as in fanout.catalog.v1.Group.
 	Own *v1.GroupValues `protobuf:"bytes,50,opt,name=own,proto3" json:"own,omitempty"`
-	// follows_successors means that the group can verify a restored headquarters, and then follows it by itself. Absent: a
-	// member has an older agent.
+	// follows_successors means that the group can verify a restored headquarters, and then follows it by itself. It
+	// is absent if a member has an older agent.
 	FollowsSuccessors *bool `protobuf:"varint,60,opt,name=follows_successors,json=followsSuccessors,proto3,oneof" json:"follows_successors,omitempty"`
-	// troubles are the conditions of the group as a whole, such as a foreign epoch. An older root has one of them in reason.
+	// troubles are the conditions of the group as a whole, such as a foreign epoch. A leader with an older agent
+	// reports one of them in reason instead.
 	Troubles      []*Trouble `protobuf:"bytes,61,rep,name=troubles,proto3" json:"troubles,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2762,7 +2785,7 @@ type SiteHealth struct {
 	State string `protobuf:"bytes,3,opt,name=state,proto3" json:"state,omitempty"`
 	// reason explains a state other than synced.
 	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
-	// registry is the address of the registry; empty for a witness.
+	// registry is the address of the registry. It is empty for a witness.
 	Registry string `protobuf:"bytes,5,opt,name=registry,proto3" json:"registry,omitempty"`
 	// registry_type is harbor, oci, embedded or none.
 	RegistryType string `protobuf:"bytes,6,opt,name=registry_type,json=registryType,proto3" json:"registry_type,omitempty"`
@@ -2777,8 +2800,8 @@ type SiteHealth struct {
 	Rate int64 `protobuf:"varint,10,opt,name=rate,proto3" json:"rate,omitempty"`
 	// pending_total is the number of pending refs.
 	PendingTotal uint64 `protobuf:"varint,11,opt,name=pending_total,json=pendingTotal,proto3" json:"pending_total,omitempty"`
-	// pending_from is set if the list of pending refs was shortened: refs with this revision or a higher one
-	// may be missing from it. 0: the list is complete.
+	// pending_from is set if the list of pending refs was shortened. Refs with this revision or a higher one may then
+	// be missing from the list. It is 0 if the list is complete.
 	PendingFrom uint64 `protobuf:"varint,12,opt,name=pending_from,json=pendingFrom,proto3" json:"pending_from,omitempty"`
 	// fabric_address has the form HOST:PORT.
 	FabricAddress string `protobuf:"bytes,13,opt,name=fabric_address,json=fabricAddress,proto3" json:"fabric_address,omitempty"`
@@ -2788,14 +2811,14 @@ type SiteHealth struct {
 	LastContact *timestamppb.Timestamp `protobuf:"bytes,15,opt,name=last_contact,json=lastContact,proto3" json:"last_contact,omitempty"`
 	// incarnation is the ID of the site's data directory.
 	Incarnation string `protobuf:"bytes,16,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	// disk is the file system that holds the spool and the raft log. Absent: not known.
+	// disk is the file system that holds the spool and the raft log. It is absent if that is not known.
 	Disk *Disk `protobuf:"bytes,20,opt,name=disk,proto3" json:"disk,omitempty"`
-	// registry_disk is the file system that holds the content of an embedded registry. Absent: there is no
-	// embedded registry, or it is not known.
+	// registry_disk is the file system that holds the content of an embedded registry. It is absent if there is no
+	// embedded registry, or if the file system is not known.
 	RegistryDisk *Disk `protobuf:"bytes,21,opt,name=registry_disk,json=registryDisk,proto3" json:"registry_disk,omitempty"`
-	// certificate_expires is when the site's certificate expires. Absent: the site has no certificate.
+	// certificate_expires is when the site's certificate expires. It is absent if the site has no certificate.
 	CertificateExpires *timestamppb.Timestamp `protobuf:"bytes,22,opt,name=certificate_expires,json=certificateExpires,proto3" json:"certificate_expires,omitempty"`
-	// certificate_renews means that the certificate renews itself, and that this works.
+	// certificate_renews means that the certificate is renewed automatically, and that renewal works.
 	CertificateRenews bool `protobuf:"varint,73,opt,name=certificate_renews,json=certificateRenews,proto3" json:"certificate_renews,omitempty"`
 	// pending_accepted is how many of pending_total are differences that the settings accept. They need no
 	// action.
@@ -2803,107 +2826,114 @@ type SiteHealth struct {
 	// starting means that the site has not replayed its log since it was started. Until then, revision and the
 	// pending refs do not describe what its registry contains.
 	Starting bool `protobuf:"varint,24,opt,name=starting,proto3" json:"starting,omitempty"`
-	// pending_held is how many of pending_total wait for a promotion, for a wave of a rollout or for the end of
-	// a freeze. Everything that is possible before that is done.
+	// pending_held is how many of pending_total wait for a promotion, for a wave of a rollout or for the end of a
+	// freeze. The site has done all the work for them that is possible until then.
 	PendingHeld uint64 `protobuf:"varint,25,opt,name=pending_held,json=pendingHeld,proto3" json:"pending_held,omitempty"`
 	// existing_images is the number of images that were in the registry before fanout was installed and are not
 	// published. It is set at headquarters only.
 	ExistingImages uint64 `protobuf:"varint,26,opt,name=existing_images,json=existingImages,proto3" json:"existing_images,omitempty"`
-	// existing_since is when the agent found the first of them. Absent: there are none, or an older agent does not
-	// report it.
+	// existing_since is when the agent found the first of existing_images. It is absent if there are none, or an
+	// older agent does not report it.
 	ExistingSince *timestamppb.Timestamp `protobuf:"bytes,55,opt,name=existing_since,json=existingSince,proto3" json:"existing_since,omitempty"`
-	// webhooks_refused_since is when the agent began to refuse the webhooks of its registry. Absent: it refuses
-	// none.
+	// webhooks_refused_since is when the agent began to refuse the webhooks of its registry. It is absent if the
+	// agent refuses none.
 	WebhooksRefusedSince *timestamppb.Timestamp `protobuf:"bytes,30,opt,name=webhooks_refused_since,json=webhooksRefusedSince,proto3" json:"webhooks_refused_since,omitempty"`
 	// webhook_refusal is why the agent refused the last webhook.
 	WebhookRefusal string `protobuf:"bytes,31,opt,name=webhook_refusal,json=webhookRefusal,proto3" json:"webhook_refusal,omitempty"`
 	// unpublished is the number of pushes in the site's registry that are not published yet. It is set at
 	// headquarters only. The list of pending refs contains a limited number of them.
 	Unpublished uint64 `protobuf:"varint,33,opt,name=unpublished,proto3" json:"unpublished,omitempty"`
-	// registry_failing_since is when reading the registry began to fail. Absent: it can be read.
+	// registry_failing_since is when reading the registry began to fail. It is absent if the registry can be read.
 	RegistryFailingSince *timestamppb.Timestamp `protobuf:"bytes,34,opt,name=registry_failing_since,json=registryFailingSince,proto3" json:"registry_failing_since,omitempty"`
-	// received is the part of the group's demand that revision and the pending refs cover. Absent: all of it,
-	// or not known.
+	// received is the part of the group's demand that revision and the pending refs cover. It is absent if they cover
+	// the whole demand, or if that is not known.
 	Received *v1.Scope `protobuf:"bytes,35,opt,name=received,proto3" json:"received,omitempty"`
 	// compared is when the registry was last compared with the catalog. It is set at headquarters only, and
 	// only if the registry sends no notifications.
 	Compared *timestamppb.Timestamp `protobuf:"bytes,40,opt,name=compared,proto3" json:"compared,omitempty"`
-	// trouble describes the problem behind reason and how to fix it. Absent: no problem is known.
+	// trouble describes the condition behind reason and how to fix it. It is absent if no condition is known.
 	Trouble *Trouble `protobuf:"bytes,41,opt,name=trouble,proto3" json:"trouble,omitempty"`
 	// registry_names map repositories to other names in the site's registry. The first match applies.
 	RegistryNames []*RegistryName `protobuf:"bytes,50,rep,name=registry_names,json=registryNames,proto3" json:"registry_names,omitempty"`
 	// platforms are the platforms of each image index that the site's registry receives, as
-	// OS/ARCHITECTURE[/VARIANT]. Empty: all.
+	// OS/ARCHITECTURE[/VARIANT]. If the list is empty, the registry receives all platforms.
 	Platforms []string `protobuf:"bytes,51,rep,name=platforms,proto3" json:"platforms,omitempty"`
 	// webhook_refusal_kind is the kind of webhook_refusal, such as "secret": one of the reasons that
-	// fanout_webhooks_refused_total counts. Empty: the agent refuses none, or does not send the kind.
+	// fanout_webhooks_refused_total counts. It is empty if the agent refuses none, or does not send the kind.
 	WebhookRefusalKind string `protobuf:"bytes,52,opt,name=webhook_refusal_kind,json=webhookRefusalKind,proto3" json:"webhook_refusal_kind,omitempty"`
 	// registry_open means that everybody who reaches the embedded registry can push and delete images.
 	RegistryOpen bool `protobuf:"varint,53,opt,name=registry_open,json=registryOpen,proto3" json:"registry_open,omitempty"`
-	// registry_open_since is when the site's agent first started with an open registry. Absent: the registry is not
-	// open, or an older agent does not report it.
+	// registry_open_since is when the site's agent first started with an open registry. It is absent if the registry
+	// is not open, or an older agent does not report it.
 	RegistryOpenSince *timestamppb.Timestamp `protobuf:"bytes,54,opt,name=registry_open_since,json=registryOpenSince,proto3" json:"registry_open_since,omitempty"`
 	// faults describe settings that can't do what their author meant, each with its fix: those in the site's
 	// configuration and, at headquarters, in policies, plans and the access table. The list may be shortened.
 	Faults []string `protobuf:"bytes,120,rep,name=faults,proto3" json:"faults,omitempty"`
-	// unlisted_below is set if the site leaves more refs as they are than it reports: those with a lower revision
-	// than this may be missing from the list of pending refs though their state is accepted or held. 0: all are
-	// listed.
+	// unlisted_below is set if the site has more accepted or held refs than it reports. Refs in these states with a
+	// revision lower than this may be missing from the list of pending refs. It is 0 if all of them are listed.
 	UnlistedBelow uint64 `protobuf:"varint,60,opt,name=unlisted_below,json=unlistedBelow,proto3" json:"unlisted_below,omitempty"`
-	// shadow is set if the site is in shadow mode, in which it changes its registry only as far as that says.
+	// shadow is set if the site is in shadow mode. The site then changes only those repositories of its registry that
+	// this message allows.
 	Shadow *Shadow `protobuf:"bytes,61,opt,name=shadow,proto3" json:"shadow,omitempty"`
-	// state_since is when the site began to be in its state, or when its agent started if that was later. Absent: an
-	// older agent does not report it.
+	// state_since is when the site began to be in its state, or when its agent started if that was later. An older
+	// agent omits it.
 	StateSince *timestamppb.Timestamp `protobuf:"bytes,80,opt,name=state_since,json=stateSince,proto3" json:"state_since,omitempty"`
-	// index_sum is the exclusive or of index_sum of all blocks of the site's index, which has the state of each
-	// pending ref. For a reader that has these blocks, the list of pending refs has no gaps. 0: there is no index.
+	// index_sum is the XOR of PendingRef.index_sum over all blocks of the site's index. The index has the state of
+	// each pending ref, so a reader that has all of these blocks knows every pending ref. It is 0 if there is no
+	// index.
 	IndexSum uint64 `protobuf:"fixed64,110,opt,name=index_sum,json=indexSum,proto3" json:"index_sum,omitempty"`
 	// accepted_missing is how many of pending_accepted are tags that the registry lacks.
 	AcceptedMissing uint64 `protobuf:"varint,111,opt,name=accepted_missing,json=acceptedMissing,proto3" json:"accepted_missing,omitempty"`
-	// accepted_changed is how many of pending_accepted are tags that show another image, or should be deleted.
+	// accepted_changed is how many of pending_accepted are tags that point to another image, or should be deleted.
 	AcceptedChanged uint64 `protobuf:"varint,112,opt,name=accepted_changed,json=acceptedChanged,proto3" json:"accepted_changed,omitempty"`
-	// cloned is set by a root if two agents claim to be the site, or to lead its group. reason names their
-	// addresses, and nothing counts as delivered there.
+	// cloned is set by a leader if two agents claim to be the site, or to lead its group. In that case, reason names
+	// their addresses, and nothing counts as delivered at the site.
 	Cloned bool `protobuf:"varint,113,opt,name=cloned,proto3" json:"cloned,omitempty"`
-	// purges is how far the site is with the purges in its catalog. Absent: its agent does not know purges, or an
-	// agent above has left this out.
+	// purges is the site's progress with the purges in its catalog. It is absent if the site's agent does not support
+	// purges, or if an agent above has left the field out.
 	Purges *PurgeReport `protobuf:"bytes,130,opt,name=purges,proto3" json:"purges,omitempty"`
-	// sending means that the site sends content to child groups under a budget for all of them.
+	// sending means that the site is sending content to child groups under a budget that all of them share.
 	Sending bool `protobuf:"varint,140,opt,name=sending,proto3" json:"sending,omitempty"`
 	// deferred is set while the site has more records than it works on at a time.
 	Deferred *Deferred `protobuf:"bytes,141,opt,name=deferred,proto3" json:"deferred,omitempty"`
-	// diverged is set by a root if the site's agent has stopped because its state differs from that of the other
-	// members. An older root says that only in reason.
+	// diverged is set by a leader if the site's agent has stopped because its state differs from that of the other
+	// members. A leader with an older agent reports that only in reason.
 	Diverged bool `protobuf:"varint,142,opt,name=diverged,proto3" json:"diverged,omitempty"`
-	// down is set by a root if an unreachable site has reported why it takes no part in its group.
+	// down is the reason that an unreachable site has reported for not taking part in its group. A leader sets it.
 	Down *Trouble `protobuf:"bytes,143,opt,name=down,proto3" json:"down,omitempty"`
 	// shares_registry_with are the other members of the group that use the same registry, or the same storage.
 	SharesRegistryWith []string `protobuf:"bytes,150,rep,name=shares_registry_with,json=sharesRegistryWith,proto3" json:"shares_registry_with,omitempty"`
-	// expiries are the certificates, keys and accounts that the site depends on, and that end.
+	// expiries say when the certificates, keys and accounts that the site depends on expire.
 	Expiries []*Expiry `protobuf:"bytes,160,rep,name=expiries,proto3" json:"expiries,omitempty"`
-	// reason_sentence is reason for translations.
+	// reason_sentence is the translatable form of reason.
 	ReasonSentence *Sentence `protobuf:"bytes,161,opt,name=reason_sentence,json=reasonSentence,proto3" json:"reason_sentence,omitempty"`
-	// other_troubles are the site's conditions, except for the one in state, reason and trouble. Each has another cause.
+	// other_troubles are the site's conditions, except for the one that state, reason and trouble describe. Each of
+	// them has a different cause.
 	OtherTroubles []*Trouble `protobuf:"bytes,162,rep,name=other_troubles,json=otherTroubles,proto3" json:"other_troubles,omitempty"`
-	// all_troubles means that the site has no further conditions. Otherwise, one that is not listed may still exist.
+	// all_troubles means that the report lists all conditions of the site. If it is false, the site may have
+	// conditions that are not listed.
 	AllTroubles bool `protobuf:"varint,164,opt,name=all_troubles,json=allTroubles,proto3" json:"all_troubles,omitempty"`
-	// authorities are the certificate authorities that the site uses. Absent: it has no certificate, or its agent is older.
+	// authorities are the certificate authorities that the site uses. They are absent if the site has no certificate,
+	// or its agent is older.
 	Authorities *AuthorityKeys `protobuf:"bytes,163,opt,name=authorities,proto3" json:"authorities,omitempty"`
-	// safekeeping is set by members of headquarters that use TLS, unless their agent is older.
+	// safekeeping says how well the member is prepared for the loss of its machine. It is set by members of
+	// headquarters that use TLS, unless their agent is older.
 	Safekeeping *Safekeeping `protobuf:"bytes,220,opt,name=safekeeping,proto3" json:"safekeeping,omitempty"`
-	// projects are those of the site's Harbor. Absent: it has another registry, or they are not known.
+	// projects are the projects of the site's Harbor. They are absent if the registry is not a Harbor, or if they are
+	// not known.
 	Projects *HarborProjects `protobuf:"bytes,170,opt,name=projects,proto3" json:"projects,omitempty"`
 	// pull_needs_login means that the embedded registry serves nothing without a login.
 	PullNeedsLogin bool `protobuf:"varint,171,opt,name=pull_needs_login,json=pullNeedsLogin,proto3" json:"pull_needs_login,omitempty"`
-	// pull is what the site has taken over of the settings for pulls. Absent: its agent is too old for them.
+	// pull describes the settings for pulls that the site has applied. It is absent if the site's agent is too old to
+	// support them.
 	Pull *PullState `protobuf:"bytes,172,opt,name=pull,proto3" json:"pull,omitempty"`
-	// read_only_since is when the agent found that the registry accepts no pushes. Absent: it accepts them, as far as
-	// is known.
+	// read_only_since is when the agent found that the registry accepts no pushes. It is absent if the registry
+	// accepts pushes, as far as the agent knows.
 	ReadOnlySince *timestamppb.Timestamp `protobuf:"bytes,190,opt,name=read_only_since,json=readOnlySince,proto3" json:"read_only_since,omitempty"`
-	// catching_up means that the site was away, and may still lack images that were published meanwhile. It is set
-	// only while a load balancer asks the site.
+	// catching_up means that the site was offline, and may still lack images that were published in the meantime. It
+	// is set only while a load balancer is checking the site.
 	CatchingUp bool `protobuf:"varint,191,opt,name=catching_up,json=catchingUp,proto3" json:"catching_up,omitempty"`
-	// leftovers are the tags that the site has delivered, and no longer updates. Absent: the site belongs to
+	// leftovers are the tags that the site has delivered, and no longer updates. It is absent if the site belongs to
 	// headquarters, has no registry, or has an older agent.
 	Leftovers *Leftovers `protobuf:"bytes,200,opt,name=leftovers,proto3" json:"leftovers,omitempty"`
 	// has_clusters means that a cluster has reported to the site's group within the last seven days.
@@ -3399,20 +3429,23 @@ func (x *SiteHealth) GetEpochChecksum() uint32 {
 	return 0
 }
 
-// Leftovers are tags that a site still serves, although its group no longer wants them. They are all tags of the
-// repositories that have left its demand, those that subscribe.tags leaves out, and the outdated ones that
-// subscribe.keep leaves out.
+// Leftovers are tags that a site still serves, although its group no longer wants them. They include all tags of
+// the repositories that are no longer in the group's demand, the tags that subscribe.tags leaves out, and the
+// outdated tags that subscribe.keep leaves out.
 type Leftovers struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// tags is a limited number of them.
+	// tags lists the leftover tags, up to a limit.
 	Tags []*LeftoverTag `protobuf:"bytes,1,rep,name=tags,proto3" json:"tags,omitempty"`
-	// unlisted are the repositories that have more of them. A name that ends with ** is a prefix.
+	// unlisted are the repositories with further leftover tags that are not in the list. A name that ends with ** is
+	// a prefix.
 	Unlisted []string `protobuf:"bytes,2,rep,name=unlisted,proto3" json:"unlisted,omitempty"`
-	// followed is the demand for which the site has made the list. Absent: it may follow any repository.
+	// followed is the demand for which the site has made the list. If it is absent, the site may follow any
+	// repository.
 	Followed *v1.Scope `protobuf:"bytes,3,opt,name=followed,proto3" json:"followed,omitempty"`
-	// revision is how far the site has looked for tags that subscribe.keep leaves out.
+	// revision is the catalog revision up to which the site has looked for tags that subscribe.keep leaves out.
 	Revision uint64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
-	// filter_sum is the hash of the subscribe.tags for which the site has made the list; 0: there is none.
+	// filter_sum is the hash of the subscribe.tags filter for which the site has made the list. It is 0 if there is
+	// no filter.
 	FilterSum     uint64 `protobuf:"fixed64,5,opt,name=filter_sum,json=filterSum,proto3" json:"filter_sum,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3483,14 +3516,14 @@ func (x *Leftovers) GetFilterSum() uint64 {
 	return 0
 }
 
-// LeftoverTag is one of Leftovers.
+// LeftoverTag is a tag that a site still serves, although its group no longer wants it.
 type LeftoverTag struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// repository is its name in the catalog.
+	// repository is the name of the tag's repository in the catalog.
 	Repository string `protobuf:"bytes,1,opt,name=repository,proto3" json:"repository,omitempty"`
 	// tag is the name of the tag.
 	Tag string `protobuf:"bytes,2,opt,name=tag,proto3" json:"tag,omitempty"`
-	// digest is what the tag shows.
+	// digest is the digest that the tag points to.
 	Digest        string `protobuf:"bytes,3,opt,name=digest,proto3" json:"digest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3552,25 +3585,29 @@ type PullState struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// private means that projects need a login unless they are public at headquarters.
 	Private bool `protobuf:"varint,1,opt,name=private,proto3" json:"private,omitempty"`
-	// login are the patterns of other repositories that need one.
+	// login are the patterns of other repositories that need a login.
 	Login []string `protobuf:"bytes,2,rep,name=login,proto3" json:"login,omitempty"`
-	// checksum covers the rules, the public projects and the accounts. 0: there are none. At a Harbor it covers the
-	// accounts with which the agent has compared the robots.
+	// checksum covers the rules, the public projects and the pull accounts. It is 0 if there are none. At a Harbor,
+	// it covers the pull accounts with which the agent has compared Harbor's robot accounts.
 	Checksum uint32 `protobuf:"fixed32,3,opt,name=checksum,proto3" json:"checksum,omitempty"`
-	// stale_robots means that a robot in the site's Harbor may pull more than those accounts allow.
+	// stale_robots means that a robot account in the site's Harbor may be able to pull more than those pull accounts
+	// allow.
 	StaleRobots bool `protobuf:"varint,4,opt,name=stale_robots,json=staleRobots,proto3" json:"stale_robots,omitempty"`
 	// may_make_private means that the agent has the right to make the projects of its Harbor private.
 	MayMakePrivate bool `protobuf:"varint,5,opt,name=may_make_private,json=mayMakePrivate,proto3" json:"may_make_private,omitempty"`
-	// robots_checksum covers the accounts and the secrets that robots is about. It is 0 after an error, and for older agents.
+	// robots_checksum covers the pull accounts and secrets that were compared to produce the field robots. It is 0
+	// after an error, and for older agents.
 	RobotsChecksum uint32 `protobuf:"fixed32,6,opt,name=robots_checksum,json=robotsChecksum,proto3" json:"robots_checksum,omitempty"`
-	// robots are the first differences between the site's Harbor and the pull accounts, the worst first.
+	// robots are the differences between the robot accounts of the site's Harbor and the pull accounts. The most
+	// serious come first, and the list may be shortened.
 	Robots []*RobotDifference `protobuf:"bytes,7,rep,name=robots,proto3" json:"robots,omitempty"`
-	// on_demand means that the site fetches what its group leaves out when a client pulls it. Older agents omit it.
+	// on_demand means that the site fetches an image that its group leaves out as soon as a client pulls it. Older
+	// agents omit it.
 	OnDemand *bool `protobuf:"varint,8,opt,name=on_demand,json=onDemand,proto3,oneof" json:"on_demand,omitempty"`
 	// misses are images that clients have repeatedly failed to pull, as REPOSITORY:TAG or REPOSITORY@DIGEST. The site can't
 	// always tell whether they exist.
 	Misses []string `protobuf:"bytes,9,rep,name=misses,proto3" json:"misses,omitempty"`
-	// awaited are the first refs that are on their way to the site while a client waits for them.
+	// awaited are refs that are on their way to the site while a client waits for them. The list may be shortened.
 	Awaited       []string `protobuf:"bytes,10,rep,name=awaited,proto3" json:"awaited,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3676,17 +3713,18 @@ func (x *PullState) GetAwaited() []string {
 	return nil
 }
 
-// RobotDifference says how the robot of a Harbor differs from its pull account.
+// RobotDifference says how a robot account in Harbor differs from its pull account.
 type RobotDifference struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// account is the name of both. It is empty if no robot was compared.
+	// account is the name of both the pull account and the robot account. It is empty if no robot account was
+	// compared.
 	Account string `protobuf:"bytes,1,opt,name=account,proto3" json:"account,omitempty"`
 	// state is "revoked", "secret-revoked", "too-wide", "missing", "disabled", "too-narrow", "secret-not-verified",
 	// "not-visible", "not-compared" or "impossible".
 	State string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
-	// project is one that the robot lacks.
+	// project is a project for which the robot account lacks access.
 	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
-	// by_hand means that "fanoutctl harbor setup" has not created the robot.
+	// by_hand means that the robot account was not created by "fanoutctl harbor setup".
 	ByHand        bool `protobuf:"varint,4,opt,name=by_hand,json=byHand,proto3" json:"by_hand,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3753,11 +3791,12 @@ func (x *RobotDifference) GetByHand() bool {
 // HarborProjects has the sorted names of projects.
 type HarborProjects struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// public are those from which everybody may pull.
+	// public are the projects from which everybody may pull.
 	Public []string `protobuf:"bytes,1,rep,name=public,proto3" json:"public,omitempty"`
-	// private are the others. Only members of headquarters report them.
+	// private are the other projects. Only members of headquarters report them.
 	Private []string `protobuf:"bytes,2,rep,name=private,proto3" json:"private,omitempty"`
-	// settings are the lists that a master could read. Only a headquarters with several Harbors reports them.
+	// settings are the lists of robot accounts and rules that a master could read from its Harbor. Only a
+	// headquarters with several Harbors reports them.
 	Settings      []*HarborSettings `protobuf:"bytes,3,rep,name=settings,proto3" json:"settings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3819,9 +3858,10 @@ type HarborSettings struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// kind is "robot", "retention" or "immutability".
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
-	// project is empty for the robots of the whole Harbor.
+	// project is the project that the list belongs to. It is empty for the robot accounts of the whole Harbor.
 	Project string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
-	// checksums has one entry for each robot, by its name. All rules of a kind together have the empty name.
+	// checksums maps the name of each robot account to its checksum. All rules of one kind share a single entry,
+	// whose name is empty.
 	Checksums     map[string]uint32 `protobuf:"bytes,3,rep,name=checksums,proto3" json:"checksums,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"fixed32,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3878,13 +3918,13 @@ func (x *HarborSettings) GetChecksums() map[string]uint32 {
 	return nil
 }
 
-// AuthorityKeys names certificate authorities by the first four bytes of their key IDs, which keeps reports small. That
-// tells the authorities of a fabric apart, but proves nothing.
+// AuthorityKeys names certificate authorities by the first four bytes of their key IDs, which keeps reports small.
+// That is enough to distinguish the authorities of a fabric, but it does not authenticate them.
 type AuthorityKeys struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// issuers have signed the site's certificate, or one of those that come with it.
+	// issuers are the authorities that have signed the site's certificate, or another certificate in its chain.
 	Issuers []uint32 `protobuf:"fixed32,1,rep,packed,name=issuers,proto3" json:"issuers,omitempty"`
-	// trusted are those whose certificates the site accepts.
+	// trusted are the authorities whose certificates the site accepts.
 	Trusted       []uint32 `protobuf:"fixed32,2,rep,packed,name=trusted,proto3" json:"trusted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3992,12 +4032,12 @@ func (x *MemberRemoval) GetAt() *timestamppb.Timestamp {
 // Safekeeping says how well a member of headquarters is prepared for the loss of its machine.
 type Safekeeping struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// last_backup is when the last backup was made there. Absent: none was made.
+	// last_backup is when the last backup was made at this member. It is absent if none was made.
 	LastBackup *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=last_backup,json=lastBackup,proto3" json:"last_backup,omitempty"`
-	// has_root_key means that the private root key is still beside the agent.
+	// has_root_key means that the private root key is still on the agent's machine.
 	HasRootKey bool `protobuf:"varint,2,opt,name=has_root_key,json=hasRootKey,proto3" json:"has_root_key,omitempty"`
-	// checksums stand for the values that all members should have in common, by the key of the configuration. A key that does
-	// not apply to this member is absent.
+	// checksums maps configuration keys to checksums of their values, for the keys that should be the same at all
+	// members. A key that does not apply to this member is absent.
 	Checksums     map[string]string `protobuf:"bytes,5,rep,name=checksums,proto3" json:"checksums,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4054,14 +4094,14 @@ func (x *Safekeeping) GetChecksums() map[string]string {
 	return nil
 }
 
-// Expiry is the end of a certificate, a key or an account.
+// Expiry says when a certificate, a key or an account expires.
 type Expiry struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// kind is fabric, authority, http, registry, signing-key or account. More may be added.
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
-	// not_after is when it ends.
+	// not_after is when it expires.
 	NotAfter *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=not_after,json=notAfter,proto3" json:"not_after,omitempty"`
-	// lifetime_seconds is its whole validity. 0 if not known.
+	// lifetime_seconds is the length of its whole validity period. It is 0 if that is not known.
 	LifetimeSeconds int64 `protobuf:"varint,3,opt,name=lifetime_seconds,json=lifetimeSeconds,proto3" json:"lifetime_seconds,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -4118,15 +4158,16 @@ func (x *Expiry) GetLifetimeSeconds() int64 {
 	return 0
 }
 
-// Deferred says how far a site has put off records. The revision of its health stays below the first of them.
+// Deferred describes the records that a site has postponed. SiteHealth.revision stays below the first of them.
 type Deferred struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// last is the highest revision that it has put off.
+	// last is the highest revision that the site has postponed.
 	Last uint64 `protobuf:"varint,1,opt,name=last,proto3" json:"last,omitempty"`
-	// followed is the newest revision that it has read. It has processed those after last, up to this one.
+	// followed is the newest revision that the site has read. The site has processed all revisions after last, up to
+	// this one.
 	Followed uint64 `protobuf:"varint,2,opt,name=followed,proto3" json:"followed,omitempty"`
-	// except are revisions before last that it has processed out of turn: those of rollouts and urgent images. They are
-	// sorted.
+	// except are the revisions before last that the site has processed early, because they belong to rollouts or
+	// urgent images. They are sorted.
 	Except        []uint64 `protobuf:"varint,3,rep,packed,name=except,proto3" json:"except,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4188,9 +4229,9 @@ type PurgeReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// revision is the catalog revision up to which the lists are complete.
 	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
-	// done are the purges of which nothing is left at the site.
+	// done are the purges that are complete, so that nothing of their images is left at the site.
 	Done []uint64 `protobuf:"varint,2,rep,packed,name=done,proto3" json:"done,omitempty"`
-	// open are the others.
+	// open are the purges that are not complete.
 	Open          []*OpenPurge `protobuf:"bytes,3,rep,name=open,proto3" json:"open,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4247,14 +4288,15 @@ func (x *PurgeReport) GetOpen() []*OpenPurge {
 	return nil
 }
 
-// OpenPurge is a purge of which something is left at a site.
+// OpenPurge is a purge that is not complete at a site.
 type OpenPurge struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// revision is that of the record.
+	// revision is the revision of the purge's record.
 	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
-	// state is waiting, awaiting-gc, kept or refused: see SiteRef.purge.
+	// state is waiting, awaiting-gc, kept or refused. See the field purge of fanout.admin.v1.SiteRef.
 	State string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
-	// trouble describes what prevents the purge. Absent: nothing does, or the site has too many to describe.
+	// trouble describes what prevents the purge. It is absent if nothing does, or if the site has too many open
+	// purges to describe them all.
 	Trouble       *Trouble `protobuf:"bytes,3,opt,name=trouble,proto3" json:"trouble,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4314,8 +4356,8 @@ func (x *OpenPurge) GetTrouble() *Trouble {
 // Shadow describes a site in shadow mode.
 type Shadow struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// taken_over are the replication rules of Harbor for whose repositories the site may change its registry, or is
-	// still ending such a change.
+	// taken_over are the Harbor replication rules that fanout has taken over. The site may change the repositories of
+	// these rules in its registry, or is still finishing such a change.
 	TakenOver []string `protobuf:"bytes,1,rep,name=taken_over,json=takenOver,proto3" json:"taken_over,omitempty"`
 	// repositories are the patterns of the repositories that the site may change. Older agents report only the rules.
 	Repositories  []string `protobuf:"bytes,2,rep,name=repositories,proto3" json:"repositories,omitempty"`
@@ -4429,7 +4471,8 @@ type Disk struct {
 	Free int64 `protobuf:"varint,1,opt,name=free,proto3" json:"free,omitempty"`
 	// total is the size of the file system in bytes.
 	Total int64 `protobuf:"varint,2,opt,name=total,proto3" json:"total,omitempty"`
-	// low_since is when the disk became nearly full. Absent: it has room, or an older agent does not report it.
+	// low_since is when the disk became nearly full. It is absent if the disk has room, or an older agent does not
+	// report it.
 	LowSince      *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=low_since,json=lowSince,proto3" json:"low_since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4496,14 +4539,14 @@ type PendingRef struct {
 	Repository string `protobuf:"bytes,2,opt,name=repository,proto3" json:"repository,omitempty"`
 	// tag is the tag of the ref.
 	Tag string `protobuf:"bytes,3,opt,name=tag,proto3" json:"tag,omitempty"`
-	// revision is the revision of the record to deliver. If state is unpublished, it is the revision of the
-	// current record; 0: there is none.
+	// revision is the revision of the record to deliver. If state is unpublished, it is the revision of the current
+	// record. It is 0 if there is none.
 	Revision uint64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	// state is delivering, waiting, failed or held; drifted or accepted if the registry was changed locally and
 	// the change is kept; or unpublished if a registry of headquarters has a push or a deletion that is not
 	// published yet.
 	State string `protobuf:"bytes,5,opt,name=state,proto3" json:"state,omitempty"`
-	// digest is the digest that the tag has in the site's registry now; empty: none.
+	// digest is the digest that the tag has in the site's registry now. It is empty if the registry lacks the tag.
 	Digest string `protobuf:"bytes,6,opt,name=digest,proto3" json:"digest,omitempty"`
 	// reason explains the state. It includes the status, code and message of the registry if the registry
 	// answered.
@@ -4512,17 +4555,17 @@ type PendingRef struct {
 	Since *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=since,proto3" json:"since,omitempty"`
 	// bytes_left is the number of bytes still to fetch.
 	BytesLeft int64 `protobuf:"varint,9,opt,name=bytes_left,json=bytesLeft,proto3" json:"bytes_left,omitempty"`
-	// next_attempt is when the next attempt starts. Absent: an attempt is running.
+	// next_attempt is when the next attempt starts. It is absent if an attempt is running.
 	NextAttempt *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=next_attempt,json=nextAttempt,proto3" json:"next_attempt,omitempty"`
 	// attempts is the number of consecutive failed attempts.
 	Attempts uint32 `protobuf:"varint,11,opt,name=attempts,proto3" json:"attempts,omitempty"`
 	// pushed means that the ref is held because the tag was pushed or deleted at the site while a rollout
 	// changes it.
 	Pushed bool `protobuf:"varint,12,opt,name=pushed,proto3" json:"pushed,omitempty"`
-	// trouble describes what prevents the delivery. Absent: no problem is known.
+	// trouble describes what prevents the delivery. It is absent if no problem is known.
 	Trouble *Trouble `protobuf:"bytes,13,opt,name=trouble,proto3" json:"trouble,omitempty"`
-	// blob is the blob that is being fetched for the ref. If there are several, it is the one that started
-	// first. Absent: none.
+	// blob is the blob that is being fetched for the ref. If there are several, it is the one that started first. It
+	// is absent if no blob is being fetched.
 	Blob *BlobProgress `protobuf:"bytes,14,opt,name=blob,proto3" json:"blob,omitempty"`
 	// refused means that the site's registry caused the last attempt to fail and has accepted no content since.
 	// Such a ref makes the site degraded, even while the next attempt is running.
@@ -4533,18 +4576,19 @@ type PendingRef struct {
 	// unread means that the registry of headquarters does not let its agent read the ref, so a newer push may
 	// be unknown.
 	Unread bool `protobuf:"varint,21,opt,name=unread,proto3" json:"unread,omitempty"`
-	// ahead means that a ref in state delivering gets only its content now. reason describes why the tag stays
-	// as it is.
+	// ahead means that a ref in the state delivering gets only its content for now, ahead of its tag. In that case,
+	// reason says why the tag stays as it is.
 	Ahead bool `protobuf:"varint,22,opt,name=ahead,proto3" json:"ahead,omitempty"`
-	// index is set if this is no ref, but a block of the site's index. A block has the pending refs among 1,024
-	// revisions. Its repository is empty, and its tag is its first revision divided by 1,024.
+	// index is set if this message describes a block of the site's index instead of a ref. A block covers 1,024
+	// revisions, and has the pending refs among them. In a block, repository is empty, and tag is the block's first
+	// revision divided by 1,024.
 	Index []*PendingRuns `protobuf:"bytes,30,rep,name=index,proto3" json:"index,omitempty"`
 	// index_sum is a checksum of the block.
 	IndexSum uint64 `protobuf:"fixed64,31,opt,name=index_sum,json=indexSum,proto3" json:"index_sum,omitempty"`
-	// digest_unknown means that the tag shows another image than it should, and that digest is empty because
-	// the ref is known only from the index.
+	// digest_unknown means that the tag points to the wrong image, and that digest is empty because the ref is known
+	// only from the index.
 	DigestUnknown bool `protobuf:"varint,32,opt,name=digest_unknown,json=digestUnknown,proto3" json:"digest_unknown,omitempty"`
-	// reason_sentence is reason for translations.
+	// reason_sentence is the translatable form of reason.
 	ReasonSentence *Sentence `protobuf:"bytes,40,opt,name=reason_sentence,json=reasonSentence,proto3" json:"reason_sentence,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -4737,24 +4781,26 @@ func (x *PendingRef) GetReasonSentence() *Sentence {
 // PendingRuns are the refs in a block of an index that are pending in the same way.
 type PendingRuns struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// runs alternate between a number of revisions that are left out and a number that are included, from the
-	// start of the block. Each revision stands for the ref whose record has it.
+	// runs is a run-length encoding of revisions, from the start of the block. The values alternate between a number
+	// of revisions that are left out and a number that are included. Each revision stands for the ref whose record
+	// has that revision.
 	Runs []uint32 `protobuf:"varint,1,rep,packed,name=runs,proto3" json:"runs,omitempty"`
-	// state is as in PendingRef.
+	// state has the same meaning as in PendingRef.
 	State string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
-	// cause is as in Trouble.
+	// cause has the same meaning as in Trouble.
 	Cause string `protobuf:"bytes,3,opt,name=cause,proto3" json:"cause,omitempty"`
-	// exact_cause is as in Trouble.
+	// exact_cause has the same meaning as in Trouble.
 	ExactCause string `protobuf:"bytes,4,opt,name=exact_cause,json=exactCause,proto3" json:"exact_cause,omitempty"`
-	// pushed is as in PendingRef.
+	// pushed has the same meaning as in PendingRef.
 	Pushed bool `protobuf:"varint,5,opt,name=pushed,proto3" json:"pushed,omitempty"`
-	// referrers is as in PendingRef.
+	// referrers has the same meaning as in PendingRef.
 	Referrers bool `protobuf:"varint,6,opt,name=referrers,proto3" json:"referrers,omitempty"`
-	// unread is as in PendingRef.
+	// unread has the same meaning as in PendingRef.
 	Unread bool `protobuf:"varint,7,opt,name=unread,proto3" json:"unread,omitempty"`
-	// shows_wanted means that each tag shows the image that the site's group should show.
+	// shows_wanted means that each tag points to the image that the site's group should serve.
 	ShowsWanted bool `protobuf:"varint,8,opt,name=shows_wanted,json=showsWanted,proto3" json:"shows_wanted,omitempty"`
-	// shows_other means that each tag shows another image. Without this and shows_wanted, the tags are missing.
+	// shows_other means that each tag points to another image. If both this field and shows_wanted are false, the
+	// tags are missing.
 	ShowsOther    bool `protobuf:"varint,9,opt,name=shows_other,json=showsOther,proto3" json:"shows_other,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4853,37 +4899,38 @@ func (x *PendingRuns) GetShowsOther() bool {
 	return false
 }
 
-// Trouble describes why a ref is not delivered. cause is one of a fixed list, so that programs do not have to
-// parse a reason.
+// Trouble describes a condition of a site or a group, or why a ref is not delivered. Its cause is a word from a
+// fixed list, so that programs do not have to parse a reason.
 type Trouble struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// cause is a fixed word, such as "quota". The list may grow.
 	Cause string `protobuf:"bytes,1,opt,name=cause,proto3" json:"cause,omitempty"`
 	// summary describes the problem in complete sentences, without the name of the ref.
 	Summary string `protobuf:"bytes,2,opt,name=summary,proto3" json:"summary,omitempty"`
-	// mend is what an operator should do to fix the problem. Empty: nothing; fanout continues without help.
+	// mend is the fix: what an operator should do about the problem. It is empty if nothing needs to be done, because
+	// fanout continues without help.
 	Mend string `protobuf:"bytes,3,opt,name=mend,proto3" json:"mend,omitempty"`
-	// status is the HTTP status of the registry's answer. 0: the registry did not answer, or was not called.
+	// status is the HTTP status of the registry's answer. It is 0 if the registry did not answer, or was not called.
 	Status uint32 `protobuf:"varint,4,opt,name=status,proto3" json:"status,omitempty"`
 	// code is the error code in the registry's answer.
 	Code string `protobuf:"bytes,5,opt,name=code,proto3" json:"code,omitempty"`
 	// message is the unchanged error message in the registry's answer.
 	Message string `protobuf:"bytes,6,opt,name=message,proto3" json:"message,omitempty"`
-	// error is the complete error. Absent: it is the same as the reason next to this message.
+	// error is the complete error text. It is empty if it is the same as the field reason of the enclosing message.
 	Error string `protobuf:"bytes,7,opt,name=error,proto3" json:"error,omitempty"`
 	// exact_cause is a more precise cause, such as "registry-gateway". cause then has the more general one that
 	// earlier versions know, such as "registry-error".
 	ExactCause string `protobuf:"bytes,8,opt,name=exact_cause,json=exactCause,proto3" json:"exact_cause,omitempty"`
-	// promotes means that mend advises to promote the newest release again. Headquarters replaces such advice if
-	// that release was rolled back.
+	// promotes means that the fix in mend is to promote the newest release again. Headquarters replaces such advice
+	// if that release was rolled back.
 	Promotes bool `protobuf:"varint,9,opt,name=promotes,proto3" json:"promotes,omitempty"`
-	// deliverer is the member that does the work, if the cause is "shared-storage".
+	// deliverer is the member that delivers to the shared storage, if the cause is "shared-storage".
 	Deliverer string `protobuf:"bytes,10,opt,name=deliverer,proto3" json:"deliverer,omitempty"`
-	// summary_sentence is summary for translations.
+	// summary_sentence is the translatable form of summary.
 	SummarySentence *Sentence `protobuf:"bytes,11,opt,name=summary_sentence,json=summarySentence,proto3" json:"summary_sentence,omitempty"`
-	// mend_sentence is mend for translations.
+	// mend_sentence is the translatable form of mend.
 	MendSentence *Sentence `protobuf:"bytes,12,opt,name=mend_sentence,json=mendSentence,proto3" json:"mend_sentence,omitempty"`
-	// since is when this cause began at the site. Only the problems in a SiteHealth have it.
+	// since is when this cause began at the site. It is set only for the conditions in a SiteHealth.
 	Since         *timestamppb.Timestamp `protobuf:"bytes,13,opt,name=since,proto3" json:"since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5010,12 +5057,13 @@ func (x *Trouble) GetSince() *timestamppb.Timestamp {
 	return nil
 }
 
-// Sentence is a text for people, with an ID and arguments by which a reader can translate it. It stands beside the field
-// that has the text alone. It applies only if both have the same text, because an agent on the way may have changed that
-// field. Any agent may drop it.
+// Sentence is a text for people, with an ID and arguments from which a reader can translate it. It accompanies a
+// string field that has the plain text. A reader may use it only if both have the same text, because an agent on
+// the way may have changed the string field. Any agent may drop a Sentence.
 type Sentence struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// id is a fixed word. Empty: the text is a name, a number, or the words of a person or of another program.
+	// id is a fixed word. It is empty if the text is a name, a number, or the words of a person or of another
+	// program.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// text is the English text, with the arguments in it.
 	Text string `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
@@ -5085,7 +5133,7 @@ type BlobProgress struct {
 	Size int64 `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`
 	// have is the number of bytes that have arrived.
 	Have int64 `protobuf:"varint,3,opt,name=have,proto3" json:"have,omitempty"`
-	// source is the site that the blob is fetched from; empty if there is none now.
+	// source is the site that the blob is fetched from. It is empty if there is none now.
 	Source string `protobuf:"bytes,4,opt,name=source,proto3" json:"source,omitempty"`
 	// rate is in bytes per second.
 	Rate int64 `protobuf:"varint,5,opt,name=rate,proto3" json:"rate,omitempty"`
@@ -5247,8 +5295,8 @@ type FollowRequest struct {
 	Member *v1.Member `protobuf:"bytes,1,opt,name=member,proto3" json:"member,omitempty"`
 	// health is the status of this member only.
 	Health *HealthUpdate `protobuf:"bytes,2,opt,name=health,proto3" json:"health,omitempty"`
-	// checksums are the checksums of the member's state. Absent: unchanged since the last message of this
-	// stream that had them.
+	// checksums are the checksums of the member's state. They are absent if they have not changed since the last
+	// message of this stream that had them.
 	Checksums     *Checksums `protobuf:"bytes,10,opt,name=checksums,proto3" json:"checksums,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5433,7 +5481,7 @@ func (x *FollowResponse) GetLastIndex() uint64 {
 	return 0
 }
 
-// Roster is what the leader of a group tells its members.
+// Roster is the information about a group that its leader sends to the members.
 type Roster struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// carrier is the site that fetches content for the group from its parent group.
@@ -5442,26 +5490,26 @@ type Roster struct {
 	Members []*ParentMember `protobuf:"bytes,2,rep,name=members,proto3" json:"members,omitempty"`
 	// parents are the members of the parent group from which the carrier fetches.
 	Parents []*ParentMember `protobuf:"bytes,3,rep,name=parents,proto3" json:"parents,omitempty"`
-	// parent is the parent group; empty at headquarters, or if the group is not attached.
+	// parent is the parent group. It is empty at headquarters, or if the group is not attached.
 	Parent string `protobuf:"bytes,4,opt,name=parent,proto3" json:"parent,omitempty"`
 	// head is the newest revision of headquarters that the leader knows.
 	Head uint64 `protobuf:"varint,5,opt,name=head,proto3" json:"head,omitempty"`
-	// cut_off is set if this group, or a group above it, is not attached to a parent. Absent: no such group is
-	// known.
+	// cut_off is set if this group, or a group above it, is not attached to a parent. It is absent if no such group
+	// is known.
 	CutOff *CutOff `protobuf:"bytes,6,opt,name=cut_off,json=cutOff,proto3" json:"cut_off,omitempty"`
 	// unpublished describes unpublished pushes at headquarters in the group's scope.
 	Unpublished *Unpublished `protobuf:"bytes,30,opt,name=unpublished,proto3" json:"unpublished,omitempty"`
-	// checksums are those on which a majority of the voting members agrees. Absent: not known. A member with
-	// different checksums stops.
+	// checksums are the checksums on which a majority of the voting members agrees. They are absent if they are not
+	// known. A member with different checksums stops.
 	Checksums *Checksums `protobuf:"bytes,40,opt,name=checksums,proto3" json:"checksums,omitempty"`
-	// split names the members whose states differ if no majority agrees on the correct one. Empty: no such
+	// split names the members whose states differ if no majority agrees on the correct one. It is empty if no such
 	// difference is known.
 	Split string `protobuf:"bytes,41,opt,name=split,proto3" json:"split,omitempty"`
-	// trust is as in Heartbeat.
+	// trust has the same meaning as in Heartbeat.
 	Trust *Trust `protobuf:"bytes,50,opt,name=trust,proto3" json:"trust,omitempty"`
-	// cloned describes several agents that claim to be one member of this group. Empty: none are known.
+	// cloned describes several agents that claim to be one member of this group. It is empty if none are known.
 	Cloned string `protobuf:"bytes,60,opt,name=cloned,proto3" json:"cloned,omitempty"`
-	// senders are the members that share the budget for the group's children now: see SiteHealth.sending.
+	// senders are the members that currently share the budget for the group's children. See SiteHealth.sending.
 	Senders []string `protobuf:"bytes,70,rep,name=senders,proto3" json:"senders,omitempty"`
 	// known_parents has all members of the parent group, at the addresses at which the leader reaches them.
 	KnownParents *GroupAddresses `protobuf:"bytes,90,opt,name=known_parents,json=knownParents,proto3" json:"known_parents,omitempty"`
@@ -5712,10 +5760,10 @@ func (x *ProposeResponse) GetResults() []*ChangeResult {
 // ChangeResult is the result of a change.
 type ChangeResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// revision is the revision that was assigned to the change; 0 if it was refused, or if changes of its kind
-	// have none.
+	// revision is the revision that was assigned to the change. It is 0 if the change was refused, or if changes of
+	// its kind have none.
 	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
-	// refusal is a fixed word, such as "stale"; empty if the change was accepted.
+	// refusal is a fixed word, such as "stale". It is empty if the change was accepted.
 	Refusal string `protobuf:"bytes,2,opt,name=refusal,proto3" json:"refusal,omitempty"`
 	// message explains the refusal.
 	Message string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
@@ -5783,12 +5831,12 @@ func (x *ChangeResult) GetRecord() *v1.Record {
 	return nil
 }
 
-// IdentifyRequest is empty unless a restored headquarters asks.
+// IdentifyRequest is empty unless the caller is a restored headquarters.
 type IdentifyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// claimant is the fabric address of the caller, if that is a restored headquarters which no group has followed.
 	Claimant string `protobuf:"bytes,1,opt,name=claimant,proto3" json:"claimant,omitempty"`
-	// claimed_epoch is the epoch whose place it would take.
+	// claimed_epoch is the epoch that the restored headquarters would replace.
 	ClaimedEpoch  string `protobuf:"bytes,2,opt,name=claimed_epoch,json=claimedEpoch,proto3" json:"claimed_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5857,21 +5905,23 @@ type IdentifyResponse struct {
 	FabricAddress string `protobuf:"bytes,7,opt,name=fabric_address,json=fabricAddress,proto3" json:"fabric_address,omitempty"`
 	// last_index is the last index of the agent's raft log.
 	LastIndex uint64 `protobuf:"varint,8,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
-	// root_raft_address is the raft address of the group's leader, as far as the agent knows it; empty if there
+	// root_raft_address is the raft address of the group's leader, as far as the agent knows it. It is empty if there
 	// is none.
 	RootRaftAddress string `protobuf:"bytes,9,opt,name=root_raft_address,json=rootRaftAddress,proto3" json:"root_raft_address,omitempty"`
 	// members are the sites of the group that the agent knows. The caller's own configuration may list only
 	// some of them.
 	Members []string `protobuf:"bytes,10,rep,name=members,proto3" json:"members,omitempty"`
-	// run is a random ID that the agent chooses at each start. Empty: an older agent.
+	// run is a random ID that the agent chooses at each start. An older agent omits it.
 	Run string `protobuf:"bytes,11,opt,name=run,proto3" json:"run,omitempty"`
 	// raft_addresses maps the sites of the group to the raft addresses at which the agent expects them.
 	RaftAddresses map[string]string `protobuf:"bytes,12,rep,name=raft_addresses,json=raftAddresses,proto3" json:"raft_addresses,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// epoch is that of the agent's catalog. Empty: it has none, or its headquarters was replaced. Absent: an older agent.
+	// epoch is the epoch of the agent's catalog. It is empty if the agent has no catalog, or if its headquarters was
+	// replaced. An older agent omits it.
 	Epoch *string `protobuf:"bytes,20,opt,name=epoch,proto3,oneof" json:"epoch,omitempty"`
-	// standby means that the agent must get no vote.
+	// standby means that the agent is a standby, and must never get a vote.
 	Standby bool `protobuf:"varint,180,opt,name=standby,proto3" json:"standby,omitempty"`
-	// successor is the signed revision of a restored headquarters that groups follow. Only members of headquarters get it.
+	// successor is the signed revision of a restored headquarters that groups follow. It is sent only to members of
+	// headquarters.
 	Successor     *Trust `protobuf:"bytes,21,opt,name=successor,proto3" json:"successor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6031,9 +6081,9 @@ type RaftHello struct {
 	//	*RaftHello_Identify
 	//	*RaftHello_Join
 	Purpose isRaftHello_Purpose `protobuf_oneof:"purpose"`
-	// run is as in IdentifyResponse.
+	// run has the same meaning as in IdentifyResponse.
 	Run string `protobuf:"bytes,7,opt,name=run,proto3" json:"run,omitempty"`
-	// raft_address is the address that the caller advertises. Empty: an older agent.
+	// raft_address is the address that the caller advertises. An older agent omits it.
 	RaftAddress   string `protobuf:"bytes,8,opt,name=raft_address,json=raftAddress,proto3" json:"raft_address,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6224,7 +6274,7 @@ type JoinRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// member describes the caller.
 	Member *v1.Member `protobuf:"bytes,1,opt,name=member,proto3" json:"member,omitempty"`
-	// last_index is the last index of the caller's raft log; 0: the log is empty.
+	// last_index is the last index of the caller's raft log. It is 0 if the log is empty.
 	LastIndex uint64 `protobuf:"varint,2,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
 	// servers are the servers in the raft configuration of the caller's log, as "<site>/<incarnation>". A log
 	// that is not empty and contains no server of the group belongs to another group.
@@ -6333,7 +6383,7 @@ func (x *JoinResponse) GetAccepted() bool {
 // RaftReply answers a RaftHello.
 type RaftReply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// refusal explains why the request was refused; empty if there is an answer.
+	// refusal explains why the request was refused. It is empty if there is an answer.
 	Refusal string `protobuf:"bytes,1,opt,name=refusal,proto3" json:"refusal,omitempty"`
 	// identify is the answer to an identify request.
 	Identify *IdentifyResponse `protobuf:"bytes,2,opt,name=identify,proto3" json:"identify,omitempty"`
@@ -6403,16 +6453,17 @@ func (x *RaftReply) GetRemoved() bool {
 	return false
 }
 
-// RecoveryAnswer says that a group has sent all that it knows beyond the backup of headquarters.
+// RecoveryAnswer reports that a group has sent everything it knows that is newer than the backup of headquarters.
 type RecoveryAnswer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// rival is the group's epoch, if that comes from another restore of the same headquarters.
+	// rival is the group's epoch, if that epoch comes from another restore of the same headquarters.
 	Rival string `protobuf:"bytes,1,opt,name=rival,proto3" json:"rival,omitempty"`
-	// succession is the number of the headquarters that the group follows.
+	// succession is the number of finished restores that have led to the headquarters that the group follows.
 	Succession uint32 `protobuf:"varint,2,opt,name=succession,proto3" json:"succession,omitempty"`
 	// freeze is the freeze of headquarters, as the group knows it.
 	Freeze *v1.Freeze `protobuf:"bytes,3,opt,name=freeze,proto3" json:"freeze,omitempty"`
-	// budgets are those that the group has. They are not signed, so they are only compared.
+	// budgets are the budgets that the group has. They are not signed, so headquarters only compares them with its
+	// own.
 	Budgets       []*v1.Budget `protobuf:"bytes,4,rep,name=budgets,proto3" json:"budgets,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6479,13 +6530,13 @@ func (x *RecoveryAnswer) GetBudgets() []*v1.Budget {
 // RecoveryOrder says how a restore is finished.
 type RecoveryOrder struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// dry_run changes nothing.
+	// dry_run asks for the report only, and changes nothing.
 	DryRun bool `protobuf:"varint,1,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	// skip_offline finishes although some groups have not answered.
+	// skip_offline finishes the restore even if some groups have not answered.
 	SkipOffline bool `protobuf:"varint,2,opt,name=skip_offline,json=skipOffline,proto3" json:"skip_offline,omitempty"`
-	// replace are the epochs of other successors, whose groups must follow this headquarters instead.
+	// replace are the epochs of other restored headquarters, whose groups must follow this headquarters instead.
 	Replace []string `protobuf:"bytes,3,rep,name=replace,proto3" json:"replace,omitempty"`
-	// without_policies confirms that no policy is missing.
+	// without_policies confirms that no policy was lost in the restore, so that pushes no longer wait for one.
 	WithoutPolicies bool `protobuf:"varint,4,opt,name=without_policies,json=withoutPolicies,proto3" json:"without_policies,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -6549,38 +6600,40 @@ func (x *RecoveryOrder) GetWithoutPolicies() bool {
 	return false
 }
 
-// RecoveryReport is what the tree knows beyond the backup of headquarters.
+// RecoveryReport describes what the groups know that is newer than the backup of headquarters.
 type RecoveryReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// finished means that headquarters publishes, and serves its groups.
+	// finished means that the restore has ended, so that headquarters publishes and serves its groups again.
 	Finished bool `protobuf:"varint,1,opt,name=finished,proto3" json:"finished,omitempty"`
-	// succession is the number of this headquarters.
+	// succession is the number of this headquarters in the sequence of restores. It is higher than that of any
+	// headquarters that an answering group has followed.
 	Succession uint32 `protobuf:"varint,2,opt,name=succession,proto3" json:"succession,omitempty"`
 	// answered are the groups that have reported for themselves and for those below them.
 	Answered []string `protobuf:"bytes,3,rep,name=answered,proto3" json:"answered,omitempty"`
-	// missing are the groups directly below headquarters that have not.
+	// missing are the groups directly below headquarters that have not answered.
 	Missing []string `protobuf:"bytes,4,rep,name=missing,proto3" json:"missing,omitempty"`
-	// taken is a limited number of the refs that headquarters takes back.
+	// taken lists the refs whose newer records headquarters recovers from the groups, up to a limit.
 	Taken []*NewerRef `protobuf:"bytes,5,rep,name=taken,proto3" json:"taken,omitempty"`
-	// taken_total counts all of them.
+	// taken_total is the number of such refs, including those that are not listed.
 	TakenTotal uint32 `protobuf:"varint,6,opt,name=taken_total,json=takenTotal,proto3" json:"taken_total,omitempty"`
-	// undecided is a limited number of the refs for which a person must choose an image.
+	// undecided lists the refs for which a person must choose an image, up to a limit.
 	Undecided []*NewerRef `protobuf:"bytes,7,rep,name=undecided,proto3" json:"undecided,omitempty"`
-	// undecided_total counts all of them.
+	// undecided_total is the number of such refs, including those that are not listed.
 	UndecidedTotal uint32 `protobuf:"varint,8,opt,name=undecided_total,json=undecidedTotal,proto3" json:"undecided_total,omitempty"`
 	// held are the repositories whose pushes wait for a policy.
 	Held []string `protobuf:"bytes,9,rep,name=held,proto3" json:"held,omitempty"`
-	// too_old are the groups that follow only after an upgrade.
+	// too_old are the groups whose agents must be upgraded before they can follow this headquarters.
 	TooOld []string `protobuf:"bytes,10,rep,name=too_old,json=tooOld,proto3" json:"too_old,omitempty"`
-	// unsigned are the groups that can't verify this headquarters, so that a person must accept it there.
+	// unsigned are the groups that can't verify this headquarters. A person must accept it at each of them.
 	Unsigned []string `protobuf:"bytes,11,rep,name=unsigned,proto3" json:"unsigned,omitempty"`
 	// former is an address at which the old headquarters still answers.
 	Former string `protobuf:"bytes,12,opt,name=former,proto3" json:"former,omitempty"`
-	// rivals are the epochs of other successors that groups follow.
+	// rivals are the epochs of other restored headquarters that some groups follow.
 	Rivals []string `protobuf:"bytes,13,rep,name=rivals,proto3" json:"rivals,omitempty"`
 	// unverified counts the records that were ignored, because their signatures could not be verified.
 	Unverified uint32 `protobuf:"varint,14,opt,name=unverified,proto3" json:"unverified,omitempty"`
-	// settings names the kinds of settings that were newer in the tree, and are taken back.
+	// settings names the kinds of settings that were newer in the groups than in the backup, and that headquarters
+	// recovers from them.
 	Settings []string `protobuf:"bytes,15,rep,name=settings,proto3" json:"settings,omitempty"`
 	// unfollowed means that the restore is finished, and that no group has followed yet.
 	Unfollowed bool `protobuf:"varint,16,opt,name=unfollowed,proto3" json:"unfollowed,omitempty"`
@@ -6744,13 +6797,13 @@ type NewerRef struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ref has the form REPOSITORY:TAG.
 	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
-	// images are what the groups show.
+	// images are the images that the groups serve under the tag.
 	Images []*ShownImage `protobuf:"bytes,2,rep,name=images,proto3" json:"images,omitempty"`
 	// rollout is the restored rollout that decides an undecided ref.
 	Rollout string `protobuf:"bytes,3,opt,name=rollout,proto3" json:"rollout,omitempty"`
 	// plan is the plan that the ref's policy names.
 	Plan string `protobuf:"bytes,4,opt,name=plan,proto3" json:"plan,omitempty"`
-	// needs_approval means that its policy refuses a plan without an approval.
+	// needs_approval means that the ref's policy refuses a plan that has no approval.
 	NeedsApproval bool `protobuf:"varint,5,opt,name=needs_approval,json=needsApproval,proto3" json:"needs_approval,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6821,12 +6874,12 @@ func (x *NewerRef) GetNeedsApproval() bool {
 	return false
 }
 
-// ShownImage is an image that some groups show by a tag.
+// ShownImage is an image that some groups serve under a tag.
 type ShownImage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// digest is that of the image. Empty: they do not have the tag.
+	// digest is the digest of the image. It is empty if the groups do not have the tag.
 	Digest string `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
-	// groups is empty if that is true of all groups.
+	// groups are the groups to which this applies. If the list is empty, it applies to all groups.
 	Groups        []string `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -4,8 +4,10 @@
 // - protoc             (unknown)
 // source: fanout/tree/v1/tree.proto
 
-// Package fanout.tree.v1 is the protocol between the members of a group, and between a child group and its
-// parent. Names in this package use "root" for the leader of a group.
+// Package fanout.tree.v1 is the protocol between the members of a group, and between a child group and its parent.
+//
+// Some names in this package use older words: "root" is the leader of a group (except in "root key"), "trouble" is
+// a condition that a site reports, "mend" is the fix for it, and a tag "shows" the image that it points to.
 
 package treev1
 
@@ -51,38 +53,41 @@ type TreeServiceClient interface {
 	// Follow connects a member to the leader of its own group. The stream stays open. The member sends its
 	// addresses and its status; the leader sends the roster.
 	Follow(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[FollowRequest, FollowResponse], error)
-	// Propose sends changes to the leader, which assigns revisions and the time. A refused change is reported
-	// in its result, not as an error. UNAVAILABLE: this member is not the leader, or lost leadership during the
-	// call. The changes may have been committed nevertheless, so the caller must check before it retries.
+	// Propose sends changes to the leader, which assigns revisions and the time. A refused change is reported in its
+	// result, not as an error.
+	//
+	// It returns UNAVAILABLE if this member is not the leader, or lost leadership during the call. The changes may
+	// have been committed nevertheless, so the caller must check before it retries.
 	Propose(ctx context.Context, in *ProposeRequest, opts ...grpc.CallOption) (*ProposeResponse, error)
-	// Vouch confirms leadership and returns the index of the last command that the leader has applied. A member
-	// that has applied the raft log up to this index has every change that was acknowledged before the call.
-	// FAILED_PRECONDITION: this member is not the leader, or has lost leadership.
+	// Vouch confirms leadership and returns the index of the last command that the leader has applied. A member that
+	// has applied the raft log up to this index has every change that was acknowledged before the call. It returns
+	// FAILED_PRECONDITION if this member is not the leader, or has lost leadership.
 	Vouch(ctx context.Context, in *VouchRequest, opts ...grpc.CallOption) (*VouchResponse, error)
-	// Remind returns signed revocations and purges to a parent whose catalog was restored from a backup.
-	// Headquarters verifies and repeats them. Any other parent only answers. The call may be repeated, and a member
-	// that is not the leader relays it. ABORTED: the restore has not ended.
+	// Remind sends signed revocations and purges back to a parent whose catalog was restored from a backup.
+	// Headquarters verifies them and applies them again. Any other parent only answers. The call may be repeated, and
+	// a member that is not the leader relays it. It returns ABORTED if the restore has not ended.
 	Remind(ctx context.Context, in *RemindRequest, opts ...grpc.CallOption) (*RemindResponse, error)
-	// Tunnel lets a parent call its child, which it cannot dial. The leader of the child group opens the stream
-	// to the leader of its parent group while it is attached, and keeps it open. The stream carries the bytes
-	// of an HTTP/2 connection on which the child is the server. FAILED_PRECONDITION: the child is not attached
+	// Tunnel lets a parent call its child, which it cannot dial. The leader of the child group opens the stream to
+	// the leader of its parent group while it is attached, and keeps it open. The stream carries the bytes of an
+	// HTTP/2 connection on which the child is the server. It returns FAILED_PRECONDITION if the child is not attached
 	// to this member.
 	Tunnel(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[TunnelRequest, TunnelResponse], error)
-	// Identify returns the identity of this agent. Founding members call each other before they found a group.
-	// Sites of the groups below get only site, group, root and fabric_address. PERMISSION_DENIED: the caller
-	// belongs to neither.
+	// Identify returns the identity of this agent. Founding members call each other before they found a group. Sites
+	// of the groups below get only the fields site, group, root and fabric_address. It returns PERMISSION_DENIED if
+	// the caller belongs neither to this group nor to a group below it.
 	Identify(ctx context.Context, in *IdentifyRequest, opts ...grpc.CallOption) (*IdentifyResponse, error)
-	// GetRecords returns the current records of refs, as Attach would send them. A child group calls it for
-	// records that it can't verify. FAILED_PRECONDITION: the child is not attached to this member.
+	// GetRecords returns the current records of refs, as Attach would send them. A child group calls it for records
+	// that it can't verify. It returns FAILED_PRECONDITION if the child is not attached to this member.
 	GetRecords(ctx context.Context, in *GetRecordsRequest, opts ...grpc.CallOption) (*GetRecordsResponse, error)
 	// GetTombstones asks headquarters whether refs are deleted. A site calls it at a parent for tags that it has
-	// delivered and whose records are gone. Any member answers, or passes the question on to its own parents.
+	// delivered and whose records are gone. Any member answers, or forwards the request to its own parents.
 	GetTombstones(ctx context.Context, in *GetTombstonesRequest, opts ...grpc.CallOption) (*GetTombstonesResponse, error)
-	// FindRecords looks up what a client has asked of a site with a partial catalog. Any member calls it at a parent.
+	// FindRecords looks up the records for a tag or digest that a client has requested from a site with a partial
+	// catalog. Any member may call it at a parent.
 	FindRecords(ctx context.Context, in *FindRecordsRequest, opts ...grpc.CallOption) (*FindRecordsResponse, error)
-	// ReportDown says why the agent of a site takes no part in its group. That agent calls it at the other members and
-	// at its parents, again and again. Any member relays the call to its leader. UNAVAILABLE: the leader does not count
-	// the site as unreachable yet.
+	// ReportDown reports why the agent of a site can't take part in its group. That agent calls it repeatedly at the
+	// other members and at its parents. Any member relays the call to its leader. It returns UNAVAILABLE if the
+	// leader does not count the site as unreachable yet.
 	ReportDown(ctx context.Context, in *ReportDownRequest, opts ...grpc.CallOption) (*ReportDownResponse, error)
 }
 
@@ -229,38 +234,41 @@ type TreeServiceServer interface {
 	// Follow connects a member to the leader of its own group. The stream stays open. The member sends its
 	// addresses and its status; the leader sends the roster.
 	Follow(grpc.BidiStreamingServer[FollowRequest, FollowResponse]) error
-	// Propose sends changes to the leader, which assigns revisions and the time. A refused change is reported
-	// in its result, not as an error. UNAVAILABLE: this member is not the leader, or lost leadership during the
-	// call. The changes may have been committed nevertheless, so the caller must check before it retries.
+	// Propose sends changes to the leader, which assigns revisions and the time. A refused change is reported in its
+	// result, not as an error.
+	//
+	// It returns UNAVAILABLE if this member is not the leader, or lost leadership during the call. The changes may
+	// have been committed nevertheless, so the caller must check before it retries.
 	Propose(context.Context, *ProposeRequest) (*ProposeResponse, error)
-	// Vouch confirms leadership and returns the index of the last command that the leader has applied. A member
-	// that has applied the raft log up to this index has every change that was acknowledged before the call.
-	// FAILED_PRECONDITION: this member is not the leader, or has lost leadership.
+	// Vouch confirms leadership and returns the index of the last command that the leader has applied. A member that
+	// has applied the raft log up to this index has every change that was acknowledged before the call. It returns
+	// FAILED_PRECONDITION if this member is not the leader, or has lost leadership.
 	Vouch(context.Context, *VouchRequest) (*VouchResponse, error)
-	// Remind returns signed revocations and purges to a parent whose catalog was restored from a backup.
-	// Headquarters verifies and repeats them. Any other parent only answers. The call may be repeated, and a member
-	// that is not the leader relays it. ABORTED: the restore has not ended.
+	// Remind sends signed revocations and purges back to a parent whose catalog was restored from a backup.
+	// Headquarters verifies them and applies them again. Any other parent only answers. The call may be repeated, and
+	// a member that is not the leader relays it. It returns ABORTED if the restore has not ended.
 	Remind(context.Context, *RemindRequest) (*RemindResponse, error)
-	// Tunnel lets a parent call its child, which it cannot dial. The leader of the child group opens the stream
-	// to the leader of its parent group while it is attached, and keeps it open. The stream carries the bytes
-	// of an HTTP/2 connection on which the child is the server. FAILED_PRECONDITION: the child is not attached
+	// Tunnel lets a parent call its child, which it cannot dial. The leader of the child group opens the stream to
+	// the leader of its parent group while it is attached, and keeps it open. The stream carries the bytes of an
+	// HTTP/2 connection on which the child is the server. It returns FAILED_PRECONDITION if the child is not attached
 	// to this member.
 	Tunnel(grpc.BidiStreamingServer[TunnelRequest, TunnelResponse]) error
-	// Identify returns the identity of this agent. Founding members call each other before they found a group.
-	// Sites of the groups below get only site, group, root and fabric_address. PERMISSION_DENIED: the caller
-	// belongs to neither.
+	// Identify returns the identity of this agent. Founding members call each other before they found a group. Sites
+	// of the groups below get only the fields site, group, root and fabric_address. It returns PERMISSION_DENIED if
+	// the caller belongs neither to this group nor to a group below it.
 	Identify(context.Context, *IdentifyRequest) (*IdentifyResponse, error)
-	// GetRecords returns the current records of refs, as Attach would send them. A child group calls it for
-	// records that it can't verify. FAILED_PRECONDITION: the child is not attached to this member.
+	// GetRecords returns the current records of refs, as Attach would send them. A child group calls it for records
+	// that it can't verify. It returns FAILED_PRECONDITION if the child is not attached to this member.
 	GetRecords(context.Context, *GetRecordsRequest) (*GetRecordsResponse, error)
 	// GetTombstones asks headquarters whether refs are deleted. A site calls it at a parent for tags that it has
-	// delivered and whose records are gone. Any member answers, or passes the question on to its own parents.
+	// delivered and whose records are gone. Any member answers, or forwards the request to its own parents.
 	GetTombstones(context.Context, *GetTombstonesRequest) (*GetTombstonesResponse, error)
-	// FindRecords looks up what a client has asked of a site with a partial catalog. Any member calls it at a parent.
+	// FindRecords looks up the records for a tag or digest that a client has requested from a site with a partial
+	// catalog. Any member may call it at a parent.
 	FindRecords(context.Context, *FindRecordsRequest) (*FindRecordsResponse, error)
-	// ReportDown says why the agent of a site takes no part in its group. That agent calls it at the other members and
-	// at its parents, again and again. Any member relays the call to its leader. UNAVAILABLE: the leader does not count
-	// the site as unreachable yet.
+	// ReportDown reports why the agent of a site can't take part in its group. That agent calls it repeatedly at the
+	// other members and at its parents. Any member relays the call to its leader. It returns UNAVAILABLE if the
+	// leader does not count the site as unreachable yet.
 	ReportDown(context.Context, *ReportDownRequest) (*ReportDownResponse, error)
 	mustEmbedUnimplementedTreeServiceServer()
 }
