@@ -142,10 +142,10 @@ func (l *leadership) changedFreezes(snap *catalog.Snapshot) *catalogv1.NoteFreez
 func (l *leadership) unexpectedTags(
 	snap *catalog.Snapshot, active []*catalogv1.Freeze,
 ) (tags []*catalogv1.FrozenTag, compared int) {
-	own := &catalogv1.Group{Path: l.node.cfg.Group, Sites: l.node.groupSites(snap)}
+	ownGroup := &catalogv1.Group{Path: l.node.cfg.Group, Sites: l.node.groupSites(snap)}
 	now := l.node.cfg.Env.Now()
 
-	for _, g := range append(slices.Collect(snap.Groups()), own) {
+	for _, g := range append(slices.Collect(snap.Groups()), ownGroup) {
 		freezes := slices.DeleteFunc(slices.Clone(active), func(f *catalogv1.Freeze) bool {
 			return !grouppath.Within(g.Path, f.GetGroup())
 		})

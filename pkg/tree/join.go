@@ -34,7 +34,7 @@ import (
 // that doesn't answer prevents the founding.
 func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 	pauses := n.backoff(3 * n.cfg.Timeouts.Heartbeat)
-	electionTimeout := 4 * (n.cfg.Timeouts.Heartbeat + n.cfg.Timeouts.Election)
+	maxElectionWait := 4 * (n.cfg.Timeouts.Heartbeat + n.cfg.Timeouts.Election)
 	// lastLeaderAt is the last time at which the group had a leader, or may have had one.
 	lastLeaderAt := time.Now()
 	reconfigured, stop := n.fsm.reconfigured.Watch()
@@ -75,7 +75,7 @@ func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 		case n.isStalled():
 			n.setWaiting("the disk of the agent fails")
 			lastLeaderAt = time.Now()
-		case time.Since(lastLeaderAt) < electionTimeout && n.mayGetLeaderByElection(r):
+		case time.Since(lastLeaderAt) < maxElectionWait && n.mayGetLeaderByElection(r):
 			n.setWaiting(electingReason)
 		default:
 			if err := n.foundOrJoin(ctx, r); err != nil && ctx.Err() == nil {

@@ -356,8 +356,8 @@ func (r *remindCall) takeLateRecords(ctx context.Context, verified []*catalogv1.
 	for _, rec := range verified {
 		late.Add(recovery.HistoryOf(snap), r.req.GetGroup(), rec)
 	}
-	taken := late.DecideLate(snap, n.cfg.Group, n.expectedGroups(snap))
-	return r.leader.takeBack(ctx, leaderActor, takeBackChanges(taken))
+	takenBack := late.DecideLate(snap, n.cfg.Group, n.expectedGroups(snap))
+	return r.leader.takeBack(ctx, leaderActor, takeBackChanges(takenBack))
 }
 
 // holdRepositories makes pushes wait in the repositories that may have lost their policy in the restore,
@@ -440,20 +440,20 @@ func (r *remindCall) logSkipped(what string, err error) {
 // lostPurge returns the change that repeats a purge, and the author of the purge, if a verified record proves
 // a purge that the restored catalog lacks. Otherwise it returns nil.
 func lostPurge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpublish, actor string) {
-	saved := ancestorOf(snap.Ancestors(), rec.GetSignature().GetEpoch())
-	current, _ := snap.Get(catalog.RefOf(rec))
-	if saved == nil || rec.GetRevision() <= saved.GetRevision() {
+	backupPosition := ancestorOf(snap.Ancestors(), rec.GetSignature().GetEpoch())
+	restoredRecord, _ := snap.Get(catalog.RefOf(rec))
+	if backupPosition == nil || rec.GetRevision() <= backupPosition.GetRevision() {
 		return nil, "" // the record is not a lost change
 	}
 	// A change since the restore is a later decision than the purge, and stays.
-	if current.GetRevision() > saved.GetRevision() || catalog.IsPurge(current) {
+	if restoredRecord.GetRevision() > backupPosition.GetRevision() || catalog.IsPurge(restoredRecord) {
 		return nil, ""
 	}
 
 	purge := &catalogv1.Unpublish{
 		Repository: rec.GetRepository(),
 		Tag:        rec.GetTag(),
-		Expect:     current.GetRevision(),
+		Expect:     restoredRecord.GetRevision(),
 		Purge:      true,
 		Target:     rec.GetTarget(),
 		Decided:    lost.ChangeOf(rec),
@@ -466,13 +466,13 @@ func lostPurge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpu
 	if catalog.Purges(rec, catalog.PinnedDigest(rec.GetTag())) {
 		return purge, rec.GetPublishedBy()
 	}
-	if current == nil {
+	if restoredRecord == nil {
 		return nil, ""
 	}
 
 	// A tag is purged only if it has a purged image in the backup. The backup may have another image under the
 	// tag, which has not leaked.
-	for _, image := range catalog.Content(current) {
+	for _, image := range catalog.Content(restoredRecord) {
 		digest := image.Descriptor.GetDigest()
 		if catalog.Purges(rec, digest) {
 			return purge, rec.GetPublishedBy()
@@ -524,37 +524,37 @@ func (n *Node) EpochLoss(epoch string) string {
 
 	// Collect the changes that the parent's catalog lacks. If it does not continue this group's epoch at all,
 	// the revision is 0, and it lacks all of them.
-	var refs, moved, purges []string
+	var lostRefs, movedRefs, lostPurges []string
 	savedRevision := ancestorOf(offered.ancestors, snap.Position().GetEpoch()).GetRevision()
 	for rec := range snap.Since(savedRevision) {
 		if catalog.IsPurge(rec) {
 			image := purgedImage(snap, rec)
 			if image != "" && !slices.Contains(offered.purged, image) {
-				purges = append(purges, image)
+				lostPurges = append(lostPurges, image)
 			}
 			continue
 		}
 
 		ref := catalog.RefOf(rec).String()
-		refs = append(refs, ref)
+		lostRefs = append(lostRefs, ref)
 		if hasMoved(rec) {
-			moved = append(moved, ref)
+			movedRefs = append(movedRefs, ref)
 		}
 	}
 
 	// If the parent was restored, sites of a high enough feature level keep their newer tags.
 	var losses []string
 	keepsTags := snap.Level() >= feature.Recovery && len(offered.ancestors) > 0
-	if len(refs) > 0 && !keepsTags {
-		count := phrase.Count(len(refs), "record")
-		losses = append(losses, fmt.Sprintf("%s (%s)", count, phrase.List(refs, maxNamedLosses)))
+	if len(lostRefs) > 0 && !keepsTags {
+		count := phrase.Count(len(lostRefs), "record")
+		losses = append(losses, fmt.Sprintf("%s (%s)", count, phrase.List(lostRefs, maxNamedLosses)))
 	}
-	if len(moved) > 0 && !keepsTags {
+	if len(movedRefs) > 0 && !keepsTags {
 		losses = append(losses,
-			"the current image of "+phrase.List(moved, maxNamedLosses)+", which may go back to an older one")
+			"the current image of "+phrase.List(movedRefs, maxNamedLosses)+", which may go back to an older one")
 	}
-	if len(purges) > 0 {
-		losses = append(losses, "the purge of "+phrase.List(purges, maxNamedLosses))
+	if len(lostPurges) > 0 {
+		losses = append(losses, "the purge of "+phrase.List(lostPurges, maxNamedLosses))
 	}
 
 	if offered.access != nil {
