@@ -86,8 +86,9 @@ func (n *Node) ForgetGroup(ctx context.Context, actor, group string) error {
 			changes = append(changes, &catalogv1.Change{Kind: &catalogv1.Change_ForgetGroup{ForgetGroup: forget}})
 		}
 
-		// The health table must also forget the group before the proposal. A connected group in between may
-		// have reported it, and the leader would store it in the catalog again.
+		// Remove the group from the health table before the proposal. Otherwise the table could still have a
+		// report on the group, sent by a connected group in between, and the leader would store the group in
+		// the catalog again.
 		leader.table.Forget(group)
 		results, err := leader.propose(ctx, actor, changes)
 		if err != nil {
@@ -100,6 +101,7 @@ func (n *Node) ForgetGroup(ctx context.Context, actor, group string) error {
 		}
 	}
 
+	// Remove the group from the health table once more, in case a report has arrived during the proposals.
 	leader.table.Forget(group)
 	leader.node.healthChanged.Notify()
 	return nil

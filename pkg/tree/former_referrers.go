@@ -41,7 +41,7 @@ type formerImage struct {
 // reference returns the reference TAG@DIGEST, with which FindRecords is asked for the image.
 func (f formerImage) reference() string { return f.ref.Tag + "@" + f.digest }
 
-// isIn reports whether a catalog has a record according to which the tag has or had the image.
+// isIn reports whether the catalog lists the image as a current or an earlier image of the tag.
 func (f formerImage) isIn(snap *catalog.Snapshot) bool {
 	current, _ := snap.Get(f.ref)
 	records := append(snap.FormerRecords(f.ref), current)
@@ -98,6 +98,7 @@ func (n *Node) answerFormer(
 // parents. At headquarters, it asks the members, and signs the answer if records are signed.
 func (n *Node) describeFormer(ctx context.Context, image formerImage) (*catalogv1.Record, error) {
 	if !n.cfg.isHeadquarters() {
+		// The timeout is doubled, so that it outlasts the time for which headquarters waits for its members.
 		ctx, cancel := context.WithTimeout(ctx, 2*formerReferrersTimeout)
 		defer cancel()
 		return known.Ask(ctx, n.Above().InOrder(), func(ctx context.Context, addr string) (*catalogv1.Record, error) {
@@ -115,8 +116,8 @@ func (n *Node) describeFormer(ctx context.Context, image formerImage) (*catalogv
 	if signer != nil {
 		return catalog.WithSignature(answer, signer.SignRecord(answer, snap.Position().GetEpoch())), nil
 	}
-	// If there is a list of signing keys, the fabric uses signed records, so an unsigned answer would be
-	// useless.
+	// This member can't sign. That is an error if the fabric has a list of signing keys, because the caller
+	// then accepts only signed answers.
 	if document, _ := n.trust.keysAndNewest(); document != nil {
 		return nil, refused("%s has no signing key", n.cfg.Site)
 	}

@@ -75,8 +75,9 @@ func (l *leadership) rememberFreezes(state *freezeUpkeep) error {
 		state.nextTagCheck = time.Now().Add(frozenTagsInterval + time.Duration(compared)*frozenTagCost)
 	}
 
-	// Frozen tags can still arrive after the last freeze has ended, from a parent that has not learned of its
-	// end yet.
+	// The frozen tags are tidied whenever the active freezes change. While no freeze is active, they are also
+	// tidied once per tidyInterval, because a parent that has not learned of a freeze's end may still send
+	// some.
 	mayBeLeftOver := len(active) == 0 && time.Since(state.lastTidy) >= tidyInterval
 	freezesChanged := !slices.Equal(active, state.activeAtTidy)
 	mustTidy := snap.HasFrozenTags() && (mayBeLeftOver || freezesChanged)
@@ -116,8 +117,9 @@ func (l *leadership) changedFreezes(snap *catalog.Snapshot) *catalogv1.NoteFreez
 
 	for g := range snap.Groups() {
 		groupHealth, isConnected := l.table.Group(g.Path)
-		// Only a group with which there is contact counts (Lost means that there is none). A group without an
-		// epoch has no catalog, and may not have got its freeze back yet, so its report ends no freeze.
+		// Skip a group whose report can't be trusted:
+		//   - There is no contact with the group (Lost).
+		//   - The group has no epoch, and so no catalog. It may not have got its freeze back yet.
 		if !isConnected || groupHealth.GetLost() || groupHealth.GetPosition().GetEpoch() == "" {
 			continue
 		}
@@ -199,8 +201,10 @@ func (l *leadership) unexpectedTag(
 		return nil
 	}
 
-	// Nothing is stored if the site has the expected image, or an image that the tag has never had. Project
-	// returns the record as one group sees it, and ShownBy the digest that the group should serve.
+	// Store nothing if the site has the expected image, or an image that the tag has never had.
+	//
+	// The expected image is the one that the group had to serve (ShownBy) when the freeze started. The tag's
+	// images come from the record as this group sees it (Project).
 	recAtFreeze, _ := snap.AtFreeze(freeze, rec)
 	groupRecord := catalog.Project(rec, group)
 	newestFirst := append([]string{groupRecord.GetTarget().GetDigest()}, groupRecord.GetHistory()...)
@@ -211,10 +215,12 @@ func (l *leadership) unexpectedTag(
 
 	if len(frozenGroup.GetSites()) > 1 {
 		// The catalog stores one image for the whole group, so take the newest image that any of its sites
-		// has. If only some sites were behind, the others must not go back to an older image when they lose
-		// the tag. The image is stored even if it is the expected one, because such a loss also ends the
-		// report of that site.
+		// serves. An older one would move the other sites back if they lose the tag.
+		//
+		// Store that image even if it is the expected one: a site that loses the tag also stops reporting its
+		// image.
 		served := append(l.servedImages(snap, rec, group), digest)
+		// The search always succeeds, because digest is in both lists.
 		newest := slices.IndexFunc(newestFirst, func(d string) bool { return slices.Contains(served, d) })
 		digest = newestFirst[newest]
 	}
@@ -280,8 +286,8 @@ func (s *childSender) isAffectedByFreeze() bool {
 func (s *childSender) frozenTags(msg *treev1.Records) (tags []*catalogv1.FrozenTag) {
 	snap := s.leader.node.Catalog()
 
-	// The child has itself stored the frozen tags for the revisions that it has seen. A resync, which sends
-	// the catalog again from the start, also sends all frozen tags.
+	// Send only the frozen tags of revisions that the child has not seen, since it has stored the others
+	// itself. A resync sends the catalog again from the start, so it sends all frozen tags.
 	seen := s.feed.At.GetRevision()
 	if msg.GetResync() != "" {
 		seen = 0
@@ -304,8 +310,8 @@ func (s *childSender) frozenTags(msg *treev1.Records) (tags []*catalogv1.FrozenT
 }
 
 // newSizeCheck returns a function that is called for one record after another, and reports whether the record
-// still fits into the same message. Unlike Node.messageBudget, it also counts the frozen tags that are sent
-// with the records. The message is full when these alone exceed maxSendRecordBytes/sizeDivisor.
+// still fits into the same message. It applies Node.messageBudget to the records. The message is also full
+// once the frozen tags of its records exceed maxSendRecordBytes/sizeDivisor.
 func (s *childSender) newSizeCheck(sizeDivisor int) func(*catalogv1.Record) bool {
 	snap := s.leader.node.Catalog()
 	fits := s.leader.node.messageBudget(sizeDivisor)

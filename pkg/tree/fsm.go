@@ -25,7 +25,7 @@ import (
 // returns the error.
 type fsm struct {
 	// changed notifies when a command, a snapshot or a raft configuration was applied. Once logRead is set, it
-	// skips commands that only add to the history of the operator's problems.
+	// does not notify of a command that only adds episodes: see hasOnlyEpisodes.
 	changed notify.Notifier
 	// applied notifies after every applied command and every restored snapshot.
 	applied notify.Notifier
@@ -146,8 +146,9 @@ func (f *fsm) Apply(log *raft.Log) any {
 	}
 
 	f.applied.Notify()
-	// No watcher acts on the history of problems, so a command that only extends it notifies no watcher. But
-	// after a start, watchers wait for the last entry of the log, which may be such a command.
+	// Skip the notification for a command that only adds episodes, because no watcher acts on them. The
+	// exception is the time after a start: watchers then wait for the last entry of the log, which may be such
+	// a command.
 	if !hasOnlyEpisodes(cmd) || !f.logRead.Load() {
 		f.changed.Notify()
 	}

@@ -133,12 +133,11 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 		}
 	}
 
-	// addCondition adds a fact about the whole group to the report. One with the state "degraded" is also
-	// listed in Troubles, the report's list of conditions.
-	//
-	// Such a condition appears only in this report, while each site also has a report of its own. So a
-	// condition that is worse than "unknown" replaces the reason of a site, even if that site's state is
-	// worse.
+	// addCondition adds a fact about the whole group to the report:
+	//   - A condition with the state "degraded" is listed in Troubles, the report's list of conditions.
+	//   - The group takes the condition's state if that is worse than the group's.
+	//   - The group takes the condition's reason in the same case, and also whenever the condition is worse than
+	//     "unknown". That may replace the reason of a site, but the site's own report still has it.
 	addCondition := func(causeName, state, reason string) {
 		if states.Site(state) == states.Degraded {
 			report.Troubles = append(report.Troubles, &treev1.Trouble{Cause: causeName, Summary: message.Shorten(reason)})

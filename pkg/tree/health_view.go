@@ -275,9 +275,10 @@ func (n *Node) healthTable() *health.Table {
 // watch.
 func (n *Node) WatchHealth() (<-chan struct{}, func()) { return n.healthChanged.Watch() }
 
-// groupSites returns the sites of this group, ordered by name. These are its members in the catalog and in
-// this agent's configuration. A removed site is not included. Nor is a site that was added but whose agent has
-// not joined yet, because nothing has to wait for that site.
+// groupSites returns the sites of this group, ordered by name. These are:
+//   - this site,
+//   - the sites in this agent's configuration, unless they were removed, and
+//   - the members in the catalog whose agents have joined. Nothing has to wait for a site that was only added.
 func (n *Node) groupSites(snap *catalog.Snapshot) []*catalogv1.GroupSite {
 	members := map[string]*catalogv1.Member{}
 	for site := range n.cfg.Members {

@@ -26,12 +26,8 @@ import (
 // incarnation (the random ID of its data directory), whether it has a log, and the address of its leader. Messages
 // and their fields call the leader "root".
 
-// joinGroup makes this agent a member of its group, and keeps it one until ctx ends. While there is no leader,
-// or this server is not in the group, it founds the group, waits for the founder, or asks to join.
-//
-// Invariant: a group is founded only while every member's log is empty. Acknowledged changes are in the logs
-// of a majority. If one of these members answers, no new group is founded over these changes. And a member
-// that doesn't answer prevents the founding.
+// Invariant: a group is founded only if every member answers that its log is empty. So no acknowledged change
+// is lost by founding the group a second time.
 func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 	pauses := n.backoff(3 * n.cfg.Timeouts.Heartbeat)
 	maxElectionWait := 4 * (n.cfg.Timeouts.Heartbeat + n.cfg.Timeouts.Election)
@@ -71,8 +67,8 @@ func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 		}
 
 		switch {
-		// The disk does not answer, so this member acts as if it were cut off.
 		case n.isStalled():
+			// The disk does not answer, so this member acts as if it were cut off.
 			n.setWaiting("the disk of the agent fails")
 			lastLeaderAt = time.Now()
 		case time.Since(lastLeaderAt) < maxElectionWait && n.mayGetLeaderByElection(r):
@@ -172,7 +168,9 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 
 	mayFound := r.LastIndex() == 0 && !n.cfg.Standby
 	if mayFound && !anyHasLog(answers) {
-		// The group must not be founded again while a silent member may have its log.
+		// No member that answers has a log. But a silent member may have one, so the group is founded only if
+		// no member is missing. The three checks look for former voters, for members that joined later, and
+		// for the members that were asked.
 		if len(n.formerVoters()) > 0 {
 			return errors.Join(errors.New("this member has lost its raft log, and no member that answers has one: start "+
 				"the others, or create the group again"), askErr)
@@ -249,9 +247,8 @@ func (n *Node) missingLaterMembers(answers map[string]*treev1.IdentifyResponse) 
 	})
 }
 
-// FormerName detects a renamed site. It returns the name under which this data directory was the only member
-// of its group, if the site now has a different name. No other member exists that could admit it under the new
-// name. In all other cases it returns "".
+// FormerName returns the old name of a renamed site that was the only member of its group. Such a site is
+// stuck, because no other member could admit it under its new name. In all other cases FormerName returns "".
 func (n *Node) FormerName() string {
 	servers := n.Servers()
 	if len(servers) != 1 {
@@ -266,9 +263,9 @@ func (n *Node) FormerName() string {
 	return only.Site
 }
 
-// noteMembers records the sites that other members report as members of the group, in place of the last such
-// record. It ignores the answer of a member with an empty log, which can't know the current members, and a
-// list that is too long.
+// noteMembers replaces reportedMembers with the sites that the answers list as members of the group. It
+// ignores a list that is too long. It also ignores a member with an empty log, which can't know the current
+// members.
 func (n *Node) noteMembers(answers map[string]*treev1.IdentifyResponse) {
 	sites := map[string]bool{}
 	for _, answer := range answers {
@@ -448,8 +445,8 @@ func (n *Node) findOtherGroup(ctx context.Context) string {
 }
 
 // calledByOtherGroup returns the reason for Estranged if another running group counts this site as its member,
-// and "" otherwise. In that case this agent has lost all information about the other members, and has founded
-// a second group.
+// and "" otherwise. That happens when this agent has lost all information about the other members, and has
+// founded a second group.
 func (n *Node) calledByOtherGroup(ctx context.Context) string {
 	answers := n.askCallers(ctx)
 	if len(answers) == 0 {

@@ -110,9 +110,9 @@ func (n *Node) routesTo(role known.Role) *treev1.GroupAddresses {
 	return groupAddresses(addrs.Group, addrs.Routes)
 }
 
-// learnFromLeader stores the addresses of the groups above that the leader has sent in a roster. A leader that
-// is not attached (its roster names no parent) may have fewer addresses than this member. Its addresses are
-// then used only if this member has learned none.
+// learnFromLeader stores the addresses of the groups above that the leader has sent in a roster. If the leader
+// is attached (its roster names a parent), they are always stored. A leader that is not attached may know
+// fewer addresses than this member, so its addresses are stored only if this member has learned none.
 func (n *Node) learnFromLeader(roster *treev1.Roster) {
 	learn := func(role known.Role, reported *treev1.GroupAddresses) {
 		if roster.GetParent() != "" || n.known.Addresses(role).Group == "" {

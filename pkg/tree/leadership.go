@@ -66,8 +66,8 @@ type leadership struct {
 	activeRestores atomic.Int32
 	// restoreLock is held while a catalog is restored, or a restore is finished.
 	restoreLock wait.Lock
-	// remindLock is held while a restored headquarters repeats the revocations of certificates that its backup
-	// lacks, and that a child has returned in a Remind call.
+	// remindLock is held while a restored headquarters repeats the revocations of certificates that a child
+	// has returned in a Remind call.
 	remindLock wait.Lock
 
 	// wake triggers a round of reconcile, the loop that brings the catalog and the roster up to date.
@@ -92,8 +92,8 @@ type leadership struct {
 	// prune has the tombstones that the last such check has found ready to be dropped. It is nil if there were
 	// none.
 	prune *catalogv1.Prune
-	// settledGroupInputs are the values from which groupChanges last concluded that the catalog's list of
-	// groups is up to date. While they stay the same, it need not look again.
+	// settledGroupInputs are the inputs of the last call of groupChanges that found nothing to change. While
+	// the inputs stay the same, groupChanges skips its work.
 	settledGroupInputs []any
 
 	// mu guards the fields below.

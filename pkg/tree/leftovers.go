@@ -13,14 +13,12 @@ import (
 // repositories is stored instead.
 const maxLeftoverPatterns = 256
 
-// leftoversOf returns the value of the field Leftovers for updated, the entry of a group that is about to
-// replace stored in the catalog. stored may be nil. The result is a set of repository patterns, or nil for
-// none.
+// leftoversOf returns the patterns of the repositories in which a group's sites may have leftovers, or nil if
+// there are none. updated is the group's new entry for the catalog, and stored is its current entry or nil.
 //
-// Leftovers are tags that a site still serves, although its group no longer subscribes to them. The field
-// lists the repositories in which the group's sites may have such tags. It is in the catalog because health
-// reports are lost in an election. Without it, every site that is switched off would have to be suspected of
-// serving any image.
+// Leftovers are tags that a site still serves, although its group no longer subscribes to them. The result is
+// stored in the catalog, because health reports are lost in an election. Otherwise every site that is switched
+// off would have to be suspected of serving any image.
 func (l *leadership) leftoversOf(stored, updated *catalogv1.Group) *catalogv1.Scope {
 	var repositories []string
 	var suspected *catalogv1.Scope
@@ -32,10 +30,11 @@ func (l *leadership) leftoversOf(stored, updated *catalogv1.Group) *catalogv1.Sc
 			repositories = append(repositories, tag.GetRepository())
 		}
 
-		// A site that has not listed its leftovers yet may still have leftovers in all stored repositories. If
-		// the group now subscribes to less, the site may also have leftovers in any repository of the earlier
-		// demand, which is what the group and the groups below it subscribed to. A witness (registry type
-		// "none") has no registry, and so no leftovers.
+		// If a site has not listed its leftovers yet, suspect it of having some:
+		//   - in the repositories that are already stored as leftovers, and
+		//   - if the group now subscribes to less, in all repositories that it subscribed to before (its demand).
+		//
+		// A witness (registry type "none") has no registry, so it is never suspected.
 		if site.GetRegistryType() != "none" && !hasListedLeftovers(siteHealth, updated) {
 			suspected = stored.GetLeftovers()
 			if subscribesToLess(stored, updated) {
@@ -76,8 +75,8 @@ func hasListedLeftovers(site *treev1.SiteHealth, group *catalogv1.Group) bool {
 		return site.GetRevision() > 0
 	}
 
-	// Followed is the demand for which the site has made its list, and FilterSum is the hash of the value of
-	// subscribe.tags that it has used.
+	// The list is current if the site has made it for no more than the group's present demand (Followed), and
+	// with the present value of subscribe.tags (FilterSum is the hash of that value).
 	coversDemand := report.GetFollowed() != nil && catalog.Covers(group.GetDemand(), report.GetFollowed())
 	return coversDemand && report.GetFilterSum() == tagfilter.Sum(group.GetKeepRule().GetTags())
 }

@@ -56,7 +56,7 @@ type offeredCatalog struct {
 	// accessVersion is the version of headquarters' access table after the last Remind call. Earlier versions
 	// may lack the revocations that this group has returned. It is 0 if the parent is not headquarters.
 	accessVersion uint64
-	// purged are the images of the returned purges that are purged at the parent too, as REPOSITORY@DIGEST.
+	// purged are the images whose purge the parent has confirmed, as REPOSITORY@DIGEST.
 	purged []string
 }
 
@@ -71,10 +71,11 @@ func ancestorOf(ancestors []*catalogv1.Ancestor, epoch string) *catalogv1.Positi
 	return nil
 }
 
-// remind returns the lost changes that this group has to a parent whose catalog was restored. It sends nothing
-// if the group has no such changes and the parent expects no answer. If it returns an error, the caller must
-// not read the stream. The error is errAttachAgain if the calls have changed the parent's catalog after its
-// restore was finished.
+// remind sends this group's lost changes to a parent whose catalog was restored. It sends nothing if
+// remindRequests returns no request.
+//
+// After an error, the caller must not read the stream. The error is errAttachAgain if the calls have changed
+// the parent's catalog after its restore was finished.
 func (a *attachClient) remind(stream *liveStream, conn grpc.ClientConnInterface, welcome *treev1.Welcome) error {
 	n := a.leader.node
 
@@ -92,8 +93,8 @@ func (a *attachClient) remind(stream *liveStream, conn grpc.ClientConnInterface,
 		ctx, cancel := context.WithTimeout(stream.ctx, n.cfg.Timeouts.Silence)
 		resp, err := treev1.NewTreeServiceClient(conn).Remind(ctx, req)
 		cancel()
+		// The parent has an older agent without Remind, so the stream continues without these calls.
 		if status.Code(err) == codes.Unimplemented {
-			// The parent has an older agent.
 			return nil
 		}
 		if err != nil {
@@ -172,11 +173,12 @@ func (n *Node) remindRequests(welcome *treev1.Welcome) (requests []*treev1.Remin
 	return append(requests, &treev1.RemindRequest{Answer: answer})
 }
 
-// lostRecords returns the records that the parent can use, the purges first. savedRevision is the last
-// revision that the parent's history has in common with this group's.
-//
-// A restored headquarters gets all records after that revision, until this group has accepted its epoch. Any
-// other parent needs only the records that prove a purge.
+// lostRecords returns the records that this group sends to the parent with Remind. savedRevision is the last
+// revision that the two have in common. The result has, in this order:
+//  1. The purges after savedRevision.
+//  2. Other records after savedRevision. A restored headquarters gets all of them while its restore is not
+//     finished, or until this group has accepted its epoch. Otherwise only those that may prove a purge are sent.
+//  3. Older records that name groups, if an unfinished restore started from an adopted catalog.
 func lostRecords(snap *catalog.Snapshot, savedRevision uint64, welcome *treev1.Welcome) []*catalogv1.Record {
 	var records []*catalogv1.Record
 	hasPurge := map[string]bool{}
@@ -209,10 +211,11 @@ func lostRecords(snap *catalog.Snapshot, savedRevision uint64, welcome *treev1.W
 		}
 	}
 
-	// The restored catalog may be adopted: it is not a backup of headquarters, but the catalog of one group
-	// below. A record lists for each staged image (its "releases") the groups that already have it, and an
-	// adopted catalog lacks the names of all other groups there. The parent then also needs the older records
-	// that name groups.
+	// Add the older records that name groups if the restored catalog is adopted, which means that it was
+	// copied from a group below and not from a backup. Such a catalog lacks the names of the other groups in
+	// its staged images.
+	//
+	// A parent that sets Recovering was restored, so it is expected to send at least one ancestor.
 	ancestors := welcome.GetAncestors()
 	if welcome.GetRecovering() && ancestors[len(ancestors)-1].GetAdopted() {
 		for rec := range snap.Records() {
@@ -360,8 +363,9 @@ func (r *remindCall) takeLateRecords(ctx context.Context, verified []*catalogv1.
 	return r.leader.takeBack(ctx, leaderActor, takeBackChanges(takenBack))
 }
 
-// holdRepositories makes pushes wait in the repositories that may have lost their policy in the restore,
-// because that policy might have staged them. It does nothing unless this group is a restored headquarters.
+// holdRepositories makes pushes wait in the repositories whose policy may have been lost in the restore.
+// Otherwise a push that the policy would have staged would be published at once. It does nothing unless this
+// group is a restored headquarters.
 func (r *remindCall) holdRepositories(ctx context.Context) error {
 	snap := r.leader.node.Catalog()
 	// Only the catalog of headquarters counts as founded.
@@ -437,15 +441,21 @@ func (r *remindCall) logSkipped(what string, err error) {
 		"child", r.req.GetGroup(), "reason", what, "error", err)
 }
 
-// lostPurge returns the change that repeats a purge, and the author of the purge, if a verified record proves
-// a purge that the restored catalog lacks. Otherwise it returns nil.
+// lostPurge returns the change that repeats a lost purge, and the author of the purge. rec is a verified
+// record from a child, and snap is the restored catalog. rec proves a purge in three cases:
+//  1. rec is itself a purged pin.
+//  2. rec purges an image that the tag still has in snap.
+//  3. The tag still has an image in snap whose pin is purged, and rec no longer has that image.
+//
+// The result is nil in all other cases, and if snap has a later decision or the purge itself.
 func lostPurge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpublish, actor string) {
 	backupPosition := ancestorOf(snap.Ancestors(), rec.GetSignature().GetEpoch())
 	restoredRecord, _ := snap.Get(catalog.RefOf(rec))
 	if backupPosition == nil || rec.GetRevision() <= backupPosition.GetRevision() {
 		return nil, "" // the record is not a lost change
 	}
-	// A change since the restore is a later decision than the purge, and stays.
+	// Keep the restored record if it has changed since the restore, which is a later decision, or if it is a
+	// purge already.
 	if restoredRecord.GetRevision() > backupPosition.GetRevision() || catalog.IsPurge(restoredRecord) {
 		return nil, ""
 	}
@@ -462,7 +472,7 @@ func lostPurge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpu
 	// purge, if a corrected image was pushed afterwards. So the purge is dated one revision before the record.
 	purge.Decided.Revision--
 
-	// If the record is the purged pin itself, no further proof is needed.
+	// Case 1: the purged pin needs no further proof.
 	if catalog.Purges(rec, catalog.PinnedDigest(rec.GetTag())) {
 		return purge, rec.GetPublishedBy()
 	}
@@ -470,15 +480,15 @@ func lostPurge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpu
 		return nil, ""
 	}
 
-	// A tag is purged only if it has a purged image in the backup. The backup may have another image under the
-	// tag, which has not leaked.
+	// Cases 2 and 3: purge the tag only if its image in the backup is a purged one. The backup may have
+	// another image under the tag, which has not leaked.
 	for _, image := range catalog.Content(restoredRecord) {
 		digest := image.Descriptor.GetDigest()
 		if catalog.Purges(rec, digest) {
 			return purge, rec.GetPublishedBy()
 		}
 
-		// The image may have been purged through its pin. That counts if the record no longer has the image.
+		// Case 3: the image was purged through its pin.
 		pin, _ := snap.Get(catalog.PinRef(rec.GetRepository(), digest))
 		hasDigest := func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest }
 		if catalog.Purges(pin, digest) && !slices.ContainsFunc(catalog.Content(rec), hasDigest) {
@@ -522,8 +532,8 @@ func (n *Node) EpochLoss(epoch string) string {
 		return ""
 	}
 
-	// Collect the changes that the parent's catalog lacks. If it does not continue this group's epoch at all,
-	// the revision is 0, and it lacks all of them.
+	// Collect the changes that the parent's catalog lacks. If that catalog does not continue this group's
+	// epoch, savedRevision is 0, so all changes are collected.
 	var lostRefs, movedRefs, lostPurges []string
 	savedRevision := ancestorOf(offered.ancestors, snap.Position().GetEpoch()).GetRevision()
 	for rec := range snap.Since(savedRevision) {

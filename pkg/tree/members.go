@@ -161,8 +161,8 @@ func (n *Node) RemoveMember(ctx context.Context, actor, site string) error {
 			RegistryType:  entry.GetRegistryType(),
 			Removed:       true,
 		}
-		// Shared, the name of the storage that the site's registry shares with others, is kept, because the
-		// site's records still came from that storage.
+		// Keep Shared, the name of the storage that the site's registry shares with others. The records that
+		// the site has published came from that storage.
 		removed.Shared = entry.GetShared()
 		removed.RemovedAt = timestamppb.New(n.cfg.Env.Now())
 		if serverIndex >= 0 {
@@ -181,8 +181,8 @@ func (n *Node) RemoveMember(ctx context.Context, actor, site string) error {
 	return leader.removeServers(site)
 }
 
-// checkRemoval returns an error if the group could not commit changes without a site, because no other voter
-// would be left, or no majority of them answers.
+// checkRemoval returns an error if the group could not commit changes without a site. That is so if no other
+// voter would be left, or if the site is a voter and no majority of the other voters answers.
 func (l *leadership) checkRemoval(ctx context.Context, servers []raft.Server, site string) error {
 	var otherVoters []raft.Server
 	isVoter := false

@@ -185,6 +185,8 @@ func (l *leadership) promoteNonvoter() error {
 		if s.Suffrage == raft.Voter || l.node.isStandby(s.ID) {
 			continue
 		}
+		// The server may be at most maxVoterLag entries behind. The call of max keeps the unsigned result from
+		// wrapping around.
 		minIndex := max(l.raft.LastIndex(), maxVoterLag) - maxVoterLag
 		if !l.hasLogUpTo(l.ctx, s, minIndex) {
 			continue
@@ -207,7 +209,8 @@ func (l *leadership) hasLogUpTo(ctx context.Context, s raft.Server, index uint64
 		return false
 	}
 
-	// The server's own answer is used, because the catalog lists a standby as such only after it has joined.
+	// Ask the server whether it is a standby, because the catalog has that fact only after the server has
+	// joined.
 	if answer.GetStandby() {
 		return false
 	}
