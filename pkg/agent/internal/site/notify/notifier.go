@@ -385,7 +385,7 @@ func (n *notifier) send(ctx context.Context, next notice) error {
 	}
 
 	contentType := "application/cloudevents+json; charset=UTF-8"
-	check := func([]byte) error { return nil }
+	checkAnswer := func([]byte) error { return nil }
 	var content any = next.event
 	if c, isChat := chats[n.target.Format]; isChat {
 		now := n.env.Now()
@@ -396,7 +396,7 @@ func (n *notifier) send(ctx context.Context, next notice) error {
 		}
 		content = c.body(next.message, secret, now)
 		contentType = "application/json; charset=UTF-8"
-		check = c.check
+		checkAnswer = c.check
 		if c.sign != nil && secret != "" {
 			address = c.sign(address, secret, now)
 		}
@@ -432,7 +432,7 @@ func (n *notifier) send(ctx context.Context, next notice) error {
 		return tooManyRequests(resp.Header)
 	case resp.StatusCode == http.StatusBadRequest && n.isChat():
 		// Slack and Teams refuse a message with this status.
-		if err := check(answer); errors.Is(err, errBusy) {
+		if err := checkAnswer(answer); errors.Is(err, errBusy) {
 			return err
 		}
 		return refusalError("status 400")
@@ -441,7 +441,7 @@ func (n *notifier) send(ctx context.Context, next notice) error {
 	case err != nil:
 		return wording.WithoutURL(err)
 	}
-	return check(answer)
+	return checkAnswer(answer)
 }
 
 // loggableAddress returns the part of a target's address that is not secret: its host, or the name of the file

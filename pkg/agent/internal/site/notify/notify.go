@@ -66,7 +66,7 @@ func (t *Targets) Run(ctx context.Context) {
 // empty, chats do not get the step.
 func (t *Targets) AddStep(e Event, message Message, groups []string) {
 	for _, n := range t.notifiers {
-		if n.getsRollouts() && n.coversAny(groups) {
+		if n.subscribesToRollouts() && n.coversAny(groups) {
 			n.add(notice{event: t.withCommonFields(e), message: message.render(n.translations)})
 		}
 	}
@@ -87,11 +87,11 @@ func (t *Targets) withCommonFields(e Event) Event {
 	return e
 }
 
-// getsRollouts reports whether the target gets the steps of rollouts. That is the default if its key about is
+// subscribesToRollouts reports whether the target gets the steps of rollouts. That is the default if its key about is
 // not set.
-func (n *notifier) getsRollouts() bool { return n.target.About != "problems" }
+func (n *notifier) subscribesToRollouts() bool { return n.target.About != "problems" }
 
-func (n *notifier) getsProblems() bool {
+func (n *notifier) subscribesToProblems() bool {
 	return n.target.About == "problems" || n.target.About == "all"
 }
 

@@ -39,7 +39,7 @@ type Problem struct {
 
 // AnyGetsProblems reports whether any target is configured to get problems.
 func (t *Targets) AnyGetsProblems() bool {
-	return slices.ContainsFunc(t.notifiers, (*notifier).getsProblems)
+	return slices.ContainsFunc(t.notifiers, (*notifier).subscribesToProblems)
 }
 
 // AnyGets reports whether any target would get this problem.
@@ -49,13 +49,13 @@ func (t *Targets) AnyGets(p Problem) bool {
 
 // getsProblem reports whether this target gets a problem.
 func (n *notifier) getsProblem(p Problem) bool {
-	if !n.getsProblems() {
+	if !n.subscribesToProblems() {
 		return false
 	}
 
 	// These problems are also steps of a rollout, which the target would get twice.
 	isStep := p.Cause == cause.RolloutPaused || p.Cause == cause.RolloutApproval
-	if isStep && n.getsRollouts() {
+	if isStep && n.subscribesToRollouts() {
 		return false
 	}
 

@@ -66,11 +66,11 @@ type Guard struct {
 	// robotsLock allows one comparison of the robots at a time, so that an older result never replaces a newer
 	// one.
 	robotsLock wait.Lock
-	// makePrivateLock is held while a project is made private. It also guards stayPublic.
+	// makePrivateLock is held while a project is made private. It also guards keptPublic.
 	makePrivateLock wait.Lock
-	// stayPublic has the projects that makePrivate has left public, by name. Each has a repository that needs
+	// keptPublic has the projects that makePrivate has left public, by name. Each has a repository that needs
 	// no login, or that does not come from fanout.
-	stayPublic map[string]staysPublic
+	keptPublic map[string]keptPublicResult
 
 	// lacksRight is true if the agent is known to lack the right to make projects private.
 	lacksRight atomic.Bool

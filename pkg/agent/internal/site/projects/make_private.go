@@ -25,14 +25,14 @@ import (
 // project. So a project is made private only if all its repositories come from fanout, and each of them is
 // known to need a login.
 
-// staysPublicTTL is how long deliveries rely on the result that a project must stay public. Computing that
+// keptPublicTTL is how long deliveries rely on the result that a project must stay public. Computing that
 // result requires a list of all repositories.
-const staysPublicTTL = time.Minute
+const keptPublicTTL = time.Minute
 
-// staysPublic records when a project was found to have a repository that must stay public. table is the access
+// keptPublicResult records when a project was found to have a repository that must stay public. table is the access
 // table (the roles, grants and pull accounts in the catalog) of that time. The result is void once the table
 // changes.
-type staysPublic struct {
+type keptPublicResult struct {
 	at    time.Time
 	table *catalogv1.Access
 }
@@ -78,11 +78,11 @@ func (g *Guard) MayMakePrivate(ctx context.Context, client *harbor.Client) (bool
 	if err != nil || len(projects) == 0 {
 		return g.State().GetMayMakePrivate(), err
 	}
-	return g.hasRight(ctx, client, projects[0])
+	return g.checkAndRecordRight(ctx, client, projects[0])
 }
 
-// hasRight asks Harbor whether the agent may make the project p private, and records the result.
-func (g *Guard) hasRight(ctx context.Context, client *harbor.Client, p harbor.Project) (bool, error) {
+// checkAndRecordRight asks Harbor whether the agent may make the project p private, and records the result.
+func (g *Guard) checkAndRecordRight(ctx context.Context, client *harbor.Client, p harbor.Project) (bool, error) {
 	missing, err := client.Missing(ctx, p, []harbor.Right{harborrights.MakePrivate})
 	if err != nil {
 		return false, err
@@ -98,7 +98,7 @@ func (g *Guard) makeAllPrivate(ctx context.Context, client *harbor.Client) error
 	if err != nil || len(projects) == 0 {
 		return err
 	}
-	if may, err := g.hasRight(ctx, client, projects[0].Project); !may {
+	if may, err := g.checkAndRecordRight(ctx, client, projects[0].Project); !may {
 		return err
 	}
 
@@ -151,7 +151,7 @@ func (g *Guard) BeforeDelivery(ctx context.Context, repo string) error {
 
 	mayMakePrivate := false
 	if err == nil {
-		mayMakePrivate, err = g.hasRight(ctx, client, *public)
+		mayMakePrivate, err = g.checkAndRecordRight(ctx, client, *public)
 	}
 	if mayMakePrivate {
 		return g.makePrivate(ctx, client, project, repo)
@@ -173,7 +173,7 @@ func (g *Guard) makePrivate(ctx context.Context, client *harbor.Client, project,
 	defer g.makePrivateLock.Unlock()
 
 	snap := g.Node.Catalog()
-	if cached := g.stayPublic[project]; cached.table == snap.Access() && time.Since(cached.at) < staysPublicTTL {
+	if cached := g.keptPublic[project]; cached.table == snap.Access() && time.Since(cached.at) < keptPublicTTL {
 		return nil
 	}
 
@@ -195,10 +195,10 @@ func (g *Guard) makePrivate(ctx context.Context, client *harbor.Client, project,
 	rules := pull.For(snap, g.Config.Group)
 	needsNoLogin := func(repo string) bool { return !rules.NeedsLogin(repo) }
 	if !onlyFanout || slices.ContainsFunc(repos, needsNoLogin) {
-		if g.stayPublic == nil {
-			g.stayPublic = map[string]staysPublic{}
+		if g.keptPublic == nil {
+			g.keptPublic = map[string]keptPublicResult{}
 		}
-		g.stayPublic[project] = staysPublic{at: time.Now(), table: snap.Access()}
+		g.keptPublic[project] = keptPublicResult{at: time.Now(), table: snap.Access()}
 		return nil
 	}
 

@@ -190,8 +190,8 @@ func (w *Watcher) BeforePublish(ctx context.Context, repo string) error {
 	}
 	wasListed := isListed()
 	last := w.Last()
-	isNew := !slices.Contains(last.GetPublic(), project) && !slices.Contains(last.GetPrivate(), project)
-	if !wasListed && !isNew {
+	isNewProject := !slices.Contains(last.GetPublic(), project) && !slices.Contains(last.GetPrivate(), project)
+	if !wasListed && !isNewProject {
 		// The groups treat the project as private. If it has become public, they can learn that later.
 		return nil
 	}
@@ -206,7 +206,7 @@ func (w *Watcher) BeforePublish(ctx context.Context, repo string) error {
 	}
 
 	isPublic := found != nil
-	if isNew || isPublic != wasListed {
+	if isNewProject || isPublic != wasListed {
 		w.Recheck.Set()
 	}
 	stored := w.awaitCatalog(ctx, func() bool { return isListed() == isPublic })

@@ -73,29 +73,29 @@ func (t *Table) CheckImages(chart *catalogv1.Record) error {
 	// Find the first image of the project that blocks the chart. The pending refs are sorted by name, so the
 	// scan starts at the project's prefix. The prefix includes its slash, and is empty if the repository is in
 	// no project.
-	var image *treev1.PendingRef
-	project := ref.Repository[:strings.Index(ref.Repository, "/")+1]
+	var blockingImage *treev1.PendingRef
+	projectPrefix := ref.Repository[:strings.Index(ref.Repository, "/")+1]
 	scanned := 0
-	pending.Ascend(&treev1.PendingRef{Repository: project}, func(p *treev1.PendingRef) bool {
-		rest, inProject := strings.CutPrefix(p.GetRepository(), project)
-		isInOtherProject := project == "" && strings.Contains(rest, "/")
+	pending.Ascend(&treev1.PendingRef{Repository: projectPrefix}, func(p *treev1.PendingRef) bool {
+		rest, inProject := strings.CutPrefix(p.GetRepository(), projectPrefix)
+		isInOtherProject := projectPrefix == "" && strings.Contains(rest, "/")
 		if inProject && !isInOtherProject && t.blocksChart(p, chart) {
-			image = p
+			blockingImage = p
 		}
 		scanned++
-		return inProject && image == nil && scanned < maxScanned
+		return inProject && blockingImage == nil && scanned < maxScanned
 	})
-	if image == nil {
+	if blockingImage == nil {
 		return nil
 	}
 
-	t.addWaitingChart(refOf(image), ref)
+	t.addWaitingChart(refOf(blockingImage), ref)
 	return &Wait{
 		For:   queue.OlderTags,
 		After: min(remainingWait, chartRecheckInterval),
 		Reason: sentence.New("wait-image",
 			"its content is here; it waits for the image %s, which was published before it, for at most %s minutes",
-			refOf(image).String(), int(maxChartWait.Minutes())),
+			refOf(blockingImage).String(), int(maxChartWait.Minutes())),
 	}
 }
 

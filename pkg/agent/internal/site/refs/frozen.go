@@ -145,8 +145,8 @@ func (t *Table) NoteShared(record *catalogv1.Record, observed string) error {
 	}
 
 	st, err := t.Stored(catalog.RefOf(record))
-	isBehind := st.BaseRevision < record.GetRevision() && !slices.Contains(newestFirst[:observedIndex+1], st.Base)
-	if err != nil || st.IsOld() || !isBehind {
+	baseIsOlder := st.BaseRevision < record.GetRevision() && !slices.Contains(newestFirst[:observedIndex+1], st.Base)
+	if err != nil || st.IsOld() || !baseIsOlder {
 		return err
 	}
 

@@ -39,8 +39,8 @@ func (t *Table) Want(ref catalog.Ref, revision uint64) {
 	t.apply(ref, toPending, func(p *treev1.PendingRef) {
 		// If the tag was left as it is for an earlier record, or a rule of the registry refused its pull, that is decided
 		// again for the new record.
-		isDecided := isLeftAsIs(p.State) || causes.IsPullRule(p.Trouble)
-		if isDecided && p.Revision < revision {
+		mustDecideAgain := isLeftAsIs(p.State) || causes.IsPullRule(p.Trouble)
+		if mustDecideAgain && p.Revision < revision {
 			p.State = Waiting
 			p.Reason = ""
 			p.Trouble = nil // this site may not have the content of the new record

@@ -304,15 +304,15 @@ func (t *Table) competitors(ref catalog.Ref, delivery *activeDelivery) map[catal
 
 // hasDeliveredNewer reports whether this site has delivered a tag of the same repository that is newer than
 // the given record, and has another image. Signatures and pins do not count.
-func (t *Table) hasDeliveredNewer(than *catalogv1.Record) bool {
+func (t *Table) hasDeliveredNewer(baseline *catalogv1.Record) bool {
 	view := t.deps.Desired
-	for record := range view.Catalog().Repository(than.GetRepository()) {
-		if !catalog.IsRelease(record.GetTag()) || catalog.CompareAge(record, than) >= 0 {
+	for record := range view.Catalog().Repository(baseline.GetRepository()) {
+		if !catalog.IsRelease(record.GetTag()) || catalog.CompareAge(record, baseline) >= 0 {
 			continue
 		}
 
 		image := catalog.TagDigest(view.Project(record))
-		if image == "" || desired.HasContent(than, image) {
+		if image == "" || desired.HasContent(baseline, image) {
 			continue
 		}
 

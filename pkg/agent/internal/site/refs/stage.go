@@ -177,10 +177,10 @@ func (t *Table) stageByRecord(snap *catalog.Snapshot, record *catalogv1.Record, 
 	freeze, _ := view.Frozen(record)
 	isFrozenImage := freeze != nil && slices.Contains(record.GetHistory(), digest)
 	recordHasImage := isTarget || isFrozenImage
-	isKept := recordHasImage && view.KeepsIn(snap, ref)
+	groupKeepsImage := recordHasImage && view.KeepsIn(snap, ref)
 
 	// In shadow mode, a site below headquarters moves no tags, so nothing is pinned or staged there.
-	if isKept && !catalog.Expired(record) && view.MovesTags(ref.Repository) {
+	if groupKeepsImage && !catalog.Expired(record) && view.MovesTags(ref.Repository) {
 		if catalog.IsPin(record) && !view.Project(record).GetDeleted() {
 			return Pinned, nil
 		}
@@ -212,9 +212,9 @@ func (t *Table) stageByRecord(snap *catalog.Snapshot, record *catalogv1.Record, 
 	isImage := func(target catalog.Target) bool { return target.Descriptor.GetDigest() == digest }
 	isDeletedImage := catalog.Tombstone(record) && record.GetTarget().GetDigest() == digest
 	switch {
-	case isKept && catalog.Expired(record):
+	case groupKeepsImage && catalog.Expired(record):
 		return Expired, nil
-	case isKept:
+	case groupKeepsImage:
 		return Wanted, nil
 	case catalog.Purges(record, digest):
 		return Purged, nil
