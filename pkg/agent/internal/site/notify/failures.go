@@ -96,7 +96,8 @@ func (t *Targets) SendTest(ctx context.Context, site, actor string) []TestResult
 			test := notice{event: t.withCommonFields(event), message: message.render(n.translations), queuedAt: time.Now()}
 			err := n.send(ctx, test)
 
-			// A test is not retried. So if errBusy were recorded, the target would stay busy until the next notification.
+			// Do not record errBusy. A test is not retried, so the target would count as busy until the next
+			// notification.
 			if ctx.Err() == nil && !errors.Is(err, errBusy) {
 				n.recordResult(err)
 			}

@@ -38,8 +38,8 @@ const (
 	// maxNotices is the maximum length of one target's queue. If there are more notices, the oldest are
 	// dropped.
 	maxNotices = 1000
-	// StepAge is how long the notice about a step of a rollout is retried, and how far back a new leader
-	// starts to send steps. It also applies to a problem if the target is a web service.
+	// StepAge is how long the notice about a step of a rollout is retried. A new leader sends the steps of the
+	// past StepAge again. For a web service, StepAge also limits the retries of a problem.
 	StepAge = time.Hour
 	// maxProblemAge is how long a problem is retried if the target is a chat. This time is longer, since the
 	// outage that the message reports may also prevent the message from being sent.
@@ -270,7 +270,8 @@ func (n *notifier) drop(id string, reason error) {
 func (n *notifier) Run(ctx context.Context) {
 	failures, refusals := 0, 0 // since the last success
 	for {
-		// If a chat keeps refusing the first message, try later ones, too. That shows whether its text is the cause.
+		// If a chat keeps refusing the first message, try later messages, too. If the chat accepts one of
+		// them, the text of the first message was the cause, and sendOneOf drops that message.
 		limit := 1
 		if refusals >= maxRefusals {
 			limit += maxProbes
@@ -285,7 +286,8 @@ func (n *notifier) Run(ctx context.Context) {
 			continue
 		}
 
-		// An old problem is not even tried, since another leader may have reported its end.
+		// Drop an old problem without trying to send it, since another leader may have reported that the
+		// problem has ended.
 		oldest := next[0]
 		if oldest.isProblem && n.isTooOld(oldest) {
 			n.drop(oldest.event.ID, errors.New("it is too old"))
@@ -360,7 +362,8 @@ func (n *notifier) sendPaced(ctx context.Context, next notice) error {
 	}
 
 	if len(n.requestTimes) == limit {
-		// Wait until the oldest request is more than a minute old.
+		// Wait until the oldest request has left the chat's window of one minute. The extra second is a
+		// margin.
 		allowedAt := n.requestTimes[0].Add(time.Minute + time.Second)
 		if !wait.Sleep(ctx, time.Until(allowedAt)) {
 			return ctx.Err()
@@ -384,6 +387,7 @@ func (n *notifier) send(ctx context.Context, next notice) error {
 		return err
 	}
 
+	// The defaults are for a web service. A chat has its own body, check of the answer, and signature.
 	contentType := "application/cloudevents+json; charset=UTF-8"
 	checkAnswer := func([]byte) error { return nil }
 	var content any = next.event
@@ -431,7 +435,8 @@ func (n *notifier) send(ctx context.Context, next notice) error {
 	case resp.StatusCode == http.StatusTooManyRequests:
 		return tooManyRequests(resp.Header)
 	case resp.StatusCode == http.StatusBadRequest && n.isChat():
-		// Slack and Teams refuse a message with this status.
+		// Slack and Teams refuse a message with status 400. So count it as a refusal, unless the answer says
+		// that the chat is only busy.
 		if err := checkAnswer(answer); errors.Is(err, errBusy) {
 			return err
 		}

@@ -87,8 +87,8 @@ func (t *Targets) withCommonFields(e Event) Event {
 	return e
 }
 
-// subscribesToRollouts reports whether the target gets the steps of rollouts. That is the default if its key about is
-// not set.
+// subscribesToRollouts reports whether the target gets the steps of rollouts. It does so by default, if the
+// configuration key notify.about is not set.
 func (n *notifier) subscribesToRollouts() bool { return n.target.About != "problems" }
 
 func (n *notifier) subscribesToProblems() bool {

@@ -53,13 +53,15 @@ func (n *notifier) getsProblem(p Problem) bool {
 		return false
 	}
 
-	// These problems are also steps of a rollout, which the target would get twice.
+	// A pause and a wait for approval are also steps of a rollout. Skip them if the target already gets them
+	// as steps.
 	isStep := p.Cause == cause.RolloutPaused || p.Cause == cause.RolloutApproval
 	if isStep && n.subscribesToRollouts() {
 		return false
 	}
 
-	// A failing target would learn that notifications fail only when they work again.
+	// Do not report failing notifications to a target that fails itself. The report would arrive only after
+	// the failure has ended.
 	if p.Cause == cause.NotifyFails && n.currentFailure() != nil {
 		return false
 	}

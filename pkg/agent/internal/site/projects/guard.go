@@ -132,7 +132,8 @@ func (g *Guard) Run(ctx context.Context) {
 		case <-tick.C:
 		}
 
-		// Harbor treats a wrong login like an anonymous request, so the login must be known to work.
+		// Skip the round while the registry's checks fail. The login may be wrong, and Harbor would then
+		// answer as if the request were anonymous.
 		if g.Checks.State().Err != nil {
 			continue
 		}
@@ -201,8 +202,8 @@ func (g *Guard) MayBePrivate(ctx context.Context, project string) bool {
 	if client == nil {
 		return err != nil
 	}
-	// PublicProject returns nil after an error, too. The rules rename only whole repositories, so the project
-	// gets a placeholder repository.
+	// The rename rules apply only to whole repositories, so append the placeholder "image" to the project. The
+	// error can be ignored: public is then nil, so the project counts as possibly private.
 	public, _ := client.PublicProject(ctx, naming.ProjectOf(g.Names.Rules.Name(project+"/image")))
 	return public == nil
 }

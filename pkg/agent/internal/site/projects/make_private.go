@@ -29,9 +29,9 @@ import (
 // result requires a list of all repositories.
 const keptPublicTTL = time.Minute
 
-// keptPublicResult records when a project was found to have a repository that must stay public. table is the access
-// table (the roles, grants and pull accounts in the catalog) of that time. The result is void once the table
-// changes.
+// keptPublicResult records when a project was found to have a repository that must stay public. table is the
+// access table (the roles, grants and pull accounts in the catalog) of that time. The result expires when the
+// table changes.
 type keptPublicResult struct {
 	at    time.Time
 	table *catalogv1.Access
@@ -74,7 +74,8 @@ func (g *Guard) recordRight(has bool) {
 // MayMakePrivate asks Harbor whether the agent has the right to make projects private.
 func (g *Guard) MayMakePrivate(ctx context.Context, client *harbor.Client) (bool, error) {
 	projects, err := client.Projects(ctx)
-	// Harbor reports rights only for a project. Without a project, the last result stands.
+	// Harbor reports rights only for a project, so the first project serves as a sample. Without a project,
+	// return the last known result.
 	if err != nil || len(projects) == 0 {
 		return g.State().GetMayMakePrivate(), err
 	}
@@ -144,11 +145,14 @@ func (g *Guard) BeforeDelivery(ctx context.Context, repo string) error {
 
 	askedAt := time.Now()
 	public, err := client.PublicProject(ctx, project)
+
+	// The project is private or missing, so there is nothing to change.
 	if public == nil && err == nil {
 		g.lastNotPublic.Store(&notPublic{project: project, at: askedAt})
 		return nil
 	}
 
+	// The project is public, or the request has failed.
 	mayMakePrivate := false
 	if err == nil {
 		mayMakePrivate, err = g.checkAndRecordRight(ctx, client, *public)
@@ -157,7 +161,8 @@ func (g *Guard) BeforeDelivery(ctx context.Context, repo string) error {
 		return g.makePrivate(ctx, client, project, repo)
 	}
 
-	// If the agent is known to lack the right, the answer would change nothing, so an error is ignored.
+	// An error of either request fails the delivery. The exception is an agent that is known to lack the
+	// right, since it could not change the project anyway.
 	if err != nil && !g.lacksRight.Load() {
 		return fmt.Errorf("asking Harbor whether the project %s must be made private: %w", project, err)
 	}
@@ -242,9 +247,11 @@ func (g *Guard) repositories(
 	return repos, true, nil
 }
 
-// confirmAllNeedLogin reports whether repos is not empty, and all its repositories are known to need a login.
-// The list of public projects in the rules does not prove that, since it may lack a project that is new or has
-// just become public. So the groups above are asked.
+// confirmAllNeedLogin reports whether every repository in repos is known to need a login. It returns false if
+// repos is empty.
+//
+// It asks the groups above, because the list of public projects in rules may be outdated: a project may be
+// new, or may have just become public.
 func (g *Guard) confirmAllNeedLogin(ctx context.Context, rules pull.Rules, repos []string) (bool, error) {
 	private := map[string]bool{} // the confirmed projects, by their names at headquarters
 	for _, repo := range repos {

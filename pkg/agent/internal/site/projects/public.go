@@ -50,9 +50,10 @@ func WantedTable(
 		return table, nil
 	}
 
-	// table.ProjectsRestored means that the list dates from before a restore of headquarters. Such a list
-	// stays while the restore is pending, since the groups may still return a newer list. It also stays if no
-	// member has reported projects: a new headquarters without a Harbor has no other list.
+	// table.ProjectsRestored means that the list dates from before a restore of headquarters. Keep that list
+	// in two cases:
+	//   - The restore is pending, so the groups may still return a newer list.
+	//   - No member has reported projects, as at a new headquarters without a Harbor.
 	hasAnswer := slices.ContainsFunc(sites, func(h *treev1.SiteHealth) bool {
 		return h.GetGroup() == headquarters && h.GetProjects() != nil
 	})
@@ -173,12 +174,15 @@ func (w *Watcher) storeTable(ctx context.Context, snap *catalog.Snapshot) {
 	}
 }
 
-// BeforePublish waits, for at most storeTimeout, until the access table no longer lists the project of a
-// repository as public by mistake. It also waits for a new public project to be listed, but a timeout is no
-// error then.
+// BeforePublish waits, for at most storeTimeout, until the access table agrees with Harbor on whether the
+// project of a repository is public. The cases are:
 //
-// It returns an error if the groups would treat a private project as public, or if Harbor can't be asked. It
-// sends a request to Harbor only if the settings depend on which projects are public.
+//   - The settings do not depend on which projects are public. Harbor is not asked.
+//   - The project is known, and the table treats it as private. Harbor is not asked.
+//   - Harbor reports the project as public. A timeout is not an error.
+//   - Harbor reports it as not public. A timeout is an error, since the groups would treat it as public.
+//
+// BeforePublish also returns an error if the request to Harbor fails.
 func (w *Watcher) BeforePublish(ctx context.Context, repo string) error {
 	if !pull.NeedsProjects(w.Node.Catalog().GroupConfigs()) {
 		return nil

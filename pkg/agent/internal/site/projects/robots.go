@@ -108,8 +108,9 @@ func (g *Guard) readHarbor(
 	return actual, err
 }
 
-// robotPrefix returns Harbor's prefix for the names of robots. It derives the prefix from the agent's own
-// login, since only an administrator may read that setting.
+// robotPrefix returns Harbor's prefix for the names of robots. Only an administrator may read that setting, so
+// the prefix is derived from the agent's own login. For example, "robot$fanout" gives "robot$", and
+// "bot-fanout" gives "bot-". If the login shows no prefix, the result is Harbor's default.
 func robotPrefix(login string) string {
 	if i := strings.LastIndexAny(login, "$#"); i >= 0 {
 		return login[:i+1]

@@ -62,7 +62,8 @@ func (w *Watcher) readSettings(
 ) []*treev1.HarborSettings {
 	reader := &w.settings
 	if time.Since(reader.readAt) < compareInterval/2 {
-		// A publish may have prompted this call and be waiting for it, so reuse the last round.
+		// Less than half the regular interval has passed, so this is an extra check. A publish may be waiting
+		// for the check, so return the result of the last round at once.
 		return w.Last().GetSettings()
 	}
 	reader.readAt = time.Now()

@@ -61,10 +61,8 @@ type rulesFile struct {
 	Names map[string]string `json:"names,omitempty"`
 }
 
-// nameAtHeadquarters translates the name of a repository in the registry to its name at headquarters.
-//
-// The probe is an image that the registry generates, with which a node tests where its pulls go. It is not in
-// Names, so it gets the project of the renamed repositories in the same directory.
+// The probe is an image that the registry generates. A node pulls it to test where its pulls go. Names has no
+// entry for the probe, so the probe takes the project of a renamed repository in the same directory.
 func (f rulesFile) nameAtHeadquarters(name string) string {
 	if repo, renamed := f.Names[name]; renamed {
 		return repo
@@ -232,8 +230,12 @@ func (s *Store) Update(snap *catalog.Snapshot, names *naming.Names) {
 	}
 }
 
-// nextRules returns the rules that should replace the current rules, given the access table of a catalog. It
-// keeps the current rules if that table is missing or older, or if it may have lost them by accident.
+// nextRules returns the rules that should replace the current rules, given the access table of a catalog.
+// There are three cases:
+//
+//   - The table is missing or older: the current rules stay.
+//   - The table may have lost the pull settings by accident: the current rules stay, with updated accounts.
+//   - Otherwise the rules come from the table.
 func (s *Store) nextRules(snap *catalog.Snapshot) rulesFile {
 	access := snap.Access()
 	current := s.current
@@ -258,9 +260,12 @@ func (s *Store) nextRules(snap *catalog.Snapshot) rulesFile {
 		next.PublicProjects = current.PublicProjects
 	}
 
-	// A table from another epoch may lack the pull settings by accident. That happens with a new headquarters,
-	// and with a restored one if this group has lost its own table. Such a table must not open the registry:
-	// only an admin does that, with an explicit setting.
+	// A table from another epoch may lack the pull settings by accident, after headquarters was replaced or
+	// restored. That must not open the registry. So use the new rules only if one of these holds:
+	//   - The epoch is the same.
+	//   - An admin has made an explicit setting.
+	//   - The current rules are only the substitute for a damaged file.
+	//   - The current rules require no login, so the registry is open already.
 	hasSetting := proto.Size(pull.Setting(snap.GroupConfigs(), s.group)) > 0
 	// Rules without an epoch come from no table: Open sets them if the file is damaged.
 	wasDamaged := current.Epoch == ""
@@ -268,8 +273,8 @@ func (s *Store) nextRules(snap *catalog.Snapshot) rulesFile {
 		return next
 	}
 
-	// The current rules stay. The new table may also lack accounts. So the accounts that it has or has revoked
-	// follow the table, and the other accounts are kept.
+	// The current rules stay, but their accounts are updated. The new table may have lost accounts, too. So
+	// keep each current account, unless the table has or revokes an account of that name.
 	revoked := table.Revoked()
 	for _, a := range current.Accounts {
 		if table.Account(a.Name) == nil && !slices.Contains(revoked, a.Name) {
@@ -314,8 +319,8 @@ func (s *Store) persist() {
 
 	s.failedAt = time.Now()
 	s.logger.Warn("the rules for pulls can't be stored; they apply while the agent runs", "path", s.path, "error", err)
-	// The old file may allow pulls that are refused now. An empty file is invalid, so that all repositories
-	// need a login, and it fits on a full disk.
+	// The old file may allow pulls that are refused now, so empty it. That works even on a full disk. Open
+	// treats an empty file as damaged, and then requires a login for all repositories.
 	if s.current.RequiresLogin() {
 		_ = os.WriteFile(s.path, nil, 0o600)
 	} else {

@@ -43,9 +43,13 @@ func WaitsForImages(m registry.Manifest) bool {
 		parsed.ArtifactType == "application/vnd.cncf.flux.config.v1+json"
 }
 
-// isArriving reports whether a pending ref can be expected to get its tag soon. It can't if its tag is left as
-// it is on purpose, if only its content is being fetched (Ahead), if the registry has refused it, or if it is
-// stalled. isArriving returns false if p is nil.
+// isArriving reports whether a pending ref can be expected to get its tag soon. It returns false in these
+// cases:
+//
+//   - p is nil, or the tag is left as it is on purpose.
+//   - Only the content is being fetched (Ahead).
+//   - The registry has refused the ref.
+//   - The ref is stalled.
 func isArriving(p *treev1.PendingRef) bool {
 	if p == nil || isLeftAsIs(p.GetState()) {
 		return false
@@ -113,6 +117,8 @@ func (t *Table) blocksChart(p *treev1.PendingRef, chart *catalogv1.Record) bool 
 	// pushes are compared, too.
 	cameBefore := isShortlyBefore(image.GetPublishedAt(), chart.GetPublishedAt()) ||
 		isShortlyBefore(image.GetPushedAt(), chart.GetPushedAt())
+
+		// An image that waits for the link is stopped by a budget, so it will not arrive soon.
 	if !cameBefore || image.GetDeleted() || t.deps.Queue.WaitsFor(queue.KeyOf(ref), queue.Link) {
 		return false
 	}
@@ -143,7 +149,7 @@ func (t *Table) addWaitingChart(image, chart catalog.Ref) {
 	}
 	t.waitingCharts[image][chart] = true
 
-	// The image may have arrived since the caller examined it.
+	// If the image has arrived since the caller examined it, wake the chart at once.
 	t.wakeCharts(image)
 }
 

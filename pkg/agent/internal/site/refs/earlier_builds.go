@@ -18,8 +18,7 @@ import (
 // The "history" of a record lists the last digests that its tag pointed to before, newest first. A tag without
 // a history has never moved.
 
-// maxUnrelated is the number of consecutive tags that are not earlier builds after which the search for
-// earlier builds stops.
+// maxUnrelated limits the search for earlier builds. The search stops after this many other tags in a row.
 const maxUnrelated = 32
 
 // retainsByOrder reports whether retention rules of the registry may delete images for good, based on the
@@ -74,6 +73,7 @@ func (t *Table) demoteIfOvertaken(ref catalog.Ref, delivery *activeDelivery) {
 			return
 		}
 
+		// behindOlder means that an older image will finish no later than this one, and is not demoted.
 		var behindOlder, hasNewer bool
 		for otherRef, other := range t.competitors(ref, delivery) {
 			isNewer := catalog.CompareAge(other.record, delivery.record) < 0
@@ -115,8 +115,8 @@ func (t *Table) earlierBuilds(moved *orderItem) (builds []catalog.Ref) {
 		stillNeeded := image == catalog.TagDigest(movedRecord) || isBeingDelivered
 		hasMoved := len(wanted.GetHistory()) > 0
 
-		// The history of a record lists only its last images. Once the search has passed the oldest of them,
-		// older tags are assumed to be builds, too, unless they were pushed just now.
+		// The history of a record lists only the last few images. Beyond the oldest of them, the search can't
+		// tell which tags are builds. So it assumes that they all are, except for fresh pushes.
 		isAssumedBuild := pastHistory && !t.isFresh(wanted, t.entries[older.ref()].pending.GetSince().AsTime())
 		isBuild := isAssumedBuild || slices.Contains(history, image)
 		if !isBuild || stillNeeded || hasMoved {

@@ -45,9 +45,11 @@ func (st Stored) InEpochOf(snap *catalog.Snapshot) Stored {
 	return st
 }
 
-// WithoutPrunedRevision returns the state with BaseRevision set to 0 if that revision belongs to a tombstone
-// that the catalog has pruned since. wanted is the ref's record, or nil. The ref then counts as new, and a
-// push to it is published. With the revision, the catalog would seem to be older than this site's content.
+// WithoutPrunedRevision returns the state with BaseRevision set to 0 if that revision belongs to a pruned
+// tombstone. wanted is the ref's record, or nil.
+//
+// With BaseRevision 0, the ref counts as new, and a push to it is published. If the revision stayed, the
+// catalog would seem to be older than this site's content.
 func (st Stored) WithoutPrunedRevision(snap *catalog.Snapshot, wanted *catalogv1.Record) Stored {
 	if wanted == nil && st.BaseRevision <= snap.Pruned() {
 		st.BaseRevision = 0

@@ -31,8 +31,9 @@ func (t *Table) MarkExpiredGone(wanted *catalogv1.Record, checkedAfter time.Time
 	return nil
 }
 
-// HasSameOrNewer reports whether this site has a tag in the repository of a record that points to the record's
-// image, or that is newer than the record. The tags of signatures and pins do not count.
+// HasSameOrNewer reports whether this site may have a substitute for wanted in the same repository: a tag with
+// the same image, or a newer tag. It relies on the stored states. The tags of signatures and pins do not
+// count.
 func (t *Table) HasSameOrNewer(wanted *catalogv1.Record) bool {
 	for other := range t.deps.Desired.Catalog().Releases(wanted.GetRepository()) {
 		isNewer := catalog.CompareAge(other, wanted) < 0

@@ -131,10 +131,11 @@ func (t *Table) FrozenImage(record *catalogv1.Record, st Stored) (FrozenImage, e
 	return t.DescribeFrozenImage(snap, record, digest)
 }
 
-// NoteShared stores observed, the digest that a frozen tag points to, as the tag's base, if it is an image of
-// the record that is newer than the stored base. That happens if another member has put the image into the
-// shared registry while this site was away. Without this, the site would bring back an older image after the
-// registry is wiped.
+// NoteShared updates the base of a frozen tag in a shared registry. observed is the digest that the tag points
+// to. It becomes the base if the record lists it, and if it is newer than the stored base.
+//
+// That happens if another member has put the image while this site was away. With the outdated base, this site
+// would bring back an older image after the registry is wiped.
 func (t *Table) NoteShared(record *catalogv1.Record, observed string) error {
 	view := t.deps.Desired
 	wanted := view.Project(record)
@@ -145,6 +146,7 @@ func (t *Table) NoteShared(record *catalogv1.Record, observed string) error {
 	}
 
 	st, err := t.Stored(catalog.RefOf(record))
+	// The stored base is older unless it is observed itself, or comes before observed in newestFirst.
 	baseIsOlder := st.BaseRevision < record.GetRevision() && !slices.Contains(newestFirst[:observedIndex+1], st.Base)
 	if err != nil || st.IsOld() || !baseIsOlder {
 		return err
@@ -177,8 +179,8 @@ func (t *Table) DescribeFrozenImage(snap *catalog.Snapshot, record *catalogv1.Re
 		MaxFreeze:   record.GetMaxFreeze(),
 	}
 
-	// Prefer a record that lists the image with its referrers. Search the newest first, since it may have more
-	// of them.
+	// Prefer a record that lists the image with its referrers. Search the newest record first, since it may
+	// list more referrers.
 	records := append(snap.FormerRecords(catalog.RefOf(record)), record)
 	slices.Reverse(records)
 	for _, from := range records {

@@ -61,6 +61,7 @@ func (t *Table) MarkOld(repo string, tags map[string]bool, lostAt time.Time) err
 		case !inCatalog, isRestored && lostAt.IsZero():
 			// The tag has no record, or only a record from a restored backup of the catalog. So it is old.
 			return store.RefState{Existing: true, At: now}, true
+			// The tag has a record but no state, and the registry was wiped or restored.
 		case !st.Known && !lostAt.IsZero():
 			// With this stale state, the tag does not count as a push until it matches its record.
 			return store.RefState{At: lostAt}, true
@@ -71,8 +72,8 @@ func (t *Table) MarkOld(repo string, tags map[string]bool, lostAt time.Time) err
 		return err
 	}
 
-	// Reset the states of the tags that the registry has lost, and that no record delivers again. Such a tag
-	// counts as a push if it comes back. A tombstone is the record of a deleted tag.
+	// Reset the state of each tag that the registry has lost, unless a record delivers the tag again. If the
+	// tag comes back, it then counts as a push. A tombstone is the record of a deleted tag.
 	var gone []string
 	err = t.EachOf(repo, func(tag string, st Stored) bool {
 		record, ok := snap.Get(catalog.Ref{Repository: repo, Tag: tag})
@@ -86,6 +87,8 @@ func (t *Table) MarkOld(repo string, tags map[string]bool, lostAt time.Time) err
 		return err
 	}
 
+	// A state may have changed since it was read, so isStale is checked again. Only the revision and its epoch
+	// are kept.
 	return t.updateStored(gone, func(_ catalog.Ref, st Stored) (store.RefState, bool) {
 		if st.BaseRevision == 0 {
 			return store.RefState{}, isStale(st)
@@ -112,7 +115,8 @@ func (t *Table) PushOverOld(ref catalog.Ref, digest string, oldTagsListed bool) 
 		if !st.Known {
 			return !oldTagsListed
 		}
-		// A push that differs from the known old digest is recognized without a change of the state.
+		// If the pushed digest differs from the known old digest, it already counts as a push, so the state
+		// need not change.
 		mayBeOldImage := st.Existing || digest == "" || digest == st.Base
 		return st.IsOld() && mayBeOldImage
 	}

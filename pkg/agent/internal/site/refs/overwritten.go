@@ -88,9 +88,9 @@ func (t *Table) noteDelivered(wanted *catalogv1.Record, previous Stored) {
 			e.ownPuts = nil
 		}
 
-		// Forget a client's push once the catalog has had it: the push is the digest that this site applied
-		// last (Base), or it is in the record. A record lists only its last few digests, so later the push
-		// would look unpublished.
+		// Forget a client's push once it is known to be published: this site applied its digest last (Base),
+		// or the record lists the digest. A record lists only its last few digests, so a push that stayed
+		// noted would later look unpublished.
 		push := e.clientPush
 		if push == nil {
 			return

@@ -18,9 +18,13 @@ import (
 // isPaused reports whether the delivery is paused. It returns false for a nil receiver.
 func (d *activeDelivery) isPaused() bool { return d != nil && d.paused.Load() }
 
-// pausesFor reports whether the delivery pauses, instead of ending, after an attempt that returned err. That
-// is the case if a budget has stopped the link, or if a delivery that was paused before now waits for a
-// permit. A delivery never pauses if it has received no bytes, or if it only fetches content ahead of the tag.
+// pausesFor reports whether the delivery pauses, instead of ending, after an attempt that returned err. The
+// first matching case decides:
+//
+//   - The delivery has received no bytes, or only fetches content ahead of the tag: it ends.
+//   - A budget has stopped the link: it pauses.
+//   - It has paused before, and now waits for a permit: it pauses.
+//   - Otherwise it ends.
 func (d *activeDelivery) pausesFor(err error) bool {
 	_, isLinkStopped := transfer.StopOf(err)
 	if d.ahead || !d.hasAdvanced.Load() {
@@ -57,7 +61,8 @@ func (d *activeDelivery) inherit(previous *activeDelivery) (resumes bool) {
 // setBytesLeft notes how many bytes the delivery still has to fetch.
 func (d *activeDelivery) setBytesLeft(n int64) {
 	if d.bytesLeftAtPause > 0 {
-		// The new plan of a resumed delivery has not yet counted the pieces that are already in the spool.
+		// The new plan of a resumed delivery has not yet counted the pieces in the spool, so n may be too
+		// high. Limit n to the value at the pause.
 		n = min(n, d.bytesLeftAtPause)
 	}
 	if before := d.bytesLeft.Swap(n); n < before {

@@ -90,8 +90,8 @@ func (t *Table) TakeChanges(extra ...catalog.Ref) (map[catalog.Ref]*treev1.Pendi
 	changes := t.pending.changed
 	t.pending.changed = map[catalog.Ref]*treev1.PendingRef{}
 
-	// An unpublished change begins to be reported when time passes, without an edit. So all of them are
-	// included.
+	// An unpublished change starts to be reported after a delay, without an edit that would mark it as
+	// changed. So always include all unpublished refs.
 	for ref, e := range t.unpublished {
 		changes[ref] = e.reported()
 	}

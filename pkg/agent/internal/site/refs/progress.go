@@ -37,8 +37,8 @@ import (
 // until the next attempt.
 func (t *Table) Want(ref catalog.Ref, revision uint64) {
 	t.apply(ref, toPending, func(p *treev1.PendingRef) {
-		// If the tag was left as it is for an earlier record, or a rule of the registry refused its pull, that is decided
-		// again for the new record.
+		// Two outcomes apply only to the earlier record: that the tag was left as it is, and that a rule of
+		// the registry refused its pull. Clear them for the new record.
 		mustDecideAgain := isLeftAsIs(p.State) || causes.IsPullRule(p.Trouble)
 		if mustDecideAgain && p.Revision < revision {
 			p.State = Waiting
@@ -219,6 +219,8 @@ func (t *Table) Done(ref catalog.Ref, revision uint64) {
 
 	digest := catalog.TagDigest(wanted)
 	isCurrent := record.GetRevision() == revision
+
+	// The registry does not serve the image: the ref stays pending.
 	if digest != "" && t.Unserved(ref) == digest {
 		t.apply(ref, toPending, func(p *treev1.PendingRef) {
 			p.Revision = max(p.Revision, revision)
@@ -227,6 +229,7 @@ func (t *Table) Done(ref catalog.Ref, revision uint64) {
 		return
 	}
 
+	// The group waits for the newest release: the ref becomes Held.
 	reason := desired.HeldReason(record, wanted)
 	if isStaged && isCurrent && reason != nil {
 		held := Difference{State: Held, Digest: digest, Reason: reason.GetText(), Cause: causes.Held(record)}
@@ -234,6 +237,7 @@ func (t *Table) Done(ref catalog.Ref, revision uint64) {
 		return
 	}
 
+	// The ref is synced, unless foreign layers are missing.
 	t.Dismiss(ref, revision)
 	missing := t.get(ref).missingLayers
 	if missing != nil && missing.digest == digest && isCurrent {
@@ -252,6 +256,7 @@ func (t *Table) Dismiss(ref catalog.Ref, revision uint64) {
 		}
 
 		// After a restore of headquarters, the current record can have a lower revision than the pending one.
+		// So the ref is also synced if revision is that of the current record.
 		if record, _ := t.deps.Desired.Record(ref); record != nil && record.GetRevision() == revision {
 			e.pending = nil
 		}

@@ -138,6 +138,7 @@ func (t *Table) NotePush(ref catalog.Ref, p Push) {
 // since. It uses only this agent's clock, and not that of the registry.
 func (t *Table) NotifiedSince(ref catalog.Ref, digest string, since time.Time) bool {
 	p := t.get(ref).lastNotified
+	// The last comparison is of two ages: the notification must be younger than the time since.
 	return p != nil && p.Digest == digest && time.Since(p.notifiedAt) < t.deps.Env.Now().Sub(since)
 }
 

@@ -106,8 +106,9 @@ func (t *Table) RunDelivery(
 		}
 	})
 
+	// Queue the ref again, since the tag of the replaced image may have to be removed.
 	if delivery.replaced.Load() && !delivery.paused.Load() {
-		t.deps.Queue.Add(queue.KeyOf(ref)) // the tag of the replaced image may have to be removed again
+		t.deps.Queue.Add(queue.KeyOf(ref))
 	}
 
 	if !errors.Is(context.Cause(ctx), causes.ErrDeliveryInterrupted) {
@@ -239,8 +240,8 @@ func (t *Table) applySuccessor(ref catalog.Ref, delivery *activeDelivery, succes
 	})
 }
 
-// hasFasterCompetitor reports whether another delivery to the same repository will finish first, and has an
-// image that is newer or was replaced, too.
+// hasFasterCompetitor reports whether another delivery to the same repository will finish first. The other
+// delivery counts only if its image is newer, or if it is marked as replaced.
 func (t *Table) hasFasterCompetitor(ref catalog.Ref, delivery *activeDelivery) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -302,8 +303,8 @@ func (t *Table) competitors(ref catalog.Ref, delivery *activeDelivery) map[catal
 	return found
 }
 
-// hasDeliveredNewer reports whether this site has delivered a tag of the same repository that is newer than
-// the given record, and has another image. Signatures and pins do not count.
+// hasDeliveredNewer reports whether this site has delivered a newer tag than baseline, in the same repository
+// and with another image. Signatures and pins do not count.
 func (t *Table) hasDeliveredNewer(baseline *catalogv1.Record) bool {
 	view := t.deps.Desired
 	for record := range view.Catalog().Repository(baseline.GetRepository()) {

@@ -58,7 +58,8 @@ func (t *Table) NoteShortage(project string, shortage ShortageError) {
 
 		t.shortages[project] = shortage
 
-		// If the new shortage is larger, one of the waiting refs may now need the least space.
+		// If the new shortage is larger, one of the waiting refs may now need the least space. So wake the
+		// waiting refs.
 		if previous.Err != nil && shortage.Bytes > previous.Bytes {
 			t.deps.Queue.Wake(queue.Space)
 		}

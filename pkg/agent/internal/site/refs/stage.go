@@ -117,7 +117,8 @@ func (t *Table) stage(snap *catalog.Snapshot, repo, digest string, depth int) (S
 		}
 	}
 
-	// Wanted and Expired are higher than Undoable, but have no hold. They must not end the hold that an undo needs.
+	// Wanted and Expired are higher than Undoable, but have no hold. If an undo needs the image, return a
+	// stage that has a hold instead.
 	switch {
 	case undoable && highest == Wanted:
 		return WantedAndUndoable, nil
@@ -169,6 +170,13 @@ func (t *Table) Children(index string) (digests []string) {
 // stageByRecord returns the stage that a single record gives to an image. The record may name the image as the
 // target of its tag for some group, or in its history of former targets. A tombstone, the record of a deleted
 // tag, names the image that the tag had.
+//
+// The first match decides, in this order:
+//
+//   - Pinned or Staged, if the group keeps the image and this site moves tags.
+//   - Disputed, if this site's push of the image has lost a conflict.
+//   - Expired or Wanted, if the group keeps the image.
+//   - Purged, Undoable or Unwanted, if the group does not keep it.
 func (t *Table) stageByRecord(snap *catalog.Snapshot, record *catalogv1.Record, digest string) (Stage, error) {
 	view := t.deps.Desired
 	ref := catalog.RefOf(record)
@@ -235,8 +243,11 @@ func (t *Table) HoldsPrivately(repo, digest string) (bool, error) {
 }
 
 // BelongsPrivate reports whether the hold of an image in the given stage belongs in fanout's private
-// repository. All holds do, with three exceptions: the group's feature level is too low, a cluster runs the
-// image, or the image is staged and the key holds.staged is not "private".
+// repository. All holds do, with three exceptions:
+//
+//   - A cluster runs the image.
+//   - The group's feature level is too low.
+//   - The image is staged, and the key holds.staged is not "private".
 func (t *Table) BelongsPrivate(s Stage) bool {
 	view := t.deps.Desired
 	if s == InUse || !view.MayHoldPrivately() {
@@ -265,6 +276,7 @@ func (t *Table) MustStayPrivate(repo, digest string) (bool, error) {
 			return false, nil // a tag already points to the image
 		}
 		if freeze == nil && view.Released(record, digest) {
+			// The image is released to this group, and no freeze delays it.
 			return false, nil
 		}
 	}
