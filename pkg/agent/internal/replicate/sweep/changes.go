@@ -106,7 +106,7 @@ func (c *changeTracker) referrersMayHaveChanged(repo string) bool {
 // withReferrers is set, no further sweeps need to check its referrers. Otherwise a change of the repository
 // starts ReferrersEvery sweeps that each check the referrers of some refs, and each call counts as one of
 // them. If Harbor lists no state for the repository, its entry is removed.
-func (c *changeTracker) recordRead(repo string, withReferrers bool) {
+func (c *changeTracker) recordRead(repo string, skipReferrerChecks bool) {
 	state := c.states[repo]
 	read := c.lastRead[repo]
 
@@ -114,7 +114,7 @@ func (c *changeTracker) recordRead(repo string, withReferrers bool) {
 	case state == "":
 		delete(c.lastRead, repo)
 		return
-	case withReferrers:
+	case skipReferrerChecks:
 		read.referrerSweepsLeft = 0
 	case read.state != state:
 		read.referrerSweepsLeft = ReferrersEvery

@@ -182,10 +182,10 @@ func (s *Sweeper) isDue(ref catalog.Ref, revision uint64) bool {
 	return s.share.includes(ref, s.current.size)
 }
 
-// notePush records that the current repository has a pushed tag for which no notification came. The same build
+// noteMissedPush records that the current repository has a pushed tag for which no notification came. The same build
 // may have moved other tags. So a quick sweep then requests all tags of the repository, as long as
 // maxSiblingTags allows.
-func (s *Sweeper) notePush() {
+func (s *Sweeper) noteMissedPush() {
 	s.current.foundWork = true
 	if s.depth == depthQuick && !s.current.hasNewTags && s.current.size <= s.siblingBudget {
 		s.current.hasNewTags = true

@@ -279,7 +279,7 @@ func (s *Sweeper) sweepTagWithoutRecord(ctx context.Context, ref catalog.Ref, se
 	}
 
 	if isPush {
-		s.notePush()
+		s.noteMissedPush()
 	}
 
 	if err := s.pace.Wait(ctx, 1); err != nil {

@@ -376,12 +376,12 @@ func (s *Sweeper) Sweep(ctx context.Context, urgent bool) error {
 // only if ctx has ended.
 func (s *Sweeper) sweepRepositories(ctx context.Context, repos []string) error {
 	repos = slices.AppendSeq(repos, s.Desired.Catalog().Repositories("**"))
-	swept := map[string]bool{}
+	inThisSweep := map[string]bool{}
 	for _, repo := range repos {
-		if swept[repo] || desired.OwnRepository(repo) {
+		if inThisSweep[repo] || desired.OwnRepository(repo) {
 			continue
 		}
-		swept[repo] = true
+		inThisSweep[repo] = true
 
 		if s.unreadBefore[repo] != nil {
 			continue
@@ -391,12 +391,12 @@ func (s *Sweeper) sweepRepositories(ctx context.Context, repos []string) error {
 			return ctx.Err()
 		}
 	}
-	maps.DeleteFunc(s.quietChecksums, func(repo string, _ uint64) bool { return !swept[repo] })
+	maps.DeleteFunc(s.quietChecksums, func(repo string, _ uint64) bool { return !inThisSweep[repo] })
 
 	// The repositories that the last sweep could not read come last, because each may take a long time again.
 	deadline := time.Now().Add(maxRetryTime)
 	for repo, lastErr := range s.unreadBefore {
-		if !swept[repo] {
+		if !inThisSweep[repo] {
 			continue
 		}
 		if time.Now().Before(deadline) {

@@ -30,7 +30,7 @@ const (
 // silent clusters expire.
 func (c *Collector) runShedding(ctx context.Context) {
 	// seen is the catalog's position in the previous pass.
-	var seen *catalogv1.Position
+	var lastPosition *catalogv1.Position
 	// nextCheck contains the repositories to check, each with the earliest time for that.
 	nextCheck := map[string]time.Time{}
 
@@ -39,28 +39,28 @@ func (c *Collector) runShedding(ctx context.Context) {
 
 		snap := c.Node.Catalog()
 		if snap.Partial() == nil || snap.Resyncing() != "" || !c.Node.IsRoot() {
-			seen = nil
+			lastPosition = nil
 			clear(nextCheck)
 			continue
 		}
 
 		// Repositories that have changed since the previous pass are checked at once. All are checked if the
 		// epoch or the scope (the hash of the repositories that the group gets) has changed.
-		checkedRevision := seen.GetRevision()
-		if snap.Position().GetScope() != seen.GetScope() || snap.Position().GetEpoch() != seen.GetEpoch() {
+		checkedRevision := lastPosition.GetRevision()
+		if snap.Position().GetScope() != lastPosition.GetScope() || snap.Position().GetEpoch() != lastPosition.GetEpoch() {
 			checkedRevision = 0
 		}
 		for rec := range snap.Since(checkedRevision) {
 			nextCheck[rec.GetRepository()] = time.Time{}
 		}
-		seen = snap.Position()
+		lastPosition = snap.Position()
 
 		var candidates []uint64
 		for _, repo := range slices.Sorted(maps.Keys(nextCheck)) {
 			if time.Now().Before(nextCheck[repo]) {
 				continue
 			}
-			needless := snap.Needless(repo, seen.GetRevision())
+			needless := snap.Needless(repo, lastPosition.GetRevision())
 			nextCheck[repo] = time.Now().Add(shedRetryDelay)
 			if len(needless) == 0 {
 				delete(nextCheck, repo)
@@ -71,7 +71,7 @@ func (c *Collector) runShedding(ctx context.Context) {
 		// The candidates are ordered by repository. That keeps the number of repositories in a batch low,
 		// which matters because the catalog's state machine reads each of them.
 		for batch := range slices.Chunk(candidates, shedBatchSize) {
-			c.warn(ctx, c.shed(ctx, seen, batch))
+			c.warn(ctx, c.shed(ctx, lastPosition, batch))
 		}
 	}
 }

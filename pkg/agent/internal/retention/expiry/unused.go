@@ -149,19 +149,19 @@ func (c *Collector) mayHave(snap *catalog.Snapshot, revision uint64, isListed fu
 // newTagChecker returns a function that reports whether the registry lists a tag. The function lists each
 // repository only once, and returns true if that fails.
 func (c *Collector) newTagChecker(ctx context.Context) func(catalog.Ref) bool {
-	failed := map[string]bool{}
+	listFailed := map[string]bool{}
 	tags := map[catalog.Ref]bool{}
 
 	return func(ref catalog.Ref) bool {
 		repo := ref.Repository
-		if _, asked := failed[repo]; !asked {
-			failed[repo] = false
+		if _, asked := listFailed[repo]; !asked {
+			listFailed[repo] = false
 			for tag, err := range c.Registry.Tags(ctx, repo) {
 				tags[catalog.Ref{Repository: repo, Tag: tag}] = true
-				failed[repo] = err != nil && !errors.Is(err, registry.ErrNotFound)
+				listFailed[repo] = err != nil && !errors.Is(err, registry.ErrNotFound)
 			}
 		}
-		return failed[repo] || tags[ref]
+		return listFailed[repo] || tags[ref]
 	}
 }
 

@@ -82,8 +82,8 @@ func (t *Tracker) checkUnwanted(repo string) error {
 
 	subscription := snap.Settings().GetSubscribe()
 	subscribed := catalog.MatchPatterns(subscription.GetRepositories(), subscription.GetExclude(), repo)
-	withheld := !catalog.MayHave(snap.Access(), t.Config.Group, repo) && t.Config.Trust.Records != "signed"
-	if subscribed && !withheld {
+	provenUngranted := !catalog.MayHave(snap.Access(), t.Config.Group, repo) && t.Config.Trust.Records != "signed"
+	if subscribed && !provenUngranted {
 		return errors.New("the group still subscribes to the repository; add it to subscribe.exclude")
 	}
 	return nil

@@ -42,7 +42,7 @@ func (rm *removal) deleteManifests(ctx context.Context) error {
 		return err
 	}
 
-	own, needed, users, err := rm.classifyTags(ctx, tags)
+	tagsToDelete, needed, users, err := rm.classifyTags(ctx, tags)
 	switch {
 	case err != nil:
 		return err
@@ -55,7 +55,7 @@ func (rm *removal) deleteManifests(ctx context.Context) error {
 	}
 
 	// Afterwards, the reconciler checks the tags that were deleted with the image.
-	for _, ref := range own {
+	for _, ref := range tagsToDelete {
 		defer rm.Queue.Add(queue.KeyOf(ref))
 	}
 
@@ -173,7 +173,7 @@ func (rm *removal) readTags(ctx context.Context) (map[string]string, error) {
 //   - users: those of the other tags, records and holds that share a manifest with the image.
 func (rm *removal) classifyTags(
 	ctx context.Context, tags map[string]string,
-) (own []catalog.Ref, needed *contentSet, users *inUseError, err error) {
+) (tagsToDelete []catalog.Ref, needed *contentSet, users *inUseError, err error) {
 	needed = new(contentSet)
 	users = new(inUseError)
 	holds, err := rm.Registry.HoldsFor(rm.repo)
@@ -220,7 +220,7 @@ func (rm *removal) classifyTags(
 				return nil, nil, nil, err
 			}
 			if managed {
-				own = append(own, ref)
+				tagsToDelete = append(tagsToDelete, ref)
 				rm.displayRef = ref
 				continue
 			}
@@ -236,7 +236,7 @@ func (rm *removal) classifyTags(
 			addUser(&users.images, rm.repo+"@"+held, held)
 		}
 	}
-	return own, needed, users, err
+	return tagsToDelete, needed, users, err
 }
 
 // endsHold reports whether the purge ends the hold of a manifest. The hold of the image itself always ends.

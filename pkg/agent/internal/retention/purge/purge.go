@@ -188,8 +188,8 @@ func (p *Purger) attempt(ctx context.Context, t *task) {
 	ref := catalog.RefOf(t.rec)
 	var condition *treev1.Trouble
 	for _, digest := range t.rec.GetLifecycle().GetPurged() {
-		img := &removal{Purger: p, rec: t.rec, repo: ref.Repository, digest: digest, displayRef: ref}
-		state, err := img.remove(ctx)
+		imageRemoval := &removal{Purger: p, rec: t.rec, repo: ref.Repository, digest: digest, displayRef: ref}
+		state, err := imageRemoval.remove(ctx)
 		if ctx.Err() != nil {
 			return
 		}
@@ -197,7 +197,7 @@ func (p *Purger) attempt(ctx context.Context, t *task) {
 		var imageCondition *treev1.Trouble
 		if err != nil {
 			p.Logger.Debug("a purge is not complete", "ref", ref.String(), "digest", digest, "error", err)
-			state, imageCondition = p.explain(img.displayRef, err, t.failures)
+			state, imageCondition = p.explain(imageRemoval.displayRef, err, t.failures)
 		}
 		if slices.Index(statesBestFirst, state) > slices.Index(statesBestFirst, worst) {
 			worst = state
