@@ -26,7 +26,7 @@ type archiver struct {
 	// nextRun is the earliest time of the next search.
 	nextRun time.Time
 	// failed contains the IDs of the rollouts that could not be archived. This leader does not try them again,
-	// but the next one does. They stay uncompressed until too many rollouts have ended.
+	// but the next leader does.
 	failed map[string]bool
 }
 

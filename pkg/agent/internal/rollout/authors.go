@@ -31,10 +31,15 @@ func movesForward(r *catalogv1.Rollout) bool {
 		r.GetResumePhase() != catalog.RolloutRollingBack
 }
 
-// whyRightLost returns why a person who started or approved a rollout at actedAt no longer has the right to do
-// so. verb is that right, and hq is the path of headquarters. It returns "" if the person still has the right,
-// or if somebody who has it has resumed the rollout since it was lost. To replace an approver, that successor
-// must also be allowed to approve the work of whoever started the rollout.
+// whyRightLost returns why a person no longer has the right to start or to approve a rollout. verb is that
+// right, actedAt is when the person used it, and hq is the path of headquarters.
+//
+// It returns "" if the person still has the right, or has a successor. A successor meets all of these
+// conditions:
+//
+//   - They have resumed the rollout after the person lost the right.
+//   - They have the right themselves.
+//   - If they replace an approver, they may approve the work of whoever started the rollout.
 func whyRightLost(
 	rules *catalogv1.Access, hq string, r *catalogv1.Rollout, verb access.Verb, person string, actedAt time.Time,
 ) string {

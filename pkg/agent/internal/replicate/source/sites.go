@@ -96,8 +96,8 @@ func (x *Sites) Open(ctx context.Context, req transfer.Request, acquire func() e
 		return nil, err
 	}
 
-	// A leaf evicts the blob after the upload (see spooledBlob.Close), unless a pull on demand may have put it
-	// there.
+	// After the upload, spooledBlob.Close may evict the blob from the spool. A blob that the spool had before
+	// this fetch must stay, because an image that is served on demand may need it.
 	before, _ := x.Local.Store.Spool().Stat(req.Digest) // zero if it is not there
 	neededOnDemand := before.Committed && x.OnDemand != nil && x.OnDemand.On()
 
@@ -198,12 +198,16 @@ func (b *spooledBlob) Close(ctx context.Context, result error) (sent map[string]
 
 	defer b.flight.Release()
 	_ = b.Reader.Close()
+
+	// Gave returns how many bytes each site has sent.
 	return b.flight.Gave(), b.flight.Saved()
 }
 
-// Transfers returns the flights (the running fetches of blobs) that are worth displaying. It removes a flight
-// that only waits for the flight of its delta, because it would appear to be stuck although content arrives
-// for it. Transfers modifies the slice that it is given.
+// Transfers returns the flights (the running fetches of blobs) that are worth displaying. It modifies the
+// given slice.
+//
+// If a blob arrives as a delta, the blob and the delta each have a flight. The blob's flight is left out while
+// it only waits for the delta, because it would appear to be stuck.
 func Transfers(flights []transfer.Progress) []transfer.Progress {
 	hasDelta := map[string]bool{}
 	for _, f := range flights {

@@ -77,8 +77,8 @@ func (s *smallBlobs) get(key string) ([]byte, bool) {
 // reserve sets aside room for a blob that no site has asked for yet, and reports whether there was room. If
 // so, the caller must call release after the read.
 //
-// Such blobs may fill half of the cache. If that half is full, the sites are slower than the pushes, so a
-// further blob would be evicted before they ask for it.
+// Blobs that no site has asked for may fill only half of the cache. If that half is full, the sites are slower
+// than the pushes. A further blob would be evicted before its first request, so reserve refuses it.
 func (s *smallBlobs) reserve(size int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -164,6 +164,8 @@ func (srv *Server) ReadSmall(ctx context.Context, repo, digest string, size int6
 	if isRefusal && refusal.Status == http.StatusRequestedRangeNotSatisfiable {
 		return nil, transfer.ErrSize
 	}
+
+	// The copy may be damaged. ErrSize makes the caller read the blob in the ordinary way.
 	if registry.MayBeDamage(err) {
 		return nil, transfer.ErrSize
 	}
@@ -193,6 +195,8 @@ func (l *Local) checkByReading(ctx context.Context, repo, digest string, size in
 			l.small.put(smallKey(repo, digest, size), content, false)
 			return size, nil
 		}
+
+		// The size is right but the digest is wrong, so the registry's copy is suspect.
 		if hasExpectedSize {
 			if err := l.Registry.MarkSuspect(digest); err != nil {
 				return 0, err

@@ -35,12 +35,14 @@ func (s *Sweeper) listRepositories(ctx context.Context) (repos []string, err err
 // discoverRepositories returns the repositories to sweep in addition to those that have records in the
 // catalog. The result may contain duplicates.
 //
-// At headquarters, these are the repositories that the registry lists, those that the configuration names, and
-// those with a pending baseline. If the list fails, or has never been read completely, the result also has the
-// repositories that are already known. discoverRepositories lists the pending baselines before it returns.
+// At headquarters, it lists the pending baselines, and returns:
 //
-// Below headquarters, only the first sweep reads all repositories of the registry. Its purpose is to find
-// blobs that deliveries can mount instead of fetching them.
+//   - the repositories that the registry lists, or that the configuration names;
+//   - the repositories with a pending baseline;
+//   - knownRepositories, if the registry's list has failed or has never been read completely.
+//
+// Below headquarters, it returns the registry's repositories in the first sweep, and nothing later. The first
+// sweep reads them to find blobs that deliveries can mount instead of fetching them.
 func (s *Sweeper) discoverRepositories(ctx context.Context) []string {
 	if !s.Config.Headquarters() {
 		if !s.isFirstSweep {
@@ -159,10 +161,11 @@ func (s *Sweeper) knownRepositories() []string {
 	return slices.Compact(repos)
 }
 
-// makeFirstBaseline lists the baselines of a registry that the agent has never seen, while headquarters is
-// still waiting for its catalog. That wait may be long, and a tag that is pushed during it must count as a
-// push. It retries until the repositories are listed or the catalog arrives. It does nothing below
-// headquarters, and returns false if ctx has ended.
+// makeFirstBaseline lists the baselines of a new registry while headquarters is still waiting for its catalog.
+// That wait may be long, and a tag that is pushed meanwhile must count as a push.
+//
+// It retries until the repositories are listed or the catalog arrives. Below headquarters it does nothing. It
+// returns false if ctx has ended.
 func (s *Sweeper) makeFirstBaseline(ctx context.Context) bool {
 	changed, stop := s.Node.Watch()
 	defer stop()
@@ -172,6 +175,8 @@ func (s *Sweeper) makeFirstBaseline(ctx context.Context) bool {
 		if !s.Config.Headquarters() || !isWaitingForCatalog {
 			return false
 		}
+
+		// The registry is new if its repositories were never listed and it has had no wipe or restore.
 		return !s.Baseline.ReposListed() && s.Baseline.LastLoss().At.IsZero()
 	}
 

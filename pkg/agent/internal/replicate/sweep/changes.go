@@ -102,10 +102,14 @@ func (c *changeTracker) referrersMayHaveChanged(repo string) bool {
 	return read.state == "" || read.state != c.states[repo] || read.referrerSweepsLeft > 0
 }
 
-// recordRead records that a sweep has read all tags of a repository, or has queued them to be read. If
-// withReferrers is set, no further sweeps need to check its referrers. Otherwise a change of the repository
-// starts ReferrersEvery sweeps that each check the referrers of some refs, and each call counts as one of
-// them. If Harbor lists no state for the repository, its entry is removed.
+// recordRead records that a sweep has read all tags of a repository, or has queued them to be read. It also
+// counts down the sweeps that must still check the repository's referrers:
+//
+//   - If skipReferrerChecks is set, the count drops to zero.
+//   - If the repository has changed, the count starts again at ReferrersEvery.
+//
+// The current sweep counts as one of these sweeps. If Harbor lists no state for the repository, the entry in
+// lastRead is removed instead.
 func (c *changeTracker) recordRead(repo string, skipReferrerChecks bool) {
 	state := c.states[repo]
 	read := c.lastRead[repo]
@@ -125,10 +129,12 @@ func (c *changeTracker) recordRead(repo string, skipReferrerChecks bool) {
 	c.lastRead[repo] = read
 }
 
-// noteRead records that the current sweep has read a repository.
+// noteRead records that the current sweep has read a repository, and schedules the checks of its referrers:
 //
-// A quick sweep leaves out most referrers. They are checked when the repository's reread is due. That happens
-// within rereadInterval, and not for all repositories at once.
+//   - A whole sweep has checked the referrers, so no checks follow.
+//   - A quick sweep has left out most referrers, so their checks are postponed.
+//   - A regular sweep starts the postponed checks once the repository's reread is due. That happens within
+//     rereadInterval, and not for all repositories at once.
 func (s *Sweeper) noteRead(repo string) {
 	changes := &s.Changes
 	changes.recordRead(repo, s.depth != depthRegular)
@@ -245,9 +251,12 @@ func (s *Sweeper) sweepUnchangedRepository(ctx context.Context, repo string) {
 	s.Changes.recordRead(repo, false)
 }
 
-// needsPullRuleCheck reports whether this sweep must check the tags of a repository because a rule of its
-// Harbor project may refuse their pulls. No list shows such a refusal, and neither a new scan report nor a new
-// rule changes the state of a repository. So this is checked whenever the repository's reread is due.
+// needsPullRuleCheck reports whether this sweep must check if Harbor refuses to serve the tags of a
+// repository. A Harbor project can have rules that refuse pulls, based on scans or signatures.
+//
+// No list shows such a refusal, and neither a new scan report nor a new rule changes the state of a
+// repository. So in a project with such rules, a regular sweep checks the tags whenever the repository's
+// reread is due.
 func (s *Sweeper) needsPullRuleCheck(ctx context.Context, repo string) bool {
 	if s.Config.Registry.Type != registry.TypeHarbor || s.depth != depthRegular {
 		return false

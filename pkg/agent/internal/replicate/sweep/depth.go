@@ -46,8 +46,8 @@ const (
 	// maxSiblingTags is how many tags a quick sweep requests in total because their repositories have new
 	// tags.
 	maxSiblingTags = 5000
-	// fewDifferences is the maximum number of differing tag names with which a repository is still swept while
-	// the queue is full.
+	// fewDifferences is the limit for listing.differences while the queue is full. A repository with more
+	// differences is postponed.
 	fewDifferences = 10
 )
 
@@ -64,9 +64,11 @@ func (s *Sweeper) chooseDepth(neverSwept bool) {
 		s.depth = depthQuick
 	}
 
-	// The tags of all records after the revision s.changedAfter are due. BeforeRecent lies a fixed number of
-	// revisions in the past, so a quick sweep takes all recent records, and a regular sweep those that are
-	// also new since the last sweep.
+	// A tag is due if its record is newer than the revision s.changedAfter. BeforeRecent lies a fixed number
+	// of revisions in the past, and the records after it are "recent". So these records are due:
+	//
+	//   - in a quick sweep, all recent records;
+	//   - in a regular sweep, the recent records that are new since the last sweep.
 	switch s.depth {
 	case depthQuick:
 		s.changedAfter = s.Desired.BeforeRecent(snap)
@@ -81,8 +83,8 @@ func (s *Sweeper) chooseDepth(neverSwept bool) {
 	s.share.Tags = 0
 	s.siblingBudget = env.Bound(s.Env, maxSiblingTags)
 
-	// A repository is busy if it has a pending ref, or an open deletion that this site has reported. That is a
-	// tag that has disappeared from this registry of headquarters, and is still in the catalog.
+	// A repository is busy if it has a pending ref or an open deletion from this site. An open deletion is a
+	// tag that has disappeared from a registry of headquarters but is still in the catalog.
 	s.busyRepos = map[string]bool{}
 	pending, _ := s.Refs.AllPending()
 	for _, p := range pending {
@@ -111,9 +113,9 @@ type listing struct {
 	// checksum covers the listed tags and the revisions of the records.
 	checksum uint64
 
-	// isQuiet is set in a regular sweep if an earlier sweep had the same checksum and found nothing to do,
-	// unless the repository is busy or its daily reread is due. Only the tags that are due need to be examined
-	// then.
+	// isQuiet means that only the due tags need to be examined. A regular sweep sets it if an earlier sweep
+	// had the same checksum and found nothing to do. It is never set for a busy repository, or when the daily
+	// reread is due.
 	isQuiet bool
 	// foundWork is set if the lists show something to do.
 	foundWork bool
@@ -158,7 +160,8 @@ func (s *Sweeper) compareNames(repo string, tags map[string]string) listing {
 	result.size = len(tags) + onlyInCatalog
 	result.differences = result.size - len(result.hasRecord)
 
-	// A tag whose digest is listed counts less, because it only needs the occasional check of its referrers.
+	// s.share.Tags estimates the requests of a round. A tag without a listed digest costs one request. A tag
+	// with a listed digest costs only the check of its referrers, once in ReferrersEvery rounds.
 	withoutDigest := len(tags) - withDigest
 	s.share.Tags += withoutDigest + withDigest*requestsWithReferrers/ReferrersEvery
 
@@ -182,9 +185,9 @@ func (s *Sweeper) isDue(ref catalog.Ref, revision uint64) bool {
 	return s.share.includes(ref, s.current.size)
 }
 
-// noteMissedPush records that the current repository has a pushed tag for which no notification came. The same build
-// may have moved other tags. So a quick sweep then requests all tags of the repository, as long as
-// maxSiblingTags allows.
+// noteMissedPush records that a tag was pushed to the current repository without a notification. The same
+// build may have moved other tags. So a quick sweep requests all tags of the repository, if they fit into
+// s.siblingBudget.
 func (s *Sweeper) noteMissedPush() {
 	s.current.foundWork = true
 	if s.depth == depthQuick && !s.current.hasNewTags && s.current.size <= s.siblingBudget {
@@ -274,10 +277,11 @@ func (s *Sweeper) drain(ctx context.Context, deadline time.Time) {
 	}
 }
 
-// advanceComparison advances the comparison that an urgent sweep has begun. It has three steps: the sweep
-// queues refs, the workers check them, and then it is complete. It does not advance while a repository that
-// the urgent sweep has postponed is still waiting. When the comparison is complete, advanceComparison stores
-// that the last loss of the registry has been handled.
+// advanceComparison moves the comparison of an urgent sweep from stepSweeping to stepQueued. Once the workers
+// have checked all queued refs, it also stores that the registry's last loss (a wipe or a restore) has been
+// handled.
+//
+// It does nothing while a repository that the urgent sweep has postponed is still waiting.
 func (s *Sweeper) advanceComparison() {
 	for repo := range s.postponed {
 		if s.owedDepth[repo] != depthRegular {

@@ -91,6 +91,9 @@ func (s *Sweeper) WatchRecent(ctx context.Context) {
 	pause := recentPollInterval
 	for wait.Sleep(ctx, pause) {
 		pause = recentPollInterval
+
+		// Skip the poll if Harbor's list does not reflect changes, if an urgent sweep is still comparing the
+		// registry with the catalog, or if the registry's last check has failed.
 		if !s.harborListsChanges.Load() || s.Comparing() || s.Checks.State().Err != nil {
 			continue
 		}
@@ -120,9 +123,8 @@ func (s *Sweeper) WatchRecent(ctx context.Context) {
 	}
 }
 
-// queueChanged queues the tags of a repository that are new, or that differ from both the stored state and the
-// record. name is the repository's name in the registry. It returns an estimate of the number of requests that
-// this causes.
+// queueChanged queues the new and the moved tags of a repository. name is the repository's name in the
+// registry. It returns an estimate of the number of requests that this causes.
 //
 // It skips fanout's own repositories and proxy caches. It also skips a repository whose baseline (its tags
 // from before the agent was installed) is not listed yet, since old tags would look like pushes.

@@ -32,12 +32,15 @@ const ReferrersEvery = 12
 const requestsWithReferrers = 3
 
 // queueCauseOf returns the cause with which a ref is queued: queue.SweptWhole if its referrers must be
-// checked, and otherwise queue.Swept. tags is the repository's list of tags, which is nil if it could not be
-// read. fallbacks contains the digest of each fallback tag, by the digest of its subject.
+// checked, and otherwise queue.Swept. It also updates the ref's entry in s.referrerFingerprints. The referrers
+// must be checked in these cases:
 //
-// Without a referrers API, the digests of the fallback tags change whenever the referrers do. With the API,
-// nothing shows a change. So a regular sweep checks a part of the refs, and an urgent sweep checks all that it
-// examines.
+//   - The list of tags could not be read, so tags is nil.
+//   - The registry has a referrers API, and the sweep is urgent, the ref has changed, or the ref has its turn.
+//   - The ref has changed, and its fingerprint shows that it has or had referrers.
+//
+// The referrers of a deleted tag are never checked. fallbacks contains the digest of each fallback tag, by the
+// digest of its subject.
 func (s *Sweeper) queueCauseOf(
 	ctx context.Context, rec *catalogv1.Record, tags, fallbacks map[string]string,
 ) queue.Cause {
@@ -53,7 +56,8 @@ func (s *Sweeper) queueCauseOf(
 	fingerprint := s.fallbackTagsUnder(ctx, rec, fallbacks)
 	s.probeReferrersAPI(ctx, rec)
 	if !s.hasReferrersAPI && len(rec.GetReferrers()) > 0 {
-		// With this suffix, the loss of all fallback tags counts as a change, even after a restart.
+		// The record has referrers, so keep the fingerprint from being empty. The loss of all fallback tags
+		// then counts as a change even after a restart, when the last fingerprint is empty, too.
 		fingerprint += " signed"
 	}
 
@@ -64,6 +68,8 @@ func (s *Sweeper) queueCauseOf(
 	}
 
 	changed := lastFingerprint != fingerprint || rec.GetRevision() > s.changedAfter
+
+	// No list shows a change of the referrers behind the API, so they are also checked in turn.
 	if s.hasReferrersAPI {
 		if s.depth != depthRegular || changed || s.isReferrerCheckDue(ref) {
 			return queue.SweptWhole
@@ -75,8 +81,8 @@ func (s *Sweeper) queueCauseOf(
 	return queue.Swept
 }
 
-// isReferrerCheckDue reports whether this sweep checks the referrers of a ref, and that the manifests of all
-// its platforms exist. Each ref has its turn once in ReferrersEvery rounds, unless Harbor shows that its
+// isReferrerCheckDue reports whether it is a ref's turn for two checks: of its referrers, and of the manifests
+// of its platforms. Each ref has its turn once in ReferrersEvery rounds, unless Harbor shows that its
 // repository has not changed. A round is the series of sweeps that requests every tag once. In a small
 // registry, that is one sweep.
 func (s *Sweeper) isReferrerCheckDue(ref catalog.Ref) bool {

@@ -33,8 +33,11 @@ import (
 // queue.SweptOld is for known tags that have no record.
 
 // sweepRepository compares the tags of one repository with its records, and queues the refs that may differ.
-// It postpones the repository if the queue is too full for it, if some of its records still wait for room in
-// the queue (they are deferred), or if the registry is down.
+// It postpones the repository in these cases:
+//
+//   - The registry is down.
+//   - The repository is deferred: some of its records still wait for room in the queue.
+//   - The queue is full, and the sweep is whole or has found many differences.
 func (s *Sweeper) sweepRepository(ctx context.Context, repo string) {
 	// If an urgent sweep has skipped this repository, it is now swept with the depth of that sweep.
 	sweepDepth := s.depth
@@ -217,6 +220,7 @@ func (s *Sweeper) sweepTags(
 		}
 	}
 
+	// Only headquarters looks for deleted old tags, and neither in a quiet repository nor in a quick sweep.
 	if !s.Config.Headquarters() || s.current.isQuiet || s.depth == depthQuick {
 		return fallbacks, firstErr
 	}
@@ -255,11 +259,13 @@ func (s *Sweeper) readFallbackTag(ctx context.Context, ref catalog.Ref, served s
 	return digest, nil
 }
 
-// sweepTagWithoutRecord queues a tag of headquarters that has no record, unless the lists show that there is
-// nothing to do. served is the tag's digest in the list, or empty.
+// sweepTagWithoutRecord decides whether to queue a tag of headquarters that has no record. served is the tag's
+// digest in the list, or empty. There are three kinds of such tags:
 //
-// If the store has no state for the tag either, it was pushed since the last sweep. It then gets a higher
-// priority, so that it does not wait behind all the old tags from before the agent was installed.
+//   - A new push has no stored state yet. It is always queued, ahead of the other two kinds.
+//   - An unpublished push has a stored state. It is queued unless it is up to date.
+//   - Any other tag, such as one from before the agent was installed, is examined only if it is due or its digest
+//     is listed. It is queued unless it is up to date.
 func (s *Sweeper) sweepTagWithoutRecord(ctx context.Context, ref catalog.Ref, served string) error {
 	stored, err := s.Refs.Stored(ref)
 	if err != nil {
@@ -313,13 +319,14 @@ func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bo
 	}
 
 	// The tag may exist although the registry has not served its image yet. unserved is then the digest of
-	// that image, which is polled outside the sweep.
+	// that image. That image is polled outside the sweep, so skip the ref unless the list shows another image.
 	unserved := s.Refs.Unserved(ref)
 	mayBeSameImage := served == "" || served == unserved
 	if listed && unserved != "" && mayBeSameImage {
 		return nil
 	}
 
+	// Continue only if the tag may differ from its record, or is due anyway.
 	if listed && s.mayDiffer(rec, served) {
 		s.current.foundWork = true
 	} else if !due {
@@ -385,10 +392,14 @@ func (s *Sweeper) mayDiffer(rec *catalogv1.Record, served string) bool {
 	return s.Refs.Pending(ref) != nil || s.Desired.Catalog().Deletion(ref, s.Config.Site) != nil
 }
 
-// sweepMissing handles a record whose tag the registry does not list. It queues the ref, unless the tag should
-// be missing and the stored state already agrees with that.
+// sweepMissing handles a record whose tag the registry does not list. There are three outcomes:
+//
+//   - The tag should exist, so the record is added to s.missing.
+//   - The absence of the tag is already accounted for, so nothing is done.
+//   - Otherwise the ref is queued, so that a worker examines it.
 func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record, due bool) error {
-	// If a frozen tag was lost, its repair must not wait for the end of the freeze.
+	// If a frozen tag was lost, its repair must not wait for the end of the freeze (queue.Thaw). So queue it
+	// now.
 	key := queue.KeyOf(ref)
 	if s.Refs.Pending(ref).GetDigest() != "" && s.Queue.WaitsFor(key, queue.Thaw) {
 		s.Queue.Add(key)
@@ -404,8 +415,8 @@ func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record, due bool)
 		return nil
 	}
 	if s.depth == depthQuick && !due && !catalog.Optional(rec) {
-		// The tag should be missing, and its record is not recent. This site has processed it before, or does
-		// so without the sweep (see "bookmark" in DESIGN.md).
+		// The tag should be missing, and its record is not recent. This site processes such a record without
+		// the sweep (see "bookmark" in DESIGN.md), so a quick sweep skips it.
 		return nil
 	}
 

@@ -93,8 +93,8 @@ func (s *Sweeper) sweepForever(ctx context.Context) {
 			nextSweep = time.Now().Add(delay)
 		}
 
-		// This comes before reportResult, so that the comparison is already complete when a sweep that leaves
-		// no work is reported.
+		// Advance the comparison before reportResult. A sweep that leaves no work is then reported with a
+		// complete comparison.
 		s.advanceComparison()
 		wakeAt := time.Now().Add(delay)
 		wasQuick := s.depth == depthQuick
@@ -383,6 +383,7 @@ func (s *Sweeper) sweepRepositories(ctx context.Context, repos []string) error {
 		}
 		inThisSweep[repo] = true
 
+		// A repository that the last sweep could not read is left to the second loop.
 		if s.unreadBefore[repo] != nil {
 			continue
 		}
@@ -402,7 +403,8 @@ func (s *Sweeper) sweepRepositories(ctx context.Context, repos []string) error {
 		if time.Now().Before(deadline) {
 			s.retryRepository(ctx, repo)
 		} else {
-			// There is no time to list it again. But its records are still queued.
+			// There is no time to list the tags again. With the error in s.unread, sweepRepository skips the
+			// list and only sweeps the records.
 			s.unread[repo] = lastErr
 			s.sweepRepository(ctx, repo)
 		}

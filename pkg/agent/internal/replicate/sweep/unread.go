@@ -54,8 +54,8 @@ func IsListingFailure(err error) bool {
 	return unread == nil || unread.parts[""] != nil
 }
 
-// readAttempts is how often a part that is temporarily unavailable is tried before the agent counts as ready
-// without it. A part that the registry refuses is tried only once.
+// readAttempts is how often a temporarily unavailable part is tried before the agent counts as ready without
+// it. After any other error, one attempt is enough for readiness.
 const readAttempts = 3
 
 // allowsReadiness reports whether the agent may count as ready although these parts were not read, because
@@ -91,6 +91,8 @@ func (s *Sweeper) noteFailure(ctx context.Context, part string, err error) {
 		}
 	}
 
+	// The marker is a small image by which the agent detects a wipe or a restore. Its failure counts at every
+	// site.
 	if !s.Config.Headquarters() && part != registry.MarkerRepository {
 		// Below headquarters, this does not fail the sweep. Each ref reports its own failure, and other
 		// repositories are only read to find blobs to mount.

@@ -82,8 +82,8 @@ type Collector struct {
 
 	// mu guards knownAbsent.
 	mu sync.Mutex
-	// knownAbsent contains, for each other member or child group, the revisions of the expired records whose
-	// tags it does not have. They are in the run-length encoding of toRuns.
+	// knownAbsent contains a set of revisions for each peer (another member or a child group). These records
+	// are expired, and the peer does not have their tags. The sets are in the run-length encoding of toRuns.
 	knownAbsent map[peer][]uint64
 
 	// indexCursor is the digest up to which tidyIndex has checked the store's index of the registry's content.
@@ -146,8 +146,8 @@ func (c *Collector) runExpiry(ctx context.Context) {
 	}
 }
 
-// expire marks the records as expired whose tags all registries of headquarters have deleted, as far as the
-// catalog's rules allow it.
+// expire marks a record as expired once all registries of headquarters have deleted its tag, if the catalog's
+// rules allow that.
 func (c *Collector) expire(ctx context.Context) error {
 	if !c.canExpire() {
 		return nil
@@ -162,7 +162,8 @@ func (c *Collector) expire(ctx context.Context) error {
 			due = append(due, rec.GetRevision())
 		}
 	}
-	// A ref can have several deletions, which are adjacent in the list.
+	// A ref can have several deletions, so its revision may be in due several times. These duplicates are
+	// adjacent, so Compact removes them without a sort.
 	due = slices.Compact(due)
 
 	n, err := c.proposeExpire(ctx, due, false)

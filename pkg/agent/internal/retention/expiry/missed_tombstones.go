@@ -22,8 +22,8 @@ const (
 	missedCheckInterval = 15 * time.Second
 	// maxMissedRetryDelay is the longest wait after a failed request to headquarters.
 	maxMissedRetryDelay = 10 * time.Minute
-	// minSearchInterval is the minimum time between two searches that the group's own early prunes cause. An
-	// early prune removes tombstones without waiting for every site.
+	// minSearchInterval limits how often an early prune in this group causes a search. An early prune removes
+	// tombstones without waiting for every site.
 	minSearchInterval = 6 * time.Hour
 	// searchProgressKey is the store's key for the last searchProgress that left no tag to remove.
 	searchProgressKey = "tombstones-checked"
@@ -67,8 +67,8 @@ func (c *Collector) applyMissed(ctx context.Context) {
 	for pause := time.Second; wait.Sleep(ctx, pause); {
 		snap := c.Node.Catalog()
 
-		// A search skips the repositories that the group does not get. So its result is no longer valid when
-		// they change, which shows in the hash Scope.
+		// A search covers only the repositories that the group gets, and Scope is their hash. So start again
+		// if Scope or the epoch has changed.
 		if p := snap.Position(); p.GetEpoch() != progress.Epoch || p.GetScope() != progress.Scope {
 			progress = searchProgress{Epoch: p.GetEpoch(), Scope: p.GetScope()}
 			missed = nil
@@ -76,7 +76,8 @@ func (c *Collector) applyMissed(ctx context.Context) {
 
 		// Tombstones may be missing if they were pruned beyond the revision that this site has seen.
 		isBehindPrune := progress.Seen < snap.Pruned()
-		// Even a member that was online may have failed to apply a tombstone until its own group pruned it.
+		// The group may have pruned a tombstone early, while this site was online but still failing to apply
+		// it. So an early prune also causes a search.
 		isRecheckDue := progress.Early != snap.PrunedEarly() && time.Since(searchedAt) > minSearchInterval
 		needsSearch := isBehindPrune || isRecheckDue
 		if desired.IsComplete(snap) && needsSearch {
@@ -104,8 +105,9 @@ func (c *Collector) applyMissed(ctx context.Context) {
 		pause = missedCheckInterval
 		c.Desired.SetMissed(missed)
 
-		// The progress is saved only when all missed tombstones are applied, because a restarted agent must
-		// find the remaining ones again. Seen changes often, so it is written only if that avoids a search.
+		// Save the progress only when all missed tombstones are applied, because a restarted agent must find
+		// the remaining ones again. Seen changes often, so also skip the write while savedProgress is recent
+		// enough to avoid a search.
 		if len(missed) == 0 && progress.covers(snap) && !savedProgress.covers(snap) {
 			err := c.Store.WriteValue(searchProgressKey, progress)
 			c.warn(ctx, err)
@@ -116,8 +118,8 @@ func (c *Collector) applyMissed(ctx context.Context) {
 	}
 }
 
-// findMissed asks headquarters for the tombstones that this site may have missed. It asks about each tag that
-// this site has delivered and that has no record, although the group subscribes to its repository.
+// findMissed asks headquarters for the tombstones that this site may have missed. It asks about the delivered
+// tags that have no record, in the repositories to which the group subscribes.
 func (c *Collector) findMissed(ctx context.Context, snap *catalog.Snapshot) (map[catalog.Ref]*catalogv1.Record, error) {
 	// Collect each such tag with the revision of the record that this site has applied (Base), or began to
 	// apply (Intent). snap.Demand has the patterns of the repositories that the group requests from its

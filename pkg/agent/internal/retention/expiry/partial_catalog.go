@@ -29,7 +29,7 @@ const (
 // Only the leader sheds, and not while the group receives its catalog again in a resync. runShedding also lets
 // silent clusters expire.
 func (c *Collector) runShedding(ctx context.Context) {
-	// seen is the catalog's position in the previous pass.
+	// lastPosition is the catalog's position at the latest search for changed repositories.
 	var lastPosition *catalogv1.Position
 	// nextCheck contains the repositories to check, each with the earliest time for that.
 	nextCheck := map[string]time.Time{}
@@ -76,8 +76,9 @@ func (c *Collector) runShedding(ctx context.Context) {
 	}
 }
 
-// shed proposes to drop the records with the given revisions, except those whose tags a site in this group or
-// below it may still have. seen is the catalog's position at which the records were found to be needless.
+// shed proposes to drop the records with the given revisions. It leaves out a record if a site in this group
+// or below it may still have the tag. seen is the catalog's position at which the records were found to be
+// needless.
 func (c *Collector) shed(ctx context.Context, seen *catalogv1.Position, revisions []uint64) error {
 	slices.Sort(revisions)
 	unused := c.findUnused(ctx, seen.GetEpoch(), revisions, false)

@@ -27,13 +27,17 @@ const (
 	maxIndexBatches = 10
 )
 
-// tidy removes from the store the data about images that are gone: the states of their refs, their cached
-// manifests, and their entries in the index, which records the repositories in which the registry has each
-// blob and manifest. It first collects all digests that are in use, and then removes what is not among them.
-// It does nothing while the catalog is incomplete.
+// tidy removes from the store the data about images that are gone:
 //
-// The index and the manifests are only caches. If an entry is removed just when it is needed again, that costs
-// only one more request.
+//   - the stored states of their refs;
+//   - their cached manifests;
+//   - their entries in the index, which records where the registry has each blob and manifest.
+//
+// It first collects all digests that are in use, and then removes the rest. It does nothing while the catalog
+// is incomplete.
+//
+// The index and the manifests are only caches. So it is harmless to remove an entry just when it is needed
+// again: that costs one more request.
 func (c *Collector) tidy(ctx context.Context) error {
 	snap := c.Node.Catalog()
 	if !desired.IsComplete(snap) {
@@ -149,9 +153,11 @@ func (u usedDigests) add(digests ...string) {
 	}
 }
 
-// tidyIndex checks the next batch of the store's index. It removes the entries of the blobs and manifests that
-// are not in use and that the registry no longer has. The other entries stay, because content that the
-// registry still has can be mounted instead of fetched. It reports whether another batch should follow.
+// tidyIndex checks the next batch of the store's index. It removes an entry if the digest is unused and the
+// registry no longer has the content. Unused content that the registry still has stays in the index, so that
+// it can be mounted instead of fetched.
+//
+// more is true if the index has further entries, and more than half of this batch was removed.
 func (c *Collector) tidyIndex(ctx context.Context, inUse func(string) bool) (more bool, _ error) {
 	places, err := c.Store.Places(c.indexCursor, indexBatchSize, inUse)
 	if err != nil {

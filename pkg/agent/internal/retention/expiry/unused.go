@@ -20,11 +20,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// This file finds the records whose tags no site has. The candidates are expired records, or records that a
-// group with subscribe.keep or subscribe.tags does not need, and requests name them by their revisions. A
-// group's leader first removes the candidates that its own registry has. Then it asks each peer (another
-// member or a child group) about the remaining ones. So it never asks about an image that it has already
-// found.
+// This file finds the records whose tags no site has. There are two kinds of candidates: expired records, and
+// records that subscribe.keep or subscribe.tags makes needless. Requests name the candidates by their
+// revisions.
+//
+// A group's leader first rules out the candidates that its own registry has. Then it asks each peer (another
+// member or a child group) about the remaining candidates.
 //
 // An expired image is not delivered to any further site, so the leader remembers which peer does not have
 // which expired image. A record can thus be removed even if the sites are never all connected at the same
@@ -137,8 +138,9 @@ func (c *Collector) mayHave(snap *catalog.Snapshot, revision uint64, isListed fu
 		return st.TagMayExist()
 	}
 
-	// The ref has no stored state, but the registry may still have the tag. An agent that has lost its data has
-	// indexed the registry's images, but it takes over an expired tag only in a later sweep.
+	// The ref has no stored state, but the registry may still have the tag. That happens after the agent has
+	// lost its data: it indexes the registry's images first, and takes over an expired tag only in a later
+	// sweep. So consult the index and the registry's list.
 	indexed, err := c.Store.MayHold(rec.GetRepository(), catalog.TagDigest(rec))
 	if err != nil {
 		return true
@@ -149,6 +151,8 @@ func (c *Collector) mayHave(snap *catalog.Snapshot, revision uint64, isListed fu
 // newTagChecker returns a function that reports whether the registry lists a tag. The function lists each
 // repository only once, and returns true if that fails.
 func (c *Collector) newTagChecker(ctx context.Context) func(catalog.Ref) bool {
+	// listFailed has an entry for each repository that was requested. The value is true if the request has
+	// failed.
 	listFailed := map[string]bool{}
 	tags := map[catalog.Ref]bool{}
 
@@ -193,9 +197,12 @@ func (c *Collector) peers(snap *catalog.Snapshot) (all []peer) {
 	return all
 }
 
-// possiblyPresentAt returns the revisions about which a peer must be asked. It leaves out the revisions that
-// the peer is known not to have, those without a record, and those outside the repositories that a child group
-// requests (its demand).
+// possiblyPresentAt returns the revisions about which a peer must be asked. It leaves out a revision in these
+// cases:
+//
+//   - The peer is known not to have the tag.
+//   - The revision has no record.
+//   - The peer is a child group, and does not request the record's repository.
 func (c *Collector) possiblyPresentAt(snap *catalog.Snapshot, p peer, revisions []uint64) []uint64 {
 	group, isGroup := snap.Group(p.group)
 	return slices.DeleteFunc(without(revisions, c.knownAbsentAt(p)), func(r uint64) bool {

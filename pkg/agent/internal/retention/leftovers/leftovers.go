@@ -163,6 +163,8 @@ func (t *Tracker) update(ctx context.Context, snap *catalog.Snapshot) (_ *treev1
 		return nil, nil
 	}
 
+	// Search everything again if there is no earlier result, or if the group now gets other repositories or
+	// tags.
 	if previous == nil || !isSameSelection(previous, snap) {
 		previous = nil
 		t.droppedSearchDelay = minRecheckDelay
@@ -318,9 +320,12 @@ func (t *Tracker) updateOutdated(previous, snap *catalog.Snapshot) error {
 	return nil
 }
 
-// isOutdated reports whether a delivered tag is outdated. That is the case if the group no longer keeps the
-// tag, and either subscribe.tags leaves it out or it points to another image than the group should serve
-// (catalog.ShownBy). The record of a deleted tag, a tombstone, does not count as another image.
+// isOutdated reports whether a delivered tag is outdated. The group must no longer keep the tag, and one of
+// these must be true:
+//
+//   - differs: the record assigns another image to the group (catalog.ShownBy). The record of a deleted tag, a
+//     tombstone, does not count.
+//   - unselected: subscribe.tags leaves the tag out.
 func (t *Tracker) isOutdated(snap *catalog.Snapshot, tag deliveredTag) bool {
 	record, ok := snap.Get(tag.Ref)
 	differs := ok && !catalog.Tombstone(record) && catalog.ShownBy(record, t.Config.Group) != tag.digest

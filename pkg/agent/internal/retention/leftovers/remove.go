@@ -10,9 +10,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Remove deletes the delivered tags of each repository that matches the patterns and that the group no longer
-// gets. It returns the number of deleted tags. After an error or a crash, it can be called again to delete the
-// rest.
+// Remove deletes the delivered tags in the dropped repositories that match the patterns. A repository is
+// dropped if the group no longer gets it. Remove returns the number of deleted tags. After an error or a
+// crash, it can be called again to delete the rest.
 func (t *Tracker) Remove(ctx context.Context, patterns []string) (removed uint32, _ error) {
 	defer t.Removed.Set()
 	repos, err := t.Repositories()
@@ -70,10 +70,12 @@ func (t *Tracker) removeTag(ctx context.Context, ref catalog.Ref) (deleted bool,
 	return true, t.Refs.MarkTrimmed(ref, 0)
 }
 
-// checkUnwanted returns an error if the group may still want a repository, although its parent sends no
-// records of it. A repository is unwanted if the group does not subscribe to it, or if the group has no grant
-// for it. But if the site trusts only signed records, a missing grant proves nothing, because the parent could
-// have changed the grants.
+// checkUnwanted returns nil only if the group certainly no longer wants a dropped repository. That the parent
+// sends no records of the repository is not enough. One of these must be true as well:
+//
+//   - The group does not subscribe to the repository.
+//   - The group has no grant for the repository. This does not count if the site trusts only signed records,
+//     because the parent could have changed the grants.
 func (t *Tracker) checkUnwanted(repo string) error {
 	snap := t.Desired.Catalog()
 	if !desired.IsComplete(snap) || !desired.IsDropped(snap, repo) {

@@ -168,9 +168,11 @@ func (rm *removal) readTags(ctx context.Context) (map[string]string, error) {
 // classifyTags determines what may be deleted. tags maps each tag of the repository to its digest. The results
 // are:
 //
-//   - own: the tags that are deleted together with the image.
+//   - tagsToDelete: the tags that are deleted together with the image.
 //   - needed: the manifests that the repository's other tags, records and holds need.
-//   - users: those of the other tags, records and holds that share a manifest with the image.
+//   - users: the other tags, records and holds that share a manifest with the image.
+//
+// It also sets rm.displayRef, and queues each tag that points to the image but may not be deleted.
 func (rm *removal) classifyTags(
 	ctx context.Context, tags map[string]string,
 ) (tagsToDelete []catalog.Ref, needed *contentSet, users *inUseError, err error) {
@@ -224,7 +226,8 @@ func (rm *removal) classifyTags(
 				rm.displayRef = ref
 				continue
 			}
-			// The purge may not delete this tag. The reconciler may remove or publish it.
+			// The purge may not delete this tag, so queue it for the reconciler, which may remove or publish
+			// it.
 			rm.Queue.Add(queue.KeyOf(ref))
 		}
 		addUser(&users.tags, pasted.FormatPins(ref.String()), served)
@@ -239,9 +242,11 @@ func (rm *removal) classifyTags(
 	return tagsToDelete, needed, users, err
 }
 
-// endsHold reports whether the purge ends the hold of a manifest. The hold of the image itself always ends.
-// The hold of a part of the image stays only if a record needs it, and not merely because a cluster runs that
-// part.
+// endsHold reports whether the purge ends the hold of a manifest:
+//
+//   - The hold of the purged image always ends.
+//   - The hold of an unrelated manifest stays.
+//   - The hold of a part of the image ends, unless a record needs that hold. It ends even if a cluster runs the part.
 func (rm *removal) endsHold(held string) bool {
 	if held == rm.digest {
 		return true
@@ -254,16 +259,18 @@ func (rm *removal) endsHold(held string) bool {
 	return err == nil && !stage.NeedsHold()
 }
 
-// isManaged reports whether a tag points to the image because of a record, so that the purge may delete it.
-// That is the case if this site has set the tag for a record that its catalog has reached. Below headquarters,
-// it is enough that the tag's record has or had the image. At headquarters, a tag that this site has neither
-// delivered nor published may be a new push, which is left to the reconciler.
+// isManaged reports whether the purge may delete a tag that points to the image. That is true in two cases:
+//
+//   - This site has set the tag itself, for a record that its catalog has reached.
+//   - Below headquarters, the tag's record has or had the image.
+//
+// At headquarters, any other tag may be a new push, and is left to the reconciler.
 func (rm *removal) isManaged(ref catalog.Ref) (bool, error) {
 	snap := rm.Node.Catalog()
 	rec, hasRecord := snap.Get(ref)
 	if !hasRecord && !rm.Config.Headquarters() {
-		// A group that has lost its catalog gets the records in the order of their revisions. So the purge can arrive before
-		// the record that keeps the image.
+		// A group that has lost its catalog gets the records again in the order of their revisions. The purge
+		// can then arrive before the record that keeps the image. So leave a tag without a record alone.
 		return false, nil
 	}
 

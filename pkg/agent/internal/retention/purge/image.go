@@ -131,9 +131,11 @@ func (rm *removal) isKept() bool {
 	return false
 }
 
-// hasLeftoverTag reports whether the image has a leftover tag: one that this site has delivered, and whose
-// record the group no longer gets. This site can't know whether that tag was purged, too. If it was, the
-// groups above find it in the site's report of leftovers.
+// hasLeftoverTag reports whether the image has a leftover tag. Such a tag was delivered by this site, but the
+// group no longer gets its record.
+//
+// This site can't know whether the leftover tag was purged, too, so the image stays. The groups above find a
+// purged tag in the site's report of leftovers.
 func (rm *removal) hasLeftoverTag() (found bool, _ error) {
 	snap := rm.Node.Catalog()
 	if !desired.IsDropped(snap, rm.repo) {
@@ -181,8 +183,8 @@ func (rm *removal) isPresent(ctx context.Context) (bool, error) {
 	return rm.hasManifest(ctx, rm.digest)
 }
 
-// hasManifest reports whether the repository has a manifest. A manifest that a rule of the registry forbids to
-// pull exists, too.
+// hasManifest reports whether the repository has a manifest. If a rule of the registry refuses the pull, the
+// manifest counts as present.
 func (rm *removal) hasManifest(ctx context.Context, digest string) (bool, error) {
 	_, err := rm.Registry.Resolve(ctx, rm.repo, digest)
 	if err == nil || errors.Is(err, registry.ErrPullRule) {
@@ -267,8 +269,8 @@ func (rm *removal) recordContents(ctx context.Context) error {
 func (rm *removal) dropCached() (needed *contentSet, _ error) {
 	spool := rm.Store.Spool()
 	blobs := rm.note.Blobs
-	// If the image's manifest is not known here, any complete blob that no record needs may be one of its
-	// layers.
+	// If the image's manifest is not known here, its layers are unknown, too. So treat every complete blob in
+	// the spool as a possible layer. The blobs that a record needs still stay.
 	if len(blobs) == 0 {
 		for _, b := range spool.List() {
 			if b.Committed {
@@ -317,7 +319,8 @@ func (rm *removal) withDeltas(blobs []string) (all []string) {
 func (rm *removal) checkCollected(ctx context.Context) (string, error) {
 	note := &rm.note
 	if rm.Registry != nil && len(note.Blobs) > 0 && !rm.Env.Now().Before(note.AskAt) {
-		// The image that replaces this one usually shares some of its layers.
+		// The image that replaces this one usually shares some layers. The registry keeps those, so stop
+		// waiting for them.
 		note.Blobs = rm.neededByCatalog(note.Blobs).notContained(note.Blobs)
 
 		// Drop the blobs that are gone from the list, and stop at the first one that still exists.
@@ -343,8 +346,9 @@ func (rm *removal) checkCollected(ctx context.Context) (string, error) {
 	return states.Purged, nil
 }
 
-// blobCheckInterval returns the time between two requests for purged blobs. As in Harbor, a request to the
-// embedded registry delays the garbage collection of the blob.
+// blobCheckInterval returns the time between two requests for purged blobs. A request delays the garbage
+// collection of the blob, in the embedded registry as in Harbor. So the interval is long enough for a
+// collection to happen between two requests.
 func (p *Purger) blobCheckInterval() time.Duration {
 	if r := p.Config.Registry; r.Type == "embedded" {
 		return r.GC.Grace + 2*r.GC.Interval

@@ -173,7 +173,7 @@ func (p *Purger) syncTasks(snap *catalog.Snapshot) {
 		}
 	}
 
-	// A note is the stored progress of the removal of one image.
+	// Remove the stored progress (the notes) of the purges that have left the catalog.
 	if ended || isNewCatalog {
 		if err := p.removeEndedNotes(); err != nil {
 			p.Logger.Warn("the notes of ended purges stay in the store", "error", err)
@@ -229,8 +229,12 @@ func (p *Purger) attempt(ctx context.Context, t *task) {
 }
 
 // explain returns the state of a purge after an attempt has failed with err, and a condition that tells a
-// person what to do. The condition is nil if the image is only in use for the moment, or may be. The state is
-// states.PurgeRefused if a person must act. failures is the number of earlier failed attempts.
+// person what to do. failures is the number of earlier failed attempts. The state is:
+//
+//   - states.PurgeKept if only published refs need the image.
+//   - states.PurgeWaits without a condition if the image is busy, or if the blocker may still go away by itself.
+//   - states.PurgeRefused if a person must act, because the blocker has stayed or the registry refuses the deletion.
+//   - states.PurgeWaits with a condition after any other error.
 func (p *Purger) explain(ref catalog.Ref, err error, failures int) (string, *treev1.Trouble) {
 	var inUse *inUseError
 	isInUse := errors.As(err, &inUse)
@@ -248,8 +252,10 @@ func (p *Purger) explain(ref catalog.Ref, err error, failures int) (string, *tre
 	case failures < attemptsBeforeRefusal && mayBeTemporary:
 		return states.PurgeWaits, nil
 	case isInUse && len(inUse.images) == 0:
+		// Another tag in the registry needs the image.
 		return states.PurgeRefused, causes.PurgeBlocked(inUse.all())
 	case isInUse:
+		// A held image or an index without a tag needs the image.
 		return states.PurgeRefused, causes.PurgeShared(inUse.all())
 	case errors.Is(err, registry.ErrReferenced):
 		return states.PurgeRefused, causes.PurgeReferenced(ref.Repository)
