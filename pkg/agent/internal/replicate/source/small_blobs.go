@@ -88,7 +88,7 @@ func (s *smallBlobs) reserve(size int) bool {
 		cached = s.blobs.Values()
 	}
 
-	count := 1
+	count := 1 // the new blob
 	bytes := s.reserved + size
 	for _, blob := range cached {
 		if !blob.wasRequested && blob.isFresh() {
