@@ -85,15 +85,15 @@ func (m *verifiedMark) set(state markState) {
 
 // raise raises the mark to revision, if its state is still from, which the caller read before it verified the
 // records. If the state has changed since then, raise does nothing and returns false.
-func (m *verifiedMark) raise(from markState, revision uint64) bool {
+func (m *verifiedMark) raise(expected markState, revision uint64) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	if m.current != from {
+	if m.current != expected {
 		return false
 	}
-	from.Revision = max(from.Revision, revision)
-	m.set(from)
+	expected.Revision = max(expected.Revision, revision)
+	m.set(expected)
 	return true
 }
 
@@ -133,13 +133,13 @@ func (s *trustState) noteUnverified(rec *catalogv1.Record) {
 // looks only at those that are not newer than reached, the revision that the group had before the import. The
 // mark may already be above such records, so nothing else would look at them. A record that fails lowers the
 // mark.
-func (s *trustState) checkImported(records []*catalogv1.Record, reached uint64, snap *catalog.Snapshot) {
+func (s *trustState) checkImported(records []*catalogv1.Record, revisionBeforeImport uint64, snap *catalog.Snapshot) {
 	if document, _ := s.keysAndNewest(); document == nil {
 		return
 	}
 
 	for _, rec := range records {
-		if rec.GetRevision() <= reached && s.checkRecord(rec, snap) != nil {
+		if rec.GetRevision() <= revisionBeforeImport && s.checkRecord(rec, snap) != nil {
 			s.noteUnverified(rec)
 		}
 	}

@@ -152,8 +152,8 @@ func (n *Node) possibleFollowers(snap *catalog.Snapshot, report *treev1.Recovery
 	// A drill is a restore that only tests a backup. A group that has answered without a catalog may have
 	// joined only the drill, so it counts only if there are no other groups.
 	mayHaveJoinedDrill := func(group string) bool { return health.Group(group).GetPosition().GetEpoch() == "" }
-	answered := slices.DeleteFunc(slices.Clone(report.GetAnswered()), mayHaveJoinedDrill)
-	provinces := slices.Concat(answered, report.GetMissing())
+	answeredWithCatalog := slices.DeleteFunc(slices.Clone(report.GetAnswered()), mayHaveJoinedDrill)
+	provinces := slices.Concat(answeredWithCatalog, report.GetMissing())
 
 	switch {
 	case len(provinces) > 0:

@@ -200,20 +200,20 @@ func (t *Table) withhold(site string, from uint64) (relisted []*entry, changed b
 			continue
 		}
 
-		hide := e.revision() >= from
-		if hide {
+		mustWithhold := e.revision() >= from
+		if mustWithhold {
 			count++
 		}
 		switch {
-		case hide && !e.withheld:
+		case mustWithhold && !e.withheld:
 			t.withholding.listed--
 			t.bump(e)
 			changed = true
-		case !hide && e.withheld:
+		case !mustWithhold && e.withheld:
 			t.withholding.listed++
 			relisted = append(relisted, e)
 		}
-		e.withheld = hide
+		e.withheld = mustWithhold
 	}
 
 	delete(t.withholding.withheld, site)
@@ -272,7 +272,7 @@ const maxShortText = 160
 // fit checks whether a source has space for a message, and returns the message in the form in which it must be
 // stored. It returns false if there is no space, and raises a warning for the source. e is the entry that the
 // message would replace, and may be nil.
-func (t *Table) fit(source *Source, e *entry, kind entryKind, msg proto.Message) (proto.Message, bool) {
+func (t *Table) fit(source *Source, replaced *entry, kind entryKind, msg proto.Message) (proto.Message, bool) {
 	maxEntries := maxSourceSites
 	maxBytes := maxSourceBytes
 	switch kind {
@@ -287,9 +287,9 @@ func (t *Table) fit(source *Source, e *entry, kind entryKind, msg proto.Message)
 	// The entry that is replaced makes room, if it counts for the same source.
 	oldCount := 0
 	oldSize := 0
-	if e != nil && e.source != nil && e.source.usage == source.usage {
+	if replaced != nil && replaced.source != nil && replaced.source.usage == source.usage {
 		oldCount = 1
-		oldSize = e.size
+		oldSize = replaced.size
 	}
 
 	if source.bytes > shortTextsFrom {
@@ -372,14 +372,14 @@ func (t *Table) withDroppedGaps(s *Source, h *treev1.SiteHealth) *treev1.SiteHea
 		return h
 	}
 
-	listed := uint64(0)
+	storedCount := uint64(0)
 	for _, e := range t.pending[h.GetSite()] {
 		if !e.removed {
-			listed++
+			storedCount++
 		}
 	}
 
-	if h.GetPendingFrom() == 0 && h.GetPendingTotal() <= listed {
+	if h.GetPendingFrom() == 0 && h.GetPendingTotal() <= storedCount {
 		delete(s.droppedFrom, h.GetSite()) // all pending refs are listed again
 		return h
 	}

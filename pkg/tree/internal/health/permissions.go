@@ -103,11 +103,11 @@ func (t *Table) readCatalog() {
 // mayClaimSite reports whether a child group may report a site as its own. It may not if the catalog lists
 // that site in a group elsewhere in the tree, unless the site seems to have moved.
 func (t *Table) mayClaimSite(s *Source, site string) bool {
-	groups := t.groupsOf[site]
+	listingGroups := t.groupsOf[site]
 	isListedWithin := func(top string) bool {
-		return slices.ContainsFunc(groups, func(g string) bool { return grouppath.Within(g, top) })
+		return slices.ContainsFunc(listingGroups, func(g string) bool { return grouppath.Within(g, top) })
 	}
-	if len(groups) == 0 || site == s.childLeader || isListedWithin(s.group) {
+	if len(listingGroups) == 0 || site == s.childLeader || isListedWithin(s.group) {
 		return true
 	}
 
@@ -119,7 +119,7 @@ func (t *Table) mayClaimSite(s *Source, site string) bool {
 
 	// The site may also have moved if all groups that list it have been away for a long time.
 	isPresent := func(g string) bool { return !t.isGone(g) }
-	return !slices.ContainsFunc(groups, isPresent)
+	return !slices.ContainsFunc(listingGroups, isPresent)
 }
 
 // isGone reports whether a group has been out of contact for at least GoneAfter, so that its sites may have

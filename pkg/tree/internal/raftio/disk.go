@@ -111,10 +111,10 @@ func (d *Disk) recordResult(err error) {
 	d.lastErr = err
 	d.mu.Unlock()
 
-	sameSuccess := (previous == nil) == (err == nil)
-	sameStall := (previous == ErrStalled) == (err == ErrStalled)
+	isSuccessUnchanged := (previous == nil) == (err == nil)
+	isStallUnchanged := (previous == ErrStalled) == (err == ErrStalled)
 	switch {
-	case sameSuccess && sameStall:
+	case isSuccessUnchanged && isStallUnchanged:
 		return
 	case err != nil:
 		d.log.Warn("the raft log can't be written: this member takes no part in the group until it can",
