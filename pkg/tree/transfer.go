@@ -42,7 +42,8 @@ func (n *Node) Lead(ctx context.Context, site string) (string, error) {
 		return "", err
 	}
 	if site == "" {
-		// With false, a witness is chosen only if no member has a working registry.
+		// The argument allowWitnesses is false, so a witness is chosen only if no member has a working
+		// registry.
 		return l.transferToAny(ctx, servers, false)
 	}
 
@@ -98,7 +99,8 @@ func (l *leadership) transferToAny(ctx context.Context, servers []raft.Server, a
 		witnesses = nil
 	}
 
-	// If no transfer succeeds, the result is the last failure, or this error if no candidate was reachable.
+	// Try the candidates in order, until a transfer succeeds, ctx ends or the term ends. If all attempts fail,
+	// return the last failure. This first value of err is returned if no candidate was reachable.
 	err := refused("group %s has no other member that can lead: it must have a vote and be reachable, and "+
 		"have a registry unless none works", l.node.cfg.Group)
 	for _, s := range slices.Concat(withWorkingRegistry, withOtherRegistry, witnesses) {
@@ -118,7 +120,8 @@ func (l *leadership) transferToAny(ctx context.Context, servers []raft.Server, a
 // transferTo transfers leadership to target, and waits until this member has learned who the new leader is. It
 // returns the site of target, or an error if another member was elected.
 func (l *leadership) transferTo(ctx context.Context, target raft.Server) (string, error) {
-	// The roster is the leader's list of the connected members. It changes when there is a new leader.
+	// Watch the roster, the leader's list of the connected members, because it changes when there is a new
+	// leader.
 	changed, stop := l.node.rosterChanged.Watch()
 	defer stop()
 
@@ -129,7 +132,7 @@ func (l *leadership) transferTo(ctx context.Context, target raft.Server) (string
 
 	for {
 		leader, _ := l.node.leader(l.raft)
-		// Raft may still name this member as the leader. That counts as the outcome only after this term has ended.
+		// Keep waiting while there is no leader, or while raft names this member and its term has not ended.
 		isUnchanged := leader == l.node.cfg.Site && l.ctx.Err() == nil
 		if leader != "" && !isUnchanged {
 			if leader != site {
@@ -152,9 +155,9 @@ func (l *leadership) transferTo(ctx context.Context, target raft.Server) (string
 // requestTransfer waits until target has the whole log, and then asks raft to transfer leadership to it. It
 // gives up if target has not caught up within the election timeout.
 //
-// Raft must not be asked earlier. A transfer to a server that takes no entries leaves a request in raft's
-// queue, and the next transfer blocks on that queue. Raft then refuses all entries. If the term ends first, it
-// refuses them in all later terms, too.
+// The wait keeps raft from blocking. A transfer to a server that takes no entries leaves a request in raft's
+// queue. The next transfer blocks on that queue, and raft then refuses all entries. If the term ends while the
+// transfer is blocked, raft refuses entries in all later terms, too.
 func (l *leadership) requestTransfer(ctx context.Context, target raft.Server) error {
 	site, _ := splitID(target.ID)
 	lastIndex := l.raft.LastIndex()

@@ -137,8 +137,10 @@ func (s *trustState) current() *treev1.Trust {
 }
 
 // receive adopts the keys and the newest revision of headquarters that the parent or this group's leader has
-// sent. It ignores older or invalid ones. A member without root keys adopts everything, since only the groups
-// below it can verify it. received may be nil.
+// sent. It ignores older or invalid ones. received may be nil.
+//
+// A member without root keys can't tell whether a list of keys is genuine. It also adopts older ones, and
+// leaves the decision to the groups below.
 func (s *trustState) receive(received *treev1.Trust) {
 	if received == nil {
 		return
@@ -156,7 +158,8 @@ func (s *trustState) receive(received *treev1.Trust) {
 func (s *trustState) adoptLocked(received *treev1.Trust) error {
 	hasRootKeys := len(s.cfg.Trust.Roots) > 0
 
-	// Choose the list of keys.
+	// Keep the current list of keys, unless the received list has a higher version. A member without root keys
+	// always takes the received list.
 	document := s.signingKeys
 	signedDocument := s.announced.GetDocument()
 	if !bytes.Equal(received.Document, signedDocument) {
@@ -170,7 +173,8 @@ func (s *trustState) adoptLocked(received *treev1.Trust) error {
 		}
 	}
 
-	// Choose the newest revision. A new list of keys is adopted even if the revision does not verify.
+	// Keep the current revision if the received one is invalid or older. A new list of keys is adopted even
+	// then.
 	newest, err := document.OpenNewest(received.Newest, s.cfg.Env.Now())
 	announced := &treev1.Trust{Document: signedDocument, Newest: received.Newest}
 	isOutdated := err == nil && hasRootKeys && isOlder(newest, s.newest)
@@ -191,9 +195,11 @@ func (s *trustState) adoptLocked(received *treev1.Trust) error {
 	return errors.Join(err, s.store())
 }
 
-// isOlder reports whether the received revision was signed before the known one, which may be nil. A successor
-// is a headquarters that was restored from a backup, and takes the place of the known one. Its revision is
-// never older, because the clocks of two headquarters can't be compared.
+// isOlder reports whether the received revision was signed before the known one. It returns false if known is
+// nil.
+//
+// It also returns false if received comes from a successor: a headquarters that was restored from a backup to
+// replace the signer of known. The clocks of two headquarters can't be compared.
 func isOlder(received, known *trust.Newest) bool {
 	if known == nil || isSuccessorOf(received, known.Epoch) {
 		return false
@@ -218,10 +224,13 @@ func (s *trustState) store() error {
 	return os.Rename(temp, s.path())
 }
 
-// renew reads the signing key and signs the newest revision of headquarters again, if that is due. It is due
-// after a tenth of the signature's validity, and at once when the epoch or the number of finished restores
-// (the succession) has changed. After a failure, renew always waits for the interval. It does nothing at a
-// member without Config.Trust.Signing, or while the catalog has no epoch yet.
+// renew reads the signing key and signs the newest revision of headquarters again, in these cases:
+//
+//   - A tenth of the signature's validity has passed since the last attempt.
+//   - The last attempt did not fail, and this member has not signed the current epoch and succession yet. The
+//     succession is the number of finished restores.
+//
+// It does nothing at a member without Config.Trust.Signing, or while the catalog has no epoch yet.
 func (s *trustState) renew(snap *catalog.Snapshot) {
 	if s.cfg.Trust.Signing == nil || snap.Position().GetEpoch() == "" {
 		return
@@ -257,8 +266,8 @@ func (s *trustState) signNewest(snap *catalog.Snapshot, now time.Time) error {
 		return fmt.Errorf("trust.key: %w", err)
 	}
 
-	// Keep the announced list unless this member's file has a newer one. Another member may have had a newer
-	// file.
+	// Keep the announced list of keys, unless this member's key file has a newer list. The announced list may
+	// come from an earlier leader with a newer file.
 	isNewerList := s.signingKeys == nil || s.signingKeys.Version < document.Version
 	if !isNewerList {
 		document = s.signingKeys

@@ -22,10 +22,11 @@ import (
 // reveals a parent that holds back records.
 
 // CheckRecord returns nil if this site may apply a record of its group's catalog. Otherwise the error wraps
-// trust.ErrUnsigned or trust.ErrForged. The record must be unchanged, exactly as it is in the catalog.
+// trust.ErrUnsigned or trust.ErrForged. The caller must pass the record exactly as it is in the catalog.
+// Nothing is checked at headquarters, or at a site without root keys.
 //
-// Nothing is checked at headquarters, or at a site without root keys. A record that fails the check is
-// requested from the parent again if this member leads, even if the configuration tolerates the failure.
+// A failed check has a side effect: if this member leads, it requests the record from the parent again. That
+// also happens for an unsigned record that the configuration allows.
 func (n *Node) CheckRecord(rec *catalogv1.Record) error {
 	if rec == nil || n.cfg.isHeadquarters() || len(n.cfg.Trust.Roots) == 0 {
 		return nil
@@ -65,7 +66,8 @@ func (s *trustState) checkRecord(rec *catalogv1.Record, snap *catalog.Snapshot) 
 		return fmt.Errorf("%w: %w", trust.ErrForged, err)
 	}
 
-	// An earlier verification counts only if it used the same list of keys, and that list has not expired.
+	// Verify the signature, unless it was already verified with the same list of keys and that list is still
+	// valid.
 	id := sha256.Sum256(wire)
 	verifiedWith, isCached := s.verified.Get(id)
 	if !isCached || verifiedWith != document || now.After(document.Ends) {
@@ -75,11 +77,12 @@ func (s *trustState) checkRecord(rec *catalogv1.Record, snap *catalog.Snapshot) 
 		s.verified.Add(id, document)
 	}
 
+	// The record's revision must be part of the history that headquarters has announced.
 	epoch := rec.GetSignature().GetEpoch()
 	valid, known := newest.Has(epoch, rec.GetRevision())
 	if !known {
-		// The group may have an epoch that headquarters does not continue, until an operator accepts the new one. The
-		// group's own history decides then.
+		// Headquarters does not list the record's epoch, so check the record against the group's own history.
+		// A group may stay in such an epoch until an operator accepts the new epoch.
 		own := trust.NewestOf(snap.Position(), snap.Ancestors(), time.Time{}, 0)
 		valid, _ = own.Has(epoch, rec.GetRevision())
 	}
@@ -97,8 +100,9 @@ func (s *trustState) checkAccess(table *catalogv1.Access) error {
 		return err
 	}
 
-	// An access table has no revision, so ask for the highest possible one. Only the current epoch contains
-	// that. An epoch that headquarters does not list at all is accepted.
+	// Refuse a table from an earlier epoch. A table has no revision, so ask Has for the highest possible
+	// revision, which only the current epoch contains. An epoch that headquarters does not list at all is
+	// accepted.
 	if valid, known := newest.Has(table.GetEpoch(), math.MaxUint64); known && !valid {
 		return fmt.Errorf("%w: it belongs to an earlier history, epoch %.40q", trust.ErrForged, table.GetEpoch())
 	}
@@ -112,9 +116,9 @@ func (s *trustState) checkReceivedAccess(received, stored *catalogv1.Access) err
 		return nil
 	}
 
-	// The table also carries the settings for groups, which have their own signature. Once headquarters has
-	// had such settings, it signs that part even if it is empty. So within one epoch, a table without that
-	// signature means that the settings were removed on the way.
+	// Refuse a table from which the settings for groups were removed on the way. Those settings have their own
+	// signature. Once headquarters has had settings, it sends that signature for the rest of the epoch, even
+	// for empty settings.
 	hadSignedSettings := len(stored.GetGroupConfigs()) > 0 && stored.GetSignature() != nil
 	omitsSettings := received.GetSignature() != nil && len(received.GetSignature().GetGroupConfigs()) == 0
 	if hadSignedSettings && omitsSettings && received.GetEpoch() == stored.GetEpoch() {
@@ -154,14 +158,16 @@ func (s *trustState) withheldReason(snap *catalog.Snapshot, parent string, attac
 		return "" // the group has only just attached
 	}
 
+	// First sign: the signed newest revision has expired.
 	if now.After(s.newest.Ends) {
 		return fmt.Sprintf("withheld: %s has passed on nothing that headquarters signed since %s; check the agents of "+
 			"%s, the signing key at headquarters, and the clocks", parent, s.newest.At.Format(time.RFC3339), parent)
 	}
 
-	// s.awaited is an earlier announced revision, which the group should reach in time. If the group has
-	// reached it, begin to wait for the newest one. Do the same during a resync, in which the parent is still
-	// sending the records that the group lacks.
+	// Second sign: the group has not reached s.awaited, an earlier announced revision, in time.
+	//
+	// If the group is not behind s.awaited, the newest revision becomes the next one to wait for. The same
+	// applies during a resync, in which the parent is still sending the records that the group lacks.
 	reached := snap.Reached()
 	isBehind := s.awaited != nil && reached.GetEpoch() == s.awaited.Epoch && reached.GetRevision() < s.awaited.Revision
 	if !isBehind || snap.Resyncing() != "" {

@@ -43,8 +43,8 @@ type markState struct {
 	Basis string `json:"basis"`
 	// Revision is the revision up to which all records are verified.
 	Revision uint64 `json:"revision"`
-	// failures counts the records that have failed to verify. Each failure thus changes the state, so a pass
-	// over the catalog that has missed it can't raise the mark.
+	// failures counts the records that have failed to verify. It makes each failure change the state, so that
+	// raise refuses the result of any check that began before the failure.
 	failures uint64
 }
 
@@ -83,7 +83,7 @@ func (m *verifiedMark) set(state markState) {
 	m.failing = err != nil
 }
 
-// raise raises the mark to revision, if its state is still from, which the caller read before it verified the
+// raise raises the mark to revision. expected is the state that the caller read before it verified the
 // records. If the state has changed since then, raise does nothing and returns false.
 func (m *verifiedMark) raise(expected markState, revision uint64) bool {
 	m.mu.Lock()
@@ -123,16 +123,18 @@ func (s *trustState) noteUnverified(rec *catalogv1.Record) {
 	state := s.mark.current
 	state.failures++
 	if rec.GetRevision() <= state.Revision && state.Revision > 0 {
+		// Lower the mark to the revision before the record, but not below 0.
 		state.Revision = max(rec.GetRevision(), 1) - 1
 		defer s.recheck.Notify()
 	}
 	s.mark.set(state)
 }
 
-// checkImported verifies records that the parent has just sent, and that were imported into the catalog. It
-// looks only at those that are not newer than reached, the revision that the group had before the import. The
-// mark may already be above such records, so nothing else would look at them. A record that fails lowers the
-// mark.
+// checkImported verifies records that were just imported from the parent, and lowers the mark for each one
+// that fails.
+//
+// It verifies only the records up to revisionBeforeImport. The mark may already be above them, so
+// replaceUnverifiedRecords, which starts at the mark, would miss them.
 func (s *trustState) checkImported(records []*catalogv1.Record, revisionBeforeImport uint64, snap *catalog.Snapshot) {
 	if document, _ := s.keysAndNewest(); document == nil {
 		return

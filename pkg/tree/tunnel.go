@@ -150,8 +150,8 @@ func (l *leadership) serveTunnel(
 		return err
 	}
 
-	// A tunnel may be idle forever, so silence must not end it. The connection and the Attach stream detect when
-	// the child is gone.
+	// Turn off the stream's timeout for silence, because a tunnel may be idle forever. The connection and the
+	// Attach stream still detect when the child is gone.
 	live.busy.Store(true)
 
 	// The client gets its end of the pipe only once. After that connection has ended, it can't reconnect.
@@ -218,9 +218,9 @@ func (l *leadership) setTunnel(group, streamID string, t *tunnel) *child {
 		return nil
 	}
 
-	// If two agents claim to lead the child group, the newer Attach stream replaces the older one. The older
-	// one stays open as a "rival", to find out whether both agents are alive. The tunnel may belong to a
-	// rival.
+	// If the tunnel belongs to the stream of a "rival", give it to that rival. A rival is the older of two
+	// agents that both claim to lead the child group. Its Attach stream stays open, to find out whether both
+	// agents are alive.
 	if i := slices.IndexFunc(c.rivals, func(r *rival) bool { return r.streamID == streamID }); i >= 0 {
 		c = c.rivals[i].child
 	}

@@ -54,6 +54,7 @@ func (l *leadership) watchOtherHeadquarters() {
 			// This is a successor that is unfollowed, or that has suspended itself.
 			err = l.lookForFormer(l.ctx, snap)
 		case !recovery.IsPending(restore) && l.hasOnlyDetachedGroups(snap):
+			// All groups have left this headquarters, perhaps for a successor.
 			err = l.lookForSuccessor(l.ctx, snap)
 		}
 
@@ -75,6 +76,7 @@ func (n *Node) findFormer(ctx context.Context, snap *catalog.Snapshot, req *tree
 // headquarters answers. Its request also tells the former headquarters that this successor exists.
 func (l *leadership) lookForFormer(ctx context.Context, snap *catalog.Snapshot) error {
 	ancestors := snap.Ancestors()
+	// A successor has at least one ancestor, and the last one is the epoch of the backup.
 	req := &treev1.IdentifyRequest{
 		Claimant:     l.node.cfg.FabricAdvertise,
 		ClaimedEpoch: ancestors[len(ancestors)-1].GetPosition().GetEpoch(),
@@ -83,7 +85,8 @@ func (l *leadership) lookForFormer(ctx context.Context, snap *catalog.Snapshot) 
 		return l.yieldToFormer(ctx, addr)
 	}
 
-	// Keep waiting while a group may still follow. The name of headquarters itself stands for any group.
+	// Keep waiting while an awaited group may still follow. If the list has the name of headquarters itself,
+	// any group is awaited.
 	awaited := snap.Recovery().GetAwaitedGroups()
 	isAwaited := func(g *catalogv1.Group) bool { return slices.Contains(awaited, g.GetPath()) }
 	awaitsAnyGroup := slices.Contains(awaited, l.node.cfg.Group)
@@ -91,7 +94,7 @@ func (l *leadership) lookForFormer(ctx context.Context, snap *catalog.Snapshot) 
 		return nil
 	}
 
-	// An operator has forgotten or revoked all awaited groups.
+	// An operator has forgotten or revoked all awaited groups, so stop waiting for them.
 	return l.stopAwaiting(ctx)
 }
 
@@ -126,14 +129,15 @@ func (l *leadership) stopAwaiting(ctx context.Context) error {
 func (l *leadership) yieldIfChildHeardFormer(ctx context.Context, hello *treev1.Hello) error {
 	snap := l.node.Catalog()
 	hasFormerEpoch := ancestorOf(snap.Ancestors(), hello.GetPosition().GetEpoch()) != nil
-	// Accepted is an epoch to which the child's operator has decided to switch.
+	// The child still follows the former headquarters, unless its operator has decided to switch to this
+	// successor's epoch (Accepted).
 	followsFormer := hasFormerEpoch && hello.GetAccepted() != snap.Position().GetEpoch()
 	if !recovery.IsUnfollowed(snap.Recovery()) || !followsFormer || hello.GetHeardHeadquarters() == nil {
 		return nil
 	}
 
-	// The hello may have waited for its connection, so the contact may be older by up to the timeout of a
-	// call.
+	// Compute the earliest time at which the child may have heard the former headquarters. The hello has the
+	// age of that contact, but the hello itself may have been delayed by up to the timeout of a call.
 	heardAt := l.node.cfg.Env.Now().Add(-hello.GetHeardHeadquarters().AsDuration() - l.node.cfg.Timeouts.Call)
 	if heardAt.Before(snap.Recovery().GetFinishedAt().AsTime()) {
 		return nil
@@ -143,14 +147,17 @@ func (l *leadership) yieldIfChildHeardFormer(ctx context.Context, hello *treev1.
 }
 
 // possibleFollowers returns the groups that a successor waits for when its restore is finished. One of them
-// must follow it. A result with the name of headquarters itself stands for any group. report lists the groups
-// that have answered during the restore, and the provinces that are still missing.
+// must follow it. The result is the first of these that applies:
+//
+//  1. The groups that have answered with a catalog during the restore, and the provinces that are still missing.
+//  2. The name of headquarters itself, which stands for any group, if the catalog was adopted from a group below.
+//  3. The groups that have answered without a catalog.
 func (n *Node) possibleFollowers(snap *catalog.Snapshot, report *treev1.RecoveryReport) []string {
 	health := n.Health()
 	ancestors := snap.Ancestors()
 
-	// A drill is a restore that only tests a backup. A group that has answered without a catalog may have
-	// joined only the drill, so it counts only if there are no other groups.
+	// Leave out the groups without a catalog. They may have joined only a drill, which is a restore that tests
+	// a backup.
 	mayHaveJoinedDrill := func(group string) bool { return health.Group(group).GetPosition().GetEpoch() == "" }
 	answeredWithCatalog := slices.DeleteFunc(slices.Clone(report.GetAnswered()), mayHaveJoinedDrill)
 	provinces := slices.Concat(answeredWithCatalog, report.GetMissing())
@@ -159,7 +166,8 @@ func (n *Node) possibleFollowers(snap *catalog.Snapshot, report *treev1.Recovery
 	case len(provinces) > 0:
 		return provinces
 	case ancestors[len(ancestors)-1].GetAdopted():
-		// The catalog was adopted from a group below. So headquarters has provinces, but has no list of them.
+		// The catalog was adopted from a group below, so provinces exist, but their names are unknown. Wait
+		// for any group.
 		return []string{n.cfg.Group}
 	}
 	return report.GetAnswered()
@@ -190,6 +198,7 @@ func (l *leadership) awaitFollower(ctx context.Context) {
 func (l *leadership) hasOnlyDetachedGroups(snap *catalog.Snapshot) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	// The loop only tests whether there is a first group.
 	for range snap.Groups() {
 		return len(l.children) == 0
 	}
@@ -197,8 +206,10 @@ func (l *leadership) hasOnlyDetachedGroups(snap *catalog.Snapshot) bool {
 }
 
 // lookForSuccessor asks at the addresses of all members for a successor, and stops this headquarters if it
-// finds one. It includes this member's own address, which may be a DNS name that now leads to the successor.
-// In that case the provinces no longer reach this headquarters, and can't notify it.
+// finds one.
+//
+// It also asks at this member's own address, which may be a DNS name that now leads to the successor. The
+// provinces would then no longer reach this headquarters to notify it.
 func (l *leadership) lookForSuccessor(ctx context.Context, snap *catalog.Snapshot) error {
 	if len(l.node.cfg.Trust.Roots) == 0 {
 		return nil // without root keys, no proof can be verified

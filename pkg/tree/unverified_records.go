@@ -39,8 +39,9 @@ func (a *attachClient) replaceUnverifiedRecords(live *liveStream, conn grpc.Clie
 
 	// checked is the revision up to which the records have been checked.
 	checked := uint64(0)
-	// hasUnreplaced is set if some record up to checked could not be replaced. The mark then stays where it is,
-	// and only newer records are checked. Clearing it starts the check at the mark again.
+	// hasUnreplaced is set if some record up to checked could not be replaced. While it is set, the mark does
+	// not rise, and each round checks only the records after checked. When it is cleared, the next round
+	// starts at the mark again.
 	hasUnreplaced := false
 	// retry fires when those records are due to be requested again.
 	var retry <-chan time.Time
@@ -148,8 +149,8 @@ func (a *attachClient) refetchRecords(ctx context.Context, conn grpc.ClientConnI
 			if !belongsToHistory(snap, rec) {
 				continue
 			}
-			// Accept only a requested record that differs from the stored one. A revision that the group has not
-			// reached yet will arrive on the stream.
+			// Skip a record that was not requested or is unchanged. Also skip a revision that the group has
+			// not reached yet, because that record will arrive on the stream.
 			old := storedByRef[catalog.RefOf(rec)]
 			if old == nil || proto.Equal(old, rec) || rec.GetRevision() > snap.Reached().GetRevision() {
 				continue
@@ -179,13 +180,12 @@ func (a *attachClient) refetchRecords(ctx context.Context, conn grpc.ClientConnI
 	return replaced, nil
 }
 
-// belongsToHistory reports whether rec may be compared with the record that snap has for the same ref. Two
-// things must hold:
+// belongsToHistory reports whether the revision of rec may be compared with that of the stored record for the
+// same ref. Two things must hold:
 //
-//   - rec was signed in the epoch of snap, or in an earlier epoch from which that one was restored. After a
-//     restore of headquarters, a parent may already have records of the next epoch. Their revisions would make
-//     older images look new here.
-//   - The epoch of the stored record is known. It is not while the catalog is being replaced with another epoch.
+//   - rec was signed in the epoch of snap, or in an ancestor of that epoch. After a restore of headquarters, a
+//     parent may already have records of the next epoch, whose revisions would make older images look new here.
+//   - The epoch of the stored record is known. It is unknown while the catalog is being replaced with another epoch.
 func belongsToHistory(snap *catalog.Snapshot, rec *catalogv1.Record) bool {
 	epoch := rec.GetSignature().GetEpoch()
 	inHistory := epoch == snap.Position().GetEpoch() || ancestorOf(snap.Ancestors(), epoch) != nil
@@ -214,8 +214,8 @@ func (s *service) GetRecords(ctx context.Context, req *treev1.GetRecordsRequest)
 		return nil, toStatus(err)
 	}
 
-	// The child must have a stream to this leader, because the stream has its demand: the repositories to
-	// which the child and the groups below it subscribe.
+	// Refuse a child that has no stream to this leader. The answer depends on the child's demand, which only
+	// the stream provides: the repositories to which the child and the groups below it subscribe.
 	l.mu.Lock()
 	child := l.children[req.GetGroup()]
 	l.mu.Unlock()

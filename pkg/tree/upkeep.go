@@ -90,8 +90,8 @@ func (l *leadership) markMissing(snap *catalog.Snapshot) {
 		cfg.Site, cfg.Group, l.began.UTC().Format(time.TimeOnly)))
 }
 
-// applyUpkeep proposes the changes that upkeepChanges returns. It computes them again, under the lock of the
-// members. A change that the catalog refuses is not proposed again in this term.
+// applyUpkeep locks the list of members, and proposes the changes that upkeepChanges returns under that lock.
+// A change that the catalog refuses is not proposed again in this term.
 func (l *leadership) applyUpkeep() error {
 	ctx, cancel := context.WithTimeout(l.ctx, l.node.cfg.Timeouts.Call)
 	defer cancel()
@@ -178,9 +178,8 @@ func (l *leadership) catalogUpdates(snap *catalog.Snapshot) []*catalogv1.Change 
 	return append(changes, l.groupChangesIfNeeded(snap, maxBatchChanges-len(changes))...)
 }
 
-// keepExternalURL returns the announced member. If that has no external URL, but the stored member has one for
-// the same registry, it returns a copy with the stored URL. An agent that starts while its registry is down
-// can't find out that URL.
+// keepExternalURL returns the announced member, with the stored external URL if the announcement lacks one and
+// the registry is the same. An agent announces no URL if it starts while its registry is down.
 func keepExternalURL(announced, stored *catalogv1.Member) *catalogv1.Member {
 	lacksURL := announced.GetExternalUrl() == "" && stored.GetExternalUrl() != ""
 	sameRegistry := announced.GetRegistryType() == stored.GetRegistryType() &&
@@ -194,14 +193,15 @@ func keepExternalURL(announced, stored *catalogv1.Member) *catalogv1.Member {
 	return m
 }
 
-// groupChangesIfNeeded returns at most limit changes that bring the catalog's list of groups up to date with
-// their reports: the result of groupChanges. It skips that call if the last one found no changes and its
-// inputs are still the same. This matters because each push changes the health of all groups, and comparing
-// them all takes long.
+// groupChangesIfNeeded returns the result of groupChanges: at most limit changes that bring the catalog's list
+// of groups up to date with their reports.
+//
+// It skips groupChanges if an earlier call with the same inputs found no changes. Otherwise every push, which
+// changes the health of all groups, would cause a slow comparison of them all.
 func (l *leadership) groupChangesIfNeeded(snap *catalog.Snapshot, limit int) []*catalogv1.Change {
 	isInGrace := time.Since(l.began) < l.node.cfg.Timeouts.Grace
-	// Shape is a counter that changes with the reported data that the catalog stores. The messages are
-	// compared as pointers.
+	// Collect the inputs of groupChanges. Shape is a counter that changes when the groups report new values
+	// for the catalog. The messages are compared as pointers.
 	inputs := []any{l.table.Shape(), snap.Settings(), snap.Access(), isInGrace}
 	for g := range snap.Groups() {
 		inputs = append(inputs, g)

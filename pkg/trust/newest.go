@@ -22,7 +22,8 @@ type Newest struct {
 	// Earlier lists the epochs that this epoch continues, each with its last revision.
 	Earlier []Epoch `json:"earlier,omitempty"`
 	// Succession counts the finished restores that have led to this epoch. If it is not zero, a group may
-	// follow this epoch even if it has revisions of an earlier epoch beyond the last one in Earlier.
+	// follow this epoch even if the group is ahead of the last revision that Earlier lists for the group's
+	// epoch.
 	Succession uint32 `json:"succession,omitempty"`
 	// Replaces lists the epochs of rival headquarters, which came from other restores. Groups that have
 	// followed one of them may follow this epoch, too.
@@ -55,8 +56,11 @@ func NewestOf(position *catalogv1.Position, ancestors []*catalogv1.Ancestor, at 
 	return n
 }
 
-// Has reports whether a revision of an epoch belongs to the history of headquarters. Every revision of the
-// current epoch does. known is false if the epoch is not in that history at all, or if n is nil.
+// Has reports whether a revision of an epoch belongs to the history of headquarters:
+//
+//   - The current epoch: has and known are true for every revision.
+//   - An epoch in Earlier: known is true, and has is true up to the epoch's last revision.
+//   - Any other epoch, or a nil n: both are false.
 func (n *Newest) Has(epoch string, revision uint64) (has, known bool) {
 	if n == nil {
 		return false, false
@@ -89,6 +93,7 @@ func (d *Document) OpenNewest(data []byte, now time.Time) (*Newest, error) {
 		return nil, fmt.Errorf("the newest revision: %w", ErrUnsigned)
 	}
 
+	// One valid signature is enough. If there is none, report the error of the last one.
 	for _, s := range envelope.Signatures {
 		var sig []byte
 		if sig, err = base64.StdEncoding.DecodeString(s.Sig); err == nil {

@@ -10,8 +10,8 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// This file has two limits: first for what a group sends to its parent, and then for what a group stores for
-// each child (see Table.fit).
+// This file limits what a group sends to its parent. source_limit.go limits what a group stores for each
+// child.
 //
 // A group's report to its parent is limited, however many sites are below it. So each pending ref in a table
 // is either "listed" or "withheld". A reader of Diff, such as the stream to the parent, gets only the listed
@@ -79,8 +79,10 @@ func (t *Table) countPending(e *entry, isNew bool) bool {
 	switch {
 	case isNew: // a new ref is listed until Table.balance withholds it
 	case !e.withheld:
+		// The ref is already listed and counted.
 		return true
 	case e.revision() >= t.withholding.withheld[e.name].from:
+		// The ref is still in the gap of its site's list, so it stays withheld.
 		return false
 	default:
 		// The ref's revision is now below the gap of its site's list, so the list must have it.
@@ -120,8 +122,8 @@ func (t *Table) countNoLongerWithheld(site string) {
 // balance withholds pending refs if too many are listed, and lists withheld ones again if there is space. The
 // calling reader has read up to the sequence number readSeq.
 //
-// To a reader, a withheld ref looks like a removal. The refs that the reader has not read yet are moved behind
-// those removals, so that it never holds much more than the limit.
+// To a reader, a withheld ref looks like a removal. balance orders the entries so that the reader gets those
+// removals before any unread refs. So the reader never holds many more refs than the limit.
 func (t *Table) balance(readSeq uint64) {
 	state := &t.withholding
 	if state.listed <= state.limit && !state.hasSpace() {
@@ -262,23 +264,22 @@ func withGapsFrom(h *treev1.SiteHealth, from uint64) *treev1.SiteHealth {
 	return h
 }
 
-// The rest of this file limits what one child group can store in a table, in entries and in bytes, whatever it
-// sends. When a child uses much space, its texts are shortened. When it uses too much, pending refs are
-// dropped, and PendingFrom of their sites shows the gap.
-
 // maxShortText is the length in bytes to which withShortTexts shortens a text.
 const maxShortText = 160
 
-// fit checks whether a source has space for a message, and returns the message in the form in which it must be
-// stored. It returns false if there is no space, and raises a warning for the source. e is the entry that the
-// message would replace, and may be nil.
+// fit limits what one source can store in the table, in entries and in bytes. It returns the message to store,
+// with shortened texts if the source already uses much space. If there is no space, it returns false and
+// raises a warning for the source.
+//
+// replaced is the entry that the message would replace, and may be nil.
 func (t *Table) fit(source *Source, replaced *entry, kind entryKind, msg proto.Message) (proto.Message, bool) {
 	maxEntries := maxSourceSites
 	maxBytes := maxSourceBytes
 	switch kind {
 	case pendingEntry:
 		maxEntries = maxSourcePending
-		maxBytes = maxSourceBytes / 4 * 3 // sites and groups matter more
+		// Pending refs may fill only three quarters of the space, so that sites and groups still fit.
+		maxBytes = maxSourceBytes / 4 * 3
 	case groupEntry:
 		maxEntries = maxSourceGroups
 	case siteEntry:
@@ -354,7 +355,8 @@ func withShortTexts(m proto.Message) proto.Message {
 	return m
 }
 
-// noteDropped records that a site's pending ref with that revision was not stored for lack of space.
+// noteDropped records that a site's pending ref with that revision was not stored for lack of space. The
+// site's list then has a gap, which begins at the lowest dropped revision.
 func (s *Source) noteDropped(site string, revision uint64) {
 	if s.droppedFrom == nil {
 		s.droppedFrom = map[string]uint64{}

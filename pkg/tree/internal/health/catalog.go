@@ -84,9 +84,11 @@ func hasSameShape(e *entry, g *treev1.GroupHealth) bool {
 		slices.EqualFunc(old.Sites, g.Sites, sameSite)
 }
 
-// hasSameLeftovers reports whether a site's new health h agrees with its entry on which repositories have
-// leftovers, and on the subscription for which the site has listed them. Followed has the repositories of that
-// subscription, and FilterSum is the hash of its tag filter.
+// hasSameLeftovers reports whether a site's new health h agrees with its entry on two things:
+//
+//   - The repositories that have leftovers.
+//   - The subscription on which the leftovers are based: its repositories (Followed), and the hash of its tag
+//     filter (FilterSum).
 func hasSameLeftovers(e *entry, h *treev1.SiteHealth) bool {
 	last, _ := e.msg.(*treev1.SiteHealth)
 	before := last.GetLeftovers()
@@ -114,12 +116,9 @@ func FromCatalogGroup(g *catalogv1.Group) *treev1.GroupHealth {
 }
 
 // MarkMissing adds entries in the state Unreachable for the groups and sites on which no source has reported.
-// It covers the catalog's groups with their sites, and absentMembers, which are sites of this group. It also
-// removes such entries again when the catalog no longer has them.
+// It covers the catalog's groups with their sites, and absentMembers, which are sites of the leader's own
+// group. It also removes such entries again when the catalog no longer has them.
 func (t *Table) MarkMissing(snap *catalog.Snapshot, group string, absentMembers []*catalogv1.GroupSite,
-	// MarkMissing adds entries in the state Unreachable for the groups and sites on which no source has
-	// reported. It covers the catalog's groups with their sites, and absentMembers. Those are sites of group,
-	// which is the leader's own group. It also removes such entries again when the catalog no longer has them.
 	reason string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -29,7 +29,7 @@ func (t *Table) SetCloned(reasons map[string]string) {
 	before := t.clonedReasons
 	t.clonedReasons = reasons
 
-	// Readers must get the sites again whose reason has changed.
+	// Send a site to the readers again if its reason has changed.
 	for _, e := range t.sites {
 		h, _ := e.msg.(*treev1.SiteHealth)
 		if e.hasMessage() && clonedReason(before, h) != clonedReason(reasons, h) {
@@ -41,7 +41,8 @@ func (t *Table) SetCloned(reasons map[string]string) {
 
 // clonedReason returns why a site or its group counts as cloned, or "" if neither does.
 func clonedReason(reasons map[string]string, h *treev1.SiteHealth) string {
-	// The path of headquarters has no slash, so it may equal the name of a site. It must not be looked up.
+	// For a site of headquarters, look up only the site. The path of headquarters has no slash, so it could be
+	// mistaken for the name of a cloned site.
 	if !strings.Contains(h.GetGroup(), "/") {
 		return reasons[h.GetSite()]
 	}

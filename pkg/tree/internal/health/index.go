@@ -199,6 +199,7 @@ func (t *Table) updateIndex(e *entry, next proto.Message) {
 		t.indexes[e.name] = index
 	}
 
+	// XOR removes the old checksum from the sum, and adds the new one.
 	index.sum ^= oldRef.GetIndexSum() ^ newRef.GetIndexSum()
 	delete(index.blocks, oldRef.GetTag())
 	if isBlock(newRef) {
@@ -215,9 +216,11 @@ func (t *Table) hasWholeIndex(h *treev1.SiteHealth) bool {
 	return x != nil && x.sum == h.GetIndexSum()
 }
 
-// withIndex returns the health of a site for a reader that also consults the index. If the table has the whole
-// index, the index fills the gaps of the list, so the result reports no gaps. If the table has only a part of
-// it, and the list has gaps, the result marks the whole list as incomplete.
+// withIndex returns the health of a site for a reader that also consults the index. The result differs from h
+// only if the site has an index and its list has gaps:
+//
+//   - If the table has the whole index, the index fills the gaps, so the result reports none.
+//   - Otherwise the result marks the whole list as incomplete.
 func (t *Table) withIndex(h *treev1.SiteHealth) *treev1.SiteHealth {
 	isWhole := t.hasWholeIndex(h)
 	if h.GetIndexSum() == 0 {
@@ -240,9 +243,11 @@ func (t *Table) withIndex(h *treev1.SiteHealth) *treev1.SiteHealth {
 	return h
 }
 
-// HasGaps reports whether a ref may be pending at a site although the site's list does not have it. Any ref
-// may be missing from the revision PendingFrom on, and refs that need no work below UnlistedBelow. 0 means no
-// such gap.
+// HasGaps reports whether a site's list may leave out some pending refs. There are two kinds of gap, and the
+// value 0 means that the list has no gap of that kind:
+//
+//   - From the revision PendingFrom on, any ref may be missing.
+//   - Below the revision UnlistedBelow, refs that need no work may be missing.
 func HasGaps(h *treev1.SiteHealth) bool { return h.GetPendingFrom() > 0 || h.GetUnlistedBelow() > 0 }
 
 // indexSnapshot is a copy of the whole index of a site, with the health to which it belongs. It can be read

@@ -129,6 +129,7 @@ func (l *Ledger) followCatalog(snap *catalog.Snapshot) {
 	isComparable := previous.GetEpoch() == current.GetEpoch() && previous.GetScope() == current.GetScope()
 	if !isComparable || current.GetRevision()-previous.GetRevision() > uint64(l.byName.Len()) {
 		for _, r := range l.byName.Items() {
+			// Replacing a ref with itself derives its kind and its lane again.
 			l.replace(r, r.PendingRef, snap)
 		}
 		return
@@ -136,8 +137,8 @@ func (l *Ledger) followCatalog(snap *catalog.Snapshot) {
 
 	for rec := range snap.Since(previous.GetRevision()) {
 		if rec.GetRevision() > current.GetRevision() {
-			// During a resync, in which the parent sends records that the group lacks, the catalog may have
-			// records beyond its position.
+			// Stop at the catalog's position. Records beyond it can exist during a resync, in which the parent
+			// sends the records that the group lacks.
 			break
 		}
 		if r := l.find(catalog.RefOf(rec)); r != nil {
@@ -213,7 +214,8 @@ func (l *Ledger) updateRevisions(r *ownRef, add bool) {
 
 // listCandidates returns the refs that listRefs must look at, with the newest first. A report lists the newest
 // refs of each lane, and the oldest refs that still need work (isOpen). So the result has the refs at those
-// ends of each lane, and some more, from which listRefs learns the first revision that it leaves out.
+// ends of each lane. It has a few extra refs, so that listRefs can see at which revision the gap in the list
+// begins.
 func (l *Ledger) listCandidates() (refs []*ownRef) {
 	// take appends the first n refs that the iterator each yields.
 	take := func(each func(func(*ownRef) bool), n int) {
@@ -227,9 +229,8 @@ func (l *Ledger) listCandidates() (refs []*ownRef) {
 	for key, laneRefs := range l.lanes {
 		take(laneRefs.Scan, maxDetailed+1)
 		if isOpen(key.state) {
-			// listRefs lists the maxOldest oldest refs. Some after them may be listed too, as newest refs of
-			// their lane, but fewer than maxOldest. So twice that number reaches the first ref that is not
-			// listed.
+			// Take twice maxOldest, to include the oldest ref that the report leaves out. The report lists the
+			// maxOldest oldest refs, and fewer than maxOldest further ones as the newest of their lane.
 			take(laneRefs.Reverse, 2*maxOldest)
 		}
 	}

@@ -77,7 +77,8 @@ func (t *Table) ReportLedger(source *Source, report *treev1.SiteHealth, ledger *
 		}
 	}
 	for id, p := range entries {
-		// Do not write to a message that is already stored, since readers may have it.
+		// Write the field only if it differs. A reused message already has the right site, and readers may be
+		// using that message.
 		if p.Site != source.site {
 			p.Site = source.site
 		}
@@ -145,12 +146,14 @@ func (l *Ledger) listRefs(report *treev1.SiteHealth, environment *env.Env) map[s
 		switch {
 		case listed[r.id()] != nil: // already listed in detail
 		case states.Of(r) == states.Unpublished:
-			// This is no gap, because the site's report counts unpublished pushes separately.
+			// Leave the ref out without recording a gap, because the site's report counts unpublished pushes
+			// separately.
 		case !open:
 			report.UnlistedBelow = r.GetRevision() + 1
 		case openCount <= env.Bound(environment, maxOldest):
 			add(listing{ref: r})
 		case report.PendingFrom == 0:
+			// This is the oldest open ref that is left out, so the gap begins here. 0 would mean no gap.
 			report.PendingFrom = max(r.GetRevision(), 1)
 		}
 	}
@@ -179,8 +182,8 @@ func (l listing) toMessage() *treev1.PendingRef {
 	return p
 }
 
-// isOpen reports whether a pending ref in a state still needs work. That is not so for a difference that the
-// settings accept, a ref that is held, or a push that is not published.
+// isOpen reports whether a pending ref in a state still needs work. Three states need none: a difference that
+// the settings accept, a held ref, and an unpublished push.
 func isOpen(state string) bool {
 	return !states.Ref(state).Is(states.Accepted, states.Held, states.Unpublished)
 }

@@ -20,16 +20,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 )
 
-// This file stores the updates that a source sends. A source is a member of this group or a child group. An
-// update has the health of groups and sites, the refs that are pending at those sites, and the refs that are
-// "settled", which means no longer listed as pending. A "full" update starts a report from scratch, so what it
-// does not list is out of date. Any other update has only changes.
+// This file stores the updates that a source sends, after validate.go has checked them. A source is a member
+// of this group or a child group. An update has the health of groups and sites, the refs that are pending at
+// those sites, and the refs that are "settled", which means no longer listed as pending. A "full" update
+// starts a report from scratch, so what it does not list is out of date. Any other update has only changes.
 //
-// A site or group is "silent" while there is no contact with it. A leader that has never heard from one sends a
-// "placeholder" for it, which has little more than a name and a state. A placeholder must not erase an earlier
-// real report.
-//
-// The second half of the file, from checkUpdate on, validates an update before it is stored.
+// A site or group is "silent" while there is no contact with it. A leader that has never heard from one sends
+// a "placeholder" for it, which has little more than a name and a state. A placeholder must not erase an
+// earlier real report.
 
 // splitRef splits "repository:tag" at the last colon.
 func splitRef(ref string) (repository, tag string) {
@@ -221,8 +219,8 @@ func (t *Table) removeUnlisted(source *Source, update *treev1.HealthUpdate) {
 		listedRefs[p.GetSite()+" "+p.GetRepository()+":"+p.GetTag()] = true
 	}
 
-	// keepsRefs has the sites about which this table has more information than the source. Their pending refs
-	// stay.
+	// keepsRefs has the sites whose pending refs stay, because the source has no report of them. The update
+	// has only a placeholder for such a site, or omits a site that the catalog still has.
 	keepsRefs := map[string]bool{}
 	for _, h := range update.GetSites() {
 		keepsRefs[h.GetSite()] = hasNeverReported(h) && t.sites[h.GetSite()].hasMessage()
@@ -286,8 +284,8 @@ func (t *Table) markSilentSitesIncomplete(group string) {
 		h, _ := e.msg.(*treev1.SiteHealth)
 		if h.GetGroup() == group && isSilent(h.GetState()) && !hasNeverReported(h) {
 			h = proto.CloneOf(h)
-			// From revision 1 on, that is everywhere, the list may lack pending refs. The index, which could
-			// fill such gaps, no longer counts either.
+			// Mark the whole list as a gap, from revision 1 on. Also disown the index, because a reader would
+			// use it to fill the gap.
 			h.PendingFrom = 1
 			h.IndexSum = 0
 			t.set(e, h, e.source)
@@ -305,9 +303,10 @@ func hasNeverReported(h *treev1.SiteHealth) bool {
 	return isEmpty && isSilent(h.GetState())
 }
 
-// keepLastSite returns the health to store for a site. That is h, unless h is only a placeholder and the table
-// has an earlier report of the site. A new leader does not have the reports that its predecessor received, so
-// it sends such placeholders. The last known values then stay, with the new state.
+// keepLastSite returns the health to store for a site, which is usually h. If h is only a placeholder and the
+// table has an earlier report, it returns that report with the state and the reason of h.
+//
+// A new leader sends such placeholders, because it lacks the reports that its predecessor received.
 func (t *Table) keepLastSite(h *treev1.SiteHealth) *treev1.SiteHealth {
 	e := t.sites[h.GetSite()]
 	if e.hasMessage() && hasNeverReported(h) && e.msg.(*treev1.SiteHealth).GetGroup() == h.GetGroup() {
@@ -519,8 +518,8 @@ func shortenConditions(list *[]*treev1.Trouble) {
 // maxSentenceBytes is the maximum size of a translatable sentence with its arguments.
 const maxSentenceBytes = 2 * message.MaxReason
 
-// dropLongSentence sets *s to nil if the sentence is too long. The same text stays in the plain field beside
-// it. It does not write to *s otherwise, since the message may be shared.
+// dropLongSentence sets *s to nil if the translatable sentence is too long. No text is lost, because a plain
+// field of the same message repeats it. A short sentence causes no write, since the message may be shared.
 func dropLongSentence(s **treev1.Sentence) {
 	if *s != nil && proto.Size(*s) > maxSentenceBytes {
 		*s = nil

@@ -27,9 +27,9 @@ import (
 // To choose a check: mayReportGroup is for a group, mayReportSiteOf for a site whose group is named, and
 // mayReportSite for a site whose group is not.
 
-// mayReportGroup reports whether a source may report on a group. The group must be in the source's subtree,
-// and no live source that is closer to the group may be reporting on it. For example, a city that is attached
-// here directly reports on itself, and the reports of its province about it are ignored.
+// mayReportGroup reports whether a source may report on a group. The group must be in the source's subtree. If
+// two live sources report on the group, the closer one wins. For example, a city that is attached here
+// directly reports on itself, and its province's reports about the city are ignored.
 func (t *Table) mayReportGroup(s *Source, group string) bool {
 	if s.site != "" || !grouppath.Within(group, s.group) {
 		return false
@@ -56,13 +56,17 @@ func (t *Table) mayReportSiteOf(s *Source, site, group string) bool {
 func (t *Table) mayReportSite(s *Source, site string) bool {
 	switch {
 	case s.site != "" && site != s.site:
+		// The source is restricted to another site.
 		return false
 	case s.isMember():
+		// A member of this group reports on itself.
 		return true
 	case t.isMember(site) || !t.mayClaimSite(s, site):
+		// A child reports on a site of this group, or on a site elsewhere in the tree.
 		return false
 	}
 
+	// Accept the report if no other live source reports on the site.
 	e := t.sites[site]
 	if e == nil || e.removed {
 		return true
@@ -100,8 +104,11 @@ func (t *Table) readCatalog() {
 	}
 }
 
-// mayClaimSite reports whether a child group may report a site as its own. It may not if the catalog lists
-// that site in a group elsewhere in the tree, unless the site seems to have moved.
+// mayClaimSite reports whether a child group may report a site as its own. It may in three cases:
+//
+//   - The site is the child's leader, or the catalog lists the site in the child's subtree or nowhere.
+//   - The site seems to have moved along with the child's leader.
+//   - All groups that list the site have been away for a long time, so the site may have moved.
 func (t *Table) mayClaimSite(s *Source, site string) bool {
 	listingGroups := t.groupsOf[site]
 	isListedWithin := func(top string) bool {
@@ -111,8 +118,8 @@ func (t *Table) mayClaimSite(s *Source, site string) bool {
 		return true
 	}
 
-	// The catalog lists the child's leader in the same group as the site, or below that group. So the site has
-	// moved along with the leader.
+	// The site has moved along with the child's leader if the catalog lists that leader in the site's group,
+	// or below it.
 	if slices.ContainsFunc(t.groupsOf[s.childLeader], isListedWithin) {
 		return true
 	}
@@ -143,6 +150,7 @@ func (t *Table) isGone(group string) bool {
 // is that the site belongs to another group.
 func (t *Table) warnIfForeignSite(s *Source, site string) {
 	if !s.isMember() && !t.mayClaimSite(s, site) {
+		// mayClaimSite returns false only for a site that some group lists, so the index 0 exists.
 		s.warnOnce("name", fmt.Sprintf("it reports on site %s, which belongs to %s; if the site has moved, forget "+
 			"that group: fanoutctl group forget %s", site, t.groupsOf[site][0], t.groupsOf[site][0]))
 	}

@@ -341,7 +341,8 @@ func (t *Table) removeAll(entries map[string]*entry) {
 }
 
 // pruneRemoved deletes the oldest removed entries when there are too many. A reader that has not seen them yet
-// gets the whole table again. That is cheaper than sending it more removals than the sites can list refs.
+// gets the whole table again. The limit grows with the number of refs that the sites can list, since beyond
+// that number the whole table is cheaper to send than the removals.
 func (t *Table) pruneRemoved() {
 	listableRefs := max(1, len(t.sites)) * 2 * maxOldest
 	limit := min(maxRemovedEntries, listableRefs)
@@ -421,6 +422,7 @@ func (t *Table) Diff(cursor *Cursor) (update *treev1.HealthUpdate, more bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
+	// Start a full read if the reader is new, or has missed pruned removals. Otherwise continue at the cursor.
 	// In both cases, balance first decides which pending refs are withheld.
 	update = &treev1.HealthUpdate{}
 	if !cursor.started || t.prunedSeq > max(cursor.seq, cursor.startSeq) {
@@ -463,9 +465,9 @@ func (t *Table) Diff(cursor *Cursor) (update *treev1.HealthUpdate, more bool) {
 	})
 
 	for site := range awaitingSiteEntry {
-		// A list has "gaps" if it leaves out some pending refs. A ref that is removed from such a list may
-		// still be pending. The site's entry reports where the gaps begin, but it comes in a later update.
-		// Until then, tell the reader that the whole list, from revision 1 on, may have gaps.
+		// If the site's entry comes in a later update and its list has "gaps" (leaves out some pending refs),
+		// mark the whole list as a gap, from revision 1 on. A ref that this update removes may still be
+		// pending, and only the site's entry tells the reader where the gaps really begin.
 		e := t.sites[site]
 		if !more || !e.hasMessage() {
 			continue
@@ -676,9 +678,9 @@ func (t *Table) MarkUnreachable(group, site, reason string) bool {
 	return changed
 }
 
-// NoteDown stores the condition (a treev1.Trouble) with which an unreachable site explains why it takes no
-// part in its group. The site's next report replaces it. If the table does not have the site as an unreachable
-// site of that group, NoteDown stores nothing and returns false.
+// NoteDown stores the condition with which an unreachable site explains why it takes no part in its group. The
+// site's next report replaces the condition. NoteDown returns false and stores nothing unless the table has
+// the site in that group, in the state Unreachable.
 func (t *Table) NoteDown(group, site string, condition *treev1.Trouble) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -17,7 +17,8 @@ import (
 // that is not published yet.
 func IsUnpublished(p *treev1.PendingRef) bool {
 	state := states.Of(p)
-	// Held counts if the tag was pushed or deleted during a rollout (Pushed), or if a deletion has to wait.
+	// A held ref counts in two cases: its tag was pushed or deleted during a rollout (Pushed), or its deletion
+	// has to wait.
 	if state == states.Held {
 		return p.GetPushed() || p.GetTrouble().GetCause() == cause.DeletionWaits
 	}
@@ -49,7 +50,7 @@ func (t *Table) Unpublished(group string) *treev1.Unpublished {
 	defer t.mu.Unlock()
 
 	out := &treev1.Unpublished{}
-	// coveredSites has the sites that share their registry with a member that sees all its pushes.
+	// coveredSites has the sites whose pushes another member sees, because the two share a registry.
 	var coveredSites []string
 	for name, e := range t.sites {
 		if e.removed || e.msg.(*treev1.SiteHealth).GetGroup() != group {
@@ -91,7 +92,8 @@ func (t *Table) Unpublished(group string) *treev1.Unpublished {
 		}
 	}
 
-	// If a site can't read its registry and another member can, the other member's report is the more accurate one.
+	// A covered site does not count as unread. If it is silent or can't read the shared registry, also drop
+	// its refs, because the other member's report is more accurate.
 	isCovered := func(r *treev1.UnreadRegistry) bool { return slices.Contains(coveredSites, r.GetSite()) }
 	for _, r := range out.Unread {
 		if isCovered(r) && !r.GetPolled() {
@@ -190,7 +192,8 @@ func InScope(u *treev1.Unpublished, demand *catalogv1.Scope) *treev1.Unpublished
 		}
 	}
 
-	// The refs that u does not list may be in the child's demand too, so they count.
+	// Add the refs that u counts but does not list to the total, because they may be in the child's demand
+	// too.
 	unlisted := u.GetTotal() - min(countUnpublished(u.GetRefs()), u.GetTotal())
 	out.Total = countUnpublished(out.Refs) + unlisted
 	out.Refs = out.Refs[:min(len(out.Refs), maxUnpublishedBelow)]

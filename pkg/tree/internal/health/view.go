@@ -27,8 +27,11 @@ type Pending struct {
 }
 
 // Get returns the details of a ref if it is pending at a site, and nil otherwise. records must not be older
-// than p. At a site with an index, a ref whose record the site has not processed yet is returned as waiting.
-// At other sites the result is nil then, so nil alone does not mean delivered: see HasProcessed.
+// than p.
+//
+// If the site has not processed the ref's record yet, the result depends on the site. With an index, the ref
+// is returned as waiting. Without an index, the result is nil. So nil alone does not mean delivered: see
+// HasProcessed.
 func (p Pending) Get(site string, ref catalog.Ref, records Catalog) *treev1.PendingRef {
 	listed := p.listed[site][ref.String()]
 	index := p.indexes[site]
@@ -52,8 +55,8 @@ func (p Pending) Get(site string, ref catalog.Ref, records Catalog) *treev1.Pend
 			"delivered; fanoutctl why asks the site itself")
 	}
 
-	// The caller may be asking about the record before the current one. The index may list that record as
-	// pending, but it can't be looked up here. So report the ref as waiting.
+	// Report the ref as waiting. The caller may be asking about the ref's previous record, which may still be
+	// pending. The index can't be asked about that record, because its revision is not known here.
 	return &treev1.PendingRef{
 		Site:           site,
 		Repository:     ref.Repository,
@@ -73,9 +76,11 @@ func HasProcessed(h *treev1.SiteHealth, revision uint64) bool {
 		return true
 	}
 
-	// A site with a large backlog defers older records. It has still processed the revisions after Last, the
-	// last deferred one, up to Followed, the newest that it has read. It has also processed the earlier ones
-	// in Except.
+	// A site with a large backlog defers older records. Above h.Revision, it has still processed these
+	// revisions:
+	//
+	//   - Those after Last (the last deferred one), up to Followed (the newest that it has read).
+	//   - The earlier ones that Except lists.
 	deferred := h.GetDeferred()
 	if revision > deferred.GetFollowed() {
 		return false
@@ -148,9 +153,13 @@ func (t *Table) ReadSite(site string) *treev1.SiteHealth {
 	return nil
 }
 
-// readSite returns the health in a site's entry, with three adjustments. A site that several agents claim to
-// be reports no progress. A list of pending refs counts as complete if the index fills its gaps. And the last
-// contact is brought up to date. The caller must hold t.mu.
+// readSite returns the health in a site's entry, with three adjustments:
+//
+//   - A cloned site reports no progress.
+//   - A list of pending refs counts as complete if the index fills its gaps.
+//   - The last contact is brought up to date, unless the site is out of contact.
+//
+// The caller must hold t.mu.
 func (t *Table) readSite(e *entry) *treev1.SiteHealth {
 	h := t.withIndex(t.maskIfCloned(e.msg.(*treev1.SiteHealth)))
 

@@ -55,7 +55,8 @@ func Check(dir string, content Content) error {
 		return err
 	}
 
-	// If the newest snapshot can't be restored, raft needs an older one, and a log that reaches at least as far.
+	// A damaged newest snapshot is harmless only if an older snapshot is usable, and the log reaches the index
+	// of the damaged one.
 	canUseOlder := usableIndex != 0 && lastIndex >= newestIndex
 	if usableIndex < newestIndex && !canUseOlder {
 		return fmt.Errorf("the newest snapshot in %s is %w", dir, boltfile.ErrDamaged)
@@ -82,10 +83,11 @@ func checkTerms(tx *bbolt.Tx) error {
 }
 
 // checkLog checks all log entries, and returns the last index. The entries up to snapshotIndex are checked
-// too, since a leader sends them to other members. Only those entries may have gaps, because installing a
-// snapshot from the leader leaves one.
+// too, since a leader sends them to other members. A gap in the log is allowed up to snapshotIndex, because
+// installing a snapshot from the leader leaves such a gap.
 //
-// It returns the first damage that it finds, unless a later entry is from a newer version.
+// It returns the first damage that it finds. If any entry is from a newer version, it returns that error
+// instead.
 func checkLog(tx *bbolt.Tx, snapshotIndex uint64, content Content) (last uint64, damage error) {
 	log, err := boltfile.FlatBucket(tx, []byte("logs"))
 	if err != nil {

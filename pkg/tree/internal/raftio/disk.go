@@ -64,8 +64,9 @@ type Disk struct {
 	stopped  chan struct{}
 	stopOnce sync.Once
 
-	// retryingAsLeader is set while a leader that could yield must retry a write instead. To the other members
-	// that looks like a disk that does not answer, so Err reports ErrStalled.
+	// retryingAsLeader is set while a leader stores a change of the members, which it must retry even though
+	// canYield is true. To the other members, a failing retry looks like a disk that does not answer, so Err
+	// then reports ErrStalled.
 	retryingAsLeader atomic.Bool
 
 	mu            sync.Mutex
@@ -186,8 +187,9 @@ func (d *Disk) writeWithRetries(op string, write func() error) error {
 	}
 }
 
-// StoreLogs implements raft.LogStore. It retries a failed write. The exception is a leader that another member
-// can replace: it returns the error, unless the entries change the list of members.
+// StoreLogs implements raft.LogStore. It retries a failed write, except at a leader that another member can
+// replace. There it returns the error, so that raft gives up the leadership. Entries that change the list of
+// members are always retried.
 func (d *Disk) StoreLogs(logs []*raft.Log) error {
 	write := func() error { return d.Store.StoreLogs(logs) }
 	if d.canYield() {
@@ -196,8 +198,8 @@ func (d *Disk) StoreLogs(logs []*raft.Log) error {
 			return d.writeOnce("raft.append", write)
 		}
 
-		// A change of the members must not fail. Raft would use a list of members that it has not stored, and
-		// that no other member ever gets.
+		// Retry a change of the members. After a failure, raft would use a list of members that was neither
+		// stored nor sent to the others.
 		d.retryingAsLeader.Store(true)
 		defer d.retryingAsLeader.Store(false)
 	}

@@ -69,8 +69,8 @@ func (t *idleThrottle) sendIfDue(id raft.ServerID, args *raft.AppendEntriesReque
 
 	err := send()
 
-	// Remember any result of a heartbeat, but only the success of another request. After such a request has
-	// failed, raft backs off by itself, or sends the missing entries.
+	// Remember the result of a heartbeat in any case, and that of another request only if it succeeded. A
+	// failed request needs no throttle, because raft then backs off by itself, or sends the missing entries.
 	isHeartbeat := args.PrevLogEntry == 0
 	succeeded := err == nil && resp.Success
 	if isHeartbeat || succeeded {

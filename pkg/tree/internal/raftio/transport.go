@@ -11,7 +11,8 @@ import (
 
 // transport wraps raft's network transport. It appends the ID of the intended server to each address that raft
 // dials, so that the dialer can name that server (see SplitAddress). The listener of pkg/tree refuses a
-// connection that is meant for another server, such as the one that had its address before a disk was lost.
+// connection that is meant for another server. For example, a member that has lost its disk is a new server at
+// the old address.
 type transport struct {
 	*raft.NetworkTransport
 	// isSilent reports whether this member must send no entries and no heartbeats, because its disk is stalled.
