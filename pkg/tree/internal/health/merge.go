@@ -233,7 +233,7 @@ func (t *Table) removeUnlisted(source *Source, update *treev1.HealthUpdate) {
 		}
 		h := e.msg.(*treev1.SiteHealth)
 		switch {
-		case !t.mayReportSiteOf(source, name, h.Group):
+		case !t.mayReportSiteOf(source, name, h.Group): // the site is not this source's to remove
 		case t.InCatalog != nil && t.InCatalog(h.Group, name):
 			keepsRefs[name] = true
 			t.set(e, e.lastSiteHealth(Unknown, reason), source)
@@ -256,8 +256,7 @@ func (t *Table) removeUnlisted(source *Source, update *treev1.HealthUpdate) {
 	for path, e := range t.groups {
 		switch {
 		case e.removed || listedGroups[path] || !t.mayReportGroup(source, path):
-			// With an empty site, InCatalog asks about the group itself.
-		case t.InCatalog != nil && t.InCatalog(path, ""):
+		case t.InCatalog != nil && t.InCatalog(path, ""): // the empty site asks about the group itself
 			t.set(e, e.lastGroupHealth(Unknown, reason), source)
 		default:
 			t.remove(e)
