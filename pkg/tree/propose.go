@@ -354,11 +354,11 @@ func (l *leadership) commitEntry(proposals []*proposal) {
 
 	partlyCommitted, err := l.applyAll(proposals[0].actor, slots)
 	if err != nil {
-		kind := ErrUnknownOutcome
+		sentinel := ErrUnknownOutcome
 		if neverLogged(err) && !partlyCommitted {
-			kind = ErrNotRoot
+			sentinel = ErrNotRoot
 		}
-		err = fmt.Errorf("%w: %w", kind, err)
+		err = fmt.Errorf("%w: %w", sentinel, err)
 		l.node.metrics.countProposal("failed")
 	} else {
 		l.node.metrics.countProposal("committed")

@@ -162,8 +162,8 @@ func (n *Node) locate(ctx context.Context, server raft.Server) string {
 		// raft.members of the agent's own configuration, and Run is a random ID of its process.
 		advertised := identity.GetFounding()[site]
 		if advertised != addr && advertised != "" && !isWildcard(advertised) {
-			there := n.probe(ctx, advertised, site)
-			if there != nil && there.GetRun() == identity.GetRun() {
+			advertisedIdentity := n.probe(ctx, advertised, site)
+			if advertisedIdentity != nil && advertisedIdentity.GetRun() == identity.GetRun() {
 				return advertised
 			}
 		}

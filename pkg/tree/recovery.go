@@ -186,15 +186,15 @@ func (a *recoveryAnswers) planFinish(
 	// Decide which records are taken back. A ref is undecided if a person must choose its image, for example
 	// because the groups have different ones. Its record may be committed too, but the report lists it
 	// separately.
-	taken, undecided := a.records.Decide(snap, headquarters, groups)
-	changes := takeBackChanges(taken)
-	taken = slices.DeleteFunc(taken, (*catalogv1.TakeBack).GetUndecided)
+	takenBack, undecided := a.records.Decide(snap, headquarters, groups)
+	changes := takeBackChanges(takenBack)
+	takenBack = slices.DeleteFunc(takenBack, (*catalogv1.TakeBack).GetUndecided)
 
 	report.LostBudgets = a.lostBudgets(snap)
-	report.TakenTotal = uint32(len(taken))
+	report.TakenTotal = uint32(len(takenBack))
 	report.UndecidedTotal = uint32(len(undecided))
 	report.Undecided = undecided[:min(len(undecided), maxReportedRefs)]
-	newest := taken[max(0, len(taken)-maxReportedRefs):]
+	newest := takenBack[max(0, len(takenBack)-maxReportedRefs):]
 	for _, t := range slices.Backward(newest) {
 		report.Taken = append(report.Taken, describeTaken(t.GetRecord()))
 	}

@@ -108,14 +108,14 @@ func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapsho
 		return nil, err
 	}
 
-	id := randomID()
+	restoreID := randomID()
 	epoch := randomID()
 	state := n.newRecovery(saved)
 	if !saved.Founded() { // the catalog comes from a group below
 		records = n.adoptedRecords(saved, records, state)
 	}
 	parts := restoreParts(saved, records, settings, n.cfg.Group, &catalogv1.RestoreCatalog{
-		Id:       id,
+		Id:       restoreID,
 		Epoch:    epoch,
 		Recovery: state,
 	})
@@ -373,9 +373,9 @@ func restoreRefusal(err error) error {
 // Recovery.
 func restoreParts(
 	saved *catalog.Snapshot, records iter.Seq2[*catalogv1.Record, error], settings []*catalogv1.Change,
-	headquarters string, end *catalogv1.RestoreCatalog,
+	headquarters string, newValues *catalogv1.RestoreCatalog,
 ) iter.Seq2[*catalogv1.Change, error] {
-	id := end.GetId()
+	id := newValues.GetId()
 	return func(yield func(*catalogv1.Change, error) bool) {
 		// emit yields a value, unless the consumer has stopped or an error was yielded.
 		stopped := false
@@ -430,7 +430,7 @@ func restoreParts(
 			p.Rollouts = append(p.Rollouts, r)
 		}
 
-		completeLastPart(part, saved, headquarters, end)
+		completeLastPart(part, saved, headquarters, newValues)
 		emit(restoreChange(part), nil)
 		for _, c := range settings {
 			emit(c, nil)
@@ -441,11 +441,11 @@ func restoreParts(
 // completeLastPart marks part as the end of a restore, and adds the values that exist only once in a catalog.
 // The other parameters are those of restoreParts.
 func completeLastPart(
-	part *catalogv1.RestoreCatalog, saved *catalog.Snapshot, headquarters string, end *catalogv1.RestoreCatalog,
+	part *catalogv1.RestoreCatalog, saved *catalog.Snapshot, headquarters string, newValues *catalogv1.RestoreCatalog,
 ) {
 	part.End = true
-	part.Epoch = end.GetEpoch()
-	part.Recovery = end.GetRecovery()
+	part.Epoch = newValues.GetEpoch()
+	part.Recovery = newValues.GetRecovery()
 
 	part.Policies = saved.Policies()
 	part.Freeze = freezeOf(saved, headquarters)

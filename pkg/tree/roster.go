@@ -238,7 +238,7 @@ func (l *leadership) makeRoster() *treev1.Roster {
 	onlyForwards := hasOnlyWitnesses(connected) && hasOnlyWitnesses(n.Catalog().Members())
 
 	var working, failing []*treev1.ParentMember
-	var substitutes []string
+	var substituteCarriers []string
 	for _, m := range connected {
 		if m.RegistryType == "" {
 			continue
@@ -263,13 +263,13 @@ func (l *leadership) makeRoster() *treev1.Roster {
 		} else {
 			failing = append(failing, entry)
 			if isConnected {
-				substitutes = append(substitutes, m.Site)
+				substituteCarriers = append(substituteCarriers, m.Site)
 			}
 		}
 	}
 
 	if roster.Carrier == "" {
-		roster.Carrier = l.substituteCarrier(substitutes)
+		roster.Carrier = l.substituteCarrier(substituteCarriers)
 	}
 	roster.Members = append(working, failing...)
 	roster.Checksums, roster.Split = l.majorityChecksums()

@@ -235,13 +235,13 @@ func (a *attachClient) followSuccessor(ctx context.Context, welcome *treev1.Welc
 // If that headquarters is not the group's own, watchHeadquarters keeps looking for the group's own one, and
 // ends the stream when it answers. If the group has followed a successor, watchHeadquarters keeps trying the
 // other addresses of the parent, to notify the former headquarters in case it returns.
-func (a *attachClient) watchHeadquarters(stream *liveStream, welcome *treev1.Welcome, addr string) {
+func (a *attachClient) watchHeadquarters(stream *liveStream, welcome *treev1.Welcome, streamAddr string) {
 	n := a.leader.node
 	// The former headquarters may be at a configured address, or at that of a member which has left the parent
 	// group.
 	candidates := slices.Concat(n.cfg.Parents, n.known.Departed())
 	formerAddrs := slices.Compact(slices.Sorted(slices.Values(candidates)))
-	formerAddrs = slices.DeleteFunc(formerAddrs, func(other string) bool { return other == addr })
+	formerAddrs = slices.DeleteFunc(formerAddrs, func(other string) bool { return other == streamAddr })
 
 	for {
 		interval := n.cfg.Timeouts.Probe
@@ -250,7 +250,7 @@ func (a *attachClient) watchHeadquarters(stream *liveStream, welcome *treev1.Wel
 		case a.isOtherHeadquarters(welcome):
 			// This may be the former headquarters itself. The successor's address is left for notifyFormer to
 			// choose.
-			a.notifyFormer(stream.ctx, addr, "")
+			a.notifyFormer(stream.ctx, streamAddr, "")
 			if err := a.checkOwnHeadquarters(stream.ctx, welcome); err != nil {
 				stream.cancel(err)
 			}
@@ -258,7 +258,7 @@ func (a *attachClient) watchHeadquarters(stream *liveStream, welcome *treev1.Wel
 			return // there was no restore, or no address is left to notify
 		case newest != nil && newest.Succession > 0:
 			formerAddrs = slices.DeleteFunc(formerAddrs, func(other string) bool {
-				return a.notifyFormer(stream.ctx, other, addr)
+				return a.notifyFormer(stream.ctx, other, streamAddr)
 			})
 
 			// An address may stay silent for years, and the link is metered, so try less often.
