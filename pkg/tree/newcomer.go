@@ -42,9 +42,11 @@ type claim struct {
 	originalSites []string
 }
 
-// recognizeSite is called when a site attaches for a child group. It reports whether the site may represent
-// the whole group, because it is a known site or a newcomer that has waited long enough. It returns an error
-// for a newcomer while a known site represents the group.
+// recognizeSite is called when a site attaches for a child group. It updates the group's claim, and reports
+// whether the site may represent the whole group. The result is:
+//   - true for a known site, for a newcomer that has waited long enough, and if the group has no sites yet
+//   - false for a newcomer that must still wait
+//   - an error for a newcomer while this leader has contact with the group through another site
 func (l *leadership) recognizeSite(group, site string) (mayRepresent bool, err error) {
 	g, _ := l.node.Catalog().Group(group)
 	// away is set if this leader has no contact with the group.
@@ -87,14 +89,16 @@ func (l *leadership) recognizeSite(group, site string) (mayRepresent bool, err e
 			c.acceptedNewcomer = ""
 		}
 		return true, nil
-		// The stream of a site that may represent the group is open.
 	case attached != nil && attached.known:
+		// The site is a newcomer, and a known site has an open stream.
 		c.waitingSince = time.Time{}
 		return false, refuseNewcomer(group, site, attached.site)
 	case !away:
+		// The site is a newcomer, and this leader still has contact with the group.
 		c.waitingSince = time.Time{}
 		return false, refuseNewcomer(group, site, "another site")
 	case c.waitingSince.IsZero():
+		// The site is the first newcomer since the known sites went away, so the wait begins.
 		c.waitingSince = time.Now()
 	}
 
@@ -126,9 +130,9 @@ func (c *claim) isKnownSite(site string, catalogSites []string) bool {
 	return slices.Contains(c.originalSites, site)
 }
 
-// noteReportedSites updates the claim of a group whose original site has returned, with the sites in that
-// site's health update. The claim needs its own list for a while, because the catalog may still have the sites
-// that a newcomer has reported.
+// noteReportedSites copies the sites in a child's health update to the claim's originalSites. It does so only
+// after an original site has returned. The catalog may then still have the sites that the newcomer has
+// reported, so the claim needs its own list.
 func (l *leadership) noteReportedSites(c *child, update *treev1.HealthUpdate) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -22,8 +22,8 @@ type offer struct {
 	// demand with which that resync began, so that a change of the subscriptions doesn't restart the resync.
 	demand *catalogv1.Scope
 
-	// part is the part of the child's demand whose records this group's catalog has. It is nil until view has
-	// computed it.
+	// part is the offer itself: the child's demand, limited to the repositories whose records this group has.
+	// It is nil until view has computed it.
 	part *catalogv1.Scope
 	// scopeHash is the hash of the repositories that this group's catalog covered when view last computed the
 	// offered part.
@@ -51,7 +51,8 @@ func (o *offer) setDemand(demand *catalogv1.Scope) {
 	o.part = nil
 }
 
-// hasGrown reports whether the last view has repositories that an earlier message announced as left out.
+// hasGrown reports whether the offered part now has repositories that were not announced to the child. It is
+// false until a message was sent.
 func (o *offer) hasGrown() bool {
 	return o.hasSent && !proto.Equal(o.announced, o.part) && !catalog.Covers(o.announced, o.part)
 }

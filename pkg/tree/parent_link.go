@@ -135,8 +135,8 @@ func (n *Node) Detached() string {
 	return l.attach.whyDetached
 }
 
-// currentCutOff returns the detached group that keeps the changes of headquarters from arriving here. That is
-// this group or a group above it. It returns nil if no such group is known.
+// currentCutOff returns the group that is detached, so that the changes of headquarters can't arrive here. It
+// is this group or a group above. The result is nil if no such group is known.
 func (a *attachClient) currentCutOff() *treev1.CutOff {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -290,7 +290,8 @@ func (a *attachClient) checkParentBehind(welcome *treev1.Welcome, parent *catalo
 	isBehind := parent.GetEpoch() == own.GetEpoch() && parent.GetRevision() < own.GetRevision()
 
 	state, _ := a.status()
-	// An attached link has this state for no other reason.
+	// While the group is attached, only this function sets the state "behind", so it may also clear that
+	// state.
 	wasBehind := states.Site(state) == states.Behind
 
 	switch {

@@ -109,7 +109,8 @@ func (p *prober) attach(first int) attachAttempt {
 	addrs := p.client.leader.node.known.Addresses(p.role)
 	fallback := p.role == known.Fallback
 
-	// The group was attached to another headquarters, and its own one has just answered somewhere. Go there.
+	// Go straight to the group's own headquarters if it has just answered, while the group was attached to
+	// another one. Swap clears the address, so it is used at most once.
 	if own := p.client.preferredAddr.Swap(nil); own != nil && !fallback {
 		return p.client.attachToAny(p.ctx, []string{*own}, 0, false)
 	}
@@ -120,9 +121,10 @@ func (p *prober) attach(first int) attachAttempt {
 	return p.client.attachToAny(p.ctx, p.candidates(addrs), 0, fallback)
 }
 
-// candidates probes all addresses, and returns the addresses to try in one attempt, the configured ones first.
-// A learned address is included if it has answered, or if there is nothing else to try. A configured address
-// is left out only if its probe is still pending and another address has answered.
+// candidates probes all addresses, and returns the addresses to try in one attempt:
+//   - If some address has answered: the configured addresses whose probe has ended, and then the learned
+//     addresses that have answered.
+//   - Otherwise: all configured addresses, or the first learned address if none is configured.
 func (p *prober) candidates(addrs known.Addresses) []string {
 	p.probe(addrs, "")
 	answered := p.collectAnswers(addrs.Configured)
@@ -169,8 +171,8 @@ func (p *prober) collectAnswers(configured []string) map[string]bool {
 				answered[r.addr] = true
 			}
 
-			// The best route is a configured address that names a leader. A learned address is good enough when
-			// no configured address is pending any more.
+			// Stop waiting if a configured address names a leader, which is the best route. Also stop if a
+			// learned address has named a leader, and no configured address is still pending.
 			if r.leaderAddr != "" {
 				hasLeader = true
 				if slices.Contains(configured, r.addr) {

@@ -111,9 +111,9 @@ func (p *parentRoutes) run(ctx context.Context) {
 // advertised addresses of the other members then probably work too.
 func (p *parentRoutes) isDirect() bool { return p.advertisedAddr(p.gateway.Site) == p.gateway.Addr }
 
-// hasObviousRoute reports whether the route to a member is known without a search. That is so for the gateway,
-// and for a member whose advertised address is configured, if the gateway is reached at its advertised address
-// too.
+// hasObviousRoute reports whether the route to a member is known without a search. That is so in two cases:
+//   - The member is the gateway.
+//   - The member's advertised address is configured, and advertised addresses probably work (isDirect).
 func (p *parentRoutes) hasObviousRoute(m *treev1.ParentMember) bool {
 	if m.GetSite() == p.gateway.Site {
 		return true
@@ -159,7 +159,7 @@ func (p *parentRoutes) publishSources(members []*treev1.ParentMember, found map[
 		case m.Site == p.gateway.Site:
 			m.FabricAddress = p.gateway.Addr
 		case p.hasObviousRoute(m):
-		// The advertised address is the route.
+			// The advertised address is the route.
 		case found[m.Site] != "":
 			m.FabricAddress = found[m.Site]
 		case !p.isDirect():
@@ -169,8 +169,8 @@ func (p *parentRoutes) publishSources(members []*treev1.ParentMember, found map[
 		sources = append(sources, m)
 	}
 
-	// If no member has a route, the gateway is the source. It may be a witness, which has no registry, but
-	// every member passes content on. So it gets Well, which otherwise means that a member's registry works.
+	// If no member has a route, use the gateway as the source. Even a witness, which has no registry, passes
+	// content on. So the gateway is marked as Well, which normally means that a member's registry works.
 	if len(sources) == 0 && len(members) > 0 {
 		sources = append(sources, &treev1.ParentMember{
 			Site:          p.gateway.Site,

@@ -96,8 +96,8 @@ func mayBeFarBehind(snap *catalog.Snapshot, now time.Time) bool {
 		return true
 	}
 
-	// The newest change may be in a repository that the group does not get, and have no record here. So
-	// earlier ones count too.
+	// The catalog is recent if any of its last recentRevisions has a young record. The newest revision alone
+	// is not enough, because it may be in a repository that the group does not get.
 	revision := snap.Position().GetRevision()
 	for rec := range snap.Since(revision - min(revision, recentRevisions)) {
 		if now.Sub(rec.GetPublishedAt().AsTime()) < recentAge {

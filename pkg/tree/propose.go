@@ -234,15 +234,16 @@ func (l *leadership) propose(ctx context.Context, actor string,
 		done:    make(chan proposalOutcome, 1),
 	}
 	for i, c := range changes {
-		// A change must not reach the log if it can't be encoded, or if a member can't decode it. It would
-		// make the whole entry invalid, with the changes of other proposals.
+		// Reject a change that can't be encoded, or that a member can't decode. In the log, it would make the
+		// whole entry invalid, including the changes of other proposals.
 		if c.GetKind() == nil {
 			return nil, message.Errorf("change %d has no kind", i+1)
 		}
 		if err := l.checkChangeLevel(c); err != nil {
 			return nil, err
 		}
-		// An import has records from the parent, which have already been decoded from a message.
+		// Skip the trial encoding for an import, because its records were just decoded from the parent's
+		// message.
 		if c.GetImport() == nil {
 			if _, err := proto.Marshal(c); err != nil {
 				return nil, message.Errorf("change %d: %v", i+1, err)
@@ -484,6 +485,9 @@ func (l *leadership) assignRevisions(slots []*changeSlot) {
 			rec, _ := snap.Get(ref)
 			current = rec.GetRevision()
 		}
+
+		// Predict that the change is accepted if it has an effect, and expects the revision that the ref will
+		// have by then. Only such a change uses up a revision.
 		if current == expect && !hasNoEffect {
 			assigned[ref] = next
 			next++
@@ -511,8 +515,9 @@ func unpublishHasNoEffect(snap *catalog.Snapshot, ref catalog.Ref) bool {
 	return rec == nil || catalog.Tombstone(rec) || snap.ActiveRollout(ref) != nil
 }
 
-// changesTarget reports whether a publish has another image than the record gives to the publisher's group.
-// That is also so if the tag is deleted for that group, or has expired (catalog.Optional). rec may be nil.
+// changesTarget reports whether a publish would change the image that the tag has in the publisher's group. It
+// returns true if the tag has no image there: rec is nil, or the tag is deleted, or has expired
+// (catalog.Optional).
 func changesTarget(rec *catalogv1.Record, p *catalogv1.Publish) bool {
 	rec = catalog.Project(rec, p.GetGroup())
 	if rec == nil || rec.Deleted || catalog.Optional(rec) {

@@ -211,9 +211,8 @@ func (l *leadership) storeAddresses() error {
 
 	for i, server := range servers {
 		addr := raft.ServerAddress(l.node.addressOf(server))
-		// Raft refuses two servers with the same address. Another server may still have this address, for
-		// example when two servers have swapped theirs. A zero before the port then makes a different string
-		// for the same address.
+		// Raft refuses two servers with the same address, which happens when two servers swap theirs. So put
+		// zeros before the port until the string is unique: host:07000 is the same address as host:7000.
 		isTaken := func(other raft.Server) bool { return other.ID != server.ID && other.Address == addr }
 		for slices.ContainsFunc(servers, isTaken) {
 			host, port, _ := net.SplitHostPort(string(addr))

@@ -234,7 +234,7 @@ func (n *Node) watchConn(conn *tls.Conn) net.Conn {
 
 // admitChannel returns an error if the sender of a hello may not open a channel to this server's raft.
 func (l *raftListener) admitChannel(ctx context.Context, hello *treev1.RaftHello) error {
-	// While the disk hangs, each channel would leave a goroutine behind that waits for it.
+	// Refuse all channels while the disk hangs, because each would leave a goroutine that waits for the disk.
 	if l.node.isStalled() {
 		return raftio.ErrStalled
 	}
@@ -249,8 +249,8 @@ func (l *raftListener) admitChannel(ctx context.Context, hello *treev1.RaftHello
 	err := l.node.authorizeMember(ctx, hello.GetGroup(), hello.GetSite())
 	isCaller := func(s Server) bool { return s.Site == hello.GetSite() }
 	if errors.Is(err, ErrRemoved) && slices.ContainsFunc(l.node.Servers(), isCaller) {
-		// The catalog marks the site as removed, but raft's configuration still has it. So raft still needs
-		// its messages.
+		// The catalog marks the site as removed, but raft's configuration still has the site, so raft still
+		// needs its messages. Admit the site if its certificate is accepted.
 		return l.node.cfg.AuthorizePeer(ctx, hello.GetGroup(), hello.GetSite())
 	}
 	if err != nil {

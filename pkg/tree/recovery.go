@@ -137,8 +137,8 @@ func (l *leadership) haveAllAnswered(snap *catalog.Snapshot) bool {
 }
 
 // expectedGroups returns the groups below headquarters that a restore must take into account. It leaves out a
-// group if all its sites are revoked and there is no contact with it (its health has Lost set). A revocation
-// alone is not enough, because a revoked site may have joined again.
+// group if all its sites are revoked and there is no contact with the group (Lost). A revocation alone is not
+// enough, because a revoked site may have joined again.
 func (n *Node) expectedGroups(snap *catalog.Snapshot) (groups []*catalogv1.Group) {
 	revoked := map[string]bool{}
 	for _, r := range snap.Access().GetRevocations() {
@@ -184,8 +184,8 @@ func (a *recoveryAnswers) planFinish(
 	}
 
 	// Decide which records are taken back. A ref is undecided if a person must choose its image, for example
-	// because the groups have different ones. Its record may be committed too, but the report lists it
-	// separately.
+	// because the groups have different ones. The changes may include records of undecided refs, but the
+	// report lists those refs under Undecided and not under Taken.
 	takenBack, undecided := a.records.Decide(snap, headquarters, groups)
 	changes := takeBackChanges(takenBack)
 	takenBack = slices.DeleteFunc(takenBack, (*catalogv1.TakeBack).GetUndecided)
@@ -276,8 +276,8 @@ func (n *Node) FinishRestore(
 	}
 	l.describeBlockers(report)
 
-	// A group that can verify this headquarters follows it without a person, so it is worth waiting for.
-	// Unsigned lists the groups that can't.
+	// Wait for the first group to follow, if any group that has answered can do so without a person. The
+	// groups in Unsigned can't, because they can't verify this headquarters.
 	followsSoon := func(group string) bool { return !slices.Contains(report.Unsigned, group) }
 	if !order.GetDryRun() && slices.ContainsFunc(report.GetAnswered(), followsSoon) {
 		l.awaitFollower(ctx)
@@ -334,13 +334,13 @@ func (l *leadership) finishRestoreLocked(
 		return proto.CloneOf(cmp.Or(answers.report, &treev1.RecoveryReport{Finished: true})), nil
 	}
 
-	// Plan the end of the restore. It must not end while the former headquarters still answers. former is the
-	// address at which it does, or empty.
+	// Look for the former headquarters, because the restore must not end while that one still answers. former
+	// is its address, or empty if it does not answer.
 	former := l.node.findFormer(ctx, snap, &treev1.IdentifyRequest{})
 	if ctx.Err() != nil { // the search was cut short
 		return nil, context.Cause(ctx)
 	}
-	// More purges and groups may have arrived during the search.
+	// Read the catalog again, because more purges and groups may have arrived during the search.
 	snap = l.node.Catalog()
 	report, changes := answers.planFinish(snap, l.node.expectedGroups(snap), l.node.cfg.Group)
 	report.Former = former
@@ -440,6 +440,8 @@ func (l *leadership) amendRecovery(ctx context.Context, actor string, order *tre
 		for _, rival := range order.GetReplace() {
 			if !slices.Contains(r.Replaces, rival) {
 				r.Replaces = append(r.Replaces, rival)
+
+				// Each replaced rival raises the succession, so that its groups follow this headquarters.
 				r.Succession++
 			}
 		}
@@ -563,8 +565,9 @@ func (l *leadership) finishWhenAnswered(ctx context.Context) error {
 			break
 		}
 
-		// An adopted catalog comes from a group below, and does not list the other groups below headquarters.
-		// So they get some time to attach.
+		// An adopted catalog comes from a group below, and does not list the other groups. So wait at least
+		// Timeouts.Grace for those groups to attach. Every restored catalog has at least one ancestor, the
+		// saved epoch.
 		ancestors := snap.Ancestors()
 		isAdopted := ancestors[len(ancestors)-1].GetAdopted()
 		waited := time.Since(began)

@@ -32,8 +32,8 @@ import (
 func (l *leadership) restoreOrigins(ctx context.Context, actor string, saved *catalog.Snapshot) error {
 	table := proto.CloneOf(cmp.Or(saved.Access(), &catalogv1.Access{}))
 	if saved.Founded() || table.Epoch == "" {
-		// Headquarters sends its table with the epoch of its catalog, so the children have it with that epoch.
-		// A catalog counts as founded if it was saved at headquarters.
+		// Use the epoch with which the children have the table: headquarters sends its table with the epoch of
+		// its catalog. Founded means that the catalog was saved at headquarters.
 		table.Epoch = saved.Position().GetEpoch()
 	}
 
@@ -86,8 +86,8 @@ func (r *remindCall) takeSettings(ctx context.Context) error {
 		return nil
 	}
 
-	// The table must come from an earlier epoch of this catalog, or from another restored headquarters that a
-	// person has replaced with this one.
+	// Ignore the table unless it comes from an earlier epoch of this catalog, or from a rival (another
+	// restored headquarters) that a person has replaced.
 	isFromAncestor := ancestorOf(snap.Ancestors(), reported.GetEpoch()) != nil
 	isFromReplaced := slices.Contains(snap.Recovery().GetReplaces(), reported.GetEpoch())
 	if !isFromAncestor && !isFromReplaced {
@@ -203,8 +203,8 @@ func (r *remindCall) takeRevocations(ctx context.Context) error {
 	return nil
 }
 
-// lostRevocations returns the revocations of certificates that the table old has, and that the table next
-// lacks or has with an earlier time.
+// lostRevocations returns the revocations of certificates that would be lost if the table next replaced the
+// table old. A revocation is lost if next lacks it, or has it with an earlier time.
 func lostRevocations(old, next *catalogv1.Access) (lost []*catalogv1.Revocation) {
 	kept := map[string]time.Time{}
 	for _, r := range next.GetRevocations() {

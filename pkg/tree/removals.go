@@ -12,9 +12,11 @@ import (
 // maxRemovals limits the removals of members that a group lists in its health.
 const maxRemovals = 16
 
-// unrevokedRemovals returns the removed members of a group whose certificates were not revoked after the
-// removal, the latest first and at most maxRemovals. It skips a removal whose time is not stored. The group
-// reports them upward, because only headquarters can revoke a certificate.
+// unrevokedRemovals returns the removed members of a group whose certificates still have to be revoked. The
+// group reports them upward, because only headquarters can revoke a certificate.
+//
+// The result has at most maxRemovals entries, the latest first. It leaves out a removal whose time is not
+// stored.
 func unrevokedRemovals(snap *catalog.Snapshot, group string) (out []*treev1.MemberRemoval) {
 	for _, m := range snap.AllMembers() {
 		if !m.GetRemoved() {

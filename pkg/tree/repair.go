@@ -67,8 +67,8 @@ func (s storedServers) canReplaceLog(cfg *Config) bool {
 	return len(s.Others) == 0 && !cfg.isHeadquarters()
 }
 
-// mayHaveGrownToThree reports whether a group of two voters may have a third voter by now. The other voter and
-// the new one are a majority of three, so they can commit the new vote without this member.
+// mayHaveGrownToThree reports whether a group of two voters may have a third voter by now, although the file
+// does not list one. The other two would then be a majority, so this member's log could be replaced.
 func (s storedServers) mayHaveGrownToThree() bool { return s.Growing && len(s.Others) == 1 }
 
 func (s storedServers) equal(other storedServers) bool {
@@ -109,7 +109,8 @@ func (n *Node) storeServers() error {
 		updated.Growing = n.isGrowing(updated.Others)
 		updated.Fabric = n.fabricAddressesOf(updated.Others)
 	} else if old.ID == "" {
-		// There is no file yet. The member is new only if it has no log either.
+		// There is no file yet. If there is no log either, the member is new. Otherwise write nothing until
+		// the member has caught up.
 		if _, err := os.Stat(filepath.Join(n.cfg.DataDir, "raft", "raft.db")); !errors.Is(err, fs.ErrNotExist) {
 			return nil
 		}
@@ -194,6 +195,7 @@ func Repair(cfg Config) (incarnation string, err error) {
 	missing := errors.Is(logErr, fs.ErrNotExist)
 	switch {
 	case logErr == nil && cfg.Incarnation != "":
+		// The log is intact, and its incarnation is known.
 		return cfg.Incarnation, nil
 	case logErr == nil:
 		// The log is intact, and only the incarnation is lost.
@@ -205,11 +207,12 @@ func Repair(cfg Config) (incarnation string, err error) {
 		// The error is not damage. For example, a newer version has written the log.
 		return "", logErr
 	case !stored.canReplaceLog(&cfg) && !stored.mayHaveGrownToThree():
+		// The log is damaged or lost, and nobody can replace it.
 		return "", fmt.Errorf("%w: %w", ErrLogNeeded, logErr)
 	}
 
-	// The log is moved last. So after a crash in between, it still counts as damaged, and the repair is
-	// repeated.
+	// The log is damaged or lost, and can be replaced. Move raft.db aside last, so that the repair is repeated
+	// after a crash in between.
 	for _, name := range []string{markFile, formerSitesFile, "snapshots", "raft.db"} {
 		if err := boltfile.MoveAside(filepath.Join(dir, name)); err != nil {
 			return "", err

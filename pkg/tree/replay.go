@@ -133,8 +133,8 @@ func replayOnCopy(snap *catalog.Snapshot, log raft.LogStore, first, last uint64)
 			return nil, err
 		}
 
-		// A new leader may replace entries during this loop. It then also replaces the last entry, so that
-		// entry's term differs from the term that was read before the loop.
+		// Fail if a new leader has replaced entries during this loop. Such a leader also replaces the last
+		// entry, whose term then differs from the term that was read before the loop.
 		if index == last && entry.Term != end.Term {
 			return nil, errors.New("a new leader has changed the log; try again")
 		}

@@ -128,9 +128,10 @@ func (a *attachClient) noteHeartbeat(heartbeat *treev1.Heartbeat) {
 	a.heartbeatPause.Store(int64(untilNext))
 	previous := a.lastHeartbeat.Swap(heartbeat.GetNumber())
 
-	// The first heartbeat is acknowledged at once. From the acknowledged numbers, the parent notices a clone
-	// (a second agent that claims to lead this group), and it should do so before it has relied on the clone's
-	// reports for long. On a resting stream, every heartbeat is acknowledged at once.
+	// Acknowledge at once in two cases:
+	//   - It is the first heartbeat. From the acknowledged numbers, the parent notices a clone (a second agent
+	//     that claims to lead this group), and it should notice that early.
+	//   - The stream is resting (Next is set).
 	isFirst := previous == 0 && heartbeat.GetNumber() > 0
 	if isFirst || heartbeat.GetNext() != nil {
 		a.ackDue.Notify()

@@ -134,8 +134,8 @@ func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapsho
 		return nil, err
 	}
 
-	// The catalog has no Recovery if a member has an older agent. The restore is then already finished.
-	// Otherwise, mark the settings as coming from the saved catalog, and leave the phase of loading.
+	// Mark the settings as coming from the saved catalog, and end the phase of loading. Skip both if the
+	// catalog has no Recovery: a member then has an older agent, and the restore is already finished.
 	if n.Catalog().Recovery() != nil {
 		err := l.restoreOrigins(ctx, actor, saved)
 		if err == nil {
@@ -197,8 +197,8 @@ func (n *Node) newRecovery(saved *catalog.Snapshot) *catalogv1.Recovery {
 		FormerAddresses: formerAddresses,
 	}
 
-	// If the catalog was saved at headquarters, its members are the former headquarters. The restore is not
-	// finished while that still answers.
+	// If the catalog was saved at headquarters, its members are the former headquarters. Store their
+	// addresses, because the restore must not finish while the former headquarters still answers.
 	for _, m := range saved.Members() {
 		if saved.Founded() && !isWildcard(m.GetFabricAddress()) {
 			state.FormerAddresses = append(state.FormerAddresses, m.GetFabricAddress())
@@ -368,9 +368,9 @@ func restoreRefusal(err error) error {
 }
 
 // restoreParts splits a saved catalog into changes that each fit into one entry of the log. It yields them,
-// and then the changes in settings. Saved groups that are not below the path headquarters are left out. end
-// has the values that do not come from the saved catalog: the ID of the restore, the new epoch and the
-// Recovery.
+// and then the changes in settings. Saved groups that are not below the path headquarters are left out.
+// newValues has the values that do not come from the saved catalog: the ID of the restore, the new epoch and
+// the Recovery.
 func restoreParts(
 	saved *catalog.Snapshot, records iter.Seq2[*catalogv1.Record, error], settings []*catalogv1.Change,
 	headquarters string, newValues *catalogv1.RestoreCatalog,
@@ -547,8 +547,8 @@ func (a *attachClient) acceptIfEmpty(ctx context.Context, welcome *treev1.Welcom
 		return
 	}
 
-	// Keep revocations of certificates that the new epoch would lose. Headquarters may yet be restored from a
-	// backup, and then needs them back from this group.
+	// Do not accept an epoch that would lose this group's revocations of certificates. Headquarters may yet be
+	// restored from a backup, and then needs them back from this group.
 	table := snap.Access()
 	if len(table.GetRevocations()) > 0 && ancestorOf(welcome.GetAncestors(), table.GetEpoch()) == nil {
 		return

@@ -24,8 +24,10 @@ import (
 const maxStandbyLag = time.Minute
 
 // followerTiming returns the interval of heartbeats between a member and its leader, and how long either side
-// may be silent. A standby is far away, so it gets the longer limit of a link between groups, the field
-// Silence. Any other member gets the shorter limit within a group, the method silence.
+// may be silent.
+//
+// A standby is far away, so it gets t.Silence, the long limit for links between groups, with three heartbeats
+// in that time. Any other member gets t.silence(), the short limit within a group.
 func (t Timeouts) followerTiming(isStandby bool) (interval, silence time.Duration) {
 	if isStandby {
 		return t.Silence / 3, t.Silence

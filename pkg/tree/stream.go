@@ -60,8 +60,8 @@ func (s *service) Identify(ctx context.Context, req *treev1.IdentifyRequest) (*t
 	isMember := caller.IsSite() && caller.Group == self.GetGroup()
 	switch {
 	case !secure || isMember:
-		// The caller may be a restored headquarters that asks whether this one is alive. And if this one is
-		// itself a successor, the answer has the proof.
+		// The caller may be a restored headquarters that asks whether this headquarters is alive, so record
+		// the request. If this headquarters is itself a successor, add the proof of that to the answer.
 		s.node.noteClaimant(snap, req)
 		self.Successor = s.node.successorProof(snap)
 		return self, nil

@@ -30,8 +30,8 @@ import (
 // welcome calls the epoch foreign, and followSuccessor decides. In both cases, the group stays with its own
 // headquarters while that still answers. The whole model is in internal/rules/recovery/DESIGN.md.
 
-// isSuccessorOf reports whether newest was signed by a headquarters whose restore is finished, and which
-// continues or replaces epoch. It returns false if newest is nil.
+// isSuccessorOf reports whether newest comes from a successor of epoch. A successor has finished its restore,
+// and continues or replaces epoch. It returns false if newest is nil.
 func isSuccessorOf(newest *trust.Newest, epoch string) bool {
 	if newest == nil || newest.Succession == 0 || newest.Epoch == epoch {
 		return false
@@ -201,8 +201,8 @@ func (a *attachClient) followSuccessor(ctx context.Context, welcome *treev1.Welc
 
 	newest, err := n.trust.verifyNewest(received)
 	_, followed := n.trust.keysAndNewest()
-	// A rival comes from another restore, and its succession number is not higher than that of the
-	// headquarters which this group has followed.
+	// A rival comes from another restore. Its succession is not higher than that of the headquarters which
+	// this group has followed, so the group must not follow the rival.
 	isRival := err == nil && followed != nil && followed.Epoch != offered && followed.Succession >= newest.Succession
 	switch {
 	case err != nil:
@@ -230,11 +230,11 @@ func (a *attachClient) followSuccessor(ctx context.Context, welcome *treev1.Welc
 	return err
 }
 
-// watchHeadquarters runs while a stream to the headquarters at addr is open. It has two tasks.
-//
-// If that headquarters is not the group's own, watchHeadquarters keeps looking for the group's own one, and
-// ends the stream when it answers. If the group has followed a successor, watchHeadquarters keeps trying the
-// other addresses of the parent, to notify the former headquarters in case it returns.
+// watchHeadquarters runs while a stream to the headquarters at streamAddr is open. It has two tasks:
+//   - If the stream goes to another headquarters than the group's own, it keeps looking for the group's own
+//     headquarters, and ends the stream when that one answers.
+//   - If the group has followed a successor, it keeps trying the other addresses of the parent, to notify
+//     the former headquarters in case that one returns.
 func (a *attachClient) watchHeadquarters(stream *liveStream, welcome *treev1.Welcome, streamAddr string) {
 	n := a.leader.node
 	// The former headquarters may be at a configured address, or at that of a member which has left the parent
@@ -248,8 +248,8 @@ func (a *attachClient) watchHeadquarters(stream *liveStream, welcome *treev1.Wel
 		_, newest := n.trust.keysAndNewest()
 		switch {
 		case a.isOtherHeadquarters(welcome):
-			// This may be the former headquarters itself. The successor's address is left for notifyFormer to
-			// choose.
+			// The stream may go to the former headquarters itself, so notify it. With the empty address,
+			// notifyFormer chooses the successor's address.
 			a.notifyFormer(stream.ctx, streamAddr, "")
 			if err := a.checkOwnHeadquarters(stream.ctx, welcome); err != nil {
 				stream.cancel(err)
@@ -257,6 +257,7 @@ func (a *attachClient) watchHeadquarters(stream *liveStream, welcome *treev1.Wel
 		case len(welcome.GetAncestors()) == 0 || len(formerAddrs) == 0:
 			return // there was no restore, or no address is left to notify
 		case newest != nil && newest.Succession > 0:
+			// The group follows a successor. Notify each address, and drop those that need no further attempt.
 			formerAddrs = slices.DeleteFunc(formerAddrs, func(other string) bool {
 				return a.notifyFormer(stream.ctx, other, streamAddr)
 			})

@@ -178,10 +178,10 @@ func (l *leadership) runConfirmer() {
 func (l *leadership) checkStillLeader() error {
 	servers, voters, err := l.countServers()
 	switch {
-	// The error is returned below.
 	case err != nil:
+		// The error is returned below.
 	case servers == 1:
-		// No other member can be elected, and a write could fail on a full disk.
+		// Write nothing: no other member can be elected, and a write could fail on a full disk.
 	case l.node.fsm.isFromSnapshot():
 		// The last entry of the snapshot may not be a command, and then other members would never reach its
 		// index. An empty command gives the state machine an index that they do reach.
@@ -190,9 +190,9 @@ func (l *leadership) checkStillLeader() error {
 		if err == nil {
 			err = l.raft.Apply(data, l.node.cfg.Timeouts.Call).Error()
 		}
-		// A barrier is an entry of the log, which only a leader can commit. With a single voter it is not needed,
-		// because no other member can be elected.
 	case voters > 1:
+		// Write a barrier, an entry of the log that only a leader can commit. A single voter needs none,
+		// because no other member can be elected.
 		err = l.raft.Barrier(l.node.cfg.Timeouts.Call).Error()
 	}
 

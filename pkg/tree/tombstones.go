@@ -72,7 +72,8 @@ func (l *leadership) planPrune(snap *catalog.Snapshot, now time.Time, limit int)
 	// them are due.
 	var oldEnough []uint64
 	dueCount := 0
-	// safeThrough is a revision that all sites have reached, and that is before the first tombstone that is not due.
+	// safeThrough is the highest revision that a prune may cover without waiting for anybody. All sites have
+	// reached it, and all tombstones that must still wait come after it.
 	safeThrough := reachedByAll
 
 	// Marked yields the tombstones and a few other special records, in the order of their revisions.
@@ -91,7 +92,8 @@ func (l *leadership) planPrune(snap *catalog.Snapshot, now time.Time, limit int)
 
 		age := now.Sub(rec.GetPublishedAt().AsTime())
 		isTooYoung := age < minAge
-		// The ref expired before it became a tombstone. No site has the image, so there is nothing to undo.
+		// An optional tombstone belongs to a ref that had already expired. No site has the image, so there is
+		// nothing to undo, and the age limit is at most the hold time.
 		if catalog.Optional(rec) {
 			isTooYoung = age < min(minAge, snap.HoldTime())
 		}
@@ -129,8 +131,9 @@ func (l *leadership) planPrune(snap *catalog.Snapshot, now time.Time, limit int)
 		safeThrough = min(safeThrough, oldEnough[dueCount]-1)
 	}
 
-	// A resync may have kept tombstones from before the last prune. A prune that ends just after the last one
-	// removes them.
+	// End the prune at the last due tombstone. If a resync has kept that tombstone from before the last prune,
+	// end one revision after the last prune instead, if that is safe. duePrune would drop a prune that ends
+	// earlier.
 	lastDue := oldEnough[dueCount-1]
 	through := max(lastDue, min(safeThrough, snap.Pruned()+1))
 	isEarly := hasLifecycle && lastDue > reachedByAll
@@ -166,8 +169,9 @@ func (l *leadership) revisionAppliedByMembers(snap *catalog.Snapshot) uint64 {
 			// A witness has no registry, so it has nothing to apply.
 		case !isConnected:
 			return 0
-			// The site's list of pending refs is incomplete from the revision PendingFrom on.
 		case report.GetPendingFrom() > 0:
+			// The site's list of pending refs is incomplete from the revision PendingFrom on, so only earlier
+			// revisions count as applied.
 			lowest = min(lowest, report.GetRevision(), report.GetPendingFrom()-1)
 		default:
 			lowest = min(lowest, report.GetRevision())

@@ -45,9 +45,12 @@ func (n *Node) Tombstones(ctx context.Context, delivered map[catalog.Ref]uint64)
 				continue
 			}
 
-			// The site has missed a tombstone only if it delivered the ref before the deletion and before an early
-			// prune. Otherwise the record is missing because the group was forgotten, or did not subscribe to the
-			// repository. The site may then have the last copy of an image that has only expired.
+			// Use the tombstone only if the site delivered the ref before both the deletion and the last early
+			// prune.
+			//
+			// Otherwise the record is missing for another reason: the group was forgotten, or did not
+			// subscribe to the repository. The site then keeps its tag, which may be the last copy of an image
+			// that has only expired.
 			if deliveredRevision >= min(rec.GetRevision(), resp.GetPrunedEarly()) {
 				continue
 			}
@@ -104,10 +107,9 @@ type memberRequest interface {
 	GetEpoch() string
 }
 
-// demandOfCaller authorizes the sender of a request, and returns the repositories about which it may ask.
-// These are the part of its group's demand (what the group and the groups below it subscribe to) that
-// headquarters grants. It refuses a sender that is not in a known group below this one, or that has another
-// epoch.
+// demandOfCaller authorizes the sender of a request, and returns the repositories about which the sender may
+// ask. These are the repositories that its group subscribes to (the demand) and that headquarters grants. It
+// refuses a sender that is not in a known group below this one, or that has another epoch.
 func (n *Node) demandOfCaller(
 	ctx context.Context, snap *catalog.Snapshot, req memberRequest,
 ) (*catalogv1.Scope, error) {
