@@ -152,7 +152,7 @@ func (p Promotion) Text(style Style) string {
 		return p.Rollout.Text(style) + warningsText(style, p.Warnings)
 	}
 
-	text := p.refsText(style) + "\n" + p.planText(style) + p.sitesText()
+	text := p.refsText(style) + "\n" + p.planText(style) + p.readinessText()
 
 	// triage moves the sites that need attention into its first result.
 	unready, ready := triage(p.Preflight, PreflightSite.concern)
@@ -336,11 +336,11 @@ func (g RolloutGate) title() string {
 	return "approval"
 }
 
-// sitesText reports how long the tags take to move, and that all sites passed their checks if they did.
-func (p Promotion) sitesText() string {
+// readinessText reports how long the tags take to move, and that all sites passed their checks if they did.
+func (p Promotion) readinessText() string {
 	text := p.mixedTagsText()
-	isUnchecked := func(x PreflightSite) bool { return len(x.Checks) == 0 || !x.isReady() }
-	if len(p.Preflight) > 0 && !slices.ContainsFunc(p.Preflight, isUnchecked) {
+	isUncheckedOrUnready := func(x PreflightSite) bool { return len(x.Checks) == 0 || !x.isReady() }
+	if len(p.Preflight) > 0 && !slices.ContainsFunc(p.Preflight, isUncheckedOrUnready) {
 		text += fmt.Sprintf("Checked %s: all registries respond, and no shortage of disk space is known.\n",
 			Plural(len(p.Preflight), "site"))
 	}
@@ -410,7 +410,7 @@ func (p Promotion) mixedTagsText() string {
 // countByDigest counts the sites by the digest that they serve for p.Refs[refIndex], and lists the most common
 // digest first, as in "already this digest at 3 sites, no image at 1 site". target is the digest that the
 // rollout brings.
-func (p Promotion) countByDigest(refIndex int, target string) string {
+func (p Promotion) countByDigest(refIndex int, promotedDigest string) string {
 	counts := map[string]int{}
 	var order []string
 	for _, x := range p.Preflight {
@@ -428,7 +428,7 @@ func (p Promotion) countByDigest(refIndex int, target string) string {
 	parts := make([]string, 0, len(order))
 	for _, digest := range order {
 		what := cmp.Or(digests.Short(digest), "no image") // Short leaves "unknown" as it is.
-		if digest != "" && digest == target {
+		if digest != "" && digest == promotedDigest {
 			what = "already this digest"
 		}
 		parts = append(parts, what+" at "+Plural(counts[digest], "site"))

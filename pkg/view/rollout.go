@@ -473,43 +473,43 @@ func servedSince(rollout *catalogv1.Rollout, group string, refIndex int, digest 
 	return nil
 }
 
-// takenOverSiteLine completes the line for a ref that a later rollout superseded, with the image that the site
+// supersededSiteLine completes the line for a ref that a later rollout superseded, with the image that the site
 // had until then. before is the group's digest before the rollout. receipt is the stored receipt of the site,
 // or nil if there is none.
-func takenOverSiteLine(
-	rollout *catalogv1.Rollout, item *catalogv1.RolloutItem, before string, receipt *catalogv1.RolloutReceipt,
+func supersededSiteLine(
+	rollout *catalogv1.Rollout, item *catalogv1.RolloutItem, previousDigest string, receipt *catalogv1.RolloutReceipt,
 	line RolloutSite,
 ) RolloutSite {
-	takenBy, takenAt := catalog.TakenOver(rollout, item)
-	gotAt := receipt.GetAt()
+	laterRolloutID, takeoverTime := catalog.TakenOver(rollout, item)
+	deliveryTime := receipt.GetAt()
 
 	// Back means that the site was rolled back. At is then the time of the rollback, and Got is when it got
 	// the release.
 	if receipt.GetBack() {
-		gotAt = receipt.GetGot()
+		deliveryTime = receipt.GetGot()
 	}
 
 	// takenAt is zero if the later rollout did not take the ref over while this one ran. Archived receipts
 	// have whole seconds, so the time of the takeover is truncated too.
-	gotBeforeTakeover := false
-	if gotAt != nil {
-		gotBeforeTakeover = takenAt.IsZero() || gotAt.AsTime().Before(takenAt.Truncate(time.Second))
+	deliveredByThisRollout := false
+	if deliveryTime != nil {
+		deliveredByThisRollout = takeoverTime.IsZero() || deliveryTime.AsTime().Before(takeoverTime.Truncate(time.Second))
 	}
-	if gotBeforeTakeover {
+	if deliveredByThisRollout {
 		line.State = string(states.Delivered)
 		line.Digest = item.GetTarget().GetDigest()
 		line.Want = line.Digest
-		line.Time = timeOrNil(gotAt)
-		line.Reason = "until rollout " + takenBy + " took it over"
+		line.Time = timeOrNil(deliveryTime)
+		line.Reason = "until rollout " + laterRolloutID + " took it over"
 		return line
 	}
 
 	line.State = catalog.GroupSkipped
-	line.Digest = before
-	line.Want = before
-	line.Reason = "rollout " + takenBy + " took it over before it got here"
-	if !takenAt.IsZero() {
-		line.Time = &takenAt
+	line.Digest = previousDigest
+	line.Want = previousDigest
+	line.Reason = "rollout " + laterRolloutID + " took it over before it got here"
+	if !takeoverTime.IsZero() {
+		line.Time = &takeoverTime
 	}
 	return line
 }
@@ -521,7 +521,7 @@ func takenOverSiteLine(
 //   - The site has a receipt: it got the release or, if the receipt has Back set, it was rolled back.
 //   - The site has no receipt, and the rollout has ended without completing its group: the line has the
 //     outcome of the group.
-func storedSiteLine(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIndex int) (line RolloutSite, ok bool) {
+func storedSiteLine(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIndex int) (line RolloutSite, useStored bool) {
 	groupIndex := slices.IndexFunc(rollout.GetGroups(), func(g *catalogv1.RolloutGroup) bool {
 		return g.GetGroup() == site.GetGroup()
 	})
@@ -534,7 +534,7 @@ func storedSiteLine(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIn
 	}
 
 	item := rollout.GetItems()[refIndex]
-	before := group.GetBefore()[refIndex]
+	previousDigest := group.GetBefore()[refIndex]
 	current := site.GetRefs()[refIndex]
 	hasEnded := catalog.Ended(rollout)
 	receipt := findReceipt(group, site.GetSite())
@@ -549,11 +549,11 @@ func storedSiteLine(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIn
 
 	// If a later rollout has changed the ref, the line describes the time before that. A receipt for the
 	// release stays valid as it is if the later rollout came only after the end of this one.
-	_, takenAt := catalog.TakenOver(rollout, item)
-	isSuperseded := item.GetSupersededBy() != "" && !item.GetShared()
-	hadReleaseUntilEnd := receipt != nil && takenAt.IsZero() && !receipt.GetBack()
-	if isSuperseded && !hadReleaseUntilEnd {
-		return takenOverSiteLine(rollout, item, before, receipt, line), true
+	_, takeoverTime := catalog.TakenOver(rollout, item)
+	isSupersededNotShared := item.GetSupersededBy() != "" && !item.GetShared()
+	hadReleaseUntilEnd := receipt != nil && takeoverTime.IsZero() && !receipt.GetBack()
+	if isSupersededNotShared && !hadReleaseUntilEnd {
+		return supersededSiteLine(rollout, item, previousDigest, receipt, line), true
 	}
 
 	if receipt != nil {
@@ -566,7 +566,7 @@ func storedSiteLine(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIn
 			line.Time = timeOrNil(receipt.GetGot())
 		case receipt.GetBack():
 			line.State = catalog.GroupRolledBack
-			line.Digest = before
+			line.Digest = previousDigest
 			line.Got = timeOrNil(receipt.GetGot())
 		}
 		line.Want = line.Digest
@@ -580,8 +580,8 @@ func storedSiteLine(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIn
 	// Without a receipt, the current state counts until the rollout ends. It also counts in a complete group, since
 	// older versions stored no receipts, and at a site that is still trying to get the release.
 	isGroupComplete := group.GetPhase() == catalog.GroupSucceeded || group.GetPhase() == catalog.GroupRolledBack
-	wasReleased := group.GetPhase() == catalog.GroupFailed || group.GetPhase() == catalog.GroupRunning
-	stillWantsRelease := wasReleased && current.GetWant() == item.GetTarget().GetDigest()
+	isGroupFailedOrRunning := group.GetPhase() == catalog.GroupFailed || group.GetPhase() == catalog.GroupRunning
+	stillWantsRelease := isGroupFailedOrRunning && current.GetWant() == item.GetTarget().GetDigest()
 	if !hasEnded || isGroupComplete || stillWantsRelease {
 		return RolloutSite{}, false
 	}
@@ -589,7 +589,7 @@ func storedSiteLine(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIn
 	line.State = group.GetPhase()
 	line.Time = timeOrNil(group.GetSince())
 	line.Reason = group.GetReason()
-	line.Digest = before
+	line.Digest = previousDigest
 	line.Want = item.GetTarget().GetDigest()
 	if group.GetAttempts() == 0 {
 		line.Want = line.Digest // The rollout never reached the group.
@@ -622,12 +622,12 @@ func linesOfUnknownSites(rollout *catalogv1.Rollout, sites []*adminv1.RolloutSit
 			}
 
 			// storedSiteLine needs a current state, so give it a site at which all refs are unknown.
-			gone := &adminv1.RolloutSite{Site: receipt.GetSite(), Group: g.GetGroup()}
+			unknownSite := &adminv1.RolloutSite{Site: receipt.GetSite(), Group: g.GetGroup()}
 			for range rollout.GetItems() {
-				gone.Refs = append(gone.Refs, &adminv1.SiteRef{State: string(states.Unknown)})
+				unknownSite.Refs = append(unknownSite.Refs, &adminv1.SiteRef{State: string(states.Unknown)})
 			}
-			for i := range gone.GetRefs() {
-				if line, ok := storedSiteLine(rollout, gone, i); ok {
+			for i := range unknownSite.GetRefs() {
+				if line, ok := storedSiteLine(rollout, unknownSite, i); ok {
 					out = append(out, line)
 				}
 			}
@@ -780,12 +780,12 @@ func rolloutGroupOf(rollout *catalogv1.Rollout, group *catalogv1.RolloutGroup) R
 	// A group that had the image before the rollout keeps it after a rollback. That becomes the reason, unless
 	// the group already has one.
 	reason := group.GetReason()
-	kept := catalog.Kept(rollout, group)
+	keptRefs := catalog.Kept(rollout, group)
 	if group.GetKeepsRelease() && len(rollout.GetKept()) > 0 {
-		kept = append(kept, rollout.GetKept()[0].GetRef())
+		keptRefs = append(keptRefs, rollout.GetKept()[0].GetRef())
 	}
-	if reason == "" && len(kept) > 0 {
-		reason = "keeps this image of " + kept[0] + ", which it had before the rollout"
+	if reason == "" && len(keptRefs) > 0 {
+		reason = "keeps this image of " + keptRefs[0] + ", which it had before the rollout"
 	}
 
 	return RolloutGroup{

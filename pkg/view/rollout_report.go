@@ -178,14 +178,14 @@ func (r Rollout) sitesReport() reportTable {
 		Head:  []string{"Site", "Group", "Ref", "State", "Digest", "Since", "Reason"},
 	}
 
-	releasedDigests := map[string]string{}
+	promotedDigests := map[string]string{}
 	for _, x := range r.Refs {
-		releasedDigests[x.Ref] = x.Digest
+		promotedDigests[x.Ref] = x.Digest
 	}
 
 	for _, s := range r.Sites {
 		if s.Got != nil {
-			digest := cmp.Or(releasedDigests[s.Ref], "none")
+			digest := cmp.Or(promotedDigests[s.Ref], "none")
 			section.Rows = append(section.Rows, []string{
 				s.Site, s.Group, s.Ref, string(states.Delivered), digest, timeText(s.Got), "until it was rolled back",
 			})

@@ -33,9 +33,9 @@ func (g RolloutGroup) ownReason() string {
 	return strings.TrimSuffix(strings.TrimSuffix(g.Reason, g.Running.Summary), ": ")
 }
 
-// sharedText describes the state of the workloads without the cluster and the counts, so that the text can be
+// stateText describes the state of the workloads without the cluster and the counts, so that the text can be
 // equal for several groups. It returns "" if w is nil.
-func (w *workloads) sharedText() string {
+func (w *workloads) stateText() string {
 	if w == nil {
 		return ""
 	}
@@ -62,7 +62,7 @@ func (r Rollout) workloadsNote(groups ...RolloutGroup) string {
 	case first == nil:
 		return ""
 	case len(groups) > 1:
-		return r.workloadsLabel() + ": " + first.sharedText()
+		return r.workloadsLabel() + ": " + first.stateText()
 	}
 	return r.workloadsLabel() + ": " + first.Summary
 }
@@ -72,7 +72,7 @@ func (r Rollout) workloadsNote(groups ...RolloutGroup) string {
 // not a change.
 func (r Rollout) groupChange(old, current RolloutGroup) string {
 	hasNewReason := current.ownReason() != "" && current.ownReason() != old.ownReason()
-	hasNewHealth := current.Running != nil && current.Running.sharedText() != old.Running.sharedText()
+	hasNewHealth := current.Running != nil && current.Running.stateText() != old.Running.stateText()
 	if old.Phase == current.Phase && !hasNewReason && !hasNewHealth {
 		return ""
 	}

@@ -30,8 +30,8 @@ const (
 	// maxAlikeRows is how many groups or sites with the same state and reason get rows of their own. If there
 	// are more, they are combined or hidden.
 	maxAlikeRows = 4
-	// maxNoteLines is how many lines of release notes the text of a rollout has. The audit report has all of them.
-	maxNoteLines = 6
+	// maxReleaseNoteLines is how many lines of release notes the text of a rollout has. The audit report has all of them.
+	maxReleaseNoteLines = 6
 	// maxExampleGroups is how many groups are named as examples of a longer list.
 	maxExampleGroups = 3
 )
@@ -125,7 +125,7 @@ func (r Rollout) headerText(style Style) string {
 		text += wrap("also frozen groups, "+r.PastFreezes.text(), 2, textWidth)
 	}
 	if r.Release != nil {
-		text += "  release " + style.paint(bold, Clean(r.Release.String())) + "\n" + r.notesText()
+		text += "  release " + style.paint(bold, Clean(r.Release.String())) + "\n" + r.releaseNotesText()
 	}
 	text += refsText(style, r.Refs, r.Unchanged)
 
@@ -140,18 +140,18 @@ func (r Rollout) headerText(style Style) string {
 	return text + joinWrapped(2, ", ", timeParts)
 }
 
-// notesText returns the first lines of the release notes.
-func (r Rollout) notesText() string {
+// releaseNotesText returns the first lines of the release notes.
+func (r Rollout) releaseNotesText() string {
 	text := ""
 	for _, line := range r.Release.noteLines() {
 		text += wrap(line, 4, textWidth)
 	}
 
 	lines := strings.SplitAfter(text, "\n") // The last element is empty.
-	if len(lines)-1 <= maxNoteLines {
+	if len(lines)-1 <= maxReleaseNoteLines {
 		return text
 	}
-	return strings.Join(lines[:maxNoteLines-1], "") + "    … (all notes: fanoutctl rollout report " + Clean(r.ID) + ")\n"
+	return strings.Join(lines[:maxReleaseNoteLines-1], "") + "    … (all notes: fanoutctl rollout report " + Clean(r.ID) + ")\n"
 }
 
 // refsText returns a line for each of refs, and then for each of the unchanged refs.
@@ -225,8 +225,8 @@ func (r Rollout) rollbackHints(id string) (lines []string) {
 			"To take them back, too, run: fanoutctl rollout rollback "+Clean(r.HalfWay[0]))
 	}
 
-	isTakenOver := func(ref RolloutRef) bool { return ref.SupersededBy != "" && !ref.Shared }
-	if i := slices.IndexFunc(r.Refs, isTakenOver); i >= 0 {
+	isSupersededNotShared := func(ref RolloutRef) bool { return ref.SupersededBy != "" && !ref.Shared }
+	if i := slices.IndexFunc(r.Refs, isSupersededNotShared); i >= 0 {
 		lines = append(lines, fmt.Sprintf("%s stayed as rollout %s had left it: fanoutctl rollout show %[2]s",
 			Clean(r.Refs[i].Ref), Clean(r.Refs[i].SupersededBy)))
 	}
@@ -539,7 +539,7 @@ func shortList(names []string, limit int) string {
 // reason and health, they share one row, at the position of the first of them.
 func foldGroups(groups []RolloutGroup) (out []groupRow) {
 	type key struct{ phase, reason, workloads string }
-	keyOf := func(g RolloutGroup) key { return key{g.Phase, g.ownReason(), g.Running.sharedText()} }
+	keyOf := func(g RolloutGroup) key { return key{g.Phase, g.ownReason(), g.Running.stateText()} }
 	counts := map[key]int{}
 	for _, g := range groups {
 		counts[keyOf(g)]++

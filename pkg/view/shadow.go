@@ -98,10 +98,10 @@ func (d Cutover) outcomeText() string {
 // deletedRuleText describes the result of an undo for a rule that Harbor does not have.
 func (d Cutover) deletedRuleText() (text string) {
 	isOutsideShadowMode := func(site string) bool { return slices.Contains(d.Live, site) }
-	stopped := slices.DeleteFunc(slices.Clone(d.Sites), isOutsideShadowMode)
-	if len(stopped) > 0 {
+	sitesWithoutDelivery := slices.DeleteFunc(slices.Clone(d.Sites), isOutsideShadowMode)
+	if len(sitesWithoutDelivery) > 0 {
 		text = "fanout no longer delivers " + strings.Join(d.Repositories, ", ") +
-			" to " + strings.Join(stopped, ", ") + " in place of the rule " + d.Rule +
+			" to " + strings.Join(sitesWithoutDelivery, ", ") + " in place of the rule " + d.Rule +
 			", which this Harbor does not have. Only other rules send these images now.\n"
 	}
 

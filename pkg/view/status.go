@@ -170,8 +170,8 @@ func (t Tree) withSilentSites(about []string, problems []Problem) []string {
 		replacedGroups[g.Group] = isDown || awaitsReports
 		for _, m := range g.Members {
 			isAwaited := !isDown && awaitsReports && problem.IsAwaited(m.facts())
-			isSilent := isDown || isAwaited
-			if isSilent && !slices.Contains(about, m.Site) {
+			shouldList := isDown || isAwaited
+			if shouldList && !slices.Contains(about, m.Site) {
 				sites = append(sites, m.Site)
 			}
 		}
@@ -188,10 +188,10 @@ func (t Tree) withSilentSites(about []string, problems []Problem) []string {
 // countSites adds the sites of a group to the totals of the status. If the group as a whole has a problem,
 // none of its sites counts as healthy.
 func (d *Status) countSites(g Group) {
-	affectsAll := problem.HasOwnProblem(g.facts())
+	groupHasProblem := problem.HasOwnProblem(g.facts())
 	for _, m := range g.Members {
 		d.Sites++
-		if problem.SiteIsHealthy(m.facts(), d.AsOf) && !affectsAll {
+		if problem.SiteIsHealthy(m.facts(), d.AsOf) && !groupHasProblem {
 			d.HealthySites++
 		}
 

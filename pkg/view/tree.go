@@ -131,8 +131,8 @@ func (p Picture) problemsFirst() (_ Picture, hiddenHealthy int) {
 	}
 
 	// triage is used only to sort here: both of its results stay in the tree.
-	displayed, hidden := triage(p.Groups, func(g Group) concern { return concerns[g.Group] })
-	p.Groups = slices.Concat(displayed, hidden)
+	unhealthyGroups, healthyGroups := triage(p.Groups, func(g Group) concern { return concerns[g.Group] })
+	p.Groups = slices.Concat(unhealthyGroups, healthyGroups)
 	p.Fold = true
 	return p, hiddenHealthy
 }

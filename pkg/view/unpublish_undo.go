@@ -129,8 +129,8 @@ func UndoneOf(resp *adminv1.UndoResponse) Changed {
 	}
 
 	if resp.GetRolledBack() != nil {
-		back := rolledBackOf(resp.GetRolledBack())
-		doc.RolledBack = &back
+		rolledBack := rolledBackOf(resp.GetRolledBack())
+		doc.RolledBack = &rolledBack
 	}
 	return doc
 }

@@ -68,14 +68,14 @@ func versionsText(s Style, list []VersionChange, showAllOption string) string {
 func versionRows(refs []VersionChange) (rows [][]cell) {
 	first := refs[0]
 	for i, current := range first.Now {
-		now, then := current.texts(first.To)
+		beforeText, afterText := current.texts(first.To)
 		for _, other := range refs[1:] {
-			otherNow, otherThen := other.Now[i].texts(other.To)
-			if otherNow != now {
-				now = cmp.Or(current.Image.Version, "various images")
+			otherBeforeText, otherAfterText := other.Now[i].texts(other.To)
+			if otherBeforeText != beforeText {
+				beforeText = cmp.Or(current.Image.Version, "various images")
 			}
-			if otherThen != then {
-				then = cmp.Or(first.To.Version, "various images")
+			if otherAfterText != afterText {
+				afterText = cmp.Or(first.To.Version, "various images")
 			}
 		}
 
@@ -84,7 +84,7 @@ func versionRows(refs []VersionChange) (rows [][]cell) {
 		case current.Same(first.To):
 			color = dim
 		case current.Backwards:
-			then += " (older)"
+			afterText += " (older)"
 			color = yellow
 		}
 
@@ -92,7 +92,7 @@ func versionRows(refs []VersionChange) (rows [][]cell) {
 		if len(first.Now) > 1 {
 			waves = shortList(current.Waves, maxWaveNames)
 		}
-		rows = append(rows, []cell{plain(""), plain(now), {text: then, color: color}, plain(waves)})
+		rows = append(rows, []cell{plain(""), plain(beforeText), {text: afterText, color: color}, plain(waves)})
 	}
 
 	if len(first.Now) == 0 {
@@ -103,22 +103,22 @@ func versionRows(refs []VersionChange) (rows [][]cell) {
 }
 
 // texts describes the images that the waves serve before and after the promotion of the image to.
-func (n VersionNow) texts(to ImageVersion) (now, then string) {
-	now = n.Image.text(to)
-	then = to.text(n.Image)
-	if n.Same(to) {
-		then = "the same"
+func (n VersionNow) texts(promoted ImageVersion) (beforeText, afterText string) {
+	beforeText = n.Image.text(promoted)
+	afterText = promoted.text(n.Image)
+	if n.Same(promoted) {
+		afterText = "the same"
 	}
 
 	// If the ref is new, the current image belongs to another tag, so name that tag.
 	switch n.Tag {
 	case "":
 	case n.Image.Version: // The text already begins with the name of the tag.
-		now = "tag " + now
+		beforeText = "tag " + beforeText
 	default:
-		now = "tag " + n.Tag + ", " + now
+		beforeText = "tag " + n.Tag + ", " + beforeText
 	}
-	return now, then
+	return beforeText, afterText
 }
 
 // foldVersions divides refs into sets that change in the same way: between the same versions, and in the same

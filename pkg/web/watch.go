@@ -63,7 +63,7 @@ func (s *Server) watch(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	stopped, ok := s.hub.addWatcher()
+	hubStopped, ok := s.hub.addWatcher()
 	if !ok {
 		refuse(http.StatusServiceUnavailable, codes.ResourceExhausted, "too many clients are watching this agent")
 		return
@@ -84,7 +84,7 @@ func (s *Server) watch(w http.ResponseWriter, r *http.Request) {
 		current, err := s.readerOf(r)
 		return err == nil && current.Sees == reader.Sees
 	}
-	err = s.sendChanges(r.Context(), stopped, hasSameAccess, client, out)
+	err = s.sendChanges(r.Context(), hubStopped, hasSameAccess, client, out)
 	if err != nil && r.Context().Err() == nil {
 		s.droppedWatchers.Inc()
 		s.cfg.Logger.Info("a client of the web page was disconnected", "error", err)
