@@ -112,15 +112,18 @@ func OutagesOf(problems []Problem) map[string]Problem {
 	return outages
 }
 
-// redirectFixes corrects the advice for sites that are silent (they don't answer) because a whole group is
-// down. For example, if hq/gd is down, the agents at hq/gd/sz may well be running, so their own fix would
-// mislead. The silent sites in and below hq/gd get the fix for hq/gd instead, in their field Mend.
+// redirectFixes corrects the advice for sites that don't answer because a whole group is down. It replaces the
+// fix of each such site (Member.Mend) with the fix for that group.
+//
+// For example, if hq/gd is down, the sites of hq/gd/sz can't report although their agents may be running. So
+// these sites get the fix for hq/gd, like the sites of hq/gd itself.
 func (t *Tree) redirectFixes() {
 	if !slices.ContainsFunc(t.Groups, func(g Group) bool { return problem.IsDown(g.facts()) }) {
 		return
 	}
 
-	// Find the outage that explains the silence of each group: that of a group above it, or its own.
+	// Map each silent group to the outage that explains its silence. OutagesOf finds the groups below an
+	// outage, and the loop adds the groups that are down themselves.
 	problems := t.Problems()
 	outages := OutagesOf(problems)
 	for _, p := range problems {

@@ -21,8 +21,8 @@ const (
 	maxPreflightRows = 20
 )
 
-// showAllFlags returns the flags with which the user can see everything that the preview of a promotion omits.
-// A style that folds, which means that it hides healthy rows, is turned off by --all.
+// showAllFlags returns the flags that display everything that the preview of a promotion omits. If the style
+// hides healthy rows (Fold), --all is enough to turn that off.
 func showAllFlags(style Style) string {
 	if style.Fold {
 		return "--all"
@@ -38,7 +38,7 @@ func showAllFlags(style Style) string {
 //   - changesText: the images that the groups serve now, and those that they will get
 //   - refsText: the promoted refs
 //   - planText: the waves
-//   - sitesText and preflightText: whether the sites are ready
+//   - readinessText and preflightText: whether the sites are ready
 type Promotion struct {
 	Rollout
 	DryRun   bool     `json:"dryRun"`
@@ -154,7 +154,6 @@ func (p Promotion) Text(style Style) string {
 
 	text := p.refsText(style) + "\n" + p.planText(style) + p.readinessText()
 
-	// triage moves the sites that need attention into its first result.
 	unready, ready := triage(p.Preflight, PreflightSite.concern)
 	unreadyText := p.preflightText(style, "Not ready", unready)
 
@@ -164,8 +163,9 @@ func (p Promotion) Text(style Style) string {
 	case style.folds(len(p.Preflight)):
 		// There are many sites, so the ready ones are only counted.
 		if len(unready) > 0 {
-			// The table goes first, without its leading empty line. It may have left the screen when the user is asked
-			// to confirm, so a line at the end refers to it.
+			// The table of unready sites goes to the top, and [1:] removes its leading empty line. The table
+			// may have scrolled off the screen when the user is asked to confirm, so a line at the end refers
+			// to it.
 			text = unreadyText[1:] + "\n" + text + "\nNot ready: " + Plural(len(unready), "site") + ", see above.\n"
 		}
 		text += foldedText("site", slices.Repeat([]string{"ready"}, len(ready)), false)
@@ -336,7 +336,8 @@ func (g RolloutGate) title() string {
 	return "approval"
 }
 
-// readinessText reports how long the tags take to move, and that all sites passed their checks if they did.
+// readinessText reports how long the sites take to change their tags. If all sites were checked and are ready,
+// it reports that, too.
 func (p Promotion) readinessText() string {
 	text := p.mixedTagsText()
 	isUncheckedOrUnready := func(x PreflightSite) bool { return len(x.Checks) == 0 || !x.isReady() }
@@ -364,7 +365,8 @@ func (p Promotion) preflightText(style Style, title string, sites []PreflightSit
 		rows = append(rows, []cell{plain(site.Site), plain(site.Group), stateCell(site.State)})
 		note := wrap(site.Reason, 4, textWidth)
 		for _, c := range site.Checks {
-			// If the agent does not respond, the site's reason already reports that.
+			// Skip the check "agent" if the site has a reason, because the reason already says that the agent
+			// does not respond.
 			repeatsReason := c.Name == "agent" && site.Reason != ""
 			if c.hasFinding() && !repeatsReason {
 				note += wrap(c.Name+": "+c.Detail, 4, textWidth) + wrap("fix: "+c.Mend, 6, textWidth)
@@ -407,9 +409,8 @@ func (p Promotion) mixedTagsText() string {
 		len(p.Refs), durationText(durationOf(longest)), Clean(slowestSite))
 }
 
-// countByDigest counts the sites by the digest that they serve for p.Refs[refIndex], and lists the most common
-// digest first, as in "already this digest at 3 sites, no image at 1 site". target is the digest that the
-// rollout brings.
+// countByDigest counts the sites by the digest that they serve for p.Refs[refIndex]. It lists the most common
+// digest first, as in "already this digest at 3 sites, no image at 1 site".
 func (p Promotion) countByDigest(refIndex int, promotedDigest string) string {
 	counts := map[string]int{}
 	var order []string

@@ -26,11 +26,7 @@ type Rollouts struct {
 }
 
 // RolloutSummary is a rollout without the details of its waves and groups. A rollout moves some tags to new
-// images, in one wave of groups after another. These images together are its release. The stored rollout has
-// an item for each ref that it moves.
-//
-// A later rollout that promotes the same ref supersedes this one for that ref. If this one is still running at
-// that time, the later one is said to take the ref over.
+// images, in one wave of groups after another. These images together are its release.
 type RolloutSummary struct {
 	ID    string       `json:"id"`
 	Refs  []RolloutRef `json:"refs"`
@@ -61,13 +57,13 @@ type RolloutSummary struct {
 	// Unchanged are the refs that were promoted together with Refs, but that all groups already served.
 	Unchanged []RolloutRef `json:"unchanged,omitempty"`
 
-	// Awaited has the groups that can't get the release now, and that the wave waits for because no group has
-	// tested the release yet.
+	// Awaited has the groups that can't get the release now. The wave still waits for these groups, because no
+	// group has tested the release yet.
 	Awaited []string `json:"awaited,omitempty"`
 	// LeftBehind has the groups that a rollback no longer waits for, and that may still have the release.
 	LeftBehind []string `json:"leftBehind,omitempty"`
-	// KeptBy has the groups that still serve the release after its rollback, since they had it before the
-	// rollout. KeptFix is the command that removes it there.
+	// KeptBy has the groups that still serve the release after its rollback, because they already served it
+	// before the rollout. KeptFix is the command that removes the release from these groups.
 	KeptBy  []string `json:"keptBy,omitempty"`
 	KeptFix string   `json:"keptFix,omitempty"`
 	// StillRunning has the groups whose clusters run the release although it was rolled back. MayStillRun has
@@ -77,8 +73,8 @@ type RolloutSummary struct {
 	// WithoutTag lists some of the workloads that use a tag which the rollback has removed, each with its
 	// group.
 	WithoutTag []string `json:"withoutTag,omitempty"`
-	// Untested has the refs that passed the first wave that awaits health, although none of its groups ran
-	// them.
+	// Untested has the refs that passed the first wave with AwaitHealthy without a test: no group of that wave
+	// ran their images.
 	Untested []string `json:"untested,omitempty"`
 
 	// Sentences contains Reason in a form that can be translated.
@@ -89,19 +85,26 @@ type RolloutSummary struct {
 	failedGroups  []string // the groups whose failure has paused the rollout
 }
 
-// RolloutRef is a ref that the rollout updates.
+// RolloutRef is a ref that the rollout updates. The stored rollout calls it an item.
+//
+// The ref is superseded once a later rollout promotes the same ref. SupersededBy is then set, and the first of
+// these cases that applies describes the ref:
+//
+//   - Shared: this rollout was rolled back, but the ref kept its image, because the later rollout needs the
+//     same image.
+//   - Superseded after the end: the later rollout changed the ref only after this rollout had ended.
+//   - Taken over: the later rollout took control of the ref while this rollout was still running.
 type RolloutRef struct {
 	Ref    string `json:"ref"`
 	Digest string `json:"digest"`
 	// Source is the ref from which the digest was promoted.
 	Source string `json:"source"`
-	// SupersededBy is the ID of a later rollout of the same ref. It is empty if there is none.
+	// SupersededBy is the ID of the later rollout. It is empty unless the ref is superseded.
 	SupersededBy string `json:"supersededBy,omitempty"`
-	// Shared means that a rollback did not restore this ref, because the later rollout needs the same image.
+	// Shared marks the case "shared".
 	Shared bool `json:"shared,omitempty"`
 
-	// supersededAfterEnd means that this rollout has ended, and that the later rollout of this ref did not
-	// take it over while this one was running.
+	// supersededAfterEnd marks the case "superseded after the end". A shared ref can have it set, too.
 	supersededAfterEnd bool
 }
 
@@ -171,7 +174,7 @@ type RolloutWave struct {
 	// that is offline.
 	OnFailure string `json:"onFailure"`
 	OnOffline string `json:"onOffline"`
-	// NeedsCanary means that the wave must not skip all its groups as long as no group has tested the release.
+	// NeedsCanary means that the wave may skip all its groups only after some group has tested the release.
 	NeedsCanary bool `json:"needsCanary,omitempty"`
 	// AwaitHealthy means that a group counts as done only while its clusters report the release as healthy.
 	AwaitHealthy bool `json:"awaitHealthy,omitempty"`
@@ -241,12 +244,12 @@ type RolloutGate struct {
 	baseline string // the value that a baseline gate has measured
 }
 
-// RolloutSite is the state of one ref at one site. It is called a line, because it is one line in the proof of
-// delivery, which is the table of sites in the audit report.
+// RolloutSite is the state of one ref at one site. The code calls it a line, because it is one line in the
+// table of sites in the audit report.
 //
-// A line describes what this rollout did, even if the tag has changed since. So the rollout stores a receipt
-// for each site: the time at which the site got the release, or was rolled back. siteLineOf chooses between
-// this stored data and the site's current state.
+// A line describes what this rollout did, even if the tag has changed since. For this purpose, the rollout
+// stores a receipt for each site. The receipt has the time at which the site got the release, or was rolled
+// back.
 type RolloutSite struct {
 	Site  string `json:"site"`
 	Group string `json:"group"`
@@ -309,6 +312,7 @@ func summaryOf(rollout *catalogv1.Rollout) RolloutSummary {
 	for _, item := range rollout.GetItems() {
 		ref := rolloutRefOf(item)
 		if ref.SupersededBy != "" && catalog.Ended(rollout) {
+			// The time is zero unless the ref was taken over while this rollout was running.
 			_, takenAt := catalog.TakenOver(rollout, item)
 			ref.supersededAfterEnd = takenAt.IsZero()
 		}
@@ -400,13 +404,17 @@ func RolloutOf(rollout *catalogv1.Rollout, sites []*adminv1.RolloutSite, asOf *t
 }
 
 // siteLineOf returns the line for one ref at one site. It prefers the outcome that the rollout has stored,
-// because the tag may have changed since. Otherwise it uses the site's current state. refIndex is an index
-// into summary.Refs followed by summary.Unchanged.
+// because the tag may have changed since. Otherwise it uses the site's current state.
+//
+// refIndex is an index into the refs of the site. These are in the order of summary.Refs, followed by
+// summary.Unchanged.
 func siteLineOf(
 	rollout *catalogv1.Rollout, summary RolloutSummary, site *adminv1.RolloutSite, refIndex int,
 ) RolloutSite {
 	current := site.GetRefs()[refIndex]
 	if line, ok := storedSiteLine(rollout, site, refIndex); ok {
+		// The rollout stores no versions, so the site's current version is used if it belongs to the same
+		// image.
 		if line.Digest != "" && line.Digest == current.GetDigest() {
 			line.Version = current.GetVersion()
 		}
@@ -432,8 +440,8 @@ func siteLineOf(
 	return line
 }
 
-// skipUnreachedGroups returns the rollout with all groups marked as skipped that were still waiting for their
-// turn when it ended. If there are such groups, it modifies a copy.
+// skipUnreachedGroups marks groups as skipped if the rollout ended before their turn. It never modifies its
+// argument: if there are such groups, it returns a changed copy.
 func skipUnreachedGroups(rollout *catalogv1.Rollout) *catalogv1.Rollout {
 	waitingPhases := []string{catalog.GroupPending, catalog.GroupStaging, catalog.GroupStaged}
 	isUnreached := func(g *catalogv1.RolloutGroup) bool {
@@ -454,9 +462,9 @@ func skipUnreachedGroups(rollout *catalogv1.Rollout) *catalogv1.Rollout {
 	return rollout
 }
 
-// servedSince estimates since when the sites of a group serve a digest for the ref at refIndex. It returns the
-// time at which the group completed the rollout or its rollback, if that step brought the digest. Otherwise it
-// returns nil.
+// servedSince estimates when the sites of a group began to serve a digest for the ref at refIndex. If the
+// rollout or its rollback brought the digest, the estimate is the time at which the group completed that step.
+// Otherwise servedSince returns nil.
 func servedSince(rollout *catalogv1.Rollout, group string, refIndex int, digest string) *time.Time {
 	for _, g := range rollout.GetGroups() {
 		if g.GetGroup() != group || refIndex >= len(rollout.GetItems()) || refIndex >= len(g.GetBefore()) {
@@ -473,9 +481,10 @@ func servedSince(rollout *catalogv1.Rollout, group string, refIndex int, digest 
 	return nil
 }
 
-// supersededSiteLine completes the line for a ref that a later rollout superseded, with the image that the site
-// had until then. before is the group's digest before the rollout. receipt is the stored receipt of the site,
-// or nil if there is none.
+// supersededSiteLine completes the line for a superseded ref. The line describes the site as it was before the
+// later rollout changed the ref: "delivered" if this rollout reached the site first, and "skipped" otherwise.
+//
+// previousDigest is the group's digest before this rollout. receipt is nil if the site has no receipt.
 func supersededSiteLine(
 	rollout *catalogv1.Rollout, item *catalogv1.RolloutItem, previousDigest string, receipt *catalogv1.RolloutReceipt,
 	line RolloutSite,
@@ -483,14 +492,14 @@ func supersededSiteLine(
 	laterRolloutID, takeoverTime := catalog.TakenOver(rollout, item)
 	deliveryTime := receipt.GetAt()
 
-	// Back means that the site was rolled back. At is then the time of the rollback, and Got is when it got
-	// the release.
+	// Back means that the site was rolled back. At is then the time of the rollback, and Got is the time of
+	// the delivery.
 	if receipt.GetBack() {
 		deliveryTime = receipt.GetGot()
 	}
 
-	// takenAt is zero if the later rollout did not take the ref over while this one ran. Archived receipts
-	// have whole seconds, so the time of the takeover is truncated too.
+	// A delivery counts for this rollout if it came before the takeover, or if there was no takeover (the time
+	// is zero). Archived receipts have only whole seconds, so takeoverTime is truncated for the comparison.
 	deliveredByThisRollout := false
 	if deliveryTime != nil {
 		deliveredByThisRollout = takeoverTime.IsZero() || deliveryTime.AsTime().Before(takeoverTime.Truncate(time.Second))
@@ -504,6 +513,7 @@ func supersededSiteLine(
 		return line
 	}
 
+	// No receipt proves that this rollout came first, so the site counts as skipped.
 	line.State = catalog.GroupSkipped
 	line.Digest = previousDigest
 	line.Want = previousDigest
@@ -514,13 +524,18 @@ func supersededSiteLine(
 	return line
 }
 
-// storedSiteLine returns the line for one ref at one site from the data that the rollout has stored. ok is
-// false if the caller must use the site's current state instead. The main cases are:
+// storedSiteLine returns the line for one ref at one site from the data that the rollout has stored. If
+// useStored is false, the caller must ignore the line and use the site's current state.
 //
-//   - A later rollout superseded the ref: the line describes the time before that.
-//   - The site has a receipt: it got the release or, if the receipt has Back set, it was rolled back.
-//   - The site has no receipt, and the rollout has ended without completing its group: the line has the
-//     outcome of the group.
+// The first case that applies decides:
+//
+//  1. The rollout does not concern this ref at this site: use the current state.
+//  2. A later rollout has superseded the ref: describe the site as it was before that rollout.
+//  3. The site has a receipt: describe the delivery or the rollback, unless the receipt is out of date.
+//  4. The site has no receipt: use the outcome of its group if the rollout ended without completing the
+//     group. Otherwise use the current state.
+//
+// [RolloutRef] explains the terms "superseded", "taken over" and "shared".
 func storedSiteLine(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIndex int) (line RolloutSite, useStored bool) {
 	groupIndex := slices.IndexFunc(rollout.GetGroups(), func(g *catalogv1.RolloutGroup) bool {
 		return g.GetGroup() == site.GetGroup()
@@ -540,15 +555,18 @@ func storedSiteLine(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIn
 	receipt := findReceipt(group, site.GetSite())
 	line = RolloutSite{Site: site.GetSite(), Group: site.GetGroup(), Ref: item.GetRepository() + ":" + item.GetTag()}
 
-	// The rollout does not concern a site that neither subscribes to the ref nor has a receipt. A site with a
-	// receipt can be unsubscribed now, for example because it keeps only newer tags. Its receipt still counts.
+	// Case 1: the site does not subscribe to the ref, and never got the release. A site with a receipt may
+	// have unsubscribed later, for example because it keeps only newer tags, so it is left to the other cases.
 	isUnsubscribed := states.Of(current) == states.Unsubscribed
 	if receipt == nil && isUnsubscribed {
 		return RolloutSite{}, false
 	}
 
-	// If a later rollout has changed the ref, the line describes the time before that. A receipt for the
-	// release stays valid as it is if the later rollout came only after the end of this one.
+	// Case 2: the ref is superseded. There are two exceptions, which continue below:
+	//
+	//   - The ref is shared, so it still has the image of this rollout.
+	//   - The site had the release until this rollout ended: it has a receipt, and there was neither a takeover
+	//     (takeoverTime is zero) nor a rollback (Back).
 	_, takeoverTime := catalog.TakenOver(rollout, item)
 	isSupersededNotShared := item.GetSupersededBy() != "" && !item.GetShared()
 	hadReleaseUntilEnd := receipt != nil && takeoverTime.IsZero() && !receipt.GetBack()
@@ -556,13 +574,15 @@ func storedSiteLine(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIn
 		return supersededSiteLine(rollout, item, previousDigest, receipt, line), true
 	}
 
+	// Case 3: the receipt records a delivery or, if Back is set, a rollback. After a rollback, Got is the time
+	// of the earlier delivery.
 	if receipt != nil {
 		line.State = string(states.Delivered)
 		line.Digest = item.GetTarget().GetDigest()
 		line.Time = timeOrNil(receipt.GetAt())
 		switch {
 		case receipt.GetBack() && item.GetShared():
-			// Only the other refs were rolled back. This one stayed, because a later rollout needs it.
+			// The rollback left this shared ref as it was, so the line still describes the delivery.
 			line.Time = timeOrNil(receipt.GetGot())
 		case receipt.GetBack():
 			line.State = catalog.GroupRolledBack
@@ -571,14 +591,18 @@ func storedSiteLine(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIn
 		}
 		line.Want = line.Digest
 
-		// While the rollout runs, the receipt is out of date if the tag has changed since, or has to change again.
+		// A receipt is final once the rollout has ended or the site has unsubscribed. Until then the tag can
+		// change again, so the receipt is used only while the site's current state agrees with it.
 		isUpToDate := current.GetDigest() == line.Digest &&
 			states.Of(current).Is(states.Delivered, states.Held, states.Accepted)
 		return line, hasEnded || isUnsubscribed || isUpToDate
 	}
 
-	// Without a receipt, the current state counts until the rollout ends. It also counts in a complete group, since
-	// older versions stored no receipts, and at a site that is still trying to get the release.
+	// Case 4: the site has no receipt. Use its current state in these situations:
+	//
+	//   - The rollout has not ended.
+	//   - The group is complete. The receipt can be missing because older versions stored none.
+	//   - The site is still trying to get the release.
 	isGroupComplete := group.GetPhase() == catalog.GroupSucceeded || group.GetPhase() == catalog.GroupRolledBack
 	isGroupFailedOrRunning := group.GetPhase() == catalog.GroupFailed || group.GetPhase() == catalog.GroupRunning
 	stillWantsRelease := isGroupFailedOrRunning && current.GetWant() == item.GetTarget().GetDigest()
@@ -586,13 +610,15 @@ func storedSiteLine(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIn
 		return RolloutSite{}, false
 	}
 
+	// The rollout has ended without completing the group, so the site gets the outcome of its group.
 	line.State = group.GetPhase()
 	line.Time = timeOrNil(group.GetSince())
 	line.Reason = group.GetReason()
 	line.Digest = previousDigest
 	line.Want = item.GetTarget().GetDigest()
 	if group.GetAttempts() == 0 {
-		line.Want = line.Digest // The rollout never reached the group.
+		// The rollout never reached the group, so the site should keep its previous image.
+		line.Want = line.Digest
 	}
 	return line, true
 }
@@ -607,8 +633,8 @@ func findReceipt(group *catalogv1.RolloutGroup, site string) *catalogv1.RolloutR
 	return nil
 }
 
-// linesOfUnknownSites returns the lines for the sites that have a stored receipt, but that are missing in
-// sites because they are no longer known.
+// linesOfUnknownSites returns the lines for the sites that are no longer known. Such a site has a receipt in
+// the rollout, but is missing from sites.
 func linesOfUnknownSites(rollout *catalogv1.Rollout, sites []*adminv1.RolloutSite) (out []RolloutSite) {
 	if len(sites) == 0 {
 		return nil // The response lists no sites at all, so none counts as missing.
@@ -733,9 +759,12 @@ func gatesOf(
 	return out
 }
 
-// missingBaselineText describes what will happen to a check that compares with a baseline, if the baseline
-// could not be measured. It returns "" if the check needs no baseline, if the baseline was measured, or if
-// that was not tried yet.
+// missingBaselineText warns that a check will be skipped because its baseline is missing. The baseline is the
+// answer that a URL gave before the release, and the check compares its own answers with it.
+//
+//   - If a person has skipped the measurement of the baseline, the check will be skipped.
+//   - If the measurement was tried without success, the check will be skipped if a person continues without it.
+//   - In all other cases, and after the end of the rollout, the result is "".
 func missingBaselineText(rollout *catalogv1.Rollout, check *catalogv1.Check) string {
 	if check.GetBaseline() != catalog.BaselineCompare || catalog.Ended(rollout) {
 		return ""
@@ -777,10 +806,13 @@ func rolloutGroupOf(rollout *catalogv1.Rollout, group *catalogv1.RolloutGroup) R
 		before = []string{}
 	}
 
-	// A group that had the image before the rollout keeps it after a rollback. That becomes the reason, unless
-	// the group already has one.
+	// A group that served an image before the rollout keeps that image after a rollback. If the group has no
+	// other reason, its reason names the first such ref.
 	reason := group.GetReason()
 	keptRefs := catalog.Kept(rollout, group)
+
+	// KeepsRelease means that the group serves one of the images in the rollout's list Kept. It does not say
+	// which one, so the first is named.
 	if group.GetKeepsRelease() && len(rollout.GetKept()) > 0 {
 		keptRefs = append(keptRefs, rollout.GetKept()[0].GetRef())
 	}
@@ -814,9 +846,12 @@ func secondsOf(d *durationpb.Duration) float64 {
 // Over reports whether the rollout has ended.
 func (r RolloutSummary) Over() bool { return catalog.Ended(&catalogv1.Rollout{Phase: r.Phase}) }
 
-// Partial returns the groups in which a successful rollout fell short: the groups that it skipped or did not
-// complete, and the groups in which the release is failing although their wave awaits health. It does not
-// check that the rollout has succeeded.
+// Partial returns the groups that make a successful rollout only a partial success:
+//
+//   - groups that the rollout skipped or did not complete
+//   - groups in which the release is failing, if their wave awaits health
+//
+// The caller must check that the rollout has succeeded.
 func (r Rollout) Partial() (groups []string) {
 	for _, w := range r.Waves {
 		for _, g := range w.Groups {

@@ -47,8 +47,10 @@ func (a GateAnswer) text() string {
 }
 
 // metricOf combines a check of the plan with the state of its gate. gate is nil until the rollout reaches the
-// gate. It returns nil for a check that has no conditions, or that only measures a baseline: the value before
-// the release, with which later answers are compared.
+// gate.
+//
+// The result is nil if the check has no conditions. It is also nil if the check only measures a baseline,
+// which is the value before the release.
 func metricOf(check *catalogv1.Check, gate *catalogv1.RolloutGate) *GateMetric {
 	if !catalog.Conditional(check) || check.GetBaseline() == catalog.BaselineMeasure {
 		return nil

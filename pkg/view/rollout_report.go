@@ -115,9 +115,12 @@ func (r Rollout) gatesReport() reportTable {
 	return section
 }
 
-// exceptionsReport lists where the rollout departed from its plan: refs that another rollout took over, groups
-// without a wave, rules that a person decided to ignore, and groups that have not succeeded or needed several
-// attempts.
+// exceptionsReport lists where the rollout departed from its plan:
+//
+//   - refs that are shared with a later rollout, or were taken over by one (see RolloutRef)
+//   - groups without a wave
+//   - rules and checks that a person decided to ignore
+//   - groups that have not succeeded, or that needed several attempts
 func (r Rollout) exceptionsReport() reportTable {
 	section := reportTable{
 		Title: "Exceptions",
@@ -128,8 +131,7 @@ func (r Rollout) exceptionsReport() reportTable {
 		section.Rows = append(section.Rows, []string{wave, "all", state, timeText(at), reason})
 	}
 
-	// SupersededBy is a later rollout of the same ref. Shared means that a rollback left the ref as it is for
-	// that rollout.
+	// A ref that was superseded only after the end did not affect this rollout, so it gets no row.
 	for _, x := range r.Refs {
 		switch {
 		case x.Shared:
@@ -184,6 +186,7 @@ func (r Rollout) sitesReport() reportTable {
 	}
 
 	for _, s := range r.Sites {
+		// Got is the time of the delivery, and is set only if the site was rolled back since.
 		if s.Got != nil {
 			digest := cmp.Or(promotedDigests[s.Ref], "none")
 			section.Rows = append(section.Rows, []string{

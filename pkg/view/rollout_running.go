@@ -55,7 +55,8 @@ func (r Rollout) workloadsLabel() string {
 }
 
 // workloadsNote describes how the release runs in the groups that share a row of the table. There must be at
-// least one group. It returns "" if their clusters have reported nothing.
+// least one group. Groups share a row only if their workloads have the same state, so the first group stands
+// for all. The note is "" if the clusters have reported nothing.
 func (r Rollout) workloadsNote(groups ...RolloutGroup) string {
 	first := groups[0].Running
 	switch {

@@ -151,6 +151,8 @@ func (r Rollout) releaseNotesText() string {
 	if len(lines)-1 <= maxReleaseNoteLines {
 		return text
 	}
+
+	// The hint takes the place of the last line.
 	return strings.Join(lines[:maxReleaseNoteLines-1], "") + "    … (all notes: fanoutctl rollout report " + Clean(r.ID) + ")\n"
 }
 
@@ -165,8 +167,7 @@ func refsText(style Style, refs, unchanged []RolloutRef) string {
 			parts = append(parts, "from "+Clean(ref.Source))
 		}
 
-		// SupersededBy is a later rollout of the same ref. Shared means that a rollback left the ref as it is,
-		// because that rollout needs the same image.
+		// RolloutRef explains the three cases of a superseded ref.
 		switch {
 		case ref.Shared:
 			parts = append(parts, "stayed for "+Clean(ref.SupersededBy))
@@ -188,7 +189,7 @@ func refsText(style Style, refs, unchanged []RolloutRef) string {
 func (r Rollout) hintText() string {
 	id := Clean(r.ID)
 
-	// Awaited has the groups that can't get the release now, and that the wave still waits for.
+	// The wave waits for a group that can't get the release now, so suggest skipping that group.
 	if len(r.Awaited) > 0 {
 		return fmt.Sprintf("To stop waiting, run: fanoutctl rollout skip %s %s", id, Clean(r.Awaited[0]))
 	}
@@ -210,16 +211,17 @@ func (r Rollout) hintText() string {
 }
 
 // rollbackHints returns notes about what a rollback leaves behind: frozen groups, the images of an unfinished
-// earlier rollout, and refs that another rollout took over. Each note has a command. id is the ID of the
-// rollout, made safe to print.
+// earlier rollout, and superseded refs. Each note has a command. id is the ID of the rollout, made safe to
+// print.
 func (r Rollout) rollbackHints(id string) (lines []string) {
-	// PastFreezes is set if somebody has already extended the rollback to frozen groups.
+	// Suggest --frozen, unless somebody has already extended the rollback to frozen groups (PastFreezes).
 	hasFrozenGroup := func(w RolloutWave) bool { return slices.ContainsFunc(w.Groups, keepsReleaseByFreeze) }
 	if r.PastFreezes == nil && slices.ContainsFunc(r.Waves, hasFrozenGroup) {
 		lines = append(lines, fmt.Sprintf("To take back frozen groups, too, run: fanoutctl rollout rollback %s --frozen", id))
 	}
 
-	// HalfWay has the IDs of earlier rollouts that reached only some groups.
+	// The rollback can bring back the images of an earlier rollout that reached only some groups (HalfWay), so
+	// suggest rolling that one back, too.
 	if len(r.HalfWay) > 0 {
 		lines = append(lines, fmt.Sprintf("Groups that had rollout %s show its images again.", Clean(r.HalfWay[0])),
 			"To take them back, too, run: fanoutctl rollout rollback "+Clean(r.HalfWay[0]))
@@ -302,7 +304,8 @@ func (r Rollout) groupCells(wave RolloutWave, row groupRow) []cell {
 	case slices.Contains(r.Awaited, group.Group):
 		note = "the wave waits for it"
 	case group.Phase == catalog.GroupRunning || group.Phase == catalog.GroupStaging:
-		// The deadline of a staging group starts again when a paused rollout is resumed.
+		// The deadline of a staging group starts again when a paused rollout is resumed, so no countdown is
+		// displayed during the pause.
 		isDeadlineSuspended := r.Phase == catalog.RolloutPaused && group.Phase == catalog.GroupStaging
 		if wave.DeadlineSeconds > 0 && !isDeadlineSuspended {
 			note = countdownText("deadline", durationOf(wave.DeadlineSeconds-group.WaitedSeconds))
@@ -362,7 +365,7 @@ func (r Rollout) waveNotes(wave RolloutWave) (notes []string) {
 		}
 	}
 
-	// The header already has the wave's reason if that is also the reason of the rollout.
+	// Leave out the wave's reason if the header already displays it as the reason of the rollout.
 	inHeader := r.Reason == wave.Reason || r.Reason == "wave "+wave.Name+": "+wave.Reason
 	if wave.Reason != "" && !inHeader {
 		notes = append(notes, wave.Reason)
@@ -477,7 +480,7 @@ func (g RolloutGate) text() string {
 	text += g.Metric.progressText(g.Detail)
 	if g.Detail != "" {
 		text += ", last response: " + g.Detail
-		// For a check with conditions, the answer matters and not how long it took.
+		// The duration is left out for a check with conditions (Metric), because only its answer matters.
 		if g.TookSeconds > 0 && g.Metric == nil {
 			text += " in " + durationOf(g.TookSeconds).Round(time.Millisecond).String()
 		}
@@ -601,7 +604,8 @@ func wrap(text string, indent, width int) string {
 	return b.String()
 }
 
-// durationOf converts seconds to a duration. It limits huge values, so that they don't overflow.
+// durationOf converts seconds to a duration. It limits the result to half of the longest Duration, so that the
+// conversion can't overflow.
 func durationOf(seconds float64) time.Duration {
 	return time.Duration(min(seconds, math.MaxInt64/2e9) * float64(time.Second))
 }

@@ -101,7 +101,7 @@ func (w *workloads) readyText() string {
 type clusterRow struct {
 	workloads
 	group string
-	// isOtherImage means that the cluster runs another image than the one that the tag should point to in its
+	// isOtherImage means that the cluster's image differs from the image that the tag should have in this
 	// group.
 	isOtherImage bool
 }
@@ -151,7 +151,7 @@ func (w Where) clusterRows() (rows []clusterRow) {
 		}
 
 		// A group that no longer subscribes to the tag has no desired digest, but its clusters may still run
-		// the image.
+		// the image. So compare with the digest of the record in that case.
 		tagDigest := cmp.Or(wantedByGroup[g.Group], w.Digest)
 		for _, image := range g.Images {
 			isOtherImage := image.Digest != "" && image.Digest != tagDigest

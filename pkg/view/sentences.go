@@ -105,8 +105,9 @@ func memberSentences(m *adminv1.TreeMember) Sentences {
 	return s
 }
 
-// groupSentences returns the sentence for the reason of a group. A group has no sentence of its own, so there
-// is a result only if its reason is the reason of a member, with or without the member's name in front.
+// groupSentences returns the sentence for the reason of a group. A group has no sentence of its own, so it
+// borrows the sentence of a member with the same reason. The group's reason may have the member's name in
+// front. If no member matches, the result is empty.
 func groupSentences(g *adminv1.TreeGroup) Sentences {
 	var candidates []*treev1.Sentence
 	for _, m := range g.GetMembers() {

@@ -117,8 +117,9 @@ type SettingChange struct {
 	// Lines are the lines that change in the document's YAML. A removed line begins with "- ", and an added
 	// line with "+ ".
 	Lines []string `json:"lines"`
-	// Kept means that the applied files lack the document, but that it stays because of its kind. Otherwise
-	// pruning (--prune) deletes the documents that the files lack.
+	// Kept means that the document stays although the applied files lack it. Pruning (--prune) deletes such
+	// documents, with two exceptions: the table of roles, and a kind of which the files have no document at
+	// all.
 	Kept bool `json:"kept,omitempty"`
 }
 

@@ -32,8 +32,8 @@ type Cutover struct {
 	// images back.
 	Masters []string `json:"masters,omitempty"`
 
-	// Undone means that the rule is responsible for its repositories again. It is also enabled again, unless
-	// Disabled is set, which means that somebody had disabled it before the cutover.
+	// Undone means that the rule is responsible for its repositories again. The undo also enables the rule,
+	// unless Disabled is set. Disabled means that somebody had disabled the rule before the cutover.
 	Undone   bool `json:"undone"`
 	Disabled bool `json:"disabled,omitempty"`
 	// Deleted means that Harbor does not have the rule. The undo has then only stopped fanout from delivering
@@ -131,7 +131,8 @@ type ShadowReport struct {
 	SchemaVersion int          `json:"schemaVersion"`
 	AsOf          *time.Time   `json:"asOf,omitempty"`
 	Rules         []ShadowRule `json:"rules"`
-	// Deleted lists the rules that Harbor no longer has, and in whose place fanout still delivers.
+	// Deleted lists the rules that were deleted in Harbor after a cutover. fanout still delivers their
+	// repositories.
 	Deleted []string `json:"deleted,omitempty"`
 	// Headquarters and Others list the differences that are not listed under any rule. Headquarters covers the
 	// sites of headquarters, and Others the other sites in shadow mode. fanout acts on these differences when
@@ -225,6 +226,8 @@ func (d ShadowReport) Text(s Style) string {
 // counts the tags that fanout would create, because these may be all images at all sites.
 func (d ShadowReport) othersText(s Style) string {
 	text := "Outside of these rules, when the shadow mode ends:\n"
+
+	// An empty Digest means that the site lacks the tag, so fanout would create it.
 	movedOrDeleted := slices.DeleteFunc(slices.Clone(d.Others), func(x ShadowDifference) bool { return x.Digest == "" })
 	if len(movedOrDeleted) > 0 {
 		text += differenceTable(s, movedOrDeleted)

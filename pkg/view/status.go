@@ -75,8 +75,8 @@ const (
 	maxStatusNames = 3
 )
 
-// WholeFabric reports whether the tree describes the whole fabric: it includes headquarters, and comes from a
-// group that has a leader. NoRoot is the reason why that group has no leader, so it must be empty.
+// WholeFabric reports whether the tree describes the whole fabric. For that, the tree must include
+// headquarters, and the responding group must have a leader (NoRoot is empty).
 func (t Tree) WholeFabric() bool {
 	return t.NoRoot == "" && slices.ContainsFunc(t.Groups, func(g Group) bool { return parentPath(g.Group) == "" })
 }
@@ -103,7 +103,7 @@ func StatusOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Delet
 	}
 
 	status.Problems = ProblemsOf(tree, rollouts, conflicts, deletions)
-	// Only a real response has a time.
+	// A caller that did not get the rollouts passes an empty document, which has no time.
 	status.hasRollouts = rollouts.AsOf != nil
 
 	// A rollout whose phase is reported as a problem (in Problem.State) is not listed again under Rollouts.
@@ -113,7 +113,8 @@ func StatusOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Delet
 		item := status.itemOf(problems)
 		isListedRollout[p.Subject.Rollout] = isListedRollout[p.Subject.Rollout] || p.State != ""
 
-		// Only a problem about an expiry has the argument "end".
+		// A warning about an expiry needs a person to renew something, so it counts as a decision. Only such a
+		// problem has the argument "end".
 		needsRenewal := p.Severity == SeverityWarning && p.Args["end"] != ""
 		switch {
 		case p.Severity == SeverityAdvice:
@@ -141,13 +142,16 @@ func StatusOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Delet
 	return status
 }
 
-// withSilentSites returns the names in about, with the names of silent sites in place of the names of their
-// groups. A site is silent if there is no contact with it. For example, if hq/gd is down, [hq/gd] becomes
-// [gd-a gd-b]. Scripts need this, because they look for the name of a site in the list.
+// withSilentSites returns the names in about, with silent groups replaced by their sites. Scripts need this,
+// because they look for the name of a site in the list. For example, if hq/gd is down, [hq/gd] becomes [gd-a
+// gd-b].
 //
-// A group is replaced if it is down, or if its new leader still waits for reports. The silent sites of the
-// groups that can't report because of such a group are added, too. problems are those of the item. There must
-// be at least one, and all must have the same cause.
+// It looks at the groups that the problems report as silent, including the affected groups:
+//
+//   - A group that is down is replaced by all its sites.
+//   - A group whose new leader still waits for reports is replaced by the sites that have not reported.
+//
+// problems must have at least one entry, and all entries must have the same cause.
 func (t Tree) withSilentSites(about []string, problems []Problem) []string {
 	silentGroups := map[string]bool{}
 	for _, p := range problems {
@@ -262,11 +266,12 @@ func (d Status) itemOf(problems []Problem) statusItem {
 		item.Summary += "; this also affects " + phrase.List(affected, maxStatusNames)
 	}
 
-	// Add the fix if the command alone is not enough, or if a setting would have limited the effects of a
-	// problem.
+	// For some causes, the command alone is not enough, so add the fix.
 	if problem.KindOf(first.Cause).StatusHasFix {
 		item.Summary += "; " + first.Fix
 	}
+
+	// If a setting would have limited the effects of one of the problems, add the fix of that problem.
 	hasSettingArg := func(p Problem) bool { return p.Args[problem.SettingArg] != "" }
 	if i := slices.IndexFunc(problems, hasSettingArg); i >= 0 {
 		item.Summary += "; " + problems[i].Fix

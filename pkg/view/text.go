@@ -13,8 +13,7 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// This file has the Text methods of Where and of several small documents, followed by the helpers that format
-// numbers, sizes and times for the whole package.
+// This file has the Text methods of Where and of several small documents.
 
 // maxUnconfirmedNames is the number of names to which the list of unconfirmed sites is shortened.
 const maxUnconfirmedNames = 3
@@ -26,18 +25,18 @@ func (w Where) Text(s Style) string {
 		return Images{Images: w.Tags}.Text(s) + "\nTo see each site, run: fanoutctl where " + Clean(w.Tags[0].Ref) + "\n"
 	}
 
-	// The heading names the image that the tag should point to. Held is an image that waits for a promotion or
-	// a wave. Without a digest, the ref is deleted, and a site counts as delivered once it has deleted the
-	// tag.
+	// The heading names the image that the tag should point to.
 	target := w.Digest
 	summary := SitesSummary(w.Sites)
 	switch {
 	case w.Held != "":
+		// A new image waits for a promotion or a wave.
 		target = cmp.Or(target, "none") + " → " + w.Held + " (held)"
 	case len(w.Purged) > 0:
 		target = "purge of " + strings.Join(w.Purged, ", ")
 		summary = PurgeSummary(w.Sites)
 	case target == "":
+		// The ref is deleted. The state "delivered" then means that a site has deleted the tag.
 		delivered, total := countDelivered(w.Sites)
 		target = "deleted"
 		summary = fmt.Sprintf("deleted at %d of %s", delivered, Plural(total, "site"))
@@ -122,15 +121,17 @@ func (x Site) concern() concern {
 	case states.Unsubscribed, Purged:
 		return concernNone
 	case states.Waiting:
-		// A site often waits for another site that is unknown or has failed, so those sites are listed first.
+		// A site often waits for another site that is unknown or has failed, so waiting sites are listed after
+		// those.
 		return concernWaiting
 	}
 	return concernUnknown
 }
 
-// unconfirmedText returns a line that names the sites that count as delivered only because of their reports,
-// and have not confirmed it just now. It returns "" if no site at all has confirmed, because older agents do
-// not ask the sites.
+// unconfirmedText returns a line that names the unconfirmed sites. Such a site has the content according to
+// its reports, but has not confirmed that just now.
+//
+// Older agents do not ask the sites for a confirmation, so the result is "" if no site at all has confirmed.
 func unconfirmedText(s Style, sites []Site) string {
 	var names []string
 	anyConfirmed := false
@@ -425,7 +426,7 @@ func (p Publish) Text(s Style) string {
 	line := fmt.Sprintf("%s  %s  revision %s  %s", s.paint(bold, Clean(p.Ref)), Clean(cmp.Or(p.Digest, "unknown digest")),
 		countText(p.Revision), Plural(int(p.Copies), "copy", "copies")) + pinnedUntilText(p.PinnedUntil)
 
-	// A ref with "@" is a pin, because Clean writes a pin as REPOSITORY@DIGEST.
+	// Clean writes a pin as REPOSITORY@DIGEST, so the "@" identifies a pin.
 	if p.PinnedUntil == nil && strings.Contains(Clean(p.Ref), "@") {
 		line += "  pinned without an end"
 	}

@@ -51,10 +51,11 @@ func (p Picture) Text(s Style) string {
 func (p Picture) todos() *todos {
 	var out todos
 	for _, prob := range p.Problems() {
-		// A notice is a problem that is not an error, and whose fix needs more than a command.
+		// A problem needs its summary before its fix if the table may have no row that describes it. That is
+		// the case for a problem without a site, and for a notice. A notice is less severe than an error, and
+		// its fix needs more than a command.
 		kind := problem.KindOf(prob.Cause)
 		isNotice := kind.StatusHasFix && kind.Severity != problem.Error
-		// The table may have no row that describes such a problem, so its summary is printed before its fix.
 		needsSummary := prob.Subject.Site == "" || isNotice
 
 		switch {
@@ -74,8 +75,8 @@ func (p Picture) todos() *todos {
 		}
 	}
 
-	// A site may report a fix (Mend) without having a problem, for example while it waits. A silent site does
-	// not answer, so its last report may be out of date.
+	// Add the fixes (Mend) that sites report without having a problem, for example while they wait. Skip
+	// silent sites, because their last report may be out of date.
 	for _, g := range p.Groups {
 		for _, m := range g.Members {
 			isListed := slices.Contains(out.subjectsByFix[m.Mend], Clean(m.Site))
@@ -111,9 +112,9 @@ func (p Picture) table(s Style) string {
 	return table(s, head, rows) + foldedText("hidden group", hiddenStates, false)
 }
 
-// problemsFirst returns a copy of p that hides healthy subtrees, and in which the groups on the path to a
-// problem come before their siblings. hiddenHealthy is the number of groups that the copy hides, and that the
-// options Depth and Unhealthy would not have hidden anyway.
+// problemsFirst returns a copy of p that hides healthy subtrees, and lists unhealthy subtrees before their
+// siblings. hiddenHealthy counts the groups that the copy hides in addition to those that the options Depth
+// and Unhealthy already hide.
 func (p Picture) problemsFirst() (_ Picture, hiddenHealthy int) {
 	all := p.arrange()
 	concerns := map[string]concern{}
@@ -130,7 +131,7 @@ func (p Picture) problemsFirst() (_ Picture, hiddenHealthy int) {
 		}
 	}
 
-	// triage is used only to sort here: both of its results stay in the tree.
+	// Move the unhealthy groups to the front. The healthy groups stay in the tree, and Fold hides them.
 	unhealthyGroups, healthyGroups := triage(p.Groups, func(g Group) concern { return concerns[g.Group] })
 	p.Groups = slices.Concat(unhealthyGroups, healthyGroups)
 	p.Fold = true
@@ -187,8 +188,8 @@ func (p Picture) rows() (rows [][]cell) {
 	return rows
 }
 
-// hidesSubtree reports whether the options hide a subtree, which is given as its top group followed by all groups below
-// it. A group at the top level is never hidden.
+// hidesSubtree reports whether the options hide a subtree. The slice has the top group of the subtree first,
+// followed by all groups below it. A group at the top level is never hidden.
 func (p Picture) hidesSubtree(subtree []placedGroup) bool {
 	depth := subtree[0].depth
 	if p.Depth > 0 && depth >= p.Depth {
@@ -319,9 +320,10 @@ func (p Picture) groupRow(placed placedGroup) []cell {
 		row = append(row, plain(""), plain(""), plain(""), plain(""))
 	}
 
-	// The reason of a site is displayed in the row of that site.
+	// The reason of a site is displayed in the row of that site, so leave it out here.
 	reason := group.reasonWithoutMember()
 	// A group has the state of its worst site, so it can be unreachable although its leader (Root) answers.
+	// Point that out.
 	if states.Site(group.State) == states.Unreachable && group.Answers {
 		reason = nonEmptyJoin("root "+group.Root+" answers", "; ", reason)
 	}
@@ -561,7 +563,8 @@ func (t Tree) arrange() []placedGroup {
 	for _, g := range t.Groups {
 		parent := g.Parent
 		if parent == "" && !g.Answers {
-			// The group may still be attached, but its leader does not respond and so can't report the parent.
+			// A leader that does not respond can't report its parent, so assume the parent from the group's
+			// path.
 			parent = parentPath(g.Group)
 		}
 		if parent == "" || !known[parent] || parent == g.Group {
@@ -589,7 +592,8 @@ func (t Tree) arrange() []placedGroup {
 		walk(g, 0)
 	}
 
-	// Groups whose parents form a cycle can't be reached from a top group.
+	// Groups whose parents form a cycle can't be reached from a top group, so start a walk at each group that
+	// is left.
 	for _, g := range t.Groups {
 		walk(g, 0)
 	}

@@ -88,8 +88,9 @@ type Group struct {
 	OnDemand bool `json:"onDemand,omitempty"`
 	// Robots lists the differences between the robot accounts in the group's Harbors and the pull accounts.
 	Robots []robotDifference `json:"robots,omitempty"`
-	// IgnoredLogins lists the Group documents of the settings whose key pull.login has no effect on the group,
-	// because the list in an earlier document takes precedence.
+	// IgnoredLogins lists the Group documents of the settings whose key pull.login has no effect on this
+	// group. The key has no effect if an earlier document also has a list of logins, because that list takes
+	// precedence.
 	IgnoredLogins []string `json:"ignoredLogins,omitempty"`
 	// UnlistedProjects lists the projects that are public at headquarters but need a login, because the list
 	// of public projects is full.

@@ -39,7 +39,7 @@ type VerifiedSite struct {
 	Epoch    string `json:"epoch"`
 	Revision uint64 `json:"revision"`
 	// View is a digest over the site's catalog, which says what the site should serve. Shown is a digest over
-	// what its registry does serve, computed in the same way.
+	// what the site's registry really serves. Both are computed in the same way, so they can be compared.
 	View  string `json:"view"`
 	Shown string `json:"shown"`
 

@@ -192,8 +192,8 @@ func LeftOut(r *catalogv1.Rollout) (groups []string) {
 	return groups
 }
 
-// ChangedSince returns the refs whose images were replaced after a rollout. These are the refs for which some
-// site should serve another image by now, although its group had the image of the rollout.
+// ChangedSince returns the refs whose images were replaced after a rollout. A ref counts as replaced if a
+// site's group had the image of the rollout, and the site should now serve another image.
 //
 // It uses the first rollout of the response, and returns nil unless that rollout has succeeded.
 func ChangedSince(r *adminv1.RolloutsResponse) (refs []string) {
@@ -201,8 +201,8 @@ func ChangedSince(r *adminv1.RolloutsResponse) (refs []string) {
 		return nil
 	}
 
-	// Each site lists its refs in the same order: first the items of the rollout, which are the refs that it
-	// moves, and then its unchanged refs, which all groups already served.
+	// The index i is also valid for the refs of each site, because a site lists them in the same order: first
+	// the refs that the rollout moves (its items), and then the unchanged refs.
 	rollout := r.GetRollouts()[0]
 	for i, item := range slices.Concat(rollout.GetItems(), rollout.GetUnchanged()) {
 		isReplacedAt := func(site *adminv1.RolloutSite) bool {
@@ -227,7 +227,8 @@ func ChangedSince(r *adminv1.RolloutsResponse) (refs []string) {
 // served the image before. refIndex is an index into the rollout's items, followed by its unchanged refs.
 func groupHadImage(r *catalogv1.Rollout, group string, refIndex int) bool {
 	if refIndex >= len(r.GetItems()) {
-		// All groups served an unchanged ref when the rollout started, so only a group that joined later may lack it.
+		// All groups served an unchanged ref when the rollout started. So the group had the image unless a
+		// step records that it joined later.
 		return !slices.ContainsFunc(r.GetSteps(), func(s *catalogv1.RolloutStep) bool {
 			return catalog.TypedStep(s).GetJoined() == group
 		})

@@ -62,9 +62,10 @@ func versionsText(s Style, list []VersionChange, showAllOption string) string {
 }
 
 // versionRows returns the rows for a set of refs that change in the same way. There is a row for each image
-// that some waves serve now, and all refs of the set have the same waves in the same order. The first row
-// names the first ref. Where the descriptions of their images differ, a row has only the common version, or
-// "various images".
+// that some waves serve now, and the first row names the first ref. If the refs have different texts for a
+// cell, the cell has only their common version, or "various images".
+//
+// The set must come from foldVersions or have a single ref, so that all refs have the same waves in Now.
 func versionRows(refs []VersionChange) (rows [][]cell) {
 	first := refs[0]
 	for i, current := range first.Now {
@@ -102,7 +103,7 @@ func versionRows(refs []VersionChange) (rows [][]cell) {
 	return rows
 }
 
-// texts describes the images that the waves serve before and after the promotion of the image to.
+// texts describes the images that the waves serve before and after the promotion.
 func (n VersionNow) texts(promoted ImageVersion) (beforeText, afterText string) {
 	beforeText = n.Image.text(promoted)
 	afterText = promoted.text(n.Image)

@@ -192,8 +192,8 @@ func PendingOf(r *adminv1.PendingResponse) Pending {
 	}
 
 	for _, p := range r.GetRefs() {
-		// At is the state of the ref at the site. The condition comes beside it, so the fields that depend on
-		// the condition are set again.
+		// At is the state of the ref at the site. SitesOf expects the condition inside At, but this response
+		// has it next to At. So fill in the fields that depend on the condition here.
 		condition := p.GetTrouble()
 		site := SitesOf([]*adminv1.SiteRef{p.GetAt()})[0]
 		site.ExactCause = condition.GetExactCause()

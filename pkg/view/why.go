@@ -317,10 +317,11 @@ func (h Hop) details(now *time.Time, isLast bool) (lines []string) {
 		}
 	}
 
+	// Explain the cause with the summary, or with Reason (the full error) if there is no summary. Skip both if
+	// the hop is only silent, because the line "no response" already says so.
 	if states.Ref(h.State) != states.Delivered && h.Summary != "" && !h.isOnlySilent() {
 		add("%s", h.Summary)
 	}
-	// If there is a summary, Reason is the full error, which the text leaves out.
 	if h.Reason != "" && h.Summary == "" && !h.isOnlySilent() {
 		add("%s", h.Reason)
 	}

@@ -24,8 +24,9 @@ import (
 // Changes makes the calls of AdminService that change something, on behalf of a reader, who is the person that
 // uses the page. The agent checks and logs these calls like all others.
 //
-// Each button of the page has a verb and sends a form. changeOf turns these into a Change. allowedActions uses
-// it to decide which buttons to display, and applyChange makes the call when a button is pressed.
+// Each button of the page has a verb and sends a form. changeOf turns the verb and the form into a Change.
+// allowedActions uses the Change to decide whether to display the button, and applyChange makes the call when
+// the button is pressed.
 type Changes interface {
 	// Allowed returns the subset of changes that the reader's roles allow, so that the page can hide the other
 	// buttons.

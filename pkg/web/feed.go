@@ -18,8 +18,8 @@ const (
 	maxFeeds = 128
 	// maxFeedsPerWatcher is the maximum number of feeds to which one watcher may subscribe.
 	maxFeedsPerWatcher = 8
-	// maxDeletedParts is the maximum number of deleted parts that a feed remembers. A watcher that has missed a
-	// deletion that the feed has forgotten gets the whole document again.
+	// maxDeletedParts is the maximum number of deleted parts that a feed remembers. Above that number, the
+	// feed forgets them all, and the watchers that are behind get the whole document again.
 	maxDeletedParts = 1000
 	// feedIDLength is the number of random characters in the ID of a feed.
 	feedIDLength = 8
@@ -178,8 +178,8 @@ func (f *feed) frameSince(after uint64) (frame []byte, next uint64) {
 		return nil, after
 	}
 
-	// The watcher needs the whole document if it has nothing yet, if it may have missed a deletion that the
-	// feed has forgotten, or if its number is invalid.
+	// The watcher needs the whole document in three cases: it has nothing yet, it may have missed a forgotten
+	// deletion, or its number is invalid.
 	whole := after == 0 || after < f.forgottenUpTo || after > f.seq
 	if whole {
 		after = 0

@@ -267,9 +267,9 @@ func nearlySameMember(a, b view.Member) bool {
 		return false
 	}
 
-	// Clear the fields that were compared above, so that == compares only the others. It compares the
-	// remaining pointers, such as CauseSince, by address. So a member in which one of them is set counts as
-	// changed.
+	// Clear the fields that were compared above, so that == compares only the other fields. Note that ==
+	// compares the remaining pointers, such as CauseSince, by address. So a member always counts as changed if
+	// such a pointer is set.
 	for _, m := range []*view.Member{&a, &b} {
 		m.LastContact = nil
 		m.CertificateExpires = nil

@@ -114,7 +114,8 @@ func (s *Server) sendChanges(
 		pauseIsOver := false
 		hasChanges := false
 		for !pauseIsOver || !hasChanges {
-			// Once a change is known, further signals stay in the channel. Receiving from a nil channel blocks.
+			// Once a change is known, stop receiving signals, so that they stay in the channel. A nil channel
+			// is never selected.
 			wake := client.ready
 			if hasChanges {
 				wake = nil
