@@ -541,11 +541,11 @@ func storedSiteLine(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIn
 		return g.GetGroup() == site.GetGroup()
 	})
 	if groupIndex < 0 {
-		return RolloutSite{}, false
+		return RolloutSite{}, false // Case 1: the site's group is not part of the rollout.
 	}
 	group := rollout.GetGroups()[groupIndex]
 	if refIndex >= len(rollout.GetItems()) || refIndex >= len(group.GetBefore()) {
-		return RolloutSite{}, false
+		return RolloutSite{}, false // Case 1: the rollout does not move this ref.
 	}
 
 	item := rollout.GetItems()[refIndex]
@@ -595,7 +595,8 @@ func storedSiteLine(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIn
 		// change again, so the receipt is used only while the site's current state agrees with it.
 		isUpToDate := current.GetDigest() == line.Digest &&
 			states.Of(current).Is(states.Delivered, states.Held, states.Accepted)
-		return line, hasEnded || isUnsubscribed || isUpToDate
+		isReceiptFinal := hasEnded || isUnsubscribed
+		return line, isReceiptFinal || isUpToDate
 	}
 
 	// Case 4: the site has no receipt. Use its current state in these situations:
