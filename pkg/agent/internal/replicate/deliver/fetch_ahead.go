@@ -76,8 +76,8 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 	// The ref may be complete now, and the tags that move together with it may have waited for this content.
 	dr.Queue.Add(queue.KeyOf(ref))
 	for _, release := range record.GetReleases() {
-		for _, back := range []bool{false, true} {
-			for _, other := range dr.movingWith(record, release.GetRollout(), back) {
+		for _, isRollback := range []bool{false, true} {
+			for _, other := range dr.movingWith(record, release.GetRollout(), isRollback) {
 				dr.Queue.Add(queue.KeyOf(catalog.RefOf(other)))
 			}
 		}
@@ -199,10 +199,10 @@ func (dr *Deliverer) HoldContent(ctx context.Context, wanted *catalogv1.Record) 
 // unreliable. chooseLocation removes them.
 func (d *delivery) chooseLocation(ctx context.Context) (err error) {
 	reg := d.deliverer.Registry
-	repo := d.ref.Repository
+	ownRepo := d.ref.Repository
 	digest := d.wanted.GetTarget().GetDigest()
 
-	d.progress.repo = repo
+	d.progress.repo = ownRepo
 	d.progress.otherRepo = ""
 	if d.kind.isHold() {
 		d.progress.repo, err = d.holdLocation(ctx)
@@ -211,17 +211,17 @@ func (d *delivery) chooseLocation(ctx context.Context) (err error) {
 		}
 	}
 
-	heldIn := reg.LocationOf(repo, digest)
+	heldIn := reg.LocationOf(ownRepo, digest)
 	switch {
-	case d.progress.repo != repo:
+	case d.progress.repo != ownRepo:
 		// The content goes into the private repository. Its hold there may exist already.
-		d.progress.otherRepo = repo
-		d.progress.hadImage, err = d.deliverer.Store.MayHold(repo, digest)
+		d.progress.otherRepo = ownRepo
+		d.progress.hadImage, err = d.deliverer.Store.MayHold(ownRepo, digest)
 		if err != nil || heldIn == d.progress.repo {
 			return err
 		}
-		return errors.Join(reg.BeginHold(d.progress.repo, repo, digest), d.forgetImage(d.progress.repo))
-	case heldIn != repo:
+		return errors.Join(reg.BeginHold(d.progress.repo, ownRepo, digest), d.forgetImage(d.progress.repo))
+	case heldIn != ownRepo:
 		// The content is held privately, and now goes into the repository of the ref.
 		d.progress.otherRepo = heldIn
 		d.progress.hadImage = true
@@ -230,12 +230,12 @@ func (d *delivery) chooseLocation(ctx context.Context) (err error) {
 		// referrers and put them again, and the registry's notifications of those puts would cause the next
 		// attempt.
 		if d.kind.isHold() {
-			taggedDigest, err = reg.Observe(ctx, local.HoldRef(repo, repo, digest))
+			taggedDigest, err = reg.Observe(ctx, local.HoldRef(ownRepo, ownRepo, digest))
 		}
 		if err != nil || taggedDigest == digest {
 			return err
 		}
-		return d.forgetImage(repo)
+		return d.forgetImage(ownRepo)
 	}
 	return nil
 }
@@ -243,17 +243,17 @@ func (d *delivery) chooseLocation(ctx context.Context) (err error) {
 // putHold puts the hold tag, which protects the delivered content from the registry's garbage collection while
 // no other tag points to it.
 func (d *delivery) putHold(ctx context.Context) error {
-	repo := d.ref.Repository
+	ownRepo := d.ref.Repository
 	digest := d.wanted.GetTarget().GetDigest()
 
 	if d.kind == kindRecheckHold {
 		// Ask first: where tags are immutable, the registry even refuses to put the digest that a tag already has.
-		current, err := d.deliverer.Registry.Observe(ctx, local.HoldRef(d.progress.repo, repo, digest))
-		isHeldInOwnRepo := current == digest && d.progress.repo == repo
+		current, err := d.deliverer.Registry.Observe(ctx, local.HoldRef(d.progress.repo, ownRepo, digest))
+		isHeldInOwnRepo := current == digest && d.progress.repo == ownRepo
 		if err != nil || isHeldInOwnRepo {
 			return err
 		}
-	} else if held, err := d.deliverer.Registry.HasCompleteHold(d.progress.repo, repo, digest); err != nil || held {
+	} else if held, err := d.deliverer.Registry.HasCompleteHold(d.progress.repo, ownRepo, digest); err != nil || held {
 		return err
 	}
 
@@ -262,7 +262,7 @@ func (d *delivery) putHold(ctx context.Context) error {
 		return err
 	}
 	d.progress.wrote.Store(true)
-	if err := d.deliverer.Registry.TagHold(ctx, d.progress.repo, repo, digest, m); err != nil {
+	if err := d.deliverer.Registry.TagHold(ctx, d.progress.repo, ownRepo, digest, m); err != nil {
 		return err
 	}
 	return d.deliverer.Store.MarkManifests(d.progress.repo, store.HasManifest, digest)

@@ -22,7 +22,7 @@ import (
 func (d *delivery) findBlobs(ctx context.Context, repo string) error {
 	var unknown []string
 	for _, digest := range slices.Sorted(maps.Keys(d.blobSizes)) {
-		has, err := d.hasBlob(digest, d.progress.repo, repo)
+		has, err := d.isBlobRecorded(digest, d.progress.repo, repo)
 		if err != nil {
 			return err
 		}
@@ -88,8 +88,8 @@ func (d *delivery) forgetUnconfirmed(repo, digest string) error {
 	return d.deliverer.Store.Forget(repo, digest)
 }
 
-// hasBlob reports whether the store lists the blob in one of the repositories.
-func (d *delivery) hasBlob(digest string, repos ...string) (bool, error) {
+// isBlobRecorded reports whether the store lists the blob in one of the repositories.
+func (d *delivery) isBlobRecorded(digest string, repos ...string) (bool, error) {
 	for _, repo := range repos {
 		if has, err := d.deliverer.Registry.IsBlobRecorded(repo, digest, d.blobSizes[digest]); has || err != nil {
 			return has, err

@@ -42,7 +42,7 @@ func (d *delivery) findForeign(ctx context.Context) error {
 	d.progress.olderSourceErr = nil
 
 	for digest := range d.foreign {
-		inRegistry, err := d.hasBlob(digest, d.progress.repo, cmp.Or(d.progress.otherRepo, d.progress.repo))
+		inRegistry, err := d.isBlobRecorded(digest, d.progress.repo, cmp.Or(d.progress.otherRepo, d.progress.repo))
 		if err != nil {
 			return err
 		}

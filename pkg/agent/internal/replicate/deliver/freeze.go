@@ -144,12 +144,12 @@ func (dr *Deliverer) planReturn(ctx context.Context, record *catalogv1.Record) (
 
 	// formerDigest is the image from before the rollout. It is empty if the tag did not exist then, and the
 	// move removes the tag.
-	formerDigest, goesBack := dr.Desired.RollbackDespiteFreezes(record, observed)
+	formerDigest, followsRollback := dr.Desired.RollbackDespiteFreezes(record, observed)
 	wanted := dr.Desired.Project(record)
 	isKnownImage := formerDigest == "" || wanted.GetTarget().GetDigest() == formerDigest || slices.Contains(wanted.GetHistory(), formerDigest)
 	// An agent that has lost its data can't recognize its own tags, so it does not treat them as pushes.
 	pushedHere := stored.Known && !stored.IsOwn(observed)
-	if !goesBack || !isKnownImage || pushedHere {
+	if !followsRollback || !isKnownImage || pushedHere {
 		return nil, nil
 	}
 

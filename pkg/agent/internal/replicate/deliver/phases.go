@@ -44,7 +44,7 @@ const (
 // classify sets the fields isRollback and phase of a move. If it returns an error, the phase is phaseImages.
 func (dr *Deliverer) classify(ctx context.Context, m *move) error {
 	m.phase = phaseImages
-	m.isRollback = dr.goesBack(m)
+	m.isRollback = dr.undoesRelease(m)
 
 	digest := cmp.Or(catalog.TagDigest(m.wanted), m.observed)
 	found, err := dr.Source.Manifest(ctx, transfer.Request{
@@ -73,9 +73,9 @@ func (dr *Deliverer) classify(ctx context.Context, m *move) error {
 	return nil
 }
 
-// goesBack reports whether a move undoes a release. A rollback that has ended leaves no trace in the record.
+// undoesRelease reports whether a move undoes a release. A rollback that has ended leaves no trace in the record.
 // So a site that was offline recognizes it by the fact that the tag pointed to the wanted digest earlier.
-func (dr *Deliverer) goesBack(m *move) bool {
+func (dr *Deliverer) undoesRelease(m *move) bool {
 	if m.removes() || m.isFrozenReturn {
 		return true
 	}

@@ -115,8 +115,8 @@ func (dr *Deliverer) freezeAllows(wanted *catalogv1.Record, stored refs.Stored, 
 
 	// An existing tag may only follow a rollback.
 	if observed != "" {
-		before, back := dr.Desired.RollbackDespiteFreezes(wanted, observed)
-		return back && before == digest
+		formerDigest, followsRollback := dr.Desired.RollbackDespiteFreezes(wanted, observed)
+		return followsRollback && formerDigest == digest
 	}
 
 	// A missing tag may only get the image that it had.

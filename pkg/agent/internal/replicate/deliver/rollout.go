@@ -21,8 +21,8 @@ import (
 // now, which the caller must then do. A ref that waits for content is queued again when that content arrives.
 func (dr *Deliverer) MoveWithRollout(ctx context.Context, record *catalogv1.Record, observed string) (bool, error) {
 	// back is true if the rollout is being rolled back.
-	rollout, back := desired.RolloutOf(record, dr.Config.Group, observed)
-	if !back && !dr.Desired.Project(record).GetDeleted() {
+	rollout, isRollback := desired.RolloutOf(record, dr.Config.Group, observed)
+	if !isRollback && !dr.Desired.Project(record).GetDeleted() {
 		if err := dr.awaitTakenOver(record, rollout); err != nil {
 			return true, err
 		}
@@ -30,7 +30,7 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, record *catalogv1.Reco
 
 	// A tag that moves alone may still have to wait for an earlier phase of its release. For example, a Helm
 	// chart moves after the images.
-	others := dr.movingWith(record, rollout, back)
+	others := dr.movingWith(record, rollout, isRollback)
 	if len(others) == 0 {
 		if len(record.GetReleases()) == 0 && desired.ChangedBy(record) == "" {
 			return false, nil
@@ -82,7 +82,7 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, record *catalogv1.Reco
 func (dr *Deliverer) canMove(record *catalogv1.Record) bool {
 	repo := record.GetRepository()
 	digest := catalog.TagDigest(dr.Desired.Project(record))
-	return digest == "" || dr.Refs.HasAhead(record) || dr.holdsAll(repo, digest)
+	return digest == "" || dr.Refs.HasAhead(record) || dr.hasCompleteHold(repo, digest)
 }
 
 // planMove returns the move that the tag of a record still needs, or nil if it needs none. It also returns nil
@@ -119,7 +119,7 @@ func (dr *Deliverer) planMove(ctx context.Context, record *catalogv1.Record) (*m
 // movingWith returns the other records whose tags the rollout moves at this group. These are the records that
 // it has released to the group or, if back is set, that its rollback has withdrawn from the group. It leaves
 // out expired ("optional") records, and those that the group does not keep.
-func (dr *Deliverer) movingWith(record *catalogv1.Record, rollout string, back bool) []*catalogv1.Record {
+func (dr *Deliverer) movingWith(record *catalogv1.Record, rollout string, isRollback bool) []*catalogv1.Record {
 	if rollout == "" {
 		return nil
 	}
@@ -134,7 +134,7 @@ func (dr *Deliverer) movingWith(record *catalogv1.Record, rollout string, back b
 
 		released := desired.ReleaseFor(candidate, dr.Config.Group)
 		moves := released.GetRollout() == rollout && released.GetTarget() != nil
-		if back {
+		if isRollback {
 			moves = desired.IsWithdrawn(candidate, rollout, dr.Config.Group)
 		}
 		if moves {

@@ -119,26 +119,26 @@ func (dr *Deliverer) FinishMove(ctx context.Context, wanted *catalogv1.Record) e
 func (dr *Deliverer) applyPhases(
 	ctx context.Context, rollout string, records []*catalogv1.Record, set []*move,
 ) (outcome error) {
-	ref := catalog.RefOf(records[0])
+	workerRef := catalog.RefOf(records[0])
 	ownRefMoved := false
 	for len(set) > 0 {
 		current := slices.DeleteFunc(slices.Clone(set), func(m *move) bool { return m.phase != set[0].phase })
 		later := set[len(current):]
 		if reason := dr.phaseWaitReason(ctx, current, records); reason != nil {
-			currentWait := dr.postpone(ref, current, reason)
-			laterWait := dr.postpone(ref, later, reasonMovesAfter(current[0].ref))
+			currentWait := dr.postpone(workerRef, current, reason)
+			laterWait := dr.postpone(workerRef, later, reasonMovesAfter(current[0].ref))
 			return cmp.Or(outcome, currentWait, laterWait)
 		}
 
 		// A completed phase is never undone, so prepare the later phases before any tag of this one moves.
 		err := wait.Each(ctx, len(later), func(ctx context.Context, i int) error {
-			return errorInSet(ref, later[i], dr.prepare(ctx, later[i], catalog.Ref{}))
+			return errorInSet(workerRef, later[i], dr.prepare(ctx, later[i], catalog.Ref{}))
 		})
 		if err != nil {
 			return err
 		}
 
-		moved, unsupportedErr, err := dr.applyAll(ctx, ref, rollout, current)
+		moved, unsupportedErr, err := dr.applyAll(ctx, workerRef, rollout, current)
 		if err != nil && ownRefMoved {
 			// The caller's ref has moved in an earlier phase. The failed ref is queued, and reports the error itself.
 			return outcome
@@ -152,7 +152,7 @@ func (dr *Deliverer) applyPhases(
 				return err
 			}
 			dr.Queue.WakeKey(queue.Set, queue.KeyOf(m.ref))
-			ownRefMoved = ownRefMoved || m.ref == ref
+			ownRefMoved = ownRefMoved || m.ref == workerRef
 		}
 
 		set = later
@@ -199,7 +199,7 @@ func errorInSet(ref catalog.Ref, m *move, err error) error {
 // The move that failed last time goes first. Otherwise, if the registry refused one tag permanently, each
 // attempt would change the other tags for a moment.
 func (dr *Deliverer) applyAll(
-	ctx context.Context, ref catalog.Ref, rollout string, set []*move,
+	ctx context.Context, workerRef catalog.Ref, rollout string, set []*move,
 ) (moved []*move, unsupportedErr, err error) {
 	first := slices.IndexFunc(set, func(m *move) bool { return m.ref == dr.sets.lastFailed[rollout] })
 	startBarrier := newBarrier(len(set), first)
@@ -222,7 +222,7 @@ func (dr *Deliverer) applyAll(
 		case errs[i] == nil:
 			moved = append(moved, m)
 		case m.removes() && errors.Is(errs[i], registry.ErrUnsupported):
-			if m.ref == ref {
+			if m.ref == workerRef {
 				unsupportedErr = errs[i]
 			}
 		case failed < 0 || errors.Is(errs[failed], errNotStarted):
@@ -241,10 +241,10 @@ func (dr *Deliverer) applyAll(
 	dr.sets.lastFailed[rollout] = m.ref
 
 	dr.putBackAll(ctx, moved)
-	if m.ref != ref {
+	if m.ref != workerRef {
 		dr.Queue.Add(queue.KeyOf(m.ref))
 	}
-	return nil, nil, errorInSet(ref, m, err)
+	return nil, nil, errorInSet(workerRef, m, err)
 }
 
 // putBackAll gives the moved tags their former images again. If that fails for a tag, the tag stays as it is

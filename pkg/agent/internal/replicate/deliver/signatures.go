@@ -35,14 +35,14 @@ func (dr *Deliverer) signaturesOf(repo string, t catalog.Target) []*catalogv1.Re
 // way, a signature that can't be held does not delay the image.
 func (dr *Deliverer) queueSignatures(repo string, t catalog.Target) {
 	for _, record := range dr.signaturesOf(repo, t) {
-		if digest := catalog.TagDigest(record); digest != "" && !dr.holdsAll(repo, digest) {
+		if digest := catalog.TagDigest(record); digest != "" && !dr.hasCompleteHold(repo, digest) {
 			dr.Queue.Add(queue.KeyOf(catalog.RefOf(record)))
 		}
 	}
 }
 
-// holdsAll reports whether the store lists a hold for the image with all of its content.
-func (dr *Deliverer) holdsAll(repo, digest string) bool {
+// hasCompleteHold reports whether the store lists a hold for the image with all of its content.
+func (dr *Deliverer) hasCompleteHold(repo, digest string) bool {
 	held, _ := dr.Registry.HasCompleteHold(dr.Registry.LocationOf(repo, digest), repo, digest)
 	return held
 }
@@ -73,7 +73,7 @@ func (dr *Deliverer) holdSignature(ctx context.Context, record *catalogv1.Record
 	if err != nil || !signsHeld {
 		return err
 	}
-	if dr.holdsAll(repo, digest) {
+	if dr.hasCompleteHold(repo, digest) {
 		return nil
 	}
 	if catalog.Optional(record) {
@@ -191,7 +191,7 @@ func (d *delivery) restoreSignature(ctx context.Context, record *catalogv1.Recor
 	hadTag := stored.Base != "" || stored.BaseRevision > 0
 	isDue := hadTag || isImageHeld
 	isNeeded := isDue && !catalog.Optional(wanted) && deliverer.Desired.Keeps(ref)
-	if !isNeeded && !deliverer.holdsAll(ref.Repository, digest) {
+	if !isNeeded && !deliverer.hasCompleteHold(ref.Repository, digest) {
 		return nil
 	}
 

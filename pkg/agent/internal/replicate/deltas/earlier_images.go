@@ -122,8 +122,8 @@ func lastChangedRef(snap *catalog.Snapshot, repo string) catalog.Ref {
 
 // imagesOf returns the images of all platforms under the manifest or index with the digest target. It leaves
 // out those whose manifests are not in the store.
-func (s *Site) imagesOf(target string) []layerdelta.Image {
-	images, _ := layerdelta.Images(target, "", func(digest string) ([]byte, error) {
+func (s *Site) imagesOf(imageDigest string) []layerdelta.Image {
+	images, _ := layerdelta.Images(imageDigest, "", func(digest string) ([]byte, error) {
 		m, _ := s.Content.Local.Store.PeekManifest(digest)
 		return m.Content, nil
 	})
@@ -133,7 +133,7 @@ func (s *Site) imagesOf(target string) []layerdelta.Image {
 // catalogImages returns the digests of other published images of the request's repository that this site has,
 // up to maxEarlierImages. The images of the request's own tag come first, and then the others from the newest
 // to the oldest.
-func (s *Site) catalogImages(req transfer.Request) (targets []string) {
+func (s *Site) catalogImages(req transfer.Request) (imageDigests []string) {
 	local := s.Content.Local
 	snap := s.Content.Desired.Catalog()
 	ownRecord, _ := snap.Get(catalog.Ref{Repository: req.Repository, Tag: req.Tag})
@@ -158,7 +158,7 @@ func (s *Site) catalogImages(req transfer.Request) (targets []string) {
 			// it.
 			hasManifest, _ := local.Store.MayHold(req.Repository, digest)
 			hasHold, _ := local.Registry.HasHold(req.Repository, digest)
-			if digest == req.Root || slices.Contains(targets, digest) {
+			if digest == req.Root || slices.Contains(imageDigests, digest) {
 				continue
 			}
 
@@ -170,19 +170,19 @@ func (s *Site) catalogImages(req transfer.Request) (targets []string) {
 				continue
 			}
 
-			targets = append(targets, digest)
-			if len(targets) == maxEarlierImages {
-				return targets
+			imageDigests = append(imageDigests, digest)
+			if len(imageDigests) == maxEarlierImages {
+				return imageDigests
 			}
 		}
 	}
-	return targets
+	return imageDigests
 }
 
 // isImported reports whether a repository has the top layer of the image with the digest target. That finds an
 // image from a seed disk, which brings the layers without the manifest.
-func (s *Site) isImported(repo, target string) bool {
-	return slices.ContainsFunc(s.imagesOf(target), func(m layerdelta.Image) bool {
+func (s *Site) isImported(repo, imageDigest string) bool {
+	return slices.ContainsFunc(s.imagesOf(imageDigest), func(m layerdelta.Image) bool {
 		has, _ := s.Content.Local.Store.HasBlob(repo, m.Layers[len(m.Layers)-1].Digest)
 		return has
 	})
@@ -225,7 +225,7 @@ func recentRecords(snap *catalog.Snapshot, repo string) (records []*catalogv1.Re
 // registryImages returns the digests of other images in the request's repository, by asking the registry. That
 // finds the images from before the agent was installed. The current image of the request's tag comes first,
 // and then those of the tags with the highest versions.
-func (s *Site) registryImages(ctx context.Context, req transfer.Request) (targets []string) {
+func (s *Site) registryImages(ctx context.Context, req transfer.Request) (imageDigests []string) {
 	reg := s.Content.Local.Registry
 	var tags []string
 	for tag, err := range reg.Tags(ctx, req.Repository) {
@@ -245,8 +245,8 @@ func (s *Site) registryImages(ctx context.Context, req transfer.Request) (target
 	for _, tag := range tags {
 		descriptor, err := reg.Resolve(ctx, req.Repository, tag)
 		if err == nil && descriptor.GetDigest() != req.Root {
-			targets = append(targets, descriptor.GetDigest())
+			imageDigests = append(imageDigests, descriptor.GetDigest())
 		}
 	}
-	return targets
+	return imageDigests
 }

@@ -56,7 +56,7 @@ func (s *Site) commonLibraries(repos ...string) (libraries uint64, isShared bool
 // Published is called when an image is published. target is the image's digest. If several groups are expected
 // to request the same deltas for it, Published has them made in the background, so that none of the groups has
 // to wait.
-func (s *Site) Published(rec *catalogv1.Record, target string) {
+func (s *Site) Published(rec *catalogv1.Record, imageDigest string) {
 	_, isShared := s.commonLibraries(rec.GetRepository())
 	if !isShared || s.Content.Local.Registry == nil {
 		return
@@ -68,7 +68,7 @@ func (s *Site) Published(rec *catalogv1.Record, target string) {
 		return
 	}
 
-	image := transfer.Request{Repository: rec.GetRepository(), Tag: rec.GetTag(), Root: target}
+	image := transfer.Request{Repository: rec.GetRepository(), Tag: rec.GetTag(), Root: imageDigest}
 	s.pendingImages = append(s.pendingImages, image)
 
 	// An image stays in the list while it is being processed, so a worker is running unless the list was empty.

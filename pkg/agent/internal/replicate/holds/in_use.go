@@ -57,9 +57,9 @@ func (r *Reconciler) FollowClusters(ctx context.Context, changed wait.Notifier) 
 // did not have before, and puts lost holds again. A large site divides the images that are already held into
 // shares, and checks one share in each sweep, except after an outage.
 func (r *Reconciler) reviewInUse(ctx context.Context, afterOutage bool) error {
-	shareCount := r.passesToSpreadOver(len(r.inUse) + r.Desired.Catalog().Len())
+	passCount := r.passesToSpreadOver(len(r.inUse) + r.Desired.Catalog().Len())
 	return r.holdInUse(ctx, func(digest string) bool {
-		return afterOutage || len(r.inUse[digest]) == 0 || r.hasTurn(digest, shareCount)
+		return afterOutage || len(r.inUse[digest]) == 0 || r.hasTurn(digest, passCount)
 	})
 }
 
