@@ -59,8 +59,8 @@ func (d *delivery) projectName() string {
 }
 
 // checkWritable tests the registry if it has refused an earlier upload. It uploads a tiny blob from memory,
-// which does not have to cross the link. It returns the error only if that is temporary. After any other
-// result, deliveries may try their own uploads again.
+// which does not have to cross the link. It returns only a temporary error. After any other result, deliveries
+// may try their own uploads again.
 func (d *delivery) checkWritable(ctx context.Context) error {
 	if !d.deliverer.registryUnwritable.Load() {
 		return nil
@@ -68,7 +68,8 @@ func (d *delivery) checkWritable(ctx context.Context) error {
 
 	digest := registry.DigestOf([]byte(local.EmptyLayer))
 	_, err := d.deliverer.Registry.PushBlob(ctx, d.progress.repo, digest, local.InMemory(local.EmptyLayer))
-	// A registry may finish an upload after its proxy has stopped waiting.
+	// A registry may finish an upload after its proxy has timed out. So the test counts as a success if the
+	// blob is there.
 	if registryErr, ok := errors.AsType[*registry.Error](err); ok && registryErr.Status == http.StatusGatewayTimeout {
 		if _, statErr := d.deliverer.Registry.StatBlob(ctx, d.progress.repo, digest); statErr == nil {
 			err = nil
@@ -101,6 +102,9 @@ func (d *delivery) claimRank() transfer.Rank {
 	return rank
 }
 
+// claimSpace reserves the disk space for the blobs that the plan fetches, until the caller calls release. The
+// disk calls revoke if it takes the space back.
+//
 // Of all refs that do not fit, only the smallest keeps trying. The others get a refs.ShortageError, and wait
 // for that ref.
 func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke func()) (release func(), err error) {
@@ -133,6 +137,7 @@ func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke f
 	case isFull && noRoomErr.InTransit:
 		return nil, diskBusy
 	case !isFull || d.workerRef != d.ref:
+		// The error is not about space, or this delivery runs for another ref, so no shortage is recorded.
 		return nil, err
 	}
 
@@ -150,9 +155,13 @@ func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke f
 // checkSpace returns a refs.ShortageError if the registry has refused another image for lack of space, and
 // that image needs no more than the given bytes.
 //
-// Somebody may have freed space since then. So a ref that has not failed yet, or that people wait for (its
-// priority is above that of a push), wakes the refused image for another attempt. A ref to which both apply is
-// not held back at all.
+// Somebody may have freed space since then. What happens therefore depends on whether this ref is new (it has
+// not failed yet), and whether it is awaited (its priority is above that of a push):
+//
+//   - New and awaited: the ref is not held back.
+//   - Only new: the ref waits, and wakes the refused image for another attempt.
+//   - Only awaited: the ref waits, and wakes the refused image unless the refusal is fresh.
+//   - Neither: the ref only waits.
 func (d *delivery) checkSpace(bytes int64) error {
 	deliverer := d.deliverer
 	shortage, found := deliverer.Refs.ShortageFor(d.projectName(), d.ref, bytes)
@@ -169,8 +178,8 @@ func (d *delivery) checkSpace(bytes int64) error {
 		return nil
 	}
 
-	// The refusal of the other image can wake this ref. If this ref answered each refusal by waking that
-	// image, the two would wake each other without end.
+	// Do not answer a fresh refusal by waking the refused image. Each refusal can wake this ref, so the two
+	// would wake each other without end.
 	asksAgain := isAwaited && !shortage.IsFresh()
 	if isNew || asksAgain {
 		deliverer.Queue.WakeKey(queue.Recovery, queue.KeyOf(shortage.Ref))

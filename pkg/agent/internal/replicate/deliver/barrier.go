@@ -71,7 +71,8 @@ func (b *barrier) run(ctx context.Context, i int, move func(start func(context.C
 		return err
 	})
 
-	// A registry that can't remove tags keeps this tag, and the other moves continue.
+	// ErrUnsupported does not count as a failure. It means that the registry can't remove tags, so this tag
+	// stays and the other moves continue.
 	hasFailed := err != nil && !errors.Is(err, registry.ErrUnsupported)
 	othersStillWait := !started || i == b.first
 	if hasFailed && othersStillWait {
@@ -80,7 +81,8 @@ func (b *barrier) run(ctx context.Context, i int, move func(start func(context.C
 		close(b.firstMoved)
 	}
 
-	// A move whose tag needed no change has not called start, but the others must not wait for it.
+	// Count the move as prepared even if it never called start because its tag needed no change. Otherwise the
+	// other moves would wait for it.
 	prepared()
 	return err
 }

@@ -54,14 +54,16 @@ func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *trac
 		_, err = blobUpload.open(ctx)
 	}
 
-	// The embedded registry gets only one upload of a blob at a time: see awaitTurn.
+	// Wait until no other delivery uploads this blob to the embedded registry, which has space reserved for
+	// only one copy.
 	mountFrom := step.From
 	if err == nil && len(mountFrom) == 0 && d.deliverer.Registry.Embedded != nil {
 		var done func()
 		done, err = blobUpload.awaitTurn(ctx)
 		if err == nil {
 			defer done()
-			// Another delivery may have put the blob since the plan was made.
+			// Another delivery may have put the blob since the plan was made, so look again for repositories
+			// to mount it from.
 			mountFrom, err = d.deliverer.Store.BlobRepositories(step.Digest)
 		}
 	}

@@ -85,8 +85,8 @@ func (d *delivery) carryOut(ctx context.Context) error {
 	ctx, span := d.deliverer.traceDelivery(ctx, d)
 	err := d.attempt(ctx)
 
-	// If the registry refuses the private repository for holds, a second attempt may use the repository of the
-	// ref.
+	// If the content was meant for the private repository for holds and the registry has refused it, try again
+	// in the repository of the ref, if that is allowed.
 	if err != nil && d.progress.repo != d.ref.Repository {
 		var fallsBack bool
 		fallsBack, err = d.deliverer.Registry.ShouldFallBack(ctx, d.ref.Repository, d.wanted.GetTarget().GetDigest(), err)
@@ -118,7 +118,8 @@ func (d *delivery) attempt(ctx context.Context) (err error) {
 		return err
 	}
 
-	// A purge waits for the deliveries that are under way. So register first, and only then check for a purge.
+	// Register the delivery before checking for a purge. A purge that comes after the check then waits for
+	// this delivery.
 	unregister := d.deliverer.Underway.add(d)
 	defer unregister()
 	if d.deliverer.Desired.Catalog().Purged(d.ref.Repository, d.wanted.GetTarget().GetDigest()) {
@@ -346,8 +347,8 @@ func (d *delivery) countPresent() error {
 	return nil
 }
 
-// isFirstDelivery reports whether this is the first delivery of the image to the repository. That is true if
-// the store has no sign that the repository had the image, and no earlier delivery of it has made a plan.
+// isFirstDelivery reports whether this is the first delivery of the image to the repository. It returns false
+// if the repository is known to have had the image, or if an earlier delivery of the image has made a plan.
 func (d *delivery) isFirstDelivery() (bool, error) {
 	digest := d.wanted.GetTarget().GetDigest()
 	// MayHold is not about hold tags: it reports whether the store lists the manifest in the repository.
@@ -428,10 +429,9 @@ func (d *delivery) putTagWhenReady(ctx context.Context) error {
 	return err
 }
 
-// forgetMissing reports whether a new plan may help, because the registry refused a manifest whose content is
-// missing. In that case it removes the whole image from the store's entries for the repository, so that the
-// next plan checks every part. To remove only the parts that the refusal names is not enough, since referrers
-// may be lost as well.
+// forgetMissing handles the error with which the registry refuses a manifest whose content is missing. It
+// removes the whole image from the store's entries for the repository, so that the next plan checks every
+// part, including the referrers. It returns true if it did so, and the caller then plans again.
 func (d *delivery) forgetMissing(err error) bool {
 	if !errors.Is(err, registry.ErrBlobUnknown) || errors.As(err, new(*causes.PlatformsRefusedError)) {
 		return false

@@ -23,9 +23,9 @@ import (
 func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 	record, _ := dr.Desired.Record(ref)
 	if !desired.HoldsContent(record) || catalog.Optional(record) {
-		// The record has no content to fetch ahead of its tag, or it has expired (it is "optional"). Revision
-		// 0 clears the note that its content is here. But the record may be the signature of an image that is
-		// held.
+		// There is nothing to fetch ahead: the record has no such content, or it has expired (it is
+		// "optional"). So clear the note that its content is here, by setting revision 0. Hold the record only
+		// if it is the signature of a held image.
 		dr.Refs.SetAhead(ref, 0)
 		return dr.holdSignature(ctx, record)
 	}
@@ -44,8 +44,8 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 		return dr.holdPin(ctx, record, repairNumber)
 	}
 
-	// An image from before a restore of headquarters that only a rollback would use is not fetched. It is held
-	// if the registry still has it.
+	// After a restore of headquarters, some older images are needed only for a rollback. Do not fetch them,
+	// but hold them if the registry still has them.
 	for _, target := range catalog.Content(record) {
 		digest := target.Descriptor.GetDigest()
 		if dr.Desired.OnlyForRollback(record, digest) && dr.Desired.Released(record, digest) {
@@ -55,8 +55,8 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 		}
 	}
 
-	// A staged image may have to stay out of its own repository, while the registry refuses the private
-	// repository for holds. That must not delay the images that are released, so its error is returned last.
+	// Fetch the needed images. A PrivateError means that a staged image can't be held in the private
+	// repository. That must not delay the released images, so the error is returned last.
 	var privateErr error
 	for _, target := range dr.Desired.Needed(record) {
 		err := dr.fetchTarget(ctx, ref, record, target)
@@ -73,7 +73,8 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 	dr.Refs.ConfirmAhead(record, repairNumber)
 	dr.Events.Normal("Held", ref.String(), fmt.Sprintf("all content of revision %d is here", record.GetRevision()))
 
-	// The ref may be complete now, and the tags that move together with it may have waited for this content.
+	// Queue the ref and the tags that move together with it, in a release or in a rollback. They may have
+	// waited for this content.
 	dr.Queue.Add(queue.KeyOf(ref))
 	for _, release := range record.GetReleases() {
 		for _, isRollback := range []bool{false, true} {
@@ -95,7 +96,8 @@ func (dr *Deliverer) holdPin(ctx context.Context, wanted *catalogv1.Record, repa
 		return err
 	}
 
-	// Even if the image is held, its referrers may be newer than the hold.
+	// Deliver a record with referrers even if its image is held, since the referrers may be newer than the
+	// hold.
 	if !held || len(wanted.GetReferrers()) > 0 {
 		if err := dr.HoldContent(ctx, wanted); err != nil {
 			return err
@@ -194,9 +196,13 @@ func (dr *Deliverer) HoldContent(ctx context.Context, wanted *catalogv1.Record) 
 	return d.carryOut(ctx)
 }
 
-// A registry's garbage collection removes content that no tag protects. So if the content goes from one of the
-// two into the other, and that one has no tag for the image, the store's entries about the image there are
-// unreliable. chooseLocation removes them.
+// chooseLocation sets progress.repo, the repository into which the content goes, and progress.otherRepo, from
+// which blobs may be mounted. The two candidates are the ref's own repository and the private repository for
+// holds.
+//
+// When content goes from one of them into the other, the destination may have no tag for the image. Its
+// garbage collection may then have removed any part of the image. In that case, chooseLocation removes the
+// image from the store's entries for the destination.
 func (d *delivery) chooseLocation(ctx context.Context) (err error) {
 	reg := d.deliverer.Registry
 	ownRepo := d.ref.Repository

@@ -17,8 +17,8 @@ import (
 // another tool, or from before the agent lost its data. So a delivery asks the registry before it fetches a
 // blob.
 
-// findBlobs looks in repo for the blobs of the image that the store lists neither there nor in the repository
-// into which the content goes. It adds the blobs that it finds to the store.
+// findBlobs asks the registry which blobs of the image repo has, and adds them to the store. It skips a blob
+// that the store already records for repo or for the destination, progress.repo.
 func (d *delivery) findBlobs(ctx context.Context, repo string) error {
 	var unknown []string
 	for _, digest := range slices.Sorted(maps.Keys(d.blobSizes)) {
@@ -53,7 +53,8 @@ func (d *delivery) askForBlobs(ctx context.Context, repo string, digests []strin
 			// The blob is missing, or the agent may not ask for it. The upload will reveal a missing permission.
 			return d.forgetUnconfirmed(repo, digest)
 		case registry.IsInternal(err) && d.canMount(digest):
-			// A mount on a full disk leaves an empty link file in the registry. Only another mount replaces it.
+			// A mount on a full disk leaves an empty link file, which causes this error. Treat the blob as
+			// missing, so that a new mount replaces the file.
 			return nil
 		case err != nil:
 			return err
@@ -88,7 +89,8 @@ func (d *delivery) forgetUnconfirmed(repo, digest string) error {
 	return d.deliverer.Store.Forget(repo, digest)
 }
 
-// isBlobRecorded reports whether the store lists the blob in one of the repositories.
+// isBlobRecorded reports whether the store lists the blob in one of the repositories. It returns false for a
+// blob that is listed with another size, or in which damage was seen.
 func (d *delivery) isBlobRecorded(digest string, repos ...string) (bool, error) {
 	for _, repo := range repos {
 		if has, err := d.deliverer.Registry.IsBlobRecorded(repo, digest, d.blobSizes[digest]); has || err != nil {

@@ -19,9 +19,11 @@ import (
 // Freeze handles a tag that a freeze keeps from moving until the given time. observed is the digest that the
 // tag has now. Usually the tag stays as it is: Freeze only fetches the new content, and returns a *refs.Wait.
 //
-// There are two exceptions. A tag that the registry has lost gets its former image again. And a person can
-// order frozen groups to follow a rollback. Then all tags that point to images of that rollout return together
-// to the images from before it. Anything that was released since then waits for the end of the freeze.
+// There are two exceptions:
+//
+//   - If the registry has lost the tag, the tag gets its former image again.
+//   - A person can order frozen groups to follow a rollback. All tags of that rollout then return together to
+//     their images from before the rollout. Later releases still wait for the end of the freeze.
 func (dr *Deliverer) Freeze(
 	ctx context.Context, record *catalogv1.Record, observed string, freeze *catalogv1.Freeze, until time.Time,
 ) error {
@@ -124,8 +126,11 @@ func (dr *Deliverer) holdAhead(ctx context.Context, workerRef catalog.Ref, recor
 // planReturn returns the move with which a frozen tag follows a rollback (a "return"), or nil if the tag stays
 // as it is.
 //
-// The tag only returns to an image that its record lists, since no other image can be requested from other
-// sites. The move does not replace an image that somebody is known to have pushed to this registry.
+// The tag returns only if all of these are true:
+//
+//   - A person has ordered frozen groups to follow the rollback.
+//   - The record lists the former image, if there was one. No other image can be requested from other sites.
+//   - The current image is not known to have been pushed to this registry.
 func (dr *Deliverer) planReturn(ctx context.Context, record *catalogv1.Record) (*move, error) {
 	ref := catalog.RefOf(record)
 	seenAt := dr.Env.Now()

@@ -48,7 +48,7 @@ func (d *delivery) holdArrived(ctx context.Context) {
 func (d *delivery) holdAfterAttempt(ctx context.Context, err error) {
 	if w, ok := errors.AsType[*refs.Wait](err); ok && w.For == queue.OlderTags {
 		if w.After > 0 {
-			// A wait with a time limit is far shorter than the time for which a registry keeps blobs.
+			// Put no hold. A wait with a time limit ends long before the registry would remove the blobs.
 			return
 		}
 
@@ -57,12 +57,13 @@ func (d *delivery) holdAfterAttempt(ctx context.Context, err error) {
 		case held:
 		// Extend the existing hold now, since a later attempt could not tell which blobs the hold lacks.
 		case d.progress.wrote.Load():
-			// In a backlog, most tags wait only until the concurrent deliveries end. A hold would double their
-			// requests.
+			// The content has only just arrived, so postpone the hold. In a backlog, most tags wait only until
+			// the concurrent deliveries end, and a hold would double their requests.
 			w.After = holdDelay
 			return
 		default:
-			// An earlier attempt may have ended before it could hold the blobs that it had put.
+			// Count the blobs that were already present as not held. An earlier attempt may have put them, and
+			// ended before it could hold them.
 			d.progress.bytesUnheld.Add(d.progress.bytesPresent)
 		}
 	}

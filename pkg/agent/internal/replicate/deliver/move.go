@@ -142,10 +142,13 @@ func (dr *Deliverer) finish(m *move, rollout string) error {
 	return dr.Refs.MarkReturned(m.wanted, m.seenAt)
 }
 
-// checkTag reads a tag again just before it is changed. want is the new digest, or empty for a removal. It
-// returns done if the tag already matches want. That is no failure: another worker may have been faster, and
-// the other tags of the set must not be put back then. It returns causes.ErrChanged if the tag points neither
-// to want nor to the observed digest.
+// checkTag reads a tag again just before it is changed. want is the new digest, or empty for a removal. There
+// are three cases:
+//
+//   - The tag already matches want, perhaps because another worker was faster: done is true. This is not an
+//     error, since an error would put the other tags of the set back.
+//   - The tag still has the observed digest: done is false, and the caller changes the tag.
+//   - The tag has any other digest: the error is causes.ErrChanged.
 func (dr *Deliverer) checkTag(ctx context.Context, ref catalog.Ref, observed, want string) (done bool, err error) {
 	current, err := dr.Registry.Observe(ctx, ref)
 	if err == nil && current != observed && current != want {

@@ -136,9 +136,9 @@ func (dr *Deliverer) moveWaitReason(ctx context.Context, m *move, seen map[catal
 		return nil
 	}
 
-	// One step of a rollout, such as a wave, changes several records, and they can arrive in parts. More may
-	// follow if this site's catalog ends with one of them, while the newest revision at headquarters (Head) is
-	// higher.
+	// Wait if records may still be missing. One step of a rollout, such as a wave, changes several records,
+	// and they can arrive in parts. The step may be partial if this site's catalog ends with one of its
+	// records, while headquarters has a higher revision (Head).
 	snap := dr.Desired.Catalog()
 	record, _ := snap.Get(m.ref)
 	related, lastRevision := recordsOfStep(snap, record)
@@ -167,9 +167,9 @@ func (dr *Deliverer) moveWaitReason(ctx context.Context, m *move, seen map[catal
 		}
 		seen[ref] = true
 
-		// The first stepSize records belong to the same step, and the rest only to the same rollouts. Stop
-		// waiting for one of the rest, or for a removal, if it keeps failing. Neither a broken image of
-		// another release nor a tag that can't be deleted may block a fix forever.
+		// Neither a broken image of another release nor a tag that can't be deleted may block a fix forever.
+		// So stop waiting for such a ref if it keeps failing. The records from index stepSize on are those of
+		// other steps.
 		isDispensable := i >= stepSize || dr.Desired.Project(other).GetDeleted()
 		if isDispensable && dr.Refs.Pending(ref).GetAttempts() >= maxAwaitedFailures {
 			continue

@@ -8,7 +8,7 @@ import (
 )
 
 // A team's project in Harbor is created with its first image, even a staged one, so that a promotion can check
-// its quota. But a hold does not create a project again that somebody has deleted since.
+// its quota. But if somebody deletes the project later, a private hold does not create it again.
 
 // ensureProject creates the project that the delivery needs, if it is missing.
 func (d *delivery) ensureProject(ctx context.Context) error {

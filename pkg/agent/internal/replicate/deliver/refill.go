@@ -84,8 +84,9 @@ func (dr *Deliverer) deliverFormer(ctx context.Context, record, wanted *catalogv
 		return nil
 	})
 
-	// A source that lacks the content answers ErrUnavailable if it can't ask all other sites. So that error counts
-	// as a loss, too, unless this group is cut off from its parent.
+	// Report the image as lost if no source has it. That includes ErrUnavailable, which a source answers if it
+	// lacks the content and can't ask all other sites. While this group is cut off from its parent,
+	// ErrUnavailable proves nothing.
 	isAttached := dr.Node.Roster().Parent != ""
 	sourcesLackIt := isAttached && errors.Is(err, transfer.ErrUnavailable)
 	if errors.Is(err, transfer.ErrNotFound) || sourcesLackIt {

@@ -20,7 +20,6 @@ import (
 // It returns true if it has handled the tag. It returns false and no error if the tag moves alone and may move
 // now, which the caller must then do. A ref that waits for content is queued again when that content arrives.
 func (dr *Deliverer) MoveWithRollout(ctx context.Context, record *catalogv1.Record, observed string) (bool, error) {
-	// back is true if the rollout is being rolled back.
 	rollout, isRollback := desired.RolloutOf(record, dr.Config.Group, observed)
 	if !isRollback && !dr.Desired.Project(record).GetDeleted() {
 		if err := dr.awaitTakenOver(record, rollout); err != nil {
@@ -85,9 +84,8 @@ func (dr *Deliverer) canMove(record *catalogv1.Record) bool {
 	return digest == "" || dr.Refs.HasAhead(record) || dr.hasCompleteHold(repo, digest)
 }
 
-// planMove returns the move that the tag of a record still needs, or nil if it needs none. It also returns nil
-// for a tag that somebody has changed in this registry, unless reconcile.Merge decides to overwrite or remove
-// it.
+// planMove returns the move that the tag of a record still needs, or nil if it needs none. A tag that somebody
+// has changed in this registry gets a move only if reconcile.Merge decides to overwrite or remove it.
 func (dr *Deliverer) planMove(ctx context.Context, record *catalogv1.Record) (*move, error) {
 	ref := catalog.RefOf(record)
 	wanted := dr.Desired.Project(record)
@@ -117,8 +115,8 @@ func (dr *Deliverer) planMove(ctx context.Context, record *catalogv1.Record) (*m
 }
 
 // movingWith returns the other records whose tags the rollout moves at this group. These are the records that
-// it has released to the group or, if back is set, that its rollback has withdrawn from the group. It leaves
-// out expired ("optional") records, and those that the group does not keep.
+// the rollout has released to the group. If isRollback is set, they are those that it has withdrawn from the
+// group. Expired ("optional") records, and those that the group does not keep, are left out.
 func (dr *Deliverer) movingWith(record *catalogv1.Record, rollout string, isRollback bool) []*catalogv1.Record {
 	if rollout == "" {
 		return nil

@@ -20,9 +20,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A registry that can't remove tags keeps them, and the other refs move without them. A set with both images
-// and other artifacts, such as Helm charts, moves in phases: the images first, or in a rollback the artifacts
-// first. It goes through the steps above once for each phase.
+// moveSets is the state of the sets of tags that move together. Only one set moves at a time.
+//
+// A set consists of the refs that one rollout releases to this group, or withdraws from it. When the content
+// of all of them is here and each move is prepared, their tags are put or removed at the same time. Registries
+// have no transactions, so if one move fails, the other tags are put back. A registry that can't remove tags
+// keeps them, and the other refs move without them.
+//
+// A set with both images and other artifacts, such as Helm charts, goes through these steps once for each
+// phase. The images move first in a release, and the artifacts in a rollback.
 type moveSets struct {
 	// lock is held while a set moves. It also guards lastFailed.
 	lock wait.Lock
@@ -193,8 +199,8 @@ func errorInSet(ref catalog.Ref, m *move, err error) error {
 }
 
 // applyAll applies the moves of one phase at the same time, and returns the moves that succeeded. If one
-// fails, it puts the other tags back, and returns the error for ref, on which the caller works. unsupportedErr
-// is the registry's error if it can't remove the tag of ref itself, which does not count as a failure.
+// fails, it puts the other tags back, and returns the error for workerRef, the ref on which the caller works.
+// unsupportedErr is set if the registry can't remove the tag of workerRef, which does not count as a failure.
 //
 // The move that failed last time goes first. Otherwise, if the registry refused one tag permanently, each
 // attempt would change the other tags for a moment.

@@ -109,9 +109,9 @@ func (dr *Deliverer) holdForUndo(ctx context.Context, m *move) error {
 	return nil
 }
 
-// forgetLostReferrers removes the referrers that the registry no longer lists from the store, so that the plan
-// puts them again before the tag moves to their image. No later step would reveal the loss, since the registry
-// accepts an image without its referrers.
+// forgetLostReferrers asks the registry for the image's referrers, and removes the missing ones from the
+// store. The plan then puts them again before the tag moves. No later step would reveal the loss, since the
+// registry accepts an image without its referrers.
 func (d *delivery) forgetLostReferrers(ctx context.Context) error {
 	if d.kind.isHold() || d.observed == d.wanted.GetTarget().GetDigest() {
 		return nil
@@ -141,8 +141,8 @@ func (d *delivery) forgetLostReferrers(ctx context.Context) error {
 	return nil
 }
 
-// restoreSignatures puts the missing tags of an image's signatures before a tag moves to the image. It does so
-// even if the settings leave other tags alone that somebody has deleted at this site.
+// restoreSignatures puts the missing tags of an image's signatures before a tag moves to the image. It
+// restores them even if the settings accept the deletion of tags at this site.
 func (d *delivery) restoreSignatures(ctx context.Context) error {
 	if d.observed == d.wanted.GetTarget().GetDigest() {
 		return nil

@@ -18,9 +18,11 @@ func (d *delivery) waitsForOlderTags() bool {
 	return d.kind == kindTagAlone && d.deliverer.Config.Registry.Type != "embedded"
 }
 
-// checkTagOrder returns a *refs.Wait if the tag must wait for older tags. A tag whose image only gets new
-// referrers never waits. Neither does a tag that a rollout moves to another image than the one that this site
-// has last delivered (stored.Base).
+// checkTagOrder returns a *refs.Wait if the tag must wait for older tags. Two kinds of tags never wait:
+//
+//   - The tag already points to the image, which only gets new referrers.
+//   - A rollout moves the tag to a new image. The image that this site has last delivered (stored.Base) does
+//     not count as new.
 func (d *delivery) checkTagOrder() error {
 	deliverer := d.deliverer
 	digest := d.wanted.GetTarget().GetDigest()

@@ -169,7 +169,7 @@ func (w *windowedUpload) Room() int64 { return w.window.Room() }
 func (w *windowedUpload) Wait(ctx context.Context, off int64) (int64, error) {
 	n, err := w.upload.Wait(ctx, off)
 	if errors.Is(err, transfer.ErrCorrupt) || errors.Is(err, store.ErrDigestMismatch) {
-		// Offset 0 without a location means that there is no session.
+		// The content is corrupt, so drop the session. Offset 0 without a location means that there is none.
 		w.Taken(0, "")
 	}
 	return n, err

@@ -69,12 +69,11 @@ func (s *Site) earlierLayers(ctx context.Context, req transfer.Request) (found [
 	return found[:min(len(found), maxEarlierLayers)]
 }
 
-// siblingLayers returns possible bases for the requested layer from the sibling repositories, which have the
-// same parent path as its repository. It takes the latest image that this site serves of each, and returns its
-// layers that have a similar size and no sketch, the closest in size first.
+// siblingLayers returns possible bases for the requested layer from sibling repositories, such as shop/api for
+// shop/web. It reads the latest image that this site serves in each sibling. It returns the layers that have a
+// similar size and no sketch, the closest in size first.
 //
-// The registry may have had these layers before the agent was installed. The sketchCache then has no entry for
-// them.
+// The sketchCache alone would miss these layers if the registry had them before the agent was installed.
 func (s *Site) siblingLayers(req transfer.Request) (found []layer) {
 	snap := s.Content.Desired.Catalog()
 	repoCount := 0
@@ -120,8 +119,8 @@ func lastChangedRef(snap *catalog.Snapshot, repo string) catalog.Ref {
 	return newestRef
 }
 
-// imagesOf returns the images of all platforms under the manifest or index with the digest target. It leaves
-// out those whose manifests are not in the store.
+// imagesOf returns the images of all platforms under a manifest or index. It leaves out those whose manifests
+// are not in the store.
 func (s *Site) imagesOf(imageDigest string) []layerdelta.Image {
 	images, _ := layerdelta.Images(imageDigest, "", func(digest string) ([]byte, error) {
 		m, _ := s.Content.Local.Store.PeekManifest(digest)
@@ -179,8 +178,8 @@ func (s *Site) catalogImages(req transfer.Request) (imageDigests []string) {
 	return imageDigests
 }
 
-// isImported reports whether a repository has the top layer of the image with the digest target. That finds an
-// image from a seed disk, which brings the layers without the manifest.
+// isImported reports whether a repository has the top layer of an image. That finds an image from a seed disk,
+// which brings the layers without the manifest.
 func (s *Site) isImported(repo, imageDigest string) bool {
 	return slices.ContainsFunc(s.imagesOf(imageDigest), func(m layerdelta.Image) bool {
 		has, _ := s.Content.Local.Store.HasBlob(repo, m.Layers[len(m.Layers)-1].Digest)

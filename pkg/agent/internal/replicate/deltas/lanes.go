@@ -90,6 +90,8 @@ func (l *lanes) measure(j *job, err error) {
 	current := l.currentSlowness()
 	if err == nil || measured > current {
 		measured = min(max(measured, minSlowness), maxSlownessJump*current)
+
+		// Average the old and the new value, so that one job has only a limited effect.
 		l.slowness = (current + measured) / 2
 	}
 }

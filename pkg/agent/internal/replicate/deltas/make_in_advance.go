@@ -53,9 +53,8 @@ func (s *Site) commonLibraries(repos ...string) (libraries uint64, isShared bool
 	return libraries, groupCounts[libraries] > 1
 }
 
-// Published is called when an image is published. target is the image's digest. If several groups are expected
-// to request the same deltas for it, Published has them made in the background, so that none of the groups has
-// to wait.
+// Published is called when an image is published. If several groups are expected to request the same deltas
+// for the image, Published has them made in the background, so that none of the groups has to wait.
 func (s *Site) Published(rec *catalogv1.Record, imageDigest string) {
 	_, isShared := s.commonLibraries(rec.GetRepository())
 	if !isShared || s.Content.Local.Registry == nil {
@@ -71,7 +70,8 @@ func (s *Site) Published(rec *catalogv1.Record, imageDigest string) {
 	image := transfer.Request{Repository: rec.GetRepository(), Tag: rec.GetTag(), Root: imageDigest}
 	s.pendingImages = append(s.pendingImages, image)
 
-	// An image stays in the list while it is being processed, so a worker is running unless the list was empty.
+	// Start a worker only if the list was empty. An image stays in the list while it is being processed, so
+	// otherwise a worker is already running.
 	if len(s.pendingImages) == 1 {
 		s.wg.Go(s.processPendingImages)
 	}

@@ -92,19 +92,22 @@ func (a *attempt) hasGoodOffer() bool {
 		return false
 	}
 
-	// The bases are sorted by similarity. So if this one is known to be similar, no later one is more similar.
-	// And if it is unrelated, so are all later ones. With "delta: always" there is time to try those anyway.
+	// The bases are sorted by similarity, so stop at a similar base: no later one is more similar.
 	if a.base.similarity > 0 {
 		return true
 	}
+
+	// After an unrelated base, all later ones are unrelated, too. Only "delta: always" has time to try them.
 	if a.base.unrelated && !a.alwaysPrefersDelta() {
 		return true
 	}
+
+	// Otherwise the offer is good if it saves more than half of the layer.
 	return a.offer.GetSize() < a.Request.Size/2
 }
 
-// searchedLongEnough reports whether the comparison of bases, which started at began, has used up its time.
-// With "delta: always" it has no limit.
+// searchedLongEnough reports whether the comparison of bases, which started at began, has used up its time: a
+// third of the slack. With "delta: always" it has no limit.
 func (a *attempt) searchedLongEnough(began time.Time) bool {
 	return !a.alwaysPrefersDelta() && time.Since(began) > a.facts().slack()/3
 }

@@ -110,9 +110,11 @@ func (s *Site) Offer(ctx context.Context, req *transferv1.OfferDeltaRequest) (*t
 	}
 	s.recordGroupLibraries(req)
 
-	// Repeat an earlier answer if the delta is in the spool, or is too large to be worth fetching. A delta of the second
-	// kind never gets into the spool. But the sites that wait for its layer ask again and again, and these requests must
-	// not cross the link above.
+	// Repeat an earlier answer in two cases:
+	//
+	//   - The delta is in the spool.
+	//   - The delta is too large to be worth fetching, so it never gets into the spool. The sites that wait for
+	//     its layer ask again and again, and their requests must not cross the link above.
 	key := keyOf(req.GetPurpose(), req.GetDelta())
 	if answer := s.cachedAnswer(key); answer != nil {
 		isTooLarge := float64(answer.GetSize()) >= layerdelta.MaxDeltaShare*float64(key.TargetSize)
@@ -317,7 +319,8 @@ func isValidAnswer(req *transferv1.OfferDeltaRequest, answer *transferv1.OfferDe
 	}
 
 	if !isMade(answer) {
-		// A request to make the delta is a long poll, which the caller repeats. Quick answers would make that a busy loop.
+		// Reject an estimate that comes too early. A request to make the delta is a long poll that the caller
+		// repeats, so quick answers would cause a busy loop.
 		isTooEarly := req.GetMake() && elapsed < longPoll/2
 		return !isTooEarly
 	}

@@ -60,8 +60,8 @@ func (s *Site) Rebuild(ctx context.Context, r *transfer.Rebuild) error {
 	}
 	result, err := a.run(ctx)
 
-	// A cancelled attempt has no result. But a finished rebuild keeps its result, because it can itself end
-	// ctx: ctx ends as soon as the registry has the layer, or its upload has failed because of wrong content.
+	// Clear the result of a cancelled attempt. The results "rebuilt" and "failed" stay, because the rebuild
+	// itself can end ctx: the registry then has the layer, or has refused its content.
 	if result != resultRebuilt && result != resultFailed && ctx.Err() != nil {
 		result = ""
 	}
@@ -242,7 +242,8 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 	})
 	defer closeBase()
 
-	// If only the transfer of the delta has failed, a later attempt can continue it.
+	// If only the transfer of the delta has failed, return its error, so that a later attempt can continue the
+	// transfer.
 	if err != nil && baseErr == nil && !transfer.SpoolTooSmall(err) {
 		return "", err
 	}
@@ -263,8 +264,10 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 		}
 		return resultRebuilt, nil
 	case ctx.Err() != nil && !errors.Is(err, transfer.ErrCorrupt):
+		// The attempt was cancelled.
 		return "", context.Cause(ctx)
 	case errors.Is(err, errBehind):
+		// The rebuild was slower than a download, so the rest of the layer is downloaded.
 		return resultNoGain, nil
 	case errors.Is(err, layerdelta.ErrNoScratch) && baseErr == nil && usesVersion2:
 		// Start again with version 1 of the format, which needs disk space only for the base.

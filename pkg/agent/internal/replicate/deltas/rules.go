@@ -125,12 +125,14 @@ func (f facts) decideByBase() verdict {
 		return takeDelta
 	}
 
-	// A delta from an unrelated base only compresses the layer a little better.
+	// A delta from an unrelated base only compresses the layer a little better, so an urgent or small layer is
+	// fetched whole.
 	isUrgentOrSmall := f.priority == transferv1.Priority_PRIORITY_URGENT || f.layerBytes < minUnrelatedLayer
 	if f.base.unrelated && isUrgentOrSmall {
 		return takeLayer
 	}
 
+	// The base is only a guess. Try it only if that takes little time compared with the download.
 	tryTime := guessTime + timeFor(f.base.Size, guessSpeed)
 	if f.transferTime(f.layerBytes) < guessFactor*tryTime {
 		return takeLayer
@@ -146,16 +148,23 @@ func (f facts) decideByOffer() verdict {
 	mayBeSmaller := !f.offer.made && f.deltaPays(0)
 	switch {
 	case f.deltaPays(f.offer.size):
+		// The delta is worthwhile at the offered size.
 		return takeDelta
 	case !mayBeSmaller:
+		// The delta is not worthwhile, and no smaller size can change that.
 		return takeLayer
 	case f.always:
+		// Time does not matter, so wait for the real size.
 		return takeDelta
 	case f.base.similarity > 0:
+		// The base is similar, so the real delta may be small enough.
 		return tryBoth
 	case f.base.unrelated || f.offer.computeTime > f.transferTime(f.layerBytes):
+		// The base is unrelated, or the computation alone takes longer than the download.
 		return takeLayer
 	}
+
+	// Nothing is known about the base, and the delta could be ready before the download ends.
 	return tryBoth
 }
 
@@ -172,6 +181,8 @@ func (f facts) deltaPays(size int64) bool {
 	deltaTime := f.offer.computeTime + f.transferTime(size)
 	// While the processors work on the delta, the link is not idle: it carries the other blobs.
 	aboutAsSoon := float64(deltaTime) <= maxSlowdown*float64(f.transferTime(f.layerBytes+f.otherBytes))
+
+	// During the grace period, a slower delta is also accepted if it saves more than half of the bytes.
 	worthWaiting := size < f.layerBytes/2 && deltaTime <= f.transferTime(f.layerBytes)+f.graceLeft()
 	return aboutAsSoon || worthWaiting
 }
@@ -215,7 +226,8 @@ func (f facts) graceLeft() time.Duration {
 // bytesAreFree reports whether time matters more than bytes on this link, because it is fast and has no limit.
 func (f facts) bytesAreFree() bool { return !f.always && f.rate >= slowLink && !f.limited }
 
-// slack returns how much later than planned a step may end, once the grace period is over.
+// slack returns how much later than planned a step may end, once the grace period is over. It is minSlack plus
+// the time that the link needs for a tenth of the layer and for the other blobs.
 func (f facts) slack() time.Duration { return minSlack + f.transferTime(f.layerBytes/10+f.otherBytes) }
 
 // answerTimeout returns how long a layer without a grace period waits for an answer of the source. On a busy

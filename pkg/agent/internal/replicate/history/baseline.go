@@ -64,10 +64,9 @@ type BaselineEntry struct {
 	Pending bool `json:"pending,omitempty"`
 	// At is when the list was read. Earlier versions of the agent did not store it.
 	At time.Time `json:"at,omitzero"`
-	// MissingFor is nil unless the entry relies on the absence of something that the registry may have hidden:
-	// this repository was not found, or the entry is for the list of repositories. It then points to the name
-	// of the account that asked, which is empty for an anonymous client. Earlier versions of the agent did not
-	// store it.
+	// MissingFor names the account for which the registry may have hidden something. The name is empty for an
+	// anonymous client. It is set in the entry of a repository that was not found, and in the entry for the
+	// list of repositories. Otherwise it is nil. Earlier versions of the agent did not store it.
 	MissingFor *string `json:"missingFor,omitempty"`
 }
 
@@ -100,8 +99,7 @@ type Baseline struct {
 }
 
 // loadBaseline reads the baseline that an earlier process has stored. Only headquarters has a baseline. If the
-// agent's account has changed, the entries that relied on what the former account could not see become
-// invalid.
+// agent's account has changed, it discards the entries whose MissingFor names the former account.
 func (h *History) loadBaseline() error {
 	baseline := &h.baseline
 	baseline.repositories = map[string]BaselineEntry{}
@@ -259,10 +257,13 @@ func (h *History) ReposListed() bool {
 // EnterBaseline creates the entries of the repositories that have no entry since the last loss of the
 // registry. It skips fanout's own repositories.
 //
-// found has repositories that the registry has listed, and complete is true if that list is complete. They are
-// new if an earlier complete list lacked them. Otherwise they become pending, so that their old tags are
-// listed. configured has the repositories that the configuration names. Those that are not in found always
-// become pending, since the registry may not list them.
+// found has the repositories that the registry has listed, and complete is true if that list is complete.
+// configured has the repositories that the configuration names. A pending entry means that the old tags must
+// still be listed. There are three cases:
+//
+//   - In found, before any complete list was entered: the entry is pending.
+//   - In found, after a complete list that lacked it: the repository is new, and has no old tags.
+//   - Only in configured: the entry is pending, since the registry may not list the repository.
 //
 // All entries are stored in one transaction, so that a restart can't turn a new repository into an old one.
 func (h *History) EnterBaseline(found, configured []string, complete bool) error {

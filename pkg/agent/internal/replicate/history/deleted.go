@@ -51,10 +51,12 @@ func (h *History) DeletionReported(rec *catalogv1.Record, wasServed bool) bool {
 	return false
 }
 
-// HasRemainingContent reports whether the registry, which lacks the tag of a record, still has content that
-// only the push of that tag can have brought. That is the image's manifest, or else all of its blobs, of which
-// at least one belongs to no other image. A backup from before the push would lack this content, so true means
-// that the tag was deleted.
+// HasRemainingContent reports whether the push of a record has left content in the registry, although its tag
+// is missing. A backup from before the push would lack that content, so true means that the tag was deleted.
+// Either of these counts:
+//
+//   - The image's manifest, if no other tag can have brought it.
+//   - All blobs of the image, if at least one of them belongs to no other image.
 func (h *History) HasRemainingContent(ctx context.Context, rec *catalogv1.Record) (bool, error) {
 	repo := rec.GetRepository()
 	target := rec.GetTarget()

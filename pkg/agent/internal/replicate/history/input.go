@@ -44,10 +44,10 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 	}
 
 	if rec.GetDeleted() && catalog.HistoryFull(rec) {
-		// If the history of a deleted tag is full, older digests may be missing from it, and the merge must
-		// know that. But a tag whose release has not reached this group, or was rolled back, only looks
-		// deleted in rec. It was really deleted if the catalog's own record is a tombstone (deleted for all
-		// groups) that no rollout has made.
+		// Tell the merge that older digests may be missing from the full history, but only if the tag was
+		// really deleted. That is the case if the catalog's own record is a tombstone (deleted for all
+		// groups), and no rollout has made it. A tag only looks deleted in rec if its release has not reached
+		// this group, or was rolled back.
 		catalogRecord, _ := snap.Get(ref)
 		in.HistoryFull = catalog.Tombstone(catalogRecord) && desired.ChangedBy(catalogRecord) == ""
 	}
@@ -112,8 +112,8 @@ func (h *History) DatePush(ctx context.Context, ref catalog.Ref, in reconcile.In
 		return false, nil
 	}
 	knowsOwnPuts := in.Base.Known && !h.Desired.Shared()
-	// A full history may have dropped older digests. So the image may be one of them that was delivered late,
-	// and no push.
+	// Leave the conflict if the image may be an earlier delivery instead of a push. A full history may have
+	// dropped its digest, so only this site's knowledge of its own puts can rule that out.
 	if catalog.HistoryFull(in.Theirs) && !knowsOwnPuts {
 		return false, nil
 	}

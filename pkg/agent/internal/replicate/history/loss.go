@@ -78,6 +78,7 @@ func (h *History) Distrusted(ref catalog.Ref, st refs.Stored, observed string) b
 		return false
 	}
 
+	// Any other tag with a state is distrusted until that state is stored again after the loss.
 	if st.Known {
 		return !st.At.After(loss.At)
 	}

@@ -108,6 +108,8 @@ func (h *History) IsIntact(ctx context.Context) (bool, error) {
 
 	counters, served, err := h.readMarker(ctx)
 	if err != nil || served != counters.Confirmed {
+		// The counter has changed. As in compareMarker, that is no loss if the registry has reached the
+		// intended counter.
 		return served >= counters.Intended, err
 	}
 	lost, err := h.isLastStepLost(ctx, counters)
@@ -150,6 +152,7 @@ func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 	var reason string
 	switch {
 	case served == counters.Confirmed:
+		// The marker is unchanged, so only a missing step can reveal a restore.
 		if lost, err := h.isLastStepLost(ctx, counters); !lost {
 			return false, err
 		}
@@ -313,7 +316,8 @@ func (h *History) raiseMarker(ctx context.Context) error {
 		return err
 	}
 
-	// The new counter is stored before it is put: see the invariant at the top of this file.
+	// Store the new counter before putting it. After a crash, the registry then has either the confirmed or
+	// the intended counter, and neither looks like a loss.
 	counters.Intended = max(counters.Confirmed, counters.Intended) + 1
 	counters.Earlier = max(counters.Earlier, h.marker.legacyCounter)
 	if err := h.Store.WriteValue(h.MarkerKeyHere(), counters); err != nil {

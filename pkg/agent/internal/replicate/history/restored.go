@@ -39,7 +39,8 @@ func (h *History) compareWithRestored(in *reconcile.Input, snap *catalog.Snapsho
 		return
 	}
 
-	// The site that published the record may have had this site's name, but it had another registry.
+	// The record never counts as this site's own. Even if its publisher had this site's name, it had another
+	// registry.
 	in.Own = false
 	if observed == "" || observed == wanted || observed == st.Intent {
 		return
@@ -84,6 +85,8 @@ func (h *History) awaitsDecision(ref catalog.Ref, in reconcile.Input, snap *cata
 	}
 
 	catalogRecord, _ := snap.Get(ref)
+
+	// isNewImage means that the tag points to an image that is not in the record's history.
 	isNewImage := observed != "" && !slices.Contains(in.Theirs.GetHistory(), observed)
 	hasLostOwnState := !in.Base.Known && !h.Config.Headquarters()
 	if hasLostOwnState && h.awaitsLostWave(epochs, catalogRecord, observed) {

@@ -56,9 +56,9 @@ func (c *Collection) Keep(repo string) (map[string]bool, error) {
 	isHeldRepository := repo == registry.HeldRepository
 	records := snap.Repository(repo)
 	if isHeldRepository {
-		// This repository has the staged images of all others. Such an image gets its tag there only when all
-		// of its content has arrived. Marked yields a short list of records that includes all with releases,
-		// which are the images of staged pushes and rollouts.
+		// The private repository has the staged images of all other repositories, and such an image has no tag
+		// until all of its content has arrived. So check every record with releases (staged pushes and
+		// rollouts). Marked yields a short list that includes all of them.
 		records = snap.Marked()
 	}
 	for rec := range records {
@@ -74,8 +74,8 @@ func (c *Collection) Keep(repo string) (map[string]bool, error) {
 			if err != nil {
 				return nil, err
 			}
-			// The stage is the strongest reason for which this site needs the image. Below Wanted, no tag must
-			// point to it now or later.
+			// Skip an image whose stage is below Wanted, since no tag needs it now or later. The stage is the
+			// strongest reason for which this site needs the image.
 			if stage < refs.Wanted {
 				continue
 			}

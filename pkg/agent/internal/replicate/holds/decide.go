@@ -33,8 +33,8 @@ const (
 	tagMissing
 	// tagSeen means that the list contains the tag.
 	tagSeen
-	// tagSeenAgain means that an earlier pass has seen the tag, too. So this site's catalog is newer than the
-	// hold, and would show it if the hold were needed.
+	// tagSeenAgain means that an earlier pass has seen the tag, too. This site's catalog is then newer than
+	// the hold, so any record that needs the hold has arrived.
 	tagSeenAgain
 )
 
@@ -81,20 +81,26 @@ func decide(f holdFacts) action {
 
 	switch {
 	case isRecorded && !f.needed:
+		// This site's hold is no longer needed.
 		return actionRelease
 	case f.tagStatus == tagMissing && f.needed && f.state != local.HoldBegun:
+		// A needed hold has no tag, and no delivery has begun to put one.
 		return actionPut
 	case isRecorded && !f.private && f.belongsPrivate:
+		// The hold is in the image's own repository, but should be private.
 		return actionMove
 	case isRecorded && f.needsPrivateCopy:
+		// The image needs a hold in both repositories.
 		return actionCopy
 	case isRecorded, f.tagStatus < tagSeen:
+		// A recorded hold needs no change, or the registry is not known to have the tag.
 		return actionKeep
 
 		// In the remaining cases, the registry has a hold that the store has not recorded.
 	case f.needed && f.private:
 		return actionAdopt
 	case f.tagStatus == tagSeenAgain && isSuperfluous && !f.othersMayNeed:
+		// Nobody needs the hold, and two passes have seen it.
 		return actionRelease
 	}
 	return actionKeep

@@ -54,8 +54,8 @@ func (r *Reconciler) FollowClusters(ctx context.Context, changed wait.Notifier) 
 }
 
 // reviewInUse checks the running images again, once for each sweep. It looks for the images that the registry
-// did not have before, and puts lost holds again. A large site divides the images that are already held into
-// shares, and checks one share in each sweep, except after an outage.
+// did not have before, and puts lost holds again. A large site spreads the checks of the images that are
+// already held over several sweeps. After an outage, it checks all of them.
 func (r *Reconciler) reviewInUse(ctx context.Context, afterOutage bool) error {
 	passCount := r.passesToSpreadOver(len(r.inUse) + r.Desired.Catalog().Len())
 	return r.holdInUse(ctx, func(digest string) bool {
@@ -148,7 +148,8 @@ func (s *inUseSearch) holdEverywhere(ctx context.Context, digest string, names [
 // catalog. The reported names are not enough, because a mirror can give a repository any name. So it also
 // looks up the digest in the store.
 func (s *inUseSearch) candidateRepositories(digest string, names []string) ([]string, error) {
-	// Places lists where the store has digests, in order, starting at this one. The function excludes none.
+	// Places returns the store's entries in the order of their digests, starting at this digest. So the result
+	// may include other digests, which the loop skips.
 	places, errs := s.Registry.Store.Places(digest, maxRepositoriesPerDigest, func(string) bool { return false })
 	registryNames := slices.Clone(names)
 	for _, place := range places {

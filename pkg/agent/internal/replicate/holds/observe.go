@@ -241,10 +241,9 @@ func (r *Reconciler) ObserveHoldTag(ctx context.Context, ref catalog.Ref, read f
 	return nil
 }
 
-// RestoreLostHolds looks for holds on the images of a record that the store has recorded, but that the
-// registry no longer has. It arranges for them to be put again, and reports whether there were any. The keys
-// of tags are the tags of the record's repository. If tags is nil, the repository was not listed, and nothing
-// is checked.
+// RestoreLostHolds checks the recorded holds on the images of a record. If the registry has lost some, it
+// arranges for them to be put again, and returns true. The keys of tags are the tags of the record's
+// repository. If tags is nil, the repository was not listed, and nothing is checked.
 func (r *Reconciler) RestoreLostHolds(
 	ctx context.Context, record *catalogv1.Record, tags map[string]string,
 ) (lost bool, _ error) {
@@ -300,7 +299,8 @@ func (r *Reconciler) isOnlyFabric(ctx context.Context) (bool, error) {
 		hasOwnMarker = hasOwnMarker || tag == registry.MarkerTag(r.Config.Site)
 	}
 
-	// If this site has no marker, the sites of another fabric may have none either.
+	// The absence of other markers is proof only if this site has its own marker. Otherwise the sites of
+	// another fabric may have none either.
 	return hasOwnMarker, nil
 }
 
