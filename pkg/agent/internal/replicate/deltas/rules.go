@@ -106,13 +106,16 @@ func (f facts) decideByLink() verdict {
 	layerTime := f.transferTime(f.layerBytes)
 	switch {
 	case f.rate == 0:
+		// The speed of the link is unknown.
 		return takeLayer
-		// Each answer of the source would wait behind the other blobs, and take longer than the layer itself.
 	case f.overtakes && layerTime < minSlack:
+		// Each answer of the source would wait behind the other blobs, and take longer than the layer itself.
 		return takeLayer
 	case f.graceLeft() > 0:
+		// The layer may still be delayed to save bytes.
 		return takeDelta
 	case f.rate > fastLink || layerTime < shortTransfer:
+		// The download is faster than any rebuild.
 		return takeLayer
 	}
 	return takeDelta
