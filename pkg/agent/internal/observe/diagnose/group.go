@@ -48,16 +48,16 @@ func (d *Doctor) checkMembership() Check {
 
 	// An agent that renews its certificate stores the addresses of the other members next to the certificate.
 	// Any other agent loses these addresses with its dataDir, so it needs them in raft.members.
-	if members := d.unlistedMembers(); members != "" && !d.Config.TLS.Renew {
+	if members := d.suggestRaftMembers(); members != "" && !d.Config.TLS.Renew {
 		return Warn(name, "raft.members lists no other member, so a new machine with this file would not find "+
 			"its group, and could create a second one", "set raft.members to "+members+", and restart the agent")
 	}
 	return pass(name, "a member of "+d.Config.Group)
 }
 
-// unlistedMembers suggests a value for raft.members if the group has other members, but raft.members lists
+// suggestRaftMembers suggests a value for raft.members if the group has other members, but raft.members lists
 // none of them. That happens on the first machine of a group that has grown. Otherwise it returns "".
-func (d *Doctor) unlistedMembers() string {
+func (d *Doctor) suggestRaftMembers() string {
 	var entries []string
 	for _, m := range d.Node.Catalog().Members() {
 		// A new machine can't join through a standby.

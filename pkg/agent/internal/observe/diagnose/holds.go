@@ -23,15 +23,15 @@ import (
 // until it is promoted. An error in registry.HeldRepository can then keep staged content from arriving at all.
 func (d *Doctor) checkHolds(ctx context.Context) Check {
 	const name = "holds"
-	const tags = "held content has tags " + registry.HoldPrefix + "* in its own repository"
-	consequence := ". So " + tags + ": retention rules, quotas and webhooks count them, and staged content can be pulled"
+	const tagsText = "held content has tags " + registry.HoldPrefix + "* in its own repository"
+	consequence := ". So " + tagsText + ": retention rules, quotas and webhooks count them, and staged content can be pulled"
 	heldRepo := d.Registry.Store.Name(registry.HeldRepository)
 
 	switch {
 	case d.Desired.Shadows(registry.HeldRepository):
-		return pass(name, "in shadow mode, "+tags+", and staged content of repositories that were taken over can be pulled")
+		return pass(name, "in shadow mode, "+tagsText+", and staged content of repositories that were taken over can be pulled")
 	case !d.Desired.MayHoldPrivately():
-		return pass(name, "until all members of the group are upgraded, "+tags+", and staged content can be pulled")
+		return pass(name, "until all members of the group are upgraded, "+tagsText+", and staged content can be pulled")
 	}
 
 	// Find out whether private holds work in this registry.
@@ -40,7 +40,7 @@ func (d *Doctor) checkHolds(ctx context.Context) Check {
 		err = d.Registry.OverQuota()
 	}
 	if d.Desired.StagesPrivately() && !local.IsPrivateUnsupported(err) {
-		consequence = ". So staged content does not arrive, rollouts fail here, and other " + tags
+		consequence = ". So staged content does not arrive, rollouts fail here, and other " + tagsText
 	}
 
 	var refusal *registry.Error

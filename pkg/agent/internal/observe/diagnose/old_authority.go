@@ -28,7 +28,7 @@ func (d *Doctor) checkOldAuthority() []Check {
 
 	for _, authority := range trusted {
 		sum := sha256.Sum256(authority.Raw)
-		fabricTrusts := slices.ContainsFunc(published.GetTrusted(), func(trustedSum []byte) bool {
+		headquartersTrusts := slices.ContainsFunc(published.GetTrusted(), func(trustedSum []byte) bool {
 			return bytes.Equal(trustedSum, sum[:])
 		})
 
@@ -37,7 +37,7 @@ func (d *Doctor) checkOldAuthority() []Check {
 		hasSuccessor := slices.ContainsFunc(chain[1:], func(c *x509.Certificate) bool {
 			return c.CheckSignatureFrom(authority) == nil
 		})
-		if hasSuccessor && !fabricTrusts && isRootCA(authority) {
+		if hasSuccessor && !headquartersTrusts && isRootCA(authority) {
 			return []Check{Warn("old authority", d.Config.TLS.CA+" still trusts an authority that headquarters has retired",
 				"replace that file by ca.crt from authority.dir of headquarters; the agent reads it by itself")}
 		}

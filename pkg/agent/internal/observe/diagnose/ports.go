@@ -34,10 +34,10 @@ func (d *Doctor) checkPorts(ctx context.Context) []Check {
 		}
 	}
 
-	fabric := d.Config.Fabric.Advertise
-	raft := d.Config.Raft.Advertise
-	addOwnPort("fabric.advertise", fabric, func(ctx context.Context) error { return d.askHealth(ctx, fabric) })
-	addOwnPort("raft.advertise", raft, func(ctx context.Context) error { return d.dial(ctx, raft) })
+	fabricAddr := d.Config.Fabric.Advertise
+	raftAddr := d.Config.Raft.Advertise
+	addOwnPort("fabric.advertise", fabricAddr, func(ctx context.Context) error { return d.askHealth(ctx, fabricAddr) })
+	addOwnPort("raft.advertise", raftAddr, func(ctx context.Context) error { return d.dial(ctx, raftAddr) })
 
 	// An unreachable member is a failure, since the group can decide nothing without its members.
 	for _, s := range d.Node.Servers() {

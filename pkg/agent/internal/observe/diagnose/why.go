@@ -235,19 +235,19 @@ func (w *Why) compareRegistry(
 	} else {
 		// Digest is the image that the registry should serve, and Shown is the image that it does serve.
 		answer := trust.Receipt{Revision: record.GetRevision(), Digest: verdict.Want, Asked: true, Shown: served}
-		var refused *treev1.Trouble
+		var refusalCause *treev1.Trouble
 		if refusal != nil && verdict.State == states.Delivered {
-			refused = w.Explainer.Explain(ref, refusal)
+			refusalCause = w.Explainer.Explain(ref, refusal)
 			answer.Shown = ""
-			answer.Refusal = refused.GetSummary()
-			answer.Fix = refused.GetMend()
+			answer.Refusal = refusalCause.GetSummary()
+			answer.Fix = refusalCause.GetMend()
 		}
 
 		w.setLocalState(hop, ref, record, &answer)
 
 		// A trust.Receipt carries only plain texts, so restore the sentences that can be translated.
-		if refused != nil && causes.IsPullRule(hop.GetTrouble()) {
-			hop.Trouble = causes.New(causes.Exact(hop.GetTrouble()), causes.Summary(refused), causes.Fix(refused))
+		if refusalCause != nil && causes.IsPullRule(hop.GetTrouble()) {
+			hop.Trouble = causes.New(causes.Exact(hop.GetTrouble()), causes.Summary(refusalCause), causes.Fix(refusalCause))
 		}
 	}
 	// The hop now has its final state.

@@ -261,14 +261,14 @@ func (b *answerBuilder) answerDelivering(last *adminv1.WhyHop) (*sentence.Senten
 //
 // If the purge waits because the tag is still at the site, or because the site does not answer, the existing
 // answer already explains that, so it stays.
-func (b *answerBuilder) setPurgeAnswer(final status.Verdict, keptBy []string) {
-	isExplained := final.Cause != status.Purging || b.lastHop().GetAway() != ""
-	if final.Purge == states.PurgeWaits && isExplained {
+func (b *answerBuilder) setPurgeAnswer(verdict status.Verdict, keptBy []string) {
+	isExplained := verdict.Cause != status.Purging || b.lastHop().GetAway() != ""
+	if verdict.Purge == states.PurgeWaits && isExplained {
 		return
 	}
 
 	resp := b.response
-	siteRef := final.SiteRef()
+	siteRef := verdict.SiteRef()
 	ref := resp.GetRef()
 	site := resp.GetSite()
 	trouble := siteRef.GetTrouble()

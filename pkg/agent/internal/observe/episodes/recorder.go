@@ -129,8 +129,8 @@ func (r *Recorder) lead(ctx context.Context) {
 		}
 		r.leaderSeenAt = now
 
-		changed := tryReceive(reported) || snap != r.Node.Catalog()
-		if changed || j.hasPendingDecisions() || time.Since(updatedAt) >= idleInterval {
+		hasNewInput := tryReceive(reported) || snap != r.Node.Catalog()
+		if hasNewInput || j.hasPendingDecisions() || time.Since(updatedAt) >= idleInterval {
 			snap = r.Node.Catalog()
 			updatedAt = time.Now()
 			numGroups := r.updateJournal(j, now)

@@ -21,18 +21,18 @@ func (o *Overview) WhereNow(
 	ctx context.Context, req *adminv1.WhereRequest, ref catalog.Ref, rec *catalogv1.Record,
 ) *adminv1.WhereResponse {
 	top := req.GetGroup()
-	isAsked := func(group string) bool { return top == "" || grouppath.Within(group, top) }
+	isRequestedGroup := func(group string) bool { return top == "" || grouppath.Within(group, top) }
 
 	resp := o.where(ref, rec, func(view tree.HealthView) answers {
 		if req.GetReported() {
 			return nil
 		}
-		return o.askSites(ctx, req.GetWatch(), view, isAsked, rec)
+		return o.askSites(ctx, req.GetWatch(), view, isRequestedGroup, rec)
 	})
 
 	// If the request is limited to a part of the tree below this group, remove everything outside that part.
-	if !isAsked(o.Config.Group) {
-		resp.Sites = slices.DeleteFunc(resp.Sites, func(s *adminv1.SiteRef) bool { return !isAsked(s.GetGroup()) })
+	if !isRequestedGroup(o.Config.Group) {
+		resp.Sites = slices.DeleteFunc(resp.Sites, func(s *adminv1.SiteRef) bool { return !isRequestedGroup(s.GetGroup()) })
 		resp.Unpublished = nil
 		resp.Unread = nil
 		resp.Notes = nil // they are about groups that the caller may not view

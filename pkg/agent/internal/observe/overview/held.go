@@ -61,7 +61,7 @@ func (x *HeldTags) Explainer(raw *catalogv1.Record) func(*treev1.Trouble) *treev
 		atHeadquarters := x.overview.Config.Headquarters()
 
 		// This call also loads the cache, including lastPromotion.
-		if why := x.underOtherTag(ref, newestRelease(raw)); why != nil {
+		if why := x.describeOtherTag(ref, newestRelease(raw)); why != nil {
 			if atHeadquarters {
 				fix = asPublisher(fix)
 			}
@@ -100,9 +100,9 @@ func promoteLike(last *catalogv1.RolloutItem, ref catalog.Ref) *sentence.Sentenc
 	return causes.Promote(args)
 }
 
-// underOtherTag returns a sentence that names another tag to which the image of a held ref was promoted. It
+// describeOtherTag returns a sentence that names another tag to which the image of a held ref was promoted. It
 // returns nil if no such tag is known.
-func (x *HeldTags) underOtherTag(held catalog.Ref, digest string) *sentence.Sentence {
+func (x *HeldTags) describeOtherTag(held catalog.Ref, digest string) *sentence.Sentence {
 	if x.repository != held.Repository {
 		x.loadRepository(held.Repository)
 	}

@@ -120,17 +120,17 @@ func (o *Overview) missesRollbackByRecords(report *treev1.SiteHealth, since time
 			continue
 		}
 
-		mayBeMissed := status.HasReported(report) || rec.GetPublishedAt().AsTime().After(since)
+		mayHaveHadRelease := status.HasReported(report) || rec.GetPublishedAt().AsTime().After(since)
 		if recordAtSite := o.recordAt(report, catalog.RefOf(rec)); recordAtSite != nil {
 			releaseAtSite := desired.ReleaseFor(recordAtSite, report.GetGroup())
 			// A release also leaves the record when its image becomes the tag's image for all groups.
 			hasBecomeBase := releaseAtSite.GetTarget().GetDigest() == catalog.TagDigest(rec)
 			rolloutID = releaseAtSite.GetRollout()
-			mayBeMissed = releaseAtSite.GetRollout() != "" && !hasBecomeBase
+			mayHaveHadRelease = releaseAtSite.GetRollout() != "" && !hasBecomeBase
 		}
 
 		isOfRollout := func(release *catalogv1.Release) bool { return release.GetRollout() == rolloutID }
-		if mayBeMissed && !slices.ContainsFunc(rec.GetReleases(), isOfRollout) {
+		if mayHaveHadRelease && !slices.ContainsFunc(rec.GetReleases(), isOfRollout) {
 			return true
 		}
 	}

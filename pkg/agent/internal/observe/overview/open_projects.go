@@ -41,26 +41,26 @@ func (o *Overview) addOpenProjects(groups []*adminv1.TreeGroup, sites map[string
 	// them, because hundreds of groups have only a few different settings.
 	examplesBySettings := map[string][]string{}
 	for _, group := range groups {
-		stored, _ := snap.Group(group.GetGroup())
+		catalogGroup, _ := snap.Group(group.GetGroup())
 
 		// Own contains the values from the group's configuration. It is nil if the group's agents are too old
 		// to report them.
 		subscription := groupconfig.Subscription(nil)
-		if stored.GetOwn() != nil {
-			resolved := groupconfig.Resolve(stored.GetOwn(), snap.GroupConfigs(), group.GetGroup())
+		if catalogGroup.GetOwn() != nil {
+			resolved := groupconfig.Resolve(catalogGroup.GetOwn(), snap.GroupConfigs(), group.GetGroup())
 			subscription = groupconfig.Subscription(resolved)
 		}
 
 		setting := pull.Setting(snap.GroupConfigs(), group.GetGroup())
 		loginPatterns := setting.GetLogin().GetPatterns()
 		isOpenOnPurpose := setting.GetPrivate() == pull.PrivateOpen
-		key := fmt.Sprint(subscription.GetRepositories(), subscription.GetExclude(), stored.GetDemand(), loginPatterns, isOpenOnPurpose)
+		key := fmt.Sprint(subscription.GetRepositories(), subscription.GetExclude(), catalogGroup.GetDemand(), loginPatterns, isOpenOnPurpose)
 		examples, known := examplesBySettings[key]
 		if !known {
 			// A site may obey pull.login and serve the rest of a private project, so each kind needs its own examples.
-			examples = exampleRepositories(snap, loginPatterns, nil, subscription, stored)
+			examples = exampleRepositories(snap, loginPatterns, nil, subscription, catalogGroup)
 			if !isOpenOnPurpose {
-				examples = append(examples, exampleRepositories(snap, privatePatterns, loginPatterns, subscription, stored)...)
+				examples = append(examples, exampleRepositories(snap, privatePatterns, loginPatterns, subscription, catalogGroup)...)
 			}
 			examplesBySettings[key] = examples
 		}

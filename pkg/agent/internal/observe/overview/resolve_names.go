@@ -145,7 +145,7 @@ func (n nameResolver) resolveSpecificFields(req any) error {
 	case *adminv1.WhereRequest:
 		r.Ref = n.withDefaultTag(r.GetRef())
 	case *adminv1.WhyRequest:
-		r.Ref = n.withMissingTag(r.GetRef(), r.GetSite())
+		r.Ref = n.withUndeliveredTag(r.GetRef(), r.GetSite())
 		err = n.resolveWhySite(r)
 	case *adminv1.ExamineRequest:
 		err = n.resolveExamineSite(r)
@@ -563,10 +563,10 @@ func (n nameResolver) existingTags(repository string) []*catalogv1.Record {
 	})
 }
 
-// withMissingTag adds a tag to the name of a repository: the newest tag that is missing at place, which is a
+// withUndeliveredTag adds a tag to the name of a repository: the newest tag that is missing at place, which is a
 // site or a group. If no tag is missing there, it returns the result of withDefaultTag. A name that has a tag
 // or a digest is returned unchanged.
-func (n nameResolver) withMissingTag(text, place string) string {
+func (n nameResolver) withUndeliveredTag(text, place string) string {
 	if p := pasted.Parse(text); p.Tag != "" || p.Digest != "" {
 		return text
 	}
