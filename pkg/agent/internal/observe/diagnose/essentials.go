@@ -49,8 +49,8 @@ func (d *Doctor) Essentials() (out []*adminv1.Essential) {
 	case registry.TypeOCI:
 		return append(out, d.otherWebhooks())
 	}
-	// The metrics are checked only beside the embedded registry. Beside any other registry, the HTTP port is
-	// open anyway, for that registry's webhooks.
+	// This member has the embedded registry. Only then are the metrics checked: with any other registry, the
+	// HTTP port is open anyway, for that registry's webhooks.
 	return append(out, d.reachableMetrics())
 }
 
@@ -150,7 +150,8 @@ func (d *Doctor) reachableMetrics() *adminv1.Essential {
 func Compare(members []*adminv1.DoctorResponse) {
 	isMembersDifferCheck := func(c *adminv1.Check) bool { return c.GetName() == "problem: "+cause.MembersDiffer }
 	for _, m := range members {
-		// The comparison finds the same differences as the listed problem, and also which file is newer.
+		// Remove the problem that the members differ, because the comparison below finds the same differences,
+		// and also which file is newer.
 		if len(members) > 1 {
 			m.Checks = slices.DeleteFunc(m.Checks, isMembersDifferCheck)
 		}
@@ -175,6 +176,9 @@ func newestEssential(members []*adminv1.DoctorResponse, name string) (site strin
 			if e.GetName() != name {
 				continue
 			}
+
+			// A higher version is better. If the versions are equal, the site whose name sorts first is
+			// better.
 			isBetter := cmp.Or(cmp.Compare(e.GetVersion(), best.GetVersion()), cmp.Compare(site, m.GetSite())) > 0
 			if best == nil || isBetter {
 				site = m.GetSite()
@@ -198,8 +202,12 @@ func areEquivalent(a, b *adminv1.Essential) bool {
 // with the same fix.
 var selfCheckedEssentials = []string{backupCheckName, projectWebhooksCheckName}
 
-// addWarning adds a warning to a response. The warning replaces a passed check of the same name. It is left
-// out if the member's own check has already found that the essential is missing.
+// addWarning adds the warning about an essential to a response. What it does depends on the response's check
+// of the same name:
+//
+//   - If that check has passed, the warning replaces it.
+//   - If that check has not passed, and is in selfCheckedEssentials, the warning would repeat it and is left out.
+//   - In all other cases, the warning is appended.
 func addWarning(resp *adminv1.DoctorResponse, warning Check) {
 	i := slices.IndexFunc(resp.GetChecks(), func(c *adminv1.Check) bool { return c.GetName() == warning.Name })
 	switch {

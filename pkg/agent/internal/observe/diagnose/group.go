@@ -46,8 +46,9 @@ func (d *Doctor) checkMembership() Check {
 			"move 'raft' and 'store' out of its dataDir, and add it again with fanoutctl member add")
 	}
 
-	// An agent that renews its certificate stores the addresses of the other members next to the certificate.
-	// Any other agent loses these addresses with its dataDir, so it needs them in raft.members.
+	// Warn if raft.members lacks the other members, because an agent loses their addresses with its dataDir.
+	// An agent that renews its certificate gets no warning, since it also stores the addresses next to the
+	// certificate.
 	if members := d.suggestRaftMembers(); members != "" && !d.Config.TLS.Renew {
 		return Warn(name, "raft.members lists no other member, so a new machine with this file would not find "+
 			"its group, and could create a second one", "set raft.members to "+members+", and restart the agent")
@@ -153,7 +154,7 @@ func (d *Doctor) checkQuorum(ctx context.Context) Check {
 		if !d.Config.Headquarters() {
 			return pass(name, "one member: while it is down, "+consequence+"; it catches up afterwards")
 		}
-		// checkBackup warns if there is no backup.
+		// A single member passes even at headquarters, because checkBackup warns if there is no backup.
 		return pass(name, "one member: while it is down, "+consequence+", and only a backup replaces its disk; "+
 			"docs/members.md shows how to add two members")
 	case 2:
@@ -161,7 +162,8 @@ func (d *Doctor) checkQuorum(ctx context.Context) Check {
 			"let a third site join this group, such as a witness (docs/members.md)")
 	}
 
-	// Only the leader can see which members are down. Any other member has only its own report.
+	// Find the voters that are down. The list is empty except at the leader, since any other member has only
+	// its own report.
 	var downVoters []string
 	for _, h := range d.Node.Health().Sites {
 		if voters[h.GetSite()] && states.OfSite(h) == states.Unreachable {
@@ -203,6 +205,9 @@ func (d *Doctor) checkWithoutLeader(ctx context.Context, numVoters int) Check {
 	if d.Node.FormerName() != "" {
 		return Fail(name, text, "give this site its earlier name, or an empty dataDir"+meanwhile)
 	}
+
+	// Replaced lists the voters that have lost their disks. If the remaining voters are no majority, the group
+	// must be created again.
 	if lost := d.Node.Replaced(ctx); numVoters > 0 && numVoters-len(lost) < majority {
 		text += fmt.Sprintf("; the disk of %s was lost, so the other members can never elect a root",
 			strings.Join(lost, ", "))
@@ -227,7 +232,8 @@ func (d *Doctor) FixUnreachable(site string) string {
 	if t := d.Overview.ExclusionProblem(site); t != nil {
 		return t.GetMend()
 	}
-	// Only the leader has this report.
+	// The member's state may differ from that of the others, which has a fix of its own. Only the leader has
+	// the report that reveals this.
 	if h := d.Node.SiteHealth(site); h != nil && tree.Diverged(h) {
 		return overview.UnreachableSite(h).GetMend()
 	}
@@ -283,8 +289,8 @@ func (d *Doctor) checkParentClock(ctx context.Context) []Check {
 	defer cancel()
 	resp, err := d.Router.Member(ctx, parents[0].Addr).Version(peers.Forward(ctx), &adminv1.VersionRequest{})
 
-	// The difference is measured as soon as the response has arrived. It is used only if the request
-	// succeeded.
+	// Measure how far this site's clock is ahead at once, before more time passes. The result is used only if
+	// the request succeeded.
 	ahead := d.Env.Since(resp.GetNow().AsTime())
 	if err != nil || resp.GetNow() == nil {
 		return nil

@@ -73,7 +73,8 @@ func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
 	if err := harborrights.CheckVersion(version); err != nil {
 		out = append(out, Warn(harborRightsCheckName, err.Error(), "after the upgrade, "+asAdministrator+setupCommand))
 	} else if len(projects) > 0 {
-		// Prefer a project other than fanout's own, since CheckRights already tests that project.
+		// Check the rights in a user's project, since CheckRights already tests fanout's own project. If there
+		// is no user's project, IndexFunc returns -1, and the first project is used.
 		isUserProject := func(p harbor.Project) bool { return p.Name != naming.ProjectOf(registry.MarkerRepository) }
 		project := projects[max(0, slices.IndexFunc(projects, isUserProject))]
 		out = append(out, checkHarborRights(ctx, client, project, rights, setupCommand))
@@ -282,10 +283,9 @@ func (d *Doctor) checkRemovedMembers(
 
 // testWebhook reports whether Harbor's webhooks reach this agent. If no webhook was accepted recently, it
 // pushes a test manifest and waits for the webhook of that push. If it can't push, whyUntested contains the
-// reason.
+// reason, and arrives has no meaning.
 //
-// A webhook that this agent refuses counts as arrived. CheckWebhooks reports the refusal, and CheckRights
-// reports a failed push.
+// A webhook that this agent refuses counts as arrived, and CheckWebhooks reports the refusal.
 func (d *Doctor) testWebhook(ctx context.Context) (arrives bool, whyUntested string) {
 	began := time.Now()
 	hooks := &d.Publisher.Webhooks

@@ -32,8 +32,9 @@ func (d *Doctor) checkOldAuthority() []Check {
 			return bytes.Equal(trustedSum, sum[:])
 		})
 
-		// A replaced authority has signed its successor, which is in this site's chain. Any other authority is
-		// in the file because the operator added it on purpose.
+		// Warn only about an authority that was replaced. Such an authority has signed its successor, which is
+		// among the issuers of this site's certificate (chain[1:]). Any other authority is in the file because
+		// the operator added it on purpose.
 		hasSuccessor := slices.ContainsFunc(chain[1:], func(c *x509.Certificate) bool {
 			return c.CheckSignatureFrom(authority) == nil
 		})

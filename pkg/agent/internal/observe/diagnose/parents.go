@@ -22,11 +22,10 @@ import (
 // its identity.
 type parentAnswer struct {
 	addr string
-	// isReplaced is true if no member of the group above has this address any more, and this site's group is
-	// attached to a parent nevertheless.
+	// isFallback is true for an address of a fallback parent.
 	isFallback bool
 	// isReplaced is true if the member at this address has left its group, and this site's group is attached
-	// without it.
+	// to a parent without that member.
 	isReplaced bool
 	// isPortOpen is true if the request timed out, although the port accepts connections.
 	isPortOpen bool
@@ -71,7 +70,8 @@ func (d *Doctor) checkParents(ctx context.Context) []Check {
 	if learned := above.Learned(); len(learned) > 0 {
 		checks = append(checks, pass("learned parents", strings.Join(learned, ", ")))
 	}
-	// The group may be attached to a fallback parent at a learned address, even if no configured address answers.
+	// The group may be attached to a fallback parent at a learned address, which was not probed. Add an answer
+	// for that parent, so that evaluateAttachment recognizes it as a fallback.
 	if len(above.Fallback.Learned) > 0 {
 		identity := &treev1.IdentifyResponse{Group: above.Fallback.Group}
 		answers = append(answers, parentAnswer{isFallback: true, identity: identity})
@@ -134,7 +134,7 @@ func fixParents(directParent string) string {
 func evaluateParent(group, site string, answer parentAnswer) Check {
 	if answer.err != nil {
 		// With TLS, the connection to an agent of an unrelated group fails before any call is made. But that
-		// agent's certificate identifies it.
+		// agent's certificate identifies it, so treat that identity as its answer.
 		if id := peers.RefusedPeer(answer.err); id != nil {
 			answer.identity = id
 			answer.err = nil
@@ -154,6 +154,7 @@ func evaluateParent(group, site string, answer parentAnswer) Check {
 		fixRemove = fmt.Sprintf("remove the address from %s; it takes only agents of groups above %s", key, group)
 	}
 
+	// grouppath.Below(group, peerGroup) is true if the agent that answered belongs to a group above this one.
 	switch {
 	case answer.isReplaced && !grouppath.Below(group, peerGroup):
 		return pass(name, "no member has this address any more, and the site has learned the current ones")

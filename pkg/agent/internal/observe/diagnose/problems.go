@@ -187,11 +187,15 @@ var effectsByProblem = map[string][]string{
 	cause.CertificateExpires: noContact,
 }
 
-// findProblemBehind returns the first problem of the severity Error that is at one of the hops, and has the
-// given effect according to effectsByProblem. It returns nil if there is none.
+// findProblemBehind returns the first problem that can explain why a hop reports the cause effect, or nil if
+// there is none. The problem must meet three conditions:
 //
-// It skips the problems of a site whose hop does not answer (Away is set), since the site may have fixed them
-// after its last report.
+//   - Its severity is Error.
+//   - effectsByProblem lists effect for it.
+//   - It is about the group, the site or the leader of one of the hops.
+//
+// A site's problem is skipped if the hop does not answer (Away is set), since the site may have fixed the
+// problem after its last report.
 func findProblemBehind(problems []problem.Problem, hops []*adminv1.WhyHop, effect string) *problem.Problem {
 	for _, p := range problems {
 		isAtHop := func(h *adminv1.WhyHop) bool {

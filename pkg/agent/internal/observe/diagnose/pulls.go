@@ -101,7 +101,7 @@ func (d *Doctor) checkRescans(ctx context.Context) (checks []Check) {
 		checks = d.checkScansOfHolds(ctx)
 	}
 
-	// Headquarters needs the scan on push for the images that people push there.
+	// Headquarters gets no warning, because it needs the scan on push for the images that people push there.
 	if len(rescanningProjects) == 0 || d.Config.Headquarters() {
 		return checks
 	}

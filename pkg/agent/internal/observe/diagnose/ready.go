@@ -77,6 +77,7 @@ func (d *Doctor) checkSpoolSpace(needs []*adminv1.Need) Check {
 		}
 	}
 
+	// A blob that passes in parts needs only the room for these parts, which WindowRoom returns.
 	used, _ := d.Spool.Usage()
 	largest = min(largest, d.Spool.WindowRoom(largest))
 	freeBytes, known := local.FreeSpace(d.Env, d.Config.DataDir)

@@ -171,7 +171,12 @@ func (p testImage) findTag(ctx context.Context) error {
 }
 
 // checkListRepositories checks whether the registry lets the agent list its repositories. The sweep of
-// headquarters needs that list to find pushes for which no webhook arrived.
+// headquarters needs that list to find pushes for which no webhook arrived. If the registry refuses the list:
+//
+//   - Below headquarters, the check passes.
+//   - If registry.repositories is not set, it fails.
+//   - If that key is set, but no webhooks arrive, it warns.
+//   - Otherwise it passes.
 func (d *Doctor) checkListRepositories(ctx context.Context) Check {
 	const name = "registry: list repositories"
 	const fix = "let the account read the registry's catalog, or name the repositories in registry.repositories: " +
@@ -186,7 +191,8 @@ func (d *Doctor) checkListRepositories(ctx context.Context) Check {
 		case !d.Config.Headquarters():
 			return pass(name, "the registry refuses it; only headquarters needs it")
 		case d.Config.Registry.Repositories == "":
-			// This is no failure of the login, since the registry has already accepted the credentials.
+			// Do not use registryFailed, which could blame the login: the registry has already accepted the
+			// credentials.
 			return Fail(name, d.Explainer.Summarize(err), fix).withError(err)
 		case !d.Publisher.PolledAt().IsZero():
 			// Sweeps are the only way in which this agent finds pushes.
@@ -360,13 +366,14 @@ func (d *Doctor) CheckPushes() Check {
 		texts = append(texts, fmt.Sprintf("%d more", more))
 	}
 
-	// A push without a fix needs no person.
+	// If no push has a fix, no person must act, so only advise to wait.
 	if len(fixes) == 0 {
 		return Warn(name, strings.Join(texts, "; "), "wait: the agent tries again by itself")
 	}
 	check := Warn(name, strings.Join(texts, "; "), strings.Join(fixes, "; "))
 	for _, id := range ids {
-		// A push that a pull rule blocks is no failure: it only waits for its scan or its signature.
+		// The check fails if a push has a fix, since a person must then act. A push that a pull rule blocks is
+		// an exception: it only waits for its scan or its signature.
 		t := pending[id].GetTrouble()
 		if t.GetMend() != "" && !causes.IsPullRule(t) {
 			check.State = CheckFail

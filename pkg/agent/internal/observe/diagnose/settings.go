@@ -23,7 +23,9 @@ func (d *Doctor) Settings() map[string]string {
 	if d.Desired.Shared() {
 		out["holds.staged"] = commonkeys.Checksum(d.Config.Holds.Staged)
 	}
-	// Below headquarters, any member with a registry can become the carrier, which downloads over the group's link.
+	// Below headquarters, any member with a registry can become the carrier, which downloads over the group's
+	// link. So either all of these members should limit their downloads, or none. The limits themselves may
+	// differ.
 	if !d.Config.Headquarters() && !d.Config.Witness() {
 		out["limits.download"] = commonkeys.Checksum(strconv.FormatBool(d.limitsDownload()))
 	}

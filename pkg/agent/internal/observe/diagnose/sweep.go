@@ -29,6 +29,8 @@ func (d *Doctor) CheckSweep() Check {
 			overview.FormatTime(wording.Timestamp(state.Compared)), cost.Took.Round(time.Millisecond),
 			phrase.Count(cost.Requests, "request"))
 	}
+
+	// If one sweep can't ask for all tags, several sweeps share the work. cost.Sweeps is their number.
 	if cost.Sweeps > 1 {
 		text += fmt.Sprintf(". The registry must be asked for each of %d tags, so %d sweeps take turns",
 			cost.Tags, cost.Sweeps)

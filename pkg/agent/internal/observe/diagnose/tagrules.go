@@ -115,6 +115,8 @@ func (d *Doctor) repositoryUsage(skipped *int) tagrules.Usage {
 
 		project, _, _ := strings.Cut(name, "/")
 		describe := func(r *tagrules.Repository) bool {
+			// usage has one entry for each project, so the quotient is this project's share. describe runs
+			// only after usage is complete, so usage is not empty.
 			if recordsRead[project] > maxComparedTags/len(usage) {
 				*skipped++
 				return false
@@ -169,8 +171,8 @@ func (d *Doctor) repositoriesWithHolds() map[string]bool {
 func describeRepository(
 	records []*catalogv1.Record, isKept func(*catalogv1.Record) bool, group string,
 ) (repo tagrules.Repository) {
-	// Collect the digests that a tag points to in this group (ShownBy). Tags that the group does not keep
-	// count, too: their images are older than the kept ones.
+	// Collect the digests that a tag points to in this group (ShownBy), to find out below whether an earlier
+	// image has lost all its tags. Tags that the group does not keep count, too.
 	tagged := map[string]bool{}
 	for _, rec := range records {
 		if !catalog.Tombstone(rec) {
@@ -225,8 +227,9 @@ func describeRepository(
 	repo.Attached = attachedPerImage(attachedTags, len(repo.Images))
 	repo.Untagged = slices.ContainsFunc(earlierDigests, func(digest string) bool { return !tagged[digest] })
 
-	// Count the older images that were pinned after the newest image was published. Because of the pin's tag,
-	// Harbor treats them as newer than that image. The newest image has the index 0.
+	// Count the redated images: older images that were pinned after the newest image was published. Because of
+	// the pin's tag, Harbor treats them as newer than that image. The newest image has the index 0, so a
+	// higher index means an older image.
 	for _, pin := range pins {
 		isOlderImage := imageIndex[catalog.PinnedDigest(pin.GetTag())] > 0
 		if isOlderImage && pin.GetPublishedAt().AsTime().After(newestPublishedAt) {

@@ -56,9 +56,9 @@ func evaluateTrust(trust tree.TrustStatus, lacksKey bool, now time.Time) Check {
 	return expiryCheck
 }
 
-// checkRootKey warns if the private root key is still in the file to which the init command wrote it. The only
-// site of a fabric gets no such warning, since checkQuorum already reports that everything depends on this
-// machine.
+// checkRootKey warns if the private root key is still in the file to which the init command wrote it. It does
+// not warn if this is the only site of the fabric, since checkQuorum then already reports that everything
+// depends on this machine.
 func checkRootKey(cfg *config.Config, isOnlySite bool) []Check {
 	file := backup.RootKeyFile(cfg)
 	if file == "" || isOnlySite {

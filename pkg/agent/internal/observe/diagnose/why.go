@@ -167,9 +167,10 @@ func (w *Why) setLocalState(
 		return status.Verdict{}
 	}
 
-	// Build the report. Coverage describes up to which revision the site has processed all records. If the
-	// site has applied this record (BaseRevision is the last applied one), the report may claim the catalog's
-	// revision, even if other records are still unprocessed.
+	// Build the report that the site would send now. Its revision normally comes from Coverage, and is the
+	// revision up to which the site has processed all records. But only this one record matters here. So if
+	// the site has applied it (BaseRevision is the last applied revision of the ref), use the catalog's
+	// revision instead.
 	siteReport := w.Refs.Coverage()
 	stored, err := w.Refs.Stored(ref)
 	isApplied := err == nil && stored.Known && stored.InEpochOf(w.Node.Catalog()).BaseRevision >= record.GetRevision()
@@ -250,8 +251,8 @@ func (w *Why) compareRegistry(
 			hop.Trouble = causes.New(causes.Exact(hop.GetTrouble()), causes.Summary(refusalCause), causes.Fix(refusalCause))
 		}
 	}
-	// The hop now has its final state.
-
+	// If the registry does not serve what it should, queue the ref for the reconciler, unless the ref has
+	// expired.
 	differs := served != verdict.Want || refusal != nil
 	if err == nil && differs && states.Of(hop) != states.Expired {
 		w.Compare(ref)
@@ -281,6 +282,7 @@ func (w *Why) compareRegistry(
 // has no failed attempt yet. If the registry hangs, an attempt takes half a minute to fail, and the ref has no
 // cause of its own until then.
 func (w *Why) addRegistryProblem(hop *adminv1.WhyHop, ref catalog.Ref) {
+	// Continue only if the ref has no failed attempt, and no cause that still applies.
 	switch {
 	case states.Of(hop) == states.Waiting && hop.GetTrouble() == nil:
 		// The ref is queued, and nothing explains the wait yet.
@@ -413,8 +415,9 @@ func (w *Why) ReportedHop(
 	if group.GetDetachedSince() != nil {
 		hop.Link = group.GetReason()
 	}
-	// The reason in a group's report is about the whole group only if the group is detached, is out of contact
-	// (Lost) or has no leader. In all other cases it is about a single member.
+	// Use the reason in the group's report as Away only if the group is out of contact (Lost) or has no
+	// leader. The reason of a detached group was stored in Link above. Any other reason is about a single
+	// member.
 	if group.GetLost() || group.GetRoot() == "" {
 		hop.Away = group.GetReason()
 		hop.ReportExpected = overview.ReportExpected(group.GetState(), group.GetLastContact())
@@ -457,9 +460,14 @@ func (w *Why) ReportedHop(
 	return hop
 }
 
-// sourceRank ranks a member of a group by how soon the groups below can get the content from it. A higher rank
-// is sooner. A member that has the content and answers ranks highest, followed by a member that has it but is
-// silent, and then by a member that must still fetch it. Among equal members, the carrier ranks higher.
+// sourceRank ranks a member of a group by how soon the groups below can get the content from it. From the
+// highest rank to the lowest:
+//
+//  1. The member has the content, and answers.
+//  2. The member has the content, but is silent.
+//  3. The member must still fetch the content.
+//
+// The ranks are two apart, so that the extra point of the carrier only decides between equal members.
 func sourceRank(report *treev1.SiteHealth, siteRef *adminv1.SiteRef, group *treev1.GroupHealth) int {
 	const (
 		rankHasContent        = 4

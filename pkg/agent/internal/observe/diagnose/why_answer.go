@@ -118,6 +118,8 @@ func (b *answerBuilder) answer(last *adminv1.WhyHop) (*sentence.Sentence, *treev
 	case states.Held, states.Drifted, states.Accepted:
 		return withReason(b.missingPrefix(), trouble)
 	case states.Failed:
+		// If the site failed to get the content from its source, a blocker at a hop above is the better
+		// explanation.
 		if above := b.findContentBlocker(); above != nil && causes.IsSourceProblem(trouble) {
 			return withReason(b.missingPrefix(), above)
 		}
@@ -127,7 +129,8 @@ func (b *answerBuilder) answer(last *adminv1.WhyHop) (*sentence.Sentence, *treev
 		return b.answerDelivering(last)
 	}
 
-	// The site waits. If a group above it is silent, the reason that the site last reported may be outdated.
+	// The site waits. If the site could not be asked now, and a group above it is silent, name that group: the
+	// reason that the site last reported may be outdated.
 	if above := b.findSilentGroup(); above != nil && !last.GetLive() {
 		return withReason(b.missingPrefix(), above)
 	}
@@ -255,12 +258,7 @@ func (b *answerBuilder) answerDelivering(last *adminv1.WhyHop) (*sentence.Senten
 	return answer, nil
 }
 
-// setPurgeAnswer replaces the answer about a deleted tag with the state of its purge, as "fanoutctl where"
-// displays it. final is the verdict about the site in question. keptBy lists the refs that still have the
-// image.
-//
-// If the purge waits because the tag is still at the site, or because the site does not answer, the existing
-// answer already explains that, so it stays.
+// PLACEHOLDER
 func (b *answerBuilder) setPurgeAnswer(verdict status.Verdict, keptBy []string) {
 	isExplained := verdict.Cause != status.Purging || b.lastHop().GetAway() != ""
 	if verdict.Purge == states.PurgeWaits && isExplained {

@@ -56,6 +56,7 @@ func (w *Why) Explain(resp *adminv1.WhyResponse, record, projected *catalogv1.Re
 		recordProblem:   w.recordProblem,
 		hasOtherHistory: map[string]bool{},
 		whyRefused: func(site string) *treev1.Trouble {
+			// Look for a refusal only if the site is known, and is silent.
 			if h := overview.FindSite(view, site); h == nil || !overview.IsSilent(h) {
 				return nil
 			}
@@ -112,9 +113,11 @@ func (w *Why) finalVerdict(
 		copyVerdict(last, verdict)
 		switch {
 		case verdict.Purge == states.PurgeWaits && last.GetAway() != "":
-			// The site does not answer, so the problem that it last reported for the purge may be over.
+			// The site does not answer, so the problem that it last reported for the purge may be over. Prefer
+			// the hop's earlier cause.
 			last.Trouble = cmp.Or(troubleBefore, last.GetTrouble())
 		case stateBefore == verdict.State:
+			// The state is unchanged, so keep the hop's earlier cause if the verdict has none.
 			last.Trouble = cmp.Or(last.GetTrouble(), troubleBefore)
 		}
 	}
@@ -128,15 +131,15 @@ func (w *Why) addWave(hop *adminv1.WhyHop, record *catalogv1.Record) {
 		return
 	}
 
-	// A record has a release for each image that only some groups should serve. The last release is the
-	// newest.
+	// Find the rollout of the record's newest release, which is the last one. A release is an image that only
+	// some groups should serve.
 	id := record.GetReleases()[len(record.GetReleases())-1].GetRollout()
 	storedRollout := w.Node.Catalog().Rollout(id)
 	if storedRollout == nil && !w.Config.Headquarters() {
 		return
 	}
 
-	// The group may not be waiting for a wave at all, but may have missed the rollout.
+	// If the group has missed the rollout, it waits for no wave, so report that instead.
 	labels := rollout.Labels(w.Node.Catalog(), w.Node.Health().Group(hop.GetGroup()))
 	_, missed := rollout.ExplainMissed(
 		w.Node.Catalog(), record, storedRollout, hop.GetGroup(), labels, w.Overview.RepromotionAdvice(record))

@@ -194,11 +194,12 @@ func (j *journal) update(tree *adminv1.TreeResponse, problems []problem.Problem,
 		case tracked.episode.GetEnd() != nil:
 			// The episode has ended, but the problem may still return and continue it.
 		case !isRecorded && j.echoesOutage(tracked.episode):
+			// Forget the problem, so that it does not count as an occurrence.
 			delete(j.recent, id)
 		case !isRecorded:
 			tracked.episode = withEnd(tracked.episode, now)
 
-			// A recorded episode ends only if its subject can report. Otherwise it stays open.
+			// The episode is recorded. End it only if its subject can report, and otherwise leave it open.
 		case j.visibility.wouldBeListed(tracked.episode):
 			tracked.episode = withEnd(tracked.episode, now)
 			j.put(tracked.episode)
@@ -250,10 +251,14 @@ func (j *journal) echoesOutage(e *episode) bool {
 	return e.GetCause() == cause.NoParent && e.GetGroup() != j.group
 }
 
-// startOf returns the start to use if the problem p is new. e is the episode for p.
+// startOf returns the start to use if the problem p is new. e is the episode for p. The start is the earliest
+// of:
 //
-// The start is now, unless the subject has been silent for longer, or the problem has a recent start time of
-// its own. It is never earlier than the last time at which the subject had no way to report.
+//   - now
+//   - for an outage, the time at which the subject fell silent
+//   - the problem's own start time, if that is less than maxBackdating ago
+//
+// But the start is never before hiddenAt, the last time at which the subject had no way to report.
 func (j *journal) startOf(p problem.Problem, e *episode, now time.Time) time.Time {
 	start := now
 	s := j.visibility.subjects[subjectOf(e)]
@@ -295,6 +300,8 @@ func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
 		e.Count = 1
 		e.Start = timestamppb.New(start)
 		e.LastStart = timestamppb.New(start)
+
+		// An outage has existed since its subject fell silent, so that time counts toward notableAfter.
 		if s := j.visibility.subjects[subjectOf(e)]; isOutage(e) && s.isSilent {
 			tracked.observedFor = now.Sub(s.since)
 		}
@@ -308,8 +315,9 @@ func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
 		// The problem continues, and is not recorded yet.
 		tracked.observedFor += max(0, now.Sub(j.updatedAt))
 	default:
-		// The problem continues, and is recorded. Its texts change all the time, so they alone are no reason
-		// to write the episode again.
+		// The problem continues, and is recorded. Write the episode again only if the problem has become an
+		// error, or its list Affected has grown. A changed text is no reason, since the texts change all the
+		// time.
 		escalated := e.GetSeverity() != old.GetSeverity() && e.GetSeverity() == string(problem.Error)
 		if escalated {
 			// People were notified that something will fail. Now that it does, they are notified again.

@@ -45,6 +45,9 @@ func (j *journal) takeNotifications(now time.Time, isWanted func(notify.Problem)
 		if j.isPresent(id) || !hasStayedAway(history, now) {
 			continue
 		}
+
+		// Report the episodes from the marked one onward. notifiedProblems returns only histories that contain
+		// a marked episode.
 		sinceNotified := history[slices.IndexFunc(history, (*episode).GetNotified):]
 		due = append(due, notificationOf(sinceNotified...))
 		j.setNotified(sinceNotified[0], false)
@@ -123,6 +126,7 @@ func hasStayedAway(history []*episode, now time.Time) bool {
 		}
 	}
 
+	// One occurrence selects the first delay, two select the second, and more select the last.
 	delay := endDelays[min(max(occurrences, 1), len(endDelays))-1]
 	return now.Sub(end.AsTime()).Abs() >= delay
 }

@@ -162,8 +162,8 @@ func tryReceive(c <-chan struct{}) bool {
 func (r *Recorder) updateJournal(j *journal, now time.Time) int {
 	// The empty argument selects all groups.
 	fabricTree := r.Overview.Tree("")
-	// If this agent has just stopped leading (IsRoot), the tree may be the partial view of an ordinary member.
-	// NoRoot is the reason why the group has no leader.
+	// Record nothing if this agent has just stopped leading, because the tree may then be the partial view of
+	// an ordinary member. IsRoot is true at the leader, and NoRoot is set while the group has no leader.
 	if !r.Node.IsRoot() || fabricTree.NoRoot != "" {
 		return 0
 	}

@@ -124,6 +124,8 @@ func (v *visibility) wouldBeListed(e *episode) bool {
 		return false
 	}
 
+	// The subject answers, so an outage has ended. Any other problem has ended only if the subject has had
+	// recheckTime to detect it again, and its report can't have omitted it.
 	if isOutage(e) {
 		return true
 	}
@@ -139,8 +141,9 @@ func mayOmit(member *adminv1.TreeMember, e *episode) bool {
 
 	switch {
 	case e.GetCause() == string(states.Behind):
-		// "Behind" is a state, and an error state replaces it. The list also leaves it out for a site whose
-		// group has a problem of its own, although the site's report still has it.
+		// A site that is still behind may be missing from the list in two cases. Either an error state has
+		// replaced the state "behind". Or the site's report still has the problem, but the list leaves it out
+		// because the group has a problem of its own.
 		isSame := func(p problem.Problem) bool { return p.Cause == e.GetCause() }
 		hiddenByError := hasError && member.GetLag() > 0
 		hiddenByGroup := member != nil && slices.ContainsFunc(problem.OfSite(member, "", nil), isSame)
@@ -148,10 +151,11 @@ func mayOmit(member *adminv1.TreeMember, e *episode) bool {
 	case member.GetAllTroubles():
 		return false // the site reports all of its conditions
 	case e.GetState() == "":
-		// The episode is not about a state of the site. Such a problem can be hidden if it is a warning,
-		// because most warnings come from conditions.
+		// The episode is not about a state of the site. Most warnings come from conditions, so assume that the
+		// report may omit a warning, but no other problem.
 		return problem.KindOf(e.GetCause()).Severity == problem.Warning
 	case state == states.Syncing:
+		// The state "syncing" can hide these two conditions.
 		return e.GetCause() == cause.Drift || e.GetCause() == cause.NewerThanBackup
 	}
 	return hasError

@@ -27,7 +27,7 @@ func (o *Overview) Facts(tree *adminv1.TreeResponse) problem.Facts {
 	facts := problem.Facts{Tree: tree}
 	snap := o.Node.Catalog()
 
-	// NoRoot is the reason why the group has no leader.
+	// Add nothing below headquarters, or while the group has no leader (NoRoot is then set).
 	if !o.Config.Headquarters() || tree.GetNoRoot() != "" {
 		return facts
 	}
@@ -81,7 +81,8 @@ func (o *Overview) ProblemsForDoctor() []problem.Problem {
 	own.State = string(states.Synced)
 	own.Troubles = nil
 	for _, m := range own.Members {
-		// This agent is answering. If the tree lists it as silent, it has only just started.
+		// This agent is running, so treat it as synced. The tree lists it as silent only if it has just
+		// started.
 		if states.Site(m.State).Silent() {
 			m.State = string(states.Synced)
 		}

@@ -17,8 +17,8 @@ func (o *Overview) addEstimates(groups []*adminv1.TreeGroup, reports []*treev1.G
 	limits := budgets.NewLimits(o.Node.Catalog(), o.Config.Group, reports)
 	now := o.Env.Now()
 
-	// Describe the link of each group for the estimates of the groups below it. The content for those groups
-	// may have crossed this link already, so only a budget counts here, and not the link's speed.
+	// Describe the link of each group, for the estimates of the groups below it. Their content may have
+	// crossed this link already. So treat the link as fast, and let only a budget delay the content.
 	links := map[string]status.Link{}
 	for _, g := range groups {
 		links[g.GetGroup()] = status.Link{Bytes: g.GetBytesLeft(), Capacity: status.FastLink}

@@ -44,7 +44,7 @@ func (o *Overview) WhereNow(
 		s.Trouble = outages.Redirect(s.GetGroup(), s.GetTrouble())
 	}
 
-	// Add the images that the clusters run. That requires a leader: NoRoot is the reason why there is none.
+	// Add the images that the clusters run, but only if the group has a leader (NoRoot is empty).
 	if req.GetRunning() && !req.GetReported() && resp.GetNoRoot() == "" {
 		resp.Running = o.runningAt(ctx, resp.GetSites(), ref, rec, req.GetWatch())
 	}

@@ -124,8 +124,8 @@ func (o *Overview) addLastSeen(
 	case verdict.State.HasContent():
 		siteRef.LastDigest = verdict.Digest
 	default:
-		// The site is certain to have had no image only if the tag is new, and its record never reached the
-		// site.
+		// The report reveals no image. The site certainly had none if the tag is new and its record never
+		// reached the site. In all other cases, mark the site's last image as unknown.
 		changedBefore := len(kept)+len(rec.GetHistory())+len(rec.GetReleases())+len(rec.GetReferrers()) > 0
 		isNewTag := !changedBefore && !rec.GetDeleted()
 		neverReceived := verdict.Cause == status.Silent && !verdict.Received

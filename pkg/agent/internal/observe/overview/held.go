@@ -60,7 +60,8 @@ func (x *HeldTags) Explainer(raw *catalogv1.Record) func(*treev1.Trouble) *treev
 		fix := causes.Fix(trouble)
 		atHeadquarters := x.overview.Config.Headquarters()
 
-		// This call also loads the cache, including lastPromotion.
+		// If the image was promoted under another tag, say so. describeOtherTag also loads the cache, which
+		// sets the field lastPromotion that is used below.
 		if why := x.describeOtherTag(ref, newestRelease(raw)); why != nil {
 			if atHeadquarters {
 				fix = asPublisher(fix)
@@ -148,8 +149,8 @@ func (x *HeldTags) loadRepository(repository string) {
 			}
 		}
 
-		// If a rollout made the last change of the record, the tag's image for all other groups (its base) and
-		// its history count, too.
+		// If a rollout made the last change of the record, also count two more kinds of images as promoted:
+		// the tag's base, which is its image for the groups without a release, and the images in its history.
 		if desired.ChangedBy(rec) == "" {
 			continue
 		}

@@ -175,6 +175,8 @@ func (o *Overview) Images(
 		newest = selected.newest(countLimit)
 	}
 
+	// Count the sites of all images, or of none if this is not the leader. If the limit is reached, count only
+	// the countLimit newest images: those that sort no later than last.
 	isCounted := func(*catalogv1.Record) bool { return countLimit > 0 }
 	if countLimit > 0 && len(newest) >= countLimit {
 		last := newest[countLimit-1]

@@ -29,8 +29,8 @@ func IsLost(snap *catalog.Snapshot, d *catalogv1.Deletion) bool {
 // sitesWithLostTag returns the members that still have the tag of a deletion. It returns nil if the tag does
 // not count as lost.
 func sitesWithLostTag(snap *catalog.Snapshot, d *catalogv1.Deletion) (sites []string) {
-	// The deletion is treated as the work of a retention rule (Expires), and nobody has asked to restore the
-	// tag.
+	// A tag can be lost only if it stays deleted: the deletion is treated as the work of a retention rule
+	// (Expires), and nobody has asked to restore the tag.
 	staysDeleted := d.GetExpires() && !d.GetRestore()
 	if !staysDeleted {
 		return nil

@@ -25,7 +25,7 @@ import (
 func (o *Overview) WhyMissing(names *naming.Names, name, reference string) string {
 	repo, isKnownName := names.CatalogName(name)
 
-	// Until the raft log is replayed, the catalog is empty or out of date.
+	// Give no reason until the raft log is replayed, because the catalog is empty or out of date.
 	if !o.Node.Replayed() {
 		return ""
 	}
@@ -34,7 +34,8 @@ func (o *Overview) WhyMissing(names *naming.Names, name, reference string) strin
 	ref := catalog.Ref{Repository: repo, Tag: reference}
 	siteText := "fanout site " + o.Config.Site
 	if !isKnownName {
-		// The rules of registry.names can't be reversed, so these two cases can't be distinguished.
+		// Name both possible reasons. The rules of registry.names can't be reversed, so the agent can't
+		// determine which reason applies.
 		return siteText + " is not subscribed to a repository that it stores under this name, or has no record of it yet"
 	}
 
@@ -50,7 +51,7 @@ func (o *Overview) WhyMissing(names *naming.Names, name, reference string) strin
 
 	record, inCatalog := snap.Get(ref)
 
-	// A tombstone is the record of a tag that is deleted for all groups.
+	// Treat a tag that is deleted for all groups (a tombstone) as if it had no record.
 	if catalog.Tombstone(record) {
 		record = nil
 	}

@@ -23,7 +23,8 @@ func mixedProjects(members []*treev1.SiteHealth) (mixed []*adminv1.MixedProject)
 	}
 
 	for _, h := range members {
-		// Members that share a Harbor can differ only because they have asked it at different times.
+		// Compare only members with different Harbors. Members that share a Harbor can differ only because
+		// they have asked it at different times.
 		hasOtherHarbor := func(site string) bool { return !slices.Contains(h.GetSharesRegistryWith(), site) }
 		for _, project := range h.GetProjects().GetPublic() {
 			if slices.ContainsFunc(privateAt[project], hasOtherHarbor) {

@@ -187,7 +187,8 @@ func (o *Overview) unknownRef(view tree.HealthView, ref catalog.Ref, receipts ma
 		return o.notPinnedError(ref)
 	}
 
-	// "latest" is the default for a name without a tag. Such a name may be a site or a group.
+	// The user may have typed the name of a site or a group, which got the default tag "latest". If so,
+	// suggest the right command.
 	if ref.Tag == "latest" {
 		name := ref.Repository
 		if h := FindSite(view, name); h != nil {
@@ -222,8 +223,9 @@ func (o *Overview) unknownRef(view tree.HealthView, ref catalog.Ref, receipts ma
 		notes = append(notes, fmt.Sprintf("'fanoutctl publish --existing %s' publishes its images from before fanout", ref.Repository))
 	}
 
-	// An unread registry is one of headquarters that may have pushes which are not known yet. It is polled if
-	// it sends no webhooks, so that only sweeps find its pushes.
+	// Add a note for each unread registry: a registry of headquarters that may have pushes which are not known
+	// yet. A polled registry sends no webhooks, so only sweeps find its pushes. But if it has just answered,
+	// it is known to lack the ref.
 	anyPolled := false
 	for _, r := range o.UnreadRegistries() {
 		if _, asked := receipts[r.GetSite()]; asked && r.GetPolled() {
@@ -258,7 +260,8 @@ func (o *Overview) whyNotInPartialCatalog(ref catalog.Ref) string {
 	case catalog.SignedDigest(ref.Tag) != "":
 		return "only the signatures of the images that it keeps are delivered"
 	case partial.GetKeep() > 0:
-		// A partial catalog has some refs of each repository that exists. If it has none, keep is not the reason.
+		// Name subscribe.keep only if the catalog has at least one ref of the repository. That setting always
+		// leaves some refs, so it can't explain a repository that has none.
 		for range snap.Refs(ref.Repository) {
 			return "subscribe.keep limits it to the newest " + phrase.Count(partial.GetKeep(), "image") + " of each repository"
 		}
@@ -297,6 +300,7 @@ func (o *Overview) SimilarRefsHint(ref catalog.Ref) string {
 
 // nearest returns the known names that are most similar to a name, best first. Names that differ too much are left out.
 func nearest(name string, known []string) []string {
+	// Allow one edit for every three bytes of the name, but at least two edits.
 	return nearestWithin(name, known, max(2, len(name)/3))
 }
 

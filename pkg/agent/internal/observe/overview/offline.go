@@ -39,7 +39,8 @@ func (o *Overview) markAllowedOffline(groups []*adminv1.TreeGroup, sites map[str
 			continue
 		}
 
-		// If the start of the outage is not known, since is the year 1970, so the allowed time has passed.
+		// If the start of the outage is not known, AsTime returns the year 1970. The allowed time has then
+		// passed, and the group is not marked.
 		since := cmp.Or(g.LastContact, outageStarts()[g.Group]).AsTime()
 		until := since.Add(maxOffline)
 		if !until.After(o.Env.Now()) || missesRollback(snap, g.Group) {
@@ -120,10 +121,14 @@ func (o *Overview) missesRollbackByRecords(report *treev1.SiteHealth, since time
 			continue
 		}
 
+		// First assume that the site had the release of that rollout. If the site's last report is not known,
+		// assume it only for a record that changed during the outage. If the record that the site had is still
+		// known, use its release instead.
 		mayHaveHadRelease := status.HasReported(report) || rec.GetPublishedAt().AsTime().After(since)
 		if recordAtSite := o.recordAt(report, catalog.RefOf(rec)); recordAtSite != nil {
 			releaseAtSite := desired.ReleaseFor(recordAtSite, report.GetGroup())
-			// A release also leaves the record when its image becomes the tag's image for all groups.
+			// A release also leaves the record when its image becomes the tag's image for all groups. That is
+			// no rollback.
 			hasBecomeBase := releaseAtSite.GetTarget().GetDigest() == catalog.TagDigest(rec)
 			rolloutID = releaseAtSite.GetRollout()
 			mayHaveHadRelease = releaseAtSite.GetRollout() != "" && !hasBecomeBase
@@ -147,6 +152,9 @@ func (o *Overview) missesPurge(h *treev1.SiteHealth, purges []*catalogv1.Record,
 		return p.GetState() == states.PurgeWaits || p.GetState() == states.PurgeRefused
 	}
 	isMissed := func(rec *catalogv1.Record) bool {
+		// A site with a report has missed the purges after the last revision that it has processed for purges.
+		// A site without a report is assumed to have missed those that began later than purgeTime before its
+		// outage.
 		switch {
 		case h.GetRegistryType() == "none", !o.Subscribes(h.GetGroup(), rec.GetRepository()):
 			return false

@@ -43,8 +43,8 @@ func (o *Overview) addOpenProjects(groups []*adminv1.TreeGroup, sites map[string
 	for _, group := range groups {
 		catalogGroup, _ := snap.Group(group.GetGroup())
 
-		// Own contains the values from the group's configuration. It is nil if the group's agents are too old
-		// to report them.
+		// Find the group's subscription. It needs Own, the values from the group's configuration. If the
+		// group's agents are too old to report them, use the default subscription.
 		subscription := groupconfig.Subscription(nil)
 		if catalogGroup.GetOwn() != nil {
 			resolved := groupconfig.Resolve(catalogGroup.GetOwn(), snap.GroupConfigs(), group.GetGroup())
@@ -57,7 +57,8 @@ func (o *Overview) addOpenProjects(groups []*adminv1.TreeGroup, sites map[string
 		key := fmt.Sprint(subscription.GetRepositories(), subscription.GetExclude(), catalogGroup.GetDemand(), loginPatterns, isOpenOnPurpose)
 		examples, known := examplesBySettings[key]
 		if !known {
-			// A site may obey pull.login and serve the rest of a private project, so each kind needs its own examples.
+			// Take separate examples for pull.login and for the private projects. A site may require a login
+			// for the repositories in pull.login, and still serve the rest of a private project without one.
 			examples = exampleRepositories(snap, loginPatterns, nil, subscription, catalogGroup)
 			if !isOpenOnPurpose {
 				examples = append(examples, exampleRepositories(snap, privatePatterns, loginPatterns, subscription, catalogGroup)...)
@@ -81,13 +82,17 @@ func (o *Overview) addOpenProjects(groups []*adminv1.TreeGroup, sites map[string
 	}
 }
 
-// exampleRepositories returns at most one repository of each project. The repository matches patterns, does
-// not match except, and has an image that a group gets.
+// exampleRepositories returns at most one repository of each project. The repository must:
 //
-// group is the group's entry in the catalog, and is nil for headquarters. Its demand is the set of
-// repositories that it gets from its parent. Both the demand and the subscription must match: the demand also
-// contains the repositories that only the groups below need, and the subscription also contains the
-// repositories that no grant allows.
+//   - match patterns, and not match except
+//   - match the group's demand, which is the set of repositories that the group gets from its parent
+//   - match subscription
+//   - have an image
+//
+// Neither the demand nor the subscription is enough alone. The demand includes repositories that only the
+// groups below need, and the subscription includes repositories that no grant allows.
+//
+// group is the group's entry in the catalog, and is nil for headquarters.
 func exampleRepositories(
 	snap *catalog.Snapshot, patterns, except []string, subscription *catalogv1.Subscription, group *catalogv1.Group,
 ) (repos []string) {

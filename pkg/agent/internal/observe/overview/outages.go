@@ -48,7 +48,7 @@ func (x Outages) Redirect(group string, t *treev1.Trouble) *treev1.Trouble {
 
 	outage, hidden := x.OutageAbove(group)
 	if outage.Severity == problem.Advice {
-		// The list of problems has no fix for a group that is allowed to be offline.
+		// The list of problems has no fix for a group that is allowed to be offline, so use the standard fix.
 		outage.Fix = problem.FixUnreachable(outage.Subject.Group)
 	}
 	if !hidden || outage.Fix == nil {

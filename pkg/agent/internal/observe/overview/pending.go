@@ -51,11 +51,12 @@ func (o *Overview) Pending(site string, refs []catalog.Ref) *adminv1.PendingResp
 		}
 
 		// A site in shadow mode may report a tag that the subscription leaves out in favor of newer tags.
+		// Display what the site has reported, instead of "unsubscribed".
 		if states.Of(siteRef) == states.Unsubscribed && causes.IsShadow(pending.GetTrouble()) {
 			status.FillReported(siteRef, pending)
 		}
 
-		// A ref whose image is delivered is still pending if new referrers of it are not published.
+		// Skip a ref that is not missing, unless it has new referrers that are not published.
 		state := states.Of(siteRef)
 		isMissing := state.Missing() && state != states.Expired
 		if !isMissing && !pending.GetReferrers() {

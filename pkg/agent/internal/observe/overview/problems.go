@@ -76,7 +76,8 @@ func (o *Overview) UnreachableProblem(h *treev1.SiteHealth) *treev1.Trouble {
 func (o *Overview) ExclusionProblem(site string) *treev1.Trouble {
 	h := o.Node.SiteHealth(site)
 	if h == nil {
-		// Only the leader has the reports of the other sites.
+		// Only the leader has the reports of the other sites. Use an empty report, which is enough to find a
+		// revocation.
 		h = &treev1.SiteHealth{Site: site, Group: o.Config.Group}
 	}
 	return exclusionProblem(h, o.Node.Catalog().Access(), o.Env.Now())

@@ -105,7 +105,8 @@ func (o *Overview) SharedParts(rec *catalogv1.Record) (shared SharedParts) {
 // manifestsAmong returns each of the given digests that is the digest of image, or of one of its children.
 // image is an image of rec. The index is read from the cache only if the record does not list its children.
 func (o *Overview) manifestsAmong(digests []string, rec *catalogv1.Record, image *catalogv1.Descriptor) (found []string) {
-	// A record stores only the first digits of the digests of an index and of its children.
+	// Compare by prefix, because a record stores only the first digits of the digests of an index and of its
+	// children.
 	matches := func(digest, short string) bool {
 		return strings.HasPrefix(strings.TrimPrefix(digest, "sha256:"), strings.TrimPrefix(short, "sha256:"))
 	}

@@ -104,8 +104,8 @@ func (o *Overview) FindPushes(ctx context.Context, repository string) {
 func (o *Overview) isNewPush(snap *catalog.Snapshot, r trust.Receipt) bool {
 	ref, err := catalog.ParseRef(r.Ref)
 
-	// Accepted means that the site is already known to differ from the catalog, and is left that way on
-	// purpose.
+	// There is no push if the registry lacks the tag (Shown is empty), or if its difference from the catalog
+	// is already known and is left on purpose (Accepted).
 	if err != nil || r.Shown == "" || r.Accepted {
 		return false
 	}
@@ -166,8 +166,8 @@ func (o *Overview) sitesToAskForPushes() (sites []*treev1.SiteHealth) {
 func (o *Overview) servedAtHeadquarters(ctx context.Context, ref catalog.Ref) map[string]trust.Receipt {
 	var questions []question
 	for _, h := range o.sitesToAskForPushes() {
-		// A reply that differs from the expected digest is cached only briefly. So expect a digest that no
-		// registry serves, because the push may arrive at any moment.
+		// The push may arrive at any moment, so the reply must not be cached for long. A reply that differs
+		// from the expected digest is cached only briefly. So expect "pushed", which is not a real digest.
 		questions = append(questions, question{group: h.GetGroup(), site: h.GetSite(), ref: ref, digest: "pushed"})
 	}
 
@@ -212,7 +212,7 @@ func (o *Overview) tagsToAsk(ctx context.Context, repository string) (refs []cat
 		}
 	}
 
-	// Registries sort their tags by name, so the last tags are often the newest.
+	// Keep the last maxNewTags tags. Registries sort their tags by name, so these are often the newest.
 	refs = refs[max(0, len(refs)-maxNewTags):]
 
 	known := Newest(snap.Repository(repository))

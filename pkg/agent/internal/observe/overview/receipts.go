@@ -94,6 +94,9 @@ func (o *Overview) SignReceipts(
 		if err != nil {
 			return nil, err
 		}
+
+		// With a nonce, every ref gets a receipt. Without one, leave out a ref that the site has never
+		// processed, or can't confirm.
 		if hasNonce {
 			o.addServed(ctx, ref, &receipt)
 		} else if !known || o.isUnconfirmed(ref) {

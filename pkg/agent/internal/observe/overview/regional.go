@@ -47,8 +47,9 @@ func isPromotion(r *catalogv1.Release) bool { return r.GetRollout() != "" && r.G
 // promotedRecords returns the records that have a release of a rollout, newest first. It leaves out signatures
 // and pins.
 func promotedRecords(snap *catalog.Snapshot) (records []*catalogv1.Record) {
-	// Marked yields only the unusual records, which include all that have releases. IsRelease is about
-	// something else: it is true for each tag that is neither a signature nor a pin.
+	// Marked yields only the unusual records, which include all that have releases. Despite its name,
+	// IsRelease does not refer to those releases: it is true for each tag that is neither a signature nor a
+	// pin.
 	for rec := range snap.Marked() {
 		if catalog.IsRelease(rec.GetTag()) && slices.ContainsFunc(rec.GetReleases(), isPromotion) {
 			records = append(records, rec)
@@ -88,6 +89,8 @@ func (o *Overview) regionalRollouts(records []*catalogv1.Record) (list []*adminv
 				Version: versions.Of(ref, digest),
 			})
 
+			// Each group gets the state that ranks highest in regionalOrder. A group without a state so far
+			// has the index -1, so any state replaces it.
 			for _, s := range sites {
 				state := releaseState(s, release, rec.GetReleases()[i+1:])
 				soFar := states.Ref(entry.Groups[s.GetGroup()])

@@ -348,10 +348,15 @@ func (n nameResolver) resolveRepository(parsed pasted.Name) (string, error) {
 }
 
 // hasHost reports whether the first part of a name is the host of a registry, and not a part of the
-// repository's name. The caller has found that the catalog does not have the whole name.
+// repository's name. The caller has found that the catalog does not have the whole name. The part is a host
+// if:
 //
-// It is not enough to compare that part with the registries of the sites, because people often use the name of
-// a load balancer, which appears in no site's report.
+//   - it is the host of a site's registry, or
+//   - the catalog has the rest of the name, and the request does not publish, or
+//   - n.isPushed finds no push under the whole name, and no repository of the catalog begins with the part.
+//
+// The first case is not enough, because people often use the name of a load balancer, which appears in no
+// site's report.
 func (n nameResolver) hasHost(p pasted.Name) bool {
 	if n.isRegistryHost(p.Host) {
 		return true
@@ -371,7 +376,7 @@ func (n nameResolver) hasHost(p pasted.Name) bool {
 		return false
 	}
 
-	// Check the catalog again, because the push may have been published in the meantime.
+	// Call isNamespace again after isPushed, because the push may have been published in the meantime.
 	return !n.isPushed(ref) && !n.isNamespace(p.Host)
 }
 
@@ -444,10 +449,11 @@ func (n nameResolver) namingRules() (out []*rename.Map) {
 }
 
 // resolveDigest returns the repository and the tag for a name that has a digest. repository and tag are empty
-// if the name lacks them.
+// if the name lacks them. The cases are:
 //
-// If the name has a tag, that tag must have the digest, except in a promotion. Otherwise resolveDigest
-// searches for the one tag that has it. A promotion prefers the tag "latest" if that has or had the digest.
+//   - The name has a tag. That tag must have the digest, except in a promotion.
+//   - The request is a promotion, and the tag "latest" has or had the digest. That tag is chosen.
+//   - Otherwise the one ref that has the digest is chosen. It is an error if several have it.
 func (n nameResolver) resolveDigest(repository, tag, digest string) (string, string, error) {
 	if tag != "" {
 		ref := catalog.Ref{Repository: repository, Tag: tag}
@@ -473,7 +479,8 @@ func (n nameResolver) resolveDigest(repository, tag, digest string) (string, str
 
 	found := n.refsWithDigest(repository, digest)
 	if len(found) > 1 && repository != "" && n.promoteAs != "" {
-		// Each of the tags leads to the same promotion. Take the first tag that the promotion does not move.
+		// Each of the tags leads to the same promotion, so take the first tag that the promotion does not
+		// move. The promotion moves at most one of the tags, so at least one is left.
 		isMovedTag := func(ref string) bool { return ref == repository+":"+n.promoteAs }
 		found = slices.DeleteFunc(found, isMovedTag)[:1]
 	}
@@ -571,8 +578,8 @@ func (n nameResolver) withUndeliveredTag(text, place string) string {
 		return text
 	}
 
-	// Only the leader (IsRoot) has the reports of the sites. So another member leaves the choice to the
-	// leader, if the group has a leader.
+	// Only the leader (IsRoot) has the reports of the sites. Another member returns the name unchanged, so
+	// that the leader chooses the tag. If the group has no leader, it uses the default tag.
 	if !n.overview.Node.IsRoot() {
 		if n.overview.Router.WhyNoLeader() != "" {
 			return n.withDefaultTag(text)
@@ -630,6 +637,7 @@ func (n nameResolver) resolveAnyKind(text string) (string, error) {
 		return text, nil
 	}
 
+	// Try the name as a group, and then as a ref. A given kind rules out the other attempt.
 	if kind != "ref" {
 		if group, err := n.resolveGroup(name); err != nil || group != name {
 			return "group/" + group, err
@@ -683,6 +691,9 @@ func (n nameResolver) resolveWhySite(req *adminv1.WhyRequest) error {
 			req.Site = s.GetSite()
 			return nil
 		}
+
+		// This site has the ref. Choose it only if req.Site still names the group, so that the first site is
+		// the default.
 		hasChosenSite := FindSite(n.view(), req.GetSite()) != nil
 		if !hasChosenSite {
 			req.Site = s.GetSite()

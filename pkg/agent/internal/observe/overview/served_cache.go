@@ -49,7 +49,7 @@ type reply struct {
 }
 
 // maxAge returns how long a cached reply can be used. A request that watches is repeated all the time, so it
-// uses replies for longer.
+// uses replies for longer. But a reply with an unexpected image always expires soon.
 func (r reply) maxAge(q question, watch bool) time.Duration {
 	switch {
 	case r.failed && !watch:

@@ -78,7 +78,8 @@ func (o *Overview) Tree(top string) *adminv1.TreeResponse {
 	o.markAllowedOffline(resp.GetGroups(), sites)
 	setWorst(resp.GetGroups())
 	if top != "" {
-		// The response lacks the groups above top, so its reader could not see an outage there.
+		// The response lacks the groups above top, so its reader could not see an outage there. Put the fix
+		// for such an outage into the members that it makes unreachable.
 		o.Outages().RedirectMembers(resp.GetGroups()...)
 	}
 
@@ -88,9 +89,9 @@ func (o *Overview) Tree(top string) *adminv1.TreeResponse {
 	return resp
 }
 
-// lacksFallback reports whether a group could have a fallback parent, but has none. The group's report
-// decides, since the settings may not have reached the group. But a new leader has no report of a group that
-// is cut off, and then uses the settings.
+// lacksFallback reports whether a group could have a fallback parent, but has none. It prefers the group's
+// report to the settings, which may not have reached the group. It uses the settings only if there is no
+// report, as when a new leader has not heard from a group that is cut off.
 func (o *Overview) lacksFallback(g *treev1.GroupHealth) bool {
 	if !groupconfig.HasGrandparent(g.GetGroup()) || len(g.GetFallbackParents()) > 0 {
 		return false
@@ -168,9 +169,9 @@ func (o *Overview) TreeGroup(report *treev1.GroupHealth, sites []*treev1.SiteHea
 		group.Troubles = report.GetTroubles()
 	}
 
-	// A group with old agents can't follow a headquarters that was restored from a backup (Recovery). Old
-	// agents do not report the field FollowsSuccessors. Replace the group's own reason, because that advises a
-	// command that would move the group's tags back.
+	// A group with old agents can't follow a headquarters that was restored from a backup (Recovery), so
+	// advise an upgrade. The group's own reason would advise a command that moves its tags back. Old agents
+	// are those that do not report the field FollowsSuccessors.
 	otherHistory := o.Node.OtherHistory(report)
 	hasOldAgents := report.FollowsSuccessors == nil && group.GetAnswers()
 	isTooOldToFollow := hasOldAgents && o.Node.Catalog().Recovery() != nil && otherHistory
@@ -187,7 +188,7 @@ func (o *Overview) TreeGroup(report *treev1.GroupHealth, sites []*treev1.SiteHea
 	for _, siteReport := range sites {
 		member := o.treeMember(siteReport, head)
 		if otherHistory && states.OfSite(member) == states.Synced {
-			// In another history, the site's revision stands for other changes.
+			// In another history, the site's revision stands for other changes, so the site counts as behind.
 			member.State = string(states.Behind)
 			member.Since = nil
 		}
@@ -297,7 +298,8 @@ func (o *Overview) treeMember(report *treev1.SiteHealth, head uint64) *adminv1.T
 			member.Reason = member.GetTrouble().GetSummary()
 		}
 	} else if report.GetStarting() && states.OfSite(report) == states.SiteUnknown && member.GetTrouble() == nil {
-		// Unlike a site whose first report is only awaited, this site has itself reported that it is starting.
+		// The site has itself reported that it is starting, so set the cause Unheard. A site whose first
+		// report is only awaited gets no cause.
 		member.Trouble = &treev1.Trouble{Cause: cause.Unheard}
 	}
 

@@ -60,6 +60,8 @@ func (o *Overview) UnpublishedPushes(health tree.HealthView) (list []*treev1.Pen
 func (o *Overview) UnpublishedPushesOf(health tree.HealthView, ref catalog.Ref) (list []*treev1.PendingRef) {
 	if o.Config.Headquarters() {
 		for _, h := range health.Sites {
+			// Skip a site if another member reports for its registry. ReportFor then returns that member's
+			// report.
 			if p := health.Pending(h.GetSite(), ref); tree.Unpublished(p) && status.ReportFor(health, h) == h {
 				list = append(list, p)
 			}

@@ -13,7 +13,8 @@ import (
 // versionTag matches tags such as 7, v2.5 and 2.5.0-rc.1. Its first submatch contains the numbers.
 var versionTag = regexp.MustCompile(`^v?(\d+(?:\.\d+)*)(?:[-_].*)?$`)
 
-// fullVersion is the precision of a complete version such as 2.5.0. Such a tag needs no other name.
+// fullVersion is the precision of a complete version such as 2.5.0. No better version is sought for such a
+// tag.
 const fullVersion = 3
 
 // precision returns how many numbers the version in a tag has. It returns 0 if the tag is not a version.

@@ -143,7 +143,8 @@ func isOnlyAtSilentOrigin(refs []*adminv1.SiteRef, sites []*treev1.SiteHealth, o
 		isReachable[h.GetSite()] = !IsSilent(h)
 	}
 
-	// The origin is not among the sites if a person has published the ref, or if the site was removed.
+	// The origin may be missing from refs: a person may have published the ref, or the site may have been
+	// removed. The result is then false.
 	isOriginListed := false
 	for _, s := range refs {
 		isOrigin := s.GetSite() == origin
@@ -176,8 +177,8 @@ func explainOnlySource(refs []*adminv1.SiteRef, origin string) {
 	}
 }
 
-// OnlySite returns the site where a ref was pushed, if that site does not answer and no site that answers has
-// the content. Otherwise it returns "". It also does so if the ref is deleted, or if this group has no leader.
+// OnlySite returns the site where a ref was pushed, if that site is silent and no reachable site has the
+// content. It returns "" in all other cases, and also if the ref is deleted or this group has no leader.
 func (o *Overview) OnlySite(ref catalog.Ref, rec *catalogv1.Record) string {
 	if rec == nil || catalog.Tombstone(rec) || o.Router.WhyNoLeader() != "" {
 		return ""
@@ -241,6 +242,8 @@ func (o *Overview) addHeldRelease(s *adminv1.SiteRef, view tree.HealthView, raw 
 
 	snap := o.Node.Catalog()
 	r := snap.Rollout(raw.GetReleases()[len(raw.GetReleases())-1].GetRollout())
+
+	// Only headquarters stores rollouts, so another group can't explain more.
 	if r == nil && !o.Config.Headquarters() {
 		return
 	}
