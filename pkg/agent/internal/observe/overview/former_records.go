@@ -129,6 +129,7 @@ func (o *Overview) addLastSeen(
 		changedBefore := len(kept)+len(rec.GetHistory())+len(rec.GetReleases())+len(rec.GetReferrers()) > 0
 		isNewTag := !changedBefore && !rec.GetDeleted()
 		neverReceived := verdict.Cause == status.Silent && !verdict.Received
-		siteRef.LastUnknown = !isNewTag || !neverReceived
+		certainlyHadNone := isNewTag && neverReceived
+		siteRef.LastUnknown = !certainlyHadNone
 	}
 }
