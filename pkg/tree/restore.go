@@ -29,8 +29,6 @@ import (
 // The catalog stores the progress of a restore in a Recovery message. recovery.go finishes the restore, when
 // the groups have returned the changes that the saved catalog lacks. RestoreCatalog and RestoreRecords try to
 // do that by themselves, while BeginRestore leaves it to a person.
-//
-// This file also lets a group below accept an epoch that does not continue its own.
 
 // A restore is written in parts, each as one entry of the raft log. These constants limit one part.
 const (
