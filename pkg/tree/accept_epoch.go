@@ -1,0 +1,84 @@
+package tree
+
+import (
+	"context"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+)
+
+// AcceptEpoch lets this group follow a foreign epoch, which is a catalog that does not continue its own. An
+// empty epoch means the epoch that the parent has now. The parent then sends its whole catalog, which replaces
+// the group's catalog in one step. Accepting the group's own epoch cancels an earlier call.
+//
+// AcceptEpoch returns the accepted epoch, and the group's position that will be replaced. After [ErrNotRoot],
+// nothing was done. An [ErrRefused] gives the reason why there is nothing to accept.
+func (n *Node) AcceptEpoch(ctx context.Context, actor, epoch string) (string, *catalogv1.Position, error) {
+	if n.cfg.isHeadquarters() {
+		return "", nil, refused("group %s is headquarters, which follows only its own epoch; accept the "+
+			"epoch at the group that reports \"foreign epoch\"", n.cfg.Group)
+	}
+	l := n.leadership.Load()
+	if l == nil {
+		return "", nil, ErrNotRoot
+	}
+
+	snap := n.Catalog()
+	if epoch == "" {
+		parent, offered := l.attach.parentAndForeignEpoch()
+		switch {
+		case parent == "":
+			return "", nil, refused("group %s is attached to no parent now, so there is no epoch to accept; "+
+				"name one, or wait", n.cfg.Group)
+		case offered == "" && snap.Accepted() != "":
+			return "", nil, refused("epoch %s is already accepted, and will be received", snap.Accepted())
+		case offered == "":
+			return "", nil, refused("group %s follows %s: there is no foreign epoch to accept", n.cfg.Group,
+				parent)
+		}
+		epoch = offered
+	}
+
+	// If the parent has different changes in this group's own epoch, accepting that epoch can't help.
+	ownPosition := snap.Position()
+	parent, offered := l.attach.parentAndForeignEpoch()
+	if epoch == ownPosition.GetEpoch() && offered == epoch {
+		problem, fix := n.describeForeignEpoch(parent, epoch)
+		return "", nil, refused("%s; %s", problem, fix)
+	}
+
+	results, err := l.propose(ctx, actor, []*catalogv1.Change{
+		{Kind: &catalogv1.Change_AcceptEpoch{AcceptEpoch: &catalogv1.AcceptEpoch{Epoch: epoch}}}})
+	if err != nil {
+		return "", nil, err
+	}
+	if err := results[0].Err; err != nil {
+		return "", nil, refused("%v", err)
+	}
+	return epoch, ownPosition, nil
+}
+
+// acceptIfEmpty accepts the parent's foreign epoch without an operator, if this group has no records and thus
+// nothing to lose. That happens when headquarters was created again before it had published anything.
+func (a *attachClient) acceptIfEmpty(ctx context.Context, welcome *treev1.Welcome) {
+	epoch := welcome.GetPosition().GetEpoch()
+	snap := a.leader.node.Catalog()
+	if !welcome.GetForeignEpoch() || welcome.GetRecovering() || snap.Len() > 0 {
+		return
+	}
+	if epoch == snap.Position().GetEpoch() || epoch == snap.Accepted() {
+		return
+	}
+
+	// Do not accept an epoch that would lose this group's revocations of certificates. Headquarters may yet be
+	// restored from a backup, and then needs them back from this group.
+	table := snap.Access()
+	if len(table.GetRevocations()) > 0 && ancestorOf(welcome.GetAncestors(), table.GetEpoch()) == nil {
+		return
+	}
+
+	// After a failure, the next stream tries again.
+	if _, _, err := a.leader.node.AcceptEpoch(ctx, "fanoutd", epoch); err != nil && ctx.Err() == nil {
+		a.leader.node.log.Warn("the parent's new catalog was not accepted", "error", err)
+	}
+}
