@@ -135,14 +135,14 @@ func (m *missingRecords) mayLackRecordsOf(repo string) bool {
 
 // scan reads the next repositories, and reports whether all missing records are known now. It ignores the
 // records after the revision from, which are sent as the newest changes.
-func (m *missingRecords) scan(v View, from uint64) bool {
+func (m *missingRecords) scan(v View, newestChangesAfter uint64) bool {
 	before := len(m.pending)
 
 	// The changes since the last call may have made a partial catalog need more of the older records.
 	if v.partial != nil {
 		for repo := range v.changedRepositories(m.checkedThrough) {
 			if m.mayLackRecordsOf(repo) {
-				m.addNeeded(v, v.snap.recordsUpToPosition(repo), from, m.childHasPredicate(v, repo))
+				m.addNeeded(v, v.snap.recordsUpToPosition(repo), newestChangesAfter, m.childHasPredicate(v, repo))
 			}
 		}
 		m.checkedThrough = max(m.checkedThrough, v.snap.position.Revision)

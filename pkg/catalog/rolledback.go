@@ -67,15 +67,15 @@ func (s *state) lastFailure(digest string, failed func(*catalogv1.Rollout) bool)
 // since. later contains the rollouts that have succeeded after r. One of them must have brought the image to
 // the same refs as r, and must have included all groups of r, or all groups that existed. A success in fewer
 // groups, such as a lab, or under another ref does not count.
-func succeededLater(r *catalogv1.Rollout, digest string, later []*catalogv1.Rollout) bool {
-	return slices.ContainsFunc(later, func(success *catalogv1.Rollout) bool {
-		if !success.GetPlan().GetAllGroups() && !includesAllGroups(success.GetPlan(), r.GetPlan()) {
+func succeededLater(failure *catalogv1.Rollout, digest string, laterSuccesses []*catalogv1.Rollout) bool {
+	return slices.ContainsFunc(laterSuccesses, func(success *catalogv1.Rollout) bool {
+		if !success.GetPlan().GetAllGroups() && !includesAllGroups(success.GetPlan(), failure.GetPlan()) {
 			return false
 		}
 		isMissing := func(it *catalogv1.RolloutItem) bool {
 			return it.GetTarget().GetDigest() == digest && itemOf(success, itemRef(it)).GetTarget().GetDigest() != digest
 		}
-		return !slices.ContainsFunc(r.GetItems(), isMissing)
+		return !slices.ContainsFunc(failure.GetItems(), isMissing)
 	})
 }
 
@@ -228,20 +228,20 @@ func (m *Machine) refuseRolledBack(start *catalogv1.StartRollout) *Refusal {
 // Fixes reports whether the items of a promotion have a new version of an image that was rolled back. back is
 // the rollout that was rolled back. Its other images may then ship again. An image that a group had before
 // that rollout does not count as new.
-func Fixes(items []*catalogv1.RolloutItem, back *catalogv1.Rollout) bool {
+func Fixes(items []*catalogv1.RolloutItem, undoneRollout *catalogv1.Rollout) bool {
 	isNotShared := func(it *catalogv1.RolloutItem) bool { return !it.Shared }
-	for i, rolledBack := range back.Items {
-		if !anyItemIntroduces(back, rolledBack.GetTarget().GetDigest(), isNotShared) {
+	for i, undoneItem := range undoneRollout.Items {
+		if !anyItemIntroduces(undoneRollout, undoneItem.GetTarget().GetDigest(), isNotShared) {
 			continue
 		}
 
 		wasServedBefore := func(digest string) bool {
-			return slices.ContainsFunc(back.Groups, func(g *catalogv1.RolloutGroup) bool {
+			return slices.ContainsFunc(undoneRollout.Groups, func(g *catalogv1.RolloutGroup) bool {
 				return i < len(g.Before) && g.Before[i] == digest
 			})
 		}
 		isNewVersion := func(it *catalogv1.RolloutItem) bool {
-			return it.Repository == rolledBack.Repository && it.Target.Digest != rolledBack.Target.Digest &&
+			return it.Repository == undoneItem.Repository && it.Target.Digest != undoneItem.Target.Digest &&
 				!wasServedBefore(it.Target.Digest)
 		}
 		if slices.ContainsFunc(items, isNewVersion) {

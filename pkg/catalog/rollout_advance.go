@@ -198,18 +198,18 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 
 	// waiting counts the reasons for which the wave can't end yet.
 	changed := false
-	waiting := 0
+	waitReasons := 0
 	if a.awaitCanaries() {
-		waiting++
+		waitReasons++
 	}
 	mayRelease := plan.Window == nil || a.isInWindow()
 	hasBaselines := a.hasMeasuredBaselines(wave, plan)
 	mustMeasure := a.isMeasuringBaselines(wave, plan)
-	inProgress := a.countRunning()
+	runningGroups := a.countRunning()
 
 	for group := range a.groupsOf(a.rollout.Wave) {
 		if group.Phase == GroupRunning {
-			waiting++
+			waitReasons++
 			continue
 		}
 		if !awaitsRelease(group) {
@@ -232,14 +232,14 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 		switch {
 		case otherID != "" && !awaitsContent:
 			a.setGroupState(group, group.Phase, waitsForRolloutReason(otherID))
-			waiting++
+			waitReasons++
 		case group.Awaited:
 			// The group is an absent canary. It gets the release only when it is back, so that windows, pauses
 			// and baselines apply to it.
 		case mayRelease && !hasBaselines && isReady:
 			// The group could get the release now, but the baselines must be measured first.
 			mustMeasure = true
-			waiting++
+			waitReasons++
 		case mayRelease && canBeSkipped:
 			// The release includes the group, so that it gets the images when it is back. But the rollout doesn't
 			// wait for that.
@@ -247,28 +247,28 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 			a.setGroupPhase(group, GroupOffline)
 			a.warn(a.rollout, storedtext.New("not-waited-for", "%s: not waited for: %s", group.Group, storedtext.Of(group)))
 			changed = true
-		case mayRelease && isStaged && inProgress < int(plan.MaxConcurrent):
-			inProgress++
-			waiting++
+		case mayRelease && isStaged && runningGroups < int(plan.MaxConcurrent):
+			runningGroups++
+			waitReasons++
 			a.addToRelease(group)
 			a.setGroupState(group, GroupRunning, nil)
 			changed = true
 		default:
-			waiting++
+			waitReasons++
 		}
 	}
 
 	// The baselines are measured when a group is ready for the release, or when no group is left to wait for.
 	// While the window is closed, they are not measured, and those that would become stale are dropped.
-	gatesAreDue := mustMeasure || waiting == 0
-	if !mayRelease && waiting > 0 {
+	gatesAreDue := mustMeasure || waitReasons == 0
+	if !mayRelease && waitReasons > 0 {
 		a.forgetBaselines(wave, plan)
 	} else if !hasBaselines && gatesAreDue {
 		_, changed = a.passGates(wave, plan.Before, false)
 		return changed
 	}
 
-	if waiting > 0 {
+	if waitReasons > 0 {
 		phaseChanged := a.rules.updateWindowPhase(a, wave, mayRelease)
 		return changed || phaseChanged
 	}
@@ -449,7 +449,7 @@ func (a *advancer) failGroup(g *catalogv1.RolloutGroup, reason *storedtext.Text)
 
 // tooManyFailures reports whether more groups of a wave have failed than the plan allows, and if so returns
 // the reason for the wave's failure. It does not count the failures that a person has accepted.
-func (a *advancer) tooManyFailures(wave uint32) (reason *storedtext.Text, over bool) {
+func (a *advancer) tooManyFailures(wave uint32) (reason *storedtext.Text, tooMany bool) {
 	if a.machine.groupRules().hasException(a.rollout.Waves[wave], PastFailures) {
 		return nil, false
 	}

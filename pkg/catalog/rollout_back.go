@@ -34,19 +34,19 @@ func (a *advancer) steerRollback(steer *catalogv1.SteerRollout, actor string) *R
 	rollout := a.rollout
 
 	// pastFreezes is nil unless the frozen groups must go back, too.
-	var pastFreezes *catalogv1.Exception
+	var freezeException *catalogv1.Exception
 	if steer.Past == PastFreezes {
-		pastFreezes = &catalogv1.Exception{Past: steer.Past, By: actor, At: a.now(), Reason: steer.Reason}
+		freezeException = &catalogv1.Exception{Past: steer.Past, By: actor, At: a.now(), Reason: steer.Reason}
 	}
 
 	switch {
 	case rollout.Phase == RolloutRollingBack || rollout.Phase == RolloutRolledBack:
-		if pastFreezes == nil || rollout.GetUndone().GetFrozen() != nil || !slices.ContainsFunc(rollout.Groups, keepsRelease) {
+		if freezeException == nil || rollout.GetUndone().GetFrozen() != nil || !slices.ContainsFunc(rollout.Groups, keepsRelease) {
 			return refuse(ErrUnchanged, "rollout %s is %s", rollout.Id, rollout.Phase)
 		}
 
 		rollout.Undone = UndoneOf(rollout)
-		rollout.Undone.Frozen = pastFreezes
+		rollout.Undone.Frozen = freezeException
 		for _, g := range rollout.Groups {
 			if g.Phase == GroupSkipped && keepsRelease(g) {
 				a.setGroupPhase(g, GroupOffline) // The leader observes an offline group again.
@@ -83,8 +83,8 @@ func (a *advancer) steerRollback(steer *catalogv1.SteerRollout, actor string) *R
 			rollout.Id, rollout.Items[i].SupersededBy)
 	}
 
-	if pastFreezes != nil {
-		rollout.Undone.Frozen = pastFreezes
+	if freezeException != nil {
+		rollout.Undone.Frozen = freezeException
 	}
 	// The later rollouts that only named these images again, without changing a ref, count as rolled back,
 	// too.

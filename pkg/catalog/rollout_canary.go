@@ -69,47 +69,47 @@ func (a *advancer) awaitCanaries() bool {
 		return false
 	}
 
-	absent := a.absentCanaries()
-	if len(absent) > 0 && !a.rollout.Plan.Waves[a.rollout.Wave].AwaitHealthy && a.wasTestedEarlier() {
-		absent = nil
+	awaited := a.absentCanaries()
+	if len(awaited) > 0 && !a.rollout.Plan.Waves[a.rollout.Wave].AwaitHealthy && a.wasTestedEarlier() {
+		awaited = nil
 	}
-	if len(absent) == 0 {
-		absent = a.groupsNotRunningRelease()
+	if len(awaited) == 0 {
+		awaited = a.groupsNotRunningRelease()
 	}
 
-	a.markAwaited(absent)
-	return len(absent) > 0
+	a.markAwaited(awaited)
+	return len(awaited) > 0
 }
 
 // markAwaited marks the absent groups as the ones that the open wave waits for, and explains that in the
 // rollout's reason. If absent is empty, it clears the marks and the reason.
-func (a *advancer) markAwaited(absent []*catalogv1.RolloutGroup) {
+func (a *advancer) markAwaited(awaited []*catalogv1.RolloutGroup) {
 	for g := range a.groupsOf(a.rollout.Wave) {
 		g.Awaited = false
 	}
-	if len(absent) == 0 {
+	if len(awaited) == 0 {
 		a.rollout.Reason = ""
 		a.rollout.Why = nil
 		return
 	}
-	for _, g := range absent {
+	for _, g := range awaited {
 		g.Awaited = true
 	}
 
-	first := absent[0]
+	first := awaited[0]
 	why := storedtext.New("none-tested", "no group has tested the release: %s", whyAbsent(first))
 	if a.rollout.Waves[a.rollout.Wave].Phase == WaveSoaking {
 		why = storedtext.New("none-tests", "no group tests the release: %s", whyAbsent(first))
 	}
-	if more := len(absent) - 1; more > 0 {
+	if more := len(awaited) - 1; more > 0 {
 		why = storedtext.New("more-absent", "%s, and %s more can't test it either", why, more)
 	}
 
 	// Add a step only when the wait begins.
-	announced := a.rollout.Reason != ""
+	wasWaiting := a.rollout.Reason != ""
 	a.rollout.Reason, a.rollout.Why = a.textFields(storedtext.New("waits-for-canary",
 		"waits because %s; to continue without that group, run: fanoutctl rollout skip %s %s", why, a.rollout.Id, first.Group), maxText)
-	if !announced {
+	if !wasWaiting {
 		a.addStep(a.rollout, &catalogv1.RolloutStep{
 			Actor:   fanoutActor,
 			Kind:    catalogv1.RolloutStep_KIND_WARNING,

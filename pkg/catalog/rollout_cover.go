@@ -258,8 +258,8 @@ func (e *edit) coveredRefs(top *catalogv1.Rollout) map[string][]string {
 	for _, it := range top.Items {
 		ref := itemRef(it)
 		for _, l := range e.readRecord(ref).GetReleases() {
-			own := itemOf(e.readRollout(l.Rollout), ref)
-			if e.rules.isUnsettled(e, l) && e.machine.mayBeUncovered(own) && own.SupersededBy == top.Id {
+			lowerItem := itemOf(e.readRollout(l.Rollout), ref)
+			if e.rules.isUnsettled(e, l) && e.machine.mayBeUncovered(lowerItem) && lowerItem.SupersededBy == top.Id {
 				refs[l.Rollout] = append(refs[l.Rollout], ref.String())
 			}
 		}

@@ -67,15 +67,15 @@ func (s *state) whyFinal(rollout *catalogv1.Rollout) string {
 
 	// Compose the advice on what to do in place of a rollback.
 	before, added, onlyRolledBack := s.servedBefore(rollout)
-	instead := ""
+	advice := ""
 	if len(before) > 0 {
-		instead += "; promote what was shown before instead" + listSuffix(before)
+		advice += "; promote what was shown before instead" + listSuffix(before)
 	}
 	if len(added) > 0 {
-		instead += "; remove what was new with 'fanoutctl unpublish'" + listSuffix(added)
+		advice += "; remove what was new with 'fanoutctl unpublish'" + listSuffix(added)
 	}
-	if instead == "" && onlyRolledBack {
-		instead = "; promote a fixed image instead"
+	if advice == "" && onlyRolledBack {
+		advice = "; promote a fixed image instead"
 	}
 
 	// The successor is the rollout that has replaced this one. A rollout that is not settled gets here only if
@@ -86,7 +86,7 @@ func (s *state) whyFinal(rollout *catalogv1.Rollout) string {
 	}
 	successor := s.rollout(successorID)
 	canRollBackSuccessor := successor != nil && successor.Phase != RolloutRolledBack && !successor.Settled
-	wasReleased := func(g *catalogv1.RolloutGroup) bool { return g.Attempts > 0 }
+	gotRelease := func(g *catalogv1.RolloutGroup) bool { return g.Attempts > 0 }
 
 	switch {
 	case canRollBackSuccessor && len(before) == 0:
@@ -94,13 +94,13 @@ func (s *state) whyFinal(rollout *catalogv1.Rollout) string {
 	case canRollBackSuccessor:
 		return "rollout " + successorID + " took its place: roll that one back, or promote what was shown " +
 			"before" + listSuffix(before)
-	case !slices.ContainsFunc(rollout.Groups, wasReleased):
+	case !slices.ContainsFunc(rollout.Groups, gotRelease):
 		return "it released nothing"
 	case !s.clock.Before(rollout.Ended.AsTime().Add(s.holdTime())):
-		return fmt.Sprintf("it ended more than %v ago%s", s.holdTime(), instead)
+		return fmt.Sprintf("it ended more than %v ago%s", s.holdTime(), advice)
 	}
 	return "more releases or a push have followed, or it is one of more than " + fmt.Sprint(maxEnded) +
-		" that ended" + instead
+		" that ended" + advice
 }
 
 // servedBefore describes how to undo a rollout without a rollback. before lists, as "ref@digest", the image

@@ -63,10 +63,10 @@ func (m *Machine) observeRollout(report *catalogv1.ObserveRollout) ([]Ref, *Refu
 
 	// rollout.Observed is the version that the last observation produced. If another command has changed the
 	// rollout since, the elapsed time may be from before that change, and does not count.
-	changedOtherwise := rollout.Version != rollout.Observed
+	changedByOtherCommand := rollout.Version != rollout.Observed
 	rollout.Version++
 	rollout.Observed = rollout.Version
-	if changedOtherwise {
+	if changedByOtherCommand {
 		report = proto.CloneOf(report)
 		report.Elapsed = nil
 	}
@@ -283,7 +283,7 @@ func Stands(r *catalogv1.Rollout, g *catalogv1.RolloutGroup,
 
 // standsIgnoring is like Stands, but ignores the items for which isCovered returns true.
 func standsIgnoring(rollout *catalogv1.Rollout, group *catalogv1.RolloutGroup, record func(Ref) *catalogv1.Record,
-	isCovered func(*catalogv1.RolloutItem) bool) (back, stands bool) {
+	isCovered func(*catalogv1.RolloutItem) bool) (expectsEarlierImages, stands bool) {
 	if len(group.GetBefore()) != len(rollout.GetItems()) {
 		return false, false
 	}
@@ -297,22 +297,22 @@ func standsIgnoring(rollout *catalogv1.Rollout, group *catalogv1.RolloutGroup, r
 		// The first item that is not covered determines back: it is true unless the rollout's entry in the
 		// record's Releases names the group.
 		if !stands {
-			back = !slices.ContainsFunc(rec.GetReleases(), func(rel *catalogv1.Release) bool {
+			expectsEarlierImages = !slices.ContainsFunc(rec.GetReleases(), func(rel *catalogv1.Release) bool {
 				return rel.GetRollout() == rollout.GetId() && slices.Contains(rel.GetGroups(), group.GetGroup())
 			})
 		}
 
 		want := it.GetTarget().GetDigest()
-		if back {
+		if expectsEarlierImages {
 			want = group.Before[i]
 		}
 		// ShownBy returns the digest that the record tells the group to serve.
 		if rec == nil || ShownBy(rec, group.GetGroup()) != want {
-			return back, false
+			return expectsEarlierImages, false
 		}
 		stands = true
 	}
-	return back, stands
+	return expectsEarlierImages, stands
 }
 
 // noteReceipts stores a receipt for each observed site of a group. A receipt confirms that the site has got
@@ -321,7 +321,7 @@ func (a *advancer) noteReceipts(group *catalogv1.RolloutGroup, observed *catalog
 	if len(observed.GetSites()) == 0 {
 		return
 	}
-	back, stands := standsIgnoring(a.rollout, group, a.mutableRecord, a.machine.isCovered)
+	isReturn, stands := standsIgnoring(a.rollout, group, a.mutableRecord, a.machine.isCovered)
 	if !stands {
 		return
 	}
@@ -329,13 +329,13 @@ func (a *advancer) noteReceipts(group *catalogv1.RolloutGroup, observed *catalog
 	for _, site := range observed.Sites {
 		i, found := slices.BinarySearchFunc(group.Receipts, site,
 			func(x *catalogv1.RolloutReceipt, site string) int { return strings.Compare(x.Site, site) })
-		receipt := &catalogv1.RolloutReceipt{Site: site, At: a.now(), Back: back}
+		receipt := &catalogv1.RolloutReceipt{Site: site, At: a.now(), Back: isReturn}
 		switch {
-		case found && group.Receipts[i].Back == back:
+		case found && group.Receipts[i].Back == isReturn:
 			// The site has this receipt already, which keeps its time.
 		case found:
 			// The receipt of a return keeps, in Got, the time at which the site had got the release.
-			if back {
+			if isReturn {
 				receipt.Got = a.rules.receivedAt(group.Receipts[i])
 			}
 			group.Receipts[i] = receipt
@@ -434,11 +434,11 @@ func (a *advancer) observeCatchUp(group *catalogv1.RolloutGroup, observed *catal
 		return false
 	}
 
-	back, stands := standsIgnoring(a.rollout, group, a.mutableRecord, a.machine.isCovered)
+	expectsEarlierImages, stands := standsIgnoring(a.rollout, group, a.mutableRecord, a.machine.isCovered)
 	switch {
 	case !stands:
 		return a.rules.noteLateReturn(a, group)
-	case back:
+	case expectsEarlierImages:
 		a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_BACK,
 			storedtext.New("back-as-before", "back: %s: shows again what it did", group.Group))
 		return a.setGroupState(group, GroupRolledBack, nil)

@@ -46,22 +46,22 @@ func hasImage(items []*catalogv1.RolloutItem, item *catalogv1.RolloutItem) bool 
 // ended and are not settled. At least one item of each is covered by r or by another rollout of the result.
 // Its other items must be covered in the same way, or by a rollout with the same image.
 func (s *state) repeatedBy(r *catalogv1.Rollout) (out []*catalogv1.Rollout) {
-	releaseRollouts := map[string]bool{r.Id: true}
-	inRelease := func(it *catalogv1.RolloutItem) bool { return releaseRollouts[s.coveredBy(it)] }
-	isCoveredElsewhere := func(it *catalogv1.RolloutItem) bool { return !inRelease(it) && !s.isCoveredBySameImage(it) }
+	rolledBackTogether := map[string]bool{r.Id: true}
+	isCoveredWithinSet := func(it *catalogv1.RolloutItem) bool { return rolledBackTogether[s.coveredBy(it)] }
+	isCoveredElsewhere := func(it *catalogv1.RolloutItem) bool { return !isCoveredWithinSet(it) && !s.isCoveredBySameImage(it) }
 
 	// Each rollout that joins the release may cover further ones, so search until a pass finds nothing.
 	for found := true; found; {
 		found = false
 		s.rollouts.Scan(func(earlier *catalogv1.Rollout) bool {
-			if releaseRollouts[earlier.Id] || !Ended(earlier) || earlier.Settled {
+			if rolledBackTogether[earlier.Id] || !Ended(earlier) || earlier.Settled {
 				return true
 			}
 
-			isBelowRelease := slices.ContainsFunc(earlier.Items, inRelease) &&
+			isBelowSet := slices.ContainsFunc(earlier.Items, isCoveredWithinSet) &&
 				!slices.ContainsFunc(earlier.Items, isCoveredElsewhere)
-			if isBelowRelease && repeats(r, earlier) {
-				releaseRollouts[earlier.Id] = true
+			if isBelowSet && repeats(r, earlier) {
+				rolledBackTogether[earlier.Id] = true
 				found = true
 				out = append(out, earlier)
 			}

@@ -104,14 +104,14 @@ func (e *edit) shareImages(rollout *catalogv1.Rollout, repeated []*catalogv1.Rol
 		for _, other := range repeated {
 			reached = mergeSorted(reached, e.layerOf(other, item).GetGroups())
 		}
-		withLayers := e.insertLayers(rollout, item, reached, users[i])
-		item.Shared = len(withLayers) > 0
+		usersWithLayer := e.insertLayers(rollout, item, reached, users[i])
+		item.Shared = len(usersWithLayer) > 0
 		if !item.Shared {
 			continue
 		}
 
 		// Each of these rollouts is now covered by the next layer above its own.
-		for _, other := range append(withLayers, rollout) {
+		for _, other := range append(usersWithLayer, rollout) {
 			if own := itemOf(other, itemRef(item)); own != nil {
 				e.cover(own, e.rolloutAbove(other, own))
 			}
@@ -124,7 +124,7 @@ func (e *edit) shareImages(rollout *catalogv1.Rollout, repeated []*catalogv1.Rol
 // contains the groups that got the image from that release. It returns the users that got a layer.
 func (e *edit) insertLayers(
 	rollout *catalogv1.Rollout, item *catalogv1.RolloutItem, reached []string, users []*catalogv1.Rollout,
-) (withLayers []*catalogv1.Rollout) {
+) (usersWithLayer []*catalogv1.Rollout) {
 	rec := e.mutableRecord(itemRef(item))
 	own := e.layerOf(rollout, item)
 	below := e.recordBelow(rollout, item)
@@ -156,7 +156,7 @@ func (e *edit) insertLayers(
 			Traceparent: user.Traceparent,
 			Groups:      groups,
 		}
-		rec.Releases = slices.Insert(rec.Releases, layerIndex(rec, rollout.Id)+len(withLayers)+1, l)
+		rec.Releases = slices.Insert(rec.Releases, layerIndex(rec, rollout.Id)+len(usersWithLayer)+1, l)
 
 		user = e.reviseRollout(user.Id)
 		e.warn(user, storedtext.New("taken-from-rollback", "%s: taken over from rollout %s, which goes back",
@@ -166,9 +166,9 @@ func (e *edit) insertLayers(
 		} else {
 			adoptUnchangedRef(user, itemRef(item), below)
 		}
-		withLayers = append(withLayers, user)
+		usersWithLayer = append(usersWithLayer, user)
 	}
-	return withLayers
+	return usersWithLayer
 }
 
 // adoptUnchangedRef turns an unchanged ref of a rollout into an item, so that a rollback of that rollout

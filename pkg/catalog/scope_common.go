@@ -20,7 +20,7 @@ func Common(scope, other *catalogv1.Scope) *catalogv1.Scope {
 
 	// whole gets the patterns of scope that other covers completely. parts gets the patterns of other that lie
 	// within one of the remaining patterns of scope, with the exclusions of both.
-	var whole, parts []*catalogv1.Subscription
+	var coveredSubs, narrowedSubs []*catalogv1.Subscription
 	for _, s := range Union(scope).AnyOf {
 		covered := &catalogv1.Subscription{Exclude: s.Exclude, Keep: s.Keep}
 		var uncovered []string
@@ -31,7 +31,7 @@ func Common(scope, other *catalogv1.Scope) *catalogv1.Scope {
 				uncovered = append(uncovered, p)
 			}
 		}
-		whole = append(whole, covered)
+		coveredSubs = append(coveredSubs, covered)
 		if len(uncovered) == 0 {
 			continue
 		}
@@ -44,18 +44,18 @@ func Common(scope, other *catalogv1.Scope) *catalogv1.Scope {
 					part.Repositories = append(part.Repositories, narrow)
 				}
 			}
-			parts = append(parts, part)
+			narrowedSubs = append(narrowedSubs, part)
 		}
 	}
-	return unionWithoutCovered(whole, parts)
+	return unionWithoutCovered(coveredSubs, narrowedSubs)
 }
 
 // unionWithoutCovered returns the union of two lists of subscriptions, without the patterns in parts that another
 // pattern covers. Such a pattern selects nothing more, and would only change the hash of the scope.
-func unionWithoutCovered(whole, parts []*catalogv1.Subscription) *catalogv1.Scope {
-	all := Union(&catalogv1.Scope{AnyOf: slices.Concat(whole, parts)}).AnyOf
+func unionWithoutCovered(fixedSubs, optionalSubs []*catalogv1.Subscription) *catalogv1.Scope {
+	all := Union(&catalogv1.Scope{AnyOf: slices.Concat(fixedSubs, optionalSubs)}).AnyOf
 	patterns := newCoverage(all)
-	kept := Union(&catalogv1.Scope{AnyOf: whole}).AnyOf
+	kept := Union(&catalogv1.Scope{AnyOf: fixedSubs}).AnyOf
 	for i, s := range all {
 		if _, found := slices.BinarySearchFunc(kept, s, compareSubscriptions); found {
 			continue

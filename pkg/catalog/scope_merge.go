@@ -96,11 +96,11 @@ func newCoverage(subs []*catalogv1.Subscription) coverage {
 // Only the indexed patterns for which counts returns true are considered. counts gets the index of a
 // subscription, and one of its patterns.
 func (c coverage) covers(pattern string, s *catalogv1.Subscription,
-	counts func(by int, pattern string) bool) bool {
+	isCandidate func(by int, pattern string) bool) bool {
 	for _, wider := range append(widerThan(pattern), pattern) {
 		for _, i := range c.byPattern[wider] {
 			other := c.subs[i]
-			if counts(i, wider) && keepsAsManyTags(other, s) && isSubset(other.Exclude, s.Exclude) {
+			if isCandidate(i, wider) && keepsAsManyTags(other, s) && isSubset(other.Exclude, s.Exclude) {
 				return true
 			}
 		}

@@ -14,7 +14,7 @@ func (c *Config) validateLogins(v *validator) {
 		v.fail(key, "is only for headquarters, which runs the rollouts; remove it")
 	}
 
-	var earlier []string
+	var earlierURLs []string
 	for i, login := range c.Rollouts.Logins {
 		u, err := url.Parse(login.URL)
 		switch {
@@ -23,12 +23,12 @@ func (c *Config) validateLogins(v *validator) {
 			continue
 		case !origin.Allows(c.Rollouts.Checks, u):
 			v.failItem(key, i, "%s is not in rollouts.checks; add it there", login.URL)
-		case origin.Allows(earlier, u):
+		case origin.Allows(earlierURLs, u):
 			v.failItem(key, i, "%s is listed twice; remove one of them", login.URL)
 		case !login.hasValidCredentials():
 			v.failItem(key, i, "%s: write either tokenFile, or username and passwordFile, or only caFile", login.URL)
 		}
-		earlier = append(earlier, login.URL)
+		earlierURLs = append(earlierURLs, login.URL)
 	}
 }
 
