@@ -114,16 +114,16 @@ func Open(deps Deps) (*Detector, error) {
 // Check probes the members that have not been asked yet, or whose result is outdated. It does nothing if
 // registry.shared is configured. A worker calls it before it decides about a tag. If the registry refuses the
 // blob, the worker continues with the known name, since a full registry must still have its old tags removed.
-func (d *Detector) Check(ctx context.Context) { d.checkAfter(ctx, time.Time{}) }
+func (d *Detector) Check(ctx context.Context) { d.probeOlderThan(ctx, time.Time{}) }
 
 // Recheck is like Check, but it also probes the members whose result is older than recheckEvery. It is for a
 // worker that has a reason to distrust the results.
-func (d *Detector) Recheck(ctx context.Context) { d.checkAfter(ctx, time.Now().Add(-recheckEvery)) }
+func (d *Detector) Recheck(ctx context.Context) { d.probeOlderThan(ctx, time.Now().Add(-recheckEvery)) }
 
-// checkAfter probes the members that have no valid result from after the given time.
-func (d *Detector) checkAfter(ctx context.Context, after time.Time) {
+// probeOlderThan probes the members that have no valid result from after the given time.
+func (d *Detector) probeOlderThan(ctx context.Context, cutoff time.Time) {
 	isDue := func(m *catalogv1.Member, result probeResult) bool {
-		return !result.probedAt.After(after) || d.isOutdated(m, result)
+		return !result.probedAt.After(cutoff) || d.isOutdated(m, result)
 	}
 	if d.Config.Registry.Shared != "" || len(d.membersWith(isDue)) == 0 {
 		return

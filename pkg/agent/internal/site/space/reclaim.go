@@ -74,17 +74,17 @@ func (d *Disk) reclaimFor(
 		return false, nil
 	}
 
-	idle, busy := d.spoolUsage()
+	idleSpool, busySpool := d.spoolUsage()
 	reclaimable := d.reclaimable
 	if isSecondRound && justCollected {
 		// Garbage that has survived the grace period is in use, and can't be freed.
 		reclaimable.Garbage = 0
 	}
 	// missing is the part of the shortfall that no plan can free.
-	plan, missing := planReclaim(shortfall, idle, reclaimable)
+	plan, unreclaimable := planReclaim(shortfall, idleSpool, reclaimable)
 
 	// Pulls on demand give way first. The caller tries again when their blobs can leave the spool.
-	mayFitLater := missing > 0 && missing <= busy+d.claimed.Load()
+	mayFitLater := unreclaimable > 0 && unreclaimable <= busySpool+d.claimed.Load()
 	if plan.removesImages() || mayFitLater {
 		hadPulls := d.endPulls()
 		if hadPulls {
@@ -92,30 +92,30 @@ func (d *Disk) reclaimFor(
 		}
 	}
 
-	if missing > 0 {
-		hasRevoked := d.preempt(claim, missing, busy)
+	if unreclaimable > 0 {
+		hasRevoked := d.preempt(claim, unreclaimable, busySpool)
 		if hasRevoked {
 			shortfall = try()
 			if shortfall <= 0 {
 				return false, nil
 			}
-			plan, missing = planReclaim(shortfall, idle, reclaimable)
+			plan, unreclaimable = planReclaim(shortfall, idleSpool, reclaimable)
 		}
 	}
 
 	// The disk is reported as too small only if the space of all blobs in transit would not be enough either. An
 	// arriving image may replace another image, so only its arrival shows whether a person has to act.
-	if missing > busy+d.claimed.Load() {
-		return false, &causes.NoRoomError{MissingBytes: missing - busy}
+	if unreclaimable > busySpool+d.claimed.Load() {
+		return false, &causes.NoRoomError{MissingBytes: unreclaimable - busySpool}
 	}
-	if missing > 0 {
-		return false, &causes.NoRoomError{MissingBytes: missing, InTransit: true}
+	if unreclaimable > 0 {
+		return false, &causes.NoRoomError{MissingBytes: unreclaimable, InTransit: true}
 	}
 
 	// The blobs of the deliveries ahead of this claim will leave the spool. Wait for that if it saves an image from
 	// being removed.
-	leavingSpool := min(busy, d.bytesAhead(claim))
-	planAfterWaiting, _ := planReclaim(shortfall-leavingSpool, idle, reclaimable)
+	leavingSpool := min(busySpool, d.bytesAhead(claim))
+	planAfterWaiting, _ := planReclaim(shortfall-leavingSpool, idleSpool, reclaimable)
 	if plan.removesMoreImagesThan(planAfterWaiting) {
 		return false, &causes.NoRoomError{MissingBytes: shortfall, InTransit: true}
 	}

@@ -129,17 +129,17 @@ func (v Verdict) withAnswer(answer trust.Receipt, readerGroup string) Verdict {
 	// The site serves another digest than expected, or none. Find out why. rec is the record as it applies to
 	// the site's group, and its history has the digests that the tag had before.
 	v.Digest = served
-	rec := catalog.Project(v.record, v.site.GetGroup())
-	wasDelivered := served == rec.GetTarget().GetDigest() || slices.Contains(rec.GetHistory(), served)
-	isUsersPush := !wasDelivered || grouppath.Parent(v.site.GetGroup()) == ""
+	groupRecord := catalog.Project(v.record, v.site.GetGroup())
+	isFromRecord := served == groupRecord.GetTarget().GetDigest() || slices.Contains(groupRecord.GetHistory(), served)
+	isUsersPush := !isFromRecord || grouppath.Parent(v.site.GetGroup()) == ""
 	switch {
 	case catalog.Purges(v.record, served):
 		v.Purge = states.PurgeWaits
 		return answered(states.Waiting, DescribeChange(served), nil)
 	case expected == "" && isUsersPush: // the site has carried out the deletion, and a user has pushed since
 		return answered(v.State, sentence.New("set-after-deletion", "the tag was set there after its deletion"), nil)
-	case catalog.Optional(rec):
-		expired := causes.Expired(catalog.RefOf(rec), true)
+	case catalog.Optional(groupRecord):
+		expired := causes.Expired(catalog.RefOf(groupRecord), true)
 		if catalog.Tombstone(v.record) {
 			// The record is that of a deleted tag, so there is nothing to undo. Remove the suggested fix.
 			expired.Mend = ""

@@ -31,7 +31,7 @@ type Link struct {
 // the speed of a link is not known and no limit applies now.
 func Finish(now time.Time, links ...Link) (end time.Time, known bool) {
 	end = now
-	limited := slices.ContainsFunc(links, func(link Link) bool { return link.Limits.At(now) != budget.Unlimited })
+	anyLinkLimited := slices.ContainsFunc(links, func(link Link) bool { return link.Limits.At(now) != budget.Unlimited })
 
 	for _, link := range links {
 		// The current rate is the best estimate of the link's speed, unless it is near a limit. Then it only reflects
@@ -42,7 +42,7 @@ func Finish(now time.Time, links ...Link) (end time.Time, known bool) {
 		switch {
 		case link.Rate > 0 && isFarBelowLimit:
 			speed = link.Rate
-		case speed == 0 && limited:
+		case speed == 0 && anyLinkLimited:
 			speed = FastLink
 		}
 

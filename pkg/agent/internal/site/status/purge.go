@@ -37,27 +37,27 @@ func (v Verdict) withPurge() Verdict {
 	if i := slices.IndexFunc(report.GetOpen(), isThisPurge); i >= 0 {
 		open = report.GetOpen()[i]
 	}
-	state := open.GetState()
+	purgeState := open.GetState()
 	problem := open.GetTrouble()
 
 	// An agent that is too old for this purge has processed its record, but reports no purges at all, or not this one.
 	reportsNoPurges := report == nil && site.GetRevision() >= revision
-	omitsThisPurge := isTagDeleted && state == "" && report.GetRevision() >= revision
+	omitsThisPurge := isTagDeleted && purgeState == "" && report.GetRevision() >= revision
 
 	v.Purge = states.PurgeWaits
 	switch {
 	case slices.Contains(report.GetDone(), revision) && isTagDeleted:
 		v.Purge = states.Purged
-	case state == states.PurgeAwaitsGC && isTagDeleted:
-		return v.withPurgeState(states.Delivered, state,
+	case purgeState == states.PurgeAwaitsGC && isTagDeleted:
+		return v.withPurgeState(states.Delivered, purgeState,
 			sentence.New("purge-awaits-gc", "the image is deleted; its layers stay until the registry's garbage collection"), nil)
-	case state == states.PurgeKept:
+	case purgeState == states.PurgeKept:
 		kept := sentence.New("purge-kept", "the image stays, since another tag or a pin has it")
-		return v.withPurgeState(states.Accepted, state, cmp.Or(causes.Summary(problem), kept), problem)
+		return v.withPurgeState(states.Accepted, purgeState, cmp.Or(causes.Summary(problem), kept), problem)
 	case states.OfSite(site).Silent() && !isTagDeleted:
 		// The site does not answer. The verdict about the tag already has that reason.
-	case state == states.PurgeRefused:
-		return v.withPurgeState(states.Failed, state, causes.Summary(problem), problem)
+	case purgeState == states.PurgeRefused:
+		return v.withPurgeState(states.Failed, purgeState, causes.Summary(problem), problem)
 	case reportsNoPurges, omitsThisPurge:
 		problem = causes.PurgeUnknown(site.GetSite())
 		return v.withPurgeState(states.Accepted, states.PurgeTooOld, causes.Summary(problem), problem)

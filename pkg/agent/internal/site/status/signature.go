@@ -40,11 +40,11 @@ func isStaged(record *catalogv1.Record, report Report) bool {
 // returns nil if the site lacks no signature, or does not have the image yet.
 func missingSignature(image Verdict, report Report) *Verdict {
 	// complete is the state in which the site has the whole image.
-	complete := states.Delivered
+	completeState := states.Delivered
 	if len(report.Signatures) > 0 && isStaged(image.record, report) {
-		complete = states.Held
+		completeState = states.Held
 	}
-	if image.State != complete {
+	if image.State != completeState {
 		return nil
 	}
 
@@ -66,9 +66,9 @@ func isMissing(signature Verdict) bool {
 	return isExpected && !signature.IsTagCorrect() && !isChanged
 }
 
-// withoutSignature returns the report that a site would send for an image if the missing signature were part
+// pendingForSignature returns the report that a site would send for an image if the missing signature were part
 // of the image.
-func withoutSignature(image Verdict, signature *Verdict) *treev1.PendingRef {
+func pendingForSignature(image Verdict, signature *Verdict) *treev1.PendingRef {
 	described := signature.SiteRef()
 	reason := causes.SignatureMissing(signature.record.GetTag(),
 		cmp.Or(causes.Summary(described.GetTrouble()), causes.ReasonField(described), causes.Queued()))

@@ -190,7 +190,7 @@ func Of(record *catalogv1.Record, group Group, report Report) Verdict {
 
 	// If the site has the image but lacks one of its signatures, decide again as if the image were pending.
 	if signature := missingSignature(v, report); signature != nil {
-		report.Pending = withoutSignature(v, signature)
+		report.Pending = pendingForSignature(v, signature)
 		v = fromReport(record, group, report)
 		if states.Of(hop).HasContent() && hop.GetRevision() < signature.record.GetRevision() {
 			hop = nil // that agent does not have the signature's record yet
