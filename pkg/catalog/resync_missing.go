@@ -134,7 +134,7 @@ func (m *missingRecords) mayLackRecordsOf(repo string) bool {
 }
 
 // scan reads the next repositories, and reports whether all missing records are known now. It ignores the
-// records after the revision from, which are sent as the newest changes.
+// records after the revision newestChangesAfter, because the resync sends those as the newest changes.
 func (m *missingRecords) scan(v View, newestChangesAfter uint64) bool {
 	before := len(m.pending)
 
@@ -167,8 +167,8 @@ func (m *missingRecords) scan(v View, newestChangesAfter uint64) bool {
 func (m *missingRecords) scanRepository(v View, repo string) int {
 	isKnownToChild := m.childHasRepository(repo)
 
-	// A repository that is new to the child is sent completely, unless the child gets a partial catalog and has
-	// described its records.
+	// A repository that is new to the child is sent completely. The exception is a child that gets a partial
+	// catalog and has described its records.
 	isChildUnknown := m.Holding == nil && m.Refs == nil
 	sendsAll := v.partial == nil || isChildUnknown
 	if !isKnownToChild && sendsAll {
@@ -178,11 +178,12 @@ func (m *missingRecords) scanRepository(v View, repo string) int {
 				m.pending = append(m.pending, revision)
 			}
 		}
-		// These records were not decoded, so they cost much less.
+		// These records were not decoded, so each counts as only a tenth of a decoded record.
 		const recordsPerDecoded = 10
 		return (len(m.pending) - before) / recordsPerDecoded
 	}
 
+	// The child lacks nothing if neither the repository nor the choice of tags has changed.
 	if isKnownToChild && proto.Equal(m.Holding.Partial, v.partial) && m.isUnchanged(v, repo) {
 		return 0
 	}
@@ -191,14 +192,15 @@ func (m *missingRecords) scanRepository(v View, repo string) int {
 	childHas := m.childHasPredicate(v, repo)
 	if v.partial != nil {
 		m.addNeeded(v, records, m.maxRevision, childHas)
-		// When the resync ends, the child drops every record that it was not sent, except in the repositories of
-		// its holding. So in the other repositories it must also be sent the records that it already has, and the
-		// recent tombstones. Older tombstones would be pruned anyway in a tree where all groups are connected.
 	}
 
-	// The end of the resync drops the records that it has not sent, except in the repositories that the child holds.
-	// So in the other repositories the child also gets the records that it already has, and the recent tombstones.
-	// Older tombstones would be pruned anyway in a tree where all groups are connected.
+	// With a full catalog, the child must be sent every record that it lacks. With a partial catalog,
+	// addNeeded has just listed the needed records.
+	//
+	// Outside its holding, the child must also be sent the records that it already has, and the recent
+	// tombstones. The reason is that the end of the resync drops all unsent records of those repositories.
+	// Older tombstones are left out, since they would be pruned anyway in a tree where all groups are
+	// connected.
 	recent := v.snap.clock.Add(-DefaultHoldTime)
 	mustSend := func(rec *catalogv1.Record) bool {
 		if v.partial == nil && !childHas(rec) {
@@ -242,8 +244,6 @@ func (m *missingRecords) isUnchanged(v View, repo string) bool {
 		}
 	}
 	return v.snap.prunedThrough <= m.Holding.Revision
-	// childHasPredicate returns a function that reports whether the child certainly has a record of a repository.
-	// If the child's holding includes that repository, its catalog must be a partial one.
 }
 
 // childHasPredicate returns a function that reports whether the child certainly has a record of a repository.
@@ -256,9 +256,6 @@ func (m *missingRecords) childHasPredicate(v View, repo string) func(*catalogv1.
 		return v.snap.neededPredicate(m.Holding.Partial, repo)
 	}
 	return alwaysNeededPredicate(m.Holding.Partial, repo)
-	// takeNewest removes the newest records from the pending revisions, until fits reports that the message is
-	// full. It returns them in revision order, and includes the first one even if it does not fit. It skips the
-	// records that are no longer in the view.
 }
 
 // takeNewest removes the newest records from the pending revisions, as many as fit into a message, and returns

@@ -51,6 +51,7 @@ func (s *state) lastFailure(digest string, failed func(*catalogv1.Rollout) bool)
 		return b.Started.AsTime().Compare(a.Started.AsTime())
 	})
 
+	// Return the newest failure that no later success has cancelled. The archived rollouts are searched last.
 	var succeeded []*catalogv1.Rollout
 	for _, r := range decided {
 		switch {
@@ -63,10 +64,11 @@ func (s *state) lastFailure(digest string, failed func(*catalogv1.Rollout) bool)
 	return s.lastArchivedFailure(digest, failed, succeeded)
 }
 
-// succeededLater reports whether the image with the given digest, which failed in the rollout r, has succeeded
-// since. later contains the rollouts that have succeeded after r. One of them must have brought the image to
-// the same refs as r, and must have included all groups of r, or all groups that existed. A success in fewer
-// groups, such as a lab, or under another ref does not count.
+// succeededLater reports whether the image with the given digest has succeeded since the rollout failure. One
+// of laterSuccesses must meet both conditions:
+//
+//   - It included all groups of failure, or its plan was for all groups. A success in a lab does not count.
+//   - It brought the image to the same refs as failure.
 func succeededLater(failure *catalogv1.Rollout, digest string, laterSuccesses []*catalogv1.Rollout) bool {
 	return slices.ContainsFunc(laterSuccesses, func(success *catalogv1.Rollout) bool {
 		if !success.GetPlan().GetAllGroups() && !includesAllGroups(success.GetPlan(), failure.GetPlan()) {
@@ -119,8 +121,9 @@ func introducesUncovered(r *catalogv1.Rollout, digest string) bool {
 	return anyItemIntroduces(r, digest, func(it *catalogv1.RolloutItem) bool { return it.SupersededBy == "" })
 }
 
-// introduces reports whether a rollout brought an image to a group that did not have it. An image that a
-// hotfix has replaced still counts. An image that another rollout needs or has promoted, too, does not.
+// introduces reports whether a rollout brought an image to a group that did not have it. The image counts even
+// if a hotfix has replaced it. It does not count if another rollout needs the image (Shared), or has promoted
+// the same image.
 func (s *state) introduces(r *catalogv1.Rollout, digest string) bool {
 	isOwn := func(it *catalogv1.RolloutItem) bool { return !it.Shared && !s.isCoveredBySameImage(it) }
 	return anyItemIntroduces(r, digest, isOwn)
@@ -225,9 +228,9 @@ func (m *Machine) refuseRolledBack(start *catalogv1.StartRollout) *Refusal {
 	return nil
 }
 
-// Fixes reports whether the items of a promotion have a new version of an image that was rolled back. back is
-// the rollout that was rolled back. Its other images may then ship again. An image that a group had before
-// that rollout does not count as new.
+// Fixes reports whether the items of a promotion have a new version of an image that undoneRollout introduced.
+// undoneRollout was rolled back, and such a fix allows its other images to ship again. A version is not new if
+// a group served it before undoneRollout.
 func Fixes(items []*catalogv1.RolloutItem, undoneRollout *catalogv1.Rollout) bool {
 	isNotShared := func(it *catalogv1.RolloutItem) bool { return !it.Shared }
 	for i, undoneItem := range undoneRollout.Items {

@@ -146,9 +146,12 @@ func (s *state) activeRolloutAt(ref Ref) *catalogv1.Rollout {
 	return s.activeRolloutOf(rec)
 }
 
-// Changes reports whether promoting an item would change the image that a group of the plan serves, or would
-// add referrers. If the plan is for all groups, the groups that join later count, too. A ref that a running
-// rollout controls always counts as changed.
+// Changes reports whether promoting an item would change anything. It would in these cases:
+//
+//   - The ref has no record, or a running rollout controls it.
+//   - A group of the plan serves another image.
+//   - The plan is for all groups, and the groups that join later would get another image.
+//   - The item adds referrers to the image.
 func (s *Snapshot) Changes(plan *catalogv1.Plan, item *catalogv1.RolloutItem) bool {
 	rec, _ := s.get(itemRef(item))
 	if rec == nil || s.activeRolloutOf(rec) != nil {

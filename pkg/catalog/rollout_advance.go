@@ -81,9 +81,11 @@ func (e *edit) advance(rollout *catalogv1.Rollout, observed observation) {
 	e.rules.releaseToLateGroups(a)
 	e.nameGroups(rollout, slices.Sorted(maps.Keys(a.releasedGroups)))
 
-	// The covered rollouts wait in the groups that this one has not reached. If these groups have changed, the covered
-	// rollouts get a new version, so that the leader observes them again. The comparison is with the stored rollout,
-	// since an operator's command has already changed the copy.
+	// A covered rollout must wait in each group that this rollout has not reached. If that set of groups has
+	// changed, give the covered rollouts a new version, so that the leader observes them again.
+	//
+	// The old set comes from the stored rollout, because an operator's command may have changed the copy
+	// before this call.
 	if len(covered) > 0 && !maps.Equal(Unreached(e.machine.rollout(rollout.Id)), Unreached(rollout)) {
 		for id := range covered {
 			if !Ended(e.readRollout(id)) {
@@ -94,6 +96,8 @@ func (e *edit) advance(rollout *catalogv1.Rollout, observed observation) {
 
 	switch {
 	case rollout.Phase == RolloutRolledBack:
+		// removeLayers settles the rollout, so Settled shows whether an earlier call has handled the end of
+		// the rollback.
 		isFirstTime := !rollout.Settled
 		e.removeLayers(rollout)
 		if isFirstTime {
@@ -196,7 +200,8 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 		return a.failWave(a.rollout.Wave, plan.OnFailure, reason)
 	}
 
-	// waiting counts the reasons for which the wave can't end yet.
+	// waitReasons counts the reasons for which the wave can't end yet: one for awaited canaries, and one for
+	// each unfinished group.
 	changed := false
 	waitReasons := 0
 	if a.awaitCanaries() {
@@ -231,6 +236,7 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 
 		switch {
 		case otherID != "" && !awaitsContent:
+			// Another rollout must reach the group first.
 			a.setGroupState(group, group.Phase, waitsForRolloutReason(otherID))
 			waitReasons++
 		case group.Awaited:
@@ -248,12 +254,14 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 			a.warn(a.rollout, storedtext.New("not-waited-for", "%s: not waited for: %s", group.Group, storedtext.Of(group)))
 			changed = true
 		case mayRelease && isStaged && runningGroups < int(plan.MaxConcurrent):
+			// The usual case: the group has the content, and gets the release now.
 			runningGroups++
 			waitReasons++
 			a.addToRelease(group)
 			a.setGroupState(group, GroupRunning, nil)
 			changed = true
 		default:
+			// The group waits for its content, for the window, or for a free place below MaxConcurrent.
 			waitReasons++
 		}
 	}
@@ -268,6 +276,8 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 		return changed
 	}
 
+	// The wave stays open while it waits for anything. Otherwise it begins its soak, or closes if the plan has
+	// none.
 	if waitReasons > 0 {
 		phaseChanged := a.rules.updateWindowPhase(a, wave, mayRelease)
 		return changed || phaseChanged
@@ -288,8 +298,10 @@ func awaitsRelease(g *catalogv1.RolloutGroup) bool {
 }
 
 // updateWindowPhase sets the phase of an open wave that still waits for groups, and reports whether the phase
-// has changed. open is true if the wave's window is open. If it has closed and no group is running, the wave
-// awaits its window again. Without an observation by the leader, it is not known that the window has closed.
+// has changed. open is true if the wave's window is known to be open.
+//
+// If the window has closed and no group is running, the wave awaits its window again. Only an observation by
+// the leader can show that the window has closed, so other commands then leave the phase as it is.
 func (currentRules) updateWindowPhase(a *advancer, w *catalogv1.RolloutWave, open bool) bool {
 	switch {
 	case !open && !a.isByLeader:
@@ -341,8 +353,8 @@ func (a *advancer) closeWave(w *catalogv1.RolloutWave, plan *catalogv1.Wave) boo
 // passed. If that gate has failed, the wave fails. Otherwise the wave enters the phase in which it waits for
 // the gate.
 //
-// after is true if the list has the gates after the wave. passed is true if all gates have passed, and moved
-// is true if anything has changed.
+// after is true if the list has the gates after the wave. passed is true if all gates have passed, and changed
+// is true if the rollout has changed.
 func (a *advancer) passGates(wave *catalogv1.RolloutWave, list []*catalogv1.Gate, after bool) (passed, changed bool) {
 	for i, gate := range list {
 		gateState := gateStateOf(wave, after, i)
@@ -365,7 +377,8 @@ func (a *advancer) passGates(wave *catalogv1.RolloutWave, list []*catalogv1.Gate
 		case GateFailed:
 			onFailure := a.rollout.Plan.Waves[a.rollout.Wave].OnFailure
 			if onFailure == OnFailureRollback && a.measuresBaseline(gate) && len(a.releasedGroups) == 0 {
-				// There is nothing to roll back, and the images have not been tested.
+				// Abort instead: there is nothing to roll back, and a failed baseline says nothing about the
+				// images.
 				onFailure = OnFailureAbort
 			}
 			return false, a.failWave(a.rollout.Wave, onFailure, gateReason(gate, gateState))
@@ -405,10 +418,12 @@ func gateReason(gate *catalogv1.Gate, g *catalogv1.RolloutGate) *storedtext.Text
 	return withUserReason(storedtext.New("rejected-by", "rejected by %s", g.By), g.Detail)
 }
 
-// failOverdue fails the groups of the open wave that have missed their deadline, by the time that the leaders
-// have measured. It reports whether it has failed any. A group that does not have the release yet has no
-// deadline while the rollout is paused, or while another rollout must reach it first. It does nothing in a
-// paused rollback.
+// failOverdue fails the groups of the open wave that have missed their deadline, and reports whether there
+// were any. It does nothing in a paused rollback. A group has a deadline in two cases:
+//
+//   - It is running, so it has the release.
+//   - It waits for its content. This does not count while the rollout is paused, or while another rollout must
+//     reach the group first.
 func (a *advancer) failOverdue() bool {
 	hasOpenWave := int(a.rollout.Wave) < len(a.rollout.Waves) && a.rollout.Waves[a.rollout.Wave].Opened != nil
 	if !hasOpenWave || a.rollout.ResumePhase == RolloutRollingBack {

@@ -33,7 +33,7 @@ func isRollingBack(r *catalogv1.Rollout) bool {
 func (a *advancer) steerRollback(steer *catalogv1.SteerRollout, actor string) *Refusal {
 	rollout := a.rollout
 
-	// pastFreezes is nil unless the frozen groups must go back, too.
+	// freezeException is nil unless the operator wants the frozen groups to go back, too.
 	var freezeException *catalogv1.Exception
 	if steer.Past == PastFreezes {
 		freezeException = &catalogv1.Exception{Past: steer.Past, By: actor, At: a.now(), Reason: steer.Reason}
@@ -41,6 +41,8 @@ func (a *advancer) steerRollback(steer *catalogv1.SteerRollout, actor string) *R
 
 	switch {
 	case rollout.Phase == RolloutRollingBack || rollout.Phase == RolloutRolledBack:
+		// The rollback has begun already. The command has an effect only if it newly includes the frozen groups,
+		// and some group still has the release.
 		if freezeException == nil || rollout.GetUndone().GetFrozen() != nil || !slices.ContainsFunc(rollout.Groups, keepsRelease) {
 			return refuse(ErrUnchanged, "rollout %s is %s", rollout.Id, rollout.Phase)
 		}
@@ -75,8 +77,9 @@ func (a *advancer) steerRollback(steer *catalogv1.SteerRollout, actor string) *R
 	summary := withUserReason(storedtext.New("step-rolled-back-by", "rolled back by %s", actor), steer.Reason)
 	a.rollBackRelease(rollout, summary, actor, steer.Reason)
 
-	// The rollback has left the shared images to the rollouts that need them. If no ref remains, the refusal discards
-	// the whole edit.
+	// rollBackRelease has handed the shared images to the rollouts that need them. If that leaves no ref to
+	// roll back, refuse the command. The refusal discards the whole edit, including the rollback that has just
+	// begun.
 	i := slices.IndexFunc(rollout.Items, (*catalogv1.RolloutItem).GetShared)
 	if i >= 0 && a.machine.allCovered(rollout) {
 		return refuse(ErrInvalid, "rollout %s can't be rolled back: rollout %s needs the same images: roll that one back first",
@@ -101,6 +104,7 @@ func (currentRules) refuseRollback(a *advancer) *Refusal {
 		return nil
 	}
 
+	// Refuse if a follow-up has replaced one of the images, and changes no ref outside this rollout.
 	isOtherRef := func(it *catalogv1.RolloutItem) bool { return itemOf(rollout, itemRef(it)) == nil }
 	for _, it := range rollout.Items {
 		fix := a.readRollout(it.SupersededBy)
@@ -113,6 +117,7 @@ func (currentRules) refuseRollback(a *advancer) *Refusal {
 		}
 	}
 
+	// Refuse if this rollout introduced no image, and another rollout did, which the message can name.
 	changed := func(it *catalogv1.RolloutItem) bool {
 		return !a.machine.isCovered(it) && introducesUncovered(rollout, it.Target.GetDigest())
 	}

@@ -96,9 +96,12 @@ func (a *advancer) isMeasuringBaselines(w *catalogv1.RolloutWave, plan *catalogv
 		!slices.ContainsFunc(w.Gates, (*catalogv1.RolloutGate).GetAfter)
 }
 
-// forgetBaselines is called for an open wave whose window is not known to be open. It drops the wave's
-// baselines if the leader has observed that the window is closed, and no group has got the release. They are
-// measured again when the window opens.
+// forgetBaselines drops the baselines of the open wave, so that they are measured again when its window opens.
+// The caller has found that the window is not known to be open.
+//
+// The baselines stay if a group of the wave has got the release. They also stay if the command is not an
+// observation by the leader, since only that shows that the window is closed. A gate that a person has skipped
+// always stays.
 func (a *advancer) forgetBaselines(w *catalogv1.RolloutWave, plan *catalogv1.Wave) {
 	for g := range a.groupsOf(a.rollout.Wave) {
 		if g.Attempts > 0 || !a.isByLeader {

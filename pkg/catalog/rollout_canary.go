@@ -34,6 +34,8 @@ func needsCanary(r *catalogv1.Rollout, wave uint32) bool {
 		return false
 	}
 
+	// The wave needs a canary until some group has tested the release. If the wave awaits health, that must be
+	// a healthy group of this wave. Otherwise a group of any wave counts.
 	return !slices.ContainsFunc(r.Groups, func(g *catalogv1.RolloutGroup) bool {
 		if r.Plan.Waves[wave].AwaitHealthy {
 			isHealthy := g.GetRunning().GetState() == running.Healthy
@@ -61,8 +63,8 @@ func servesRelease(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	return g.Phase != GroupFailed && len(g.Receipts) > 0
 }
 
-// awaitCanaries marks the canaries that the open wave waits for, and reports whether there are any. These are
-// the absent ones, or else the groups that have the images but do not run them.
+// awaitCanaries marks the groups that the open wave waits for, and reports whether there are any. These are
+// the absent canaries, or else the groups that have the images but do not run them.
 func (a *advancer) awaitCanaries() bool {
 	needsTest := a.rollout.Plan.Waves[a.rollout.Wave].NeedsCanary || a.rollout.Waves[a.rollout.Wave].SoaksByGroup
 	if a.machine.level < feature.Canaries || !needsTest {
@@ -71,6 +73,7 @@ func (a *advancer) awaitCanaries() bool {
 
 	awaited := a.absentCanaries()
 	if len(awaited) > 0 && !a.rollout.Plan.Waves[a.rollout.Wave].AwaitHealthy && a.wasTestedEarlier() {
+		// An earlier rollout has tested the same images, so the wave need not wait for the absent canaries.
 		awaited = nil
 	}
 	if len(awaited) == 0 {
@@ -81,8 +84,8 @@ func (a *advancer) awaitCanaries() bool {
 	return len(awaited) > 0
 }
 
-// markAwaited marks the absent groups as the ones that the open wave waits for, and explains that in the
-// rollout's reason. If absent is empty, it clears the marks and the reason.
+// markAwaited marks the given groups as the ones that the open wave waits for, and explains that in the
+// rollout's reason. If awaited is empty, it clears the marks and the reason.
 func (a *advancer) markAwaited(awaited []*catalogv1.RolloutGroup) {
 	for g := range a.groupsOf(a.rollout.Wave) {
 		g.Awaited = false
@@ -140,6 +143,7 @@ func (a *advancer) absentCanaries() (absent []*catalogv1.RolloutGroup) {
 		case g.Phase == GroupOffline, a.isAway(g), stillAway:
 			absent = append(absent, g)
 		default:
+			// This canary can still test the release, so the wave need not await the absent ones.
 			return nil
 		}
 	}

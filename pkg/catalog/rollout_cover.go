@@ -125,7 +125,8 @@ func (e *edit) takeOver(start *catalogv1.StartRollout, actor string) *Refusal {
 		return err
 	}
 
-	// A running rollout that has lost one of the refs earlier now waits for the new rollout instead.
+	// If another running rollout lost one of these refs in an earlier takeover, its cover passes to the new
+	// rollout.
 	for _, it := range start.Rollout.Items {
 		stored, _ := e.machine.get(itemRef(it))
 		for _, l := range stored.GetReleases() {
@@ -175,15 +176,16 @@ func (e *edit) takeFrom(rollout *catalogv1.Rollout, start *catalogv1.StartRollou
 		e.rollBackRelease(rollout, reason, actor, reason.Text)
 		e.addStopStep(rollout, catalogv1.RolloutStep_KIND_ROLLING_BACK, reason)
 	default:
-		// The rollout continues with its next observation. By then the new rollout exists, so it can wait for that.
+		// OthersFinish: the rollout continues with its other refs. It is not advanced here, because it must
+		// wait for the new rollout, which is not stored yet. Its next observation advances it.
 		return
 	}
 	e.advance(rollout, observation{})
 }
 
-// rolloutsToWaitFor returns the groups in which a rollout must wait, each with the ID of the rollout that it
-// waits for. A rollout that covers one of its refs must reach a group first. Otherwise the group would get the
-// image that is being replaced.
+// rolloutsToWaitFor returns the groups in which r must wait, each with the ID of the rollout that it waits
+// for. If another rollout covers a ref of r, that rollout must reach each group before r does. Otherwise the
+// group would get the image that is being replaced.
 func (e *edit) rolloutsToWaitFor(r *catalogv1.Rollout) map[string]string {
 	out := map[string]string{}
 	seen := map[string]bool{}
@@ -267,9 +269,9 @@ func (e *edit) coveredRefs(top *catalogv1.Rollout) map[string][]string {
 	return refs
 }
 
-// forEachBelow calls do for each rollout in covered, which is a result of coveredRefs, unless that rollout is
-// being rolled back. do gets a new version of the rollout, which it may modify, and its covered refs as a
-// text.
+// forEachBelow calls do for each rollout in covered, which is a result of coveredRefs. It skips the rollouts
+// that are being rolled back. do gets an advancer with a new version of the rollout, and the covered refs as a
+// comma-separated text.
 func (e *edit) forEachBelow(covered map[string][]string, do func(below *advancer, refs string)) {
 	for _, id := range slices.Sorted(maps.Keys(covered)) {
 		if !isRollingBack(e.readRollout(id)) {
@@ -328,8 +330,8 @@ func (e *edit) afterRollback(top *catalogv1.Rollout, covered map[string][]string
 		}
 	})
 
-	// The groups also return to the images of covered rollouts that have settled. These are not in covered, and may
-	// have no layer left, so all rollouts must be searched.
+	// End the covers of the settled rollouts, too, since the groups also return to their images. covered omits
+	// these rollouts, and they may have no layer left, so search all rollouts.
 	isCoveredByTop := func(it *catalogv1.RolloutItem) bool {
 		return e.machine.mayBeUncovered(it) && it.SupersededBy == top.Id
 	}
@@ -388,8 +390,9 @@ func releasedNothing(r *catalogv1.Rollout) bool {
 	return Ended(r) && !slices.ContainsFunc(r.Groups, func(g *catalogv1.RolloutGroup) bool { return g.Attempts > 0 })
 }
 
-// markReplaced records that the image of the rollout with the ID by becomes the base of a ref. It marks the
-// items of the unsettled rollouts that own the given layers.
+// markReplaced records that the rollout with the ID by has replaced the given layers for good, because its
+// image becomes the base of the ref. For each unsettled layer, it marks the item of that layer's rollout as
+// covered and Replaced.
 func (e *edit) markReplaced(ref Ref, layers []*layer, by string) {
 	for _, l := range layers {
 		if e.rules.isUnsettled(e, l) {

@@ -36,8 +36,8 @@ type edit struct {
 
 	// touched contains the refs whose records get a new revision even if nothing in them changes.
 	touched map[Ref]bool
-	// lostDigests are the digests that lost a conflict, by an operator's decision, against the record that is
-	// committed first. They go into that record's history, so it gets a new revision.
+	// lostDigests are the digests that lost when an operator decided a conflict. They go into the history of
+	// the ref that commit gets as its argument, so that record always gets a new revision.
 	lostDigests []string
 	// decisions lists, for each ref, the images that this edit chooses, with the time of that choice: see
 	// decisions.go.
@@ -152,8 +152,8 @@ func (e *edit) commit(first Ref) []Ref {
 		}
 
 		if ref != first {
-			// A rollout has changed this record, not a push. No site may treat the change as a push to its own
-			// registry.
+			// A rollout has changed this record, not a push. So clear the origin and the trace of the last
+			// push: no site may treat the change as a push to its own registry.
 			rec.Traceparent = ""
 			rec.Origin = ""
 		}
@@ -191,7 +191,8 @@ func (e *edit) commit(first Ref) []Ref {
 			continue // The rollout was dropped.
 		}
 
-		// The steps that this edit has added get the phase that the rollout has after the whole change.
+		// Give the steps that this edit has added the rollout's final phase. They are the last steps, and have
+		// no phase yet.
 		for _, s := range slices.Backward(r.Steps) {
 			if s.Phase != "" || s.At.AsTime().Before(e.machine.clock) {
 				break

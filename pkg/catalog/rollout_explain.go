@@ -20,8 +20,13 @@ import (
 // HalfWay returns the IDs of the earlier rollouts that a rollback of r would leave half done.
 //
 // For example, rollout A reached half of the groups and was aborted, and then r replaced its image everywhere.
-// After a rollback of r, that half serves A's image again, while the other groups never had it. Such a rollout
-// has ended, and either did not succeed, or brought the images of r to some groups first.
+// After a rollback of r, that half serves A's image again, while the other groups never had it.
+//
+// An earlier rollout is listed if all of these hold:
+//
+//   - It has ended, can still be rolled back, and was covered by r.
+//   - It did not succeed, or it has an image in common with r.
+//   - Some group still has its release, and some group of r does not.
 func (s *Snapshot) HalfWay(r *catalogv1.Rollout) (ids []string) {
 	s.rollouts.Scan(func(other *catalogv1.Rollout) bool {
 		canBeRolledBack := Ended(other) && !other.Settled && UndoneOf(other) == nil
@@ -141,8 +146,8 @@ func (s *state) servedBefore(rollout *catalogv1.Rollout) (before, added []string
 	return before, added, onlyRolledBack
 }
 
-// lastToIntroduce returns the latest other rollout that introduced one of r's images, and that has ended and
-// was not rolled back. It returns nil if there is none.
+// lastToIntroduce returns the latest other rollout that introduced one of r's images, or nil if there is none.
+// It considers only the rollouts that have ended without a rollback.
 func (s *state) lastToIntroduce(r *catalogv1.Rollout) (last *catalogv1.Rollout) {
 	s.rollouts.Scan(func(other *catalogv1.Rollout) bool {
 		if other.Id == r.Id || !Ended(other) || UndoneOf(other) != nil {
@@ -181,9 +186,11 @@ func (s *state) explainUnchanged(r *catalogv1.Rollout) string {
 	return unchangedReason.Text
 }
 
-// isOnlySource reports whether the ref of r's item i exists only because of r: some group that lacked the ref
-// before now serves the item's image, and no other rollout has that image. Otherwise another product may need
-// the ref.
+// isOnlySource reports whether the ref of r's item i exists only because of r, so that no other product needs
+// it. Two conditions must hold:
+//
+//   - Some group lacked the ref before r, and now serves the item's image.
+//   - No other rollout has that image under this ref, except for those that were rolled back.
 func (s *state) isOnlySource(r *catalogv1.Rollout, i int) bool {
 	ref := itemRef(r.Items[i])
 	digest := r.Items[i].Target.GetDigest()

@@ -48,8 +48,8 @@ func (a *advancer) failsLate(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGro
 	return isFailing && isDone && running.AwaitsHealth(a.rollout, g) && movesForward
 }
 
-// staysFailed reports whether a failed group must not count as succeeded although its tags have moved. That is
-// the case if it is not known to answer, or if its wave awaits health.
+// staysFailed reports whether a group remains in the phase "failed" although its tags have moved. It does if
+// it is not known to answer, or if its wave awaits health.
 func (a *advancer) staysFailed(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 	if g.Phase != GroupFailed {
 		return false
@@ -102,9 +102,9 @@ func (a *advancer) observeSucceeded(g *catalogv1.RolloutGroup, o *catalogv1.Obse
 	return true
 }
 
-// noteContact records in the blocker of a group with the release whether the group still answers.
-// CONTACT_UNSPECIFIED means that it does. If the leader is new and has not heard from the group yet, the
-// blocker stays as it is.
+// noteContact records whether a group with the release still answers, by setting or clearing its blocker
+// OBSTACLE_SILENCE. CONTACT_LOST means that the group does not answer, and CONTACT_UNSPECIFIED that it does.
+// If the leader is new and has not heard from the group yet, the blocker stays as it is.
 func noteContact(g *catalogv1.RolloutGroup, contact catalogv1.Contact) {
 	wasSilent := g.Obstacle == catalogv1.Obstacle_OBSTACLE_SILENCE
 	switch {
@@ -115,8 +115,9 @@ func noteContact(g *catalogv1.RolloutGroup, contact catalogv1.Contact) {
 	}
 }
 
-// isTesting reports whether the rollout no longer waits for a group, and at least one of the group's sites has
-// the release. Such a group is in the phase "offline" if another of its sites is missing.
+// isTesting reports whether a group tests the release: a site of the group has confirmed the release, and the
+// rollout no longer waits for the group. The group has then succeeded, or is "offline" because another of its
+// sites is missing.
 func isTesting(g *catalogv1.RolloutGroup) bool {
 	isDone := g.Phase == GroupSucceeded || g.Phase == GroupOffline
 	return len(g.Receipts) > 0 && isDone

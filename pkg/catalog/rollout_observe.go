@@ -61,8 +61,9 @@ func (m *Machine) observeRollout(report *catalogv1.ObserveRollout) ([]Ref, *Refu
 		observed.observedGroups[g.Group] = g
 	}
 
-	// rollout.Observed is the version that the last observation produced. If another command has changed the
-	// rollout since, the elapsed time may be from before that change, and does not count.
+	// Drop the elapsed time if another command has changed the rollout since the last observation, because
+	// that time may be from before the change. rollout.Observed is the version that the last observation
+	// produced.
 	changedByOtherCommand := rollout.Version != rollout.Observed
 	rollout.Version++
 	rollout.Observed = rollout.Version
@@ -79,9 +80,9 @@ func (m *Machine) observeRollout(report *catalogv1.ObserveRollout) ([]Ref, *Refu
 		}
 	}
 
-	// After a rollout has settled, its refs may have changed. So the images that the groups serve no longer
-	// reveal anything about it. A rollout that was rolled back is the exception: it still notes the groups
-	// that return late.
+	// Do not advance a settled rollout: its refs may have changed since, so the observed groups reveal nothing
+	// about it. The exception is a rollout that was rolled back, which still notes the groups that return
+	// late.
 	if !rollout.Settled || rollout.Phase == RolloutRolledBack {
 		e.advance(rollout, observed)
 	}
@@ -294,8 +295,9 @@ func standsIgnoring(rollout *catalogv1.Rollout, group *catalogv1.RolloutGroup, r
 		}
 		rec := record(itemRef(it))
 
-		// The first item that is not covered determines back: it is true unless the rollout's entry in the
-		// record's Releases names the group.
+		// stands is still false at the first item that is not covered, so that item decides for all items. The
+		// group should serve its earlier images unless the rollout's entry in the record's Releases names the
+		// group.
 		if !stands {
 			expectsEarlierImages = !slices.ContainsFunc(rec.GetReleases(), func(rel *catalogv1.Release) bool {
 				return rel.GetRollout() == rollout.GetId() && slices.Contains(rel.GetGroups(), group.GetGroup())
@@ -334,7 +336,8 @@ func (a *advancer) noteReceipts(group *catalogv1.RolloutGroup, observed *catalog
 		case found && group.Receipts[i].Back == isReturn:
 			// The site has this receipt already, which keeps its time.
 		case found:
-			// The receipt of a return keeps, in Got, the time at which the site had got the release.
+			// The site has changed its direction, so replace its receipt. The receipt of a return keeps, in
+			// Got, the time at which the site had received the release.
 			if isReturn {
 				receipt.Got = a.rules.receivedAt(group.Receipts[i])
 			}
@@ -437,8 +440,10 @@ func (a *advancer) observeCatchUp(group *catalogv1.RolloutGroup, observed *catal
 	expectsEarlierImages, stands := standsIgnoring(a.rollout, group, a.mutableRecord, a.machine.isCovered)
 	switch {
 	case !stands:
+		// The refs have changed again since the rollout.
 		return a.rules.noteLateReturn(a, group)
 	case expectsEarlierImages:
+		// The group has completed its rollback.
 		a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_BACK,
 			storedtext.New("back-as-before", "back: %s: shows again what it did", group.Group))
 		return a.setGroupState(group, GroupRolledBack, nil)

@@ -42,15 +42,18 @@ func hasImage(items []*catalogv1.RolloutItem, item *catalogv1.RolloutItem) bool 
 	})
 }
 
-// repeatedBy returns the earlier rollouts that r repeats, and that are rolled back together with it. They have
-// ended and are not settled. At least one item of each is covered by r or by another rollout of the result.
-// Its other items must be covered in the same way, or by a rollout with the same image.
+// repeatedBy returns the earlier rollouts that r repeats, and that are therefore rolled back together with r.
+// The set begins with r alone. A rollout that r repeats joins the set if all of these hold:
+//
+//   - It has ended, and is not settled.
+//   - A rollout of the set covers at least one of its items.
+//   - Each other item is covered by a rollout of the set, too, or by a rollout with the same image.
 func (s *state) repeatedBy(r *catalogv1.Rollout) (out []*catalogv1.Rollout) {
 	rolledBackTogether := map[string]bool{r.Id: true}
 	isCoveredWithinSet := func(it *catalogv1.RolloutItem) bool { return rolledBackTogether[s.coveredBy(it)] }
 	isCoveredElsewhere := func(it *catalogv1.RolloutItem) bool { return !isCoveredWithinSet(it) && !s.isCoveredBySameImage(it) }
 
-	// Each rollout that joins the release may cover further ones, so search until a pass finds nothing.
+	// Each rollout that joins the set may cover further ones, so search until a pass finds nothing.
 	for found := true; found; {
 		found = false
 		s.rollouts.Scan(func(earlier *catalogv1.Rollout) bool {
@@ -76,8 +79,9 @@ func (s *state) isCoveredBySameImage(it *catalogv1.RolloutItem) bool {
 	return hasImage(s.rollout(it.SupersededBy).GetItems(), it)
 }
 
-// anyRepetition reports whether match returns true for a rollout that covers and repeats r, or in turn for a
-// repetition of such a rollout. find returns the rollout that covers an item, or nil to ignore the item.
+// anyRepetition reports whether match returns true for any repetition of r. A repetition is a rollout that
+// covers and repeats r, or another repetition. find returns the rollout that covers an item, or nil to ignore
+// the item.
 func anyRepetition(
 	r *catalogv1.Rollout, find func(*catalogv1.RolloutItem) *catalogv1.Rollout, match func(*catalogv1.Rollout) bool,
 ) bool {

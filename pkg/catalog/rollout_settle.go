@@ -20,7 +20,7 @@ import (
 //	before folding:  base v1, and a layer v2 that names all groups but hq/gd
 //	after folding:   base v2, and a layer v1 that names hq/gd
 //
-// The first half of this file decides when a rollout settles, and the second half folds its layers.
+// This file decides when a rollout settles, and rollout_fold.go folds its layers.
 
 // SettleAfter is the default time after its end for which a rollout can be rolled back. The group's settings
 // can replace it: see [Snapshot.HoldTime]. A rollout may settle earlier if its refs change.
@@ -41,9 +41,10 @@ func endedBefore(r *catalogv1.Rollout, t time.Time) bool {
 }
 
 // SettleDue reports whether a rollout ended so long before now that it must settle, after which it can no
-// longer be rolled back. The next observation of any rollout settles it. If later rollouts have repeated it,
-// with the same images for the groups that it missed, it waits for the last of them, because they are rolled
-// back together.
+// longer be rolled back. The next observation of any rollout settles it.
+//
+// Later rollouts may have repeated r, with the same images for the groups that r missed. All of them are
+// rolled back together, so r is not due until its repetitions are.
 func (s *Snapshot) SettleDue(r *catalogv1.Rollout, now time.Time) bool { return s.settleDue(r, now) }
 
 func (s *state) settleDue(r *catalogv1.Rollout, now time.Time) bool {
@@ -95,13 +96,16 @@ func (e *edit) settleBelow(rec *catalogv1.Record, top *catalogv1.Rollout) {
 		}
 
 		ref := RefOf(rec)
+		// The record has room while it uses at most half of its limits for layers and for referrers.
 		hasRoom := len(rec.Releases) <= maxReleases/2 && countReferrers(rec) <= maxReferrers/2
 		isRecent := countRollouts(layers[i+1:]) < maxUnsettledBelow
 		canBeRolledBack := !lower.Settled && Ended(lower) && lower.Phase != RolloutRolledBack
 
-		// top becomes a follow-up of the lower rollout, which means that it covers it and both can still be
-		// rolled back, in two cases: top brings the same image to more groups, or the lower rollout is recent
-		// and no rollout in the stack is running.
+		// top "follows up" the lower rollout if it covers that rollout, and both can still be rolled back.
+		// That happens in two cases:
+		//
+		//   - top brings the same image to more groups.
+		//   - The lower rollout is recent, and no rollout in the stack is running.
 		hasSameImage := sameTarget(l.Target, itemOf(top, ref).GetTarget())
 		isRecentInIdleStack := isRecent && e.allEnded(layers)
 		isFollowedUp := hasSameImage || isRecentInIdleStack
@@ -112,6 +116,8 @@ func (e *edit) settleBelow(rec *catalogv1.Record, top *catalogv1.Rollout) {
 		case !hasRoom:
 			e.settle(lower.Id)
 		case haveNoCommonGroup(lower, top), e.isBeingRepeated(lower, top), isRecent && e.isBelowUnsettled(lower, ref, top):
+			// The lower rollout stays as it is, and top does not cover it. Either the two have no common group, or
+			// a repetition of the lower one is in progress, or another unsettled rollout covers it already.
 			// The rollout stays as it is, and top does not cover it.
 		case canBeRolledBack && isFollowedUp:
 			it := itemOf(e.mutableRollout(lower.Id), ref)
@@ -234,6 +240,8 @@ func (e *edit) fold(rec *catalogv1.Record, rollout *catalogv1.Rollout) {
 		}
 	}
 
+	// The rollout's image becomes the base if it has succeeded for all groups, and no later image has become
+	// the base. If the rollout left out groups, the record must also have room for a layer with the old base.
 	namesAllGroups := len(own.Groups) == len(rollout.Groups)
 	succeededForAll := rollout.Phase == RolloutSucceeded && e.rules.isForAllGroups(&e.machine.state, rollout)
 	fitsAsBase := namesAllGroups || e.rules.canLeaveOut(rec, own)
@@ -286,9 +294,9 @@ func (currentRules) canLeaveOut(rec *catalogv1.Record, l *layer) bool {
 	return len(rec.Releases)+2 <= maxReleases && countReferrers(rec)+len(l.Referrers) <= maxReferrers
 }
 
-// layerForLeftOut returns a layer with the old base, for the groups of r that would otherwise get the new base
-// although r left them out. ownIndex is the index of r's layer, and the layers before firstAfterBase are older
-// than the base.
+// layerForLeftOut returns a layer that keeps the old base for the groups that r left out. Without it, these
+// groups would get the new base. ownIndex is the index of r's layer, and the layers before firstAfterBase are
+// older than the base.
 func (e *edit) layerForLeftOut(rec *catalogv1.Record, r *catalogv1.Rollout, ownIndex, firstAfterBase int) *layer {
 	oldBase := &layer{Rollout: r.Id, Traceparent: rec.Traceparent}
 	if !rec.Deleted {
@@ -369,7 +377,9 @@ func (currentRules) isTopOfSeveral(rec *catalogv1.Record, i int) bool {
 	return i > 0 && i == len(rec.Releases)-1
 }
 
-// mayHide reports whether layer i hides a lower layer from some group, or can do so later.
+// mayHide reports whether layer i hides a lower layer from some group, or may do so later. It hides a lower
+// layer now if both name the same group. It may do so later if the lower layer is unsettled, and the base has
+// not replaced it.
 func (e *edit) mayHide(rec *catalogv1.Record, i int) bool {
 	return slices.ContainsFunc(rec.Releases[:i], func(l *layer) bool {
 		if overlaps(l.Groups, rec.Releases[i].Groups) {

@@ -43,8 +43,8 @@ func (s *Snapshot) Shared(r *catalogv1.Rollout) map[string]string {
 // of the rollouts that it has repeated. The key of the result is the index of an item of rollout, and each
 // list is sorted by the start of the users.
 //
-// It returns nil if all images have users and none of these changed any ref. They are then only aliases of the
-// release.
+// It returns nil if the users are only aliases of the release: every image has a user, and no user changed a
+// ref.
 func (currentRules) imageUsers(
 	s *state, rollout *catalogv1.Rollout, repeated []*catalogv1.Rollout,
 ) map[int][]*catalogv1.Rollout {
@@ -82,8 +82,8 @@ func usesImage(user, owner *catalogv1.Rollout, item *catalogv1.RolloutItem) bool
 	case !hasImage(user.Unchanged, item), UndoneOf(user) != nil:
 		return false
 	case len(user.Items) == 0:
-		// The user changed no ref. If its release file has the same name as the owner's, it is the same
-		// product, and only that file has changed.
+		// The user changed no ref, so it needs the image only if it is another product. The names of the
+		// release files show that: with the same name, only the file of the same product has changed.
 		return user.GetRelease().GetName() != owner.GetRelease().GetName()
 	}
 	return !releasedNothing(user)
@@ -103,6 +103,7 @@ func (e *edit) shareImages(rollout *catalogv1.Rollout, repeated []*catalogv1.Rol
 		reached := own.Groups
 		for _, other := range repeated {
 			reached = mergeSorted(reached, e.layerOf(other, item).GetGroups())
+			// reached is complete now: it has the groups that got the image from any rollout of the release.
 		}
 		usersWithLayer := e.insertLayers(rollout, item, reached, users[i])
 		item.Shared = len(usersWithLayer) > 0
@@ -132,6 +133,7 @@ func (e *edit) insertLayers(
 	// All settled users share one layer, since a record has no room for one layer each.
 	var settledLayer *layer
 	for _, user := range users {
+		// The user's layer names the groups that have its release, or all its groups if it is settled.
 		var groups []string
 		for _, g := range user.Groups {
 			if user.Settled || keepsRelease(g) {
@@ -144,6 +146,8 @@ func (e *edit) insertLayers(
 			settledLayer.Groups = mergeSorted(settledLayer.Groups, groups)
 			continue
 		}
+		// An ended user needs no layer if the rollback reaches none of its groups. If the record is full, the
+		// user gets none either.
 		isUnaffected := !overlaps(reached, groups) && Ended(user)
 		if isUnaffected || len(rec.Releases) >= maxReleases {
 			continue

@@ -40,8 +40,8 @@ func addGroupSoaks(r *catalogv1.Rollout, elapsed time.Duration, observed map[str
 			continue
 		}
 
-		// A soak ends only when the group has just confirmed that it is healthy and has lost no pod. Until then, one
-		// nanosecond of the soak remains.
+		// A soak may end only when the group has just confirmed that it is healthy and has lost no pod.
+		// Without that confirmation, hold back the last nanosecond, so that the soak stays unfinished.
 		o := observed[g.Group]
 		isConfirmed := o.GetConfirmed() && o.GetRunning().GetState() == running.Healthy && !hasNewLoss(g, o)
 		if !isConfirmed {
@@ -103,8 +103,9 @@ func (a *advancer) observeSoak(group *catalogv1.RolloutGroup, observed *catalogv
 	return false
 }
 
-// staysSucceeded reports whether a group counts as succeeded although the release is starting there again. It
-// does if its soak is over, and the release is healthy in a group of the same wave. The group can still fail.
+// staysSucceeded reports whether a group counts as succeeded although the release is starting there again.
+// That requires that the group's soak is over, and that the release is healthy in some group of the same wave.
+// The group can still fail later.
 func (a *advancer) staysSucceeded(g *catalogv1.RolloutGroup) bool {
 	hasSoaked := g.Soaked.AsDuration() > 0 && running.SoakLeft(a.rollout, g) <= 0
 	isHealthyInWave := func(other *catalogv1.RolloutGroup) bool { return other.Wave == g.Wave && isHealthyTester(other) }

@@ -144,6 +144,7 @@ func (a *advancer) steerResume() *Refusal {
 		return nil
 	}
 
+	// Let the failed gates of the current wave try again.
 	wave := rollout.Waves[rollout.Wave]
 	wave.Reason = ""
 	wave.Why = nil
@@ -162,6 +163,7 @@ func (a *advancer) steerResume() *Refusal {
 		}
 	}
 
+	// Restart the deadlines of the groups that wait for content.
 	for g := range a.groupsOf(rollout.Wave) {
 		if g.Phase == GroupStaging {
 			g.Since = a.now()
@@ -227,7 +229,7 @@ func (a *advancer) steerGroup(steer *catalogv1.SteerRollout) *Refusal {
 	case isRollingBack(a.rollout):
 		return refuse(ErrInvalid, "rollout %s is being rolled back", a.rollout.Id)
 	case group.Wave > a.rollout.Wave, group.Wave == a.rollout.Wave && a.rollout.Waves[group.Wave].Opened == nil:
-		// The group was skipped before its wave opened.
+		// The group was skipped before its wave opened, so it simply waits for that wave again.
 		a.setGroupState(group, GroupPending, nil)
 		return nil
 	case !a.isInOpenWave(group):

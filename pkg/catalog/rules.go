@@ -77,13 +77,16 @@ func rulesOf(level uint32) rules {
 // interpreted.
 func (s *state) groupRules() rules { return rulesOf(s.groupLevel) }
 
-// commandRules returns the rules by which the current command changes the state. Each command carries the
-// feature level at which its leader wrote it (m.level), and the rules of that level usually apply. But the
-// group's level may have risen just afterwards.
+// commandRules returns the rules by which the current command changes the state. A command carries the feature
+// level at which its leader wrote it (m.level). That may differ from the group's level, which can rise just
+// afterwards.
 //
 // From feature.TypedRollouts on, rollouts store facts in typed fields that earlier levels had only in texts.
-// Once the group has reached that level, every command must fill these fields, so it uses the group's rules.
-// Until then, no command may fill them.
+// So there are two cases:
+//
+//   - The group has reached that level. Every command must fill the typed fields, so it uses the group's rules.
+//   - The group is below that level. No command may fill them, so it uses the rules of its own level, but at
+//     most those of the level before feature.TypedRollouts.
 func (m *Machine) commandRules() rules {
 	if m.groupLevel >= feature.TypedRollouts {
 		return m.groupRules()

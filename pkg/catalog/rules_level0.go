@@ -96,7 +96,8 @@ func (l level0Rules) steer(a *advancer, steer *catalogv1.SteerRollout, actor str
 		a.noteSteering(steer, actor)
 		return nil
 	case steer.Verb == SteerResume && int(a.rollout.Wave) < len(a.rollout.Waves):
-		// The later rules clear these fields, so restore them afterwards.
+		// The later rules clear By and Detail of a rejected gate. The deferred calls restore both fields after
+		// the call of level3Rules.steer below.
 		for _, g := range a.rollout.Waves[a.rollout.Wave].Gates {
 			defer func(by, detail string) {
 				g.By = by

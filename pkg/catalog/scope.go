@@ -93,9 +93,9 @@ func MatchPatterns(patterns, exclude []string, repository string) bool {
 	return slices.ContainsFunc(patterns, match) && !slices.ContainsFunc(exclude, match)
 }
 
-// Union returns the union of scopes in canonical form. In that form, patterns and subscriptions are sorted and
-// unique. It omits a subscription that selects nothing, or that a subscription to all repositories includes.
-// So equal sets of subscriptions give equal results, regardless of their order.
+// Union returns the union of scopes in canonical form, so that equal sets of subscriptions give equal results.
+// In that form, patterns and subscriptions are sorted and unique. A subscription is omitted if it selects
+// nothing, or if another subscription selects all repositories and keeps at least as many tags.
 func Union(scopes ...*catalogv1.Scope) *catalogv1.Scope {
 	var subs []*catalogv1.Subscription
 	for _, scope := range scopes {

@@ -18,8 +18,8 @@ func Common(scope, other *catalogv1.Scope) *catalogv1.Scope {
 	patterns := newCoverage(others)
 	anyPattern := func(int, string) bool { return true }
 
-	// whole gets the patterns of scope that other covers completely. parts gets the patterns of other that lie
-	// within one of the remaining patterns of scope, with the exclusions of both.
+	// coveredSubs gets the patterns of scope that other covers completely. For each remaining pattern of
+	// scope, narrowedSubs gets the patterns of other that lie within it, with the exclusions of both.
 	var coveredSubs, narrowedSubs []*catalogv1.Subscription
 	for _, s := range Union(scope).AnyOf {
 		covered := &catalogv1.Subscription{Exclude: s.Exclude, Keep: s.Keep}
@@ -50,8 +50,9 @@ func Common(scope, other *catalogv1.Scope) *catalogv1.Scope {
 	return unionWithoutCovered(coveredSubs, narrowedSubs)
 }
 
-// unionWithoutCovered returns the union of two lists of subscriptions, without the patterns in parts that another
-// pattern covers. Such a pattern selects nothing more, and would only change the hash of the scope.
+// unionWithoutCovered returns the union of two lists of subscriptions. It keeps fixedSubs as they are, and
+// drops each pattern of optionalSubs that another pattern covers. Such a pattern selects nothing more, and
+// would only change the hash of the scope.
 func unionWithoutCovered(fixedSubs, optionalSubs []*catalogv1.Subscription) *catalogv1.Scope {
 	all := Union(&catalogv1.Scope{AnyOf: slices.Concat(fixedSubs, optionalSubs)}).AnyOf
 	patterns := newCoverage(all)

@@ -90,10 +90,10 @@ func newCoverage(subs []*catalogv1.Subscription) coverage {
 }
 
 // covers reports whether an indexed pattern selects everything that the given pattern of the subscription s
-// selects. The subscription of the indexed pattern must keep at least as many tags as s, and must have no
-// exclusion that s lacks.
+// selects. The subscription of the indexed pattern must keep at least as many tags as s, and s must have all
+// its exclusions.
 //
-// Only the indexed patterns for which counts returns true are considered. counts gets the index of a
+// Only the indexed patterns for which isCandidate returns true are considered. isCandidate gets the index of a
 // subscription, and one of its patterns.
 func (c coverage) covers(pattern string, s *catalogv1.Subscription,
 	isCandidate func(by int, pattern string) bool) bool {

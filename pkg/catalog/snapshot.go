@@ -153,14 +153,13 @@ func (s *Snapshot) Foreign(position *catalogv1.Position) bool {
 // scopes.
 func (s *Snapshot) relationTo(child *catalogv1.Position) Relation {
 	switch {
-	// This catalog is incomplete: it is empty, in a resync, or stores only some records of each repository. It
-	// can't be sent, and it can't prove that a position is foreign. So the child must wait, as if it were
-	// ahead.
 	case s.position.Epoch == "" || s.resyncID != "" || s.partial != nil:
-		// This catalog is incomplete. It can't be sent, and it can't prove that a position is foreign.
+		// This catalog is incomplete: it is empty, in a resync, or stores only some records of each
+		// repository. It can't be sent, and it can't prove that a position is foreign. So the child must wait,
+		// as if it were ahead.
 		return RelationAhead
-		// A child without an epoch has no catalog yet, so it can follow any parent.
 	case child.GetEpoch() == "":
+		// The child has no catalog yet, so it can follow any parent.
 		return RelationFollows
 	case !Continues(s.ancestors, s.position, child):
 		return RelationForeign
@@ -168,8 +167,8 @@ func (s *Snapshot) relationTo(child *catalogv1.Position) Relation {
 		return RelationAhead
 	}
 
-	// Two catalogs can have the same epoch and different histories, if one was restored from a backup and has changed
-	// since. Their sums then differ.
+	// Two catalogs can have the same epoch and different histories, if one was restored from a backup and has
+	// changed since. So the child is foreign if both sums are known and differ.
 	sum, known := s.SumAt(child.Revision)
 	if known && !bytes.Equal(sum, child.Sum) && len(child.Sum) > 0 {
 		return RelationForeign

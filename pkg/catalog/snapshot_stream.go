@@ -18,12 +18,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// This file writes a snapshot to a stream, and reads it back. The stream is a sequence of items: a header with the
-// single values of the state, one item for each record, rollout and so on, and a trailer with a checksum.
-//
-// Snapshot.WriteTo writes the stream. Restore reads it into a new machine, and Scan reads it without keeping the
-// records. In this file, to "restore" an item means to read it back. That differs from the restore of a saved
-// catalog (Machine.restoreID), a series of commands during which a snapshot may be taken, too.
+// This file writes a snapshot to a stream, and snapshot_read.go reads it back. The stream is a sequence of
+// items: a header with the single values of the state, one item for each record, rollout and so on, and a
+// trailer with a checksum.
 
 const (
 	// formatWithoutLevel is the format of version 0.1.0. That version would ignore a feature level. So a
@@ -215,11 +212,14 @@ func (w *itemWriter) put(item *catalogv1.SnapshotItem) {
 
 // Restore reads a stream that [Snapshot.WriteTo] has written, and returns a new machine with that state. If
 // the stream is truncated, modified or followed by more data, the error wraps ErrCorrupt.
+//
+// In this file, to "restore" an item means to read it back. That differs from the restore of a saved catalog
+// (Machine.restoreID), which is a series of commands. A snapshot may be taken in the middle of that series.
 func Restore(r io.Reader) (*Machine, error) { return readSnapshot(r, (*Machine).restoreItem) }
 
 // Scan reads and checks a stream like [Restore], but needs little memory. It calls each for every record, in
-// the order of their refs. It returns the rest of the catalog. Of the records, that contains only the ones
-// with Releases, which are the images of rollouts and of staged pushes.
+// the order of their refs. The returned snapshot has the rest of the catalog. It keeps only the records that
+// have Releases, which are the images of rollouts and of staged pushes.
 func Scan(r io.Reader, each func(*catalogv1.Record) error) (*Snapshot, error) {
 	var last Ref
 	m, err := readSnapshot(r, func(m *Machine, item *catalogv1.SnapshotItem, first bool) error {

@@ -20,7 +20,7 @@ const maxUndone = 1000
 // oldest first. If the rollout was rolled back or refused by a gate, it adds the images that the rollout
 // introduced. If the rollout has succeeded, it removes the images that have now succeeded in the same groups.
 func (m *Machine) rememberUndone(r *catalogv1.Rollout) {
-	// refusingWave is empty unless a gate has refused the images.
+	// Treat a refusal by a gate like a rollback by the machine. refusingWave stays empty in all other cases.
 	undone := UndoneOf(r)
 	refusingWave := ""
 	if w := RefusedBy(r); undone == nil && w != nil {
@@ -41,6 +41,8 @@ func (m *Machine) rememberUndone(r *catalogv1.Rollout) {
 			succeededLater(m.archivedOutline(image.Rollout), image.Digest, []*catalogv1.Rollout{r})
 	})
 
+	// If the rollout was rolled back or refused, list each image that it introduced, once. Only the newest
+	// maxUndone entries are kept.
 	for i, it := range r.Items {
 		digest := it.GetTarget().GetDigest()
 		hasSameImage := func(other *catalogv1.RolloutItem) bool { return other.GetTarget().GetDigest() == digest }
@@ -74,9 +76,9 @@ func (s *state) archivedOutline(id string) *catalogv1.Rollout {
 	return r
 }
 
-// lastArchivedFailure returns the latest rollout in the list of undone images that has the given image, and
-// for which failed returns true. It returns nil if there is none. succeeded contains the later rollouts that
-// have succeeded with the image, and a failure is ignored if one of them reached the same groups.
+// lastArchivedFailure searches the list of undone images for a digest. It returns the latest rollout of that
+// image for which failed returns true, or nil if there is none. succeeded contains the later rollouts that
+// have succeeded with the image. A failure is ignored if one of them reached the same groups.
 func (s *state) lastArchivedFailure(
 	digest string, failed func(*catalogv1.Rollout) bool, succeeded []*catalogv1.Rollout,
 ) *catalogv1.Rollout {

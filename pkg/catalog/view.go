@@ -64,8 +64,8 @@ func (s *Snapshot) view(scope *catalogv1.Scope, hash string) View {
 // repositories, this group may first have to get them from its own parent. Meanwhile the child continues with
 // this part, so it needs only one resync.
 func (s *Snapshot) Part(demand *catalogv1.Scope) *catalogv1.Scope {
-	// Headquarters, whose scope hash is empty, has all records. An incomplete group can't tell which ones it
-	// has. Both return the whole demand.
+	// Return the whole demand in two cases. Headquarters, whose scope hash is empty, has all records. A group
+	// that receives only a part of its own demand can't tell which records it has.
 	if s.position.Scope == "" || !s.isComplete() {
 		return Union(demand)
 	}
@@ -73,8 +73,8 @@ func (s *Snapshot) Part(demand *catalogv1.Scope) *catalogv1.Scope {
 }
 
 // isComplete reports whether the group receives its whole demand, so that its scope hash depends on that
-// demand alone. It may receive less from a parent that runs version 0.1.0 and does not have all of these
-// repositories itself. Only the scope hash then identifies the records that the group has.
+// demand alone. A group may receive less if its parent runs version 0.1.0 and lacks some of the repositories.
+// Only the scope hash then identifies the records that the group has.
 func (s *state) isComplete() bool {
 	return s.demand != nil && s.position.Scope == partialHash(scopeHash("", s.demand), s.partial)
 }

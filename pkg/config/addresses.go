@@ -66,8 +66,9 @@ func (c *Config) validateAddresses(v *validator) {
 	}
 }
 
-// checkAddress checks that addr, the value of the key at path, has the form HOST:PORT. Additional rules apply
-// to the keys that end in "advertise" or "listen".
+// checkAddress checks that addr, the value of the key at path, has the form HOST:PORT. If the key ends in
+// "advertise", the address must have a host and a fixed port. If the key ends in "listen", a machine must be
+// able to listen on the address.
 func (v *validator) checkAddress(path, addr string, required bool) {
 	if addr == "" {
 		if required {

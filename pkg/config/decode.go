@@ -96,7 +96,8 @@ func translateWrongType(name string, doc *yaml.Node, m []string) error {
 	value := strings.TrimSuffix(m[3], "...")
 	goType := m[4]
 
-	// The decoder shortens the value in its message, so the whole value is taken from the document.
+	// Find the key whose value the message describes. The decoder shortens the value in its message, so the
+	// callback also replaces value with the whole text from the document, unless that is too long.
 	path := findPath(doc, func(path string, _, node *yaml.Node) bool {
 		matchesMessage := strconv.Itoa(node.Line) == line && node.ShortTag() == tag && strings.HasPrefix(node.Value, value)
 		found := matchesMessage && keyHasType(path, goType)
@@ -188,7 +189,8 @@ func keyHasType(path, typeName string) bool {
 		t = field.Type
 	}
 
-	// These types are decoded as other types, and the decoder's messages name those.
+	// Names and Renames are decoded as slices, so compare with the slice types, which the decoder's messages
+	// name.
 	switch t {
 	case reflect.TypeFor[Names]():
 		t = reflect.TypeFor[[]string]()
@@ -199,8 +201,9 @@ func keyHasType(path, typeName string) bool {
 		return true
 	}
 
-	// The name of a list or map type ends with the name of its element type. The kind Int64 is that of
-	// durations, rates and sizes, which have no elements.
+	// typeName may also be the element type of a list or a map. The name of such a type ends with the name of
+	// its elements. Sections (structs) and durations, rates and sizes (Int64) have no elements, so their names
+	// must not match that way.
 	mayHaveElements := t.Kind() != reflect.Struct && t.Kind() != reflect.Int64
 	return mayHaveElements && strings.HasSuffix(t.String(), typeName)
 }

@@ -34,7 +34,8 @@ func (c *Config) findFaults(v *validator) {
 	v.checkNumber("publish.copies", c.Publish.Copies)
 	v.checkLabels(c.Labels)
 
-	// A key without a value is decoded as nil, which would allow all addresses.
+	// A key without a value is decoded as nil, which would allow all addresses. Replace it with the empty
+	// list, which allows none.
 	if isNull(v.valueAt("rollouts.checks")) && c.Headquarters() {
 		v.fail("rollouts.checks", "has no value, so checks may ask no address; list the addresses, or write []")
 		c.Rollouts.Checks = []string{}
@@ -49,10 +50,12 @@ func (c *Config) findFaults(v *validator) {
 	c.Faults = v.sortedTexts()
 }
 
-// checkSelection checks the repository patterns below key, which is publish or subscribe. A faulty pattern in
-// include stays as it is, so it selects no more than in older versions. A faulty pattern in exclude is
-// replaced with the patterns that its author probably meant. These are also added to exclude for a pattern in
-// include that begins with "!".
+// checkSelection checks the repository patterns below key, which is publish or subscribe. It reports each
+// faulty pattern, and may change exclude:
+//
+//   - A faulty pattern in exclude is replaced with the patterns that its author probably meant.
+//   - A faulty pattern in include stays as it is, so it selects no more than in older versions.
+//   - If a pattern in include begins with "!", the patterns that it probably meant are added to exclude.
 func (v *validator) checkSelection(key string, include []string, exclude *[]string) {
 	for _, path := range []string{key + ".repositories", key + ".exclude"} {
 		if list := v.valueAt(path); list != nil && slices.ContainsFunc(list.Content, isNull) {
@@ -96,8 +99,8 @@ func (v *validator) checkSelection(key string, include []string, exclude *[]stri
 	}
 }
 
-// checkRate checks the rate at path. parsed is its decoded value. The decoder ignores the case of the unit, so
-// it has read a rate in bytes, such as 10MBps, as a rate in bits.
+// checkRate reports a fault if the rate at path has no value, or has a unit in bytes, such as 10MBps. The
+// decoder ignores the case of the unit, so it has read such a rate as bits. parsed is the decoded value.
 func (v *validator) checkRate(path string, parsed Rate) {
 	n := v.valueAt(path)
 	if n == nil {
