@@ -15,6 +15,17 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 )
 
+// The marker is a small image that the agent keeps in its registry to notice a loss of the registry. It
+// contains a counter, which the agent raises after it has changed something in the registry. If the counter is
+// lower than before, the registry was restored from a backup. If the marker is gone, the registry was wiped.
+//
+// After such a loss, differences between the registry and the catalog are neither pushes nor deletions, so
+// nothing is published or deleted because of them. The images of the catalog are delivered again, and other
+// tags are left alone.
+//
+// Invariant: the agent stores a counter before it puts it into the registry. So the registry never has a
+// counter that this site does not know, unless the site's own data was restored from a backup.
+//
 // In Harbor, most raises put only a small blob, called a step, instead of a new marker. If the last step is
 // missing, that can reveal a restore, too: see marker_steps.go.
 //
