@@ -130,9 +130,12 @@ func (t *Table) CheckOrder(ref catalog.Ref, wasDelivered bool) error {
 			return
 		}
 		if e.isAwaited() {
-			return // clients wait for images only at embedded registries, which have no retention rules
+			// A client waits for the image, so the ref skips the order. That is harmless: clients wait only at
+			// embedded registries, which have no retention rules.
+			return
 		}
 
+		// e is in the order, so first is not nil, and belongs to the same repository.
 		first := t.firstFrom(ref.Repository)
 		since := e.pending.GetSince().AsTime()
 		_, wanted := t.deps.Desired.Record(ref)
@@ -164,7 +167,8 @@ func (t *Table) isFresh(wanted *catalogv1.Record, since time.Time) bool {
 	if !arrivedPromptly {
 		return false
 	}
-	// A record that the sweep has published counts as fresh whatever the age of its image.
+	// PublishedBy is "sweep" if the periodic scan of the registry found the push. Such a record counts as
+	// fresh whatever the age of its image.
 	return wanted.GetPublishedBy() == "sweep" || published.Sub(catalog.OrderedAt(wanted)) < freshAge
 }
 

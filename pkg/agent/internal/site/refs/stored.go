@@ -28,8 +28,8 @@ type Stored struct {
 	Known bool
 }
 
-// IsOld reports whether the image was in the registry before the agent was installed. Existing marks such a
-// tag until its digest is read. After that, it has a base that came from no record.
+// IsOld reports whether the image was in the registry before the agent was installed. Such a tag has Existing
+// set until its digest is read. Afterwards the tag has a Base, but no BaseRevision.
 func (st Stored) IsOld() bool {
 	hasBaseWithoutRecord := st.Base != "" && st.BaseRevision == 0 && st.Intent == ""
 	return st.Existing || hasBaseWithoutRecord
@@ -74,9 +74,9 @@ func (st Stored) earlierAfter(digest string, hasReleases bool) string {
 	return strings.Join(earlier[:min(len(earlier), maxEarlier)], " ")
 }
 
-// registryName returns the name of a repository in the registry, or "" if it is the same as in the catalog.
-// Each state is stored with this name. A state with another name describes another repository of the registry,
-// and does not count.
+// registryName returns the name of a repository in the registry, or "" if that is the same as in the catalog.
+// Each state is stored with this name. Stored and EachOf ignore a state with another name, since it describes
+// another repository of the registry.
 func (t *Table) registryName(repo string) string {
 	if name := t.deps.Names.Name(repo); name != repo {
 		return name
@@ -323,5 +323,6 @@ func (st Stored) HasPlatforms(wanted *catalogv1.Record, subscribed registry.Plat
 
 	delivered := strings.Fields(st.Platforms)
 	isMissing := func(platform string) bool { return !slices.Contains(delivered, platform) }
+	// Only some platforms were delivered, so they can't satisfy a subscription to all platforms.
 	return !subscribed.All() && !slices.ContainsFunc(strings.Fields(subscribed.String()), isMissing)
 }

@@ -148,7 +148,7 @@ type entry struct {
 	pending *treev1.PendingRef
 	// unpublished is a change of the tag in this registry that the catalog does not have yet.
 	unpublished *unpublished
-	// orderItem is the ref's element of Table.bySeq. It is nil if the ref is not in the order.
+	// orderItem is the ref's element of Table.order. It is nil if the ref is not in the order.
 	orderItem *orderItem
 	// skipped means that newer tags of the repository do not wait for this ref, although it is pending.
 	skipped bool
@@ -301,7 +301,8 @@ func (t *Table) editLocked(ref catalog.Ref, change func(*entry)) {
 	updateIndex(t.awaited, ref, current, !current.lastPullAt.IsZero())
 	updateIndex(t.deliveries, ref, current.delivery, current.delivery != nil)
 
-	// If the ref is synced now, it may still wait in the queue, because the worker of another ref may have delivered it.
+	// Wake a ref that has become synced. The worker of another ref may have delivered it while it was waiting
+	// in the queue.
 	if before.pending != nil && current.pending == nil {
 		t.deps.Queue.WakeKey(queue.OlderTags|queue.Set|queue.Space, queue.KeyOf(ref))
 	}
@@ -315,7 +316,7 @@ func (t *Table) editLocked(ref catalog.Ref, change func(*entry)) {
 		t.deps.Report.Set()
 	}
 
-	// Most efforts end with their delivery, and should not keep a place in the cache.
+	// Most efforts end with their delivery. Free the place of such an effort in the cache.
 	if current.effort == nil && before.effort != nil {
 		t.effortNotes.Remove(ref)
 	}

@@ -71,8 +71,8 @@ func (t *Table) Await(ref catalog.Ref, wait *Wait) {
 		p.NextAttempt = nil
 		p.Reason, p.ReasonSentence = sentence.Fields(wait.Reason)
 
-		// tr.skipped means that newer tags no longer wait for this ref. Such a ref was stopped by other refs,
-		// so its own failure may not be over, and its count of attempts stays.
+		// Reset the count of failed attempts, unless other refs have stopped this ref (tr.skipped). In that
+		// case the ref's own failure may not be over.
 		if !tr.skipped {
 			p.Attempts = 0
 		}

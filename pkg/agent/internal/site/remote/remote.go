@@ -25,9 +25,9 @@ type Registries struct {
 	Router  *route.Router
 }
 
-// Unread returns the registries of headquarters that may have pushes which the group does not know. Such a
-// registry can't be read now, or it is only polled, because it sends no notifications. Unread returns nil
-// while the group has no leader, because all reports are out of date then.
+// Unread returns the registries of headquarters that may have pushes unknown to the group. Such a registry
+// either can't be read now, or sends no notifications and is only polled. Unread returns nil while the group
+// has no leader, because all reports are out of date then.
 func Unread(router *route.Router) []*treev1.UnreadRegistry {
 	if router.WhyNoLeader() != "" {
 		return nil

@@ -77,7 +77,8 @@ func Warnings(cfg *config.Config) []config.Warning {
 	if dir := cfg.Authority.Dir; dir != "" {
 		_, err := identity.LoadAuthority(dir, cfg.TLS.TrustDomain)
 		_, statErr := os.Stat(filepath.Join(dir, identity.CACertFile))
-		// Missing files are expected in a group of several members, since another member sends the authority.
+		// Do not warn about missing files in a group of several members, since another member sends a copy of
+		// the authority.
 		getsCopy := errors.Is(statErr, fs.ErrNotExist) && len(cfg.Raft.Members) >= 2
 		if err != nil && !getsCopy {
 			fix := "correct authority.dir"

@@ -26,7 +26,7 @@ func CheckData(dataDir, site string, foundsGroup bool) error {
 	}
 
 	incarnation, storeErr := store.IncarnationIn(filepath.Join(dataDir, "store"))
-	// An error of either read means that the data can't be judged.
+	// If either read has failed, the data can't be judged, so accept the directory.
 	if err != nil || storeErr != nil {
 		return nil
 	}
@@ -37,7 +37,8 @@ func CheckData(dataDir, site string, foundsGroup bool) error {
 		return nil
 	}
 
-	// If the site joins a group, the other members in the raft log may admit it again.
+	// Accept the directory if the site joins a group, and the raft log has other members that may admit it
+	// again.
 	mayBeAdmitted := owner == "" || len(members) > 1
 	if !foundsGroup && mayBeAdmitted {
 		return nil

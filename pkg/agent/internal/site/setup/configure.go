@@ -32,9 +32,9 @@ func ConfiguredTree(c *config.Config) tree.Config {
 	}
 }
 
-// peersDir returns the directory in which the agent stores the addresses of other agents that it has learned.
-// These addresses complete its configuration, and should survive the loss of dataDir. So they are stored
-// beside the certificate if the agent may write there, which it may if it renews the certificate.
+// peersDir returns the directory for the addresses that the agent has learned of other agents. These addresses
+// should survive the loss of dataDir, so the certificate's directory is preferred. But the agent may write
+// there only if it renews the certificate.
 func peersDir(c *config.Config) string {
 	if c.TLS.Renew {
 		return filepath.Dir(c.TLS.Cert)

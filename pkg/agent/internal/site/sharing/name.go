@@ -25,10 +25,11 @@ func chooseName(site, current string, others []*catalogv1.Member, results map[st
 		sharing = []string{site}
 		// configured are the values of registry.shared at those members.
 		configured []string
-		// votes has, for each name, the number of members with that name that use this registry, minus the number
-		// of members with that name that use another registry.
+		// votes has a score for each storage name. A member with that name adds 1 if it uses this registry,
+		// and subtracts 1 if it uses another.
 		votes = map[string]int{current: 1}
-		// hasAbsentHolder is true if a member that has not answered a probe has the current name.
+		// hasAbsentHolder is true if an absent member has the current name. A member is absent if it has not
+		// answered a probe.
 		hasAbsentHolder bool
 	)
 	for _, m := range others {
@@ -65,7 +66,8 @@ func chooseName(site, current string, others []*catalogv1.Member, results map[st
 	case len(configured) > 0:
 		return slices.Min(configured)
 	case isAlone && !hasAbsentHolder:
-		// No other member uses this registry, and none that is absent may do so.
+		// No other member is known to use this registry, and no absent member has the current name. So drop
+		// the name.
 		return ""
 	case len(usable) > 0:
 		return slices.Min(usable)

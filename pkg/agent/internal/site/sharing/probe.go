@@ -76,7 +76,8 @@ func (d *Detector) writeAndAsk(ctx context.Context, members []*catalogv1.Member)
 	}
 	asking.Wait()
 
-	// A garbage collection may have removed the blob. Then its absence at the other members proves nothing.
+	// Fail the probe if the blob is gone here, as after a garbage collection. Its absence at the other members
+	// would then prove nothing.
 	_, err := d.Registry.StatBlob(ctx, registry.MarkerRepository, digest)
 	return results, err
 }
@@ -132,9 +133,9 @@ func (d *Detector) Answer(ctx context.Context, req *adminv1.ProbeRegistryRequest
 	return resp, nil
 }
 
-// recheckIfShared is called when this registry lacks the blob of another member's probe. If that member seemed
-// to share this registry, it drops the result, so that this member runs a probe of its own. The missing blob
-// alone proves nothing, since only its writer can check that it still exists.
+// recheckIfShared drops the result for a site that seemed to share this registry, so that this member runs a
+// new probe. Call it when this registry lacks the blob of that site's probe. The missing blob alone proves
+// nothing, since only its writer can check that it still exists.
 func (d *Detector) recheckIfShared(site string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

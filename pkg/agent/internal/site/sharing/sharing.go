@@ -46,9 +46,9 @@ const (
 	recheckEvery = 20 * time.Second
 	// maxWritePause bounds the pause after the registry has refused the blob.
 	maxWritePause = time.Minute
-	// maxAskPause bounds the pause after a member has not answered. It is long because each probe leaves a
-	// blob behind, and because that member runs a probe itself when it is upgraded or when its registry is
-	// back.
+	// maxAskPause bounds the pause after a member has not answered. The pause is long because each probe
+	// leaves a blob behind. The delay does no harm: the other member runs its own probe when it is upgraded,
+	// or when its registry is back.
 	maxAskPause = 24 * time.Hour
 )
 
@@ -120,7 +120,7 @@ func (d *Detector) Check(ctx context.Context) { d.probeOlderThan(ctx, time.Time{
 // worker that has a reason to distrust the results.
 func (d *Detector) Recheck(ctx context.Context) { d.probeOlderThan(ctx, time.Now().Add(-recheckEvery)) }
 
-// probeOlderThan probes the members that have no valid result from after the given time.
+// probeOlderThan probes each member whose result is missing, outdated, or no newer than cutoff.
 func (d *Detector) probeOlderThan(ctx context.Context, cutoff time.Time) {
 	isDue := func(m *catalogv1.Member, result probeResult) bool {
 		return !result.probedAt.After(cutoff) || d.isOutdated(m, result)
@@ -152,8 +152,9 @@ func (d *Detector) Forget() {
 	d.announce()
 }
 
-// Unknown returns the connected members for which it is not known whether they use this registry. writeErr is
-// not nil if the reason is that this registry has refused the blob.
+// Unknown returns the connected members that may or may not use this registry: no probe has an answer from
+// them, and the storage names do not decide. writeErr is not nil if this registry has refused the blob of the
+// last probe.
 func (d *Detector) Unknown() (sites []string, writeErr error) {
 	isUnanswered := func(m *catalogv1.Member, result probeResult) bool { return result.member == nil && d.isConnected(m) }
 	for _, m := range d.membersWith(isUnanswered) {

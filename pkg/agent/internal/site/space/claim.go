@@ -269,8 +269,10 @@ func (d *Disk) Progress(digest string, unwritten int64) {
 }
 
 // isUploading reports whether an unfinished upload in the registry may belong to a delivery, and so must not
-// be removed. An upload that only waits to be resumed loses this protection when more than half of the disk's
-// reserve, the space that is kept free for the agent, is used.
+// be removed. There are two cases:
+//
+//   - The repository has a claim.
+//   - A delivery will resume the upload, and at least half of the disk's reserve is still free.
 func (d *Disk) isUploading(repo, id string) bool {
 	if slices.ContainsFunc(d.allClaims(), func(c *Claim) bool { return c.Repo == repo }) {
 		return true

@@ -80,10 +80,11 @@ func (d *Disk) reclaimFor(
 		// Garbage that has survived the grace period is in use, and can't be freed.
 		reclaimable.Garbage = 0
 	}
-	// missing is the part of the shortfall that no plan can free.
+	// unreclaimable is the part of the shortfall that no plan can free.
 	plan, unreclaimable := planReclaim(shortfall, idleSpool, reclaimable)
 
-	// Pulls on demand give way first. The caller tries again when their blobs can leave the spool.
+	// End the pulls on demand before any image is removed or any claim is revoked. The caller tries again when
+	// the blobs of those pulls can leave the spool.
 	mayFitLater := unreclaimable > 0 && unreclaimable <= busySpool+d.claimed.Load()
 	if plan.removesImages() || mayFitLater {
 		hadPulls := d.endPulls()
@@ -92,6 +93,7 @@ func (d *Disk) reclaimFor(
 		}
 	}
 
+	// No plan is enough, so take the space of claims with a lower rank.
 	if unreclaimable > 0 {
 		hasRevoked := d.preempt(claim, unreclaimable, busySpool)
 		if hasRevoked {
@@ -103,8 +105,8 @@ func (d *Disk) reclaimFor(
 		}
 	}
 
-	// The disk is reported as too small only if the space of all blobs in transit would not be enough either. An
-	// arriving image may replace another image, so only its arrival shows whether a person has to act.
+	// Report the disk as too small only if the claim would not fit even without all blobs in transit.
+	// Otherwise report InTransit: an arriving image may replace another image, and so free the space.
 	if unreclaimable > busySpool+d.claimed.Load() {
 		return false, &causes.NoRoomError{MissingBytes: unreclaimable - busySpool}
 	}
@@ -120,6 +122,7 @@ func (d *Disk) reclaimFor(
 		return false, &causes.NoRoomError{MissingBytes: shortfall, InTransit: true}
 	}
 
+	// Carry out the plan.
 	d.Spool.Shrink(plan.spoolBytes)
 	if plan.removesImages() {
 		d.Logger.Info("untagged images are removed early to make room")

@@ -147,7 +147,8 @@ func (d *Disk) shortfall(bytes int64) int64 {
 		spare = room - claimed - bytes - unwritten
 	}
 
-	// The claimed bytes pass through the spool, which can use the same amount of space again.
+	// Wake Run if little space is left. The claimed bytes also pass through the spool, where they can take the
+	// same amount of space again.
 	if spare >= 0 && spare < max(reserve, claimed+bytes) {
 		d.LowSpace.Set()
 	}

@@ -24,9 +24,8 @@ import (
 //
 // In a verdict, Want is the digest that the tag should point to, and Digest is the one that it does point to.
 
-// IsConfirmable reports whether it is worth asking the site to confirm the verdict. That is the case if, by
-// its report, the site should serve the ref or may still serve it, since its registry may have changed since
-// the report.
+// IsConfirmable reports whether it is worth asking the site to confirm the verdict. That is the case if the
+// site should serve the ref, or may still serve it. The registry may have changed since the site's report.
 func (v Verdict) IsConfirmable() bool {
 	return v.State.Is(states.Delivered, states.Held, states.Expired)
 }
@@ -77,14 +76,15 @@ func (v Verdict) withHop(hop *adminv1.WhyHop, group Group) Verdict {
 // outranksHop reports whether the reader's verdict must be kept, whatever state another agent has found.
 func (v Verdict) outranksHop(hop *adminv1.WhyHop) bool {
 	if v.Cause == Cloned {
-		// Two agents use the name of this site, so it does not matter which of them has answered.
+		// Two agents use the name of this site, so the answer of one of them can't settle the state.
 		return true
 	}
 	if v.State == states.Unsubscribed && states.Of(hop) != states.Unknown {
 		return true
 	}
 
-	// For a purge, a hop that is taken from an earlier report does not show whether the tag is deleted.
+	// For a purge, keep the verdict unless the hop is live. An earlier report does not show whether the tag is
+	// deleted.
 	return catalog.IsPurge(v.record) && !hop.GetLive()
 }
 
@@ -126,11 +126,13 @@ func (v Verdict) withAnswer(answer trust.Receipt, readerGroup string) Verdict {
 		return v
 	}
 
-	// The site serves another digest than expected, or none. Find out why. rec is the record as it applies to
-	// the site's group, and its history has the digests that the tag had before.
+	// The site serves another digest than expected, or none. Find out why. groupRecord is the record as it
+	// applies to the site's group, and its history has the digests that the tag had before.
 	v.Digest = served
 	groupRecord := catalog.Project(v.record, v.site.GetGroup())
 	isFromRecord := served == groupRecord.GetTarget().GetDigest() || slices.Contains(groupRecord.GetHistory(), served)
+	// A digest is a user's push if the record does not list it. At headquarters, which has no parent, any
+	// digest counts as a push.
 	isUsersPush := !isFromRecord || grouppath.Parent(v.site.GetGroup()) == ""
 	switch {
 	case catalog.Purges(v.record, served):

@@ -93,8 +93,8 @@ func (v Verdict) SiteRef() *adminv1.SiteRef {
 		// These causes add no reason of their own.
 	}
 
-	// For a tag that the group does not want, it matters more whether clients can still pull it. So these two
-	// replace the reason.
+	// For a tag that the group does not want, it matters most whether clients can still pull it. So replace
+	// the reason if the tag is fetched on demand, or is a leftover.
 	if onDemand := v.OnDemandReason(); onDemand != nil {
 		SetReason(out, causes.Summary(onDemand))
 	}

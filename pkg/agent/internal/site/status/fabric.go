@@ -99,9 +99,10 @@ func (f Fabric) verdictOf(report Report, record *catalogv1.Record) Verdict {
 		group.KeptSince = func(uint64) bool { return catalog.Tombstone(record) || catalog.IsPin(record) }
 	}
 
-	// A group below may not have asked for the repository yet: its demand is what it and the groups below it
-	// subscribe to. It may also have newer records than this agent, unless this agent is at headquarters,
-	// which has no parent.
+	// Two more facts apply to a group below:
+	//   - It counts as receiving until its demand includes the repository. The demand is what the group and the
+	//     groups below it subscribe to.
+	//   - It may have newer records than this agent, unless this agent is at headquarters, which has no parent.
 	if path != f.OwnGroup {
 		group.Receiving = group.Receiving || !scopeIncludes(health.GetDemand(), ref.Repository)
 		if grouppath.Parent(f.OwnGroup) != "" {

@@ -34,8 +34,8 @@ func Finish(now time.Time, links ...Link) (end time.Time, known bool) {
 	anyLinkLimited := slices.ContainsFunc(links, func(link Link) bool { return link.Limits.At(now) != budget.Unlimited })
 
 	for _, link := range links {
-		// The current rate is the best estimate of the link's speed, unless it is near a limit. Then it only reflects
-		// that limit.
+		// The current rate is the best estimate of the link's speed. But a rate of half the limit or more may
+		// only reflect that limit, so the capacity is used then.
 		limit := link.Limits.At(now)
 		isFarBelowLimit := limit == budget.Unlimited || bitsPerByte*link.Rate < limit/2
 		speed := link.Capacity

@@ -35,9 +35,8 @@ const (
 	LeftoverUnreported
 )
 
-// isLeftoverReportCurrent reports whether a site's list of leftovers is recent enough to be trusted for a
-// record that its group does not want. That is the case if the site made the list under the subscription that
-// leaves the record out.
+// isLeftoverReportCurrent reports whether a site's list of leftovers can be trusted for an unwanted record.
+// The site must have made the list after its group stopped wanting the record.
 func isLeftoverReportCurrent(site *treev1.SiteHealth, record *catalogv1.Record, group Group) bool {
 	report := site.GetLeftovers()
 	switch {
@@ -100,8 +99,8 @@ func (v Verdict) findLeftover(group Group) (Leftover, string) {
 		return state, tag.GetDigest()
 	}
 
-	// The site lists the tags of subscribed repositories first. So if the list contains a tag of any other
-	// repository, it has all leftovers of the subscribed ones.
+	// The list is shortened, but the site lists the tags of subscribed repositories first. If the list reaches
+	// an unsubscribed repository, it is complete for the subscribed ones. The tag is then not a leftover.
 	isInUnsubscribedRepo := func(t *treev1.LeftoverTag) bool {
 		return !scopeIncludes(report.GetFollowed(), t.GetRepository())
 	}

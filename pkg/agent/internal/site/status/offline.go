@@ -73,6 +73,7 @@ func outageReporter(site *treev1.SiteHealth, sites []*treev1.SiteHealth) *treev1
 		return nil
 	}
 	return workingMember(site, sites, func(other *treev1.SiteHealth) bool {
+		// A Harbor counts as one server, whatever URL each agent uses to reach it.
 		isSameServer := other.GetRegistryType() == "harbor" || other.GetRegistry() == site.GetRegistry()
 		isShared := slices.Contains(site.GetSharesRegistryWith(), other.GetSite())
 		return isShared && isSameServer && other.GetReadOnlySince() != nil

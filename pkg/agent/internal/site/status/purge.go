@@ -40,7 +40,8 @@ func (v Verdict) withPurge() Verdict {
 	purgeState := open.GetState()
 	problem := open.GetTrouble()
 
-	// An agent that is too old for this purge has processed its record, but reports no purges at all, or not this one.
+	// An agent is too old for this purge if it has processed the record, but does not report the purge. It
+	// either reports no purges at all, or omits this one.
 	reportsNoPurges := report == nil && site.GetRevision() >= revision
 	omitsThisPurge := isTagDeleted && purgeState == "" && report.GetRevision() >= revision
 

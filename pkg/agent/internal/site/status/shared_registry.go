@@ -26,9 +26,9 @@ func StandIn(site *treev1.SiteHealth, group *treev1.GroupHealth, sites []*treev1
 	}
 
 	return workingMember(site, sites, func(other *treev1.SiteHealth) bool {
-		// That two members share a registry proves only that they use the same storage. The site may have its
-		// own registry server for that storage, and the server may have failed together with the site. But a
-		// Harbor has one address for its clients, however the agents reach it.
+		// The other member must use the same registry server, and not only the same storage. A separate server
+		// may have failed together with the site. A Harbor always counts as the same server, since it has one
+		// address for its clients.
 		stillServes := other.GetRegistryType() == "harbor" || hasSameServer(site, other, group)
 		claimsToShare := slices.Contains(other.GetSharesRegistryWith(), site.GetSite())
 		return stillServes && claimsToShare && !reportsOtherRegistry(site, other)
@@ -51,7 +51,8 @@ func hasSameServer(site, other *treev1.SiteHealth, group *treev1.GroupHealth) bo
 		return false
 	}
 
-	// A URL such as localhost leads to another server on each machine.
+	// A local URL such as localhost leads to another server on each machine. So equal URLs prove nothing if
+	// the member's own address is remote.
 	machine, _, _ := net.SplitHostPort(other.GetFabricAddress())
 	if !hosts.Remote(registry.Hostname()) && hosts.Remote(machine) {
 		return false

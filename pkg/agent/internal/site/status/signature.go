@@ -66,8 +66,8 @@ func isMissing(signature Verdict) bool {
 	return isExpected && !signature.IsTagCorrect() && !isChanged
 }
 
-// pendingForSignature returns the report that a site would send for an image if the missing signature were part
-// of the image.
+// pendingForSignature returns a report that lists an image as pending, with the state and the progress of its
+// missing signature.
 func pendingForSignature(image Verdict, signature *Verdict) *treev1.PendingRef {
 	described := signature.SiteRef()
 	reason := causes.SignatureMissing(signature.record.GetTag(),

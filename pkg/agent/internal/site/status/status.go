@@ -239,6 +239,7 @@ func fromReport(record *catalogv1.Record, group Group, report Report) Verdict {
 	isBehind := revision > site.GetDeferred().GetFollowed() || site.GetStarting()
 	mayBePending := !v.Received || mayBeUnlisted(site, revision)
 	switch {
+	// The group does not want the tag.
 	case group.Unsubscribed != None:
 		v.Want = ""
 		v.Pending = nil
@@ -256,11 +257,13 @@ func fromReport(record *catalogv1.Record, group Group, report Report) Verdict {
 		v.Digest = v.Want
 		return withState(states.Delivered, Listed)
 	case !silent && isPushPublished(pending, record, site.GetGroup()):
+		// The site's own push is published by this record, which the site has not received yet.
 		v.Pending = nil
 		v.Received = false
 		v.Digest = pending.GetDigest()
 		return withState(states.Waiting, NotReceived)
 	case pending != nil:
+		// The report lists the ref, so its entry decides.
 		v.State = states.Of(pending)
 		v.Cause = Listed
 		v.Digest = pending.GetDigest()
@@ -275,6 +278,7 @@ func fromReport(record *catalogv1.Record, group Group, report Report) Verdict {
 		// sites must remove, is handled like any other record.
 	case !catalog.Tombstone(record) && hasExpired:
 		return withState(states.Expired, Deleted)
+		// The site has records that the reader lacks.
 	case group.KnownUpTo > 0 && FollowedRevision(site) > group.KnownUpTo:
 		return uncertain(states.Unknown, NewerRecords)
 	case silent && !HasReported(site):
@@ -283,6 +287,7 @@ func fromReport(record *catalogv1.Record, group Group, report Report) Verdict {
 		return uncertain(states.Waiting, Silent)
 	case !v.Received && isBehind:
 		return withState(states.Waiting, NotReceived)
+		// The record has reached the site, but is deferred, or may be missing from a shortened list.
 	case mayBePending:
 		return uncertain(states.Waiting, Backlog)
 		// The report may have left out a held or accepted ref with this revision.
@@ -327,8 +332,8 @@ func isPushPublished(p *treev1.PendingRef, record *catalogv1.Record, group strin
 		return false
 	}
 
-	// The revisions may be equal. A long report has only a compact table of its pending refs, which identifies
-	// a ref by the newest revision that the site has. That may be the revision that published the push.
+	// Accept an equal revision, too. A long report has only a compact table of its pending refs, with the
+	// newest revision that the site has for each ref. That may be the revision that published the push.
 	isCurrent := p.GetRevision() == record.GetRevision() && !catalog.Optional(record)
 	isEarlier := p.GetRevision() < record.GetRevision()
 	if !isCurrent && !isEarlier {
