@@ -174,6 +174,9 @@ func (d *Doctor) checkQuorum(ctx context.Context) Check {
 	text := phrase.Count(numVoters, "member") + " with a vote"
 	if len(downVoters) > 0 {
 		text += fmt.Sprintf(", of which %s can't be reached now", strings.Join(downVoters, ", "))
+
+		// The group keeps its majority while fewer than half of its voters are down, so (numVoters-1)/2 may be
+		// down.
 		if spare := (numVoters-1)/2 - len(downVoters); spare > 0 {
 			text += fmt.Sprintf("; %d more may fail", spare)
 		} else {

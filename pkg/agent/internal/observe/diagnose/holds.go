@@ -49,8 +49,9 @@ func (d *Doctor) checkHolds(ctx context.Context) Check {
 		t := d.Explainer.Explain(catalog.Ref{Repository: registry.HeldRepository}, err)
 		return Warn(name, t.GetSummary()+consequence, t.GetMend()).withError(err)
 	case errors.Is(err, registry.ErrDenied) && errors.As(err, &refusal) && refusal.Operation() == registry.OpFindProject:
-		// Before Harbor 2.8, no account may read whether a project is private. In later versions,
-		// checkHarborRights reports the missing right.
+		// The account may not read whether the project is private. That alone is no warning: Harbor before 2.8
+		// lets no account read it, and for later versions checkHarborRights reports the missing right. So warn
+		// only if staged content depends on private holds.
 		text := "the account may not see whether the project of " + heldRepo + " is private" + consequence
 		if d.Desired.StagesPrivately() {
 			return Warn(name, text, "let the account read that project, or remove holds.staged and restart the agent")

@@ -63,7 +63,7 @@ func (d *Doctor) checkConfig() []Check {
 // name of the check is the kind of file that contains the setting.
 func (d *Doctor) withFaults(checks []Check) []Check {
 	for _, f := range d.Faults.All() {
-		// A fault is a failure and not a warning, since scripts rely on the exit code.
+		// Use Fail and not Warn, since scripts rely on the exit code to notice a fault.
 		checks = replacePassed(checks, Fail(f.FileKind, f.Text, f.Fix).withCause(cause.SettingsFaulty))
 	}
 	return checks
