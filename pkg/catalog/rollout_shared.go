@@ -100,10 +100,10 @@ func (e *edit) shareImages(rollout *catalogv1.Rollout, repeated []*catalogv1.Rol
 			continue
 		}
 
+		// Collect the groups that got the image from any rollout of the release.
 		reached := own.Groups
 		for _, other := range repeated {
 			reached = mergeSorted(reached, e.layerOf(other, item).GetGroups())
-			// reached is complete now: it has the groups that got the image from any rollout of the release.
 		}
 		usersWithLayer := e.insertLayers(rollout, item, reached, users[i])
 		item.Shared = len(usersWithLayer) > 0
