@@ -166,8 +166,8 @@ func storedSiteLine(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIn
 	receipt := findReceipt(group, site.GetSite())
 	line = RolloutSite{Site: site.GetSite(), Group: site.GetGroup(), Ref: item.GetRepository() + ":" + item.GetTag()}
 
-	// Case 1: the site does not subscribe to the ref, and never got the release. A site with a receipt may
-	// have unsubscribed later, for example because it keeps only newer tags, so it is left to the other cases.
+	// Case 1: the site has no receipt and does not subscribe to the ref. A site with a receipt may have
+	// unsubscribed later, for example because it keeps only newer tags, so it is left to the other cases.
 	isUnsubscribed := states.Of(current) == states.Unsubscribed
 	if receipt == nil && isUnsubscribed {
 		return RolloutSite{}, false
