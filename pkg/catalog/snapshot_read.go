@@ -1,0 +1,443 @@
+package catalog
+
+import (
+	"bufio"
+	"bytes"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"hash"
+	"io"
+	"slices"
+
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/fanout-io/fanout/internal/feature"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// Restore reads a stream that [Snapshot.WriteTo] has written, and returns a new machine with that state. If
+// the stream is truncated, modified or followed by more data, the error wraps ErrCorrupt.
+//
+// In this file, to "restore" an item means to read it back. That differs from the restore of a saved catalog
+// (Machine.restoreID), which is a series of commands. A snapshot may be taken in the middle of that series.
+func Restore(r io.Reader) (*Machine, error) { return readSnapshot(r, (*Machine).restoreItem) }
+
+// Scan reads and checks a stream like [Restore], but needs little memory. It calls each for every record, in
+// the order of their refs. The returned snapshot has the rest of the catalog. It keeps only the records that
+// have Releases, which are the images of rollouts and of staged pushes.
+func Scan(r io.Reader, each func(*catalogv1.Record) error) (*Snapshot, error) {
+	var last Ref
+	m, err := readSnapshot(r, func(m *Machine, item *catalogv1.SnapshotItem, first bool) error {
+		rec := item.GetRecord()
+		if rec == nil || first {
+			return m.restoreItem(item, first)
+		}
+
+		if refusal := validateRecord(rec); refusal != nil {
+			return corrupt("%v", refusal)
+		}
+		if RefOf(rec).Compare(last) <= 0 {
+			return corrupt("%s after %s", RefOf(rec), last)
+		}
+
+		last = RefOf(rec)
+		rec = m.withTracesRestored(rec)
+		if len(rec.Releases) > 0 {
+			m.put(rec)
+		}
+		return each(rec)
+	})
+	if err != nil {
+		return nil, err
+	}
+	return m.Snapshot(), nil
+}
+
+// readSnapshot reads a stream into a new machine, and checks its trailer. It calls apply for each other item.
+// first is true for the first item, which must be the header.
+func readSnapshot(
+	r io.Reader, apply func(m *Machine, item *catalogv1.SnapshotItem, first bool) error,
+) (*Machine, error) {
+	in := &itemReader{reader: bufio.NewReaderSize(r, streamBufferSize), sum: sha256.New()}
+	m := New()
+	for {
+		// The checksum in the trailer does not include the trailer itself.
+		sumBeforeItem := in.sum.Sum(nil)
+		item, err := in.next()
+		if err != nil {
+			return nil, fmt.Errorf("restoring a catalog snapshot: item %d: %w", in.items+1, err)
+		}
+
+		if t := item.GetTrailer(); t != nil {
+			if err := m.finishRestore(in, t, sumBeforeItem); err != nil {
+				return nil, fmt.Errorf("restoring a catalog snapshot: %w", err)
+			}
+			return m, nil
+		}
+
+		in.items++
+		if err := apply(m, item, in.items == 1); err != nil {
+			return nil, fmt.Errorf("restoring a catalog snapshot: item %d: %w", in.items, err)
+		}
+	}
+}
+
+// itemReader reads the items that an itemWriter has written, and computes their checksum.
+type itemReader struct {
+	reader *bufio.Reader
+	sum    hash.Hash
+	// items is the number of items that were read, without the trailer. readSnapshot counts them.
+	items uint64
+}
+
+// next reads and decodes the next item.
+func (r *itemReader) next() (*catalogv1.SnapshotItem, error) {
+	size, prefix, err := readLength(r.reader)
+	if err != nil {
+		return nil, err
+	}
+	if size > MaxItem {
+		return nil, fmt.Errorf("%w: an item of %d bytes, at most %d", ErrCorrupt, size, MaxItem)
+	}
+
+	// The buffer grows with the received data, so a wrong length alone costs no memory.
+	var buf bytes.Buffer
+	if _, err := io.CopyN(&buf, r.reader, int64(size)); err != nil {
+		return nil, unexpectedEnd(err)
+	}
+	item := &catalogv1.SnapshotItem{}
+	if err := proto.Unmarshal(buf.Bytes(), item); err != nil {
+		return nil, fmt.Errorf("%w: %v", ErrCorrupt, err)
+	}
+
+	r.sum.Write(prefix)
+	r.sum.Write(buf.Bytes())
+	return item, nil
+}
+
+// unexpectedEnd converts the end of the input to an error that wraps ErrCorrupt. It returns other errors
+// unchanged.
+func unexpectedEnd(err error) error {
+	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+		return fmt.Errorf("%w: it ends early: %w", ErrCorrupt, io.ErrUnexpectedEOF)
+	}
+	return err
+}
+
+// readLength reads the varint that precedes an item. It returns its value, and its bytes for the checksum.
+func readLength(r *bufio.Reader) (size uint64, prefix []byte, err error) {
+	for len(prefix) < maxLengthBytes {
+		b, err := r.ReadByte()
+		if err != nil {
+			return 0, nil, unexpectedEnd(err)
+		}
+		prefix = append(prefix, b)
+
+		isLastByte := b < 0x80
+		if isLastByte {
+			size, n := protowire.ConsumeVarint(prefix)
+			if n != len(prefix) {
+				break
+			}
+			return size, prefix, nil
+		}
+	}
+	return 0, nil, fmt.Errorf("%w: not a length: % x", ErrCorrupt, prefix)
+}
+
+// corrupt returns an error that wraps ErrCorrupt.
+func corrupt(format string, args ...any) error {
+	return fmt.Errorf("%w: "+format, append([]any{ErrCorrupt}, args...)...)
+}
+
+// restoreItem checks one item other than the trailer, and adds it to the machine. first is true for the first
+// item of the stream.
+func (m *Machine) restoreItem(item *catalogv1.SnapshotItem, first bool) error {
+	if _, isHeader := item.Kind.(*catalogv1.SnapshotItem_Header); isHeader != first {
+		return corrupt("the header comes first, once")
+	}
+
+	var refusal *Refusal
+	switch k := item.Kind.(type) {
+	case *catalogv1.SnapshotItem_Header:
+		return m.restoreHeader(k.Header)
+	case *catalogv1.SnapshotItem_Record:
+		refusal = validateRecord(k.Record)
+		if refusal == nil {
+			if _, exists := m.records.find(RefOf(k.Record)); exists {
+				return corrupt("%s twice", RefOf(k.Record))
+			}
+			m.put(m.withTracesRestored(k.Record))
+		}
+	case *catalogv1.SnapshotItem_Member:
+		refusal = m.setMember(k.Member)
+	case *catalogv1.SnapshotItem_Group:
+		refusal = m.setGroup(k.Group)
+	case *catalogv1.SnapshotItem_Conflict:
+		refusal = validateConflict(k.Conflict)
+		if refusal == nil {
+			m.conflicts.Set(k.Conflict)
+		}
+	case *catalogv1.SnapshotItem_Deletion:
+		refusal = validateDeletion(k.Deletion)
+		if refusal == nil {
+			m.deletions.Set(k.Deletion)
+		}
+	case *catalogv1.SnapshotItem_Rollout:
+		refusal = validateRollout(k.Rollout)
+		if refusal == nil {
+			if !m.isHeadquarters && m.restoreID == "" {
+				return corrupt("a rollout below headquarters")
+			}
+			m.rollouts.Set(k.Rollout)
+		}
+	case *catalogv1.SnapshotItem_Archived:
+		m.archived = append(m.archived, k.Archived) // finishRestore checks these together.
+	case *catalogv1.SnapshotItem_FreezeBelow:
+		refusal = validateWholeFreeze(k.FreezeBelow)
+		if refusal == nil {
+			m.setFreezeBelow(k.FreezeBelow)
+		}
+	case *catalogv1.SnapshotItem_FrozenTag:
+		refusal = validateFrozenTags(k.FrozenTag)
+		if refusal == nil {
+			m.setFrozenTag(k.FrozenTag)
+		}
+	case *catalogv1.SnapshotItem_Episode:
+		m.episodes.Set(k.Episode)
+	case *catalogv1.SnapshotItem_ReporterToken:
+		m.reporterTokens = append(m.reporterTokens, k.ReporterToken)
+	case *catalogv1.SnapshotItem_Cluster:
+		m.clusters = append(m.clusters, k.Cluster)
+	case *catalogv1.SnapshotItem_ResyncSeen:
+		for _, s := range k.ResyncSeen.Refs {
+			ref, err := ParseRef(s)
+			if err != nil {
+				return corrupt("%v", err)
+			}
+			m.resyncSeen.Set(ref)
+		}
+	default:
+		return fmt.Errorf("%w: an item of an unknown kind", ErrNewer)
+	}
+
+	if refusal != nil {
+		return corrupt("%v", refusal)
+	}
+	return nil
+}
+
+// restoreHeader checks the header of a snapshot, and sets the machine's state from it.
+func (m *Machine) restoreHeader(header *catalogv1.SnapshotHeader) error {
+	switch {
+	case header.Format > formatWithLevel:
+		return fmt.Errorf("%w: format %d, and this version reads up to %d: upgrade it", ErrNewer, header.Format,
+			formatWithLevel)
+	case header.Level > feature.Latest:
+		return fmt.Errorf("%w: feature level %d, and this version knows %d: upgrade it", ErrNewer, header.Level,
+			feature.Latest)
+	case header.Format < formatWithoutLevel, header.Format == formatWithoutLevel && header.Level > feature.FirstRelease:
+		return corrupt("format %d at feature level %d", header.Format, header.Level)
+	}
+
+	position := header.Position
+	if position == nil {
+		return corrupt("no position")
+	}
+	// Only the position of an empty catalog has no epoch, and needs no check.
+	if position.Epoch != "" || header.Founded {
+		// A resync that has just begun has an epoch but no sum yet.
+		isNewResync := position.Revision == 0 && len(position.Sum) == 0 && header.Resync != ""
+		if isNewResync {
+			if err := validateEpoch(position.Epoch); err != nil {
+				return corrupt("%v", err)
+			}
+		} else if err := validatePosition(position); err != nil {
+			return corrupt("%v", err)
+		}
+	}
+	if err := validateAncestors(header.Ancestors); err != nil {
+		return corrupt("%v", err)
+	}
+
+	cannotResync := header.Founded || position.Epoch == ""
+	if header.Resync != "" && cannotResync {
+		return corrupt("headquarters, or a catalog without an epoch, in a resync")
+	}
+	if !isHeaderConsistent(header) {
+		return corrupt("its header is inconsistent")
+	}
+	if err := ValidateScope(header.Demand); err != nil {
+		return corrupt("%v", err)
+	}
+
+	if header.Settings != nil {
+		if err := m.setSettings(header.Settings); err != nil {
+			return corrupt("%v", err)
+		}
+	}
+	if err := validateTime("clock", header.Clock); err != nil {
+		return corrupt("%v", err)
+	}
+	if header.Clock != nil {
+		m.clock = header.Clock.AsTime()
+	}
+
+	if err := m.restoreDelivery(header); err != nil {
+		return err
+	}
+	if err := m.restoreResync(header); err != nil {
+		return err
+	}
+
+	m.ancestors = header.Ancestors
+	m.isHeadquarters = header.Founded
+	m.resyncID = header.Resync
+	m.demand = header.Demand
+	m.prunedThrough = header.Pruned
+	m.acceptedEpoch = header.Accepted
+	m.replacingEpoch = header.Replacing
+	m.restoreID = header.Restoring
+	m.groupLevel = header.Level
+	m.prunedEarly = header.PrunedEarly
+	m.recovery = header.Recovery
+
+	// setPosition also remembers the sum, the hash over all changes so far. An empty catalog or a new resync
+	// has none.
+	m.position = position
+	if len(position.Sum) == sumSize {
+		m.setPosition(position)
+	}
+	return nil
+}
+
+// isHeaderConsistent reports whether the role of a group, its resync and its restore fit together in a header, which
+// must have a position.
+func isHeaderConsistent(header *catalogv1.SnapshotHeader) bool {
+	// Only a resync can replace the catalog, and only with an epoch that an operator has accepted.
+	resyncsWithAcceptedEpoch := header.Accepted != "" && header.Resync != ""
+	if header.Replacing && !resyncsWithAcceptedEpoch {
+		return false
+	}
+
+	// A machine has neither a role nor an epoch until its restore ends.
+	hasCatalog := header.Founded || header.Position.Epoch != ""
+	if header.Restoring != "" && hasCatalog {
+		return false
+	}
+
+	// Headquarters follows no parent.
+	hasFollowerFields := header.Accepted != "" || header.Demand != nil
+	return !header.Founded || !hasFollowerFields
+}
+
+// restoreDelivery checks and restores the fields of a header that control the delivery of images: the
+// policies, the freezes, the access table, the join tokens, the plans, the history of rollouts and the rate
+// override.
+func (m *Machine) restoreDelivery(header *catalogv1.SnapshotHeader) error {
+	if err := validatePolicies(header.Policies); err != nil {
+		return corrupt("%v", err)
+	}
+
+	if header.Freeze != nil {
+		if err := validateFreeze(header.Freeze); err != nil {
+			return corrupt("%v", err)
+		}
+	}
+	if err := validateFreezesAbove(header.FreezesAbove); err != nil {
+		return corrupt("%v", err)
+	}
+	isHeadquartersBelowFreeze := header.Founded && len(header.FreezesAbove) > 0
+	if !slices.IsSortedFunc(header.FreezesAbove, compareFreezes) || isHeadquartersBelowFreeze {
+		return corrupt("its freezes are out of order")
+	}
+
+	if header.Access != nil {
+		if err := validateAccess(header.Access); err != nil {
+			return corrupt("%v", err)
+		}
+	}
+	if err := validateTokens(header.Tokens, header.Founded); err != nil {
+		return corrupt("%v", err)
+	}
+
+	if err := validatePlans(header.Plans); err != nil {
+		return corrupt("%v", err)
+	}
+	if err := validateArchived(header.Archived...); err != nil {
+		return corrupt("%v", err)
+	}
+
+	m.policies = header.Policies
+	m.freeze = header.Freeze
+	m.freezesAbove = header.FreezesAbove
+	if err := validateReleased(header.Released); err != nil {
+		return corrupt("%v", err)
+	}
+	if err := validateUndone(header.Undone); err != nil {
+		return corrupt("%v", err)
+	}
+
+	m.putAccess(header.Access)
+	m.tokens = header.Tokens
+	m.plans = header.Plans
+	m.archived = header.Archived
+	m.released = header.Released
+
+	if err := validateRateOverride(header.RateOverride); err != nil {
+		return corrupt("%v", err)
+	}
+	m.undone = header.Undone
+	m.rateOverride = header.RateOverride
+	return nil
+}
+
+// checkRollouts checks that each running rollout has its entry in Record.Releases for each of its refs, except
+// for the refs that a later rollout has taken over.
+func (m *Machine) checkRollouts() (err error) {
+	m.rollouts.Scan(func(r *catalogv1.Rollout) bool {
+		for _, it := range r.Items {
+			rec, _ := m.get(itemRef(it))
+			if !Ended(r) && !m.isCovered(it) && layerIndex(rec, r.Id) < 0 {
+				err = corrupt("rollout %s is running, but %s has no release of it", r.Id, itemRef(it))
+			}
+		}
+		return err == nil
+	})
+	return err
+}
+
+// finishRestore completes the reading of a snapshot. It compares the trailer with the number of items and with
+// sum, their checksum. It then checks the state as a whole, and that no data follows the trailer.
+func (m *Machine) finishRestore(in *itemReader, trailer *catalogv1.SnapshotTrailer, sum []byte) error {
+	switch {
+	case in.items == 0:
+		return corrupt("the header comes first, once")
+	case trailer.Items != in.items:
+		return corrupt("%d items instead of %d", in.items, trailer.Items)
+	case !bytes.Equal(trailer.Sha256, sum):
+		return corrupt("its checksum does not match")
+	case m.resyncID == "" && m.resyncSeen.Len() > 0:
+		return corrupt("refs of a resync without its ID")
+	}
+
+	if err := validateArchived(m.archived...); err != nil {
+		return corrupt("%v", err)
+	}
+	// During the restore of a saved catalog, the records of a rollout may not have arrived yet.
+	if m.restoreID == "" {
+		if err := m.checkRollouts(); err != nil {
+			return err
+		}
+	}
+
+	if _, err := in.reader.ReadByte(); !errors.Is(err, io.EOF) {
+		if err != nil {
+			return err
+		}
+		return corrupt("more after its end")
+	}
+	return nil
+}
