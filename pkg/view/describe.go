@@ -134,12 +134,12 @@ func DescribeOf(resp *adminv1.DescribeResponse) Describe {
 		Notes:         append([]string{}, resp.GetNotes()...),
 	}
 
-	groupsOf := func(list []*adminv1.TreeGroup) *[]Group {
+	convertGroups := func(list []*adminv1.TreeGroup) *[]Group {
 		all := TreeOf(&adminv1.TreeResponse{Groups: list}).Groups
 		return &all
 	}
 	if g := resp.GetGroup(); g != nil {
-		doc.Group = &(*groupsOf([]*adminv1.TreeGroup{g}))[0]
+		doc.Group = &(*convertGroups([]*adminv1.TreeGroup{g}))[0]
 		doc.sharedRegistries = sharedRegistriesOf(g)
 	}
 
@@ -150,7 +150,7 @@ func DescribeOf(resp *adminv1.DescribeResponse) Describe {
 		fallbacks := append([]string{}, resp.GetFallbackParents()...)
 		doc.Parents = &parents
 		doc.FallbackParents = &fallbacks
-		doc.Children = groupsOf(resp.GetChildren())
+		doc.Children = convertGroups(resp.GetChildren())
 		for _, v := range resp.GetValues() {
 			doc.Settings = append(doc.Settings, groupSetting{v.GetKey(), v.GetValue(), v.GetOwn(), v.GetDocument()})
 		}

@@ -117,12 +117,12 @@ func (d Describe) writeGroup(out *detailsWriter) {
 
 	switch {
 	case group.Parent != "":
-		attached := "Attached to"
+		label := "Attached to"
 		isSilent := group.State != "" && states.Site(group.State).Silent() && !group.Answers
 		if isSilent {
-			attached = "Was attached to"
+			label = "Was attached to"
 		}
-		out.writeLine(attached, group.Parent)
+		out.writeLine(label, group.Parent)
 	case group.DetachedSince != nil:
 		out.writeLine("Attached to", "no parent since "+timeText(group.DetachedSince))
 	}
@@ -427,15 +427,15 @@ func (m Member) unreceivedText() string {
 
 // text describes an image that a rollout gave to some groups: its digest, the groups and the rollout.
 func (x RecordRelease) text() string {
-	at := "in no group yet"
+	groupsText := "in no group yet"
 	if len(x.Groups) > 0 {
-		at = "at " + strings.Join(x.Groups, ", ")
+		groupsText = "at " + strings.Join(x.Groups, ", ")
 	}
-	by := "; other groups get it only with a promotion"
+	rolloutText := "; other groups get it only with a promotion"
 	if x.Rollout != "" {
-		by = ", by rollout " + x.Rollout
+		rolloutText = ", by rollout " + x.Rollout
 	}
-	return cmp.Or(x.Digest, "no tag") + " " + at + by
+	return cmp.Or(x.Digest, "no tag") + " " + groupsText + rolloutText
 }
 
 // writeRef writes the facts about a ref, and its state at each site. d.Record must not be nil.

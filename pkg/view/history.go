@@ -214,26 +214,26 @@ const maxEventSkew = time.Minute
 //
 // An earlier event is covered only if an episode matches it, because a group that was cut off may have seen
 // outages that the history lacks.
-func (h History) Tells(ev Event) bool {
+func (history History) Tells(ev Event) bool {
 	recordedReasons := []string{"GroupLost", "GroupBack", "MemberLost", "MemberBack", "SiteCloned"}
 	if ev.Time == nil || !slices.Contains(recordedReasons, ev.Reason) {
 		return false
 	}
 
-	matches := func(e Episode) bool { return e.isStartOrEnd(ev) }
-	return ev.Time.After(h.AsOf) || slices.ContainsFunc(h.Episodes, matches)
+	matches := func(e Episode) bool { return e.matchesEvent(ev) }
+	return ev.Time.After(history.AsOf) || slices.ContainsFunc(history.Episodes, matches)
 }
 
-// isStartOrEnd reports whether an event describes the start or the end of the episode. ev.Time must not be
+// matchesEvent reports whether an event describes the start or the end of the episode. ev.Time must not be
 // nil.
-func (e Episode) isStartOrEnd(ev Event) bool {
+func (e Episode) matchesEvent(ev Event) bool {
 	// The events of a site that was cut off describe what it saw in the meantime, and not its own outage.
 	if e.groupLost && e.Subject.Site == ev.Site {
 		return false
 	}
 
-	start, end := e.eventReasons()
-	sameReason := ev.Reason == start || ev.Reason == end
+	startReason, endReason := e.eventReasons()
+	sameReason := ev.Reason == startReason || ev.Reason == endReason
 	afterStart := e.Start.Sub(*ev.Time) < maxEventSkew
 	beforeEnd := e.End == nil || ev.Time.Sub(*e.End) < maxEventSkew
 	return sameReason && afterStart && beforeEnd

@@ -343,21 +343,21 @@ func (l groupLink) detailsText(style Style, now *time.Time) string {
 // lastDayText returns a bar chart of the bytes that arrived in each hour, oldest first, followed by their sum.
 func (l groupLink) lastDayText() string {
 	const samplesPerHour = 4
-	var hours []int64
+	var bytesPerHour []int64
 	var total int64
 	for quarters := range slices.Chunk(l.Day, samplesPerHour) {
 		before := total
 		for _, q := range quarters {
 			total += max(q.Bytes, 0)
 		}
-		hours = append(hours, total-before)
+		bytesPerHour = append(bytesPerHour, total-before)
 	}
 
 	// The busiest hour gets the highest bar.
 	levels := []rune("▁▂▃▄▅▆▇█")
 	bars := ""
-	for _, bytes := range hours {
-		level := bytes * int64(len(levels)-1) / max(slices.Max(hours), 1)
+	for _, bytes := range bytesPerHour {
+		level := bytes * int64(len(levels)-1) / max(slices.Max(bytesPerHour), 1)
 		bars += string(levels[level])
 	}
 	return bars + " " + Bytes(total) + " received"
