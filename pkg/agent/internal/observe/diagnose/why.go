@@ -254,6 +254,7 @@ func (w *Why) compareRegistry(
 	// If the registry does not serve what it should, queue the ref for the reconciler, unless the ref has
 	// expired.
 	differs := served != verdict.Want || refusal != nil
+
 	if err == nil && differs && states.Of(hop) != states.Expired {
 		w.Compare(ref)
 	}

@@ -258,7 +258,11 @@ func (b *answerBuilder) answerDelivering(last *adminv1.WhyHop) (*sentence.Senten
 	return answer, nil
 }
 
-// PLACEHOLDER
+// setPurgeAnswer replaces the answer about a deleted tag with the state of its purge, as "fanoutctl where"
+// displays it. verdict is about the site in question. keptBy lists the refs that still have the image.
+//
+// It keeps the existing answer if the purge waits because the tag is still at the site, or because the site
+// does not answer. That answer already explains the wait.
 func (b *answerBuilder) setPurgeAnswer(verdict status.Verdict, keptBy []string) {
 	isExplained := verdict.Cause != status.Purging || b.lastHop().GetAway() != ""
 	if verdict.Purge == states.PurgeWaits && isExplained {
