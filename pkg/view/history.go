@@ -214,14 +214,14 @@ const maxEventSkew = time.Minute
 //
 // An earlier event is covered only if an episode matches it, because a group that was cut off may have seen
 // outages that the history lacks.
-func (history History) Tells(ev Event) bool {
+func (h History) Tells(ev Event) bool {
 	recordedReasons := []string{"GroupLost", "GroupBack", "MemberLost", "MemberBack", "SiteCloned"}
 	if ev.Time == nil || !slices.Contains(recordedReasons, ev.Reason) {
 		return false
 	}
 
 	matches := func(e Episode) bool { return e.matchesEvent(ev) }
-	return ev.Time.After(history.AsOf) || slices.ContainsFunc(history.Episodes, matches)
+	return ev.Time.After(h.AsOf) || slices.ContainsFunc(h.Episodes, matches)
 }
 
 // matchesEvent reports whether an event describes the start or the end of the episode. ev.Time must not be
