@@ -70,15 +70,16 @@ func (d *Document) VerifyRecord(rec *catalogv1.Record, group string, now time.Ti
 		return err
 	}
 
-	// The lifecycle has a separate signature. An older agent above may have dropped the lifecycle, but nobody
-	// may add or change one.
+	// Verify the separate signature of the lifecycle, so that nobody can add or change one. A missing
+	// lifecycle is accepted, because an older agent above may have dropped it.
 	if rec.GetLifecycle() != nil {
 		if err := d.verify(lifecycleType, lifecyclePayload(rec, sig), sig.KeyId, sig.Lifecycle, now); err != nil {
 			return fmt.Errorf("%w: its lifecycle was changed", ErrForged)
 		}
 	}
 
-	// sig.Released has an element for each release, since the verified payload contains the lengths of both lists.
+	// Check each release against its signed hashes. The index i is safe: the verified payload contains the
+	// lengths of both rec.Releases and sig.Released, and SignRecord makes them equal.
 	for i, release := range rec.GetReleases() {
 		if slices.Contains(release.GetGroups(), group) != containsGroupHash(sig.Released[i], group) {
 			return fmt.Errorf("%w: release %d of %d names other groups", ErrForged, i+1, len(rec.Releases))
@@ -176,7 +177,8 @@ func (d *Document) VerifyAccess(table *catalogv1.Access, now time.Time) error {
 		return err
 	}
 
-	// A table from an older headquarters has neither the settings of groups nor their signature.
+	// Verify the settings of groups, unless both they and their signature are missing, as in a table from an
+	// older headquarters.
 	if len(table.GetGroupConfigs()) > 0 || len(sig.GetGroupConfigs()) > 0 {
 		payload := partPayload(table.GetGroupConfigs(), sig)
 		if err := d.verify(groupsType, payload, sig.GetKeyId(), sig.GetGroupConfigs(), now); err != nil {
@@ -184,8 +186,8 @@ func (d *Document) VerifyAccess(table *catalogv1.Access, now time.Time) error {
 		}
 	}
 
-	// A group above may drop the rules for pulls together with their signature. That grants no access: without
-	// the rules, no project is public and no pull account is valid.
+	// Verify the rules for pulls, unless both they and their signature are missing. A group above can drop
+	// both, but that grants no access: without the rules, no project is public and no pull account is valid.
 	if len(table.GetPull()) > 0 || len(sig.GetPull()) > 0 {
 		payload := partPayload(table.GetPull(), sig)
 		if err := d.verify(pullType, payload, sig.GetKeyId(), sig.GetPull(), now); err != nil {

@@ -55,8 +55,8 @@ type Grant struct {
 	Repositories []string `json:"repositories"`
 }
 
-// Person lists the names of one person, who may not approve a rollout under one name after starting it under
-// another.
+// Person lists the names of one person. The list keeps a person from starting a rollout under one name and
+// approving it under another.
 type Person struct {
 	Names []string `json:"names"`
 }
@@ -90,8 +90,8 @@ func AccessOf(access *catalogv1.Access) Access {
 	}
 
 	for _, r := range access.GetRevocations() {
-		// The same list also stores revoked pull accounts, and marks that fanout has taken over from Harbor's
-		// replication. Neither is about certificates.
+		// Skip the entries that are not about certificates. The same list also stores revoked pull accounts,
+		// and takeovers from Harbor's replication.
 		if catalog.IsTakeover(r) || pull.IsRevocation(r) {
 			continue
 		}

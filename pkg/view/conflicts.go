@@ -91,9 +91,11 @@ func ConflictsOf(resp *adminv1.ConflictsResponse) Conflicts {
 	return doc
 }
 
-// Text returns a line for each push. The digests are complete, because the user needs one of them to resolve
-// the conflict. The conflicts of a ref must be next to each other in the list. They are followed by the ref's
-// current digest if that is not the winner's.
+// Text returns a line for each push. The digests are complete, because the user needs one of them to resolve a
+// conflict.
+//
+// The conflicts of one ref must be next to each other in the list. If the ref no longer points to the last
+// winner, an extra line shows its current digest.
 func (c Conflicts) Text(style Style) string {
 	if len(c.Conflicts) == 0 && c.Undecided > 0 {
 		return "Undecided or in conflict since a restore: " + Plural(c.Undecided, "tag") +

@@ -98,8 +98,11 @@ type Subscription struct {
 }
 
 // RecordDetails is one record of the catalog. During a rollout, groups may have different images for the same
-// ref. Digest is then the image in the group of the answering agent, Releases has the images that rollouts
-// gave to some groups, and Base is the image in all other groups.
+// ref:
+//
+//   - Digest is the image in the group of the answering agent.
+//   - Releases has the images that rollouts gave to some groups.
+//   - Base is the image in all other groups.
 type RecordDetails struct {
 	Image
 	PushedAt *time.Time `json:"pushedAt,omitempty"`
@@ -190,10 +193,11 @@ func DescribeOf(resp *adminv1.DescribeResponse) Describe {
 	return doc
 }
 
-// subscriptionsOf converts the subscription of a group. demand selects the repositories that the group and the
-// groups below it get, and is nil if they get all. keep is how many of the newest tags or images of each
-// repository the group keeps, and 0 means all. rule is nil if the group keeps everything, or if keep counts
-// tags and not images.
+// subscriptionsOf converts the subscription of a group:
+//
+//   - demand selects the repositories for the group and the groups below it. Nil means all.
+//   - keep is how many of the newest tags or images of each repository the group keeps. 0 means all.
+//   - rule has the tag filter. If rule is nil, keep counts tags. Otherwise keep counts images.
 func subscriptionsOf(demand *catalogv1.Scope, keep uint32, rule *catalogv1.KeepRule) *Subscriptions {
 	doc := &Subscriptions{
 		Everything:  demand == nil,
@@ -223,9 +227,11 @@ func subscriptionsOf(demand *catalogv1.Scope, keep uint32, rule *catalogv1.KeepR
 	return doc
 }
 
-// useServedImage replaces the image in d with the image that the answering agent's group serves, if a release
-// gave that group another one. The record's own digest then moves to Base. served is the record as it applies
-// to that group. It is nil if the agent is too old to send it.
+// useServedImage replaces the image in d with the image in served, if the two differ. The previous digest then
+// moves to Base.
+//
+// served is the record as the answering agent's group serves it, which a release may have changed. It is nil
+// if the agent is too old to send it.
 func (d *RecordDetails) useServedImage(served *catalogv1.Record) {
 	digest := catalog.TagDigest(served)
 	if served == nil || d.Deleted || digest == d.Digest {
@@ -236,6 +242,7 @@ func (d *RecordDetails) useServedImage(served *catalogv1.Record) {
 	d.Base = &base
 	d.Digest = digest
 	if digest == "" {
+		// The group does not have the tag, so there are no details to copy.
 		return
 	}
 
@@ -261,8 +268,8 @@ func recordOf(rec *catalogv1.Record) *RecordDetails {
 			PublishedBy: rec.GetPublishedBy(),
 			Origin:      rec.GetOrigin(),
 			Referrers:   uint32(len(rec.GetReferrers())),
-			// A deleted record with releases stands for a new tag, which so far exists only in the groups of
-			// these releases.
+			// A record with releases does not count as deleted. It stands for a new tag, which so far exists
+			// only in the groups of these releases.
 			Deleted: rec.GetDeleted() && len(rec.GetReleases()) == 0,
 		},
 		PushedAt:        timeOrNil(rec.GetPushedAt()),
@@ -271,7 +278,7 @@ func recordOf(rec *catalogv1.Record) *RecordDetails {
 		Releases:        []RecordRelease{},
 	}
 
-	// Outside of the releases, such a new tag has no image.
+	// Clear the digest of such a new tag, because it has no image outside of the releases.
 	if rec.GetDeleted() && !details.Deleted {
 		details.Digest = ""
 	}

@@ -330,6 +330,8 @@ func (d Describe) writeSite(out *detailsWriter) {
 	out.writeLine("Registry", registry)
 	out.writeLine("Shared with", member.SharesRegistryWith)
 	out.writeLine("Platforms", member.Platforms)
+
+	// For a site, Servers has at most one entry.
 	for _, x := range d.Servers {
 		out.writeLine("Vote", voteText(x.Voter))
 		out.writeLine("Raft", x.RaftAddress)
@@ -403,8 +405,8 @@ func (d Describe) writePending(out *detailsWriter, member Member) {
 	out.WriteString("\nTo see why a ref is pending, run: fanoutctl why REF " + Clean(d.Name) + "\n")
 }
 
-// nothingPendingText explains an empty list of pending refs. It does not always mean that the site is up to
-// date.
+// nothingPendingText explains an empty list of pending refs. An empty list does not always mean that the site
+// is up to date.
 func (m Member) nothingPendingText() string {
 	silent := states.Site(m.State).Silent()
 	switch {
@@ -462,7 +464,8 @@ func (d Describe) writeRef(out *detailsWriter) {
 
 	out.writeLine("Revision", countText(rec.Revision))
 	published := strings.TrimSpace(timeText(rec.PublishedAt) + " by " + cmp.Or(rec.PublishedBy, "an unknown user"))
-	// A record that a rollout published has no origin site, so none is reported as unknown.
+	// Name the origin site, even if it is unknown. The exception is a record that a rollout published without
+	// an origin.
 	if rec.Origin != "" || catalog.RolloutOfPublisher(rec.PublishedBy) == "" {
 		published += " at " + cmp.Or(rec.Origin, "an unknown site")
 	}

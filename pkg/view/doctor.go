@@ -143,7 +143,8 @@ type finding struct {
 // other, and the others keep their order.
 func findingsOf(checks []siteCheck) (findings []finding) {
 	for _, c := range checks {
-		c.Error = "" // The error is not displayed, so it must not keep checks apart.
+		// Clear the error, which is not displayed, so that checks that differ only in it are merged.
+		c.Error = ""
 		if i := slices.IndexFunc(findings, func(f finding) bool { return f.Check == c.Check }); i >= 0 {
 			findings[i].sites = append(findings[i].sites, c.site)
 			continue

@@ -48,10 +48,13 @@ func (c *EventCursor) Before(ev *adminv1.EventsResponse) bool {
 	case !isStoredEvent(ev), !ok:
 		return true
 	case ev.GetRun() != last.run:
-		return true // The agent has restarted, and has no events of its earlier run.
+		// The agent has restarted and lost its earlier events, so this event is new.
+		return true
 	case ev.GetRun() != "":
 		return ev.GetNumber() > last.number
 	}
+
+	// An older agent sends no numbers, so compare the times.
 	return ev.GetTime().AsTime().After(last.at)
 }
 

@@ -30,11 +30,12 @@ const (
 	concernNone
 )
 
-// triage sorts a copy of the list by concern, and splits it into the rows to display and the rows to hide.
+// triage sorts a copy of the list by concern, and splits it into the rows to display and the rows to hide:
 //
-// Rows that are not healthy are always displayed, and rows with concernNone never are. Of the other healthy
-// rows, those with the same concern are either all displayed or all hidden. They are displayed if the table
-// then has at most maxUnfoldedRows rows.
+//   - Unhealthy rows are always displayed.
+//   - The rows with concernBusy are displayed if all of them fit within maxUnfoldedRows, and are otherwise all
+//     hidden. The same then applies to concernIdle.
+//   - Rows with concernNone are always hidden.
 func triage[T any](list []T, concernOf func(T) concern) (displayed, hidden []T) {
 	list = slices.Clone(list)
 	slices.SortStableFunc(list, func(a, b T) int { return cmp.Compare(concernOf(a), concernOf(b)) })

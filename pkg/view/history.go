@@ -147,6 +147,7 @@ func (c *HistoryCursor) Events(resp *adminv1.EpisodesResponse) (out []Event) {
 			// Only the end is new.
 			out = append(out, episode.endEvent(resp.GetSite()))
 		default:
+			// A start is new. Collect such episodes by problem, so that many of them can be joined below.
 			startedByProblem[episode.ID] = append(startedByProblem[episode.ID], episode)
 		}
 	}
@@ -208,12 +209,12 @@ func (e Episode) eventReasons() (start, end string) {
 // maxEventSkew is how much the times may differ at which two groups record the same event.
 const maxEventSkew = time.Minute
 
-// Tells reports whether the history already covers an event from an agent's own list, so that printing it
-// would be a repetition. An event after AsOf is covered too, since a later response will add it to the
-// history.
+// Tells reports whether the history covers an event from an agent's own list, so that printing the event would
+// be a repetition. The history covers only outages and cloned sites, in two cases:
 //
-// An earlier event is covered only if an episode matches it, because a group that was cut off may have seen
-// outages that the history lacks.
+//   - The event is after AsOf, so a later response will add it to the history.
+//   - An episode matches the event. A match is required, because a group that was cut off may have seen
+//     outages that the history lacks.
 func (h History) Tells(ev Event) bool {
 	recordedReasons := []string{"GroupLost", "GroupBack", "MemberLost", "MemberBack", "SiteCloned"}
 	if ev.Time == nil || !slices.Contains(recordedReasons, ev.Reason) {
@@ -224,10 +225,11 @@ func (h History) Tells(ev Event) bool {
 	return ev.Time.After(h.AsOf) || slices.ContainsFunc(h.Episodes, matches)
 }
 
-// matchesEvent reports whether an event describes the start or the end of the episode. ev.Time must not be
-// nil.
+// matchesEvent reports whether an event belongs to the episode. The event must have the reason of the
+// episode's start or end, and lie within the episode, give or take maxEventSkew. ev.Time must not be nil.
 func (e Episode) matchesEvent(ev Event) bool {
-	// The events of a site that was cut off describe what it saw in the meantime, and not its own outage.
+	// An event from the lost site itself never matches. It describes what that site saw while it was cut off,
+	// and not its own outage.
 	if e.groupLost && e.Subject.Site == ev.Site {
 		return false
 	}
@@ -251,8 +253,8 @@ func (e Episode) subjectText() string {
 	return subject.Group
 }
 
-// eventSite returns the Site of the episode's events. That is the site that had the problem. For an outage,
-// and for a problem that has no site, it is reporter: the site whose agent sent the history.
+// eventSite returns the Site of the episode's events, which is usually the site that had the problem. For an
+// outage, or a problem without a site, it returns reporter: the site whose agent sent the history.
 func (e Episode) eventSite(reporter string) string {
 	if states.Site(e.State) == states.Unreachable {
 		return reporter

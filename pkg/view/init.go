@@ -120,7 +120,8 @@ func (d FirstSite) writePushExample(out *strings.Builder) {
 	out.WriteString("Push an image, and see where it is:\n\n  docker push " + host + "/" + d.Image +
 		"\n  fanoutctl where " + d.Image + "\n\n")
 
-	// An external registry must be set up to notify the agent of pushes, unless --harbor-setup has done that.
+	// Warn that a push may be found late, if the registry is external and --harbor-setup has not set it up to
+	// notify the agent.
 	notifies := "the registry notifies the agent of pushes (docs/registries.md)"
 	if d.RegistryType == "harbor" {
 		notifies = `Harbor notifies the agent of pushes ("fanoutctl harbor setup")`

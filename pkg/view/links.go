@@ -214,7 +214,8 @@ func (d Links) Text(style Style) string {
 	}
 
 	for _, a := range d.Absent {
-		// If the group's link is marked as unknown, its row already reports that.
+		// Add a note for each absent site or group, unless the row of its link already says that the values
+		// are unknown.
 		isUnknownLink := func(l groupLink) bool { return l.Group == a.Group && l.Unknown != "" }
 		if !slices.ContainsFunc(d.Links, isUnknownLink) {
 			notes = append(notes, fmt.Sprintf("%s did not respond, so bytes are missing above: %s\n",
@@ -261,7 +262,8 @@ func (l groupLink) row(now *time.Time) []cell {
 	var classes []string
 	for _, c := range l.Backlog {
 		bytesLeft += c.Bytes
-		eta = c.etaText(now) // The estimate of the last class includes all earlier classes.
+		// The last estimate stays, because it includes all earlier classes.
+		eta = c.etaText(now)
 		classes = append(classes, c.Class+" "+Bytes(c.Bytes))
 	}
 
@@ -412,5 +414,7 @@ func measuredRateText(rate int64) string {
 	for rate/unit >= 1000 {
 		unit *= 10
 	}
+
+	// Adding half a unit rounds to the nearest multiple of unit.
 	return budget.FormatRate((rate + unit/2) / unit * unit)
 }
