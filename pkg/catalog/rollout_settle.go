@@ -20,7 +20,7 @@ import (
 //	before folding:  base v1, and a layer v2 that names all groups but hq/gd
 //	after folding:   base v2, and a layer v1 that names hq/gd
 //
-// This file decides when a rollout settles, and rollout_fold.go folds its layers.
+// The first half of this file decides when a rollout settles, and the second half folds its layers.
 
 // SettleAfter is the default time after its end for which a rollout can be rolled back. The group's settings
 // can replace it: see [Snapshot.HoldTime]. A rollout may settle earlier if its refs change.
