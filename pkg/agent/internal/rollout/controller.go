@@ -217,7 +217,7 @@ func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (gr
 	// signature tags of their images.
 	var toObserve []*catalogv1.Rollout
 	var refs []catalog.Ref
-	active := map[string]bool{}
+	isObserved := map[string]bool{}
 	signatureRefs := map[string][]catalog.Ref{}
 	for _, r := range snap.Rollouts() {
 		mayGainGroups := checksJoins && catalog.TakesIn(r)
@@ -225,7 +225,7 @@ func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (gr
 			continue
 		}
 		toObserve = append(toObserve, r)
-		active[r.GetId()] = true
+		isObserved[r.GetId()] = true
 		for _, it := range r.GetItems() {
 			refs = append(refs, catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
 		}
@@ -235,13 +235,13 @@ func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (gr
 
 	// Forget the state of all other rollouts.
 	for id, p := range c.active {
-		if !active[id] {
+		if !isObserved[id] {
 			p.stopCheck()
 			delete(c.active, id)
 		}
 	}
-	c.failures.retain(active)
-	c.exceptions.retain(active)
+	c.failures.retain(isObserved)
+	c.exceptions.retain(isObserved)
 	if len(toObserve) == 0 {
 		return 0
 	}

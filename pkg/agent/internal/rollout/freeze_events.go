@@ -33,7 +33,7 @@ func (f *freezeReporter) update(
 	isFirstUpdate := f.updatedAt.IsZero()
 	f.updatedAt = now
 
-	current := map[string]string{}
+	freezes := map[string]string{}
 	overrides := map[string]string{}
 	for _, g := range groups() {
 		freeze := g.GetFreeze()
@@ -50,7 +50,7 @@ func (f *freezeReporter) update(
 		}
 		text := fmt.Sprintf("%s is frozen until %s by %s: %s", group,
 			freeze.GetUntil().AsTime().UTC().Format(time.RFC3339), freeze.GetBy(), freeze.GetReason())
-		current[group] = text
+		freezes[group] = text
 		isOld := now.Sub(freeze.GetSince().AsTime()) > reportedFreezeAge
 		reportedByPreviousLeader := isFirstUpdate && isOld
 		if f.freezes[group] != text && !reportedByPreviousLeader {
@@ -59,11 +59,11 @@ func (f *freezeReporter) update(
 	}
 
 	for _, group := range slices.Sorted(maps.Keys(f.freezes)) {
-		if current[group] == "" {
+		if freezes[group] == "" {
 			events.Normal("GroupThawed", "", group+" is no longer frozen: its tags change again")
 		}
 	}
 
-	f.freezes = current
+	f.freezes = freezes
 	f.overrides = overrides
 }

@@ -175,7 +175,7 @@ func frozenReturnsOf(r *catalogv1.Rollout, group string) (out []*catalogv1.Froze
 			return cmp.Or(cmp.Compare(len(groupsByDigest[b]), len(groupsByDigest[a])), cmp.Compare(a, b))
 		})
 		for n, before := range byFrequency {
-			back := &catalogv1.FrozenReturn{
+			entry := &catalogv1.FrozenReturn{
 				Repository: it.GetRepository(),
 				Tag:        it.GetTag(),
 				Digest:     digest,
@@ -183,9 +183,9 @@ func frozenReturnsOf(r *catalogv1.Rollout, group string) (out []*catalogv1.Froze
 			}
 			// An entry without groups applies to all groups that no other entry names. That saves the longest list.
 			if n > 0 {
-				back.Groups = slices.Sorted(slices.Values(groupsByDigest[before]))
+				entry.Groups = slices.Sorted(slices.Values(groupsByDigest[before]))
 			}
-			out = append(out, back)
+			out = append(out, entry)
 		}
 	}
 	return out

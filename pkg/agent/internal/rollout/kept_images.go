@@ -79,8 +79,8 @@ func isPromotedAgain(snap *catalog.Snapshot, r *catalogv1.Rollout, it *catalogv1
 	}
 
 	return slices.ContainsFunc(snap.Rollouts(), func(later *catalogv1.Rollout) bool {
-		isNewer := later.GetUndone() == nil && later.GetStarted().AsTime().After(r.GetStarted().AsTime())
-		return isNewer && slices.ContainsFunc(slices.Concat(later.GetItems(), later.GetUnchanged()), isSame)
+		isNewerAndKept := later.GetUndone() == nil && later.GetStarted().AsTime().After(r.GetStarted().AsTime())
+		return isNewerAndKept && slices.ContainsFunc(slices.Concat(later.GetItems(), later.GetUnchanged()), isSame)
 	})
 }
 

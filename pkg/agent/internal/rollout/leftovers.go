@@ -47,9 +47,9 @@ func (o *observer) leftoverState(
 
 	// In each of the following cases, the site's report does not show yet whether it serves the release.
 	isUncompared := isInShadow && verdict.State.Is(states.Waiting, states.Unknown, states.Failed)
-	missesRollback := o.servesOnDemand(site, ref.Repository) && status.FollowedRevision(site) < rec.GetRevision()
+	lacksRollbackRecord := o.servesOnDemand(site, ref.Repository) && status.FollowedRevision(site) < rec.GetRevision()
 	mayStillKeep := verdict.Cause == status.NotKept && o.mayStillKeep(site, ref, releaseDigest, verdict)
-	unreported := verdict.Leftover == status.LeftoverUnreported || isUncompared || missesRollback || mayStillKeep
+	unreported := verdict.Leftover == status.LeftoverUnreported || isUncompared || lacksRollbackRecord || mayStillKeep
 
 	mayServe := verdict.Digest == releaseDigest || verdict.Leftover == status.LeftoverUnlisted ||
 		verdict.Pending.GetDigestUnknown()

@@ -21,18 +21,18 @@ import (
 // or nil if that has ended so long ago that it is no longer stored in full. advise returns the result of
 // AdviseRepromotion, which is slow and so is computed only if needed.
 func ExplainMissed(
-	snap *catalog.Snapshot, raw *catalogv1.Record, r *catalogv1.Rollout, group string, labels map[string]string,
+	snap *catalog.Snapshot, fullRecord *catalogv1.Record, r *catalogv1.Rollout, group string, labels map[string]string,
 	advise func() causes.Advice,
 ) (reason string, explanation *treev1.Trouble) {
-	id := raw.GetReleases()[len(raw.GetReleases())-1].GetRollout()
-	if id == "" || recovery.IsUndecided(raw) {
+	id := fullRecord.GetReleases()[len(fullRecord.GetReleases())-1].GetRollout()
+	if id == "" || recovery.IsUndecided(fullRecord) {
 		return "", nil // The image waits for a promotion.
 	}
 
 	// hotfix is a later rollout that has taken over refs of r, and that the group must get first. i is -1 if
 	// the group is not part of r.
 	hotfix := blockingHotfix(snap, r, plan.Group{Path: group, Labels: labels})
-	i := slices.IndexFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == group })
+	groupIndex := slices.IndexFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == group })
 	switch {
 	case catalog.UndoneOf(r) != nil:
 		// The rollout is being rolled back, and other groups have not returned yet.
@@ -40,13 +40,13 @@ func ExplainMissed(
 		return explanation.GetSummary() + "; its content is here", explanation
 	case LeavesOut(snap, r, group, labels):
 		return "its group is in no wave of rollout " + id + "; its content is here", causes.NoWave(r, advise())
-	case i >= 0 && catalog.LeftOut(r.GetGroups()[i]) && catalog.RefusedBy(r) == nil:
+	case groupIndex >= 0 && catalog.LeftOut(r.GetGroups()[groupIndex]) && catalog.RefusedBy(r) == nil:
 		// The rollout continued without this group, and no gate has refused its images.
-		return "rollout " + id + " left out its group; its content is here", causes.LeftOut(r, r.GetGroups()[i], advise)
+		return "rollout " + id + " left out its group; its content is here", causes.LeftOut(r, r.GetGroups()[groupIndex], advise)
 	case hotfix != nil:
 		return "waits for rollout " + hotfix.GetId() + ", which took over a part of rollout " + id + "; its content is here",
 			causes.Behind(r, hotfix)
-	case i < 0 && r != nil && catalog.TakesIn(r):
+	case groupIndex < 0 && r != nil && catalog.TakesIn(r):
 		// The group has just joined, and gets the release soon.
 		return "", nil
 	case r == nil || catalog.Ended(r):

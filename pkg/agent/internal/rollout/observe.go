@@ -170,9 +170,9 @@ type failureKey struct {
 	movedVersion uint64
 }
 
-// since returns how many of the failures that a site reports happened since the last change of its group. It
+// countNew returns how many of the failures that a site reports happened since the last change of its group. It
 // must be called at each observation.
-func (c *failureCounter) since(k failureKey, reported uint32) uint32 {
+func (c *failureCounter) countNew(k failureKey, reported uint32) uint32 {
 	earlier, known := c.earlier[k]
 	switch {
 	case !known && k.movedVersion > 0:
@@ -220,7 +220,7 @@ func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup)
 		State:    catalog.ObservedDelivered,
 		Obstacle: catalogv1.Obstacle_OBSTACLE_NONE,
 	}
-	health := o.groups[g.GetGroup()]
+	groupReport := o.groups[g.GetGroup()]
 	if why := o.whyUnknown(r, g); why != nil {
 		setState(out, catalog.ObservedOffline, why)
 		return out
@@ -240,7 +240,7 @@ func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup)
 		}
 	}
 
-	sites, allInShadow := o.participatingSites(r, health)
+	sites, allInShadow := o.participatingSites(r, groupReport)
 	if allInShadow {
 		out = o.observeShadowGroup(r, g)
 		if out.GetState() == catalog.ObservedDelivered {
@@ -258,7 +258,7 @@ func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup)
 		unreachable = cmp.Or(unreachable, o.whyOffline(site))
 		// record worsens the group's state if the given state is worse. In a group with several sites, it adds
 		// the site's name to the reason.
-		record := func(state string, reason *sentence.Sentence) {
+		worsen := func(state string, reason *sentence.Sentence) {
 			namesSite := state == catalog.ObservedOffline
 			if len(sites) > 1 && reason != nil && !namesSite {
 				reason = sentence.Colon(site.GetSite(), reason)
@@ -271,14 +271,14 @@ func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup)
 		if unreleased {
 			if states.OfSite(site) == states.SiteUnknown {
 				// The site may be down, and then it could not serve the release.
-				record(catalog.ObservedPending, noReport)
+				worsen(catalog.ObservedPending, noReport)
 			}
 			for _, ref := range o.signatureRefs[r.GetId()] {
-				record(o.signatureState(r, g, site, ref))
+				worsen(o.signatureState(r, g, site, ref))
 			}
 		}
 
-		servesAll := o.observeItems(r, g, site, record)
+		servesAll := o.observeItems(r, g, site, worsen)
 		// out.Sites lists the sites that have carried out the release or its rollback.
 		if servesAll && !unreleased && g.GetAttempts() > 0 {
 			out.Sites = append(out.Sites, site.GetSite())
@@ -321,14 +321,14 @@ func setState(g *catalogv1.ObservedGroup, state string, reason *sentence.Sentenc
 // leftovers, which are the tags that the site no longer moves.
 func (o *observer) observeItems(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth,
-	record func(state string, reason *sentence.Sentence),
+	report func(state string, reason *sentence.Sentence),
 ) bool {
 	servesAll := true
 	wantsAny := false
 	for _, it := range r.GetItems() {
 		if state, reason := o.leftoverState(r, g, site, it); state != "" {
 			servesAll = false
-			record(state, reason)
+			report(state, reason)
 			continue
 		}
 
@@ -336,7 +336,7 @@ func (o *observer) observeItems(
 			// Another rollout moves this tag.
 			if o.siteKeepsImage(site, r, it) {
 				servesAll = false
-				record(catalog.ObservedStaged, nil)
+				report(catalog.ObservedStaged, nil)
 			}
 			continue
 		}
@@ -351,7 +351,7 @@ func (o *observer) observeItems(
 		state, reason := o.confirmedRefState(r, g, site, ref)
 		servesAll = servesAll && state == catalog.ObservedDelivered
 		wantsAny = wantsAny || o.fabric.Wants(g.GetGroup(), ref)
-		record(state, reason)
+		report(state, reason)
 	}
 	return servesAll && wantsAny
 }
@@ -535,7 +535,7 @@ func (o *observer) refState(
 	if outage != nil {
 		o.failures.restart(key, pending.GetAttempts())
 	} else if verdict.Received {
-		failures = o.failures.since(key, pending.GetAttempts())
+		failures = o.failures.countNew(key, pending.GetAttempts())
 	}
 
 	// The settings accept that the site differs from the record, so no wave waits for it.

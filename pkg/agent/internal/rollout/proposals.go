@@ -127,14 +127,14 @@ func finishesGroup(g *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup)
 // compareObservations reports whether the states differ between two observations of the same groups, and
 // whether the reasons do. A group that has confirmed its health at the end of its soak counts as a changed
 // state.
-func compareObservations(before, now []*catalogv1.ObservedGroup) (statesChanged, reasonsChanged bool) {
-	if len(before) != len(now) {
+func compareObservations(before, after []*catalogv1.ObservedGroup) (statesChanged, reasonsChanged bool) {
+	if len(before) != len(after) {
 		return true, true
 	}
 
-	for i := range now {
+	for i := range after {
 		old := before[i]
-		current := now[i]
+		current := after[i]
 		sameTags := old.GetState() == current.GetState() && slices.Equal(old.GetSites(), current.GetSites())
 		sameHealth := old.GetContact() == current.GetContact() &&
 			isSameRunningState(old.GetRunning(), current.GetRunning())

@@ -20,11 +20,11 @@ const maxRefsInCommand = 8
 // leaves out the refs that other rollouts have changed since.
 //
 // raw is the record with all its releases, and must have at least one. hq is the path of headquarters.
-func AdviseRepromotion(snap *catalog.Snapshot, raw *catalogv1.Record, hq string) causes.Advice {
+func AdviseRepromotion(snap *catalog.Snapshot, fullRecord *catalogv1.Record, hq string) causes.Advice {
 	promote := func(fix *sentence.Sentence) causes.Advice { return causes.Advice{Fix: fix, Promotes: true} }
-	newestRelease := raw.GetReleases()[len(raw.GetReleases())-1]
+	newestRelease := fullRecord.GetReleases()[len(fullRecord.GetReleases())-1]
 	id := newestRelease.GetRollout()
-	ownRef, _ := promotionArgument(raw, id, hq)
+	ownRef, _ := promotionArgument(fullRecord, id, hq)
 	r, err := snap.FindRollout(id)
 	if err != nil || r == nil {
 		// The catalog no longer has the rollout.

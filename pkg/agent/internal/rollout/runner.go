@@ -115,15 +115,15 @@ func (r *Runner) runTerm(ctx context.Context) {
 	receipts := r.newReceiptCache(ctx)
 	defer receipts.wait()
 
-	checks := r.Rollouts
+	settings := r.Rollouts
 	c := (&Controller{
 		Env:           r.Env,
 		Group:         r.Group,
 		Catalog:       r.Node.Catalog,
 		AskRunning:    r.AskRunning,
 		loadLocation:  time.LoadLocation,
-		Client:        newCheckClient(r.Env, checks.Checks, checks.Logins...),
-		MeasureClient: newMeasureClient(r.Env, checks.Checks, checks.Logins...),
+		Client:        newCheckClient(r.Env, settings.Checks, settings.Logins...),
+		MeasureClient: newMeasureClient(r.Env, settings.Checks, settings.Logins...),
 		Logger:        r.Logger,
 		Propose: func(ctx context.Context, change *catalogv1.Change) error {
 			return r.Node.Change(ctx, "fanout", change)

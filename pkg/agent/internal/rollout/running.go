@@ -105,8 +105,8 @@ func (c *Controller) addRunning(
 	observed.Running = o.sanitizeRunning(o.awaitedState(r, g, changed, state, err))
 
 	// Report only the healthy items that the wave does not list as tested yet.
-	isKnown := func(item uint32) bool { return slices.Contains(r.GetWaves()[g.GetWave()].GetTested(), item) }
-	observed.Tested = slices.DeleteFunc(append(tested, testedOthers...), isKnown)
+	isAlreadyTested := func(item uint32) bool { return slices.Contains(r.GetWaves()[g.GetWave()].GetTested(), item) }
+	observed.Tested = slices.DeleteFunc(append(tested, testedOthers...), isAlreadyTested)
 	if !isUnreleased(g) {
 		applyHealth(g, observed, err)
 	}
