@@ -23,9 +23,12 @@ import (
 // has no history. So an earlier gate fetches it (measureBaseline), and the rollout stores the parts that are
 // compared.
 
-// baselineTime returns the last known time at which no group had the rollout's release. All waves are compared
-// with this same time. If each wave were compared with the previous one, each could be slightly worse, and the
-// last one much worse.
+// baselineTime returns the last known time at which no group had the rollout's release. Usually that is when
+// the first group was released. If that time is not known, it is when the first wave opened, or else when the
+// rollout started.
+//
+// All waves are compared with this same time. If each wave were compared with the previous one, each could be
+// slightly worse, and the last one much worse.
 func baselineTime(r *catalogv1.Rollout) time.Time {
 	opened := r.GetWaves()[0].GetOpened()
 	if opened == nil {
@@ -35,7 +38,8 @@ func baselineTime(r *catalogv1.Rollout) time.Time {
 	var first time.Time
 	for _, g := range r.GetGroups() {
 		if g.GetAttempts() > 1 {
-			// The group was retried, and only the time of its last release is known.
+			// The group was retried, so the time of its first release is lost. Use the opening of the first
+			// wave.
 			return opened.AsTime()
 		}
 		released := g.GetReleased()
@@ -111,6 +115,9 @@ func baselineFor(document any, checks ...*catalogv1.Check) (*catalogv1.GateAnswe
 			return nil, err
 		}
 		allConditions = append(allConditions, nonNil(success, failure)...)
+
+		// Try the conditions with the document as both result and baseline. Only an error matters, not the
+		// verdict.
 		if _, _, err := evaluate(success, failure, document, document); err != nil {
 			evalErr = err
 		}

@@ -13,9 +13,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// budgetBlocker returns an explanation if a group waits for content of a rollout because a bandwidth budget
-// stops its link, or a link on the way to it. Otherwise it returns nil. The catalog does not count such
-// waiting time toward the group's deadline.
+// budgetBlocker returns an explanation if a bandwidth budget keeps the content of a rollout from a group. The
+// budget may stop the group's own link, or a link on the way there. Otherwise budgetBlocker returns nil. The
+// catalog does not count such waiting time toward the group's deadline.
 func (o *observer) budgetBlocker(r *catalogv1.Rollout, group string) *sentence.Sentence {
 	if o.snap.Level() < feature.Lifecycle {
 		return nil
@@ -45,8 +45,8 @@ func (o *observer) budgetBlocker(r *catalogv1.Rollout, group string) *sentence.S
 	return sentence.New("waits-for-budget", "waits for a budget: %s", causes.Summary(why))
 }
 
-// lacksContent reports whether a site still has to fetch content for a rollout, or has not begun to find that
-// out.
+// lacksContent reports whether a site still has to fetch content for a rollout. It is also true if the site
+// has not yet checked what it needs.
 func (o *observer) lacksContent(r *catalogv1.Rollout, h *treev1.SiteHealth) bool {
 	return slices.ContainsFunc(r.GetItems(), func(it *catalogv1.RolloutItem) bool {
 		return o.verdict(h, catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}).HasToFetch()

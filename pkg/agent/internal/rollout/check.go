@@ -51,9 +51,10 @@ const (
 	sniffBytes = 512
 )
 
-// newCheckClient returns the HTTP client for checks. It sends requests only to allowed addresses, or to all if
-// allowed is nil. It follows no redirect to another scheme, so that an https address in a plan is never
-// checked over http.
+// newCheckClient returns the HTTP client for checks. It sends requests only to the addresses in allowed. A nil
+// list allows every address.
+//
+// The client follows no redirect to another scheme, so an https address in a plan is never checked over http.
 func newCheckClient(e *env.Env, allowed []string, logins ...config.CheckLogin) *http.Client {
 	return &http.Client{
 		Transport: &allowedTransport{
@@ -139,8 +140,8 @@ func (c *Controller) startDueCheck(ctx context.Context, p *progress, now time.Ti
 		return
 	}
 
-	// The catalog counts the time that the gate has waited only up to the last proposal. Subtract the time
-	// since then, too.
+	// Schedule the next attempt, and limit this one to the time that the check has left. gate.Waited covers
+	// only the time up to the last proposal, so also subtract the time since then.
 	p.nextAttemptAt = now.Add(check.GetInterval().AsDuration())
 	timeLeft := check.GetTimeout().AsDuration() - gate.GetWaited().AsDuration()
 	if !p.proposedAt.IsZero() {

@@ -49,12 +49,13 @@ func (t *allowedTransport) RoundTrip(req *http.Request) (*http.Response, error) 
 	return nil, checkError(text)
 }
 
-// AllowedChecks returns an error if a plan has checks whose addresses are not in the allowed list. The error
-// names them.
+// AllowedChecks returns an error that names the checks of a plan whose addresses are not in allowed. A nil
+// list allows every address for a plain check.
 //
-// A nil list allows all addresses, except for checks that evaluate conditions on the answer, because users can
-// see a part of that answer. Such checks also require a feature level, so AllowedChecks returns an error if
-// level is too low.
+// A check with conditions has two further requirements:
+//
+//   - Its address must always be listed, because users can see a part of the answer.
+//   - level must be at least feature.GateConditions.
 func AllowedChecks(allowed []string, level uint32, p *catalogv1.Plan) error {
 	var refused, missingOrigins []string
 	for _, wave := range p.GetWaves() {

@@ -27,10 +27,11 @@ const (
 	maxConcurrentTries = 8
 )
 
-// TryChecks runs each check with conditions in a plan once, before a rollout starts. It returns a warning for
-// each check whose conditions can't be evaluated. An error in a query would otherwise stop the rollout after
-// its first wave, or roll it back. Whether the conditions hold is ignored, because that does not depend on the
-// release yet.
+// TryChecks runs a plan's checks with conditions once, before a rollout starts. It returns a warning for each
+// check whose conditions can't be evaluated. An error in a query would otherwise stop the rollout after its
+// first wave, or roll it back.
+//
+// Whether the conditions hold is ignored, because no group has the release yet.
 func TryChecks(ctx context.Context, e *env.Env, c config.Rollouts, p *catalogv1.Plan) []string {
 	ctx, cancel := context.WithTimeout(ctx, tryTimeout)
 	defer cancel()
@@ -72,8 +73,8 @@ func TryChecks(ctx context.Context, e *env.Env, c config.Rollouts, p *catalogv1.
 	return warnings
 }
 
-// tryCheck returns an error if the conditions of a check can't be evaluated now. It also uses the current
-// answer as the baseline, which that answer would be if the rollout started now.
+// tryCheck returns an error if the conditions of a check can't be evaluated now. The rollout has not started,
+// so the current answer serves as both the result and the baseline.
 func tryCheck(ctx context.Context, client *http.Client, check *catalogv1.Check) error {
 	result, form, err := fetchValue(ctx, client, check, time.Time{}, tryTimeout)
 	if err != nil {

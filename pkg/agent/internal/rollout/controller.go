@@ -201,8 +201,10 @@ func pauseFor(groups int) time.Duration {
 }
 
 // observeAll observes all rollouts that need it. It returns the number of groups in the fabric, or 0 if no
-// rollout was observed. The catalog must be read before the health of the sites. Otherwise an old report could
-// be treated as the answer to a newer record.
+// rollout was observed.
+//
+// It reads the health of the sites only after the caller has read snap. In the other order, an old report
+// could be treated as the answer to a newer record.
 func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (groups int) {
 	defer c.running.commit(ctx)
 	now := time.Now()
@@ -220,6 +222,8 @@ func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (gr
 	isObserved := map[string]bool{}
 	signatureRefs := map[string][]catalog.Ref{}
 	for _, r := range snap.Rollouts() {
+		// A rollout that still accepts new groups (catalog.TakesIn) is observed for joins, even if it is not
+		// active.
 		mayGainGroups := checksJoins && catalog.TakesIn(r)
 		if !isActive(snap, r, believed) && !mayGainGroups {
 			continue
@@ -262,10 +266,13 @@ func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (gr
 	return len(o.groups)
 }
 
-// isActive reports whether a rollout must be observed. That is the case while it runs, when it is due to
-// settle, and until all its groups have finished what they began. After a rollback, it also lasts while the
-// release may run in the groups' clusters. A rollout settles when its result becomes final, so that it can no
-// longer be rolled back.
+// isActive reports whether a rollout must be observed. That is true in these cases:
+//
+//   - The rollout has not ended.
+//   - It is due to settle. Its result then becomes final, so that it can no longer be rolled back.
+//   - One of its groups has not finished what it began, or may still run a release that was rolled back.
+//
+// The last case does not apply to a settled rollout, unless it was rolled back.
 func isActive(snap *catalog.Snapshot, r *catalogv1.Rollout, now time.Time) bool {
 	if !catalog.Ended(r) || snap.SettleDue(r, now) {
 		return true
@@ -284,7 +291,8 @@ func isGroupUnfinished(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	case catalog.GroupRunning, catalog.GroupRollingBack:
 		return true
 	case catalog.GroupOffline, catalog.GroupFailed:
-		// Attempts is how often the group was given the release. Without any, nothing can still arrive.
+		// Attempts is how often the group was given the release. If that has happened, the release may still
+		// arrive.
 		return g.GetAttempts() > 0
 	}
 
@@ -360,7 +368,8 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 		// The same observation would be refused again, so it counts as proposed.
 		c.Logger.Warn("the catalog refused an update of a rollout", "rollout", r.GetId(), "error", err)
 	case errors.Is(err, tree.ErrUnknownOutcome):
-		// The observation may be in the catalog, and its elapsed time must not be counted twice.
+		// The observation may be in the catalog. So advance proposedAt, or its elapsed time could be counted
+		// twice.
 		p.proposedAt = o.monotonic
 		return
 	default:

@@ -24,9 +24,9 @@ import (
 )
 
 // A freeze stops all changes of tags in a group and below it. With "rollout rollback --frozen", a person
-// orders a rollback to reach frozen groups, too. Each group whose freeze keeps the release in place must then
-// add an exception to that freeze. The leader of headquarters requests the exception whenever it finds a
-// freeze without one. That also covers a group that was offline, or that is frozen later.
+// orders a rollback to reach frozen groups, too. Each frozen group that still has the release must then add an
+// exception to its freeze. The leader of headquarters requests the exception whenever it finds a freeze
+// without one. That also covers a group that was offline, or that is frozen later.
 //
 // An item is one ref of a rollout, with its new image. For each group, the rollout records the image that each
 // item's tag had before (Before), and how often the group was given the release (Attempts).
@@ -88,8 +88,8 @@ func (c *Controller) requestFreezeExceptions(
 	}
 	isUnfinished := func(g *catalogv1.RolloutGroup) bool { return isGroupUnfinished(r, g) }
 	if catalog.Ended(r) && !slices.ContainsFunc(r.GetGroups(), isUnfinished) {
-		// The rollout is still observed only to see whether clusters run the release. A later freeze does not
-		// concern it.
+		// The rollout is still observed only to see whether clusters run the release. So request no exception
+		// from a later freeze.
 		return
 	}
 
@@ -131,9 +131,13 @@ func (o *observer) groupKeepsImage(r *catalogv1.Rollout, group string) bool {
 	})
 }
 
-// siteKeepsImage reports whether a frozen site still serves the image of an item that was rolled back, and
-// holds back the image that it should serve instead (catalog.ShownBy). That other image may belong to another
-// rollout, which has taken over the ref.
+// siteKeepsImage reports whether a freeze keeps a site on the image of a rolled-back item. All of these must
+// be true:
+//
+//   - The rollout is rolled back, or is being rolled back.
+//   - The site holds back a change of the tag, and may still serve the item's image.
+//   - The record assigns another image to the group (catalog.ShownBy). That image may belong to another rollout,
+//     which has taken over the ref.
 func (o *observer) siteKeepsImage(site *treev1.SiteHealth, r *catalogv1.Rollout, it *catalogv1.RolloutItem) bool {
 	ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
 	pending := o.verdict(site, ref).Pending
@@ -181,7 +185,8 @@ func frozenReturnsOf(r *catalogv1.Rollout, group string) (out []*catalogv1.Froze
 				Digest:     digest,
 				Before:     before,
 			}
-			// An entry without groups applies to all groups that no other entry names. That saves the longest list.
+			// The first entry has the most groups, so omit its list. An entry without groups applies to all
+			// groups that no other entry names.
 			if n > 0 {
 				entry.Groups = slices.Sorted(slices.Values(groupsByDigest[before]))
 			}
@@ -224,6 +229,8 @@ func (c *Controller) askException(
 		if err != nil {
 			why = wording.Of(err)
 		}
+
+		// These two codes mean that the group has refused, so wait longer.
 		if code := status.Code(err); code == codes.FailedPrecondition || code == codes.InvalidArgument {
 			state.retryAt = time.Now().Add(exceptionRefusalDelay)
 		}

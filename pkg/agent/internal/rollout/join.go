@@ -18,9 +18,10 @@ import (
 // web:live and api:live, and a hotfix replaces only web:live. A group must get the hotfix first, so that it
 // never serves the image that the hotfix corrects.
 
-// waveFor returns the index of the wave to which a group that joins belongs, or -1 if there is none. It also
-// returns -1 if a policy withholds the release from such groups. That can happen if the policy is newer than
-// the rollout, or if an older version of fanout started the rollout.
+// waveFor returns the index of the wave for a joining group, or -1 if no wave selects the group.
+//
+// It also returns -1 if a policy withholds the release from joining groups. That can happen if the policy is
+// newer than the rollout, or if an older version of fanout started the rollout.
 func waveFor(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group) int {
 	if snap.Withholds(r.GetPlan(), r.GetItems()) != nil {
 		return -1
@@ -28,8 +29,8 @@ func waveFor(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group) int {
 	return plan.WaveFor(r.GetPlan(), g)
 }
 
-// LeavesOut reports whether a rollout has no wave for a group, not even as a group that joins later. It
-// returns false if r is nil, or if it has ended without success.
+// LeavesOut reports whether a rollout excludes a group: the group is not part of the rollout, and no wave
+// would take it if it joined. LeavesOut returns false if r is nil, or if r has ended without success.
 func LeavesOut(snap *catalog.Snapshot, r *catalogv1.Rollout, group string, labels map[string]string) bool {
 	if r == nil {
 		return false
@@ -76,15 +77,16 @@ func (o *observer) needsHotfixFirst(r *catalogv1.Rollout, g plan.Group) bool {
 	})
 }
 
-// hotfixes returns the running rollouts that have taken over refs of r. A rollout that started after r had
-// ended is not a hotfix, but the next release. Until the wave of that release comes, a new group needs the
-// images of r, like the groups around it.
+// hotfixes returns the running rollouts that have taken over refs of r.
+//
+// A rollout that started after r had ended is not a hotfix, but the next release. It is left out, because a
+// new group needs the images of r until its wave in the next release opens.
 func hotfixes(snap *catalog.Snapshot, r *catalogv1.Rollout) (out []*catalogv1.Rollout) {
 	// The empty ID belongs to items that no rollout has taken over.
 	seen := map[string]bool{"": true}
 	for _, it := range r.GetItems() {
-		// Skip the item if the other rollout came after r had ended (a follow-up), or if its image has already
-		// become the record's own (Replaced).
+		// Skip the item if the rollout that took it over started after r had ended (a follow-up). Below, also
+		// skip it if the image of that rollout has already become the record's own (Replaced).
 		if it.GetCover().GetKind() == catalogv1.Cover_KIND_FOLLOW_UP {
 			continue
 		}
@@ -110,8 +112,8 @@ func willReach(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group) (isMe
 // blockingHotfix returns the hotfix for which a group waits although its wave in r is open, or nil if there is
 // none. If that hotfix waits for another one in turn, it returns the last in the chain.
 //
-// waiting lists the IDs of the rollouts that wait for r. It ends the recursion, because rollouts can take over
-// each other's refs in a cycle.
+// waiting lists the IDs of the rollouts that the recursion has already visited. They are skipped, because
+// rollouts can take over each other's refs in a cycle.
 func blockingHotfix(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group, waiting ...string) *catalogv1.Rollout {
 	wave := waveFor(snap, r, g)
 	for _, x := range r.GetGroups() {

@@ -12,12 +12,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A rollback returns each group to the images that it had when the rollout started. If a push or another
-// rollout had already brought the bad image to a group, the group therefore keeps it. That lasts only until
-// the record changes, so the kept images are derived from the catalog and are not stored.
+// A rollback returns each group to the images that it had when the rollout started. So a group keeps the bad
+// image if a push or another rollout had brought it there earlier. The group keeps it only until the record
+// changes, so the kept images are derived from the catalog and are not stored.
 //
 // An item is one ref of a rollout, with its new image. RolloutGroup.Before has the image that a group had for
-// each item, and catalog.ShownBy returns the image that it should serve now.
+// each item, and catalog.ShownBy returns the image that the group should serve now.
 
 // WithKept returns r with the images that groups still serve after its rollback: it fills in Rollout.Kept, and
 // sets KeepsRelease for those groups. It returns a copy if there is anything to add, and otherwise r itself.
@@ -58,8 +58,9 @@ func groupsKeeping(snap *catalog.Snapshot, r *catalogv1.Rollout, item int, rec *
 			continue
 		}
 
-		// groupRelease is the entry of the record that gives this group its image. If no rollout made it, it
-		// is a push that waits for a promotion.
+		// groupRelease is the entry of the record that gives this group its image. An entry without a rollout
+		// is a push that waits for a promotion, and does not count. Neither does a group that no longer gets
+		// the tag.
 		groupRelease := desired.ReleaseFor(rec, path)
 		view := desired.At(snap, grouppath.Headquarters(path))
 		isStagedPush := groupRelease != nil && groupRelease.GetRollout() == ""

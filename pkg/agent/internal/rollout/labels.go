@@ -28,7 +28,7 @@ func Labels(snap *catalog.Snapshot, g *treev1.GroupHealth) map[string]string {
 	// own has the values that the group's own configuration sets.
 	own := g.GetOwn()
 	if own == nil && len(g.GetSites()) > 0 {
-		// The group runs a version that is too old to apply the documents.
+		// The group runs a version that is too old to apply the documents, so use the labels that it reports.
 		return g.GetLabels()
 	}
 	if own == nil {
@@ -62,8 +62,13 @@ func labelWarnings(r *catalogv1.Rollout, before, after map[string]map[string]str
 
 	// Use only the selectors of the waves, without the rule that the last wave takes all remaining groups.
 	selectors := &catalogv1.Plan{Waves: r.GetPlan().GetWaves()}
-	// A group whose wave would change is in the rollout and still waiting, or has the release already, or is
-	// not in the rollout and would join it. WaveFor returns -1 if no wave selects a group.
+	// Sort the groups whose wave would change into three lists:
+	//
+	//   - waiting: in the rollout, and still without the release.
+	//   - released: in the rollout, and already given the release.
+	//   - joining: not in the rollout, but selected by the new labels.
+	//
+	// WaveFor returns -1 if no wave selects a group.
 	var waiting, released, joining []string
 	for _, path := range slices.Sorted(maps.Keys(after)) {
 		from := plan.WaveFor(selectors, plan.Group{Path: path, Labels: before[path]})

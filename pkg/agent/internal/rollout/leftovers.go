@@ -20,10 +20,14 @@ import (
 // Each site reports a limited list of its leftovers. So a site "may serve" a tag if that list is too short, and the tag
 // is "unreported" if the site's report is too old to show it.
 
-// leftoverState handles a site that does not move an item's tag during a rollback, either because its group no
-// longer wants the tag, or because the site is in shadow mode. If the site may still serve the release under
-// that tag, leftoverState returns the resulting state for the rollback, and the reason. Otherwise the state is
-// empty.
+// leftoverState returns the state of a rolled-back item at a site that does not move the item's tag. Such a
+// site is in shadow mode, or its group no longer wants the tag. The first case that applies decides:
+//
+//   - Empty: the site moves the tag as usual, or certainly does not serve the release.
+//   - Offline: the site is offline.
+//   - Pending: the site has not reported yet what it serves.
+//   - Failed: the tag will stay, because of shadow mode or because the group no longer gets the repository.
+//   - Pending: the site has yet to remove the tag.
 func (o *observer) leftoverState(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth, it *catalogv1.RolloutItem,
 ) (state string, reason *sentence.Sentence) {
@@ -75,9 +79,9 @@ func (o *observer) leftoverState(
 	return catalog.ObservedPending, sentence.New("serves-until-removed", "%s, which it has yet to remove", serves)
 }
 
-// mayStillKeep reports whether a site may serve a release because it has not learned yet that subscribe.keep
-// leaves out the release's tag. A later record of another tag can push the tag out of the kept ones. Until the
-// site has that record, it reports the tag as a pending ref, and not as a leftover.
+// mayStillKeep reports whether a site may still serve the release under a tag that subscribe.keep now leaves
+// out. For example, the group keeps three tags, and a fourth tag displaces the release's tag. Until the site
+// has the record of the fourth tag, it reports the release's tag as a pending ref, and not as a leftover.
 func (o *observer) mayStillKeep(site *treev1.SiteHealth, ref catalog.Ref, releaseDigest string, verdict status.Verdict) bool {
 	searchedRevision := site.GetLeftovers().GetRevision()
 	// searchedRevision is how far the site has searched the catalog for leftovers. It is 0 for an older agent,

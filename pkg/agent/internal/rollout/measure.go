@@ -113,11 +113,15 @@ func nonNil(list ...*condition.Condition) (out []*condition.Condition) {
 }
 
 // evaluate applies the conditions of a check to a result and its baseline, by the same rules as Argo Rollouts.
-// If only one condition is given, the verdict is good or bad. If both are given and neither holds, the verdict
-// is empty. why is a suffix for the description of the result.
+// At least one condition must be given. The verdict is:
 //
-// If the answer lacks data that a condition needs, evaluate returns an error, unless the conditions test for
-// missing data. The verdict is meaningless if err is not nil.
+//   - Bad if the failure condition holds.
+//   - Otherwise good if the success condition holds, or if there is no success condition.
+//   - Otherwise bad if there is no failure condition.
+//   - Empty if both conditions are given and neither holds.
+//
+// why is a suffix for the description of the result. If the answer lacks data that a condition needs, evaluate
+// returns an error, unless the conditions test for missing data. The verdict is meaningless if err is not nil.
 func evaluate(success, failure *condition.Condition, result, baseline any) (verdict, why string, err error) {
 	if failure != nil {
 		bad, err := failure.Holds(result, baseline)
@@ -256,7 +260,8 @@ func parsePrometheusAnswer(status int, body []byte) (any, condition.Answer, erro
 		return nil, 0, statusError(status)
 	}
 
-	// Some versions of Prometheus also send hints about the style of a query as warnings.
+	// Some versions of Prometheus also send hints about the style of a query as warnings. These hints are
+	// ignored.
 	isWarning := func(text string) bool { return !strings.HasPrefix(text, "PromQL info:") }
 	if doc.IsPartial || slices.ContainsFunc(doc.Warnings, isWarning) {
 		return nil, 0, errPartial
@@ -284,8 +289,8 @@ func parsePrometheusAnswer(status int, body []byte) (any, condition.Answer, erro
 		err = errors.ErrUnsupported
 	}
 
-	// An error from decoding above, or from parsing the previous sample, ends this loop. The switch below
-	// catches the remaining cases.
+	// Parse the samples. Each has two elements, and the second is the number. err is checked at the next
+	// sample and after the loop, which covers both the decoding above and ParseFloat.
 	numbers := make([]float64, len(samples))
 	for i, s := range samples {
 		if len(s) != 2 || err != nil {

@@ -142,7 +142,7 @@ func outcomeOf(s Step, names notify.Names) (msg stepMessage) {
 	rolledBack := sentence.New("step-rolled-back", "rolled back")
 	facts := problem.RolloutOf(r)
 	// A step of the kind "back" records that a late group has caught up, or that refs have returned from
-	// another rollout.
+	// another rollout. The last such step can end a rollback, like the step "rolled-back".
 	isLastReturn := s.Kind == "back" && isLastOfKind(s)
 	endsRollback := s.Kind == "rolled-back" || isLastReturn
 
@@ -173,6 +173,7 @@ func outcomeOf(s Step, names notify.Names) (msg stepMessage) {
 		msg.actions = append(msg.actions, s.command(follow, "show"))
 
 	case isLastReturn && r.GetPhase() == catalog.RolloutRolledBack && len(leftOutGroups(r)) == 0:
+		// The last late group has returned, so the rollback is now complete everywhere.
 		msg.headline = rolledBack
 		msg.reason = progressOf(r, names)
 
@@ -304,9 +305,13 @@ func leftOutGroups(r *catalogv1.Rollout) (out []string) {
 	return out
 }
 
-// progressOf describes how many groups of a running rollout are done. For a rollout that has ended, it names
-// the groups that are left out, or else those that keep a rolled-back image. names is used only for a rollout
-// that has ended.
+// progressOf describes how far a rollout has got:
+//
+//   - While it runs, how many groups are done.
+//   - After its end, which groups are left out.
+//   - If no group is left out, which groups keep a rolled-back image.
+//
+// names may be nil while the rollout runs.
 func progressOf(r *catalogv1.Rollout, names notify.Names) *sentence.Sentence {
 	out := leftOutGroups(r)
 	all := len(r.GetGroups())

@@ -13,13 +13,15 @@ import (
 )
 
 // ExplainMissed explains why a group will not get the newest release of a record, or will get it only after
-// another rollout. Here a release is an entry of the record that gives some groups a new image. It works only
-// at headquarters. reason is a short text for a site of the group that holds the content, and explanation is
-// the full text with advice. Both are empty if the group merely waits for its wave or for a promotion.
+// another rollout. Here a release is an entry of the record that gives some groups a new image. ExplainMissed
+// works only at headquarters.
 //
-// raw is the record with all its releases, and must have at least one. r is the rollout of the newest release,
-// or nil if that has ended so long ago that it is no longer stored in full. advise returns the result of
-// AdviseRepromotion, which is slow and so is computed only if needed.
+// reason is a short text for a site that already has the content, and explanation is the full text with
+// advice. Both are empty if the group merely waits for its wave or for a promotion.
+//
+// fullRecord is the record with all its releases, and must have at least one. r is the rollout of the newest
+// release, or nil if that rollout is no longer stored in full. advise returns the result of AdviseRepromotion,
+// which is slow and so is computed only if needed.
 func ExplainMissed(
 	snap *catalog.Snapshot, fullRecord *catalogv1.Record, r *catalogv1.Rollout, group string, labels map[string]string,
 	advise func() causes.Advice,
@@ -29,8 +31,8 @@ func ExplainMissed(
 		return "", nil // The image waits for a promotion.
 	}
 
-	// hotfix is a later rollout that has taken over refs of r, and that the group must get first. i is -1 if
-	// the group is not part of r.
+	// hotfix is a later rollout that has taken over refs of r. The group must get the hotfix first. groupIndex
+	// is -1 if the group is not part of r.
 	hotfix := blockingHotfix(snap, r, plan.Group{Path: group, Labels: labels})
 	groupIndex := slices.IndexFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == group })
 	switch {

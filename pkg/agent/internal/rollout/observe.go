@@ -170,8 +170,8 @@ type failureKey struct {
 	movedVersion uint64
 }
 
-// countNew returns how many of the failures that a site reports happened since the last change of its group. It
-// must be called at each observation.
+// countNew returns how many of the failures that a site reports happened since the last change of its group.
+// It must be called at each observation, because it remembers the earlier failures.
 func (c *failureCounter) countNew(k failureKey, reported uint32) uint32 {
 	earlier, known := c.earlier[k]
 	switch {
@@ -209,7 +209,11 @@ var observedRank = map[string]int{
 }
 
 // observeGroup returns the state of a group in a rollout, which is the worst state of any item at any of its
-// sites.
+// sites. Three cases are decided first:
+//
+//   - Nothing is known about the group, so it counts as offline.
+//   - The rollout has ended, and something newer was published.
+//   - All sites of the group are in shadow mode.
 //
 // Before its release, a group that is unreachable or frozen has that state even if all content has arrived,
 // because it could not serve the release. A group that already serves the right images counts as delivered,
@@ -226,7 +230,8 @@ func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup)
 		return out
 	}
 
-	// If something else was published after the rollout had ended, the group's tags no longer reflect the rollout.
+	// If something else was published after the rollout had ended, the group's tags no longer reflect the
+	// rollout. The group then counts as delivered if it has completed a rollback, and otherwise as pending.
 	if catalog.Ended(r) {
 		getRecord := func(ref catalog.Ref) *catalogv1.Record {
 			rec, _ := o.snap.Get(ref)
@@ -256,8 +261,8 @@ func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup)
 	var unreachable *sentence.Sentence
 	for _, site := range sites {
 		unreachable = cmp.Or(unreachable, o.whyOffline(site))
-		// record worsens the group's state if the given state is worse. In a group with several sites, it adds
-		// the site's name to the reason.
+		// worsen sets the group's state if the given state is worse. In a group with several sites, it adds
+		// the site's name to the reason. The reason for an offline site already has that name.
 		worsen := func(state string, reason *sentence.Sentence) {
 			namesSite := state == catalog.ObservedOffline
 			if len(sites) > 1 && reason != nil && !namesSite {
@@ -316,8 +321,8 @@ func setState(g *catalogv1.ObservedGroup, state string, reason *sentence.Sentenc
 	g.Why = sentence.ToStore(reason)
 }
 
-// observeItems calls record with the state of each item of a rollout at a site. It reports whether the site
-// wants at least one item, and serves the right image for all of them. In a rollback, that includes the
+// observeItems calls report with the state of each item of a rollout at a site. It returns true if the site
+// wants at least one item, and serves the right image for all items. In a rollback, that includes the
 // leftovers, which are the tags that the site no longer moves.
 func (o *observer) observeItems(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth,
@@ -384,9 +389,9 @@ func (o *observer) isNewGroup(h *treev1.GroupHealth) bool {
 	return ok && len(stored.GetSites()) == 0
 }
 
-// testsWithOtherSites reports whether a canary group that was observed as offline still has a site online that
-// can test the release. A canary is a group on which later waves depend for that test. It does not count as
-// offline until one of its remaining sites has the release.
+// testsWithOtherSites reports whether a canary group should count as staged although one of its sites is
+// offline. A canary is a group that tests the release for later waves. The result is true if another site of
+// the group is online, and no site has the release yet. The online site can then still run the test.
 func (o *observer) testsWithOtherSites(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup, sites []*treev1.SiteHealth,
 ) bool {
@@ -498,9 +503,11 @@ func (o *observer) confirmedRefState(
 	return state, reason
 }
 
-// signatureState returns the state of a signature tag that a site must have before it gets the image. A tag
-// that stays as it is until somebody acts, for example because a person has changed it at the site, counts as
-// delivered.
+// signatureState returns the state of a signature tag at a site. The site must have that tag before it gets
+// the image.
+//
+// The rollout does not wait for a tag that the site leaves alone, for example because a person has changed it
+// there. Such a tag counts as delivered.
 func (o *observer) signatureState(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth, ref catalog.Ref,
 ) (state string, reason *sentence.Sentence) {
@@ -551,8 +558,9 @@ func (o *observer) refState(
 		return catalog.ObservedPending,
 			sentence.New("takeover-unknown", "does not know yet that fanout took over %s", ref.Repository)
 	case verdict.IsTagCorrect() && wasReleased && causes.IsPullRule(pending.GetTrouble()):
-		// A rule of the registry forbids pulling the image. The site can't distinguish a rollback from a wave that
-		// will replace the refused image, so it reports the ref as held.
+		// A rule of the registry forbids pulling the image. The site reports the ref as held, because it can't
+		// distinguish a rollback from a wave that will replace the refused image. The tag is correct, but
+		// nobody can pull it, so it does not count as delivered.
 		return catalog.ObservedPending, sentence.Colon(ref, causes.ReasonField(pending))
 	case verdict.State == states.Unsubscribed, verdict.IsTagCorrect(), accepted:
 		return catalog.ObservedDelivered, nil
@@ -639,9 +647,9 @@ func allowedFailures(p *treev1.PendingRef) uint32 {
 	return states.FailedAttempts
 }
 
-// waitsForRefill reports whether a site is still trying to get the image that its tag had before headquarters
-// was restored from a backup. Headquarters may need hours to get that image back, and it may be lost for good.
-// The rollout need not wait for it, since the wave ends that delivery.
+// waitsForRefill reports whether a site is still trying to get the tag's previous image, after headquarters
+// was restored from a backup. Headquarters may need hours to get that image back, or may have lost it for
+// good. The rollout need not wait, because the wave replaces that image anyway.
 func (o *observer) waitsForRefill(group string, ref catalog.Ref, p *treev1.PendingRef) bool {
 	rec, _ := o.snap.Get(ref)
 	previous := catalog.ShownBy(rec, group)

@@ -16,9 +16,11 @@ import (
 // rollback must reach the group.
 
 // healthCounts reports whether a rollout takes the health of a group's clusters into account. changed are the
-// images that the release changes, and state is how they run there. A group that gets all of them only on
-// demand need not deploy the release, so its health counts only once a cluster has reported that it runs the
-// release.
+// images that the release changes, and state is how they run there.
+//
+// The health always counts if one of these images is delivered to the group. If the group gets all of them
+// only on demand, it need not deploy the release. Its health then counts only once a cluster has reported
+// running the release, now or earlier.
 func healthCounts(g *catalogv1.RolloutGroup, changed []subject, state *catalogv1.Running) bool {
 	isDeployed := slices.Contains([]string{running.Starting, running.Healthy, running.Failing}, state.GetState())
 	return isDeployed || g.GetRunning() != nil || mustDeployAny(changed)

@@ -55,7 +55,13 @@ const (
 	proposeAll
 )
 
-// neededProposal compares an observation with the last one that was proposed, and returns how much of it to propose.
+// neededProposal compares an observation with the last one that was proposed, and returns how much of it to
+// propose:
+//
+//   - If new groups have joined, all of it.
+//   - If the rollout has ended, all of it when it changes a group or the rollout is due to settle. Otherwise nothing.
+//   - If the rollout runs and something has changed, all of it. New reasons alone wait for reasonInterval.
+//   - If only time has passed, proposalForElapsed decides.
 func (p *progress) neededProposal(
 	o *observer, r *catalogv1.Rollout, observation *catalogv1.ObserveRollout,
 ) proposalKind {
@@ -157,8 +163,8 @@ func isSameRunningState(a, b *catalogv1.Running) bool {
 // proposal. The full observation is needed when a deadline, a soak or the timeout of a check is over. Before
 // that, the elapsed time is proposed once it has reached one step.
 //
-// The last attempt of a check may run beyond the check's timeout. The proposal then waits for it, because it
-// ends soon and its result becomes the reason that people read.
+// The last attempt of a check may run beyond the check's timeout. The proposal then waits for that attempt,
+// because it ends soon and its result becomes the reason that people read.
 func proposalForElapsed(r *catalogv1.Rollout, elapsed time.Duration, isCheckRunning bool) proposalKind {
 	timeLeft, step, hasDeadline := nextDeadline(r)
 	awaitsAttempt := false

@@ -235,9 +235,11 @@ func ReadReceipts(
 	return list, nil
 }
 
-// confirmsRecord reports whether a receipt from a site of the group confirms a record. It must cover the
-// record's revision. And the site must serve the image that the record assigns to the group, or its settings
-// must accept the difference.
+// confirmsRecord reports whether a receipt from a site of the group confirms a record. Both of these must be
+// true:
+//
+//   - The receipt is for the record's revision, or a later one.
+//   - The site serves the image that the record assigns to the group, or its settings accept the difference.
 func confirmsRecord(r trust.Receipt, rec *catalogv1.Record, group string) bool {
 	if r.Revision < rec.GetRevision() {
 		return false

@@ -19,7 +19,7 @@ const maxRefsInCommand = 8
 // repeats the release file or the command that started the rollout, with its plan and its other refs. It
 // leaves out the refs that other rollouts have changed since.
 //
-// raw is the record with all its releases, and must have at least one. hq is the path of headquarters.
+// fullRecord is the record with all its releases, and must have at least one. hq is the path of headquarters.
 func AdviseRepromotion(snap *catalog.Snapshot, fullRecord *catalogv1.Record, hq string) causes.Advice {
 	promote := func(fix *sentence.Sentence) causes.Advice { return causes.Advice{Fix: fix, Promotes: true} }
 	newestRelease := fullRecord.GetReleases()[len(fullRecord.GetReleases())-1]
@@ -31,8 +31,8 @@ func AdviseRepromotion(snap *catalog.Snapshot, fullRecord *catalogv1.Record, hq 
 		return promote(causes.Promote(ownRef))
 	}
 
-	// Do not suggest repeating a rollout of which another image was rolled back. For the record's own image,
-	// causes.HeldFor checks that.
+	// If another image of the rollout was rolled back, advise a fix instead of a repetition. For the record's
+	// own image, causes.HeldFor does the same check.
 	newest := newestRelease.GetTarget().GetDigest()
 	isOtherRolledBack := func(it *catalogv1.RolloutItem) bool {
 		digest := it.GetTarget().GetDigest()
@@ -51,7 +51,7 @@ func AdviseRepromotion(snap *catalog.Snapshot, fullRecord *catalogv1.Record, hq 
 			refs = append(refs, ref)
 		}
 		// Once the result of a rollout is final, its image may have become the base, and the record has no
-		// releases.
+		// releases. Such a ref counts as unchanged, too.
 		isBase := len(rec.GetReleases()) == 0 && catalog.TagDigest(rec) == it.GetTarget().GetDigest()
 		if !isLatest && !isBase {
 			allUnchanged = false
@@ -79,10 +79,10 @@ func AdviseRepromotion(snap *catalog.Snapshot, fullRecord *catalogv1.Record, hq 
 }
 
 // promotionArgument returns the argument for "fanoutctl promote" that names the last promoted image of a
-// record. isLatest is false if that promotion was not the rollout with the given ID.
+// record. isLatest is true if the rollout with the given ID made that promotion.
 //
-// The tag alone would name the image that headquarters serves. That is another image if the release came from
-// another tag, or after a push, so the argument then includes the digest.
+// The tag alone names the image that headquarters serves. If the promoted image is another one, the argument
+// includes its digest. That happens after a push, or if the image was promoted from another tag.
 func promotionArgument(rec *catalogv1.Record, rolloutID, hq string) (ref string, isLatest bool) {
 	for _, rel := range slices.Backward(rec.GetReleases()) {
 		if rel.GetRollout() == "" {

@@ -58,8 +58,14 @@ func isAskedAfterRollback(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, now t
 	return g.GetRunning() != nil || now.Sub(g.GetSince().AsTime()) < deployLag
 }
 
-// addRunning extends the observation of a group, which so far covers only its tags. It adds whether the group
-// is reachable, and how the release runs in its clusters.
+// addRunning extends the observation of a group, which so far covers only its tags. It adds how the release
+// runs in the group's clusters:
+//
+//   - If the rollout has ended and nothing can change any more, the stored state is repeated.
+//   - If no wave awaits the group's health, the state is only displayed.
+//   - Otherwise the state also decides whether the group counts as delivered.
+//
+// If the wave's soak needs only contact with the group, addRunning also adds whether the group is reachable.
 func (c *Controller) addRunning(
 	o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup,
 ) {
@@ -79,6 +85,8 @@ func (c *Controller) addRunning(
 		observed.Running = g.GetRunning()
 		return
 	}
+
+	// Ask no group that has no clusters, unless its health is awaited or was reported before.
 	if !awaited && g.GetRunning() == nil && !o.hasClusters(g.GetGroup()) {
 		return
 	}
@@ -158,10 +166,11 @@ func lastKnown(stored, state *catalogv1.Running, err error) *catalogv1.Running {
 	return unknownState(stored, err)
 }
 
-// withOthers combines the state of the images that a release changes with the state of its other images, which
-// must be healthy, too. A failure of those other images may be exactly what the release fixes. So until the
-// group has succeeded, has failed or has begun its soak, that failure counts as "starting", and the wave
-// waits.
+// withOthers returns the worse of two states: that of the images that a release changes, and that of its other
+// images.
+//
+// A failure of the other images may be exactly what the release fixes. So that failure counts as "starting",
+// and the wave waits. This lasts until the group has succeeded, has failed or has begun its soak.
 func withOthers(g *catalogv1.RolloutGroup, changed, others *catalogv1.Running) *catalogv1.Running {
 	if changed == nil || changed.State == running.Unused || others == nil {
 		return changed
@@ -192,14 +201,15 @@ func (o *observer) awaitedState(
 	case state != nil && state.State != running.Unused:
 		return state
 	case !running.SoaksByGroup(r, g):
-		// The wave has one soak for all its groups, as in older versions of fanout, which do not support the
-		// state "unused".
+		// The wave has one soak for all its groups, as in older versions of fanout. Those versions do not
+		// support the state "unused", so report "not deployed".
 		return notDeployed
 	case state != nil:
+		// The group itself has answered "unused".
 		return state
 	case stored.GetCluster() != "":
-		// A cluster has reported the release before, so it is not unused. Its container may have crashed and
-		// been removed, which a reporting script does not see.
+		// A cluster has reported the release before, so report "not deployed" instead of "unused". The
+		// container may have crashed and been removed, which a reporting script does not see.
 		notDeployed.Cluster = stored.GetCluster()
 		return notDeployed
 	case o.mayYetDeploy(r, g, changed):
@@ -209,7 +219,7 @@ func (o *observer) awaitedState(
 }
 
 // mayYetDeploy reports whether a group has only just got the first release of a product, so that its clusters
-// can't be expected to run it yet.
+// can't be expected to run it yet. The group gets firstDeployTime, but at most half of its wave's deadline.
 func (o *observer) mayYetDeploy(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, changed []subject) bool {
 	limit := firstDeployTime
 	if deadline := r.GetPlan().GetWaves()[g.GetWave()].GetDeadline().AsDuration(); deadline > 0 {
@@ -311,9 +321,14 @@ func (c *Controller) contactWithGrace(o *observer, group string) catalogv1.Conta
 	return contact
 }
 
-// contact returns CONTACT_UNSPECIFIED, which means reachable, if any site of a group answers. It returns
-// CONTACT_LOST if all are unreachable or there are none, and otherwise CONTACT_UNKNOWN. A site that is still
-// starting counts as unknown, because it has no data about its clusters until it has read its log.
+// contact returns whether a group is reachable:
+//
+//   - CONTACT_UNSPECIFIED means reachable: at least one site answers.
+//   - CONTACT_LOST means that all sites are unreachable, or that the group has none.
+//   - CONTACT_UNKNOWN covers the rest.
+//
+// A site that is still starting counts as unknown, because it has no data about its clusters until it has read
+// its log.
 func (o *observer) contact(group string) catalogv1.Contact {
 	contact := catalogv1.Contact_CONTACT_LOST
 	for _, h := range o.sites[group] {

@@ -92,7 +92,7 @@ func promotedBefore(snap *catalog.Snapshot, start time.Time, it *catalogv1.Rollo
 // predecessor. A longer common prefix with tag wins, and then the highest version below that of tag.
 func comparePredecessors(tag, a, b string) int {
 	lowerVersion := func(other string) string {
-		// Without a dot, a tag such as 4711123 may be a commit.
+		// Only a tag with a dot counts as a version, because a tag such as 4711123 may be a commit.
 		if strings.Contains(other, ".") && tagorder.Compare(other, tag) < 0 {
 			return other
 		}
@@ -105,9 +105,11 @@ func comparePredecessors(tag, a, b string) int {
 }
 
 // unfinishedBefore returns the digests that workloads may still run because the rollouts before r did not
-// succeed. These are the images of all rollouts of the item's tag since the last successful one, and the
-// images that they replaced. If the tag is new, the rollouts of its likely predecessors in earlier are
-// searched, too.
+// succeed. It takes the rollouts of the item's tag since the last successful one, and returns their images and
+// the images that they replaced.
+//
+// If the tag is new, it also searches the rollouts of the tag's likely predecessors, which are the records in
+// earlier.
 func unfinishedBefore(
 	snap *catalog.Snapshot, r *catalogv1.Rollout, it *catalogv1.RolloutItem, earlier []*catalogv1.Record,
 ) []string {
@@ -162,8 +164,8 @@ func commonPrefixParts(a, b string) (n int) {
 	return n
 }
 
-// concurrentDigests returns the digests that the other tags of an item's repository get from r, or from any
-// rollout that had not ended when r started. They are separated by spaces.
+// concurrentDigests returns the digests that the other tags of an item's repository get at the same time as
+// the item, separated by spaces. It searches r itself, and every rollout that had not ended when r started.
 func concurrentDigests(snap *catalog.Snapshot, r *catalogv1.Rollout, it *catalogv1.RolloutItem) string {
 	var concurrent []string
 	for _, other := range snap.Rollouts() {

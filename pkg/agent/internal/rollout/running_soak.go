@@ -10,13 +10,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// confirmSoaks asks each healthy group once more when its soak time is over. That is needed because a group
-// answers a pending query only when something changes, so its silence can mean either that all is well or that
-// the link drops packets.
+// confirmSoaks asks each healthy group once more when its soak time is over. Silence is not enough: a group
+// answers a pending query only when something changes, so a healthy group looks the same as a link that drops
+// packets.
 //
-// A soak advances only by the elapsed time that the controller proposes to the catalog. confirmSoaks returns
-// the time since the last proposal that may be counted, and which groups have confirmed. Call it before the
-// groups are observed, so that the observation contains their answers.
+// confirmSoaks returns which groups have confirmed, and how much time since the last proposal may be counted.
+// That time matters because a soak advances only by the elapsed time that the controller proposes. Call
+// confirmSoaks before the groups are observed, so that the observation contains their answers.
 func (c *Controller) confirmSoaks(
 	p *progress, r *catalogv1.Rollout, now time.Time,
 ) (elapsed time.Duration, confirmed map[string]bool) {
@@ -28,7 +28,7 @@ func (c *Controller) confirmSoaks(
 	for _, g := range r.GetGroups() {
 		soakLeft := running.SoakLeft(r, g)
 		group := g.GetGroup()
-		// Only a soak that the time since the last proposal would end needs a confirmation.
+		// Skip the group unless it is healthy and its soak would end with this observation.
 		if soakLeft <= 0 || now.Sub(p.proposedAt) < soakLeft || !isSoakingHealthy(r, g) {
 			continue
 		}
@@ -54,6 +54,7 @@ func isSoakingHealthy(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 		return false
 	}
 
+	// Each group either has a soak of its own, or shares one soak with its whole wave.
 	if running.SoaksByGroup(r, g) {
 		return g.GetPhase() == catalog.GroupSucceeded || g.GetPhase() == catalog.GroupOffline
 	}

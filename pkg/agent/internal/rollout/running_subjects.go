@@ -70,7 +70,8 @@ func (c *Controller) subjects(
 		}
 	}
 
-	// A change of images that the group gets only on demand does not count, since it need not deploy them.
+	// If the group already had the whole release, treat all items as changed. A changed image that the group
+	// gets only on demand is ignored for this test, since the group need not deploy it.
 	onlyOptionalChanged := !mustDeployAny(changed) && mustDeployAny(others)
 	hadRelease := len(changed) == 0 || onlyOptionalChanged
 	if hadRelease && !rolledBack {
@@ -85,7 +86,8 @@ func (c *Controller) subjects(
 		s.replaced = s.digest
 		s.concurrent = c.promoted.related(o.snap, r, it).concurrent
 
-		// The rollout does not control this ref, so its tag may have moved since.
+		// The rollout does not control this ref, so its tag may have moved since. Add it only if it still has
+		// this image.
 		rec, _ := o.snap.Get(s.ref)
 		if o.canPull(g.GetGroup(), s.ref) && catalog.ShownBy(rec, g.GetGroup()) == s.digest {
 			others = append(others, s)

@@ -137,6 +137,8 @@ func (w *runningWatch) get(group string, q runningQuery) (worst *catalogv1.Runni
 		if !answered {
 			return nil, nil, errNotAnswered
 		}
+
+		// The group need not deploy an image that it gets only on demand, so ignore its absence.
 		if s.onDemand && state.GetState() == running.NotDeployed {
 			continue
 		}
@@ -148,8 +150,9 @@ func (w *runningWatch) get(group string, q runningQuery) (worst *catalogv1.Runni
 	return worst, healthy, nil
 }
 
-// confirm reports whether a group has answered a query that was opened at the time since, or later. It cancels
-// an older query, so that commit opens a new one, which the group answers at once.
+// confirm reports whether a group has answered a fresh query, which is one that was opened no earlier than
+// since. If the open query is older, confirm cancels it. commit then opens a fresh query, and the group
+// answers that at once.
 func (w *runningWatch) confirm(group string, since time.Time) bool {
 	if open, isOpen := w.open[group]; isOpen && open.opened.Before(since) {
 		open.cancel()

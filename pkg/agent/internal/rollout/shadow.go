@@ -36,8 +36,9 @@ func (o *observer) onlyWatches(h *treev1.SiteHealth, ref catalog.Ref) bool {
 	return OnlyWatches(o.takeovers, h, ref.Repository) && o.fabric.Wants(h.GetGroup(), ref)
 }
 
-// participatingSites returns the sites of a group for which a rollout waits. It leaves out the sites that only
-// watch the rollout's tags. allInShadow is true if the group has sites, and all of them were left out.
+// participatingSites returns the sites of a group for which a rollout waits. It leaves out a site that wants
+// some of the rollout's tags, but changes none of them because of shadow mode. allInShadow is true if the
+// group has sites, and all of them were left out.
 func (o *observer) participatingSites(
 	r *catalogv1.Rollout, group *treev1.GroupHealth,
 ) (sites []*treev1.SiteHealth, allInShadow bool) {
@@ -89,7 +90,8 @@ func (o *observer) observeShadowGroup(r *catalogv1.Rollout, g *catalogv1.Rollout
 			verdict := o.verdict(site, ref)
 			state, reason := o.refState(r, g, site, ref, verdict)
 			// A receipt is a site's signed confirmation of a delivery. A site signs only what it did itself,
-			// so it can't provide one here.
+			// so it has no receipt in shadow mode. If a receipt is needed, even a correct tag therefore does
+			// not count.
 			needsReceipt := o.missingReceipt != nil && g.GetGroup() != o.ownGroup
 			isUntried := state == catalog.ObservedPending && verdict.Pending.GetAttempts() == 0
 			switch {
@@ -113,7 +115,8 @@ func (o *observer) observeShadowGroup(r *catalogv1.Rollout, g *catalogv1.Rollout
 		setState(out, catalog.ObservedPending, inShadowMode)
 		out.Obstacle = catalogv1.Obstacle_OBSTACLE_SHADOW
 		if catalog.Ended(r) || catalog.IsCanary(r, g) {
-			// The group can't be skipped, or not yet.
+			// The rollout has ended, or the group is a canary, so skipShadowGroups does not skip it. Report it
+			// as offline instead.
 			out.State = catalog.ObservedOffline
 		}
 	}

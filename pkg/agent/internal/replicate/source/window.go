@@ -54,7 +54,6 @@ func (w *window) openPassage(ctx context.Context, off int64) (*transfer.Passage,
 	}
 
 	passage, err := w.sites.Fetcher.Pass(ctx, w.req, off)
-	// The spool no longer needs to be filled, so start no passage.
 	if errors.Is(err, transfer.ErrElsewhere) {
 		// Another delivery has fetched the blob, so it may be in the registry now. ErrChanged makes this
 		// delivery plan again, and it can then mount the blob.
