@@ -49,8 +49,9 @@ func (s *Base) whyUnanswered(site string, err error) (why, fix string) {
 	return why, "start " + next + ", or fix the network to it; fanoutctl doctor on that machine shows more"
 }
 
-// nextOnRoute describes the agent to which this agent passes a call for a site in a group, such as "the leader
-// of hq/guangdong". connected is false if that agent belongs to a group below that is not attached here now.
+// nextOnRoute describes the next agent on the route to a site in a group, such as "the leader of
+// hq/guangdong". connected is false if the route leads to a group below, and no tunnel toward that group is
+// open now.
 func (s *Base) nextOnRoute(site, group string) (name string, connected bool) {
 	ownGroup := s.Config.Group
 	switch {

@@ -186,8 +186,8 @@ func (s *RecordHandlers) undo(
 	})
 }
 
-// jointDeletionWindow is the longest time between the deletion of a signature and the deletion of its image
-// for which a registry is assumed to have deleted both at once.
+// jointDeletionWindow decides whether a registry has deleted a signature together with its image. That is
+// assumed unless the signature was deleted at least this long before the image.
 const jointDeletionWindow = time.Minute
 
 // undoSignatures publishes the signatures of an image again if they have expired, or if a registry has deleted
@@ -196,8 +196,10 @@ const jointDeletionWindow = time.Minute
 func (s *RecordHandlers) undoSignatures(ctx context.Context, image *catalogv1.Record, actor string) {
 	manifests := s.Content.Manifests(image.GetTarget().GetDigest())
 	for _, rec := range desired.Signatures(s.Node.Catalog(), image.GetRepository(), manifests...) {
-		// The origin of a deletion is the site from whose registry the tag has vanished. It is empty if a
-		// person has unpublished the tag. The time of publishing of a deleted record is that of its deletion.
+		// A signature is restored in two cases: it was deleted with the image, or it has expired.
+		//
+		// In a tombstone, Origin is the site from whose registry the tag has vanished, and is empty if a
+		// person has unpublished the tag. PublishedAt is the time of the deletion.
 		isDeletedByRegistry := catalog.Tombstone(rec) && rec.GetOrigin() != ""
 		isDeletedWithImage := isDeletedByRegistry &&
 			image.GetPublishedAt().AsTime().Sub(rec.GetPublishedAt().AsTime()) < jointDeletionWindow

@@ -69,8 +69,8 @@ func (s *SiteHandlers) Verify(
 		return status.Errorf(codes.PermissionDenied, "%s is an agent, and only users may ask for a repair", actor)
 	}
 
-	// Another agent has forwarded the call to the site that it names, so only the registry remains to be
-	// checked.
+	// If another agent has forwarded the call and the call names this site, skip the comparison of the
+	// catalogs, and check only the registry.
 	if req.GetSite() == s.Config.Site && peers.Forwarded(ctx) {
 		return s.verifyHere(ctx, req, actor, stream.Send)
 	}
@@ -79,6 +79,9 @@ func (s *SiteHandlers) Verify(
 		if h := s.Node.SiteHealth(req.GetSite()); h != nil {
 			return s.verifyKnown(ctx, h, req, actor, stream.Send)
 		}
+
+		// The named site has no health report, so there is no result "unreachable" for it: a failure is
+		// returned as an error.
 		if req.GetSite() != "" {
 			return s.verifySite(ctx, req, actor, stream.Send)
 		}
@@ -223,9 +226,9 @@ func (s *SiteHandlers) compareViews(
 			return nil, err
 		}
 
-		// A site in a group below has only the records of the repositories that its group asks for, which are
-		// called its demand. If its catalog is partial, it has only some records of each repository, such as
-		// the newest.
+		// Compare only the records that the site should have. A member of this group has the whole catalog. A
+		// site in a group below has only its group's demand: the repositories that the group asks for. A
+		// partial catalog has only some records of each repository, such as the newest.
 		snap := s.Node.Catalog()
 		repositories := audit.WholeCatalog()
 		if group := siteView.GetGroup(); group != s.Config.Group {

@@ -153,7 +153,8 @@ func (s *StatusHandlers) whyAtLeader(ctx context.Context, ref catalog.Ref, site,
 		return nil, s.Overview.UnknownSite(view, site, "why "+ref.String())
 	}
 
-	// s.Tunnel is true if the group above asks. If a person asks, look for a push that is not published yet.
+	// s.Tunnel is true if the group above asks, and false if a person asks. Only for a person, look for a push
+	// that is not published yet.
 	unpublishedNote := ""
 	if !s.Tunnel {
 		var err error
@@ -218,8 +219,9 @@ func (s *StatusHandlers) collectHops(
 	record *catalogv1.Record, actor string,
 ) (hops []*adminv1.WhyHop, notes []string) {
 	diagnosis := s.Diagnosis
-	// addReportedHops adds the hops of groups[from:] and of the site, from their last reports. With the site
-	// "", ReportedHop describes the member from which the groups below can get the ref first.
+	// addReportedHops adds the hops of groups[from:] and of the site, from their last reports. For a group's
+	// hop, the site argument is "", so ReportedHop picks the member that can first pass the ref to the groups
+	// below.
 	addReportedHops := func(from int) {
 		for _, g := range groups[from:] {
 			hops = append(hops, diagnosis.ReportedHop(view, g, "", ref, record))
@@ -369,6 +371,9 @@ func (s *StatusHandlers) addTransfer(hops []*adminv1.WhyHop) {
 			awaitedDigest = b.GetDigest()
 		}
 	}
+
+	// There is nothing to add if this group's hop already has a blob, if no hop waits for a blob, or if this
+	// group's hop describes another member.
 	if hops[0].GetBlob() != nil || awaitedDigest == "" || hops[0].GetSite() != s.Config.Site {
 		return
 	}

@@ -29,8 +29,8 @@ type changes struct {
 func (s changes) Allowed(ctx context.Context, candidates []web.Change) []web.Change {
 	g := s.readers.guard
 	return slices.DeleteFunc(candidates, func(c web.Change) bool {
-		// The guard does not check whether the person started the rollout that they approve. The handler does,
-		// so that check is added here.
+		// Whether a person may approve a rollout also depends on who started it. That is normally checked by
+		// the handler, which does not run here, so pass the check to the guard.
 		var extraCheck func(context.Context) error
 		if req, ok := c.Request.(*adminv1.SteerRolloutRequest); ok && req.GetVerb() == catalog.SteerApprove {
 			extraCheck = func(ctx context.Context) error {

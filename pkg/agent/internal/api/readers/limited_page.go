@@ -16,8 +16,8 @@ import (
 )
 
 // limitedPage answers the web page's queries for a person who may view only some groups. It wraps admin.Page,
-// and either removes the other groups from an answer or refuses the query. A person who may view this agent's
-// own group is not refused because of an empty answer.
+// and either removes the other groups from an answer or refuses the query. If the person may view this agent's
+// own group, an empty answer is passed on as it is.
 type limitedPage struct {
 	admin.Page
 	readers *Readers
@@ -160,8 +160,8 @@ func (p limitedPage) Deletions(ctx context.Context) (*adminv1.DeletionsResponse,
 	return p.Page.Deletions(ctx)
 }
 
-// Links returns the links of the groups that the person may view. It refuses a query for another group. It
-// also refuses if no link remains, unless the person may view this agent's group.
+// Links returns the links of the groups that the person may view, and refuses a query for any other group. If
+// no link remains, the query succeeds only for a person who may view this agent's group.
 func (p limitedPage) Links(ctx context.Context, req *adminv1.LinksRequest) (*adminv1.LinksResponse, error) {
 	if group := req.GetGroup(); group != "" && !p.mayView(group) {
 		return nil, p.checkGroup(group)
