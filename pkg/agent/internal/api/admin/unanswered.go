@@ -30,8 +30,8 @@ func (s *Base) whyUnanswered(site string, err error) (why, fix string) {
 	case status.Code(err) == codes.Unimplemented:
 		return next + " runs version 0.4.0 or older",
 			fmt.Sprintf("upgrade %s; until then, run fanoutctl doctor on the machine of %s", next, site)
-		// The agent of the site has itself reported why it is down, and how to fix that.
 	case health.GetDown() != nil:
+		// The agent of the site has itself reported why it is down, and how to fix that.
 		return health.GetDown().GetSummary(), health.GetDown().GetMend()
 	case connected:
 		why = fmt.Sprintf("%s does not answer (%s)", next, wording.Of(err))
