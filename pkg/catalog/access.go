@@ -115,7 +115,8 @@ func AccessChanges(stored, next *catalogv1.Access) []*catalogv1.Change {
 	if next != nil {
 		tables[0] = proto.CloneOf(next)
 
-		// Other kinds of changes set these fields. Older members would store them as they come.
+		// Other kinds of changes set these fields, so leave them out. Older members would otherwise store the
+		// values from this change.
 		tables[0].Budgets = nil
 		tables[0].GroupConfigs = nil
 		tables[0].Pull = nil
@@ -198,8 +199,8 @@ func validateAccess(table *catalogv1.Access) *Refusal {
 // that has no bindings, everybody may do everything.
 func (s *Snapshot) Access() *catalogv1.Access { return s.access }
 
-// NewerAccess reports whether the table that a group has received from its parent replaces the stored table.
-// Within an epoch, only a higher version does.
+// NewerAccess reports whether the table that a group has received from its parent replaces the stored table. A
+// table of another epoch always replaces it. Within an epoch, only a higher version does.
 func NewerAccess(received, stored *catalogv1.Access) bool {
 	switch {
 	case received == nil:
@@ -218,8 +219,8 @@ func NewerAccess(received, stored *catalogv1.Access) bool {
 // Older versions stored grants with invalid patterns, which no group can match. Such a grant limits the groups
 // that it was probably meant for, but never gives them more repositories.
 func Granted(table *catalogv1.Access, group string) *catalogv1.Subscription {
-	// groups has the rules for patterns of group paths in this fabric. literal is the result if each pattern
-	// is taken as it is written.
+	// Evaluate the grants with each group pattern as it is written. If all patterns are valid, that is the
+	// result.
 	groups := pattern.Groups(grouppath.Headquarters(group))
 	literal := grantedWith(table, group, func(p string) []string { return []string{p} })
 	isInvalid := func(p string) bool { return groups.Check(p) != nil }
@@ -228,8 +229,11 @@ func Granted(table *catalogv1.Access, group string) *catalogv1.Subscription {
 		return literal
 	}
 
-	// The group gets only the repositories that both the literal and the intended patterns allow.
+	// Evaluate the grants again, with the patterns that were probably intended. The group gets only the
+	// repositories that both results allow.
 	intended := grantedWith(table, group, groups.GuessIntended)
+
+	// Nil allows all repositories, so the other result alone sets the limit.
 	if literal == nil || intended == nil {
 		return cmp.Or(literal, intended)
 	}

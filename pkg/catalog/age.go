@@ -61,8 +61,8 @@ func (a Age) Compare(b Age) int {
 }
 
 // OrderedAt returns the time that gives a record its place in the order of its repository. That is the field
-// ordered_at, which usually has the time of the push. A record from before feature level 5 lacks it. The
-// result is then when its target was pushed or, if that is not known, when it was published.
+// ordered_at, which usually has the time of the push. A record from before feature level 5 has no ordered_at.
+// For such a record, the result is pushed_at or, if that is not set either, published_at.
 func OrderedAt(rec *catalogv1.Record) time.Time {
 	return cmp.Or(rec.GetLifecycle().GetOrderedAt(), rec.GetPushedAt(), rec.GetPublishedAt()).AsTime()
 }
@@ -77,9 +77,9 @@ func (e *edit) setOrderedAt(rec *catalogv1.Record, at *timestamppb.Timestamp) {
 	rec.Lifecycle.OrderedAt = proto.CloneOf(at)
 }
 
-// keepOrder keeps a record from before feature level 5 in its place among the releases. Such a record may be
-// ordered by published_at, which every change renews. rec is the changed record, and stored is the record that
-// it replaces, or nil.
+// keepOrder prevents a change from moving a record in the order by age. A record from before feature level 5
+// may be ordered by published_at, which every change renews. So keepOrder stores the record's previous time in
+// ordered_at. rec is the changed record, and stored is the record that it replaces, or nil.
 func (e *edit) keepOrder(stored, rec *catalogv1.Record) {
 	if stored != nil && rec.GetLifecycle().GetOrderedAt() == nil {
 		e.setOrderedAt(rec, timestamppb.New(OrderedAt(stored)))

@@ -63,9 +63,13 @@ func isApproval(g *catalogv1.Gate) bool { return g.GetApproval() != nil }
 // policy does. p is the plan of the release, and items are its images.
 //
 // A plan that names only headquarters needs no approval. But while no other group exists, it counts as a plan
-// for all groups, so groups that join later would get an unapproved release. So Withholds returns a policy if
-// all waves name only headquarters, no approval comes before any of them, and the policy of an item requires
-// one. Other plans need no such check, since refuseUnapproved refuses them if they lack a required approval.
+// for all groups, and groups that join later would get an unapproved release. To prevent that, Withholds
+// returns a policy if all of these are true:
+//   - All waves name only headquarters.
+//   - No wave has an approval gate before it.
+//   - That policy applies to one of the items, and requires an approval.
+//
+// Other plans need no such check, since refuseUnapproved refuses them if they lack a required approval.
 func (s *Snapshot) Withholds(p *catalogv1.Plan, items []*catalogv1.RolloutItem) *catalogv1.Policy {
 	return s.withholds(p, items)
 }

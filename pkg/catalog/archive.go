@@ -30,9 +30,9 @@ const (
 	// keepUnarchived is the number of most recently ended rollouts that are not archived, since people still
 	// look at them.
 	keepUnarchived = 50
-	// maxUnfinishedRollbacks is the maximum number of older rollouts that are not archived because a group may
-	// still have or run the release that was rolled back. The leader keeps observing them, and the status
-	// names their groups.
+	// maxUnfinishedRollbacks limits how many unfinished rollbacks stay out of the archive, in addition to the
+	// keepUnarchived newest rollouts. A rollback is unfinished while a group may still have or run the release
+	// that was rolled back. The leader keeps observing these rollouts, and the status names their groups.
 	maxUnfinishedRollbacks = 32
 
 	// maxArchivedRolloutBytes is the maximum size of one compressed rollout.
@@ -63,6 +63,7 @@ func (s *Snapshot) Archivable() (out []*catalogv1.Rollout) {
 		return true
 	})
 
+	// Go from the newest to the oldest, so that the newest unfinished rollbacks stay out of the archive.
 	unfinished := 0
 	older := ended[:max(len(ended)-keepUnarchived, 0)]
 	for _, r := range slices.Backward(older) {
@@ -131,8 +132,8 @@ func Outline(a *catalogv1.ArchivedRollout) (*catalogv1.Rollout, error) {
 	return decodeArchived(a, "groups", "steps")
 }
 
-// decodeArchived decompresses and decodes an archived rollout, and skips the fields that without names. The
-// result is still in the form that compactRollout returns.
+// decodeArchived decompresses and decodes an archived rollout. The parameter without lists the fields to skip.
+// The result is still in the form that compactRollout returns.
 func decodeArchived(archived *catalogv1.ArchivedRollout, without ...protoreflect.Name) (*catalogv1.Rollout, error) {
 	reader, err := gzip.NewReader(bytes.NewReader(archived.GetData()))
 	if err != nil {
@@ -242,8 +243,8 @@ func (s *state) archivedIndex(id string) int {
 	return slices.IndexFunc(s.archived, func(a *catalogv1.ArchivedRollout) bool { return a.Id == id })
 }
 
-// archive replaces a rollout with its archived form. During a restore it only adds the archived form, since
-// the saved catalog has no other. It also drops the oldest archived rollouts if they are too old, or if the
+// archive replaces a rollout with its archived form. During a restore there is no rollout to replace, so the
+// archived form is only added. archive also drops the oldest archived rollouts if they are too old, or if the
 // archive is too large.
 func (m *Machine) archive(archived *catalogv1.ArchivedRollout) *Refusal {
 	switch {

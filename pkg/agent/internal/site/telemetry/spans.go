@@ -77,12 +77,15 @@ func DescribeRecord(span *tracing.Span, ref catalog.Ref, rec *catalogv1.Record) 
 	span.Number(tracing.Revision, int64(rec.GetRevision()))
 }
 
-// TracePublish calls propose in a new span with the given name, and returns the results of propose. That
-// function proposes a record to the catalog, and stores the span's traceparent (its W3C ID) in the record.
-// link is the traceparent of another span to link to, or empty.
+// TracePublish calls propose in a new span with the given name, and returns the results of propose. propose
+// must propose a record to the catalog, and store the span's traceparent (its W3C ID) in that record. link is
+// the traceparent of another span to link to, or empty.
 //
-// The span succeeds if the published record has its traceparent. It is dropped if another member published
-// first, or if the attempt will be repeated. A span is dropped by not ending it.
+// The span has one of three ends:
+//   - It succeeds if the published record has the span's traceparent.
+//   - It fails if propose has failed, and the attempt will not be repeated.
+//   - Otherwise it is dropped, by never ending it: another member published first, or the attempt will be
+//     repeated.
 func (t Tracer) TracePublish(
 	ctx context.Context, name string, ref catalog.Ref, link, actor string,
 	propose func(context.Context) (*catalogv1.Record, error),

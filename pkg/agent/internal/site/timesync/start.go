@@ -27,8 +27,9 @@ func LastKnown(cfg *config.Config, id *identity.Source, machineTime time.Time) (
 	}
 
 	cert := id.Certificate().Leaf
-	// A new headquarters has no other agent to ask, and is often started long after its certificate was issued. So it
-	// accepts any time at which the certificate is valid.
+	// A new headquarters has no other agent to ask, and is often started long after its certificate was
+	// issued. So it trusts the machine's clock if the certificate is valid at that time: the result is the
+	// zero time.
 	isCertValid := machineTime.After(cert.NotBefore) && machineTime.Before(cert.NotAfter)
 	if last.IsZero() && cfg.Headquarters() && isCertValid {
 		return last

@@ -120,7 +120,8 @@ func (c *Checker) collectReadings(ctx context.Context) []clock.Reading {
 	}
 
 	firstChildIndex := len(agents)
-	// The catalog lists all groups below only after the raft log has been replayed.
+	// The catalog may lack some groups until the raft log has been replayed. Until then, assume that there are
+	// groups below.
 	hasNoGroupsBelow := c.Node.Replayed()
 	for g := range c.Node.Catalog().Groups() {
 		hasNoGroupsBelow = hasNoGroupsBelow && g.GetPath() == c.Config.Group
@@ -168,9 +169,10 @@ func (c *Checker) collectReadings(ctx context.Context) []clock.Reading {
 	askingLearned.Wait()
 
 	readings = oncePerSite(readings)
-	// Machines at one location, or in one province, often have the same wrong time. So the reading of a clock that is
-	// itself in doubt counts only at headquarters, and only if it is from a group below. If there is no such group, the
-	// readings of the other members count.
+	// Machines at one location, or in one province, often have the same wrong time. So drop the readings of
+	// clocks that are themselves in doubt. Only headquarters keeps some of them:
+	//   - the readings of the groups below it;
+	//   - the readings of its other members, if there is no group below it.
 	return slices.DeleteFunc(readings, func(r clock.Reading) bool {
 		if r.Site == "" {
 			return true // the agent did not answer
