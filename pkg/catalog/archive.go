@@ -52,9 +52,10 @@ func (s *Snapshot) Archivable() (out []*catalogv1.Rollout) {
 		return nil
 	}
 
-	// needed contains the IDs of the rollouts that must stay, because they have taken over a ref from a
-	// rollout that is not settled.
 	ended := s.endedRollouts()
+
+	// needed is true for the ID of a rollout that has taken over a ref from an unsettled rollout. Such a rollout
+	// is not archived.
 	needed := map[string]bool{}
 	s.rollouts.Scan(func(r *catalogv1.Rollout) bool {
 		for _, it := range r.Items {
