@@ -125,8 +125,9 @@ func (r *Reconciler) Reconcile(ctx context.Context, afterOutage bool) error {
 		return cmp.Or(strings.Compare(a.repo, b.repo), strings.Compare(a.digest, b.digest))
 	})
 
-	// A repository for which the registry hangs or limits requests is skipped for the rest of the pass. If that
-	// happens to two repositories, the registry itself is the cause, and all are skipped.
+	// If the registry hangs or limits requests for a repository, the pass skips the remaining holds of that
+	// repository. Two stalled repositories mean that the whole registry is stalled, so the pass skips all
+	// remaining holds.
 	stalled := map[string]bool{}
 	for _, h := range sorted {
 		isRegistryStalled := len(stalled) > 1
@@ -178,7 +179,7 @@ func (p *pass) reconcileHold(ctx context.Context, h hold) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, registry.ErrUnsupported):
-		// In such a registry, the tag stays forever.
+		// This registry does not support the action, so the tag stays forever. That is not an error.
 		return nil
 	case errors.Is(err, registry.ErrImmutable):
 		return p.reportImmutable(h, facts.state)
@@ -195,15 +196,16 @@ func (p *pass) gatherFacts(h hold) (holdFacts, error) {
 	facts.needed = stage.NeedsHold()
 	facts.belongsPrivate = p.Refs.BelongsPrivate(stage)
 
-	// A running image is held in its own repository. If it has no private hold yet, check whether a record
-	// needs one in addition.
+	// A running image is held in its own repository. If the image has no private hold yet, check whether a
+	// record needs a private hold in addition.
 	if stage == refs.InUse && p.Registry.LocationOf(h.repo, h.digest) == h.repo {
 		privateStage, err := p.Refs.StageOfHold(p.Desired.Catalog(), h.repo, h.digest, true)
 		facts.needsPrivateCopy = privateStage.NeedsHold() && p.Refs.BelongsPrivate(privateStage)
 		return facts, err
 	}
 
-	// These facts matter only for the release of an unknown hold that an earlier pass has seen, too.
+	// The next two facts can cost requests, so gather them only where they matter: for the release of an
+	// unknown hold that an earlier pass has seen, too.
 	if facts.tagStatus == tagSeenAgain && stage != refs.InUse {
 		facts.replaced = !h.private && p.Registry.LocationOf(h.repo, h.digest) != h.repo
 		facts.othersMayNeed = p.othersMayNeed(h, facts.replaced)
@@ -225,9 +227,11 @@ func (p *pass) othersMayNeed(h hold, replaced bool) bool {
 	return !p.hasNewestCatalog() || !p.isOnlyFabricOnce()
 }
 
-// put restores a missing hold. If the hold was never put, it puts the tag itself. If the registry has lost the
-// hold, it queues the refs that contain the image, because a worker may have to fetch the image first. The
-// lost holds of deletions and conflicts are left to verify and the scrub.
+// put restores a missing hold. There are two cases:
+//
+//   - The hold was never put (HoldAbsent). put adds the tag to the registry.
+//   - The registry has lost the hold. A worker may have to fetch the image first, so put queues the refs that
+//     contain the image. The lost holds of deletions and conflicts are left to verify and the scrub.
 func (r *Reconciler) put(ctx context.Context, h hold, state local.HoldState) error {
 	if state == local.HoldAbsent {
 		return r.Registry.Hold(ctx, h.repo, h.digest)
@@ -250,11 +254,12 @@ func (p *pass) release(ctx context.Context, h hold, state local.HoldState) error
 	}
 
 	if state == local.HoldAbsent && !h.private {
+		// This site had not put the hold, so delete its entry among the store's unknown holds.
 		return p.Registry.Store.PutValue(h.unknownKey(), nil)
 	}
 	for _, ref := range p.refsOf(h) {
-		// Revision 0 means that content of the ref may be missing now. It may be needed again after a period
-		// in shadow mode.
+		// The content of the ref may be missing now, but may be needed again after a period in shadow mode. So
+		// revision 0 records that the content no longer counts as present.
 		p.Refs.SetAhead(ref, 0)
 	}
 	return nil
@@ -274,6 +279,7 @@ func (r *Reconciler) refsOf(h hold) (list []catalog.Ref) {
 // warns once for each project.
 func (p *pass) reportImmutable(h hold, state local.HoldState) error {
 	if state == local.HoldAbsent || state == local.HoldImmutable {
+		// The hold is not this site's, or is already recorded as immutable.
 		return nil
 	}
 

@@ -105,8 +105,9 @@ func (s *Site) findRecords(ctx context.Context, name imageName) ([]*catalogv1.Re
 	isNoted := s.noteOf(ref).record != nil
 	isRecent := isCached && time.Since(cached.receivedAt) < emptyAnswerTTL
 
-	// Clients endlessly poll tags that were already served, and retry mistyped names. These queries must not
-	// use up the rate limit, so they leave some of its tokens for names that are new.
+	// Clients endlessly poll tags that were already served, and retry mistyped names. Such repeated queries
+	// must not use up the rate limit. So a repeated query must leave a half or a quarter of the tokens for new
+	// names. The query for a new name may take the last token.
 	reservedTokens := 0.0
 	switch {
 	case isNoted, isRecent:
@@ -117,11 +118,12 @@ func (s *Site) findRecords(ctx context.Context, name imageName) ([]*catalogv1.Re
 	tokensAreScarce := s.answers.limiter.Tokens() < reservedTokens
 	wasJustAbsent := isRecent && cached.err == nil && len(cached.records) == 0
 
+	// Decide whether to search. The cases that return do so without a search.
 	switch {
 	case isCached && cached.isCurrent(snap.Position()):
 		return cached.records, cached.err
 	case !asksParent:
-		// A search of the local catalog needs no link, and is not limited.
+		// Search the local catalog below. That needs no link, so the rate limit does not apply.
 	case tokensAreScarce && wasJustAbsent && !isNoted:
 		// The name did not exist a moment ago, so repeat that answer.
 		return nil, nil

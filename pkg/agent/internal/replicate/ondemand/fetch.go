@@ -127,8 +127,8 @@ func (s *Site) joinFetch(c content) (*fetch, error) {
 	set.admitMu.Lock()
 	defer set.admitMu.Unlock()
 
-	// The limits apply only if a new fetch must be started, so the refusal is examined below. admit locks
-	// set.mu itself, so it must be called first.
+	// The limits apply only to a new fetch, so the refusal is ignored if the blob already has a fetch. admit
+	// locks set.mu itself, so call it before taking that lock.
 	refusal := s.admit(c.request)
 
 	set.mu.Lock()
@@ -185,8 +185,8 @@ func (s *Site) fillSpool(f *fetch) (err error) {
 
 	wasSpooled := s.isSpooled(f.request.Digest)
 	if !wasSpooled {
-		// This is checked before the client gets a response header, so that the response can contain the
-		// reason.
+		// Refuse now if no source has the blob. The client has no response header yet, so the response can
+		// still contain the reason.
 		if s.lacksSource(f) {
 			return s.temporaryRefusal(reasonLinkDown)
 		}
@@ -202,8 +202,8 @@ func (s *Site) fillSpool(f *fetch) (err error) {
 		return err
 	}
 
-	// Only a blob that came from another site shows that pulls of the image work again. A manifest or a cached
-	// blob does not.
+	// A blob that came from another site proves that pulls of the image work again, so forget the image's
+	// misses. A manifest or a cached blob is no such proof.
 	if !wasSpooled {
 		byTag := imageName{repo: f.request.Repository, reference: f.request.Tag}
 		// Root is the digest of the image or referrer that contains the blob.
@@ -253,8 +253,10 @@ func (s *Site) lacksSource(f *fetch) bool {
 	return !has && !s.isSpooled(f.request.Digest)
 }
 
-// dropIfDamaged verifies a blob in the spool, which removes it if it has changed on the disk. The blob is then
-// fetched again. Nothing else would repair it: a client that gets wrong bytes can't report that, and its
+// dropIfDamaged removes a blob from the spool if the blob no longer matches its digest, so that it is fetched
+// again. It verifies a blob at most once in verifiedTTL if the blob is intact.
+//
+// Nothing else would repair the damage: a client can't report that it got wrong bytes, and the client's
 // retries would keep the blob from being evicted.
 func (s *Site) dropIfDamaged(ctx context.Context, digest string) {
 	last, _ := s.verified.Get(digest)

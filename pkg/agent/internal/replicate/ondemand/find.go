@@ -40,16 +40,17 @@ func (s *Site) permit(record *catalogv1.Record) (projected *catalogv1.Record, _ 
 	availability := desired.OnDemand(snap, record, s.Config.Group, snap.Freezes(now), now)
 	_, listed := snap.Get(ref)
 
-	// Two of the cases below apply only to a new image, which clients have not got under this ref yet. An
-	// image that they already get stays available while a pin causes its delivery, or while a freeze holds
-	// back its new signature.
+	// An image is new if clients have not got it under this ref yet. Two cases below refuse only new images.
+	// So an image that clients already get stays available while a pin causes its delivery, or while a freeze
+	// holds back its new signature.
 	isNew := projected.GetDeleted() || s.noteOf(ref).Served != catalog.TagDigest(projected)
 
 	switch {
 	case !s.fetchesOnDemand(ref.Repository), availability == desired.Unavailable:
 		return nil, registry.ErrNotFound
 	case isNew && listed && s.Desired.KeepsIn(snap, ref):
-		// The group keeps this ref. Its delivery moves the tag, together with the other tags of its rollout.
+		// The group keeps this ref, so clients must wait for its delivery. The delivery moves the tag together
+		// with the other tags of its rollout.
 		return nil, registry.ErrNotFound
 	case availability == desired.Unreleased:
 		return nil, s.refusal("the tag is waiting for its wave of a rollout at %s, or is not promoted yet")
@@ -86,7 +87,8 @@ func (s *Site) find(ctx context.Context, repo, reference string, isManifest bool
 		if record.GetRepository() != repo || !s.isKnownPart(ctx, record, reference) {
 			continue
 		}
-		// A pull begins with a manifest, so only that request refreshes the record.
+		// A pull begins with a manifest, so only the request for a manifest refreshes the record. If that
+		// leaves no record, findInRecord fails and the search continues.
 		if isManifest {
 			record, _ = s.Record(ctx, catalog.RefOf(record))
 		}

@@ -88,6 +88,7 @@ func (s *Site) mayBeLeftOut(name imageName) bool {
 	case s.Config.Headquarters(), snap.Demand() == nil:
 		return false
 	case !catalog.MatchScope(snap.Demand(), name.repo):
+		// The group does not request the repository, so all its images are left out.
 		return true
 	case catalog.ValidDigest(name.reference):
 		return !s.isKept(name.repo, name.reference)
@@ -98,8 +99,8 @@ func (s *Site) mayBeLeftOut(name imageName) bool {
 		// A tombstone is the record of a deleted tag, which no group gets.
 		return !catalog.Tombstone(record) && !s.Desired.KeepsIn(snap, ref)
 	}
-	// A partial catalog lacks the records of tags that the group does not keep. So it can't distinguish such a
-	// tag from a tag that does not exist.
+	// The catalog has no record of the tag. A complete catalog proves that the tag does not exist. A partial
+	// catalog also lacks the tags that the group does not keep, so there the tag may be left out.
 	return snap.Partial() != nil
 }
 

@@ -96,6 +96,8 @@ func (s *Site) updateNote(record *catalogv1.Record, served string) {
 // is stored, too. Its note has a deleted record with revision 0, which any real record replaces.
 func (s *Site) noteAbsent(ref catalog.Ref) {
 	if s.noteOf(ref).record.GetRevision() > 0 {
+		// The note has a real record, and updateNote would not replace that with revision 0. The record is
+		// outdated, so drop it.
 		s.dropNote(ref)
 	}
 	if catalog.SignedDigest(ref.Tag) != "" {
@@ -144,9 +146,11 @@ func (s *Site) FollowCatalog() {
 		ref := catalog.RefOf(n.record)
 		record, listed := snap.Get(ref)
 
-		// If the catalog has no record of the ref, the note stays valid only if the catalog is partial, and
-		// has had no resync since the note was written. In a resync the group receives its catalog again, and
-		// does not see each change.
+		// A note whose ref is not in the catalog is stale in two cases:
+		//
+		//   - The catalog is not partial, so it would list the ref if the ref existed.
+		//   - The catalog has had a resync since the note was written. In a resync the group receives its
+		//     catalog again, and does not see each change.
 		isStale := snap.Partial() == nil || n.Revision < snap.ResyncedAt()
 		mayHaveChanged := !listed && isStale
 		switch {

@@ -132,8 +132,12 @@ func (s *Site) On() bool {
 	return on && s.Config.Registry.Type == "embedded"
 }
 
-// fetchesOnDemand reports whether the site fetches the images of a repository on demand now. The group must
-// request the repository from its parent (that is its demand), and must keep only some of the tags.
+// fetchesOnDemand reports whether the site fetches the images of a repository on demand now. That requires all
+// of these:
+//
+//   - The group keeps only some of the tags.
+//   - The catalog is complete, and the group requests the repository from its parent (see Snapshot.Demand).
+//   - The site is On.
 func (s *Site) fetchesOnDemand(repo string) bool {
 	snap := s.Node.Catalog()
 	leavesOut := snap.Keep() > 0 || snap.KeepRule() != nil
@@ -263,18 +267,22 @@ func (s *Site) serveAttachment(ctx context.Context, repo, tag string) (registry.
 		return registry.Manifest{}, registry.ErrNotFound
 	}
 
+	// The subject must be an image that the client may get on demand. true selects a manifest.
 	found, err := s.find(ctx, repo, subject, true)
 	if isTemporary(err) && !s.isManifestInRegistry(context.WithoutCancel(ctx), repo, subject) {
-		return registry.Manifest{}, err // It is not known whether the image is signed.
+		// The site can't tell now whether the image is signed, so the client must try again.
+		return registry.Manifest{}, err
 	}
 	if err != nil {
 		return registry.Manifest{}, registry.ErrNotFound
 	}
 
 	if !isFallbackTag {
+		// It is a cosign tag, which has a record of its own like any other tag.
 		return s.serveManifest(ctx, repo, tag)
 	}
 
+	// It is the fallback tag, so build the index from the referrers in the subject's record.
 	var referrers []registry.Manifest
 	for _, referrer := range found.projected.GetReferrers() {
 		m, err := s.readManifest(ctx, requestFor(found.projected, referrer.GetDigest(), referrer.GetDigest()))
