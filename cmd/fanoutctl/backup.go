@@ -63,7 +63,7 @@ func (a *app) backUp(ctx context.Context, configFile, name string) error {
 	cfg := contents.Config
 	socket := "unix:" + cfg.Fabric.Socket
 	namesOtherServer := a.flags.server != "" && a.flags.server != socket
-	path, _ := filepath.Abs(name)
+	backupPath, _ := filepath.Abs(name)
 	switch {
 	case !cfg.Headquarters():
 		return &advice.Error{What: cfg.Group + " is not headquarters, and gets its catalog from its parent", Hint: whereHint}
@@ -74,15 +74,15 @@ func (a *app) backUp(ctx context.Context, configFile, name string) error {
 		}
 	case a.flags.context != "" || namesOtherServer:
 		return wrongUsage("a backup uses only the agent on this machine", "Leave out --server and --context.")
-	case slices.Contains(contents.Files, path):
+	case slices.Contains(contents.Files, backupPath):
 		return wrongUsage("a backup needs a file of its own", "Name one, such as /backup/headquarters.tar.")
 	}
 
 	a.flags.server = socket
 	err = a.writeBackup(ctx, contents, name)
 	if err != nil {
-		if noteErr := backup.RecordFailure(cfg.DataDir, err); noteErr != nil {
-			a.printWarnings([]string{"status and the chats will not show that this backup has failed: " + noteErr.Error()})
+		if recordErr := backup.RecordFailure(cfg.DataDir, err); recordErr != nil {
+			a.printWarnings([]string{"status and the chats will not show that this backup has failed: " + recordErr.Error()})
 		}
 	}
 	return err

@@ -47,28 +47,28 @@ func (a *app) catchUp(ctx context.Context, c *client.Client) (mayBeStale bool) {
 // catalog has a new epoch (the ID of its history), and protectFile renames the old file, because the operator
 // may have restored the wrong backup. It also renames a file of another epoch that has no images: that file
 // may contain settings, or date from the time between the loss and the restore.
-func (a *app) protectFile(name string, next *checkedCatalog) error {
-	old := readSavedCatalog(name)
-	if old == nil || old.Position().GetEpoch() == "" {
+func (a *app) protectFile(name string, newCatalog *checkedCatalog) error {
+	oldCatalog := readSavedCatalog(name)
+	if oldCatalog == nil || oldCatalog.Position().GetEpoch() == "" {
 		return nil
 	}
 
-	inFile := old.Position()
-	atAgent := next.Position()
+	oldPosition := oldCatalog.Position()
+	newPosition := newCatalog.Position()
 	var reason string
 	switch {
-	case inFile.GetRevision() > 0 && !next.sharesHistory(old):
+	case oldPosition.GetRevision() > 0 && !newCatalog.sharesHistory(oldCatalog):
 		// The file has data, and the agent's catalog is unrelated: headquarters may have lost its data.
-		reason = fmt.Sprintf("%s has a catalog of epoch %s, and the agent's catalog does not continue that one", name, inFile.GetEpoch())
-	case old.Founded() && !next.Founded():
+		reason = fmt.Sprintf("%s has a catalog of epoch %s, and the agent's catalog does not continue that one", name, oldPosition.GetEpoch())
+	case oldCatalog.Founded() && !newCatalog.Founded():
 		// Founded is true only for a catalog that was saved at headquarters.
 		reason = name + " has the catalog of headquarters, and this agent does not"
-	case inFile.GetEpoch() != atAgent.GetEpoch():
+	case oldPosition.GetEpoch() != newPosition.GetEpoch():
 		// The catalog was restored since, or the file is still at revision 0.
-		return a.moveAside(name, inFile)
-	case next.mayBeStale && atAgent.GetRevision() < inFile.GetRevision():
+		return a.moveAside(name, oldPosition)
+	case newCatalog.mayBeStale && newPosition.GetRevision() < oldPosition.GetRevision():
 		reason = fmt.Sprintf("%s has the catalog at revision %d, but the agent has only revision %d",
-			name, inFile.GetRevision(), atAgent.GetRevision())
+			name, oldPosition.GetRevision(), newPosition.GetRevision())
 	default:
 		return nil
 	}

@@ -225,11 +225,11 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 	// With --wait, a running rollout of the same images and plan is as good as a new one.
 	p.req.AcceptRunning = p.wait
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
-		isTable := a.flags.output == "table"
+		isTextOutput := a.flags.output == "table"
 
 		// The preview is a dry run at the agent. It is skipped only for --yes with JSON or YAML output.
 		var previewWarnings []string
-		if p.req.GetDryRun() || !p.yes || isTable {
+		if p.req.GetDryRun() || !p.yes || isTextOutput {
 			req := proto.CloneOf(p.req)
 			req.DryRun = true
 			// If the rollout exists already, no real call follows, so the preview has to publish new
@@ -249,7 +249,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 			switch {
 			case p.req.GetDryRun():
 				return a.print(doc)
-			case isTable:
+			case isTextOutput:
 				err = a.print(doc)
 			default:
 				// With JSON or YAML, stdout is reserved for the document of the started rollout.
@@ -287,7 +287,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 		// Print the warnings that the user would otherwise miss.
 		now := time.Now()
 		doc := view.PromotionOf(started, false, &now)
-		if isTable {
+		if isTextOutput {
 			// Do not repeat the warnings of the preview.
 			wasPreviewed := func(warning string) bool { return slices.Contains(previewWarnings, warning) }
 			a.printWarnings(slices.DeleteFunc(doc.Warnings, wasPreviewed))

@@ -127,7 +127,7 @@ func (a *app) awaitSignatures(
 		isPending := states.Of(s).Is(states.Waiting, states.Delivering, states.Failed)
 		return !inPlan || !isPending || s.GetWant() != image.GetTo().GetDigest()
 	}
-	isOnItsWay := func(s *adminv1.SiteRef) bool { return !s.GetOffline() && !isStuck(s) }
+	isStillReceiving := func(s *adminv1.SiteRef) bool { return !s.GetOffline() && !isStuck(s) }
 
 	printedNote := false
 	for {
@@ -145,7 +145,7 @@ func (a *app) awaitSignatures(
 			return nil, err
 		case !isCurrent:
 		// Ask again.
-		case !slices.ContainsFunc(lacking, isOnItsWay):
+		case !slices.ContainsFunc(lacking, isStillReceiving):
 			return lacking, nil
 		case !printedNote:
 			printedNote = true

@@ -302,7 +302,7 @@ func (a *app) publishOne(
 	}
 
 	// responded allows retryOnDisconnect to retry. It is set only while the command waits for a published ref.
-	responded := false
+	mayRetry := false
 	holdsWatchSlot := false
 	defer func() {
 		if holdsWatchSlot {
@@ -312,7 +312,7 @@ func (a *app) publishOne(
 
 	callPublish := func(ctx context.Context) error {
 		return client.ReceiveEach(a.withTrace(ctx), 0, c.Publish, req, func(resp *adminv1.PublishResponse) error {
-			responded = wait && resp.GetRevision() > 0
+			mayRetry = wait && resp.GetRevision() > 0
 			result.lastResponse = resp
 			if resp.GetRevision() > 0 {
 				// Resumed tells the agent that the ref is published, and that a repeated call only continues
@@ -323,7 +323,7 @@ func (a *app) publishOne(
 
 			// An agent that follows the goal reports how many sites the goal needs.
 			ignoresGoal := req.GetGoal() != nil && resp.GetSitesWanted() == 0
-			if responded && ignoresGoal && !resp.GetDone() {
+			if mayRetry && ignoresGoal && !resp.GetDone() {
 				note("an agent of headquarters is too old to wait for fewer sites, so it waits for all; upgrade it")
 			}
 
@@ -366,7 +366,7 @@ func (a *app) publishOne(
 		return err
 	}
 
-	err := a.retryOnDisconnect(ctx, c, &responded, note, attempt)
+	err := a.retryOnDisconnect(ctx, c, &mayRetry, note, attempt)
 	result.err = explainError(ctx, c, err)
 	if wait && result.lastResponse.GetRevision() > 0 {
 		result.addSiteStates(outerCtx, c, ref, req.GetGoal())
