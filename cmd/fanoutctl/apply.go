@@ -154,7 +154,7 @@ func fetchSettings(ctx context.Context, c *client.Client) (stored settings.Setti
 	}
 
 	groups, err := client.Call(ctx, c.GroupConfigs, &adminv1.GroupConfigsRequest{})
-	// An older agent lacks the method, and has no Group documents.
+	// An older agent answers Unimplemented. It has no Group documents, so continue with none.
 	if err != nil && status.Code(err) != codes.Unimplemented {
 		return stored, "", err
 	}
@@ -191,8 +191,9 @@ func (a *app) apply(ctx context.Context, c *client.Client, files settings.Settin
 
 // applyOnce makes a dry run, asks for confirmation if documents would be deleted, and then applies the files.
 //
-// Without --yes, it must delete only the documents that the dry run has listed. So if the command can delete
-// documents, it returns the gRPC code Aborted when the stored settings have changed since the dry run.
+// Without --yes, the command may delete only the documents that the dry run has listed. To ensure that, a
+// request that can delete documents fails with the gRPC code Aborted if the stored settings have changed since
+// the dry run.
 func (a *app) applyOnce(ctx context.Context, call applyFunc, files settings.Settings, opts applyFlags) error {
 	req := files.Request()
 	req.Prune = opts.prune

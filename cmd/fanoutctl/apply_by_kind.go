@@ -33,15 +33,15 @@ func (a *app) applyByKind(
 		return nil, err
 	}
 
-	// Newer sites would enforce a login for pulls, but this headquarters can't have any pull account to log in
-	// with.
+	// Refuse Group documents that require a login for pulls. Newer sites would enforce the login, but this
+	// headquarters is too old to have pull accounts, so nobody could log in.
 	if pull.AnyRequiresLogin(merged.Requests.GetGroups().GetConfigs()) {
 		return nil, status.Error(codes.FailedPrecondition, "settings that require a login for pulls can't be stored yet: "+
 			"upgrade all members of headquarters first")
 	}
 
-	// The agent refuses roles that would take the role admin from the caller. A viewer who makes a dry run has
-	// no such role to lose, so that check is turned off.
+	// The agent refuses roles that would take the role admin from the caller. A caller who is not an admin has
+	// no such role to lose, so Force turns that check off for the dry run.
 	isAdmin := access.Check(stored.Access, access.Person{Name: user}, access.Action{Verb: access.Administer}) == nil
 	if merged.Requests.Access != nil && req.GetDryRun() && !isAdmin {
 		merged.Requests.Access.Force = true
@@ -59,12 +59,14 @@ func (a *app) applyByKind(
 		return resp, nil
 	}
 
-	// If the Group documents do not change, the requests included them only to get the warnings about them.
+	// Do not store unchanged Group documents. The requests included them only so that CheckSettings warns
+	// about them.
 	if !merged.SetsGroups {
 		merged.Requests.Groups = nil
 	}
 	err = a.sendByKind(ctx, c, merged.Requests)
-	// All requests need the same role, so after PermissionDenied nothing was changed.
+	// Warn that the settings may be partly applied. PermissionDenied needs no warning: all requests need the
+	// same role, so the first one was refused.
 	if err != nil && status.Code(err) != codes.PermissionDenied {
 		fmt.Fprintln(a.stderr, "Some changes may have been made. The same command makes the rest.")
 	}

@@ -75,6 +75,7 @@ func (a *app) backUp(ctx context.Context, configFile, name string) error {
 	case a.flags.context != "" || namesOtherServer:
 		return wrongUsage("a backup uses only the agent on this machine", "Leave out --server and --context.")
 	case slices.Contains(contents.Files, backupPath):
+		// The backup would overwrite one of the files that it saves.
 		return wrongUsage("a backup needs a file of its own", "Name one, such as /backup/headquarters.tar.")
 	}
 

@@ -34,9 +34,12 @@ func (r retirement) containsOldCA(ids []uint32) bool {
 	return slices.ContainsFunc(ids, func(id uint32) bool { return slices.Contains(r.oldCAs, id) })
 }
 
-// mayAffect reports whether the fabric in tree may use the current CA or an old one. If it does not, the tree
-// is that of an unrelated fabric. Older agents don't report their CAs, so the result is also true if sites
-// have certificates, but no site has reported its CAs.
+// mayAffect reports whether the fabric in tree may use these CAs. That is so in two cases:
+//
+//   - A site trusts the current CA or an old one.
+//   - Sites have certificates, but no site has reported its CAs, as with older agents.
+//
+// Otherwise the tree belongs to an unrelated fabric.
 func (r retirement) mayAffect(tree *adminv1.TreeResponse) bool {
 	var hasCertificates, hasReports bool
 	for _, g := range tree.GetGroups() {
@@ -62,7 +65,8 @@ func (r retirement) mayAffect(tree *adminv1.TreeResponse) bool {
 // For a site that is offline, affectedSites uses the last report.
 func (r retirement) affectedSites(tree *adminv1.TreeResponse) (sites view.RotationSites) {
 	for _, group := range tree.GetGroups() {
-		// A group without members has not reported since the leader of headquarters changed.
+		// A group without members has not reported since the leader of headquarters changed, so the whole
+		// group counts as unknown.
 		if len(group.GetMembers()) == 0 {
 			sites.Unknown = append(sites.Unknown, view.RotationSite{Group: group.GetGroup()})
 		}

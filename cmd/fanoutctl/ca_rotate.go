@@ -76,11 +76,15 @@ prevent that, run the second command immediately after the first, and let all si
 	return cmd
 }
 
-// finishRotation ends the trust in the old CAs in dir. It refuses if that may cut off a site, or if it can't
-// ask an agent that should answer. With yes or leaked it does not refuse for these reasons: a leaked key must
-// be retired in any case.
+// finishRotation ends the trust in the old CAs in dir. It first asks an agent which sites that affects:
+//
+//   - If a site may be cut off, it refuses.
+//   - If the check fails, and the user or a configuration file names the agent, it refuses.
+//   - If the check fails, and only the default agent was tried, it warns and continues.
+//
+// With yes or leaked, it continues instead of refusing. A leaked key must be retired in any case.
 func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) error {
-	// With an empty trust domain, that of the CA's certificate applies.
+	// The empty argument makes LoadAuthority take the trust domain from the CA's certificate.
 	authority, err := identity.LoadAuthority(dir, "")
 	if err != nil {
 		return err
@@ -170,7 +174,7 @@ func (a *app) checkSites(ctx context.Context, retiring retirement) (view.Rotatio
 		return err
 	})
 
-	// The tier is the level of a group in the tree.
+	// The tier is the level of a group in the tree, and headquarters is at the top.
 	isHeadquarters := func(g *adminv1.TreeGroup) bool { return g.GetTier() == 0 }
 	switch {
 	case err != nil:

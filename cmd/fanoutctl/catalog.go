@@ -403,8 +403,8 @@ func createTempCatalog(dataDir string) (f *os.File, cleanUp func(), err error) {
 // source in messages. A catalog that has only a part of the records is refused unless yes is set.
 func (a *app) restoreCatalog(ctx context.Context, in io.Reader, name string, yes bool) error {
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
-		// Get the CA for the warning below before the restore, because the restored roles may not allow this
-		// user to ask for it.
+		// warnOfOtherAuthority needs the current CA. Fetch it before the restore, because the restored roles
+		// may forbid this user to read it.
 		currentCA := currentAuthority(ctx, c)
 
 		var saved checkedCatalog
@@ -442,8 +442,8 @@ func damagedCatalogError(name string, err error) error {
 	}
 }
 
-// acceptCatalog prints warnings about the data that a saved catalog lacks. If it lacks records and yes is not
-// set, acceptCatalog returns an error instead.
+// acceptCatalog decides whether a saved catalog may be restored. It refuses a catalog that lacks records,
+// unless yes is set. For an accepted catalog, it prints warnings about the missing data.
 func (a *app) acceptCatalog(saved checkedCatalog, name string, yes bool) error {
 	if part := describeCatalogPart(saved.Snapshot); part != "" {
 		warning := fmt.Sprintf("%s has only a part of the catalog: %s. Headquarters will lose everything else", screen.Clean(name), screen.Clean(part))

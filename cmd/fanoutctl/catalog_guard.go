@@ -27,8 +27,8 @@ import (
 // prints a warning and returns true. That is not an error, because this member may be the last one that is
 // left.
 func (a *app) catchUp(ctx context.Context, c *client.Client) (mayBeStale bool) {
-	// Confirm makes the agent contact its leader. With Members, the field Unavailable gives the reason if that
-	// fails.
+	// Confirm makes the agent contact its leader. If that fails, the response has the reason in Unavailable,
+	// but only if the request also sets Members.
 	v, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{Members: true, Confirm: true})
 	if err != nil || v.GetUnavailable() == "" {
 		return false // If the agent does not answer, the download that follows reports the error.
@@ -39,14 +39,14 @@ func (a *app) catchUp(ctx context.Context, c *client.Client) (mayBeStale bool) {
 	return true
 }
 
-// protectFile must be called before the named file is overwritten with a new catalog, next. It prevents the
-// loss of the old file if that may contain data that the new catalog lacks. A daily backup job keeps running
-// after headquarters has lost its data, and would otherwise destroy the very file that the restore needs.
+// protectFile must be called before newCatalog overwrites the named file. A daily backup job keeps running
+// after headquarters has lost its data, and must not destroy the file that the restore needs.
 //
-// Until the catalog is restored, protectFile returns an error, so the job fails. After the restore, the
-// catalog has a new epoch (the ID of its history), and protectFile renames the old file, because the operator
-// may have restored the wrong backup. It also renames a file of another epoch that has no images: that file
-// may contain settings, or date from the time between the loss and the restore.
+// There are three outcomes:
+//
+//   - If the file may have data that the agent lacks, protectFile returns an error, so the job fails.
+//   - Otherwise, if the file is of another epoch, protectFile renames it, so both catalogs are kept.
+//   - In all other cases, protectFile does nothing, and the file may be overwritten.
 func (a *app) protectFile(name string, newCatalog *checkedCatalog) error {
 	oldCatalog := readSavedCatalog(name)
 	if oldCatalog == nil || oldCatalog.Position().GetEpoch() == "" {
@@ -64,9 +64,11 @@ func (a *app) protectFile(name string, newCatalog *checkedCatalog) error {
 		// Founded is true only for a catalog that was saved at headquarters.
 		reason = name + " has the catalog of headquarters, and this agent does not"
 	case oldPosition.GetEpoch() != newPosition.GetEpoch():
-		// The catalog was restored since, or the file is still at revision 0.
+		// Keep the file under another name. Either the catalog was restored since, perhaps from the wrong
+		// backup. Or the file is at revision 0: it has no images, but may have settings.
 		return a.moveAside(name, oldPosition)
 	case newCatalog.mayBeStale && newPosition.GetRevision() < oldPosition.GetRevision():
+		// The agent lags behind its leader, and the file is newer than the agent's catalog.
 		reason = fmt.Sprintf("%s has the catalog at revision %d, but the agent has only revision %d",
 			name, oldPosition.GetRevision(), newPosition.GetRevision())
 	default:

@@ -232,8 +232,8 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 		if p.req.GetDryRun() || !p.yes || isTextOutput {
 			req := proto.CloneOf(p.req)
 			req.DryRun = true
-			// If the rollout exists already, no real call follows, so the preview has to publish new
-			// signatures and other referrers.
+			// Let the preview publish new signatures and other referrers, except with --dry-run. If the
+			// rollout exists already, the preview is the only call, so no later call would publish them.
 			req.PublishReferrers = !p.req.GetDryRun()
 			preview, err := a.startRollout(ctx, c, req)
 			if err != nil {
@@ -296,8 +296,8 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 			// There was no preview, and the document that is printed after the wait has no warnings.
 			a.printWarnings(doc.Warnings)
 		} else if p.yes {
-			// There was no preview, so nobody has confirmed that images which were rolled back are promoted
-			// again.
+			// There was no preview, so nobody was asked about images that were rolled back. Warn that they are
+			// promoted again.
 			for _, list := range groupByRollout(doc.RolledBack) {
 				fmt.Fprintf(a.stderr, "Warning: %s\n", describeRolledBack(list))
 			}
@@ -312,9 +312,11 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 	})
 }
 
-// confirmPromotion asks the questions that follow a preview: whether to promote images that were rolled back,
-// what to do with the other refs of superseded rollouts, and whether to start. A superseded rollout is an
-// active one from which this promotion takes refs. It returns an error if the user declines.
+// confirmPromotion asks the questions that follow a preview, and returns an error if the user declines:
+//
+//  1. May images that were rolled back be promoted again?
+//  2. If the promotion takes refs from an active rollout (supersedes it), what happens to that rollout's other refs?
+//  3. Should the rollout start?
 func (a *app) confirmPromotion(
 	ctx context.Context, req *adminv1.StartRolloutRequest,
 	rolledBack []view.RolledBack, superseded []*adminv1.SupersededRollout,
@@ -328,8 +330,9 @@ func (a *app) confirmPromotion(
 	return a.confirm(ctx, "Start the rollout?", "the rollout was not started")
 }
 
-// startTimeout returns how long the start of a rollout may take. Headquarters asks its registries for the signatures of
-// each image, and a pattern or a release file can name hundreds.
+// startTimeout returns how long the start of a rollout may take. Headquarters asks its registries for the
+// signatures of each image, so a request with many images gets ten times the usual timeout. A pattern or a
+// release file can name hundreds of images, and always counts as many.
 func startTimeout(req *adminv1.StartRolloutRequest) time.Duration {
 	const fewImages = 16
 	isPattern := func(ref string) bool { return strings.ContainsAny(ref, "*?[{") }

@@ -25,9 +25,8 @@ import (
 const (
 	// sitePollInterval is the time between two requests for the state of the sites, after a rollout has ended.
 	sitePollInterval = time.Second
-	// outageTimeout is how long a site may report an outage, which means that its registry can store nothing,
-	// while it still counts as online. After that, the failure is attributed to the image, and the command
-	// stops waiting.
+	// outageTimeout is how long the command waits for an online site that reports an outage: its registry can
+	// store nothing. After that time, the command assumes that the image is the cause, and stops waiting.
 	outageTimeout = 10 * time.Minute
 	// maxSitesNamed is the maximum number of sites that one line of output names.
 	maxSitesNamed = 10
@@ -38,12 +37,8 @@ func addSkipOfflineFlag(cmd *cobra.Command, p *promotion) {
 	cmd.Flags().BoolVar(&p.req.SkipOffline, "skip-offline", false, "with --wait: succeed if only offline sites lack the release")
 }
 
-// applySkipOffline applies --skip-offline to rolloutErr, the outcome of a promotion. It turns a partial
-// success (exitPartial) into a success (nil) if only offline sites lack the release, and the rollout has
-// succeeded in at least one group. Any other outcome is returned unchanged.
-//
-// A rollout does not wait for a group that has an offline member. But clients pull from the other members of
-// that group, so this function waits until they have the release.
+// A rollout does not wait for a group that has an offline member. But clients pull from the online members of
+// that group, so applySkipOffline waits until those members have the release.
 func (a *app) applySkipOffline(
 	ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse, rolloutErr error,
 ) error {
@@ -60,7 +55,7 @@ func (a *app) applySkipOffline(
 	case missing.hasOtherFailure:
 		return partialErr
 	case !missing.someGroupSucceeded:
-		// The release may be in only one registry.
+		// The release may be in only one registry, which is too little for a success.
 		partialErr.hint = "--skip-offline needs one group whose sites all have the release. " + partialErr.hint
 		return partialErr
 	case len(missing.offline) > 0:
@@ -79,10 +74,11 @@ func (a *app) applySkipOffline(
 func (a *app) awaitOnlineSites(ctx context.Context, c *client.Client, id string) (missingSites, error) {
 	lastWithoutOutage := time.Now()
 	for first := true; ; first = false {
-		// After an error, the loop ends below, whatever missing contains.
+		// err is checked below. After an error, missing is computed but has no meaning.
 		resp, err := getRollouts(ctx, c, id)
 		missing := missingSitesOf(resp)
 
+		// An outage that lasts longer than outageTimeout counts as a failure, and ends the wait.
 		if !missing.hasFailingRegistry {
 			lastWithoutOutage = time.Now()
 		}
@@ -157,7 +153,7 @@ func missingSitesOf(resp *adminv1.RolloutsResponse) (result missingSites) {
 				result.outages = append(result.outages, site.GetSite()+": "+outage)
 			}
 		case slices.ContainsFunc(missingRefs, hasOutage):
-			// The site will soon either count as offline or get the release.
+			// The site will soon either count as offline or get the release, so wait for it.
 			result.hasFailingRegistry = true
 			result.online = append(result.online, site.GetSite())
 		case offlineGroups[site.GetGroup()] && !slices.ContainsFunc(missingRefs, isStuck):
@@ -172,7 +168,7 @@ func missingSitesOf(resp *adminv1.RolloutsResponse) (result missingSites) {
 	return result
 }
 
-// hasNothingToDo reports whether a site has the wanted image for a ref and does not refuse to serve it, or
+// hasNothingToDo reports whether a site is finished with a ref: either the site serves the wanted image, or it
 // does not subscribe to the ref.
 func hasNothingToDo(s *adminv1.SiteRef) bool {
 	isServed := states.Of(s).HasContent() && s.GetDigest() == s.GetWant() && !isUnserved(s)

@@ -18,9 +18,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A rollout waits for the signatures that its images had when it started. A promotion can also name images
-// that were promoted earlier, and that may have been signed since. No new rollout delivers those images, so
-// the functions in this file wait for their signatures.
+// A rollout waits only for the signatures that its images had when it started. But a promotion can also name
+// an image that was promoted earlier and signed later. No new rollout delivers such an image, so the functions
+// in this file wait for its signatures.
 
 // finishPromotion returns the final result of a promotion, given the result of its rollout. It applies
 // --skip-offline, and then waits for the signatures of the images that were promoted earlier.
@@ -118,8 +118,8 @@ func imagesOfItems(items []*catalogv1.RolloutItem) (images []*adminv1.VersionCha
 func (a *app) awaitSignatures(
 	ctx context.Context, c *client.Client, rollout *catalogv1.Rollout, image *adminv1.VersionChange,
 ) ([]*adminv1.SiteRef, error) {
-	// A site needs no waiting if it is not part of the rollout, has nothing pending, or should have another
-	// image.
+	// The wait covers only the sites that are in the rollout, have something pending, and should have this
+	// image. needsNoWait is true for all other sites.
 	needsNoWait := func(s *adminv1.SiteRef) bool {
 		inPlan := slices.ContainsFunc(rollout.GetGroups(), func(g *catalogv1.RolloutGroup) bool {
 			return g.GetGroup() == s.GetGroup()
@@ -142,10 +142,13 @@ func (a *app) awaitSignatures(
 		case status.Code(err) == codes.NotFound:
 			return nil, nil // The ref was deleted in the meantime.
 		case err != nil && !client.IsUnavailable(err) && ctx.Err() == nil:
+			// Waiting does not repair this error. An unavailable agent is asked again, and the end of ctx is
+			// handled by the sleep below.
 			return nil, err
 		case !isCurrent:
-		// Ask again.
+			// The agent is unavailable or has no leader, so ask again after the sleep.
 		case !slices.ContainsFunc(lacking, isStillReceiving):
+			// The remaining sites, if any, are offline or need a person's help, so stop waiting.
 			return lacking, nil
 		case !printedNote:
 			printedNote = true

@@ -202,8 +202,8 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 				req := proto.CloneOf(options)
 				req.Ref = ref
 
-				// ExactRef publishes the tag only if it has the digest. In Ref, the same text would pin the
-				// digest, which is wanted only with --for (PinFor).
+				// Send REPOSITORY:TAG@DIGEST as ExactRef, which publishes the tag only if it has that digest.
+				// As Ref, the same text would pin the digest, and only --for (PinFor) asks for that.
 				if hasTagAndDigest(ref) && req.GetPinFor() == nil {
 					req.Ref = ""
 					req.ExactRef = ref
@@ -293,7 +293,8 @@ func (a *app) publishOne(
 	ref := cmp.Or(req.GetRef(), req.GetExactRef())
 	wait := req.GetWait()
 	if deadline, ok := ctx.Deadline(); ok && wait {
-		// End the wait a little before the deadline, so that there is time left to ask which sites lack the ref.
+		// End the wait early, so that there is time left to ask which sites lack the ref. Reserve a fifth of
+		// the remaining time for that, but at most maxReservedTime.
 		remaining := time.Until(deadline)
 		reserved := min(remaining/5, maxReservedTime)
 		var cancel context.CancelFunc
@@ -301,7 +302,8 @@ func (a *app) publishOne(
 		defer cancel()
 	}
 
-	// responded allows retryOnDisconnect to retry. It is set only while the command waits for a published ref.
+	// retryOnDisconnect reconnects only while mayRetry is set, which is with --wait after the ref was
+	// published.
 	mayRetry := false
 	holdsWatchSlot := false
 	defer func() {
@@ -321,12 +323,14 @@ func (a *app) publishOne(
 			}
 			update(resp)
 
-			// An agent that follows the goal reports how many sites the goal needs.
+			// An agent that supports goals sets SitesWanted, so 0 means that the agent ignores the goal.
 			ignoresGoal := req.GetGoal() != nil && resp.GetSitesWanted() == 0
 			if mayRetry && ignoresGoal && !resp.GetDone() {
 				note("an agent of headquarters is too old to wait for fewer sites, so it waits for all; upgrade it")
 			}
 
+			// No watch slot must be taken if the ref is not published yet, if the stream ends, or if the ref
+			// has a slot.
 			if resp.GetRevision() == 0 || resp.GetDone() || holdsWatchSlot {
 				return nil
 			}
@@ -478,10 +482,15 @@ func publishVerdict(refs []string, results []publishResult, wait bool) error {
 }
 
 // verdict returns the exit code for one ref, with the text and the hint of its error. The text and the hint
-// have no meaning if the code is exitOK.
+// have no meaning if the code is exitOK. The first case that applies decides:
+//
+//  1. There is a goal, and headquarters has enough copies: goalVerdict decides.
+//  2. The call ended normally: exitOK, or exitPartial if sites lack the ref after a wait.
+//  3. The call failed: exitFailed.
+//  4. The call timed out: exitTimeout, unless only failed sites remain (exitPartial) or no site remains (exitOK).
 func (p publishResult) verdict(ref string, wait bool) (code int, text, hint string) {
-	// Use the totals of the last response, unless the state of each site is known. Left counts the sites that
-	// leave the ref alone until a person or a rollout acts, not the remaining ones.
+	// Use the totals of the last response, unless the state of each site is known. Left means "left alone":
+	// such a site does not change the ref until a person or a rollout acts.
 	counts := siteTally{Count: states.Count{
 		Sites:     int(p.lastResponse.GetSites()),
 		Delivered: int(p.lastResponse.GetDelivered()),
@@ -502,10 +511,12 @@ func (p publishResult) verdict(ref string, wait bool) (code int, text, hint stri
 		code, text = p.goalVerdict()
 		return code, text, whereHint
 	case p.err == nil && wait && !counts.Complete():
+		// The wait has ended, but some sites lack the ref.
 		return exitPartial, summary + counts.describeUndelivered(), whereHint
 	case p.err == nil:
 		return exitOK, "", ""
 	case !errors.Is(p.err, errTimeout):
+		// The call has failed for another reason than the timeout.
 		var adviceErr *advice.Error
 		if errors.As(p.err, &adviceErr) {
 			hint = adviceErr.Hint
@@ -521,15 +532,17 @@ func (p publishResult) verdict(ref string, wait bool) (code int, text, hint stri
 		return exitTimeout, "timed out before the image was published",
 			"It may still be published; to check, run: fanoutctl where " + ref
 	case !wait || p.goalResult != nil:
-		// With a goal, this case is reached if copies are missing, since the first case has handled the rest.
+		// Headquarters lacks copies. Without --wait, the command waits for nothing else. With a goal and
+		// enough copies, the first case would have applied.
 		copiesWanted := view.Plural(int(p.lastResponse.GetCopiesWanted()), "copy", "copies")
 		return exitTimeout, fmt.Sprintf("published as revision %d, but timed out with %d of %s at headquarters (publish.copies)",
 			p.lastResponse.GetRevision(), p.lastResponse.GetCopies(), copiesWanted), whereHint
 	case counts.hasOnlyRetriesLeft():
+		// All remaining sites have failed.
 		return exitPartial, summary + counts.describeUndelivered() + "; failed sites are retried", whereHint
 	case counts.Sites > 0 && counts.Complete() && p.lastResponse.GetSitesWanted() == 0:
-		// The last site got the ref just after the wait ended. SitesWanted is 0 unless the agent follows a
-		// goal, in which case its totals would not cover all sites.
+		// The last site got the ref just after the wait ended, so this is a success. The test of SitesWanted
+		// excludes a wait with a goal, whose totals do not cover all sites.
 		return exitOK, "", ""
 	}
 	return exitTimeout, "timed out: " + summary + "delivery to the others continues", whereHint

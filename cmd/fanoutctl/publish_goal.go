@@ -132,8 +132,9 @@ func outagesOf(sites []*adminv1.SiteRef) map[string]string {
 	return outages
 }
 
-// goalVerdict returns the exit code and the error text for a wait with a goal, after the wait has ended or
-// timed out.
+// goalVerdict returns the exit code and the error text for a wait with a goal. The code is exitOK if the goal
+// is met, exitTimeout if the wait timed out while sites were still receiving the image, and otherwise
+// exitPartial.
 func (p publishResult) goalVerdict() (code int, text string) {
 	r := p.goalResult
 	missing := tallyOf(view.SitesOf(p.goalResult.Missing))
@@ -149,9 +150,10 @@ func (p publishResult) goalVerdict() (code int, text string) {
 	text += fmt.Sprintf("it is ready at %s instead of %d; ", view.Plural(r.Delivered, "site"), r.Wanted)
 	switch {
 	case errors.Is(p.err, errTimeout) && !r.Ended() && !missing.hasOnlyRetriesLeft():
+		// The time ran out, and a longer wait could still have met the goal.
 		return exitTimeout, "timed out: " + text + "delivery to the others continues"
 	case missing.Failed+missing.Left > 0:
-		// Left counts the sites that leave the ref alone until a person or a rollout acts.
+		// Some sites have failed, or leave the ref alone until a person or a rollout acts (Left).
 		return exitPartial, text + missing.describeUndelivered()
 	}
 	return exitPartial, text + "the others are offline or don't subscribe to the image"

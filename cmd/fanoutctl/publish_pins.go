@@ -91,7 +91,8 @@ func parseImageIDs(text []byte) (ids []string) {
 			if _, rest, ok := strings.Cut(id, "://"); ok {
 				id = rest
 			} else if !strings.Contains(id, "]:") {
-				// The brackets belong to a list, and not to an IPv6 address.
+				// Remove the brackets of a list. An ID with "]:" keeps its brackets, because they enclose an
+				// IPv6 address.
 				id = strings.Trim(id, "[]")
 			}
 
@@ -124,7 +125,8 @@ func (a *app) readImageIDs(name string) ([]string, error) {
 
 	ids := parseImageIDs(text)
 	if len(ids) == 0 {
-		// The command that should have listed them may have failed. Without an error, the pins would expire unnoticed.
+		// An empty list is an error, because the command that wrote it may have failed. Otherwise the pins
+		// would expire unnoticed.
 		return nil, &advice.Error{What: name + " has no image IDs", Hint: "To list them, run: kubectl get pods -A -o jsonpath='{..imageID}'"}
 	}
 	return ids, nil
@@ -143,7 +145,8 @@ func (a *app) pinFile(ctx context.Context, flags *pinFlags) error {
 	err = a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		for batch := range slices.Chunk(ids, idsPerCall) {
 			req := &adminv1.PublishRequest{ImageIds: batch, PinFor: flags.duration()}
-			// If another member takes over the call, it reports all images again.
+			// If another member takes over the call, that member reports all images again, so skip repeated
+			// responses.
 			reported := textSet{}
 			err := client.ReceiveEach(ctx, 0, c.Publish, req, func(r *adminv1.PublishResponse) error {
 				if !reported.add(r.GetImageId() + " " + r.GetRef()) {
