@@ -2,12 +2,9 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
-	"path/filepath"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -17,7 +14,6 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/internal/app/install/backup"
 	"github.com/fanout-io/fanout/internal/app/install/service"
-	"github.com/fanout-io/fanout/internal/files/atomicfile"
 	"github.com/fanout-io/fanout/internal/text/advice"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -262,66 +258,6 @@ func (a *app) saveCatalog(ctx context.Context, c *client.Client, name string) er
 		return err
 	}
 	return a.print(summarize(snap))
-}
-
-// replaceFile replaces a file atomically and durably with the content that write produces. If write fails, the
-// file is not replaced. If name is a symbolic link, the target of the link is replaced.
-func replaceFile(name string, write func(io.Writer) error) error {
-	name, err := fileToReplace(name)
-	if err != nil {
-		return err
-	}
-
-	dir := filepath.Dir(name)
-	temp, err := os.CreateTemp(dir, "."+filepath.Base(name)+".*")
-	var pathErr *fs.PathError
-	if errors.As(err, &pathErr) {
-		// Report the name that the user gave, not that of the temporary file.
-		return &fs.PathError{Op: "write", Path: name, Err: pathErr.Err}
-	}
-	if err != nil {
-		return err
-	}
-
-	if err = write(temp); err == nil {
-		err = temp.Sync()
-	}
-	if err = errors.Join(err, temp.Close()); err == nil {
-		err = os.Rename(temp.Name(), name)
-	}
-	if err != nil {
-		return errors.Join(err, os.Remove(temp.Name()))
-	}
-	return atomicfile.SyncDir(dir)
-}
-
-// fileToReplace returns the path that a rename must replace in order to write to name. It follows symbolic
-// links, and returns an error unless the path is a regular file or does not exist yet. A rename onto a link,
-// pipe or device would replace that entry itself, and the data would not arrive where the user expects it.
-func fileToReplace(name string) (string, error) {
-	entry, err := os.Lstat(name)
-	if errors.Is(err, fs.ErrNotExist) {
-		return name, nil
-	}
-	if err != nil {
-		return "", err
-	}
-	if entry.Mode().IsRegular() {
-		return name, nil
-	}
-
-	target, err := os.Stat(name)
-	if err != nil {
-		return "", &advice.Error{
-			What: "following a symbolic link: " + err.Error(),
-			Err:  err,
-			Hint: "Check that the disk of its target is mounted, or name the target itself.",
-		}
-	}
-	if !target.Mode().IsRegular() {
-		return "", &advice.Error{What: name + " is not a regular file", Hint: `Name a file. To write to a pipe, use "-" and redirect stdout.`}
-	}
-	return filepath.EvalSymlinks(name)
 }
 
 // createTempCatalog creates a temporary file for a catalog. It uses dataDir if the system's temporary
