@@ -148,7 +148,7 @@ func (r *reportFlags) request() (*adminv1.ReportClusterRequest, error) {
 // images returns the images that the flags name. A report without images requires --empty or --retire, so that
 // a script that has failed to list the images does not report that nothing runs.
 func (r *reportFlags) images() (images []*adminv1.ReportedImage, _ error) {
-	flags := []struct {
+	imageFlags := []struct {
 		state, reason string
 		refs          []string
 	}{
@@ -157,7 +157,7 @@ func (r *reportFlags) images() (images []*adminv1.ReportedImage, _ error) {
 		{running.Failing, r.reason, r.failing},
 	}
 
-	for _, flag := range flags {
+	for _, flag := range imageFlags {
 		for _, ref := range flag.refs {
 			name, digest, _ := strings.Cut(ref, "@")
 			image := &adminv1.ReportedImage{

@@ -27,7 +27,7 @@ func (a *app) reportKubernetes(cmd *cobra.Command, flags *reportFlags) error {
 	if err := flags.checkKubernetes(cmd); err != nil {
 		return err
 	}
-	req, err := flags.request()
+	baseReport, err := flags.request()
 	if err != nil {
 		return err
 	}
@@ -37,7 +37,7 @@ func (a *app) reportKubernetes(cmd *cobra.Command, flags *reportFlags) error {
 	}
 
 	send := func(ctx context.Context, report *adminv1.ReportClusterRequest) error {
-		report.Cluster = req.Cluster
+		report.Cluster = baseReport.Cluster
 		_, err := a.sendReport(ctx, flags.tokenFile, report)
 
 		// The error is only logged, so add the hint to its text.

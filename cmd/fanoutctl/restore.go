@@ -41,7 +41,7 @@ import (
 func (a *app) restoreCommand() *cobra.Command {
 	var dirs []string
 	var noService, finish, fresh bool
-	var finishing finishFlags
+	var finishOptions finishFlags
 
 	cmd := &cobra.Command{
 		Use:   "restore FILE",
@@ -68,7 +68,7 @@ starts an empty catalog instead, without policies, roles and revocations. docs/b
 			case finish && fresh:
 				return errors.New("use either --finish or --fresh")
 				// The flags of --finish are stored in this message, so its size is 0 unless one of them is set.
-			case proto.Size(&finishing.order) > 0 && !finish:
+			case proto.Size(&finishOptions.order) > 0 && !finish:
 				return errors.New("--dry-run, --skip-offline, --replace and --without-policies need --finish")
 			case finish || fresh:
 				return noArgs(cmd, given)
@@ -79,7 +79,7 @@ starts an empty catalog instead, without policies, roles and revocations. docs/b
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if finish {
 				return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-					return a.finishRestore(ctx, c, &finishing)
+					return a.finishRestore(ctx, c, &finishOptions)
 				})
 			}
 			if fresh {
@@ -94,8 +94,8 @@ starts an empty catalog instead, without policies, roles and revocations. docs/b
 	cmd.Flags().BoolVar(&noService, "no-service", false, "do not set up a service")
 	cmd.Flags().BoolVar(&finish, "finish", false, "take back what the tree knows beyond the backup, and let the groups follow")
 	cmd.Flags().BoolVar(&fresh, "fresh", false, "start an empty catalog at a headquarters that has lost its data")
-	finishing.add(cmd)
-	a.addFromStandbyFlags(cmd, &finishing)
+	finishOptions.add(cmd)
+	a.addFromStandbyFlags(cmd, &finishOptions)
 	return cmd
 }
 
@@ -103,9 +103,9 @@ starts an empty catalog instead, without policies, roles and revocations. docs/b
 // backup to this machine, and prints what to do next. name is the backup's file, or "-" for stdin. The
 // configuration and the keys must lie below dirs. When run as root under systemd, it also sets up the service,
 // unless noService is true.
-func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noService bool) error {
+func (a *app) restoreFiles(ctx context.Context, backupFile string, allowedDirs []string, noService bool) error {
 	// Check everything that can be checked before anything is written.
-	archive, savedCatalog, err := a.readBackup(name)
+	archive, savedCatalog, err := a.readBackup(backupFile)
 	if err != nil {
 		return err
 	}
@@ -130,7 +130,7 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 		}
 	}
 
-	plan, err := planRestore(archive, dirs)
+	plan, err := planRestore(archive, allowedDirs)
 	if err != nil {
 		return err
 	}
@@ -153,7 +153,7 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 	} else {
 		dataDirs = []string{cfg.DataDir, cfg.Registry.Data}
 	}
-	doc.Next = nextRestoreCommand(cfg, name)
+	doc.Next = nextRestoreCommand(cfg, backupFile)
 
 	systemd := service.Find(filepath.Dir(configFile))
 	if systemd != nil && !noService {
@@ -247,12 +247,12 @@ func (a *app) warnOfMissingAddress(cfg *config.Config) {
 // nextRestoreCommand returns the command that the user must run after starting the agent. name is the backup's
 // file. cfg is nil if the restored configuration is not valid. Then the data directory is unknown, so the user
 // must send the catalog to the agent.
-func nextRestoreCommand(cfg *config.Config, name string) string {
+func nextRestoreCommand(cfg *config.Config, backupFile string) string {
 	switch {
-	case cfg == nil && name == "-":
+	case cfg == nil && backupFile == "-":
 		return "fanoutctl catalog restore - < FILE"
 	case cfg == nil:
-		return "fanoutctl catalog restore " + phrase.ShellQuote(name)
+		return "fanoutctl catalog restore " + phrase.ShellQuote(backupFile)
 		// fanoutctl finds these two sockets without --server.
 	case cfg.Fabric.Socket == dataSocket || cfg.Fabric.Socket == runSocket:
 		return "fanoutctl restore --finish"

@@ -62,7 +62,7 @@ type standbySite struct {
 
 // addFromStandbyFlags adds --from-standby and the flags that depend on it to the "restore" command. It wraps
 // the command's Args and RunE, so these must be set already.
-func (a *app) addFromStandbyFlags(cmd *cobra.Command, finishing *finishFlags) {
+func (a *app) addFromStandbyFlags(cmd *cobra.Command, finishOptions *finishFlags) {
 	standby := &standbySite{}
 	standbyFlags := pflag.NewFlagSet("", pflag.ContinueOnError)
 	standbyFlags.StringVar(&standby.configFile, "config", filepath.Join(service.ConfigDir, join.ConfigFile),
@@ -97,7 +97,7 @@ its registry are those of "fanoutctl init". See docs/standby.md.`
 
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if *fromStandby {
-			return a.restoreFromStandby(cmd.Context(), standby, finishing)
+			return a.restoreFromStandby(cmd.Context(), standby, finishOptions)
 		}
 		return run(cmd, args)
 	}
@@ -105,7 +105,7 @@ its registry are those of "fanoutctl init". See docs/standby.md.`
 
 // restoreFromStandby turns the standby on this machine into headquarters: it replaces the configuration, waits
 // for the agent to restart, and finishes the restore. If it is interrupted, it can be run again.
-func (a *app) restoreFromStandby(ctx context.Context, standby *standbySite, finishing *finishFlags) error {
+func (a *app) restoreFromStandby(ctx context.Context, standby *standbySite, finishOptions *finishFlags) error {
 	const whereToRunHint = "Run the command on the machine of the standby, as root or as the agent's user. --config names the agent's file."
 	if err := standby.readConfig(defaultUser(a.env)); err != nil {
 		return &advice.Error{What: err.Error(), Hint: whereToRunHint, Err: err}
@@ -120,7 +120,7 @@ func (a *app) restoreFromStandby(ctx context.Context, standby *standbySite, fini
 
 	var err error
 	switch {
-	case !finishing.yes && !a.canAsk:
+	case !finishOptions.yes && !a.canAsk:
 		err = wrongUsage("confirmation is required, but this is not a terminal", "To finish without confirmation, use --yes.")
 	case standby.config.Raft.Standby:
 		// This is the usual case: the site is still a standby.
@@ -146,11 +146,11 @@ func (a *app) restoreFromStandby(ctx context.Context, standby *standbySite, fini
 		return err
 	}
 	// The standby may have renewed its certificate just before it stopped, without the hosts of the registry.
-	if err := standby.certifyHosts(); err != nil {
+	if err := standby.addHostsToCertificate(); err != nil {
 		return err
 	}
 
-	finish := func(ctx context.Context, c *client.Client) error { return a.finishRestore(ctx, c, finishing) }
+	finish := func(ctx context.Context, c *client.Client) error { return a.finishRestore(ctx, c, finishOptions) }
 	if err := a.withClient(ctx, finish); err != nil {
 		return err
 	}
@@ -218,15 +218,15 @@ func (a *app) leaveStandby(ctx context.Context, c *client.Client, standby *stand
 	}
 
 	// Build the configuration of headquarters, and check that the agent can start with it.
-	text, err := standby.Config()
+	newConfigText, err := standby.Config()
 	if err == nil {
-		text, err = backup.AsHeadquarters(standby.configText, text)
+		newConfigText, err = backup.AsHeadquarters(standby.configText, newConfigText)
 	}
 	if err == nil {
 		err = standby.protectRegistry()
 	}
 	if err == nil {
-		standby.config, err = config.Check(standby.configFile, text, os.LookupEnv, config.Readable)
+		standby.config, err = config.Check(standby.configFile, newConfigText, os.LookupEnv, config.Readable)
 	}
 	if err == nil {
 		err = agent.Check(standby.config)
@@ -240,7 +240,7 @@ func (a *app) leaveStandby(ctx context.Context, c *client.Client, standby *stand
 	}
 
 	fmt.Fprintln(a.stderr, "Restarting the agent as headquarters.")
-	return atomicfile.Replace(standby.configFile, text, 0o600)
+	return atomicfile.Replace(standby.configFile, newConfigText, 0o600)
 }
 
 // chooseRegistry completes the settings of the registry from the flags. Unlike "fanoutctl init", it rejects a
@@ -308,12 +308,12 @@ func (s *standbySite) protectRegistry() error {
 	if err := os.MkdirAll(filepath.Dir(s.pushPasswordFile), 0o700); err != nil {
 		return err
 	}
-	return errors.Join(s.certifyHosts(), s.writePushLogin())
+	return errors.Join(s.addHostsToCertificate(), s.writePushLogin())
 }
 
-// certifyHosts issues the site's certificate again with the hosts of the registry, unless it has them all. The
+// addHostsToCertificate issues the site's certificate again with the hosts of the registry, unless it has them all. The
 // key stays the same, because the running agent uses it.
-func (s *standbySite) certifyHosts() error {
+func (s *standbySite) addHostsToCertificate() error {
 	certs, err := serving.ReadCertificates(s.config.TLS.Cert)
 	if err != nil || len(certs) == 0 {
 		return err

@@ -418,7 +418,7 @@ func keptImageVerdict(r view.Rollout) error {
 // endVerdict returns an error with the exit code if a rollout has not ended in wantPhase, if leftOut names any
 // groups, or if some groups keep the image after a rollback (KeptBy). result describes wantPhase in the error
 // text, such as "succeeded".
-func endVerdict(rollout view.Rollout, wantPhase, result string, leftOut []string) error {
+func endVerdict(rollout view.Rollout, wantPhase, successText string, incompleteGroups []string) error {
 	keptHint := ""
 	if len(rollout.KeptBy) > 0 {
 		keptHint = "\nThe image stays at " + screen.Clean(shortList(rollout.KeptBy)+". To take it back, run: "+rollout.KeptFix)
@@ -436,12 +436,12 @@ func endVerdict(rollout view.Rollout, wantPhase, result string, leftOut []string
 		}
 	}
 
-	if len(leftOut) == 0 {
+	if len(incompleteGroups) == 0 {
 		return keptImageVerdict(rollout)
 	}
 	return &exitError{
 		code: exitPartial,
-		text: fmt.Sprintf("rollout %s %s, except for: %s", rollout.ID, result, shortList(leftOut)),
+		text: fmt.Sprintf("rollout %s %s, except for: %s", rollout.ID, successText, shortList(incompleteGroups)),
 		hint: "To see the reasons, run: fanoutctl rollout show " + screen.Clean(rollout.ID) + keptHint,
 	}
 }

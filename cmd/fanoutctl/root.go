@@ -218,7 +218,7 @@ func (a *app) rootCommand() *cobra.Command {
 	setRootHelp(root, groups[0].commands)
 	completePaths(root)
 	useDecimalFlags(root)
-	a.recordStart(root)
+	a.recordStartOnRun(root)
 	return root
 }
 
@@ -240,20 +240,20 @@ func flagError(cmd *cobra.Command, err error) error {
 		return noArgs(cmd, given)
 	}
 
-	number := new(strconv.NumError)
-	if errors.As(err, &number) {
-		text := fmt.Sprintf("%q is not a valid number", number.Num)
-		if number.Func == "ParseBool" {
-			text = fmt.Sprintf("%q is neither true nor false", number.Num)
+	numErr := new(strconv.NumError)
+	if errors.As(err, &numErr) {
+		text := fmt.Sprintf("%q is not a valid number", numErr.Num)
+		if numErr.Func == "ParseBool" {
+			text = fmt.Sprintf("%q is neither true nor false", numErr.Num)
 		}
-		return errors.New(strings.Replace(err.Error(), number.Error(), text, 1))
+		return errors.New(strings.Replace(err.Error(), numErr.Error(), text, 1))
 	}
 	return err
 }
 
-// recordStart wraps RunE of cmd and of all commands below it, so that they set commandStarted. An error that
+// recordStartOnRun wraps RunE of cmd and of all commands below it, so that they set commandStarted. An error that
 // occurs before that is a usage error.
-func (a *app) recordStart(cmd *cobra.Command) {
+func (a *app) recordStartOnRun(cmd *cobra.Command) {
 	if f := cmd.RunE; f != nil {
 		cmd.RunE = func(cmd *cobra.Command, args []string) error {
 			a.commandStarted = true
@@ -261,7 +261,7 @@ func (a *app) recordStart(cmd *cobra.Command) {
 		}
 	}
 	for _, child := range cmd.Commands() {
-		a.recordStart(child)
+		a.recordStartOnRun(child)
 	}
 }
 

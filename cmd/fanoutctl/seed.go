@@ -33,7 +33,7 @@ meanwhile, give the group a budget of zero.`,
 
 func (a *app) seedExportCommand() *cobra.Command {
 	var group string
-	var after []string
+	var earlierDisks []string
 	cmd := &cobra.Command{
 		Use:   "export --for GROUP DIR",
 		Short: "Write the content that a group lacks to a disk",
@@ -54,7 +54,7 @@ The exit code is 1 if the disk is full, or if something could not be read.`,
 			}
 
 			doc, err := a.runSeed(cmd.Context(), args[0], func(ctx context.Context, job *seed.Job) (view.Seed, error) {
-				return job.Export(ctx, group, after)
+				return job.Export(ctx, group, earlierDisks)
 			})
 			switch {
 			case err != nil:
@@ -79,7 +79,7 @@ The exit code is 1 if the disk is full, or if something could not be read.`,
 	}
 
 	cmd.Flags().StringVar(&group, "for", "", "group that gets the disk (required)")
-	cmd.Flags().StringArrayVar(&after, "after", nil,
+	cmd.Flags().StringArrayVar(&earlierDisks, "after", nil,
 		"directory of an earlier disk, or its file "+seed.InventoryFile+"; can be repeated")
 	requireFlags(cmd, "for")
 	return cmd
