@@ -63,8 +63,7 @@ It needs a token from "fanoutctl token create --reporter", the role operator, or
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			// The flags that need --kubernetes also lead here, so that reportKubernetes rejects them without
-			// it.
+			// --namespace or --grace without --kubernetes is a usage error, which reportKubernetes returns.
 			if flags.kubernetes || len(flags.namespaces) > 0 || flags.grace != 0 {
 				return a.reportKubernetes(cmd, &flags)
 			}
@@ -117,6 +116,8 @@ func (a *app) reportOnce(ctx context.Context, flags *reportFlags) error {
 		Failing:       len(flags.failing),
 		Dropped:       resp.GetDropped(),
 	}
+
+	// Warn of images that this report has dropped, because the user may think that reports add up.
 	if len(doc.Dropped) > 0 && len(req.Images) > 0 {
 		a.printWarnings([]string{"the last report also had " + strings.Join(doc.Dropped, ", ") +
 			". This one replaces it, so name all images of the cluster in one command."})
@@ -167,6 +168,7 @@ func (r *reportFlags) images() (images []*adminv1.ReportedImage, _ error) {
 				Reason: running.ShortText(flag.reason),
 			}
 
+			// ReadImage is called only to validate the image. An error in the name takes precedence.
 			_, err := running.ReadImage(image)
 			if err := cmp.Or(checkReportedName(name, digest), err); err != nil {
 				return nil, wrongUsage("--"+flag.state+": "+err.Error(), "Write NAME@DIGEST, and repeat the flag for each image.")
@@ -193,9 +195,11 @@ var (
 	imageNamePattern = regexp.MustCompile(`^([\w.:\[\]-]+/)?[a-z0-9][a-z0-9._/-]*(:\w[\w.-]*)?$`)
 )
 
-// checkReportedName returns an error for a name that the site could not match to any image, because a failure
-// of that image would go unnoticed. If there is a digest, the site matches by the digest, so only a list of
-// several images is rejected.
+// checkReportedName checks that the site can match a reported image to an image that it knows. Otherwise a
+// failure of the image would go unnoticed.
+//
+// A list of several images is always rejected. With a digest, any other name is accepted, because the site
+// matches by the digest. Without a digest, name must be a valid image name, and not an image ID.
 func checkReportedName(name, digest string) error {
 	switch {
 	case strings.ContainsAny(name+digest, ",; \t\n"):

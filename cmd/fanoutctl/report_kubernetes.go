@@ -52,7 +52,8 @@ func (a *app) reportKubernetes(cmd *cobra.Command, flags *reportFlags) error {
 	return nil
 }
 
-// checkKubernetes returns a usage error unless the flags are valid for "report --kubernetes".
+// checkKubernetes returns a usage error unless the flags are valid for "report --kubernetes". It is called
+// only if --kubernetes, --namespace or --grace is set.
 func (r *reportFlags) checkKubernetes(cmd *cobra.Command) error {
 	graceOutOfRange := r.grace < minGrace || r.grace > maxGrace
 	switch {
@@ -68,6 +69,7 @@ func (r *reportFlags) checkKubernetes(cmd *cobra.Command) error {
 		return wrongUsage("--kubernetes needs a name for the cluster, since that of a pod changes", "Set it with --cluster.")
 	}
 
+	// Reject the flags that describe a single report.
 	for _, flag := range []string{"healthy", "starting", "failing", "reason", "empty", "retire", "ttl"} {
 		if cmd.Flags().Changed(flag) {
 			return wrongUsage("--kubernetes writes its reports itself", "Leave out --"+flag+".")

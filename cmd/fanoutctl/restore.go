@@ -100,9 +100,9 @@ starts an empty catalog instead, without policies, roles and revocations. docs/b
 }
 
 // restoreFiles is the first step of a restore. It writes the configuration, the keys and the catalog of a
-// backup to this machine, and prints what to do next. name is the backup's file, or "-" for stdin. The
-// configuration and the keys must lie below dirs. When run as root under systemd, it also sets up the service,
-// unless noService is true.
+// backup to this machine, and prints what to do next. backupFile is a path, or "-" for stdin. The
+// configuration and the keys must lie below allowedDirs. When run as root under systemd, it also sets up the
+// service, unless noService is true.
 func (a *app) restoreFiles(ctx context.Context, backupFile string, allowedDirs []string, noService bool) error {
 	// Check everything that can be checked before anything is written.
 	archive, savedCatalog, err := a.readBackup(backupFile)
@@ -144,7 +144,8 @@ func (a *app) restoreFiles(ctx context.Context, backupFile string, allowedDirs [
 		Start:         "fanoutd --config " + phrase.ShellQuote(configFile),
 	}
 
-	// An invalid configuration is restored too, but the catalog is not, because its directory is unknown.
+	// If the configuration is invalid, restore it but skip the catalog, because the data directory is unknown.
+	// A nil cfg stands for that case in the rest of the function.
 	var dataDirs []string
 	cfg, err := config.Parse(configFile, archive.Config.Data, os.LookupEnv)
 	if err != nil {
@@ -244,9 +245,10 @@ func (a *app) warnOfMissingAddress(cfg *config.Config) {
 	}
 }
 
-// nextRestoreCommand returns the command that the user must run after starting the agent. name is the backup's
-// file. cfg is nil if the restored configuration is not valid. Then the data directory is unknown, so the user
-// must send the catalog to the agent.
+// nextRestoreCommand returns the command that the user must run after starting the agent.
+//
+// cfg is nil if the restored configuration is not valid. The catalog was then not restored, so the command
+// sends backupFile to the agent. Otherwise the command finishes the restore.
 func nextRestoreCommand(cfg *config.Config, backupFile string) string {
 	switch {
 	case cfg == nil && backupFile == "-":
@@ -271,9 +273,10 @@ func (a *app) startFresh(ctx context.Context, c *client.Client) error {
 	return nil
 }
 
-// checkBackupOfPod returns an error if the pod would not start with a backup, or might publish the old tags of
-// its registry as new pushes. The check must come before any file is written, because nobody could remove the
-// files from such a pod again.
+// checkBackupOfPod checks that the backup can be restored in this pod. The backup must be of the pod's own
+// site and group, and the pod must not be set to publish the old tags of its registry as new pushes.
+//
+// Call it before any file is written, because nobody could remove the files from a pod that does not start.
 func checkBackupOfPod(archive *backup.Archive, ownPod *pod.Pod) error {
 	helmRelease, err := ownPod.Release()
 	if err != nil {

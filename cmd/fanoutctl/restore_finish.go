@@ -33,9 +33,9 @@ func (f *finishFlags) add(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&f.order.WithoutPolicies, "without-policies", false, "publish the pushes that wait for a lost policy")
 }
 
-// finishRestore runs "restore --finish", the last step of a restore. The groups may have records that are
-// newer than the backup. It prints a report about those, asks for confirmation, and then lets the groups
-// follow the restored headquarters.
+// finishRestore runs "restore --finish", the last step of a restore. It prints a report about the groups'
+// records that are newer than the backup, asks for confirmation, and then lets the groups follow the restored
+// headquarters.
 func (a *app) finishRestore(ctx context.Context, c *client.Client, flags *finishFlags) error {
 	report, err := a.awaitAnswers(ctx, c)
 	if err != nil {
@@ -46,8 +46,9 @@ func (a *app) finishRestore(ctx context.Context, c *client.Client, flags *finish
 	}
 
 	if !report.GetFinished() {
-		// The agent refuses to finish while the old headquarters answers, or while a group that is required has not
-		// answered. The report then explains the error, and there is no point in asking.
+		// The agent refuses to finish while the old headquarters answers, or while a required group has not
+		// answered. In that case, skip the question: print the report as an explanation, and let the call of
+		// FinishRestore below return the agent's error.
 		lacksGroups := len(report.GetMissing()) > 0 && !flags.order.SkipOffline
 		oldHeadquartersAnswers := report.GetFormer() != ""
 		willRefuse := oldHeadquartersAnswers || lacksGroups
@@ -73,9 +74,13 @@ func (a *app) finishRestore(ctx context.Context, c *client.Client, flags *finish
 	return a.print(restored.Of(r.GetReport()))
 }
 
-// awaitAnswers polls the restored headquarters until it has loaded the backup, and all groups directly below
-// it have reported their records or groupAnswerTimeout has passed. It returns the last report. It stops
-// earlier after an error, if the restore is already finished, or if the old headquarters still answers.
+// awaitAnswers polls the restored headquarters for its report, and returns the last one. It waits for the
+// backup to load, and then until one of these is true:
+//
+//   - All groups directly below headquarters have reported their records.
+//   - The restore is already finished.
+//   - The old headquarters still answers.
+//   - groupAnswerTimeout has passed. This is not an error: the report names the missing groups.
 func (a *app) awaitAnswers(ctx context.Context, c *client.Client) (*treev1.RecoveryReport, error) {
 	deadline := time.Now().Add(groupAnswerTimeout)
 	for first := true; ; first = false {

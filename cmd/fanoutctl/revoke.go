@@ -11,9 +11,9 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// hintAfterLostRevocation is the hint for a connection that was lost while a user was revoked. It does not
-// suggest "fanoutctl audit", because the users may have revoked themselves: the agent then cuts their
-// connection, and refuses further commands.
+// hintAfterLostRevocation is the hint for a connection that was lost during "ca revoke user". The usual
+// advice, to check with "fanoutctl audit", does not work for users who have revoked themselves: the agent
+// closes their connection, and refuses further commands.
 const hintAfterLostRevocation = "Repeat the command: it then names the access that remains. If you have revoked yourself, ask " +
 	"another admin, or run it on a member with --server unix:" + dataSocket
 

@@ -66,8 +66,9 @@ An agent below headquarters lists how far the recent rollouts are in its region,
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := listRollouts(ctx, c, archived)
 
-				// An agent below headquarters has only a regional list, without phases. A script that filters by phase
-				// would find nothing in it and continue, so scripts get the error.
+				// An agent below headquarters refuses the request. For text output, print its regional list
+				// instead. JSON and YAML output get the error, because the regional list has no phases: a
+				// script that filters by phase would find nothing, and continue.
 				isBelowHeadquarters := status.Code(err) == codes.FailedPrecondition
 				isForScript := a.flags.output == "json" || a.flags.output == "yaml"
 				if isBelowHeadquarters && !archived && !isForScript {
@@ -210,9 +211,9 @@ const (
 	awaitSuccess
 	// awaitRollback is like awaitSuccess, but a completed rollback counts as success.
 	awaitRollback
-	// awaitFrozen is like awaitRollback, for "rollback --frozen" after the rollback of the other groups has
-	// ended. The rollout then counts as ended from the start, so this mode waits until each group is rolled
-	// back or has failed.
+	// awaitFrozen is like awaitRollback, for "rollback --frozen". The rollout has already ended with the
+	// rollback of the groups that are not frozen. So this mode does not stop at the end of the rollout, but
+	// waits until each group is rolled back or has failed.
 	awaitFrozen
 )
 
@@ -270,6 +271,7 @@ func (a *app) followRollout(ctx context.Context, c *client.Client, id string, mo
 	})
 	err = explainError(ctx, c, err)
 
+	// The rollout has ended. Print the result, and convert it to an exit code.
 	if errors.Is(err, errRolloutEnded) {
 		if !watcher.printsProgress {
 			if err := a.print(*watcher.last); err != nil {
@@ -325,8 +327,11 @@ type rolloutWatcher struct {
 // drawsInPlace reports whether each state replaces the previous one on a terminal.
 func (w *rolloutWatcher) drawsInPlace() bool { return w.display != nil && w.display.frame != nil }
 
-// show prints a new state of the rollout: on a terminal as a table that replaces the previous one, with JSON
-// or YAML progress as a document if something has changed, and otherwise as a line for each change.
+// show prints a new state of the rollout. The form depends on the output:
+//
+//   - On a terminal, a table replaces the previous table.
+//   - With JSON or YAML progress, a document is printed if the rollout has changed or ended.
+//   - Otherwise a line is printed for each change.
 func (w *rolloutWatcher) show(doc view.Rollout) error {
 	old := w.last
 	w.last = &doc
@@ -389,15 +394,16 @@ func (a *app) printFailedGroups(r view.Rollout) {
 	}
 }
 
-// rolloutVerdict returns nil if a rollout that has ended has succeeded in all groups, and otherwise an error
-// with the exit code. It is only a partial success if groups were skipped or not completed, or if the release
-// is failing in a wave that awaits health.
+// rolloutVerdict returns nil if an ended rollout has succeeded in all groups, and otherwise an error with the
+// exit code. These cases count as a partial success: groups were skipped, groups were not completed, or the
+// release is failing in a wave that awaits health.
 func rolloutVerdict(r view.Rollout) error {
 	return endVerdict(r, catalog.RolloutSucceeded, "succeeded", r.Partial())
 }
 
 // rollbackVerdict is like rolloutVerdict, for a user who has asked for the rollback. It returns nil if all
-// groups were rolled back, and none keeps the image because it had it before the rollout.
+// groups were rolled back. A group that already had the image before the rollout keeps the image, which makes
+// the rollback a partial success.
 func rollbackVerdict(r view.Rollout) error {
 	return endVerdict(r, catalog.RolloutRolledBack, "was rolled back", groupsNotRolledBack(r))
 }
@@ -415,9 +421,13 @@ func keptImageVerdict(r view.Rollout) error {
 	}
 }
 
-// endVerdict returns an error with the exit code if a rollout has not ended in wantPhase, if leftOut names any
-// groups, or if some groups keep the image after a rollback (KeptBy). result describes wantPhase in the error
-// text, such as "succeeded".
+// endVerdict returns the result of the command for a rollout that has ended:
+//
+//   - exitFailed if the rollout's phase is not wantPhase.
+//   - exitPartial if there are incompleteGroups, or if groups keep the image after a rollback (KeptBy).
+//   - nil otherwise.
+//
+// successText describes wantPhase in the error text, such as "succeeded".
 func endVerdict(rollout view.Rollout, wantPhase, successText string, incompleteGroups []string) error {
 	keptHint := ""
 	if len(rollout.KeptBy) > 0 {

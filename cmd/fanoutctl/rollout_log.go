@@ -50,8 +50,9 @@ func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) (lines []stri
 		doc.Waves[i].Groups = nil
 		total += len(w.Groups)
 		for _, g := range w.Groups {
-			// Awaited has the groups that can't get the release now, but that the wave waits for. Such a group
-			// is not completed, even if it succeeded before it stopped answering.
+			// Do not count a group in Awaited as completed, even if the group succeeded before it stopped
+			// answering. Awaited has the groups for which the wave waits although they can't get the release
+			// now.
 			if !slices.Contains(doc.Awaited, g.Group) {
 				groupsByPhase[g.Phase]++
 			}
@@ -66,6 +67,7 @@ func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) (lines []stri
 		}
 	}
 
+	// Until the rollout ends, report how many groups have completed the rollout or the rollback.
 	donePhase := catalog.GroupSucceeded
 	if doc.Phase == catalog.RolloutRollingBack {
 		donePhase = catalog.GroupRolledBack
@@ -79,8 +81,9 @@ func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) (lines []stri
 
 	l.prepareComparison(doc)
 
-	// Compute the changes twice: with timestamps, and then without, by clearing AsOf. The first lines are
-	// printed, and the second identify repetitions.
+	// Compute the changes twice, so that a repeated line is recognized despite its new timestamp. withTime has
+	// the lines to print. With AsOf cleared, Changes returns the same lines in the same order but without
+	// timestamps, and those are the keys of l.printed.
 	withTime := doc.Changes(l.last)
 	doc.AsOf = nil
 	for i, text := range doc.Changes(l.last) {
@@ -98,26 +101,26 @@ func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) (lines []stri
 func (l *rolloutLog) prepareComparison(doc view.Rollout) {
 	if l.last == nil {
 		if doc.Undone != nil {
-			// A log that begins with a rollback need not report how far the waves had come.
+			// The log begins with a rollback. Start from the current waves, so that their earlier progress
+			// gets no lines.
 			l.last = &view.Rollout{Waves: doc.Waves}
 		}
 		return
 	}
 
-	// Reason explains the phase of the rollout. A change of only that text gets a line if the wave waits for
-	// particular groups, because a person may then have to act. Otherwise it is hidden, by making both states
-	// equal.
+	// Hide a change of only Reason, the text that explains the phase, by copying it to the previous state. The
+	// change does get a line if the wave waits for particular groups, because a person may then have to act.
 	if len(doc.Awaited) == 0 {
 		l.last.Reason = doc.Reason
 	}
 
-	// After a person has ended a pause, a phase that was reported earlier is worth reporting again.
+	// When a pause ends, forget the printed lines, so that the phase before the pause is reported again.
 	if l.last.Phase == catalog.RolloutPaused && doc.Phase != l.last.Phase {
 		l.printed.texts.Clear()
 	}
 
-	// The same applies when the soak time of a wave stops advancing. Otherwise the last line of the log could
-	// claim that the soak continues.
+	// Also forget the printed lines when the soak time of a wave stops advancing. Otherwise the last line of
+	// the log could claim that the soak continues.
 	isStopped := func(w view.RolloutWave) bool { return w.SoakStopped }
 	if slices.ContainsFunc(doc.Waves, isStopped) && !slices.ContainsFunc(l.last.Waves, isStopped) {
 		l.printed.texts.Clear()

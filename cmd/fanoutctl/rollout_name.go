@@ -38,6 +38,7 @@ func resolveRolloutID(ctx context.Context, c *client.Client, name string) (strin
 	isRef := strings.ContainsAny(name, ":/")
 	mayBePrefix := len(name) >= minIDPrefixLength && len(name) < rolloutIDLength
 	if !isRef && !mayBePrefix {
+		// name is a whole ID, or is too short for a prefix. The agent checks it.
 		return name, nil
 	}
 
@@ -76,6 +77,7 @@ func matchingRolloutIDs(newestFirst []view.RolloutSummary, name string) (ids []s
 	}
 
 	for _, r := range newestFirst {
+		// The list is sorted, so the first match is the newest rollout.
 		isNewestOrActive := ids == nil || r.Ended == nil
 		matchesByRef := isNewestOrActive && slices.ContainsFunc(r.Refs, matchesName)
 		if strings.HasPrefix(r.ID, name) || matchesByRef {

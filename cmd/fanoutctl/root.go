@@ -42,7 +42,7 @@ type app struct {
 	canAsk bool
 
 	flags globalFlags
-	// peers checks that each configured address still leads to the agent that has answered there before.
+	// peers checks that each configured address still leads to the same agent as in earlier commands.
 	peers peers
 
 	// expiryWarning ensures that the warning about the user's expiring certificate is printed only once.
@@ -251,8 +251,8 @@ func flagError(cmd *cobra.Command, err error) error {
 	return err
 }
 
-// recordStartOnRun wraps RunE of cmd and of all commands below it, so that they set commandStarted. An error that
-// occurs before that is a usage error.
+// recordStartOnRun wraps RunE of cmd and of all commands below it, so that each sets commandStarted when it
+// runs. An error that occurs while commandStarted is false is a usage error.
 func (a *app) recordStartOnRun(cmd *cobra.Command) {
 	if f := cmd.RunE; f != nil {
 		cmd.RunE = func(cmd *cobra.Command, args []string) error {

@@ -112,6 +112,8 @@ or if the disk was written for another group and this one needed nothing from it
 					hint: "Fix the cause, and run the command again.",
 				}
 			}
+
+			// The disk was written for another group, and this group needed nothing from it.
 			if err == nil && doc.OtherGroup && doc.Copied.Blobs == 0 {
 				return &exitError{
 					code: exitFailed,
@@ -155,7 +157,8 @@ func (a *app) runSeed(
 	}
 
 	err = a.withClient(ctx, func(ctx context.Context, c *client.Client) (err error) {
-		// A user with a role for only a group below may not ask for the agent's version, but may still export.
+		// Ask the agent for its group, which is part of the version response. Ignore PermissionDenied: a user
+		// whose role covers only a lower group is denied this call, but may still export.
 		agentInfo, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{})
 		if err != nil && status.Code(err) != codes.PermissionDenied {
 			return err

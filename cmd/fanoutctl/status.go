@@ -47,9 +47,9 @@ the default. Only headquarters shows rollouts, and it shows conflicts only for t
 	}
 }
 
-// statusOf fetches everything that "status" prints for a group and those below it. An empty group means all
-// that the user may view. noLeaderReason is set if the agent's group has no leader, so that the agent can
-// report only on itself.
+// statusOf fetches everything that "status" prints for a group and the groups below it. If group is empty, it
+// covers all groups that the user may view. noLeaderReason is set if the agent's group has no leader. The
+// agent can then report only on itself.
 func statusOf(ctx context.Context, c *client.Client, group string) (_ view.Status, noLeaderReason string, err error) {
 	var tree view.Tree
 	// If group is empty and the user may view only one region, retryInRegion sets group to that region.
