@@ -67,8 +67,8 @@ starts an empty catalog instead, without policies, roles and revocations. docs/b
 			switch {
 			case finish && fresh:
 				return errors.New("use either --finish or --fresh")
-				// The flags of --finish are stored in this message, so its size is 0 unless one of them is set.
 			case proto.Size(&finishOptions.order) > 0 && !finish:
+				// The four flags below are stored in order, so a size above 0 means that one of them is set.
 				return errors.New("--dry-run, --skip-offline, --replace and --without-policies need --finish")
 			case finish || fresh:
 				return noArgs(cmd, given)
@@ -255,8 +255,8 @@ func nextRestoreCommand(cfg *config.Config, backupFile string) string {
 		return "fanoutctl catalog restore - < FILE"
 	case cfg == nil:
 		return "fanoutctl catalog restore " + phrase.ShellQuote(backupFile)
-		// fanoutctl finds these two sockets without --server.
 	case cfg.Fabric.Socket == dataSocket || cfg.Fabric.Socket == runSocket:
+		// fanoutctl finds these two sockets without --server.
 		return "fanoutctl restore --finish"
 	}
 	return "fanoutctl restore --finish --server " + phrase.ShellQuote("unix:"+cfg.Fabric.Socket)

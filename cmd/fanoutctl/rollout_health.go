@@ -52,6 +52,7 @@ func (a *app) printHealth(rollout view.Rollout) {
 func healthWarning(state string, rolledBack bool) string {
 	switch {
 	case rolledBack && state == running.NotDeployed, !rolledBack && state == running.Healthy:
+		// This is the wanted state: the release is gone after a rollback, and healthy otherwise.
 		return ""
 	case rolledBack && state == running.Unknown:
 		return "may still run"
