@@ -164,12 +164,12 @@ func (r *Health) addSettings(c *conditions) {
 			"is too old for it, so the group may get all tags; upgrade that agent", site), causes.Upgrade(site)))
 	}
 
-	waits := causes.SubscriptionWaits(r.Desired.SubscriptionLoss())
-	c.add(waits)
+	awaitsApproval := causes.SubscriptionWaits(r.Desired.SubscriptionLoss())
+	c.add(awaitsApproval)
 
 	// A change of the subscription that waits for approval is also a difference, but it is reported only once.
 	key := setup.DifferentSetting(r.Config, r.Desired)
-	if key != "" && waits == nil {
+	if key != "" && awaitsApproval == nil {
 		c.add(causes.New(cause.ConfigurationDiffers,
 			sentence.New("setting-differs", "the configuration differs from the group's settings in %s", key),
 			sentence.New("fix-setting-differs", "set %s to the same in the configuration of all members, and restart them", key)))

@@ -58,8 +58,8 @@ func (a allowance) spend(notBefore *time.Time, update func() int) bool {
 
 // detailThrottle holds back the changes of details in one site's reports. Call holdBack before each report.
 type detailThrottle struct {
-	// isWatched reports whether a rollout counts the failures of a ref.
-	isWatched func(*treev1.PendingRef) bool
+	// isInRollout reports whether a rollout counts the failures of a ref.
+	isInRollout func(*treev1.PendingRef) bool
 
 	// reported contains the last report of each ref that has details.
 	reported map[catalog.Ref]reportedRef
@@ -105,7 +105,7 @@ func (d *detailThrottle) holdBack(pending changes, rate int64) int64 {
 			continue // the same pointer means that nothing has changed
 		case isNewDelivery(p, reported):
 			reported = reportedRef{PendingRef: p}
-			if d.isWatched(p) {
+			if d.isInRollout(p) {
 				reported.watchedUntil = p.GetAttempts() + watchedFailures
 			}
 			d.reported[ref] = reported

@@ -68,7 +68,7 @@ func TestDetails(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				d := &detailThrottle{isWatched: func(*treev1.PendingRef) bool { return c.watched }}
+				d := &detailThrottle{isInRollout: func(*treev1.PendingRef) bool { return c.watched }}
 				if n, last := everySecond(d, c.refs, c.length, c.at); n < c.least || n > c.most {
 					t.Errorf("%d changes, want %d to %d; the last is %v", n, c.least, c.most, last)
 				}
@@ -99,7 +99,7 @@ func TestSteadyDisk(t *testing.T) {
 // An update may be made during an attempt. The end of that attempt does not wait for the next update.
 func TestDetails_AttemptEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := &detailThrottle{isWatched: func(*treev1.PendingRef) bool { return false }}
+		d := &detailThrottle{isInRollout: func(*treev1.PendingRef) bool { return false }}
 		everySecond(d, 300, time.Minute, retrying)
 		if _, last := everySecond(d, 300, 11*time.Minute, func(int) *treev1.PendingRef { return retrying(101) }); last.GetState() != "delivering" {
 			t.Fatalf("during a long attempt: %v", last)

@@ -155,7 +155,7 @@ func (r *Health) Run(ctx context.Context) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 
-	r.detailThrottle = detailThrottle{isWatched: r.inRollout}
+	r.detailThrottle = detailThrottle{isInRollout: r.inRollout}
 	r.ledger = tree.NewLedger(r.Config.Group)
 	state := ""
 	since := timestamppb.New(r.Env.Now())

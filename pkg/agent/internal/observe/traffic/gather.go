@@ -57,13 +57,13 @@ func (s *Site) Merge(
 		}
 
 		var link *adminv1.Link
-		withFigures := slices.IndexFunc(parts[group], func(l *adminv1.Link) bool { return l.GetUnknown() == "" })
+		firstWithFigures := slices.IndexFunc(parts[group], func(l *adminv1.Link) bool { return l.GetUnknown() == "" })
 		switch {
-		case group == s.Config.Group && withFigures >= 0:
+		case group == s.Config.Group && firstWithFigures >= 0:
 			link = sumParts(parts[group], g.GetCarrier(), absent)
 		case len(parts[group]) > 0:
 			// A group that has moved to a fallback parent appears in several answers. Prefer an answer with figures.
-			link = parts[group][max(withFigures, 0)]
+			link = parts[group][max(firstWithFigures, 0)]
 		default:
 			// The group has not answered, so only its budget is known.
 			limit := limitOf(s.Node.Catalog(), group, g.GetLabels(), g.GetRateOverride())
@@ -84,50 +84,50 @@ func (s *Site) Merge(
 // content over the link, since each blob crosses the link once, however many members lack it.
 func sumParts(parts []*adminv1.Link, carrier string, absent []*adminv1.Absent) *adminv1.Link {
 	// Only the carrier's part has the field Carrier set.
-	link := parts[0]
+	sum := parts[0]
 	for _, part := range parts {
 		if part.GetCarrier() != "" {
-			link = part
+			sum = part
 		}
 	}
 
 	for _, part := range parts {
-		if part == link {
+		if part == sum {
 			continue
 		}
-		link.Rate += part.GetRate()
-		link.BytesToday += part.GetBytesToday()
-		link.BytesMonth += part.GetBytesMonth()
-		link.SavedToday += part.GetSavedToday()
-		link.SavedMonth += part.GetSavedMonth()
+		sum.Rate += part.GetRate()
+		sum.BytesToday += part.GetBytesToday()
+		sum.BytesMonth += part.GetBytesMonth()
+		sum.SavedToday += part.GetSavedToday()
+		sum.SavedMonth += part.GetSavedMonth()
 
 		// The total of the last month is known only if it is known for every member.
-		if link.BytesLastMonth == nil || part.BytesLastMonth == nil {
-			link.BytesLastMonth = nil
-			link.SavedLastMonth = 0
+		if sum.BytesLastMonth == nil || part.BytesLastMonth == nil {
+			sum.BytesLastMonth = nil
+			sum.SavedLastMonth = 0
 		} else {
-			link.BytesLastMonth = new(link.GetBytesLastMonth() + part.GetBytesLastMonth())
-			link.SavedLastMonth += part.GetSavedLastMonth()
+			sum.BytesLastMonth = new(sum.GetBytesLastMonth() + part.GetBytesLastMonth())
+			sum.SavedLastMonth += part.GetSavedLastMonth()
 		}
 
 		// Match the samples by their start, because the members' clocks may be in different quarters of an hour.
 		for _, sample := range part.GetDay() {
-			i := slices.IndexFunc(link.GetDay(), func(other *adminv1.LinkSample) bool {
+			i := slices.IndexFunc(sum.GetDay(), func(other *adminv1.LinkSample) bool {
 				return other.GetStart().GetSeconds() == sample.GetStart().GetSeconds()
 			})
 			if i >= 0 {
-				link.Day[i].Bytes += sample.GetBytes()
+				sum.Day[i].Bytes += sample.GetBytes()
 			}
 		}
 	}
 
 	// If the carrier has not answered, mark the figures as unknown.
 	for _, a := range absent {
-		if link.GetCarrier() == "" && carrier != "" && a.GetSite() == carrier {
-			link.Unknown = carrier + ": " + a.GetReason()
+		if sum.GetCarrier() == "" && carrier != "" && a.GetSite() == carrier {
+			sum.Unknown = carrier + ": " + a.GetReason()
 		}
 	}
-	return link
+	return sum
 }
 
 // whyUnknown returns why a group has not answered. If the group itself is not listed in absent, it returns the

@@ -36,8 +36,8 @@ func (r *Request) findImage(ctx context.Context, snap *catalog.Snapshot, pin cat
 	// If the first place does not have the image, remember a record that once had it in former. A record's
 	// history lists only digests, and no referrers. So prefer a deleted or expired record, and among these the
 	// record with the most referrers.
-	var former *catalogv1.Record
-	var referrers []*catalogv1.Descriptor
+	var formerRecord *catalogv1.Record
+	var formerReferrers []*catalogv1.Descriptor
 	onlyInHistory := true
 	for rec := range snap.Repository(pin.Repository) {
 		for _, image := range catalog.Images(rec) {
@@ -47,14 +47,14 @@ func (r *Request) findImage(ctx context.Context, snap *catalog.Snapshot, pin cat
 			if !catalog.Tombstone(rec) && !catalog.Expired(rec) {
 				return image, nil
 			}
-			if len(image.Referrers) >= len(referrers) {
-				former = rec
-				referrers = image.Referrers
+			if len(image.Referrers) >= len(formerReferrers) {
+				formerRecord = rec
+				formerReferrers = image.Referrers
 				onlyInHistory = false
 			}
 		}
-		if former == nil && slices.Contains(rec.GetHistory(), digest) {
-			former = rec
+		if formerRecord == nil && slices.Contains(rec.GetHistory(), digest) {
+			formerRecord = rec
 		}
 	}
 
@@ -74,15 +74,15 @@ func (r *Request) findImage(ctx context.Context, snap *catalog.Snapshot, pin cat
 	}
 
 	// The sites below may still have an image or a referrer that headquarters has lost.
-	if image.Descriptor == nil && former != nil {
-		image.Descriptor = r.findBelow(ctx, former, digest)
+	if image.Descriptor == nil && formerRecord != nil {
+		image.Descriptor = r.findBelow(ctx, formerRecord, digest)
 		if onlyInHistory {
 			r.unknownReferrers.Store(pin, true)
 		}
 	}
-	for _, d := range referrers {
+	for _, d := range formerReferrers {
 		same := func(x *catalogv1.Descriptor) bool { return x.GetDigest() == d.GetDigest() }
-		if !slices.ContainsFunc(image.Referrers, same) && r.findBelow(ctx, former, d.GetDigest()) != nil {
+		if !slices.ContainsFunc(image.Referrers, same) && r.findBelow(ctx, formerRecord, d.GetDigest()) != nil {
 			image.Referrers = append(image.Referrers, d)
 		}
 	}
@@ -92,9 +92,9 @@ func (r *Request) findImage(ctx context.Context, snap *catalog.Snapshot, pin cat
 		return image, nil
 	case readErr != nil:
 		return image, readErr
-	case former != nil:
+	case formerRecord != nil:
 		return image, status.Errorf(codes.FailedPrecondition, "%s had this image, but no registry that answers, at "+
-			"headquarters or below, still has all of it; push it again", catalog.RefOf(former))
+			"headquarters or below, still has all of it; push it again", catalog.RefOf(formerRecord))
 	}
 	return image, status.Errorf(codes.NotFound, "no registry of headquarters that answers has %s; push it first%s", pin,
 		overview.HostHint(pin))

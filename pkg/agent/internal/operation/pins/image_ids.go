@@ -232,18 +232,18 @@ func (r *Request) repositoriesWithConfigOf(digest string, reposByName map[string
 func (r *Request) pinFound(
 	ctx context.Context, found map[string]match, results []*adminv1.PublishResponse,
 ) []*adminv1.PublishResponse {
-	var lost []*adminv1.PublishResponse
+	var refused []*adminv1.PublishResponse
 	for _, repo := range slices.Sorted(maps.Keys(found)) {
 		res, err := r.pinAndDescribe(ctx, catalog.PinRef(repo, found[repo].image))
 		results = append(results, res)
 		if !found[repo].isCurrent && status.Code(err) == codes.FailedPrecondition {
-			lost = append(lost, res)
+			refused = append(refused, res)
 		}
 	}
 
 	succeeded := func(res *adminv1.PublishResponse) bool { return res.GetOutcome() != Failed }
 	if slices.ContainsFunc(results, succeeded) {
-		for _, res := range lost {
+		for _, res := range refused {
 			res.Outcome = Skipped
 		}
 	}
