@@ -53,7 +53,7 @@ func (c *conditions) addDetailed(t *treev1.Trouble, reason *sentence.Sentence) {
 	}
 }
 
-// addRef adds the condition of a pending ref. If the ref has no problem of its own, the cause is "degraded".
+// addRef adds the condition of a pending ref. If the ref's report names no cause, the cause is "degraded".
 func (c *conditions) addRef(p *treev1.PendingRef, reason *sentence.Sentence) {
 	fallback := causes.New(string(states.Degraded), reason, nil)
 	c.addDetailed(cmp.Or(causes.PendingProblem(p), fallback), reason)
@@ -143,8 +143,9 @@ func (r *Health) addStorage(c *conditions) {
 	}
 }
 
-// addUploadFailure adds the reason why the registry can't store anything, for which the site counts as
-// offline. It adds nothing if a failed delivery or a load balancer's check already reports that.
+// addUploadFailure adds a condition if the registry can't store anything, which makes the site count as
+// offline. It adds nothing if another condition covers the failure: the whole registry fails, the load
+// balancer sends the site no clients, or a listed cause already points to the storage.
 func (r *Health) addUploadFailure(c *conditions) {
 	checked := r.Checks.State()
 	if checked.UploadErr == nil || checked.Err != nil || r.NoClients() != nil {
@@ -167,7 +168,8 @@ func (r *Health) addSettings(c *conditions) {
 	awaitsApproval := causes.SubscriptionWaits(r.Desired.SubscriptionLoss())
 	c.add(awaitsApproval)
 
-	// A change of the subscription that waits for approval is also a difference, but it is reported only once.
+	// Do not report the same difference twice: a subscription that waits for approval is also a setting that
+	// differs.
 	key := setup.DifferentSetting(r.Config, r.Desired)
 	if key != "" && awaitsApproval == nil {
 		c.add(causes.New(cause.ConfigurationDiffers,
@@ -178,8 +180,8 @@ func (r *Health) addSettings(c *conditions) {
 
 // addFailures adds a condition for each cause of failing purges, deliveries, pushes or sweeps.
 func (r *Health) addFailures(c *conditions, h *treev1.SiteHealth, pending *Tally) {
-	// While the whole registry fails, most failures only repeat that in other words, so they are left out. The
-	// exceptions block a single image until a person acts, as a quota does.
+	// While the whole registry fails, report only the failures that are independent of the registry's failure.
+	// Such a failure, for example a full quota, blocks one image until a person acts.
 	checked := r.Checks.State()
 	isIndependent := func(t *treev1.Trouble) bool { return checked.Err == nil || causes.LastsForImage(t) }
 
@@ -230,11 +232,11 @@ func (r *Health) addDecisions(c *conditions, pending *Tally) {
 	c.add(causes.NewerSettings(r.Node.Catalog(), r.Config.Group))
 }
 
-// fill writes the first maxConditions conditions into a report. The first one with the severity of an error
+// fill writes the first maxConditions conditions into a report. The first condition whose severity is Error
 // becomes h.Trouble and determines the site's state. All others are listed in h.OtherTroubles.
 //
-// complete is the result of canFindAllConditions. h.AllTroubles tells readers that the site has no conditions
-// besides those listed.
+// complete is the result of canFindAllConditions. h.AllTroubles is set if the report lists every condition of
+// the site.
 func (c conditions) fill(h *treev1.SiteHealth, complete bool) {
 	h.AllTroubles = complete && len(c) <= maxConditions
 
@@ -245,6 +247,7 @@ func (c conditions) fill(h *treev1.SiteHealth, complete bool) {
 			continue
 		}
 
+		// This is the first error.
 		h.Trouble = x.Trouble
 		setState(h, states.Degraded, x.reason)
 		if exact == cause.Conflict {

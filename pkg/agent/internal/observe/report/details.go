@@ -149,8 +149,8 @@ func (d *detailThrottle) flush(held, pending changes) (bytes int) {
 	return bytes
 }
 
-// isNewDelivery reports whether p does not continue the delivery that was last reported: there was no such report,
-// the record has changed, or the attempts are counted from the start again.
+// isNewDelivery reports whether p begins a new delivery: the ref has no earlier report, its record has
+// changed, or its attempts are counted from the start again.
 func isNewDelivery(p *treev1.PendingRef, reported reportedRef) bool {
 	return reported.PendingRef == nil ||
 		p.GetRevision() != reported.GetRevision() ||
@@ -177,7 +177,8 @@ func isSignificantChange(p *treev1.PendingRef, reported reportedRef) bool {
 		return true
 	}
 
-	// The state and the reason are details only while a ref is being retried.
+	// A ref that is being retried alternates between two states, so its state and reason are only details. For
+	// any other ref, they are significant.
 	isRetrying := reported.GetAttempts() != 0 && isRetryState(p) && isRetryState(reported.PendingRef)
 	if !isRetrying {
 		return p.GetState() != reported.GetState() || p.GetReason() != reported.GetReason()

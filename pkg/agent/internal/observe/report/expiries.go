@@ -145,8 +145,8 @@ func (r *Health) accountExpiry(ctx context.Context, client *harbor.Client) (*tre
 		return nil, err
 	}
 
-	// Find out whether a robot account can have rights on robot accounts in this version. false leaves out the
-	// rights for webhooks.
+	// The agent can read its own account only if this version of Harbor has rights on robot accounts. The
+	// argument false leaves out the rights for webhooks.
 	isAboutRobots := func(right harbor.Right) bool { return right.Resource == "robot" }
 	if !slices.ContainsFunc(harborrights.For(version, false), isAboutRobots) {
 		return nil, nil

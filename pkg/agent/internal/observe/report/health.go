@@ -171,8 +171,9 @@ func (r *Health) Run(ctx context.Context) {
 
 		pending, revision := r.takeChanges()
 		if p := pending[probeRef]; p.GetState() == refs.Delivering && p.GetBlob().GetHave() == 0 {
-			// This attempt only tests whether a budget still stops the link. The ref will probably wait again at
-			// once, and both reports would cross the stopped link.
+			// Leave this attempt out of the report. It only tests whether a budget still stops the link, so
+			// the ref will probably wait again at once. Reporting both changes would send two reports over the
+			// stopped link.
 			delete(pending, probeRef)
 		}
 		rate := r.rate()
@@ -232,7 +233,7 @@ func (r *Health) Run(ctx context.Context) {
 }
 
 // inRollout reports whether a rollout may be waiting for a ref. That is the case if the ref's record has
-// releases, which are entries that give some groups another image.
+// releases. A release is an entry of a record that gives some groups another image.
 func (r *Health) inRollout(p *treev1.PendingRef) bool {
 	rec, _ := r.Node.Catalog().Get(catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()})
 	return len(rec.GetReleases()) > 0
@@ -283,9 +284,9 @@ func (r *Health) isStarting() bool {
 		return true
 	}
 
-	// Get the catalog only now, after the raft log was replayed. The start does not wait for the records while
-	// the group receives its catalog again (a resync), or while the site has put off records because there are
-	// too many.
+	// Get the catalog only now, after the raft log was replayed. The site is starting until it has processed
+	// all records of that catalog, with two exceptions: the group is receiving its catalog again (a resync),
+	// or the site has put off records because there are too many.
 	snap := r.Node.Catalog()
 	hasUnprocessedRecords := snap.Resyncing() == "" && r.Refs.Reached() < snap.Position().GetRevision()
 	if hasUnprocessedRecords && !r.Refs.HasDeferred() {

@@ -207,6 +207,7 @@ func (m *Measures) collectOwn(ch chan<- prometheus.Metric) {
 
 	m.collectCertificates(ch)
 
+	// If no backup was made, the Unix time is negative, so report 0.
 	if m.Config.Headquarters() {
 		gauge(ch, descBackup, float64(max(backup.LastTime(m.Config.DataDir).Unix(), 0)))
 	}
@@ -234,7 +235,8 @@ func (m *Measures) collectOwn(ch chan<- prometheus.Metric) {
 	gauge(ch, descTerm, float64(m.Node.Term()))
 	gauge(ch, descHasLeader, boolToFloat(m.Node.Roster().Root != ""))
 
-	// Until the log is replayed, these counts would be too low, so a restart would end alerts.
+	// Export these counts only after the raft log is replayed. Before that they are too low, so a restart
+	// would end alerts.
 	if m.Config.Headquarters() && m.Node.Replayed() {
 		snap := m.Node.Catalog()
 		gauge(ch, descConflicts, float64(len(slices.Collect(snap.AllConflicts()))))
@@ -307,7 +309,8 @@ func collectProblems(ch chan<- prometheus.Metric, problems []problem.Problem) {
 	mayBeOffline := map[string]bool{}
 	for _, p := range problems {
 		counts[[4]string{p.Cause, string(p.Severity), p.Subject.Group, p.Subject.Site}]++
-		// An unreachable group has only the severity Advice while its maxOffline still allows that.
+		// The severity Advice means that the group has been unreachable for no longer than its maxOffline
+		// allows.
 		if p.Cause == cause.Unreachable && p.Severity == problem.Advice {
 			for _, group := range append([]string{p.Subject.Group}, p.Affected...) {
 				mayBeOffline[group] = true

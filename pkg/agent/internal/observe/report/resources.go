@@ -33,7 +33,8 @@ func (r *Health) addResources(h *treev1.SiteHealth) {
 		r.safekeeping = r.readSafekeeping()
 		r.backupFailure.Store(new(backup.RepeatedFailure(r.Config.DataDir)))
 		if r.Identity != nil && !r.Config.TLS.Renew {
-			// A site whose connections stay open has no TLS handshake that would notice new certificate files.
+			// Reload the certificate files here. While all connections stay open, no TLS handshake would
+			// notice new files.
 			r.Identity.Refresh()
 		}
 	}
@@ -80,10 +81,9 @@ func (r *Health) measureDisk(reported *treev1.Disk, dir string) *treev1.Disk {
 
 // steadyDisk returns the value to report for a disk, given the last reported value and a new measurement.
 //
-// The measurement gives the free space in coarse steps. A decrease is reported at once, but an increase only
-// if it is at least two steps. Otherwise a disk at the edge of a step would cause one report after another. A
-// disk that is low on space keeps the time at which it became low, so that this time causes no report of its
-// own.
+// The measurement gives the free space in coarse steps. A decrease is reported at once. An increase is
+// reported only if it is at least two steps, if the disk was full, or if the disk's size has changed.
+// Otherwise a disk at the edge of a step would cause one report after another.
 func steadyDisk(reported, measured *treev1.Disk, now time.Time) *treev1.Disk {
 	if measured == nil {
 		return nil
@@ -97,6 +97,8 @@ func steadyDisk(reported, measured *treev1.Disk, now time.Time) *treev1.Disk {
 		return reported
 	}
 
+	// The disk is low on space. Keep the time at which it became low, since a new time would cause a new
+	// report.
 	if notice.ReportedDisk(free, total) != notice.None {
 		measured.LowSince = cmp.Or(reported.GetLowSince(), timestamppb.New(now))
 	}

@@ -51,9 +51,9 @@ func (t *Tally) replace(previous, current *treev1.PendingRef) {
 	ref := p.GetRepository() + ":" + p.GetTag()
 	t.drifted.set(ref, current, current.GetState() == refs.Drifted)
 
-	// Keep a cause that only a person can remove, such as a quota, if the next attempt gets no further. That
-	// attempt may only have failed at an earlier step, for example at the link or at a registry that is down.
-	// The ref then stays listed under its old cause, in addition to any new one.
+	// A lasting failure is one that only a person can remove, such as a full quota. A later attempt may fail
+	// at an earlier step, for example at the link, although the quota is still full. So if the attempt got no
+	// further, list the ref under its lasting failure as well as under the new cause.
 	hasOtherFailure := current.GetAttempts() > 0 && !causes.LastsForImage(current.GetTrouble())
 	gotNoFurther := hasOtherFailure && current.GetBytesLeft() >= previous.GetBytesLeft()
 	lastingReport := t.failed.lastingFailure(ref)
@@ -69,8 +69,9 @@ func (t *Tally) replace(previous, current *treev1.PendingRef) {
 func isFailing(p *treev1.PendingRef) bool {
 	switch p.GetState() {
 	case refs.Delivering:
-		// A ref that the registry has refused also counts during its next attempt. An attempt may last half a
-		// minute, and the pause before it only a fraction of a second.
+		// If the registry has refused the ref, the ref still counts as failing during its next attempt.
+		// Otherwise the failure would hardly be seen: an attempt may last half a minute, and the pause before
+		// it less than a second.
 		return p.GetRefused()
 	case refs.Unpublished:
 		// A push that Harbor blocks until it is scanned or signed is only waiting.
@@ -142,8 +143,8 @@ func (b *refsByCause) add(ref string, p *treev1.PendingRef) {
 	(*b)[cause].Set(ref, p)
 }
 
-// lastingFailure returns the report of a ref if its cause is one that only a person can remove. Otherwise it
-// returns nil.
+// lastingFailure returns the report of a ref if only a person can remove the cause of its failure. Otherwise
+// it returns nil.
 func (b refsByCause) lastingFailure(ref string) *treev1.PendingRef {
 	for _, refs := range b {
 		if p, _ := refs.Get(ref); causes.LastsForImage(p.GetTrouble()) {

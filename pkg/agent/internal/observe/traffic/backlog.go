@@ -114,10 +114,11 @@ func (b *Backlog) recount() (classes []class, pending int) {
 // missingBytes estimates how many bytes of the given images this site lacks. It skips the blobs in seen, and
 // adds the blobs that it counts to seen.
 //
-// It reads only a sample of the images. Digests are evenly distributed, so the images with the lowest digests
-// are a fair sample, which changes little between two counts. A blob that only one image of the sample has is
-// treated as unique to that image. Each image outside the sample is assumed to have the average number of
-// unique bytes.
+// It reads only a sample: the images with the lowest digests. Digests are evenly distributed, so the sample is
+// fair, and it changes little between two counts.
+//
+// The result is the missing bytes of the sample, plus an estimate for each unread image. That estimate is the
+// average size of the blobs that an image of the sample shares with no other image.
 func (b *Backlog) missingBytes(images []image, seen map[string]bool) int64 {
 	slices.SortFunc(images, func(x, y image) int { return strings.Compare(x.GetDigest(), y.GetDigest()) })
 	images = slices.CompactFunc(images, func(x, y image) bool { return x.GetDigest() == y.GetDigest() })

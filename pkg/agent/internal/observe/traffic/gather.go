@@ -16,11 +16,11 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 )
 
-// This file answers a request for the figures of links. Each member knows only its part of its group's link, which
-// is the bytes that it has exchanged itself. Part returns that. The leader collects the parts of its members and the
-// answers of the groups below, and combines them with Merge. Share caches the result.
+// This file answers a request for the figures of links. Each member knows only the bytes that it has exchanged
+// itself, and Part returns those. The leader collects the parts of its members and the answers of the groups
+// below, and combines them with Merge. Share caches the result.
 //
-// The field Unknown of a link is the reason why it has no reliable figures. It is empty if the link has them.
+// If a link has no reliable figures, its field Unknown gives the reason. Otherwise Unknown is empty.
 
 // Part answers a request with only this site's part of its group's link. The response has no link if this
 // group is outside the requested part of the tree.
@@ -62,7 +62,8 @@ func (s *Site) Merge(
 		case group == s.Config.Group && firstWithFigures >= 0:
 			link = sumParts(parts[group], g.GetCarrier(), absent)
 		case len(parts[group]) > 0:
-			// A group that has moved to a fallback parent appears in several answers. Prefer an answer with figures.
+			// Take the first answer with figures, or else the first answer. There can be several answers if
+			// the group has moved to a fallback parent.
 			link = parts[group][max(firstWithFigures, 0)]
 		default:
 			// The group has not answered, so only its budget is known.
@@ -83,7 +84,7 @@ func (s *Site) Merge(
 // The rates and the bytes are added up. Everything else is taken from the carrier, the member that fetches
 // content over the link, since each blob crosses the link once, however many members lack it.
 func sumParts(parts []*adminv1.Link, carrier string, absent []*adminv1.Absent) *adminv1.Link {
-	// Only the carrier's part has the field Carrier set.
+	// Add the other parts to the carrier's part, or to the leader's part if no part has the field Carrier set.
 	sum := parts[0]
 	for _, part := range parts {
 		if part.GetCarrier() != "" {
@@ -130,11 +131,13 @@ func sumParts(parts []*adminv1.Link, carrier string, absent []*adminv1.Absent) *
 	return sum
 }
 
-// whyUnknown returns why a group has not answered. If the group itself is not listed in absent, it returns the
-// reason of the nearest group above it that is listed, or else "not attached here". An entry of absent that
-// names no site is about a whole group.
+// whyUnknown returns why a group has not answered. It returns the first of these that exists:
+//   - the group's own reason in absent;
+//   - the reason of the nearest group above it in absent;
+//   - the text "not attached here".
 func whyUnknown(group string, absent []*adminv1.Absent) string {
 	for g := group; g != ""; g = grouppath.Parent(g) {
+		// An entry without a site is about a whole group.
 		i := slices.IndexFunc(absent, func(a *adminv1.Absent) bool { return a.GetGroup() == g && a.GetSite() == "" })
 		switch {
 		case i >= 0 && g == group:
@@ -186,6 +189,7 @@ func (s *Site) Share(
 	entry := s.cache.last[q]
 	if entry == nil {
 		entry = new(cachedAnswer)
+		// Start with an empty cache at the first call, and whenever the cache is full.
 		if s.cache.last == nil || len(s.cache.last) >= maxQuestions {
 			s.cache.last = map[question]*cachedAnswer{}
 		}

@@ -158,6 +158,7 @@ func (m *Meter) noteLimit(now time.Time, rate int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	d, i := m.dayForUpdate(now)
+	// Keep the higher rate. budget.Lower is used because a rate may also be budget.Unlimited.
 	if noted := d.Limit[i]; noted == nil || budget.Lower(*noted, rate) == *noted {
 		d.Limit[i] = &rate
 	}
@@ -211,7 +212,8 @@ func (m *Meter) lastMonth(now time.Time) (bytes *int64, saved int64) {
 }
 
 // mayHaveDropped reports whether an agent up to version 0.3.0 may have removed days since t. That is the case
-// if it had reached its limit of oldMaxDays, and all remaining days are later than t.
+// if all stored days are later than t, and such an agent created at least oldMaxDays of them, which was its
+// limit.
 func (m *Meter) mayHaveDropped(t time.Time) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -26,9 +26,9 @@ func AddRoutes(links []*adminv1.Link, limits *budgets.Limits, fetching map[strin
 		}
 	}
 
-	// linkAbove describes the link of a group further up. It delays nothing unless that group is fetching. No
-	// more than the group's own backlog has to cross it, and a backlog of 0 counts as not known, so it sets no
-	// limit. FastLink is a capacity so high that only the budgets determine the time.
+	// linkAbove describes the link of a group further up. That link delays content only while its group is
+	// fetching. At most the group's backlog has to cross the link. A backlog of 0 is treated as unknown, so
+	// MaxInt64 replaces it. FastLink is a capacity so high that only the budgets determine the time.
 	linkAbove := func(group string) status.Link {
 		if !fetching[group] {
 			return status.Link{}
@@ -37,7 +37,7 @@ func AddRoutes(links []*adminv1.Link, limits *budgets.Limits, fetching map[strin
 	}
 
 	for _, link := range links {
-		// The site's own estimate already includes the speed of its link.
+		// Use FastLink here too, because the site's own estimate already includes the speed of its link.
 		own := status.Link{Capacity: status.FastLink}
 		for _, c := range link.GetBacklog() {
 			own.Bytes += c.GetBytes() // a class waits for the higher classes, which come first in the list

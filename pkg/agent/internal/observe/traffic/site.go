@@ -68,10 +68,11 @@ func (s *Site) Run(ctx context.Context) {
 			s.Meter.noteLimit(now, s.currentLimit().rates().At(now))
 		}
 		if err := s.StoredRate.save(); err != nil {
-			// If the disk fails, the warning below about the byte counts reports that.
+			// Debug is enough: if the disk fails, storing the byte counts below logs a warning.
 			s.Logger.Debug("the rate of the link was not stored", "error", err)
 		}
 
+		// Store the counts every saveMinutes minutes, and when ctx has ended.
 		if alive && minutes%saveMinutes != 0 {
 			continue
 		}

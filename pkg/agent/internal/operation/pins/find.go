@@ -24,7 +24,7 @@ import (
 
 // findImage returns the image of a pin, with its referrers. It looks in three places, in this order:
 //
-//  1. The records of the repository that have not expired, and are no tombstones (deleted for all groups).
+//  1. The records of the repository, except expired records and tombstones (records deleted for all groups).
 //  2. The registries of headquarters.
 //  3. The sites below, if a record once had the image.
 //
@@ -33,9 +33,9 @@ import (
 func (r *Request) findImage(ctx context.Context, snap *catalog.Snapshot, pin catalog.Ref) (catalog.Target, error) {
 	digest := catalog.PinnedDigest(pin.Tag)
 
-	// If the first place does not have the image, remember a record that once had it in former. A record's
-	// history lists only digests, and no referrers. So prefer a deleted or expired record, and among these the
-	// record with the most referrers.
+	// Place 1: the records. Also remember in formerRecord a record that once had the image, for place 3.
+	// Prefer the deleted or expired record with the most referrers. A record that has the image only in its
+	// history is the last choice, because a history lists no referrers.
 	var formerRecord *catalogv1.Record
 	var formerReferrers []*catalogv1.Descriptor
 	onlyInHistory := true
@@ -62,7 +62,7 @@ func (r *Request) findImage(ctx context.Context, snap *catalog.Snapshot, pin cat
 		return catalog.Target{}, status.Errorf(codes.FailedPrecondition, "%s was purged, and can't be pinned", pin)
 	}
 
-	// Ask this site's registry first, and then the other members of headquarters, until a registry has the
+	// Place 2: ask this site's registry, and then the other members of headquarters, until a registry has the
 	// image.
 	image, readErr := r.ReadImage(ctx, pin)
 	for _, member := range r.Node.Roster().Members {
@@ -73,7 +73,7 @@ func (r *Request) findImage(ctx context.Context, snap *catalog.Snapshot, pin cat
 		}
 	}
 
-	// The sites below may still have an image or a referrer that headquarters has lost.
+	// Place 3: the sites below may still have an image or a referrer that headquarters has lost.
 	if image.Descriptor == nil && formerRecord != nil {
 		image.Descriptor = r.findBelow(ctx, formerRecord, digest)
 		if onlyInHistory {
@@ -193,15 +193,15 @@ func (p *Pinner) findBelow(ctx context.Context, former *catalogv1.Record, digest
 	return target
 }
 
-// wholeImages maps each manifest that the records of a repository have or had to the image that it belongs to.
-// Keys and values are digests. The image is the manifest itself if a record names it, and otherwise an index
-// that contains it. For example, the manifest for linux/amd64 maps to the index of all platforms.
+// wholeImages maps the digest of each manifest in a repository to the digest of its whole image. It covers the
+// current and earlier images of all records. An image maps to itself, and a manifest inside an index maps to
+// that index. For example, the manifest for linux/amd64 maps to the index of all platforms.
 //
 // If several indexes contain the manifest, a pinned index is preferred. The manifests of an index that can't
 // be read are missing from the result.
 func (p *Pinner) wholeImages(ctx context.Context, repo string) map[string]string {
 	imageOf := map[string]string{}
-	// These are the digests that may be indexes.
+	// pinned and others collect the digests that may be indexes, from pins and from all other records.
 	var pinned, others []string
 	for rec := range p.Node.Catalog().Repository(repo) {
 		for _, d := range imageDigests(rec) {
@@ -209,7 +209,8 @@ func (p *Pinner) wholeImages(ctx context.Context, repo string) map[string]string
 		}
 		switch {
 		case !slices.ContainsFunc(desired.Targets(rec), desired.IsIndex):
-			// The current images are no indexes, but the history has no media types, so an earlier image may be one.
+			// No current image is an index. An earlier image may be one, since the history has no media types,
+			// so try the history.
 			others = append(others, rec.GetHistory()...)
 		case catalog.IsPin(rec):
 			pinned = append(pinned, imageDigests(rec)...)

@@ -32,8 +32,8 @@ const parallelIDs = 16
 // repository is a repository of the catalog in which an image ID may be found.
 type repository struct {
 	name string
-	// wholeImages returns the cached result of Pinner.wholeImages for this repository. The field is nil for a
-	// name that pinUnrecorded tries although the catalog does not have it.
+	// wholeImages returns the cached result of Pinner.wholeImages for this repository. It is nil for the extra
+	// names that pinUnrecorded takes from the image ID itself.
 	wholeImages func() map[string]string
 }
 
@@ -100,6 +100,7 @@ func (r *Request) catalogMatches(ids []string) map[string]map[string]match {
 	for rec := range r.Node.Catalog().Mentioning(slices.Collect(maps.Keys(matches))...) {
 		repo := rec.GetRepository()
 		digests := imageDigests(rec)
+		// The current images come first in digests, and the history follows.
 		currentCount := len(digests) - len(rec.GetHistory())
 		for i, digest := range digests {
 			found := matches[digest]
@@ -183,6 +184,8 @@ func (r *Request) pinID(
 	}
 	maps.DeleteFunc(found, func(repo string, _ match) bool { return mayPublish(ctx, repo) != nil })
 
+	// If no repository with the name in the ID has the image, ask the registries of headquarters. Then pin the
+	// image wherever it was found.
 	var results []*adminv1.PublishResponse
 	hasImage := func(repo *repository) bool { return found[repo.name].image != "" }
 	if !slices.ContainsFunc(namedRepos, hasImage) {
@@ -193,7 +196,8 @@ func (r *Request) pinID(
 		return results
 	}
 
-	// The answer must not reveal whether a repository that the caller may not publish has the image.
+	// Nothing was pinned. Choose the answer by the name in the ID alone, so that it does not reveal the
+	// content of repositories that the caller may not publish.
 	for _, repo := range namedRepos {
 		if err := mayPublish(ctx, repo.name); err != nil {
 			return singleResponse(Failed, wording.Of(err))
@@ -216,7 +220,7 @@ func (r *Request) repositoriesWithConfigOf(digest string, reposByName map[string
 		return nil
 	}
 
-	// The error is ignored, since the names are only hints.
+	// The first blob is the config. The error is ignored, since the names are only hints.
 	localNames, _ := r.Store.BlobRepositories(parsed.Blobs[0].GetDigest())
 	for _, name := range localNames {
 		repos = append(repos, reposByName[name]...)
@@ -226,9 +230,8 @@ func (r *Request) repositoriesWithConfigOf(digest string, reposByName map[string
 
 // pinFound pins an image in the repositories that are the keys of found, and appends the responses to results.
 //
-// A repository that only had the image earlier may refuse the pin, for example because the content is lost.
-// That counts as skipped instead of failed if any other response, also one that was in results before, is no
-// failure.
+// A repository in which the image is not current may refuse the pin, for example because the content is lost.
+// Such a refusal is reported as Skipped if at least one response in results has an outcome other than Failed.
 func (r *Request) pinFound(
 	ctx context.Context, found map[string]match, results []*adminv1.PublishResponse,
 ) []*adminv1.PublishResponse {
@@ -250,8 +253,9 @@ func (r *Request) pinFound(
 	return results
 }
 
-// pinUnrecorded pins an image that no record has under the name in its ID, if a registry of headquarters has
-// the image under that name. It returns at most one response.
+// pinUnrecorded looks for an image in the registries of headquarters, under each repository name that its ID
+// can mean, and pins the first match. It returns the response of that pin, or of the first failure other than
+// a missing image. It returns nil if the image is missing under all names.
 func (r *Request) pinUnrecorded(ctx context.Context, name pasted.Name, namedRepos []*repository) []*adminv1.PublishResponse {
 	candidates := append(namedRepos, &repository{name: name.FullRepository()}, &repository{name: name.Repository})
 	var tried []string

@@ -206,7 +206,7 @@ func (r *Request) tryPin(ctx context.Context, ref catalog.Ref) (*catalogv1.Recor
 		return nil, "", err
 	}
 
-	// The change has no origin, which is the site where a tag was pushed, since no registry has the tag yet.
+	// Leave Origin empty. It names the site where a tag was pushed, and no registry has the pin's tag yet.
 	rec, err := r.Publisher.ProposePublish(ctx, &catalogv1.Publish{
 		Expect:     existing.GetRevision(),
 		Repository: ref.Repository,
@@ -245,7 +245,7 @@ func (r *Request) approvedGroups(snap *catalog.Snapshot, pin catalog.Ref) (group
 			// Tags of signatures reach all groups without an approval.
 			continue
 		}
-		// The record's own image goes to every group for which no promotion or staged push has chosen another.
+		// All groups are approved if this is the record's own image, since a group gets that image by default.
 		if catalog.TagDigest(rec) == digest && !rolledBack {
 			return nil, true
 		}
@@ -355,13 +355,14 @@ func (p *Pinner) EndPins(ctx context.Context) {
 		}
 
 		snap := p.Node.Catalog()
-		// This is also true if seen is nil, so each full check computes nextCheck again.
+		// Check all records if the epoch has changed, or if seen is nil. A full check computes nextCheck
+		// again.
 		if seen.GetEpoch() != snap.Position().GetEpoch() {
 			seen = nil
 			nextCheck = time.Time{}
 		}
 
-		// The marked records include all pins, and leave out most other records.
+		// Read only the marked records. They include all pins, and leave out most other records.
 		for rec := range snap.MarkedSince(seen.GetRevision()) {
 			at, hasEnd := p.endIfDue(ctx, rec)
 			if !hasEnd {
@@ -399,5 +400,8 @@ func (p *Pinner) endIfDue(ctx context.Context, rec *catalogv1.Record) (nextCheck
 			p.Logger.Debug("a pin can't be ended now", "ref", catalog.RefOf(rec).String(), "error", err)
 		}
 	}
+
+	// The pin is due but still exists: this member is not the leader, or unpublishing has failed. Try again
+	// later.
 	return p.Env.Now().Add(endRetryInterval), true
 }
