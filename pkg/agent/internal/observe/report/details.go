@@ -100,10 +100,12 @@ func (d *detailThrottle) holdBack(pending changes, rate int64) int64 {
 		reported := d.reported[ref]
 		switch {
 		case !hasDetails(p):
+			// There is nothing to hold back, so the change is reported at once.
 			delete(d.reported, ref)
 		case p == reported.PendingRef:
 			continue // the same pointer means that nothing has changed
 		case isNewDelivery(p, reported):
+			// Report it at once. For a rollout, also report its first failures at once.
 			reported = reportedRef{PendingRef: p}
 			if d.isInRollout(p) {
 				reported.watchedUntil = p.GetAttempts() + watchedFailures
@@ -184,7 +186,7 @@ func isSignificantChange(p *treev1.PendingRef, reported reportedRef) bool {
 		return p.GetState() != reported.GetState() || p.GetReason() != reported.GetReason()
 	}
 	if p.GetState() != refs.Failed {
-		return false
+		return false // the start of another attempt is only a detail
 	}
 
 	// If the last update was made during an attempt, report that the attempt has failed.

@@ -191,11 +191,14 @@ func (r *Request) tryPin(ctx context.Context, ref catalog.Ref) (*catalogv1.Recor
 	outcome := Pinned
 	switch {
 	case !catalog.IsPin(existing):
+		// The pin is new.
 		pin.Until = until
 	case endsBefore(pin.Until, minEnd):
+		// The pin ends too early.
 		pin.Until = until
 		outcome = Extended
 	case catalog.LacksGroups(existing, pin) && snap.ActiveRollout(ref) == nil:
+		// The pin lasts long enough, but more groups may have it now.
 		outcome = Extended
 	default:
 		return existing, Unchanged, nil
