@@ -179,13 +179,13 @@ func validateTokens(tokens []*catalogv1.JoinToken, isHeadquarters bool) *Refusal
 func (m *Machine) setRevocation(set *catalogv1.SetRevocation, actor string) *Refusal {
 	requested := set.GetRevocation()
 	revocations := m.access.GetRevocations()
-	i := slices.IndexFunc(revocations, func(h *catalogv1.Revocation) bool { return h.Id == requested.GetId() })
+	existingIndex := slices.IndexFunc(revocations, func(h *catalogv1.Revocation) bool { return h.Id == requested.GetId() })
 	if set.GetUndo() {
-		if i < 0 {
+		if existingIndex < 0 {
 			return refuse(ErrUnchanged, "%s is not revoked", quote(requested.GetId()))
 		}
 		return m.changeAccess(actor, func(a *catalogv1.Access) {
-			a.Revocations = slices.Delete(a.Revocations, i, i+1)
+			a.Revocations = slices.Delete(a.Revocations, existingIndex, existingIndex+1)
 		})
 	}
 
@@ -196,8 +196,8 @@ func (m *Machine) setRevocation(set *catalogv1.SetRevocation, actor string) *Ref
 	}
 	return m.changeAccess(actor, func(a *catalogv1.Access) {
 		// The new revocation replaces an earlier one, so it also covers the certificates issued since then.
-		if i >= 0 {
-			a.Revocations = slices.Delete(a.Revocations, i, i+1)
+		if existingIndex >= 0 {
+			a.Revocations = slices.Delete(a.Revocations, existingIndex, existingIndex+1)
 		}
 		a.Revocations = append(a.Revocations, next)
 	})
@@ -255,9 +255,9 @@ func (m *Machine) changeAccess(actor string, change func(*catalogv1.Access)) *Re
 
 // validateCertificates checks the revocations and the authority in an access table.
 func validateCertificates(table *catalogv1.Access) *Refusal {
-	if n := len(table.Revocations); n > maxRevocations {
+	if count := len(table.Revocations); count > maxRevocations {
 		return refuse(ErrInvalid, "%d revocations, at most %d are kept: undo those of sites and users that are "+
-			"gone for longer than their certificates were valid", n, maxRevocations)
+			"gone for longer than their certificates were valid", count, maxRevocations)
 	}
 	for _, r := range table.Revocations {
 		if r.GetId() == "" || r.At == nil {
@@ -274,11 +274,11 @@ func validateCertificates(table *catalogv1.Access) *Refusal {
 	if table.Authority == nil {
 		return nil
 	}
-	n := len(table.Authority.Trusted)
+	count := len(table.Authority.Trusted)
 	isInvalidSum := func(sum []byte) bool { return len(sum) != keyOrChecksumBytes }
-	hasValidTrusted := n > 0 && n <= maxTrusted && !slices.ContainsFunc(table.Authority.Trusted, isInvalidSum)
+	hasValidTrusted := count > 0 && count <= maxTrusted && !slices.ContainsFunc(table.Authority.Trusted, isInvalidSum)
 	if !hasValidTrusted || len(table.Authority.Key) > maxAuthorityKeyBytes {
-		return refuse(ErrInvalid, "%d authorities, or one without a checksum", n)
+		return refuse(ErrInvalid, "%d authorities, or one without a checksum", count)
 	}
 	return validateTime("authority", table.Authority.ChangedAt)
 }

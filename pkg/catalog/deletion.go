@@ -78,8 +78,8 @@ func (m *Machine) noteDeletion(note *catalogv1.NoteDeletion) *Refusal {
 	case m.deletions.Len() >= maxDeletions:
 		return refuse(ErrInvalid, "%d deletions are listed already: allow or restore some", m.deletions.Len())
 	}
-	old, listed := m.deletions.Get(deletion)
-	if listed && !m.wasNotedInFuture(old) && old.Expires == deletion.Expires {
+	previous, listed := m.deletions.Get(deletion)
+	if listed && !m.wasNotedInFuture(previous) && previous.Expires == deletion.Expires {
 		return refuse(ErrUnchanged, "the deletion of %s at %s is listed", ref, note.Site)
 	}
 
@@ -102,11 +102,11 @@ func (m *Machine) tooManyDeletions(rec *catalogv1.Record) bool {
 	// The first limit counts the refs whose deletions are listed, or were propagated within the window. The
 	// setting publish.deleteLimit replaces the default limit unless it is 0.
 	total := m.deletions.vanishedRefs + len(recent.propagated)
-	limit := max(minDeletionLimit, (m.records.live+len(recent.propagated))/refsPerDeletion)
+	defaultLimit := max(minDeletionLimit, (m.records.live+len(recent.propagated))/refsPerDeletion)
 	if m.level < feature.Lifecycle {
-		return total > limit
+		return total > defaultLimit
 	}
-	if total > cmp.Or(int(m.settings.GetPublish().GetDeleteLimit()), limit) {
+	if total > cmp.Or(int(m.settings.GetPublish().GetDeleteLimit()), defaultLimit) {
 		return true
 	}
 

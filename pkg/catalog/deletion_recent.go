@@ -245,22 +245,22 @@ func (r *recentDeletions) manyLoseNewest(s *state) bool {
 func (r *recentDeletions) losesNewest(s *state, repo string) bool {
 	for {
 		// Find the newest of the deleted releases.
-		var first agedRelease
+		var newestDeleted agedRelease
 		r.deleted.Ascend(agedRelease{repository: repo}, func(x agedRelease) bool {
-			first = x
+			newestDeleted = x
 			return false
 		})
-		if first.repository != repo {
+		if newestDeleted.repository != repo {
 			return false
 		}
 
-		ref := Ref{repo, first.Tag}
+		ref := Ref{repo, newestDeleted.Tag}
 		rec, _ := s.get(ref)
-		isSameRecord := rec.GetRevision() == first.Revision
+		isSameRecord := rec.GetRevision() == newestDeleted.Revision
 		isStillDeleted := r.propagated[ref] > 0 || s.deletions.hasVanished(ref)
 		if isSameRecord && isStillDeleted {
-			return r.isNewest(s, first)
+			return r.isNewest(s, newestDeleted)
 		}
-		r.deleted.Delete(first)
+		r.deleted.Delete(newestDeleted)
 	}
 }

@@ -50,7 +50,7 @@ func (m *Machine) applyImport(im *catalogv1.Import) ([]Ref, *Refusal) {
 	}
 
 	// An epoch that an operator has accepted need not continue this group's history. Any other import must.
-	if m.mayReplace(im) {
+	if m.bringsAcceptedEpoch(im) {
 		return m.importResync(im), nil
 	}
 	if !Continues(im.Ancestors, im.Position, m.position) {
@@ -65,7 +65,7 @@ func (m *Machine) applyImport(im *catalogv1.Import) ([]Ref, *Refusal) {
 	if err := m.validateOrdinary(im); err != nil {
 		return nil, err
 	}
-	refs := m.applyRecords(im, nil)
+	changed := m.applyRecords(im, nil)
 	m.adoptAncestors(im)
 
 	// The same batch may arrive twice, from an old leader and from a new one. The position must not go back
@@ -74,12 +74,12 @@ func (m *Machine) applyImport(im *catalogv1.Import) ([]Ref, *Refusal) {
 		m.setPosition(proto.CloneOf(im.Position))
 		m.demand = demandOf(im)
 	}
-	return refs, nil
+	return changed, nil
 }
 
-// mayReplace reports whether an import belongs to a resync that brings the accepted epoch in place of the
+// bringsAcceptedEpoch reports whether an import belongs to a resync that brings the accepted epoch in place of the
 // current one.
-func (m *Machine) mayReplace(im *catalogv1.Import) bool {
+func (m *Machine) bringsAcceptedEpoch(im *catalogv1.Import) bool {
 	return im.Resync != "" && m.acceptedEpoch != "" && im.Position.Epoch == m.acceptedEpoch
 }
 
@@ -135,7 +135,7 @@ func (m *Machine) importResync(im *catalogv1.Import) []Ref {
 	if m.resyncID != im.Resync {
 		m.beginResync(im)
 	}
-	if m.mayReplace(im) && im.Position.Epoch != m.position.Epoch {
+	if m.bringsAcceptedEpoch(im) && im.Position.Epoch != m.position.Epoch {
 		// From now on, the records of the old epoch are only served until they are replaced.
 		m.replacingEpoch = true
 		m.position = &catalogv1.Position{}

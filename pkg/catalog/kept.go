@@ -104,7 +104,7 @@ func (n *Newest) excludedAmong(
 	// Of the served tags, keep the newest images, and also the "spared" ones: those that are live, pinned, or
 	// needed for a rollback.
 	slices.SortFunc(served, CompareAge)
-	oldest := n.keepFirst(served, excluded)
+	oldestKept := n.keepFirst(served, excluded)
 	if n.rule.GetLive() && len(excluded) > 0 {
 		spared := n.tagsAmong(slices.Concat(served, pins), nil).Spared()
 		for _, rec := range served {
@@ -119,7 +119,7 @@ func (n *Newest) excludedAmong(
 	slices.SortFunc(staged, func(a, b *catalogv1.Record) int { return cmp.Compare(b.Revision, a.Revision) })
 	n.keepFirst(staged, excluded)
 	for _, rec := range staged {
-		tooOld := oldest != nil && CompareAge(oldest, rec) < 0
+		tooOld := oldestKept != nil && CompareAge(oldestKept, rec) < 0
 		becomesLive := n.rule.GetLive() && countRollouts(rec.Releases) > 0
 		if tooOld && !becomesLive && !excluded[rec.Tag] {
 			excluded[rec.Tag] = true
@@ -137,35 +137,35 @@ func (n *Newest) excludedAmong(
 //
 // An expired image is kept only if it is among the first n.keep of all images. It does not count against the
 // limit, since a site may lack it.
-func (n *Newest) keepFirst(records []*catalogv1.Record, excluded map[string]bool) (last *catalogv1.Record) {
-	kept := map[string]bool{} // the images that count against the limit
-	seen := map[string]bool{} // the first n.keep images, including expired ones
+func (n *Newest) keepFirst(records []*catalogv1.Record, excluded map[string]bool) (lastKept *catalogv1.Record) {
+	countedImages := map[string]bool{} // the images that count against the limit
+	firstImages := map[string]bool{}   // the first n.keep images, including expired ones
 	for _, rec := range records {
 		image := ShownBy(rec, n.group)
 		if image == "" {
 			// The tag is staged for this group, so use the newest image of its record.
 			image = knownDigests(rec)[0]
 		}
-		if len(seen) < int(n.keep) {
-			seen[image] = true
+		if len(firstImages) < int(n.keep) {
+			firstImages[image] = true
 		}
 
 		switch {
-		case kept[image]:
+		case countedImages[image]:
 			// This is another tag of a kept image.
-		case last != nil:
+		case lastKept != nil:
 			// The limit is reached.
 			excluded[rec.Tag] = true
-		case Expired(rec) && !seen[image]:
+		case Expired(rec) && !firstImages[image]:
 			excluded[rec.Tag] = true
 		case Expired(rec):
 			// The tag is kept, but does not count.
 		default:
-			kept[image] = true
-			if len(kept) == int(n.keep) {
-				last = rec
+			countedImages[image] = true
+			if len(countedImages) == int(n.keep) {
+				lastKept = rec
 			}
 		}
 	}
-	return last
+	return lastKept
 }

@@ -71,7 +71,7 @@ func excludeSignatures(records []*catalogv1.Record, through uint64, excluded map
 	}
 
 	facts := newImageFacts(images, excluded)
-	signed := bySubject(signatures)
+	signaturesByImage := bySubject(signatures)
 
 	// Exclude all signatures first, and then remove those that are kept from excluded.
 	for _, rec := range signatures {
@@ -90,14 +90,14 @@ func excludeSignatures(records []*catalogv1.Record, through uint64, excluded map
 		}
 		delete(excluded, rec.Tag)
 		for _, c := range Content(rec) {
-			for _, outer := range signed[shortDigest(c.Descriptor.GetDigest())] {
+			for _, outer := range signaturesByImage[shortDigest(c.Descriptor.GetDigest())] {
 				keep(outer)
 			}
 		}
 	}
 
-	cutoff := facts.earlyCutoff(signed)
-	for digest, list := range signed {
+	cutoff := facts.earlyCutoff(signaturesByImage)
+	for digest, list := range signaturesByImage {
 		for _, rec := range list {
 			// A signature can also be early for an image that a tag had before, since the tag may be about to get
 			// that image again.
@@ -173,9 +173,9 @@ func pushedAt(rec *catalogv1.Record) time.Time {
 // earlyCutoff returns the time from which on a pushed signature can count as early. That is earlyTime before
 // the last push, or the time since which earlyImages known images were signed, whichever is later. signed is
 // the result of bySubject.
-func (f *imageFacts) earlyCutoff(signed map[string][]*catalogv1.Record) time.Time {
+func (f *imageFacts) earlyCutoff(signaturesByImage map[string][]*catalogv1.Record) time.Time {
 	var times []time.Time
-	for digest, list := range signed {
+	for digest, list := range signaturesByImage {
 		if _, known := f.lastPush[digest]; known {
 			times = append(times, pushedAt(list[0]))
 		}

@@ -208,7 +208,7 @@ func (m *Machine) validateDifference(im *catalogv1.Import) *Refusal {
 // canApplyDifference reports whether the group has the records that a difference leaves out. That is not the case
 // if the import begins to replace the group's epoch.
 func (m *Machine) canApplyDifference(im *catalogv1.Import) bool {
-	replacesEpoch := m.mayReplace(im) && im.Position.Epoch != m.position.Epoch
+	replacesEpoch := m.bringsAcceptedEpoch(im) && im.Position.Epoch != m.position.Epoch
 	return m.hasAllOfDemand() && !replacesEpoch
 }
 
