@@ -13,9 +13,9 @@ import (
 const (
 	// MaxRateOverride is the longest time for which a group can override its budget.
 	MaxRateOverride = 7 * 24 * time.Hour
-	// WaitsForBudget is the prefix of the reason that a rollout gives for a group whose content a budget
-	// stops. The leader of headquarters reports that reason only from feature.Lifecycle on. Below feature
-	// level 6, the machine recognizes this prefix, and does not let the group's deadline run meanwhile.
+	// WaitsForBudget is the prefix of the reason that a rollout gives for a group if a budget has stopped the
+	// transfer to that group. The leader of headquarters reports that reason only from feature.Lifecycle on.
+	// Below feature level 6, the machine pauses the group's deadline while the reason has this prefix.
 	WaitsForBudget = "waits for a budget: "
 	// MaxBudgetBytes is the maximum size of all budgets. They are stored in the access table, and must leave
 	// room there for roles and revocations.
@@ -104,7 +104,8 @@ func (m *Machine) setRateOverride(override *catalogv1.RateOverride) *Refusal {
 	switch {
 	case !until.After(now):
 		return refuse(ErrInvalid, "an override until %s, which is past: it is %s", formatTime(until), formatTime(now))
-	case until.Sub(now) > MaxRateOverride+time.Minute: // the caller's clock may be a little ahead
+		// Allow one extra minute, since the caller's clock may be a little ahead.
+	case until.Sub(now) > MaxRateOverride+time.Minute:
 		return refuse(ErrInvalid, "an override until %s: at most %d days are allowed; for longer, change the budget "+
 			"at headquarters", formatTime(until), MaxRateOverride/(24*time.Hour))
 	}

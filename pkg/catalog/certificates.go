@@ -98,8 +98,10 @@ func (m *Machine) deleteToken(key []byte) *Refusal {
 }
 
 // useToken marks a token as used by the holder of one key. use.Key identifies the token, and use.UsedBy the
-// key of the site or user that joins. If that holder uses the token again before it ends, since the answer may
-// have been lost, the refusal is only ErrUnchanged.
+// key of the site or user that joins.
+//
+// That holder may have lost the answer, and may repeat the request until the token ends. It then gets
+// ErrUnchanged, while any other holder gets ErrToken.
 func (m *Machine) useToken(use *catalogv1.UseToken) *Refusal {
 	token := m.token(use.GetKey())
 	switch {

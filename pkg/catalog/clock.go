@@ -52,6 +52,7 @@ func (m *Machine) setClock(cmd *catalogv1.Command) {
 // after now becomes a nanosecond, so that rollouts and their steps keep their order. Records keep their times,
 // since sites have them already.
 func (m *Machine) turnClockBack(now time.Time) {
+	// Dividing a duration by time.Second turns each of its seconds into a nanosecond.
 	squeeze := func(t time.Time) time.Time { return now.Add(t.Sub(now) / time.Second) }
 	for _, r := range m.rollouts.Items() {
 		r = proto.CloneOf(r)
@@ -64,6 +65,7 @@ func (m *Machine) turnClockBack(now time.Time) {
 		})
 		m.rollouts.Set(r)
 	}
+	// The extra nanosecond puts the clock after all times that were moved.
 	m.clock = squeeze(m.clock).Add(1)
 }
 

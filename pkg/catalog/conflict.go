@@ -88,8 +88,8 @@ func (m *Machine) resolveConflict(s *catalogv1.SettleConflict) *Refusal {
 }
 
 // conflictsResolvedBy returns the conflicts of a ref that a publish resolves. Only a publish that carries a
-// person's decision resolves any. Its target is then the image that the person has chosen, and p.Settles lists
-// the rejected images. It resolves each conflict in which one of all these images had lost.
+// person's decision resolves any. p.Target is then the chosen image, and p.Settles lists the rejected images.
+// A conflict is resolved if its losing image is the chosen image or a rejected one.
 func (m *Machine) conflictsResolvedBy(ref Ref, p *catalogv1.Publish) (list []*catalogv1.Conflict) {
 	if len(p.Settles) == 0 {
 		return nil

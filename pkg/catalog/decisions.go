@@ -39,9 +39,11 @@ func (e *edit) decideNow(ref Ref, digest string) {
 	e.recordDecision(ref, e.machine.decisionInNextChange(digest))
 }
 
-// renewDecisions notes that this edit chooses the images of a rollout again, except for the refs that a later
-// rollout has taken over. It is called when the rollout reaches another group. Without it, a site that got a
-// newer image in a wave that the restore has lost would keep that image.
+// renewDecisions notes that this edit chooses the images of a rollout again. It skips the refs that a later
+// rollout has taken over. It is called when the rollout reaches another group.
+//
+// A site may have got a newer image after the backup was made. Without a new decision, the site would keep
+// that image instead of taking the image of the rollout.
 func (e *edit) renewDecisions(r *catalogv1.Rollout) {
 	if !e.machine.listsDecisions() || e.machine.level < feature.UndecidedTags || Ended(r) {
 		return
@@ -68,8 +70,10 @@ func (m *Machine) recoveryHistory() recovery.History {
 func (m *Machine) listsDecisions() bool { return m.level >= feature.Recovery && len(m.ancestors) > 0 }
 
 // noteRollbacks returns the digests of the images that this edit rolls back, by ref. It returns nil unless
-// headquarters has been restored. It gives their records a new revision even if the rollout seems to have
-// reached no group, since a wave may have reached groups after the backup was made.
+// headquarters has been restored.
+//
+// It also marks the records of these refs as touched, so that they get a new revision. It does so even if the
+// rollout seems to have reached no group, since a wave may have reached groups after the backup was made.
 func (e *edit) noteRollbacks() (withdrawn map[Ref][]string) {
 	if !e.machine.listsDecisions() {
 		return nil
@@ -100,7 +104,8 @@ func (e *edit) setDecisions(stored, rec *catalogv1.Record, rolledBack []string) 
 		return
 	}
 
-	// Only the decisions from earlier epochs are listed.
+	// An image without a decision counts as chosen in the current epoch. So collect only the decisions from
+	// earlier epochs.
 	history := e.machine.recoveryHistory()
 	var decisions, withdrawn []*catalogv1.Decision
 	for _, digest := range servedDigests(rec) {
@@ -128,7 +133,8 @@ func (e *edit) setDecisions(stored, rec *catalogv1.Record, rolledBack []string) 
 	}
 	withdrawn = append(withdrawn, stored.GetLifecycle().GetWithdrawn()...)
 	if len(decisions) == 0 {
-		// All images were chosen since the restore, so every site moves its tag anyway.
+		// All images were chosen since the restore, so every site moves its tag anyway, and the list of
+		// withdrawn images is not needed.
 		withdrawn = nil
 	}
 

@@ -70,7 +70,7 @@ func (m *Machine) noteDeletion(note *catalogv1.NoteDeletion) *Refusal {
 
 	rec, ok := m.get(ref)
 	switch {
-	// An Optional record has expired.
+	// An Optional record has expired, so it counts as not published.
 	case !ok || Tombstone(rec) || Optional(rec):
 		return refuse(ErrUnchanged, "%s is not published", ref)
 	case rec.Revision != note.Expect:
@@ -78,6 +78,9 @@ func (m *Machine) noteDeletion(note *catalogv1.NoteDeletion) *Refusal {
 	case m.deletions.Len() >= maxDeletions:
 		return refuse(ErrInvalid, "%d deletions are listed already: allow or restore some", m.deletions.Len())
 	}
+
+	// Refuse a repeated deletion, unless the listed one has a time in the future or another value of Expires.
+	// In those cases, the new deletion replaces it.
 	previous, listed := m.deletions.Get(deletion)
 	if listed && !m.wasNotedInFuture(previous) && previous.Expires == deletion.Expires {
 		return refuse(ErrUnchanged, "the deletion of %s at %s is listed", ref, note.Site)
@@ -110,8 +113,8 @@ func (m *Machine) tooManyDeletions(rec *catalogv1.Record) bool {
 		return true
 	}
 
-	// Apply the second limit only if some deletions are held already, or if this one removes the newest release of
-	// its repository.
+	// The second limit counts the repositories that lose their newest release. Check it only if some deletions
+	// are held already, or if this deletion removes the newest release of its repository.
 	anyHeld := m.deletions.countWhere((*catalogv1.Deletion).GetHeld) > 0
 	if !anyHeld {
 		isNewestRelease := IsRelease(rec.Tag) && recent.isNewest(&m.state, agedRelease{rec.Repository, AgeOf(rec)})
@@ -122,9 +125,9 @@ func (m *Machine) tooManyDeletions(rec *catalogv1.Record) bool {
 	return recent.manyLoseNewest(&m.state)
 }
 
-// wasNotedInFuture reports whether a deletion that waits for its grace period was listed by a leader whose
-// clock was ahead. Such a deletion may be listed again, since its grace period would otherwise last until that
-// future time.
+// wasNotedInFuture reports whether a deletion was listed by a leader whose clock was ahead. Such a deletion
+// may be listed again, since its grace period would otherwise last until that future time. The result is false
+// for a deletion that is held or is being restored, which does not wait for a grace period.
 func (m *Machine) wasNotedInFuture(d *catalogv1.Deletion) bool {
 	if m.level < feature.CommandTime || d.Held || d.Restore {
 		return false

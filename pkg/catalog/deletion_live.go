@@ -25,8 +25,8 @@ func (m *Machine) isInUse(rec *catalogv1.Record) bool {
 		return false
 	}
 
-	// A retention rule deletes thousands of tags at once, so the repository is read only for the first of
-	// them.
+	// A retention rule deletes thousands of tags at once. So read the repository only for the first of them,
+	// and cache the result.
 	cache := m.recentDeletions().inUse
 	used, known := cache[rec.Repository]
 	if !known {

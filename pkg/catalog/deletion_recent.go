@@ -78,14 +78,14 @@ func lessRelease(a, b agedRelease) bool {
 	return cmp.Or(a.Compare(b.Age), cmp.Compare(b.Revision, a.Revision)) < 0
 }
 
-// recentDeletions returns the cache, brought up to date.
+// recentDeletions updates the cache in m.recent, or builds a new one, and returns it.
 func (m *Machine) recentDeletions() *recentDeletions {
 	since := m.time().Add(-deletionWindow)
 	cache := m.recent
 	snap := &Snapshot{state: m.state}
 
-	// The window can only move forward. It would have to move back if the time has gone back, or if the last record
-	// before the window has been replaced.
+	// A cache can only move its window forward. So build a new cache if the window must move back: if the time
+	// has gone back, or if the last record before the window has been replaced.
 	isUnusable := cache == nil || since.Before(cache.since)
 	if !isUnusable && cache.afterRevision > 0 {
 		isUnusable = snap.At(cache.afterRevision) == nil
@@ -183,6 +183,7 @@ func (r *recentDeletions) addRecord(rec *catalogv1.Record, listed bool) {
 	}
 	newest, known := r.newest[ref.Repository]
 	switch {
+	// The record of the newest release has changed, so that release must be looked up again.
 	case newest != nil && newest.Tag == ref.Tag:
 		delete(r.newest, ref.Repository)
 		r.suspects[ref.Repository] = true
@@ -208,8 +209,8 @@ func (r *recentDeletions) noteDeleted(rec *catalogv1.Record) {
 	}
 }
 
-// isNewest reports whether the repository of candidate has no newer release, apart from deleted and expired
-// ones.
+// isNewest reports whether candidate is at least as new as every active release of its repository: see
+// isActiveRelease. It fills the cache r.newest.
 func (r *recentDeletions) isNewest(s *state, candidate agedRelease) bool {
 	newest, known := r.newest[candidate.repository]
 	if !known {

@@ -94,6 +94,7 @@ func (s *deletionSet) hasVanished(ref Ref) (has bool) {
 	s.Ascend(deletionKey(ref, ""), func(d *catalogv1.Deletion) bool {
 		same := d.Repository == ref.Repository && d.Tag == ref.Tag
 		has = same && !d.Expires
+		// Continue with the deletions of this ref until one is found that is to be propagated.
 		return same && !has
 	})
 	return has

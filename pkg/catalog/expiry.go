@@ -47,9 +47,13 @@ func expireOnlyBase(stored, rec *catalogv1.Record) {
 	}
 }
 
-// reviveBase reverses expireOnlyBase when the expiry of the base no longer applies. That is the case if the
-// base was replaced or deleted, if no layer remains, if a layer has the same image, or if a rollback returns a
-// group to the base. rec is the changed record, and stored is the record that it replaces.
+// reviveBase reverses expireOnlyBase: it clears the expiry of the base in any of these cases:
+//   - The base was replaced or deleted.
+//   - No layer remains.
+//   - A layer has the same image as the base.
+//   - A rollback returns a group from a layer to the base.
+//
+// rec is the changed record, and stored is the record that it replaces.
 func reviveBase(stored, rec *catalogv1.Record) {
 	if rec.GetLifecycle().GetExpiredAt() == nil || Optional(rec) {
 		return
@@ -108,10 +112,11 @@ func (s *Snapshot) Expiry() *Expiry {
 	return &Expiry{snap: s, liveByRepository: map[string]map[string]bool{}}
 }
 
-// Lasts reports whether a record must not expire. That is true if it is a pin, if a rollout can still change
-// it, if it has the image of a live release, or if it is the signature of a pinned image or of a live release.
-//
-// Due and MayLeave decide on the two steps: whether a record expires, and whether it then becomes a tombstone.
+// Lasts reports whether a record must not expire. That is true in any of these cases:
+//   - The record is a pin.
+//   - A rollout can still change the record.
+//   - The record has the image of a live release.
+//   - The record is the signature of a pinned image or of a live release.
 func (x *Expiry) Lasts(rec *catalogv1.Record) bool {
 	if signed := SignedDigest(rec.GetTag()); signed != "" && x.needsImage(rec.Repository, signed) {
 		return true
@@ -144,9 +149,10 @@ func (x *Expiry) liveReleases(repo string) map[string]bool {
 		return live
 	}
 
-	// All images of a record are live while a rollout can still change it. The loop collects the other
-	// ordinary tags that are neither deleted nor expired in settled, and the groups that a layer names in
-	// groups. The empty path stands for all other groups, which serve the base.
+	// All images of a record are live while a rollout can still change it. The loop also fills two collections:
+	//   - settled has the active releases that no rollout can change.
+	//   - groups has the groups that a layer names. The empty path stands for all other groups, which serve the
+	//     base.
 	live := map[string]bool{}
 	groups := map[string]bool{"": true}
 	var settled []*catalogv1.Record
@@ -241,7 +247,8 @@ func (m *Machine) expire(c *catalogv1.Expire, actor string) ([]Ref, *Refusal) {
 			rec := e.mutableRecord(RefOf(stored))
 			setExpiry(rec, m.now())
 			if rec.PushedAt == nil {
-				// Otherwise the time of the new revision would make it the newest image.
+				// Keep the old time. Otherwise the time of the new revision would make the expired image the
+				// newest.
 				rec.PushedAt = stored.PublishedAt
 			}
 		}
@@ -265,8 +272,8 @@ func setExpiry(rec *catalogv1.Record, at *timestamppb.Timestamp) {
 	rec.Lifecycle = lifecycle
 }
 
-// forgetLapses removes a ref's deletions that are not propagated from the list. It is called for each new
-// revision of the record, for which each site must decide again.
+// forgetLapses removes a ref's deletions with the field Expires from the list. It is called for each new
+// revision of the record, since each site must then decide again whether the tag has lapsed.
 func (m *Machine) forgetLapses(ref Ref) {
 	for _, d := range slices.Collect(m.deletionsOf(ref)) {
 		if d.Expires {

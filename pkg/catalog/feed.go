@@ -37,6 +37,7 @@ func (f *Feed) Changes(v View, fits func(*catalogv1.Record) bool) (
 		return records, reached, true
 	}
 
+	// A child with a partial catalog that has reached the view's revision has that whole view.
 	if f.At.GetRevision() == v.snap.position.Revision {
 		f.lastView = v
 	}
@@ -50,8 +51,8 @@ func (f *Feed) Sent(v View, at *catalogv1.Position) {
 	f.Progress = nil
 	f.resync = nil
 	f.Child.Refs = nil
-	// Holding describes the records that the child has completely. It stays nil for a child that can't use it
-	// to shorten a resync.
+	// Holding describes the records that the child has completely, which can shorten a later resync. It is nil
+	// for a child that can't use it, so update it only if it is set.
 	if f.Child.Holding != nil {
 		f.Child.Holding = v.holding(at)
 	}

@@ -68,8 +68,8 @@ func (m *Machine) applyImport(im *catalogv1.Import) ([]Ref, *Refusal) {
 	changed := m.applyRecords(im, nil)
 	m.adoptAncestors(im)
 
-	// The same batch may arrive twice, from an old leader and from a new one. The position must not go back
-	// then.
+	// The same batch may arrive twice, from an old leader and from a new one. So within an epoch, the position
+	// only moves forward.
 	if im.Position.Epoch != m.position.Epoch || im.Position.Revision >= m.position.Revision {
 		m.setPosition(proto.CloneOf(im.Position))
 		m.demand = demandOf(im)
@@ -206,6 +206,7 @@ func (m *Machine) refsDroppedByResync(end *catalogv1.Import) (gone []Ref) {
 			if _, seen := m.resyncSeen.Get(ref); seen {
 				continue
 			}
+			// A difference keeps the tombstones up to its end, also in a repository that has left the scope.
 			if m.resyncIsDifference && revision <= end.Position.Revision {
 				if rec, _ := m.get(ref); Tombstone(rec) {
 					continue
@@ -318,13 +319,12 @@ func (s *state) isOfReplacedEpoch(ref Ref) bool {
 	return !seen
 }
 
-// UnnamedTombstones yields, in revision order, the tombstones that the current resync has not sent, and that
-// its last import, end, would therefore remove. Their refs are still deleted at headquarters, but a parent
-// that has pruned a tombstone does not send it.
+// UnnamedTombstones yields, in revision order, the tombstones that the current resync would remove because it
+// has not sent them. end is the last import of that resync. The refs of these tombstones are still deleted at
+// headquarters, but a parent that has pruned a tombstone does not send it.
 //
-// It yields nothing if the resync replaces the epoch, or is a difference. It leaves out the tombstones that
-// are newer than the position that the group has reached, or than that of end, since they may not be valid any
-// more.
+// It yields nothing if the resync replaces the epoch, or is a difference. It leaves out a tombstone that is
+// newer than the group's position or than end.Position, since such a tombstone may not be valid any more.
 func (s *Snapshot) UnnamedTombstones(end *catalogv1.Import) iter.Seq[*catalogv1.Record] {
 	return func(yield func(*catalogv1.Record) bool) {
 		through := min(s.Reached().Revision, end.GetPosition().GetRevision())

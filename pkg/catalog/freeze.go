@@ -282,8 +282,8 @@ func (s *Snapshot) Freezes(now time.Time) []*catalogv1.Freeze {
 func (s *Snapshot) Freeze() *catalogv1.Freeze { return s.freeze }
 
 // FrozenBy returns the freeze that keeps a record's tag unchanged for the longest time, and the time at which
-// it stops doing so. It returns nil if no freeze applies. If the record's policy limits the duration of
-// freezes, a freeze ends earlier for that record.
+// that freeze ends for the tag. It returns nil if no freeze applies. If the record's policy limits the
+// duration of freezes, a freeze ends earlier for that record.
 func FrozenBy(freezes []*catalogv1.Freeze, rec *catalogv1.Record, now time.Time) (by *catalogv1.Freeze, until time.Time) {
 	for _, f := range freezes {
 		end := f.GetUntil().AsTime()

@@ -116,6 +116,8 @@ func (s *Snapshot) AtFreeze(f *catalogv1.Freeze, rec *catalogv1.Record) (atFreez
 	if former := formerAt(s.frozenTag(RefOf(rec)), f); former != nil {
 		return former.Record, true
 	}
+	// No former record is stored. A tag with only one image counts as created during the freeze: see
+	// saveFormerRecord. For any other tag, the answer is lost.
 	return nil, hasOneImage(rec)
 }
 
@@ -194,6 +196,8 @@ func (s *Snapshot) FrozenTagFor(ref Ref, child string, childRevision uint64) *ca
 
 	out := emptyFrozenTag(ref)
 	for _, former := range needed.Former {
+		// Send only what the child has not stored itself. A former record for a tag that did not exist has no
+		// revision, so ReplacedBy is compared instead.
 		if cmp.Or(former.Record.GetRevision(), former.ReplacedBy) > childRevision {
 			out.Former = append(out.Former, &catalogv1.FormerRecord{
 				Record:     Within(former.Record, child),
@@ -252,6 +256,7 @@ func (m *Machine) saveFormerRecord(next *catalogv1.Record) {
 
 	getsSecondImage := hasOneImage(stored) && !hasOneImage(next)
 	for _, f := range freezes {
+		// Skip the freeze if it started after next, or if its former record is stored already.
 		if recordPrecedes(next, f) || formerAt(m.frozenTag(ref), f) != nil {
 			continue
 		}
@@ -264,6 +269,7 @@ func (m *Machine) saveFormerRecord(next *catalogv1.Record) {
 				ReplacedAt: next.PublishedAt,
 			}}
 		case getsSecondImage:
+			// The tag was created during the freeze, so store that it did not exist.
 			addition.Former = []*catalogv1.FormerRecord{{ReplacedBy: stored.Revision, ReplacedAt: stored.PublishedAt}}
 		}
 		m.addFrozenTags(addition)
@@ -332,7 +338,7 @@ func (m *Machine) noteFreezes(note *catalogv1.NoteFreezes) *Refusal {
 	}
 	m.addFrozenTags(note.GetTags()...)
 
-	// While the leader doubts its clock, no freeze counts as expired.
+	// While the leader doubts its clock, no freeze may count as expired. The zero time achieves that.
 	now := m.time()
 	if m.timeDoubted {
 		now = time.Time{}

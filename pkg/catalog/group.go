@@ -84,6 +84,7 @@ func isNotVisibleASCII(r rune) bool { return r <= ' ' || r > '~' }
 
 // ValidateSettings returns the error with which a group would refuse settings, or nil if they are valid.
 func ValidateSettings(s *catalogv1.GroupSettings) error {
+	// Do not return the result directly, since an error that contains a nil *Refusal is not nil.
 	if err := validateSettings(s); err != nil {
 		return err
 	}

@@ -35,8 +35,8 @@ func (s *Snapshot) KeepRule() *catalogv1.KeepRule {
 	}
 
 	// A group with a partial catalog gets only the records that its parent selects for it. An older parent
-	// does not send the records of old live tags, so the group can't promise to fetch them. Keep is 0 if the
-	// group gets its records without a limit.
+	// does not send the records of old live tags. So the rule includes live tags only if the group gets all
+	// records (Keep is 0), or if the parent sends those of live tags.
 	getsLive := s.partial.GetKeep() == 0 || s.partial.GetLive()
 	return &catalogv1.KeepRule{Tags: tags, Live: s.groupLevel >= feature.LiveImages && getsLive}
 }
@@ -114,8 +114,9 @@ func (n *Newest) excludedAmong(
 		}
 	}
 
-	// Of the staged tags, keep the images that changed last. But exclude a tag that newer served tags would
-	// replace as soon as it arrives, unless its rollout will make it live.
+	// Of the staged tags, keep the images that changed last. But exclude a tag that is older than all served
+	// images within the limit, since it would be removed as soon as it is served. The exception is a tag that
+	// a rollout will make live.
 	slices.SortFunc(staged, func(a, b *catalogv1.Record) int { return cmp.Compare(b.Revision, a.Revision) })
 	n.keepFirst(staged, excluded)
 	for _, rec := range staged {
@@ -132,7 +133,7 @@ func (n *Newest) excludedAmong(
 }
 
 // keepFirst keeps the first n.keep images of a sorted list of records, and adds the tags of all other records
-// to excluded. It returns the first record of the last image that it keeps, or nil if there is room for more
+// to excluded. lastKept is the record with which the limit was reached, or nil if there is room for more
 // images.
 //
 // An expired image is kept only if it is among the first n.keep of all images. It does not count against the

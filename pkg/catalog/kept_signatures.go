@@ -99,8 +99,8 @@ func excludeSignatures(records []*catalogv1.Record, through uint64, excluded map
 	cutoff := facts.earlyCutoff(signaturesByImage)
 	for digest, list := range signaturesByImage {
 		for _, rec := range list {
-			// A signature can also be early for an image that a tag had before, since the tag may be about to get
-			// that image again.
+			// A signature is early if it is recent, and was pushed after the last push of its image. That
+			// includes an image that a tag had before, since the tag may be about to get that image again.
 			isEarly := !pushedAt(rec).Before(cutoff) && pushedAt(rec).After(facts.lastPush[digest])
 			// An image without a tag may also be one of the unknown children of a needed index.
 			isLikelyWanted := isEarly || facts.hasUnknownChildren
@@ -170,9 +170,12 @@ func pushedAt(rec *catalogv1.Record) time.Time {
 	return OrderedAt(rec)
 }
 
-// earlyCutoff returns the time from which on a pushed signature can count as early. That is earlyTime before
-// the last push, or the time since which earlyImages known images were signed, whichever is later. signed is
-// the result of bySubject.
+// earlyCutoff returns the earliest time at which a signature can have been pushed and still count as early.
+// It is the later of two times:
+//   - earlyTime before the last push of any image;
+//   - the time of the oldest signature among the earlyImages known images that were signed last.
+//
+// signaturesByImage is the result of bySubject.
 func (f *imageFacts) earlyCutoff(signaturesByImage map[string][]*catalogv1.Record) time.Time {
 	var times []time.Time
 	for digest, list := range signaturesByImage {
