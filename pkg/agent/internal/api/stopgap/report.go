@@ -53,7 +53,7 @@ func (r *Reporter) Run(ctx context.Context) {
 			continue
 		}
 
-		isLasting := r.reportToAny(ctx, condition, members)
+		isLasting := r.reportToMemberOrParent(ctx, condition, members)
 		lastReport = time.Now()
 		if isLasting {
 			pause = maxReportPause
@@ -63,19 +63,19 @@ func (r *Reporter) Run(ctx context.Context) {
 	}
 }
 
-// reportToAny sends the report to another member or, if none accepts it, to a parent. It returns true if the
+// reportToMemberOrParent sends the report to another member or, if none accepts it, to a parent. It returns true if the
 // report was accepted and will last. A report to a parent does not last if the group has other members,
 // because their leader overwrites it.
-func (r *Reporter) reportToAny(ctx context.Context, condition *treev1.Trouble, members []string) bool {
-	if r.report(ctx, condition, members) {
+func (r *Reporter) reportToMemberOrParent(ctx context.Context, condition *treev1.Trouble, members []string) bool {
+	if r.reportToFirst(ctx, condition, members) {
 		return true
 	}
-	reported := r.report(ctx, condition, r.Parents())
+	reported := r.reportToFirst(ctx, condition, r.Parents())
 	return reported && len(members) == 0
 }
 
-// report sends the report to the agents at addrs, and returns true as soon as one of them has accepted it.
-func (r *Reporter) report(ctx context.Context, condition *treev1.Trouble, addrs []string) bool {
+// reportToFirst sends the report to the agents at addrs, and returns true as soon as one of them has accepted it.
+func (r *Reporter) reportToFirst(ctx context.Context, condition *treev1.Trouble, addrs []string) bool {
 	conns := peers.NewPeers(r.Env, r.Identity, r.Config.Group, nil, nil)
 	defer conns.Close()
 

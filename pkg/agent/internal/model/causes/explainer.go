@@ -376,7 +376,7 @@ func quoteError(err error) *sentence.Sentence {
 			// A response without an error code comes from a proxy, and is often a whole web page.
 			text = ""
 		} else if registryErr.Status < http.StatusInternalServerError {
-			text = afterCode(registryErr.Code, text)
+			text = firstPartAfterCode(registryErr.Code, text)
 		} else {
 			text = lastPart(text)
 		}
@@ -386,16 +386,16 @@ func quoteError(err error) *sentence.Sentence {
 	case errors.As(err, &refusal):
 		text = refusal.Message
 	default:
-		text = wording.Error(innermost(err))
+		text = wording.Error(innermostWrapper(err))
 	}
 
 	text = phrase.Clip(text, maxQuoteBytes)
 	return sentence.Quote(strings.TrimRight(text, "."))
 }
 
-// afterCode splits a registry's message at ": ", and returns the first part that does not just repeat the
+// firstPartAfterCode splits a registry's message at ": ", and returns the first part that does not just repeat the
 // error code.
-func afterCode(code, message string) string {
+func firstPartAfterCode(code, message string) string {
 	parts := strings.Split(message, ": ")
 	for len(parts) > 1 && strings.EqualFold(strings.ReplaceAll(code, "_", " "), parts[0]) {
 		parts = parts[1:]
@@ -410,9 +410,9 @@ func lastPart(text string) string {
 	return strings.TrimSpace(text[strings.LastIndex(text, ": ")+1:])
 }
 
-// innermost returns the last error in a chain that still wraps another error, or err if it wraps none. The
+// innermostWrapper returns the last error in a chain that still wraps another error, or err if it wraps none. The
 // very last error is often only a sentinel without details, such as registry.ErrInvalid.
-func innermost(err error) error {
+func innermostWrapper(err error) error {
 	for unwrapLast(unwrapLast(err)) != nil {
 		err = unwrapLast(err)
 	}

@@ -22,7 +22,7 @@ func (v *View) Frozen(rec *catalogv1.Record) (*catalogv1.Freeze, time.Time) {
 //
 // If back is true, before is the digest to which the tag returns, or "" if the tag is removed. If back is
 // false, the tag stays as it is.
-func (v *View) RollbackDespiteFreezes(rec *catalogv1.Record, observed string) (before string, back bool) {
+func (v *View) RollbackDespiteFreezes(rec *catalogv1.Record, observed string) (earlierDigest string, rollsBack bool) {
 	now := v.Env.Now()
 	freezes := slices.DeleteFunc(v.Catalog().Freezes(now), func(f *catalogv1.Freeze) bool {
 		by, _ := catalog.FrozenBy([]*catalogv1.Freeze{f}, rec, now)
@@ -35,7 +35,7 @@ func (v *View) RollbackDespiteFreezes(rec *catalogv1.Record, observed string) (b
 // image from before a rollout may itself have been rolled back, so it follows one rollback after another until
 // it reaches an image that stays. For example, if rollouts moved a tag from A to B to C and both were rolled
 // back, C returns to A.
-func rollbackDespiteFreezes(freezes []*catalogv1.Freeze, ref catalog.Ref, group, observed string) (before string, back bool) {
+func rollbackDespiteFreezes(freezes []*catalogv1.Freeze, ref catalog.Ref, group, observed string) (earlierDigest string, rollsBack bool) {
 	seen := []string{observed}
 	for {
 		// Go one step back, but only if all freezes allow it and name the same image.
@@ -45,7 +45,7 @@ func rollbackDespiteFreezes(freezes []*catalogv1.Freeze, ref catalog.Ref, group,
 			to, ok := catalog.ReturnsTo(f, ref, group, current)
 			disagrees := i > 0 && to != next
 			if !ok || disagrees {
-				return before, back
+				return earlierDigest, rollsBack
 			}
 			next = to
 		}
@@ -62,8 +62,8 @@ func rollbackDespiteFreezes(freezes []*catalogv1.Freeze, ref catalog.Ref, group,
 			return "", true
 		}
 
-		before = next
-		back = true
+		earlierDigest = next
+		rollsBack = true
 		seen = append(seen, next)
 	}
 }

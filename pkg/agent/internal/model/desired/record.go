@@ -119,7 +119,7 @@ func HeldReason(record, projected *catalogv1.Record) *sentence.Sentence {
 //
 // If the tag moves forward, that is the rollout whose release applies to the group. If the tag is rolled back,
 // back is true, and it is the rollout that WithdrawnBy returns.
-func RolloutOf(record *catalogv1.Record, group, observed string) (rollout string, back bool) {
+func RolloutOf(record *catalogv1.Record, group, observed string) (rollout string, isRollback bool) {
 	release := ReleaseFor(record, group)
 	isFromRollout := release.GetTarget() != nil && release.GetRollout() != ""
 	if isFromRollout && release.GetTarget().GetDigest() != observed {

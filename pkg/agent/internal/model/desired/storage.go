@@ -68,13 +68,13 @@ func (v *View) SharingMembers() (sites []string) {
 // identifier.
 func (v *View) Storage(site string) string {
 	name := v.Catalog().Member(site).GetShared()
-	own := v.currentSharing().Name
+	ownName := v.currentSharing().Name
 
 	switch {
 	case site == v.config.Site || v.SharesWith(site):
 		site = v.config.Site
-		name = own
-	case name == own:
+		name = ownName
+	case name == ownName:
 		// A probe has shown that the member does not share the storage, but it has not announced another name yet.
 		name = ""
 	}
@@ -94,8 +94,8 @@ func (v *View) ProbablySharesWith(site string) bool {
 	snap := v.Catalog()
 	m := snap.Member(site)
 	_, probed := v.currentSharing().Probed[site]
-	known := probed || m.GetShared() != "" || site == v.config.Site
-	if known || len(m.GetRegistryUrls()) == 0 {
+	isSharingKnown := probed || m.GetShared() != "" || site == v.config.Site
+	if isSharingKnown || len(m.GetRegistryUrls()) == 0 {
 		return false
 	}
 

@@ -72,12 +72,12 @@ func (v *View) HoldsSubscription(snap *catalog.Snapshot) bool { return v.checkLo
 func (v *View) checkLoss(snap *catalog.Snapshot, confirmNoLoss bool) *Loss {
 	wanted := v.wantedSettings(snap)
 	active := snap.Settings().GetSubscribe()
-	next := wanted.GetSubscribe()
+	wantedSubscription := wanted.GetSubscribe()
 	if v.config.Headquarters() || active == nil {
 		return nil
 	}
 
-	isUnchanged := active.GetKeep() == next.GetKeep() && proto.Equal(active.GetTags(), next.GetTags())
+	isUnchanged := active.GetKeep() == wantedSubscription.GetKeep() && proto.Equal(active.GetTags(), wantedSubscription.GetTags())
 	if isUnchanged {
 		return nil
 	}
