@@ -203,8 +203,8 @@ func memberAhead(members []*adminv1.TreeMember, site string) (ahead string, know
 	}
 
 	for _, m := range others {
-		lacksFewer := m.GetRevision() == own.GetRevision() && m.GetPending() < own.GetPending()
-		if m.GetRevision() > own.GetRevision() || lacksFewer {
+		hasFewerPending := m.GetRevision() == own.GetRevision() && m.GetPending() < own.GetPending()
+		if m.GetRevision() > own.GetRevision() || hasFewerPending {
 			return m.GetSite(), true
 		}
 	}

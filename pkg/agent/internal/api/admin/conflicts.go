@@ -135,9 +135,9 @@ func (s *RecordHandlers) resolveConflict(
 	}
 
 	// current is the record as headquarters serves it. During a rollout, other groups may serve another image.
-	current := s.Desired.Project(record)
-	losers := slices.Collect(snap.Conflicts(ref))
-	if len(losers) == 0 {
+	served := s.Desired.Project(record)
+	conflicts := slices.Collect(snap.Conflicts(ref))
+	if len(conflicts) == 0 {
 		return nil, status.Errorf(codes.NotFound, "no conflict over %s is listed; 'fanoutctl conflicts' lists all", ref)
 	}
 
@@ -148,7 +148,7 @@ func (s *RecordHandlers) resolveConflict(
 		Tag:        ref.Tag,
 		PushedAt:   timestamppb.New(s.Env.Now()),
 	}
-	for _, c := range losers {
+	for _, c := range conflicts {
 		digest := c.GetTarget().GetDigest()
 		if !slices.Contains(change.Settles, digest) && len(change.Settles) < maxResolved {
 			change.Settles = append(change.Settles, digest)
@@ -158,30 +158,30 @@ func (s *RecordHandlers) resolveConflict(
 	// Find the image to keep. It is the current image of the ref, a loser (which a hold tag protects at the
 	// site where it was pushed), or a former winner.
 	keep := req.GetKeep()
-	loserIndex := slices.IndexFunc(losers, func(c *catalogv1.Conflict) bool { return c.GetTarget().GetDigest() == keep })
+	loserIndex := slices.IndexFunc(conflicts, func(c *catalogv1.Conflict) bool { return c.GetTarget().GetDigest() == keep })
 	switch {
-	case catalog.TagDigest(current) == keep:
-		change.Target = current.GetTarget()
-	case loserIndex >= 0 && losers[loserIndex].GetSite() != s.Config.Site:
-		return s.resolveAt(ctx, losers[loserIndex].GetSite(), actor, req)
+	case catalog.TagDigest(served) == keep:
+		change.Target = served.GetTarget()
+	case loserIndex >= 0 && conflicts[loserIndex].GetSite() != s.Config.Site:
+		return s.resolveAt(ctx, conflicts[loserIndex].GetSite(), actor, req)
 	case loserIndex >= 0:
 		change.Target, change.Referrers, err = s.localImage(ctx, ref, keep)
-	case slices.ContainsFunc(losers, func(c *catalogv1.Conflict) bool { return c.GetWinner() == keep }):
+	case slices.ContainsFunc(conflicts, func(c *catalogv1.Conflict) bool { return c.GetWinner() == keep }):
 		// The image won, but has been replaced since. No site keeps it on purpose, but some registry may still
 		// have it.
 		change.Target, change.Referrers, err = s.localImage(ctx, ref, keep)
 		if status.Code(err) == codes.FailedPrecondition && !peers.Forwarded(ctx) {
-			return s.resolveAnywhere(ctx, ref, actor, req, losers)
+			return s.resolveAnywhere(ctx, ref, actor, req, conflicts)
 		}
 	default:
 		err = status.Errorf(codes.InvalidArgument, "%q is none of the digests that %s is in conflict over: keep %s",
-			keep, ref, describeChoices(current, losers, ""))
+			keep, ref, describeChoices(served, conflicts, ""))
 	}
 	if err != nil {
 		return nil, err
 	}
 
-	published, err := s.Tracer.TracePublish(ctx, telemetry.SpanSettle, ref, current.GetTraceparent(), actor,
+	published, err := s.Tracer.TracePublish(ctx, telemetry.SpanSettle, ref, served.GetTraceparent(), actor,
 		func(ctx context.Context) (*catalogv1.Record, error) {
 			return s.Publisher.ProposePublish(ctx, change, actor)
 		})
@@ -195,7 +195,7 @@ func (s *RecordHandlers) resolveConflict(
 	}
 
 	resolved := 0
-	for _, c := range losers {
+	for _, c := range conflicts {
 		if slices.Contains(change.Settles, c.GetTarget().GetDigest()) {
 			resolved++
 		}
@@ -212,7 +212,7 @@ func (s *RecordHandlers) resolveConflict(
 
 // describeChoices lists the digests that the user can choose to keep, for an error message. It omits the
 // digest unavailable, which may be empty.
-func describeChoices(rec *catalogv1.Record, losers []*catalogv1.Conflict, unavailable string) string {
+func describeChoices(rec *catalogv1.Record, conflicts []*catalogv1.Conflict, unavailable string) string {
 	var out []string
 	seen := []string{unavailable}
 	add := func(digest, what string) {
@@ -223,10 +223,10 @@ func describeChoices(rec *catalogv1.Record, losers []*catalogv1.Conflict, unavai
 	}
 
 	add(catalog.TagDigest(rec), "shown now")
-	for _, c := range losers {
+	for _, c := range conflicts {
 		add(c.GetTarget().GetDigest(), "lost, held at "+c.GetSite())
 	}
-	for _, c := range losers {
+	for _, c := range conflicts {
 		add(c.GetWinner(), "won then")
 	}
 	return strings.Join(out, " or ")
@@ -251,7 +251,7 @@ func (s *RecordHandlers) resolveAt(
 // the image to keep.
 func (s *RecordHandlers) resolveAnywhere(
 	ctx context.Context, ref catalog.Ref, actor string, req *adminv1.SettleConflictRequest,
-	losers []*catalogv1.Conflict,
+	conflicts []*catalogv1.Conflict,
 ) (*adminv1.SettleConflictResponse, error) {
 	var failures []string
 	for _, m := range s.otherMembers() {
@@ -272,7 +272,7 @@ func (s *RecordHandlers) resolveAnywhere(
 		text += " (" + strings.Join(failures, "; ") + ")"
 	}
 	return nil, status.Errorf(codes.FailedPrecondition, "%s: push it again, or keep %s", text,
-		describeChoices(rec, losers, req.GetKeep()))
+		describeChoices(rec, conflicts, req.GetKeep()))
 }
 
 // localImage returns the descriptor and the referrers of an image in this site's registry. It fails with

@@ -80,11 +80,11 @@ func (s *CatalogHandlers) listDeletions(
 // selectDeletions returns the refs that the user named in refs, together with all refs that have a deletion
 // for which include returns true. It fails if a named ref has no listed deletion.
 func (s *CatalogHandlers) selectDeletions(
-	refs []string, include func(*catalogv1.Deletion) bool,
+	names []string, include func(*catalogv1.Deletion) bool,
 ) ([]catalog.Ref, error) {
 	snap := s.Node.Catalog()
 	named := map[catalog.Ref]bool{}
-	for _, text := range refs {
+	for _, text := range names {
 		ref, err := overview.ParseRef(text)
 		if err != nil {
 			return nil, err
@@ -144,7 +144,7 @@ func (s *CatalogHandlers) allowDeletions(
 	}
 
 	snap := s.Node.Catalog()
-	done, changed, err := s.proposeAll(ctx, actor, refs, func(ref catalog.Ref) *catalogv1.Change {
+	done, skipped, err := s.proposeAll(ctx, actor, refs, func(ref catalog.Ref) *catalogv1.Change {
 		rec, _ := snap.Get(ref)
 		return &catalogv1.Change{Kind: &catalogv1.Change_Unpublish{Unpublish: &catalogv1.Unpublish{
 			Expect:     rec.GetRevision(),
@@ -157,7 +157,7 @@ func (s *CatalogHandlers) allowDeletions(
 	}
 
 	s.Events.Normal("DeletionsAllowed", "", fmt.Sprintf("%d, by %s", done, actor))
-	return &adminv1.AllowDeletionsResponse{Settled: done, Changed: changed}, nil
+	return &adminv1.AllowDeletionsResponse{Settled: done, Changed: skipped}, nil
 }
 
 // RestoreDeletions rejects pending deletions, so that the tags are restored at the sites where they
@@ -206,7 +206,7 @@ func (s *CatalogHandlers) restoreDeletions(
 // After an error, the earlier changes stay applied, and the user can repeat the call for the rest.
 func (s *CatalogHandlers) proposeAll(
 	ctx context.Context, actor string, refs []catalog.Ref, changeFor func(catalog.Ref) *catalogv1.Change,
-) (done, changed uint32, err error) {
+) (done, skipped uint32, err error) {
 	for len(refs) > 0 {
 		batch := refs[:min(maxChangesPerProposal, len(refs))]
 		refs = refs[len(batch):]
@@ -219,7 +219,7 @@ func (s *CatalogHandlers) proposeAll(
 		results, err := s.Node.Propose(proposeCtx, actor, changes...)
 		cancel()
 		if err != nil {
-			return done, changed, status.Errorf(codes.Unavailable, "after %d: %s", done, wording.Error(err))
+			return done, skipped, status.Errorf(codes.Unavailable, "after %d: %s", done, wording.Error(err))
 		}
 
 		for i, r := range results {
@@ -227,14 +227,14 @@ func (s *CatalogHandlers) proposeAll(
 			case r.Err == nil, errors.Is(r.Err, catalog.ErrUnchanged):
 				done++
 			case errors.Is(r.Err, catalog.ErrConflict), errors.Is(r.Err, catalog.ErrStale):
-				changed++
+				skipped++
 			case errors.Is(r.Err, catalog.ErrUnderRollout):
 				// The code is not Unavailable, because no other member would answer differently.
-				return done, changed, status.Errorf(codes.FailedPrecondition, "after %d: %v", done, r.Err)
+				return done, skipped, status.Errorf(codes.FailedPrecondition, "after %d: %v", done, r.Err)
 			default:
-				return done, changed, status.Errorf(codes.Unavailable, "after %d: %s: %v", done, batch[i], r.Err)
+				return done, skipped, status.Errorf(codes.Unavailable, "after %d: %s: %v", done, batch[i], r.Err)
 			}
 		}
 	}
-	return done, changed, nil
+	return done, skipped, nil
 }

@@ -243,15 +243,15 @@ func (s *StatusHandlers) describeActivity(ctx context.Context, resp *adminv1.Des
 
 	// gatherTop collects the transfers in progress, as for "fanoutctl top". Absent lists the agents that did
 	// not answer.
-	fetching := s.gatherTop(ctx, actor, topFilter{group, site})
-	for _, absent := range fetching.GetAbsent() {
+	activity := s.gatherTop(ctx, actor, topFilter{group, site})
+	for _, absent := range activity.GetAbsent() {
 		isThisSite := absent.GetSite() == site && site != ""
 		if isThisSite || grouppath.Within(group, absent.GetGroup()) {
 			resp.Notes = append(resp.Notes, fmt.Sprintf("what %s fetches is not known: %s",
 				cmp.Or(absent.GetSite(), absent.GetGroup()), absent.GetReason()))
 		}
 	}
-	for _, transfer := range fetching.GetTransfers() {
+	for _, transfer := range activity.GetTransfers() {
 		matchesSite := site == "" || transfer.GetSite() == site
 		if transfer.GetGroup() == group && matchesSite {
 			resp.Transfers = append(resp.Transfers, transfer)
