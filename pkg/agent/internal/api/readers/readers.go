@@ -80,8 +80,12 @@ type session struct {
 	lastFailure time.Time
 }
 
-// currentPerson returns the person who is logged in. If the token has expired, it renews the token first. It
-// returns nil if the login has ended.
+// currentPerson returns the person who is logged in, or nil if the login has ended. If the token has expired,
+// it asks the issuer for a new one, with one of three results:
+//
+//   - The issuer renews the token: the login continues.
+//   - The issuer refuses: the login ends.
+//   - The issuer is unavailable: the login continues until issuerOutageGrace after the expiry.
 func (s *session) currentPerson(ctx context.Context, provider *login.Provider, now time.Time) *login.Person {
 	s.mu.Hold()
 	defer s.mu.Unlock()
@@ -90,6 +94,7 @@ func (s *session) currentPerson(ctx context.Context, provider *login.Provider, n
 		return s.person
 	}
 
+	// After a failed attempt, wait for renewTimeout before asking the issuer again.
 	if now.Sub(s.lastFailure) > renewTimeout {
 		// A refresh token can be used only once, so the renewal must finish even if the browser cancels its
 		// request.
@@ -253,7 +258,7 @@ func (rs *Readers) Reader(r *http.Request) *web.Reader {
 
 	groups, viewsAll := access.Views(rs.guard.Tables.Access(), person)
 	if rs.guard.Ready != nil && rs.guard.Ready() != nil {
-		// The roles are not known yet, so the person may view nothing.
+		// Ready has returned an error. The roles are not known yet, so the person may view nothing.
 		groups = nil
 		viewsAll = false
 	}

@@ -63,9 +63,11 @@ func (r *Reporter) Run(ctx context.Context) {
 	}
 }
 
-// reportToMemberOrParent sends the report to another member or, if none accepts it, to a parent. It returns true if the
-// report was accepted and will last. A report to a parent does not last if the group has other members,
-// because their leader overwrites it.
+// reportToMemberOrParent sends the report to another member or, if none accepts it, to a parent. It returns
+// true if the report was accepted and will last.
+//
+// A report to a parent lasts only if this agent is the sole known member of its group. Otherwise the group's
+// leader overwrites the report.
 func (r *Reporter) reportToMemberOrParent(ctx context.Context, condition *treev1.Trouble, members []string) bool {
 	if r.reportToFirst(ctx, condition, members) {
 		return true

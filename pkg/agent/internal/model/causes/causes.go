@@ -88,10 +88,16 @@ func PullRuleRefusal(summary, fix string) *treev1.Trouble {
 
 // Cause is a reason why a ref can't be delivered or published.
 //
-// The names in braces in summary and fix are placeholders. Most are what their name says. {there} is the name
-// of the repository in the site's registry. {figures} and {said} are optional details in parentheses, such as
-// sizes or a quote of the error. Explainer.placeholders and Explainer.addDetails provide the values.
-// Translations refer to the placeholders by position, so their order must not change.
+// The names in braces in summary and fix are placeholders. These need an explanation:
+//
+//   - {there} is the name of the repository in the site's registry.
+//   - {figures} and {said} are optional details in parentheses: sizes, or a quote of the error.
+//   - {certified} is the server that presented a certificate.
+//   - {lacks} is the amount of missing disk space.
+//   - {silent}, {failing}, {older} and {source} are sites that were asked for content.
+//
+// Explainer.placeholders and Explainer.addDetails provide the values. Translations refer to the placeholders by
+// position, so their order must not change.
 type Cause struct {
 	// Name is the fixed word that scripts see. It is the same in all versions.
 	Name string

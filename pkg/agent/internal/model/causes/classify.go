@@ -11,8 +11,8 @@ import (
 // An explanation has an exact cause, such as "registry-gateway", which Exact returns. GetCause returns the more
 // general cause that older versions reported in its place, such as "registry-error". For most causes the two are equal.
 
-// lastingForImage lists the exact causes that concern only one image or its project, and that a retry can't
-// remove.
+// lastingForImage lists the exact causes that persist despite retries, but concern only one image or its
+// project.
 var lastingForImage = []string{
 	cause.BlobDamaged, "blob-larger-than-spool", "build-cache", "content-invalid", "digest-algorithm", "foreign-layers",
 	"frozen-image-lost", "holds-refused", "image-does-not-fit", "immutable-tag", "manifest-refused", "name-taken",

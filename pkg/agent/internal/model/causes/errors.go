@@ -21,8 +21,7 @@ var (
 	ErrNoMember = errors.New("no other member is reachable")
 	// ErrOnlyRegistry is the form of ErrNoMember at a headquarters that has only one registry.
 	ErrOnlyRegistry = fmt.Errorf("it has no other registry, so %w", ErrNoMember)
-	// errSourceConnected means that the sources which sent no content are still connected, so their agents
-	// run.
+	// errSourceConnected means that some sources sent no content although their agents are still connected.
 	errSourceConnected = errors.New("its agent is connected")
 
 	// ErrSilent means that a check of the registry got no response in time. It is unknown whether the registry
@@ -99,9 +98,9 @@ type LeftOutError struct {
 // Empty reports whether no referrer is left out.
 func (e *LeftOutError) Empty() bool { return len(e.Reasons) == 0 && e.Surplus == 0 }
 
-// unwrapListingFailure returns the registry's error if err is a LeftOutError that was caused by an unavailable
-// registry or by missing rights. In that case nothing is wrong with the referrers, so the registry's error is the
-// one to explain. It returns any other error unchanged.
+// unwrapListingFailure returns the error that should be explained in place of err. If referrers were left out
+// because the registry was unavailable or denied access, nothing is wrong with the referrers, so it returns
+// the registry's error. Otherwise it returns err.
 func unwrapListingFailure(err error) error {
 	var leftOut *LeftOutError
 	if errors.As(err, &leftOut) {
@@ -227,7 +226,7 @@ func (e *noAccountError) Unwrap() error { return e.Err }
 // newer tags, or if other work for the same ref must run first.
 var ErrDeliveryInterrupted = errors.New("the delivery was interrupted")
 
-// RefusedError means that a rule of this site's registry refuses pulls of the image that a ref should point to.
+// RefusedError means that a rule of this site's registry refuses pulls of the wanted image of Ref.
 type RefusedError struct {
 	Ref catalog.Ref
 	// Waits means that nothing has failed: either the tag has not been moved to the image, or a scan is running.

@@ -123,6 +123,8 @@ func (x *Explainer) Summarize(err error) string { return x.Describe(err).GetText
 // sentence. The complete error appears in JSON documents and in the log.
 func (x *Explainer) Describe(err error) *sentence.Sentence {
 	var statusErr interface{ GRPCStatus() *status.Status }
+	// An error with a gRPC status was already written for people, so quote it. The exception is a
+	// SourcesError, which collects the errors of several sites and still needs a summary.
 	if errors.As(err, &statusErr) && !errors.As(err, new(*transfer.SourcesError)) {
 		return sentence.Quote(wording.Of(err)) // another agent has already explained the error
 	}
@@ -178,7 +180,8 @@ func (x *Explainer) markConnectedSources(err error) error {
 
 	roster := x.Roster()
 	connected := roster.Members
-	// While the group is not attached to a parent, Parents lists only the last known peers.
+	// Count the parents as connected only while the group is attached. Otherwise Parents lists only the last
+	// known peers.
 	if roster.Parent != "" {
 		connected = slices.Concat(connected, roster.Parents)
 	}
@@ -192,8 +195,11 @@ func (x *Explainer) markConnectedSources(err error) error {
 }
 
 // HarborSetup returns the command line of "fanoutctl harbor setup", which gives the agent what it lacks in
-// Harbor. The command also updates the agent's configuration if updateConfig is true, or if the configuration
-// lacks an account or, at headquarters, a webhook.
+// Harbor. The command also updates the agent's configuration in each of these cases:
+//
+//   - updateConfig is true.
+//   - The configuration has no account.
+//   - The site belongs to headquarters, and its configuration has no webhook.
 func (x *Explainer) HarborSetup(updateConfig bool) string {
 	cfg := x.Config
 	lacksAccount := cfg.Registry.Username == ""
@@ -373,7 +379,8 @@ func quoteError(err error) *sentence.Sentence {
 	case errors.As(err, &registryErr):
 		text = registryErr.Message
 		if registryErr.Code == "" && registryErr.Status != 0 {
-			// A response without an error code comes from a proxy, and is often a whole web page.
+			// A response without an error code comes from a proxy, and is often a whole web page. So drop the
+			// text, and quote only the status below.
 			text = ""
 		} else if registryErr.Status < http.StatusInternalServerError {
 			text = firstPartAfterCode(registryErr.Code, text)

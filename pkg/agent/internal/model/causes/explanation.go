@@ -55,9 +55,12 @@ func ReasonField(m messageWithReason) *sentence.Sentence {
 	return sentence.Of(m.GetReason(), m.GetReasonSentence(), m.GetTrouble().GetSummarySentence())
 }
 
-// Reason returns one sentence that describes why a pending ref is not delivered. That is the summary of its
-// explanation if it has one, and otherwise its field reason, of which an error contributes only the first
-// line. It returns nil if both are empty.
+// Reason returns one sentence that describes why a pending ref is not delivered. It returns the first of these
+// that exists, or nil:
+//
+//   - the summary of the ref's explanation
+//   - the field reason, if it is a translatable sentence
+//   - the first line of the field reason, which may be the text of an error
 func Reason(p *treev1.PendingRef) *sentence.Sentence {
 	if summary := Summary(p.GetTrouble()); summary != nil {
 		return summary

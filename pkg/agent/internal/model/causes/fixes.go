@@ -29,8 +29,8 @@ var (
 )
 
 // fixesBelowHeadquarters maps a cause to the fix that applies at sites below headquarters. Most of these fixes
-// rename the repository, because such a site can use other names in its registry. Unsubscribing from the
-// repository would not help, because a site also receives what the groups below it subscribe to.
+// rename the repository, because such a site can use other names in its registry. No fix advises to
+// unsubscribe: the site would still receive the repository if a group below subscribes to it.
 var fixesBelowHeadquarters = map[string]template{
 	"repository-name":      fixRename,
 	"name-without-project": fixAddProject,

@@ -117,8 +117,8 @@ func isPasswordRefused(err error) bool {
 		return false
 	}
 
-	// If the password can't be read, no request is sent, so there is no status. NextLogin is the time of the
-	// next try after a refused login.
+	// Two cases count. If the password can't be read, no request is sent, so there is no status. If the
+	// registry has refused a login, NextLogin is set to the time of the next try.
 	hasNoResponse := e.Status == 0
 	wasLoginRefused := !e.NextLogin.IsZero()
 	return hasNoResponse || wasLoginRefused

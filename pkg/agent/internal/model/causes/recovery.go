@@ -65,7 +65,7 @@ func Undecided(snap *catalog.Snapshot) *treev1.Trouble {
 		refs = append(refs, catalog.RefOf(rec).String())
 	}
 
-	// Founded is true only for the catalog of headquarters.
+	// Only the catalog of headquarters (Founded is true) reports undecided tags.
 	if len(refs) == 0 || !snap.Founded() {
 		return nil
 	}
@@ -178,8 +178,8 @@ func NewerSettings(snap *catalog.Snapshot, group string) *treev1.Trouble {
 				"changes there; or, to give up all newer settings and tags, run at %s: fanoutctl epoch accept --move-back", group))
 	}
 
-	// The rest applies only to a headquarters that was restored. Origins, which record how new each setting
-	// is, exist only after a restore.
+	// At a restored headquarters, name the projects that are public in Harbor but still require a login at the
+	// groups. Founded is true only at headquarters, and the table has origins only after a restore.
 	if !snap.Founded() || len(table.GetOrigins()) == 0 {
 		return nil
 	}

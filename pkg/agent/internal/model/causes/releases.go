@@ -119,8 +119,8 @@ func WaveEnded(id string, r *catalogv1.Rollout, getAdvice func() Advice) *treev1
 			r.GetId(), sentence.State(r.GetPhase())), getAdvice())
 	}
 
-	// Settled means that the result of the rollout is final. Until then it can be rolled back, so add that to
-	// the fix (Mend).
+	// A rollout can be rolled back until it is settled, so offer the rollback in the fix (the field Mend),
+	// too.
 	if !r.GetSettled() {
 		t.Mend, t.MendSentence = sentence.Fields(
 			sentence.New("fix-or-roll-back", "%s, or run fanoutctl rollout rollback %s", Fix(t), r.GetId()))
@@ -153,8 +153,8 @@ func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 // HeldFor refines the explanation t of a ref that waits for a promotion, with facts that only headquarters
 // has. It returns other explanations unchanged.
 //
-// rolledBack is the rollout of the same image that was rolled back or refused by a gate, or nil if there is
-// none. If there is one, the result no longer advises to promote that image.
+// If an earlier rollout of the same image was rolled back or refused by a gate, rolledBack is that rollout,
+// and the result no longer advises to promote the image. Otherwise rolledBack is nil.
 func HeldFor(t *treev1.Trouble, ref catalog.Ref, rolledBack *catalogv1.Rollout) *treev1.Trouble {
 	advisesPromotion := Exact(t) == cause.HeldForPromotion || t.GetPromotes()
 	switch {

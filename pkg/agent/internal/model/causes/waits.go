@@ -17,9 +17,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// This file has the explanations for a site that does not serve what the catalog contains although no
-// operation has failed, and for some conditions of a whole site. The explanations for rollouts are in
-// releases.go.
+// This file has the explanations for a site that differs from the catalog although no operation has failed. It
+// also explains some conditions of a whole site. The explanations for rollouts are in releases.go.
 
 // ExplainDrift explains why the agent does not undo a change that somebody made in this site's registry.
 // served is the digest that the tag points to now. It is empty if the tag was deleted.
@@ -68,8 +67,8 @@ func Expired(ref catalog.Ref, everywhere bool) *treev1.Trouble {
 // maxPurgeNames bounds the names in the explanation of a purge.
 const maxPurgeNames = 5
 
-// PurgeBlocked explains that a purged image stays in a registry, because other tags need it that the purge
-// does not delete.
+// PurgeBlocked explains that a purged image stays in a registry, because the given tags still need the image.
+// The purge does not delete these tags.
 func PurgeBlocked(tags []string) *treev1.Trouble {
 	return New(cause.PurgeBlocked,
 		sentence.New("purge-blocked", "the image stays, since other tags in that registry need it: %s",
@@ -98,7 +97,7 @@ func PurgePartStays(refs []string) *treev1.Trouble {
 }
 
 // PurgeReferenced explains that a manifest of a purged image stays in a registry, because an untagged index
-// that the agent can't find refers to it.
+// refers to the manifest. The agent can't find that index, so a person must delete it.
 func PurgeReferenced(repo string) *treev1.Trouble {
 	return New(cause.PurgeBlocked,
 		sentence.New("purge-referenced", "the image or a part of it stays, since an index without a tag names it"),
@@ -194,7 +193,7 @@ func Stop(why *treev1.Trouble, until time.Time) transfer.StoppedError {
 // Stop has returned, possibly at another site.
 func Stopped(stop transfer.StoppedError) *treev1.Trouble {
 	sent := &treev1.Trouble{}
-	// Without the encoded sentences, which serve only for translations, the plain texts are used.
+	// The encoded sentences serve only for translations. If they can't be decoded, use the plain texts alone.
 	if err := proto.Unmarshal([]byte(stop.Sentences), sent); err != nil {
 		sent = nil
 	}

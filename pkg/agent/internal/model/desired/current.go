@@ -36,8 +36,9 @@ func (v *View) findCurrent(snap *catalog.Snapshot, repo string) Current {
 	var newest *catalogv1.Record
 	group := v.config.Group
 	newestByImage := map[string]*catalogv1.Record{}
-	// Releases yields the records of the ordinary tags: no signatures, pins or deleted tags. ShownBy returns
-	// the digest that the group should serve, or "" if it should not have the tag.
+	// Find the newest record of each image that the group serves, and the newest of them all. Releases yields
+	// the ordinary tags: no signatures, pins or deleted tags. ShownBy is "" if the group should not have the
+	// tag.
 	for record := range snap.Releases(repo) {
 		digest := catalog.ShownBy(record, group)
 		if digest == "" || catalog.Expired(record) || !v.KeepsIn(snap, catalog.RefOf(record)) {

@@ -22,7 +22,8 @@ import (
 // tags, and determines whether it also keeps the live releases.
 
 const (
-	// maxComparedRecords is the number of records after which one call of Effects compares no further group.
+	// maxComparedRecords bounds the work of one call of Effects. Once it has compared more records, it skips
+	// the remaining groups.
 	maxComparedRecords = 2_000_000
 	// maxMeasuredImages limits the number of images whose blobs one call of Effects looks up.
 	maxMeasuredImages = 5000
@@ -105,7 +106,8 @@ func groupsWithConfigs(snap *catalog.Snapshot, next *catalogv1.GroupConfigs) map
 			s := groupconfig.Subscription(groupconfig.Resolve(g.Own, next, g.Path))
 			g.Demand = &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: s.Repositories, Exclude: s.Exclude}}}
 
-			// A group without a rule does not report whether it keeps live images. Assume that it does.
+			// Whether the group keeps live releases stays as it is. A group without a KeepRule does not report
+			// that, so assume that it keeps them.
 			live := g.KeepRule == nil || g.KeepRule.Live
 			g.Keep = s.Keep
 			g.KeepRule = nil
@@ -167,8 +169,8 @@ func (c *comparison) effect(oldGroup, newGroup *catalogv1.Group) *Effect {
 				// The tag is deleted for all groups.
 			case hasNow:
 				present = append(present, record)
-				// ShownBy is empty if the group should not serve the tag anyway, for example because it is
-				// only staged.
+				// Count only the tags that the group serves. ShownBy is empty for the others, such as a tag
+				// that is only staged.
 				if !keepsAfter && catalog.ShownBy(record, group) != "" {
 					effect.Removed++
 				} else if !followsAfter && catalog.ShownBy(record, group) != "" {
@@ -182,8 +184,9 @@ func (c *comparison) effect(oldGroup, newGroup *catalogv1.Group) *Effect {
 			}
 		}
 
-		// If nothing is fetched in this repository, its images probably share no blob with the wanted images, so
-		// drop them. Also drop them if there are already too many images to measure.
+		// Drop the present images of this repository from the measurement in two cases. If nothing is fetched
+		// here, they probably share no blob with the wanted images. And the other repositories may already
+		// have too many images to measure.
 		fetchesNothing := effect.Fetched == fetchedInOtherRepos
 		if fetchesNothing || presentInOtherRepos > maxMeasuredImages {
 			present = present[:presentInOtherRepos]

@@ -20,10 +20,12 @@ func (v *View) Frozen(rec *catalogv1.Record) (*catalogv1.Freeze, time.Time) {
 // case if a person has exempted a rollback from every freeze that applies to the tag. observed is the digest
 // that the tag has now.
 //
-// If back is true, before is the digest to which the tag returns, or "" if the tag is removed. If back is
-// false, the tag stays as it is.
+// If rollsBack is true, earlierDigest is the digest to which the tag returns, or "" if the tag is removed. If
+// rollsBack is false, the tag stays as it is.
 func (v *View) RollbackDespiteFreezes(rec *catalogv1.Record, observed string) (earlierDigest string, rollsBack bool) {
 	now := v.Env.Now()
+
+	// Keep only the freezes that apply to this tag.
 	freezes := slices.DeleteFunc(v.Catalog().Freezes(now), func(f *catalogv1.Freeze) bool {
 		by, _ := catalog.FrozenBy([]*catalogv1.Freeze{f}, rec, now)
 		return by == nil
@@ -45,6 +47,7 @@ func rollbackDespiteFreezes(freezes []*catalogv1.Freeze, ref catalog.Ref, group,
 			to, ok := catalog.ReturnsTo(f, ref, group, current)
 			disagrees := i > 0 && to != next
 			if !ok || disagrees {
+				// The chain ends here, so return the last image that it has reached, if any.
 				return earlierDigest, rollsBack
 			}
 			next = to
@@ -54,11 +57,12 @@ func rollbackDespiteFreezes(freezes []*catalogv1.Freeze, ref catalog.Ref, group,
 			return "", false
 		}
 		if slices.Contains(seen, next) {
-			// The rollbacks form a cycle, so every one of these images was rolled back.
+			// The rollbacks form a cycle, so every one of these images was rolled back. There is no image to
+			// return to, and the tag stays as it is.
 			return "", false
 		}
 		if next == "" {
-			// The tag did not exist before the rollout.
+			// The tag did not exist before the rollout, so it is removed.
 			return "", true
 		}
 
@@ -80,7 +84,8 @@ func (v *View) ServedAtFreeze(
 	}
 
 	recordAtFreeze, known := snap.AtFreeze(f, record)
-	// If the group does not keep the tag, it did not serve an image, even if the earlier record is lost.
+	// The record from the start of the freeze is lost. The answer is then known only for a tag that the group
+	// does not keep: it served no image.
 	if !known {
 		return "", !v.KeepsIn(snap, ref)
 	}

@@ -25,9 +25,8 @@ const (
 func OnDemand(
 	snap *catalog.Snapshot, record *catalogv1.Record, group string, freezes []*catalogv1.Freeze, now time.Time,
 ) Availability {
-	// projected is the record as the group should serve it. A tombstone is deleted for all groups, and
-	// Optional means expired. If only projected is deleted, the image exists, but this group should not have
-	// the tag yet.
+	// projected is the record as the group should serve it. The image is unavailable if it is deleted for all
+	// groups (a tombstone), has expired (Optional), or was purged.
 	projected := catalog.Project(record, group)
 	if catalog.Tombstone(record) || catalog.Optional(projected) {
 		return Unavailable
@@ -35,6 +34,8 @@ func OnDemand(
 	if snap.Purged(record.GetRepository(), catalog.TagDigest(projected)) {
 		return Unavailable
 	}
+
+	// The tag is absent only for this group, so the image exists but is not released to the group.
 	if projected.GetDeleted() {
 		return Unreleased
 	}

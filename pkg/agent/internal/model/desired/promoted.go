@@ -62,7 +62,7 @@ func (x *Promotions) Sources(snap *catalog.Snapshot, repo, digest string) []cata
 	out := slices.Clone(x.sources[image{repo, digest}])
 	x.mu.Unlock()
 
-	// The rollouts that are not archived are not in the index.
+	// The index has only the archived rollouts, so search the other rollouts one by one.
 	for _, r := range snap.Rollouts() {
 		for _, p := range promotionsOf(r) {
 			isSameImage := p.To.Repository == repo && p.Target.GetDigest() == digest
@@ -75,8 +75,8 @@ func (x *Promotions) Sources(snap *catalog.Snapshot, repo, digest string) []cata
 }
 
 // Of returns the promotions from or into the given repositories: first those of archived rollouts, oldest
-// first, and then the others. It leaves out the promotions of images that no group has in the destination
-// repository anymore.
+// first, and then the others. A promotion counts only while some group still has its image in the destination
+// repository.
 func (x *Promotions) Of(snap *catalog.Snapshot, repos map[string]bool) (out []Promotion) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -94,7 +94,7 @@ func (x *Promotions) Of(snap *catalog.Snapshot, repos map[string]bool) (out []Pr
 		return cmp.Or(a.Started.Compare(b.Started), strings.Compare(a.Rollout, b.Rollout))
 	})
 
-	// The rollouts that are not archived are not in the index.
+	// The index has only the archived rollouts, so search the other rollouts one by one.
 	for _, r := range snap.Rollouts() {
 		for _, p := range promotionsOf(r) {
 			if repos[p.From.Repository] || repos[p.To.Repository] {
@@ -116,7 +116,8 @@ func (x *Promotions) Of(snap *catalog.Snapshot, repos map[string]bool) (out []Pr
 // update brings the index up to date with the archived rollouts of a snapshot. It decodes only the rollouts that
 // were archived since the last call. x.mu must be held.
 func (x *Promotions) update(snap *catalog.Snapshot) {
-	// The catalog never modifies a list in place, so the same slice means the same rollouts.
+	// There is nothing to do if the snapshot has the very same slice as before, because the catalog never
+	// modifies a list in place.
 	archived := snap.Archived()
 	if len(archived) == len(x.archived) {
 		if len(archived) == 0 || &archived[0] == &x.archived[0] {

@@ -46,9 +46,8 @@ func (v *View) Record(ref catalog.Ref) (record, projected *catalogv1.Record) {
 	return record, v.Project(record)
 }
 
-// SetMissed sets the tombstones, which are the records of deleted tags, that the catalog has pruned before
-// this site applied them. Record returns them for refs that have no record. The caller must not modify the map
-// afterwards.
+// SetMissed sets the missed tombstones: the catalog has pruned them before this site deleted their tags.
+// Record returns them for refs that have no record. The caller must not modify the map afterwards.
 func (v *View) SetMissed(tombstones map[catalog.Ref]*catalogv1.Record) {
 	v.missedTombstones.Store(&tombstones)
 }
@@ -117,8 +116,8 @@ func HeldReason(record, projected *catalogv1.Record) *sentence.Sentence {
 // RolloutOf returns the ID of the rollout that moves a group's tag away from observed, the digest that the tag has
 // now. It returns "" if no rollout does.
 //
-// If the tag moves forward, that is the rollout whose release applies to the group. If the tag is rolled back,
-// back is true, and it is the rollout that WithdrawnBy returns.
+// If the tag moves forward, the result is the rollout whose release applies to the group. If the tag is rolled
+// back, the result is that of WithdrawnBy, and isRollback is true.
 func RolloutOf(record *catalogv1.Record, group, observed string) (rollout string, isRollback bool) {
 	release := ReleaseFor(record, group)
 	isFromRollout := release.GetTarget() != nil && release.GetRollout() != ""
@@ -175,8 +174,8 @@ func releasesNewerThanApplied(record *catalogv1.Record, group string) []*catalog
 	return record.GetReleases()
 }
 
-// IsWithdrawn reports whether a record has a release of the given rollout that does not list a group, and that
-// no newer release for the group has replaced.
+// IsWithdrawn reports whether the release of a rollout is withheld from a group. That is the case if the
+// record has such a release, and neither that release nor any newer one lists the group.
 func IsWithdrawn(rec *catalogv1.Record, rollout, group string) bool {
 	return slices.ContainsFunc(releasesNewerThanApplied(rec, group), func(r *catalogv1.Release) bool {
 		return r.GetRollout() == rollout && r.GetTarget() != nil && !slices.Contains(r.GetGroups(), group)
@@ -198,9 +197,9 @@ func HoldsContent(record *catalogv1.Record) bool {
 // Needed returns the images of a record that this site must have. These are the target and the images of all
 // releases, except those for which OnlyForRollback is true.
 //
-// Below headquarters, it also leaves out the image of a rollout if a later rollout began before the first one
-// reached this group. That way a correction does not wait for the transfer of the image that it corrects. The
-// image is needed again if the group must serve it after all, or if the later rollout is rolled back.
+// Below headquarters, it also leaves out the image of an overtaken rollout. For example, r1 has not reached
+// this group yet when r2 begins with a corrected image. The image of r1 is then not needed, so r2 does not wait
+// for its transfer. It is needed again if the group must serve it after all, or if r2 is rolled back.
 func (v *View) Needed(record *catalogv1.Record) []catalog.Target {
 	content := slices.DeleteFunc(catalog.Content(record), func(t catalog.Target) bool {
 		return v.OnlyForRollback(record, t.Descriptor.GetDigest())
@@ -218,6 +217,7 @@ func (v *View) Needed(record *catalogv1.Record) []catalog.Target {
 		}
 	}
 
+	// Keep only the images that are upcoming, or are already released to this group.
 	return slices.DeleteFunc(content, func(t catalog.Target) bool {
 		digest := t.Descriptor.GetDigest()
 		return !upcoming[digest] && !v.Released(record, digest)

@@ -40,8 +40,8 @@ func (v *View) Shadows(repository string) bool {
 // takeoverRuleFor returns the name of the replication rule whose takeover covers a repository at this site. It
 // returns "" if no takeover covers the repository.
 func (v *View) takeoverRuleFor(repository string) string {
-	// An empty name means a request that concerns no repository. No takeover covers it, or the repositories
-	// that fanout uses for its own purposes.
+	// A takeover never covers fanout's own repositories, or a request that concerns no repository (an empty
+	// name).
 	if repository == "" || OwnRepository(repository) {
 		return ""
 	}

@@ -12,10 +12,11 @@ import (
 // This file determines which members of a group share a storage: they use the same registry, or registries
 // with the same storage behind them.
 //
-// There are two sources for that. Each member announces the name of its storage in the catalog
-// (Member.Shared), and equal names mean a shared storage. A name consists of a word and, optionally, the
-// member's Layout, as in "nfs1, own 3fa2c901". This site also probes other members, which tests whether they
-// really see the same storage.
+// This site learns about sharing in two ways:
+//
+//   - Each member announces the name of its storage in the catalog (Member.Shared), and equal names mean a shared
+//     storage. A name consists of a word and, optionally, the member's Layout, as in "nfs1, own 3fa2c901".
+//   - This site probes other members, which tests whether they really see the same storage.
 
 // layoutSeparator separates the two parts of the name that StorageName returns.
 const layoutSeparator = ", own "
@@ -72,10 +73,12 @@ func (v *View) Storage(site string) string {
 
 	switch {
 	case site == v.config.Site || v.SharesWith(site):
+		// The site uses this site's storage, so it gets this site's identifier.
 		site = v.config.Site
 		name = ownName
 	case name == ownName:
-		// A probe has shown that the member does not share the storage, but it has not announced another name yet.
+		// The member announces this site's name, but a probe has shown that it has another storage. So ignore
+		// the name.
 		name = ""
 	}
 
@@ -85,9 +88,9 @@ func (v *View) Storage(site string) string {
 	return "site " + site
 }
 
-// ProbablySharesWith reports whether a member that could not be probed has the same registry addresses as a
-// member that shares this site's storage. A member can't be probed if it is down, has an older version, or has
-// no account yet.
+// ProbablySharesWith guesses whether a member shares this site's storage, if the member has announced no name
+// and could not be probed. The guess is true if one of the SharingMembers has the same registry addresses. A
+// member can't be probed if it is down, has an older version, or has no account yet.
 //
 // Equal addresses are no proof, so the result is used only to keep commands from waiting for that member.
 func (v *View) ProbablySharesWith(site string) bool {

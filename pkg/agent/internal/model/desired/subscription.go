@@ -65,10 +65,10 @@ func (v *View) SubscriptionLoss() *Loss { return v.checkLoss(v.Catalog(), false)
 func (v *View) HoldsSubscription(snap *catalog.Snapshot) bool { return v.checkLoss(snap, true) != nil }
 
 // checkLoss returns why the change from the active to the wanted subscription needs approval. It returns nil
-// if there is no change, if it needs no approval or already has one, and always at headquarters.
+// at headquarters, and for a change that is empty, approved or harmless.
 //
-// It may reuse a recent result for an earlier snapshot. If confirmNoLoss is true, it does so only if that
-// result was a loss, so that only a check of snap itself can let the change pass.
+// A check is expensive, so a recent result for an earlier snapshot may be reused. If confirmNoLoss is true,
+// only a loss is reused. Then only a check of snap itself can let the change pass.
 func (v *View) checkLoss(snap *catalog.Snapshot, confirmNoLoss bool) *Loss {
 	wanted := v.wantedSettings(snap)
 	active := snap.Settings().GetSubscribe()
@@ -195,7 +195,8 @@ func (c keepChange) loss(snap *catalog.Snapshot) *Loss {
 		}
 	}
 
-	// In a group with few repositories, more than half of them count as many even below the limit.
+	// Even below emptiedRepositoriesLimit, a change needs approval if it empties more than half of the
+	// repositories.
 	emptiesMostRepositories := 2*len(emptied) > servedRepositories
 	if emptiesMostRepositories {
 		return &Loss{Group: c.group, Central: c.byHeadquarters, Emptied: emptied}
