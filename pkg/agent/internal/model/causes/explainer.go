@@ -126,7 +126,7 @@ func (x *Explainer) Describe(err error) *sentence.Sentence {
 	// An error with a gRPC status was already written for people, so quote it. The exception is a
 	// SourcesError, which collects the errors of several sites and still needs a summary.
 	if errors.As(err, &statusErr) && !errors.As(err, new(*transfer.SourcesError)) {
-		return sentence.Quote(wording.Of(err)) // another agent has already explained the error
+		return sentence.Quote(wording.Of(err))
 	}
 	return Summary(x.Explain(catalog.Ref{}, err))
 }
