@@ -16,12 +16,12 @@ import (
 // reserved there.
 func (s *Site) availableSpace() int64 {
 	spool := s.Content.Local.Store.Spool()
-	var complete, arriving int64
+	var completeBytes, arrivingBytes int64
 	for _, b := range spool.List() {
 		if b.Committed {
-			complete += b.Size
+			completeBytes += b.Size
 		} else {
-			arriving += b.Size
+			arrivingBytes += b.Size
 		}
 	}
 
@@ -29,9 +29,9 @@ func (s *Site) availableSpace() int64 {
 	// reservations that is not on the disk yet, and Idle is the size of the blobs that are not in use.
 	used, limit := spool.Usage()
 	footprint := spool.Footprint()
-	freeInSpool := limit - used + arriving
+	freeInSpool := limit - used + arrivingBytes
 	freeOnDisk := s.Disk.DataRoom() - footprint.Unwritten
-	evictable := min(complete, footprint.Idle)
+	evictable := min(completeBytes, footprint.Idle)
 	return min(freeInSpool, freeOnDisk) + evictable
 }
 
@@ -70,18 +70,18 @@ func (s *Site) admit(req transfer.Request) error {
 		}
 	}
 
-	var arriving, unreserved int64
+	var arrivingBytes, unreservedBytes int64
 	for _, r := range requests {
-		arriving += r.Size
+		arrivingBytes += r.Size
 		if !s.isReserved(r.Digest) {
-			unreserved += r.Size
+			unreservedBytes += r.Size
 		}
 	}
 
 	switch {
 	case len(requests) > maxArriving:
 		return s.temporaryRefusal("%s is fetching too many layers on demand; try again later")
-	case arriving > s.maxFetchBytes(), unreserved > s.availableSpace():
+	case arrivingBytes > s.maxFetchBytes(), unreservedBytes > s.availableSpace():
 		return s.temporaryRefusal(reasonNoRoom)
 	}
 	return nil

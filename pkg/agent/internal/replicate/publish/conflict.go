@@ -29,11 +29,11 @@ func (p *Publisher) RecordConflict(
 		At:     last.TimeOf(observed),
 		Actor:  last.ActorOf(observed),
 	}
-	return p.listConflict(ctx, ref, rec, loser, reason)
+	return p.recordLosingPush(ctx, ref, rec, loser, reason)
 }
 
-// listConflict lists the conflict between a record and a push that has lost, and puts a hold on the pushed image.
-func (p *Publisher) listConflict(
+// recordLosingPush lists the conflict between a record and a push that has lost, and puts a hold on the pushed image.
+func (p *Publisher) recordLosingPush(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, loser refs.Push, reason string,
 ) error {
 	p.Events.Warning("Conflict", ref.String(), fmt.Sprintf("%s; this site showed %s", reason, loser.Digest))

@@ -47,7 +47,7 @@ func (p *Publisher) advanceDeletion(
 	deletion := p.Desired.Catalog().Deletion(ref, p.Config.Site)
 	switch {
 	case deletion == nil:
-		if err := p.listDeletion(ctx, rec, false); err != nil {
+		if err := p.recordDeletion(ctx, rec, false); err != nil {
 			return false, err
 		}
 		p.Queue.Later(queue.KeyOf(ref), catalog.DeletionGrace)
@@ -81,7 +81,7 @@ func (p *Publisher) advanceDeletion(
 		if errors.Is(err, catalog.ErrHeld) {
 			// A leader with a wrong clock may have listed the deletion with a wrong time. In that case,
 			// listing it again corrects the time. Otherwise it changes nothing.
-			if err := p.listDeletion(ctx, rec, false); err != nil {
+			if err := p.recordDeletion(ctx, rec, false); err != nil {
 				return false, err
 			}
 			p.Queue.Later(queue.KeyOf(ref), catalog.DeletionGrace)
@@ -112,13 +112,13 @@ func graceLeft(passed time.Duration) time.Duration {
 // not propagated to other sites. The record can expire when all registries of headquarters have listed a
 // lapse.
 func (p *Publisher) ListLapse(ctx context.Context, rec *catalogv1.Record) error {
-	return p.listDeletion(ctx, rec, true)
+	return p.recordDeletion(ctx, rec, true)
 }
 
-// listDeletion lists in the catalog that this site has deleted the tag of a record, unless that is already
+// recordDeletion lists in the catalog that this site has deleted the tag of a record, unless that is already
 // listed. isLapse is false for a deletion that is propagated, and true for one that is not (see ListLapse). It
 // returns causes.ErrChanged if the record is outdated.
-func (p *Publisher) listDeletion(ctx context.Context, rec *catalogv1.Record, isLapse bool) error {
+func (p *Publisher) recordDeletion(ctx context.Context, rec *catalogv1.Record, isLapse bool) error {
 	ref := catalog.RefOf(rec)
 	deletion := &catalogv1.NoteDeletion{
 		Repository: ref.Repository,

@@ -58,7 +58,7 @@ func (p *Publisher) orderedAt(ctx context.Context, ref catalog.Ref, digest strin
 	if err != nil {
 		return time.Time{}, err
 	}
-	others := releases(snap.Releases(ref.Repository))
+	otherReleases := releases(snap.Releases(ref.Repository))
 
 	// A tag is old if it was in the registry before the agent. Otherwise it is a new push. For an old tag, the
 	// store has either the flag Existing, or the digest of its image in Base.
@@ -70,16 +70,16 @@ func (p *Publisher) orderedAt(ctx context.Context, ref catalog.Ref, digest strin
 	ownTime := cmp.Or(pushed, built)
 	switch {
 	case isOld && ownTime.IsZero() && p.isHighestUndated(ctx, ref.Repository):
-		return others.placeByVersion(ref.Tag, p.History.BaselineAt(ref.Repository)), nil
+		return otherReleases.placeByVersion(ref.Tag, p.History.BaselineAt(ref.Repository)), nil
 	case isOld && ownTime.IsZero():
-		return others.placeByVersion(ref.Tag, undated), nil
+		return otherReleases.placeByVersion(ref.Tag, undated), nil
 	case isOld:
 		return ownTime, nil
-	case ownTime.IsZero(), pushed.IsZero() && others.hasOtherImageAt(built, digest):
+	case ownTime.IsZero(), pushed.IsZero() && otherReleases.hasOtherImageAt(built, digest):
 		// The push has no time, or only a build date that other images have, too.
-		return others.placeOnTop(ref.Tag, p.History.BaselineAt(ref.Repository), p.Env.Now()), nil
+		return otherReleases.placeOnTop(ref.Tag, p.History.BaselineAt(ref.Repository), p.Env.Now()), nil
 	default:
-		return others.placeAfterEqual(ref.Tag, ownTime), nil
+		return otherReleases.placeAfterEqual(ref.Tag, ownTime), nil
 	}
 }
 
@@ -131,9 +131,9 @@ type releases iter.Seq[*catalogv1.Record]
 // placeByVersion returns the time for an old tag without a date. It starts with the time from. If a lower
 // version has a later time, it takes the latest such time. But the result is never later than the time of a
 // higher version. Releases without a date are ignored.
-func (all releases) placeByVersion(tag string, from time.Time) time.Time {
-	at := cmp.Or(from, undated)
-	var limit time.Time // the earliest time of a higher version
+func (all releases) placeByVersion(tag string, earliest time.Time) time.Time {
+	at := cmp.Or(earliest, undated)
+	var latest time.Time // the earliest time of a higher version
 	for rec := range all {
 		recTime := catalog.OrderedAt(rec)
 		if !recTime.After(undated) {
@@ -141,16 +141,16 @@ func (all releases) placeByVersion(tag string, from time.Time) time.Time {
 		}
 
 		order := tagorder.Compare(rec.GetTag(), tag)
-		isEarliest := limit.IsZero() || recTime.Before(limit)
+		isEarliest := latest.IsZero() || recTime.Before(latest)
 		if order < 0 && recTime.After(at) {
 			at = recTime
 		} else if order > 0 && isEarliest {
-			limit = recTime
+			latest = recTime
 		}
 	}
 
-	if !limit.IsZero() && limit.Before(at) {
-		return limit
+	if !latest.IsZero() && latest.Before(at) {
+		return latest
 	}
 	return at
 }

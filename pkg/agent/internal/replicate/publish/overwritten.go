@@ -33,7 +33,7 @@ func (p *Publisher) RecoverOverwritten(
 	case reconcile.Publish:
 		return p.republish(ctx, ref, rec, observed, push)
 	case reconcile.Conflict:
-		if err := p.listConflict(ctx, ref, rec, push, verdict.Reason); err != nil {
+		if err := p.recordLosingPush(ctx, ref, rec, push, verdict.Reason); err != nil {
 			return false, err
 		}
 		p.Refs.ForgetPush(ref, push.Digest)

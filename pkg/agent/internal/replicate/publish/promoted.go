@@ -20,25 +20,25 @@ import (
 
 // promotedFrom returns the refs in other repositories from which an image was promoted into repo, and whose
 // records no longer contain that image.
-func (p *Publisher) promotedFrom(repo, digest string) []catalog.Ref {
+func (p *Publisher) promotedFrom(destinationRepo, digest string) []catalog.Ref {
 	snap := p.Desired.Catalog()
 	isImage := func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest }
 	stillHasImage := func(source catalog.Ref) bool {
 		rec, _ := snap.Get(source)
 		return slices.ContainsFunc(catalog.Content(rec), isImage)
 	}
-	return slices.DeleteFunc(p.Promotions.Sources(snap, repo, digest), stillHasImage)
+	return slices.DeleteFunc(p.Promotions.Sources(snap, destinationRepo, digest), stillHasImage)
 }
 
 // queuePromoted handles a change of the referrers of the manifest subject in repo. It queues the refs in other
 // repositories whose image was promoted from repo and contains that manifest.
-func (p *Publisher) queuePromoted(ctx context.Context, repo, subject string) {
+func (p *Publisher) queuePromoted(ctx context.Context, sourceRepo, subject string) {
 	snap := p.Desired.Catalog()
 
 	// promotedTo has the digests of the promoted images for each destination repository.
 	promotedTo := map[string]map[string]bool{}
-	for _, promotion := range p.Promotions.Of(snap, map[string]bool{repo: true}) {
-		if promotion.From.Repository != repo {
+	for _, promotion := range p.Promotions.Of(snap, map[string]bool{sourceRepo: true}) {
+		if promotion.From.Repository != sourceRepo {
 			continue
 		}
 		if promotedTo[promotion.To.Repository] == nil {
@@ -47,11 +47,11 @@ func (p *Publisher) queuePromoted(ctx context.Context, repo, subject string) {
 		promotedTo[promotion.To.Repository][promotion.Target.GetDigest()] = true
 	}
 
-	for destination, promoted := range promotedTo {
+	for destinationRepo, promoted := range promotedTo {
 		isPromoted := func(t catalog.Target) bool { return promoted[t.Descriptor.GetDigest()] }
-		for rec := range snap.Repository(destination) {
+		for rec := range snap.Repository(destinationRepo) {
 			if slices.ContainsFunc(catalog.Content(rec), isPromoted) && p.Content.IsUnder(ctx, rec, subject) {
-				p.Queue.Add(queue.Key{Repository: destination, Tag: rec.GetTag()})
+				p.Queue.Add(queue.Key{Repository: destinationRepo, Tag: rec.GetTag()})
 			}
 		}
 	}
@@ -64,8 +64,8 @@ func (p *Publisher) queuePromoted(ctx context.Context, repo, subject string) {
 func (p *Publisher) referrersAtSources(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, manifests []registry.Manifest, limit int,
 ) (found []*catalogv1.Descriptor, err error) {
-	for _, from := range p.promotedFrom(ref.Repository, rec.GetTarget().GetDigest()) {
-		atSource, err := p.FindReferrers(ctx, from, manifests, rec.GetReferrers(), limit-len(found))
+	for _, sourceRef := range p.promotedFrom(ref.Repository, rec.GetTarget().GetDigest()) {
+		atSource, err := p.FindReferrers(ctx, sourceRef, manifests, rec.GetReferrers(), limit-len(found))
 		switch {
 		case err == nil:
 			for _, referrer := range atSource.Found {
@@ -80,7 +80,7 @@ func (p *Publisher) referrersAtSources(
 			// For example, the agent may no longer read the source. That must not block the referrers in the ref's own
 			// repository.
 			p.Logger.Warn("signatures were not looked for where an image was promoted from", "ref", ref.String(),
-				"repository", from.Repository, "error", err)
+				"repository", sourceRef.Repository, "error", err)
 		}
 	}
 	return found, nil

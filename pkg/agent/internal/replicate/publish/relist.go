@@ -54,12 +54,12 @@ func (p *Publisher) relist(
 		return false, nil
 	}
 
-	lost, err := p.ForgetLostReferrers(ctx, ref, unlisted)
-	if err != nil || lost == 0 {
+	forgotten, err := p.ForgetLostReferrers(ctx, ref, unlisted)
+	if err != nil || forgotten == 0 {
 		return false, err
 	}
 
-	p.Events.Normal("ReferrersEntered", ref.String(), phrase.Count(lost, "referrer")+" that the registry no longer listed")
+	p.Events.Normal("ReferrersEntered", ref.String(), phrase.Count(forgotten, "referrer")+" that the registry no longer listed")
 	return true, p.Deliverer.Deliver(ctx, rec, rec.GetTarget().GetDigest())
 }
 
@@ -106,7 +106,7 @@ func (r *foundReferrers) unlisted(rec *catalogv1.Record) []*catalogv1.Descriptor
 // first case, and reports the second.
 func (p *Publisher) ForgetLostReferrers(
 	ctx context.Context, ref catalog.Ref, unlisted []*catalogv1.Descriptor,
-) (lost int, err error) {
+) (forgotten int, err error) {
 	settings := p.Desired.Catalog().Settings().GetDrift()
 	onChanged := settings.GetChanged()
 	onDeleted := settings.GetDeleted()
@@ -118,7 +118,7 @@ func (p *Publisher) ForgetLostReferrers(
 	for _, referrer := range unlisted {
 		wasListed, err := p.Store.Marked(ref.Repository, store.Listed, referrer.GetDigest())
 		if err != nil {
-			return lost, err
+			return forgotten, err
 		}
 
 		action := onChanged
@@ -130,7 +130,7 @@ func (p *Publisher) ForgetLostReferrers(
 				action = onDeleted
 				what = "was deleted in the registry"
 			case err != nil:
-				return lost, err
+				return forgotten, err
 			}
 		}
 
@@ -141,10 +141,10 @@ func (p *Publisher) ForgetLostReferrers(
 		if action != "" && action != "repair" {
 			continue
 		}
-		lost++
+		forgotten++
 		if err := p.Store.Forget(ref.Repository, referrer.GetDigest()); err != nil {
-			return lost, err
+			return forgotten, err
 		}
 	}
-	return lost, nil
+	return forgotten, nil
 }

@@ -25,11 +25,11 @@ func (p *Publisher) handleDeletedContent(ctx context.Context, repo, digest strin
 	}
 
 	for record := range p.Desired.Catalog().Repository(repo) {
-		rec := p.Desired.Project(record)
-		ref := catalog.RefOf(rec)
-		target := rec.GetTarget()
+		projected := p.Desired.Project(record)
+		ref := catalog.RefOf(projected)
+		target := projected.GetTarget()
 		// An optional record has expired, so no site needs its image.
-		if rec.GetDeleted() || catalog.Optional(rec) {
+		if projected.GetDeleted() || catalog.Optional(projected) {
 			continue
 		}
 		if target.GetDigest() == digest {
