@@ -108,7 +108,8 @@ func (s *signaturePublisher) signableDigests(
 	return list
 }
 
-// sourceReferrers returns the referrers that a promoted image has at its source.
+// sourceReferrers returns the referrers that a promoted image has at its source. It returns nil if the
+// source's record no longer has the image.
 func sourceReferrers(snap *catalog.Snapshot, p desired.Promotion) []*catalogv1.Descriptor {
 	source, _ := snap.Get(p.From)
 	for _, t := range catalog.Content(source) {
@@ -129,9 +130,10 @@ func signatureRecords(snap *catalog.Snapshot, repo, digest string) (recs []*cata
 	return recs
 }
 
-// requiredRefs returns the signature tags of a rollout's images, which a group must have before it gets the
-// release. It returns nil if no group waits for the release any more, if the feature level is too low, or if s
-// is nil.
+// requiredRefs returns the signature tags of a rollout's images. A group must have these tags before it gets
+// the release.
+//
+// It returns nil if no group waits for the release any more, if the feature level is too low, or if s is nil.
 func (s *signaturePublisher) requiredRefs(snap *catalog.Snapshot, r *catalogv1.Rollout) (refs []catalog.Ref) {
 	if s == nil || snap.Level() < feature.FlexibleRollouts || !slices.ContainsFunc(r.GetGroups(), isUnreleased) {
 		return nil
@@ -192,8 +194,10 @@ func (s *signaturePublisher) publish(ctx context.Context, snap *catalog.Snapshot
 func publisher(p desired.Promotion) string { return catalog.RolloutPublisher(p.Rollout) }
 
 // findMissing returns the Publish changes for the signatures that are missing, and the new value for
-// s.searched. It searches for all existing signatures of each new promotion. For the other promotions, it
-// examines only the records that have changed since the last pass.
+// s.searched.
+//
+// A promotion is new if it is not in s.searched. For a new promotion, findMissing searches for all existing
+// signatures. For the other promotions, it examines only the records that have changed since the last pass.
 func (s *signaturePublisher) findMissing(
 	snap *catalog.Snapshot,
 ) (pending []pendingPublish, searched map[desired.PromotionKey]bool) {
@@ -206,7 +210,8 @@ func (s *signaturePublisher) findMissing(
 			added[ref] = true
 		}
 	}
-	// copySignatures adds the changes that copy the signature tags of some digests to a promotion's destination.
+	// copySignatures adds the changes that copy the signature tags of the digests to a promotion's
+	// destination.
 	copySignatures := func(p desired.Promotion, newlySigned []string) {
 		for _, digest := range newlySigned {
 			for _, rec := range signatureRecords(snap, p.From.Repository, digest) {
@@ -232,6 +237,9 @@ func (s *signaturePublisher) findMissing(
 		searched[p.Key()] = true
 		byRef[p.From] = append(byRef[p.From], p)
 		byRef[p.To] = append(byRef[p.To], p)
+
+		// The promotion is not new, and no signature tag has changed at its source, so it needs no entry in
+		// byDigest.
 		if s.searched[p.Key()] && !newlySigned[p.From.Repository] {
 			continue
 		}
@@ -255,7 +263,8 @@ func (s *signaturePublisher) findMissing(
 		for _, p := range byRef[ref] {
 			add(s.referrersPublish(snap, p), publisher(p))
 			if ref == p.From {
-				// A signature may have been published before the referrer that it signs.
+				// A signature may have been published before the referrer that it signs, so copy the existing
+				// signatures, too.
 				copySignatures(p, s.signableDigests(snap, ref.Repository, p.Target, sourceReferrers(snap, p)))
 			}
 		}
@@ -264,7 +273,8 @@ func (s *signaturePublisher) findMissing(
 		for _, p := range byDigest[digest] {
 			if s.searched[p.Key()] && p.From.Repository == ref.Repository {
 				add(s.signatureTagPublish(snap, rec, p), publisher(p))
-				// A signature of this signature may have been published before it.
+				// This signature may be signed in turn, by a tag that was published earlier. Copy such tags,
+				// too.
 				copySignatures(p, s.signableDigests(snap, ref.Repository, rec.GetTarget(), rec.GetReferrers()))
 			}
 		}
@@ -321,9 +331,13 @@ func (s *signaturePublisher) changedRecords(
 	}
 }
 
-// signatureTagPublish returns the change that publishes the signature tag of rec in the repository to which p
-// has promoted the image. It returns nil if that repository already has the signature, if the tag was deleted
-// there, or if the tag points there to another signature that did not come from the source.
+// signatureTagPublish returns the change that copies the signature tag of rec to the destination repository of p.
+// It returns nil in these cases:
+//
+//   - The tag is deleted at the source.
+//   - The destination already has the signature.
+//   - The tag was, or may have been, deleted at the destination after the promotion.
+//   - The destination has a signature of its own under the tag.
 func (s *signaturePublisher) signatureTagPublish(
 	snap *catalog.Snapshot, rec *catalogv1.Record, p desired.Promotion,
 ) *catalogv1.Publish {
@@ -342,14 +356,15 @@ func (s *signaturePublisher) signatureTagPublish(
 	case deletedSincePromotion, mayBePruned:
 		return nil
 	case served != "" && !slices.Contains(from.GetHistory(), served):
-		// The destination has a signature of its own.
+		// The source's history lacks the served digest, so the destination has a signature of its own. Keep
+		// it.
 		return nil
 	}
 	return s.publishOf(rec, existing, to)
 }
 
-// publishOf returns the change that publishes the image that headquarters serves for rec under the ref to.
-// existing is the current record of that ref, and may be nil. publishOf returns nil if rec is deleted at
+// publishOf returns the change that points the ref named by to at the image of rec, as headquarters serves it.
+// existing is the current record of to, and may be nil. publishOf returns nil if rec is deleted at
 // headquarters.
 func (s *signaturePublisher) publishOf(rec, existing *catalogv1.Record, to catalog.Ref) *catalogv1.Publish {
 	from := catalog.Project(rec, s.ownGroup)
@@ -366,9 +381,9 @@ func (s *signaturePublisher) publishOf(rec, existing *catalogv1.Record, to catal
 	}
 }
 
-// referrersPublish returns the change that adds to a promotion's destination the referrers that the image has
-// got at its source since. It returns nil if there are none, or if headquarters does not serve the image at
-// the destination.
+// referrersPublish returns the change that copies the referrers of a promoted image from the source to the
+// destination. It returns nil if the destination already has all of them, or if headquarters does not serve
+// the image at the destination.
 func (s *signaturePublisher) referrersPublish(snap *catalog.Snapshot, p desired.Promotion) *catalogv1.Publish {
 	source, _ := snap.Get(p.From)
 	destination, _ := snap.Get(p.To)

@@ -16,8 +16,8 @@ import (
 )
 
 // StepFinder finds the steps of rollouts that have not been reported in this term of leadership. A step is an
-// entry in a rollout's history. The search begins an hour (notify.MaxStepAge) before the last change of the
-// catalog, so that each step is reported at least once, even if the leader changes.
+// entry in a rollout's history. The search begins notify.StepAge before the last change of the catalog, so
+// that each step is reported at least once, even if the leader changes.
 type StepFinder struct {
 	report func(Step)
 	// began is the time of the catalog's clock at the first update. That clock is the time of the catalog's
@@ -52,8 +52,8 @@ func newStepFinder(report func(Step)) *StepFinder {
 
 // Update reports the steps that are new.
 func (f *StepFinder) Update(snap *catalog.Snapshot) {
-	// Start from the beginning at the first update, and if the catalog's clock was turned back, which also
-	// changes the times of the steps.
+	// Start the search again in two cases: at the first update, and after the catalog's clock was turned back.
+	// Turning the clock back also changes the times of the steps, so the cursors no longer fit.
 	if f.began.IsZero() || snap.Clock().Before(f.began) {
 		clear(f.cursors)
 		f.began = snap.Clock()
@@ -68,6 +68,7 @@ func (f *StepFinder) Update(snap *catalog.Snapshot) {
 		f.updateRollout(snap, r)
 	}
 
+	// Forget the cursors of the rollouts that Snapshot.Rollouts no longer lists.
 	for id := range f.cursors {
 		if !inCatalog[id] {
 			delete(f.cursors, id)

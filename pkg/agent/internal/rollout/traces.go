@@ -36,8 +36,9 @@ func describeRollout(span *tracing.Span, r *catalogv1.Rollout) {
 	span.Texts(tracing.Refs, refs)
 }
 
-// spanRecorder records a span for each wave and each rollout that ends during one term of leadership. Those
-// that end while there is no leader get no span, because a span must never be recorded twice.
+// spanRecorder records a span for each wave and each rollout that ends during one term of leadership. Whatever
+// ended before the term gets no span from this leader: an earlier leader may have recorded one, and a span
+// must never be recorded twice.
 type spanRecorder struct {
 	tracer *tracing.Tracer
 	// ended contains the parts of each rollout that had ended at the last update, by rollout ID. It is nil

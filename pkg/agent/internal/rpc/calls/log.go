@@ -255,8 +255,8 @@ func (l *Log) Calls(since time.Time, keep func(Call) bool) ([]Call, error) {
 		}
 	}
 
-	// An entry with neither Identity nor From is only the second line of a call. Its first line is too old, or
-	// was in a file that is gone.
+	// Drop the entries that consist only of a call's second line, which has neither Identity nor From. The
+	// first line of such a call is older than since, or was in a file that is gone.
 	kept := calls[:0]
 	for _, c := range calls {
 		hasFirstLine := c.Identity != "" || c.From != ""

@@ -37,8 +37,10 @@ func AuthorOf(table *catalogv1.Access, name string, actedAt time.Time) Author {
 // "was revoked by bob". It returns "" if the author still could. hq is the path of headquarters, where the
 // author acted.
 func (a Author) WhyUnauthorized(table *catalogv1.Access, hq string, action access.Action) string {
-	// Find the identity of the author's certificate. A user's name is "GROUP/USER", or only "USER", for which
-	// path.Dir returns ".". An agent's name is "site SITE".
+	// Find the identity of the author's certificate from the author's name:
+	//   - "GROUP/USER" is a user of a group.
+	//   - "USER" is a user without a group. path.Dir returns "." for it, which is trimmed to "".
+	//   - "site SITE" is an agent.
 	id := identity.ID{Group: strings.TrimSuffix(path.Dir(a.Name), "."), User: path.Base(a.Name)}
 	site, isAgent := strings.CutPrefix(a.Name, "site ")
 	switch {
@@ -58,6 +60,7 @@ func (a Author) WhyUnauthorized(table *catalogv1.Access, hq string, action acces
 		}
 	}
 
+	// Only a person needs a role. An agent does not.
 	if !isAgent && access.Check(table, a.Person, action) != nil {
 		return fmt.Sprintf("no longer has the role to %s", action.Verb)
 	}

@@ -102,8 +102,8 @@ type Caller struct {
 
 	// identity is the OIDC issuer and subject of a person who logged in.
 	identity string
-	// watchDeadline is when the caller's watches, the calls that continue until the client ends them, are
-	// ended because the login has expired. If it is zero, they have no deadline.
+	// watchDeadline is when the caller's watches are ended because the login has expired. It is zero if there
+	// is no deadline. A watch is a call that continues until the client ends it.
 	watchDeadline time.Time
 
 	// guard is the guard that identified the caller. It is nil in a context from WithPriorPermission.
@@ -310,8 +310,15 @@ func (g *Guard) identify(ctx context.Context, method string) (access.Method, Cal
 	return rules, caller, err
 }
 
-// findCaller returns the access rules of a method, and the caller as the entry point identifies it. It returns
-// an error if the caller can't be authenticated, or is an agent that may never call the method.
+// findCaller returns the access rules of a method, and the caller. The first case that applies identifies the caller:
+//
+//   - At Login, the caller is the person who logged in.
+//   - At Socket, the caller is access.Local.
+//   - Without TLS, the caller is the forwarded name, or else access.Local.
+//   - With a user's certificate, the caller is that user.
+//   - With an agent's certificate, the caller is that agent, or the person whose call the agent forwards.
+//
+// It returns an error if the caller can't be authenticated, or is an agent that may never call the method.
 func (g *Guard) findCaller(ctx context.Context, method string) (access.Method, Caller, error) {
 	rules, known := access.Methods[method]
 	if !known {
@@ -357,7 +364,8 @@ func (g *Guard) findCaller(ctx context.Context, method string) (access.Method, C
 	caller.Agent = id
 	relation := g.relationTo(id)
 	if rules.Agents&relation == 0 {
-		// No person may call a method without a verb, so a user's certificate would not help.
+		// The agent is refused. The error advises a user's certificate only if people may call the method,
+		// which requires that the method has a verb.
 		if rules.Verb == "" {
 			return rules, caller, status.Errorf(codes.PermissionDenied, "%s may not call %s here", id, method)
 		}
@@ -462,8 +470,8 @@ func (g *Guard) newRoleCheck(rules access.Method, caller Caller, req any) func()
 	if r, ok := req.(*adminv1.AddMemberRequest); ok {
 		req = &adminv1.AddMemberRequest{Group: cmp.Or(r.GetGroup(), g.Group)}
 	}
-	// AllowDeletions is about a whole group if it names a group, or if it is called below headquarters. In the latter
-	// case, the default is this agent's group.
+	// AllowDeletions needs a role for a whole group if the request names a group, or if this agent is below
+	// headquarters. So reduce the request to that group, which defaults to this agent's group.
 	if r, ok := req.(*adminv1.AllowDeletionsRequest); ok {
 		if r.GetGroup() != "" || grouppath.Parent(g.Group) != "" {
 			req = &adminv1.AllowDeletionsRequest{Group: cmp.Or(r.GetGroup(), g.Group)}
@@ -518,6 +526,7 @@ func (g *Guard) groupOf(verb access.Verb, req any) string {
 		}
 	case *adminv1.AddMemberRequest: // the site may belong to another group now
 		return r.GetGroup()
+		// These requests need a role for this agent's group, whichever site they name.
 	case *adminv1.RemoveMemberRequest, *adminv1.LeadRequest:
 		return ""
 	}
@@ -564,7 +573,7 @@ func (g *Guard) actionOf(verb access.Verb, req any) access.Action {
 	if r, ok := req.(interface{ GetRepositories() []string }); ok {
 		action.Repositories = append(action.Repositories, r.GetRepositories()...)
 	}
-	// The ID is that of a rollout.
+	// The ID is that of a rollout, so the action covers the repositories of the rollout's items.
 	if r, ok := req.(interface{ GetId() string }); ok {
 		for _, item := range g.Tables.Rollout(r.GetId()).GetItems() {
 			action.Repositories = append(action.Repositories, item.GetRepository())

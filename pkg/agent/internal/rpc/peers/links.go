@@ -49,7 +49,8 @@ type linkStats struct {
 
 // linkCall holds the labels under which the messages of one call are counted.
 type linkCall struct {
-	// link is the kind of the link. It is empty until the first request arrives, if the method does not determine it.
+	// link is the kind of the link. If TagRPC can't determine the kind, link is empty until the first request
+	// arrives.
 	link string
 	lane string
 	// isTunnel is set if the call carries a tunnel, through which a parent group calls its child. Its messages

@@ -195,6 +195,7 @@ func (p *Peers) evict() {
 		return
 	}
 
+	// The zero key is not in the pool, so the first connection becomes the first candidate.
 	var victim peerKey
 	for key, conn := range p.conns {
 		if candidate := p.conns[victim]; candidate == nil || conn.isEvictedBefore(candidate) {
@@ -265,6 +266,7 @@ func (p *Peers) Renewed() {
 		return isUnused
 	})
 
+	// Keep at most maxPeers retired connections, by closing those that were retired first.
 	for len(p.retired) > maxPeers {
 		p.discard(p.retired[0])
 		p.retired = p.retired[1:]

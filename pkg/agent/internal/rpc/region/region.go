@@ -24,8 +24,8 @@ type Region struct {
 	includes func(group string) bool
 	// groups are the groups of the region, in the order of the catalog.
 	groups []*catalogv1.Group
-	// isForeign is true for the path of each group that is neither in the region nor above it, and for the
-	// names of that group's sites.
+	// isForeign is true for the paths of other regions' groups, and for the names of their sites. The groups
+	// above the region are not foreign.
 	isForeign map[string]bool
 }
 
@@ -137,8 +137,8 @@ func (r *Region) keepPaths(list []string) []string {
 	return slices.DeleteFunc(list, func(path string) bool { return !r.includes(path) })
 }
 
-// keepOnRoute filters a list of agents that did not answer, in place. It keeps the agents in the region or
-// above it, because a part of the region may be missing from the answer without them.
+// keepOnRoute filters a list of agents that did not answer, in place. It keeps the agents in the region, and
+// also those above it: if an agent above does not answer, a part of the region may be missing from the answer.
 func (r *Region) keepOnRoute(list []*adminv1.Absent) []*adminv1.Absent {
 	return slices.DeleteFunc(list, func(a *adminv1.Absent) bool { return !r.IsOnRoute(a.GetGroup()) })
 }

@@ -22,9 +22,10 @@ func (r *Region) limitRollouts(list []*catalogv1.Rollout) (kept []*catalogv1.Rol
 
 	for _, rollout := range list {
 		rollout.Groups = keepInRegion(r, rollout.Groups)
-		// In the list of archived rollouts, only the plan shows which groups a rollout includes.
+		// An entry in the list of archived rollouts shows its groups only in the plan, so the plan counts,
+		// too.
 		isPlanned := r.limitWaves(rollout)
-		// Unchanged are the promoted refs whose image all groups already served.
+		// Unchanged lists the promoted refs whose image all groups already served. They count like items.
 		regionItems := slices.DeleteFunc(slices.Concat(rollout.Items, rollout.Unchanged), isUnsubscribed)
 		includesRegion := len(rollout.Groups) > 0 || isPlanned
 		if len(regionItems) == 0 || !includesRegion {
@@ -74,6 +75,7 @@ func (r *Region) limitWaves(rollout *catalogv1.Rollout) (isPlanned bool) {
 		includesRegion := len(plan.Groups) > 0 || slices.ContainsFunc(rollout.Groups, isInWave)
 		isPlanned = isPlanned || includesRegion
 
+		// The rollout has no state for this wave of the plan, so nothing else needs to be removed.
 		if i >= len(rollout.Waves) {
 			continue
 		}
@@ -83,12 +85,14 @@ func (r *Region) limitWaves(rollout *catalogv1.Rollout) (isPlanned bool) {
 			continue
 		}
 
-		// The wave has only groups of other regions.
+		// The wave has only groups of other regions, so remove its gates and its reason.
 		plan.Before = nil
 		plan.After = nil
 		wave.Gates = nil
 		wave.Reason = ""
 		wave.Why = nil
+
+		// This is the current wave, so remove the reason of the rollout, too.
 		if int(rollout.GetWave()) == i {
 			rollout.Reason = ""
 			rollout.Why = nil

@@ -53,9 +53,15 @@ var (
 	ReadStatus = Call{isRetryable: true}
 )
 
-// awaitRetry reports whether a call that ended with err, and without an answer, is to be retried. If so, it
-// pauses before it returns. began is the time of the first attempt, and sentToLeader reports whether the last
-// attempt was forwarded to another member.
+// awaitRetry reports whether to retry a call that ended with err and without an answer. If so, it pauses before it
+// returns. began is the time of the first attempt. sentToLeader reports whether the last attempt was forwarded to
+// another member.
+//
+// Only codes.Unavailable leads to a retry, and only in these cases:
+//
+//   - The call waits for a leader. It is retried until ctx ends.
+//   - The call waits for an election, and no leader was found. It is retried for up to electionTimeout.
+//   - The call is retryable, and was sent to the leader. It is also retried for up to electionTimeout.
 func (c Call) awaitRetry(ctx context.Context, began time.Time, sentToLeader bool, err error) bool {
 	// A forwarded call is not retried here, because the member that forwarded it looks for the next leader
 	// itself.

@@ -47,7 +47,8 @@ func changeError(child string, err error) error {
 	case callerr.TooOld(err):
 		return status.Errorf(codes.FailedPrecondition, "the agents of %s are too old for that: upgrade them; to freeze "+
 			"or thaw, you can also ask one of them", child)
-	case !strings.HasPrefix(text, child): // otherwise a group further down has added the name
+		// Put the child's name in front, unless a group further down has already done so.
+	case !strings.HasPrefix(text, child):
 		text = child + ": " + text
 	}
 	return status.Error(code, text)

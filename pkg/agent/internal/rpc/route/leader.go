@@ -37,9 +37,9 @@ const (
 	// leaderReadyTimeout bounds how long a call waits for a newly elected leader that is still applying the
 	// committed log. It also bounds the wait for a connection to the leader, and for Sync.
 	leaderReadyTimeout = 5 * time.Second
-	// electionTimeout bounds how long a call waits for an election. After the leader has failed, this member
-	// still treats it as the leader for a moment. While no leader is known at all, only changes of the catalog
-	// wait for the election, and queries are answered from this member's own state.
+	// electionTimeout bounds how long a call waits for an election. All calls wait while this member still
+	// treats a failed leader as the leader. Once no leader is known, only changes of the catalog wait, and
+	// queries are answered from this member's own state.
 	electionTimeout = 10 * time.Second
 	// leaderTimeout bounds how long a call waits for a leader if Call.waitsForLeader is set.
 	leaderTimeout = 20 * time.Second
@@ -149,7 +149,8 @@ func WatchAtLeader[Req, Res any](
 
 			err := sendStatus(noLeaderReason)
 			if withoutLeader && status.Code(err) == codes.NotFound {
-				// The object may exist although this member has no information about it.
+				// The object may exist although this member does not know it, so report Unavailable in place
+				// of NotFound.
 				return status.Error(codes.Unavailable, status.Convert(err).Message())
 			}
 			return err
@@ -171,9 +172,12 @@ func WatchAtLeader[Req, Res any](
 			err = answerLocally(false)
 		}
 
+		// The group has no leader, so this member answers from its own state.
 		if IsNoLeader(err) && r.WhyNoLeader() != "" {
 			err = answerLocally(true)
 		}
+
+		// Only a change of the leader starts another round, which decides again which member answers.
 		if !errors.Is(err, errLeaderChanged) {
 			return err
 		}
@@ -279,8 +283,9 @@ func RelayUp[Req, Res any](
 	return incoming.SendAndClose(res)
 }
 
-// Leader returns a client of the group's leader, or nil if this member is the leader. In that case, it first
-// waits for a current catalog if kind requires one. Every error that it returns satisfies IsNoLeader.
+// Leader returns a client of the group's leader, or nil if this member is the leader. If this member is the
+// leader and kind.syncsFirst is set, Leader first waits for a current catalog. Every error that Leader returns
+// satisfies IsNoLeader.
 func (r *Router) Leader(ctx context.Context, kind Call) (adminv1.AdminServiceClient, error) {
 	begin := time.Now()
 	for {
@@ -293,7 +298,8 @@ func (r *Router) Leader(ctx context.Context, kind Call) (adminv1.AdminServiceCli
 				if time.Since(begin) < electionTimeout && wait.Sleep(ctx, WatchInterval) {
 					continue
 				}
-				// A standby holds no election, so its roster keeps a lost leader for a while.
+				// The wait is over, so report that there is no leader, although the roster still names one. A
+				// standby holds no election, so its roster keeps a lost leader for a while.
 				return nil, leaderNotFoundError{r.noLeaderError()}
 			}
 			leader = adminv1.NewAdminServiceClient(leaderConn{conn: conn, router: r, site: site})

@@ -85,7 +85,8 @@ func Poll[R any](
 				graceEnd = time.Since(began) + max(time.Since(began), minGrace)
 			}
 
-			// Wait longer for a site that was slow the last time.
+			// A site may have been slow the last time, too. So wait for at least twice the last latency of
+			// each pending site.
 			waitEnd := graceEnd
 			for i, site := range sites {
 				if !answers[i].Done {

@@ -117,7 +117,8 @@ func ChangeGroup[Req, Res any](
 	}
 
 	if actor == access.Local {
-		actor += " at " + r.Config.Group // the group below has a local user of its own
+		// The group below has a local user of its own, so add this group to the name.
+		actor += " at " + r.Config.Group
 	}
 
 	resp, err := call(adminv1.NewAdminServiceClient(tunnel.Conn), peers.OnBehalf(ctx, actor), req)

@@ -83,12 +83,12 @@ func (s *State) EmptySince() time.Time { return *s.emptySince.Load() }
 // HasSavedCatalog reports whether a saved catalog waits in the data directory.
 func (s *State) HasSavedCatalog() bool { return s.hasSavedCatalog.Load() }
 
-// AwaitsRestore reports whether a headquarters without a catalog must wait for a restore, and must not start
-// an empty catalog. That is the case if a saved catalog waits, or if the site has run before.
+// AwaitsRestore reports whether headquarters must wait for a restore if it has no catalog, instead of starting
+// an empty one. It must wait if there is a saved catalog, or if the site has run before.
 func (s *State) AwaitsRestore() bool { return s.HasSavedCatalog() || s.ranBefore.Load() }
 
-// StartsOver reports whether the data directory is known to replace a lost one, even before the raft log is
-// replayed.
+// StartsOver reports whether the data directory is known to replace a lost one: it has a saved catalog, or was
+// found empty. The result is valid even before the raft log is replayed.
 func (s *State) StartsOver() bool { return s.HasSavedCatalog() || s.foundEmpty }
 
 func (s *State) savedCatalogPath() string {

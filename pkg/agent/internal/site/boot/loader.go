@@ -114,7 +114,8 @@ func (l *Loader) load(ctx context.Context) (err error) {
 		// In this text, "root" means the leader.
 		return errors.New("this member must be the root, and all members must be upgraded")
 	case !l.canRestore(snap):
-		// The only member of a group just has to wait, for example for its election.
+		// This is the only member of its group. It just has to wait, for example for its election, and Run
+		// tries again.
 		return nil
 	}
 
@@ -152,7 +153,8 @@ func (l *Loader) restoreFile(ctx context.Context) error {
 
 	loaded, _ := file.Stat()
 	if current, err := os.Stat(l.savedCatalogPath()); err == nil && !os.SameFile(loaded, current) {
-		return nil // another backup has arrived meanwhile
+		// Another backup has replaced the file meanwhile, so keep the new file.
+		return nil
 	}
 	return l.removeSavedCatalog()
 }

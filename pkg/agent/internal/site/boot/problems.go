@@ -14,9 +14,12 @@ import (
 // dataLossNoticeTime is how long a site reports the loss of its data directory if it recovers without help.
 const dataLossNoticeTime = 24 * time.Hour
 
-// Problem returns the condition that explains why this headquarters is suspended (it has lost its data, is
-// being restored, or was replaced), or why no group follows it yet after a restore. Member.Unofficial covers
-// both cases. Problem returns nil if neither applies, and until the raft log has been replayed.
+// Problem returns the condition of a headquarters for which Member.Unofficial is true. That covers two cases:
+//
+//   - Headquarters is suspended: it has lost its data, is being restored, or was replaced.
+//   - Headquarters was restored, and no group follows it yet.
+//
+// Problem returns nil in any other case, and until the raft log has been replayed.
 func (l *Loader) Problem() *treev1.Trouble {
 	if !l.Node.Replayed() || !l.Node.Unofficial() {
 		return nil

@@ -70,7 +70,9 @@ func selectionOf(b *catalogv1.Budget) selection {
 	return s
 }
 
-// hides reports whether s selects every group that a later budget can select.
+// hides reports whether s selects every group that a later budget can select. That requires two things: the
+// labels of the later budget satisfy the label selector of s, and a pattern of s covers each pattern of the
+// later budget.
 func (s selection) hides(later *catalogv1.Budget) bool {
 	isNotHidden := func(p string) bool { return len(s.groups.Hiders(p)) == 0 }
 	// s.labels has no group patterns, so Selects compares only the labels, and needs no group.

@@ -53,8 +53,8 @@ func (l *Limits) groupLimits(group string) budget.Group {
 		g, known := l.snap.Group(group)
 		labels = g.GetLabels()
 
-		// The catalog does not have the labels of a group above this one. From the first budget on that may select such
-		// a group by its labels, it is unknown which budget applies. So only the budgets before that one are used.
+		// The catalog lacks the labels of a group above this one. So it is unknown whether a budget with a
+		// label selector applies to that group. Use only the budgets before the first such budget.
 		dependsOnLabels := func(b *catalogv1.Budget) bool {
 			return len(b.GetMatchLabels()) > 0 && budget.Selects(b, group, b.GetMatchLabels())
 		}
@@ -81,7 +81,7 @@ func (l *Limits) To(group string, urgent bool, lacksContent func(group string) b
 			}
 		}
 
-		// A group may be connected to a fallback parent higher up.
+		// If the group reports that it is connected to a fallback parent higher up, follow that link.
 		parent := grouppath.Parent(group)
 		if p := l.health[group].GetParent(); p != "" && grouppath.Below(group, p) {
 			parent = p
@@ -143,6 +143,7 @@ func (r Route) Explain(now time.Time) (_ *treev1.Trouble, stops bool) {
 		return nil, false
 	}
 
+	// rate is the lowest rate of the limits in r, so IndexFunc always finds a limit.
 	lowest := r[slices.IndexFunc(r, func(l Limit) bool { return l.At(now) == rate })]
 	source := sentence.New("budget-named", "budget %s", lowest.budget)
 	links := sentence.New("link-to", "the link to %s", lowest.group)

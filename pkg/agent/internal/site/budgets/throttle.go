@@ -52,8 +52,8 @@ const (
 
 // Throttle applies the current rates to both ends of this site's transfers: the Fetcher and the Server.
 //
-// The rate of the link limits what the Fetcher downloads, and what the Server returns to a group above that
-// has lost it. This site's share of the total for the children limits what the Server sends to them.
+// The rate of the link limits what the Fetcher downloads. It also limits the content that the Server sends upward,
+// to a group that has lost that content. This site's share of the total limits what the Server sends to children.
 //
 // Rates are applied as a transfer.Budget. Its zero value means no limit, and Limited without a Rate blocks the
 // content.
@@ -77,8 +77,8 @@ type Throttle struct {
 	blockedSince time.Time
 	// linkRate and totalRate are the rates that were applied last, in bits per second.
 	linkRate, totalRate int64
-	// stopErr and urgentExceeds are from the transfer.Budget that was last applied to the link: why it lets no
-	// content pass, if so, and whether urgent content may exceed it.
+	// stopErr and urgentExceeds are Stop and UrgentExceeds of the transfer.Budget that was last applied to the
+	// link. stopErr explains why no content passes, if the link is stopped.
 	stopErr       transfer.StoppedError
 	urgentExceeds bool
 	// rerouted is true while the link is limited and another member is the carrier. The Fetcher is rerouted
@@ -146,7 +146,7 @@ func (t *Throttle) apply(now time.Time) time.Duration {
 	}
 
 	sleep := maxSleep
-	// This is the rate of the link, not the total, and it is not divided.
+	// The link has its own rate (isTotal is false), which is not divided (one share).
 	linkBudget := t.transferBudget(now, limits, false, 1)
 	if next := limits.Link.Next(now); !next.IsZero() {
 		sleep = min(sleep, next.Sub(now))
@@ -169,8 +169,9 @@ func (t *Throttle) apply(now time.Time) time.Duration {
 		t.Queue.Wake(queue.Link)
 	}
 
-	// Only the carrier, the member that fetches content for the group, may use a limited link. Without a
-	// reroute, a former carrier would finish its blobs at the full rate, in addition to the new carrier.
+	// Only the carrier, the member that fetches content for the group, may use a limited link. So any other
+	// member reroutes its fetches once. Otherwise a former carrier would finish its blobs at the full rate, in
+	// addition to the new carrier.
 	leavesLinkToCarrier := linkBudget.Limited && roster.Carrier != "" && !roster.IsCarrier
 	if leavesLinkToCarrier && !t.rerouted {
 		t.Fetcher.Reroute()
@@ -186,6 +187,8 @@ func (t *Throttle) apply(now time.Time) time.Duration {
 // applyShare gives this site its share of the total rate for the group's children. The members that are
 // sending get equal shares. It returns the time after which it must be called again.
 func (t *Throttle) applyShare(now time.Time, total int64, roster tree.Roster, limits budget.Group) time.Duration {
+	// Count this site as a sender even if the roster does not list it, so that its share is ready when it
+	// starts to send.
 	senders := int64(len(roster.Senders))
 	if !slices.Contains(roster.Senders, t.Config.Site) {
 		senders++
@@ -195,7 +198,8 @@ func (t *Throttle) applyShare(now time.Time, total int64, roster tree.Roster, li
 	sleep := maxSleep
 	sending := false
 	if total > 0 {
-		// At a low rate the pauses between pieces are long, so the time to send two pieces is added.
+		// This site counts as sending if it has sent a piece recently. At a low rate the pauses between pieces
+		// are long, so "recently" includes the time that two pieces take.
 		twoPieces := 2 * bitsPerByte * store.PieceSize * time.Second / time.Duration(max(total/senders, 1))
 		sleep = sendingPollInterval
 		sending = time.Since(t.Server.LastSent()) < minSendingTime+twoPieces

@@ -142,8 +142,8 @@ func (r *Reports) awaitChange(ctx context.Context, req *adminv1.RunningRequest) 
 // only the facts whose change should wake a waiting caller.
 func (r *Reports) buildAnswer(current view, req *adminv1.RunningRequest) *adminv1.RunningAnswer {
 	answer := &adminv1.RunningAnswer{}
-	// A request without subjects gets all silent clusters. Any other gets only those that concern its
-	// subjects.
+	// A request without subjects gets all silent clusters. For a request with subjects, the loop below lists
+	// only the silent clusters that concern a subject.
 	if len(req.GetSubjects()) == 0 {
 		answer.Silent = current.silent
 	}
@@ -167,7 +167,8 @@ func (r *Reports) buildAnswer(current view, req *adminv1.RunningRequest) *adminv
 		answer.Results = append(answer.Results, result)
 
 		if subject.RolledBack {
-			// A rolled-back image may crash and restart for weeks. Only the end of its use matters, not its state.
+			// A rolled-back image may crash and restart for weeks. Only the end of its use matters, so the
+			// checksum covers whether the image still runs, and leaves out its state.
 			fmt.Fprintln(checksum, result.Running != nil, len(result.Running.GetWithoutTag()))
 		} else {
 			fmt.Fprintln(checksum, result.Running.GetState(), result.Running.GetLastLoss().GetSeconds())
@@ -200,7 +201,8 @@ func (r *Reports) expandSubject(asked *adminv1.RunningSubject) running.Subject {
 		}
 	}
 
-	// A platform that the release did not change is also part of the good image, so it may keep running.
+	// A rolled-back image may share platforms with the good image, which the group serves now. Those platforms
+	// may keep running, so remove them from the subject.
 	if subject.RolledBack {
 		good := r.withPlatforms(r.servedDigest(r.Node.Catalog(), subject.Repository, subject.Tag))
 		subject.Digests = slices.DeleteFunc(subject.Digests, func(d string) bool { return slices.Contains(good, d) })

@@ -35,14 +35,15 @@ func (r *Reports) ForgetSilent(ctx context.Context) (errs error) {
 	}
 	defer r.storeLock.Unlock()
 
+	// Rebuild overdueSince in each call, so that it keeps only the reports that are still overdue.
 	previous := r.overdueSince
 	r.overdueSince = map[overdueKey]time.Time{}
 	if !r.Node.IsRoot() || r.Env.ClockDoubt() != nil {
 		return nil
 	}
 
-	// Believed stands still while the machine's clock is in doubt. "retention" is the actor of the changes
-	// below.
+	// Believed is the current time, but stands still while the machine's clock is in doubt. So a wrong clock
+	// makes no report overdue.
 	now := r.Env.Believed()
 	for _, cluster := range r.Node.Catalog().Clusters() {
 		age := now.Sub(cluster.GetReportedAt().AsTime())
@@ -53,11 +54,13 @@ func (r *Reports) ForgetSilent(ctx context.Context) (errs error) {
 			errs = errors.Join(errs, r.commitCluster(ctx, "retention", &catalogv1.NoteCluster{Cluster: dated}))
 		}
 
-		// Unchanged reports are not stored, so the last report may be up to storeInterval newer than the stored one.
+		// Unchanged reports are not stored, so the last report may be up to storeInterval newer than the
+		// stored one. So add storeInterval to the age at which a cluster is overdue.
 		if age < running.Lapse+storeInterval {
 			continue
 		}
 
+		// The cluster is overdue. Forget it once this leader has waited overdueGrace for a new report.
 		key := overdueKey{cluster: cluster.GetName(), reportedAt: cluster.GetReportedAt().GetSeconds(), term: r.Node.Term()}
 		since, seen := previous[key]
 		if !seen {

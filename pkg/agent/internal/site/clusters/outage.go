@@ -15,8 +15,8 @@ const pullBackoff = 7 * time.Minute
 // excuseFailedPulls changes the state of the entries that can't pull from failing to starting, if a registry
 // of the group is down or was down recently. It changes the report in place.
 //
-// A pod can't pull while its site's registry is down, and that is no sign of a bad image. A wave waits for a
-// starting workload until its deadline. A workload that crashes still fails at once.
+// A pod can't pull while its site's registry is down, and that is no sign of a bad image. As a starting workload, the
+// pod does not fail a wave at once: the wave waits for it until the wave's deadline. A crash is not excused.
 func (r *Reports) excuseFailedPulls(received report) {
 	cannotPull := func(im running.Image) bool { return im.CannotPull }
 	if !slices.ContainsFunc(received.images, cannotPull) || !r.hadOutage() {
@@ -32,9 +32,11 @@ func (r *Reports) excuseFailedPulls(received report) {
 	}
 }
 
-// hadOutage reports whether a registry of the group is down, or was down within the last pullBackoff. The
-// leader has the time at which its own registry last failed. It notices outages at other members only while it
-// handles a report with a failed pull.
+// hadOutage reports whether a registry of the group is down, or was down within the last pullBackoff. If a
+// registry is down now, it also records the time in r.lastOutage.
+//
+// The leader always knows when its own registry last failed. It notices an outage at another member only here,
+// while it handles a report with a failed pull.
 func (r *Reports) hadOutage() bool {
 	isDown := func(h *treev1.SiteHealth) bool {
 		return h.GetGroup() == r.Config.Group && h.GetRegistryFailingSince() != nil

@@ -154,7 +154,9 @@ func readEntries(cluster string, entries []*adminv1.ReportedImage, limit int) (i
 }
 
 // store writes the images and workloads of a report to the raft log, unless the same ones were written within
-// storeInterval. Through running.Remember, it also notes in the report's entries since which catalog revision
+// storeInterval.
+//
+// It also changes the entries of received in place: running.Remember notes the catalog revision since which
 // each workload has had its image.
 func (r *Reports) store(ctx context.Context, name string, received report, actor string) error {
 	now := r.Env.Believed()
@@ -179,6 +181,7 @@ func (r *Reports) store(ctx context.Context, name string, received report, actor
 		}
 	}
 
+	// If the report lists no workloads, its images stand in for them.
 	entries := received.workloads
 	if len(entries) == 0 {
 		entries = received.images

@@ -58,6 +58,6 @@ func (r *Reports) Repositories(cluster string) (names []string) {
 			names = append(names, im.GetRepository())
 		}
 	}
-	// The images of a cluster are stored sorted by repository.
+	// The images of a cluster are stored sorted by repository, so Compact removes all duplicates.
 	return slices.Compact(names)
 }

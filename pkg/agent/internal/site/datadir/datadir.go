@@ -49,8 +49,8 @@ func Repair(cfg *config.Config, log *slog.Logger) (incarnation string, err error
 		treeConfig.Incarnation = stored
 	}
 
-	// tree.Repair checks the raft log. The store is moved after it, since nothing may be moved if a newer
-	// version has written that log.
+	// Call tree.Repair before the store is moved. It fails if a newer version has written the raft log, and
+	// nothing may be moved in that case.
 	incarnation, err = tree.Repair(treeConfig)
 	if err == nil && damage != nil {
 		err = MoveStoreAside(cfg.DataDir, damage, log)
@@ -75,8 +75,8 @@ func MoveStoreAside(dataDir string, damage error, log *slog.Logger) error {
 	return nil
 }
 
-// Unusable reports whether err, the error with which an agent has ended, is about data that the agent must
-// neither use nor repair. A person must then stop the program and decide.
+// Unusable reports whether an agent has ended with err because of data that it must neither use nor repair. A
+// person must then stop the program and decide.
 func Unusable(err error) bool {
 	return errors.Is(err, boltfile.ErrNewer) || errors.Is(err, tree.ErrDiverged)
 }
@@ -94,8 +94,8 @@ func Diagnose(dir string, err error) error {
 	case errors.Is(err, store.ErrLocked), errors.Is(err, syscall.EADDRINUSE):
 		return nil
 	case errors.Is(err, syscall.EROFS):
-		// If no agent has used the directory, or if it is writable, then the disk has not failed. The configuration
-		// names a directory in which the agent may not write.
+		// If no agent has used the directory, or if the directory is writable, the disk has not failed. The
+		// configuration only names a read-only place, so return nil, and the program exits.
 		_, statErr := os.Stat(filepath.Join(dir, "store"))
 		if statErr != nil || probeWrite(dir) == nil {
 			return nil
