@@ -309,9 +309,11 @@ func (r *Router) Leader(ctx context.Context, kind Call) (adminv1.AdminServiceCli
 		case err != nil:
 			return nil, leaderNotFoundError{err}
 		case leader != nil && kind.forwardsOnce && peers.Forwarded(ctx):
+			// The call was forwarded to this member, which is not the leader, and must not be forwarded again.
 			return nil, leaderNotFoundError{status.Errorf(codes.Unavailable, "the root of group %s has just changed",
 				r.Config.Group)}
 		case leader != nil || !kind.syncsFirst:
+			// Another member is the leader, or this member is the leader and needs no sync.
 			return leader, nil
 		}
 
@@ -363,8 +365,7 @@ func (r *Router) dialLeader(ctx context.Context) (site string, conn grpc.ClientC
 		return roster.Root, nil, nil
 	case r.Node.Removed():
 		return "", nil, status.Error(codes.FailedPrecondition, r.Node.RemovedReason())
-		// No leader is known.
-	case roster.RootAddr == "":
+	case roster.RootAddr == "": // no leader is known
 		return "", nil, r.noLeaderError()
 	}
 

@@ -76,7 +76,8 @@ func selectionOf(b *catalogv1.Budget) selection {
 func (s selection) hides(later *catalogv1.Budget) bool {
 	isNotHidden := func(p string) bool { return len(s.groups.Hiders(p)) == 0 }
 	// s.labels has no group patterns, so Selects compares only the labels, and needs no group.
-	return budget.Selects(s.labels, "", later.GetMatchLabels()) && !slices.ContainsFunc(patternsOf(later), isNotHidden)
+	labelsMatch := budget.Selects(s.labels, "", later.GetMatchLabels())
+	return labelsMatch && !slices.ContainsFunc(patternsOf(later), isNotHidden)
 }
 
 // patternsOf returns the group patterns of a budget. A budget without patterns matches all groups.

@@ -155,6 +155,7 @@ func (t *Throttle) apply(now time.Time) time.Duration {
 			// Request nothing until the rate has fallen.
 			linkBudget = transfer.Budget{Limited: true, UrgentExceeds: limits.UrgentExceeds}
 		} else if willFall {
+			// Wake up drainTime before the rate falls.
 			sleep = min(sleep, next.Sub(now)-drainTime)
 		}
 	}

@@ -51,6 +51,7 @@ func (r *Reports) ForgetSilent(ctx context.Context) (errs error) {
 			// A wrong clock has dated the report in the future. Date it again, so that its age counts from now.
 			dated := proto.CloneOf(cluster)
 			dated.ReportedAt = timestamppb.New(now)
+			// "retention" is the actor of the change, here and in the call of forget below.
 			errs = errors.Join(errs, r.commitCluster(ctx, "retention", &catalogv1.NoteCluster{Cluster: dated}))
 		}
 
