@@ -32,8 +32,8 @@ const (
 	rejoinTime = 30 * time.Second
 	// compareInterval is the time between two comparisons with the other members.
 	compareInterval = 3 * time.Second
-	// fastCompareInterval replaces compareInterval during rejoinTime. The group may lose its leader at any
-	// time, and no comparison is possible after that.
+	// fastCompareInterval replaces compareInterval during rejoinTime. A comparison needs a leader, so the
+	// member tries to catch up quickly, before the group can lose its leader.
 	fastCompareInterval = 100 * time.Millisecond
 )
 
@@ -44,9 +44,12 @@ const (
 // has rejoined its group and caught up with the others. It then stays ready for as long as its process runs.
 // During a rolling update, Kubernetes restarts the next pod when this pod is ready.
 //
-// A member that can't rejoin its group still becomes ready if it had caught up earlier with the same version
-// and configuration. So the last member that is left after a power cut serves clients, but an empty member
-// does not. And an update that breaks a member stops at that member.
+// A member that can't rejoin its group still becomes ready after rejoinTime, if it had caught up earlier with
+// the same version and configuration. As a result:
+//
+//   - The last member that is left after a power cut serves clients.
+//   - An empty member does not serve clients.
+//   - A rolling update stops at the first member that it breaks.
 type registryReadiness struct {
 	isOnlyMember bool
 	file         string // the path of caughtUpFile
@@ -90,6 +93,8 @@ func (r *registryReadiness) check() error {
 	case time.Since(r.startedAt) < rejoinTime:
 		return errors.New("the agent has just started, and has not rejoined its group yet")
 	}
+
+	// The member had caught up before this start, and has waited long enough for its group. So it is ready.
 	return nil
 }
 
@@ -111,6 +116,7 @@ func (a *Agent) awaitCatchUp(ctx context.Context) {
 		case ahead != "":
 			readiness.aheadSite.Store(&ahead)
 		default:
+			// No member is ahead, so the registry has caught up. Record that for the next start.
 			if err := atomicfile.Replace(readiness.file, []byte(readiness.stamp), 0o600); err != nil {
 				a.Logger.Warn("after a restart, the registry will be ready only with a majority of its group", "error", err)
 			}
@@ -123,9 +129,9 @@ func (a *Agent) awaitCatchUp(ctx context.Context) {
 	}
 }
 
-// compareWithMembers asks the leader for a member that has more images than this site. ahead is empty if there
-// is no such member. known is false if no comparison is possible. In particular, that is the case until the
-// site has its vote in the group and has compared its registry with the catalog.
+// compareWithMembers asks the leader for a member whose registry is ahead of this site's registry (see
+// memberAhead). ahead is empty if there is no such member. known is false if no comparison is possible, for
+// example before the site has its vote in the group and has compared its registry with the catalog.
 func (a *Agent) compareWithMembers(ctx context.Context) (ahead string, known bool) {
 	checks := a.readinessChecks()
 	// A member that has a leader does not need the check of its certificate.
@@ -180,10 +186,11 @@ func canServe(m *adminv1.TreeMember) bool {
 	return !isWitness && !states.OfSite(m).Silent() && !m.GetRegistryFails()
 }
 
-// memberAhead returns a member whose registry is ahead of the registry of site, or "" if there is none. A
-// member is ahead if it has a higher revision, or the same revision with fewer pending refs. This order is
-// strict, so there is always a member that has nobody ahead of it. known is false if site is not among the
-// members that can serve.
+// memberAhead returns a member whose registry is ahead of the registry of site, or "" if there is none. known
+// is false if site is not among the members that can serve.
+//
+// A member is ahead if it has a higher revision, or the same revision with fewer pending refs. Two members
+// can't be ahead of each other, so at least one member can always become ready.
 func memberAhead(members []*adminv1.TreeMember, site string) (ahead string, known bool) {
 	var own *adminv1.TreeMember
 	var others []*adminv1.TreeMember

@@ -181,6 +181,7 @@ func (s *Supervisor) runRegistry(ctx context.Context) error {
 // returns any other error. While no agent runs, a stopgap server answers in the agent's place and reports the
 // reason.
 func (s *Supervisor) runAgents(ctx context.Context) error {
+	// endStopgap stops the stopgap server that was started last.
 	endStopgap := func() {}
 	defer func() { endStopgap() }()
 	stopgapRuns := false
@@ -191,6 +192,7 @@ func (s *Supervisor) runAgents(ctx context.Context) error {
 		a, err := s.open(cfg)
 		openDuration := time.Since(startedAt)
 		if err == nil {
+			// The agent takes the addresses over from the stopgap server, and runs until it fails or ctx ends.
 			endStopgap()
 			stopgapRuns = false
 			s.agent.Store(a)
@@ -198,6 +200,7 @@ func (s *Supervisor) runAgents(ctx context.Context) error {
 			s.agent.Store(nil)
 		}
 		if err == nil {
+			// The agent has stopped normally.
 			return nil
 		}
 
@@ -213,7 +216,8 @@ func (s *Supervisor) runAgents(ctx context.Context) error {
 			s.logger.Error("the agent can't use its data, and leaves it unchanged",
 				"reason", condition.GetSummary(), "error", siteErr, "to_do", condition.GetMend())
 		case previous.GetCause() != condition.GetCause() || time.Since(startedAt) > time.Minute:
-			// Quickly repeated failures with the same cause are logged only once.
+			// Log a new cause, or the failure of an attempt that lasted over a minute. A quick failure with
+			// the same cause as before is not logged again.
 			s.logger.Error("the agent can't start, and tries again",
 				"reason", condition.GetSummary(), "error", siteErr, "to_do", condition.GetMend())
 		}
@@ -228,13 +232,14 @@ func (s *Supervisor) runAgents(ctx context.Context) error {
 		}
 		s.setServing()
 
-		// With unusable data, the agent is not started again. Such a start could happen while a person has
-		// moved only half of the data away.
+		// With unusable data, only wait to be stopped. Another start could happen while a person has moved
+		// only half of the data away.
 		if datadir.Unusable(siteErr) {
 			<-ctx.Done()
 			return nil
 		}
 
+		// Try to free disk space for the agent, and pause before the next attempt.
 		s.embedded.disk().FreeForAgent(ctx)
 		slowStartPause := min(slowStartFactor*openDuration, maxSlowStartPause)
 		if !wait.Sleep(ctx, max(pause, slowStartPause)) {
@@ -270,8 +275,8 @@ func (s *Supervisor) repairAndOpen(cfg *config.Config) (a *Agent, err error) {
 		return nil, err
 	}
 
-	// The clock is saved before a database can get a date from a wrong clock. If the directory can't be created,
-	// a.open reports that.
+	// Save the clock before the databases are opened, because a wrong clock would give their files a wrong
+	// date. ranUntil gets the previously saved time first. An error of MkdirAll is left for a.open to report.
 	a.ranUntil = a.env.Clock.Saved()
 	if err := os.MkdirAll(cfg.DataDir, 0o750); err == nil {
 		_ = a.env.Clock.Save()

@@ -58,8 +58,8 @@ func (a *Agent) webhookHandler(parse func([]byte) ([]registry.Event, error)) htt
 			a.publisher.WebhookRefused(telemetry.RefusedInvalid, "it can't be read: "+wording.Error(err), r.RemoteAddr)
 			status := http.StatusBadRequest
 			if errors.Is(err, registry.ErrEvent) {
-				// After an error status, the distribution registry would send the event again, which blocks
-				// all later events.
+				// Report success. After an error status, the distribution registry would send the invalid
+				// event again and again, which would block all later events.
 				status = http.StatusAccepted
 			}
 			http.Error(w, err.Error(), status)
@@ -87,8 +87,11 @@ func (a *Agent) handleWebhook(ctx context.Context, parse func([]byte) ([]registr
 	return err
 }
 
-// isIgnoredEvent reports whether an event needs no action. This applies to the agent's own requests, tags and
-// repositories, to proxy caches, and to all events at a site without a registry.
+// isIgnoredEvent reports whether an event needs no action. These events are ignored:
+//   - all events at a site without a registry
+//   - events about the agent's own tags and repositories
+//   - events that the agent's own requests have caused
+//   - events about a proxy cache
 func (a *Agent) isIgnoredEvent(ev registry.Event) bool {
 	if a.Registry == nil {
 		return true
@@ -130,6 +133,7 @@ func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 			a.publisher.QueueChanged(ctx, key)
 		}
 	case ev.Tag != "":
+		// A tag was pushed or deleted.
 		if ev.Action == registry.ActionPush {
 			ref := catalog.Ref{Repository: ev.Repository, Tag: ev.Tag}
 			byAgent := a.isByAgent(ref, ev)
@@ -138,7 +142,8 @@ func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 			a.refs.NotePush(ref, refs.Push{At: eventTime, Digest: ev.Digest, Actor: ev.Actor, ByAgent: byAgent})
 			a.history.StorePush(ref, ev.Digest, eventTime)
 			if isOwnPut {
-				return // The delivery has already read the tag.
+				// The agent's own delivery wrote the tag and has already read it, so the tag needs no check.
+				return
 			}
 		}
 
@@ -152,17 +157,19 @@ func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 		a.queue.Add(key)
 	case ev.Digest != "" && ev.Action == registry.ActionDelete:
 		key.Digest = ev.Digest
-		// The registry may delete the tags of this manifest next, so the check waits for that.
+		// A deletion by digest. The registry may delete the tags of this manifest next, so the check is
+		// delayed.
 		a.queue.Later(key, reconciler.DeletionTime)
 	}
 }
 
-// isByAgent reports whether the notification of a push is treated as the result of the agent's own put, which
-// is the write of a tag during a delivery. Call it only once for each notification, because each put matches
-// only one.
+// isByAgent reports whether the notification of a push counts as the result of the agent's own put. A put is
+// the write of a tag during a delivery. Call isByAgent only once for each notification, because a match uses
+// up the recorded put.
 //
-// Notifications that carry the agent's user agent never get here. But Harbor reports only the account, and
-// some registries report no sender at all.
+// The caller has already dropped the notifications that carry the agent's user agent. Two cases remain:
+//   - Harbor reports only the account, which is compared with the agent's account.
+//   - Some registries report no sender. The push is then compared with the agent's recent puts.
 func (a *Agent) isByAgent(ref catalog.Ref, ev registry.Event) bool {
 	if a.Config.Registry.Type == registry.TypeHarbor {
 		return ev.Actor == a.Config.Registry.Username

@@ -99,10 +99,11 @@ func (s *AccessHandlers) ownCalls(req *adminv1.CallsRequest) ([]*adminv1.CallsRe
 	return out, err
 }
 
-// callSubjectMatches reports whether the subject of a logged call, which is what the call acted on, includes
-// ref. ref may also be a repository without a tag. The repository of the subject may be a pattern. A pattern
-// without a tag includes all tags. For example, the subject "shop/*" includes "shop/web:1.4", but the subject
-// "shop/web" does not.
+// callSubjectMatches reports whether a logged call concerns ref. subject is what the call acted on, and its
+// repository may be a pattern. If the repositories match, the result is true in three cases:
+//   - ref has no tag, so it asks for the whole repository.
+//   - The tags are equal.
+//   - subject is a pattern without a tag. "shop/*" matches "shop/web:1.4", but "shop/web" does not.
 func callSubjectMatches(subject, ref string) bool {
 	subject, _, _ = strings.Cut(subject, "@")
 	repository, tag, _ := strings.Cut(subject, ":")

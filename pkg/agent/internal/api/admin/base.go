@@ -125,6 +125,7 @@ func (s *Base) checkSite(site string) error {
 	if s.Router.KnowsSite(site) {
 		return nil
 	}
+	// "verify" is the fanoutctl command that the error refers to.
 	return s.Overview.UnknownSite(s.Node.Health(), site, "verify")
 }
 

@@ -113,8 +113,8 @@ func (s *CatalogHandlers) RestoreCatalog(
 		return err
 	}
 
-	// The agent may still be loading a saved catalog from its disk. The roles and revocations in that catalog
-	// decide whether this call is allowed.
+	// The agent may still be loading a saved catalog from its disk. Wait for that, because the roles and
+	// revocations in that catalog decide whether this call is allowed.
 	if err := s.Boot.Await(ctx); err != nil {
 		return catalogStatus(err)
 	}
@@ -173,7 +173,8 @@ func (s *CatalogHandlers) RestoreCatalog(
 			phrase.Count(len(saved.Rollouts()), "rollout"),
 			savedPosition.GetEpoch(), position.GetRevision(), position.GetEpoch()))
 
-	// The restore has succeeded, so the call must not fail if the report of this dry run is not available.
+	// A dry run of FinishRestore provides the report for the response. Its error is ignored, because the
+	// restore itself has succeeded.
 	report, _ := s.Node.FinishRestore(ctx, actor, &treev1.RecoveryOrder{DryRun: true})
 	return stream.SendAndClose(&adminv1.RestoreCatalogResponse{
 		Epoch:    position.GetEpoch(),

@@ -97,9 +97,11 @@ func conflictInfo(view *desired.View, versions *overview.Versions, conflict *cat
 	return info
 }
 
-// SettleConflict resolves the conflicts of a ref in favor of the digest that the request names. A site that
-// has the content of that image makes a single change to the catalog: the record points to the digest that is
-// kept, and remembers the digests that lost. Their conflicts are then no longer listed.
+// SettleConflict resolves the conflicts of a ref in favor of the digest that the request names. The call is
+// handled at a site that has the content of that image.
+//
+// That site makes a single change to the catalog, after which the record points to the kept digest and
+// remembers the losing digests. The conflicts of those digests are then no longer listed.
 func (s *RecordHandlers) SettleConflict(
 	ctx context.Context, req *adminv1.SettleConflictRequest,
 ) (*adminv1.SettleConflictResponse, error) {
@@ -134,7 +136,7 @@ func (s *RecordHandlers) resolveConflict(
 		return nil, err
 	}
 
-	// current is the record as headquarters serves it. During a rollout, other groups may serve another image.
+	// served is the record as headquarters serves it. During a rollout, other groups may serve another image.
 	served := s.Desired.Project(record)
 	conflicts := slices.Collect(snap.Conflicts(ref))
 	if len(conflicts) == 0 {
@@ -155,20 +157,23 @@ func (s *RecordHandlers) resolveConflict(
 		}
 	}
 
-	// Find the image to keep. It is the current image of the ref, a loser (which a hold tag protects at the
-	// site where it was pushed), or a former winner.
+	// Find the descriptor of the image to keep.
 	keep := req.GetKeep()
 	loserIndex := slices.IndexFunc(conflicts, func(c *catalogv1.Conflict) bool { return c.GetTarget().GetDigest() == keep })
 	switch {
 	case catalog.TagDigest(served) == keep:
+		// The user keeps the image that the ref has now.
 		change.Target = served.GetTarget()
 	case loserIndex >= 0 && conflicts[loserIndex].GetSite() != s.Config.Site:
+		// The user keeps a loser that was pushed at another site. A hold tag protects the image there, so that
+		// site must handle the call.
 		return s.resolveAt(ctx, conflicts[loserIndex].GetSite(), actor, req)
 	case loserIndex >= 0:
+		// The user keeps a loser that was pushed at this site.
 		change.Target, change.Referrers, err = s.localImage(ctx, ref, keep)
 	case slices.ContainsFunc(conflicts, func(c *catalogv1.Conflict) bool { return c.GetWinner() == keep }):
-		// The image won, but has been replaced since. No site keeps it on purpose, but some registry may still
-		// have it.
+		// The user keeps a former winner, which has been replaced since. No site protects that image, so look
+		// in this site's registry first, and then ask the other members.
 		change.Target, change.Referrers, err = s.localImage(ctx, ref, keep)
 		if status.Code(err) == codes.FailedPrecondition && !peers.Forwarded(ctx) {
 			return s.resolveAnywhere(ctx, ref, actor, req, conflicts)

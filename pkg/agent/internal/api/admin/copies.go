@@ -20,10 +20,10 @@ import (
 // copyCount counts the registries that have an image. A publish is complete only when there are as many copies
 // as the setting publish.copies requires.
 //
-// Normally, only registries of headquarters count as copies. If the caller skips offline sites, a group below
-// may count in place of each offline registry that is needed. Headquarters gets the image back from that group
-// if it loses its own copies. The group must keep the whole image: it takes all platforms, and does not remove
-// the image for newer ones.
+// Normally, only registries of headquarters count as copies. If the caller skips offline sites and too few
+// registries are online, groups below supply the missing copies. Headquarters gets the image back from such a
+// group if it loses its own copies. So a group counts only if it keeps the whole image: it takes all platforms,
+// and does not remove the image for newer ones.
 //
 // For example, if publish.copies is 2 and one of two registries is offline, "publish --wait --skip-offline"
 // waits for the other registry and for one group below.
@@ -50,8 +50,9 @@ func (s *PublishHandlers) countCopies(refStatus *adminv1.WhereResponse, skipOffl
 	var below []*adminv1.SiteRef
 	for _, site := range refStatus.GetSites() {
 		state := states.Of(site)
-		// When a rollout has just begun, a site can be in the state "held" although it already serves the
-		// image. A ref is "left alone" if the site does not work on it until a person or a rollout acts.
+		// A site in a "left alone" state does not work on the ref until a person or a rollout acts, so it
+		// can't provide a copy. There is one exception: at the start of a rollout, a site in the state "held"
+		// may already serve the image.
 		servesImage := state == states.Held && site.GetDigest() == refStatus.GetDigest()
 		canHaveImage := servesImage || !state.IsLeftAlone()
 
@@ -60,10 +61,11 @@ func (s *PublishHandlers) countCopies(refStatus *adminv1.WhereResponse, skipOffl
 		case site.GetGroup() != s.Config.Group:
 			below = append(below, site)
 		case canHaveImage && !s.Desired.ProbablySharesWith(site.GetSite()):
-			// A site that probably shares this member's storage is no further copy, so it does not get here.
+			// This is a member of headquarters that does not seem to share this member's storage. Count it
+			// under its own storage, or under that of its stand-in.
 			//
-			// A stand-in is a member that reports for the site because both use one registry. The site counts
-			// under the storage of the stand-in, even if this member does not know yet that the two share it.
+			// A stand-in is a member that reports for the site because both use one registry. This member may
+			// not know yet that the two share a storage.
 			reportingSite := cmp.Or(site.GetStandIn(), site.GetSite())
 			storage := s.Desired.Storage(reportingSite)
 			byStorage[storage] = append(byStorage[storage], site)
@@ -99,9 +101,9 @@ func (c *copyCount) addBelow(sites []*adminv1.SiteRef, digest string) {
 		state := states.Of(site)
 		group := site.GetGroup()
 
-		// A site is no candidate if it keeps only a part of the image, or if it will not get the image until a
-		// person or a rollout acts. A site at which the image is staged does get the content. KeepsWhole is
-		// nil if it is not known. Such a site is a candidate, but not yet a copy.
+		// Skip a site that can't become a copy. The image is "staged" if a rollout still holds it back, but
+		// the site already fetches its content. KeepsWhole is nil while the answer is unknown, and the site is
+		// then a candidate, but not yet a copy.
 		isStaged := state == states.Held && site.GetHeld() == digest
 		keepsOnlyPart := site.KeepsWhole != nil && !site.GetKeepsWhole()
 		willNotGetImage := state.IsLeftAlone() && !isStaged
@@ -154,6 +156,7 @@ func (c copyCount) describeLimit(shared bool) string {
 func (c copyCount) describeOfflineWait() string {
 	switch {
 	case len(c.copiesBelow) == c.neededBelow():
+		// No copy is missing because of an offline registry.
 		return ""
 	case c.skipOffline && c.canReplaceOffline():
 		return c.describeOfflineRegistries() + ", so the command waits until a site below keeps the whole image"

@@ -32,9 +32,9 @@ type person struct {
 
 // hasName reports whether a name belongs to the person.
 func (p person) hasName(name string) bool {
-	// MayApprove refuses a person who approves their own rollout, even under another name. So an error means
-	// that the two names belong to one person. The rule applies only to a table that has at least one binding
-	// of a role, hence the empty binding.
+	// Reuse the comparison of names in MayApprove, which refuses a person who approves their own rollout under
+	// any of their names. So an error means that both names belong to one person. The empty binding is needed
+	// because MayApprove applies this rule only to a table with at least one binding.
 	table := &catalogv1.Access{People: p.people, Bindings: []*catalogv1.AccessBinding{{}}}
 	return access.MayApprove(table, access.Person{Name: name}, p.name) != nil
 }
@@ -136,12 +136,12 @@ func (s *AccessHandlers) addPasswords(found *adminv1.CredentialsResponse, who pe
 	return nil
 }
 
-// addTokenCalls adds two kinds of entries from this member's audit log to found: the calls in which the person
-// created a join token, and all successful joins. It uses the audit log because the catalog forgets a join
-// token when the token expires or its creator loses the role. It adds nothing outside headquarters.
-//
-// One member may have created a token, while another member admitted its holder. So it is left to the leader
-// to match the joins with the tokens.
+// addTokenCalls adds two kinds of entries from this member's audit log to found. It adds nothing outside
+// headquarters.
+//   - The calls in which the person created a join token. The catalog can't provide these tokens, because it
+//     forgets a token when the token expires or its creator loses the role.
+//   - All successful joins, with anybody's token. One member may create a token and another may admit its
+//     holder, so only the leader can match the joins with the tokens.
 func (s *AccessHandlers) addTokenCalls(found *adminv1.CredentialsResponse, who person) error {
 	if !s.Config.Headquarters() {
 		return nil

@@ -77,8 +77,8 @@ func (s *CatalogHandlers) listDeletions(
 	return resp, nil
 }
 
-// selectDeletions returns the refs that the user named in refs, together with all refs that have a deletion
-// for which include returns true. It fails if a named ref has no listed deletion.
+// selectDeletions returns the refs that the user listed in names. It adds the ref of every deletion for which
+// include returns true. It fails if a named ref has no listed deletion.
 func (s *CatalogHandlers) selectDeletions(
 	names []string, include func(*catalogv1.Deletion) bool,
 ) ([]catalog.Ref, error) {
@@ -92,7 +92,8 @@ func (s *CatalogHandlers) selectDeletions(
 		named[ref] = true
 	}
 
-	// A ref can have a deletion at each site. Those deletions are adjacent in the list.
+	// A ref can have a deletion at each site. Those deletions are adjacent in the list, so a duplicate can
+	// only be the last entry of out.
 	var out []catalog.Ref
 	for d := range snap.AllDeletions() {
 		ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
@@ -199,9 +200,8 @@ func (s *CatalogHandlers) restoreDeletions(
 	return &adminv1.RestoreDeletionsResponse{Settled: done}, nil
 }
 
-// proposeAll proposes the change that changeFor returns for each ref, in batches. done is the number of
-// changes that were applied or were not needed. changed is the number of refs that were skipped because their
-// record has changed in the meantime.
+// proposeAll proposes the change that changeFor returns for each ref, in batches. done counts the changes that
+// were applied or were not needed. skipped counts the refs whose record has changed in the meantime.
 //
 // After an error, the earlier changes stay applied, and the user can repeat the call for the rest.
 func (s *CatalogHandlers) proposeAll(

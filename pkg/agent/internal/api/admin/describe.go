@@ -152,7 +152,8 @@ func (s *StatusHandlers) describe(
 	health := s.Node.Health()
 	subj, err := findSubject(ctx, s.Overview, health, name)
 	if ref, parseErr := catalog.ParseRef(name); parseErr == nil && status.Code(err) == codes.NotFound {
-		// The ref may be a new push that the catalog did not have yet. If so, search again.
+		// The name is a valid ref that the catalog lacks, so it may have just been pushed. If Overview.Find
+		// finds the ref after all, search again.
 		if _, findErr := s.Overview.Find(ctx, ref); findErr == nil {
 			subj, err = findSubject(ctx, s.Overview, health, name)
 		}
@@ -170,6 +171,7 @@ func (s *StatusHandlers) describe(
 		AsOf:         timestamppb.New(s.Env.Now()),
 		Headquarters: s.Config.Headquarters(),
 	}
+	// group and site locate the subject. They are not used for a ref.
 	group := subj.name
 	site := ""
 	switch subj.kind {
@@ -196,7 +198,7 @@ func (s *StatusHandlers) describe(
 			s.describeActivity(ctx, resp, group, site, actor)
 		}
 
-		// cut is this group or a group above it, if that group is connected to no parent.
+		// Add a note if this group, or a group above it, is connected to no parent.
 		if cut := s.Overview.CutOff(); cut != nil {
 			resp.Notes = append(resp.Notes, cut.GetGroup()+" "+overview.DescribeCutOff(cut))
 		}
@@ -215,6 +217,7 @@ func (s *StatusHandlers) describeOutage(resp *adminv1.DescribeResponse, group st
 		return
 	}
 
+	// The members' entries must point to the outage above, too.
 	outages.RedirectMembers(resp.GetGroup())
 	note := fmt.Sprintf("%s can't report, because %s is down; its own agents may well run", group, outage.Subject.Group)
 	if outage.Fix != nil {
@@ -316,7 +319,8 @@ func (s *StatusHandlers) describeGroup(resp *adminv1.DescribeResponse, health tr
 // headquarters can set. Each value names its source.
 //
 // group.Own has the values from the group's configuration. It is nil if the group's agents are too old to obey
-// Group documents. Then no values are added, but a note if a document is ignored.
+// Group documents. In that case, the function only adds a note about the first document that the group
+// ignores.
 func addOverridableSettings(resp *adminv1.DescribeResponse, group *treev1.GroupHealth, configs *catalogv1.GroupConfigs) {
 	for _, v := range groupconfig.Values(group.GetOwn(), configs, group.GetGroup()) {
 		if group.GetOwn() != nil {

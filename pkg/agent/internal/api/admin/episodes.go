@@ -30,7 +30,8 @@ func (s *EventHandlers) Episodes(ctx context.Context, req *adminv1.EpisodesReque
 	resp, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Episodes,
 		func(ctx context.Context) (*adminv1.EpisodesResponse, error) { return s.listEpisodes(ctx, req) })
 
-	// Until this member has read its raft log after a start, its stored episodes are out of date.
+	// Without a leader, answer from the stored episodes, but only after this member has read its raft log.
+	// Before that, they are out of date.
 	if route.IsNoLeader(err) && !peers.Forwarded(ctx) && s.Node.LogRead() {
 		return s.listEpisodes(ctx, req)
 	}
@@ -85,9 +86,9 @@ func (s *EventHandlers) listEpisodes(ctx context.Context, req *adminv1.EpisodesR
 	return resp, nil
 }
 
-// LimitHistory reduces a response to the groups for which isWanted returns true. It keeps the episodes that
-// occurred in such a group or affected one, and removes all other groups from their lists of affected groups.
-// It also keeps the episodes that mark a gap in the recording.
+// LimitHistory reduces a response to the groups for which isWanted returns true. It keeps an episode that
+// occurred in a wanted group, affected a wanted group, or marks a gap in the recording. It also removes the
+// unwanted groups from each episode's list of affected groups.
 func LimitHistory(resp *adminv1.EpisodesResponse, isWanted func(group string) bool) {
 	var kept []*catalogv1.Episode
 	for _, e := range resp.GetEpisodes() {
