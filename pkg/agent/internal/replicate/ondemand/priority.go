@@ -36,9 +36,9 @@ func (s *Site) Rank(ref catalog.Ref) (_ transfer.Rank, isPulled bool) {
 	return transfer.Rank{}, false
 }
 
-// prioritizeDelivery raises the priority of the delivery of a tag or a digest that a client has failed to
-// pull. It does nothing if the group does not keep the image, or if a wave of a rollout or a freeze holds it
-// back.
+// prioritizeDelivery raises the priority of the delivery of an image that a client has failed to pull, and of
+// its signature tags. reference is a tag or a digest. It skips an image that the group does not keep, and one
+// that waits for a wave of a rollout or for the end of a freeze.
 func (s *Site) prioritizeDelivery(repo, reference string) {
 	if !s.On() {
 		return

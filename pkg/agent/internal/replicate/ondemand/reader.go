@@ -65,7 +65,8 @@ func (s *Site) openReader(ctx context.Context, c content) (*reader, error) {
 		return nil, err
 	}
 
-	// The reader ends when the fetch ends, and it leaves the fetch when it ends itself.
+	// Tie the reader to the fetch. When the fetch ends, the reader is canceled. When the reader ends, it
+	// leaves the fetch.
 	stopForwarding := context.AfterFunc(f.ctx, func() { cancel(context.Cause(f.ctx)) })
 	context.AfterFunc(ctx, func() {
 		stopForwarding()
@@ -121,8 +122,8 @@ func (r *reader) Read(p []byte) (n int, err error) {
 		return 0, err
 	}
 
-	// If bytes that were already sent were wrong, this stream fails, even if a second attempt has completed
-	// the blob since.
+	// If the stream has already delivered wrong bytes, this Read fails. It does so even if a second attempt
+	// has completed the blob since.
 	n, err = r.stream.Read(p)
 	r.offset += int64(n)
 	return n, err

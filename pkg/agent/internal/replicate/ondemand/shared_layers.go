@@ -28,8 +28,9 @@ func (s *Site) cacheSharedLayers(c content) {
 	})
 }
 
-// copySharedLayers copies those blobs of an image into the spool that the registry has and the spool lacks. It
-// copies nothing unless the whole image fits, because the layers that must cross the link need the space more.
+// copySharedLayers copies an image's blobs from the registry into the spool, unless the spool already has
+// them. It copies nothing unless the whole image fits, because the layers that must cross the link need the
+// space more.
 func (s *Site) copySharedLayers(ctx context.Context, c content) error {
 	var neededBytes int64
 	for digest, p := range c.image.parts {

@@ -25,8 +25,9 @@ func (s *Site) availableSpace() int64 {
 		}
 	}
 
-	// The spool reserves the whole size of a blob before the blob arrives. Unwritten is the part of these
-	// reservations that is not on the disk yet, and Idle is the size of the blobs that are not in use.
+	// The spool reserves the whole size of a blob before the blob arrives. A pull may wait for that space, so
+	// arrivingBytes counts as free in the spool. Unwritten is the part of the reservations that is not on the
+	// disk yet, so it does not count as free on the disk. Idle is the size of the blobs that are not in use.
 	used, limit := spool.Usage()
 	footprint := spool.Footprint()
 	freeInSpool := limit - used + arrivingBytes

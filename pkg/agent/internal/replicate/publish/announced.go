@@ -60,7 +60,11 @@ type Announcement struct {
 }
 
 // isReflectedBy reports whether the change is visible in a registry that serves the given digest for the tag.
-// digest is empty if the tag is missing.
+// digest is empty if the tag is missing. The change is visible in these cases:
+//
+//   - A deletion: the tag is missing, or points to another image than the deleted one.
+//   - A push whose digest is not known: the tag exists.
+//   - Any other push: the tag points to the pushed image.
 func (a Announcement) isReflectedBy(digest string) bool {
 	switch {
 	case a.Deleted:
@@ -172,8 +176,9 @@ func (s *announcements) noteCheck(
 	// When the early checks are over, a worker acts on whatever the registry serves.
 	needsWorker = change.Checks == earlyChecks
 	if err == nil {
-		// The announcement stays until a worker has seen the change, since the worker's request may reach
-		// another replica of the registry.
+		// A worker is needed if the change has appeared, or if the registry's answer differs from the last
+		// one. Even then the announcement stays until the worker has seen the change, since the worker's
+		// request may reach another replica of the registry.
 		hasChanged := change.Seen && change.served != digest
 		needsWorker = needsWorker || change.isReflectedBy(digest) || hasChanged
 		change.Seen = true
@@ -188,7 +193,8 @@ func (s *announcements) noteCheck(
 		return needsWorker || hasLastRegularCheckFailed, max(age/lateCheckDivisor, registry.RetryAfter(err))
 	}
 
-	// No worker reads a fallback tag (the list of an image's referrers), so its announcement ends with a check.
+	// The checks end after MaxChecks. They end earlier for a fallback tag (the list of an image's referrers)
+	// that shows the change, because no worker reads such a tag and removes its announcement.
 	_, isFallback := registry.IsFallbackTag(key.Tag)
 	isFallbackServed := isFallback && err == nil && change.isReflectedBy(digest)
 	if change.Checks >= MaxChecks || isFallbackServed {
@@ -196,6 +202,7 @@ func (s *announcements) noteCheck(
 		return needsWorker || err != nil, 0 // After an error, a worker retries until the registry answers.
 	}
 
+	// Otherwise the regular checks continue, and the wait doubles.
 	s.byKey[key] = change
 	return needsWorker, max(FirstCheck<<change.Checks, registry.RetryAfter(err))
 }

@@ -70,7 +70,8 @@ func (p *Publisher) CheckChange(ctx context.Context, key queue.Key) (nextCheck t
 	isUnreadPush := err != nil && !change.Deleted
 	isMissing := isUnreadPush || p.isStillExpected(key, change, digest)
 	needsWorker, nextCheck := p.Announced.noteCheck(key, change, digest, err, isMissing)
-	// change is a copy from before this check, so one is added to its count.
+	// From the last regular check on, report a missing push as unpublished, or withdraw that report. change is
+	// a copy from before this check, so its count is one too low.
 	if change.Checks+1 >= MaxChecks && err == nil {
 		p.reportMissing(key, change, isMissing && nextCheck > 0)
 	}
@@ -84,8 +85,8 @@ func (p *Publisher) CheckChange(ctx context.Context, key queue.Key) (nextCheck t
 }
 
 // isStillExpected reports whether an announced push at headquarters must still be published, although the
-// registry serves the given digest instead. That is not necessary if the record has or had the pushed image,
-// or was published after the push.
+// registry serves the given digest instead. The push needs no publishing if the ref's record has or had the
+// pushed image, or if that record was published after the push.
 func (p *Publisher) isStillExpected(key queue.Key, change Announcement, digest string) bool {
 	ref := catalog.Ref{Repository: key.Repository, Tag: key.Tag}
 	isPushOfTag := key.Tag != "" && !change.Deleted && change.Digest != ""
@@ -113,8 +114,8 @@ func (p *Publisher) AwaitsPush(key queue.Key, digest string) bool {
 	return ok && change.Checks >= MaxChecks && p.isStillExpected(key, change, digest)
 }
 
-// reportMissing reports an announced push as unpublished, since the registry does not serve it. If isMissing
-// is false, it withdraws that report.
+// reportMissing sets or clears the report that an announced push is unpublished. isMissing means that the
+// registry does not serve the push, and sets the report.
 func (p *Publisher) reportMissing(key queue.Key, change Announcement, isMissing bool) {
 	ref := catalog.Ref{Repository: key.Repository, Tag: key.Tag}
 	_, rec := p.Desired.Record(ref)

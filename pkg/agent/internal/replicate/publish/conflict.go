@@ -16,10 +16,10 @@ import (
 
 // RecordConflict handles a push to this registry that has lost against the record in the catalog. observed is
 // the pushed digest. RecordConflict adds the push to the catalog's list of conflicts, and protects its content
-// from garbage collection with a hold.
+// from garbage collection with a hold. The image then stays, however long a person takes to decide. If the
+// pushed image is already incomplete, RecordConflict only adds a warning event and returns nil.
 //
-// It must be called before the tag moves to the record's image. The push is then not lost, however long a
-// person takes to decide.
+// It must be called before the tag moves to the record's image.
 func (p *Publisher) RecordConflict(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, observed, reason string,
 ) error {
@@ -32,7 +32,7 @@ func (p *Publisher) RecordConflict(
 	return p.recordLosingPush(ctx, ref, rec, loser, reason)
 }
 
-// recordLosingPush lists the conflict between a record and a push that has lost, and puts a hold on the pushed image.
+// recordLosingPush does the work of RecordConflict for the push loser.
 func (p *Publisher) recordLosingPush(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, loser refs.Push, reason string,
 ) error {
@@ -47,7 +47,6 @@ func (p *Publisher) recordLosingPush(
 	}
 
 	conflict := &catalogv1.Conflict{
-		// With Current, the catalog refuses the conflict below unless the record still has this revision.
 		Repository:        ref.Repository,
 		Tag:               ref.Tag,
 		Target:            target,
@@ -61,6 +60,9 @@ func (p *Publisher) recordLosingPush(
 		WinnerPushedAt:    rec.GetPushedAt(),
 		WinnerPublishedBy: rec.GetPublishedBy(),
 	}
+
+	// The actor of a conflict is always "sweep". With Current, the catalog refuses the conflict unless the
+	// record still has the revision in conflict.Revision.
 	err = p.Node.Change(ctx, "sweep", &catalogv1.Change{Kind: &catalogv1.Change_NoteConflict{
 		NoteConflict: &catalogv1.NoteConflict{Conflict: conflict, Current: true},
 	}})

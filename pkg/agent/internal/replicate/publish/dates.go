@@ -37,6 +37,8 @@ func (p *Publisher) buildTimeAtDepth(ctx context.Context, repo, digest string, d
 		return time.Time{}, err
 	}
 
+	// Prefer the date of the first image of an index, or the date in an image's configuration. If there is no
+	// such date, fall back to the annotation below.
 	if len(parsed.Children) > 0 {
 		at, err := p.buildTimeAtDepth(ctx, repo, parsed.Children[0].GetDigest(), depth+1)
 		if !at.IsZero() || errors.Is(err, registry.ErrUnavailable) {

@@ -22,11 +22,12 @@ import (
 // If the deletion is one of many by then, or concerns a live release, the catalog holds it back. An operator
 // must then approve the deletion, or order the tag to be restored.
 //
-// If the settings do not propagate deletions, the same list has a lapse instead: see ListLapse.
+// If the settings do not propagate deletions, the site lists a lapse instead. A lapse only records that this
+// registry no longer has the tag: see ListLapse.
 
 // PublishDeletion takes the next step to publish the deletion of a tag. since is a time just before the
-// registry was asked for the tag, and lacked it. If the deletion is not due yet, the ref is queued for later,
-// and the site reports it as an unpublished change until then.
+// request that found the tag missing. If the deletion is not due yet, the ref is queued for later, and the
+// site reports it as an unpublished change until then.
 func (p *Publisher) PublishDeletion(ctx context.Context, rec *catalogv1.Record, since time.Time) error {
 	ref := catalog.RefOf(rec)
 	p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision()})
@@ -47,12 +48,14 @@ func (p *Publisher) advanceDeletion(
 	deletion := p.Desired.Catalog().Deletion(ref, p.Config.Site)
 	switch {
 	case deletion == nil:
+		// The deletion is new. List it, which starts the grace period.
 		if err := p.recordDeletion(ctx, rec, false); err != nil {
 			return false, err
 		}
 		p.Queue.Later(queue.KeyOf(ref), catalog.DeletionGrace)
 
 	case deletion.GetRestore():
+		// An operator has ordered the tag to be restored.
 		return true, p.restoreTag(ctx, ref, rec)
 
 	case deletion.GetHeld():
@@ -66,6 +69,7 @@ func (p *Publisher) advanceDeletion(
 		return true, nil
 
 	default:
+		// The deletion is listed. Publish it once the grace period has passed.
 		passed := p.Env.Since(deletion.GetNotedAt().AsTime())
 		if left := graceLeft(passed); left > 0 {
 			p.Queue.Later(queue.KeyOf(ref), left)
@@ -74,7 +78,8 @@ func (p *Publisher) advanceDeletion(
 
 		tombstone, err := p.Unpublish(ctx, ref, rec, p.Config.Site, p.Actor(ref))
 		if errors.Is(err, catalog.ErrHeld) && passed > 0 && passed < 2*catalog.DeletionGrace {
-			// The leader's clock is a little behind, or the deletion was held a moment ago.
+			// The grace period has only just ended, so try again in a second. Either the leader's clock is a
+			// little behind, or the catalog has held the deletion a moment ago.
 			p.Queue.Later(queue.KeyOf(ref), time.Second)
 			break
 		}
@@ -213,6 +218,7 @@ func (p *Publisher) DropOrphanedDeletions(ctx context.Context) error {
 			continue
 		}
 		ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
+		// The actor is "fanout", because no push or person has caused this change.
 		if err := p.Node.Change(ctx, "fanout", unlistChange(ref, d.GetSite())); err != nil {
 			return fmt.Errorf("drop the deletions of the removed site %s: %w", d.GetSite(), err)
 		}

@@ -31,8 +31,8 @@ func (p *Publisher) FormerReferrers(ctx context.Context, ref catalog.Ref, digest
 		return nil, fmt.Errorf("some referrers of %s can't be read", digest)
 	}
 
-	// The manifests may have come from the cache, so check that the registry still has the image. If it has
-	// lost the image, its empty list of referrers would be mistaken for a complete answer.
+	// The manifests may have come from the cache, so check that the registry still has the image. For a lost
+	// image, the registry's empty list of referrers would be mistaken for a complete answer.
 	if _, err := p.Registry.Resolve(ctx, ref.Repository, digest); err != nil {
 		return nil, err
 	}

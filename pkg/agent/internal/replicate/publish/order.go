@@ -70,15 +70,20 @@ func (p *Publisher) orderedAt(ctx context.Context, ref catalog.Ref, digest strin
 	ownTime := cmp.Or(pushed, built)
 	switch {
 	case isOld && ownTime.IsZero() && p.isHighestUndated(ctx, ref.Repository):
+		// The old tag has no date, and neither has the highest version. So the undated tags are the newest of
+		// the old tags.
 		return otherReleases.placeByVersion(ref.Tag, p.History.BaselineAt(ref.Repository)), nil
 	case isOld && ownTime.IsZero():
+		// The old tag has no date. It takes the time of a lower version, or else counts as the oldest.
 		return otherReleases.placeByVersion(ref.Tag, undated), nil
 	case isOld:
 		return ownTime, nil
 	case ownTime.IsZero(), pushed.IsZero() && otherReleases.hasOtherImageAt(built, digest):
-		// The push has no time, or only a build date that other images have, too.
+		// The new push has no time, or only a build date that other images have, too. So it becomes the newest
+		// release.
 		return otherReleases.placeOnTop(ref.Tag, p.History.BaselineAt(ref.Repository), p.Env.Now()), nil
 	default:
+		// The new push has a usable time of its own.
 		return otherReleases.placeAfterEqual(ref.Tag, ownTime), nil
 	}
 }
@@ -128,9 +133,9 @@ func (p *Publisher) isHighestUndated(ctx context.Context, repo string) bool {
 // a new record among them.
 type releases iter.Seq[*catalogv1.Record]
 
-// placeByVersion returns the time for an old tag without a date. It starts with the time from. If a lower
-// version has a later time, it takes the latest such time. But the result is never later than the time of a
-// higher version. Releases without a date are ignored.
+// placeByVersion returns the time for an old tag without a date. The result is earliest, or the time of the
+// newest lower version if that is later. It is then capped at the time of the oldest higher version. Releases
+// without a date are ignored.
 func (all releases) placeByVersion(tag string, earliest time.Time) time.Time {
 	at := cmp.Or(earliest, undated)
 	var latest time.Time // the earliest time of a higher version

@@ -94,6 +94,8 @@ func (p *Publisher) HasOverwrittenPush(ref catalog.Ref, rec *catalogv1.Record, s
 func (p *Publisher) findOverwritten(
 	ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string,
 ) (refs.Push, reconcile.Verdict) {
+	// A delivery can have overwritten a push only if the registry serves the record's image, and this site has
+	// stored that image as its last action.
 	servesRecord := rec != nil && observed == catalog.TagDigest(rec)
 	// Base is the digest that this site last delivered, published or found correct under the tag.
 	isDelivered := st.Base == observed && st.BaseRevision > 0
@@ -101,6 +103,8 @@ func (p *Publisher) findOverwritten(
 		return refs.Push{}, reconcile.Verdict{}
 	}
 
+	// There must be a push during that delivery. It needs no recovery if the record has or had its image, or
+	// if the record itself comes from a push to this registry.
 	push := p.Refs.PushDuringDelivery(ref, st)
 	if push.Digest == "" || push.IsIn(rec) || p.History.PushedHere(rec) {
 		return refs.Push{}, reconcile.Verdict{}

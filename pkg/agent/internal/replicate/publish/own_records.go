@@ -9,9 +9,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// This file serves reconciler.Follower, which queues the ref of each new record. It need not do so for a
-// record that this site has published itself, because the site has read its registry just before. There are
-// two complications:
+// reconciler.Follower queues the ref of each new record. It can skip a record that this site has published
+// itself, because the site has read its registry just before. This file handles the two complications of
+// skipping:
 //
 //   - The record can arrive before Publish has stored that it is delivered: see AwaitPublish.
 //   - A referrer can be pushed between the publish and the arrival of the record. Its notification matches no record

@@ -18,8 +18,8 @@ import (
 // But once the source ref has moved on, no record shows that the source repository has the image. So the refs
 // of the destination also search the source repository for referrers.
 
-// promotedFrom returns the refs in other repositories from which an image was promoted into repo, and whose
-// records no longer contain that image.
+// promotedFrom returns the source refs from which an image was promoted into destinationRepo. It leaves out a
+// source ref whose record still contains the image.
 func (p *Publisher) promotedFrom(destinationRepo, digest string) []catalog.Ref {
 	snap := p.Desired.Catalog()
 	isImage := func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest }
@@ -30,8 +30,9 @@ func (p *Publisher) promotedFrom(destinationRepo, digest string) []catalog.Ref {
 	return slices.DeleteFunc(p.Promotions.Sources(snap, destinationRepo, digest), stillHasImage)
 }
 
-// queuePromoted handles a change of the referrers of the manifest subject in repo. It queues the refs in other
-// repositories whose image was promoted from repo and contains that manifest.
+// queuePromoted handles a change of the referrers of the manifest subject in sourceRepo. It finds the images
+// that were promoted from sourceRepo and contain subject, and queues their refs in the destination
+// repositories.
 func (p *Publisher) queuePromoted(ctx context.Context, sourceRepo, subject string) {
 	snap := p.Desired.Catalog()
 
@@ -57,10 +58,9 @@ func (p *Publisher) queuePromoted(ctx context.Context, sourceRepo, subject strin
 	}
 }
 
-// referrersAtSources returns the referrers that a ref's image has in the repositories from which it was
-// promoted, if their records no longer contain the image. At most limit of them are referrers that the record
-// does not have yet. manifests are the manifests of the image. A source that can't be read is skipped, unless
-// the whole registry is down.
+// referrersAtSources returns the referrers that a ref's image has in its source repositories (see
+// promotedFrom). The result has at most limit referrers that are new to rec. manifests are the manifests of
+// the image. A source that can't be read is skipped, unless the whole registry is down.
 func (p *Publisher) referrersAtSources(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, manifests []registry.Manifest, limit int,
 ) (found []*catalogv1.Descriptor, err error) {

@@ -89,9 +89,9 @@ func (p *Publisher) Publish(
 	p.Events.Normal("Published", ref.String(),
 		fmt.Sprintf("%s as revision %d, by %s", digest, published.GetRevision(), actor))
 
-	// The push may replace a record that this site has not applied: BaseRevision is the last revision that it
-	// has. The image of that record may then never have come here, so it is noted as skipped, and is fetched
-	// later.
+	// This site may never have received the image of the record that the push replaces. That is so if
+	// BaseRevision, the last revision that the site has applied, is older than rec. Note that image as
+	// skipped, so that it is fetched later.
 	stored, err := p.Refs.Stored(ref)
 	if err == nil && rec != nil && stored.BaseRevision < rec.GetRevision() {
 		err = p.Deliverer.NoteSkipped(p.Desired.Project(published))
@@ -101,7 +101,7 @@ func (p *Publisher) Publish(
 		return published, err
 	}
 
-	// A worker reports the referrers that could not be published.
+	// Some referrers could not be published. Queue the ref, so that a worker reports them.
 	if !referrers.LeftOut.Empty() {
 		p.Queue.Add(queue.KeyOf(ref))
 	}
@@ -178,8 +178,9 @@ func (p *Publisher) ProposePublish(ctx context.Context, push *catalogv1.Publish,
 	push.Traceparent = p.Tracer.Traceparent(ctx)
 	ref := catalog.Ref{Repository: push.GetRepository(), Tag: push.GetTag()}
 
-	// A faulty policy may have been meant to stage the repository, so it stops new images. It does not stop signature
-	// tags. Neither does it stop new referrers of an image that all groups have, since they move no tag.
+	// Refuse a new image while a policy of the repository is faulty, because the policy may have been meant to
+	// stage the image. Two kinds of pushes still pass: signature tags, and new referrers of the image that all
+	// groups already have. New referrers move no tag.
 	fault := p.Policies().StopsPush(ref.Repository)
 	if fault != "" && catalog.SignedDigest(ref.Tag) == "" {
 		current, _ := p.Desired.Catalog().Get(ref)

@@ -28,8 +28,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// Propose proposes changes to the leader, and returns the result of each.
+// Node is this site's member of its raft group.
 type Node interface {
+	// Propose proposes changes to the leader, and returns the result of each.
 	Propose(ctx context.Context, actor string, changes ...*catalogv1.Change) ([]catalog.Result, error)
 	// Change proposes one change, for a caller that needs only its error.
 	Change(ctx context.Context, actor string, c *catalogv1.Change) error

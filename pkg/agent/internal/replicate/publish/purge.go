@@ -55,10 +55,11 @@ func (p *Publisher) pushedAt(ref catalog.Ref, digest string) (time.Time, error) 
 	return at, nil
 }
 
-// PlaceholderPin returns a record for a pin (an image that is published by its digest) that is not in the
-// catalog, so that the image can be purged by its digest. It fails unless the catalog, the store or the
-// registry knows the image. Otherwise the purge of a mistyped digest would succeed at every site without
-// removing anything.
+// PlaceholderPin makes up a record for a pin that the catalog lacks, so that an image can be purged by its
+// digest. A pin is a ref that is named after the digest of its image.
+//
+// It fails unless the catalog, the store or the registry knows the image. Without that check, the purge of a
+// mistyped digest would succeed at every site and remove nothing.
 func (p *Publisher) PlaceholderPin(ctx context.Context, pin catalog.Ref) (*catalogv1.Record, error) {
 	digest := catalog.PinnedDigest(pin.Tag)
 	known, err := p.Store.MayHold(pin.Repository, digest)

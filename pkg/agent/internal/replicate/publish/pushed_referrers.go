@@ -22,8 +22,8 @@ func (p *Publisher) ManifestPushed(ctx context.Context, repo, digest string) err
 	askedAt := time.Now()
 	manifest, err := p.Registry.Manifest(ctx, repo, digest)
 	if errors.Is(err, registry.ErrNotFound) {
-		// The manifest was deleted, or the registry does not serve it yet. The checks in announced.go cover
-		// the second case.
+		// Treat the manifest as deleted. If the registry only does not serve it yet, the checks in
+		// announced.go queue it again when it appears.
 		return p.handleDeletedContent(ctx, repo, digest)
 	}
 	if err != nil && !errors.Is(err, registry.ErrUnsupported) {

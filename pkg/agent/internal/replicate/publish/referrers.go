@@ -175,6 +175,7 @@ func (p *Publisher) readReferrers(
 		switch {
 		case err == nil:
 		case target == nil && errors.Is(err, registry.ErrNotFound):
+			// The referrer's own manifest is missing, and not only a part of it. So the referrer was deleted.
 			errs[i] = errGone
 			err = nil
 		case p.isSingleReferrerError(ctx, ref, err):
@@ -214,13 +215,18 @@ func (p *Publisher) isSingleReferrerError(ctx context.Context, ref catalog.Ref, 
 	case ctx.Err() != nil:
 		return false
 	case errors.Is(err, registry.ErrNotFound):
+		// The referrer, or a part of it, is missing.
 		return true
 	case !errors.As(err, new(*registry.Error)):
+		// The error is not the registry's. It concerns one referrer only if that referrer's content is
+		// invalid.
 		return source.InvalidContent(err)
 	case ref.Tag == "":
-		// The caller is a command, so there are no earlier attempts to count.
+		// The caller is a command, so there are no earlier attempts to count. Only a refusal by one of the
+		// registry's pull rules counts as limited to the referrer.
 		return errors.Is(err, registry.ErrPullRule)
 	case p.Queue.Failures(queue.KeyOf(ref)) < failuresBeforeLeftOut:
+		// The registry's error may be temporary, so try the whole ref again first.
 		return false
 	}
 
@@ -286,6 +292,7 @@ func (p *Publisher) PublishReferrers(
 	for _, d := range added {
 		known[d.GetDigest()] = true
 	}
+	// The referrers in added use up part of the room that is left in the record.
 	limit := p.ReferrersLeft(ref, digest) - len(added)
 	atSources, err := p.referrersAtSources(ctx, ref, rec, closure.Manifests, limit)
 	if err != nil {

@@ -18,10 +18,9 @@ import (
 // SyncReferrers compares the referrers (such as signatures) in the registry with the record of a ref whose tag
 // is correct. changed is true if it has published or delivered something.
 //
-// At headquarters it publishes new referrers. At every site it delivers those referrers of the record again
-// that the registry no longer lists, because a client may have overwritten the fallback tag that lists them.
-// Below headquarters such a difference is drift, so the settings may choose to only report it, or to accept
-// it.
+// At headquarters it publishes new referrers. At every site it also looks for referrers of the record that the
+// registry no longer lists, as happens when a client overwrites the fallback tag. It delivers those again. Below
+// headquarters such a difference is drift, so the settings may choose to only report it, or to accept it.
 func (p *Publisher) SyncReferrers(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record) (changed bool, err error) {
 	var unlisted []*catalogv1.Descriptor
 	if p.Config.Headquarters() {
@@ -73,8 +72,8 @@ func (p *Publisher) UnlistedReferrers(
 	}
 
 	manifests := closure.Manifests
-	// An index can have platforms to which this site does not subscribe. The site lacks their manifests, but
-	// still has their signatures.
+	// Also search for the referrers of the platforms to which this site does not subscribe. The site lacks the
+	// manifests of those platforms, but still has their signatures.
 	for _, digest := range closure.LeftOut {
 		manifests = append(manifests, registry.Manifest{Digest: digest})
 	}

@@ -39,6 +39,7 @@ func (p *Publisher) handleDeletedContent(ctx context.Context, repo, digest strin
 			continue
 		}
 
+		// Repair only an image that the group keeps, and that is not already pending.
 		if !p.Desired.Keeps(ref) || p.Refs.Pending(ref) != nil {
 			continue
 		}
@@ -53,9 +54,9 @@ func (p *Publisher) handleDeletedContent(ctx context.Context, repo, digest strin
 	return nil
 }
 
-// kindOfLoss returns which kind of content is missing for a digest that the registry does not have as a
-// manifest: a manifest or a blob. A notification does not contain that information. The result is "" if the
-// registry lacks nothing that it was known to have.
+// kindOfLoss finds out what the registry has lost, since a notification names only a digest. The caller has
+// checked that the registry has no manifest with that digest. The result is local.KindMissingManifest,
+// local.KindMissingBlob, or "" if nothing that the store knows of is missing.
 func (p *Publisher) kindOfLoss(ctx context.Context, repo, digest string) (string, error) {
 	hadManifest, err := p.Store.Marked(repo, store.HasManifest, digest)
 	if err != nil {

@@ -83,11 +83,14 @@ func (p *Publisher) leaveUnderRollout(ref catalog.Ref, rec *catalogv1.Record, ob
 	return rolloutWait
 }
 
-// NoteUnread updates the report of a ref after a registry of headquarters has failed to answer a request for
-// its tag with err. The agent then can't know whether the tag has a push that must be published.
+// NoteUnread updates the report of a ref after the request for its tag has failed with err at headquarters.
+// The agent then can't know whether the tag has a push that must be published. The first of these cases
+// applies:
 //
-// If the registry has announced a new push, that push is reported as unpublished. Otherwise the tag is
-// reported as unread, unless the registry does not answer at all, which the site's health reports instead.
+//   - The registry has announced a new push. That push is reported as unpublished.
+//   - A change of the tag is already reported. That report stays.
+//   - The ref has a record, and the registry is up. The tag is reported as unread. (A registry that is down
+//     is reported in the site's health instead.)
 func (p *Publisher) NoteUnread(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, err error) {
 	if !p.Config.Headquarters() || !p.Desired.Publishes(ref) {
 		return

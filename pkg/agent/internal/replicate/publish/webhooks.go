@@ -52,8 +52,8 @@ const (
 	acceptedKey = "webhook accepted"
 	// storeAcceptedInterval is the minimum time between two writes of that time to the store.
 	storeAcceptedInterval = time.Hour
-	// FirstSweepTime is the time after the end of the first sweep within which the pushes that it has found
-	// are expected to be published.
+	// FirstSweepTime is how long the pushes from the first sweep may take to be published, counted from the
+	// end of that sweep.
 	FirstSweepTime = time.Minute
 )
 
@@ -78,9 +78,9 @@ func (p *Publisher) noteMissedPush() {
 	}
 }
 
-// PolledAt is for a registry of headquarters that sends no notifications, so that only sweeps find its pushes.
-// It returns when that registry was last compared with the catalog. Later pushes are not known yet. For all
-// other registries it returns the zero time.
+// PolledAt returns when a polled registry was last compared with the catalog. Later pushes are not known yet.
+// A registry is polled if it is at headquarters and sends no notifications, so that only sweeps find its
+// pushes. For all other registries, PolledAt returns the zero time.
 func (p *Publisher) PolledAt() time.Time {
 	if p.Registry == nil || !p.Config.Headquarters() {
 		return time.Time{}
