@@ -50,11 +50,11 @@ func (a *app) resolveTarget() (target, error) {
 		return target{}, &advice.Error{What: err.Error(), Hint: "Fix the file, or delete it.", Err: err}
 	}
 
-	name := a.flags.context
-	if name == "" {
-		name = conf.Current
+	contextName := a.flags.context
+	if contextName == "" {
+		contextName = conf.Current
 	}
-	saved, hasContext := conf.Contexts[name]
+	savedContext, hasContext := conf.Contexts[contextName]
 	if a.flags.context != "" && !hasContext {
 		return target{}, &advice.Error{
 			What:  fmt.Sprintf("context %q does not exist", a.flags.context),
@@ -73,13 +73,13 @@ func (a *app) resolveTarget() (target, error) {
 
 	// Choose the addresses. An explicit --context takes precedence over FANOUT_SERVER.
 	server := a.flags.server
-	fromContext := false
+	isServerFromContext := false
 	if server == "" && a.flags.context == "" {
 		server = a.env("FANOUT_SERVER")
 	}
 	if server == "" && hasContext {
-		server = saved.Server
-		fromContext = true
+		server = savedContext.Server
+		isServerFromContext = true
 	}
 
 	// ownPod is nil unless fanoutctl runs in a pod of the Helm chart.
@@ -101,22 +101,22 @@ func (a *app) resolveTarget() (target, error) {
 		return target{}, &advice.Error{What: err.Error(), Usage: true, Err: err}
 	}
 
-	if fromContext && !t.isSocket() {
-		t.members = userconf.MembersOf(userconf.Path(a.env), name, saved)
+	if isServerFromContext && !t.isSocket() {
+		t.members = userconf.MembersOf(userconf.Path(a.env), contextName, savedContext)
 	}
 
 	// The context supplies the TLS files that neither the flags nor the environment have set.
-	usesContextTLS := fromContext || !t.servers.Loopback()
+	usesContextTLS := isServerFromContext || !t.servers.Loopback()
 	if hasContext && usesContextTLS {
-		t.tls.Cert = cmp.Or(t.tls.Cert, saved.TLS.Cert)
-		t.tls.Key = cmp.Or(t.tls.Key, saved.TLS.Key)
-		t.tls.CA = cmp.Or(t.tls.CA, saved.TLS.CA)
+		t.tls.Cert = cmp.Or(t.tls.Cert, savedContext.TLS.Cert)
+		t.tls.Key = cmp.Or(t.tls.Key, savedContext.TLS.Key)
+		t.tls.CA = cmp.Or(t.tls.CA, savedContext.TLS.CA)
 
 		// The context's trust domain applies only to the context's files. Other files may belong to another fabric.
-		hasSameCert := t.tls.Cert != "" && t.tls.Cert == saved.TLS.Cert
-		hasSameCA := t.tls.CA == saved.TLS.CA
+		hasSameCert := t.tls.Cert != "" && t.tls.Cert == savedContext.TLS.Cert
+		hasSameCA := t.tls.CA == savedContext.TLS.CA
 		if hasSameCert || hasSameCA {
-			t.tls.TrustDomain = cmp.Or(t.tls.TrustDomain, saved.TLS.TrustDomain)
+			t.tls.TrustDomain = cmp.Or(t.tls.TrustDomain, savedContext.TLS.TrustDomain)
 		}
 	}
 

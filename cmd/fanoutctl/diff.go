@@ -176,7 +176,7 @@ func (a *app) differingScopes(ctx context.Context, c *client.Client, sites [2]st
 	var knownScopes []*catalogv1.Scope
 	var scopeOfSite [2]*catalogv1.Scope
 	for i, site := range sites {
-		v, err := client.Call(ctx, c.View, &adminv1.ViewRequest{Site: site})
+		siteView, err := client.Call(ctx, c.View, &adminv1.ViewRequest{Site: site})
 		if client.IsUnavailable(err) {
 			// Either the site or the agent that we call is unreachable. If it is the site, fetchSiteTags
 			// returns the error with the right exit code.
@@ -188,7 +188,7 @@ func (a *app) differingScopes(ctx context.Context, c *client.Client, sites [2]st
 			return nil, err
 		}
 
-		scopeOfSite[i] = v.GetScope()
+		scopeOfSite[i] = siteView.GetScope()
 		if scopeOfSite[i] != nil {
 			knownScopes = append(knownScopes, scopeOfSite[i])
 		}

@@ -229,9 +229,9 @@ func (l *eventList) fetchHistory(ctx context.Context, c *client.Client) (*adminv
 	// The next request starts historyOverlap before the end of this response, but not before its start.
 	l.historyReq.Last = nil
 	l.historyReq.Since = r.GetSince()
-	recent := r.GetAsOf().AsTime().Add(-historyOverlap)
-	if recent.After(r.GetSince().AsTime()) {
-		l.historyReq.Since = timestamppb.New(recent)
+	overlapStart := r.GetAsOf().AsTime().Add(-historyOverlap)
+	if overlapStart.After(r.GetSince().AsTime()) {
+		l.historyReq.Since = timestamppb.New(overlapStart)
 	}
 
 	l.mu.Lock()
@@ -268,7 +268,7 @@ func (l *eventList) followHistory(ctx context.Context, c *client.Client) error {
 // printAgentEvents prints the events that agents keep in memory, and before each of them the earlier pending
 // events of the history. If withHistory is set, it skips the events that the history also reports, such as the
 // loss of a group or a member.
-func (l *eventList) printAgentEvents(ctx context.Context, c *client.Client, withHistory bool) error {
+func (l *eventList) printAgentEvents(ctx context.Context, c *client.Client, skipHistoryEvents bool) error {
 	// resumeAt marks the last events that were handled before the connection was lost. The agent sends those
 	// again.
 	resumeAt := l.agentCursor.Clone()
@@ -285,7 +285,7 @@ func (l *eventList) printAgentEvents(ctx context.Context, c *client.Client, with
 
 		event := view.EventOf(r)
 		at := r.GetTime().AsTime()
-		reportedByHistory := withHistory && l.firstHistory.Tells(event)
+		reportedByHistory := skipHistoryEvents && l.firstHistory.Tells(event)
 		tooOld := l.since != "" && at.Before(l.firstHistory.Since)
 		if reportedByHistory || tooOld {
 			return nil

@@ -109,19 +109,19 @@ func (a *app) discoverRegistry(ctx context.Context, s *firstSite) error {
 		// Detect the type again in each attempt, because the registry may reveal more once the CA or the login
 		// is known.
 		reg.Type = initial.Type
-		finding, err := discover.Registry(ctx, reg, s.registryPassword, s.configFile())
+		probe, err := discover.Registry(ctx, reg, s.registryPassword, s.configFile())
 		if err != nil {
 			return err
 		}
 
-		isLoginMissing := finding.Login == discover.LoginMissing
-		needsLogin := isLoginMissing || finding.Login == discover.LoginRefused
+		isLoginMissing := probe.Login == discover.LoginMissing
+		needsLogin := isLoginMissing || probe.Login == discover.LoginRefused
 		needsHarborAccount := reg.Type == registry.TypeHarbor && isLoginMissing && reg.Username == ""
 		mayAsk := s.interactive && !s.printOnly && attempt <= maxLoginAttempts
 
 		switch {
-		case mayAsk && finding.Untrusted && reg.CAFile == "":
-			a.addNote(s, finding.Text)
+		case mayAsk && probe.Untrusted && reg.CAFile == "":
+			a.addNote(s, probe.Text)
 			reg.CAFile, err = a.askQuestion(ctx,
 				"File with the certificate of that authority, or Enter to add it later", "", validateOptionalFile)
 			if err != nil {
@@ -131,18 +131,18 @@ func (a *app) discoverRegistry(ctx context.Context, s *firstSite) error {
 				continue
 			}
 			if s.harbor.Wanted {
-				return s.connectHarbor(ctx, finding)
+				return s.connectHarbor(ctx, probe)
 			}
 		case s.harbor.Wanted:
-			return s.connectHarbor(ctx, finding)
+			return s.connectHarbor(ctx, probe)
 		case mayAsk && initial.PasswordFile == "" && needsLogin:
-			a.addNote(s, finding.Text)
+			a.addNote(s, probe.Text)
 			if needsHarborAccount {
 				if err := a.offerHarborSetup(ctx, s); err != nil {
 					return err
 				}
 				if s.harbor.Wanted {
-					return s.connectHarbor(ctx, finding)
+					return s.connectHarbor(ctx, probe)
 				}
 				a.addNote(s, `Press Enter to let "fanoutctl harbor setup" create the agent's account afterwards. It needs none of a person.`)
 			}
@@ -155,12 +155,12 @@ func (a *app) discoverRegistry(ctx context.Context, s *firstSite) error {
 				continue
 			}
 		default:
-			a.addNote(s, finding.String())
+			a.addNote(s, probe.String())
 			return nil
 		}
 
 		// The user has skipped the question, so explain what to add to the configuration later.
-		a.addNote(s, finding.Fix)
+		a.addNote(s, probe.Fix)
 		return nil
 	}
 }

@@ -156,7 +156,7 @@ func (s *firstSite) adminTLS() userconf.TLS {
 // addContext adds a context for the new site to fanoutctl's configuration. The site works without a context,
 // so a failure is only reported as a note.
 func (a *app) addContext(s *firstSite) {
-	name, err := a.useContext(s.Name, userconf.Context{Server: s.FabricAddress(), TLS: s.adminTLS()})
+	name, err := a.addCurrentContext(s.Name, userconf.Context{Server: s.FabricAddress(), TLS: s.adminTLS()})
 	switch {
 	case err != nil:
 		a.addNote(s, fmt.Sprintf("fanoutctl has no context for the new site: %v. On this machine, use it with --server unix:%s",
@@ -166,9 +166,9 @@ func (a *app) addContext(s *firstSite) {
 	}
 }
 
-// useContext adds the context c and makes it the current one. It returns the name of the context, which
+// addCurrentContext adds the context c and makes it the current one. It returns the name of the context, which
 // differs from preferredName if that name is taken.
-func (a *app) useContext(preferredName string, c userconf.Context) (name string, err error) {
+func (a *app) addCurrentContext(preferredName string, c userconf.Context) (name string, err error) {
 	err = a.changeConfig(func(conf *userconf.File) error {
 		name = freeContextName(conf, preferredName, c.TLS.Cert)
 		conf.Contexts[name] = c

@@ -132,7 +132,7 @@ func (a *app) joinAs(ctx context.Context, enrollment *join.Enrollment, user, out
 	extraAddresses := slices.DeleteFunc(slices.Clone(enrollment.Addresses), isMemberAddress)
 	joined := userconf.Context{Server: serverList(server, extraAddresses), TLS: tlsFiles}
 	preferredName := cmp.Or(strings.TrimLeft(user, "._-"), "user")
-	name, err := a.useContext(preferredName, joined)
+	name, err := a.addCurrentContext(preferredName, joined)
 	if err != nil {
 		return err
 	}

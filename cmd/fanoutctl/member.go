@@ -89,7 +89,7 @@ dead one, is up.`,
 			return a.callAndPrint(cmd.Context(), func(ctx context.Context, c *client.Client) (document, error) {
 				// Collect the warnings before the removal. It can change the leader, and a new leader does not
 				// know yet which groups are unreachable.
-				childWarnings := absentChildWarnings(ctx, c)
+				childWarnings := unreachableChildWarnings(ctx, c)
 				r, err := client.Call(ctx, c.RemoveMember, &adminv1.RemoveMemberRequest{Site: args[0]})
 				if err != nil {
 					return nil, err
@@ -101,10 +101,10 @@ dead one, is up.`,
 	}
 }
 
-// absentChildWarnings returns a warning about the children of the agent's group that are unreachable, or nil
+// unreachableChildWarnings returns a warning about the children of the agent's group that are unreachable, or nil
 // if there are none. These groups can't learn about a change of members now. A group that knows only removed
 // members of its parent can't find the parent again.
-func absentChildWarnings(ctx context.Context, c *client.Client) []string {
+func unreachableChildWarnings(ctx context.Context, c *client.Client) []string {
 	const maxNamed = 10
 	tree, err := client.ReceiveOne(ctx, c.Tree, &adminv1.TreeRequest{})
 	groups := tree.GetGroups()
@@ -113,19 +113,19 @@ func absentChildWarnings(ctx context.Context, c *client.Client) []string {
 	}
 
 	mayBeUp := func(m *adminv1.TreeMember) bool { return m.GetState() != string(states.Unreachable) }
-	var absent []string
+	var unreachable []string
 	for _, g := range groups {
 		// The first group of the tree is the agent's own.
 		isChild := grouppath.Parent(g.GetGroup()) == groups[0].GetGroup()
 		if isChild && !slices.ContainsFunc(g.GetMembers(), mayBeUp) {
-			absent = append(absent, g.GetGroup())
+			unreachable = append(unreachable, g.GetGroup())
 		}
 	}
 
-	if len(absent) == 0 {
+	if len(unreachable) == 0 {
 		return nil
 	}
-	return []string{"these groups are unreachable, and can't learn the current members: " + phrase.List(absent, maxNamed) +
+	return []string{"these groups are unreachable, and can't learn the current members: " + phrase.List(unreachable, maxNamed) +
 		"; if one has been away since before the remaining members joined, add their addresses to its fabric.parents"}
 }
 

@@ -192,17 +192,17 @@ func completedFraction(r *adminv1.PublishResponse, wait bool, maxBytesLeft int64
 		return 1
 	}
 
-	have := r.GetCopies()
+	reached := r.GetCopies()
 	want := r.GetCopiesWanted()
 	if wait {
-		have = r.GetDelivered()
+		reached = r.GetDelivered()
 		want = r.GetSites()
 	}
 	if r.GetRevision() == 0 || want == 0 {
 		return 0
 	}
 
-	completed := min(float64(have)/float64(want), 1)
+	completed := min(float64(reached)/float64(want), 1)
 	// Fill the rest of the bar in proportion to the bytes that have been transferred.
 	if maxBytesLeft > 0 {
 		completed += (1 - completed) * (1 - float64(r.GetBytesLeft())/float64(maxBytesLeft))

@@ -36,8 +36,8 @@ func parseRefWithoutDefault(text string) (ref string, tagged bool, err error) {
 
 	if name.Digest != "" && !registry.ValidDigest(name.Digest) {
 		err = fmt.Errorf("%q: %q is not a digest (sha256: and 64 hexadecimal digits)", text, name.Digest)
-	} else if whole := name.FullRepository(); whole != "" || name.Digest == "" {
-		_, _, err = registry.ParseRef(pasted.Join(whole, name.Tag, ""))
+	} else if repository := name.FullRepository(); repository != "" || name.Digest == "" {
+		_, _, err = registry.ParseRef(pasted.Join(repository, name.Tag, ""))
 	}
 	if err != nil {
 		return "", false, &advice.Error{
@@ -63,7 +63,7 @@ func hasTagAndDigest(ref string) bool {
 // For a watch or a single tag, it displays the sites of "latest", or of the newest tag if there is no
 // "latest". With --group, the agent chooses the tag.
 func (a *app) displayWhere(
-	ctx context.Context, c *client.Client, req *adminv1.WhereRequest, tagged bool, show func(document) error,
+	ctx context.Context, c *client.Client, req *adminv1.WhereRequest, tagged bool, display func(document) error,
 ) error {
 	ref := req.GetRef()
 	watch := req.GetWatch()
@@ -82,7 +82,7 @@ func (a *app) displayWhere(
 
 		switch {
 		case listsTags && omitsSites:
-			return show(view.Where{SchemaVersion: view.SchemaVersion, Ref: ref, Sites: []view.Site{}, Tags: tags})
+			return display(view.Where{SchemaVersion: view.SchemaVersion, Ref: ref, Sites: []view.Site{}, Tags: tags})
 		case len(tags) > 0 && !hasLatest:
 			req.Ref = tags[0].Ref
 		default:
@@ -90,17 +90,17 @@ func (a *app) displayWhere(
 		}
 
 		if listsTags {
-			showWithoutTags := show
-			show = func(doc document) error {
+			displayWithoutTags := display
+			display = func(doc document) error {
 				w, _ := doc.(view.Where)
 				w.Tags = tags
-				return showWithoutTags(w)
+				return displayWithoutTags(w)
 			}
 		}
 	}
 
 	return client.ReceiveEach(ctx, silenceLimit(watch), c.Where, req, func(r *adminv1.WhereResponse) error {
-		if err := show(view.WhereOf(r)); err != nil {
+		if err := display(view.WhereOf(r)); err != nil {
 			return err
 		}
 		// NoRoot is set if the agent's group has no leader, so that the answer covers only this agent.

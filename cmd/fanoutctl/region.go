@@ -38,9 +38,9 @@ func retryInRegion(ctx context.Context, c *client.Client, group *string, call fu
 
 	// A binding gives a role to users, for some groups. For a regional user, the agent returns only that
 	// user's own bindings. If the call fails, no region is found, and the first error is returned.
-	access, _ := fetchAccess(ctx, c)
+	accessResp, _ := fetchAccess(ctx, c)
 	var regions []string
-	for _, b := range access.GetAccess().GetBindings() {
+	for _, b := range accessResp.GetAccess().GetBindings() {
 		for _, pattern := range b.GetGroups() {
 			if path := strings.TrimSuffix(pattern, "/**"); !plan.IsPattern(path) {
 				regions = append(regions, path)

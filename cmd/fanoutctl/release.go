@@ -156,8 +156,8 @@ func (a *app) reportEarlierRollout(ctx context.Context, c *client.Client, p *pro
 // has ended.
 func (a *app) reportEndedPromotion(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
 	rollout := started.GetRollout()
-	unserved, failure := checkImagesServed(ctx, c, rollout, started.GetVersions())
-	fmt.Fprintln(a.stderr, cmp.Or(unserved, "Nothing to do: rollout "+screen.Clean(rollout.GetId())+" has brought these images."))
+	unservedText, servingErr := checkImagesServed(ctx, c, rollout, started.GetVersions())
+	fmt.Fprintln(a.stderr, cmp.Or(unservedText, "Nothing to do: rollout "+screen.Clean(rollout.GetId())+" has brought these images."))
 
 	now := time.Now()
 	doc := view.PromotionOf(started, p.req.GetDryRun(), &now)
@@ -165,8 +165,8 @@ func (a *app) reportEndedPromotion(ctx context.Context, c *client.Client, p *pro
 		return err
 	}
 
-	if failure != nil || !p.wait {
-		return failure
+	if servingErr != nil || !p.wait {
+		return servingErr
 	}
 	// The rollout may have left out groups that are still offline.
 	return rolloutVerdict(doc.Rollout)
@@ -181,14 +181,14 @@ func (a *app) reportEndedRelease(ctx context.Context, c *client.Client, p *promo
 	id := screen.Clean(rollout.GetId())
 	wait := p.wait && !p.req.GetDryRun()
 
-	var failure error
+	var servingErr error
 	if rollout.GetPhase() == catalog.RolloutSucceeded {
 		// Only one message is printed, and each step below replaces the previous one. From the least to the
 		// most important, they are about sites that don't serve the images, groups that the rollout left out,
 		// and images that were replaced since.
 		var text string
 		// nil selects all images of the rollout.
-		text, failure = checkImagesServed(ctx, c, rollout, nil)
+		text, servingErr = checkImagesServed(ctx, c, rollout, nil)
 		text = cmp.Or(text, fmt.Sprintf("Nothing to do: release %s has succeeded with rollout %s.", name, id))
 		if leftOut := view.LeftOut(rollout); len(leftOut) > 0 {
 			text = fmt.Sprintf("Release %s has succeeded with rollout %s, which left out %s.%s",
@@ -214,7 +214,7 @@ func (a *app) reportEndedRelease(ctx context.Context, c *client.Client, p *promo
 		}
 	}
 	if wait {
-		return cmp.Or(failure, rolloutVerdict(doc.Rollout))
+		return cmp.Or(servingErr, rolloutVerdict(doc.Rollout))
 	}
 	return nil
 }
