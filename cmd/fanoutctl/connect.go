@@ -105,7 +105,8 @@ func (a *app) resolveTarget() (target, error) {
 		t.members = userconf.MembersOf(userconf.Path(a.env), contextName, savedContext)
 	}
 
-	// The context supplies the TLS files that neither the flags nor the environment have set.
+	// The context supplies the TLS files that neither the flags nor the environment have set. It does so for
+	// its own server, and for any server that is not on this machine, because such a server requires TLS.
 	usesContextTLS := isServerFromContext || !t.servers.Loopback()
 	if hasContext && usesContextTLS {
 		t.tls.Cert = cmp.Or(t.tls.Cert, savedContext.TLS.Cert)
@@ -155,8 +156,8 @@ func trustDomainOf(t userconf.TLS) (string, error) {
 	return "", wrongUsage(file+" has no certificate that names a trust domain", "Check the file, or set --trust-domain.")
 }
 
-// defaultSocket returns the first socket that is not known to be missing. That includes a socket that this
-// user has no permission to see. If all are missing, it returns the first.
+// defaultSocket returns the first socket that may exist. A socket that this user has no permission to see
+// counts as existing. If all are missing, it returns the first.
 func defaultSocket(sockets ...string) string {
 	for _, s := range sockets {
 		if _, err := os.Stat(s); !errors.Is(err, fs.ErrNotExist) {
@@ -210,8 +211,8 @@ func (a *app) connectTo(t target) (_ *client.Client, err error) {
 	}
 
 	if !t.isSocket() && t.tls != (userconf.TLS{}) {
-		// A user with only a CA wants a login, but gets here if the trust domain could not be read from the
-		// CA. Report that error below, and not a missing flag.
+		// If only the CA is set, the user wants a login, but the trust domain could not be read from the CA.
+		// So skip the check for missing flags, and return trustDomainErr below.
 		hasOnlyCA := t.tls == userconf.TLS{CA: t.tls.CA}
 		required := []struct{ name, value string }{
 			{"--tls-cert", t.tls.Cert},

@@ -107,12 +107,14 @@ group. Only its sites remove tags then.
 With --group and names or patterns of repositories, remove the tags that stayed in that group when
 the repositories left its subscription. Tags that were pushed at its sites stay.`,
 		func(ctx context.Context, c *client.Client, refs []string, all bool) (*view.Settled, error) {
-			// An older agent ignores Group. With All set, it would allow all deletions at headquarters instead.
+			// Never set All together with Group. An older agent ignores Group, and would then allow all
+			// deletions at headquarters.
 			req := &adminv1.AllowDeletionsRequest{Refs: refs, All: all && *group == "", Group: *group}
 			r, err := client.Call(ctx, c.AllowDeletions, req)
 
 			outcome := "deleted at every site"
-			// In a response about a group, refs holds the names or patterns of repositories.
+			// With a group and arguments, the command has removed the tags of repositories that left the
+			// group's subscription. With a group alone, it has allowed the changed subscription.
 			if r.GetGroup() != "" && len(refs) > 0 {
 				outcome = "removed at " + r.GetGroup()
 				fmt.Fprintln(a.stderr, "Warning: the images can still be pulled by their digests until the registries collect them, and no\n"+

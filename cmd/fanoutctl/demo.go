@@ -75,7 +75,7 @@ func (a *app) runInDemo(ctx context.Context, out io.Writer, caps screen.Caps, ar
 			return a.env(name)
 		},
 	}
-	// Progress bars go to stderr, so keep it on a terminal.
+	// Progress bars go to stderr, so on a terminal display stderr instead of discarding it.
 	if caps.Terminal {
 		sub.stderr = out
 		sub.stderrCaps = caps

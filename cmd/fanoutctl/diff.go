@@ -168,18 +168,19 @@ func resolveSite(tree *adminv1.TreeResponse, name string) (string, error) {
 	}
 }
 
-// differingScopes returns the scopes of two sites, so that a comparison can be limited to the repositories
-// that are in both. A scope is the set of repositories that a site's group subscribes to. Headquarters has all
-// repositories and no scope, so it adds nothing to the result. The result is nil if both sites have the same
-// scope.
+// differingScopes returns the scopes to which the comparison of two sites must be limited. A scope is the set
+// of repositories that a site's group subscribes to.
+//
+// If both sites have the same scope, no limit is needed, and the result is nil. A site of headquarters has all
+// repositories, so it adds no scope to the result.
 func (a *app) differingScopes(ctx context.Context, c *client.Client, sites [2]string) ([]*catalogv1.Scope, error) {
 	var knownScopes []*catalogv1.Scope
 	var scopeOfSite [2]*catalogv1.Scope
 	for i, site := range sites {
 		siteView, err := client.Call(ctx, c.View, &adminv1.ViewRequest{Site: site})
 		if client.IsUnavailable(err) {
-			// Either the site or the agent that we call is unreachable. If it is the site, fetchSiteTags
-			// returns the error with the right exit code.
+			// Either the site or the called agent is unreachable. Call fetchSiteTags only for its error, which
+			// has the exit code exitPartial if the site is the unreachable one.
 			if _, siteErr := a.fetchSiteTags(ctx, c, &adminv1.VerifyRequest{Site: site}); siteErr != nil {
 				return nil, siteErr
 			}

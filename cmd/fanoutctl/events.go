@@ -113,8 +113,8 @@ type eventList struct {
 
 	// mu guards the output and the following fields.
 	mu sync.Mutex
-	// responded allows retryOnDisconnect to reconnect. It is set once an event of an agent has arrived on the
-	// current connection, or, with --follow, the history.
+	// responded allows retryOnDisconnect to reconnect. It is set when the current connection delivers an event
+	// of an agent. With --follow, it is also set when the history arrives.
 	responded bool
 	// historyCursor tracks which events of the history were already added to pending.
 	historyCursor view.HistoryCursor
@@ -150,7 +150,8 @@ func (l *eventList) printEvents(ctx context.Context, c *client.Client) error {
 	history, err := l.fetchHistory(ctx, c)
 	switch {
 	case err != nil && l.since == "":
-		// Do without the history. An agent has its own events even if it is older, or if its group has no leader.
+		// Without --since, the history is optional, so print only the agents' events. Those are available even
+		// from an older agent, or in a group without a leader.
 		return l.printAgentEvents(ctx, c, false)
 	case status.Code(err) == codes.Unimplemented:
 		return &advice.Error{
@@ -168,8 +169,8 @@ func (l *eventList) printEvents(ctx context.Context, c *client.Client) error {
 		}
 	}
 
-	// The response names no group if --for names a ref, or something unknown that the agent will refuse.
-	// Neither has a history.
+	// There is no history if the response names no group, so print only the agents' events. That happens if
+	// --for names a ref, or an unknown name, which the agent then refuses.
 	if history.GetGroup() == "" {
 		return l.printAgentEvents(ctx, c, false)
 	}
@@ -236,8 +237,7 @@ func (l *eventList) fetchHistory(ctx context.Context, c *client.Client) (*adminv
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// The command reconnects only to an agent that has responded before. A response with the history counts
-	// for that only with --follow.
+	// With --follow, a response with the history is enough to allow reconnecting later.
 	l.responded = l.responded || l.follow
 	l.pending = append(l.pending, l.historyCursor.Events(r)...)
 	return r, nil
@@ -265,12 +265,12 @@ func (l *eventList) followHistory(ctx context.Context, c *client.Client) error {
 	return ctx.Err()
 }
 
-// printAgentEvents prints the events that agents keep in memory, and before each of them the earlier pending
-// events of the history. If withHistory is set, it skips the events that the history also reports, such as the
-// loss of a group or a member.
+// printAgentEvents prints the events that agents keep in memory. Before each event, it prints the earlier
+// pending events of the history. If skipHistoryEvents is set, it skips the events that the history also
+// reports, such as the loss of a group or a member.
 func (l *eventList) printAgentEvents(ctx context.Context, c *client.Client, skipHistoryEvents bool) error {
-	// resumeAt marks the last events that were handled before the connection was lost. The agent sends those
-	// again.
+	// After a reconnect, the agent sends old events again. resumeAt marks the last events that were handled,
+	// so that the repeated ones are skipped.
 	resumeAt := l.agentCursor.Clone()
 	req := &adminv1.EventsRequest{Follow: l.follow, Of: l.historyReq.GetOf()}
 	printEvent := func(r *adminv1.EventsResponse) error {

@@ -15,7 +15,8 @@ import (
 // fanoutctl has to do this, because no agent tracks the certificates of users.
 func (a *app) warnOfExpiry(certificate *identity.Source, file string) {
 	user := certificate.ID().User
-	// The level Due means that the expiry is near enough for a warning. A site's certificate has no user.
+	// Warn only about a user's certificate (a site's has no user), and only at the level Due, which means that
+	// the expiry is near.
 	if user == "" || notice.Fabric.Level(time.Until(certificate.NotAfter()), certificate.Lifetime()) != notice.Due {
 		return
 	}
@@ -28,8 +29,8 @@ func (a *app) warnOfExpiry(certificate *identity.Source, file string) {
 }
 
 // explainExpiry adds a hint to the error about an expired certificate, and returns other errors unchanged. The
-// hint includes the agent's socket, because the only administrator can't request a new certificate with the
-// expired one.
+// hint also names the agent's socket, which needs no certificate. An administrator needs that way in if all
+// administrators' certificates have expired.
 func explainExpiry(err error) error {
 	if !errors.Is(err, identity.ErrExpired) {
 		return err

@@ -14,8 +14,8 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// setupAgentTimeout is how long "harbor setup" waits for the agent to list the pull accounts. There is a limit
-// because the command is also used to repair agents that are stuck.
+// setupAgentTimeout is how long "harbor setup" waits for the agent to list the pull accounts. The command is
+// also used to repair an agent that is stuck, so it must not wait forever.
 const setupAgentTimeout = 20 * time.Second
 
 // harborPullAccounts pairs each value of --pull-account in names with the secret in the file at the same index

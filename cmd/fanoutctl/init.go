@@ -370,15 +370,16 @@ func (s *firstSite) checkNames() error {
 	return nil
 }
 
-// adoptTrustDomain takes the trust domain, which is the fabric's name in all certificates, from the CA in the
-// directory s.Authority, if a CA exists there already. It returns an error if the user has set --trust-domain
-// (isDomainGiven) to a different domain.
+// adoptTrustDomain sets s.TrustDomain to the trust domain of the CA in s.Authority, if that CA exists already.
+// The trust domain is the fabric's name in all certificates. isDomainGiven reports whether the user has set
+// --trust-domain. In that case, a CA of a different domain is an error.
 func (a *app) adoptTrustDomain(s *firstSite, isDomainGiven bool) error {
 	authority, err := identity.LoadAuthority(s.Authority, "")
 	if err != nil {
 		return nil // Either there is no CA, or issuing the first certificate will report the error.
 	}
 
+	// The CA's own certificate comes first, and its URI is spiffe://DOMAIN.
 	domain := authority.Certificates()[0].URIs[0].Host
 	switch {
 	case domain == s.TrustDomain:
@@ -458,6 +459,7 @@ func (s *firstSite) preparePaths() error {
 		return nil
 	}
 	if !errors.Is(err, fs.ErrNotExist) {
+		// The configuration exists, or can't be examined, so refuse to overwrite it.
 		hint := "To start its agent, run: " + startCommand + "\nFor another site, choose another directory with --dir." +
 			"\nIn a script that may run twice, add --if-missing."
 			// The error is ignored: an invalid configuration just gets no further hint.

@@ -21,8 +21,8 @@ const (
 	registryPasswordFile = "registry-password"
 
 	// maxLoginAttempts is how many times the user is asked for the login at the registry. A question for the
-	// CA file also counts. The number is low because many user directories lock an account after five
-	// failures.
+	// CA file also counts. The number is low because directory services, such as LDAP, often lock an account
+	// after five failures.
 	maxLoginAttempts = 3
 )
 
@@ -102,9 +102,8 @@ func (a *app) discoverRegistry(ctx context.Context, s *firstSite) error {
 	// initial keeps the values from before any probe or answer, because reg changes.
 	initial := s.Registry
 
-	// Each attempt probes the registry, and then takes one of four ways: it asks for the CA of an untrusted
-	// certificate, it connects for the setup of Harbor, it asks for the agent's login, or it only reports what
-	// it has found. An answer starts the next attempt.
+	// Each attempt probes the registry, and then handles one of the four cases below. If the user supplies a
+	// CA file or a login, the next attempt probes again with it.
 	for attempt := 1; ; attempt++ {
 		// Detect the type again in each attempt, because the registry may reveal more once the CA or the login
 		// is known.
@@ -121,6 +120,7 @@ func (a *app) discoverRegistry(ctx context.Context, s *firstSite) error {
 
 		switch {
 		case mayAsk && probe.Untrusted && reg.CAFile == "":
+			// The registry's certificate is not trusted, so ask for its CA.
 			a.addNote(s, probe.Text)
 			reg.CAFile, err = a.askQuestion(ctx,
 				"File with the certificate of that authority, or Enter to add it later", "", validateOptionalFile)
@@ -134,8 +134,11 @@ func (a *app) discoverRegistry(ctx context.Context, s *firstSite) error {
 				return s.connectHarbor(ctx, probe)
 			}
 		case s.harbor.Wanted:
+			// The setup of Harbor will create the agent's account, so no login is asked for.
 			return s.connectHarbor(ctx, probe)
 		case mayAsk && initial.PasswordFile == "" && needsLogin:
+			// The agent needs a login. For a Harbor, offer to create the account. Otherwise ask for an
+			// existing one.
 			a.addNote(s, probe.Text)
 			if needsHarborAccount {
 				if err := a.offerHarborSetup(ctx, s); err != nil {
@@ -155,6 +158,7 @@ func (a *app) discoverRegistry(ctx context.Context, s *firstSite) error {
 				continue
 			}
 		default:
+			// There is nothing to ask, or asking is not allowed, so only report the result of the probe.
 			a.addNote(s, probe.String())
 			return nil
 		}

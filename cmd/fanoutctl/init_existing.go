@@ -20,8 +20,8 @@ func (a *app) resumeFirstSite(ctx context.Context, s *firstSite, site *existing.
 		return err
 	}
 
-	// want is the site that the flags describe. Its empty fields match everything, so clear the defaults that
-	// the user has not chosen.
+	// want is the site that the flags describe. Clear the defaults that the user has not chosen: an empty
+	// field matches any value, so those defaults then cause no conflict.
 	want := s.Site
 	if !isFlagSet("trust-domain") {
 		want.TrustDomain = ""
@@ -71,7 +71,8 @@ func (a *app) resumeFirstSite(ctx context.Context, s *firstSite, site *existing.
 	if err := a.startFirstSite(ctx, s, &doc); err != nil {
 		return err
 	}
-	wasStarted := doc.Start == "" // Otherwise Start has the command with which the user must start the agent.
+	// startFirstSite clears doc.Start if it has started the agent.
+	wasStarted := doc.Start == ""
 	doc.Changed = doc.Changed || wasStarted
 	return a.print(doc)
 }

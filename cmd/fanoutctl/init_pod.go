@@ -19,8 +19,8 @@ import (
 )
 
 // createFirstPod implements "init" in a pod of the Helm chart that is waiting to become a site. The chart's
-// values describe the site, and a Kubernetes secret has the keys for signed records. The command therefore
-// creates no keys for them, and the root key is never in the cluster.
+// values describe the site. The keys for signed records come from a Kubernetes secret, so the command does not
+// create them, and the root key is never in the cluster.
 func (a *app) createFirstPod(ctx context.Context, s *firstSite, ownPod *pod.Pod, flags *pflag.FlagSet) error {
 	var unsupported []string
 	flags.Visit(func(f *pflag.Flag) {
@@ -57,7 +57,7 @@ func (a *app) createFirstPod(ctx context.Context, s *firstSite, ownPod *pod.Pod,
 		return err
 	}
 
-	// The chart configures the keys for signed records from its secret.
+	// Empty paths make writeFirstSite skip the keys for signed records, which the chart takes from its secret.
 	s.Trust = ""
 	s.TrustKey = ""
 	if err := a.checkInitFlags(s); err != nil {

@@ -37,8 +37,8 @@ const (
 )
 
 // writeFirstSite writes all files of the site and prepares its service. text is the content of the
-// configuration file. That file is written last, so it never names a missing file, and until it exists the
-// command can be run again.
+// configuration file, which is written last. So the configuration never names a missing file, and the command
+// can be run again after an earlier step has failed.
 func (a *app) writeFirstSite(ctx context.Context, s *firstSite, text []byte) error {
 	if err := os.MkdirAll(s.Dir, 0o700); err != nil {
 		return err
@@ -122,7 +122,8 @@ func (s *firstSite) writePushLogin() error {
 	_, err := os.Lstat(s.Registry.Auth.Htpasswd)
 	htpasswdExists := err == nil
 	if s.pushPasswordFile == "" || htpasswdExists {
-		// Report the password file to the user only if an earlier attempt has written it.
+		// The command prints pushPasswordFile, so clear the path unless an earlier attempt has written that
+		// file.
 		if config.Readable(s.pushPasswordFile) != nil {
 			s.pushPasswordFile = ""
 		}
@@ -189,9 +190,8 @@ func (a *app) addCurrentContext(preferredName string, c userconf.Context) (name 
 	return name, nil
 }
 
-// freeContextName returns preferredName, or that name with a suffix such as "-2" if a context with that name
-// exists. It reuses the name of a context that has the certificate file cert, because that context is from an
-// earlier attempt.
+// freeContextName returns preferredName, or adds a suffix such as "-2" if that name is taken. A context that
+// uses the certificate file cert is from an earlier attempt, so its name counts as free.
 func freeContextName(conf *userconf.File, preferredName, cert string) string {
 	name := preferredName
 	for n := 2; ; n++ {

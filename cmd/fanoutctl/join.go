@@ -125,9 +125,9 @@ func (a *app) joinAs(ctx context.Context, enrollment *join.Enrollment, user, out
 		return nil
 	}
 
-	// The addresses of the other members go into the context's member cache and not into the context itself, so that
-	// removed members are forgotten. Any other address on the command line is a route that only the user knows, such
-	// as a forwarded port, so the context keeps it.
+	// The context stores the address that has answered, and each given address that is not a member's, such as
+	// a forwarded port. Only the user knows those routes. The members' addresses go into the member cache
+	// instead, which forgets removed members.
 	isMemberAddress := func(addr string) bool { return slices.Contains(members.Addresses, addr) }
 	extraAddresses := slices.DeleteFunc(slices.Clone(enrollment.Addresses), isMemberAddress)
 	joined := userconf.Context{Server: serverList(server, extraAddresses), TLS: tlsFiles}

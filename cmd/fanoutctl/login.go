@@ -143,9 +143,11 @@ func (a *app) savedLogin(t userconf.TLS) (*client.Login, error) {
 	return &client.Login{CAFile: t.CA, TrustDomain: t.TrustDomain, Token: token}, nil
 }
 
-// validToken returns the ID token of the login that is saved at path. If the token expires soon and the login
-// has a refresh token, validToken first renews it and saves the new one. Without a refresh token, the result
-// may have expired.
+// validToken returns the ID token of the login that is saved at path:
+//
+//   - If the token stays valid for more than renewBefore, it is returned as it is.
+//   - If the login has no refresh token, the token is returned even if it has expired.
+//   - Otherwise the token is renewed, and the new one is saved and returned.
 func validToken(ctx context.Context, path string) (string, error) {
 	isFresh := func(l *userconf.Login) bool {
 		return l != nil && time.Until(login.Expiry(l.IDToken)) > renewBefore
@@ -306,7 +308,8 @@ func (a *app) findIssuer(ctx context.Context, t target, conf *login.Config) erro
 	}
 	defer c.Close()
 
-	// The agent refuses a call without a token, and the details of that error describe where to log in.
+	// Make a call without a token on purpose. The agent refuses it, and the details of the error say where to
+	// log in.
 	_, err = fetchAccess(ctx, c)
 	for _, d := range status.Convert(err).Details() {
 		if r, ok := d.(*adminv1.LoginRequired); ok {

@@ -101,9 +101,9 @@ dead one, is up.`,
 	}
 }
 
-// unreachableChildWarnings returns a warning about the children of the agent's group that are unreachable, or nil
-// if there are none. These groups can't learn about a change of members now. A group that knows only removed
-// members of its parent can't find the parent again.
+// unreachableChildWarnings returns a warning about the unreachable children of the agent's group, or nil if
+// there are none. Such a child misses the change of members. If all members that the child knows are removed,
+// it can't find its parent again.
 func unreachableChildWarnings(ctx context.Context, c *client.Client) []string {
 	const maxNamed = 10
 	tree, err := client.ReceiveOne(ctx, c.Tree, &adminv1.TreeRequest{})

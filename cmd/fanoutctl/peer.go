@@ -40,8 +40,8 @@ func newPeers(known userconf.Known, servers client.Addresses) peers {
 	return all
 }
 
-// allow returns an error if the agent with the identity id is not the one that has answered at addr before.
-// The client calls it before it sends any request to that agent.
+// allow returns an error if another agent than id has answered at addr before. The client calls allow before
+// it sends any request to the agent.
 func (all peers) allow(addr client.Address, id identity.ID) error {
 	p := all[addr]
 	if p == nil {

@@ -93,8 +93,8 @@ func (p *progress) update(i int, r *adminv1.PublishResponse) {
 		return
 	}
 
-	// The log skips the last response, because the command prints the result itself. It also skips a response
-	// that has neither a message nor a revision, which is 0 until the ref is published.
+	// Log neither the last response, whose result the command prints itself, nor an empty one. A response is
+	// empty if it has no message and the ref is not published yet (revision 0).
 	hasContent := r.GetRevision() > 0 || r.GetMessage() != ""
 	if !r.GetDone() && hasContent {
 		log := &p.logs[i]

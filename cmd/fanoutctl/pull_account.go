@@ -171,8 +171,9 @@ func (a *app) changePullAccount(ctx context.Context, change *pullAccountChange) 
 	req := change.req
 	generatedSecret := ""
 
-	// Harbor's robots have names such as "robot$clusters". Without single quotes, the shell takes the part
-	// after the dollar sign as a variable, and removes it.
+	// Refuse a name that the shell has probably shortened. Harbor's robots have names such as
+	// "robot$clusters". Without single quotes, the shell reads "$clusters" as a variable, and leaves only
+	// "robot".
 	isCutAtDollar := req.Name == "robot" || strings.HasPrefix(req.Name, "robot+")
 	switch {
 	case req.Verb == pull.Create && isCutAtDollar:

@@ -72,8 +72,8 @@ func (a *app) confirmPurge(ctx context.Context, c *client.Client, ref string) er
 // awaitPurge watches a purge until every site has done what it can do by itself. It does not wait for the
 // garbage collection of the registries. It stores the last state of the sites in doc.
 func (a *app) awaitPurge(ctx context.Context, c *client.Client, ref string, doc *view.Unpublish) error {
-	// Watch the image by its digest if possible. Unlike the record of the tag, the record of the digest is not replaced
-	// by a push to the tag.
+	// Watch the image by its digest if the purge has only one. A new push would replace the record of the tag,
+	// but not the record of the digest.
 	repository, _, hasColon := strings.Cut(doc.Ref, ":")
 	isTagRef := hasColon && !strings.Contains(doc.Ref, "@")
 	if isTagRef && len(doc.Purged) == 1 {
@@ -89,7 +89,8 @@ func (a *app) awaitPurge(ctx context.Context, c *client.Client, ref string, doc 
 	onResponse := func(resp *adminv1.WhereResponse) error {
 		responded = true
 		if resp.GetNoRoot() != "" || resp.GetRevision() < doc.Revision {
-			return nil // The agent's group has no leader, or the agent does not have the purge yet.
+			// Keep waiting: the agent's group has no leader, or the agent does not have the purge yet.
+			return nil
 		}
 		if len(resp.GetPurged()) == 0 {
 			// The ref's current record is no longer a purge.
@@ -122,8 +123,8 @@ func (a *app) awaitPurge(ctx context.Context, c *client.Client, ref string, doc 
 	return explainError(ctx, c, err)
 }
 
-// isPurgePending reports whether a site subscribes to the purged ref, and has not acted on the purge yet or
-// has not reported that.
+// isPurgePending reports whether the command must still wait for a site: the site subscribes to the ref, and
+// has not yet reported that it has acted on the purge.
 func isPurgePending(site view.Site) bool {
 	if states.Ref(site.State) == states.Unsubscribed {
 		return false
@@ -131,11 +132,13 @@ func isPurgePending(site view.Site) bool {
 	return site.Purge == "" || site.Purge == view.PurgeWaits
 }
 
-// purgeVerdict returns an error with the exit code if a purge is not complete, and otherwise nil. waitErr is
-// the error that ended the wait, if there was one.
+// purgeVerdict returns nil if a purge is complete, and otherwise an error with the exit code. waitErr is the
+// error that ended the wait, if there was one.
 //
-// Other refs can prevent a complete purge: doc.KeptBy has those that point to the same image, and
-// doc.SharedWith those whose images contain some of its manifests.
+// Other refs can prevent a complete purge:
+//
+//   - The refs in doc.KeptBy point to the same image, so the whole image stays.
+//   - The refs in doc.SharedWith contain some of its manifests, so a part stays.
 func purgeVerdict(doc view.Unpublish, waitErr error) error {
 	fail := func(code int, text string) error {
 		return &exitError{

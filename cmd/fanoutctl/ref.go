@@ -37,6 +37,7 @@ func parseRefWithoutDefault(text string) (ref string, tagged bool, err error) {
 	if name.Digest != "" && !registry.ValidDigest(name.Digest) {
 		err = fmt.Errorf("%q: %q is not a digest (sha256: and 64 hexadecimal digits)", text, name.Digest)
 	} else if repository := name.FullRepository(); repository != "" || name.Digest == "" {
+		// Validate the repository and the tag. Only a digest without a repository skips this check.
 		_, _, err = registry.ParseRef(pasted.Join(repository, name.Tag, ""))
 	}
 	if err != nil {
@@ -57,11 +58,13 @@ func hasTagAndDigest(ref string) bool {
 	return p.Tag != "" && p.Digest != ""
 }
 
-// displayWhere runs the "where" command: it calls show with the state of a ref at every site.
+// displayWhere runs the "where" command: it calls display with the state of a ref at every site.
 //
-// If tagged is false, the request names only a repository. If that has several tags, displayWhere lists them.
-// For a watch or a single tag, it displays the sites of "latest", or of the newest tag if there is no
-// "latest". With --group, the agent chooses the tag.
+// If tagged is false, the request names only a repository, and the output depends on its tags:
+//
+//   - With --group, the agent chooses a tag.
+//   - With several tags and no watch, the tags are listed. JSON and YAML add the sites of "latest", if it exists.
+//   - Otherwise the sites of "latest" are displayed, or those of the newest tag if there is no "latest".
 func (a *app) displayWhere(
 	ctx context.Context, c *client.Client, req *adminv1.WhereRequest, tagged bool, display func(document) error,
 ) error {
@@ -72,8 +75,8 @@ func (a *app) displayWhere(
 		// A ref with a digest may refer to a push that headquarters has not seen yet.
 		discoverPushes(ctx, c, ref)
 	} else if req.GetGroup() == "" {
-		// The list of tags counts the sites of all groups. So a request for one group does not use it, and lets the
-		// agent choose a tag.
+		// There is no --group, so choose the tag here. With --group the list of tags would be misleading,
+		// because it counts the sites of all groups.
 		tags := tagsOf(ctx, c, ref)
 		hasLatest := slices.ContainsFunc(tags, func(x view.Image) bool { return x.Ref == ref+":latest" })
 		listsTags := len(tags) > 1 && !watch
@@ -82,13 +85,16 @@ func (a *app) displayWhere(
 
 		switch {
 		case listsTags && omitsSites:
+			// Display only the list of tags.
 			return display(view.Where{SchemaVersion: view.SchemaVersion, Ref: ref, Sites: []view.Site{}, Tags: tags})
 		case len(tags) > 0 && !hasLatest:
+			// There is no "latest", so use the newest tag.
 			req.Ref = tags[0].Ref
 		default:
 			req.Ref = ref + ":latest"
 		}
 
+		// Add the list of tags to the document with the sites of "latest".
 		if listsTags {
 			displayWithoutTags := display
 			display = func(doc document) error {
@@ -108,9 +114,8 @@ func (a *app) displayWhere(
 	})
 }
 
-// discoverPushes makes headquarters look for new pushes to the repository of ref, if ref has a digest or has
-// no tag. Until the agent has seen those pushes, it can't determine which tag is meant, or whether it has the
-// digest.
+// discoverPushes makes headquarters look for new pushes to the repository of ref. That is needed only if ref
+// has a digest or lacks a tag, because the agent resolves such a ref from the pushes that it has seen.
 func discoverPushes(ctx context.Context, c *client.Client, ref string) {
 	name := pasted.Parse(ref)
 	needsResolving := name.Tag == "" || name.Digest != ""

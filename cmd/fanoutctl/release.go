@@ -165,16 +165,19 @@ func (a *app) reportEndedPromotion(ctx context.Context, c *client.Client, p *pro
 		return err
 	}
 
+	// Without --wait, only a site that fails to serve an image is an error.
 	if servingErr != nil || !p.wait {
 		return servingErr
 	}
-	// The rollout may have left out groups that are still offline.
+	// With --wait, groups that the rollout has left out also count, and may give the exit code exitPartial.
 	return rolloutVerdict(doc.Rollout)
 }
 
-// reportEndedRelease is reportEarlierRollout for a release file, if the earlier rollout has ended. A rollout
-// that has not succeeded is always an error. Groups that it left out, and sites that fail to serve its images,
-// are an error only with --wait.
+// reportEndedRelease is reportEarlierRollout for a release file, if the earlier rollout has ended. It returns
+// an error in these cases:
+//
+//   - The rollout has not succeeded.
+//   - With --wait, the rollout has left out a group, or a site fails to serve an image.
 func (a *app) reportEndedRelease(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
 	rollout := started.GetRollout()
 	name := screen.Clean(rollout.GetRelease().GetName() + " " + rollout.GetRelease().GetVersion())
@@ -183,9 +186,11 @@ func (a *app) reportEndedRelease(ctx context.Context, c *client.Client, p *promo
 
 	var servingErr error
 	if rollout.GetPhase() == catalog.RolloutSucceeded {
-		// Only one message is printed, and each step below replaces the previous one. From the least to the
-		// most important, they are about sites that don't serve the images, groups that the rollout left out,
-		// and images that were replaced since.
+		// Print only the most important message. Each step below replaces the text of the step before it:
+		//
+		//  1. Some sites don't serve the images, or else there is nothing to do.
+		//  2. The rollout has left out groups.
+		//  3. Other images have replaced those of the release.
 		var text string
 		// nil selects all images of the rollout.
 		text, servingErr = checkImagesServed(ctx, c, rollout, nil)
@@ -347,7 +352,7 @@ func (a *app) releaseStatus(ctx context.Context, c *client.Client, release *cata
 		return nil
 	})
 
-	// If the rollout was found, err is only errFound.
+	// The rollout was found, so ignore err, which is errFound.
 	if newestOfFile != nil {
 		return a.printRelease(ctx, c, newestOfFile.GetId(), newestOfProduct)
 	}
