@@ -201,7 +201,7 @@ func (a *app) createFirstSite(ctx context.Context, s *firstSite, isFlagSet func(
 	if err := a.gatherSettings(ctx, s, isFlagSet); err != nil {
 		return err
 	}
-	if err := a.adoptFiles(ctx, s); err != nil {
+	if err := a.copyFilesForService(ctx, s); err != nil {
 		return err
 	}
 	s.addPushLogin()
@@ -402,9 +402,9 @@ func (a *app) adoptTrustDomain(s *firstSite, isDomainGiven bool) error {
 	return nil
 }
 
-// adoptFiles copies the registry's password file and CA file into the site's directory if the agent's service
+// copyFilesForService copies the registry's password file and CA file into the site's directory if the agent's service
 // can't read them where they are, and updates their paths in s.
-func (a *app) adoptFiles(ctx context.Context, s *firstSite) error {
+func (a *app) copyFilesForService(ctx context.Context, s *firstSite) error {
 	if s.systemd == nil {
 		return nil
 	}

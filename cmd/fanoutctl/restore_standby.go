@@ -266,7 +266,7 @@ func (a *app) chooseRegistry(ctx context.Context, standby *standbySite) error {
 	if _, err := standby.FindPorts(); err != nil {
 		return err
 	}
-	return a.adoptFiles(ctx, &standby.firstSite)
+	return a.copyFilesForService(ctx, &standby.firstSite)
 }
 
 // saveStandbyCatalog fetches the catalog from the standby's agent, and saves it in the data directory. It also
