@@ -37,6 +37,10 @@ func addSkipOfflineFlag(cmd *cobra.Command, p *promotion) {
 	cmd.Flags().BoolVar(&p.req.SkipOffline, "skip-offline", false, "with --wait: succeed if only offline sites lack the release")
 }
 
+// applySkipOffline applies --skip-offline to rolloutErr, the outcome of a promotion. It turns a partial
+// success (exitPartial) into a success (nil) if only offline sites lack the release, and the rollout has
+// succeeded in at least one group. Any other outcome is returned unchanged.
+//
 // A rollout does not wait for a group that has an offline member. But clients pull from the online members of
 // that group, so applySkipOffline waits until those members have the release.
 func (a *app) applySkipOffline(
