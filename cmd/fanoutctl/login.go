@@ -5,12 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"net"
-	"net/http"
-	"net/url"
-	"os/exec"
-	"runtime"
 	"slices"
 	"time"
 
@@ -18,7 +12,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
 	"github.com/fanout-io/fanout/internal/auth/login"
 	"github.com/fanout-io/fanout/internal/files"
@@ -330,110 +323,4 @@ func (a *app) findIssuer(ctx context.Context, t target, conf *login.Config) erro
 		err = errors.New("the agent did not say where to log in; set --issuer and --client-id")
 	}
 	return explainError(ctx, c, err)
-}
-
-// authenticate runs the OpenID Connect login in one of two ways. With --device, or if this machine has no
-// browser, the user enters a code on another device. Otherwise the user logs in with a browser on this
-// machine.
-//
-// If the server does not offer such codes and --device is not set, authenticate falls back to the browser.
-func (a *app) authenticate(
-	ctx context.Context, provider *login.Provider, opts loginFlags,
-) (login.Tokens, *login.Person, error) {
-	if opts.device || !a.hasBrowser() {
-		device, err := provider.BeginDevice(ctx)
-		if err == nil {
-			fmt.Fprintf(a.stderr, "Open %s on any device, and enter the code %s\n",
-				screen.Clean(device.Address()), screen.Clean(device.Code()))
-			return provider.FinishDevice(ctx, device)
-		}
-		if opts.device || !errors.Is(err, login.ErrNoDeviceFlow) {
-			return login.Tokens{}, nil, err
-		}
-	}
-
-	// After the login, the server redirects the browser to this local port, with its answer in the query.
-	listener, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", opts.port))
-	if err != nil {
-		return login.Tokens{}, nil, err
-	}
-	attempt, err := provider.Begin(ctx, "http://"+listener.Addr().String()+"/callback")
-	if err != nil {
-		return login.Tokens{}, nil, errors.Join(err, listener.Close())
-	}
-
-	answers := make(chan url.Values, 1)
-	server := &http.Server{ReadHeaderTimeout: callbackHeaderTimeout, Handler: callbackHandler(attempt, answers)}
-	done := make(chan error, 1)
-	go func() { done <- server.Serve(listener) }()
-	defer func() {
-		shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), callbackShutdownTimeout)
-		defer cancel()
-		if server.Shutdown(shutdownCtx) != nil {
-			_ = server.Close()
-		}
-		<-done
-	}()
-
-	fmt.Fprintf(a.stderr, "To log in, open this address in a browser on this machine:\n%s\n", attempt.URL)
-	a.openBrowser(ctx, attempt.URL)
-	select {
-	case answer := <-answers:
-		return provider.Finish(ctx, attempt, answer)
-	case <-ctx.Done():
-		return login.Tokens{}, nil, context.Cause(ctx)
-	}
-}
-
-// callbackHandler returns the handler for the browser's redirect after a login. It sends the query of the
-// redirect to answers, and rejects redirects that belong to other login attempts.
-func callbackHandler(attempt *login.Attempt, answers chan<- url.Values) http.Handler {
-	mux := http.NewServeMux()
-	mux.HandleFunc("GET /callback", func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set("Content-Type", "text/plain; charset=utf-8")
-		if r.URL.Query().Get("state") != attempt.State {
-			http.Error(w, "This answer belongs to another login.", http.StatusBadRequest)
-			return
-		}
-
-		select {
-		case answers <- r.URL.Query():
-		default: // An answer has arrived already.
-		}
-		_, _ = io.WriteString(w, "You can close this window. fanoutctl says whether you are logged in.\n")
-	})
-	return mux
-}
-
-// hasBrowser reports whether a browser can be opened here.
-func (a *app) hasBrowser() bool {
-	if a.env("BROWSER") != "" {
-		return true
-	}
-	if a.env("SSH_CONNECTION") != "" {
-		return false
-	}
-	hasDesktop := runtime.GOOS == "darwin" || runtime.GOOS == "windows"
-	return hasDesktop || a.env("DISPLAY") != "" || a.env("WAYLAND_DISPLAY") != ""
-}
-
-// openBrowser tries to open address in a browser. It ignores errors, because the user can also open the
-// printed address by hand.
-func (a *app) openBrowser(ctx context.Context, address string) {
-	command := a.env("BROWSER")
-	args := []string{address}
-	switch {
-	case command != "":
-	case runtime.GOOS == "darwin":
-		command = "open"
-	case runtime.GOOS == "windows":
-		command = "rundll32"
-		args = []string{"url.dll,FileProtocolHandler", address}
-	default:
-		command = "xdg-open"
-	}
-
-	if a.hasBrowser() {
-		_ = exec.CommandContext(ctx, command, args...).Run()
-	}
 }
