@@ -240,8 +240,8 @@ func (p *Pinner) processRepository(ctx context.Context, repo string, pushes map[
 			continue
 		}
 
-		_, isListed := untagged[push]
-		mayBeUntagged := isListed || listErr != nil
+		_, isStillUntagged := untagged[push]
+		mayBeUntagged := isStillUntagged || listErr != nil
 		isOwnImage := covered[push] == "" && !strings.HasSuffix(push, taggedSuffix)
 		if isOwnImage && mayBeUntagged && p.pinsPushes(repo) {
 			pin := catalog.PinRef(repo, push)

@@ -28,14 +28,14 @@ func (pl *Planner) CheckArtifacts(ctx context.Context, r *catalogv1.Rollout) (wa
 	ctx, cancel := context.WithTimeout(ctx, artifactsTimeout)
 	defer cancel()
 
-	after := pl.outcomeOf(r)
+	after := pl.predict(r)
 	var unread []string
 	var firstReason string
 	for _, item := range after.items {
 		found, err := pl.checkArtifact(ctx, item, after)
 		warnings = append(warnings, found...)
 		if err != nil {
-			unread = append(unread, refOfItem(item).String())
+			unread = append(unread, destinationRef(item).String())
 			firstReason = cmp.Or(firstReason, pl.describeReadError(ctx, err))
 		}
 	}
@@ -50,7 +50,7 @@ func (pl *Planner) CheckArtifacts(ctx context.Context, r *catalogv1.Rollout) (wa
 // checkArtifact returns the warnings about one item of a rollout. after predicts which images the groups will
 // have after the rollout. If it could not read the whole item, it also returns an error. The warnings are then
 // about the part that it has read.
-func (pl *Planner) checkArtifact(ctx context.Context, item *catalogv1.RolloutItem, after *outcome) ([]string, error) {
+func (pl *Planner) checkArtifact(ctx context.Context, item *catalogv1.RolloutItem, after *prediction) ([]string, error) {
 	if desired.IsIndex(item.GetTarget()) {
 		return nil, nil
 	}
@@ -73,7 +73,7 @@ func (pl *Planner) checkArtifact(ctx context.Context, item *catalogv1.RolloutIte
 	if len(images) == 0 {
 		return nil, err
 	}
-	warnings := after.missingImageWarnings(ctx, refOfItem(item), images)
+	warnings := after.missingImageWarnings(ctx, destinationRef(item), images)
 	return warnings, cmp.Or(err, ctx.Err())
 }
 
@@ -117,10 +117,10 @@ func chartWarnings(item *catalogv1.RolloutItem, chart manifests.Artifact) []stri
 	}
 
 	return []string{fmt.Sprintf("%s is a Helm chart, and Helm can't pull it by the tag %s, which is no version; "+
-		"promote it under its version: %s", refOfItem(item), item.GetTag(), command)}
+		"promote it under its version: %s", destinationRef(item), item.GetTag(), command)}
 }
 
-// refOfItem returns the ref that an item moves, which may differ from the item's source.
-func refOfItem(item *catalogv1.RolloutItem) catalog.Ref {
+// destinationRef returns the ref that an item moves, which may differ from the item's source.
+func destinationRef(item *catalogv1.RolloutItem) catalog.Ref {
 	return catalog.Ref{Repository: item.GetRepository(), Tag: item.GetTag()}
 }

@@ -27,7 +27,7 @@ func previewCanaries(resp *adminv1.StartRolloutResponse, level uint32, subscribe
 			}
 			hasGroupBelow = true
 			for _, item := range resp.GetRollout().GetItems() {
-				subscribed = subscribed || subscribes(group, refOfItem(item))
+				subscribed = subscribed || subscribes(group, destinationRef(item))
 			}
 		}
 

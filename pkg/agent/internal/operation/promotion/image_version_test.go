@@ -53,7 +53,7 @@ func TestGoesBack(t *testing.T) {
 		want  bool
 	}{{"", 9, true}, {"3.0", 9, false}, {"3.0", 1, true}} {
 		to := &adminv1.ImageVersion{Digest: "a", Version: "2.4.1", Created: day(tc.built)}
-		if got := goesBack(to, &adminv1.VersionChange_Now{Image: shown, Tag: tc.tag}); got != tc.want {
+		if got := isDowngrade(to, &adminv1.VersionChange_Now{Image: shown, Tag: tc.tag}); got != tc.want {
 			t.Errorf("built on day %d, %q is shown: %v", tc.built, tc.tag, got)
 		}
 	}

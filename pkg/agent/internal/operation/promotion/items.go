@@ -33,7 +33,7 @@ func (pl *Planner) Items(
 	if pl.Node.Catalog().Settings() == nil {
 		return nil, nil, overview.NoSettingsError()
 	}
-	if err := pl.refuseGroupAsTarget(req.GetTo()); err != nil {
+	if err := pl.refuseGroupAsDestination(req.GetTo()); err != nil {
 		return nil, nil, err
 	}
 
@@ -57,7 +57,7 @@ func (pl *Planner) Items(
 
 	// The user may have meant "promote SOURCE TARGET". If the request fails and headquarters does not serve
 	// the second ref, that is the likely reason, so the error gets the advice.
-	advice := targetAdvice(req, named)
+	advice := destinationAdvice(req, named)
 	items, warnings, err := pl.itemsOf(ctx, req, named, actor)
 	if err != nil && advice != "" {
 		second, _ := pl.Node.Catalog().Get(named[1].ref)
@@ -69,8 +69,8 @@ func (pl *Planner) Items(
 		return nil, nil, err
 	}
 
-	targetWarnings, err := pl.checkSecondRef(advice, items)
-	return items, slices.Concat(patternWarnings, warnings, targetWarnings), err
+	secondRefWarnings, err := pl.checkSecondRef(advice, items)
+	return items, slices.Concat(patternWarnings, warnings, secondRefWarnings), err
 }
 
 // itemsOf returns an item for each requested ref. It finds the image, applies the options --to and --as to the
@@ -93,16 +93,16 @@ func (pl *Planner) itemsOf(
 
 		item.Repository = cmp.Or(req.GetTo(), requested.ref.Repository)
 		item.Tag = cmp.Or(req.GetAs(), requested.ref.Tag)
-		target, err := overview.ParseRef(item.Repository + ":" + item.Tag)
+		destination, err := overview.ParseRef(item.Repository + ":" + item.Tag)
 		if err != nil {
 			return nil, nil, err
 		}
 
-		if !desired.Publishable(settings.GetPublish(), target) && !isPinOfPublished(settings, target) {
-			return nil, nil, overview.NotPublishableError(target)
+		if !desired.Publishable(settings.GetPublish(), destination) && !isPinOfPublished(settings, destination) {
+			return nil, nil, overview.NotPublishableError(destination)
 		}
-		if fault := pl.Faults.Policies().StopsPromotion(target.Repository); fault != "" {
-			return nil, nil, &causes.PolicyError{Ref: target, Fault: fault}
+		if fault := pl.Faults.Policies().StopsPromotion(destination.Repository); fault != "" {
+			return nil, nil, &causes.PolicyError{Ref: destination, Fault: fault}
 		}
 		items = append(items, item)
 	}
@@ -159,7 +159,7 @@ func (pl *Planner) resolveSource(
 
 	wasImageOfRef := projected.GetTarget().GetDigest() == digest ||
 		slices.Contains(projected.GetHistory(), digest) ||
-		wasReleased(pl.Node.Catalog(), ref, digest)
+		rolloutMentionsImage(pl.Node.Catalog(), ref, digest)
 	if !wasImageOfRef {
 		return nil, pl.unknownDigestError(ctx, ref, rec, digest)
 	}
@@ -210,14 +210,14 @@ func (pl *Planner) readEarlierImage(ctx context.Context, ref catalog.Ref, digest
 	return &catalog.Target{Descriptor: target, Referrers: referrers}, nil
 }
 
-// wasReleased reports whether a rollout that is still kept gave an image to a ref, or replaced that image
+// rolloutMentionsImage reports whether a rollout that is still kept gave an image to a ref, or replaced that image
 // there. The record alone is not enough, since its history has only the last digests.
 //
 // An archived rollout is decoded without its groups, so only the images that it gave count.
-func wasReleased(snap *catalog.Snapshot, ref catalog.Ref, digest string) bool {
+func rolloutMentionsImage(snap *catalog.Snapshot, ref catalog.Ref, digest string) bool {
 	mentionsImage := func(r *catalogv1.Rollout) bool {
 		for i, item := range r.GetItems() {
-			if refOfItem(item) != ref {
+			if destinationRef(item) != ref {
 				continue
 			}
 			servedBefore := func(g *catalogv1.RolloutGroup) bool {

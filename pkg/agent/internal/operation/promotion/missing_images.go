@@ -26,8 +26,8 @@ var publicHosts = []string{
 	"quay.io", "registry.k8s.io",
 }
 
-// outcome predicts which images the groups of a rollout will have when the rollout has succeeded.
-type outcome struct {
+// prediction predicts which images the groups of a rollout will have when the rollout has succeeded.
+type prediction struct {
 	planner *Planner
 	snap    *catalog.Snapshot
 	groups  []*catalogv1.RolloutGroup
@@ -35,8 +35,8 @@ type outcome struct {
 	items []*catalogv1.RolloutItem
 }
 
-func (pl *Planner) outcomeOf(r *catalogv1.Rollout) *outcome {
-	return &outcome{
+func (pl *Planner) predict(r *catalogv1.Rollout) *prediction {
+	return &prediction{
 		planner: pl,
 		snap:    pl.Node.Catalog(),
 		groups:  r.GetGroups(),
@@ -47,7 +47,7 @@ func (pl *Planner) outcomeOf(r *catalogv1.Rollout) *outcome {
 // missingImageWarnings warns of the images that an artifact refers to and that some groups will lack, although
 // these groups get the artifact. The first maxDetailed images each get a warning, and a last warning lists the
 // rest.
-func (o *outcome) missingImageWarnings(
+func (o *prediction) missingImageWarnings(
 	ctx context.Context, artifact catalog.Ref, images []manifests.Image,
 ) (warnings []string) {
 	var undescribed []string
@@ -87,7 +87,7 @@ func (o *outcome) missingImageWarnings(
 // duplicates. Agents do not know all host names of their registries, so the repository decides whether an
 // image belongs to the fabric. An unknown repository also counts if it is on the same host as a known one, and
 // a push to it would be published.
-func (o *outcome) fabricImages(images []manifests.Image) (own []manifests.Image) {
+func (o *prediction) fabricImages(images []manifests.Image) (own []manifests.Image) {
 	// First find the images whose repositories are known, and note their hosts.
 	ownHosts := map[string]bool{}
 	repositoryOf := map[string]string{}
@@ -126,7 +126,7 @@ func (o *outcome) fabricImages(images []manifests.Image) (own []manifests.Image)
 }
 
 // hasRepository reports whether the release has an image of a repository.
-func (o *outcome) hasRepository(repository string) bool {
+func (o *prediction) hasRepository(repository string) bool {
 	return slices.ContainsFunc(o.items, func(it *catalogv1.RolloutItem) bool { return it.GetRepository() == repository })
 }
 
@@ -148,7 +148,7 @@ func (h holder) isAt(group string) bool {
 }
 
 // holdersOf returns the tags that have an image after the rollout.
-func (o *outcome) holdersOf(ctx context.Context, image manifests.Image) (holders []holder) {
+func (o *prediction) holdersOf(ctx context.Context, image manifests.Image) (holders []holder) {
 	matches := func(repository, tag string, target *catalogv1.Descriptor) bool {
 		if image.Digest == "" {
 			return tag == image.Tag
@@ -163,7 +163,7 @@ func (o *outcome) holdersOf(ctx context.Context, image manifests.Image) (holders
 		}
 		moved[item.GetTag()] = true
 		if matches(item.GetSourceRepository(), item.GetTag(), item.GetTarget()) {
-			holders = append(holders, holder{ref: refOfItem(item)})
+			holders = append(holders, holder{ref: destinationRef(item)})
 		}
 	}
 
@@ -182,7 +182,7 @@ func (o *outcome) holdersOf(ctx context.Context, image manifests.Image) (holders
 }
 
 // hasPlatform reports whether a target is an index that lists a digest.
-func (o *outcome) hasPlatform(ctx context.Context, repository string, target *catalogv1.Descriptor, digest string) bool {
+func (o *prediction) hasPlatform(ctx context.Context, repository string, target *catalogv1.Descriptor, digest string) bool {
 	if !desired.IsIndex(target) || ctx.Err() != nil {
 		return false
 	}
@@ -203,7 +203,7 @@ func (o *outcome) hasPlatform(ctx context.Context, repository string, target *ca
 
 // isSubscribed reports whether the subscription of a group includes a tag. A tag that the rollout does not
 // move must also be one that the group's subscribe.keep keeps.
-func (o *outcome) isSubscribed(group string, h holder) bool {
+func (o *prediction) isSubscribed(group string, h holder) bool {
 	if !o.planner.subscribes(group, h.ref) {
 		return false
 	}
@@ -212,7 +212,7 @@ func (o *outcome) isSubscribed(group string, h holder) bool {
 
 // suggestFix returns advice on how a group can get an image that it would lack. holders is the result of
 // holdersOf for that image.
-func (o *outcome) suggestFix(image manifests.Image, holders []holder, group string) string {
+func (o *prediction) suggestFix(image manifests.Image, holders []holder, group string) string {
 	isOffered := slices.ContainsFunc(holders, func(h holder) bool { return h.isAt(group) })
 	switch {
 	case isOffered || !o.planner.Overview.Subscribes(group, image.Name):

@@ -62,8 +62,8 @@ type requestedRef struct {
 // asked for such a ref.
 func (pl *Planner) isInCatalog(requested requestedRef) bool {
 	// raw is the record for all groups, and rec is the same record as it applies to headquarters.
-	raw, rec := pl.Desired.Record(requested.ref)
-	for _, t := range catalog.Content(raw) {
+	fullRecord, projected := pl.Desired.Record(requested.ref)
+	for _, t := range catalog.Content(fullRecord) {
 		if t.Descriptor.GetDigest() == requested.digest {
 			return true
 		}
@@ -72,7 +72,7 @@ func (pl *Planner) isInCatalog(requested requestedRef) bool {
 	if requested.digest == "" {
 		return false
 	}
-	return rec.GetTarget().GetDigest() == requested.digest || slices.Contains(rec.GetHistory(), requested.digest)
+	return projected.GetTarget().GetDigest() == requested.digest || slices.Contains(projected.GetHistory(), requested.digest)
 }
 
 // lookupResult is the answer of a member of headquarters about a ref in its registry.
@@ -146,8 +146,8 @@ func (pl *Planner) publishNewestPushes(
 		}
 
 		_, rec := pl.Desired.Record(l.requested.ref)
-		skipped := req.GetSkipOffline() && !hasDigest && NeverMoved(rec)
-		warning, err := pl.checkSilentMember(l.requested, l.site, l.err, hasPush || skipped)
+		maySkipMember := req.GetSkipOffline() && !hasDigest && NeverMoved(rec)
+		warning, err := pl.checkSilentMember(l.requested, l.site, l.err, hasPush || maySkipMember)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -264,10 +264,10 @@ func (pl *Planner) publishedAfterLoss(rec *catalogv1.Record, site string) bool {
 	// The leader has no time of last contact for a member that failed before the election, such as the
 	// previous leader. The time of the election then takes its place.
 	health := overview.FindSite(pl.Node.Health(), site)
-	neverReported := states.OfSite(health).Silent()
+	isSilent := states.OfSite(health).Silent()
 	elected := pl.Node.RootSince()
 	sinceElection := !elected.IsZero() && !published.Before(elected)
-	return neverReported && sinceElection && rec.GetOrigin() != site
+	return isSilent && sinceElection && rec.GetOrigin() != site
 }
 
 // lostSince returns the time since which a member is unreachable or can't read its registry. It returns the

@@ -73,13 +73,13 @@ func (pl *Planner) expandPatterns(
 		withoutTag = slices.DeleteFunc(withoutTag, isInNamedRepository)
 
 		// Where the catalog lacks the tag, a registry may have a push that is not published yet.
-		pushed, missed := pl.findPushedRefs(ctx, withoutTag, user)
+		pushed, whyIncomplete := pl.findPushedRefs(ctx, withoutTag, user)
 		found = append(found, pushed...)
 		withoutTag = slices.DeleteFunc(withoutTag, func(ref catalog.Ref) bool { return slices.Contains(pushed, ref) })
 
 		var caveats []string
-		if missed != "" {
-			caveats = append(caveats, "a push for "+text+" may be missing: "+missed)
+		if whyIncomplete != "" {
+			caveats = append(caveats, "a push for "+text+" may be missing: "+whyIncomplete)
 		}
 		for _, reason := range unread {
 			caveats = append(caveats, text+" may leave out new repositories, unless you name them: "+reason)
@@ -173,7 +173,7 @@ func (pl *Planner) findNewRepositories(ctx context.Context) (added, unread []str
 // missed explains why the result may be incomplete, and is empty if all registries have answered.
 func (pl *Planner) findPushedRefs(
 	ctx context.Context, refs []catalog.Ref, user string,
-) (found []catalog.Ref, missed string) {
+) (found []catalog.Ref, whyIncomplete string) {
 	// Several members can share a registry. The first member stands for all of them.
 	membersByFirst := map[string][]string{}
 	for _, sites := range pl.Desired.Registries() {
@@ -195,7 +195,7 @@ func (pl *Planner) findPushedRefs(
 func askAll(
 	ctx context.Context, members []string, refs []catalog.Ref,
 	serves func(context.Context, string, catalog.Ref) (bool, error),
-) (found []catalog.Ref, missed string) {
+) (found []catalog.Ref, whyIncomplete string) {
 	ctx, cancel := context.WithTimeout(ctx, patternTimeout)
 	defer cancel()
 

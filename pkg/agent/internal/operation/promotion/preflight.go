@@ -160,7 +160,7 @@ func (pl *Planner) refsNotRefilled(
 	snap *catalog.Snapshot, r *catalogv1.Rollout, site *adminv1.PreflightSite,
 ) (refs []string) {
 	for i, item := range r.GetItems() {
-		rec, _ := snap.Get(refOfItem(item))
+		rec, _ := snap.Get(destinationRef(item))
 		previous := catalog.ShownBy(rec, site.GetGroup())
 		isMissing := previous != "" && site.GetShows()[i] != previous
 		if site.GetGroup() == pl.Config.Group && isMissing && recovery.HistoryOf(snap).IsRestored(rec, previous) {

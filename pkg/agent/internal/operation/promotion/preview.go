@@ -97,7 +97,7 @@ func (pl *Planner) Versions(ctx context.Context, r *catalogv1.Rollout) []*adminv
 		for _, current := range change.GetNow() {
 			key := promotedImage{item.GetRepository(), item.GetTag(), current.GetImage().GetDigest()}
 			current.Image.Version = cmp.Or(current.GetImage().GetVersion(), tags[key])
-			current.Backwards = goesBack(change.GetTo(), current)
+			current.Backwards = isDowngrade(change.GetTo(), current)
 		}
 	}
 	return changes
@@ -120,9 +120,9 @@ func sourceTags(snap *catalog.Snapshot) map[promotedImage]string {
 	return out
 }
 
-// goesBack reports whether it is a downgrade to promote the image next where some groups serve the image
+// isDowngrade reports whether it is a downgrade to promote the image next where some groups serve the image
 // current.
-func goesBack(next *adminv1.ImageVersion, current *adminv1.VersionChange_Now) bool {
+func isDowngrade(next *adminv1.ImageVersion, current *adminv1.VersionChange_Now) bool {
 	if !isOlder(next, withTagAsVersion(current.GetImage(), current.GetTag())) {
 		return false
 	}
@@ -141,7 +141,7 @@ func withTagAsVersion(v *adminv1.ImageVersion, tag string) *adminv1.ImageVersion
 // its waves and its number of groups. It leaves out the groups that do not subscribe to the item's repository.
 func (pl *Planner) currentImages(r *catalogv1.Rollout, item *catalogv1.RolloutItem) *adminv1.VersionChange {
 	snap := pl.Node.Catalog()
-	ref := refOfItem(item)
+	ref := destinationRef(item)
 	rec, _ := snap.Get(ref)
 	tags := overview.Newest(snap.Repository(ref.Repository))
 
@@ -209,7 +209,7 @@ func aheadOfWaveWarnings(snap *catalog.Snapshot, r *catalogv1.Rollout, headquart
 
 	var moved []string
 	for _, item := range r.GetItems() {
-		ref := refOfItem(item)
+		ref := destinationRef(item)
 		digest := item.GetTarget().GetDigest()
 		rec, _ := snap.Get(ref)
 		hasOtherImage := func(g *catalogv1.RolloutGroup) bool {

@@ -39,12 +39,12 @@ func (pl *Planner) FindReleased(
 	}
 
 	snap := pl.Node.Catalog()
-	past := snap.Released(file.GetName())
-	if req.GetAgain() || len(past) == 0 {
+	appliedFiles := snap.Released(file.GetName())
+	if req.GetAgain() || len(appliedFiles) == 0 {
 		return nil, nil
 	}
 
-	lastApplied := lastReleased(past, file.GetSha256())
+	lastApplied := lastReleased(appliedFiles, file.GetSha256())
 	if lastApplied.GetRelease().GetSha256() == file.GetSha256() {
 		r, _ := snap.FindRollout(lastApplied.GetRollout())
 		resp := &adminv1.StartRolloutResponse{Rollout: r, Existing: true}
@@ -66,7 +66,7 @@ func (pl *Planner) FindReleased(
 		return resp, nil
 	}
 
-	for _, earlier := range slices.Backward(past) {
+	for _, earlier := range slices.Backward(appliedFiles) {
 		if earlier.GetRelease().GetSha256() != file.GetSha256() {
 			continue
 		}
@@ -75,7 +75,7 @@ func (pl *Planner) FindReleased(
 		r := snap.Rollout(lastApplied.GetRollout())
 		// A rollout is settled once its result is final.
 		canRollBack := r != nil && !r.GetSettled()
-		if canRollBack && directlyFollows(past, lastApplied, file.GetSha256()) {
+		if canRollBack && directlyFollows(appliedFiles, lastApplied, file.GetSha256()) {
 			advice = "to go back, roll back " + lastApplied.GetRollout() + ", or add --again"
 		}
 		return nil, status.Errorf(codes.FailedPrecondition, "this file was released before, with rollout %s at %s, and %s "+
@@ -88,13 +88,13 @@ func (pl *Planner) FindReleased(
 // lastReleased returns the last release that counts when the file with the given hash is applied. It skips the
 // releases of other files that were rolled back, since the groups have returned to the release before them. If
 // it skips all releases, it returns the newest one. past is ordered from old to new, and must not be empty.
-func lastReleased(past []*catalogv1.Released, fileHash string) *catalogv1.Released {
-	for _, released := range slices.Backward(past) {
+func lastReleased(appliedFiles []*catalogv1.Released, fileHash string) *catalogv1.Released {
+	for _, released := range slices.Backward(appliedFiles) {
 		if released.GetRelease().GetSha256() == fileHash || isInEffect(released) {
 			return released
 		}
 	}
-	return past[len(past)-1]
+	return appliedFiles[len(appliedFiles)-1]
 }
 
 // isInEffect reports whether a release was not rolled back, and is not rolling back now.
@@ -105,8 +105,8 @@ func isInEffect(released *catalogv1.Released) bool {
 // directlyFollows reports whether the groups had the file with the given hash just before the release next. A
 // rollback of next then returns them to that file. next must be an element of past, which is ordered from old
 // to new.
-func directlyFollows(past []*catalogv1.Released, next *catalogv1.Released, fileHash string) bool {
-	for _, released := range slices.Backward(past[:slices.Index(past, next)]) {
+func directlyFollows(appliedFiles []*catalogv1.Released, next *catalogv1.Released, fileHash string) bool {
+	for _, released := range slices.Backward(appliedFiles[:slices.Index(appliedFiles, next)]) {
 		if isInEffect(released) {
 			return released.GetRelease().GetSha256() == fileHash && released.GetPhase() == catalog.RolloutSucceeded
 		}
@@ -151,7 +151,7 @@ func (pl *Planner) SupersededRollouts(
 	}
 
 	for _, item := range items {
-		add(snap.ActiveRollout(refOfItem(item)))
+		add(snap.ActiveRollout(destinationRef(item)))
 	}
 	for _, r := range endedByRelease(snap, req.GetRelease(), req.GetOthers()) {
 		add(r)

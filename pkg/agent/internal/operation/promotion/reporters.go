@@ -34,7 +34,7 @@ const askTimeout = 2 * time.Second
 func (pl *Planner) CheckReporters(
 	ctx context.Context, p *catalogv1.Plan, items []*catalogv1.RolloutItem,
 ) (warnings []string, err error) {
-	isFirst := true
+	isCanary := true
 	for _, wave := range p.GetWaves() {
 		if !wave.GetAwaitHealthy() || len(items) == 0 {
 			continue
@@ -61,8 +61,8 @@ func (pl *Planner) CheckReporters(
 
 		reporting := slices.DeleteFunc(subscribed, func(group string) bool { return slices.Contains(lacking, group) })
 		usage := pl.askUsage(ctx, reporting, items)
-		warnings = append(warnings, usage.warnings(wave.GetName(), isFirst)...)
-		isFirst = false
+		warnings = append(warnings, usage.warnings(wave.GetName(), isCanary)...)
+		isCanary = false
 	}
 	return warnings, nil
 }
@@ -109,7 +109,7 @@ func (pl *Planner) askUsage(ctx context.Context, groups []string, items []*catal
 
 	for _, item := range items {
 		if allAnswered && !used[item.GetRepository()] {
-			usage.untestedRefs = append(usage.untestedRefs, refOfItem(item).String())
+			usage.untestedRefs = append(usage.untestedRefs, destinationRef(item).String())
 		}
 	}
 	return usage
@@ -124,7 +124,7 @@ func (pl *Planner) askGroups(
 	for _, item := range items {
 		replacedIn := rollout.Replaced(pl.Node.Catalog(), pl.Env.Now(), item)
 		for i, group := range groups {
-			if pl.subscribes(group, refOfItem(item)) {
+			if pl.subscribes(group, destinationRef(item)) {
 				// ReleasedRevision is the revision at which the tag moved. The release has not started, so the
 				// largest value makes all workloads count as older than it.
 				subjects[i] = append(subjects[i], &adminv1.RunningSubject{
@@ -194,7 +194,7 @@ func (pl *Planner) groupsWithoutReporter(groups []string) []string {
 // subscribesToAny reports whether a group subscribes to the ref of at least one item.
 func (pl *Planner) subscribesToAny(group string, items []*catalogv1.RolloutItem) bool {
 	return slices.ContainsFunc(items, func(it *catalogv1.RolloutItem) bool {
-		return pl.subscribes(group, refOfItem(it))
+		return pl.subscribes(group, destinationRef(it))
 	})
 }
 

@@ -25,7 +25,7 @@ func (pl *Planner) FindRunning(
 	if !req.GetAcceptRunning() {
 		return nil
 	}
-	written, err := pl.planOf(req)
+	parsed, err := pl.planOf(req)
 	if err != nil { // the stored plan was deleted just now
 		return nil
 	}
@@ -37,7 +37,7 @@ func (pl *Planner) FindRunning(
 		if req.GetSupersede() && restartDiffers(r, resolved, req.GetRelease()) {
 			continue
 		}
-		if bringsExactly(r, items) && startedWith(r, written, resolved) {
+		if bringsExactly(r, items) && startedWith(r, parsed, resolved) {
 			return r
 		}
 	}
@@ -76,9 +76,9 @@ func sameImage(a, b *catalogv1.RolloutItem) bool {
 // startedWith reports whether a rollout was started with a plan. written is the plan as it was parsed, and
 // resolved is the same plan with today's groups. Groups may have joined, left or got other labels since the
 // start. So the plan is compared as it would be with the rollout's own groups.
-func startedWith(r *catalogv1.Rollout, written *plan.Plan, resolved *catalogv1.Plan) bool {
+func startedWith(r *catalogv1.Rollout, parsed *plan.Plan, resolved *catalogv1.Plan) bool {
 	waves := r.GetPlan().GetWaves()
-	if len(waves) != len(resolved.GetWaves()) || len(waves) != len(written.Waves) {
+	if len(waves) != len(resolved.GetWaves()) || len(waves) != len(parsed.Waves) {
 		return false
 	}
 
@@ -90,8 +90,8 @@ func startedWith(r *catalogv1.Rollout, written *plan.Plan, resolved *catalogv1.P
 		size := sizeAtStart(r, waves[i])
 		w.Groups = waves[i].GetGroups()
 		w.SoakNeedsContact = waves[i].GetSoakNeedsContact() // an older leader does not set it
-		w.MaxConcurrent = written.Waves[i].MaxConcurrent.Down(size)
-		w.MaxFailures = written.Waves[i].MaxFailures.Up(size)
+		w.MaxConcurrent = parsed.Waves[i].MaxConcurrent.Down(size)
+		w.MaxFailures = parsed.Waves[i].MaxFailures.Up(size)
 	}
 	return proto.Equal(resolvedAtStart, r.GetPlan())
 }

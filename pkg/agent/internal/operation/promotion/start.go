@@ -110,7 +110,7 @@ func PlannedRollout(snap *catalog.Snapshot, given *catalogv1.Rollout, actor stri
 		for _, path := range w.GetGroups() {
 			g := &catalogv1.RolloutGroup{Group: path, Wave: uint32(i), Phase: catalog.GroupPending}
 			for _, item := range r.GetItems() {
-				rec, _ := snap.Get(refOfItem(item))
+				rec, _ := snap.Get(destinationRef(item))
 				// Before has the digest that the group should serve now for each item.
 				g.Before = append(g.Before, catalog.ShownBy(rec, path))
 			}

@@ -75,7 +75,7 @@ func stillPausedWarnings(rollouts []*catalogv1.Rollout, items []*catalogv1.Rollo
 	for _, r := range rollouts {
 		var lost []string
 		for _, item := range r.GetItems() {
-			if item.GetSupersededBy() != "" && hasRef(items, refOfItem(item)) {
+			if item.GetSupersededBy() != "" && hasRef(items, destinationRef(item)) {
 				lost = append(lost, item.GetRepository()+":"+item.GetTag())
 			}
 		}
@@ -90,7 +90,7 @@ func stillPausedWarnings(rollouts []*catalogv1.Rollout, items []*catalogv1.Rollo
 
 // hasRef reports whether one of the items moves a ref.
 func hasRef(items []*catalogv1.RolloutItem, ref catalog.Ref) bool {
-	return slices.ContainsFunc(items, func(item *catalogv1.RolloutItem) bool { return refOfItem(item) == ref })
+	return slices.ContainsFunc(items, func(item *catalogv1.RolloutItem) bool { return destinationRef(item) == ref })
 }
 
 // isRollingBack reports whether a rollout is rolling back, or will when it is resumed.
@@ -110,7 +110,7 @@ func UpgradeRequired(action string) error {
 func summarizeSuperseded(r *catalogv1.Rollout, items []*catalogv1.RolloutItem) *adminv1.SupersededRollout {
 	summary := &adminv1.SupersededRollout{Id: r.GetId(), Phase: r.GetPhase(), Groups: uint32(len(r.GetGroups()))}
 	for _, item := range r.GetItems() {
-		lost := item.GetSupersededBy() != "" || hasRef(items, refOfItem(item))
+		lost := item.GetSupersededBy() != "" || hasRef(items, destinationRef(item))
 		if !lost && !isRollingBack(r) {
 			summary.Left = append(summary.Left, item.GetRepository()+":"+item.GetTag())
 		}

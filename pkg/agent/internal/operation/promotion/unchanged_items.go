@@ -48,8 +48,8 @@ func (pl *Planner) SplitUnchanged(
 		// No rollout has brought the images, or they still have to pass its gates.
 		return items, nil, nil
 	}
-	released := previous.GetRelease()
-	isSameFile := released.GetName() == file.GetName() && released.GetSha256() == file.GetSha256()
+	previousFile := previous.GetRelease()
+	isSameFile := previousFile.GetName() == file.GetName() && previousFile.GetSha256() == file.GetSha256()
 	if file != nil && !isSameFile {
 		return nil, items, nil
 	}
@@ -59,7 +59,7 @@ func (pl *Planner) SplitUnchanged(
 // isFromBackup reports whether the image of an item was last chosen before headquarters was restored from a
 // backup. A site may then serve a newer image, and keeps that until somebody chooses an image again.
 func isFromBackup(snap *catalog.Snapshot, item *catalogv1.RolloutItem) bool {
-	rec, _ := snap.Get(refOfItem(item))
+	rec, _ := snap.Get(destinationRef(item))
 	history := recovery.HistoryOf(snap)
 	return snap.Recovery() != nil && history.Decided(rec, item.GetTarget().GetDigest()).GetEpoch() != history.Epoch
 }

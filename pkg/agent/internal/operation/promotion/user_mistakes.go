@@ -20,9 +20,9 @@ import (
 
 // This file finds the promotions that would succeed, but not do what the user probably means.
 
-// refuseGroupAsTarget returns an error if the option --to would create a repository with the name of a group.
+// refuseGroupAsDestination returns an error if the option --to would create a repository with the name of a group.
 // The user then probably wants to release to that group.
-func (pl *Planner) refuseGroupAsTarget(to string) error {
+func (pl *Planner) refuseGroupAsDestination(to string) error {
 	if to == "" {
 		return nil
 	}
@@ -44,10 +44,10 @@ func (pl *Planner) refuseGroupAsTarget(to string) error {
 	return nil
 }
 
-// targetAdvice recognizes a request that looks like "docker tag SOURCE TARGET": two refs whose repositories
+// destinationAdvice recognizes a request that looks like "docker tag SOURCE TARGET": two refs whose repositories
 // end in the same name, without other options. It returns advice with the command that the user may have
 // meant, and "" for any other request.
-func targetAdvice(req *adminv1.StartRolloutRequest, named []requestedRef) string {
+func destinationAdvice(req *adminv1.StartRolloutRequest, named []requestedRef) string {
 	if len(named) != 2 {
 		return ""
 	}
@@ -56,23 +56,23 @@ func targetAdvice(req *adminv1.StartRolloutRequest, named []requestedRef) string
 	}
 
 	source := named[0].ref
-	target := named[1].ref
-	if path.Base(source.Repository) != path.Base(target.Repository) || named[1].digest != "" {
+	destination := named[1].ref
+	if path.Base(source.Repository) != path.Base(destination.Repository) || named[1].digest != "" {
 		return ""
 	}
 
 	command := "fanoutctl promote " + req.GetRefs()[0]
-	if target.Tag != source.Tag {
-		command += " --as " + target.Tag
+	if destination.Tag != source.Tag {
+		command += " --as " + destination.Tag
 	}
-	if target.Repository != source.Repository {
-		command += " --to " + target.Repository
+	if destination.Repository != source.Repository {
+		command += " --to " + destination.Repository
 	}
-	return fmt.Sprintf("to give %s the image of %s, run: %s", target, source, command)
+	return fmt.Sprintf("to give %s the image of %s, run: %s", destination, source, command)
 }
 
 // checkSecondRef checks a request with two refs, of which the user may have meant the second as the target.
-// advice is the result of targetAdvice. It does nothing if advice is empty, or if both refs have the same
+// advice is the result of destinationAdvice. It does nothing if advice is empty, or if both refs have the same
 // image.
 //
 // It returns an error if the second ref got its image by a promotion from the first ref's repository, since
@@ -84,22 +84,22 @@ func (pl *Planner) checkSecondRef(advice string, items []*catalogv1.RolloutItem)
 	}
 
 	source := items[0]
-	target := items[1]
-	text := fmt.Sprintf("each ref is released with its own image, so this does not move %s; %s", refOfItem(target), advice)
+	destination := items[1]
+	text := fmt.Sprintf("each ref is released with its own image, so this does not move %s; %s", destinationRef(destination), advice)
 
-	promotedToTarget := func(item *catalogv1.RolloutItem) bool {
+	promotedToDestination := func(item *catalogv1.RolloutItem) bool {
 		fromElsewhere := item.GetSourceTag() != item.GetTag() || item.GetSourceRepository() != item.GetRepository()
-		return sameImage(item, target) && fromElsewhere && item.GetSourceRepository() == source.GetRepository()
+		return sameImage(item, destination) && fromElsewhere && item.GetSourceRepository() == source.GetRepository()
 	}
 	for _, r := range pl.Node.Catalog().Rollouts() {
-		if slices.ContainsFunc(r.GetItems(), promotedToTarget) {
+		if slices.ContainsFunc(r.GetItems(), promotedToDestination) {
 			return nil, status.Errorf(codes.InvalidArgument, "%s; to release both as they are, write %s@%s",
-				text, refOfItem(target), target.GetTarget().GetDigest())
+				text, destinationRef(destination), destination.GetTarget().GetDigest())
 		}
 	}
 
 	// Two refs with the same tag, or a second ref with a version as its tag, look like an ordinary release.
-	if source.GetTag() == target.GetTag() || versionPattern.MatchString(target.GetTag()) {
+	if source.GetTag() == destination.GetTag() || versionPattern.MatchString(destination.GetTag()) {
 		return nil, nil
 	}
 	return []string{"each ref is released with its own image; " + advice}, nil
@@ -109,9 +109,9 @@ func (pl *Planner) checkSecondRef(advice string, items []*catalogv1.RolloutItem)
 // headquarters. The waves of the plan p then protect nothing.
 func (pl *Planner) WarnUnprotected(p *catalogv1.Plan, items []*catalogv1.RolloutItem) []string {
 	snap := pl.Node.Catalog()
-	var refs, repositories []string
+	var refs, unstagedRepositories []string
 	for _, item := range items {
-		ref := refOfItem(item)
+		ref := destinationRef(item)
 		rec, _ := snap.Get(ref)
 
 		// A group gets the pushed image unless the record has a release for it, an entry that gives it another
@@ -128,7 +128,7 @@ func (pl *Planner) WarnUnprotected(p *catalogv1.Plan, items []*catalogv1.Rollout
 
 		refs = append(refs, ref.String())
 		if snap.PolicyFor(ref.Repository).GetDelivery() != catalog.DeliveryStaged {
-			repositories = append(repositories, ref.Repository)
+			unstagedRepositories = append(unstagedRepositories, ref.Repository)
 		}
 	}
 	if len(refs) == 0 {
@@ -137,9 +137,9 @@ func (pl *Planner) WarnUnprotected(p *catalogv1.Plan, items []*catalogv1.Rollout
 
 	text := "the groups already have this image of " + phrase.List(refs, maxDetailed) +
 		", so waves protect nothing, and a rollback does not take it back"
-	if len(repositories) > 0 {
+	if len(unstagedRepositories) > 0 {
 		text += "; to let pushes wait for their waves, stage the repository: write a Policy with {repositories: [" +
-			repositories[0] + "], delivery: staged}, and run fanoutctl apply -f FILE"
+			unstagedRepositories[0] + "], delivery: staged}, and run fanoutctl apply -f FILE"
 	}
 	return []string{text}
 }
