@@ -99,8 +99,8 @@ func (p *Pinner) PinPushes(ctx context.Context) {
 			p.Logger.Warn("pushes by digest can't be published now", "error", err)
 		}
 
-		// While pushes wait, check often whether their repositories have become quiet. Without
-		// publish.digests, the loop only finishes the pushes that an earlier run has listed.
+		// While pushes wait, check four times per quietTime whether their repositories have become quiet. If
+		// no push waits and publish.digests is empty, no new push can be listed, so return.
 		timeout := searchInterval - time.Since(lastSearch)
 		if waiting {
 			timeout = min(timeout, quietTime/4)
@@ -111,8 +111,8 @@ func (p *Pinner) PinPushes(ctx context.Context) {
 	}
 }
 
-// searchMissed adds the pushes whose notification was lost to the list. That works only with Harbor, since no
-// other registry can list images without a tag.
+// searchMissed finds the pushes whose notification was lost, and adds them to the list. That works only with
+// Harbor, since no other registry can list images without a tag.
 func (p *Pinner) searchMissed(ctx context.Context) error {
 	var state searchState
 	if err := p.Store.ReadValue(searchKey, &state); err != nil {
@@ -201,9 +201,9 @@ func (p *Pinner) processRepository(ctx context.Context, repo string, pushes map[
 		return err
 	}
 
-	// covered has a value for each manifest that needs no pin, because it belongs to a record, a conflict, a
-	// push with a tag or a pushed index. It only matters that the value is not empty. The records also cover
-	// all manifests that this agent puts into the registry.
+	// covered contains each manifest that needs no pin, because it belongs to a record, a conflict, a push
+	// with a tag or a pushed index. It is used as a set: any value other than "" means covered. A manifest
+	// that this agent has put into the registry belongs to a record, so it is covered too.
 	covered := p.wholeImages(ctx, repo)
 	for c := range p.Node.Catalog().AllConflicts() {
 		covered[c.GetTarget().GetDigest()] = "a conflict"
@@ -270,6 +270,7 @@ func (r *Request) pinPush(ctx context.Context, pin catalog.Ref) error {
 		}
 	}
 
+	// NotFound means that the manifest is gone, which is no error here.
 	if _, _, err := r.Pin(ctx, pin); status.Code(err) != codes.NotFound {
 		return err
 	}

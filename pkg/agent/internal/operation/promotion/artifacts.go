@@ -48,8 +48,8 @@ func (pl *Planner) CheckArtifacts(ctx context.Context, r *catalogv1.Rollout) (wa
 }
 
 // checkArtifact returns the warnings about one item of a rollout. after predicts which images the groups will
-// have after the rollout. If it could not read the whole item, it also returns an error. The warnings are then
-// about the part that it has read.
+// have after the rollout. If the item can't be read completely, checkArtifact returns an error together with
+// the warnings about the part that was read.
 func (pl *Planner) checkArtifact(ctx context.Context, item *catalogv1.RolloutItem, after *prediction) ([]string, error) {
 	if desired.IsIndex(item.GetTarget()) {
 		return nil, nil
@@ -120,7 +120,7 @@ func chartWarnings(item *catalogv1.RolloutItem, chart manifests.Artifact) []stri
 		"promote it under its version: %s", destinationRef(item), item.GetTag(), command)}
 }
 
-// destinationRef returns the ref that an item moves, which may differ from the item's source.
+// destinationRef returns the ref that gets an item's image. It may differ from the item's source ref.
 func destinationRef(item *catalogv1.RolloutItem) catalog.Ref {
 	return catalog.Ref{Repository: item.GetRepository(), Tag: item.GetTag()}
 }

@@ -10,10 +10,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// previewCanaries warns of canary waves that can end although no group has tested the release. A canary wave
-// has NeedsCanary set: it waits instead of skipping all its groups while no group below headquarters has the
-// release. Where that has no effect, previewCanaries clears the flag in resp, so that the preview does not
-// promise the wait.
+// previewCanaries warns of canary waves that can end although no group has tested the release.
+//
+// A canary wave has NeedsCanary set: until a group below headquarters has the release, the wave waits for its
+// offline groups instead of skipping them all. The flag has no effect if none of the wave's groups below
+// headquarters subscribes to the images, or if the feature level is too low. previewCanaries then clears the
+// flag in resp, so that the preview does not promise the wait.
 //
 // level is the feature level of headquarters, and subscribes reports whether a group subscribes to a ref.
 func previewCanaries(resp *adminv1.StartRolloutResponse, level uint32, subscribes func(string, catalog.Ref) bool) {

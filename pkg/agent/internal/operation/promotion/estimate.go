@@ -37,15 +37,15 @@ func (pl *Planner) missingBytes(
 
 // estimateTransferTimes sets the field Seconds of each site to the time that the site needs to fetch its
 // missing content, or to -1 if that is not known. It adds a warning to a site's checks if a budget stops the
-// transfer now, or makes it too slow for the deadline of the site's wave.
+// transfer now, or makes the transfer too slow for the deadline of the site's wave.
 //
-// ready[i] is the answer of sites[i] to the question whether it is ready for the rollout. It has the measured
-// rate of the link and the bytes that deltas should save. It is nil if the site has not answered.
+// ready[i] is the answer of sites[i] to the readiness check, or nil if the site has not answered. It has the
+// measured rate of the link, and the bytes that deltas should save.
 func estimateTransferTimes(
 	r *catalogv1.Rollout, sites []*adminv1.PreflightSite, ready []*adminv1.ReadyResponse, limits *budgets.Limits,
 	now time.Time,
 ) {
-	// Only the carrier of a group uses deltas, but its saving counts for the whole group.
+	// Use the largest saving in a group for all its sites, since only the group's carrier uses deltas.
 	savings := map[string]int64{}
 	for i, site := range sites {
 		savings[site.GetGroup()] = max(savings[site.GetGroup()], ready[i].GetExpectedSaving())
@@ -55,8 +55,8 @@ func estimateTransferTimes(
 		return max(site.GetBytesMissing()-savings[site.GetGroup()], min(site.GetBytesMissing(), 1))
 	}
 
-	// A group fetches over its link only the content that none of its members has. Only the carrier has measured
-	// the link's capacity.
+	// Describe each group's link. Its bytes are the minimum over the members, because a group fetches only the
+	// content that no member has. Its capacity is the maximum, because only the carrier has measured it.
 	links := map[string]status.Link{}
 	for i, site := range sites {
 		link, seen := links[site.GetGroup()]

@@ -20,10 +20,10 @@ import (
 )
 
 // Items returns the items of the rollout for a request, and warnings for the user. Unless the request is a dry
-// run, it first publishes the pushes of the requested refs that the catalog does not have yet.
+// run, it first publishes any new pushes of the requested refs.
 //
-// An item is a ref and the image that it should get, which is taken from a source ref. For example, "promote
-// shop/web:1.4 --as live" gives one item. Its source is shop/web:1.4, and the ref that moves is shop/web:live.
+// An item gives a destination ref the image of a source ref. For example, "promote shop/web:1.4 --as live"
+// gives one item, with the source shop/web:1.4 and the destination shop/web:live.
 func (pl *Planner) Items(
 	ctx context.Context, req *adminv1.StartRolloutRequest, actor string,
 ) ([]*catalogv1.RolloutItem, []string, error) {
@@ -55,8 +55,9 @@ func (pl *Planner) Items(
 		named = append(named, requestedRef{ref: ref, digest: digest})
 	}
 
-	// The user may have meant "promote SOURCE TARGET". If the request fails and headquarters does not serve
-	// the second ref, that is the likely reason, so the error gets the advice.
+	// The user may have meant "promote SOURCE DESTINATION". If the request fails and headquarters does not
+	// serve the second ref, that mistake is likely, so add the advice to the error. advice is empty unless
+	// exactly two refs are named, so named[1] exists.
 	advice := destinationAdvice(req, named)
 	items, warnings, err := pl.itemsOf(ctx, req, named, actor)
 	if err != nil && advice != "" {
@@ -73,8 +74,8 @@ func (pl *Planner) Items(
 	return items, slices.Concat(patternWarnings, warnings, secondRefWarnings), err
 }
 
-// itemsOf returns an item for each requested ref. It finds the image, applies the options --to and --as to the
-// ref that will move, and checks that this ref may be promoted.
+// itemsOf returns an item for each requested ref. It finds the image, builds the destination ref from the
+// options --to and --as, and checks that the destination may be promoted.
 func (pl *Planner) itemsOf(
 	ctx context.Context, req *adminv1.StartRolloutRequest, named []requestedRef, actor string,
 ) ([]*catalogv1.RolloutItem, []string, error) {
@@ -157,6 +158,7 @@ func (pl *Planner) resolveSource(
 		}
 	}
 
+	// No group gets the image now. Accept it if the ref had it earlier.
 	wasImageOfRef := projected.GetTarget().GetDigest() == digest ||
 		slices.Contains(projected.GetHistory(), digest) ||
 		rolloutMentionsImage(pl.Node.Catalog(), ref, digest)
@@ -210,10 +212,11 @@ func (pl *Planner) readEarlierImage(ctx context.Context, ref catalog.Ref, digest
 	return &catalog.Target{Descriptor: target, Referrers: referrers}, nil
 }
 
-// rolloutMentionsImage reports whether a rollout that is still kept gave an image to a ref, or replaced that image
-// there. The record alone is not enough, since its history has only the last digests.
+// rolloutMentionsImage reports whether a stored rollout gave an image to a ref, or replaced that image there.
+// This finds images that are too old for the record's history, which has only the last digests.
 //
-// An archived rollout is decoded without its groups, so only the images that it gave count.
+// For an archived rollout, only the new images count, because catalog.Outline leaves out the groups, which
+// list the replaced images.
 func rolloutMentionsImage(snap *catalog.Snapshot, ref catalog.Ref, digest string) bool {
 	mentionsImage := func(r *catalogv1.Rollout) bool {
 		for i, item := range r.GetItems() {

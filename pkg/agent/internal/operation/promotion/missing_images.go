@@ -26,7 +26,7 @@ var publicHosts = []string{
 	"quay.io", "registry.k8s.io",
 }
 
-// prediction predicts which images the groups of a rollout will have when the rollout has succeeded.
+// prediction describes which images the groups of a rollout will have when the rollout has succeeded.
 type prediction struct {
 	planner *Planner
 	snap    *catalog.Snapshot
@@ -44,9 +44,8 @@ func (pl *Planner) predict(r *catalogv1.Rollout) *prediction {
 	}
 }
 
-// missingImageWarnings warns of the images that an artifact refers to and that some groups will lack, although
-// these groups get the artifact. The first maxDetailed images each get a warning, and a last warning lists the
-// rest.
+// missingImageWarnings warns of each image of an artifact that will be missing in a group that gets the
+// artifact. The first maxDetailed such images each get a warning, and a last warning lists the rest.
 func (o *prediction) missingImageWarnings(
 	ctx context.Context, artifact catalog.Ref, images []manifests.Image,
 ) (warnings []string) {
@@ -84,9 +83,9 @@ func (o *prediction) missingImageWarnings(
 }
 
 // fabricImages returns the images that come from this fabric, with their names in the catalog and without
-// duplicates. Agents do not know all host names of their registries, so the repository decides whether an
-// image belongs to the fabric. An unknown repository also counts if it is on the same host as a known one, and
-// a push to it would be published.
+// duplicates. Agents do not know all host names of their registries, so an image counts in two cases:
+//   - Its repository is known, and its host is not a public registry.
+//   - Its host is that of an image of the first case, and a push to its repository would be published.
 func (o *prediction) fabricImages(images []manifests.Image) (own []manifests.Image) {
 	// First find the images whose repositories are known, and note their hosts.
 	ownHosts := map[string]bool{}
@@ -136,8 +135,8 @@ type holder struct {
 	ref catalog.Ref
 	// digest is the image under the tag. It is empty for a tag that the rollout moves.
 	digest string
-	// record is the tag's record. It is nil for a tag that the rollout moves, since all its groups then get
-	// the image.
+	// record is the tag's record. It is nil for a tag that the rollout moves, since all groups of the rollout
+	// then get the image.
 	record *catalogv1.Record
 }
 
@@ -201,8 +200,8 @@ func (o *prediction) hasPlatform(ctx context.Context, repository string, target 
 	return false
 }
 
-// isSubscribed reports whether the subscription of a group includes a tag. A tag that the rollout does not
-// move must also be one that the group's subscribe.keep keeps.
+// isSubscribed reports whether the subscription of a group includes a tag. If the rollout does not move the
+// tag, the group's subscribe.keep must also keep the tag.
 func (o *prediction) isSubscribed(group string, h holder) bool {
 	if !o.planner.subscribes(group, h.ref) {
 		return false

@@ -61,7 +61,7 @@ type requestedRef struct {
 // isInCatalog reports whether the user named a digest that the ref's record has or had. No registry has to be
 // asked for such a ref.
 func (pl *Planner) isInCatalog(requested requestedRef) bool {
-	// raw is the record for all groups, and rec is the same record as it applies to headquarters.
+	// projected is the record as it applies to headquarters.
 	fullRecord, projected := pl.Desired.Record(requested.ref)
 	for _, t := range catalog.Content(fullRecord) {
 		if t.Descriptor.GetDigest() == requested.digest {
@@ -89,9 +89,10 @@ type lookup struct {
 	lookupResult
 }
 
-// lookUpAtAny asks all members that share one registry about a ref, and returns the first answer. So a member
-// that is down delays nothing. An error or FoundKept is returned only if no member has a better answer,
-// because a new member may mistake a push for an old tag.
+// lookUpAtAny asks all members that share one registry about a ref. It returns the first FoundNew or
+// FoundNothing at once, so a member that is down delays nothing. After FoundKept it waits for the other
+// members, because a new member may mistake a push for an old tag. It returns an error only if all members
+// fail.
 func (pl *Planner) lookUpAtAny(ctx context.Context, sites []string, ref catalog.Ref, actor string) (best lookupResult) {
 	var asking sync.WaitGroup
 	defer asking.Wait()
@@ -118,10 +119,9 @@ func (pl *Planner) lookUpAtAny(ctx context.Context, sites []string, ref catalog.
 	return best
 }
 
-// publishNewestPushes asks the registries of headquarters for pushes of some refs that the catalog does not
-// have yet, and publishes them. For a dry run, it publishes nothing and returns the pushes instead. It fails
-// if such a push can't be published, or if a registry that does not answer may have one (see
-// checkSilentMember).
+// publishNewestPushes asks the registries of headquarters for new pushes of refs, and publishes them. For a
+// dry run, it publishes nothing and returns the pushes instead. It fails if a new push can't be published. It
+// may also fail if a registry does not answer: checkSilentMember decides that.
 func (pl *Planner) publishNewestPushes(
 	ctx context.Context, refs []requestedRef, actor string, req *adminv1.StartRolloutRequest,
 ) (pushes map[catalog.Ref]*newPush, warnings []string, err error) {
@@ -222,8 +222,8 @@ func (pl *Planner) collectPushes(lookups []*lookup) (map[catalog.Ref]*newPush, e
 	return pushes, nil
 }
 
-// NeverMoved reports whether a tag has only ever had one image, as is usual for the tag of a version. A caller
-// who skips offline sites then means that image, and not a newer push that an offline registry may have.
+// NeverMoved reports whether a tag has only ever had one image, as is usual for the tag of a version. If the
+// user skips offline sites, such a tag is promoted without an answer from the offline registries.
 func NeverMoved(rec *catalogv1.Record) bool {
 	digest := catalog.TagDigest(rec)
 	return digest != "" && !slices.ContainsFunc(rec.GetHistory(), func(earlier string) bool { return earlier != digest })
@@ -261,8 +261,8 @@ func (pl *Planner) publishedAfterLoss(rec *catalogv1.Record, site string) bool {
 		return published.Sub(lost) > causes.MaxClockDifference
 	}
 
-	// The leader has no time of last contact for a member that failed before the election, such as the
-	// previous leader. The time of the election then takes its place.
+	// The time of the loss is not known if the member failed before the election, as the previous leader may
+	// have. So compare with the time of the election instead.
 	health := overview.FindSite(pl.Node.Health(), site)
 	isSilent := states.OfSite(health).Silent()
 	elected := pl.Node.RootSince()

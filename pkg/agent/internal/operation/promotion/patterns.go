@@ -85,7 +85,7 @@ func (pl *Planner) expandPatterns(
 			caveats = append(caveats, text+" may leave out new repositories, unless you name them: "+reason)
 		}
 
-		// A pattern may find nothing only if all repositories that match it are named explicitly.
+		// It is an error if the pattern finds no image, unless all its repositories are named explicitly.
 		allAreNamed := matchCount > 0 && len(withoutTag) == 0
 		if len(found) == 0 && !allAreNamed {
 			return nil, nil, status.Errorf(codes.NotFound, "%s matches no image: %s, and none has the tag %s; %s", text,
@@ -136,9 +136,9 @@ func (pl *Planner) matchPattern(pattern, tag string, newRepositories []string) (
 	return found, withoutTag
 }
 
-// findNewRepositories returns the repositories in this site's registry that the catalog does not have, because
+// findNewRepositories returns the repositories that this site's registry has and the catalog lacks, because
 // notifications are late or missing. unread describes the registries of headquarters that can't be read, and
-// so may have more.
+// so may have further new repositories.
 func (pl *Planner) findNewRepositories(ctx context.Context) (added, unread []string) {
 	ctx, cancel := context.WithTimeout(ctx, patternTimeout)
 	defer cancel()
@@ -169,8 +169,8 @@ func (pl *Planner) findNewRepositories(ctx context.Context) (added, unread []str
 	return added, overview.DescribeUnread(others)
 }
 
-// findPushedRefs returns the refs for which a registry of headquarters has a push that the catalog lacks.
-// missed explains why the result may be incomplete, and is empty if all registries have answered.
+// findPushedRefs returns the refs for which a registry of headquarters has a new push. whyIncomplete explains
+// why refs may be missing from the result. It is empty if all registries have answered.
 func (pl *Planner) findPushedRefs(
 	ctx context.Context, refs []catalog.Ref, user string,
 ) (found []catalog.Ref, whyIncomplete string) {
@@ -188,7 +188,7 @@ func (pl *Planner) findPushedRefs(
 }
 
 // askAll calls serves for each member and each ref, and returns the refs for which any call returned true.
-// missed describes the first member that could not be asked about all refs, and is empty if there is none.
+// whyIncomplete describes the first member that could not be asked about all refs, and is empty if there is none.
 //
 // Only the time is limited, and not the number of refs, since a release must not leave out a service because
 // there are many. A member that hangs does not keep the others from being asked.

@@ -38,8 +38,8 @@ func (pl *Planner) CheckPlan(
 			}
 		}
 
-		// To resolve a plan means to assign the groups that exist now to its waves. A plan for which that
-		// fails is still stored, since the groups or the configuration may follow later.
+		// Try to assign today's groups to the plan's waves. A failure is only a warning, since the groups or
+		// the configuration may follow later.
 		resolved, advice, err := plan.Resolve(p, groups)
 		if err == nil {
 			err = rollout.AllowedChecks(pl.Config.Rollouts.Checks, pl.Node.Catalog().Level(), resolved)

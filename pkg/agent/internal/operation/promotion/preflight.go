@@ -107,8 +107,9 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 				Digest:     item.GetTarget().GetDigest(),
 			}
 
-			// An image from another repository is only mounted, but a quota counts all of its bytes. Counted
-			// is the number of bytes that may count against the quota.
+			// Set Counted, the bytes that may count against the registry's quota, to the image's whole size if
+			// the image comes from another repository. Such an image is only mounted, but a quota counts all
+			// of its bytes.
 			isFromOtherRepository := item.GetRepository() != item.GetSourceRepository()
 			isServed := site.Shows[i] == item.GetTarget().GetDigest()
 			if isFromOtherRepository && !isServed && pl.Overview.Subscribes(health.GetGroup(), item.GetRepository()) {
@@ -127,8 +128,9 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 	return sites
 }
 
-// addSiteWarnings adds the warnings that need no answer from a site to its checks. They are about shadow mode, images
-// that are missing since a restore, and freezes. shadowDetails has the result of describeShadowedTags for each site.
+// addSiteWarnings adds warnings to each site's checks: about shadow mode, about images that are missing since
+// a restore, and about freezes. It asks no site. shadowDetails has the result of describeShadowedTags for each
+// site.
 func (pl *Planner) addSiteWarnings(
 	snap *catalog.Snapshot, view tree.HealthView, r *catalogv1.Rollout, sites []*adminv1.PreflightSite,
 	shadowDetails map[string]string,
@@ -153,9 +155,9 @@ func (pl *Planner) addSiteWarnings(
 	}
 }
 
-// refsNotRefilled returns the refs of a rollout whose previous image a site of headquarters still lacks after
-// a restore from a backup. The previous image is the one that the site should serve until the rollout, and to
-// which a rollback would return. The result is nil for the sites of other groups.
+// refsNotRefilled returns the refs of a rollout whose previous image is still missing at a site, after
+// headquarters was restored from a backup. A rollback would return to that previous image. The result is nil
+// for sites below headquarters.
 func (pl *Planner) refsNotRefilled(
 	snap *catalog.Snapshot, r *catalogv1.Rollout, site *adminv1.PreflightSite,
 ) (refs []string) {

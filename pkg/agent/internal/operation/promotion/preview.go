@@ -28,8 +28,8 @@ const (
 	maxDetailed = 5
 )
 
-// servedImage is the image that some groups serve before an item is promoted, and with which the new image is
-// compared. There are two cases:
+// servedImage is the image that some groups serve before an item is promoted. The preview compares the new
+// image with it. There are two cases:
 //
 //   - The groups have the item's ref, such as web:live. digest is the image of that ref, and tag is empty.
 //   - The ref is new, such as web:1.5. digest and tag are those of the repository's newest tag, such as 1.4.
@@ -90,7 +90,7 @@ func (pl *Planner) Versions(ctx context.Context, r *catalogv1.Rollout) []*adminv
 	tags := sourceTags(pl.Node.Catalog())
 	for i, change := range changes {
 		item := items[i]
-		// A tag such as "latest" that is promoted to itself is no version.
+		// Do not use a tag such as "latest" as the version if the tag is promoted to itself.
 		if item.GetSourceTag() != item.GetTag() || versionPattern.MatchString(item.GetTag()) {
 			change.To.Version = cmp.Or(change.GetTo().GetVersion(), item.GetSourceTag())
 		}
@@ -126,8 +126,8 @@ func isDowngrade(next *adminv1.ImageVersion, current *adminv1.VersionChange_Now)
 	if !isOlder(next, withTagAsVersion(current.GetImage(), current.GetTag())) {
 		return false
 	}
-	// If the current image has another tag, both images stay. A later build is then a fix of an old version, which
-	// stands beside the new version, and is no downgrade.
+	// next is older. That is no downgrade if the current image has another tag and next was built later: next
+	// is then a fix of an old version, and both images stay.
 	return current.GetTag() == "" || !isBuiltLater(next, current.GetImage())
 }
 
@@ -188,8 +188,8 @@ func newestTag(tags []*catalogv1.Record, group string) servedImage {
 // isOnlyPushed reports whether a group has the image of a record through a push, while other groups wait for
 // its promotion.
 //
-// A record's releases are entries that give some groups another image, and the last one that names a group
-// applies. An entry without a rollout comes from a push to a staged repository.
+// The last entry in the record's Releases that names the group decides which image the group gets. An entry
+// without a rollout comes from a push to a staged repository.
 func isOnlyPushed(rec *catalogv1.Record, group string) bool {
 	for _, rel := range slices.Backward(rec.GetReleases()) {
 		if slices.Contains(rel.GetGroups(), group) {

@@ -20,12 +20,12 @@ import (
 // same from version to version. For each file that was applied, the catalog remembers a catalogv1.Released,
 // with the file's SHA-256 and its rollout. These entries show whether a file is applied for the first time.
 
-// FindReleased returns the response to a request whose release file is the one that was applied last. It
-// returns nil if the request must be planned as usual, which includes a request without a release file, and
-// one with the option --again.
-//
-// It refuses a file that was applied before the last one. Otherwise, a pipeline that applies all the files
-// that it finds would bring back an old release.
+// FindReleased recognizes a release file that was applied before. There are three cases:
+//   - The file is the one that was applied last. FindReleased returns a response with its rollout.
+//   - The file was applied before the last one. FindReleased refuses it, or else a pipeline that applies all its
+//     files would bring back an old release.
+//   - The file is new, the request has no file, or it has the option --again. FindReleased returns nil, and the
+//     caller plans the request as usual.
 func (pl *Planner) FindReleased(
 	ctx context.Context, req *adminv1.StartRolloutRequest,
 ) (*adminv1.StartRolloutResponse, error) {
@@ -52,7 +52,7 @@ func (pl *Planner) FindReleased(
 		case resp.GetRollout() != nil && req.GetDryRun():
 			resp.Versions = pl.Versions(ctx, resp.GetRollout())
 		case req.GetDryRun():
-			// The rollout is no longer kept, so the dry run compares the file with the groups instead.
+			// The rollout is no longer kept. Return nil, so that the caller plans the dry run as usual.
 			return nil, nil
 		case resp.GetRollout() == nil:
 			// The rollout is no longer kept, so return the summary that the catalog remembers.
@@ -66,6 +66,7 @@ func (pl *Planner) FindReleased(
 		return resp, nil
 	}
 
+	// Refuse the file if it was applied before the last one.
 	for _, earlier := range slices.Backward(appliedFiles) {
 		if earlier.GetRelease().GetSha256() != file.GetSha256() {
 			continue
@@ -85,9 +86,10 @@ func (pl *Planner) FindReleased(
 	return nil, nil
 }
 
-// lastReleased returns the last release that counts when the file with the given hash is applied. It skips the
-// releases of other files that were rolled back, since the groups have returned to the release before them. If
-// it skips all releases, it returns the newest one. past is ordered from old to new, and must not be empty.
+// lastReleased returns the newest release that is still in effect, or that has the file with the given hash.
+// So it skips other files that were rolled back, since the groups have returned to an earlier release. If it
+// skips all releases, it returns the newest one. appliedFiles is ordered from old to new, and must not be
+// empty.
 func lastReleased(appliedFiles []*catalogv1.Released, fileHash string) *catalogv1.Released {
 	for _, released := range slices.Backward(appliedFiles) {
 		if released.GetRelease().GetSha256() == fileHash || isInEffect(released) {
@@ -103,8 +105,8 @@ func isInEffect(released *catalogv1.Released) bool {
 }
 
 // directlyFollows reports whether the groups had the file with the given hash just before the release next. A
-// rollback of next then returns them to that file. next must be an element of past, which is ordered from old
-// to new.
+// rollback of next then returns them to that file. next must be an element of appliedFiles, which is ordered
+// from old to new.
 func directlyFollows(appliedFiles []*catalogv1.Released, next *catalogv1.Released, fileHash string) bool {
 	for _, released := range slices.Backward(appliedFiles[:slices.Index(appliedFiles, next)]) {
 		if isInEffect(released) {
@@ -159,8 +161,8 @@ func (pl *Planner) SupersededRollouts(
 	return out
 }
 
-// endedByRelease returns the rollouts of the same product that a release ends, even if it has none of their
-// refs. Rollouts that are rolling back continue. others is the value of the option --others.
+// endedByRelease returns the rollouts that a new release file ends: the running rollouts of the same product,
+// whatever their refs, except those that are rolling back. others is the value of the option --others.
 func endedByRelease(snap *catalog.Snapshot, file *catalogv1.ReleaseFile, others string) []*catalogv1.Rollout {
 	if others == catalog.OthersFinish {
 		return nil
@@ -168,8 +170,8 @@ func endedByRelease(snap *catalog.Snapshot, file *catalogv1.ReleaseFile, others 
 	return slices.DeleteFunc(runningRolloutsOf(snap, file), isRollingBack)
 }
 
-// EndReplaced ends the rollouts of the same product that the new rollout successor replaces, although it has
-// none of their refs. The catalog itself has ended the rollouts that share refs with successor.
+// EndReplaced ends the other rollouts of successor's product that are still running. These share no ref with
+// successor, since the catalog itself has ended the rollouts that do.
 //
 // others is the value of the option --others. It chooses whether the replaced rollouts are aborted, are rolled
 // back, or continue. EndReplaced returns a warning for each rollout that it fails to end.

@@ -28,9 +28,9 @@ const maxWithoutReporter = 40
 // askTimeout limits the time for asking the groups of a wave which images they run.
 const askTimeout = 2 * time.Second
 
-// CheckReporters checks the waves of a plan that wait until the release is healthy. Only a reporter, which
-// tells a site what runs at a cluster, can confirm that. CheckReporters warns of groups that have no reporter
-// or do not run the images. It refuses a wave in which no group could report.
+// CheckReporters checks the waves of a plan that wait until the release is healthy. Such a wave needs
+// reporters: a reporter sends a site the list of what runs at a cluster. CheckReporters warns of groups that
+// have no reporter or do not run the images. It refuses a wave in which no group could report.
 func (pl *Planner) CheckReporters(
 	ctx context.Context, p *catalogv1.Plan, items []*catalogv1.RolloutItem,
 ) (warnings []string, err error) {
@@ -175,8 +175,8 @@ func (u waveUsage) warnings(wave string, isCanary bool) (all []string) {
 	return all
 }
 
-// groupsWithoutReporter returns the groups that are known to have no reporter. A group is not returned if all
-// its sites are silent or still starting, since nothing is known about it then.
+// groupsWithoutReporter returns the groups that are known to have no reporter. That is known only if at least
+// one site of the group has finished starting and is reporting.
 func (pl *Planner) groupsWithoutReporter(groups []string) []string {
 	heard := map[string]bool{}
 	hasClusters := map[string]bool{}

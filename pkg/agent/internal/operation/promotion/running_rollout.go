@@ -73,9 +73,9 @@ func sameImage(a, b *catalogv1.RolloutItem) bool {
 	return sameRef && a.GetTarget().GetDigest() == b.GetTarget().GetDigest()
 }
 
-// startedWith reports whether a rollout was started with a plan. written is the plan as it was parsed, and
+// startedWith reports whether a rollout was started with a plan. parsed is the plan as it was written, and
 // resolved is the same plan with today's groups. Groups may have joined, left or got other labels since the
-// start. So the plan is compared as it would be with the rollout's own groups.
+// start. So startedWith puts the rollout's own groups into a copy of resolved, and compares that copy.
 func startedWith(r *catalogv1.Rollout, parsed *plan.Plan, resolved *catalogv1.Plan) bool {
 	waves := r.GetPlan().GetWaves()
 	if len(waves) != len(resolved.GetWaves()) || len(waves) != len(parsed.Waves) {

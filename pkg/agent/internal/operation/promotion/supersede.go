@@ -48,8 +48,8 @@ func (pl *Planner) ReportSuperseded(
 	file := start.GetRollout().GetRelease()
 	canChooseOthers := snap.Level() >= feature.FlexibleRollouts
 	for _, r := range rollouts {
-		// The warning about a release file names the option, because "release diff" gets the same response and
-		// ends nothing.
+		// For a release file, begin the warning with "with --supersede". The command "release diff" displays
+		// the same warning, although it ends no rollout.
 		subject := "this"
 		supersededFile := r.GetRelease()
 		isSameVersion := file.GetName() == supersededFile.GetName() && file.GetVersion() == supersededFile.GetVersion()
@@ -68,9 +68,9 @@ func (pl *Planner) ReportSuperseded(
 	return nil
 }
 
-// stillPausedWarnings warns of paused rollouts that have lost refs of items to an earlier promotion, such as a
-// hotfix that failed. The new promotion replaces only that earlier promotion, and does not resume the paused
-// rollouts.
+// stillPausedWarnings warns of paused rollouts that the promotion of items does not resume. For example, a
+// hotfix took a ref from a paused rollout and then failed. A new promotion of that ref replaces only the
+// hotfix, so the first rollout stays paused.
 func stillPausedWarnings(rollouts []*catalogv1.Rollout, items []*catalogv1.RolloutItem) (warnings []string) {
 	for _, r := range rollouts {
 		var lost []string

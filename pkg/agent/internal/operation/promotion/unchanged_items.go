@@ -10,18 +10,19 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// SplitUnchanged divides the items of a promotion into the items that change something, and the items that all
-// groups of the plan already serve. Only one rollout at a time can have a ref, but unchanged items do not
-// count for that. So products with a common image do not block each other, and each product can be rolled
-// back. file is the request's release file, or nil.
+// SplitUnchanged divides the items of a promotion into those that change something, and those that all groups
+// of the plan already serve. file is the request's release file, or nil.
 //
-// If all groups serve all items, there are three cases:
+// Only one rollout at a time can have a ref, but an unchanged item does not occupy its ref. So products with a
+// common image do not block each other, and each product can be rolled back.
 //
-//   - The last rollout that brought any of the images has succeeded. It is returned as previous, and no rollout should
-//     start, since a new one would only make it impossible to roll that one back.
-//   - The same, but file is another release file. previous is nil, and a rollout starts without changing items, since
-//     the rollout is the record of that release.
-//   - There is no such rollout, or it has not succeeded. All items count as changing.
+// If no item changes anything, the result depends on the last rollout that brought any of the images:
+//
+//   - There is none, or it has not succeeded. All items count as changing.
+//   - It has succeeded, but file is another release file. All items are unchanged and previous is nil, so a
+//     rollout starts only to record that release.
+//   - It has succeeded, and file is nil or the same. It is returned as previous. No rollout should start, since
+//     previous could then no longer be rolled back.
 func (pl *Planner) SplitUnchanged(
 	p *catalogv1.Plan, items []*catalogv1.RolloutItem, file *catalogv1.ReleaseFile,
 ) (changing, unchanged []*catalogv1.RolloutItem, previous *catalogv1.Rollout) {

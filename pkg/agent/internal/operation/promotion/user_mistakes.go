@@ -71,13 +71,12 @@ func destinationAdvice(req *adminv1.StartRolloutRequest, named []requestedRef) s
 	return fmt.Sprintf("to give %s the image of %s, run: %s", destination, source, command)
 }
 
-// checkSecondRef checks a request with two refs, of which the user may have meant the second as the target.
-// advice is the result of destinationAdvice. It does nothing if advice is empty, or if both refs have the same
-// image.
+// checkSecondRef checks a request with two refs, of which the user may have meant the second as the
+// destination. advice is the result of destinationAdvice. If advice is not empty, there are exactly two items.
 //
 // It returns an error if the second ref got its image by a promotion from the first ref's repository, since
-// the user then certainly means it as the target. Otherwise it returns at most a warning, because two tags
-// that were pushed may well be released together.
+// the user then certainly means it as the destination. Otherwise it returns at most a warning, because two
+// pushed tags may well be released together.
 func (pl *Planner) checkSecondRef(advice string, items []*catalogv1.RolloutItem) (warnings []string, _ error) {
 	if advice == "" || items[0].GetTarget().GetDigest() == items[1].GetTarget().GetDigest() {
 		return nil, nil
@@ -114,7 +113,7 @@ func (pl *Planner) WarnUnprotected(p *catalogv1.Plan, items []*catalogv1.Rollout
 		ref := destinationRef(item)
 		rec, _ := snap.Get(ref)
 
-		// A group gets the pushed image unless the record has a release for it, an entry that gives it another
+		// A group gets the pushed image unless an entry in the record's Releases gives the group another
 		// image.
 		hasPush := func(group string) bool {
 			return group != pl.Config.Group && desired.ReleaseFor(rec, group) == nil && pl.subscribes(group, ref)
