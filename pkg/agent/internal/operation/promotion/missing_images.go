@@ -215,13 +215,18 @@ func (o *prediction) suggestFix(image manifests.Image, holders []holder, group s
 	isOffered := slices.ContainsFunc(holders, func(h holder) bool { return h.isAt(group) })
 	switch {
 	case isOffered || !o.planner.Overview.Subscribes(group, image.Name):
+		// The group's subscription leaves the image out.
 		return "extend the subscription of " + group
 	case o.hasRepository(image.Name):
+		// The release has an image of this repository, but the manifests name another one.
 		return "name the released image of " + image.Name + " by its digest"
 	case len(holders) == 0:
+		// No tag has the image.
 		return "correct the manifests, or push that image and add it to the release"
 	case image.Digest == "":
+		// The manifests name a tag that the group does not have yet.
 		return "promote " + holders[0].ref.String() + " first"
 	}
+	// The manifests name a digest that the group does not have yet.
 	return "add " + holders[0].ref.String() + " to the release"
 }

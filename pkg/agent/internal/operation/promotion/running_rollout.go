@@ -89,7 +89,8 @@ func startedWith(r *catalogv1.Rollout, parsed *plan.Plan, resolved *catalogv1.Pl
 	for i, w := range resolvedAtStart.GetWaves() {
 		size := sizeAtStart(r, waves[i])
 		w.Groups = waves[i].GetGroups()
-		w.SoakNeedsContact = waves[i].GetSoakNeedsContact() // an older leader does not set it
+		// An older leader does not set SoakNeedsContact, so ignore a difference in it.
+		w.SoakNeedsContact = waves[i].GetSoakNeedsContact()
 		w.MaxConcurrent = parsed.Waves[i].MaxConcurrent.Down(size)
 		w.MaxFailures = parsed.Waves[i].MaxFailures.Up(size)
 	}
