@@ -78,8 +78,8 @@ func servedDigest(rec *catalogv1.Record, group string) string {
 
 // addLayer puts a layer for item i of a new rollout on top of the stack. The layer names no group yet, so sites
 // fetch its content but move no tag.
-func (e *edit) addLayer(r *catalogv1.Rollout, i int) *Refusal {
-	item := r.Items[i]
+func (e *edit) addLayer(r *catalogv1.Rollout, itemIndex int) *Refusal {
+	item := r.Items[itemIndex]
 	ref := itemRef(item)
 	if err := e.machine.checkNotPurged(ref, item.Target.GetDigest()); err != nil {
 		return err
@@ -104,7 +104,7 @@ func (e *edit) addLayer(r *catalogv1.Rollout, i int) *Refusal {
 
 	// Store the image to which each group returns in a rollback.
 	for _, g := range r.Groups {
-		g.Before[i] = servedDigest(rec, g.Group)
+		g.Before[itemIndex] = servedDigest(rec, g.Group)
 	}
 
 	// If the record has the image already, the layer also gets its referrers.
@@ -134,7 +134,7 @@ const (
 // checkSize refuses a record that has too many layers or referrers, or that would become too large if the rollout
 // reached all groups of its plan.
 func checkSize(rec *catalogv1.Record, r *catalogv1.Rollout) *Refusal {
-	rollouts := countRollouts(rec.Releases)
+	rolloutCount := countRollouts(rec.Releases)
 	pathBytes := 0
 	for _, l := range rec.Releases {
 		for _, g := range l.Groups {
@@ -149,9 +149,9 @@ func checkSize(rec *catalogv1.Record, r *catalogv1.Rollout) *Refusal {
 	if r.Plan.AllGroups {
 		limit = maxReleases - layersForPush
 	}
-	if rollouts > limit || pathBytes > maxReleasePathBytes-maxText {
+	if rolloutCount > limit || pathBytes > maxReleasePathBytes-maxText {
 		return refuse(ErrInvalid, "%s already has %d different releases, which is the maximum: promote one "+
-			"of them to all groups first", RefOf(rec), rollouts-1)
+			"of them to all groups first", RefOf(rec), rolloutCount-1)
 	}
 	return checkReferrerCount(RefOf(rec), rec)
 }
@@ -264,10 +264,10 @@ func (e *edit) updateBefore(rec *catalogv1.Record) {
 		}
 
 		r := e.mutableRollout(l.Rollout)
-		i := slices.IndexFunc(r.Items, func(it *catalogv1.RolloutItem) bool { return itemRef(it) == RefOf(rec) })
-		below := e.recordBelow(r, r.Items[i])
+		itemIndex := slices.IndexFunc(r.Items, func(it *catalogv1.RolloutItem) bool { return itemRef(it) == RefOf(rec) })
+		below := e.recordBelow(r, r.Items[itemIndex])
 		for _, g := range r.Groups {
-			g.Before[i] = servedDigest(below, g.Group)
+			g.Before[itemIndex] = servedDigest(below, g.Group)
 		}
 	}
 }

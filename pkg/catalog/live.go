@@ -79,8 +79,8 @@ func (e *edit) notePromotion(rec *catalogv1.Record) {
 	at := e.machine.clock
 	before := &Snapshot{state: e.machine.state}
 	for other := range before.Repository(rec.Repository) {
-		if earlier := promotedAt(other); !earlier.Before(at) {
-			at = earlier.Add(time.Nanosecond)
+		if otherPromotedAt := promotedAt(other); !otherPromotedAt.Before(at) {
+			at = otherPromotedAt.Add(time.Nanosecond)
 		}
 	}
 	setPromotion(rec, at, promotedForAllAt(rec))

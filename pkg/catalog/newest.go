@@ -77,23 +77,23 @@ func (n *Newest) Has(ref Ref) bool {
 		if n.rule != nil {
 			n.excluded = n.excludedByRule(n.cachedRepo)
 		} else {
-			n.excluded = n.snap.notNewest(n.cachedRepo, int(n.keep), n.group)
+			n.excluded = n.snap.excludedByOlderRule(n.cachedRepo, int(n.keep), n.group)
 		}
 	}
 	return !n.excluded[ref.Tag]
 }
 
-// notNewest returns the tags of a repository that are not in the set by the default rule of Newest. If group
+// excludedByOlderRule returns the tags of a repository that are not in the set by the default rule of Newest. If group
 // is empty, all tags count as served.
-func (s *Snapshot) notNewest(repo string, keep int, group string) map[string]bool {
+func (s *Snapshot) excludedByOlderRule(repo string, keep int, group string) map[string]bool {
 	var served, staged, signatures []*catalogv1.Record
-	byTarget := map[string][]string{} // maps a digest to the tags that have it
+	tagsByDigest := map[string][]string{} // maps a digest to the tags that have it
 	for rec := range s.Repository(repo) {
 		if Tombstone(rec) || rec.Revision > s.position.Revision {
 			continue
 		}
 		for _, c := range Content(rec) {
-			byTarget[c.Descriptor.GetDigest()] = append(byTarget[c.Descriptor.GetDigest()], rec.Tag)
+			tagsByDigest[c.Descriptor.GetDigest()] = append(tagsByDigest[c.Descriptor.GetDigest()], rec.Tag)
 		}
 		switch {
 		case SignedDigest(rec.Tag) != "":
@@ -129,7 +129,7 @@ func (s *Snapshot) notNewest(repo string, keep int, group string) map[string]boo
 	for done := false; !done; {
 		done = true
 		for _, rec := range signatures {
-			tags := byTarget[SignedDigest(rec.Tag)]
+			tags := tagsByDigest[SignedDigest(rec.Tag)]
 			isKept := func(tag string) bool { return !excluded[tag] }
 			isImageExcluded := len(tags) > 0 && !slices.ContainsFunc(tags, isKept)
 			if isImageExcluded && !excluded[rec.Tag] {

@@ -390,19 +390,19 @@ func (v View) partialUpdate(
 // Needless returns the revisions of the records in a repository that this partial catalog can shed. It never
 // returns those of tombstones. seen is the revision on which the caller bases its decision. The result is nil
 // if the repository has changed since then, during a resync, and if the catalog is not partial.
-func (s *Snapshot) Needless(repo string, seen uint64) (revisions []uint64) {
-	return s.needless(repo, seen, s.neededRecords)
+func (s *Snapshot) Needless(repo string, seenRevision uint64) (revisions []uint64) {
+	return s.needless(repo, seenRevision, s.neededRecords)
 }
 
 // needless implements Needless. needed is the function that determines the needed records.
 func (s *Snapshot) needless(
-	repo string, seen uint64, needed func(*catalogv1.Partial, []*catalogv1.Record) []*catalogv1.Record,
+	repo string, seenRevision uint64, needed func(*catalogv1.Partial, []*catalogv1.Record) []*catalogv1.Record,
 ) (revisions []uint64) {
 	if s.partial == nil || s.resyncID != "" {
 		return nil
 	}
 	for _, revision := range s.Refs(repo) {
-		if revision > min(seen, s.position.Revision) {
+		if revision > min(seenRevision, s.position.Revision) {
 			return nil
 		}
 	}

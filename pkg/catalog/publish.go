@@ -91,7 +91,7 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 		return nil, err
 	}
 	// A headquarters that is being restored, or was replaced, publishes nothing.
-	if err := m.checkPublishes(); err != nil {
+	if err := m.checkMayPublish(); err != nil {
 		return nil, err
 	}
 	stored, err := m.checkChange(ref, publish.Revision, publish.Expect)
@@ -110,8 +110,8 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 		return nil, err
 	}
 	// publish.Settles is set if a person has decided a conflict. It lists the rejected images.
-	resolved := m.conflictsResolvedBy(ref, publish)
-	if len(publish.Settles) > 0 && len(resolved) == 0 {
+	resolvedConflicts := m.conflictsResolvedBy(ref, publish)
+	if len(publish.Settles) > 0 && len(resolvedConflicts) == 0 {
 		return nil, refuse(ErrUnchanged, "no such conflict over %s is listed", ref)
 	}
 
@@ -122,7 +122,7 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 		err = e.pinImage(stored, publish)
 	case m.onlyAddsReferrers(stored, publish):
 		err = e.addReferrers(e.mutableRecord(ref), publish)
-		if len(resolved) > 0 && err != nil && err.Kind == ErrUnchanged {
+		if len(resolvedConflicts) > 0 && err != nil && err.Kind == ErrUnchanged {
 			err = nil // Resolving a conflict is a change, even if the image stays.
 		}
 	default:
@@ -149,7 +149,7 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 	}
 
 	// The record keeps its origin if it only becomes urgent, or if a person has decided a conflict in its favour.
-	confirmsImage := len(resolved) > 0 && stored != nil && servedDigest(stored, publish.Group) == publish.Target.Digest
+	confirmsImage := len(resolvedConflicts) > 0 && stored != nil && servedDigest(stored, publish.Group) == publish.Target.Digest
 	if !unchanged && !confirmsImage {
 		rec.Origin = publish.Origin
 		rec.Traceparent = publish.Traceparent
@@ -158,11 +158,11 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 		return nil, err
 	}
 
-	if len(resolved) > 0 {
+	if len(resolvedConflicts) > 0 {
 		e.lostDigests = publish.Settles
 	}
 	changed := e.commit(ref)
-	for _, c := range resolved {
+	for _, c := range resolvedConflicts {
 		m.conflicts.Delete(c)
 	}
 	return changed, nil
@@ -296,7 +296,7 @@ func (m *Machine) unpublish(unpublish *catalogv1.Unpublish, actor string) ([]Ref
 	// If Decided is set, the change repeats a purge that a restore has lost, so it is allowed during the
 	// restore.
 	if unpublish.GetDecided() == nil {
-		if err := m.checkPublishes(); err != nil {
+		if err := m.checkMayPublish(); err != nil {
 			return nil, err
 		}
 	}
@@ -377,9 +377,9 @@ func (m *Machine) commit(rec *catalogv1.Record) {
 // nextHistory returns the history of rec, the record that replaces stored. The history lists earlier digests,
 // newest first and each once, without the digests that rec itself has. It includes lost, the digests that lost
 // against rec by an operator's decision, although no record had them.
-func nextHistory(stored, rec *catalogv1.Record, lost []string) []string {
+func nextHistory(stored, rec *catalogv1.Record, lostDigests []string) []string {
 	var candidates, history []string
-	candidates = append(candidates, lost...)
+	candidates = append(candidates, lostDigests...)
 	if stored != nil {
 		for _, d := range knownDigests(stored) {
 			if !slices.Contains(candidates, d) {

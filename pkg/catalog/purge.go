@@ -91,7 +91,7 @@ func (m *Machine) purge(unpublish *catalogv1.Unpublish, stored *catalogv1.Record
 
 	// No conflict or rollback may bring the images back.
 	for _, image := range images {
-		e.removeWaysBack(ref.Repository, image.Descriptor.Digest)
+		e.preventReturn(ref.Repository, image.Descriptor.Digest)
 	}
 	return e.commit(ref), nil
 }
@@ -146,19 +146,19 @@ func (e *edit) purge(rec *catalogv1.Record) []Target {
 // still keeps the image. repeatPurge makes such rollbacks impossible, and refuses the change as unchanged if
 // there are none.
 func (e *edit) repeatPurge(purge *catalogv1.Record) ([]Ref, *Refusal) {
-	var replaced []string
+	var replacedDigests []string
 	for _, digest := range purge.Lifecycle.Purged {
 		hasReplaced := func(rec *catalogv1.Record) bool { return isPromotedOver(rec, digest) }
 		if slices.ContainsFunc(e.machine.recordsOf(purge.Repository), hasReplaced) {
-			replaced = append(replaced, digest)
+			replacedDigests = append(replacedDigests, digest)
 		}
 	}
-	if len(replaced) == 0 || e.machine.level < feature.ResumePurge {
+	if len(replacedDigests) == 0 || e.machine.level < feature.ResumePurge {
 		return nil, refuse(ErrUnchanged, "%s is purged already", RefOf(purge))
 	}
 
-	for _, digest := range replaced {
-		e.removeWaysBack(purge.Repository, digest)
+	for _, digest := range replacedDigests {
+		e.preventReturn(purge.Repository, digest)
 	}
 	return e.commit(RefOf(purge)), nil
 }
@@ -175,14 +175,14 @@ func (e *edit) resumePurge(rec *catalogv1.Record) {
 	purgesImage := func(other *catalogv1.Record) bool { return Purges(other, digest) }
 	if slices.ContainsFunc(e.machine.recordsOf(rec.Repository), purgesImage) {
 		e.purge(rec)
-		e.removeWaysBack(rec.Repository, digest)
+		e.preventReturn(rec.Repository, digest)
 	}
 }
 
-// removeWaysBack removes the ways in which a purged image could return to a tag. It drops the conflicts that
+// preventReturn removes the ways in which a purged image could return to a tag. It drops the conflicts that
 // the image lost, and settles the rollouts that replaced it, so that they can't be rolled back. If no record
 // has the image after that, it also purges the tags of the image's signatures and attestations.
-func (e *edit) removeWaysBack(repository, digest string) {
+func (e *edit) preventReturn(repository, digest string) {
 	var signatures []Ref
 	stillUsed := false
 	for _, stored := range e.machine.recordsOf(repository) {

@@ -77,9 +77,9 @@ func (m *Machine) restoreAccess(request *catalogv1.RestoreAccess, actor string) 
 	return nil
 }
 
-// checkPublishes refuses a change of records while headquarters does not serve its groups, because its restore
+// checkMayPublish refuses a change of records while headquarters does not serve its groups, because its restore
 // is not finished, or because another headquarters has replaced it.
-func (s *state) checkPublishes() *Refusal {
+func (s *state) checkMayPublish() *Refusal {
 	switch {
 	case recovery.IsReplaced(s.recovery):
 		return refuse(ErrNotHeadquarters, "the headquarters at %s has replaced this one: push there", s.recovery.Successor)
@@ -163,7 +163,7 @@ func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
 // is the record that the groups have returned, and has a layer for each candidate. These layers replace the
 // earlier candidates and the staged push in stored, the current record, which may be nil. chosen is the change
 // in which the candidates were chosen.
-func (e *edit) addCandidates(stored, returned *catalogv1.Record, chosen *catalogv1.Decision) ([]Ref, *Refusal) {
+func (e *edit) addCandidates(stored, returned *catalogv1.Record, decision *catalogv1.Decision) ([]Ref, *Refusal) {
 	ref := RefOf(returned)
 	rec := e.mutableRecord(ref)
 	if rec == nil {
@@ -189,8 +189,8 @@ func (e *edit) addCandidates(stored, returned *catalogv1.Record, chosen *catalog
 	for _, l := range returned.Releases {
 		digest := l.Target.GetDigest()
 		isNew := stored == nil || !slices.Contains(servedDigests(stored), digest)
-		if isNew || history.Compare(history.Decided(stored, digest), chosen) < 0 {
-			e.recordDecision(ref, &catalogv1.Decision{Digest: digest, Epoch: chosen.Epoch, Revision: chosen.Revision})
+		if isNew || history.Compare(history.Decided(stored, digest), decision) < 0 {
+			e.recordDecision(ref, &catalogv1.Decision{Digest: digest, Epoch: decision.Epoch, Revision: decision.Revision})
 		}
 	}
 

@@ -27,17 +27,17 @@ func (s *Snapshot) ReporterTokens() []*catalogv1.ReporterToken { return s.report
 func (m *Machine) setReporterToken(set *catalogv1.SetReporterToken) *Refusal {
 	token := set.GetToken()
 	hasSameKey := func(stored *catalogv1.ReporterToken) bool { return bytes.Equal(stored.Key, token.GetKey()) }
-	i := slices.IndexFunc(m.reporterTokens, hasSameKey)
+	storedIndex := slices.IndexFunc(m.reporterTokens, hasSameKey)
 
 	switch {
 	case m.level < feature.Clusters:
 		return refuse(ErrUnknown, "a member of this group is too old for reporters: upgrade its agent")
-	case set.GetDelete() && i < 0:
+	case set.GetDelete() && storedIndex < 0:
 		return refuse(ErrUnchanged, "there is no such token")
 	case set.GetDelete():
-		m.reporterTokens = slices.Delete(slices.Clone(m.reporterTokens), i, i+1)
+		m.reporterTokens = slices.Delete(slices.Clone(m.reporterTokens), storedIndex, storedIndex+1)
 		return nil
-	case i >= 0:
+	case storedIndex >= 0:
 		return refuse(ErrUnchanged, "the token is already stored")
 	case running.CheckCluster(token.GetName()) != nil:
 		return refuse(ErrInvalid, "%.80q is not a valid reporter name: write up to 63 letters, digits, dots, hyphens and underscores",

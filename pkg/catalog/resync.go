@@ -78,7 +78,7 @@ func (v View) Resync(id string, child *catalogv1.Position) *Resync {
 
 // resyncFor starts a resync of this view for a child at the position at. It uses the child's description of
 // its records to send as few as possible.
-func (v View) resyncFor(id string, at *catalogv1.Position, child Child) *Resync {
+func (v View) resyncFor(id string, childPosition *catalogv1.Position, child Child) *Resync {
 	resync := &Resync{
 		ID:            id,
 		position:      &catalogv1.Position{Epoch: v.snap.position.Epoch, Scope: v.hash},
@@ -88,10 +88,10 @@ func (v View) resyncFor(id string, at *catalogv1.Position, child Child) *Resync 
 	// A difference requires that the child is in this catalog's history, that this catalog has all records of
 	// the view (isExact), and that no tombstone that the child lacks was pruned. A holding without a demand is
 	// empty.
-	follows := v.snap.relationTo(at) == RelationFollows
+	follows := v.snap.relationTo(childPosition) == RelationFollows
 	holding := child.Holding
 	canSendDifference := follows && v.isExact && holding.GetDemand() != nil &&
-		v.snap.prunedThrough <= holding.Revision && holding.Revision <= at.GetRevision()
+		v.snap.prunedThrough <= holding.Revision && holding.Revision <= childPosition.GetRevision()
 
 	// A child with a partial catalog has and needs only a few records. If it is far behind, sending all of these costs
 	// less than sending the changes since its position.
@@ -108,8 +108,8 @@ func (v View) resyncFor(id string, at *catalogv1.Position, child Child) *Resync 
 		resync.position = v.Position()
 		child.Holding = nil
 	case follows:
-		resync.position.Revision = at.GetRevision()
-		resync.position.Sum = at.GetSum()
+		resync.position.Revision = childPosition.GetRevision()
+		resync.position.Sum = childPosition.GetSum()
 		child.Holding = nil
 	default:
 		child.Holding = nil

@@ -28,7 +28,7 @@ func (m *Machine) checkHeadquarters() *Refusal {
 	case !m.isHeadquarters:
 		return refuse(ErrNotHeadquarters, "rollouts exist at headquarters only")
 	}
-	return m.checkPublishes()
+	return m.checkMayPublish()
 }
 
 // WhyHeld returns a message that names the rollout which controls a ref, and explains how to change the ref.
