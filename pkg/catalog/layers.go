@@ -76,8 +76,8 @@ func servedDigest(rec *catalogv1.Record, group string) string {
 	return TagDigest(rec)
 }
 
-// addLayer puts a layer for item i of a new rollout on top of the stack. The layer names no group yet, so sites
-// fetch its content but move no tag.
+// addLayer puts a layer for one item of a new rollout on top of the stack. The layer names no group yet, so
+// sites fetch its content but move no tag.
 func (e *edit) addLayer(r *catalogv1.Rollout, itemIndex int) *Refusal {
 	item := r.Items[itemIndex]
 	ref := itemRef(item)
@@ -151,6 +151,7 @@ func checkSize(rec *catalogv1.Record, r *catalogv1.Rollout) *Refusal {
 	}
 	if rolloutCount > limit || pathBytes > maxReleasePathBytes-maxText {
 		return refuse(ErrInvalid, "%s already has %d different releases, which is the maximum: promote one "+
+			// The count in the message leaves out the layer that has just been added.
 			"of them to all groups first", RefOf(rec), rolloutCount-1)
 	}
 	return checkReferrerCount(RefOf(rec), rec)
@@ -217,9 +218,9 @@ func (e *edit) nameGroups(r *catalogv1.Rollout, reached []string) {
 
 // groupsToName returns which of the reached groups an item's layer should name. Usually that is all of them.
 //
-// But if the layer of a later rollout has become the base, this layer would hide that newer image. So it then
-// names only the groups that the later rollout left out. These are the groups that this layer, or a layer
-// below it, names already.
+// The exception is an item whose later rollout has become the base. The item's layer would then hide that newer
+// image. So the layer names only the groups that the later rollout left out. These groups are named already,
+// by the item's layer or by a layer below it.
 func (e *edit) groupsToName(r *catalogv1.Rollout, it *catalogv1.RolloutItem, reached []string) []string {
 	if !e.machine.isReplaced(it) {
 		return reached

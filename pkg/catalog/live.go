@@ -35,7 +35,8 @@ func promotedAt(rec *catalogv1.Record) time.Time {
 	case countRollouts(rec.GetReleases()) > 0:
 		return rec.PublishedAt.AsTime()
 	case RolloutOfPublisher(rec.GetPublishedBy()) != "":
-		// The rollout has become the base. published_at is when it settled, which may be after later rollouts started.
+		// The rollout has become the base. Use OrderedAt, since published_at is the time at which the rollout
+		// settled, and later rollouts may have started before that.
 		return OrderedAt(rec)
 	}
 	return time.Time{}
@@ -103,7 +104,8 @@ func (e *edit) keepPromotion(stored, rec *catalogv1.Record) {
 }
 
 // marksRelease reports whether a layer is the only evidence that the tag was promoted for the layer's groups.
-// Such a layer must stay even if the base has the same image, as it does in a repository that is not staged.
+// Such a layer must stay even if the base has the same image, which happens in a repository that is not
+// staged.
 func (e *edit) marksRelease(rec *catalogv1.Record, l *layer) bool {
 	return e.machine.level >= feature.LiveImages && l.Rollout != "" && promotedForAllAt(rec).Before(promotedAt(rec))
 }
@@ -201,7 +203,8 @@ func (s *Snapshot) MakesLive(plan *catalogv1.Plan, item *catalogv1.RolloutItem) 
 			selects := tagfilter.For(g.GetKeepRule().GetTags(), repo)
 			isSelected := selects == nil || selects(item.GetTag())
 			isSubscribed := isSelected && MatchScope(g.GetDemand(), repo)
-			// With a Keep of 0, the group keeps all tags anyway.
+			// Skip a group that does not get the tag. Also skip a group with a Keep of 0, which keeps all tags
+			// anyway.
 			if !isSubscribed || g.GetKeep() == 0 {
 				continue
 			}

@@ -24,8 +24,8 @@ func (s *Snapshot) Keep() uint32 {
 //
 //	snap.Newest(keep).For(group).Under(rule).Has(ref)
 //
-// Without a rule from Under, it applies the following one, which groups use below feature level 5. This rule must not
-// change, since older agents apply it, too.
+// Without a KeepRule from Under, the set follows the older rule, which groups use below feature level 5. That rule
+// must not change, since older agents apply it, too:
 //
 //   - A tag is as new as the push of its image. A later signature doesn't make it newer. Of two images that were
 //     pushed at the same time, the one with the higher revision is newer.
@@ -33,8 +33,8 @@ func (s *Snapshot) Keep() uint32 {
 //     signed image is, or if no tag has that image.
 //   - Tombstones, the records of deleted tags, are not counted, and are always in the set, since deletions apply
 //     everywhere.
-//   - The same holds for records with a higher revision than the snapshot's position, up to which it has all
-//     changes. Other records may still arrive with them.
+//   - Records with a higher revision than the snapshot's position are not counted either, and are always in the
+//     set. The snapshot has all changes only up to its position, so other records may still arrive.
 type Newest struct {
 	snap *Snapshot
 	// keep is the number of tags or images to keep in each repository, or 0 for all.
@@ -83,8 +83,8 @@ func (n *Newest) Has(ref Ref) bool {
 	return !n.excluded[ref.Tag]
 }
 
-// excludedByOlderRule returns the tags of a repository that are not in the set by the default rule of Newest. If group
-// is empty, all tags count as served.
+// excludedByOlderRule returns the tags of a repository that are not in the set by the older rule, which Newest
+// describes. If group is empty, all tags count as served.
 func (s *Snapshot) excludedByOlderRule(repo string, keep int, group string) map[string]bool {
 	var served, staged, signatures []*catalogv1.Record
 	tagsByDigest := map[string][]string{} // maps a digest to the tags that have it
@@ -113,8 +113,8 @@ func (s *Snapshot) excludedByOlderRule(repo string, keep int, group string) map[
 		excluded[rec.Tag] = true
 	}
 
-	// Of the staged tags, keep those that changed last. But exclude a staged tag if the served tags fill the
-	// limit, and all that are kept are newer than it.
+	// Of the staged tags, keep those that changed last. But if the served tags fill the limit, exclude a
+	// staged tag that is older than all kept served tags.
 	slices.SortFunc(staged, func(a, b *catalogv1.Record) int { return cmp.Compare(b.Revision, a.Revision) })
 	for i, rec := range staged {
 		if i >= keep {

@@ -107,6 +107,7 @@ func (p packed) ref() Ref {
 // unpack decodes a packed record into a new message. The record must not be whole.
 func (p packed) unpack() *catalogv1.Record {
 	body := string(p[packedHeaderSize+len(p.key()):])
+	// Twice the size of the body is only an estimate of the capacity.
 	wire := unshorten(make([]byte, 0, 2*len(body)), body)
 	rec := &catalogv1.Record{}
 	if err := proto.Unmarshal(wire, rec); err != nil {
@@ -154,7 +155,7 @@ func (s *Snapshot) Mentioning(digests ...string) iter.Seq[*catalogv1.Record] {
 	hasShortDigest := false
 	for _, digest := range digests {
 		_, digits, _ := strings.Cut(digest, ":")
-		// An invalid digest gives too few bytes, and then counts as too short.
+		// Ignore the error. An invalid digest gives too few bytes, so it sets hasShortDigest.
 		pairs, _ := hex.DecodeString(digits)
 		needle := string(pairs[:min(len(pairs), digestBytes)])
 		wanted[digest] = true
@@ -163,7 +164,8 @@ func (s *Snapshot) Mentioning(digests ...string) iter.Seq[*catalogv1.Record] {
 	}
 
 	mayMention := func(p packed) bool {
-		// A digest that is too short can't be searched for, and a whole record has no body to search.
+		// A digest that is too short can't be searched for, and a whole record has no body to search. In both
+		// cases, yield the record, and let the caller check it.
 		if hasShortDigest || p.has(flagWhole) {
 			return true
 		}
@@ -189,6 +191,7 @@ const digestBytes = 32
 func (p packed) mentions(needles map[string]bool) bool {
 	body := string(p[packedHeaderSize+len(p.key()):])
 	for i := strings.IndexByte(body, escape); i >= 0; i = strings.IndexByte(body, escape) {
+		// n is the index of a common word, or the number of hexadecimal pairs that follow: see escape.
 		n := int(body[i+1])
 		body = body[i+2:]
 		if n >= digestBytes && needles[body[:digestBytes]] {

@@ -53,9 +53,9 @@ func (s *Snapshot) WantedPartial(group string, sub *catalogv1.Subscription) *cat
 	return &catalogv1.Partial{Group: group, Keep: sub.GetKeep(), Tags: sub.GetTags(), Live: live}
 }
 
-// GrantedPartial returns the description of the partial catalog that an import belongs to, given the one that
-// the group has asked for. They differ only if the parent is older and ignores the field Live. The scope hash
-// in the import shows whether that has happened.
+// GrantedPartial returns the description of the partial catalog that an import belongs to. asked is the
+// description that the group has asked for. The result equals asked, unless the parent is older and has
+// ignored the field Live. The scope hash in the import shows whether that has happened.
 func GrantedPartial(asked *catalogv1.Partial, im *catalogv1.Import) *catalogv1.Partial {
 	if !asked.GetLive() {
 		return asked
@@ -143,6 +143,7 @@ func partialHash(hashOfScope string, p *catalogv1.Partial) string {
 // ValidatePartial checks the description of a partial catalog that another group has sent. A nil description
 // is valid.
 func ValidatePartial(p *catalogv1.Partial) error {
+	// Do not return the result directly, since an error that contains a nil *Refusal is not nil.
 	if err := validatePartial(p); err != nil {
 		return err
 	}
@@ -229,14 +230,15 @@ func decidingPredicate(records []*catalogv1.Record, excluded map[string]bool) fu
 	lastPushed := lastPushedRecord(images, excluded)
 	relevant := map[string]bool{} // by short digest
 
-	// A purge is suspended while another record has the image.
+	// A purge is suspended while another record has the image, so the records of purged images are needed.
 	for _, rec := range records {
 		for _, d := range rec.GetLifecycle().GetPurged() {
 			relevant[shortDigest(d)] = true
 		}
 	}
 
-	// If a kept record does not list the children of its index, another record may list them.
+	// If a kept record does not list the children of its index, another record may list them. So all records
+	// that mention that index are needed.
 	for _, rec := range images {
 		if excluded[rec.Tag] {
 			continue
@@ -252,7 +254,7 @@ func decidingPredicate(records []*catalogv1.Record, excluded map[string]bool) fu
 
 	// The most recent signatures may be early, which means that they were pushed before the tag of their
 	// image. To decide that, the group needs these signatures and all records about their images. If the
-	// children of a kept index are not known, it needs them for every signature.
+	// children of a kept index are not known, the same applies to all signatures, however old they are.
 	facts := &imageFacts{}
 	if len(signatures) > 0 {
 		facts = newImageFacts(images, excluded)
@@ -322,7 +324,8 @@ func alwaysNeededPredicate(p *catalogv1.Partial, repo string) func(*catalogv1.Re
 		if IsPurge(rec) || IsPin(rec) {
 			return true
 		}
-		// With a limit, newer images can replace any other record.
+		// With a limit, newer images can replace any other record, so no such record is always needed. Neither
+		// is a tombstone.
 		if p.Keep != 0 || Tombstone(rec) {
 			return false
 		}
@@ -388,8 +391,8 @@ func (v View) partialUpdate(
 }
 
 // Needless returns the revisions of the records in a repository that this partial catalog can shed. It never
-// returns those of tombstones. seen is the revision on which the caller bases its decision. The result is nil
-// if the repository has changed since then, during a resync, and if the catalog is not partial.
+// returns those of tombstones. seenRevision is the revision on which the caller bases its decision. The result
+// is nil if the repository has changed since then, during a resync, and if the catalog is not partial.
 func (s *Snapshot) Needless(repo string, seenRevision uint64) (revisions []uint64) {
 	return s.needless(repo, seenRevision, s.neededRecords)
 }

@@ -27,9 +27,11 @@ func PinnedUntil(rec *catalogv1.Record) *timestamppb.Timestamp {
 	return rec.GetLifecycle().GetPinnedUntil()
 }
 
-// LacksGroups reports whether want asks for a group that the record of a pin does not give the image to yet.
+// LacksGroups reports whether want asks for a group that does not have the pin yet. rec is the record of the
+// pin.
 func LacksGroups(rec *catalogv1.Record, want *catalogv1.Pin) bool {
 	if want.GetAllGroups() {
+		// A pin is for all groups only if its base is not deleted.
 		return rec.GetDeleted()
 	}
 	return slices.ContainsFunc(want.GetGroups(), func(g string) bool { return servedDigest(rec, g) == "" })

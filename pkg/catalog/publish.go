@@ -129,7 +129,8 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 		err = e.push(stored, publish)
 	}
 
-	// Making the record urgent is a change, too, even if nothing else changes.
+	// Hold back an ErrUnchanged until it is known whether the record becomes urgent, since that is a change,
+	// too.
 	unchanged := err != nil && err.Kind == ErrUnchanged
 	if err != nil && !unchanged {
 		return nil, err
@@ -148,7 +149,8 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 		e.endPurges(stored, publish)
 	}
 
-	// The record keeps its origin if it only becomes urgent, or if a person has decided a conflict in its favour.
+	// Set the origin, except in two cases: the record only becomes urgent, or a person has decided a conflict
+	// in favour of the image that headquarters serves already.
 	confirmsImage := len(resolvedConflicts) > 0 && stored != nil && servedDigest(stored, publish.Group) == publish.Target.Digest
 	if !unchanged && !confirmsImage {
 		rec.Origin = publish.Origin
@@ -245,6 +247,8 @@ func (e *edit) push(stored *catalogv1.Record, publish *catalogv1.Publish) *Refus
 	rec.PushedAt = proto.CloneOf(publish.PushedAt)
 	rec.Lifecycle = nil
 	e.setOrderedAt(rec, cmp.Or(publish.OrderedAt, publish.PushedAt, e.now()))
+	// A group with an older version counts a pin for subscribe.keep. So give the pin the earliest time: as the
+	// oldest tag, it displaces no release there.
 	if e.machine.level >= feature.Lifecycle && PinnedDigest(ref.Tag) != "" {
 		// A group with an older version counts a pin for subscribe.keep. As the oldest tag, it displaces no
 		// release there.
@@ -355,8 +359,8 @@ func (e *edit) delete(rec *catalogv1.Record) {
 func (m *Machine) commit(rec *catalogv1.Record) {
 	rec.Sum = NextSum(m.position.Sum, rec)
 
-	// A listed deletion (see deletion.go) is obsolete once it has been applied, or if it was the deletion of
-	// another image. The empty site stands for all sites.
+	// Remove the listed deletions of the ref (see deletion.go) if they are obsolete: the record becomes a
+	// tombstone, or gets another image. The empty site stands for all sites.
 	if stored, ok := m.get(RefOf(rec)); ok {
 		if Tombstone(rec) || stored.Target.GetDigest() != rec.Target.GetDigest() {
 			m.forgetDeletions(RefOf(rec), "")
@@ -375,8 +379,8 @@ func (m *Machine) commit(rec *catalogv1.Record) {
 }
 
 // nextHistory returns the history of rec, the record that replaces stored. The history lists earlier digests,
-// newest first and each once, without the digests that rec itself has. It includes lost, the digests that lost
-// against rec by an operator's decision, although no record had them.
+// newest first and each once, without the digests that rec itself has. It also includes lostDigests, the
+// images that an operator has rejected in favour of rec, although no record had them.
 func nextHistory(stored, rec *catalogv1.Record, lostDigests []string) []string {
 	var candidates, history []string
 	candidates = append(candidates, lostDigests...)

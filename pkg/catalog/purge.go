@@ -124,6 +124,7 @@ func (e *edit) purge(rec *catalogv1.Record) []Target {
 		if stored := e.readRecord(ref); stored == nil {
 			e.records[ref] = newTombstone(ref, image.Descriptor)
 		} else if !Tombstone(stored) {
+			// The image is pinned, so the pin stays.
 			continue
 		}
 
@@ -141,10 +142,11 @@ func (e *edit) purge(rec *catalogv1.Record) []Target {
 	return images
 }
 
-// repeatPurge handles the purge of a record that is a purge already. Another tag may have kept the image at
-// the time of the first purge. If a fix was promoted to that tag since, only the possible rollback of the fix
-// still keeps the image. repeatPurge makes such rollbacks impossible, and refuses the change as unchanged if
-// there are none.
+// repeatPurge handles the purge of a record that is a purge already.
+//
+// Another tag may have kept the image at the time of the first purge. If a fix was promoted to that tag since
+// then, the image stays only because the fix can be rolled back. repeatPurge makes such rollbacks impossible.
+// If there is no such rollback, it refuses the change as unchanged.
 func (e *edit) repeatPurge(purge *catalogv1.Record) ([]Ref, *Refusal) {
 	var replacedDigests []string
 	for _, digest := range purge.Lifecycle.Purged {
@@ -163,9 +165,9 @@ func (e *edit) repeatPurge(purge *catalogv1.Record) ([]Ref, *Refusal) {
 	return e.commit(RefOf(purge)), nil
 }
 
-// resumePurge turns a pin that is being deleted into a purge of its image, if a tag with that image was purged
-// while the pin kept it. Otherwise the next push to that tag would end the purge for the sites that are
-// offline.
+// resumePurge is called for a record that is being deleted. If the record is a pin, and a tag with the pinned
+// image was purged earlier, it turns the pin into a purge of that image. Otherwise only the tag would store
+// the purge. The next push to the tag would replace it, and sites that are offline would keep the image.
 func (e *edit) resumePurge(rec *catalogv1.Record) {
 	digest := PinnedDigest(rec.Tag)
 	if digest == "" || e.machine.level < feature.ResumePurge {
@@ -179,9 +181,9 @@ func (e *edit) resumePurge(rec *catalogv1.Record) {
 	}
 }
 
-// preventReturn removes the ways in which a purged image could return to a tag. It drops the conflicts that
-// the image lost, and settles the rollouts that replaced it, so that they can't be rolled back. If no record
-// has the image after that, it also purges the tags of the image's signatures and attestations.
+// preventReturn prevents a purged image from returning to a tag. It drops the conflicts that the image lost.
+// It settles the rollouts that replaced the image, so that they can't be rolled back. If no record has the
+// image after that, it also purges the tags of the image's signatures and attestations.
 func (e *edit) preventReturn(repository, digest string) {
 	var signatures []Ref
 	stillUsed := false
@@ -239,8 +241,8 @@ func (m *Machine) checkNotPurged(ref Ref, digest string) *Refusal {
 // end that purge. stored is the record that the publish replaces, or nil.
 func (e *edit) endPurges(stored *catalogv1.Record, p *catalogv1.Publish) {
 	digest := p.Target.Digest
-	// Each purged image has a record under the ref of its pin. A publish without an origin comes from a
-	// person, and is not a new push.
+	// Return early if there is no purge to end, or if this is no new push of the image. An image without a
+	// record under the ref of its pin was not purged. A publish without an origin comes from a person.
 	_, hasPinRecord := e.machine.get(PinRef(p.Repository, digest))
 	if !hasPinRecord || p.Origin == "" || hasDigest(stored, digest) {
 		return

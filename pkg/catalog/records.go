@@ -159,7 +159,7 @@ func (r *recordSet) withPrefix(repository, prefix string) iter.Seq[packed] {
 // sorted by revision.
 func afterRevision(tree sorted.Set[packed], revision uint64) iter.Seq[packed] {
 	return func(yield func(packed) bool) {
-		// No revision follows the highest possible one.
+		// If revision+1 overflows, no record can follow, so nothing is yielded.
 		if revision+1 != 0 {
 			tree.Ascend(packed(packHead(Ref{}, revision+1, 0)), yield)
 		}
@@ -176,6 +176,7 @@ func (s *state) get(ref Ref) (*catalogv1.Record, bool) {
 
 // at returns the record that has a revision, or nil.
 func (s *state) at(revision uint64) *catalogv1.Record {
+	// Only the first record from that revision on can match.
 	for p := range afterRevision(s.records.byRevision, revision-1) {
 		if p.revision() == revision {
 			return s.records.decode(p)

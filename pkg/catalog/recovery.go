@@ -124,9 +124,11 @@ func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
 	rec.Origin = "" // No registry of this headquarters may treat the record as its own push.
 	rec.Signature = nil
 
-	// Purges are taken back before all other records. So an image looks purged until the tags that have kept
-	// it are back. Only the leader can distinguish these tags from outdated records, so from this feature
-	// level on the leader decides, and the machine does not check.
+	// Refuse a purged image only below feature.RecoverKeptImages. From that level on, the leader decides
+	// instead.
+	//
+	// The reason is that purges are taken back before all other records. So an image looks purged until the
+	// tags that have kept it are back, and only the leader can distinguish these tags from outdated records.
 	if m.level < feature.RecoverKeptImages {
 		for _, image := range Content(rec) {
 			if err := m.checkNotPurged(ref, image.Descriptor.GetDigest()); err != nil {
@@ -139,8 +141,8 @@ func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
 	if request.Undecided {
 		return e.addCandidates(stored, rec, request.Decided)
 	}
-	// KeepRollouts means that the restored record gives all groups that image already, so its rollouts stay.
-	// Otherwise they end, and can't be rolled back.
+	// KeepRollouts means that the restored record gives all groups the returned image already, so its rollouts
+	// stay. Otherwise the rollouts end, and can't be rolled back.
 	restored := e.mutableRecord(ref)
 	if restored != nil && request.KeepRollouts {
 		rec = withRolloutsOf(restored, rec)
@@ -159,10 +161,11 @@ func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
 	return e.commit(ref), nil
 }
 
-// addCandidates takes back a tag for which a person must choose among several images, the candidates. returned
-// is the record that the groups have returned, and has a layer for each candidate. These layers replace the
-// earlier candidates and the staged push in stored, the current record, which may be nil. chosen is the change
-// in which the candidates were chosen.
+// addCandidates takes back a tag for which a person must choose among several images, the candidates.
+//   - stored is the current record, or nil.
+//   - returned is the record that the groups have returned. It has a layer for each candidate. These layers
+//     replace the earlier candidates and the staged push in stored.
+//   - decision names the change in which the candidates were chosen.
 func (e *edit) addCandidates(stored, returned *catalogv1.Record, decision *catalogv1.Decision) ([]Ref, *Refusal) {
 	ref := RefOf(returned)
 	rec := e.mutableRecord(ref)
@@ -183,8 +186,8 @@ func (e *edit) addCandidates(stored, returned *catalogv1.Record, decision *catal
 		return nil, err
 	}
 
-	// Each candidate gets the decision chosen, unless the record has a decision for that image that is at
-	// least as new.
+	// Each candidate gets the given decision, unless the stored record has one for that image that is at least
+	// as new.
 	history := e.machine.recoveryHistory()
 	for _, l := range returned.Releases {
 		digest := l.Target.GetDigest()

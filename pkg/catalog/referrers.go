@@ -29,5 +29,8 @@ func (s *Snapshot) ReferrersLeft(rec *catalogv1.Record, target string) int {
 	if copies == 0 && !s.staged(rec.GetRepository()) {
 		return maxReferrers // The publish replaces the base and all releases, with their referrers.
 	}
+
+	// Divide the remaining room by the number of copies. A staged push of a new image makes one copy, in its
+	// new release.
 	return max(0, maxReferrers-countReferrers(rec)) / max(1, copies)
 }

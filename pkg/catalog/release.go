@@ -58,7 +58,8 @@ func Project(rec *catalogv1.Record, group string) *catalogv1.Record {
 		setExpiry(out, rec.PublishedAt)
 	}
 
-	// Only images expire, not deletions. A site that has missed a rollback must still remove the tag.
+	// Only images expire, not deletions. So clear the expiry: a site that has missed a rollback must still
+	// remove the tag.
 	if out.Deleted && Optional(out) {
 		setExpiry(out, nil)
 	}

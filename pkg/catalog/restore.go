@@ -71,8 +71,9 @@ func (m *Machine) restoreCatalog(part *catalogv1.RestoreCatalog) ([]Ref, *Refusa
 		return refs, nil
 	}
 
-	// This is the last part. The ancestors of an epoch are the earlier epochs that it continues. The last one
-	// has the position (epoch, revision and sum) at which the catalog was saved.
+	// This is the last part. Its ancestors are the earlier epochs that the new epoch continues. The last
+	// ancestor has the position (epoch, revision and sum) at which the catalog was saved. validateRestore has
+	// checked that there is at least one.
 	saved := part.Ancestors[len(part.Ancestors)-1].Position
 	m.ancestors = make([]*catalogv1.Ancestor, len(part.Ancestors))
 	for i, a := range part.Ancestors {
@@ -107,8 +108,8 @@ func (m *Machine) restoreCatalog(part *catalogv1.RestoreCatalog) ([]Ref, *Refusa
 }
 
 // haltRollouts pauses the rollouts that were running when the catalog was saved. The groups may have made
-// progress since then, so an operator must check them first. A rollout can't continue, and is aborted, if a
-// saved record lacks its layer: the entry of Record.Releases with the rollout's image.
+// progress since then, so an operator must check the groups first. It aborts a rollout instead if a saved
+// record lacks the rollout's layer, the entry of Record.Releases with its image.
 func (m *Machine) haltRollouts() {
 	e := m.newEdit(fanoutActor)
 	reason := storedtext.New("restored-look",
@@ -173,6 +174,7 @@ func (m *Machine) validateRestore(part *catalogv1.RestoreCatalog) *Refusal {
 		}
 		ref := RefOf(rec)
 		other, isTaken := refByRevision[rec.Revision]
+		// A first part drops all stored records, so only later parts are compared with them.
 		if stored := m.at(rec.Revision); stored != nil && !part.Begin && !isTaken {
 			other = RefOf(stored)
 			isTaken = true

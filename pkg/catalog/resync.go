@@ -26,7 +26,7 @@ import (
 // The child's "holding" describes the records that it had received completely before. A resync is a "difference" if it
 // leaves these out. A child with a "partial catalog" needs only the records that decide which tags it keeps.
 //
-// This file has the parent's side first, and then the child's side.
+// This file has the parent's side. resync_receive.go has the child's side.
 
 // maxRecordsReadPerPart is roughly the maximum number of records that the parent reads for one part of a
 // resync. With this limit, new changes need not wait until the parent has read its whole catalog.
@@ -76,8 +76,8 @@ func (v View) Resync(id string, child *catalogv1.Position) *Resync {
 	return v.resyncFor(id, child, Child{})
 }
 
-// resyncFor starts a resync of this view for a child at the position at. It uses the child's description of
-// its records to send as few as possible.
+// resyncFor starts a resync of this view for a child. It uses the child's description of its records to send
+// as few as possible.
 func (v View) resyncFor(id string, childPosition *catalogv1.Position, child Child) *Resync {
 	resync := &Resync{
 		ID:            id,
@@ -85,16 +85,19 @@ func (v View) resyncFor(id string, childPosition *catalogv1.Position, child Chil
 		prunedThrough: v.snap.prunedThrough,
 	}
 
-	// A difference requires that the child is in this catalog's history, that this catalog has all records of
-	// the view (isExact), and that no tombstone that the child lacks was pruned. A holding without a demand is
-	// empty.
+	// A difference requires all of the following:
+	//   - The child is in this catalog's history.
+	//   - This catalog has all records of the view (isExact).
+	//   - The child's holding is not empty, which means that it has a demand.
+	//   - All pruned tombstones are within the holding, and the holding is not ahead of the child's position.
 	follows := v.snap.relationTo(childPosition) == RelationFollows
 	holding := child.Holding
 	canSendDifference := follows && v.isExact && holding.GetDemand() != nil &&
 		v.snap.prunedThrough <= holding.Revision && holding.Revision <= childPosition.GetRevision()
 
-	// A child with a partial catalog has and needs only a few records. If it is far behind, sending all of these costs
-	// less than sending the changes since its position.
+	// A child with a partial catalog has and needs only a few records. If it is far behind, sending all of
+	// these costs less than sending the changes since its position. Far behind means by more revisions than
+	// twice the number of its refs, plus shortBacklog.
 	knowsPartialRefs := v.partial != nil && child.Refs != nil
 	isFarBehind := canSendDifference && knowsPartialRefs &&
 		v.snap.position.Revision-holding.Revision > uint64(2*child.Refs.len()+shortBacklog)
@@ -102,16 +105,20 @@ func (v View) resyncFor(id string, childPosition *catalogv1.Position, child Chil
 	// Choose the revision from which the newest changes are sent. Only a difference uses the holding.
 	switch {
 	case canSendDifference && !isFarBehind:
+		// Send a difference: the changes after the holding.
 		resync.position.Revision = holding.Revision
 		resync.position.Sum = holding.Sum
 	case knowsPartialRefs:
+		// Send no past changes. The records that the partial catalog needs come as older records.
 		resync.position = v.Position()
 		child.Holding = nil
 	case follows:
+		// Send the changes after the child's position first, and then the older records.
 		resync.position.Revision = childPosition.GetRevision()
 		resync.position.Sum = childPosition.GetSum()
 		child.Holding = nil
 	default:
+		// Send all records as changes, from revision 0.
 		child.Holding = nil
 	}
 
@@ -148,8 +155,8 @@ func (v View) resumeFor(progress *catalogv1.ResyncProgress, child Child) *Resync
 // Continues reports whether a view can send the rest of the resync. It must have the same epoch and the same
 // scope hash.
 func (r *Resync) Continues(v View) bool {
-	// If a tombstone was pruned before the child got it, the child may keep a deleted record that it has
-	// already received.
+	// If a tombstone was pruned before the child got it, the child would keep the deleted record. So continue
+	// only if the child has all pruned tombstones, or if none was pruned since the last part.
 	lostNoTombstone := v.snap.prunedThrough <= r.position.GetRevision() || v.snap.prunedThrough == r.prunedThrough
 	return lostNoTombstone && r.position.GetEpoch() == v.snap.position.Epoch && r.position.GetScope() == v.hash
 }
@@ -287,10 +294,11 @@ func (m *Machine) noteProgress(im *catalogv1.Import) {
 		return
 	}
 
-	// The newest changes also bring the served scope up to date, if they include every change in it. That
-	// requires that no revision is missing in between, that no tombstone was pruned, and that the parent has
-	// the whole demand. In that last case, the scope hash of the import is the hash of the demand alone, with
-	// an empty parent hash.
+	// Advance the served position if the newest changes include every change in the served scope. That requires:
+	//   - No revision is missing after the served position.
+	//   - No tombstone after the served position was pruned.
+	//   - The parent has the whole demand. The scope hash of the import is then the hash of the demand alone, with
+	//     an empty parent hash.
 	servedRevision := served.Position.Revision
 	hasNoGap := im.Since != nil && *im.Since <= servedRevision && servedRevision <= im.Position.Revision
 	if hasNoGap && im.Pruned <= servedRevision && im.Position.Scope == scopeHash("", im.Demand) {
