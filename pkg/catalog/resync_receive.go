@@ -1,0 +1,217 @@
+package catalog
+
+import (
+	"google.golang.org/protobuf/proto"
+
+	"github.com/fanout-io/fanout/internal/feature"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// validateDifference checks an import that belongs to a difference or to a partial catalog, and accepts all
+// others. Such an import is valid only together with the records that the group already has.
+func (m *Machine) validateDifference(im *catalogv1.Import) *Refusal {
+	switch {
+	case !im.Difference && im.Partial == nil:
+		return nil
+	case im.Resync == "" || m.level < feature.Lifecycle:
+		return refuse(ErrInvalid, "a difference or a partial catalog needs a resync at feature level %d", feature.Lifecycle)
+	case im.Difference && !m.canApplyDifference(im):
+		return refuse(ErrResync, "the group holds nothing to which a difference applies: attach again")
+	case im.Position.Scope != partialHash(scopeHash("", im.Demand), im.Partial):
+		return refuse(ErrInvalid, "the hash of the scope is not that of the demand")
+	}
+	return validatePartial(im.Partial)
+}
+
+// canApplyDifference reports whether the group has the records that a difference leaves out. That is not the case
+// if the import begins to replace the group's epoch.
+func (m *Machine) canApplyDifference(im *catalogv1.Import) bool {
+	replacesEpoch := m.bringsAcceptedEpoch(im) && im.Position.Epoch != m.position.Epoch
+	return m.hasAllOfDemand() && !replacesEpoch
+}
+
+// hasAllOfDemand reports whether the group has all records of its demand, up to its position. A resync removes
+// nothing before its end. So this stays true during a resync, and during another resync that replaces the
+// first.
+func (s *state) hasAllOfDemand() bool { return s.wasComplete || s.isComplete() }
+
+// Holding describes the records that the group has received completely, so that its parent can leave them out
+// of a resync. It is empty if the group lacks a part of its demand. It returns nil if the group's feature
+// level is too low to apply a difference.
+func (s *Snapshot) Holding() *catalogv1.Holding {
+	switch {
+	case s.groupLevel < feature.Lifecycle:
+		return nil
+	case !s.hasAllOfDemand():
+		return &catalogv1.Holding{}
+	}
+	return &catalogv1.Holding{Revision: s.position.Revision, Sum: s.position.Sum, Demand: s.demand, Partial: s.partial}
+}
+
+// beginResync starts to receive a resync. It must be called before the first import is applied, since it
+// stores which records the group had completely until then.
+func (m *Machine) beginResync(im *catalogv1.Import) {
+	m.wasComplete = m.level >= feature.Lifecycle && m.hasAllOfDemand()
+	m.resyncIsDifference = im.Difference
+	if m.resyncID == "" && m.isComplete() && m.partial == nil {
+		m.served = &catalogv1.Served{Position: m.position, Demand: m.demand}
+	}
+
+	// A new resync replaces an unfinished one. The refs that the old resync has sent prove nothing about the
+	// new parent's catalog, so they are forgotten. Their records stay until the end of the new resync, since
+	// they are not older than the records that it may send.
+	m.resyncID = im.Resync
+	m.resyncSeen = newRefSet()
+	m.progress = nil
+	m.served = narrowServed(m.served, im.Demand)
+}
+
+// narrowServed returns the part of a served scope that stays up to date during a resync for a new demand. That
+// is the intersection of both. It returns nil if the intersection is empty, or if s is nil.
+func narrowServed(s *catalogv1.Served, demand *catalogv1.Scope) *catalogv1.Served {
+	common := Common(s.GetDemand(), demand)
+	if len(common.AnyOf) == 0 {
+		return nil
+	}
+	p := proto.CloneOf(s.Position)
+	p.Scope = scopeHash("", common)
+	return &catalogv1.Served{Position: p, Demand: common}
+}
+
+// noteProgress records how far a resync has come with an import that does not end it. It also advances the
+// position of the served scope. An import without Since reports no progress.
+func (m *Machine) noteProgress(im *catalogv1.Import) {
+	if im.Since != nil {
+		m.progress = &catalogv1.ResyncProgress{
+			Id:         im.Resync,
+			Position:   proto.CloneOf(im.Position),
+			Since:      *im.Since,
+			Demand:     demandOf(im),
+			Pruned:     im.Pruned,
+			Difference: m.resyncIsDifference,
+		}
+	}
+
+	served := m.served
+	if served == nil {
+		return
+	}
+
+	// Advance the served position if the newest changes include every change in the served scope. That requires:
+	//   - No revision is missing after the served position.
+	//   - No tombstone after the served position was pruned.
+	//   - The parent has the whole demand. The scope hash of the import is then the hash of the demand alone, with
+	//     an empty parent hash.
+	servedRevision := served.Position.Revision
+	hasNoGap := im.Since != nil && *im.Since <= servedRevision && servedRevision <= im.Position.Revision
+	if hasNoGap && im.Pruned <= servedRevision && im.Position.Scope == scopeHash("", im.Demand) {
+		p := proto.CloneOf(im.Position)
+		p.Scope = served.Position.Scope
+		m.served = &catalogv1.Served{Position: p, Demand: served.Demand}
+	} else if served.Position.Epoch != im.Position.Epoch {
+		m.served = nil // The stored ancestors now belong to the new epoch.
+	}
+}
+
+// Progress returns the progress of the current resync. It returns nil if there is no resync, or if it can't be
+// resumed.
+func (s *Snapshot) Progress() *catalogv1.ResyncProgress { return s.progress }
+
+// Reached returns the position up to which the group has received changes. During a resync it may be later
+// than Position.
+func (s *Snapshot) Reached() *catalogv1.Position {
+	at := s.position
+	for _, p := range []*catalogv1.Position{s.served.GetPosition(), s.progress.GetPosition()} {
+		if p.GetEpoch() == at.Epoch && p.GetRevision() > at.Revision {
+			at = &catalogv1.Position{Epoch: p.Epoch, Revision: p.Revision, Sum: p.Sum, Scope: s.position.Scope}
+		}
+	}
+	return at
+}
+
+// Served returns the catalog from which the groups below are served. Usually that is s itself. During a
+// resync, it is a snapshot with the scope that was complete before the resync, and with the changes that have
+// arrived since.
+func (s *Snapshot) Served() *Snapshot {
+	if s.resyncID == "" || s.served == nil {
+		return s
+	}
+
+	c := *s
+	c.position = s.served.Position
+	c.demand = s.served.Demand
+	c.resyncID = ""
+	c.progress = nil
+	c.served = nil
+	return &c
+}
+
+// Received returns the part of the given demand whose records this group has received:
+//
+//   - An empty scope means none. That is so during a resync without a served scope, and while a partial catalog may
+//     lack tags that the group now keeps.
+//   - nil means all. It is also the result if the answer is not known, because a parent that runs version 0.1.0
+//     doesn't report which records it leaves out.
+//   - Otherwise the result is the demand for which the group has received its records, which lacks a part of the
+//     given one.
+func (s *Snapshot) Received(demand *catalogv1.Scope) *catalogv1.Scope {
+	s = s.Served()
+	switch {
+	case s.resyncID != "", s.mayLackKeptTags():
+		return &catalogv1.Scope{}
+		// The scope hash is empty at headquarters, and before the first import.
+	case s.position.Scope == "", !s.isComplete(), proto.Equal(s.demand, demand), covers(s.demand, demand):
+		return nil
+	}
+	return s.demand
+}
+
+// restoreResync restores the state of a resync, and the description of a partial catalog, from the header of a
+// snapshot.
+func (m *Machine) restoreResync(header *catalogv1.SnapshotHeader) error {
+	if err := validatePartial(header.Partial); err != nil {
+		return corrupt("%v", err)
+	}
+	wasCompleteWithoutResync := header.Resync == "" && header.WasComplete
+	isDifferenceWithoutBase := header.Difference && !header.WasComplete
+	isPartialHeadquarters := header.Founded && header.Partial != nil
+	if wasCompleteWithoutResync || isDifferenceWithoutBase || isPartialHeadquarters {
+		return corrupt("its header is inconsistent")
+	}
+
+	m.partial = header.Partial
+	m.wasComplete = header.WasComplete
+	m.resyncIsDifference = header.Difference
+	if header.Progress == nil && header.Served == nil {
+		return nil
+	}
+
+	isOfOtherResync := header.Progress != nil && header.Progress.Id != header.Resync
+	if header.Resync == "" || isOfOtherResync {
+		return corrupt("the progress of a resync that is not in progress")
+	}
+
+	check := func(p *catalogv1.Position, demand *catalogv1.Scope) error {
+		if err := validatePosition(p); err != nil {
+			return corrupt("%v", err)
+		}
+		if err := ValidateScope(demand); err != nil {
+			return corrupt("%v", err)
+		}
+		return nil
+	}
+	if p := header.Progress; p != nil {
+		if err := check(p.Position, p.Demand); err != nil {
+			return err
+		}
+	}
+	if s := header.Served; s != nil {
+		if err := check(s.Position, s.Demand); err != nil {
+			return err
+		}
+	}
+
+	m.progress = header.Progress
+	m.served = header.Served
+	return nil
+}
