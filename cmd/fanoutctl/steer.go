@@ -264,9 +264,9 @@ func (a *app) warnOfIncompleteRollouts(ctx context.Context, c *client.Client, id
 	if err != nil {
 		return // Failing to warn must not prevent a rollback.
 	}
-	for _, earlier := range r.GetHalfWay() {
+	for _, earlierID := range r.GetHalfWay() {
 		fmt.Fprintf(a.stderr, "Warning: groups that had rollout %s, which did not reach all, return to its images.\n"+
-			"To take them back, too, run: fanoutctl rollout rollback %[1]s\n", screen.Clean(earlier))
+			"To take them back, too, run: fanoutctl rollout rollback %[1]s\n", screen.Clean(earlierID))
 	}
 }
 
@@ -324,9 +324,9 @@ func describeRollbackEffects(rollout view.Rollout) string {
 // had the same image does not count, because headquarters has had it since the push.
 func refsAddedBy(rollout view.Rollout) (refs []string) {
 	for i, ref := range rollout.Refs {
-		added := false
+		someGroupLacked := false
 		// A ref that another rollout has changed or still needs is not deleted.
-		replaced := ref.SupersededBy != "" || rollout.SharedWith[ref.Ref] != ""
+		tagStays := ref.SupersededBy != "" || rollout.SharedWith[ref.Ref] != ""
 		for _, w := range rollout.Waves {
 			for _, g := range w.Groups {
 				if i >= len(g.Before) {
@@ -335,14 +335,14 @@ func refsAddedBy(rollout view.Rollout) (refs []string) {
 				// Before has the group's digest of each ref before the rollout, or "" if it lacked the tag.
 				before := g.Before[i]
 				if before == "" {
-					added = true
+					someGroupLacked = true
 				} else if before != ref.Digest {
-					replaced = true
+					tagStays = true
 				}
 			}
 		}
 
-		if added && !replaced {
+		if someGroupLacked && !tagStays {
 			refs = append(refs, ref.Ref)
 		}
 	}

@@ -31,15 +31,15 @@ func (a *app) askOthers(ctx context.Context, req *adminv1.StartRolloutRequest, s
 		return nil
 	}
 
-	var partlyReleased []string
+	var partlyReleasedRefs []string
 	for _, s := range superseded {
 		// Left has the other refs, and Released is the number of groups that have them already.
 		if s.GetReleased() > 0 && len(s.GetLeft()) > 0 {
-			partlyReleased = append(partlyReleased, fmt.Sprintf("%s, which rollout %s released to %d of %d groups",
+			partlyReleasedRefs = append(partlyReleasedRefs, fmt.Sprintf("%s, which rollout %s released to %d of %d groups",
 				strings.Join(s.GetLeft(), ", "), s.GetId(), s.GetReleased(), s.GetGroups()))
 		}
 	}
-	if len(partlyReleased) == 0 {
+	if len(partlyReleasedRefs) == 0 {
 		return nil
 	}
 
@@ -50,7 +50,7 @@ func (a *app) askOthers(ctx context.Context, req *adminv1.StartRolloutRequest, s
 		}
 		return errors.New("write finish, rollback or leave")
 	}
-	fmt.Fprintf(a.stderr, "\nHalf way are %s.\n", screen.Clean(strings.Join(partlyReleased, "; ")))
+	fmt.Fprintf(a.stderr, "\nHalf way are %s.\n", screen.Clean(strings.Join(partlyReleasedRefs, "; ")))
 	answer, err := a.askQuestion(ctx,
 		"Write finish to complete them, rollback to undo them, or leave to keep them as they are", "", validate)
 	if err != nil {

@@ -49,9 +49,9 @@ func (h *helmLine) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&h.namespace, "namespace", "fanout", "with --helm: namespace of the release")
 }
 
-// installs reports whether the command installs a new Helm release. That is the case for a new group, and for
+// isInstall reports whether the command installs a new Helm release. That is the case for a new group, and for
 // a group that has lost its cluster.
-func (h *helmLine) installs() bool { return h.image != "" }
+func (h *helmLine) isInstall() bool { return h.image != "" }
 
 // check validates the flags, and derives the names and the number of pods from the site in req.
 func (h *helmLine) check(f *pflag.FlagSet, req *adminv1.CreateTokenRequest) error {
@@ -73,7 +73,7 @@ func (h *helmLine) check(f *pflag.FlagSet, req *adminv1.CreateTokenRequest) erro
 	if number >= tree.MaxMembers {
 		return wrongUsage(fmt.Sprintf("a group can have at most %d pods", tree.MaxMembers), "Their numbers begin with 0.")
 	}
-	if h.installs() && number > 0 {
+	if h.isInstall() && number > 0 {
 		return wrongUsage("a new release begins with the pod "+prefix+"-0",
 			"To add "+req.GetSite()+" to its release, leave out --image.")
 	}
@@ -132,12 +132,12 @@ func (h *helmLine) adaptToGroup(ctx context.Context, c *client.Client, req *admi
 	}
 
 	switch {
-	case !h.installs() && len(members) == 0:
+	case !h.isInstall() && len(members) == 0:
 		return &advice.Error{
 			What: req.GetGroup() + " has no pod yet",
 			Hint: "To install its release, name fanout's image with --image. If you have done that, wait until " + h.podPrefix + "-0 has joined.",
 		}
-	case h.installs() && h.replicas > 1:
+	case h.isInstall() && h.replicas > 1:
 		return &advice.Error{
 			What: req.GetGroup() + " has several pods already",
 			Hint: "To give one of them a token, leave out --image. If their cluster is gone, run: fanoutctl group forget " + req.GetGroup(),
@@ -179,7 +179,7 @@ func (h *helmLine) command(resp *adminv1.CreateTokenResponse, token join.Token) 
 	words := []string{"helm", "upgrade", h.release, h.chart, "-n", h.namespace, "--reuse-values"}
 	// These values are passed with --set-string, because a token can look like a number.
 	var stringValues []string
-	if h.installs() {
+	if h.isInstall() {
 		words = []string{"helm", "install", h.release, h.chart, "-n", h.namespace, "--create-namespace"}
 		stringValues = append(stringValues, "image="+h.image, "fullnameOverride="+h.podPrefix, "group="+stored.GetGroup())
 		if len(stored.GetRegistryHosts()) > 0 {

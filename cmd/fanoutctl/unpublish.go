@@ -262,9 +262,9 @@ func activeRolloutOf(ctx context.Context, c *client.Client, ref string) (id stri
 		return "" // If there is such a rollout, the agent will refuse the deletion anyway.
 	}
 
-	isRef := func(x view.RolloutRef) bool { return x.Ref == ref && x.SupersededBy == "" }
+	controlsRef := func(x view.RolloutRef) bool { return x.Ref == ref && x.SupersededBy == "" }
 	for _, r := range view.RolloutsOf(all).Rollouts {
-		if !r.Over() && slices.ContainsFunc(r.Refs, isRef) {
+		if !r.Over() && slices.ContainsFunc(r.Refs, controlsRef) {
 			return r.ID
 		}
 	}

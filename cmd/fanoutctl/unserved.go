@@ -35,12 +35,12 @@ func checkImagesServed(
 		images = imagesOfItems(slices.Concat(rollout.GetItems(), rollout.GetUnchanged()))
 	}
 
-	answers := make([][]view.Site, len(images))
+	sitesByImage := make([][]view.Site, len(images))
 	var g errgroup.Group
 	g.SetLimit(maxConcurrentCalls)
 	for i, image := range images {
 		g.Go(func() error {
-			answers[i] = view.SitesOf(getSiteStates(ctx, c, image.GetRef()))
+			sitesByImage[i] = view.SitesOf(getSiteStates(ctx, c, image.GetRef()))
 			return nil
 		})
 	}
@@ -51,9 +51,9 @@ func checkImagesServed(
 	}
 
 	// The failed sites are listed first.
-	var failed, others []string
+	var failedLines, otherLines []string
 	for i, image := range images {
-		for _, s := range answers[i] {
+		for _, s := range sitesByImage[i] {
 			state := states.Ref(s.State)
 			// The site may have the image, but its rules for pulls keep clients from getting it.
 			refused := s.Cause == cause.PullRule
@@ -65,10 +65,10 @@ func checkImagesServed(
 
 			line := screen.Clean(fmt.Sprintf("%s at %s: %s", image.GetRef(), s.Site, cmp.Or(s.Reason, s.State)))
 			if state != states.Failed && !refused {
-				others = append(others, line)
+				otherLines = append(otherLines, line)
 				continue
 			}
-			failed = append(failed, line)
+			failedLines = append(failedLines, line)
 			failure = &exitError{
 				code: exitPartial,
 				text: "not all sites serve the images of rollout " + screen.Clean(rollout.GetId()),
@@ -77,7 +77,7 @@ func checkImagesServed(
 		}
 	}
 
-	lines := slices.Concat(failed, others)
+	lines := slices.Concat(failedLines, otherLines)
 	if len(lines) == 0 {
 		return "", nil
 	}

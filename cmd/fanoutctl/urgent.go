@@ -21,7 +21,7 @@ func isUrgent(r *adminv1.PublishResponse) bool {
 
 // warnNotUrgent warns that --urgent had no effect on what, which is a ref or a rollout. It is only a warning,
 // because the delivery of an urgent fix must not fail for that reason.
-func (a *app) warnNotUrgent(what string) {
+func (a *app) warnNotUrgent(subject string) {
 	fmt.Fprintf(a.stderr, "Warning: %s is not urgent, and has the usual priority. For --urgent, upgrade all agents of "+
-		"headquarters.\n", what)
+		"headquarters.\n", subject)
 }

@@ -109,41 +109,41 @@ func (a *app) awaitDeletion(
 
 // deletionVerdict returns an error with the exit code unless a tag was deleted at all sites. last and err are
 // the results of awaitDeletion. For a deletion, a site counts as delivered when the tag is gone there.
-func deletionVerdict(ref string, resp *adminv1.UnpublishResponse, last *adminv1.WhereResponse, err error) error {
+func deletionVerdict(ref string, resp *adminv1.UnpublishResponse, last *adminv1.WhereResponse, waitErr error) error {
 	counts := tallyOf(view.SitesOf(last.GetSites()))
 	whereHint := "To see the reason, run: fanoutctl where " + ref
 	summary := fmt.Sprintf("%s: deletion recorded as revision %d and complete at %d of %s; ",
 		ref, resp.GetRevision(), counts.Delivered, view.Plural(counts.Sites, "site"))
 
 	switch {
-	case err == nil && counts.Complete():
+	case waitErr == nil && counts.Complete():
 		return nil
-	case err == nil:
+	case waitErr == nil:
 		return &exitError{code: exitPartial, text: summary + counts.describeUndelivered(), hint: whereHint}
-	case errors.Is(err, errTimeout) && last == nil:
+	case errors.Is(waitErr, errTimeout) && last == nil:
 		return &exitError{
 			code: exitTimeout,
 			text: fmt.Sprintf("%s: deletion recorded as revision %d, but timed out before any site reported", ref, resp.GetRevision()),
 			hint: whereHint,
 		}
-	case errors.Is(err, errTimeout) && counts.hasOnlyRetriesLeft():
+	case errors.Is(waitErr, errTimeout) && counts.hasOnlyRetriesLeft():
 		return &exitError{
 			code: exitPartial,
 			text: summary + counts.describeUndelivered() + "; failed sites are retried",
 			hint: whereHint,
 		}
-	case errors.Is(err, errTimeout):
+	case errors.Is(waitErr, errTimeout):
 		return &exitError{code: exitTimeout, text: "timed out: " + summary + "deletion at the others continues", hint: whereHint}
 	}
 
 	var adviceErr *advice.Error
 	hint := ""
-	if errors.As(err, &adviceErr) {
+	if errors.As(waitErr, &adviceErr) {
 		hint = adviceErr.Hint
 	}
 	return &exitError{
 		code: exitFailed,
-		text: fmt.Sprintf("%s: deletion recorded as revision %d, but: %s", ref, resp.GetRevision(), err),
+		text: fmt.Sprintf("%s: deletion recorded as revision %d, but: %s", ref, resp.GetRevision(), waitErr),
 		hint: hint,
 	}
 }

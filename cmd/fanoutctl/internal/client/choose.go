@@ -112,7 +112,7 @@ func (c *Client) probeUntilReady(ctx context.Context, members []*member, electio
 	hasResult := map[*member]bool{}
 	startNext := time.After(0)
 	electionDeadline := time.After(electionTimeout)
-	started := 0
+	nextIndex := 0
 	mayWaitForElection := true
 	for {
 		select {
@@ -121,10 +121,10 @@ func (c *Client) probeUntilReady(ctx context.Context, members []*member, electio
 		case <-electionDeadline:
 			mayWaitForElection = false
 		case <-startNext:
-			if started < len(members) {
-				m := members[started]
+			if nextIndex < len(members) {
+				m := members[nextIndex]
 				probing.Go(func() { c.keepProbing(ctx, m, answers) })
-				started++
+				nextIndex++
 				startNext = time.After(headStart)
 			}
 		case result := <-answers:
@@ -308,7 +308,7 @@ func (c *Client) hasSeveralMembers() bool { return len(c.candidates()) > 1 }
 //
 // Until a member is chosen, the agent at the first configured address may belong to any group: that address
 // decides which group the user means.
-func (c *Client) checkGroup(m *member, group string) error {
+func (c *Client) checkGroup(m *member, reportedGroup string) error {
 	want := c.cfg.Known.Group
 	if current := c.current.Load(); current != nil {
 		want = cmp.Or(current.version.GetGroup(), want)
@@ -316,8 +316,8 @@ func (c *Client) checkGroup(m *member, group string) error {
 		return nil
 	}
 
-	if want != "" && group != want {
-		return &otherGroupError{m.addr, group, want}
+	if want != "" && reportedGroup != want {
+		return &otherGroupError{m.addr, reportedGroup, want}
 	}
 	return nil
 }

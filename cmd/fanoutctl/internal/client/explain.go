@@ -131,7 +131,7 @@ func (m *member) explainUnavailable(server string, err error) error {
 		otherAgent   *userconf.OtherAgentError
 		otherGroup   *otherGroupError
 	)
-	handshakeFailed := errors.Is(cause, callerr.ErrClosed) || errors.Is(cause, callerr.ErrProtocol)
+	closedOrWrongProtocol := errors.Is(cause, callerr.ErrClosed) || errors.Is(cause, callerr.ErrProtocol)
 
 	// A cause may match several cases, so the more specific cases come first.
 	switch {
@@ -149,7 +149,7 @@ func (m *member) explainUnavailable(server string, err error) error {
 			"Check the address, and HTTPS_PROXY and NO_PROXY. The proxy must allow CONNECT to that port.")
 
 	// The server has accepted the connection, but has not responded like an agent.
-	case isPlaintextTCP && handshakeFailed && m.speaksTLS():
+	case isPlaintextTCP && closedOrWrongProtocol && m.speaksTLS():
 		return advise("the agent at "+server+" requires TLS",
 			"Set --tls-cert, --tls-key and --tls-ca, or use a context that has them (fanoutctl config set).")
 	case errors.Is(cause, callerr.ErrSilent):

@@ -13,7 +13,7 @@ type link struct {
 	parentAddr string // the fabric address of the parent
 
 	mu       sync.Mutex
-	up       context.Context // canceled when the link is cut
+	upCtx    context.Context // canceled when the link is cut
 	markDown context.CancelFunc
 }
 
@@ -21,7 +21,7 @@ type link struct {
 func (l *link) restore() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.up, l.markDown = context.WithCancel(context.Background())
+	l.upCtx, l.markDown = context.WithCancel(context.Background())
 }
 
 // cut closes the connections of the link, and refuses new ones.
@@ -35,7 +35,7 @@ func (l *link) cut() {
 // when it gets cut. Connections to other addresses are not affected.
 func (l *link) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	l.mu.Lock()
-	up := l.up
+	up := l.upCtx
 	l.mu.Unlock()
 
 	if address == l.parentAddr && up.Err() != nil {

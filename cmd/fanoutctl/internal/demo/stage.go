@@ -45,8 +45,8 @@ type stage struct {
 	link       *link  // the link between Shenzhen and its parent
 }
 
-// check ends the story if err is not nil.
-func (s *stage) check(err error) {
+// failOnError ends the story if err is not nil.
+func (s *stage) failOnError(err error) {
 	if err != nil {
 		s.fail(err)
 	}
@@ -61,7 +61,7 @@ func (s *stage) Write(p []byte) (int, error) {
 func (s *stage) print(text string) {
 	if s.ctx.Err() == nil {
 		_, err := io.WriteString(s.Out, text)
-		s.check(err)
+		s.failOnError(err)
 	}
 }
 
@@ -144,7 +144,7 @@ func runJSON[T any](s *stage, args ...string) (doc T) {
 	decoder := json.NewDecoder(&out)
 	for s.ctx.Err() == nil && decoder.More() {
 		doc = *new(T)
-		s.check(decoder.Decode(&doc))
+		s.failOnError(decoder.Decode(&doc))
 	}
 	return doc
 }

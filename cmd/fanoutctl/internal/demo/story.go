@@ -49,7 +49,7 @@ func (s *stage) runStory(ctx context.Context) error {
 	s.ctx, s.fail = context.WithCancelCause(timeoutCtx)
 
 	s.print(fmt.Sprintf("Starting %d sites with data in %s …\n", len(s.Sites), s.Dir))
-	s.check(s.waitReady(s.ctx))
+	s.failOnError(s.waitReady(s.ctx))
 
 	// If headquarters already has the sample image, the directory is from an earlier run.
 	isFirstRun := s.digestAt(s.Sites[headquartersIndex], tag(0)) == ""
@@ -89,7 +89,7 @@ func (s *stage) showIntroduction() {
 				filepath.Base(p.group), p.group, p.displayName)
 		}
 	}
-	s.check(os.WriteFile(file, []byte(text), 0o600))
+	s.failOnError(os.WriteFile(file, []byte(text), 0o600))
 
 	s.waitSynced()
 	s.runQuietly("apply", "-f", file)
@@ -130,24 +130,24 @@ func (s *stage) showUpdate() {
 // describeSavings returns a paragraph about the bytes that deltas have saved on the links, according to the
 // reports of the sites. size is the size of the whole image.
 func describeSavings(size int64, sites []view.Site) string {
-	var links, deltas, received int64
+	var links, linksWithDelta, deltaBytes int64
 	for _, site := range sites {
 		if site.Group != demoSites[headquartersIndex].group {
 			links++
 			if site.BytesSaved > 0 {
-				deltas++
-				received += site.BytesReceived
+				linksWithDelta++
+				deltaBytes += site.BytesReceived
 			}
 		}
 	}
 
-	if deltas == 0 {
+	if linksWithDelta == 0 {
 		return fmt.Sprintf("No site reports a delta for the %s of this image. The machine may be too busy to make one.", view.Bytes(size))
 	}
-	averageDelta := received / deltas
+	averageDelta := deltaBytes / linksWithDelta
 	return fmt.Sprintf("On %d of %d links, a delta of %s replaced %s: that is %.1f %%. Those sites rebuilt the layer "+
 		"with the same digest. Inside headquarters, it travels whole.",
-		deltas, links, view.Bytes(averageDelta), view.Bytes(size), 100*float64(averageDelta)/float64(size))
+		linksWithDelta, links, view.Bytes(averageDelta), view.Bytes(size), 100*float64(averageDelta)/float64(size))
 }
 
 // showOutage is chapter 3: it cuts the link to Shenzhen, pushes a version, and shows that the city catches up
@@ -308,5 +308,5 @@ func (s *stage) withRegistryClient(site Site, use func(*registry.Client) error) 
 		defer c.CloseIdle()
 		err = use(c)
 	}
-	s.check(err)
+	s.failOnError(err)
 }

@@ -268,7 +268,7 @@ func (e *fluxEvaluator) ownVerdict(a *applier) (_ verdict, appliedAt time.Time) 
 	countsAsReady := ready.isTrue() || isReapplying
 
 	firstApplyFailed := !wasApplied && slices.Contains(applyErrors, ready.Reason)
-	hasError := slices.Contains(releaseErrors, ready.Reason) || firstApplyFailed
+	reasonFailsRevision := slices.Contains(releaseErrors, ready.Reason) || firstApplyFailed
 
 	// With "wait: true", the condition Healthy becomes unknown once the revision is applied.
 	isCheckingHealth := ready.isUnknown() && healthCheck.isUnknown() &&
@@ -281,7 +281,7 @@ func (e *fluxEvaluator) ownVerdict(a *applier) (_ verdict, appliedAt time.Time) 
 		return starting("not applied yet by %s", readyText), time.Time{}
 	case isBehind:
 		return starting("not applied yet by %s", a.ref()), time.Time{}
-	case ready.isFalse() && hasError:
+	case ready.isFalse() && reasonFailsRevision:
 		return failing(ready.LastTransitionTime, "%s", readyText), time.Time{}
 	case wasApplied && countsAsReady:
 		return healthy, cmp.Or(last.FirstReconciled, ready.LastTransitionTime)

@@ -188,8 +188,8 @@ func (h *history) checkCrashes(ctr podContainer, podCount int, now time.Time) ve
 		h.incidentStarts[key.image] = append(h.incidentStarts[key.image], now)
 
 		// A single incident does not restart a soak, and neither do a few in a workload with many pods.
-		isPattern := len(h.incidentStarts[key.image]) > max(1, podCount/2)
-		if isPattern {
+		crashesRepeatedly := len(h.incidentStarts[key.image]) > max(1, podCount/2)
+		if crashesRepeatedly {
 			h.lastLoss = now
 		}
 	}

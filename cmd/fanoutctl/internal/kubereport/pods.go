@@ -211,8 +211,8 @@ func (t *termination) duration() time.Duration {
 // endedWithNode reports whether the container ended because its node went down. That is assumed if the runtime
 // has lost track of the container, or if the pod's sandbox is newer than the termination.
 func (c podContainer) endedWithNode(end *termination) bool {
-	wasLost := end.Reason == "Unknown" || end.Reason == "ContainerStatusUnknown"
-	return wasLost || c.pod.sandboxChangedAt().Sub(end.FinishedAt) > statusLag
+	runtimeLostTrack := end.Reason == "Unknown" || end.Reason == "ContainerStatusUnknown"
+	return runtimeLostTrack || c.pod.sandboxChangedAt().Sub(end.FinishedAt) > statusLag
 }
 
 // checkLostReadiness returns a failing verdict for a container that has not been ready for the duration limit,
@@ -220,10 +220,10 @@ func (c podContainer) endedWithNode(end *termination) bool {
 //
 // It reads the condition ContainersReady, and so ignores a node that is down: that changes only the condition
 // Ready of the node's pods.
-func (c podContainer) checkLostReadiness(now time.Time, limit time.Duration) verdict {
+func (c podContainer) checkLostReadiness(now time.Time, maxUnreadyTime time.Duration) verdict {
 	ready := c.pod.Status.Conditions.get("ContainersReady")
 	currentRun := c.State.Running
-	if c.Ready || !ready.isFalse() || now.Sub(ready.LastTransitionTime) < limit {
+	if c.Ready || !ready.isFalse() || now.Sub(ready.LastTransitionTime) < maxUnreadyTime {
 		return healthy
 	}
 

@@ -32,7 +32,7 @@ func (w *workload) evaluateService(now time.Time) (observations []observation) {
 	}
 
 	updateVerdict := w.checkUpdate()
-	readyPods, readinessVerdict := w.checkReadiness(now, updateVerdict)
+	readyPods, readinessVerdict := w.evaluateReadiness(now, updateVerdict)
 
 	// containersVerdict is the effect of broken containers on the whole service. It is never worse than starting.
 	containersVerdict := healthy
@@ -135,13 +135,13 @@ func (w *workload) checkDeadline(containerStarted time.Time) verdict {
 	return failing(time.Time{}, "%s: %s", w.ref, joinReason(progress.Reason, detail))
 }
 
-// checkReadiness returns the current pods that are ready, and a verdict that is healthy if they are enough.
+// evaluateReadiness returns the current pods that are ready, and a verdict that is healthy if they are enough.
 // update is the verdict of checkUpdate. When the update has finished, checkReadiness records that in the
 // workload's history.
 //
 // Until the update has finished, all pods must be ready. After that, a quarter of them may be unready, as
 // during the rolling update of a Deployment, and pods that are just being added do not count.
-func (w *workload) checkReadiness(now time.Time, update verdict) (ready map[*pod]bool, _ verdict) {
+func (w *workload) evaluateReadiness(now time.Time, updateVerdict verdict) (ready map[*pod]bool, _ verdict) {
 	ctrl := cmp.Or(w.controller, &controller{})
 	minReadyTime := time.Duration(ctrl.Spec.MinReadySeconds) * time.Second
 
@@ -168,7 +168,7 @@ func (w *workload) checkReadiness(now time.Time, update verdict) (ready map[*pod
 	// itself reports that it has finished.
 	reportsFinished := len(ready) > 0 && ctrl.Status.Conditions.get("Progressing").Reason == "NewReplicaSetAvailable"
 	newPodsAreUp := worst == healthy || reportsFinished
-	if update == healthy && newPodsAreUp {
+	if updateVerdict == healthy && newPodsAreUp {
 		w.history.updateFinished = true
 	}
 
