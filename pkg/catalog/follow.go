@@ -21,6 +21,8 @@ import (
 //
 // An import must continue the group's history: the group's epoch must be the import's epoch, or one of its
 // "ancestors", the epochs before a restore. Only an epoch that an operator has accepted is exempt.
+//
+// The file also has the pruning of tombstones, the records of deleted tags.
 
 // resyncScopePrefix is the prefix of Position.Scope during a resync.
 const resyncScopePrefix = "resync:"
