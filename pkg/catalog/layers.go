@@ -150,8 +150,8 @@ func checkSize(rec *catalogv1.Record, r *catalogv1.Rollout) *Refusal {
 		limit = maxReleases - layersForPush
 	}
 	if rolloutCount > limit || pathBytes > maxReleasePathBytes-maxText {
+		// The count in the message leaves out the layer that has just been added.
 		return refuse(ErrInvalid, "%s already has %d different releases, which is the maximum: promote one "+
-			// The count in the message leaves out the layer that has just been added.
 			"of them to all groups first", RefOf(rec), rolloutCount-1)
 	}
 	return checkReferrerCount(RefOf(rec), rec)
