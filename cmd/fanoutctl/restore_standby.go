@@ -128,7 +128,8 @@ func (a *app) restoreFromStandby(ctx context.Context, standby *standbySite, fini
 			return a.leaveStandby(ctx, c, standby)
 		})
 	case backup.WasStandby(standby.config):
-		// An earlier run has replaced the configuration already. The flags must not contradict it.
+		// An earlier run has replaced the configuration already, so only check that the flags agree with that
+		// configuration.
 		site := existing.Site{File: standby.configFile, Config: standby.config}
 		differences := site.Differences(join.Site{Registry: standby.Registry})
 		err = site.Conflict(differences, standby.Registry)
@@ -145,7 +146,8 @@ func (a *app) restoreFromStandby(ctx context.Context, standby *standbySite, fini
 	if err := a.awaitRestart(ctx, standby); err != nil {
 		return err
 	}
-	// The standby may have renewed its certificate just before it stopped, without the hosts of the registry.
+	// The standby may have renewed its certificate just before it stopped. A renewed certificate may lack the
+	// hosts of the registry, so add them again.
 	if err := standby.addHostsToCertificate(); err != nil {
 		return err
 	}
@@ -217,7 +219,8 @@ func (a *app) leaveStandby(ctx context.Context, c *client.Client, standby *stand
 		return err
 	}
 
-	// Build the configuration of headquarters, and check that the agent can start with it.
+	// Build the configuration of headquarters, and check that the agent can start with it. The check reads the
+	// registry's certificate and login, so protectRegistry creates them first.
 	newConfigText, err := standby.Config()
 	if err == nil {
 		newConfigText, err = backup.AsHeadquarters(standby.configText, newConfigText)
@@ -311,8 +314,8 @@ func (s *standbySite) protectRegistry() error {
 	return errors.Join(s.addHostsToCertificate(), s.writePushLogin())
 }
 
-// addHostsToCertificate issues the site's certificate again with the hosts of the registry, unless it has them all. The
-// key stays the same, because the running agent uses it.
+// addHostsToCertificate issues the site's certificate again with all of RegistryHosts. It does nothing if the
+// certificate already covers those hosts. The key stays the same, because the running agent uses it.
 func (s *standbySite) addHostsToCertificate() error {
 	certs, err := serving.ReadCertificates(s.config.TLS.Cert)
 	if err != nil || len(certs) == 0 {
@@ -345,7 +348,8 @@ func (a *app) awaitRestart(ctx context.Context, standby *standbySite) error {
 
 	began := time.Now()
 	for time.Since(began) < restartTimeout {
-		// Until the agent has converted its data, an answer could still come from the standby.
+		// Ask only after the agent has converted its data. Before that, an answer could still come from the
+		// standby.
 		if !backup.IsLeavingStandby(standby.config) {
 			if err := a.withClient(ctx, askMembers); err == nil {
 				return nil

@@ -242,8 +242,8 @@ func (a *app) confirmSteer(ctx context.Context, c *client.Client, action steerAc
 	if err != nil {
 		return err
 	}
-	// Settled means that it is too late for a rollback, and Undone is nil if none has begun. There is no point
-	// in asking then: the agent will refuse, and give the reason.
+	// Skip the question if the agent will refuse the rollback anyway: it is too late for a rollback (Settled),
+	// and none has begun (Undone is nil). The caller then sends the request, and gets the agent's reason.
 	if action.verb == catalog.SteerRollback && doc.Settled && doc.Undone == nil {
 		return nil
 	}
@@ -256,9 +256,9 @@ func (a *app) confirmSteer(ctx context.Context, c *client.Client, action steerAc
 	return a.confirm(ctx, question, "the rollout was not changed")
 }
 
-// warnOfIncompleteRollouts warns if a rollback returns some groups to the images of an earlier rollout that
-// never reached all groups (HalfWay), and so may be bad too. It is for --yes, because otherwise the
-// confirmation has the same warning.
+// warnOfIncompleteRollouts warns if a rollback returns some groups to the images of an earlier, incomplete
+// rollout (HalfWay). Those images never reached all groups, so they may be bad too. It is called only with
+// --yes. Without --yes, the confirmation has the same warning.
 func (a *app) warnOfIncompleteRollouts(ctx context.Context, c *client.Client, id string) {
 	r, err := getRollouts(ctx, c, id)
 	if err != nil {
@@ -290,10 +290,10 @@ func (a *app) warnOfKeptImages(r *catalogv1.Rollout) {
 // describeRollbackEffects returns sentences about the less obvious effects of a rollback, to append to its
 // confirmation. They name:
 //
-//   - the refs that stay, because another rollout needs the same image (SharedWith) or has changed them
-//     since (SupersededBy)
-//   - the tags that are deleted
-//   - the earlier rollouts that never reached all groups, and to whose images some groups return (HalfWay)
+//   - The refs that stay, because another rollout needs the same image (SharedWith) or has changed the ref
+//     since (SupersededBy).
+//   - The tags that are deleted.
+//   - The earlier, incomplete rollouts whose images some groups get back (HalfWay).
 func describeRollbackEffects(rollout view.Rollout) string {
 	// refsByRollout has the refs that stay, by the ID of the rollout that is the reason.
 	refsByRollout := map[string][]string{}
@@ -319,9 +319,11 @@ func describeRollbackEffects(rollout view.Rollout) string {
 	return screen.Clean(out.String())
 }
 
-// refsAddedBy returns the refs that a rollout has created, and that its rollback therefore deletes. These are
-// the refs that some groups lacked before the rollout, and for which no group had another image. A group that
-// had the same image does not count, because headquarters has had it since the push.
+// refsAddedBy returns the refs that a rollout has created. A rollback deletes those refs.
+//
+// A ref counts as created if, before the rollout, some group lacked the tag and no group had another image
+// under it. A group that already had the same image is ignored: headquarters has had that image since the
+// push.
 func refsAddedBy(rollout view.Rollout) (refs []string) {
 	for i, ref := range rollout.Refs {
 		someGroupLacked := false
@@ -332,7 +334,6 @@ func refsAddedBy(rollout view.Rollout) (refs []string) {
 				if i >= len(g.Before) {
 					continue
 				}
-				// Before has the group's digest of each ref before the rollout, or "" if it lacked the tag.
 				before := g.Before[i]
 				if before == "" {
 					someGroupLacked = true
@@ -391,14 +392,16 @@ func (a *app) steerRollout(ctx context.Context, c *client.Client, req *adminv1.S
 	if req.GetPast() == catalog.PastFreezes && changed && !includesFrozen {
 		fmt.Fprintln(a.stderr, "Frozen groups keep their tags: headquarters is too old to take them back. Upgrade its agents.")
 	}
-	// Groups that had the image before the rollout keep it. If the agent lists those images (Kept),
-	// keptImageVerdict reports them. Otherwise they are worked out here.
+	// Warn of groups that keep the image because they had it before the rollout. This is needed only if the
+	// agent has not listed such images in Kept. Listed images are reported later, by keptImageVerdict.
 	if req.GetVerb() == catalog.SteerRollback && len(resp.GetRollout().GetKept()) == 0 {
 		a.warnOfKeptImages(resp.GetRollout())
 	}
 
 	if wait {
 		mode := awaitRollback
+
+		// --frozen was added to a rollback that has already ended, so wait for the frozen groups.
 		if changed && catalog.Ended(resp.GetRollout()) && includesFrozen {
 			mode = awaitFrozen
 		}

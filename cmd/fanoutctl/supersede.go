@@ -16,9 +16,9 @@ import (
 // leaveAnswer is the answer to askOthers that leaves the other refs of a superseded rollout as they are.
 const leaveAnswer = "leave"
 
-// addOthersFlag adds --others. A new rollout can supersede (replace) an active one that also has other refs.
-// The flag decides what happens to those refs. For example, if a rollout of app/web alone supersedes one of
-// app/web and app/db, the other ref is app/db.
+// addOthersFlag adds --others, which decides what happens to the other refs of a superseded (replaced)
+// rollout. For example, if a new rollout of app/web supersedes an active rollout of app/web and app/db, the
+// other ref is app/db.
 func (a *app) addOthersFlag(cmd *cobra.Command, req *adminv1.StartRolloutRequest) {
 	cmd.Flags().StringVar(&req.Others, "others", "", "with --supersede: finish or rollback the other refs of these rollouts (default: they stay as they are)")
 	a.completeFlag(cmd, "others", fixedCompletion(catalog.OthersFinish, catalog.OthersRollback))

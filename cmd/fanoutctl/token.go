@@ -236,8 +236,9 @@ Headquarters has those of sites and users. Each group has those of its own repor
 	return cmd
 }
 
-// listTokens returns the tokens that the agent's group stores, or the reporter tokens of another group if
-// group is set. An older agent ignores the group, which is reported as an error.
+// listTokens returns the tokens that the agent's group stores. If group is set, it returns the reporter tokens
+// of that group instead. An older agent ignores group and names no group in its response; listTokens then
+// returns an error.
 func listTokens(ctx context.Context, c *client.Client, group string) (*adminv1.TokensResponse, error) {
 	r, err := client.Call(ctx, c.Tokens, &adminv1.TokensRequest{Group: group})
 	if err == nil && group != "" && r.GetGroup() == "" {

@@ -95,9 +95,12 @@ func splitPodName(name string) (prefix string, number int, ok bool) {
 	return parts[1], number, true
 }
 
-// adaptToGroup adjusts h and req to the pods that the group already has. The number of replicas must cover
-// those pods, so that they stay. The new pod gets their registry hosts unless req names some, because one
-// Service is in front of all pods. It returns an error if the group's members don't fit the Helm release.
+// adaptToGroup adjusts h and req to the pods that the group already has:
+//
+//   - It raises h.replicas to cover those pods, so that the upgrade does not remove them.
+//   - If req has no registry hosts, it copies the hosts of those pods, because all pods share one Service.
+//
+// It returns an error if the group's members don't fit the Helm release.
 func (h *helmLine) adaptToGroup(ctx context.Context, c *client.Client, req *adminv1.CreateTokenRequest) error {
 	req.ShareHosts = true
 
@@ -146,8 +149,9 @@ func (h *helmLine) adaptToGroup(ctx context.Context, c *client.Client, req *admi
 	return nil
 }
 
-// commonHosts returns the hosts of a group's embedded registries, or an error unless all have the same ones.
-// It ignores the names of Kubernetes Services (*.svc), because nodes can't resolve them.
+// commonHosts returns the hosts that all embedded registries of a group have. It returns an error if their
+// hosts differ, or if one registry has no host. It ignores the names of Kubernetes Services (*.svc), because
+// nodes can't resolve them.
 func commonHosts(members []*adminv1.TreeMember) (common []string, err error) {
 	for _, m := range members {
 		if m.GetRegistryType() != "embedded" {

@@ -68,7 +68,8 @@ this agent knows itself, and the exit code is 1.`,
 				showTree := func(r *adminv1.TreeResponse) error {
 					displayed.Tree = view.TreeOf(r)
 
-					// The agent can't report on groups above its own. Note it once if the user has asked for such a group.
+					// If the user has asked for a group above the agent's own, print a note once: the agent
+					// can't report on that group.
 					groups := displayed.Groups
 					startsBelowRequest := len(groups) > 0 && strings.HasPrefix(groups[0].Group, req.GetGroup()+"/")
 					if startsBelowRequest && !printedNote {
@@ -188,7 +189,8 @@ func (a *app) streamDocuments(
 		return a.withClient(ctx, func(ctx context.Context, c *client.Client) error { return call(ctx, c, a.print) })
 	}
 
-	// retryOnDisconnect resets responded before each attempt, so everResponded is needed too.
+	// responded covers only the current attempt, because retryOnDisconnect resets it. everResponded covers all
+	// attempts.
 	responded := false
 	everResponded := false
 	err := a.withClient(ctx, func(ctx context.Context, c *client.Client) error {

@@ -37,8 +37,8 @@ const (
 	maxOldSigningKeys = 4
 )
 
-// keyChange returns the new list of valid signing keys, given the old one. Both have the newest key first. It may also
-// replace the private signing key.
+// keyChange returns the new list of valid signing keys, given the old list. Both lists have the newest key
+// first. A keyChange may also replace the private key that signing points to.
 type keyChange func(signing *ed25519.PrivateKey, old []ed25519.PublicKey) ([]ed25519.PublicKey, error)
 
 // rotateKeys is the keyChange of "trust rotate". It creates a new signing key, and keeps the latest old ones valid.

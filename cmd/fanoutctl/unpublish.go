@@ -228,8 +228,9 @@ func (a *app) confirmUnpublish(ctx context.Context, c *client.Client, ref string
 		"the tag was not deleted")
 }
 
-// tagBehindDigest returns the tagged ref that the agent would delete for a ref of the form REPOSITORY@DIGEST.
-// It returns "" if the digest is or was pinned, if ref has another form, or if the agent can't resolve it.
+// tagBehindDigest returns the tagged ref that the agent would delete when it is given REPOSITORY@DIGEST. It
+// returns "" in three cases: ref has another form, the agent can't resolve ref to a tag, or the digest is or
+// was pinned.
 func tagBehindDigest(ctx context.Context, c *client.Client, ref string) string {
 	given := pasted.Parse(ref)
 	if given.Tag != "" || given.Digest == "" {
@@ -245,8 +246,8 @@ func tagBehindDigest(ctx context.Context, c *client.Client, ref string) string {
 		return ""
 	}
 
-	// For a deletion, the agent prefers a pin to the tag, even if the pin has ended. A revision above 0 means
-	// that the catalog has a record of the pin.
+	// If the digest has a pin, even an ended one, the agent deletes the pin and not the tag. A revision above
+	// 0 means that the catalog has a record of the pin.
 	pin := catalog.PinRef(resolved.FullRepository(), given.Digest)
 	if lookUp(pin.String()).GetRevision() > 0 {
 		return ""

@@ -21,8 +21,8 @@ import (
 
 // This file implements "unpublish --lost". After a restore, the catalog can have tags whose images exist
 // nowhere. The command first asks the members of headquarters which content they can't find
-// (lostAtHeadquarters). It then checks each tag at all sites, and spares it, that is, does not delete it, if a
-// site may still serve something under that tag (reasonToSpare).
+// (lostAtHeadquarters). It then checks each tag at all sites. If a site may still serve an image under the
+// tag, the tag is spared, that is, not deleted (reasonToSpare).
 
 // maxNamedLost is the maximum number of sites or refs that one sentence of "unpublish --lost" names.
 const maxNamedLost = 10
@@ -59,9 +59,9 @@ func (d lostImages) Text(view.Style) string {
 	return cmp.Or(b.String(), "Headquarters knows of no lost image.\n")
 }
 
-// unpublishLost deletes the tags whose content headquarters could not find anywhere, and that no site serves.
-// If skipOffline is true, it does not spare a tag only because a site that does not answer may have the image.
-// If ask is true, it first asks for confirmation.
+// unpublishLost deletes the tags of lost images, except for those that reasonToSpare spares. If skipOffline is
+// true, it assumes that sites that do not answer lack the lost images. If ask is true, it first asks for
+// confirmation.
 func (a *app) unpublishLost(ctx context.Context, c *client.Client, skipOffline, ask bool) error {
 	refs, err := lostAtHeadquarters(ctx, c)
 	if err != nil {
@@ -166,7 +166,14 @@ func lostAtHeadquarters(ctx context.Context, c *client.Client) (refs []string, _
 const pushAgainHint = "push or promote an image to this tag"
 
 // reasonToSpare returns why the tag of a lost image must not be deleted, and what the user can do. It returns
-// "" if the tag may be deleted. It adds the sites that do not answer to d.Silent.
+// "" if the tag may be deleted. A tag is spared in these cases:
+//
+//   - A site has the image, or serves an earlier image under the tag.
+//   - A site is silent (does not answer), and skipOffline is false.
+//   - An active rollout has the tag.
+//   - A site is silent, and the tag had other images before.
+//
+// Except in the first case, it also adds the silent sites to d.Silent.
 func (d *lostImages) reasonToSpare(ctx context.Context, c *client.Client, ref string, skipOffline bool) (string, error) {
 	where, err := client.ReceiveOne(ctx, c.Where, &adminv1.WhereRequest{Ref: ref})
 	if err != nil {
@@ -179,8 +186,8 @@ func (d *lostImages) reasonToSpare(ctx context.Context, c *client.Client, ref st
 
 	var silent []string
 	for _, site := range where.GetSites() {
-		// A site whose registry is read-only or full counts as offline, and gives that as its Outage. It can
-		// still report which image it serves.
+		// An offline site is not silent if only its registry has an Outage, such as being read-only or full,
+		// and the site still reports which image it serves.
 		knowsImage := site.GetOutage() != "" && site.GetDigest() != ""
 		isSilent := site.GetOffline() && !knowsImage
 
@@ -211,8 +218,8 @@ func (d *lostImages) reasonToSpare(ctx context.Context, c *client.Client, ref st
 		return "", nil
 	}
 
-	// --skip-offline accepts that a silent site may have the lost image. But if the tag had other images
-	// before, that site may still serve one of them, and the deletion would remove it.
+	// Some sites are silent, and --skip-offline is set. That flag covers only the lost image. A silent site
+	// may still serve an earlier image of the tag, so spare the tag if it had other images.
 	described, err := client.Call(ctx, c.Describe, &adminv1.DescribeRequest{Name: ref})
 	if err != nil {
 		return "", err

@@ -50,12 +50,12 @@ func checkImagesServed(
 		return slices.ContainsFunc(rollout.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == group })
 	}
 
-	// The failed sites are listed first.
+	// Write one line for each site that should serve an image and does not. The failed sites are listed first.
 	var failedLines, otherLines []string
 	for i, image := range images {
 		for _, s := range sitesByImage[i] {
 			state := states.Ref(s.State)
-			// The site may have the image, but its rules for pulls keep clients from getting it.
+			// A site that has the image still does not serve it if its pull rules refuse the clients.
 			refused := s.Cause == cause.PullRule
 			needsImage := !state.Is(states.Unsubscribed, states.NoRegistry)
 			servesImage := s.Digest == image.GetTo().GetDigest() && !refused

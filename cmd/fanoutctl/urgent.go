@@ -19,8 +19,8 @@ func isUrgent(r *adminv1.PublishResponse) bool {
 	return r.GetUrgent() || isUrgentMessage(r.GetMessage())
 }
 
-// warnNotUrgent warns that --urgent had no effect on what, which is a ref or a rollout. It is only a warning,
-// because the delivery of an urgent fix must not fail for that reason.
+// warnNotUrgent warns that --urgent had no effect on subject, which is a ref or a rollout. This is not an
+// error, because the delivery of an urgent fix must not fail for lack of priority.
 func (a *app) warnNotUrgent(subject string) {
 	fmt.Fprintf(a.stderr, "Warning: %s is not urgent, and has the usual priority. For --urgent, upgrade all agents of "+
 		"headquarters.\n", subject)

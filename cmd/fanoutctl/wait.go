@@ -49,7 +49,8 @@ func (t siteTally) describeUndelivered() string {
 		}
 	}
 
-	// Apart from these three states, Count.Left counts the sites at which somebody has changed the tag.
+	// Count.Left includes these three states. The rest of Count.Left are the sites at which somebody has
+	// changed the tag.
 	held := t.byState[states.Held]
 	expired := t.byState[states.Expired]
 	unpublished := t.byState[states.Unpublished]
@@ -107,8 +108,8 @@ func (a *app) awaitDeletion(
 	return last, explainError(ctx, c, err)
 }
 
-// deletionVerdict returns an error with the exit code unless a tag was deleted at all sites. last and err are
-// the results of awaitDeletion. For a deletion, a site counts as delivered when the tag is gone there.
+// deletionVerdict returns an error with the exit code unless a tag was deleted at all sites. last and waitErr
+// are the results of awaitDeletion. For a deletion, a site counts as delivered when the tag is gone there.
 func deletionVerdict(ref string, resp *adminv1.UnpublishResponse, last *adminv1.WhereResponse, waitErr error) error {
 	counts := tallyOf(view.SitesOf(last.GetSites()))
 	whereHint := "To see the reason, run: fanoutctl where " + ref
@@ -136,6 +137,7 @@ func deletionVerdict(ref string, resp *adminv1.UnpublishResponse, last *adminv1.
 		return &exitError{code: exitTimeout, text: "timed out: " + summary + "deletion at the others continues", hint: whereHint}
 	}
 
+	// The wait has failed for a reason other than a timeout. Keep the hint of that error.
 	var adviceErr *advice.Error
 	hint := ""
 	if errors.As(waitErr, &adviceErr) {

@@ -45,8 +45,8 @@ suggested).`,
 			}
 
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				// If ref has no tag, or has a digest, the agent must have seen the latest pushes to resolve
-				// it.
+				// Let the agent discover the latest pushes first. It needs them to resolve a ref that has a
+				// digest or no tag.
 				discoverPushes(ctx, c, ref)
 				r, err := client.Call(ctx, c.Why, &adminv1.WhyRequest{Ref: ref, Site: args[1]})
 				if err != nil {

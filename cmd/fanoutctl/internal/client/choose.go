@@ -74,7 +74,8 @@ func (c *Client) probe(ctx context.Context, m *member, confirmLeader bool) probe
 	switch status.Code(err) {
 	case codes.OK:
 	case codes.Unauthenticated, codes.PermissionDenied, codes.Unimplemented:
-		// The member counts as ready. No other member would help, and the actual call will get a better error.
+		// Count the member as ready, because any other member would refuse too. The actual call then fails
+		// with a better error.
 		return probeResult{member: m, isUp: true}
 	default:
 		return probeResult{member: m, isUp: isAgentAnswer(err), err: m.wrapError(err)}
@@ -209,6 +210,7 @@ func (c *Client) choose(ctx context.Context, previous *choice) (*choice, error) 
 		return nil, status.FromContextError(ctx.Err()).Err()
 	}
 
+	// Prefer a ready member to one that is only up.
 	best := slices.IndexFunc(results, func(p probeResult) bool { return p.err == nil })
 	if best < 0 {
 		best = slices.IndexFunc(results, func(p probeResult) bool { return p.isUp })
@@ -217,6 +219,7 @@ func (c *Client) choose(ctx context.Context, previous *choice) (*choice, error) 
 		return nil, c.allDownError(results)
 	}
 
+	// Notify the user if the preferred member, the first in results, was not chosen.
 	if best > 0 && c.cfg.Note != nil {
 		chosen := results[best]
 		site := cmp.Or(chosen.version.GetSite(), "the agent")
@@ -275,7 +278,8 @@ func (c *Client) monitor() {
 		cancel()
 		c.learnMembers(result)
 
-		// A member that was not ready when it was chosen was only a last resort, so it is reconsidered, too.
+		// Choose again if the current member is not ready now. Also choose again if it was not ready when it
+		// was chosen (current.err), because it was only a last resort then.
 		shouldReconsider := result.err != nil || current.err != nil
 		if shouldReconsider && c.hasSeveralMembers() {
 			_, _ = c.choose(c.lifetime, current) // if no member answers, the current member keeps getting the calls
@@ -303,8 +307,8 @@ func (c *Client) candidates() (members []*member) {
 // hasSeveralMembers reports whether the client has more than one member, so that it can fail over.
 func (c *Client) hasSeveralMembers() bool { return len(c.candidates()) > 1 }
 
-// checkGroup returns an error if group, which the agent at m has reported, is not the client's group. A
-// command such as "freeze" would mean something else in another group.
+// checkGroup returns an error if the agent at m has reported a group other than the client's. A command such
+// as "freeze" would mean something else in another group.
 //
 // Until a member is chosen, the agent at the first configured address may belong to any group: that address
 // decides which group the user means.
@@ -332,17 +336,17 @@ func (e *otherGroupError) Error() string {
 	return fmt.Sprintf("the agent at %s belongs to group %s, not to %s", e.addr, e.group, e.want)
 }
 
-// learnMembers replaces the learned addresses by the addresses of the group's members that a probe has
-// returned, and passes them to Config.Learn. It does nothing if Config.Learn is nil, or the probe has returned
-// none.
+// learnMembers takes the members' addresses from the result of a probe, stores them as the learned addresses,
+// and passes them to Config.Learn. It does nothing if Config.Learn is nil, or if the result has no addresses.
 func (c *Client) learnMembers(result probeResult) {
 	addresses := result.version.GetMemberAddresses()
 	if c.cfg.Learn == nil || len(addresses) == 0 {
 		return
 	}
 
-	// If the member was not reached at its own address, a tunnel may lead to it. The loopback addresses of its
-	// machine would then lead to unrelated programs on this machine, and only TLS could detect that.
+	// Without TLS, learn nothing from a member that was reached at an address other than its own. The
+	// connection may then be a tunnel from another machine. That machine's loopback addresses would lead to
+	// unrelated programs here, and only TLS could detect that.
 	if c.cfg.isPlaintext() && result.member.addr.HostPort != result.version.GetFabricAddress() {
 		return
 	}

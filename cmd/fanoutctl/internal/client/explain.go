@@ -62,8 +62,8 @@ func (c *Client) Explain(err error) error {
 	message := screen.Clean(callStatus.Message())
 	advise := func(what, hint string) error { return &advice.Error{What: what, Hint: hint, Err: err} }
 
-	// The agent may have attached a condition (Trouble) with the text of its fix (Mend). That is better than
-	// the general hints below.
+	// Prefer a fix that the agent has attached to the general hints below. Trouble is the agent's condition,
+	// and Mend is the text of its fix.
 	for _, detail := range callStatus.Details() {
 		if condition, ok := detail.(*treev1.Trouble); ok && condition.GetMend() != "" {
 			return advise(message, "What to do: "+screen.Clean(condition.GetMend()))
@@ -113,8 +113,8 @@ func (m *member) explainUnavailable(server string, err error) error {
 	advise := func(what, hint string) error { return &advice.Error{What: what, Hint: hint, Err: err} }
 	message := screen.Clean(wording.Of(err))
 
-	// The connection was established if the agent has answered, or if it was lost during the call. "Root" in
-	// the hint means the leader.
+	// If the agent has answered, or the connection was lost during the call, then connecting has worked, and
+	// the agent just can't answer now. "Root" in the hint means the leader.
 	var callErr *callerr.Error
 	connectFailed := errors.As(err, &callErr) && !callErr.Answered() && !errors.Is(callErr.Cause(), callerr.ErrLost)
 	if !connectFailed {

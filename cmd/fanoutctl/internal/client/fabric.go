@@ -14,8 +14,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// PartialAnswerError returns the error for an answer that the agent has given without the leader of its group,
-// and that may therefore be incomplete. noLeaderReason is the reason from that answer. If it is empty, the
+// PartialAnswerError returns an error if the agent has answered without the leader of its group, because such
+// an answer may be incomplete. noLeaderReason is the reason in that answer. If noLeaderReason is empty, the
 // answer is complete, and the result is nil.
 func PartialAnswerError(noLeaderReason string) error {
 	if noLeaderReason == "" {

@@ -52,7 +52,8 @@ func (r router) Invoke(ctx context.Context, method string, req, reply any, opts 
 			return nil
 		}
 
-		// A call that had no connection was not sent, so it can always be retried.
+		// Do not retry a call that was sent and is not repeatable. Without a peer address, the call had no
+		// connection and was never sent.
 		if reachedPeer.Addr != nil && !call.repeatable {
 			return call.unknownOutcomeError(ctx, err)
 		}
@@ -116,8 +117,9 @@ func (c *Client) newCall(ctx context.Context, method string, req any) (_ *routed
 		return nil, err
 	}
 
-	// With an ID from the client, the start of a rollout becomes repeatable. Older agents support neither such
-	// IDs nor member addresses, so addresses in the answer to the probe show that the agent is new enough.
+	// Give the start of a rollout an ID, which makes the call repeatable. Only newer agents support such IDs.
+	// They are recognized by the member addresses in their answer to the probe, which older agents do not
+	// send.
 	supportsRolloutIDs := len(call.choice.version.GetMemberAddresses()) > 0
 	if supportsRolloutIDs && c.hasSeveralMembers() {
 		call.req = withRolloutID(req)
@@ -182,10 +184,11 @@ func (c *routedCall) prepareRetry(ctx context.Context, err error) error {
 	}
 
 	if isAgentAnswer(err) {
-		// The member itself has answered with UNAVAILABLE. If it was ready when it was chosen (choice.err is
-		// nil), the call is tried again, since its leader may just have failed. If the same member refuses
-		// again, something else is unavailable, such as a site. If it was not ready, the call ends, since it
-		// was chosen only because no member is ready.
+		// The member itself has answered with UNAVAILABLE. Retry once, since its leader may just have failed.
+		// Give up in two cases:
+		//
+		//   - The same member has refused before. Something else is then unavailable, such as a site.
+		//   - The member was not ready when it was chosen (choice.err). No member was ready then.
 		if c.lastRefusedBy == c.choice.member || c.choice.err != nil {
 			return err
 		}

@@ -67,10 +67,10 @@ func isRepeatable(method string, req any) bool {
 	return permission.Anybody || permission.Reads || permission.VerbFor(req) == access.View
 }
 
-// isResumable reports whether a stream may be restarted after some of its messages have arrived. That is true
-// for the publish of one ref, but not for that of all existing tags: the messages about one ref describe a
-// state, so it does no harm to receive them twice. Watches are not resumed here, because they reconnect by
-// themselves.
+// isResumable reports whether a stream may be restarted after some of its messages have arrived. Only the
+// publish of a single ref is resumable: each of its messages describes a state, so receiving one twice does no
+// harm. The publish of all existing tags is not resumable. Watches are not resumed here either, because they
+// reconnect by themselves.
 func isResumable(req any) bool {
 	publish, ok := req.(*adminv1.PublishRequest)
 	return ok && !publish.GetExisting()
@@ -88,9 +88,9 @@ func withRolloutID(req any) any {
 	return start
 }
 
-// withFailover returns a copy of a PublishRequest with Failover set, for a member other than the first
-// configured one. The image may have been pushed to another member's registry, so the agent then asks the
-// other members first. It returns other requests unchanged.
+// withFailover returns a copy of a PublishRequest with Failover set, and returns other requests unchanged.
+// Failover makes the agent ask the other members for the image first, because the image may have been pushed
+// to another member's registry.
 func withFailover(req any) any {
 	publish, ok := req.(*adminv1.PublishRequest)
 	if !ok {

@@ -10,10 +10,10 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
 )
 
-// addContext adds a context for server to the user's configuration file at path. It changes neither the
-// current context nor any other. The new context is named "demo", or "demo-2" and so on if that name is taken.
-// If one of those names already has the same context, that is reused. The returned function remove undoes the
-// change.
+// addContext adds a context for server to the user's configuration file at path. It does not change the
+// current context or any other. The new context is named "demo", or "demo-2" and so on if that name is taken.
+// If an equal context already has one of those names, addContext reuses that context. The returned function
+// remove undoes the change.
 func addContext(path, server string) (name string, remove func() error, err error) {
 	conf, err := userconf.Load(path)
 	if err != nil {
@@ -24,7 +24,8 @@ func addContext(path, server string) (name string, remove func() error, err erro
 	demoContext := userconf.Context{Server: server}
 	for n := 2; conf.Contexts[name].Server != ""; n++ {
 		if conf.Contexts[name] == demoContext {
-			// The user has added this context, or an earlier demo that was killed. It is used, and left in place.
+			// Reuse this context, and leave it in place at the end. It comes from the user, or from an earlier
+			// demo that was killed.
 			return name, func() error { return nil }, nil
 		}
 		name = fmt.Sprintf("demo-%d", n)

@@ -64,8 +64,9 @@ const (
 	maxSocketPath = 100
 )
 
-// openFabric reads fabric.json in dir, or creates a new fabric if the file does not exist. The addresses of an
-// existing fabric can't change, because they are in the agents' raft logs. So it is an error if one is in use.
+// openFabric reads fabric.json in dir, or creates a new fabric if the file does not exist. It returns an error
+// if an address of an existing fabric is in use. The addresses can't change, because they are in the agents'
+// raft logs.
 func openFabric(dir string) (*Fabric, error) {
 	file := filepath.Join(dir, "fabric.json")
 	data, err := os.ReadFile(file)
@@ -136,8 +137,8 @@ func newFabric(dir string) (*Fabric, error) {
 	return fabric, fabric.setPaths(dir)
 }
 
-// sitesInSubnet gives each site its own address in 127.0.SUBNET.0/24, with the usual ports. It returns false if an
-// address is not free. The registries get ports of 127.0.0.1 instead, which is the only address to which all clients
+// sitesInSubnet gives each site its own address in 127.0.SUBNET.0/24, with the usual ports. It returns false
+// if an address is not free. The registries listen on 127.0.0.1 instead, because only there do all clients
 // push without TLS by default.
 func sitesInSubnet(subnet int) (sites []Site, ok bool) {
 	for i, planned := range demoSites {

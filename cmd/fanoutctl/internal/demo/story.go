@@ -165,6 +165,8 @@ func (s *stage) showOutage() {
 	})
 
 	s.push(2)
+
+	// Wait for all sites except Shenzhen.
 	s.runQuietly("publish", ref(2), "--wait", "--min", fmt.Sprint(len(s.Sites)-1))
 	s.showCommand("why " + ref(2) + " shenzhen")
 	s.pause(outputPause)
@@ -197,7 +199,8 @@ func (s *stage) showReleases() {
 	s.say("The shops run the tag \"stable\", which is version %s. We move it to %s in three waves. The first is "+
 		"Shenzhen, the canary, where it must run healthy.", tag(1), tag(2))
 	s.say("No container runs in this demo. A loop plays Shenzhen's cluster: it reads the tag there, and calls \"fanoutctl report\".")
-	// The dry run fails, and is retried, until headquarters has learned of the cluster.
+	// Wait until headquarters has learned of the cluster. Until then the dry run fails, and runQuietly retries
+	// it.
 	s.runQuietly("promote", ref(2), "--as", "stable", "--plan", "waves", "--dry-run")
 	s.showCommand(promote(2))
 	s.waitSynced()

@@ -67,7 +67,7 @@ type resource struct {
 	apiPath string // the API group and version in URLs, such as "apis/apps/v1"
 	name    string // the name in URLs, such as "deployments"
 
-	// optional is true if it is no error that the cluster does not have the kind.
+	// optional is true if the cluster may lack this kind. The list is then empty.
 	optional bool
 	// onlyMetadata is true if the reporter requests only the metadata of the objects.
 	onlyMetadata bool

@@ -75,8 +75,9 @@ func newFluxEvaluator(all *objects, workloads []*workload, now time.Time) *fluxE
 	}
 
 	for _, w := range workloads {
-		// Flux's labels name the applier. But if an operator creates a workload for a custom resource, only that
-		// resource has the labels. The applier is then found through its inventory, which lists the resource.
+		// Find the applier of the workload. Usually Flux's labels name it. A workload that an operator has
+		// created for a custom resource has no such labels. In that case, look up the custom resource
+		// (topOwner) in the inventories of the appliers.
 		topOwner := w.ref
 		if w.controller != nil && topOwner.Kind != kindJob {
 			topOwner = w.controller.owner()
@@ -170,8 +171,9 @@ func (e *fluxEvaluator) evaluate() (observations []observation) {
 			})
 		}
 
-		// The cluster may still have the manifests of earlier artifacts. They get the role Present, which says
-		// that they are there, but proves nothing about their health.
+		// Also report the last attempted and the last applied artifact, because the cluster may still have
+		// their manifests. The role Present says that an artifact is there, and proves nothing about its
+		// health.
 		for _, digest := range []string{a.attemptedDigest(), a.appliedDigest()} {
 			if digest != "" {
 				outdated := starting("%s has not replaced these manifests yet", a.ref())
@@ -220,8 +222,9 @@ func (e *fluxEvaluator) evaluateApplier(a *applier, visited map[ref]bool) verdic
 		return result // the workloads may still belong to the previous revision
 	}
 
-	// A failure that began before the revision was applied does not count until repairGrace has passed, since
-	// the new manifests may be its fix.
+	// add merges the verdict of a workload or a child into result. It lowers a failure to "starting" if the
+	// failure began before the revision was applied, since the new manifests may be the fix. After
+	// repairGrace, the failure counts again.
 	add := func(part verdict) {
 		hasDatedFailure := part.isFailing() && !part.since.IsZero()
 		failedBeforeApply := hasDatedFailure && appliedAt.Sub(part.since) > statusLag
@@ -232,7 +235,8 @@ func (e *fluxEvaluator) evaluateApplier(a *applier, visited map[ref]bool) verdic
 	}
 
 	for _, obs := range e.observationsByApplier[a.ref()] {
-		// The role Present is that of a pod that proves nothing, such as one of an earlier template.
+		// Skip observations with the role Present. Their pods, such as those of an earlier template, prove
+		// nothing.
 		if obs.role != running.Present {
 			add(obs.verdict)
 		}
@@ -245,8 +249,15 @@ func (e *fluxEvaluator) evaluateApplier(a *applier, visited map[ref]bool) verdic
 	return worse(result, e.checkCoverage(a))
 }
 
-// ownVerdict returns the verdict that follows from the applier's own status, without its workloads. appliedAt
-// is when the newest revision was applied. It is zero unless the cluster has the objects of that revision.
+// ownVerdict returns the verdict that follows from the applier's own status, without its workloads:
+//
+//   - starting, if the applier has not tried the newest artifact or spec yet;
+//   - failing, if the applier is not ready because of an error that fails the revision;
+//   - healthy, if the applier has applied the revision and is ready;
+//   - starting in all other cases, for example during its health checks.
+//
+// appliedAt is when the newest revision was applied. It is set only if the verdict is healthy or the health
+// checks run, because only then is the cluster known to have the objects of that revision.
 func (e *fluxEvaluator) ownVerdict(a *applier) (_ verdict, appliedAt time.Time) {
 	ready := a.Status.Conditions.get("Ready")
 	healthCheck := a.Status.Conditions.get("Healthy")
@@ -256,17 +267,20 @@ func (e *fluxEvaluator) ownVerdict(a *applier) (_ verdict, appliedAt time.Time) 
 	fetched := e.fetchedDigest(a)
 	hasUntriedArtifact := fetched != "" && fetched != a.attemptedDigest()
 	isBehind := hasUntriedArtifact || ready.ObservedGeneration != a.Metadata.Generation
-	// wasApplied is true if what the applier has last tried was applied, now or at an earlier interval.
+	// wasApplied is true if the last attempted artifact is also the last applied one, and the status is up to
+	// date.
 	wasApplied := a.appliedDigest() == a.attemptedDigest() && a.Status.ObservedGeneration == a.Metadata.Generation
 
-	// Ready is unknown for a short time whenever Flux applies the same revision again. That must not interrupt
-	// a soak if the last attempt has succeeded.
+	// Count the applier as ready while Flux applies a successful revision again. Ready is unknown for a short
+	// time then, which must not interrupt a soak.
 	last := a.lastAttempt()
 	lastSucceeded := last.LastReconciledStatus == "ReconciliationSucceeded" &&
 		last.Metadata.Revision == a.Status.LastAttemptedRevision
 	isReapplying := lastSucceeded && ready.isUnknown() && e.now.Sub(ready.LastTransitionTime) < reapplyGrace
 	countsAsReady := ready.isTrue() || isReapplying
 
+	// A release error always fails the revision. An apply error does so only if the revision was never
+	// applied.
 	firstApplyFailed := !wasApplied && slices.Contains(applyErrors, ready.Reason)
 	reasonFailsRevision := slices.Contains(releaseErrors, ready.Reason) || firstApplyFailed
 

@@ -52,9 +52,9 @@ type history struct {
 
 	// updateFinished is true once the update to this template has finished. It then stays true.
 	updateFinished bool
-	// unproven has the observations (verdicts on images) to report if the service is stopped or deleted now,
-	// before its images have proven healthy. It is set until the update has finished, and during an incident.
-	// Otherwise it is nil.
+	// unproven has the observations to report if the service is stopped or deleted now. They keep its images
+	// from looking healthy. It is set until the update has finished, and while a container is broken.
+	// Otherwise it is nil. See recordUnproven.
 	unproven []observation
 
 	// incidents has the incidents that are not over yet.
@@ -104,8 +104,9 @@ func (t *tracker) historyOf(w *workload, now time.Time) *history {
 // endRound ends the round at now. It drops the incidents that are over, and the histories of deleted
 // workloads.
 //
-// It returns the observations of services that were deleted before they became ready, as Helm does after a
-// failed install. Those services are still reported for the time failureLifetime.
+// There is one exception: a service that was deleted before it became ready, as Helm does after a failed
+// install. Its history is kept for failureLifetime, and endRound returns its observations so that they are
+// still reported.
 func (t *tracker) endRound(now time.Time) (deleted []observation) {
 	for workloadRef, h := range t.histories {
 		maps.DeleteFunc(h.incidents, func(_ incidentKey, inc *incident) bool { return inc.lastSeen.Before(now) })
@@ -136,6 +137,7 @@ func (h *history) checkStartError(ctr podContainer, now time.Time) verdict {
 		return healthy
 	}
 
+	// Record the incident. A new incident dates from the previous round, the last one without the error.
 	key := incidentKey{pod: ctr.pod.Metadata.Name, container: ctr.Name, cannotStart: true}
 	inc := cmp.Or(h.incidents[key], &incident{firstFailure: h.previouslySeen})
 	inc.lastSeen = now
@@ -187,7 +189,8 @@ func (h *history) checkCrashes(ctr podContainer, podCount int, now time.Time) ve
 		h.incidents[key] = inc
 		h.incidentStarts[key.image] = append(h.incidentStarts[key.image], now)
 
-		// A single incident does not restart a soak, and neither do a few in a workload with many pods.
+		// Restart the soak, by setting lastLoss, only if the image has had more than one incident, and more
+		// incidents than half the number of pods.
 		crashesRepeatedly := len(h.incidentStarts[key.image]) > max(1, podCount/2)
 		if crashesRepeatedly {
 			h.lastLoss = now
@@ -196,7 +199,7 @@ func (h *history) checkCrashes(ctr podContainer, podCount int, now time.Time) ve
 	inc.lastFailure = crash.FinishedAt
 	inc.lastSeen = now
 
-	// The container is down until now, unless it runs again.
+	// If the container runs again, it was down only until the last crash. Otherwise it is still down.
 	downUntil := now
 	if currentRun != nil {
 		downUntil = crash.FinishedAt
@@ -211,9 +214,9 @@ func (h *history) checkCrashes(ctr podContainer, podCount int, now time.Time) ve
 	return starting("%s", reason)
 }
 
-// checkLostPods checks whether a workload has lost any of its ended pods. A pod is lost if it should have kept
-// running, but has ended through its own fault, for example by filling a volume. The verdict is starting for a
-// grace period after the latest loss. It is failing if losses have continued for a grace period.
+// checkLostPods checks whether any of a workload's ended pods is lost, as defined by pod.isLost. The verdict
+// is starting for a grace period after the latest loss. It is failing if losses have continued for a grace
+// period.
 func (h *history) checkLostPods(ended []*pod, now time.Time) verdict {
 	lost := slices.DeleteFunc(slices.Clone(ended), func(p *pod) bool { return !p.isLost(ended) })
 	if len(lost) == 0 {

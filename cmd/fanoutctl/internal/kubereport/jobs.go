@@ -15,8 +15,8 @@ import (
 //   - Scheduled: the template of a CronJob, which does not run now.
 //   - Present: the image is there, but its verdict proves nothing.
 
-// Kubernetes may keep a Job or a pod indefinitely after it has ended, although it no longer runs. So its
-// result is reported only for a limited time, which is longer for a failure.
+// The result of an ended Job or pod is reported only for a limited time, because Kubernetes may keep the
+// object indefinitely. A failure is reported for longer than a success.
 const (
 	successLifetime = time.Hour
 	failureLifetime = 24 * time.Hour
@@ -93,8 +93,8 @@ func (w *workload) evaluateJob(now time.Time) (observations []observation) {
 		observations[i].role = running.Job
 		observations[i].isHook = annotations.HelmHook != "" || annotations.ArgoHook != ""
 
-		// The verdict of a running Job is "starting", so each run of a CronJob would interrupt a soak if it
-		// had the role Job.
+		// Give a running Job of a CronJob the role Present, unless it fails. Its verdict is "starting", so
+		// with the role Job, each run would interrupt a soak.
 		if isRunningForCronJob && !observations[i].isFailing() {
 			observations[i].role = running.Present
 		}

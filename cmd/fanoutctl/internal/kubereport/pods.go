@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// This file interprets the status of single pods and containers. Its main task is to tell failures that an
-// image has caused from those that it has not, such as the reboot of a node, because only the former may roll a
-// release back. The checks return a verdict: healthy, starting (a rollout waits) or failing.
+// This file interprets the status of single pods and containers. Its main task is to decide whether the image
+// has caused a failure, or something else has, such as the reboot of a node. Only a failure of the image may
+// roll a release back. The checks return a verdict: healthy, starting (a rollout waits) or failing.
 
 const (
 	// minReadyDuration is how long a pod must have been ready to count as healthy. A pod without a readiness
@@ -43,21 +43,22 @@ func (p *pod) wasDisrupted() bool {
 // shouldKeepRunning reports whether the pod should keep running, which means that its restart policy is Always.
 func (p *pod) shouldKeepRunning() bool { return cmp.Or(p.Spec.RestartPolicy, "Always") == "Always" }
 
-// isLost reports whether an ended pod that should have kept running has ended through its own fault, for
-// example because it has filled a volume. siblings are the ended pods of the same workload.
-//
-// Kubernetes sets the condition DisruptionTarget on a pod that it ends for the sake of the node. Such a pod is
-// not lost, with one exception: if it is evicted and is itself the replacement of an evicted pod, the workload
-// probably exhausts the nodes.
+// isLost reports whether an ended pod is lost. A pod is lost if it should have kept running, but has ended
+// through its own fault, for example by filling a volume. siblings are the ended pods of the same workload.
 func (p *pod) isLost(siblings []*pod) bool {
 	wasRefusedByNode := len(p.Status.ContainerStatuses) == 0
 	if !p.shouldKeepRunning() || wasRefusedByNode {
 		return false
 	}
 
+	// DisruptionTarget means that Kubernetes has ended the pod for the sake of the node, which is normally not
+	// the pod's fault. The exception is a second eviction in a row: the workload then probably exhausts the
+	// nodes.
 	if p.Status.Conditions.get("DisruptionTarget").isTrue() {
 		return p.isEvicted() && p.replacesEvictedPod(siblings)
 	}
+
+	// Without DisruptionTarget, an eviction is the pod's own fault.
 	endedByItself := p.Status.Reason == "" && !p.isDeleted()
 	return p.isEvicted() || endedByItself
 }
@@ -120,8 +121,8 @@ type podContainer struct {
 
 	// mayEnd is true if the container is not restarted after it has succeeded.
 	mayEnd bool
-	// isServer is true if a liveness probe connects to the container. If the kubelet kills it because of that
-	// probe, it may exit with code 0, which is then still a crash.
+	// isServer is true if a liveness probe connects to the container. For a server, even an exit with code 0
+	// can be a crash, because the kubelet may have killed the container after a failed probe.
 	isServer bool
 }
 
@@ -168,7 +169,8 @@ func (c podContainer) image() image {
 func (c podContainer) observation(v verdict) observation {
 	img := c.image()
 	if img.digest == "" && c.ImageID != "" {
-		// The site would apply v to the image that the tag has now, which may be another image.
+		// Report starting in place of v. Without a digest, the site would apply v to the tag's current image,
+		// and the node may run another one.
 		v = starting("the node of %s knows no digest of the image: name the image by its digest", c.pod.ref())
 	}
 	return observation{image: img, verdict: v, byDigest: digestOf(c.specImage) != ""}
@@ -215,11 +217,11 @@ func (c podContainer) endedWithNode(end *termination) bool {
 	return runtimeLostTrack || c.pod.sandboxChangedAt().Sub(end.FinishedAt) > statusLag
 }
 
-// checkLostReadiness returns a failing verdict for a container that has not been ready for the duration limit,
-// and that either was ready before or is in a crash loop. Otherwise it returns healthy.
+// checkLostReadiness returns a failing verdict if the container has been unready for maxUnreadyTime, and
+// either was ready before or is in a crash loop. Otherwise it returns healthy.
 //
-// It reads the condition ContainersReady, and so ignores a node that is down: that changes only the condition
-// Ready of the node's pods.
+// A node that is down must not fail an image, so this reads the condition ContainersReady. The loss of a node
+// changes only the condition Ready of its pods.
 func (c podContainer) checkLostReadiness(now time.Time, maxUnreadyTime time.Duration) verdict {
 	ready := c.pod.Status.Conditions.get("ContainersReady")
 	currentRun := c.State.Running

@@ -50,9 +50,9 @@ func failing(since time.Time, format string, args ...any) verdict {
 
 func (v verdict) isFailing() bool { return v.state == running.Failing }
 
-// worse returns the worse of two verdicts, or a if they are equally bad. Failing is worse than starting, which
-// is worse than healthy. Any other failure is worse than a failed pull, since the registry may be the cause of
-// that.
+// worse returns the worse of two verdicts, or a if they are equally bad. From best to worst, the order is:
+// healthy, starting, failing because of a failed pull, and failing for another reason. A failed pull ranks
+// lower because the registry may be its cause.
 func worse(a, b verdict) verdict {
 	if a.state == running.Healthy {
 		return b
@@ -142,9 +142,11 @@ func (t *tracker) buildReport(all *objects, now time.Time) *adminv1.ReportCluste
 	}
 }
 
-// byImage returns the observations for the report by image, which has no workloads and no roles. It omits
-// images that only a template names. It also omits an observation with the role running.Present, such as that
-// of an old pod, if another observation has a real verdict on the same image.
+// byImage returns the observations for the report by image, with their workloads and roles removed. It omits:
+//
+//   - images that only a template names;
+//   - an observation with the role running.Present, such as that of an old pod, if the same image also has a
+//     real verdict.
 func byImage(observations []observation) (out []observation) {
 	hasVerdict := map[string]bool{} // by name and by digest
 	for _, obs := range observations {
@@ -204,8 +206,8 @@ func reportEntries(observations []observation) (report []*adminv1.ReportedImage)
 			entry.LastLoss = timestamppb.New(obs.lastLoss)
 		}
 
-		// If the site would reject the entry, it gets a placeholder for its name. Without a digest, nothing
-		// would then identify the image, so it is dropped.
+		// If the site would reject the entry, replace its name by a placeholder. Drop the entry if it has no
+		// digest, because nothing would identify the image then.
 		if _, err := running.ReadImage(entry); err != nil {
 			if entry.Digest == "" {
 				continue

@@ -23,8 +23,8 @@ const (
 	// minPause and maxPause limit the pause between two rounds.
 	minPause = 5 * time.Second
 	maxPause = time.Minute
-	// pauseFactor is the length of the pause, as a multiple of the time that the lists have taken. So the reporter
-	// keeps a slow API server busy for only a fifth of the time.
+	// pauseFactor is the length of the pause, as a multiple of the time that reading the objects has taken.
+	// With 4, the reporter keeps a slow API server busy for only a fifth of the time.
 	pauseFactor = 4
 
 	// readTimeout is the time limit for listing all objects of a round.
@@ -32,7 +32,8 @@ const (
 	// sendTimeout is the time limit for sending a report.
 	sendTimeout = 15 * time.Second
 
-	// ttlFactor is how long a report stays valid, as a multiple of the pause. So it outlasts a few failed rounds.
+	// ttlFactor is how long a report stays valid, as a multiple of the pause. A report must outlast a few
+	// failed rounds.
 	ttlFactor = 6
 	// logInterval is the time after which a lasting error is logged again.
 	logInterval = time.Minute
@@ -90,8 +91,8 @@ func (r *reporter) run(ctx context.Context) {
 	}
 }
 
-// round reads the objects, and sends one report. It returns the pause before the next round, also together
-// with an error.
+// round reads the objects, and sends one report. It returns the pause before the next round. The pause is
+// valid even if there is an error.
 func (r *reporter) round(ctx context.Context) (pause time.Duration, _ error) {
 	start := time.Now()
 	readCtx, cancelRead := context.WithTimeout(ctx, readTimeout)

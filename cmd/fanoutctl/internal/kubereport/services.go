@@ -34,7 +34,9 @@ func (w *workload) evaluateService(now time.Time) (observations []observation) {
 	updateVerdict := w.checkUpdate()
 	readyPods, readinessVerdict := w.evaluateReadiness(now, updateVerdict)
 
-	// containersVerdict is the effect of broken containers on the whole service. It is never worse than starting.
+	// check evaluates one container. As a side effect, it lowers containersVerdict to starting if the
+	// container is broken. containersVerdict is the effect of the containers on the whole service, and is
+	// never failing.
 	containersVerdict := healthy
 	check := func(ctr podContainer) verdict {
 		result := w.checkContainer(ctr, readinessVerdict, now)
@@ -51,7 +53,8 @@ func (w *workload) evaluateService(now time.Time) (observations []observation) {
 		uncounted = 0
 	}
 
-	// Of equally bad verdicts, the earlier one provides the reason.
+	// Combine the verdicts on the whole service. If two are equally bad, the first in this order provides the
+	// reason.
 	serviceVerdict := w.history.checkLostPods(w.endedCurrent, now)
 	serviceVerdict = worse(serviceVerdict, containersVerdict)
 	serviceVerdict = worse(serviceVerdict, worse(updateVerdict, readinessVerdict))
@@ -101,7 +104,7 @@ func (w *workload) healthyObservations(ready map[*pod]bool) (observations []obse
 }
 
 // checkContainer returns healthy if nothing is wrong with the container itself, even if its pod is not ready.
-// readiness is the verdict of checkReadiness on the whole service.
+// readiness is the verdict of evaluateReadiness on the whole service.
 func (w *workload) checkContainer(ctr podContainer, readiness verdict, now time.Time) verdict {
 	result := worse(w.history.checkStartError(ctr, now), w.history.checkCrashes(ctr, len(w.current), now))
 	if readiness == healthy || result != healthy {
@@ -135,12 +138,12 @@ func (w *workload) checkDeadline(containerStarted time.Time) verdict {
 	return failing(time.Time{}, "%s: %s", w.ref, joinReason(progress.Reason, detail))
 }
 
-// evaluateReadiness returns the current pods that are ready, and a verdict that is healthy if they are enough.
-// update is the verdict of checkUpdate. When the update has finished, checkReadiness records that in the
-// workload's history.
+// evaluateReadiness returns the current pods that are ready, and a verdict that is healthy if enough pods are
+// ready. It also sets w.history.updateFinished when the update has finished. updateVerdict is the result of
+// checkUpdate.
 //
-// Until the update has finished, all pods must be ready. After that, a quarter of them may be unready, as
-// during the rolling update of a Deployment, and pods that are just being added do not count.
+// Until the update has finished, all pods must be ready. After that, a quarter of the pods may be unready, as
+// during the rolling update of a Deployment. New pods that are still starting are left out of that count.
 func (w *workload) evaluateReadiness(now time.Time, updateVerdict verdict) (ready map[*pod]bool, _ verdict) {
 	ctrl := cmp.Or(w.controller, &controller{})
 	minReadyTime := time.Duration(ctrl.Spec.MinReadySeconds) * time.Second
@@ -172,6 +175,7 @@ func (w *workload) evaluateReadiness(now time.Time, updateVerdict verdict) (read
 		w.history.updateFinished = true
 	}
 
+	// With at least three ready pods for each unready pod, at most a quarter is unready.
 	threeQuartersReady := len(ready) > 0 && 3*unready <= len(ready)
 	if w.history.updateFinished && threeQuartersReady {
 		return ready, healthy
@@ -212,12 +216,14 @@ func (w *workload) checkSameImages() verdict {
 	return healthy
 }
 
-// recordUnproven stores in the history what to report if the service is stopped or deleted now. isProven means
-// that the update has finished and no container is broken. Otherwise the images are unproven: they remain
-// "starting", because stopping the service must not make them look healthy.
+// recordUnproven stores in the history what to report if the service is stopped or deleted now. Unproven
+// images remain "starting", because stopping the service must not make them look healthy.
 //
-// It only clears the stored observations if the workload has no controller, or if Kubernetes has not processed
-// the controller's newest spec yet.
+// It stores nothing, and clears what was stored, in three cases:
+//
+//   - isProven is true: the update has finished, and no container is broken.
+//   - The workload has no controller.
+//   - Kubernetes has not processed the controller's newest spec yet.
 func (w *workload) recordUnproven(observations []observation, isProven bool) {
 	h := w.history
 	h.unproven = nil
