@@ -331,6 +331,8 @@ func refsAddedBy(rollout view.Rollout) (refs []string) {
 		tagStays := ref.SupersededBy != "" || rollout.SharedWith[ref.Ref] != ""
 		for _, w := range rollout.Waves {
 			for _, g := range w.Groups {
+				// Before has the group's digest of each ref before the rollout, in the order of rollout.Refs. The digest
+				// is "" if the group lacked the tag.
 				if i >= len(g.Before) {
 					continue
 				}

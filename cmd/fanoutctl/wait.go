@@ -120,6 +120,7 @@ func deletionVerdict(ref string, resp *adminv1.UnpublishResponse, last *adminv1.
 	case waitErr == nil && counts.Complete():
 		return nil
 	case waitErr == nil:
+		// All sites are finished, but some will not delete the tag.
 		return &exitError{code: exitPartial, text: summary + counts.describeUndelivered(), hint: whereHint}
 	case errors.Is(waitErr, errTimeout) && last == nil:
 		return &exitError{

@@ -97,6 +97,7 @@ func (f Fabric) Publish(ctx context.Context, ref catalog.Ref) error {
 	if err == nil {
 		_, err = stream.Recv() // the first message confirms the publish; later messages are about the delivery
 	}
+	// The agent answers NOT_FOUND or FAILED_PRECONDITION for a ref that is deleted or in a rollout.
 	if code := status.Code(err); code == codes.NotFound || code == codes.FailedPrecondition {
 		return nil
 	}

@@ -314,6 +314,7 @@ func (s *answerStream) RecvMsg(m any) error {
 		case !s.call.repeatable:
 			return s.call.unknownOutcomeError(s.ctx, err)
 		case s.hasReceived && !isResumable(s.call.req):
+			// A new stream would repeat messages that the caller has already received.
 			return s.call.attemptError(s.ctx, err)
 		}
 
