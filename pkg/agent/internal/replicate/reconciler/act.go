@@ -32,7 +32,7 @@ func (r *Reconciler) reconcileTag(ctx context.Context, ref catalog.Ref, why queu
 		return err
 	}
 
-	// refusal is set if a rule of the registry forbids pulls of the tag. checkServed examines it below.
+	// refusal is set if a rule of the registry forbids pulls of the tag. checkPullable examines it below.
 	observed, refusal, err := r.Registry.Look(ctx, ref)
 	isServed := observed != "" && refusal == nil
 	if isServed && r.Registry.AwaitRescan(ctx, ref.Repository, observed) {
@@ -66,7 +66,7 @@ func (r *Reconciler) reconcileTag(ctx context.Context, ref catalog.Ref, why queu
 	}
 
 	r.Announced.NoteServed(facts.key, observed, facts.askedAt)
-	if err := r.checkServed(ctx, facts, refusal); err != nil {
+	if err := r.checkPullable(ctx, facts, refusal); err != nil {
 		return err
 	}
 	return r.decideAndAct(ctx, facts)
@@ -188,7 +188,7 @@ func (r *Reconciler) carryOut(ctx context.Context, facts *refFacts, decision rec
 	switch decision.Action {
 	case reconcile.Lapse:
 		// The tag stays deleted in this registry of headquarters, and its record may expire.
-		return r.lapse(ctx, facts)
+		return r.recordLapse(ctx, facts)
 	case reconcile.Publish:
 		return r.Publisher.PublishPush(ctx, facts.ref, facts.wanted, facts.observed, facts.askedAt)
 	case reconcile.Unpublish:
@@ -213,7 +213,7 @@ func (r *Reconciler) carryOut(ctx context.Context, facts *refFacts, decision rec
 			// The tag is a missing signature, and the repository also lacks the image that it signs.
 			cause = causes.SignatureHeld()
 		}
-		r.leave(facts, refs.Accepted, decision.Reason, cause)
+		r.leaveDifferent(facts, refs.Accepted, decision.Reason, cause)
 		return nil
 	case reconcile.Foreign:
 		// The tag does not belong to the catalog.
@@ -263,8 +263,8 @@ func (r *Reconciler) move(ctx context.Context, facts *refFacts, decision reconci
 
 	// A referrer that was pushed to headquarters during the delivery was not known to belong to this record. So the ref
 	// is checked again if its tag has moved. The tag may instead still wait for other tags, or for the end of a freeze.
-	st, err := r.Refs.Stored(facts.ref)
-	if err == nil && st.Base == facts.wanted.GetTarget().GetDigest() {
+	stored, err := r.Refs.Stored(facts.ref)
+	if err == nil && stored.Base == facts.wanted.GetTarget().GetDigest() {
 		r.Queue.Add(facts.key)
 	}
 	return err

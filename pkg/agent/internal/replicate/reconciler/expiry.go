@@ -29,9 +29,9 @@ func (r *Reconciler) gatherLapse(facts *refFacts, snap *catalog.Snapshot) {
 	})
 }
 
-// lapse lists in the catalog that a tag stays deleted in this registry. If its record must not expire, the
+// recordLapse lists in the catalog that a tag stays deleted in this registry. If its record must not expire, the
 // image gets a hold, so that other sites can still fetch it.
-func (r *Reconciler) lapse(ctx context.Context, facts *refFacts) error {
+func (r *Reconciler) recordLapse(ctx context.Context, facts *refFacts) error {
 	// A listed deletion with Expires is a lapse, so it need not be listed again.
 	if !facts.Deletion.GetExpires() {
 		if err := r.Publisher.ListLapse(ctx, facts.wanted); err != nil {

@@ -71,8 +71,8 @@ func (r *Reporter) Failed(key queue.Key, failure refs.Failure, wait time.Duratio
 		displayed = err
 	}
 	// GetMend is the advice on how to fix the cause.
-	reason := fmt.Sprint(explanation.GetCause(), displayed, explanation.GetMend())
-	if suppressed, shouldLog := r.warnings.allow(reason, time.Now()); shouldLog {
+	warningKey := fmt.Sprint(explanation.GetCause(), displayed, explanation.GetMend())
+	if suppressed, shouldLog := r.warnings.allow(warningKey, time.Now()); shouldLog {
 		r.Logger.Warn("work on a ref failed", "ref", ref.String(), "digest", key.Digest, "error", displayed,
 			"cause", explanation.GetCause(), "to_do", explanation.GetMend(), "attempts", failures, "retry_in", wait,
 			"count", 1+suppressed)

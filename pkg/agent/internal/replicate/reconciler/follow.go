@@ -241,7 +241,7 @@ func (f *Follower) advance(cursor *catalogCursor, snap *catalog.Snapshot) {
 // queueSince queues the refs whose records are newer than a revision. It returns the revision of the last such
 // record, or the given revision if there is none.
 func (f *Follower) queueSince(snap *catalog.Snapshot, revision uint64) uint64 {
-	changed := map[string]bool{}
+	changedRepos := map[string]bool{}
 
 	// To find out whether the group keeps a tag, its whole repository must be read. So if the group keeps only
 	// some tags, QueueKept handles the records by repository, which is much faster.
@@ -251,13 +251,13 @@ func (f *Follower) queueSince(snap *catalog.Snapshot, revision uint64) uint64 {
 		if snap.EpochOf(record) == "" {
 			continue // The catalog is not complete yet, or the record is about to be replaced.
 		}
-		changed[record.GetRepository()] = true
+		changedRepos[record.GetRepository()] = true
 		if !queuesByRepository || catalog.Tombstone(record) {
 			f.queueOrDefer(snap, record)
 		}
 	}
 
-	f.QueueKept(snap, changed)
+	f.QueueKept(snap, changedRepos)
 	return revision
 }
 
@@ -336,12 +336,12 @@ func (f *Follower) queueDeferred(snap *catalog.Snapshot) {
 // QueueKept queues or defers all records of the changed repositories, if the group keeps only some tags. One
 // change can then affect the other tags of its repository: a new tag displaces an older tag, and a deletion
 // makes room for one.
-func (f *Follower) QueueKept(snap *catalog.Snapshot, changed map[string]bool) {
+func (f *Follower) QueueKept(snap *catalog.Snapshot, changedRepos map[string]bool) {
 	if !desired.KeepsOnlySomeTags(snap) {
 		return
 	}
 
-	for repo := range changed {
+	for repo := range changedRepos {
 		for record := range snap.Repository(repo) {
 			if catalog.Tombstone(record) {
 				continue
@@ -386,13 +386,13 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 	isDelivered := stored.HasApplied(snap, wanted) && f.Refs.HasAhead(record) && stored.HasPlatforms(wanted, f.Desired.Platforms)
 	// An optional record has expired. If it gives this group no image, wanted is an ordinary deletion instead,
 	// since the group may have missed a rollback.
-	missedRollback := stored.TagMayExist() && !catalog.Optional(wanted)
+	mayHaveMissedRollback := stored.TagMayExist() && !catalog.Optional(wanted)
 	switch {
 	case stored.Base == "" && f.Refs.HadImage(record, stored):
 		// The group is frozen, and a new site must get the image that the group had.
 		f.Refs.Want(ref, wanted.GetRevision())
 		f.Queue.Renew(queue.KeyOf(ref))
-	case catalog.Optional(record) && !missedRollback:
+	case catalog.Optional(record) && !mayHaveMissedRollback:
 		// The record has expired, so nothing is delivered. But a worker must settle what this site already has.
 		f.Refs.CancelDelivery(ref)
 		needsWorker := err != nil || f.Refs.Pending(ref) != nil

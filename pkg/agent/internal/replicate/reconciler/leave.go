@@ -23,9 +23,9 @@ import (
 // revision that this site last stored as correct for a tag. An unkept tag is one that the group's subscription
 // does not select.
 
-// leave notes that a tag differs from its record and stays so. The site reports the ref with the given state,
+// leaveDifferent notes that a tag differs from its record and stays so. The site reports the ref with the given state,
 // reason and cause.
-func (r *Reconciler) leave(facts *refFacts, state, reason string, cause *treev1.Trouble) {
+func (r *Reconciler) leaveDifferent(facts *refFacts, state, reason string, cause *treev1.Trouble) {
 	r.Refs.Leave(facts.ref, facts.wanted.GetRevision(), refs.Difference{
 		State:  state,
 		Digest: facts.observed,
@@ -66,12 +66,12 @@ func (r *Reconciler) reportDrift(ctx context.Context, facts *refFacts, verdict r
 		record, _ := r.Desired.Record(facts.ref)
 		image := cmp.Or(facts.state.LastChange(facts.observed).GetDigest(), facts.observed)
 		newer := causes.NewerThanBackup(cmp.Or(record, facts.wanted), image)
-		r.leave(facts, refs.Drifted, newer.GetSummary(), newer)
+		r.leaveDifferent(facts, refs.Drifted, newer.GetSummary(), newer)
 		return nil
 	}
 
 	r.Events.Warning("Drift", facts.ref.String(), verdict.Reason)
-	r.leave(facts, refs.Drifted, verdict.Reason, r.ExplainDrift(facts.ref, facts.observed))
+	r.leaveDifferent(facts, refs.Drifted, verdict.Reason, r.ExplainDrift(facts.ref, facts.observed))
 	return nil
 }
 
@@ -110,7 +110,7 @@ func (r *Reconciler) leaveForeign(ctx context.Context, facts *refFacts) error {
 
 	if facts.wanted.GetDeleted() && facts.observed != "" {
 		// The deletion needs no more work here, but people should see that the site still has the tag.
-		r.leave(facts, refs.Accepted,
+		r.leaveDifferent(facts, refs.Accepted,
 			"pushed here, and never at headquarters: the deletion leaves it as it is",
 			causes.New(cause.Accepted,
 				sentence.New("foreign-tag", "it was pushed there, and never at headquarters; the deletion leaves it as it is"),

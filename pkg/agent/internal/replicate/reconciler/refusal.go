@@ -16,10 +16,10 @@ import (
 // A registry can have rules that refuse pulls, for example of images that are not scanned or not signed. Such an image
 // does not count as delivered, even if its tag is correct.
 
-// checkServed notes whether the registry allows pulls of the image under a tag that matches its record.
+// checkPullable notes whether the registry allows pulls of the image under a tag that matches its record.
 // refusal is the error with which the registry has refused the tag itself, or nil. A refused ref is stored as
-// unserved, and that is no error of checkServed.
-func (r *Reconciler) checkServed(ctx context.Context, facts *refFacts, refusal error) error {
+// unserved, and that is no error of checkPullable.
+func (r *Reconciler) checkPullable(ctx context.Context, facts *refFacts, refusal error) error {
 	servesRecord := facts.observed != "" && facts.observed == catalog.TagDigest(facts.wanted)
 	// The image need not be pullable in shadow mode, if the subscription does not keep it, or if it has
 	// expired.
@@ -58,22 +58,22 @@ func (r *Reconciler) refusalWait(key queue.Key, err error, failures int) time.Du
 	}
 
 	// People wait for fresh pushes and for rollouts, so these get the short wait.
-	wait := queue.Delay(r.Env, failures, queue.FetchBackoffMax, 0)
+	shortWait := queue.Delay(r.Env, failures, queue.FetchBackoffMax, 0)
 	record, _ := r.Desired.Record(ref)
 	since := record.GetPublishedAt()
 	if push := r.Refs.Unpublished(ref); push != nil {
 		since = push.GetSince()
 	}
 	if r.Env.Since(since.AsTime()) < recentRecordAge {
-		return wait
+		return shortWait
 	}
 	if desired.HoldsContent(record) && r.Refs.Pending(ref).GetState() == refs.Waiting {
-		return wait
+		return shortWait
 	}
 
 	// All other refs share one rate of checks, so the wait grows with the number of waiting refs.
 	roundTime := time.Duration(r.Queue.Waiting(queue.Recovery|queue.Timeout)) * queue.RefusalPause
-	return max(wait, r.Env.Between(roundTime/2, roundTime+roundTime/2))
+	return max(shortWait, r.Env.Between(roundTime/2, roundTime+roundTime/2))
 }
 
 // reportRefusedPull does the work of Reporter.Failed for a pull that a rule of the registry refuses. It adds

@@ -24,8 +24,8 @@ func (r *Reconciler) reportInShadow(ctx context.Context, facts *refFacts, decisi
 		}
 	}
 
-	would := causes.ShadowAction(catalog.TagDigest(facts.wanted))
-	why := causes.Shadow(would, decision.Reason)
+	wouldDo := causes.ShadowAction(catalog.TagDigest(facts.wanted))
+	why := causes.Shadow(wouldDo, decision.Reason)
 	switch decision.Action {
 	case reconcile.None, reconcile.Adopt:
 		return r.leaveEqualInShadow(ctx, facts)
@@ -33,16 +33,16 @@ func (r *Reconciler) reportInShadow(ctx context.Context, facts *refFacts, decisi
 		return r.leaveForeign(ctx, facts)
 	case reconcile.Remove, reconcile.Trim:
 		// The empty digest stands for the removal of the tag.
-		would = causes.ShadowAction("")
-		why = causes.Shadow(would, decision.Reason)
+		wouldDo = causes.ShadowAction("")
+		why = causes.Shadow(wouldDo, decision.Reason)
 	case reconcile.Report, reconcile.Accept:
-		would = sentence.New("would-leave", "would leave the tag as it is")
+		wouldDo = sentence.New("would-leave", "would leave the tag as it is")
 		summary := sentence.New("stays-after-shadow", "it stays as it is, also after the shadow mode: %s",
 			sentence.Quote(decision.Reason))
 		why = causes.New(cause.Accepted, summary, nil)
 	}
 
-	r.leave(facts, refs.Accepted, would.GetText()+": "+decision.Reason, why)
+	r.leaveDifferent(facts, refs.Accepted, wouldDo.GetText()+": "+decision.Reason, why)
 	r.recheckSoon(facts)
 	return nil
 }

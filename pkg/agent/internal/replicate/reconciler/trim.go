@@ -137,12 +137,12 @@ func (r *Reconciler) isKeptAfterRestore(ref catalog.Ref, image string) (bool, er
 		return false, err
 	}
 	for _, s := range served {
-		other := catalog.RefOf(s.record)
-		if other == ref || s.image != image || catalog.ShownBy(s.record, r.Config.Group) == image {
+		otherRef := catalog.RefOf(s.record)
+		if otherRef == ref || s.image != image || catalog.ShownBy(s.record, r.Config.Group) == image {
 			continue
 		}
 
-		facts, err := r.readLocalFacts(other, queue.Swept)
+		facts, err := r.readLocalFacts(otherRef, queue.Swept)
 		if err != nil {
 			return false, err
 		}
