@@ -16,8 +16,8 @@ import (
 
 // reportActiveRollout is reportEarlierRollout for an earlier rollout that has not ended. With --wait, it
 // follows the rollout to its end, except in a dry run. Otherwise it prints the current state.
-func (a *app) reportActiveRollout(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
-	rollout := started.GetRollout()
+func (a *app) reportActiveRollout(ctx context.Context, c *client.Client, p *promotion, earlier *adminv1.StartRolloutResponse) error {
+	rollout := earlier.GetRollout()
 	id := screen.Clean(rollout.GetId())
 	state := describeActivePhase(rollout.GetPhase(), id)
 	if release := rollout.GetRelease(); release != nil {
@@ -28,36 +28,36 @@ func (a *app) reportActiveRollout(ctx context.Context, c *client.Client, p *prom
 	}
 
 	if p.wait && !p.req.GetDryRun() {
-		a.printWarnings(started.GetWarnings())
+		a.printWarnings(earlier.GetWarnings())
 		return a.followRollout(ctx, c, rollout.GetId(), awaitSuccess)
 	}
 	now := time.Now()
-	return a.print(view.PromotionOf(started, false, &now))
+	return a.print(view.PromotionOf(earlier, false, &now))
 }
 
 // reportEarlierRollout handles a "promote" or "release apply" that starts no rollout, because one was started
 // earlier from the same release file or with the same images. started is the response of headquarters, which
 // has that earlier rollout. It prints the rollout, and returns nil or an error with the exit code for its
 // result.
-func (a *app) reportEarlierRollout(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
-	if !catalog.Ended(started.GetRollout()) {
-		return a.reportActiveRollout(ctx, c, p, started)
+func (a *app) reportEarlierRollout(ctx context.Context, c *client.Client, p *promotion, earlier *adminv1.StartRolloutResponse) error {
+	if !catalog.Ended(earlier.GetRollout()) {
+		return a.reportActiveRollout(ctx, c, p, earlier)
 	}
 	if p.req.GetRelease() == nil {
-		return a.reportEndedPromotion(ctx, c, p, started)
+		return a.reportEndedPromotion(ctx, c, p, earlier)
 	}
-	return a.reportEndedRelease(ctx, c, p, started)
+	return a.reportEndedRelease(ctx, c, p, earlier)
 }
 
 // reportEndedPromotion is reportEarlierRollout for a promotion without a release file, if the earlier rollout
 // has ended.
-func (a *app) reportEndedPromotion(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
-	rollout := started.GetRollout()
-	unservedText, servingErr := checkImagesServed(ctx, c, rollout, started.GetVersions())
+func (a *app) reportEndedPromotion(ctx context.Context, c *client.Client, p *promotion, earlier *adminv1.StartRolloutResponse) error {
+	rollout := earlier.GetRollout()
+	unservedText, servingErr := checkImagesServed(ctx, c, rollout, earlier.GetVersions())
 	fmt.Fprintln(a.stderr, cmp.Or(unservedText, "Nothing to do: rollout "+screen.Clean(rollout.GetId())+" has brought these images."))
 
 	now := time.Now()
-	doc := view.PromotionOf(started, p.req.GetDryRun(), &now)
+	doc := view.PromotionOf(earlier, p.req.GetDryRun(), &now)
 	if err := a.print(doc); err != nil || p.req.GetDryRun() {
 		return err
 	}
@@ -75,8 +75,8 @@ func (a *app) reportEndedPromotion(ctx context.Context, c *client.Client, p *pro
 //
 //   - The rollout has not succeeded.
 //   - With --wait, the rollout has left out a group, or a site fails to serve an image.
-func (a *app) reportEndedRelease(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
-	rollout := started.GetRollout()
+func (a *app) reportEndedRelease(ctx context.Context, c *client.Client, p *promotion, earlier *adminv1.StartRolloutResponse) error {
+	rollout := earlier.GetRollout()
 	name := screen.Clean(rollout.GetRelease().GetName() + " " + rollout.GetRelease().GetVersion())
 	id := screen.Clean(rollout.GetId())
 	wait := p.wait && !p.req.GetDryRun()
@@ -103,7 +103,7 @@ func (a *app) reportEndedRelease(ctx context.Context, c *client.Client, p *promo
 	}
 
 	now := time.Now()
-	doc := view.PromotionOf(started, false, &now)
+	doc := view.PromotionOf(earlier, false, &now)
 	if err := a.print(doc); err != nil {
 		return err
 	}

@@ -35,22 +35,22 @@ func (a *app) finishPromotion(
 
 // finishExisting handles a promotion whose rollout an earlier command has started. It prints that rollout, and
 // returns the result of the promotion.
-func (a *app) finishExisting(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
-	if started.GetRollout().GetPhase() != catalog.RolloutSucceeded {
+func (a *app) finishExisting(ctx context.Context, c *client.Client, p *promotion, earlier *adminv1.StartRolloutResponse) error {
+	if earlier.GetRollout().GetPhase() != catalog.RolloutSucceeded {
 		// reportEarlierRollout prints the earlier rollout, and returns its result as an error with an exit code.
-		rolloutErr := a.reportEarlierRollout(ctx, c, p, started)
-		return a.finishPromotion(ctx, c, p, started, rolloutErr)
+		rolloutErr := a.reportEarlierRollout(ctx, c, p, earlier)
+		return a.finishPromotion(ctx, c, p, earlier, rolloutErr)
 	}
 
 	// Wait for the signatures first. Otherwise the output would report that a site does not serve the image,
 	// although the site is only receiving a signature.
-	signaturesErr := a.checkSignatures(ctx, c, p, started)
+	signaturesErr := a.checkSignatures(ctx, c, p, earlier)
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
 
-	rolloutErr := a.reportEarlierRollout(ctx, c, p, started)
-	rolloutErr = a.applySkipOffline(ctx, c, p, started, rolloutErr)
+	rolloutErr := a.reportEarlierRollout(ctx, c, p, earlier)
+	rolloutErr = a.applySkipOffline(ctx, c, p, earlier, rolloutErr)
 	return cmp.Or(rolloutErr, signaturesErr)
 }
 

@@ -250,9 +250,9 @@ func (s semaphore) tryAcquire() bool {
 // release frees a slot that was acquired.
 func (s semaphore) release() { <-s }
 
-// errNoSlot ends the stream of a published ref when maxWatchedRefs refs are watched already. The stream is
+// errNoWatchSlot ends the stream of a published ref when maxWatchedRefs refs are watched already. The stream is
 // opened again when a slot is free.
-var errNoSlot = errors.New("too many refs are followed")
+var errNoWatchSlot = errors.New("too many refs are followed")
 
 // publishOne publishes one ref, and watches its progress until the agent reports that it is done.
 //
@@ -315,7 +315,7 @@ func (a *app) publishOne(
 			onPublished()
 			holdsWatchSlot = watchSlots.tryAcquire()
 			if !holdsWatchSlot {
-				return errNoSlot
+				return errNoWatchSlot
 			}
 			return nil
 		})
@@ -325,7 +325,7 @@ func (a *app) publishOne(
 	// again.
 	attempt := func(ctx context.Context) error {
 		err := callPublish(ctx)
-		if errors.Is(err, errNoSlot) {
+		if errors.Is(err, errNoWatchSlot) {
 			if err := watchSlots.acquire(ctx); err != nil {
 				return err
 			}
