@@ -199,8 +199,8 @@ func (v *View) KeptSince(group string, record *catalogv1.Record, revision uint64
 	repo := record.GetRepository()
 	image := cmp.Or(catalog.SignedDigest(record.GetTag()), catalog.ShownBy(record, group))
 	if rule.GetLive() {
-		spared := snap.Newest(limit).For(group).Under(rule).SparedSince(repo, revision)
-		if spared[image] {
+		exemptFromLimit := snap.Newest(limit).For(group).Under(rule).SparedSince(repo, revision)
+		if exemptFromLimit[image] {
 			return true
 		}
 	}

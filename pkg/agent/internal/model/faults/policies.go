@@ -58,7 +58,7 @@ func OfPolicies(list []*catalogv1.Policy) *Policies {
 			}
 		}
 
-		ps.findHidden(i, valid, &earlier)
+		ps.addHiddenFault(i, valid, &earlier)
 		for _, text := range valid {
 			earlier.Add(text, i)
 		}
@@ -66,13 +66,13 @@ func OfPolicies(list []*catalogv1.Policy) *Policies {
 	return ps
 }
 
-// findHidden adds a fault if earlier policies hide patterns of the policy at index. A pattern is hidden if earlier
+// addHiddenFault adds a fault if earlier policies hide patterns of the policy at index. A pattern is hidden if earlier
 // policies match all of its repositories. patterns are the valid patterns of the policy, and earlier has the
 // patterns of the policies before it.
 //
 // It is a fault if all patterns are hidden, or if a pattern is hidden by a policy that is less strict. An earlier
 // policy that only makes an exception for some repositories of a pattern is not a fault.
-func (ps *Policies) findHidden(index int, patterns []string, earlier *pattern.List) {
+func (ps *Policies) addHiddenFault(index int, patterns []string, earlier *pattern.List) {
 	policy := ps.list[index]
 	isLessStrict := func(other int) bool { return isStricter(policy, ps.list[other]) }
 
@@ -223,18 +223,18 @@ func (ps *Policies) blockingFault(repository string, restrictsMore func(p, other
 			continue
 		}
 
-		var applied *catalogv1.Policy
-		appliedIndex := slices.IndexFunc(ps.list, func(p *catalogv1.Policy) bool {
+		var effectivePolicy *catalogv1.Policy
+		effectiveIndex := slices.IndexFunc(ps.list, func(p *catalogv1.Policy) bool {
 			return catalog.MatchPatterns(p.GetRepositories(), nil, repository)
 		})
-		if appliedIndex >= 0 {
-			applied = ps.list[appliedIndex]
+		if effectiveIndex >= 0 {
+			effectivePolicy = ps.list[effectiveIndex]
 		}
 
 		// A policy before the one with the invalid pattern is an intended exception. It would still apply after
 		// the pattern is corrected.
-		isException := !f.hidden && appliedIndex >= 0 && appliedIndex < f.policyIndex
-		if !isException && restrictsMore(ps.list[f.policyIndex], applied) {
+		isException := !f.hidden && effectiveIndex >= 0 && effectiveIndex < f.policyIndex
+		if !isException && restrictsMore(ps.list[f.policyIndex], effectivePolicy) {
 			return f.text
 		}
 	}

@@ -123,12 +123,12 @@ func (f Fabric) NewLogins(before *catalog.Snapshot, sites []*treev1.SiteHealth) 
 
 		oldRules := oldTable.For(before.GroupConfigs(), site.GetGroup())
 		newRules := newTable.For(f.snap.GroupConfigs(), site.GetGroup())
-		change := fmt.Sprint(oldRules.Private, oldRules.Login, newRules.Private, newRules.Login)
-		if _, known := closedByChange[change]; !known {
-			closedByChange[change] = f.closedProjects(oldRules, newRules)
+		changeKey := fmt.Sprint(oldRules.Private, oldRules.Login, newRules.Private, newRules.Login)
+		if _, known := closedByChange[changeKey]; !known {
+			closedByChange[changeKey] = f.closedProjects(oldRules, newRules)
 		}
 
-		if closed := closedByChange[change]; len(closed) > 0 {
+		if closed := closedByChange[changeKey]; len(closed) > 0 {
 			found.add(site, "pull: this requires a login for images in %s; nodes pull the pause image and those of other registries "+
 				"without a pod's secret, so they may need 'fanoutctl mirror --pull-account' at these sites",
 				phrase.List(closed, maxNamesInWarning))

@@ -60,14 +60,14 @@ func (q *Queue) Acquire(k Key, rank transfer.Rank) bool {
 		return true
 	}
 
-	isFree := q.lanes.hasRoom(wanted) && q.lanes.hasRoomFor(wanted, k.Repository)
+	hasFreePermit := q.lanes.hasRoom(wanted) && q.lanes.hasRoomFor(wanted, k.Repository)
 	e.wantedLane = wanted
-	if isFree {
+	if hasFreePermit {
 		q.lanes.freeWorker(e)
 		e.lane = wanted
 		q.lanes.addActive(e, 1)
 		q.signal()
 	}
 	q.active[k] = e
-	return isFree
+	return hasFreePermit
 }

@@ -60,7 +60,7 @@ func (r *Redactor) Text(text string) string {
 			m.hide(submatch(match, 1).end, submatch(match, 0).end)
 		}
 	}
-	m.hideInAddresses()
+	m.hideInURLs()
 
 	return m.apply()
 }
@@ -96,9 +96,9 @@ func (m mask) hideAll(secret string) {
 	}
 }
 
-// hideInAddresses hides the user information, the query and the path of each URL. The scheme and the host stay
+// hideInURLs hides the user information, the query and the path of each URL. The scheme and the host stay
 // visible, and so does a path that is known to be public.
-func (m mask) hideInAddresses() {
+func (m mask) hideInURLs() {
 	for _, match := range urlPattern.FindAllStringSubmatchIndex(m.text, -1) {
 		user := submatch(match, 1)
 		path := submatch(match, 2)

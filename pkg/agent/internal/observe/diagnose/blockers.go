@@ -66,28 +66,28 @@ func (b *answerBuilder) findRecordBlocker() *treev1.Trouble {
 
 		// The answer names the group. But if the group's leader has the record, and only the site in question
 		// lacks it, the answer names that site.
-		who := hop.GetGroup()
+		blockerName := hop.GetGroup()
 		unreachable := b.unreachableGroup(hop)
 		isAskedSite := isLast && hop.GetSite() == b.response.GetSite()
-		followsOwnLeader := i > 0 && hops[i-1].GetGroup() == hop.GetGroup() && hop.GetRoot() != hop.GetSite()
-		if isAskedSite && followsOwnLeader {
-			who = hop.GetSite()
-			unreachable = b.unreachableSite(who)
+		isFollowerInSameGroup := i > 0 && hops[i-1].GetGroup() == hop.GetGroup() && hop.GetRoot() != hop.GetSite()
+		if isAskedSite && isFollowerInSameGroup {
+			blockerName = hop.GetSite()
+			unreachable = b.unreachableSite(blockerName)
 		}
 
 		switch {
 		case hop.GetDetachedSince() != nil:
 			return detachedCause(hop)
 		case hasForeignCatalog && hop.GetLive():
-			return withSummary(causes.OtherHistory(who),
-				sentence.New("other-epoch", "%s has the catalog of another epoch", who))
+			return withSummary(causes.OtherHistory(blockerName),
+				sentence.New("other-epoch", "%s has the catalog of another epoch", blockerName))
 		case hop.GetAway() != "" && hop.GetLastContact() == nil:
 			return withSummary(unreachable,
-				sentence.New("record-unknown", "it is not known whether its record has reached %s", who))
+				sentence.New("record-unknown", "it is not known whether its record has reached %s", blockerName))
 		case hop.GetAway() != "":
 			return withSummary(unreachable,
 				sentence.New("record-stuck", "its record has not reached %s, which is unreachable since %s",
-					who, overview.FormatTime(hop.GetLastContact())))
+					blockerName, overview.FormatTime(hop.GetLastContact())))
 		case hop.GetTrouble().GetCause() == cause.Withheld:
 			return hop.GetTrouble()
 		}
@@ -98,7 +98,7 @@ func (b *answerBuilder) findRecordBlocker() *treev1.Trouble {
 			}
 		}
 		return causes.New(cause.RecordNotReceived, sentence.New("record-on-its-way",
-			"its record is on the way to %s, which is at revision %s of %s", who, hop.GetRevision(), hop.GetWant()), nil)
+			"its record is on the way to %s, which is at revision %s of %s", blockerName, hop.GetRevision(), hop.GetWant()), nil)
 	}
 	return nil
 }

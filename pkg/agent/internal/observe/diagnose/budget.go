@@ -20,7 +20,7 @@ import (
 func (w *Why) addBudget(resp *adminv1.WhyResponse, record *catalogv1.Record, reports []*treev1.GroupHealth) {
 	hops := resp.GetHops()
 	now := w.Env.Now()
-	last := hops[len(hops)-1]
+	siteHop := hops[len(hops)-1]
 	lacksContent := func(group string) bool {
 		return !slices.ContainsFunc(hops, func(h *adminv1.WhyHop) bool {
 			return h.GetGroup() == group && states.Of(h).HasContent()
@@ -28,23 +28,23 @@ func (w *Why) addBudget(resp *adminv1.WhyResponse, record *catalogv1.Record, rep
 	}
 
 	// A budget matters only if the site needs content that no member of its group has.
-	isFetching := states.Of(last) == states.Delivering && last.GetBytesLeft() > 0
-	isQueued := states.Of(last) == states.Waiting && last.GetTrouble() == nil
+	isFetching := states.Of(siteHop) == states.Delivering && siteHop.GetBytesLeft() > 0
+	isQueued := states.Of(siteHop) == states.Waiting && siteHop.GetTrouble() == nil
 	if !isFetching && !isQueued {
 		return
 	}
-	if catalog.Tombstone(record) || !lacksContent(last.GetGroup()) {
+	if catalog.Tombstone(record) || !lacksContent(siteHop.GetGroup()) {
 		return
 	}
 
 	limits := budgets.NewLimits(w.Node.Catalog(), w.Config.Group, reports)
-	route := limits.To(last.GetGroup(), catalog.Urgent(record, now), lacksContent)
-	why, stops := route.Explain(now)
-	isOtherwiseHealthy := last.GetLive() && last.GetAttempts() == 0 && last.GetTrouble() == nil
+	route := limits.To(siteHop.GetGroup(), catalog.Urgent(record, now), lacksContent)
+	explanation, stops := route.Explain(now)
+	isOtherwiseHealthy := siteHop.GetLive() && siteHop.GetAttempts() == 0 && siteHop.GetTrouble() == nil
 	switch {
 	case stops && isOtherwiseHealthy:
-		last.Trouble = why
-	case why != nil:
-		resp.Notes = append(resp.Notes, why.GetSummary()+"; "+why.GetMend())
+		siteHop.Trouble = explanation
+	case explanation != nil:
+		resp.Notes = append(resp.Notes, explanation.GetSummary()+"; "+explanation.GetMend())
 	}
 }
