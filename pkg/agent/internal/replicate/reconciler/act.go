@@ -75,8 +75,8 @@ func (r *Reconciler) reconcileTag(ctx context.Context, ref catalog.Ref, why queu
 // decideAndAct decides on the next step for a ref, and takes it.
 func (r *Reconciler) decideAndAct(ctx context.Context, facts *refFacts) error {
 	decision, err := r.decide(ctx, facts)
-	// The tag is back, so its entry in the catalog's list of deletions is withdrawn, even if the decision has
-	// failed.
+	// Withdraw means that a deleted tag is back. So remove its entry from the catalog's list of deletions,
+	// even if decide has failed.
 	if decision.Withdraw {
 		err = cmp.Or(r.Publisher.WithdrawDeletion(ctx, facts.ref), err)
 	}
@@ -152,9 +152,9 @@ func (r *Reconciler) decideAndAct(ctx context.Context, facts *refFacts) error {
 }
 
 // fetchSkipped handles a registry of headquarters that is behind the catalog, or was wiped or restored
-// (Distrusted). Its tag is about to move to the newest image, and to skip the earlier images that the registry
-// never had. fetchSkipped notes these images. If the record comes from an ordinary push and not from a
-// rollout, it also fetches them before the tag moves.
+// (Distrusted). The tag is about to move straight to the newest image, so the registry would never get the
+// images in between. fetchSkipped notes these skipped images. If the record comes from an ordinary push and
+// not from a rollout, it also fetches them before the tag moves.
 func (r *Reconciler) fetchSkipped(ctx context.Context, facts *refFacts, decision reconcile.Decision) error {
 	isBehind := facts.Distrusted || facts.wanted.GetRevision() > facts.BaseRevision
 	if !r.Config.Headquarters() || !isBehind || !decision.Action.Changes() {
@@ -169,7 +169,9 @@ func (r *Reconciler) fetchSkipped(ctx context.Context, facts *refFacts, decision
 	}
 	err := r.Deliverer.FetchSkipped(ctx, facts.ref)
 	if refs.WaitsFor(err, queue.Timeout) {
-		return nil // The tag does not wait for them. The worker tries them again afterwards: see retrySkipped.
+		// The tag does not wait for the skipped images. The worker tries them again afterwards: see
+		// retrySkipped.
+		return nil
 	}
 	return err
 }
@@ -248,6 +250,7 @@ func (r *Reconciler) move(ctx context.Context, facts *refFacts, decision reconci
 
 	switch {
 	case movedTogether || err != nil:
+		// The tag has moved with its rollout, or that has failed. Nothing more is needed here.
 	case decision.Action == reconcile.Remove:
 		err = r.Deliverer.Remove(ctx, facts.wanted, facts.observed, facts.askedAt)
 	default:
@@ -261,8 +264,9 @@ func (r *Reconciler) move(ctx context.Context, facts *refFacts, decision reconci
 		return err
 	}
 
-	// A referrer that was pushed to headquarters during the delivery was not known to belong to this record. So the ref
-	// is checked again if its tag has moved. The tag may instead still wait for other tags, or for the end of a freeze.
+	// Queue the ref again if its tag has really moved, so that a worker looks for referrers. A referrer that
+	// was pushed to headquarters during the delivery could not be matched to this record. The tag has not
+	// moved if it still waits for other tags, or for the end of a freeze.
 	stored, err := r.Refs.Stored(facts.ref)
 	if err == nil && stored.Base == facts.wanted.GetTarget().GetDigest() {
 		r.Queue.Add(facts.key)
@@ -298,6 +302,9 @@ func (r *Reconciler) adopt(ctx context.Context, facts *refFacts, verdict reconci
 	if !verdict.Referrers {
 		return r.Refs.MarkDelivered(facts.wanted, facts.askedAt)
 	}
+
+	// The registry lacks referrers of the record, so deliver them. Headquarters then checks the ref again,
+	// unless the delivery waits for a permit or the registry has failed.
 	err := r.Deliverer.Deliver(ctx, facts.wanted, facts.observed)
 	if r.Config.Headquarters() && !refs.WaitsFor(err, queue.Permit) && !errors.As(err, new(*registry.Error)) {
 		r.Queue.Add(facts.key)

@@ -95,9 +95,9 @@ func (f *Follower) resumeFromBookmark(snap *catalog.Snapshot) uint64 {
 		f.Queue.Add(queue.KeyOf(ref))
 	}
 
-	// A pin, or a record with other images for some groups (as during a rollout), can have content to deliver
-	// ahead of its tag. Whether that has arrived is known only in memory, so the bookmark does not cover it.
-	// Marked yields these records without reading all others.
+	// Queue the records whose content must arrive ahead of their tag: pins, and records with other images for
+	// some groups (as during a rollout). The bookmark does not cover them, because only memory records whether
+	// that content has arrived. Marked yields these records without reading all others.
 	for record := range snap.Marked() {
 		if !f.Refs.HasAhead(record) {
 			f.queueOrDefer(snap, record)
@@ -117,6 +117,7 @@ func (f *Follower) isBookmarkValid(mark bookmark, snap *catalog.Snapshot) bool {
 	if !slices.Equal(mark.Terms, f.deliveryConditions(snap)) {
 		return false
 	}
+	// Foreign is true if the checksum belongs to another history of the catalog.
 	return !snap.Foreign(&catalogv1.Position{Epoch: mark.Epoch, Revision: mark.Revision, Sum: mark.Sum})
 }
 

@@ -41,9 +41,12 @@ func ChangedWait(e *env.Env, failures int) time.Duration {
 	return e.Between(limit/2, limit)
 }
 
-// WhileChanged calls try, with growing pauses, until it returns something other than causes.ErrChanged or ctx
-// ends. diskError returns why the raft log can't be written, or nil. If it returns an error after several
-// attempts, this member's catalog can't catch up, so WhileChanged gives up with causes.ErrBehind.
+// WhileChanged calls try, with growing pauses, until try returns something other than causes.ErrChanged or ctx
+// ends.
+//
+// diskError returns why the raft log can't be written, or nil. With such an error, this member's catalog can't
+// catch up. So WhileChanged then gives up with causes.ErrBehind, once it has made ChangedFailureThreshold
+// attempts.
 func WhileChanged[T any](ctx context.Context, e *env.Env, diskError func() error, try func() (T, error)) (T, error) {
 	for failures := 0; ; failures++ {
 		result, err := try()

@@ -21,8 +21,8 @@ func (r *Reconciler) gatherLapse(facts *refFacts, snap *catalog.Snapshot) {
 		return
 	}
 
-	// Without a marker (see package history), a wiped registry would look like the work of a retention rule.
-	// So its missing tags are only reported.
+	// A tag may lapse only if the registry has a marker (see package history). Without a marker, a wiped
+	// registry would look like the work of a retention rule, so missing tags are only reported.
 	facts.MayLapse = r.History.HasMarker()
 	facts.LapsedElsewhere = slices.ContainsFunc(snap.Members(), func(m *catalogv1.Member) bool {
 		return snap.Lapsed(facts.ref, m.GetSite())
@@ -54,7 +54,8 @@ func (r *Reconciler) recordLapse(ctx context.Context, facts *refFacts) error {
 // registry.
 func (r *Reconciler) leaveExpired(facts *refFacts) error {
 	if facts.observed == "" && facts.state.TagMayExist() {
-		// The loss is stored first. If an image loses several tags, the last of them then finds no other tag, and warns.
+		// Store the loss before deciding on the warning. If an image loses several tags, only the check for
+		// the last of them then finds no other tag, so there is one warning.
 		if err := r.Refs.MarkExpiredGone(facts.wanted, facts.askedAt); err != nil {
 			return err
 		}
@@ -70,6 +71,7 @@ func (r *Reconciler) leaveExpired(facts *refFacts) error {
 	}
 
 	servesRecord := facts.observed != "" && facts.observed == catalog.TagDigest(facts.wanted)
+	// If the registry serves the record's image, store the record as delivered, unless that is already stored.
 	// The base is the digest and the revision that this site last stored as correct for the tag. It is
 	// unconfirmed if the registry was wiped or restored since.
 	isBaseCurrent := facts.state.Base == facts.observed && facts.state.BaseRevision == facts.wanted.GetRevision()

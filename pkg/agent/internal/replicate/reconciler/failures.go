@@ -83,7 +83,8 @@ func (r *Reporter) Failed(key queue.Key, failure refs.Failure, wait time.Duratio
 	r.Counts.Failed(explanation.GetCause())
 	r.Events.Add("Warning", "Failed", ref.String(), explanation.GetSummary(), wording.Error(err))
 
-	// A proxy may answer 404 or 401 to everything while the registry restarts. The Monitor must notice that
+	// Have the Monitor check the registry at once if it may be down. That includes the first few answers 404
+	// or 401, which a proxy may give to everything while the registry restarts. The Monitor must notice that
 	// outage before the failures of this ref make a wave of a rollout fail.
 	mayBeProxy := errors.Is(err, registry.ErrNotFound) || errors.Is(err, registry.ErrUnauthorized)
 	isEarly := failures < states.FailedAttempts

@@ -116,9 +116,9 @@ func (r *Reconciler) gather(facts *refFacts, observed string) {
 		r.gatherAcceptedDeletion(facts, snap)
 	}
 
-	// In shadow mode, only a notification or other evidence shows that a missing tag was deleted. The first
-	// call also accepts a notification without a digest, and the second requires the digest of the record's
-	// image.
+	// In shadow mode, a missing tag counts as deleted only with evidence, such as a notification. With true,
+	// DeletionReported also accepts a notification without a digest. With false, it requires the digest of the
+	// record's image.
 	if facts.Shadow && facts.wanted != nil && observed == "" {
 		facts.DeletionReported = r.History.DeletionReported(facts.wanted, true)
 		facts.ImageDeleted = r.History.DeletionReported(facts.wanted, false)
@@ -144,14 +144,16 @@ func (r *Reconciler) gather(facts *refFacts, observed string) {
 func (r *Reconciler) gatherSubscription(facts *refFacts, snap *catalog.Snapshot) {
 	facts.Unkept = facts.wanted != nil && !facts.wanted.GetDeleted() && !r.Desired.KeepsIn(snap, facts.ref)
 
-	// A new agent in a frozen group adopts the tags that the group has kept, so that it can remove them after the freeze.
+	// A new agent in a frozen group treats the tags that the group had as kept. It then adopts them, so that
+	// it can remove them after the freeze.
 	adoptable := !facts.state.Known && facts.observed == catalog.TagDigest(facts.wanted)
 	if facts.Unkept && adoptable && r.Refs.HadImage(facts.record, facts.state) {
 		facts.Unkept = false
 	}
 
-	// A restore of headquarters may have lost the revision that this site delivered. The site has still put the tag, and
-	// may therefore remove it. Any revision above 0 expresses that.
+	// A restore of headquarters may have lost the revision that this site delivered, which makes
+	// facts.BaseRevision 0. But this site has put the tag, and may therefore remove it. So set the revision to
+	// 1: any value above 0 means that this site has put the tag.
 	isFromLostRecord := facts.BaseRevision == 0 && facts.state.BaseRevision > 0
 	if facts.Unkept && isFromLostRecord && !facts.BaseIsNewer {
 		facts.BaseRevision = 1
@@ -211,13 +213,13 @@ func (r *Reconciler) answer(ctx context.Context, facts *refFacts, question recon
 
 	case reconcile.IsIntact:
 		intact, err := r.History.IsIntact(ctx)
-		// Another worker may have stored a loss of the registry since the facts were gathered. The registry
-		// then looks intact again, but the facts are outdated.
+		// Answer "no" also if Distrusted has changed since the facts were gathered. Another worker has then
+		// stored a loss of the registry, so the registry looks intact again, but the facts are outdated.
 		return intact && r.History.Distrusted(facts.ref, facts.state, facts.observed) == facts.Distrusted, err
 
 	case reconcile.ChangedByUser:
-		// A restored backup has neither a later push nor the content of a missing tag. So either of them
-		// proves that a user has changed the tag.
+		// Two things prove that a user has changed the tag, because a restored backup would have neither: a
+		// later push, or the remaining content of a missing tag.
 		hasNewer, err := r.servesNewer(ctx, facts)
 		if hasNewer || err != nil || facts.observed != "" {
 			return hasNewer, err
@@ -247,8 +249,9 @@ func (r *Reconciler) answer(ctx context.Context, facts *refFacts, question recon
 // both must agree.
 func (r *Reconciler) predatesTarget(ctx context.Context, facts *refFacts) (bool, error) {
 	if r.Refs.NotifiedSince(facts.ref, facts.observed, facts.state.At) {
-		// A restore sends no notification, and a push leaves the image that it replaces in the repository. If
-		// both signs of a push are there, an early time only means that the registry's clock is behind.
+		// Answer "no" if there are two signs of a real push: it was notified, which a restore is not, and the
+		// image that it replaced is still in the repository. An early time then only means that the registry's
+		// clock is behind.
 		if has, err := r.answer(ctx, facts, reconcile.HasTarget); has || err != nil {
 			return false, err
 		}

@@ -45,7 +45,8 @@ func (r *Reconciler) leaveUnread(facts *refFacts, err error) error {
 
 	r.Refs.EndPublish(facts.ref, catalog.TagDigest(facts.wanted))
 
-	// Only an earlier version of the agent can have published a tag from a closed repository.
+	// Return the error only if this site should have the image. That is not so for a tag that was published
+	// from this closed repository, which only an earlier version of the agent can have done.
 	publishedHere := r.Config.Headquarters() && facts.wanted.GetOrigin() == r.Config.Site
 	hasUnexpiredImage := facts.wanted != nil && !facts.wanted.GetDeleted() && !catalog.Optional(facts.wanted)
 	if hasUnexpiredImage && !publishedHere && r.Desired.Keeps(facts.ref) {
@@ -58,6 +59,7 @@ func (r *Reconciler) leaveUnread(facts *refFacts, err error) error {
 // reportDrift reports a tag that differs from its record, and leaves it as it is.
 func (r *Reconciler) reportDrift(ctx context.Context, facts *refFacts, verdict reconcile.Verdict) error {
 	if facts.observed == "" && facts.Deletion != nil {
+		// The tag is missing, and its deletion is still listed although it is no longer propagated.
 		return r.Publisher.EndDeletion(ctx, facts.wanted)
 	}
 
@@ -90,9 +92,11 @@ func (r *Reconciler) warnDeleted(facts *refFacts, verdict reconcile.Verdict) {
 		"or pulls, or that does not retain this tag: see 'fanoutctl doctor'")
 }
 
-// leaveForeign leaves a tag alone that does not belong to the catalog, and stores what will be useful later.
-// For a tag from before the agent, that is its digest, so that a push to it is noticed. For any other tag it
-// is the location of its content, so that this content need not be fetched for other images.
+// leaveForeign handles a tag that does not belong to the catalog. It leaves the tag alone, and stores what
+// will be useful later:
+//
+//   - For a tag from before the agent, it stores the digest, so that a push to the tag is noticed.
+//   - For any other tag, it indexes the content, so that other images can use it without a fetch.
 func (r *Reconciler) leaveForeign(ctx context.Context, facts *refFacts) error {
 	if r.isUnrecordedOld(facts) {
 		if err := r.Refs.SetOldDigest(facts.ref, facts.state, facts.observed, facts.askedAt); err != nil {
@@ -167,8 +171,8 @@ func (r *Reconciler) leaveEqual(ctx context.Context, facts *refFacts) error {
 		}
 	}
 
-	// An earlier attempt may have put the tag, and ended before it could store that. Intent is the digest that
-	// it stored before the put.
+	// An earlier attempt may have put the tag, and ended before it could store that. If so, finish its move.
+	// Intent is the digest that the attempt stored before the put.
 	servesIntent := facts.state.Intent != "" && facts.state.Intent == facts.observed
 	isIntentCurrent := facts.observed == catalog.TagDigest(facts.wanted) &&
 		facts.state.IntentRevision == facts.wanted.GetRevision()

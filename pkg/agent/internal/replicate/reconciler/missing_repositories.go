@@ -75,7 +75,9 @@ func (m *Missing) Search(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
 
-	// A repository keeps its previous result if it is not tested, or if the test fails for another reason.
+	// A test has a result if it succeeds (the repository exists), or if the registry demands that the
+	// repository be created (it is missing). After any other error, or without a test, the repository keeps
+	// its previous result.
 	repos := m.neededRepositories()
 	isMissing := make([]bool, len(repos))
 	var g errgroup.Group

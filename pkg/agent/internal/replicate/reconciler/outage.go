@@ -57,8 +57,8 @@ func (m *Monitor) Run(ctx context.Context) {
 			return
 		}
 
-		// A registry that limits the rate still answers. If that counted as an outage, the sweep after each outage would
-		// use up the new allowance.
+		// A rate limit is no outage, since the registry still answers. Each outage is followed by a sweep,
+		// which would use up the new allowance.
 		if errors.Is(err, registry.ErrTooMany) {
 			err = nil
 		}
@@ -102,7 +102,8 @@ func (m *Monitor) SetRegistryError(err error) {
 
 	text := m.Address
 
-	// If the registry is on another machine, the agent can't distinguish a power cut there from a restart.
+	// Add the advice to verify, because a registry on another machine may have lost power. The agent can't
+	// distinguish that from a restart.
 	if !m.Embedded {
 		text += "; if its machine lost power, run fanoutctl verify --repair to find damaged files"
 	}

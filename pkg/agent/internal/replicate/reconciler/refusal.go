@@ -17,8 +17,8 @@ import (
 // does not count as delivered, even if its tag is correct.
 
 // checkPullable notes whether the registry allows pulls of the image under a tag that matches its record.
-// refusal is the error with which the registry has refused the tag itself, or nil. A refused ref is stored as
-// unserved, and that is no error of checkPullable.
+// refusal is the error with which the registry has refused the tag itself, or nil. If a rule refuses the pull,
+// checkPullable stores the ref as unserved, and does not return the refusal.
 func (r *Reconciler) checkPullable(ctx context.Context, facts *refFacts, refusal error) error {
 	servesRecord := facts.observed != "" && facts.observed == catalog.TagDigest(facts.wanted)
 	// The image need not be pullable in shadow mode, if the subscription does not keep it, or if it has
@@ -51,7 +51,8 @@ func (r *Reconciler) checkPullable(ctx context.Context, facts *refFacts, refusal
 func (r *Reconciler) refusalWait(key queue.Key, err error, failures int) time.Duration {
 	ref := key.Ref()
 
-	// If the refused image is that of another ref in the same rollout, that ref polls, and then moves all of their tags.
+	// If the refused image belongs to another ref of the same rollout, this ref can wait long. The other ref
+	// polls, and then moves the tags of both.
 	refused := new(causes.RefusedError)
 	if errors.As(err, &refused) && refused.Ref != ref {
 		return r.Env.Between(queue.BackoffMax/2, queue.BackoffMax)
@@ -77,9 +78,11 @@ func (r *Reconciler) refusalWait(key queue.Key, err error, failures int) time.Du
 }
 
 // reportRefusedPull does the work of Reporter.Failed for a pull that a rule of the registry refuses. It adds
-// an event only when the cause changes, not at each attempt. Two refusals are not counted as failures: that of
-// a push to headquarters that waits for its scan or its signature, and that of an image with
-// RefusedError.Waits.
+// an event only when the cause changes, not at each attempt. Two kinds of refusals are not counted as
+// failures:
+//
+//   - A push to headquarters waits for its scan or its signature (isPush).
+//   - The RefusedError has Waits set.
 func (r *Reporter) reportRefusedPull(ref catalog.Ref, failure refs.Failure) {
 	refused := new(causes.RefusedError)
 	isPush := !errors.As(failure.Err, &refused) && r.Config.Headquarters()

@@ -48,6 +48,8 @@ func (r *Reconciler) conclude(key queue.Key, err error) queue.Result {
 	if waitErr, ok := errors.AsType[*refs.Wait](err); ok {
 		r.Refs.Await(key.Ref(), waitErr)
 		if waitErr.For == queue.Member {
+			// Poll for the other member's work. Failed only makes the queue count the attempt, so that the
+			// waits grow.
 			return queue.Result{Wait: waitErr.For, After: queue.Delay(r.Env, failures, memberPollInterval, 0), Failed: true}
 		}
 		return queue.Result{Wait: waitErr.For, After: waitErr.After}
@@ -110,12 +112,15 @@ func (r *Reconciler) backoff(key queue.Key, err error, failures int) (queue.Even
 		}
 		return queue.Recovery, pause
 	case errors.As(err, new(refs.ShortageError)):
+		// There is not enough space.
 		return queue.Space, upTo(queue.BackoffMax)
 	case errors.Is(err, registry.ErrTooMany):
 		return queue.Registry, upTo(cmp.Or(retryAfter, registryPollInterval))
 	case errors.Is(err, registry.ErrReadOnly), errors.Is(err, registry.ErrUnavailable) && r.Checks.State().Err != nil:
+		// The registry accepts no work at all: it is read-only, or the Monitor has confirmed an outage.
 		return queue.Registry, upTo(registryPollInterval)
 	case retryAfter > 0:
+		// The registry has asked for a wait, so no event may end it early.
 		return queue.Timeout, upTo(queue.BackoffMax)
 	case errors.As(err, new(*registry.Error)):
 		return queue.Recovery, upTo(queue.BackoffMax)

@@ -55,7 +55,8 @@ func (r *Reconciler) leaveEqualInShadow(ctx context.Context, facts *refFacts) er
 		return nil
 	}
 
-	// Once the tag was seen with the record's image, any other image there is a later push, even without a notification.
+	// Remember that the tag was seen with the record's image. From then on, any other image under the tag
+	// counts as a later push, even without a notification.
 	matchesRecord := facts.observed == catalog.TagDigest(facts.wanted)
 	if matchesRecord {
 		r.Refs.MarkServed(facts.wanted)
@@ -72,9 +73,9 @@ func (r *Reconciler) leaveEqualInShadow(ctx context.Context, facts *refFacts) er
 	return nil
 }
 
-// recheckSoon queues a ref again whose tag differs from a new record. Harbor's replication takes longer than
-// the record, and no notification reports its end. Each wait is as long as the record is old, so the waits
-// double. Older records are left to the sweeps.
+// recheckSoon queues a ref again after a wait, because its tag differs from a new record. Harbor's replication
+// delivers the image later than the record arrives, and no notification reports its end. Each wait equals the
+// age of the record, so the waits double. A record older than maxAge is left to the sweeps.
 func (r *Reconciler) recheckSoon(facts *refFacts) {
 	const (
 		minWait = time.Second

@@ -21,20 +21,19 @@ const syncTimeout = 5 * time.Second
 func (r *Reconciler) checkSharing(ctx context.Context, facts *refFacts, observed string) {
 	r.Sharing.Check(ctx)
 
-	// Suppose that another member has published a push to the shared registry, but this site still sees the
-	// image that it last stored for the tag (Base). Either somebody has pushed that image again, or this agent
-	// now reaches only a copy of the registry, and must not publish the image. A new check of the sharing
-	// decides that.
+	// Check the sharing again if another member has published a push to the shared registry, but this site
+	// still sees the image that it last stored for the tag (Base). There are two explanations: somebody has
+	// pushed that image again, or this agent now reaches only a copy of the registry. In the second case, the
+	// agent must not publish the image.
 	servesEarlierImage := observed != "" && observed == facts.state.Base && observed != catalog.TagDigest(facts.wanted)
 	if servesEarlierImage && r.Desired.SharesWith(facts.wanted.GetOrigin()) {
 		r.Sharing.Recheck(ctx)
 	}
 }
 
-// checkCatalogCurrent returns an error unless the facts are based on the newest record that the group had when
-// the tag was read. Another member may have delivered a newer record to the shared storage. This site would
-// treat that as drift, and undo it. Only the leader can rule that out, since a member that was cut off does
-// not know how far it is behind.
+// checkCatalogCurrent returns an error unless the facts are based on the group's newest record. Another member
+// may have delivered a newer record to the shared storage, and this site would undo that delivery as drift.
+// The check asks the leader, since a member that was cut off does not know how far it is behind.
 func (r *Reconciler) checkCatalogCurrent(ctx context.Context, facts *refFacts) error {
 	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()

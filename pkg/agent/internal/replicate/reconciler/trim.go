@@ -31,8 +31,8 @@ func (r *Reconciler) mayTrim(snap *catalog.Snapshot, record *catalogv1.Record) b
 		return false
 	}
 
-	// A tag waits for its successors only if subscribe.tags selects it, and it is neither a signature nor a
-	// pin.
+	// Signatures, pins, and tags that subscribe.tags does not select may go at once. Any other tag must wait
+	// until the newer images that replace it have arrived.
 	if !catalog.IsRelease(ref.Tag) || !r.Desired.SelectedAt(r.Config.Group, ref) {
 		return true
 	}
@@ -123,9 +123,9 @@ func (r *Reconciler) trim(ctx context.Context, facts *refFacts) error {
 	return nil
 }
 
-// isKeptAfterRestore reports whether an image stays here under a tag other than ref, because that tag is newer
-// than a restored catalog. Such a catalog may not know that the image is live in this group, so the other tags
-// of the image must stay, too.
+// isKeptAfterRestore reports whether ref must stay because of a restore of headquarters. That is so if another
+// tag here points to the same image, and is newer than the restored catalog. That catalog may not know that
+// the image is live in this group, so all tags of the image must stay.
 func (r *Reconciler) isKeptAfterRestore(ref catalog.Ref, image string) (bool, error) {
 	snap := r.Desired.Catalog()
 	if len(snap.Ancestors()) == 0 {
@@ -142,6 +142,8 @@ func (r *Reconciler) isKeptAfterRestore(ref catalog.Ref, image string) (bool, er
 			continue
 		}
 
+		// The other tag has the image, but its record names a different one. Find out whether the tag is newer
+		// than that record.
 		facts, err := r.readLocalFacts(otherRef, queue.Swept)
 		if err != nil {
 			return false, err

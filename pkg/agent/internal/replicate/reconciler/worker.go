@@ -39,7 +39,8 @@ func (r *Reconciler) attempt(ctx context.Context, key queue.Key) queue.Result {
 
 	tagWait, err := r.handle(ctx, key)
 
-	// A delivered tag may replace older tags. A sweep delivers nothing, and checks the older tags itself.
+	// A delivered tag may replace older tags, so queue those. That is needless after a sweep, which delivers
+	// nothing and checks the older tags itself.
 	if r.Queue.Cause(key) == queue.Prompted {
 		err = cmp.Or(err, r.queueReplaced(key.Ref()))
 	}
@@ -56,7 +57,8 @@ func (r *Reconciler) attempt(ctx context.Context, key queue.Key) queue.Result {
 		return queue.Result{}
 	}
 	if freeze != nil && err != nil {
-		tagWait.Wait |= queue.Thaw // After the freeze, the tag may need other work than the one that has failed.
+		// Also wake the ref when the freeze ends, because its tag may then need different work.
+		tagWait.Wait |= queue.Thaw
 	}
 	return r.conclude(key, err).Or(tagWait)
 }
@@ -104,7 +106,8 @@ func (r *Reconciler) handle(ctx context.Context, key queue.Key) (tagWait queue.R
 	// The number identifies the open request to repair the ref's content. It is 0 if there is none.
 	repairNumber := r.Refs.RepairNumber(ref)
 	if repairNumber > 0 {
-		// A repair needs a real delivery. A sweep only finds work, so the lost content would wrongly count as restored.
+		// Treat a ref with an open repair as prompted, so that it gets a real delivery. An attempt for a sweep
+		// only compares, so the lost content would wrongly count as restored.
 		why = queue.Prompted
 	}
 
@@ -183,6 +186,7 @@ func (r *Reconciler) fetchAhead(ctx context.Context, ref catalog.Ref, why queue.
 	}
 
 	err := r.Deliverer.FetchAhead(ctx, ref)
+	// Any other error is more important than a refused pull. In all other cases, the tag's error comes first.
 	if errors.Is(tagErr, registry.ErrPullRule) {
 		return cmp.Or(err, tagErr)
 	}

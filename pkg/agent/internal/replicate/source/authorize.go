@@ -47,9 +47,9 @@ func AuthorizePeer(ctx context.Context, tls bool, group, site string) error {
 // The field for the target is called Root. For example, a site asks for a layer as a part of the image
 // sha256:1a2b of app/web:1 at revision 7.
 //
-// The caller's group must request the record's repository (it must be in the group's scope), and all digests
-// must be parts of the target. That check needs the target's manifests. If this site lacks them, it requests
-// them from other sites, but for a member of its own group only if mayAskOthers is set.
+// The caller's group must request the record's repository (see InScope), and all digests must be parts of the
+// target. Checking the digests needs the target's manifests, which this site may lack. For a caller from a group
+// below, it then requests them from other sites. For a member of its own group, it does so only if mayAskOthers is set.
 func (srv *Server) Authorize(
 	ctx context.Context, caller *transferv1.Caller, purpose *transferv1.Purpose, mayAskOthers bool, digests ...string,
 ) error {
@@ -171,8 +171,8 @@ func (srv *Server) waitForRevision(
 	for {
 		snap := srv.Node.Catalog()
 		rec, ok := snap.Get(ref)
-		// If the catalog has reached the revision but lacks the record, it has left the record out because the
-		// group does not keep that tag. Another member may still fetch that image on demand.
+		// If the catalog has reached the revision but lacks the record, the group does not keep that tag.
+		// Another member may still fetch the image on demand, so look up the record in the same way.
 		isLeftOut := !ok && snap.Position().GetRevision() >= revision
 		if isLeftOut && srv.OnDemand != nil {
 			rec, _ = srv.OnDemand.Record(ctx, ref)
@@ -217,9 +217,9 @@ func frozenTarget(snap *catalog.Snapshot, ref catalog.Ref, digest string) *catal
 	return nil
 }
 
-// authorizeAbove authorizes a caller from a group above this one, which asks for content that it has lost. It
-// returns an error unless the digests are parts of a record that this group has, so the caller gets nothing
-// outside this group's scope. The revision is not checked, since the caller's may be older or newer.
+// authorizeAbove authorizes a caller from a group above this one. Such a caller asks for content that it has
+// lost. The digests must be parts of a record in this group's catalog, so the caller gets nothing outside this
+// group's scope. The revision is not checked, since the caller's may be older or newer.
 func (srv *Server) authorizeAbove(ctx context.Context, purpose *transferv1.Purpose, digests ...string) error {
 	ref := refOf(purpose)
 	rec, ok := srv.Node.Catalog().Get(ref)
