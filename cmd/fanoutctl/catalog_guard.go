@@ -44,9 +44,10 @@ func (a *app) catchUp(ctx context.Context, c *client.Client) (mayBeStale bool) {
 //
 // There are three outcomes:
 //
-//   - If the file may have data that the agent lacks, protectFile returns an error, so the job fails.
-//   - Otherwise, if the file is of another epoch, protectFile renames it, so both catalogs are kept.
-//   - In all other cases, protectFile does nothing, and the file may be overwritten.
+//   - It returns an error, so the job fails, if newCatalog is unrelated to the file's data, comes from a group
+//     below headquarters while the file does not, or is stale and older than the file.
+//   - Otherwise it renames a file of another epoch, so that both catalogs are kept.
+//   - In all other cases it does nothing, and the file may be overwritten.
 func (a *app) protectFile(name string, newCatalog *checkedCatalog) error {
 	oldCatalog := readSavedCatalog(name)
 	if oldCatalog == nil || oldCatalog.Position().GetEpoch() == "" {

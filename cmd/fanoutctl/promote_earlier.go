@@ -35,10 +35,9 @@ func (a *app) reportActiveRollout(ctx context.Context, c *client.Client, p *prom
 	return a.print(view.PromotionOf(earlier, false, &now))
 }
 
-// reportEarlierRollout handles a "promote" or "release apply" that starts no rollout, because one was started
-// earlier from the same release file or with the same images. started is the response of headquarters, which
-// has that earlier rollout. It prints the rollout, and returns nil or an error with the exit code for its
-// result.
+// reportEarlierRollout handles a "promote" or "release apply" whose rollout exists already, because the same
+// release file or the same images were used before. earlier is the response of headquarters with that rollout.
+// reportEarlierRollout prints the rollout, and returns its result: nil, or an error with the exit code.
 func (a *app) reportEarlierRollout(ctx context.Context, c *client.Client, p *promotion, earlier *adminv1.StartRolloutResponse) error {
 	if !catalog.Ended(earlier.GetRollout()) {
 		return a.reportActiveRollout(ctx, c, p, earlier)

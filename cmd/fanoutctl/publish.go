@@ -164,9 +164,9 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 		publishSlots := make(semaphore, maxConcurrentPublishes)
 		watchSlots := make(semaphore, maxWatchedRefs)
 		for i, ref := range refs {
-			// The next ref may start as soon as this one is published, even if its delivery is still watched.
-			// acquire fails only if ctx has ended. publishOne then still runs, and records that error as the
-			// ref's result.
+			// Take a publish slot. publishOne releases it as soon as the ref is published, so that the next
+			// ref can start. If acquire fails, ctx has ended. publishOne is then still called, so that it
+			// records that error as the ref's result.
 			releasePublishSlot := func() {}
 			if err := publishSlots.acquire(ctx); err == nil {
 				releasePublishSlot = sync.OnceFunc(publishSlots.release)
@@ -198,7 +198,8 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 		err := group.Wait()
 		progress.close()
 
-		// The terminal is free now, so print the results that are not printed yet.
+		// The terminal is free now, so print the remaining results. Also warn about each ref that was
+		// published without the urgency that --urgent asked for.
 		for i := range refs {
 			last := results[i].lastResponse
 			if options.GetUrgent() && last.GetRevision() > 0 && !isUrgent(last) {
@@ -305,13 +306,14 @@ func (a *app) publishOne(
 				note("an agent of headquarters is too old to wait for fewer sites, so it waits for all; upgrade it")
 			}
 
-			// No watch slot must be taken if the ref is not published yet, if the stream ends, or if the ref
-			// has a slot.
+			// A ref needs a watch slot only between its publication and its last response, and takes the slot
+			// only once.
 			if resp.GetRevision() == 0 || resp.GetDone() || holdsWatchSlot {
 				return nil
 			}
 
-			// The ref is published, and the rest of the stream only reports its progress.
+			// The ref is published, and the rest of the stream only reports its progress. So give up the
+			// publish slot (onPublished), and take a watch slot.
 			onPublished()
 			holdsWatchSlot = watchSlots.tryAcquire()
 			if !holdsWatchSlot {
