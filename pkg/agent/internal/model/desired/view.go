@@ -174,15 +174,14 @@ func (v *View) KeptAt(group string, ref catalog.Ref) bool {
 	return v.keptBelow[group].Has(ref)
 }
 
-// KeptSince reports whether a group that keeps a record now certainly also kept it at an earlier revision. It
-// returns false in case of doubt.
+// KeptSince reports whether a group certainly kept a record at an earlier revision, given that the group keeps
+// the record now. It returns false in case of doubt.
 //
-// A site does not report the tags that it leaves out. So if it has processed the catalog only up to that
+// A site does not report the tags that it leaves out. So if a site has processed the catalog only up to
 // revision, its silence about a tag means "delivered" only if the group already kept the tag then.
 //
-// The catalog has no earlier snapshots, so KeptSince assumes the worst case: every tag that has been moved or
-// deleted since that revision may have had a newer image then, and so have used one of the places that
-// subscribe.keep allows.
+// The catalog has no earlier snapshots, so KeptSince assumes the worst case: every tag that was moved or
+// deleted since revision had a newer image then, and used one of the places that subscribe.keep allows.
 func (v *View) KeptSince(group string, record *catalogv1.Record, revision uint64) bool {
 	snap := v.Catalog()
 	limit, rule := v.keepSettingsOf(snap, group)
@@ -194,10 +193,12 @@ func (v *View) KeptSince(group string, record *catalogv1.Record, revision uint64
 		return true
 	}
 
-	// A signature is kept if its image is. So image is the signed image for a signature, and otherwise the
-	// image that the group should serve (ShownBy). Live and pinned images are kept regardless of the limit.
+	// Find the image that decides whether the record is kept. For a signature, that is the signed image. For
+	// any other record, it is the image that the group should serve (ShownBy).
 	repo := record.GetRepository()
 	image := cmp.Or(catalog.SignedDigest(record.GetTag()), catalog.ShownBy(record, group))
+
+	// Live and pinned images are kept regardless of the limit.
 	if rule.GetLive() {
 		exemptFromLimit := snap.Newest(limit).For(group).Under(rule).SparedSince(repo, revision)
 		if exemptFromLimit[image] {
@@ -247,6 +248,9 @@ func (v *View) KeptSince(group string, record *catalogv1.Record, revision uint64
 			return len(newerImages)+changedTags < int(limit)
 		}
 	}
+
+	// No unchanged tag has the record's image, so its rank at that revision is unknown. Only the absence of
+	// changed tags is proof then.
 	return changedTags == 0
 }
 
@@ -285,9 +289,9 @@ func IsDropped(snap *catalog.Snapshot, repo string) bool {
 	return snap.Demand() != nil && !catalog.MatchScope(snap.Demand(), repo) && !OwnRepository(repo)
 }
 
-// MayHoldPrivately reports whether this site may store images that no tag points to yet in
-// registry.HeldRepository, where clients do not look for them. That requires a feature level, because members
-// of older versions would not find content there. It is false in shadow mode.
+// MayHoldPrivately reports whether this site may store still untagged images in registry.HeldRepository, where
+// clients do not look for them. That requires feature.Lifecycle, because members of older versions would not
+// find content there. It is false in shadow mode.
 func (v *View) MayHoldPrivately() bool {
 	return v.Catalog().Level() >= feature.Lifecycle && !v.Shadows(registry.HeldRepository)
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// maxNamesInWarning limits the number of groups, sites or projects that a warning names. It is high because somebody
-// has to visit each group that does not follow the settings.
+// maxNamesInWarning limits the number of groups, sites or projects that a warning names. The limit is high
+// because somebody has to visit each named group.
 const maxNamesInWarning = 30
 
 // GroupConfigs returns the warnings about the Group documents in all: patterns that select nothing, and groups
@@ -84,6 +84,8 @@ func (f Fabric) unfollowedDocuments(all *catalogv1.GroupConfigs) (out []string) 
 		}
 
 		for _, v := range groupconfig.Values(g.GetOwn(), all, path) {
+			// The group's own configuration sets a key that a document also sets, so the document's value is
+			// overridden.
 			if v.Own && v.Document != "" {
 				note(path, "Group %s: these groups override %s in their own configuration", v.Document, v.Key)
 			}

@@ -8,8 +8,8 @@ import (
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 )
 
-// OnDemand returns the warnings about the sites that should fetch images on demand according to the Group documents
-// in all, but that can't do so or have not reported whether they can.
+// OnDemand returns warnings about the sites for which the Group documents in all enable fetching on demand. It
+// names the sites that can't fetch on demand, and the sites that have not reported yet.
 func OnDemand(all *catalogv1.GroupConfigs, sites []*treev1.SiteHealth) []string {
 	hasOldAgent := map[string]bool{} // by group
 	for _, site := range sites {

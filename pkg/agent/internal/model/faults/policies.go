@@ -76,8 +76,10 @@ func (ps *Policies) addHiddenFault(index int, patterns []string, earlier *patter
 	policy := ps.list[index]
 	isLessStrict := func(other int) bool { return isStricter(policy, ps.list[other]) }
 
-	// weakened are the hidden patterns that a less strict policy hides. hiddenBy and weakenedBy are the indexes of
-	// the policies that hide the patterns.
+	// Collect two lists of patterns, each with the indexes of the policies that hide them:
+	//
+	//   - hidden and hiddenBy: all hidden patterns.
+	//   - weakened and weakenedBy: only the patterns that a less strict policy hides.
 	var hidden, weakened []string
 	var hiddenBy, weakenedBy []int
 	allHidden := true
@@ -214,9 +216,9 @@ func (ps *Policies) StopsPromotion(repository string) string {
 	return ps.blockingFault(repository, restrictsPromotionsMore)
 }
 
-// blockingFault returns the first fault of a policy that was probably meant for a repository, and that is
-// stricter than the policy which applies to it now. restrictsMore compares the two policies. It returns "" if
-// there is no such fault.
+// blockingFault returns the text of the first fault that makes a repository wait, or "" if there is none. A
+// fault does so if its policy was probably meant for the repository, and is stricter than the effective
+// policy, which applies now. restrictsMore compares the two policies.
 func (ps *Policies) blockingFault(repository string, restrictsMore func(p, other *catalogv1.Policy) bool) string {
 	for _, f := range ps.faults {
 		if !catalog.MatchPatterns(f.intendedPatterns, nil, repository) {
@@ -231,8 +233,8 @@ func (ps *Policies) blockingFault(repository string, restrictsMore func(p, other
 			effectivePolicy = ps.list[effectiveIndex]
 		}
 
-		// A policy before the one with the invalid pattern is an intended exception. It would still apply after
-		// the pattern is corrected.
+		// If the effective policy comes before the policy with the invalid pattern, it would still apply after
+		// the pattern is corrected. So it is an intended exception, and the repository need not wait.
 		isException := !f.hidden && effectiveIndex >= 0 && effectiveIndex < f.policyIndex
 		if !isException && restrictsMore(ps.list[f.policyIndex], effectivePolicy) {
 			return f.text

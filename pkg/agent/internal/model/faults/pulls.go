@@ -101,8 +101,9 @@ func (f Fabric) ignoredLogins() []string {
 	return found.list()
 }
 
-// NewLogins returns the warnings about images that need a login with the settings of f, but needed none with
-// the earlier catalog before. It considers embedded registries, and Harbors below headquarters.
+// NewLogins returns the warnings about images that newly need a login. It compares the catalog of f with
+// before, which is the catalog without the change. It considers embedded registries, and Harbors below
+// headquarters.
 func (f Fabric) NewLogins(before *catalog.Snapshot, sites []*treev1.SiteHealth) []string {
 	oldTable := pull.TableOf(before.Access())
 	newTable := pull.TableOf(f.snap.Access())
@@ -178,6 +179,7 @@ func (f Fabric) PullAccount(before, after *catalogv1.PullAccount, sites []*treev
 		revoked := before != nil && after == nil
 		tooOld := site.GetRegistryType() == embeddedRegistry && site.GetVersion() != "" && site.GetPull() == nil
 
+		// Each site gets only the first warning that applies.
 		switch {
 		case needsRobot && len(after.GetSecrets()) > 1:
 			found.add(site, "a robot has only one secret, so the old one ends when you run 'fanoutctl harbor setup --pull-account'; "+

@@ -88,10 +88,11 @@ func (f Fabric) matchesNoRepository(repoPattern string) string {
 	return f.repositoryPatternWarning(repoPattern, nil)
 }
 
-// groupPatternWarning returns a warning if a pattern applies to no group that has the given labels, and otherwise "".
+// groupPatternWarning returns a warning if a pattern applies to no group that has the given labels, and
+// otherwise "".
 //
-// For settings in which the first match wins, takenBy must return the name of an earlier setting that applies to
-// a group, or "" if there is none. For other settings it is nil.
+// takenBy is for lists of settings in which the first match wins, and is nil for other settings. It returns
+// the name of the earlier setting that wins for a group, or "" if there is none.
 func (f Fabric) groupPatternWarning(
 	groupPattern string, labels map[string]string, takenBy func(plan.Group) string,
 ) string {
@@ -133,6 +134,8 @@ func (f Fabric) repositoryPatternWarning(repoPattern string, takenBy func(reposi
 	warning := "matches no repository now"
 	checked := 0
 	for repo := range f.snap.Repositories(repoPattern) {
+		// Give no warning if the pattern applies to this repository, or if there are too many repositories to
+		// check.
 		checked++
 		if takenBy == nil || takenBy(repo) == "" || checked > maxCheckedRepositories {
 			return ""
@@ -176,9 +179,9 @@ func (f Fabric) Budgets(all []*catalogv1.Budget) []string {
 	return w
 }
 
-// unusedLimitWarning returns a warning if some groups that match a pattern get the budget b, but none of them
-// has a link that b limits. Otherwise it returns "". all is the ordered list of budgets, of which a group gets
-// the first that selects it.
+// unusedLimitWarning returns a warning if the budget b limits no link, and otherwise "". It considers only the
+// groups that match groupPattern and get b, and returns "" if there are none. all is the ordered list of budgets.
+// A group gets the first budget that selects it.
 //
 // The booleans choose the limits of b to check. limitsLink is the key "link", for the link to a group's
 // parent. limitsChildren is the key "children", for the links to its children. If both are true, it is enough
@@ -270,8 +273,8 @@ func (f Fabric) Policies() []string {
 	return w
 }
 
-// isEverything reports whether a pattern matches all names. Such a pattern belongs to a default policy, which is
-// meant only for the repositories that other policies leave, so it gets no warning.
+// isEverything reports whether a pattern matches all names. Such a pattern marks a default policy. Earlier
+// policies are meant to take its repositories, so the pattern gets no warning.
 func isEverything(p string) bool { return p == pattern.Everything }
 
 // Access returns the warnings about patterns in the access table that match nothing. It checks the grants,

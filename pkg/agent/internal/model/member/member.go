@@ -60,8 +60,9 @@ func (m *Member) CheckRoles() error {
 		return nil
 	}
 
-	// A group without data receives the roles from its parent before the first record. So the roles have also
-	// arrived if the catalog has an epoch, or if the parent has begun to send all records (a resync).
+	// The roles have arrived if the catalog has an access table. A parent sends the roles before the first
+	// record, so they have also arrived if the catalog has an epoch, or if a resync (the transfer of all
+	// records) has begun.
 	snap := m.Catalog()
 	if snap.Access() != nil || snap.Position().GetEpoch() != "" || snap.Resyncing() != "" {
 		return nil
@@ -117,8 +118,8 @@ func (m *Member) WaitForLevel(ctx context.Context, level uint32) bool {
 // do not show what its sites serve. g is the group's report, whose position has the epoch and the revision of
 // its catalog.
 //
-// The caller must have read g before this call. Otherwise g could be ahead of the catalog only because it is
-// newer.
+// The caller must have read g before this call, so that g is older than the snapshot that is read here.
+// Otherwise a healthy group could seem to be ahead of this catalog.
 func (m *Member) OtherHistory(g *treev1.GroupHealth) bool {
 	position := g.GetPosition()
 	if g == nil || g.GetGroup() == m.config.Group || position.GetEpoch() == "" {

@@ -11,10 +11,12 @@ import (
 )
 
 // AccessOpenSince returns the time since which everybody with a user certificate may do everything. id is the
-// agent's identity, which is nil without TLS.
+// agent's identity, which is nil without TLS. It returns the zero time in these cases:
 //
-// It returns the zero time if roles apply, while the log is not replayed, and while a restore keeps the users
-// out. It also does so without TLS, because then only users of this machine can call the agent.
+//   - There is no TLS, so only users of this machine can call the agent.
+//   - The log is not replayed yet.
+//   - A restore keeps the users out.
+//   - Roles apply.
 func (m *Member) AccessOpenSince(id *identity.Source) time.Time {
 	if id == nil || !m.Replayed() || m.AccessInDoubt() {
 		return time.Time{}

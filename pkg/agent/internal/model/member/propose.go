@@ -27,9 +27,13 @@ func (m *Member) Change(ctx context.Context, actor string, c *catalogv1.Change) 
 	return err
 }
 
-// ChangeOrReason is like Change, but accepts several changes, and reports the first one that the catalog
-// refuses. If that change would have no effect, unchanged is the catalog's message and err is nil. After a
-// refusal, it does not wait for this member's catalog.
+// ChangeOrReason is like Change, but accepts several changes. The first change that the catalog refuses
+// determines the result:
+//
+//   - If that change would have no effect, unchanged is the catalog's message, and err is nil.
+//   - For any other refusal, err is the refusal.
+//
+// In both cases, ChangeOrReason does not wait for this member's catalog.
 func (m *Member) ChangeOrReason(ctx context.Context, actor string, changes ...*catalogv1.Change) (unchanged string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, ProposeTimeout)
 	defer cancel()

@@ -29,9 +29,12 @@ type Boot interface {
 }
 
 // Suspended reports whether this site belongs to a headquarters that must change nothing but its own catalog.
-// That is the case if headquarters has lost its data, if its restore is not finished, or if another
-// headquarters has replaced it. A restored headquarters that no group follows yet is also suspended, unless
-// this site has an embedded registry or is a witness.
+// There are four cases:
+//
+//   - The restore of headquarters is not finished.
+//   - Another headquarters has replaced this one.
+//   - The restore is finished, but no group follows yet. Sites with an embedded registry and witnesses are exempt.
+//   - Headquarters has lost its data.
 func (m *Member) Suspended() bool {
 	if !m.config.Headquarters() {
 		return false
@@ -47,17 +50,19 @@ func (m *Member) Suspended() bool {
 		return m.config.Registry.Type != "embedded" && !m.config.Witness()
 	}
 
-	// Headquarters has lost its data if it has no catalog (Founded is false) although it awaits a restore.
-	// Before the end of the replay, a missing catalog proves that only if the data directory is known to be
-	// new.
+	// The last case is lost data: headquarters has no catalog (Founded is false), and must not start an empty
+	// one.
 	if snap.Founded() || m.Boot == nil || !m.Boot.AwaitsRestore() {
 		return false
 	}
+
+	// The catalog may be missing only because the log is not replayed yet. So the loss is certain only after
+	// the replay, or if the data directory is known to be new.
 	return replayed || m.Boot.StartsOver()
 }
 
-// Unofficial reports whether this site belongs to a headquarters that is suspended, or that was restored and
-// that no group follows yet.
+// Unofficial reports whether this site's headquarters is suspended, or still waits for the first group to
+// follow it after a restore.
 func (m *Member) Unofficial() bool {
 	return m.Suspended() || recovery.IsUnfollowed(m.Catalog().Recovery())
 }
@@ -67,6 +72,8 @@ func (m *Member) Unofficial() bool {
 // than the backup.
 func (m *Member) AccessInDoubt() bool {
 	state := m.Catalog().Recovery()
+
+	// Only two kinds of suspension put the rules in doubt: lost data, and an unfinished restore.
 	if !m.Suspended() || recovery.IsReplaced(state) || recovery.IsUnfollowed(state) {
 		return false
 	}

@@ -147,10 +147,12 @@ func RefAt(h *treev1.SiteHealth, ref catalog.Ref) string {
 	return name + ":" + ref.Tag
 }
 
-// NameHere returns the name of a repository in this site's registry. If another repository owns that name and
-// is still in use, or if that can't be determined, it also returns an error that wraps a *TakenError. If the
-// owner is no longer in use, repo becomes the new owner. A name without an owner stays without one: only Claim
-// gives it one.
+// NameHere returns the name of a repository in this site's registry, and may transfer the ownership of that
+// name. The result depends on the name's owner:
+//
+//   - No owner, or repo itself: there is no error, and nothing changes. Only Claim gives a name its first owner.
+//   - Another repository that is in use, or whose use can't be checked: the error wraps a *TakenError.
+//   - Another repository that is no longer in use: repo becomes the owner.
 func (n *Names) NameHere(repo string) (string, error) {
 	name := n.Rules.Name(repo)
 	owner := n.Owner(name)
@@ -178,8 +180,8 @@ func (n *Names) CatalogName(name string) (string, bool) {
 	return name, n.Rules.Name(name) == name
 }
 
-// Tenant returns the repository of the catalog that now occupies the name which repo would have in the
-// registry. That is repo itself, unless another repository owns the name.
+// Tenant returns the repository of the catalog that occupies repo's name in the registry. That is repo itself,
+// unless another repository owns the name. Like NameHere, it may make repo the owner.
 func (n *Names) Tenant(repo string) string {
 	if _, err := n.NameHere(repo); !NameTaken(err) {
 		return repo

@@ -19,7 +19,8 @@ func (q *Queue) Full() bool {
 	return q.lenLocked() >= q.Backlog
 }
 
-// Admits reports whether the caller may add the keys of another repository of its backlog.
+// Admits reports whether the caller may add the keys of another repository of its backlog. If it admits a
+// repository to a full queue, it records the time, so the call is not a pure query.
 //
 // Keys that fail, or that wait for a rollout, must not delay the rest of the backlog. So a queue that is full
 // only because of such stuck keys still admits one repository a second. Keys that wait for the registry, the
@@ -32,8 +33,8 @@ func (q *Queue) Admits() bool {
 		return true
 	}
 
-	// The stuck keys are those that have failed, except the ones that wait for the registry, and those that
-	// wait for the other tags of their rollout (Set) or for its end.
+	// Count the stuck keys: the failed keys, minus the keys that wait for the registry, plus the keys that
+	// wait for a rollout (the events Set and RolloutEnd).
 	stuck := max(0, len(q.failures)-q.countWaits(Registry)) + q.countWaits(Set|RolloutEnd)
 	if q.lenLocked()-stuck >= q.Backlog || time.Since(q.lastAdmitted) < time.Second {
 		return false

@@ -6,8 +6,8 @@ import (
 )
 
 // Queued keys wait in lanes. Each lane is first come, first served, and has its own workers, so no lane waits
-// for another lane or starves. A worker is not a goroutine here, but one of the places for an active key that
-// a lane has. There are three kinds of lanes:
+// for another lane or starves. A worker is not a goroutine here, but a place for one active key. There are
+// three kinds of lanes:
 //
 //   - Each priority has a lane for keys that need no content, as far as is known. Its workers never wait for the link.
 //   - A key that must fetch content moves to a permit lane for its priority and its size. The places of such a lane
@@ -101,7 +101,8 @@ func (ls *lanes) nextTicket() uint64 {
 	return ls.lastTicket
 }
 
-// pool returns the lane whose workers serve l.
+// pool returns the lane whose workers serve l. That is l itself, except that oldLane uses the workers of
+// sweptLane.
 func (l lane) pool() lane {
 	l.isOld = false
 	return l
@@ -124,7 +125,8 @@ func (ls *lanes) hasRoom(l lane) bool {
 	return ls.activeCount[quota{lane: l.pool()}] < ls.limit(l)
 }
 
-// hasRoomFor reports whether a repository may have another worker of a lane.
+// hasRoomFor reports whether a repository may have another worker of a lane. A repository gets at most
+// PerRepository workers, and at most half of the permits of a permit lane.
 func (ls *lanes) hasRoomFor(l lane, repository string) bool {
 	limit := PerRepository
 	if l.permitClass > 0 {
@@ -186,7 +188,8 @@ func (ls *lanes) takeFrom(l lane) (entry, bool) {
 	return entry{}, false
 }
 
-// freeWorker frees the worker of an active key.
+// freeWorker frees the worker of an active key, and readmits the next key of the same repository from the
+// overflow. The two lanes of the sweep share their workers, so each of them readmits a key.
 func (ls *lanes) freeWorker(e entry) {
 	ls.addActive(e, -1)
 	ls.readmit(e.lane.pool(), e.key.Repository)

@@ -38,10 +38,13 @@ func (p *linkProbes) reset() {
 	*p = linkProbes{lastReset: time.Now()}
 }
 
-// planProbe is called after each attempt. It wakes all keys that wait for the link if the result shows that
-// they may succeed now: the probe has ended without a wait for the link or a permit, or a site above has
-// imported content from a disk since the keys were last woken. Otherwise it schedules the next probe, if the
-// key waits for the link. The caller holds q.mu.
+// planProbe is called after each attempt, with q.mu held. It wakes all keys that wait for the link in two
+// cases:
+//
+//   - The attempt was the probe, and has ended without a wait for the link or a permit.
+//   - A site above has imported content from a disk since the keys were last woken.
+//
+// Otherwise, if the key of the attempt waits for the link, planProbe schedules the next probe.
 func (q *Queue) planProbe(e entry, result Result) {
 	probes := &q.probes
 	isProbe := probes.runningKey == e.key
@@ -72,9 +75,7 @@ func (q *Queue) planProbe(e entry, result Result) {
 	}
 }
 
-// probeLink starts a probe when the alarm fires. If the previous probe is still running after maxProbePause,
-// the link seems to work, so it wakes all keys instead. If no key waits, the same call only resets the probes.
-// The caller holds q.mu.
+// probeLink starts a probe with a waiting key of the highest priority. The alarm calls it with q.mu held.
 func (q *Queue) probeLink() {
 	var next *waiter
 	for _, w := range q.waiters[Link] { // in random order
@@ -84,6 +85,9 @@ func (q *Queue) probeLink() {
 	}
 
 	p := &q.probes
+
+	// Start no probe in two cases. If no key waits, wakeAll only resets the probes. If the previous probe
+	// still runs after maxProbePause, the link seems to work, so wake all keys.
 	if next == nil || p.runningKey != (Key{}) {
 		q.wakeAll(Link, nil)
 		return

@@ -38,6 +38,8 @@ func permitLane(rank transfer.Rank) lane {
 		return lane{priority: rank.Priority, permitClass: lastInClassLane}
 	}
 
+	// The smallest images get the permit class 1, and each larger size class gets the next one, up to
+	// largestImageLane.
 	classesAboveSmallest := rank.SizeClass() - transfer.Rank{Left: maxSmallestImage}.SizeClass()
 	return lane{priority: rank.Priority, permitClass: min(1+max(classesAboveSmallest, 0), largestImageLane)}
 }
@@ -54,8 +56,8 @@ func (q *Queue) Acquire(k Key, rank transfer.Rank) bool {
 	wanted := permitLane(rank)
 	e, active := q.active[k]
 
-	// A key that no worker processes needs no permit: it is not active, or a caller of Take has it. A key that
-	// already has a permit of the same or a higher class keeps that one.
+	// The attempt may fetch without a new permit in three cases: the key is not active, a caller of Take has
+	// the key, or the key already has a permit of the same or a higher class.
 	if !active || e.lane == noLane || e.lane.permitClass >= wanted.permitClass {
 		return true
 	}

@@ -52,9 +52,11 @@ const (
 // key active when its lane has a free worker. Finish ends the attempt: the key then leaves the queue, or waits
 // for an event or a timeout, which queues it again.
 //
-// The ways to add a key differ in what they do if the key is waiting with a timeout, as in a backoff. Add ends
-// the wait, Renew also forgets the failures, and AddUnlessWaiting and the sweep's calls of AddFor let the wait
-// continue.
+// The ways to add a key differ if the key has a wait with a timeout, as in a backoff:
+//
+//   - Add ends the wait.
+//   - Renew ends the wait, and also forgets the failures.
+//   - AddUnlessWaiting, and AddFor with a cause of the sweep, let the wait continue.
 type Queue struct {
 	// Backlog is the number of keys at which the queue is full. Add still accepts keys then, but callers that
 	// have very many keys ask Admits first.
@@ -152,7 +154,7 @@ func (q *Queue) addLocked(key Key, cause Cause) {
 	}
 
 	e, queued := q.queued[key]
-	// The sweep does not change a key that is already queued for a cause that ranks at least as high.
+	// The sweep leaves a queued key alone, unless its new cause ranks higher, which means a lower value.
 	if queued && cause != Prompted && e.cause <= cause {
 		return
 	}
@@ -232,7 +234,7 @@ func (q *Queue) next(ctx context.Context, priority func(Key) transferv1.Priority
 		e, ok := q.lanes.take()
 		if ok {
 			delete(q.queued, e.key)
-			// A key that waited for a permit may also have waited for other events.
+			// A key that stood in a permit lane may also wait for other events. It runs now, so end that wait.
 			q.endWait(e.key)
 			e.seenEvents = 0
 			q.active[e.key] = e
@@ -307,7 +309,7 @@ func (q *Queue) Take(ctx context.Context, key Key) error {
 	}
 }
 
-// Cause returns why k is processed.
+// Cause returns why the active key k is processed. For a key that is not active, it returns Prompted.
 func (q *Queue) Cause(k Key) Cause {
 	q.mu.Lock()
 	defer q.mu.Unlock()

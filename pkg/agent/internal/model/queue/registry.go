@@ -31,8 +31,8 @@ func (q *Queue) updateSlowStart(k Key, result Result) {
 	s := &q.slowStart
 	switch {
 	case result.Wait&Registry != 0:
-		// No pause is running: either the window is open, or the slow start is idle. So begin one, which lasts
-		// until the registry is expected to work again.
+		// Begin a pause unless one is running, which is so if the window is 0 and the alarm is set. The pause
+		// lasts until the registry is expected to work again, but at most BackoffMax.
 		if s.window > 0 || s.alarm.timer == nil {
 			s.window = 0
 			s.running = map[Key]bool{}
@@ -51,8 +51,8 @@ func (q *Queue) widenWindow() {
 	s := &q.slowStart
 	if s.window == 0 {
 		s.pending = slices.SortedFunc(maps.Values(q.waiters[Registry]), byRank)
-		// The registry may always refuse some keys and accept the others. So after every second futile pause, the keys
-		// with the fewest failures go first.
+		// The registry may always refuse some keys and accept the others. So that the same keys do not always
+		// go first, order the keys by their failures, fewest first, after every second futile pause.
 		if s.futilePauses%2 == 1 {
 			slices.SortStableFunc(s.pending, func(a, b *waiter) int { return q.failures[a.key] - q.failures[b.key] })
 		}

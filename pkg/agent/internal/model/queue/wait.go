@@ -235,8 +235,8 @@ func (q *Queue) Hurry() {
 	q.wakeAll(Recovery|Link|Member, nil)
 }
 
-// After adds k after the time d. It replaces any other wait of k. Here and in Later, the timeout is at least 1
-// ns, because 0 would mean none.
+// After adds k after the time d, and replaces any other wait of k. It waits at least 1 ns, because a timeout
+// of 0 would mean no timeout.
 func (q *Queue) After(k Key, d time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -245,8 +245,11 @@ func (q *Queue) After(k Key, d time.Duration) {
 	}
 }
 
-// Later adds k after the time d, unless k is already queued or has a wait with a timeout. It schedules a later
-// check of a ref that does not wait now, or of a ref other than the one that the calling worker processes.
+// Later adds k after the time d, unless k is already queued or has a wait with a timeout. Unlike After, it
+// keeps the events that k waits for. Like After, it waits at least 1 ns.
+//
+// Use it to schedule a check that no Result can ask for, such as the check of another ref than the caller's
+// own.
 func (q *Queue) Later(k Key, d time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -49,8 +49,8 @@ func NewRedactor(cfg *config.Config, e *env.Env) *Redactor {
 	return &Redactor{knownSecrets: slices.Compact(s)}
 }
 
-// readSecret returns the secret in a file. It returns "" if no file is set, or if the file can't be read. The
-// doctor's checks report an unreadable file.
+// readSecret returns the secret in a file. It returns "" if no file is set, or if the file can't be read. It
+// ignores the error, because the doctor's checks report an unreadable file.
 func readSecret(file string) string {
 	data, _ := files.ReadFile(file)
 	return textfile.Value(data)

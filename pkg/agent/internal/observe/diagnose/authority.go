@@ -32,7 +32,8 @@ func (d *Doctor) checkAuthority(ctx context.Context) []Check {
 		problem: d.Issuer.AuthorityProblem(),
 	}
 
-	// Ask the other members whether they have the authority. The state of each result encodes the answer.
+	// Ask the other members whether they have the authority. Each answer is carried in a Check: CheckOK means
+	// yes, CheckFail means no, and checkUnknown means that the member can't be asked.
 	var sites, addrs []string
 	for _, m := range d.Node.Catalog().Members() {
 		if m.GetSite() != d.Config.Site && m.GetFabricAddress() != "" {

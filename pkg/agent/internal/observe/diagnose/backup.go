@@ -21,8 +21,9 @@ func (d *Doctor) checkBackup(now time.Time) Check {
 		return pass(backupCheckName, "a standby makes none")
 	}
 
-	// A new fabric needs no backup yet. A backup is due when the catalog's first record is older than
-	// problem.BackupAge, or when other machines depend on this headquarters.
+	// A new fabric needs no backup yet. A backup is due when the catalog's oldest record, which Since(0)
+	// yields first, is older than problem.BackupAge. It is also due when other machines depend on this
+	// headquarters.
 	snap := d.Node.Catalog()
 	due := false
 	for oldest := range snap.Since(0) {

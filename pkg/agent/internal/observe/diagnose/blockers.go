@@ -39,6 +39,8 @@ func (b *answerBuilder) findSilentGroup() *treev1.Trouble {
 		}
 
 		t := b.unreachableGroup(h)
+
+		// The group has never been in contact, so say that it has sent no report.
 		if h.GetLastContact() == nil {
 			silent := overview.NoReport(h.GetGroup(), h.GetReportExpected(), causes.Fix(t))
 			return causes.New(causes.Exact(t), causes.Summary(silent), causes.Fix(silent))
@@ -58,6 +60,8 @@ func (b *answerBuilder) findRecordBlocker() *treev1.Trouble {
 		hasForeignCatalog := hasOtherEpoch || b.hasOtherHistory[hop.GetGroup()]
 		hasRecord := !isBehind && !hasForeignCatalog
 
+		// Skip a hop that has the record. Also skip two kinds of hops above the site: the first hop, where the
+		// record starts, and a hop whose group still answers through other members.
 		startsRoute := i == 0 && !isLast
 		onlySiteIsAway := hop.GetSiteAway() && !isLast // other members of its group answer
 		if hasRecord || startsRoute || onlySiteIsAway {
@@ -104,7 +108,8 @@ func (b *answerBuilder) findRecordBlocker() *treev1.Trouble {
 }
 
 // findContentBlocker finds the highest group on the route that keeps the content from the site. The groups
-// below it only wait for that group.
+// below it only wait for that group. If the content is known to be only at a site that does not answer
+// (silentSource), that site is the blocker.
 func (b *answerBuilder) findContentBlocker() *treev1.Trouble {
 	if b.silentSource != "" {
 		return b.onlySource(b.silentSource)
@@ -123,7 +128,8 @@ func (b *answerBuilder) findContentBlocker() *treev1.Trouble {
 		case hop.GetAway() != "":
 			return withSummary(b.unreachableGroup(hop), unreachableSince(hop))
 		case !isLast && states.Of(hop) == states.Failed && causes.IsSourceProblem(hop.GetTrouble()):
-			// A site with many pending refs reports some of them without texts, which explains nothing.
+			// This group can't get the content from its sources. But a site with many pending refs reports
+			// some of them without texts. Such a report explains nothing, so name no blocker.
 			if hop.GetTrouble().GetSummary() == "" {
 				return nil
 			}

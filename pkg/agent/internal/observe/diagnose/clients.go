@@ -22,6 +22,9 @@ func (d *Doctor) checkClients() []Check {
 	}
 
 	rules := pull.For(d.Node.Catalog(), d.Config.Group)
+
+	// d.Pull describes the rules that the registry enforces. If they differ from the catalog's rules, the
+	// registry has kept earlier ones.
 	if d.Pull().GetChecksum() != rules.State().GetChecksum() {
 		return []Check{Warn(name, "the registry keeps its last rules for pulls, because the agent has no newer ones",
 			"if headquarters was restored or set up again, apply a Group document that sets pull for this group")}
