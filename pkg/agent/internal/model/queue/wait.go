@@ -99,9 +99,10 @@ func (q *Queue) Finish(key Key, result Result) {
 	readdedCause, isReadded := q.readded[key]
 	delete(q.readded, key)
 
+	// A failure adds to the count, and any other result resets it. The exception is a wait for a permit, which only
+	// interrupts the attempt.
 	if result.Failed {
 		q.failures[key]++
-		// A wait for a permit only interrupts the attempt, so it does not reset the count of failures.
 	} else if result.Wait&Permit == 0 {
 		delete(q.failures, key)
 	}
