@@ -19,11 +19,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// This file has the commands that list, show and watch rollouts, and followRollout, which is also behind --wait
-// of the commands that start or roll back a rollout. The commands that change a rollout are in steer.go.
-//
-// The functions whose names end in Verdict turn the result of a rollout into the result of the command: nil
-// for success, or an exitError with the exit code.
+// This file has the commands that list, show and watch rollouts. The code that follows a rollout to its end is
+// in rollout_follow.go, and the commands that change a rollout are in steer.go.
 
 func (a *app) rolloutCommand() *cobra.Command {
 	cmd := parentCommand(&cobra.Command{

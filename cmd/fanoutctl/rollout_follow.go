@@ -14,6 +14,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
+// This file follows a rollout to its end, for "rollout watch" and for --wait of the commands that start or
+// roll back a rollout.
+//
+// The functions whose names end in Verdict turn the result of a rollout into the result of the command: nil
+// for success, or an exitError with the exit code.
+
 // errRolloutEnded ends a watch when the rollout has ended.
 var errRolloutEnded = errors.New("the rollout has ended")
 

@@ -22,10 +22,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// This file has what all commands share: the command tree with the global flags, the connection to the agent,
-// and the output. A typical command calls withClient, converts the agent's response to a document of package
-// view, and passes that to print, which writes it as text, JSON or YAML. A command that watches for changes
-// prints its documents through a display, and reconnects with retryOnDisconnect.
+// This file has what all commands share: the command tree with the global flags, and the connection to the
+// agent. A typical command calls withClient, converts the agent's response to a document of package view, and
+// passes the document to print (output.go), which writes it as text, JSON or YAML. A command that watches for
+// changes prints its documents through a display, and reconnects with retryOnDisconnect.
 
 // app has the state that all commands share. There is one for each run of the program.
 type app struct {
