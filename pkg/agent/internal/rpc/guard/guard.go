@@ -509,12 +509,12 @@ func (g *Guard) newRoleCheck(rules access.Method, caller Caller, req any) func()
 	}
 }
 
-// groupOf returns the group in which the caller needs a role for a request. It returns "" for this agent's
+// requiredGroup returns the group in which the caller needs a role for a request. It returns "" for this agent's
 // group.
 //
 // A change of images or users affects all groups. So it requires a role for this agent's group, whichever
 // group or site the request names.
-func (g *Guard) groupOf(verb access.Verb, req any) string {
+func (g *Guard) requiredGroup(verb access.Verb, req any) string {
 	if verb == access.Publish || verb == access.Approve {
 		return ""
 	}
@@ -543,7 +543,7 @@ func (g *Guard) groupOf(verb access.Verb, req any) string {
 // actionOf returns the action that a request asks for: the verb, the group, and the repositories that the
 // request names.
 func (g *Guard) actionOf(verb access.Verb, req any) access.Action {
-	action := access.Action{Verb: verb, Group: cmp.Or(g.groupOf(verb, req), g.Group)}
+	action := access.Action{Verb: verb, Group: cmp.Or(g.requiredGroup(verb, req), g.Group)}
 	if r, ok := req.(*adminv1.PublishRequest); ok && len(r.GetImageIds()) > 0 {
 		action.AnyRepository = true // only the handler can find the repositories of the image IDs
 		return action

@@ -74,7 +74,7 @@ func AtLeader[Req, Res any](
 		defer cancel()
 	}
 
-	begin := time.Now()
+	began := time.Now()
 	for {
 		var res *Res
 		leader, err := r.Leader(ctx, kind)
@@ -86,7 +86,7 @@ func AtLeader[Req, Res any](
 			res, err = handleLocally(ctx)
 		}
 
-		if !kind.awaitRetry(ctx, begin, leader != nil, err) {
+		if !kind.awaitRetry(ctx, began, leader != nil, err) {
 			return res, err
 		}
 	}
@@ -99,7 +99,7 @@ func StreamAtLeader[Req, Res any](
 	call StreamMethod[Req, Res], handleLocally func() error,
 ) error {
 	ctx := stream.Context()
-	begin := time.Now()
+	began := time.Now()
 	for {
 		leader, err := r.Leader(ctx, kind)
 		if err != nil {
@@ -115,7 +115,7 @@ func StreamAtLeader[Req, Res any](
 			answered = true
 			return stream.Send(m)
 		})
-		if answered || !kind.awaitRetry(ctx, begin, true, err) {
+		if answered || !kind.awaitRetry(ctx, began, true, err) {
 			return err
 		}
 	}
@@ -157,7 +157,7 @@ func WatchAtLeader[Req, Res any](
 		})
 	}
 
-	begin := time.Now()
+	began := time.Now()
 	for {
 		leader, err := r.Leader(stream.Context(), kind)
 		switch {
@@ -165,7 +165,7 @@ func WatchAtLeader[Req, Res any](
 		case leader != nil:
 			var answered bool
 			answered, err = relayStatus(r, leader, actor, req, stream, call)
-			if !answered && kind.awaitRetry(stream.Context(), begin, true, err) {
+			if !answered && kind.awaitRetry(stream.Context(), began, true, err) {
 				continue
 			}
 		default:
@@ -287,7 +287,7 @@ func RelayUp[Req, Res any](
 // leader and kind.syncsFirst is set, Leader first waits for a current catalog. Every error that Leader returns
 // satisfies IsNoLeader.
 func (r *Router) Leader(ctx context.Context, kind Call) (adminv1.AdminServiceClient, error) {
-	begin := time.Now()
+	began := time.Now()
 	for {
 		site, conn, err := r.dialLeader(ctx)
 
@@ -295,7 +295,7 @@ func (r *Router) Leader(ctx context.Context, kind Call) (adminv1.AdminServiceCli
 		if conn != nil {
 			if !peers.Forwarded(ctx) && !awaitConnected(ctx, conn) {
 				// The leader may have failed just now, so wait for the election of the next one.
-				if time.Since(begin) < electionTimeout && wait.Sleep(ctx, WatchInterval) {
+				if time.Since(began) < electionTimeout && wait.Sleep(ctx, WatchInterval) {
 					continue
 				}
 				// The wait is over, so report that there is no leader, although the roster still names one. A

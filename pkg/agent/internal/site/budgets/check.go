@@ -100,10 +100,10 @@ func (c *Commands) Warnings(all []*catalogv1.Budget, next *catalogv1.GroupConfig
 	isLimited := map[string]bool{}   // by group
 	for group, labels := range labels {
 		// first is the budget that applies to the group. It is nil if there is none.
-		first := budget.For(all, group, labels)
-		limitsOwnLink := len(first.GetLink()) > 0 && group != c.Config.Group // headquarters has no link to a parent
-		isLimited[group] = len(first.GetChildren()) > 0 || limitsOwnLink
-		isEffective[first.GetName()] = isEffective[first.GetName()] || isLimited[group]
+		applied := budget.For(all, group, labels)
+		limitsOwnLink := len(applied.GetLink()) > 0 && group != c.Config.Group // headquarters has no link to a parent
+		isLimited[group] = len(applied.GetChildren()) > 0 || limitsOwnLink
+		isEffective[applied.GetName()] = isEffective[applied.GetName()] || isLimited[group]
 	}
 	for _, b := range all {
 		if !isEffective[b.GetName()] {

@@ -89,15 +89,15 @@ func (l *Limits) To(group string, urgent bool, lacksContent func(group string) b
 
 		// Two limits apply to a link: the child's limit for this link, and the parent's total for all
 		// children.
-		below := l.groupLimits(group)
-		above := l.groupLimits(parent)
-		linkLimit := Limit{Schedule: below.Link, group: group, budget: below.Name, urgentExceeds: below.UrgentExceeds}
+		childLimits := l.groupLimits(group)
+		parentLimits := l.groupLimits(parent)
+		linkLimit := Limit{Schedule: childLimits.Link, group: group, budget: childLimits.Name, urgentExceeds: childLimits.UrgentExceeds}
 		totalLimit := Limit{
-			Schedule:      above.Children,
+			Schedule:      parentLimits.Children,
 			group:         parent,
-			budget:        above.Name,
+			budget:        parentLimits.Name,
 			isTotal:       true,
-			urgentExceeds: above.UrgentExceeds,
+			urgentExceeds: parentLimits.UrgentExceeds,
 		}
 		route = append(route, linkLimit, totalLimit)
 		group = parent

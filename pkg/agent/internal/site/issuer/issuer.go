@@ -92,7 +92,7 @@ type Issuer struct {
 // Join implements joinv1.JoinServiceServer. It gives a certificate to a new site or user that has a join
 // token.
 func (i *Service) Join(ctx context.Context, req *joinv1.JoinRequest) (*joinv1.JoinResponse, error) {
-	applicant, err := join.CheckRequest(req)
+	application, err := join.CheckRequest(req)
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
@@ -101,8 +101,8 @@ func (i *Service) Join(ctx context.Context, req *joinv1.JoinRequest) (*joinv1.Jo
 		return c.Join(ctx, req)
 	}
 	answerHere := func(ctx context.Context, authority *identity.Authority) (*joinv1.JoinResponse, error) {
-		res, err := i.join(ctx, authority, applicant, req)
-		i.logJoin(ctx, applicant.ID, err)
+		res, err := i.join(ctx, authority, application, req)
+		i.logJoin(ctx, application.ID, err)
 		return res, err
 	}
 	return answerOrForward(ctx, i.Issuer, &req.Hops, forward, answerHere)
@@ -111,14 +111,14 @@ func (i *Service) Join(ctx context.Context, req *joinv1.JoinRequest) (*joinv1.Jo
 // join answers a join request at an agent that has the authority. Each step is safe to repeat, so the client
 // may retry.
 func (i *Service) join(
-	ctx context.Context, authority *identity.Authority, applicant *join.Application, req *joinv1.JoinRequest,
+	ctx context.Context, authority *identity.Authority, application *join.Application, req *joinv1.JoinRequest,
 ) (*joinv1.JoinResponse, error) {
 	key := req.GetToken()
-	token, err := i.tokenOf(ctx, key, applicant.ID)
+	token, err := i.tokenOf(ctx, key, application.ID)
 	if err != nil {
 		return nil, err
 	}
-	if token.GetStandby() && applicant.GetLevel() < feature.Recovery {
+	if token.GetStandby() && application.GetLevel() < feature.Recovery {
 		return nil, status.Error(codes.FailedPrecondition, "this token is for a standby, which needs a newer fanoutd")
 	}
 
@@ -127,7 +127,7 @@ func (i *Service) join(
 		Key:    key,
 		Group:  token.GetGroup(),
 		Site:   token.GetSite(),
-		UsedBy: applicant.KeySum,
+		UsedBy: application.KeySum,
 	}}})
 	switch {
 	case errors.Is(err, catalog.ErrToken):
@@ -138,13 +138,13 @@ func (i *Service) join(
 		return nil, status.Error(codes.Unavailable, "checking the token: "+wording.Error(err))
 	}
 
-	if applicant.ID.IsSite() {
-		i.compareClock(applicant.ID, req.GetTime())
-		return i.admitSite(ctx, authority, applicant, token)
+	if application.ID.IsSite() {
+		i.compareClock(application.ID, req.GetTime())
+		return i.admitSite(ctx, authority, application, token)
 	}
 
 	// A user's certificate has no registry hosts.
-	chain, err := i.issue(authority, applicant.ID, nil, applicant.Key, token.GetCertificateLifetime().AsDuration())
+	chain, err := i.issue(authority, application.ID, nil, application.Key, token.GetCertificateLifetime().AsDuration())
 	if err != nil {
 		return nil, err
 	}
@@ -155,56 +155,56 @@ func (i *Service) join(
 // settings. app is the site's verified request. The first site of a group is not added, since it creates the
 // group itself.
 func (i *Service) admitSite(
-	ctx context.Context, authority *identity.Authority, app *join.Application, token *catalogv1.JoinToken,
+	ctx context.Context, authority *identity.Authority, application *join.Application, token *catalogv1.JoinToken,
 ) (*joinv1.JoinResponse, error) {
 	ctx, cancel := detachedContext(ctx)
 	defer cancel()
 	ctx = guard.WithPriorPermission(ctx, token.GetCreatedBy())
 
-	res := &joinv1.JoinResponse{Members: map[string]string{app.GetSite(): app.GetRaftAddress()}, NewMember: true}
-	if app.GetGroup() != i.Config.Group {
-		res.Parents = i.AddressesAbove(ctx, i.Groups, app.GetGroup())
+	res := &joinv1.JoinResponse{Members: map[string]string{application.GetSite(): application.GetRaftAddress()}, NewMember: true}
+	if application.GetGroup() != i.Config.Group {
+		res.Parents = i.AddressesAbove(ctx, i.Groups, application.GetGroup())
 	}
 
-	if i.hasOtherMembers(app.ID) {
+	if i.hasOtherMembers(application.ID) {
 		added, err := i.Groups.AddMember(ctx, &adminv1.AddMemberRequest{
-			Group:       app.GetGroup(),
-			Site:        app.GetSite(),
-			RaftAddress: app.GetRaftAddress(),
+			Group:       application.GetGroup(),
+			Site:        application.GetSite(),
+			RaftAddress: application.GetRaftAddress(),
 			// Again accepts a site that is already a member.
 			Again: true,
 		})
 		if err != nil {
-			return nil, status.Errorf(status.Code(err), "adding the site to %s: %s", app.GetGroup(), wording.Of(err))
+			return nil, status.Errorf(status.Code(err), "adding the site to %s: %s", application.GetGroup(), wording.Of(err))
 		}
 		res.Settings = added.GetSettings()
 		// A member has no role in raft until it has joined.
 		res.NewMember = added.GetMember().GetRole() == ""
 		for _, m := range added.GetMembers() {
-			if m.GetSite() != app.GetSite() && m.GetRole() != StandbyRole {
+			if m.GetSite() != application.GetSite() && m.GetRole() != StandbyRole {
 				res.Members[m.GetSite()] = m.GetRaftAddress()
 			}
 		}
 	}
 
-	chain, err := i.issue(authority, app.ID, token.GetRegistryHosts(), app.Key, i.Config.Authority.Lifetime)
+	chain, err := i.issue(authority, application.ID, token.GetRegistryHosts(), application.Key, i.Config.Authority.Lifetime)
 	if err != nil {
 		return nil, err
 	}
 	res.Chain = join.EncodeChain(chain)
 	res.Authorities = join.EncodeChain(authority.Certificates())
 
-	if app.GetGroup() == i.Config.Group {
-		if err := i.addHeadquartersSettings(res, authority, app, token); err != nil {
+	if application.GetGroup() == i.Config.Group {
+		if err := i.addHeadquartersSettings(res, authority, application, token); err != nil {
 			return nil, status.Error(codes.Internal, err.Error())
 		}
 	}
-	if err := i.addTrustKeys(res, authority, app); err != nil {
+	if err := i.addTrustKeys(res, authority, application); err != nil {
 		return nil, status.Errorf(codes.Internal, "signing the root key for signed records: %v", err)
 	}
 
 	i.Events.Normal("SiteJoined", "", fmt.Sprintf("%s of %s got its certificate, with a token of %s",
-		app.GetSite(), app.GetGroup(), token.GetCreatedBy()))
+		application.GetSite(), application.GetGroup(), token.GetCreatedBy()))
 	return res, nil
 }
 
@@ -421,16 +421,16 @@ func (i *Service) renewHere(
 		// If this machine's clock is in doubt and ahead, the certificate must also be valid by that clock.
 		lifetime += i.unconfirmedOffset()
 	}
-	issued, err := i.signWith(authority, func() ([]*x509.Certificate, error) {
+	newChain, err := i.signWith(authority, func() ([]*x509.Certificate, error) {
 		return authority.Renew(id, chain[0], i.Env.Now(), lifetime)
 	})
 	if err != nil {
 		return nil, err
 	}
 
-	res := &joinv1.RenewResponse{Chain: join.EncodeChain(issued), Authorities: join.EncodeChain(authority.Certificates())}
+	res := &joinv1.RenewResponse{Chain: join.EncodeChain(newChain), Authorities: join.EncodeChain(authority.Certificates())}
 	if len(hosts.Of(chain[0])) > 0 {
-		res.RegistryCertificate, err = authority.IssueForRegistry(issued[0])
+		res.RegistryCertificate, err = authority.IssueForRegistry(newChain[0])
 	}
 	return res, err
 }
@@ -440,7 +440,7 @@ func (i *Service) renewHere(
 //
 // It first waits for the newest revocations, which needs a leader. Only members of headquarters get a
 // certificate if that fails, because headquarters can't elect a leader while their certificates are expired.
-func (i *Service) checkMayRenew(ctx context.Context, id identity.ID, issued time.Time) error {
+func (i *Service) checkMayRenew(ctx context.Context, id identity.ID, issuedAt time.Time) error {
 	syncCtx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 	if err := i.Node.Sync(syncCtx); err != nil && id.Group != i.Config.Group {
@@ -468,7 +468,7 @@ func (i *Service) checkMayRenew(ctx context.Context, id identity.ID, issued time
 	defer stop()
 	resp, err := i.Groups.Members(ctx, &adminv1.MembersRequest{Group: id.Group})
 	switch {
-	case err != nil && i.mayHaveJoinedUnreported(id.Group, issued):
+	case err != nil && i.mayHaveJoinedUnreported(id.Group, issuedAt):
 		return nil
 	case err != nil:
 		return status.Errorf(codes.Unavailable, "it is not known whether %s is a member of %s: %s",

@@ -70,8 +70,8 @@ func VoidReason(table *catalogv1.Access, token *catalogv1.JoinToken) string {
 
 	verb := access.Methods[adminv1.AdminService_CreateToken_FullMethodName].VerbFor(token)
 	action := access.Action{Verb: verb, Group: token.GetGroup()}
-	if lost := creator.WhyUnauthorized(table, grouppath.Headquarters(token.GetGroup()), action); lost != "" {
-		return fmt.Sprintf("%s, who created it, %s", creator.Name, lost)
+	if why := creator.WhyUnauthorized(table, grouppath.Headquarters(token.GetGroup()), action); why != "" {
+		return fmt.Sprintf("%s, who created it, %s", creator.Name, why)
 	}
 
 	// An unused token of unknown age may be the new token with which a revoked site joins again.

@@ -10,7 +10,7 @@ const reportDelay = time.Minute
 //
 // The certificate of such a site must be renewed although the group can't confirm that the site is a member.
 // The group may not come back without this site, which can be its only member or be needed for a majority.
-func (i *Issuer) mayHaveJoinedUnreported(group string, issued time.Time) bool {
+func (i *Issuer) mayHaveJoinedUnreported(group string, issuedAt time.Time) bool {
 	lastContact := i.Node.Health().Group(group).GetLastContact()
-	return lastContact == nil || issued.After(lastContact.AsTime().Add(-reportDelay))
+	return lastContact == nil || issuedAt.After(lastContact.AsTime().Add(-reportDelay))
 }

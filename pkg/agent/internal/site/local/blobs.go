@@ -160,9 +160,9 @@ func (r *Registry) ReadFile(ctx context.Context, repo, digest string, to io.Writ
 }
 
 // copyBlob copies a blob to a writer with one request, starting at the offset from.
-func (r *Registry) copyBlob(ctx context.Context, repo, digest string, from int64, to io.Writer) (int64, error) {
+func (r *Registry) copyBlob(ctx context.Context, repo, digest string, offset int64, to io.Writer) (int64, error) {
 	// A length of -1 reads to the end.
-	body, err := r.OpenBlob(ctx, repo, digest, from, -1)
+	body, err := r.OpenBlob(ctx, repo, digest, offset, -1)
 	if err != nil {
 		return 0, err
 	}

@@ -81,15 +81,15 @@ func (r *Registry) partsOf(ctx context.Context, repo, digest string) (parts imag
 
 // copyImage copies an image and its referrers from one repository of the registry to another, and returns
 // their parts. It creates no tag. The blobs are mounted, so none is transferred.
-func (r *Registry) copyImage(ctx context.Context, from, to, digest string) (imageParts, error) {
-	parts, err := r.partsOf(ctx, from, digest)
+func (r *Registry) copyImage(ctx context.Context, sourceRepo, destinationRepo, digest string) (imageParts, error) {
+	parts, err := r.partsOf(ctx, sourceRepo, digest)
 	if err != nil {
 		return parts, err
 	}
 
 	// A foreign layer is copied only if the source repository has it.
 	for _, foreign := range parts.foreign {
-		if _, err := r.CheckBlob(ctx, from, foreign.GetDigest(), foreign.GetSize()); err == nil {
+		if _, err := r.CheckBlob(ctx, sourceRepo, foreign.GetDigest(), foreign.GetSize()); err == nil {
 			parts.blobs = append(parts.blobs, foreign)
 		} else if ignoreNotFound(err) != nil {
 			return parts, err
@@ -97,16 +97,16 @@ func (r *Registry) copyImage(ctx context.Context, from, to, digest string) (imag
 	}
 
 	err = wait.Each(ctx, len(parts.blobs), func(ctx context.Context, i int) error {
-		return r.mount(ctx, from, to, parts.blobs[i])
+		return r.mount(ctx, sourceRepo, destinationRepo, parts.blobs[i])
 	})
 	if err != nil {
 		return parts, err
 	}
 
 	for _, manifestDigest := range parts.manifests {
-		m, err := r.manifestGetter(from)(ctx, manifestDigest)
+		m, err := r.manifestGetter(sourceRepo)(ctx, manifestDigest)
 		if err == nil {
-			err = r.PutManifest(ctx, to, manifestDigest, m)
+			err = r.PutManifest(ctx, destinationRepo, manifestDigest, m)
 		}
 		if err != nil {
 			return parts, err
@@ -117,12 +117,12 @@ func (r *Registry) copyImage(ctx context.Context, from, to, digest string) (imag
 
 // mount mounts a blob from one repository into another. It returns ErrNoMount if the registry asks for an
 // upload instead.
-func (r *Registry) mount(ctx context.Context, from, to string, b *registry.Descriptor) error {
-	_, err := r.PushBlob(ctx, to, b.GetDigest(), mountOnlyBlob(b.GetSize()), r.Store.Name(from))
+func (r *Registry) mount(ctx context.Context, sourceRepo, destinationRepo string, b *registry.Descriptor) error {
+	_, err := r.PushBlob(ctx, destinationRepo, b.GetDigest(), mountOnlyBlob(b.GetSize()), r.Store.Name(sourceRepo))
 	if errors.Is(err, ErrNoMount) {
 		// A mount that is refused for lack of permission looks the same. A small upload returns the real reason.
 		emptyDigest := registry.DigestOf([]byte(EmptyLayer))
-		if _, refusal := r.PushBlob(ctx, to, emptyDigest, InMemory(EmptyLayer)); refusal != nil {
+		if _, refusal := r.PushBlob(ctx, destinationRepo, emptyDigest, InMemory(EmptyLayer)); refusal != nil {
 			return refusal
 		}
 		return ErrNoMount

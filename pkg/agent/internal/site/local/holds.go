@@ -265,9 +265,9 @@ func (r *Registry) LocationOf(repo, digest string) string {
 // HasHold reports whether the store records a hold of a digest in either location, including a hold that is
 // only begun.
 func (r *Registry) HasHold(repo, digest string) (bool, error) {
-	own, err := r.holdState(repo, repo, digest)
+	inRepo, err := r.holdState(repo, repo, digest)
 	private, privateErr := r.holdState(registry.HeldRepository, repo, digest)
-	return own != "" || private != "", errors.Join(err, privateErr)
+	return inRepo != "" || private != "", errors.Join(err, privateErr)
 }
 
 // HasHoldIn reports whether the store records that the hold of a digest has been put in a location. A hold

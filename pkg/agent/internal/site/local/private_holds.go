@@ -156,7 +156,7 @@ func (r *Registry) ShouldFallBack(ctx context.Context, repo, digest string, err 
 	if errors.As(err, new(*causes.PrivateError)) {
 		return false, err
 	}
-	isRefusal := r.noteRefusal(repo, digest, err)
+	isRefusal := r.recordIfRefusal(repo, digest, err)
 	if !isRefusal {
 		return false, err
 	}
@@ -236,10 +236,10 @@ func (r *Registry) recordPrivateCheck(refusal error) {
 // maxOverQuota is the maximum number of entries in privateHolds.overQuota. A full map is cleared.
 const maxOverQuota = 1000
 
-// noteRefusal reports whether the error of a private hold means that the registry refuses private holds. If
+// recordIfRefusal reports whether the error of a private hold means that the registry refuses private holds. If
 // so, it remembers the refusal. For privateCheckTTL, the agent then attempts private holds only for images
 // that must stay private.
-func (r *Registry) noteRefusal(repo, digest string, err error) bool {
+func (r *Registry) recordIfRefusal(repo, digest string, err error) bool {
 	var registryErr *registry.Error
 	if !errors.As(err, &registryErr) || registryErr.Repository != registry.HeldRepository || IsTemporary(registryErr) {
 		return false
@@ -281,7 +281,7 @@ func IsTemporary(err error) bool {
 // holdPrivately copies an image from its repository to registry.HeldRepository, and puts the private hold on
 // it. It returns the parts of the image.
 func (r *Registry) holdPrivately(ctx context.Context, repo, digest string) (parts imageParts, err error) {
-	defer func() { r.noteRefusal(repo, digest, err) }()
+	defer func() { r.recordIfRefusal(repo, digest, err) }()
 
 	const location = registry.HeldRepository
 	if err := r.BeginHold(location, repo, digest); err != nil {

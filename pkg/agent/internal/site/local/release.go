@@ -139,10 +139,10 @@ func (r *Releaser) refreshTags(ctx context.Context) error {
 // deleteUnheld deletes the manifests of an image and of its referrers from registry.HeldRepository, except for
 // the manifests that another hold needs.
 func (r *Releaser) deleteUnheld(ctx context.Context, digest string) error {
-	const repo = registry.HeldRepository
-	parts, err := r.partsOf(ctx, repo, digest)
+	const location = registry.HeldRepository
+	parts, err := r.partsOf(ctx, location, digest)
 	if errors.Is(err, registry.ErrNotFound) {
-		parts.manifests, err = r.remainingManifests(ctx, repo, digest)
+		parts.manifests, err = r.remainingManifests(ctx, location, digest)
 	}
 	if err != nil {
 		return err
@@ -153,7 +153,7 @@ func (r *Releaser) deleteUnheld(ctx context.Context, digest string) error {
 	// no subject.
 	var unheld []string
 	stays := map[string]bool{}
-	getManifest := r.manifestGetter(repo)
+	getManifest := r.manifestGetter(location)
 	for _, manifestDigest := range parts.manifests {
 		m, _ := getManifest(ctx, manifestDigest)
 		parsed, _ := registry.ParseManifest(m)
@@ -171,7 +171,7 @@ func (r *Releaser) deleteUnheld(ctx context.Context, digest string) error {
 		if err := r.deleteReferrerList(ctx, manifestDigest); err != nil {
 			return err
 		}
-		if err := r.DeleteManifest(ctx, repo, manifestDigest); ignoreNotFound(err) != nil {
+		if err := r.DeleteManifest(ctx, location, manifestDigest); ignoreNotFound(err) != nil {
 			return err
 		}
 	}
@@ -180,7 +180,7 @@ func (r *Releaser) deleteUnheld(ctx context.Context, digest string) error {
 	for _, blob := range parts.blobs {
 		unheld = append(unheld, blob.GetDigest())
 	}
-	return r.Store.ForgetAll(r.Store.Name(repo), unheld...)
+	return r.Store.ForgetAll(r.Store.Name(location), unheld...)
 }
 
 // deleteReferrerList deletes the list of a manifest's referrers from registry.HeldRepository. Only registries without
@@ -201,21 +201,21 @@ func (r *Releaser) deleteReferrerList(ctx context.Context, subject string) error
 // remainingManifests returns the digests of the manifests that are left of an incomplete image, children
 // before their parents.
 func (r *Releaser) remainingManifests(ctx context.Context, repo, digest string) (remains []string, _ error) {
-	listed := []string{digest}
-	for i := 0; i < min(len(listed), registry.MaxClosureManifests); i++ {
-		m, err := r.manifestGetter(repo)(ctx, listed[i])
+	queue := []string{digest}
+	for i := 0; i < min(len(queue), registry.MaxClosureManifests); i++ {
+		m, err := r.manifestGetter(repo)(ctx, queue[i])
 		if errors.Is(err, registry.ErrNotFound) {
 			continue
 		}
 		if err != nil {
 			return nil, err
 		}
-		remains = append(remains, listed[i])
+		remains = append(remains, queue[i])
 
 		parsed, _ := registry.ParseManifest(m) // an invalid manifest has no children
 		for _, child := range parsed.Children {
-			if !slices.Contains(listed, child.GetDigest()) {
-				listed = append(listed, child.GetDigest())
+			if !slices.Contains(queue, child.GetDigest()) {
+				queue = append(queue, child.GetDigest())
 			}
 		}
 	}
