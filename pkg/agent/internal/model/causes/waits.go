@@ -8,10 +8,8 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/internal/clock"
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/text/sentence"
-	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/transfer"
@@ -188,95 +186,6 @@ func SubscriptionWaits(loss *desired.Loss) *treev1.Trouble {
 	return New(cause.SubscriptionWaits, summary, sentence.New("fix-subscription-configuration", "correct subscribe.tags and "+
 		"subscribe.keep at all members and restart them, or allow the change with fanoutctl deletions allow --group %s; "+
 		"until then the earlier values apply", loss.Group))
-}
-
-// Withheld explains that a group is attached to its parent, but that the parent forwards nothing newly signed
-// by headquarters.
-func Withheld(parent string) *treev1.Trouble {
-	return New(cause.Withheld, sentence.New("news-withheld", "%s passes on nothing new that headquarters signed", parent),
-		sentence.New("fix-news-withheld", "check the agents of %s, trust.key at headquarters, and the clocks", parent))
-}
-
-// Cloned explains that two agents claim to be the same site. reason is a text that names both agents.
-func Cloned(reason string) *treev1.Trouble {
-	return New(cause.Cloned, sentence.Quote(reason), sentence.New("fix-site-cloned", "stop the agent that is the copy; "+
-		"if it should be another site, let it join under a new name with an empty dataDir"))
-}
-
-// OtherHistory explains that the catalog of a group belongs to another epoch than the catalog of this agent,
-// so that the two can't be compared.
-func OtherHistory(group string) *treev1.Trouble {
-	return New(cause.ForeignEpoch,
-		sentence.New("foreign-epoch",
-			"%s has the catalog of another history, so it is not known here what its sites show", group),
-		sentence.New("fix-foreign-epoch",
-			"if this is the right headquarters, run fanoutctl epoch accept at an agent of %s; see docs/operations.md", group))
-}
-
-// RaftLogDamaged explains that the raft log of a member is damaged, and that its group can't provide the log
-// again.
-func RaftLogDamaged(site string) *treev1.Trouble {
-	return New(cause.LogDamaged,
-		sentence.New("raft-log-damaged", "the raft log of %s is damaged, and its group can't do without it", site),
-		sentence.New("fix-raft-log-damaged", "follow the section 'Damaged files' of docs/operations.md"))
-}
-
-// NewerData explains that an agent has found data that a newer version has written.
-func NewerData(site string) *treev1.Trouble {
-	return New(cause.NewerData, sentence.New("newer-data", "%s has data of a newer version; upgrade its agent", site),
-		sentence.New("fix-newer-data",
-			"install the newer version, or follow the section 'Go back to an earlier version' of docs/upgrade.md"))
-}
-
-// StateDiffers explains that the catalog of a member differs from the catalog of the other members.
-func StateDiffers(site string) *treev1.Trouble {
-	return New(cause.StateDiffers,
-		sentence.New("state-differs", "the state of %s differs from that of the other members", site),
-		sentence.New("fix-state-differs",
-			"stop the agent of %s, move 'raft' and 'store' out of its dataDir, and start it again", site))
-}
-
-// Clock explains that a site does not trust its clock. There are three cases:
-//
-//   - doubt.Blamed: the clock of the site doubt.RefutedBy differs, and this site's clock is the wrong one.
-//   - Only doubt.RefutedBy is set: the two clocks differ, and either may be wrong.
-//   - Neither: the clock differs from the last time that this site knew, and no other agent has confirmed it.
-func Clock(site string, doubt *clock.Doubt) *treev1.Trouble {
-	offset := doubt.Offset
-	if doubt.RefutedBy != "" {
-		offset = doubt.Difference
-	}
-
-	// Round the offset to minutes, or to days if it is large.
-	const day = 24 * time.Hour
-	amount := offset.Abs().Round(time.Minute)
-	if amount > 3*day {
-		amount = amount.Round(day)
-	}
-	sign := "+"
-	if offset < 0 {
-		sign = "-"
-	}
-
-	if doubt.Blamed {
-		return New(cause.Clock,
-			sentence.New("clock-wrong", "the clock of %s is wrong by %s, compared with that of %s",
-				site, sign+wording.Days(amount), doubt.RefutedBy),
-			sentence.New("fix-clock-wrong", "synchronise the clock of %s with NTP; if it is right, run fanoutctl clock "+
-				"accept there, and check that of %s", site, doubt.RefutedBy))
-	}
-	if doubt.RefutedBy != "" {
-		return New(cause.Clock,
-			sentence.New("clocks-differ", "the clocks of %s and %s differ by %s, and either may be wrong",
-				site, doubt.RefutedBy, wording.Days(amount)),
-			sentence.New("fix-clocks-differ", "check the date at %s and at %s: synchronise the wrong clock with NTP, and "+
-				"then run fanoutctl clock accept there", site, doubt.RefutedBy))
-	}
-	return New(cause.Clock,
-		sentence.New("clock-unconfirmed", "the clock of %s differs by %s from the last time that it knew, and no other "+
-			"agent has confirmed it", site, sign+wording.Days(amount)),
-		sentence.New("fix-clock-unconfirmed", "check the date at %s: correct it if it is wrong, and run fanoutctl clock "+
-			"accept there if it is right", site))
 }
 
 // ContentDamaged explains that "fanoutctl verify" has found lost or damaged content in an image.
