@@ -33,8 +33,8 @@ func (g *Guard) beginLog(
 		return noop
 	}
 
-	// A method without a verb is only for agents. They call such methods all the time, so these are logged
-	// only if a person tries one and is refused.
+	// A method without a verb is only for agents. Agents call such methods all the time, so a call is logged
+	// only if a person makes it and is refused.
 	isRefusedPerson := caller.Agent.Site == "" && status.Code(refusal) == codes.PermissionDenied
 	if verb == "" && !isRefusedPerson {
 		return noop
@@ -67,7 +67,7 @@ func (g *Guard) beginLog(
 		entry.Message = status.Convert(refusal).Message()
 		key := strings.Join(append(entry.Subjects, entry.Identity, entry.Action), " ")
 		if g.loggedRefusals.ShouldLog(key) {
-			// The entry has its result, so it needs no end.
+			// The entry already has its result, so the function that Begin returns is not needed.
 			g.Log.Begin(entry)
 		}
 		return noop
@@ -118,9 +118,9 @@ func (g *Guard) originOf(ctx context.Context) string {
 	return addr
 }
 
-// optionsAndReason returns the options of a request as words that are appended to the method's name in the
-// log, such as " undo" or, for a rollout that is continued outside its window, " continue past window". It
-// also returns the reason that the user gave for the request, if any.
+// optionsAndReason returns the options of a request, and the reason that the user gave for it, if any. The options
+// are words that the log appends to the method's name. Examples are " undo", and " continue past window" for a
+// rollout that is continued outside its window.
 func optionsAndReason(req any) (options, reason string) {
 	if r, ok := req.(interface{ GetVerb() string }); ok {
 		options += " " + r.GetVerb()

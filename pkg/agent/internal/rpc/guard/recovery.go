@@ -35,9 +35,12 @@ var recoveryMethods = map[string]bool{
 	adminv1.AdminService_FinishRestore_FullMethodName:  true,
 }
 
-// checkRecovery limits the calls while headquarters is suspended, for example because it waits for its
-// restore. Such a headquarters may lack revocations, so it refuses the sites and users that could have been
-// revoked.
+// checkRecovery limits the calls while headquarters is suspended, for example because it waits for its restore. Such
+// a headquarters may lack revocations. It allows recoveryMethods and the methods for anybody. Otherwise it refuses:
+//
+//   - the agents of other groups;
+//   - publishing, while it has no catalog;
+//   - users who may have been revoked, unless they only view a headquarters that has no records yet.
 func (g *Guard) checkRecovery(method string, rules access.Method, caller Caller) error {
 	hq := g.Headquarters
 	if hq == nil || rules.Anybody || recoveryMethods[method] || !hq.Suspended() {
@@ -54,7 +57,8 @@ func (g *Guard) checkRecovery(method string, rules access.Method, caller Caller)
 		return status.Error(codes.FailedPrecondition, "headquarters has no catalog, and waits for its restore: see 'fanoutctl status'")
 	}
 
-	// Users may still view a headquarters that has no records yet.
+	// A user is refused only while access is in doubt. Even then, a user may view a headquarters that has no
+	// records yet.
 	isUser := caller.Agent.Site == "" && caller.Name != access.Local && !caller.isTrusted
 	seesNoRecords := rules.Verb == access.View && !snap.Founded() && !snap.Restoring()
 	if !isUser || seesNoRecords || !hq.AccessInDoubt() {

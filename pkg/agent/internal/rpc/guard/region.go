@@ -37,7 +37,8 @@ func (c Caller) region() *region.Region {
 		return nil
 	}
 
-	// A role for a group also covers the groups below it, as it does at that group's own agents.
+	// A role for a group also covers the groups below it. So a group is in the region if a pattern matches the
+	// group or one of its ancestors below this agent's group.
 	return region.New(g.Catalog(), func(group string) bool {
 		for ; grouppath.Below(group, g.Group); group = grouppath.Parent(group) {
 			if catalog.MatchPatterns(patterns, nil, group) {
@@ -74,7 +75,8 @@ func (c Caller) limitAnswer(rules access.Method, answer any) any {
 	return answer
 }
 
-// limitError redacts the groups and sites of other regions in an error that may suggest similar names.
+// limitError redacts the groups and sites of other regions in an error. It changes only NotFound and
+// InvalidArgument errors, whose texts may suggest similar names.
 func (c Caller) limitError(err error) error {
 	code := status.Code(err)
 	if code != codes.NotFound && code != codes.InvalidArgument {

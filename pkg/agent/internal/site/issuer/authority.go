@@ -29,10 +29,11 @@ import (
 
 // Each member of headquarters keeps a copy of the authority, the CA's certificates and key, as files in
 // authority.dir. The catalog describes the active authority: the one that should issue certificates. A person
-// replaces the authority by changing the files at one member. A member then acts on what its files are:
+// replaces the authority by changing the files at one member. Each member compares its files with the active authority:
 //
-//   - Newer than the active authority: it announces them as the active one in the catalog.
-//   - Older, or missing: it copies the active authority from another member, and issues nothing until then.
+//   - If the files are newer, the member announces them in the catalog as the active authority.
+//   - If they are older or missing, the member copies the active authority from another member. Until then, it
+//     issues nothing.
 
 // errOutdated means that another member of headquarters has a newer authority.
 var errOutdated = errors.New("its authority is older than that of another member")
@@ -80,6 +81,8 @@ func (i *Issuer) Authority(ctx context.Context) (*identity.Authority, error) {
 		return authority, err
 	}
 
+	// The files are still newer, so announce them. The log of calls records only a replacement, not the first
+	// authority.
 	isFirst := i.activeAuthority() == nil
 	setAuthority := &catalogv1.SetAuthority{Authority: describeAuthority(authority)}
 	change := &catalogv1.Change{Kind: &catalogv1.Change_SetAuthority{SetAuthority: setAuthority}}
@@ -131,12 +134,15 @@ func (i *Issuer) compareWithActive(a *identity.Authority) (isNewer bool, err err
 }
 
 // knownAuthorityCerts returns the certificates of authorities that came with this site's own certificate.
-// Their signatures show which authority replaced which, even if old files were restored and so look new.
+// Their signatures show which authority replaced which. That is needed because old files look new after they
+// were restored.
 func (i *Issuer) knownAuthorityCerts() []*x509.Certificate {
 	chain, err := join.ParseChain(i.Identity.Certificate().Certificate)
 	if err != nil {
 		return i.Identity.Authorities()
 	}
+
+	// chain[0] is the site's own certificate, and is left out.
 	return append(chain[1:], i.Identity.Authorities()...)
 }
 
@@ -186,8 +192,8 @@ func (i *Issuer) WatchAuthority(ctx context.Context) {
 
 		_, err := i.Authority(ctx)
 		if errors.Is(err, errOutdated) || i.lacksAuthority() {
-			// Root is the leader. Without one, or while the group does not list this member, the other members
-			// would refuse to send the authority.
+			// Try again later if the group has no leader (Root), or does not list this member. The other
+			// members would refuse to send the authority.
 			if i.Node.Roster().Root == "" || i.Node.Catalog().Member(i.Config.Site) == nil {
 				continue
 			}
@@ -251,9 +257,11 @@ func (i *Issuer) copyAuthority(ctx context.Context) error {
 	return fmt.Errorf("getting the current authority from another member: %w", errors.Join(errs...))
 }
 
-// installAuthority replaces the files of this agent's authority with a. It keeps the files in two cases. A
-// person may have put valid files there in the meantime. Or the files contain an authority that is unrelated
-// to a, whose key may exist nowhere else.
+// installAuthority replaces the files of this agent's authority with a. It keeps the files in two cases:
+//
+//   - A person has put valid files there in the meantime. It then returns nil.
+//   - The files contain an authority that is unrelated to a. The key of that authority may exist nowhere else, so it
+//     returns an error.
 func (i *Issuer) installAuthority(ctx context.Context, a *identity.Authority) error {
 	if _, err := i.Authority(ctx); err == nil {
 		return nil
@@ -267,8 +275,9 @@ func (i *Issuer) installAuthority(ctx context.Context, a *identity.Authority) er
 	return a.Write(dir)
 }
 
-// requestAuthority asks another member of headquarters for its authority. The response contains no files if
-// that authority is the one that have describes. Pass nil to get the files in any case.
+// requestAuthority asks another member of headquarters for its authority. have describes the authority that
+// the caller already knows. If the member has the same one, the response contains no files. Pass nil to get
+// the files in any case.
 func (i *Issuer) requestAuthority(
 	ctx context.Context, addr string, have *catalogv1.Authority,
 ) (*joinv1.CopyAuthorityResponse, error) {

@@ -48,7 +48,8 @@ func answerOrForward[Res any](
 		}
 		errs = append(errs, fmt.Errorf("%s: %w", i.Config.Site, err))
 
-		// A member that has forwarded the request tries the other members itself.
+		// If another member has forwarded the request, that member tries the others itself. So only report the
+		// failure.
 		if from, ok := identity.PeerID(ctx); ok && from.Group == i.Config.Group {
 			return nil, status.Error(codes.Unavailable, wording.Error(errors.Join(errs...)))
 		}
@@ -121,9 +122,11 @@ func (i *Issuer) forwardAddresses() (addrs []string) {
 	return addrs
 }
 
-// forwardTo sends a request to one agent, and authenticates with this site's certificate. If the certificate
-// has expired, or the call fails without an answer from the server, it sends the request without a
-// certificate. The server may have refused the certificate in the handshake.
+// forwardTo sends a request to one agent, and authenticates with this site's certificate. It sends the request
+// without a certificate in two cases:
+//
+//   - The certificate has expired.
+//   - The first call got no answer, so the server may have refused the certificate in the handshake.
 func forwardTo[Res any](ctx context.Context, i *Issuer, addr string, call forwardFunc[Res]) (*Res, error) {
 	if i.Env.Now().Before(i.Identity.NotAfter()) {
 		conn, err := i.Peers.Conn(ctx, addr)

@@ -131,6 +131,7 @@ func (i *Service) join(
 	}}})
 	switch {
 	case errors.Is(err, catalog.ErrToken):
+		// The catalog returns ErrToken only in a Refusal, so errors.As always succeeds.
 		var refusal *catalog.Refusal
 		errors.As(err, &refusal)
 		return nil, status.Error(codes.PermissionDenied, refusal.Message)
@@ -151,9 +152,9 @@ func (i *Service) join(
 	return &joinv1.JoinResponse{Chain: join.EncodeChain(chain), Authorities: join.EncodeChain(authority.Certificates())}, nil
 }
 
-// admitSite adds a site whose token was accepted to its group, and returns the site's certificate and
-// settings. app is the site's verified request. The first site of a group is not added, since it creates the
-// group itself.
+// admitSite adds a site to its group after its token was accepted, and returns the site's certificate and
+// settings. application is the site's verified request. The first site of a group is not added, since it
+// creates the group itself.
 func (i *Service) admitSite(
 	ctx context.Context, authority *identity.Authority, application *join.Application, token *catalogv1.JoinToken,
 ) (*joinv1.JoinResponse, error) {
@@ -178,7 +179,7 @@ func (i *Service) admitSite(
 			return nil, status.Errorf(status.Code(err), "adding the site to %s: %s", application.GetGroup(), wording.Of(err))
 		}
 		res.Settings = added.GetSettings()
-		// A member has no role in raft until it has joined.
+		// A member has no role in raft until it has joined, so an empty role marks a new member.
 		res.NewMember = added.GetMember().GetRole() == ""
 		for _, m := range added.GetMembers() {
 			if m.GetSite() != application.GetSite() && m.GetRole() != StandbyRole {
@@ -236,9 +237,14 @@ func (i *Service) addTrustKeys(res *joinv1.JoinResponse, authority *identity.Aut
 	return err
 }
 
-// tokenOf returns the join token that has a key. It returns an error if there is no such token, if the token
-// is void (see VoidReason) or does not admit id, or if another site has one of its registry hosts. It does not
-// check whether the token was already used: the catalog does that.
+// tokenOf returns the join token that has a key. It returns an error in these cases:
+//
+//   - There is no such token.
+//   - The token is void (see VoidReason).
+//   - The token is for another site or user than id.
+//   - Another site has one of the token's registry hosts.
+//
+// It does not check whether the token was already used: the catalog does that.
 func (i *Issuer) tokenOf(ctx context.Context, key []byte, id identity.ID) (*catalogv1.JoinToken, error) {
 	syncCtx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
@@ -305,6 +311,7 @@ func (i *Issuer) AddressesAbove(ctx context.Context, groups Groups, group string
 	var witnesses []string
 	for _, m := range resp.GetMembers() {
 		switch {
+		// Leave out a standby, and a member without an address.
 		case m.GetFabricAddress() == "" || m.GetRole() == StandbyRole:
 			// This member is left out.
 		case m.GetRegistryType() == "none":
@@ -347,9 +354,9 @@ func (i *Issuer) signWith(a *identity.Authority, sign func() ([]*x509.Certificat
 	return chain, nil
 }
 
-// compareClock passes the time in a request to this agent's clock, which may doubt the time of its machine. So
-// a site below headquarters can confirm that time. The request is the only source of the site's time, since a
-// site without a valid certificate can't be asked.
+// compareClock passes the time in a site's request to this agent's clock. If this agent doubts its machine's
+// time, a site below headquarters can confirm that time in this way. The request is the only source of the
+// site's time, since a site without a valid certificate can't be asked.
 func (i *Issuer) compareClock(id identity.ID, t *timestamppb.Timestamp) {
 	if id.Group != i.Config.Group && t.IsValid() {
 		i.Env.Clock.Compare(clock.Reading{Site: id.Site, Time: t.AsTime(), Doubted: true, Below: true})
@@ -435,11 +442,11 @@ func (i *Service) renewHere(
 	return res, err
 }
 
-// checkMayRenew returns an error if a site was removed from its group. issued is the time at which the site's
-// current certificate was issued.
+// checkMayRenew returns an error if a site was removed from its group, or if that can't be found out. issuedAt is the
+// time at which the site's current certificate was issued.
 //
-// It first waits for the newest revocations, which needs a leader. Only members of headquarters get a
-// certificate if that fails, because headquarters can't elect a leader while their certificates are expired.
+// It first waits for the newest revocations, which needs a leader. If that wait fails, only members of headquarters
+// get a certificate. They are exempt because headquarters can't elect a leader while their certificates are expired.
 func (i *Service) checkMayRenew(ctx context.Context, id identity.ID, issuedAt time.Time) error {
 	syncCtx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
@@ -457,6 +464,7 @@ func (i *Service) checkMayRenew(ctx context.Context, id identity.ID, issuedAt ti
 		return nil
 	}
 
+	// The site is below headquarters. Accept it if the catalog lists it, or does not know its group at all.
 	g, known := i.Node.Catalog().Group(id.Group)
 	isListed := func(s *catalogv1.GroupSite) bool { return s.GetSite() == id.Site }
 	if !known || slices.ContainsFunc(g.GetSites(), isListed) {
@@ -469,6 +477,7 @@ func (i *Service) checkMayRenew(ctx context.Context, id identity.ID, issuedAt ti
 	resp, err := i.Groups.Members(ctx, &adminv1.MembersRequest{Group: id.Group})
 	switch {
 	case err != nil && i.mayHaveJoinedUnreported(id.Group, issuedAt):
+		// The group did not answer, but the site may be new. Accept it.
 		return nil
 	case err != nil:
 		return status.Errorf(codes.Unavailable, "it is not known whether %s is a member of %s: %s",

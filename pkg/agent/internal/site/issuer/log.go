@@ -32,6 +32,7 @@ func (i *Issuer) logJoin(ctx context.Context, id identity.ID, err error) {
 		call.Subjects = []string{id.User}
 	}
 
+	// Repeats are recognized by key: the identity for a success, and the caller's host for a failure.
 	call.Result = calls.Done
 	key := call.Identity
 	if err != nil {

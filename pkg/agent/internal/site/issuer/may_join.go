@@ -59,7 +59,8 @@ func (i *Issuer) NewToken(req *adminv1.CreateTokenRequest) (token *catalogv1.Joi
 // belongs to another site, or is in another site's token. It uses the catalog, which also lists the sites that
 // are offline. If shareInGroup is true, the sites of the token's own group may have the same hosts.
 func (i *Issuer) checkHosts(token *catalogv1.JoinToken, shareInGroup bool) (err error) {
-	// check sets err for the first host that conflicts. fix is the advice in that error.
+	// check sets err if host, a host of the given site, is also in the token. Only the first conflict is kept.
+	// fix is the advice in the error.
 	check := func(group, site, host, fix string) {
 		mayShare := shareInGroup && group == token.GetGroup()
 		if site == token.GetSite() || mayShare {

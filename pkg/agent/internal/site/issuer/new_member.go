@@ -48,10 +48,13 @@ func (i *Issuer) addHeadquartersSettings(
 	return err
 }
 
-// sealedPushPasswords returns the htpasswd file of this site's registry, encrypted for the joining site.
-// People can then push to that site when this machine is lost. Only a standby gets the file, or a new member
-// whose token has host names for its registry, which means that other machines use that registry. For other
-// sites, or without such a file, it returns nil.
+// sealedPushPasswords returns the htpasswd file of this site's registry, encrypted for the joining site. People can
+// then push to the joining site when this machine is lost. Two kinds of sites get the file:
+//
+//   - a standby;
+//   - a new member whose token has registry hosts, since other machines use its registry.
+//
+// For other sites, or without such a file, it returns nil.
 func (i *Issuer) sealedPushPasswords(app *join.Application, token *catalogv1.JoinToken) ([]byte, error) {
 	file := i.Config.Registry.Auth.Htpasswd
 	mayTakePushes := len(token.GetRegistryHosts()) > 0 || token.GetStandby()
@@ -63,7 +66,7 @@ func (i *Issuer) sealedPushPasswords(app *join.Application, token *catalogv1.Joi
 	if err != nil {
 		return nil, err
 	}
-	// The new agent would not start with an invalid file.
+	// The new agent would not start with an invalid file, so check the file before it is sent.
 	if _, err := htpasswd.Parse(file, users); err != nil {
 		return nil, err
 	}

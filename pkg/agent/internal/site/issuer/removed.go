@@ -15,9 +15,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// A removed member must lose its access within seven days. It can't renew its certificate, which is enough if
-// the certificate is valid for at most a week. If certificates have a longer lifetime, headquarters revokes
-// the certificate. Groups report their removals until they see the revocations.
+// A removed member must lose its access within seven days. It can't renew its certificate, so a certificate
+// that is valid for at most a week expires in time. If certificates have a longer lifetime, headquarters
+// revokes the member's certificate. Each group reports its removals until it sees the revocations.
 
 const (
 	// removalGrace is the time between a removal and the revocation. During this time, "member add" is enough
@@ -25,8 +25,9 @@ const (
 	removalGrace = 3 * 24 * time.Hour
 	// removalCheckEvery is how often the leader checks for removals.
 	removalCheckEvery = time.Minute
-	// maxAutomaticRevocations is the number of revocations above which only people can add more. Otherwise a
-	// stolen site could fill the list by reporting invented members, and then nobody could revoke that site.
+	// maxAutomaticRevocations is the length of the list of revocations from which only people can add more.
+	// Otherwise a stolen site could fill the list by reporting invented members, and then nobody could revoke
+	// that site.
 	maxAutomaticRevocations = 768
 )
 

@@ -76,8 +76,8 @@ func (i *Service) KeepCertificate(ctx context.Context) {
 	for {
 		now := i.Env.Now()
 		lifetime := i.Identity.Lifetime()
-		// Here and in dueReason, each wait is also limited to a fraction of the lifetime, which may be very
-		// short.
+		// The lifetime may be very short. So each wait, here and in dueReason, is also limited to a fraction
+		// of the lifetime.
 		pause := min(renewCheckEvery, lifetime/20)
 
 		if reason := state.dueReason(i.Issuer, now, lifetime); reason != "" {
@@ -91,7 +91,8 @@ func (i *Service) KeepCertificate(ctx context.Context) {
 				*state = renewal{renewedAt: time.Now()}
 			} else {
 				text := wording.Error(err)
-				// An isolated site is expected to fail, so that is not reported as a problem.
+				// Report each new error as the problem. The renewal of an isolated site is expected to fail,
+				// and is not reported.
 				if i.Problem() != text && reason != reasonIsolated {
 					i.Logger.Warn("the certificate could not be renewed", "reason", reason, "error", err)
 					i.renewalProblem.Store(&text)
@@ -129,10 +130,12 @@ func (r *renewal) dueReason(i *Issuer, now time.Time, lifetime time.Duration) st
 		return "its lifetime is nearly over"
 	}
 
+	// The certificate is not valid yet, by a clock that is not in doubt.
 	if now.Before(cert.NotBefore) && i.Env.ClockDoubt() == nil {
 		return "it has not begun"
 	}
-	// The agent doubts a machine's clock that is ahead, and now is the earlier time that it believes instead.
+	// While the agent doubts its machine's clock, now is an earlier time than that clock shows. The clock may
+	// still be right, so renew if the certificate has ended by that clock. Do so at most once in confirmTime.
 	if now.Add(i.unconfirmedOffset()).After(notAfter) && time.Since(r.renewedAt) > confirmTime {
 		return "it has ended by the clock of this machine, which may be right"
 	}
@@ -144,6 +147,7 @@ func (r *renewal) dueReason(i *Issuer, now time.Time, lifetime time.Duration) st
 	}
 	r.wasRevoked = revoked
 
+	// After a change of the authority, renew with a delay that differs from site to site.
 	if !i.hasAuthorityChanged(table.GetAuthority()) {
 		r.authorityChangedAt = time.Time{}
 	} else if r.authorityChangedAt.IsZero() {
@@ -156,7 +160,8 @@ func (r *renewal) dueReason(i *Issuer, now time.Time, lifetime time.Duration) st
 
 	roster := i.Node.Roster()
 	isAttached := i.Config.Headquarters() || roster.Parent != ""
-	// Root is the leader. A site that has a leader and a parent is not isolated.
+	// A site is isolated unless it has a leader (Root) and a parent. An isolated site renews after a while.
+	// Any other site renews if its registry needs a separate certificate.
 	if roster.Root != "" && isAttached {
 		r.isolatedSince = time.Time{}
 		_, hasRegistryCert := i.Identity.RegistryCertificate()
@@ -172,11 +177,11 @@ func (r *renewal) dueReason(i *Issuer, now time.Time, lifetime time.Duration) st
 	return ""
 }
 
-// unconfirmedOffset returns how far the machine's clock is ahead of the time that this member of headquarters
-// believes, if no other agent has confirmed or refuted that clock within confirmTime. Otherwise it returns 0.
+// unconfirmedOffset returns how far the machine's clock is ahead of the time that this agent believes. It returns 0
+// unless this is a member of headquarters, and its clock has been in doubt for confirmTime without being refuted.
 //
-// The machine may have been switched off for that long. Its certificate must then be valid at both times, or
-// no site could connect and report which time is right.
+// The clock may be right, because the machine may have been switched off for as long as the offset. So this member's
+// certificate must be valid at both times. Otherwise no site could connect and report which time is right.
 func (i *Issuer) unconfirmedOffset() time.Duration {
 	doubt := i.Env.ClockDoubt()
 	if doubt == nil || doubt.RefutedBy != "" {
@@ -250,6 +255,7 @@ func (i *Service) RenewNow(ctx context.Context) error {
 	if chain[0].Equal(old) {
 		return nil
 	}
+	// Refuse a certificate without the registry's host names, as long as the old certificate is usable.
 	isOldUsable := i.Env.Now().Before(old.NotAfter) && bytes.Equal(old.AuthorityKeyId, chain[0].AuthorityKeyId)
 	losesRegistryHosts := i.servesRegistry() && len(hosts.Of(chain[0])) == 0
 	if losesRegistryHosts && isOldUsable {
@@ -261,7 +267,8 @@ func (i *Service) RenewNow(ctx context.Context) error {
 	}
 	i.Peers.Renewed()
 
-	i.Identity.Recheck() // an authority may not be trusted any more
+	// An authority may not be trusted any more, so check the open connections again.
+	i.Identity.Recheck()
 
 	if !i.servesRegistry() {
 		return nil

@@ -29,8 +29,8 @@ const (
 // Stamp sets the fields of a new token that [VoidReason] needs: the time of its creation, and the certificate
 // time and the teams of its creator. The creator is the caller in ctx.
 func Stamp(ctx context.Context, table *catalogv1.Access, token *catalogv1.JoinToken, now time.Time) {
-	// If the token's site or user was revoked, the revocation may be dated in the future, by an earlier leader
-	// whose clock was ahead. It must not void the new token.
+	// An earlier leader whose clock was ahead may have dated a revocation of the token's site or user in the
+	// future. That revocation must not void the new token, so date the token at the time of the revocation.
 	if r := revocationOf(table, idOf(token)); r.GetAt().AsTime().After(now) {
 		now = r.GetAt().AsTime()
 	}
@@ -54,8 +54,10 @@ func Stamp(ctx context.Context, table *catalogv1.Access, token *catalogv1.JoinTo
 // VoidReason returns why a token is void, so that it no longer admits anybody. It returns "" if it is not. It
 // does not check whether the token has expired or was used.
 //
-// A token becomes void when its creator could not create it again, or when its site or user is revoked after
-// its creation. The latter is needed because a thief who has a site's key may also have its token.
+// A token becomes void in two cases:
+//
+//   - Its creator could not create it again.
+//   - Its site or user was revoked after its creation. A thief who has a site's key may also have its token.
 func VoidReason(table *catalogv1.Access, token *catalogv1.JoinToken) string {
 	created := token.GetCreatedAt().AsTime()
 	creator := guard.Author{
@@ -74,7 +76,8 @@ func VoidReason(table *catalogv1.Access, token *catalogv1.JoinToken) string {
 		return fmt.Sprintf("%s, who created it, %s", creator.Name, why)
 	}
 
-	// An unused token of unknown age may be the new token with which a revoked site joins again.
+	// An unused token of unknown age may be the new token with which a revoked site joins again. So a
+	// revocation does not void it.
 	if token.GetCreatedAt() == nil && len(token.GetUsedBy()) == 0 {
 		return ""
 	}
@@ -96,8 +99,9 @@ func idOf(t *catalogv1.JoinToken) identity.ID {
 	return identity.ID{Group: t.GetGroup(), Site: t.GetSite()}
 }
 
-// DeleteVoidTokens deletes void tokens while this agent leads headquarters, until ctx ends. A deleted token
-// stays invalid when its creator gets a role back, and members with an older version refuse it, too.
+// DeleteVoidTokens deletes void tokens while this agent leads headquarters, until ctx ends. Without the
+// deletion, a token would become valid again when its creator gets a role back, and members with an older
+// version would accept it.
 func (i *Issuer) DeleteVoidTokens(ctx context.Context) {
 	if !i.Config.Headquarters() {
 		return

@@ -112,8 +112,8 @@ func (r *Registry) verifyBlob(ctx context.Context, repo, digest string, statedSi
 	}
 	defer unlock()
 
-	// If the blob was found intact at the stated size, the manifest has the wrong size, and another read would
-	// show nothing new.
+	// Skip the read in two cases. If the blob was found intact at the stated size, the manifest has the wrong
+	// size, and another read would show nothing new. And a damaged blob is not read again before nextRead.
 	last, known := r.anomalies.get(digest)
 	wasIntact := known && !last.isSuspect && last.bytesRead == statedSize
 	manifestIsWrong := wasIntact && statedSize != wantSize
@@ -130,7 +130,8 @@ func (r *Registry) verifyBlob(ctx context.Context, repo, digest string, statedSi
 
 	next := blobAnomaly{bytesRead: bytesRead, isSuspect: digests.Sum(hash) != digest}
 	if next.isSuspect {
-		// If the length differs, somebody has changed the file, and another upload may succeed.
+		// Keep survivedUpload only if the length is unchanged. Otherwise somebody has changed the file, and
+		// another upload may succeed.
 		next.survivedUpload = last.survivedUpload && last.bytesRead == bytesRead
 		next.nextRead = time.Now().Add(rereadFactor * time.Since(began))
 		if !next.survivedUpload {
@@ -159,7 +160,7 @@ func (r *Registry) ReadFile(ctx context.Context, repo, digest string, to io.Writ
 	return total, err
 }
 
-// copyBlob copies a blob to a writer with one request, starting at the offset from.
+// copyBlob copies a blob to a writer with one request, starting at offset.
 func (r *Registry) copyBlob(ctx context.Context, repo, digest string, offset int64, to io.Writer) (int64, error) {
 	// A length of -1 reads to the end.
 	body, err := r.OpenBlob(ctx, repo, digest, offset, -1)
@@ -171,7 +172,7 @@ func (r *Registry) copyBlob(ctx context.Context, repo, digest string, offset int
 }
 
 // canReadOtherBlob reports whether the registry answers a read of a blob other than digest, which rules out an
-// outage. It reads a blob of the site's marker image. The answer that this blob is missing is good enough.
+// outage. It reads a blob of the site's marker image. "Not found" also counts as an answer.
 func (r *Registry) canReadOtherBlob(ctx context.Context, digest string) bool {
 	other := registry.DigestOf([]byte(EmptyLayer))
 	if other == digest {
@@ -186,7 +187,8 @@ func (r *Registry) canReadOtherBlob(ctx context.Context, digest string) bool {
 func (r *Registry) discardDamagedBlob(ctx context.Context, digest string) error {
 	repos, err := r.Store.BlobRepositories(digest)
 	if err == nil && len(repos) > 0 && r.RepairImages != nil {
-		// An error of another blob may cancel ctx, which must not stop the repair halfway.
+		// An error of another blob may cancel ctx. The repair must not stop halfway, so it ignores the
+		// cancellation.
 		err = r.RepairImages(context.WithoutCancel(ctx), digest)
 	}
 	if err == nil && r.Embedded != nil {
@@ -229,11 +231,15 @@ func (r *Registry) PushBlob(
 		mountedNothing := mounted && errors.Is(err, registry.ErrNotFound)
 		switch {
 		case IsTemporary(err), IsUnrepairedDamage(err):
+			// The check failed for a temporary reason, or an earlier upload has already failed to replace the
+			// file.
 			return false, err
 		case !errors.Is(err, ErrDamaged) && !mountedNothing:
-			// The push also counts as a success if the account has no permission for the check.
+			// The check found neither damage nor an empty mount, so the push has succeeded. That includes a
+			// check for which the account has no permission.
 			return mounted, nil
 		case !mounted && fileStays:
+			// The blob was uploaded, and the registry kept the damaged file. Another upload would not help.
 			r.anomalies.edit(digest, func(b *blobAnomaly) { b.survivedUpload = true })
 			damaged.SurvivedUpload = true
 			return false, damaged

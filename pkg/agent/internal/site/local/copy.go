@@ -45,6 +45,8 @@ func (r *Registry) partsOf(ctx context.Context, repo, digest string) (parts imag
 		// The closure is the manifest with all manifests and blobs below it, for this site's platforms.
 		closure, err := r.Platforms.Survey(ctx, r.manifestGetter(repo), &registry.Descriptor{Digest: queue[0]})
 		isReferrer := queue[0] != digest
+
+		// Any error of the image itself ends the search. For a referrer, only a temporary error does.
 		if err != nil && !isReferrer {
 			return parts, err
 		}
@@ -120,7 +122,8 @@ func (r *Registry) copyImage(ctx context.Context, sourceRepo, destinationRepo, d
 func (r *Registry) mount(ctx context.Context, sourceRepo, destinationRepo string, b *registry.Descriptor) error {
 	_, err := r.PushBlob(ctx, destinationRepo, b.GetDigest(), mountOnlyBlob(b.GetSize()), r.Store.Name(sourceRepo))
 	if errors.Is(err, ErrNoMount) {
-		// A mount that is refused for lack of permission looks the same. A small upload returns the real reason.
+		// A registry also asks for an upload if the account lacks permission for the mount. So try a small
+		// upload, which returns that refusal.
 		emptyDigest := registry.DigestOf([]byte(EmptyLayer))
 		if _, refusal := r.PushBlob(ctx, destinationRepo, emptyDigest, InMemory(EmptyLayer)); refusal != nil {
 			return refusal

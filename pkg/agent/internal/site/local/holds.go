@@ -93,8 +93,11 @@ func (r *Registry) holdState(location, repo, digest string) (HoldState, error) {
 }
 
 // Hold protects a manifest and all content that it refers to from garbage collection, whatever happens to its
-// other tags. The hold stays until a sweep finds that nothing needs it. Hold does nothing if digest is empty,
-// if the registry does not have the manifest, or if a rule forbids pulling it and it is not cached.
+// other tags. The hold stays until a sweep finds that nothing needs it. Hold does nothing in these cases:
+//
+//   - digest is empty.
+//   - The registry does not have the manifest.
+//   - A rule forbids pulling the manifest, and the store's cache does not have it.
 func (r *Registry) Hold(ctx context.Context, repo, digest string) error {
 	if digest == "" {
 		return nil
@@ -146,9 +149,11 @@ func (r *Registry) PutHold(ctx context.Context, repo, digest string, m registry.
 	return r.TagHold(ctx, repo, repo, digest, m)
 }
 
-// BeginHold records a hold in the store. It is called before anything is written to the registry for the hold,
-// so that a crash leaves nothing there that the agent can't find. An existing record of a private hold is not
-// changed.
+// BeginHold records a hold in the store. Call it before writing anything to the registry for the hold, so that
+// the agent can find all of that content after a crash.
+//
+// A hold in the image's own repository is recorded as the current time, which counts as HoldPut. A private
+// hold is recorded as HoldBegun, unless it already has a record.
 func (r *Registry) BeginHold(location, repo, digest string) error {
 	value := HoldBegun
 	if location == repo {
@@ -289,7 +294,8 @@ func (r *Registry) HasCompleteHold(location, repo, digest string) (bool, error) 
 
 // releaseInRepository deletes the hold tag in an image's own repository, and the record of that hold.
 func (r *Registry) releaseInRepository(ctx context.Context, repo, digest string) error {
-	// Tenant is repo, unless another repository has taken its name in the registry.
+	// Delete the tag through the tenant, the repository that owns repo's name in the registry. That is usually
+	// repo itself.
 	if err := r.DeleteTag(ctx, r.Tenant(repo), HoldTag(digest)); ignoreNotFound(err) != nil {
 		return err
 	}

@@ -53,7 +53,8 @@ func (r *Registry) HoldInRepository(ctx context.Context, repo, digest string) (b
 		return true, nil
 	}
 	if isTagged {
-		// A member that shares the registry has put the tag, or this agent did before it lost its data.
+		// A member that shares the registry has put the tag, or this agent did before it lost its data. So
+		// only the record is missing.
 		return true, r.BeginHold(repo, repo, digest)
 	}
 

@@ -73,6 +73,7 @@ func (r *Registry) mountPresent(ctx context.Context, repo string, blobs map[stri
 			err = r.mount(ctx, repo, registry.HeldRepository, &registry.Descriptor{Digest: digest, Size: size})
 		}
 
+		// Skip a blob that is missing or can't be mounted. Any other error ends the call.
 		if err == nil {
 			mounted[digest] = size
 		} else if ignoreNotFound(err) != nil && !errors.Is(err, ErrNoMount) {

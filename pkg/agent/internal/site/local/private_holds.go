@@ -102,10 +102,11 @@ func IsPrivateUnsupported(err error) bool {
 
 // LocationAhead is like LocationFor, for an image whose content is delivered before its tag moves.
 //
-// An image that must stay private does not fall back to its own repository, unless that repository already has
-// it, or the registry does not support private holds at all. For such an image, LocationAhead ignores a
-// remembered refusal and tests the registry again at once. If the registry still refuses, the error is a
-// *causes.PrivateError.
+// An image that must stay private falls back to its own repository only in two cases: that repository already has the
+// image, or the registry does not support private holds at all.
+//
+// For an image that must stay private, LocationAhead ignores a remembered refusal and tests the registry again at
+// once. If the registry still refuses, the error is a *causes.PrivateError.
 func (r *Registry) LocationAhead(ctx context.Context, repo, digest string) (string, error) {
 	location, err := r.LocationFor(ctx, repo, digest)
 	if err != nil || location != repo {
@@ -121,7 +122,8 @@ func (r *Registry) LocationAhead(ctx context.Context, repo, digest string) (stri
 
 	err = r.tryMount(ctx)
 	if IsPrivateUnsupported(err) {
-		// The doctor command reports that staged content can be pulled from this registry.
+		// The registry can't keep anything private, so fall back. The doctor command reports that staged
+		// content can be pulled from this registry.
 		return repo, nil
 	}
 	if err != nil && !IsTemporary(err) {
@@ -144,7 +146,8 @@ func (r *Registry) mustStayPrivate(ctx context.Context, repo, digest string) (bo
 	if IsTemporary(err) {
 		return false, err
 	}
-	// A refusal by a pull rule shows that the repository has the image.
+	// The image must stay private only if the repository lacks it. A refusal by a pull rule shows that the
+	// repository has the image.
 	return err != nil && !errors.Is(err, registry.ErrPullRule), nil
 }
 
@@ -165,9 +168,9 @@ func (r *Registry) ShouldFallBack(ctx context.Context, repo, digest string, err 
 	return !mustStayPrivate && checkErr == nil, &causes.PrivateError{Err: err}
 }
 
-// OverQuota returns the error of a private hold that the registry's quota has refused, and that is still
-// wanted. It returns nil if there is no such hold. TryPrivateHolds can't detect this case, because its test
-// blob is small.
+// OverQuota returns the error with which the registry's quota has refused a private hold. It returns nil
+// unless such a hold is still wanted, and it forgets the refusals of the other holds. TryPrivateHolds can't
+// detect a full quota, because its test blob is small.
 func (r *Registry) OverQuota() (refusal error) {
 	r.private.mu.Lock()
 	defer r.private.mu.Unlock()
@@ -236,8 +239,8 @@ func (r *Registry) recordPrivateCheck(refusal error) {
 // maxOverQuota is the maximum number of entries in privateHolds.overQuota. A full map is cleared.
 const maxOverQuota = 1000
 
-// recordIfRefusal reports whether the error of a private hold means that the registry refuses private holds. If
-// so, it remembers the refusal. For privateCheckTTL, the agent then attempts private holds only for images
+// recordIfRefusal reports whether the error of a private hold means that the registry refuses private holds.
+// If so, it remembers the refusal. For privateCheckTTL, the agent then attempts private holds only for images
 // that must stay private.
 func (r *Registry) recordIfRefusal(repo, digest string, err error) bool {
 	var registryErr *registry.Error
@@ -358,7 +361,7 @@ func (r *Registry) Restore(ctx context.Context, repo, digest string) error {
 
 	_, err := r.copyImage(ctx, location, repo, digest)
 	if errors.Is(err, ErrNoMount) {
-		// The hold has lost a blob, but the image's repository may still have it.
+		// The hold has lost a blob. That is no error, because the image's repository may still have the blob.
 		return nil
 	}
 	return ignoreNotFound(err)
@@ -376,8 +379,8 @@ func (r *Registry) HasHolds(repo string) bool {
 	return has || r.HasPrivateHolds(repo)
 }
 
-// MayBeHeld reports whether an error means that a repository lacks content, while this site has private holds
-// for that repository, which may have the content.
+// MayBeHeld reports whether the content that a request failed to find in repo may be in a private hold. That
+// requires that err means missing content, and that this site has private holds for repo.
 func (r *Registry) MayBeHeld(repo string, err error) bool {
 	isMissing := errors.Is(err, registry.ErrNotFound) || errors.Is(err, registry.ErrUnauthorized)
 	return isMissing && r.HasPrivateHolds(repo)

@@ -14,8 +14,8 @@ import (
 // This file deals with pull rules. A Harbor project can refuse to serve an image that is not signed, has not been
 // scanned, or is vulnerable. Such a refusal is an error that matches registry.ErrPullRule.
 
-// attestationLayer is the media type of the layers in the entries of an index that describe a build. Clients
-// don't pull these entries with the image.
+// attestationLayer is the media type of the layers of an attestation, an entry of an index that describes the
+// build. Clients don't pull attestations with the image.
 const attestationLayer = "application/vnd.in-toto+json"
 
 // HasNoPullRules reports whether the registry is of a kind that has no pull rules. Only the embedded registry
@@ -71,9 +71,9 @@ func (r *Registry) CheckPlatforms(ctx context.Context, ref catalog.Ref, digest s
 	return nil
 }
 
-// LookWithPlatforms returns the digest that a tag points to, or "" if the tag does not exist. If that is the
-// digest want, refusal is the error with which a rule refuses the image or one of its platforms. For any other
-// image, refusal is nil.
+// LookWithPlatforms returns the digest that a tag points to, or "" if the tag does not exist. If the digest
+// equals want, it also checks the pull rules: refusal is then the error with which a rule refuses the image or
+// one of its platforms. For any other digest, refusal is nil.
 func (r *Registry) LookWithPlatforms(
 	ctx context.Context, ref catalog.Ref, want string,
 ) (digest string, refusal, err error) {

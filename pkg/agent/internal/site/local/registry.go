@@ -80,6 +80,7 @@ func (r *Registry) Look(ctx context.Context, ref catalog.Ref) (digest string, re
 	case err != nil:
 		return "", nil, ignoreNotFound(err)
 	case descriptor == nil && r.Headquarters:
+		// A rule hides the digest. Headquarters must not guess it, so the refusal is returned as the error.
 		return "", nil, refusal
 	case !r.PullRulesMatter(ref):
 		refusal = nil

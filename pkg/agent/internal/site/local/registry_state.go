@@ -18,8 +18,10 @@ const CheckEvery = 10 * time.Second
 type RegistryState struct {
 	// Err is the error of the last check.
 	Err error
-	// Since is the time at which checks began to fail, if Err is set. Otherwise it is the time of the last
-	// check, or the start of the outage if that check has just ended one.
+	// Since depends on the last check:
+	//   - If it failed, Since is the time at which checks began to fail.
+	//   - If it has just ended an outage, Since is still the start of that outage.
+	//   - Otherwise Since is the time of the check.
 	Since time.Time
 	// FailedAt is the time at which a check last failed, by the monotonic clock.
 	FailedAt time.Time

@@ -47,9 +47,10 @@ func (r *Releaser) Release(ctx context.Context, repo, digest string) (errs error
 	return errs
 }
 
-// ReleaseIn removes a hold from one location, even if the store has no record of it. It also works in shadow
-// mode, in which the agent otherwise leaves the registry unchanged, because Harbor's replication would copy
-// the hold to other registries.
+// ReleaseIn removes a hold from one location, even if the store has no record of it.
+//
+// In shadow mode the agent normally leaves the registry unchanged. ReleaseIn removes the hold even then,
+// because Harbor's replication would copy the hold to other registries.
 func (r *Releaser) ReleaseIn(ctx context.Context, location, repo, digest string) error {
 	ctx = registry.ForCleanup(ctx)
 	if location == repo {
@@ -110,7 +111,8 @@ func (r *Releaser) refreshTags(ctx context.Context) error {
 	manifestsByTag := map[string][]string{}
 	holdCounts := map[string]int{}
 	for tag := range listed {
-		// A tag contains the digest that it holds, so the manifests from an earlier listing are still valid.
+		// A tag's name contains the digest that it holds, so its manifests never change. Reuse those of an
+		// earlier listing.
 		manifestsByTag[tag] = r.manifestsByTag[tag]
 		if held := HeldDigest(tag); held != "" && manifestsByTag[tag] == nil {
 			top := &registry.Descriptor{Digest: held}

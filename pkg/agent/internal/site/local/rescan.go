@@ -40,7 +40,7 @@ func (r *Registry) PutManifest(ctx context.Context, repo, reference string, m re
 	return r.Client.PutManifest(ctx, repo, reference, m)
 }
 
-// MoveTag is like PutManifest, for a tag that the caller has just seen not to point to the manifest.
+// MoveTag is like PutManifest. Use it if the caller has just seen that the tag does not point to the manifest.
 func (r *Registry) MoveTag(ctx context.Context, repo, tag string, m registry.Manifest) error {
 	ended := r.notePut(repo, m.Digest)
 	defer ended()
@@ -72,7 +72,8 @@ func (r *Registry) AwaitRescan(ctx context.Context, repo, digest string) bool {
 		return false
 	}
 
-	// If the rules can't be read just now, wait to be safe.
+	// Skip the wait if the project does not refuse images after a put. If the rules can't be read just now,
+	// wait to be safe.
 	rules, err := r.PullRules(ctx, repo)
 	refusesAfterPut := rules.Scanned && rules.ScanOnPush
 	if !refusesAfterPut && !IsTemporary(err) {

@@ -11,10 +11,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// longSubjects is the set of repositories that have a referrer, such as a signature, that names its subject
-// (the manifest that it refers to) by a SHA-512 ("long") digest. Looking for referrers by SHA-512 costs
-// another request for each manifest, so the agent does it only in these repositories. The set is saved in the
-// store.
+// longSubjects is the set of repositories in which a referrer names its subject by a SHA-512 ("long") digest.
+// A referrer is a manifest, such as a signature, that refers to another manifest, its subject.
+//
+// Looking for referrers by SHA-512 costs another request for each manifest, so the agent does it only in these
+// repositories. The set is saved in the store.
 type longSubjects struct {
 	mu sync.Mutex
 	// repos is nil until the set has been loaded from the store.

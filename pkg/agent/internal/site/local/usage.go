@@ -11,7 +11,7 @@ import (
 )
 
 // cachedBlobSizes returns the sizes of an image's blobs, by digest. It reads manifests only from the store's
-// cache, and the result is empty unless they are there.
+// cache. If they are not cached, the result is empty.
 func (r *Registry) cachedBlobSizes(digest string) map[string]int64 {
 	getCached := func(_ context.Context, digest string) (registry.Manifest, error) {
 		m, err := r.Store.Manifest(digest)
@@ -26,8 +26,8 @@ func (r *Registry) cachedBlobSizes(digest string) map[string]int64 {
 	return sizes
 }
 
-// HeldBytes returns the number of bytes that would be garbage in a project without the holds in its
-// repositories.
+// HeldBytes returns the number of bytes in a project that only holds keep from garbage collection. It does not
+// count private holds.
 func (r *Registry) HeldBytes(snap *catalog.Snapshot, project string) (total int64) {
 	// Collect the blobs of all images that are held in the project. Holds(false) leaves out the private holds,
 	// which are in fanout's own repository.

@@ -170,6 +170,7 @@ func checkAnyAnswer(answer []byte) error {
 		return errors.New("the answer is a web page, so the address is not that of a chat")
 	}
 
+	// Both fields start as true, so only an explicit "ok": false or "success": false counts as a refusal.
 	doc := struct{ OK, Success bool }{OK: true, Success: true}
 	if json.Unmarshal(answer, &doc) == nil && !(doc.OK && doc.Success) {
 		return refusalError(phrase.PrintableLine(string(answer), maxRefusalLength))
