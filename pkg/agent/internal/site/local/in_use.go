@@ -15,9 +15,8 @@ func (r *Registry) Contains(ctx context.Context, repo, reference string) (bool, 
 	switch {
 	case err == nil, errors.Is(err, registry.ErrPullRule):
 		return true, nil
-		// The repository can't have content here: it is in a proxy cache, or another repository has taken its
-		// name.
 	case IsClosed(err):
+		// The repository can't have content here: it is in a proxy cache, or another repository has taken its name.
 		return false, nil
 	}
 	return false, ignoreNotFound(err)
