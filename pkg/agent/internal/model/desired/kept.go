@@ -1,0 +1,185 @@
+package desired
+
+import (
+	"cmp"
+	"slices"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/names/tagfilter"
+	"github.com/fanout-io/fanout/internal/rules/keep"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// Keeps reports whether the registries of this group should have a ref. With subscribe.keep or subscribe.tags,
+// a group fetches only some tags. A tag that it no longer keeps stays in the registry until it is replaced.
+func (v *View) Keeps(ref catalog.Ref) bool { return v.KeepsIn(v.Catalog(), ref) }
+
+// KeepsIn is like Keeps, but for the given snapshot.
+func (v *View) KeepsIn(snap *catalog.Snapshot, ref catalog.Ref) bool {
+	if snap.Keep() == 0 && snap.KeepRule() == nil {
+		return true
+	}
+
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.keptSnap != snap {
+		kept := v.keptSet(snap)
+		v.keptSnap = snap
+		v.kept = kept
+	}
+	return v.kept.Has(ref)
+}
+
+// keptSet returns a new set of the tags that this group keeps in a snapshot. The set is not safe for
+// concurrent use.
+func (v *View) keptSet(snap *catalog.Snapshot) *catalog.Newest {
+	return snap.Newest(snap.Keep()).For(v.config.Group).Under(snap.KeepRule())
+}
+
+// Tags returns the tags of a repository among which subscribe.keep chooses for this group.
+func (v *View) Tags(snap *catalog.Snapshot, repo string) *keep.Repository {
+	return v.tags.get(snap, repo, func(*catalog.Snapshot, string) *keep.Repository {
+		return v.keptSet(snap).Tags(repo)
+	})
+}
+
+// SubscribedAt reports whether a group subscribes to a repository and may read it, according to this site's
+// catalog. It returns true for this site's own group, and for a group that the catalog does not list.
+func (v *View) SubscribedAt(group, repository string) bool {
+	if group == v.config.Group {
+		return true
+	}
+	g, ok := v.Catalog().Group(group)
+	return !ok || catalog.MatchScope(g.GetDemand(), repository)
+}
+
+// KeptAt is like Keeps, but for any group, according to this site's catalog. It returns true for a group that
+// the catalog does not list.
+func (v *View) KeptAt(group string, ref catalog.Ref) bool {
+	snap := v.Catalog()
+	if group == v.config.Group {
+		return v.KeepsIn(snap, ref)
+	}
+
+	g, ok := snap.Group(group)
+	keepsAllTags := g.GetKeep() == 0 && g.GetKeepRule() == nil
+	if !ok || keepsAllTags {
+		return true
+	}
+
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.keptBelowSnap != snap {
+		v.keptBelowSnap = snap
+		v.keptBelow = map[string]*catalog.Newest{}
+	}
+	if v.keptBelow[group] == nil {
+		v.keptBelow[group] = snap.Newest(g.GetKeep()).For(group).Under(g.GetKeepRule())
+	}
+	return v.keptBelow[group].Has(ref)
+}
+
+// KeptSince reports whether a group certainly kept a record at an earlier revision, given that the group keeps
+// the record now. It returns false in case of doubt.
+//
+// A site does not report the tags that it leaves out. So if a site has processed the catalog only up to
+// revision, its silence about a tag means "delivered" only if the group already kept the tag then.
+//
+// The catalog has no earlier snapshots, so KeptSince assumes the worst case: every tag that was moved or
+// deleted since revision had a newer image then, and used one of the places that subscribe.keep allows.
+func (v *View) KeptSince(group string, record *catalogv1.Record, revision uint64) bool {
+	snap := v.Catalog()
+	limit, rule := v.keepSettingsOf(snap, group)
+	if limit == 0 || revision >= snap.Position().GetRevision() {
+		return true
+	}
+	// Tombstones (the records of deleted tags) and pins are always kept.
+	if catalog.Tombstone(record) || catalog.IsPin(record) {
+		return true
+	}
+
+	// Find the image that decides whether the record is kept. For a signature, that is the signed image. For
+	// any other record, it is the image that the group should serve (ShownBy).
+	repo := record.GetRepository()
+	image := cmp.Or(catalog.SignedDigest(record.GetTag()), catalog.ShownBy(record, group))
+
+	// Live and pinned images are kept regardless of the limit.
+	if rule.GetLive() {
+		exemptFromLimit := snap.Newest(limit).For(group).Under(rule).SparedSince(repo, revision)
+		if exemptFromLimit[image] {
+			return true
+		}
+	}
+
+	// Look at the tags that count against the limit: the selected tags, without signatures and pins
+	// (IsRelease). Count the tags that may have been moved or deleted since the revision, and collect the
+	// others.
+	selects := tagfilter.For(rule.GetTags(), repo)
+	changedTags := 0
+	var servedRecords []*catalogv1.Record
+	for rec := range snap.Repository(repo) {
+		if !catalog.IsRelease(rec.GetTag()) {
+			continue
+		}
+		if selects != nil && !selects(rec.GetTag()) {
+			continue
+		}
+
+		isGone := catalog.Tombstone(rec) || catalog.Expired(rec)
+		hadOtherImages := len(rec.GetHistory())+len(rec.GetReleases()) > 0
+		mayHaveMoved := isGone || hadOtherImages
+		switch {
+		case rec.GetRevision() > revision && mayHaveMoved:
+			changedTags++
+		case !isGone && catalog.ShownBy(rec, group) != "":
+			servedRecords = append(servedRecords, rec)
+		}
+	}
+
+	// Without a rule, the limit counts tags instead of images. The record was then certainly kept only if no
+	// tag has changed.
+	if rule == nil {
+		return changedTags == 0
+	}
+
+	// Go from the newest tag to the oldest, and count the images that are newer than the record's image. The
+	// record was kept if these images and the changed tags together stay below the limit.
+	slices.SortFunc(servedRecords, catalog.CompareAge)
+	newerImages := map[string]bool{}
+	for _, rec := range servedRecords {
+		if digest := catalog.ShownBy(rec, group); digest != image {
+			newerImages[digest] = true
+		} else if rec.GetRevision() <= revision {
+			return len(newerImages)+changedTags < int(limit)
+		}
+	}
+
+	// No unchanged tag has the record's image, so its rank at that revision is unknown. Only the absence of
+	// changed tags is proof then.
+	return changedTags == 0
+}
+
+// keepSettingsOf returns the value of subscribe.keep and the keep rule of a group, according to this site's
+// catalog.
+func (v *View) keepSettingsOf(snap *catalog.Snapshot, group string) (uint32, *catalogv1.KeepRule) {
+	if group == v.config.Group {
+		return snap.Keep(), snap.KeepRule()
+	}
+	g, _ := snap.Group(group)
+	return g.GetKeep(), g.GetKeepRule()
+}
+
+// SelectedAt reports whether the filter subscribe.tags of a group selects a ref, according to this site's
+// catalog. The filter does not apply to signatures and pins.
+func (v *View) SelectedAt(group string, ref catalog.Ref) bool {
+	_, rule := v.keepSettingsOf(v.Catalog(), group)
+	selects := tagfilter.For(rule.GetTags(), ref.Repository)
+	return selects == nil || !catalog.IsRelease(ref.Tag) || selects(ref.Tag)
+}
+
+// KeepsOnlySomeTags reports whether the group's subscription limits the tags of a repository, with
+// subscribe.keep or subscribe.tags.
+func KeepsOnlySomeTags(snap *catalog.Snapshot) bool {
+	return snap.Keep() != 0 || snap.KeepRule() != nil
+}
