@@ -106,34 +106,6 @@ func requireTaggedRef(cmd *cobra.Command, given []string) error {
 	return nil
 }
 
-func (a *app) undoCommand() *cobra.Command {
-	return &cobra.Command{
-		Use:   "undo REF",
-		Short: "Restore a tag that was deleted with unpublish",
-		Long: `Publish the image again that REF had before it was deleted. Within holds.duration of the deletion, the
-sites still have the content and nothing is transferred. If a policy stages the repository, only
-headquarters has the tag again, and the command says which sites need a promotion.`,
-		Example: `  fanoutctl undo team/app:1.4
-  fanoutctl undo team/app:1.4 -o json`,
-		Args:              argsBetween(1, 1, "one REF"),
-		ValidArgsFunction: cobra.NoFileCompletions,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			ref, err := parseRef(args[0])
-			if err != nil {
-				return err
-			}
-
-			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				r, err := client.Call(a.withTrace(ctx), c.Undo, &adminv1.UndoRequest{Ref: ref})
-				if err != nil {
-					return err
-				}
-				return a.print(view.UndoneOf(r))
-			})
-		},
-	}
-}
-
 // unpublish deletes a tag at all sites. If ask is true, it first asks for confirmation on the terminal. If
 // wait is true, it returns when the sites have deleted the tag.
 func (a *app) unpublish(ctx context.Context, ref string, wait, ask bool) error {
