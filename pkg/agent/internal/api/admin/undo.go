@@ -1,0 +1,173 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/operation/promotion"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/telemetry"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// Undo implements adminv1.AdminServiceServer.
+func (s *RecordHandlers) Undo(ctx context.Context, req *adminv1.UndoRequest) (*adminv1.UndoResponse, error) {
+	return atHeadquarters(ctx, s.Base, "undo", route.ChangeCatalog, req, adminv1.AdminServiceClient.Undo, s.undo)
+}
+
+// undo publishes a deleted or expired ref again, together with the signatures of its image. It runs at the
+// leader of headquarters.
+func (s *RecordHandlers) undo(
+	ctx context.Context, req *adminv1.UndoRequest, actor string,
+) (*adminv1.UndoResponse, error) {
+	ref, err := overview.ParseRef(req.GetRef())
+	if err != nil {
+		return nil, err
+	}
+
+	return retryWhileChanged(ctx, s.Env, ref, func() (*adminv1.UndoResponse, error) {
+		rec, ok := s.Node.Catalog().Get(ref)
+		if !ok {
+			return nil, status.Errorf(codes.NotFound,
+				"there is nothing to undo: %s is not in the catalog, which remembers a deletion for %s; "+
+					"'fanoutctl images --all' lists them", ref, wording.Days(s.Node.Catalog().HoldTime()))
+		}
+		if !catalog.Tombstone(rec) && !catalog.Expired(rec) {
+			return nil, status.Errorf(codes.FailedPrecondition,
+				"there is nothing to undo: %s is not deleted; it shows %s since revision %d",
+				ref, s.Desired.Project(rec).GetTarget().GetDigest(), rec.GetRevision())
+		}
+
+		// An expired record may still give different images to different groups. Project selects the one of
+		// headquarters.
+		rec = s.Desired.Project(rec)
+		if catalog.IsPurge(rec) || s.Node.Catalog().Purged(ref.Repository, rec.GetTarget().GetDigest()) {
+			return nil, status.Errorf(codes.FailedPrecondition, "the image of %s was purged, which can't be undone; "+
+				"push another image", ref)
+		}
+		if err := s.checkContentExists(ctx, ref, rec.GetTarget().GetDigest()); err != nil {
+			return nil, err
+		}
+
+		s.undoSignatures(ctx, rec, actor)
+		traceCtx := s.Tracer.Join(ctx, peers.CallerTrace(ctx))
+		restored, err := s.Tracer.TracePublish(traceCtx, telemetry.SpanUndo, ref, "", actor,
+			func(ctx context.Context) (*catalogv1.Record, error) {
+				return s.Publisher.Undo(ctx, rec, actor)
+			})
+		if errors.Is(err, causes.ErrChanged) {
+			return nil, err
+		}
+		if err != nil {
+			return nil, s.Explainer.CallerError(ctx, ref, err)
+		}
+
+		s.Events.Normal("Undone", ref.String(), fmt.Sprintf("%s as revision %d, by %s",
+			restored.GetTarget().GetDigest(), restored.GetRevision(), actor))
+
+		digest := restored.GetTarget().GetDigest()
+		rolledBack := promotion.DescribeRolledBack(s.Node.Catalog().RolledBack(digest), ref.String(), digest)
+		return &adminv1.UndoResponse{
+			Ref:        ref.String(),
+			Digest:     digest,
+			Revision:   restored.GetRevision(),
+			Waiting:    s.Overview.SitesWithoutImage(ref, restored),
+			RolledBack: rolledBack,
+		}, nil
+	})
+}
+
+// jointDeletionWindow decides whether a registry has deleted a signature together with its image. That is
+// assumed unless the signature was deleted at least this long before the image.
+const jointDeletionWindow = time.Minute
+
+// undoSignatures publishes the signatures of an image again if they have expired, or if a registry has deleted
+// them together with the image. A signature that a person has unpublished stays deleted. A failure is only
+// reported as an event.
+func (s *RecordHandlers) undoSignatures(ctx context.Context, image *catalogv1.Record, actor string) {
+	manifests := s.Content.Manifests(image.GetTarget().GetDigest())
+	for _, rec := range desired.Signatures(s.Node.Catalog(), image.GetRepository(), manifests...) {
+		// A signature is restored in two cases: it was deleted with the image, or it has expired.
+		//
+		// In a tombstone, Origin is the site from whose registry the tag has vanished, and is empty if a
+		// person has unpublished the tag. PublishedAt is the time of the deletion.
+		isDeletedByRegistry := catalog.Tombstone(rec) && rec.GetOrigin() != ""
+		isDeletedWithImage := isDeletedByRegistry &&
+			image.GetPublishedAt().AsTime().Sub(rec.GetPublishedAt().AsTime()) < jointDeletionWindow
+		if !isDeletedWithImage && !catalog.Expired(rec) {
+			continue
+		}
+
+		ref := catalog.RefOf(rec)
+		rec := s.Desired.Project(rec)
+		err := s.checkContentExists(ctx, ref, rec.GetTarget().GetDigest())
+		if err == nil {
+			_, err = s.Publisher.Undo(ctx, rec, actor)
+		}
+		if err != nil {
+			s.Events.ReportError("SignatureNotUndone", ref.String(), "", err)
+		}
+	}
+}
+
+// checkContentExists returns an error unless some registry still has an image, so that it can be published
+// again. It checks this site's registry first, then the other members of headquarters, and then the groups
+// below.
+func (s *RecordHandlers) checkContentExists(ctx context.Context, ref catalog.Ref, digest string) error {
+	var failures []string
+	if s.Registry != nil {
+		location := catalog.Ref{Repository: s.Registry.LocationOf(ref.Repository, digest), Tag: ref.Tag}
+		target, _, err := s.Content.ReadClosure(ctx, location.Repository, digest)
+		if err == nil {
+			err = s.Auditor.CheckContent(ctx, location, target)
+		}
+		if err == nil {
+			return nil
+		}
+		failures = append(failures, s.Config.Site+": "+wording.Error(err))
+	}
+
+	// Ask the other members for the manifest. The argument true makes each answer only from its own content.
+	// The purpose names the ref and the image (Root) for which the manifest is needed.
+	rec, _ := s.Node.Catalog().Get(ref)
+	purpose := &transferv1.Purpose{
+		Repository: ref.Repository,
+		Tag:        ref.Tag,
+		Revision:   rec.GetRevision(),
+		Root:       digest,
+	}
+	for _, m := range s.otherMembers() {
+		_, err := s.Sites.AskManifest(ctx, transfer.Source{Site: m.Site, Addr: m.Addr}, purpose, digest, true)
+		if err == nil {
+			return nil
+		}
+		failures = append(failures, m.Site+": "+wording.Error(err))
+	}
+
+	// If a group below still has the image, headquarters fetches it from there. The argument false lets each
+	// child ask further sites.
+	children := s.Sites.ChildrenWith(ref.Repository)
+	if _, err := s.Sites.AskManifests(ctx, children, purpose, digest, false); err == nil {
+		return nil
+	}
+
+	return status.Errorf(codes.FailedPrecondition,
+		"no registry that answers, at headquarters or below, still has %s of %s (%s); push it again",
+		digest, ref, strings.Join(failures, "; "))
+}
