@@ -15,8 +15,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// This file has the explanations for a site that differs from the catalog although no operation has failed. It
-// also explains some conditions of a whole site. The explanations for rollouts are in releases.go.
+// This file has the explanations for a site that differs from the catalog although no operation has failed. See
+// releases.go for rollouts, purges.go for purges, and conditions.go for the conditions of a whole site.
 
 // ExplainDrift explains why the agent does not undo a change that somebody made in this site's registry.
 // served is the digest that the tag points to now. It is empty if the tag was deleted.
