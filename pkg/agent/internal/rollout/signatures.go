@@ -178,6 +178,7 @@ func (s *signaturePublisher) publish(ctx context.Context, snap *catalog.Snapshot
 			// The failure may be temporary, so the next call repeats the pass.
 			isComplete = false
 		default:
+			// The refusal is final, so it is only logged, and the pass is not repeated for it.
 			s.logger.Warn("the catalog refused the signature of a release", "ref", p.GetRepository()+":"+p.GetTag(),
 				"error", err)
 		}
@@ -209,6 +210,8 @@ func (s *signaturePublisher) findMissing(
 			pending = append(pending, pendingPublish{p, by})
 			added[ref] = true
 		}
+		// copySignatures adds the changes that copy the signature tags of some digests to a promotion's
+		// destination. Its parameter newlySigned lists those digests.
 	}
 	// copySignatures adds the changes that copy the signature tags of the digests to a promotion's
 	// destination.

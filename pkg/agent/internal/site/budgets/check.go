@@ -99,7 +99,7 @@ func (c *Commands) Warnings(all []*catalogv1.Budget, next *catalogv1.GroupConfig
 	isEffective := map[string]bool{} // by name of the budget
 	isLimited := map[string]bool{}   // by group
 	for group, labels := range labels {
-		// first is the budget that applies to the group. It is nil if there is none.
+		// applied is the budget that applies to the group. It is nil if there is none.
 		applied := budget.For(all, group, labels)
 		limitsOwnLink := len(applied.GetLink()) > 0 && group != c.Config.Group // headquarters has no link to a parent
 		isLimited[group] = len(applied.GetChildren()) > 0 || limitsOwnLink
