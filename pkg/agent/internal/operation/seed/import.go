@@ -109,15 +109,15 @@ func (im *importSession) putImage(ctx context.Context, n need, image catalog.Tar
 		}
 	}
 
-	repo, err := im.targetRepository(ctx, n.record, image.Descriptor.GetDigest())
+	repo, err := im.destinationRepository(ctx, n.record, image.Descriptor.GetDigest())
 	if err != nil {
 		return im.reportRefusal(ctx, ref, nil, err)
 	}
-	freeSpace, err := im.claimSpace(ctx, ref, repo, slices.Collect(maps.Values(blobs)))
+	releaseSpace, err := im.claimSpace(ctx, ref, repo, slices.Collect(maps.Values(blobs)))
 	if err != nil {
 		return im.reportRefusal(ctx, ref, nil, err)
 	}
-	defer freeSpace()
+	defer releaseSpace()
 
 	present := map[string]int64{}
 	g, gctx := errgroup.WithContext(ctx)
@@ -160,16 +160,16 @@ func (im *importSession) claimSpace(
 	}
 
 	store := im.Content.Local.Store
-	missing := map[string]int64{}
+	toImport := map[string]int64{}
 	for _, b := range blobs {
 		if repos, _ := store.BlobRepositories(b.GetDigest()); len(repos) > 0 {
 			continue
 		}
 		if err := im.disk.openBlob(ctx, ref, b).probe(); err == nil {
-			missing[b.GetDigest()] = b.GetSize()
+			toImport[b.GetDigest()] = b.GetSize()
 		}
 	}
-	return im.Space.Claim(ctx, &space.Claim{Repo: store.Name(repo), Missing: missing})
+	return im.Space.Claim(ctx, &space.Claim{Repo: store.Name(repo), Missing: toImport})
 }
 
 // putEarlierImage imports the blobs of an earlier image of a tag, if blobs of the current image are still
@@ -198,11 +198,11 @@ func (im *importSession) putEarlierImage(ctx context.Context, n need) error {
 		}
 
 		earlier, _ := im.partsOf(ctx, n.record, top, n.lackingPlatforms)
-		freeSpace, err := im.claimSpace(ctx, ref, ref.Repository, earlier.blobs)
+		releaseSpace, err := im.claimSpace(ctx, ref, ref.Repository, earlier.blobs)
 		if err != nil {
 			return im.reportRefusal(ctx, ref, nil, err)
 		}
-		defer freeSpace()
+		defer releaseSpace()
 
 		present := map[string]int64{}
 		for _, b := range earlier.blobs {
@@ -238,11 +238,11 @@ func (im *importSession) holdBlobs(
 	}
 }
 
-// targetRepository returns the repository into which a delivery would put the content of an image. That is
+// destinationRepository returns the repository into which a delivery would put the content of an image. That is
 // usually the record's repository. But with holds.staged set to "private", an image must stay out of that
 // repository while the tag is frozen or should point to another image. It then goes to
 // registry.HeldRepository, if the registry supports that.
-func (im *importSession) targetRepository(
+func (im *importSession) destinationRepository(
 	ctx context.Context, record *catalogv1.Record, digest string,
 ) (string, error) {
 	frozen, _ := im.Desired.Frozen(record)

@@ -83,11 +83,11 @@ func (s *Service) ListSeed(req *seedv1.ListSeedRequest, out grpc.ServerStreaming
 
 	// First mark all blobs that the group has, since any image may share them.
 	l := &lister{
-		Service: s,
-		group:   group,
-		snap:    s.Node.Catalog(),
-		listed:  map[string]bool{},
-		denied:  map[string]bool{},
+		Service:   s,
+		group:     group,
+		snap:      s.Node.Catalog(),
+		skipBlobs: map[string]bool{},
+		denied:    map[string]bool{},
 	}
 	for _, n := range needs {
 		l.excludeDelivered(ctx, n)
@@ -341,8 +341,8 @@ type lister struct {
 	group string // It is empty if the list is for this site.
 	snap  *catalog.Snapshot
 
-	// listed has the digests of the blobs that were already listed, or that the group has.
-	listed map[string]bool
+	// skipBlobs has the digests of the blobs that were already listed, or that the group has.
+	skipBlobs map[string]bool
 	// denied has the repositories that the caller may not read.
 	denied map[string]bool
 }
@@ -354,7 +354,7 @@ func (l *lister) excludeDelivered(ctx context.Context, n need) {
 		for _, top := range topManifests(t) {
 			p, _ := l.partsOf(ctx, n.record, top, n.presentPlatforms)
 			for _, b := range p.blobs {
-				l.listed[b.GetDigest()] = true
+				l.skipBlobs[b.GetDigest()] = true
 			}
 		}
 	}
@@ -403,7 +403,7 @@ func (l *lister) list(ctx context.Context, n need, send func(*seedv1.ListSeedRes
 // foreign layer counts only if this site has it.
 func (l *lister) takeUnlisted(p imageParts) (blobs []*catalogv1.Descriptor) {
 	for i, b := range slices.Concat(p.blobs, p.foreign) {
-		if l.listed[b.GetDigest()] {
+		if l.skipBlobs[b.GetDigest()] {
 			continue
 		}
 
@@ -417,7 +417,7 @@ func (l *lister) takeUnlisted(p imageParts) (blobs []*catalogv1.Descriptor) {
 			continue
 		}
 
-		l.listed[b.GetDigest()] = true
+		l.skipBlobs[b.GetDigest()] = true
 		blobs = append(blobs, b)
 	}
 	return blobs

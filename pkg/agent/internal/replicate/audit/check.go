@@ -92,8 +92,8 @@ type refResult struct {
 	referrers []string // the digests of the record's referrers that the registry lists
 	defects   []local.Defect
 
-	// isHeld is set if the tag differs from the record on purpose for now, for example during a freeze.
-	isHeld bool
+	// differsOnPurpose is set if the tag differs from the record on purpose for now, for example during a freeze.
+	differsOnPurpose bool
 }
 
 // defectList collects the defects of a ref. It lists each defect only once, although several manifests may

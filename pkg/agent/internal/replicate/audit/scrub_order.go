@@ -56,13 +56,13 @@ func (x *Auditor) ScrubList(ctx context.Context, after, before string) iter.Seq[
 			}
 
 			// If after lies within this repository, the list resumes at its digest.
-			afterDigest, isResumed := strings.CutPrefix(after, hash)
+			resumeAfter, isResumed := strings.CutPrefix(after, hash)
 			if !isResumed {
-				afterDigest = ""
+				resumeAfter = ""
 			}
 
 			walk := func(ctx context.Context, w *window) { x.addContent(ctx, w, repoByHash[hash]) }
-			for item := range listSorted(ctx, x.Config.DataDir, x.Logger, afterDigest, walk) {
+			for item := range listSorted(ctx, x.Config.DataDir, x.Logger, resumeAfter, walk) {
 				item.Prefix = hash
 				item.Due = begin + (end-begin)*fraction(item.Digest)
 				if !yield(item) {

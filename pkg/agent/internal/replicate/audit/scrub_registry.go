@@ -151,8 +151,8 @@ type ItemChecker struct {
 
 	// shallow makes it compare only the size of a blob, instead of reading the blob.
 	shallow bool
-	// failures is the number of repairs that have failed in a row.
-	failures int
+	// failedRepairs is the number of repairs that have failed in a row.
+	failedRepairs int
 	// recentlyRead contains the time at which each blob was last read and found correct. See wasReadRecently.
 	recentlyRead lru.Cache[string, time.Time]
 }
@@ -204,14 +204,14 @@ func (ic *ItemChecker) Check(ctx context.Context, item scrubItem) bool {
 
 	if err := ic.repair(ctx, item, digest, damages); err != nil && ctx.Err() == nil {
 		ic.Auditor.Logger.Warn("repairing lost or damaged content failed", "digest", digest, "error", err)
-		ic.failures++
-		if ic.failures < scrubRepairAttempts {
+		ic.failedRepairs++
+		if ic.failedRepairs < scrubRepairAttempts {
 			return false
 		}
 		// One item must not block the rest of the pass. The next pass finds the damage again.
 		ic.Auditor.Events.ReportError("Scrubbed", "", digest+" is lost or damaged, and can't be replaced: ", err)
 	}
-	ic.failures = 0
+	ic.failedRepairs = 0
 	return true
 }
 

@@ -126,7 +126,7 @@ func (x *Auditor) Verify(
 	// repair is repeated as long as new defects appear.
 	attempted := map[defectKey]bool{}
 	for range maxRepairRounds {
-		if !req.GetRepair() || !v.hasNewDefects(attempted) {
+		if !req.GetRepair() || !v.recordNewDefects(attempted) {
 			break
 		}
 		if err := v.repair(ctx); err != nil {
@@ -151,8 +151,8 @@ func (v *verification) desiredRecords() func(func(*catalogv1.Record) bool) {
 	}
 }
 
-// hasNewDefects adds the current defects to seen, and reports whether any of them was not in it before.
-func (v *verification) hasNewDefects(seen map[defectKey]bool) bool {
+// recordNewDefects adds the current defects to seen, and reports whether any of them was not in it before.
+func (v *verification) recordNewDefects(seen map[defectKey]bool) bool {
 	before := len(seen)
 	for _, d := range v.defects() {
 		seen[defectKey{ref: d.Ref.String(), kind: d.Kind, digest: d.Digest}] = true
@@ -185,7 +185,7 @@ func (v *verification) checkAll(ctx context.Context) error {
 		} else {
 			unreadableInARow = 0
 		}
-		if len(result.defects) > 0 || result.isHeld {
+		if len(result.defects) > 0 || result.differsOnPurpose {
 			v.mismatches[catalog.RefOf(rec)] = result
 		}
 
@@ -293,7 +293,7 @@ func (v *verification) explainTagDefect(ref catalog.Ref, result *refResult) {
 	switch {
 	case states.Of(pending) == states.Held:
 		result.defects = nil
-		result.isHeld = true
+		result.differsOnPurpose = true
 	case states.Of(pending) == states.Accepted:
 		result.defects[0].Accepted = true
 		result.defects[0].Reason += "; " + pending.GetTrouble().GetSummary()
@@ -411,7 +411,7 @@ func (v *verification) recheck(ctx context.Context) error {
 			if len(oldMismatches[ref].defects) > 0 {
 				v.repaired++
 			}
-			if result.isHeld {
+			if result.differsOnPurpose {
 				v.mismatches[ref] = result
 			}
 			continue
