@@ -21,9 +21,9 @@ var (
 	errClient = errors.New("the client does not answer")
 )
 
-// disk is the seed disk of an import. The client reads it, and the agent reaches it through the import's
-// stream: the agent sends a question as a response, and the client answers with a request. It is safe for
-// concurrent use.
+// disk is the seed disk of an import. Only the client can read the disk, so the roles on the import's stream
+// are reversed: the agent asks with an ImportSeedResponse, and the client answers with an ImportSeedRequest.
+// It is safe for concurrent use.
 type disk struct {
 	stream importStream
 	// streamLock is held from a question until its answer, and for each report.
@@ -132,8 +132,8 @@ func (b *blob) loadPart(start int64) error {
 		return err
 	}
 
-	// The hash starts again whenever the upload starts again. Any other part that is read twice is hashed only
-	// once.
+	// Start a new hash when the upload starts again from offset 0. Otherwise hash a part only if it is the
+	// next one, so that a part that is read twice counts once.
 	if start == 0 {
 		b.hash = digests.New(b.desc.GetDigest())
 		b.hashedBytes = 0

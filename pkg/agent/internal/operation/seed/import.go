@@ -44,7 +44,8 @@ func (s *Service) ImportSeed(stream importStream) error {
 		if err != nil {
 			return err
 		}
-		// The goroutine ends with the call. If the call fails, the other direction returns the error.
+		// Copy the client's requests in the background. Their error can be ignored, because a failed call also
+		// fails the copy of the responses below. The goroutine ends with the call.
 		go func() {
 			_ = copyStream(stream.Recv, remote.Send)
 			_ = remote.CloseSend()
@@ -64,7 +65,7 @@ func (s *Service) ImportSeed(stream importStream) error {
 	}()
 
 	for _, n := range needs {
-		// An import takes hours, so the record may have changed.
+		// Read the record again, since an import takes hours and the record may have changed.
 		n.record, _ = s.Desired.Record(catalog.RefOf(n.record))
 		if n.record == nil || !s.isMissingHere(n.record) {
 			continue
@@ -174,7 +175,8 @@ func (im *importSession) claimSpace(
 
 // putEarlierImage imports the blobs of an earlier image of a tag, if blobs of the current image are still
 // missing. That helps when the tag has moved while the disk was on its way: the link then carries only deltas
-// against the earlier blobs. Only the first image of the record's history that the disk has is imported.
+// against the earlier blobs. It goes through the record's history, and imports only the first image that is on
+// the disk and was not purged.
 func (im *importSession) putEarlierImage(ctx context.Context, n need) error {
 	ref := catalog.RefOf(n.record)
 	store := im.Content.Local.Store
@@ -219,8 +221,8 @@ func (im *importSession) putEarlierImage(ctx context.Context, n need) error {
 	return nil
 }
 
-// holdBlobs protects the blobs of an image that the registry has from garbage collection, since the image may
-// wait days for its tag. It does nothing unless this site may keep holds in fanout's own repository,
+// holdBlobs protects an image's blobs in the registry from garbage collection, since the image may wait days
+// for its tag. It does nothing unless this site may keep holds in fanout's own repository,
 // registry.HeldRepository. A failure is only logged.
 func (im *importSession) holdBlobs(
 	ctx context.Context, ref catalog.Ref, digest string, blobs map[string]*catalogv1.Descriptor,
@@ -238,10 +240,11 @@ func (im *importSession) holdBlobs(
 	}
 }
 
-// destinationRepository returns the repository into which a delivery would put the content of an image. That is
-// usually the record's repository. But with holds.staged set to "private", an image must stay out of that
-// repository while the tag is frozen or should point to another image. It then goes to
-// registry.HeldRepository, if the registry supports that.
+// destinationRepository returns the repository into which a delivery would put the content of an image. That
+// is usually the record's repository. It is registry.HeldRepository if all of these are true:
+//   - holds.staged is set to "private".
+//   - The tag is frozen, or should point to another image.
+//   - The registry supports that repository.
 func (im *importSession) destinationRepository(
 	ctx context.Context, record *catalogv1.Record, digest string,
 ) (string, error) {
@@ -255,8 +258,9 @@ func (im *importSession) destinationRepository(
 	return record.GetRepository(), nil
 }
 
-// putBlob imports one blob, and reports the outcome to the client. It returns true if the disk has the blob
-// and the repository has it now, too. It returns an error only if the whole import must end.
+// putBlob imports one blob, and reports the outcome to the client. It returns true if the blob is on the disk
+// and is now also in the repository. A blob that is absent, damaged or refused gives false without an error.
+// An error means that the whole import must end.
 func (im *importSession) putBlob(
 	ctx context.Context, ref catalog.Ref, repo string, b *catalogv1.Descriptor,
 ) (bool, error) {

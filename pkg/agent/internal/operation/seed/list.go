@@ -51,8 +51,8 @@ func (s *Service) ListSeed(req *seedv1.ListSeedRequest, out grpc.ServerStreaming
 	group := strings.TrimRight(req.GetGroup(), "/")
 	site := s.importer()
 	if group != "" {
-		// The agent that the client has called will also send the content, so it needs a registry. An agent to which
-		// the call was forwarded does not.
+		// The agent that the client has called will also send the content, so that agent needs a registry. An
+		// agent that gets a forwarded call only lists, and may be a witness.
 		if err := s.requireRegistry(); err != nil && !peers.Forwarded(out.Context()) {
 			return err
 		}
@@ -143,9 +143,13 @@ func (s *Service) isUndelivered(ref catalog.Ref, revision uint64) bool {
 	return true
 }
 
-// isMissingHere reports whether this site should have the content of a record, and does not have it yet. It
-// should not have it if the record has expired, if the group's tag filters or subscribe.keep leave it out, if
-// the repository is in shadow mode, or if the record's signature is not valid.
+// isMissingHere reports whether this site still has to fetch the content of a record. All of these must be
+// true:
+//   - The record is not delivered yet.
+//   - The site is not allowed to lack it, as it would be after its expiry.
+//   - The group's tag filters and subscribe.keep include it.
+//   - Its repository is not in shadow mode.
+//   - It passes the check of its signature.
 func (s *Service) isMissingHere(record *catalogv1.Record) bool {
 	ref := catalog.RefOf(record)
 	return s.isUndelivered(ref, record.GetRevision()) &&
@@ -190,7 +194,8 @@ func (s *Service) needsBelow(group string) (needs []need, _ error) {
 				case states.Unsubscribed, states.Expired, states.Accepted, states.Drifted:
 					// The site needs nothing. Unsubscribed also covers grants, subscribe.keep and tag filters.
 				case states.Delivered, states.Held:
-					// Content that only a group further below has would still have to cross the link.
+					// The site has the content. Count that only for sites of the group itself: content that
+					// only a group further below has would still have to cross the link.
 					if health.GetGroup() == group {
 						n.presentPlatforms = addPlatforms(n.presentPlatforms, health.GetPlatforms())
 					}
@@ -285,8 +290,8 @@ func topManifests(t catalog.Target) []*catalogv1.Descriptor {
 // registry need not store. Each digest occurs once.
 type imageParts struct{ manifests, blobs, foreign []*catalogv1.Descriptor }
 
-// partsOf returns the parts of top, an image or a referrer of a record, that sites with the given selections
-// of platforms need. It reads the manifests from this site, or else from other sites. After an error, it
+// partsOf returns the parts of top that are needed for the given selections of platforms. top is an image or a
+// referrer of record. partsOf reads the manifests from this site, or else from other sites. After an error, it
 // returns the parts that it has found so far.
 func (s *Service) partsOf(
 	ctx context.Context, record *catalogv1.Record, top *catalogv1.Descriptor, platforms []string,
@@ -341,14 +346,15 @@ type lister struct {
 	group string // It is empty if the list is for this site.
 	snap  *catalog.Snapshot
 
-	// skipBlobs has the digests of the blobs that were already listed, or that the group has.
+	// skipBlobs has the digests of the blobs to leave out of further responses: those that were already
+	// listed, and those that the group has.
 	skipBlobs map[string]bool
 	// denied has the repositories that the caller may not read.
 	denied map[string]bool
 }
 
-// excludeDelivered marks the blobs of a record that the group has, so that they are not listed. It ignores
-// errors. At worst, the list then has blobs that the group does not need.
+// excludeDelivered adds the blobs of a record to skipBlobs, for the platforms that the group already has. It
+// ignores errors. At worst, the list then has blobs that the group does not need.
 func (l *lister) excludeDelivered(ctx context.Context, n need) {
 	for _, t := range fetchedImages(l.snap, n.record) {
 		for _, top := range topManifests(t) {
@@ -399,8 +405,8 @@ func (l *lister) list(ctx context.Context, n need, send func(*seedv1.ListSeedRes
 	return nil
 }
 
-// takeUnlisted returns the blobs of an image that are lacking and not listed yet, and marks them as listed. A
-// foreign layer counts only if this site has it.
+// takeUnlisted returns the blobs of an image that belong in the list, and adds them to skipBlobs. A foreign
+// layer belongs in the list only if this site has it.
 func (l *lister) takeUnlisted(p imageParts) (blobs []*catalogv1.Descriptor) {
 	for i, b := range slices.Concat(p.blobs, p.foreign) {
 		if l.skipBlobs[b.GetDigest()] {

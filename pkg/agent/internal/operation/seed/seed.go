@@ -142,8 +142,8 @@ func (s *Service) clientFor(ctx context.Context, site string) (seedv1.SeedServic
 	return seedv1.NewSeedServiceClient(conn), peers.OnBehalf(ctx, callerName(ctx)), nil
 }
 
-// importer returns the member that imports for this group. A disk takes the place of the link, so that member
-// is the carrier, from which the other members fetch. Headquarters has no link, and each of its sites imports
+// importer returns the member that imports for this group. That is the carrier, which normally fetches over
+// the link, because a disk takes the place of the link. Headquarters has no link, so each of its sites imports
 // for itself.
 func (s *Service) importer() string {
 	if s.Config.Headquarters() {

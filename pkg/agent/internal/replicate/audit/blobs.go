@@ -43,8 +43,8 @@ func (c *checker) checkBlob(ctx context.Context, blob *catalogv1.Descriptor) (*l
 		}
 	}
 
-	// Even a check that is not deep reads the whole blob if there is a sign of damage. A blob is suspect if
-	// the agent has seen damage in it, and no repair since.
+	// Read the whole blob in a deep check, and also if there is a sign of damage: the blob is cut short, or it
+	// is suspect. A suspect blob is one that was found damaged earlier and has not been repaired since.
 	needsRead := c.deep || isCutShort || c.auditor.Registry.IsSuspect(digest)
 	if damage == nil && needsRead {
 		damage = c.checkBlobBytes(ctx, digest, size)
@@ -118,8 +118,8 @@ func (p throttledCounter) Write(b []byte) (int, error) {
 }
 
 // checkForeign checks a foreign layer, which is a layer that a registry need not store. So an absent layer
-// counts as missing only if the repository had it before, or if another site has it now. purpose tells other
-// sites for which record the layer is requested.
+// counts as missing only if the repository had it before, or if another site has it now. purpose names the
+// record in requests to other sites.
 func (c *checker) checkForeign(
 	ctx context.Context, purpose *transferv1.Purpose, layer *catalogv1.Descriptor,
 ) (*local.Damage, error) {

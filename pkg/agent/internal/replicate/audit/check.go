@@ -145,8 +145,9 @@ func (c *checker) checkRecord(ctx context.Context, rec *catalogv1.Record, tagsOn
 	defects := &defectList{ref: ref}
 	defer func() { result.defects = defects.items }()
 
-	// No client runs attached content such as a signature. So it is no defect if a rule of the registry
-	// refuses its pull.
+	// For attached content such as a signature, ignore a pull that a rule of the registry refuses, since no
+	// client runs such content. That applies to all referrers, and to the ref itself if the pull rules do not
+	// matter for it.
 	addUnlessForbidden := func(isManifest bool, digest string, damage *local.Damage) {
 		if !damage.Forbidden {
 			defects.add(isManifest, digest, damage)
@@ -201,6 +202,7 @@ func (c *checker) checkRecord(ctx context.Context, rec *catalogv1.Record, tagsOn
 		}
 	}
 
+	// Check each referrer: its content, and that the registry lists it.
 	for _, referrer := range rec.GetReferrers() {
 		if !tagsOnly {
 			if err := c.checkTarget(ctx, rec, referrer, addUnlessForbidden); err != nil {
@@ -238,13 +240,13 @@ func (c *checker) notFoundDamage(ctx context.Context, ref catalog.Ref, err error
 	}
 }
 
-// checkAhead checks the images that this site should have although its tag does not point to them, such as a
+// checkAhead checks the images that this site should have in addition to the tag's current image, such as a
 // staged image, or the image to which a rollback would return. record is the record as the catalog contains
 // it, and projected is the same record as it applies to this group.
 func (c *checker) checkAhead(ctx context.Context, record, projected *catalogv1.Record) ([]local.Defect, error) {
 	defects := &defectList{ref: catalog.RefOf(record), note: "; it should be here ahead of a release"}
 	for _, image := range c.auditor.Desired.Needed(record) {
-		// checkRecord checks the image of the tag, and no site needs to have an expired image.
+		// Skip the tag's current image, which checkRecord checks, and an expired image, which no site needs.
 		digest := image.Descriptor.GetDigest()
 		if digest == catalog.TagDigest(projected) || digest == catalog.ExpiredBase(record) {
 			continue
@@ -262,7 +264,8 @@ func (c *checker) checkAhead(ctx context.Context, record, projected *catalogv1.R
 }
 
 // CheckContent asks the registry for all content under target, regardless of what the store remembers, and
-// returns the first damage as an error. It is used when a user publishes content that was not pushed just now.
+// returns the first damage as an error. It is used when a user publishes content that has been in the registry
+// for some time.
 func (x *Auditor) CheckContent(ctx context.Context, ref catalog.Ref, target *catalogv1.Descriptor) error {
 	c := x.newChecker(false, rate.NewLimiter(verifyRate, MinBurst))
 	c.enterRepository(ref.Repository)
@@ -349,6 +352,8 @@ func (c *checker) checkTarget(
 	requiredCount := len(blobs)
 	blobs = append(blobs, foreign...)
 
+	// Check the blobs concurrently. The first requiredCount entries are ordinary blobs, and the rest are
+	// foreign layers.
 	damages := make([]*local.Damage, len(blobs))
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(wait.ParallelSteps)
@@ -386,8 +391,8 @@ func (c *checker) readManifest(
 	return registry.Manifest(m), err
 }
 
-// PurposeOf returns the purpose of a request to another site, which tells that site for which record the
-// content is needed. target is the digest of the image or referrer of rec to which the content belongs.
+// PurposeOf returns the purpose of a request to another site. The purpose names the record for which content
+// is needed. target is the digest of rec's image or referrer that contains the content.
 func PurposeOf(rec *catalogv1.Record, target string) *transferv1.Purpose {
 	return &transferv1.Purpose{
 		Repository: rec.GetRepository(),

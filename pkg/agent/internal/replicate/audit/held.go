@@ -51,14 +51,15 @@ func (x *Auditor) listHeldIn(snap *catalog.Snapshot, repo string) (out []heldCon
 	}
 
 	for rec := range snap.Repository(repo) {
-		// A tombstone is the record of a deleted ref. Its target is still the last image.
+		// Case 1: a deletion that can still be undone. The record of a deleted ref (a tombstone) still has the
+		// last image as its target.
 		hasHold := heldDigests[rec.GetTarget().GetDigest()]
 		isUndoable := hasHold && catalog.Tombstone(rec) && x.Env.Now().Before(x.Desired.UndoUntil(rec))
 		if isUndoable {
 			out = append(out, heldContent{rec: rec, reason: "it is held so that its deletion can be undone"})
 		}
 
-		// HasAhead reports whether this site has fetched all content of the pin.
+		// Case 2: a pin. HasAhead reports whether this site has fetched all content of the pin.
 		isDeliveredPin := hasHold && catalog.IsPin(rec) && x.Refs.HasAhead(rec)
 		if isDeliveredPin {
 			out = append(out, heldContent{
@@ -67,6 +68,7 @@ func (x *Auditor) listHeldIn(snap *catalog.Snapshot, repo string) (out []heldCon
 			})
 		}
 
+		// Case 3: a push to this site that has lost a conflict.
 		for conflict := range snap.Conflicts(catalog.RefOf(rec)) {
 			if conflict.GetSite() == x.Config.Site && heldDigests[conflict.GetTarget().GetDigest()] {
 				out = append(out, heldContent{

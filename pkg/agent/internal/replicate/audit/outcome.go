@@ -34,9 +34,8 @@ func (o *Outcome) Add(d *adminv1.Difference) {
 	}
 }
 
-// ApplyTo adds the outcome to done, the last message of a site's verification. Each state asks the operator
-// for another decision, so the most important one wins: "different" comes before "unknown", and "unknown"
-// before "accepted".
+// ApplyTo adds the outcome to done, the last message of a site's verification. If several states apply, the
+// most important one wins: "different" comes before "unknown", and "unknown" before "accepted".
 func (o *Outcome) ApplyTo(done *adminv1.VerifyDone) {
 	done.Differences += o.total
 

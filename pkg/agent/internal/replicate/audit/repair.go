@@ -16,9 +16,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// repair queues the refs of the defects, so that they are delivered again. Before that, it removes damaged
-// content from the registry, and makes the store forget that the registry has the missing or damaged content.
-// It skips the repositories that are in shadow mode, and does not wait for the deliveries.
+// repair queues the refs of the defects, so that they are delivered again. It first removes damaged content
+// from the registry. It also removes missing and damaged content from the store's lists, so that the
+// deliveries do not skip that content. It ignores repositories in shadow mode, and does not wait for the
+// deliveries.
 //
 // The result blockers explains, by digest, what can't be repaired automatically and what a person can do.
 func (x *Auditor) repair(ctx context.Context, defects []local.Defect) (blockers map[string]string, err error) {
@@ -98,7 +99,8 @@ func (x *Auditor) recordLosses(defects []local.Defect) error {
 
 		err := x.forgetContent(d)
 
-		// An image that is still on its way needs no mark, because it does not count as delivered anyway.
+		// Mark the ref as failed, unless its image is still on its way. Such an image does not count as
+		// delivered anyway.
 		pending := x.Refs.Pending(d.Ref)
 		isOnItsWay := pending != nil && !states.Of(pending).IsLeftAlone()
 		if !isOnItsWay {
@@ -150,7 +152,12 @@ func (x *Auditor) repositoriesWith(digest string) (repos []string) {
 
 // dropDamaged removes a damaged manifest or blob from the registry, so that it can be uploaded again. If that
 // is impossible or may not be enough, it returns a blocker: a text that explains why, and what a person can
-// do.
+// do. There are five cases:
+//   - The embedded registry removes the content itself.
+//   - A blob with wrong bytes in Harbor is left alone.
+//   - An intact manifest under an unreadable tag only gets advice.
+//   - Any other manifest, or an unreadable blob, is not deleted, but only uploaded again.
+//   - Any other blob is deleted through the registry's API.
 func (x *Auditor) dropDamaged(ctx context.Context, defect local.Defect) (blocker string, err error) {
 	if x.Registry.Embedded != nil {
 		dropped, err := x.Registry.Embedded.DropDamaged(ctx, defect.Digest)
@@ -171,6 +178,7 @@ func (x *Auditor) dropDamaged(ctx context.Context, defect local.Defect) (blocker
 		return "", nil // The delivery will fail, and its error contains the advice.
 	}
 
+	// If the manifest can be read by its digest, only the tag is damaged.
 	if defect.Kind == local.KindUnreadable && defect.Manifest {
 		if _, err := x.Registry.Manifest(ctx, defect.Ref.Repository, defect.Digest); err == nil {
 			return fmt.Sprintf("its manifest is intact; if the tag stays unreadable, remove the file "+
@@ -184,6 +192,7 @@ func (x *Auditor) dropDamaged(ctx context.Context, defect local.Defect) (blocker
 		return "the registry keeps its copy when the content is put again; " + advice, nil
 	}
 
+	// The blob has wrong bytes, so delete it.
 	err = x.Registry.DeleteBlob(ctx, defect.Ref.Repository, defect.Digest)
 	if x.Registry.HasPrivateHolds(defect.Ref.Repository) {
 		// The blob may also be in the repository of held content, or only there.
@@ -202,9 +211,8 @@ func (x *Auditor) dropDamaged(ctx context.Context, defect local.Defect) (blocker
 	return "it was deleted and is put again; if the registry keeps the damaged file, " + advice, nil
 }
 
-// recordsContaining returns the records that contain a digest, and whose content is in one of the repositories
-// in locations. locations must be sorted. It leaves out the records that are deleted or expired, and those
-// that this group does not keep.
+// recordsContaining returns the records that contain a digest. It searches only the repositories in locations,
+// which must be sorted. It leaves out deleted and expired records, and records that this group does not keep.
 func (x *Auditor) recordsContaining(ctx context.Context, digest string, locations []string) (out []*catalogv1.Record) {
 	snap := x.Desired.Catalog()
 	add := func(rec *catalogv1.Record) {
@@ -220,9 +228,8 @@ func (x *Auditor) recordsContaining(ctx context.Context, digest string, location
 		}
 	}
 
-	// The repository of held content has no records of its own. It may contain images of any record with
-	// releases, which are entries that give some groups a staged or promoted image. Marked includes all such
-	// records.
+	// HeldRepository has no records of its own, but may contain the staged or promoted images of any record
+	// that has Releases. So also search those records. snap.Marked includes all of them.
 	if slices.Contains(locations, registry.HeldRepository) {
 		for rec := range snap.Marked() {
 			_, wasVisited := slices.BinarySearch(locations, rec.GetRepository())

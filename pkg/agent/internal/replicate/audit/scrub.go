@@ -142,8 +142,8 @@ func (s *scrubber) finishPass(ctx context.Context) bool {
 	for {
 		end := sliceEnd(s.state.At)
 		for item := range s.list(ctx, s.state.At, end) {
-			// All items of a repository have almost the same fraction. item.Due spreads them over the time
-			// until the next repository.
+			// Use item.Due, which spreads a repository's items over the time until the next repository. By
+			// their positions alone, they would all be due at almost the same time.
 			due := max(fraction(item.Prefix+item.Digest), item.Due)
 			if !sleepUntil(due) {
 				return false

@@ -29,9 +29,9 @@ import (
 // recently used blob, so the blobs that many repositories share stay in it.
 const maxRecentBlobs = 50_000
 
-// ScrubList yields, in order, the manifests and blobs that this site's registry should have. It begins after
-// the position after, or at the start if that is empty. It ends at the first repository whose hash is not less
-// than before. If before is empty, there is no upper bound.
+// ScrubList yields, in order, the manifests and blobs that this site's registry should have. It yields those
+// whose position is greater than after, in the repositories whose hash is less than before. An empty bound
+// sets no limit.
 func (x *Auditor) ScrubList(ctx context.Context, after, before string) iter.Seq[scrubItem] {
 	repoByHash := map[string]string{}
 	for repo := range x.Desired.Catalog().Repositories("**") {
@@ -85,8 +85,8 @@ func (ic *ItemChecker) wasReadRecently(digest string) bool {
 }
 
 // withAllRepositories extends the item of a blob to all repositories that have the blob, according to the
-// store. A blob that is lost or damaged in one repository usually is in all of them, and their repair must not
-// wait until the scrub reaches them. The result has no Prefix, so that Check does not extend it again.
+// store. A blob that is damaged in one repository is usually damaged in all of them, so they are repaired
+// together. The result has no Prefix, so that Check does not extend it again.
 func (ic *ItemChecker) withAllRepositories(item scrubItem) scrubItem {
 	own := item.Repos
 	item.Prefix = ""

@@ -68,9 +68,9 @@ func (x *Auditor) ScrubForever(ctx context.Context) {
 	s.run(ctx)
 }
 
-// addContent adds the digests of all manifests and blobs that a repository should have to a window. They
-// belong to its held content, and to the records that this site must have: those that are not deleted or
-// expired, and that its group keeps.
+// addContent adds to a window the digests of all manifests and blobs that a repository should have. These come
+// from the repository's held content and from its records. It leaves out deleted and expired records, and
+// records that this group does not keep.
 func (x *Auditor) addContent(ctx context.Context, w *window, repository string) {
 	snap := x.Desired.Catalog()
 	for rec := range snap.Repository(repository) {
@@ -91,7 +91,8 @@ func (x *Auditor) addContent(ctx context.Context, w *window, repository string) 
 		image := catalog.Target{Descriptor: h.rec.GetTarget(), Referrers: h.rec.GetReferrers()}
 		x.addImage(ctx, w, h.rec, image, h.location)
 
-		// addHold needs the item of the manifest in memory, but the window may have moved it to the file since.
+		// Add the manifest again, because addHold needs its item in memory, and the window may have moved that
+		// item to the temporary file.
 		digest := h.rec.GetTarget().GetDigest()
 		w.add(digest, true, 0, h.location)
 		w.addHold(digest, repository)
@@ -164,12 +165,12 @@ func (ic *ItemChecker) Check(ctx context.Context, item scrubItem) bool {
 	c := ic.Auditor.newChecker(!ic.shallow, ic.Limiter)
 	digest := digests.FromHex(item.Digest)
 
-	// The item of a blob covers the content of one repository, but others may share the blob. Prefix is the
-	// hash of that repository. An item without it comes from withAllRepositories, and already covers them all.
+	// Other repositories may share a blob, so damage in it makes Check call itself again for all of them. In
+	// that second call the item has no Prefix, so there is no third call.
 	mayBeShared := item.Prefix != "" && !item.Manifest
 	wasRead := mayBeShared && ic.wasReadRecently(digest)
 
-	// The checker does not read a blob that it knows as intact. It then checks only the size.
+	// If the blob was read recently, mark it as intact, so that the checker compares only its size.
 	c.intact[sha256.Sum256([]byte(digest))] = wasRead
 
 	damages := map[string]*local.Damage{} // by repository
@@ -197,7 +198,7 @@ func (ic *ItemChecker) Check(ctx context.Context, item scrubItem) bool {
 		return true
 	}
 
-	// While the registry is down, all content looks damaged.
+	// Try again later if the registry is down, since all content then looks damaged.
 	if ic.Auditor.Registry.Ping(ctx) != nil {
 		return false
 	}
@@ -250,7 +251,7 @@ func (ic *ItemChecker) checkHold(ctx context.Context, c *checker, owner, digest 
 		return nil, err
 	}
 
-	// The hold may have been released since the item was listed.
+	// Report the damage only if the image is still held. The hold may have ended since the item was listed.
 	held, _ := ic.Auditor.listHeldIn(ic.Auditor.Desired.Catalog(), owner)
 	isStillHeld := slices.ContainsFunc(held, func(h heldContent) bool {
 		return h.rec.GetTarget().GetDigest() == digest
@@ -326,9 +327,12 @@ func (ic *ItemChecker) repair(
 	return nil
 }
 
-// shouldHave reports whether this site's registry should have all content of a record, because the record was
-// delivered and its tag still exists. The scrub does not repair other refs: they have not been delivered yet,
-// or somebody has changed them at this site.
+// shouldHave reports whether this site's registry should have all content of a record. The scrub repairs only
+// such records. The first case that applies decides:
+//   - A repair of the ref is open: yes.
+//   - A delivery is in progress: no.
+//   - The record has Releases: yes if their content was fetched.
+//   - Otherwise: yes, unless somebody has moved or deleted the tag at this site.
 func (ic *ItemChecker) shouldHave(ctx context.Context, rec *catalogv1.Record) (bool, error) {
 	ref := catalog.RefOf(rec)
 	if ic.Auditor.Refs.RepairNumber(ref) > 0 {

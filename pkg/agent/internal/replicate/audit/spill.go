@@ -46,7 +46,8 @@ func listSorted(
 			}
 
 			for item := range tempFile.merge(w.sorted()) {
-				// Beyond upTo, the window has dropped items. The next walk finds them again.
+				// Stop after upTo, because the window has dropped items beyond it. The next walk finds them
+				// again.
 				if w.upTo != "" && item.Digest > w.upTo {
 					break
 				}
@@ -62,7 +63,7 @@ func listSorted(
 				return // The window has dropped nothing, so the list is complete.
 			}
 
-			// Only the first walk uses the file.
+			// The list is incomplete, so walk again, now without the file.
 			tempFile = nil
 		}
 	}

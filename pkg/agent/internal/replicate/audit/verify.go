@@ -138,7 +138,7 @@ func (x *Auditor) Verify(
 }
 
 // desiredRecords yields the records that this site's registry should have. It leaves out the tags that the
-// group does not keep, and the repositories outside the request's field Within, which has sets of patterns.
+// group does not keep, and the repositories that the patterns in req.Within exclude.
 func (v *verification) desiredRecords() func(func(*catalogv1.Record) bool) {
 	return func(yield func(*catalogv1.Record) bool) {
 		newest := v.snap.Newest(v.snap.Keep())
@@ -151,7 +151,7 @@ func (v *verification) desiredRecords() func(func(*catalogv1.Record) bool) {
 	}
 }
 
-// recordNewDefects adds the current defects to seen, and reports whether any of them was not in it before.
+// recordNewDefects adds the current defects to seen, and reports whether at least one of them is new.
 func (v *verification) recordNewDefects(seen map[defectKey]bool) bool {
 	before := len(seen)
 	for _, d := range v.defects() {
@@ -189,8 +189,8 @@ func (v *verification) checkAll(ctx context.Context) error {
 			v.mismatches[catalog.RefOf(rec)] = result
 		}
 
-		// The embedded registry always answers. If its refs are unreadable, its files are damaged, and the
-		// check continues.
+		// Stop if the registry seems to be down. The embedded registry can't be down: its unreadable refs are
+		// damaged files, so the check continues.
 		if unreadableInARow == maxUnreadable && v.auditor.Registry.Embedded == nil {
 			v.siteDefects = append(v.siteDefects, local.Defect{
 				Kind:   local.KindUnreadable,
@@ -256,7 +256,8 @@ func (v *verification) checkRef(ctx context.Context, record *catalogv1.Record) (
 			return result, err
 		}
 
-		// A request for tags only comes from "fanoutctl diff", which lists every tag that differs.
+		// Accept the defects of an image that this site may lack. Do not do so for "fanoutctl diff", which
+		// asks for tags only and must list every tag that differs.
 		if !v.req.GetTagsOnly() && v.auditor.Desired.MayLack(v.auditor.Config.Site, projected) {
 			result.defects = acceptExpired(result.defects)
 		}
@@ -265,8 +266,8 @@ func (v *verification) checkRef(ctx context.Context, record *catalogv1.Record) (
 		}
 	}
 
-	// Only a record with releases, entries that give some groups another image, has further images. An expired
-	// record is optional: it requires nothing of any site.
+	// Check the further images, such as staged ones. Only a record with Releases has any, and no site needs
+	// them if the record is optional, which means that it has expired.
 	if v.req.GetTagsOnly() || len(record.GetReleases()) == 0 || catalog.Optional(record) {
 		return result, nil
 	}
@@ -281,9 +282,10 @@ func isTagDefect(d local.Defect) bool {
 }
 
 // explainTagDefect adjusts a result whose only defect is its tag, if the agent has a reason to leave the tag
-// as it is. A tag that is held, for example by a freeze, is no difference. A tag that somebody has changed at
-// this site, and that the settings allow to stay, is an accepted difference. If a rule of a registry forbids
-// the pull, the defect stays, and gets that explanation.
+// as it is:
+//   - The tag is held, for example by a freeze. The defect is removed.
+//   - Somebody has changed the tag at this site, and the settings allow that. The defect is marked as accepted.
+//   - A rule of a registry forbids the pull. The defect stays, and gets that explanation.
 func (v *verification) explainTagDefect(ref catalog.Ref, result *refResult) {
 	pending := v.auditor.Refs.Pending(ref)
 	if pending.GetDigest() != result.served {
@@ -379,7 +381,7 @@ func (v *verification) repair(ctx context.Context) error {
 func (v *verification) recheck(ctx context.Context) error {
 	oldMismatches := v.mismatches
 
-	// Both maps are keyed by the ref as a string.
+	// Collect why deliveries fail, and the suggested fixes. Both maps are keyed by the ref as a string.
 	failureReasons := map[string]string{}
 	fixes := map[string]string{}
 	allPending, _ := v.auditor.Refs.AllPending()
@@ -391,7 +393,7 @@ func (v *verification) recheck(ctx context.Context) error {
 		}
 	}
 
-	// The old checker has cached the results from before the repair.
+	// Use a new checker, because the old one has cached the results from before the repair.
 	oldChecker := v.checker
 	v.checker = v.auditor.newChecker(oldChecker.deep, oldChecker.limiter)
 	v.mismatches = map[catalog.Ref]refResult{}
@@ -428,6 +430,7 @@ func (v *verification) recheck(ctx context.Context) error {
 		v.mismatches[ref] = result
 	}
 
+	// Check the held content again in the same way.
 	oldHeldDefects := v.heldDefects
 	v.heldDefects = map[catalog.Ref][]local.Defect{}
 	if err := v.checkHeld(ctx); err != nil {
