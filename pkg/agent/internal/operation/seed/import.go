@@ -301,7 +301,7 @@ func (im *importSession) putBlob(
 			Blob: b,
 		})
 	}
-	return true, nil
+	return true, nil // the repository already had the blob, or has mounted it
 }
 
 // upload puts a blob of the disk into a repository. wasRead is false if the blob's content was not needed,
