@@ -1,0 +1,175 @@
+package guard
+
+import (
+	"cmp"
+	"context"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/pkg/access"
+)
+
+// admit resolves the names in a person's request, and then checks the person's roles. The requests of agents
+// already use the names of the catalog, and need no resolving.
+func (g *Guard) admit(ctx context.Context, rules access.Method, caller Caller, req any) error {
+	isFromAgent := g.EntryPoint == Tunnel || caller.Agent.Site != "" || strings.HasPrefix(caller.Name, "site ")
+	if g.ResolveNames == nil || req == nil || isFromAgent {
+		return g.checkRole(rules, caller, req)
+	}
+
+	// A missing role takes precedence over a name that can't be resolved.
+	resolveErr := g.ResolveNames(ctx, req)
+	if err := g.checkRole(rules, caller, req); err != nil {
+		return err
+	}
+	return resolveErr
+}
+
+// checkRole returns an error if the caller is a person without the role that a request requires. req is nil if
+// the request is not known yet.
+func (g *Guard) checkRole(rules access.Method, caller Caller, req any) error {
+	return g.newRoleCheck(rules, caller, req)()
+}
+
+// newRoleCheck returns a function that checks a request against the caller's roles. The function reads the
+// roles each time it runs, so a stream can use it to notice that a role was removed.
+func (g *Guard) newRoleCheck(rules access.Method, caller Caller, req any) func() error {
+	// A method without a verb is only for agents, and for the user of the agent's own machine.
+	isAgentMethod := rules.Verb == ""
+	isExempt := caller.Agent.Site != "" || caller.isTrusted || rules.Anybody
+	switch {
+	case isExempt, isAgentMethod && caller.Name == access.Local:
+		return func() error { return nil }
+	case isAgentMethod:
+		return func() error {
+			return status.Errorf(codes.PermissionDenied, "%s is a user, and only agents may call this", caller.Name)
+		}
+	}
+
+	// The verb of AddMember depends on the group, which the request may leave out.
+	if r, ok := req.(*adminv1.AddMemberRequest); ok {
+		req = &adminv1.AddMemberRequest{Group: cmp.Or(r.GetGroup(), g.Group)}
+	}
+	// AllowDeletions needs a role for a whole group if the request names a group, or if this agent is below
+	// headquarters. So reduce the request to that group, which defaults to this agent's group.
+	if r, ok := req.(*adminv1.AllowDeletionsRequest); ok {
+		if r.GetGroup() != "" || grouppath.Parent(g.Group) != "" {
+			req = &adminv1.AllowDeletionsRequest{Group: cmp.Or(r.GetGroup(), g.Group)}
+		}
+	}
+	action := g.actionOf(rules.VerbFor(req), req)
+
+	// Some handlers leave out the groups that the person may not view, so a role for any group is enough.
+	isFilteredByHandler := false
+	switch req.(type) {
+	case *adminv1.TokensRequest, *adminv1.EpisodesRequest:
+		isFilteredByHandler = true
+	}
+
+	return func() error {
+		// Refuse the call while the access table is out of date, because an empty table would allow everything.
+		if g.Ready != nil && caller.Name != access.Local {
+			if err := g.Ready(); err != nil {
+				return err
+			}
+		}
+
+		// The answer will be limited to the caller's region, so a region with at least one group is enough.
+		if isAnsweredByRegion(req) && caller.region().Top() != "" {
+			return nil
+		}
+
+		table := g.Tables.Access()
+		if isFilteredByHandler {
+			if groups, _ := access.Views(table, caller.Person); len(groups) > 0 {
+				return nil
+			}
+		}
+		return permissionDenied(access.Check(table, caller.Person, action))
+	}
+}
+
+// requiredGroup returns the group in which the caller needs a role for a request. It returns "" for this agent's
+// group.
+//
+// A change of images or users affects all groups. So it requires a role for this agent's group, whichever
+// group or site the request names.
+func (g *Guard) requiredGroup(verb access.Verb, req any) string {
+	if verb == access.Publish || verb == access.Approve {
+		return ""
+	}
+
+	switch r := req.(type) {
+	case *adminv1.RevokeRequest:
+		if r.GetUser() != "" {
+			return ""
+		}
+	case *adminv1.AddMemberRequest: // the site may belong to another group now
+		return r.GetGroup()
+		// These requests need a role for this agent's group, whichever site they name.
+	case *adminv1.RemoveMemberRequest, *adminv1.LeadRequest:
+		return ""
+	}
+
+	if r, ok := req.(interface{ GetGroup() string }); ok && r.GetGroup() != "" {
+		return strings.TrimRight(r.GetGroup(), "/")
+	}
+	if r, ok := req.(interface{ GetSite() string }); ok && r.GetSite() != "" {
+		return g.Tables.GroupOf(r.GetSite())
+	}
+	return ""
+}
+
+// actionOf returns the action that a request asks for: the verb, the group, and the repositories that the
+// request names.
+func (g *Guard) actionOf(verb access.Verb, req any) access.Action {
+	action := access.Action{Verb: verb, Group: cmp.Or(g.requiredGroup(verb, req), g.Group)}
+	if r, ok := req.(*adminv1.PublishRequest); ok && len(r.GetImageIds()) > 0 {
+		action.AnyRepository = true // only the handler can find the repositories of the image IDs
+		return action
+	}
+
+	if r, ok := req.(interface{ GetRef() string }); ok && r.GetRef() != "" {
+		action.Repositories = append(action.Repositories, repositoryOf(r.GetRef()))
+	}
+	if r, ok := req.(interface{ GetExactRef() string }); ok && r.GetExactRef() != "" {
+		action.Repositories = append(action.Repositories, repositoryOf(r.GetExactRef()))
+	}
+	// Look is a ref that a PublishRequest only asks about, without publishing it.
+	if r, ok := req.(interface{ GetLook() string }); ok && r.GetLook() != "" {
+		action.Repositories = append(action.Repositories, repositoryOf(r.GetLook()))
+	}
+
+	if r, ok := req.(interface{ GetAll() bool }); ok && r.GetAll() {
+		action.Repositories = nil
+		return action // the request covers all repositories, whatever else it names
+	}
+
+	if r, ok := req.(interface{ GetRefs() []string }); ok {
+		for _, ref := range r.GetRefs() {
+			action.Repositories = append(action.Repositories, repositoryOf(ref))
+		}
+	}
+	if r, ok := req.(interface{ GetRepositories() []string }); ok {
+		action.Repositories = append(action.Repositories, r.GetRepositories()...)
+	}
+	// The ID is that of a rollout, so the action covers the repositories of the rollout's items.
+	if r, ok := req.(interface{ GetId() string }); ok {
+		for _, item := range g.Tables.Rollout(r.GetId()).GetItems() {
+			action.Repositories = append(action.Repositories, item.GetRepository())
+		}
+	}
+	return action
+}
+
+// repositoryOf returns the repository of a ref as people write it, with a tag, a digest or neither.
+func repositoryOf(ref string) string {
+	ref, _, _ = strings.Cut(ref, "@")
+	repository, _, _ := strings.Cut(ref, ":")
+	return repository
+}
