@@ -74,12 +74,12 @@ func (l *Local) closureFor(
 		return set, nil
 	}
 
-	var longNames []string // the SHA-512 names of the manifests
+	var sha512Names []string // the SHA-512 names of the manifests
 	getAndName := func(ctx context.Context, digest string) (registry.Manifest, error) {
 		m, err := get(ctx, digest)
 		if err == nil {
 			long, half := digests.SHA512Names(m.Content)
-			longNames = append(longNames, long, half)
+			sha512Names = append(sha512Names, long, half)
 		}
 		return m, err
 	}
@@ -95,7 +95,7 @@ func (l *Local) closureFor(
 	for _, m := range survey.Manifests {
 		set[m.Digest] = true
 	}
-	for _, name := range longNames {
+	for _, name := range sha512Names {
 		set[name] = true
 	}
 

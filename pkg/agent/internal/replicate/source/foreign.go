@@ -43,7 +43,7 @@ func (x *Sites) FindForeign(ctx context.Context, purpose *transferv1.Purpose, di
 	isCertain := x.Local.HasWholeImage(purpose)
 	var olderErr *transfer.OlderVersionError
 	for _, source := range sources {
-		has, sure, err := x.askForeign(ctx, source, purpose, digest)
+		has, isSourceCertain, err := x.askForeign(ctx, source, purpose, digest)
 		switch {
 		case has:
 			return true, nil
@@ -51,15 +51,15 @@ func (x *Sites) FindForeign(ctx context.Context, purpose *transferv1.Purpose, di
 			// errors.As has stored the error, which is returned below.
 		case err != nil:
 			askErr = err
-		case !sure && source.ReadThrough && !isHeadquarters:
+		case !isSourceCertain && source.ReadThrough && !isHeadquarters:
 			// A source with ReadThrough asks its own sources for what it lacks, but this one has no final
 			// answer yet.
 			askErr = fmt.Errorf("%w: %s can't tell yet whether %s is available", transfer.ErrUnavailable, source.Site, digest)
 		}
-		isCertain = isCertain || sure
+		isCertain = isCertain || isSourceCertain
 
 		// This source has asked its own sources, too, so its answer is final.
-		if sure && source.ReadThrough {
+		if isSourceCertain && source.ReadThrough {
 			break
 		}
 	}
@@ -69,11 +69,11 @@ func (x *Sites) FindForeign(ctx context.Context, purpose *transferv1.Purpose, di
 	mayBeLostAtHeadquarters := isHeadquarters && !isCertain
 	if isRepair || mayBeLostAtHeadquarters {
 		for _, source := range x.ChildrenWith(purpose.GetRepository()) {
-			has, sure, _ := x.askForeign(ctx, source, purpose, digest)
+			has, isSourceCertain, _ := x.askForeign(ctx, source, purpose, digest)
 			if has {
 				return true, nil
 			}
-			isCertain = isCertain || sure
+			isCertain = isCertain || isSourceCertain
 			if isCertain && !isRepair {
 				break
 			}
@@ -96,7 +96,7 @@ func (x *Sites) FindForeign(ctx context.Context, purpose *transferv1.Purpose, di
 // *transfer.OlderVersionError.
 func (x *Sites) askForeign(
 	ctx context.Context, source transfer.Source, purpose *transferv1.Purpose, digest string,
-) (has, sure bool, err error) {
+) (has, certain bool, err error) {
 	client, err := x.DialTransfer(ctx, source.Addr)
 	if err != nil {
 		return false, false, err

@@ -43,10 +43,10 @@ func (srv *Server) formerReferrer(
 		}
 
 		subject = parsed.Subject.GetDigest()
-		hasSubject := func(image string) bool {
+		containsSubject := func(image string) bool {
 			return srv.checkPartsOf(ctx, ref, &catalogv1.Descriptor{Digest: image}, []string{subject}, nil) == nil
 		}
-		if slices.Contains(images, subject) || slices.ContainsFunc(images, hasSubject) {
+		if slices.Contains(images, subject) || slices.ContainsFunc(images, containsSubject) {
 			return &catalogv1.Descriptor{Digest: digest}, nil
 		}
 	}

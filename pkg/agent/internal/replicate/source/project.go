@@ -210,12 +210,12 @@ func (srv *Server) DescribeProject(ctx context.Context, req *transferv1.Describe
 	}
 
 	isHeadquarters := srv.Config.Headquarters()
-	isMember := caller.GetGroup() == srv.Config.Group
+	isCallerMember := caller.GetGroup() == srv.Config.Group
 
 	// Below headquarters, pass the question on. For another member of this group, only the carrier does that.
 	var failure error
 	if !isHeadquarters {
-		if !isMember || srv.Node.Roster().IsCarrier {
+		if !isCallerMember || srv.Node.Roster().IsCarrier {
 			settings, err := srv.askForProject(ctx, repo)
 			if err == nil {
 				return projectResponse(settings), nil
@@ -234,7 +234,7 @@ func (srv *Server) DescribeProject(ctx context.Context, req *transferv1.Describe
 	}
 
 	// Another registry of headquarters may have the project. A member asks the other members itself.
-	if isHeadquarters && !isMember {
+	if isHeadquarters && !isCallerMember {
 		if settings, err := srv.askForProject(ctx, repo); err == nil {
 			return projectResponse(settings), nil
 		}

@@ -74,7 +74,7 @@ func (l *Local) readClosure(
 	}
 	closure, err := l.Platforms.Survey(ctx, getPart, target)
 	if err == nil {
-		err = l.checkAndStore(ctx, repo, closure, check)
+		err = l.checkAndRecord(ctx, repo, closure, check)
 	}
 
 	seenManifests := func(yield func(registry.Manifest) bool) {
@@ -91,10 +91,10 @@ func (l *Local) readClosure(
 	return target, closure, asIncompleteError(seenManifests, err)
 }
 
-// checkAndStore checks that the registry has the blobs of a closure, and then records in the store that the
+// checkAndRecord checks that the registry has the blobs of a closure, and then records in the store that the
 // repository has the blobs and the manifests. A foreign layer, which clients can download from a URL in the
 // manifest, is skipped if it is missing or has a wrong size.
-func (l *Local) checkAndStore(ctx context.Context, repo string, closure registry.Closure, check blobCheck) error {
+func (l *Local) checkAndRecord(ctx context.Context, repo string, closure registry.Closure, check blobCheck) error {
 	var mu sync.Mutex
 	sizes := map[string]int64{}
 	group, groupCtx := errgroup.WithContext(ctx)
@@ -177,7 +177,7 @@ func (l *Local) checkSizes(ctx context.Context, repo string, closure registry.Cl
 
 		if size != b.GetSize() {
 			return &causes.SizeError{
-				Manifest:     l.manifestListing(ctx, repo, closure.Manifests, b.GetDigest()),
+				Manifest:     l.findManifestOfBlob(ctx, repo, closure.Manifests, b.GetDigest()),
 				Blob:         b.GetDigest(),
 				DeclaredSize: b.GetSize(),
 				SizeDetail:   fmt.Sprintf("it has %d", size),
@@ -187,8 +187,8 @@ func (l *Local) checkSizes(ctx context.Context, repo string, closure registry.Cl
 	return nil
 }
 
-// manifestListing returns the digest of the first of the manifests that lists the blob, or "" if none does.
-func (l *Local) manifestListing(ctx context.Context, repo string, manifests []registry.Manifest, blob string) string {
+// findManifestOfBlob returns the digest of the first of the manifests that lists the blob, or "" if none does.
+func (l *Local) findManifestOfBlob(ctx context.Context, repo string, manifests []registry.Manifest, blob string) string {
 	for _, named := range manifests {
 		m, err := l.ReadManifest(ctx, repo, named.Digest)
 		if err != nil {

@@ -100,9 +100,9 @@ func (srv *Server) readFromAnyRepository(
 		// The store returns the names that the repositories have in the registry, but read expects a name of the
 		// catalog. So use only a repository whose name is the same in both.
 		store := srv.Local.Store
-		others, _ := store.BlobRepositories(digest)
-		i := slices.IndexFunc(others, func(other string) bool { return other != repo && store.Name(other) == other })
-		if i >= 0 && read(ctx, others[i]) == nil {
+		otherRepos, _ := store.BlobRepositories(digest)
+		i := slices.IndexFunc(otherRepos, func(other string) bool { return other != repo && store.Name(other) == other })
+		if i >= 0 && read(ctx, otherRepos[i]) == nil {
 			return nil
 		}
 	}
@@ -233,9 +233,9 @@ func (srv *Server) manifestForCaller(
 	// A group above gets the manifest only from this group or from below. So does another member of headquarters, if
 	// this site is the leader.
 	sameGroup := caller.GetGroup() == srv.Config.Group
-	isAbove := strings.HasPrefix(srv.Config.Group, caller.GetGroup()+"/")
+	isCallerAbove := strings.HasPrefix(srv.Config.Group, caller.GetGroup()+"/")
 	asksHeadquartersLeader := sameGroup && srv.Config.Headquarters() && srv.Node.IsRoot()
-	if isAbove || asksHeadquartersLeader {
+	if isCallerAbove || asksHeadquartersLeader {
 		return srv.nearbyManifest(ctx, purpose, digest)
 	}
 
