@@ -124,7 +124,7 @@ func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
 		ref = subj.name
 	}
 
-	addedChildren := map[string]bool{}
+	hasSource := map[string]bool{}
 	for _, h := range health.Sites {
 		group := h.GetGroup()
 		site := h.GetSite()
@@ -154,23 +154,23 @@ func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
 			})
 		default:
 			// One source covers all sites that are reached through the same attached group.
-			child := q.attachedGroupFor(group, s.Node.Toward)
-			if !addedChildren[child] {
-				addedChildren[child] = true
-				out = append(out, q.childSource(child, isRelevant))
+			attachedGroup := q.attachedGroupFor(group, s.Node.Toward)
+			if !hasSource[attachedGroup] {
+				hasSource[attachedGroup] = true
+				out = append(out, q.attachedGroupSource(attachedGroup, isRelevant))
 			}
 		}
 	}
 	return out
 }
 
-// childSource returns the source for an attached group, whose leader collects the events of its own subtree.
-func (q *eventQuery) childSource(child string, isRelevant func(*adminv1.EventsResponse) bool) *eventSource {
+// attachedGroupSource returns the source for an attached group, whose leader collects the events of its own subtree.
+func (q *eventQuery) attachedGroupSource(attachedGroup string, isRelevant func(*adminv1.EventsResponse) bool) *eventSource {
 	return &eventSource{
-		group: child,
+		group: attachedGroup,
 		ask: func(ctx context.Context, follow bool, send sendEvent) error {
 			req := &adminv1.EventsRequest{Follow: follow, Of: q.subject.String()}
-			err := relayEvents(ctx, q.base.Router.Group(child), req, isRelevant, send)
+			err := relayEvents(ctx, q.base.Router.Group(attachedGroup), req, isRelevant, send)
 			if q.subject.kind == kindRef && status.Code(err) == codes.NotFound {
 				return nil // The group does not subscribe to the ref.
 			}

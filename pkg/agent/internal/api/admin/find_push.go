@@ -100,15 +100,15 @@ func (s *PublishHandlers) findPush(
 	_, rec := s.Desired.Record(ref)
 	isMovingTag := catalog.TagDigest(rec) != "" && !promotion.NeverMoved(rec)
 	acceptsPublished := req.GetGoal().GetSkipOffline() && promotion.NeverMoved(rec)
-	mayBeAtIntended := intendedIsDown && !acceptsPublished
-	mayBeAtOther := isMovingTag && slices.ContainsFunc(lookups, s.hasJustFailed)
+	mayBeInIntendedRegistry := intendedIsDown && !acceptsPublished
+	mayBeInFailedRegistry := isMovingTag && slices.ContainsFunc(lookups, s.hasJustFailed)
 	restartingIndex := slices.IndexFunc(lookups, func(l *remote.Lookup) bool {
 		// If a new tag was published after the member became silent, that is the caller's push. Any other tag
 		// may have been pushed again at the silent member.
 		isCallersPush := !isMovingTag && rec.GetPublishedAt().AsTime().After(s.Remote.DownSinceOrNow(l.Site))
 		return mayWait && !isCallersPush && s.mayBeRestarting(l)
 	})
-	if !mayBeAtIntended && !mayBeAtOther && restartingIndex < 0 {
+	if !mayBeInIntendedRegistry && !mayBeInFailedRegistry && restartingIndex < 0 {
 		return "", nil
 	}
 
@@ -123,7 +123,7 @@ func (s *PublishHandlers) findPush(
 		return "", &silentMemberError{site: lookups[restartingIndex].Site}
 	}
 	ownLookup := &remote.Lookup{Site: s.Config.Site, Err: ownErr}
-	return "", s.ruleOutLostPush(ref, append(lookups, ownLookup))
+	return "", s.checkSilentRegistries(ref, append(lookups, ownLookup))
 }
 
 // mayBeRestarting reports whether a member became silent so recently that it is worth waiting for its answer.
@@ -133,12 +133,12 @@ func (s *PublishHandlers) mayBeRestarting(lookup *remote.Lookup) bool {
 
 // preferOwnPush chooses between this member and other, a member that has a push of ref. It returns "" if this
 // member's registry also has a push of ref, and otherwise other.
-func (s *PublishHandlers) preferOwnPush(ctx context.Context, ref catalog.Ref, other string) string {
+func (s *PublishHandlers) preferOwnPush(ctx context.Context, ref catalog.Ref, otherSite string) string {
 	here, err := s.LookUp(ctx, ref.String())
 	if err == nil && here.GetFound() != promotion.FoundNothing {
 		return ""
 	}
-	return other
+	return otherSite
 }
 
 // hasJustFailed reports whether a lookup failed at a registry that became unreadable so recently that it may
@@ -164,9 +164,9 @@ func (s *PublishHandlers) hasPushHere(ctx context.Context, ref catalog.Ref) (boo
 	return here.GetFound() != promotion.FoundNothing && !olderThanFanout, nil
 }
 
-// ruleOutLostPush returns a silentMemberError if the caller's push may be in a registry that could not be
+// checkSilentRegistries returns a silentMemberError if the caller's push may be in a registry that could not be
 // asked. lookups must include an entry for this member.
-func (s *PublishHandlers) ruleOutLostPush(ref catalog.Ref, lookups []*remote.Lookup) error {
+func (s *PublishHandlers) checkSilentRegistries(ref catalog.Ref, lookups []*remote.Lookup) error {
 	answeredStorages := map[string]bool{}
 	for _, l := range lookups {
 		if l.Err == nil {

@@ -172,10 +172,10 @@ func (s *GroupHandlers) shorterFreezes(freeze *catalogv1.Freeze) (out []*adminv1
 			continue
 		}
 
-		subscribed := slices.DeleteFunc(slices.Clone(groups), func(group string) bool {
+		subscribedGroups := slices.DeleteFunc(slices.Clone(groups), func(group string) bool {
 			return !s.Overview.Subscribes(group, repo)
 		})
-		if len(subscribed) == 0 {
+		if len(subscribedGroups) == 0 {
 			continue
 		}
 
@@ -187,7 +187,7 @@ func (s *GroupHandlers) shorterFreezes(freeze *catalogv1.Freeze) (out []*adminv1
 				limit = policyLimit
 			}
 			servesTag := func(group string) bool { return catalog.ShownBy(rec, group) != "" }
-			if limit <= 0 || limit >= duration || !slices.ContainsFunc(subscribed, servesTag) {
+			if limit <= 0 || limit >= duration || !slices.ContainsFunc(subscribedGroups, servesTag) {
 				continue
 			}
 

@@ -150,10 +150,10 @@ func (s *PublishHandlers) findSignatureTags(
 			return nil, err
 		}
 
-		served := make([]string, len(tags))
+		servedDigests := make([]string, len(tags))
 		isNew := make([]bool, len(tags))
 		err = wait.Each(ctx, len(tags), func(ctx context.Context, i int) (err error) {
-			served[i], isNew[i], err = s.readSignatureTag(ctx, catalog.Ref{Repository: repo, Tag: tags[i]})
+			servedDigests[i], isNew[i], err = s.readSignatureTag(ctx, catalog.Ref{Repository: repo, Tag: tags[i]})
 			return err
 		})
 		if err != nil {
@@ -166,7 +166,7 @@ func (s *PublishHandlers) findSignatureTags(
 			}
 		}
 
-		subjects = slices.DeleteFunc(served, func(digest string) bool {
+		subjects = slices.DeleteFunc(servedDigests, func(digest string) bool {
 			return digest == "" || slices.Contains(seen, digest)
 		})
 		seen = unionDigests(seen, subjects)

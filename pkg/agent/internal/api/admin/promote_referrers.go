@@ -120,7 +120,7 @@ func (s *PublishHandlers) publishItemReferrers(
 ) (referrers []*catalogv1.Descriptor, notes []string, err error) {
 	image := item.GetTarget().GetDigest()
 	source := catalog.Ref{Repository: item.GetSourceRepository(), Tag: item.GetSourceTag()}
-	target := catalog.Ref{Repository: item.GetRepository(), Tag: item.GetTag()}
+	destination := catalog.Ref{Repository: item.GetRepository(), Tag: item.GetTag()}
 	if image == "" || source.Repository == "" {
 		return nil, nil, nil // The item removes a tag, or reverts another rollout.
 	}
@@ -128,33 +128,33 @@ func (s *PublishHandlers) publishItemReferrers(
 	// An urgent fix must be possible while a registry of headquarters is down. Skipping it is safe, because
 	// the planner has already refused images that may be outdated.
 	const skipOffline = true
-	search := s.newReferrerSearch(source, image, actor, skipOffline)
-	if err := search.run(ctx, waitUntil); err != nil {
+	sourceSearch := s.newReferrerSearch(source, image, actor, skipOffline)
+	if err := sourceSearch.run(ctx, waitUntil); err != nil {
 		return nil, nil, err
 	}
-	if err := search.addToRecord(ctx, target); err != nil {
+	if err := sourceSearch.addToRecord(ctx, destination); err != nil {
 		return nil, nil, err
 	}
 
-	_, rec := s.Desired.Record(target)
-	if target.Repository == source.Repository || catalog.TagDigest(rec) != image {
-		return search.referrers, search.notes, nil
+	_, rec := s.Desired.Record(destination)
+	if destination.Repository == source.Repository || catalog.TagDigest(rec) != image {
+		return sourceSearch.referrers, sourceSearch.notes, nil
 	}
 
 	// The target repository already has the image, so it may have referrers of its own.
-	s.awaitSignatureCopies(ctx, source.Repository, target.Repository, search.publishedTags)
-	targetSearch := s.newReferrerSearch(target, image, actor, skipOffline)
-	err = targetSearch.run(ctx, waitUntil)
-	return search.referrers, slices.Concat(search.notes, targetSearch.notes), err
+	s.awaitSignatureCopies(ctx, source.Repository, destination.Repository, sourceSearch.publishedTags)
+	destinationSearch := s.newReferrerSearch(destination, image, actor, skipOffline)
+	err = destinationSearch.run(ctx, waitUntil)
+	return sourceSearch.referrers, slices.Concat(sourceSearch.notes, destinationSearch.notes), err
 }
 
 // awaitSignatureCopies waits briefly until rollouts have copied the given signature tags from the repository
 // from to the repository to, where their image was promoted. The wait is limited because rollouts do not copy
 // a tag that a person has deleted or replaced there.
-func (s *PublishHandlers) awaitSignatureCopies(ctx context.Context, from, to string, tags []string) {
+func (s *PublishHandlers) awaitSignatureCopies(ctx context.Context, sourceRepo, destinationRepo string, tags []string) {
 	isMissing := func(tag string) bool {
-		_, original := s.Desired.Record(catalog.Ref{Repository: from, Tag: tag})
-		_, copied := s.Desired.Record(catalog.Ref{Repository: to, Tag: tag})
+		_, original := s.Desired.Record(catalog.Ref{Repository: sourceRepo, Tag: tag})
+		_, copied := s.Desired.Record(catalog.Ref{Repository: destinationRepo, Tag: tag})
 		return catalog.TagDigest(copied) != catalog.TagDigest(original)
 	}
 

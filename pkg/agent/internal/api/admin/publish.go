@@ -293,11 +293,11 @@ func (s *PublishHandlers) publishOnce(
 ) (*catalogv1.Record, error) {
 	// Keep the reconciler's workers away from the ref. A worker could overwrite the tag with the image that it
 	// delivers, and this site would then treat its own change as a later push.
-	release, err := s.Queue.Reserve(ctx, ref)
+	unreserve, err := s.Queue.Reserve(ctx, ref)
 	if err != nil {
 		return nil, err
 	}
-	defer release()
+	defer unreserve()
 
 	observedAt := s.Env.Now()
 	observed, err := s.Registry.Observe(ctx, ref)
@@ -443,9 +443,9 @@ func (s *PublishHandlers) publishElsewhere(
 	}
 
 	// No member that answered has a push. The result depends on what the catalog already has.
-	record, current := s.Desired.Record(ref)
-	hasActiveRecord := catalog.TagDigest(current) != "" && !catalog.Expired(record)
-	hasWantedDigest := want == "" || want == catalog.TagDigest(current)
+	record, served := s.Desired.Record(ref)
+	hasActiveRecord := catalog.TagDigest(served) != "" && !catalog.Expired(record)
+	hasWantedDigest := want == "" || want == catalog.TagDigest(served)
 	isPublished := hasActiveRecord && hasWantedDigest
 	switch {
 	case !isPublished && !hasLocalExplanation && len(silentSites) > 0:
@@ -456,7 +456,7 @@ func (s *PublishHandlers) publishElsewhere(
 		return status.Errorf(codes.FailedPrecondition, "%s may have this push, but its agent is too old to compare the "+
 			"digest; upgrade it, or publish %s without the digest", tooOldSite, ref)
 	case hasActiveRecord && !hasOtherPush:
-		return s.followPublish(ctx, req, ref, current, stream)
+		return s.followPublish(ctx, req, ref, served, stream)
 	}
 	return notFound
 }

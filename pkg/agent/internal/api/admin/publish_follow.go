@@ -183,8 +183,8 @@ func (f *publishFollower) result(err error) error {
 // update processes a new status of the ref, and sends the progress if it has changed. It returns
 // errPublishDone when the publish is done, and another error if the publish has failed.
 func (f *publishFollower) update(refStatus *adminv1.WhereResponse) error {
-	superseded := refStatus.GetRevision() > f.rec.GetRevision()
-	if superseded && refStatus.GetDigest() == "" {
+	hasNewerRevision := refStatus.GetRevision() > f.rec.GetRevision()
+	if hasNewerRevision && refStatus.GetDigest() == "" {
 		return status.Errorf(codes.Aborted, "%s was deleted as revision %d before it was everywhere", f.ref,
 			refStatus.GetRevision())
 	}
@@ -199,7 +199,7 @@ func (f *publishFollower) update(refStatus *adminv1.WhereResponse) error {
 
 	copies := f.handlers.countCopies(refStatus, f.wait && f.goal.GetSkipOffline())
 	progress := f.handlers.publishProgress(f.rec, refStatus, copies)
-	if superseded && refStatus.GetDigest() != f.rec.GetTarget().GetDigest() {
+	if hasNewerRevision && refStatus.GetDigest() != f.rec.GetTarget().GetDigest() {
 		if f.exactDigest {
 			return status.Errorf(codes.Aborted, "%s was replaced by %s as revision %d before it was everywhere", f.ref,
 				refStatus.GetDigest(), refStatus.GetRevision())

@@ -77,11 +77,11 @@ func (s *AccessHandlers) listPullAccounts() *adminv1.PullAccountsResponse {
 			// for the comparison. RobotsChecksum also covers the secrets, and is 0 if the agent has not
 			// reported it.
 			isFault := func(r *treev1.RobotDifference) bool { return problem.RobotState(r.GetState()).IsFault() }
-			differs := site.GetPull().GetStaleRobots() || slices.ContainsFunc(site.GetPull().GetRobots(), isFault)
+			robotsDiffer := site.GetPull().GetStaleRobots() || slices.ContainsFunc(site.GetPull().GetRobots(), isFault)
 			wanted := pullrobot.SiteOf(table, site.GetGroup())
 			comparedChecksum := site.GetPull().GetRobotsChecksum()
 			hasOtherSecrets := comparedChecksum != 0 && comparedChecksum != wanted.FullChecksum()
-			isBehind = differs || hasOtherSecrets || site.GetPull().GetChecksum() != wanted.Checksum()
+			isBehind = robotsDiffer || hasOtherSecrets || site.GetPull().GetChecksum() != wanted.Checksum()
 		}
 		if isBehind {
 			resp.Behind = append(resp.Behind, site.GetSite())

@@ -142,7 +142,7 @@ func (s *RolloutHandlers) checkNoLostRelease(r *catalogv1.Rollout) error {
 		//   - A site has an image that is newer than the backup.
 		hasOtherImage := currentDigest != "" && currentDigest != digest
 		wasReplacedBeforeRestore := r.GetSettled() && hasOtherImage && history.IsRestored(rec, currentDigest)
-		isNewerAtASite := history.IsRestored(rec, digest) && s.keepsOtherImage(rec)
+		isNewerAtASite := history.IsRestored(rec, digest) && s.siteHasNewerImage(rec)
 		if wasReplacedBeforeRestore || recovery.IsUndecided(rec) || isNewerAtASite {
 			return status.Errorf(codes.FailedPrecondition, "rollout %s is from the backup of headquarters, and %s has changed "+
 				"since; promote the image that you want, such as this rollout's: fanoutctl promote %s@%s --as %s",
@@ -152,9 +152,9 @@ func (s *RolloutHandlers) checkNoLostRelease(r *catalogv1.Rollout) error {
 	return nil
 }
 
-// keepsOtherImage reports whether some site keeps an image under the record's tag that is newer than the
+// siteHasNewerImage reports whether some site keeps an image under the record's tag that is newer than the
 // backup, and that the record does not contain.
-func (s *RolloutHandlers) keepsOtherImage(rec *catalogv1.Record) bool {
+func (s *RolloutHandlers) siteHasNewerImage(rec *catalogv1.Record) bool {
 	ref := catalog.RefOf(rec)
 	health := s.Node.Health(ref)
 	for _, h := range health.Sites {

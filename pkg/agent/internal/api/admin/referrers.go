@@ -314,7 +314,7 @@ func (r *referrerSearch) mayLeaveOut(lookup *remote.Lookup, mayWait bool) bool {
 	// A master has just failed if it went down less than maxPushToPublishDelay before the search began, so
 	// that the caller's pipeline may still have used it.
 	hasJustFailed := r.began.Sub(downSince) < maxPushToPublishDelay
-	if r.mayBeSignedOnlyThere(downSince, hasJustFailed) {
+	if r.mayHaveOnlySignature(downSince, hasJustFailed) {
 		return false
 	}
 
@@ -325,10 +325,10 @@ func (r *referrerSearch) mayLeaveOut(lookup *remote.Lookup, mayWait bool) bool {
 	return !hasJustFailed || isSkipped
 }
 
-// mayBeSignedOnlyThere reports whether the image has no known signature, but may have been signed at a master
+// mayHaveOnlySignature reports whether the image has no known signature, but may have been signed at a master
 // that has been down since downSince. No option skips such a master, because clusters would refuse the image
 // without its signature.
-func (r *referrerSearch) mayBeSignedOnlyThere(downSince time.Time, hasJustFailed bool) bool {
+func (r *referrerSearch) mayHaveOnlySignature(downSince time.Time, hasJustFailed bool) bool {
 	snap := r.handlers.Desired.Catalog()
 	record, _ := snap.Get(r.ref)
 	if len(r.referrers) > 0 || len(r.publishedTags) > 0 || isSigned(snap, record, r.image) {

@@ -153,8 +153,8 @@ func (u revokedUser) joinTokenWarnings(tokens []*catalogv1.JoinToken, now time.T
 	for _, t := range tokens {
 		creator := t.GetCreatedBy()
 		usable := len(t.GetUsedBy()) == 0 && t.GetEndsAt().AsTime().After(now)
-		deleted := creator == u.name || t.GetUser() == u.name
-		if usable && !deleted && u.hasName(creator) {
+		isDeletedByRevocation := creator == u.name || t.GetUser() == u.name
+		if usable && !isDeletedByRevocation && u.hasName(creator) {
 			warnings = append(warnings, fmt.Sprintf("%s created a join token for %s; run: fanoutctl token delete %s",
 				creator, t.GetSite(), join.TokenID(t.GetKey())))
 		}

@@ -346,7 +346,7 @@ func (s *SettingsHandlers) checkAnAdminStays(current, next *catalogv1.Access) er
 	}
 
 	administer := access.Action{Verb: access.Administer, Group: s.Config.Group}
-	hasAdmin := false
+	hasCurrentAdmin := false
 	for _, name := range names {
 		person := access.Person{Name: name, Teams: teams}
 		if access.Check(current, person, administer) != nil {
@@ -355,11 +355,11 @@ func (s *SettingsHandlers) checkAnAdminStays(current, next *catalogv1.Access) er
 		if access.Check(next, person, administer) == nil {
 			return nil
 		}
-		hasAdmin = true
+		hasCurrentAdmin = true
 	}
 
 	// Without any current admin, the roles are applied through the socket, which needs no role.
-	if !hasAdmin {
+	if !hasCurrentAdmin {
 		return nil
 	}
 	return status.Error(codes.FailedPrecondition, "all current admins would lose that role, so none of them can apply "+
