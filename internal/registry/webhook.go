@@ -244,6 +244,7 @@ func ParseDistribution(body []byte) ([]Event, error) {
 			event.Time = when.UTC()
 		}
 
+		// check may also clear event.Digest, so the event is appended after it.
 		if err := event.check(); err != nil {
 			firstErr = cmp.Or(firstErr, err)
 			continue

@@ -32,7 +32,8 @@ func prune(v any, paths [][]any) any {
 	case map[string]any:
 		pathsByKey := map[string][][]any{}
 		for _, p := range paths {
-			// A key that is not a string is an error in the evaluation, whatever the object contains.
+			// A key that is not a string becomes "". That is harmless, because the evaluation of such a key
+			// fails whatever the object contains.
 			key, _ := p[0].(string)
 			pathsByKey[key] = append(pathsByKey[key], p[1:])
 		}
@@ -63,7 +64,8 @@ func pruneList(list []any, paths [][]any) any {
 	pathsByIndex := map[int][][]any{}
 	for _, p := range paths {
 		if _, isKey := p[0].(string); isKey {
-			continue // A field of a list is an error in the evaluation, whatever the list contains.
+			// Asking a list for a field fails whatever the list contains, so this path needs no entry.
+			continue
 		}
 		i, isIndex := p[0].(int)
 		if !isIndex {
@@ -79,6 +81,7 @@ func pruneList(list []any, paths [][]any) any {
 		pathsByIndex[i] = append(pathsByIndex[i], p[1:])
 	}
 
+	// Build the list at its full length, with null for each entry that no path needs.
 	out := make([]any, size)
 	for i := range list {
 		if subpaths := pathsByIndex[i]; subpaths != nil {
@@ -86,6 +89,7 @@ func pruneList(list []any, paths [][]any) any {
 		}
 	}
 
+	// Cut out the entries between the head and the tail.
 	if head+tail < size {
 		out = append(out[:head], out[size-tail:]...)
 	}

@@ -1,8 +1,8 @@
 // Package condition parses and evaluates the conditions of gates, such as result[0] < 0.01.
 //
 // A gate is an automatic check of a rollout. It queries Prometheus or an HTTP address, and applies its conditions
-// to the answer. A condition calls that answer "result". It may compare it with "baseline", which is the answer
-// from before the release.
+// to the answer. In a condition, "result" is the current answer, and "baseline" is the answer from before the
+// release.
 //
 // A condition is an expression of expr-lang, as in Argo Rollouts. The features that could need much time or memory
 // are not supported, so the cost of an evaluation is at most the length of the condition times the size of the
@@ -115,7 +115,8 @@ var (
 // of a loop, which is evaluated for each entry of a list.
 func (c *Condition) inspect(node ast.Node, form Answer, inLoop bool) error {
 	if p, ok := pathOf(node); ok {
-		// A loop must not use a value that can be as large as the answer, since the cost would be quadratic.
+		// A loop's body must not use a value that can be as large as the answer, since the cost would be
+		// quadratic.
 		isWholeList := form == Values && len(p.keys) == 0
 		mayBeLarge := form == Document || isWholeList
 		if inLoop && mayBeLarge {
@@ -137,6 +138,8 @@ func (c *Condition) inspect(node ast.Node, form Answer, inLoop bool) error {
 	// Literals, and # for the current entry of a loop, are always allowed.
 	case *ast.NilNode, *ast.BoolNode, *ast.IntegerNode, *ast.FloatNode, *ast.StringNode, *ast.PointerNode:
 	case *ast.IdentifierNode:
+		// Besides result and baseline, which were handled above, the type check in Parse accepts only $env. So
+		// only $env must be rejected here.
 		if n.Value == "$env" {
 			return errors.New("$env is not supported; use result")
 		}

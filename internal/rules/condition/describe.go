@@ -69,6 +69,7 @@ func describe(answer any, root string, conditions []*Condition) string {
 		}
 		for _, f := range answer {
 			parts = append(parts, formatNumber(f))
+			// Each part takes at least one byte, so joinTruncated would drop all further parts.
 			if len(parts) > maxDescriptionBytes {
 				break
 			}
@@ -82,7 +83,7 @@ func describe(answer any, root string, conditions []*Condition) string {
 				}
 				described = append(described, p)
 
-				// The document as a whole has no name, so it gets no "=" either.
+				// The path of the whole document has an empty name, which leaves a leading "=" to be trimmed.
 				part := p.name() + "=" + formatValue(p.lookup(answer))
 				parts = append(parts, strings.TrimPrefix(part, "="))
 			}

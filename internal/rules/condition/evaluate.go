@@ -52,6 +52,7 @@ func (c *Condition) Expects(noData *NoDataError, answer, baseline any) bool {
 	e := c.newEvaluation(answer, baseline)
 	_, _ = e.evalBool(c.tree) // The evaluation is needed only to fill e.expectedMissing.
 
+	// The tested part may contain the missing part, or the reverse: a test of result also covers result[0].
 	isWithin := func(inner, outer string) bool {
 		return inner == outer || strings.HasPrefix(inner, outer+".") || strings.HasPrefix(inner, outer+"[")
 	}
@@ -126,6 +127,7 @@ func (e *evaluation) evalRequired(node ast.Node) (value, error) {
 func (e *evaluation) evalOptional(node ast.Node) (value, error) {
 	x, err := e.eval(node)
 	var noData *NoDataError
+	// A function of an empty list, such as max([]), counts as nil here.
 	if errors.As(err, &noData) && noData.isEmptyList {
 		x = value{nil, noData.part}
 		err = nil
@@ -206,7 +208,7 @@ func (e *evaluation) evalMember(node ast.Node) (x value, shortCircuited bool, er
 		return x, false, err
 	}
 
-	// The part is named before the error is examined, so that x has its name in every case.
+	// x.part is set before err is checked, so that every return below carries the name.
 	parent, shortCircuited, err := e.evalMember(n.Node)
 	key, _ := constant(n.Property)
 	x.part = parent.part + fmt.Sprintf("[%v]", key)
@@ -320,7 +322,9 @@ func (e *evaluation) evalBinary(n *ast.BinaryNode) (value, error) {
 
 	holds := comparisons[n.Operator](left.data, right.data)
 
-	// If "in" does not find a value in a list from the answer, the result is false only if the list lacks no data.
+	// A value that "in" did not find could be among the missing data. So checkComplete turns the result into
+	// unknown if the list is empty or has nil or NaN. The exception is an empty list in a document, which
+	// validly contains nothing.
 	_, rightIsList := entries(right.data)
 	searchesAnswer := n.Operator == "in" && rightIsList && literalList == nil
 	if searchesAnswer && !holds && !e.isEmptyDocumentList(right) {
@@ -358,8 +362,9 @@ func comparesWithNil(n *ast.BinaryNode) bool {
 	return false
 }
 
-// origin returns the name of the part of the answer for the result of a computation. That is the part of the
-// first operand that is nil or NaN, or else the part of the first operand.
+// origin chooses the value.part for the result of a computation, so that a later error names the operand that
+// lacked data. It returns the part of the first operand that is nil or NaN. If there is none, it returns the
+// part of operands[0].
 func origin(operands ...value) string {
 	i := slices.IndexFunc(operands, func(x value) bool { return x.checkPresent() != nil })
 	return operands[max(i, 0)].part

@@ -49,8 +49,8 @@ func (e *evaluation) evalCall(name string, args []ast.Node) (value, error) {
 	if err != nil {
 		return arg, err
 	}
-	// If the argument has another type, these are zero. isNaN and isInf are then false, and asInt and asFloat
-	// fail.
+	// If the argument has another type, asNumber is 0 and asString is empty. isNaN and isInf are then false,
+	// and asInt and asFloat fail.
 	asNumber, _ := arg.data.(float64)
 	asString, _ := arg.data.(string)
 
@@ -58,7 +58,8 @@ func (e *evaluation) evalCall(name string, args []ast.Node) (value, error) {
 	case "isNaN":
 		arg.data = e.recordMissingTest(arg, math.IsNaN(asNumber))
 	case "isInf":
-		err = arg.checkPresent() // This must see the argument, so it comes first.
+		// isInf(NaN) is unknown. The check comes first, because the next line overwrites the argument.
+		err = arg.checkPresent()
 		arg.data = math.IsInf(asNumber, 0)
 	case "asInt":
 		// The errors of strconv quote the string. They are replaced, because users may not read the answer.
@@ -140,7 +141,8 @@ func (e *evaluation) evalAggregate(name string, args []ast.Node) (value, error) 
 	for i, x := range operands {
 		numbers[i] = x.data
 		if x.checkPresent() != nil {
-			return x, nil // x is NaN.
+			// add has rejected nil, so x is NaN, which becomes the result.
+			return x, nil
 		}
 	}
 
@@ -157,7 +159,8 @@ func (e *evaluation) evalLoop(name string, args []ast.Node) (value, error) {
 		return source, err
 	}
 
-	// An empty list is missing data, except for a search in a document.
+	// An empty list counts as missing data. The exception is a search (none, count or filter) in a JSON
+	// document, which continues and finds nothing.
 	list, err := nonEmptyEntries(source)
 	if err != nil {
 		isSearch := name == "none" || name == "count" || name == "filter"

@@ -15,8 +15,8 @@ const maxChannels = 10
 var commitName = regexp.MustCompile(`(^|[-_.])g?[0-9a-f]{7,}($|[-_.])`)
 
 // isChannel reports whether a promoted tag is a channel: a tag that clusters follow from image to image, such
-// as "live". A tag that looks like a version or a commit names a single build, unless it has had another
-// image.
+// as "live". Every tag that has moved is a channel. Any other tag is a channel unless its name looks like a
+// version or a commit.
 func isChannel(t Tag) bool {
 	// tagorder also treats "latest" as a version, so a digit is required here.
 	isVersion := hasDigit(t.Name) && tagorder.IsVersion(t.Name)

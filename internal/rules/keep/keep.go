@@ -26,10 +26,10 @@ const sparedVersions = 2
 type Tag struct {
 	Name  string
 	Image string // the digest that the tag points to
-	// Promoted is when the last rollout of the tag started. It is zero if there was none.
+	// Promoted is the start time of the tag's last rollout. It is zero if there was none.
 	Promoted time.Time
-	// Released is when the last rollout of the tag started that has reached the group and was not rolled back.
-	// It is zero if there was none.
+	// Released is like Promoted, but counts a rollout only if it has reached the group and was not rolled
+	// back.
 	Released time.Time
 	// Moved is true if the tag has pointed to another image before.
 	Moved bool
@@ -78,9 +78,13 @@ func (r *Repository) WithRunning(isRunning func(image string) bool) *Repository 
 	return &clone
 }
 
-// MayGo reports whether a site may remove the tags of an image. hasArrived reports whether clients can pull a
-// tag at that site. Only such tags can replace the image, so a promotion or a push that is still on its way
-// does not count.
+// MayGo reports whether a site may remove the tags of an image. The image must stay in any of these cases:
+//   - It is running or pinned.
+//   - A channel or one of the spared versions points to it.
+//   - Fewer than r.keep newer images have arrived.
+//
+// hasArrived reports whether clients can pull a tag at that site. Only such tags can replace the image, so a
+// promotion or a push that is still on its way does not count.
 func (r *Repository) MayGo(image string, hasArrived func(Tag) bool) bool {
 	hasImage := func(t Tag) bool { return t.Image == image }
 	isAtSite := func(t Tag) bool { return hasImage(t) || hasArrived(t) }
@@ -92,7 +96,8 @@ func (r *Repository) MayGo(image string, hasArrived func(Tag) bool) bool {
 		return false
 	}
 
-	// The tags are sorted, so all tags before the image's first tag belong to newer images.
+	// Count the newer images that have arrived. The tags are sorted newest first, so the count ends at the
+	// image's own first tag.
 	newerImages := map[string]bool{}
 	for _, t := range r.tags {
 		if hasImage(t) {
@@ -127,7 +132,8 @@ func (r *Repository) Spared() map[string]bool {
 
 // IsFull reports whether the repository has as many images as the group keeps, or more.
 func (r *Repository) IsFull() bool {
-	// No tag points to the empty digest, so MayGo counts all images as newer.
+	// The repository is full if an image older than all others could be removed. The empty digest stands for
+	// that image, since no tag points to it.
 	const olderThanAll = ""
 	return r.MayGo(olderThanAll, anyTag)
 }

@@ -3,8 +3,8 @@ package named
 
 import "slices"
 
-// Apply returns a copy of list without the entries that remove names, and with the entries in given. A given
-// entry replaces the entry of the same name in its place, or else is appended.
+// Apply returns an edited copy of list. It first deletes the entries whose names are in remove. Then each
+// entry of given replaces the remaining entry of the same name, or is appended if there is none.
 //
 // If remove has a name that is not in list, Apply returns that name as unknown, and ok is false.
 func Apply[T interface{ GetName() string }](list, given []T, remove []string) (_ []T, unknown string, ok bool) {

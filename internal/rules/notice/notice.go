@@ -86,9 +86,13 @@ const (
 // Reserve returns how many bytes the agent keeps free of images on a disk of total bytes.
 func Reserve(total int64) int64 { return min(total/10, MaxReserve) }
 
-// Disk returns the level of a disk, given its free and total bytes. In normal operation, images and the spool
-// may fill the disk until only the reserve is free, and the spool a little further. So such a disk is only
-// Early, and it is Due with less than half the reserve. Below MinFree, the disk counts as full.
+// Disk returns the level of a disk, given its free and total bytes. The first line that applies decides:
+//   - Over: less than MinFree is free.
+//   - Due: less than half the reserve is free.
+//   - Early: less than twice the reserve is free.
+//
+// Due begins well below the reserve, because in normal operation images may fill the disk up to the reserve,
+// and the spool a little further.
 func Disk(free, total int64) Level {
 	reserve := Reserve(total)
 	switch {
@@ -115,6 +119,7 @@ const (
 func DiskStep(free, total int64) int64 {
 	step := max(total/DiskSteps, 1)
 	roundedFree := free / step * step
+	// "Nearly full" is the limit at which Disk begins to warn: twice the reserve.
 	if roundedFree < 2*Reserve(total) {
 		return min(step, fineStep)
 	}
