@@ -231,7 +231,7 @@ func (e *evaluation) evalMember(node ast.Node) (x value, shortCircuited bool, er
 	list, isList := parent.data.([]any)
 	numbers, isNumbers := parent.data.([]float64)
 	i, isIndex := key.(int)
-	size := len(list) + len(numbers)
+	size := len(list) + len(numbers)               // At least one of the two is nil.
 	isInRange := isIndex && -size <= i && i < size // A negative index counts from the end.
 
 	// parentName is the name of the parent in errors.
