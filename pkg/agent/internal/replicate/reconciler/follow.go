@@ -30,8 +30,8 @@ import (
 // Tree gives a Follower the changes of the catalog and of the group's members. *tree.Node implements it.
 type Tree interface {
 	Watch() (changed <-chan struct{}, stop func())
-	// Received returns those of the group's requested repositories for which a snapshot has the records. It
-	// returns nil if it has all of them, or if that is not known.
+	// Received returns the repositories whose records a snapshot has, out of those that the group requests. It
+	// returns nil if the snapshot has all of them, or if that is not known.
 	Received(*catalog.Snapshot) *catalogv1.Scope
 	WatchRoster() (changed <-chan struct{}, stop func())
 	Roster() tree.Roster
@@ -79,8 +79,8 @@ type Follower struct {
 	Events *telemetry.Events
 	Logger *slog.Logger
 
-	// sweepCoversUpTo divides the search for new referrers of the records that this site has published. Up to
-	// this revision, the sweep finds them. For later records, QueueRecord queues the ref if necessary.
+	// sweepCoversUpTo decides who looks for new referrers of a record that this site has published. For
+	// records up to this revision, the sweep does. For later records, QueueRecord queues the ref if necessary.
 	sweepCoversUpTo uint64
 	// lastBookmark is the last bookmark that this process has stored.
 	lastBookmark bookmark
@@ -101,8 +101,8 @@ type catalogCursor struct {
 	handled uint64
 	// resyncRead is the revision up to which records were read during the current resync.
 	resyncRead uint64
-	// isReplaced is true if the catalog was replaced, and the refs that it no longer has are not dropped yet. It stays
-	// true until no resync runs, since one resync may directly follow another.
+	// isReplaced is true if the catalog was replaced, and Refs may still contain refs that the new catalog
+	// lacks. It stays true until no resync runs, since one resync may directly follow another.
 	isReplaced bool
 
 	// The fields below are the conditions under which the records were read: see rewindOnChange.
@@ -128,8 +128,9 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 	clusters := clusterWatch{}
 	defer clusters.worker.Wait()
 
-	// The first sweep checks only the records that the catalog has now. For records that arrive later, the store may claim
-	// that they were delivered. So an incomplete catalog needs another sweep when it is complete.
+	// If the catalog is incomplete now, request another sweep when it is complete. The first sweep checks only
+	// the records that the catalog has now, and the store may wrongly claim that the later records were
+	// delivered.
 	needsLateSweep := f.SweptBefore() && !desired.IsComplete(f.Desired.Catalog())
 
 	for first := true; ; first = false {
@@ -288,9 +289,13 @@ func (f *Follower) coveredScope(snap *catalog.Snapshot) *catalogv1.Scope {
 // queue is full.
 const recentRecordAge = 10 * time.Minute
 
-// queueOrDefer queues a record, or defers it if it belongs to the backlog, and the queue is full or its
-// repository is already deferred. Only the repository of a deferred record is noted, and queueDeferred returns
-// to it later. A record with a higher priority is never deferred.
+// queueOrDefer queues a record, or defers it. It defers a record only if all of these are true:
+//
+//   - The record has the priority of the backlog.
+//   - The queue is full, or the record's repository is already deferred.
+//   - mayDefer allows it.
+//
+// Only the repository of a deferred record is noted, and queueDeferred returns to that repository later.
 func (f *Follower) queueOrDefer(snap *catalog.Snapshot, record *catalogv1.Record) {
 	ref := catalog.RefOf(record)
 	if refs.BasePriority(record, f.Env.Now()) != transferv1.Priority_PRIORITY_BACKLOG {
@@ -307,9 +312,11 @@ func (f *Follower) queueOrDefer(snap *catalog.Snapshot, record *catalogv1.Record
 	f.QueueRecord(snap, record)
 }
 
-// mayDefer reports whether a record may wait until the queue has room. It may not if it deletes a tag that
-// this registry has, if it is a fresh push, or if its ref is pending, since it may then replace a running
-// delivery.
+// mayDefer reports whether a record may wait until the queue has room. These records must not wait:
+//
+//   - the deletion of a tag that this registry may have
+//   - a fresh push (see recentRecordAge)
+//   - the record of a pending ref, since it may replace a running delivery
 func (f *Follower) mayDefer(record *catalogv1.Record) bool {
 	ref := catalog.RefOf(record)
 	if catalog.Tombstone(record) {
@@ -379,17 +386,19 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 		f.Own.AwaitPublish(ref)
 	}
 
-	// If the store fails, the state is empty, and the cases below leave the ref to a worker. Base is the
-	// digest that this site last delivered. HasAhead covers the content that is sent before a tag points to
-	// it.
+	// The record is delivered if the store has its revision and its platforms, and if the content that is sent
+	// ahead of the tag has arrived (HasAhead). If the store fails, stored is empty, and the cases below leave
+	// the ref to a worker.
 	stored, err := f.Refs.Stored(ref)
 	isDelivered := stored.HasApplied(snap, wanted) && f.Refs.HasAhead(record) && stored.HasPlatforms(wanted, f.Desired.Platforms)
-	// An optional record has expired. If it gives this group no image, wanted is an ordinary deletion instead,
-	// since the group may have missed a rollback.
+	// An optional record has expired, and normally requires nothing. The exception is a record that gives this
+	// group no image, while the tag may exist here. The group may then have missed a rollback, so wanted is an
+	// ordinary deletion.
 	mayHaveMissedRollback := stored.TagMayExist() && !catalog.Optional(wanted)
 	switch {
 	case stored.Base == "" && f.Refs.HadImage(record, stored):
-		// The group is frozen, and a new site must get the image that the group had.
+		// This site has delivered nothing under the tag (Base is empty), and its group is frozen. So it must
+		// get the image that the group had.
 		f.Refs.Want(ref, wanted.GetRevision())
 		f.Queue.Renew(queue.KeyOf(ref))
 	case catalog.Optional(record) && !mayHaveMissedRollback:

@@ -85,9 +85,9 @@ func (n *Neighbors) FindBelow(ctx context.Context, req transfer.Request) ([]tran
 	return found, nil
 }
 
-// checkOrigin returns a *transfer.SilentError if the ref was pushed at a member of this group (its origin)
-// that is not connected now. That member may be the only site with the content, so the content must not count
-// as lost. It returns nil while the group has no leader.
+// checkOrigin returns a *transfer.SilentError if the ref's origin is a member of this group, and is not
+// connected now. The origin is the site at which the image was pushed. It may be the only site with the
+// content, so the content must not count as lost. While the group has no leader, checkOrigin returns nil.
 func (n *Neighbors) checkOrigin(ref catalog.Ref) error {
 	rec, ok := n.Node.Catalog().Get(ref)
 	roster := n.Node.Roster()
@@ -129,8 +129,8 @@ func (n *Neighbors) FindNearby(
 	return nil, nil, fmt.Errorf("%w: no site of %s, or below it, has %s", transfer.ErrNotFound, n.Config.Group, digest)
 }
 
-// withKnownRevision returns a copy of a purpose from a group above, with a revision that is no newer than this
-// group's record. Otherwise the member that is asked would wait for the newer revision.
+// withKnownRevision returns a copy of a purpose from a group above. The copy's revision is capped at the
+// revision of this group's record, because the member that is asked would wait for a newer revision.
 func (n *Neighbors) withKnownRevision(p *transferv1.Purpose) *transferv1.Purpose {
 	rec, _ := n.Node.Catalog().Get(refOf(p))
 	return &transferv1.Purpose{

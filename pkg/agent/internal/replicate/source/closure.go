@@ -150,15 +150,16 @@ func (l *Local) isLayer(target, digest string) bool {
 	// The empty selector stands for all platforms.
 	for _, p := range []registry.PlatformSelector{{}, l.Platforms} {
 		if set := l.Closures.get(closureKey(p, target)); set.has(digest) {
+			// The value in a Closure is false for a blob.
 			return !set[digest]
 		}
 	}
 	return false
 }
 
-// closureContaining returns a closure of the target that contains all the digests, if they are parts of the
-// target at all. It first tries the closure for this site's platforms, which needs fewer manifests, and
-// otherwise returns the closure for all platforms.
+// closureContaining returns the closure of the target in which the caller should look for the digests. That is
+// the closure for this site's platforms if it contains them all, since it needs fewer manifests. Otherwise it
+// is the closure for all platforms, which may lack some of the digests, too.
 func (l *Local) closureContaining(
 	ctx context.Context, digests []string, target *catalogv1.Descriptor, get registry.GetFunc,
 ) (Closure, error) {

@@ -89,8 +89,9 @@ func (x *Sites) FindForeign(ctx context.Context, purpose *transferv1.Purpose, di
 	return false, askErr
 }
 
-// askForeign asks one source whether it has a foreign layer. sure means that the layer can't be had from it:
-// the source either serves the image without the layer, or has confirmed that its own sources lack it, too.
+// askForeign asks one source whether it has a foreign layer. If it does not, certain means that its answer is
+// final: the source either serves the image without the layer, or has confirmed that its own sources lack the
+// layer, too.
 //
 // A version that does not support foreign layers denies the request. The error is then a
 // *transfer.OlderVersionError.
@@ -117,7 +118,8 @@ func (x *Sites) askForeign(
 	}
 
 	if len(resp.GetArriving()) > 0 && !source.ReadThrough {
-		// The layer is still arriving at the source, which may be waiting for this site to send it.
+		// The layer is still arriving at the source, which may be waiting for this site to send it. So the
+		// source does not count as having the layer.
 		return false, false, nil
 	}
 	return len(resp.GetMissing()) == 0, resp.GetCertain(), nil
@@ -134,8 +136,9 @@ func (srv *Server) ConfirmMissing(
 	hasWholeImage := srv.Local.HasWholeImage(req.GetPurpose())
 	sameGroup := req.GetCaller().GetGroup() == srv.Config.Group
 
-	// For another member, only one site of the group searches further: the leader at headquarters, and the
-	// carrier elsewhere.
+	// Answer without a search unless the caller has asked for one. For another member, only one site of the
+	// group searches: the leader at headquarters, and the carrier elsewhere. That leader also skips the search
+	// if it has the whole image, since the answer is then already certain.
 	switch {
 	case !req.GetAskSources():
 		return missing, hasWholeImage

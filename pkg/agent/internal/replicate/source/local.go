@@ -31,9 +31,10 @@ type Local struct {
 	small    smallBlobs
 }
 
-// Manifest implements Source. If the cache lacks the manifest, it asks the registry only if the store lists
-// the manifest there, or if the image is held privately: it waits under a hold in fanout's own repository,
-// registry.HeldRepository.
+// Manifest implements Source. If the cache lacks the manifest, it asks the registry in only two cases:
+//
+//   - The store lists the manifest in the repository.
+//   - The image is held privately: it waits under a hold in fanout's own repository, registry.HeldRepository.
 func (l *Local) Manifest(ctx context.Context, req transfer.Request) (Manifest, error) {
 	m, err := l.Store.Manifest(req.Digest)
 	if errors.Is(err, store.ErrNotFound) {
@@ -99,9 +100,10 @@ func (l *Local) cacheManifest(m store.Manifest) error {
 	return err
 }
 
-// HasWholeImage reports whether this site's registry works, and according to the store has all content of an
-// image or a referrer. p names its repository, and has its digest in Root. The result is always false if the
-// site subscribes only to some platforms, since a layer that it lacks may then belong to another platform.
+// HasWholeImage reports whether this site has all content of an image or a referrer, according to the store. p
+// names the repository, and has the digest in Root. The result is false while the registry is down. It is also
+// false if the site subscribes only to some platforms, since a missing layer may then belong to another
+// platform.
 func (l *Local) HasWholeImage(p *transferv1.Purpose) bool {
 	if l.Registry == nil || !l.Platforms.All() || l.Checks.State().Err != nil {
 		return false

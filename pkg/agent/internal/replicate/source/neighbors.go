@@ -66,7 +66,8 @@ func (n *Neighbors) Sources(ctx context.Context, req transfer.Request) ([]transf
 	rec, _ := n.Node.Catalog().Get(catalog.Ref{Repository: req.Repository, Tag: req.Tag})
 	origin := rec.GetOrigin()
 
-	// The carrier and the origin, at which the image was pushed, are the most likely to have the blob.
+	// Put the carrier and the origin (the site at which the image was pushed) first, since they are the most
+	// likely to have the blob.
 	var members []transfer.Source
 	for _, s := range n.otherMembers() {
 		s.ReadThrough = s.Site == roster.Carrier && !n.Config.Headquarters()
@@ -77,6 +78,7 @@ func (n *Neighbors) Sources(ctx context.Context, req transfer.Request) ([]transf
 		}
 	}
 
+	// A site that is not the carrier, or is at headquarters, asks only the other members.
 	if !roster.IsCarrier || n.Config.Headquarters() {
 		if n.Config.Headquarters() {
 			members = leaderLast(members, roster.Root)
@@ -131,9 +133,8 @@ func parentSources(parents []tree.Peer, req transfer.Request, origin string) []t
 	return sources
 }
 
-// leaderLast moves the leader of headquarters to the end of members, and allows it to fetch a blob that it
-// lacks. Only the leader has tunnels to the groups below, so it can get the blob from them if no other member
-// has it.
+// leaderLast moves the leader of headquarters to the end of members, and sets its ReadThrough. Only the leader
+// has tunnels to the groups below, so it can get a blob from those groups if no other member has the blob.
 func leaderLast(members []transfer.Source, leader string) []transfer.Source {
 	i := slices.IndexFunc(members, func(s transfer.Source) bool { return s.Site == leader })
 	if i < 0 {

@@ -23,10 +23,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// A Harbor needs a project before the first push into it. The agent creates the project with the settings that
-// it has at headquarters. It asks the group above for them when it needs them, and each group passes the
-// question on. If headquarters can't be reached, a group answers with the project in its own Harbor, which was
-// created in the same way.
+// A Harbor needs a project before the first push into it. The agent creates the project with the same settings
+// as at headquarters. It asks the group above for these settings, and each group passes the question on. If
+// headquarters can't be reached, a group answers with the project in its own Harbor, which was created in the
+// same way.
 
 // projectTimeout limits the question about a project, including all groups that pass it on.
 const projectTimeout = liveness.Timeout
@@ -70,6 +70,8 @@ func (n *Neighbors) NewProject(ctx context.Context, repo string) (registry.Proje
 	default:
 		settings.Metadata["public"] = fmt.Sprint(rules.Visibility == config.Public)
 	}
+
+	// The fabric's settings can still make a public project private.
 	if settings.Metadata["public"] == "true" {
 		isPrivate, err := n.needsLogin(ctx, repo, atHeadquarters)
 		if err != nil {
@@ -95,9 +97,10 @@ func (n *Neighbors) wasPublicBeforeRestore(repo string) bool {
 }
 
 // needsLogin reports whether the fabric's settings forbid a public project for a repository. atHeadquarters
-// has the settings of the project at headquarters if the caller knows them, and is empty otherwise. At
-// headquarters the result is always false: its projects define what is private, so the settings don't change
-// them.
+// has the settings of the project at headquarters if the caller knows them, and is empty otherwise.
+//
+// At headquarters the result is always false. The projects there define what is private, so the fabric's
+// settings don't change them.
 func (n *Neighbors) needsLogin(ctx context.Context, repo string, atHeadquarters registry.ProjectSettings) (bool, error) {
 	rules := pull.For(n.Node.Catalog(), n.Config.Group)
 	switch {
@@ -233,7 +236,8 @@ func (srv *Server) DescribeProject(ctx context.Context, req *transferv1.Describe
 		failure = err
 	}
 
-	// Another registry of headquarters may have the project. A member asks the other members itself.
+	// Another registry of headquarters may have the project, so ask the other members. A caller that is a
+	// member asks them itself.
 	if isHeadquarters && !isCallerMember {
 		if settings, err := srv.askForProject(ctx, repo); err == nil {
 			return projectResponse(settings), nil

@@ -139,11 +139,12 @@ func (l *Local) checkAndRecord(ctx context.Context, repo string, closure registr
 	return errors.Join(l.Store.AddSizedBlobs(repo, sizes), l.Store.MarkManifests(repo, store.HasManifest, digests...))
 }
 
-// ReadToPublish is like ReadClosure, but for content that is about to be published. It makes two more checks.
+// ReadToPublish is like ReadClosure, but for content that is about to be published. It also refuses two
+// things:
 //
-// It refuses a manifest that lists a blob with a wrong size, because other sites could never fetch that blob.
-// Records that are already published are not checked for this, since sites that have the blob can serve the
-// image. It also refuses the placeholder that some clients push to delete a tag: see placeholder.go.
+//   - A manifest that lists a blob with a wrong size, because other sites could never fetch that blob.
+//     (ReadClosure accepts this for published records, since sites that have the blob can serve the image.)
+//   - The placeholder that some clients push to delete a tag: see placeholder.go.
 func (l *Local) ReadToPublish(
 	ctx context.Context, repo, digest string,
 ) (*catalogv1.Descriptor, registry.Closure, error) {

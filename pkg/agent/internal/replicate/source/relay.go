@@ -63,8 +63,9 @@ func (srv *Server) isReceiving(ref catalog.Ref) bool {
 		if pending.GetAttempts() >= maxRefusals {
 			return false
 		}
-		// A blocked ref waits until the registry accepts another ref, and is rarely tried itself. That can take
-		// long, unless the reason is the short outage that was checked above.
+		// The registry has refused the image a few times, but is still expected to get it, unless the ref is
+		// blocked. A blocked ref waits until the registry accepts another ref, which can take long. During an
+		// outage a blocked ref is still expected, because the check above has shown that the outage is short.
 		return health.Err != nil || !srv.Refs.IsBlocked(ref)
 	}
 	return false

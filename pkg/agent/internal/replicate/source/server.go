@@ -80,10 +80,13 @@ func (srv *Server) CheckBlob(ctx context.Context, repo, digest string, size int6
 	return actualSize, err
 }
 
-// readFromAnyRepository calls read with the repository for which a blob is requested. If the blob is not
-// there, it tries two more places. The first is fanout's own repository, where an image may wait under a hold.
-// The second is one other repository that has the blob, since the image may be in the process of being
-// promoted from there. The returned error is converted by transferError.
+// readFromAnyRepository calls read for up to three repositories, until one has the blob:
+//
+//  1. repo, for which the blob is requested.
+//  2. fanout's own repository, where the image may wait under a hold.
+//  3. One other repository that has the blob, since a promotion from there may be running.
+//
+// The returned error is converted by transferError.
 func (srv *Server) readFromAnyRepository(
 	ctx context.Context, repo, digest string, read func(context.Context, string) error,
 ) error {
@@ -161,8 +164,8 @@ func (srv *Server) ReadThrough(ctx context.Context, req *transferv1.FetchRequest
 const registryRestartGrace = 30 * time.Second
 
 // isInRestartingRegistry reports whether a blob is in this site's registry, and that registry has been down
-// only so briefly that it may be restarting. Fetching the blob now would send it over a link a second time.
-// The requesting site can ask another member in the meantime.
+// only so briefly that it may be restarting. The caller should then not fetch the blob, which would send it
+// over a link a second time. The requesting site can ask another member in the meantime.
 func (srv *Server) isInRestartingRegistry(ctx context.Context, digest string) bool {
 	if repos, _ := srv.Local.Store.BlobRepositories(digest); len(repos) == 0 || srv.Local.Registry == nil {
 		return false
@@ -174,8 +177,8 @@ func (srv *Server) isInRestartingRegistry(ctx context.Context, digest string) bo
 		return down >= 0 && down < registryRestartGrace
 	}
 
-	// The regular checks may not have noticed an outage yet, so ask the registry. If it answers, it has lost
-	// the blob or can't read it.
+	// The regular checks may not have noticed an outage yet, so ping the registry. A registry that answers is
+	// not restarting: it has lost the blob, or can't read it.
 	ctx, cancel := context.WithTimeout(ctx, local.CheckEvery)
 	defer cancel()
 	return errors.Is(srv.Local.Registry.Ping(ctx), registry.ErrUnavailable)
@@ -239,8 +242,9 @@ func (srv *Server) manifestForCaller(
 		return srv.nearbyManifest(ctx, purpose, digest)
 	}
 
-	// A group below gets it from any source. So does another member, if this site is the carrier: a member gets a
-	// record at the same time as the carrier, and so asks before the content has arrived.
+	// A group below gets the manifest from any source. So does another member, if this site is the carrier. A
+	// member receives a record at the same time as the carrier, so it may ask before the carrier has the
+	// manifest.
 	asksCarrier := sameGroup && srv.Node.Roster().IsCarrier && !srv.Config.Headquarters()
 	if !sameGroup || asksCarrier {
 		return srv.ManifestFromPeers(ctx, purpose, digest)
