@@ -266,21 +266,6 @@ func (r *Registry) recordIfRefusal(repo, digest string, err error) bool {
 	return true
 }
 
-// IsTemporary reports whether an error is temporary, and therefore proves nothing about what the registry has
-// or allows. Examples are an outage, a rate limit, read-only mode, an ended context, and a pause between
-// logins.
-func IsTemporary(err error) bool {
-	switch {
-	case errors.Is(err, registry.ErrUnavailable), errors.Is(err, registry.ErrTooMany), errors.Is(err, registry.ErrReadOnly):
-		return true
-	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
-		return true
-	}
-
-	var registryErr *registry.Error
-	return errors.As(err, &registryErr) && !registryErr.NextLogin.IsZero()
-}
-
 // holdPrivately copies an image from its repository to registry.HeldRepository, and puts the private hold on
 // it. It returns the parts of the image.
 func (r *Registry) holdPrivately(ctx context.Context, repo, digest string) (parts imageParts, err error) {
