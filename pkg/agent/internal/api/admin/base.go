@@ -125,7 +125,7 @@ func (s *Base) checkSite(site string) error {
 	if s.Router.KnowsSite(site) {
 		return nil
 	}
-	// "verify" is the fanoutctl command that the error refers to.
+	// If site is the name of a group, the error suggests "fanoutctl verify" for one of its sites.
 	return s.Overview.UnknownSite(s.Node.Health(), site, "verify")
 }
 

@@ -217,7 +217,7 @@ func (s *StatusHandlers) describeOutage(resp *adminv1.DescribeResponse, group st
 		return
 	}
 
-	// The members' entries must point to the outage above, too.
+	// Make the problems of the group's members name the fix for that outage.
 	outages.RedirectMembers(resp.GetGroup())
 	note := fmt.Sprintf("%s can't report, because %s is down; its own agents may well run", group, outage.Subject.Group)
 	if outage.Fix != nil {

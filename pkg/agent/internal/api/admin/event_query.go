@@ -91,8 +91,8 @@ func (q *eventQuery) sendIfNew(ev *adminv1.EventsResponse, send sendEvent) error
 
 // recordIfNew records an event, and reports whether it is new. The caller must hold q.mu.
 func (q *eventQuery) recordIfNew(ev *adminv1.EventsResponse) bool {
-	// A NotAsked event must not move the cursor. Its time is that of a failed request, and earlier events of its
-	// site may still arrive.
+	// A NotAsked event is new unless the same failure was seen within notAskedRepeatInterval. It must not move
+	// the cursor, because earlier events of its site may still arrive.
 	if ev.GetReason() == view.NotAsked {
 		key := ev.GetSite() + " " + ev.GetMessage()
 		at := ev.GetTime().AsTime()
@@ -164,7 +164,8 @@ func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
 	return out
 }
 
-// attachedGroupSource returns the source for an attached group, whose leader collects the events of its own subtree.
+// attachedGroupSource returns the source for an attached group, whose leader collects the events of its own
+// subtree.
 func (q *eventQuery) attachedGroupSource(attachedGroup string, isRelevant func(*adminv1.EventsResponse) bool) *eventSource {
 	return &eventSource{
 		group: attachedGroup,
@@ -179,9 +180,9 @@ func (q *eventQuery) attachedGroupSource(attachedGroup string, isRelevant func(*
 	}
 }
 
-// attachedGroupFor returns the attached group through which a group below is reached. If there is no route now, it
-// returns the last known one, or else the group itself. So a group that becomes unreachable is reported once,
-// and not a second time under another route.
+// attachedGroupFor returns the attached group through which a group below is reached. If there is no route
+// now, it returns the attached group of the last known route, or else group itself. The source thus keeps its
+// name when it becomes unreachable, and is reported only once.
 func (q *eventQuery) attachedGroupFor(group string, toward func(string) (tree.Tunnel, bool)) string {
 	if t, ok := toward(group); ok {
 		q.attachedGroupOf[group] = t.Group
@@ -196,12 +197,15 @@ func (x subject) concerns(ev *adminv1.EventsResponse, groupOfSite map[string]str
 		return telemetry.Concerns(ev, x.name)
 	}
 	if ev.GetReason() == view.NotAsked {
-		return true // The event's site is the agent that asked, and not the site whose events are missing.
+		// Always keep a NotAsked event. It names the agent that asked, so its site can't be compared with the
+		// subject.
+		return true
 	}
 	if x.kind == kindSite {
 		return ev.GetSite() == x.name
 	}
 
+	// The subject is a group. An event of an unknown site is kept, too.
 	group, known := groupOfSite[ev.GetSite()]
 	return !known || group == x.name
 }

@@ -73,8 +73,8 @@ func (s *EventHandlers) sendSubjectEvents(
 ) error {
 	subj, err := findSubject(ctx, s.Overview, s.Node.Health(), req.GetOf())
 
-	// A user may follow a ref that does not exist yet, and gets a notice about that. If the call comes from a
-	// group above, the leader of that group is responsible for the notice.
+	// A user may follow a ref that does not exist yet, so that is not an error. The user gets a notice
+	// instead. A call from a group above (s.Tunnel) gets no notice, because the leader of that group sends it.
 	if ref, isRef := followedRef(req); status.Code(err) == codes.NotFound && isRef {
 		subj = subject{kindRef, ref.String()}
 		err = nil
@@ -112,6 +112,7 @@ func (s *EventHandlers) unknownRefEvent(ctx context.Context, ref catalog.Ref) *a
 	}
 
 	ev.Message = "it is not in the catalog yet; its events are shown when they come"
+	// A nil region means that the caller may view everything.
 	if guard.RegionOf(ctx) == nil {
 		ev.Message += s.Overview.SimilarRefsHint(ref)
 	}

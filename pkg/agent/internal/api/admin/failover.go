@@ -23,7 +23,7 @@ const confirmTimeout = 2 * time.Second
 // addFailoverInfo adds to resp either the reason why this member can't answer for its group, or the addresses
 // of all members. See whyUnavailable for confirm.
 func (s *Base) addFailoverInfo(ctx context.Context, confirm bool, resp *adminv1.VersionResponse) {
-	// Any agent may ask for the version, but not for the members of another group.
+	// An agent of another group may ask for the version, but gets no data about the members.
 	caller, _ := guard.From(ctx)
 	if caller.Agent.Site != "" && caller.Agent.Group != s.Config.Group {
 		return
@@ -59,11 +59,11 @@ func (s *Base) whyUnavailable(ctx context.Context, confirm bool) string {
 	return wording.Of(s.Node.CheckRoles())
 }
 
-// otherRegistryUser returns another member that can use the same registry as this member, or "" if there is
-// none. site is always empty for a call that has already been forwarded.
+// otherRegistryUser returns another member that can use the same registry as this member. site is empty if
+// there is no such member, or if the call has already been forwarded. worksHere is true if the registry is
+// shared, and this member can use it, too.
 //
-// worksHere is true if this member shares its registry and can use it itself. Both results are based on the
-// roster, the list of connected members that the leader distributes.
+// Both results come from the roster, the list of connected members that the leader distributes.
 func (s *Base) otherRegistryUser(ctx context.Context) (site string, worksHere bool) {
 	for _, m := range s.Node.Roster().Sharing {
 		if m.Site == s.Config.Site {
@@ -82,9 +82,8 @@ func (s *PublishHandlers) fallbackRegistryUser(ctx context.Context) string {
 		return site
 	}
 
-	// Members find out by a probe whether they share a registry. The leader learns the result some seconds
-	// after this member does, so its roster may be out of date. Therefore also try a member that only this
-	// member knows to share the registry.
+	// The roster names no such member, so use the results of this member's own probes for a shared registry.
+	// The leader learns those results some seconds later, and its roster may still lack them.
 	for _, m := range s.Node.Roster().Members {
 		if m.Site != s.Config.Site && s.Desired.SharesWith(m.Site) {
 			return m.Site

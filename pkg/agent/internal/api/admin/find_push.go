@@ -42,9 +42,9 @@ func mayBePushedElsewhere(ctx context.Context, req *adminv1.PublishRequest) bool
 	return !knowsImage && !peers.Forwarded(ctx)
 }
 
-// ownRegistryError returns the reason why this member's registry can't be used, so that the other registries
-// answer in its place. It returns nil if the registry works, if no other registry is readable, or if the call
-// was forwarded.
+// ownRegistryError returns the reason why this member's registry can't be used. After such an error, the
+// publish relies on the other registries alone. So the result is nil if no other registry is readable, or if
+// the call was forwarded, even though this member's registry may be down.
 func (s *PublishHandlers) ownRegistryError(ctx context.Context) error {
 	isReadable := func(site string) bool { return !s.Remote.IsOffline(site) }
 	hasOther := slices.ContainsFunc(s.Desired.OtherRegistries(), isReadable)
@@ -64,10 +64,10 @@ func (s *PublishHandlers) ownRegistryError(ctx context.Context) error {
 // It fails with a silentMemberError if the push is likely to be in a registry that can't be asked. There are
 // three such cases:
 //
-//   - mayBeAtIntended: the registry that the caller intended to use is down. Either the caller has failed over to
-//     this member, or ownErr is set.
-//   - mayBeAtOther: the tag is a moving tag, which has had several images, and another registry has just failed.
-//   - A member may be restarting, and mayWait allows waiting for it.
+//  1. The registry that the caller intended to use is down: the caller has failed over to this member, or
+//     ownErr is set.
+//  2. The tag is a moving tag, which has had several images, and another registry has just failed.
+//  3. A member may be restarting, and mayWait allows waiting for it.
 func (s *PublishHandlers) findPush(
 	ctx context.Context, req *adminv1.PublishRequest, ref catalog.Ref, actor string, ownErr error, mayWait bool,
 ) (site string, err error) {
@@ -76,35 +76,43 @@ func (s *PublishHandlers) findPush(
 		return "", nil
 	}
 
-	// Use another registry that reports a push. Normally a push in this member's registry is preferred, but
-	// not if the caller's intended registry is down.
+	// Look for another registry that reports a push.
 	intendedIsDown := req.GetFailover() || ownErr != nil
 	for _, l := range lookups {
 		found := l.Answer.GetFound()
 		switch {
 		case l.Err != nil, found == promotion.FoundNothing: // Try the next registry.
 		case intendedIsDown:
+			// The intended registry is down, so take any push that was found.
 			return l.Site, nil
 		case found == promotion.FoundNew:
 			return s.preferOwnPush(ctx, ref, l.Site), nil
 		}
 	}
 
-	// The other members may have published the push in the meantime.
+	// A member may have published the push in the meantime, so update the catalog before reading the record.
 	if err := s.Router.Sync(ctx); err != nil {
 		return "", err
 	}
 
-	// None of the other registries that answered has a push to publish. Decide whether a silent one may have
-	// it. A caller who skips offline sites accepts the published image of a tag that has never moved.
+	// No other registry that answered has a push to publish. Test the three cases in which a silent registry
+	// may have the push.
 	_, rec := s.Desired.Record(ref)
 	isMovingTag := catalog.TagDigest(rec) != "" && !promotion.NeverMoved(rec)
+
+	// Case 1 does not apply if the caller skips offline sites and the tag has never moved. Such a caller
+	// accepts the published image.
 	acceptsPublished := req.GetGoal().GetSkipOffline() && promotion.NeverMoved(rec)
 	mayBeInIntendedRegistry := intendedIsDown && !acceptsPublished
+
+	// Case 2.
 	mayBeInFailedRegistry := isMovingTag && slices.ContainsFunc(lookups, s.hasJustFailed)
+
+	// Case 3.
 	restartingIndex := slices.IndexFunc(lookups, func(l *remote.Lookup) bool {
-		// If a new tag was published after the member became silent, that is the caller's push. Any other tag
-		// may have been pushed again at the silent member.
+		// There is no need to wait if the tag has never moved and was published after the member became
+		// silent, because that is the caller's push. Any other tag may have been pushed again at the silent
+		// member.
 		isCallersPush := !isMovingTag && rec.GetPublishedAt().AsTime().After(s.Remote.DownSinceOrNow(l.Site))
 		return mayWait && !isCallersPush && s.mayBeRestarting(l)
 	})
@@ -112,7 +120,8 @@ func (s *PublishHandlers) findPush(
 		return "", nil
 	}
 
-	// A push in this member's own registry counts as the caller's push.
+	// If this member's own registry has a push, it counts as the caller's push, and the silent registries do
+	// not matter.
 	if ownErr == nil {
 		if pushed, err := s.hasPushHere(ctx, ref); pushed || err != nil {
 			return "", err
@@ -131,8 +140,8 @@ func (s *PublishHandlers) mayBeRestarting(lookup *remote.Lookup) bool {
 	return lookup.IsSilent() && s.hasJustFailed(lookup) && s.Env.Since(s.Remote.DownSinceOrNow(lookup.Site)) < restartTimeout
 }
 
-// preferOwnPush chooses between this member and other, a member that has a push of ref. It returns "" if this
-// member's registry also has a push of ref, and otherwise other.
+// preferOwnPush chooses between this member and otherSite, which has a push of ref. It returns "" if this
+// member's registry also has a push of ref, and otherwise otherSite.
 func (s *PublishHandlers) preferOwnPush(ctx context.Context, ref catalog.Ref, otherSite string) string {
 	here, err := s.LookUp(ctx, ref.String())
 	if err == nil && here.GetFound() != promotion.FoundNothing {
@@ -141,11 +150,11 @@ func (s *PublishHandlers) preferOwnPush(ctx context.Context, ref catalog.Ref, ot
 	return otherSite
 }
 
-// hasJustFailed reports whether a lookup failed at a registry that became unreadable so recently that it may
-// still have received the caller's push.
+// hasJustFailed reports whether a lookup has failed, and its registry has been down for less than
+// maxPushToPublishDelay. Such a registry may still have received the caller's push.
 func (s *PublishHandlers) hasJustFailed(lookup *remote.Lookup) bool {
-	// An agent that is too old for lookups answers with InvalidArgument. A member that probably shares this
-	// member's storage has no push that this member can't see.
+	// Two kinds of failures do not count: that of an agent that is too old for lookups, and that of a member
+	// that probably shares this member's storage. This member would see a push to the shared storage itself.
 	isAgentTooOld := status.Code(lookup.Err) == codes.InvalidArgument
 	if lookup.Err == nil || isAgentTooOld || s.Desired.ProbablySharesWith(lookup.Site) {
 		return false
@@ -164,8 +173,8 @@ func (s *PublishHandlers) hasPushHere(ctx context.Context, ref catalog.Ref) (boo
 	return here.GetFound() != promotion.FoundNothing && !olderThanFanout, nil
 }
 
-// checkSilentRegistries returns a silentMemberError if the caller's push may be in a registry that could not be
-// asked. lookups must include an entry for this member.
+// checkSilentRegistries returns a silentMemberError if the caller's push may be in a registry that could not
+// be asked. lookups must include an entry for this member.
 func (s *PublishHandlers) checkSilentRegistries(ref catalog.Ref, lookups []*remote.Lookup) error {
 	answeredStorages := map[string]bool{}
 	for _, l := range lookups {
@@ -181,8 +190,10 @@ func (s *PublishHandlers) checkSilentRegistries(ref catalog.Ref, lookups []*remo
 			continue
 		}
 
-		// The published image counts as the caller's push if it came from a registry that answers, and was
-		// published shortly before the silent registry failed, or later.
+		// This registry is silent, so it may have the push. That is ruled out only if the published image
+		// counts as the caller's push, which requires two things:
+		//   - The image came from a registry that answers.
+		//   - It was published at most maxPushToPublishDelay before the silent registry failed, or later.
 		earliest := s.Remote.DownSinceOrNow(l.Site).Add(-maxPushToPublishDelay)
 		isRecent := rec.GetPublishedAt().AsTime().After(earliest)
 		if !originAnswers || !isRecent {
@@ -196,6 +207,7 @@ func (s *PublishHandlers) checkSilentRegistries(ref catalog.Ref, lookups []*remo
 // a pin, has its image. It also tries to update this member's catalog, so that the catalog contains whatever
 // was published in the meantime.
 func (s *PublishHandlers) IsPushed(ctx context.Context, ref catalog.Ref) bool {
+	// Allow one LookupTimeout for the other registries, and one for the steps after them.
 	ctx, cancel := context.WithTimeout(ctx, 2*remote.LookupTimeout)
 	defer cancel()
 

@@ -84,16 +84,15 @@ func (s *GroupHandlers) forgetGroup(
 		}
 	}
 
-	// Forgetting the sites is not enough. Headquarters renews the certificates of a group that it does not
-	// know, since such a group may have just joined. So the certificates must be revoked, if the fabric has a
-	// CA of its own.
+	// If the fabric has a CA of its own, headquarters must also revoke the certificates of the sites.
+	// Otherwise it would keep renewing them, because it takes an unknown group for one that has just joined.
 	resp.Revoked = s.Config.Headquarters() && s.Node.Catalog().Access().GetAuthority() != nil
 	if req.GetDryRun() {
 		return resp, nil
 	}
 
-	// Every group above the forgotten group remembers it, and would report it upward again. So the next group
-	// on the route must forget it first.
+	// The next group on the route must forget the group first. Otherwise its reports would make the group
+	// known here again.
 	if t, ok := s.Node.Toward(group); ok {
 		_, err := s.Router.Child(t.Group).ForgetGroup(peers.OnBehalf(ctx, actor),
 			&adminv1.ForgetGroupRequest{Group: group})
@@ -147,8 +146,8 @@ func (s *GroupHandlers) revokeSites(ctx context.Context, sites []identity.ID, ac
 	return nil
 }
 
-// rolloutSkipsFor returns the changes that make the active rollouts skip the given groups, where they still
-// wait for them.
+// rolloutSkipsFor returns the changes that make the active rollouts skip the given groups. It omits a group that
+// has already succeeded, been skipped, or been rolled back.
 //
 // A canary is a group that tests a release before later waves get it. The last canaries of a rollout are not
 // skipped, because a person who closes a site has not decided that a release may continue untested. Such a
@@ -177,8 +176,8 @@ func (s *GroupHandlers) rolloutSkipsFor(groups []string) (out []*catalogv1.Steer
 	return out
 }
 
-// isLastCanary reports whether the group g must test the release of the rollout r, because no remaining group
-// of the same or an earlier wave can do so. forgotten lists the groups that will not remain.
+// isLastCanary reports whether g is a canary of the rollout r that no other canary can replace. A replacement
+// must be in the same or an earlier wave, and must not be in forgotten.
 func isLastCanary(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, forgotten []string) bool {
 	canReplace := func(other *catalogv1.RolloutGroup) bool {
 		switch other.GetPhase() {

@@ -52,8 +52,8 @@ func (s *GroupHandlers) SetFreeze(
 	}
 	before := s.Node.Catalog().Freeze()
 
-	// A group that has lost its data gets its freeze back from its parent with each new connection, until it
-	// has a catalog. So a thaw would not last.
+	// Refuse a thaw until the group has a catalog, because the thaw would not last. A group that has lost its
+	// data gets its freeze back from its parent with each new connection.
 	awaitsCatalog := !s.Config.Headquarters() && s.Node.Catalog().Position().GetEpoch() == ""
 	if req.GetThaw() && awaitsCatalog {
 		return nil, status.Errorf(codes.Unavailable, "%s has no catalog yet, and its parent may still return a freeze that it "+
@@ -73,8 +73,8 @@ func (s *GroupHandlers) SetFreeze(
 			s.Events.Normal("Thawed", "", group+", by "+actor)
 		}
 
-		// Above lists the freezes of groups above, which still apply. If this member is not the leader, its
-		// catalog may still contain the group's own freeze that has just ended.
+		// Report the freezes of the groups above, which still apply. The group's own freeze is filtered out,
+		// because a member that is not the leader may not have received the thaw yet.
 		isOwn := func(f *catalogv1.Freeze) bool { return f.GetGroup() == group }
 		above := slices.DeleteFunc(s.Node.Catalog().Freezes(s.Env.Now()), isOwn)
 		return &adminv1.SetFreezeResponse{Thawed: unchangedReason == "" && !hadExpired, Above: above}, nil
@@ -83,8 +83,8 @@ func (s *GroupHandlers) SetFreeze(
 	s.Logger.Info("the group was frozen", "actor", actor, "until", req.GetUntil().AsTime(), "reason",
 		req.GetReason())
 
-	// Prefer the freeze in the catalog, which has the start time that the catalog has set. A member that is
-	// not the leader may not have received it yet.
+	// Return the freeze from the catalog if it has arrived, because only that copy has the start time. It is
+	// recognized by its end time. A member that is not the leader may still have the previous freeze.
 	stored := s.Node.Catalog().Freeze()
 	if stored.GetUntil().AsTime().Equal(set.Freeze.GetUntil().AsTime()) {
 		set.Freeze = stored
@@ -113,8 +113,8 @@ func (s *GroupHandlers) setFreezeBelow(
 				// The thawed group records such an event, too.
 				s.Events.Normal("Thawed", "", req.GetGroup()+", by "+actor)
 			case resp.GetFreeze() != nil:
-				// Shorter counts the refs whose policy ends the freeze early. Replace the group's list, since
-				// the group does not know policies that are newer than its records.
+				// Shorter counts the refs whose policy ends the freeze early. Headquarters computes it again,
+				// because the frozen group does not know the policies that are newer than its records.
 				resp.Shorter = s.shorterFreezes(resp.GetFreeze())
 			}
 		})
@@ -142,6 +142,7 @@ func (s *GroupHandlers) awaitFreezeStored(ctx context.Context, group string, wan
 				stored = f
 			}
 		}
+		// Freezes are compared by their end times. Two nil freezes are equal, too.
 		if stored.GetUntil().AsTime().Equal(want.GetUntil().AsTime()) {
 			return
 		}

@@ -19,9 +19,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
 )
 
-// removeLeftovers removes a group's leftovers. These are the tags that its sites have delivered in
-// repositories that the group no longer gets. The refs of the request are patterns of such repositories. The
-// request goes to the group's leader, which asks each member to remove its own leftovers.
+// removeLeftovers removes a group's leftovers. A leftover is a tag that was delivered to a repository which
+// the group no longer gets. The refs of the request are patterns of such repositories. The request goes to the
+// group's leader, which asks each member to remove its own leftovers.
 func (s *CatalogHandlers) removeLeftovers(
 	ctx context.Context, req *adminv1.AllowDeletionsRequest,
 ) (*adminv1.AllowDeletionsResponse, error) {
@@ -77,8 +77,8 @@ func (s *CatalogHandlers) removeGroupLeftovers(
 			return s.removeOwnLeftovers(ctx, req)
 		}
 
-		// The user was allowed to make this request to the group, but may have no role that its other members
-		// know. So the call is marked as already allowed.
+		// Mark the call as already allowed. The user has passed the access check for this group, but the other
+		// members may not know the user's role.
 		return s.Router.Site(ctx, site).AllowDeletions(peers.OnBehalf(guard.WithPriorPermission(ctx, actor), actor), req)
 	}
 

@@ -49,7 +49,7 @@ func (s *LinkHandlers) Links(ctx context.Context, req *adminv1.LinksRequest) (*a
 			}
 
 			// Callers share a cached answer, so that many readers cause no extra traffic on the links. A call
-			// from a group above (s.Tunnel) has already passed that group's cache.
+			// from a group above (s.Tunnel) skips the cache, because that group has a cache of its own.
 			gather := func() *adminv1.LinksResponse { return s.gatherLinks(ctx, actor, topGroup, req) }
 			if s.Tunnel {
 				return gather(), nil

@@ -85,9 +85,10 @@ func (s *PublishHandlers) LookUp(ctx context.Context, name string) (*adminv1.Pub
 			return nil, status.Errorf(codes.Unavailable, "its registry can't be read: %s", s.Explainer.Summarize(err))
 		}
 
-		// Observe again while the result is about to change. A conflict may be resolved by the notification of
-		// the push, which orders it against the other push and may still be on its way. And a push that was just
-		// announced may not be visible in the registry yet.
+		// Observe again if the result is about to change. There are two such cases:
+		//   - The verdict is a conflict, and the notification of the push may still be on its way. The time in the
+		//     notification can put the two pushes in order.
+		//   - A push was just announced, but is not visible in the registry yet.
 		key := queue.KeyOf(ref)
 		awaitsNotification := verdict.Action == reconcile.Conflict && time.Since(began) < history.NotificationDelay
 		shouldRetry := awaitsNotification || s.Publisher.Announced.Expects(key, digest)
@@ -140,10 +141,9 @@ func (s *PublishHandlers) observeAndMerge(ctx context.Context, ref catalog.Ref) 
 		input.Existing = false // The user has named the tag, so it counts even if it is older than fanout.
 	}
 
-	// A shared registry may have been restored from a backup without this member's marker (the image that
-	// detects restores) revealing it. So check whether the registry still has the record's image.
-	// reconcile.Decide asks the question HasTarget in the cases in which a regular delivery would check that,
-	// too.
+	// If the registry has lost the record's image, it may have been restored from a backup, and the tag is
+	// distrusted. The marker (the image that detects restores) can miss that in a shared registry. The check
+	// runs only if a regular delivery would run it, too, which reconcile.Decide signals with HasTarget.
 	facts := reconcile.Facts{Input: input, ByMember: s.Desired.SharesWith(rec.GetOrigin())}
 	if reconcile.Decide(facts).Question == reconcile.HasTarget {
 		hasTarget, err := reconciler.HasManifest(ctx, s.Registry, ref.Repository, catalog.TagDigest(rec))
@@ -161,6 +161,7 @@ func (s *PublishHandlers) mergeInput(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, stored refs.Stored, observed string,
 ) (reconcile.Input, error) {
 	input := s.History.MergeInput(ref, rec, stored, observed)
+	// DatePush stores the time that it finds, so the second call of MergeInput sees that time.
 	foundPushTime, err := s.History.DatePush(ctx, ref, input)
 	if !foundPushTime {
 		return input, err

@@ -58,8 +58,8 @@ func (s *PublishHandlers) lookUpReferrers(
 	}
 	resp, err := s.readReferrers(ctx, ref, subjects)
 
-	// A closed repository can't have content in this registry, for example because it is in a proxy-cache
-	// project.
+	// Report that nothing is attached if the repository is closed. A closed repository can't have content in
+	// this registry, for example because it is in a proxy-cache project.
 	if local.IsClosed(err) {
 		return emptyResp, nil
 	}
@@ -92,9 +92,9 @@ func (s *PublishHandlers) readReferrers(
 		}
 	}
 
-	// A record has room for a limited number of referrers, and those that FindReferrers can't include are
-	// "left out". The ref is passed without its tag, so that a failed read is never counted as a referrer that
-	// was left out.
+	// A record has room for a limited number of referrers. ReferrersLeft returns the remaining room, and
+	// result.LeftOut describes the referrers that FindReferrers could not include. The ref is passed without
+	// its tag, so that a failed read is never counted in LeftOut.
 	repository := catalog.Ref{Repository: ref.Repository}
 	result, err := s.Publisher.FindReferrers(ctx, repository, manifests, known, s.Publisher.ReferrersLeft(ref, image))
 	if err != nil {
@@ -166,6 +166,7 @@ func (s *PublishHandlers) findSignatureTags(
 			}
 		}
 
+		// The next round searches for signatures of the manifests that this round has newly found.
 		subjects = slices.DeleteFunc(servedDigests, func(digest string) bool {
 			return digest == "" || slices.Contains(seen, digest)
 		})
@@ -221,7 +222,7 @@ func (s *PublishHandlers) readSignatureTag(ctx context.Context, ref catalog.Ref)
 		return digest, false, nil
 	}
 
-	// The registry differs from the catalog. The tag is new unless it is the registry that is out of date.
+	// The registry differs from the catalog. The tag is new unless the registry is merely behind the catalog.
 	digest, verdict, err := s.observeAndMerge(ctx, ref)
 	isOutdated := verdict.Action == reconcile.Deliver || verdict.Action == reconcile.Remove
 	return digest, digest != "" && !isOutdated, err

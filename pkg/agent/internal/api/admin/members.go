@@ -63,8 +63,8 @@ func (s *GroupHandlers) AddMember(
 				return nil, membershipStatus(err)
 			}
 
-			// The incarnation is the random ID of a member's data. It is empty until the member's agent has
-			// joined.
+			// Record the event only for a member whose agent has not joined yet. Such a member has no
+			// incarnation, which is the random ID of a member's data.
 			if m.GetIncarnation() == "" {
 				s.Events.Normal("MemberAdded", "", fmt.Sprintf("%s at %s may join %s, by %s", m.GetSite(),
 					m.GetRaftAddress(), s.Config.Group, actor))
@@ -113,8 +113,8 @@ func (s *GroupHandlers) RemoveMember(
 				return nil, membershipStatus(err)
 			}
 
-			// The site's pending deletions are dropped, since no agent would complete them. A failure is only
-			// logged, because the next sweep drops them, too.
+			// Drop the site's pending deletions, since no agent would complete them. A failure is only logged,
+			// because the next sweep (the regular comparison of a registry with the catalog) drops them, too.
 			if err := s.Publisher.DropOrphanedDeletions(ctx); err != nil {
 				s.Logger.Info("the next sweep does that", "error", err)
 			}

@@ -66,7 +66,7 @@ func (s *PublishHandlers) pinIDs(
 	}
 
 	// Wait for the copies of each new pin, without sending its progress to the caller. The nil request has no
-	// options, so followPublish does not wait for all sites.
+	// options, so followPublish waits only for the copies at headquarters.
 	discard := localStream[adminv1.PublishResponse]{ctx: ctx, send: func(*adminv1.PublishResponse) error { return nil }}
 	for _, p := range added {
 		ref, _ := catalog.ParseRef(p.GetRef())

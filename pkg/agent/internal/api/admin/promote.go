@@ -62,8 +62,8 @@ func (s *RolloutHandlers) startOnce(
 	}
 	if existing == nil {
 		resp, err := s.startRollout(ctx, req, actor)
-		// The earlier attempt may have been committed in the meantime, and may be the reason why this attempt
-		// was refused.
+		// If this attempt failed, the earlier attempt may have been committed in the meantime and have caused
+		// the failure. In that case, continue below with the rollout of the earlier attempt.
 		existing = s.Node.Catalog().Rollout(id)
 		if err == nil || existing == nil {
 			return resp, err
@@ -82,8 +82,8 @@ func (s *RolloutHandlers) startOnce(
 		return resp, nil
 	}
 
-	// The leader that handled the earlier attempt may have failed before it ended the rollouts that this one
-	// replaces. So repeat that step.
+	// Repeat the last step of the start, which ends the superseded rollouts. The leader that handled the
+	// earlier attempt may have failed before that step.
 	if err := checkMayEnd(ctx, s.Planner.SupersededRollouts(req, existing.GetItems())); err != nil {
 		return nil, err
 	}
@@ -97,8 +97,13 @@ func (s *RolloutHandlers) startOnce(
 // release file, which lists the images of one release. The planner resolves both to items. An item is one tag
 // and the image to which it should move.
 //
-// It starts nothing if an existing rollout already fulfills the request, and returns that rollout instead. It
-// then still publishes the referrers of the images, since they may have been signed in the meantime.
+// It returns an existing rollout instead of starting a new one in three cases:
+//
+//   - The same release file has already been applied.
+//   - A running rollout has the same images and the same plan.
+//   - No tag would change.
+//
+// It then still publishes the referrers of the images, since they may have been signed in the meantime.
 func (s *RolloutHandlers) startRollout(
 	ctx context.Context, req *adminv1.StartRolloutRequest, actor string,
 ) (*adminv1.StartRolloutResponse, error) {
@@ -141,7 +146,8 @@ func (s *RolloutHandlers) startRollout(
 		return nil, err
 	}
 
-	// Start nothing if no tag would change. previous is then the last rollout that brought one of the images.
+	// Start nothing if no tag would change. Only then is previous set, to the last rollout that brought one of
+	// the images.
 	items, unchanged, previous := planner.SplitUnchanged(plan, items, req.GetRelease())
 	if previous != nil {
 		// Versions describes the images for the user. It must cover the requested refs, since the previous
@@ -156,8 +162,8 @@ func (s *RolloutHandlers) startRollout(
 		return s.publishReferrersOfExisting(ctx, req, resp, unchanged, actor)
 	}
 
-	// A new rollout is needed. Check that it may start, and collect the warnings. With --supersede, it ends
-	// other rollouts of the same refs, and --others chooses what happens to their remaining refs.
+	// A new rollout is needed. Check that it may start, and collect the warnings. With --supersede, the new
+	// rollout ends other rollouts of the same refs, so the caller must be allowed to end those.
 	superseded := planner.SupersededRollouts(req, items)
 	if err := checkMayEnd(ctx, superseded); err != nil {
 		return nil, err
@@ -231,8 +237,8 @@ func (s *RolloutHandlers) resolvePlanAndItems(
 		return nil, nil, nil, err
 	}
 
-	// name is empty if the request has its own plan, or if no policy names one. err may come from either of
-	// the two calls.
+	// If a policy names a stored plan for these items, plan again with that one. name is empty if the request
+	// has its own plan. The check of err below covers both calls.
 	name, err := s.Planner.PlanOfPolicies(req, items)
 	if name != "" {
 		req.StoredPlan = name
@@ -242,8 +248,9 @@ func (s *RolloutHandlers) resolvePlanAndItems(
 		return nil, nil, nil, err
 	}
 
-	// While no other group exists, a plan that names only headquarters counts as a plan for all groups. That
-	// must not let later groups get a release without the approval that a policy requires.
+	// Do not extend the plan to groups that join later if they would get the release without an approval that
+	// a policy requires. This can happen while headquarters is the only group, because a plan that names only
+	// headquarters then counts as a plan for all groups.
 	if policy := s.Node.Catalog().Withholds(plan, items); policy != nil && plan.GetAllGroups() {
 		plan.AllGroups = false
 		warnings = append(warnings, fmt.Sprintf("groups that join later don't get this release: the policy %s "+
@@ -293,7 +300,8 @@ func (s *RolloutHandlers) commitStart(
 		return nil, changeStatus(err)
 	}
 
-	// This member may have been cut off since the commit, so its catalog may lack the new rollout.
+	// Fall back to the proposed rollout if this member's catalog lacks the new one. The member may have been
+	// cut off since the commit.
 	resp.Rollout = cmp.Or(s.Node.Catalog().Rollout(start.Rollout.Id), start.Rollout)
 	rollout.TracePromotion(span, resp.Rollout)
 	resp.Warnings = append(resp.Warnings, s.Planner.EndReplaced(ctx, resp.Rollout, req.GetOthers(), actor)...)

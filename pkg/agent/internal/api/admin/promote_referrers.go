@@ -20,7 +20,7 @@ import (
 // This file publishes the referrers of the images in a promotion, such as their signatures, so that the sites
 // get them together with the images. The search itself is in referrers.go.
 //
-// An item of a rollout is one image, with the source ref from which it is promoted and the target ref that
+// An item of a rollout is one image, with the source ref from which it is promoted and the destination ref that
 // moves to it. A signature tag is a tag under which cosign stores a signature of an image.
 
 const (
@@ -111,10 +111,11 @@ func (s *RolloutHandlers) publishReferrers(
 	return found, slices.Concat(notes...), err
 }
 
-// publishItemReferrers publishes the referrers of one item, and returns them together with notes for the user.
-// It searches the repository from which the image is promoted. If the image has already been promoted to
-// another repository, it also publishes the referrers there, but does not return those. It waits for a
-// registry that does not answer until the time waitUntil.
+// publishItemReferrers publishes the referrers of one item's image. It returns the referrers in the source
+// repository, together with notes for the user. If the destination is in another repository and already has
+// the image, the referrers in that repository are published, too, but not returned.
+//
+// It waits for a silent registry until the time waitUntil.
 func (s *PublishHandlers) publishItemReferrers(
 	ctx context.Context, item *catalogv1.RolloutItem, actor string, waitUntil time.Time,
 ) (referrers []*catalogv1.Descriptor, notes []string, err error) {
@@ -125,8 +126,8 @@ func (s *PublishHandlers) publishItemReferrers(
 		return nil, nil, nil // The item removes a tag, or reverts another rollout.
 	}
 
-	// An urgent fix must be possible while a registry of headquarters is down. Skipping it is safe, because
-	// the planner has already refused images that may be outdated.
+	// Skip offline registries, so that an urgent fix is possible while a registry of headquarters is down.
+	// That is safe, because the planner has already refused images that may be outdated.
 	const skipOffline = true
 	sourceSearch := s.newReferrerSearch(source, image, actor, skipOffline)
 	if err := sourceSearch.run(ctx, waitUntil); err != nil {
@@ -141,16 +142,16 @@ func (s *PublishHandlers) publishItemReferrers(
 		return sourceSearch.referrers, sourceSearch.notes, nil
 	}
 
-	// The target repository already has the image, so it may have referrers of its own.
+	// The destination repository already has the image, and may have referrers of its own. So search it, too.
 	s.awaitSignatureCopies(ctx, source.Repository, destination.Repository, sourceSearch.publishedTags)
 	destinationSearch := s.newReferrerSearch(destination, image, actor, skipOffline)
 	err = destinationSearch.run(ctx, waitUntil)
 	return sourceSearch.referrers, slices.Concat(sourceSearch.notes, destinationSearch.notes), err
 }
 
-// awaitSignatureCopies waits briefly until rollouts have copied the given signature tags from the repository
-// from to the repository to, where their image was promoted. The wait is limited because rollouts do not copy
-// a tag that a person has deleted or replaced there.
+// awaitSignatureCopies waits briefly until rollouts have copied the given signature tags from sourceRepo to
+// destinationRepo. The wait is limited, because a tag that a person has deleted or replaced in destinationRepo
+// is never copied.
 func (s *PublishHandlers) awaitSignatureCopies(ctx context.Context, sourceRepo, destinationRepo string, tags []string) {
 	isMissing := func(tag string) bool {
 		_, original := s.Desired.Record(catalog.Ref{Repository: sourceRepo, Tag: tag})

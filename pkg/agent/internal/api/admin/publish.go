@@ -117,8 +117,8 @@ func (s *PublishHandlers) Publish(
 		}
 	}
 
-	// Requests for existing images or image IDs get here only outside headquarters. They are refused for that
-	// reason below, and not for their missing ref.
+	// Outside headquarters, a request for existing images or image IDs gets here without a ref. Ignore the
+	// error about the ref, so that requireHeadquarters reports the real reason for the refusal.
 	ref, err := refToPublish(req)
 	if err != nil && !req.GetExisting() && len(req.GetImageIds()) == 0 {
 		return err
@@ -127,7 +127,7 @@ func (s *PublishHandlers) Publish(
 		return err
 	}
 
-	// This member's catalog may be outdated, and contain a record that was replaced long ago.
+	// Update this member's catalog first. It may contain a record that was replaced long ago.
 	if err := s.Router.Sync(ctx); err != nil {
 		return err
 	}
@@ -173,8 +173,8 @@ func (s *PublishHandlers) publishTag(
 
 	// If this member can't use its registry, but another member that shares it can, let that member publish.
 	if other, worksHere := s.otherRegistryUser(ctx); other != "" && !worksHere {
-		// This information may come from a leader that has just died, and other may be that leader. If the
-		// call fails, this member therefore tries to publish the tag itself.
+		// If the call fails, continue below and try to publish the tag here. The roster may come from a leader
+		// that has just died, and other may be that leader.
 		if from, err := callPublishAt(other); err == nil {
 			return route.Relay(from, nil, stream.Send)
 		}
@@ -202,7 +202,8 @@ func (s *PublishHandlers) publishTag(
 		return s.publishElsewhere(req, ref, actor, stream, err)
 	}
 	if err != nil {
-		// This member may have lost its connection to the registry just now.
+		// This member may have just lost its connection to the registry, so let a member that shares the
+		// registry try.
 		if other := s.fallbackRegistryUser(ctx); other != "" {
 			return relayTo(other)
 		}
@@ -322,7 +323,7 @@ func (s *PublishHandlers) publishOnce(
 		return nil, err
 	}
 
-	// If a delivery has overwritten an earlier push, that push must be published first.
+	// If a delivery has overwritten an earlier push, publish that push first, and then start again.
 	recovered, err := s.Publisher.RecoverOverwritten(ctx, ref, rec, stored, observed)
 	if err != nil {
 		return nil, err
@@ -333,9 +334,7 @@ func (s *PublishHandlers) publishOnce(
 
 	hasActiveRecord := rec != nil && !rec.GetDeleted() && !catalog.Expired(rec)
 	if hasActiveRecord && rec.GetTarget().GetDigest() == observed {
-		// The registry's image is already published. The catalog may have a lapse for it, which is a note that
-		// the tag had disappeared from this registry. That note is withdrawn, so that the registry counts as a
-		// copy again.
+		// The registry's image is already published, so return the existing record.
 		if want != "" && want != observed {
 			return nil, errNothingNew // Another site may have the wanted push.
 		}
@@ -349,9 +348,10 @@ func (s *PublishHandlers) publishOnce(
 	}
 	verdict := reconcile.Merge(input)
 
-	// A conflict is reported only if it may concern the caller's own push. Without a wanted digest, that is
-	// assumed if pushes to the repository are published automatically (PublishMatch), and the tag is not older
-	// than fanout (Existing).
+	// Report a conflict only if it may concern the caller's own push. That is so in two cases:
+	//   - The caller wants the digest that the registry has.
+	//   - The caller names no digest, the repository is published automatically (PublishMatch), and the tag is
+	//     newer than fanout (!Existing).
 	mayBeCallersPush := want == "" && input.PublishMatch && !input.Existing
 	concernsCaller := want == observed || mayBeCallersPush
 	if verdict.Action == reconcile.Conflict && concernsCaller {
@@ -365,8 +365,8 @@ func (s *PublishHandlers) publishOnce(
 		return nil, &otherPushError{digest: observed}
 	}
 
-	// After a purge, the registry has the tag until the reconciler removes it. A publish would cancel the
-	// purge.
+	// Refuse a purged image, because a publish would cancel the purge. The registry still has the tag only
+	// because the reconciler has not removed it yet.
 	isPurged := catalog.Purges(rec, observed) || s.Node.Catalog().Purged(ref.Repository, observed)
 	if verdict.Action == reconcile.Remove && isPurged {
 		return nil, status.Errorf(codes.FailedPrecondition, "%s: %s was purged, which can't be undone: push another image",
@@ -394,7 +394,8 @@ func (s *PublishHandlers) publishElsewhere(
 ) error {
 	ctx := stream.Context()
 
-	// Prepare the error for the case that no member has the push.
+	// Prepare the error for the case that no member has the push. A more specific local reason replaces the
+	// general one.
 	notFound := status.Errorf(codes.NotFound, "no registry of headquarters that answers has %s; push it first%s",
 		ref, overview.HostHint(ref))
 	if incomplete := new(causes.IncompleteError); errors.As(localErr, &incomplete) {
@@ -417,8 +418,8 @@ func (s *PublishHandlers) publishElsewhere(
 		notFound = overview.OtherDigestError(ref, want, otherPush.digest)
 	}
 
-	// Ask the other members. silentSites starts with all sites whose registry has not been read, and each
-	// answer removes the sites that use the answering member's storage.
+	// Ask the other members. silentSites starts with the sites of all other registries, and with this site if
+	// its registry is down. Each answer removes the sites that use the answering member's storage.
 	silentSites := s.Desired.OtherRegistries()
 	if s.Registry != nil && s.Checks.State().Err != nil {
 		silentSites = append(silentSites, s.Config.Site)
@@ -442,13 +443,15 @@ func (s *PublishHandlers) publishElsewhere(
 		}
 	}
 
-	// No member that answered has a push. The result depends on what the catalog already has.
+	// No member that answered has a push. The result depends on what the catalog already has. served is the
+	// record as headquarters serves it.
 	record, served := s.Desired.Record(ref)
 	hasActiveRecord := catalog.TagDigest(served) != "" && !catalog.Expired(record)
 	hasWantedDigest := want == "" || want == catalog.TagDigest(served)
 	isPublished := hasActiveRecord && hasWantedDigest
 	switch {
 	case !isPublished && !hasLocalExplanation && len(silentSites) > 0:
+		// A silent member may have the push, so retryWhileMemberSilent may try again.
 		return &silentMemberError{site: silentSites[0], finalErr: pushNotFoundError(ref, silentSites[0], hasActiveRecord)}
 	case catalog.Expired(record):
 		return overview.ExpiredError(ref)
@@ -456,6 +459,7 @@ func (s *PublishHandlers) publishElsewhere(
 		return status.Errorf(codes.FailedPrecondition, "%s may have this push, but its agent is too old to compare the "+
 			"digest; upgrade it, or publish %s without the digest", tooOldSite, ref)
 	case hasActiveRecord && !hasOtherPush:
+		// The tag is already published. followPublish fails if the caller wants another digest.
 		return s.followPublish(ctx, req, ref, served, stream)
 	}
 	return notFound

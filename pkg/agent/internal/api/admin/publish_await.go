@@ -27,8 +27,8 @@ const (
 // silentMemberError means that a push may be in the registry of a member that does not answer.
 type silentMemberError struct {
 	site string
-	// finalErr is the error that the caller gets when the wait has ended. It is nil only if the attempt was
-	// allowed to wait, and the member has just become silent.
+	// finalErr is the error that the caller gets when the wait has ended. It is nil only if findPush waits for
+	// a restarting member, which it never does in the last attempt.
 	finalErr error
 }
 
@@ -44,6 +44,7 @@ func (s *PublishHandlers) retryWhileMemberSilent(
 	began := time.Now()
 	limit := restartTimeout
 	if deadline, ok := ctx.Deadline(); ok {
+		// Stop waiting a few polls before the caller's deadline, to leave time for the last attempt.
 		limit = min(limit, time.Until(deadline)-3*restartPollInterval)
 	}
 
@@ -60,7 +61,8 @@ func (s *PublishHandlers) retryWhileMemberSilent(
 			return silentErr.finalErr
 		}
 
-		// The wait is only logged, because the first message to the caller would mean that the image is published.
+		// Log the wait, but send no message about it. The caller would take a first message to mean that the
+		// image is published.
 		if first {
 			s.Logger.Info("a publish waits for a member that may have its push",
 				"ref", ref.String(), "member", silentErr.site)

@@ -26,10 +26,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// followPublish streams the progress of a record that has been published. It returns when the image has enough
-// copies, which means that as many registries have it as the setting publish.copies requires. If the request
-// has the option "wait", it also waits until the image has reached the sites. It first makes the image urgent
-// if the request asks for that. req may be nil, which means no options.
+// followPublish streams the progress of a record that has been published. It returns when as many registries
+// have the image as the setting publish.copies requires. req may be nil, which means no options. These options
+// add steps:
+//   - "urgent": the image is made urgent first.
+//   - "wait": the referrers are published, and the call also waits until the image has reached the sites.
 func (s *PublishHandlers) followPublish(
 	ctx context.Context, req *adminv1.PublishRequest, ref catalog.Ref, rec *catalogv1.Record,
 	stream grpc.ServerStreamingServer[adminv1.PublishResponse],
@@ -69,8 +70,9 @@ func (s *PublishHandlers) followWithReferrers(
 
 	err = search.run(ctx, restartDeadline(ctx))
 	if errors.As(err, new(*silentMasterError)) {
-		// A registry of headquarters has not answered. The wait for the image may include that registry, so
-		// wait first and then search again. The end of this first wait is hidden from the caller.
+		// A registry of headquarters has not answered. Wait for the image first, which gives that registry
+		// time to return, and then search again. Done is cleared, so that the caller does not take the end of
+		// this first wait for the end of the publish.
 		err = s.followRecord(ctx, req, rec, func(p *adminv1.PublishResponse) error {
 			if p.GetDone() {
 				p = proto.CloneOf(p)
@@ -189,6 +191,7 @@ func (f *publishFollower) update(refStatus *adminv1.WhereResponse) error {
 			refStatus.GetRevision())
 	}
 
+	// Track since when each site serves the image.
 	for _, site := range refStatus.GetSites() {
 		if states.Of(site) != states.Delivered {
 			delete(f.deliveredAt, site.GetSite())
@@ -200,6 +203,8 @@ func (f *publishFollower) update(refStatus *adminv1.WhereResponse) error {
 	copies := f.handlers.countCopies(refStatus, f.wait && f.goal.GetSkipOffline())
 	progress := f.handlers.publishProgress(f.rec, refStatus, copies)
 	if hasNewerRevision && refStatus.GetDigest() != f.rec.GetTarget().GetDigest() {
+		// Another image has replaced the published one. Fail if the caller named a digest, and otherwise
+		// follow the new image.
 		if f.exactDigest {
 			return status.Errorf(codes.Aborted, "%s was replaced by %s as revision %d before it was everywhere", f.ref,
 				refStatus.GetDigest(), refStatus.GetRevision())
@@ -212,8 +217,8 @@ func (f *publishFollower) update(refStatus *adminv1.WhereResponse) error {
 	// somebody has changed the tag there. The publish does not wait for them.
 	sitesAreDone := !f.wait || progress.GetDelivered()+progress.GetLeft() == progress.GetSites()
 	if f.wait && f.goal != nil {
-		// Only the leader knows which sites are offline. NoRoot is the reason why there is no leader. The
-		// caller repeats the request after this error.
+		// A goal needs to know which sites are offline, and only a leader knows that. So fail while there is
+		// no leader (NoRoot is the reason). The caller then repeats the request.
 		if refStatus.GetNoRoot() != "" {
 			return status.Error(codes.Unavailable, refStatus.GetNoRoot())
 		}
@@ -284,8 +289,8 @@ func (s *PublishHandlers) publishProgress(
 	}
 	notes = append(notes, copies.describeLimit(s.Desired.Shared()), copies.describeOfflineWait())
 
-	// They also mention newer pushes that are not published, and registries that can't be read. Registries that
-	// merely send no notifications, and are polled, are left out because the caller knows what was pushed.
+	// The notes also mention newer pushes that are not published, and registries that can't be read. A polled
+	// registry is left out. It merely sends no notifications, and the caller knows what was pushed.
 	for _, push := range refStatus.GetUnpublished() {
 		notes = append(notes, overview.DescribePush(push).GetText())
 	}

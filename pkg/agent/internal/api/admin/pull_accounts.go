@@ -72,10 +72,12 @@ func (s *AccessHandlers) listPullAccounts() *adminv1.PullAccountsResponse {
 			wanted := table.For(snap.GroupConfigs(), site.GetGroup()).State()
 			isBehind = mayBeStale || site.GetPull().GetChecksum() != wanted.GetChecksum()
 		case registry.TypeHarbor:
-			// A Harbor has a robot account for each pull account. Its agent compares the robots with the
-			// accounts, and reports the differences together with two checksums of the accounts that it used
-			// for the comparison. RobotsChecksum also covers the secrets, and is 0 if the agent has not
-			// reported it.
+			// A Harbor has a robot account for each pull account, and its agent compares the two. The site is
+			// behind in three cases:
+			//   - The robots differ from the accounts.
+			//   - The agent has compared them with other secrets. RobotsChecksum covers the secrets, and is 0 if the
+			//     agent has not reported it.
+			//   - The agent has compared them with other accounts.
 			isFault := func(r *treev1.RobotDifference) bool { return problem.RobotState(r.GetState()).IsFault() }
 			robotsDiffer := site.GetPull().GetStaleRobots() || slices.ContainsFunc(site.GetPull().GetRobots(), isFault)
 			wanted := pullrobot.SiteOf(table, site.GetGroup())

@@ -48,8 +48,7 @@ func (s *RecordHandlers) purge(
 		wasPurged := catalog.IsPurge(rec)
 
 		// Find the manifests that this image shares with other images. That must happen before the purge,
-		// which removes the manifests from the cache. An error from above skips these two steps, and is
-		// handled after them.
+		// which removes the manifests from the cache.
 		var parts overview.SharedParts
 		if err == nil {
 			parts = s.Overview.SharedParts(rec)
@@ -57,6 +56,8 @@ func (s *RecordHandlers) purge(
 		if err == nil && !req.GetDryRun() {
 			rec, err = s.Publisher.Purge(ctx, rec, actor)
 		}
+
+		// err comes from the search for the record, or from the purge.
 		if errors.Is(err, causes.ErrChanged) {
 			return nil, err // retryWhileChanged makes another attempt.
 		}

@@ -89,14 +89,15 @@ func (s *CatalogHandlers) AcceptEpoch(
 func (s *CatalogHandlers) acceptEpoch(ctx context.Context, actor, epoch string) (*adminv1.AcceptEpochResponse, error) {
 	snap := s.Node.Catalog()
 
-	// ForeignEpoch and Detached return reasons why the group does not follow its parent, or "". Ancestors are
-	// the epochs from which the current one was restored, and Accepted is an epoch that the group is still
-	// receiving.
+	// The group follows its parent unless ForeignEpoch or Detached returns a reason against that.
 	followsParent := !s.Config.Headquarters() && s.Node.ForeignEpoch() == "" && s.Node.Detached() == ""
+
+	// The group has a new epoch if its catalog was restored from earlier epochs (Ancestors), or if it is still
+	// receiving an epoch (Accepted).
 	hasNewEpoch := len(snap.Ancestors()) > 0 || snap.Accepted() != ""
 	if epoch == "" && followsParent && hasNewEpoch {
-		// The group has already switched to the new epoch, before the person or a script that runs after each
-		// restore could accept it. Report success, and change nothing.
+		// The group has already switched to the new epoch, so report success and change nothing. A person, or
+		// a script that runs after each restore, may accept the epoch late.
 		oldPosition := snap.Position()
 		return &adminv1.AcceptEpochResponse{
 			Epoch:        cmp.Or(snap.Accepted(), oldPosition.GetEpoch()),
@@ -122,10 +123,11 @@ func (s *CatalogHandlers) acceptEpoch(ctx context.Context, actor, epoch string) 
 	}, nil
 }
 
-// checkNoLostRelease returns an error if the rollout r must not be rolled back after a restore. For example,
-// the backup ends with the rollout of shop/web 1.4, and 1.5 was released afterwards. The restore has lost the
-// rollout of 1.5, so that of 1.4 looks like the last one. A person who rolls it back really wants to take back
-// 1.5.
+// checkNoLostRelease returns an error if a restore has lost a release that came after the rollout r. r must
+// then not be rolled back.
+//
+// For example, the backup ends with the rollout of shop/web 1.4, and 1.5 was released afterwards. After the
+// restore, the rollout of 1.4 looks like the last one. A person who rolls it back really wants to undo 1.5.
 func (s *RolloutHandlers) checkNoLostRelease(r *catalogv1.Rollout) error {
 	snap := s.Node.Catalog()
 	history := recovery.HistoryOf(snap)
@@ -152,8 +154,8 @@ func (s *RolloutHandlers) checkNoLostRelease(r *catalogv1.Rollout) error {
 	return nil
 }
 
-// siteHasNewerImage reports whether some site keeps an image under the record's tag that is newer than the
-// backup, and that the record does not contain.
+// siteHasNewerImage reports whether some site has an image under the record's tag that is newer than the
+// backup. An image that the record already contains does not count.
 func (s *RolloutHandlers) siteHasNewerImage(rec *catalogv1.Record) bool {
 	ref := catalog.RefOf(rec)
 	health := s.Node.Health(ref)

@@ -169,10 +169,9 @@ func (r *referrerSearch) run(ctx context.Context, waitUntil time.Time) error {
 	}
 }
 
-// isDone reports whether a master need not be asked again, because it is left out or has examined all
-// subjects. One answer may not be enough: a master that lacks the image learns the digests of its platforms
-// only from the answer of another master.
+// The union is no longer than examinedSubjects exactly if the master has examined all subjects.
 func (r *referrerSearch) isDone(m *master) bool {
+	// The union is no longer than examinedSubjects exactly if the master has examined all subjects.
 	return m.isLeftOut || len(unionDigests(m.examinedSubjects, r.subjects)) == len(m.examinedSubjects)
 }
 
@@ -265,8 +264,8 @@ func (r *referrerSearch) processAnswer(ctx context.Context, m *master, lookup *r
 			// If there was nothing to publish, a worker of the reconciler may have published the tag first.
 			r.publishedTags = append(r.publishedTags, tag)
 		case isPullRule(err) && !strings.HasSuffix(tag, ".sig"):
-			// Harbor's pull rules refuse attestations and SBOMs, because nobody scans or signs those. That
-			// must not block every release.
+			// Skip an attestation or an SBOM that Harbor's pull rules refuse. Nobody scans or signs those, so
+			// the refusal would otherwise block every release.
 			r.addNote(fmt.Sprintf("%s is left out at %s: %s", tag, lookup.Site, wording.Of(err)))
 		default:
 			return err
@@ -274,6 +273,7 @@ func (r *referrerSearch) processAnswer(ctx context.Context, m *master, lookup *r
 	}
 
 	r.referrers = append(r.referrers, withoutDescriptors(lookup.Answer.GetReferrers(), r.referrers)...)
+	// The first subject is the image, which every answer covers.
 	m.examinedSubjects = unionDigests(r.subjects[:1], lookup.Answer.GetSubjects())
 	r.subjects = unionDigests(r.subjects, m.examinedSubjects)
 	if leftOut := lookup.Answer.GetMessage(); leftOut != "" {
@@ -290,56 +290,62 @@ func (r *referrerSearch) addNote(text string) {
 }
 
 // mayLeaveOut reports whether the search may continue without a master whose lookup has failed. mayWait is
-// true if there is still time to wait for that master.
+// true if there is still time to wait for that master. The first rule that applies decides:
+//  1. Its agent is too old, or it probably shares this member's storage: yes.
+//  2. It is not down: no.
+//  3. It went down before the push: yes.
+//  4. It may have the only signature of the image: no.
+//  5. It has been down for a while: yes.
+//  6. It has just failed: only if the caller skips offline sites, and the master has had time to restart.
 func (r *referrerSearch) mayLeaveOut(lookup *remote.Lookup, mayWait bool) bool {
 	s := r.handlers
 	if errors.Is(lookup.Err, errTooOld) || s.Desired.ProbablySharesWith(lookup.Site) {
 		return true
 	}
 
-	// Any other master can be left out only if it is down. A new leader takes longer to declare a member
-	// unreachable than a promotion may wait, so an agent that is still silent after the wait also counts as
-	// down.
+	// Rule 2. An agent that is still silent after the wait also counts as down, because a new leader takes
+	// longer to declare a member unreachable than a promotion may wait.
 	downSince, isDown := s.Remote.DownSince(lookup.Site)
 	hasStayedSilent := !mayWait && lookup.IsAgentSilent()
 	if !isDown && !hasStayedSilent {
 		return false
 	}
 
-	// A master that went down before the push can't have the signature.
+	// Rule 3. Such a master can't have the signature.
 	if downSince.Before(r.pushedAt) {
 		return true
 	}
 
-	// A master has just failed if it went down less than maxPushToPublishDelay before the search began, so
-	// that the caller's pipeline may still have used it.
+	// Rule 4. "Just failed" means so shortly before the search that the caller's pipeline may still have used
+	// the master.
 	hasJustFailed := r.began.Sub(downSince) < maxPushToPublishDelay
 	if r.mayHaveOnlySignature(downSince, hasJustFailed) {
 		return false
 	}
 
-	// A master that has been down for a while is left out. A master that has just failed is left out only if
-	// the caller skips offline sites, and only after it has had time to restart.
+	// Rules 5 and 6.
 	isRestarting := mayWait && s.Env.Since(downSince) < restartTimeout
 	isSkipped := r.skipOffline && !isRestarting
 	return !hasJustFailed || isSkipped
 }
 
-// mayHaveOnlySignature reports whether the image has no known signature, but may have been signed at a master
-// that has been down since downSince. No option skips such a master, because clusters would refuse the image
-// without its signature.
+// mayHaveOnlySignature reports whether a master that has been down since downSince may have the only signature
+// of the image. No option skips such a master, because clusters would refuse the image without its signature.
 func (r *referrerSearch) mayHaveOnlySignature(downSince time.Time, hasJustFailed bool) bool {
 	snap := r.handlers.Desired.Catalog()
 	record, _ := snap.Get(r.ref)
 	if len(r.referrers) > 0 || len(r.publishedTags) > 0 || isSigned(snap, record, r.image) {
+		// A signature is already known.
 		return false
 	}
 
-	// The image may have been signed if the only master has just failed. Otherwise that is assumed only if the
-	// repository's images are usually signed, and the master failed before a sweep could find the signature.
+	// If the only master has just failed, assume that it has a signature.
 	if hasJustFailed && len(r.masters) == 1 {
 		return true
 	}
+
+	// Otherwise assume that only if the repository's images are usually signed, and the master failed before a
+	// sweep could find the signature.
 	mayBeUnreported := hasJustFailed || downSince.Sub(r.pushedAt) < maxPushToSignatureDelay
 	return mayBeUnreported && isRepositorySigned(snap, r.ref.Repository)
 }

@@ -43,18 +43,18 @@ func atReportersGroup[Req, Res any](
 		func(ctx context.Context) (*Res, error) { return handle(ctx, req, actor) })
 }
 
-// createReporterToken stores the token of a reporter in this group's catalog. A token has two keys: Key is the
-// public key with which the reporter identifies itself, and AgentSeed is the seed of the private key with
-// which the members identify themselves to that reporter.
-//
-// The response contains the addresses of the members, to which the reporter connects. It runs at the leader.
+// createReporterToken runs at the leader, and stores the token of a reporter in this group's catalog. The
+// response contains the addresses of the members, to which the reporter connects. A token has two keys:
+//   - Key is the reporter's public key.
+//   - AgentSeed is the seed of the private key with which the members identify themselves to the reporter.
 func (s *AccessHandlers) createReporterToken(
 	ctx context.Context, req *adminv1.CreateTokenRequest, actor string,
 ) (*adminv1.CreateTokenResponse, error) {
 	group := s.Config.Group
 	switch {
 	case req.GetSite() != "" || req.GetUser() != "":
-		// With a site in the request, the guard has checked the role for that site's group, and not for this group.
+		// This must be refused. If the request names a site, the guard has checked the caller's role only for
+		// the group of that site.
 		return nil, status.Error(codes.InvalidArgument, "the token of a reporter names no site and no user")
 	case s.Identity == nil:
 		return nil, status.Errorf(codes.FailedPrecondition, "%s uses no TLS, so a reporter on its machine needs no token", group)

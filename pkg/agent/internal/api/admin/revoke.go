@@ -60,8 +60,8 @@ func (s *AccessHandlers) revoke(
 		s.Events.Warning("CertificateRevoked", "", fmt.Sprintf("%s, by %s", id, actor))
 	}
 
-	// A revocation covers the certificates that were issued before its time. If the clock may be wrong, some
-	// certificates may therefore have been missed.
+	// The revocation is stored, but it covers only the certificates that were issued before its time. If the
+	// clock may be wrong, some may have been missed, so tell the caller to repeat the command.
 	if s.Env.ClockDoubt() != nil && !req.GetUndo() {
 		return nil, status.Errorf(codes.FailedPrecondition, "only the certificates of %s from before %s are revoked, since %s does not "+
 			"believe its clock; see 'fanoutctl doctor', and repeat this command afterwards",
@@ -77,9 +77,9 @@ func (s *AccessHandlers) revoke(
 	return resp, nil
 }
 
-// checkMayRevoke returns an error if a revocation would make the caller an admin. A revocation changes the
-// access table, and a table that has grants but no roles is administered by the person who last changed it. So
-// with such a table, only an admin may revoke.
+// checkMayRevoke returns an error if a revocation would make the caller an admin. That can happen if the
+// access table has grants but no roles, because the person who last changed such a table is its admin. A
+// revocation counts as a change, so only an admin may revoke then.
 func (s *Base) checkMayRevoke(ctx context.Context) error {
 	if faults.GrantsOnly(s.Node.Catalog().Access()) == nil {
 		return nil
@@ -96,7 +96,8 @@ func (s *AccessHandlers) certificateOwner(req *adminv1.RevokeRequest) (identity.
 			"tokens stay valid: find them with 'fanoutctl token list', and delete them", req.GetUser())
 	}
 
-	// A user is named as in the roles, such as hq/guangdong/bob.
+	// A user is named as in the roles, such as hq/guangdong/bob. For a name without a group, path.Dir returns
+	// ".", which is trimmed.
 	if name := req.GetUser(); name != "" {
 		id = identity.ID{Group: strings.TrimSuffix(path.Dir(name), "."), User: path.Base(name)}
 	}

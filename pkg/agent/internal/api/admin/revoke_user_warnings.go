@@ -208,8 +208,8 @@ func (u revokedUser) hasInvited(name string, joined *adminv1.CallsResponse) bool
 	})
 }
 
-// pullSecretWarnings warns about each pull account that has a secret which the person created, and lists the
-// steps that invalidate the secret.
+// pullSecretWarnings warns about each pull account for which the person created a secret, and lists the steps
+// that invalidate the secret.
 func (u revokedUser) pullSecretWarnings() (warnings []string) {
 	for _, account := range pull.TableOf(u.table).Accounts {
 		rotate := "fanoutctl pull-account rotate " + phrase.ShellQuote(account.GetName())
@@ -223,8 +223,8 @@ func (u revokedUser) pullSecretWarnings() (warnings []string) {
 			secrets = secrets[:1]
 		}
 
-		// If the person created the old secret, a rotation must replace it. Start one unless one is in
-		// progress.
+		// If the person created the old secret, a rotation must replace it. With a single secret, no rotation
+		// is in progress, so one must be started first.
 		if len(secrets) > 0 && u.hasName(secrets[0].GetCreatedBy()) {
 			if len(secrets) == 1 {
 				steps = append(steps, rotate)

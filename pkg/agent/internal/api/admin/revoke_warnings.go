@@ -33,8 +33,9 @@ func (s *AccessHandlers) revocationWarnings(ctx context.Context, id identity.ID)
 // undoWarnings returns a warning if the revocation of id, which was just undone, can come back. before is the
 // catalog before the undo.
 //
-// A restored headquarters adopts every revocation that it finds in an access table from before the restore. A
-// revoked site may still have such a table, since it has had no chance to get a newer one.
+// That is possible if the revocation is older than the last restore of headquarters. A restored headquarters
+// adopts every revocation from the access tables that groups still have from before the restore. A revoked site
+// may still have such a table, since it could not get a newer one.
 func undoWarnings(before *catalog.Snapshot, id identity.ID) []string {
 	restoredAt := before.Recovery().GetFinishedAt()
 	predatesRestore := func(r *catalogv1.Revocation) bool {

@@ -112,10 +112,11 @@ func (s *RolloutHandlers) sendRollout(
 		return rolloutNotFound(req.GetId())
 	}
 
-	// After a rollback, some groups may still serve the rollout's images. WithKept adds those images. Shared
-	// lists the refs that other rollouts also need, and HalfWay the earlier rollouts that a rollback would
-	// leave half done.
+	// WithKept adds the images that some groups still serve after a rollback.
 	r = rollout.WithKept(s.Node.Catalog(), r)
+
+	// Shared lists the refs that other rollouts also need. HalfWay lists the earlier rollouts that a rollback
+	// would leave half done.
 	return stream.Send(&adminv1.RolloutsResponse{
 		AsOf:        timestamppb.New(s.Env.Now()),
 		Rollouts:    []*catalogv1.Rollout{r},
@@ -154,9 +155,7 @@ func (s *RolloutHandlers) steerRollout(
 		return s.steerArchived(req)
 	}
 
-	// Some verbs have requirements that package guard has not checked before the call. The field Past names
-	// what the rollout should pass over, such as freezes. UndoneOf is nil unless the rollout has already been
-	// rolled back.
+	// Some verbs have requirements that package guard has not checked before the call.
 	if req.GetVerb() == catalog.SteerContinue && s.Node.Catalog().Level() < feature.FlexibleRollouts {
 		return nil, promotion.UpgradeRequired("continue past a check, a window or failures")
 	}
@@ -165,11 +164,16 @@ func (s *RolloutHandlers) steerRollout(
 			return nil, err
 		}
 	}
+
+	// The field Past names what the rollout should override, in this case the freezes of its groups.
 	if req.GetVerb() == catalog.SteerRollback && req.GetPast() == catalog.PastFreezes {
 		if err := s.checkMayPassFreezes(ctx, current); err != nil {
 			return nil, err
 		}
 	}
+
+	// Only the first rollback is checked for a lost release. UndoneOf is nil until the rollout has been rolled
+	// back.
 	if req.GetVerb() == catalog.SteerRollback && catalog.UndoneOf(current) == nil {
 		if err := s.checkNoLostRelease(current); err != nil {
 			return nil, err
@@ -210,8 +214,8 @@ func (s *RolloutHandlers) steerRollout(
 
 // verbAfterLostApproval returns the verb to propose to the catalog, which is usually verb itself.
 //
-// The exception is a paused rollout whose approver has lost the role. It continues only with a new approval.
-// So both approve and resume then require a caller who may approve, and the catalog records either as a
+// The exception is a paused rollout whose approver has lost the role to approve. That rollout continues only
+// with a new approval. So both approve and resume require a caller who may approve, and both are proposed as
 // resume.
 func (s *RolloutHandlers) verbAfterLostApproval(ctx context.Context, r *catalogv1.Rollout, verb string) (string, error) {
 	why := rollout.LostApproval(s.Node.Catalog().Access(), s.Config.Group, r)

@@ -23,9 +23,9 @@ import (
 // commit prepares a change of the settings and proposes it to the catalog. It starts again after
 // catalog.ErrConflict, which means that the settings have changed since the change was prepared.
 //
-// Calls of commit are serialized, so that they don't force each other to start again. That also prevents lost
-// changes below the level feature.ApplySettings, where the catalog does not detect this case. ErrConflict can
-// thus only be caused by another leader, or by a revocation.
+// Calls of commit are serialized, so ErrConflict can come only from a change by another leader, or from a
+// revocation. Below the level feature.ApplySettings, the catalog does not detect concurrent changes, and only
+// the serialization prevents them from being lost.
 func (s *SettingsHandlers) commit(ctx context.Context, actor string, edit settingsEdit) (*settingsChange, error) {
 	if err := s.Turn.Lock(ctx); err != nil {
 		return nil, status.FromContextError(err).Err()
@@ -84,6 +84,8 @@ func (s *SettingsHandlers) confirmAfterRestore(ctx context.Context, req *adminv1
 
 		restore := &catalogv1.RestoreAccess{Access: next, Expect: before.GetVersion()}
 		change := &catalogv1.Change{Kind: &catalogv1.Change_RestoreAccess{RestoreAccess: restore}}
+		// The change is proposed in the name of the person who last changed the table, and not in that of the
+		// caller.
 		err := s.Node.Change(ctx, before.GetChangedBy(), change)
 		if !errors.Is(err, catalog.ErrConflict) {
 			return err

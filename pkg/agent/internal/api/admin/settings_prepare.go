@@ -29,8 +29,10 @@ import (
 )
 
 // settingsEdit returns the requested change of each kind of settings, given a snapshot with the current
-// settings. It is called again whenever a change is prepared again. Despite its name, a CheckSettingsRequest
-// is also used for real changes. It has one field for each kind, which is nil if that kind does not change.
+// settings. It is called again whenever a change is prepared again.
+//
+// Despite its name, a CheckSettingsRequest also describes real changes. It has one field for each kind of
+// settings, which is nil if that kind does not change.
 type settingsEdit func(*catalog.Snapshot) (*adminv1.CheckSettingsRequest, error)
 
 // fixedEdit returns an edit that always yields req, whatever the current settings are.
@@ -222,8 +224,8 @@ func (s *SettingsHandlers) draftBudgets(
 		return err
 	}
 
-	// Add the budgets to the draft before the check. The draft refuses too many budgets, and the check
-	// compares each budget with all others.
+	// Add the budgets to the draft first, because the draft limits their number. That bounds the work of
+	// Check, which compares each budget with all others.
 	set := &catalogv1.SetBudgets{Budgets: merged}
 	if err := c.draft.Add(&catalogv1.Change{Kind: &catalogv1.Change_SetBudgets{SetBudgets: set}}); err != nil {
 		return err
@@ -320,7 +322,8 @@ func (s *SettingsHandlers) checkRoles(ctx context.Context, current, next *catalo
 
 	isAdmin := guard.Allow(ctx, access.Action{Verb: access.Administer}) == nil
 	if !isAdmin {
-		// This is a viewer's dry run. It is not known which admin will apply the change.
+		// This is a viewer's dry run. Any admin may apply the change later, so it is enough that one admin
+		// stays.
 		return s.checkAnAdminStays(current, next)
 	}
 
@@ -350,9 +353,11 @@ func (s *SettingsHandlers) checkAnAdminStays(current, next *catalogv1.Access) er
 	for _, name := range names {
 		person := access.Person{Name: name, Teams: teams}
 		if access.Check(current, person, administer) != nil {
+			// This person is not an admin now.
 			continue
 		}
 		if access.Check(next, person, administer) == nil {
+			// This admin stays.
 			return nil
 		}
 		hasCurrentAdmin = true

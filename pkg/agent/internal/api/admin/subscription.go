@@ -19,9 +19,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// This file handles "fanoutctl deletions" for a group below headquarters. There, deletions wait for approval only
-// when a change of the group's subscription would remove tags. The subscription in the configuration of the group's
-// leader is the one that counts, so the leader answers these calls.
+// This file handles "fanoutctl deletions" for a group below headquarters. In such a group, deletions wait for
+// approval only when a change of the group's subscription would remove tags. The group's leader answers these
+// calls, because the subscription is taken from the leader's configuration.
 
 // atSubscriber runs handle at the leader of a group below headquarters. group is this agent's group, which is
 // also the default, or a group below it. call is the method of the gRPC client that forwards the request, and

@@ -55,8 +55,10 @@ func (s *AccessHandlers) createToken(
 		return nil, status.Errorf(codes.FailedPrecondition, "%s uses no TLS, so new sites need no certificate", s.Config.Group)
 	}
 
-	// Issuer.Authority loads this agent's certificate authority. Most errors do not matter here: if the
-	// catalog lists an authority, another member of headquarters may have it.
+	// Check that headquarters has a usable certificate authority. Only two errors of Issuer.Authority, which
+	// loads this agent's authority, end the call:
+	//   - The authority is not valid yet, and the clock is trusted.
+	//   - The catalog lists no authority, so no other member has one either.
 	_, err := s.Issuer.Authority(ctx)
 	if errors.Is(err, identity.ErrNotYetValid) && s.Env.ClockDoubt() == nil {
 		return nil, status.Errorf(codes.FailedPrecondition, "no site can join yet (%v); %s", err, setup.FixEarlyAuthority)
@@ -75,8 +77,8 @@ func (s *AccessHandlers) createToken(
 			issuer.MaxTokenValid, lifetime)
 	}
 
-	// A standby needs the feature level Recovery, and a new leader needs a moment to learn the versions of all
-	// members. Like the wait further down, this only allows for that moment, and does not check the level.
+	// A standby needs the feature level Recovery. The wait only gives a new leader time to learn the versions
+	// of all members, so its result is ignored.
 	if req.GetStandby() {
 		s.Node.WaitForLevel(ctx, feature.Recovery)
 	}
@@ -108,6 +110,7 @@ func (s *AccessHandlers) createToken(
 		return nil, status.Error(codes.PermissionDenied, "the token would not be valid: "+why)
 	}
 
+	// As above, the wait only gives a new leader time to learn the feature level.
 	s.Node.WaitForLevel(ctx, feature.Access)
 	change := &catalogv1.Change{Kind: &catalogv1.Change_AddToken{AddToken: &catalogv1.AddToken{Token: token}}}
 	if err := s.Node.Change(ctx, actor, change); err != nil && !errors.Is(err, catalog.ErrUnchanged) {

@@ -84,6 +84,7 @@ func (s *StatusHandlers) transferOf(progress transfer.Progress, roster tree.Rost
 		PiecesHave: uint64(progress.Have / store.PieceSize),
 	}
 
+	// The last piece may be short, so the division above can miss it.
 	if progress.Have >= progress.Size {
 		result.PiecesHave = result.Pieces
 	}
