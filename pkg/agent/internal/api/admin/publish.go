@@ -338,6 +338,8 @@ func (s *PublishHandlers) publishOnce(
 		if want != "" && want != observed {
 			return nil, errNothingNew // Another site may have the wanted push.
 		}
+		// A lapse is a note in the catalog that the tag had disappeared from this registry. Withdraw it, so that
+		// the registry counts as a copy again.
 		return rec, s.Publisher.WithdrawLapses(ctx, ref)
 	}
 
