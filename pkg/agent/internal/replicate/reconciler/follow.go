@@ -4,8 +4,6 @@ import (
 	"context"
 	"log/slog"
 	"slices"
-	"strings"
-	"sync"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -15,7 +13,6 @@ import (
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
@@ -426,103 +423,6 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 		// a worker must look for it.
 		f.Queue.Add(queue.KeyOf(ref))
 	}
-}
-
-// clusterWatch starts Follower.FollowClusters when the group gets its first cluster, and wakes it whenever the
-// clusters change.
-type clusterWatch struct {
-	// seen has the clusters at the last update.
-	seen []*catalogv1.Cluster
-	// changed wakes FollowClusters. It is nil until that is started.
-	changed wait.Notifier
-	worker  sync.WaitGroup
-}
-
-func (w *clusterWatch) update(ctx context.Context, f *Follower, snap *catalog.Snapshot) {
-	if f.FollowClusters == nil || slices.Equal(w.seen, snap.Clusters()) {
-		return
-	}
-	w.seen = snap.Clusters()
-	if w.changed == nil {
-		w.changed = wait.NewNotifier()
-		w.worker.Go(func() { f.FollowClusters(ctx, w.changed) })
-	}
-	w.changed.Set()
-}
-
-// freezeWatch notices when freezes begin and end, which changes no record. It then adds an event, and wakes
-// the refs that wait for a thaw.
-type freezeWatch struct {
-	// reported describes the freezes at the last update. It is empty if there were none.
-	reported string
-}
-
-func (w *freezeWatch) update(f *Follower, snap *catalog.Snapshot) {
-	var list []string
-	for _, freeze := range snap.Freezes(f.Env.Now()) {
-		list = append(list, causes.DescribeFrozen(freeze))
-	}
-	current := strings.Join(list, "; ")
-	if current == w.reported {
-		return
-	}
-
-	if current != "" {
-		f.Events.Warning("Frozen", "", current)
-	} else {
-		f.Events.Normal("Thawed", "", "tags may change again")
-	}
-
-	w.reported = current
-	f.Queue.Wake(queue.Thaw)
-	f.Report.Set()
-}
-
-// deletionWatch follows the deletions that this site has listed in the catalog, whose state changes without a
-// record. It queues the tags that an operator wants restored, and warns when deletions begin to wait for
-// approval.
-type deletionWatch struct {
-	// heldCount is the number of deletions that waited for approval at the last update.
-	heldCount int
-	// lastRestore is the value of Snapshot.LastRestore when the deletions were last read. While it stays the
-	// same, no further restore was ordered.
-	lastRestore *catalogv1.Deletion
-	// queuedRestores has the deletions whose refs were already queued for a restore.
-	queuedRestores map[catalog.Ref]*catalogv1.Deletion
-}
-
-func (w *deletionWatch) update(f *Follower, snap *catalog.Snapshot) {
-	isOwn := func(d *catalogv1.Deletion) bool { return d.GetSite() == f.Config.Site }
-	isToRestore := func(d *catalogv1.Deletion) bool { return isOwn(d) && d.GetRestore() }
-	held := snap.CountDeletions(func(d *catalogv1.Deletion) bool { return isOwn(d) && d.GetHeld() && !d.GetRestore() })
-
-	if snap.CountDeletions(isToRestore) == 0 {
-		w.queuedRestores = nil
-	} else if w.lastRestore != snap.LastRestore() {
-		restore := map[catalog.Ref]*catalogv1.Deletion{}
-		for d := range snap.AllDeletions() {
-			if !isToRestore(d) {
-				continue
-			}
-			ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
-			restore[ref] = d
-			if w.queuedRestores[ref] != d {
-				f.Queue.Add(queue.KeyOf(ref))
-			}
-		}
-		w.lastRestore = snap.LastRestore()
-		w.queuedRestores = restore
-	}
-
-	if held > 0 && w.heldCount == 0 {
-		f.Events.Warning("DeletionsHeld", "", "a live release or many tags vanished from this registry; their deletion "+
-			"waits for approval: see 'fanoutctl deletions list' and publish.deleteLimit")
-		f.Logger.Warn("deletions are held", "count", held)
-	}
-	if held != w.heldCount {
-		f.Report.Set()
-	}
-	w.heldCount = held
 }
 
 // minHurryInterval is the minimum time between two retries of all failed refs that changes of the roster
