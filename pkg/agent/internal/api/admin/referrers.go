@@ -169,9 +169,11 @@ func (r *referrerSearch) run(ctx context.Context, waitUntil time.Time) error {
 	}
 }
 
-// The union is no longer than examinedSubjects exactly if the master has examined all subjects.
+// isDone reports whether a master need not be asked again, because it is left out or has examined all
+// subjects. One answer may not be enough: a master that lacks the image learns the digests of its platforms
+// only from the answer of another master.
 func (r *referrerSearch) isDone(m *master) bool {
-	// The union is no longer than examinedSubjects exactly if the master has examined all subjects.
+	// The master has examined all subjects if the union adds nothing to examinedSubjects.
 	return m.isLeftOut || len(unionDigests(m.examinedSubjects, r.subjects)) == len(m.examinedSubjects)
 }
 
