@@ -218,7 +218,7 @@ func (p *Publisher) DropOrphanedDeletions(ctx context.Context) error {
 			continue
 		}
 		ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
-		// The actor is "fanout", because no push or person has caused this change.
+		// "fanout" is the actor under which the catalog enters the change.
 		if err := p.Node.Change(ctx, "fanout", unlistChange(ref, d.GetSite())); err != nil {
 			return fmt.Errorf("drop the deletions of the removed site %s: %w", d.GetSite(), err)
 		}
