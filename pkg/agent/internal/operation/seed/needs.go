@@ -81,7 +81,7 @@ func (s *Service) isUndelivered(ref catalog.Ref, revision uint64) bool {
 // isMissingHere reports whether this site still has to fetch the content of a record. All of these must be
 // true:
 //   - The record is not delivered yet.
-//   - The site is not allowed to lack it, as it would be after its expiry.
+//   - It has not expired, and retention has not deleted its tag at this site.
 //   - The group's tag filters and subscribe.keep include it.
 //   - Its repository is not in shadow mode.
 //   - It passes the check of its signature.
