@@ -40,29 +40,6 @@ type RolloutHandlers struct {
 	CheckProject func(ctx context.Context, repo string) error
 }
 
-// changeStatus converts the error of a proposed change of the catalog into a gRPC status for the user. It
-// returns nil for nil.
-func changeStatus(err error) error {
-	var refusal *catalog.Refusal
-	switch {
-	case err == nil:
-		return nil
-	case !errors.As(err, &refusal):
-		return status.Error(codes.Unavailable, wording.Error(err))
-	case errors.Is(err, catalog.ErrInvalid):
-		return status.Error(codes.InvalidArgument, refusal.Message)
-	}
-	return status.Error(codes.FailedPrecondition, refusal.Message)
-}
-
-// asStatus is like changeStatus, but returns an error that is already a gRPC status unchanged.
-func asStatus(err error) error {
-	if _, isStatus := status.FromError(err); isStatus {
-		return err
-	}
-	return changeStatus(err)
-}
-
 // Rollouts implements adminv1.AdminServiceServer. It sends the list of rollouts, or the details of one
 // rollout.
 func (s *RolloutHandlers) Rollouts(
