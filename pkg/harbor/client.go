@@ -144,8 +144,10 @@ func (e *Error) Error() string {
 	return text
 }
 
-// mayUseOIDC reports whether a login may be a person's account at an identity provider. Harbor accepts the CLI secret of such
-// an account only for pulls, pushes and a few lists. Its own admin and its robots always have a password.
+// mayUseOIDC reports whether username may be a person's account at an identity provider. It is false for
+// Harbor's local admin and for robots (their names contain "$"), which always log in with a password.
+//
+// A person's account has only a CLI secret, which Harbor accepts just for pulls, pushes and a few lists.
 func mayUseOIDC(username string) bool {
 	return username != "" && username != "admin" && !strings.Contains(username, "$")
 }

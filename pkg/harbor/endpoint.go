@@ -23,6 +23,7 @@ var (
 // of the provider's management API, and not the address that serves the images. UnmarshalJSON sets URL to the
 // address of the images if that can be derived with certainty.
 func (r *Registry) UnmarshalJSON(data []byte) error {
+	// The type plain has no methods, so decoding into it does not call UnmarshalJSON again.
 	type plain Registry
 	if err := json.Unmarshal(data, (*plain)(r)); err != nil {
 		return err
@@ -37,9 +38,9 @@ func (r *Registry) UnmarshalJSON(data []byte) error {
 	return nil
 }
 
-// HasImages reports whether URL is the address at which clients push and pull images. This is not so if URL is
-// the API of Amazon ECR, which Harbor offers as the endpoint. The address of the images then begins with an
-// account number.
+// HasImages reports whether URL is the address at which clients push and pull images. It is false only if URL
+// is the API of Amazon ECR, which Harbor offers as the endpoint. ECR serves the images at another address,
+// which begins with an account number.
 func (r Registry) HasImages() bool {
 	return r.Type != "aws-ecr" || !strings.HasPrefix(r.URL, "https://api.")
 }
@@ -60,6 +61,7 @@ func (r Registry) MayBeAt(address string) bool {
 		return true
 	}
 
+	// The API of ECR stands for every registry in its region, so compare the regions.
 	api := ecrAPI.FindStringSubmatch(ownAddress)
 	registry := ecrRegistry.FindStringSubmatch(address)
 	return api != nil && registry != nil && api[1] == registry[1]

@@ -143,8 +143,8 @@ type Execution struct {
 // attempts.
 const retryTime = 2 * time.Minute
 
-// MayWrite reports whether a run may still change the destination. That is also so for retryTime after a run
-// has failed, because Harbor reports the run as failed between two attempts of a task.
+// MayWrite reports whether a run may still change the destination. A failed run may do so for another
+// retryTime, because Harbor reports the run as failed while a task waits for its next attempt.
 func (e *Execution) MayWrite(now time.Time) bool {
 	if e.Status == "InProgress" {
 		return true

@@ -120,6 +120,7 @@ func (c *Client) RobotPrefix(ctx context.Context) (string, error) {
 	}
 
 	_, err := c.call(ctx, http.MethodGet, "/configurations", nil, &settings)
+	// If Harbor answers with an error status, the default prefix is used. Only other errors are returned.
 	var refused *Error
 	if errors.As(err, &refused) {
 		err = nil

@@ -166,9 +166,10 @@ func (c *Client) DisableWebhook(ctx context.Context, p Project, w Webhook) (Chan
 	return change, nil
 }
 
-// ownPolicies returns the policies of a project that belong to w. A policy belongs to w if it has the same
-// name, or if its only target is w's address and it is not named after another site. If w is named after no
-// site, the address alone is enough.
+// ownPolicies returns the policies of a project that belong to w. A policy belongs to w in two cases:
+//   - It has w's name.
+//   - Its only target is w's address. If w is named after a site, this case excludes the policies that are
+//     named after other sites.
 func (c *Client) ownPolicies(ctx context.Context, p Project, w Webhook) ([]hookPolicy, error) {
 	policies, err := c.hookPolicies(ctx, p)
 	if err != nil {
@@ -188,7 +189,8 @@ func (c *Client) ownPolicies(ctx context.Context, p Project, w Webhook) ([]hookP
 	return own, nil
 }
 
-// createHook creates the webhook w in a project. It is no error if a webhook with that name exists.
+// createHook creates the webhook w in a project. If a webhook with that name exists already, createHook
+// returns nil.
 func (c *Client) createHook(ctx context.Context, p Project, w Webhook) error {
 	h := hookPolicy{Name: w.Name, Description: "reports pushes to fanout"}
 	h.applyWebhook(w)
@@ -266,6 +268,7 @@ func (c *Client) WithoutWebhook(ctx context.Context, projects []Project) ([]stri
 
 // reportsToAgent reports whether the policy sends push events to an agent, which it recognizes by HookPath.
 func (h hookPolicy) reportsToAgent() bool {
+	// hookEvents[0] is the event for a push.
 	if !h.Enabled || !slices.Contains(h.EventTypes, hookEvents[0]) {
 		return false
 	}

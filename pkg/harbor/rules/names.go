@@ -30,7 +30,7 @@ const maxNames = 64
 const everything = "**"
 
 // nameRepositories determines which repositories the incoming rules of p select (link.selected), and which
-// names they have at p (p.renames). It must have been called for the places that send to p.
+// names those repositories have at p (p.renames). Call it first for the places that send to p.
 func (t *tree) nameRepositories(p *place) {
 	for _, l := range p.incoming {
 		for _, selected := range l.nameFilters() {
@@ -89,8 +89,9 @@ func expandBraces(text string) (out []string) {
 }
 
 // patternsAtHeadquarters translates a pattern of repository names at p into patterns of names at headquarters.
-// A place passes on only the repositories that it receives. So if the pattern is wider than the patterns that
-// p receives, the result is those narrower patterns: "**" becomes "shop/**" if p receives nothing else.
+//
+// A place can pass on only the repositories that it receives, so a wider pattern is narrowed to those. For
+// example, "**" becomes "shop/**" if p receives only "shop/**".
 func (p *place) patternsAtHeadquarters(pattern string) []string {
 	if p.group.isHeadquarters || len(p.incoming) == 0 {
 		return []string{pattern}
@@ -102,14 +103,17 @@ func (p *place) patternsAtHeadquarters(pattern string) []string {
 			receivedHere := applyRenames(p.renames, received)
 			switch {
 			case covers(receivedHere, pattern):
+				// p receives everything that the pattern selects, so only undo p's renames.
 				return []string{applyRenames(inverted(p.renames), pattern)}
 			case covers(pattern, receivedHere):
+				// p receives just a part of what the pattern selects, so keep that part.
 				covered = append(covered, received)
 			}
 		}
 	}
 
 	if len(covered) == 0 {
+		// No received pattern is comparable, so the pattern is not narrowed.
 		return []string{applyRenames(inverted(p.renames), pattern)}
 	}
 	return covered
@@ -128,7 +132,7 @@ func covers(pattern, other string) bool {
 // applyRenames returns the name that the rules give to a repository. name may also be a pattern, which rules
 // with wildcards rename in the same way.
 func applyRenames(rules []rename.Rule, name string) string {
-	// Invalid rules are not reported here. dropContradictions finds and removes them.
+	// The problems can be ignored here, because dropContradictions reports and removes invalid rules.
 	m, _ := rename.New(rules)
 	return m.Name(name)
 }
@@ -177,11 +181,13 @@ func destinationPattern(pattern, namespace string, count int) (as string, ok boo
 	if count < 0 {
 		count = last
 		if parts[last] == everything {
-			// fanout then joins the parts of a deeper name by "-", while Harbor keeps only the last part.
-			// addExceptions corrects that for the repositories that exist.
+			// Harbor keeps only the last part of a deep name, but a rename rule with "*" joins the parts by "-".
+			// Use "*" anyway: addExceptions restores Harbor's names for the repositories that exist.
 			parts[last] = "*"
 		}
 	}
+	// The namespace replaces parts[:count]. Those parts must have no wildcard, and at least one part must
+	// remain.
 	if count > last || strings.Contains(strings.Join(parts[:count], "/"), "*") {
 		return "", false
 	}
@@ -189,8 +195,8 @@ func destinationPattern(pattern, namespace string, count int) (as string, ok boo
 	return namespace + "/" + strings.Join(parts[count:], "/"), true
 }
 
-// addRenames adds rename rules to p for the repositories whose names from the Harbor rule l differ from their
-// names at headquarters.
+// addRenames adds rename rules to p, so that the repositories of the link l keep the names that Harbor gives
+// them at p. A repository needs no rule if it has the same name at headquarters.
 func (p *place) addRenames(l *link) {
 	namespace := l.policy.Namespace
 	count := l.policy.Replaces()
@@ -224,8 +230,8 @@ func (p *place) addRenames(l *link) {
 	p.addExceptions(l)
 }
 
-// addExceptions adds a rename rule for each existing repository to which the rename rules so far would give
-// another name than Harbor does.
+// addExceptions compares the name that p.renames gives each existing repository of l with the name that Harbor
+// gives it. Where the two names differ, it adds an exception with Harbor's name.
 func (p *place) addExceptions(l *link) {
 	var exceptions []rename.Rule
 	for origin, harborName := range l.knownRepositories() {
@@ -260,9 +266,8 @@ func (l *link) knownRepositories() iter.Seq2[string, string] {
 	}
 }
 
-// prependExceptions puts rename rules for single repositories, which the rule l sends, before the other rename
-// rules of p, because the first match applies. It omits the rules that would exceed maxNames, and adds a note
-// about them.
+// prependExceptions puts the exceptions for the link l at the front of p.renames, because the first matching
+// rule applies. It omits the exceptions that would exceed maxNames, and adds a note about them.
 func (p *place) prependExceptions(l *link, exceptions []rename.Rule) {
 	if room := maxNames - len(p.renames); len(exceptions) > room {
 		p.addNote("%s gives %d repositories names that no pattern describes, and registry.names has room for %d: the others get a new name",
@@ -272,9 +277,11 @@ func (p *place) prependExceptions(l *link, exceptions []rename.Rule) {
 	p.renames = append(exceptions, p.renames...)
 }
 
-// nameIndividually adds a rename rule for each existing repository whose pattern dropContradictions has
-// removed. It skips a repository if another one already has the wanted name at p. Harbor mixes the images of
-// two such repositories, which fanout does not allow.
+// nameIndividually runs after dropContradictions has removed rename rules. It adds an exception for each
+// existing repository that now lacks Harbor's name at p.
+//
+// A repository gets no exception if another repository has that name already. Harbor would mix the images of
+// the two, but fanout does not allow that.
 func (p *place) nameIndividually() {
 	isNameTaken := map[string]bool{}   // by the name at p
 	hasHarborName := map[string]bool{} // by the name at headquarters
