@@ -67,8 +67,8 @@ type balancerReadiness struct {
 	lastSuccessAt time.Time
 	// absences counts the events after which the registry may lack images, such as outages.
 	absences int
-	// last is the latest comparison. It may no longer be valid, so read it through current.
-	last comparison
+	// lastComparison is the latest comparison. It may no longer be valid, so read it through current.
+	lastComparison comparison
 }
 
 // comparison is the result of comparing this site with the other members.
@@ -142,18 +142,18 @@ func (b *balancerReadiness) current() comparison {
 	defer b.mu.Unlock()
 
 	switch {
-	case time.Since(b.last.startedAt) >= balancerLease:
+	case time.Since(b.lastComparison.startedAt) >= balancerLease:
 		return comparison{absences: b.absences, whyBehind: reasonNotCompared}
-	case b.last.absences != b.absences:
+	case b.lastComparison.absences != b.absences:
 		return comparison{absences: b.absences, whyBehind: reasonReturning}
 	}
-	return b.last
+	return b.lastComparison
 }
 
 func (b *balancerReadiness) store(c comparison) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.last = c
+	b.lastComparison = c
 }
 
 // isCatchingUp reports whether the site should report itself as catching up. The other members then do not

@@ -157,25 +157,25 @@ func (m *missedImages) wasDeleted(ctx context.Context, ref catalog.Ref) bool {
 func (m *missedImages) forecastArrivals() (isExpected, isUncertain bool) {
 	failingImage := ""
 	pending, _ := m.agent.refs.PendingRefs()
-	for p := range pending {
+	for pendingRef := range pending {
 		// A missed tag that has moved again also has a later revision. But it was pending all the time, so it
 		// is not treated as a later push.
-		isLaterPush := p.GetRevision() > m.returnRevision && p.GetSince().AsTime().After(m.reachedAt)
-		if isLaterPush || states.Of(p).IsLeftAlone() {
+		isLaterPush := pendingRef.GetRevision() > m.returnRevision && pendingRef.GetSince().AsTime().After(m.reachedAt)
+		if isLaterPush || states.Of(pendingRef).IsLeftAlone() {
 			continue
 		}
 
-		_, wanted := m.agent.desired.Record(catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()})
+		_, wanted := m.agent.desired.Record(catalog.Ref{Repository: pendingRef.GetRepository(), Tag: pendingRef.GetTag()})
 		image := catalog.TagDigest(wanted)
-		awaitsScan := states.Of(p) == states.Waiting && causes.IsPullRule(p.GetTrouble())
-		isFailing := states.Of(p) == states.Failed || p.GetRefused() // GetRefused stays true during a retry.
+		awaitsScan := states.Of(pendingRef) == states.Waiting && causes.IsPullRule(pendingRef.GetTrouble())
+		isFailing := states.Of(pendingRef) == states.Failed || pendingRef.GetRefused() // GetRefused stays true during a retry.
 		noOtherImageFails := failingImage == "" || failingImage == image
 		switch {
-		case awaitsScan, causes.WaitsForSet(p.GetTrouble()):
+		case awaitsScan, causes.WaitsForSet(pendingRef.GetTrouble()):
 			// Harbor may refuse the image after the scan, or another tag that must move together with this one
 			// may never move.
 			isUncertain = true
-		case isFailing && causes.LastsForImage(p.GetTrouble()):
+		case isFailing && causes.LastsForImage(pendingRef.GetTrouble()):
 			// The image won't arrive until a person acts, so the site does not wait for it.
 			continue
 		case isFailing && noOtherImageFails:

@@ -82,6 +82,6 @@ func (h History) KeepsServed(rec *catalogv1.Record, group, served, wanted string
 	// If the served image was withdrawn by a rollback, the site gives it up, provided that the rollback
 	// removes the tag or returns to an image that some group still had. Any other image may itself have been
 	// rolled back.
-	mayGoBack := wanted == "" || hasCandidate(rec, wanted)
-	return !mayGoBack || Find(rec.GetLifecycle().GetWithdrawn(), served) == nil
+	isSafeRollbackTarget := wanted == "" || hasCandidate(rec, wanted)
+	return !isSafeRollbackTarget || Find(rec.GetLifecycle().GetWithdrawn(), served) == nil
 }

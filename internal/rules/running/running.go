@@ -14,8 +14,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Lapse is how long a group remembers a cluster that no longer reports.
-const Lapse = 7 * 24 * time.Hour
+// ForgetAfter is how long a group remembers a cluster that no longer reports.
+const ForgetAfter = 7 * 24 * time.Hour
 
 // These are the states of an image at a cluster. Clusters report only the first three, and the agent derives
 // the others.

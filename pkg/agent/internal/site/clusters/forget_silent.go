@@ -57,7 +57,7 @@ func (r *Reports) ForgetSilent(ctx context.Context) (errs error) {
 
 		// Unchanged reports are not stored, so the last report may be up to storeInterval newer than the
 		// stored one. So add storeInterval to the age at which a cluster is overdue.
-		if age < running.Lapse+storeInterval {
+		if age < running.ForgetAfter+storeInterval {
 			continue
 		}
 
