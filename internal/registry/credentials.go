@@ -347,10 +347,10 @@ func (c *credentials) nextWait() time.Duration {
 	return waits[min(c.refusalCount, len(waits)-1)]
 }
 
-// needsLoginCheck reports whether the credentials may be the reason why a request failed with e, so that a
+// claimLoginCheck reports whether the credentials may be the reason why a request failed with e, so that a
 // login must check them. state is the state from before the request. For a 403 that is probably caused by a
 // missing right, it returns true at most once in deniedCheckInterval.
-func (c *credentials) needsLoginCheck(state loginState, e *Error) bool {
+func (c *credentials) claimLoginCheck(state loginState, e *Error) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 

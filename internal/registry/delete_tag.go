@@ -199,10 +199,10 @@ func (c *Client) deleteManifest(ctx context.Context, repo, digest string) error 
 	return nil
 }
 
-// finishDeletion checks whether reference is a tag that points to its placeholder, given the digest to which
-// it has resolved. If so, a deletion was interrupted: finishDeletion tries to complete it, and returns
+// finishInterruptedDeletion checks whether reference is a tag that points to its placeholder, given the digest to which
+// it has resolved. If so, a deletion was interrupted: finishInterruptedDeletion tries to complete it, and returns
 // ErrNotFound. Otherwise it returns nil.
-func (c *Client) finishDeletion(ctx context.Context, repo, reference, digest string) error {
+func (c *Client) finishInterruptedDeletion(ctx context.Context, repo, reference, digest string) error {
 	if ValidDigest(reference) || !IsPlaceholder(repo, reference, digest) {
 		return nil
 	}

@@ -23,7 +23,7 @@ var errLoginCanceled = errors.New("the login was cancelled")
 // If the request is refused, it finds out whether the credentials are the reason. It repeats the request if
 // the credentials have changed in the meantime, or if a missing Harbor project has just been created.
 func (c *Client) sendWithLogin(ctx context.Context, req call) (*http.Response, error) {
-	c.checkOutage(ctx)
+	c.endWaitIfOutageOver(ctx)
 
 	// Any successful login is enough, unless the request needs one that starts from now on.
 	afterLogin := 0
@@ -52,16 +52,16 @@ func (c *Client) sendWithLogin(ctx context.Context, req call) (*http.Response, e
 			c.auth.forgetTokens()
 		}
 
-		if !c.auth.creds.needsLoginCheck(state, regErr) {
+		if !c.auth.creds.claimLoginCheck(state, regErr) {
 			return nil, err
 		}
 
 		// The password may have been replaced since it was loaded.
-		changed, loadErr := c.auth.creds.reload(state.generation)
+		credentialsChanged, loadErr := c.auth.creds.reload(state.generation)
 		switch {
 		case loadErr != nil:
 			c.log.Warn("reading the registry's credentials again", "error", loadErr)
-		case changed && !isRetry:
+		case credentialsChanged && !isRetry:
 			c.auth.reset()
 			continue
 		}
@@ -149,11 +149,11 @@ func (c *Client) tryLogin(ctx context.Context) error {
 			return nil
 		}
 
-		changed, loadErr := c.auth.creds.reload(state.generation)
+		credentialsChanged, loadErr := c.auth.creds.reload(state.generation)
 		if loadErr != nil {
 			c.log.Warn("reading the registry's credentials again", "error", loadErr)
 		}
-		if !changed || isRetry {
+		if !credentialsChanged || isRetry {
 			return c.handleRefusedLogin(ctx, state, regErr)
 		}
 		c.auth.reset()

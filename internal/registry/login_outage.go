@@ -43,10 +43,10 @@ func (c *Client) probeHarbor(ctx context.Context) *Error {
 	return outage
 }
 
-// checkOutage is called before each request. After a refused login, the client waits before it sends the
-// password again. If the login was refused only because Harbor could not check passwords, checkOutage probes
+// endWaitIfOutageOver is called before each request. After a refused login, the client waits before it sends the
+// password again. If the login was refused only because Harbor could not check passwords, endWaitIfOutageOver probes
 // Harbor, and ends the wait once that outage is over.
-func (c *Client) checkOutage(ctx context.Context) {
+func (c *Client) endWaitIfOutageOver(ctx context.Context) {
 	if !c.auth.creds.startProbe() {
 		return
 	}

@@ -119,11 +119,11 @@ func schema1Error() error {
 
 // mediaTypeOf returns the media type with which a manifest was sent (outer) or, if that is empty, the media
 // type that its content declares (inner).
-func mediaTypeOf(outer, inner string) string {
-	if outer != "" {
-		return outer
+func mediaTypeOf(sent, declared string) string {
+	if sent != "" {
+		return sent
 	}
-	return inner
+	return declared
 }
 
 // parse interprets the fields as a manifest of the given media type.

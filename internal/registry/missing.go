@@ -14,9 +14,9 @@ import (
 // maxParallelLookups is the number of concurrent requests that check the content of a refused manifest.
 const maxParallelLookups = 8
 
-// findMissing finds out whether the registry has refused a manifest because the repository lacks content that
+// diagnoseRefusedManifest finds out whether the registry has refused a manifest because the repository lacks content that
 // the manifest names, as can happen after a garbage collection. Registries report this with different codes,
-// and many name none of the missing digests, or only the first. So findMissing looks up each blob and each
+// and many name none of the missing digests, or only the first. So diagnoseRefusedManifest looks up each blob and each
 // child manifest.
 //
 // It always returns refusal as err. It changes the *Error in refusal so that it matches one of these kinds, if
@@ -28,7 +28,7 @@ const maxParallelLookups = 8
 //   - ErrDigestAlgorithm: the registry refuses SHA-512 digests.
 //
 // isFalseAlarm is true if the registry claims that content is missing although all of it exists.
-func (c *Client) findMissing(ctx context.Context, repo string, m Manifest,
+func (c *Client) diagnoseRefusedManifest(ctx context.Context, repo string, m Manifest,
 	refusal error) (isFalseAlarm bool, err error) {
 	var regErr *Error
 	if !errors.As(refusal, &regErr) {

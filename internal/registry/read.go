@@ -56,7 +56,7 @@ func (c *Client) resolveWithRefusal(ctx context.Context, repo, reference string,
 
 	// A tag that an interrupted DeleteTag has left behind counts as missing.
 	if err == nil {
-		err = c.finishDeletion(ctx, repo, reference, desc.GetDigest())
+		err = c.finishInterruptedDeletion(ctx, repo, reference, desc.GetDigest())
 	}
 	if err != nil {
 		return nil, nil, err
@@ -141,7 +141,7 @@ func (c *Client) Manifest(ctx context.Context, repo, reference string) (Manifest
 	if err != nil {
 		return Manifest{}, err
 	}
-	if err := c.finishDeletion(ctx, repo, reference, m.Digest); err != nil {
+	if err := c.finishInterruptedDeletion(ctx, repo, reference, m.Digest); err != nil {
 		return Manifest{}, err
 	}
 	return m, nil

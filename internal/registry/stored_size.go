@@ -62,10 +62,10 @@ func StoredSize(ctx context.Context, c *Client, repo, digest string, size int64)
 	// If the registry itself reports that the blob is missing or that it is busy, that is the result.
 	// atStorage is true if the error comes instead from the storage to which the registry has redirected the
 	// read.
-	atStorage := errors.As(readErr, new(*RedirectError))
+	isFromStorage := errors.As(readErr, new(*RedirectError))
 	isMissing := errors.Is(readErr, ErrNotFound)
 	isMissingOrBusy := isMissing || asksToWait(readErr)
-	isFinal := !atStorage && isMissingOrBusy
+	isFinal := !isFromStorage && isMissingOrBusy
 	if isFinal || ctx.Err() != nil {
 		return 0, markSHA512Refusal(digest, readErr)
 	}
@@ -79,15 +79,15 @@ func StoredSize(ctx context.Context, c *Client, repo, digest string, size int64)
 	}
 
 	// A status of 500 means damage only if the registry can still send the beginning of the blob.
-	if !atStorage && IsInternal(readErr) && !c.startsSending(readCtx, repo, digest) {
+	if !isFromStorage && IsInternal(readErr) && !c.startsSending(readCtx, repo, digest) {
 		return 0, readErr // The storage is down, and the HEAD request was answered from the registry's cache.
 	}
 
 	// The registry lists the blob. So its file may be damaged if the registry's response broke off or had the
 	// status 500, or if the storage lacks the file.
 	looksDamaged := MayBeDamage(readErr) || IsInternal(readErr)
-	mayBeCut := !atStorage && looksDamaged
-	if mayBeCut || isMissing {
+	registrySentDamage := !isFromStorage && looksDamaged
+	if registrySentDamage || isMissing {
 		return statedSize, fmt.Errorf("blob %s: %w", digest, ErrCutShort)
 	}
 

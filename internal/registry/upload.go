@@ -310,20 +310,20 @@ func (u *upload) waitForBytes(ctx context.Context, available, needed int64) (int
 // mount tries to mount the blob from the given repositories, one after another. A registry that does not mount
 // the blob opens an upload session instead. Each try cancels the session of the previous try, so that only the
 // last session remains for the upload.
-func (u *upload) mount(ctx context.Context, from []string) (mounted bool, err error) {
+func (u *upload) mount(ctx context.Context, sourceRepos []string) (mounted bool, err error) {
 	tried := 0
-	for _, source := range from {
-		if source == u.client.nameInRegistry(u.repo) || tried == maxMounts {
+	for _, sourceRepo := range sourceRepos {
+		if sourceRepo == u.client.nameInRegistry(u.repo) || tried == maxMounts {
 			continue
 		}
 		tried++
 		u.cancel(ctx)
 
-		query := url.Values{"mount": {u.digest}, "from": {source}}
+		query := url.Values{"mount": {u.digest}, "from": {sourceRepo}}
 		path := u.client.repoPath(u.repo) + "/blobs/uploads/?" + query.Encode()
 		req := u.newCall(http.MethodPost, path, http.StatusCreated, http.StatusAccepted)
 		req.op = OpMountBlob
-		req.scopes = append(u.client.pushScopes(u.repo), "repository:"+source+":pull")
+		req.scopes = append(u.client.pushScopes(u.repo), "repository:"+sourceRepo+":pull")
 		var resp *http.Response
 		err := u.client.withProject(ctx, u.repo, func() (err error) {
 			resp, err = u.client.do(ctx, req)
@@ -342,7 +342,7 @@ func (u *upload) mount(ctx context.Context, from []string) (mounted bool, err er
 		case isMountRefusal(err):
 			// The account may not be allowed to read the source. If there is another reason, the upload will fail
 			// for that reason too.
-			u.client.log.Debug("mount refused", "digest", u.digest, "repository", source, "error", err)
+			u.client.log.Debug("mount refused", "digest", u.digest, "repository", sourceRepo, "error", err)
 		default:
 			return false, err
 		}
@@ -591,7 +591,7 @@ func (u *upload) handleFailure(ctx context.Context, n int64, cause error) error 
 	isWrongOffset := regErr.Status == http.StatusRequestedRangeNotSatisfiable && u.offset > 0
 	mayResume := isBroken || isWrongOffset
 	if u.mode == inParts && mayResume {
-		if found, err := u.syncOffset(ctx, n); found || err != nil {
+		if canResume, err := u.syncOffset(ctx, n); canResume || err != nil {
 			return err
 		}
 	}
@@ -635,7 +635,7 @@ func (u *upload) tooLargeError(e *Error, n int64) error {
 
 // syncOffset asks the registry how many bytes it has received, after a request with n bytes has failed, and
 // moves u.offset there. found is false if the session can't be continued.
-func (u *upload) syncOffset(ctx context.Context, n int64) (found bool, err error) {
+func (u *upload) syncOffset(ctx context.Context, n int64) (canResume bool, err error) {
 	u.resumes++
 	if u.resumes > resumeTries || u.positionUnreliable {
 		return false, nil

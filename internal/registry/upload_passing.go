@@ -114,11 +114,11 @@ func (u *upload) resumeEarlier(ctx context.Context) error {
 // the room, unless the registry would refuse such a short part.
 func (u *upload) maxPassingPart() int64 {
 	room := max(u.passingSource.Room(), 1)
-	toMultiple := room - u.offset%room
-	if room >= PartBytes || toMultiple < u.minChunk {
+	restOfPiece := room - u.offset%room
+	if room >= PartBytes || restOfPiece < u.minChunk {
 		return room
 	}
-	return toMultiple
+	return restOfPiece
 }
 
 // reportProgress notifies a PassingSource of the bytes that the registry has acknowledged.

@@ -213,15 +213,15 @@ func (m *Map) Contradictions() (problems []Problem) {
 // new name. It returns both repositories and that name, or empty strings if there is no such repository.
 func (m *Map) findCollision(i, j int) (repoI, repoJ, name string) {
 	repoI = m.rules[i].example("x")
-	appliedRule, name := m.apply(repoI)
+	ruleOfRepoI, name := m.apply(repoI)
 	captured, ok := capture(m.rules[j].as, strings.Split(name, "/"))
-	if appliedRule != i || !ok {
+	if ruleOfRepoI != i || !ok {
 		return "", "", ""
 	}
 
 	repoJ = fill(m.rules[j].match, captured)
-	otherRule, otherName := m.apply(repoJ)
-	if otherRule != j || otherName != name {
+	ruleOfRepoJ, nameOfRepoJ := m.apply(repoJ)
+	if ruleOfRepoJ != j || nameOfRepoJ != name {
 		return "", "", ""
 	}
 	return repoI, repoJ, name

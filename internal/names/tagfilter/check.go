@@ -37,36 +37,36 @@ var (
 // Check validates one entry of an include or exclude list. It returns an error if the entry is malformed or
 // can't do what its author meant, for example because no tag can match it. The error includes the fix.
 func Check(text string) error {
-	parsed, err := parse(text)
+	parsed, parseErr := parse(text)
 	switch {
 	case text == "":
 		return errors.New("has an empty entry; write a pattern such as v*, or a range in quotes such as \">=2.0 <3\"")
 	case len(text) > maxEntryBytes:
 		return fmt.Errorf("%.40q has %d bytes; write at most %d", text, len(text), maxEntryBytes)
-	case err != nil && longVersionNumber.MatchString(text):
+	case parseErr != nil && longVersionNumber.MatchString(text):
 		return fmt.Errorf("%q is not a range of versions; write at most three numbers in each bound", text)
-	case err != nil:
+	case parseErr != nil:
 		return fmt.Errorf("%q is not a range of versions; write one such as \">=2.0 <3\", or a pattern such as v2.*. "+
 			"Regular expressions are not supported", text)
 		// The entry is only a pattern.
 	case parsed.versions == nil:
-		if err := checkPattern(text); err != nil {
-			return fmt.Errorf("%w%s", err, pattern.RegexpHint(text))
+		if parseErr := checkPattern(text); parseErr != nil {
+			return fmt.Errorf("%w%s", parseErr, pattern.RegexpHint(text))
 		}
 		return nil
 	case versionSuffix.MatchString(parsed.bounds):
 		return fmt.Errorf("%q has a version with a suffix, but a range compares only numbers; write the suffix as a "+
 			"pattern after the range, as in \">=2.0 <3 *-alpine\"", text)
 	case parsed.pattern != "":
-		if err := checkPattern(parsed.pattern); err != nil {
-			return err
+		if parseErr := checkPattern(parsed.pattern); parseErr != nil {
+			return parseErr
 		}
 	}
 
 	// Each alternative of a range must contain at least one version.
 	for part := range strings.SplitSeq(parsed.bounds, "||") {
-		constraint, err := semver.NewConstraint(part)
-		if err != nil || !slices.ContainsFunc(boundaryVersions(part), constraint.Check) {
+		constraint, parseErr := semver.NewConstraint(part)
+		if parseErr != nil || !slices.ContainsFunc(boundaryVersions(part), constraint.Check) {
 			return fmt.Errorf("no version is in %q, since all of its bounds must hold; correct them, or write "+
 				"alternatives as entries of their own", strings.TrimSpace(part))
 		}
