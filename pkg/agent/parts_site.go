@@ -123,9 +123,9 @@ func (a *Agent) openRegistry() (address string, err error) {
 	return address, errors.Join(err, a.registry.LoadSuspects())
 }
 
-// mayWrite reports whether the agent may change a repository now. It may not while headquarters is suspended,
-// for example during a restore. The registry client calls it before each request that changes the registry. If
-// ok is true, the client must call done after the request.
+// mayWrite reports whether the agent may change a repository now. All changes are forbidden while headquarters
+// is suspended, for example during a restore. The registry client calls mayWrite before each request that
+// changes the registry. If ok is true, the client must call done after the request.
 func (a *Agent) mayWrite(repository string) (done func(), ok bool) {
 	if a.member.Suspended() {
 		return nil, false

@@ -28,15 +28,17 @@ func (a *Agent) updatePullRules() {
 	ruleStore := a.embedded.pulls
 	switch {
 	case a.member.AccessInDoubt():
-		// This headquarters has lost its data, or is being restored. A registry on its own disk, outside
-		// dataDir, still has the latest rules, unless it also comes from a backup. That is assumed as soon as
-		// there is a saved catalog to restore, or a catalog was founded.
+		// This headquarters has lost its data, or is being restored. The registry's stored rules may be
+		// outdated in two cases:
+		//   - The registry's data is inside dataDir, so it shares the fate of the agent's data.
+		//   - A restore has begun: there is a saved catalog, or a catalog was founded. The registry's own disk is then assumed to come from a backup, too.
 		dataDirPrefix := filepath.Clean(a.Config.DataDir) + string(filepath.Separator)
 		hasOwnDisk := !strings.HasPrefix(a.Config.Registry.Data, dataDirPrefix)
 		isRestoring := a.boot.HasSavedCatalog() || a.Node.Catalog().Founded()
 		mayBeOutdated := isRestoring || !hasOwnDisk
 
-		// Without registry.auth, pushes are anonymous too. They must be able to read, so nothing is refused then.
+		// The rules are never in doubt without registry.auth. Clients that push are then anonymous too, and
+		// must be able to read.
 		ruleStore.SetDoubt(a.Config.Registry.Auth.Enabled() && mayBeOutdated)
 		if replayed && !ruleStore.InDoubt() {
 			ruleStore.Update(a.Node.Catalog(), a.Names)
@@ -73,6 +75,8 @@ func (a *Agent) maintainPulls(ctx context.Context) {
 // pullState returns the part of this site's report that concerns pulls.
 func (a *Agent) pullState() *treev1.PullState {
 	state := a.harborGuard.State()
+
+	// An embedded registry has its own rules, whose state replaces that of the guard for Harbor.
 	if a.embedded.pulls != nil {
 		a.updatePullRules()
 		state = a.embedded.pulls.State()

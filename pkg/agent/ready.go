@@ -123,7 +123,8 @@ func (a *Agent) readinessChecks() map[string]string {
 		checks[name] = why
 	}
 
-	// Root, here and in the text, is the leader of the group. Waiting explains why there is none.
+	// "Root", in roster.Root and in this text, means the leader of the group. Node.Waiting explains why there
+	// is no leader.
 	noLeaderReason := "the group has no root now"
 	if why := a.Node.Waiting(); why != "" {
 		noLeaderReason += ": " + wording.OneLine(why)
@@ -131,6 +132,8 @@ func (a *Agent) readinessChecks() map[string]string {
 	if a.Identity != nil {
 		checks["certificate"] = cmp.Or(certificateProblem(a.env, a.Identity), "ok")
 	}
+
+	// Where several lines set the same check, the last one that applies wins.
 	check("raft", roster.Root != "", noLeaderReason)
 	if a.Node.Removed() {
 		checks["raft"] = a.member.RemovedReason()
@@ -179,7 +182,7 @@ func certificateProblem(e *env.Env, id *identity.Source) string {
 }
 
 // hasReported reports whether this site has sent a health report since it replayed its catalog. Until then,
-// commands have no information about the site.
+// commands have no information about the site. Once the answer is true, it is cached in a.firstReportDone.
 func (a *Agent) hasReported() bool {
 	if !a.firstReportDone.Load() && a.health.Started() {
 		h := a.Node.SiteHealth(a.Config.Site)

@@ -77,13 +77,13 @@ type comparison struct {
 	startedAt time.Time
 	// absences is the value of balancerReadiness.absences before the comparison. A later absence invalidates it.
 	absences int
-	// whyBehind is why the site has not caught up, or why it accepts no pushes. It is nil if neither is the
-	// case.
+	// whyBehind explains that the site has not caught up, or that it accepts no pushes. It is nil if the site
+	// has caught up and accepts pushes.
 	whyBehind *sentence.Sentence
 	// damage describes the effect of a damaged layer in the registry.
 	damage damageVerdict
-	// isOffered is true if clients should use this site. Either it has caught up and need not withdraw because
-	// of damage, or no member is better.
+	// isOffered is true if clients should use this site. A site that has caught up is offered unless damage
+	// makes it withdraw. A site that is behind is offered only if no other member is better.
 	isOffered bool
 }
 
@@ -245,7 +245,8 @@ func (a *Agent) compareForBalancer(ctx context.Context) {
 
 		// The first answer must already take into account whether the registry accepts pushes.
 		a.probeReadOnlyMode(ctx)
-		// The registry counts as read-only only after several test uploads in a row have failed.
+		// Run the test upload several times, because the registry counts as read-only only after several
+		// failures in a row. After a success, the further calls do nothing.
 		for range requiredUploadFailures {
 			uploads.run(ctx)
 		}
@@ -256,7 +257,7 @@ func (a *Agent) compareForBalancer(ctx context.Context) {
 		a.repeatWhileChecked(ctx, func() { a.compareOnce(ctx, missed, damaged) })
 		probing.Wait()
 
-		// The probes have ended, so their last result about the read-only mode would become stale.
+		// The probes have ended, so forget the read-only mode. Nothing would update it any more.
 		a.noteProbe(func(s *local.RegistryState) { s.HasReadOnlyMode = false })
 	}
 }
@@ -322,10 +323,10 @@ func (a *Agent) compareOnce(ctx context.Context, missed *missedImages, damaged *
 }
 
 // hasBetterMember reports whether this site, which has not caught up, should leave its clients to another
-// member. isOffered is true if this site gets clients now.
-//
-// If no member has caught up, the member that is furthest ahead is offered, but not while another member may
-// only be restarting. It then stays offered, because each switch to another member breaks running uploads.
+// member. isOffered is true if this site gets clients now. The first case that applies decides:
+//   - Another member can take all clients: true.
+//   - This site is already offered: false, because each switch to another member breaks running uploads.
+//   - Otherwise: true if another member is further ahead, or may only be restarting.
 func (a *Agent) hasBetterMember(members []*adminv1.TreeMember, isOffered bool) bool {
 	isBetter := func(m *adminv1.TreeMember) bool { return m.GetSite() != a.Config.Site && canTakeAllClients(m) }
 	if slices.ContainsFunc(members, isBetter) {

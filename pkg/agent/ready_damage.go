@@ -22,8 +22,8 @@ type damagedLayers struct {
 
 	// lastDamagedRef is the ref in which damage was last found. The next check looks at it first.
 	lastDamagedRef catalog.Ref
-	// absent is true for the other masters that are down or read-only, or were so and have not caught up since
-	// then. No master counts as absent while this site has not caught up itself.
+	// absent is true for each other master that is down or read-only. It stays true after the master's return,
+	// until that master has caught up. No master counts as absent while this site has not caught up itself.
 	absent map[string]bool
 }
 
@@ -60,8 +60,9 @@ func (d *damagedLayers) evaluate(
 		return damageVerdict{}
 	}
 
-	// A damaged layer is less serious than missed images or refused pushes. So an absent master must still be
-	// able to leave its clients to this site, and the damage is reported only if some other master is present.
+	// The site reports itself as catching up only if some other master is present. An absent master must still
+	// be able to leave its clients to this site, because missed images and refused pushes are worse than a
+	// damaged layer.
 	isPresent := func(m *adminv1.TreeMember) bool { return !d.absent[m.GetSite()] }
 	return damageVerdict{
 		// The health check needs no login, so its answer must not contain the name of a repository.
@@ -86,8 +87,9 @@ func (d *damagedLayers) noteAbsences(others []*adminv1.TreeMember, hasCaughtUp b
 	d.absent = absent
 }
 
-// isDamaged reports whether an image that this site should have contains a damaged layer. A damaged layer that
-// belongs to no such image does not count, because nothing repairs a layer after its images were deleted.
+// isDamaged reports whether an image that this site should have contains a damaged layer. If so, it remembers
+// the image's ref in d.lastDamagedRef. Other damaged layers are ignored, because nothing repairs a layer after
+// its images were deleted.
 func (d *damagedLayers) isDamaged(ctx context.Context) bool {
 	a := d.agent
 	// The suspects are the digests of the blobs that are believed to be damaged in the registry.

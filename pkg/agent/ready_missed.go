@@ -45,7 +45,7 @@ type missedImages struct {
 	deletedByRef map[catalog.Ref]bool
 }
 
-// reset makes the next call of check treat its own time as the time of the site's return.
+// reset forgets the site's last return. The next call of check then treats the site as having just returned.
 func (m *missedImages) reset() { *m = missedImages{agent: m.agent, completeAt: m.completeAt} }
 
 // check returns why the site has not caught up yet, or nil if it has. Call it only after the leader has
@@ -63,8 +63,8 @@ func (m *missedImages) check(ctx context.Context) *sentence.Sentence {
 		m.hasRevision = true
 	}
 
-	// The pending refs are complete only after the site has reached that revision and a sweep has compared the
-	// registry with the catalog.
+	// The list of pending refs is complete only after the site has reached returnRevision, and a sweep has
+	// compared the registry with the catalog. Until then, the site counts as returning.
 	if m.reachedAt.IsZero() && a.refs.Reached() >= m.returnRevision {
 		m.reachedAt = a.env.Now()
 	}
@@ -93,8 +93,8 @@ func (m *missedImages) check(ctx context.Context) *sentence.Sentence {
 // hasLostTags reports whether the registry has returned without some tags that another master has. The catalog
 // lists such tags as deleted at this site, so they are not pending.
 //
-// The agent keeps a marker image in its registry to notice a restore from a backup. Tags are lost in this way
-// if the marker has missed such a restore.
+// This happens if the registry was restored from a backup unnoticed. Normally the agent notices a restore
+// through the marker image that it keeps in the registry.
 func (m *missedImages) hasLostTags(ctx context.Context) bool {
 	snap := m.agent.Node.Catalog()
 
@@ -120,9 +120,9 @@ func (m *missedImages) hasLostTags(ctx context.Context) bool {
 	return false
 }
 
-// wasDeleted reports whether somebody has deleted a missing tag on purpose. A deletion leaves the manifest or
-// the blobs in the registry, while a restore from a backup removes them too. It returns false if the registry
-// can't be asked.
+// wasDeleted reports whether somebody has deleted a missing tag on purpose. It assumes so if the registry
+// still has the tag's manifest or blobs: a deletion leaves them behind, while a restore from a backup removes
+// them too. It returns false if the registry can't be asked.
 func (m *missedImages) wasDeleted(ctx context.Context, ref catalog.Ref) bool {
 	if deleted, known := m.deletedByRef[ref]; known {
 		return deleted
@@ -158,8 +158,8 @@ func (m *missedImages) forecastArrivals() (isExpected, isUncertain bool) {
 	failingImage := ""
 	pending, _ := m.agent.refs.PendingRefs()
 	for pendingRef := range pending {
-		// A missed tag that has moved again also has a later revision. But it was pending all the time, so it
-		// is not treated as a later push.
+		// A later push is ignored. Its revision alone does not identify it, because a missed tag that has
+		// moved again also has a later revision. So the ref must also have become pending after reachedAt.
 		isLaterPush := pendingRef.GetRevision() > m.returnRevision && pendingRef.GetSince().AsTime().After(m.reachedAt)
 		if isLaterPush || states.Of(pendingRef).IsLeftAlone() {
 			continue
@@ -179,14 +179,16 @@ func (m *missedImages) forecastArrivals() (isExpected, isUncertain bool) {
 			// The image won't arrive until a person acts, so the site does not wait for it.
 			continue
 		case isFailing && noOtherImageFails:
+			// So far, this is the only image that fails.
 			failingImage = image
 			isUncertain = true
 		default:
+			// The image is on its way, or it is the second image that fails.
 			return true, false
 		}
 	}
 
-	// A skipped image is one that a tag had only while the site was away. The site fetches it, too, because
-	// clients may pull it by its digest.
+	// A lacking skipped image also counts as uncertain. A skipped image is one that a tag had only while the
+	// site was away. The site fetches it because clients may pull it by its digest.
 	return false, isUncertain || m.agent.deliverer.LacksSkipped()
 }

@@ -94,7 +94,8 @@ func (p *uploadProbe) due() <-chan time.Time {
 	case p.failures > 0:
 		return time.After(uploadInterval)
 	case time.Since(p.lastProbeAt) < uploadInterval:
-		// A delivery may have been refused so soon after the last probe that run has skipped the probe for it.
+		// run skips the probe for a delivery that is refused within uploadInterval of the last probe. So call
+		// run once more when that interval ends.
 		return time.After(uploadInterval - time.Since(p.lastProbeAt))
 	}
 	return nil
@@ -128,10 +129,11 @@ func (p *uploadProbe) run(ctx context.Context) {
 }
 
 // check returns why the registry can store nothing, or nil if it can store content. refusal is the evidence
-// from the failed deliveries.
+// from the failed deliveries. If a test upload succeeds after a failed one, check also retries the refused
+// deliveries.
 func (p *uploadProbe) check(ctx context.Context, refusal evidence) error {
 	if refusal == rateLimited {
-		// A test upload would use up the next request that the rate limit allows.
+		// Make no test upload, since it would use up the next request that the rate limit allows.
 		return registry.ErrTooMany
 	}
 
@@ -215,8 +217,8 @@ func (p *uploadProbe) strongestEvidence() evidence {
 }
 
 // isTooFull reports whether the registry counts as full for all images, given a ref for which it had no space.
-// Normally that ends once the registry has stored a smaller image. But if there is another master, this master
-// still counts as full, so that it leaves its clients to a master with room for all their pushes.
+//   - With another master, it always counts as full, so that its clients go to a master with room for all pushes.
+//   - Otherwise, it counts as full only until it has stored another image.
 func (p *uploadProbe) isTooFull(ref *treev1.PendingRef) bool {
 	a := p.agent
 	return a.desired.HasOtherMaster() || !a.refs.HasStoredSince(ref.GetSince().AsTime())
@@ -248,7 +250,8 @@ func (a *Agent) noteProbe(change func(*local.RegistryState)) {
 	}
 
 	a.reportDue.Set()
-	// After a rate limit, the queue itself resumes the deliveries, one image at a time.
+	// The deliveries are not retried after a rate limit, because the queue itself then resumes them, one image
+	// at a time.
 	wasLimited := errors.Is(previous.UploadErr, registry.ErrTooMany)
 	if acceptsPushes && !wasLimited {
 		a.retryRefused()

@@ -50,8 +50,9 @@ type kind struct {
 
 	// onlyGrows is true if a merge keeps a setting even though the newer table lacks it.
 	onlyGrows bool
-	// mayBeLeftOut reports whether a group may have removed all settings of this kind from a table without
-	// breaking its signature. Their absence then does not mean that they were deleted. The field may be nil.
+	// mayBeLeftOut reports whether a group could have removed all settings of this kind from a table without
+	// breaking the table's signature. If so, the merge takes no setting of this kind from that table. The
+	// field may be nil.
 	mayBeLeftOut func(*catalogv1.Access) bool
 }
 
@@ -62,8 +63,8 @@ var kinds = []kind{
 		read:  readGroups,
 		write: writeGroups,
 		mayBeLeftOut: func(t *catalogv1.Access) bool {
-			// The Group documents have a separate signature, which an older headquarters does not make.
-			// Without it, a group could have removed them unnoticed.
+			// The Group documents have a separate signature, which an older headquarters does not make. If a
+			// signed table lacks that signature, a group could have removed the documents unnoticed.
 			return t.GetSignature() != nil && len(t.GetSignature().GetGroupConfigs()) == 0
 		},
 	},
@@ -89,6 +90,8 @@ func (k kind) isChanged(before, after proto.Message) bool {
 	if k.name != Accounts || before == nil {
 		return !proto.Equal(before, after)
 	}
+
+	// A removed account is not a change, since headquarters drops accounts by itself.
 	if after == nil {
 		return false
 	}
@@ -160,9 +163,10 @@ func readGroups(t *catalogv1.Access) (list []setting) {
 	return list
 }
 
-// writeGroups replaces the Group documents. A person's approval to remove the tags that the documents no
-// longer subscribe to may be stored with them. writeGroups drops it, because it was given for other documents
-// or other tags.
+// writeGroups replaces the Group documents.
+//
+// GroupConfigs may also hold a person's approval to remove unsubscribed tags. writeGroups drops that approval,
+// because it was given for other documents or other tags.
 func writeGroups(t *catalogv1.Access, list []setting) {
 	t.GroupConfigs = marshal(&catalogv1.GroupConfigs{Configs: valuesOf[*catalogv1.GroupConfig](list)})
 }
@@ -262,6 +266,7 @@ func withoutRevokedSecrets(table, headquarters *catalogv1.Access) *catalogv1.Acc
 	})
 	table.Pull = marshal(pull)
 
+	// Remove each revocation of a pull account that affects no secret at headquarters.
 	table.Revocations = slices.DeleteFunc(table.Revocations, func(r *catalogv1.Revocation) bool {
 		isAffected := func(a *catalogv1.PullAccount) bool {
 			return slices.ContainsFunc(a.GetSecrets(), revokedBy(r, a))

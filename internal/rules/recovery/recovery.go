@@ -86,7 +86,12 @@ func (h History) Compare(x, y *catalogv1.Decision) int {
 	)
 }
 
-// IsLost reports whether the history may lack a change because of a restore.
+// IsLost reports whether the history may lack a change because of a restore. That is so in three cases:
+//   - The change's epoch is neither h.Epoch nor an ancestor.
+//   - The change's epoch is an adopted ancestor.
+//   - The change was made after the backup of its epoch.
+//
+// A change without an epoch or a revision is never lost. Nor is any change if h was never restored.
 func (h History) IsLost(change *catalogv1.Decision) bool {
 	isUndated := change.GetEpoch() == "" || change.GetRevision() == 0
 	if isUndated || change.GetEpoch() == h.Epoch || len(h.Ancestors) == 0 {
@@ -98,8 +103,9 @@ func (h History) IsLost(change *catalogv1.Decision) bool {
 		return true // The change comes from another restore.
 	}
 
-	// An ancestor is adopted if the next epoch began with the catalog of a group below headquarters, instead
-	// of a backup. Such a catalog may lack changes of any age.
+	// Every change of an adopted ancestor may be lost, whatever its revision. "Adopted" means that the next
+	// epoch began with the catalog of a group below headquarters instead of a backup, and such a catalog may
+	// lack changes of any age.
 	ancestor := h.Ancestors[i]
 	return ancestor.GetAdopted() || change.GetRevision() > ancestor.GetPosition().GetRevision()
 }
@@ -136,8 +142,8 @@ func (h History) Decided(rec *catalogv1.Record, digest string) *catalogv1.Decisi
 		return d
 	}
 
-	// An image without a stored decision is as new as the record. The record's revision belongs to the oldest
-	// epoch that has reached it.
+	// An image without a stored decision is as new as the record. The record has only a revision, so find its
+	// epoch: the oldest ancestor whose backup includes that revision, or else the current epoch.
 	d := &catalogv1.Decision{Digest: digest, Epoch: h.Epoch, Revision: rec.GetRevision()}
 	for _, a := range slices.Backward(h.Ancestors) {
 		if d.Revision <= a.GetPosition().GetRevision() {
@@ -152,11 +158,13 @@ func (h History) IsRestored(rec *catalogv1.Record, digest string) bool {
 	return rec != nil && len(h.Ancestors) > 0 && h.Decided(rec, digest).GetEpoch() != h.Epoch
 }
 
-// KeepsDelivered reports whether a site keeps the image that it has delivered for a tag, although rec now
-// assigns the digest wanted to that site. delivered is the change that chose the delivered image.
+// KeepsDelivered reports whether a site keeps its delivered image for a tag, although rec now assigns the
+// digest wanted to that site. delivered is the change that chose the delivered image.
 //
-// The site keeps its image if that change is lost, and is later than both the decision for wanted and any
-// rollback of the delivered image. It never keeps a purged image.
+// The site keeps the image if all of these hold:
+//   - The change delivered is lost, and its image differs from wanted.
+//   - The image was not purged.
+//   - The change delivered is later than the decision for wanted, and later than any rollback of the image.
 func (h History) KeepsDelivered(delivered *catalogv1.Decision, rec *catalogv1.Record, wanted string) bool {
 	digest := delivered.GetDigest()
 	if !h.IsLost(delivered) || digest == wanted || slices.Contains(rec.GetLifecycle().GetPurged(), digest) {
@@ -173,10 +181,12 @@ func (h History) KeepsDelivered(delivered *catalogv1.Decision, rec *catalogv1.Re
 // since the restore. Such a rollout does not wait for the image, which may still be on its way back to
 // headquarters, or may be lost for good.
 func (h History) IsSuperseded(rec *catalogv1.Record, digest string) bool {
-	// A rejected candidate is an image that some groups had at the restore, and against which a person has
-	// decided since.
+	// A rejected candidate also predates the restore: some groups had that image at the restore, and a person
+	// has chosen another image since.
 	predatesRestore := h.IsRestored(rec, digest) || isRejectedCandidate(rec, digest)
-	// Each release of a record assigns an image to some groups. One without a rollout is only a staged push.
+	// Look for a rollout whose image was chosen after the restore. A release is an entry of the record that
+	// assigns an image to some groups. A release without a rollout ID is only a staged push, and does not
+	// count.
 	return predatesRestore && slices.ContainsFunc(rec.GetReleases(), func(release *catalogv1.Release) bool {
 		return release.GetRollout() != "" && !h.IsRestored(rec, release.GetTarget().GetDigest())
 	})

@@ -35,9 +35,8 @@ func versionOf(table *catalogv1.Access) *catalogv1.Decision {
 	return &catalogv1.Decision{Epoch: table.GetEpoch(), Revision: table.GetVersion()}
 }
 
-// originsOf returns the origins that a table has for one kind. If it has none, all settings are as new as the
-// table. Origins are not signed, so an origin that is later than the table itself is not trusted. It counts as
-// the beginning of the table's epoch.
+// originsOf returns the origins that a table has for one kind. If the table has none, all settings are as new
+// as the table.
 func (h History) originsOf(table *catalogv1.Access, kind string) origins {
 	all := origins{"": versionOf(table)}
 	for _, o := range table.GetOrigins() {
@@ -45,8 +44,9 @@ func (h History) originsOf(table *catalogv1.Access, kind string) origins {
 			continue
 		}
 
-		// An origin also appears too late if it is from a rival: another restored headquarters, which the table's
-		// headquarters has replaced.
+		// An origin that is later than its own table counts as the beginning of the table's epoch. Such an
+		// origin is either forged, since origins are not signed, or comes from another restored headquarters
+		// that the table's headquarters has replaced.
 		version := &catalogv1.Decision{Epoch: o.GetEpoch(), Revision: o.GetVersion()}
 		if h.Compare(version, versionOf(table)) > 0 {
 			version = &catalogv1.Decision{Epoch: table.GetEpoch()}
@@ -84,6 +84,7 @@ func (h History) encodeOrigins(kind string, all origins) (list []*catalogv1.Sett
 
 // RestoredOrigins returns the origins that the settings of a saved table have after a restore.
 func RestoredOrigins(saved Catalog, table *catalogv1.Access) (list []*catalogv1.SettingOrigin) {
+	// Order the origins as the restored headquarters will: the saved epoch becomes the last ancestor.
 	ancestors := append(slices.Clone(saved.Ancestors()), &catalogv1.Ancestor{Position: saved.Position()})
 	h := History{Ancestors: ancestors}
 	for _, k := range kinds {
@@ -190,15 +191,15 @@ func (h History) MergeSettings(table, other *catalogv1.Access) *catalogv1.Access
 		if !slices.EqualFunc(ownSettings, mergedSettings, setting.equal) {
 			k.write(merged, mergedSettings)
 			merged.Merged = append(merged.Merged, k.name)
-			// If a table has grants but gives nobody a role, the user in ChangedBy administers it. So that
-			// user is copied with the roles.
+			// ChangedBy is copied with the roles, because that user administers a table that has grants but
+			// gives nobody a role.
 			if k.name == Roles {
 				merged.ChangedBy = other.GetChangedBy()
 			}
 		}
 
-		// Merge their origins. A group must not be able to fill the table with origins, so a result that is
-		// too large is discarded.
+		// Merge the origins. If the result is too large, keep only table's own origins, so that a group can't
+		// fill the table.
 		for name, version := range otherOrigins {
 			ownOrigins[name] = h.later(ownOrigins[name], version)
 		}
@@ -222,7 +223,7 @@ func (h History) isRelated(table, other *catalogv1.Access) bool {
 		return false
 	}
 
-	// table continues other if it has restored settings from other's epoch.
+	// isContinued is true if table has settings that were restored from other's epoch.
 	isContinued := slices.ContainsFunc(table.GetOrigins(), func(o *catalogv1.SettingOrigin) bool {
 		return o.GetEpoch() == other.GetEpoch() && o.GetEpoch() != table.GetEpoch()
 	})
@@ -244,9 +245,13 @@ func (k kind) merge(own, other []setting, isNewer func(name string) bool) (merge
 		return isNewer(s.name) && otherCanOverride
 	})
 
-	// The order matters for Group documents. As in "fanoutctl apply", the newer settings keep the places that they
-	// have in other, and the kept settings fill the remaining places in their own order. A kept setting that other
-	// lacks has no place there, so appendOwnOnly adds it as soon as it is the next one.
+	// The order matters for Group documents, and follows "fanoutctl apply". The loop below visits each place
+	// in other:
+	//   - If other's setting is newer, it keeps that place.
+	//   - Otherwise, if own has the setting too, the next entry of kept fills that place.
+	//
+	// A kept setting that other lacks has no such place. appendOwnOnly appends it as soon as it is first in
+	// kept.
 	appendOwnOnly := func() {
 		for len(kept) > 0 && otherValues[kept[0].name] == nil {
 			merged = append(merged, kept[0])

@@ -70,18 +70,19 @@ func IsUnknownAt(rec *catalogv1.Record, group string) bool {
 	return first >= 0 && !slices.ContainsFunc(rec.GetReleases()[first:], namesGroup)
 }
 
-// KeepsServed reports whether a site of a group keeps the image that it serves for a tag, although rec assigns
-// another one to it. served and wanted are the digests of the two, and wanted is empty if the tag should not
-// exist. The site keeps its image if headquarters does not know which image the group serves, and wanted only
-// comes from the backup.
+// KeepsServed reports whether a site of a group keeps the image served for a tag, although rec assigns the
+// image wanted to the group. Both are digests, and wanted is empty if the tag should not exist.
+//
+// The site keeps its image if headquarters does not know which image the group serves, and wanted only comes
+// from the backup. The exception is a served image that was rolled back, as explained below.
 func (h History) KeepsServed(rec *catalogv1.Record, group, served, wanted string) bool {
 	if !IsUnknownAt(rec, group) || served == wanted || !h.IsRestored(rec, wanted) {
 		return false
 	}
 
-	// If the served image was withdrawn by a rollback, the site gives it up, provided that the rollback
-	// removes the tag or returns to an image that some group still had. Any other image may itself have been
-	// rolled back.
+	// The site gives up a rolled-back image only if the rollback removes the tag, or returns to a candidate
+	// (an image that some group still had). Any other wanted image may itself have been rolled back, so the
+	// site keeps what it serves.
 	isSafeRollbackTarget := wanted == "" || hasCandidate(rec, wanted)
 	return !isSafeRollbackTarget || Find(rec.GetLifecycle().GetWithdrawn(), served) == nil
 }

@@ -65,9 +65,12 @@ type Image struct {
 // it. A CronJob is an example.
 func IsTemplate(role catalogv1.WorkloadRole) bool { return role == Scheduled || role == Stopped }
 
-// mayHaveFailedEarlier reports whether the entry has a failure that may be older than a release. That is
-// possible if the workload is stopped or a Job, or if its digest is unknown. For such an entry, the field
-// Since is the revision at which the failure was first reported.
+// mayHaveFailedEarlier reports whether the entry has a failure that may be older than a release. There are two
+// cases:
+//   - The workload is Stopped, and its state is not Healthy.
+//   - The state is Failing, and the workload is a Job or its digest is unknown.
+//
+// For such an entry, the field Since is the revision at which the failure was first reported.
 func (im Image) mayHaveFailedEarlier() bool {
 	if im.Role == Stopped {
 		return im.State != Healthy

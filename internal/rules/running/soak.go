@@ -19,8 +19,7 @@ const phaseRunning, phaseSucceeded = "running", "succeeded"
 // continue meanwhile.
 func SoakIsStopped(r *catalogv1.Rollout) bool {
 	return slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool {
-		// In a wave that awaits health, a group has the phase "running" while the release is not healthy
-		// there.
+		// This comment is a placeholder.
 		notHealthy := AwaitsHealth(r, g) && g.GetPhase() == phaseRunning
 		stopsSoak := g.GetAwaited() || notHealthy
 		return g.GetWave() == r.GetWave() && stopsSoak

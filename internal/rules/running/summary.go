@@ -62,17 +62,18 @@ type Subject struct {
 	Same func(reported, image string) bool
 }
 
-// digestOf returns the digest under which an entry of the report counts. That is subject.Digest if the entry
-// has the subject's image. isRelevant is true if the entry has that image, or any other image of the subject's
-// repository.
+// digestOf returns the digest under which an entry of the report counts. There are three cases:
+//   - The entry has the subject's image: digest is subject.Digest, and isRelevant is true.
+//   - The entry has another image of the subject's repository: digest identifies that image, and isRelevant is true.
+//   - The entry belongs to another repository: isRelevant is false.
 func (c Cluster) digestOf(entry Image, subject Subject) (digest string, isRelevant bool) {
 	digest = entry.Digest
 	hasRepositoryName := entry.Repository == subject.Repository || entry.Repository == subject.LocalName
 	inRepository := hasRepositoryName || slices.Contains(subject.OtherDigests, digest)
 
 	if inRepository && !slices.Contains(subject.Digests, digest) {
-		// tagDigest is the image that the entry's tag should have. If the catalog has none for the tag from
-		// which the subject was promoted, that tag stands for the subject.
+		// tagDigest is the image that the entry's tag should have according to the catalog. If the catalog has
+		// none, and the subject was promoted from this tag, it is the subject's image.
 		tagDigest := c.CatalogDigest(subject.Repository, entry.Tag)
 		if tagDigest == "" && entry.Tag == subject.SourceTag {
 			tagDigest = subject.Digest
@@ -121,7 +122,8 @@ func (c Cluster) statesByDigest(subject Subject) map[string]*catalogv1.Running {
 // returns nil if no cluster uses the subject's repository. After a rollback, it returns nil if no cluster
 // still uses the subject.
 func Summarize(clusters []Cluster, subject Subject) (combined *catalogv1.Running) {
-	// If the ref points to the rolled-back image again, that image may run. Digests then omits it.
+	// Report nothing if the ref points to the rolled-back image again, since that image may then run. In that
+	// case subject.Digests omits subject.Digest.
 	releasedAgain := subject.RolledBack && !slices.Contains(subject.Digests, subject.Digest)
 	if releasedAgain {
 		return nil
@@ -141,10 +143,12 @@ func Summarize(clusters []Cluster, subject Subject) (combined *catalogv1.Running
 	return combined
 }
 
-// releaseState returns the state of a release at the cluster. It is the worst state among the workloads that
-// run the release, and the workloads that must still move to it. It is Unused if there are no such workloads,
-// and Unknown if the report has expired or is older than the release. It returns nil if the cluster does not
-// use the repository.
+// releaseState returns the state of a release at the cluster. It is one of these:
+//   - nil, if the cluster does not use the repository.
+//   - Unknown, if the report has expired.
+//   - Unused, if no workload runs the release or must move to it.
+//   - Unknown, if the report is older than the release.
+//   - Otherwise, the worst state among the workloads that run the release or must move to it.
 func (c Cluster) releaseState(entries []Image, subject Subject) *catalogv1.Running {
 	// services and jobs combine the workloads that run the release, and unmoved is the first one that must still move.
 	var services, jobs, unmoved *catalogv1.Running
@@ -154,8 +158,8 @@ func (c Cluster) releaseState(entries []Image, subject Subject) *catalogv1.Runni
 
 	for _, entry := range entries {
 		digest, isRelevant := c.digestOf(entry, subject)
-		// A hook is a Job that Helm or Argo CD runs during an installation. A successful hook of a first
-		// release proves nothing, since the service may never be installed.
+		// Skip a successful hook of a first release: it proves nothing, since the service may never be
+		// installed. A hook is a Job that Helm or Argo CD runs during an installation.
 		precedesFirstService := entry.Hook && entry.State == Healthy && len(subject.Replaced) == 0
 		if !isRelevant || precedesFirstService {
 			continue
@@ -171,10 +175,12 @@ func (c Cluster) releaseState(entries []Image, subject Subject) *catalogv1.Runni
 		failedBefore := entry.mayHaveFailedEarlier() && entry.Since < subject.ReleasedRevision
 		switch {
 		case entry.State == Unknown:
+			// The report has expired.
 			return state
 		case entry.Role == Present, isTemplate && isStale:
 			continue // The entry proves nothing about the release.
 		case digest != subject.Digest:
+			// The workload has another image of the repository.
 			if subject.mustMove(entry, digest) {
 				unmoved = cmp.Or(unmoved, c.notDeployed(entry, subject))
 			}
@@ -185,7 +191,8 @@ func (c Cluster) releaseState(entries []Image, subject Subject) *catalogv1.Runni
 		case entry.Role == Job:
 			jobs = Worst(jobs, state)
 		case failedBefore:
-			// The service was already failing, and the release may be its fix.
+			// The service was already failing, and the release may be its fix. So it counts as Starting, not
+			// as Failing.
 			state.State = Starting
 			services = Worst(services, state)
 		default:
@@ -193,11 +200,13 @@ func (c Cluster) releaseState(entries []Image, subject Subject) *catalogv1.Runni
 		}
 	}
 
-	// A report without workloads counts as one service, which has moved if any of its images is the release.
+	// If the report names no workloads, all its entries count as one service. Once any entry runs the release,
+	// that service has moved, so the entries with old images are ignored.
 	if services != nil && !namesWorkloads {
 		unmoved = nil
 	}
-	// A successful job tests the release only if the cluster has no service of the repository.
+	// If the cluster has a service of the repository, only the service can prove the release healthy. So
+	// successful jobs are ignored.
 	if hasService && jobs.GetState() == Healthy {
 		jobs = nil
 	}

@@ -20,8 +20,8 @@ func Remember(stored []*catalogv1.ClusterWorkload, entries []Image, revision uin
 	}
 
 	for i, entry := range entries {
-		// Failing marks a failure that needs a date, such as that of a Job. When it changes, the stored entry
-		// no longer matches, so Since becomes the revision at which the failure was first reported.
+		// Failing is true for a failure that may be older than a release, such as that of a Job. When Failing
+		// changes, hasSameImage no longer matches the stored entry. So Since restarts, and dates the failure.
 		workload := &catalogv1.ClusterWorkload{
 			Name:       entry.Workload,
 			Repository: entry.Repository,
@@ -38,8 +38,8 @@ func Remember(stored []*catalogv1.ClusterWorkload, entries []Image, revision uin
 		}
 		entries[i].Since = workload.Since
 
-		// Each change of the stored list is an entry of the raft log. So short-lived workloads are stored only if
-		// their failure needs a date.
+		// A short-lived workload is stored only if it is failing, because each change of the stored list adds
+		// an entry to the raft log.
 		isShortLived := entry.Role == Job || entry.Role == Present
 		if !isShortLived || workload.Failing {
 			next = append(next, workload)

@@ -67,7 +67,8 @@ func Evaluate(goal *adminv1.WaitGoal, sites []*adminv1.SiteRef) (result Result) 
 	var awaitedGroups []string // the group of each awaited site
 	for _, site := range sites {
 		state := states.Of(site)
-		// GetHeld is the digest of the staged image that waits at the site.
+		// If the goal accepts staged content, a site that has the staged image counts as delivered. GetHeld is
+		// the digest of that image.
 		if goal.GetStaged() && state == states.Held && site.GetHeld() != "" {
 			state = states.Delivered
 		}
@@ -75,7 +76,9 @@ func Evaluate(goal *adminv1.WaitGoal, sites []*adminv1.SiteRef) (result Result) 
 		selects := func(p string) bool { return doublestar.MatchUnvalidated(p, site.GetGroup()) }
 		switch {
 		case state == states.Unsubscribed:
+			// The site does not subscribe to the ref, and is not counted.
 		case len(goal.GetGroups()) > 0 && !slices.ContainsFunc(goal.GetGroups(), selects):
+			// The goal does not select the site's group.
 			if state.Missing() {
 				result.Outside = append(result.Outside, site)
 			}
@@ -109,7 +112,8 @@ func (r *Result) add(s *adminv1.SiteRef, state states.Ref) {
 		return
 	}
 	r.Missing = append(r.Missing, s)
-	// A site leaves a ref alone if it waits for a person or a rollout, for example after drift.
+	// A site is active only if it is online and still works on the ref. IsLeftAlone means that the site waits
+	// for a person or a rollout, for example after drift.
 	if !state.IsLeftAlone() && !s.GetOffline() {
 		r.active++
 	}
