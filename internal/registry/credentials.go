@@ -179,7 +179,8 @@ func (c *credentials) ensureLoaded() error {
 // the results of earlier logins. c.mu must be held.
 func (c *credentials) set(config authn.AuthConfig) (changed bool) {
 	if c.loaded {
-		// A password file that is being written may be empty for a moment.
+		// Keep the current credentials if the new ones are the same, or only lack the password. A password
+		// file is empty for a moment while it is being written.
 		isSameUser := config.Username != "" && config.Username == c.config.Username
 		isBeingWritten := isSameUser && config.Password == ""
 		if config == c.config || isBeingWritten {
@@ -246,11 +247,12 @@ func (c *credentials) state(afterLogin int) (loginState, error) {
 			c.set(config)
 		}
 
-		// If the password was stored again, its account may have been repaired, so the wait ends.
+		// If the password was stored again, the account may have been repaired, so allow the next login now.
 		if c.passwordWritten != nil && !c.passwordWritten().Equal(c.writtenAtLastLogin) {
 			c.nextLogin = now
 		}
 
+		// After a slow load, pause the loading. See slowLoadThreshold.
 		if took := time.Since(now); took > slowLoadThreshold {
 			c.nextLoad = time.Now().Add(slowLoadPauseFactor * took)
 		}
@@ -347,9 +349,11 @@ func (c *credentials) nextWait() time.Duration {
 	return waits[min(c.refusalCount, len(waits)-1)]
 }
 
-// claimLoginCheck reports whether the credentials may be the reason why a request failed with e, so that a
-// login must check them. state is the state from before the request. For a 403 that is probably caused by a
-// missing right, it returns true at most once in deniedCheckInterval.
+// claimLoginCheck reports whether the caller must check the credentials with a login, because they may be the
+// reason why a request failed with e. state is the state from before the request.
+//
+// Most 403 responses are caused by a missing right. For such a 403, claimLoginCheck records the time when it
+// returns true, and then returns false for deniedCheckInterval.
 func (c *credentials) claimLoginCheck(state loginState, e *Error) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
