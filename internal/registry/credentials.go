@@ -363,13 +363,13 @@ func (c *credentials) claimLoginCheck(state loginState, e *Error) bool {
 		// Harbor also answers 401 for a path that it does not serve, whatever the credentials are.
 		return !e.isUnknownHarborPath()
 	case e.Status != http.StatusForbidden || !e.sentPassword:
-		return false
+		return false // Only a 403 for a request with the password can concern the password.
 	case e.Is(ErrQuota), e.Is(ErrReadOnly), e.Is(ErrProxyCache), e.Is(ErrImmutable):
 		return false // The 403 has another known cause.
 	case c.generation != state.generation || e.messageHas("expired"):
-		return true
+		return true // The credentials were replaced in the meantime, or have expired.
 	case time.Since(c.lastDeniedCheck) < deniedCheckInterval:
-		return false
+		return false // A login has recently checked such a 403.
 	}
 
 	c.lastDeniedCheck = time.Now()
