@@ -154,8 +154,8 @@ func (a *authenticator) newSession(ctx context.Context, key string, scopes []str
 	}
 
 	if a.isHarbor(challenge) && a.hasUntrustedRealm(challenge) {
-		// The token service must not get the credentials. But Harbor also accepts them with each request, in
-		// place of a token.
+		// The token service must not get the credentials. So send them to Harbor itself with each request,
+		// which Harbor accepts in place of a token.
 		basic, err := a.basicTransport()
 		return session{transport: basic}, err
 	}
@@ -171,8 +171,8 @@ func (a *authenticator) newSession(ctx context.Context, key string, scopes []str
 		return session{}, err
 	}
 
-	// The session ends before its token expires. If the registry refuses the token even earlier, the transport
-	// renews it.
+	// The session ends after three quarters of the token's lifetime, well before the token expires. If the
+	// registry refuses the token even earlier, the transport renews it.
 	return session{transport: bearer, expires: time.Now().Add(lifetime * 3 / 4)}, nil
 }
 

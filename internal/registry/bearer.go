@@ -32,9 +32,9 @@ type bearerTransport struct {
 	issuedAt time.Time
 }
 
-// newTokenGrace is the age up to which a refused token may simply not be valid yet. That happens in a token's
-// first seconds if the clocks of the registry and its token service differ. If the registry refuses such a
-// young token and also its replacement, the transport returns to the older token, which becomes valid first.
+// newTokenGrace is the age up to which a refused token may simply not be valid yet, because the clocks of the
+// registry and its token service differ. If the registry refuses such a young token and also its replacement,
+// the transport returns to the older token, which becomes valid first.
 const newTokenGrace = 15 * time.Second
 
 // maxTokenLife limits how long a token is used, because a token keeps the rights that the account had when it
@@ -122,7 +122,7 @@ func (b *bearerTransport) exchange(ctx context.Context, refusedToken string,
 
 	for _, scope := range extraScopes {
 		if !slices.Contains(scopes, scope) {
-			// Some token services read only the first scope.
+			// Put the scope first, because some token services read only the first scope.
 			scopes = slices.Insert(scopes, 0, scope)
 		}
 	}

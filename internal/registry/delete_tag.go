@@ -117,17 +117,17 @@ func (c *Client) markDeletionUnsupported(e *Error) error {
 func (c *Client) deleteByPlaceholder(ctx context.Context, repo, tag string) error {
 	tagPlaceholder := placeholder(repo, tag)
 	current, err := c.resolveByPull(ctx, repo, tag, c.pullScopes(repo))
-	// A tag that points to an invalid manifest can still be deleted.
+	// Ignore the errors of an invalid manifest, because its tag can still be deleted. current is nil then.
 	if err != nil && !errors.Is(err, ErrInvalid) && !errors.Is(err, ErrDigest) {
 		return err
 	}
 
-	// After an interrupted deletion, the tag already points to the placeholder.
+	// Move the tag to the placeholder, unless an interrupted deletion has already done that.
 	if current.GetDigest() != tagPlaceholder.Digest {
 		if err := c.probeDeletion(ctx, repo); err != nil {
 			var e *Error
 			if errors.As(err, &e) {
-				// The error may be a cached refusal for another repository.
+				// The error may be a cached refusal for another repository, so make it name this tag.
 				e.Op = string(OpDeleteTag)
 				e.Repository = repo
 				e.Reference = tag
@@ -173,14 +173,15 @@ func (c *Client) probeDeletion(ctx context.Context, repo string) error {
 		return err
 	}
 
-	// These refusals do not show that the registry can't delete manifests. They may be temporary, or the right may
-	// be missing only in this repository.
+	// Return these refusals without remembering them. They may be temporary, or the right may be missing only
+	// in this repository, so the registry may still be able to delete manifests.
 	isTemporary := errors.Is(err, ErrTooMany) || errors.Is(err, ErrReadOnly)
 	lacksRight := errors.Is(err, ErrUnauthorized) || errors.Is(err, ErrDenied)
 	if isTemporary || lacksRight {
 		return err
 	}
 
+	// Any other 4xx status means that the registry can't delete manifests. Remember that.
 	err = c.markDeletionUnsupported(e)
 	refusal := *e
 	c.mu.Lock()

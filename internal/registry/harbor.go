@@ -170,7 +170,8 @@ func (c *Client) createProject(ctx context.Context, repo, project string) error 
 	var e *Error
 	if errors.As(err, &e) {
 		lacksRight := errors.Is(err, ErrDenied) || errors.Is(err, ErrUnauthorized)
-		// Harbor checks the right before the name. But if the name is invalid, granting the right would not help.
+		// Harbor checks the right before the name, so an invalid name can appear as a missing right. Report
+		// the name then, because granting the right would not help.
 		rightWouldNotHelp := lacksRight && !harborProjectName.MatchString(project)
 		if e.Status == http.StatusBadRequest || rightWouldNotHelp {
 			e.kind = ErrProjectName
@@ -193,8 +194,8 @@ func (c *Client) createProject(ctx context.Context, repo, project string) error 
 }
 
 // errProjectNotFound marks a request that was refused because its Harbor project doesn't exist. withProject
-// then tries to create the project. If the account may not do that, the error matches only ErrNoProject, and
-// not this error.
+// then tries to create the project. If the account may not create it, withProject returns ErrNoProject instead
+// of errProjectNotFound.
 var errProjectNotFound = fmt.Errorf("%w: %w", ErrNoProject, ErrNotFound)
 
 // isUnknownHarborPath reports whether Harbor has refused a request because it does not serve that path, as

@@ -36,6 +36,7 @@ func (c *Client) probeHarbor(ctx context.Context) *Error {
 	}
 	closeBody(resp)
 
+	// Only a server error shows an outage. The status 501 only means that the request is not supported.
 	if resp.StatusCode < http.StatusInternalServerError || resp.StatusCode == http.StatusNotImplemented {
 		return nil
 	}
@@ -43,9 +44,9 @@ func (c *Client) probeHarbor(ctx context.Context) *Error {
 	return outage
 }
 
-// endWaitIfOutageOver is called before each request. After a refused login, the client waits before it sends the
-// password again. If the login was refused only because Harbor could not check passwords, endWaitIfOutageOver probes
-// Harbor, and ends the wait once that outage is over.
+// endWaitIfOutageOver shortens the wait that follows a refused login. If the login was refused only because
+// Harbor could not check passwords, it probes Harbor, and allows the next login once that outage is over. It
+// is called before each request.
 func (c *Client) endWaitIfOutageOver(ctx context.Context) {
 	if !c.auth.creds.startProbe() {
 		return

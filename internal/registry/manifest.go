@@ -117,8 +117,8 @@ func schema1Error() error {
 	return fmt.Errorf("%w; push the image again with a current client: %w", ErrSchema1, ErrUnsupported)
 }
 
-// mediaTypeOf returns the media type with which a manifest was sent (outer) or, if that is empty, the media
-// type that its content declares (inner).
+// mediaTypeOf returns the media type with which a manifest was sent or, if that is empty, the media type that
+// its content declares.
 func mediaTypeOf(sent, declared string) string {
 	if sent != "" {
 		return sent

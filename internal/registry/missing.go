@@ -14,10 +14,9 @@ import (
 // maxParallelLookups is the number of concurrent requests that check the content of a refused manifest.
 const maxParallelLookups = 8
 
-// diagnoseRefusedManifest finds out whether the registry has refused a manifest because the repository lacks content that
-// the manifest names, as can happen after a garbage collection. Registries report this with different codes,
-// and many name none of the missing digests, or only the first. So diagnoseRefusedManifest looks up each blob and each
-// child manifest.
+// diagnoseRefusedManifest finds out why the registry has refused a manifest. The repository may lack content that
+// the manifest names, for example after a garbage collection. Registries report that with different codes, and
+// many name at most the first missing digest. So it looks up each blob and each child manifest.
 //
 // It always returns refusal as err. It changes the *Error in refusal so that it matches one of these kinds, if
 // one applies:
@@ -49,7 +48,8 @@ func (c *Client) diagnoseRefusedManifest(ctx context.Context, repo string, m Man
 		return false, refusal
 	}
 
-	// Some registries look for the layers of an index among their manifests, and wrongly report them as
+	// Some registries look for the layers of an index among their manifests, and wrongly report the layers as
+	// missing. So remove the layers from the reported list. The lookups below add those that are really
 	// missing.
 	isBuildCache := isIndex(m.MediaType) && len(parsed.Blobs) > 0
 	if isBuildCache {
@@ -88,6 +88,7 @@ func (c *Client) diagnoseRefusedManifest(ctx context.Context, repo string, m Man
 		return false, refusal
 	}
 
+	// Add the content that was not found to the error.
 	for i, desc := range required {
 		if isMissing[i] {
 			regErr.kind = ErrBlobUnknown
@@ -114,6 +115,7 @@ func (c *Client) diagnoseRefusedManifest(ctx context.Context, repo string, m Man
 		return true, refusal
 	}
 
+	// The last possible cause is a SHA-512 digest among the required content.
 	for _, desc := range required {
 		refusal = markSHA512Refusal(desc.Digest, refusal)
 	}

@@ -96,7 +96,8 @@ func (p platform) compatiblePlatforms() []platform {
 	variants := variantsByArchitecture[p.Architecture]
 	i := slices.Index(variants, p.Variant)
 
-	// The lists do not contain this architecture or this variant.
+	// The lists lack this architecture or this variant. The machine then runs only images for p itself, except
+	// on arm64.
 	if i < 0 {
 		list := []platform{p}
 		if p.Architecture == "arm64" {

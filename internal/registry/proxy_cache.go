@@ -130,6 +130,8 @@ func (c *Client) fetchProjectKind(ctx context.Context, original call, project st
 	case err != nil && isTransientError(err):
 		return projectKind{}, err
 	}
+
+	// The project is ordinary, or counts as ordinary because it can't be read.
 	return projectKind{expires: time.Now().Add(ordinaryKindTTL)}, nil
 }
 

@@ -109,7 +109,7 @@ func (c *Client) EnsureScan(ctx context.Context, repo, digest string) (running b
 		}
 	}
 
-	// A conflict means that another scan has just begun.
+	// Start a scan. A conflict counts as success, because it means that another scan has just begun.
 	resp, err := c.do(ctx, call{
 		op:         OpLookUp,
 		repo:       repo,

@@ -13,11 +13,11 @@ import (
 )
 
 // A manifest with a subject is a referrer of that subject, as a signature is of its image. A registry with the
-// referrers API lists such a manifest by itself. In other registries the client must add it to an index under a tag
-// that is derived from the subject's digest, the fallback tag.
+// referrers API lists such a manifest by itself. In other registries the client must add the manifest to an
+// index under the fallback tag, which is derived from the subject's digest.
 //
-// Call PutManifest in the usual case. MoveTag saves its first request. PutReferrer leaves the fallback tag to the
-// caller, who can then add many referrers with one push.
+// Call PutManifest in the usual case. MoveTag skips the request that checks where the tag points. PutReferrer
+// leaves the fallback tag to the caller, who can then add many referrers with one push.
 
 // PutManifest pushes a manifest by tag or by digest, with its original bytes. If the tag already points to
 // this manifest, nothing is pushed, because Harbor refuses even that for an immutable tag. If the manifest has
@@ -112,8 +112,8 @@ func (c *Client) putUnlessPresent(ctx context.Context, repo, reference string, m
 
 	subjectHandled, err = c.sendManifest(ctx, repo, reference, m)
 	if err != nil && !isSupportedDigest(reference) && errors.Is(err, ErrImmutable) {
-		// Another client may have pushed the same manifest, or this client's request has succeeded and its
-		// response was lost.
+		// The refusal is harmless if the tag already points to the manifest. Another client may have pushed
+		// the same manifest, or the response to this client's own push was lost.
 		isPresent, checkErr := c.tagPointsTo(ctx, repo, reference, m.Digest)
 		if checkErr == nil && isPresent {
 			return false, nil
@@ -135,6 +135,7 @@ func (c *Client) tagPointsTo(ctx context.Context, repo, tag, digest string) (boo
 	case errors.Is(err, ErrInvalid) || errors.Is(err, ErrDigest):
 		// The tag points to an invalid manifest, which the push will replace.
 		return false, nil
+		// The rule only forbids pulling the old image, so the push can be tried.
 	case errors.Is(err, ErrPullRule):
 		// The rule forbids pulling the old image. Other rules apply to a push.
 		return false, nil

@@ -31,6 +31,8 @@ func (c *Client) Resolve(ctx context.Context, repo, reference string) (*Descript
 // token must grant, such as "repository:app/web:pull,push".
 func (c *Client) resolveWithScopes(ctx context.Context, repo, reference string, scopes []string) (*Descriptor, error) {
 	desc, refusal, err := c.resolveWithRefusal(ctx, repo, reference, scopes)
+
+	// A rule forbids the pull and the digest is unknown, so the refusal becomes the error.
 	if desc == nil && err == nil {
 		return nil, refusal
 	}
@@ -113,8 +115,8 @@ func isRefusedWithoutReason(err error) bool {
 func (c *Client) resolveByGet(ctx context.Context, repo, reference string,
 	scopes []string) (*Descriptor, error) {
 	m, err := c.getManifest(ctx, repo, reference, scopes)
-	// A manifest in Docker's obsolete schema 1 can't be copied, but its tag can still be compared and
-	// replaced.
+	// ErrSchema1 is ignored: a manifest in Docker's obsolete schema 1 can't be copied, but its tag can still
+	// be compared and replaced. getManifest returns the manifest together with that error.
 	if err != nil && !errors.Is(err, ErrSchema1) {
 		return nil, err
 	}
@@ -178,8 +180,9 @@ func (c *Client) getManifest(ctx context.Context, repo, reference string, scopes
 	}
 
 	if wantDigest != "" && !hasDigest(content, wantDigest) {
-		// The digest of a schema 1 manifest does not cover its signatures, so it does not match the content.
-		// The media type does not reveal such a manifest, because old registries send it as plain JSON.
+		// The digest of a schema 1 manifest does not cover its signatures, so a mismatch is normal there:
+		// report ErrSchema1 instead of ErrDigest. Only parsing reveals such a manifest, because old registries
+		// send it as plain JSON.
 		if _, err := ParseManifest(manifest); errors.Is(err, ErrSchema1) && ValidDigest(wantDigest) {
 			manifest.Digest = wantDigest
 			return manifest, fmt.Errorf("manifest %s of %s: %w", reference, repo, err)

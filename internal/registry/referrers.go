@@ -55,7 +55,8 @@ func (c *Client) ListReferrers(ctx context.Context, repo, digest string) (Referr
 
 	index, err := c.readFallbackIndex(ctx, repo, digest, c.pullScopes(repo))
 	if errors.Is(err, ErrNoList) {
-		// The fallback tag contains something other than a list of referrers. That must not block the image.
+		// The fallback tag contains something other than a list of referrers. That must not block the image,
+		// so continue with an empty index, and mark the list as partial.
 		list.Partial = true
 		// GitLab's registry answers every fallback tag with the subject itself, which is not reported as
 		// invalid.
@@ -163,7 +164,8 @@ func (c *Client) queryReferrersAPI(ctx context.Context, repo,
 			Manifests []wireDescriptor `json:"manifests"`
 		}
 		if err := c.decodeJSON(ctx, req, resp, &index); err != nil {
-			// A response that does not claim to be JSON may mean that the registry lacks the API, except in Harbor.
+			// Invalid JSON is an error in Harbor, and in a response that claims to be JSON. Any other response
+			// may be a web page of a registry that lacks the API, which classifyReferrersError decides.
 			if c.isHarbor || strings.Contains(resp.Header.Get("Content-Type"), "json") {
 				return ReferrerList{}, false, err
 			}
@@ -215,6 +217,8 @@ func (c *Client) classifyReferrersError(err error) (supported bool, _ error) {
 		return false, err
 	}
 
+	// Only the statuses listed here, and Harbor's answer to an unknown path, can mean that the list is not
+	// served.
 	switch e.Status {
 	case http.StatusNotFound, http.StatusMethodNotAllowed, http.StatusBadRequest, http.StatusNotAcceptable:
 	case http.StatusOK: // Some registries return a web page for every path that they don't serve.
@@ -224,9 +228,11 @@ func (c *Client) classifyReferrersError(err error) (supported bool, _ error) {
 		}
 	}
 
-	// Such a response does not always mean that the API is missing. A registry that has the API may give it
-	// for a missing repository, but then with a specific error code. It may also refuse only SHA-512 digests.
-	// For Harbor, only its answer to an unknown path is proof.
+	// Remember that the API is missing only if the response proves it:
+	//
+	//   - Harbor proves it only with its answer to an unknown path.
+	//   - Another registry proves it with an error that has no specific code, since a specific code may concern a
+	//     missing repository. An error for a SHA-512 digest proves nothing, since it may concern the algorithm.
 	hasGenericCode := e.Code == "" || e.Code == codeUnsupported
 	ociLacksAPI := !c.isHarbor && !digests.IsSHA512(e.Reference) && hasGenericCode
 	if e.isUnknownHarborPath() || ociLacksAPI {

@@ -196,7 +196,8 @@ func (c *Client) mergeFallback(ctx context.Context, repo, subject string, entrie
 		}
 
 		if try == mergeTries {
-			// The tag still does not exist, although it was pushed.
+			// Give up. If the tag is still missing after all pushes, the registry does not serve it. Otherwise
+			// other clients have overwritten it each time.
 			if index.digest == "" {
 				return fmt.Errorf(
 					"fallback tag %s:%s: the registry accepts the list but does not return it: %w", repo,
@@ -272,6 +273,8 @@ func (c *Client) putIndex(ctx context.Context, repo, subject string, index *refe
 			return err
 		}
 
+		// Remove the entries whose manifests the registry lacks, and try again. Give up if that changes
+		// nothing, or if the manifest of a new entry is missing.
 		countBefore := len(index.entries)
 		index.entries = slices.DeleteFunc(index.entries, func(entry referrerEntry) bool {
 			return slices.Contains(regErr.Missing, entry.digest)

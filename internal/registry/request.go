@@ -107,6 +107,8 @@ func (c *Client) do(ctx context.Context, req call) (*http.Response, error) {
 			return resp, nil
 		}
 
+		// Report the cancellation instead of err, because err may be misleading: a refusal may not have been
+		// examined completely. In Harbor, a missing project would then look like a wrong password.
 		if ctx.Err() != nil {
 			// The cancellation may have prevented a refusal from being read or examined completely. In Harbor,
 			// a missing project would then look like a wrong password.
@@ -174,7 +176,9 @@ func (c *Client) send(ctx context.Context, req call) (*http.Response, error) {
 		}
 
 		if !isRedirect(resp) {
-			// A blob request with a query is a signed URL, which the registry's own proxy may pass on to the storage.
+			// The error comes from the storage if the request went to another host, or to a signed URL. A
+			// signed URL is a blob request with a query, which the registry's own proxy may pass on to the
+			// storage.
 			isBlobRead := req.op == OpGetBlob || req.op == OpStatBlob
 			isSignedURL := isBlobRead && target.RawQuery != ""
 			if target.Host != c.baseURL.Host || isSignedURL {
@@ -329,7 +333,7 @@ func (c *Client) requestError(ctx context.Context, req call, trace *requestTrace
 	}
 
 	// If err is already an *Error, it comes from the login for this request. Return a copy that names this
-	// request. A refused password is an exception: all requests then return the same error.
+	// request. Only the error of a refused password, which has a NextLogin, stays the same for all requests.
 	var loginErr *Error
 	if errors.As(err, &loginErr) {
 		regErr := *loginErr
@@ -429,8 +433,8 @@ func (c *Client) responseError(req call, resp *http.Response) *Error {
 
 	regErr.Code = c.clean(payload.Errors[0].Code)
 	regErr.Message = c.registryMessage(regErr.Code, payload.Errors[0].Message, payload.Errors[0].Detail)
-	// Harbor calls the project a proxy cache, so what the client has cached about the project may be out of
-	// date.
+	// Harbor says that the project is a proxy cache. The cached kind of the project may be out of date, so
+	// drop it.
 	if c.isHarbor && req.repo != "" && errors.Is(regErr, ErrProxyCache) {
 		c.forgetProjectKind(req.repo)
 	}

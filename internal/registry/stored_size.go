@@ -40,9 +40,13 @@ var ErrCutShort = errors.New("the registry does not send the end of the blob")
 // expected size of the blob. The result is the size that the registry states, even if the error is
 // ErrCutShort.
 //
-// If the read fails without a sign of damage or of an outage, it is inconclusive. StoredSize then trusts the
-// stated size and returns no error. For a while after such a read, and if size is not positive, it only calls
-// StatBlob.
+// If the read fails, there are three outcomes:
+//
+//   - The registry lacks the blob, is busy or is down: StoredSize returns that error.
+//   - The failure looks like a damaged file: it returns ErrCutShort.
+//   - The read is inconclusive: it trusts the stated size, and returns no error.
+//
+// For a while after an inconclusive read, and if size is not positive, StoredSize only calls StatBlob.
 func StoredSize(ctx context.Context, c *Client, repo, digest string, size int64) (int64, error) {
 	if size <= 0 || c.lastByteReads.isPaused() {
 		return c.StatBlob(ctx, repo, digest)
@@ -59,9 +63,8 @@ func StoredSize(ctx context.Context, c *Client, repo, digest string, size int64)
 		return statedSize, nil
 	}
 
-	// If the registry itself reports that the blob is missing or that it is busy, that is the result.
-	// atStorage is true if the error comes instead from the storage to which the registry has redirected the
-	// read.
+	// If the registry itself reports that the blob is missing or that it is busy, return that error. An error
+	// of the storage to which the registry has redirected the read needs the checks below.
 	isFromStorage := errors.As(readErr, new(*RedirectError))
 	isMissing := errors.Is(readErr, ErrNotFound)
 	isMissingOrBusy := isMissing || asksToWait(readErr)
@@ -70,9 +73,8 @@ func StoredSize(ctx context.Context, c *Client, repo, digest string, size int64)
 		return 0, markSHA512Refusal(digest, readErr)
 	}
 
-	// A HEAD request rules out two other causes of the failed read. It fails if the registry is down. It also
-	// fails for a blob whose upload hit a full disk in Harbor, because Harbor's HEAD does not find such a
-	// blob.
+	// Check with a HEAD request that the registry is up and lists the blob. In Harbor, this request also fails
+	// for a blob whose upload hit a full disk.
 	statedSize, err := c.StatBlob(ctx, repo, digest)
 	if err != nil {
 		return 0, err
@@ -83,14 +85,15 @@ func StoredSize(ctx context.Context, c *Client, repo, digest string, size int64)
 		return 0, readErr // The storage is down, and the HEAD request was answered from the registry's cache.
 	}
 
-	// The registry lists the blob. So its file may be damaged if the registry's response broke off or had the
-	// status 500, or if the storage lacks the file.
+	// The registry lists the blob. Report damage if the registry's own response broke off or had the status
+	// 500, or if the storage lacks the file (isMissing).
 	looksDamaged := MayBeDamage(readErr) || IsInternal(readErr)
 	registrySentDamage := !isFromStorage && looksDamaged
 	if registrySentDamage || isMissing {
 		return statedSize, fmt.Errorf("blob %s: %w", digest, ErrCutShort)
 	}
 
+	// The read is inconclusive, so pause further reads and trust the stated size.
 	if c.lastByteReads.noteFailure() {
 		c.log.Warn("the last byte of a blob can't be read, so damaged files may go unnoticed", "error", readErr)
 	}
@@ -185,6 +188,8 @@ func (c *Client) readLastByte(ctx context.Context, repo, digest string, size int
 	if _, err := io.Copy(io.Discard, reader); err != nil {
 		return 0, err
 	}
+
+	// The response states no size, so ask for the size separately.
 	if statedSize < 0 {
 		return c.StatBlob(ctx, repo, digest)
 	}

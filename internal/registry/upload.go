@@ -191,8 +191,8 @@ func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err
 		return false, err
 	}
 
-	// The session is not opened before the first byte of the blob has arrived. If the first request must carry
-	// the whole blob, it is not opened before all bytes have arrived.
+	// Wait for the first byte of the blob before opening the session. If one request must carry the whole
+	// blob, wait for all bytes, unless the source can't hold them all.
 	firstBytes := int64(1)
 	if u.mode != inParts && u.passingSource == nil {
 		firstBytes = u.size
@@ -340,8 +340,9 @@ func (u *upload) mount(ctx context.Context, sourceRepos []string) (mounted bool,
 				return false, err
 			}
 		case isMountRefusal(err):
-			// The account may not be allowed to read the source. If there is another reason, the upload will fail
-			// for that reason too.
+			// The account may not be allowed to read sourceRepo, so continue with the next repository or with
+			// the upload. Ignoring the error is safe: a cause that is not specific to the mount will also fail
+			// the upload.
 			u.client.log.Debug("mount refused", "digest", u.digest, "repository", sourceRepo, "error", err)
 		default:
 			return false, err
@@ -428,8 +429,8 @@ func (u *upload) patch(ctx context.Context, n int64) error {
 		return req.invalidResponse(resp, "")
 	}
 
-	// Some registries report their position late, or count differently. That is no error, because the registry
-	// checks the digest at the end. But such a session can't be resumed.
+	// Some registries report their position late, or count differently. The upload continues, because the
+	// registry checks the digest at the end. But it must not resume from a reported position.
 	if reported := resp.Header.Get("Range"); reported != "" {
 		end, ok := rangeEnd(reported)
 		if !ok || end != u.offset+n-1 {
@@ -576,7 +577,8 @@ func (u *upload) handleFailure(ctx context.Context, n int64, cause error) error 
 	case errors.Is(regErr, ErrDigest) && sentInOneRequest:
 		return cause // The content itself is wrong.
 	case isBroken:
-		// Some proxies break the connection when a request reaches their size limit.
+		// Some proxies break the connection when a request reaches their size limit. So reduce the parts if
+		// the request was larger than all accepted ones, and this is not the first ambiguous failure.
 		mayExceedLimit := u.bodyStarted && n > u.largestAccepted
 		if mayExceedLimit {
 			if isRepeated := u.recordAmbiguousFailure(); isRepeated {
@@ -607,6 +609,7 @@ func (u *upload) handleFailure(ctx context.Context, n int64, cause error) error 
 		}
 	}
 
+	// The refusal is no accident, so start again with the next mode, if one is left.
 	sentWholeBlob := n == u.size
 	if switched := u.switchMode(sentWholeBlob); !switched {
 		return cause
@@ -634,7 +637,7 @@ func (u *upload) tooLargeError(e *Error, n int64) error {
 }
 
 // syncOffset asks the registry how many bytes it has received, after a request with n bytes has failed, and
-// moves u.offset there. found is false if the session can't be continued.
+// moves u.offset there. canResume is false if the session can't be continued.
 func (u *upload) syncOffset(ctx context.Context, n int64) (canResume bool, err error) {
 	u.resumes++
 	if u.resumes > resumeTries || u.positionUnreliable {
@@ -647,17 +650,19 @@ func (u *upload) syncOffset(ctx context.Context, n int64) (canResume bool, err e
 		return false, canceledError(OpPushBlob, ctx)
 	}
 	if err != nil {
-		// Version 2.8 of the distribution registry never continues such a session. The error of the failed
-		// upload request is more useful than this error.
+		// Treat the session as lost. Version 2.8 of the distribution registry never continues such a session.
+		// err is dropped, because the error of the failed upload request is more useful.
 		return false, nil
 	}
 	closeBody(resp)
 
-	// The range "0-0" can mean that the registry has no byte or one byte.
+	// The range "0-0" can mean that the registry has no byte or one byte, so the upload can't resume from it.
 	end, ok := rangeEnd(resp.Header.Get("Range"))
 	if !ok || end == 0 {
 		return false, nil
 	}
+
+	// The position must lie within the bytes of the failed request.
 	received := end + 1
 	if received < u.offset || received > u.offset+n {
 		return false, nil

@@ -38,6 +38,8 @@ func (u *upload) keepsSession(ctx context.Context, err error) bool {
 		return false
 	}
 
+	// Keep the session if the push was cancelled, or if the error does not come from a request to the
+	// registry.
 	var e *Error
 	if ctx.Err() != nil || !errors.As(err, &e) {
 		return true
@@ -87,7 +89,8 @@ func (u *upload) resumeEarlier(ctx context.Context) error {
 	}
 	closeBody(resp)
 
-	// The registry must have at least the bytes that the source has freed.
+	// The session can continue only if the registry has all bytes that the source has freed, which are those
+	// before off.
 	end, ok := rangeEnd(resp.Header.Get("Range"))
 	received := end + 1
 	canContinue := ok && received >= off && received <= u.size
@@ -108,10 +111,10 @@ func (u *upload) resumeEarlier(ctx context.Context) error {
 
 // maxPassingPart returns the maximum size of the next part from a PassingSource.
 //
-// A source with little room holds one piece of the blob at a time, and fetches the next piece only when the
-// registry has received all of the current one. After an interrupted request, the upload resumes in the middle
-// of a piece. A part that reached into the next piece would then wait forever. So a part ends at a multiple of
-// the room, unless the registry would refuse such a short part.
+// A source whose room is below PartBytes holds one piece of the blob at a time, of the size of that room. It
+// fetches the next piece only when the registry has received all of the current piece. After an interrupted
+// request, the upload resumes in the middle of a piece, and a part that reached into the next piece would wait
+// forever. So the part ends with the current piece, unless the registry would refuse such a short part.
 func (u *upload) maxPassingPart() int64 {
 	room := max(u.passingSource.Room(), 1)
 	restOfPiece := room - u.offset%room

@@ -29,7 +29,8 @@ func Decode(data []byte) ([]byte, *InvalidLine) {
 		data = fromUTF16(text, binary.BigEndian)
 	}
 
-	// If several files were concatenated, each of them may begin with a byte-order mark.
+	// If several files were concatenated, each of them may begin with a byte-order mark. Remove those marks,
+	// too.
 	innerMark := []byte("\n\uFEFF")
 	if bytes.Contains(data, innerMark) {
 		data = bytes.ReplaceAll(data, innerMark, []byte("\n"))

@@ -23,7 +23,7 @@ func YAMLError(err error) (line int, message string) {
 	}
 	line, _ = strconv.Atoi(m[1]) // a missing number gives 0
 
-	// These errors come from the decoder's parser, which counts lines from 0, unlike its scanner.
+	// These errors come from the decoder's parser, which counts lines from 0, unlike its scanner. So add 1.
 	if strings.HasPrefix(m[2], "did not find expected") {
 		line++
 		if strings.HasSuffix(m[2], "key") {

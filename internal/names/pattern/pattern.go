@@ -281,7 +281,8 @@ func combine(starts []string, ends ...string) (out []string) {
 		}
 	}
 
-	// The limit is needed here, too, since Syntax counts too few alternatives if brackets contain a brace.
+	// Syntax counts too few alternatives if brackets contain a brace, so cut the result to the limit here,
+	// too.
 	return slices.Clip(out[:min(len(out), maxAlternatives)])
 }
 

@@ -184,7 +184,8 @@ func (r rule) example(text string) string {
 // repositories exist. It compares every pair of rules. New must have returned no problems for m.
 func (m *Map) Contradictions() (problems []Problem) {
 	for i, r := range m.rules {
-		// If an earlier rule matches even an example with many parts, it hides this rule.
+		// Build an example in which each wildcard stands for 16 parts. If an earlier rule matches even that
+		// example, assume that the earlier rule matches all repositories of this rule.
 		longText := strings.Repeat("x/", 15) + "x"
 		if first, _ := m.apply(r.example(longText)); first < i {
 			problems = append(problems, Problem{i, "never applies, because rule " +
@@ -219,6 +220,8 @@ func (m *Map) findCollision(i, j int) (repoI, repoJ, name string) {
 		return "", "", ""
 	}
 
+	// Apply rule j backwards to the new name, and check that the resulting repository really gets that name
+	// from rule j.
 	repoJ = fill(m.rules[j].match, captured)
 	ruleOfRepoJ, nameOfRepoJ := m.apply(repoJ)
 	if ruleOfRepoJ != j || nameOfRepoJ != name {

@@ -6,9 +6,12 @@ import (
 	"github.com/fanout-io/fanout/internal/names/pattern"
 )
 
+// FromPattern converts a doublestar pattern for tags into entries of an include list or, if isExclusion is
+// true, of an exclude list. ok is false if no valid entries can express the pattern.
+//
 // A site always gets signatures and pins together with their images, whatever the filter says. So an
-// alternative in braces that includes their tags is dropped as needless, and one that excludes them can't be
-// converted.
+// alternative in braces for such tags is dropped from an inclusion, and makes an exclusion impossible to
+// convert.
 func FromPattern(text string, isExclusion bool) (entries []string, ok bool) {
 	if checkPattern(text) == nil {
 		return []string{text}, true
