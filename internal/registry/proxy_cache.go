@@ -126,7 +126,7 @@ func (c *Client) fetchProjectKind(ctx context.Context, original call, project st
 	case answer.Upstream > 0:
 		return projectKind{isProxyCache: true, expires: time.Now().Add(proxyKindTTL)}, nil
 	case errors.Is(err, ErrNotFound):
-		return projectKind{expires: time.Now().Add(proxyKindTTL)}, nil
+		return projectKind{expires: time.Now().Add(proxyKindTTL)}, nil // The project is missing, so check again soon.
 	case err != nil && isTransientError(err):
 		return projectKind{}, err
 	}

@@ -105,7 +105,7 @@ func (c *Client) EnsureScan(ctx context.Context, repo, digest string) (running b
 				return false, nil
 			}
 		default:
-			return false, nil
+			return false, nil // The scan has ended in another way, and its report must not be replaced.
 		}
 	}
 

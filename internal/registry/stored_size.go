@@ -174,10 +174,10 @@ func (c *Client) readLastByte(ctx context.Context, repo, digest string, size int
 	length := int64(1)
 	switch {
 	case resp.StatusCode == http.StatusRequestedRangeNotSatisfiable:
-		return 0, io.ErrUnexpectedEOF
+		return 0, io.ErrUnexpectedEOF // The stored blob is shorter than size.
 	case isHTML(resp.Header) && resp.Request.URL.Host == c.baseURL.Host:
 		return 0, req.invalidResponse(resp, "")
-	case resp.StatusCode == http.StatusOK:
+	case resp.StatusCode == http.StatusOK: // The registry has ignored the range.
 		statedSize = resp.ContentLength
 		length = min(size, maxWholeRead)
 	default:

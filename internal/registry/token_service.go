@@ -69,7 +69,7 @@ func (a *authenticator) checkRealm(realm *url.URL) error {
 
 	isPrivate := addr.Unmap().IsPrivate() || addr.Unmap().IsLoopback()
 	if !isPrivate || realm.Host == a.registry.RegistryStr() || a.isTrustedRealm(realm) {
-		return nil // go-containerregistry refuses other suspicious addresses.
+		return nil // The address is public or trusted. go-containerregistry checks for other suspicious addresses.
 	}
 	return &TokenServiceError{Service: a.creds.secrets.clean(realm.Scheme + "://" + realm.Host)}
 }

@@ -110,7 +110,7 @@ func (c *Client) PushBlob(ctx context.Context, repo, digest string, src BlobSour
 		}
 
 		if trial.uploadStrategy != strategyBefore {
-			try = 0 // A new strategy gets its own attempts.
+			try = 0 // A new strategy gets uploadTries attempts of its own. The loop continues with try 1.
 		}
 		if try == uploadTries {
 			return false, err
@@ -571,7 +571,7 @@ func (u *upload) handleFailure(ctx context.Context, n int64, cause error) error 
 	switch {
 	case errors.Is(regErr, ErrTooLarge):
 		if u.reduceParts(n, u.minChunk) {
-			return nil // The registry has accepted none of the bytes.
+			return nil // The registry has accepted none of the bytes, so send them again in smaller parts.
 		}
 		return u.tooLargeError(regErr, n)
 	case errors.Is(regErr, ErrDigest) && sentInOneRequest:
@@ -586,7 +586,7 @@ func (u *upload) handleFailure(ctx context.Context, n int64, cause error) error 
 			}
 		}
 	case !mayRefuseStrategy(regErr):
-		return cause
+		return cause // Another strategy would not help.
 	}
 
 	// Try to continue the session at the position that the registry has reached.

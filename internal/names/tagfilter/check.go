@@ -48,8 +48,7 @@ func Check(text string) error {
 	case parseErr != nil:
 		return fmt.Errorf("%q is not a range of versions; write one such as \">=2.0 <3\", or a pattern such as v2.*. "+
 			"Regular expressions are not supported", text)
-		// The entry is only a pattern.
-	case parsed.versions == nil:
+	case parsed.versions == nil: // The entry is only a pattern.
 		if parseErr := checkPattern(text); parseErr != nil {
 			return fmt.Errorf("%w%s", parseErr, pattern.RegexpHint(text))
 		}
