@@ -247,7 +247,7 @@ func (d *Delta) tryDiff(
 	}
 
 	d.Make += diffTime(target.Size(), diff.Size())
-	d.keepSmaller(levels, diff, rebuildTime)
+	d.setDiffIfSmaller(levels, diff, rebuildTime)
 	return nil
 }
 

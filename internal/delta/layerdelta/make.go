@@ -119,8 +119,8 @@ func UnpackAndMake(ctx context.Context, unpack Unpacker, open Opener, opts Optio
 	}
 
 	// The output of the filter is the difference. It is the only candidate, and version 1 has no levels.
-	d.Make += diffTime(d.Tar, d.output.Size())
-	d.keepSmaller(nil, d.output, d.Rebuild)
+	d.Make += diffTime(d.Tar, d.filterOutput.Size())
+	d.setDiffIfSmaller(nil, d.filterOutput, d.Rebuild)
 	return d.Delta, nil
 }
 
@@ -150,10 +150,10 @@ func makeInFiles(ctx context.Context, unpack Unpacker, open Opener, opts Options
 	if d == nil {
 		return nil, err
 	}
-	defer d.output.Close()
+	defer d.filterOutput.Close()
 
 	if err == nil {
-		err = d.computeDiff(ctx, base, d.output, opts)
+		err = d.computeDiff(ctx, base, d.filterOutput, opts)
 	}
 	if err := cmp.Or(context.Cause(ctx), err); err != nil {
 		return nil, errors.Join(err, d.Close())
@@ -161,10 +161,10 @@ func makeInFiles(ctx context.Context, unpack Unpacker, open Opener, opts Options
 	return d.Delta, nil
 }
 
-// keepSmaller stores the given levels and difference in the delta, if it has no difference yet or becomes
+// setDiffIfSmaller stores the given levels and difference in the delta, if it has no difference yet or becomes
 // smaller with them. It closes the files that it does not keep, which are either the given ones or the earlier
 // ones.
-func (d *Delta) keepSmaller(levels files, diff File, rebuildTime time.Duration) {
+func (d *Delta) setDiffIfSmaller(levels files, diff File, rebuildTime time.Duration) {
 	size := int64(headerSize+8*len(levels)) + d.Recipe + levels.size() + diff.Size()
 	if d.diff == nil || size < d.Size {
 		d.Size = size
@@ -178,14 +178,14 @@ func (d *Delta) keepSmaller(levels files, diff File, rebuildTime time.Duration) 
 // A draft is a delta that has its recipe, but whose difference is not set yet.
 type draft struct {
 	*Delta
-	// output has what the tarFilter wrote: the target's tar for version 2, or the finished difference for
+	// filterOutput has what the tarFilter wrote: the target's tar for version 2, or the finished difference for
 	// version 1.
-	output         File
+	filterOutput   File
 	hasLargeRecipe bool // the recipe is so large that another method may be better
 }
 
 // discard removes the files of a draft that is not used.
-func (d *draft) discard() error { return files{d.recipe, d.output}.close() }
+func (d *draft) discard() error { return files{d.recipe, d.filterOutput}.close() }
 
 // A tarFilter reads the tar of the target while it is being unpacked, and writes what the caller needs of it:
 // either a copy of the tar, or its difference from the base.
@@ -261,7 +261,7 @@ func splitWith(ctx context.Context, m method, open Opener, opts Options, filter 
 	if d.recipe, err = opts.Scratch(); err != nil {
 		return nil, err
 	}
-	if d.output, err = opts.Scratch(); err != nil {
+	if d.filterOutput, err = opts.Scratch(); err != nil {
 		return nil, errors.Join(err, d.recipe.Close())
 	}
 
@@ -270,7 +270,7 @@ func splitWith(ctx context.Context, m method, open Opener, opts Options, filter 
 		tarCounter.dst = w
 		return m.split(ctx, blob, open, tarCounter, d.recipe, opts.Workers)
 	}
-	consume := func(ctx context.Context, tar io.Reader) error { return filter(ctx, tar, d.output) }
+	consume := func(ctx context.Context, tar io.Reader) error { return filter(ctx, tar, d.filterOutput) }
 	err = pipe(ctx, split, consume)
 	if err == nil && tarCounter.written/maxGrowth > blobCounter.written {
 		err = fmt.Errorf("%w: it unpacks to more than %d times its size", ErrNoRecipe, maxGrowth)

@@ -73,14 +73,14 @@ type differ struct {
 // add compares the next bytes of the blob and of the prediction, and appends edits to d.recipe. If last is
 // set, both end here, and add finishes the recipe. It returns an error that wraps ErrDiffers if the two differ
 // too much.
-func (d *differ) add(blob, prediction []byte, last bool) error {
+func (d *differ) add(blob, prediction []byte, isLast bool) error {
 	d.blob.push(blob)
 	d.prediction.push(prediction)
 	d.blobSize += int64(len(blob))
 	d.crc = crc32.Update(d.crc, crc32.IEEETable, blob)
 
 	limit := int64(maxShare * float64(d.blobSize))
-	if !last {
+	if !isLast {
 		limit += costAllowance
 	}
 
@@ -92,7 +92,7 @@ func (d *differ) add(blob, prediction []byte, last bool) error {
 		d.prediction.pos += n
 
 		// The search for the end of a difference needs lookahead bits of both, unless no more will come.
-		needsMoreInput := !last && min(d.blob.len(), d.prediction.len()) < lookahead
+		needsMoreInput := !isLast && min(d.blob.len(), d.prediction.len()) < lookahead
 		isDone := d.blob.len()+d.prediction.len() == 0
 		if needsMoreInput || isDone {
 			break
@@ -105,7 +105,7 @@ func (d *differ) add(blob, prediction []byte, last bool) error {
 		return fmt.Errorf("%w: too much differs in its first %d bytes", ErrDiffers, d.blobSize)
 	}
 
-	if last {
+	if isLast {
 		// The equal bits at the end need an edit that only copies.
 		if d.equalBits > 0 {
 			d.appendEdit(0, 0)

@@ -37,8 +37,8 @@ import (
 // documents change nothing, because the settings themselves then show the own values.
 
 const (
-	everything = "**"     // the default of subscribe.repositories
-	repair     = "repair" // the default of drift.changed and drift.deleted
+	allRepositories = "**"     // the default of subscribe.repositories
+	driftRepair     = "repair" // the default of drift.changed and drift.deleted
 )
 
 // Own returns the values that a group's configuration sets to something other than the default. settings may
@@ -50,7 +50,7 @@ func Own(settings *catalogv1.GroupSettings) *catalogv1.GroupValues {
 
 	values := &catalogv1.GroupValues{Labels: settings.GetLabels(), Tags: settings.GetSubscribe().GetTags()}
 	sub := settings.GetSubscribe()
-	if sub != nil && !slices.Equal(sub.GetRepositories(), []string{everything}) {
+	if sub != nil && !slices.Equal(sub.GetRepositories(), []string{allRepositories}) {
 		values.Repositories = &catalogv1.Patterns{Patterns: sub.GetRepositories()}
 	}
 	if len(sub.GetExclude()) > 0 {
@@ -60,10 +60,10 @@ func Own(settings *catalogv1.GroupSettings) *catalogv1.GroupValues {
 		values.Keep = proto.Uint32(sub.GetKeep())
 	}
 
-	if d := settings.GetDrift().GetChanged(); d != repair {
+	if d := settings.GetDrift().GetChanged(); d != driftRepair {
 		values.DriftChanged = d
 	}
-	if d := settings.GetDrift().GetDeleted(); d != repair {
+	if d := settings.GetDrift().GetDeleted(); d != driftRepair {
 		values.DriftDeleted = d
 	}
 	return values
@@ -102,25 +102,25 @@ func Resolve(own *catalogv1.GroupValues, documents *catalogv1.GroupConfigs, grou
 }
 
 // fillUnset copies to v the fields and the labels of from that v does not have yet.
-func fillUnset(v, from *catalogv1.GroupValues) {
+func fillUnset(dst, src *catalogv1.GroupValues) {
 	// The labels are merged one by one, and the labels of v win.
 	labels := map[string]string{}
-	maps.Copy(labels, from.GetLabels())
-	maps.Copy(labels, v.Labels)
+	maps.Copy(labels, src.GetLabels())
+	maps.Copy(labels, dst.Labels)
 
-	from.ProtoReflect().Range(func(field protoreflect.FieldDescriptor, value protoreflect.Value) bool {
-		if to := v.ProtoReflect(); !to.Has(field) {
+	src.ProtoReflect().Range(func(field protoreflect.FieldDescriptor, value protoreflect.Value) bool {
+		if to := dst.ProtoReflect(); !to.Has(field) {
 			to.Set(field, value)
 		}
 		return true
 	})
-	v.Labels = labels
+	dst.Labels = labels
 }
 
 // Subscription returns the subscription that v describes. By default, it covers all repositories.
 func Subscription(v *catalogv1.GroupValues) *catalogv1.Subscription {
 	s := &catalogv1.Subscription{
-		Repositories: []string{everything},
+		Repositories: []string{allRepositories},
 		Exclude:      v.GetExclude().GetPatterns(),
 		Keep:         v.GetKeep(),
 	}
@@ -141,8 +141,8 @@ func withValues(s *catalogv1.GroupSettings, v *catalogv1.GroupValues) *catalogv1
 	s.Subscribe = Subscription(v)
 	s.Own = nil
 	s.Drift = &catalogv1.DriftSettings{
-		Changed: cmp.Or(v.GetDriftChanged(), repair),
-		Deleted: cmp.Or(v.GetDriftDeleted(), repair),
+		Changed: cmp.Or(v.GetDriftChanged(), driftRepair),
+		Deleted: cmp.Or(v.GetDriftDeleted(), driftRepair),
 	}
 	return s
 }
@@ -222,10 +222,10 @@ func ChangedByHeadquarters(wanted, active *catalogv1.GroupSettings) bool {
 // Labels returns the labels of ownGroup and of all groups below it, by path. snap is the catalog of ownGroup.
 // The labels are computed from the documents in next, or from the stored documents if next is nil. It does not
 // matter whether a group has received the documents yet.
-func Labels(snap *catalog.Snapshot, ownGroup string, next *catalogv1.GroupConfigs) map[string]map[string]string {
+func Labels(snap *catalog.Snapshot, topGroup string, next *catalogv1.GroupConfigs) map[string]map[string]string {
 	next = cmp.Or(next, snap.GroupConfigs())
 	labels := map[string]map[string]string{}
-	top := &catalogv1.Group{Path: ownGroup, Labels: snap.Settings().GetLabels(), Own: Own(snap.Settings())}
+	top := &catalogv1.Group{Path: topGroup, Labels: snap.Settings().GetLabels(), Own: Own(snap.Settings())}
 
 	for _, g := range slices.AppendSeq([]*catalogv1.Group{top}, snap.Groups()) {
 		labels[g.GetPath()] = g.GetLabels()

@@ -52,12 +52,12 @@ func Values(own *catalogv1.GroupValues, documents *catalogv1.GroupConfigs, group
 
 // defaults holds the values of the keys that neither the configuration nor a document sets.
 var defaults = &catalogv1.GroupValues{
-	Repositories: &catalogv1.Patterns{Patterns: []string{everything}},
+	Repositories: &catalogv1.Patterns{Patterns: []string{allRepositories}},
 	Exclude:      &catalogv1.Patterns{},
 	Keep:         new(uint32),
 	Tags:         &catalogv1.TagFilter{},
-	DriftChanged: repair,
-	DriftDeleted: repair,
+	DriftChanged: driftRepair,
+	DriftDeleted: driftRepair,
 }
 
 // formatValues returns the keys that v sets, with their values formatted for people.

@@ -46,7 +46,7 @@ func (l *list) addGroups() {
 		}
 
 		if !silenceExplained && HasOwnProblem(g) {
-			l.addOwnProblems(g)
+			l.addGroupProblems(g)
 		}
 	}
 
@@ -73,10 +73,10 @@ func (l *list) addSiteProblem(g *group, s *site, p Problem) {
 	}
 }
 
-// addOwnProblems adds a problem for each condition of the group itself, as opposed to the conditions of its
+// addGroupProblems adds a problem for each condition of the group itself, as opposed to the conditions of its
 // sites. If the group has none, as with a leader of an older version, one problem is derived from the group's
 // state.
-func (l *list) addOwnProblems(g *group) {
+func (l *list) addGroupProblems(g *group) {
 	if len(g.Troubles) == 0 {
 		l.add(groupStateProblem(g))
 	}
@@ -113,8 +113,8 @@ func (l *list) addSharedExpiries(g *group, s *site, sharedExpiries map[expiryKey
 
 // expiryKey identifies the expiry of a signing key or a CA, which several sites report.
 type expiryKey struct {
-	cause string
-	end   int64 // Unix time in seconds
+	cause     string
+	expiresAt int64 // Unix time in seconds
 }
 
 // groupStateProblem returns the problem that the state of a group implies, for example that the group is

@@ -95,30 +95,30 @@ func RolloutOf(r *catalogv1.Rollout) Rollout {
 }
 
 // addGroup adds the group g of the rollout r to each list of s that applies to it.
-func (s *Rollout) addGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) {
+func (facts *Rollout) addGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) {
 	path := g.GetGroup()
 	health := g.GetRunning().GetState()
 
 	if g.GetAwaited() && r.GetPhase() != catalog.RolloutPaused {
-		s.Awaited = append(s.Awaited, path)
+		facts.Awaited = append(facts.Awaited, path)
 	}
 	if g.GetPhase() == catalog.GroupFailed && r.GetPhase() == catalog.RolloutPaused {
-		s.Failed = append(s.Failed, path)
+		facts.Failed = append(facts.Failed, path)
 	}
 
 	if catalog.LeftBehind(r, g) {
-		s.LeftBehind = append(s.LeftBehind, path)
+		facts.LeftBehind = append(facts.LeftBehind, path)
 	}
 	if g.GetKeepsRelease() {
-		s.KeptBy = append(s.KeptBy, path)
+		facts.KeptBy = append(facts.KeptBy, path)
 	}
 	for _, workload := range g.GetRunning().GetWithoutTag() {
-		s.WithoutTag = append(s.WithoutTag, workload+" ("+path+")")
+		facts.WithoutTag = append(facts.WithoutTag, workload+" ("+path+")")
 	}
 
 	holdsUpWave := g.GetPhase() == catalog.GroupRunning && running.AwaitsHealth(r, g)
 	if holdsUpWave && health == running.Unknown {
-		s.UnknownHealth = append(s.UnknownHealth, UnknownHealth{
+		facts.UnknownHealth = append(facts.UnknownHealth, UnknownHealth{
 			Group:  path,
 			Since:  g.GetSince().AsTime(),
 			Reason: reasons.Running(g.GetRunning()),
@@ -134,26 +134,26 @@ func (s *Rollout) addGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) {
 	case "", running.NotDeployed, running.Unused:
 		return // no cluster of the group has reported that it runs the release
 	case running.Unknown:
-		s.MayStillRun = append(s.MayStillRun, path)
+		facts.MayStillRun = append(facts.MayStillRun, path)
 	default:
-		s.StillRunning = append(s.StillRunning, path)
+		facts.StillRunning = append(facts.StillRunning, path)
 	}
 }
 
 // commandsToReplaceKept returns a command line that takes back the images which a rollback has left in place.
 // It promotes the earlier image of each ref, and unpublishes the refs that had no earlier image.
 func commandsToReplaceKept(kept []*catalogv1.KeptImage) string {
-	var earlier, commands []string
+	var earlierImages, commands []string
 	for _, image := range kept {
 		if image.GetEarlier() == "" {
 			commands = append(commands, "fanoutctl unpublish "+image.GetRef())
 		} else {
-			earlier = append(earlier, image.GetRef()+"@"+image.GetEarlier())
+			earlierImages = append(earlierImages, image.GetRef()+"@"+image.GetEarlier())
 		}
 	}
 
-	if len(earlier) > 0 {
-		commands = slices.Insert(commands, 0, "fanoutctl promote "+strings.Join(earlier, " "))
+	if len(earlierImages) > 0 {
+		commands = slices.Insert(commands, 0, "fanoutctl promote "+strings.Join(earlierImages, " "))
 	}
 	return strings.Join(commands, " && ")
 }

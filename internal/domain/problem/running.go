@@ -15,9 +15,9 @@ const maxNamedGroups = 3
 // has the fields that all problems of the rollout share.
 func (l *list) addStillRunning(r Rollout, p Problem) {
 	stillRunning := l.filterInTree(r.StillRunning)
-	unreported := l.filterInTree(r.MayStillRun)
+	mayStillRun := l.filterInTree(r.MayStillRun)
 	p.Cause = cause.RollbackStillRuns
-	p.Affected = slices.Concat(stillRunning, unreported)
+	p.Affected = slices.Concat(stillRunning, mayStillRun)
 	if len(p.Affected) == 0 {
 		return
 	}
@@ -34,10 +34,10 @@ func (l *list) addStillRunning(r Rollout, p Problem) {
 			"the rollback has removed the tag that these name, so their new pods can't pull it: %s", workloads))
 	}
 
-	if len(unreported) > 0 {
-		names := sentence.List(unreported, maxNamedGroups)
+	if len(mayStillRun) > 0 {
+		names := sentence.List(mayStillRun, maxNamedGroups)
 		p.Summary = sentence.Detailed(p.Summary, sentence.New("rollback-no-report", "no current report from %s", names))
-		p.Fix = sentence.Join(p.Fix, fixCheckReporters(unreported))
+		p.Fix = sentence.Join(p.Fix, fixCheckReporters(mayStillRun))
 	}
 
 	l.add(p)

@@ -67,7 +67,7 @@ func (l *list) addMemberDifferences(g *group) {
 	}
 
 	for _, s := range g.Members {
-		keys, others := sums.Differences(s.Site)
+		keys, majoritySites := sums.Differences(s.Site)
 		if len(keys) == 0 {
 			continue
 		}
@@ -76,7 +76,7 @@ func (l *list) addMemberDifferences(g *group) {
 			Cause:   cause.MembersDiffer,
 			Subject: Subject{Group: g.Group, Site: s.Site},
 			Summary: sentence.New("members-differ", "it differs from %s in %s",
-				strings.Join(others, ", "), strings.Join(keys, ", ")),
+				strings.Join(majoritySites, ", "), strings.Join(keys, ", ")),
 			Fix: sentence.New("fix-members-differ",
 				"repeat the latest change at all members and the standby; doctor says which htpasswd or signing key is the newest"),
 		})
@@ -90,16 +90,16 @@ type MemberChecksums map[string]map[string]string
 
 // Differences returns the configuration keys in which a site differs from most members, and the members that
 // have the most common values of these keys. Both lists are sorted.
-func (c MemberChecksums) Differences(site string) (keys, others []string) {
+func (c MemberChecksums) Differences(site string) (keys, majoritySites []string) {
 	for _, key := range slices.Sorted(maps.Keys(c[site])) {
 		if majority := c.sitesWithCommonestValue(key); !slices.Contains(majority, site) {
 			keys = append(keys, key)
-			others = append(others, majority...)
+			majoritySites = append(majoritySites, majority...)
 		}
 	}
 
-	slices.Sort(others)
-	return keys, slices.Compact(others)
+	slices.Sort(majoritySites)
+	return keys, slices.Compact(majoritySites)
 }
 
 // sitesWithCommonestValue returns the sites that have the most common value of a configuration key.

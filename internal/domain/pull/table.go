@@ -255,17 +255,17 @@ func (t Table) WithProjects(public []string) (_ Table, leftOut []string) {
 // RestoreProjects copies the public projects of from, which is a table from before a restore, into access, and
 // marks them as restored. It does nothing if the Group documents in access can't be decoded, if none of them
 // depends on the list, or if from has no list.
-func RestoreProjects(access *catalogv1.Access, from Table) {
+func RestoreProjects(access *catalogv1.Access, saved Table) {
 	var documents catalogv1.GroupConfigs
 	if err := proto.Unmarshal(access.GetGroupConfigs(), &documents); err != nil {
 		return
 	}
-	if !NeedsProjects(&documents) || from.ProjectsUnknown {
+	if !NeedsProjects(&documents) || saved.ProjectsUnknown {
 		return
 	}
 
 	t := TableOf(access)
-	t.PublicProjects = from.PublicProjects
+	t.PublicProjects = saved.PublicProjects
 	t.WithheldProjects = nil
 	t.ProjectsUnknown = false
 	t.ProjectsRestored = true
