@@ -64,7 +64,7 @@ func (e Edit) Apply(t Table) (*catalogv1.Change, error) {
 	endsRotation := verb == Finish || verb == Abort
 
 	switch {
-	case account != nil && e.isRepeatOn(account):
+	case account != nil && e.hasAddedSecretTo(account):
 		// The request repeats a Create or a Rotate that has succeeded.
 		return nil, nil
 	case account == nil && verb == Revoke && wasRevoked:
@@ -130,9 +130,9 @@ func (e Edit) addsSecret() bool {
 	return e.Request.GetVerb() == Create || e.Request.GetVerb() == Rotate
 }
 
-// isRepeatOn reports whether an account already has the secret that the edit adds. Each hash has its own salt,
+// hasAddedSecretTo reports whether an account already has the secret that the edit adds. Each hash has its own salt,
 // so an equal hash can only come from an earlier attempt of the same request.
-func (e Edit) isRepeatOn(a *catalogv1.PullAccount) bool {
+func (e Edit) hasAddedSecretTo(a *catalogv1.PullAccount) bool {
 	sum := sha256.Sum256(e.Request.GetHash())
 	return e.addsSecret() && slices.ContainsFunc(a.GetSecrets(), func(s *catalogv1.PullSecret) bool {
 		return bytes.Equal(s.GetHashSum(), sum[:])
