@@ -53,6 +53,7 @@ type Delta struct {
 
 // header returns the bytes that precede the parts. The package comment describes them.
 func (d *Delta) header() []byte {
+	// Each level has two files. The number of levels shares a byte with the method.
 	levelCount := byte(len(d.levels) / 2)
 	h := append([]byte(magic), d.method|levelCount<<4)
 	h = binary.BigEndian.AppendUint64(h, uint64(d.Tar))
@@ -118,7 +119,8 @@ func UnpackAndMake(ctx context.Context, unpack Unpacker, open Opener, opts Optio
 		return nil, err
 	}
 
-	// The output of the filter is the difference. It is the only candidate, and version 1 has no levels.
+	// In version 1, the filter has written the finished difference, so store it in the delta. There are no
+	// levels.
 	d.Make += diffTime(d.Tar, d.filterOutput.Size())
 	d.setDiffIfSmaller(nil, d.filterOutput, d.Rebuild)
 	return d.Delta, nil
@@ -161,10 +163,11 @@ func makeInFiles(ctx context.Context, unpack Unpacker, open Opener, opts Options
 	return d.Delta, nil
 }
 
-// setDiffIfSmaller stores the given levels and difference in the delta, if it has no difference yet or becomes
-// smaller with them. It closes the files that it does not keep, which are either the given ones or the earlier
-// ones.
+// setDiffIfSmaller stores the given levels and difference in the delta, if the delta has no difference yet or
+// becomes smaller with them. It then closes the files that it has replaced. Otherwise it closes the given
+// files.
 func (d *Delta) setDiffIfSmaller(levels files, diff File, rebuildTime time.Duration) {
+	// The header has 8 bytes for the size of each file in levels.
 	size := int64(headerSize+8*len(levels)) + d.Recipe + levels.size() + diff.Size()
 	if d.diff == nil || size < d.Size {
 		d.Size = size
@@ -172,6 +175,8 @@ func (d *Delta) setDiffIfSmaller(levels files, diff File, rebuildTime time.Durat
 		d.levels, levels = levels, d.levels
 		d.diff, diff = diff, d.diff
 	}
+
+	// levels and diff now hold the files that are not kept.
 	_ = append(levels, diff).close()
 }
 
@@ -195,8 +200,10 @@ type tarFilter func(ctx context.Context, tar io.Reader, output io.Writer) error
 //
 // A method is a way to reproduce the blob's compression. The methods are chosen by the start of the blob, but
 // a method that fits the start may not fit the rest. So splitTarget tries one method after another until a
-// recipe is small, and returns the draft with the smallest recipe. If a later method fails, the draft of an
-// earlier one is still returned, unless ctx has ended or the temporary files have no more room.
+// recipe is small, and returns the draft with the smallest recipe.
+//
+// If a later method fails, splitTarget still returns the draft of an earlier method. It returns an error instead
+// if ctx has ended, or the temporary files have no more room.
 func splitTarget(ctx context.Context, open Opener, opts Options, filter tarFilter) (best *draft, err error) {
 	head, err := readHead(open)
 	if err != nil {
@@ -222,7 +229,7 @@ func splitTarget(ctx context.Context, open Opener, opts Options, filter tarFilte
 		if err == nil && !best.hasLargeRecipe {
 			break
 		}
-		// ErrDiffers means only that this method does not fit, so the next one is tried.
+		// ErrDiffers means only that this method does not fit. Any other error ends the search.
 		if err != nil && !errors.Is(err, recompress.ErrDiffers) {
 			break
 		}

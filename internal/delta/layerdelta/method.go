@@ -50,8 +50,8 @@ type method struct {
 
 	// recipeShare is the expected size of the recipe, as a share of the blob's size.
 	recipeShare float64
-	// maxShare is the largest size of a good recipe, as a share of the blob's size. After a larger recipe, the
-	// next method is tried too. It is 0 for the last method.
+	// maxShare is the largest size of a good recipe, as a share of the blob's size. If the recipe is larger,
+	// splitTarget tries the next method too. maxShare is 0 for the last method.
 	maxShare float64
 	// speed is the nominal number of bytes of the tar that one core compresses in a second.
 	speed float64

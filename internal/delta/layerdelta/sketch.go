@@ -153,7 +153,7 @@ func (s *sketcher) read(ctx context.Context, text io.Reader, level int) error {
 }
 
 // stickyErrorReader returns the first error of src from every later Read. A bufio.Reader alone returns an
-// error only once, so the decoder of a stream could consume it.
+// error only once. If the decoder of a nested stream got that error, sketcher.read would never see it.
 type stickyErrorReader struct {
 	src io.Reader
 	err error
@@ -212,8 +212,9 @@ func (s *sketcher) add(hash uint64) uint64 {
 // the sketches allow no conclusion: a sketch may be missing, or the base may be so much larger that its sketch
 // ends below most of the layer's hashes.
 func (s Sketch) Similarity(base Sketch) (share float64, unrelated bool) {
-	// Walk through both sorted lists until one ends. Up to that point, a hash of the layer is in the base exactly if it
-	// is in the base's sketch. Positive floats have the same order as their bits.
+	// Walk through both sorted lists until one ends. A sketch has all hashes of its content up to its last
+	// one, so in this range the base's sketch shows exactly which hashes the base has. The hashes are compared
+	// as integers, since positive floats have the same order as their bits.
 	shared, compared := 0, 0
 	for len(s) >= hashSize && len(base) >= hashSize {
 		if shared == 0 && compared >= maxUnshared {

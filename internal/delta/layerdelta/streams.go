@@ -73,6 +73,8 @@ func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int
 					break
 				}
 
+				// Use the sizes that a zip file declares. If there are none, or they exceed the budget, unpack
+				// the stream to measure it.
 				rest := span{at + i + headerLen, end - at - i - headerLen}
 				s, valid := declaredStream(buf[i:n], headerLen, rest)
 				if !valid || s.textSize > budget {
@@ -87,7 +89,8 @@ func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int
 					continue
 				}
 
-				// Continue after the stream, which may end beyond the buffer. The loop adds the last 1.
+				// Continue after the stream, which may end beyond the buffer. The -1 makes up for the loop's
+				// i++.
 				i += headerLen + s.size - 1
 				if s.size >= minStreamSize {
 					found = append(found, s)

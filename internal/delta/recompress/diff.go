@@ -70,9 +70,9 @@ type differ struct {
 	crc      uint32
 }
 
-// add compares the next bytes of the blob and of the prediction, and appends edits to d.recipe. If last is
-// set, both end here, and add finishes the recipe. It returns an error that wraps ErrDiffers if the two differ
-// too much.
+// add compares the next bytes of the blob and of the prediction, and appends edits to d.recipe. If isLast is
+// true, both end here, and add finishes the recipe. It returns an error that wraps ErrDiffers if the two
+// differ too much.
 func (d *differ) add(blob, prediction []byte, isLast bool) error {
 	d.blob.push(blob)
 	d.prediction.push(prediction)
@@ -140,8 +140,8 @@ func (d *differ) resync() (insert, skip int) {
 		insert = min(searchRange, d.blob.len())
 		skip = min(searchRange, d.prediction.len())
 
-		// Put every 64th position of the blob into a hash table. The loop runs backwards, so the earliest
-		// position wins.
+		// Put every 64th position of the blob into a hash table, which has at least twice as many slots. The loop
+		// runs backwards, so the earliest position wins.
 		hashBits := bits.Len(uint(insert / 32))
 		// slot hashes a word to an index of the table, by multiplication with a large odd constant.
 		slot := func(v uint64) uint64 { return v * 0x9e3779b97f4a7c15 >> (64 - hashBits) }

@@ -91,14 +91,14 @@ func (s *spec) matchesHeader(head []byte) bool {
 		return false
 	}
 
-	// Programs may set the file name and the timestamp. But the last two bytes are the library's: the flag for the level,
-	// and the operating system.
+	// Programs may set the file name and the timestamp, but only the library sets bytes 8 and 9: the flag for
+	// the level, and the operating system. So these two bytes must match.
 	if string(head[8:10]) != s.header[8:] {
 		return false
 	}
 
-	// Bytes 4 to 7 are the timestamp. Zero is the default of Go's own gzip, so it rules out the encoders with
-	// another default.
+	// Bytes 4 to 7 are the timestamp. Zero is the default of Go's own gzip. So a blob with a zero timestamp
+	// matches only the encoders whose header has a zero timestamp too.
 	zeroTime := goHeader[4:8]
 	return string(head[4:8]) != zeroTime || s.header[4:8] == zeroTime
 }

@@ -18,8 +18,8 @@ const Unlimited int64 = -1
 const (
 	// everyDay is the value of RatePeriod.Days that has the bits of all seven days.
 	everyDay = 1<<7 - 1
-	// scheduleHorizon is the time within which the periods of a schedule change its rate, if they ever do.
-	// Daylight saving time can skip a period in one week, but not in two.
+	// scheduleHorizon is how far Schedule.Next searches for a change of the rate. It covers two weeks, because
+	// daylight saving time can skip a period in one week, but not in two.
 	scheduleHorizon = 15 * 24 * time.Hour
 )
 
@@ -202,8 +202,8 @@ func (s Series) Next(t time.Time) time.Time {
 	return time.Time{}
 }
 
-// seriesHorizon is the time within which the rate of a Series changes, if it ever does. An override may have
-// to end before the periods apply.
+// seriesHorizon is how far Series.Next searches for a change of the rate. It includes the longest override,
+// since the periods apply only after an override has ended.
 const seriesHorizon = catalog.MaxRateOverride + scheduleHorizon
 
 // StoppedDuration returns for how long the rate is 0 between from and to. It considers at most the last year
@@ -248,6 +248,7 @@ func (s Series) FinishTime(t time.Time, bytes, capacity int64) (time.Time, bool)
 			next = end
 		}
 
+		// If the rate is 0, seconds is infinite, so the transfer continues in the next span.
 		if seconds := bits / float64(rate); seconds <= next.Sub(t).Seconds() {
 			return t.Add(time.Duration(seconds * float64(time.Second))), true
 		}

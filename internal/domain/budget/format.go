@@ -23,6 +23,7 @@ func FormatDays(bits uint32) (ranges []string) {
 		for hasDay(day + 1) {
 			day++
 		}
+		// For a single day, Compact turns "Sun-Sun" into "Sun".
 		ranges = append(ranges, strings.Join(slices.Compact([]string{name(first), name(day)}), "-"))
 	}
 	return ranges

@@ -77,9 +77,11 @@ func (v linesByKey) addNotify(targets []config.Notify) {
 
 // targetLine returns the line that identifies a target of notifications.
 func targetLine(n config.Notify) string {
-	line, _ := n.Address() // doctor reports a file that can't be read
+	// The error is ignored here, because "fanoutctl doctor" reports a file that can't be read.
+	line, _ := n.Address()
 
-	// A target without these two filters must have the same line as in older versions.
+	// Append the filters About and Group only if one is set. Other targets must keep the line that older
+	// versions compute.
 	if n.About != "" || n.Group != "" {
 		line += " " + n.About + " " + n.Group
 	}
@@ -127,8 +129,8 @@ func (v linesByKey) addRegistry(c *config.Config) {
 }
 
 // PasswordFile returns the path of a member's file with the passwords for pushes, and whether the member needs
-// that file. A standby has no registry yet, so it keeps the file where it is found when the standby takes over
-// as headquarters.
+// that file. A standby has no registry yet. It keeps the file beside the directory of the CA, where its
+// registry will look after a takeover.
 func PasswordFile(c *config.Config) (file string, needed bool) {
 	if c.Raft.Standby {
 		return filepath.Join(filepath.Dir(c.Authority.Dir), htpasswd.FileName), true
@@ -137,8 +139,8 @@ func PasswordFile(c *config.Config) (file string, needed bool) {
 }
 
 // SigningKeyVersion returns the version of the signing key in the file that trust.key names, or 0 if the file
-// can't be read. It ignores the keys that the member has learned from others, since a member signs with the
-// key in its own file while it is the leader.
+// can't be read or decoded. It ignores the keys that the member has learned from others, since a leader signs
+// with the key in its own file.
 func SigningKeyVersion(c *config.Config) uint64 {
 	data, err := files.ReadFile(c.Trust.Key)
 	if err != nil {

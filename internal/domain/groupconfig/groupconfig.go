@@ -5,8 +5,8 @@
 // Headquarters stores the documents in the access table, a part of the catalog that reaches all groups. The
 // leader of each group computes the group's settings from the documents and its own configuration. It stores
 // them together with the values of the configuration, which are called the group's own values. So all members,
-// and the groups above, can see where each value comes from. A group applies the documents from the feature
-// level feature.GroupConfigs on.
+// and the groups above, can see where each value comes from. A group applies the documents only if its feature
+// level is at least feature.GroupConfigs.
 package groupconfig
 
 import (
@@ -44,6 +44,7 @@ const (
 // Own returns the values that a group's configuration sets to something other than the default. settings may
 // be the settings of the configuration, or the active settings in the catalog.
 func Own(settings *catalogv1.GroupSettings) *catalogv1.GroupValues {
+	// The field Own is nil if the documents change nothing. The own values are then derived from the settings.
 	if settings.GetOwn() != nil {
 		return settings.GetOwn()
 	}
@@ -101,9 +102,9 @@ func Resolve(own *catalogv1.GroupValues, documents *catalogv1.GroupConfigs, grou
 	return v
 }
 
-// fillUnset copies to v the fields and the labels of from that v does not have yet.
+// fillUnset copies the fields and the labels of src to dst, except those that dst already has.
 func fillUnset(dst, src *catalogv1.GroupValues) {
-	// The labels are merged one by one, and the labels of v win.
+	// The labels are merged one by one, and the labels of dst win.
 	labels := map[string]string{}
 	maps.Copy(labels, src.GetLabels())
 	maps.Copy(labels, dst.Labels)
@@ -147,8 +148,8 @@ func withValues(s *catalogv1.GroupSettings, v *catalogv1.GroupValues) *catalogv1
 	return s
 }
 
-// withOwn records the values of the configuration in s.Own, and returns s, which it modifies. It leaves s.Own
-// nil if s has no other values than own, that is, if headquarters has changed nothing.
+// withOwn sets s.Own to own, which holds the values of the configuration, and returns s. If headquarters has
+// changed nothing, s itself shows these values, so s.Own is set to nil instead.
 func withOwn(s *catalogv1.GroupSettings, own *catalogv1.GroupValues) *catalogv1.GroupSettings {
 	s.Own = nil
 	if !proto.Equal(Own(s), own) {
@@ -184,9 +185,9 @@ func Configured(active *catalogv1.GroupSettings) *catalogv1.GroupSettings {
 // HoldSubscription returns the settings to use while a change of subscribe.keep or subscribe.tags is held
 // back. They equal wanted, except that those two keys keep their active values.
 //
-// If headquarters has made the change, the whole subscription keeps its active value. With only those two keys
-// held back, the group would fetch all tags of newly subscribed repositories, and lose track of the
-// repositories that leave the subscription.
+// If headquarters has made the change, the whole subscription keeps its active value. Holding back only the two
+// keys would not be enough: the group would fetch all tags of newly subscribed repositories, and lose track of
+// the repositories that leave the subscription.
 func HoldSubscription(wanted, active *catalogv1.GroupSettings) *catalogv1.GroupSettings {
 	s := proto.CloneOf(wanted)
 	if ChangedByHeadquarters(wanted, active) {
@@ -211,6 +212,7 @@ func ChangedByHeadquarters(wanted, active *catalogv1.GroupSettings) bool {
 		return false
 	}
 
+	// The change is the group's own if its configuration sets a key to another value than the active one.
 	own := Own(wanted)
 	current := active.GetSubscribe()
 	if own.Keep != nil && own.GetKeep() != current.GetKeep() {
@@ -219,7 +221,7 @@ func ChangedByHeadquarters(wanted, active *catalogv1.GroupSettings) bool {
 	return own.Tags == nil || proto.Equal(own.Tags, current.GetTags())
 }
 
-// Labels returns the labels of ownGroup and of all groups below it, by path. snap is the catalog of ownGroup.
+// Labels returns the labels of topGroup and of all groups below it, by path. snap is the catalog of topGroup.
 // The labels are computed from the documents in next, or from the stored documents if next is nil. It does not
 // matter whether a group has received the documents yet.
 func Labels(snap *catalog.Snapshot, topGroup string, next *catalogv1.GroupConfigs) map[string]map[string]string {
@@ -229,7 +231,8 @@ func Labels(snap *catalog.Snapshot, topGroup string, next *catalogv1.GroupConfig
 
 	for _, g := range slices.AppendSeq([]*catalogv1.Group{top}, snap.Groups()) {
 		labels[g.GetPath()] = g.GetLabels()
-		// A group that reports no own values is too old to apply the documents.
+		// A group that reports no own values is too old to apply the documents, so it keeps its reported
+		// labels.
 		if g.GetOwn() != nil {
 			labels[g.GetPath()] = Resolve(g.GetOwn(), next, g.GetPath()).GetLabels()
 		}

@@ -39,8 +39,10 @@ func Values(own *catalogv1.GroupValues, documents *catalogv1.GroupConfigs, group
 			switch {
 			case setByEarlierDocument[key]: // only the first document counts
 			case !v.Own:
+				// The document replaces the default.
 				values[key] = Value{Key: key, Text: text, Document: name}
 			case v.Text != text:
+				// The configuration overrides the document. Keep the own value, and name the document.
 				values[key] = Value{Key: key, Text: v.Text, Own: true, Document: name}
 			}
 			setByEarlierDocument[key] = true

@@ -12,11 +12,10 @@ import (
 // other problems. For example, if hq/gd is down, the list gets one problem for it, and the groups below it are
 // only marked as affected. It relies on the order of the tree, in which parents come before their children.
 //
-// A site or a group is silent if there is no contact with it. The field Troubles of a group has the conditions
-// that its leader reports about the group as a whole.
+// A site or a group is silent if there is no contact with it.
 func (l *list) addGroups() {
-	// A site reports a conflict or a waiting deletion as its own condition. That adds nothing if the list
-	// already names the refs.
+	// Sites also report conflicts and waiting deletions as conditions. Skip these conditions if List has
+	// already added a problem for each ref.
 	causeIsListedPerRef := map[string]bool{
 		cause.Conflict:      l.hasCause[cause.Conflict],
 		cause.DeletionWaits: l.hasCause[cause.DeletionWaits],
@@ -27,8 +26,8 @@ func (l *list) addGroups() {
 	sharedExpiries := map[expiryKey]int{} // for each signing key or CA that expires, its problem
 
 	for _, g := range l.Tree.GetGroups() {
-		// A suspended headquarters does not serve its groups, for example during a restore. That explains
-		// their problems.
+		// A suspended headquarters does not serve its groups, for example during a restore. The suspension
+		// explains all problems of g, so g is only marked as affected.
 		if l.attributeToSuspension(g) {
 			continue
 		}
@@ -54,28 +53,30 @@ func (l *list) addGroups() {
 }
 
 // addSiteProblem adds the problem p of the site s, which is a member of g. It leaves p out if another problem
-// of the site or the group explains it. If p concerns the whole group, it is added as a problem of the group.
+// of the site or the group explains p. If p concerns the whole group, p is added as a problem of the group.
+//
+// g.Troubles has the conditions that the leader reports about the group as a whole.
 func (l *list) addSiteProblem(g *group, s *site, p Problem) {
 	switch {
 	case p.Cause == string(states.Behind) && len(g.Troubles) > 0:
-		// The site is behind only because the whole group gets no records.
+		// Leave p out: the site is behind only because the whole group gets no records.
 	case p.Cause == cause.RefusedByCatalog && Condition(s, cause.PolicyLost) != nil:
-		// The refused push waits for the lost policy, which is listed as a problem.
+		// Leave p out: the refused push waits for the lost policy, which has its own problem.
 	case isSuspension(p) || p.Cause == cause.PolicyLost:
-		// All members report this. Without the site in the subject, it is listed only once.
+		// All members report this problem. Remove the site from the subject, so that add lists it only once.
 		p.Subject.Site = ""
 		l.add(p)
 	case p.Cause == cause.Unheard && IsAwaited(s):
-		// A new leader still waits for the site's first report, so the site may well be healthy.
+		// The site may well be healthy, so list only that the new leader still waits for reports.
 		l.add(awaitedReportsProblem(g.Group, s))
 	default:
 		l.add(subscriptionAsDecision(p))
 	}
 }
 
-// addGroupProblems adds a problem for each condition of the group itself, as opposed to the conditions of its
-// sites. If the group has none, as with a leader of an older version, one problem is derived from the group's
-// state.
+// addGroupProblems adds a problem for each condition of the group as a whole. If the group reports no
+// condition, it derives one problem from the group's state instead. That happens with a leader of an older
+// version.
 func (l *list) addGroupProblems(g *group) {
 	if len(g.Troubles) == 0 {
 		l.add(groupStateProblem(g))
@@ -150,8 +151,9 @@ func FixDetached(group string) *sentence.Sentence {
 		grouppath.Parent(group), group)
 }
 
-// subscriptionAsDecision converts a site's problem that a changed subscription waits for approval into a
-// decision for the whole group, so that it is listed only once. It returns other problems unchanged.
+// subscriptionAsDecision returns p unchanged, unless p says that a changed subscription waits for approval. In
+// that case it returns a Decision whose subject is the whole group, so that the problem is listed once and not
+// for each site.
 func subscriptionAsDecision(p Problem) Problem {
 	if p.Cause != cause.SubscriptionWaits {
 		return p

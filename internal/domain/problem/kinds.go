@@ -103,8 +103,8 @@ var kinds = map[string]Kind{
 	cause.RolloutCanary:      {Severity: Decision},
 	cause.RolloutPaused:      {Severity: Decision},
 
-	// These causes are errors when a site reports them, because they make the site degraded. List sets the
-	// severity Decision where it can name the refs or the group instead.
+	// These causes keep the default severity Error, because a site that reports them is degraded. If List can
+	// name the refs or the group instead of the site, it sets the severity Decision.
 	cause.Conflict:          {Consequence: effectWaitsForDecision},
 	cause.DeletionWaits:     {Consequence: effectWaitsForDecision},
 	cause.SubscriptionWaits: {Consequence: effectWaitsForDecision},

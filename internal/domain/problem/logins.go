@@ -16,8 +16,8 @@ const maxNamedProjects = 10
 // addOpenProjects adds a single problem for all projects that are private at headquarters, but that some site
 // serves without a login.
 //
-// The problem is only advice. A tree that was set up according to the manual has it, and an upgrade must not
-// change the exit code of "fanoutctl status".
+// The problem is only advice. Even an installation that follows the manual can have such projects, and an
+// upgrade must not change the exit code of "fanoutctl status".
 func (l *list) addOpenProjects() {
 	var projects, groups []string
 	var fixInHarbor, fixInSettings *sentence.Sentence
@@ -57,9 +57,9 @@ func (l *list) addOpenProjects() {
 	l.add(p)
 }
 
-// addIgnoredLogins adds a single problem for all Group documents whose list pull.login has no effect in some
-// group, because an earlier list hides it. "fanoutctl apply" also warns about such lists, but it can't check
-// the groups that join later.
+// addIgnoredLogins adds a single problem for all Group documents whose key pull.login is ignored in some
+// group. A group uses only the first document that sets pull.login. "fanoutctl apply" warns about ignored keys
+// too, but it can't check the groups that join later.
 func (l *list) addIgnoredLogins() {
 	var documents, groups []string
 	for _, g := range l.Tree.GetGroups() {
@@ -83,8 +83,8 @@ func (l *list) addIgnoredLogins() {
 	})
 }
 
-// addUnlistedProjects adds a problem if headquarters has more public projects than fit into the list that it
-// sends to the groups. The remaining projects require a login at the sites.
+// addUnlistedProjects adds a problem if the list of public projects, which headquarters sends to the groups,
+// is full. The projects that do not fit count as private, so they require a login at the sites.
 func (l *list) addUnlistedProjects(g *group) {
 	if len(g.UnlistedProjects) == 0 {
 		return

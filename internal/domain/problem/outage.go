@@ -22,13 +22,19 @@ import (
 const sameOutageTolerance = 5 * time.Minute
 
 // addOutage reports whether a single problem explains why the sites of g are silent. If so, it adds that
-// problem, or marks g as affected if the problem is already listed for a group above.
+// problem, or marks g as affected by a problem that is already listed. The cases are, in this order:
+//
+//  1. g is the top group, and has no leader.
+//  2. g is not down, so there is no outage.
+//  3. g is a part of its parent's outage.
+//  4. A new leader still waits for the first reports of all sites of g.
+//  5. g has an outage of its own.
 //
 // Reports travel through the parent, so a group that is down hides all groups below it. outages maps each
 // group that is down to the index of the problem that explains it, and addOutage adds g to this map.
 func (l *list) addOutage(g *group, outages map[string]int) bool {
-	// Only a leader has the reports of the whole subtree. If the top group has no leader, that explains all
-	// silence. NoRoot is the reason why it has none, and is empty if a leader has answered.
+	// Case 1: only a leader has the reports of the whole subtree, so a top group without a leader explains all
+	// silence. NoRoot is the reason why there is no leader. It is empty if a leader has answered.
 	if reason := l.Tree.GetNoRoot(); reason != "" && l.parentInTree(g) == "" {
 		outages[g.Group] = l.add(Problem{
 			Cause:   cause.NoLeader,
@@ -38,11 +44,13 @@ func (l *list) addOutage(g *group, outages map[string]int) bool {
 		})
 		return true
 	}
+
+	// Case 2: there is no outage.
 	if !IsDown(g) {
 		return false
 	}
 
-	// The outage of the parent explains the silence, unless this group was already down before.
+	// Case 3: the outage of the parent explains the silence, unless g was down before that outage began.
 	parent := l.parentInTree(g)
 	if i, isParentDown := outages[parent]; isParentDown {
 		outageStart := l.problems[i].Since
@@ -51,7 +59,8 @@ func (l *list) addOutage(g *group, outages map[string]int) bool {
 		if !wasDownBefore {
 			outages[g.Group] = i
 			l.markAffected(i, g.Group)
-			// NoFallback means that g could have bypassed its parent, but no setting allows that.
+			// NoFallback means that g could have bypassed its parent if a setting had allowed that. So suggest
+			// the setting.
 			if g.NoFallback && l.problems[i].Subject.Group == parent {
 				l.problems[i].suggestFallback()
 			}
@@ -59,7 +68,7 @@ func (l *list) addOutage(g *group, outages map[string]int) bool {
 		}
 	}
 
-	// After an election, the group may be healthy although it has not reported to the new leader yet.
+	// Case 4: after an election, g may be healthy although it has not reported to the new leader yet.
 	allAwaited := !slices.ContainsFunc(g.Members, func(s *site) bool { return !IsAwaited(s) })
 	if allAwaited {
 		waitingGroup := cmp.Or(parent, g.Group)
@@ -68,8 +77,9 @@ func (l *list) addOutage(g *group, outages map[string]int) bool {
 		return true
 	}
 
-	// The group has an outage of its own. It is listed for the group if one of several members is silent
-	// without a known cause, and otherwise for the first member.
+	// Case 5: g has an outage of its own. Normally the problem of the first member stands for it. If g has
+	// several members, and one of them is silent for an unknown reason, the subject is the group instead.
+	// IsDown has checked that g has a member.
 	p := siteStateProblem(g.Members[0], g.Group)
 	if len(g.Members) > 1 && slices.ContainsFunc(g.Members, IsOnlySilent) {
 		p = groupStateProblem(g)
@@ -117,8 +127,8 @@ func (l *list) parentInTree(g *group) string {
 	return path
 }
 
-// Outages maps each group that can't report, because a group above it is down, to the problem of that outage.
-// problems is the result of List.
+// Outages maps each group that can't report to the outage above it that is the reason. problems is the result
+// of List.
 func Outages(problems []Problem) map[string]Problem {
 	outages := map[string]Problem{}
 	for _, p := range problems {

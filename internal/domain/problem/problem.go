@@ -111,8 +111,8 @@ func List(facts Facts) []Problem {
 
 	l.addGroups()
 
-	// CutOff names a group that is not attached to its parent. It is the top group of this tree, or a group
-	// above it, which addGroups does not see.
+	// CutOff names a group that is not attached to its parent: the top group of this tree, or a group above
+	// it. addGroups does not see the groups above, so add the problem here if it is still missing.
 	if c := facts.Tree.GetCutOff(); c != nil && !l.hasCause[cause.NoParent] {
 		l.add(Problem{
 			Cause:   cause.NoParent,

@@ -20,8 +20,8 @@ import (
 var severityByLevel = map[notice.Level]Severity{notice.Early: Advice, notice.Due: Warning, notice.Over: Error}
 
 // diskProblems returns a problem for each nearly full disk of a site: the disk of the data directory, and the
-// disk of the embedded registry. It skips a disk for which the site already reports the condition that it is
-// full.
+// disk of the embedded registry. It skips a disk that is completely full, because the site already reports
+// that as a condition.
 func diskProblems(s *site) (out []Problem) {
 	dataDisk := s.GetDisk()
 	registryDisk := s.GetRegistryDisk()
@@ -160,8 +160,9 @@ func reportedExpiryProblems(s *site, now *time.Time, kinds ...notice.Kind) (out 
 // ownExpiryProblems returns the problems of the certificates and the account that belong to this site alone.
 // addSharedExpiries handles the CA and the signing key, which sites share.
 func ownExpiryProblems(s *site, group string, now *time.Time) (out []Problem) {
-	// notice.Fabric is the certificate with which the site connects to other agents. If it renews itself, it
-	// is a problem only when it has already expired, which gives the severity Error.
+	// notice.Fabric is the certificate with which the site connects to other agents. An expired certificate
+	// has the severity Error, and is always a problem. One that expires soon is a problem only if it does not
+	// renew itself.
 	for _, p := range reportedExpiryProblems(s, now, notice.Fabric) {
 		if p.Severity == Error {
 			out = append(out, p)

@@ -50,8 +50,8 @@ var mismatchStates = []RobotState{
 // mismatch.
 func (s RobotState) Rank() int { return slices.Index(mismatchStates, s) }
 
-// IsFault reports whether the state is a mismatch, in which Harbor is known to allow or refuse the wrong
-// requests. The other states lead only to advice.
+// IsFault reports whether the state is one of mismatchStates. The other states mean only that the robot is not
+// verified, and lead to advice.
 func (s RobotState) IsFault() bool { return slices.Contains(mismatchStates, s) }
 
 // Cause returns the cause of the problem that is listed for a robot in this state.
@@ -125,9 +125,9 @@ func (r Robot) Fix(setup string) *sentence.Sentence {
 	return sentence.New("fix-robot-setup", "at that site, run %s", setup)
 }
 
-// robotProblems returns the problems of the robots in a site's Harbor. It returns at most two: one for all
-// mismatches, and one for all robots that are not verified. Each has the fix of its first robot, which is the
-// worst because sites report them in that order.
+// robotProblems returns at most two problems for the robots in a site's Harbor: one for all mismatches, and
+// one for all robots that are not verified. Sites report the worst robot first, so each problem takes the fix
+// of its first robot.
 func robotProblems(s *site) (out []Problem) {
 	for _, d := range s.GetRobots() {
 		r := Robot{

@@ -33,25 +33,26 @@ type Rollout struct {
 	// Repositories are the repositories whose tags the rollout moves.
 	Repositories []string
 
-	// Awaited lists the groups that can't get the release now, and that the wave does not skip, because no
-	// group has tested the release yet. It is empty while the rollout is paused.
+	// Awaited lists the groups that the wave waits for although they can't get the release now. The wave can't
+	// skip them, because no group has tested the release yet. The list is empty while the rollout is paused.
 	Awaited []string
 	// Failed lists the failed groups while the rollout is paused.
 	Failed []string
 	// UnknownHealth lists the groups that hold up the wave because they do not report the health of the release.
 	UnknownHealth []UnknownHealth
 
-	// LeftBehind lists the groups that a rollback no longer waits for, and that may still have the release.
+	// LeftBehind lists the groups that may still have the release, because the rollback has stopped waiting
+	// for them.
 	LeftBehind []string
 	// StillRunning lists the groups whose clusters run the release although it was rolled back.
 	StillRunning []string
-	// MayStillRun lists the groups that ran the release before the rollback, and that have no current report.
+	// MayStillRun lists the groups without a current report that ran the release before the rollback.
 	MayStillRun []string
-	// WithoutTag lists some workloads, each with its group, that use a tag which the rollback has removed.
+	// WithoutTag lists some of the workloads whose tag the rollback has removed, each as "WORKLOAD (GROUP)".
 	WithoutTag []string
 	// KeptBy lists the groups that serve the release after its rollback, because they had it before the rollout.
 	KeptBy []string
-	// KeptFix is the command line that takes the release back from the groups that had it before the rollout.
+	// KeptFix is the command line that takes the release back from the groups in KeptBy.
 	KeptFix string
 }
 
@@ -94,7 +95,7 @@ func RolloutOf(r *catalogv1.Rollout) Rollout {
 	return facts
 }
 
-// addGroup adds the group g of the rollout r to each list of s that applies to it.
+// addGroup adds the group g of the rollout r to each list in facts that applies to g.
 func (facts *Rollout) addGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) {
 	path := g.GetGroup()
 	health := g.GetRunning().GetState()
@@ -125,8 +126,7 @@ func (facts *Rollout) addGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) 
 		})
 	}
 
-	// After a rollback, note whether the release still runs in the group. Undone is set only if the rollout
-	// was rolled back.
+	// The remaining lists apply only after a rollback. Undone is nil if there was none.
 	if r.GetUndone() == nil {
 		return
 	}
@@ -141,7 +141,7 @@ func (facts *Rollout) addGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) 
 }
 
 // commandsToReplaceKept returns a command line that takes back the images which a rollback has left in place.
-// It promotes the earlier image of each ref, and unpublishes the refs that had no earlier image.
+// If a ref had an earlier image, the command promotes that image. Otherwise it unpublishes the ref.
 func commandsToReplaceKept(kept []*catalogv1.KeptImage) string {
 	var earlierImages, commands []string
 	for _, image := range kept {
@@ -179,9 +179,12 @@ func Title(r *catalogv1.Rollout) string {
 	return TitleOf(release, ref, source, len(items))
 }
 
-// TitleOf builds the same text as Title from its parts. release is the name and version of the release file
-// from which the rollout was started, or empty if there was none. ref is the first ref of the rollout, source
-// is the ref from which its image was promoted, and refCount is the number of all refs.
+// TitleOf builds the same text as Title from its parts:
+//
+//   - release is the name and version of the rollout's release file, or empty if there is no such file.
+//   - ref is the first ref of the rollout.
+//   - source is the ref from which the image of ref was promoted.
+//   - refCount is the number of all refs.
 func TitleOf(release, ref, source string, refCount int) string {
 	repository, tag, _ := strings.Cut(ref, ":")
 	_, version, _ := strings.Cut(source, ":")
@@ -203,8 +206,8 @@ func TitleOf(release, ref, source string, refCount int) string {
 // addRollout adds the problems of a rollout: the groups that still have the release after a rollback, and the
 // reason why an active rollout does not continue by itself.
 func (l *list) addRollout(r Rollout) {
-	// p has the fields that all problems of the rollout share. Its command is not "rollout resume", which would
-	// accept the failures, nor "rollout skip", which is not the first thing to try.
+	// p has the fields that all problems of the rollout share. It suggests only to look at the rollout:
+	// "rollout resume" would accept the failures, and "rollout skip" is not the first thing to try.
 	p := Problem{
 		Subject: Subject{Rollout: r.ID},
 		Since:   r.Since,
@@ -234,6 +237,7 @@ func (l *list) addRollout(r Rollout) {
 
 	l.addStillRunning(r, p)
 
+	// The remaining problems explain why an active rollout waits.
 	if r.Ended {
 		return
 	}
@@ -244,8 +248,8 @@ func (l *list) addRollout(r Rollout) {
 	waitsOutsideRegion := isRegion && len(l.filterInTree(slices.Concat(r.Awaited, r.Failed))) == 0
 	switch {
 	case waitsOutsideRegion:
-		// It is not a problem of this region that the rollout waits for a person at headquarters, or for
-		// another region. Only the region's own groups count.
+		// No group of this region is awaited or has failed. A wait for another region or for an approval at
+		// headquarters is no problem here. So list only the region's own groups whose health is unknown.
 		isElsewhere := func(x UnknownHealth) bool { return len(l.filterInTree([]string{x.Group})) == 0 }
 		r.UnknownHealth = slices.DeleteFunc(slices.Clone(r.UnknownHealth), isElsewhere)
 		l.addUnknownHealth(r, p)
@@ -259,6 +263,7 @@ func (l *list) addRollout(r Rollout) {
 		// The wave waits for a canary, a first group that tests the release.
 		p.Cause = cause.RolloutCanary
 	default:
+		// Nothing waits for a person, but the wave may still lack health reports.
 		l.addUnknownHealth(r, p)
 		return
 	}
@@ -268,8 +273,8 @@ func (l *list) addRollout(r Rollout) {
 	l.add(p)
 }
 
-// groupsLeftBehind returns the groups that a rollback has not reached. It omits the groups that have left the
-// tree, and the groups in which fanout may not change the tags of the rollout.
+// groupsLeftBehind returns the groups that a rollback has not reached. It includes a group only if the group
+// is still in the tree, and fanout may change a tag of the rollout at one of its sites.
 func (l *list) groupsLeftBehind(r Rollout) (groups []string) {
 	mayChangeAnyTag := func(s *site) bool {
 		return slices.ContainsFunc(r.Repositories, func(repository string) bool { return mayChangeTags(s, repository) })
@@ -291,7 +296,8 @@ func mayChangeTags(s *site, repository string) bool {
 		return catalog.MatchPatterns(patterns, nil, repository)
 	}
 
-	// An older agent reports only the replication rules that it has taken over, which may cover any
-	// repository.
+	// There are no patterns. Either the site is not in shadow mode, or it names only the replication rules
+	// that it has taken over, as an older agent does. Such a rule may cover any repository, so one rule is
+	// enough.
 	return s.GetShadow() == nil || len(s.GetShadow().GetTakenOver()) > 0
 }

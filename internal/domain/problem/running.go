@@ -43,9 +43,9 @@ func (l *list) addStillRunning(r Rollout, p Problem) {
 	l.add(p)
 }
 
-// addUnknownHealth adds a problem if a wave has waited longer for the health reports of some groups than a
-// working reporter needs. If the reports are still missing at the deadline of the wave, even a good release
-// fails. p has the fields that all problems of the rollout share.
+// addUnknownHealth adds a problem if the health reports of some groups are overdue. If the reports are still
+// missing at the deadline of the wave, even a good release fails. p has the fields that all problems of the
+// rollout share.
 func (l *list) addUnknownHealth(r Rollout, p Problem) {
 	for _, g := range r.UnknownHealth {
 		// A report is valid for DefaultTTL, so a working reporter would have sent one in that time.
@@ -54,6 +54,7 @@ func (l *list) addUnknownHealth(r Rollout, p Problem) {
 			continue
 		}
 
+		// The first overdue group provides the time and the summary.
 		if len(p.Affected) == 0 {
 			p.Since = &g.Since
 			p.Summary = sentence.Colon(sentence.Value(g.Group), g.Reason)
@@ -62,7 +63,7 @@ func (l *list) addUnknownHealth(r Rollout, p Problem) {
 	}
 
 	if len(p.Affected) > 0 {
-		// The same cause stands for all waves that wait for a group to test the release.
+		// The wave waits for a group to test the release, so the cause is the same as for a canary.
 		p.Cause = cause.RolloutCanary
 		p.State = r.Phase
 		p.Fix = fixCheckReporters(p.Affected)

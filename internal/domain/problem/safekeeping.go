@@ -29,7 +29,8 @@ func (l *list) addSafekeeping(g *group) {
 		return
 	}
 
-	// A member that does not report on its backups may have a recent one.
+	// Advise a backup only if all members are known to lack a recent one. A member that does not report on its
+	// backups may have one.
 	mayHaveBackup := func(s *site) bool {
 		return s.Safekeeping == nil || l.now.Sub(s.Safekeeping.LastBackup.AsTime()) <= BackupAge
 	}
@@ -54,10 +55,11 @@ func (l *list) addSafekeeping(g *group) {
 	}
 }
 
-// addMemberDifferences adds a problem for each member of headquarters whose configuration has other values
-// than that of most members. The members of other groups report no checksums, so it adds nothing for them. It
-// can't determine which values are right. Members that do not answer are ignored, because they may have been
-// corrected since their last report.
+// addMemberDifferences adds a problem for each member of headquarters whose configuration differs from the
+// majority. The majority is not necessarily right. Only members of headquarters report checksums, so other
+// groups get no such problem.
+//
+// A silent member is ignored, because its configuration may have been corrected since its last report.
 func (l *list) addMemberDifferences(g *group) {
 	sums := MemberChecksums{}
 	for _, s := range g.Members {

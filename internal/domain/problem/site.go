@@ -75,8 +75,8 @@ func GroupIsHealthy(g *group, now *time.Time) bool {
 // HasOwnProblem reports whether a group has a problem that none of its sites explains: the group reports a
 // condition, or its state is unhealthy while the states of all its sites are healthy.
 //
-// An example is a catalog from another epoch than that of headquarters. Such a problem affects all sites of
-// the group: they match the group's catalog, but not the catalog of headquarters.
+// For example, a group's catalog may be from another epoch than the catalog of headquarters. Each site then
+// matches the group's catalog and looks healthy, so only the group shows the problem.
 func HasOwnProblem(g *group) bool {
 	if len(g.GetTroubles()) > 0 {
 		return true

@@ -68,6 +68,7 @@ func (e Edit) Apply(t Table) (*catalogv1.Change, error) {
 		// The request repeats a Create or a Rotate that has succeeded.
 		return nil, nil
 	case account == nil && verb == Revoke && wasRevoked:
+		// The request repeats a Revoke that has succeeded.
 		return nil, nil
 	case account == nil && verb != Create:
 		return nil, status.Errorf(codes.NotFound, "there is no pull account %s; see 'fanoutctl pull-account list'", name)
@@ -89,6 +90,8 @@ func (e Edit) Apply(t Table) (*catalogv1.Change, error) {
 	case verb == Revoke:
 		return e.revocationChange(e.nextTime(t)), nil
 	}
+
+	// What remains is a Create, an Update, a Rotate or an Abort.
 	return e.storeChange(t, account)
 }
 
@@ -130,8 +133,8 @@ func (e Edit) addsSecret() bool {
 	return e.Request.GetVerb() == Create || e.Request.GetVerb() == Rotate
 }
 
-// hasAddedSecretTo reports whether an account already has the secret that the edit adds. Each hash has its own salt,
-// so an equal hash can only come from an earlier attempt of the same request.
+// hasAddedSecretTo reports whether an earlier attempt of this edit has already added its secret to the
+// account. Each hash has its own salt, so an equal hash can only come from the same request.
 func (e Edit) hasAddedSecretTo(a *catalogv1.PullAccount) bool {
 	sum := sha256.Sum256(e.Request.GetHash())
 	return e.addsSecret() && slices.ContainsFunc(a.GetSecrets(), func(s *catalogv1.PullSecret) bool {
@@ -194,6 +197,7 @@ func (e Edit) storeChange(t Table, account *catalogv1.PullAccount) (*catalogv1.C
 		return nil, nil
 	}
 
+	// Put the account into a copy of the list, since the caller's table shares the slice.
 	i, found := t.find(req.GetName())
 	t.Accounts = slices.Clone(t.Accounts)
 	if found {

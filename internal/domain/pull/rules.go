@@ -59,10 +59,11 @@ func Setting(documents *catalogv1.GroupConfigs, group string) *catalogv1.PullRul
 	return s
 }
 
-// IgnoredLogins finds the documents whose pull.login has no effect at a group, because only the first document
-// with that key counts. first is the name of that document. ignored lists the later documents that require a
-// login for repositories that first leaves open. If the list of first is empty, it exempts the group on
-// purpose, and nothing is reported as ignored.
+// IgnoredLogins finds the documents whose pull.login has no effect at a group. Only the first document that
+// sets this key for the group counts, and first is its name. ignored names each later document whose patterns
+// the first document does not cover.
+//
+// An empty list in the first document exempts the group on purpose, so ignored is then empty.
 func IgnoredLogins(documents *catalogv1.GroupConfigs, group string) (first string, ignored []string) {
 	var activePatterns []string
 	for _, c := range documents.GetConfigs() {
@@ -99,8 +100,8 @@ func NeedsProjects(documents *catalogv1.GroupConfigs) bool {
 	})
 }
 
-// LosesLogins reports whether replacing the access table old with next may drop a login requirement. That is
-// the case if old has a document that requires a login, and next has no document with the same groups and the
+// LosesLogins reports whether replacing the access table old with next may drop a login requirement. It
+// returns false only if next keeps each document of old that requires a login, with the same groups and the
 // same section "pull".
 func LosesLogins(old, next *catalogv1.Access) bool {
 	var oldConfigs, nextConfigs catalogv1.GroupConfigs
@@ -210,9 +211,8 @@ func (r Rules) MayPull(account, repository string) bool {
 	})
 }
 
-// State returns the summary of the rules that a site reports to the groups above. They compare its checksum
-// with a checksum that they compute themselves, so the way to compute it must not change. Empty rules have the
-// checksum 0.
+// State returns the summary of the rules that a site reports to the groups above. Those groups compute the
+// checksum too and compare the two, so the way to compute it must not change. Empty rules have the checksum 0.
 func (r Rules) State() *treev1.PullState {
 	state := &treev1.PullState{Private: r.Private, Login: r.Login}
 	if r.Empty() {

@@ -45,8 +45,8 @@ type Table struct {
 	// ProjectsRestored is true if PublicProjects is from before a restore, and has not been compared with
 	// Harbor since.
 	ProjectsRestored bool
-	// WithheldProjects are public in Harbor, but count as private because they were private before a restore.
-	// Harbor may have been restored from an older backup.
+	// WithheldProjects are public in Harbor, but were private before a restore. They still count as private,
+	// because Harbor may have been restored from an older backup.
 	WithheldProjects []string
 	// AbsentProjects are the public projects from before a restore that Harbor has not listed since. They stay
 	// public, because a new Harbor gets its projects only when their images return.
@@ -94,6 +94,7 @@ func TableOf(access *catalogv1.Access) Table {
 	t.WithheldProjects = stored.GetWithheldProjects()
 	t.AbsentProjects = stored.GetAbsentProjects()
 
+	// Drop the revoked secrets, and then the accounts that have no secret left.
 	for _, a := range stored.GetAccounts() {
 		a.Secrets = slices.DeleteFunc(a.Secrets, func(s *catalogv1.PullSecret) bool {
 			return !s.GetCreatedAt().AsTime().After(t.revokedUntil[a.GetName()])
@@ -206,8 +207,8 @@ func Narrow(access *catalogv1.Access, group string) *catalogv1.Access {
 	return narrowed
 }
 
-// WithoutAccounts returns an access table without the part about pulls, which has the accounts, and without
-// their hashes. It is for callers that need only the roles. The argument is not modified.
+// WithoutAccounts returns an access table without the pull accounts, their hashes and the public projects. It
+// is for callers that need only the roles. The argument is not modified.
 func WithoutAccounts(access *catalogv1.Access) *catalogv1.Access {
 	if len(access.GetPull())+len(access.GetPullHashes()) == 0 {
 		return access
@@ -221,8 +222,8 @@ func WithoutAccounts(access *catalogv1.Access) *catalogv1.Access {
 // WithProjects returns a copy of the table with a new list of public projects. Projects that exceed
 // maxProjectBytes are returned in leftOut, and count as private.
 //
-// A project that was private before a restore is withheld: it counts as private although public contains it.
-// That ends with the first call in which public does not contain it.
+// A project that was private before a restore is withheld: it counts as private although Harbor lists it in
+// public. The project stays withheld until a later call omits it from public.
 func (t Table) WithProjects(public []string) (_ Table, leftOut []string) {
 	public = slices.Compact(slices.Sorted(slices.Values(public)))
 	size := 0
@@ -252,9 +253,12 @@ func (t Table) WithProjects(public []string) (_ Table, leftOut []string) {
 	return t, leftOut
 }
 
-// RestoreProjects copies the public projects of from, which is a table from before a restore, into access, and
-// marks them as restored. It does nothing if the Group documents in access can't be decoded, if none of them
-// depends on the list, or if from has no list.
+// RestoreProjects copies the public projects of saved into access, and marks them as restored. saved is a
+// table from before a restore. RestoreProjects does nothing in these cases:
+//
+//   - The Group documents in access can't be decoded.
+//   - No document depends on the public projects.
+//   - The public projects of saved are unknown.
 func RestoreProjects(access *catalogv1.Access, saved Table) {
 	var documents catalogv1.GroupConfigs
 	if err := proto.Unmarshal(access.GetGroupConfigs(), &documents); err != nil {
