@@ -187,6 +187,8 @@ func (e *Error) Is(target error) bool {
 
 	switch target {
 	case ErrNotFound:
+		// A 404 for a manifest that names missing content, or for a refused build cache, does not mean that
+		// the object of the request is missing.
 		lacksContent := e.Code == codeManifestBlobUnknown || e.kind == ErrBlobUnknown
 		return e.Status == http.StatusNotFound && !lacksContent && e.kind != ErrBuildCache
 	case ErrUnauthorized:
@@ -199,7 +201,8 @@ func (e *Error) Is(target error) bool {
 		}
 		return e.Status == http.StatusForbidden && e.messageHas("exceed the configured upper limit", "quota")
 	case ErrImmutable:
-		// Harbor uses the status 412 for an immutable tag, but also for these two kinds.
+		// Harbor uses the status 412 for an immutable tag, but also for ErrPullRule and ErrReferenced, so rule
+		// those out first.
 		if e.Is(ErrPullRule) || e.Is(ErrReferenced) {
 			return false
 		}
@@ -228,6 +231,8 @@ func (e *Error) Is(target error) bool {
 			e.Status == http.StatusNotImplemented
 	case ErrUnavailable:
 		hasNoResponse := e.Status == 0 && e.cause != nil && e.kind == nil
+
+		// The distribution registry refuses foreign layers with the status 500, which is no outage.
 		isServerError := e.Status >= http.StatusInternalServerError && e.kind != ErrForeignLayer
 		return hasNoResponse || isServerError || e.Status == http.StatusRequestTimeout
 	case ErrDiskFull:

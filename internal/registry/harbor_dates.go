@@ -77,7 +77,8 @@ type PushedTag struct {
 // artifact. So a repository without new images costs only one request. In return, a new tag of an older image
 // is certain to be found only if that image is among the hundred newest.
 func (d *Dates) PushedAfter(ctx context.Context, repo string, after time.Time) ([]PushedTag, error) {
-	// Without a reference, this is the path of the list of artifacts, followed by a slash.
+	// Without a reference, this is the path of the list of artifacts, followed by a slash. The request below
+	// cuts off that slash.
 	path, err := d.client.harborArtifactPath(repo, "")
 	if err != nil {
 		return nil, err

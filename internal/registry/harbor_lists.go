@@ -78,8 +78,8 @@ func (c *Client) RecentRepositories(ctx context.Context) (list []RecentRepositor
 }
 
 // checkTracksChanges returns ErrUnsupported if the Harbor is too old for RepositoryStates, or if its version
-// is unknown. Harbor reveals its version only to accounts that have logged in. So this check also detects
-// wrong credentials, for which Harbor would list only the public repositories.
+// is unknown. Harbor reveals its version only to accounts that have logged in, so the check also fails for wrong
+// credentials. Without it, Harbor would answer such credentials with a list of only the public repositories.
 func (c *Client) checkTracksChanges(ctx context.Context) error {
 	var info struct {
 		Version string `json:"harbor_version"`
@@ -115,7 +115,8 @@ func (c *Client) TagDigests(ctx context.Context, repo string) (map[string]string
 		return tags, nil
 	}
 
-	// Without a reference, this is the path of the list of artifacts, followed by a slash.
+	// Without a reference, this is the path of the list of artifacts, followed by a slash. The request below
+	// cuts off that slash.
 	path, err := c.harborArtifactPath(repo, "")
 	if err != nil {
 		return nil, err

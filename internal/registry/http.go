@@ -87,7 +87,8 @@ func (o *outbound) RoundTrip(original *http.Request) (*http.Response, error) {
 	req.Header.Set("User-Agent", o.userAgent)
 	req.Header.Del("Expect")
 	if req.URL.Host == o.host {
-		// go-containerregistry always tries https first when it asks the registry how to log in.
+		// go-containerregistry always tries https first when it asks the registry how to log in. Use the
+		// configured scheme instead.
 		req.URL.Scheme = o.scheme
 	}
 

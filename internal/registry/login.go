@@ -10,9 +10,9 @@ import (
 // successful login, and concurrent requests share one. So a wrong password is sent only once, and does not lock the
 // account. After a refused login, all requests fail for a while without being sent.
 //
-// Logins are numbered from 1. A request that doubts the credentials asks for a login with a higher number than those
-// that it has seen. The functions call each other in this order: sendWithLogin, ensureLogin, tryLogin,
-// sendCredentials.
+// Logins are numbered from 1. A request that suspects the credentials needs a fresh login, so it asks for a number
+// above those of all earlier logins. The functions call each other in this order: sendWithLogin, ensureLogin,
+// tryLogin, sendCredentials.
 
 // errLoginCanceled means that the request that performed a shared login was cancelled. The other requests that
 // waited for this login then start another one.
@@ -20,12 +20,17 @@ var errLoginCanceled = errors.New("the login was cancelled")
 
 // sendWithLogin makes sure that the registry accepts the credentials, and then sends a request.
 //
-// If the request is refused, it finds out whether the credentials are the reason. It repeats the request if
-// the credentials have changed in the meantime, or if a missing Harbor project has just been created.
+// If the request is refused, there are four outcomes:
+//
+//   - The credentials can't be the reason: it returns the request's error.
+//   - The credentials have been replaced: it repeats the request once with the new ones.
+//   - A new login is refused, or finds the registry unavailable: it returns the login's error.
+//   - Otherwise it returns the request's error, or repeats the request if its Harbor project has just been created.
 func (c *Client) sendWithLogin(ctx context.Context, req call) (*http.Response, error) {
 	c.endWaitIfOutageOver(ctx)
 
-	// Any successful login is enough, unless the request needs one that starts from now on.
+	// With afterLogin 0, any successful login is enough. For needsNewLogin, only a login that starts after
+	// this point counts.
 	afterLogin := 0
 	if req.needsNewLogin {
 		afterLogin = c.auth.creds.loginCount()
@@ -56,7 +61,7 @@ func (c *Client) sendWithLogin(ctx context.Context, req call) (*http.Response, e
 			return nil, err
 		}
 
-		// The password may have been replaced since it was loaded.
+		// The password may have been replaced since it was loaded. If so, repeat the request once.
 		credentialsChanged, loadErr := c.auth.creds.reload(state.generation)
 		switch {
 		case loadErr != nil:
@@ -68,7 +73,7 @@ func (c *Client) sendWithLogin(ctx context.Context, req call) (*http.Response, e
 
 		if !regErr.sentPassword && c.auth.tokenProvesCredentials() {
 			// The transport has just fetched a new token for this request, which proves that the credentials
-			// are valid.
+			// are valid. So no login is needed.
 			return nil, regErr
 		}
 
@@ -133,7 +138,8 @@ func (c *Client) tryLogin(ctx context.Context) error {
 			return nil
 		}
 
-		// If the registry could not answer, it is unknown whether the credentials are valid.
+		// If the registry could not answer, it is unknown whether the credentials are valid, so record no
+		// result.
 		var regErr *Error
 		if !errors.As(err, &regErr) || regErr.Status == 0 {
 			return err
@@ -144,11 +150,13 @@ func (c *Client) tryLogin(ctx context.Context) error {
 
 		isRefusal := regErr.Status == http.StatusUnauthorized || regErr.Status == http.StatusForbidden
 		if !regErr.sentPassword || !isRefusal {
-			// The error is not about the password. The request that needs the login will get this error itself.
+			// The error is not about the password, so count the login as accepted. The request that needs the
+			// login is then sent, and gets its own error.
 			c.auth.creds.recordAccepted(state)
 			return nil
 		}
 
+		// The password was refused. Try once more if it has been replaced in the meantime.
 		credentialsChanged, loadErr := c.auth.creds.reload(state.generation)
 		if loadErr != nil {
 			c.log.Warn("reading the registry's credentials again", "error", loadErr)

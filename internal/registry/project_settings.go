@@ -75,9 +75,9 @@ func (c *Client) ProjectSettings(ctx context.Context, repo string) (ProjectSetti
 
 	settings.Metadata = cleanMetadata(projectInfo.Metadata)
 	if settings.Metadata["reuse_sys_cve_allowlist"] == "false" {
-		// The project has its own list of accepted vulnerabilities, and that list can't be set when a project
-		// is created. The setting "prevent_vul" forbids pulling vulnerable images. With it but without the
-		// list, a new project would refuse pulls that this project allows.
+		// The project has its own list of accepted vulnerabilities, which can't be copied when a project is
+		// created. Without that list, the setting "prevent_vul" would make the new project refuse pulls that
+		// this project allows. So leave the setting out.
 		delete(settings.Metadata, "prevent_vul")
 	}
 

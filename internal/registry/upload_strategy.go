@@ -12,10 +12,11 @@ import (
 // strategyCache. When a request is refused, its strategyTrial changes to smaller parts or to another mode. The
 // strategy that works is stored in the cache for the next blob.
 
-// PartBytes is the unit for the parts of an upload. The size of a part is a multiple of it, if the registry
-// accepts parts of that size. The reason is that the distribution registry stores an upload in S3 in pieces of
-// 10 MiB. If the last piece has less than 5 MiB, the registry copies all earlier bytes when the next part
-// arrives.
+// PartBytes is the unit for the parts of an upload. The size of a part is a multiple of PartBytes, if the
+// registry accepts parts of that size.
+//
+// This avoids copies in the distribution registry, which stores an upload in S3 in pieces of 10 MiB. If the
+// last piece has less than 5 MiB, that registry copies all earlier bytes when the next part arrives.
 const PartBytes = 10 << 20
 
 // strategyTTL is how long a strategy that has worked is used before the default strategy is tried again. A

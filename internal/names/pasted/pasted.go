@@ -72,7 +72,8 @@ func Parse(text string) Name {
 		return n
 	}
 
-	// Otherwise the text has the form [scheme://][host/]repository[:tag][@digest].
+	// Otherwise the text has the form [scheme://][host/]repository[:tag][@digest]. Cut off the scheme, the
+	// digest and the host, in this order.
 	n := Name{text: text}
 	_, rest, hasScheme := strings.Cut(text, "://")
 	if hasScheme {

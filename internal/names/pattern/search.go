@@ -144,9 +144,9 @@ func Covers(patterns, others []string) bool {
 	return !slices.ContainsFunc(others, func(p string) bool { return list.Hiders(p) == nil })
 }
 
-// Hiders checks whether the list matches all repositories that pattern matches. If so, it returns the sorted
-// owners of the entries that are the first match for any of these repositories. It returns nil if some
-// repository matches only pattern, or if the patterns are too complex to decide.
+// Hiders checks whether the list matches all repositories that pattern matches. If so, each of these
+// repositories has a first matching entry, and Hiders returns the sorted owners of those entries. It returns
+// nil if some repository matches only pattern, or if the patterns are too complex to decide.
 func (l *List) Hiders(pattern string) []int {
 	var owners []int
 	for _, alternative := range Alternatives(pattern) {
