@@ -134,11 +134,11 @@ func editFlow(text string, lines []string, mapping *yaml.Node, key, value string
 
 	keyNode, valueNode := lookup(mapping, key)
 	switch {
-	case keyNode == nil && value != "":
+	case keyNode == nil && value != "": // add the key
 		mapping.Content = append(mapping.Content, &yaml.Node{Kind: yaml.ScalarNode, Value: key}, textfile.TextNode(value))
-	case value != "":
+	case value != "": // replace the value
 		*valueNode = *textfile.TextNode(value)
-	case keyNode != nil:
+	case keyNode != nil: // remove the key and its value
 		i := slices.Index(mapping.Content, keyNode)
 		mapping.Content = slices.Delete(mapping.Content, i, i+2)
 	}
