@@ -99,17 +99,17 @@ func (s *scheduler) measure(current *sample, n int64, isLast bool) {
 	// A link carries at least the rate that was observed, so it is safe to raise the capacity. Lowering it
 	// needs a long sample, because a short download is also slow while its connections speed up, and while a
 	// processor at either end is busy.
-	raises := int64(perSecond) > s.knownCapacity()
+	wouldRaise := int64(perSecond) > s.knownCapacity()
 	isSteady := took >= steadyAfter && !lastStepIsFaster
 	isLongEnough := isSteady || isAmple
 	var isUsable bool
 	switch {
 	case isLongEnough && !s.pacer.isSpeedingUp():
 		mayLower := took >= longSampleTime || isAmple
-		current.accepted = current.accepted || mayLower || raises
+		current.accepted = current.accepted || mayLower || wouldRaise
 		isUsable = current.accepted
 	case s.knownCapacity() > 0:
-		isUsable = raises
+		isUsable = wouldRaise
 	default:
 		// The link has no capacity yet. On a long link (one with a high round trip), a small blob ends before
 		// the rate is steady. That rate is better than none, since a site uses no deltas on a link that it has

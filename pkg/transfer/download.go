@@ -374,9 +374,9 @@ func (d *download) fetch(ctx context.Context, state *streamState, seg store.Rang
 	state.segmentEnd = seg.Off + seg.Len
 	for state.pos < state.segmentEnd && err == nil {
 		err = d.fetchInTurn(ctx, state)
-		kept := d.flight.assembler.keptUpTo(state.pos)
-		d.countLost(state.pos - kept)
-		state.pos = kept
+		keptEnd := d.flight.assembler.keptUpTo(state.pos)
+		d.countLost(state.pos - keptEnd)
+		state.pos = keptEnd
 	}
 	return err
 }

@@ -53,7 +53,7 @@ func failedSitesOf(err error) (sites failedSites) {
 	switch {
 	case errors.As(err, &sourcesErr):
 		for i, err := range sourcesErr.Errs {
-			more := failedSitesAt(sourcesErr.Sources[i].Site, err)
+			more := failedSitesOfSource(sourcesErr.Sources[i].Site, err)
 			sites.silent = append(sites.silent, more.silent...)
 			sites.failing = append(sites.failing, more.failing...)
 		}
@@ -70,9 +70,9 @@ func sortAndBound(sites []string) []string {
 	return sites[:min(len(sites), maxFailedSites)]
 }
 
-// failedSitesAt returns the failed sites in the error of one source, whose name is site. It names the source
+// failedSitesOfSource returns the failed sites in the error of one source, whose name is site. It names the source
 // itself if the source did not answer. site is empty if the error is from no particular source.
-func failedSitesAt(site string, err error) failedSites {
+func failedSitesOfSource(site string, err error) failedSites {
 	// A source that has answered sends two lists with its status, the silent and the failing sites: see unavailableStatus.
 	var reported [][]string
 	for _, d := range status.Convert(err).Details() {

@@ -80,7 +80,7 @@ func (fl *flight) runRounds() error {
 			idle = 0
 		}
 
-		if fl.shouldFail(idle, sourcesErr) {
+		if fl.markEndingIfHopeless(idle, sourcesErr) {
 			return err
 		}
 		if err := fl.pause(wait); err != nil {
@@ -98,9 +98,9 @@ func (fl *flight) request(round int) Request {
 	return fl.reqs[round%len(fl.reqs)]
 }
 
-// shouldFail decides whether the flight fails after a number of idle rounds in a row. err is the error of the
+// markEndingIfHopeless decides whether the flight fails after a number of idle rounds in a row. err is the error of the
 // last round. Once the flight is going to fail, no caller can join it.
-func (fl *flight) shouldFail(idle int, err *SourcesError) bool {
+func (fl *flight) markEndingIfHopeless(idle int, err *SourcesError) bool {
 	fl.fetcher.mu.Lock()
 	defer fl.fetcher.mu.Unlock()
 
