@@ -11,13 +11,12 @@ import (
 // delta is worth the effort. It is measured during the download of a blob, since small requests show little
 // about it.
 //
-// The pacer, which limits the requested bytes that have not arrived yet, finds a rate of its own. That rate is
-// not enough: one slow answer lowers it, and if only deltas follow, nothing corrects it.
+// The pacer limits the bytes that are requested but have not arrived yet. It estimates a rate, too, but that rate
+// can't serve as the capacity: one slow answer lowers it, and it stays too low if only deltas follow.
 
 const (
-	// A sample counts as steady after minSampleTime and sampleTrips round trips. A sample of ampleSampleBytes
-	// is long enough however little time it took. While its rate is still growing, that rate is only a lower
-	// bound.
+	// A sample can be steady only after both minSampleTime and sampleTrips round trips have passed. A sample of
+	// ampleSampleBytes is long enough however little time it took.
 	minSampleTime    = 400 * time.Millisecond
 	sampleTrips      = 10
 	ampleSampleBytes = 16 << 20
@@ -72,6 +71,7 @@ func (s *scheduler) measure(current *sample, n int64, isLast bool) {
 
 	current.received += n
 	steadyAfter := max(minSampleTime, sampleTrips*s.pacer.roundTrip)
+	// Four steps fit into steadyAfter. Start the next step when the current step is over.
 	if time.Since(current.step.began) >= steadyAfter/4 {
 		current.earlierRate = current.recentRate
 		current.recentRate = current.step.rate(s.pacer.arrivedBytes)
@@ -90,8 +90,8 @@ func (s *scheduler) measure(current *sample, n int64, isLast bool) {
 	}
 
 	lastStepIsFaster := current.recentRate > startGain*perSecond
-	// One fast step alone may only be content that was buffered during a stall. So the slower of the last two
-	// steps counts.
+	// The rate may still be growing, so that the average is too low. Use the recent rate then. Take the slower
+	// of the last two steps, because one fast step may only be content that was buffered during a stall.
 	if lastStepIsFaster {
 		perSecond = max(perSecond, min(current.recentRate, current.earlierRate))
 	}

@@ -74,7 +74,7 @@ func (s *Server) OfferDelta(
 
 	rank := s.remoteRank(&transferv1.FetchRequest{Purpose: req.GetPurpose(), Priority: req.GetPriority()})
 	req.Priority = rank.Priority
-	// Fellow reports whether the caller is a member of this group. The budget applies only to other callers.
+	// The budget applies only to callers outside this group. (Fellow reports whether the caller is a member.)
 	if !s.cfg.Fellow(req.GetCaller()) {
 		if err := s.link.stopError(rank); err != nil {
 			return nil, toStatus(err)

@@ -152,9 +152,9 @@ func (fl *flight) withSource(src Source, get func(context.Context) error) error 
 // download requests the missing ranges from src, until the blob is complete or hasEnough returns true.
 // hasEnough may be nil.
 //
-// It starts with one stream. The other streams start when the source has proven that it can send the blob. But
-// a blob that has a better rank than other waiting blobs starts with all its streams, because the other blobs
-// would otherwise fill the link again during its first request.
+// It starts with one stream, and starts the other streams when the source has sent content. There is one
+// exception: a blob from outside the group starts with all its streams if it has a better rank than other
+// waiting blobs. Those blobs would otherwise fill the link again during its first request.
 func (fl *flight) download(ctx context.Context, src Source, req Request, hasEnough func() bool) error {
 	client, err := fl.fetcher.cfg.Dial(ctx, src.Addr)
 	if err != nil {
@@ -374,6 +374,7 @@ func (d *download) fetch(ctx context.Context, state *streamState, seg store.Rang
 	state.segmentEnd = seg.Off + seg.Len
 	for state.pos < state.segmentEnd && err == nil {
 		err = d.fetchInTurn(ctx, state)
+		// The bytes of an incomplete last block are dropped, so the next request starts at that block.
 		keptEnd := d.flight.assembler.keptUpTo(state.pos)
 		d.countLost(state.pos - keptEnd)
 		state.pos = keptEnd
@@ -384,7 +385,7 @@ func (d *download) fetch(ctx context.Context, state *streamState, seg store.Rang
 // fetchInTurn waits for a turn of the scheduler, and requests as much of the segment as the turn allows. It
 // returns nil if the request was recalled, so that the caller sends it again.
 func (d *download) fetchInTurn(ctx context.Context, state *streamState) (err error) {
-	// The request has its own context, because it may outlive ctx: see below.
+	// The request has its own context, because it may outlive ctx: see stopWatchingCtx below.
 	requestCtx, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer cancel(nil)
 
@@ -416,9 +417,9 @@ func (d *download) fetchInTurn(ctx context.Context, state *streamState) (err err
 		state.segmentEnd = state.end
 	}
 
-	// Bytes that are under way cross the link even if nobody holds the flight any more (ErrReleased). So a
-	// paced request, which is one to a source outside the group, then continues, and its bytes are kept for
-	// the next flight. In all other cases the request ends with ctx, or when the fetcher stops.
+	// End the request when ctx ends or the fetcher stops, with one exception. If the flight's last holder has
+	// left (ErrReleased), a request to a source outside the group (a paced request) continues. Its bytes cross
+	// the link anyway, so they are kept for the next flight.
 	stopWatchingCtx := context.AfterFunc(ctx, func() {
 		if turnReq.paced && context.Cause(ctx) == ErrReleased {
 			turn.abandon()
@@ -437,7 +438,8 @@ func (d *download) fetchInTurn(ctx context.Context, state *streamState) (err err
 	cause := context.Cause(requestCtx)
 	switch {
 	case err != nil && errors.As(errors.Join(err, cause), new(*localError)):
-		// This stream or another stream can't write to the spool, so the bytes under way are lost.
+		// The bytes under way are lost, because this stream (err) or another stream (cause) can't write to the
+		// spool. Count them like the bytes of a recalled request.
 		go d.countRecalled(*state)
 	case errors.Is(cause, errRecalled):
 		go d.countRecalled(*state)

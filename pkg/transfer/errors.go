@@ -82,7 +82,8 @@ func toStatus(err error) error {
 	case errors.Is(err, ErrCorrupt), errors.Is(err, store.ErrDigestMismatch):
 		code = codes.DataLoss
 	default:
-		// An error that already has a status keeps it. But a bare Unavailable would look as if this site did not answer.
+		// An error that already has a status keeps it, except for Unavailable without details. The caller
+		// would take that status to mean that this site did not answer, so unavailableStatus adds the details.
 		var statusErr interface{ GRPCStatus() *status.Status }
 		if errors.As(err, &statusErr) {
 			st := statusErr.GRPCStatus()

@@ -70,8 +70,13 @@ func sortAndBound(sites []string) []string {
 	return sites[:min(len(sites), maxFailedSites)]
 }
 
-// failedSitesOfSource returns the failed sites in the error of one source, whose name is site. It names the source
-// itself if the source did not answer. site is empty if the error is from no particular source.
+// failedSitesOfSource returns the failed sites in the error of one source. site is the name of that source, or
+// empty if the error is from no particular source. The result is the first of these that applies:
+//
+//   - the sites that the source has reported in its status;
+//   - the sites that err itself names;
+//   - the source as a silent site, if it did not answer;
+//   - no site.
 func failedSitesOfSource(site string, err error) failedSites {
 	// A source that has answered sends two lists with its status, the silent and the failing sites: see unavailableStatus.
 	var reported [][]string
@@ -114,9 +119,9 @@ func namesIn(list *structpb.ListValue, sender string) (sites []string) {
 	return sites
 }
 
-// unavailableStatus returns the status Unavailable for an error that may not occur at another site. Its
-// details name the silent and the failing sites. Their presence also shows the caller that this site has
-// answered.
+// unavailableStatus returns the status Unavailable, for an error after which the caller can try another site.
+// The details of the status name the silent and the failing sites. Even empty lists are sent, because they
+// show the caller that this site has answered.
 func unavailableStatus(err error) error {
 	sites := failedSitesOf(err)
 	if !errors.Is(err, ErrUnavailable) {

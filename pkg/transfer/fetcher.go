@@ -86,9 +86,10 @@ type FetcherConfig struct {
 	// Rank returns the current rank of a request, which decides its order on the link. It is called often, and
 	// must not block. If it is nil, all requests have the same priority.
 	Rank func(Request) Rank
-	// Streams is the maximum number of streams for one blob. A slow link carries fewer streams. Blobs is the
-	// number of large blobs that are fetched at a time, and SmallBlobs the number of small blobs in addition.
-	// Both numbers apply to each priority separately, and the blobs of an image do not wait for the blobs of
+	// Streams is the maximum number of streams for one blob. A slow link carries fewer streams.
+	//
+	// Blobs is the number of large blobs that are fetched at a time, and SmallBlobs the number of small blobs in
+	// addition. Each priority has its own Blobs and SmallBlobs. The blobs of an image do not wait for the blobs of
 	// much larger images.
 	Streams, Blobs, SmallBlobs int
 	// Stall is how long a source may send nothing before the next one is tried.
@@ -159,6 +160,7 @@ func NewFetcher(cfg FetcherConfig) (*Fetcher, error) {
 		return nil, errors.New("transfer: a fetcher needs Self with group and site")
 	}
 
+	// A value of 0 or less selects the default.
 	cfg.Streams = cmp.Or(max(cfg.Streams, 0), DefaultStreams)
 	cfg.Blobs = cmp.Or(max(cfg.Blobs, 0), DefaultBlobs)
 	cfg.SmallBlobs = cmp.Or(max(cfg.SmallBlobs, 0), DefaultSmallBlobs)
@@ -231,8 +233,8 @@ func (f *Fetcher) Fetch(ctx context.Context, req Request) (*Flight, error) {
 
 	for {
 		handle, previousDone, err := f.join(req)
-		// Two manifests state different sizes for this digest, so one of them is wrong. The sources decide
-		// which.
+		// Two manifests state different sizes for this digest, so one size is wrong. Ask the sources for the
+		// true size, and join again unless that fails this request.
 		if errors.Is(err, errOtherSize) {
 			if err := f.resolveSize(ctx, req); err != nil {
 				return nil, err
@@ -243,7 +245,8 @@ func (f *Fetcher) Fetch(ctx context.Context, req Request) (*Flight, error) {
 			return nil, err
 		}
 
-		// The previous flight of this digest is ending, and may still be writing to the spool.
+		// The previous flight of this digest is ending, and may still be writing to the spool. Wait for its
+		// end, and then join again.
 		if previousDone != nil {
 			select {
 			case <-previousDone:

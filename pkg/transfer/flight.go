@@ -88,11 +88,11 @@ func (h *Flight) Gave() map[string]int64 {
 func (h *Flight) Upstream() bool { return h.flight.upstream.Load() }
 
 // memberMayFollow reports whether another member of the group may follow this flight, which means to read the
-// blob while it arrives. That is so if the flight is complete, or if it depends on no other member, but only
-// on its place in a queue, a limit or a site outside the group.
+// blob while it arrives. A member may do so if the flight depends on no other member, or if all bytes have
+// arrived. A flight that only waits for a queue, a limit or a site outside the group may be followed.
 //
-// A flight sets fromMember before it asks a member. So if members ask each other in a circle, the last member
-// finds a flight with that mark, and is refused.
+// This rule prevents a deadlock. A flight sets fromMember before it asks a member. So if members ask each
+// other in a circle, the last member finds fromMember set, and is refused.
 func (h *Flight) memberMayFollow() bool {
 	return !h.flight.fromMember.Load() || h.flight.arrivedBytes.Load() == h.flight.size
 }

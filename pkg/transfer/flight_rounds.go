@@ -52,17 +52,19 @@ func (fl *flight) runRounds() error {
 			return err
 		}
 
+		// Every source has failed. The flight now gives up, or pauses before the next round.
 		fl.setSource(Source{}, err)
 		if stop, ok := StopOf(err); ok {
-			// A budget has stopped a link. A passage that has begun waits instead of failing, since it would lose the
-			// content of its window.
+			// A budget has stopped a link, so the flight fails. Only a passage that has begun continues its
+			// rounds, since it would lose the content of its window.
 			hasWindowContent := fl.isPassage && fl.hasStarted()
 			if !hasWindowContent {
 				return fl.fetcher.withImport(stop)
 			}
 		}
 		if errors.Is(err, ErrLater) {
-			// A flight that has received nothing frees its slot and its space while it waits: see fetch.
+			// A source will have the blob later. If nothing has arrived yet, end the attempt, so that fetch
+			// waits without holding a slot or space in the spool.
 			if !fl.hasStarted() {
 				return errNothingYet
 			}
@@ -74,6 +76,7 @@ func (fl *flight) runRounds() error {
 
 		wait := progressPause
 		if fl.arrivedBytes.Load() <= before {
+			// The round was idle. The bound of 8 keeps the shift from overflowing.
 			wait = min(firstRoundPause<<min(idle, 8), maxRoundPause)
 			idle++
 		} else {
@@ -98,8 +101,9 @@ func (fl *flight) request(round int) Request {
 	return fl.reqs[round%len(fl.reqs)]
 }
 
-// markEndingIfHopeless decides whether the flight fails after a number of idle rounds in a row. err is the error of the
-// last round. Once the flight is going to fail, no caller can join it.
+// markEndingIfHopeless sets fl.ending if there were too many idle rounds in a row, or if another round would
+// fail in the same way. err is the error of the last round. It returns fl.ending: if that is true, the flight
+// must fail, and no caller can join it any more.
 func (fl *flight) markEndingIfHopeless(idle int, err *SourcesError) bool {
 	fl.fetcher.mu.Lock()
 	defer fl.fetcher.mu.Unlock()
@@ -150,6 +154,7 @@ func (fl *flight) runRound(req Request) error {
 		for _, src := range fl.fetcher.penalties.reorder(sources, fl.claim()) {
 			err := fl.fetchFrom(src, req)
 			var failed *sourceError
+			// Only a sourceError leads to the next source. Success (nil) and all other errors end the round.
 			if !errors.As(err, &failed) {
 				return err
 			}
@@ -159,8 +164,8 @@ func (fl *flight) runRound(req Request) error {
 			}
 		}
 
-		// The second chooser, FetcherConfig.Resort, is for content that the usual sources have lost. That is
-		// not the case if a budget has only stopped the link, or if only a delta is missing.
+		// Skip the second chooser, FetcherConfig.Resort, if a budget has stopped the link or if the blob is a
+		// delta. Resort is only for content that the usual sources have lost.
 		if _, stopped := StopOf(failures); stopped || req.Delta != (Delta{}) {
 			break
 		}
@@ -195,6 +200,8 @@ func (fl *flight) fetchFrom(src Source, req Request) error {
 		err = src.Blame(fl.downloadFrom(src, req))
 	}
 
+	// These results do not count as failures of the source: the flight was cancelled, the error is this site's
+	// own, or the source will have the blob later.
 	if fl.ctx.Err() != nil {
 		return context.Cause(fl.ctx)
 	}
@@ -218,6 +225,7 @@ func (fl *flight) fetchFrom(src Source, req Request) error {
 		return &sourceError{err}
 	}
 
+	// The download is complete. If the content does not match its digest, another source may help.
 	canRetry, err := fl.commit()
 	if err != nil && canRetry {
 		return &sourceError{fmt.Errorf("%w: %w", ErrBadSource, err)}

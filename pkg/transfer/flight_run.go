@@ -75,8 +75,8 @@ type flight struct {
 	ending           bool      // the flight will fail, so a new caller starts another flight after it
 	reqs             []Request // the distinct requests of the holders; it is never empty
 	holdersByRequest map[Request]int
-	// remotePriority has the highest priority with which another site has asked for the blob lately, at
-	// remotePriorityAt. As a rank, it comes last within that priority.
+	// remotePriority is the highest priority with which another site has asked for the blob lately, as the last rank
+	// within that priority. remotePriorityAt is the time of that request.
 	remotePriority   Rank
 	remotePriorityAt time.Time
 	waitingRanks     []Rank // the ranks of the requests with which other sites wait now
@@ -170,6 +170,7 @@ func (fl *flight) release(req Request) {
 	fl.holdersByRequest[req]--
 	if fl.holdersByRequest[req] <= 0 {
 		delete(fl.holdersByRequest, req)
+		// The last request stays, because fl.reqs must never be empty.
 		if len(fl.reqs) > 1 {
 			fl.reqs = slices.DeleteFunc(fl.reqs, func(r Request) bool { return r == req })
 		}
@@ -275,6 +276,7 @@ func (fl *flight) run() {
 	if err != nil {
 		fl.fail(err)
 	}
+	// Keep the unfinished pieces for the next flight of the blob.
 	if err != nil && !fl.assembler.isEmpty() {
 		makeRoom(fetcher.unfinished, fetcher.cfg.Blobs+fetcher.cfg.SmallBlobs)
 		fetcher.unfinished[fl.claim()] = fl.assembler
@@ -348,7 +350,8 @@ func (fl *flight) attempt() error {
 	if fl.isPassage {
 		return fl.runRounds()
 	}
-	// The ingest would drop what a fetch of this digest with another size has left in the spool.
+	// Opening the ingest drops any partial content of this digest that has another size. So first check
+	// whether that content must be kept.
 	if err := fl.protectOtherProgress(); err != nil {
 		return err
 	}

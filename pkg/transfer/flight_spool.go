@@ -151,6 +151,7 @@ func (fl *flight) openIngest() (whole bool, err error) {
 			}
 		case errors.Is(err, store.ErrSizeMismatch):
 			return false, fmt.Errorf("%w: %w", ErrSize, err)
+			// x
 		case errors.Is(err, store.ErrSpoolFull) && rankOf(fl.fetcher.cfg.Rank, fl.request(0)).ClientWaits:
 			// A client of this site waits for the blob, and can't read from a window. So the flight asks
 			// flights of lower priorities for their space, and takes the next space that becomes free. The

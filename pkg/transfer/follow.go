@@ -142,6 +142,7 @@ func (s *Server) readThrough(ctx context.Context, req *transferv1.FetchRequest, 
 	}
 
 	if err != nil {
+		// If one of the two derived contexts has ended the wait, report its reason instead of err.
 		if errors.Is(context.Cause(ctx), ErrLater) {
 			return nil, context.Cause(ctx)
 		}
@@ -159,8 +160,9 @@ func (s *Server) readThrough(ctx context.Context, req *transferv1.FetchRequest, 
 	return s.fromFlight(ctx, handle, req)
 }
 
-// untilFlightAwaitsSource derives a context that ends with ErrLater when the flight of the digest has itself
-// got ErrLater from its source, and pauses. So that answer is passed on to the caller.
+// untilFlightAwaitsSource derives a context that ends with ErrLater when this site's flight of the digest
+// waits for a source that has answered ErrLater. In this way, readThrough passes the source's answer on to its
+// own caller.
 func (s *Server) untilFlightAwaitsSource(ctx context.Context, digest string) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() {
@@ -185,9 +187,9 @@ func (s *Server) untilFlightAwaitsSource(ctx context.Context, digest string) (co
 	return ctx, func() { cancel(nil) }
 }
 
-// whileMemberMayFollow derives a context that ends with errMemberTimeout when a check, done every
-// memberTimeout, finds no flight of the digest that a member may follow. So a member can wait for as long as
-// a queue or a limit takes, but members cannot wait for each other.
+// whileMemberMayFollow derives a context for the request of a member. Every memberTimeout, it checks that the
+// digest has a flight and that members may follow this flight. If not, the context ends with errMemberTimeout.
+// So a member can wait for as long as a queue or a limit takes, but members cannot wait for each other.
 func (s *Server) whileMemberMayFollow(ctx context.Context, digest string) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() {

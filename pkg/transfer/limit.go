@@ -77,8 +77,11 @@ const minLimitedRequest = 4 * blockSize
 // requestSize returns how many bytes to request at a time, as a power of two. A receiver can keep a limit only
 // by requesting less, since requested content arrives at the full speed of the link.
 //
-// The size is the bytes that the limit allows in half a second, up to one piece (256 KiB). At higher rates, it
-// is the bytes that the limit allows in a tenth of a second. It is at least minLimitedRequest.
+// The size is the largest of these three, rounded down:
+//
+//   - the bytes that the limit allows in half a second, but at most one piece (256 KiB);
+//   - the bytes that the limit allows in a tenth of a second;
+//   - minLimitedRequest.
 func (l limit) requestSize() int64 {
 	if !l.applies() {
 		return MaxBlob
