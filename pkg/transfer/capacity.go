@@ -105,10 +105,12 @@ func (s *scheduler) measure(current *sample, n int64, isLast bool) {
 	var isUsable bool
 	switch {
 	case isLongEnough && !s.pacer.isSpeedingUp():
+		// The sample is reliable. Once it has set the capacity, its later values do so, too.
 		mayLower := took >= longSampleTime || isAmple
 		current.accepted = current.accepted || mayLower || wouldRaise
 		isUsable = current.accepted
 	case s.knownCapacity() > 0:
+		// The sample is only a lower bound, so it may only raise the capacity.
 		isUsable = wouldRaise
 	default:
 		// The link has no capacity yet. On a long link (one with a high round trip), a small blob ends before

@@ -442,6 +442,7 @@ func (d *download) fetchInTurn(ctx context.Context, state *streamState) (err err
 		// spool. Count them like the bytes of a recalled request.
 		go d.countRecalled(*state)
 	case errors.Is(cause, errRecalled):
+		// The scheduler has recalled the request. After nil, fetch requests the rest again.
 		go d.countRecalled(*state)
 		return nil
 	}

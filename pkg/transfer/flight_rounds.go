@@ -42,13 +42,14 @@ func (fl *flight) runRounds() error {
 		switch {
 		case fl.ctx.Err() != nil:
 			return context.Cause(fl.ctx)
-			// The download was interrupted, either to yield this flight's space in the spool to a flight of a
-			// higher priority, or to choose the sources again.
 		case errors.Is(err, errRerouted) && fl.shouldYield():
+			// A flight of a higher priority has interrupted the download, to get this flight's space in the spool.
 			return errYielded
 		case errors.Is(err, errRerouted):
+			// The download was interrupted so that the next round chooses the sources again.
 			continue
 		case !errors.As(err, &sourcesErr):
+			// The error is not from the sources, so another round can't help.
 			return err
 		}
 

@@ -160,7 +160,7 @@ func (fl *flight) openIngest() (whole bool, err error) {
 				try = 0
 			}
 		case !errors.Is(err, store.ErrBusy):
-			return false, err
+			return false, err // no further try can help
 		}
 
 		// Another writer has the blob, others are releasing their space, or the blob was evicted between two checks.
