@@ -17,23 +17,23 @@ func compare(from, to Settings) (changes []*adminv1.SettingChange) {
 
 	for _, kind := range Kinds {
 		isOtherKind := func(d Document) bool { return d.Kind != kind }
-		old := slices.DeleteFunc(slices.Clone(before), isOtherKind)
-		next := slices.DeleteFunc(slices.Clone(after), isOtherKind)
+		oldDocs := slices.DeleteFunc(slices.Clone(before), isOtherKind)
+		newDocs := slices.DeleteFunc(slices.Clone(after), isOtherKind)
 
 		// unvisited has the documents that exist before and after, in their old order, until the loop reaches them. A
 		// document has moved if it is not the first of them at that point. The order of plans does not matter.
-		unvisited := slices.DeleteFunc(slices.Clone(old), func(d Document) bool { return indexOf(next, d) < 0 })
-		for i, d := range next {
+		unvisited := slices.DeleteFunc(slices.Clone(oldDocs), func(d Document) bool { return indexOf(newDocs, d) < 0 })
+		for i, d := range newDocs {
 			change := &adminv1.SettingChange{
 				Kind:   kind,
 				Name:   d.Name,
 				Action: view.SettingCreated,
 				Lines:  diffLines("", d.Text),
 			}
-			if at := indexOf(old, d); at >= 0 {
+			if at := indexOf(oldDocs, d); at >= 0 {
 				change.Action = view.SettingUnchanged
-				change.Lines = diffLines(old[at].Text, d.Text)
-				if old[at].Text != d.Text {
+				change.Lines = diffLines(oldDocs[at].Text, d.Text)
+				if oldDocs[at].Text != d.Text {
 					change.Action = view.SettingChanged
 				} else if unvisited[0].Name != d.Name && kind != KindPlan {
 					change.Action = view.SettingMoved
@@ -48,8 +48,8 @@ func compare(from, to Settings) (changes []*adminv1.SettingChange) {
 			changes = append(changes, change)
 		}
 
-		for _, d := range old {
-			if indexOf(next, d) < 0 {
+		for _, d := range oldDocs {
+			if indexOf(newDocs, d) < 0 {
 				changes = append(changes, &adminv1.SettingChange{
 					Kind:   kind,
 					Name:   d.Name,

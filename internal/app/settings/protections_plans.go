@@ -34,24 +34,24 @@ func (l *lossReport) comparePlans(before, after Settings) {
 // that get a release earlier, and the waves that have lost all their groups.
 func (l *lossReport) comparePlan(before, after *plan.Plan) {
 	successors := successorsOf(before, after)
-	for i, wave := range before.Waves {
+	for i, oldWave := range before.Waves {
 		if successors[i] < 0 {
-			l.add("plan %s no longer has the wave %s", before.Name, wave.Name)
+			l.add("plan %s no longer has the wave %s", before.Name, oldWave.Name)
 			continue
 		}
-		next := after.Waves[successors[i]]
-		for _, loss := range waveLosses(wave, next, before.Timezone == after.Timezone) {
-			l.add("plan %s: wave %s no longer %s", before.Name, wave.Name, loss)
+		newWave := after.Waves[successors[i]]
+		for _, loss := range waveLosses(oldWave, newWave, before.Timezone == after.Timezone) {
+			l.add("plan %s: wave %s no longer %s", before.Name, oldWave.Name, loss)
 		}
 
 		// If a plan does not set onOffline, a wave skips offline groups. But it still waits for at least one
 		// group if it awaits health, or if another wave follows. An explicit "onOffline: skip" removes that
 		// minimum.
-		isDependedOn := wave.AwaitHealthy || i+1 < len(before.Waves)
-		waitedForOneGroup := wave.SkipsOfflineByDefault() && isDependedOn
-		alwaysSkips := next.OnOffline == "skip" && !next.SkipsOfflineByDefault()
+		isDependedOn := oldWave.AwaitHealthy || i+1 < len(before.Waves)
+		waitedForOneGroup := oldWave.SkipsOfflineByDefault() && isDependedOn
+		alwaysSkips := newWave.OnOffline == "skip" && !newWave.SkipsOfflineByDefault()
 		if waitedForOneGroup && alwaysSkips {
-			l.add("plan %s: wave %s no longer waits if all its groups are offline or frozen", before.Name, wave.Name)
+			l.add("plan %s: wave %s no longer waits if all its groups are offline or frozen", before.Name, oldWave.Name)
 		}
 	}
 
@@ -155,14 +155,14 @@ func waveLosses(oldWave, newWave plan.Wave, sameZone bool) []string {
 // mayExceed reports whether the quantity q can be larger than other. Each is a number of groups, or a
 // percentage of a wave's groups. If one is a number and the other a percentage, it returns true unless q is 0
 // or other is 100%.
-func mayExceed(q, other plan.Quantity) bool {
-	if q.Percent == other.Percent {
-		return q.N > other.N
+func mayExceed(newLimit, oldLimit plan.Quantity) bool {
+	if newLimit.Percent == oldLimit.Percent {
+		return newLimit.N > oldLimit.N
 	}
 
 	// One quantity is a number and the other a percentage, so the size of the wave decides.
 	allGroups := plan.Quantity{N: 100, Percent: true}
-	return q.N > 0 && other != allGroups
+	return newLimit.N > 0 && oldLimit != allGroups
 }
 
 // gateLosses describes the approvals and checks that oldGates have and newGates lack. when is the end of each
@@ -199,10 +199,10 @@ func countApprovals(gates []*catalogv1.Gate) (n int) {
 // isAsStrict reports whether the check c is certain to stop every rollout that other stops. For that, it must
 // ask the same question with the same conditions, need at least as many answers, and tolerate no more
 // failures.
-func isAsStrict(c, other *catalogv1.Check) bool {
-	sameQuestion := c.GetUrl() == other.GetUrl() && c.GetQuery() == other.GetQuery()
-	sameConditions := c.GetSuccessCondition() == other.GetSuccessCondition() &&
-		c.GetFailureCondition() == other.GetFailureCondition()
-	asManyAnswers := max(c.GetCount(), 1) >= other.GetCount() && c.GetFailureLimit() <= other.GetFailureLimit()
-	return sameQuestion && sameConditions && asManyAnswers
+func isAsStrict(newCheck, oldCheck *catalogv1.Check) bool {
+	sameQuestion := newCheck.GetUrl() == oldCheck.GetUrl() && newCheck.GetQuery() == oldCheck.GetQuery()
+	sameConditions := newCheck.GetSuccessCondition() == oldCheck.GetSuccessCondition() &&
+		newCheck.GetFailureCondition() == oldCheck.GetFailureCondition()
+	hasStrictCounts := max(newCheck.GetCount(), 1) >= oldCheck.GetCount() && newCheck.GetFailureLimit() <= oldCheck.GetFailureLimit()
+	return sameQuestion && sameConditions && hasStrictCounts
 }

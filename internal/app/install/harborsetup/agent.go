@@ -159,8 +159,8 @@ func (a agent) chooseAccount(candidates []*account, isNamedByUser bool) (acct *a
 func (a agent) choosePasswordFile(acct *account, usual, other secretFile) (f secretFile, ok bool) {
 	isAvailable := func(f secretFile) bool {
 		// The agent's own password for this same account may be overwritten with the account's current secret.
-		outdated := a.usesThisHarbor && a.uses(acct) && f.text == a.password.text
-		return f.text == "" || f.text == acct.secret || outdated
+		isAgentsOldPassword := a.usesThisHarbor && a.uses(acct) && f.text == a.password.text
+		return f.text == "" || f.text == acct.secret || isAgentsOldPassword
 	}
 
 	isUsualOccupied := usual.err == nil && !isAvailable(usual)

@@ -57,11 +57,11 @@ func (s *Setup) checkFiles() error {
 		return nil
 	}
 
-	secrets := []string{s.want.passwordFile}
+	secretFiles := []string{s.want.passwordFile}
 	if s.want.hookURL != "" {
-		secrets = append(secrets, s.want.hookSecretFile)
+		secretFiles = append(secretFiles, s.want.hookSecretFile)
 	}
-	for _, path := range secrets {
+	for _, path := range secretFiles {
 		if f := readSecret(path); f.err != nil || f.text == "" {
 			if err := checkSecretFile(path); err != nil {
 				return err

@@ -129,9 +129,9 @@ func (s *Setup) checkSecret(ctx context.Context, fabric Fabric, named PullAccoun
 // and wanted.keepsRights. It returns an error if the setup must not change that robot.
 func (s *Setup) checkRobot(ctx context.Context, wanted *wantedRobot) (err error) {
 	agentNames := s.agent.accountNames(s.opts.Robot, s.robotPrefix)
-	mayBeOwn := slices.Contains(agentNames, strings.TrimPrefix(wanted.Name, s.robotPrefix))
+	isReservedForAgent := slices.Contains(agentNames, strings.TrimPrefix(wanted.Name, s.robotPrefix))
 	isAgentRobot := wanted.robot != nil && s.isAgent(wanted.robot)
-	if mayBeOwn || isAgentRobot {
+	if isReservedForAgent || isAgentRobot {
 		return &advice.Error{
 			What: wanted.Name + " is the name of an agent's account",
 			Hint: "Create a pull account with another name.",

@@ -51,7 +51,7 @@ func (s *Setup) removeWebhooks(ctx context.Context) error {
 		change := s.disableWebhook(ctx, p)
 		removals = append(removals, &hookRemoval{project: p, change: change})
 	}
-	interrupted := s.deleteWebhooks(ctx, removals)
+	ctxErr := s.deleteWebhooks(ctx, removals)
 
 	var failed []*hookRemoval
 	for _, r := range removals {
@@ -63,8 +63,8 @@ func (s *Setup) removeWebhooks(ctx context.Context) error {
 		s.report.Webhook.Projects = append(s.report.Webhook.Projects, result)
 	}
 
-	if interrupted != nil || len(failed) == 0 {
-		return interrupted
+	if ctxErr != nil || len(failed) == 0 {
+		return ctxErr
 	}
 	return removalError(failed[0])
 }

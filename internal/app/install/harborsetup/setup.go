@@ -329,9 +329,9 @@ func (s *Setup) result() *view.HarborSetup {
 		changes = append(changes, robot.Change)
 	}
 
-	listed := slices.ContainsFunc(changes, func(change string) bool { return change != "" && change != unchanged })
+	listsChange := slices.ContainsFunc(changes, func(change string) bool { return change != "" && change != unchanged })
 	wouldWrite := s.opts.DryRun && s.opts.Write && report.Settings != ""
-	if listed || report.Written || wouldWrite {
+	if listsChange || report.Written || wouldWrite {
 		report.Changed = true
 	}
 	return report

@@ -28,9 +28,9 @@ func (s *Setup) webhook() harbor.Webhook {
 // Two files matter: the one that the configuration should name after the setup, and the one that it names now
 // (agentFile). They are usually the same. It is an error if the first one has a different secret.
 func (s *Setup) setUpHookSecret(ctx context.Context, projects []harbor.Project) (string, error) {
-	file := readSecret(s.want.hookSecretFile)
-	if file.err != nil {
-		return "", file.err
+	wantedFile := readSecret(s.want.hookSecretFile)
+	if wantedFile.err != nil {
+		return "", wantedFile.err
 	}
 
 	var agentFile secretFile
@@ -43,7 +43,7 @@ func (s *Setup) setUpHookSecret(ctx context.Context, projects []harbor.Project) 
 
 	// If no file has the secret, or the agent's file can't be read, prefer the secret of the existing webhooks
 	// in Harbor. Create a new secret only if none is found.
-	secret := cmp.Or(agentFile.text, file.text)
+	secret := cmp.Or(agentFile.text, wantedFile.text)
 	if secret == "" || agentFile.err != nil {
 		inHarbor, err := s.harbor.WebhookSecret(ctx, projects, s.want.hookURL)
 		if err != nil {
@@ -52,13 +52,13 @@ func (s *Setup) setUpHookSecret(ctx context.Context, projects []harbor.Project) 
 		secret = cmp.Or(inHarbor, secret, rand.Text())
 	}
 
-	s.report.Webhook.SecretChange = string(createdIf(file.text == ""))
+	s.report.Webhook.SecretChange = string(createdIf(wantedFile.text == ""))
 	switch {
-	case file.text == "" && !s.opts.DryRun:
-		return secret, s.writeSecret(file.path, secret)
-	case file.text != "" && file.text != secret:
+	case wantedFile.text == "" && !s.opts.DryRun:
+		return secret, s.writeSecret(wantedFile.path, secret)
+	case wantedFile.text != "" && wantedFile.text != secret:
 		return "", &advice.Error{
-			What: file.path + " is not the secret of the webhooks that the agent accepts",
+			What: wantedFile.path + " is not the secret of the webhooks that the agent accepts",
 			Hint: "Choose another directory with --secrets-dir, or remove this file if nothing needs it.",
 		}
 	}

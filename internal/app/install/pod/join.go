@@ -53,13 +53,13 @@ func (j *Joiner) Run(ctx context.Context) error {
 	}
 
 	var (
-		triedRelease *Release // the release that the last failed attempt has used
-		retryAt      time.Time
-		lastLogged   string
+		failedRelease *Release // the release that the last failed attempt has used
+		retryAt       time.Time
+		lastLogged    string
 	)
 	for !j.IsSite() {
 		// A changed release, which may have a new token, is tried at once.
-		hasReleaseChanged := !reflect.DeepEqual(release, triedRelease)
+		hasReleaseChanged := !reflect.DeepEqual(release, failedRelease)
 		if hasReleaseChanged || time.Now().After(retryAt) {
 			err := j.join(ctx, release)
 			if err == nil {
@@ -67,7 +67,7 @@ func (j *Joiner) Run(ctx context.Context) error {
 			}
 
 			// If no agent has answered, try again at the next poll. Any other error is unlikely to pass soon.
-			triedRelease = release
+			failedRelease = release
 			retryAt = time.Now()
 			if !errors.Is(err, join.ErrNoAnswer) {
 				retryAt = retryAt.Add(refusedPause)

@@ -324,8 +324,8 @@ func (c repoChecker) checkDeletesRequired() Finding {
 	keep := c.cfg.Subscribe.Keep
 	drift := c.cfg.Drift.Deleted
 	toleratesDeletions := c.cfg.Headquarters() || drift == "accept"
-	retainsKept := keep > 0 && retained >= keep
-	if toleratesDeletions || retained == unlimited || retainsKept {
+	retainsEnough := keep > 0 && retained >= keep
+	if toleratesDeletions || retained == unlimited || retainsEnough {
 		return Finding{}
 	}
 
@@ -416,8 +416,8 @@ func (c repoChecker) ownTagsFinding(r rule, effect, fix string) Finding {
 // they retain, so that fewer of the users' images stay.
 func (c repoChecker) checkOwnTagsRetained() Finding {
 	var effects, fixes []string
-	countsOwnTags := func(r rule) bool { return r.retainsByCount() && r.selects(c.ownTags()...) }
-	r, counted := findRule(c.retention, countsOwnTags)
+	countsOwnTags := func(blamedRule rule) bool { return blamedRule.retainsByCount() && blamedRule.selects(c.ownTags()...) }
+	blamedRule, counted := findRule(c.retention, countsOwnTags)
 	if counted && c.minRetainedCount() < unlimited {
 		effects = append(effects, "counts")
 		fixes = append(fixes,
@@ -427,17 +427,17 @@ func (c repoChecker) checkOwnTagsRetained() Finding {
 	canBeDeleted := func(tag string) bool { return c.retainedCount(tag) < unlimited }
 	if slices.ContainsFunc(c.ownTags(), canBeDeleted) {
 		if len(effects) == 0 {
-			r = c.deletingRule()
+			blamedRule = c.deletingRule()
 		}
 		effects = append(effects, "can delete")
-		retainingRule := rule{template: templateAlways, repositories: r.repositories, tags: selector{pattern: ownPattern}}
+		retainingRule := rule{template: templateAlways, repositories: blamedRule.repositories, tags: selector{pattern: ownPattern}}
 		fixes = append(fixes, "add the rule "+retainingRule.describeAsNew())
 	}
 
 	if len(effects) == 0 {
 		return Finding{}
 	}
-	return c.ownTagsFinding(r, strings.Join(effects, " and "), strings.Join(fixes, ", and "))
+	return c.ownTagsFinding(blamedRule, strings.Join(effects, " and "), strings.Join(fixes, ", and "))
 }
 
 // checkRedated finds a rule that deletes the newest image because older images were pinned after it was
@@ -447,16 +447,16 @@ func (c repoChecker) checkRedated() Finding {
 	if len(c.Images) == 0 {
 		return Finding{}
 	}
-	n := c.retainedCount(c.Images[0]...)
+	retained := c.retainedCount(c.Images[0]...)
 	// If n is 0, the newest image is unsafe even without pins, which other checks report.
-	if n == 0 || n > c.Redated {
+	if retained == 0 || retained > c.Redated {
 		return Finding{}
 	}
 
 	return Finding{
 		Problem: fmt.Sprintf("Harbor dates an image by its newest tag, so the rule %s takes %s of %s for newer than the "+
 			"newest release", c.deletingRule(), phrase.Count(c.Redated, "pinned image"), c.Name),
-		Fix: fmt.Sprintf("let the rule retain %d artifacts", (n+c.Redated)*c.artifactsPerImage(c.deletingRule())),
+		Fix: fmt.Sprintf("let the rule retain %d artifacts", (retained+c.Redated)*c.artifactsPerImage(c.deletingRule())),
 	}
 }
 
