@@ -20,8 +20,9 @@ func compare(from, to Settings) (changes []*adminv1.SettingChange) {
 		oldDocs := slices.DeleteFunc(slices.Clone(before), isOtherKind)
 		newDocs := slices.DeleteFunc(slices.Clone(after), isOtherKind)
 
-		// unvisited has the documents that exist before and after, in their old order, until the loop reaches them. A
-		// document has moved if it is not the first of them at that point. The order of plans does not matter.
+		// unvisited lists the documents that exist both before and after, in their old order. The loop removes
+		// each document that it visits. So a document has kept its place if it is unvisited[0], and has moved
+		// otherwise. Plans never count as moved, since their order does not matter.
 		unvisited := slices.DeleteFunc(slices.Clone(oldDocs), func(d Document) bool { return indexOf(newDocs, d) < 0 })
 		for i, d := range newDocs {
 			change := &adminv1.SettingChange{
@@ -85,8 +86,8 @@ func diffLines(old, next string) []string {
 	return lines
 }
 
-// linesOnlyIn returns the lines that others lacks, each with sign as its prefix and without its newline. A
-// repeated line is returned as many times as it occurs more often in lines than in others.
+// linesOnlyIn returns the lines that others lacks, each with sign as its prefix and without its newline.
+// Repetitions count: a line that occurs three times in lines and once in others is returned twice.
 func linesOnlyIn(sign string, lines, others []string) []string {
 	count := map[string]int{}
 	out := []string{}

@@ -19,8 +19,8 @@ const maxFiles = 5000
 // hidden files and directories. It follows symbolic links, and adds a warning for each link that it can't
 // follow. If path is not a directory, Files returns path itself.
 //
-// allPaths are all paths that the command was given. Files omits a file that it finds through a link if one of
-// these paths includes that file, so that no file is read twice.
+// allPaths are all paths that the command was given. A file behind a link is omitted if one of allPaths also
+// includes that file, so that no file is read twice.
 func (r *Reader) Files(path string, allPaths ...string) ([]string, error) {
 	info, err := os.Stat(path)
 	if path == "-" || err != nil || !info.IsDir() {
@@ -117,8 +117,8 @@ func (w *dirWalker) isReadElsewhere(path string) bool {
 	return err == nil && slices.ContainsFunc(w.readElsewhere, includesFile)
 }
 
-// visitLink follows a symbolic link. It does not enter a directory that the walk already covers, or that
-// contains such a directory, since that would repeat files or never end.
+// visitLink follows a symbolic link. It skips a link to a directory inside one of w.roots, which would repeat
+// files, and a link to a directory above one of w.roots, which would never end.
 func (w *dirWalker) visitLink(path string) error {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -152,8 +152,9 @@ func (w *dirWalker) visitLink(path string) error {
 	return w.visitDir(path)
 }
 
-// isReachable reports whether a walk that starts at from visits to without following a link. That is the case
-// if to is from itself, or is below it and not hidden. Both must be real paths.
+// isReachable reports whether a walk of the directory "from" visits the path "to" without following a link.
+// That is the case if the paths are equal, or if "to" is below "from" and is not hidden. Both must be real
+// paths.
 func isReachable(from, to string) bool {
 	if from == to {
 		return true

@@ -67,7 +67,8 @@ func Merge(stored Settings, req *adminv1.ApplySettingsRequest) (*Merged, error) 
 
 	changes := compare(stored, next)
 
-	// Kept marks the documents that the request lacks, and that stay only because their kind is not pruned.
+	// If the user prunes, set Kept on the documents of each kind that is absent from the request and is not
+	// pruned.
 	if req.GetPrune() || req.GetPruneAll() {
 		for _, c := range changes {
 			c.Kept = !given.hasKind(c.Kind) && !prunes(c.Kind)
@@ -88,9 +89,9 @@ func Merge(stored Settings, req *adminv1.ApplySettingsRequest) (*Merged, error) 
 
 // addGroups adds the request for the Group documents to m, if they change or req contains some.
 //
-// Group documents can make sites remove tags, for example by a lower subscribe.keep. A person must approve
-// such removals, and the approval is stored with the documents. A change to the documents cancels an earlier
-// approval: m.Next has none unless it is copied or granted here.
+// Group documents can make sites remove tags, for example by a lower subscribe.keep. A person must approve such
+// removals, and RemovalsAllowed stores the approval. Unchanged documents keep their stored approval. Changed
+// documents lose it, unless req approves the removals again.
 func (m *Merged) addGroups(stored Settings, req *adminv1.ApplySettingsRequest) {
 	changed := slices.ContainsFunc(m.Response.Changes, func(c *adminv1.SettingChange) bool {
 		return c.Kind == KindGroup && c.Action != view.SettingUnchanged
@@ -186,6 +187,9 @@ func mergeDocuments[T interface{ GetName() string }](stored, given []T, prune bo
 			next = append(next, d)
 			continue
 		}
+
+		// The place of d goes to the next given document, which may be another one than d. given can't be
+		// empty here, since it has one stored document for each such place.
 		takeGiven()
 		takeNew()
 	}

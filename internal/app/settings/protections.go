@@ -21,12 +21,11 @@ import (
 const maxNamed = 5
 
 // RemovedProtections returns one sentence for each protection that a change of the settings removes. A
-// protection is something that the old settings prevent and the new ones allow, such as a promotion without an
-// approval. groups are the groups of the fabric.
+// protection is removed if the new settings allow something that the old ones prevent, such as a promotion
+// without an approval. groups are the groups of the fabric.
 //
-// It compares the values that apply to each repository and group, and not the documents. So it finds a
-// protection that another document now hides, and does not report a protection that has only moved to another
-// document.
+// It compares the effective values for each repository and group, and not the documents. So it reports a
+// protection that another document now overrides, but not one that has only moved to another document.
 func RemovedProtections(before, after Settings, groups []*catalogv1.Group) []string {
 	report := &lossReport{affectedGroups: map[string][]string{}}
 	for _, g := range groups {
@@ -115,14 +114,17 @@ func (l *lossReport) compareBudgets(before, after []*catalogv1.Budget) {
 	}
 }
 
-// scheduleLoss describes a limit that oldSchedule has and newSchedule lacks, as the end of a sentence that
-// begins with "budget X no longer". links names the links that the schedules apply to. It returns "" if no
-// limit is lost. A higher rate is no loss, since it is still a limit, unless the old rate was 0.
+// scheduleLoss describes a limit that oldSchedule has and newSchedule lacks, or returns "" if there is none. The
+// result continues the sentence "budget X no longer ...". links names the links that the schedules apply to.
+// There are two kinds of loss, and the first takes precedence:
+//   - A link that was shut (rate 0) is open.
+//   - A link that was limited is unlimited. A higher rate is still a limit, and so is no loss.
 func scheduleLoss(oldSchedule, newSchedule budget.Schedule, links string) (loss string) {
 	start := time.Date(2026, time.January, 5, 0, 0, 0, 0, time.UTC) // any week in which no clock changes
 	end := start.AddDate(0, 0, 7)
 	when := ""
-	// Next returns the zero time if the rate is the same all week.
+	// Next returns the zero time if the rate is the same all week. Otherwise the loss may apply to only a part
+	// of the week, and the text says so.
 	if !newSchedule.Next(start).IsZero() {
 		when = " at some times of the week"
 	}
@@ -153,7 +155,7 @@ func (l *lossReport) compareGroupValues() {
 		hadNoLimit := before.GetKeep() == 0 // 0 keeps all images
 		hasLowerLimit := hadNoLimit || after.GetKeep() < before.GetKeep()
 		keepsFewer := after.GetKeep() > 0 && hasLowerLimit
-		// Keep is nil if it was not set at all. Setting a first limit is not reported.
+		// Report a lower limit only if subscribe.keep was set before, even to 0. It is nil if it was not set.
 		if before.Keep != nil && keepsFewer {
 			l.addForGroup(g, "subscribe.keep is no longer %d but %d; older images are removed", before.GetKeep(), after.GetKeep())
 		}

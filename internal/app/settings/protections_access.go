@@ -85,8 +85,8 @@ func holdersOf(table *catalogv1.Access, role string) roleHolders {
 }
 
 // comparePeople reports the names that no longer count as the same person. The list "people" of the access
-// file has the names of each person who has several. Nobody may approve their own rollout, so such a change
-// lets a person approve it under another name.
+// file groups the names of one person. Nobody may approve their own rollout, but a person whose names are no
+// longer grouped can start a rollout under one name and approve it under another.
 func (l *lossReport) comparePeople(before, after *catalogv1.Access) {
 	for _, aliases := range before.GetPeople() {
 		for _, name := range aliases.GetNames() {

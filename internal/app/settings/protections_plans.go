@@ -44,9 +44,9 @@ func (l *lossReport) comparePlan(before, after *plan.Plan) {
 			l.add("plan %s: wave %s no longer %s", before.Name, oldWave.Name, loss)
 		}
 
-		// If a plan does not set onOffline, a wave skips offline groups. But it still waits for at least one
-		// group if it awaits health, or if another wave follows. An explicit "onOffline: skip" removes that
-		// minimum.
+		// By default, a wave skips offline groups, but still waits for at least one group if the wave awaits
+		// health or another wave follows. An explicit "onOffline: skip" removes that minimum, so report it as
+		// a loss.
 		isDependedOn := oldWave.AwaitHealthy || i+1 < len(before.Waves)
 		waitedForOneGroup := oldWave.SkipsOfflineByDefault() && isDependedOn
 		alwaysSkips := newWave.OnOffline == "skip" && !newWave.SkipsOfflineByDefault()
@@ -68,8 +68,8 @@ func (l *lossReport) comparePlan(before, after *plan.Plan) {
 			continue
 		}
 
-		// A group has overtaken a wave if that wave came before the group's wave in the old plan, and no
-		// longer does.
+		// The group has overtaken a wave if it came after that wave in the old plan, and is now in the same
+		// wave or an earlier one. Report the first such wave.
 		isOvertaken := func(successor int) bool { return successor >= newWaveIndex }
 		if overtaken := slices.IndexFunc(successors[:oldWaveIndex], isOvertaken); overtaken >= 0 {
 			l.addForGroup(g, "a release with plan %s no longer waits for the wave %s", before.Name, before.Waves[overtaken].Name)
@@ -84,8 +84,9 @@ func (l *lossReport) comparePlan(before, after *plan.Plan) {
 }
 
 // successorsOf returns, for each wave of oldPlan, the index of the same wave in newPlan, or -1 if the wave is
-// gone. A wave counts as renamed if newPlan has a wave with a new name at the same index, and has at least as
-// many waves.
+// gone. Waves are matched by name. A wave without a match counts as renamed if both of these are true:
+//   - newPlan has at least as many waves as oldPlan.
+//   - The wave at the same index in newPlan has a name that oldPlan lacks.
 func successorsOf(oldPlan, newPlan *plan.Plan) []int {
 	index := func(p *plan.Plan, name string) int {
 		return slices.IndexFunc(p.Waves, func(w plan.Wave) bool { return w.Name == name })
@@ -152,15 +153,15 @@ func waveLosses(oldWave, newWave plan.Wave, sameZone bool) []string {
 	return lost
 }
 
-// mayExceed reports whether the quantity q can be larger than other. Each is a number of groups, or a
-// percentage of a wave's groups. If one is a number and the other a percentage, it returns true unless q is 0
-// or other is 100%.
+// mayExceed reports whether newLimit can allow more groups than oldLimit. Each is a number of groups, or a
+// percentage of a wave's groups.
 func mayExceed(newLimit, oldLimit plan.Quantity) bool {
 	if newLimit.Percent == oldLimit.Percent {
 		return newLimit.N > oldLimit.N
 	}
 
-	// One quantity is a number and the other a percentage, so the size of the wave decides.
+	// One limit is a number and the other a percentage, so the answer depends on the size of the wave. Assume
+	// the worst, unless newLimit is 0 or oldLimit already allowed all groups.
 	allGroups := plan.Quantity{N: 100, Percent: true}
 	return newLimit.N > 0 && oldLimit != allGroups
 }
@@ -196,8 +197,8 @@ func countApprovals(gates []*catalogv1.Gate) (n int) {
 	return n
 }
 
-// isAsStrict reports whether the check c is certain to stop every rollout that other stops. For that, it must
-// ask the same question with the same conditions, need at least as many answers, and tolerate no more
+// isAsStrict reports whether newCheck is certain to stop every rollout that oldCheck stops. For that, newCheck
+// must ask the same question with the same conditions, need at least as many answers, and tolerate no more
 // failures.
 func isAsStrict(newCheck, oldCheck *catalogv1.Check) bool {
 	sameQuestion := newCheck.GetUrl() == oldCheck.GetUrl() && newCheck.GetQuery() == oldCheck.GetQuery()

@@ -60,6 +60,7 @@ func (n *comparisonCounter) overlap(a, b policyRule) bool {
 	if a.pattern == b.pattern || a.pattern == pattern.Everything || b.pattern == pattern.Everything {
 		return true
 	}
+	// Two patterns can only match the same name if the prefix of one begins with the prefix of the other.
 	if !strings.HasPrefix(a.prefix, b.prefix) && !strings.HasPrefix(b.prefix, a.prefix) {
 		return false
 	}
@@ -95,8 +96,9 @@ func (l *lossReport) comparePolicies(before, after []*catalogv1.Policy) {
 	newRules := append(rulesOf(after), ruleOf(pattern.Everything, nil))
 	var counter comparisonCounter
 	for i, oldRule := range oldRules {
-		// excluded has the patterns whose repositories can't pass from oldRule to the current new rule: either an
-		// earlier old rule applied to them, or an earlier new rule applies to them.
+		// excluded has the patterns whose repositories can't pass from oldRule to newRule. It starts with the
+		// earlier old rules, whose repositories never belonged to oldRule. The loop then adds each new rule,
+		// since that rule takes its repositories before the later new rules can.
 		var excluded []string
 		for _, earlier := range oldRules[:i] {
 			if counter.overlap(oldRule, earlier) {
@@ -110,6 +112,8 @@ func (l *lossReport) comparePolicies(before, after []*catalogv1.Policy) {
 			}
 
 			lost := policyLosses(oldRule.policy, newRule.policy)
+
+			// Report the losses, unless excluded leaves no repository that could pass between the two rules.
 			if len(lost) > 0 && !covers(excluded, oldRule.pattern) && !covers(excluded, newRule.pattern) {
 				for _, loss := range lost {
 					l.add("%s %s", counter.describeShared(oldRule, newRule, excluded), loss)
@@ -189,8 +193,8 @@ func covers(patterns []string, other string) bool {
 		return true
 	}
 
-	// Hiders returns the owners of the patterns that cover other, or nil. The owners do not matter here, so
-	// all are 0.
+	// Hiders returns a non-nil result exactly if it finds that the patterns cover other. The result lists the
+	// owners of the patterns, which do not matter here, so each pattern gets the owner 0.
 	var list pattern.List
 	for _, p := range patterns {
 		list.Add(p, 0)
@@ -198,7 +202,7 @@ func covers(patterns []string, other string) bool {
 	return list.Hiders(other) != nil
 }
 
-// uncovered returns the patterns that may match a repository which none of the patterns in others matches.
+// uncovered returns those of patterns that are not covered by others, in the sense of covers.
 func uncovered(patterns, others []string) []string {
 	return slices.DeleteFunc(slices.Clone(patterns), func(p string) bool { return covers(others, p) })
 }

@@ -154,7 +154,9 @@ func (r *Reader) addDocument(file string, doc document) error {
 	if err != nil {
 		return err
 	}
-	if doc.kind == KindPlan { // headquarters stores the text of a plan
+	// Parse has just appended this plan. Headquarters stores the text of a plan, so trim the document marker
+	// and the empty lines from it.
+	if doc.kind == KindPlan {
 		r.Plans[len(r.Plans)-1].Text = doc.body()
 	}
 
@@ -259,6 +261,7 @@ func splitDocuments(name string, data []byte) (docs []document, err error) {
 			continue
 		}
 
+		// Find the value of the key "kind". The content of a YAML mapping alternates between keys and values.
 		top := root.Content[0]
 		for i := 0; i+1 < len(top.Content) && top.Kind == yaml.MappingNode; i += 2 {
 			if top.Content[i].Value == "kind" {

@@ -71,8 +71,8 @@ func (a agent) needsForOtherAccount(file string, acct *account) bool {
 	return file == a.password.path && a.username != "" && !a.uses(acct)
 }
 
-// Each site has a robot account of its own. Harbor returns a secret only once, so a second agent could get a
-// secret only by renewing it, which would lock out the first agent.
+// Each site has a robot account of its own. Harbor returns a secret only once. To share an account, a second
+// agent would have to renew the secret, and that would lock out the first agent.
 
 // commonRobot is the name of the account that earlier versions gave to all agents. A site keeps that account
 // as long as it has the password. An agent without a configuration also gets it, because the name of its site
@@ -110,8 +110,8 @@ func (a agent) description() string {
 	return strings.TrimSuffix(harborrights.AgentDescription+" at "+a.config.Site, " at ")
 }
 
-// owns reports whether the description of a robot names this agent's site, which means that no other agent
-// uses it.
+// owns reports whether the description of the robot r names this agent's site. No other agent uses such a
+// robot.
 func (a agent) owns(r *harbor.Robot) bool {
 	return a.config.Site != "" && r.Description == a.description()
 }
@@ -132,7 +132,8 @@ func (a agent) usesOtherSitesAccount(acct *account) bool {
 func (a agent) chooseAccount(candidates []*account, isNamedByUser bool) (acct *account, ok bool) {
 	var repairable, unused *account
 	for _, candidate := range candidates {
-		// The secret of a disabled or expired account may work once the account is enabled.
+		// A disabled or expired account can't log in, so its secret is untested. The secret may work once the
+		// account is enabled, so the account counts as repairable if the user or the configuration names it.
 		isRequested := isNamedByUser || a.uses(candidate)
 		hasPossibleSecret := candidate.secret != "" && isRequested
 
@@ -150,12 +151,12 @@ func (a agent) chooseAccount(candidates []*account, isNamedByUser bool) (acct *a
 	return cmp.Or(acct, candidates[0]), acct != nil
 }
 
-// choosePasswordFile chooses one of two files for the secret of acct. It returns usual, unless that file is
-// occupied by another password and one of these is true:
-//   - The agent logs in with the password in usual, and needs it until its restart.
+// choosePasswordFile chooses one of two files for the secret of acct. A file is "occupied" if it holds another
+// password, which must not be overwritten. The result is usual, unless usual is occupied and one of these is true:
+//   - The agent logs in with the password in usual, and needs that password until its restart.
 //   - An earlier run has already stored the secret in other.
 //
-// ok is false if the chosen file is occupied, and so must not be overwritten.
+// ok is false if the chosen file is occupied.
 func (a agent) choosePasswordFile(acct *account, usual, other secretFile) (f secretFile, ok bool) {
 	isAvailable := func(f secretFile) bool {
 		// The agent's own password for this same account may be overwritten with the account's current secret.

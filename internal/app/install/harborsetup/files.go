@@ -49,9 +49,12 @@ func (s *Setup) otherPasswordFile() string {
 	return filepath.Join(filepath.Dir(s.want.passwordFile), "robot-password")
 }
 
-// checkFiles returns an error if no file can be created where the setup expects to write: beside each secret
-// file that is missing, empty or unreadable, and beside the configuration if Options.Write is set. It is
-// called before Harbor is changed, and creates missing directories. In a dry run it does nothing.
+// checkFiles returns an error if the setup could not write its files. It is called before Harbor is changed. It
+// checks these directories, and creates them if they are missing:
+//   - the directory of each secret file that is missing, empty or unreadable;
+//   - the directory of the configuration, if Options.Write is set.
+//
+// In a dry run it does nothing.
 func (s *Setup) checkFiles() error {
 	if s.opts.DryRun {
 		return nil

@@ -84,7 +84,8 @@ func hasAccount(cfg *config.Config) bool {
 		return false
 	}
 
-	// "harbor setup --remove" deletes the password, and leaves the name.
+	// "harbor setup --remove" deletes the password file, but leaves the username in the configuration. So the
+	// account counts as gone if that file is missing.
 	_, err := os.Stat(cfg.Registry.PasswordFile)
 	return !errors.Is(err, os.ErrNotExist)
 }
@@ -149,9 +150,10 @@ func checkHarbor(ctx context.Context, client *harbor.Client) error {
 	return nil
 }
 
-// explainRefusal returns the error to report for a request that has failed with refusal. A Harbor whose
-// database is down also refuses the right password. To detect that case, explainRefusal lists the projects,
-// which needs no login and then fails with a server error.
+// explainRefusal returns the error to report for a request that has failed with refusal. That is refusal
+// itself, unless Harbor is partly down: without its database, Harbor also refuses the right password. To
+// detect that case, explainRefusal lists the projects. That request needs no login, so a server error shows
+// that Harbor is at fault.
 func explainRefusal(ctx context.Context, client *harbor.Client, refusal error) error {
 	_, err := client.Projects(ctx)
 	answer, ok := errors.AsType[*harbor.Error](err)
@@ -190,7 +192,8 @@ func (i *Installer) Update(ctx context.Context, file string, systemd *service.Sy
 		return nil, err
 	}
 
-	// The agent's socket shows that it may be running already, as at an older site that has had no account.
+	// If the agent's socket exists, the agent may already be running without an account. It then needs a
+	// restart to read the new settings.
 	if _, err := os.Stat(s.Socket()); err == nil && s.report.Written {
 		s.note("The agent seems to run. Restart it, so that it uses the account.")
 	}

@@ -21,8 +21,8 @@ func (s *Setup) setUpProjects(ctx context.Context) {
 		return
 	}
 
-	// fanout's own project is the one with the repository in which the agent holds images, such as "fanout"
-	// for "fanout/held". That repository is the first of ownRepos.
+	// ownRepos[0] is the repository in which the agent holds images, such as "fanout/held". Its project, here
+	// "fanout", is fanout's own project.
 	ownRepos := tagrules.OwnRepositories(s.agent.config)
 	if name, _, inProject := strings.Cut(ownRepos[0], "/"); inProject {
 		if err := s.setUpOwnProject(ctx, projects, name, ownRepos); err != nil {
@@ -42,7 +42,7 @@ func (s *Setup) setUpProjects(ctx context.Context) {
 	findings, err := tagrules.Examine(ctx, s.harbor, s.agent.config, projects, used)
 	for _, f := range findings {
 		intro := "Warning: in"
-		// The rule does no harm yet.
+		// A latent finding does no harm yet, so it is not called a warning.
 		if f.Latent {
 			intro = "Before you pin or purge an image: in"
 		}
@@ -53,9 +53,9 @@ func (s *Setup) setUpProjects(ctx context.Context) {
 	}
 }
 
-// setUpOwnProject makes sure that the project name, in which the agent holds images, exists, is private and
-// has no quota. Then nobody else can read held content, and no quota refuses it. If the project has other
-// repositories than ownRepos, it is not changed, since people may depend on its settings.
+// setUpOwnProject makes sure that fanout's own project exists, is private and has no quota. Then nobody else
+// can read the images that the agent holds there, and no quota blocks them. A project with repositories other
+// than ownRepos is left unchanged, since people may depend on its settings.
 func (s *Setup) setUpOwnProject(ctx context.Context, projects []harbor.ProjectDetails, name string, ownRepos []string) error {
 	i := slices.IndexFunc(projects, func(project harbor.ProjectDetails) bool { return project.Name == name })
 	if i < 0 {

@@ -70,6 +70,8 @@ func (s *Setup) readPullState(ctx context.Context, fabric Fabric) error {
 		return nil
 	}
 
+	// Ask the agent. If it gives no answer, that is an error for named accounts, a warning if Harbor has
+	// marked robots, and harmless otherwise.
 	var err error
 	s.pulls.site, err = s.fetchPullAccounts(ctx, fabric)
 	switch {
@@ -127,9 +129,9 @@ func (s *Setup) markedRobotNames() (names []string) {
 	return names
 }
 
-// fetchPullAccounts gets the pull accounts from the agent. Every agent has all accounts, so the agent that
-// answers may be in another group. Therefore the site's group is taken from the configuration, if there is
-// one.
+// fetchPullAccounts gets the pull accounts from the agent. Every agent has all accounts, so the answer may
+// come from an agent in another group. The group in the local configuration therefore takes precedence over
+// the group in the answer.
 func (s *Setup) fetchPullAccounts(ctx context.Context, fabric Fabric) (*pullrobot.Site, error) {
 	answer, err := fabric.PullAccounts(ctx, &adminv1.PullAccountsRequest{})
 	if err != nil {
@@ -193,7 +195,8 @@ func (s *Setup) setUpPullRobots(ctx context.Context) error {
 }
 
 // noteDifferences adds a warning for each robot that still differs from its pull account, except for the
-// agent's own robot. A dry run also omits the robots that a real run would have changed.
+// agent's own robot. If the setup has changed robots, it first reads them again from Harbor. A dry run omits
+// the warning for robots that a real run would have changed.
 func (s *Setup) noteDifferences(ctx context.Context) error {
 	var changed []string
 	for _, a := range s.report.PullAccounts {
@@ -217,9 +220,12 @@ func (s *Setup) noteDifferences(ctx context.Context) error {
 	return nil
 }
 
-// restrictRobot removes the rights of a marked robot that its pull account does not allow, and deletes the
-// robot if it must not work at all. A robot that was made by hand keeps its rights, and is at most disabled.
-// restrictRobot never adds a right.
+// restrictRobot makes sure that a robot allows no more than its pull account. It never adds a right.
+//   - A robot that was made by hand keeps its rights, and is at most disabled.
+//   - A marked robot of another group is skipped, unless this is the agent's own Harbor.
+//   - A marked robot that must no longer work is deleted.
+//   - A marked robot whose account is unknown stays as it is.
+//   - Any other marked robot loses the rights that its account does not allow. If none remain, it is deleted.
 func (s *Setup) restrictRobot(ctx context.Context, robot *harbor.Robot) error {
 	site := s.pulls.site
 	mark, marked := pullrobot.MarkOf(robot)
@@ -230,8 +236,8 @@ func (s *Setup) restrictRobot(ctx context.Context, robot *harbor.Robot) error {
 
 	switch {
 	case !marked:
-		// The robot was made by hand. It is only disabled if an earlier run has linked it to the account, by
-		// recording in its description which of the account's secrets it has.
+		// The robot was made by hand, so it may have another purpose. Disable it only if an earlier run has
+		// linked it to the account by recording a secret in its description.
 		hasRecordedSecret := !pullrobot.RecordedSecret(robot).IsZero()
 		if hasRecordedSecret && endReason != "" && robot.Usable() {
 			return s.disableRobot(ctx, robot, endReason)

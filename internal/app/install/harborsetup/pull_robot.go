@@ -141,18 +141,19 @@ func (s *Setup) checkRobot(ctx context.Context, wanted *wantedRobot) (err error)
 		return nil
 	}
 
+	// Find out whether the robot already has the secret. A login tests that, if the robot is usable.
 	if wanted.robot.Usable() {
 		wanted.hasSecret, err = tryLogin(ctx, s.want.url, s.want.caFile, wanted.Name, wanted.Secret)
 		if err != nil {
 			return err
 		}
 	} else if s.pulls.site.IsOriginal(wanted.robot) {
-		// This robot stays disabled, so no login can test its secret. Only its description shows which secret it has.
+		// The original is disabled or expired, and stays so. No login can test its secret, so rely on the time
+		// that its description records.
 		wanted.hasSecret = !wanted.secretCreated.IsZero() && pullrobot.RecordedSecret(wanted.robot).Equal(wanted.secretCreated)
 	}
 
-	// The setup only takes over a robot that was made by hand if this Harbor is known to be below
-	// headquarters.
+	// A robot that was made by hand keeps its rights, unless this Harbor is known to be below headquarters.
 	_, marked := pullrobot.MarkOf(wanted.robot)
 	knownBelowHeadquarters := s.agent.usesThisHarbor && !s.agent.config.Headquarters()
 	wanted.keepsRights = !marked && !knownBelowHeadquarters
@@ -167,9 +168,10 @@ func (s *Setup) checkRobot(ctx context.Context, wanted *wantedRobot) (err error)
 }
 
 // mayReplaceSecret reports whether a robot that was made by hand may get the secret of its account. The agent
-// must have verified that secret. There must also be evidence that the robot belongs to the account, since a
-// robot with the same name may have another purpose. Either an earlier run has recorded a secret in the robot,
-// or the account's secret was rotated and this is the agent's own Harbor.
+// must have verified that secret. A robot with the same name may have another purpose, so one of these must
+// also show that the robot belongs to the account:
+//   - An earlier run has recorded a secret in the robot's description.
+//   - The account's secret was rotated, and this is the agent's own Harbor.
 func (s *Setup) mayReplaceSecret(wanted *wantedRobot) bool {
 	if wanted.secretCreated.IsZero() {
 		return false
@@ -214,6 +216,7 @@ func (s *Setup) projectsFor(account *catalogv1.PullAccount, ownerProject string)
 			Hint: "Add it with 'fanoutctl pull-account update', or create an account whose name has no plus sign.",
 		}
 	case ownerProject != "":
+		// The robot of a project can pull only from that project. Add a note if the account allows more.
 		if !slices.Equal(projects, []string{ownerProject}) || len(missing) > 0 {
 			s.note("%s belongs to the project %s, so Harbor lets it pull from no other one.", account.GetName(), ownerProject)
 		}
@@ -270,8 +273,10 @@ func (s *Setup) setUpRobot(ctx context.Context, wanted wantedRobot) error {
 }
 
 // secretToRecord returns the time to write into the robot's description, which is when headquarters got the
-// secret. If the agent could not check the secret, that time is unknown. A robot that already has the secret
-// then keeps its recorded time. Otherwise the secret is assumed to be the account's newest one.
+// secret. It uses the first of these that is known:
+//   - the time that the agent has reported when it checked the secret;
+//   - the time in the robot's description, if the robot already has the secret;
+//   - the time of the account's newest secret, as a guess.
 func (w wantedRobot) secretToRecord() time.Time {
 	if !w.secretCreated.IsZero() {
 		return w.secretCreated
@@ -321,6 +326,8 @@ func (s *Setup) writeRobot(ctx context.Context, wanted wantedRobot, mark pullrob
 	// A mark without the time of a secret means "unfinished".
 	unfinished := pullrobot.Mark{Group: mark.Group}.String()
 
+	// Step 1: store the rights. An existing robot that already has the secret skips steps 1 and 2, and gets
+	// its rights in step 3.
 	if robot == nil {
 		robot, err = s.harbor.CreatePullRobot(ctx, wanted.shortName, unfinished, wanted.projects, wanted.ofProject)
 	} else {
@@ -330,6 +337,8 @@ func (s *Setup) writeRobot(ctx context.Context, wanted wantedRobot, mark pullrob
 			err = s.harbor.StoreRobot(ctx, robot)
 		}
 	}
+
+	// Step 2: set the secret.
 	if err == nil && !wanted.hasSecret {
 		err = s.harbor.SetSecret(ctx, robot, wanted.Secret)
 	}
@@ -337,6 +346,7 @@ func (s *Setup) writeRobot(ctx context.Context, wanted wantedRobot, mark pullrob
 		return err
 	}
 
+	// Step 3: store the final description, and enable the robot.
 	robot.Description = mark.String()
 	robot.Enable()
 	return s.harbor.StoreRobot(ctx, robot)

@@ -17,8 +17,8 @@ const (
 )
 
 // remove undoes the setup: it deletes the agent's robot account, the webhooks and their secrets. The account
-// is deleted first, because it may push, and because an agent that still runs would use it to restore its
-// webhooks. After that step, remove returns a report even together with an error.
+// is deleted first, because it has the right to push, and because a running agent would use the account to
+// restore the webhooks. If a later step fails, remove returns both the report and the error.
 func (s *Setup) remove(ctx context.Context) (*view.HarborSetup, error) {
 	s.report.Webhook = &view.HarborWebhook{URL: s.want.hookURL, SecretChange: unchanged, Projects: []view.HarborProject{}}
 	if err := s.removeAccount(ctx); err != nil {
@@ -56,6 +56,7 @@ func (s *Setup) removeAccount(ctx context.Context) error {
 		case s.opts.Robot != "" || s.agent.owns(acct.robot):
 			return s.deleteAccount(ctx, acct)
 		case report.Note == "":
+			// The robot stays. The report names only the first such robot.
 			report.Name = acct.login
 			report.Note = "Other agents may use this account, so it stays. To delete it, add --robot " + name + "."
 		}
@@ -91,7 +92,7 @@ func (s *Setup) deleteAccount(ctx context.Context, acct *account) error {
 
 // findPasswordFile returns the file with the password of an account, or "" if none is known.
 func (s *Setup) findPasswordFile(ctx context.Context, acct *account) (string, error) {
-	// With --site, the password file was on the other site's machine.
+	// The path is empty if --site names another site. That site's password file is not on this machine.
 	if s.want.passwordFile == "" {
 		return "", nil
 	}

@@ -70,8 +70,8 @@ func (s *Setup) removeWebhooks(ctx context.Context) error {
 }
 
 // disableWebhook disables the site's webhook in a project, so that Harbor starts no more jobs for it. A
-// failure is ignored, since the deletion may still succeed: a Harbor that forbids private addresses refuses
-// every change to a webhook with such an address.
+// failure is ignored, since the deletion may still succeed. For example, a Harbor that forbids private
+// addresses refuses to disable a webhook with such an address.
 func (s *Setup) disableWebhook(ctx context.Context, p harbor.Project) harbor.Change {
 	if s.opts.DryRun {
 		return harbor.Unchanged

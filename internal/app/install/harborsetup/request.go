@@ -70,8 +70,8 @@ func (r *Request) Check(reg config.Registry, isFlagSet func(flag string) bool) e
 }
 
 // Address returns the address at which to look for the registry. If a setup is requested, it adds "https://"
-// to a url without a scheme. Otherwise HTTP would be tried after HTTPS, and the administrator's password must
-// only be sent without TLS if the user asks for that.
+// to a url without a scheme. That prevents the fallback to HTTP, which would send the administrator's password
+// without TLS.
 func (r *Request) Address(url string) string {
 	if r.Wanted && !strings.Contains(url, "://") {
 		return "https://" + url

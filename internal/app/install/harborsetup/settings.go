@@ -38,9 +38,8 @@ func (d desiredConfig) missingSettings(have *config.Config) []setting {
 		{"registry", "caFile", r.CAFile, d.caFile},
 	}
 
-	// The agent listens on more addresses only so that Harbor can send webhooks. The web page is on the same
-	// port, and must not become readable from more places than before. So pageFrom is set to "loopback",
-	// unless it already has a value.
+	// http.listen is widened only so that Harbor can send webhooks. The web page is on the same port, and must
+	// not become readable from more places than before. So an empty pageFrom is set to "loopback".
 	changesListen := d.listen != "" && d.listen != have.HTTP.Listen
 	if d.hookURL != "" && changesListen {
 		all = append(all,

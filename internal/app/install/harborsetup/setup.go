@@ -5,9 +5,9 @@
 // Each step reads the current state, decides what must change, and changes only that. So a setup can be
 // repeated, and a repeated setup continues one that has failed.
 //
-// The agent keeps its configuration until somebody restarts it, so the files and the account that it uses must
-// keep working. A file that the configuration names is only overwritten if its password no longer works. An
-// account only gets a new secret if no file has a working secret, and no other agent uses the account.
+// The agent keeps its configuration until somebody restarts it, so its files and its account must keep working:
+//   - A file that the configuration names is only overwritten if the password in it no longer works.
+//   - An account only gets a new secret if no file has a working secret, and no other agent uses the account.
 package harborsetup
 
 import (
@@ -164,8 +164,8 @@ func New(opts Options) (*Setup, error) {
 		return nil, err
 	}
 	if opts.Site != "" && opts.Site != s.agent.config.Site {
-		// Another site is to be removed. The account, the webhook address and the files of the agent on this
-		// machine must stay, so forget them.
+		// The user removes another site. Replace the data of the local agent by that site's name, so that the
+		// removal can't touch the local agent's account, webhooks or files.
 		s.agent = agent{file: s.agent.file, config: &config.Config{Site: opts.Site}}
 		s.want = desiredConfig{url: url, caFile: s.want.caFile}
 		s.systemd = nil
@@ -314,8 +314,8 @@ func (s *Setup) Run(ctx context.Context, h Harbor, fabric Fabric) (report *view.
 	return s.result(), err
 }
 
-// result returns the report, and sets its field Changed if the report lists a change. A step whose change is
-// not listed, such as a change to a project, sets Changed itself.
+// result returns the report. It sets report.Changed if the account, a secret, a webhook, a robot or the
+// configuration has changed. Other steps, such as the change of a project, set Changed themselves.
 func (s *Setup) result() *view.HarborSetup {
 	report := &s.report
 	changes := []string{report.Account.Change, report.Account.PasswordChange}

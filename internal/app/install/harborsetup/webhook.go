@@ -21,12 +21,13 @@ func (s *Setup) webhook() harbor.Webhook {
 	return harbor.Webhook{Name: harbor.WebhookName(s.agent.config.Site), Address: s.want.hookURL}
 }
 
-// setUpHookSecret returns the secret that Harbor sends with each webhook, and stores it if its file is missing
-// or empty. A secret that is already in use is kept, because the agent refuses any other secret, and so do the
-// other agents that Harbor reaches at the same address.
+// setUpHookSecret returns the secret that Harbor sends with each webhook. It keeps a secret that is already in
+// use, because the agents at the webhook's address accept no other one.
 //
-// Two files matter: the one that the configuration should name after the setup, and the one that it names now
-// (agentFile). They are usually the same. It is an error if the first one has a different secret.
+// It reads two files, which are usually the same:
+//   - agentFile is the file that the configuration names now.
+//   - wantedFile is the file that the configuration should name after the setup. If wantedFile is missing or
+//     empty, the secret is stored there. If it has a different secret, that is an error.
 func (s *Setup) setUpHookSecret(ctx context.Context, projects []harbor.Project) (string, error) {
 	wantedFile := readSecret(s.want.hookSecretFile)
 	if wantedFile.err != nil {
@@ -99,13 +100,11 @@ func webhookError(p harbor.Project, err error) error {
 	return &advice.Error{What: "project " + p.Name + ": " + err.Error(), Hint: hint}
 }
 
-// hookAddress returns the URL at which Harbor probably reaches an agent. Its host is that of http.listen, if
-// that is one particular host other than loopback. Otherwise it is the host at which other agents reach the
-// agent (fabric.advertise). That host is also right for a Harbor on this machine, because Harbor runs in
-// containers.
-//
-// If the agent has only a loopback address, hookAddress uses that address for a Harbor on this machine, and
-// returns "" for any other Harbor.
+// hookAddress returns the URL at which Harbor probably reaches the agent. The host is chosen in three steps:
+//  1. Take the host of http.listen. If that is a wildcard or loopback, take the host of fabric.advertise, at
+//     which other agents reach the agent. A Harbor on this machine also needs that host, as it runs in containers.
+//  2. Replace a DNS name by the first name in http.hosts, if that key applies to webhooks.
+//  3. If the host is still loopback, return "" unless harborURL is a loopback URL, too.
 func hookAddress(cfg *config.Config, harborURL string) string {
 	listenHost, port, _ := net.SplitHostPort(cfg.HTTP.Listen)
 	host := listenHost
@@ -115,7 +114,7 @@ func hookAddress(cfg *config.Config, harborURL string) string {
 		host, _, _ = net.SplitHostPort(cfg.Fabric.Advertise)
 	}
 
-	// If http.hosts applies to webhooks, the agent answers under no other DNS name.
+	// If http.hosts applies to webhooks, the agent refuses all other DNS names, so use the first listed name.
 	names := cfg.HTTP.Hosts.List()
 	restrictsNames := len(names) > 0 && !cfg.HTTP.HostsOnlyForPage
 	isDNSName := net.ParseIP(host) == nil && !isLoopbackHost(host)

@@ -40,6 +40,7 @@ func (p *Pod) Load() (*config.Config, error) {
 
 	isEmbedded := getValue(chart, "registry.type") == "embedded"
 	for _, key := range volumeKeys {
+		// The registry's keys on the volume apply only to the embedded registry.
 		if strings.HasPrefix(key, "registry.") && !isEmbedded {
 			continue
 		}

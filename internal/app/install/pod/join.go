@@ -66,7 +66,8 @@ func (j *Joiner) Run(ctx context.Context) error {
 				return nil
 			}
 
-			// If no agent has answered, try again at the next poll. Any other error is unlikely to pass soon.
+			// If no agent has answered, try again at the next poll. Any other error is likely to last, so wait
+			// for refusedPause.
 			failedRelease = release
 			retryAt = time.Now()
 			if !errors.Is(err, join.ErrNoAnswer) {
@@ -137,13 +138,14 @@ func (j *Joiner) join(ctx context.Context, release *Release) error {
 func (j *Joiner) dropOldLog() error {
 	members, err := tree.MembersIn(j.DataDir)
 	if err != nil || len(members) < 2 {
-		// The agent repairs a log that can't be read, and a group with one member continues with its own log.
+		// Keep the log in both cases. The agent repairs a log that can't be read, and a group with one member
+		// continues with its own log.
 		return nil
 	}
 
 	j.Logger.Info("this pod starts with an empty raft log, and keeps its images")
-	// This file shows that the agent has run before. If it stayed, the agent would report the empty data directory as
-	// lost data.
+	// startedFile shows that the agent has run before. Remove it, or the agent would report the empty data
+	// directory as lost data.
 	startedFile := filepath.Join(j.Dir, "started-"+j.Name)
 	// The log is removed last, so that a start after a crash repeats these steps.
 	return errors.Join(
@@ -171,7 +173,8 @@ func (j *Joiner) rejoin(ctx context.Context, release *Release) {
 
 	j.Logger.Warn("the pod's new token was not used, so the site keeps its certificate", "reason", err,
 		"to_do", j.advice(release, err)+"; then delete this pod")
-	// A token that was refused is not tried again at the next start. One that got no answer is.
+	// Record a refused token, so that the next start skips it. If no agent has answered, the next start tries
+	// the token again.
 	if !errors.Is(err, join.ErrNoAnswer) {
 		j.markTokenUsed(release)
 	}

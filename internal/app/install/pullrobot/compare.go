@@ -44,7 +44,7 @@ func (h Harbor) Robot(name string) *harbor.Robot {
 // ProjectNames returns the sorted names of the projects, without proxy caches.
 func (h Harbor) ProjectNames() (names []string) {
 	for _, p := range h.Projects {
-		// A proxy cache has an upstream registry.
+		// Only a proxy cache has an upstream registry, so 0 means an ordinary project.
 		if p.Upstream == 0 {
 			names = append(names, p.Name)
 		}
@@ -135,9 +135,14 @@ func (s Site) Compare(h Harbor) (found []problem.Robot) {
 	return found
 }
 
-// stateWithoutRobot returns the state of an account that has no robot in h, or "" if the account needs none.
+// stateWithoutRobot returns the state of an account that has no robot in h:
+//   - RobotNotVisible if a robot that matters may exist, but the caller is not permitted to list it;
+//   - RobotMissing if the account should have a robot;
+//   - RobotImpossible if no robot can represent the account;
+//   - "" if the account needs no robot.
 func (s Site) stateWithoutRobot(name string, h Harbor) problem.RobotState {
-	// account is nil if the account is revoked. Its robot matters then, because it may still work.
+	// A robot matters in three cases: the account is revoked (nil), so its robot must not work; the account
+	// should have a robot; or this is headquarters, where the account may have an original.
 	account := s.Account(name)
 	projects, exact := s.expectedProjects(account, h)
 	_, _, validName := h.SplitName(name)
@@ -184,10 +189,11 @@ func (s Site) compareRobot(robot *harbor.Robot, h Harbor) (_ problem.RobotState,
 
 	switch {
 	case marked && RecordedSecret(robot).IsZero():
-		// The setup of the robot was interrupted.
+		// A mark without a secret means that the setup was interrupted, so the robot counts as missing.
 		return problem.RobotMissing, ""
 	case !robot.Usable() && secretState == problem.RobotSecretRevoked:
-		// The robot is not reported as disabled, because nobody must enable it before it has a new secret.
+		// Report the robot as missing. Calling it disabled would invite somebody to enable it with its revoked
+		// secret.
 		return problem.RobotMissing, ""
 	case !robot.Usable():
 		return problem.RobotDisabled, ""
@@ -208,8 +214,8 @@ func (s Site) compareRobot(robot *harbor.Robot, h Harbor) (_ problem.RobotState,
 func (s Site) secretState(r *harbor.Robot, a *catalogv1.PullAccount) problem.RobotState {
 	recorded := RecordedSecret(r)
 	until, hasRevoked := s.RevokedUntil[r.Name]
-	// RevokedUntil has the creation time of the account's newest revoked secret. A robot that has not changed
-	// since then can't have a later secret.
+	// until is the creation time of the account's newest revoked secret. A robot that has not changed since
+	// then can't have a later secret, so its secret counts as revoked.
 	predatesRevoked := hasRevoked && !r.Updated.After(until.AsTime())
 
 	switch {
@@ -221,8 +227,8 @@ func (s Site) secretState(r *harbor.Robot, a *catalogv1.PullAccount) problem.Rob
 	return problem.RobotSecretNotVerified
 }
 
-// missingProject returns a private project from which an account may pull and its robot may not, or "" if
-// there is none. It ignores proxy caches and fanout's own project.
+// missingProject returns a private project that the account a allows, but that the robot r can't pull from. It
+// returns "" if there is none. It ignores proxy caches and fanout's own project.
 func (s Site) missingProject(r *harbor.Robot, a *catalogv1.PullAccount, h Harbor) string {
 	pullable, _ := r.Pulls()
 	if slices.Contains(pullable, harbor.AllProjects) {

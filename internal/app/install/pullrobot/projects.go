@@ -55,8 +55,8 @@ func (l Layout) localProject(project string) string {
 }
 
 // sourcesOf returns the projects of headquarters whose images are in a local project. If the local project has
-// no images yet, it returns the projects that would be mapped to it, out of the account's projects and the
-// project of the same name.
+// no images yet, sourcesOf predicts its sources. The candidates are the projects that the account names, and
+// the project with the same name. A candidate is a source if registry.names maps it to the local project.
 func (l Layout) sourcesOf(a *catalogv1.PullAccount, project string) []string {
 	if sources := l.sources[project]; len(sources) > 0 {
 		return sources
@@ -135,7 +135,8 @@ func wholeProjects(a *catalogv1.PullAccount) (whole, narrower []string) {
 	return whole, narrower
 }
 
-// namedProjects returns the projects that an account may pull completely, and names without a wildcard.
+// namedProjects returns the whole projects that an account names literally: "shop" for "shop/**", but nothing
+// for "team-*/**".
 func namedProjects(a *catalogv1.PullAccount) []string {
 	whole, _ := wholeProjects(a)
 	return slices.DeleteFunc(whole, func(p string) bool { return strings.ContainsAny(p, `*?[\`) })

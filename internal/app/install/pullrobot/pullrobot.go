@@ -69,8 +69,9 @@ func MarkOf(r *harbor.Robot) (Mark, bool) {
 // of recordStart, the time of the secret, and "]".
 const recordStart = "[fanout: has the pull account's secret of "
 
-// RecordedSecret returns the time that "harbor setup" has recorded in a robot's description: when headquarters
-// got the secret that the robot had then. It returns the zero time if nothing is recorded.
+// RecordedSecret identifies the secret that a robot had at the last "harbor setup". It returns the time at
+// which headquarters got that secret, as recorded in the robot's description, or the zero time if nothing is
+// recorded.
 func RecordedSecret(r *harbor.Robot) time.Time {
 	if mark, marked := MarkOf(r); marked {
 		return mark.Secret
@@ -188,10 +189,11 @@ func (s Site) IsTooWide(r *harbor.Robot) bool {
 	})
 }
 
-// Checksum returns a checksum of the data that can revoke or restrict a robot: the names of the revoked
-// accounts, and the name, repositories and oldest secret of each account that is valid in the group. It is 0
-// if there is no such data. The groups above compute it too, and compare it with the checksum that a site
-// reports, so the algorithm must not change.
+// Checksum returns a checksum of the data that can revoke or restrict a robot, or 0 if there is no such data:
+//   - the names of the revoked accounts;
+//   - the name, the repositories and the time of the oldest secret of each account that is valid in the group.
+//
+// The algorithm must not change, because the groups above a site compare their own result with the site's.
 func (s Site) Checksum() uint32 {
 	sum := crc32.NewIEEE()
 	for _, name := range s.Revoked {

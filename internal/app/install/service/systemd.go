@@ -68,8 +68,8 @@ func Find(dir string) *Systemd {
 }
 
 // StartCommand returns the shell command with which a user starts the service. ready reports whether systemd
-// can find the agent's program, so that Start would work, too. If it is false, the command first installs the
-// program from the directory of the running executable.
+// can find the agent's program, so that Start would work, too. If ready is false, the command first installs
+// the program from the directory of the running executable.
 func (s *Systemd) StartCommand() (command string, ready bool) {
 	command = "systemctl enable --now " + Name
 	for _, dir := range s.ProgramDirs {
@@ -174,7 +174,8 @@ func (s *Systemd) allowWrites(dirs []string) error {
 	}
 	text += "\n"
 
-	// Make hidden directories visible, and add each setting only once. For other directories, the setting is "".
+	// Add the settings that make hidden directories visible, each only once. A directory that is already
+	// visible has the setting "", which counts as added so that it is skipped.
 	added := map[string]bool{"": true}
 	for _, dir := range dirs {
 		if setting := unhideSetting(dir); !added[setting] {

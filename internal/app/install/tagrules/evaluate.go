@@ -61,8 +61,8 @@ type Repository struct {
 	Staged bool
 	// Pins and Holds report whether the repository has tags of pins and of holds.
 	Pins, Holds bool
-	// Redated is the number of older images that have a tag, and were pinned after the newest image was
-	// pushed. Because of the pin's tag, Harbor treats them as newer than that image.
+	// Redated counts the older tagged images that were pinned after the newest image was pushed. Harbor dates
+	// an image by its newest tag, here the pin, so it takes these images for newer than the newest image.
 	Redated int
 
 	// Describe, if set, fills in all fields except Name, Own and Holds, so that the caller collects them only
@@ -154,8 +154,8 @@ func evaluateProject(cfg *config.Config, p Project) (findings []Finding) {
 }
 
 // exampleRepositories invents one repository for each rule of a project whose real repositories are unknown.
-// The newest image of each has a matching tag for each retention rule, since the authors of the rules
-// presumably expect such tags.
+// The authors of a retention rule presumably push tags that match the rule. So the newest image gets such a
+// tag for each retention rule, except for rules that retain always or that are meant for fanout's tags.
 func exampleRepositories(p Project) (out []Repository) {
 	for _, r := range slices.Concat(p.Retention, p.Immutable) {
 		name := selectorOf(r.Scope["repository"]).example()
@@ -317,8 +317,9 @@ func (c repoChecker) checkOwnRepository() (out []Finding) {
 	return out
 }
 
-// checkDeletesRequired finds a rule that deletes images which the site must have. The agent would deliver them
-// again, or report them as drift, after each run of the rule.
+// checkDeletesRequired finds a rule that deletes images which the site must have. After each run of the rule,
+// the agent would deliver the images again, or report them as drift. There is no finding at headquarters, at a
+// site that accepts deletions, or if the rules retain all images that the site keeps.
 func (c repoChecker) checkDeletesRequired() Finding {
 	retained := c.minRetainedCount()
 	keep := c.cfg.Subscribe.Keep
@@ -412,8 +413,9 @@ func (c repoChecker) ownTagsFinding(r rule, effect, fix string) Finding {
 	}
 }
 
-// checkOwnTagsRetained finds retention rules that delete pins and holds, or count them among the images that
-// they retain, so that fewer of the users' images stay.
+// checkOwnTagsRetained finds two harmful effects of retention rules on pins and holds, and reports both in one
+// finding. A rule may count these tags among the images that it retains, so that fewer of the users' images
+// stay. Or the rules may delete these tags.
 func (c repoChecker) checkOwnTagsRetained() Finding {
 	var effects, fixes []string
 	countsOwnTags := func(blamedRule rule) bool { return blamedRule.retainsByCount() && blamedRule.selects(c.ownTags()...) }
@@ -440,15 +442,16 @@ func (c repoChecker) checkOwnTagsRetained() Finding {
 	return c.ownTagsFinding(blamedRule, strings.Join(effects, " and "), strings.Join(fixes, ", and "))
 }
 
-// checkRedated finds a rule that deletes the newest image because older images were pinned after it was
-// pushed. Harbor dates an image by its newest tag, so these images use up the number that the rule retains. No
-// rule can exclude them as long as they also have other tags.
+// checkRedated finds a rule that deletes the newest image because older images were pinned after its push.
+// Harbor dates an image by its newest tag, so the pinned images use up the number that the rule retains. A
+// rule can't exclude a pinned image that also has other tags, so the fix is a higher number.
 func (c repoChecker) checkRedated() Finding {
 	if len(c.Images) == 0 {
 		return Finding{}
 	}
 	retained := c.retainedCount(c.Images[0]...)
-	// If n is 0, the newest image is unsafe even without pins, which other checks report.
+	// There is no finding if the rules retain more images than were redated. If they retain none, the newest
+	// image is unsafe even without pins, and other checks report that.
 	if retained == 0 || retained > c.Redated {
 		return Finding{}
 	}
@@ -469,6 +472,8 @@ func (c repoChecker) checkCountsUntagged() Finding {
 		return Finding{}
 	}
 
+	// wanted is the number of images that must stay safe: as many as without untagged artifacts, but no more
+	// than subscribe.keep.
 	wanted := c.minRetainedCount()
 	if keep := c.cfg.Subscribe.Keep; keep > 0 {
 		wanted = min(wanted, keep)
@@ -521,8 +526,9 @@ func (c repoChecker) checkOwnTagsImmutable() Finding {
 // checkUserTagsImmutable finds a rule for immutable tags that prevents the agent from moving or deleting the
 // users' tags.
 func (c repoChecker) checkUserTagsImmutable() Finding {
-	// At headquarters, the agent only moves the tags of staged repositories. For other repositories there, the rule
-	// merely refuses the user's own push.
+	// The agent moves tags at every site below headquarters, and at headquarters only in staged repositories.
+	// In the other repositories of headquarters, the rule only refuses the user's own push, which is no
+	// finding.
 	agentMovesTags := c.Staged || !c.cfg.Headquarters()
 	r, found := findSelecting(c.immutable, c.Moving...)
 	if found && agentMovesTags {

@@ -26,7 +26,7 @@ const (
 	// maxPatternLength is the length to which a pattern is shortened in a message.
 	maxPatternLength = 80
 	// maxStars is the maximum number of stars in a pattern that is matched with Harbor's algorithm. That
-	// algorithm takes exponential time, so a pattern with more stars is matched with a newer one.
+	// algorithm takes exponential time, so a pattern with more stars is matched with version 4 of doublestar.
 	maxStars = 12
 	// untaggedBox names the checkbox for untagged artifacts that each rule has on Harbor's web page.
 	untaggedBox = `the box "untagged artifacts"`
