@@ -124,10 +124,9 @@ func waveLosses(oldWave, newWave plan.Wave, sameZone bool) []string {
 	case oldWave.Window == nil:
 	case newWave.Window == nil:
 		lost = append(lost, "waits for a window; it can start at any time")
-
-		// The window counts as changed if it has another time zone, or an entry that the old one lacks. A window
-		// that only loses entries is stricter.
 	case !sameZone || len(missingFrom(newWave.Window.GetAllow(), oldWave.Window.GetAllow())) > 0:
+		// The window has another time zone or a new entry, so it may allow other times. A window that only loses
+		// entries is stricter, and is not reported.
 		lost = append(lost, "has the same window")
 	}
 

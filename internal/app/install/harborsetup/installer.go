@@ -110,8 +110,7 @@ func checkFinding(url string, found discover.Finding) error {
 			What: what,
 			Hint: "Nothing was changed. Name the certificate of that authority with --registry-ca-file.",
 		}
-		// The type is unknown if no registry has answered.
-	case found.Type == "":
+	case found.Type == "": // no registry has answered
 		return &advice.Error{
 			What: what,
 			Hint: "Nothing was changed. Check --registry, or wait until Harbor has started. Then run the command again.",

@@ -51,8 +51,7 @@ func (s *Setup) removeAccount(ctx context.Context) error {
 		switch {
 		case err != nil:
 			return err
-			// No account has this name.
-		case acct.robot == nil:
+		case acct.robot == nil: // no account has this name
 		case s.opts.Robot != "" || s.agent.owns(acct.robot):
 			return s.deleteAccount(ctx, acct)
 		case report.Note == "":

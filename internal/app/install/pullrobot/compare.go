@@ -104,13 +104,16 @@ func (s Site) expectedProjects(account *catalogv1.PullAccount, h Harbor) (projec
 	ownerProject, _, validName := h.SplitName(account.GetName())
 	projects, _, err := s.Layout.Projects(account, existing)
 	switch {
-	case !validName || err != nil:
+	case !validName || err != nil: // no robot can have this name or these rights
 		return nil, false
-	case ownerProject == "":
+	case ownerProject == "": // a robot of the whole Harbor can get all the projects
 		return projects, true
 	case slices.Contains(existing, ownerProject) && s.Layout.Allows(account, ownerProject):
+		// The robot of a project can get only that project.
 		return []string{ownerProject}, slices.Equal(projects, []string{ownerProject})
 	}
+
+	// The robot's own project is missing or not allowed, so the robot can get nothing.
 	return nil, len(projects) == 0
 }
 

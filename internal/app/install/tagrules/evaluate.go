@@ -367,7 +367,7 @@ func (c repoChecker) checkRetainsTooFew() Finding {
 // checkDeletesNewest finds a rule that can delete the newest image, because it retains by age or by pulls, or
 // only retains other tags.
 func (c repoChecker) checkDeletesNewest() Finding {
-	// With subscribe.keep, another finding asks for a rule that retains more.
+	// A site with subscribe.keep is skipped, since checkDeletesRequired or checkRetainsTooFew reports the rule.
 	if len(c.Images) == 0 || c.retainedCountWithAttached(c.Images[0]) > 0 || c.cfg.Subscribe.Keep > 0 {
 		return Finding{}
 	}
