@@ -25,9 +25,12 @@ import (
 //   - A transport of the authenticator adds the token or the password.
 //   - The transport outbound cancels a request that makes no progress.
 //
-// Four functions build the error of a failed request: responseError for an error status of the registry, storageError
-// for one of the storage to which it redirects, invalidResponse for a successful response that can't be used, and
-// requestError for everything else.
+// Four functions in request_errors.go build the error of a failed request:
+//
+//   - responseError, for an error status of the registry.
+//   - storageError, for an error status of the storage to which the registry redirects.
+//   - invalidResponse, for a successful response that can't be used.
+//   - requestError, for everything else.
 
 const (
 	// maxErrorBytes limits how much of the body of an error response is read.
