@@ -55,23 +55,23 @@ func findWorkloads(all *objects) (workloads []*workload) {
 	markSuperseded(workloads)
 
 	replicaSets := map[ref]object{}
-	for _, set := range all.replicaSets {
-		replicaSets[set.ref()] = set
+	for _, replicaSet := range all.replicaSets {
+		replicaSets[replicaSet.ref()] = replicaSet
 	}
 
 	for _, p := range all.pods {
 		// The pods of a Deployment belong to it through a ReplicaSet.
 		owner := p.owner()
-		set, inSet := replicaSets[owner]
+		replicaSet, inSet := replicaSets[owner]
 		if inSet {
-			owner = set.owner()
+			owner = replicaSet.owner()
 		}
 		if byRef[owner] == nil {
 			add(&workload{ref: owner, labels: p.Metadata.Labels})
 		}
 
 		w := byRef[owner]
-		isCurrent := w.controller == nil || w.controller.isCurrent(&p, set)
+		isCurrent := w.controller == nil || w.controller.isCurrent(&p, replicaSet)
 		if p.hasEnded() && isCurrent {
 			w.endedCurrent = append(w.endedCurrent, &p)
 		}
@@ -194,12 +194,12 @@ func (w *workload) templatePod() *pod { return &pod{Spec: w.controller.Spec.Temp
 // The report counts the ready and the expected pods of each image, as in "2 of 3 pods are ready". total is how
 // many expected pods this pod adds: 1 for itself, more if it also stands for pods that are missing, and 0 if
 // it is not counted. It is added once for each image, even if several containers have that image.
-func observePod(p *pod, total int, check func(podContainer) verdict) (observations []observation) {
+func observePod(p *pod, expectedPods int, check func(podContainer) verdict) (observations []observation) {
 	for _, ctr := range p.containers() {
 		obs := ctr.observation(check(ctr))
 		isSameImage := func(other observation) bool { return other.image == obs.image }
 		if !slices.ContainsFunc(observations, isSameImage) {
-			obs.total = uint32(total)
+			obs.total = uint32(expectedPods)
 		}
 		if obs.total > 0 && p.Status.Conditions.get("Ready").isTrue() {
 			obs.ready = 1

@@ -154,9 +154,9 @@ func (m *Mirror) planWrites(location, old string, newFile File) ([]File, error) 
 		return nil, fmt.Errorf(editedMessage, location)
 	case regexp.MustCompile("(?m)" + loginPattern).MatchString(old):
 		return nil, fmt.Errorf(losesLoginMessage, location)
-	case m.guessedSite != "":
+	case m.unansweredSite != "":
 		return nil, fmt.Errorf("%s is not changed, because %s can't be asked for its settings; try again when it is "+
-			"online and upgraded, or use an empty directory", location, m.guessedSite)
+			"online and upgraded, or use an empty directory", location, m.unansweredSite)
 	}
 
 	m.warnOfDroppedNames(location, old)

@@ -78,11 +78,11 @@ func (m *Mirror) checkAccount(site string, logins *adminv1.NodeLogins) error {
 	}
 
 	// It should cover nothing else, since every pod on the nodes can use it.
-	var mapped []string
+	var mappedPatterns []string
 	for _, project := range m.mappedProjects() {
-		mapped = append(mapped, project+"/**")
+		mappedPatterns = append(mappedPatterns, project+"/**")
 	}
-	if !pattern.Covers(mapped, allowed) {
+	if !pattern.Covers(mappedPatterns, allowed) {
 		m.warn("every pod on these nodes can use %s, and it may pull more than the mapped projects: %s", m.account,
 			strings.Join(allowed, ", "))
 	}

@@ -52,9 +52,9 @@ type Mirror struct {
 	Steps    []string `json:"steps"`
 	Warnings []string `json:"warnings,omitempty"`
 
-	// guessedSite is a site that could not be asked for its settings, so that they had to be guessed. It is empty
+	// unansweredSite is a site that could not be asked for its settings, so that they had to be guessed. It is empty
 	// if there is none.
-	guessedSite string
+	unansweredSite string
 	// account is the pull account with which the nodes log in. It is empty if they have none.
 	account string
 }

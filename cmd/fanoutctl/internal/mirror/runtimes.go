@@ -303,14 +303,14 @@ func (m *Mirror) addRancherFiles() {
 // rewrites returns the section "rewrite" for a name in registries.yaml, or "" if no rule applies. The runtime
 // tries the rewrites in no fixed order, so a rule that overlaps with a wider rule is left out.
 func (m *Mirror) rewrites(name string, s Source) (text string) {
-	overlapsNone := func(rule prefixRule, accepted []prefixRule) bool {
+	isDisjoint := func(rule prefixRule, accepted []prefixRule) bool {
 		example := path.Join(rule.from, strings.ReplaceAll(rule.wildcard, "*", "x")) // a repository that rule matches
 		return !slices.ContainsFunc(accepted, func(other prefixRule) bool {
 			return regexp.MustCompile(other.pattern()).MatchString(example)
 		})
 	}
 
-	for i, rule := range m.prefixRules(name, s, overlapsNone) {
+	for i, rule := range m.prefixRules(name, s, isDisjoint) {
 		if i == 0 {
 			text += "    rewrite:\n"
 		}

@@ -121,7 +121,7 @@ func (m *Mirror) Script() string {
 	variables := []struct{ name, value string }{
 		{"names", strings.Join(m.Names, " ")},
 		// "silent" is a site that could not be asked for its settings, or "" if there is none.
-		{"silent", m.guessedSite},
+		{"silent", m.unansweredSite},
 		{"account", m.account},
 		{"secret_file", SecretFile},
 		{"copies_dir", copiesDir},

@@ -87,17 +87,17 @@ func (m *Mirror) addSetup(group string) error {
 // describeRegistry returns the entry in the Setup for a registry from which the nodes pull. Its repositories
 // have the names under which that registry stores them.
 func (m *Mirror) describeRegistry(s Source) Registry {
-	names, _ := rename.New(s.rules) // the site has already validated its rules
+	renames, _ := rename.New(s.rules) // the site has already validated its rules
 	foreign := map[string]string{}
 	for name, project := range m.Projects {
-		foreign[name] = names.Name(project + "/" + probe.Repository)
+		foreign[name] = renames.Name(project + "/" + probe.Repository)
 	}
 
 	return Registry{
 		Site:    s.Site,
 		URL:     s.URL,
 		CA:      m.caPath(s),
-		Marker:  names.Name(registry.MarkerRepository),
+		Marker:  renames.Name(registry.MarkerRepository),
 		Foreign: foreign,
 	}
 }

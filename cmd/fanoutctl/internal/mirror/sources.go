@@ -188,7 +188,7 @@ func (m *Mirror) addSite(group string, member *adminv1.TreeMember, address strin
 	// An empty Registry means that the tree has no recent report of the site, and so lacks its rename rules,
 	// too.
 	if member.GetRegistry() == "" {
-		m.guessedSite = source.Site
+		m.unansweredSite = source.Site
 		m.warn("%s has not reported lately, so the files ignore its registry.names, if it has any", source.Site)
 	}
 
@@ -204,7 +204,7 @@ func (m *Mirror) addSite(group string, member *adminv1.TreeMember, address strin
 func (m *Mirror) fetchCAs(source Source, opts Options) (text string, err error) {
 	certs, err := opts.Authority(source.Site)
 	if err != nil {
-		m.guessedSite = source.Site
+		m.unansweredSite = source.Site
 		m.warn("%s can't be asked for its certificate authority. If it sets registry.caFile or registry.tls, run the "+
 			"command again later: %v", source.Site, err)
 		if !source.embedded {

@@ -163,20 +163,20 @@ func (c *checker) run(ctx context.Context) {
 
 	inspectCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	badSetting, err := c.runtime.inspect(inspectCtx)
-	if err != nil {
+	badSetting, runtimeErr := c.runtime.inspect(inspectCtx)
+	if runtimeErr != nil {
 		c.report("runtime", view.CheckFail, &problem{
 			cause:  "runtime",
 			detail: c.runtimeName + " does not answer",
 			fix:    c.runtime.startHint(),
-			err:    err,
+			err:    runtimeErr,
 		})
 	}
 
 	// A test pull needs a runtime that answers, a usable registry and valid logins.
 	pullsFromSite := false
 	loginsWork := c.checkPasswords(ctx, usable)
-	if err == nil && len(usable) > 0 && loginsWork {
+	if runtimeErr == nil && len(usable) > 0 && loginsWork {
 		pullsFromSite = c.checkPulls(ctx, usable, badSetting)
 	}
 

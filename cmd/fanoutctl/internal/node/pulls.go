@@ -33,14 +33,14 @@ type testImage struct {
 // usable are the site's registries that answer, and must not be empty. badSetting is a setting that makes the
 // runtime ignore the node's files, or nil.
 func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, badSetting *problem) bool {
-	image, noImage := c.findTestImage(ctx, usable)
-	if noImage != nil {
-		if c.User != "" && isRefusal(noImage.err) {
+	image, noImageProblem := c.findTestImage(ctx, usable)
+	if noImageProblem != nil {
+		if c.User != "" && isRefusal(noImageProblem.err) {
 			// The user has passed a login in order to get the test pull, so a warning is not enough.
-			noImage.cause = "password"
-			c.report("pull", view.CheckFail, noImage)
+			noImageProblem.cause = "password"
+			c.report("pull", view.CheckFail, noImageProblem)
 		} else {
-			c.report("pull", view.CheckWarn, noImage)
+			c.report("pull", view.CheckWarn, noImageProblem)
 		}
 		// There is no test image, but these checks work without one. The argument false means that the site
 		// serves no probe.
@@ -101,9 +101,9 @@ func newProbeRef(group string) string { return probe.Repository + ":" + probe.Ne
 
 // pullAny pulls the images from the registry host name, one after another, until a pull succeeds. It removes
 // the pulled image again. If all pulls fail, it returns the first error.
-func (c *checker) pullAny(ctx context.Context, name string, images []string) (firstErr error) {
-	for _, image := range images {
-		err := c.pullAndRemove(ctx, name+"/"+image, c.givenLogin())
+func (c *checker) pullAny(ctx context.Context, name string, refs []string) (firstErr error) {
+	for _, ref := range refs {
+		err := c.pullAndRemove(ctx, name+"/"+ref, c.givenLogin())
 		if err == nil {
 			return nil
 		}

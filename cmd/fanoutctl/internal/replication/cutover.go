@@ -86,7 +86,7 @@ func (m Migration) takeOver(ctx context.Context, s *state, planned changes) (doc
 
 	for _, c := range planned {
 		doc := c.document()
-		doc.Masters = s.masters(c.harborRule)
+		doc.Masters = s.writableDestinations(c.harborRule)
 		doc.Ended = s.leftOverPatterns(c.harborRule)
 		doc.Waiting, err = m.waitForSites(ctx, c.affectedSites, func(site member) bool {
 			return !inShadowMode(site) || slices.Contains(site.takeovers, c.takeoverName)
@@ -254,7 +254,7 @@ func (m Migration) publish(ctx context.Context, patterns []string) error {
 // waitForRuns waits until no run of a rule can change the destination any more.
 func (m Migration) waitForRuns(ctx context.Context, rule harborRule) error {
 	for first := true; ; first = false {
-		mayWrite, err := m.mayWrite(ctx, rule)
+		mayWrite, err := m.mayStillWrite(ctx, rule)
 		if err != nil || !mayWrite {
 			return err
 		}
@@ -268,8 +268,8 @@ func (m Migration) waitForRuns(ctx context.Context, rule harborRule) error {
 	}
 }
 
-// mayWrite reports whether any run of the rule may still change the destination.
-func (m Migration) mayWrite(ctx context.Context, rule harborRule) (bool, error) {
+// mayStillWrite reports whether any run of the rule may still change the destination.
+func (m Migration) mayStillWrite(ctx context.Context, rule harborRule) (bool, error) {
 	const maxRunAge = 24 * time.Hour
 
 	for run, err := range m.Harbor.Executions(ctx, rule.policy.ID) {

@@ -174,11 +174,11 @@ func (m Migration) readBacklog(ctx context.Context, site string) (result backlog
 		for _, pending := range page.GetRefs() {
 			// at is the site's report on the ref: Digest is the image that its registry has, and Want is the
 			// one that it should have.
-			at := pending.GetAt()
+			siteReport := pending.GetAt()
 			digest, wasLookedUp := served[pending.GetRef()]
 			if !wasLookedUp {
-				digest = at.GetDigest()
-			} else if digest == at.GetWant() {
+				digest = siteReport.GetDigest()
+			} else if digest == siteReport.GetWant() {
 				continue
 			}
 
@@ -186,8 +186,8 @@ func (m Migration) readBacklog(ctx context.Context, site string) (result backlog
 				Ref:    pending.GetRef(),
 				Site:   site,
 				Digest: digest,
-				Want:   at.GetWant(),
-				Reason: at.GetReason(),
+				Want:   siteReport.GetWant(),
+				Reason: siteReport.GetReason(),
 			})
 		}
 	})
@@ -204,8 +204,8 @@ func (m Migration) readServedDigests(
 	for _, entry := range pending[:min(len(pending), maxLookupRefs)] {
 		// Look up a ref whose reported digest is wrong or empty. It may be empty only because a site with very
 		// many pending refs does not report their digests.
-		at := entry.GetAt()
-		if at.GetDigest() != at.GetWant() || at.GetDigest() == "" {
+		siteReport := entry.GetAt()
+		if siteReport.GetDigest() != siteReport.GetWant() || siteReport.GetDigest() == "" {
 			refs = append(refs, entry.GetRef())
 		}
 	}

@@ -61,7 +61,7 @@ func (s *state) review(rule harborRule, facts deliveryFacts) *review {
 	r.checkSource()
 	r.checkLeftOver()
 	r.checkSettings()
-	r.checkMasters()
+	r.checkWritableDestinations()
 	r.checkSelection()
 	r.checkNames()
 	r.checkGroups()
@@ -167,9 +167,9 @@ func (r *review) checkSettings() {
 	}
 }
 
-// checkMasters adds a note if the rule sends to another registry of headquarters.
-func (r *review) checkMasters() {
-	if masters := r.masters(r.rule); len(masters) > 0 {
+// checkWritableDestinations adds a note if the rule sends to another registry of headquarters.
+func (r *review) checkWritableDestinations() {
+	if masters := r.writableDestinations(r.rule); len(masters) > 0 {
 		r.note("users also push to %s. If that Harbor has a rule that sends images back, "+
 			"it may move tags back to older images: replace it right afterwards", strings.Join(masters, ", "))
 	}
@@ -188,17 +188,17 @@ func (r *review) checkSelection() {
 // Usually the site's setting registry.names can fix that. It can't if the rule gives two repositories the same
 // name, which fanout never does. That case is only noted if no other case is found.
 func (r *review) checkNames() {
-	mixedNote := ""
+	collisionNote := ""
 	for _, site := range r.rule.destinationSites {
 		// The site has already validated its rename rules.
 		renames, _ := rename.New(r.fabric.renameRules[site])
 
 		// owners maps a name at the site to the repository for which both fanout and the rule use that name.
-		owners := map[string]string{}
+		repositoryByAgreedName := map[string]string{}
 		for _, repository := range r.rule.selectedRepositories {
 			ruleName, ok := r.rule.Destination(repository)
 			if ok && renames.Name(repository) == ruleName {
-				owners[ruleName] = repository
+				repositoryByAgreedName[ruleName] = repository
 			}
 		}
 
@@ -208,9 +208,9 @@ func (r *review) checkNames() {
 			switch {
 			case !ok || fanoutName == ruleName:
 				// The rule does not send the repository, or the names agree.
-			case owners[ruleName] != "":
-				mixedNote = fmt.Sprintf("the rule mixes %s and %s in %s; fanout does not: at %s, the first is %s",
-					repository, owners[ruleName], ruleName, site, fanoutName)
+			case repositoryByAgreedName[ruleName] != "":
+				collisionNote = fmt.Sprintf("the rule mixes %s and %s in %s; fanout does not: at %s, the first is %s",
+					repository, repositoryByAgreedName[ruleName], ruleName, site, fanoutName)
 			default:
 				r.note("at %s, fanout names a repository %s, and the rule %s. "+
 					"Set registry.names there; fanoutctl harbor import-rules writes it", site, fanoutName, ruleName)
@@ -219,8 +219,8 @@ func (r *review) checkNames() {
 		}
 	}
 
-	if mixedNote != "" {
-		r.notes = append(r.notes, mixedNote)
+	if collisionNote != "" {
+		r.notes = append(r.notes, collisionNote)
 	}
 }
 

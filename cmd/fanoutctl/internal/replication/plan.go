@@ -309,8 +309,8 @@ func (s *state) checkUndoIsComplete(planned changes, c *change) error {
 		return nil
 	}
 
-	others := s.unplannedOverlaps(planned, c.harborRule, s.isReplaced)
-	names := ruleNames(others)
+	replacedRules := s.unplannedOverlaps(planned, c.harborRule, s.isReplaced)
+	names := ruleNames(replacedRules)
 	var takeoverNames []string
 	for _, t := range s.overlappingTakeovers(c.harborRule) {
 		name := s.displayName(t)
@@ -327,7 +327,7 @@ func (s *state) checkUndoIsComplete(planned changes, c *change) error {
 		What: fmt.Sprintf("fanout has also replaced %s, which sends repositories of %s to the same place",
 			strings.Join(names, ", "), c.policy.Name),
 		Hint: "Harbor and fanout would both deliver them. Undo them together: " +
-			s.commandFor(s.overlapClosure(planned, others, s.isReplaced), takeoverNames...) + " --undo",
+			s.commandFor(s.overlapClosure(planned, replacedRules, s.isReplaced), takeoverNames...) + " --undo",
 	}
 }
 

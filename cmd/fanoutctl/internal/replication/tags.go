@@ -58,8 +58,8 @@ func containsAll(list, wanted []string) bool {
 // headquarters. It adds notes for the images that only fanout would deliver, and for those that only the rule
 // delivers.
 func (r *review) checkTags() {
-	destinations := filter(r.fabric.groups, r.rule.sendsToGroup)
-	sources := filter(r.fabric.groups, r.rule.sendsFromGroup)
+	destinationGroups := filter(r.fabric.groups, r.rule.sendsToGroup)
+	sourceGroups := filter(r.fabric.groups, r.rule.sendsFromGroup)
 
 	// filterAt returns the tag filter of a group for a repository, or nil if the group gets all tags of that
 	// repository. It caches the filters.
@@ -82,14 +82,14 @@ func (r *review) checkTags() {
 
 		// The rule can only send a tag that passes its own filters, and that its source has subscribed to.
 		ruleSends := r.rule.Tag(ref.Tag)
-		atSource := !slices.ContainsFunc(sources, func(g view.Group) bool {
+		sourceHasTag := !slices.ContainsFunc(sourceGroups, func(g view.Group) bool {
 			selects := filterAt(g, ref.Repository)
 			return selects != nil && !selects(ref.Tag)
 		})
 
 		// Without a known destination group, no filter applies, so fanout would deliver every tag.
-		isExtra := !ruleSends && len(destinations) == 0
-		for _, g := range destinations {
+		isExtra := !ruleSends && len(destinationGroups) == 0
+		for _, g := range destinationGroups {
 			selects := filterAt(g, ref.Repository)
 			switch {
 			case selects == nil:
@@ -104,7 +104,7 @@ func (r *review) checkTags() {
 					return other.sendsToGroup(g) && other.Repository(ref.Repository) && other.Tag(ref.Tag)
 				}
 				isExtra = isExtra || !slices.ContainsFunc(r.rules, sendsRef)
-			case ruleSends && atSource:
+			case ruleSends && sourceHasTag:
 				missingRefs[g.Group] = append(missingRefs[g.Group], ref.String())
 			}
 		}
@@ -115,7 +115,7 @@ func (r *review) checkTags() {
 
 	r.noteList("fanout would also deliver %s", extraRefs)
 	r.mayDiffer = r.mayDiffer || len(missingRefs) > 0
-	for _, g := range destinations {
+	for _, g := range destinationGroups {
 		r.noteList("nobody would deliver %s to %s, whose subscribe.tags does not select it: "+
 			"change that at all agents there, and restart them", missingRefs[g.Group], g.Group)
 	}

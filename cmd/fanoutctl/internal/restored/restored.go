@@ -124,7 +124,7 @@ func (r Report) Text(view.Style) string {
 	var out textBuilder
 	out.addNames("Answered: %s.", r.Answered)
 	out.addNames("No answer from %s. What is newer there stays there, and status will list it.", r.Missing)
-	r.addTaken(&out)
+	r.addTakenBack(&out)
 	r.addUndecided(&out)
 
 	if r.Unverified > 0 {
@@ -154,8 +154,8 @@ func (r Report) Text(view.Style) string {
 	return out.String()
 }
 
-// addTaken appends the settings and refs that headquarters takes back from the groups.
-func (r Report) addTaken(out *textBuilder) {
+// addTakenBack appends the settings and refs that headquarters takes back from the groups.
+func (r Report) addTakenBack(out *textBuilder) {
 	verb := "takes"
 	if r.Finished {
 		verb = "has taken"
