@@ -107,8 +107,9 @@ func (c *controller) isCurrent(p *pod, replicaSet object) bool {
 		return p.Metadata.Labels["controller-revision-hash"] == c.Status.UpdateRevision
 	}
 
-	// The controller is a DaemonSet. After a rollback, it keeps the pods of an earlier generation that have
-	// the same template, so all pods are current if its status counts them as updated.
+	// The controller is a DaemonSet. After a rollback, a DaemonSet keeps the pods of an earlier generation if
+	// they have the same template. So a pod of another generation is current, too, if the status counts all
+	// pods as updated.
 	return p.Metadata.Labels["pod-template-generation"] == c.Metadata.Annotations.TemplateGeneration ||
 		c.Status.UpdatedNumberScheduled >= c.Status.DesiredNumberScheduled
 }
@@ -175,6 +176,7 @@ func (w *workload) evaluate(now time.Time) (observations []observation) {
 	case w.controller != nil && w.ref.Kind == kindJob:
 		return append(observations, w.evaluateJob(now)...)
 	case w.ref.Kind == kindPod && len(w.ended) > 0:
+		// A pod without an owner has ended, so it is checked and reported as a job.
 		return withRole(running.Job, evaluateEndedPod(w.ended[0], now))
 	case len(w.current) > 0 && !slices.ContainsFunc(w.current, (*pod).shouldKeepRunning):
 		// These pods are meant to end, such as the steps of a workflow. They are checked like a service, but
@@ -191,9 +193,9 @@ func (w *workload) templatePod() *pod { return &pod{Spec: w.controller.Spec.Temp
 // observePod returns an observation for each container of a pod, with the verdict that check returns for the
 // container.
 //
-// The report counts the ready and the expected pods of each image, as in "2 of 3 pods are ready". total is how
-// many expected pods this pod adds: 1 for itself, more if it also stands for pods that are missing, and 0 if
-// it is not counted. It is added once for each image, even if several containers have that image.
+// The report counts the ready and the expected pods of each image, as in "2 of 3 pods are ready". expectedPods
+// is what p adds to the second number: 1 for p itself, more if p also stands for missing pods, and 0 if p is
+// not counted. Only the first container with each image is counted.
 func observePod(p *pod, expectedPods int, check func(podContainer) verdict) (observations []observation) {
 	for _, ctr := range p.containers() {
 		obs := ctr.observation(check(ctr))

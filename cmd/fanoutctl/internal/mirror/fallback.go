@@ -33,9 +33,9 @@ func RegistriesFile(runtime string) string {
 	return path.Join("/etc/rancher", runtime, "registries.yaml")
 }
 
-// FallbackEntries returns the registry names, out of names, that have an entry under "configs" in the given
-// registries.yaml. Such an entry makes the runtime fall back to the original host. A name that is also one of
-// its own mirror endpoints is skipped, because the node needs that entry.
+// FallbackEntries returns those of the registry hosts in names that have an entry under "configs" in
+// registriesYAML. Such an entry makes the runtime fall back to the original host. A host that is its own
+// mirror endpoint is skipped, because the node needs the entry to reach that endpoint.
 func FallbackEntries(registriesYAML []byte, names []string) (found []string, err error) {
 	var file struct {
 		Mirrors map[string]struct{ Endpoint []string }

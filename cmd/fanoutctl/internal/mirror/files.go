@@ -108,7 +108,8 @@ func (m *Mirror) Write(dir string) error {
 		writes = append(writes, more...)
 	}
 
-	// In the list, a file comes before the files that it needs, so they are written in reverse order.
+	// A file in m.Files may refer to later files, as hosts.toml refers to its CA file. Write in reverse order,
+	// so that those files exist first.
 	for _, f := range slices.Backward(writes) {
 		file := filepath.Join(dir, f.Path)
 		mode := fs.FileMode(0o644)
@@ -129,11 +130,11 @@ func (m *Mirror) Write(dir string) error {
 }
 
 // planWrites returns the files to write so that newFile replaces the file at location, whose content is old.
-// The result is empty if the existing file is kept, and includes a copy of it if lines of the user might be
-// lost.
+// The result is empty if the existing file is kept. It includes a copy of the existing file if lines of the
+// user might be lost.
 //
-// It returns an error if the replacement would destroy the user's work or a login. It also refuses to change
-// an existing file if a site could not be asked for its settings, so that the new content is only a guess.
+// planWrites returns an error if the replacement would destroy the user's work or a login, or if the new
+// content is only a guess because a site has not answered.
 func (m *Mirror) planWrites(location, old string, newFile File) ([]File, error) {
 	recordedSum, isEdited := recordedChecksum(old)
 	switch {
@@ -141,10 +142,12 @@ func (m *Mirror) planWrites(location, old string, newFile File) ([]File, error) 
 		// There is no file yet, or it has the same body, with or without a checksum.
 		return []File{newFile}, nil
 	case !strings.HasPrefix(old, header):
+		// "fanoutctl mirror" has not written this file.
 		return nil, fmt.Errorf("%s exists and is not overwritten; move it away, or run the command without --dir and "+
 			"merge the two", location)
 	case isEdited && recordedSum == checksum(newFile.body):
-		// The user has edited the file, but the content that it was made from is still up to date.
+		// The user has edited the file, but the generated content has not changed since. Keep the user's
+		// version.
 		m.warn(keptMessage, location)
 		if newFile.Path == RegistriesFile(m.Runtime) {
 			m.warnOfFallbacks(location, old)
@@ -153,6 +156,7 @@ func (m *Mirror) planWrites(location, old string, newFile File) ([]File, error) 
 	case isEdited:
 		return nil, fmt.Errorf(editedMessage, location)
 	case regexp.MustCompile("(?m)" + loginPattern).MatchString(old):
+		// The new file has no login, because only the script can insert one.
 		return nil, fmt.Errorf(losesLoginMessage, location)
 	case m.unansweredSite != "":
 		return nil, fmt.Errorf("%s is not changed, because %s can't be asked for its settings; try again when it is "+
@@ -172,9 +176,9 @@ func (m *Mirror) planWrites(location, old string, newFile File) ([]File, error) 
 	return []File{newFile}, nil
 }
 
-// makeDirs creates the missing directories of a path with mode 0755, whatever the umask is. People copy these
-// directories to a node with scp, which gives the node's /etc the mode of the directory "etc" that is created
-// here.
+// makeDirs creates the missing directories of a path with mode 0755, whatever the umask is. The mode matters
+// because people copy the result to a node with scp, and the node's /etc then gets the mode of the local
+// directory "etc".
 func makeDirs(dir string) error {
 	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
 		return err

@@ -32,9 +32,9 @@ func (m *Mirror) mappedProjects() []string {
 	return slices.Compact(slices.Sorted(maps.Values(m.Projects)))
 }
 
-// checkLogin asks the site of the nodes' first registry which logins they need. If the nodes have a pull
-// account, it checks that account. Otherwise it never fails, and only warns if one of mappedProjects is
-// closed, which means that it requires a login.
+// checkLogin asks the site of the first source which logins the nodes need. If the nodes have a pull account,
+// checkLogin checks that account. Without an account it never fails, and only warns if one of mappedProjects
+// is "closed", that is, requires a login.
 func (m *Mirror) checkLogin(opts Options) error {
 	site := m.Sources[0].Site
 	mapped := m.mappedProjects()
@@ -77,7 +77,7 @@ func (m *Mirror) checkAccount(site string, logins *adminv1.NodeLogins) error {
 		}
 	}
 
-	// It should cover nothing else, since every pod on the nodes can use it.
+	// The account should cover only the mapped projects, since every pod on the nodes can use it.
 	var mappedPatterns []string
 	for _, project := range m.mappedProjects() {
 		mappedPatterns = append(mappedPatterns, project+"/**")

@@ -110,7 +110,8 @@ func (m *Mirror) rulesFor(name string, source Source) (rules []rename.Rule) {
 		prefix, keepsName := strings.CutSuffix(rule.As, "**")
 		switch {
 		case firstPart == project && hasSlash:
-			// The rule is about this project. The foreign repositories match it without the project's name.
+			// The rule is about this project. Foreign image names lack the project, so remove it from the
+			// pattern.
 			rules = append(rules, rename.Rule{Match: rest, As: rule.As})
 			if rest == "**" {
 				return rules // it matches everything, so no later rule applies

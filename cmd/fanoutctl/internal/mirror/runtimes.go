@@ -82,9 +82,8 @@ type prefixRule struct {
 // prefixRules returns the rules for a name at a source that the runtime can follow, and warns of the other
 // rules.
 //
-// canFollow decides about each rule, and also gets the rules that it has accepted so far. A site applies its
-// first matching rule, so its widest rule comes last. canFollow is called in the reverse order, with the
-// widest rule first. The result has that reverse order, too.
+// A site applies its first matching rule, so its widest rule comes last. prefixRules visits and returns the
+// rules in reverse, widest first. For each rule, it calls canFollow with the rules accepted so far.
 func (m *Mirror) prefixRules(
 	name string, source Source, canFollow func(rule prefixRule, accepted []prefixRule) bool,
 ) (accepted []prefixRule) {
@@ -184,6 +183,8 @@ func (m *Mirror) hostsFileContent(name string) (text string) {
 		} else {
 			keys += dialTimeoutLine
 		}
+
+		// Every source but the last gets a "host" table, and so does a single source.
 		if !isLast || i == 0 {
 			text += fmt.Sprintf("\n[host.%q]\n%s", address, keys)
 		}
@@ -226,7 +227,7 @@ func (m *Mirror) registryTables(name string) (text string) {
 		}
 	}
 
-	// location returns the keys that lead to the repositories with a prefix at the source with index i.
+	// location returns the TOML keys that send the repositories below prefix to m.Sources[i].
 	location := func(i int, prefix string) string {
 		// The rules are in reverse order, so the site's first matching rule is applied last, and wins.
 		stored := prefix
@@ -258,8 +259,8 @@ func (m *Mirror) registryTables(name string) (text string) {
 func (m *Mirror) addRancherFiles() {
 	dir := path.Dir(RegistriesFile(m.Runtime))
 
-	// The rewrites of a name apply to all its endpoints, so only sources with the same rules as the first can
-	// be used.
+	// registries.yaml has one set of rewrites for all endpoints of a name. So drop each source whose rules
+	// differ from the rules of the first source.
 	first := m.Sources[0]
 	m.Sources = slices.DeleteFunc(m.Sources, func(s Source) bool {
 		differs := !slices.Equal(s.rules, first.rules)

@@ -164,7 +164,8 @@ func (m *Mirror) Script() string {
 		fmt.Fprintf(&b, "check %s \"$file%d\"\n", shellQuote(f.Path), i)
 	}
 
-	// In the list, a file comes before the files that it needs, so they are written in reverse order.
+	// A file in m.Files may refer to later files, as hosts.toml refers to its CA file. Write in reverse order,
+	// so that those files exist first.
 	for i, f := range slices.Backward(m.Files) {
 		fmt.Fprintf(&b, "put %s \"$file%d\"\n", shellQuote(f.Path), i)
 	}

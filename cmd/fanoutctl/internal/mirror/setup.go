@@ -13,9 +13,9 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 )
 
-// Setup describes what the other files on a node should achieve, for "fanoutctl node check". It is itself
-// stored as a file on the node. So the check needs no agent, and also works if somebody has merged the other
-// files with their own.
+// Setup tells "fanoutctl node check" from where a node should pull. It is stored on the node, beside the
+// runtime's files. So the check needs no agent, and also works if a user has merged the runtime's files with
+// existing settings.
 type Setup struct {
 	// Group is the group from which the node should pull.
 	Group string `yaml:"group"`
@@ -69,6 +69,7 @@ func (m *Mirror) addSetup(group string) error {
 
 	for _, s := range m.Sources {
 		if s.group == setup.Forbidden {
+			// The nodes are meant to pull from headquarters, so no group is forbidden.
 			setup.Forbidden = ""
 		}
 		if s.group == group {

@@ -185,8 +185,8 @@ func (m *Mirror) addSite(group string, member *adminv1.TreeMember, address strin
 	if !hosts.Remote(parsed.Hostname()) {
 		m.warn("only a node on the machine of %s reaches %s; for other nodes, use --address", source.Site, source.URL)
 	}
-	// An empty Registry means that the tree has no recent report of the site, and so lacks its rename rules,
-	// too.
+	// Without a recent report of the site, the tree has neither its Registry nor its rename rules. The files
+	// are then only a guess.
 	if member.GetRegistry() == "" {
 		m.unansweredSite = source.Site
 		m.warn("%s has not reported lately, so the files ignore its registry.names, if it has any", source.Site)
@@ -217,7 +217,8 @@ func (m *Mirror) fetchCAs(source Source, opts Options) (text string, err error) 
 	for _, der := range certs {
 		text += string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
 
-		// A CA with the path length 0 can't sign another CA, and so can't sign its successor.
+		// Warn if the only CA of an embedded registry has the path length 0. Such a CA can't sign its
+		// successor, so the nodes would not trust the registry after a rotation.
 		cert, parseErr := x509.ParseCertificate(der)
 		allowsNoSuccessor := parseErr == nil && cert.MaxPathLenZero
 		if source.embedded && len(certs) == 1 && allowsNoSuccessor {
@@ -233,8 +234,8 @@ func (m *Mirror) fetchCAs(source Source, opts Options) (text string, err error) 
 func registryURLs(member *adminv1.TreeMember) []string {
 	urls := member.GetRegistryUrls()
 	if len(urls) == 0 && member.GetRegistryType() != "embedded" {
-		// An older agent reports no list of URLs, so its single address is used. Fields returns an empty list
-		// if that is empty.
+		// An older agent reports a single address instead of a list. Fields turns that address into a list,
+		// which is empty if there is no address.
 		urls = strings.Fields(member.GetRegistry())
 	}
 

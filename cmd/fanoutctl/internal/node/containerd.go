@@ -13,9 +13,9 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/mirror"
 )
 
-// containerd is a runtime that is used through the Container Runtime Interface (CRI). Unlike with other such
-// runtimes, its configuration is checked, too: some settings make it ignore the node's files, which are the
-// hosts.toml files that "fanoutctl mirror" has written.
+// containerd is a runtime that is used through the Container Runtime Interface (CRI). Its configuration is
+// checked, too, because some settings make containerd ignore the hosts.toml files that "fanoutctl mirror" has
+// written.
 type containerd struct {
 	cri
 	// configPath is the path of containerd's configuration. If it is empty, the default path is used.
@@ -28,7 +28,8 @@ func (c containerd) inspect(ctx context.Context) (*problem, error) {
 	_, err := c.cri.inspect(ctx)
 	dump, dumpErr := c.dumpConfig(ctx)
 	if dumpErr != nil {
-		// The command containerd may not be in PATH. The test pulls still show whether it uses the node's files.
+		// Skip the check of the settings: the command containerd may just not be in PATH. The test pulls still
+		// show whether the runtime uses the node's files.
 		return nil, err
 	}
 	return badContainerdSetting(dump, c.configFile()), err

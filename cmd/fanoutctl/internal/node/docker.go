@@ -39,8 +39,8 @@ func (d docker) inspect(ctx context.Context) (*problem, error) {
 	return info.badSetting(), nil
 }
 
-// badSetting returns the reason why the engine ignores hosts.toml, or nil if it reads that file. It does so
-// from version 28 on, and only with containerd's image store.
+// badSetting returns the reason why the engine ignores hosts.toml, or nil if it finds none. Docker reads
+// hosts.toml from version 28 on, and only with containerd's image store.
 func (info dockerInfo) badSetting() *problem {
 	const firstWithHostsFiles = 28
 	number, _, _ := strings.Cut(info.ServerVersion, ".")

@@ -13,16 +13,18 @@ import (
 )
 
 // checkUnknown is the state of a check that can't be made from this machine, as in "fanoutctl doctor". It is
-// not a warning, because even a healthy node always has it if headquarters uses a Harbor.
+// not a warning, because even a healthy node gets this state if headquarters uses a Harbor.
 const checkUnknown = "unknown"
 
 // checkFallback checks that the runtime does not fall back to headquarters for images that the site lacks. It
-// lets the runtime pull the probe, an empty test image of embedded registries, with a tag that only
-// headquarters serves. It returns false if that pull succeeds. c.setup.Forbidden is the group of headquarters,
-// and c.setup.Names are its registry hosts.
+// returns false only if it has proven a fallback.
 //
-// badSetting is a setting that makes the runtime ignore the node's files, or nil. If there is one, a failure
-// gets no fix, because that setting is reported with its own fix.
+// The test pulls the probe, an empty test image of embedded registries, under each host of headquarters
+// (c.setup.Names). Only the group of headquarters (c.setup.Forbidden) serves the tag, so a successful pull is
+// a fallback.
+//
+// badSetting is a setting that makes the runtime ignore the node's files, or nil. Such a setting is reported
+// with its own fix, so a fallback is then reported without a fix.
 func (c *checker) checkFallback(ctx context.Context, badSetting *problem) bool {
 	if c.setup.Forbidden == "" {
 		// The node is set up to pull from headquarters, so that is not a fallback.
@@ -35,7 +37,8 @@ func (c *checker) checkFallback(ctx context.Context, badSetting *problem) bool {
 	for _, name := range c.setup.Names {
 		image := name + "/" + newProbeRef(c.setup.Forbidden)
 		if err := c.pullAndRemove(ctx, image, c.givenLogin()); err != nil {
-			continue // this pull should fail
+			// The pull has failed, as it should.
+			continue
 		}
 
 		p := &problem{

@@ -44,8 +44,8 @@ func isRefusal(err error) bool {
 }
 
 // checkPasswords checks the login from the command line and the node's own login at the usable registries. It
-// returns false if a registry refuses one of them, or if the runtime's files have another secret than the
-// node's own.
+// returns false if a registry refuses either login, or if the runtime's files lack the secret from
+// mirror.SecretFile.
 func (c *checker) checkPasswords(ctx context.Context, usable []mirror.Registry) bool {
 	const fixOwnLogin = "write the account's current secret into " + mirror.SecretFile + ", and run the node's script again; " +
 		"a Harbor also needs 'fanoutctl harbor setup --pull-account'"
@@ -103,9 +103,9 @@ func (c *checker) openRegistryRefuses(ctx context.Context, r mirror.Registry, ac
 	return resp.StatusCode == http.StatusUnauthorized || resp.StatusCode == http.StatusForbidden
 }
 
-// checkPassword reports whether none of the usable registries refuses a login. Other errors, such as a
-// timeout, do not count. If a registry refuses it, checkPassword records a failure with the advice fix. The
-// zero login is always accepted.
+// checkPassword tries a login at each usable registry. If one refuses the login, checkPassword records a
+// failure with the advice fix, and returns false. Other errors, such as a timeout, are ignored. The zero login
+// is always accepted.
 func (c *checker) checkPassword(ctx context.Context, usable []mirror.Registry, account login, fix string) bool {
 	if account.user == "" {
 		return true
@@ -162,9 +162,9 @@ func (c *checker) checkPullsWithoutPodSecret(ctx context.Context, r mirror.Regis
 	c.pass("pause image", pause+" can be pulled")
 }
 
-// tryForeignPull returns an error if the node, without the secret of a pod, may not pull from the project that
-// has the images of the foreign registry name. It uses a tag of the probe that requires the login of that
-// project.
+// tryForeignPull tests whether the node may pull images of the foreign registry name without the secret of a
+// pod, and returns an error if not. It asks for a guarded tag of the probe, which needs the same login as the
+// project with those images.
 func (c *checker) tryForeignPull(ctx context.Context, r mirror.Registry, name string, hasProbe bool) error {
 	tag := probe.NewGuardedTag(c.setup.Group)
 	if hasProbe {

@@ -184,7 +184,8 @@ func (c *checker) run(ctx context.Context) {
 		return
 	}
 	if pullsFromSite {
-		// The setting does not affect this version of the runtime, or the runtime has not read it yet.
+		// The test pulls have worked, so only warn. The setting does not affect this version of the runtime,
+		// or the runtime has not read the setting yet.
 		c.report("settings", view.CheckWarn, badSetting)
 	} else {
 		c.report("settings", view.CheckFail, badSetting)

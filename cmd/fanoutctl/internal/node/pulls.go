@@ -36,7 +36,7 @@ func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, badS
 	image, noImageProblem := c.findTestImage(ctx, usable)
 	if noImageProblem != nil {
 		if c.User != "" && isRefusal(noImageProblem.err) {
-			// The user has passed a login in order to get the test pull, so a warning is not enough.
+			// The user has passed a login in order to get the test pull, so the refusal is a failure.
 			noImageProblem.cause = "password"
 			c.report("pull", view.CheckFail, noImageProblem)
 		} else {
@@ -99,8 +99,8 @@ var errPullTimeout = errors.New("the pull takes too long")
 // newProbeRef returns a new REPOSITORY:TAG of the probe that only the given group serves.
 func newProbeRef(group string) string { return probe.Repository + ":" + probe.NewTag(group) }
 
-// pullAny pulls the images from the registry host name, one after another, until a pull succeeds. It removes
-// the pulled image again. If all pulls fail, it returns the first error.
+// pullAny pulls the refs from the registry host name, one after another, until a pull succeeds. It removes the
+// pulled image again. If all pulls fail, it returns the first error.
 func (c *checker) pullAny(ctx context.Context, name string, refs []string) (firstErr error) {
 	for _, ref := range refs {
 		err := c.pullAndRemove(ctx, name+"/"+ref, c.givenLogin())
@@ -115,8 +115,8 @@ func (c *checker) pullAny(ctx context.Context, name string, refs []string) (firs
 // pull makes the runtime pull an image, and passes podLogin as the secret of a pod. It returns errPullTimeout
 // if the pull takes longer than pullTimeout.
 func (c *checker) pull(ctx context.Context, image string, podLogin login) error {
-	// The context has no deadline, because gRPC would send it to the runtime. The runtime might then fail
-	// first, and its error would hide errPullTimeout.
+	// Use a timer instead of a deadline, because gRPC would send a deadline to the runtime. The runtime might
+	// then fail first, and its error would hide errPullTimeout.
 	pullCtx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	timer := time.AfterFunc(pullTimeout, func() { stop(errPullTimeout) })

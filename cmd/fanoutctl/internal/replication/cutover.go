@@ -79,7 +79,7 @@ func (m Migration) takeOver(ctx context.Context, s *state, planned changes) (doc
 		}
 	}
 
-	// The new takeovers may cover those of rules that were deleted in Harbor. These old ones end now.
+	// End the superseded takeovers: their rules were deleted in Harbor, and the new takeovers cover them.
 	if err := m.endTakeovers(ctx, planned); err != nil {
 		return nil, err
 	}
@@ -114,7 +114,7 @@ func (m Migration) Undo(ctx context.Context, req Request) (docs []view.Cutover, 
 	replaced := filter(planned, func(c *change) bool { return len(c.takeoversToEnd) > 0 })
 	waiting, err := m.giveBack(ctx, current, replaced)
 	if err != nil {
-		// The text of an advice.Error already lists the disabled rules.
+		// An advice.Error already lists the disabled rules, so list them only for other errors.
 		if !errors.As(err, new(*advice.Error)) {
 			m.reportUnfinished(replaced.inHarbor(), "Run the command again.")
 		}
@@ -138,10 +138,11 @@ func (m Migration) Undo(ctx context.Context, req Request) (docs []view.Cutover, 
 	return docs, nil
 }
 
-// giveBack ends the takeovers, waits until the sites have stopped delivering, and then restores the rules.
-// That enables each rule, unless a person had disabled it before the cutover. It returns the unreachable sites
-// of each change. If there is a rule to restore, an unreachable site is an error, because that site may still
-// deliver.
+// giveBack ends the takeovers, waits until the sites have stopped delivering, and then restores the rules. A
+// restored rule is enabled, unless a person had disabled it before the cutover.
+//
+// giveBack returns the unreachable sites of each change. Such a site may still deliver, so it causes an error
+// if there is any rule to restore.
 func (m Migration) giveBack(ctx context.Context, s *state, planned changes) (waiting map[*change][]string, err error) {
 	// Disable the rules first, because somebody may have enabled a rule or removed its cutover note.
 	inHarbor := planned.inHarbor()

@@ -99,7 +99,7 @@ func (m Migration) readRepositories(ctx context.Context) ([]string, error) {
 
 	names, err := m.Harbor.Repositories(ctx)
 	isProxyCache := func(name string) bool {
-		// Harbor.Projects omits proxy caches.
+		// Harbor.Projects omits proxy caches, so a project that it does not list is a proxy cache.
 		project, _, _ := strings.Cut(name, "/")
 		return !slices.ContainsFunc(projects, func(p harbor.Project) bool { return p.Name == project })
 	}
@@ -172,13 +172,14 @@ func (m Migration) readBacklog(ctx context.Context, site string) (result backlog
 		// Prefer the digest that the registry serves now to the one that the site has reported.
 		served := m.readServedDigests(ctx, site, page.GetRefs())
 		for _, pending := range page.GetRefs() {
-			// at is the site's report on the ref: Digest is the image that its registry has, and Want is the
-			// one that it should have.
+			// In the site's report on the ref, Digest is the image that the registry has, and Want is the
+			// image that it should have.
 			siteReport := pending.GetAt()
 			digest, wasLookedUp := served[pending.GetRef()]
 			if !wasLookedUp {
 				digest = siteReport.GetDigest()
 			} else if digest == siteReport.GetWant() {
+				// The registry has caught up since the site's report, so this is no difference.
 				continue
 			}
 

@@ -110,8 +110,7 @@ func whyUnreliable(m member) string {
 	case states.SiteUnknown:
 		return m.Site + " has not reported yet what it shows"
 	case states.Degraded:
-		// Mend is the advice on how to fix the site. If it is empty, the sentence that introduces it is cut
-		// off.
+		// Mend is the advice on how to fix the site. If Mend is empty, TrimSuffix removes its introduction.
 		const fix = ". To fix it, "
 		return strings.TrimSuffix(m.Site+" is degraded: "+m.Reason+fix+m.Mend, fix)
 	}
@@ -185,15 +184,17 @@ func (r *review) checkSelection() {
 // checkNames adds at most one note, about a repository to which fanout would give another name at a site than
 // the rule does.
 //
-// Usually the site's setting registry.names can fix that. It can't if the rule gives two repositories the same
-// name, which fanout never does. That case is only noted if no other case is found.
+// Usually the site's setting registry.names can fix the difference, and the first such repository is noted. The
+// setting can't fix a collision, where the rule gives two repositories the same name. A collision is noted
+// only if there is no other difference.
 func (r *review) checkNames() {
 	collisionNote := ""
 	for _, site := range r.rule.destinationSites {
 		// The site has already validated its rename rules.
 		renames, _ := rename.New(r.fabric.renameRules[site])
 
-		// owners maps a name at the site to the repository for which both fanout and the rule use that name.
+		// Collect the destination names on which fanout and the rule agree. If the rule gives such a name to a
+		// second repository, that is a collision.
 		repositoryByAgreedName := map[string]string{}
 		for _, repository := range r.rule.selectedRepositories {
 			ruleName, ok := r.rule.Destination(repository)
@@ -259,9 +260,10 @@ func (r *review) checkGroups() {
 // undelivered returns the repositories of the rule that a group does not get. isDelivered reports whether the
 // group gets a repository.
 //
-// The result contains a whole pattern in place of its repositories if the group gets none of them, or if it
-// gets all existing ones but would not get new ones. For example, it has "shop/**" if the group gets nothing
-// of shop, but "shop/db" if the group lacks only that repository.
+// For a pattern of the rule such as "shop/**", the result has:
+//   - the pattern, if the group gets nothing of shop;
+//   - the pattern, if the group gets all existing repositories of shop, but would not get new ones;
+//   - otherwise the missing repositories, such as "shop/db".
 func (r harborRule) undelivered(isDelivered func(string) bool) (names []string) {
 	for _, pattern := range r.patterns {
 		matching := filter(r.selectedRepositories, func(name string) bool {
@@ -323,7 +325,7 @@ func (s *state) unpublishedRepositories(rule harborRule, repositories []string) 
 	return filter(repositories, func(name string) bool { return rule.Sends(name) && !known[name] })
 }
 
-// Only the report runs the following checks, because a cutover resolves what they find.
+// Only the report runs checkDoubleDelivery and checkHolds, because a cutover resolves what they find.
 
 // checkDoubleDelivery adds a note if both Harbor and fanout deliver images of the rule.
 func (r *review) checkDoubleDelivery() {
@@ -340,6 +342,7 @@ func (r *review) checkDoubleDelivery() {
 		r.noteList("Harbor and fanout both deliver, and tags may go back to older images, since these sites are not "+
 			`in shadow mode: %s. Set "mode: shadow" there and restart the agents, or replace the rule`, nonShadow)
 	default:
+		// This rule is not replaced, but fanout may deliver the same images in place of other rules.
 		others := ruleNames(r.overlappingRules(rule, r.isReplaced))
 		for _, t := range r.overlappingTakeovers(rule) {
 			if name := r.displayName(t); !slices.Contains(others, name) {

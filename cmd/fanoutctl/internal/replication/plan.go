@@ -16,7 +16,7 @@ import (
 //     RULE@HOST, with the host of the rule's Harbor. Older versions used only RULE.
 //   - The cutover note is a remark in the description of a replaced rule. It has the name of the takeover.
 //   - A takeover is orphaned if this Harbor has no rule of its name, and foreign if its name has another Harbor's host.
-//     A rule supersedes an orphaned takeover of this Harbor if it covers all its sites and repositories.
+//   - A rule supersedes an orphaned takeover of this Harbor if the rule covers all sites and repositories of the takeover.
 //   - Two rules overlap if they send the same repository to the same registry. They must be replaced and given back
 //     together, or Harbor and fanout would both write that repository.
 
@@ -128,6 +128,7 @@ func (s *state) changeForDeletedRule(name string, undo bool) (*change, error) {
 		case s.isForeign(t):
 			// The takeover belongs to another Harbor.
 		case name != displayName && name != t.name:
+			// The takeover has another name than the requested one, so it is only listed in the hint.
 			otherOrphans = append(otherOrphans, displayName)
 		case undo:
 			rule := harborRule{
@@ -138,6 +139,7 @@ func (s *state) changeForDeletedRule(name string, undo bool) (*change, error) {
 			}
 			return &change{harborRule: rule, deleted: true}, nil
 		case s.hasEffect(t):
+			// A cutover was requested, but the rule is deleted and only its takeover is left.
 			hint += "\nfanout still delivers in place of " + name + ". To end that, use --undo."
 		}
 	}
@@ -217,8 +219,8 @@ func (s *state) planUndo(req Request) (changes, error) {
 		}
 	}
 
-	// A rule that is enabled and was never replaced has no takeover of its own. But the takeovers of other
-	// rules may deliver its images.
+	// An enabled rule that was never replaced has no takeover of its own. But other takeovers of this Harbor
+	// may deliver its images, so end those.
 	for _, c := range planned {
 		if len(c.takeoversToEnd) == 0 && c.isEnabled() {
 			for _, t := range s.overlappingTakeovers(c.harborRule) {
@@ -229,7 +231,8 @@ func (s *state) planUndo(req Request) (changes, error) {
 		}
 	}
 
-	// Only a site in shadow mode stops delivering when its takeover ends.
+	// Refuse the undo if an affected site has left shadow mode. That site would continue to deliver after its
+	// takeover ends.
 	for _, m := range s.fabric.members {
 		stopsAtSite := func(c *change) bool {
 			return len(c.takeoversToEnd) > 0 && slices.Contains(c.affectedSites, m.Site)
@@ -244,9 +247,9 @@ func (s *state) planUndo(req Request) (changes, error) {
 	return planned, nil
 }
 
-// takeoversFor returns the names of the takeovers under which fanout has replaced the rule of c, or has begun
-// to replace it, and the sites that they affect. It combines Harbor's cutover note, the known takeovers and
-// the reports of the sites.
+// takeoversFor returns the names of the takeovers for the rule of c, and the sites that they affect. It
+// combines Harbor's cutover note, the known takeovers and the reports of the sites, so it also finds the
+// takeover of an unfinished cutover.
 func (s *state) takeoversFor(c *change) (names, sites []string) {
 	if c.hasCutoverNote() {
 		names = []string{c.takeoverName}
@@ -292,8 +295,8 @@ func (s *state) wasDisabledByPerson(c *change) bool {
 		return c.policy.DisabledBefore()
 	}
 
-	// The rule is disabled and has no cutover note. A person has disabled it if it is newer than the takeover
-	// of its name, or if no site delivers in its place. Otherwise it counts as disabled by fanout.
+	// The rule is disabled and has no cutover note. It counts as disabled by a person in two cases: the rule
+	// is newer than the takeover of its name, or no site delivers in place of the rule.
 	predatesRule := func(t takeover) bool {
 		return t.isNamedAfter(c.harborRule) && !t.changedAt.IsZero() && c.policy.Created.After(t.changedAt)
 	}
@@ -338,8 +341,8 @@ func (s *state) checkForeignTakeovers(planned changes) error {
 	var names, commands []string
 	for _, c := range planned {
 		for _, t := range s.overlappingTakeovers(c.harborRule) {
-			// A takeover also looks foreign if its cutover used another address of this Harbor. The plan may
-			// end such a takeover.
+			// Skip the takeovers that the plan ends. Such a takeover looks foreign if its cutover used another
+			// address of this Harbor.
 			if s.isForeign(t) && !planned.endsTakeover(t) && !slices.Contains(names, t.name) {
 				names = append(names, t.name)
 				commands = append(commands, s.undoCommand(t))
@@ -367,8 +370,9 @@ func (s *state) unplannedOverlaps(planned changes, rule harborRule, match func(h
 	})
 }
 
-// overlapClosure returns all rules that must be handled together: the planned rules, the rules in others, and
-// every rule that satisfies match and overlaps with a rule in others, directly or through further rules.
+// overlapClosure returns all rules that must be handled together. It starts with the planned rules and others.
+// Then it adds the rules that overlap with others, directly or through further added rules. Only rules that
+// satisfy match are added.
 func (s *state) overlapClosure(planned changes, others []harborRule, match func(harborRule) bool) []harborRule {
 	list := append(planned.rules(), others...)
 	isNewMatch := func(rule harborRule) bool { return !slices.ContainsFunc(list, rule.isSameRule) && match(rule) }

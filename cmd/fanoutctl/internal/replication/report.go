@@ -36,9 +36,9 @@ func Differs(doc view.ShadowReport) bool {
 		slices.ContainsFunc(doc.Rules, func(r view.ShadowRule) bool { return len(r.Differences) > 0 })
 }
 
-// Incomplete reports whether some images were not compared. That is the case if the report has notes, which
-// are about sites of headquarters, or if a rule is marked as Unknown: its sites may serve other images than
-// they report.
+// Incomplete reports whether some images were not compared. That is the case if the report has notes about
+// sites of headquarters, or if a rule is marked as Unknown. The sites of such a rule may serve other images
+// than they report.
 func Incomplete(doc view.ShadowReport) bool {
 	return len(doc.Notes) > 0 || slices.ContainsFunc(doc.Rules, func(r view.ShadowRule) bool { return r.Unknown })
 }
@@ -92,8 +92,8 @@ func (s *state) report(facts deliveryFacts, observed observation) view.ShadowRep
 		}
 	}
 
-	// List the rules that were deleted in this Harbor, and in whose place fanout still delivers. Their
-	// takeovers, which make sites in shadow mode deliver, have remained.
+	// List the rules that were deleted in this Harbor while their takeovers remain, so that fanout still
+	// delivers in their place.
 	for _, t := range s.orphanedTakeovers() {
 		if s.isOwn(t) && s.hasEffect(t) {
 			doc.Deleted = append(doc.Deleted, s.displayName(t))
@@ -179,9 +179,9 @@ func (r *review) filterByLabels(
 	return differences
 }
 
-// failedRuns returns the failed runs among runs, which are ordered newest first. The caller sets repaired if
-// the destination lacks nothing now. Otherwise a failed run counts as repaired only if a later run has
-// succeeded that was not triggered by an event.
+// failedRuns returns the failed runs among runs, which are ordered newest first. If repaired is true, the
+// destination lacks nothing now, so all failed runs count as repaired. Otherwise only those before a
+// successful full run do.
 func failedRuns(runs []harbor.Execution, repaired bool) []view.FailedRun {
 	failed := []view.FailedRun{}
 	for _, run := range runs {
@@ -195,7 +195,8 @@ func failedRuns(runs []harbor.Execution, repaired bool) []view.FailedRun {
 				Repaired: repaired,
 			})
 		case run.Status == "Succeed" && run.Trigger != harbor.TriggerEvent:
-			// A run that an event has triggered sends only one push. Any other run sends everything that is missing.
+			// This is a full run, which sends everything that is missing, so it has repaired all older runs. A
+			// run for an event sends only one push.
 			repaired = true
 		}
 	}

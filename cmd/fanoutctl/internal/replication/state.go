@@ -142,10 +142,12 @@ func (s *state) overlappingRules(rule harborRule, match func(harborRule) bool) [
 	})
 }
 
-// writableDestinations returns the rule's destination sites that belong to headquarters, so that users push there, too.
-// Their Harbor usually has a rule that sends images back, which can't be seen from this Harbor. masters
-// returns nil if a takeover delivers to a source site of this rule, because the rule that sends back has then
-// been replaced.
+// writableDestinations returns the rule's destination sites that belong to headquarters, so that users push
+// there, too. The Harbor of such a site usually has a reverse rule, which sends images back and can't be seen
+// from this Harbor.
+//
+// It returns nil if a takeover delivers to a source site of the rule, because fanout has then already replaced
+// the reverse rule.
 func (s *state) writableDestinations(rule harborRule) []string {
 	for _, t := range catalog.Takeovers(s.access) {
 		if slices.ContainsFunc(rule.sourceSites, func(site string) bool { return slices.Contains(t.Sites, site) }) {

@@ -87,7 +87,8 @@ func (r *review) checkTags() {
 			return selects != nil && !selects(ref.Tag)
 		})
 
-		// Without a known destination group, no filter applies, so fanout would deliver every tag.
+		// A ref is extra if only fanout would deliver it. Without a known destination group, fanout would
+		// deliver every tag, so each tag that the rule omits is extra.
 		isExtra := !ruleSends && len(destinationGroups) == 0
 		for _, g := range destinationGroups {
 			selects := filterAt(g, ref.Repository)
@@ -96,15 +97,17 @@ func (r *review) checkTags() {
 				// The group gets all tags.
 				isExtra = isExtra || !ruleSends
 			case !catalog.IsRelease(ref.Tag):
-				// The tag belongs to a signature or a pin. These follow their image, whatever the filter is.
+				// The tag belongs to a signature or a pin. These follow their image whatever the filter is, so
+				// the tag is neither extra nor missing.
 			case selects(ref.Tag):
-				// The group's filter may stand for several of Harbor's rules, so the tag is only extra if none
-				// of them sends it.
+				// The group subscribes to the tag. Its filter may stand for several of Harbor's rules, so the
+				// tag is extra only if none of those rules sends it.
 				sendsRef := func(other harborRule) bool {
 					return other.sendsToGroup(g) && other.Repository(ref.Repository) && other.Tag(ref.Tag)
 				}
 				isExtra = isExtra || !slices.ContainsFunc(r.rules, sendsRef)
 			case ruleSends && sourceHasTag:
+				// The group's filter rejects a tag that the rule sends.
 				missingRefs[g.Group] = append(missingRefs[g.Group], ref.String())
 			}
 		}

@@ -14,9 +14,11 @@ import (
 )
 
 // A takeover makes sites in shadow mode deliver repositories in place of one of Harbor's replication rules. A
-// cutover creates it, and headquarters stores it in its access table, beside the grants. Since then, somebody
-// may have deleted the rule in Harbor, or created it again with another name or without the cutover note that
-// fanout adds to its description. This file works out which takeovers belong to which rules.
+// cutover creates the takeover, and adds a cutover note to the rule's description. Headquarters stores the
+// takeover in its access table, beside the grants.
+//
+// Somebody may later delete the rule in Harbor, or create it again with another name or without the note. So
+// this file works out which takeovers belong to which rules.
 //
 // The name of a takeover is RULE@HOST, because several Harbors may have rules of the same name. Older versions
 // used only RULE.
@@ -111,8 +113,8 @@ func (s *state) isOwn(t takeover) bool { return strings.HasSuffix(t.name, s.take
 // isForeign reports whether a takeover is for a rule of another Harbor. It returns false for a name without a host.
 func (s *state) isForeign(t takeover) bool { return strings.Contains(t.name, "@") && !s.isOwn(t) }
 
-// hasEffect reports whether a takeover still has a site that may need it. A site that has a registry and has
-// left shadow mode does not, because it delivers without a takeover.
+// hasEffect reports whether any site of a takeover may still need it. A site with a registry no longer needs
+// the takeover once it has left shadow mode.
 func (s *state) hasEffect(t takeover) bool {
 	return len(s.fabric.nonShadowSites(t.sites)) < len(t.sites)
 }
@@ -156,8 +158,9 @@ func (s *state) overlappingTakeovers(rule harborRule) []takeover {
 			return true
 		}
 
-		// The site may rename a repository of the takeover to a name that the rule gives to another
-		// repository. The site has already validated its rename rules.
+		// The patterns do not overlap, but the names at the site still can: the site may store a repository of
+		// the takeover under a name to which the rule writes. rename.New can't fail, because the site has
+		// validated its rename rules.
 		renames, _ := rename.New(s.fabric.renameRules[t.sites[i]])
 		return slices.ContainsFunc(s.repositories, func(repository string) bool {
 			isTakenOver := catalog.MatchPatterns(t.repositories, nil, repository)
@@ -171,8 +174,8 @@ func (s *state) isReplaced(rule harborRule) bool {
 	if _, ok := s.findTakeover(rule.takeoverName); ok && rule.hasCutoverNote() {
 		return true
 	}
-	// The name alone is not enough without the cutover note, because somebody may have created a new rule of
-	// that name for other images.
+	// Without the cutover note, the takeover must have the rule's name and also deliver its images. Somebody
+	// may have created a new rule of that name for other images.
 	return slices.ContainsFunc(s.overlappingTakeovers(rule), func(t takeover) bool { return t.isNamedAfter(rule) })
 }
 
@@ -182,6 +185,8 @@ func (s *state) isReplaced(rule harborRule) bool {
 func (s *state) leftOverPatterns(rule harborRule) []string {
 	// If there is no such takeover, t has no repositories, and the result is empty.
 	t, _ := s.findTakeover(rule.takeoverName)
+
+	// If the rule was never marked and omits a site of the takeover, all patterns count as left over.
 	sendsElsewhere := !rule.hasCutoverNote() && !t.isWithinSitesOf(rule)
 
 	return filter(t.repositories, func(pattern string) bool {

@@ -101,8 +101,8 @@ func refsOf(list []*treev1.NewerRef) (refs []Ref) {
 	return refs
 }
 
-// textBuilder collects the lines of the report's text. All names come from other machines, so it makes each
-// line safe to print.
+// textBuilder collects the lines of the report's text. It makes each line safe to print, because all names
+// come from other machines.
 type textBuilder struct{ strings.Builder }
 
 // add appends a formatted line, and keeps its indentation.
@@ -199,6 +199,8 @@ func (r Report) addUndecided(out *textBuilder) {
 			}
 		}
 		if ref.Rollout != "" {
+			// A restored rollout decides this ref, so offer the rollout's commands instead of one for each
+			// image.
 			out.add("    fanoutctl rollout resume %s", ref.Rollout)
 			out.add("    fanoutctl rollout rollback %s", ref.Rollout)
 		}
