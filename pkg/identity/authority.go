@@ -181,11 +181,11 @@ func Trusted(certs []*x509.Certificate) []*x509.Certificate {
 // trusted authority has signed, directly or through other received certificates. So the sender can't introduce
 // an unrelated authority.
 func Adopt(received, trusted []*x509.Certificate) []*x509.Certificate {
-	keys := map[string]bool{}
+	trustedKeys := map[string]bool{}
 	for _, c := range append(signedBy(received, trusted), trusted...) {
-		keys[string(KeySum(c))] = true
+		trustedKeys[string(KeySum(c))] = true
 	}
-	return slices.DeleteFunc(Trusted(received), func(c *x509.Certificate) bool { return !keys[string(KeySum(c))] })
+	return slices.DeleteFunc(Trusted(received), func(c *x509.Certificate) bool { return !trustedKeys[string(KeySum(c))] })
 }
 
 // EncodePEM encodes certificates as the content of a PEM file.

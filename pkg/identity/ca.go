@@ -142,7 +142,7 @@ func Issue(caDir string, id ID, opts IssueOptions) error {
 	if err != nil {
 		return fmt.Errorf("issuing certificate: %w", err)
 	}
-	bundle, err := caFileForOutDir(opts.OutDir, ca)
+	caFileContent, err := caFileForOutDir(opts.OutDir, ca)
 	if err != nil {
 		return fmt.Errorf("issuing certificate: %w", err)
 	}
@@ -171,7 +171,7 @@ func Issue(caDir string, id ID, opts IssueOptions) error {
 		data []byte
 		mode os.FileMode
 	}{
-		{CACertFile, bundle, 0o644},
+		{CACertFile, caFileContent, 0o644},
 		{KeyFile, keyPEM, 0o600},
 		{CertFile, chain, 0o644},
 	}
@@ -221,7 +221,7 @@ func loadCA(dir, trustDomain string, now time.Time) (*authority, error) {
 	// If replaceCA was interrupted, the key that matches the certificate is still in nextKeyFile.
 	nextKeyBytes, nextErr := readPEM("CA key", filepath.Join(dir, nextKeyFile))
 	if err != nil && nextErr == nil {
-		if nextPair, pairErr := tls.X509KeyPair(certBytes, nextKeyBytes); pairErr == nil {
+		if nextPair, nextPairErr := tls.X509KeyPair(certBytes, nextKeyBytes); nextPairErr == nil {
 			pair = nextPair
 			err = nil
 			keyErr = nil

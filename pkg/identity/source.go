@@ -286,11 +286,11 @@ func (s *Source) reload() (changed bool, err error) {
 	// Record the state of the files before reading them, so that the next check notices a change in between.
 	start := time.Now()
 	var infos [3]os.FileInfo
-	racy := false
+	isRecentlyWritten := false
 	for i, path := range s.paths() {
 		if fi, err := os.Stat(path); err == nil {
 			infos[i] = fi
-			racy = racy || fi.ModTime().After(start.Add(-racyWindow))
+			isRecentlyWritten = isRecentlyWritten || fi.ModTime().After(start.Add(-racyWindow))
 		}
 	}
 
@@ -301,7 +301,7 @@ func (s *Source) reload() (changed bool, err error) {
 	}
 
 	s.fileInfos = infos
-	s.needsReload = racy || err != nil
+	s.needsReload = isRecentlyWritten || err != nil
 	if err != nil {
 		return false, err
 	}
@@ -351,14 +351,14 @@ func load(idFiles Files) (*loadedIdentity, error) {
 	}
 
 	// If a certificate is acceptable outside its period of validity, verify it at a time within that period.
-	now := verificationTime(idFiles.Env, leaf)
-	if idFiles.AnyTime && checkTimes(leaf, now) != nil {
-		now = leaf.NotBefore
+	verifyAt := verificationTime(idFiles.Env, leaf)
+	if idFiles.AnyTime && checkTimes(leaf, verifyAt) != nil {
+		verifyAt = leaf.NotBefore
 	}
 	if idFiles.Renews || idFiles.AnyTime {
-		now = capAtExpiry(leaf, now)
+		verifyAt = capAtExpiry(leaf, verifyAt)
 	}
-	if err := checkTimes(leaf, now); err != nil {
+	if err := checkTimes(leaf, verifyAt); err != nil {
 		return nil, fmt.Errorf("loading identity: certificate %s of %s: %w", idFiles.Cert, id, err)
 	}
 
@@ -374,7 +374,7 @@ func load(idFiles Files) (*loadedIdentity, error) {
 		return nil, fmt.Errorf("loading identity: CA %s: %w", idFiles.CA, err)
 	}
 	bundle := x509bundle.FromX509Authorities(td, roots)
-	if err := verifyChain(chain, bundle, now); err != nil {
+	if err := verifyChain(chain, bundle, verifyAt); err != nil {
 		return nil, fmt.Errorf("loading identity: certificate %s against CA %s: %w", idFiles.Cert, idFiles.CA, err)
 	}
 	return &loadedIdentity{cert: pair, id: id, trustDomain: td, bundle: bundle, notAfter: leaf.NotAfter}, nil

@@ -128,8 +128,8 @@ func (s *Site) httpAddress() string {
 
 // httpListenEntries returns the key http.listen, or nil if the web page has the default address.
 func (s *Site) httpListenEntries() []entry {
-	if page := s.httpAddress(); page != net.JoinHostPort("127.0.0.1", HTTPPort) {
-		return []entry{{"listen", page}}
+	if address := s.httpAddress(); address != net.JoinHostPort("127.0.0.1", HTTPPort) {
+		return []entry{{"listen", address}}
 	}
 	return nil
 }

@@ -130,7 +130,7 @@ func (s *settings) ruleNames() []string {
 // addPattern adds the pattern text, which the named rule selects. If one pattern covers another, only the
 // wider pattern is kept, with the rule names of both.
 func (s *settings) addPattern(text, rule string) {
-	rules := []string{rule}
+	ruleNames := []string{rule}
 	for i, p := range s.patterns {
 		if covers(p.text, text) {
 			if !slices.Contains(p.rules, rule) {
@@ -144,11 +144,11 @@ func (s *settings) addPattern(text, rule string) {
 		if !covers(text, p.text) {
 			return false
 		}
-		rules = append(rules, p.rules...)
+		ruleNames = append(ruleNames, p.rules...)
 		return true
 	})
-	slices.Sort(rules)
-	s.patterns = append(s.patterns, pattern{text, slices.Compact(rules)})
+	slices.Sort(ruleNames)
+	s.patterns = append(s.patterns, pattern{text, slices.Compact(ruleNames)})
 }
 
 // settingsFor derives the settings of the site p from its rules.

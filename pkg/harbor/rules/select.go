@@ -166,11 +166,11 @@ func (s *Selection) patternsAtHeadquarters(pattern string) (out []string) {
 
 // selectsAll reports whether pattern selects every name that matches form, which is another pattern. form may
 // have only the wildcards * and **. For example, "mirror/**" selects all of "mirror/*/web".
-func selectsAll(pattern, form string) bool {
+func selectsAll(pattern, other string) bool {
 	// Replace the wildcards of form by a short and by a deep sample, and match the resulting names. No real
 	// name contains "~", so only a wildcard in pattern can match a sample.
 	for _, sample := range []string{"~", "~~/~~/~~"} {
-		parts := strings.Split(form, "/")
+		parts := strings.Split(other, "/")
 		for i, part := range parts {
 			if part == everything {
 				parts[i] = sample

@@ -221,33 +221,33 @@ func (t *tree) ensurePlace(r harbor.Registry) (*place, error) {
 
 // newLink returns the link for a rule of the Harbor own. If the rule cannot be converted, it returns nil and a
 // note with the reason.
-func (t *tree) newLink(own *place, policy *harbor.Policy) (_ *link, note string, err error) {
-	other := policy.Destination
+func (t *tree) newLink(ruleOwner *place, policy *harbor.Policy) (_ *link, note string, err error) {
+	remoteRegistry := policy.Destination
 	if policy.Pulls() {
-		other = policy.Source
+		remoteRegistry = policy.Source
 	}
 
 	switch {
 	case !policy.Enabled && policy.ReplacedAs() == "":
 		return nil, policy.Name + " is disabled in Harbor, and was left out", nil
-	case policy.Pulls() && other.Type != "harbor":
-		return nil, fmt.Sprintf("%s fetches images from %s (%s), which is no site: leave this rule enabled", policy.Name, other.Name, other.Type), nil
+	case policy.Pulls() && remoteRegistry.Type != "harbor":
+		return nil, fmt.Sprintf("%s fetches images from %s (%s), which is no site: leave this rule enabled", policy.Name, remoteRegistry.Name, remoteRegistry.Type), nil
 	}
 
-	p, err := t.ensurePlace(other)
+	remote, err := t.ensurePlace(remoteRegistry)
 	if err != nil {
 		return nil, "", fmt.Errorf("rule %s: %w", policy.Name, err)
 	}
 	// Use the address from the rule, because fanoutctl finds the rule's site by that address.
-	p.url, _ = harbor.CleanURL(other.URL)
-	if p == own {
+	remote.url, _ = harbor.CleanURL(remoteRegistry.URL)
+	if remote == ruleOwner {
 		return nil, policy.Name + " copies images within one registry, which fanout does not: leave this rule enabled", nil
 	}
 
 	if policy.Pulls() {
-		return &link{policy: policy, from: p, to: own}, "", nil
+		return &link{policy: policy, from: remote, to: ruleOwner}, "", nil
 	}
-	return &link{policy: policy, from: own, to: p}, "", nil
+	return &link{policy: policy, from: ruleOwner, to: remote}, "", nil
 }
 
 // maxSiteNameLength is the length at which siteName cuts a name.
