@@ -110,9 +110,9 @@ func (a *Authority) IssueWithHosts(
 
 // Renew is like Issue, but takes the key and the hosts from an earlier certificate.
 //
-// The new certificate is valid from at, but its serial number records the time of issue of the old one (see
-// IssuedAt). So a revocation of the old certificate also covers the new one, even if headquarters learns of
-// the revocation only later, as after a restore.
+// The new certificate is valid from at, but its serial number keeps the old certificate's time of issue (see
+// IssuedAt). So a revocation of the old certificate also covers the new one. That matters if headquarters
+// learns of the revocation only after the renewal, as after a restore.
 func (a *Authority) Renew(id ID, old *x509.Certificate, at time.Time, ttl time.Duration) ([]*x509.Certificate, error) {
 	return a.issue(id, hosts.Of(old), old.PublicKey, IssuedAt(old), at, ttl)
 }
@@ -135,8 +135,9 @@ func (a *Authority) issue(
 	return append([]*x509.Certificate{leaf}, a.intermediates()...), nil
 }
 
-// Verify verifies that this authority or an earlier one has issued the first certificate of chain, and returns
-// its ID. Retired authorities count, and the certificate may have expired, so that it can still be renewed.
+// Verify verifies the first certificate of chain, and returns its ID. This authority or a predecessor must
+// have issued the certificate. Verify accepts retired authorities and an expired certificate, so that such a
+// certificate can still be renewed.
 func (a *Authority) Verify(chain []*x509.Certificate) (ID, error) {
 	if len(chain) == 0 {
 		return ID{}, fmt.Errorf("%w: there is none", ErrUntrusted)
@@ -177,9 +178,10 @@ func Trusted(certs []*x509.Certificate) []*x509.Certificate {
 // Adopt returns the authorities that a site should trust after it has received a list of authorities from an
 // agent. trusted are the authorities that the site trusts so far.
 //
-// The result contains each authority of Trusted(received) whose key the site trusts already, or whose key a
-// trusted authority has signed, directly or through other received certificates. So the sender can't introduce
-// an unrelated authority.
+// The sender must not be able to introduce an unrelated authority. So an authority of Trusted(received) is
+// adopted only in two cases:
+//   - The site trusts its key already.
+//   - A trusted authority has signed its key, directly or through other received certificates.
 func Adopt(received, trusted []*x509.Certificate) []*x509.Certificate {
 	trustedKeys := map[string]bool{}
 	for _, c := range append(signedBy(received, trusted), trusted...) {
@@ -253,8 +255,8 @@ func verifyChain(chain []*x509.Certificate, bundle *x509bundle.Bundle, now time.
 	return nil
 }
 
-// successors returns the certificates in certs that are currently valid authorities of the trust domain, and
-// that a trusted authority has signed, directly or through other such certificates.
+// successors returns the authorities in certs that a trusted authority has signed, directly or through other
+// successors. Only authorities of the trust domain td that are valid at now count.
 func successors(certs, trusted []*x509.Certificate, td spiffeid.TrustDomain, now time.Time) []*x509.Certificate {
 	candidates := slices.DeleteFunc(slices.Clone(certs), func(c *x509.Certificate) bool {
 		isAuthorityOfDomain := c.IsCA && len(c.URIs) == 1 && c.URIs[0].String() == td.IDString()
@@ -296,6 +298,7 @@ func (a *Authority) Sign(data []byte) ([]byte, error) {
 // VerifySigned returns an error unless data was signed by the authority that issued certs[0]. It looks for
 // that authority among the other certificates. The caller must have verified certs[0].
 func VerifySigned(certs []*x509.Certificate, data, signature []byte) error {
+	// Skip certs[0]. The call of min allows for an empty list.
 	for _, c := range certs[min(1, len(certs)):] {
 		if certs[0].CheckSignatureFrom(c) != nil {
 			continue

@@ -101,9 +101,10 @@ func InitCA(dir, trustDomain string) error {
 	return nil
 }
 
-// caTemplate returns the template for the certificate of a new authority. It does not limit the path length,
-// because the nodes of a cluster keep the authority with which they were set up, and must accept the chain of
-// all its successors.
+// caTemplate returns the template for the certificate of a new authority.
+//
+// The path length is not limited, because each rotation makes the chain longer. The nodes of a cluster keep
+// trusting the authority with which they were set up, and must still accept that longer chain.
 func caTemplate(td spiffeid.TrustDomain, now time.Time) (*x509.Certificate, error) {
 	serial, err := newSerial(now)
 	if err != nil {
@@ -214,7 +215,7 @@ func loadCA(dir, trustDomain string, now time.Time) (*authority, error) {
 		return nil, err
 	}
 
-	// Both errors are examined further down, because the key may be in another file.
+	// Do not return keyErr or err yet, because the right key may be in nextKeyFile.
 	keyBytes, keyErr := readPEM("CA key", keyPath)
 	pair, err := tls.X509KeyPair(certBytes, keyBytes)
 
@@ -304,12 +305,14 @@ func expiryFor(ca *x509.Certificate, now time.Time, ttl time.Duration) (time.Tim
 	return now.Add(ttl), nil
 }
 
-// caFileForOutDir checks that dir may receive a certificate of this authority, and returns the content for its
-// ca.crt.
+// caFileForOutDir checks that dir may receive a certificate of ca, and returns the content for dir's ca.crt.
+// The result depends on the ca.crt that dir has now:
+//   - If the file is missing, or contains a predecessor of ca, the result is ca's own file.
+//   - If the file contains ca, it stays unchanged. It may also contain other authorities during a change of
+//     authority.
+//   - If the file contains only unrelated authorities, the error wraps ErrExists.
 //
-// An existing ca.crt that contains this authority stays unchanged, because it may also contain others during a
-// change of authority. A ca.crt with a predecessor of this authority is replaced. It is an error if the file
-// contains only unrelated authorities, or if dir has the key of an authority.
+// It is also an error if dir contains the key of an authority.
 func caFileForOutDir(dir string, ca *authority) ([]byte, error) {
 	if _, err := os.Lstat(filepath.Join(dir, CAKeyFile)); err == nil {
 		return nil, fmt.Errorf("%s holds a CA; write certificates to another directory", dir)

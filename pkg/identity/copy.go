@@ -65,8 +65,8 @@ func parseAuthority(e *env.Env, f AuthorityFiles, trustDomain string, changed ti
 }
 
 // Write writes the files of the authority to a directory, replacing any older authority there. After an
-// interruption, the directory contains either the old or the new authority, and Changed of the loaded
-// authority shows which.
+// interruption, the directory contains either the old or the new authority. To find out which, load it and
+// compare Changed.
 func (a *Authority) Write(dir string) error {
 	f, err := a.Files()
 	if err == nil {
@@ -84,9 +84,8 @@ func (a *Authority) Write(dir string) error {
 	return nil
 }
 
-// ReplacedBy reports whether the authority with the key ID key is a successor of this authority. That is so if
-// certs contains a certificate for that key which this authority has signed, directly or through other
-// certificates in certs.
+// ReplacedBy reports whether the authority with the key ID key is a successor of a. As proof, certs must
+// contain a certificate for that key, signed by a either directly or through other certificates in certs.
 func (a *Authority) ReplacedBy(key []byte, certs []*x509.Certificate) bool {
 	if bytes.Equal(a.Key(), key) {
 		return false

@@ -15,9 +15,11 @@ var (
 	ErrExpired = errors.New("certificate has expired")
 	// ErrNotYetValid means that a certificate is not valid yet. A clock may be wrong.
 	ErrNotYetValid = errors.New("certificate is not valid yet")
-	// ErrKeyMismatch means that a private key does not belong to the certificate.
+	// ErrKeyMismatch means that a private key does not belong to the certificate, or that the pair cannot be
+	// parsed.
 	ErrKeyMismatch = errors.New("key does not belong to the certificate")
-	// ErrUntrusted means that no authority of the trust domain has signed the certificate.
+	// ErrUntrusted means that a certificate is missing, or cannot be verified with the trusted authorities.
+	// The function VerifySigned also returns it for a wrong signature.
 	ErrUntrusted = errors.New("certificate is not from a trusted authority")
 	// ErrNoLogin means that a server accepts only clients with certificates, and none that log in.
 	ErrNoLogin = errors.New("it takes no logins, only certificates")

@@ -35,9 +35,10 @@ func (s *Source) OpenServerTLS(protocol string) *tls.Config {
 	}
 }
 
-// PinnedTLS returns the TLS configuration of a client that has neither a certificate nor the authorities. sums
-// are the checksums of the keys of the authorities that it trusts (see KeySum), which are called pinned. The
-// server's certificate must come from one of these authorities, and have an ID that allow accepts.
+// PinnedTLS returns the TLS configuration of a client that has neither a certificate nor the authorities.
+// Instead, the client has sums, the checksums of the trusted authorities' keys (see KeySum). These authorities
+// are called pinned. The server's certificate must come from a pinned authority, and have an ID that allow
+// accepts.
 func PinnedTLS(protocol string, sums [][]byte, allow func(ID) error) *tls.Config {
 	return openClientTLS(nil, protocol, allow, func(chain []*x509.Certificate) (*x509bundle.Bundle, error) {
 		return pinnedBundle(chain, sums)
@@ -54,7 +55,7 @@ func (s *Source) OpenClientTLS(protocol string, allow func(ID) error) *tls.Confi
 }
 
 // VerifyPinned verifies the first certificate of chain, and returns its ID and trust domain. The certificate
-// must come from an authority that is in the chain, and whose key has one of the given checksums.
+// must come from a pinned authority (see PinnedTLS), and chain must contain that authority.
 func VerifyPinned(chain []*x509.Certificate, sums [][]byte) (id ID, trustDomain string, err error) {
 	bundle, err := pinnedBundle(chain, sums)
 	if err != nil {

@@ -33,9 +33,9 @@ func (a *Authority) IssueForRegistry(site *x509.Certificate) ([]byte, error) {
 	return signLeaf(a.authority, template, site.PublicKey, now, now, now.Add(ttl))
 }
 
-// RegistryCertificate returns the certificate that the site's registry presents to its clients. If there is no
-// certificate from IssueForRegistry that matches the site's certificate, it returns the site's certificate,
-// and separate is false.
+// RegistryCertificate returns the certificate that the site's registry presents to its clients. That is the
+// certificate from IssueForRegistry, and separate is true. If that certificate is missing or does not match
+// the site's certificate, the result is the site's certificate, and separate is false.
 func (s *Source) RegistryCertificate() (_ *tls.Certificate, separate bool) {
 	cur := s.current()
 	if cur.registryCert == nil {

@@ -37,7 +37,8 @@ func RotateCA(dir string) error {
 	if err != nil {
 		return fmt.Errorf("rotating CA: %w", err)
 	}
-	// The whole chain of a certificate must be valid at the time when the certificate begins.
+	// The whole chain must be valid when a certificate begins, so the new authority must not begin before the
+	// old one.
 	if tmpl.NotBefore.Before(old.cert.NotBefore) {
 		tmpl.NotBefore = old.cert.NotBefore
 	}
@@ -84,7 +85,8 @@ func replaceCA(dir string, certs, key []byte, changed time.Time) error {
 	keyFile := filepath.Join(dir, CAKeyFile)
 	nextFile := filepath.Join(dir, nextKeyFile)
 
-	// An earlier call may have been interrupted before its last step. Finish it, since nextFile then has the key in use.
+	// If the key in nextFile matches the certificate, an earlier call was interrupted before its last step. Do
+	// that step now, so that the key in use is not overwritten below.
 	if _, err := tls.LoadX509KeyPair(certFile, nextFile); err == nil {
 		if err := os.Rename(nextFile, keyFile); err != nil {
 			return err

@@ -171,8 +171,8 @@ func (s *Source) Authorities() []*x509.Certificate {
 }
 
 // Renew replaces the certificate with chain, which must be for the same key and ID. It also replaces the
-// trusted authorities with those of received that are trusted already, or that a trusted one has signed (see
-// Adopt). It writes both to their files.
+// trusted authorities with those that Adopt selects from received. It writes the certificate and the
+// authorities to their files.
 func (s *Source) Renew(chain, received []*x509.Certificate) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -350,7 +350,8 @@ func load(idFiles Files) (*loadedIdentity, error) {
 			tdName, idFiles.TrustDomain, ErrTrustDomain)
 	}
 
-	// If a certificate is acceptable outside its period of validity, verify it at a time within that period.
+	// AnyTime accepts a certificate outside its period of validity, and Renews accepts an expired one. For
+	// such a certificate, move verifyAt into that period.
 	verifyAt := verificationTime(idFiles.Env, leaf)
 	if idFiles.AnyTime && checkTimes(leaf, verifyAt) != nil {
 		verifyAt = leaf.NotBefore
@@ -403,8 +404,8 @@ func verificationTime(e *env.Env, cert *x509.Certificate) time.Time {
 		return believed
 	}
 
-	// While the agent distrusts the machine's clock, its own time may lag behind the true time. So it relies
-	// on the authority, and assumes that the certificate has begun.
+	// While the agent distrusts the machine's clock, its own time may lag behind the true time. So a
+	// certificate that seems not to be valid yet is verified at its NotBefore.
 	if now.Before(cert.NotBefore) && e.ClockDoubt() != nil {
 		return cert.NotBefore
 	}

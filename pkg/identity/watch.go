@@ -18,8 +18,8 @@ import (
 // Watched. Refuse sets the function that rejects revoked certificates, and Recheck applies it to the open
 // connections.
 
-// connSet contains the open connections of a Source that are closed when their peer's certificate is no longer
-// accepted, for example because it was revoked.
+// connSet contains the watched connections of a Source. Each is closed when its peer's certificate is no
+// longer accepted, for example because it was revoked.
 type connSet struct {
 	mu    sync.Mutex
 	conns map[*watchedConn]struct{}
@@ -86,8 +86,8 @@ func (w *watchedConn) abort() { _ = w.raw.Close() }
 
 // abortIfRejected aborts the connection if the peer's certificate is no longer accepted.
 //
-// A refused certificate always ends the connection. The rest of the verification, including the expiry, is
-// repeated only by a site that renews its own certificate, since only such a site expects its peers to renew
+// The function from Source.Refuse always applies. The full verification, including the expiry, is repeated
+// only with Files.Renews, because only a site that renews its own certificate expects its peers to renew
 // theirs.
 func (w *watchedConn) abortIfRejected() {
 	err := w.source.checkRefused(w.state)

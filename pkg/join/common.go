@@ -40,8 +40,8 @@ func (s *Site) receiveCommonKeys(key crypto.Signer, certs []*x509.Certificate, r
 	return s.commonKeys.WriteFiles(s.Dir)
 }
 
-// addCommonKeys adds the common keys to the configuration in node. Values that the configuration has already
-// take precedence, such as those from s.Extra, the YAML that the operator gave with --settings.
+// addCommonKeys adds the common keys to the configuration in node. Existing values in node take precedence,
+// such as those that the operator gave with --settings (s.Extra).
 func (s *Site) addCommonKeys(node *yaml.Node) error {
 	common := s.commonKeys
 	if common == nil {
@@ -50,9 +50,11 @@ func (s *Site) addCommonKeys(node *yaml.Node) error {
 
 	entries := []entry{{"notify", common.Notify}, {"oidc", common.OIDC}}
 	if !s.hasExtra("rollouts") {
-		// The logins are valid only with the checks that came with them, and Extra would replace those checks.
+		// The logins are valid only with the checks that came with them. A section "rollouts" in Extra would
+		// replace those checks, so the logins are added only if Extra has no such section.
 		entries = append(entries, entry{"rollouts", []entry{{"logins", common.Logins}}})
 	}
+	// The mode and the registry's keys are added only if this site has the same type of registry.
 	if s.Registry.Type == common.RegistryType {
 		registry := []entry{{"repositories", common.Repositories}}
 		defaultProjects := config.Projects{Visibility: config.Same, Quota: config.Same, Metadata: config.Same}
@@ -68,8 +70,8 @@ func (s *Site) addCommonKeys(node *yaml.Node) error {
 	}
 	removeEmpty(commonNode)
 
-	// Add the sections that are missing, and then the missing keys within the sections that exist already. A
-	// section that names its own issuer is left alone, so that another login server does not get our secret.
+	// First add the sections that are missing. Then add the missing keys within the existing sections, but
+	// skip a section that names its own issuer: another login server must not get the shared secret.
 	mergeMapping(node, commonNode, false)
 	for _, key := range []string{"oidc", "rollouts", "registry"} {
 		section := mappingValue(node, key)

@@ -160,6 +160,7 @@ func (s *Site) httpHostsEntries() []entry {
 
 	var pageHosts []string
 	for _, name := range append(names, "localhost") {
+		// IP addresses are left out of the list. A name that parses as an address is not a host name.
 		_, err := netip.ParseAddr(name)
 		isHostName := err != nil && origin.Host(name) != ""
 		if isHostName && !slices.Contains(pageHosts, name) {
@@ -211,6 +212,7 @@ func (s *Site) Config() ([]byte, error) {
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("the configuration would not be valid: %w", err)
+		// Without settings from the group, the faults come from this site's own values.
 	case len(cfg.Faults) > 0 && s.Settings == nil:
 		return nil, fmt.Errorf("the configuration would not be valid: %s", strings.Join(cfg.Faults, "\n"))
 	case len(cfg.Faults) > 0:
@@ -310,8 +312,9 @@ func (s *Site) raftEntries() []entry {
 	return append(out, entry{"members", members})
 }
 
-// listensOnAllAddresses reports whether the agent must listen on all addresses of its machine. That is so if
-// Host is a name or the address of a gateway, and not an IP address of this machine.
+// listensOnAllAddresses reports whether the agent must listen on all addresses of its machine. That is the
+// case if Host is a host name or a gateway's address. Otherwise Host is an IP address of this machine, and the
+// agent listens only there.
 func (s *Site) listensOnAllAddresses() bool { return s.Forwarded || net.ParseIP(s.Host) == nil }
 
 // listenAddress returns the address on which the agent listens for other agents at the given port.
@@ -333,9 +336,10 @@ func (s *Site) loopbackHost() string {
 	return "127.0.0.1"
 }
 
-// RegistryAddress returns the address to which clients push images, or "" if the site has no registry. For an
-// embedded registry, that is its first registry host or, without one, an address that works on the site's
-// machine.
+// RegistryAddress returns the address to which clients push images:
+//   - For an external registry, it is Registry.URL, which is "" if the site has no registry.
+//   - For the embedded registry, it is the first of RegistryHosts, with the registry's port.
+//   - For the embedded registry without RegistryHosts, it is an address that works on the site's machine.
 func (s *Site) RegistryAddress() string {
 	if !s.hasEmbeddedRegistry() {
 		return s.Registry.URL
@@ -444,7 +448,7 @@ func (s *Site) settingsEntries() (out []entry) {
 		out = append(out, entry{"publish", keys})
 	}
 
-	// Keys that have their default value are left out, so that headquarters decides them.
+	// groupconfig.Own omits the keys that have their default value, so that headquarters decides those keys.
 	own := groupconfig.SpecOf(groupconfig.Own(settings))
 	if own.Subscribe != nil {
 		out = append(out, entry{"subscribe", own.Subscribe})

@@ -18,9 +18,9 @@ func OverlapPatterns(a, b []string) bool {
 	})
 }
 
-// CoverPatterns reports whether each pattern in others is covered by one of patterns. A pattern covers another
-// if it selects every name that the other selects. CoverPatterns compares only the texts, so it misses some
-// patterns that do cover another.
+// CoverPatterns reports whether each pattern in others is covered by one of patterns. For example, "shop/**"
+// covers "shop/web/*", because it selects all of the same names. CoverPatterns compares only the texts, so it
+// may return false for patterns that are in fact covered.
 func CoverPatterns(patterns, others []string) bool {
 	return !slices.ContainsFunc(others, func(other string) bool {
 		return !slices.ContainsFunc(patterns, func(p string) bool { return covers(p, other) })

@@ -52,10 +52,12 @@ func (f File) Name() string { return f.Site + ".yaml" }
 // ErrNoRules means that there is no enabled rule to convert.
 var ErrNoRules = errors.New("no enabled replication rule connects two registries")
 
-// Convert returns a file for each site, headquarters first. A rule is "replaced" once fanout has taken over
-// its work and disabled it in Harbor. A site below headquarters gets no file if all of its rules are replaced.
-// If only some are, its file also subscribes to the repositories of those rules, so that the site continues to
-// get them.
+// Convert returns a file for each site, headquarters first.
+//
+// A rule is "replaced" once fanout has taken over its work and disabled it in Harbor. A site below
+// headquarters gets no file if all of its rules are replaced. Otherwise its file subscribes to the
+// repositories of all its rules, including the replaced rules, so that the site continues to get those
+// repositories.
 func Convert(harbors []Harbor) ([]File, error) { return ConvertInto("", harbors) }
 
 // ConvertInto is like Convert, for files that will be written to the directory dir. The commands in the files'
@@ -140,6 +142,7 @@ func (s *settings) addPattern(text, rule string) {
 		}
 	}
 
+	// The new pattern takes the place of the patterns that it covers, and inherits their rule names.
 	s.patterns = slices.DeleteFunc(s.patterns, func(p pattern) bool {
 		if !covers(text, p.text) {
 			return false
@@ -214,7 +217,7 @@ func (s *settings) addRule(l *link) {
 		policy := *l.policy
 		_, _, canExpressTags := Tags(l.policy)
 		if canExpressTags && l.from.group != l.to.group {
-			// The tag filters become subscribe.tags, so they are no difference.
+			// subscribe.tags will select the same tags, so hide the tag filters from Differences.
 			policy.Filters = slices.DeleteFunc(slices.Clone(policy.Filters), limitsTags)
 		}
 		for _, text := range Differences(&policy) {
@@ -227,7 +230,7 @@ func (s *settings) addRule(l *link) {
 // rule sends from any registry of headquarters.
 func (s *settings) setPublishing() {
 	p := s.place
-	// deleting and keeping are the names of the rules that do and do not replicate deletions.
+	// deletingRules names the rules that replicate deletions, and keepingRules names the others.
 	var deletingRules, keepingRules []string
 	classifyDeletion := func(l *link) {
 		if l.policy.Deletes() {
@@ -239,6 +242,7 @@ func (s *settings) setPublishing() {
 
 	for _, sender := range s.tree.headquarters.places {
 		for _, l := range sender.outgoing {
+			// The file of p lists p's own rules, and all rules within headquarters.
 			if sender == p || l.to.group == s.tree.headquarters {
 				s.addRule(l)
 			}
@@ -250,7 +254,8 @@ func (s *settings) setPublishing() {
 		}
 	}
 
-	// The rules below headquarters also decide whether a deletion reaches every site.
+	// A deletion reaches every site only if the rules below headquarters replicate it too, so classify those
+	// rules as well.
 	for _, g := range s.tree.groups {
 		for _, sender := range g.places {
 			for _, l := range sender.outgoing {
@@ -272,6 +277,7 @@ func (s *settings) setPublishing() {
 	// collected.
 	s.replaced = s.tree.replaced
 
+	// fanout deletes everywhere or nowhere, so it propagates deletions only if every rule does.
 	s.publishDeletes = "ignore"
 	switch {
 	case len(keepingRules) == 0:

@@ -59,6 +59,7 @@ func (s *Selection) Tag(tag string) bool {
 			continue
 		}
 		matches := catalog.MatchPatterns([]string{f.Text()}, nil, tag)
+		// The tag fails if it matches an excluding filter, or does not match an including filter.
 		if matches == f.Excludes() {
 			return false
 		}
@@ -81,6 +82,7 @@ func (s *Selection) Labels(labels []string) bool {
 			continue
 		}
 		lacksLabel := slices.ContainsFunc(f.List(), func(label string) bool { return !slices.Contains(labels, label) })
+		// The image fails if it matches an excluding filter, or does not match an including filter.
 		if lacksLabel != f.Excludes() {
 			return false
 		}
@@ -88,13 +90,14 @@ func (s *Selection) Labels(labels []string) bool {
 	return true
 }
 
-// Patterns returns patterns of names at headquarters that select the repositories which the rule replicates.
-// known are the repositories that exist.
+// Patterns translates the rule's name filters into patterns of names at headquarters. known are the
+// repositories that exist.
 //
-// Because of renames, the patterns are not always exact. extra are the known repositories that the patterns
-// select although the rule does not. individual are the known repositories that patterns lists by their own
-// name, because no wildcard describes them. So a similar repository that is created later will not be
-// selected.
+// Because of renames, the patterns are not always exact. Two more results describe where they differ from the
+// rule:
+//   - extra are the known repositories that the patterns select, but the rule does not.
+//   - individual are the known repositories that are listed in patterns by their full name, because no
+//     wildcard describes them. A similar repository that is created later will not be selected.
 func (s *Selection) Patterns(known []string) (patterns, extra, individual []string) {
 	// add keeps only the wider of two patterns if one covers the other.
 	add := func(p string) {
@@ -116,8 +119,9 @@ func (s *Selection) Patterns(known []string) (patterns, extra, individual []stri
 			continue
 		}
 
-		// If the repository has the same or a similar name in both registries, one of the rule's own patterns
-		// matches it. That pattern will do, unless it also selects a repository that the rule does not replicate.
+		// Try the rule's own filters, untranslated: one of them matches if the repository has a similar name
+		// in both registries. A filter is usable only if the rule replicates every known repository that it
+		// matches. Without a usable filter, list the repository by its name.
 		i := slices.IndexFunc(s.nameFilters, func(f string) bool {
 			isWronglySelected := func(other string) bool {
 				return catalog.MatchPatterns([]string{f}, nil, other) && !s.Repository(other)
@@ -153,6 +157,7 @@ func (s *Selection) patternsAtHeadquarters(pattern string) (out []string) {
 		// The pattern selects every name that r produces, so it selects all that r renames.
 		case selectsAll(pattern, r.As):
 			out = append(out, r.Match)
+			// The pattern selects only some of the names that r produces, so use the pattern with r undone.
 		case original != pattern:
 			out = append(out, original)
 		}
@@ -164,10 +169,10 @@ func (s *Selection) patternsAtHeadquarters(pattern string) (out []string) {
 	return out
 }
 
-// selectsAll reports whether pattern selects every name that matches form, which is another pattern. form may
-// have only the wildcards * and **. For example, "mirror/**" selects all of "mirror/*/web".
+// selectsAll reports whether pattern selects every name that matches the pattern other, which may have only
+// the wildcards * and **. For example, "mirror/**" selects all of "mirror/*/web".
 func selectsAll(pattern, other string) bool {
-	// Replace the wildcards of form by a short and by a deep sample, and match the resulting names. No real
+	// Replace the wildcards of other by a short and by a deep sample, and match the resulting names. No real
 	// name contains "~", so only a wildcard in pattern can match a sample.
 	for _, sample := range []string{"~", "~~/~~/~~"} {
 		parts := strings.Split(other, "/")
@@ -216,9 +221,9 @@ func Narrower(p *harbor.Policy) (notes []string) {
 	return notes
 }
 
-// AtOnce returns notes about the changes that a rule makes only by hand, on a schedule or never, and that
-// fanout makes at once when it takes over the rule's work. Each note continues a sentence that begins with the
-// rule's name.
+// AtOnce returns a note for each way in which fanout would change the destination sooner than the rule does.
+// fanout makes every change at once, whereas a rule may wait for a person or a schedule, or may never
+// overwrite a tag. Each note continues a sentence that begins with the rule's name.
 func AtOnce(p *harbor.Policy) (notes []string) {
 	switch p.Trigger.Type {
 	case harbor.TriggerScheduled:

@@ -29,8 +29,8 @@ type tagRule struct {
 	repositories string
 	// include and exclude are patterns of tags. If include is empty, all tags that are not excluded are selected.
 	include, exclude []string
-	// ignoredRule is the name of an upstream rule whose filter could not be combined with this one, so that the
-	// entry selects more tags than Harbor delivered. It is empty if there is no such rule.
+	// ignoredRule is the name of an upstream rule whose filter could not be combined with this entry. The
+	// entry then selects more tags than Harbor delivered. ignoredRule is empty if no filter was ignored.
 	ignoredRule string
 }
 
@@ -50,8 +50,8 @@ func Tags(p *harbor.Policy) (include, exclude []string, ok bool) {
 			continue
 		}
 
-		// A tag must match each including filter of the rule, but only one entry of the include list. So the list
-		// cannot express two such filters.
+		// Harbor requires a tag to match all including filters, whereas the include list requires only one
+		// match. So the list cannot express a second including filter.
 		entries, ok := tagfilter.FromPattern(f.Text(), f.Excludes())
 		isSecondInclude := !f.Excludes() && include != nil
 		switch {
@@ -66,9 +66,10 @@ func Tags(p *harbor.Policy) (include, exclude []string, ok bool) {
 	return include, exclude, true
 }
 
-// limitsTags reports whether f is a tag filter that omits tags which fanout would deliver. A filter that
-// matches all tags omits none. Neither does a filter that excludes only hold tags, because each agent creates
-// its own.
+// limitsTags reports whether f is a tag filter that omits some tags which fanout would deliver. Two kinds of
+// tag filters do not count:
+//   - a filter that matches all tags;
+//   - a filter that excludes only hold tags, because each agent creates its own hold tags.
 func limitsTags(f harbor.Filter) bool {
 	text := f.Text()
 	if f.Type != harbor.FilterTag || text == "" {
@@ -139,6 +140,7 @@ func (r tagRule) intersect(upstreamRules []tagRule) (out []tagRule) {
 		// Intersect the tags. The exclude lists add up, but two different include lists cannot be written as one.
 		excluded := slices.Concat(r.exclude, upstream.exclude)
 		combined.exclude = slices.Compact(slices.Sorted(slices.Values(excluded)))
+		// The entry keeps the include list of r, and takes the upstream list only if r has none.
 		if len(r.include) == 0 {
 			combined.include = upstream.include
 		} else if len(upstream.include) > 0 && !slices.Equal(upstream.include, r.include) {

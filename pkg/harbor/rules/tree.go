@@ -22,13 +22,14 @@ import (
 // example, the rules a → b, b → a and b → c give the group hq with the sites a and b, and the group hq/c below
 // it.
 
-// place is a registry that takes part in replication. It becomes a site, unless no rule uses it, or its group
-// only sends images and is not headquarters.
+// place is a registry that takes part in replication. It becomes a site if its group is headquarters or
+// receives images.
 type place struct {
 	url string
 	// name is the name of the site.
 	name string
-	// hasDerivedName is true if no Harbor has a name for the registry, so that name is derived from its address.
+	// hasDerivedName is true if the field name was derived from the address, because no Harbor names the
+	// registry.
 	hasDerivedName bool
 	// externalURL is the address that a Harbor gives to its users. It is empty if it is not known.
 	externalURL string
@@ -65,8 +66,8 @@ type link struct {
 	selected []string
 }
 
-// isReplaced reports whether fanout has taken over the rule's work, and has disabled the rule for that. Every
-// disabled link is replaced, because newLink creates no link for a rule that somebody else has disabled.
+// isReplaced reports whether fanout has taken over the rule's work and disabled the rule. Checking Enabled is
+// enough, because newLink creates no link for a rule that somebody else has disabled.
 func (l *link) isReplaced() bool { return !l.policy.Enabled }
 
 // group is a set of places that all get images from each other, directly or through other places.
@@ -145,6 +146,7 @@ func newTree(harbors []Harbor) (*tree, error) {
 		}
 	}
 
+	// No rule is left to convert if fanout has replaced them all, or if there are none.
 	if len(links) == len(t.replaced) {
 		for _, l := range t.replaced {
 			skippedNotes = append(skippedNotes, l.policy.Name+" is replaced by fanout already")
@@ -164,9 +166,11 @@ func newTree(harbors []Harbor) (*tree, error) {
 	return t, nil
 }
 
-// externalURLs maps the address that each Harbor gives to its users to the address at which its rules were
-// read, so that both lead to the same place. An external address that two Harbors share identifies neither of
-// them, so it maps to itself. So does each address at which rules were read.
+// externalURLs returns the map for tree.addressByExternalURL. A Harbor has up to two addresses: Harbor.URL, at
+// which its rules were read, and Harbor.ExternalURL, which it gives to its users. Both map to Harbor.URL, so
+// that they lead to the same place.
+//
+// An external address that two Harbors share is ambiguous, so it maps to itself.
 func externalURLs(harbors []Harbor) map[string]string {
 	out := map[string]string{}
 	readAddresses := map[string]string{}
@@ -181,6 +185,7 @@ func externalURLs(harbors []Harbor) map[string]string {
 		}
 	}
 
+	// If one Harbor's URL is another Harbor's external address, the URL wins.
 	maps.Copy(out, readAddresses)
 	return out
 }
@@ -219,8 +224,8 @@ func (t *tree) ensurePlace(r harbor.Registry) (*place, error) {
 	return p, nil
 }
 
-// newLink returns the link for a rule of the Harbor own. If the rule cannot be converted, it returns nil and a
-// note with the reason.
+// newLink returns the link for a rule that is stored in the Harbor ruleOwner. If the rule cannot be converted,
+// it returns nil and a note with the reason.
 func (t *tree) newLink(ruleOwner *place, policy *harbor.Policy) (_ *link, note string, err error) {
 	remoteRegistry := policy.Destination
 	if policy.Pulls() {
@@ -286,8 +291,8 @@ func (t *tree) namePlaces(harbors []Harbor) {
 	}
 }
 
-// nameHeadquarters renames the first place of headquarters to "hq" if its name was derived from an address
-// without a host name, which people would not recognize.
+// nameHeadquarters renames the first place of headquarters to "hq" if its name comes from addressName, such as
+// "10-0-0-1". People would not recognize such a name. It does nothing if another place is named "hq".
 func (t *tree) nameHeadquarters() {
 	p := t.headquarters.places[0]
 	taken := slices.ContainsFunc(t.sortedPlaces(), func(other *place) bool { return other.name == headquartersName })
@@ -312,6 +317,7 @@ func hostName(address string) string {
 	}
 
 	labels := strings.Split(u.Hostname(), ".")
+	// A generic first label is skipped, unless only the domain would be left, as in harbor.example.
 	if slices.Contains([]string{"harbor", "registry", "docker", "hub", "images"}, labels[0]) && len(labels) > 2 {
 		return siteName(labels[1])
 	}
@@ -372,6 +378,8 @@ func (t *tree) formGroups() {
 		t.groups = append(t.groups, g)
 	}
 
+	// Choose headquarters. The places of a group all reach the same places, so its first place stands for the
+	// group.
 	maxReached := -1
 	for _, g := range t.groups {
 		n := len(reached[g.places[0]])
@@ -409,7 +417,8 @@ func (t *tree) assignParents() {
 			return g.depth
 		}
 		for _, sender := range g.senders() {
-			// The images of a sender that is no site have to be pushed to headquarters instead.
+			// A sender that only sends does not become a site. Its images must be pushed to headquarters, so
+			// headquarters counts as the sender.
 			if sender.onlySends() {
 				sender = t.headquarters
 			}
@@ -427,6 +436,7 @@ func (t *tree) assignParents() {
 			continue
 		}
 
+		// This call sets g.parent.
 		depth(g)
 		for _, sender := range g.senders() {
 			if sender != g.parent && !sender.onlySends() {
