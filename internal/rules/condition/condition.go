@@ -138,8 +138,7 @@ func (c *Condition) inspect(node ast.Node, form Answer, inLoop bool) error {
 	// Literals, and # for the current entry of a loop, are always allowed.
 	case *ast.NilNode, *ast.BoolNode, *ast.IntegerNode, *ast.FloatNode, *ast.StringNode, *ast.PointerNode:
 	case *ast.IdentifierNode:
-		// Besides result and baseline, which were handled above, the type check in Parse accepts only $env. So
-		// only $env must be rejected here.
+		// The type check in Parse rejects unknown names, but not $env, which is built into expr-lang.
 		if n.Value == "$env" {
 			return errors.New("$env is not supported; use result")
 		}
