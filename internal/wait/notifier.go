@@ -23,8 +23,8 @@ func (n Notifier) Set() {
 	}
 }
 
-// Wait waits until n is set or maxWait has passed. Even if n is set, it waits for minWait, or for maxWait if
-// that is shorter. notified is true if n has ended the wait. alive is false if ctx has ended it.
+// Wait waits until n is set or maxWait has passed. It always waits at least min(minWait, maxWait), even if n
+// is already set. notified is true if n has ended the wait. alive is false if ctx has ended the wait.
 func (n Notifier) Wait(ctx context.Context, minWait, maxWait time.Duration) (notified, alive bool) {
 	if !Sleep(ctx, min(minWait, maxWait)) {
 		return false, false

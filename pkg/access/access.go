@@ -77,8 +77,8 @@ type Denied struct {
 	// Repository is a repository for which the person lacks the role. It is empty if the role is needed for
 	// all repositories, or if the action is not about repositories.
 	Repository string
-	// Open is set if the table has no bindings, and the action was denied because people who log in with
-	// OpenID Connect may then only view.
+	// Open is true for a denial by a table without bindings. Under such a table, people who log in with OpenID
+	// Connect may only view.
 	Open bool
 	// OnlyAdmin is the only person who may administer while the table has grants but no bindings. It is empty
 	// if the action was denied for another reason.
@@ -155,6 +155,7 @@ func Check(table *catalogv1.Access, person Person, action Action) error {
 		return denied
 	}
 
+	// Each repository needs a binding that covers it. Different bindings may cover different repositories.
 	for _, repo := range action.Repositories {
 		coversRepo := func(b *catalogv1.AccessBinding) bool { return coversRepository(b, repo) }
 		if !slices.ContainsFunc(bindings, coversRepo) {
@@ -167,7 +168,8 @@ func Check(table *catalogv1.Access, person Person, action Action) error {
 
 // checkOpenTable implements Check for a table without bindings.
 func checkOpenTable(table *catalogv1.Access, person Person, action Action) error {
-	// The login server may have accounts for many more people than those who work with the fabric.
+	// A person with a login may only view, because the login server may have accounts for many people who do
+	// not work with the fabric.
 	if strings.HasPrefix(person.Name, OIDC) && action.Verb != View {
 		return &Denied{Person: person.Name, Action: action, Role: rolesByVerb[action.Verb][0], Open: true}
 	}
@@ -238,8 +240,9 @@ func Views(table *catalogv1.Access, p Person) (groups []string, all bool) {
 	return slices.Compact(groups), false
 }
 
-// About returns a table with only the bindings, and the entries of the list of people, that apply to a person.
-// It also has the version and the setting AllowSelfApproval, but no grants.
+// About returns a copy of the table that is reduced to what concerns a person: the person's bindings, and the
+// person's entries in the list of people. The copy also has the version and the setting AllowSelfApproval, but
+// no grants.
 func About(table *catalogv1.Access, p Person) *catalogv1.Access {
 	out := &catalogv1.Access{Version: table.GetVersion(), AllowSelfApproval: table.GetAllowSelfApproval()}
 

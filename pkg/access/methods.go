@@ -184,9 +184,10 @@ func applyVerb(request any) Verb {
 	return Administer
 }
 
-// revokeVerb returns the verb for Revoke. An operator may revoke a site. Undoing a revocation needs
-// Administer, since an administrator may have made it. So does revoking a user, who may have roles in every
-// group.
+// revokeVerb returns the verb for Revoke:
+//   - Undoing a revocation needs Administer, since an administrator may have made the revocation.
+//   - Revoking a user needs Administer, since the user may have roles in every group.
+//   - Revoking a site needs Operate.
 func revokeVerb(request any) Verb {
 	if r, ok := request.(interface{ GetUndo() bool }); ok && r.GetUndo() {
 		return Administer
@@ -208,8 +209,11 @@ func newSiteVerb(request any) Verb {
 	return Operate
 }
 
-// tokenVerb returns the verb for CreateToken. The token for a user needs Administer, since it gives its holder
-// all roles of that user. So does the token for a standby, which receives the keys of headquarters.
+// tokenVerb returns the verb for CreateToken, which depends on the kind of token:
+//   - A user's token needs Administer, since it gives its holder all roles of that user.
+//   - A standby's token needs Administer, since a standby receives the keys of headquarters.
+//   - A reporter's token needs Operate.
+//   - A site's token needs the verb of newSiteVerb.
 func tokenVerb(request any) Verb {
 	if r, ok := request.(interface{ GetUser() string }); ok && r.GetUser() != "" {
 		return Administer
@@ -218,7 +222,8 @@ func tokenVerb(request any) Verb {
 		return Administer
 	}
 	if r, ok := request.(reporterRequest); ok && r.GetReporter() != nil && r.GetSite() == "" {
-		return Operate // also at headquarters, since a reporter gets none of its keys
+		// Operate is enough even at headquarters, since a reporter gets none of the keys of headquarters.
+		return Operate
 	}
 	return newSiteVerb(request)
 }

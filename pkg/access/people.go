@@ -29,8 +29,8 @@ func MayApprove(table *catalogv1.Access, approver Person, startedBy string) erro
 		return fmt.Errorf("%s started this rollout as %s, so another person has to approve it", approver.Name, startedBy)
 	}
 
-	// The names are only similar. Suggest listing a name that the table does not have yet, since each name can be
-	// listed only once.
+	// The names are only similar, so the error suggests an entry that declares them different people. Each
+	// name can be listed only once, so choose the name that the table does not list yet.
 	unlistedName := approver.Name
 	if len(namesOf(table, unlistedName)) > 0 {
 		unlistedName = startedBy
@@ -60,7 +60,8 @@ func samePerson(table *catalogv1.Access, a, b string) (same, listed bool) {
 		return false, true
 	}
 
-	// At most one of the names is listed. The other names in its entry are compared, too.
+	// At most one of the names is listed, so guess by similarity. The other names in the listed name's entry
+	// are compared, too.
 	for _, x := range append(namesOfA, a) {
 		for _, y := range append(namesOfB, b) {
 			same = same || shortName(x) == shortName(y)

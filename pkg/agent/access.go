@@ -8,8 +8,10 @@ import (
 )
 
 // applyInitialAccess writes the access table from the file access.initial to the catalog, if the roles and
-// grants of headquarters were never set. After that, only people change the table. It tries again after each
-// change of the node, and returns when they are set or ctx ends. Without that file, it returns at once.
+// grants of headquarters were never set. After that, only people change the table.
+//
+// applyInitialAccess tries again after each change of the node, until the roles and grants are set or ctx
+// ends. Without that file, it returns at once.
 func (a *Agent) applyInitialAccess(ctx context.Context) {
 	changed, stop := a.Node.Watch()
 	defer stop()

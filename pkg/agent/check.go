@@ -22,7 +22,7 @@ func CheckData(dataDir, site string, founds bool) error {
 	return setup.CheckData(dataDir, site, founds)
 }
 
-// Doubts returns warnings about settings with which an agent starts, but does not work as intended. Each
+// Doubts returns warnings about settings that let an agent start, but keep it from working as intended. Each
 // warning includes a fix.
 func Doubts(cfg *config.Config) []string {
 	var out []string

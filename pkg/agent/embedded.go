@@ -192,9 +192,9 @@ func (e *hostedRegistry) setCallbacks(cfg *registry.EmbeddedConfig) {
 	}
 }
 
-// withReadiness returns a handler that answers /readyz?for=registry, and passes all other requests to next. If
-// the site has no embedded registry, it passes that request to next as well. The answer is then the same as
-// for /readyz, which is also how an older agent answers.
+// withReadiness returns a handler that answers /readyz?for=registry, and passes all other requests to next. A
+// site without an embedded registry passes every request to next. So it answers /readyz?for=registry like
+// plain /readyz, as an older agent does.
 func (e *hostedRegistry) withReadiness(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		asksForRegistry := r.URL.Path == "/readyz" && r.URL.Query().Get("for") == "registry"
@@ -242,15 +242,18 @@ func (e *hostedRegistry) close() error {
 	return e.registry.Close()
 }
 
-// rolesFor returns the access table that decides what a user with a client certificate may do. It returns the
-// current table if a running agent has it. Otherwise it returns an error for a push, and uses the last known
-// table for a pull. That pull also fails if there is no such table, if the stored rules may be out of date, or
-// if the table revokes the certificate.
+// rolesFor returns the access table that decides what a user with a client certificate may do. There are three
+// cases:
+//   - A running agent has the current table: rolesFor returns that table.
+//   - Otherwise, a push gets an error.
+//   - Otherwise, a pull uses the last known table. The pull gets an error if there is no such table, if the stored
+//     rules may be out of date, or if the table revokes the certificate.
 func (e *hostedRegistry) rolesFor(conn tls.ConnectionState, isPush bool) (*catalogv1.Access, error) {
 	// reason is why the current table is not available.
 	reason := errNoAgent
 	if a := e.agent(); a != nil {
-		// After a loss of data, headquarters may lack revocations that its groups still have.
+		// After a loss of data, the table of headquarters is not used, because it may lack revocations that
+		// the groups still have.
 		if a.member.AccessInDoubt() {
 			reason = errSuspended
 		} else {
@@ -292,7 +295,8 @@ func (e *hostedRegistry) persistRoles(ctx context.Context, groupMember *member.M
 				err = atomicfile.Replace(path, data, 0o600)
 			}
 			if err != nil {
-				// The old file may admit somebody who is revoked now, so it must not stay.
+				// Remove the old file, since it may admit somebody who is revoked now. Clearing stored makes
+				// the next round write the file again.
 				_ = os.Remove(path)
 				stored = nil
 				retry = time.After(time.Minute)

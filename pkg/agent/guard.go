@@ -30,8 +30,8 @@ func (a *Agent) newGuard(entryPoint guard.EntryPoint) *guard.Guard {
 }
 
 // resolveNames replaces the names of images that a person wrote in a request with the names that the catalog
-// uses. The first agent that receives the request does this. If the request is forwarded, only the leader
-// (IsRoot) does it again, because it has more information.
+// uses. The first agent that receives the request resolves the names. Of the agents that get a forwarded
+// request, only the leader (IsRoot) resolves them again, because the leader has more information.
 func (a *Agent) resolveNames(ctx context.Context, req any) error {
 	if peers.Forwarded(ctx) && !a.Node.IsRoot() {
 		return nil

@@ -90,8 +90,8 @@ func (a *Agent) unlessSuspended(loops []loop) []loop {
 }
 
 // sendNotifications sends notifications until ctx ends. It pauses while headquarters is "unofficial":
-// suspended, or restored and not yet followed by any group. The restore may be only a drill, whose
-// configuration has the addresses of production.
+// suspended, or restored and not yet followed by any group. Such a restore may be only a drill, and a drill
+// must not notify the addresses of production that its configuration contains.
 func (a *Agent) sendNotifications(ctx context.Context) { a.member.UnlessUnofficial(ctx, a.notify.Run) }
 
 // clockChanged is called when the agent's assessment of its clock has changed. It triggers a new report, and

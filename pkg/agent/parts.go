@@ -17,9 +17,9 @@ import (
 // that a method value such as a.history.CheckMarker binds its receiver immediately, even if the receiver is
 // still nil.
 //
-// A part can use a later part in two ways. It can get a closure, which looks up the later part when it is
-// called. Each such closure has a comment with its reason. Or it can have a field that connectCycles sets at
-// the end.
+// A part can use a later part in two ways:
+//   - Through a closure, which looks up the later part when it is called. A comment gives the reason for each.
+//   - Through a field that connectCycles sets at the end.
 func (a *Agent) build() error {
 	steps := []func() error{
 		a.openNode,
@@ -58,7 +58,8 @@ func (a *Agent) connectCycles() {
 	a.space.EndPulls = a.onDemand.GiveWay
 	a.space.Resumable = a.isResumable
 	a.space.LogError = a.Node.DiskTrouble
-	// A nil pointer in the interface field would not compare equal to nil, and would count as a registry.
+	// The field is an interface, so it is set only if there is a registry. A nil pointer in it would not equal
+	// nil.
 	if a.Embedded != nil {
 		a.space.Registry = a.Embedded
 	}

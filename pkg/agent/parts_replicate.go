@@ -404,7 +404,8 @@ func (a *Agent) buildWorkFinders() {
 // this site still needs. If an error prevents the answer, it returns true, so that the upload is kept.
 func (a *Agent) isResumable(repo, id string) bool {
 	digest, err := a.deliverer.BlobOfUpload(id)
-	// Without a digest, either the upload is unknown or the lookup has failed.
+	// Without a digest, either the upload is unknown (not resumable) or the lookup has failed (keep the
+	// upload).
 	if digest == "" {
 		return err != nil
 	}
@@ -428,6 +429,6 @@ func (a *Agent) registryIsBack() {
 	a.refs.RejoinOrder()
 	a.queue.Hurry()
 	a.queue.Wake(queue.Registry)
-	// Stale requests the sweep.
+	// Setting Stale requests the sweep.
 	a.history.Stale.Set()
 }

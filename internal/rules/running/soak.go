@@ -19,8 +19,9 @@ const phaseRunning, phaseSucceeded = "running", "succeeded"
 // continue meanwhile.
 func SoakIsStopped(r *catalogv1.Rollout) bool {
 	return slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool {
-		// This comment is a placeholder.
+		// In a wave that awaits health, a group keeps the phase "running" until the release is healthy there.
 		notHealthy := AwaitsHealth(r, g) && g.GetPhase() == phaseRunning
+		// GetAwaited is true if the wave waits for the group although the group can't get the release now.
 		stopsSoak := g.GetAwaited() || notHealthy
 		return g.GetWave() == r.GetWave() && stopsSoak
 	})
@@ -51,13 +52,15 @@ func SoakLeft(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) time.Duration {
 // Untested returns the refs of a rollout that have passed the first wave that awaits health, although no group
 // of that wave ran them.
 func Untested(r *catalogv1.Rollout) (refs []string) {
-	// Only a wave that awaits health has SoaksByGroup, and records what it has tested.
+	// Find the first wave that awaits health. Only such a wave has SoaksByGroup set, and records what it has
+	// tested.
 	first := slices.IndexFunc(r.GetWaves(), (*catalogv1.RolloutWave).GetSoaksByGroup)
 	if first < 0 || r.Waves[first].Phase != phaseSucceeded {
 		return nil
 	}
 
-	// An item is one ref of the rollout. SupersededBy is set if a later rollout has taken the ref over.
+	// An item is one ref of the rollout, and Tested holds indexes of items. An item is skipped if a later
+	// rollout has taken its ref over (SupersededBy).
 	for i, item := range r.Items {
 		if item.SupersededBy == "" && !slices.Contains(r.Waves[first].Tested, uint32(i)) {
 			refs = append(refs, item.Repository+":"+item.Tag)

@@ -52,8 +52,8 @@ func Load(page fs.FS) (*Table, error) {
 	return t, nil
 }
 
-// Text translates a sentence and its arguments. A quote, which wraps a text such as an error, is not
-// translated. Neither is a sentence with an unknown ID, which may come from a newer agent.
+// Text translates a sentence and its arguments. Two kinds of text stay in English: a quote, which wraps a text
+// such as an error, and a sentence with an unknown ID, which may come from a newer agent.
 func (t *Table) Text(s *sentence.Sentence) string {
 	format, known := t.sentences[s.GetId()]
 	args := map[string]string{}
@@ -72,8 +72,9 @@ func (t *Table) Text(s *sentence.Sentence) string {
 	return fill(format, args)
 }
 
-// Cause returns the general Chinese description of a problem with the given cause, or "" if there is none. It
-// replaces a summary that has no ID, and so can't be translated. args has the values for its placeholders.
+// Cause returns the general Chinese description of a problem with the given cause, or "" if there is none.
+// Callers use the description in place of a summary that can't be translated because it has no ID. args has
+// the values for the description's placeholders.
 func (t *Table) Cause(cause string, args map[string]string) string {
 	return fill(cmp.Or(t.problems[cause], t.sentences["cause."+cause]), args)
 }

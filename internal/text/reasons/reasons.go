@@ -2,7 +2,8 @@
 // them must recognize.
 package reasons
 
-// GateResult returns the text with which the detail of a gate begins if its last attempt has returned a value.
-// This prefix is the only sign of that in the catalog, because the timestamp of a gate also changes when the
-// gate times out or is resumed.
+// GateResult returns the prefix of a gate's detail after an attempt that has returned a value.
+//
+// Readers of the catalog recognize such an attempt only by this prefix. The gate's timestamp is no help,
+// because it also changes when the gate times out or is resumed.
 func GateResult(value string) string { return "result " + value }

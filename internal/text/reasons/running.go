@@ -72,5 +72,7 @@ func RunningReason(text string) *sentence.Sentence {
 		sentence.New("running-stale", "it has not reported since the release"),
 		NoReporter, NotAnswered, NoDigest, TooManyImages, GroupUnreachable(),
 	}
+
+	// The last candidate always matches, so a reason from a cluster becomes a plain value instead of a quote.
 	return sentence.Of(text, append(possible, sentence.Value(text))...)
 }

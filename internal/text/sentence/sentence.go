@@ -75,9 +75,11 @@ func Fields(s *Sentence) (text string, translatable *Sentence) {
 	return s.GetText(), s
 }
 
-// Of returns the sentence for a plain text in a message. That is the first candidate that has this text, or
-// else a quote. The texts must be compared because an older agent sends no sentence, and may change a text
-// without changing the sentence that accompanies it.
+// Of returns the sentence for a plain text in a message: the first candidate that has this text, or else a
+// quote.
+//
+// The sentence in a message can't be used without this comparison. An older agent sends no sentence, or may
+// change the text and leave the old sentence beside it.
 func Of(text string, candidates ...*Sentence) *Sentence {
 	for _, s := range candidates {
 		if s != nil && s.GetText() == text {

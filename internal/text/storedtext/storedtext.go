@@ -37,6 +37,7 @@ func New(id, format string, args ...any) *Text {
 		}
 		texts[i] = part.GetText()
 
+		// Store an argument with an ID without its English text, and a nil argument as an empty Text.
 		if part == nil || part.Id != "" {
 			part = &Text{Id: part.GetId(), Args: part.GetArgs()}
 		}

@@ -88,7 +88,7 @@ func wrappedErrors(err error) []error {
 }
 
 // describeKnown describes err in plain words. It returns false unless err itself is a known error or has a
-// known type. It does not search the errors that err wraps for a known one, which describe does.
+// known type. Searching the wrapped errors is left to describe.
 func describeKnown(err error) (string, bool) {
 	switch err {
 	case context.Canceled:
@@ -145,7 +145,8 @@ func describeCall(e *callerr.Error) string {
 		return describe(cause)
 	}
 
-	// If the server did not answer, the status was made by gRPC on this side.
+	// Without an answer, the status comes from gRPC on this side, so its timeout or cancellation is put in
+	// plain words.
 	st := e.GRPCStatus()
 	if !e.Answered() {
 		switch st.Code() {
@@ -158,8 +159,8 @@ func describeCall(e *callerr.Error) string {
 	return describeStatus(st)
 }
 
-// describeStatus returns the message of a status. If a handler has returned the error of its context, the
-// server has sent that error's text, which is replaced by plain words.
+// describeStatus returns the message of a status. If that message is the text of a context's error, which the
+// server's handler has returned, describeStatus replaces it with plain words.
 func describeStatus(st *status.Status) string {
 	for _, err := range []error{context.Canceled, context.DeadlineExceeded} {
 		if st.Message() == err.Error() {

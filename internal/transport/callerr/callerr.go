@@ -307,7 +307,7 @@ func (w *watchedConn) causeOf(err error) error {
 	return ErrLost
 }
 
-// callState records whether the server has ended the current attempt of a call with a status.
+// callState records whether the server has ended a call with a status. It is reset when gRPC retries the call.
 type callState struct{ answered atomic.Bool }
 
 // callKey is the context key for the *callState of a call.
@@ -352,7 +352,8 @@ func (l *failureLog) addCause(err error, c *callState, attempt int) error {
 
 	cause := l.causeSince(attempt)
 	if cause == nil && status.Code(err) == codes.Unavailable {
-		// A new attempt has just begun, and gRPC still reports the failure of the previous one.
+		// A new attempt may just have begun, while gRPC still reports the failure of the previous attempt. So
+		// use the cause of that previous attempt.
 		cause = l.causeSince(attempt - 1)
 	}
 	return &Error{err: err, cause: cause}

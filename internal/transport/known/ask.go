@@ -47,6 +47,9 @@ func Ask[T any](ctx context.Context, addrs []string, call func(ctx context.Conte
 
 	errs := make([]error, len(addrs)) // the last error of each address, or nil if it has not failed yet
 	var toRetry []int                 // the indexes of the addresses that may be called again
+
+	// Each round starts the next address, and waits for one result or for headStart. The loop ends when every
+	// address has an error.
 	for next := 0; slices.Contains(errs, nil); next++ {
 		if next < len(addrs) {
 			start(next)

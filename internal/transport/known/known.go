@@ -182,7 +182,8 @@ func (b *Book) Learn(role Role, group string, addrs []string) {
 	above.Members = addrs
 	above.Departed = departed[:min(len(departed), maxDeparted)]
 
-	// A configured address that a member advertises leads to that member, unless another route is known.
+	// If a member advertises an address that is also configured, record that this address leads to that
+	// member. A known route is not replaced. noteRoute ignores the addresses that are not configured.
 	for _, addr := range addrs {
 		if above.LeadsTo[addr] == "" {
 			above.noteRoute(addr, addr)
@@ -203,9 +204,9 @@ func (b *Book) Departed() (addrs []string) {
 	return addrs
 }
 
-// NoteRoute records that the agent which has answered at addr advertises the address advertised. If addr is a
-// configured address, the site uses it for that member from now on. A person has chosen this route, so the
-// site does not bypass it.
+// NoteRoute records that a dial of addr has reached the agent whose advertised address is advertised. If addr
+// is a configured address, the site dials addr for that member from now on, because a person has chosen this
+// route.
 func (b *Book) NoteRoute(addr, advertised string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -275,7 +276,8 @@ func (b *Book) Addresses(role Role) Addresses {
 	}
 
 	for _, addr := range above.Configured {
-		// A configured address is former if the agent that it is known to lead to is no longer a member.
+		// A configured address belongs in Former if it once led to a member, and that member's address is no
+		// longer listed.
 		wasMember := above.LeadsTo[addr] != "" && len(above.Members) > 0
 		isMember := slices.Contains(above.Members, above.LeadsTo[addr]) || slices.Contains(above.Members, addr)
 		if wasMember && !isMember {

@@ -53,7 +53,8 @@ func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 	began := time.Now()
 	resp, err := pool.RoundTrip(req)
 	if err != nil {
-		// A request that its caller has canceled early is no sign of a dead connection.
+		// Replace the pool, unless the caller has canceled the request early. That is no sign of a dead
+		// connection.
 		if time.Since(began) >= minWaitForFailure || !isCanceledByCaller(req.Context()) {
 			t.replacePool(pool)
 		}
