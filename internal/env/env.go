@@ -60,11 +60,11 @@ type Env struct {
 
 // Bound returns a limit divided by e.Shrink, but at least 1. In production, where Shrink is 0, it returns the
 // limit unchanged.
-func Bound[T ~int | ~int64](e *Env, bound T) T {
+func Bound[T ~int | ~int64](e *Env, limit T) T {
 	if e == nil || e.Shrink == 0 {
-		return bound
+		return limit
 	}
-	return max(1, bound/T(e.Shrink))
+	return max(1, limit/T(e.Shrink))
 }
 
 // Real returns the real environment of this process.

@@ -41,7 +41,7 @@ type patcher struct {
 
 // add applies edits to the next bytes of the prediction, until these are used up. last is set for the final
 // bytes, with which the recipe must end too.
-func (p *patcher) add(predictedBytes []byte, last bool) error {
+func (p *patcher) add(predictedBytes []byte, isLast bool) error {
 	prediction := bitQueue{buf: predictedBytes}
 	for p.ctx.Err() == nil {
 		p.keep -= p.copyBits(&prediction, p.keep)
@@ -51,7 +51,7 @@ func (p *patcher) add(predictedBytes []byte, last bool) error {
 
 		// If the edit is not finished, it needs more of the prediction.
 		if p.keep > 0 || p.skip > 0 {
-			if last {
+			if isLast {
 				return errMismatch
 			}
 			return p.flush()
@@ -63,7 +63,7 @@ func (p *patcher) add(predictedBytes []byte, last bool) error {
 
 		isEndMark := p.keep|p.skip|p.insert == 0
 		if isEndMark {
-			if !last || prediction.len() > 0 || p.pendingCount > 0 {
+			if !isLast || prediction.len() > 0 || p.pendingCount > 0 {
 				return errMismatch
 			}
 			return p.finish()

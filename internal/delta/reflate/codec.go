@@ -108,16 +108,16 @@ func (c *codec) encode(s *segment) error {
 	// goFastModel is the last of them, and is not tried for the recipes of Split.
 	bestModel := genericModel
 	maxTokensReached := -1
-	lastModel := goFastModel - 1
+	lastModelToTry := goFastModel - 1
 	if s.recipeKind != gzipRecipe {
-		lastModel = goFastModel
+		lastModelToTry = goFastModel
 	}
-	spent := 0
-	for m := genericModel + 1; m <= lastModel && spent <= 2*len(s.tokens); m++ {
+	spentTokens := 0
+	for m := genericModel + 1; m <= lastModelToTry && spentTokens <= 2*len(s.tokens); m++ {
 		if err := c.encodeWith(s, m, exactTolerance); err != errMisfit {
 			return err
 		}
-		spent += c.tokenCount
+		spentTokens += c.tokenCount
 		if c.tokenCount > maxTokensReached {
 			bestModel = m
 			maxTokensReached = c.tokenCount

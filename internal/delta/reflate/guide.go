@@ -32,22 +32,22 @@ func Disagreement(blob, guide []byte) (share float64, known bool) {
 	const minMatches = 64
 
 	// Collect the matches of both. Errors are expected, since the inputs are cut off.
-	fromBlob := newGuide(bytes.NewReader(blob))
-	fromGuide := newGuide(bytes.NewReader(guide))
-	_, _ = io.Copy(io.Discard, fromGuide)
-	_, _ = io.CopyN(io.Discard, fromBlob, fromGuide.bytesRead)
+	blobReader := newGuide(bytes.NewReader(blob))
+	guideReader := newGuide(bytes.NewReader(guide))
+	_, _ = io.Copy(io.Discard, guideReader)
+	_, _ = io.CopyN(io.Discard, blobReader, guideReader.bytesRead)
 
 	missing := 0
-	guideHints := fromGuide.hints
-	for _, h := range fromBlob.hints[:fromBlob.hintsRead] {
+	guideHints := guideReader.hints
+	for _, h := range blobReader.hints[:blobReader.hintsRead] {
 		for len(guideHints) > 0 && guideHints[0].at < h.at {
 			guideHints = guideHints[1:]
 		}
 		missing += bit(len(guideHints) == 0 || guideHints[0] != h)
 	}
 
-	share = float64(missing) / float64(max(fromBlob.hintsRead, 1))
-	return share, fromBlob.hintsRead >= minMatches
+	share = float64(missing) / float64(max(blobReader.hintsRead, 1))
+	return share, blobReader.hintsRead >= minMatches
 }
 
 // A hint is a match that the guide has.
@@ -59,7 +59,7 @@ type hint struct {
 }
 
 // A guide is a reader of the plain text of a gzip blob. It collects the blob's matches as hints, and keeps
-// them until giveHints moves them to a segment.
+// them until moveHintsTo moves them to a segment.
 type guide struct {
 	in     *inflater
 	parsed segment // a reused buffer for the output of in
@@ -125,13 +125,13 @@ func (g *guide) skipSegment(s *segment) error {
 	if _, err := io.CopyN(io.Discard, g, int64(len(s.plain()))); err != nil {
 		return readError("guide", err)
 	}
-	g.giveHints(s)
+	g.moveHintsTo(s)
 	return nil
 }
 
-// giveHints moves the hints for the text that has been read to a segment, and converts their positions. The
+// moveHintsTo moves the hints for the text that has been read to a segment, and converts their positions. The
 // segment's text must end where the guide has stopped reading.
-func (g *guide) giveHints(s *segment) {
+func (g *guide) moveHintsTo(s *segment) {
 	s.hints = append(s.hints[:0], g.hints[:g.hintsRead]...)
 	for i := range s.hints {
 		s.hints[i].at -= uint32(g.bytesRead) - uint32(len(s.text))

@@ -313,16 +313,16 @@ func (f *inflater) parseHuffmanBlock(s *segment) (err error) {
 
 	// Decode in portions, so that the buffers grow only as far as needed.
 	for !it.hasEnd && err == nil && !f.isPastEnd() {
-		room := min(s.start+f.limits.maxPlain-len(s.text), 16<<10)
-		count := min(f.limits.maxTokens-len(s.tokens), 4<<10)
-		if room < maxMatch || count == 0 {
+		textRoom := min(s.start+f.limits.maxPlain-len(s.text), 16<<10)
+		tokenRoom := min(f.limits.maxTokens-len(s.tokens), 4<<10)
+		if textRoom < maxMatch || tokenRoom == 0 {
 			break
 		}
 
 		f.fill()
-		s.text = reserve(s.text, room+slack, maxText)
-		s.tokens = reserve(s.tokens, count, maxTokens)
-		it.hasEnd, err = f.decodeTokens(s, floor, len(s.text)+room-maxMatch, count)
+		s.text = reserve(s.text, textRoom+slack, maxText)
+		s.tokens = reserve(s.tokens, tokenRoom, maxTokens)
+		it.hasEnd, err = f.decodeTokens(s, floor, len(s.text)+textRoom-maxMatch, tokenRoom)
 	}
 
 	it.size = len(s.text) - from

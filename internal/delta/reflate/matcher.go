@@ -171,16 +171,16 @@ func matchLength(text []byte, a, b, maxLen int) int {
 // be in the chain of the first bytes, and its tail must be in the chain of the tail. find walks both chains at
 // once, and stops at the end of the shorter one. When the second chain lets it jump ahead in the first, the
 // ranks show how many tries the plain walk would have used up.
-func (m *matcher) find(at, best, maxLen, tries int) (found token) {
+func (m *matcher) find(at, bestLength, maxLen, tries int) (found token) {
 	text := m.text
 	mask := m.hashMask
 	lowest := max(at-m.maxDistance, m.floor)
 
 	// Both candidates are positions at which a match would begin, so the tail is tailOffset bytes after them.
 	candidate := at - int(m.link[uint16(at)])
-	tailOffset := best + 1 - m.minLength
+	tailOffset := bestLength + 1 - m.minLength
 	tailCandidate := at - int(m.link[uint16(at+tailOffset)])
-	if min(candidate, tailCandidate) < lowest || best >= maxLen {
+	if min(candidate, tailCandidate) < lowest || bestLength >= maxLen {
 		return 0
 	}
 
@@ -205,7 +205,7 @@ func (m *matcher) find(at, best, maxLen, tries int) (found token) {
 			break
 		}
 
-		if n := matchLength(text, candidate, at, maxLen); n > best {
+		if n := matchLength(text, candidate, at, maxLen); n > bestLength {
 			if n > m.minLength || at-candidate <= maxShortDistance {
 				found = matchToken(n, at-candidate)
 			}
@@ -214,7 +214,7 @@ func (m *matcher) find(at, best, maxLen, tries int) (found token) {
 			}
 
 			// From now on a match must be longer than this one, so it has another tail.
-			best = n
+			bestLength = n
 			tailOffset = n + 1 - m.minLength
 			tailCandidate = at - int(m.link[uint16(at+tailOffset)])
 			tailWord = load32(text, at+tailOffset)

@@ -48,8 +48,8 @@ const (
 // probeLimits gives small segments, so that a sample is cheap.
 var probeLimits = segmentLimits{enoughPlain: 128 << 10, enoughTokens: 12 << 10, maxPlain: 384 << 10, maxTokens: 48 << 10}
 
-// errEnough ends the encoding of a sample early. It is no failure.
-var errEnough = errors.New("the probe has done enough work")
+// errWorkLimit ends the encoding of a sample early. It is no failure.
+var errWorkLimit = errors.New("the probe has done enough work")
 
 // Probe estimates how well Split will do on a gzip blob, by encoding some samples from its start. head may be
 // cut off at any byte, and only its first 1 MiB is used. Probe takes about 20 ms at most, and its results
@@ -111,7 +111,7 @@ func (p *probe) sample(head []byte) error {
 		}
 		currentWork = sampler.passCost(seg)
 		if finishedWork+currentWork > 2*probeWork && sampler.tokenCount >= minSampleTokens {
-			return errEnough
+			return errWorkLimit
 		}
 		return nil
 	}
@@ -132,7 +132,7 @@ func (p *probe) sample(head []byte) error {
 		isRegularSample := i%sampleEvery == 0 && parseErr == nil
 		isWanted := isRegularSample || p.plainBytes == 0
 		if isWanted && len(seg.plain()) > 0 {
-			if err := sampler.encode(seg); err != nil && err != errEnough {
+			if err := sampler.encode(seg); err != nil && err != errWorkLimit {
 				return err
 			}
 			p.addSample(sampler, seg, in.bitOffset()-from)

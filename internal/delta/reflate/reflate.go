@@ -216,7 +216,7 @@ func (r *recipeReader) next(s *segment) error {
 	}
 
 	if r.guide != nil {
-		r.guide.giveHints(s)
+		r.guide.moveHintsTo(s)
 	}
 	r.history = append(r.history[:0], s.tail()...)
 	return nil

@@ -72,7 +72,7 @@ type tokenOdds struct {
 // the model makes no predictions, does spellToken code the token itself.
 func (c *codec) codeTokens(tokens []token, end int) ([]token, error) {
 	m := &c.matcher
-	missed := 0 // 1 if the previous prediction was wrong
+	previousWasWrong := 0 // 1 if the previous prediction was wrong
 	m.deferred = 0
 	m.fast.begin(c.at)
 
@@ -93,7 +93,7 @@ func (c *codec) codeTokens(tokens []token, end int) ([]token, error) {
 
 		// Take the shortcut for long runs of literals. Only the models that search hash chains have a maxTries
 		// above 0.
-		inRun := at-lastMatchEnd >= minLiteralRun && missed == 0 && m.deferred == 0
+		inRun := at-lastMatchEnd >= minLiteralRun && previousWasWrong == 0 && m.deferred == 0
 		if inRun && m.maxTries > 0 {
 			// Leave room for one more token before the end of the block, the next poll, and the next call of
 			// extendChains.
@@ -114,13 +114,13 @@ func (c *codec) codeTokens(tokens []token, end int) ([]token, error) {
 			c.markToken(t, at)
 		} else {
 			predicted := m.predict(at, end)
-			isRight := c.codeFlag(&c.odds.predictionRight[missed], t == predicted)
+			isRight := c.codeFlag(&c.odds.predictionRight[previousWasWrong], t == predicted)
 			if isRight {
 				t = predicted
-				missed = 0
+				previousWasWrong = 0
 			} else {
 				t = c.spellToken(t, at, end)
-				missed = 1
+				previousWasWrong = 1
 				m.deferred = 0
 				c.mispredicted++
 				if c.tolerance > 0 && c.mispredicted > freeMisses+c.tokenCount/c.tolerance {

@@ -67,18 +67,18 @@ func ClientURL(cfg *config.Config) string {
 // DescribeClients returns a sentence about who can pull from the embedded registry. It returns "" for other
 // registries, and if the registry listens for other machines but has no URL.
 func DescribeClients(cfg *config.Config) string {
-	r := cfg.Registry
+	registry := cfg.Registry
 	urls := strings.Join(URLs(cfg), ", ")
-	listen, _, _ := net.SplitHostPort(r.Listen)
+	listenHost, _, _ := net.SplitHostPort(registry.Listen)
 
 	switch {
-	case r.Type != "embedded":
+	case registry.Type != "embedded":
 		return ""
-	case !hosts.Remote(listen):
-		return "only this machine can pull, from " + r.Listen + "; for clusters, see --registry-host in docs/embedded.md"
-	case urls != "" && r.Auth.Enabled() && !r.Auth.AnonymousPull:
+	case !hosts.Remote(listenHost):
+		return "only this machine can pull, from " + registry.Listen + "; for clusters, see --registry-host in docs/embedded.md"
+	case urls != "" && registry.Auth.Enabled() && !registry.Auth.AnonymousPull:
 		return "clients with a login can pull from " + urls
-	case urls != "" && r.Auth.Enabled() && r.Auth.Htpasswd == "":
+	case urls != "" && registry.Auth.Enabled() && registry.Auth.Htpasswd == "":
 		return "anybody on this network can pull from " + urls + "; a push needs a user's certificate, or registry.auth.htpasswd"
 	case urls != "":
 		return "anybody on this network can pull from " + urls

@@ -10,8 +10,8 @@ import (
 // keepOwner gives the new file f the owner and the group of file, which f is going to replace. If file does
 // not exist, f gets the owner and the group of dir, unless dir belongs to root. A failure is ignored, since
 // even root may not change owners everywhere.
-func keepOwner(f *os.File, file, dir string) {
-	for _, path := range []string{file, dir} {
+func keepOwner(f *os.File, replacedPath, dir string) {
+	for _, path := range []string{replacedPath, dir} {
 		fi, err := os.Stat(path)
 		if err != nil {
 			continue
@@ -21,7 +21,7 @@ func keepOwner(f *os.File, file, dir string) {
 		if !ok {
 			return
 		}
-		if path == file || st.Uid != 0 {
+		if path == replacedPath || st.Uid != 0 {
 			_ = f.Chown(int(st.Uid), int(st.Gid))
 		}
 		return

@@ -87,17 +87,17 @@ func (r *reader) readDocument(file string, document []byte) error {
 
 // findImages collects the images of containers and volumes below n. It looks for these lists at any depth, so
 // it also finds the pods in custom resources.
-func (r *reader) findImages(n *yaml.Node) {
-	for i, child := range n.Content {
+func (r *reader) findImages(node *yaml.Node) {
+	for i, child := range node.Content {
 		r.findImages(child)
 		// The content of a mapping alternates between keys and values.
-		isValue := n.Kind == yaml.MappingNode && i%2 == 1
+		isValue := node.Kind == yaml.MappingNode && i%2 == 1
 		if !isValue {
 			continue
 		}
 
 		for _, entry := range child.Content {
-			switch n.Content[i-1].Value {
+			switch node.Content[i-1].Value {
 			case "containers", "initContainers", "ephemeralContainers":
 				r.addImage(field(entry, "image").Value)
 			case "volumes":
