@@ -48,8 +48,8 @@ type Env struct {
 
 	// NoSync turns fsync off. Data then survives a crash of the agent, but not one of the machine.
 	NoSync bool
-	// Shrink lets tests divide the limits that only a large catalog reaches, so that a small catalog runs the
-	// same code. See Bound.
+	// Shrink is the number by which Bound divides a limit. Tests set it, so that a small catalog reaches the
+	// limits of a large one. It is 0 in production.
 	Shrink int
 	// WrapRegistry wraps the handler of the embedded registry. The agent's own requests pass through it, too.
 	WrapRegistry func(http.Handler) http.Handler

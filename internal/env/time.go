@@ -12,9 +12,11 @@ import (
 // stores or sends to others, and for comparisons with such times. time.Now is only for measuring how long
 // something takes.
 //
-// The two must not be mixed, since they differ during a doubt. A doubt begins when the machine's clock
-// disagrees with the expected time, which is the last time that the agent believed plus how long it has run
-// since. Without a doubt, the following methods all return the machine's time. During a doubt they return:
+// Times of day must not be mixed with time.Now, since the two differ during a doubt. A doubt begins when the
+// machine's clock disagrees with the expected time. The expected time is the last time that the agent believed,
+// plus how long the agent has run since.
+//
+// Without a doubt, the following methods all return the machine's time. During a doubt they return:
 //
 //	Now       the expected time
 //	Machine   the time of the machine's clock
@@ -86,8 +88,10 @@ func (e *Env) Pause(t time.Time) time.Duration {
 }
 
 // Latest returns the latest time that may be the true time. Use it instead of Now as the start of something
-// that must last for a minimum time. It differs from Now if the machine's clock is ahead and no other site has
-// contradicted it, since that clock may then be right.
+// that must last for a minimum time.
+//
+// During a doubt, a machine's clock that is ahead may be right, unless another site has contradicted it. In
+// that case Latest returns the machine's time. Otherwise it equals Now.
 func (e *Env) Latest() time.Time {
 	if d := e.ClockDoubt(); d != nil && d.RefutedBy == "" && d.Offset > 0 {
 		return e.Machine()

@@ -1,7 +1,7 @@
 package feature
 
 // Latest is the highest level that this version supports. Level 11 was released with version 0.7.0. A released
-// level never changes, so raise this constant if a rule must change and the latest level has been released.
+// level never changes. So if Latest has been released, a changed rule needs a new level.
 const Latest = 12
 
 // Each constant is the lowest level that has the feature. Levels are stored in logs and snapshots, so a released
@@ -49,8 +49,8 @@ const (
 
 	// GroupConfigs lets headquarters store settings for groups, and makes a group obey them.
 	GroupConfigs = 8
-	// LastMonthTraffic lets a site report last month's traffic. An older leader would pass on the traffic of
-	// the carrier alone as if it were the sum for the group.
+	// LastMonthTraffic lets a site report last month's traffic. It needs a level because an older leader would
+	// not sum up the reports, but pass on the traffic of one site, the carrier, as that of the whole group.
 	LastMonthTraffic = 8
 
 	// LiveImages lets a record store when it was promoted, and a group fetch its live images however old they
@@ -92,7 +92,7 @@ const (
 	ResumePurge = 11
 	// PolicyPlans lets a policy name a plan.
 	PolicyPlans = 11
-	// NothingToStage prevents a group with nothing to stage from counting as one that has the images.
+	// NothingToStage means that a group does not count as a canary if it had no images to receive.
 	NothingToStage = 11
 
 	// WaveFailureCause adds the cause of the first failed group to the reason of a failed wave.

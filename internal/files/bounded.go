@@ -29,6 +29,7 @@ func ReadFileUpTo(name string, limit int) ([]byte, error) {
 	defer f.Close()
 
 	info, err := f.Stat()
+	// The size is unknown, as for a pipe, so read with a growing buffer.
 	if err != nil || !info.Mode().IsRegular() {
 		return Read(name, f, limit)
 	}

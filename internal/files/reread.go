@@ -68,6 +68,7 @@ func (v *Reloaded[T]) Get() T {
 		}
 	}
 
+	// Reading or parsing has failed. Keep the last good value, and do not log the same error twice in a row.
 	if reason := err.Error(); reason != v.lastFailure {
 		v.lastFailure = reason
 		v.log.Warn("a changed file can't be used, so the previous content stays in use", "error", err)

@@ -39,8 +39,8 @@ type patcher struct {
 	crc          uint32 // the CRC-32 of the bytes that are written
 }
 
-// add applies edits to the next bytes of the prediction, until these are used up. last is set for the final
-// bytes, with which the recipe must end too.
+// add applies edits to the next bytes of the prediction, until these bytes are used up. If isLast is true, the
+// prediction ends here, and the recipe must end too.
 func (p *patcher) add(predictedBytes []byte, isLast bool) error {
 	prediction := bitQueue{buf: predictedBytes}
 	for p.ctx.Err() == nil {
@@ -49,7 +49,7 @@ func (p *patcher) add(predictedBytes []byte, isLast bool) error {
 		prediction.pos += int(skipped)
 		p.skip -= skipped
 
-		// If the edit is not finished, it needs more of the prediction.
+		// If the edit is not finished, it needs more of the prediction, so return and wait for the next call.
 		if p.keep > 0 || p.skip > 0 {
 			if isLast {
 				return errMismatch

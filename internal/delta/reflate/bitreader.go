@@ -124,6 +124,7 @@ func (r *bitReader) readDynamicHeader(lengths *codeLengths) bool {
 		if entry == 0 {
 			return false
 		}
+		// The first length has no previous length to repeat.
 		if symbol == repeatPrevious && i == 0 {
 			return false
 		}

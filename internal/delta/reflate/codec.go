@@ -18,7 +18,8 @@ import (
 // errMisfit ends a pass whose model is not that of the blob's encoder.
 var errMisfit = errors.New("the model predicts too many tokens wrongly")
 
-// The tolerances of the passes in encode. A pass gives up if more than one prediction in so many is wrong.
+// The tolerances of the passes in encode. With a tolerance of n, a pass gives up if more than one in n
+// predictions is wrong.
 const (
 	likelyTolerance    = 8    // for the result of likelyModel
 	exactTolerance     = 1024 // in the search for a model that fits
@@ -67,7 +68,8 @@ type progress struct {
 
 	tokenCount   int // the number of tokens so far
 	mispredicted int // how many of them the model has predicted wrongly
-	tolerance    int // unless it is 0, the pass ends when more than one token in so many is mispredicted
+	// unless tolerance is 0, the pass ends when mispredicted exceeds freeMisses + tokenCount/tolerance.
+	tolerance int
 
 	offers   int // the number of candidates that spellToken has offered, which Probe uses as a measure of work
 	rawSize  int // the number of bytes that codeBytes has coded
@@ -85,6 +87,7 @@ func (c *codec) poll() error {
 		return c.err
 	case c.tokenCount > maxTokens || c.pos > len(c.buf):
 		return errRecipe
+		// The 4 bytes are those that coder.finish appends.
 	case len(c.buf) > maxBody-4 && !c.decoding:
 		return decline("its recipe would be too large")
 	}
@@ -105,7 +108,7 @@ func (c *codec) encode(s *segment) error {
 	}
 
 	// Try the models in order, until the failed passes together have taken twice the work of a complete pass.
-	// goFastModel is the last of them, and is not tried for the recipes of Split.
+	// The last model is goFastModel, except for a gzipRecipe, which stops one model earlier.
 	bestModel := genericModel
 	maxTokensReached := -1
 	lastModelToTry := goFastModel - 1
@@ -124,7 +127,8 @@ func (c *codec) encode(s *segment) error {
 		}
 	}
 
-	// No model fits exactly. The one that came farthest may still be better than no predictions at all.
+	// No model fits exactly. Try the model that coded the most tokens, with a looser tolerance. If that fails
+	// too, encode without predictions.
 	if err := c.encodeWith(s, bestModel, bestTolerance); err != errMisfit {
 		return err
 	}
@@ -343,6 +347,7 @@ func (c *codec) codeHuffman(it *item, tokens []token, out *bitWriter) error {
 		}
 	}
 
+	// An item without header, end and text stands for no bits of the blob, so reject it.
 	isEmpty := !it.hasHeader && !it.hasEnd && it.size == 0
 	if isEmpty {
 		return errRecipe

@@ -87,7 +87,8 @@ func (g *guide) Read(p []byte) (int, error) {
 	g.unread = g.unread[n:]
 	g.bytesRead += int64(n)
 
-	// The positions wrap around at 32 bits, so compare them by the sign of their difference.
+	// Count the hints that begin in the returned text. The positions wrap around at 32 bits, so compare them
+	// by the sign of their difference.
 	for g.hintsRead < len(g.hints) && int32(g.hints[g.hintsRead].at-uint32(g.bytesRead)) < 0 {
 		g.hintsRead++
 	}

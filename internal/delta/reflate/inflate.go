@@ -214,8 +214,8 @@ func (f *inflater) parseUncompressed(s *segment) error {
 	n := int(min(untilStream, 64<<10))
 	s.text = f.appendBytes(reserve(s.text, n+slack, maxText), n)
 
-	// The matches of the next stream may not refer to these bytes, so memberSize must be 0 when it begins. The
-	// method next adds n after this step.
+	// The matches of the next stream may not refer to these bytes, so memberSize must be 0 when that stream
+	// begins. Set it to -n, because inflater.next adds n after this step.
 	f.memberSize = int64(-n)
 
 	// Consecutive parts share one item.

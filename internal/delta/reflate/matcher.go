@@ -162,15 +162,15 @@ func matchLength(text []byte, a, b, maxLen int) int {
 	return maxLen
 }
 
-// find searches for a match at the position at that is longer than best bytes, and has at most maxLen bytes.
-// It considers as many candidates of the chain as tries allows. It returns the longest match, or the nearest
-// of several equally long ones, or 0 if there is none.
+// find searches for a match at the position at that has more than bestLength and at most maxLen bytes. It
+// considers as many candidates of the chain as tries allows. It returns the longest match, or the nearest of
+// several equally long ones, or 0 if there is none.
 //
 // The result is the same as from a plain walk along the chain, but find takes a shortcut. A longer match must
-// agree in its first bytes, and also in its tail: the minLength bytes that end at the offset best. So it must
-// be in the chain of the first bytes, and its tail must be in the chain of the tail. find walks both chains at
-// once, and stops at the end of the shorter one. When the second chain lets it jump ahead in the first, the
-// ranks show how many tries the plain walk would have used up.
+// agree in two places: in its first bytes, and in its tail, the minLength bytes that end at the offset
+// bestLength. Each place has its own chain. find walks both chains at once, and stops at the end of the shorter
+// one. The tail's chain may let find jump over candidates. The ranks then show how many tries the plain walk
+// would have spent on them.
 func (m *matcher) find(at, bestLength, maxLen, tries int) (found token) {
 	text := m.text
 	mask := m.hashMask
@@ -257,10 +257,10 @@ func (m *matcher) predict(at, end int) token {
 		return m.predictGuided(at, end)
 	}
 
-	// Find the match at this position, unless the previous call has already found it.
+	// Find the match at this position, unless the previous call has already found it. The token 0 means that
+	// there is no match.
 	current := m.deferred
 	m.deferred = 0
-	// The token 0 stands for no match here.
 	if current == 0 {
 		if int(m.link[uint16(at)]) > m.maxDistance {
 			return token(m.text[at])

@@ -20,8 +20,8 @@ const (
 )
 
 const (
-	// probeWork is the nominal work in nanoseconds after which Probe starts no further sample. At twice that, it also
-	// stops within a sample, once that has minSampleTokens tokens.
+	// probeWork is the nominal work in nanoseconds after which Probe starts no further sample. After twice
+	// that work, Probe also ends the current sample, as soon as the sample has minSampleTokens tokens.
 	probeWork       = 7e6
 	minSampleTokens = 256
 
@@ -100,9 +100,9 @@ func (p *probe) sample(head []byte) error {
 	seg := new(segment)
 	sampler := new(codec)
 
-	// The codec makes one pass over a segment for each model of an encoder that it tries. It calls checkStop
-	// regularly, which keeps track of the work. finishedWork is that of all earlier passes, including those
-	// with models that did not fit. currentWork is that of the current pass.
+	// The codec makes one pass over a segment for each model that it tries, and calls checkStop regularly.
+	// checkStop adds up the work: currentWork for the current pass, and finishedWork for all earlier passes,
+	// even failed ones.
 	var finishedWork, currentWork int64
 	sampler.checkStop = func() error {
 		isNewPass := sampler.at == seg.start && currentWork > 0

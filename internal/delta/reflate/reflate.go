@@ -119,8 +119,8 @@ func Join(ctx context.Context, plain, recipe io.Reader, blob io.Writer, workers 
 		return s, in.next(s)
 	}
 
-	// A segment may end in the middle of a byte. partialByte keeps the bits of that byte. The next segment
-	// leaves room for them in its first byte, and its bitPhase is the number of bits for which it does so.
+	// A segment may end in the middle of a byte, and partialByte keeps the bits of that byte. The next segment
+	// leaves bitPhase bits free in its first byte, and emit fills them from partialByte.
 	var partialByte bitWriter
 	hasSegments := false
 	emit := func(s *segment) error {

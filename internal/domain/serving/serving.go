@@ -15,10 +15,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// URLs returns the addresses under which clients reach the site's registry. For an external registry that is
-// the configured URL. For the embedded registry they are the hosts in its certificate, or the machine's own
-// host if it serves plain HTTP. An embedded registry has none if it serves plain HTTP to its own machine, or
-// if its certificate names no host.
+// URLs returns the addresses under which clients reach the site's registry:
+//
+//   - For an external registry, it returns the configured URL.
+//   - For the embedded registry with plain HTTP, it returns the machine's host, unless that host is only local.
+//   - For the embedded registry with TLS, it returns the hosts that the certificate names, which may be none.
 func URLs(cfg *config.Config) (urls []string) {
 	registry := cfg.Registry
 	if registry.Type != "embedded" {
@@ -27,12 +28,15 @@ func URLs(cfg *config.Config) (urls []string) {
 
 	listenHost, port, _ := net.SplitHostPort(registry.Listen)
 	machineHost, _, _ := net.SplitHostPort(cmp.Or(cfg.Fabric.Advertise, cfg.Fabric.Listen))
-	// If the registry listens on all addresses, listenHost is no valid host, and the fabric's host is used.
+	// Prefer the host on which the registry listens. If it listens on all addresses, listenHost is not valid,
+	// so the host of the fabric stays.
 	if hosts.Valid(origin.Host(listenHost)) {
 		machineHost = listenHost
 	}
 
-	certs, _ := ReadCertificates(CertFile(cfg)) // the agent does not start with a broken file
+	// The error is ignored, because the agent does not start with an unreadable file. No certificate means
+	// plain HTTP.
+	certs, _ := ReadCertificates(CertFile(cfg))
 	if len(certs) == 0 {
 		if !hosts.Remote(machineHost) {
 			return nil
@@ -103,9 +107,8 @@ func Authorities(cfg *config.Config) ([]*x509.Certificate, error) {
 	}
 }
 
-// CertFile returns the path of the certificate that the embedded registry serves, which lists its hosts. A
-// registry that has logins but no certificate of its own uses the agent's. It returns "" if the registry
-// serves plain HTTP.
+// CertFile returns the path of the certificate that the embedded registry serves, or "" if the registry serves
+// plain HTTP. If the registry has logins but no certificate of its own, it serves the agent's certificate.
 func CertFile(cfg *config.Config) string {
 	if cfg.Registry.Auth.Enabled() {
 		return cmp.Or(cfg.Registry.TLS.Cert, cfg.TLS.Cert)

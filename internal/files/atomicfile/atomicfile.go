@@ -57,9 +57,10 @@ func CreateBeside(path string, data []byte, mode os.FileMode) (string, error) {
 	}
 }
 
-// Supersede replaces the secret in a file. If the file's Unix group could read the old file, it can also read
-// the new file. If the file had a different secret, Supersede saves that secret in a file beside it, and
-// returns the path of that file. Otherwise oldPath is empty.
+// Supersede replaces the secret in a file. If the file had a different secret, Supersede first saves the old
+// secret in a second file, and returns that file's path as oldPath. Otherwise oldPath is empty.
+//
+// The new file keeps the old file's read permission for its Unix group.
 func Supersede(path string, data []byte) (oldPath string, err error) {
 	mode := os.FileMode(0o600)
 	if fi, err := os.Stat(path); err == nil {

@@ -7,9 +7,9 @@ import (
 	"syscall"
 )
 
-// keepOwner gives the new file f the owner and the group of file, which f is going to replace. If file does
-// not exist, f gets the owner and the group of dir, unless dir belongs to root. A failure is ignored, since
-// even root may not change owners everywhere.
+// keepOwner gives the new file f the owner and the group of the file at replacedPath. If that file does not
+// exist, f gets the owner and the group of dir, unless dir belongs to root. A failure is ignored, since even
+// root may not change owners everywhere.
 func keepOwner(f *os.File, replacedPath, dir string) {
 	for _, path := range []string{replacedPath, dir} {
 		fi, err := os.Stat(path)

@@ -56,7 +56,8 @@ func Open(path string, options *bolt.Options, log *slog.Logger) (*bolt.DB, error
 	}
 	after, _ := os.Stat(path)
 	if before != nil && !os.SameFile(before, after) {
-		// ErrLocked is this error of bbolt.
+		// The file was replaced during the wait for the lock, so return ErrLocked, which is the same error as
+		// ErrTimeout.
 		return nil, errors.Join(berrors.ErrTimeout, db.Close())
 	}
 
@@ -72,8 +73,10 @@ func Open(path string, options *bolt.Options, log *slog.Logger) (*bolt.DB, error
 }
 
 // Compact replaces the file of a database with a compact copy if most of the file is free space. Nothing else
-// may use db during the call. If replaced is true, db is closed, and the caller must open it again unless
-// there is an error. If the copy fails, for example on a full disk, Compact only logs that.
+// may use db during the call.
+//
+// If replaced is true, Compact has closed db, and the caller must open the database again unless err is set.
+// If the copy fails, for example on a full disk, Compact only logs a warning, and db stays usable.
 func Compact(db *bolt.DB, log *slog.Logger) (replaced bool, err error) {
 	path, err := filepath.EvalSymlinks(db.Path())
 	if err != nil {

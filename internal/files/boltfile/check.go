@@ -22,9 +22,9 @@ var (
 	ErrLocked = berrors.ErrTimeout
 )
 
-// Check verifies all pages of a database without changing it. If they are intact, it calls checkContent,
-// unless that is nil or nothing was ever committed. An error of checkContent is returned as ErrDamaged, unless
-// it wraps ErrNewer.
+// Check verifies all pages of a database without changing it. If the pages are intact, it calls checkContent,
+// which may be nil. It skips that call if nothing was ever committed. An error of checkContent is returned as
+// ErrDamaged, unless it wraps ErrNewer.
 func Check(path string, checkContent func(*bolt.Tx) error) error {
 	return check(path, &bolt.Options{Timeout: time.Second}, checkContent)
 }
@@ -100,7 +100,7 @@ func checkTransaction(file *os.File, tx *bolt.Tx, checkContent func(*bolt.Tx) er
 		}
 
 		// A new file has the transaction IDs 0 and 1. It stays empty if the process crashes before its first
-		// commit.
+		// commit, so there is no content to check.
 		isNew := m.TxID < metaPages
 		if checkContent == nil || isNew {
 			return nil
@@ -146,9 +146,9 @@ func All(b *bolt.Bucket) iter.Seq2[[]byte, []byte] {
 	}
 }
 
-// CheckLastWrite returns ErrDamaged if one of the two meta pages, which describe the last two transactions, is
-// damaged. bbolt then silently uses the other meta page. That is right if a crash has interrupted the write,
-// but otherwise it loses a transaction.
+// CheckLastWrite returns ErrDamaged if one of the two meta pages is damaged. These pages describe the last two
+// transactions, and bbolt silently uses the intact one. That is correct if a crash has interrupted the write
+// of the other page. After any other damage, a committed transaction may be lost.
 func CheckLastWrite(path string) error {
 	f, err := os.Open(path)
 	if err != nil {

@@ -258,7 +258,8 @@ func (c *checker) checkNode(p page, walk *bucketWalk, firstKey []byte, depth int
 		if err != nil {
 			return err
 		}
-		// When bbolt writes a page, it finds the page in its parent by this key.
+		// The first key must equal the key in the parent, because bbolt finds the page in its parent by this
+		// key when it writes the page.
 		if i == 0 && firstKey != nil && !bytes.Equal(elem.key, firstKey) {
 			return errors.New("its first key differs from that in its parent")
 		}

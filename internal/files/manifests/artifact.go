@@ -76,6 +76,7 @@ func (l Layer) mayHaveManifests() bool {
 		return true
 	case strings.Contains(l.MediaType, "yaml"), strings.Contains(l.MediaType, "flux.content"):
 		return true
+		// The layer has no file name, so only its media type can decide.
 	case title == "":
 		return strings.HasSuffix(l.MediaType, "tar") || strings.HasSuffix(l.MediaType, "gzip")
 	}

@@ -85,12 +85,13 @@ func (r *reader) readDocument(file string, document []byte) error {
 	return nil
 }
 
-// findImages collects the images of containers and volumes below n. It looks for these lists at any depth, so
-// it also finds the pods in custom resources.
+// findImages collects the images of containers and volumes below node. It looks for these lists at any depth,
+// so it also finds the pods in custom resources.
 func (r *reader) findImages(node *yaml.Node) {
 	for i, child := range node.Content {
 		r.findImages(child)
-		// The content of a mapping alternates between keys and values.
+		// The content of a mapping alternates between keys and values. So a value has an odd index, and its
+		// key is at i-1.
 		isValue := node.Kind == yaml.MappingNode && i%2 == 1
 		if !isValue {
 			continue
@@ -153,7 +154,8 @@ func (r *reader) addOverrides(list *yaml.Node) {
 			return
 		}
 
-		// value cuts a long text, but leaves it too long for parseImage to accept.
+		// value limits the length of a field. A text that was cut is still one byte too long, so parseImage
+		// rejects it.
 		value := func(key string) string {
 			text := field(entry, key).Value
 			return text[:min(len(text), maxReferenceBytes+1)]
@@ -179,6 +181,7 @@ func (r *reader) applyOverrides() []Image {
 			if o.name != image.Name {
 				continue
 			}
+			// An override that changes only the name keeps the tag and the digest of the image.
 			if o.replacement.Tag == "" && o.replacement.Digest == "" {
 				o.replacement.Tag = image.Tag
 				o.replacement.Digest = image.Digest
