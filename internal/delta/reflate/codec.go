@@ -68,7 +68,7 @@ type progress struct {
 
 	tokenCount   int // the number of tokens so far
 	mispredicted int // how many of them the model has predicted wrongly
-	// unless tolerance is 0, the pass ends when mispredicted exceeds freeMisses + tokenCount/tolerance.
+	// Unless tolerance is 0, the pass ends when mispredicted exceeds freeMisses + tokenCount/tolerance.
 	tolerance int
 
 	offers   int // the number of candidates that spellToken has offered, which Probe uses as a measure of work
