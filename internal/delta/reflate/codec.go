@@ -87,8 +87,8 @@ func (c *codec) poll() error {
 		return c.err
 	case c.tokenCount > maxTokens || c.pos > len(c.buf):
 		return errRecipe
-		// The 4 bytes are those that coder.finish appends.
 	case len(c.buf) > maxBody-4 && !c.decoding:
+		// The limit leaves room for the 4 bytes that coder.finish appends.
 		return decline("its recipe would be too large")
 	}
 	return c.checkStop()

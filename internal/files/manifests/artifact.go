@@ -76,8 +76,8 @@ func (l Layer) mayHaveManifests() bool {
 		return true
 	case strings.Contains(l.MediaType, "yaml"), strings.Contains(l.MediaType, "flux.content"):
 		return true
-		// The layer has no file name, so only its media type can decide.
 	case title == "":
+		// The layer has no file name, so only its media type can decide.
 		return strings.HasSuffix(l.MediaType, "tar") || strings.HasSuffix(l.MediaType, "gzip")
 	}
 
