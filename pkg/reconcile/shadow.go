@@ -28,13 +28,13 @@ func (d *decider) recallUnseenDeletion() {
 		return
 	}
 
-	isUnseen := d.BaseRevision < d.Theirs.GetRevision()
+	baseIsOlderThanRecord := d.BaseRevision < d.Theirs.GetRevision()
 
 	// Own means that the record was published from this registry's storage, so the registry has had its image.
 	// ImageDeleted means that the report of the deletion names that image.
 	ownTagDeleted := d.DeletionReported && d.Own
-	isReported := d.ImageDeleted || ownTagDeleted
-	if isUnseen && isReported {
+	recordImageWasDeleted := d.ImageDeleted || ownTagDeleted
+	if baseIsOlderThanRecord && recordImageWasDeleted {
 		d.Next = Recall
 	}
 }

@@ -190,7 +190,7 @@ func (s *Store) BlobRepositories(digest string) (repos []string, err error) {
 	}
 
 	err = s.cache.view("cache.blobs.list", func(tx *bolt.Tx) error {
-		repos = slices.DeleteFunc(placesOf(tx.Bucket(bucketBlobs), k), isMarked)
+		repos = slices.DeleteFunc(placesOf(tx.Bucket(bucketBlobs), k), isManifestPlace)
 		return nil
 	})
 	if err != nil {

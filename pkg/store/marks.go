@@ -31,8 +31,8 @@ const markSeparator = "@"
 
 func (m Mark) suffix() string { return markSeparator + string(m) }
 
-// isMarked reports whether the part of a key after the digest has a mark, and so describes a manifest.
-func isMarked(place string) bool { return strings.Contains(place, markSeparator) }
+// isManifestPlace reports whether the part of a key after the digest has a mark, and so describes a manifest.
+func isManifestPlace(place string) bool { return strings.Contains(place, markSeparator) }
 
 // MarkManifests adds a mark to manifests in a repository.
 func (s *Store) MarkManifests(repo string, mark Mark, digests ...string) error {
@@ -99,8 +99,8 @@ func (s *Store) Marked(repo string, mark Mark, digest string) (bool, error) {
 // tags. It also accepts an entry from the first version of fanout, which has the plain key and an empty value,
 // and may be about a blob with the same digest.
 func (s *Store) MayHold(repo, digest string) (bool, error) {
-	if held, err := s.Marked(repo, HasManifest, digest); held || err != nil {
-		return held, err
+	if marked, err := s.Marked(repo, HasManifest, digest); marked || err != nil {
+		return marked, err
 	}
 	v, err := s.placeValue(repo, "", digest)
 	return v != nil && len(v) == 0, err

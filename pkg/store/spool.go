@@ -179,7 +179,7 @@ func (sp *Spool) Open(digest string) (*Reader, error) {
 	if err != nil {
 		return nil, err
 	}
-	e, err := sp.lookup(k, digest)
+	e, err := sp.acquire(k, digest)
 	if err != nil {
 		return nil, err
 	}

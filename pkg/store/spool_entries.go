@@ -90,11 +90,11 @@ func (sp *Spool) reserveLocked(digest string, size int64) (trash []droppedEntry,
 // It takes only entries that are not open, committed blobs before unfinished blobs, and the least recently
 // used first.
 func (sp *Spool) victimsLocked(need int64) (victims []*entry, enough bool) {
-	for _, committed := range []bool{true, false} {
+	for _, wantCommitted := range []bool{true, false} {
 		for el := sp.lru.Front(); el != nil && need > 0; el = el.Next() {
 			e := el.Value.(*entry)
 			isEvictable := e.openCount == 0 && e.size > 0
-			if isEvictable && e.committed == committed {
+			if isEvictable && e.committed == wantCommitted {
 				victims = append(victims, e)
 				need -= e.size
 			}
@@ -176,8 +176,8 @@ func (sp *Spool) deleteDropped(trash []droppedEntry) {
 	}
 }
 
-// lookup finds the entry of a blob, and protects it from eviction until the caller calls release.
-func (sp *Spool) lookup(k key, digest string) (*entry, error) {
+// acquire finds the entry of a blob, and protects it from eviction until the caller calls release.
+func (sp *Spool) acquire(k key, digest string) (*entry, error) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 	if sp.closed {

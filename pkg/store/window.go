@@ -174,11 +174,11 @@ func (w *Window) notifyChange() {
 }
 
 // waitUntil waits until ok returns true, the window fails, or ctx ends. It calls ok with mu held.
-func (w *Window) waitUntil(ctx context.Context, ok func() bool) error {
+func (w *Window) waitUntil(ctx context.Context, condition func() bool) error {
 	for {
 		w.mu.Lock()
 		err := w.err
-		done := ok()
+		done := condition()
 		changed := w.changed
 		w.mu.Unlock()
 
@@ -296,16 +296,16 @@ func (w *Window) advance(p []byte, off int64) error {
 
 // hashPiece adds the piece at front, which has n bytes, to the hash. If that is the piece p that was just
 // written at off, it uses p. Otherwise it reads the piece from the file. The caller holds mu.
-func (w *Window) hashPiece(p []byte, off, n int64) error {
+func (w *Window) hashPiece(written []byte, writtenAt, n int64) error {
 	if w.hash == nil {
 		return nil
 	}
 
-	if off != w.front {
+	if writtenAt != w.front {
 		buf := getPiece()
 		defer putPiece(buf)
-		p = buf[:n]
-		read, err := w.file.readFull(p, w.fileOffset(w.front))
+		written = buf[:n]
+		read, err := w.file.readFull(written, w.fileOffset(w.front))
 		if err != nil {
 			return err
 		}
@@ -314,7 +314,7 @@ func (w *Window) hashPiece(p []byte, off, n int64) error {
 		}
 	}
 
-	w.hash.Write(p)
+	w.hash.Write(written)
 	w.spool.hashedBytes.Add(n)
 	return nil
 }

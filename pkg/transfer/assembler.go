@@ -68,11 +68,11 @@ func (a *assembler) keptUpTo(pos int64) int64 {
 // begin at the start of a block, and add its bytes in order.
 func (a *assembler) add(dst content, off int64, p []byte) error {
 	for len(p) > 0 {
-		begin := off - off%store.PieceSize
-		n, whole := a.fill(begin, off, p)
-		if whole != nil {
-			_, err := dst.WriteAt(*whole, begin)
-			buffers.Put(whole)
+		pieceStart := off - off%store.PieceSize
+		n, completePiece := a.fill(pieceStart, off, p)
+		if completePiece != nil {
+			_, err := dst.WriteAt(*completePiece, pieceStart)
+			buffers.Put(completePiece)
 			if err != nil {
 				return err
 			}
@@ -86,25 +86,25 @@ func (a *assembler) add(dst content, off int64, p []byte) error {
 // fill copies p, whose offset in the blob is off, into the piece that starts at the offset begin. It returns
 // how many bytes fit into that piece. If they complete the piece, it also returns the piece's buffer, which
 // the caller then owns.
-func (a *assembler) fill(begin, off int64, p []byte) (n int, whole *[]byte) {
+func (a *assembler) fill(pieceStart, off int64, p []byte) (n int, completePiece *[]byte) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
-	partial := a.partials[begin]
+	partial := a.partials[pieceStart]
 	if partial == nil {
-		partial = &partialPiece{buf: buffers.Get(int(min(store.PieceSize, a.size-begin)))}
-		a.partials[begin] = partial
+		partial = &partialPiece{buf: buffers.Get(int(min(store.PieceSize, a.size-pieceStart)))}
+		a.partials[pieceStart] = partial
 	}
 
-	n = copy((*partial.buf)[off-begin:], p)
+	n = copy((*partial.buf)[off-pieceStart:], p)
 	for at := off - off%blockSize; at < a.keptUpTo(off+int64(n)); at += blockSize {
-		partial.blocks |= 1 << ((at - begin) / blockSize)
+		partial.blocks |= 1 << ((at - pieceStart) / blockSize)
 	}
 
 	if bits.OnesCount64(partial.blocks)*blockSize < len(*partial.buf) {
 		return n, nil
 	}
-	delete(a.partials, begin)
+	delete(a.partials, pieceStart)
 	return n, partial.buf
 }
 

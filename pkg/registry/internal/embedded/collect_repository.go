@@ -136,11 +136,11 @@ func (v *repositoryView) read(cutoff time.Time) error {
 // A fallback tag, sha256-HEX, points to the list of the referrers of the manifest with that digest, its
 // subject. Unless the tag has moved since the cutoff, it stays only if its subject stays. mark returns the
 // fallback tags that do not stay.
-func (v *repositoryView) mark(keepDigests map[string]bool, cutoff time.Time) (fallbackTags []tagLink, err error) {
+func (v *repositoryView) mark(keepDigests map[string]bool, cutoff time.Time) (orphanedTags []tagLink, err error) {
 	for _, t := range v.tags {
 		_, isFallback := oci.IsFallbackTag(t.name)
 		if isFallback && t.movedAt.Before(cutoff) {
-			fallbackTags = append(fallbackTags, t)
+			orphanedTags = append(orphanedTags, t)
 			continue
 		}
 		if err := v.markKept(t.digest); err != nil {
@@ -162,10 +162,10 @@ func (v *repositoryView) mark(keepDigests map[string]bool, cutoff time.Time) (fa
 		markedMore = false
 
 		// Find referrers through the fallback tags.
-		rest := fallbackTags[:0:0]
-		for _, t := range fallbackTags {
+		withoutSubject := orphanedTags[:0:0]
+		for _, t := range orphanedTags {
 			if subject, _ := oci.IsFallbackTag(t.name); !v.kept[subject] {
-				rest = append(rest, t)
+				withoutSubject = append(withoutSubject, t)
 				continue
 			}
 			markedMore = true
@@ -173,7 +173,7 @@ func (v *repositoryView) mark(keepDigests map[string]bool, cutoff time.Time) (fa
 				return nil, fmt.Errorf("tag %s: %w", t.name, err)
 			}
 		}
-		fallbackTags = rest
+		orphanedTags = withoutSubject
 
 		// Find referrers through the subject field of each unmarked manifest.
 		for digest := range v.revisions {
@@ -190,7 +190,7 @@ func (v *repositoryView) mark(keepDigests map[string]bool, cutoff time.Time) (fa
 			}
 		}
 	}
-	return fallbackTags, nil
+	return orphanedTags, nil
 }
 
 // referencesOf returns the digests to which a manifest refers. It caches the result.
@@ -262,7 +262,7 @@ func (v *repositoryView) removeManifests(ctx context.Context, cutoff time.Time) 
 
 // removeLinks removes the repository's links to the unneeded digests, unless they were used at or after the
 // cutoff. It returns the number of removed links. path returns the directory of a link.
-func (v *repositoryView) removeLinks(ctx context.Context, unneeded []string, path func(repo, digest string) string,
+func (v *repositoryView) removeLinks(ctx context.Context, unneeded []string, linkDir func(repo, digest string) string,
 	cutoff time.Time) (n int, err error) {
 	if err := v.forget(unneeded); err != nil {
 		return 0, err
@@ -272,7 +272,7 @@ func (v *repositoryView) removeLinks(ctx context.Context, unneeded []string, pat
 		if ctx.Err() != nil {
 			return n, ctx.Err()
 		}
-		removed, err := v.collector.removeIfUnused(path(v.repo, digest), linkFile, cutoff)
+		removed, err := v.collector.removeIfUnused(linkDir(v.repo, digest), linkFile, cutoff)
 		if err != nil {
 			return n, err
 		}

@@ -244,7 +244,7 @@ func (e *Registry) Run(ctx context.Context) error {
 	handler = e.answerMisses(handler)                         // serves or explains content that the storage lacks
 	handler = e.admit(handler)                                // refuses uploads that do not fit on the disk
 	handler = privateRepository(e.cfg.Private).guard(handler) // hides the agent's own content
-	handler = keepClientPort(handler)                         // makes Location work behind a proxy
+	handler = makeLocationRelative(handler)                   // makes Location work behind a proxy
 	handler = e.serveProbe(handler)                           // serves the test image for "fanoutctl node check"
 	handler = e.gate.wrap(handler)                            // checks logins
 	if wrap := e.cfg.Env.OrReal().WrapRegistry; wrap != nil {

@@ -53,7 +53,7 @@ func (e *Registry) heal(next http.Handler) http.Handler {
 func (e *Registry) healReference(ctx context.Context, repo, reference string) {
 	u := e.collector.usage
 	if oci.ValidTag(reference) {
-		reference = u.dropBadLink(filepath.Join(u.tagPath(repo, reference), currentLink))
+		reference = u.readOrDropLink(filepath.Join(u.tagPath(repo, reference), currentLink))
 	}
 	if !oci.KnownDigest(reference) {
 		return
@@ -61,8 +61,8 @@ func (e *Registry) healReference(ctx context.Context, repo, reference string) {
 
 	// The digest may belong to a blob or to a manifest, so check both links. The content is checked only if
 	// the repository has an intact link to it as a manifest.
-	u.dropBadLink(filepath.Join(u.layerPath(repo, reference), linkFile))
-	if u.dropBadLink(filepath.Join(u.revisionPath(repo, reference), linkFile)) == "" {
+	u.readOrDropLink(filepath.Join(u.layerPath(repo, reference), linkFile))
+	if u.readOrDropLink(filepath.Join(u.revisionPath(repo, reference), linkFile)) == "" {
 		return
 	}
 	if _, err := e.DropDamaged(ctx, reference); err != nil {
@@ -70,9 +70,9 @@ func (e *Registry) healReference(ctx context.Context, repo, reference string) {
 	}
 }
 
-// dropBadLink returns the digest in a link file, or "" if it cannot read one. It removes a link file that
+// readOrDropLink returns the digest in a link file, or "" if it cannot read one. It removes a link file that
 // contains no digest.
-func (u *usage) dropBadLink(path string) string {
+func (u *usage) readOrDropLink(path string) string {
 	digest, err := readLink(path)
 	if errors.Is(err, errBadLink) {
 		u.mu.Lock()
@@ -95,7 +95,7 @@ func (u *usage) healBeforePut(repo string, content []byte, referenced []string) 
 		_ = os.Remove(path) // if this fails, the next read fails and tries the removal again
 	}
 	for _, digest := range referenced {
-		u.dropBadLink(filepath.Join(u.layerPath(repo, digest), linkFile))
+		u.readOrDropLink(filepath.Join(u.layerPath(repo, digest), linkFile))
 	}
 }
 

@@ -142,10 +142,10 @@ func serveMiss(w http.ResponseWriter, code errcode.ErrorCode, miss *registry.Mis
 func resolvesAtMirror(r *http.Request) bool {
 	header := r.Header
 	accept := header.Get("Accept")
-	agent := r.UserAgent()
+	userAgent := r.UserAgent()
 
-	isDocker := strings.HasPrefix(agent, "docker/") && strings.Contains(agent, " containerd-client/")
-	usesContainerd := isDocker || strings.HasPrefix(agent, "containerd/")
+	isDocker := strings.HasPrefix(userAgent, "docker/") && strings.Contains(userAgent, " containerd-client/")
+	usesContainerd := isDocker || strings.HasPrefix(userAgent, "containerd/")
 	// containerd names the original registry in the parameter ns when it asks a mirror.
 	asksMirror := r.Method == http.MethodHead && r.URL.Query().Has("ns")
 	// Before a push, both clients accept only the media type that they push.

@@ -54,7 +54,7 @@ func (p privateRepository) guard(next http.Handler) http.Handler {
 			r.URL.RawQuery = query.Encode()
 		case outside && r.Method == http.MethodGet:
 			// This makes hidingDriver.List filter the tags.
-			r = r.WithContext(context.WithValue(r.Context(), readOnlyKey{}, true))
+			r = r.WithContext(context.WithValue(r.Context(), filterListsKey{}, true))
 		}
 		next.ServeHTTP(w, r)
 	})
@@ -121,11 +121,11 @@ func (h hidingDriver) Walk(ctx context.Context, root string, f driver.WalkFn, op
 // requests that read.
 func (h hidingDriver) List(ctx context.Context, dir string) ([]string, error) {
 	files, err := h.StorageDriver.List(ctx, dir)
-	if ctx.Value(readOnlyKey{}) == nil {
+	if ctx.Value(filterListsKey{}) == nil {
 		return files, err
 	}
 	return slices.DeleteFunc(files, func(file string) bool { return h.hides(ctx, file) }), err
 }
 
-// readOnlyKey is set in the context of a GET request from outside this process.
-type readOnlyKey struct{}
+// filterListsKey is set in the context of a GET request from outside this process.
+type filterListsKey struct{}

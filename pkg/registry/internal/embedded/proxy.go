@@ -11,7 +11,7 @@ import (
 // the port, as nginx does with "proxy_set_header Host $host". The addresses in a response must be right in both cases:
 //
 //   - A Link is always relative.
-//   - A Location is made relative: see keepClientPort.
+//   - A Location is made relative: see makeLocationRelative.
 //   - The realm for tokens must be absolute, so the client is asked for its port: see askForPort.
 //
 // X-Forwarded-Port does not help. Behind a port mapping, proxies set it to a port that clients can't reach.
@@ -69,9 +69,9 @@ func askForPort(w http.ResponseWriter, r *http.Request) {
 	http.Redirect(w, r, "/v2/?"+askedForPort, http.StatusTemporaryRedirect)
 }
 
-// keepClientPort wraps a handler, and makes each Location without a port relative. A Location with a port
+// makeLocationRelative wraps a handler, and makes each Location without a port relative. A Location with a port
 // stays absolute, because scripts use it as it is.
-func keepClientPort(next http.Handler) http.Handler {
+func makeLocationRelative(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if isPush(r) || strings.Contains(r.URL.Path, "/blobs/uploads/") { // a pull gets no Location
 			w = relativeLocation{w}

@@ -16,15 +16,15 @@ func (g *gate) isCheckBeforePush(r *http.Request) bool {
 		return false
 	}
 
-	agent := r.UserAgent()
-	accepted := strings.Split(strings.Join(r.Header.Values("Accept"), ","), ",")
-	isFrom := func(product string) bool { return strings.HasPrefix(agent, product) }
+	userAgent := r.UserAgent()
+	acceptedTypes := strings.Split(strings.Join(r.Header.Values("Accept"), ","), ",")
+	isFrom := func(product string) bool { return strings.HasPrefix(userAgent, product) }
 
 	switch {
-	case strings.TrimSpace(accepted[len(accepted)-1]) == "*/*":
+	case strings.TrimSpace(acceptedTypes[len(acceptedTypes)-1]) == "*/*":
 		// containerd, Docker and BuildKit end the list with */*. Before a push, they add only the type that they push.
-		return len(accepted) == 2
-	case strings.Contains(agent, "go-containerregistry"):
+		return len(acceptedTypes) == 2
+	case strings.Contains(userAgent, "go-containerregistry"):
 		// This library logs in first, so the request shows whether the client may push. crane needs no login at an
 		// open registry, but when it pulls, it tries GET after a HEAD that finds nothing.
 		caller, _ := g.authenticate(r, g.currentRules())

@@ -66,10 +66,10 @@ func (p *pushTracker) prune() {
 	}
 	p.lastPruned = time.Now()
 
-	maps.DeleteFunc(p.lastWrite, func(_ string, at time.Time) bool { return time.Since(at) > minPartProtection })
-	maps.DeleteFunc(p.parts, func(part pushPart, at time.Time) bool {
-		pushContinues := time.Since(p.lastWrite[part.repo]) < maxPushPause && time.Since(at) < abandonedAfter
-		return time.Since(at) > minPartProtection && !pushContinues
+	maps.DeleteFunc(p.lastWrite, func(_ string, lastUsed time.Time) bool { return time.Since(lastUsed) > minPartProtection })
+	maps.DeleteFunc(p.parts, func(part pushPart, lastUsed time.Time) bool {
+		pushContinues := time.Since(p.lastWrite[part.repo]) < maxPushPause && time.Since(lastUsed) < abandonedAfter
+		return time.Since(lastUsed) > minPartProtection && !pushContinues
 	})
 }
 

@@ -112,7 +112,7 @@ func (e *Registry) Reclaimable(ctx context.Context, opts ReclaimOptions,
 	survey := retentionSurvey{
 		needed:     map[string]bool{},
 		expendable: map[string]bool{},
-		lastServed: map[string]time.Time{},
+		replacedAt: map[string]time.Time{},
 	}
 	for _, repo := range repos {
 		if err := errors.Join(ctx.Err(), survey.addRepository(c, repo, expendable)); err != nil {
@@ -135,10 +135,10 @@ func (e *Registry) Reclaimable(ctx context.Context, opts ReclaimOptions,
 			continue
 		}
 
-		lastServed := survey.lastServed[digest]
+		replacedAt := survey.replacedAt[digest]
 		switch {
-		case !lastServed.IsZero():
-			sum.Previous[lastServed] += blob.Size()
+		case !replacedAt.IsZero():
+			sum.Previous[replacedAt] += blob.Size()
 		case survey.expendable[digest]:
 			sum.Expendable += blob.Size()
 		default:
@@ -154,9 +154,9 @@ type retentionSurvey struct {
 	needed map[string]bool
 	// expendable contains the digests that stay if the expendable tags are not deleted. They may also be needed.
 	expendable map[string]bool
-	// lastServed contains the digests of previous images, each with the last time at which a tag moved away from an
+	// replacedAt contains the digests of previous images, each with the last time at which a tag moved away from an
 	// image that contains the digest.
-	lastServed map[string]time.Time
+	replacedAt map[string]time.Time
 }
 
 // addRepository adds the content of one repository to the survey.
@@ -190,8 +190,8 @@ func (s retentionSurvey) followLongLinks(c *collector, repo string) {
 		}
 		s.needed[stored] = s.needed[stored] || s.needed[digest]
 		s.expendable[stored] = s.expendable[stored] || s.expendable[digest]
-		if s.lastServed[digest].After(s.lastServed[stored]) {
-			s.lastServed[stored] = s.lastServed[digest]
+		if s.replacedAt[digest].After(s.replacedAt[stored]) {
+			s.replacedAt[stored] = s.replacedAt[digest]
 		}
 	}
 }
@@ -229,8 +229,8 @@ func (s retentionSurvey) markRepository(c *collector, repo string, needed map[st
 		view.kept = map[string]bool{}
 		err := view.markKept(image.digest)
 		for digest := range view.kept {
-			if image.lastUsed.After(s.lastServed[digest]) {
-				s.lastServed[digest] = image.lastUsed
+			if image.lastUsed.After(s.replacedAt[digest]) {
+				s.replacedAt[digest] = image.lastUsed
 			}
 		}
 		return err

@@ -104,14 +104,14 @@ func (u *usage) resolveLongLink(repo, digest string) error {
 
 // writeLongLink marks a blob as used, and links a repository to it by both of its digests. digest is the
 // SHA-512 digest, and stored is the SHA-256 digest.
-func (u *usage) writeLongLink(repo, digest, stored string) error {
-	if err := u.renew(filepath.Join(u.blobPath(stored), dataFile)); err != nil {
+func (u *usage) writeLongLink(repo, longDigest, storedDigest string) error {
+	if err := u.renew(filepath.Join(u.blobPath(storedDigest), dataFile)); err != nil {
 		return err
 	}
-	if err := writeLink(u.layerPath(repo, stored), stored); err != nil {
+	if err := writeLink(u.layerPath(repo, storedDigest), storedDigest); err != nil {
 		return err
 	}
-	return writeLink(u.layerPath(repo, digest), stored)
+	return writeLink(u.layerPath(repo, longDigest), storedDigest)
 }
 
 // writeLink atomically replaces the link in a directory.
@@ -156,23 +156,23 @@ func (c *collector) repairLongLinks(repos []string) (unrepaired map[string]bool)
 // lose. If mounts have overwritten all intact long links to a blob, only its content can identify it.
 // resolveByContent returns the unneeded digests that belong to no unresolved link, and may be removed.
 func (v *repositoryView) resolveByContent(ctx context.Context, unresolved map[string]bool,
-	unneeded []string) (rest []string, err error) {
+	unneeded []string) (removable []string, err error) {
 	if len(unresolved) == 0 {
 		return unneeded, nil
 	}
 
 	for _, stored := range unneeded {
-		digest, err := v.collector.longDigestOf(ctx, stored)
+		longDigest, err := v.collector.longDigestOf(ctx, stored)
 		if ignoreNotExist(err) != nil {
 			return nil, err
 		}
-		if unresolved[digest] {
-			_ = v.collector.writeLongLink(v.repo, digest, stored) // if this fails, the next collection tries again
+		if unresolved[longDigest] {
+			_ = v.collector.writeLongLink(v.repo, longDigest, stored) // if this fails, the next collection tries again
 		} else {
-			rest = append(rest, stored)
+			removable = append(removable, stored)
 		}
 	}
-	return rest, nil
+	return removable, nil
 }
 
 // longDigestOf reads a stored blob, and returns its SHA-512 digest.

@@ -285,11 +285,11 @@ func (u *usage) renewForUpload(r *http.Request, repo, id string) error {
 		errs = append(errs, u.renewBlob(repo, d))
 	}
 
-	mounted := query.Get("mount")
-	from := query.Get("from")
-	if oci.KnownDigest(mounted) && oci.ValidRepository(from) {
-		u.recordPushPart(r, repo, mounted)
-		errs = append(errs, u.renewBlob(from, mounted), u.renewBlob(repo, mounted))
+	mountedDigest := query.Get("mount")
+	sourceRepo := query.Get("from")
+	if oci.KnownDigest(mountedDigest) && oci.ValidRepository(sourceRepo) {
+		u.recordPushPart(r, repo, mountedDigest)
+		errs = append(errs, u.renewBlob(sourceRepo, mountedDigest), u.renewBlob(repo, mountedDigest))
 	}
 	return errors.Join(errs...)
 }
