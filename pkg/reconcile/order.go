@@ -50,8 +50,8 @@ type Successor struct {
 	// SameImage means that the successor makes the tag point to the same image as the record that is being
 	// delivered.
 	SameImage bool
-	// Ahead describes the running delivery: it fetches an image ahead of time, and does not move the tag.
-	// StillNeeded means that the new record still needs the image that the delivery is fetching.
+	// Ahead means that the running delivery only prefetches an image, and does not move the tag. StillNeeded
+	// means that the new record still needs the image that the delivery is fetching.
 	Ahead, StillNeeded bool
 	// Outranks means that the new record is urgent, or has a higher priority than the delivery.
 	Outranks bool
@@ -62,10 +62,12 @@ type Successor struct {
 	Sooner bool
 }
 
-// Interrupts reports whether the running delivery must end. A delivery that moves the tag continues as long as
-// it is the quickest way to a newer image than the site has. Otherwise, a slow site would never complete any
-// image while pushes keep coming. A delivery that only fetches ahead continues only if SameImage and
-// StillNeeded are both true.
+// Interrupts reports whether the running delivery must end. There are two kinds of delivery:
+//
+//   - A prefetch (Ahead) continues only if SameImage and StillNeeded are both true.
+//   - A delivery that moves the tag continues if the successor has the same image. It also continues unless
+//     the successor is more important (Outranks) or quicker (NoNewImage, Sooner). If every push interrupted
+//     it, a slow site would complete no image while pushes keep coming.
 func (s Successor) Interrupts() bool {
 	if s.SameImage {
 		return s.Ahead && !s.StillNeeded

@@ -60,9 +60,9 @@ type Manifest struct {
 type Have struct {
 	// Manifest reports whether the ref's repository has a manifest.
 	Manifest func(digest string) bool
-	// Referrer reports whether the ref's repository lists a manifest as a referrer of its subject. A registry
-	// without the referrers API may have the manifest but not the list entry, if a delivery stopped in
-	// between. If Referrer is nil, having the manifest is enough.
+	// Referrer reports whether the ref's repository lists a manifest as a referrer of its subject. Without the
+	// referrers API, putting the manifest and listing it are two steps, and a delivery may have stopped
+	// between them. If Referrer is nil, a referrer counts as listed when the repository has its manifest.
 	Referrer func(digest string) bool
 	// Blob reports whether the ref's repository has a blob.
 	Blob func(digest string) bool
@@ -210,7 +210,8 @@ func (p *planner) walk(starts []string) error {
 
 		m, ok := p.manifests[digest]
 		if !ok {
-			// The tag is uploaded with the target's bytes, so they are needed even if the registry has them.
+			// The caller must supply an unavailable manifest if the registry lacks it. The caller must always
+			// supply the target, because putting the tag uploads the target's bytes.
 			if digest == p.target || !p.hasManifest(digest) {
 				missing[digest] = true
 			}
@@ -293,7 +294,7 @@ func (p *planner) stages() (Plan, error) {
 		}
 	}
 
-	// The blobs are the first stage.
+	// The blobs are the first stage. MountBlob is less than FetchBlob, so the mounts come first.
 	slices.SortFunc(p.blobSteps, func(a, b Step) int {
 		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Size, b.Size),
 			strings.Compare(a.Digest, b.Digest))

@@ -14,10 +14,9 @@ import (
 // still published, so that the sites below have records to compare with. Changes that the agent would make in
 // a registry are only reported.
 //
-// Below headquarters, no base is stored. At headquarters, the base is stored after a publication, as usual.
-// But a change that may come from Harbor's replication or from a backup counts neither as a push nor as a
-// deletion, and the base is then forgotten. So when the mode ends, the changes that others have made meanwhile
-// are neither drift nor conflicts.
+// A site below headquarters stores no base. Headquarters stores the base after a publication, as usual. But
+// if a change may come from Harbor's replication or from a backup, headquarters does not publish the change,
+// and forgets the base. So when the mode ends, such changes count neither as drift nor as conflicts.
 
 // recallUnseenDeletion handles a tag that was deleted at headquarters before this site had stored the record's
 // image as its base. Without that base, Merge can't tell a deleted tag from one that has not arrived yet. If
@@ -56,9 +55,11 @@ func (d *decider) watchUnlessPublishing() {
 	}
 }
 
-// requireUserChange lets a deletion, or the push of an older image, be published only if it certainly comes
-// from a user. A restored backup and Harbor's replication can look like such a change, since both bring back
-// an earlier state. Only verdicts that publish reach this rule.
+// requireUserChange keeps a verdict that publishes only if the change certainly comes from a user. Otherwise
+// it replaces the verdict with a report. Only verdicts that publish reach this rule.
+//
+// A deletion and the push of an older image are doubtful. A restored backup and Harbor's replication can look
+// the same, since both bring back an earlier state.
 func (d *decider) requireUserChange() {
 	isGone := d.Ours.Digest == ""
 
@@ -72,17 +73,18 @@ func (d *decider) requireUserChange() {
 		// The tag points to an image that is not among the record's earlier targets, so it is a new push.
 		return
 	case d.Deletion.GetRestore():
-		// An operator wants the tag back.
+		// Do not publish: an operator wants the tag back.
 	case isGone && isKnownDeletion:
-		// The registry has reported the deletion, or the catalog lists it, which happens only after it has
-		// passed this check.
+		// Publish: the registry has reported the deletion, or the catalog lists it. The catalog lists only
+		// deletions that have passed this check before.
 		return
 	case !d.Own:
-		// The record comes from another registry, so this one may just be behind.
+		// Do not publish: the record comes from another registry, so this registry may just be behind.
 	case !isGone && d.PushedAt.After(d.Theirs.GetPublishedAt().AsTime()):
 		return // the older image was pushed again
 	default:
-		// If the question is not answered yet, ask makes the caller answer it and decide again.
+		// Publish if a user has made the change. If that is not known yet, ask makes the caller find it out
+		// and decide again, so the verdict is left as it is.
 		if byUser, answered := d.ask(ChangedByUser); byUser || !answered {
 			return
 		}

@@ -171,6 +171,8 @@ func (e *Embedded) Client(cfg Config) (*Client, error) {
 	cfg.URL = e.URL()
 	cfg.Env = e.env
 	hasNoTLSOrAuth := e.server.Open()
+
+	// Use the caller's Transport, which connects like a client from outside.
 	if hasNoTLSOrAuth && cfg.Transport != nil {
 		return New(cfg)
 	}
@@ -193,8 +195,8 @@ func (e *Embedded) Close() error { return e.server.Close() }
 func (e *Embedded) Run(ctx context.Context) error { return e.server.Run(ctx) }
 
 // Collect removes the content that nothing needs and that was not used during the grace period. The registry
-// may serve requests meanwhile. But a push is refused, and must be repeated, if its content was uploaded
-// before the grace period and not requested since.
+// may serve requests meanwhile. But a very slow push can lose a blob that it has not used for the whole grace
+// period. The registry then refuses that push, and the client must repeat it.
 //
 // If a file is unreadable, Collect returns an error, but skips only the repository of that file.
 func (e *Embedded) Collect(ctx context.Context) (Collection, error) {
@@ -206,8 +208,8 @@ func (e *Embedded) Collect(ctx context.Context) (Collection, error) {
 type ReclaimOptions = registry.ReclaimOptions
 
 // Reclaim frees disk space now. It removes the uploads that nobody continues, and then collects garbage,
-// unless EmbeddedConfig.Collect is 0. It spares the unfinished pushes of all clients except those from
-// Embedded.Client.
+// unless EmbeddedConfig.Collect is 0. It spares the unfinished pushes of clients from outside. The pushes of
+// Embedded.Client do not have that protection.
 func (e *Embedded) Reclaim(ctx context.Context, opts ReclaimOptions) error {
 	return e.server.Reclaim(ctx, embedded.ReclaimOptions(opts))
 }

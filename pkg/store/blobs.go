@@ -199,7 +199,8 @@ func (s *Store) BlobRepositories(digest string) (repos []string, err error) {
 	return repos, nil
 }
 
-// HasBlob reports whether this site's registry is known to have a blob in repo.
+// HasBlob reports whether this site's registry is known to have a blob in repo. An entry with an empty value
+// does not count: it is from the first version of fanout, and may describe a manifest.
 func (s *Store) HasBlob(repo, digest string) (bool, error) {
 	v, err := s.placeValue(repo, "", digest)
 	return len(v) > 0, err

@@ -172,12 +172,14 @@ func (c *cache) openDB() error {
 		return nil
 	}
 
-	// After damage, Close could wait forever for a lock that the failed transaction still holds.
+	// Close the database, unless it is damaged. Close could then wait forever for a lock that the failed
+	// transaction still holds.
 	if db != nil && !errors.Is(err, ErrDamaged) {
 		_ = db.Close()
 	}
 
-	// Every error without a known other cause counts as damage.
+	// Return known damage, a lock timeout, an error of the file system, and a full disk as they are. Every
+	// other error counts as damage.
 	var pathErr *os.PathError
 	if errors.Is(err, ErrDamaged) || errors.Is(err, berrors.ErrTimeout) || errors.As(err, &pathErr) {
 		return diskErr(err)
@@ -272,6 +274,7 @@ func (c *cache) replace(damaged *bolt.DB, cause error) error {
 		return ErrClosed
 	}
 
+	// If another caller has already replaced the database, there is nothing to do.
 	if c.db != damaged {
 		return nil
 	}

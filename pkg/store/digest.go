@@ -10,9 +10,10 @@ import (
 )
 
 // key is the form in which the store uses a digest in file names and database keys. For a SHA-256 digest, it
-// is the 32 bytes of the hash. For a SHA-512 digest, it is the SHA-256 hash of the digest's text. So the data
-// that older versions of fanout without SHA-512 have written stays valid, and those versions never look up the
-// new keys.
+// is the 32 bytes of the hash. For a SHA-512 digest, it is the SHA-256 hash of the digest's text.
+//
+// Both kinds of key have the same length, so the data of older versions of fanout stays valid. Those versions
+// do not support SHA-512, and never look up the keys for it.
 type key [sha256.Size]byte
 
 const (

@@ -183,6 +183,7 @@ func (e *entry) available(off int64) int64 {
 		return e.offset(e.firstMissing) - off
 	}
 
+	// off is at or after the first gap. Count the bytes up to the next missing piece.
 	piece := int(off / PieceSize)
 	nextMissing := e.present.nextClear(piece, e.numPieces)
 	if nextMissing == piece {
@@ -195,6 +196,7 @@ func (e *entry) available(off int64) int64 {
 func (e *entry) markPresent(i, j int) {
 	e.present.setRange(i, j)
 	e.received += e.offset(j) - e.offset(i)
+	// If these pieces have filled the first gap, find the next gap.
 	if e.firstMissing >= i && e.firstMissing < j {
 		e.firstMissing = e.present.nextClear(j, e.numPieces)
 	}
@@ -304,6 +306,8 @@ func (e *entry) prepare() error {
 	isOpen := e.data != nil
 	e.mu.Unlock()
 
+	// Do only the steps that are still missing. A committed blob only needs its file to be opened. An ingest
+	// needs its files to be opened, and its state to be loaded once.
 	switch {
 	case err != nil:
 		return err

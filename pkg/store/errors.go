@@ -32,15 +32,18 @@ var (
 
 	// ErrSizeMismatch means that the blob is stored with a size that differs from the requested size.
 	ErrSizeMismatch = errors.New("store: size does not match")
-	// ErrDigestMismatch means that the content does not match its digest. The content was removed.
+	// ErrDigestMismatch means that the content does not match its digest. The store does not keep that
+	// content.
 	ErrDigestMismatch = errors.New("store: content does not match its digest")
 
 	// ErrIncomplete means that pieces are still missing.
 	ErrIncomplete = errors.New("store: blob is incomplete")
-	// ErrAbsent means that the requested bytes have not arrived yet.
+	// ErrAbsent means that the requested bytes can't be read now. Usually they have not arrived yet. A Window
+	// also returns it for bytes that it has already moved past, and for the last piece before Commit.
 	ErrAbsent = errors.New("store: bytes have not arrived")
 	// ErrAborted means that the ingest was aborted and its content removed.
 	ErrAborted = errors.New("store: ingest was aborted")
-	// ErrDamaged means that data read from disk differs from what was written.
+	// ErrDamaged means that stored data is missing, unreadable, or different from what was written. Open also
+	// returns it for a meta.db whose format this version can't read.
 	ErrDamaged = errors.New("store: stored data is damaged")
 )

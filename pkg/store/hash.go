@@ -38,6 +38,8 @@ func (e *entry) advanceHash(p []byte, off, budget int64) error {
 	defer e.mu.Unlock()
 
 	for budget > 0 {
+		// n is the length of the next piece to hash, or 0 if that piece is missing or the blob is fully
+		// hashed.
 		n := min(e.offset(e.firstMissing)-e.hashed, PieceSize)
 		if e.hashing || e.err != nil || n <= 0 {
 			return nil

@@ -73,7 +73,8 @@ func (in *Ingest) WriteAt(p []byte, off int64) (n int, err error) {
 			return int(e.offset(i) - off), fmt.Errorf("writing %s at %d: %w", e.digest(), e.offset(i), err)
 		}
 
-		// Pieces that were already present may differ from p, so they must be hashed from disk.
+		// Hash newly written pieces from memory. For a piece that was already present, run stays nil, so that
+		// it is hashed from disk: its stored bytes may differ from p.
 		var run []byte
 		if wrote {
 			run = p[e.offset(i)-off : e.offset(next)-off]
@@ -278,8 +279,8 @@ func (in *Ingest) verify() error {
 		return nil
 	}
 	if e.resumed {
-		// The hash was restored from a checkpoint, its state as an earlier process saved it. That may be wrong
-		// although the content is right. Hash everything again from disk before blaming the source.
+		// The hash was restored from a checkpoint, which an earlier process saved. The checkpoint may be wrong
+		// although the content is right. So hash everything again from disk before reporting a mismatch.
 		e.hash = digests.New(e.digest())
 		for off := int64(0); off < e.size; off += PieceSize {
 			if err := e.hashPiece(nil, 0, off, min(PieceSize, e.size-off), data); err != nil {
@@ -341,7 +342,8 @@ func (in *Ingest) Close() error {
 	}
 	e.releaseHash()
 
-	// Remove a blob that is empty, unless a reader has it open. The one open count is this writer's.
+	// Remove the blob if it is empty and has no reader. This writer still counts in openCount, so 1 means that
+	// there is no reader.
 	sp.mu.Lock()
 	var trash []droppedEntry
 	if e.openCount == 1 && e.status().Received == 0 {

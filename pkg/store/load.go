@@ -61,8 +61,8 @@ func (sp *Spool) load(newBoot bool) error {
 		return err
 	}
 
-	// Unverified blobs are loaded last, so that they are deleted if the blob also exists elsewhere. If a blob
-	// was started or committed again, its unverified copy was damaged.
+	// Load the unverified blobs last, so that loadBlobs deletes an unverified copy of a blob that already has
+	// an entry. Such a copy is damaged, or the blob would not have been received again.
 	unverified, err := sp.loadBlobs(sp.unverifiedDir(), true)
 	if err != nil {
 		return err
@@ -81,7 +81,8 @@ func (sp *Spool) load(newBoot bool) error {
 		return err
 	}
 
-	// Reserving nothing evicts the excess, in case the limit is lower than before.
+	// The limit may be lower than in the last run. Reserving 0 bytes evicts blobs until the spool is within
+	// the limit.
 	trash, err := sp.reserveLocked("", 0)
 	sp.deleteDropped(trash)
 	return err
@@ -210,6 +211,7 @@ func (sp *Spool) loadIngests() ([]foundEntry, error) {
 			sp.log.Warn("removed an ingest that cannot be continued", "digest", k.String(), "error", err)
 		}
 
+		// The ingest lacks a file, is damaged, or belongs to a committed blob. Remove its files.
 		piecesErr := sp.disk.remove("ingest.pieces.remove", sp.piecesPath(k))
 		dataErr := sp.disk.remove("ingest.data.remove", sp.dataPath(k))
 		if err := errors.Join(piecesErr, dataErr); err != nil {

@@ -110,6 +110,8 @@ func (s *Store) manifest(digest string, countsAsUse bool) (Manifest, error) {
 			return nil
 		}
 
+		// The first byte is the length of the media type, which the content follows. A value that is too short
+		// for that length counts as not found.
 		contentAt := 1 + int(v[0])
 		found = len(v) >= contentAt
 		if found {
@@ -319,8 +321,8 @@ func (t manifestTx) evict(limit int64) error {
 			return nil
 		}
 
-		// remove finds the entry of bucketManifestLRU through bucketManifestUse. If the two disagreed, the entry would
-		// stay, and this loop would never end.
+		// Check that the two buckets agree. remove finds the entry of bucketManifestLRU through
+		// bucketManifestUse, so otherwise that entry would stay, and this loop would never end.
 		use := t.tx.Bucket(bucketManifestUse).Get(v)
 		if len(use) != useValueSize || string(use[:uint64Size]) != string(seq) {
 			return fmt.Errorf("%w: the order of the manifests does not match their last use", ErrDamaged)

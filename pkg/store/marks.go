@@ -20,8 +20,9 @@ const (
 	HasManifest Mark = "manifest"
 	// Listed means that the repository lists the manifest as a referrer of its subject.
 	Listed Mark = "referrers"
-	// Begun means that a delivery of the manifest to the repository has started. With it, a later attempt does
-	// not count the content that an earlier attempt has fetched as a saved transfer.
+	// Begun means that a delivery of the manifest to the repository has started. A later attempt may find
+	// content that the earlier attempt has fetched. This mark prevents it from counting that content as a
+	// saved transfer.
 	Begun Mark = "begun"
 )
 
@@ -95,9 +96,12 @@ func (s *Store) Marked(repo string, mark Mark, digest string) (bool, error) {
 	return v != nil, err
 }
 
-// MayHold reports whether the records show that a repository has a manifest. It has nothing to do with hold
-// tags. It also accepts an entry from the first version of fanout, which has the plain key and an empty value,
-// and may be about a blob with the same digest.
+// MayHold reports whether a repository may have a manifest, according to the records. The name has nothing to
+// do with hold tags. It returns true in two cases:
+//
+//   - The manifest has the mark HasManifest.
+//   - The first version of fanout has recorded the digest, under the plain key and with an empty value. Such an
+//     entry may also describe a blob with the same digest.
 func (s *Store) MayHold(repo, digest string) (bool, error) {
 	if marked, err := s.Marked(repo, HasManifest, digest); marked || err != nil {
 		return marked, err

@@ -145,6 +145,8 @@ func (r *Reader) ReadAt(p []byte, off int64) (int, error) {
 
 	want := p[:min(int64(len(p)), avail)]
 	n, err := data.readAt(want, off)
+	// want is the part of p for which bytes are present. If it was read completely but is shorter than p, the
+	// blob either ends there or has a gap. An end of the file within want is damage.
 	switch {
 	case n == len(p):
 		return n, nil
@@ -192,6 +194,8 @@ func (s *stream) Read(p []byte) (int, error) {
 
 	read, err := s.reader.ReadAt(p[:min(int64(len(p)), available)], s.off)
 	s.off += int64(read)
+	// After a successful read, do not report the end of the available data. The next Read waits for more, or
+	// returns io.EOF.
 	reachedEndOfData := err == io.EOF || errors.Is(err, ErrAbsent)
 	if read > 0 && reachedEndOfData {
 		err = nil

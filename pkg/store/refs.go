@@ -111,7 +111,8 @@ func (s *Store) PutRefState(ref string, st RefState) error {
 
 	err = s.update("meta.ref.put", func(tx *bolt.Tx) error {
 		if st.Receipt != nil {
-			// Keep the time for LastReceipt up to date, once that method has stored it.
+			// Update the stored time of the latest receipt. If no time is stored yet, leave it to the first
+			// call of LastReceipt, which computes it from all states.
 			last, known := lastReceipt(tx)
 			if known && st.Receipt.At.After(last) {
 				if err := putLastReceipt(tx, st.Receipt.At); err != nil {

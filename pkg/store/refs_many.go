@@ -96,7 +96,8 @@ func (s *Store) Repositories() ([]string, error) {
 			repos = append(repos, string(k[:i]))
 			s.reads.Add(tx, 1)
 
-			// Skip the other tags of the repository by seeking to the first key after "repository:...".
+			// Skip the other tags of the repository. ':'+1 is the character after the colon, so afterRepo
+			// sorts after all keys that start with "REPOSITORY:".
 			afterRepo := append(bytes.Clone(k[:i]), ':'+1)
 			k, _ = c.Seek(afterRepo)
 		}

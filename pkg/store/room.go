@@ -18,8 +18,8 @@ func (sp *Spool) limitLocked() int64 {
 		return sp.limit
 	}
 
-	// Measure the room again, after reading Unwritten. In the other order, bytes that arrive in between would
-	// count both as written and as room.
+	// Call sp.room again instead of reusing the result above, because the room must be measured after
+	// Unwritten is read. Otherwise, bytes that arrive in between would count both as written and as room.
 	written := sp.used - sp.footprintLocked().Unwritten
 	room := min(sp.room(), sp.limit)
 	return min(max(written+room, sp.minLimit), sp.limit)

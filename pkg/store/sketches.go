@@ -18,7 +18,8 @@ func (s *Store) AddSketch(sketch []byte, limit int) error {
 			return err
 		}
 
-		// The keys are sequence numbers, so the first key belongs to the oldest sketch.
+		// Delete the oldest sketches, so that at most limit remain together with the new one. The keys are
+		// sequence numbers, so the first key belongs to the oldest sketch.
 		isBeyondLimit := func(k []byte) bool {
 			return len(k) == uint64Size && binary.BigEndian.Uint64(k)+uint64(limit) <= seq
 		}

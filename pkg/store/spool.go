@@ -151,6 +151,8 @@ func (sp *Spool) Ingest(digest string, size int64) (*Ingest, error) {
 		err = e.prepare()
 	}
 	if err != nil {
+		// Drop an entry whose files could not be created, or are damaged. After any other error, keep its
+		// progress.
 		if isNew || errors.Is(err, ErrDamaged) {
 			sp.drop(e, err)
 		}

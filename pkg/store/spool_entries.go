@@ -90,6 +90,7 @@ func (sp *Spool) reserveLocked(digest string, size int64) (trash []droppedEntry,
 // It takes only entries that are not open, committed blobs before unfinished blobs, and the least recently
 // used first.
 func (sp *Spool) victimsLocked(need int64) (victims []*entry, enough bool) {
+	// The first pass takes the committed blobs, and the second pass the unfinished ones.
 	for _, wantCommitted := range []bool{true, false} {
 		for el := sp.lru.Front(); el != nil && need > 0; el = el.Next() {
 			e := el.Value.(*entry)
@@ -154,7 +155,7 @@ func (sp *Spool) dropLocked(e *entry, cause error) (trash []droppedEntry) {
 
 	to := filepath.Join(sp.trashDir(), strconv.FormatUint(sp.trashSeq.Add(1), 10))
 	if err := sp.disk.rename("drop.rename", from, to); err != nil {
-		// The name must be free, or the next Open would restore the entry.
+		// Delete the file now instead. If it stayed under its name, the next Open would restore the entry.
 		if err := sp.disk.remove("drop.remove", from); err != nil {
 			sp.log.Warn("removing content", "digest", e.digest(), "error", err)
 		}
@@ -195,7 +196,7 @@ func (sp *Spool) acquire(k key, digest string) (*entry, error) {
 	return e, nil
 }
 
-// release ends a use of an entry that has increased its openCount, such as a lookup.
+// release ends a use of an entry. Call it once after acquire, or after any other increase of openCount.
 func (sp *Spool) release(e *entry) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()

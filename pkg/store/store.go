@@ -158,8 +158,8 @@ func Open(cfg Config) (_ *Store, err error) {
 		return nil, err
 	}
 
-	// This check must come before openCache, which overwrites the file that names the boot in which the cache
-	// was open.
+	// Check for a power cut before openCache. crashedWhileOpen reads the file openMarker, and openCache
+	// overwrites that file.
 	if crashedWhileOpen(cfg.Dir, boot) {
 		if err := s.PutValue(PowerCutKey, []byte(boot)); err != nil {
 			return nil, fmt.Errorf("recording a power cut: %w", err)
@@ -323,8 +323,8 @@ func (s *Store) update(op string, fn func(*bolt.Tx) error) error {
 
 	fn = countingRead(&s.reads, fn)
 	if s.disk.noSync {
-		// Without a sync, a batch has no benefit. Its timer would also stop the virtual time of a test if the
-		// caller holds a mutex.
+		// Do not batch, which has no benefit without a sync. The timer of a batch would also stop the virtual
+		// time of a test if the caller holds a mutex.
 		return dbErr(s.meta.Update(fn))
 	}
 	return dbErr(s.meta.Batch(fn))

@@ -35,6 +35,7 @@ func (s *Store) Places(from string, limit int, inUse func(digest string) bool) (
 		places = nil
 		c := tx.Bucket(bucketBlobs).Cursor()
 		countKey := s.scanCounter(tx)
+		// Each key begins with a digest, which has the length of start, and continues with a repository.
 		for k, _ := c.Seek(start[:]); len(k) > len(start) && len(places) < limit; k, _ = c.Next() {
 			countKey()
 			repo, _, marked := strings.Cut(string(k[len(start):]), markSeparator)
@@ -76,6 +77,8 @@ func (s *Store) DropManifests(inUse func(digest string) bool) (err error) {
 				}
 			}
 
+			// If the cursor has stopped at a valid key, the batch was full, and the next batch starts at that
+			// key.
 			more = len(k) == len(key{})
 			if more {
 				from = key(k)

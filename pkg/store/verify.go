@@ -12,8 +12,8 @@ import (
 )
 
 // setAsideBlobs moves the blobs that were committed in an earlier boot to the directory for unverified blobs.
-// They were not synced, so a crash of the machine may have damaged them. Only its directory records whether a
-// blob is verified, so setAsideBlobs can be interrupted and repeated at any point.
+// They were not synced, so a crash of the machine may have damaged them. The directory of a blob is the only
+// record of whether it is verified, so setAsideBlobs can be interrupted and repeated at any point.
 func (sp *Spool) setAsideBlobs() error {
 	files, err := sp.disk.readDir("blob.list", sp.blobDir())
 	if err != nil {

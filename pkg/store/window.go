@@ -130,8 +130,8 @@ func (sp *Spool) addWindow(w *Window) ([]droppedEntry, error) {
 		return nil, ErrClosed
 	}
 
-	// A blob that is larger than its window takes long to pass. So its window may not bring the total of all
-	// windows above half of the spool, unless it is the only window.
+	// Refuse a window for a large blob if all windows together would take more than half of the spool. A blob
+	// that is larger than its window takes long to pass. The first window is exempt from this rule.
 	if w.capacity < w.size && sp.windowBytes > 0 && sp.windowBytes+w.capacity > sp.limitLocked()/2 {
 		return nil, fmt.Errorf("%w: %s waits until other blobs have passed", ErrSpoolFull, w.digest)
 	}
@@ -173,7 +173,8 @@ func (w *Window) notifyChange() {
 	w.changed = make(chan struct{})
 }
 
-// waitUntil waits until ok returns true, the window fails, or ctx ends. It calls ok with mu held.
+// waitUntil waits until condition returns true, the window fails, or ctx ends. It calls condition with mu
+// held.
 func (w *Window) waitUntil(ctx context.Context, condition func() bool) error {
 	for {
 		w.mu.Lock()
@@ -294,8 +295,9 @@ func (w *Window) advance(p []byte, off int64) error {
 	return w.err
 }
 
-// hashPiece adds the piece at front, which has n bytes, to the hash. If that is the piece p that was just
-// written at off, it uses p. Otherwise it reads the piece from the file. The caller holds mu.
+// hashPiece adds the piece at front, which has n bytes, to the hash. written is the piece that was just
+// written at the offset writtenAt. If that offset is front, hashPiece uses these bytes. Otherwise it reads the
+// piece from the file. The caller holds mu.
 func (w *Window) hashPiece(written []byte, writtenAt, n int64) error {
 	if w.hash == nil {
 		return nil
@@ -394,6 +396,8 @@ func (w *Window) Free(off int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
+	// Free only bytes that have arrived. Round down to the start of a piece, except at the end of the blob,
+	// whose last piece may be short.
 	off = min(off, w.front)
 	if off < w.size {
 		off -= off % PieceSize
@@ -422,6 +426,7 @@ func (w *Window) Commit() error {
 		sum = digests.Sum(w.hash)
 	}
 
+	// A window without a hash did not start at the first byte, so it is committed without a check.
 	if w.hash == nil || sum == w.digest {
 		w.committed = true
 		w.notifyChange()

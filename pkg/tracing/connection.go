@@ -24,7 +24,8 @@ func openExporter(ctx context.Context, lookup func(string) (string, bool)) (sdkt
 	if cmp.Or(get("OTEL_TRACES_EXPORTER"), "otlp") == "otlp" {
 		protocol := cmp.Or(get("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL"), get("OTEL_EXPORTER_OTLP_PROTOCOL"), overHTTP)
 		if protocol == overHTTP {
-			// Without the option WithProxy, all exporters of the process share their connections.
+			// WithProxy sets the usual proxy, but also gives this exporter its own connections. Without the
+			// option, all exporters of the process share them.
 			return otlptracehttp.New(ctx, otlptracehttp.WithProxy(http.ProxyFromEnvironment))
 		}
 	}

@@ -49,8 +49,11 @@ type counts struct {
 	sent  atomic.Uint64 // spans that the collector has accepted
 }
 
-// Wanted reports whether the environment enables tracing: it sets the URL of a collector or an exporter other
-// than "none", and does not disable OpenTelemetry.
+// Wanted reports whether the environment enables tracing. The first rule that applies decides:
+//
+//   - OTEL_SDK_DISABLED=true turns tracing off.
+//   - OTEL_TRACES_EXPORTER, if set, turns tracing on, unless its value is "none".
+//   - Otherwise, tracing is on if the URL of a collector is set.
 func Wanted(lookup func(string) (string, bool)) bool {
 	get := func(key string) string {
 		v, _ := lookup(key)

@@ -83,9 +83,9 @@ func (a *assembler) add(dst content, off int64, p []byte) error {
 	return nil
 }
 
-// fill copies p, whose offset in the blob is off, into the piece that starts at the offset begin. It returns
-// how many bytes fit into that piece. If they complete the piece, it also returns the piece's buffer, which
-// the caller then owns.
+// fill copies p, whose offset in the blob is off, into the piece that starts at pieceStart. It returns how
+// many bytes fit into that piece. If they complete the piece, it also returns the piece's buffer, which the
+// caller then owns.
 func (a *assembler) fill(pieceStart, off int64, p []byte) (n int, completePiece *[]byte) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -97,10 +97,13 @@ func (a *assembler) fill(pieceStart, off int64, p []byte) (n int, completePiece 
 	}
 
 	n = copy((*partial.buf)[off-pieceStart:], p)
+	// Mark the blocks that are now complete. The block that contains off counts too, because the stream has
+	// already added the bytes of that block before off.
 	for at := off - off%blockSize; at < a.keptUpTo(off+int64(n)); at += blockSize {
 		partial.blocks |= 1 << ((at - pieceStart) / blockSize)
 	}
 
+	// The piece is unfinished as long as its marked blocks do not cover its buffer.
 	if bits.OnesCount64(partial.blocks)*blockSize < len(*partial.buf) {
 		return n, nil
 	}
@@ -124,6 +127,8 @@ func (a *assembler) missing(stored content) (out []store.Range) {
 
 			hasArrived := partial != nil && partial.blocks&(1<<(off%store.PieceSize/blockSize)) != 0
 			last := len(out) - 1
+			// Skip bytes that have arrived. Missing bytes extend the last range if they follow it directly,
+			// and otherwise start a new range.
 			switch {
 			case hasArrived:
 			case last >= 0 && out[last].Off+out[last].Len == off:

@@ -39,6 +39,9 @@ func (e *Registry) admit(next http.Handler) http.Handler {
 				return e.cfg.Admit(r.Context(), bytes, inProcess)
 			},
 		}
+
+		// Check the space before the first byte. Both this check and a later one in body.Read set body.refusal
+		// if they fail.
 		if body.checkSpace() == nil {
 			admitted := r.WithContext(r.Context())
 			admitted.Body = body
@@ -71,7 +74,8 @@ type admittedBody struct {
 	refusal error
 }
 
-// checkSpace calls admit if a check is due. It returns the refusal, or nil if the upload may continue.
+// checkSpace returns the refusal, or nil if the upload may continue. It calls admit once for every admitStep
+// bytes, and not at all after a refusal or at the end of the body.
 func (b *admittedBody) checkSpace() error {
 	if b.refusal != nil || b.untilNextCheck > 0 || b.remaining == 0 {
 		return b.refusal

@@ -38,14 +38,15 @@ type Pulls struct {
 //	anybody                       may read with AnonymousPull, and do everything without an Auth,
 //	                              but not in repositories that need a login
 //
-// If every request needs a password, the gate asks for Basic authentication. That does not work if only some
-// requests need one: after a Basic challenge, docker refuses to pull without a password, and without a challenge it
-// never sends a password. So in that case the gate asks for a bearer token, and also issues tokens to clients that
-// have no password.
+// The challenge in a refusal depends on the configuration and on the client:
 //
-// This concerns only clients whose first request is to /v2/. Others, such as containerd, begin with a request to a
-// repository, and send a password when it is refused. The gate does not ask them for a token. Docker with
-// containerd's image store could fail to fetch one, because some versions ignore the CA in certs.d for that request.
+//   - If every request needs a password, the gate asks for Basic authentication.
+//   - If only some requests need a password, the gate asks for a bearer token at /v2/, and also issues tokens
+//     to clients without a password. Basic would not work for docker: after a Basic challenge it refuses to
+//     pull without a password, and without any challenge it never sends a password.
+//   - A client that begins with a request to a repository, such as containerd, is asked for Basic
+//     authentication in both cases. Docker with containerd's image store could fail to fetch a token, because
+//     some versions ignore the CA in certs.d for that request.
 type gate struct {
 	Auth
 	// isOpen is true if the registry has no Auth.
@@ -153,9 +154,8 @@ var (
 // clients in this process are always allowed.
 func (g *gate) wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// Get the rules even for a client in this process, although it is not checked. The call of
-		// Config.Pulls must come first, because that client must not put an image before the rules for that
-		// image are stored.
+		// Call Config.Pulls even for a client in this process, although the rules do not apply to that client.
+		// The rules for an image must be stored before that client puts the image.
 		rules := g.currentRules()
 		if isInProcess(r.Context()) {
 			next.ServeHTTP(w, r)
@@ -215,8 +215,17 @@ func (g *gate) issuesTokens(rules *pullRules) bool {
 	return g.checksPasswords(rules) && g.allowsAnonymousPull()
 }
 
-// authorize identifies the client of a request. If the request is not allowed, the error is the reason. A
-// request that anybody may send usually returns the zero client, whatever its credentials are.
+// authorize identifies the client of a request. If the request is not allowed, the error is the reason. The
+// first case that applies decides:
+//
+//  1. A node tests its login at /v2/: the password must be correct.
+//  2. Anybody may send the request, and it is no test of a login: authorize returns the zero client.
+//  3. The request has a password or a token: an invalid one is refused, and a user is allowed.
+//  4. Auth.Certificate accepts the client's certificate: the request is allowed.
+//  5. The client has a pull account: it may only pull, and only from the account's repositories.
+//  6. Anybody may send the request, and the client has the anonymous token: the request is allowed.
+//
+// All other requests are refused.
 func (g *gate) authorize(r *http.Request, rules *pullRules) (client, error) {
 	repo := rawRepositoryOf(r)
 	push := isPush(r)
@@ -265,8 +274,9 @@ func (g *gate) authorize(r *http.Request, rules *pullRules) (client, error) {
 		return caller, nil
 	}
 
-	// The request names no repository. Without a token it is refused, so that the challenge tells the client
-	// how to log in.
+	// A request that anybody may send gets here only if it names no repository. Allow it if the client has the
+	// anonymous token. Without a token it is refused below, so that the challenge tells the client how to log
+	// in.
 	if isAllowedAnonymously && caller.hasAnonymousToken {
 		return caller, nil
 	}

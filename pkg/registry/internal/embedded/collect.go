@@ -66,7 +66,8 @@ type collector struct {
 
 	// keepPrevious returns how long a manifest stays after a tag has moved away from it. It may be nil.
 	keepPrevious func() time.Duration
-	// previousUntil overrides keepPrevious: a manifest does not stay if its tag moved away at or before this time.
+	// previousUntil ends the protection of keepPrevious early, for each manifest whose tag moved away at or
+	// before this time. Only Reclaim sets it.
 	previousUntil time.Time
 
 	// beforeStep is set by tests, to stop a collection at a certain step.
@@ -380,8 +381,8 @@ func (c *collector) recoverInterrupted() error {
 func (e *Registry) BeforeStep(step func(op string) error) { e.collector.beforeStep = step }
 
 // Collect removes the content that nothing needs and that was not used during the grace period. The registry
-// may serve requests meanwhile. But a push is refused, and must be repeated, if its content was uploaded
-// before the grace period and not requested since.
+// may serve requests meanwhile. But a very slow push can lose a blob that it has not used for the whole grace
+// period. The registry then refuses that push, and the client must repeat it.
 //
 // If a file is unreadable, Collect returns an error, but skips only the repository of that file.
 func (e *Registry) Collect(ctx context.Context) (Collection, error) { return e.collector.run(ctx) }
@@ -399,6 +400,9 @@ func (e *Registry) collectForever(ctx context.Context) {
 			e.log.Warn("garbage is not collected", "error", err, "retry_in", e.cfg.Collect)
 			last = time.Now()
 		}
+
+		// Wait until the interval has passed. Then read the time again, since another process may have
+		// collected meanwhile.
 		if pause := e.cfg.Collect - time.Since(last); pause > 0 {
 			if wait.For(ctx, min(pause, e.cfg.Collect)) != nil {
 				return
@@ -410,6 +414,9 @@ func (e *Registry) collectForever(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
+
+		// The collection could not run, or could not finish. Try again after a tenth of the interval, and at
+		// least a millisecond.
 		if errors.Is(err, errCollecting) || errors.Is(err, errKeepUnknown) {
 			e.log.Debug("garbage is collected later", "error", err)
 			retryDelay := e.cfg.Collect/10 + time.Millisecond

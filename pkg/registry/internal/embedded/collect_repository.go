@@ -161,7 +161,8 @@ func (v *repositoryView) mark(keepDigests map[string]bool, cutoff time.Time) (or
 	for markedMore := true; markedMore; {
 		markedMore = false
 
-		// Find referrers through the fallback tags.
+		// Mark the list of referrers behind each fallback tag whose subject is marked. The other fallback tags
+		// remain in orphanedTags for the next round.
 		withoutSubject := orphanedTags[:0:0]
 		for _, t := range orphanedTags {
 			if subject, _ := oci.IsFallbackTag(t.name); !v.kept[subject] {
@@ -307,6 +308,8 @@ func (v *repositoryView) pruneTagHistory(cutoff time.Time) error {
 		}
 
 		for _, e := range list {
+			// Keep the entry of the current target, recently used entries, and the entries of manifests that
+			// still exist.
 			if e.digest == t.digest || !e.lastUsed.Before(cutoff) {
 				continue
 			}
@@ -354,14 +357,14 @@ func (v *repositoryView) removeLayers(ctx context.Context, keepDigests, unrepair
 		return 0, err
 	}
 
-	// The registry finds a blob that is requested by its SHA-512 digest through the link by SHA-256. So that
-	// link must stay as long as the link by SHA-512 (the "long link") does. In descending order, long links
-	// are removed first.
+	// Sort in descending order, so that the links by SHA-512 ("long links") are removed before the links by
+	// SHA-256. The registry needs both links to serve a blob by its SHA-512 digest, so a long link must never
+	// remain alone.
 	slices.SortStableFunc(layers, func(a, b entry) int { return strings.Compare(b.digest, a.digest) })
 	mustStay := func(l entry) bool { return referenced[l.digest] || keepDigests[l.digest] || !l.lastUsed.Before(cutoff) }
 
-	// Keep the link by SHA-256 for each long link that stays. An "unresolved" long link does not contain the
-	// SHA-256 digest, so resolveByContent must look for its blob among those that are about to be removed.
+	// For each long link that stays, keep the link by SHA-256, too. A long link normally contains that SHA-256
+	// digest. If it does not, the link is "unresolved", and resolveByContent looks for its blob below.
 	unresolved := map[string]bool{}
 	for _, l := range layers {
 		if !digests.IsSHA512(l.digest) || !l.exists || !mustStay(l) {
@@ -422,8 +425,8 @@ func (c *collector) removeEmptyRepository(repo string, cutoff time.Time) error {
 		return ignoreNotExist(err)
 	}
 
-	// Remove children before their parents. os.Remove fails for a directory into which a request has written
-	// meanwhile.
+	// Remove children before their parents. If a request has written into a directory meanwhile, os.Remove
+	// fails. The repository is then in use and stays, which is no error.
 	for i := len(dirs) - 1; i >= 0; i-- {
 		if os.Remove(dirs[i]) != nil {
 			return nil

@@ -133,7 +133,8 @@ func New(cfg Config) (*Registry, error) {
 	if e.gate, err = newGate(e); err != nil {
 		return nil, fmt.Errorf("users of the embedded registry: %w", err)
 	}
-	// After a disk error, the next collection restores the files instead.
+	// A disk error does not prevent the start, because the next collection also restores the files of an
+	// interrupted one.
 	if err := e.collector.recoverInterrupted(); err != nil && !files.IsDiskError(err) {
 		return nil, fmt.Errorf("embedded registry: %w", err)
 	}
@@ -151,6 +152,7 @@ func New(cfg Config) (*Registry, error) {
 // stored at path, so that uploads survive a restart.
 func persistentSecret(path string) (string, error) {
 	content, err := os.ReadFile(path)
+	// A complete file has two hex digits for each byte of the secret.
 	if err == nil && len(strings.TrimSpace(string(content))) == 2*secretBytes {
 		return strings.TrimSpace(string(content)), nil
 	}
@@ -209,7 +211,8 @@ func (e *Registry) URL() string {
 	return scheme + net.JoinHostPort(host, port)
 }
 
-// Open reports whether the registry has neither TLS nor an Auth.
+// Open reports whether the registry is open to plain HTTP requests without a login: it has neither TLS nor an
+// Auth. It does not open anything.
 func (e *Registry) Open() bool { return e.cfg.TLS == nil && e.gate.isOpen }
 
 // Dial returns a connection for a client in this process. The connection carries HTTP without TLS, and its

@@ -26,6 +26,8 @@ var errBadLink = errors.New("not a digest")
 // heal removes the damaged files that the request has used.
 func (e *Registry) heal(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		// A repository name may contain slashes, so read the path from its end: REPO/manifests/REFERENCE or
+		// REPO/blobs/DIGEST.
 		parts := strings.Split(strings.TrimPrefix(r.URL.Path, "/v2/"), "/")
 		n := len(parts)
 		isManifest := n >= 3 && parts[n-2] == "manifests"
@@ -52,6 +54,7 @@ func (e *Registry) heal(next http.Handler) http.Handler {
 // content. The directory of a tag stays, so that the tag is still listed and does not look deleted.
 func (e *Registry) healReference(ctx context.Context, repo, reference string) {
 	u := e.collector.usage
+	// For a tag, check the tag's link, and continue with the digest to which the tag points.
 	if oci.ValidTag(reference) {
 		reference = u.readOrDropLink(filepath.Join(u.tagPath(repo, reference), currentLink))
 	}
@@ -70,8 +73,8 @@ func (e *Registry) healReference(ctx context.Context, repo, reference string) {
 	}
 }
 
-// readOrDropLink returns the digest in a link file, or "" if it cannot read one. It removes a link file that
-// contains no digest.
+// readOrDropLink returns the digest in a link file. If the file contains no digest, readOrDropLink removes the
+// file. It returns "" then, and also if the file is missing or unreadable.
 func (u *usage) readOrDropLink(path string) string {
 	digest, err := readLink(path)
 	if errors.Is(err, errBadLink) {

@@ -31,9 +31,11 @@ const (
 )
 
 // hookSender sends a notification when a manifest is pushed to the embedded registry, or when a tag, a
-// manifest or a blob is deleted. It uses the format of the distribution registry, whose own sender can't be
-// stopped, and retries an event forever. hookSender drops a notification that it cannot deliver, since a
-// webhook only makes the receiver notice a change sooner.
+// manifest or a blob is deleted. The notifications have the format of the distribution registry.
+//
+// The distribution registry's own sender is not used, because it can't be stopped, and retries an event
+// forever. hookSender drops a notification that it cannot deliver, since a webhook only makes the receiver
+// notice a change sooner.
 type hookSender struct {
 	env         *env.Env
 	url, secret string

@@ -18,8 +18,8 @@ func (e missingEntriesError) Error() string {
 	return fmt.Sprintf("the repository lacks %q", []string(e))
 }
 
-// checkIndex returns a missingEntriesError if the repository has some entries of an index neither as a
-// manifest nor as a blob.
+// checkIndex checks that the repository has each entry of an index, either as a manifest or as a blob. It
+// returns the other entries as a missingEntriesError.
 func (u *usage) checkIndex(repo string, entries []string) error {
 	var missing missingEntriesError
 	for _, d := range entries {

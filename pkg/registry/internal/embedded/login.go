@@ -57,9 +57,10 @@ func (g *gate) authenticate(r *http.Request, rules *pullRules) (client, error) {
 // matches. It returns errPassword if there is no such hash.
 //
 // A user of the htpasswd file and a pull account may have the same name. The password then decides which of
-// them has logged in. An unknown name is checked against the users, or against the accounts if there is no
-// htpasswd file.
+// them has logged in.
 func (g *gate) verifyPassword(ctx context.Context, rules *pullRules, name, password string) (_ client, hash []byte, err error) {
+	// Try the users first, unless the name belongs only to a pull account. An unknown name is checked here,
+	// too.
 	isAccount := rules.accounts.Has(name)
 	if g.users != nil {
 		mayBeUser := g.users.Get().Has(name) || !isAccount
@@ -71,6 +72,7 @@ func (g *gate) verifyPassword(ctx context.Context, rules *pullRules, name, passw
 		}
 	}
 
+	// Try the pull accounts. Without an htpasswd file, an unknown name is checked here instead.
 	if isAccount || g.users == nil {
 		if hash, err = rules.accounts.Verify(ctx, name, password); err != nil {
 			return client{}, nil, err
@@ -83,14 +85,20 @@ func (g *gate) verifyPassword(ctx context.Context, rules *pullRules, name, passw
 }
 
 // refuse sends the response to a request that is refused with err. The response follows the OCI distribution
-// specification. If a login could help, it has a challenge that tells the client how to log in.
+// specification, and is one of these:
+//
+//   - 429 if the registry is too busy to check the password.
+//   - 403 if another login would not help.
+//   - 401 with a challenge that tells the client how to log in, with a token or with Basic authentication.
+//   - A redirect, if the registry needs the client's port for that challenge: see askForPort.
 func (g *gate) refuse(w http.ResponseWriter, r *http.Request, rules *pullRules, err error) {
 	isWrite := isPush(r) && r.URL.Path != tokenPath
 	pullAccountHelps := rules.restrictsPulls() && !isWrite
 	passwordHelps := g.users != nil || pullAccountHelps
 
-	// A pull account that may not read the repository normally gets a final 403. But NodeLoginHeader marks a
-	// node that has sent its own login, and a challenge makes its runtime try the pull secret of the pod.
+	// A pull account that may not read the repository normally gets a final 403. A node that has sent its own
+	// login (NodeLoginHeader) gets a 401 instead, because the challenge makes its runtime try the pull secret
+	// of the pod.
 	mayHavePodSecret := r.Header.Get(probe.NodeLoginHeader) != ""
 	isFinallyOutOfScope := errors.Is(err, errAccountScope) && !mayHavePodSecret
 
@@ -105,7 +113,8 @@ func (g *gate) refuse(w http.ResponseWriter, r *http.Request, rules *pullRules, 
 		status = http.StatusForbidden
 		code = "DENIED"
 	case g.issuesTokens(rules) && expectsToken(r):
-		// The challenge contains this registry's address, whose port a proxy may have dropped from the request.
+		// The challenge must contain this registry's address, but a proxy may have dropped the port from the
+		// request. So ask the client for the port first.
 		if shouldAskForPort(r) {
 			askForPort(w, r)
 			return

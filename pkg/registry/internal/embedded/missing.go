@@ -28,6 +28,7 @@ func (e *Registry) answerMisses(next http.Handler) http.Handler {
 		repo := repositoryOf(r)
 		kind, reference, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/v2/"+repo+"/"), "/")
 
+		// answer replaces a 404 response. It stays nil for a request whose response must not be replaced.
 		var answer func(w http.ResponseWriter, r *http.Request, repo, reference string) bool
 		switch {
 		case repo == "", isInProcess(r.Context()), isPush(r):
@@ -64,7 +65,8 @@ func (e *Registry) answerMisses(next http.Handler) http.Handler {
 // answerManifest responds to the pull of a manifest that the registry lacks, with the manifest from
 // Config.Missing or with the reason for its absence. It returns false, and writes nothing, if it has neither.
 func (e *Registry) answerManifest(w http.ResponseWriter, r *http.Request, repo, reference string) bool {
-	// miss has no reason unless the error of Config.Missing contains one.
+	// Ask Config.Missing first. If its error is a Miss, errors.As replaces this empty miss, which has no
+	// reason.
 	miss := &registry.Miss{}
 	if e.cfg.Missing != nil {
 		m, err := e.cfg.Missing.Manifest(r.Context(), repo, reference)
@@ -75,6 +77,8 @@ func (e *Registry) answerManifest(w http.ResponseWriter, r *http.Request, repo, 
 		errors.As(err, &miss)
 	}
 
+	// If there is no reason yet, ask Config.WhyMissing. It is not asked about digests, or about tags that are
+	// derived from a digest.
 	isImageTag := oci.ValidTag(reference) && !oci.IsDigestTag(reference)
 	if miss.Reason == "" && isImageTag && e.cfg.WhyMissing != nil {
 		miss = &registry.Miss{Reason: e.cfg.WhyMissing(repo, reference)}
@@ -83,7 +87,7 @@ func (e *Registry) answerManifest(w http.ResponseWriter, r *http.Request, repo, 
 		return false
 	}
 
-	// containerd would not print the reason from the body of the response.
+	// containerd does not print the body of this response, so send the reason in the status line.
 	if resolvesAtMirror(r) {
 		if written := writeStatusLine(w, miss.Reason); written {
 			return true
@@ -148,15 +152,17 @@ func resolvesAtMirror(r *http.Request) bool {
 	usesContainerd := isDocker || strings.HasPrefix(userAgent, "containerd/")
 	// containerd names the original registry in the parameter ns when it asks a mirror.
 	asksMirror := r.Method == http.MethodHead && r.URL.Query().Has("ns")
-	// Before a push, both clients accept only the media type that they push.
+	// A pull accepts both manifests and indexes. The check before a push accepts only the one type that is
+	// pushed.
 	isPull := strings.Contains(accept, "oci.image.manifest") && strings.Contains(accept, "oci.image.index")
+	// A proxy adds at least one of these headers.
 	isDirect := header.Get("Via")+header.Get("Forwarded")+header.Get("X-Forwarded-For")+header.Get("X-Forwarded-Proto") == ""
 	return usesContainerd && asksMirror && isPull && isDirect
 }
 
-// writeStatusLine responds with status 409, and with reason as the text of the status line. Of a response to
-// HEAD, containerd prints only the status line, and of a 404 not even that. writeStatusLine returns false if
-// it cannot take over the connection.
+// writeStatusLine responds with status 409, and with reason as the text of the status line. After a failed
+// HEAD request, containerd prints only the status line. For status 404 it does not even print that line, so
+// another status is needed. writeStatusLine returns false if it cannot take over the connection.
 func writeStatusLine(w http.ResponseWriter, reason string) bool {
 	// net/http itself writes only the standard texts in a status line.
 	conn, _, err := http.NewResponseController(w).Hijack()

@@ -48,6 +48,8 @@ func (v *repositoryView) eachPrevious(visit func(entry) error) error {
 		}
 		for _, e := range history {
 			_, manifestExists := v.revisions[e.digest]
+			// In a history, lastUsed is the time at which the tag moved away. The protection has ended if that
+			// is longer ago than keepPrevious, or if Reclaim has ended it early with previousUntil.
 			isExpired := e.lastUsed.Before(since) || !e.lastUsed.After(v.collector.previousUntil)
 			if !manifestExists || !e.exists || isExpired {
 				continue

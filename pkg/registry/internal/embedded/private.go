@@ -15,10 +15,12 @@ import (
 	"github.com/fanout-io/fanout/internal/registry/oci"
 )
 
-// This file hides the agent's holds from clients outside this process. A hold is an extra tag that protects an
-// image from garbage collection. Such clients can't use the private repository, and their lists contain
-// neither that repository nor any hold tag. The repositories that a client may not read are hidden from its
-// lists in the same way.
+// This file hides content from clients outside this process:
+//
+//   - They can't use the private repository.
+//   - Their lists of repositories omit the private repository, and the repositories that they may not read.
+//   - Their lists of tags omit the agent's hold tags. A hold tag is an extra tag that protects an image from
+//     garbage collection.
 
 // privateRepository is the name of the repository that only clients in this process may use. The repositories
 // below it are private too. If the name is empty, neither a repository nor the hold tags are hidden.
@@ -49,7 +51,8 @@ func (p privateRepository) guard(next http.Handler) http.Handler {
 		case outside && r.Method == http.MethodPost && slices.ContainsFunc(r.URL.Query()["from"], isHidden):
 			r = r.Clone(r.Context())
 			query := r.URL.Query()
-			// Without "from", the registry begins an upload, as for any blob that can't be mounted.
+			// The client wants to mount a blob from a hidden repository. Remove "from", so that the registry
+			// begins an upload, as for any blob that can't be mounted.
 			query.Del("from")
 			r.URL.RawQuery = query.Encode()
 		case outside && r.Method == http.MethodGet:
@@ -116,9 +119,9 @@ func (h hidingDriver) Walk(ctx context.Context, root string, f driver.WalkFn, op
 	}, options...)
 }
 
-// List implements driver.StorageDriver. The registry uses it for whole lists of tags. It also uses it to find
-// the tags of a manifest that is being deleted, and must find all of them then. So List filters only for
-// requests that read.
+// List implements driver.StorageDriver. It filters only if ctx has filterListsKey, which guard sets for GET
+// requests. The registry also calls List to find the tags of a manifest that is being deleted, and a deletion
+// must find the hidden tags, too.
 func (h hidingDriver) List(ctx context.Context, dir string) ([]string, error) {
 	files, err := h.StorageDriver.List(ctx, dir)
 	if ctx.Value(filterListsKey{}) == nil {
@@ -127,5 +130,6 @@ func (h hidingDriver) List(ctx context.Context, dir string) ([]string, error) {
 	return slices.DeleteFunc(files, func(file string) bool { return h.hides(ctx, file) }), err
 }
 
-// filterListsKey is set in the context of a GET request from outside this process.
+// filterListsKey makes hidingDriver.List filter its result. It is set in the context of a GET request from
+// outside this process.
 type filterListsKey struct{}

@@ -56,8 +56,8 @@ const askedForPort = "redirected=1"
 var sendsReferer = regexp.MustCompile(
 	`(?i)^(docker|containers|libpod|buildah|skopeo|cri-o|helm|oras|go-http-client)/|\bgo-containerregistry\b`)
 
-// shouldAskForPort reports whether a client is finding out how to log in, its request has no port, and a
-// redirect would make it send the port in Referer.
+// shouldAskForPort reports whether askForPort is both needed and likely to work: the request is a client's
+// first one to /v2/, its address has no port, and the client is known to send Referer after a redirect.
 func shouldAskForPort(r *http.Request) bool {
 	isFirstRequest := r.URL.RequestURI() == "/v2/" && r.Referer() == ""
 	return isFirstRequest && addressOf(r).Port() == "" && sendsReferer.MatchString(r.UserAgent())

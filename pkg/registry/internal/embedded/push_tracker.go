@@ -16,9 +16,10 @@ const (
 	maxParts = 10_000
 )
 
-// pushTracker tracks the parts of clients' unfinished pushes. A part is an upload, or content to which no
-// manifest or tag refers yet, so it looks like garbage. Reclaim, the collection for a disk that is short of
-// space, has a grace period that may be shorter than a push. It spares the tracked parts instead.
+// pushTracker tracks the parts of clients' unfinished pushes, so that Reclaim spares them. A part is an
+// upload, or content to which no manifest or tag refers yet, so it looks like garbage. A regular collection
+// protects such parts with its grace period. But Reclaim, the collection for a disk that is short of space,
+// has a grace period that may be shorter than a push.
 //
 // The state is only in memory. After a restart, Reclaim may remove such a part, and the client must then push
 // again.
@@ -67,6 +68,8 @@ func (p *pushTracker) prune() {
 	p.lastPruned = time.Now()
 
 	maps.DeleteFunc(p.lastWrite, func(_ string, lastUsed time.Time) bool { return time.Since(lastUsed) > minPartProtection })
+	// A part stays protected for minPartProtection after its last use. After that it stays only while the
+	// writes to its repository continue, and at most for abandonedAfter.
 	maps.DeleteFunc(p.parts, func(part pushPart, lastUsed time.Time) bool {
 		pushContinues := time.Since(p.lastWrite[part.repo]) < maxPushPause && time.Since(lastUsed) < abandonedAfter
 		return time.Since(lastUsed) > minPartProtection && !pushContinues

@@ -58,7 +58,8 @@ func (e *Registry) Reclaim(ctx context.Context, opts ReclaimOptions) error {
 	c := e.collector.forReclaim(opts)
 
 	isSpared := func(repo, id string) bool {
-		// An empty upload takes no space, and its owner is not known before the first write.
+		// Spare an empty upload: removing it would free no space, and its owner is not known before the first
+		// write.
 		data, err := os.Stat(filepath.Join(c.repositoryPath(repo), "_uploads", id, dataFile))
 		if err != nil || data.Size() == 0 {
 			return true
@@ -82,9 +83,12 @@ func (e *Registry) Reclaim(ctx context.Context, opts ReclaimOptions) error {
 	return errors.Join(uploadsErr, err)
 }
 
-// Reclaimable contains the numbers of bytes that Reclaim could free. Garbage is content that nothing needs,
-// and Expendable is content that only expendable tags need. Previous is the content of previous images, by the
-// value of ReclaimOptions.PreviousUntil that frees it.
+// Reclaimable contains the numbers of bytes that Reclaim could free:
+//
+//   - Garbage is content that nothing needs.
+//   - Expendable is content that only expendable tags need.
+//   - Previous is the content of previous images, by the time at which a tag last moved away from them. Passing
+//     that time as ReclaimOptions.PreviousUntil frees the content.
 type Reclaimable struct {
 	Garbage, Expendable int64
 	Previous            map[time.Time]int64
@@ -154,8 +158,8 @@ type retentionSurvey struct {
 	needed map[string]bool
 	// expendable contains the digests that stay if the expendable tags are not deleted. They may also be needed.
 	expendable map[string]bool
-	// replacedAt contains the digests of previous images, each with the last time at which a tag moved away from an
-	// image that contains the digest.
+	// replacedAt contains the digests of the content of previous images. The time of each digest is when a tag
+	// last moved away from an image with that content.
 	replacedAt map[string]time.Time
 }
 
@@ -171,7 +175,8 @@ func (s retentionSurvey) addRepository(c *collector, repo string, expendable fun
 		return nil
 	}
 
-	// A collection removes nothing from a repository that it can't read, so all its blobs must stay.
+	// The repository could not be marked. A collection removes nothing from such a repository, so count all
+	// its blobs as needed.
 	layers, err := listEntries(c.layersPath(repo), linkFile)
 	for _, l := range layers {
 		s.needed[l.digest] = true

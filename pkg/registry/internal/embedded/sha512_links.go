@@ -102,8 +102,8 @@ func (u *usage) resolveLongLink(repo, digest string) error {
 	return u.writeLongLink(repo, digest, stored)
 }
 
-// writeLongLink marks a blob as used, and links a repository to it by both of its digests. digest is the
-// SHA-512 digest, and stored is the SHA-256 digest.
+// writeLongLink marks a blob as used, and links a repository to it by both of its digests. longDigest is the
+// SHA-512 digest, and storedDigest is the SHA-256 digest.
 func (u *usage) writeLongLink(repo, longDigest, storedDigest string) error {
 	if err := u.renew(filepath.Join(u.blobPath(storedDigest), dataFile)); err != nil {
 		return err
@@ -132,10 +132,12 @@ func writeLink(dir, target string) error {
 	return os.Rename(temp.Name(), filepath.Join(dir, linkFile))
 }
 
-// repairLongLinks resolves the unresolved long links. It runs before a collection, because that may remove the
-// last intact link to a blob. It returns the digests whose repair has failed, for example on a full disk. The
-// links for these digests must stay in all repositories. A digest to which no repository has an intact link is
-// not returned, and is left to resolveByContent.
+// repairLongLinks resolves the unresolved long links from the intact links of other repositories. It must run
+// before a collection, which may remove the last intact link to a blob.
+//
+// It returns the digests whose repair has failed, for example on a full disk. The links for these digests must
+// stay in all repositories. If no repository has an intact link, the digest is not returned: resolveByContent
+// handles it later.
 func (c *collector) repairLongLinks(repos []string) (unrepaired map[string]bool) {
 	unrepaired = map[string]bool{}
 	for _, repo := range repos {
@@ -152,9 +154,10 @@ func (c *collector) repairLongLinks(repos []string) (unrepaired map[string]bool)
 	return unrepaired
 }
 
-// resolveByContent resolves long links by hashing the unneeded blobs, whose links the repository is about to
-// lose. If mounts have overwritten all intact long links to a blob, only its content can identify it.
-// resolveByContent returns the unneeded digests that belong to no unresolved link, and may be removed.
+// resolveByContent finds the blobs of unresolved long links, and repairs these links. If mounts have
+// overwritten all intact long links to a blob, only its content can identify the blob. So resolveByContent
+// hashes each blob in unneeded, which lists the links that the repository is about to lose. A blob that
+// matches an unresolved link must stay. The other digests are returned as removable.
 func (v *repositoryView) resolveByContent(ctx context.Context, unresolved map[string]bool,
 	unneeded []string) (removable []string, err error) {
 	if len(unresolved) == 0 {

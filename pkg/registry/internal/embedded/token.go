@@ -57,6 +57,8 @@ func (t tokenSigner) sign(text string, hash []byte) string {
 // owner returns the user to whom a token was issued. valid is true if the token has not expired, and the user
 // is in users and still has the password for which it was issued.
 func (t tokenSigner) owner(token string, users *htpasswd.Users, now time.Time) (user string, valid bool) {
+	// The token has the form USER.EXPIRY.SIGNATURE. If it has no dot, lastDot is -1 and Cut fails, so the
+	// slices further below are safe.
 	lastDot := strings.LastIndex(token, ".")
 	encoded, expiry, ok := strings.Cut(token[:max(lastDot, 0)], ".")
 	name, err := base64.RawURLEncoding.DecodeString(encoded)
@@ -82,8 +84,9 @@ func requestsOnlyPulls(form url.Values) bool {
 	return len(scopes) > 0 && !slices.ContainsFunc(scopes, isNoPull)
 }
 
-// scopesNeedLogin reports whether a token is requested for something that not everybody may do. Everybody may
-// pull the probe, an empty image with which a node tests where its pulls go.
+// scopesNeedLogin reports whether the scopes of a token request need a login. Every scope other than a pull
+// does, and so does a request without a scope. A pull needs a login if its repository does. The probe's
+// repository is exempt: it has an empty image with which a node tests where its pulls go.
 func scopesNeedLogin(form url.Values, rules *pullRules) bool {
 	return !requestsOnlyPulls(form) || slices.ContainsFunc(scopesOf(form), func(scope string) bool {
 		repo := strings.TrimSuffix(strings.TrimPrefix(scope, "repository:"), ":pull")

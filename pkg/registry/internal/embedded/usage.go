@@ -86,9 +86,9 @@ func (u *usage) trackWrite() (done func()) {
 	}
 }
 
-// cutoff returns the time before which an object must have been last used in order to be removed. That is the
-// grace period ago, or the start of the oldest running write if that is earlier. Such a write may have checked
-// objects to which it has not yet written a reference.
+// cutoff returns the time before which an object must have been last used in order to be removed. Normally
+// that is the beginning of the grace period. If a running write started earlier, the cutoff is the start of
+// that write, because the write may rely on objects that it has checked but not yet referenced.
 func (u *usage) cutoff(grace time.Duration) time.Time {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -111,7 +111,7 @@ func (u *usage) renewOnUse(next http.Handler) http.Handler {
 			defer done()
 		}
 
-		// A disk that can't be written must still serve pulls.
+		// If the renewal fails because the disk can't be written, serve a pull anyway.
 		err := u.renewForRequest(r)
 		isPullFromBadDisk := err != nil && !isPush(r) && files.IsDiskError(err)
 		if err == nil || isPullFromBadDisk {
@@ -125,7 +125,8 @@ func (u *usage) renewOnUse(next http.Handler) http.Handler {
 			return
 		}
 
-		// Without the renewal, a response could promise an object that the collector is removing.
+		// Refuse the request. Without the renewal, a response could promise an object that the collector is
+		// removing.
 		http.Error(w, "recording the use of content: "+err.Error(), http.StatusServiceUnavailable)
 	})
 }
@@ -163,7 +164,8 @@ func (u *usage) renewForRequest(r *http.Request) error {
 		if r.Method == http.MethodDelete {
 			return nil
 		}
-		// A pushing client asks with HEAD, and does not upload a blob that the registry already has.
+		// A pushing client asks with HEAD, and does not upload a blob that the registry already has. So the
+		// blob may be a part of its push.
 		if r.Method == http.MethodHead {
 			u.recordPushPart(r, repoWithoutLast(2), last)
 		}
@@ -244,8 +246,8 @@ func (u *usage) prepareManifestPut(r *http.Request, repo, reference string) erro
 		return err
 	}
 
-	// From now on the manifest protects its content. The manifest itself is a part of an unfinished push until a tag
-	// or an index refers to it.
+	// The manifest now protects its content, so stop tracking that content as parts of a push. A manifest that
+	// is put by digest is itself such a part, until a tag or an index refers to it.
 	u.pushes.forget(repo, refs.all...)
 	if oci.ValidTag(reference) {
 		u.pushes.forget(repo, oci.DigestOf(content))
@@ -275,7 +277,7 @@ func (u *usage) renewForUpload(r *http.Request, repo, id string) error {
 
 	errs := []error{u.renewRepository(repo)}
 	if uploadID.MatchString(id) {
-		// The blob keeps this time when it is moved to its place.
+		// Renew the upload's file, because the blob keeps that file's time when the upload is completed.
 		errs = append(errs, u.renew(filepath.Join(u.repositoryPath(repo), "_uploads", id, "data")))
 	}
 
