@@ -33,9 +33,11 @@ func (o Order) Waits() (waits bool, maxWait time.Duration) {
 		return false, 0
 	}
 	if !o.Fresh {
+		// A tag of the backlog waits without a limit.
 		return true, 0
 	}
 	if !o.OldestFresh || o.Pending >= freshWait {
+		// This fresh push is behind the backlog, or has waited long enough.
 		return false, 0
 	}
 	return true, freshWait - o.Pending

@@ -81,7 +81,8 @@ func (d *decider) requireUserChange() {
 	case !d.Own:
 		// Do not publish: the record comes from another registry, so this registry may just be behind.
 	case !isGone && d.PushedAt.After(d.Theirs.GetPublishedAt().AsTime()):
-		return // the older image was pushed again
+		// Publish: the older image was pushed again after the record was published.
+		return
 	default:
 		// Publish if a user has made the change. If that is not known yet, ask makes the caller find it out
 		// and decide again, so the verdict is left as it is.

@@ -427,6 +427,7 @@ func (e *Registry) collectForever(ctx context.Context) {
 		}
 
 		if err := e.collector.recordRun(); err != nil {
+			// lastRun still returns the old time, so wait here. Otherwise the next collection would start at once.
 			e.log.Warn("recording the time of the garbage collection failed", "error", err)
 			if wait.For(ctx, e.cfg.Collect) != nil {
 				return

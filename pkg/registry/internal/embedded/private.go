@@ -41,6 +41,7 @@ func (p privateRepository) guard(next http.Handler) http.Handler {
 
 		switch {
 		case outside && p.contains(strings.TrimPrefix(r.URL.Path, "/v2/")):
+			// To a pull, the private repository looks as if it did not exist. A push is denied with a reason.
 			refusal := errcode.ErrorCodeNameUnknown.WithDetail(nil)
 			if isPush(r) {
 				refusal = errcode.ErrorCodeDenied.WithMessage("fanout reserves this repository; use another name")
