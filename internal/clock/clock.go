@@ -273,31 +273,31 @@ func (c *Clock) mayConfirm(reading Reading) bool {
 
 // isMoreReliable reports whether reading should be preferred to other. A reading from a group below gives way
 // to a reading that is not from below, and to an earlier time.
-func isMoreReliable(reading, other Reading) bool {
-	if !other.Below {
+func isMoreReliable(reading, best Reading) bool {
+	if !best.Below {
 		return false
 	}
-	return !reading.Below || reading.Time.Before(other.Time)
+	return !reading.Below || reading.Time.Before(best.Time)
 }
 
 // refute records that another agent believes a different time than the machine's clock, and moves the expected
 // time forward to that time. It follows an agent in a group below only if the machine's clock is behind the
 // expected time, or is even later than that agent's time. The caller must hold c.mu, and the clock must be in
 // doubt.
-func (c *Clock) refute(machine time.Time, other Reading, blamed bool) {
-	mayFollow := !other.Below || c.doubt.Offset < 0 || other.Time.Before(machine)
-	if mayFollow && other.Time.After(c.current) {
-		c.current = other.Time
+func (c *Clock) refute(machine time.Time, opponent Reading, blamed bool) {
+	mayFollow := !opponent.Below || c.doubt.Offset < 0 || opponent.Time.Before(machine)
+	if mayFollow && opponent.Time.After(c.current) {
+		c.current = opponent.Time
 		c.isBorrowed = true
 	}
 
 	previous := c.doubt
 	next := &Doubt{
 		Offset:     machine.Sub(c.current),
-		RefutedBy:  other.Site,
-		Difference: machine.Sub(other.Time),
+		RefutedBy:  opponent.Site,
+		Difference: machine.Sub(opponent.Time),
 		Blamed:     blamed,
-		Corrected:  timesAgree(other.Time, c.current),
+		Corrected:  timesAgree(opponent.Time, c.current),
 		Began:      previous.Began,
 	}
 
@@ -314,8 +314,8 @@ func (c *Clock) refute(machine time.Time, other Reading, blamed bool) {
 //
 // A smaller offset is no proof: the other clock may have drifted back by about the time for which this machine
 // was off. The caller must hold c.mu, and the clock must be in doubt.
-func (c *Clock) hasJumped(other Reading) bool {
-	return !c.isBorrowed && timesAgree(other.Time, c.current) && c.doubt.Offset.Abs() > maxDrift
+func (c *Clock) hasJumped(opponent Reading) bool {
+	return !c.isBorrowed && timesAgree(opponent.Time, c.current) && c.doubt.Offset.Abs() > maxDrift
 }
 
 // isConfirmedElsewhere reports whether an agent at another location has the same time as reading. The members

@@ -109,11 +109,11 @@ func (u *Users) Hashes(user string) [][]byte { return u.hashes[user] }
 func (u *Users) Has(user string) bool { return len(u.hashes[user]) > 0 }
 
 // fingerprintOf returns the fingerprint of an attempt to log in with this user and password.
-func (u *Users) fingerprintOf(user, password string) (s fingerprint) {
+func (u *Users) fingerprintOf(user, password string) (result fingerprint) {
 	mac := hmac.New(sha256.New, u.key)
 	mac.Write([]byte(user + "\x00" + password))
-	mac.Sum(s[:0])
-	return s
+	mac.Sum(result[:0])
+	return result
 }
 
 // cachedResult returns the earlier result of Verify for an attempt. known is false if the cache has no result.

@@ -81,21 +81,21 @@ func (p *Provider) Verify(ctx context.Context, token string) (*Person, error) {
 	}
 
 	isFromIssuer := claims.Issuer == p.cfg.Issuer
-	meta, err := p.metadata(ctx, keysMaxAge)
-	if err == nil && isFromIssuer && !meta.hasKey(claims.keyID) {
+	issuerMetadata, err := p.metadata(ctx, keysMaxAge)
+	if err == nil && isFromIssuer && !issuerMetadata.hasKey(claims.keyID) {
 		// The issuer may have a new key, so fetch its keys earlier than usual.
-		meta, err = p.metadata(ctx, minFetchInterval)
+		issuerMetadata, err = p.metadata(ctx, minFetchInterval)
 	}
 	if err != nil {
 		return nil, err
 	}
 
-	verifier := oidc.NewVerifier(p.cfg.Issuer, &oidc.StaticKeySet{PublicKeys: meta.signatureKeys()},
+	verifier := oidc.NewVerifier(p.cfg.Issuer, &oidc.StaticKeySet{PublicKeys: issuerMetadata.signatureKeys()},
 		&oidc.Config{ClientID: p.cfg.ClientID, SupportedSigningAlgs: signingAlgorithms, Now: p.cfg.Now})
 	idToken, err := verifier.Verify(ctx, token)
 	if err != nil {
-		keyErr := meta.unusableKeys[claims.keyID]
-		if keyErr != nil && isFromIssuer && !meta.hasKey(claims.keyID) {
+		keyErr := issuerMetadata.unusableKeys[claims.keyID]
+		if keyErr != nil && isFromIssuer && !issuerMetadata.hasKey(claims.keyID) {
 			return nil, refuse("this login is signed with the key %q, which can't be used (%s); %s",
 				phrase.Clip(claims.keyID, maxNameLength), phrase.Clip(keyErr.Error(), maxNameLength), useSupportedKey)
 		}

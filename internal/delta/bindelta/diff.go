@@ -286,18 +286,18 @@ func (w *frameWriter) write(frame encodedFrame) error {
 
 	header := binary.AppendUvarint(nil, uint64(frame.size))
 	if frame.size > 0 {
-		for _, n := range frame.sectionSizes {
-			header = binary.AppendUvarint(header, uint64(n))
+		for _, sectionSize := range frame.sectionSizes {
+			header = binary.AppendUvarint(header, uint64(sectionSize))
 		}
 	}
 
 	_, err := w.zstd.Write(header)
-	for _, n := range frame.sectionSizes {
+	for _, sectionSize := range frame.sectionSizes {
 		if err == nil {
-			_, err = w.zstd.Write(frame.body[:n])
+			_, err = w.zstd.Write(frame.body[:sectionSize])
 		}
-		frame.body = frame.body[n:]
-		if err == nil && n >= minOwnBlock {
+		frame.body = frame.body[sectionSize:]
+		if err == nil && sectionSize >= minOwnBlock {
 			err = w.zstd.Flush()
 		}
 	}

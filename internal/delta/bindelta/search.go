@@ -290,33 +290,33 @@ func (s *searcher) followDiagonal(pos int, diagonal int64) {
 
 	// Finish the last match. The new match may not begin before floor.
 	last.end = s.extendForward(*last, pos)
-	floor := max(last.end-maxLookBack, 0)
+	minStart := max(last.end-maxLookBack, 0)
 	if last.diagonal == diagonal {
-		floor = last.end
+		minStart = last.end
 	}
 
 	// Walk back from pos, and sum up what the new diagonal gains over the match or literal that covers each
 	// byte now. The new match starts where that sum is highest.
 	start := pos
 	i := len(s.matches) - 1
-	sum, best := 0, 0
-	for q := pos - 1; q >= floor && int64(q)+diagonal >= 0 && sum > best-maxScoreDrop; q-- {
+	gain, bestGain := 0, 0
+	for q := pos - 1; q >= minStart && int64(q)+diagonal >= 0 && gain > bestGain-maxScoreDrop; q-- {
 		for i > 0 && q < s.matches[i].start {
 			i--
 		}
 		m := s.matches[i]
 
-		sum += s.byteGain(q, diagonal)
+		gain += s.byteGain(q, diagonal)
 		if q >= m.start && q < m.end {
-			sum -= s.byteGain(q, m.diagonal)
+			gain -= s.byteGain(q, m.diagonal)
 			if q == m.start {
-				sum += nearCost // that match is no longer needed
+				gain += nearCost // that match is no longer needed
 			}
 		}
 
-		if sum > best {
+		if gain > bestGain {
 			start = q
-			best = sum
+			bestGain = gain
 		} else if q < last.end-128 && q < start-128 {
 			break // the walk is well inside the earlier matches, and has gained nothing for a while
 		}
@@ -340,12 +340,12 @@ func (s *searcher) followDiagonal(pos int, diagonal int64) {
 // extendForward returns the best end for a match, from m.end up to limit. That is the position at which the
 // added bytes gain most over literals.
 func (s *searcher) extendForward(m match, limit int) int {
-	sum, best := 0, 0
-	for p := m.end; p < limit && int64(p)+m.diagonal < s.base.size && sum > best-maxScoreDrop; p++ {
-		sum += s.byteGain(p, m.diagonal)
-		if sum > best {
+	gain, bestGain := 0, 0
+	for p := m.end; p < limit && int64(p)+m.diagonal < s.base.size && gain > bestGain-maxScoreDrop; p++ {
+		gain += s.byteGain(p, m.diagonal)
+		if gain > bestGain {
 			m.end = p + 1
-			best = sum
+			bestGain = gain
 		}
 	}
 	return m.end

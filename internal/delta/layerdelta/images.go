@@ -34,8 +34,8 @@ func Images(digest, platform string, get func(digest string) ([]byte, error)) (i
 	imageByDigest := map[string]Image{} // an index may list one manifest for many platforms
 	for queue := []indexEntry{{Digest: digest}}; len(queue) > 0 && len(seen) < maxManifests; queue = queue[1:] {
 		entry := queue[0]
-		name := entry.platformName()
-		if seen[entry] || !(Image{Platform: name}).Fits(Image{Platform: platform}) {
+		entryPlatform := entry.platformName()
+		if seen[entry] || !(Image{Platform: entryPlatform}).Fits(Image{Platform: platform}) {
 			continue
 		}
 		seen[entry] = true
@@ -65,7 +65,7 @@ func Images(digest, platform string, get func(digest string) ([]byte, error)) (i
 		}
 
 		if len(image.Layers) > 0 {
-			image.Platform = name
+			image.Platform = entryPlatform
 			images = append(images, image)
 		}
 	}
@@ -81,8 +81,8 @@ type indexEntry struct {
 
 // platformName returns a name such as "linux/arm/v7", or "" if the entry has no platform. It leaves out the variant v8,
 // since arm64 has no other.
-func (c indexEntry) platformName() string {
-	platform := c.Platform
+func (e indexEntry) platformName() string {
+	platform := e.Platform
 	if platform.OS == "" {
 		return ""
 	}

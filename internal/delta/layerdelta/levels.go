@@ -143,11 +143,11 @@ func (d *Delta) computeDiff(ctx context.Context, baseTar, targetTar File, opts O
 	levelCost := 4<<10 + d.Tar>>13
 	// A difference without levels needs only this time. It is saved here, since tryUnpackedDiff may raise
 	// d.Rebuild.
-	rebuildTime := d.Rebuild
+	plainRebuildTime := d.Rebuild
 
 	baseSide := newSide(baseTar)
 	targetSide := newSide(targetTar)
-	changedBytes := d.findChanged(ctx, baseSide, targetSide)
+	changedBytes := d.findChangedStreams(ctx, baseSide, targetSide)
 	// similarity is the estimated share of the target's changed text that the base's streams have, too.
 	similarity, _ := targetSide.sketch.Similarity(baseSide.sketch)
 
@@ -165,7 +165,7 @@ func (d *Delta) computeDiff(ctx context.Context, baseTar, targetTar File, opts O
 	}
 
 	// Compare the tars as they are, without levels.
-	if err := d.tryDiff(ctx, baseTar, targetTar, nil, rebuildTime, opts); err != nil {
+	if err := d.tryDiff(ctx, baseTar, targetTar, nil, plainRebuildTime, opts); err != nil {
 		return err
 	}
 
@@ -178,11 +178,11 @@ func (d *Delta) computeDiff(ctx context.Context, baseTar, targetTar File, opts O
 	return nil
 }
 
-// findChanged finds the streams of the next level on both sides, and keeps only those that the other side does
+// findChangedStreams finds the streams of the next level on both sides, and keeps only those that the other side does
 // not have. It then drops the invalid ones, and sets the sketches of both sides. It returns the compressed
 // size of the target's remaining streams. It returns 0 at once if the base has no changed streams, since there
 // is then nothing to compare them with.
-func (d *Delta) findChanged(ctx context.Context, base, target *side) (packed int64) {
+func (d *Delta) findChangedStreams(ctx context.Context, base, target *side) (packed int64) {
 	runTogether(ctx, base.findStreams, target.findStreams)
 	d.Make += findTime(base.streams) + findTime(target.streams)
 
@@ -202,7 +202,7 @@ func (d *Delta) findChanged(ctx context.Context, base, target *side) (packed int
 // tryUnpackedDiff unpacks streams level by level, computes the difference of the results (version 2 of the
 // format), and keeps it if the delta has no smaller one.
 //
-// The caller must have called findChanged for the first level. Only the changed streams are unpacked, so an
+// The caller must have called findChangedStreams for the first level. Only the changed streams are unpacked, so an
 // unchanged library needs no recipe, and no time at the receiver. A further level is added only if it has at
 // least minChanged bytes of changed streams.
 func (d *Delta) tryUnpackedDiff(ctx context.Context, base, target *side, minChanged int64, opts Options) error {
@@ -214,7 +214,7 @@ func (d *Delta) tryUnpackedDiff(ctx context.Context, base, target *side, minChan
 	var levels files
 	rebuildTime := d.Rebuild
 	for level := range maxLevels {
-		if level > 0 && d.findChanged(ctx, base, target) < minChanged {
+		if level > 0 && d.findChangedStreams(ctx, base, target) < minChanged {
 			break
 		}
 		if err := unpackLevel(ctx, base, target, &levels, opts); err != nil {
