@@ -4,9 +4,9 @@
 // While the machine's clock agrees with the expected time, it is believed. Otherwise it is in doubt, and the
 // agent uses the expected time instead.
 //
-// Only a time is stored across restarts. So the clock of a machine that was off for long is in doubt, too,
-// because that looks the same as a clock that is ahead. The doubt ends when the machine's clock returns to the
-// expected time, or when other agents or a person confirm it.
+// Only a time is stored across restarts. A long shutdown therefore looks like a clock that is ahead, and also
+// starts a doubt. A doubt ends when the machine's clock returns to the expected time, or when other agents or a
+// person confirm the machine's clock.
 package clock
 
 import (
@@ -208,22 +208,22 @@ func (c *Clock) accept(machine time.Time) {
 type Reading struct {
 	Site string
 	Time time.Time
-	// Doubted is true if Time is only what the machine of that agent shows, and the agent may not believe it.
-	// Such a reading can only confirm a clock that is ahead of the expected time, since two machines with dead
-	// batteries show the same early date.
+	// Doubted is true if Time is the raw clock of that agent's machine, which the agent itself may not
+	// believe. Such a reading never refutes this machine's clock. It confirms only a clock that is ahead of
+	// the expected time, since two machines with dead batteries would confirm each other's early date.
 	Doubted bool
-	// Below is true if the agent is in a group below this one. Such a time is trusted less. This agent adopts
-	// it only if its own machine's clock is behind the expected time, or is even later than the reading. So a
-	// group can't send its parent into the future at each boot of the parent.
+	// Below is true if the agent is in a group below this one. Such a reading is trusted less, so that a group
+	// can't move its parent's time into the future at each boot of the parent. See Clock.refute for the rule.
 	Below bool
 }
 
-// Compare lets the readings of other agents vote on a clock that is in doubt. If most votes confirm the
-// machine's clock, the doubt ends. If most refute it, Now moves forward to the time of the most reliable of
-// those agents, unless that agent is in a group below and its time is implausible. Now never moves back in
-// that case, since that would make expired credentials valid again.
+// Compare lets the readings of other agents vote on a machine's clock that is in doubt:
+//   - If most votes confirm the clock, the doubt ends.
+//   - If most votes refute it, the doubt records that. Now may also move forward to the most reliable refuting
+//     reading (see refute). It never moves back, since that would make expired credentials valid again.
+//   - After a tie, nothing changes.
 //
-// Compare does nothing after a tie, without a doubt, or if c is nil.
+// Compare does nothing without a doubt, or if c is nil.
 func (c *Clock) Compare(readings ...Reading) {
 	if c == nil {
 		return
@@ -256,6 +256,8 @@ func (c *Clock) Compare(readings ...Reading) {
 	if votes > 0 {
 		c.accept(machine)
 	} else if votes < 0 {
+		// Blame this machine if there is more evidence than one reading: an earlier verdict, a jump of its
+		// clock, or a second location that agrees with the opponent.
 		blamed := c.doubt.Blamed || c.hasJumped(opponent) || isConfirmedElsewhere(opponent, readings)
 		c.refute(machine, opponent, blamed)
 	}
@@ -271,8 +273,8 @@ func (c *Clock) mayConfirm(reading Reading) bool {
 	return c.doubt.Offset > 0 && c.doubt.RefutedBy == ""
 }
 
-// isMoreReliable reports whether reading should be preferred to other. A reading from a group below gives way
-// to a reading that is not from below, and to an earlier time.
+// isMoreReliable reports whether reading should replace best, the most reliable reading so far. Only a reading
+// from a group below is ever replaced: by a reading that is not from below, or by one with an earlier time.
 func isMoreReliable(reading, best Reading) bool {
 	if !best.Below {
 		return false
@@ -280,10 +282,12 @@ func isMoreReliable(reading, best Reading) bool {
 	return !reading.Below || reading.Time.Before(best.Time)
 }
 
-// refute records that another agent believes a different time than the machine's clock, and moves the expected
-// time forward to that time. It follows an agent in a group below only if the machine's clock is behind the
-// expected time, or is even later than that agent's time. The caller must hold c.mu, and the clock must be in
-// doubt.
+// refute records that opponent contradicts the machine's clock. If the opponent's time is later than the expected
+// time, the expected time moves forward to it. For an opponent in a group below, that also requires one of these:
+//   - The machine's clock is behind the expected time, as after a dead battery.
+//   - The opponent's time is earlier than the machine's clock.
+//
+// The caller must hold c.mu, and the clock must be in doubt.
 func (c *Clock) refute(machine time.Time, opponent Reading, blamed bool) {
 	mayFollow := !opponent.Below || c.doubt.Offset < 0 || opponent.Time.Before(machine)
 	if mayFollow && opponent.Time.After(c.current) {
@@ -308,18 +312,21 @@ func (c *Clock) refute(machine time.Time, opponent Reading, blamed bool) {
 	}
 }
 
-// hasJumped reports whether the machine's clock has jumped away from a time that it shared with another agent.
-// That is the case if the expected time came from this machine's clock and still agrees with the other agent,
-// while the machine's clock is now more than maxDrift away.
+// hasJumped reports whether the machine's clock has jumped away from a time that it shared with opponent. All
+// of these must be true:
+//   - The expected time came from this machine's own clock.
+//   - The expected time still agrees with opponent.
+//   - The machine's clock is more than maxDrift away from it. A smaller offset is no proof of a jump: this
+//     machine may have been off for that long, while the opponent's clock has drifted back by as much.
 //
-// A smaller offset is no proof: the other clock may have drifted back by about the time for which this machine
-// was off. The caller must hold c.mu, and the clock must be in doubt.
+// The caller must hold c.mu, and the clock must be in doubt.
 func (c *Clock) hasJumped(opponent Reading) bool {
 	return !c.isBorrowed && timesAgree(opponent.Time, c.current) && c.doubt.Offset.Abs() > maxDrift
 }
 
 // isConfirmedElsewhere reports whether an agent at another location has the same time as reading. The members
-// of one group are often wrong together, and only a group below is known to be at another location.
+// of one group are often wrong together. So only agents in a group below count, since only they are known to
+// be at another location.
 func isConfirmedElsewhere(reading Reading, readings []Reading) bool {
 	return slices.ContainsFunc(readings, func(r Reading) bool {
 		elsewhere := r.Below && r.Site != reading.Site

@@ -52,6 +52,7 @@ func newVerifier() verifier {
 	_, _ = rand.Read(key) // never fails
 
 	refused := lru.New[fingerprint, struct{}](maxRefused)
+	// Password checks may use a quarter of the processors.
 	slots := make(chan struct{}, max(1, runtime.NumCPU()/4))
 	return verifier{
 		key:      key,
@@ -62,9 +63,9 @@ func newVerifier() verifier {
 	}
 }
 
-// Verify checks a user's password, and returns the hash that it matches. The hash is nil if the password is
-// wrong or the user is unknown, and neither is an error. The only errors are ErrBusy and the cause of ctx, if
-// ctx ends first.
+// Verify checks a user's password, and returns the hash that the password matches. If the password is wrong or
+// the user is unknown, it returns nil and no error. An error means that the password was not checked: ErrBusy
+// if no slot became free within queueTimeout, or the cause of ctx if ctx ended before that.
 func (u *Users) Verify(ctx context.Context, user, password string) (hash []byte, _ error) {
 	attempt := u.fingerprintOf(user, password)
 	if hash, known := u.cachedResult(user, attempt); known {

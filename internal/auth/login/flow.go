@@ -135,8 +135,9 @@ func (p *Provider) BeginDevice(ctx context.Context) (*Device, error) {
 	// support.
 	verifier := oauth2.GenerateVerifier()
 	options := []oauth2.AuthCodeOption{oauth2.S256ChallengeOption(verifier)}
+	// The oauth2 library sends the client secret only with requests for tokens, so add it to this request by
+	// hand.
 	if conf.ClientSecret != "" {
-		// The oauth2 library adds the secret only to requests for tokens, and not to this request.
 		options = append(options, oauth2.SetAuthURLParam("client_secret", conf.ClientSecret))
 	}
 
@@ -236,12 +237,10 @@ func (p *Provider) oauthConfig(ctx context.Context, redirectURL string) (*oauth2
 	}, nil
 }
 
-// scopes returns the OAuth scopes that a login requests. They select what the issuer puts into the tokens. If
-// Config.Scopes is set, they are those scopes and "openid".
-//
-// Otherwise "groups" and "offline_access" are requested only if the issuer lists them, since some issuers
-// refuse scopes that they do not list. "profile" and "email" are requested in any case: other issuers support
-// them without listing them, and people's names depend on them.
+// scopes returns the OAuth scopes that a login requests. Scopes select what the issuer puts into the tokens. The
+// result always includes "openid". The other scopes are Config.Scopes, or by default:
+//   - "profile" and "email", since people's names depend on them. Some issuers support them without listing them.
+//   - "groups" and "offline_access", but only if the issuer lists them. Some issuers refuse unlisted scopes.
 func (p *Provider) scopes(m *metadata) []string {
 	if chosen := strings.Fields(p.cfg.Scopes); len(chosen) > 0 {
 		if slices.Contains(chosen, oidc.ScopeOpenID) {

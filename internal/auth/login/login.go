@@ -154,10 +154,13 @@ func (t limitedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	return resp, err
 }
 
-// metadata returns the issuer's metadata. It fetches the metadata again if the cached copy is older than
-// maxAge, but at most once in minFetchInterval. If the fetch fails, the cached copy is used up to the age
-// keysMaxAgeInOutage. A call that arrives during another call's fetch gets the cached copy, whatever its age.
-// All errors wrap ErrUnavailable.
+// metadata returns the issuer's metadata. If the cached copy is younger than maxAge, that is the result.
+// Otherwise it fetches the metadata again, but falls back to the stale copy in these cases:
+//   - Another call is fetching.
+//   - The last fetch succeeded, and began less than minFetchInterval ago.
+//   - The last fetch failed, and the copy is younger than keysMaxAgeInOutage.
+//
+// Fetches are at least minFetchInterval apart. All errors wrap ErrUnavailable.
 func (p *Provider) metadata(ctx context.Context, maxAge time.Duration) (*metadata, error) {
 	cachedIfFresh := func() *metadata {
 		if m := p.cached.Load(); m != nil && p.cfg.Now().Sub(m.fetchedAt) < maxAge {
@@ -197,7 +200,8 @@ func (p *Provider) metadata(ctx context.Context, maxAge time.Duration) (*metadat
 		}
 	}
 
-	// The fetch has failed, or it is too early for another one.
+	// The fetch has failed, or it is too early for another one. Use the stale copy, unless the issuer is
+	// failing and the copy is too old.
 	if stale := p.cached.Load(); stale != nil {
 		if p.lastFetchErr == nil || p.cfg.Now().Sub(stale.fetchedAt) < keysMaxAgeInOutage {
 			return stale, nil

@@ -94,6 +94,7 @@ func (p *Provider) Verify(ctx context.Context, token string) (*Person, error) {
 		&oidc.Config{ClientID: p.cfg.ClientID, SupportedSigningAlgs: signingAlgorithms, Now: p.cfg.Now})
 	idToken, err := verifier.Verify(ctx, token)
 	if err != nil {
+		// If the token names a key of the issuer that could not be parsed, report that key as the cause.
 		keyErr := issuerMetadata.unusableKeys[claims.keyID]
 		if keyErr != nil && isFromIssuer && !issuerMetadata.hasKey(claims.keyID) {
 			return nil, refuse("this login is signed with the key %q, which can't be used (%s); %s",
@@ -227,6 +228,7 @@ func (p *Provider) nameOf(claims map[string]any) (string, error) {
 			continue
 		}
 
+		// Refuse an address only if the issuer marks it as not verified. A missing claim is accepted.
 		verified, hasVerifiedClaim := claims["email_verified"]
 		if claim == "email" && hasVerifiedClaim && !isTrue(verified) {
 			return "", refuse("%s has not verified that %s is your address; verify it there, and log in again",

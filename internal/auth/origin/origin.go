@@ -75,7 +75,8 @@ func partsOf(u *url.URL) (parts, bool) {
 		p.port = map[string]string{"http": "80", "https": "443"}[p.scheme]
 	}
 
-	// The port is still empty if the URL has none and its scheme is neither http nor https.
+	// Parsing also rejects an empty port, which remains if the URL has none and its scheme is neither http nor
+	// https.
 	_, err := strconv.ParseUint(p.port, 10, 16)
 	return p, err == nil && p.host != ""
 }

@@ -59,7 +59,7 @@ func parseToken(content []byte) (Token, error) {
 }
 
 // Stored returns the form in which an agent stores the token: the reporter's public key and the seed of the
-// agent's private key. name shows people who has the token.
+// agent's private key. name is a label for people, which identifies the holder of the token.
 func (t Token) Stored(name string) *catalogv1.ReporterToken {
 	return &catalogv1.ReporterToken{
 		Name:      name,

@@ -5,9 +5,9 @@
 // are behind accept a renewed certificate at once. This margin is a hundredth of the lifetime, within fixed
 // limits.
 //
-// The margin can't be one large constant. Agents of all versions, and the alerts, treat the whole period of
-// validity as the lifetime, so a short-lived certificate would be due for renewal at once. Revocations do not
-// depend on the margin, because the serial number contains the time of issue.
+// The margin can't be one large constant. Agents of all versions, and the alerts, count the margin as a part of
+// the lifetime. With a large margin, a short-lived certificate would therefore be due for renewal at once.
+// Revocations do not depend on the margin, because the serial number contains the time of issue.
 package validity
 
 import (

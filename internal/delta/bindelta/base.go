@@ -39,6 +39,7 @@ func (c *baseCache) bytesAt(offset int64) []byte {
 		return nil
 	}
 
+	// Round offset down to the start of its block. The top 8 bits of the hash select one of the 256 slots.
 	start := offset &^ (blockSize - 1)
 	block := &c.blocks[hash32(uint32(offset/blockSize))>>24]
 	if block.start != start || block.data == nil {
@@ -114,6 +115,8 @@ func newSeedIndex(ctx context.Context, base *baseCache, memory int64) (*seedInde
 	for base.size>>index.strideShift > maxEntries {
 		index.strideShift++
 	}
+
+	// The table gets 1.5 entries for each seed, as far as the memory allows.
 	seeds := base.size>>index.strideShift + 1
 	index.entries = make([]uint32, min(seeds*3/2, maxEntries))
 	index.numberMask = 1<<bits.Len64(uint64(seeds)) - 1

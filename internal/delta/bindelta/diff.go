@@ -42,8 +42,12 @@ func Diff(
 		return err
 	}
 
-	// The workers share the rest. zstd needs 6 MiB and two windows of two frames each, and two more frames
-	// wait in the pipeline. A worker holds a frame, its draft, the matches, the sections and its hash tables.
+	// The workers share the memory that remains after these parts:
+	//   - the index, with 4 bytes for each entry;
+	//   - 6 MiB and four frames for zstd, which has two windows of two frames each;
+	//   - two frames that wait in the pipeline.
+	//
+	// A worker needs five frames and 2 MiB for its frame, draft, matches, sections and hash tables.
 	spareMemory := memory - int64(len(index.entries))*4 - 6<<20 - 6*frameSize
 	memoryPerWorker := 5*frameSize + 2<<20
 	workers = max(1, int(min(int64(workers), spareMemory/memoryPerWorker)))
@@ -89,8 +93,8 @@ func (r *frameReader) next() (frame []byte, err error) {
 	default:
 	}
 
-	// This loop does not use io.ReadFull, which returns the same error at the end of the target as for a
-	// target that fails with io.ErrUnexpectedEOF.
+	// This loop does not use io.ReadFull. That function reports a short last frame as io.ErrUnexpectedEOF,
+	// which could not be told from a target that fails with the same error.
 	for frame = frame[:0]; len(frame) < r.size && !r.atEOF; {
 		if len(frame)+wordSize >= cap(frame) {
 			size := 64 << 10
@@ -218,9 +222,9 @@ func (e *encoder) findEdits(frame []byte, matches []match, maxSize int) bool {
 				continue
 			}
 
-			// Choose a code from which Patch can find the value. In order of preference, the value is that of
-			// the last edit of a similar word, or one that the model has seen before, or a new one. Only a new
-			// value needs bytes in the values section. Patch adds the bias back by itself.
+			// Choose the code that tells Patch where to find the value. In order of preference, that is
+			// model.similar (codeSimilar), model.seen (a seenCode), or the values section (codeNew). Only
+			// codeNew takes extra bytes. The bias is subtracted first, since Patch adds it by itself.
 			value -= editBias(draft, pos, m.diagonal)
 			code := seenCode(value)
 			if *model.similarEntry(draft, pos) == value {
@@ -242,6 +246,8 @@ func (e *encoder) findEdits(frame []byte, matches []match, maxSize int) bool {
 		}
 	}
 
+	// maxSize is negative if the sections of the matches alone are too large. The loop misses that if there is
+	// no edit.
 	return maxSize >= 0
 }
 
@@ -260,6 +266,8 @@ func (w *frameWriter) start(firstFrameSize int) (err error) {
 	if firstFrameSize < 64<<10 {
 		level = zstd.SpeedDefault
 	}
+	// A first frame of less than half the window is not full, so it is the whole target. Shrink the window to
+	// fit it.
 	if firstFrameSize < w.window/2 {
 		w.window = max(zstd.MinWindowSize, 1<<bits.Len(uint(firstFrameSize)))
 	}

@@ -104,8 +104,8 @@ func (r *patcher) decodeFrame() error {
 	return r.base.err
 }
 
-// grow is like resize, for sizes that come from the untrusted delta. The second allocation has the maximum
-// size, so that a series of growing frames cannot cause an allocation each.
+// grow is like resize, for sizes that come from the untrusted delta. If an existing buffer is too small, grow
+// allocates the maximum size at once. So a series of growing frames causes at most two allocations.
 func grow(b []byte, n int) []byte {
 	if b != nil && n > cap(b) {
 		return make([]byte, n, maxFrame+wordSize)
@@ -125,7 +125,8 @@ func (r *patcher) readFrame() (int, sections, error) {
 		return 0, frameSections, r.checkEnd()
 	}
 
-	// Only the last frame may be short.
+	// Only the last frame may be short, so no frame may follow a short one. r.frame still holds the previous
+	// frame.
 	followsShortFrame := r.frame != nil && len(r.frame) < minFrame+wordSize
 	if size > maxFrame || followsShortFrame {
 		return 0, frameSections, errCorrupt
@@ -260,6 +261,7 @@ func (in *parser) nextMatch() (m match) {
 	m.start = in.lastMatchEnd + in.readLength(skips)
 	m.end = m.start + in.readLength(lengths)
 	origin := int(in.readByte(origins))
+	// The modulo only keeps the index in range. An origin that is too large is rejected below.
 	m.diagonal = in.recent[origin%len(in.recent)] + in.readVarint(seeks)
 	in.recent.use(m.diagonal)
 

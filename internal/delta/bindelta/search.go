@@ -101,8 +101,12 @@ func (s *searcher) search(ctx context.Context, frame []byte) []match {
 			break
 		}
 
-		// Choose a diagonal for pos: that of a table of addresses, or else the current one, or else a better
-		// one. The next length bytes then belong to the match, even if they differ.
+		// Choose a diagonal for pos. In order of preference, that is:
+		//  1. the diagonal of a table of addresses;
+		//  2. the current diagonal, if it still matches well;
+		//  3. a better diagonal.
+		//
+		// The next length bytes then belong to the match, even if they differ.
 		unmatched := pos - s.lastMatch().end
 		length := tableWindow / 2
 		diagonal, found := s.tableDiagonal(pos)
@@ -223,7 +227,8 @@ func (s *searcher) switchGain(p int, diagonal int64, currentScore int) int {
 	return gain - nearCost
 }
 
-// addNear adds the bytes of the base around offset to s.near, except for the range that was added last.
+// addNear adds the bytes of the base around offset to s.near: from nearAhead/4 bytes before it to nearAhead
+// bytes after it. It skips the range that was added last.
 func (s *searcher) addNear(offset int64) {
 	start := max(offset-nearAhead/4, 0)
 	end := min(offset+nearAhead, s.base.size-8)
@@ -288,15 +293,16 @@ func (s *searcher) followDiagonal(pos int, diagonal int64) {
 		return
 	}
 
-	// Finish the last match. The new match may not begin before floor.
+	// Finish the last match. The new match may take over up to maxLookBack bytes from earlier matches, unless
+	// it is on the same diagonal as the last one.
 	last.end = s.extendForward(*last, pos)
 	minStart := max(last.end-maxLookBack, 0)
 	if last.diagonal == diagonal {
 		minStart = last.end
 	}
 
-	// Walk back from pos, and sum up what the new diagonal gains over the match or literal that covers each
-	// byte now. The new match starts where that sum is highest.
+	// Find the best start for the new match. Walk back from pos, and compare for each byte the new diagonal
+	// with the match or literal that covers the byte now. The match starts where the total gain is highest.
 	start := pos
 	i := len(s.matches) - 1
 	gain, bestGain := 0, 0

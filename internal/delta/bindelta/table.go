@@ -45,7 +45,8 @@ func (s *searcher) tableDiagonal(pos int) (diagonal int64, found bool) {
 		return 0, false
 	}
 
-	// In a table, at least half of the bytes are equal to those of the next row.
+	// In a table, at least half of the bytes are equal to those of the next row. Test that on two rows, and
+	// give up if this is no table.
 	if countEqual(s.frame[pos:], s.frame[pos+rowSize:], 2*rowSize) < rowSize {
 		return 0, false
 	}
@@ -91,8 +92,8 @@ func (s *searcher) tableDiagonal(pos int) (diagonal int64, found bool) {
 }
 
 // variety subtracts each 32-bit word of b from that of a, and estimates the number of distinct differences. A
-// difference counts twice if it is also far from all earlier ones. It stops counting once it has reached
-// limit.
+// repeated difference counts 0. A new one counts 1 if it is close to an earlier one, and 2 otherwise. variety
+// stops counting once it has reached limit.
 func variety(a, b []byte, limit int) (n int) {
 	// These are hash sets of the differences so far: of their exact values, and of their high 19 bits.
 	var exact, rough [256]byte

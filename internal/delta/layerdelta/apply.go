@@ -32,7 +32,7 @@ type parsedLevel struct {
 // the target blob. Errors wrap ErrDamaged.
 func parseDelta(delta *io.SectionReader, targetSize int64) (p parsedDelta, err error) {
 	var header [headerSize + levelHeaderSize*maxLevels]byte
-	// A failed or short read is noticed below, by the number of bytes.
+	// The error is ignored, since the check of n below rejects a header that is incomplete.
 	n, _ := delta.ReadAt(header[:], 0)
 	// The byte at methodOffset has the number of levels in its high 4 bits, and the compression method in its
 	// low 4 bits.
@@ -117,6 +117,7 @@ func Apply(ctx context.Context, base File, delta *io.SectionReader, targetSize i
 		return err
 	}
 
+	// Check that the target is complete, and that no content remains after the tar.
 	if out.remaining > 0 {
 		return fmt.Errorf("%w: its target lacks %d of %d bytes", ErrDamaged, out.remaining, targetSize)
 	}

@@ -68,9 +68,8 @@ const (
 	bufferSize = 256 << 10
 )
 
-// Version2 is the bit by which a receiver announces that it can apply version 2 of the format. A
-// recompress.Set otherwise has one bit for each compression library that the receiver can use to rebuild a
-// layer. Version2 is no library, but is sent in the same set.
+// Version2 is the bit by which a receiver announces that it can apply version 2 of the format. It is sent in
+// the receiver's recompress.Set, whose other bits each stand for a compression library.
 const Version2 recompress.Set = 1 << 32
 
 // Libraries returns the set that this build announces when it requests a delta: its usable compression

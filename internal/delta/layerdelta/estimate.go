@@ -55,9 +55,9 @@ type Estimate struct {
 	Make, Rebuild time.Duration
 }
 
-// estimate returns the part of an Estimate that depends on the method, which is the way in which the target's
-// tar is compressed again. The caller must add the size of the difference of the tars, and the time to compute
-// it.
+// estimate returns the part of an Estimate that depends on m, the way in which the target's tar is compressed
+// again. The result omits the difference of the two tars. The caller must add its size to Size, and the time
+// to compute it to Make.
 func (m method) estimate(tarSize, recipeSize int64) Estimate {
 	unpackAndPack := timeFor(tarSize, unpackSpeed) + timeFor(tarSize, m.speed)
 	return Estimate{
@@ -135,8 +135,9 @@ func EstimateFromHeads(
 		estimate.Size += diffSize
 		estimate.Make += diffTime(estimate.Tar, diffSize)
 
-		// Version 2 of the format also searches both tars for compressed streams. Assume that the base takes
-		// as long as the target. unpackBudget(0) is the smallest limit for the bytes to unpack.
+		// Version 2 of the format also searches both tars for compressed streams. Only the target is searched
+		// here, so its time is doubled to cover the base. unpackBudget(0) is the smallest limit for the bytes
+		// to unpack.
 		if libraries&Version2 != 0 {
 			streams := findStreams(ctx, bytes.NewReader(targetTar), []span{{0, int64(len(targetTar))}}, unpackBudget(0))
 			estimate.Make += time.Duration(2 * scale * float64(findTime(streams)))

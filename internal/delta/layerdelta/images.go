@@ -99,12 +99,14 @@ func (m Image) Fits(other Image) bool {
 	return m.Platform == other.Platform || m.Platform == "" || other.Platform == ""
 }
 
-// Candidates returns the layers of oldImage that may be the base of a delta for layer i of newImage, the most
-// likely one first. It omits very small layers, and layer i itself. Callers first compare sketches, which are
-// small samples of the layers' content. They use this order if the sketches are equally similar, or unknown.
+// Candidates returns the layers of oldImage that may be the base of a delta for layer i of newImage. It omits very
+// small layers, and layer i itself. The most likely base is first:
+//  1. the layer at the same position, if it has about the same size and both images have equally many layers;
+//  2. the other layers, by how close their sizes are;
+//  3. the layers that newImage has, too.
 //
-// A layer of about the same size at the same position comes first. The others follow by how close their sizes
-// are. A layer that both images have comes last.
+// Callers prefer to compare sketches, which are small samples of the layers' content. They use this order if the
+// sketches are unknown or equally similar.
 func Candidates(oldImage, newImage Image, i int) []Blob {
 	target := newImage.Layers[i]
 

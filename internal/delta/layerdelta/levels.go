@@ -141,8 +141,8 @@ func (d *Delta) computeDiff(ctx context.Context, baseTar, targetTar File, opts O
 	// levelCost is roughly the number of bytes that one level adds to a delta: 4 KiB, plus 1/8192 of the size
 	// of the target's tar.
 	levelCost := 4<<10 + d.Tar>>13
-	// A difference without levels needs only this time. It is saved here, since tryUnpackedDiff may raise
-	// d.Rebuild.
+	// plainRebuildTime is the time to apply a delta without levels. It is saved here, since tryUnpackedDiff
+	// may raise d.Rebuild.
 	plainRebuildTime := d.Rebuild
 
 	baseSide := newSide(baseTar)
@@ -151,6 +151,7 @@ func (d *Delta) computeDiff(ctx context.Context, baseTar, targetTar File, opts O
 	// similarity is the estimated share of the target's changed text that the base's streams have, too.
 	similarity, _ := targetSide.sketch.Similarity(baseSide.sketch)
 
+	// Unpack first if the changed streams resemble those of the base, and are large enough to pay for a level.
 	unpacksFirst := similarity > 0 && changedBytes >= max(levelCost, d.Tar/manyChangesRatio)
 	if unpacksFirst {
 		minChanged := max(levelCost, changedBytes/minorPartRatio)
@@ -169,6 +170,7 @@ func (d *Delta) computeDiff(ctx context.Context, baseTar, targetTar File, opts O
 		return err
 	}
 
+	// Unpack second if that was not tried yet, and the changed streams may account for much of the difference.
 	minChanged := max(levelCost, d.diff.Size()/minorPartRatio)
 	unpackingMayPay := d.diff.Size() >= levelCost && changedBytes >= minChanged
 	if !unpacksFirst && unpackingMayPay {
@@ -178,10 +180,11 @@ func (d *Delta) computeDiff(ctx context.Context, baseTar, targetTar File, opts O
 	return nil
 }
 
-// findChangedStreams finds the streams of the next level on both sides, and keeps only those that the other side does
-// not have. It then drops the invalid ones, and sets the sketches of both sides. It returns the compressed
-// size of the target's remaining streams. It returns 0 at once if the base has no changed streams, since there
-// is then nothing to compare them with.
+// findChangedStreams prepares both sides for the next level. Each side keeps only the valid streams that the
+// other side lacks, and gets a sketch of their text. The search time is added to d.Make.
+//
+// It returns the compressed size of the target's remaining streams. If the base has no changed streams, there
+// is nothing to compare with, so it returns 0 without making sketches.
 func (d *Delta) findChangedStreams(ctx context.Context, base, target *side) (packed int64) {
 	runTogether(ctx, base.findStreams, target.findStreams)
 	d.Make += findTime(base.streams) + findTime(target.streams)
@@ -199,11 +202,11 @@ func (d *Delta) findChangedStreams(ctx context.Context, base, target *side) (pac
 	return packed
 }
 
-// tryUnpackedDiff unpacks streams level by level, computes the difference of the results (version 2 of the
-// format), and keeps it if the delta has no smaller one.
+// tryUnpackedDiff unpacks streams level by level, and computes the difference of the results (version 2 of the
+// format). That difference is stored in d, unless d already has a smaller one.
 //
-// The caller must have called findChangedStreams for the first level. Only the changed streams are unpacked, so an
-// unchanged library needs no recipe, and no time at the receiver. A further level is added only if it has at
+// The caller must have called findChangedStreams for the first level. Only the changed streams are unpacked, so
+// an unchanged library needs no recipe, and no time at the receiver. A further level is added only if it has at
 // least minChanged bytes of changed streams.
 func (d *Delta) tryUnpackedDiff(ctx context.Context, base, target *side, minChanged int64, opts Options) error {
 	defer func() {
