@@ -176,7 +176,7 @@ func (j *joiner) run(cmd *cobra.Command, addresses []string) error {
 			return err
 		}
 	}
-	file, err := j.enroll(cmd.Context(), systemd, existingSite)
+	configPath, err := j.enroll(cmd.Context(), systemd, existingSite)
 	if err != nil {
 		return err
 	}
@@ -185,8 +185,8 @@ func (j *joiner) run(cmd *cobra.Command, addresses []string) error {
 		SchemaVersion: view.SchemaVersion,
 		Site:          site.Name,
 		Group:         site.Group,
-		Config:        file,
-		Start:         "fanoutd --config " + phrase.ShellQuote(file),
+		Config:        configPath,
+		Start:         "fanoutd --config " + phrase.ShellQuote(configPath),
 		Existed:       existingSite != nil,
 		Changed:       existingSite == nil,
 	}
@@ -198,8 +198,8 @@ func (j *joiner) run(cmd *cobra.Command, addresses []string) error {
 		if doc.Harbor != nil {
 			fmt.Fprint(j.stderr, doc.Harbor.Summary())
 		}
-		j.warnOfForeground(systemd, file)
-		return j.becomeAgent(cmd.Context(), file)
+		j.warnOfForeground(systemd, configPath)
+		return j.becomeAgent(cmd.Context(), configPath)
 	}
 	if j.service {
 		if err := j.setUpService(cmd.Context(), systemd, &doc); err != nil {

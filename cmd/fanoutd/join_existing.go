@@ -28,8 +28,8 @@ func (j *joiner) checkExistingSite(site *existing.Site, isFlagSet func(flag stri
 
 	// With --harbor-setup, another registry in the flags is always an error. Otherwise the user would believe
 	// that this other Harbor was set up. The hint is empty unless the flags name another registry.
-	hint := site.RegistryHint(want.Registry)
-	setsUpOtherHarbor := j.harbor.Wanted && hint != ""
+	otherRegistryHint := site.RegistryHint(want.Registry)
+	setsUpOtherHarbor := j.harbor.Wanted && otherRegistryHint != ""
 	if j.ifMissing || setsUpOtherHarbor {
 		return site.Conflict(differences, want.Registry)
 	}
@@ -39,8 +39,8 @@ func (j *joiner) checkExistingSite(site *existing.Site, isFlagSet func(flag stri
 	if isSameSite && len(differences) > 0 {
 		fmt.Fprintf(j.stderr, "Warning: some flags have no effect, because %s exists: %s.\n",
 			site.File, strings.Join(differences, "; "))
-		if hint != "" {
-			fmt.Fprintln(j.stderr, hint)
+		if otherRegistryHint != "" {
+			fmt.Fprintln(j.stderr, otherRegistryHint)
 		}
 	}
 	return nil

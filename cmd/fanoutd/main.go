@@ -277,15 +277,15 @@ func newLogger(w io.Writer, level string) (*slog.Logger, error) {
 		return nil, fmt.Errorf("--log-level %q is not valid: use debug, info, warn or error", level)
 	}
 
-	opts := &slog.HandlerOptions{Level: minLevel, ReplaceAttr: plainAttr}
+	opts := &slog.HandlerOptions{Level: minLevel, ReplaceAttr: simplifyAttr}
 	if f, ok := w.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
 		return slog.New(slog.NewTextHandler(w, opts)), nil
 	}
 	return slog.New(slog.NewJSONHandler(w, opts)), nil
 }
 
-// plainAttr formats durations with their unit, and omits empty digests.
-func plainAttr(_ []string, a slog.Attr) slog.Attr {
+// simplifyAttr formats durations with their unit, and omits empty digests.
+func simplifyAttr(_ []string, a slog.Attr) slog.Attr {
 	switch {
 	case a.Value.Kind() == slog.KindDuration:
 		a.Value = slog.StringValue(a.Value.Duration().String())

@@ -59,11 +59,11 @@ func checkReady(cmd *cobra.Command, file string) error {
 		return err
 	}
 
-	var missing []string
+	var failedChecks []string
 	for _, name := range slices.Sorted(maps.Keys(checks)) {
 		if why := checks[name]; why != "ok" {
-			missing = append(missing, name+": "+why)
+			failedChecks = append(failedChecks, name+": "+why)
 		}
 	}
-	return errors.New(cfg.Site + " is not ready: " + strings.Join(missing, "; "))
+	return errors.New(cfg.Site + " is not ready: " + strings.Join(failedChecks, "; "))
 }

@@ -81,8 +81,8 @@ func (s *source) connect(ctx context.Context, j *Job) (m registry.Manifest, err 
 
 		m, err = s.client.Manifest(ctx, s.Repository, cmp.Or(s.Digest, s.Tag))
 		registryErr, _ := errors.AsType[*registry.Error](err)
-		gotNoAnswer := registryErr != nil && registryErr.Status == 0 && !isUntrusted(err)
-		if !gotNoAnswer || !allowsPlainHTTP {
+		connectionFailed := registryErr != nil && registryErr.Status == 0 && !isUntrusted(err)
+		if !connectionFailed || !allowsPlainHTTP {
 			break
 		}
 	}
@@ -110,8 +110,8 @@ func (s *source) load(ctx context.Context, j *Job, platforms registry.PlatformSe
 		}
 		return s.client.Manifest(ctx, s.Repository, digest)
 	}
-	storeManifest := func(_ *registry.Descriptor, m registry.Manifest, _ registry.Parsed) error {
-		manifests[m.Digest] = m.Content
+	storeManifest := func(_ *registry.Descriptor, image registry.Manifest, _ registry.Parsed) error {
+		manifests[image.Digest] = image.Content
 		return nil
 	}
 	err = platforms.Walk(ctx, getManifest, &registry.Descriptor{Digest: topManifest.Digest}, storeManifest)
@@ -123,22 +123,22 @@ func (s *source) load(ctx context.Context, j *Job, platforms registry.PlatformSe
 	// platform to filter by. Its error is returned after the loop.
 	storedManifest := func(digest string) ([]byte, error) { return manifests[digest], nil }
 	images, err := layerdelta.Images(topManifest.Digest, "", storedManifest)
-	for _, m := range images {
-		if m.Platform == "unknown/unknown" {
+	for _, image := range images {
+		if image.Platform == "unknown/unknown" {
 			// This is an attestation, and not an image.
 			continue
 		}
-		if m.Platform == "" {
+		if image.Platform == "" {
 			// Without a platform, the image would be compared with every image of an index.
-			if m.Platform, err = s.platformOf(ctx, m.Config); err != nil {
+			if image.Platform, err = s.platformOf(ctx, image.Config); err != nil {
 				return err
 			}
 		}
 		// Normalize the name of the platform.
-		if p, err := registry.ParsePlatforms([]string{m.Platform}); err == nil {
-			m.Platform = p.String()
+		if p, err := registry.ParsePlatforms([]string{image.Platform}); err == nil {
+			image.Platform = p.String()
 		}
-		s.images = append(s.images, m)
+		s.images = append(s.images, image)
 	}
 
 	if err == nil && len(s.images) == 0 {

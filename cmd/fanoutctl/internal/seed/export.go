@@ -162,9 +162,9 @@ func (j *Job) exportImages(ctx context.Context, group string, images []*seedv1.L
 		reservePerManifest = 1024
 		reservePerBlob     = 160
 	)
-	reserve := int64(reserveBase)
+	reserveBytes := int64(reserveBase)
 	for _, image := range images {
-		reserve += reservePerManifest*int64(len(image.GetManifests())) + reservePerBlob*int64(len(image.GetBlobs()))
+		reserveBytes += reservePerManifest*int64(len(image.GetManifests())) + reservePerBlob*int64(len(image.GetBlobs()))
 		for _, b := range image.GetBlobs() {
 			j.totalBytes += b.GetSize()
 		}
@@ -173,7 +173,7 @@ func (j *Job) exportImages(ctx context.Context, group string, images []*seedv1.L
 	if err := j.addGroup(group); err != nil {
 		return err
 	}
-	if err := j.reserveSpace(reserve); err != nil {
+	if err := j.reserveSpace(reserveBytes); err != nil {
 		return err
 	}
 
@@ -321,7 +321,7 @@ func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) e
 	slices.SortStableFunc(image.Blobs, func(a, b *catalogv1.Descriptor) int {
 		return cmp.Compare(a.GetSize(), b.GetSize())
 	})
-	neededBytes, err := j.checkImage(ctx, image)
+	neededBytes, err := j.pruneDamagedFiles(ctx, image)
 	if err != nil {
 		return err
 	}
@@ -364,7 +364,7 @@ func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) e
 			countBlob(&j.doc.Copied, b.GetSize())
 		}
 
-		// Each blob adds exactly its size to the progress, however much of it was written. checkImage has already
+		// Each blob adds exactly its size to the progress, however much of it was written. pruneDamagedFiles has already
 		// added the blobs that were present.
 		j.doneBytes = doneBefore
 		if !isManifest && !wasPresent {
@@ -375,9 +375,9 @@ func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) e
 	return j.exportWrapper(ctx, image)
 }
 
-// checkImage verifies the files of an image that are already on the disk, and removes the damaged ones. It adds the
+// pruneDamagedFiles verifies the files of an image that are already on the disk, and removes the damaged ones. It adds the
 // intact blobs to the progress, and returns the total size of the blobs that must still be written.
-func (j *Job) checkImage(ctx context.Context, image *seedv1.ListSeedResponse) (neededBytes int64, _ error) {
+func (j *Job) pruneDamagedFiles(ctx context.Context, image *seedv1.ListSeedResponse) (neededBytes int64, _ error) {
 	for i, b := range slices.Concat(image.GetBlobs(), image.GetManifests()) {
 		isBlob := i < len(image.GetBlobs())
 

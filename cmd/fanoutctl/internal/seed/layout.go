@@ -107,9 +107,9 @@ func (l layout) groups() []string {
 // is one of these groups, or is below one of them. Any group may be given by only the last parts of its path.
 // For example, a disk for hq/gd is meant for hq/gd, hq/gd/sz and gd. A disk that names no groups is meant for
 // every group.
-func isMeantFor(groups []string, group string) bool {
-	return len(groups) == 0 || slices.ContainsFunc(groups, func(g string) bool {
-		return strings.Contains("/"+group+"/", "/"+g+"/") || strings.HasSuffix(g, "/"+group)
+func isMeantFor(diskGroups []string, group string) bool {
+	return len(diskGroups) == 0 || slices.ContainsFunc(diskGroups, func(diskGroup string) bool {
+		return strings.Contains("/"+group+"/", "/"+diskGroup+"/") || strings.HasSuffix(diskGroup, "/"+group)
 	})
 }
 
@@ -214,13 +214,13 @@ func (l layout) index(ctx context.Context, images []*seedv1.ListSeedResponse) v1
 		}
 
 		// The top manifest is the last one. If it is complete, it is the only one to list.
-		isWhole := len(manifests) > 0 && l.isComplete(ctx, manifests[len(manifests)-1], mediaTypes)
-		if isWhole {
+		isImageComplete := len(manifests) > 0 && l.isComplete(ctx, manifests[len(manifests)-1], mediaTypes)
+		if isImageComplete {
 			manifests = manifests[len(manifests)-1:]
 		}
 
 		for _, manifest := range manifests {
-			if !isWhole && !l.isComplete(ctx, manifest, mediaTypes) {
+			if !isImageComplete && !l.isComplete(ctx, manifest, mediaTypes) {
 				continue
 			}
 			entry := v1.Descriptor{
@@ -228,7 +228,7 @@ func (l layout) index(ctx context.Context, images []*seedv1.ListSeedResponse) v1
 				Digest:    digest.Digest(manifest.GetDigest()),
 				Size:      manifest.GetSize(),
 			}
-			isTagged := isWhole && image.GetTagged()
+			isTagged := isImageComplete && image.GetTagged()
 			if isTagged {
 				entry.Annotations = map[string]string{v1.AnnotationRefName: image.GetRef()}
 			}

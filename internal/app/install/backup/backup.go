@@ -56,28 +56,28 @@ func List(file string, lookupEnv func(string) (string, bool)) (*Contents, error)
 	}
 
 	// Trust.Root is the file with the public root key. Names that are not set are dropped below.
-	names := []string{file, cfg.Trust.Root, cfg.Trust.Key, cfg.Access.Initial, cfg.OIDC.ClientSecretFile, cfg.OIDC.CAFile}
+	paths := []string{file, cfg.Trust.Root, cfg.Trust.Key, cfg.Access.Initial, cfg.OIDC.ClientSecretFile, cfg.OIDC.CAFile}
 	// config.Check is only called to collect the names of all other files. Its error is ignored, because the
 	// faults that it finds stop neither an agent nor its backup.
 	_, _ = config.Check(file, text, lookupEnv, func(name string) error {
-		names = append(names, name)
+		paths = append(paths, name)
 		return nil
 	})
 
 	if dir := cfg.Authority.Dir; dir != "" {
-		names = append(names, filepath.Join(dir, identity.CACertFile), filepath.Join(dir, identity.CAKeyFile))
+		paths = append(paths, filepath.Join(dir, identity.CACertFile), filepath.Join(dir, identity.CAKeyFile))
 		// These two files are optional. The file that ends in ".next" is left by an interrupted rotation of
 		// the CA.
 		for _, name := range []string{identity.RetiredFile, identity.CAKeyFile + ".next"} {
 			if _, err := os.Stat(filepath.Join(dir, name)); !errors.Is(err, fs.ErrNotExist) {
-				names = append(names, filepath.Join(dir, name))
+				paths = append(paths, filepath.Join(dir, name))
 			}
 		}
 	}
-	names = append(names, pushPasswordFiles(filepath.Dir(file))...)
+	paths = append(paths, pushPasswordFiles(filepath.Dir(file))...)
 
 	contents := &Contents{Config: cfg}
-	for _, name := range names {
+	for _, name := range paths {
 		if err := files.Abs(&name); err != nil {
 			return nil, err
 		}

@@ -107,7 +107,7 @@ func (f finder) registry(ctx context.Context, reg *config.Registry, password str
 			if reg.Type == "" {
 				reg.Type = id.Type
 			}
-			found := f.describe(ctx, *reg, id, password)
+			found := f.checkLogin(ctx, *reg, id, password)
 			found.Type = id.Type
 			return found, nil
 		}
@@ -181,9 +181,9 @@ func requestIdentity(ctx context.Context, r config.Registry) (registry.Identity,
 	return c.Identify(ctx)
 }
 
-// describe tries the login of a registry that has answered, and returns the finding for the user. If password
+// checkLogin tries the login of a registry that has answered, and returns the finding for the user. If password
 // is empty, it uses the content of reg.PasswordFile.
-func (f finder) describe(ctx context.Context, reg config.Registry, id registry.Identity, password string) Finding {
+func (f finder) checkLogin(ctx context.Context, reg config.Registry, id registry.Identity, password string) Finding {
 	text := "Found an OCI registry at " + reg.URL
 	if id.Type == registry.TypeHarbor {
 		text = "Found a Harbor at " + reg.URL

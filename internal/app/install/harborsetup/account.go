@@ -201,7 +201,7 @@ func (s *Setup) findSecret(ctx context.Context, acct *account) (string, error) {
 		files[1] = s.otherPasswordFile()
 	}
 
-	tried := []string{""} // an empty secret is never tried
+	triedSecrets := []string{""} // an empty secret is never tried
 	for _, path := range files {
 		// The password of another account is not sent anywhere.
 		if path == "" || s.agent.needsForOtherAccount(path, acct) {
@@ -212,7 +212,7 @@ func (s *Setup) findSecret(ctx context.Context, acct *account) (string, error) {
 		switch {
 		case f.err != nil && path != s.agent.password.path: // setUpPassword reports an error of the agent's own file
 			return "", f.err
-		case f.err != nil || slices.Contains(tried, f.text):
+		case f.err != nil || slices.Contains(triedSecrets, f.text):
 			continue
 		case !acct.robot.Usable():
 			return f.text, nil
@@ -222,7 +222,7 @@ func (s *Setup) findSecret(ctx context.Context, acct *account) (string, error) {
 		if err != nil || works {
 			return f.text, err
 		}
-		tried = append(tried, f.text)
+		triedSecrets = append(triedSecrets, f.text)
 	}
 	return "", nil
 }
@@ -284,8 +284,8 @@ func (s *Setup) repairAccount(ctx context.Context, acct *account, missing []harb
 	}
 
 	rightsMatch := len(missing)+len(revoked) == 0
-	staysEnabled := !robot.Disable && !robot.ExpiresSoon()
-	if rightsMatch && staysEnabled && !createdByOtherSite {
+	isUsableForLong := !robot.Disable && !robot.ExpiresSoon()
+	if rightsMatch && isUsableForLong && !createdByOtherSite {
 		return harbor.Unchanged, nil
 	}
 
@@ -303,12 +303,12 @@ func (s *Setup) repairAccount(ctx context.Context, acct *account, missing []harb
 // file. If no secret is known, it first gets a new one from Harbor, which creates the account with the given
 // rights if it does not exist. It returns harbor.Created if the file gets new content.
 func (s *Setup) setUpPassword(ctx context.Context, acct *account, rights []harbor.Right) (harbor.Change, error) {
-	file, err := s.passwordFile(acct)
+	accountFile, err := s.passwordFile(acct)
 	if err != nil {
 		return "", err
 	}
-	s.want.passwordFile = file.path
-	change := createdIf(acct.secret == "" || acct.secret != file.text)
+	s.want.passwordFile = accountFile.path
+	change := createdIf(acct.secret == "" || acct.secret != accountFile.text)
 
 	// Renewing the secret locks out every agent that has the old one.
 	agentFile := s.agent.password
@@ -334,8 +334,8 @@ func (s *Setup) setUpPassword(ctx context.Context, acct *account, rights []harbo
 			return "", err
 		}
 	}
-	if acct.secret != file.text {
-		if err := s.writeSecret(file.path, acct.secret); err != nil {
+	if acct.secret != accountFile.text {
+		if err := s.writeSecret(accountFile.path, acct.secret); err != nil {
 			return "", err
 		}
 	}
@@ -344,7 +344,7 @@ func (s *Setup) setUpPassword(ctx context.Context, acct *account, rights []harbo
 	// lack of permission is ignored, because the agent works again as soon as it has the new configuration.
 	agentUsesAccount := s.agent.usesThisHarbor && s.agent.uses(acct)
 	isOutdated := agentFile.text != "" && agentFile.text != acct.secret
-	if agentFile.path != file.path && agentUsesAccount && isOutdated {
+	if agentFile.path != accountFile.path && agentUsesAccount && isOutdated {
 		if err := s.writeSecret(agentFile.path, acct.secret); !errors.Is(err, fs.ErrPermission) {
 			return change, err
 		}
