@@ -171,6 +171,8 @@ func (j *joiner) run(cmd *cobra.Command, addresses []string) error {
 			return err
 		}
 	}
+
+	// Only a site that has already joined, with --if-missing, needs no invitation.
 	if existingSite == nil || !j.ifMissing {
 		if err := j.readInvitation(addresses, cmd.InOrStdin()); err != nil {
 			return err
@@ -229,7 +231,7 @@ func (j *joiner) warnOfForeground(systemd *service.Systemd, file string) {
 
 	fmt.Fprintln(j.stderr, "To make it a service, press Ctrl-C, and run the same command with --service.")
 	for _, dir := range []string{j.Site.DataDir, j.Site.Registry.Data} {
-		// systemd itself changes the owner of the default data directory.
+		// The default data directory needs no advice, because systemd itself changes its owner.
 		if dir != "" && dir != service.DataDir {
 			fmt.Fprintln(j.stderr, "Then give the data to the user of the service: chown -R fanout: "+phrase.ShellQuote(dir))
 		}
@@ -277,6 +279,8 @@ func (j *joiner) setUpService(ctx context.Context, systemd *service.Systemd, doc
 
 	isRunning := doc.Existed && systemd.IsStarted(ctx)
 	isAtHeadquarters := grouppath.Parent(j.Site.Group) == ""
+
+	// Backups are enabled only at headquarters, and not at a standby or for a service that already runs.
 	if !isRunning && isAtHeadquarters && !isStandby(doc.Config) {
 		if err := systemd.EnableBackups(ctx); err != nil {
 			fmt.Fprintf(j.stderr, "Warning: %v\n", err)
@@ -328,7 +332,7 @@ func (j *joiner) enroll(ctx context.Context, systemd *service.Systemd, existingS
 	if !isNew && !j.ifMissing {
 		fmt.Fprintf(j.stderr, "This site joined before: %s is used, and not the token. To join again, remove that file first.\n", file)
 	}
-	// DescribeClients says who can reach an embedded registry.
+	// For an embedded registry, print who can reach it. DescribeClients is empty if there is nothing to print.
 	if cfg, err := loadConfig(file, nil); err == nil && serving.DescribeClients(cfg) != "" {
 		j.Found("Registry: " + serving.DescribeClients(cfg) + ". The settings of headquarters can require a login for pulls.")
 	}
@@ -344,7 +348,7 @@ func (j *joiner) prepareNewSite(ctx context.Context, systemd *service.Systemd) e
 	}
 
 	j.Site.Registry.URL = j.harbor.Address(j.Site.Registry.URL)
-	// With the empty password, the one in the password file is tried.
+	// The password "" makes discover.Registry use the password file.
 	found, err := discover.Registry(ctx, &j.Site.Registry, "", filepath.Join(j.Site.Dir, join.ConfigFile))
 	if err != nil {
 		return err

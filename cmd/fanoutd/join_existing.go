@@ -13,8 +13,8 @@ import (
 )
 
 // checkExistingSite compares the flags with a site that has joined before. With --if-missing, every difference
-// is an error. Without it, most differences cause only a warning. The reason is that this command may be used
-// to start the agent every time, and an edited configuration must not prevent that.
+// is an error. Otherwise most differences are only warnings, because people may use "fanoutd join" for every
+// start of the agent, and an edited configuration must not prevent the start.
 func (j *joiner) checkExistingSite(site *existing.Site, isFlagSet func(flag string) bool) error {
 	want := j.Site
 	if !isFlagSet("data-dir") && want.DataDir == service.DataDir {
@@ -26,8 +26,9 @@ func (j *joiner) checkExistingSite(site *existing.Site, isFlagSet func(flag stri
 		differences = append(differences, "--authority is not in "+caFile+", so it is of another fabric or was replaced")
 	}
 
-	// With --harbor-setup, another registry in the flags is always an error. Otherwise the user would believe
-	// that this other Harbor was set up. The hint is empty unless the flags name another registry.
+	// With --harbor-setup, it is always an error if the flags name another registry than the site's. Otherwise
+	// the user would believe that this other Harbor was set up. RegistryHint is empty unless the registries
+	// differ.
 	otherRegistryHint := site.RegistryHint(want.Registry)
 	setsUpOtherHarbor := j.harbor.Wanted && otherRegistryHint != ""
 	if j.ifMissing || setsUpOtherHarbor {

@@ -38,6 +38,7 @@ func (j *joiner) setUpHarbor(ctx context.Context, systemd *service.Systemd, doc 
 		return nil
 	}
 
+	// Without --service the agent is not a service, so Update gets no systemd.
 	if !j.service {
 		systemd = nil
 	}
@@ -46,7 +47,7 @@ func (j *joiner) setUpHarbor(ctx context.Context, systemd *service.Systemd, doc 
 		return fmt.Errorf("the site has joined, but this failed: %w", err)
 	}
 
-	// The installer holds the administrator's password, and this process may go on to run the agent.
+	// Drop the installer, because it holds the administrator's password and this process may become the agent.
 	j.installer = nil
 	doc.Changed = true
 	return nil

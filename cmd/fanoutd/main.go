@@ -206,8 +206,8 @@ func runSupervisor(ctx context.Context, stderr io.Writer, source configSource, c
 
 	go notifier.reportHealth(ctx, supervisor.Serving(), supervisor.Alive)
 	cancelNotification := context.AfterFunc(ctx, func() {
-		// A standby that becomes headquarters continues in this process. If systemd were notified of a stop,
-		// it would wait for the process to end.
+		// Do not report a stop when a standby becomes headquarters. The process continues then, and systemd
+		// would wait for it to end.
 		if !isLeavingStandby(ctx) {
 			notifier.notifyStopping()
 		}

@@ -37,6 +37,8 @@ func runAgent(ctx context.Context, stderr io.Writer, source configSource, level 
 		}
 		err = runSupervisor(agentCtx, stderr, source, cfg, level)
 		stop(nil)
+
+		// Start the agent again only if it has stopped cleanly in order to leave standby.
 		if err != nil || ctx.Err() != nil || !isLeavingStandby(agentCtx) {
 			return err
 		}

@@ -93,7 +93,7 @@ func (j *Job) Run(ctx context.Context, oldRef, newRef string) (doc view.Savings,
 }
 
 // plan returns the result as it would be without any deltas, and the deltas to try. Each task points to its
-// layer's row in the result. A row's Reason says why the layer gets no delta.
+// layer's row in the result. For a layer without a task, the row's Reason says why it gets no delta.
 func (j *Job) plan() (doc view.Savings, tasks []deltaTask) {
 	doc = view.Savings{
 		SchemaVersion: view.SchemaVersion,
@@ -126,7 +126,7 @@ func (j *Job) plan() (doc view.Savings, tasks []deltaTask) {
 				continue
 			}
 
-			// The layer is sent only once, even if other platforms have it, too.
+			// Count this layer as sent. If it appears again, as in another platform, it is skipped as shared.
 			skipReasons[layer] = view.NoDeltaShared
 			row.SentBytes = layer.Size
 			doc.ChangedBytes += layer.Size
@@ -217,8 +217,8 @@ func (j *Job) measure(ctx context.Context, task deltaTask) error {
 		Scratch:   scratch.File,
 		Memory:    int64(2 * config.LeastDeltaMemory),
 	})
-	// The delta is useless if the receiver can't compress the layer to the same bytes again. The recipe
-	// describes how to do that.
+	// The receiver needs a recipe to compress the layer to the same bytes again. Without a recipe the delta is
+	// useless, so the whole layer counts as sent.
 	if errors.Is(err, layerdelta.ErrNoRecipe) {
 		row.Reason = view.NoDeltaCompression
 		return nil
@@ -266,8 +266,8 @@ func (c *progressReader) Read(p []byte) (int, error) {
 	defer c.job.mu.Unlock()
 	c.job.bytesRead += int64(n)
 
-	// It is not known how often a layer is read, so the downloads may exceed the estimate. This curve approaches 1
-	// without passing it.
+	// The downloads may exceed the estimate, because it is not known how often a layer is read. So use a curve
+	// that approaches 1 without passing it. With the factor 2, it is at 86% when the estimate is reached.
 	done := 1 - math.Exp(-2*float64(c.job.bytesRead)/float64(c.job.estimatedBytes))
 	c.job.Progress(done, c.text)
 	return n, err

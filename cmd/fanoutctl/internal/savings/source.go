@@ -119,8 +119,8 @@ func (s *source) load(ctx context.Context, j *Job, platforms registry.PlatformSe
 		return err
 	}
 
-	// Walk has fetched only the manifests of the selected platforms. Images skips the others, so it gets no
-	// platform to filter by. Its error is returned after the loop.
+	// Walk has fetched only the manifests of the selected platforms, and Images skips the others. So Images
+	// needs no platform filter (""). Its error is returned after the loop.
 	storedManifest := func(digest string) ([]byte, error) { return manifests[digest], nil }
 	images, err := layerdelta.Images(topManifest.Digest, "", storedManifest)
 	for _, image := range images {
@@ -129,7 +129,7 @@ func (s *source) load(ctx context.Context, j *Job, platforms registry.PlatformSe
 			continue
 		}
 		if image.Platform == "" {
-			// Without a platform, the image would be compared with every image of an index.
+			// Read the platform from the config, or the image would be compared with every image of an index.
 			if image.Platform, err = s.platformOf(ctx, image.Config); err != nil {
 				return err
 			}

@@ -104,8 +104,8 @@ func (f *Frame) Draw(text string) error {
 	width, height := f.caps.Size()
 	lines := strings.Split(strings.TrimSuffix(text, "\n"), "\n")
 
-	// The text must fit on the screen, with one line left for the cursor. If it does not, a notice replaces
-	// its end.
+	// The text must fit on the screen. If it is too long, cut it so that two lines remain: one for a notice,
+	// and one for the cursor.
 	if height > 2 && len(lines) > height-1 {
 		hidden := len(lines) - (height - 2)
 		lines = append(lines[:height-2:height-2], fmt.Sprintf("… %d more lines; enlarge the window to see them", hidden))

@@ -102,7 +102,7 @@ func (j *Job) countNotTransferred(ref string, size int64) {
 }
 
 // listMissing returns the images that a group lacks. An empty group stands for the agent's own group. Each
-// image lists only its missing blobs, without those that an earlier image lists.
+// image lists only its missing blobs. A blob of several images is listed only by the first of them.
 func (j *Job) listMissing(ctx context.Context, group string) (images []*seedv1.ListSeedResponse, err error) {
 	collect := func(image *seedv1.ListSeedResponse) error {
 		for _, b := range slices.Concat(image.GetManifests(), image.GetBlobs()) {
@@ -143,8 +143,8 @@ func (j *Job) Export(ctx context.Context, group string, earlierDisks []string) (
 
 	exportErr := j.exportImages(ctx, group, images)
 
-	// Write the metadata even after an error, so that it describes the blobs that are on the disk. If the reserve
-	// can't be removed, writing the metadata reports what is wrong.
+	// Write the metadata even after an error, so that it describes the blobs that are on the disk. A failed
+	// removal of the reserve is ignored, because writeMetadata then reports any real problem.
 	_ = j.disk.Remove(reserveFile)
 	metadataErr := j.disk.writeMetadata(ctx, images)
 	if err := cmp.Or(exportErr, metadataErr, ctx.Err()); err != nil {
@@ -185,8 +185,8 @@ func (j *Job) exportImages(ctx context.Context, group string, images []*seedv1.L
 	return nil
 }
 
-// omitEarlierDisk removes the blobs that an earlier disk has from images. name is either the disk's inventory
-// file, which is trusted, or its directory, whose files are verified.
+// omitEarlierDisk removes from images the blobs that an earlier disk has. name is the disk's inventory file or
+// its directory. An inventory is trusted, while the files in a directory are verified.
 func (j *Job) omitEarlierDisk(ctx context.Context, images []*seedv1.ListSeedResponse, name string) error {
 	info, err := os.Stat(name)
 	if err != nil {
@@ -353,10 +353,12 @@ func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) e
 		case code == codes.NotFound, code == codes.PermissionDenied, errors.Is(err, errDigestMismatch):
 			j.addProblem(image.GetRef(), b.GetDigest(), status.Convert(err).Message())
 		case err != nil && !errors.Is(err, errDiskFull):
+			// Any other error ends the export, unless the disk is just full.
 			return err
 		case isManifest:
 			// An import does not need manifests, so they are not counted.
 		case err != nil:
+			// The blob did not fit on the disk.
 			j.countNotTransferred(image.GetRef(), b.GetSize())
 		case wasPresent:
 			countBlob(&j.doc.Present, b.GetSize())
@@ -364,8 +366,8 @@ func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) e
 			countBlob(&j.doc.Copied, b.GetSize())
 		}
 
-		// Each blob adds exactly its size to the progress, however much of it was written. pruneDamagedFiles has already
-		// added the blobs that were present.
+		// Each blob adds exactly its size to the progress, however much of it was written, so undo what
+		// exportFile has added. pruneDamagedFiles has already added the blobs that were present.
 		j.doneBytes = doneBefore
 		if !isManifest && !wasPresent {
 			j.advance(b.GetSize())
@@ -381,7 +383,8 @@ func (j *Job) pruneDamagedFiles(ctx context.Context, image *seedv1.ListSeedRespo
 	for i, b := range slices.Concat(image.GetBlobs(), image.GetManifests()) {
 		isBlob := i < len(image.GetBlobs())
 
-		// The progress moves while the file is read, but only an intact blob counts afterwards.
+		// checkBlob advances the progress while it reads. Only an intact blob should count, so done has the
+		// value to set afterwards.
 		done := j.doneBytes
 		isIntact := j.checkBlob(ctx, j.disk, b, j.advance)
 		switch {
@@ -390,7 +393,7 @@ func (j *Job) pruneDamagedFiles(ctx context.Context, image *seedv1.ListSeedRespo
 		case ctx.Err() != nil:
 			return 0, ctx.Err()
 		case !isIntact:
-			// If there is a damaged file, it only wastes space.
+			// The file is missing or damaged. Remove a damaged file, since it only wastes space.
 			_ = j.disk.Remove(blobPath(b.GetDigest()))
 			if isBlob {
 				neededBytes += b.GetSize()
@@ -401,9 +404,9 @@ func (j *Job) pruneDamagedFiles(ctx context.Context, image *seedv1.ListSeedRespo
 	return neededBytes, nil
 }
 
-// exportWrapper writes the wrapper of a tagged image in Docker's format. That is an OCI index which lists the
-// image, because programs such as skopeo ignore Docker's format in index.json. An import does not need the
-// wrapper, so a full disk is not an error.
+// exportWrapper writes the wrapper of a tagged image in Docker's format. The wrapper is an OCI index that
+// lists the image. Programs such as skopeo need it, because they ignore Docker's format in index.json. An
+// import does not need the wrapper, so a full disk is not an error.
 func (j *Job) exportWrapper(ctx context.Context, image *seedv1.ListSeedResponse) error {
 	manifests := image.GetManifests()
 	if !image.GetTagged() || len(manifests) == 0 {
@@ -456,7 +459,8 @@ func (j *Job) exportFile(ctx context.Context, req *seedv1.ReadSeedRequest, size 
 		// A power failure may have damaged the partial file that was continued, so start again without it.
 		return j.exportFile(ctx, req, size)
 	case isDiskFull(err):
-		// The free space is at most what this file has reached, and less than its whole size.
+		// The disk was full after the written bytes, so at most that much is free. The bound is kept below
+		// size, because the file did not fit.
 		j.maxFreeBytes = min(written, size-1)
 		return errDiskFull
 	case err == nil:
@@ -475,6 +479,7 @@ func (j *Job) completeFile(ctx context.Context, file *os.File, req *seedv1.ReadS
 		write = (*os.File).Write
 	}
 
+	// Hash what the file already has. That also moves its position to the end, where the download continues.
 	written, err := io.Copy(hash, file)
 	req.Offset = written
 	if err == nil && written < size {

@@ -16,8 +16,8 @@ import (
 // maxReadBytes is the maximum number of bytes that an agent may request at a time.
 const maxReadBytes = 4 << 20
 
-// Import sends an agent the blobs on the disk that it lacks. refused is true if the agent's registry did not
-// accept all of them.
+// Import sends the agent its missing blobs from the disk. refused is true if the agent's registry has refused
+// at least one blob.
 func (j *Job) Import(ctx context.Context) (_ view.Seed, refused bool, err error) {
 	j.doc = newDoc(j.Dir, "")
 	if j.disk, err = openLayout(j.Dir); err != nil {
@@ -63,8 +63,8 @@ func (j *Job) Import(ctx context.Context) (_ view.Seed, refused bool, err error)
 // serveImport runs the stream of an import until the agent ends it. The agent drives the import: it requests
 // ranges of blobs, and reports the outcome for each blob.
 func (j *Job) serveImport(ctx context.Context) (refused bool, _ error) {
-	// The inventory lists the blobs that this disk should have. It is optional, so the error is ignored.
-	// Without it, a missing file looks the same as a blob that is on another disk, and is not reported.
+	// The inventory lists the blobs that this disk should have. Only those are reported as missing, since any
+	// other blob may be on another disk. The inventory is optional, so the error is ignored.
 	expected, _ := readInventory(filepath.Join(j.Dir, InventoryFile))
 
 	ctx, cancel := context.WithCancel(ctx)

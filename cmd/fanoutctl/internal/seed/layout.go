@@ -103,10 +103,10 @@ func (l layout) groups() []string {
 	return strings.Fields(textfile.Value(data))
 }
 
-// isMeantFor reports whether a disk that was written for groups is meant for group. That is the case if group
-// is one of these groups, or is below one of them. Any group may be given by only the last parts of its path.
-// For example, a disk for hq/gd is meant for hq/gd, hq/gd/sz and gd. A disk that names no groups is meant for
-// every group.
+// isMeantFor reports whether a disk that was written for diskGroups is meant for group. That is the case if
+// group is one of diskGroups, or is below one of them. Any group may be given by only the last parts of its
+// path. For example, a disk for hq/gd is meant for hq/gd, hq/gd/sz and gd. A disk that names no groups is
+// meant for every group.
 func isMeantFor(diskGroups []string, group string) bool {
 	return len(diskGroups) == 0 || slices.ContainsFunc(diskGroups, func(diskGroup string) bool {
 		return strings.Contains("/"+group+"/", "/"+diskGroup+"/") || strings.HasSuffix(diskGroup, "/"+group)
@@ -285,7 +285,8 @@ func (l layout) wrapper(m *catalogv1.Descriptor) (*catalogv1.Descriptor, []byte)
 // media types of manifests by digest, because a manifest need not state its own type.
 func (l layout) isComplete(ctx context.Context, manifest *catalogv1.Descriptor, mediaTypes map[string]string) bool {
 	get := func(_ context.Context, digest string) (registry.Manifest, error) {
-		// The export has checked every manifest that it lists, so any other manifest counts as missing.
+		// The export has verified the manifests that it wrote or found, so an unverified manifest counts as
+		// missing.
 		if !l.verified[digest] {
 			return registry.Manifest{}, fs.ErrNotExist
 		}

@@ -16,8 +16,8 @@ import (
 
 // Agent implements web.Fabric and web.Changes with calls to an agent. Those interfaces describe the methods.
 //
-// A call of client.ReceiveEach with the timeout 0 waits for each message without a limit. In requests, the
-// field Of names what the request is about, and Region is its default.
+// The argument 0 of client.ReceiveEach means no timeout. In a request, the field Of names the subject, such as
+// a group. If Of is empty, the methods set it to Region.
 type Agent struct {
 	Client *client.Client
 	// Group is the agent's group.
@@ -88,8 +88,8 @@ func (a Agent) Make(ctx context.Context, c web.Change) error {
 func (a Agent) Allowed(ctx context.Context, changes []web.Change) []web.Change {
 	roles, err := client.Call(ctx, a.Client.Access, &adminv1.AccessRequest{})
 
-	// The right to steer a rollout, such as to pause or approve it, depends on that rollout. It is read again
-	// only if a change has another ID.
+	// The right to steer a rollout, such as to pause or approve it, depends on that rollout. So keep the
+	// rollout that was read last, and ask the agent again only for a change with another rollout ID.
 	var rollout *catalogv1.Rollout
 	storeRollout := func(r *adminv1.RolloutsResponse) error {
 		if list := r.GetRollouts(); len(list) > 0 {
@@ -115,7 +115,8 @@ func isAllowed(roles *adminv1.AccessResponse, group string, rollout *catalogv1.R
 	table := roles.GetAccess()
 	person := access.Person{Name: roles.GetCaller()}
 	if strings.HasPrefix(person.Name, access.OIDC) {
-		// Only the agent has the teams of a user who logs in with OpenID Connect, so assume all teams.
+		// Only the agent knows the teams of a user who logs in with OpenID Connect, so assume that the user is
+		// in all teams.
 		for _, b := range table.GetBindings() {
 			person.Teams = append(person.Teams, b.GetTeams()...)
 		}

@@ -75,6 +75,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		// Only the start page is exempt: it contains no data, and a link on another site may lead to it.
 		http.Error(w, "this request comes from another web site", http.StatusForbidden)
 	case r.Method != http.MethodPost || r.URL.Path != "/login":
+		// This is any request but POST /login, which the two cases below handle.
 		s.page.ServeHTTP(w, r)
 	case s.redeemSecret(r.Header.Get(keyHeader)):
 		w.Header().Set("Cache-Control", "no-store")

@@ -54,7 +54,8 @@ func KnownIn(config string) Known {
 }
 
 // Check returns an OtherAgentError if the agent at addr is not the one that answered there before. For a new
-// address it records the group. If that fails, the next call treats the address as new again.
+// address it records the group. A failure to write the file is ignored, so the next call treats the address as
+// new again.
 func (k Known) Check(addr, group, site string) error {
 	if k.Path == "" {
 		return nil
@@ -81,8 +82,8 @@ func (k Known) IsComplete(addr string) bool {
 	return k.Path == "" || err != nil || site != ""
 }
 
-// Learn records whether addr belongs to the one site that has answered there, or to any member of its group.
-// ownAddr is the address that the site reports as its own.
+// Learn records who may answer at addr. If addr equals ownAddr, the address that the site reports as its own,
+// only that site may answer. Otherwise any member of the group may.
 func (k Known) Learn(addr, group, site, ownAddr string) {
 	host, port, err := net.SplitHostPort(ownAddr)
 	if err != nil {

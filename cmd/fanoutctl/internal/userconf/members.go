@@ -16,9 +16,8 @@ type Members struct {
 }
 
 // MemberCache stores the members that fanoutctl has discovered through one context. Each context has its own
-// cache file. So commands need not write the configuration file, where they could undo each other's changes.
-// It does no harm if the cache file is lost or read-only, because the next command discovers the members
-// again.
+// cache file, because concurrent commands could undo each other's changes in the shared configuration file. A
+// lost or read-only cache file does no harm: the next command discovers the members again.
 type MemberCache struct {
 	path    string
 	context Context

@@ -19,8 +19,8 @@ import (
 
 func serversPath(config string) string { return filepath.Join(filepath.Dir(config), "servers.json") }
 
-// SplitServers returns the addresses of a comma-separated list. The path of a socket may have commas, so a socket at
-// the start is the only address.
+// SplitServers returns the addresses of a comma-separated list, and always at least one element. A list that
+// starts with "unix:" is not split, because the path of a socket may contain commas.
 func SplitServers(list string) []string {
 	if strings.HasPrefix(list, "unix:") {
 		return []string{list}

@@ -28,8 +28,8 @@ const (
 	catalogFile = "catalog.saved"
 	// lastBackupFile is an empty file that is written to the agent's data directory after each backup.
 	lastBackupFile = "last-backup"
-	// digestRecord is the key of the PAX header record that holds the digest of a file. The tar program warns
-	// about unknown keys, but silently ignores this key.
+	// digestRecord is the key of the PAX header record that holds the digest of a file. It is "comment",
+	// because the tar program ignores that key but warns about unknown keys.
 	digestRecord = "comment"
 )
 
@@ -89,10 +89,9 @@ func List(file string, lookupEnv func(string) (string, bool)) (*Contents, error)
 	return contents, nil
 }
 
-// pushPasswordFiles returns the files with the passwords that "fanoutctl init" has generated below dir, the
-// directory of the configuration. The configuration only names the hashes of these passwords, so without the
-// files nobody could push after a restore. Files that can't be read are skipped, since a user may deny the
-// agent access to a password.
+// pushPasswordFiles returns the password files that "fanoutctl init" has generated below dir, the directory of
+// the configuration. A backup needs them, because the configuration names only their hashes, so nobody could
+// push after a restore. Unreadable files are skipped, since a user may deny the agent access to a password.
 func pushPasswordFiles(dir string) (paths []string) {
 	names, _ := fs.Glob(os.DirFS(dir), "users/*/password") // the pattern is valid
 	for _, name := range names {

@@ -18,9 +18,10 @@ var (
 	placeholderPattern = regexp.MustCompile(`fanout-variable-(\w+)-`)
 )
 
-// StartAlone changes the configuration in the archive so that its agent can start a new headquarters: the
-// agent does not wait for the other members, and does not treat the old tags of the registry as pushes. It
-// returns one sentence for each change. A configuration that needs no change stays exactly as it is.
+// StartAlone edits the configuration in the archive so that its agent can start a new headquarters. The agent
+// then does not wait for the other members, and does not treat the old tags of the registry as pushes.
+// StartAlone returns one sentence for each change. A configuration that needs no change stays exactly as it
+// is.
 func (a *Archive) StartAlone() (changes []string, err error) {
 	doc, err := parseConfig(a.Config.Data)
 	if err != nil {
@@ -82,6 +83,8 @@ func formatConfig(doc *yaml.Node) ([]byte, error) {
 	if err := errors.Join(encoder.Encode(doc), encoder.Close()); err != nil {
 		return nil, err
 	}
+
+	// In the template, $$ is a literal dollar sign and ${1} is the name, so the result is ${NAME}.
 	return placeholderPattern.ReplaceAll(out.Bytes(), []byte("$${${1}}")), nil
 }
 

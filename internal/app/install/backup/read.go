@@ -102,7 +102,8 @@ func readUnverified(r io.Reader) (*Archive, error) {
 			return &Archive{Config: unpacked[0], Files: unpacked[1:], Catalog: catalog}, nil
 		}
 
-		if header.Typeflag != tar.TypeReg { // a configuration may name /dev/null
+		// Skip entries that are not regular files. A configuration may name /dev/null, for example.
+		if header.Typeflag != tar.TypeReg {
 			continue
 		}
 		bytesLeft -= header.Size + tarBlock
@@ -162,9 +163,9 @@ func readError(err error) error {
 	return err
 }
 
-// lastEntryReader reads the last entry of an archive, and then checks that the two empty blocks follow which
-// end the archive. Package tar also accepts an archive without these blocks, but such an archive may be
-// truncated.
+// lastEntryReader reads the last entry of an archive, and returns errTruncated unless two empty blocks' worth
+// of bytes follow, which end a tar archive. Package tar does not require these blocks, so it would not notice
+// that truncation.
 type lastEntryReader struct {
 	entry    io.Reader // the content of the entry
 	rest     io.Reader // the underlying stream of the archive

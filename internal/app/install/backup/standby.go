@@ -59,8 +59,8 @@ func LeaveStandby(cfg *config.Config) error {
 
 	dir := cfg.DataDir
 	formerDir := filepath.Join(cfg.DataDir, formerStandbyDir)
-	// The store is only opened to find out whether an agent still has it locked. The result and all other
-	// errors do not matter.
+	// Refuse to continue while an agent has the store locked. IncarnationIn is called only because it opens
+	// the store, so its result and all other errors are ignored.
 	if _, err := store.IncarnationIn(filepath.Join(dir, "store")); errors.Is(err, boltfile.ErrLocked) {
 		return err
 	}
@@ -92,9 +92,9 @@ func LeaveStandby(cfg *config.Config) error {
 	return atomicfile.SyncDir(dir)
 }
 
-// AsHeadquarters turns the configuration of a standby into the configuration of the only member of
-// headquarters. It copies the registry and the settings of the group from the configuration source, and keeps
-// all remaining keys of standby with their comments.
+// AsHeadquarters converts the configuration of a standby, so that the site becomes the only member of
+// headquarters. The registry and the settings of the group are copied from source, which is another
+// configuration. All other keys of standby stay, with their comments.
 func AsHeadquarters(standby, source []byte) ([]byte, error) {
 	doc, err := parseConfig(standby)
 	if err != nil {
@@ -114,7 +114,7 @@ func AsHeadquarters(standby, source []byte) ([]byte, error) {
 		copyKey(top, sourceTop, key)
 	}
 
-	// Of the section "holds", only the duration is copied, unless the standby has no such section.
+	// If the standby has a section "holds", copy only the duration. Otherwise copy the whole section.
 	if holds := valueOf(top, "holds"); holds.Kind == yaml.MappingNode {
 		copyKey(holds, valueOf(sourceTop, "holds"), "duration")
 	} else {

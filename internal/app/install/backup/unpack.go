@@ -81,8 +81,8 @@ func (f File) Create() error {
 // It replaces a catalog that still waits there. It returns the path of the file, or "" if the same catalog was
 // already there.
 func (a *Archive) PlaceCatalog(cfg *config.Config, saved []byte) (string, error) {
-	// The data directory must belong to the agent. The owner of the TLS key is preferred, because the
-	// configuration may belong to root.
+	// The data directory must belong to the agent's user. Assume that this is the owner of the TLS key. The
+	// owner of the configuration is only the fallback, because that file may belong to root.
 	agentOwner := a.Config.owner
 	for _, f := range a.Files {
 		if f.Path == cfg.TLS.Key {

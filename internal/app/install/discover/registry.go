@@ -118,8 +118,8 @@ func (f finder) registry(ctx context.Context, reg *config.Registry, password str
 		if firstErr == nil {
 			firstErr = err
 		}
-		// Another scheme would not help: either a server has answered with a bad certificate or an invalid
-		// response, or the address itself is invalid.
+		// Do not try the next scheme if a server has answered with a bad certificate or an invalid response,
+		// or if the address itself is invalid.
 		if isCertificateError(err) || errors.Is(err, registry.ErrInvalid) {
 			break
 		}
@@ -154,7 +154,7 @@ func (f finder) identify(ctx context.Context, r *config.Registry) (registry.Iden
 	}
 
 	_, host, _ := strings.Cut(r.URL, "://")
-	// Glob fails only for a host with brackets.
+	// Glob fails only for a host with brackets. No CA is tried then.
 	caFiles, _ := filepath.Glob(filepath.Join(f.dockerCerts, host, "*.crt"))
 	for _, file := range caFiles {
 		withCA := *r

@@ -155,8 +155,8 @@ func sameAddress(want, have string) bool {
 	return strings.EqualFold(strings.TrimRight(want, "/"), strings.TrimRight(have, "/"))
 }
 
-// sameFile reports whether two paths name the same file, or files with the same content. The first run makes a
-// copy if the service can't read the user's file.
+// sameFile reports whether two paths name the same file, or files with the same content. A copy counts as the
+// same, because the first run copies a file that the service can't read.
 func sameFile(want, have string) bool {
 	if path, err := filepath.Abs(want); err == nil && path == have {
 		return true
@@ -188,8 +188,8 @@ func (s *Site) missingHosts(want []string) (found []string) {
 }
 
 // adjustedKeys are the keys of --settings that the first run may write with another value: a free port, an
-// absolute path, or the value of a flag. differingSettings skips them, and Differences compares the keys that
-// also have a flag.
+// absolute path, or the value of a flag. So differingSettings skips them. Those that also have a flag are
+// compared by Differences.
 var adjustedKeys = []string{"dataDir", "http.listen", "registry.listen", "registry.data", "registry.type", "registry.url",
 	"registry.username", "registry.passwordFile", "registry.caFile"}
 

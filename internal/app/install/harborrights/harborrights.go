@@ -41,8 +41,8 @@ func CheckVersion(version string) error {
 	return nil
 }
 
-// For returns the rights that an agent needs and that a robot account can have in a version of Harbor. If
-// webhooks is true, they include the rights to manage webhooks.
+// For returns the rights that an agent needs, without those that the given version of Harbor refuses, ignores
+// or mishandles. If webhooks is true, the result includes the rights to manage webhooks.
 func For(version string, webhooks bool) []harbor.Right {
 	return slices.DeleteFunc(harbor.AgentRights(webhooks), func(r harbor.Right) bool {
 		isRefusedByHarbor := r.Resource == "robot" && harborversion.Before(version, 2, 12, 0)

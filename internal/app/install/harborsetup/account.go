@@ -21,13 +21,15 @@ import (
 // This file sets up the robot account with which the agent logs in to Harbor. It compares two configurations: s.agent
 // is the agent as it is configured now, and s.want is what it should have afterwards.
 //
-// Harbor returns the secret of an account, its password, only when it creates or renews it. So the secret of an existing
-// account must be found in a password file on this machine. Renewing it locks out everybody who has the old one, so that
-// is only done if the agent owns the account, which means that the account's description names this site. Other
-// accounts may be shared with other agents.
+// Harbor returns the secret of an account, its password, only when it creates or renews the secret. So the secret of
+// an existing account must be found in a password file on this machine. A renewal locks out everybody who has the
+// old secret, so it is only done for an account that the agent owns. The description of such an account names this
+// site. Other accounts may be shared with other agents.
 //
-// There are up to three password files: the wanted one (s.want.passwordFile), the one that the agent reads now
-// (s.agent.password), and otherPasswordFile, which takes the secret if the wanted one has another account's password.
+// There are up to three password files:
+//   - s.want.passwordFile is the file that the agent should read afterwards.
+//   - s.agent.password is the file that the agent reads now.
+//   - otherPasswordFile gets the secret if s.want.passwordFile has the password of another account.
 
 // account is a robot account in Harbor that the site's agent uses, or could use.
 type account struct {
@@ -203,14 +205,16 @@ func (s *Setup) findSecret(ctx context.Context, acct *account) (string, error) {
 
 	triedSecrets := []string{""} // an empty secret is never tried
 	for _, path := range files {
-		// The password of another account is not sent anywhere.
+		// Skip a file with the password of another account, so that this password is never sent in a login.
 		if path == "" || s.agent.needsForOtherAccount(path, acct) {
 			continue
 		}
 
 		f := readSecret(path)
 		switch {
-		case f.err != nil && path != s.agent.password.path: // setUpPassword reports an error of the agent's own file
+		// Only the agent's current file may be unreadable here. setUpPassword reports that error if it
+		// matters.
+		case f.err != nil && path != s.agent.password.path:
 			return "", f.err
 		case f.err != nil || slices.Contains(triedSecrets, f.text):
 			continue
@@ -293,7 +297,8 @@ func (s *Setup) repairAccount(ctx context.Context, acct *account, missing []harb
 		robot.Grant(missing)
 		err = s.harbor.UpdateRobot(ctx, robot)
 		if err == nil && !wasUsable {
-			acct.secret, err = s.findSecret(ctx, acct) // the account can log in again, so the guessed secret can be tested
+			// The account can log in again, so test the secret that was only a guess.
+			acct.secret, err = s.findSecret(ctx, acct)
 		}
 	}
 	return harbor.Updated, err
@@ -310,7 +315,8 @@ func (s *Setup) setUpPassword(ctx context.Context, acct *account, rights []harbo
 	s.want.passwordFile = accountFile.path
 	change := createdIf(acct.secret == "" || acct.secret != accountFile.text)
 
-	// Renewing the secret locks out every agent that has the old one.
+	// A renewal locks out every agent that has the old secret. So refuse it if the account may be shared, or
+	// if this agent uses the account with a password file that can't be read.
 	agentFile := s.agent.password
 	needsRenewal := acct.secret == "" && acct.robot != nil
 	if needsRenewal {
@@ -340,8 +346,8 @@ func (s *Setup) setUpPassword(ctx context.Context, acct *account, rights []harbo
 		}
 	}
 
-	// The running agent may read another file, whose password no longer works, so repair that file, too. A
-	// lack of permission is ignored, because the agent works again as soon as it has the new configuration.
+	// The running agent may read another file that still has an old password, so write the secret there, too.
+	// A lack of permission is ignored, because the agent works again as soon as it has the new configuration.
 	agentUsesAccount := s.agent.usesThisHarbor && s.agent.uses(acct)
 	isOutdated := agentFile.text != "" && agentFile.text != acct.secret
 	if agentFile.path != accountFile.path && agentUsesAccount && isOutdated {
