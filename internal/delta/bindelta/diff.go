@@ -93,8 +93,8 @@ func (r *frameReader) next() (frame []byte, err error) {
 	default:
 	}
 
-	// This loop does not use io.ReadFull. That function reports a short last frame as io.ErrUnexpectedEOF,
-	// which could not be told from a target that fails with the same error.
+	// This loop does not use io.ReadFull. That function reports a short last frame as io.ErrUnexpectedEOF, and
+	// so would hide a target that fails with the same error.
 	for frame = frame[:0]; len(frame) < r.size && !r.atEOF; {
 		if len(frame)+wordSize >= cap(frame) {
 			size := 64 << 10
