@@ -4,13 +4,11 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/internal/domain/budget"
 	"github.com/fanout-io/fanout/internal/domain/groupconfig"
 	"github.com/fanout-io/fanout/internal/domain/pull"
 	"github.com/fanout-io/fanout/internal/names/pattern"
@@ -93,56 +91,6 @@ func (l *lossReport) add(format string, args ...any) string {
 func (l *lossReport) addForGroup(g group, format string, args ...any) {
 	text := l.add(format, args...)
 	l.affectedGroups[text] = append(l.affectedGroups[text], g.path)
-}
-
-// compareBudgets reports the bandwidth limits that each group loses.
-func (l *lossReport) compareBudgets(before, after []*catalogv1.Budget) {
-	for _, g := range l.groups {
-		// Temporary overrides are no settings, so none is passed.
-		oldBudget := budget.Of(before, g.path, g.before.GetLabels(), nil)
-		newBudget := budget.Of(after, g.path, g.after.GetLabels(), nil)
-
-		if loss := scheduleLoss(oldBudget.Link, newBudget.Link, "the link"); loss != "" {
-			l.addForGroup(g, "budget %s no longer %s", oldBudget.Name, loss)
-		}
-		if loss := scheduleLoss(oldBudget.Children, newBudget.Children, "the links to the children"); loss != "" {
-			l.addForGroup(g, "budget %s no longer %s", oldBudget.Name, loss)
-		}
-		if oldBudget.Name != "" && !oldBudget.UrgentExceeds && newBudget.UrgentExceeds {
-			l.addForGroup(g, "budget %s no longer limits urgent images", oldBudget.Name)
-		}
-	}
-}
-
-// scheduleLoss describes a limit that oldSchedule has and newSchedule lacks, or returns "" if there is none. The
-// result continues the sentence "budget X no longer ...". links names the links that the schedules apply to.
-// There are two kinds of loss, and the first takes precedence:
-//   - A link that was shut (rate 0) is open.
-//   - A link that was limited is unlimited. A higher rate is still a limit, and so is no loss.
-func scheduleLoss(oldSchedule, newSchedule budget.Schedule, links string) (loss string) {
-	start := time.Date(2026, time.January, 5, 0, 0, 0, 0, time.UTC) // any week in which no clock changes
-	end := start.AddDate(0, 0, 7)
-	when := ""
-	// Next returns the zero time if the rate is the same all week. Otherwise the loss may apply to only a part
-	// of the week, and the text says so.
-	if !newSchedule.Next(start).IsZero() {
-		when = " at some times of the week"
-	}
-
-	// Compare the rates at each time of the week at which either schedule changes. A rate of 0 shuts the link.
-	for _, s := range []budget.Schedule{oldSchedule, newSchedule} {
-		for t := start; !t.IsZero() && t.Before(end); t = s.Next(t) {
-			oldRate := oldSchedule.At(t)
-			newRate := newSchedule.At(t)
-			switch {
-			case oldRate == 0 && newRate != 0:
-				return "shuts " + links + when + "; content that waits is sent"
-			case oldRate != budget.Unlimited && newRate == budget.Unlimited:
-				loss = "limits " + links + when + "; content is sent at full speed"
-			}
-		}
-	}
-	return loss
 }
 
 // compareGroupValues reports the lost protections that keep images in a group's registry, or keep them out of
