@@ -476,7 +476,7 @@ func (d *download) sendRequest(ctx context.Context, state *streamState) error {
 	if err != nil {
 		return wireError(ctx, err)
 	}
-	watchdog.follow(stream.Context())
+	watchdog.watchConnectionOf(stream.Context())
 
 	msg := &piece{FetchResponse: new(transferv1.FetchResponse)}
 	defer msg.free()

@@ -114,8 +114,8 @@ func (fl *flight) markEndingIfHopeless(idle int, err *SourcesError) bool {
 		maxRounds *= passageIdleFactor
 	}
 
-	isHopeless := idle > 0 && failsEveryRound(err)
-	if idle >= maxRounds || isHopeless {
+	wouldFailAgain := idle > 0 && failsEveryRound(err)
+	if idle >= maxRounds || wouldFailAgain {
 		fl.ending = true
 	}
 	return fl.ending

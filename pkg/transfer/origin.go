@@ -59,8 +59,8 @@ func (s *Server) findOrigin(
 	// exception is a flight at headquarters (the group without a parent) that has received nothing: if all
 	// members there search for a lost blob, each of them must learn that the others lack it.
 	refusal := fmt.Errorf("%w: %s", ErrNotFound, req.GetDigest())
-	onlySearches := hasFlight && handle.flight.arrivedBytes.Load() == 0 && grouppath.Parent(s.cfg.Self.GetGroup()) == ""
-	if hasFlight && !onlySearches {
+	isSearchAtHeadquarters := hasFlight && handle.flight.arrivedBytes.Load() == 0 && grouppath.Parent(s.cfg.Self.GetGroup()) == ""
+	if hasFlight && !isSearchAtHeadquarters {
 		refusal = fmt.Errorf("%w: %s is still arriving here, and %s cannot wait for it", ErrUnavailable,
 			req.GetDigest(), req.GetCaller().GetGroup())
 	}

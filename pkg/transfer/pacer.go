@@ -122,11 +122,11 @@ func (p *pacer) requestSize() int64 {
 	}
 
 	// half is the largest power of two that fits into the window twice.
-	half := int64(1) << (bits.Len64(uint64(p.window)) - 2)
+	halfWindow := int64(1) << (bits.Len64(uint64(p.window)) - 2)
 	if p.isLong() {
-		return max(half/4, minLongRequest) // one request for each of the eight connections
+		return max(halfWindow/4, minLongRequest) // one request for each of the eight connections
 	}
-	return half
+	return halfWindow
 }
 
 // isLong reports whether the link is long: its round trip is so high that one connection may be unable to fill

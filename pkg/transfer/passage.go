@@ -110,11 +110,11 @@ func (fl *flight) isWanted() bool {
 
 // notePassed records that a blob has come through a window or a relay up to the offset front. The caller holds
 // Fetcher.mu.
-func (f *Fetcher) notePassed(digest string, front int64) {
+func (f *Fetcher) notePassed(digest string, end int64) {
 	if len(f.passedBytes) >= maxRemembered {
 		clear(f.passedBytes) // this is harmless, since only a metric uses the map
 	}
-	f.passedBytes[digest] = max(f.passedBytes[digest], front)
+	f.passedBytes[digest] = max(f.passedBytes[digest], end)
 }
 
 // openWindow opens the window of a passage, and waits for free space in the spool if necessary. Meanwhile the

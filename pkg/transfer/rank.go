@@ -135,7 +135,7 @@ func (fl *flight) addRemoteWaiter(ctx context.Context) {
 	}
 
 	if fl.updateRank() {
-		fl.fetcher.reorder()
+		fl.fetcher.applyRisenRanks()
 	}
 }
 
@@ -190,12 +190,12 @@ func (f *Fetcher) Reorder() {
 		risen = fl.updateRank() || risen
 	}
 	if risen {
-		f.reorder()
+		f.applyRisenRanks()
 	}
 }
 
-// reorder applies risen ranks to the flights that wait for a slot, and to the requests on the link.
-func (f *Fetcher) reorder() {
+// applyRisenRanks applies risen ranks to the flights that wait for a slot, and to the requests on the link.
+func (f *Fetcher) applyRisenRanks() {
 	f.slots.reorder()
 	f.link.reorder()
 }

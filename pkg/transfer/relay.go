@@ -166,7 +166,7 @@ func (f *Fetcher) relayFrom(
 		release()
 		return nil, wireError(ctx, err)
 	}
-	watchdog.follow(stream.Context())
+	watchdog.watchConnectionOf(stream.Context())
 
 	relay := &Relay{remoteRange: remoteRange{expected: expectedRange{pos: off, end: end}}}
 	relay.recv = func(m any) error {

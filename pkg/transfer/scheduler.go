@@ -125,7 +125,7 @@ func (s *scheduler) update(fn func()) {
 	}
 	// A budget with a Stop refuses content instead of letting it wait.
 	if s.budget.Stop.Reason != "" {
-		s.waiting = slices.DeleteFunc(s.waiting, s.refuse)
+		s.waiting = slices.DeleteFunc(s.waiting, s.refuseIfBudgeted)
 	}
 
 	now := time.Now()
@@ -147,9 +147,9 @@ func (s *scheduler) update(fn func()) {
 	}
 }
 
-// refuse ends a waiting turn with the budget's StoppedError if the budget applies to it, and reports whether
+// refuseIfBudgeted ends a waiting turn with the budget's StoppedError if the budget applies to it, and reports whether
 // it did. The caller holds s.mu.
-func (s *scheduler) refuse(t *turn) bool {
+func (s *scheduler) refuseIfBudgeted(t *turn) bool {
 	t.lastRank = t.rank()
 	if !s.budgetApplies(t) {
 		return false
@@ -232,8 +232,8 @@ func (s *scheduler) nextTurn(mayBegin func(*turn) bool) (_ *turn, isOldest bool)
 		return t, isOldest
 	}
 
-	isNoPull := func(t *turn) bool { return !t.lastRank.ClientWaits && mayBegin(t) }
-	other, isOldestOther := pick(&s.share, s.waiting, isNoPull, (*turn).compare, s.sizeOf)
+	mayBeginAsNonPull := func(t *turn) bool { return !t.lastRank.ClientWaits && mayBegin(t) }
+	other, isOldestOther := pick(&s.share, s.waiting, mayBeginAsNonPull, (*turn).compare, s.sizeOf)
 	if other != nil && s.pushCredit >= pullBytesPerPushByte*s.sizeOf(other) {
 		return other, isOldestOther
 	}

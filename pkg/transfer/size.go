@@ -92,25 +92,25 @@ func (f *Fetcher) resolveSize(ctx context.Context, req Request) error {
 	}
 
 	f.mu.Lock()
-	fl := f.flights[req.Digest]
-	if fl == nil || fl.size == req.Size {
+	otherFlight := f.flights[req.Digest]
+	if otherFlight == nil || otherFlight.size == req.Size {
 		f.mu.Unlock()
 		return nil
 	}
-	other := fl.reqs[0]
+	otherReq := otherFlight.reqs[0]
 	f.mu.Unlock()
 
-	if err := f.confirmSize(ctx, other); errors.Is(err, ErrSize) {
-		fl.cancel(err)
+	if err := f.confirmSize(ctx, otherReq); errors.Is(err, ErrSize) {
+		otherFlight.cancel(err)
 	}
 
 	timeoutErr := fmt.Errorf(
-		"%w: %s is being fetched with %d bytes, asked for with %d", ErrUnavailable, req.Digest, other.Size,
+		"%w: %s is being fetched with %d bytes, asked for with %d", ErrUnavailable, req.Digest, otherReq.Size,
 		req.Size)
 	ctx, cancel := context.WithTimeoutCause(ctx, sizeWait, timeoutErr)
 	defer cancel()
 	select {
-	case <-fl.done:
+	case <-otherFlight.done:
 		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)

@@ -81,8 +81,8 @@ func newStallWatch(p *peer, stall time.Duration, cancel context.CancelCauseFunc)
 	return w
 }
 
-// follow makes the bytes on the connection of a stream count as a sign of life.
-func (w *stallWatch) follow(stream context.Context) {
+// watchConnectionOf makes the bytes on the connection of a stream count as a sign of life.
+func (w *stallWatch) watchConnectionOf(stream context.Context) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.stream = stream

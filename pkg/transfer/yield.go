@@ -20,7 +20,7 @@ const yieldPause = 2 * time.Second
 // that are still queued, since they would take the space next. It reports whether other flights of lower
 // priorities have received a part of their blobs. Those do not yield, but will free their space when they end.
 func (fl *flight) askForSpace() (othersWillFreeSpace bool) {
-	var lower []*flight
+	var askedFlights []*flight
 	for _, other := range fl.fetcher.allFlights() {
 		if r := other.currentRank.Load(); r == nil || r.class() >= fl.rank().class() {
 			continue
@@ -30,7 +30,7 @@ func (fl *flight) askForSpace() (othersWillFreeSpace bool) {
 			continue
 		}
 
-		lower = append(lower, other)
+		askedFlights = append(askedFlights, other)
 		select {
 		case other.yieldRequest <- struct{}{}:
 		default:
@@ -38,7 +38,7 @@ func (fl *flight) askForSpace() (othersWillFreeSpace bool) {
 	}
 
 	// End their downloads, so that they notice the request.
-	for _, other := range lower {
+	for _, other := range askedFlights {
 		other.mu.Lock()
 		if other.cancelDownload != nil {
 			other.cancelDownload(errRerouted)

@@ -157,9 +157,9 @@ func (a *attachClient) storeAccess(ctx context.Context, welcome *treev1.Welcome,
 	// is restored, and it lacks those that are newer than its backup until its children have returned them
 	// (see service.Remind). A foreign epoch is one that does not continue this group's catalog. An empty epoch
 	// means that the parent has no catalog.
-	changesEpoch := snap.Access() != nil && received.GetEpoch() != snap.Access().GetEpoch()
+	isFromOtherEpoch := snap.Access() != nil && received.GetEpoch() != snap.Access().GetEpoch()
 	mayLackRevocations := welcome.GetForeignEpoch() || welcome.GetPosition().GetEpoch() == "" || isOutdated
-	if changesEpoch && mayLackRevocations {
+	if isFromOtherEpoch && mayLackRevocations {
 		return nil
 	}
 

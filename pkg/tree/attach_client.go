@@ -89,10 +89,10 @@ func (a *attachClient) run() {
 	defer parents.stop()
 	defer fallbacks.stop()
 
-	first := 0 // the index of the address to try first
+	firstIndex := 0 // the index of the address to try first
 	for ctx.Err() == nil {
-		attempt := parents.attach(first)
-		first = attempt.next
+		attempt := parents.attach(firstIndex)
+		firstIndex = attempt.next
 		if attempt.attached {
 			unreachableSince = time.Time{}
 		} else if unreachableSince.IsZero() {

@@ -250,14 +250,14 @@ func (l *leadership) removeChild(removed *child, cause error) {
 	l.mu.Lock()
 	// between are the attached groups between this group and the removed child, which has used this group as
 	// its fallback parent.
-	var between []*child
+	var groupsInBetween []*child
 	isNewest := l.children[removed.group] == removed
 	l.dropRival(removed)
 	if isNewest {
 		delete(l.children, removed.group)
 		for _, other := range l.children {
 			if grouppath.Below(removed.group, other.group) {
-				between = append(between, other)
+				groupsInBetween = append(groupsInBetween, other)
 			}
 		}
 	}
@@ -274,7 +274,7 @@ func (l *leadership) removeChild(removed *child, cause error) {
 	}
 	l.table.Leave(removed.source, message.Shorten(reason))
 
-	for _, other := range between {
+	for _, other := range groupsInBetween {
 		// While the child was attached here, this leader ignored what the group in between reported about it.
 		// On a new stream, that group reports everything again.
 		other.stream.cancel(fmt.Errorf("%w: %s must be reported again", errAttachAgain, removed.group))

@@ -532,10 +532,10 @@ func (s *childSender) sendResyncPart(view catalog.View) error {
 	return err
 }
 
-// messageBudget returns a function that is called for one record after another, and reports whether the record
+// newMessageSizeCheck returns a function that is called for one record after another, and reports whether the record
 // still fits into the same message. The message may have maxSendRecords records, and
 // maxSendRecordBytes/sizeDivisor bytes. The first record always fits.
-func (n *Node) messageBudget(sizeDivisor int) func(*catalogv1.Record) bool {
+func (n *Node) newMessageSizeCheck(sizeDivisor int) func(*catalogv1.Record) bool {
 	recordsLeft := env.Bound(n.cfg.Env, maxSendRecords)
 	size := 0
 	return func(rec *catalogv1.Record) bool {

@@ -256,9 +256,9 @@ func (t Timeouts) withDefaults() Timeouts {
 	return t
 }
 
-// silence returns how long a member's stream to its own leader may be silent. The field Silence is for streams
+// memberSilence returns how long a member's stream to its own leader may be silent. The field Silence is for streams
 // between groups.
-func (t Timeouts) silence() time.Duration { return 5 * t.Stream }
+func (t Timeouts) memberSilence() time.Duration { return 5 * t.Stream }
 
 // isHeadquarters reports whether this member belongs to the top group, whose path has no slash.
 func (c *Config) isHeadquarters() bool { return !strings.Contains(c.Group, "/") }

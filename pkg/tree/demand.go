@@ -193,20 +193,20 @@ func (l *leadership) groupChanges(snap *catalog.Snapshot, limit int) (changes []
 
 	// tryDemand reports whether a group's new demand fits, and if so, puts it into current. Headquarters has
 	// no parent, so any demand fits there.
-	var current demands
+	var acceptedDemands demands
 	tryDemand := func(g *catalogv1.Group) bool {
 		if node.cfg.isHeadquarters() {
 			return true
 		}
-		if current == nil {
-			current = node.demands(snap)
+		if acceptedDemands == nil {
+			acceptedDemands = node.demands(snap)
 		}
-		before := current[g.Path]
-		current[g.Path] = g.Demand
-		if current.fits() {
+		before := acceptedDemands[g.Path]
+		acceptedDemands[g.Path] = g.Demand
+		if acceptedDemands.fits() {
 			return true
 		}
-		current[g.Path] = before
+		acceptedDemands[g.Path] = before
 		return false
 	}
 
@@ -279,7 +279,7 @@ func (l *leadership) makeRoomForDemand(snap *catalog.Snapshot, group *catalogv1.
 // Only groups that have been away for at least minAbsence lose their demands. The group with the path except,
 // and the groups below it, keep theirs.
 func (l *leadership) dropDemands(
-	snap *catalog.Snapshot, remaining demands, except string, minAbsence time.Duration,
+	snap *catalog.Snapshot, remaining demands, exemptGroup string, minAbsence time.Duration,
 ) (changes []*catalogv1.Change, ok bool) {
 	type absent struct {
 		group *catalogv1.Group
@@ -289,7 +289,7 @@ func (l *leadership) dropDemands(
 	for g := range snap.Groups() {
 		since, isAway := l.awaySince(g.Path)
 		hasDemand := len(g.GetDemand().GetAnyOf()) > 0
-		if !isAway || !hasDemand || grouppath.Within(g.Path, except) {
+		if !isAway || !hasDemand || grouppath.Within(g.Path, exemptGroup) {
 			continue
 		}
 		if l.node.cfg.Env.Since(since) >= minAbsence {

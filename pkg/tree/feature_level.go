@@ -56,12 +56,12 @@ func (l *leadership) checkMemberLevel(m *catalogv1.Member) error {
 		m.GetSite(), l.node.cfg.Group, m.GetLevel(), required)
 }
 
-// rejectMember records in the group's health why a member can't follow this leader.
+// recordRejectedMember records in the group's health why a member can't follow this leader.
 //
 // It does nothing if the member is following now. The refused request is then out of date, since the member
 // may have been upgraded meanwhile. And the member sends its health only once, so it would stay marked as
 // unreachable.
-func (l *leadership) rejectMember(site string, reason error) {
+func (l *leadership) recordRejectedMember(site string, reason error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.followers[site] != nil {

@@ -58,7 +58,7 @@ func (n *Node) follow(ctx context.Context, r *raft.Raft) {
 			// its server only some time after it has returned.
 			n.removedByPeer.Store(true)
 		}
-		if time.Since(began) > n.cfg.Timeouts.silence() {
+		if time.Since(began) > n.cfg.Timeouts.memberSilence() {
 			pauses.reset()
 		}
 		pause(ctx, pauses.nextPause())
@@ -198,7 +198,7 @@ func (s *service) Follow(stream grpc.BidiStreamingServer[treev1.FollowRequest, t
 	if l == nil {
 		return toStatus(ErrNotRoot)
 	}
-	return s.node.serveStream(l, stream.Context(), s.node.cfg.Timeouts.silence(),
+	return s.node.serveStream(l, stream.Context(), s.node.cfg.Timeouts.memberSilence(),
 		func(h *liveStream) error { return l.serveFollower(h, stream) })
 }
 
@@ -215,7 +215,7 @@ func (l *leadership) serveFollower(
 		return err
 	}
 	if err := l.checkMemberLevel(member); err != nil {
-		l.rejectMember(member.GetSite(), err)
+		l.recordRejectedMember(member.GetSite(), err)
 		return err
 	}
 

@@ -310,11 +310,11 @@ func (s *childSender) frozenTags(msg *treev1.Records) (tags []*catalogv1.FrozenT
 }
 
 // newSizeCheck returns a function that is called for one record after another, and reports whether the record
-// still fits into the same message. It applies Node.messageBudget to the records. The message is also full
+// still fits into the same message. It applies Node.newMessageSizeCheck to the records. The message is also full
 // once the frozen tags of its records exceed maxSendRecordBytes/sizeDivisor.
 func (s *childSender) newSizeCheck(sizeDivisor int) func(*catalogv1.Record) bool {
 	snap := s.leader.node.Catalog()
-	fits := s.leader.node.messageBudget(sizeDivisor)
+	fits := s.leader.node.newMessageSizeCheck(sizeDivisor)
 	frozenTagBytes := 0
 	return func(rec *catalogv1.Record) bool {
 		if frozenTagBytes > maxSendRecordBytes/sizeDivisor || !fits(rec) {

@@ -142,7 +142,7 @@ func (n *Node) remindRequests(welcome *treev1.Welcome) (requests []*treev1.Remin
 	}
 	for len(records) > 0 {
 		count := 0
-		fits := n.messageBudget(initialSizeDivisor)
+		fits := n.newMessageSizeCheck(initialSizeDivisor)
 		for count < len(records) && fits(records[count]) {
 			count++
 		}

@@ -226,7 +226,7 @@ func (a *attachClient) watchForNextLeader(stream *liveStream, routes *parentRout
 		case <-stream.ctx.Done():
 			return
 		case <-tick.C:
-			maxSilence := max(timeouts.silence(), a.overdueAfter())
+			maxSilence := max(timeouts.memberSilence(), a.overdueAfter())
 			if stream.silentFor() >= maxSilence {
 				// Ask all members except the one at the other end of the silent stream.
 				p.probe(a.leader.node.known.Addresses(known.Parent), routes.gateway.Addr)

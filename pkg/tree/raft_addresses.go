@@ -182,7 +182,7 @@ func isWildcard(addr string) bool {
 // probe returns the identity of a site at a raft address. It returns nil if the site does not answer there
 // within a short time.
 func (n *Node) probe(ctx context.Context, addr, site string) *treev1.IdentifyResponse {
-	ctx, cancel := context.WithTimeout(ctx, min(n.cfg.Timeouts.silence(), n.cfg.Timeouts.Call/2))
+	ctx, cancel := context.WithTimeout(ctx, min(n.cfg.Timeouts.memberSilence(), n.cfg.Timeouts.Call/2))
 	defer cancel()
 	id, _ := n.identifyAt(ctx, addr, site)
 	return id

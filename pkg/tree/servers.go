@@ -83,7 +83,7 @@ func (n *Node) Term() uint64 {
 // unreachableServers returns the sites, sorted, of the other servers that don't answer in time, or that answer
 // with a new data directory.
 func (n *Node) unreachableServers(ctx context.Context, servers []raft.Server) (out []string) {
-	timeout := min(n.cfg.Timeouts.Call, 2*n.cfg.Timeouts.silence())
+	timeout := min(n.cfg.Timeouts.Call, 2*n.cfg.Timeouts.memberSilence())
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 

@@ -32,7 +32,7 @@ func (t Timeouts) followerTiming(isStandby bool) (interval, silence time.Duratio
 	if isStandby {
 		return t.Silence / 3, t.Silence
 	}
-	return t.Stream, t.silence()
+	return t.Stream, t.memberSilence()
 }
 
 // isNonvoter reports whether raft's configuration lists the server without a vote. It returns false if raft is

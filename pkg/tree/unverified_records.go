@@ -228,7 +228,7 @@ func (s *service) GetRecords(ctx context.Context, req *treev1.GetRecordsRequest)
 	view := snap.View(snap.Cut(req.GetGroup(), child.demand))
 	resp := &treev1.GetRecordsResponse{}
 	// The argument divides the size limit of a message, so 1 allows the full size.
-	fits := n.messageBudget(1)
+	fits := n.newMessageSizeCheck(1)
 	for _, text := range req.GetRefs() {
 		ref, err := catalog.ParseRef(text)
 		if err != nil {
