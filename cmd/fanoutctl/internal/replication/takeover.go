@@ -186,7 +186,8 @@ func (s *state) leftOverPatterns(rule harborRule) []string {
 	// If there is no such takeover, t has no repositories, and the result is empty.
 	t, _ := s.findTakeover(rule.takeoverName)
 
-	// If the rule was never marked and omits a site of the takeover, all patterns count as left over.
+	// If the rule has no cutover note and omits a site of the takeover, even the patterns that the rule covers
+	// are left over.
 	sendsElsewhere := !rule.hasCutoverNote() && !t.isWithinSitesOf(rule)
 
 	return filter(t.repositories, func(pattern string) bool {

@@ -163,9 +163,8 @@ func readError(err error) error {
 	return err
 }
 
-// lastEntryReader reads the last entry of an archive, and returns errTruncated unless two empty blocks' worth
-// of bytes follow, which end a tar archive. Package tar does not require these blocks, so it would not notice
-// that truncation.
+// lastEntryReader reads the last entry of an archive. It returns errTruncated if the two blocks that end a tar
+// archive are missing. Package tar does not require these blocks, so it would not notice that truncation.
 type lastEntryReader struct {
 	entry    io.Reader // the content of the entry
 	rest     io.Reader // the underlying stream of the archive
