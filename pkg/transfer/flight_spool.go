@@ -151,7 +151,6 @@ func (fl *flight) openIngest() (whole bool, err error) {
 			}
 		case errors.Is(err, store.ErrSizeMismatch):
 			return false, fmt.Errorf("%w: %w", ErrSize, err)
-			// x
 		case errors.Is(err, store.ErrSpoolFull) && rankOf(fl.fetcher.cfg.Rank, fl.request(0)).ClientWaits:
 			// A client of this site waits for the blob, and can't read from a window. So the flight asks
 			// flights of lower priorities for their space, and takes the next space that becomes free. The
@@ -163,7 +162,8 @@ func (fl *flight) openIngest() (whole bool, err error) {
 			return false, err // no further try can help
 		}
 
-		// Another writer has the blob, others are releasing their space, or the blob was evicted between two checks.
+		// Pause and try again. Another writer has the blob, other flights are releasing their space, or the
+		// blob was evicted between two checks.
 		if try == busyTries {
 			return false, fmt.Errorf("opening %s in the spool: %w", fl.digest, err)
 		}

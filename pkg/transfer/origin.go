@@ -42,6 +42,7 @@ func (s *Server) findOrigin(
 	}
 
 	handle, hasFlight := s.lookupFlight(req.GetDigest())
+	// x
 	if hasFlight && handle.flight.isPassage {
 		// A passage does not store its blob, and its only reader is the upload to the registry.
 		handle.Release()
@@ -54,10 +55,12 @@ func (s *Server) findOrigin(
 		handle.Release()
 	}
 
-	// refusal is the error for the case that no other place has the blob. Usually it is ErrNotFound. If there
-	// is a flight that the caller may not follow, it is ErrUnavailable, since the blob will be here later. The
-	// exception is a flight at headquarters (the group without a parent) that has received nothing: if all
-	// members there search for a lost blob, each of them must learn that the others lack it.
+	// refusal is the error to return if no other place has the blob:
+	//
+	//   - Usually it is ErrNotFound.
+	//   - It is ErrUnavailable if there is a flight that the caller may not follow, since the blob will be here later.
+	//   - It stays ErrNotFound if that flight is at headquarters (the group without a parent) and has received nothing.
+	//     All members there may be searching for a lost blob, and each member must learn that the others lack it.
 	refusal := fmt.Errorf("%w: %s", ErrNotFound, req.GetDigest())
 	isSearchAtHeadquarters := hasFlight && handle.flight.arrivedBytes.Load() == 0 && grouppath.Parent(s.cfg.Self.GetGroup()) == ""
 	if hasFlight && !isSearchAtHeadquarters {
@@ -74,8 +77,8 @@ func (s *Server) findOrigin(
 		if sizeErr.actual > sizeErr.requested {
 			return nil, err
 		}
-		// The requested size may be wrong. But the registry may also have lost the end of the blob, and other
-		// sites may have all of it.
+		// The registry has fewer bytes than requested. It may have lost the end of the blob, so try other
+		// sites before reporting the size as wrong.
 		refusal = err
 	case !errors.Is(err, ErrNotFound):
 		refusal = fmt.Errorf("%w: own registry: %w", ErrUnavailable, err)
@@ -94,6 +97,7 @@ func (s *Server) findOrigin(
 		return nil, refusal
 	}
 	found, err = s.readThrough(ctx, req, out)
+	// If the other sites lack the blob too, return the more specific error from this site.
 	if errors.Is(err, ErrNotFound) && !errors.Is(refusal, ErrNotFound) {
 		return nil, refusal
 	}
@@ -203,14 +207,16 @@ func (s *Server) fromLocal(ctx context.Context, req *transferv1.FetchRequest, en
 			read := func(_ context.Context, p []byte, off int64) (int, error) { return copy(p, content[off:]), nil }
 			return &origin{name: "registry", read: read, close: func() {}}, nil
 		}
+		// ErrSize means that the blob is not small, or not as expected. It is then read in the usual way
+		// below.
 		if !errors.Is(err, ErrSize) {
 			return nil, err
 		}
 	}
 
-	// Only the first and the last range check the size, so that this costs one or two requests per blob. If
-	// the check itself fails, OpenBlob decides. But a damaged blob could still be opened, so ErrNotFound from
-	// a damageChecker is final.
+	// Check the size only for the first and the last range, so that a blob costs at most two extra requests.
+	// If the check itself fails, continue with OpenBlob. The exception is ErrNotFound from a damageChecker:
+	// return that error, because OpenBlob would open the damaged blob.
 	if req.GetOffset() == 0 || end == req.GetSize() {
 		size, err := s.localSize(ctx, req)
 		if _, checksDamage := s.cfg.Local.(damageChecker); checksDamage && errors.Is(err, ErrNotFound) {

@@ -10,8 +10,9 @@ import (
 
 // The terms window, horizon and probe are explained at the type pacer.
 const (
-	// The horizon is two round trips plus a queue time. That is the time for two pieces, within these bounds. More
-	// important content may have to share the link for that long with content that was requested before it.
+	// The horizon is two round trips plus a queue time. The queue time is how long the link needs for two
+	// pieces, but within these bounds. For that long, more important content may have to share the link with
+	// content that was requested earlier.
 	minQueueTime = 250 * time.Millisecond
 	maxQueueTime = 2 * time.Second
 	// minRate is the rate of the slowest link that is expected, 64 kbit/s. The window always allows this rate, since
@@ -121,7 +122,7 @@ func (p *pacer) requestSize() int64 {
 		p.setWindow(0)
 	}
 
-	// half is the largest power of two that fits into the window twice.
+	// halfWindow is the largest power of two that fits into the window twice.
 	halfWindow := int64(1) << (bits.Len64(uint64(p.window)) - 2)
 	if p.isLong() {
 		return max(halfWindow/4, minLongRequest) // one request for each of the eight connections
@@ -150,8 +151,8 @@ func (p *pacer) openBytesFrom(minPriority transferv1.Priority) (n int64) {
 
 func (p *pacer) probeIsDue() bool { return time.Since(p.lastProbe) > probeEvery*p.horizon(minRate) }
 
-// hasRoom reports whether a request of size bytes may begin. It always may if no request of the same or a
-// higher priority is open, so it does not wait for lower priorities.
+// hasRoom reports whether a request of size bytes may begin. A request never waits for lower priorities: it
+// may always begin if only requests of lower priorities are open.
 func (p *pacer) hasRoom(priority transferv1.Priority, size int64) bool {
 	if p.openBytesFrom(priority) == 0 {
 		return true
@@ -216,9 +217,11 @@ func (p *pacer) recordBytes(l *lease, n int64) {
 	}
 }
 
-// measure adapts the window to the rate that the link has carried during a request. A request that ends within
-// the horizon never narrows the window, since there may have been nothing more to request. Neither does a
-// request whose lease has already ended.
+// measure adapts the window and p.rate to the rate that the link has carried during a request:
+//
+//   - A request that ends within the horizon can only widen the window, since there may have been nothing more to
+//     request.
+//   - A slower request can only narrow the window, and only if its lease is still open.
 func (p *pacer) measure(l *lease) {
 	took := max(time.Since(l.began), time.Microsecond)
 	rate := float64(p.arrivedBytes-l.arrivedBefore) / took.Seconds()

@@ -38,8 +38,9 @@ type Passage struct {
 // Pass starts to stream a blob through a window, beginning at about the offset from. It returns when content
 // has begun to arrive, or with the reason for the failure. The caller must release the returned Passage.
 //
-// If another fetch of the same blob is running, Pass waits until that fetch has ended and its window, if it
-// has one, has been read. It then returns ErrElsewhere, unless that fetch was already cancelled or failing.
+// If another flight of the same blob is running, Pass waits until that flight has ended and its window, if any, has
+// been read. Pass then returns ErrElsewhere. But if the other flight was already cancelled or failing, Pass starts
+// its own passage.
 func (f *Fetcher) Pass(ctx context.Context, req Request, from int64) (*Passage, error) {
 	if err := f.admit(ctx, req); err != nil {
 		return nil, err
@@ -108,7 +109,7 @@ func (fl *flight) isWanted() bool {
 	return fl.isJoinable()
 }
 
-// notePassed records that a blob has come through a window or a relay up to the offset front. The caller holds
+// notePassed records that a blob has come through a window or a relay up to the offset end. The caller holds
 // Fetcher.mu.
 func (f *Fetcher) notePassed(digest string, end int64) {
 	if len(f.passedBytes) >= maxRemembered {
@@ -121,9 +122,9 @@ func (f *Fetcher) notePassed(digest string, end int64) {
 // flight holds no slot (one of the limited places for running flights), because the flights that use the space
 // may need a slot to finish.
 func (fl *flight) openWindow() error {
-	// The flight asks the flights of lower classes (priorities) for their space once, and again whenever its
-	// own class rises. askedClass is the class with which it has last asked. It starts at the lowest class,
-	// which has nobody to ask.
+	// Ask the flights of lower classes (priorities) for their space once, and again whenever this flight's
+	// class rises. askedClass is this flight's class when it last asked. It starts at the lowest class, so a
+	// flight of that class never asks.
 	askedClass := Rank{Priority: transferv1.Priority_PRIORITY_BACKLOG}.class()
 	for pause := busyPause; ; pause = min(2*pause, maxRoundPause) {
 		w, err := fl.fetcher.cfg.Spool.Window(fl.digest, fl.size, fl.windowStart)

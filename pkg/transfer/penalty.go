@@ -26,7 +26,8 @@ const (
 )
 
 // claim is a digest with the size that a manifest states for it. If that size is wrong, the content of every
-// source looks corrupt. This must not count against a source when a correct manifest names the same digest.
+// source looks corrupt. So penalties are recorded by claim and not by digest, and don't affect a request with
+// the correct size.
 type claim struct {
 	digest string
 	size   int64

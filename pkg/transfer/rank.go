@@ -65,8 +65,8 @@ func (r Rank) compare(other Rank) int {
 // magnitude returns the number of bits of Left, so it grows by one whenever the size doubles.
 func (r Rank) magnitude() int { return bits.Len64(uint64(r.Left)) }
 
-// SizeClass groups images by their missing bytes (Left). Each size class is eight times as large as the one
-// before it. It is unrelated to the class of the priority.
+// SizeClass groups images by their missing bytes (Left). Each size class spans three doublings, so it is eight
+// times as large as the one before it. It is unrelated to the class of the priority.
 func (r Rank) SizeClass() int { return r.magnitude() / 3 }
 
 // rankOf calls rankFunc, the Rank function of a configuration, and limits the result to the valid priorities.
@@ -80,9 +80,9 @@ func rankOf(rankFunc func(Request) Rank, req Request) Rank {
 	return r.withPull(r.ClientWaits)
 }
 
-// remoteRank returns the rank of another site's request. It uses the priority that the caller names, if there
-// is one. But urgent content may exceed a budget, so only this site's own record decides whether a request is
-// urgent.
+// remoteRank returns the rank of another site's request. Urgent content may exceed a budget, so a request is
+// urgent only if this site's own record makes it urgent. Any other request gets the priority that the caller
+// names, if any, but at most the priority below urgent.
 func (s *Server) remoteRank(req *transferv1.FetchRequest) Rank {
 	r := rankOf(s.cfg.Rank, requestOf(req))
 	if asked := req.GetPriority(); asked > 0 && r.Priority != urgent {
@@ -117,9 +117,11 @@ const betweenRanges = 8 * time.Second
 // addRemoteWaiter records that another site waits for the flight, if ctx carries the rank of that site's
 // request. In any case it updates the flight's rank.
 //
-// The site's rank counts in two ways. The whole rank counts only while the site waits (waitingRanks). Its
-// priority alone counts longer, with the last place in that priority (remotePriority). A flight continues for
-// the time linger after the last site has left, and so it then delays nothing else in its class.
+// The site's rank counts in two ways:
+//
+//   - While the site waits, its whole rank counts (waitingRanks).
+//   - After that, the flight keeps only the site's priority, in the last place (remotePriority). So a flight that
+//     lingers after the last site has left delays no other content of its class.
 func (fl *flight) addRemoteWaiter(ctx context.Context) {
 	if r, ok := ctx.Value(remoteRankKey{}).(Rank); ok {
 		fl.fetcher.mu.Lock()
@@ -228,6 +230,7 @@ func pick[T any](
 		case oldest == nil:
 			oldest = entry
 			next = entry
+			// The other entries have had their part of the share, so now the oldest entry goes.
 			if share.overtaken >= (oldestShare-1)*size(entry) {
 				return entry, true
 			}

@@ -58,7 +58,8 @@ func (fl *flight) rebuild(src Source, req Request) (committed bool, err error) {
 		return true, nil
 	}
 	if err == nil {
-		// FetcherConfig.Rebuild has decided against a delta, so it is not called again for this flight.
+		// FetcherConfig.Rebuild has decided against a delta. Use up the allowed failures, so that it is not
+		// called again for this flight.
 		fl.deltaFailures = maxDeltaFailures
 	}
 	return false, err
@@ -168,9 +169,9 @@ func (r *Rebuild) Fetch(
 // is the size of the delta, and is used only for the statistics. Write returns how many bytes the delta has
 // saved on the link.
 //
-// If the delta did not produce the blob, the error is ErrCorrupt, and the written bytes are dropped. That
-// fails their readers, which may end ctx at once. So the caller must judge by the error, and not by ctx. If
-// ctx ends before the blob is written, the written bytes are kept.
+// If the delta did not produce the blob, Write drops the written bytes and returns ErrCorrupt. The readers of those
+// bytes then fail, which may end ctx at once. So the caller must check the error, and not ctx, to learn what has
+// happened. If ctx ends before the blob is written, the written bytes are kept.
 func (r *Rebuild) Write(ctx context.Context, deltaSize int64, write func(io.Writer) error) (saved int64, err error) {
 	fl := r.flight
 	writer := &pieceWriter{ctx: ctx, flight: fl, buf: make([]byte, 0, min(store.PieceSize, fl.size))}
@@ -195,6 +196,7 @@ func (r *Rebuild) Write(ctx context.Context, deltaSize int64, write func(io.Writ
 		return 0, writer.err
 	}
 
+	// The delta did not produce the blob.
 	fl.fetcher.metrics.resent.WithLabelValues(resentDelta).Add(float64(deltaSize))
 	if writer.off > 0 {
 		r.fatalErr = fl.dropContent(err)

@@ -63,9 +63,10 @@ func (r *relays) acquire(digest, caller string, relayedBefore int64) (*relayLeas
 	return lease, nil
 }
 
-// release ends one range of a lease. A range that has relayed nothing does not renew the lease, because the
-// blob may be lost. The site with the lease then asks other sites, which ask this site in turn. If they got
-// ErrLater here because of that lease, the first site would wait forever.
+// release ends one range of a lease. It renews the lease only if the range has relayed content.
+//
+// Otherwise sites could wait forever for a lost blob: the site with the lease asks other sites, they ask this
+// site in turn, and they get ErrLater because of that same lease.
 func (r *relays) release(lease *relayLease, hasRelayed bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

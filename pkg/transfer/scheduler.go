@@ -138,8 +138,8 @@ func (s *scheduler) update(fn func()) {
 		return
 	}
 
-	// Only the limits need a timer. The pacer gets room when a turn changes, and a budget of 0 ends in setBudget. Both
-	// call update.
+	// Wake up when a rate limit allows the next turn. No timer is needed for a full pacer or a budget of 0,
+	// because update is called whenever a turn or the budget changes.
 	configuredDelay := min(s.configuredLimit.delay(now), configuredPoll)
 	delay := cmp.Or(configuredDelay, s.budgetLimit.delay(now))
 	if delay > 0 && delay != never {
@@ -147,8 +147,8 @@ func (s *scheduler) update(fn func()) {
 	}
 }
 
-// refuseIfBudgeted ends a waiting turn with the budget's StoppedError if the budget applies to it, and reports whether
-// it did. The caller holds s.mu.
+// refuseIfBudgeted ends a waiting turn with the budget's StoppedError if the budget applies to the turn, and
+// reports whether it did. The caller holds s.mu.
 func (s *scheduler) refuseIfBudgeted(t *turn) bool {
 	t.lastRank = t.rank()
 	if !s.budgetApplies(t) {
@@ -177,7 +177,8 @@ func (s *scheduler) grant(now time.Time) bool {
 	mayBegin := func(t *turn) bool { return !isBudgetSpent || !s.budgetApplies(t) }
 	t, isOldest := s.nextTurn(mayBegin)
 	if t != nil && t.paced && !s.pacer.hasRoom(t.lastRank.Priority, s.sizeOf(t)) {
-		// The next paced turn must wait for room, and no other paced turn may overtake it.
+		// The best turn is paced and must wait for room. No other paced turn may overtake it, so choose among
+		// the turns that are not paced.
 		t, isOldest = s.nextTurn(func(t *turn) bool { return !t.paced && mayBegin(t) })
 	}
 	if t == nil {
@@ -262,6 +263,7 @@ func (s *scheduler) countGroupShare(t *turn) {
 		}
 	}
 
+	// A group whose last turn ended by virtualTime starts at virtualTime anyway, so it needs no entry.
 	maps.DeleteFunc(s.groupEnd, func(_ string, at int64) bool { return at <= s.virtualTime })
 	if s.groupEnd == nil {
 		s.groupEnd = map[string]int64{}
@@ -435,10 +437,14 @@ func (t *turn) detach() {
 	}
 }
 
-// recallIfOutdated recalls a request that is abandoned, whose class has risen, or that was last in its class
-// and no longer is. It does so only while the source keeps the request waiting, because content that is under
-// way would be lost. A source soon reports when it waits again, and detach then repeats this check. The caller
-// holds scheduler.mu.
+// recallIfOutdated recalls a request in three cases:
+//
+//   - Nobody needs its content any more.
+//   - Its class has risen.
+//   - It was last in its class, and now has a better rank.
+//
+// It recalls only while the source keeps the request waiting, because content that is under way would be lost. When
+// the source next reports that it waits, detach repeats this check. The caller holds scheduler.mu.
 func (t *turn) recallIfOutdated() {
 	if !t.scheduler.detached[t] || t.flowing {
 		return

@@ -40,8 +40,8 @@ func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end in
 		return err
 	}
 
-	// The receiver measures its link by the time that a request takes. It must not take a slow registry for a
-	// slow link, so the time of the lookup is reported.
+	// Report a slow lookup in the registry to the receiver. The receiver measures its link by the time that a
+	// request takes, and would otherwise mistake a slow registry for a slow link.
 	took := time.Since(began)
 	if blobOrigin.name == "registry" && took > shortLookup {
 		// This fails only if a report of waiting was already sent, and then the receiver does not measure the request.

@@ -279,7 +279,8 @@ func (s *Server) findMissing(
 		if st, err := s.cfg.Spool.Stat(digest); err == nil && st.Committed {
 			states[i] = here
 		} else if s.isArriving(req.GetCaller(), digest) && !req.GetAskSources() {
-			// With AskSources it is not enough that the blob is arriving: this site's source must still have it.
+			// A caller that sets AskSources needs to know whether the sources still have the blob. So only for other
+			// callers does the blob count as arriving.
 			states[i] = arriving
 		} else if s.cfg.Local != nil {
 			group.Go(func() error {
@@ -299,7 +300,8 @@ func (s *Server) findMissing(
 
 	resp := new(transferv1.FindMissingResponse)
 	for i, digest := range digests {
-		// A caller above this group can also get a blob from another site in this group or below it.
+		// For a caller above this group, a blob is not missing if another site in this group or below it has
+		// the blob.
 		if states[i] == missing && s.isAbove(req.GetCaller()) && s.cfg.Near != nil {
 			if _, _, err := s.cfg.Near(ctx, req.GetPurpose(), digest); err == nil {
 				continue
@@ -315,6 +317,7 @@ func (s *Server) findMissing(
 
 	if len(resp.Missing) > 0 && s.cfg.ConfirmMissing != nil {
 		resp.Missing, resp.Certain = s.cfg.ConfirmMissing(ctx, req, resp.Missing)
+		// A registry that could not answer may have the blob, so the result is usually not certain then.
 		if resp.Certain && registryFailed.Load() {
 			resp.Certain = s.trustsSources(req)
 		}
@@ -322,10 +325,12 @@ func (s *Server) findMissing(
 	return resp, nil
 }
 
-// trustsSources reports whether the answer of this site's sources is enough to be certain that a blob is
-// missing, even if this site's registry could not answer. That is so below headquarters (the group without a
-// parent), where the registry has only content that came from those sources. The caller must be below this
-// group, and must have asked for the sources to be searched.
+// trustsSources reports whether a blob is certainly missing when this site's sources lack it, even if this
+// site's registry could not answer. All of these must be true:
+//
+//   - The caller has asked for the sources to be searched.
+//   - This site is below headquarters (the group without a parent), so its registry has only content from its sources.
+//   - The caller is below this group.
 func (s *Server) trustsSources(req *transferv1.FindMissingRequest) bool {
 	return req.GetAskSources() && grouppath.Parent(s.cfg.Self.GetGroup()) != "" && s.isBelow(req.GetCaller())
 }
@@ -393,9 +398,11 @@ func (s *Server) manifests(
 }
 
 // mayFollow reports whether the caller may follow a running flight, which means to get the blob while it is
-// still arriving. Two sites must not wait for each other. Groups below this one can always follow, because
-// they serve only complete content upwards, so this site's flights never wait for them. Members of the group
-// can follow a flight that does not depend on another member.
+// still arriving. The rules keep two sites from waiting for each other:
+//
+//   - A member of this group may follow a flight that does not depend on another member.
+//   - A group below may always follow. It serves only complete content upwards, so this site never waits for it.
+//   - No other caller may follow.
 func (s *Server) mayFollow(c *transferv1.Caller, handle *Flight) bool {
 	if s.cfg.Fellow(c) {
 		return handle.memberMayFollow()

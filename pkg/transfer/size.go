@@ -82,10 +82,12 @@ func fromSizeStatus(err error) error {
 	return fmt.Errorf("%w: %w", ErrSize, err)
 }
 
-// resolveSize is called when a digest is being fetched with another size than the requested one. It asks the
-// sources about both sizes, and cancels the other fetch if its size is wrong. It returns an ErrSize if the
-// requested size is wrong, nil once the other fetch has ended, and an ErrUnavailable if that takes longer than
-// sizeWait.
+// resolveSize is called when another flight is fetching the digest with a size other than req.Size. It asks
+// the sources about both sizes, and cancels the other flight if that flight's size is wrong. It returns:
+//
+//   - an ErrSize if req.Size is wrong;
+//   - nil once the other flight has ended;
+//   - an ErrUnavailable if the other flight does not end within sizeWait.
 func (f *Fetcher) resolveSize(ctx context.Context, req Request) error {
 	if err := f.confirmSize(ctx, req); errors.Is(err, ErrSize) {
 		return err

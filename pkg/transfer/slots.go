@@ -9,10 +9,10 @@ import (
 // slots bounds the number of flights that run at once, and with it the streams and the reserved space in the
 // spool.
 //
-// Each class of priority has its own slots for large and for small blobs. Within those, a flight counts only
-// the running flights whose images are about as large as its own image, or smaller (see Rank.SizeClass). For
-// example, the layers of a 10 GB image may use all slots, and a layer of a 100 MB image still starts at once.
-// It would otherwise wait for long, since a running flight never loses its slot.
+// Each class of priority has its own slots for large and for small blobs. A running flight never loses its slot, so
+// a small image could wait for long behind a large image. To prevent that, a flight ignores the running flights of
+// much larger images (see Rank.SizeClass). For example, the layers of a 10 GB image may use all slots, and a layer of
+// a 100 MB image still starts at once.
 type slots struct {
 	large, small int // the number of slots for large and for small blobs
 
@@ -73,6 +73,7 @@ func (s *slots) update(fn func()) {
 		entry.rank = entry.flight.rank()
 	}
 
+	// Element 0 of countsFor is the number of running flights that count against the entry.
 	hasFreeSlot := func(entry *slot) bool {
 		if entry.flight.size >= SmallBlob {
 			return counts.countsFor(entry)[0] < s.large

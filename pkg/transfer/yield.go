@@ -22,6 +22,7 @@ const yieldPause = 2 * time.Second
 func (fl *flight) askForSpace() (othersWillFreeSpace bool) {
 	var askedFlights []*flight
 	for _, other := range fl.fetcher.allFlights() {
+		// Skip the flights that have no rank yet, and those whose class is not lower.
 		if r := other.currentRank.Load(); r == nil || r.class() >= fl.rank().class() {
 			continue
 		}

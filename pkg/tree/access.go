@@ -84,6 +84,12 @@ func (s *childSender) changedAccess() *catalogv1.Access {
 	}
 
 	table := s.narrowAccess(s.leader.tableToPassOn(snap))
+	// Headquarters always sends a table with its current epoch, so set the epoch in a copy. There are two
+	// cases:
+	//
+	//   - There is no table. An empty table is sent, to replace the table of an earlier headquarters.
+	//   - A restore has left the table unchanged. The table then names the epoch from before the restore, which is not
+	//     an ancestor of the current epoch.
 	if epoch := snap.Position().GetEpoch(); node.cfg.isHeadquarters() && table.GetEpoch() != epoch {
 		// Headquarters always sends a table with its own epoch. Even an empty table must replace the table of
 		// an earlier headquarters. And a table that a restore has left unchanged still names the epoch from
@@ -153,10 +159,14 @@ func (a *attachClient) storeAccess(ctx context.Context, welcome *treev1.Welcome,
 		received.GetVersion() < a.offered.accessVersion
 	a.mu.Unlock()
 
-	// The table of another epoch must wait while it may lack revocations. A new headquarters has none until it
-	// is restored, and it lacks those that are newer than its backup until its children have returned them
-	// (see service.Remind). A foreign epoch is one that does not continue this group's catalog. An empty epoch
-	// means that the parent has no catalog.
+	// Keep the stored table for now if the received table is from another epoch and may lack revocations. It
+	// may lack them in three cases:
+	//
+	//   - The parent's epoch is foreign: it does not continue this group's catalog.
+	//   - The parent's epoch is empty: the parent has no catalog. A new headquarters has no revocations until it is
+	//     restored.
+	//   - The table is outdated. A restored headquarters lacks the revocations that are newer than its backup, until its
+	//     children have returned them (see service.Remind).
 	isFromOtherEpoch := snap.Access() != nil && received.GetEpoch() != snap.Access().GetEpoch()
 	mayLackRevocations := welcome.GetForeignEpoch() || welcome.GetPosition().GetEpoch() == "" || isOutdated
 	if isFromOtherEpoch && mayLackRevocations {

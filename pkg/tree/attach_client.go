@@ -173,9 +173,9 @@ type attachAttempt struct {
 	// refused is set if every address answered, and each one refused or sent invalid messages. Only a person
 	// can change that.
 	refused bool
-	// next is the index of the address at which the next attempt begins. After a stream that was ended on
-	// purpose, or that a redirect has led to, it is the same address again. Otherwise it is the following
-	// address, because the agent at this one may hang.
+	// next is the index of the address at which the next attempt begins. Usually it is the following address, because
+	// the agent at this address may hang. It is the same address if the stream was ended on purpose, or if a redirect
+	// has led the stream to another agent.
 	next int
 	// err is the reason why the stream ended, or why there was no stream.
 	err error
@@ -211,7 +211,8 @@ func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first in
 			attached, redirect, err := a.runSession(ctx, addr, fallback, asksToRelay)
 			streamWorked := attached && !isParentFailure(err)
 			if ctx.Err() != nil || streamWorked {
-				// Unless the stream ended on purpose, the agent at this address may hang.
+				// Begin the next attempt at the following address if the agent at this address may hang. That
+				// is possible if this agent served the stream itself, and the stream did not end on purpose.
 				mayHang := attached && addr == addrs[index] && !errors.Is(err, errAttachAgain)
 				if mayHang {
 					index = (index + 1) % len(addrs)
@@ -220,13 +221,14 @@ func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first in
 			}
 
 			if attached {
-				// The parent has failed, so the revision of headquarters that it has reported may be invalid
-				// too.
+				// The parent has failed, so forget the revision of headquarters that it has reported. That revision may be
+				// invalid, too.
 				a.head.Store(0)
 				a.noteDetached(fmt.Errorf("%s: %w", route, err))
 			}
 
-			// If the redirect leads nowhere, this member is asked to relay later.
+			// Queue this member as a relay now. The loop reaches that entry only if no address leads to the
+			// leader.
 			if redirect != "" && hop == 0 && !asksToRelay {
 				order = append(order, index)
 			}
@@ -624,9 +626,10 @@ func (a *attachClient) watchDemand(live *liveStream, hello *treev1.Hello) {
 }
 
 // watchAccepted ends the stream when an operator accepts a foreign epoch, because only the hello of the next
-// stream can report that to the parent. epochInHello is the accepted epoch that this stream has reported. When
-// the records of the accepted epoch have arrived completely, Snapshot.Accepted becomes empty again, and that
-// needs no new stream.
+// stream can report that to the parent. epochInHello is the accepted epoch that this stream has reported.
+//
+// The stream continues if Snapshot.Accepted becomes empty. That only means that all records of the accepted
+// epoch have arrived.
 func (a *attachClient) watchAccepted(live *liveStream, epochInHello string) {
 	n := a.leader.node
 	changed, stop := n.fsm.changed.Watch()

@@ -53,7 +53,8 @@ func (a *attachClient) receive(
 			if welcome.GetForeignEpoch() {
 				return message.Errorf("records of a foreign epoch")
 			}
-			// A parent that has only a part of the demand so far names the part that its records cover.
+			// If the parent has only a part of the demand so far, the message names the part that its records
+			// cover. That part applies to the following imports, too.
 			if d := kind.Records.GetDemand(); d != nil {
 				if err := catalog.ValidateScope(d); err != nil {
 					return message.Errorf("the demand of the records: %v", err)
@@ -161,7 +162,8 @@ func (a *attachClient) storeFreezesAbove(
 	now := node.cfg.Env.Now()
 	parent := welcome.GetGroup()
 	if welcome.GetForeignEpoch() && grouppath.Parent(parent) == "" {
-		// This headquarters may not have the freeze of the headquarters that the group follows.
+		// Keep the stored freezes. The parent is another headquarters than the one that this group follows, and may
+		// not know the freeze of that one.
 		return nil
 	}
 
@@ -179,9 +181,10 @@ func (a *attachClient) storeFreezesAbove(
 		}
 	}
 
-	// Two kinds of stored freezes stay although the parent does not report them. A parent without a catalog
-	// (its epoch is empty) may have lost its data, so it ends no freeze. And a fallback parent can't report
-	// the freezes of the groups between itself and this group.
+	// Keep a stored freeze that the parent does not report in two cases:
+	//
+	//   - The parent has no catalog (its epoch is empty), so it may have lost the freeze with its data.
+	//   - The freeze is of a group between a fallback parent and this group. The fallback parent can't report it.
 	for _, f := range stored {
 		isReported := slices.ContainsFunc(above, func(o *catalogv1.Freeze) bool { return o.GetGroup() == f.GetGroup() })
 		mayBeLost := !isReported && heartbeat.GetPosition().GetEpoch() == ""

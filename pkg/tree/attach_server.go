@@ -88,8 +88,7 @@ func (l *leadership) serveChild(live *liveStream, stream attachServerStream) (er
 	if err := l.admitChild(live.ctx, hello); err != nil {
 		return err
 	}
-	// If this is a restored headquarters, it gives way if the child has heard from the former headquarters,
-	// which it would replace.
+	// A restored headquarters gives way to the former headquarters if the child has heard from the former one.
 	if err := l.yieldIfChildHeardFormer(live.ctx, hello); err != nil {
 		return err
 	}
@@ -248,8 +247,8 @@ func (l *leadership) isNewest(c *child) bool {
 // removeChild ends the attachment of a child whose stream has ended.
 func (l *leadership) removeChild(removed *child, cause error) {
 	l.mu.Lock()
-	// between are the attached groups between this group and the removed child, which has used this group as
-	// its fallback parent.
+	// groupsInBetween are the attached groups below this group and above the removed child. They exist only if
+	// the child has used this group as its fallback parent.
 	var groupsInBetween []*child
 	isNewest := l.children[removed.group] == removed
 	l.dropRival(removed)
@@ -275,8 +274,8 @@ func (l *leadership) removeChild(removed *child, cause error) {
 	l.table.Leave(removed.source, message.Shorten(reason))
 
 	for _, other := range groupsInBetween {
-		// While the child was attached here, this leader ignored what the group in between reported about it.
-		// On a new stream, that group reports everything again.
+		// End the stream of the group in between, so that it reports everything again on a new stream. While the child
+		// was attached here, this leader ignored that group's reports about the child.
 		other.stream.cancel(fmt.Errorf("%w: %s must be reported again", errAttachAgain, removed.group))
 	}
 

@@ -11,12 +11,13 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// unknownCallers remembers the sites that send raft messages to this site in the name of its group, although
-// this member does not know them. A member that has lost its data, or was away while the others were replaced,
-// may know none of today's members. But their leader still calls it, and so it can find its group.
+// unknownCallers remembers the sites that send raft messages to this member in the name of its group, although
+// this member does not know them. This member may know none of today's members, if it has lost its data or was
+// away while the others were replaced. But their leader still calls it, so the callers lead this member back
+// to its group.
 //
-// A caller gets no rights by calling. This member only asks it for its identity, and uses the answer if it
-// names a leader (in the field RootRaftAddress).
+// A caller gets no rights by calling. This member only asks the caller for its identity, and uses the answer
+// if the answer names a leader (in the field RootRaftAddress).
 type unknownCallers struct {
 	mu    sync.Mutex
 	addrs map[string]string // raft addresses by site

@@ -217,6 +217,8 @@ func (l *leadership) majorityChecksums() (majority *treev1.Checksums, split stri
 		}
 
 		switch {
+		// If a member is still computing, keep the last result. If it runs another version, nothing can be
+		// compared.
 		case sums.Id != own.Id:
 			return lastRoster.GetChecksums(), lastRoster.GetSplit()
 		case sums.Version != own.Version:
@@ -225,7 +227,8 @@ func (l *leadership) majorityChecksums() (majority *treev1.Checksums, split stri
 		bySite[site] = sums
 	}
 
-	// Look for checksums that a majority shares. One member alone is never a majority.
+	// Look for checksums that more than half of the voters share, and at least two. Meanwhile, collect the
+	// members that differ from this leader, for the case that there is no majority.
 	differing := l.differingStandbys(own)
 	for _, site := range slices.Sorted(maps.Keys(bySite)) {
 		agreeing := 0

@@ -285,8 +285,8 @@ func (s *childSender) relation(view catalog.View) catalog.Relation {
 	relation := view.Relation(s.feed.At)
 	isNewChild := relation == catalog.RelationFollows && s.feed.At.GetEpoch() == ""
 	if isNewChild && s.isAffectedByFreeze() {
-		// Frozen tags are what the tags were when a freeze began. Only a resync sends all of them, and has an
-		// end at which the child's catalog is complete.
+		// A new child gets a resync during a freeze. It needs the frozen tags (what the tags were when the freeze
+		// began). Only a resync sends all of them, and has an end at which the child's catalog is complete.
 		return catalog.RelationResync
 	}
 
@@ -343,6 +343,7 @@ func (s *childSender) sendNext(sendPosition bool) (more bool, err error) {
 		sizeDivisor = 1
 	}
 	records, reached, ok := s.feed.Changes(view, s.newSizeCheck(sizeDivisor))
+	// If the feed can't provide the changes, the child needs a resync.
 	if !ok {
 		return true, s.sendResyncPart(view)
 	}
@@ -516,9 +517,9 @@ func (s *childSender) sendResyncPart(view catalog.View) error {
 		Partial:    view.IsPartial(),
 	}
 
-	// Manifests go with the newest changes, and with a resync that leaves out what the child has (Difference)
-	// or does not keep (Partial). But a child that takes the catalog of a restored headquarters gets all
-	// records as new ones, and already has their manifests.
+	// Send manifests with the newest changes, and with every part of a resync that leaves out what the child
+	// has (Difference) or does not keep (Partial). But send none to a child that takes the catalog of a
+	// restored headquarters: all records are new to that child, yet it already has their manifests.
 	replacesCatalog := s.acceptedEpoch != "" && s.acceptedEpoch == s.epoch
 	needsManifests := part.Newest || part.Difference || msg.Partial
 	if needsManifests && !replacesCatalog {

@@ -220,9 +220,14 @@ func (l *leadership) hasRivals(group string) bool {
 	return c != nil && len(c.rivals) > 0
 }
 
-// replaceChild makes the old stream of a group and its rivals the rivals of the newest stream. It ends the
-// streams that can't be rivals: those of a site that is not a known member of the group, those that can't be
-// compared by heartbeats, and those beyond maxRivals. The caller must hold l.mu.
+// replaceChild turns the old stream of a group, and its rivals, into rivals of the newest stream. It ends a
+// stream instead in these cases:
+//
+//   - The stream's site is not a known member of the group.
+//   - The stream can't be compared with the newest stream by heartbeats.
+//   - There are already maxRivals rivals.
+//
+// The caller must hold l.mu.
 func (l *leadership) replaceChild(old, newest *child) {
 	earlier := []*child{old}
 	for _, r := range old.rivals {
@@ -275,7 +280,8 @@ func (l *leadership) noteAck(from *child, ack *treev1.Ack) {
 			}
 			reason := describeClones(newest.group, rival.claimant, newest.claimant)
 			l.noteClone(newest.group, reason, time.Now().Add(l.node.cfg.Timeouts.Grace))
-			// The agent with more attached groups should report. Otherwise those groups would look unreachable.
+			// If more groups are attached to the rival, make it attach again, so that it reports for the group.
+			// Otherwise those groups would look unreachable.
 			if rival.childCount > newest.childCount {
 				rival.stream.cancel(errRivalMustReattach)
 			}
@@ -283,7 +289,8 @@ func (l *leadership) noteAck(from *child, ack *treev1.Ack) {
 			// Only the rival has confirmed one so far. The newest stream gets some time to follow.
 			rival.aheadSince = time.Now()
 		case !rival.isProved(newest) && time.Since(rival.aheadSince) > l.node.cfg.Timeouts.Call:
-			// Only the rival confirms heartbeats, so it is the agent of the newest stream that has ended.
+			// Only the rival confirms heartbeats, so the agent of the newest stream has ended. Make the rival attach
+			// again, so that it takes that place.
 			rival.stream.cancel(errRivalMustReattach)
 		}
 		isCloneReported = isCloneReported || rival.isProved(newest)

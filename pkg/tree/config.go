@@ -109,8 +109,8 @@ type Config struct {
 	// must cache and close the connections.
 	Dial func(ctx context.Context, addr string) (grpc.ClientConnInterface, error)
 	// DialTunnel returns the connection for a tunnel: a stream that this member opens, and through which the
-	// parent calls it. Content passes through tunnels, so it should not be the connection that Dial returns,
-	// whose messages must not wait behind content. The default is Dial.
+	// parent calls it. Content passes through tunnels, and the messages on Dial's connection must not wait behind
+	// content. So DialTunnel should return a separate connection. The default is Dial.
 	DialTunnel func(ctx context.Context, addr string) (grpc.ClientConnInterface, error)
 	// AuthorizePeer returns an error if the peer in ctx may not act for the given group and site. ctx has the
 	// peer as defined by gRPC's package peer. If AuthorizePeer is nil, every peer is accepted.
@@ -256,8 +256,8 @@ func (t Timeouts) withDefaults() Timeouts {
 	return t
 }
 
-// memberSilence returns how long a member's stream to its own leader may be silent. The field Silence is for streams
-// between groups.
+// memberSilence returns how long a member's stream to its own leader may be silent. The field Silence is for
+// streams between groups.
 func (t Timeouts) memberSilence() time.Duration { return 5 * t.Stream }
 
 // isHeadquarters reports whether this member belongs to the top group, whose path has no slash.

@@ -69,8 +69,8 @@ type demands map[string]*catalogv1.Scope
 // demands returns this group's own subscription, and the stored demands of the groups below it.
 func (n *Node) demands(snap *catalog.Snapshot) demands {
 	settings := n.allSettings(snap)
-	// If headquarters sets a part of the settings, a change of the subscription may be held back (see
-	// Config.HoldsSubscription). The settings in the catalog then count, and not the wanted ones.
+	// Use the settings in the catalog, and not the wanted settings, if headquarters sets a part of them. A
+	// change of the subscription may then be held back (see Config.HoldsSubscription).
 	if settings == nil || groupconfig.InvolvesHeadquarters(settings, snap.Settings()) {
 		settings = cmp.Or(snap.Settings(), settings)
 	}
@@ -134,8 +134,9 @@ func (l *leadership) admitChild(ctx context.Context, hello *treev1.Hello) error 
 		Own:      stored.GetOwn(),
 	}
 
-	// A new group, which has no catalog and thus no epoch, may not have its subscription from headquarters
-	// yet. So its hello does not count, and the demand is taken from its health report later.
+	// Ignore the demand in the hello of a new group (one without an epoch) if headquarters sets that group's
+	// subscription. The group may not have received this subscription yet. Its demand is taken from its health
+	// report later.
 	configured := groupconfig.Resolve(nil, snap.GroupConfigs(), group.Path)
 	isNewGroup := hello.GetPosition().GetEpoch() == ""
 	subscribedByHeadquarters := configured.GetRepositories() != nil || configured.GetExclude() != nil
@@ -194,6 +195,8 @@ func (l *leadership) groupChanges(snap *catalog.Snapshot, limit int) (changes []
 	// tryDemand reports whether a group's new demand fits, and if so, puts it into current. Headquarters has
 	// no parent, so any demand fits there.
 	var acceptedDemands demands
+	// tryDemand reports whether a group's new demand fits, and if so, puts it into acceptedDemands.
+	// Headquarters has no parent, so any demand fits there.
 	tryDemand := func(g *catalogv1.Group) bool {
 		if node.cfg.isHeadquarters() {
 			return true
@@ -214,7 +217,8 @@ func (l *leadership) groupChanges(snap *catalog.Snapshot, limit int) (changes []
 		stored, _ := snap.Group(g.Path)
 		g.Demand = snap.Cut(g.Path, g.Demand)
 		if !proto.Equal(stored.GetDemand(), g.Demand) && !tryDemand(g) {
-			// The child will attach again with the new demand, and is refused then.
+			// The new demand does not fit, so keep the stored one. admitChild refuses the child when it attaches again
+			// with the new demand.
 			g.Demand = stored.GetDemand()
 		}
 		g.Leftovers = l.leftoversOf(stored, g)
@@ -232,8 +236,8 @@ func (l *leadership) groupChanges(snap *catalog.Snapshot, limit int) (changes []
 		return changes
 	}
 
-	// An earlier version of fanout may have accepted more patterns than fit. A group that attaches again is
-	// checked by admitChild. Groups that are away don't attach, so their demands are dropped first.
+	// Drop the demands of absent groups if the stored demands don't fit. That happens if an earlier version of
+	// fanout has accepted too many patterns. admitChild checks only the groups that attach again.
 	if !node.demandFits(snap) {
 		// No group is exempt, and any length of absence is enough. If dropping does not help, there are no
 		// changes.
@@ -276,8 +280,8 @@ func (l *leadership) makeRoomForDemand(snap *catalog.Snapshot, group *catalogv1.
 // begins with the group that has been away the longest. Such a group stays in the catalog, and is admitted
 // like a new group when it returns. ok is false if dropping is not enough.
 //
-// Only groups that have been away for at least minAbsence lose their demands. The group with the path except,
-// and the groups below it, keep theirs.
+// Only groups that have been away for at least minAbsence lose their demands. exemptGroup and the groups below it
+// keep their demands.
 func (l *leadership) dropDemands(
 	snap *catalog.Snapshot, remaining demands, exemptGroup string, minAbsence time.Duration,
 ) (changes []*catalogv1.Change, ok bool) {

@@ -103,8 +103,8 @@ func fromResult(r *treev1.ChangeResult) catalog.Result {
 	return out
 }
 
-// toStatus encodes an error as a gRPC status. The code FAILED_PRECONDITION is the only one that means that
-// nothing was done because this member is not the leader, has no leader, or is not running.
+// toStatus encodes an error as a gRPC status. FAILED_PRECONDITION means that nothing was done, because this
+// member is not the leader, has no leader, or is not running. No other code has that meaning.
 func toStatus(err error) error {
 	if err == nil {
 		return nil
@@ -135,8 +135,8 @@ func toStatus(err error) error {
 	return status.Error(code, wording.Of(err))
 }
 
-// fromStatus decodes the gRPC error of a call that may have changed something. Every error that does not prove
-// that nothing has changed becomes ErrUnknownOutcome.
+// fromStatus decodes the gRPC error of a call that may have changed something. The result is
+// ErrUnknownOutcome, unless the code proves that nothing has changed.
 func fromStatus(err error) error {
 	rpcStatus := status.Convert(err)
 	switch rpcStatus.Code() {

@@ -58,9 +58,8 @@ func (l *leadership) checkMemberLevel(m *catalogv1.Member) error {
 
 // recordRejectedMember records in the group's health why a member can't follow this leader.
 //
-// It does nothing if the member is following now. The refused request is then out of date, since the member
-// may have been upgraded meanwhile. And the member sends its health only once, so it would stay marked as
-// unreachable.
+// It does nothing if the member is following now, for example after an upgrade. The refused request is then out
+// of date. A mark as unreachable would stay, because the member sends its health only once.
 func (l *leadership) recordRejectedMember(site string, reason error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -54,10 +54,11 @@ func (n *Node) follow(ctx context.Context, r *raft.Raft) {
 
 		n.log.Debug("no longer following the root", "member", site, "error", err)
 		if errors.Is(err, ErrRemoved) {
-			// This member must rely on the leader's answer. If it was away during its removal, raft may remove
-			// its server only some time after it has returned.
+			// Believe the leader's answer, and don't wait for raft to show the removal. If this member was away during its
+			// removal, raft may remove its server only some time after the member has returned.
 			n.removedByPeer.Store(true)
 		}
+		// The stream has worked for a while, so start again with the shortest pause.
 		if time.Since(began) > n.cfg.Timeouts.memberSilence() {
 			pauses.reset()
 		}
