@@ -226,7 +226,7 @@ func pick[T any](
 	var oldest *T
 	for _, entry := range queue {
 		switch {
-		case !mayGo(entry):
+		case !mayGo(entry): // skip the entry
 		case oldest == nil:
 			oldest = entry
 			next = entry

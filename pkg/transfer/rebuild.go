@@ -189,9 +189,11 @@ func (r *Rebuild) Write(ctx context.Context, deltaSize int64, write func(io.Writ
 		r.committed = true
 		return fl.finishRebuild(r.Source, deltaSize), nil
 	case ctx.Err() != nil && !errors.Is(err, store.ErrDigestMismatch):
+		// The rebuild was cancelled. The written bytes are kept.
 		fl.countPresent()
 		return 0, context.Cause(ctx)
 	case writer.err != nil:
+		// The spool has failed, so the flight can't continue.
 		r.fatalErr = writer.err
 		return 0, writer.err
 	}

@@ -131,6 +131,7 @@ func (w *stallWatch) check() {
 
 	switch {
 	case totalSilence < w.stall && streamSilence < singleStreamFactor*w.stall:
+		// The source has shown a sign of life, so keep waiting.
 		w.timer.Reset(max(w.stall-totalSilence, time.Millisecond))
 	case sinceWaitReport < w.stall:
 		// The source is alive, but has waited for too long. ErrLater makes the flight choose its sources

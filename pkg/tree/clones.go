@@ -149,10 +149,12 @@ func (n *Node) refuseClone(ctx context.Context, hello *treev1.RaftHello) error {
 		now := time.Now()
 		switch {
 		case evidence.firstCall.IsZero() || evidence.callerRun != hello.GetRun():
+			// This is the first call of this process, so the clone is only suspected.
 			evidence.callerRun = hello.GetRun()
 			evidence.firstCall = now
 			l.clones[hello.GetSite()] = evidence
 		case now.Sub(evidence.firstCall) > n.cfg.Timeouts.Heartbeat:
+			// The same process has called again later, so both agents run.
 			l.noteClone(hello.GetSite(), reason, now.Add(n.cfg.Timeouts.Grace))
 		}
 	}
