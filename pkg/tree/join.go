@@ -26,6 +26,9 @@ import (
 // incarnation (the random ID of its data directory), whether it has a log, and the address of its leader. Messages
 // and their fields call the leader "root".
 
+// joinGroup makes this agent a member of its group, and keeps it one until ctx ends. While there is no leader,
+// or this server is not in the group, it founds the group, waits for the founder, or asks to join.
+//
 // Invariant: a group is founded only if every member answers that its log is empty. So no acknowledged change
 // is lost by founding the group a second time.
 func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {

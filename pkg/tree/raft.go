@@ -88,6 +88,10 @@ func (n *Node) openStores() (*raftStores, error) {
 	return &raftStores{bolt: bolt, disk: disk, snapshots: snaps}, nil
 }
 
+// resetHalfBootstrap repairs the raft state of the member that founds the group, after a crash between the two
+// writes of raft's bootstrap. The term is then set but the log is empty, and raft would refuse to bootstrap
+// forever. The repair resets the term to zero.
+//
 // That is safe only at the founder. While the founder's log is empty, the founder has never been a candidate,
 // and no other member lists it as a voter. So the reset can't make it forget a vote.
 func (n *Node) resetHalfBootstrap(stores *raftStores) error {

@@ -14,7 +14,7 @@ import (
 )
 
 // overdueGrace is how long a leader waits for a report of an overdue cluster before it forgets the cluster. A
-// cluster is overdue if it has not reported for running.Lapse. The site may have been switched off, and a
+// cluster is overdue if it has not reported for running.ForgetAfter. The site may have been switched off, and a
 // working reporter reports within overdueGrace.
 const overdueGrace = running.MaxTTL
 
@@ -27,7 +27,7 @@ type overdueKey struct {
 	term       uint64
 }
 
-// ForgetSilent removes the clusters that have not reported for running.Lapse from the catalog. It does nothing
+// ForgetSilent removes the clusters that have not reported for running.ForgetAfter from the catalog. It does nothing
 // unless this member is the leader and its clock is trusted. Call it every few minutes.
 func (r *Reports) ForgetSilent(ctx context.Context) (errs error) {
 	if err := r.storeLock.Lock(ctx); err != nil {

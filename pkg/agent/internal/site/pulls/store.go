@@ -61,6 +61,8 @@ type rulesFile struct {
 	Names map[string]string `json:"names,omitempty"`
 }
 
+// nameAtHeadquarters returns the name that a repository of the registry has at headquarters.
+//
 // The probe is an image that the registry generates. A node pulls it to test where its pulls go. Names has no
 // entry for the probe, so the probe takes the project of a renamed repository in the same directory.
 func (f rulesFile) nameAtHeadquarters(name string) string {
