@@ -42,7 +42,6 @@ func (s *Server) findOrigin(
 	}
 
 	handle, hasFlight := s.lookupFlight(req.GetDigest())
-	// x
 	if hasFlight && handle.flight.isPassage {
 		// A passage does not store its blob, and its only reader is the upload to the registry.
 		handle.Release()
