@@ -61,7 +61,9 @@ func (s *Server) findOrigin(
 	//   - It stays ErrNotFound if that flight is at headquarters (the group without a parent) and has received nothing.
 	//     All members there may be searching for a lost blob, and each member must learn that the others lack it.
 	refusal := fmt.Errorf("%w: %s", ErrNotFound, req.GetDigest())
-	isSearchAtHeadquarters := hasFlight && handle.flight.arrivedBytes.Load() == 0 && grouppath.Parent(s.cfg.Self.GetGroup()) == ""
+	isSearchAtHeadquarters := hasFlight &&
+		handle.flight.arrivedBytes.Load() == 0 &&
+		grouppath.Parent(s.cfg.Self.GetGroup()) == ""
 	if hasFlight && !isSearchAtHeadquarters {
 		refusal = fmt.Errorf("%w: %s is still arriving here, and %s cannot wait for it", ErrUnavailable,
 			req.GetDigest(), req.GetCaller().GetGroup())
