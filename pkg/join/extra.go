@@ -48,8 +48,8 @@ func (s *Site) ReadSettings(file string) error {
 	}
 
 	if dir := parsed.DataDir; dir != "" {
-		isChosen := s.DataDir != "" && s.DataDir != defaultDataDir
-		if isChosen && s.DataDir != dir {
+		isSetByFlag := s.DataDir != "" && s.DataDir != defaultDataDir
+		if isSetByFlag && s.DataDir != dir {
 			return fmt.Errorf("%s: dataDir is %s, but --data-dir is %s; remove one of them", file, dir, s.DataDir)
 		}
 		s.DataDir = dir

@@ -40,15 +40,15 @@ func (e *Enrollment) chooseParents(ctx context.Context, responder contact, adver
 	}
 
 	// Keep one address for each site of the parent group that answers.
-	var sites []string
+	var parentSites []string
 	for _, c := range e.probe(ctx, responder, advertised) {
-		isNewParent := c.id.Group == parentGroup && !slices.Contains(sites, c.id.Site)
-		isSilent := c.id.Site == ""
+		isNewParent := c.id.Group == parentGroup && !slices.Contains(parentSites, c.id.Site)
+		didNotAnswer := c.id.Site == ""
 		switch {
 		case isNewParent:
 			parents = append(parents, c.addr)
-			sites = append(sites, c.id.Site)
-		case isSilent && responder.id.Group == parentGroup && !slices.Contains(advertised, c.addr):
+			parentSites = append(parentSites, c.id.Site)
+		case didNotAnswer && responder.id.Group == parentGroup && !slices.Contains(advertised, c.addr):
 			// The user gave this address along with that of a parent, so keep it: its agent may only be down.
 			parents = append(parents, c.addr)
 		}

@@ -52,8 +52,8 @@ var cronFields = [5]cronField{
 	cronDayOfWeek: {name: "day of week", min: 0, max: 7, names: []string{"sun", "mon", "tue", "wed", "thu", "fri", "sat"}},
 }
 
-// daysIn is the largest number of days of each month, January first.
-var daysIn = [12]int{31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31}
+// maxDaysInMonth is the largest number of days of each month, January first.
+var maxDaysInMonth = [12]int{31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31}
 
 // searchYears limits the search for the next start. The rarest start is 29 February on a certain day of the
 // week. Around the year 2100, there are 40 years between two such dates.
@@ -167,9 +167,9 @@ func (c cron) neverMatches() bool {
 	if c.eitherDay {
 		return false
 	}
-	for m, days := range daysIn {
+	for monthIndex, days := range maxDaysInMonth {
 		daysOfMonth := uint64(1)<<(days+1) - 1 // a bit for each day that the month has
-		if hasBit(c.month, m+1) && c.dayOfMonth&daysOfMonth != 0 {
+		if hasBit(c.month, monthIndex+1) && c.dayOfMonth&daysOfMonth != 0 {
 			return false
 		}
 	}

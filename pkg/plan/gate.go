@@ -148,13 +148,13 @@ func (v value) httpCheck() *catalogv1.Check {
 // an error if the text is not valid.
 func (o object) readConditions(c *catalogv1.Check, parse func(string) (example string, err error)) {
 	fields := map[string]*string{"successCondition": &c.SuccessCondition, "failureCondition": &c.FailureCondition}
-	found := false
+	hasCondition := false
 	for key, field := range fields {
 		v, ok := o.get(key)
 		if !ok {
 			continue
 		}
-		found = true
+		hasCondition = true
 		text, ok := v.text()
 		if !ok {
 			continue
@@ -165,7 +165,7 @@ func (o object) readConditions(c *catalogv1.Check, parse func(string) (example s
 			v.fail("%s is not a valid condition: %v; write one such as %s", quote(text), err, example)
 		}
 	}
-	if !found {
+	if !hasCondition {
 		o.fail("has neither successCondition nor failureCondition; write one of them")
 	}
 

@@ -213,13 +213,13 @@ func (r *resolver) selectGroups(i int) []string {
 func (r *resolver) addMatching(
 	waveIndex int, description string, at place, match func(Group) bool,
 ) (added []string, notes []selectionNote) {
-	found := false
+	anyMatches := false
 	earlier := map[int][]string{} // the matching groups of each earlier wave
 	for _, g := range r.groups {
 		if !match(g) {
 			continue
 		}
-		found = true
+		anyMatches = true
 		if otherWave, taken := r.waveOf[g.Path]; !taken {
 			r.waveOf[g.Path] = waveIndex
 			added = append(added, g.Path)
@@ -229,7 +229,7 @@ func (r *resolver) addMatching(
 	}
 
 	switch {
-	case !found:
+	case !anyMatches:
 		return nil, []selectionNote{{at, description + " matches no group" + pattern.RegexpHint(description)}}
 	case description == matchAllPattern && len(added) > 0: // "**" means the remaining groups, so it needs no note
 		return added, nil

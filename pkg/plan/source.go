@@ -73,12 +73,12 @@ func (s *source) err() error {
 	if invalid := textfile.FindLookalike(s.text); invalid != nil && len(s.errors) > 0 {
 		errs = append(errs, fmt.Errorf("%s:%d: %s", s.name, invalid.Line, invalid.Text))
 	}
-	for i, p := range s.errors {
+	for i, fileErr := range s.errors {
 		if i == maxReportedErrors {
 			errs = append(errs, fmt.Errorf("%s: more errors are not shown", s.name))
 			break
 		}
-		errs = append(errs, errors.New(p.text))
+		errs = append(errs, errors.New(fileErr.text))
 	}
 	return errors.Join(errs...)
 }
@@ -182,30 +182,30 @@ func (v value) header(kind string) (name string, spec value, ok bool) {
 
 // checkKind adds an error unless v is the kind of document that the caller expects. It reports whether it has
 // recognized another kind of document. Reading the rest of that document would only add misleading errors.
-func (v value) checkKind(kind string) (isOtherKind bool) {
+func (v value) checkKind(want string) (isOtherKind bool) {
 	got, isText := v.text()
-	if !isText || got == kind {
+	if !isText || got == want {
 		return false
 	}
 
 	isPlanOrPolicy := got == "Plan" || got == "Policy"
 	switch {
-	case got == "Plan" && kind == "Policy":
+	case got == "Plan" && want == "Policy":
 		v.fail("is Plan, but this command expects policies; use a plan with fanoutctl promote --plan")
 	case got == "Release":
 		v.fail("is Release, but this command expects another kind; use it with fanoutctl release apply -f")
 	case got == "Access" || got == "Budget" || got == "Group":
 		v.fail("is %s, but this command expects another kind; use it with fanoutctl apply -f", got)
-	case isPlanOrPolicy && kind == "Budget":
+	case isPlanOrPolicy && want == "Budget":
 		v.fail("is %s, but this command expects budgets; write kind: Budget", got)
-	case isPlanOrPolicy && kind == "Release":
+	case isPlanOrPolicy && want == "Release":
 		v.fail("is %s, but this command expects a release; write kind: Release", got)
-	case isPlanOrPolicy && kind == "Access":
+	case isPlanOrPolicy && want == "Access":
 		v.fail("is %s, but this command expects who may do what; write kind: Access", got)
-	case got == "Policy" && kind == "Plan":
+	case got == "Policy" && want == "Plan":
 		v.fail("is Policy, but this command expects a plan; use policies with fanoutctl apply -f")
 	default:
-		v.fail("%s is not supported; write %s", quote(got), kind)
+		v.fail("%s is not supported; write %s", quote(got), want)
 		return false
 	}
 	return true

@@ -308,8 +308,8 @@ func (d *decider) completePlatforms() {
 	// Without a base, another client may have pushed the index. Then only the registry has the answer.
 	lacksPlatforms := d.LacksPlatforms
 	if d.Action == Adopt && !d.Base.Known {
-		has, answered := d.ask(HasPlatforms)
-		lacksPlatforms = answered && !has
+		hasPlatforms, answered := d.ask(HasPlatforms)
+		lacksPlatforms = answered && !hasPlatforms
 	}
 	if lacksPlatforms {
 		d.Verdict = verdict(Deliver, "the registry lacks platforms that this site subscribes to")
@@ -320,8 +320,8 @@ func (d *decider) completePlatforms() {
 // a hold protects that image. Both may come back. If only the signature was deleted, that counts like any
 // other deletion.
 func (d *decider) keepHeldSignature() {
-	deleted := d.Action == Unpublish || d.Action == Lapse || d.Action == Report
-	if !deleted || !d.SignsHeld || d.Ours.Digest != "" || d.Deletion.GetRestore() {
+	isDeletionVerdict := d.Action == Unpublish || d.Action == Lapse || d.Action == Report
+	if !isDeletionVerdict || !d.SignsHeld || d.Ours.Digest != "" || d.Deletion.GetRestore() {
 		return
 	}
 
@@ -385,8 +385,8 @@ func (d *decider) repairLosses() {
 
 	// The tag seems to be missing. If the registry still lists it, it has lost only the manifest, unless it is
 	// deleting the tag right now. The pause gives such a deletion time to finish.
-	deleted := d.Action == Unpublish || d.Action == Lapse || d.Action == Report || d.Action == Accept
-	mayBeLoss := deleted || d.Incomplete
+	isDeletionVerdict := d.Action == Unpublish || d.Action == Lapse || d.Action == Report || d.Action == Accept
+	mayBeLoss := isDeletionVerdict || d.Incomplete
 	if d.Action == Deliver || !mayBeLoss {
 		return
 	}
@@ -410,8 +410,8 @@ func (d *decider) resolveEarlierImage() {
 	ours := d.Ours.Digest
 	theirs := d.Theirs
 	isTheirsUnseen := d.ByMember && !d.TheirsShown && d.BaseRevision < theirs.GetRevision()
-	isEarlier := ours == d.Base.Digest || slices.Contains(theirs.GetHistory(), ours)
-	if !isTheirsUnseen || !isEarlier || ours == "" {
+	isEarlierImage := ours == d.Base.Digest || slices.Contains(theirs.GetHistory(), ours)
+	if !isTheirsUnseen || !isEarlierImage || ours == "" {
 		return
 	}
 
@@ -430,7 +430,7 @@ func (d *decider) resolveEarlierImage() {
 	if d.shouldExist() {
 		// While the question is unanswered, ask has set the step Ask, so the caller does not act on this
 		// verdict.
-		if has, _ := d.ask(HasTarget); !has {
+		if hasTarget, _ := d.ask(HasTarget); !hasTarget {
 			d.Verdict = verdict(Deliver, "the registry was wiped or restored")
 			return
 		}
@@ -456,10 +456,10 @@ func (d *decider) checkIntact() {
 	// These verdicts also rely on the registry. A new Lapse lists a deletion in the catalog, and an Adopt
 	// stores that a frozen tag is missing.
 	listsDeletion := d.Action == Lapse && !d.Deletion.GetExpires()
-	forgetsFrozen := d.Action == Adopt && d.HadImage
-	trustsRegistry := d.Action.Publishes() || listsDeletion || forgetsFrozen
+	adoptsMissingFrozenTag := d.Action == Adopt && d.HadImage
+	reliesOnRegistry := d.Action.Publishes() || listsDeletion || adoptsMissingFrozenTag
 	isNewPush := d.Action == Publish && d.Theirs == nil && !d.PushedAt.IsZero()
-	if !trustsRegistry || isNewPush {
+	if !reliesOnRegistry || isNewPush {
 		return
 	}
 
@@ -551,9 +551,9 @@ func (d *decider) coordinateSharedStorage() {
 		}
 	case Adopt:
 		if d.Referrers {
-			has, _ := d.ask(HasReferrers) // another member may have delivered them
-			d.Referrers = !has
-			d.Turn = !has
+			hasReferrers, _ := d.ask(HasReferrers) // another member may have delivered them
+			d.Referrers = !hasReferrers
+			d.Turn = !hasReferrers
 		}
 	}
 }

@@ -297,8 +297,8 @@ func Merge(in Input) Verdict {
 	// The record is live, and the tag differs from it. If the tag is unchanged here, only the catalog has
 	// changed.
 	if in.Base.Known && in.Base.Digest == in.Ours.Digest {
-		isOldTag := in.Place == Headquarters && in.Existing && in.BaseRevision == 0
-		if isOldTag && !in.Distrusted && in.hasUnpublishedImage() {
+		predatesFanout := in.Place == Headquarters && in.Existing && in.BaseRevision == 0
+		if predatesFanout && !in.Distrusted && in.hasUnpublishedImage() {
 			return verdict(Conflict, "set here before fanout was installed")
 		}
 		return verdict(Deliver, "the catalog has a newer version")
@@ -389,7 +389,7 @@ func mergeTombstone(in Input) Verdict {
 
 	// If this site has already carried out the tombstone, the tag must have been set again later. If the site
 	// saw the tag missing only before the tombstone, that does not follow.
-	isApplied := in.Base.Known && in.Base.Digest == "" && in.BaseRevision == theirs.GetRevision()
+	isTombstoneApplied := in.Base.Known && in.Base.Digest == "" && in.BaseRevision == theirs.GetRevision()
 
 	switch {
 	case in.Base.Known && in.Base.Digest == ours && in.BaseRevision > 0:
@@ -401,11 +401,11 @@ func mergeTombstone(in Input) Verdict {
 		return driftVerdict(in.Drift.Changed, Remove, "deleted at headquarters")
 	case in.Place == Below && !wasPublished:
 		return verdict(Foreign, "deleted at headquarters; the version here was never in the catalog")
-	case in.Place == Below && isApplied:
+	case in.Place == Below && isTombstoneApplied:
 		return driftVerdict(in.Drift.Changed, Remove, "set here after its deletion at headquarters")
 	case in.Place == Below:
 		return verdict(Remove, "deleted at headquarters")
-	case isApplied:
+	case isTombstoneApplied:
 		return pushVerdict(in, "pushed here after its deletion")
 	case wasPublished && !in.pushedAfter(theirs.GetPublishedAt().AsTime()):
 		return verdict(Remove, "deleted at headquarters")
