@@ -83,8 +83,8 @@ func (e *Enrollment) ParseFlags(token string, authorities []string) (err error) 
 // Enroll obtains a certificate for a new site, writes the site's configuration, and returns the path of that
 // file. The private key never leaves the machine. While no agent answers, Enroll tries again until ctx ends.
 //
-// After an interruption, call Enroll again, and it continues. Unless Again is set, it does not overwrite the
-// configuration, and does nothing if the site has its configuration already.
+// After an interruption, call Enroll again to continue. If the site has its configuration already, Enroll does
+// nothing, unless Again is set.
 func (e *Enrollment) Enroll(ctx context.Context) (file string, err error) {
 	site := &e.Site
 	if site.Dir, err = filepath.Abs(site.Dir); err != nil {
@@ -304,8 +304,8 @@ func (e *Enrollment) writeFiles(file string, key crypto.Signer, res *joinv1.Join
 		return err
 	}
 
-	// The common keys are the keys of the configuration that all members of headquarters share. The files that
-	// they refer to are written after the site's own files, since they take only names that are still free.
+	// The common keys are the keys of the configuration that all members of headquarters share. Their files
+	// take only names that are still free, so write them after the site's own files.
 	if err := site.receiveCommonKeys(key, certs, res); err != nil {
 		return fmt.Errorf("the configuration that the members of headquarters have in common: %w", err)
 	}
@@ -320,10 +320,11 @@ func (e *Enrollment) writeFiles(file string, key crypto.Signer, res *joinv1.Join
 	return atomicfile.Create(file, text, 0o600)
 }
 
-// writePushPasswords writes the htpasswd file that a new member of headquarters has received. Its embedded
-// registry then accepts pushes from the same users as the registries of the other members. It does nothing if
-// the site is no standby and has no RegistryHosts, or if its own settings configure who may push. An existing
-// file stays unchanged.
+// writePushPasswords writes the htpasswd file that a new member of headquarters has received. The member's
+// embedded registry then accepts pushes from the same users as the other members' registries.
+//
+// Only a standby or a site with RegistryHosts needs the file, and only if its own settings do not configure
+// who may push. An existing file stays unchanged.
 func (s *Site) writePushPasswords(key crypto.Signer, res *joinv1.JoinResponse) error {
 	sealed := res.GetHtpasswd()
 	isHeadquarters := s.Group == grouppath.Headquarters(s.Group)

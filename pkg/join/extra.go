@@ -30,8 +30,8 @@ func (s *Site) ReadSettings(file string) error {
 		return fmt.Errorf("%s: %w", file, err)
 	}
 
-	// All these fields are strings, because only config.Parse accepts every spelling of booleans and other
-	// values. It checks them later.
+	// Decode all values as strings, even booleans, because only config.Parse accepts all of their spellings.
+	// config.Parse checks the values later.
 	var parsed struct {
 		DataDir  string `yaml:"dataDir"`
 		HTTP     struct{ Listen string }
@@ -127,7 +127,8 @@ func (s *Site) addExtra(node *yaml.Node) error {
 				value = generated
 			}
 		case "registry":
-			// Values that were determined here, such as the account or a free port, replace those of Extra.
+			// Generate the section again, with Extra's type if the site has none. The generated values, such
+			// as the account or a free port, then replace those of Extra.
 			site := *s
 			kind := mappingValue(value, "type")
 			if site.Registry.Type == "" && kind != nil {

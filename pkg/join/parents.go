@@ -24,9 +24,8 @@ type contact struct {
 // chooseParents returns the addresses for the keys fabric.parents and fabric.fallbackParents. responder is the
 // agent that answered the join request.
 //
-// advertised are the addresses of the parent group that headquarters has on record. They may be private
-// addresses that this site can't reach, so addresses that are known to work are preferred, beginning with the
-// responder's.
+// advertised are the parent group's addresses according to headquarters. They may be private, and unreachable
+// from this site. So chooseParents prefers addresses that are known to work, beginning with the responder's.
 func (e *Enrollment) chooseParents(ctx context.Context, responder contact, advertised []string) (parents, fallback []string) {
 	parentGroup := grouppath.Parent(e.Site.Group)
 	switch {
@@ -49,7 +48,8 @@ func (e *Enrollment) chooseParents(ctx context.Context, responder contact, adver
 			parents = append(parents, c.addr)
 			parentSites = append(parentSites, c.id.Site)
 		case didNotAnswer && responder.id.Group == parentGroup && !slices.Contains(advertised, c.addr):
-			// The user gave this address along with that of a parent, so keep it: its agent may only be down.
+			// The user gave this address together with a parent's address. Its agent may be a parent that is
+			// down, so keep the address.
 			parents = append(parents, c.addr)
 		}
 	}
@@ -78,6 +78,7 @@ func (e *Enrollment) probe(ctx context.Context, responder contact, advertised []
 	}
 
 	var wg sync.WaitGroup
+	// contacts[0] is the responder, whose ID is known.
 	for i := range contacts[1:] {
 		c := &contacts[i+1]
 		wg.Go(func() {

@@ -23,9 +23,11 @@ func (p Ports) fabric() string { return cmp.Or(p.Fabric, FabricPort) }
 func (p Ports) raft() string   { return cmp.Or(p.Raft, RaftPort) }
 func (p Ports) http() string   { return cmp.Or(p.HTTP, HTTPPort) }
 
-// FindPorts replaces the default or configured ports of the site with the next free ones, if other programs on
-// this machine use them. It also sets Forwarded if Host, which must be set, is an IP address that does not
-// belong to this machine. It returns a sentence for each change of ports, to be displayed to the user.
+// FindPorts replaces each port of the site that another program uses with the next free one. It returns a
+// sentence for each change, to be displayed to the user.
+//
+// Host must be set. If Host is an IP address that does not belong to this machine, FindPorts also sets
+// Forwarded.
 func (s *Site) FindPorts() (notes []string, err error) {
 	return s.findPorts(func(address string) error {
 		l, err := net.Listen("tcp", address)

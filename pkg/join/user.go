@@ -31,7 +31,8 @@ func (e *Enrollment) EnrollUser(ctx context.Context, user, dir string) (address 
 		return err == nil
 	}
 
-	// Without a certificate or an interrupted attempt, nothing shows that files in the directory belong to this user.
+	// Refuse to overwrite files that may belong to somebody else. A key or a ca.crt counts as this user's only
+	// if dir also has the user's certificate, or the key of an interrupted attempt.
 	err = checkDirOwner(dir, id)
 	if !exists(identity.CertFile) && !exists(newKeyName) {
 		if exists(identity.KeyFile) || exists(identity.CACertFile) {
@@ -59,8 +60,8 @@ func (e *Enrollment) EnrollUser(ctx context.Context, user, dir string) (address 
 	anySite := func(agent identity.ID) error { return Related(agent.Group)(agent) }
 	res, responder, err := sendRequest(ctx, e.Dial, e.Addresses, e.Authorities, anySite, req)
 	if err != nil && !errors.Is(err, ErrNoAnswer) {
-		// The request was refused, so the key is useless. Without an answer, the key stays for the next attempt,
-		// since headquarters may have bound the token to it.
+		// The request was refused, so remove the key. After ErrNoAnswer the key stays for the next attempt,
+		// because headquarters may already have bound the token to that key.
 		err = errors.Join(err, os.Remove(newKeyPath))
 	}
 	if err != nil {

@@ -16,9 +16,11 @@ func comparesBaseline(g *catalogv1.Gate) bool {
 	return g.GetCheck().GetBaseline() == catalog.BaselineCompare
 }
 
-// baselineGates returns the gates that measure the baselines, one for each address whose documents are
-// compared. Unlike Prometheus, such an address can't be asked later for its answer before the release, so the
-// gate records that answer. These gates run right before the first group gets the release.
+// baselineGates returns the gates that record the baselines, one for each address that some gate compares with
+// its baseline. They run right before the first group gets the release.
+//
+// Prometheus can be asked about the past, but such an address cannot, so its answer must be recorded in
+// advance.
 func baselineGates(waves []Wave) (gates []*catalogv1.Gate) {
 	seen := map[string]bool{}
 	for _, w := range waves {

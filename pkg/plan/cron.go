@@ -84,7 +84,7 @@ func parseCron(s string) (cron, error) {
 		eitherDay:  words[cronDayOfMonth][0] != '*' && words[cronDayOfWeek][0] != '*',
 	}
 
-	// Both 0 and 7 mean Sunday, but time.Weekday has only 0.
+	// Both 0 and 7 mean Sunday, but time.Weekday has only 0. So move bit 7 to bit 0.
 	if hasBit(c.dayOfWeek, 7) {
 		c.dayOfWeek = c.dayOfWeek&^(1<<7) | 1
 	}
@@ -164,6 +164,7 @@ func hasBit(bits uint64, v int) bool { return bits>>v&1 == 1 }
 
 // neverMatches reports whether no date matches, such as 30 February.
 func (c cron) neverMatches() bool {
+	// With eitherDay, the day of the week alone is enough, and every month has each day of the week.
 	if c.eitherDay {
 		return false
 	}
@@ -215,6 +216,7 @@ func (c cron) nextOn(date, t time.Time, tz *time.Location) (time.Time, bool) {
 	instantOf := func(h, m int) time.Time {
 		return firstInstant(date.Add(time.Duration(h)*time.Hour+time.Duration(m)*time.Minute), tz)
 	}
+	// Skip the date, and below each hour, if even its last minute is not after t.
 	if !instantOf(23, 59).After(t) {
 		return time.Time{}, false
 	}
@@ -247,7 +249,8 @@ func firstInstant(wall time.Time, tz *time.Location) time.Time {
 	guess := time.Date(year, month, day, wall.Hour(), wall.Minute(), 0, 0, tz)
 	zoneStart, zoneEnd := guess.ZoneBounds()
 
-	// If the clocks show another time at that instant, they skip the wanted time.
+	// If the clocks show another time at guess, they skip the wanted time. The result is then the instant of
+	// the change, which is the start or the end of guess's offset.
 	displayed := wallClock(guess)
 	switch {
 	case displayed.After(wall):

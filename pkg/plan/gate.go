@@ -106,7 +106,8 @@ func (v value) prometheusCheck() *catalogv1.Check {
 			return example, nil
 		}
 
-		// A condition that treats the result as a single number is valid only if the query uses scalar().
+		// The condition does not fit a list of values. Accept it if it fits a single number and the query uses
+		// scalar(), which returns one.
 		if _, numberErr := condition.Parse(text, condition.Number); numberErr != nil {
 			return example, err
 		}

@@ -182,6 +182,7 @@ func (w *Wave) read(v value) {
 func (w *Wave) readSelection(o object) {
 	groups, byPath := o.get("groups")
 	selector, byLabel := o.get("selector")
+	// Exactly one of the two keys must be present.
 	if byPath == byLabel {
 		message := "has neither groups nor selector; write one of them"
 		if byPath {

@@ -135,7 +135,7 @@ type Wave struct {
 }
 
 // SkipsOfflineByDefault reports whether a wave skips offline groups only because its file does not set
-// onOffline. If other waves follow, such a wave does not skip all its groups: it waits until a group below
+// onOffline. If other waves follow, such a wave must not skip all its groups, so it waits until a group below
 // headquarters has the release.
 func (w Wave) SkipsOfflineByDefault() bool { return w.OnOffline == DefaultOnOffline && !w.onOfflineSet }
 

@@ -62,6 +62,7 @@ func ParsePolicies(name string, data []byte) ([]*catalogv1.Policy, []Warning, er
 					Text: "policy " + policy.Name + ": " + text + " " + mistake,
 				})
 			}
+			// An earlier policy hides the pattern if it has "**" or the same pattern.
 			if first := cmp.Or(policyOfPattern[matchAllPattern], policyOfPattern[text]); first != "" {
 				warn("has no effect, because the earlier policy " + first + " already matches it")
 			}

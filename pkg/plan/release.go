@@ -156,6 +156,8 @@ func (v value) ref(version string) string {
 	repository, tag, _ := cutTag(name)
 	var refusal *catalog.Refusal
 	patternErr := pattern.Repositories.Check(repository)
+	// The cases check the repository and the tag, first for a pattern and then for a plain name, and finally
+	// the digest.
 	switch {
 	case IsPattern(repository) && hasDigest:
 		v.fail("%s is a pattern, and a digest belongs to one image; remove one of them", quote(repository))

@@ -73,9 +73,9 @@ func Resolve(p *Plan, groups []Group) (*catalogv1.Plan, []Warning, error) {
 	return out, r.warnings, nil
 }
 
-// WaveFor returns the index of the wave for a group that joined after the plan was resolved. It returns -1 if
-// the plan leaves the group out. A plan that had all groups also includes each new group, in its last wave
-// unless another wave selects it.
+// WaveFor returns the index of the wave for a group that joined after the plan was resolved. That is the first
+// wave that selects the group. If no wave does, it is the last wave, provided that the plan included all
+// groups when it was resolved. Otherwise WaveFor returns -1.
 func WaveFor(p *catalogv1.Plan, g Group) int {
 	for i, w := range p.GetWaves() {
 		matchesLabels := len(w.GetMatchLabels()) > 0 && hasLabels(w.GetMatchLabels(), g.Labels)
@@ -143,13 +143,13 @@ func (r *resolver) resolveWave(i int) *catalogv1.Wave {
 		AwaitHealthy:  w.AwaitHealthy,
 	}
 
-	// By default, a wave skips offline groups. But if it tests the release, for later waves or by awaiting
-	// health, it must not skip all of them. NeedsCanary makes it wait until a group below headquarters has the
-	// release.
+	// By default, a wave skips offline groups. But a wave that tests the release must not skip all its groups,
+	// so NeedsCanary makes it wait until a group below headquarters has the release. A wave tests the release
+	// if it awaits health, or if other waves follow.
 	testsRelease := w.AwaitHealthy || i+1 < len(r.plan.Waves)
 	out.NeedsCanary = w.SkipsOfflineByDefault() && testsRelease
 
-	// Unreachable groups matter during the soak, unless the file explicitly chooses to skip them.
+	// The soak needs contact with the groups, unless the file explicitly sets onOffline to "skip".
 	alwaysSkips := w.OnOffline == DefaultOnOffline && w.onOfflineSet
 	out.SoakNeedsContact = w.Soak > 0 && !alwaysSkips
 
@@ -171,6 +171,7 @@ func (r *resolver) selectGroups(i int) []string {
 	hasError := false
 	for n, entry := range w.Groups {
 		at := w.place
+		// A plan that is not from a file has no groupPlaces.
 		if n < len(w.groupPlaces) {
 			at = w.groupPlaces[n]
 		}
@@ -207,9 +208,9 @@ func (r *resolver) selectGroups(i int) []string {
 	return groups
 }
 
-// addMatching adds the groups that match to a wave, unless a wave already has them. It returns the paths that
-// it has added. It also returns notes if nothing matches, or if earlier waves have some of the groups.
-// description is the pattern or the selector, for these notes.
+// addMatching adds to a wave each matching group that is in no wave yet, and returns the paths of those
+// groups. It also returns notes if nothing matches, or if earlier waves have some of the groups. description
+// is the pattern or the selector, for these notes.
 func (r *resolver) addMatching(
 	waveIndex int, description string, at place, match func(Group) bool,
 ) (added []string, notes []selectionNote) {
@@ -258,9 +259,10 @@ func (r *resolver) unmatchedAlternatives(entry string, at place) (notes []select
 	return notes
 }
 
-// addByPath adds the group with the given path to a wave. added is false if that wave already has it, which is
-// no error. If the group does not exist or is in an earlier wave, addByPath adds an error, and both results
-// are false.
+// addByPath adds the group with the given path to a wave. There are three outcomes:
+//   - The group is added: added and ok are true.
+//   - The wave has the group already: only ok is true.
+//   - The group does not exist, or is in an earlier wave: addByPath adds an error, and both results are false.
 func (r *resolver) addByPath(waveIndex int, path string, at place) (added, ok bool) {
 	comparePath := func(g Group, path string) int { return strings.Compare(g.Path, path) }
 	if _, known := slices.BinarySearchFunc(r.groups, path, comparePath); !known {

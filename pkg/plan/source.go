@@ -180,8 +180,9 @@ func (v value) header(kind string) (name string, spec value, ok bool) {
 	return name, spec, ok
 }
 
-// checkKind adds an error unless v is the kind of document that the caller expects. It reports whether it has
-// recognized another kind of document. Reading the rest of that document would only add misleading errors.
+// checkKind adds an error unless v, the value of the key "kind", is want. It returns true if v is recognized
+// as another kind of document. The caller then stops reading the document, which would only add misleading
+// errors.
 func (v value) checkKind(want string) (isOtherKind bool) {
 	got, isText := v.text()
 	if !isText || got == want {

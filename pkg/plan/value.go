@@ -105,6 +105,7 @@ func (v value) pairs(fix string) ([]pair, bool) {
 		v.fail("%s is not a mapping; %s", v.display(), fix)
 		return nil, false
 	}
+	// Content has two nodes for each key: the key and its value.
 	if n := len(v.node.Content) / 2; n > maxKeys {
 		v.fail("has %d keys; at most %d are allowed", n, maxKeys)
 		return nil, false

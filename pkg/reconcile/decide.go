@@ -31,19 +31,21 @@ type Facts struct {
 	Shadow bool
 	// Frozen means that a freeze keeps the tag as it is.
 	Frozen bool
-	// HadImage means that the tag is missing, but had an image in this group when the active freeze started.
+	// HadImage means that the tag is missing now, but had an image in this group when the active freeze
+	// started. It is false if the tag exists.
 	HadImage bool
 
 	// Overwritten means that a delivery has overwritten a push that is not published yet.
 	Overwritten bool
 	// Announced means that the registry has just reported a push, but does not serve the pushed image yet.
 	Announced bool
-	// Deletion is the catalog's entry that reports that the tag has disappeared from this registry of
-	// headquarters, while its record still exists. It is nil if the catalog lists none.
-	//
-	// Restore in the entry means that an operator wants the tag back. Expires means that the deletion is not
-	// propagated, and that the record expires once all registries of headquarters have deleted the tag. With
-	// neither, the deletion is to be propagated to all sites.
+	// Deletion is the catalog's entry for a tag that has disappeared from this registry of headquarters,
+	// although its record still exists. It is nil if the catalog lists no such entry. An entry is in one of
+	// three states:
+	//   - Restore is set: an operator wants the tag back.
+	//   - Expires is set: the deletion is not propagated. The record expires once all registries of
+	//     headquarters have deleted the tag.
+	//   - Neither is set: the deletion is to be propagated to all sites.
 	Deletion *catalogv1.Deletion
 	// MayLapse means that the tag may "lapse": it stays deleted in this registry of headquarters, so that its
 	// record can expire. LapsedElsewhere means that it has lapsed in some registry of headquarters.
@@ -78,8 +80,8 @@ type Facts struct {
 	Shared bool
 	// UpToDate means that this site has every record that its group has. It matters only if Shared is set.
 	UpToDate bool
-	// ByMember means that another member has published Theirs from the storage that it shares with this site.
-	// MemberWorks means that this other member is running, and can use the storage.
+	// ByMember means that another member has published Theirs, from the storage that both share. MemberWorks
+	// means that the publishing member is running, and can use the storage.
 	ByMember, MemberWorks bool
 
 	// DisputedFor is how long the tag has been disputed with its current digest. A tag is disputed while the
@@ -105,7 +107,7 @@ const (
 	HasPlatforms Question = iota + 1
 	// IsListed asks whether the registry still lists the tag, although it serves no manifest for it.
 	IsListed
-	// IsIntact asks whether it is still true that the registry was neither wiped nor restored.
+	// IsIntact asks whether the registry is still intact, which means neither wiped nor restored.
 	IsIntact
 	// ChangedByUser asks whether other content of the registry proves that the state of the tag does not come
 	// from a backup.
@@ -117,8 +119,8 @@ const (
 	LeftWithImage
 	// HasTarget asks whether the repository has the manifest of Theirs, under any tag or none.
 	HasTarget
-	// PredatesTarget asks whether, by the registry's push times, the tag has pointed to Ours since before it
-	// pointed to Theirs.
+	// PredatesTarget asks whether the registry's push time for Ours is earlier than the time at which the tag
+	// pointed to Theirs. If so, Ours has come back from a backup.
 	PredatesTarget
 )
 
@@ -145,8 +147,8 @@ const (
 	Watch
 	// Republish means that the caller publishes the push that was overwritten.
 	Republish
-	// Recall means that the caller stores that the tag matched the record before it was deleted, and decides
-	// again.
+	// Recall means that the base was lost, but the tag is known to have matched the record before it was
+	// deleted. The caller stores the record as the base, and decides again.
 	Recall
 	// Distrust means that the caller notes that the registry was wiped or restored, and decides again.
 	Distrust
@@ -161,16 +163,16 @@ type Decision struct {
 	// Wait is set if Next is Pause.
 	Wait time.Duration
 
-	// Moves means that the verdict changes the tag to another state than the one that this site last gave it.
-	// A freeze forbids that.
+	// Moves means that the verdict gives the tag a new state. Putting back the digest that this site last gave
+	// the tag is not a move. A freeze forbids moves.
 	Moves bool
 	// Turn means that the verdict changes a shared storage, so only the member whose turn it is may act.
 	Turn bool
 	// Disputed means that the decision depends on how long the tag has pointed to Ours. The caller measures
 	// that time, and passes it as Facts.DisputedFor.
 	Disputed bool
-	// Withdraw means that the deletion which the catalog lists for the tag no longer applies, usually because
-	// the tag is back. It must be withdrawn first.
+	// Withdraw means that the caller must first withdraw Facts.Deletion from the catalog. That entry no longer
+	// applies, usually because the tag is back.
 	Withdraw bool
 	// Warn means that an important image was deleted at this site: the newest one, or the live release.
 	Warn bool
@@ -243,7 +245,8 @@ type decider struct {
 }
 
 // ask returns the answer to a question. If there is no answer yet, it sets the next step to Ask, and both
-// results are false.
+// results are false. The caller of Decide then ignores the verdict, so a rule may treat a missing answer as
+// "no".
 func (d *decider) ask(q Question) (yes, answered bool) {
 	yes, answered = d.Answers[q]
 	if !answered {
@@ -262,8 +265,8 @@ func (d *decider) pause(atLeast time.Duration) {
 	}
 }
 
-// shouldExist reports whether the tag should exist at this site. That is so if it has a record that is neither
-// deleted nor expired (catalog.Optional), and the group does not keep only newer tags.
+// shouldExist reports whether the tag should exist at this site. That requires a record that is neither
+// deleted nor expired (catalog.Optional), and a group that keeps the tag.
 func (d *decider) shouldExist() bool {
 	return d.Theirs != nil && !d.Theirs.GetDeleted() && !d.Unkept && !catalog.Optional(d.Theirs)
 }
@@ -275,9 +278,11 @@ func (d *decider) republishOverwritten() {
 	}
 }
 
-// restoreNewest puts back the newest image or the live release, even though the settings accept deletions.
-// That setting is meant for retention rules, which are meant to delete old images. But the only image of a
-// repository stays deleted, since that is how a person removes a repository from a site.
+// restoreNewest overrides the setting that accepts deletions, which is meant for retention rules that delete
+// old images. If an important image was deleted, it sets Warn, and decides as follows:
+//   - The live release is always put back.
+//   - The newest image is put back, unless it is the only image of its repository. Deleting the only image is
+//     how a person removes a repository from a site.
 func (d *decider) restoreNewest() {
 	isAcceptedDeletion := d.Action == Accept && d.Ours.Digest == ""
 	isImportant := d.Newest || d.Live
@@ -295,6 +300,7 @@ func (d *decider) restoreNewest() {
 
 // completePlatforms delivers an index again if the registry lacks some of the subscribed platforms.
 func (d *decider) completePlatforms() {
+	// The rule applies only below headquarters, to an index whose tag already matches the record.
 	if d.Action != None && d.Action != Adopt {
 		return
 	}
@@ -305,7 +311,8 @@ func (d *decider) completePlatforms() {
 		return
 	}
 
-	// Without a base, another client may have pushed the index. Then only the registry has the answer.
+	// LacksPlatforms describes only this site's own deliveries. Without a base, another client may have pushed
+	// the index, so ask the registry.
 	lacksPlatforms := d.LacksPlatforms
 	if d.Action == Adopt && !d.Base.Known {
 		hasPlatforms, answered := d.ask(HasPlatforms)
@@ -316,9 +323,9 @@ func (d *decider) completePlatforms() {
 	}
 }
 
-// keepHeldSignature keeps the record of a signature that the registry has deleted together with its image, if
-// a hold protects that image. Both may come back. If only the signature was deleted, that counts like any
-// other deletion.
+// keepHeldSignature handles a missing signature of a held image. If the registry has deleted the signature
+// together with the image, the record is kept, because both may come back. If only the signature was deleted,
+// the verdict stays as it is.
 func (d *decider) keepHeldSignature() {
 	isDeletionVerdict := d.Action == Unpublish || d.Action == Lapse || d.Action == Report
 	if !isDeletionVerdict || !d.SignsHeld || d.Ours.Digest != "" || d.Deletion.GetRestore() {
@@ -331,9 +338,11 @@ func (d *decider) keepHeldSignature() {
 	}
 }
 
-// resumeListedDeletion continues a deletion that this site had listed in the catalog before it lost its local
-// state, including the base. The catalog drops such an entry when the tag gets another image. So the entry
-// proves that the tag pointed to the image of Theirs, which can be stored as the base again.
+// resumeListedDeletion handles a site that has listed a deletion in the catalog, and has then lost its base.
+//
+// The catalog drops such an entry when the tag gets another image. So the entry proves that the tag last
+// pointed to the image of Theirs. The step Recall stores that image as the base again, and the deletion
+// continues.
 func (d *decider) resumeListedDeletion() {
 	isPropagating := d.Deletion != nil && !d.Deletion.GetRestore() && !d.Deletion.GetExpires()
 	if isPropagating && !d.Base.Known && d.shouldExist() {
@@ -341,8 +350,9 @@ func (d *decider) resumeListedDeletion() {
 	}
 }
 
-// refillFrozen delivers a frozen tag to a new or wiped registry. It does so even if the catalog has deleted
-// the tag since the freeze started, or newer tags have taken its place.
+// refillFrozen delivers a frozen tag to a new or wiped registry, although the tag should no longer exist. The
+// catalog may have deleted the tag during the freeze, or newer tags may have replaced it. The freeze keeps the
+// tag in both cases.
 func (d *decider) refillFrozen() {
 	isNewOrWiped := d.Base.Digest == "" || d.Distrusted
 	if d.HadImage && isNewOrWiped && !d.shouldExist() {
@@ -355,6 +365,7 @@ func (d *decider) refillFrozen() {
 func (d *decider) requeueSwept() {
 	if d.Swept && d.Action.Changes() {
 		d.Next = Requeue
+		// Keep a running dispute, so that the caller continues to measure its time.
 		d.Disputed = d.DisputedFor > 0
 	}
 }
@@ -368,7 +379,9 @@ func (d *decider) awaitAnnouncedPush() {
 	}
 }
 
-// repairLosses delivers an image again if the registry has lost a part of it.
+// repairLosses delivers an image again if the registry has lost a part of it. There are two cases:
+//   - The tag is correct, but content of its image was lost.
+//   - The tag seems to be missing, but the registry still lists it, so only its manifest was lost.
 func (d *decider) repairLosses() {
 	isOutdated := d.Theirs.GetRevision() < d.BaseRevision || d.BaseIsNewer
 	hasLapsed := d.Action == Lapse && d.Deletion.GetExpires()
@@ -376,6 +389,7 @@ func (d *decider) repairLosses() {
 		return
 	}
 
+	// First case: the tag exists.
 	if d.Ours.Digest != "" {
 		if d.Incomplete && d.Ours.Digest == catalog.TagDigest(d.Theirs) {
 			d.Verdict = verdict(Deliver, "something under it was lost")
@@ -383,8 +397,8 @@ func (d *decider) repairLosses() {
 		return
 	}
 
-	// The tag seems to be missing. If the registry still lists it, it has lost only the manifest, unless it is
-	// deleting the tag right now. The pause gives such a deletion time to finish.
+	// Second case: the tag seems to be missing. A registry also lists a tag while it is deleting it, so pause
+	// before the delivery. That gives such a deletion time to finish.
 	isDeletionVerdict := d.Action == Unpublish || d.Action == Lapse || d.Action == Report || d.Action == Accept
 	mayBeLoss := isDeletionVerdict || d.Incomplete
 	if d.Action == Deliver || !mayBeLoss {
@@ -400,12 +414,15 @@ func (d *decider) repairLosses() {
 // It covers the time in which that member notices a restore, and takes over a delivery.
 const memberDelay = 2 * time.Minute
 
-// resolveEarlierImage handles a tag in a shared storage that points to an earlier image, when this site has
-// never seen the newer image that another member has published from that storage.
+// resolveEarlierImage handles this situation in a shared storage: another member has published Theirs, this
+// site has never seen that image, and the tag now points to an earlier image.
 //
-// Either somebody has pushed the earlier image again, or the storage was restored from a backup. This site's
-// marker, the image with which it normally detects a restore, does not help: the backup may be newer than
-// everything that this site has seen.
+// Either somebody has pushed the earlier image again, or the storage was restored from a backup. This site
+// normally detects a restore with its marker image. That does not help here, because the backup may be newer
+// than everything that this site has seen. So the rule looks for other evidence:
+//   - The registry has reported the push: publish the earlier image.
+//   - The repository lacks the image of Theirs: the storage was restored, so deliver Theirs.
+//   - There is no evidence: stand by, so that the other member decides.
 func (d *decider) resolveEarlierImage() {
 	ours := d.Ours.Digest
 	theirs := d.Theirs
@@ -415,6 +432,8 @@ func (d *decider) resolveEarlierImage() {
 		return
 	}
 
+	// Continue only if the earlier image may have to be published. Without a base, Merge chooses Deliver for
+	// an earlier image, although that image may be a new push.
 	deliversWithoutBase := d.Action == Deliver && !d.Base.Known && ours != catalog.TagDigest(theirs)
 	mayPublish := d.PublishMatch && !d.Distrusted
 	mayBePush := deliversWithoutBase && mayPublish
@@ -436,7 +455,8 @@ func (d *decider) resolveEarlierImage() {
 		}
 	}
 
-	// It is still unclear. Leave the decision to the other member, whose marker can detect a restore.
+	// There is no evidence. Leave the decision to the other member, whose marker can detect a restore. This
+	// site keeps its own verdict only if that member does not work and memberDelay has passed.
 	d.Disputed = true
 	if d.MemberWorks || d.DisputedFor < memberDelay {
 		d.Next = StandBy
@@ -448,16 +468,18 @@ func (d *decider) hasNotifiedPush() bool {
 	return isKnownTime(d.PushedAt) && !d.pushedBefore(latestPush(d.Theirs))
 }
 
-// checkIntact makes sure that the registry was not just wiped or restored, before a verdict relies on its
-// content. After such a loss, the content looks like deletions and pushes of older images, which must not be
-// published. And a frozen site must not mistake the loss for a deletion that waits for the end of the freeze.
-// A new ref with a notification needs no check, since it is a push in any case.
+// checkIntact asks whether the registry was just wiped or restored, if the verdict relies on the registry's
+// content. If so, the next step is Distrust.
+//
+// A wipe or a restore looks like deletions and pushes of older images, which must not be published. At a
+// frozen site, it also looks like a deletion that waits for the end of the freeze.
 func (d *decider) checkIntact() {
-	// These verdicts also rely on the registry. A new Lapse lists a deletion in the catalog, and an Adopt
-	// stores that a frozen tag is missing.
+	// Besides publishing, two verdicts rely on the registry. A new Lapse lists a deletion in the catalog, and
+	// an Adopt stores that a frozen tag is missing.
 	listsDeletion := d.Action == Lapse && !d.Deletion.GetExpires()
 	adoptsMissingFrozenTag := d.Action == Adopt && d.HadImage
 	reliesOnRegistry := d.Action.Publishes() || listsDeletion || adoptsMissingFrozenTag
+	// A new ref with a notification is a push in any case, so it needs no check.
 	isNewPush := d.Action == Publish && d.Theirs == nil && !d.PushedAt.IsZero()
 	if !reliesOnRegistry || isNewPush {
 		return
@@ -468,9 +490,12 @@ func (d *decider) checkIntact() {
 	}
 }
 
-// detectMissedRestore prevents publishing an image that a backup has brought back, in case the marker has not
-// revealed the restore. It applies if the base is the image of Theirs, so the tag has pointed to that image
-// here. A real push would then have a later push time, while a restored tag has the time of its earlier push.
+// detectMissedRestore prevents publishing an image that a backup has brought back, in case the marker image
+// has not revealed the restore.
+//
+// It applies if the tag has pointed to the image of Theirs here, and now points to another image. The push
+// time tells the two causes apart: a real push is later than Theirs, whereas a restored tag has its old push
+// time.
 func (d *decider) detectMissedRestore() {
 	if d.Action != Publish || !d.HasPushTimes || !d.shouldExist() {
 		return
@@ -486,8 +511,8 @@ func (d *decider) detectMissedRestore() {
 		return
 	}
 	if !slices.Contains(d.Theirs.GetHistory(), d.Ours.Digest) {
-		// An unknown image may be a push to a registry whose clock is behind. In that case the replaced image
-		// is still in the repository.
+		// Ours was never published, so it may be a real push to a registry whose clock is behind. A push leaves
+		// the image of Theirs in the repository, so keep the verdict if that image is still there.
 		hasTarget, answered := d.ask(HasTarget)
 		if hasTarget || !answered {
 			return
@@ -522,13 +547,16 @@ func (d *decider) applyFreeze() {
 	if !d.Frozen {
 		return
 	}
+	// A verdict of refillFrozen also gets the step Freeze, which gives the tag its image from before the
+	// freeze.
 	refills := d.HadImage && d.Action == Deliver && !d.shouldExist()
 	if d.Moves || refills {
 		d.Next = Freeze
 	}
 }
 
-// coordinateSharedStorage lets only one member at a time change a shared storage.
+// coordinateSharedStorage lets only one member at a time change a shared storage. It sets Turn for a verdict
+// that writes, and stands by if another member may have set the tag.
 func (d *decider) coordinateSharedStorage() {
 	if !d.Shared {
 		return
@@ -539,19 +567,23 @@ func (d *decider) coordinateSharedStorage() {
 		d.Turn = d.Action != Report
 		// The intent is the digest that this site noted just before it last wrote the tag.
 		pointsToIntent := d.Intent != "" && d.Ours.Digest == d.Intent
+		// If the tag is as this site left it, no other member has changed it.
 		if d.Ours.Digest == d.Base.Digest || pointsToIntent {
 			return
 		}
 
-		// This site has not put the tag. Another member may have delivered a record that this site has not
-		// received yet, and that delivery must not be reverted.
+		// Somebody else has set the tag. Another member may have delivered a record that this site has not
+		// received yet. That delivery must not be reverted, so stand by until such a record has had time to
+		// arrive and this site is up to date.
 		d.Disputed = true
 		if d.DisputedFor < d.RecordDelay || !d.UpToDate {
 			d.Next = StandBy
 		}
 	case Adopt:
 		if d.Referrers {
-			hasReferrers, _ := d.ask(HasReferrers) // another member may have delivered them
+			// Another member may have delivered the referrers. Upload them, and wait for the turn, only if
+			// they are missing.
+			hasReferrers, _ := d.ask(HasReferrers)
 			d.Referrers = !hasReferrers
 			d.Turn = !hasReferrers
 		}

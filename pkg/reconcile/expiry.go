@@ -6,13 +6,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// mergeExpired decides about a record that has expired, or has become a tombstone (the record of a deletion)
-// after that. No tag is changed for such a record. As in Merge, ours is the tag in the registry, theirs is the
-// record, and the base is what this site last delivered or published.
+// mergeExpired decides about a record that has expired, including one that has later become a tombstone (the
+// record of a deletion). The verdict never changes the tag. As in Merge, ours is the tag in the registry,
+// theirs is the record, and the base is what this site last delivered or published.
 //
-// A record expires only when all registries of headquarters have deleted its tag. So if the tag exists there
-// again, it was pushed, unless it can come from a backup. Distrusted means that the registry was wiped or
-// restored.
+// A record expires only when all registries of headquarters have deleted its tag. So a tag that exists there
+// again was either pushed, or restored from a backup. Only a push may be published.
 func mergeExpired(in Input) Verdict {
 	theirs := in.Theirs
 	ours := in.Ours.Digest
@@ -21,8 +20,9 @@ func mergeExpired(in Input) Verdict {
 		isRecordImage := ours == catalog.TagDigest(theirs)
 		wasPublished := ours == theirs.GetTarget().GetDigest() || slices.Contains(theirs.GetHistory(), ours)
 
-		// The tag is new if it was pushed after the record was published. It is also new if this site has a
-		// base from a record, and the tag or the record has changed since then.
+		// Two signs point to a new push: the push time is after the record's publication, or the tag or the
+		// record has changed since this site stored its base. Neither counts if the registry was wiped or
+		// restored (Distrusted).
 		isAdopted := in.Base == in.Ours && in.BaseRevision == theirs.GetRevision()
 		changedSinceBase := in.BaseRevision > 0 && !isAdopted
 		isAfterRecord := in.pushedAfter(theirs.GetPublishedAt().AsTime())
@@ -40,18 +40,20 @@ func mergeExpired(in Input) Verdict {
 		}
 	}
 
+	// Nothing was pushed. If the tag matches the record, at most the base needs an update.
 	if ours != "" && ours == catalog.TagDigest(theirs) {
 		return verdict(mergeEqual(in).Action, "as the catalog says")
 	}
 	return verdict(None, "it has expired")
 }
 
-// allowLapse is a rule of Decide. It lets a tag lapse if its deletion is not propagated: the tag stays deleted
-// in this registry of headquarters, so that its record can expire. Also, a registry that never had the image
-// does not fetch it after another registry of headquarters has deleted it.
+// allowLapse is a rule of Decide. It lets a missing tag lapse: the tag stays deleted in this registry of
+// headquarters, so that its record can expire. A tag lapses in three cases:
+//   - It has lapsed already (Deletion has Expires).
+//   - It was deleted here, and the deletion is not propagated (the verdict is Report).
+//   - It would be delivered, but has lapsed in another registry of headquarters, and this registry is trusted.
 //
-// A deletion that the catalog lists has Restore set if an operator wants the tag back, and Expires if the tag
-// has lapsed already.
+// A tag never lapses if an operator wants it back (Deletion has Restore).
 func (d *decider) allowLapse() {
 	if !d.MayLapse || d.Ours.Digest != "" || !d.shouldExist() || d.Deletion.GetRestore() {
 		return

@@ -51,12 +51,13 @@ type Input struct {
 	// After this site has carried out a tombstone, it is known and has no digest. It is unknown if it was lost
 	// or never stored.
 	Base Side
-	// BaseRevision is the revision of the record from which Base came, or 0 if it came from no record.
-	// Revisions are valid only within one epoch of the catalog. So it is also 0 for a base from an epoch from
-	// which the catalog does not descend.
+	// BaseRevision is the revision of the record from which Base came, or 0 if Base came from no record.
+	// Revisions are valid only within one epoch of the catalog. So BaseRevision is also 0 if the catalog does
+	// not descend from the base's epoch.
 	BaseRevision uint64
-	// Intent is the digest that this site stored just before it wrote the tag. It is set as long as it is
-	// unknown whether the write happened. If the tag points to it, it is used as the base.
+	// Intent is the digest that this site stored just before it wrote the tag. Intent stays set while the
+	// outcome of that write is unknown. If the tag points to Intent, the write has happened, and Intent
+	// becomes the base.
 	Intent string
 	// IntentRevision is the revision of the record for which the intent was stored.
 	IntentRevision uint64
@@ -69,9 +70,9 @@ type Input struct {
 	// HistoryFull means that Theirs is a tombstone whose history has reached its maximum length, so older
 	// digests may be missing from it.
 	HistoryFull bool
-	// Own means that Theirs was published by this site, or by a site that shares its storage, so this registry
-	// has had that content. Theirs then replaces an older base, because the response to the publication may
-	// have been lost before the base was stored.
+	// Own means that Theirs was published by this site, or by a site that shares its storage. So this registry
+	// has had the image of Theirs, and Merge uses Theirs in place of an older base. The base can be older if
+	// the response to the publication was lost.
 	Own bool
 
 	// PublishMatch means that pushes to the repository are published automatically.
@@ -285,7 +286,7 @@ func Merge(in Input) Verdict {
 		return verdict(Deliver, "it is pinned")
 	}
 
-	// This site has published the record, but has not stored it as the base.
+	// This site has published the record, but has not stored it as the base. Use the record as the base.
 	if in.Own && in.Base.Known && theirs.GetRevision() > in.BaseRevision {
 		in.Base = Side{Known: true, Digest: catalog.TagDigest(theirs)}
 		in.BaseRevision = theirs.GetRevision()
@@ -298,13 +299,16 @@ func Merge(in Input) Verdict {
 	// changed.
 	if in.Base.Known && in.Base.Digest == in.Ours.Digest {
 		predatesFanout := in.Place == Headquarters && in.Existing && in.BaseRevision == 0
+		// A tag from before fanout may have an image that exists nowhere else in the catalog. A conflict keeps
+		// that image.
 		if predatesFanout && !in.Distrusted && in.hasUnpublishedImage() {
 			return verdict(Conflict, "set here before fanout was installed")
 		}
 		return verdict(Deliver, "the catalog has a newer version")
 	}
 
-	// The tag differs from the base, too, or the base is unknown.
+	// The tag differs from the base, too, or the base is unknown. In a distrusted registry, that is no sign of
+	// a push, so the record is delivered. At headquarters, a conflict also keeps an unpublished image.
 	if in.Distrusted {
 		if in.Place == Headquarters && in.PublishMatch && in.hasUnpublishedImage() {
 			return verdict(Conflict, "the registry was wiped or restored, and has a version that was never "+
@@ -381,33 +385,39 @@ func pushVerdict(in Input, reason string) Verdict {
 	return verdict(Publish, reason)
 }
 
-// mergeTombstone decides about a tag that exists although its record is a tombstone.
+// mergeTombstone decides about a tag that exists although its record is a tombstone. The tag is either left
+// over from before the deletion, and is removed, or was set again later.
 func mergeTombstone(in Input) Verdict {
 	theirs := in.Theirs
 	ours := in.Ours.Digest
 	wasPublished := ours == theirs.GetTarget().GetDigest() || slices.Contains(theirs.GetHistory(), ours)
 
-	// If this site has already carried out the tombstone, the tag must have been set again later. If the site
-	// saw the tag missing only before the tombstone, that does not follow.
+	// If this site has already carried out this tombstone, the tag must have been set again later. A missing
+	// tag in the base proves that only if the base has the tombstone's revision.
 	isTombstoneApplied := in.Base.Known && in.Base.Digest == "" && in.BaseRevision == theirs.GetRevision()
 
 	switch {
 	case in.Base.Known && in.Base.Digest == ours && in.BaseRevision > 0:
+		// The tag is unchanged since this site delivered or published it.
 		return verdict(Remove, "deleted at headquarters")
 	case in.Distrusted && wasPublished:
+		// A backup has brought the deleted image back.
 		return verdict(Remove, "deleted at headquarters, before the registry was restored")
 	case in.Place == Below && !wasPublished && !in.Base.Known && in.HistoryFull:
-		// The image may be too old for the record's history. A live record would have replaced it, too.
+		// The image may have been published so long ago that the history has dropped it. So treat it as drift.
 		return driftVerdict(in.Drift.Changed, Remove, "deleted at headquarters")
 	case in.Place == Below && !wasPublished:
 		return verdict(Foreign, "deleted at headquarters; the version here was never in the catalog")
 	case in.Place == Below && isTombstoneApplied:
 		return driftVerdict(in.Drift.Changed, Remove, "set here after its deletion at headquarters")
 	case in.Place == Below:
+		// The tag is left over from before the deletion.
 		return verdict(Remove, "deleted at headquarters")
 	case isTombstoneApplied:
+		// This case and the remaining ones are at headquarters.
 		return pushVerdict(in, "pushed here after its deletion")
 	case wasPublished && !in.pushedAfter(theirs.GetPublishedAt().AsTime()):
+		// The image is a published one, and nothing shows that it was pushed after the deletion.
 		return verdict(Remove, "deleted at headquarters")
 	}
 	return pushVerdict(in, "pushed here, deleted elsewhere")
@@ -518,9 +528,10 @@ func latestPush(rec *catalogv1.Record) time.Time {
 	return rec.GetPublishedAt().AsTime()
 }
 
-// pushedAfter reports whether Ours was certainly pushed after the time at, which is a time of Theirs. It
-// allows for differences between the clocks. A push after this site first saw Theirs counts as later in any
-// case.
+// pushedAfter reports whether Ours was certainly pushed after the time at, which is the push or publication
+// time of Theirs. That is certain in two cases:
+//   - Ours was pushed after this site first saw Theirs. Both times come from the same clock.
+//   - Ours was pushed more than ClockBound after at.
 func (in Input) pushedAfter(at time.Time) bool {
 	if isKnownTime(in.PushedAt) && isKnownTime(in.TheirsSeen) && in.PushedAt.After(in.TheirsSeen) {
 		return true
