@@ -32,9 +32,10 @@ func (e *Enrollment) chooseParents(ctx context.Context, responder contact, adver
 	case parentGroup == "": // headquarters has no parent
 		return nil, nil
 	case len(advertised) == 0:
+		// Headquarters knows no address, so use the addresses that the user gave.
 		return e.Addresses, nil
-		// The responder was reached at an advertised address, so such addresses work from here.
 	case slices.Contains(advertised, responder.addr):
+		// The responder was reached at an advertised address, so such addresses work from here.
 		return advertised, nil
 	}
 

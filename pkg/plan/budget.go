@@ -46,7 +46,7 @@ func ParseBudgets(
 	src := &source{name: name}
 	docs := src.documents(data)
 	switch {
-	case len(src.errors) > 0:
+	case len(src.errors) > 0: // the file could not be decoded, and its error was already added
 	case len(docs) == 0:
 		src.fail(0, "", "is empty; write a budget. To remove one, run: fanoutctl budget delete NAME")
 	case len(docs) > maxBudgets:

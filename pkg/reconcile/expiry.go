@@ -31,11 +31,11 @@ func mergeExpired(in Input) Verdict {
 
 		switch {
 		case isNew && isRecordImage:
+			// The record's own image was pushed again. It is published whatever the settings are.
 			return verdict(Publish, "pushed here after its deletion")
-
-			// Unlike the case above, pushVerdict publishes only if the settings allow it and the registry is
-			// trusted.
 		case isNew, !wasPublished, in.Distrusted && !isRecordImage:
+			// Another image is here: it is a new push, was never published, or is in a distrusted registry.
+			// pushVerdict publishes it only if the settings allow that and the registry is trusted.
 			return pushVerdict(in, "pushed here after its deletion")
 		}
 	}

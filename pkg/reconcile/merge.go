@@ -464,8 +464,8 @@ func mergeBaseLost(in Input) Verdict {
 		return verdict(Conflict, "set here before fanout was installed")
 	case in.pushedBefore(theirs.GetPushedAt().AsTime()):
 		return verdict(Deliver, "the version here was pushed earlier")
-		// With Own or TheirsShown, this registry has had the image of Theirs, so Ours came later.
 	case in.pushedAfter(latestPush(theirs)), in.Own, in.TheirsShown:
+		// Ours came later: either the push times show it, or this registry has had the image of Theirs before.
 		return verdict(Publish, "pushed here")
 	}
 
