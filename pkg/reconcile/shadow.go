@@ -19,8 +19,9 @@ import (
 // and forgets the base. So when the mode ends, such changes count neither as drift nor as conflicts.
 
 // recallUnseenDeletion handles a tag that was deleted at headquarters before this site had stored the record's
-// image as its base. Without that base, Merge can't tell a deleted tag from one that has not arrived yet. If
-// the registry has reported the deletion, the step Recall makes the caller store the base and decide again.
+// image as its base. Without that base, Merge can't tell a deleted tag from one that has not arrived yet. So
+// if the registry has reported the deletion of that image, recallUnseenDeletion chooses the step Recall, which
+// makes the caller store the base and decide again.
 func (d *decider) recallUnseenDeletion() {
 	isMissing := d.Ours.Digest == "" && catalog.TagDigest(d.Theirs) != ""
 	if d.Place != Headquarters || !isMissing || d.Deletion.GetRestore() {
@@ -70,7 +71,7 @@ func (d *decider) requireUserChange() {
 	// Each case that returns keeps the verdict. The other cases continue below the switch, which replaces it.
 	switch {
 	case !isGone && !slices.Contains(d.Theirs.GetHistory(), d.Ours.Digest):
-		// The tag points to an image that is not among the record's earlier targets, so it is a new push.
+		// Publish: the image is not among the record's earlier targets, so this is a new push.
 		return
 	case d.Deletion.GetRestore():
 		// Do not publish: an operator wants the tag back.

@@ -96,6 +96,7 @@ type file struct {
 }
 
 func (f *file) readAt(p []byte, off int64) (int, error) {
+	// injectedError has the same check, but this one avoids building the label for every read.
 	if f.disk.injectFailure != nil {
 		if err := f.disk.injectedError(f.label + ".read"); err != nil {
 			return 0, err
@@ -105,6 +106,7 @@ func (f *file) readAt(p []byte, off int64) (int, error) {
 }
 
 func (f *file) writeAt(p []byte, off int64) error {
+	// As in readAt, the label is built only in tests.
 	if f.disk.injectFailure != nil {
 		if err := f.disk.injectedError(f.label + ".write"); err != nil {
 			// An injected failure leaves a partial write behind, as a real failure can.

@@ -167,8 +167,8 @@ func decodeCheckpoint(b []byte) (checkpoint, error) {
 		return checkpoint{}, fmt.Errorf("%w: checkpoint at byte %d of %d", ErrDamaged, c.hashed, c.size)
 	}
 
-	// The checkpoint does not name its algorithm, so try both. A hash state from another version of Go may be
-	// refused here. The blob is then hashed from the start.
+	// The checkpoint does not name its algorithm, so try both. The loop assigns each hash to c.hash. Both may
+	// refuse a hash state from another version of Go. The caller then hashes the blob from the start.
 	var err error
 	for _, c.hash = range []hash.Hash{sha256.New(), sha512.New()} {
 		if err = c.hash.(encoding.BinaryUnmarshaler).UnmarshalBinary(body[checkpointFixedSize:]); err == nil {

@@ -284,6 +284,8 @@ func (in *Ingest) verify() error {
 		e.hash = digests.New(e.digest())
 		for off := int64(0); off < e.size; off += PieceSize {
 			if err := e.hashPiece(nil, 0, off, min(PieceSize, e.size-off), data); err != nil {
+				// The new hash is incomplete. Leave resumed set, so that the next Commit hashes everything
+				// again.
 				e.resumed = true
 				return err
 			}

@@ -19,6 +19,7 @@ import (
 // DropDamaged returns false if there is no such content, or if it is intact. It reads the whole file, and the
 // registry may serve requests meanwhile.
 func (e *Registry) DropDamaged(ctx context.Context, digest string) (bool, error) {
+	// The storage has the content under its SHA-256 digest, even if digest is a SHA-512 digest.
 	stored, err := e.collector.storedAs(digest)
 	if err != nil || stored == "" {
 		return false, err
@@ -39,7 +40,8 @@ func (e *Registry) DropDamaged(ctx context.Context, digest string) (bool, error)
 	if ctx.Err() != nil {
 		return false, ctx.Err()
 	}
-	// A read error counts as damage, since a file that the disk cannot read is lost as well.
+	// Keep the file only if it is readable and matches the digest. A file that the disk cannot read is lost as
+	// well.
 	if err == nil && digests.Sum(h) == digest {
 		return false, nil
 	}
