@@ -3,7 +3,6 @@ package embedded
 import (
 	"bytes"
 	"errors"
-	"fmt"
 	"io"
 	"net/http"
 	"strings"
@@ -139,41 +138,6 @@ func serveMiss(w http.ResponseWriter, code errcode.ErrorCode, miss *registry.Mis
 		code = errcode.ErrorCodeUnavailable
 	}
 	_ = errcode.ServeJSON(w, code.WithMessage(code.Message()+": "+miss.Reason).WithDetail(detail))
-}
-
-// resolvesAtMirror reports whether the request comes from containerd, which resolves a tag of another registry
-// at this mirror, with no proxy in between. Docker uses the same code if it has containerd's image store.
-func resolvesAtMirror(r *http.Request) bool {
-	header := r.Header
-	accept := header.Get("Accept")
-	userAgent := r.UserAgent()
-
-	isDocker := strings.HasPrefix(userAgent, "docker/") && strings.Contains(userAgent, " containerd-client/")
-	usesContainerd := isDocker || strings.HasPrefix(userAgent, "containerd/")
-	// containerd names the original registry in the parameter ns when it asks a mirror.
-	asksMirror := r.Method == http.MethodHead && r.URL.Query().Has("ns")
-	// A pull accepts both manifests and indexes. The check before a push accepts only the one type that is
-	// pushed.
-	isPull := strings.Contains(accept, "oci.image.manifest") && strings.Contains(accept, "oci.image.index")
-	// A proxy adds at least one of these headers.
-	isDirect := header.Get("Via")+header.Get("Forwarded")+header.Get("X-Forwarded-For")+header.Get("X-Forwarded-Proto") == ""
-	return usesContainerd && asksMirror && isPull && isDirect
-}
-
-// writeStatusLine responds with status 409, and with reason as the text of the status line. After a failed
-// HEAD request, containerd prints only the status line. For status 404 it does not even print that line, so
-// another status is needed. writeStatusLine returns false if it cannot take over the connection.
-func writeStatusLine(w http.ResponseWriter, reason string) bool {
-	// net/http itself writes only the standard texts in a status line.
-	conn, _, err := http.NewResponseController(w).Hijack()
-	if err != nil {
-		return false
-	}
-	defer conn.Close()
-
-	_, _ = fmt.Fprintf(conn, "HTTP/1.1 %d %s\r\nConnection: close\r\nContent-Length: 0\r\n\r\n",
-		http.StatusConflict, strings.Join(strings.Fields(reason), " "))
-	return true
 }
 
 // notFoundRecorder records a response with the status 404 instead of sending it. It passes all other responses
