@@ -119,8 +119,8 @@ const (
 	LeftWithImage
 	// HasTarget asks whether the repository has the manifest of Theirs, under any tag or none.
 	HasTarget
-	// PredatesTarget asks whether the registry's push time for Ours is earlier than the time at which the tag
-	// pointed to Theirs. If so, Ours has come back from a backup.
+	// PredatesTarget asks whether, by the registry's push times, Ours was pushed before the image of Theirs.
+	// If so, Ours has probably come back from a backup.
 	PredatesTarget
 )
 

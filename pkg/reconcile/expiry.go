@@ -40,7 +40,7 @@ func mergeExpired(in Input) Verdict {
 		}
 	}
 
-	// Nothing was pushed. If the tag matches the record, at most the base needs an update.
+	// There is nothing to publish. If the tag matches the record, at most the base needs an update.
 	if ours != "" && ours == catalog.TagDigest(theirs) {
 		return verdict(mergeEqual(in).Action, "as the catalog says")
 	}

@@ -299,8 +299,7 @@ func Merge(in Input) Verdict {
 	// changed.
 	if in.Base.Known && in.Base.Digest == in.Ours.Digest {
 		predatesFanout := in.Place == Headquarters && in.Existing && in.BaseRevision == 0
-		// A tag from before fanout may have an image that exists nowhere else in the catalog. A conflict keeps
-		// that image.
+		// A tag from before fanout may have an image that was never published. A conflict keeps that image.
 		if predatesFanout && !in.Distrusted && in.hasUnpublishedImage() {
 			return verdict(Conflict, "set here before fanout was installed")
 		}
@@ -308,7 +307,8 @@ func Merge(in Input) Verdict {
 	}
 
 	// The tag differs from the base, too, or the base is unknown. In a distrusted registry, that is no sign of
-	// a push, so the record is delivered. At headquarters, a conflict also keeps an unpublished image.
+	// a push, so the record is delivered. If the tag at headquarters has an image that could have been
+	// published but never was, a conflict also keeps that image.
 	if in.Distrusted {
 		if in.Place == Headquarters && in.PublishMatch && in.hasUnpublishedImage() {
 			return verdict(Conflict, "the registry was wiped or restored, and has a version that was never "+
@@ -401,7 +401,7 @@ func mergeTombstone(in Input) Verdict {
 		// The tag is unchanged since this site delivered or published it.
 		return verdict(Remove, "deleted at headquarters")
 	case in.Distrusted && wasPublished:
-		// A backup has brought the deleted image back.
+		// The registry is distrusted, so the deleted image counts as restored from a backup.
 		return verdict(Remove, "deleted at headquarters, before the registry was restored")
 	case in.Place == Below && !wasPublished && !in.Base.Known && in.HistoryFull:
 		// The image may have been published so long ago that the history has dropped it. So treat it as drift.
@@ -414,7 +414,7 @@ func mergeTombstone(in Input) Verdict {
 		// The tag is left over from before the deletion.
 		return verdict(Remove, "deleted at headquarters")
 	case isTombstoneApplied:
-		// This case and the remaining ones are at headquarters.
+		// From here on, the site belongs to headquarters. The tag was set after the site had removed it.
 		return pushVerdict(in, "pushed here after its deletion")
 	case wasPublished && !in.pushedAfter(theirs.GetPublishedAt().AsTime()):
 		// The image is a published one, and nothing shows that it was pushed after the deletion.
