@@ -16,7 +16,7 @@ import (
 )
 
 // StepFinder finds the steps of rollouts that have not been reported in this term of leadership. A step is an
-// entry in a rollout's history. The search begins notify.StepAge before the last change of the catalog, so
+// entry in a rollout's history. The search begins notify.MaxStepAge before the last change of the catalog, so
 // that each step is reported at least once, even if the leader changes.
 type StepFinder struct {
 	report func(Step)
@@ -57,7 +57,7 @@ func (f *StepFinder) Update(snap *catalog.Snapshot) {
 	if f.began.IsZero() || snap.Clock().Before(f.began) {
 		clear(f.cursors)
 		f.began = snap.Clock()
-		for _, r := range endedSince(snap, f.began.Add(-notify.StepAge)) {
+		for _, r := range endedSince(snap, f.began.Add(-notify.MaxStepAge)) {
 			f.updateRollout(snap, r)
 		}
 	}
@@ -96,7 +96,7 @@ func endedSince(snap *catalog.Snapshot, since time.Time) (out []*catalogv1.Rollo
 func (f *StepFinder) updateRollout(snap *catalog.Snapshot, r *catalogv1.Rollout) {
 	cursor := f.cursors[r.GetId()]
 	if cursor == nil {
-		cursor = &stepCursor{at: f.began.Add(-notify.StepAge), reported: map[string]bool{}}
+		cursor = &stepCursor{at: f.began.Add(-notify.MaxStepAge), reported: map[string]bool{}}
 		f.cursors[r.GetId()] = cursor
 	}
 
