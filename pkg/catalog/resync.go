@@ -82,15 +82,9 @@ func (v View) resyncFor(id string, childPosition *catalogv1.Position, child Chil
 		prunedThrough: v.snap.prunedThrough,
 	}
 
-	// A difference requires all of the following:
-	//   - The child is in this catalog's history.
-	//   - This catalog has all records of the view (isExact).
-	//   - The child's holding is not empty, which means that it has a demand.
-	//   - All pruned tombstones are within the holding, and the holding is not ahead of the child's position.
 	follows := v.snap.relationTo(childPosition) == RelationFollows
 	holding := child.Holding
-	canSendDifference := follows && v.isExact && holding.GetDemand() != nil &&
-		v.snap.prunedThrough <= holding.Revision && holding.Revision <= childPosition.GetRevision()
+	canSendDifference := follows && v.canLeaveOut(holding, childPosition)
 
 	// A child with a partial catalog has and needs only a few records. If it is far behind, sending all of
 	// these costs less than sending the changes since its position. Far behind means by more revisions than
@@ -123,6 +117,21 @@ func (v View) resyncFor(id string, childPosition *catalogv1.Position, child Chil
 	resync.since = resync.position.Revision
 	resync.missing = newMissingRecords(v, child, resync.since, v.snap.position.Revision)
 	return resync
+}
+
+// canLeaveOut reports whether a resync may leave out the records that a child's holding describes. The child
+// must be in this catalog's history.
+func (v View) canLeaveOut(holding *catalogv1.Holding, childPosition *catalogv1.Position) bool {
+	if !v.isExact {
+		return false // This catalog lacks some records of the view.
+	}
+	if holding.GetDemand() == nil {
+		return false // The holding is empty.
+	}
+	if v.snap.prunedThrough > holding.Revision {
+		return false // The child may have missed a tombstone that is pruned now.
+	}
+	return holding.Revision <= childPosition.GetRevision()
 }
 
 // Resume returns a resync that continues from the progress that a child has stored. It returns nil if this

@@ -97,20 +97,30 @@ func (m *Machine) noteProgress(im *catalogv1.Import) {
 		return
 	}
 
-	// Advance the served position if the newest changes include every change in the served scope. That requires:
-	//   - No revision is missing after the served position.
-	//   - No tombstone after the served position was pruned.
-	//   - The parent has the whole demand. The scope hash of the import is then the hash of the demand alone, with
-	//     an empty parent hash.
-	servedRevision := served.Position.Revision
-	hasNoGap := im.Since != nil && *im.Since <= servedRevision && servedRevision <= im.Position.Revision
-	if hasNoGap && im.Pruned <= servedRevision && im.Position.Scope == scopeHash("", im.Demand) {
+	if includesAllServedChanges(im, served.Position.Revision) {
 		p := proto.CloneOf(im.Position)
 		p.Scope = served.Position.Scope
 		m.served = &catalogv1.Served{Position: p, Demand: served.Demand}
 	} else if served.Position.Epoch != im.Position.Epoch {
 		m.served = nil // The stored ancestors now belong to the new epoch.
 	}
+}
+
+// includesAllServedChanges reports whether a resync, with the import im, has brought every change in the served
+// scope after servedRevision.
+func includesAllServedChanges(im *catalogv1.Import, servedRevision uint64) bool {
+	if im.Since == nil {
+		return false // The import reports no progress.
+	}
+	if servedRevision < *im.Since || servedRevision > im.Position.Revision {
+		return false // The served revision is outside the range that was received.
+	}
+	if im.Pruned > servedRevision {
+		return false // A later tombstone was pruned.
+	}
+
+	// The parent must have the whole demand. The import's scope hash is then that of the demand alone.
+	return im.Position.Scope == scopeHash("", im.Demand)
 }
 
 // Progress returns the progress of the current resync. It returns nil if there is no resync, or if it can't be
@@ -159,8 +169,13 @@ func (s *Snapshot) Received(demand *catalogv1.Scope) *catalogv1.Scope {
 	switch {
 	case s.resyncID != "", s.mayLackKeptTags():
 		return &catalogv1.Scope{}
+	case s.position.Scope == "":
 		// The scope hash is empty at headquarters, and before the first import.
-	case s.position.Scope == "", !s.isComplete(), proto.Equal(s.demand, demand), covers(s.demand, demand):
+		return nil
+	case !s.isComplete():
+		// The parent leaves out records, and it is not known which.
+		return nil
+	case proto.Equal(s.demand, demand), covers(s.demand, demand):
 		return nil
 	}
 	return s.demand

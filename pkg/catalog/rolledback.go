@@ -70,15 +70,26 @@ func (s *state) lastFailure(digest string, failed func(*catalogv1.Rollout) bool)
 //   - It included all groups of failure, or its plan was for all groups. A success in a lab does not count.
 //   - It brought the image to the same refs as failure.
 func succeededLater(failure *catalogv1.Rollout, digest string, laterSuccesses []*catalogv1.Rollout) bool {
-	return slices.ContainsFunc(laterSuccesses, func(success *catalogv1.Rollout) bool {
-		if !success.GetPlan().GetAllGroups() && !includesAllGroups(success.GetPlan(), failure.GetPlan()) {
+	for _, success := range laterSuccesses {
+		hasSameGroups := success.GetPlan().GetAllGroups() || includesAllGroups(success.GetPlan(), failure.GetPlan())
+		if hasSameGroups && hasImageAtSameRefs(success, failure, digest) {
+			return true
+		}
+	}
+	return false
+}
+
+// hasImageAtSameRefs reports whether the rollout r has an image at every ref at which the other rollout has it.
+func hasImageAtSameRefs(r, other *catalogv1.Rollout, digest string) bool {
+	for _, it := range other.GetItems() {
+		if it.GetTarget().GetDigest() != digest {
+			continue
+		}
+		if itemOf(r, itemRef(it)).GetTarget().GetDigest() != digest {
 			return false
 		}
-		isMissing := func(it *catalogv1.RolloutItem) bool {
-			return it.GetTarget().GetDigest() == digest && itemOf(success, itemRef(it)).GetTarget().GetDigest() != digest
-		}
-		return !slices.ContainsFunc(failure.GetItems(), isMissing)
-	})
+	}
+	return true
 }
 
 // includesAllGroups reports whether the plan p has all groups of another plan. It returns false if the other
@@ -91,9 +102,17 @@ func includesAllGroups(p, other *catalogv1.Plan) bool {
 		}
 	}
 
-	return len(other.GetWaves()) > 0 && !slices.ContainsFunc(other.Waves, func(w *catalogv1.Wave) bool {
-		return slices.ContainsFunc(w.Groups, func(g string) bool { return !has[g] })
-	})
+	if len(other.GetWaves()) == 0 {
+		return false
+	}
+	for _, w := range other.Waves {
+		for _, g := range w.Groups {
+			if !has[g] {
+				return false
+			}
+		}
+	}
+	return true
 }
 
 // RefusedBy returns the wave whose gate refused the images of a rollout that has failed or was aborted. It
