@@ -103,9 +103,9 @@ func (r *Reconciler) handle(ctx context.Context, key queue.Key) (tagWait queue.R
 
 	ref := key.Ref()
 	why := r.Queue.Cause(key)
-	// The number identifies the open request to repair the ref's content. It is 0 if there is none.
 	repairNumber := r.Refs.RepairNumber(ref)
-	if repairNumber > 0 {
+	hasOpenRepair := repairNumber > 0
+	if hasOpenRepair {
 		// Treat a ref with an open repair as prompted, so that it gets a real delivery. An attempt for a sweep
 		// only compares, so the lost content would wrongly count as restored.
 		why = queue.Prompted
@@ -121,7 +121,7 @@ func (r *Reconciler) handle(ctx context.Context, key queue.Key) (tagWait queue.R
 		return tagWait, err
 	}
 	err = r.fetchAhead(ctx, ref, why, err)
-	if err != nil || repairNumber == 0 || tagWait.Wait == queue.OlderTags {
+	if err != nil || !hasOpenRepair || tagWait.Wait == queue.OlderTags {
 		return tagWait, err
 	}
 
@@ -172,9 +172,7 @@ func (r *Reconciler) resumeOrReconcile(ctx context.Context, ref catalog.Ref, why
 // image. tagErr is the error of the work on the tag, or nil. The registry may have refused the tag, and still
 // accept this content. fetchAhead returns the more important of tagErr and its own error.
 func (r *Reconciler) fetchAhead(ctx context.Context, ref catalog.Ref, why queue.Cause, tagErr error) error {
-	// Only two kinds of errors allow the other content to be fetched: an error of the registry, and referrers
-	// that were left out.
-	if tagErr != nil && !errors.As(tagErr, new(*registry.Error)) && !errors.As(tagErr, new(*causes.LeftOutError)) {
+	if !allowsFetchAhead(tagErr) {
 		return tagErr
 	}
 
@@ -191,4 +189,13 @@ func (r *Reconciler) fetchAhead(ctx context.Context, ref catalog.Ref, why queue.
 		return cmp.Or(err, tagErr)
 	}
 	return cmp.Or(tagErr, err)
+}
+
+// allowsFetchAhead reports whether the other content of a ref may be fetched after the work on its tag has
+// returned tagErr. Only two kinds of errors allow that: an error of the registry, and referrers that were left out.
+func allowsFetchAhead(tagErr error) bool {
+	if tagErr == nil {
+		return true
+	}
+	return errors.As(tagErr, new(*registry.Error)) || errors.As(tagErr, new(*causes.LeftOutError))
 }

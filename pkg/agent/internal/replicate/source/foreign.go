@@ -136,17 +136,7 @@ func (srv *Server) ConfirmMissing(
 	hasWholeImage := srv.Local.HasWholeImage(req.GetPurpose())
 	sameGroup := req.GetCaller().GetGroup() == srv.Config.Group
 
-	// Answer without a search unless the caller has asked for one. For another member, only one site of the
-	// group searches: the leader at headquarters, and the carrier elsewhere. That leader also skips the search
-	// if it has the whole image, since the answer is then already certain.
-	switch {
-	case !req.GetAskSources():
-		return missing, hasWholeImage
-	case sameGroup && srv.Config.Headquarters():
-		if hasWholeImage || !srv.Node.IsRoot() {
-			return missing, hasWholeImage
-		}
-	case sameGroup && !srv.Node.Roster().IsCarrier:
+	if !req.GetAskSources() || !srv.searchesForCaller(sameGroup, hasWholeImage) {
 		return missing, hasWholeImage
 	}
 
@@ -161,4 +151,19 @@ func (srv *Server) ConfirmMissing(
 		certain = certain && isFinal
 	}
 	return stillMissing, certain
+}
+
+// searchesForCaller reports whether this site searches its own sources for a caller that asks it to. sameGroup
+// is true if the caller is a member of this group, for which only one site of the group searches.
+func (srv *Server) searchesForCaller(sameGroup, hasWholeImage bool) bool {
+	if !sameGroup {
+		return true
+	}
+	if !srv.Config.Headquarters() {
+		return srv.Node.Roster().IsCarrier
+	}
+	if hasWholeImage {
+		return false // the answer is already certain
+	}
+	return srv.Node.IsRoot()
 }
