@@ -92,7 +92,7 @@ type Guard struct {
 type Caller struct {
 	access.Person
 	// Agent is the identity of an agent that calls for itself. It is zero for a person and for a call that is
-	// forwarded in somebody's name, so Agent.Site != "" means that the caller is an agent.
+	// forwarded in somebody's name.
 	Agent identity.ID
 	// Certified is when the person's certificate was issued. It is zero if the person has no certificate, or if the
 	// time is not known.

@@ -21,9 +21,6 @@ import (
 // beginLog writes a call to the log of calls if the call changes something. It returns the function that logs
 // the result, which must be called when the call has ended. refusal is the error with which the guard refuses
 // the call, or nil.
-//
-// Only the agent that the user called logs the call. The leader does not log a call that a member has
-// forwarded to it.
 func (g *Guard) beginLog(
 	ctx context.Context, method string, rules access.Method, caller Caller, req any, refusal error,
 ) (end func(resp any, err error)) {
