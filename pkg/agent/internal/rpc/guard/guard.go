@@ -113,6 +113,9 @@ type Caller struct {
 	isForwarded bool
 }
 
+// isAgent reports whether the caller is an agent that calls for itself.
+func (c Caller) isAgent() bool { return c.Agent.Site != "" }
+
 // callerKey is the context key of the Caller.
 type callerKey struct{}
 
@@ -127,7 +130,7 @@ func From(ctx context.Context) (Caller, bool) {
 // agent's group. Agents, trusted callers and contexts without a caller are always allowed.
 func Allow(ctx context.Context, a access.Action) error {
 	c, ok := From(ctx)
-	if !ok || c.isTrusted || c.Agent.Site != "" {
+	if !ok || c.isTrusted || c.isAgent() {
 		return nil
 	}
 
@@ -373,21 +376,30 @@ func (g *Guard) findCaller(ctx context.Context, method string) (access.Method, C
 
 	// Members and the groups above may forward a person's call. The name that they send is trusted, because an agent
 	// that lies about the user could as well change the catalog itself.
-	if relation&(access.Members|access.Above) != 0 && peers.Forwarded(ctx) {
+	mayForward := relation&(access.Members|access.Above) != 0
+	if mayForward && peers.Forwarded(ctx) {
 		if user := peers.ForwardedActor(ctx); user != "" {
-			isForAgent := strings.HasPrefix(user, "site ")
-			hasPriorPermission := len(metadata.ValueFromIncomingContext(ctx, allowedKey)) > 0
-
-			caller.Person = access.Person{Name: user, Teams: forwardedTeams(ctx)}
-			caller.isTrusted = relation == access.Above || isForAgent || hasPriorPermission
-			caller.isForwarded = relation == access.Members
-			caller.Agent = identity.ID{}
-			for _, text := range metadata.ValueFromIncomingContext(ctx, certifiedKey) {
-				caller.Certified, _ = time.Parse(time.RFC3339Nano, text) // zero means that it is not known
-			}
+			return rules, g.forwardedCaller(ctx, user, relation), nil
 		}
 	}
 	return rules, caller, nil
+}
+
+// forwardedCaller returns the user in whose name an agent calls. relation is how that agent is related to this one.
+func (g *Guard) forwardedCaller(ctx context.Context, user string, relation access.Agents) Caller {
+	isForAgent := strings.HasPrefix(user, "site ")
+	hasPriorPermission := len(metadata.ValueFromIncomingContext(ctx, allowedKey)) > 0
+
+	caller := Caller{
+		Person:      access.Person{Name: user, Teams: forwardedTeams(ctx)},
+		guard:       g,
+		isTrusted:   relation == access.Above || isForAgent || hasPriorPermission,
+		isForwarded: relation == access.Members,
+	}
+	for _, text := range metadata.ValueFromIncomingContext(ctx, certifiedKey) {
+		caller.Certified, _ = time.Parse(time.RFC3339Nano, text) // zero means that it is not known
+	}
+	return caller
 }
 
 // allowedKey is the metadata key that marks a call from a context of WithPriorPermission.
