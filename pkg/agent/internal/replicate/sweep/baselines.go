@@ -15,8 +15,7 @@ import (
 // it examines the repository's tags. Until then, the baseline is "pending". Package history (s.Baseline)
 // stores the baselines.
 //
-// In the calls of noteFailure, "" in place of a repository stands for the list of repositories. noteFailure
-// sets s.unavailableErr if the whole registry is down, which ends the work.
+// noteFailure sets s.unavailableErr if the whole registry is down, which ends the work.
 
 // listRepositories lists the registry's repositories, by their names in the catalog. If the list fails
 // halfway, it returns the error together with the repositories that it has read so far.

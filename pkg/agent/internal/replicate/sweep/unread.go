@@ -80,8 +80,8 @@ const maxRetryTime = time.Minute
 // errListReadable means that the list of repositories can be read again, so a complete sweep is due.
 var errListReadable = errors.New("the list of repositories can be read again")
 
-// noteFailure records that a part of the registry can't be read. The part is a repository, or "" for the list
-// of repositories. If the registry does not even answer a ping, it also sets s.unavailableErr.
+// noteFailure records that a part of the registry can't be read. The part is a repository, or repositoryList.
+// If the registry does not even answer a ping, it also sets s.unavailableErr.
 func (s *Sweeper) noteFailure(ctx context.Context, part string, err error) {
 	if errors.Is(err, registry.ErrUnavailable) && s.unavailableErr == nil {
 		pingCtx, cancel := context.WithTimeout(ctx, local.CheckEvery)
