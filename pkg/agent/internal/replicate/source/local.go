@@ -39,7 +39,7 @@ func (l *Local) Manifest(ctx context.Context, req transfer.Request) (Manifest, e
 	m, err := l.Store.Manifest(req.Digest)
 	if errors.Is(err, store.ErrNotFound) {
 		// Root is the digest of the image or referrer that contains the manifest.
-		isHeldPrivately := l.Registry.LocationOf(req.Repository, req.Root) != req.Repository
+		isHeldPrivately := l.isHeldPrivately(req.Repository, req.Root)
 		has, storeErr := l.Store.MayHold(req.Repository, req.Digest)
 		isInRepository := storeErr == nil && has
 		if isInRepository || isHeldPrivately {
@@ -113,8 +113,12 @@ func (l *Local) HasWholeImage(p *transferv1.Purpose) bool {
 	if err == nil && hasManifest {
 		return true
 	}
-	isHeldPrivately := l.Registry.LocationOf(p.GetRepository(), p.GetRoot()) != p.GetRepository()
-	return isHeldPrivately
+	return l.isHeldPrivately(p.GetRepository(), p.GetRoot())
+}
+
+// isHeldPrivately reports whether an image or a referrer of repo waits in registry.HeldRepository instead.
+func (l *Local) isHeldPrivately(repo, target string) bool {
+	return l.Registry.LocationOf(repo, target) != repo
 }
 
 // IsIndexed reports whether the store lists a manifest in a repository of this site's registry.

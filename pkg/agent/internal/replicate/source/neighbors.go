@@ -78,14 +78,19 @@ func (n *Neighbors) Sources(ctx context.Context, req transfer.Request) ([]transf
 		}
 	}
 
-	// A site that is not the carrier, or is at headquarters, asks only the other members.
-	if !roster.IsCarrier || n.Config.Headquarters() {
-		if n.Config.Headquarters() {
-			members = leaderLast(members, roster.Root)
+	// At headquarters, every site asks only the other members.
+	if n.Config.Headquarters() {
+		if len(members) > 0 {
+			return leaderLast(members, roster.Root), nil
 		}
-		if len(members) == 0 && n.Config.Headquarters() && !n.hasOtherRegistry() {
+		if !n.hasOtherRegistry() {
 			return nil, fmt.Errorf("group %s: %w", n.Config.Group, causes.ErrOnlyRegistry)
 		}
+		return nil, fmt.Errorf("group %s: %w", n.Config.Group, causes.ErrNoMember)
+	}
+
+	// Elsewhere, so does a site that is not the carrier.
+	if !roster.IsCarrier {
 		if len(members) == 0 {
 			return nil, fmt.Errorf("group %s: %w", n.Config.Group, causes.ErrNoMember)
 		}

@@ -61,15 +61,7 @@ func (n *Neighbors) NewProject(ctx context.Context, repo string) (registry.Proje
 		delete(settings.Metadata, "auto_scan")
 	}
 
-	switch rules.Visibility {
-	case config.Same:
-		settings.Metadata["public"] = atHeadquarters.Metadata["public"]
-		if atHeadquarters.Metadata == nil && n.wasPublicBeforeRestore(repo) {
-			settings.Metadata["public"] = "true"
-		}
-	default:
-		settings.Metadata["public"] = fmt.Sprint(rules.Visibility == config.Public)
-	}
+	settings.Metadata["public"] = n.publicSetting(repo, atHeadquarters)
 
 	// The fabric's settings can still make a public project private.
 	if settings.Metadata["public"] == "true" {
@@ -85,6 +77,21 @@ func (n *Neighbors) NewProject(ctx context.Context, repo string) (registry.Proje
 		settings.StorageLimit = atHeadquarters.StorageLimit
 	}
 	return settings, nil
+}
+
+// publicSetting returns the value of Harbor's setting "public" that this site's configuration gives to the project
+// of a repository. atHeadquarters is empty if the project at headquarters is not known.
+func (n *Neighbors) publicSetting(repo string, atHeadquarters registry.ProjectSettings) string {
+	visibility := n.Config.Registry.Projects.Visibility
+	if visibility != config.Same {
+		return fmt.Sprint(visibility == config.Public)
+	}
+
+	isKnown := atHeadquarters.Metadata != nil
+	if !isKnown && n.wasPublicBeforeRestore(repo) {
+		return "true"
+	}
+	return atHeadquarters.Metadata["public"]
 }
 
 // wasPublicBeforeRestore reports whether the project of a repository was public in a Harbor that headquarters

@@ -140,11 +140,7 @@ func transferError(err error) error {
 // ReadThrough starts or joins the fetch of a blob that another site has requested and this site lacks. It
 // implements transfer.ServerConfig.ReadThrough.
 func (srv *Server) ReadThrough(ctx context.Context, req *transferv1.FetchRequest) (*transfer.Flight, error) {
-	// Only one site fetches for the other members of its group: the carrier, or at headquarters the leader.
-	fetchesForGroup := srv.Node.Roster().IsCarrier
-	if srv.Config.Headquarters() {
-		fetchesForGroup = srv.Node.IsRoot()
-	}
+	fetchesForGroup := srv.fetchesForGroup()
 	if req.GetCaller().GetGroup() == srv.Config.Group && !fetchesForGroup {
 		return nil, fmt.Errorf("%w: %s does not fetch from outside of the group", transfer.ErrNotFound, srv.Config.Site)
 	}
@@ -158,6 +154,14 @@ func (srv *Server) ReadThrough(ctx context.Context, req *transferv1.FetchRequest
 	request.Size = req.GetSize()
 	request.Delta = transfer.DeltaOf(req.GetDelta())
 	return srv.Fetcher.Fetch(ctx, request)
+}
+
+// fetchesForGroup reports whether this site is the one that fetches for the other members of its group.
+func (srv *Server) fetchesForGroup() bool {
+	if srv.Config.Headquarters() {
+		return srv.Node.IsRoot()
+	}
+	return srv.Node.Roster().IsCarrier
 }
 
 // registryRestartGrace is how long a registry may be down before its blobs are fetched again for other sites.
@@ -255,10 +259,11 @@ func (srv *Server) manifestForCaller(
 // nearbyManifest requests a manifest from the other members, and then from groups below.
 func (srv *Server) nearbyManifest(ctx context.Context, p *transferv1.Purpose, digest string) (store.Manifest, error) {
 	p = srv.withKnownRevision(p)
-	// With true, the members answer only from their own content. The groups below may ask further sites.
-	m, err := srv.AskManifests(ctx, srv.otherMembers(), p, digest, true)
+	// The members answer only from their own content. The groups below may ask further sites.
+	const ownContentOnly, mayAskFurther = true, false
+	m, err := srv.AskManifests(ctx, srv.otherMembers(), p, digest, ownContentOnly)
 	if err == nil {
 		return m, nil
 	}
-	return srv.AskManifests(ctx, srv.ChildrenWith(p.GetRepository()), p, digest, false)
+	return srv.AskManifests(ctx, srv.ChildrenWith(p.GetRepository()), p, digest, mayAskFurther)
 }

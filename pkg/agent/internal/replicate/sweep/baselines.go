@@ -49,13 +49,13 @@ func (s *Sweeper) discoverRepositories(ctx context.Context) []string {
 		}
 		found, err := s.listRepositories(ctx)
 		if err != nil {
-			s.noteFailure(ctx, "", err)
+			s.noteFailure(ctx, repositoryList, err)
 		}
 		return found
 	}
 
 	if err := s.Baseline.NoteInstalled(ctx); err != nil {
-		s.noteFailure(ctx, "", err)
+		s.noteFailure(ctx, repositoryList, err)
 		return nil
 	}
 
@@ -68,9 +68,10 @@ func (s *Sweeper) discoverRepositories(ctx context.Context) []string {
 		s.Logger.Debug("the registry does not list its repositories; those in registry.repositories are swept",
 			"error", err)
 	case causes.Refuses(err):
-		s.noteFailure(ctx, "", fmt.Errorf("%w; if it can't be allowed, name the repositories in registry.repositories", err))
+		s.noteFailure(ctx, repositoryList,
+			fmt.Errorf("%w; if it can't be allowed, name the repositories in registry.repositories", err))
 	default:
-		s.noteFailure(ctx, "", err)
+		s.noteFailure(ctx, repositoryList, err)
 	}
 	if s.unavailableErr != nil {
 		return nil
@@ -84,7 +85,7 @@ func (s *Sweeper) discoverRepositories(ctx context.Context) []string {
 	// being read.
 	isComplete := err == nil && lossesBefore == s.Baseline.LastLoss().Losses
 	if err := s.Baseline.EnterBaseline(found, configured, isComplete); err != nil {
-		s.noteFailure(ctx, "", err)
+		s.noteFailure(ctx, repositoryList, err)
 		return nil
 	}
 

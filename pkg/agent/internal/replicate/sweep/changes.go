@@ -114,17 +114,19 @@ func (c *changeTracker) recordRead(repo string, skipReferrerChecks bool) {
 	state := c.states[repo]
 	read := c.lastRead[repo]
 
-	switch {
-	case state == "":
+	if state == "" {
 		delete(c.lastRead, repo)
 		return
+	}
+
+	switch {
 	case skipReferrerChecks:
 		read.referrerSweepsLeft = 0
 	case read.state != state:
-		read.referrerSweepsLeft = ReferrersEvery
+		read.referrerSweepsLeft = ReferrersEvery - 1
+	case read.referrerSweepsLeft > 0:
+		read.referrerSweepsLeft--
 	}
-
-	read.referrerSweepsLeft = max(0, read.referrerSweepsLeft-1)
 	read.state = state
 	c.lastRead[repo] = read
 }
@@ -140,14 +142,20 @@ func (s *Sweeper) noteRead(repo string) {
 	changes.recordRead(repo, s.depth != depthRegular)
 
 	read, ok := changes.lastRead[repo]
-	switch {
-	case !ok:
+	if !ok {
 		return
-	case s.depth != depthRegular:
-		read.referrersPostponed = s.depth == depthQuick
-	case read.referrersPostponed && changes.isRereadDue(repo, s.number):
+	}
+
+	switch s.depth {
+	case depthWhole:
 		read.referrersPostponed = false
-		read.referrerSweepsLeft = ReferrersEvery
+	case depthQuick:
+		read.referrersPostponed = true
+	case depthRegular:
+		if read.referrersPostponed && changes.isRereadDue(repo, s.number) {
+			read.referrersPostponed = false
+			read.referrerSweepsLeft = ReferrersEvery
+		}
 	}
 	changes.lastRead[repo] = read
 }

@@ -173,16 +173,24 @@ func (s *Sweeper) compareNames(repo string, tags map[string]string) listing {
 	return result
 }
 
+// noRecord stands for the revision of a tag that has no record.
+const noRecord = 0
+
 // isDue reports whether this sweep requests a tag of the current repository even if the lists show no
-// difference. revision is the revision of the tag's record, or 0 if it has none.
+// difference. revision is the revision of the tag's record, or noRecord.
 func (s *Sweeper) isDue(ref catalog.Ref, revision uint64) bool {
-	switch {
-	case s.depth == depthWhole, revision > s.changedAfter, s.current.hasNewTags:
+	if revision > s.changedAfter || s.current.hasNewTags {
 		return true
-	case s.depth == depthQuick:
-		return revision == 0 && isFloating(ref.Tag)
 	}
-	return s.share.includes(ref, s.current.size)
+
+	switch s.depth {
+	case depthWhole:
+		return true
+	case depthQuick:
+		return revision == noRecord && isFloating(ref.Tag)
+	default:
+		return s.share.includes(ref, s.current.size)
+	}
 }
 
 // noteMissedPush records that a tag was pushed to the current repository without a notification. The same

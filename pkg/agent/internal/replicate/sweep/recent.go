@@ -68,15 +68,16 @@ func (r *recentTracker) update(list []registry.RecentRepository) {
 // dueInOrder returns the names of the due repositories in the order in which to read them. The repositories
 // that may only have been pulled come last. Otherwise, those that have waited longest come first.
 func (r *recentTracker) dueInOrder() []string {
-	rank := map[bool]int{false: 0, true: 1}
 	return slices.SortedFunc(maps.Keys(r.due), func(nameA, nameB string) int {
 		a := r.due[nameA]
 		b := r.due[nameB]
-		return cmp.Or(
-			rank[a.mayBeOnlyPulls]-rank[b.mayBeOnlyPulls],
-			a.since.Compare(b.since),
-			cmp.Compare(nameA, nameB),
-		)
+		if a.mayBeOnlyPulls && !b.mayBeOnlyPulls {
+			return 1
+		}
+		if b.mayBeOnlyPulls && !a.mayBeOnlyPulls {
+			return -1
+		}
+		return cmp.Or(a.since.Compare(b.since), cmp.Compare(nameA, nameB))
 	})
 }
 

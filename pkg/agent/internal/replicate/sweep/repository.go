@@ -183,8 +183,7 @@ func (s *Sweeper) sweepTags(
 
 		subject, isFallback := registry.IsFallbackTag(tag)
 
-		// The revision 0 stands for a tag without a record.
-		if s.current.isQuiet && !isFallback && !s.isDue(ref, 0) {
+		if s.current.isQuiet && !isFallback && !s.isDue(ref, noRecord) {
 			continue
 		}
 
@@ -244,7 +243,7 @@ func (s *Sweeper) readFallbackTag(ctx context.Context, ref catalog.Ref, served s
 	if served != "" {
 		return served, nil
 	}
-	if !s.isDue(ref, 0) {
+	if !s.isDue(ref, noRecord) {
 		return cmp.Or(lastDigest, "not read"), nil
 	}
 
@@ -275,7 +274,7 @@ func (s *Sweeper) sweepTagWithoutRecord(ctx context.Context, ref catalog.Ref, se
 	isNew := !stored.Known && s.Baseline.HasBaseline(ref.Repository) && s.Desired.Publishes(ref)
 	isUnpublishedPush := stored.Known && !stored.IsOld() && s.Desired.Publishes(ref)
 	isPush := isNew || isUnpublishedPush
-	if !isPush && served == "" && !s.isDue(ref, 0) {
+	if !isPush && served == "" && !s.isDue(ref, noRecord) {
 		return nil
 	}
 	if !isNew {
@@ -421,15 +420,20 @@ func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record, due bool)
 	}
 
 	stored, err := s.Refs.Stored(ref)
-	switch {
-	case catalog.Optional(rec) && !stored.TagMayExist():
+	if catalog.Optional(rec) && !stored.TagMayExist() {
 		return err // The record has expired, and this site did not have the tag.
-	case !rec.GetDeleted() && err != nil:
-		return err
-	case !rec.GetDeleted() && !stored.Known:
-		return nil // The group keeps only newer tags, and this tag was never here.
-	case rec.GetDeleted() && stored.Base == "" && stored.HasApplied(s.Desired.Catalog(), rec):
-		return nil // This site has deleted the tag itself.
+	}
+	if rec.GetDeleted() {
+		if stored.Base == "" && stored.HasApplied(s.Desired.Catalog(), rec) {
+			return nil // This site has deleted the tag itself.
+		}
+	} else {
+		if err != nil {
+			return err
+		}
+		if !stored.Known {
+			return nil // The group keeps only newer tags, and this tag was never here.
+		}
 	}
 
 	s.current.foundWork = true

@@ -18,9 +18,12 @@ import (
 // Until the next sweep is due, retryUnread tries only these parts again. Meanwhile they are in
 // Sweeper.unreadBefore, and new failures go to Sweeper.unread.
 type unreadError struct {
-	// parts contains the errors by repository. The key "" stands for the list of repositories.
+	// parts contains the errors by repository, or under the key repositoryList.
 	parts map[string]error
 }
+
+// repositoryList is the name of the part that is the list of repositories. No repository has this name.
+const repositoryList = ""
 
 // Error returns the text of the first error, and how many others there are.
 func (e *unreadError) Error() string {
@@ -51,7 +54,7 @@ func IsListingFailure(err error) bool {
 		return false
 	}
 	unread := UnreadOf(err)
-	return unread == nil || unread.parts[""] != nil
+	return unread == nil || unread.parts[repositoryList] != nil
 }
 
 // readAttempts is how often a temporarily unavailable part is tried before the agent counts as ready without
@@ -131,7 +134,7 @@ func (s *Sweeper) retryUnread(ctx context.Context) error {
 		}
 
 		switch part {
-		case "":
+		case repositoryList:
 			_, err := s.listRepositories(ctx)
 			if err == nil {
 				return errListReadable

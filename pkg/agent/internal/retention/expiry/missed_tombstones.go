@@ -44,11 +44,16 @@ type searchProgress struct {
 
 // covers reports whether the catalog in snap needs no further search.
 func (p searchProgress) covers(snap *catalog.Snapshot) bool {
-	pos := snap.Position()
-	if p.Epoch != pos.GetEpoch() || p.Scope != pos.GetScope() {
+	if !p.appliesTo(snap) {
 		return false
 	}
 	return p.Seen >= snap.Pruned() && p.Early == snap.PrunedEarly()
+}
+
+// appliesTo reports whether p was made for the epoch and the scope of the catalog in snap.
+func (p searchProgress) appliesTo(snap *catalog.Snapshot) bool {
+	pos := snap.Position()
+	return p.Epoch == pos.GetEpoch() && p.Scope == pos.GetScope()
 }
 
 // applyMissed finds the tombstones that were pruned before this site applied them, and has the reconciler
@@ -69,8 +74,9 @@ func (c *Collector) applyMissed(ctx context.Context) {
 
 		// A search covers only the repositories that the group gets, and Scope is their hash. So start again
 		// if Scope or the epoch has changed.
-		if p := snap.Position(); p.GetEpoch() != progress.Epoch || p.GetScope() != progress.Scope {
-			progress = searchProgress{Epoch: p.GetEpoch(), Scope: p.GetScope()}
+		if !progress.appliesTo(snap) {
+			pos := snap.Position()
+			progress = searchProgress{Epoch: pos.GetEpoch(), Scope: pos.GetScope()}
 			missed = nil
 		}
 

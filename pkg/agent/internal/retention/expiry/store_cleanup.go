@@ -59,18 +59,8 @@ func (c *Collector) tidy(ctx context.Context) error {
 		return err
 	}
 
-	// The index is left alone at a witness, and while the registry is still being compared with the catalog.
-	for range maxIndexBatches {
-		if c.Registry == nil || c.Comparing() {
-			break
-		}
-		more, err := c.tidyIndex(ctx, used.has)
-		if err != nil {
-			return err
-		}
-		if !more {
-			break
-		}
+	if err := c.tidyIndexBatches(ctx, used.has); err != nil {
+		return err
 	}
 
 	// Checking the index takes time, so add the records that have arrived meanwhile. If the epoch or the scope
@@ -151,6 +141,21 @@ func (u usedDigests) add(digests ...string) {
 			}
 		}
 	}
+}
+
+// tidyIndexBatches checks up to maxIndexBatches batches of the store's index. It leaves the index alone at a
+// witness, and while the registry is still being compared with the catalog.
+func (c *Collector) tidyIndexBatches(ctx context.Context, inUse func(string) bool) error {
+	for range maxIndexBatches {
+		if c.Registry == nil || c.Comparing() {
+			return nil
+		}
+		more, err := c.tidyIndex(ctx, inUse)
+		if err != nil || !more {
+			return err
+		}
+	}
+	return nil
 }
 
 // tidyIndex checks the next batch of the store's index. It removes an entry if the digest is unused and the

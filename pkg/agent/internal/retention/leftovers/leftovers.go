@@ -320,17 +320,18 @@ func (t *Tracker) updateOutdated(previous, snap *catalog.Snapshot) error {
 	return nil
 }
 
-// isOutdated reports whether a delivered tag is outdated. The group must no longer keep the tag, and one of
-// these must be true:
-//
-//   - differs: the record assigns another image to the group (catalog.ShownBy). The record of a deleted tag, a
-//     tombstone, does not count.
-//   - unselected: subscribe.tags leaves the tag out.
+// isOutdated reports whether a delivered tag is outdated: the group no longer keeps it, and it either has another
+// image than its record or is left out by subscribe.tags.
 func (t *Tracker) isOutdated(snap *catalog.Snapshot, tag deliveredTag) bool {
 	record, ok := snap.Get(tag.Ref)
-	differs := ok && !catalog.Tombstone(record) && catalog.ShownBy(record, t.Config.Group) != tag.digest
-	unselected := ok && !t.Desired.SelectedAt(t.Config.Group, tag.Ref)
-	if !differs && !unselected {
+	if !ok {
+		return false
+	}
+
+	// A tombstone, the record of a deleted tag, assigns no image to the group.
+	hasOtherImage := !catalog.Tombstone(record) && catalog.ShownBy(record, t.Config.Group) != tag.digest
+	isSelected := t.Desired.SelectedAt(t.Config.Group, tag.Ref)
+	if isSelected && !hasOtherImage {
 		return false
 	}
 	return !t.Desired.KeepsIn(snap, tag.Ref)

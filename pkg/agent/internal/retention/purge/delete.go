@@ -29,6 +29,13 @@ type inUseError struct {
 func (e *inUseError) all() []string { return slices.Concat(e.records, e.tags, e.images) }
 func (e *inUseError) Error() string { return "the image is used by " + strings.Join(e.all(), ", ") }
 
+// addImage adds a name to e.images, unless it is already there.
+func (e *inUseError) addImage(name string) {
+	if !slices.Contains(e.images, name) {
+		e.images = append(e.images, name)
+	}
+}
+
 // deleteManifests deletes the image's manifests, except those that something else in the repository needs. The
 // manifests are those in rm.note: the image's own, its parts (such as the manifest of each platform), and its
 // referrers. For example, if another tag's index shares the arm64 manifest, that part stays.
@@ -79,9 +86,7 @@ func (rm *removal) deleteManifests(ctx context.Context) error {
 			return err
 		}
 		for _, index := range indexes {
-			if name := rm.repo + "@" + index; !slices.Contains(users.images, name) {
-				users.images = append(users.images, name)
-			}
+			users.addImage(rm.repo + "@" + index)
 		}
 		if digest == rm.digest {
 			break // The parts of the image can't be deleted either.

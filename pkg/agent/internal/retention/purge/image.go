@@ -318,29 +318,34 @@ func (rm *removal) withDeltas(blobs []string) (all []string) {
 // note's AskAt has passed.
 func (rm *removal) checkCollected(ctx context.Context) (string, error) {
 	note := &rm.note
-	if rm.Registry != nil && len(note.Blobs) > 0 && !rm.Env.Now().Before(note.AskAt) {
-		// The image that replaces this one usually shares some layers. The registry keeps those, so stop
-		// waiting for them.
-		note.Blobs = rm.neededByCatalog(note.Blobs).notContained(note.Blobs)
+	if rm.Registry == nil || len(note.Blobs) == 0 {
+		return states.Purged, nil
+	}
+	if rm.Env.Now().Before(note.AskAt) {
+		return states.PurgeAwaitsGC, nil
+	}
 
-		// Drop the blobs that are gone from the list, and stop at the first one that still exists.
-		for ; len(note.Blobs) > 0; note.Blobs = note.Blobs[1:] {
-			_, err := rm.Registry.StatBlob(ctx, rm.repo, note.Blobs[0])
-			if err == nil {
-				break
-			}
-			if ignoreAbsent(err) != nil {
-				return "", fmt.Errorf("asking for the layers of %s: %w", rm.digest, err)
-			}
+	// The image that replaces this one usually shares some layers. The registry keeps those, so stop
+	// waiting for them.
+	note.Blobs = rm.neededByCatalog(note.Blobs).notContained(note.Blobs)
+
+	// Drop the blobs that are gone from the list, and stop at the first one that still exists.
+	for ; len(note.Blobs) > 0; note.Blobs = note.Blobs[1:] {
+		_, err := rm.Registry.StatBlob(ctx, rm.repo, note.Blobs[0])
+		if err == nil {
+			break
 		}
-
-		note.AskAt = rm.Env.Now().Add(rm.blobCheckInterval())
-		if err := rm.Store.WriteValue(rm.noteKey(), note); err != nil {
-			return "", err
+		if ignoreAbsent(err) != nil {
+			return "", fmt.Errorf("asking for the layers of %s: %w", rm.digest, err)
 		}
 	}
 
-	if rm.Registry != nil && len(note.Blobs) > 0 {
+	note.AskAt = rm.Env.Now().Add(rm.blobCheckInterval())
+	if err := rm.Store.WriteValue(rm.noteKey(), note); err != nil {
+		return "", err
+	}
+
+	if len(note.Blobs) > 0 {
 		return states.PurgeAwaitsGC, nil
 	}
 	return states.Purged, nil
