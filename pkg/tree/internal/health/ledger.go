@@ -156,7 +156,7 @@ func (l *Ledger) replace(old *ownRef, p *treev1.PendingRef, records Catalog) {
 		if l.lanes[laneKey].Len() == 0 {
 			delete(l.lanes, laneKey)
 		}
-		l.updateRevisions(old, false)
+		l.removeRevisions(old)
 	}
 	if p == nil {
 		return
@@ -180,36 +180,53 @@ func (l *Ledger) replace(old *ownRef, p *treev1.PendingRef, records Catalog) {
 	}
 	l.byName.Set(r)
 	l.lanes[laneKey].Set(r)
-	l.updateRevisions(r, true)
+	l.addRevisions(r)
 }
 
-// updateRevisions adds the revisions of a ref to the index if add is true, and removes them otherwise.
-func (l *Ledger) updateRevisions(r *ownRef, add bool) {
-	// For a short time after a record has changed, the ref's revision differs from that of its record. A
-	// reader may have either record, so the index has both revisions.
-	for _, revision := range slices.Compact([]uint64{r.GetRevision(), r.recordRevision}) {
-		if revision == 0 {
-			continue
-		}
+// indexedRevisions returns the revisions under which the index has the ref.
+//
+// For a short time after a record has changed, the ref's revision differs from that of its record. A reader may
+// have either record, so the index has both revisions.
+func (r *ownRef) indexedRevisions() (revisions []uint64) {
+	if r.GetRevision() != 0 {
+		revisions = append(revisions, r.GetRevision())
+	}
+	if r.recordRevision != 0 && r.recordRevision != r.GetRevision() {
+		revisions = append(revisions, r.recordRevision)
+	}
+	return revisions
+}
 
-		block := revision / blockSize
-		k := r.kind.Value()
-		l.staleBlocks[block] = true
-		if l.revisions[block] == nil {
-			l.revisions[block] = map[refKind][]uint64{}
-		}
+// addRevisions adds the revisions of a ref to the index.
+func (l *Ledger) addRevisions(r *ownRef) {
+	kind := r.kind.Value()
+	for _, revision := range r.indexedRevisions() {
+		byKind := l.editBlock(revision / blockSize)
+		i, _ := slices.BinarySearch(byKind[kind], revision)
+		byKind[kind] = slices.Insert(byKind[kind], i, revision)
+	}
+}
 
-		kinds := l.revisions[block]
-		i, _ := slices.BinarySearch(kinds[k], revision)
-		if add {
-			kinds[k] = slices.Insert(kinds[k], i, revision)
-			continue
-		}
-		kinds[k] = slices.Delete(kinds[k], i, i+1)
-		if len(kinds[k]) == 0 {
-			delete(kinds, k)
+// removeRevisions removes the revisions of a ref from the index.
+func (l *Ledger) removeRevisions(r *ownRef) {
+	kind := r.kind.Value()
+	for _, revision := range r.indexedRevisions() {
+		byKind := l.editBlock(revision / blockSize)
+		i, _ := slices.BinarySearch(byKind[kind], revision)
+		byKind[kind] = slices.Delete(byKind[kind], i, i+1)
+		if len(byKind[kind]) == 0 {
+			delete(byKind, kind)
 		}
 	}
+}
+
+// editBlock marks a block of the index as stale, and returns its revisions for the caller to change.
+func (l *Ledger) editBlock(block uint64) map[refKind][]uint64 {
+	l.staleBlocks[block] = true
+	if l.revisions[block] == nil {
+		l.revisions[block] = map[refKind][]uint64{}
+	}
+	return l.revisions[block]
 }
 
 // listCandidates returns the refs that listRefs must look at, with the newest first. A report lists the newest

@@ -31,7 +31,7 @@ import (
 // two live sources report on the group, the closer one wins. For example, a city that is attached here
 // directly reports on itself, and its province's reports about the city are ignored.
 func (t *Table) mayReportGroup(s *Source, group string) bool {
-	if s.site != "" || !grouppath.Within(group, s.group) {
+	if s.isRestrictedToSite() || !grouppath.Within(group, s.group) {
 		return false
 	}
 	e := t.groups[group]
@@ -41,7 +41,7 @@ func (t *Table) mayReportGroup(s *Source, group string) bool {
 // mayReportSiteOf reports whether a source may report on a site as a member of group.
 func (t *Table) mayReportSiteOf(s *Source, site, group string) bool {
 	isItself := site == s.site && group == s.group
-	if s.site != "" && !isItself {
+	if s.isRestrictedToSite() && !isItself {
 		return false
 	}
 	if !grouppath.Within(group, s.group) {
@@ -55,7 +55,7 @@ func (t *Table) mayReportSiteOf(s *Source, site, group string) bool {
 // uses in another subtree.
 func (t *Table) mayReportSite(s *Source, site string) bool {
 	switch {
-	case s.site != "" && site != s.site:
+	case s.isRestrictedToSite() && site != s.site:
 		// The source is restricted to another site.
 		return false
 	case s.isMember():
@@ -88,7 +88,7 @@ func isCloser(a, b *Source) bool {
 	}
 
 	isDeeper := len(a.group) > len(b.group)
-	isNarrower := a.site != "" && b.site == ""
+	isNarrower := a.isRestrictedToSite() && !b.isRestrictedToSite()
 	return isDeeper || isNarrower
 }
 
@@ -210,6 +210,9 @@ func (t *Table) limitPosition(s *Source, g *treev1.GroupHealth) *treev1.GroupHea
 	g.Position.Revision = newest.GetRevision()
 	return g
 }
+
+// isRestrictedToSite reports whether a source may report only on one site, and not on a whole subtree.
+func (s *Source) isRestrictedToSite() bool { return s.site != "" }
 
 // isMember reports whether a source is a member of this group.
 func (s *Source) isMember() bool { return s.site != "" && s.childLeader == "" }

@@ -16,17 +16,7 @@ const maxShortText = 160
 //
 // replaced is the entry that the message would replace, and may be nil.
 func (t *Table) fit(source *Source, replaced *entry, kind entryKind, msg proto.Message) (proto.Message, bool) {
-	maxEntries := maxSourceSites
-	maxBytes := maxSourceBytes
-	switch kind {
-	case pendingEntry:
-		maxEntries = maxSourcePending
-		// Pending refs may fill only three quarters of the space, so that sites and groups still fit.
-		maxBytes = maxSourceBytes / 4 * 3
-	case groupEntry:
-		maxEntries = maxSourceGroups
-	case siteEntry:
-	}
+	maxEntries, maxBytes := sourceLimits(kind)
 
 	// The entry that is replaced makes room, if it counts for the same source.
 	oldCount := 0
@@ -47,6 +37,19 @@ func (t *Table) fit(source *Source, replaced *entry, kind entryKind, msg proto.M
 		return nil, false
 	}
 	return msg, true
+}
+
+// sourceLimits returns how many entries of a kind one source may have, and how many bytes all its entries may use
+// after it has stored one of that kind.
+func sourceLimits(kind entryKind) (maxEntries, maxBytes int) {
+	if kind == pendingEntry {
+		// Pending refs may fill only three quarters of the space, so that sites and groups still fit.
+		return maxSourcePending, maxSourceBytes / 4 * 3
+	}
+	if kind == groupEntry {
+		return maxSourceGroups, maxSourceBytes
+	}
+	return maxSourceSites, maxSourceBytes
 }
 
 // withShortTexts returns a smaller copy of a message. It shortens the texts for people, and drops the fields

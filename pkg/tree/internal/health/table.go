@@ -241,11 +241,11 @@ func (t *Table) set(e *entry, msg proto.Message, source *Source) bool {
 	}
 
 	t.setSource(e, source)
-	if !e.removed && e.seq != 0 && proto.Equal(e.msg, msg) {
+	isNew := e.removed || e.seq == 0
+	if !isNew && proto.Equal(e.msg, msg) {
 		return false
 	}
 
-	isNew := e.removed || e.seq == 0
 	if e.removed {
 		e.removed = false
 		t.removedCount--

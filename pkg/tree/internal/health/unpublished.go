@@ -192,10 +192,12 @@ func InScope(u *treev1.Unpublished, demand *catalogv1.Scope) *treev1.Unpublished
 		}
 	}
 
-	// Add the refs that u counts but does not list to the total, because they may be in the child's demand
-	// too.
-	unlisted := u.GetTotal() - min(countUnpublished(u.GetRefs()), u.GetTotal())
-	out.Total = countUnpublished(out.Refs) + unlisted
+	out.Total = countUnpublished(out.Refs)
+	// Add the refs that u counts but does not list, because they may be in the child's demand too.
+	if listed := countUnpublished(u.GetRefs()); u.GetTotal() > listed {
+		out.Total += u.GetTotal() - listed
+	}
+
 	out.Refs = out.Refs[:min(len(out.Refs), maxUnpublishedBelow)]
 	return out
 }

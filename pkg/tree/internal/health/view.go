@@ -44,16 +44,15 @@ func (p Pending) Get(site string, ref catalog.Ref, records Catalog) *treev1.Pend
 	if !ok {
 		return nil
 	}
-	if found := index.find(rec); found != nil || HasProcessed(index.health, rec.GetRevision()) {
+	if found := index.find(rec); found != nil {
 		return found
+	}
+	if HasProcessed(index.health, rec.GetRevision()) {
+		return nil // the ref is delivered
 	}
 
 	// The site has not processed the ref's current record.
-	reason := sentence.New("site-lacks-record", "the site has not received the record yet")
-	if rec.GetRevision() <= index.health.GetDeferred().GetFollowed() {
-		reason = sentence.New("backlog-deferred", "the site works through more refs than it reports, so this one may be "+
-			"delivered; fanoutctl why asks the site itself")
-	}
+	reason := unprocessedReason(index.health, rec.GetRevision())
 
 	// Report the ref as waiting. The caller may be asking about the ref's previous record, which may still be
 	// pending. The index can't be asked about that record, because its revision is not known here.
@@ -67,6 +66,16 @@ func (p Pending) Get(site string, ref catalog.Ref, records Catalog) *treev1.Pend
 		ReasonSentence: reason,
 		Since:          rec.GetPublishedAt(),
 	}
+}
+
+// unprocessedReason explains why a site has not processed a revision.
+func unprocessedReason(h *treev1.SiteHealth, revision uint64) *treev1.Sentence {
+	// Followed is the newest revision that a site with a large backlog has read.
+	if revision <= h.GetDeferred().GetFollowed() {
+		return sentence.New("backlog-deferred", "the site works through more refs than it reports, so this one may be "+
+			"delivered; fanoutctl why asks the site itself")
+	}
+	return sentence.New("site-lacks-record", "the site has not received the record yet")
 }
 
 // HasProcessed reports whether a site has processed a revision. The ref with that revision is then delivered,
