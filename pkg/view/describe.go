@@ -257,6 +257,9 @@ func (d *RecordDetails) useServedImage(served *catalogv1.Record) {
 
 // recordOf converts a record of the catalog.
 func recordOf(rec *catalogv1.Record) *RecordDetails {
+	// A deleted record with releases stands for a new tag, which so far exists only in the groups of these releases.
+	isNewTag := rec.GetDeleted() && len(rec.GetReleases()) > 0
+
 	details := &RecordDetails{
 		Image: Image{
 			Ref:         rec.GetRepository() + ":" + rec.GetTag(),
@@ -268,9 +271,7 @@ func recordOf(rec *catalogv1.Record) *RecordDetails {
 			PublishedBy: rec.GetPublishedBy(),
 			Origin:      rec.GetOrigin(),
 			Referrers:   uint32(len(rec.GetReferrers())),
-			// A record with releases does not count as deleted. It stands for a new tag, which so far exists
-			// only in the groups of these releases.
-			Deleted: rec.GetDeleted() && len(rec.GetReleases()) == 0,
+			Deleted:     rec.GetDeleted() && !isNewTag,
 		},
 		PushedAt:        timeOrNil(rec.GetPushedAt()),
 		History:         append([]string{}, rec.GetHistory()...),
@@ -278,9 +279,8 @@ func recordOf(rec *catalogv1.Record) *RecordDetails {
 		Releases:        []RecordRelease{},
 	}
 
-	// Clear the digest of such a new tag, because it has no image outside of the releases.
-	if rec.GetDeleted() && !details.Deleted {
-		details.Digest = ""
+	if isNewTag {
+		details.Digest = "" // The tag has no image outside of the releases.
 	}
 
 	for _, x := range rec.GetReferrers() {

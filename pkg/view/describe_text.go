@@ -194,21 +194,25 @@ func (d Describe) writeVoters(out *detailsWriter) {
 func (d Describe) writeSettings(out *detailsWriter) {
 	var rows [][]cell
 	for _, s := range d.Settings {
-		from := "default"
-		switch {
-		case s.Own && s.Document != "":
-			from = "own file, overrides Group " + s.Document
-		case s.Own:
-			from = "own file"
-		case s.Document != "":
-			from = "Group " + s.Document
-		}
-		rows = append(rows, []cell{plain(s.Key), plain(s.Value), plain(from)})
+		rows = append(rows, []cell{plain(s.Key), plain(s.Value), plain(s.sourceText())})
 	}
 
 	if rows != nil {
 		out.writeSection("Settings", table(out.style, []string{"KEY", "VALUE", "FROM"}, rows))
 	}
+}
+
+// sourceText describes where the value of the setting comes from.
+func (s groupSetting) sourceText() string {
+	switch {
+	case s.Own && s.Document != "":
+		return "own file, overrides Group " + s.Document
+	case s.Own:
+		return "own file"
+	case s.Document != "":
+		return "Group " + s.Document
+	}
+	return "default"
 }
 
 // sharedRegistriesOf returns one line for each registry that several members of the group use. The line lists
@@ -298,19 +302,7 @@ func (d Describe) writeSite(out *detailsWriter) {
 		member = group.Members[0]
 	}
 
-	role := "member"
-	switch {
-	// Root is the released name of the group's leader.
-	case group.Root == d.Name && group.Carrier == d.Name:
-		role = "root and carrier"
-	case group.Root == d.Name:
-		role = "root"
-	case group.Carrier == d.Name:
-		role = "carrier"
-	case member.RegistryType == "none":
-		role = "witness"
-	}
-	out.writeLine("Role", role)
+	out.writeLine("Role", d.siteRoleText(member))
 	out.writeState(member.State, strings.Join(member.remarks(d.AsOf), "; "), member.Revision, member.Lag, member.LagSeconds)
 
 	// Mend is the fix that the site itself reports. Add the fixes of the problems that are derived from its
@@ -361,9 +353,30 @@ func (d Describe) writeSite(out *detailsWriter) {
 	}
 }
 
+// siteRoleText names the role that the described site has in its group. d.Group must not be nil.
+func (d Describe) siteRoleText(member Member) string {
+	isLeader := d.Group.Root == d.Name
+	isCarrier := d.Group.Carrier == d.Name
+	switch {
+	case isLeader && isCarrier:
+		return "root and carrier"
+	case isLeader:
+		return "root"
+	case isCarrier:
+		return "carrier"
+	case member.RegistryType == "none":
+		return "witness"
+	}
+	return "member"
+}
+
 // writePending writes the refs that the site does not serve as it should. d.Pending must not be nil.
 func (d Describe) writePending(out *detailsWriter, member Member) {
-	unlisted := d.PendingTotal - min(uint64(len(*d.Pending)), d.PendingTotal)
+	var unlisted uint64
+	if listed := uint64(len(*d.Pending)); d.PendingTotal > listed {
+		unlisted = d.PendingTotal - listed
+	}
+
 	if len(*d.Pending) == 0 {
 		text := member.nothingPendingText()
 		if unlisted > 0 {
@@ -440,17 +453,32 @@ func (x RecordRelease) text() string {
 	return cmp.Or(x.Digest, "no tag") + " " + groupsText + rolloutText
 }
 
+// digestText returns the digest of the record, or explains why it has none.
+func (d *RecordDetails) digestText() string {
+	switch {
+	case d.Deleted:
+		return "deleted; previously " + cmp.Or(d.Digest, "no image")
+	case d.Digest == "":
+		return "none, except for the releases below"
+	}
+	return d.Digest
+}
+
+// policyText names the policy of the described ref, or explains why none is displayed.
+func (d Describe) policyText() string {
+	switch {
+	case d.Policy != nil:
+		return d.Policy.Name + ": " + d.Policy.Delivery
+	case !d.Headquarters:
+		return "known at headquarters only"
+	}
+	return "none; a push is delivered to every site (cascade)"
+}
+
 // writeRef writes the facts about a ref, and its state at each site. d.Record must not be nil.
 func (d Describe) writeRef(out *detailsWriter) {
 	rec := d.Record
-	digest := rec.Digest
-	switch {
-	case rec.Deleted:
-		digest = "deleted; previously " + cmp.Or(digest, "no image")
-	case digest == "":
-		digest = "none, except for the releases below"
-	}
-	out.writeLine("Digest", digest)
+	out.writeLine("Digest", rec.digestText())
 	if rec.Base != nil {
 		out.writeLine("Elsewhere", cmp.Or(*rec.Base, "none")+", except for the releases below")
 	}
@@ -472,14 +500,7 @@ func (d Describe) writeRef(out *detailsWriter) {
 	out.writeLine("Published", published)
 	out.writeLine("Pushed", timeText(rec.PushedAt))
 
-	policy := "none; a push is delivered to every site (cascade)"
-	if !d.Headquarters {
-		policy = "known at headquarters only"
-	}
-	if p := d.Policy; p != nil {
-		policy = p.Name + ": " + p.Delivery
-	}
-	out.writeLine("Policy", policy)
+	out.writeLine("Policy", d.policyText())
 
 	out.writeList("Referrers:", rec.ReferrerDigests)
 	out.writeList("Previous digests:", rec.History)

@@ -159,10 +159,14 @@ func (d Diff) Text(s Style) string {
 	label := func(x DiffSide) string { return fmt.Sprintf("%s (revision %d)", Clean(x.Site), x.Revision) }
 	witnesses := d.witnesses()
 
-	hasRefsToList := !d.Equal && len(d.Refs) > 0
-	if len(witnesses) > 0 && !hasRefsToList {
-		return d.catalogsText(label(d.A), label(d.B), witnesses)
+	if len(witnesses) > 0 {
+		text := d.catalogsText(label(d.A), label(d.B), witnesses)
+		if d.Equal || len(d.Refs) == 0 {
+			return text
+		}
+		return text + "\n" + d.table(s)
 	}
+
 	if d.Equal {
 		return fmt.Sprintf("%s and %s are equal: %s compared, with the same digests and referrers in both catalogs and registries\n",
 			label(d.A), label(d.B), Plural(int(d.A.Refs), "ref")) +
@@ -181,10 +185,6 @@ func (d Diff) Text(s Style) string {
 		verdict("the tags and referrers in their registries", d.A.Shown == d.B.Shown))
 	if len(d.Refs) == 0 {
 		return text
-	}
-
-	if len(witnesses) > 0 {
-		text = d.catalogsText(label(d.A), label(d.B), witnesses)
 	}
 	return text + "\n" + d.table(s)
 }

@@ -348,11 +348,12 @@ func (l groupLink) lastDayText() string {
 	var bytesPerHour []int64
 	var total int64
 	for quarters := range slices.Chunk(l.Day, samplesPerHour) {
-		before := total
+		var hourBytes int64
 		for _, q := range quarters {
-			total += max(q.Bytes, 0)
+			hourBytes += max(q.Bytes, 0)
 		}
-		bytesPerHour = append(bytesPerHour, total-before)
+		bytesPerHour = append(bytesPerHour, hourBytes)
+		total += hourBytes
 	}
 
 	// The busiest hour gets the highest bar.

@@ -252,14 +252,16 @@ func (p Promotion) waveRow(wave RolloutWave) []cell {
 		}
 	}
 
-	fetchText := "nothing"
-	timeText := ""
-	if missingBytes > 0 {
+	var fetchText, timeText string
+	switch {
+	case missingBytes <= 0:
+		fetchText = "nothing"
+	case isTimeKnown:
+		fetchText = Bytes(missingBytes)
+		timeText = durationText(durationOf(longestSeconds))
+	default:
 		fetchText = Bytes(missingBytes)
 		timeText = "unknown"
-		if isTimeKnown {
-			timeText = durationText(durationOf(longestSeconds))
-		}
 	}
 
 	return []cell{
@@ -340,8 +342,7 @@ func (g RolloutGate) title() string {
 // it reports that, too.
 func (p Promotion) readinessText() string {
 	text := p.mixedTagsText()
-	isUncheckedOrUnready := func(x PreflightSite) bool { return len(x.Checks) == 0 || !x.isReady() }
-	if len(p.Preflight) > 0 && !slices.ContainsFunc(p.Preflight, isUncheckedOrUnready) {
+	if p.allSitesCheckedAndReady() {
 		text += fmt.Sprintf("Checked %s: all registries respond, and no shortage of disk space is known.\n",
 			Plural(len(p.Preflight), "site"))
 	}
@@ -350,6 +351,16 @@ func (p Promotion) readinessText() string {
 		return ""
 	}
 	return "\n" + text
+}
+
+// allSitesCheckedAndReady reports whether the preflight has sites, and each of them has run its checks and is ready.
+func (p Promotion) allSitesCheckedAndReady() bool {
+	for _, site := range p.Preflight {
+		if len(site.Checks) == 0 || !site.isReady() {
+			return false
+		}
+	}
+	return len(p.Preflight) > 0
 }
 
 // preflightText returns an empty line, a title, and a table of the given sites, with their findings and fixes.

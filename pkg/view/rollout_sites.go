@@ -4,6 +4,8 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -101,21 +103,8 @@ func supersededSiteLine(
 	line RolloutSite,
 ) RolloutSite {
 	laterRolloutID, takeoverTime := catalog.TakenOver(rollout, item)
-	deliveryTime := receipt.GetAt()
-
-	// Back means that the site was rolled back. At is then the time of the rollback, and Got is the time of
-	// the delivery.
-	if receipt.GetBack() {
-		deliveryTime = receipt.GetGot()
-	}
-
-	// A delivery counts for this rollout if it came before the takeover, or if there was no takeover (the time
-	// is zero). Archived receipts have only whole seconds, so takeoverTime is truncated for the comparison.
-	deliveredByThisRollout := false
-	if deliveryTime != nil {
-		deliveredByThisRollout = takeoverTime.IsZero() || deliveryTime.AsTime().Before(takeoverTime.Truncate(time.Second))
-	}
-	if deliveredByThisRollout {
+	deliveryTime := deliveryTimeOf(receipt)
+	if isDeliveredBeforeTakeover(deliveryTime, takeoverTime) {
 		line.State = string(states.Delivered)
 		line.Digest = item.GetTarget().GetDigest()
 		line.Want = line.Digest
@@ -132,6 +121,51 @@ func supersededSiteLine(
 	if !takeoverTime.IsZero() {
 		line.Time = &takeoverTime
 	}
+	return line
+}
+
+// deliveryTimeOf returns when a site got the release, even if it was rolled back since. It returns nil if receipt is
+// nil or records no delivery.
+func deliveryTimeOf(receipt *catalogv1.RolloutReceipt) *timestamppb.Timestamp {
+	if wasRolledBack := receipt.GetBack(); wasRolledBack {
+		return receipt.GetGot() // At is the time of the rollback.
+	}
+	return receipt.GetAt()
+}
+
+// isDeliveredBeforeTakeover reports whether a site got the release before a later rollout took the ref over.
+func isDeliveredBeforeTakeover(deliveryTime *timestamppb.Timestamp, takeoverTime time.Time) bool {
+	if deliveryTime == nil {
+		return false // There was no delivery.
+	}
+	if takeoverTime.IsZero() {
+		return true // There was no takeover.
+	}
+
+	// Archived receipts have only whole seconds.
+	return deliveryTime.AsTime().Before(takeoverTime.Truncate(time.Second))
+}
+
+// receiptSiteLine completes a line with the delivery or the rollback that a receipt records. previousDigest is the
+// group's digest before this rollout.
+func receiptSiteLine(
+	item *catalogv1.RolloutItem, previousDigest string, receipt *catalogv1.RolloutReceipt, line RolloutSite,
+) RolloutSite {
+	// A rollback leaves a shared ref as it was, so the line of such a ref still describes the delivery.
+	isRefRolledBack := receipt.GetBack() && !item.GetShared()
+	if isRefRolledBack {
+		line.State = catalog.GroupRolledBack
+		line.Digest = previousDigest
+		line.Want = previousDigest
+		line.Time = timeOrNil(receipt.GetAt())
+		line.Got = timeOrNil(deliveryTimeOf(receipt))
+		return line
+	}
+
+	line.State = string(states.Delivered)
+	line.Digest = item.GetTarget().GetDigest()
+	line.Want = line.Digest
+	line.Time = timeOrNil(deliveryTimeOf(receipt))
 	return line
 }
 
@@ -185,22 +219,9 @@ func storedSiteLine(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIn
 		return supersededSiteLine(rollout, item, previousDigest, receipt, line), true
 	}
 
-	// Case 3: the receipt records a delivery or, if Back is set, a rollback. After a rollback, Got is the time
-	// of the earlier delivery.
+	// Case 3: the receipt records a delivery or a rollback.
 	if receipt != nil {
-		line.State = string(states.Delivered)
-		line.Digest = item.GetTarget().GetDigest()
-		line.Time = timeOrNil(receipt.GetAt())
-		switch {
-		case receipt.GetBack() && item.GetShared():
-			// The rollback left this shared ref as it was, so the line still describes the delivery.
-			line.Time = timeOrNil(receipt.GetGot())
-		case receipt.GetBack():
-			line.State = catalog.GroupRolledBack
-			line.Digest = previousDigest
-			line.Got = timeOrNil(receipt.GetGot())
-		}
-		line.Want = line.Digest
+		line = receiptSiteLine(item, previousDigest, receipt, line)
 
 		// A receipt is final once the rollout has ended or the site has unsubscribed. Until then the tag can
 		// change again, so the receipt is used only while the site's current state agrees with it.
@@ -227,10 +248,10 @@ func storedSiteLine(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIn
 	line.Time = timeOrNil(group.GetSince())
 	line.Reason = group.GetReason()
 	line.Digest = previousDigest
-	line.Want = item.GetTarget().GetDigest()
-	if group.GetAttempts() == 0 {
-		// The rollout never reached the group, so the site should keep its previous image.
-		line.Want = line.Digest
+	if gotRelease := group.GetAttempts() != 0; gotRelease {
+		line.Want = item.GetTarget().GetDigest()
+	} else {
+		line.Want = previousDigest
 	}
 	return line, true
 }

@@ -297,22 +297,32 @@ func (r Rollout) groupCells(wave RolloutWave, row groupRow) []cell {
 	}
 
 	group := row.groups[0]
-	note := ""
+	note := r.groupNoteCellText(wave, group)
+	return []cell{plain("  " + group.Group), phaseCell(group.Phase), plain(ago(r.AsOf, group.Since)), plain(note)}
+}
+
+// groupNoteCellText returns the text of the column NOTE for a group of a wave. It may be empty.
+func (r Rollout) groupNoteCellText(wave RolloutWave, group RolloutGroup) string {
 	switch {
 	case slices.Contains(r.Awaited, group.Group):
-		note = "the wave waits for it"
+		return "the wave waits for it"
 	case group.Phase == catalog.GroupRunning || group.Phase == catalog.GroupStaging:
-		// The deadline of a staging group starts again when a paused rollout is resumed, so no countdown is
-		// displayed during the pause.
-		isDeadlineSuspended := r.Phase == catalog.RolloutPaused && group.Phase == catalog.GroupStaging
-		if wave.DeadlineSeconds > 0 && !isDeadlineSuspended {
-			note = countdownText("deadline", durationOf(wave.DeadlineSeconds-group.WaitedSeconds))
-		}
+		return r.groupDeadlineText(wave, group)
 	case group.Attempts > 1:
-		note = fmt.Sprintf("released %s", Times(group.Attempts))
+		return fmt.Sprintf("released %s", Times(group.Attempts))
 	}
+	return ""
+}
 
-	return []cell{plain("  " + group.Group), phaseCell(group.Phase), plain(ago(r.AsOf, group.Since)), plain(note)}
+// groupDeadlineText returns the countdown to the deadline of a running or staging group, or "" if there is none.
+func (r Rollout) groupDeadlineText(wave RolloutWave, group RolloutGroup) string {
+	if r.Phase == catalog.RolloutPaused && group.Phase == catalog.GroupStaging {
+		return "" // The deadline of a staging group starts again when the rollout is resumed.
+	}
+	if wave.DeadlineSeconds > 0 {
+		return countdownText("deadline", durationOf(wave.DeadlineSeconds-group.WaitedSeconds))
+	}
+	return ""
 }
 
 // countdownText describes the time that is left until an event, such as "deadline in 5m" or "deadline passed".
