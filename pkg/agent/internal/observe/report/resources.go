@@ -89,18 +89,26 @@ func steadyDisk(reported, measured *treev1.Disk, now time.Time) *treev1.Disk {
 		return nil
 	}
 
-	free := measured.GetFree()
-	total := measured.GetTotal()
-	gain := free - reported.GetFree()
-	smallGain := gain > 0 && gain < 2*notice.DiskStep(reported.GetFree(), total)
-	if smallGain && total == reported.GetTotal() && reported.GetFree() > 0 {
+	if isSmallGain(reported, measured) {
 		return reported
 	}
 
-	// The disk is low on space. Keep the time at which it became low, since a new time would cause a new
+	// If the disk is low on space, keep the time at which it became low, since a new time would cause a new
 	// report.
-	if notice.ReportedDisk(free, total) != notice.None {
+	if notice.ReportedDisk(measured.GetFree(), measured.GetTotal()) != notice.None {
 		measured.LowSince = cmp.Or(reported.GetLowSince(), timestamppb.New(now))
 	}
 	return measured
+}
+
+// isSmallGain reports whether the free space of a disk has grown too little to be worth a new report.
+func isSmallGain(reported, measured *treev1.Disk) bool {
+	wasFull := reported.GetFree() <= 0
+	isResized := measured.GetTotal() != reported.GetTotal()
+	if wasFull || isResized {
+		return false
+	}
+
+	gain := measured.GetFree() - reported.GetFree()
+	return gain > 0 && gain < 2*notice.DiskStep(reported.GetFree(), measured.GetTotal())
 }

@@ -50,19 +50,32 @@ func (t *Tally) replace(previous, current *treev1.PendingRef) {
 	p := cmp.Or(current, previous)
 	ref := p.GetRepository() + ":" + p.GetTag()
 	t.drifted.set(ref, current, current.GetState() == refs.Drifted)
+	t.replaceFailure(ref, previous, current)
+}
+
+// replaceFailure updates the causes under which a ref is listed as failing.
+func (t *Tally) replaceFailure(ref string, previous, current *treev1.PendingRef) {
+	lastingReport := t.failed.lastingFailure(ref)
+	t.failed.set(ref, current, isFailing(current))
 
 	// A lasting failure is one that only a person can remove, such as a full quota. A later attempt may fail
 	// at an earlier step, for example at the link, although the quota is still full. So if the attempt got no
 	// further, list the ref under its lasting failure as well as under the new cause.
-	hasOtherFailure := current.GetAttempts() > 0 && !causes.LastsForImage(current.GetTrouble())
-	gotNoFurther := hasOtherFailure && current.GetBytesLeft() >= previous.GetBytesLeft()
-	lastingReport := t.failed.lastingFailure(ref)
-	t.failed.set(ref, current, isFailing(current))
-	if lastingReport != nil && gotNoFurther {
+	if lastingReport != nil && failedEarlier(previous, current) {
 		lastingReport = proto.CloneOf(lastingReport)
 		lastingReport.NextAttempt = current.GetNextAttempt()
 		t.failed.add(ref, lastingReport)
 	}
+}
+
+// failedEarlier reports whether an attempt has failed for a passing cause, and got no further than the
+// previous one.
+func failedEarlier(previous, current *treev1.PendingRef) bool {
+	hasFailed := current.GetAttempts() > 0
+	if !hasFailed || causes.LastsForImage(current.GetTrouble()) {
+		return false
+	}
+	return current.GetBytesLeft() >= previous.GetBytesLeft()
 }
 
 // isFailing reports whether a ref counts as a failure of the site.
@@ -107,12 +120,16 @@ func (t *Tally) add(p *treev1.PendingRef, n int64) {
 	if tree.Unpublished(p) {
 		t.unpublished += n
 	}
-	switch {
-	case state == refs.Accepted && p.GetDigest() == "":
-		t.acceptedMissing += n
-	case state == refs.Accepted:
-		t.acceptedChanged += n
-	case state != refs.Unpublished && state != refs.Drifted && state != refs.Held:
+	switch state {
+	case refs.Accepted:
+		if isMissing := p.GetDigest() == ""; isMissing {
+			t.acceptedMissing += n
+		} else {
+			t.acceptedChanged += n
+		}
+	case refs.Unpublished, refs.Drifted, refs.Held:
+	// No delivery is due in these states.
+	default:
 		t.toDeliver += n
 	}
 }
@@ -139,7 +156,9 @@ func (b *refsByCause) add(ref string, p *treev1.PendingRef) {
 		*b = refsByCause{}
 	}
 	cause := causes.Exact(p.GetTrouble())
-	(*b)[cause] = cmp.Or((*b)[cause], &refSet{})
+	if (*b)[cause] == nil {
+		(*b)[cause] = &refSet{}
+	}
 	(*b)[cause].Set(ref, p)
 }
 

@@ -57,14 +57,11 @@ func (s *Site) Merge(
 		}
 
 		var link *adminv1.Link
-		firstWithFigures := slices.IndexFunc(parts[group], func(l *adminv1.Link) bool { return l.GetUnknown() == "" })
 		switch {
-		case group == s.Config.Group && firstWithFigures >= 0:
+		case group == s.Config.Group && slices.ContainsFunc(parts[group], hasFigures):
 			link = sumParts(parts[group], g.GetCarrier(), absent)
 		case len(parts[group]) > 0:
-			// Take the first answer with figures, or else the first answer. There can be several answers if
-			// the group has moved to a fallback parent.
-			link = parts[group][max(firstWithFigures, 0)]
+			link = bestAnswer(parts[group])
 		default:
 			// The group has not answered, so only its budget is known.
 			limit := limitOf(s.Node.Catalog(), group, g.GetLabels(), g.GetRateOverride())
@@ -76,6 +73,20 @@ func (s *Site) Merge(
 
 	out.Absent = slices.DeleteFunc(absent, func(a *adminv1.Absent) bool { return !grouppath.Within(a.GetGroup(), top) })
 	return out
+}
+
+// hasFigures reports whether the figures of a link are reliable.
+func hasFigures(l *adminv1.Link) bool { return l.GetUnknown() == "" }
+
+// bestAnswer returns the first of a group's answers that has figures, or else its first answer. There can be
+// several answers if the group has moved to a fallback parent.
+func bestAnswer(answers []*adminv1.Link) *adminv1.Link {
+	for _, link := range answers {
+		if hasFigures(link) {
+			return link
+		}
+	}
+	return answers[0]
 }
 
 // sumParts combines the parts of a group's members into the link of the group. The first part is the leader's.
@@ -123,8 +134,9 @@ func sumParts(parts []*adminv1.Link, carrier string, absent []*adminv1.Absent) *
 	}
 
 	// If the carrier has not answered, mark the figures as unknown.
+	lacksCarrierPart := carrier != "" && sum.GetCarrier() == ""
 	for _, a := range absent {
-		if sum.GetCarrier() == "" && carrier != "" && a.GetSite() == carrier {
+		if lacksCarrierPart && a.GetSite() == carrier {
 			sum.Unknown = carrier + ": " + a.GetReason()
 		}
 	}

@@ -33,29 +33,10 @@ import (
 func (r *Request) findImage(ctx context.Context, snap *catalog.Snapshot, pin catalog.Ref) (catalog.Target, error) {
 	digest := catalog.PinnedDigest(pin.Tag)
 
-	// Place 1: the records. Also remember in formerRecord a record that once had the image, for place 3.
-	// Prefer the deleted or expired record with the most referrers. A record that has the image only in its
-	// history is the last choice, because a history lists no referrers.
-	var formerRecord *catalogv1.Record
-	var formerReferrers []*catalogv1.Descriptor
-	onlyInHistory := true
-	for rec := range snap.Repository(pin.Repository) {
-		for _, image := range catalog.Images(rec) {
-			if image.Descriptor.GetDigest() != digest {
-				continue
-			}
-			if !catalog.Tombstone(rec) && !catalog.Expired(rec) {
-				return image, nil
-			}
-			if len(image.Referrers) >= len(formerReferrers) {
-				formerRecord = rec
-				formerReferrers = image.Referrers
-				onlyInHistory = false
-			}
-		}
-		if formerRecord == nil && slices.Contains(rec.GetHistory(), digest) {
-			formerRecord = rec
-		}
+	// Place 1: the records.
+	image, isCurrent, former := searchRecords(snap, pin.Repository, digest)
+	if isCurrent {
+		return image, nil
 	}
 
 	if snap.Purged(pin.Repository, digest) {
@@ -74,15 +55,15 @@ func (r *Request) findImage(ctx context.Context, snap *catalog.Snapshot, pin cat
 	}
 
 	// Place 3: the sites below may still have an image or a referrer that headquarters has lost.
-	if image.Descriptor == nil && formerRecord != nil {
-		image.Descriptor = r.findBelow(ctx, formerRecord, digest)
-		if onlyInHistory {
+	if image.Descriptor == nil && former.record != nil {
+		image.Descriptor = r.findBelow(ctx, former.record, digest)
+		if former.onlyInHistory {
 			r.unknownReferrers.Store(pin, true)
 		}
 	}
-	for _, d := range formerReferrers {
+	for _, d := range former.referrers {
 		same := func(x *catalogv1.Descriptor) bool { return x.GetDigest() == d.GetDigest() }
-		if !slices.ContainsFunc(image.Referrers, same) && r.findBelow(ctx, formerRecord, d.GetDigest()) != nil {
+		if !slices.ContainsFunc(image.Referrers, same) && r.findBelow(ctx, former.record, d.GetDigest()) != nil {
 			image.Referrers = append(image.Referrers, d)
 		}
 	}
@@ -92,12 +73,46 @@ func (r *Request) findImage(ctx context.Context, snap *catalog.Snapshot, pin cat
 		return image, nil
 	case readErr != nil:
 		return image, readErr
-	case formerRecord != nil:
+	case former.record != nil:
 		return image, status.Errorf(codes.FailedPrecondition, "%s had this image, but no registry that answers, at "+
-			"headquarters or below, still has all of it; push it again", catalog.RefOf(formerRecord))
+			"headquarters or below, still has all of it; push it again", catalog.RefOf(former.record))
 	}
 	return image, status.Errorf(codes.NotFound, "no registry of headquarters that answers has %s; push it first%s", pin,
 		overview.HostHint(pin))
+}
+
+// formerImage is what the catalog remembers of an image that no tag or pin has any more.
+type formerImage struct {
+	// record once had the image. It is nil if no record had it.
+	record    *catalogv1.Record
+	referrers []*catalogv1.Descriptor
+	// onlyInHistory is set if only the record's history mentions the image. A history lists no referrers.
+	onlyInHistory bool
+}
+
+// searchRecords looks for an image in the records of a repository. If a record that is neither a tombstone nor
+// expired has the image, it returns that image and true. Otherwise it returns a record that once had the image.
+func searchRecords(snap *catalog.Snapshot, repo, digest string) (_ catalog.Target, isCurrent bool, former formerImage) {
+	for rec := range snap.Repository(repo) {
+		for _, image := range catalog.Images(rec) {
+			if image.Descriptor.GetDigest() != digest {
+				continue
+			}
+			if !catalog.Tombstone(rec) && !catalog.Expired(rec) {
+				return image, true, formerImage{}
+			}
+			// Prefer the deleted or expired record with the most referrers.
+			if len(image.Referrers) >= len(former.referrers) {
+				former = formerImage{record: rec, referrers: image.Referrers}
+			}
+		}
+
+		// A history is the last choice.
+		if former.record == nil && slices.Contains(rec.GetHistory(), digest) {
+			former = formerImage{record: rec, onlyInHistory: true}
+		}
+	}
+	return catalog.Target{}, false, former
 }
 
 // imageDigests returns the digests of the images that a record has or had. The current images come first, and

@@ -270,15 +270,23 @@ func (r *Request) pinUnrecorded(ctx context.Context, name pasted.Name, namedRepo
 		tried = append(tried, repo.name)
 		res, err := r.pinAndDescribe(ctx, catalog.PinRef(repo.name, name.Digest))
 
-		// Registries refuse unknown names in many ways. So for a name that the catalog does not have, every error
-		// except codes.Unavailable means that the image is not there.
-		isUnknownName := repo.wholeImages == nil && status.Code(err) != codes.Unavailable
-		isAbsent := status.Code(err) == codes.NotFound || isUnknownName
-		if err == nil || !isAbsent {
+		if !repo.lacksImage(err) {
 			return []*adminv1.PublishResponse{res}
 		}
 	}
 	return nil
+}
+
+// lacksImage reports whether the error of a pin means that the repository does not have the image.
+func (repo *repository) lacksImage(pinErr error) bool {
+	if pinErr == nil {
+		return false
+	}
+	if isInCatalog := repo.wholeImages != nil; isInCatalog {
+		return status.Code(pinErr) == codes.NotFound
+	}
+	// Registries refuse unknown names in many ways, so every error counts, except that of an outage.
+	return status.Code(pinErr) != codes.Unavailable
 }
 
 // mayPublish returns an error unless the caller's roles allow a pin in a repository.

@@ -11,7 +11,6 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -302,7 +301,10 @@ func (r *Request) Note(rec *catalogv1.Record) string {
 	note := r.describeLimits(rec)
 	if _, unknown := r.unknownReferrers.Load(catalog.RefOf(rec)); unknown {
 		const lost = "headquarters had lost this image, so the pin brings none of its referrers; if it was signed, sign it again"
-		return strings.TrimSuffix(lost+"; "+note, "; ")
+		if note == "" {
+			return lost
+		}
+		return lost + "; " + note
 	}
 	return note
 }

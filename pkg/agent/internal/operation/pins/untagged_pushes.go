@@ -149,8 +149,10 @@ func (p *Pinner) searchMissed(ctx context.Context) error {
 				continue
 			}
 			// The registry's clock may be ahead, and a push must not be listed with a time in the future.
-			listedAt := slices.MinFunc([]time.Time{pushedAt, now}, time.Time.Compare)
-			errs = append(errs, p.Store.WriteValue(pushKeyPrefix+repo+"@"+digest, listedAt))
+			if pushedAt.After(now) {
+				pushedAt = now
+			}
+			errs = append(errs, p.Store.WriteValue(pushKeyPrefix+repo+"@"+digest, pushedAt))
 		}
 	}
 

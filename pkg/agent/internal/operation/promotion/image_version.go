@@ -80,28 +80,33 @@ func (pl *Planner) readImageVersion(ctx context.Context, repository, digest stri
 // enough, since all platforms are built together. It prefers linux/amd64, and avoids attestations. The index
 // must not be empty.
 func (m manifest) representativeImage() string {
-	const (
-		rankAttestation = iota
-		rankOtherPlatform
-		rankLinuxAMD64
-	)
-
 	bestRank := -1
 	bestIndex := 0
 	for i, child := range m.Manifests {
-		rank := rankOtherPlatform
-		switch {
-		case child.Platform.OS == "unknown":
-			rank = rankAttestation
-		case child.Platform.OS == "linux" && child.Platform.Architecture == "amd64":
-			rank = rankLinuxAMD64
-		}
+		rank := platformRank(child.Platform.OS, child.Platform.Architecture)
 		if rank > bestRank {
 			bestRank = rank
 			bestIndex = i
 		}
 	}
 	return m.Manifests[bestIndex].Digest
+}
+
+// platformRank rates how well the image of a platform stands for its whole index. Higher is better.
+func platformRank(os, architecture string) int {
+	const (
+		rankAttestation = iota
+		rankOtherPlatform
+		rankLinuxAMD64
+	)
+
+	switch {
+	case os == "unknown":
+		return rankAttestation
+	case os == "linux" && architecture == "amd64":
+		return rankLinuxAMD64
+	}
+	return rankOtherPlatform
 }
 
 // readImageConfig reads the config blob with the given digest from this site's registry. ok is false if that
@@ -118,7 +123,11 @@ func (pl *Planner) readImageConfig(ctx context.Context, repository, digest strin
 	defer blob.Close()
 
 	data, err := io.ReadAll(io.LimitReader(blob, maxConfigSize))
-	return c, err == nil && json.Unmarshal(data, &c) == nil
+	if err != nil {
+		return c, false
+	}
+	err = json.Unmarshal(data, &c)
+	return c, err == nil
 }
 
 // applyLabels copies the version, the revision and the build time from labels or annotations to v. created is

@@ -218,28 +218,35 @@ func (pl *Planner) readEarlierImage(ctx context.Context, ref catalog.Ref, digest
 // For an archived rollout, only the new images count, because catalog.Outline leaves out the groups, which
 // list the replaced images.
 func rolloutMentionsImage(snap *catalog.Snapshot, ref catalog.Ref, digest string) bool {
-	mentionsImage := func(r *catalogv1.Rollout) bool {
-		for i, item := range r.GetItems() {
-			if destinationRef(item) != ref {
-				continue
-			}
-			servedBefore := func(g *catalogv1.RolloutGroup) bool {
-				return i < len(g.GetBefore()) && g.GetBefore()[i] == digest
-			}
-			if item.GetTarget().GetDigest() == digest || slices.ContainsFunc(r.GetGroups(), servedBefore) {
+	for _, r := range snap.Rollouts() {
+		if givesOrReplaces(r, ref, digest) {
+			return true
+		}
+	}
+	for _, a := range snap.Archived() {
+		if r, err := catalog.Outline(a); err == nil && givesOrReplaces(r, ref, digest) {
+			return true
+		}
+	}
+	return false
+}
+
+// givesOrReplaces reports whether a rollout gives an image to a ref, or replaces that image there.
+func givesOrReplaces(r *catalogv1.Rollout, ref catalog.Ref, digest string) bool {
+	for i, item := range r.GetItems() {
+		if destinationRef(item) != ref {
+			continue
+		}
+		if item.GetTarget().GetDigest() == digest {
+			return true
+		}
+		for _, g := range r.GetGroups() {
+			if before := g.GetBefore(); i < len(before) && before[i] == digest {
 				return true
 			}
 		}
-		return false
 	}
-
-	if slices.ContainsFunc(snap.Rollouts(), mentionsImage) {
-		return true
-	}
-	return slices.ContainsFunc(snap.Archived(), func(a *catalogv1.ArchivedRollout) bool {
-		r, err := catalog.Outline(a)
-		return err == nil && mentionsImage(r)
-	})
+	return false
 }
 
 // unknownDigestError returns the error for a digest that a ref never had. People often copy the digest that a

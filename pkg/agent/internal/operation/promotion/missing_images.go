@@ -56,14 +56,7 @@ func (o *prediction) missingImageWarnings(
 			break
 		}
 
-		var lacking []string
-		for _, g := range o.groups {
-			serves := func(h holder) bool { return h.isAt(g.GetGroup()) && o.isSubscribed(g.GetGroup(), h) }
-			if o.planner.subscribes(g.GetGroup(), artifact) && !slices.ContainsFunc(holders, serves) {
-				lacking = append(lacking, g.GetGroup())
-			}
-		}
-
+		lacking := o.lackingGroups(artifact, holders)
 		name := pasted.Join(image.Name, image.Tag, digests.Short(image.Digest))
 		switch {
 		case len(lacking) == 0:
@@ -80,6 +73,18 @@ func (o *prediction) missingImageWarnings(
 			artifact, phrase.List(undescribed, maxDetailed)))
 	}
 	return warnings
+}
+
+// lackingGroups returns the groups that get an artifact, but none of the tags that hold one of its images.
+func (o *prediction) lackingGroups(artifact catalog.Ref, holders []holder) (lacking []string) {
+	for _, g := range o.groups {
+		group := g.GetGroup()
+		serves := func(h holder) bool { return h.isAt(group) && o.isSubscribed(group, h) }
+		if o.planner.subscribes(group, artifact) && !slices.ContainsFunc(holders, serves) {
+			lacking = append(lacking, group)
+		}
+	}
+	return lacking
 }
 
 // fabricImages returns the images that come from this fabric, with their names in the catalog and without
@@ -140,10 +145,13 @@ type holder struct {
 	record *catalogv1.Record
 }
 
+// isMoved reports whether the rollout moves this tag.
+func (h holder) isMoved() bool { return h.record == nil }
+
 // isAt reports whether a group should serve the image under this tag after the rollout. It does not check that
 // the group subscribes to the tag.
 func (h holder) isAt(group string) bool {
-	return h.record == nil || catalog.ShownBy(h.record, group) == h.digest
+	return h.isMoved() || catalog.ShownBy(h.record, group) == h.digest
 }
 
 // holdersOf returns the tags that have an image after the rollout.
@@ -206,7 +214,7 @@ func (o *prediction) isSubscribed(group string, h holder) bool {
 	if !o.planner.subscribes(group, h.ref) {
 		return false
 	}
-	return h.record == nil || o.planner.Desired.KeptAt(group, h.ref)
+	return h.isMoved() || o.planner.Desired.KeptAt(group, h.ref)
 }
 
 // suggestFix returns advice on how a group can get an image that it would lack. holders is the result of

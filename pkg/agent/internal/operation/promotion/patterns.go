@@ -46,7 +46,10 @@ func (pl *Planner) expandPatterns(
 	for _, text := range refs {
 		name, _, _ := strings.Cut(text, "@")
 		seenRefs[name] = true
-		repository := name[:max(strings.LastIndexByte(name, ':'), 0)]
+		repository := ""
+		if colon := strings.LastIndexByte(name, ':'); colon >= 0 {
+			repository = name[:colon]
+		}
 		namedRepositories[repository] = true
 	}
 	isInNamedRepository := func(ref catalog.Ref) bool { return namedRepositories[ref.Repository] }

@@ -194,19 +194,24 @@ func (pl *Planner) askAllReady(
 	for i, answer := range answers {
 		site := sites[i]
 		site.Checks = answer.Value.GetChecks()
-		ready[i] = answer.Value
 		site.MixedSeconds = answer.Value.GetMixedSeconds()
+		ready[i] = answer.Value
 
 		if !answer.Done {
-			site.Checks = []*adminv1.Check{diagnose.Warn("agent",
-				fmt.Sprintf("it has not answered within %s", time.Since(began).Round(10*time.Millisecond)),
-				"run the preview again in ten seconds: it then waits for a site that is only slow; else check its agent and "+
-					"the network to it").Message()}
+			site.Checks = []*adminv1.Check{lateCheck(time.Since(began)).Message()}
 		} else if answer.Err != nil {
 			site.Checks = []*adminv1.Check{pl.unreachableCheck(names[i], answer.Err).Message()}
 		}
 	}
 	return ready
+}
+
+// lateCheck returns the check that is displayed for a site whose answer has not arrived yet.
+func lateCheck(waited time.Duration) diagnose.Check {
+	return diagnose.Warn("agent",
+		fmt.Sprintf("it has not answered within %s", waited.Round(10*time.Millisecond)),
+		"run the preview again in ten seconds: it then waits for a site that is only slow; else check its agent and "+
+			"the network to it")
 }
 
 // askReady asks a site whether it is ready to receive the content in needs.

@@ -252,9 +252,11 @@ func downgradeWarnings(changes []*adminv1.VersionChange) []string {
 // versionName returns a name for an image in messages: its version, or else its build time, or else its short
 // digest.
 func versionName(v *adminv1.ImageVersion) string {
-	built := ""
-	if v.GetCreated() != nil {
-		built = "the build of " + v.GetCreated().AsTime().UTC().Format("2006-01-02 15:04Z")
+	if v.GetVersion() != "" {
+		return v.GetVersion()
 	}
-	return cmp.Or(v.GetVersion(), built, digests.Short(v.GetDigest()))
+	if v.GetCreated() != nil {
+		return "the build of " + v.GetCreated().AsTime().UTC().Format("2006-01-02 15:04Z")
+	}
+	return digests.Short(v.GetDigest())
 }

@@ -46,24 +46,7 @@ func (pl *Planner) FindReleased(
 
 	lastApplied := lastReleased(appliedFiles, file.GetSha256())
 	if lastApplied.GetRelease().GetSha256() == file.GetSha256() {
-		r, _ := snap.FindRollout(lastApplied.GetRollout())
-		resp := &adminv1.StartRolloutResponse{Rollout: r, Existing: true}
-		switch {
-		case resp.GetRollout() != nil && req.GetDryRun():
-			resp.Versions = pl.Versions(ctx, resp.GetRollout())
-		case req.GetDryRun():
-			// The rollout is no longer kept. Return nil, so that the caller plans the dry run as usual.
-			return nil, nil
-		case resp.GetRollout() == nil:
-			// The rollout is no longer kept, so return the summary that the catalog remembers.
-			resp.Rollout = &catalogv1.Rollout{
-				Id:      lastApplied.GetRollout(),
-				Phase:   lastApplied.GetPhase(),
-				Started: lastApplied.GetAt(),
-				Release: lastApplied.GetRelease(),
-			}
-		}
-		return resp, nil
+		return pl.existingResponse(ctx, snap, lastApplied, req.GetDryRun()), nil
 	}
 
 	// Refuse the file if it was applied before the last one.
@@ -84,6 +67,32 @@ func (pl *Planner) FindReleased(
 			lastApplied.GetRelease().GetVersion(), lastApplied.GetRollout(), advice)
 	}
 	return nil, nil
+}
+
+// existingResponse returns the response to a request that repeats the last applied release file. It returns nil
+// for a dry run whose rollout is no longer kept, so that the dry run is planned as usual.
+func (pl *Planner) existingResponse(
+	ctx context.Context, snap *catalog.Snapshot, lastApplied *catalogv1.Released, isDryRun bool,
+) *adminv1.StartRolloutResponse {
+	if r, _ := snap.FindRollout(lastApplied.GetRollout()); r != nil {
+		resp := &adminv1.StartRolloutResponse{Rollout: r, Existing: true}
+		if isDryRun {
+			resp.Versions = pl.Versions(ctx, r)
+		}
+		return resp
+	}
+
+	// The rollout is no longer kept. The catalog remembers only a summary.
+	if isDryRun {
+		return nil
+	}
+	summary := &catalogv1.Rollout{
+		Id:      lastApplied.GetRollout(),
+		Phase:   lastApplied.GetPhase(),
+		Started: lastApplied.GetAt(),
+		Release: lastApplied.GetRelease(),
+	}
+	return &adminv1.StartRolloutResponse{Rollout: summary, Existing: true}
 }
 
 // lastReleased returns the newest release that is still in effect, or that has the file with the given hash.
@@ -131,9 +140,16 @@ func (pl *Planner) CheckUnderWay(req *adminv1.StartRolloutRequest) error {
 // runningRolloutsOf returns the running rollouts whose release files have the same name as file. It returns
 // none if file is nil.
 func runningRolloutsOf(snap *catalog.Snapshot, file *catalogv1.ReleaseFile) []*catalogv1.Rollout {
-	return slices.DeleteFunc(snap.Rollouts(), func(r *catalogv1.Rollout) bool {
-		return file == nil || r.GetRelease().GetName() != file.GetName() || catalog.Ended(r)
-	})
+	isRunning := func(r *catalogv1.Rollout) bool {
+		return file != nil && r.GetRelease().GetName() == file.GetName() && !catalog.Ended(r)
+	}
+	var rollouts []*catalogv1.Rollout
+	for _, r := range snap.Rollouts() {
+		if isRunning(r) {
+			rollouts = append(rollouts, r)
+		}
+	}
+	return rollouts
 }
 
 // SupersededRollouts returns the rollouts that a promotion of some items ends or takes refs from. These

@@ -48,24 +48,28 @@ func (pl *Planner) ReportSuperseded(
 	file := start.GetRollout().GetRelease()
 	canChooseOthers := snap.Level() >= feature.FlexibleRollouts
 	for _, r := range rollouts {
-		// For a release file, begin the warning with "with --supersede". The command "release diff" displays
-		// the same warning, although it ends no rollout.
-		subject := "this"
-		supersededFile := r.GetRelease()
-		isSameVersion := file.GetName() == supersededFile.GetName() && file.GetVersion() == supersededFile.GetVersion()
-		switch {
-		case file != nil && isSameVersion && file.GetSha256() != supersededFile.GetSha256():
-			subject = "with --supersede, this changed file"
-		case file != nil:
-			subject = "with --supersede, this release"
-		}
-
+		subject := warningSubject(file, r.GetRelease())
 		summary := summarizeSuperseded(r, start.GetRollout().GetItems())
 		resp.Superseded = append(resp.Superseded, summary)
 		effect := describeSuperseded(r, summary, start.GetOthers(), canChooseOthers)
 		resp.Warnings = append(resp.Warnings, subject+" "+effect)
 	}
 	return nil
+}
+
+// warningSubject returns the words with which the warning about a superseded rollout begins. file and
+// supersededFile are the release files of the new and the old rollout. Both may be nil.
+func warningSubject(file, supersededFile *catalogv1.ReleaseFile) string {
+	if file == nil {
+		return "this"
+	}
+
+	// Name the option, since "release diff" displays the same warning, although it ends no rollout.
+	isSameVersion := file.GetName() == supersededFile.GetName() && file.GetVersion() == supersededFile.GetVersion()
+	if isSameVersion && file.GetSha256() != supersededFile.GetSha256() {
+		return "with --supersede, this changed file"
+	}
+	return "with --supersede, this release"
 }
 
 // stillPausedWarnings warns of paused rollouts that the promotion of items does not resume. For example, a
@@ -117,7 +121,7 @@ func summarizeSuperseded(r *catalogv1.Rollout, items []*catalogv1.RolloutItem) *
 	}
 
 	for _, g := range r.GetGroups() {
-		if g.GetAttempts() > 0 {
+		if gotRelease := g.GetAttempts() > 0; gotRelease {
 			summary.Released++
 		}
 	}
@@ -142,13 +146,21 @@ func describeSuperseded(
 		overview.FormatTime(r.GetStarted()))
 
 	otherRefs := strings.Join(summary.GetLeft(), ", ")
+	if otherRefs != "" {
+		// The option --others decides what happens to the other refs.
+		switch others {
+		case catalog.OthersFinish:
+			if r.GetPhase() == catalog.RolloutPaused {
+				return fmt.Sprintf("takes refs from %s; resume it to continue with %s", which, otherRefs)
+			}
+			return fmt.Sprintf("takes refs from %s; it continues with %s", which, otherRefs)
+		case catalog.OthersRollback:
+			return fmt.Sprintf("ends %s; it rolls back %s", which, otherRefs)
+		}
+	}
+
+	// The rollout ends where it is.
 	switch {
-	case otherRefs != "" && others == catalog.OthersFinish && r.GetPhase() == catalog.RolloutPaused:
-		return fmt.Sprintf("takes refs from %s; resume it to continue with %s", which, otherRefs)
-	case otherRefs != "" && others == catalog.OthersFinish:
-		return fmt.Sprintf("takes refs from %s; it continues with %s", which, otherRefs)
-	case otherRefs != "" && others == catalog.OthersRollback:
-		return fmt.Sprintf("ends %s; it rolls back %s", which, otherRefs)
 	case summary.GetReleased() == 0:
 		return fmt.Sprintf("ends %s; it has released nothing yet", which)
 	case isRollingBack(r) && canChooseOthers:

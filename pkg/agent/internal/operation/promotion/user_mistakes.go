@@ -113,15 +113,9 @@ func (pl *Planner) WarnUnprotected(p *catalogv1.Plan, items []*catalogv1.Rollout
 		ref := destinationRef(item)
 		rec, _ := snap.Get(ref)
 
-		// A group gets the pushed image unless an entry in the record's Releases gives the group another
-		// image.
-		hasPush := func(group string) bool {
-			return group != pl.Config.Group && desired.ReleaseFor(rec, group) == nil && pl.subscribes(group, ref)
-		}
-		waveHasPush := func(w *catalogv1.Wave) bool { return slices.ContainsFunc(w.GetGroups(), hasPush) }
 		isOwnPush := item.GetSourceTag() == ref.Tag && item.GetSourceRepository() == ref.Repository
 		promotesPushedImage := isOwnPush && catalog.TagDigest(rec) == item.GetTarget().GetDigest()
-		if !promotesPushedImage || !slices.ContainsFunc(p.GetWaves(), waveHasPush) {
+		if !promotesPushedImage || !pl.pushReachesPlan(p, ref, rec) {
 			continue
 		}
 
@@ -141,4 +135,18 @@ func (pl *Planner) WarnUnprotected(p *catalogv1.Plan, items []*catalogv1.Rollout
 			unstagedRepositories[0] + "], delivery: staged}, and run fanoutctl apply -f FILE"
 	}
 	return []string{text}
+}
+
+// pushReachesPlan reports whether a group of a plan, other than headquarters, gets the image that was pushed
+// to a ref. rec is the ref's record.
+func (pl *Planner) pushReachesPlan(p *catalogv1.Plan, ref catalog.Ref, rec *catalogv1.Record) bool {
+	for _, wave := range p.GetWaves() {
+		for _, group := range wave.GetGroups() {
+			// A group gets the pushed image unless an entry in the record's Releases gives it another image.
+			if group != pl.Config.Group && desired.ReleaseFor(rec, group) == nil && pl.subscribes(group, ref) {
+				return true
+			}
+		}
+	}
+	return false
 }

@@ -323,10 +323,11 @@ func (im *importSession) upload(ctx context.Context, repo string, b *blob) (wasR
 	}
 	mountSources, _ := im.Content.Local.Store.BlobRepositories(digest)
 	mounted, err := im.Registry.PushBlob(ctx, repo, digest, b, mountSources...)
-	if err == nil {
-		im.Space.Progress(digest, 0) // no bytes of the blob are left to write, so it needs no reserved space
+	if err != nil {
+		return false, err
 	}
-	return !mounted && err == nil, err
+	im.Space.Progress(digest, 0) // no bytes of the blob are left to write, so it needs no reserved space
+	return !mounted, nil
 }
 
 // reportRefusal reports an error of the registry, such as a full quota, to the client. It returns an error,
