@@ -158,7 +158,6 @@ func (a *advancer) applyTransition() bool {
 // openWave opens a wave once the gates before it have passed and its window is open. The gates that measure
 // baselines, and the gates after those, are left to runWave.
 func (a *advancer) openWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
-	// The argument false tells passGates that these gates come before the wave.
 	gates := plan.Before[:a.firstBaselineGate(plan)]
 	if passed, changed := a.passGates(wave, gates, false); !passed {
 		return changed
