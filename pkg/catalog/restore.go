@@ -127,20 +127,20 @@ func (m *Machine) haltRollouts() {
 
 		// An item that a later rollout has taken over (covered) needs no layer.
 		lacksLayer := func(it *catalogv1.RolloutItem) bool { return !m.isCovered(it) && e.layerOf(rollout, it) == nil }
-		kind := catalogv1.RolloutStep_KIND_PAUSED
 		switch {
 		case slices.ContainsFunc(rollout.Items, lacksLayer):
 			e.endRollout(a.rollout, RolloutAborted,
 				storedtext.New("restored-without-records", "headquarters' catalog was restored without the records of this rollout"))
 			a.rollout.Settled = true
-			kind = catalogv1.RolloutStep_KIND_ABORTED
-		case rollout.Phase != RolloutPaused:
-			a.pause(reason)
-		default:
+			e.addStopStep(a.rollout, catalogv1.RolloutStep_KIND_ABORTED, storedtext.Of(a.rollout))
+		case rollout.Phase == RolloutPaused:
 			// The rollout is paused already, so only its reason changes.
 			a.rollout.Reason, a.rollout.Why = e.textFields(reason, maxText)
+			e.addStopStep(a.rollout, catalogv1.RolloutStep_KIND_PAUSED, storedtext.Of(a.rollout))
+		default:
+			a.pause(reason)
+			e.addStopStep(a.rollout, catalogv1.RolloutStep_KIND_PAUSED, storedtext.Of(a.rollout))
 		}
-		e.addStopStep(a.rollout, kind, storedtext.Of(a.rollout))
 	}
 
 	for _, rollout := range e.rollouts {
@@ -205,7 +205,11 @@ func (m *Machine) validateRestore(part *catalogv1.RestoreCatalog) *Refusal {
 		return nil
 	}
 
-	// The remaining fields are set only in the last part.
+	return m.validateLastPart(part)
+}
+
+// validateLastPart checks the fields that are set only in the last part of a restore.
+func (m *Machine) validateLastPart(part *catalogv1.RestoreCatalog) *Refusal {
 	if err := validatePolicies(part.Policies); err != nil {
 		return err
 	}

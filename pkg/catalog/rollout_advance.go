@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
@@ -34,6 +35,12 @@ import (
 
 // fanoutActor is the actor of the steps that the machine takes by itself.
 const fanoutActor = "fanout"
+
+// These are the values of the parameter after, which chooses one of the two lists of gates that a wave has.
+const (
+	beforeWave = false
+	afterWave  = true
+)
 
 // observation is what the leader of headquarters has observed of a rollout. The zero value stands for a
 // command without an observation, such as an operator's.
@@ -159,7 +166,7 @@ func (a *advancer) applyTransition() bool {
 // baselines, and the gates after those, are left to runWave.
 func (a *advancer) openWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 	gates := plan.Before[:a.firstBaselineGate(plan)]
-	if passed, changed := a.passGates(wave, gates, false); !passed {
+	if passed, changed := a.passGates(wave, gates, beforeWave); !passed {
 		return changed
 	}
 	if plan.Window != nil && !a.isInWindow() {
@@ -271,7 +278,7 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 	if !mayRelease && waitReasons > 0 {
 		a.forgetBaselines(wave, plan)
 	} else if !hasBaselines && gatesAreDue {
-		_, changed = a.passGates(wave, plan.Before, false)
+		_, changed = a.passGates(wave, plan.Before, beforeWave)
 		return changed
 	}
 
@@ -290,6 +297,9 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 	}
 	return a.closeWave(wave, plan)
 }
+
+// wasReleasedTo reports whether a group has ever got the release, even if it was rolled back since.
+func wasReleasedTo(g *catalogv1.RolloutGroup) bool { return g.GetAttempts() > 0 }
 
 // awaitsRelease reports whether a group is in one of the phases before its release.
 func awaitsRelease(g *catalogv1.RolloutGroup) bool {
@@ -335,7 +345,7 @@ func (a *advancer) soakWave(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool
 
 // closeWave closes the open wave once the gates after it have passed, and moves to the next wave.
 func (a *advancer) closeWave(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
-	if passed, changed := a.passGates(w, plan.After, true); !passed {
+	if passed, changed := a.passGates(w, plan.After, afterWave); !passed {
 		return changed
 	}
 	if running.SoakIsStopped(a.rollout) {
@@ -438,19 +448,27 @@ func (a *advancer) failOverdue() bool {
 			continue
 		}
 
-		reason := storedtext.New("overdue", "not delivered within %s", limit)
-		switch {
-		case isStaging && a.isAway(group):
-			reason = storedtext.New("overdue-away", "could not be given the release within %s", limit)
-		case !isStaging && running.AwaitsHealth(a.rollout, group) && len(group.Receipts) > 0:
-			reason = storedtext.New("running-overdue", "not healthy within %s", limit)
-		case isStaging:
-			reason = storedtext.New("overdue-content", "content not there within %s", limit)
-		}
+		reason := a.overdueReason(group, limit)
 		a.failGroup(group, storedtext.Colon(reason, storedtext.Of(group)))
 		failedAny = true
 	}
 	return failedAny
+}
+
+// overdueReason describes what a group that is staging or running has not achieved within its deadline.
+func (a *advancer) overdueReason(group *catalogv1.RolloutGroup, limit time.Duration) *storedtext.Text {
+	if group.Phase == GroupStaging {
+		if a.isAway(group) {
+			return storedtext.New("overdue-away", "could not be given the release within %s", limit)
+		}
+		return storedtext.New("overdue-content", "content not there within %s", limit)
+	}
+
+	hasConfirmedRelease := len(group.Receipts) > 0
+	if running.AwaitsHealth(a.rollout, group) && hasConfirmedRelease {
+		return storedtext.New("running-overdue", "not healthy within %s", limit)
+	}
+	return storedtext.New("overdue", "not delivered within %s", limit)
 }
 
 // failGroup marks a group as failed, and adds a warning to the rollout's steps.
@@ -530,8 +548,9 @@ func (a *advancer) failWave(wave uint32, onFailure string, reason *storedtext.Te
 
 // pause pauses the rollout, and stores the phase in which it will resume.
 func (a *advancer) pause(reason *storedtext.Text) {
-	a.rollout.ResumePhase = a.rollout.Phase
-	if a.rollout.Phase != RolloutRollingBack {
+	if a.rollout.Phase == RolloutRollingBack {
+		a.rollout.ResumePhase = RolloutRollingBack
+	} else {
 		a.rollout.ResumePhase = a.phaseFromWave()
 	}
 	a.rollout.Phase = RolloutPaused
@@ -583,7 +602,7 @@ func (a *advancer) countRunning() int {
 // addToRelease gives a group the release: at the end of edit.advance, the rollout's layers will name it.
 func (a *advancer) addToRelease(g *catalogv1.RolloutGroup) {
 	a.releasedGroups[g.Group] = true
-	if g.Attempts == 0 && a.machine.level >= feature.Workloads {
+	if !wasReleasedTo(g) && a.machine.level >= feature.Workloads {
 		g.ReleasedRevision = a.machine.position.Revision + 1
 	}
 

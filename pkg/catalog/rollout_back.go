@@ -41,20 +41,7 @@ func (a *advancer) steerRollback(steer *catalogv1.SteerRollout, actor string) *R
 
 	switch {
 	case rollout.Phase == RolloutRollingBack || rollout.Phase == RolloutRolledBack:
-		// The rollback has begun already. The command has an effect only if it newly includes the frozen groups,
-		// and some group still has the release.
-		if freezeException == nil || rollout.GetUndone().GetFrozen() != nil || !slices.ContainsFunc(rollout.Groups, keepsRelease) {
-			return refuse(ErrUnchanged, "rollout %s is %s", rollout.Id, rollout.Phase)
-		}
-
-		rollout.Undone = UndoneOf(rollout)
-		rollout.Undone.Frozen = freezeException
-		for _, g := range rollout.Groups {
-			if g.Phase == GroupSkipped && keepsRelease(g) {
-				a.setGroupPhase(g, GroupOffline) // The leader observes an offline group again.
-			}
-		}
-		return nil
+		return a.extendRollback(freezeException)
 	case rollout.Settled:
 		return refuse(ErrInvalid, "rollout %s can't be rolled back: %s", rollout.Id, a.machine.whyFinal(rollout))
 	}
@@ -92,6 +79,25 @@ func (a *advancer) steerRollback(steer *catalogv1.SteerRollout, actor string) *R
 	// The later rollouts that only named these images again, without changing a ref, count as rolled back,
 	// too.
 	a.endAliases(rollout)
+	return nil
+}
+
+// extendRollback extends a rollback that has already begun to the frozen groups. freezeException is nil if the
+// operator has not asked for that. It refuses a command that would have no effect.
+func (a *advancer) extendRollback(freezeException *catalogv1.Exception) *Refusal {
+	rollout := a.rollout
+	addsFrozenGroups := freezeException != nil && rollout.GetUndone().GetFrozen() == nil
+	if !addsFrozenGroups || !slices.ContainsFunc(rollout.Groups, keepsRelease) {
+		return refuse(ErrUnchanged, "rollout %s is %s", rollout.Id, rollout.Phase)
+	}
+
+	rollout.Undone = UndoneOf(rollout)
+	rollout.Undone.Frozen = freezeException
+	for _, g := range rollout.Groups {
+		if g.Phase == GroupSkipped && keepsRelease(g) {
+			a.setGroupPhase(g, GroupOffline) // The leader observes an offline group again.
+		}
+	}
 	return nil
 }
 
@@ -144,10 +150,9 @@ func (e *edit) rollBackRelease(r *catalogv1.Rollout, summary *storedtext.Text, b
 	}
 }
 
-// keepsRelease reports whether a group was given the release, and has not been rolled back. Attempts counts
-// how often it was given the release.
+// keepsRelease reports whether a group was given the release, and has not been rolled back.
 func keepsRelease(g *catalogv1.RolloutGroup) bool {
-	return g.GetAttempts() > 0 && g.GetPhase() != GroupRolledBack
+	return wasReleasedTo(g) && g.GetPhase() != GroupRolledBack
 }
 
 // LeftBehind reports whether a rollback no longer waits for a group that may still have the release.
@@ -188,7 +193,7 @@ func (currentRules) rollBackGroups(a *advancer) bool {
 	for _, g := range a.rollout.Groups {
 		// If the rollout was restored from a backup, a wave may have reached the group after that backup. So
 		// the group must confirm its return, like a group that is known to have the release.
-		mayHaveLostWave := a.rollout.Restored && g.Attempts == 0
+		mayHaveLostWave := a.rollout.Restored && !wasReleasedTo(g)
 		if mayHaveLostWave {
 			g.Attempts = 1
 		}

@@ -80,7 +80,7 @@ func (a *advancer) firstBaselineGate(plan *catalogv1.Wave) int {
 // It returns true if the wave measures no baseline.
 func (a *advancer) hasMeasuredBaselines(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 	for i := a.firstBaselineGate(plan); i < len(plan.Before); i++ {
-		if gateStateOf(w, false, i).GetResult() != GatePassed {
+		if gateStateOf(w, beforeWave, i).GetResult() != GatePassed {
 			return false
 		}
 	}
@@ -104,7 +104,7 @@ func (a *advancer) isMeasuringBaselines(w *catalogv1.RolloutWave, plan *catalogv
 // always stays.
 func (a *advancer) forgetBaselines(w *catalogv1.RolloutWave, plan *catalogv1.Wave) {
 	for g := range a.groupsOf(a.rollout.Wave) {
-		if g.Attempts > 0 || !a.isByLeader {
+		if wasReleasedTo(g) || !a.isByLeader {
 			return
 		}
 	}

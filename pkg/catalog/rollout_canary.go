@@ -34,15 +34,25 @@ func needsCanary(r *catalogv1.Rollout, wave uint32) bool {
 		return false
 	}
 
-	// The wave needs a canary until some group has tested the release. If the wave awaits health, that must be
-	// a healthy group of this wave. Otherwise a group of any wave counts.
-	return !slices.ContainsFunc(r.Groups, func(g *catalogv1.RolloutGroup) bool {
-		if r.Plan.Waves[wave].AwaitHealthy {
-			isHealthy := g.GetRunning().GetState() == running.Healthy
-			return g.Wave == wave && canTest(r, g, wave) && isTesting(g) && isHealthy
+	for _, g := range r.Groups {
+		if hasTestedFor(r, g, wave) {
+			return false
 		}
-		return canTest(r, g, wave) && servesRelease(r, g)
-	})
+	}
+	return true
+}
+
+// hasTestedFor reports whether a group has tested the release, so that the given wave needs no other canary.
+func hasTestedFor(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, wave uint32) bool {
+	if !canTest(r, g, wave) {
+		return false
+	}
+	if r.Plan.Waves[wave].AwaitHealthy {
+		// Only a healthy group of this wave counts.
+		return g.Wave == wave && isTesting(g) && g.GetRunning().GetState() == running.Healthy
+	}
+	// A group of any wave counts.
+	return servesRelease(r, g)
 }
 
 // canTest reports whether a group can serve as a canary for a wave. Every group below headquarters can.
@@ -170,10 +180,13 @@ func (a *advancer) wasTestedEarlier() bool {
 
 // servesAllImages reports whether the records give a group all images of the rollout.
 func (a *advancer) servesAllImages(group string) bool {
-	return !slices.ContainsFunc(a.rollout.Items, func(it *catalogv1.RolloutItem) bool {
-		// ShownBy returns the digest that the record tells the group to serve.
-		return ShownBy(a.mutableRecord(itemRef(it)), group) != it.Target.GetDigest()
-	})
+	for _, it := range a.rollout.Items {
+		servedImage := ShownBy(a.mutableRecord(itemRef(it)), group)
+		if servedImage != it.Target.GetDigest() {
+			return false
+		}
+	}
+	return true
 }
 
 // whyAbsent describes why a canary does not test the release.

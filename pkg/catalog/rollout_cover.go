@@ -57,7 +57,12 @@ func (s *state) mayBeUncovered(it *catalogv1.RolloutItem) bool {
 
 // allCovered reports whether all items of a rollout are covered, so that it controls none of its refs.
 func (s *state) allCovered(r *catalogv1.Rollout) bool {
-	return !slices.ContainsFunc(r.Items, func(it *catalogv1.RolloutItem) bool { return !s.isCovered(it) })
+	for _, it := range r.Items {
+		if !s.isCovered(it) {
+			return false
+		}
+	}
+	return true
 }
 
 // cover records that the rollout with the ID by covers an item. An empty ID ends the cover. A new cover is a
@@ -213,8 +218,7 @@ func Unreached(r *catalogv1.Rollout) map[string]bool {
 	}
 
 	for _, g := range r.GetGroups() {
-		// Attempts counts how often the group was given the release.
-		failedBeforeRelease := g.Phase == GroupFailed && g.Attempts == 0
+		failedBeforeRelease := g.Phase == GroupFailed && !wasReleasedTo(g)
 		if isRollingBack(r) || awaitsRelease(g) || failedBeforeRelease {
 			out[g.Group] = true
 		}
@@ -226,7 +230,7 @@ func Unreached(r *catalogv1.Rollout) map[string]bool {
 // it got the release.
 func LeftOut(g *catalogv1.RolloutGroup) bool {
 	isSkippedOrFailed := g.GetPhase() == GroupSkipped || g.GetPhase() == GroupFailed
-	return g.GetAttempts() == 0 && isSkippedOrFailed
+	return !wasReleasedTo(g) && isSkippedOrFailed
 }
 
 // warnLeftOut adds a warning if a group gets the images of covered items, because the covering rollout has
@@ -330,8 +334,12 @@ func (e *edit) afterRollback(top *catalogv1.Rollout, covered map[string][]string
 		}
 	})
 
-	// End the covers of the settled rollouts, too, since the groups also return to their images. covered omits
-	// these rollouts, and they may have no layer left, so search all rollouts.
+	e.uncoverSettled(top)
+}
+
+// uncoverSettled ends the covers that top, which was rolled back, has on settled rollouts, since the groups also
+// return to their images. These rollouts may have no layer left, so it searches all rollouts.
+func (e *edit) uncoverSettled(top *catalogv1.Rollout) {
 	isCoveredByTop := func(it *catalogv1.RolloutItem) bool {
 		return e.machine.mayBeUncovered(it) && it.SupersededBy == top.Id
 	}
@@ -387,7 +395,7 @@ func (e *edit) uncover(r *catalogv1.Rollout) {
 
 // releasedNothing reports whether a rollout ended before it released to any group.
 func releasedNothing(r *catalogv1.Rollout) bool {
-	return Ended(r) && !slices.ContainsFunc(r.Groups, func(g *catalogv1.RolloutGroup) bool { return g.Attempts > 0 })
+	return Ended(r) && !slices.ContainsFunc(r.Groups, wasReleasedTo)
 }
 
 // markReplaced records that the rollout with the ID by has replaced the given layers for good, because its

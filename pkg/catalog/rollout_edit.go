@@ -1,7 +1,6 @@
 package catalog
 
 import (
-	"cmp"
 	"maps"
 	"slices"
 	"time"
@@ -131,13 +130,12 @@ func (e *edit) commit(first Ref) []Ref {
 	e.limitEnded()
 	rolledBack := e.noteRollbacks()
 
-	// Sort the refs, with first at the front.
-	refs := slices.SortedFunc(maps.Keys(e.records), func(a, b Ref) int {
-		if a == first || b == first {
-			return cmp.Compare(boolToInt(b == first), boolToInt(a == first))
-		}
-		return a.Compare(b)
-	})
+	refs := slices.SortedFunc(maps.Keys(e.records), Ref.Compare)
+	if i := slices.Index(refs, first); i > 0 {
+		// Move first to the front.
+		refs = slices.Delete(refs, i, i+1)
+		refs = slices.Insert(refs, 0, first)
+	}
 
 	var changed []Ref
 	for _, ref := range refs {
@@ -242,8 +240,10 @@ func (e *edit) setGroupPhase(g *catalogv1.RolloutGroup, phase string) bool {
 	// The waiting time starts again in the new phase, except between "staging" and "staged". A new leader must assume
 	// that content is missing at a site that has not reported yet. The group then returns from "staged" to "staging",
 	// which must not extend its deadline.
-	stagingPhases := []string{GroupStaging, GroupStaged}
-	if !slices.Contains(stagingPhases, g.Phase) || !slices.Contains(stagingPhases, phase) {
+	wasStaging := g.Phase == GroupStaging || g.Phase == GroupStaged
+	isStaging := phase == GroupStaging || phase == GroupStaged
+	keepsWaitingTime := wasStaging && isStaging
+	if !keepsWaitingTime {
 		g.Waited = nil
 	}
 

@@ -1,7 +1,6 @@
 package catalog
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -91,7 +90,6 @@ func (s *state) whyFinal(rollout *catalogv1.Rollout) string {
 	}
 	successor := s.rollout(successorID)
 	canRollBackSuccessor := successor != nil && successor.Phase != RolloutRolledBack && !successor.Settled
-	gotRelease := func(g *catalogv1.RolloutGroup) bool { return g.Attempts > 0 }
 
 	switch {
 	case canRollBackSuccessor && len(before) == 0:
@@ -99,7 +97,7 @@ func (s *state) whyFinal(rollout *catalogv1.Rollout) string {
 	case canRollBackSuccessor:
 		return "rollout " + successorID + " took its place: roll that one back, or promote what was shown " +
 			"before" + listSuffix(before)
-	case !slices.ContainsFunc(rollout.Groups, gotRelease):
+	case !slices.ContainsFunc(rollout.Groups, wasReleasedTo):
 		return "it released nothing"
 	case !s.clock.Before(rollout.Ended.AsTime().Add(s.holdTime())):
 		return fmt.Sprintf("it ended more than %v ago%s", s.holdTime(), advice)
@@ -125,15 +123,7 @@ func (s *state) servedBefore(rollout *catalogv1.Rollout) (before, added []string
 		hadOtherImage := len(groupsByDigest) > 0
 		maps.DeleteFunc(groupsByDigest, func(d string, _ int) bool { return s.lastRollback(d) != nil })
 
-		// Of equally common images, choose the lowest digest, so that the result does not depend on the map's order.
-		mostCommon := ""
-		for d, n := range groupsByDigest {
-			order := cmp.Or(cmp.Compare(n, groupsByDigest[mostCommon]), strings.Compare(mostCommon, d))
-			if mostCommon == "" || order > 0 {
-				mostCommon = d
-			}
-		}
-
+		mostCommon := mostCommonDigest(groupsByDigest)
 		switch {
 		case mostCommon != "":
 			before = append(before, itemRef(item).String()+"@"+mostCommon)
@@ -144,6 +134,20 @@ func (s *state) servedBefore(rollout *catalogv1.Rollout) (before, added []string
 		}
 	}
 	return before, added, onlyRolledBack
+}
+
+// mostCommonDigest returns the digest that most groups have, or "" if the map is empty. Of equally common digests
+// it chooses the lowest, so that the result does not depend on the map's order.
+func mostCommonDigest(groupsByDigest map[string]int) string {
+	mostCommon := ""
+	maxGroupCount := 0
+	for _, digest := range slices.Sorted(maps.Keys(groupsByDigest)) {
+		if n := groupsByDigest[digest]; n > maxGroupCount {
+			mostCommon = digest
+			maxGroupCount = n
+		}
+	}
+	return mostCommon
 }
 
 // lastToIntroduce returns the latest other rollout that introduced one of r's images, or nil if there is none.

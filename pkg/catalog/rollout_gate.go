@@ -85,8 +85,11 @@ func (e *edit) countAnswer(
 func trimAnswers(list []*catalogv1.GateAnswer) []*catalogv1.GateAnswer {
 	isNotBad := func(a *catalogv1.GateAnswer) bool { return a.Verdict != AnswerBad }
 	for len(list) > maxAnswers {
-		// If all older answers are bad, remove the oldest.
-		i := max(slices.IndexFunc(list[:len(list)-1], isNotBad), 0)
+		older := list[:len(list)-1]
+		i := slices.IndexFunc(older, isNotBad)
+		if i < 0 {
+			i = 0 // All older answers are bad, so remove the oldest.
+		}
 		list = slices.Delete(list, i, i+1)
 	}
 	return list

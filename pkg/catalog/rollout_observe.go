@@ -295,13 +295,10 @@ func standsIgnoring(rollout *catalogv1.Rollout, group *catalogv1.RolloutGroup, r
 		}
 		rec := record(itemRef(it))
 
-		// stands is still false at the first item that is not covered, so that item decides for all items. The
-		// group should serve its earlier images unless the rollout's entry in the record's Releases names the
-		// group.
-		if !stands {
-			expectsEarlierImages = !slices.ContainsFunc(rec.GetReleases(), func(rel *catalogv1.Release) bool {
-				return rel.GetRollout() == rollout.GetId() && slices.Contains(rel.GetGroups(), group.GetGroup())
-			})
+		// The first item that is not covered decides for all items which images the group should serve.
+		isFirstUncovered := !stands
+		if isFirstUncovered {
+			expectsEarlierImages = !layerNamesGroup(rec, rollout.GetId(), group.GetGroup())
 		}
 
 		want := it.GetTarget().GetDigest()
@@ -315,6 +312,16 @@ func standsIgnoring(rollout *catalogv1.Rollout, group *catalogv1.RolloutGroup, r
 		stands = true
 	}
 	return expectsEarlierImages, stands
+}
+
+// layerNamesGroup reports whether a record has a layer of the given rollout that names a group.
+func layerNamesGroup(rec *catalogv1.Record, rolloutID, group string) bool {
+	for _, rel := range rec.GetReleases() {
+		if rel.GetRollout() == rolloutID && slices.Contains(rel.GetGroups(), group) {
+			return true
+		}
+	}
+	return false
 }
 
 // noteReceipts stores a receipt for each observed site of a group. A receipt confirms that the site has got
@@ -381,8 +388,7 @@ func (a *advancer) markRolledBack(g *catalogv1.RolloutGroup) bool {
 // observeGroup applies the observation of one group, and reports whether the group's phase has changed.
 // Applying the same observation again has no further effect.
 func (a *advancer) observeGroup(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) bool {
-	// Attempts counts how often the group was given the release.
-	if group.Attempts > 0 {
+	if wasReleasedTo(group) {
 		a.noteReceipts(group, observed)
 		noteContact(group, observed.Contact)
 		group.Running = proto.CloneOf(observed.Running)
@@ -405,15 +411,7 @@ func (a *advancer) observeGroup(group *catalogv1.RolloutGroup, observed *catalog
 	case GroupRunning:
 		return a.observeReleased(group, observed)
 	case GroupRollingBack:
-		switch observed.State {
-		case ObservedDelivered:
-			return a.setGroupState(group, GroupRolledBack, nil)
-		case ObservedFailed:
-			return a.setGroupState(group, GroupFailed, storedtext.Of(observed))
-		case ObservedOffline, ObservedFrozen:
-			return a.setObservedState(group, GroupOffline, observed)
-		}
-		a.setObservedState(group, group.Phase, observed)
+		return a.observeRollingBack(group, observed)
 	case GroupOffline, GroupFailed:
 		return a.observeCatchUp(group, observed)
 	case GroupSkipped:
@@ -429,11 +427,28 @@ func (a *advancer) observeGroup(group *catalogv1.RolloutGroup, observed *catalog
 	return false
 }
 
+// observeRollingBack applies the observation of a group that is returning to its earlier images. It reports
+// whether the group's phase has changed.
+func (a *advancer) observeRollingBack(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) bool {
+	switch observed.State {
+	case ObservedDelivered:
+		return a.setGroupState(group, GroupRolledBack, nil)
+	case ObservedFailed:
+		return a.setGroupState(group, GroupFailed, storedtext.Of(observed))
+	case ObservedOffline, ObservedFrozen:
+		return a.setObservedState(group, GroupOffline, observed)
+	}
+
+	// Only the group's reason and its blocker change.
+	a.setObservedState(group, group.Phase, observed)
+	return false
+}
+
 // observeCatchUp applies the observation of a group that is offline or has failed. If such a group matches the
 // catalog after all, it counts as succeeded or as rolled back. It reports whether the group's phase has
 // changed.
 func (a *advancer) observeCatchUp(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) bool {
-	if observed.State != ObservedDelivered || group.Attempts == 0 {
+	if observed.State != ObservedDelivered || !wasReleasedTo(group) {
 		return false
 	}
 

@@ -115,10 +115,12 @@ func (e *edit) settleBelow(rec *catalogv1.Record, top *catalogv1.Rollout) {
 			// top has just ended this rollout. It stays, since its other refs have reached only some groups.
 		case !hasRoom:
 			e.settle(lower.Id)
-		case haveNoCommonGroup(lower, top), e.isBeingRepeated(lower, top), isRecent && e.isBelowUnsettled(lower, ref, top):
-			// The lower rollout stays as it is, and top does not cover it. Either the two have no common group, or
-			// a repetition of the lower one is in progress, or another unsettled rollout covers it already.
-			// The rollout stays as it is, and top does not cover it.
+		case haveNoCommonGroup(lower, top):
+		// The two rollouts do not affect each other, so the lower one stays as it is.
+		case e.isBeingRepeated(lower, top):
+		// The lower rollout stays as it is, since it would be rolled back together with its repetition.
+		case isRecent && e.isBelowUnsettled(lower, ref, top):
+			// Another unsettled rollout covers the lower one already, so it stays as it is.
 		case canBeRolledBack && isFollowedUp:
 			it := itemOf(e.mutableRollout(lower.Id), ref)
 			if it != nil && !e.machine.isCovered(it) {
@@ -223,22 +225,7 @@ func (e *edit) fold(rec *catalogv1.Record, rollout *catalogv1.Rollout) {
 	own := rec.Releases[ownIndex]
 	ref := RefOf(rec)
 
-	// Find two boundaries among the layers below the rollout's own:
-	//
-	//   - firstFoldable is the index after the highest unsettled layer. The layers before it must stay apart, since
-	//     each of them can be rolled back, or would be exposed by such a rollback.
-	//   - firstAfterBase is the index after the highest unsettled layer that the present base has replaced. The layers
-	//     before it are older than the base.
-	firstFoldable := 0
-	firstAfterBase := 0
-	for i, l := range rec.Releases[:ownIndex] {
-		if e.rules.isUnsettled(e, l) {
-			firstFoldable = i + 1
-			if e.machine.isReplaced(itemOf(e.readRollout(l.Rollout), ref)) {
-				firstAfterBase = firstFoldable
-			}
-		}
-	}
+	firstFoldable, firstAfterBase := e.foldBoundaries(rec.Releases[:ownIndex], ref)
 
 	// The rollout's image becomes the base if it has succeeded for all groups, and no later image has become
 	// the base. If the rollout left out groups, the record must also have room for a layer with the old base.
@@ -286,6 +273,25 @@ func (e *edit) fold(rec *catalogv1.Record, rollout *catalogv1.Rollout) {
 
 	e.removeUselessLayers(rec)
 	e.updateBefore(rec)
+}
+
+// foldBoundaries returns two indexes into lower, the layers of a ref below a rollout that has just settled:
+//
+//   - firstFoldable is the index after the highest unsettled layer. The layers before it must stay apart, since
+//     each of them can be rolled back, or would be exposed by such a rollback.
+//   - firstAfterBase is the index after the highest unsettled layer that the present base has replaced. The layers
+//     before it are older than the base.
+func (e *edit) foldBoundaries(lower []*layer, ref Ref) (firstFoldable, firstAfterBase int) {
+	for i, l := range lower {
+		if !e.rules.isUnsettled(e, l) {
+			continue
+		}
+		firstFoldable = i + 1
+		if e.machine.isReplaced(itemOf(e.readRollout(l.Rollout), ref)) {
+			firstAfterBase = i + 1
+		}
+	}
+	return firstFoldable, firstAfterBase
 }
 
 // canLeaveOut reports whether a record has enough room to make the layer l its base, although some groups must
