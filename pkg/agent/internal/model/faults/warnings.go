@@ -106,10 +106,8 @@ func (f Fabric) groupPatternWarning(
 		warning = "matches no group with the labels of the selector now"
 	}
 
-	// Budgets and waves select groups by the same rule, so this Budget serves only as a selector.
-	selector := &catalogv1.Budget{Groups: []string{groupPattern}, MatchLabels: labels}
 	for _, g := range f.groups {
-		if !budget.Selects(selector, g.Path, g.Labels) {
+		if !selectsGroup([]string{groupPattern}, labels, g) {
 			continue
 		}
 		if takenBy == nil || takenBy(g) == "" {
@@ -118,6 +116,11 @@ func (f Fabric) groupPatternWarning(
 		warning = "applies to no group now, because the earlier " + takenBy(g) + " takes " + g.Path
 	}
 	return warning
+}
+
+// selectsGroup reports whether the patterns and labels of a budget or a wave select g. Both use the rule of budgets.
+func selectsGroup(patterns []string, labels map[string]string, g plan.Group) bool {
+	return budget.Selects(&catalogv1.Budget{Groups: patterns, MatchLabels: labels}, g.Path, g.Labels)
 }
 
 // repositoryPatternWarning is like groupPatternWarning, but for a pattern of repositories.
@@ -233,15 +236,7 @@ func (f Fabric) Plans() []string {
 
 		for i, wave := range p.Waves {
 			// A group belongs to the first wave that selects it.
-			takenBy := func(g plan.Group) string {
-				for _, earlier := range p.Waves[:i] {
-					selector := &catalogv1.Budget{Groups: earlier.Groups, MatchLabels: earlier.MatchLabels}
-					if budget.Selects(selector, g.Path, g.Labels) {
-						return "wave " + earlier.Name
-					}
-				}
-				return ""
-			}
+			takenBy := func(g plan.Group) string { return firstWaveOf(g, p.Waves[:i]) }
 
 			owner := "plan " + p.Name + ", wave " + wave.Name
 			w.checkPatterns(owner, patternsOrEverything(wave.Groups), func(groupPattern string) string {
@@ -252,6 +247,16 @@ func (f Fabric) Plans() []string {
 		w.checkTimezone("plan "+p.Name, p.Timezone)
 	}
 	return w
+}
+
+// firstWaveOf returns "wave NAME" for the first of the waves that selects g, or "" if none does.
+func firstWaveOf(g plan.Group, waves []plan.Wave) string {
+	for _, wave := range waves {
+		if selectsGroup(wave.Groups, wave.MatchLabels, g) {
+			return "wave " + wave.Name
+		}
+	}
+	return ""
 }
 
 // Policies returns the warnings about the patterns of policies that apply to no repository.

@@ -101,6 +101,15 @@ func (ls *lanes) nextTicket() uint64 {
 	return ls.lastTicket
 }
 
+// isSweep reports whether l is one of the two lanes of the sweep.
+func (l lane) isSweep() bool { return l.priority == 0 }
+
+// needsNoContent reports whether l is for keys that are not known to need content.
+func (l lane) needsNoContent() bool { return l.permitClass == 0 }
+
+// isPermitLane reports whether l is for keys that must fetch content.
+func (l lane) isPermitLane() bool { return l.permitClass > 0 }
+
 // pool returns the lane whose workers serve l. That is l itself, except that oldLane uses the workers of
 // sweptLane.
 func (l lane) pool() lane {
@@ -108,13 +117,12 @@ func (l lane) pool() lane {
 	return l
 }
 
-// limit returns how many keys of a lane may be active. The cases are the lanes of the sweep, the lanes for
-// keys that need no content, and the permit lanes.
+// limit returns how many keys of a lane may be active.
 func (ls *lanes) limit(l lane) int {
 	switch {
-	case l.priority == 0:
+	case l.isSweep():
 		return sweepWorkers
-	case l.permitClass == 0:
+	case l.needsNoContent():
 		return ls.workers
 	}
 	return permits[l.permitClass-1]
@@ -129,7 +137,7 @@ func (ls *lanes) hasRoom(l lane) bool {
 // PerRepository workers, and at most half of the permits of a permit lane.
 func (ls *lanes) hasRoomFor(l lane, repository string) bool {
 	limit := PerRepository
-	if l.permitClass > 0 {
+	if l.isPermitLane() {
 		limit = min(limit, ls.limit(l)/2)
 	}
 	return ls.activeCount[quota{l.pool(), repository}] < limit

@@ -68,43 +68,57 @@ func (b *answerBuilder) findRecordBlocker() *treev1.Trouble {
 			continue
 		}
 
-		// The answer names the group. But if the group's leader has the record, and only the site in question
-		// lacks it, the answer names that site.
-		blockerName := hop.GetGroup()
-		unreachable := b.unreachableGroup(hop)
-		isAskedSite := isLast && hop.GetSite() == b.response.GetSite()
-		isFollowerInSameGroup := i > 0 && hops[i-1].GetGroup() == hop.GetGroup() && hop.GetRoot() != hop.GetSite()
-		if isAskedSite && isFollowerInSameGroup {
-			blockerName = hop.GetSite()
-			unreachable = b.unreachableSite(blockerName)
-		}
-
-		switch {
-		case hop.GetDetachedSince() != nil:
-			return detachedCause(hop)
-		case hasForeignCatalog && hop.GetLive():
-			return withSummary(causes.OtherHistory(blockerName),
-				sentence.New("other-epoch", "%s has the catalog of another epoch", blockerName))
-		case hop.GetAway() != "" && hop.GetLastContact() == nil:
-			return withSummary(unreachable,
-				sentence.New("record-unknown", "it is not known whether its record has reached %s", blockerName))
-		case hop.GetAway() != "":
-			return withSummary(unreachable,
-				sentence.New("record-stuck", "its record has not reached %s, which is unreachable since %s",
-					blockerName, overview.FormatTime(hop.GetLastContact())))
-		case hop.GetTrouble().GetCause() == cause.Withheld:
-			return hop.GetTrouble()
-		}
-
-		if b.recordProblem != nil {
-			if t := b.recordProblem(hop); t != nil {
-				return t
-			}
-		}
-		return causes.New(cause.RecordNotReceived, sentence.New("record-on-its-way",
-			"its record is on the way to %s, which is at revision %s of %s", blockerName, hop.GetRevision(), hop.GetWant()), nil)
+		return b.explainMissingRecord(i, hasForeignCatalog)
 	}
 	return nil
+}
+
+// explainMissingRecord returns the reason why the hop with the index i lacks the ref's record.
+func (b *answerBuilder) explainMissingRecord(i int, hasForeignCatalog bool) *treev1.Trouble {
+	hop := b.response.GetHops()[i]
+	blockerName, unreachable := b.blamedFor(i)
+	isAway := hop.GetAway() != ""
+
+	switch {
+	case hop.GetDetachedSince() != nil:
+		return detachedCause(hop)
+	case hasForeignCatalog && hop.GetLive():
+		return withSummary(causes.OtherHistory(blockerName),
+			sentence.New("other-epoch", "%s has the catalog of another epoch", blockerName))
+	case isAway && hop.GetLastContact() == nil:
+		return withSummary(unreachable,
+			sentence.New("record-unknown", "it is not known whether its record has reached %s", blockerName))
+	case isAway:
+		return withSummary(unreachable,
+			sentence.New("record-stuck", "its record has not reached %s, which is unreachable since %s",
+				blockerName, overview.FormatTime(hop.GetLastContact())))
+	case hop.GetTrouble().GetCause() == cause.Withheld:
+		return hop.GetTrouble()
+	}
+
+	if b.recordProblem != nil {
+		if t := b.recordProblem(hop); t != nil {
+			return t
+		}
+	}
+	return causes.New(cause.RecordNotReceived, sentence.New("record-on-its-way",
+		"its record is on the way to %s, which is at revision %s of %s", blockerName, hop.GetRevision(), hop.GetWant()), nil)
+}
+
+// blamedFor returns the group or the site that the answer names if the hop with the index i lacks the record. It also
+// returns the cause to use if that group or site does not answer.
+func (b *answerBuilder) blamedFor(i int) (name string, unreachable *treev1.Trouble) {
+	hops := b.response.GetHops()
+	hop := hops[i]
+	groupUnreachable := b.unreachableGroup(hop)
+
+	isAskedSite := i == len(hops)-1 && hop.GetSite() == b.response.GetSite()
+	isFollowerInSameGroup := i > 0 && hops[i-1].GetGroup() == hop.GetGroup() && hop.GetRoot() != hop.GetSite()
+	if isAskedSite && isFollowerInSameGroup {
+		// The group's leader has the record, and only the site in question lacks it.
+		return hop.GetSite(), b.unreachableSite(hop.GetSite())
+	}
+	return hop.GetGroup(), groupUnreachable
 }
 
 // findContentBlocker finds the highest group on the route that keeps the content from the site. The groups

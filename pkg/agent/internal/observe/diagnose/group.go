@@ -171,13 +171,12 @@ func (d *Doctor) checkQuorum(ctx context.Context) Check {
 		}
 	}
 
+	// The group keeps its majority while fewer than half of its voters are down.
+	maxDown := (numVoters - 1) / 2
 	text := phrase.Count(numVoters, "member") + " with a vote"
 	if len(downVoters) > 0 {
 		text += fmt.Sprintf(", of which %s can't be reached now", strings.Join(downVoters, ", "))
-
-		// The group keeps its majority while fewer than half of its voters are down, so (numVoters-1)/2 may be
-		// down.
-		if spare := (numVoters-1)/2 - len(downVoters); spare > 0 {
+		if spare := maxDown - len(downVoters); spare > 0 {
 			text += fmt.Sprintf("; %d more may fail", spare)
 		} else {
 			text += "; while one more is down, " + consequence
@@ -185,7 +184,7 @@ func (d *Doctor) checkQuorum(ctx context.Context) Check {
 		return Warn(name, text, d.FixUnreachable(downVoters[0]))
 	}
 
-	text += fmt.Sprintf(", of which %d may be down", (numVoters-1)/2)
+	text += fmt.Sprintf(", of which %d may be down", maxDown)
 	if d.Node.Roster().Root != d.Config.Site {
 		text += ", including those that are down now"
 	}

@@ -73,11 +73,7 @@ func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
 	if err := harborrights.CheckVersion(version); err != nil {
 		out = append(out, Warn(harborRightsCheckName, err.Error(), "after the upgrade, "+asAdministrator+setupCommand))
 	} else if len(projects) > 0 {
-		// Check the rights in a user's project, since CheckRights already tests fanout's own project. If there
-		// is no user's project, IndexFunc returns -1, and the first project is used.
-		isUserProject := func(p harbor.Project) bool { return p.Name != naming.ProjectOf(registry.MarkerRepository) }
-		project := projects[max(0, slices.IndexFunc(projects, isUserProject))]
-		out = append(out, checkHarborRights(ctx, client, project, rights, setupCommand))
+		out = append(out, checkHarborRights(ctx, client, projectToCheck(projects), rights, setupCommand))
 		out = append(out, d.checkImageAccess(ctx, client, setupCommand)...)
 	}
 
@@ -94,6 +90,17 @@ func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
 				problem.NotCompared.GetText()))
 	}
 	return out
+}
+
+// projectToCheck returns the project in which the rights are checked. It prefers a user's project, since CheckRights
+// already tests fanout's own. projects must not be empty.
+func projectToCheck(projects []harbor.Project) harbor.Project {
+	for _, p := range projects {
+		if p.Name != naming.ProjectOf(registry.MarkerRepository) {
+			return p
+		}
+	}
+	return projects[0]
 }
 
 // checkHarborRights checks whether the agent's account has the given rights in a project. setupCommand is the
@@ -114,20 +121,21 @@ func checkHarborRights(
 		uncheckedSystemRights = nil
 	}
 
-	var texts []string
-	for _, r := range missing {
-		texts = append(texts, fmt.Sprintf("%s (%s)", r, r.For))
-	}
-	if len(texts) > 0 {
+	if len(missing) > 0 {
+		var texts []string
+		for _, r := range missing {
+			texts = append(texts, fmt.Sprintf("%s (%s)", r, r.For))
+		}
 		return Warn(harborRightsCheckName, "the account lacks "+strings.Join(texts, ", "), asAdministrator+setupCommand)
 	}
 
-	for _, r := range uncheckedSystemRights {
-		texts = append(texts, r.String())
-	}
 	detail := "the account has all that the agent needs in project " + project.Name
-	if len(texts) > 0 {
-		detail += "; Harbor does not tell whether it also has " + strings.Join(texts, ", ")
+	if len(uncheckedSystemRights) > 0 {
+		var names []string
+		for _, r := range uncheckedSystemRights {
+			names = append(names, r.String())
+		}
+		detail += "; Harbor does not tell whether it also has " + strings.Join(names, ", ")
 	}
 	return pass(harborRightsCheckName, detail)
 }

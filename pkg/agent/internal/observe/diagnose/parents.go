@@ -143,21 +143,14 @@ func evaluateParent(group, site string, answer parentAnswer) Check {
 	}
 
 	name := "parent at " + answer.addr
-	key := "fabric.parents"
 	directParent := grouppath.Parent(group)
-	if answer.isFallback {
-		key = "fabric.fallbackParents"
-	}
+	key, fixRemove := answer.keyAndFix(group)
 	peerGroup := answer.identity.GetGroup()
 	peer := fmt.Sprintf("%s of %s", answer.identity.GetSite(), peerGroup)
-	fixRemove := fmt.Sprintf("remove the address from %s, and name agents of %s there", key, directParent)
-	if answer.isFallback {
-		fixRemove = fmt.Sprintf("remove the address from %s; it takes only agents of groups above %s", key, group)
-	}
+	peerIsAbove := grouppath.Below(group, peerGroup)
 
-	// grouppath.Below(group, peerGroup) is true if the agent that answered belongs to a group above this one.
 	switch {
-	case answer.isReplaced && !grouppath.Below(group, peerGroup):
+	case answer.isReplaced && !peerIsAbove:
 		return pass(name, "no member has this address any more, and the site has learned the current ones")
 	case answer.err != nil:
 		if detail, fix := peers.ExplainHandshake(answer.err); detail != "" {
@@ -174,12 +167,23 @@ func evaluateParent(group, site string, answer parentAnswer) Check {
 	case peerGroup == group:
 		return Warn(name, fmt.Sprintf("it is %s, a member of this group, which can't be its parent",
 			answer.identity.GetSite()), fixRemove)
-	case !grouppath.Below(group, peerGroup):
+	case !peerIsAbove:
 		return Warn(name, fmt.Sprintf("%s answers, which is not above %s and refuses it", peer, group), fixRemove)
 	case !answer.isFallback && peerGroup != directParent:
 		return Warn(name, fmt.Sprintf("%s answers, which is above %s", peer, directParent), fixParents(directParent))
 	}
 	return pass(name, peer+" answers")
+}
+
+// keyAndFix returns the configuration key that lists the address, and the fix that advises an agent of the given group
+// to remove the address from it.
+func (a parentAnswer) keyAndFix(group string) (key, fixRemove string) {
+	if a.isFallback {
+		key = "fabric.fallbackParents"
+		return key, fmt.Sprintf("remove the address from %s; it takes only agents of groups above %s", key, group)
+	}
+	key = "fabric.parents"
+	return key, fmt.Sprintf("remove the address from %s, and name agents of %s there", key, grouppath.Parent(group))
 }
 
 // identify asks the agent at a fabric address for its group and its site name.

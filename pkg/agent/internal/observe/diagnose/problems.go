@@ -94,8 +94,11 @@ func withProblems(checks []Check, problems []problem.Problem, group string) []Ch
 
 		covered := false
 		for i, c := range checks {
-			covered = covered || c.cause == p.Cause
-			if c.cause == p.Cause && c.Fix != "" {
+			if c.cause != p.Cause {
+				continue
+			}
+			covered = true
+			if c.Fix != "" {
 				checks[i].manualLink = p.Manual()
 			}
 		}
@@ -187,31 +190,32 @@ var effectsByProblem = map[string][]string{
 	cause.CertificateExpires: noContact,
 }
 
-// findProblemBehind returns the first problem that can explain why a hop reports the cause effect, or nil if
-// there is none. The problem must meet three conditions:
-//
-//   - Its severity is Error.
-//   - effectsByProblem lists effect for it.
-//   - It is about the group, the site or the leader of one of the hops.
-//
-// A site's problem is skipped if the hop does not answer (Away is set), since the site may have fixed the
-// problem after its last report.
+// findProblemBehind returns the first error at one of the hops that can explain why a hop reports the cause effect.
+// It returns nil if there is none.
 func findProblemBehind(problems []problem.Problem, hops []*adminv1.WhyHop, effect string) *problem.Problem {
 	for _, p := range problems {
-		isAtHop := func(h *adminv1.WhyHop) bool {
-			if p.Subject.Site != "" {
-				isHopSite := p.Subject.Site == h.GetSite() || p.Subject.Site == h.GetRoot()
-				return h.GetAway() == "" && isHopSite
-			}
-			return p.Subject.Group == h.GetGroup() || slices.Contains(p.Affected, h.GetGroup())
-		}
-
 		hasEffect := p.Severity == problem.Error && slices.Contains(effectsByProblem[p.Cause], effect)
-		if hasEffect && slices.ContainsFunc(hops, isAtHop) {
-			return &p
+		if !hasEffect {
+			continue
+		}
+		for _, h := range hops {
+			if concernsHop(p, h) {
+				return &p
+			}
 		}
 	}
 	return nil
+}
+
+// concernsHop reports whether a problem is about the group, the site or the leader of a hop.
+func concernsHop(p problem.Problem, h *adminv1.WhyHop) bool {
+	if p.Subject.Site == "" {
+		return p.Subject.Group == h.GetGroup() || slices.Contains(p.Affected, h.GetGroup())
+	}
+	if h.GetAway() != "" {
+		return false // the site does not answer, and may have fixed the problem after its last report
+	}
+	return p.Subject.Site == h.GetSite() || p.Subject.Site == h.GetRoot()
 }
 
 // recordProblem returns the problem that keeps records from a hop, or nil if none is known.

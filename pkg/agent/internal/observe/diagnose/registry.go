@@ -278,23 +278,28 @@ func (d *Doctor) CheckWebhooks(projectsHaveWebhooks bool) Check {
 
 	// PolledAt is set only while sweeps are the only way in which this agent finds pushes.
 	if at := d.Publisher.PolledAt(); !at.IsZero() {
-		situation := "the registry sends none, so a push is found by the next sweep"
-		advice := ". Let the registry send them to /hooks/distribution"
-		switch {
-		// AcceptedSince with the zero time reports whether any webhook was accepted at all.
-		case projectsHaveWebhooks && d.Publisher.Webhooks.AcceptedSince(time.Time{}):
-			situation = "none has arrived for the last push that a sweep found"
-			advice = ""
-		case projectsHaveWebhooks:
-			situation = "none has arrived yet; the first one comes with the next push"
-			advice = ""
-		case d.Config.Registry.Type == registry.TypeHarbor:
-			advice = ". To have them, run: " + d.Explainer.HarborSetup(false)
-		}
+		situation, advice := d.explainNoWebhooks(projectsHaveWebhooks)
 		return pass(name, fmt.Sprintf("%s; sweeps begin every %s, the last at %s%s",
 			situation, d.Config.Sweep.Interval, overview.FormatTime(wording.Timestamp(at)), advice))
 	}
 	return pass(name, "none was refused lately")
+}
+
+// explainNoWebhooks describes why only sweeps find pushes. advice is empty if a person needs to do nothing.
+func (d *Doctor) explainNoWebhooks(projectsHaveWebhooks bool) (situation, advice string) {
+	if projectsHaveWebhooks {
+		var beginningOfTime time.Time
+		if d.Publisher.Webhooks.AcceptedSince(beginningOfTime) {
+			return "none has arrived for the last push that a sweep found", ""
+		}
+		return "none has arrived yet; the first one comes with the next push", ""
+	}
+
+	const sendsNone = "the registry sends none, so a push is found by the next sweep"
+	if d.Config.Registry.Type == registry.TypeHarbor {
+		return sendsNone, ". To have them, run: " + d.Explainer.HarborSetup(false)
+	}
+	return sendsNone, ". Let the registry send them to /hooks/distribution"
 }
 
 // refusedWebhooks returns the warning for an agent that refuses webhooks. kind is the kind of the last

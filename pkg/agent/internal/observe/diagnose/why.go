@@ -250,14 +250,14 @@ func (w *Why) compareRegistry(
 		if refusalCause != nil && causes.IsPullRule(hop.GetTrouble()) {
 			hop.Trouble = causes.New(causes.Exact(hop.GetTrouble()), causes.Summary(refusalCause), causes.Fix(refusalCause))
 		}
-	}
-	// If the registry does not serve what it should, queue the ref for the reconciler, unless the ref has
-	// expired.
-	differs := served != verdict.Want || refusal != nil
 
-	if err == nil && differs && states.Of(hop) != states.Expired {
-		w.Compare(ref)
+		// If the registry does not serve what it should, queue the ref for the reconciler.
+		differs := served != verdict.Want || refusal != nil
+		if differs && states.Of(hop) != states.Expired {
+			w.Compare(ref)
+		}
 	}
+
 	if states.Of(hop) != states.Delivered {
 		return
 	}
@@ -431,24 +431,7 @@ func (w *Why) ReportedHop(
 		return hop
 	}
 
-	// Choose the member that the hop describes. A witness has no registry, and is never chosen.
-	var best *treev1.SiteHealth
-	var bestRef *adminv1.SiteRef
-	for _, report := range view.Sites {
-		if report.GetGroup() != group.GetGroup() || report.GetRegistryType() == "none" {
-			continue
-		}
-		if site != "" && report.GetSite() != site {
-			continue
-		}
-
-		siteRef := w.Overview.SiteRef(view, report, ref, record)
-		if best == nil || sourceRank(report, siteRef, group) > sourceRank(best, bestRef, group) {
-			best = report
-			bestRef = siteRef
-		}
-	}
-
+	best, bestRef := w.bestSource(view, group, site, ref, record)
 	if best == nil {
 		hop.Site = site
 		hop.State = string(states.NoRegistry)
@@ -461,31 +444,50 @@ func (w *Why) ReportedHop(
 	return hop
 }
 
-// sourceRank ranks a member of a group by how soon the groups below can get the content from it. From the
-// highest rank to the lowest:
-//
-//  1. The member has the content, and answers.
-//  2. The member has the content, but is silent.
-//  3. The member must still fetch the content.
-//
-// The ranks are two apart, so that the extra point of the carrier only decides between equal members.
-func sourceRank(report *treev1.SiteHealth, siteRef *adminv1.SiteRef, group *treev1.GroupHealth) int {
-	const (
-		rankHasContent        = 4
-		rankSilentWithContent = 2
-	)
+// bestSource returns the report of the group's member with the highest sourceRank, and the state of the ref there. If
+// site is set, only that member is considered. It returns nil if no such member has a registry.
+func (w *Why) bestSource(
+	view tree.HealthView, group *treev1.GroupHealth, site string, ref catalog.Ref, record *catalogv1.Record,
+) (best *treev1.SiteHealth, bestRef *adminv1.SiteRef) {
+	for _, report := range view.Sites {
+		isWitness := report.GetRegistryType() == "none"
+		if report.GetGroup() != group.GetGroup() || isWitness {
+			continue
+		}
+		if site != "" && report.GetSite() != site {
+			continue
+		}
 
-	rank := 0
-	if states.Of(siteRef).HasContent() {
-		rank = rankHasContent
-		if overview.IsSilent(report) {
-			rank = rankSilentWithContent
+		siteRef := w.Overview.SiteRef(view, report, ref, record)
+		if best == nil || sourceRank(report, siteRef, group) > sourceRank(best, bestRef, group) {
+			best = report
+			bestRef = siteRef
 		}
 	}
+	return best, bestRef
+}
+
+// sourceRank ranks a member of a group by how soon the groups below can get the content from it. A higher rank means
+// sooner.
+func sourceRank(report *treev1.SiteHealth, siteRef *adminv1.SiteRef, group *treev1.GroupHealth) int {
+	// The ranks are two apart, so that the carrier's bonus only decides between equal members.
+	const (
+		rankMustFetch         = 0
+		rankSilentWithContent = 2
+		rankHasContent        = 4
+	)
+	carrierBonus := 0
 	if siteRef.GetSite() == group.GetCarrier() {
-		rank++
+		carrierBonus = 1
 	}
-	return rank
+
+	if !states.Of(siteRef).HasContent() {
+		return rankMustFetch + carrierBonus
+	}
+	if overview.IsSilent(report) {
+		return rankSilentWithContent + carrierBonus
+	}
+	return rankHasContent + carrierBonus
 }
 
 // setReported fills a hop from a site's last report. siteRef is the state of the ref that follows from that

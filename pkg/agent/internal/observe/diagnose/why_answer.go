@@ -170,23 +170,7 @@ func (b *answerBuilder) answerDelivered(last *adminv1.WhyHop) (*sentence.Sentenc
 	site := b.response.GetSite()
 	trouble := last.GetTrouble()
 
-	// Describe since when the ref is there, and where it came from. The receipt is the site's note of the
-	// delivery. It is nil if the site does not know how the ref arrived.
-	answer := sentence.New("answer-delivered", "%s is at %s", ref, site)
-	receipt := last.GetReceipt()
-	switch {
-	case b.deleted:
-		answer = sentence.New("answer-deleted", "%s is deleted, and no longer at %s", ref, site)
-	case receipt != nil && receipt.GetBytes() == 0:
-		answer = sentence.New("receipt-empty", "%s since %s: all its content was there already",
-			answer, overview.FormatTime(receipt.GetAt()))
-	case receipt != nil:
-		answer = sentence.New("receipt", "%s since %s: %s came from %s",
-			answer, overview.FormatTime(receipt.GetAt()), phrase.Bytes(receipt.GetBytes()),
-			strings.Join(receipt.GetSources(), ", "))
-	case site == b.origin:
-		answer = sentence.New("at-origin", "%s, where it was pushed", answer)
-	}
+	answer := b.describeArrival(last.GetReceipt())
 
 	// Add any reservation about that statement.
 	switch {
@@ -196,7 +180,7 @@ func (b *answerBuilder) answerDelivered(last *adminv1.WhyHop) (*sentence.Sentenc
 	case trouble != nil:
 		return sentence.New("unchecked", "%s, but that can't be checked now: %s",
 			answer, causes.Summary(trouble)), trouble
-	case !last.GetLive() && last.GetAway() != "":
+	case isOnlyReported(last):
 		return byLastReport(answer, last), b.unreachableSite(site)
 	case last.GetReason() != "" && last.GetDigest() != b.response.GetDigest():
 		return withObjection(answer, causes.ReasonField(last)), nil
@@ -205,6 +189,34 @@ func (b *answerBuilder) answerDelivered(last *adminv1.WhyHop) (*sentence.Sentenc
 	}
 	return answer, nil
 }
+
+// describeArrival describes since when the ref is at the site, and where it came from. The receipt is the site's note
+// of the delivery. It is nil if the site does not know how the ref arrived.
+func (b *answerBuilder) describeArrival(receipt *adminv1.Receipt) *sentence.Sentence {
+	ref := b.response.GetRef()
+	site := b.response.GetSite()
+	if b.deleted {
+		return sentence.New("answer-deleted", "%s is deleted, and no longer at %s", ref, site)
+	}
+
+	isThere := sentence.New("answer-delivered", "%s is at %s", ref, site)
+	if receipt == nil {
+		if site == b.origin {
+			return sentence.New("at-origin", "%s, where it was pushed", isThere)
+		}
+		return isThere
+	}
+	if receipt.GetBytes() == 0 {
+		return sentence.New("receipt-empty", "%s since %s: all its content was there already",
+			isThere, overview.FormatTime(receipt.GetAt()))
+	}
+	return sentence.New("receipt", "%s since %s: %s came from %s",
+		isThere, overview.FormatTime(receipt.GetAt()), phrase.Bytes(receipt.GetBytes()),
+		strings.Join(receipt.GetSources(), ", "))
+}
+
+// isOnlyReported reports whether a hop repeats its last report because it does not answer.
+func isOnlyReported(h *adminv1.WhyHop) bool { return !h.GetLive() && h.GetAway() != "" }
 
 func withObjection(s, objection *sentence.Sentence) *sentence.Sentence {
 	return sentence.New("but", "%s, but %s", s, objection)
@@ -243,15 +255,16 @@ func (b *answerBuilder) answerDelivering(last *adminv1.WhyHop) (*sentence.Senten
 	if last.GetAhead() {
 		answer = sentence.Join(answer, causes.ReasonField(last))
 	}
-	if last.GetAttempts() > 0 && trouble != nil {
+	hasFailedBefore := last.GetAttempts() > 0
+	if hasFailedBefore && trouble != nil {
 		answer = sentence.Join(answer, sentence.New("failed-before", "it failed %s before: %s",
 			describeTimes(last.GetAttempts()), causes.Summary(trouble)))
 	}
 
 	switch {
-	case !last.GetLive() && last.GetAway() != "":
+	case isOnlyReported(last):
 		return byLastReport(answer, last), b.unreachableSite(site)
-	case last.GetLive() && last.GetAttempts() == 0 && trouble != nil:
+	case last.GetLive() && !hasFailedBefore && trouble != nil:
 		// No attempt has failed yet, so this is a known problem of the site's registry.
 		return withObjection(answer, causes.Summary(trouble)), trouble
 	}

@@ -127,13 +127,11 @@ func (w *Why) finalVerdict(
 // addWave adds details to a hop whose group waits for its wave of a rollout: which wave that is, and what the
 // rollout is doing now. It needs the rollout, which only the catalog of headquarters contains.
 func (w *Why) addWave(hop *adminv1.WhyHop, record *catalogv1.Record) {
-	if hop.GetTrouble().GetCause() != cause.HeldByWave || len(record.GetReleases()) == 0 {
+	if !waitsForWave(hop, record) {
 		return
 	}
 
-	// Find the rollout of the record's newest release, which is the last one. A release is an image that only
-	// some groups should serve.
-	id := record.GetReleases()[len(record.GetReleases())-1].GetRollout()
+	id := newestRolloutID(record)
 	storedRollout := w.Node.Catalog().Rollout(id)
 	if storedRollout == nil && !w.Config.Headquarters() {
 		return
@@ -172,16 +170,28 @@ func (w *Why) addWave(hop *adminv1.WhyHop, record *catalogv1.Record) {
 	}
 }
 
+// waitsForWave reports whether a hop's group waits for its wave in a rollout of the record.
+func waitsForWave(hop *adminv1.WhyHop, record *catalogv1.Record) bool {
+	return hop.GetTrouble().GetCause() == cause.HeldByWave && len(record.GetReleases()) > 0
+}
+
+// newestRolloutID returns the rollout of the record's newest release. A release is an image that only some groups
+// should serve. The record must have one.
+func newestRolloutID(record *catalogv1.Record) string {
+	releases := record.GetReleases()
+	return releases[len(releases)-1].GetRollout()
+}
+
 // adviseOnWave adapts the fix of a site that waits for its wave. Below headquarters, the fix is to ask a
 // release manager, since only headquarters has the details of a rollout. If the site's group is frozen, it
 // adds the freeze to the summary and to the fix.
 func (w *Why) adviseOnWave(hop *adminv1.WhyHop, record *catalogv1.Record, fabric status.Fabric) {
-	trouble := hop.GetTrouble()
-	if trouble.GetCause() != cause.HeldByWave || len(record.GetReleases()) == 0 {
+	if !waitsForWave(hop, record) {
 		return
 	}
 
-	id := record.GetReleases()[len(record.GetReleases())-1].GetRollout()
+	trouble := hop.GetTrouble()
+	id := newestRolloutID(record)
 	fix := causes.Fix(trouble)
 	if !w.Config.Headquarters() {
 		fix = sentence.New("fix-ask-release-manager",
