@@ -81,7 +81,6 @@ func (l *Limits) To(group string, urgent bool, lacksContent func(group string) b
 			}
 		}
 
-		// If the group reports that it is connected to a fallback parent higher up, follow that link.
 		parent := grouppath.Parent(group)
 		if p := l.health[group].GetParent(); p != "" && grouppath.Below(group, p) {
 			parent = p
