@@ -25,21 +25,7 @@ func (g *Guard) beginLog(
 	ctx context.Context, method string, rules access.Method, caller Caller, req any, refusal error,
 ) (end func(resp any, err error)) {
 	noop := func(any, error) {}
-	verb := rules.VerbFor(req)
-	if g.Log == nil || verb == access.View || rules.Reads || caller.isForwarded {
-		return noop
-	}
-
-	// A method without a verb is only for agents. Agents call such methods all the time, so a call is logged
-	// only if a person makes it and is refused.
-	isRefusedPerson := caller.Agent.Site == "" && status.Code(refusal) == codes.PermissionDenied
-	if verb == "" && !isRefusedPerson {
-		return noop
-	}
-
-	// Each cluster reports every few seconds, so a report is logged only if it is refused or retires the cluster.
-	report, isReport := req.(*adminv1.ReportClusterRequest)
-	if isReport && refusal == nil && !report.GetRetire() {
+	if !g.needsLogEntry(rules, caller, req, refusal) {
 		return noop
 	}
 
@@ -95,6 +81,33 @@ func (g *Guard) beginLog(
 			g.logKinds(entry, applied)
 		}
 	}
+}
+
+// needsLogEntry reports whether a call belongs in the log of calls. refusal is as for beginLog.
+func (g *Guard) needsLogEntry(rules access.Method, caller Caller, req any, refusal error) bool {
+	verb := rules.VerbFor(req)
+	if g.Log == nil || verb == access.View || rules.Reads {
+		return false
+	}
+
+	// Only the agent that the user called logs the call. The leader does not log a call that a member has
+	// forwarded to it.
+	if caller.isForwarded {
+		return false
+	}
+
+	// A method without a verb is only for agents. Agents call such methods all the time, so a call is logged
+	// only if a person makes it and is refused.
+	isRefusedPerson := !caller.isAgent() && status.Code(refusal) == codes.PermissionDenied
+	if verb == "" && !isRefusedPerson {
+		return false
+	}
+
+	// Each cluster reports every few seconds, so a report is logged only if it is refused or retires the cluster.
+	if report, ok := req.(*adminv1.ReportClusterRequest); ok {
+		return refusal != nil || report.GetRetire()
+	}
+	return true
 }
 
 // originOf returns where a call came from, for the field From of its log entry.

@@ -47,7 +47,7 @@ func (g *Guard) checkRecovery(method string, rules access.Method, caller Caller)
 		return nil
 	}
 
-	if caller.Agent.Site != "" && caller.Agent.Group != g.Group {
+	if caller.isAgent() && caller.Agent.Group != g.Group {
 		return status.Error(codes.Unavailable, "headquarters waits for its restore, or was replaced: run 'fanoutctl status' there")
 	}
 
@@ -57,11 +57,19 @@ func (g *Guard) checkRecovery(method string, rules access.Method, caller Caller)
 		return status.Error(codes.FailedPrecondition, "headquarters has no catalog, and waits for its restore: see 'fanoutctl status'")
 	}
 
-	// A user is refused only while access is in doubt. Even then, a user may view a headquarters that has no
-	// records yet.
-	isUser := caller.Agent.Site == "" && caller.Name != access.Local && !caller.isTrusted
-	seesNoRecords := rules.Verb == access.View && !snap.Founded() && !snap.Restoring()
-	if !isUser || seesNoRecords || !hq.AccessInDoubt() {
+	// The last rule is only for users, since they may have been revoked.
+	isUser := !caller.isAgent() && caller.Name != access.Local && !caller.isTrusted
+	if !isUser {
+		return nil
+	}
+
+	// Any user may view a headquarters that has no records yet.
+	hasNoRecords := !snap.Founded() && !snap.Restoring()
+	if rules.Verb == access.View && hasNoRecords {
+		return nil
+	}
+
+	if !hq.AccessInDoubt() {
 		return nil
 	}
 	return status.Error(codes.FailedPrecondition, "headquarters does not know yet which users were revoked: run this command on its "+

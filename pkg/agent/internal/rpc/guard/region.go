@@ -27,7 +27,7 @@ func RegionOf(ctx context.Context) *region.Region {
 func (c Caller) region() *region.Region {
 	g := c.guard
 	knowsGroups := g != nil && g.Catalog != nil
-	needsRole := !c.isTrusted && c.Agent.Site == ""
+	needsRole := !c.isTrusted && !c.isAgent()
 	if !knowsGroups || !needsRole {
 		return nil
 	}

@@ -17,7 +17,7 @@ import (
 // admit resolves the names in a person's request, and then checks the person's roles. The requests of agents
 // already use the names of the catalog, and need no resolving.
 func (g *Guard) admit(ctx context.Context, rules access.Method, caller Caller, req any) error {
-	isFromAgent := g.EntryPoint == Tunnel || caller.Agent.Site != "" || strings.HasPrefix(caller.Name, "site ")
+	isFromAgent := g.EntryPoint == Tunnel || caller.isAgent() || strings.HasPrefix(caller.Name, "site ")
 	if g.ResolveNames == nil || req == nil || isFromAgent {
 		return g.checkRole(rules, caller, req)
 	}
@@ -41,7 +41,7 @@ func (g *Guard) checkRole(rules access.Method, caller Caller, req any) error {
 func (g *Guard) newRoleCheck(rules access.Method, caller Caller, req any) func() error {
 	// A method without a verb is only for agents, and for the user of the agent's own machine.
 	isAgentMethod := rules.Verb == ""
-	isExempt := caller.Agent.Site != "" || caller.isTrusted || rules.Anybody
+	isExempt := caller.isAgent() || caller.isTrusted || rules.Anybody
 	switch {
 	case isExempt, isAgentMethod && caller.Name == access.Local:
 		return func() error { return nil }
@@ -51,25 +51,8 @@ func (g *Guard) newRoleCheck(rules access.Method, caller Caller, req any) func()
 		}
 	}
 
-	// The verb of AddMember depends on the group, which the request may leave out.
-	if r, ok := req.(*adminv1.AddMemberRequest); ok {
-		req = &adminv1.AddMemberRequest{Group: cmp.Or(r.GetGroup(), g.Group)}
-	}
-	// AllowDeletions needs a role for a whole group if the request names a group, or if this agent is below
-	// headquarters. So reduce the request to that group, which defaults to this agent's group.
-	if r, ok := req.(*adminv1.AllowDeletionsRequest); ok {
-		if r.GetGroup() != "" || grouppath.Parent(g.Group) != "" {
-			req = &adminv1.AllowDeletionsRequest{Group: cmp.Or(r.GetGroup(), g.Group)}
-		}
-	}
+	req = g.withDefaultGroup(req)
 	action := g.actionOf(rules.VerbFor(req), req)
-
-	// Some handlers leave out the groups that the person may not view, so a role for any group is enough.
-	isFilteredByHandler := false
-	switch req.(type) {
-	case *adminv1.TokensRequest, *adminv1.EpisodesRequest:
-		isFilteredByHandler = true
-	}
 
 	return func() error {
 		// Refuse the call while the access table is out of date, because an empty table would allow everything.
@@ -85,13 +68,39 @@ func (g *Guard) newRoleCheck(rules access.Method, caller Caller, req any) func()
 		}
 
 		table := g.Tables.Access()
-		if isFilteredByHandler {
+		if isFilteredByHandler(req) {
 			if groups, _ := access.Views(table, caller.Person); len(groups) > 0 {
 				return nil
 			}
 		}
 		return permissionDenied(access.Check(table, caller.Person, action))
 	}
+}
+
+// withDefaultGroup returns the request against which roles are checked. If the required role depends on a group
+// that req may leave out, the result names only that group, which defaults to this agent's. Otherwise it is req.
+func (g *Guard) withDefaultGroup(req any) any {
+	switch r := req.(type) {
+	case *adminv1.AddMemberRequest:
+		// The verb of AddMember depends on the group.
+		return &adminv1.AddMemberRequest{Group: cmp.Or(r.GetGroup(), g.Group)}
+	case *adminv1.AllowDeletionsRequest:
+		// A role for a whole group is needed if the request names a group, or if this agent is below headquarters.
+		if r.GetGroup() != "" || grouppath.Parent(g.Group) != "" {
+			return &adminv1.AllowDeletionsRequest{Group: cmp.Or(r.GetGroup(), g.Group)}
+		}
+	}
+	return req
+}
+
+// isFilteredByHandler reports whether the handler of a request leaves out the groups that the person may not view.
+// A role for any group is then enough.
+func isFilteredByHandler(req any) bool {
+	switch req.(type) {
+	case *adminv1.TokensRequest, *adminv1.EpisodesRequest:
+		return true
+	}
+	return false
 }
 
 // requiredGroup returns the group in which the caller needs a role for a request. It returns "" for this agent's
@@ -111,8 +120,8 @@ func (g *Guard) requiredGroup(verb access.Verb, req any) string {
 		}
 	case *adminv1.AddMemberRequest: // the site may belong to another group now
 		return r.GetGroup()
-		// These requests need a role for this agent's group, whichever site they name.
 	case *adminv1.RemoveMemberRequest, *adminv1.LeadRequest:
+		// These requests need a role for this agent's group, whichever site they name.
 		return ""
 	}
 

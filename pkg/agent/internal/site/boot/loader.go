@@ -73,8 +73,8 @@ func (l *Loader) Run(ctx context.Context) {
 		}
 
 		snap := l.Node.Catalog()
-		// The epoch is empty until the group has a catalog.
-		if snap.Position().GetEpoch() != "" && !noteAttempted {
+		hasCatalog := snap.Position().GetEpoch() != ""
+		if hasCatalog && !noteAttempted {
 			noteAttempted = true
 			if err := l.writeNote(); err != nil {
 				l.Logger.Warn("a loss of the data directory will not be noticed", "error", err)

@@ -81,16 +81,18 @@ func (l *Limits) To(group string, urgent bool, lacksContent func(group string) b
 			}
 		}
 
-		parent := grouppath.Parent(group)
-		if p := l.health[group].GetParent(); p != "" && grouppath.Below(group, p) {
-			parent = p
-		}
+		parent := l.currentParent(group)
 
 		// Two limits apply to a link: the child's limit for this link, and the parent's total for all
 		// children.
 		childLimits := l.groupLimits(group)
 		parentLimits := l.groupLimits(parent)
-		linkLimit := Limit{Schedule: childLimits.Link, group: group, budget: childLimits.Name, urgentExceeds: childLimits.UrgentExceeds}
+		linkLimit := Limit{
+			Schedule:      childLimits.Link,
+			group:         group,
+			budget:        childLimits.Name,
+			urgentExceeds: childLimits.UrgentExceeds,
+		}
 		totalLimit := Limit{
 			Schedule:      parentLimits.Children,
 			group:         parent,
@@ -107,6 +109,15 @@ func (l *Limits) To(group string, urgent bool, lacksContent func(group string) b
 		isExempt := urgent && limit.urgentExceeds
 		return isUnlimited || isExempt
 	})
+}
+
+// currentParent returns the group to which a group is connected: the fallback parent higher up that it reports, or
+// else the parent in its path.
+func (l *Limits) currentParent(group string) string {
+	if reported := l.health[group].GetParent(); reported != "" && grouppath.Below(group, reported) {
+		return reported
+	}
+	return grouppath.Parent(group)
 }
 
 // Route lists the limits that content must pass. It is empty if there are none.
@@ -144,17 +155,8 @@ func (r Route) Explain(now time.Time) (_ *treev1.Trouble, stops bool) {
 
 	// rate is the lowest rate of the limits in r, so IndexFunc always finds a limit.
 	lowest := r[slices.IndexFunc(r, func(l Limit) bool { return l.At(now) == rate })]
-	source := sentence.New("budget-named", "budget %s", lowest.budget)
-	links := sentence.New("link-to", "the link to %s", lowest.group)
-	if lowest.Overridden(now) {
-		source = sentence.New("override-by", "an override by %s", lowest.Override.GetBy())
-	}
-	fix := sentence.New("fix-budget",
-		"to change that for some time, run fanoutctl budget override %s --rate RATE --for 2h", lowest.group)
-	if lowest.isTotal {
-		links = sentence.New("links-from", "all links from %s", lowest.group)
-		fix = sentence.New("fix-budget-total", "change the budget at headquarters, with fanoutctl apply -f FILE")
-	}
+	source := lowest.source(now)
+	links, fix := lowest.linksAndFix()
 
 	var text *sentence.Sentence
 	next := all.Next(now)
@@ -168,6 +170,28 @@ func (r Route) Explain(now time.Time) (_ *treev1.Trouble, stops bool) {
 			source, links, lowest.wallClock(now, next))
 	}
 	return causes.New(cause.Budget, text, fix), rate == 0
+}
+
+// source names the override or the budget that sets the limit at the time now.
+func (l Limit) source(now time.Time) *sentence.Sentence {
+	if l.Overridden(now) {
+		return sentence.New("override-by", "an override by %s", l.Override.GetBy())
+	}
+	return sentence.New("budget-named", "budget %s", l.budget)
+}
+
+// linksAndFix names the links to which the limit applies, and says how to lift it.
+func (l Limit) linksAndFix() (links, fix *sentence.Sentence) {
+	if l.isTotal {
+		links = sentence.New("links-from", "all links from %s", l.group)
+		fix = sentence.New("fix-budget-total", "change the budget at headquarters, with fanoutctl apply -f FILE")
+		return links, fix
+	}
+
+	links = sentence.New("link-to", "the link to %s", l.group)
+	fix = sentence.New("fix-budget",
+		"to change that for some time, run fanoutctl budget override %s --rate RATE --for 2h", l.group)
+	return links, fix
 }
 
 // wallClock formats the time at in the zone of the schedule. It includes the date if at is a day or more after

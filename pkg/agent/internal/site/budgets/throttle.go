@@ -146,8 +146,13 @@ func (t *Throttle) apply(now time.Time) time.Duration {
 	}
 
 	sleep := maxSleep
-	// The link has its own rate (isTotal is false), which is not divided (one share).
-	linkBudget := t.transferBudget(now, limits, false, 1)
+	linkLimit := Limit{
+		Schedule:      limits.Link,
+		group:         t.Config.Group,
+		budget:        limits.Name,
+		urgentExceeds: limits.UrgentExceeds,
+	}
+	linkBudget := linkLimit.transferBudget(now, 1) // the link's rate is not divided
 	if next := limits.Link.Next(now); !next.IsZero() {
 		sleep = min(sleep, next.Sub(now))
 		willFall := budget.Lower(link, limits.Link.At(next)) != link
@@ -194,7 +199,14 @@ func (t *Throttle) applyShare(now time.Time, total int64, roster tree.Roster, li
 	if !slices.Contains(roster.Senders, t.Config.Site) {
 		senders++
 	}
-	t.Server.SetBudget(t.transferBudget(now, limits, true, senders))
+	totalLimit := Limit{
+		Schedule:      limits.Children,
+		group:         t.Config.Group,
+		budget:        limits.Name,
+		isTotal:       true,
+		urgentExceeds: limits.UrgentExceeds,
+	}
+	t.Server.SetBudget(totalLimit.transferBudget(now, senders))
 
 	sleep := maxSleep
 	sending := false
@@ -212,30 +224,18 @@ func (t *Throttle) applyShare(now time.Time, total int64, roster tree.Roster, li
 	return sleep
 }
 
-// transferBudget divides a rate into equal shares, and returns the transfer.Budget for one share. The rate is
-// the total for the group's children if isTotal is true, and otherwise the rate of the group's link.
-func (t *Throttle) transferBudget(now time.Time, limits budget.Group, isTotal bool, shares int64) transfer.Budget {
-	limit := Limit{
-		Schedule:      limits.Link,
-		group:         t.Config.Group,
-		budget:        limits.Name,
-		isTotal:       isTotal,
-		urgentExceeds: limits.UrgentExceeds,
-	}
-	if isTotal {
-		limit.Schedule = limits.Children
-	}
-
-	why, stops := Route{limit}.Explain(now)
+// transferBudget divides the rate at the time now into equal shares, and returns the transfer.Budget for one share.
+func (l Limit) transferBudget(now time.Time, shares int64) transfer.Budget {
+	why, stops := Route{l}.Explain(now)
 	if why == nil {
 		return transfer.Budget{}
 	}
 
 	divisor := bitsPerByte * shares
-	bytesPerSecond := (limit.At(now) + divisor - 1) / divisor // rounded up
-	b := transfer.Budget{Limited: true, Rate: bytesPerSecond, UrgentExceeds: limits.UrgentExceeds}
+	bytesPerSecond := (l.At(now) + divisor - 1) / divisor // rounded up
+	b := transfer.Budget{Limited: true, Rate: bytesPerSecond, UrgentExceeds: l.urgentExceeds}
 	if stops {
-		b.Stop = causes.Stop(why, limit.Next(now).UTC())
+		b.Stop = causes.Stop(why, l.Next(now).UTC())
 	}
 	return b
 }

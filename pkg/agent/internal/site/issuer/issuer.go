@@ -309,13 +309,13 @@ func (i *Issuer) AddressesAbove(ctx context.Context, groups Groups, group string
 	// Witnesses come last, since they can't give a new member the keys of a registry.
 	var witnesses []string
 	for _, m := range resp.GetMembers() {
-		switch {
-		// Leave out a standby, and a member without an address.
-		case m.GetFabricAddress() == "" || m.GetRole() == StandbyRole:
-			// This member is left out.
-		case m.GetRegistryType() == "none":
+		if m.GetFabricAddress() == "" || m.GetRole() == StandbyRole {
+			continue
+		}
+
+		if isWitness := m.GetRegistryType() == "none"; isWitness {
 			witnesses = append(witnesses, m.GetFabricAddress())
-		default:
+		} else {
 			addrs = append(addrs, m.GetFabricAddress())
 		}
 	}

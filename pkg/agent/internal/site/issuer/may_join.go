@@ -31,21 +31,7 @@ func (i *Issuer) NewToken(req *adminv1.CreateTokenRequest) (token *catalogv1.Joi
 	}
 
 	if user := (identity.ID{User: req.GetUser()}); user.IsUser() {
-		lifetime := cmp.Or(req.GetCertificateLifetime().AsDuration(), userLifetime)
-		hasSiteFields := req.GetGroup() != "" || req.GetSite() != "" || len(req.GetRegistryHosts()) > 0
-		switch {
-		case user.Validate() != nil:
-			return nil, status.Errorf(codes.InvalidArgument, "%.80q is not a valid user name; use at most 63 letters, "+
-				"digits, '.', '_' and '-'", user.User)
-		case hasSiteFields || lifetime < 0:
-			return nil, status.Error(codes.InvalidArgument, "the token of a user has only a name and a positive lifetime")
-		}
-		return &catalogv1.JoinToken{
-			Group:               i.Config.Group,
-			Site:                user.String(),
-			User:                user.User,
-			CertificateLifetime: durationpb.New(lifetime),
-		}, nil
+		return i.newUserToken(req, user)
 	}
 
 	token = &catalogv1.JoinToken{Group: req.GetGroup(), Site: req.GetSite()}
@@ -55,51 +41,84 @@ func (i *Issuer) NewToken(req *adminv1.CreateTokenRequest) (token *catalogv1.Joi
 	return token, cmp.Or(i.checkMayJoin(token.GetGroup(), token.GetSite()), i.checkHosts(token, req.GetShareHosts()))
 }
 
+// newUserToken is NewToken for a user.
+func (i *Issuer) newUserToken(req *adminv1.CreateTokenRequest, user identity.ID) (*catalogv1.JoinToken, error) {
+	if user.Validate() != nil {
+		return nil, status.Errorf(codes.InvalidArgument, "%.80q is not a valid user name; use at most 63 letters, "+
+			"digits, '.', '_' and '-'", user.User)
+	}
+
+	lifetime := cmp.Or(req.GetCertificateLifetime().AsDuration(), userLifetime)
+	hasSiteFields := req.GetGroup() != "" || req.GetSite() != "" || len(req.GetRegistryHosts()) > 0
+	if hasSiteFields || lifetime < 0 {
+		return nil, status.Error(codes.InvalidArgument, "the token of a user has only a name and a positive lifetime")
+	}
+
+	return &catalogv1.JoinToken{
+		Group:               i.Config.Group,
+		Site:                user.String(),
+		User:                user.User,
+		CertificateLifetime: durationpb.New(lifetime),
+	}, nil
+}
+
 // checkHosts returns an error if one of a token's registry hosts (the host names of the new site's registry)
 // belongs to another site, or is in another site's token. It uses the catalog, which also lists the sites that
 // are offline. If shareInGroup is true, the sites of the token's own group may have the same hosts.
-func (i *Issuer) checkHosts(token *catalogv1.JoinToken, shareInGroup bool) (err error) {
-	// check sets err if host, a host of the given site, is also in the token. Only the first conflict is kept.
-	// fix is the advice in the error.
-	check := func(group, site, host, fix string) {
-		mayShare := shareInGroup && group == token.GetGroup()
-		if site == token.GetSite() || mayShare {
-			return
+func (i *Issuer) checkHosts(token *catalogv1.JoinToken, shareInGroup bool) error {
+	for _, taken := range i.takenHosts() {
+		mayShare := shareInGroup && taken.group == token.GetGroup()
+		if taken.site == token.GetSite() || mayShare {
+			continue
 		}
-		if err == nil && slices.Contains(token.GetRegistryHosts(), host) {
-			err = status.Errorf(codes.FailedPrecondition, "%s is a host of site %s; choose another one, or %s",
-				host, site, fix)
+		if slices.Contains(token.GetRegistryHosts(), taken.host) {
+			return status.Errorf(codes.FailedPrecondition, "%s is a host of site %s; choose another one, or %s",
+				taken.host, taken.site, taken.fix)
 		}
 	}
-	checkURLs := func(group, site string, urls []string) {
+	return nil
+}
+
+// takenHost is a host name that belongs to a site, or is in a site's token.
+type takenHost struct {
+	group, site, host string
+	// fix says how to free the host name.
+	fix string
+}
+
+// takenHosts returns the hosts of this group's members, of the sites below, and of the tokens that have not ended.
+func (i *Issuer) takenHosts() (taken []takenHost) {
+	addURLs := func(group, site string, urls []string) {
+		const fix = "if that site is gone, remove it with 'fanoutctl member remove' or 'fanoutctl group forget'"
 		for _, url := range urls {
-			check(group, site, hosts.OfURL(url),
-				"if that site is gone, remove it with 'fanoutctl member remove' or 'fanoutctl group forget'")
+			taken = append(taken, takenHost{group: group, site: site, host: hosts.OfURL(url), fix: fix})
 		}
 	}
 
 	snap := i.Node.Catalog()
 	for _, m := range snap.Members() {
-		checkURLs(i.Config.Group, m.GetSite(), m.GetRegistryUrls())
+		addURLs(i.Config.Group, m.GetSite(), m.GetRegistryUrls())
 		// The host of a member's fabric address is taken, too. "//" turns the address into a URL.
 		if address := "//" + m.GetFabricAddress(); hosts.Remote(hosts.OfURL(address)) {
-			checkURLs(i.Config.Group, m.GetSite(), []string{address})
+			addURLs(i.Config.Group, m.GetSite(), []string{address})
 		}
 	}
+
 	for g := range snap.Groups() {
 		for _, s := range g.GetSites() {
-			checkURLs(g.GetPath(), s.GetSite(), s.GetRegistryUrls())
+			addURLs(g.GetPath(), s.GetSite(), s.GetRegistryUrls())
 		}
 	}
-	for _, other := range snap.Tokens() {
-		for _, host := range other.GetRegistryHosts() {
-			if other.GetEndsAt().AsTime().After(i.Env.Now()) {
-				check(other.GetGroup(), other.GetSite(), host,
-					"delete that site's token with 'fanoutctl token delete "+join.TokenID(other.GetKey())+"'")
+
+	for _, token := range snap.Tokens() {
+		for _, host := range token.GetRegistryHosts() {
+			if token.GetEndsAt().AsTime().After(i.Env.Now()) {
+				fix := "delete that site's token with 'fanoutctl token delete " + join.TokenID(token.GetKey()) + "'"
+				taken = append(taken, takenHost{group: token.GetGroup(), site: token.GetSite(), host: host, fix: fix})
 			}
 		}
 	}
-	return err
+	return taken
 }
 
 // checkMayJoin returns an error if the name of a site or the path of its group is invalid, or if another group

@@ -148,31 +148,36 @@ func (r *renewal) dueReason(i *Issuer, now time.Time, lifetime time.Duration) st
 	r.wasRevoked = revoked
 
 	// After a change of the authority, renew with a delay that differs from site to site.
-	if !i.hasAuthorityChanged(table.GetAuthority()) {
-		r.authorityChangedAt = time.Time{}
-	} else if r.authorityChangedAt.IsZero() {
-		r.authorityChangedAt = time.Now()
-	}
 	delay := time.Duration(jitter * float64(min(maxRenewSpread, lifetime/10)))
-	if !r.authorityChangedAt.IsZero() && time.Since(r.authorityChangedAt) >= delay {
-		return "the authority has changed"
+	if i.hasAuthorityChanged(table.GetAuthority()) {
+		if r.authorityChangedAt.IsZero() {
+			r.authorityChangedAt = time.Now()
+		}
+		if time.Since(r.authorityChangedAt) >= delay {
+			return "the authority has changed"
+		}
+	} else {
+		r.authorityChangedAt = time.Time{}
 	}
 
+	// A site without a leader or a parent renews after a while.
 	roster := i.Node.Roster()
+	hasLeader := roster.Root != ""
 	isAttached := i.Config.Headquarters() || roster.Parent != ""
-	// A site is isolated unless it has a leader (Root) and a parent. An isolated site renews after a while.
-	// Any other site renews if its registry needs a separate certificate.
-	if roster.Root != "" && isAttached {
-		r.isolatedSince = time.Time{}
-		_, hasRegistryCert := i.Identity.RegistryCertificate()
-		if !hasRegistryCert && i.servesRegistry() && notAfter.Sub(now) < minServingValidity {
-			return "the registry needs a certificate that outlasts an outage"
+	if !hasLeader || !isAttached {
+		if r.isolatedSince.IsZero() {
+			r.isolatedSince = time.Now()
 		}
-	} else if r.isolatedSince.IsZero() {
-		r.isolatedSince = time.Now()
+		if time.Since(r.isolatedSince) >= min(maxIsolatedTime, lifetime/10) {
+			return reasonIsolated
+		}
+		return ""
 	}
-	if !r.isolatedSince.IsZero() && time.Since(r.isolatedSince) >= min(maxIsolatedTime, lifetime/10) {
-		return reasonIsolated
+	r.isolatedSince = time.Time{}
+
+	_, hasRegistryCert := i.Identity.RegistryCertificate()
+	if !hasRegistryCert && i.servesRegistry() && notAfter.Sub(now) < minServingValidity {
+		return "the registry needs a certificate that outlasts an outage"
 	}
 	return ""
 }

@@ -64,7 +64,8 @@ func VoidReason(table *catalogv1.Access, token *catalogv1.JoinToken) string {
 		Person:    access.Person{Name: token.GetCreatedBy(), Teams: token.GetCreatorTeams()},
 		Certified: token.GetCreatorCertifiedAt().AsTime(),
 	}
-	if token.GetCreatedAt() == nil {
+	isAgeUnknown := token.GetCreatedAt() == nil
+	if isAgeUnknown {
 		// An older version created the token, and did not store the time. Assume the earliest possible time.
 		created = token.GetEndsAt().AsTime().Add(-MaxTokenValid)
 		creator = guard.AuthorOf(table, token.GetCreatedBy(), created)
@@ -78,7 +79,8 @@ func VoidReason(table *catalogv1.Access, token *catalogv1.JoinToken) string {
 
 	// An unused token of unknown age may be the new token with which a revoked site joins again. So a
 	// revocation does not void it.
-	if token.GetCreatedAt() == nil && len(token.GetUsedBy()) == 0 {
+	isUnused := len(token.GetUsedBy()) == 0
+	if isAgeUnknown && isUnused {
 		return ""
 	}
 	id := idOf(token)

@@ -87,7 +87,7 @@ func holdKey(location, repo, digest string) string {
 func (r *Registry) holdState(location, repo, digest string) (HoldState, error) {
 	value, err := r.Store.Value(holdKey(location, repo, digest))
 	if errors.Is(err, store.ErrNotFound) {
-		return "", nil
+		return HoldAbsent, nil
 	}
 	return HoldState(value), err
 }
@@ -155,13 +155,14 @@ func (r *Registry) PutHold(ctx context.Context, repo, digest string, m registry.
 // A hold in the image's own repository is recorded as the current time, which counts as HoldPut. A private
 // hold is recorded as HoldBegun, unless it already has a record.
 func (r *Registry) BeginHold(location, repo, digest string) error {
-	value := HoldBegun
 	if location == repo {
-		value = HoldState(time.Now().UTC().Format(time.RFC3339))
-	} else if state, err := r.holdState(location, repo, digest); state != "" || err != nil {
+		return r.setHoldState(location, repo, digest, HoldState(time.Now().UTC().Format(time.RFC3339)))
+	}
+
+	if state, err := r.holdState(location, repo, digest); state != HoldAbsent || err != nil {
 		return err
 	}
-	return r.setHoldState(location, repo, digest, value)
+	return r.setHoldState(location, repo, digest, HoldBegun)
 }
 
 // TagHold puts the tag of a hold on a manifest, and records the hold. The location must already have all
@@ -272,14 +273,14 @@ func (r *Registry) LocationOf(repo, digest string) string {
 func (r *Registry) HasHold(repo, digest string) (bool, error) {
 	inRepo, err := r.holdState(repo, repo, digest)
 	private, privateErr := r.holdState(registry.HeldRepository, repo, digest)
-	return inRepo != "" || private != "", errors.Join(err, privateErr)
+	return inRepo != HoldAbsent || private != HoldAbsent, errors.Join(err, privateErr)
 }
 
 // HasHoldIn reports whether the store records that the hold of a digest has been put in a location. A hold
 // that is only begun does not count.
 func (r *Registry) HasHoldIn(location, repo, digest string) (bool, error) {
 	state, err := r.holdState(location, repo, digest)
-	return state != "" && state != HoldBegun, err
+	return state != HoldAbsent && state != HoldBegun, err
 }
 
 // HasCompleteHold reports whether, according to the store, a location has the hold of a digest and all of the

@@ -73,10 +73,12 @@ func (r *Registry) mountPresent(ctx context.Context, repo string, blobs map[stri
 			err = r.mount(ctx, repo, registry.HeldRepository, &registry.Descriptor{Digest: digest, Size: size})
 		}
 
-		// Skip a blob that is missing or can't be mounted. Any other error ends the call.
-		if err == nil {
+		switch {
+		case err == nil:
 			mounted[digest] = size
-		} else if ignoreNotFound(err) != nil && !errors.Is(err, ErrNoMount) {
+		case errors.Is(err, registry.ErrNotFound), errors.Is(err, ErrNoMount):
+		// Skip a blob that is missing or can't be mounted.
+		default:
 			return nil, err
 		}
 	}

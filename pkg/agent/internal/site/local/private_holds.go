@@ -146,9 +146,9 @@ func (r *Registry) mustStayPrivate(ctx context.Context, repo, digest string) (bo
 	if IsTemporary(err) {
 		return false, err
 	}
-	// The image must stay private only if the repository lacks it. A refusal by a pull rule shows that the
-	// repository has the image.
-	return err != nil && !errors.Is(err, registry.ErrPullRule), nil
+	// A refusal by a pull rule shows that the repository has the image, too.
+	isInRepo := err == nil || errors.Is(err, registry.ErrPullRule)
+	return !isInRepo, nil
 }
 
 // ShouldFallBack handles the error of a delivery to a private hold. It reports whether the caller should put
