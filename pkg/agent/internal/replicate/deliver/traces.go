@@ -41,9 +41,7 @@ func (dr *Deliverer) traceRemoval(
 	return err
 }
 
-// traceDelivery starts the span of a delivery. The parent of the span is the publish that has caused the
-// delivery. A repair of content that the registry has lost starts a new trace instead, with a link to that
-// publish. The span is nil if tracing is off.
+// traceDelivery starts the span of a delivery. The span is nil if tracing is off.
 func (dr *Deliverer) traceDelivery(ctx context.Context, d *delivery) (context.Context, *tracing.Span) {
 	if dr.Tracer.Tracer == nil {
 		return ctx, nil

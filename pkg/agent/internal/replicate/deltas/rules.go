@@ -143,8 +143,7 @@ func (f facts) decideByBase() verdict {
 	return takeDelta
 }
 
-// decideByOffer decides whether to wait for an offered delta, or to fetch it if it is made. If the estimate is
-// not good enough but the real delta may be, the verdict depends on what is known about the base.
+// decideByOffer decides whether to wait for an offered delta, or to fetch it if it is made.
 func (f facts) decideByOffer() verdict {
 	// An estimate is based only on the starts of both layers, so the real delta may be much smaller. That
 	// matters only if an empty delta would be worthwhile.
