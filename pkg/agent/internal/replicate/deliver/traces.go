@@ -47,23 +47,28 @@ func (dr *Deliverer) traceDelivery(ctx context.Context, d *delivery) (context.Co
 		return ctx, nil
 	}
 
-	from := tracing.From{Parent: d.wanted.GetTraceparent()}
-	name := telemetry.SpanDeliver
-	if d.kind.isHold() {
-		name = telemetry.SpanHold
-	} else {
-		record, _ := dr.Desired.Record(d.ref)
-		from.Parent = telemetry.TraceCause(record, d.wanted, dr.Config.Group, d.observed)
-	}
+	name, from := dr.spanOrigin(d)
 	if dr.isRepair(d) {
-		from = tracing.From{Link: d.wanted.GetTraceparent(), Anew: true}
+		// A repair of content that the registry has lost starts a new trace, with a link to the publish.
 		name = telemetry.SpanRepair
+		from = tracing.From{Link: d.wanted.GetTraceparent(), Anew: true}
 	}
 
 	ctx, span := dr.Tracer.StartFrom(ctx, name, from)
 	telemetry.DescribeRecord(span, d.ref, d.wanted)
 	span.Number(tracing.Attempt, int64(dr.Queue.Failures(queue.KeyOf(d.ref)))+1)
 	return ctx, span
+}
+
+// spanOrigin returns the name and the parent for the span of a delivery that is no repair. The parent is the
+// publish that has caused the delivery.
+func (dr *Deliverer) spanOrigin(d *delivery) (name string, from tracing.From) {
+	if d.kind.isHold() {
+		return telemetry.SpanHold, tracing.From{Parent: d.wanted.GetTraceparent()}
+	}
+
+	record, _ := dr.Desired.Record(d.ref)
+	return telemetry.SpanDeliver, tracing.From{Parent: telemetry.TraceCause(record, d.wanted, dr.Config.Group, d.observed)}
 }
 
 // isRepair reports whether this registry has had the image of a delivery before, under the same tag and

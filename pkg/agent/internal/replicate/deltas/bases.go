@@ -40,6 +40,19 @@ func candidateOf(base, target layer) (c candidate) {
 	return c
 }
 
+// isSimilar reports whether the sketches show that the candidate has some of the target's content.
+func (c candidate) isSimilar() bool { return c.similarity > 0 }
+
+// hasGoodCandidate reports whether a candidate is so similar that the search need not continue.
+func hasGoodCandidate(list []candidate) bool {
+	return slices.ContainsFunc(list, func(c candidate) bool { return c.similarity >= goodSimilarity })
+}
+
+// hasCandidate reports whether the layer with the given digest is among the candidates.
+func hasCandidate(list []candidate, digest string) bool {
+	return slices.ContainsFunc(list, func(c candidate) bool { return c.Digest == digest })
+}
+
 // compare sorts candidates by falling similarity. Those that are known to be unrelated come after those whose
 // similarity is unknown.
 func (c candidate) compare(other candidate) int {
@@ -81,33 +94,39 @@ func (s *Site) candidates(ctx, sketchCtx context.Context, req transfer.Request) 
 	}
 
 	// For the first image of a repository, also try its siblings, such as shop/api for shop/web.
-	isGood := func(c candidate) bool { return c.similarity >= goodSimilarity }
-	if len(inEarlierImage) == 0 && !slices.ContainsFunc(list, isGood) {
+	isFirstImage := len(inEarlierImage) == 0
+	if isFirstImage && !hasGoodCandidate(list) {
 		for _, l := range s.siblingLayers(req) {
-			if !slices.ContainsFunc(list, func(c candidate) bool { return c.Digest == l.Digest }) {
+			if !hasCandidate(list, l.Digest) {
 				list = append(list, candidate{layer: l})
 			}
 		}
 	}
 
-	// Make missing sketches, until a good candidate is found.
-	newSketches := 0
-	for i := range list {
-		if newSketches >= maxNewSketches || slices.ContainsFunc(list, isGood) {
-			break
-		}
-		base := list[i].layer
-		if base.Sketch == nil && s.usableBaseSize(sketchCtx, base) == base.Size {
-			base.Sketch = s.localSketch(sketchCtx, base)
-			newSketches++
-			list[i] = candidateOf(base, target)
-		}
-	}
+	s.makeMissingSketches(sketchCtx, list, target)
 
 	// A layer from elsewhere remains a candidate only if it is known to be similar.
 	list = slices.DeleteFunc(list, func(c candidate) bool { return c.similarity == 0 && !inEarlierImage[c.Digest] })
 	slices.SortStableFunc(list, candidate.compare)
 	return list
+}
+
+// makeMissingSketches makes the sketches that the candidates lack, and updates their similarity in list. It
+// stops when it has a good candidate, or has read maxNewSketches layers.
+func (s *Site) makeMissingSketches(ctx context.Context, list []candidate, target layer) {
+	newSketches := 0
+	for i := range list {
+		if newSketches >= maxNewSketches || hasGoodCandidate(list) {
+			return
+		}
+
+		base := list[i].layer
+		if base.Sketch == nil && s.usableBaseSize(ctx, base) == base.Size {
+			base.Sketch = s.localSketch(ctx, base)
+			newSketches++
+			list[i] = candidateOf(base, target)
+		}
+	}
 }
 
 // locate reports whether this site probably has a layer or is fetching it. It sends no request to the

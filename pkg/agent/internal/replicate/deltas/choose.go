@@ -56,7 +56,7 @@ func (a *attempt) awaitBase(ctx context.Context, c candidate) bool {
 	flight, arriving := a.flightOf(c.Digest)
 	if !arriving {
 		// It may have arrived since the caller checked.
-		return c.similarity > 0 && a.hasBase(ctx, c)
+		return c.isSimilar() && a.hasBase(ctx, c)
 	}
 	if !a.isWorthWaiting(c, flight) || !a.setAwaited(c.Digest) {
 		return false

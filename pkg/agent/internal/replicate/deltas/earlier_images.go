@@ -133,36 +133,24 @@ func (s *Site) imagesOf(imageDigest string) []layerdelta.Image {
 // up to maxEarlierImages. The images of the request's own tag come first, and then the others from the newest
 // to the oldest.
 func (s *Site) catalogImages(req transfer.Request) (imageDigests []string) {
-	local := s.Content.Local
 	snap := s.Content.Desired.Catalog()
 	ownRecord, _ := snap.Get(catalog.Ref{Repository: req.Repository, Tag: req.Tag})
 	records := append([]*catalogv1.Record{ownRecord}, recentRecords(snap, req.Repository)...)
 
 	for _, rec := range records {
-		// Collect the images of the record, and the one that this site has last delivered or published for it.
-		var digests []string
-		for _, t := range slices.Backward(catalog.Content(rec)) {
-			digests = append(digests, t.Descriptor.GetDigest())
-		}
-		state, err := s.Content.Refs.Stored(catalog.RefOf(rec))
-		if err == nil && state.Base != "" {
-			digests = append(digests, state.Base)
-		}
-		if rec == ownRecord {
+		isOwnTag := rec == ownRecord
+		digests := s.imagesOfRecord(rec)
+		if isOwnTag {
 			digests = append(digests, rec.GetHistory()...)
 		}
 
 		for _, digest := range digests {
-			// MayHold reports whether the store lists the manifest, and HasHold whether a hold tag protects
-			// it.
-			hasManifest, _ := local.Store.MayHold(req.Repository, digest)
-			hasHold, _ := local.Registry.HasHold(req.Repository, digest)
+			isPresent := s.hasManifestOrHold(req.Repository, digest)
 			if digest == req.Root || slices.Contains(imageDigests, digest) {
 				continue
 			}
 
-			isPresent := hasManifest || hasHold
-			if !isPresent && rec == ownRecord {
+			if !isPresent && isOwnTag {
 				isPresent = s.isImported(req.Repository, digest)
 			}
 			if !isPresent {
@@ -176,6 +164,27 @@ func (s *Site) catalogImages(req transfer.Request) (imageDigests []string) {
 		}
 	}
 	return imageDigests
+}
+
+// imagesOfRecord returns the digests of a record's images, followed by the digest that this site has last
+// delivered or published for its ref.
+func (s *Site) imagesOfRecord(rec *catalogv1.Record) (digests []string) {
+	for _, t := range slices.Backward(catalog.Content(rec)) {
+		digests = append(digests, t.Descriptor.GetDigest())
+	}
+
+	state, err := s.Content.Refs.Stored(catalog.RefOf(rec))
+	if err == nil && state.Base != "" {
+		digests = append(digests, state.Base)
+	}
+	return digests
+}
+
+// hasManifestOrHold reports whether the store lists the manifest of an image, or a hold tag protects it.
+func (s *Site) hasManifestOrHold(repo, imageDigest string) bool {
+	hasManifest, _ := s.Content.Local.Store.MayHold(repo, imageDigest)
+	hasHold, _ := s.Content.Local.Registry.HasHold(repo, imageDigest)
+	return hasManifest || hasHold
 }
 
 // isImported reports whether a repository has the top layer of an image. That finds an image from a seed disk,

@@ -93,7 +93,7 @@ func (a *attempt) hasGoodOffer() bool {
 	}
 
 	// The bases are sorted by similarity, so stop at a similar base: no later one is more similar.
-	if a.base.similarity > 0 {
+	if a.base.isSimilar() {
 		return true
 	}
 

@@ -14,6 +14,7 @@ import (
 	"github.com/fanout-io/fanout/internal/delta/layerdelta"
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
@@ -62,19 +63,22 @@ func (s *Site) baseOf(caller *transferv1.Caller, purpose *transferv1.Purpose, de
 	}
 
 	// The server has checked the caller's access only for the target's repository.
-	if repo != purpose.GetRepository() {
-		// An agent of an older version forwards requests without checking who may read their bases, so it may
-		// not name another repository.
-		if !caller.GetChecksBases() {
-			return layer{}, s.missingBlobError()
-		}
-		isOrdinaryRepo := registry.ValidRepository(repo) && repo != registry.HeldRepository
-		if !isOrdinaryRepo || !s.Content.InScope(snap, caller.GetGroup(), repo) {
-			return layer{}, s.missingBlobError()
-		}
+	if repo != purpose.GetRepository() && !s.mayUseBaseFrom(snap, caller, repo) {
+		return layer{}, s.missingBlobError()
 	}
 
 	return layer{Blob: layerdelta.Blob{Digest: delta.GetBase()}, Repository: repo, Root: delta.GetBaseRoot()}, nil
+}
+
+// mayUseBaseFrom reports whether a caller may name a base in a repository other than that of the target.
+func (s *Site) mayUseBaseFrom(snap *catalog.Snapshot, caller *transferv1.Caller, repo string) bool {
+	// An agent of an older version forwards requests without checking who may read their bases.
+	if !caller.GetChecksBases() {
+		return false
+	}
+
+	isOrdinaryRepo := registry.ValidRepository(repo) && repo != registry.HeldRepository
+	return isOrdinaryRepo && s.Content.InScope(snap, caller.GetGroup(), repo)
 }
 
 // missingBlobError returns the error for a delta whose base or target this site does not have.

@@ -121,10 +121,10 @@ func (f facts) decideByLink() verdict {
 	return takeDelta
 }
 
-// decideByBase decides whether to ask the source about a base. A base is similar (its similarity is above 0),
-// known to be unrelated, or neither if that is unknown.
+// decideByBase decides whether to ask the source about a base. A base is similar, known to be unrelated, or
+// neither if that is unknown.
 func (f facts) decideByBase() verdict {
-	if f.base.similarity > 0 {
+	if f.base.isSimilar() {
 		return takeDelta
 	}
 
@@ -145,20 +145,27 @@ func (f facts) decideByBase() verdict {
 
 // decideByOffer decides whether to wait for an offered delta, or to fetch it if it is made.
 func (f facts) decideByOffer() verdict {
+	if f.deltaPays(f.offer.size) {
+		return takeDelta
+	}
+
 	// An estimate is based only on the starts of both layers, so the real delta may be much smaller. That
 	// matters only if an empty delta would be worthwhile.
-	mayBeSmaller := !f.offer.made && f.deltaPays(0)
-	switch {
-	case f.deltaPays(f.offer.size):
-		// The delta is worthwhile at the offered size.
-		return takeDelta
-	case !mayBeSmaller:
-		// The delta is not worthwhile, and no smaller size can change that.
+	mayPayOnceMade := !f.offer.made && f.deltaPays(0)
+	if !mayPayOnceMade {
 		return takeLayer
+	}
+	return f.decideByPoorEstimate()
+}
+
+// decideByPoorEstimate decides about a delta that is not worthwhile at its estimated size, but may be at its
+// real size.
+func (f facts) decideByPoorEstimate() verdict {
+	switch {
 	case f.always:
 		// Time does not matter, so wait for the real size.
 		return takeDelta
-	case f.base.similarity > 0:
+	case f.base.isSimilar():
 		// The base is similar, so the real delta may be small enough.
 		return tryBoth
 	case f.base.unrelated || f.offer.computeTime > f.transferTime(f.layerBytes):
@@ -205,13 +212,18 @@ func (f facts) shouldAwaitBase(basePriority transferv1.Priority, baseBytesLeft, 
 	// On a fast link, a bandwidth limit justifies this wait only during the grace period.
 	bytesMatter := f.always || f.rate < slowLink || f.graceLeft() > 0
 
-	ranksAsHigh := basePriority >= f.priority
-	if f.clientWaits {
-		ranksAsHigh = basePriority > f.priority
-	}
-	comesAsSoon := ranksAsHigh && baseBytesLeft <= 2*f.layerBytes
+	comesAsSoon := f.isServedNoLater(basePriority) && baseBytesLeft <= 2*f.layerBytes
 
 	return bytesMatter && comesAsSoon && expectedDelta < f.layerBytes/2
+}
+
+// isServedNoLater reports whether the link serves a blob of the given priority no later than this layer.
+func (f facts) isServedNoLater(priority transferv1.Priority) bool {
+	if f.clientWaits {
+		// With a waiting client, the same priority is not enough.
+		return priority > f.priority
+	}
+	return priority >= f.priority
 }
 
 // graceLeft returns the rest of the grace period: how much later than without a delta the layer may still

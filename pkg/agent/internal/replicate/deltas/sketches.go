@@ -115,7 +115,7 @@ func (c *sketchCache) findSimilar(target layer) (found []candidate) {
 		}
 		other := candidateOf(*l, target)
 		mayBeSimilar := l.Sketch == nil && sizeRatio(l.Size, target.Size) < 2
-		if other.similarity > 0 || mayBeSimilar {
+		if other.isSimilar() || mayBeSimilar {
 			found = append(found, other)
 		}
 	}

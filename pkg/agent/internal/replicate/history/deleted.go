@@ -89,19 +89,25 @@ func (h *History) HasRemainingContent(ctx context.Context, rec *catalogv1.Record
 	}
 
 	// A blob that another image of the repository contains proves nothing, since a backup can have it, too.
+	h.dropSharedBlobs(ctx, uniqueBlobs, repo, target.GetDigest())
+	return len(uniqueBlobs) > 0, nil
+}
+
+// dropSharedBlobs removes from a set of an image's blobs those that other images of its repository contain.
+// These are the images of all records, and those in their histories.
+func (h *History) dropSharedBlobs(ctx context.Context, blobs map[string]bool, repo, imageDigest string) {
 	for other := range h.Desired.Catalog().Repository(repo) {
 		images := append([]string{other.GetTarget().GetDigest()}, other.GetHistory()...)
 		for _, digest := range images {
-			if digest == target.GetDigest() {
+			if digest == imageDigest {
 				continue
 			}
 			otherContent, _ := h.cachedContent(ctx, &catalogv1.Descriptor{Digest: digest})
 			for _, b := range otherContent.Blobs {
-				delete(uniqueBlobs, b.GetDigest())
+				delete(blobs, b.GetDigest())
 			}
 		}
 	}
-	return len(uniqueBlobs) > 0, nil
 }
 
 // isOnlyTag reports whether only the tag of a record can have brought its manifest into the registry. It

@@ -40,16 +40,12 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 		PushedAt:       pushedAt,
 		TheirsSeen:     h.Refs.SeenAt(rec),
 		ClockBound:     causes.MaxClockDifference,
-		Own:            rec.GetOrigin() == h.Config.Site || h.Desired.SharesWith(rec.GetOrigin()),
+		Own:            h.isFromThisRegistry(rec),
 	}
 
 	if rec.GetDeleted() && catalog.HistoryFull(rec) {
-		// Tell the merge that older digests may be missing from the full history, but only if the tag was
-		// really deleted. That is the case if the catalog's own record is a tombstone (deleted for all
-		// groups), and no rollout has made it. A tag only looks deleted in rec if its release has not reached
-		// this group, or was rolled back.
-		catalogRecord, _ := snap.Get(ref)
-		in.HistoryFull = catalog.Tombstone(catalogRecord) && desired.ChangedBy(catalogRecord) == ""
+		// Older digests may be missing from a full history. The merge must know that only for a real deletion.
+		in.HistoryFull = isReallyDeleted(snap, ref)
 	}
 
 	if rec != nil && !h.Config.Headquarters() {
@@ -69,6 +65,18 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 	// record.
 	in.BaseIsNewer = in.BaseIsNewer || h.awaitsDecision(ref, in, snap)
 	return in
+}
+
+// isFromThisRegistry reports whether the origin of a record is this site, or a site that shares its registry.
+func (h *History) isFromThisRegistry(rec *catalogv1.Record) bool {
+	return rec.GetOrigin() == h.Config.Site || h.Desired.SharesWith(rec.GetOrigin())
+}
+
+// isReallyDeleted reports whether a tag is deleted for all groups, and not by a rollout. A tag also looks
+// deleted to a group if its release has not reached that group, or was rolled back.
+func isReallyDeleted(snap *catalog.Snapshot, ref catalog.Ref) bool {
+	record, _ := snap.Get(ref)
+	return catalog.Tombstone(record) && desired.ChangedBy(record) == ""
 }
 
 // compareWithBackup adjusts the input at a site below headquarters if a restore of headquarters has lost
@@ -92,7 +100,7 @@ func compareWithBackup(in *reconcile.Input, snap *catalog.Snapshot, lastChange *
 // PushedHere reports whether this registry has the image of a record because a client pushed it here. It
 // returns false if the registry was lost after the push, since the agent must then have delivered the image.
 func (h *History) PushedHere(rec *catalogv1.Record) bool {
-	if rec.GetOrigin() != h.Config.Site && !h.Desired.SharesWith(rec.GetOrigin()) {
+	if !h.isFromThisRegistry(rec) {
 		return false
 	}
 

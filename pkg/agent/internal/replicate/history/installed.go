@@ -82,13 +82,17 @@ func (h *History) NoteInstalled(ctx context.Context) error {
 		return nil
 	}
 
-	// Harbor reports only whole seconds. The agent's more exact time is used if it lies within that second.
-	// Otherwise the end of the second is used.
-	at := h.Env.Now()
-	if latest := harborNow.Add(time.Second); at.Before(harborNow) || at.After(latest) {
-		at = latest
+	return h.setInstalled(refineHarborTime(harborNow, h.Env.Now()))
+}
+
+// refineHarborTime makes Harbor's time, which has only whole seconds, more exact. It returns the agent's time
+// if that lies within Harbor's second, and otherwise the end of that second.
+func refineHarborTime(harborNow, agentNow time.Time) time.Time {
+	endOfSecond := harborNow.Add(time.Second)
+	if agentNow.Before(harborNow) || agentNow.After(endOfSecond) {
+		return endOfSecond
 	}
-	return h.setInstalled(at)
+	return agentNow
 }
 
 // loadInstalled reads the time of the installation from the store. Earlier versions of the agent did not store
@@ -103,15 +107,24 @@ func (h *History) loadInstalled(firstSweptAt time.Time) error {
 		return nil
 	}
 
-	at := b.reposListed.At
-	sweptEarlier := !firstSweptAt.IsZero() && firstSweptAt.Before(at)
-	if at.IsZero() || sweptEarlier {
-		at = firstSweptAt
-	}
+	at := earlierKnown(b.reposListed.At, firstSweptAt)
 	if at.IsZero() || at.After(h.Env.Now()) {
 		return nil
 	}
 	return h.setInstalled(at)
+}
+
+// earlierKnown returns the earlier of two times. A zero time is unknown, so the other one is returned.
+func earlierKnown(a, b time.Time) time.Time {
+	switch {
+	case a.IsZero():
+		return b
+	case b.IsZero():
+		return a
+	case b.Before(a):
+		return b
+	}
+	return a
 }
 
 // MarkIfOld checks whether a tag that looks like a new push is really an old tag of a repository that earlier

@@ -57,6 +57,9 @@ type MarkerCounters struct {
 	Steps Steps `json:",omitzero"`
 }
 
+// hasMarker reports whether the registry had a marker when it was last checked.
+func (c MarkerCounters) hasMarker() bool { return c.Confirmed > 0 }
+
 // Marker is the state in memory of the registry's marker, and of the last loss that the marker has revealed.
 type Marker struct {
 	// ioLock is held while the marker is read or put.
@@ -130,7 +133,7 @@ func (h *History) IsIntact(ctx context.Context) (bool, error) {
 // HasMarker reports whether the registry had a marker at the last check, so that its loss would be noticed.
 func (h *History) HasMarker() bool {
 	var counters MarkerCounters
-	return h.Store.ReadValue(h.MarkerKeyHere(), &counters) == nil && counters.Confirmed > 0
+	return h.Store.ReadValue(h.MarkerKeyHere(), &counters) == nil && counters.hasMarker()
 }
 
 // readMarker returns the stored counters, and the counter that the registry serves. served is 0 if the
@@ -143,7 +146,7 @@ func (h *History) readMarker(ctx context.Context) (counters MarkerCounters, serv
 	served, err = h.servedCounter(ctx, counters)
 	denied := errors.Is(err, registry.ErrUnauthorized) || errors.Is(err, registry.ErrDenied)
 	// A denial is expected if the agent never had a marker here, since its account may not be allowed to put one.
-	isNotAllowed := denied && counters.Confirmed == 0
+	isNotAllowed := denied && !counters.hasMarker()
 	if errors.Is(err, registry.ErrNotFound) || isNotAllowed {
 		err = nil
 	}
@@ -206,7 +209,7 @@ func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 // digest of the tag is enough to see that, so the manifest is read only if the digest is unexpected.
 func (h *History) servedCounter(ctx context.Context, counters MarkerCounters) (uint64, error) {
 	tag := registry.MarkerTag(h.Config.Site)
-	if counters.Confirmed > 0 {
+	if counters.hasMarker() {
 		d, err := h.Registry.Resolve(ctx, registry.MarkerRepository, tag)
 		if err != nil {
 			return 0, err
@@ -265,7 +268,7 @@ func (h *History) KeepMarker(ctx context.Context) {
 
 	warned := false
 	delay := raiseDelay
-	if counters.Confirmed == 0 {
+	if !counters.hasMarker() {
 		delay = 0
 		h.Refs.Written.Set()
 	}

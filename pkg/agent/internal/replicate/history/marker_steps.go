@@ -34,6 +34,9 @@ type Steps struct {
 	Since time.Time
 }
 
+// isEmpty reports whether no step was put since the last marker.
+func (s Steps) isEmpty() bool { return s.Last == "" }
+
 // usesSteps reports whether steps replace most markers in this registry.
 func (h *History) usesSteps() bool { return h.Config.Registry.Type == registry.TypeHarbor }
 
@@ -60,7 +63,7 @@ func (h *History) hasBase(ctx context.Context, counter uint64) (bool, error) {
 // that is older than the last step. It also requests a new marker if the last step is missing, or if the steps
 // are too old.
 func (h *History) isLastStepLost(ctx context.Context, counters MarkerCounters) (bool, error) {
-	if counters.Steps.Last == "" {
+	if counters.Steps.isEmpty() {
 		return false, nil
 	}
 
@@ -84,7 +87,7 @@ func (h *History) isLastStepLost(ctx context.Context, counters MarkerCounters) (
 // deletions, and the deleted tags that it brings back as pushes. But it would be worse to assume a restore:
 // the agent would overwrite the pushes that came while it was not running.
 func (h *History) warnIfCollected(ctx context.Context, replaced Steps) {
-	if replaced.Last == "" || !h.Config.Headquarters() {
+	if replaced.isEmpty() || !h.Config.Headquarters() {
 		return
 	}
 	if has, err := h.hasBlob(ctx, replaced.Last); has || err != nil {
@@ -99,11 +102,11 @@ func (h *History) warnIfCollected(ctx context.Context, replaced Steps) {
 
 // putStep puts a step, and stores its digest. It returns false if a new marker is needed instead.
 func (h *History) putStep(ctx context.Context, counters MarkerCounters) (done bool, err error) {
-	if counters.Steps.Last == "" {
+	if counters.Steps.isEmpty() {
 		counters.Steps.Since = h.Env.Now()
 	}
 
-	isMarkerConfirmed := counters.Confirmed != 0 && counters.Confirmed == counters.Intended
+	isMarkerConfirmed := counters.hasMarker() && counters.Confirmed == counters.Intended
 	if !h.usesSteps() || !isMarkerConfirmed {
 		return false, nil
 	}

@@ -78,6 +78,5 @@ func (h *History) ForgetOld(ctx context.Context, ref catalog.Ref) error {
 	if err := h.Store.ReadValue(h.MarkerKeyHere(), &counters); err != nil {
 		return err
 	}
-	hasMarker := counters.Confirmed > 0
-	return h.Refs.MarkOldGone(ref, hasMarker)
+	return h.Refs.MarkOldGone(ref, counters.hasMarker())
 }

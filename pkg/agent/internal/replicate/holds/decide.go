@@ -76,31 +76,49 @@ const (
 
 // decide returns the action for a hold. In case of doubt, the hold is kept.
 func decide(f holdFacts) action {
-	isRecorded := f.state != local.HoldAbsent
-	isSuperfluous := !f.needed || f.replaced
+	if f.state == local.HoldAbsent {
+		return decideUnrecorded(f)
+	}
+	return decideRecorded(f)
+}
+
+// decideRecorded returns the action for a hold that the store has recorded as this site's own.
+func decideRecorded(f holdFacts) action {
+	if !f.needed {
+		return actionRelease
+	}
 
 	switch {
-	case isRecorded && !f.needed:
-		// This site's hold is no longer needed.
-		return actionRelease
-	case f.tagStatus == tagMissing && f.needed && f.state != local.HoldBegun:
-		// A needed hold has no tag, and no delivery has begun to put one.
+	case f.tagStatus == tagMissing && f.state != local.HoldBegun:
+		// The hold has no tag, and no delivery has begun to put one.
 		return actionPut
-	case isRecorded && !f.private && f.belongsPrivate:
+	case !f.private && f.belongsPrivate:
 		// The hold is in the image's own repository, but should be private.
 		return actionMove
-	case isRecorded && f.needsPrivateCopy:
+	case f.needsPrivateCopy:
 		// The image needs a hold in both repositories.
 		return actionCopy
-	case isRecorded, f.tagStatus < tagSeen:
-		// A recorded hold needs no change, or the registry is not known to have the tag.
-		return actionKeep
+	}
+	return actionKeep
+}
 
-		// In the remaining cases, the registry has a hold that the store has not recorded.
-	case f.needed && f.private:
+// decideUnrecorded returns the action for a hold that the store has not recorded.
+func decideUnrecorded(f holdFacts) action {
+	if f.tagStatus == tagMissing && f.needed {
+		return actionPut
+	}
+
+	hasTag := f.tagStatus == tagSeen || f.tagStatus == tagSeenAgain
+	if !hasTag {
+		return actionKeep
+	}
+	if f.needed && f.private {
 		return actionAdopt
-	case f.tagStatus == tagSeenAgain && isSuperfluous && !f.othersMayNeed:
-		// Nobody needs the hold, and two passes have seen it.
+	}
+
+	// The hold is released only if nobody needs it, and two passes have seen it.
+	isSuperfluous := !f.needed || f.replaced
+	if isSuperfluous && !f.othersMayNeed && f.tagStatus == tagSeenAgain {
 		return actionRelease
 	}
 	return actionKeep

@@ -190,19 +190,24 @@ func (s *inUseSearch) holdIn(ctx context.Context, repo, digest string) (held []h
 			break // An index already protects the manifest.
 		}
 
-		// The stage is the reason for which a hold is needed. false asks about the hold in the image's own
-		// repository.
-		stage, err := s.Refs.StageOfHold(s.Desired.Catalog(), repo, image, false)
-		isHeld := false
-		if stage == refs.InUse {
-			isHeld, err = s.Registry.HoldInRepository(ctx, repo, image)
-		}
+		isHeld, err := s.holdIfInUse(ctx, repo, image)
 		if isHeld {
 			held = append(held, hold{repo: repo, digest: image})
 		}
 		errs = errors.Join(errs, err)
 	}
 	return held, errs
+}
+
+// holdIfInUse holds an image in its own repository if its stage, the reason for a hold, is refs.InUse. It
+// reports whether it has held the image.
+func (s *inUseSearch) holdIfInUse(ctx context.Context, repo, image string) (bool, error) {
+	const private = false
+	stage, err := s.Refs.StageOfHold(s.Desired.Catalog(), repo, image, private)
+	if stage != refs.InUse {
+		return false, err
+	}
+	return s.Registry.HoldInRepository(ctx, repo, image)
 }
 
 // indexesWith returns the digests of the indexes that list a manifest. It considers the indexes that a

@@ -81,7 +81,14 @@ func (p *pass) observe(ctx context.Context) error {
 	unknownErr := p.observeStoredUnknown()
 	privateErr := p.observePrivate(ctx)
 
-	// An image that has lost a conflict at this site needs a hold until the conflict is resolved.
+	p.observeConflicts()
+	p.selectDueHolds(passCount)
+	return errors.Join(unknownErr, privateErr)
+}
+
+// observeConflicts fills p.conflictLosers. An image that has lost a conflict at this site needs a hold until
+// the conflict is resolved, so it also adds such holds to p.holds if they are missing.
+func (p *pass) observeConflicts() {
 	for conflict := range p.Desired.Catalog().AllConflicts() {
 		h := hold{repo: conflict.GetRepository(), digest: conflict.GetTarget().GetDigest()}
 		p.conflictLosers[h] = true
@@ -92,8 +99,11 @@ func (p *pass) observe(ctx context.Context) error {
 			p.holds[h] = holdFacts{tagStatus: tagMissing}
 		}
 	}
+}
 
-	// Unknown and missing holds are examined in every pass, and the others only when it is their turn.
+// selectDueHolds removes the holds from p.holds that this pass need not examine, and updates p.unknown.
+// Unknown and missing holds are examined in every pass, and the others once in passCount passes.
+func (p *pass) selectDueHolds(passCount uint32) {
 	unknownBefore := p.unknown
 	p.unknown = map[hold]bool{}
 	for h, f := range p.holds {
@@ -107,7 +117,6 @@ func (p *pass) observe(ctx context.Context) error {
 			delete(p.holds, h)
 		}
 	}
-	return errors.Join(unknownErr, privateErr)
 }
 
 // passesToSpreadOver returns the number of passes over which the work on a number of items is spread. It is 1
@@ -158,9 +167,10 @@ func (p *pass) observePrivate(ctx context.Context) error {
 	isPublic := func(h hold) bool { return !h.private }
 	stored := slices.DeleteFunc(slices.Collect(maps.Keys(p.holds)), isPublic)
 	unknown := slices.DeleteFunc(slices.Collect(maps.Keys(p.unknown)), isPublic)
+	knowsSome := len(stored) > 0 || len(unknown) > 0
 	mayHaveCopies := p.Config.Registry.Type == registry.TypeHarbor && p.passes%passesPerRound == 0
-	expectsNone := len(stored)+len(unknown) == 0 && p.privateListed && !mayHaveCopies
-	if !p.Desired.MayHoldPrivately() || expectsNone {
+	needsList := knowsSome || mayHaveCopies || !p.privateListed
+	if !p.Desired.MayHoldPrivately() || !needsList {
 		return nil
 	}
 
@@ -182,8 +192,15 @@ func (p *pass) observePrivate(ctx context.Context) error {
 		delete(tags, h.tag())
 	}
 
-	// The remaining tags are unknown holds. The tag of a private hold ends in a dot and a hash of the image's
-	// repository, so the repository is found by computing that suffix for all repositories of the catalog.
+	// The remaining tags are unknown holds.
+	p.addUnknownPrivate(tags)
+	return nil
+}
+
+// addUnknownPrivate adds the holds for the given tags of registry.HeldRepository to p.holds. Such a tag ends in
+// a dot and a hash of the image's repository, so the repository is found by computing that suffix for all
+// repositories of the catalog.
+func (p *pass) addUnknownPrivate(tags map[string]bool) {
 	repoBySuffix := map[string]string{}
 	for tag := range tags {
 		digest := local.HeldDigest(tag)
@@ -202,7 +219,6 @@ func (p *pass) observePrivate(ctx context.Context) error {
 			p.holds[h] = holdFacts{tagStatus: tagSeen}
 		}
 	}
-	return nil
 }
 
 // ObserveHoldTag handles a tag in the form of a hold that a sweep has found outside registry.HeldRepository.

@@ -105,17 +105,7 @@ func (s *Site) findRecords(ctx context.Context, name imageName) ([]*catalogv1.Re
 	isNoted := s.noteOf(ref).record != nil
 	isRecent := isCached && time.Since(cached.receivedAt) < emptyAnswerTTL
 
-	// Clients endlessly poll tags that were already served, and retry mistyped names. Such repeated queries
-	// must not use up the rate limit. So a repeated query must leave a half or a quarter of the tokens for new
-	// names. The query for a new name may take the last token.
-	reservedTokens := 0.0
-	switch {
-	case isNoted, isRecent:
-		reservedTokens = askBurst / 2
-	case isCached:
-		reservedTokens = askBurst / 4
-	}
-	tokensAreScarce := s.answers.limiter.Tokens() < reservedTokens
+	tokensAreScarce := s.answers.limiter.Tokens() < reservedTokens(isNoted, isRecent, isCached)
 	wasJustAbsent := isRecent && cached.err == nil && len(cached.records) == 0
 
 	// Decide whether to search. The cases that return do so without a search.
@@ -149,6 +139,22 @@ func (s *Site) findRecords(ctx context.Context, name imageName) ([]*catalogv1.Re
 
 	s.answers.byName.Add(name, answer{records: records, err: err, receivedAt: time.Now(), position: snap.Position()})
 	return records, err
+}
+
+// reservedTokens returns how many tokens of the rate limit a query must leave for new names. Clients endlessly
+// poll tags that were already served, and retry mistyped names. Such queries must not use up the limit.
+func reservedTokens(isNoted, isRecent, isCached bool) float64 {
+	switch {
+	case isNoted, isRecent:
+		// The ref was served before, or the name was queried a moment ago.
+		return askBurst / 2
+	case isCached:
+		// The name was queried some time ago.
+		return askBurst / 4
+	}
+
+	// The query for a new name may take the last token.
+	return 0
 }
 
 // Record returns the current record of a ref, or nil if there is none. If a partial catalog lacks the record,

@@ -73,18 +73,23 @@ func (s *Site) find(ctx context.Context, repo, reference string, isManifest bool
 		return content{}, registry.ErrNotFound
 	}
 
-	if !catalog.ValidDigest(reference) {
-		record, err := s.Record(ctx, catalog.Ref{Repository: repo, Tag: reference})
-		if record == nil {
-			return content{}, cmp.Or(err, registry.ErrNotFound)
-		}
-		// ShownBy returns the digest that this group should serve for the tag.
-		return s.findInRecord(ctx, record, catalog.ShownBy(record, s.Config.Group), isManifest)
+	if catalog.ValidDigest(reference) {
+		return s.findByDigest(ctx, repo, reference, isManifest)
 	}
 
-	// A digest must belong to some record of the repository. Try the records that were served before.
+	record, err := s.Record(ctx, catalog.Ref{Repository: repo, Tag: reference})
+	if record == nil {
+		return content{}, cmp.Or(err, registry.ErrNotFound)
+	}
+	wantedDigest := catalog.ShownBy(record, s.Config.Group)
+	return s.findInRecord(ctx, record, wantedDigest, isManifest)
+}
+
+// findByDigest is find for a digest, which must belong to some record of the repository.
+func (s *Site) findByDigest(ctx context.Context, repo, digest string, isManifest bool) (content, error) {
+	// First try the records that were served before.
 	for _, record := range s.Noted() {
-		if record.GetRepository() != repo || !s.isKnownPart(ctx, record, reference) {
+		if record.GetRepository() != repo || !s.isKnownPart(ctx, record, digest) {
 			continue
 		}
 		// A pull begins with a manifest, so only the request for a manifest refreshes the record. If that
@@ -92,15 +97,15 @@ func (s *Site) find(ctx context.Context, repo, reference string, isManifest bool
 		if isManifest {
 			record, _ = s.Record(ctx, catalog.RefOf(record))
 		}
-		if found, err := s.findInRecord(ctx, record, reference, isManifest); err == nil {
+		if found, err := s.findInRecord(ctx, record, digest, isManifest); err == nil {
 			return found, nil
 		}
 	}
 
 	// Then search for other records that contain the digest.
-	records, refusal := s.findRecords(ctx, imageName{repo: repo, reference: reference})
+	records, refusal := s.findRecords(ctx, imageName{repo: repo, reference: digest})
 	for _, record := range records {
-		found, err := s.findInRecord(ctx, record, reference, isManifest)
+		found, err := s.findInRecord(ctx, record, digest, isManifest)
 		if err == nil {
 			return found, nil
 		}
