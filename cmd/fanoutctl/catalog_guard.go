@@ -42,12 +42,8 @@ func (a *app) catchUp(ctx context.Context, c *client.Client) (mayBeStale bool) {
 // protectFile must be called before newCatalog overwrites the named file. A daily backup job keeps running
 // after headquarters has lost its data, and must not destroy the file that the restore needs.
 //
-// There are three outcomes:
-//
-//   - It returns an error, so the job fails, if newCatalog is unrelated to the file's data, comes from a group
-//     below headquarters while the file does not, or is stale and older than the file.
-//   - Otherwise it renames a file of another epoch, so that both catalogs are kept.
-//   - In all other cases it does nothing, and the file may be overwritten.
+// It returns an error, so that the job fails, if the file must stay in place. It may also move the file aside, so
+// that both catalogs are kept.
 func (a *app) protectFile(name string, newCatalog *checkedCatalog) error {
 	oldCatalog := readSavedCatalog(name)
 	if oldCatalog == nil || oldCatalog.Position().GetEpoch() == "" {

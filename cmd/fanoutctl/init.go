@@ -462,6 +462,7 @@ func (s *firstSite) preparePaths() error {
 		// The configuration exists, or can't be examined, so refuse to overwrite it.
 		hint := "To start its agent, run: " + startCommand + "\nFor another site, choose another directory with --dir." +
 			"\nIn a script that may run twice, add --if-missing."
+
 			// The error is ignored: an invalid configuration just gets no further hint.
 		if site, _ := existing.Read(s.Dir, os.LookupEnv); site != nil {
 			hint = strings.TrimSpace(hint + "\n" + site.RegistryHint(s.Registry))

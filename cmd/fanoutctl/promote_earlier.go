@@ -83,8 +83,6 @@ func (a *app) reportEndedRelease(ctx context.Context, c *client.Client, p *promo
 	var servingErr error
 	if rollout.GetPhase() == catalog.RolloutSucceeded {
 		// Print only the most important message. Each step below replaces the text of the step before it:
-		//
-		//  1. Some sites don't serve the images, or else there is nothing to do.
 		//  2. The rollout has left out groups.
 		//  3. Other images have replaced those of the release.
 		var text string
