@@ -170,30 +170,41 @@ func requiredVerb(command, group string) access.Verb {
 		return access.View
 	}
 
-	// For some methods the permission depends on the request, so build a request like the one that the command
-	// sends.
-	request := map[string]any{
-		"CreateToken":  &adminv1.CreateTokenRequest{Group: group},
-		"AddMember":    &adminv1.AddMemberRequest{Group: group},
-		"Doctor":       &adminv1.DoctorRequest{TestNotify: true},
-		"Verify":       &adminv1.VerifyRequest{Repair: true},
-		"SteerRollout": &adminv1.SteerRolloutRequest{Verb: strings.TrimPrefix(command, "rollout ")},
-		"Revoke":       &adminv1.RevokeRequest{Undo: command == "ca unrevoke"},
-	}[method]
-	switch command {
-	case "ca revoke user":
-		request = &adminv1.RevokeRequest{User: "anybody"}
-	case "token create --reporter":
-		request = &adminv1.CreateTokenRequest{Group: group, Reporter: &catalogv1.ReporterToken{}}
-	case "token create --user":
-		request = &adminv1.CreateTokenRequest{User: "anybody"}
-	}
-
 	service := "/fanout.admin.v1.AdminService/"
 	if strings.HasPrefix(command, "seed ") {
 		service = "/fanout.seed.v1.SeedService/"
 	}
-	return access.Methods[service+method].VerbFor(request)
+	return access.Methods[service+method].VerbFor(sampleRequestOf(command, method, group))
+}
+
+// sampleRequestOf returns a request like the one that command sends to method. It returns nil if the permission
+// for that method does not depend on the request.
+func sampleRequestOf(command, method, group string) any {
+	// These commands share a method with another command, but send a different request.
+	switch command {
+	case "ca revoke user":
+		return &adminv1.RevokeRequest{User: "anybody"}
+	case "token create --reporter":
+		return &adminv1.CreateTokenRequest{Group: group, Reporter: &catalogv1.ReporterToken{}}
+	case "token create --user":
+		return &adminv1.CreateTokenRequest{User: "anybody"}
+	}
+
+	switch method {
+	case "CreateToken":
+		return &adminv1.CreateTokenRequest{Group: group}
+	case "AddMember":
+		return &adminv1.AddMemberRequest{Group: group}
+	case "Doctor":
+		return &adminv1.DoctorRequest{TestNotify: true}
+	case "Verify":
+		return &adminv1.VerifyRequest{Repair: true}
+	case "SteerRollout":
+		return &adminv1.SteerRolloutRequest{Verb: strings.TrimPrefix(command, "rollout ")}
+	case "Revoke":
+		return &adminv1.RevokeRequest{Undo: command == "ca unrevoke"}
+	}
+	return nil
 }
 
 func (a *app) accessCanCommand() *cobra.Command {

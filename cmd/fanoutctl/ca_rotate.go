@@ -107,19 +107,23 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 
 	isForced := yes || leaked
 	sites, err := a.checkSites(ctx, retiring)
-	mayCutOff := len(sites.CutOff) > 0 || len(sites.Unknown) > 0
-	switch {
-	case ctx.Err() != nil:
+	if ctx.Err() != nil {
 		return context.Cause(ctx)
-	case err != nil && mustCheck && !isForced:
-		return &advice.Error{
-			What: "can't tell which sites would be cut off: " + err.Error(),
-			Hint: "Nothing was changed. Start the agent, or name another one of headquarters with --server. To finish anyway, use --yes.",
+	}
+	if err != nil {
+		if mustCheck && !isForced {
+			return &advice.Error{
+				What: "can't tell which sites would be cut off: " + err.Error(),
+				Hint: "Nothing was changed. Start the agent, or name another one of headquarters with --server. To finish anyway, use --yes.",
+			}
 		}
-	case err != nil:
 		fmt.Fprintln(a.stderr, "Warning: the sites were not checked: "+screen.Clean(err.Error())+"\n"+
 			"A site that does not renew its certificate needs one from the new CA, and the new ca.crt.")
-	case mayCutOff && !isForced:
+	}
+
+	wasChecked := err == nil
+	mayCutOff := len(sites.CutOff) > 0 || len(sites.Unknown) > 0
+	if wasChecked && mayCutOff && !isForced {
 		return refuseToFinish(dir, sites)
 	}
 
@@ -133,7 +137,7 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 	rotated := view.RotatedAuthority{SchemaVersion: view.SchemaVersion, Dir: dir, Finished: true}
 	return a.print(view.FinishedRotation{
 		RotatedAuthority: rotated,
-		Checked:          err == nil,
+		Checked:          wasChecked,
 		RotationSites:    sites,
 	})
 }

@@ -52,26 +52,35 @@ func (a *app) protectFile(name string, newCatalog *checkedCatalog) error {
 
 	oldPosition := oldCatalog.Position()
 	newPosition := newCatalog.Position()
-	var reason string
-	switch {
-	case oldPosition.GetRevision() > 0 && !newCatalog.sharesHistory(oldCatalog):
-		// The file has data, and the agent's catalog is unrelated: headquarters may have lost its data.
-		reason = fmt.Sprintf("%s has a catalog of epoch %s, and the agent's catalog does not continue that one", name, oldPosition.GetEpoch())
-	case oldCatalog.Founded() && !newCatalog.Founded():
-		// Founded is true only for a catalog that was saved at headquarters.
-		reason = name + " has the catalog of headquarters, and this agent does not"
-	case oldPosition.GetEpoch() != newPosition.GetEpoch():
-		// Keep the file under another name. Either the catalog was restored since, perhaps from the wrong
-		// backup. Or the file is at revision 0: it has no images, but may have settings.
-		return a.moveAside(name, oldPosition)
-	case newCatalog.mayBeStale && newPosition.GetRevision() < oldPosition.GetRevision():
-		// The agent lags behind its leader, and the file is newer than the agent's catalog.
-		reason = fmt.Sprintf("%s has the catalog at revision %d, but the agent has only revision %d",
-			name, oldPosition.GetRevision(), newPosition.GetRevision())
-	default:
-		return nil
+
+	// The file has data, and the agent's catalog is unrelated: headquarters may have lost its data.
+	fileHasImages := oldPosition.GetRevision() > 0
+	if fileHasImages && !newCatalog.sharesHistory(oldCatalog) {
+		return keptFileError(fmt.Sprintf("%s has a catalog of epoch %s, and the agent's catalog does not continue that one",
+			name, oldPosition.GetEpoch()))
 	}
 
+	// Founded is true only for a catalog that was saved at headquarters.
+	if oldCatalog.Founded() && !newCatalog.Founded() {
+		return keptFileError(name + " has the catalog of headquarters, and this agent does not")
+	}
+
+	// Keep a file of another epoch under another name. Either the catalog was restored since, perhaps from the
+	// wrong backup. Or the file has no images, but may have settings.
+	if oldPosition.GetEpoch() != newPosition.GetEpoch() {
+		return a.moveAside(name, oldPosition)
+	}
+
+	// The agent lags behind its leader, and the file is newer than the agent's catalog.
+	if newCatalog.mayBeStale && newPosition.GetRevision() < oldPosition.GetRevision() {
+		return keptFileError(fmt.Sprintf("%s has the catalog at revision %d, but the agent has only revision %d",
+			name, oldPosition.GetRevision(), newPosition.GetRevision()))
+	}
+	return nil
+}
+
+// keptFileError returns the error for a saved catalog that must not be overwritten.
+func keptFileError(reason string) error {
 	return &advice.Error{
 		What: reason,
 		Hint: "The file was kept. If headquarters has lost its data, restore it: see docs/backup.md.\n" +

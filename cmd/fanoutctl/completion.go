@@ -110,8 +110,10 @@ func (a *app) completeRepositories(cmd *cobra.Command, args []string, prefix str
 
 	var repositories []string
 	for _, ref := range a.refsWithPrefix(cmd.Context(), prefix) {
-		// Cut off the tag. If the ref has no colon, max turns the index -1 into 0.
-		repository := ref[:max(strings.LastIndexByte(ref, ':'), 0)]
+		repository := ""
+		if colon := strings.LastIndexByte(ref, ':'); colon >= 0 {
+			repository = ref[:colon]
+		}
 		// The refs are sorted, so comparing with the previous repository is enough to skip duplicates.
 		if len(repositories) == 0 || repositories[len(repositories)-1] != repository {
 			repositories = append(repositories, repository)

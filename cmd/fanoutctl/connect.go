@@ -71,31 +71,9 @@ func (a *app) resolveTarget() (target, error) {
 		TrustDomain: cmp.Or(a.flags.tls.TrustDomain, a.env("FANOUT_TRUST_DOMAIN")),
 	}}
 
-	// Choose the addresses. An explicit --context takes precedence over FANOUT_SERVER.
-	server := a.flags.server
-	isServerFromContext := false
-	if server == "" && a.flags.context == "" {
-		server = a.env("FANOUT_SERVER")
-	}
-	if server == "" && hasContext {
-		server = savedContext.Server
-		isServerFromContext = true
-	}
-
-	// ownPod is nil unless fanoutctl runs in a pod of the Helm chart.
-	ownPod := pod.Find(a.env)
-	if ownPod != nil && server == "" {
-		if !ownPod.IsSite() {
-			return target{}, &advice.Error{
-				What: "this pod is not a site yet",
-				Hint: "To see what it waits for, run kubectl logs " + ownPod.Name,
-			}
-		}
-		// In a pod, use this socket even if it does not exist yet, because the agent may be starting.
-		server = "unix:" + dataSocket
-	}
-	if server == "" {
-		server = "unix:" + defaultSocket(runSocket, dataSocket)
+	server, isServerFromContext, err := a.chooseServer(savedContext, hasContext)
+	if err != nil {
+		return target{}, err
 	}
 	if t.servers, err = client.ParseAddresses(server); err != nil {
 		return target{}, &advice.Error{What: err.Error(), Usage: true, Err: err}
@@ -109,22 +87,68 @@ func (a *app) resolveTarget() (target, error) {
 	// its own server, and for any server that is not on this machine, because such a server requires TLS.
 	usesContextTLS := isServerFromContext || !t.servers.Loopback()
 	if hasContext && usesContextTLS {
-		t.tls.Cert = cmp.Or(t.tls.Cert, savedContext.TLS.Cert)
-		t.tls.Key = cmp.Or(t.tls.Key, savedContext.TLS.Key)
-		t.tls.CA = cmp.Or(t.tls.CA, savedContext.TLS.CA)
-
-		// The context's trust domain applies only to the context's files. Other files may belong to another fabric.
-		hasSameCert := t.tls.Cert != "" && t.tls.Cert == savedContext.TLS.Cert
-		hasSameCA := t.tls.CA == savedContext.TLS.CA
-		if hasSameCert || hasSameCA {
-			t.tls.TrustDomain = cmp.Or(t.tls.TrustDomain, savedContext.TLS.TrustDomain)
-		}
+		t.tls = fillTLSFromContext(t.tls, savedContext.TLS)
 	}
 
 	if t.tls.TrustDomain == "" {
 		t.tls.TrustDomain, t.trustDomainErr = trustDomainOf(t.tls)
 	}
 	return t, nil
+}
+
+// chooseServer returns the addresses of the agents to connect to, and whether they come from savedContext.
+func (a *app) chooseServer(savedContext userconf.Context, hasContext bool) (server string, isFromContext bool, err error) {
+	if a.flags.server != "" {
+		return a.flags.server, false, nil
+	}
+
+	// An explicit --context takes precedence over FANOUT_SERVER.
+	if a.flags.context == "" {
+		if fromEnv := a.env("FANOUT_SERVER"); fromEnv != "" {
+			return fromEnv, false, nil
+		}
+	}
+
+	if hasContext && savedContext.Server != "" {
+		return savedContext.Server, true, nil
+	}
+
+	// A context without a server stands for the agent on this machine.
+	server, err = a.localAgentAddress()
+	return server, hasContext, err
+}
+
+// localAgentAddress returns the address of the socket of the agent on this machine, or in this pod.
+func (a *app) localAgentAddress() (string, error) {
+	// ownPod is nil unless fanoutctl runs in a pod of the Helm chart.
+	ownPod := pod.Find(a.env)
+	if ownPod == nil {
+		return "unix:" + defaultSocket(runSocket, dataSocket), nil
+	}
+
+	if !ownPod.IsSite() {
+		return "", &advice.Error{
+			What: "this pod is not a site yet",
+			Hint: "To see what it waits for, run kubectl logs " + ownPod.Name,
+		}
+	}
+	// In a pod, use this socket even if it does not exist yet, because the agent may be starting.
+	return "unix:" + dataSocket, nil
+}
+
+// fillTLSFromContext returns tls with its empty fields taken from saved, the TLS settings of a context.
+func fillTLSFromContext(tls, saved userconf.TLS) userconf.TLS {
+	tls.Cert = cmp.Or(tls.Cert, saved.Cert)
+	tls.Key = cmp.Or(tls.Key, saved.Key)
+	tls.CA = cmp.Or(tls.CA, saved.CA)
+
+	// The context's trust domain applies only to the context's files. Other files may belong to another fabric.
+	hasSameCert := tls.Cert != "" && tls.Cert == saved.Cert
+	hasSameCA := tls.CA == saved.CA
+	if hasSameCert || hasSameCA {
+		tls.TrustDomain = cmp.Or(tls.TrustDomain, saved.TrustDomain)
+	}
+	return tls
 }
 
 // isSocket reports whether the connection uses a Unix socket, and not the network.
@@ -202,36 +226,18 @@ func (a *app) connect() (*client.Client, error) {
 //   - Otherwise it uses the user's certificate.
 func (a *app) connectTo(t target) (_ *client.Client, err error) {
 	cfg := a.clientConfig(t)
-	if !t.isSocket() && t.usesLogin() {
+	switch {
+	case t.isSocket() || t.tls == (userconf.TLS{}):
+	// No credentials are needed.
+	case t.usesLogin():
 		cfg.Login, err = a.savedLogin(t.tls)
 		if err != nil {
 			return nil, err
 		}
-		return client.New(cfg)
-	}
-
-	if !t.isSocket() && t.tls != (userconf.TLS{}) {
-		// If only the CA is set, the user wants a login, but the trust domain could not be read from the CA.
-		// So skip the check for missing flags, and return trustDomainErr below.
-		hasOnlyCA := t.tls == userconf.TLS{CA: t.tls.CA}
-		required := []struct{ name, value string }{
-			{"--tls-cert", t.tls.Cert},
-			{"--tls-key", t.tls.Key},
-			{"--tls-ca", t.tls.CA},
+	default:
+		if err := t.checkTLSFlags(); err != nil {
+			return nil, err
 		}
-		for _, flag := range required {
-			if flag.value == "" && !hasOnlyCA {
-				return nil, &advice.Error{
-					What:  flag.name + " is missing",
-					Hint:  "TLS requires --tls-cert, --tls-key and --tls-ca, or a context that has them.",
-					Usage: true,
-				}
-			}
-		}
-		if t.trustDomainErr != nil {
-			return nil, t.trustDomainErr
-		}
-
 		cfg.Identity, err = identity.Load(identity.Files{
 			Cert:        t.tls.Cert,
 			Key:         t.tls.Key,
@@ -244,4 +250,29 @@ func (a *app) connectTo(t target) (_ *client.Client, err error) {
 		a.warnOfExpiry(cfg.Identity, t.tls.Cert)
 	}
 	return client.New(cfg)
+}
+
+// checkTLSFlags returns an error if t lacks a TLS file, or if its trust domain could not be read.
+func (t target) checkTLSFlags() error {
+	// If only the CA is set, the user wants a login, but the trust domain could not be read from the CA.
+	hasOnlyCA := t.tls == userconf.TLS{CA: t.tls.CA}
+	if hasOnlyCA {
+		return t.trustDomainErr
+	}
+
+	required := []struct{ name, value string }{
+		{"--tls-cert", t.tls.Cert},
+		{"--tls-key", t.tls.Key},
+		{"--tls-ca", t.tls.CA},
+	}
+	for _, flag := range required {
+		if flag.value == "" {
+			return &advice.Error{
+				What:  flag.name + " is missing",
+				Hint:  "TLS requires --tls-cert, --tls-key and --tls-ca, or a context that has them.",
+				Usage: true,
+			}
+		}
+	}
+	return t.trustDomainErr
 }

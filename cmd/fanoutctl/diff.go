@@ -146,18 +146,8 @@ func resolveSite(tree *adminv1.TreeResponse, name string) (string, error) {
 			continue
 		}
 
-		found := ""
-		for _, m := range g.GetMembers() {
-			// The type "none" marks a witness. Root is the leader of the group.
-			hasRegistry := m.GetRegistryType() != "none"
-			isPreferred := found == "" || m.GetSite() == g.GetRoot()
-			if hasRegistry && isPreferred {
-				found = m.GetSite()
-			}
-		}
-
-		if found != "" {
-			return found, nil
+		if site := representativeOf(g); site != "" {
+			return site, nil
 		}
 		return "", fmt.Errorf("group %s has no member with a registry", name)
 	}
@@ -166,6 +156,25 @@ func resolveSite(tree *adminv1.TreeResponse, name string) (string, error) {
 		What: fmt.Sprintf("no site or group is named %q", name),
 		Hint: "To list the sites and groups, run: fanoutctl tree",
 	}
+}
+
+// representativeOf returns the leader of g if it has a registry, and otherwise the first member that has one. It
+// returns "" if no member has a registry.
+func representativeOf(g *adminv1.TreeGroup) string {
+	leader := g.GetRoot()
+	first := ""
+	for _, m := range g.GetMembers() {
+		if m.GetRegistryType() == "none" {
+			continue // The member is a witness.
+		}
+		if first == "" {
+			first = m.GetSite()
+		}
+		if leader != "" && m.GetSite() == leader {
+			return leader
+		}
+	}
+	return first
 }
 
 // differingScopes returns the scopes to which the comparison of two sites must be limited. A scope is the set

@@ -381,25 +381,31 @@ func (a *app) adoptTrustDomain(s *firstSite, isDomainGiven bool) error {
 
 	// The CA's own certificate comes first, and its URI is spiffe://DOMAIN.
 	domain := authority.Certificates()[0].URIs[0].Host
-	switch {
-	case domain == s.TrustDomain:
-	case !isDomainGiven:
-		s.TrustDomain = domain
-		a.addNote(s, "The authority in "+s.Authority+" is used. Its trust domain is "+domain+".")
-	default:
-		removeCommand := "rm -r"
-		paths := []string{s.Authority, filepath.Join(s.Dir, identity.CACertFile), filepath.Join(s.Dir, "users")}
-		for _, name := range paths {
-			if _, err := os.Lstat(name); err == nil {
-				removeCommand += " " + phrase.ShellQuote(name)
-			}
-		}
-		return &advice.Error{
-			What: fmt.Sprintf("the authority in %s is of trust domain %s, not %s", s.Authority, domain, s.TrustDomain),
-			Hint: "To use it, leave out --trust-domain. If no other site has a certificate from it, you can remove it: " + removeCommand,
+	if domain == s.TrustDomain {
+		return nil
+	}
+	if isDomainGiven {
+		return s.otherTrustDomainError(domain)
+	}
+
+	s.TrustDomain = domain
+	a.addNote(s, "The authority in "+s.Authority+" is used. Its trust domain is "+domain+".")
+	return nil
+}
+
+// otherTrustDomainError returns the error for an existing CA whose trust domain differs from --trust-domain.
+func (s *firstSite) otherTrustDomainError(domain string) error {
+	removeCommand := "rm -r"
+	paths := []string{s.Authority, filepath.Join(s.Dir, identity.CACertFile), filepath.Join(s.Dir, "users")}
+	for _, name := range paths {
+		if _, err := os.Lstat(name); err == nil {
+			removeCommand += " " + phrase.ShellQuote(name)
 		}
 	}
-	return nil
+	return &advice.Error{
+		What: fmt.Sprintf("the authority in %s is of trust domain %s, not %s", s.Authority, domain, s.TrustDomain),
+		Hint: "To use it, leave out --trust-domain. If no other site has a certificate from it, you can remove it: " + removeCommand,
+	}
 }
 
 // copyFilesForService copies the registry's password file and CA file into the site's directory if the agent's service

@@ -103,20 +103,23 @@ func (a *app) hasBrowser() bool {
 // openBrowser tries to open address in a browser. It ignores errors, because the user can also open the
 // printed address by hand.
 func (a *app) openBrowser(ctx context.Context, address string) {
-	command := a.env("BROWSER")
-	args := []string{address}
-	switch {
-	case command != "":
-	case runtime.GOOS == "darwin":
-		command = "open"
-	case runtime.GOOS == "windows":
-		command = "rundll32"
-		args = []string{"url.dll,FileProtocolHandler", address}
-	default:
-		command = "xdg-open"
-	}
-
+	command, args := a.browserCommand(address)
 	if a.hasBrowser() {
 		_ = exec.CommandContext(ctx, command, args...).Run()
 	}
+}
+
+// browserCommand returns the command that opens address in a browser.
+func (a *app) browserCommand(address string) (command string, args []string) {
+	if browser := a.env("BROWSER"); browser != "" {
+		return browser, []string{address}
+	}
+
+	switch runtime.GOOS {
+	case "darwin":
+		return "open", []string{address}
+	case "windows":
+		return "rundll32", []string{"url.dll,FileProtocolHandler", address}
+	}
+	return "xdg-open", []string{address}
 }

@@ -93,9 +93,8 @@ func (p *progress) update(i int, r *adminv1.PublishResponse) {
 		return
 	}
 
-	// Log neither the last response, whose result the command prints itself, nor an empty one. A response is
-	// empty if it has no message and the ref is not published yet (revision 0).
-	hasContent := r.GetRevision() > 0 || r.GetMessage() != ""
+	// Log neither the last response, whose result the command prints itself, nor an empty one.
+	hasContent := reportsPublished(r) || r.GetMessage() != ""
 	if !r.GetDone() && hasContent {
 		log := &p.logs[i]
 		// The first argument only identifies the state, so that the Pacer can ignore a repetition.
@@ -160,18 +159,19 @@ func (p *progress) close() {
 // they change all the time. It mentions the number of copies, which are the registries at headquarters that
 // have the image, only while some are missing.
 func progressText(r *adminv1.PublishResponse, wait bool) string {
-	text := "reading"
-	if r.GetRevision() > 0 {
-		text = fmt.Sprintf("revision %d", r.GetRevision())
-		if r.GetCopies() < r.GetCopiesWanted() {
-			text += fmt.Sprintf(", %d of ", r.GetCopies()) + view.Plural(int(r.GetCopiesWanted()), "copy", "copies")
-		}
-		if wait {
-			text += fmt.Sprintf(", %d of %s", r.GetDelivered(), view.Plural(int(r.GetSites()), "site"))
-		}
-		if r.GetFailed() > 0 {
-			text += fmt.Sprintf(", %d failed", r.GetFailed())
-		}
+	if !reportsPublished(r) {
+		return "reading"
+	}
+
+	text := fmt.Sprintf("revision %d", r.GetRevision())
+	if r.GetCopies() < r.GetCopiesWanted() {
+		text += fmt.Sprintf(", %d of ", r.GetCopies()) + view.Plural(int(r.GetCopiesWanted()), "copy", "copies")
+	}
+	if wait {
+		text += fmt.Sprintf(", %d of %s", r.GetDelivered(), view.Plural(int(r.GetSites()), "site"))
+	}
+	if r.GetFailed() > 0 {
+		text += fmt.Sprintf(", %d failed", r.GetFailed())
 	}
 	return text
 }
@@ -198,7 +198,7 @@ func completedFraction(r *adminv1.PublishResponse, wait bool, maxBytesLeft int64
 		reached = r.GetDelivered()
 		want = r.GetSites()
 	}
-	if r.GetRevision() == 0 || want == 0 {
+	if !reportsPublished(r) || want == 0 {
 		return 0
 	}
 

@@ -283,23 +283,11 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 			return a.finishExisting(ctx, c, p, started)
 		}
 
-		// Print the warnings that the user would otherwise miss.
 		now := time.Now()
 		doc := view.PromotionOf(started, false, &now)
+		a.printUnseenWarnings(p, doc.Warnings, previewWarnings, doc.RolledBack)
 		if isTextOutput {
-			// Do not repeat the warnings of the preview.
-			wasPreviewed := func(warning string) bool { return slices.Contains(previewWarnings, warning) }
-			a.printWarnings(slices.DeleteFunc(doc.Warnings, wasPreviewed))
-			doc.Warnings = nil
-		} else if p.yes && p.wait {
-			// There was no preview, and the document that is printed after the wait has no warnings.
-			a.printWarnings(doc.Warnings)
-		} else if p.yes {
-			// There was no preview, so nobody was asked about images that were rolled back. Warn that they are
-			// promoted again.
-			for _, list := range groupByRollout(doc.RolledBack) {
-				fmt.Fprintf(a.stderr, "Warning: %s\n", describeRolledBack(list))
-			}
+			doc.Warnings = nil // They are printed already.
 		}
 
 		if !p.wait {
@@ -309,6 +297,31 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 		rolloutErr := a.followRollout(ctx, c, doc.ID, awaitSuccess)
 		return a.finishPromotion(ctx, c, p, started, rolloutErr)
 	})
+}
+
+// printUnseenWarnings prints the warnings about a started rollout that the user would otherwise miss. With text
+// output, it may overwrite the elements of warnings.
+func (a *app) printUnseenWarnings(p *promotion, warnings, previewWarnings []string, rolledBack []view.RolledBack) {
+	if a.flags.output == "table" {
+		// Do not repeat the warnings of the preview.
+		wasPreviewed := func(warning string) bool { return slices.Contains(previewWarnings, warning) }
+		a.printWarnings(slices.DeleteFunc(warnings, wasPreviewed))
+		return
+	}
+	if !p.yes {
+		return // The user has seen the preview.
+	}
+
+	if p.wait {
+		// The document that is printed after the wait has no warnings.
+		a.printWarnings(warnings)
+		return
+	}
+
+	// Nobody was asked about images that were rolled back, so warn that they are promoted again.
+	for _, list := range groupByRollout(rolledBack) {
+		fmt.Fprintf(a.stderr, "Warning: %s\n", describeRolledBack(list))
+	}
 }
 
 // confirmPromotion asks the questions that follow a preview, and returns an error if the user declines:

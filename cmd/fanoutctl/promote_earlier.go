@@ -83,20 +83,10 @@ func (a *app) reportEndedRelease(ctx context.Context, c *client.Client, p *promo
 	var servingErr error
 	if rollout.GetPhase() == catalog.RolloutSucceeded {
 		// Print only the most important message. Each step below replaces the text of the step before it:
-		//  2. The rollout has left out groups.
-		//  3. Other images have replaced those of the release.
-		var text string
+		var unservedText string
 		// nil selects all images of the rollout.
-		text, servingErr = checkImagesServed(ctx, c, rollout, nil)
-		text = cmp.Or(text, fmt.Sprintf("Nothing to do: release %s has succeeded with rollout %s.", name, id))
-		if leftOut := view.LeftOut(rollout); len(leftOut) > 0 {
-			text = fmt.Sprintf("Release %s has succeeded with rollout %s, which left out %s.%s",
-				name, id, screen.Clean(strings.Join(leftOut, ", ")), releaseAgainHint)
-		}
-		if resp, err := getRollouts(ctx, c, rollout.GetId()); err == nil {
-			text = cmp.Or(describeReplacedImages(resp), text)
-		}
-		fmt.Fprintln(a.stderr, text)
+		unservedText, servingErr = checkImagesServed(ctx, c, rollout, nil)
+		fmt.Fprintln(a.stderr, describeSucceededRelease(ctx, c, earlier, name, unservedText))
 	}
 
 	now := time.Now()
@@ -116,6 +106,29 @@ func (a *app) reportEndedRelease(ctx context.Context, c *client.Client, p *promo
 		return cmp.Or(servingErr, rolloutVerdict(doc.Rollout))
 	}
 	return nil
+}
+
+// describeSucceededRelease returns the most important message about the named release, whose earlier rollout has
+// succeeded. unservedText describes the sites that don't serve its images, and is empty if there are none.
+func describeSucceededRelease(
+	ctx context.Context, c *client.Client, earlier *adminv1.StartRolloutResponse, name, unservedText string,
+) string {
+	rollout := earlier.GetRollout()
+	if resp, err := getRollouts(ctx, c, rollout.GetId()); err == nil {
+		if replacedText := describeReplacedImages(resp); replacedText != "" {
+			return replacedText
+		}
+	}
+
+	id := screen.Clean(rollout.GetId())
+	if leftOut := view.LeftOut(rollout); len(leftOut) > 0 {
+		return fmt.Sprintf("Release %s has succeeded with rollout %s, which left out %s.%s",
+			name, id, screen.Clean(strings.Join(leftOut, ", ")), releaseAgainHint)
+	}
+	if unservedText != "" {
+		return unservedText
+	}
+	return fmt.Sprintf("Nothing to do: release %s has succeeded with rollout %s.", name, id)
 }
 
 // describeActivePhase returns the end of a sentence whose subject is a rollout that has not ended. If the

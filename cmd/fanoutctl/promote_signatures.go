@@ -118,14 +118,12 @@ func imagesOfItems(items []*catalogv1.RolloutItem) (images []*adminv1.VersionCha
 func (a *app) awaitSignatures(
 	ctx context.Context, c *client.Client, rollout *catalogv1.Rollout, image *adminv1.VersionChange,
 ) ([]*adminv1.SiteRef, error) {
-	// The wait covers only the sites that are in the rollout, have something pending, and should have this
-	// image. needsNoWait is true for all other sites.
+	// The wait covers only the sites that are in the rollout, have something pending, and should have this image.
 	needsNoWait := func(s *adminv1.SiteRef) bool {
-		inPlan := slices.ContainsFunc(rollout.GetGroups(), func(g *catalogv1.RolloutGroup) bool {
-			return g.GetGroup() == s.GetGroup()
-		})
 		isPending := states.Of(s).Is(states.Waiting, states.Delivering, states.Failed)
-		return !inPlan || !isPending || s.GetWant() != image.GetTo().GetDigest()
+		wantsImage := s.GetWant() == image.GetTo().GetDigest()
+		needsWait := rolloutCoversGroup(rollout, s.GetGroup()) && isPending && wantsImage
+		return !needsWait
 	}
 	isStillReceiving := func(s *adminv1.SiteRef) bool { return !s.GetOffline() && !isStuck(s) }
 
@@ -160,6 +158,11 @@ func (a *app) awaitSignatures(
 			return nil, context.Cause(ctx)
 		}
 	}
+}
+
+// rolloutCoversGroup reports whether the group with this path takes part in the rollout.
+func rolloutCoversGroup(rollout *catalogv1.Rollout, path string) bool {
+	return slices.ContainsFunc(rollout.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == path })
 }
 
 // formatSitesOf lists the names of the sites for a message.

@@ -202,7 +202,7 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 		// published without the urgency that --urgent asked for.
 		for i := range refs {
 			last := results[i].lastResponse
-			if options.GetUrgent() && last.GetRevision() > 0 && !isUrgent(last) {
+			if options.GetUrgent() && reportsPublished(last) && !isUrgent(last) {
 				a.warnNotUrgent(refs[i])
 			}
 			if err == nil {
@@ -216,7 +216,7 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 	}
 
 	if ctx.Err() != nil {
-		isPublished := func(result publishResult) bool { return result.lastResponse.GetRevision() > 0 }
+		isPublished := func(result publishResult) bool { return reportsPublished(result.lastResponse) }
 		if slices.ContainsFunc(results, isPublished) {
 			fmt.Fprintln(a.stderr, "Published images are still delivered to all sites.")
 		}
@@ -291,9 +291,9 @@ func (a *app) publishOne(
 
 	callPublish := func(ctx context.Context) error {
 		return client.ReceiveEach(a.withTrace(ctx), 0, c.Publish, req, func(resp *adminv1.PublishResponse) error {
-			mayRetry = wait && resp.GetRevision() > 0
+			mayRetry = wait && reportsPublished(resp)
 			result.lastResponse = resp
-			if resp.GetRevision() > 0 {
+			if reportsPublished(resp) {
 				// Resumed tells the agent that the ref is published, and that a repeated call only continues
 				// to wait. It marks all further attempts, including those that the client makes by itself.
 				req.Resumed = true
@@ -308,7 +308,7 @@ func (a *app) publishOne(
 
 			// A ref needs a watch slot only between its publication and its last response, and takes the slot
 			// only once.
-			if resp.GetRevision() == 0 || resp.GetDone() || holdsWatchSlot {
+			if !reportsPublished(resp) || resp.GetDone() || holdsWatchSlot {
 				return nil
 			}
 
@@ -350,7 +350,7 @@ func (a *app) publishOne(
 
 	err := a.retryOnDisconnect(ctx, c, &mayRetry, note, attempt)
 	result.err = explainError(ctx, c, err)
-	if wait && result.lastResponse.GetRevision() > 0 {
+	if wait && reportsPublished(result.lastResponse) {
 		result.addSiteStates(outerCtx, c, ref, req.GetGoal())
 	}
 	return result

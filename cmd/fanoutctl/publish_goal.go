@@ -87,9 +87,12 @@ func checkGoal(ctx context.Context, c *client.Client, goal *adminv1.WaitGoal) er
 		// Only headquarters (tier 0) knows all sites, and only while it has a leader (NoRoot is empty).
 		seesWholeFabric := t.GetNoRoot() == "" && len(sites) > 0 && t.GetGroups()[0].GetTier() == 0
 		result := waitgoal.Evaluate(goal, sites)
+		if !seesWholeFabric {
+			// The goal can't be checked. The publish itself will fail, and report the reason.
+			return nil
+		}
+
 		switch {
-		case !seesWholeFabric:
-		// The goal can't be checked. The publish itself will fail, and report the reason.
 		case result.Unmatched != "":
 			return wrongUsage(fmt.Sprintf("--group %q matches no site; nothing was published", result.Unmatched), groupHint)
 		case result.Wanted > result.Sites:

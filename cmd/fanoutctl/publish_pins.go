@@ -55,14 +55,16 @@ func (f *pinFlags) wrapArgsCheck(next cobra.PositionalArgs) cobra.PositionalArgs
 	return func(cmd *cobra.Command, given []string) error {
 		isSet := cmd.Flags().Changed
 		conflictsWithFile := len(given) > 0 || slices.ContainsFunc([]string{"existing", "dry-run", "wait"}, isSet)
-		lacksDigest := func(ref string) bool { return pasted.Parse(ref).Digest == "" }
-
-		switch {
-		case isSet("file") && conflictsWithFile:
+		if isSet("file") && conflictsWithFile {
 			return errors.New("--file can't be combined with a REF, --existing, --dry-run or --wait")
-		case f.file != "":
+		}
+		if f.file != "" {
 			return nil
-		case f.period > 0 && isSet("existing"), f.period > 0 && slices.ContainsFunc(given, lacksDigest):
+		}
+
+		lacksDigest := func(ref string) bool { return pasted.Parse(ref).Digest == "" }
+		hasPeriod := f.period > 0
+		if hasPeriod && (isSet("existing") || slices.ContainsFunc(given, lacksDigest)) {
 			return errors.New("--for is only for digests; write REPOSITORY@DIGEST, or use --file")
 		}
 		return next(cmd, given)

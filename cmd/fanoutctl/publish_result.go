@@ -37,6 +37,10 @@ type publishResult struct {
 	err error
 }
 
+// reportsPublished reports whether r, which may be nil, says that the ref is published. A ref has no revision
+// before that.
+func reportsPublished(r *adminv1.PublishResponse) bool { return r.GetRevision() > 0 }
+
 // addSiteStates completes the result of a wait with the state of the ref at each site, and compares those states with
 // the goal unless it is nil.
 func (p *publishResult) addSiteStates(ctx context.Context, c *client.Client, ref string, goal *adminv1.WaitGoal) {
@@ -71,7 +75,7 @@ func getSiteStates(ctx context.Context, c *client.Client, ref string) []*adminv1
 // printPublished prints the result for one ref. The text output includes only the given notes, which the
 // progress log has not printed yet. JSON and YAML output includes the agent's whole message.
 func (a *app) printPublished(ref string, result publishResult, notes string) error {
-	if result.lastResponse.GetRevision() == 0 {
+	if !reportsPublished(result.lastResponse) {
 		return nil // The ref was not published, and the command's error gives the reason.
 	}
 
@@ -141,68 +145,93 @@ func publishVerdict(refs []string, results []publishResult, wait bool) error {
 }
 
 // verdict returns the exit code for one ref, with the text and the hint of its error. The text and the hint
-// have no meaning if the code is exitOK. The first case that applies decides:
-//
-//  1. There is a goal, and headquarters has enough copies: goalVerdict decides.
-//  2. The call ended normally: exitOK, or exitPartial if sites lack the ref after a wait.
-//  3. The call failed: exitFailed.
-//  4. The call timed out: exitTimeout, unless only failed sites remain (exitPartial) or no site remains (exitOK).
+// have no meaning if the code is exitOK.
 func (p publishResult) verdict(ref string, wait bool) (code int, text, hint string) {
-	// Use the totals of the last response, unless the state of each site is known. Left means "left alone":
-	// such a site does not change the ref until a person or a rollout acts.
-	counts := siteTally{Count: states.Count{
+	counts := p.countSites()
+	whereHint := "To see the reason, run: fanoutctl where " + ref
+
+	// Once headquarters has enough copies, a goal decides alone.
+	hasEnoughCopies := p.lastResponse.GetCopies() >= p.lastResponse.GetCopiesWanted()
+	if p.goalResult != nil && hasEnoughCopies {
+		code, text = p.goalVerdict()
+		return code, text, whereHint
+	}
+
+	if errors.Is(p.err, errTimeout) {
+		return p.timeoutVerdict(ref, wait, counts, whereHint)
+	}
+	if p.err != nil {
+		text, hint = p.describeFailure()
+		return exitFailed, text, hint
+	}
+
+	// The call has ended normally, but sites may still lack the ref.
+	if wait && !counts.Complete() {
+		return exitPartial, p.describeDelivery(counts) + counts.describeUndelivered(), whereHint
+	}
+	return exitOK, "", ""
+}
+
+// timeoutVerdict is the part of verdict for a call that has timed out, and that no goal has decided.
+func (p publishResult) timeoutVerdict(ref string, wait bool, counts siteTally, whereHint string) (code int, text, hint string) {
+	if !reportsPublished(p.lastResponse) {
+		return exitTimeout, "timed out before the image was published",
+			"It may still be published; to check, run: fanoutctl where " + ref
+	}
+
+	// Without --wait, the command waits only for the copies. A goal is undecided only while copies are missing.
+	wasWaitingForCopies := !wait || p.goalResult != nil
+	if wasWaitingForCopies {
+		copiesWanted := view.Plural(int(p.lastResponse.GetCopiesWanted()), "copy", "copies")
+		return exitTimeout, fmt.Sprintf("published as revision %d, but timed out with %d of %s at headquarters (publish.copies)",
+			p.lastResponse.GetRevision(), p.lastResponse.GetCopies(), copiesWanted), whereHint
+	}
+
+	// All remaining sites have failed.
+	summary := p.describeDelivery(counts)
+	if counts.hasOnlyRetriesLeft() {
+		return exitPartial, summary + counts.describeUndelivered() + "; failed sites are retried", whereHint
+	}
+
+	// The last site may have got the ref just after the wait ended, which is a success. The totals of a wait with a
+	// goal can't show that, because they do not cover all sites.
+	agentUsedGoal := p.lastResponse.GetSitesWanted() != 0
+	if counts.Sites > 0 && counts.Complete() && !agentUsedGoal {
+		return exitOK, "", ""
+	}
+	return exitTimeout, "timed out: " + summary + "delivery to the others continues", whereHint
+}
+
+// countSites counts the sites by their state. If the state of each site is not known, it uses the totals of the
+// last response.
+func (p publishResult) countSites() siteTally {
+	if p.sites != nil {
+		return tallyOf(*p.sites)
+	}
+
+	// Left means "left alone": such a site does not change the ref until a person or a rollout acts.
+	return siteTally{Count: states.Count{
 		Sites:     int(p.lastResponse.GetSites()),
 		Delivered: int(p.lastResponse.GetDelivered()),
 		Failed:    int(p.lastResponse.GetFailed()),
 		Left:      int(p.lastResponse.GetLeft()),
 	}}
-	if p.sites != nil {
-		counts = tallyOf(*p.sites)
-	}
+}
 
-	whereHint := "To see the reason, run: fanoutctl where " + ref
-	summary := fmt.Sprintf("published as revision %d and delivered to %d of %s; ",
+// describeDelivery returns the beginning of an error text, which says how many sites have the ref.
+func (p publishResult) describeDelivery(counts siteTally) string {
+	return fmt.Sprintf("published as revision %d and delivered to %d of %s; ",
 		p.lastResponse.GetRevision(), counts.Delivered, view.Plural(counts.Sites, "site"))
+}
 
-	switch {
-	case p.goalResult != nil && p.lastResponse.GetCopies() >= p.lastResponse.GetCopiesWanted():
-		// Headquarters has enough copies, so the goal alone decides.
-		code, text = p.goalVerdict()
-		return code, text, whereHint
-	case p.err == nil && wait && !counts.Complete():
-		// The wait has ended, but some sites lack the ref.
-		return exitPartial, summary + counts.describeUndelivered(), whereHint
-	case p.err == nil:
-		return exitOK, "", ""
-	case !errors.Is(p.err, errTimeout):
-		// The call has failed for another reason than the timeout.
-		var adviceErr *advice.Error
-		if errors.As(p.err, &adviceErr) {
-			hint = adviceErr.Hint
-		}
-		text := p.err.Error()
-		if p.lastResponse.GetRevision() > 0 {
-			text = fmt.Sprintf("published as revision %d, but: %s", p.lastResponse.GetRevision(), text)
-		}
-		return exitFailed, text, hint
-
-	// In the remaining cases, the command has timed out.
-	case p.lastResponse.GetRevision() == 0:
-		return exitTimeout, "timed out before the image was published",
-			"It may still be published; to check, run: fanoutctl where " + ref
-	case !wait || p.goalResult != nil:
-		// Headquarters lacks copies. Without --wait, the command waits for nothing else. With a goal and
-		// enough copies, the first case would have applied.
-		copiesWanted := view.Plural(int(p.lastResponse.GetCopiesWanted()), "copy", "copies")
-		return exitTimeout, fmt.Sprintf("published as revision %d, but timed out with %d of %s at headquarters (publish.copies)",
-			p.lastResponse.GetRevision(), p.lastResponse.GetCopies(), copiesWanted), whereHint
-	case counts.hasOnlyRetriesLeft():
-		// All remaining sites have failed.
-		return exitPartial, summary + counts.describeUndelivered() + "; failed sites are retried", whereHint
-	case counts.Sites > 0 && counts.Complete() && p.lastResponse.GetSitesWanted() == 0:
-		// The last site got the ref just after the wait ended, so this is a success. The test of SitesWanted
-		// excludes a wait with a goal, whose totals do not cover all sites.
-		return exitOK, "", ""
+// describeFailure returns the text and the hint for p.err, which must not be nil.
+func (p publishResult) describeFailure() (text, hint string) {
+	var adviceErr *advice.Error
+	if errors.As(p.err, &adviceErr) {
+		hint = adviceErr.Hint
 	}
-	return exitTimeout, "timed out: " + summary + "delivery to the others continues", whereHint
+	if reportsPublished(p.lastResponse) {
+		return fmt.Sprintf("published as revision %d, but: %s", p.lastResponse.GetRevision(), p.err.Error()), hint
+	}
+	return p.err.Error(), hint
 }
