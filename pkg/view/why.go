@@ -286,7 +286,7 @@ func (h Hop) groupFacts(now *time.Time) (facts []string) {
 
 	switch {
 	case h.Live:
-	// The hop has just answered, so the time of its last report does not matter.
+		// The hop has just answered, so the time of its last report does not matter.
 	case h.LastContact != nil:
 		facts = append(facts, "last report "+ago(now, h.LastContact))
 	case h.Away == "": // Otherwise the text in Away contains the time.
