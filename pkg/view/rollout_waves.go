@@ -204,11 +204,8 @@ func gatesOf(
 }
 
 // missingBaselineText warns that a check will be skipped because its baseline is missing. The baseline is the
-// answer that a URL gave before the release, and the check compares its own answers with it.
-//
-//   - If a person has skipped the measurement of the baseline, the check will be skipped.
-//   - If the measurement was tried without success, the check will be skipped if a person continues without it.
-//   - In all other cases, and after the end of the rollout, the result is "".
+// answer that a URL gave before the release, and the check compares its own answers with it. The result is "" if
+// there is nothing to warn of.
 func missingBaselineText(rollout *catalogv1.Rollout, check *catalogv1.Check) string {
 	if check.GetBaseline() != catalog.BaselineCompare || catalog.Ended(rollout) {
 		return ""
@@ -216,13 +213,16 @@ func missingBaselineText(rollout *catalogv1.Rollout, check *catalogv1.Check) str
 
 	baseline := catalog.Baseline(rollout, check.GetUrl())
 	if baseline.GetSkipped() != "" {
-		return "will be skipped, since there is no baseline"
+		return "will be skipped, since there is no baseline" // A person has skipped the measurement.
 	}
-	if baseline != nil {
-		return ""
+	if baseline == nil && hasTriedBaseline(rollout, check.GetUrl()) {
+		return "will be skipped, too, if you continue without the baseline"
 	}
+	return ""
+}
 
-	// There is no baseline yet. Look for a gate that has tried to measure it.
+// hasTriedBaseline reports whether a gate of the rollout has tried to measure the baseline of a URL.
+func hasTriedBaseline(rollout *catalogv1.Rollout, url string) bool {
 	plannedWaves := rollout.GetPlan().GetWaves()
 	waveCount := min(len(rollout.GetWaves()), len(plannedWaves))
 	for i, wave := range rollout.GetWaves()[:waveCount] {
@@ -234,13 +234,13 @@ func missingBaselineText(rollout *catalogv1.Rollout, check *catalogv1.Check) str
 			}
 			wasTried := gate.GetAttempts() > 0 || gate.GetResult() == catalog.GateFailed
 			planned := gatesBefore[index].GetCheck()
-			measuresBaseline := planned.GetBaseline() == catalog.BaselineMeasure && planned.GetUrl() == check.GetUrl()
+			measuresBaseline := planned.GetBaseline() == catalog.BaselineMeasure && planned.GetUrl() == url
 			if wasTried && measuresBaseline {
-				return "will be skipped, too, if you continue without the baseline"
+				return true
 			}
 		}
 	}
-	return ""
+	return false
 }
 
 // rolloutGroupOf converts the state of one group in a rollout.

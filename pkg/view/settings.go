@@ -167,8 +167,8 @@ func (d Applied) Text(Style) string {
 			fmt.Fprintf(&b, " to position %d", change.Position)
 		}
 		b.WriteString("\n")
-		for _, line := range change.Lines {
-			if d.DryRun {
+		if d.DryRun {
+			for _, line := range change.Lines {
 				b.WriteString("  " + Clean(line) + "\n")
 			}
 		}

@@ -132,19 +132,23 @@ func differenceTable(s Style, list []ShadowDifference) string {
 	return table(s, []string{"REF", "SITE", "SHOWS", "FANOUT"}, rows)
 }
 
+// stateText names the state of the rule, for its heading.
+func (r ShadowRule) stateText() string {
+	switch {
+	case r.Enabled:
+		return "enabled"
+	case r.Replaced:
+		return "replaced by fanout"
+	case r.Unfinished:
+		return "cutover not finished"
+	}
+	return "disabled"
+}
+
 // text returns the section of the rule: a heading, the differences, the failed runs and the notes.
 func (r ShadowRule) text(s Style) string {
 	var b strings.Builder
-	state := "disabled"
-	switch {
-	case r.Enabled:
-		state = "enabled"
-	case r.Replaced:
-		state = "replaced by fanout"
-	case r.Unfinished:
-		state = "cutover not finished"
-	}
-	fmt.Fprintf(&b, "%s (%s): %s to %s\n", s.paint(bold, Clean(r.Rule)), state, Clean(strings.Join(r.Repositories, ", ")),
+	fmt.Fprintf(&b, "%s (%s): %s to %s\n", s.paint(bold, Clean(r.Rule)), r.stateText(), Clean(strings.Join(r.Repositories, ", ")),
 		Clean(cmp.Or(strings.Join(r.Sites, ", "), r.Destination)))
 
 	switch {
@@ -177,10 +181,10 @@ func (r ShadowRule) text(s Style) string {
 		fmt.Fprintf(&b, "%s failed, and what was missing has arrived since.\n", Plural(n, "run"))
 	}
 
-	for i, note := range r.Notes {
-		if i == 0 {
-			b.WriteString("What differs, or was not compared:\n")
-		}
+	if len(r.Notes) > 0 {
+		b.WriteString("What differs, or was not compared:\n")
+	}
+	for _, note := range r.Notes {
 		b.WriteString("  - " + Clean(note) + "\n")
 	}
 	return b.String()

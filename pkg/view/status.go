@@ -111,7 +111,9 @@ func StatusOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Delet
 	for _, problems := range groupByCause(status.Problems) {
 		p := problems[0]
 		item := status.itemOf(problems)
-		isListedRollout[p.Subject.Rollout] = isListedRollout[p.Subject.Rollout] || p.State != ""
+		if p.State != "" {
+			isListedRollout[p.Subject.Rollout] = true
+		}
 
 		// A warning about an expiry needs a person to renew something, so it counts as a decision. Only such a
 		// problem has the argument "end".
@@ -173,9 +175,8 @@ func (t Tree) withSilentSites(about []string, problems []Problem) []string {
 		awaitsReports := problems[0].Cause == cause.Unheard
 		replacedGroups[g.Group] = isDown || awaitsReports
 		for _, m := range g.Members {
-			isAwaited := !isDown && awaitsReports && problem.IsAwaited(m.facts())
-			shouldList := isDown || isAwaited
-			if shouldList && !slices.Contains(about, m.Site) {
+			isMissing := isDown || (awaitsReports && problem.IsAwaited(m.facts()))
+			if isMissing && !slices.Contains(about, m.Site) {
 				sites = append(sites, m.Site)
 			}
 		}
@@ -277,12 +278,22 @@ func (d Status) itemOf(problems []Problem) statusItem {
 		item.Summary += "; " + problems[i].Fix
 	}
 
+	item.Command = d.nextCommand(problems)
+	return item
+}
+
+// nextCommand returns the command that an item suggests for problems that have subjects and share a cause.
+func (d Status) nextCommand(problems []Problem) string {
+	first := problems[0]
+	if first.Command != "" {
+		return first.Command
+	}
+
 	// At headquarters, describe needs a role for all groups, so it is suggested only in a status of the whole fabric.
 	if len(problems) == 1 && d.WholeFabric {
-		item.Command = cmp.Or(item.Command, "fanoutctl describe "+first.Subject.name())
+		return "fanoutctl describe " + first.Subject.name()
 	}
-	item.Command = cmp.Or(item.Command, d.command("tree")+" --unhealthy")
-	return item
+	return d.command("tree") + " --unhealthy"
 }
 
 // command returns the command line of a fanoutctl subcommand. If the status describes a single region, the

@@ -190,26 +190,25 @@ func SitesText(s Style, sites []Site, now *time.Time) string {
 }
 
 // digestText returns the digest that the site serves, or served at its last report. If another digest is to
-// follow, it returns both, with an arrow between them. In place of a missing first digest, it writes:
-//
-//   - "unknown" if the site does not answer, and it is not known what its tag pointed to at its last report
-//   - "?" in the other cases in which the state of the ref at the site is unknown
-//   - "none" if the site does not have the tag
+// follow, it returns both, with an arrow between them.
 func (x Site) digestText() string {
 	current := cmp.Or(x.Digest, x.LastDigest)
 	next := cmp.Or(x.Held, x.Want)
 	if next == "" || next == current || states.Ref(x.State) == states.Unpublished {
 		return digests.Short(current)
 	}
+	return cmp.Or(digests.Short(current), x.missingDigestText()) + " → " + digests.Short(next)
+}
 
-	placeholder := "none"
+// missingDigestText returns the word that stands for the site's digest if there is none to display.
+func (x Site) missingDigestText() string {
 	switch {
 	case x.LastUnknown:
-		placeholder = "unknown"
+		return "unknown" // The site does not answer, and its digest at its last report is not known.
 	case states.Ref(x.State) == states.Unknown:
-		placeholder = "?"
+		return "?"
 	}
-	return cmp.Or(digests.Short(current), placeholder) + " → " + digests.Short(next)
+	return "none" // The site does not have the tag.
 }
 
 // reasonText returns the text for the column REASON: why the ref is not delivered, followed by details such as
@@ -220,16 +219,7 @@ func (x Site) reasonText(now *time.Time) string {
 	if x.LastSeen != nil && x.LastDigest != "" {
 		details = append(details, "had "+cmp.Or(x.Version, digests.Short(x.LastDigest))+" at "+timeText(x.LastSeen))
 	}
-	if x.Attempts > 0 {
-		details = append(details, "failed "+Times(x.Attempts))
-	}
-	if x.NextAttempt != nil && now != nil {
-		if d := x.NextAttempt.Sub(*now); d > 0 {
-			details = append(details, "next attempt in "+durationText(d))
-		} else {
-			details = append(details, "next attempt now")
-		}
-	}
+	details = append(details, retryDetails(x.Attempts, x.NextAttempt, now)...)
 
 	switch {
 	case len(details) == 0:
@@ -242,6 +232,22 @@ func (x Site) reasonText(now *time.Time) string {
 		return "previous attempt: " + text // another attempt is in progress
 	}
 	return text
+}
+
+// retryDetails describes how often a delivery has failed, and when the next attempt is due. It leaves out what is
+// not known.
+func retryDetails(failures uint32, nextAttempt, now *time.Time) (details []string) {
+	if failures > 0 {
+		details = append(details, "failed "+Times(failures))
+	}
+	if nextAttempt == nil || now == nil {
+		return details
+	}
+
+	if d := nextAttempt.Sub(*now); d > 0 {
+		return append(details, "next attempt in "+durationText(d))
+	}
+	return append(details, "next attempt now")
 }
 
 // SitesSummary returns a text such as "2 of 3 sites delivered". It does not count the sites that don't

@@ -212,8 +212,12 @@ func subtreeEnd(all []placedGroup, i int) int {
 
 // allHealthy reports whether all of the groups and their sites are healthy.
 func (p Picture) allHealthy(groups []placedGroup) bool {
-	isUnhealthy := func(x placedGroup) bool { return !problem.GroupIsHealthy(x.group.facts(), p.AsOf) }
-	return !slices.ContainsFunc(groups, isUnhealthy)
+	for _, placed := range groups {
+		if !problem.GroupIsHealthy(placed.group.facts(), p.AsOf) {
+			return false
+		}
+	}
+	return true
 }
 
 // foldedGroups collects the numbers for a summary row, which stands for hidden groups or for the hidden sites
@@ -268,10 +272,11 @@ func (f *foldedGroups) text() string {
 	text += Plural(f.sites, "site")
 
 	var parts []string
-	for _, st := range f.stateOrder {
-		parts = append(parts, fmt.Sprintf("%d %s", f.sitesByState[st], st))
-		if len(f.stateOrder) == 1 {
-			parts = []string{st}
+	if len(f.stateOrder) == 1 {
+		parts = append(parts, f.stateOrder[0])
+	} else {
+		for _, st := range f.stateOrder {
+			parts = append(parts, fmt.Sprintf("%d %s", f.sitesByState[st], st))
 		}
 	}
 	if f.bytesLeft > 0 {
@@ -603,5 +608,8 @@ func (t Tree) arrange() []placedGroup {
 // parentPath returns the path of a group without its last element. It returns "" for headquarters.
 func parentPath(group string) string {
 	i := strings.LastIndexByte(group, '/')
-	return group[:max(i, 0)]
+	if i < 0 {
+		return ""
+	}
+	return group[:i]
 }

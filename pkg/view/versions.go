@@ -116,6 +116,16 @@ func versionsOf(list []*adminv1.VersionChange) (out []VersionChange) {
 // Same reports whether the waves already serve the promoted image under this ref.
 func (n VersionNow) Same(to ImageVersion) bool { return n.Tag == "" && n.Image.Digest == to.Digest }
 
+// changesAnyWave reports whether some wave does not serve the promoted image under this ref yet.
+func (c VersionChange) changesAnyWave() bool {
+	for _, n := range c.Now {
+		if !n.Same(c.To) {
+			return true
+		}
+	}
+	return false
+}
+
 // text returns the version of the image, or its digest if it has no version, followed by the day of its build.
 // other is the image that is displayed next to it. If they are different images with the same version, the
 // digest is added to distinguish them.
@@ -174,11 +184,7 @@ func ReleaseDiffOf(f *catalogv1.ReleaseFile, r *adminv1.StartRolloutResponse) Re
 		doc.LeftOut = LeftOut(r.GetRollout())
 	}
 
-	for _, c := range doc.Versions {
-		for _, n := range c.Now {
-			doc.Different = doc.Different || !n.Same(c.To)
-		}
-	}
+	doc.Different = slices.ContainsFunc(doc.Versions, VersionChange.changesAnyWave)
 	return doc
 }
 
@@ -235,7 +241,8 @@ func groupHadImage(r *catalogv1.Rollout, group string, refIndex int) bool {
 	}
 
 	return slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool {
-		return g.GetGroup() == group && g.GetAttempts() > 0
+		gotRelease := g.GetAttempts() > 0
+		return g.GetGroup() == group && gotRelease
 	})
 }
 
@@ -251,11 +258,8 @@ func (d ReleaseDiff) Text(s Style) string {
 
 	var changes []VersionChange
 	for _, c := range d.Versions {
-		for _, n := range c.Now {
-			if !n.Same(c.To) {
-				changes = append(changes, c)
-				break
-			}
+		if c.changesAnyWave() {
+			changes = append(changes, c)
 		}
 	}
 

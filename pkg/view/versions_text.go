@@ -154,15 +154,18 @@ func (c VersionChange) foldKey() string {
 // rank returns a lower number for a change that needs more attention. The order is: refs that go back to an
 // older image, new refs, refs that differ between waves, other refs that change, and refs that don't change.
 func (c VersionChange) rank() int {
-	inAnyWave := func(f func(VersionNow) bool) bool { return slices.ContainsFunc(c.Now, f) }
+	goesBackwards := func(n VersionNow) bool { return n.Backwards }
+	lacksRef := func(n VersionNow) bool { return n.Image.Digest == "" || n.Tag != "" }
+	differsBetweenWaves := len(c.Now) > 1
+
 	switch {
-	case inAnyWave(func(n VersionNow) bool { return n.Backwards }):
+	case slices.ContainsFunc(c.Now, goesBackwards):
 		return 0
-	case inAnyWave(func(n VersionNow) bool { return n.Image.Digest == "" || n.Tag != "" }):
+	case slices.ContainsFunc(c.Now, lacksRef):
 		return 1
-	case len(c.Now) > 1:
+	case differsBetweenWaves:
 		return 2
-	case inAnyWave(func(n VersionNow) bool { return !n.Same(c.To) }):
+	case c.changesAnyWave():
 		return 3
 	}
 	return 4

@@ -241,24 +241,42 @@ func (h Hop) write(b *strings.Builder, s Style, now *time.Time, isLast bool) {
 		revision = "revision " + countText(h.Revision)
 	}
 
-	mark := "·"
+	mark := stateMark(states.Ref(h.State))
 	color := stateColor(h.State)
-	switch states.Ref(h.State) {
-	case states.Delivered:
-		mark = "✓"
-	case states.Failed, states.Drifted, states.Unpublished:
-		mark = "✗"
-	case states.Delivering, states.Waiting:
-		mark = "…"
-	case states.Held:
-		mark = "⏸"
-	}
 
 	fmt.Fprintf(b, "%s %s  %s  %s\n",
 		s.paint(color, mark), s.paint(bold, Clean(name)), s.paint(color, Clean(h.State)), revision)
 	for _, line := range h.details(now, isLast) {
 		b.WriteString("    " + Clean(line) + "\n")
 	}
+}
+
+// stateMark returns the symbol with which the line of a hop begins.
+func stateMark(state states.Ref) string {
+	switch state {
+	case states.Delivered:
+		return "✓"
+	case states.Failed, states.Drifted, states.Unpublished:
+		return "✗"
+	case states.Delivering, states.Waiting:
+		return "…"
+	case states.Held:
+		return "⏸"
+	}
+	return "·"
+}
+
+// causeText explains why the ref is not delivered at the hop. It returns "" if no explanation is needed.
+func (h Hop) causeText() string {
+	switch {
+	case h.isOnlySilent():
+		return "" // The line "no response" already says so.
+	case h.Summary == "":
+		return h.Reason // This is the full error.
+	case states.Ref(h.State) == states.Delivered:
+		return ""
+	}
+	return h.Summary
 }
 
 // isOnlySilent reports whether the only problem of the hop is that it does not respond. Away already describes
@@ -317,16 +335,11 @@ func (h Hop) details(now *time.Time, isLast bool) (lines []string) {
 		}
 	}
 
-	// Explain the cause with the summary, or with Reason (the full error) if there is no summary. Skip both if
-	// the hop is only silent, because the line "no response" already says so.
-	if states.Ref(h.State) != states.Delivered && h.Summary != "" && !h.isOnlySilent() {
-		add("%s", h.Summary)
-	}
-	if h.Reason != "" && h.Summary == "" && !h.isOnlySilent() {
-		add("%s", h.Reason)
+	if text := h.causeText(); text != "" {
+		add("%s", text)
 	}
 	if h.Attempts > 0 {
-		attempts := Site{Attempts: h.Attempts, NextAttempt: h.NextAttempt}.reasonText(now)
+		attempts := strings.Join(retryDetails(h.Attempts, h.NextAttempt, now), ", ")
 		add("%s, since %s", attempts, cmp.Or(ago(now, h.Since), "an unknown time"))
 	}
 
