@@ -22,7 +22,7 @@ var (
 )
 
 // expectedByType maps the name of a Go type to a description of what the user should write for it. Other
-// types, such as the sections of the file, get a general description: see translateWrongType.
+// types, such as the sections of the file, get a general description: see describeExpected.
 var expectedByType = map[string]string{
 	"time.Duration":     "a duration; write one such as 5m",
 	"string":            "a string; write one, in quotes if necessary",
