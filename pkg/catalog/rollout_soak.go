@@ -86,7 +86,8 @@ func (a *advancer) observeSoak(group *catalogv1.RolloutGroup, observed *catalogv
 	}
 	group.LastLoss = observed.Running.LastLoss
 	isLeftOut := group.Phase == GroupFailed || group.Phase == GroupSkipped
-	if isLeftOut || group.Soaked.AsDuration() == 0 || running.SoakLeft(a.rollout, group) <= 0 {
+	hasBegunSoak := group.Soaked.AsDuration() != 0
+	if isLeftOut || !hasBegunSoak || running.SoakLeft(a.rollout, group) <= 0 {
 		return false
 	}
 
@@ -135,7 +136,10 @@ func (a *advancer) groupsNotRunningRelease() (unused []*catalogv1.RolloutGroup) 
 			return nil
 		case g.Phase == GroupSucceeded && g.Running.GetState() == running.Unused:
 			unused = append(unused, g)
-		case !slices.Contains([]string{GroupSucceeded, GroupOffline, GroupFailed, GroupSkipped}, g.Phase):
+		case g.Phase == GroupSucceeded, g.Phase == GroupOffline, g.Phase == GroupFailed, g.Phase == GroupSkipped:
+		// The rollout no longer waits for this group.
+		default:
+			// The group may still test the release.
 			return nil
 		}
 	}

@@ -135,12 +135,13 @@ func (a *advancer) steerResume() *Refusal {
 	rollout.ResumePhase = ""
 	rollout.Reason = ""
 	rollout.Why = nil
-	if !wasRollingBack {
-		// Regain the refs that a later rollout had taken over, if that rollout was rolled back or released
-		// nothing.
-		a.uncover(rollout)
+	if wasRollingBack {
+		return nil
 	}
-	if wasRollingBack || int(rollout.Wave) >= len(rollout.Waves) {
+
+	// Regain the refs that a later rollout had taken over, if that rollout was rolled back or released nothing.
+	a.uncover(rollout)
+	if int(rollout.Wave) >= len(rollout.Waves) {
 		return nil
 	}
 
@@ -192,9 +193,10 @@ func (a *advancer) decideApproval(steer *catalogv1.SteerRollout, actor string) *
 		g.By = actor
 		g.Detail = steer.Reason
 		g.At = a.now()
-		g.Result = GatePassed
 		if steer.Verb == SteerReject {
 			g.Result = GateFailed
+		} else {
+			g.Result = GatePassed
 		}
 		return nil
 	}
@@ -210,19 +212,27 @@ func (a *advancer) steerGroup(steer *catalogv1.SteerRollout) *Refusal {
 	}
 
 	if steer.Verb == SteerSkip {
-		// A group that has succeeded can be skipped only if it is Awaited: its wave waits for it to test the
-		// release.
-		switch {
-		case group.Phase == GroupSkipped:
-			return refuse(ErrUnchanged, "%s is skipped", group.Group)
-		case group.Phase == GroupSucceeded && !group.Awaited, group.Phase == GroupRolledBack:
-			return refuse(ErrInvalid, "%s is not waited for: it is %s", group.Group, group.Phase)
-		}
-		a.setGroupState(group, GroupSkipped, storedtext.Quote(steer.Reason))
-		return nil
+		return a.skipGroup(group, steer.Reason)
+	}
+	return a.retryGroup(group)
+}
+
+// skipGroup lets the rollout continue without a group. reason is the operator's explanation.
+func (a *advancer) skipGroup(group *catalogv1.RolloutGroup, reason string) *Refusal {
+	// A group that has succeeded can be skipped only if it is Awaited: its wave waits for it to test the release.
+	switch {
+	case group.Phase == GroupSkipped:
+		return refuse(ErrUnchanged, "%s is skipped", group.Group)
+	case group.Phase == GroupSucceeded && !group.Awaited, group.Phase == GroupRolledBack:
+		return refuse(ErrInvalid, "%s is not waited for: it is %s", group.Group, group.Phase)
 	}
 
-	// The verb is retry.
+	a.setGroupState(group, GroupSkipped, storedtext.Quote(reason))
+	return nil
+}
+
+// retryGroup starts a group again that has failed or was skipped.
+func (a *advancer) retryGroup(group *catalogv1.RolloutGroup) *Refusal {
 	switch {
 	case group.Phase != GroupFailed && group.Phase != GroupSkipped:
 		return refuse(ErrInvalid, "%s has not failed: it is %s", group.Group, group.Phase)

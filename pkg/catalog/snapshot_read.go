@@ -246,17 +246,8 @@ func (m *Machine) restoreHeader(header *catalogv1.SnapshotHeader) error {
 	if position == nil {
 		return corrupt("no position")
 	}
-	// Only the position of an empty catalog has no epoch, and needs no check.
-	if position.Epoch != "" || header.Founded {
-		// A resync that has just begun has an epoch but no sum yet.
-		isNewResync := position.Revision == 0 && len(position.Sum) == 0 && header.Resync != ""
-		if isNewResync {
-			if err := validateEpoch(position.Epoch); err != nil {
-				return corrupt("%v", err)
-			}
-		} else if err := validatePosition(position); err != nil {
-			return corrupt("%v", err)
-		}
+	if err := validateHeaderPosition(header); err != nil {
+		return corrupt("%v", err)
 	}
 	if err := validateAncestors(header.Ancestors); err != nil {
 		return corrupt("%v", err)
@@ -311,6 +302,22 @@ func (m *Machine) restoreHeader(header *catalogv1.SnapshotHeader) error {
 		m.setPosition(position)
 	}
 	return nil
+}
+
+// validateHeaderPosition checks the position in a header, which must have one.
+func validateHeaderPosition(header *catalogv1.SnapshotHeader) *Refusal {
+	position := header.Position
+	isEmptyCatalog := position.Epoch == "" && !header.Founded
+	if isEmptyCatalog {
+		return nil
+	}
+
+	// A resync that has just begun has an epoch but no sum yet.
+	isNewResync := position.Revision == 0 && len(position.Sum) == 0 && header.Resync != ""
+	if isNewResync {
+		return validateEpoch(position.Epoch)
+	}
+	return validatePosition(position)
 }
 
 // isHeaderConsistent reports whether the role of a group, its resync and its restore fit together in a header, which

@@ -59,7 +59,10 @@ func (m *Machine) rememberUndone(r *catalogv1.Rollout) {
 			})
 		}
 	}
-	m.undone = list[max(len(list)-maxUndone, 0):]
+	if len(list) > maxUndone {
+		list = list[len(list)-maxUndone:]
+	}
+	m.undone = list
 }
 
 // archivedOutline returns an archived rollout without its groups and steps. It returns nil if the archive does
@@ -87,23 +90,7 @@ func (s *state) lastArchivedFailure(
 			continue
 		}
 
-		// Build a stand-in that has only the rollout's ID and its outcome.
-		rollout := &catalogv1.Rollout{
-			Id:      image.Rollout,
-			Phase:   RolloutRolledBack,
-			Ended:   image.Undone.At,
-			Settled: true,
-			Undone:  image.Undone,
-		}
-		if image.Wave != "" {
-			rollout.Phase = RolloutFailed
-			rollout.Undone = nil
-			rollout.Waves = []*catalogv1.RolloutWave{{
-				Name:   image.Wave,
-				Reason: image.Undone.Reason,
-				Gates:  []*catalogv1.RolloutGate{{Result: GateFailed}},
-			}}
-		}
+		rollout := standInRollout(image)
 
 		// Prefer the whole rollout, if the archive still has it.
 		if at := s.archivedIndex(image.Rollout); at >= 0 {
@@ -117,6 +104,25 @@ func (s *state) lastArchivedFailure(
 		}
 	}
 	return nil
+}
+
+// standInRollout returns a rollout that has only the ID and the outcome that an undone image records.
+func standInRollout(image *catalogv1.UndoneImage) *catalogv1.Rollout {
+	rollout := &catalogv1.Rollout{Id: image.Rollout, Ended: image.Undone.At, Settled: true}
+	wasRefusedByGate := image.Wave != ""
+	if !wasRefusedByGate {
+		rollout.Phase = RolloutRolledBack
+		rollout.Undone = image.Undone
+		return rollout
+	}
+
+	rollout.Phase = RolloutFailed
+	rollout.Waves = []*catalogv1.RolloutWave{{
+		Name:   image.Wave,
+		Reason: image.Undone.Reason,
+		Gates:  []*catalogv1.RolloutGate{{Result: GateFailed}},
+	}}
+	return rollout
 }
 
 // validateUndone checks the list of undone images in a snapshot.

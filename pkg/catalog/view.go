@@ -64,12 +64,18 @@ func (s *Snapshot) view(scope *catalogv1.Scope, hash string) View {
 // repositories, this group may first have to get them from its own parent. Meanwhile the child continues with
 // this part, so it needs only one resync.
 func (s *Snapshot) Part(demand *catalogv1.Scope) *catalogv1.Scope {
-	// Return the whole demand in two cases. Headquarters, whose scope hash is empty, has all records. A group
-	// that receives only a part of its own demand can't tell which records it has.
-	if s.position.Scope == "" || !s.isComplete() {
+	if !s.receivesKnownDemand() {
 		return Union(demand)
 	}
 	return Common(demand, s.demand)
+}
+
+// receivesKnownDemand reports whether the group's demand describes the records that it has. It does not at
+// headquarters, which has all records, or in a group that receives only a part of its demand, and so can't tell
+// which records it has.
+func (s *Snapshot) receivesKnownDemand() bool {
+	isBelowHeadquarters := s.position.Scope != ""
+	return isBelowHeadquarters && s.isComplete()
 }
 
 // isComplete reports whether the group receives its whole demand, so that its scope hash depends on that

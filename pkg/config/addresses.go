@@ -25,18 +25,24 @@ var dottedQuad = regexp.MustCompile(`^[0-9]+(\.[0-9]+){3}$`)
 // keyedAddress is an address together with the configuration key that contains it.
 type keyedAddress struct{ key, addr string }
 
+// These are the values of checkAddress's parameter required.
+const (
+	addressRequired = true
+	addressOptional = false
+)
+
 // validateAddresses checks the form of the agent's addresses, and that no two listeners use the same port.
 func (c *Config) validateAddresses(v *validator) {
-	v.checkAddress("raft.listen", c.Raft.Listen, true)
-	v.checkAddress("raft.advertise", c.Raft.Advertise, false)
-	v.checkAddress("fabric.listen", c.Fabric.Listen, true)
-	v.checkAddress("fabric.advertise", c.Fabric.Advertise, false)
-	v.checkAddress("http.listen", c.HTTP.Listen, true)
+	v.checkAddress("raft.listen", c.Raft.Listen, addressRequired)
+	v.checkAddress("raft.advertise", c.Raft.Advertise, addressOptional)
+	v.checkAddress("fabric.listen", c.Fabric.Listen, addressRequired)
+	v.checkAddress("fabric.advertise", c.Fabric.Advertise, addressOptional)
+	v.checkAddress("http.listen", c.HTTP.Listen, addressRequired)
 	for _, addr := range c.Fabric.Parents {
-		v.checkAddress("fabric.parents", addr, true)
+		v.checkAddress("fabric.parents", addr, addressRequired)
 	}
 	for _, addr := range c.Fabric.FallbackParents {
-		v.checkAddress("fabric.fallbackParents", addr, true)
+		v.checkAddress("fabric.fallbackParents", addr, addressRequired)
 	}
 
 	if len(c.Fabric.Socket) > maxSocketPath {
@@ -59,7 +65,7 @@ func (c *Config) validateAddresses(v *validator) {
 	}
 
 	for site, addr := range c.Raft.Members {
-		v.checkAddress("raft.members."+site, addr, true)
+		v.checkAddress("raft.members."+site, addr, addressRequired)
 		if !siteName.MatchString(site) {
 			v.fail("raft.members."+site, "is not a valid site name; use at most 63 lower-case letters, digits, '.', '_' and '-'")
 		}

@@ -111,18 +111,29 @@ func translateWrongType(name string, doc *yaml.Node, m []string) error {
 			name, line)
 	}
 
-	actual := map[string]string{"!!seq": "a list", "!!map": "a mapping"}[tag]
-	if actual == "" {
-		actual = strconv.Quote(value)
-	}
+	return fmt.Errorf("%s:%s: %s: %s is not %s", name, line, path, describeActual(tag, value), describeExpected(goType))
+}
 
-	expected := expectedByType[goType]
-	if expected == "" && strings.HasPrefix(goType, "[]") {
-		expected = "a list; begin each of its entries with '- '"
-	} else if expected == "" {
-		expected = "a mapping; write the keys that belong under it"
+// describeActual describes the value that the user has written, given its YAML tag and its text.
+func describeActual(tag, value string) string {
+	switch tag {
+	case "!!seq":
+		return "a list"
+	case "!!map":
+		return "a mapping"
 	}
-	return fmt.Errorf("%s:%s: %s: %s is not %s", name, line, path, actual, expected)
+	return strconv.Quote(value)
+}
+
+// describeExpected describes what the user should write for a Go type.
+func describeExpected(goType string) string {
+	if expected, ok := expectedByType[goType]; ok {
+		return expected
+	}
+	if strings.HasPrefix(goType, "[]") {
+		return "a list; begin each of its entries with '- '"
+	}
+	return "a mapping; write the keys that belong under it"
 }
 
 // findPath walks the YAML tree below n, and returns the dotted path of the first key for which match returns

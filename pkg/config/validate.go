@@ -437,8 +437,7 @@ func (c *Config) validatePolicy(v *validator) {
 	checkPatterns("subscribe.repositories", c.Subscribe.Repositories)
 	checkPatterns("subscribe.exclude", c.Subscribe.Exclude)
 
-	// For a key at the top of the file, lineOf returns 0 exactly if the key is absent.
-	if !c.Headquarters() && lineOf(v.doc, []string{"publish"}) > 0 {
+	if !c.Headquarters() && hasKey(v.doc, "publish") {
 		v.fail("publish", "is only for headquarters; remove it")
 	}
 	if n := c.Publish.DeleteLimit; n < 0 || n > maxDeleteLimit {

@@ -61,32 +61,43 @@ func (r *Robot) Usable() bool {
 	if r.Disable {
 		return false
 	}
-	return r.ExpiresAt <= 0 || time.Now().Before(time.Unix(r.ExpiresAt, 0))
+	return !r.hasExpiry() || time.Now().Before(time.Unix(r.ExpiresAt, 0))
 }
+
+// hasExpiry reports whether the account has a time of expiry.
+func (r *Robot) hasExpiry() bool { return r.ExpiresAt > 0 }
 
 // Expiry returns when the account expires. It returns the zero time if the account does not expire.
 func (r *Robot) Expiry() time.Time {
-	if r.ExpiresAt <= 0 {
+	if !r.hasExpiry() {
 		return time.Time{}
 	}
 	return time.Unix(r.ExpiresAt, 0).UTC()
 }
 
 // ExpiresSoon reports whether the account has expired, or will within 30 days.
-func (r *Robot) ExpiresSoon() bool { return r.ExpiresAt > 0 && time.Until(r.Expiry()) < expiryNotice }
+func (r *Robot) ExpiresSoon() bool { return r.hasExpiry() && time.Until(r.Expiry()) < expiryNotice }
 
 // Lacks returns the given rights that the account does not have. A right within projects counts only if the
 // account has it for all projects.
 func (r *Robot) Lacks(rights []Right) []Right {
-	return slices.DeleteFunc(slices.Clone(rights), func(right Right) bool {
-		kind, namespace := scopeOf(right)
-		allowsRight := func(a Access) bool {
-			return a.Resource == right.Resource && a.Action == right.Action && a.Effect != "deny"
+	return slices.DeleteFunc(slices.Clone(rights), r.hasRight)
+}
+
+// hasRight reports whether one of the account's permissions allows a right.
+func (r *Robot) hasRight(right Right) bool {
+	kind, namespace := scopeOf(right)
+	for _, p := range r.Permissions {
+		if p.Kind != kind || p.Namespace != namespace {
+			continue
 		}
-		return slices.ContainsFunc(r.Permissions, func(p Permission) bool {
-			return p.Kind == kind && p.Namespace == namespace && slices.ContainsFunc(p.Access, allowsRight)
-		})
-	})
+		for _, a := range p.Access {
+			if a.Resource == right.Resource && a.Action == right.Action && a.Effect != "deny" {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // Grant adds rights to r.Permissions. It sends no request.

@@ -17,8 +17,11 @@ import (
 // project has its own webhook there, which is named after the site, as in fanout-hq-a.
 const HookPath = "/hooks/harbor"
 
-// hookEvents are the types of events that Harbor must report to an agent. The event for a push comes first.
-var hookEvents = []string{"PUSH_ARTIFACT", "DELETE_ARTIFACT"}
+// pushEvent is the type of Harbor's event for a push.
+const pushEvent = "PUSH_ARTIFACT"
+
+// hookEvents are the types of events that Harbor must report to an agent.
+var hookEvents = []string{pushEvent, "DELETE_ARTIFACT"}
 
 // Webhook describes a webhook with which Harbor reports pushes and deletions to an agent.
 type Webhook struct {
@@ -268,8 +271,7 @@ func (c *Client) WithoutWebhook(ctx context.Context, projects []Project) ([]stri
 
 // reportsToAgent reports whether the policy sends push events to an agent, which it recognizes by HookPath.
 func (h hookPolicy) reportsToAgent() bool {
-	// hookEvents[0] is the event for a push.
-	if !h.Enabled || !slices.Contains(h.EventTypes, hookEvents[0]) {
+	if !h.Enabled || !slices.Contains(h.EventTypes, pushEvent) {
 		return false
 	}
 	return slices.ContainsFunc(h.Targets, func(t hookTarget) bool {

@@ -257,11 +257,12 @@ func (s *settings) setPublishing() {
 	// A deletion reaches every site only if the rules below headquarters replicate it too, so classify those
 	// rules as well.
 	for _, g := range s.tree.groups {
+		if g.isHeadquarters {
+			continue
+		}
 		for _, sender := range g.places {
 			for _, l := range sender.outgoing {
-				if !g.isHeadquarters {
-					classifyDeletion(l)
-				}
+				classifyDeletion(l)
 			}
 		}
 	}
@@ -278,11 +279,13 @@ func (s *settings) setPublishing() {
 	s.replaced = s.tree.replaced
 
 	// fanout deletes everywhere or nowhere, so it propagates deletions only if every rule does.
-	s.publishDeletes = "ignore"
-	switch {
-	case len(keepingRules) == 0:
+	if len(keepingRules) == 0 {
 		s.publishDeletes = "propagate"
-	case len(deletingRules) > 0:
+		return
+	}
+
+	s.publishDeletes = "ignore"
+	if len(deletingRules) > 0 {
 		p.addNote("what is deleted at headquarters is also deleted by %s, but not by %s; fanout deletes everywhere or nowhere, so the "+
 			"file says nowhere: see publish.deletes", strings.Join(deletingRules, ", "), strings.Join(keepingRules, ", "))
 	}

@@ -59,12 +59,19 @@ func (s *Selection) Tag(tag string) bool {
 			continue
 		}
 		matches := catalog.MatchPatterns([]string{f.Text()}, nil, tag)
-		// The tag fails if it matches an excluding filter, or does not match an including filter.
-		if matches == f.Excludes() {
+		if !passesFilter(f, matches) {
 			return false
 		}
 	}
 	return true
+}
+
+// passesFilter reports whether a tag or an image passes a filter, given whether it matches the filter.
+func passesFilter(f harbor.Filter, matches bool) bool {
+	if f.Excludes() {
+		return !matches
+	}
+	return matches
 }
 
 // ByLabel reports whether the rule selects images by their labels.
@@ -82,8 +89,7 @@ func (s *Selection) Labels(labels []string) bool {
 			continue
 		}
 		lacksLabel := slices.ContainsFunc(f.List(), func(label string) bool { return !slices.Contains(labels, label) })
-		// The image fails if it matches an excluding filter, or does not match an including filter.
-		if lacksLabel != f.Excludes() {
+		if !passesFilter(f, !lacksLabel) {
 			return false
 		}
 	}
@@ -119,17 +125,9 @@ func (s *Selection) Patterns(known []string) (patterns, extra, individual []stri
 			continue
 		}
 
-		// Try the rule's own filters, untranslated: one of them matches if the repository has a similar name
-		// in both registries. A filter is usable only if the rule replicates every known repository that it
-		// matches. Without a usable filter, list the repository by its name.
-		i := slices.IndexFunc(s.nameFilters, func(f string) bool {
-			isWronglySelected := func(other string) bool {
-				return catalog.MatchPatterns([]string{f}, nil, other) && !s.Repository(other)
-			}
-			return catalog.MatchPatterns([]string{f}, nil, repository) && !slices.ContainsFunc(known, isWronglySelected)
-		})
-		if i >= 0 {
-			add(s.nameFilters[i])
+		// Prefer a pattern to the repository's full name.
+		if filter, found := s.usableFilter(repository, known); found {
+			add(filter)
 		} else {
 			add(repository)
 			individual = append(individual, repository)
@@ -144,6 +142,28 @@ func (s *Selection) Patterns(known []string) (patterns, extra, individual []stri
 	return patterns, extra, individual
 }
 
+// usableFilter returns the first of the rule's own name filters that, untranslated, matches a repository and no
+// known repository that the rule does not replicate. A filter can match if the repository has a similar name in
+// both registries.
+func (s *Selection) usableFilter(repository string, known []string) (filter string, found bool) {
+	for _, f := range s.nameFilters {
+		if catalog.MatchPatterns([]string{f}, nil, repository) && !s.selectsTooMuch(f, known) {
+			return f, true
+		}
+	}
+	return "", false
+}
+
+// selectsTooMuch reports whether a pattern matches a known repository that the rule does not replicate.
+func (s *Selection) selectsTooMuch(pattern string, known []string) bool {
+	for _, repository := range known {
+		if catalog.MatchPatterns([]string{pattern}, nil, repository) && !s.Repository(repository) {
+			return true
+		}
+	}
+	return false
+}
+
 // patternsAtHeadquarters translates a pattern of names in the sending registry into patterns of names at
 // headquarters. If no rename rule affects the pattern, it is returned unchanged.
 func (s *Selection) patternsAtHeadquarters(pattern string) (out []string) {
@@ -154,11 +174,11 @@ func (s *Selection) patternsAtHeadquarters(pattern string) (out []string) {
 	for _, r := range s.renames {
 		original := applyRenames(inverted([]rename.Rule{r}), pattern)
 		switch {
-		// The pattern selects every name that r produces, so it selects all that r renames.
 		case selectsAll(pattern, r.As):
+			// The pattern selects every name that r produces, so it selects all that r renames.
 			out = append(out, r.Match)
-			// The pattern selects only some of the names that r produces, so use the pattern with r undone.
 		case original != pattern:
+			// The pattern selects only some of the names that r produces, so use the pattern with r undone.
 			out = append(out, original)
 		}
 	}
