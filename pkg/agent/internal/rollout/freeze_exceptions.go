@@ -29,7 +29,7 @@ import (
 // without one. That also covers a group that was offline, or that is frozen later.
 //
 // An item is one ref of a rollout, with its new image. For each group, the rollout records the image that each
-// item's tag had before (Before), and how often the group was given the release (Attempts).
+// item's tag had before (Before).
 
 const (
 	// exceptionTimeout is the timeout of one request for an exception.

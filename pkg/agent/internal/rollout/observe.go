@@ -35,8 +35,7 @@ import (
 //   - Failed: the delivery fails repeatedly, or somebody has changed the tag.
 //   - Frozen: a freeze keeps the group from moving its tags. Only a whole group has this state.
 //
-// A group is "released" when its wave assigns the new images to it. RolloutGroup.Attempts counts how often that has
-// happened, so 0 means that the group was never released.
+// A group is "released" when its wave assigns the new images to it.
 
 // FabricView contains the reports of all groups and sites, as the leader of headquarters has them at one point
 // in time.

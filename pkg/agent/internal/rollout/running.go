@@ -26,8 +26,8 @@ import (
 // decides whether the group has succeeded. Otherwise it is only displayed.
 //
 // The images about which a group is asked are its subjects. The "changed" ones are new to the group, and the
-// "others" are the images of the release that it already had. A group whose Attempts is 0 was never given the
-// release, and is not asked.
+// "others" are the images of the release that it already had. A group that was never given the release is not
+// asked.
 
 // deployLag is how long a group is still asked after its rollback, even if it does not run the release. Its
 // clusters may have read the tag just before it moved back.

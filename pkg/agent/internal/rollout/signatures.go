@@ -210,8 +210,6 @@ func (s *signaturePublisher) findMissing(
 			pending = append(pending, pendingPublish{p, by})
 			added[ref] = true
 		}
-		// copySignatures adds the changes that copy the signature tags of some digests to a promotion's
-		// destination. Its parameter newlySigned lists those digests.
 	}
 	// copySignatures adds the changes that copy the signature tags of the digests to a promotion's
 	// destination.
