@@ -142,7 +142,6 @@ func readFile(path string) (f rulesFile, _ error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return f, nil
 	}
-
 	if err == nil {
 		err = json.Unmarshal(data, &f)
 	}

@@ -148,7 +148,7 @@ type entry struct {
 	pending *treev1.PendingRef
 	// unpublished is a change of the tag in this registry that the catalog does not have yet.
 	unpublished *unpublished
-	// orderItem is the ref's element of Table.bySeq. It is nil if the ref is not in the order.
+	// orderItem is the ref's element of Table.order. It is nil if the ref is not in the order.
 	orderItem *orderItem
 	// skipped means that newer tags of the repository do not wait for this ref, although it is pending.
 	skipped bool
