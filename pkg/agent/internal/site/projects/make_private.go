@@ -145,28 +145,32 @@ func (g *Guard) BeforeDelivery(ctx context.Context, repo string) error {
 
 	askedAt := time.Now()
 	public, err := client.PublicProject(ctx, project)
-
-	// The project is private or missing, so there is nothing to change.
-	if public == nil && err == nil {
+	if err != nil {
+		return g.deliveryError(project, err)
+	}
+	if public == nil {
+		// The project is private or missing, so there is nothing to change.
 		g.lastNotPublic.Store(&notPublic{project: project, at: askedAt})
 		return nil
 	}
 
-	// The project is public, or the request has failed.
-	mayMakePrivate := false
-	if err == nil {
-		mayMakePrivate, err = g.checkAndRecordRight(ctx, client, *public)
+	hasRight, err := g.checkAndRecordRight(ctx, client, *public)
+	if err != nil {
+		return g.deliveryError(project, err)
 	}
-	if mayMakePrivate {
-		return g.makePrivate(ctx, client, project, repo)
+	if !hasRight {
+		return nil
 	}
+	return g.makePrivate(ctx, client, project, repo)
+}
 
-	// An error of either request fails the delivery. The exception is an agent that is known to lack the
-	// right, since it could not change the project anyway.
-	if err != nil && !g.lacksRight.Load() {
-		return fmt.Errorf("asking Harbor whether the project %s must be made private: %w", project, err)
+// deliveryError returns the error that fails a delivery after a request about its project has failed with err. It
+// returns nil if the agent is known to lack the right, since it could not change the project anyway.
+func (g *Guard) deliveryError(project string, err error) error {
+	if g.lacksRight.Load() {
+		return nil
 	}
-	return nil
+	return fmt.Errorf("asking Harbor whether the project %s must be made private: %w", project, err)
 }
 
 // makePrivate makes a project private, if all its repositories are known to need a login. arriving is a

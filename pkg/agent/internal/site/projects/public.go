@@ -50,17 +50,16 @@ func WantedTable(
 		return table, nil
 	}
 
-	// table.ProjectsRestored means that the list dates from before a restore of headquarters. Keep that list
-	// in two cases:
-	//   - The restore is pending, so the groups may still return a newer list.
-	//   - No member has reported projects, as at a new headquarters without a Harbor.
-	hasAnswer := slices.ContainsFunc(sites, func(h *treev1.SiteHealth) bool {
-		return h.GetGroup() == headquarters && h.GetProjects() != nil
-	})
-	mayGetNewerList := table.ProjectsRestored && recovery.IsPending(snap.Recovery())
-	hasNoOtherList := table.ProjectsRestored && !hasAnswer
-	if mayGetNewerList || hasNoOtherList {
-		return table, nil
+	if table.ProjectsRestored {
+		// The list dates from before a restore of headquarters. Keep it while the restore is pending, since the
+		// groups may still return a newer list.
+		if recovery.IsPending(snap.Recovery()) {
+			return table, nil
+		}
+		// Also keep it if there is no other list, as at a new headquarters without a Harbor.
+		if !hasReportedProjects(headquarters, sites) {
+			return table, nil
+		}
 	}
 
 	var public, private []string
@@ -93,15 +92,17 @@ func WantedTable(
 // AwaitsHarbor reports whether headquarters has a Harbor whose projects no member has reported yet. That
 // happens when the members have just started, or when Harbor is down.
 func AwaitsHarbor(headquarters string, sites []*treev1.SiteHealth) bool {
-	hasHarbor := false
-	hasAnswer := false
-	for _, h := range sites {
-		if h.GetGroup() == headquarters {
-			hasHarbor = hasHarbor || h.GetRegistryType() == registry.TypeHarbor
-			hasAnswer = hasAnswer || h.GetProjects() != nil
-		}
-	}
-	return hasHarbor && !hasAnswer
+	hasHarbor := slices.ContainsFunc(sites, func(h *treev1.SiteHealth) bool {
+		return h.GetGroup() == headquarters && h.GetRegistryType() == registry.TypeHarbor
+	})
+	return hasHarbor && !hasReportedProjects(headquarters, sites)
+}
+
+// hasReportedProjects reports whether any member of headquarters has reported the projects of its Harbor.
+func hasReportedProjects(headquarters string, sites []*treev1.SiteHealth) bool {
+	return slices.ContainsFunc(sites, func(h *treev1.SiteHealth) bool {
+		return h.GetGroup() == headquarters && h.GetProjects() != nil
+	})
 }
 
 // MaintainAccessTable runs until ctx ends, and updates the access table whenever this member is the leader of

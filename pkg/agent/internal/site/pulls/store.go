@@ -142,13 +142,17 @@ func readFile(path string) (f rulesFile, _ error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return f, nil
 	}
-	if err == nil {
-		err = json.Unmarshal(data, &f)
+	if err != nil {
+		return f, err
 	}
-	if err == nil && f.Format != fileFormat {
-		err = fmt.Errorf("it has format %d, and this version reads %d", f.Format, fileFormat)
+
+	if err := json.Unmarshal(data, &f); err != nil {
+		return f, err
 	}
-	return f, err
+	if f.Format != fileFormat {
+		return f, fmt.Errorf("it has format %d, and this version reads %d", f.Format, fileFormat)
+	}
+	return f, nil
 }
 
 // Pulls returns the rules for the registry, or nil if there are none. While the rules may come from an old

@@ -10,6 +10,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/sorted"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -74,21 +75,7 @@ func (t *Table) CheckImages(chart *catalogv1.Record) error {
 		return &Wait{For: queue.OlderTags, After: time.Second}
 	}
 
-	// Find the first image of the project that blocks the chart. The pending refs are sorted by name, so the
-	// scan starts at the project's prefix. The prefix includes its slash, and is empty if the repository is in
-	// no project.
-	var blockingImage *treev1.PendingRef
-	projectPrefix := ref.Repository[:strings.Index(ref.Repository, "/")+1]
-	scanned := 0
-	pending.Ascend(&treev1.PendingRef{Repository: projectPrefix}, func(p *treev1.PendingRef) bool {
-		rest, inProject := strings.CutPrefix(p.GetRepository(), projectPrefix)
-		isInOtherProject := projectPrefix == "" && strings.Contains(rest, "/")
-		if inProject && !isInOtherProject && t.blocksChart(p, chart) {
-			blockingImage = p
-		}
-		scanned++
-		return inProject && blockingImage == nil && scanned < maxScanned
-	})
+	blockingImage := t.firstBlockingImage(pending, chart)
 	if blockingImage == nil {
 		return nil
 	}
@@ -101,6 +88,31 @@ func (t *Table) CheckImages(chart *catalogv1.Record) error {
 			"its content is here; it waits for the image %s, which was published before it, for at most %s minutes",
 			refOf(blockingImage).String(), int(maxChartWait.Minutes())),
 	}
+}
+
+// firstBlockingImage returns the first image of a chart's project for which the chart must wait, or nil.
+func (t *Table) firstBlockingImage(pending sorted.Set[*treev1.PendingRef], chart *catalogv1.Record) (blocking *treev1.PendingRef) {
+	// The prefix includes its slash, and is empty if the repository is in no project.
+	repo := catalog.RefOf(chart).Repository
+	projectPrefix := repo[:strings.Index(repo, "/")+1]
+
+	// The pending refs are sorted by name, so the scan starts at the project's prefix.
+	scanned := 0
+	pending.Ascend(&treev1.PendingRef{Repository: projectPrefix}, func(p *treev1.PendingRef) bool {
+		rest, hasPrefix := strings.CutPrefix(p.GetRepository(), projectPrefix)
+		if !hasPrefix {
+			return false
+		}
+
+		isInOtherProject := projectPrefix == "" && strings.Contains(rest, "/")
+		if !isInOtherProject && t.blocksChart(p, chart) {
+			blocking = p
+			return false
+		}
+		scanned++
+		return scanned < maxScanned
+	})
+	return blocking
 }
 
 // blocksChart reports whether a chart must wait for the pending ref p. That is the case if p is an image, was
@@ -117,9 +129,12 @@ func (t *Table) blocksChart(p *treev1.PendingRef, chart *catalogv1.Record) bool 
 	// pushes are compared, too.
 	cameBefore := isShortlyBefore(image.GetPublishedAt(), chart.GetPublishedAt()) ||
 		isShortlyBefore(image.GetPushedAt(), chart.GetPushedAt())
+	if !cameBefore || image.GetDeleted() {
+		return false
+	}
 
-		// An image that waits for the link is stopped by a budget, so it will not arrive soon.
-	if !cameBefore || image.GetDeleted() || t.deps.Queue.WaitsFor(queue.KeyOf(ref), queue.Link) {
+	// An image that waits for the link is stopped by a budget, so it will not arrive soon.
+	if t.deps.Queue.WaitsFor(queue.KeyOf(ref), queue.Link) {
 		return false
 	}
 

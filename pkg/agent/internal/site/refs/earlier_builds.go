@@ -48,6 +48,9 @@ func (t *Table) demoteEarlierBuilds() {
 	}
 }
 
+// isDemoted reports whether the ref's content goes last, because a newer build should go first.
+func (e *entry) isDemoted() bool { return e.demotedRevision != 0 }
+
 // demote marks a pending ref as an earlier build.
 func (e *entry) demote() {
 	e.demotedRevision = e.pending.GetRevision()
@@ -77,10 +80,9 @@ func (t *Table) demoteIfOvertaken(ref catalog.Ref, delivery *activeDelivery) {
 		var behindOlder, hasNewer bool
 		for otherRef, other := range t.competitors(ref, delivery) {
 			isNewer := catalog.CompareAge(other.record, delivery.record) < 0
-			isDemoted := t.entries[otherRef].demotedRevision != 0
 			if isNewer {
 				hasNewer = true
-			} else if !isDemoted && other.bytesLeft.Load() <= delivery.bytesLeft.Load() {
+			} else if !t.entries[otherRef].isDemoted() && other.bytesLeft.Load() <= delivery.bytesLeft.Load() {
 				behindOlder = true
 			}
 		}

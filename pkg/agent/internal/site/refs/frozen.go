@@ -146,10 +146,14 @@ func (t *Table) NoteShared(record *catalogv1.Record, observed string) error {
 	}
 
 	st, err := t.Stored(catalog.RefOf(record))
+	if err != nil || st.IsOld() {
+		return err
+	}
+
 	// The stored base is older unless it is observed itself, or comes before observed in newestFirst.
 	baseIsOlder := st.BaseRevision < record.GetRevision() && !slices.Contains(newestFirst[:observedIndex+1], st.Base)
-	if err != nil || st.IsOld() || !baseIsOlder {
-		return err
+	if !baseIsOlder {
+		return nil
 	}
 
 	observedRecord := &catalogv1.Record{

@@ -40,7 +40,8 @@ func (t *Table) updateStored(ids []string, change func(catalog.Ref, Stored) (sto
 func (t *Table) MarkOld(repo string, tags map[string]bool, lostAt time.Time) error {
 	snap := t.deps.Desired.Catalog()
 	now := t.deps.Env.Now()
-	isStale := func(st Stored) bool { return !lostAt.IsZero() && !st.At.After(lostAt) }
+	wasLost := !lostAt.IsZero()
+	isStale := func(st Stored) bool { return wasLost && !st.At.After(lostAt) }
 
 	var present []string
 	for tag := range tags {
@@ -58,24 +59,27 @@ func (t *Table) MarkOld(repo string, tags map[string]bool, lostAt time.Time) err
 		switch {
 		case st.Known && !isStale(st), st.BaseRevision > 0:
 			// Keep the state. If it is stale and came from a record, that record is delivered again.
-		case !inCatalog, isRestored && lostAt.IsZero():
+		case !inCatalog, isRestored && !wasLost:
 			// The tag has no record, or only a record from a restored backup of the catalog. So it is old.
 			return store.RefState{Existing: true, At: now}, true
-			// The tag has a record but no state, and the registry was wiped or restored.
-		case !st.Known && !lostAt.IsZero():
-			// With this stale state, the tag does not count as a push until it matches its record.
+		case !st.Known && wasLost:
+			// The tag has a record but no state, and the registry was wiped or restored. With this stale state,
+			// the tag does not count as a push until it matches its record.
 			return store.RefState{At: lostAt}, true
 		}
 		return st.RefState, false
 	})
-	if err != nil || lostAt.IsZero() {
+	if err != nil || !wasLost {
 		return err
 	}
+	return t.resetLostTags(snap, repo, tags, isStale)
+}
 
-	// Reset the state of each tag that the registry has lost, unless a record delivers the tag again. If the
-	// tag comes back, it then counts as a push. A tombstone is the record of a deleted tag.
+// resetLostTags resets the stale state of each tag that the registry has lost, unless a record delivers the tag again.
+// If the tag comes back, it then counts as a push. tags is the set of all tags that the registry lists.
+func (t *Table) resetLostTags(snap *catalog.Snapshot, repo string, tags map[string]bool, isStale func(Stored) bool) error {
 	var gone []string
-	err = t.EachOf(repo, func(tag string, st Stored) bool {
+	err := t.EachOf(repo, func(tag string, st Stored) bool {
 		record, ok := snap.Get(catalog.Ref{Repository: repo, Tag: tag})
 		hasLiveRecord := ok && !catalog.Tombstone(record)
 		if !tags[tag] && isStale(st) && !hasLiveRecord {

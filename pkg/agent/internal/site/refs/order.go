@@ -79,19 +79,12 @@ func (t *Table) updateOrder(ref catalog.Ref, e *entry) {
 	}
 
 	// Ahead means that only the content is being fetched, so the tag will not move yet.
-	overtakable := e.skipped || e.demotedRevision != 0 || pending.GetAhead() || isLeftAsIs(pending.GetState())
+	overtakable := e.skipped || e.isDemoted() || pending.GetAhead() || isLeftAsIs(pending.GetState())
 	switch {
 	case pending == nil || overtakable || !catalog.IsRelease(ref.Tag):
 		e.orderItem = nil
 	case oldItem == nil || oldItem.Revision < pending.GetRevision():
-		e.orderItem = nil
-		if _, wanted := t.deps.Desired.Record(ref); wanted != nil && !wanted.GetDeleted() {
-			e.orderItem = &orderItem{repository: ref.Repository, Age: catalog.AgeOf(wanted)}
-			// The tag has pointed to other images before. The tags of those builds may have to be demoted.
-			if len(wanted.GetHistory()) > 0 {
-				t.movedTags = append(t.movedTags, e.orderItem)
-			}
-		}
+		e.orderItem = t.newOrderItem(ref)
 	}
 	if e.orderItem == oldItem {
 		return
@@ -107,6 +100,22 @@ func (t *Table) updateOrder(ref catalog.Ref, e *entry) {
 		// Another tag may be the first now.
 		t.wakeFirst(ref.Repository)
 	}
+}
+
+// newOrderItem returns the item for the current record of a ref, or nil if the tag has no record or is deleted. It
+// adds a tag that has moved to t.movedTags. The caller must hold t.mu.
+func (t *Table) newOrderItem(ref catalog.Ref) *orderItem {
+	_, wanted := t.deps.Desired.Record(ref)
+	if wanted == nil || wanted.GetDeleted() {
+		return nil
+	}
+
+	item := &orderItem{repository: ref.Repository, Age: catalog.AgeOf(wanted)}
+	// The tag has pointed to other images before. The tags of those builds may have to be demoted.
+	if len(wanted.GetHistory()) > 0 {
+		t.movedTags = append(t.movedTags, item)
+	}
+	return item
 }
 
 // wakeFirst queues the oldest tag of a repository in the order, if it is waiting for older tags. It does

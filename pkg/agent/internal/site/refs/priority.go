@@ -50,7 +50,7 @@ func (t *Table) Rank(ref catalog.Ref) transfer.Rank {
 			Priority: max(priority, e.delivery.priority),
 			Left:     (e.delivery.bytesLeft.Load() + 1) / 2,
 		}
-	case e.demotedRevision != 0 && priority < transferv1.Priority_PRIORITY_ROLLOUT:
+	case e.isDemoted() && priority < transferv1.Priority_PRIORITY_ROLLOUT:
 		// The ref is demoted, because a newer build should go first.
 		return transfer.Rank{Priority: priority, Left: transfer.LastInClass}
 	}

@@ -109,23 +109,29 @@ func (t *Table) loadUnserved() error {
 	return err
 }
 
-// Refuse is like Fail, for an image whose pull a rule of the registry refuses. The ref becomes Failed, with
-// two exceptions:
-//
-//   - If the ref waits for a wave, that rollout may bring the image that replaces the refused one. The ref becomes
-//     Held if this site has the rollout's content, and otherwise Waiting.
-//   - If onlyWaits is true, the caller does not count the refusal as a failure. The ref becomes Waiting.
-func (t *Table) Refuse(ref catalog.Ref, failure Failure, onlyWaits bool) {
+// refusedState returns the state of a ref whose pull a rule of the registry refuses. onlyWaits is as for Refuse.
+func (t *Table) refusedState(ref catalog.Ref, onlyWaits bool) string {
 	record, wanted := t.deps.Desired.Record(ref)
 	waitsForWave := desired.HeldReason(record, wanted) != nil && causes.Held(record).GetCause() == cause.HeldByWave
 
-	state := Failed
-	switch {
-	case waitsForWave && t.HasAhead(record):
-		state = Held
-	case waitsForWave || onlyWaits:
-		state = Waiting
+	// The wave's rollout may bring the image that replaces the refused one, so the ref has not failed.
+	if waitsForWave {
+		if t.HasAhead(record) { // this site has the rollout's content
+			return Held
+		}
+		return Waiting
 	}
+
+	if onlyWaits {
+		return Waiting
+	}
+	return Failed
+}
+
+// Refuse is like Fail, for an image whose pull a rule of the registry refuses. The ref becomes Failed, unless it waits
+// for a wave, or onlyWaits is true. onlyWaits means that the caller does not count the refusal as a failure.
+func (t *Table) Refuse(ref catalog.Ref, failure Failure, onlyWaits bool) {
+	state := t.refusedState(ref, onlyWaits)
 
 	// Report the digest that this site has delivered last. If that can't be read, the report keeps its digest.
 	st, err := t.Stored(ref)
@@ -137,12 +143,13 @@ func (t *Table) Refuse(ref catalog.Ref, failure Failure, onlyWaits bool) {
 		p.Trouble = failure.Cause
 		p.Refused = state == Failed
 		p.BytesLeft = 0
-		p.Attempts = 0
-		p.NextAttempt = nil
 		p.Ahead = false
 		if state == Failed {
 			p.Attempts = uint32(failure.Attempts)
 			p.NextAttempt = timestamppb.New(failure.NextAttempt)
+		} else {
+			p.Attempts = 0
+			p.NextAttempt = nil
 		}
 	})
 }

@@ -1,7 +1,6 @@
 package refs
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -276,16 +275,24 @@ func (t *Table) updateFrontRunner(ref catalog.Ref, delivery *activeDelivery) {
 	defer t.mu.Unlock()
 
 	others := t.competitors(ref, delivery)
-	isFrontRunner := len(others) > 0 && t.deliveries[ref] == delivery && t.entries[ref].demotedRevision == 0
+	isFrontRunner := len(others) > 0 && t.deliveries[ref] == delivery && !t.entries[ref].isDemoted()
 	for otherRef, other := range others {
-		byBytesLeft := cmp.Compare(other.bytesLeft.Load(), delivery.bytesLeft.Load())
-		byAge := catalog.CompareAge(other.record, delivery.record)
-		otherWins := cmp.Or(byBytesLeft, byAge) < 0
-		if otherWins && other.priority == delivery.priority && t.entries[otherRef].demotedRevision == 0 {
+		if other.winsOver(delivery) && other.priority == delivery.priority && !t.entries[otherRef].isDemoted() {
 			isFrontRunner = false
 		}
 	}
 	delivery.isFrontRunner.Store(isFrontRunner)
+}
+
+// winsOver reports whether d has fewer bytes left than other, or as many and a newer image.
+func (d *activeDelivery) winsOver(other *activeDelivery) bool {
+	ownBytesLeft := d.bytesLeft.Load()
+	otherBytesLeft := other.bytesLeft.Load()
+	if ownBytesLeft != otherBytesLeft {
+		return ownBytesLeft < otherBytesLeft
+	}
+	isNewer := catalog.CompareAge(d.record, other.record) < 0
+	return isNewer
 }
 
 // competitors returns the deliveries that compete with the given delivery: they fetch other images of the same

@@ -215,25 +215,38 @@ func (t *Table) stageByRecord(snap *catalog.Snapshot, record *catalogv1.Record, 
 		}
 	}
 
-	// Below, Optional means that the record has expired. Believed is like Now, but stands still while the
-	// clock is in doubt.
-	isImage := func(target catalog.Target) bool { return target.Descriptor.GetDigest() == digest }
-	isDeletedImage := catalog.Tombstone(record) && record.GetTarget().GetDigest() == digest
-	switch {
-	case groupKeepsImage && catalog.Expired(record):
-		return Expired, nil
-	case groupKeepsImage:
-		return Wanted, nil
-	case catalog.Purges(record, digest):
-		return Purged, nil
-	case slices.ContainsFunc(snap.FrozenContent(ref), isImage):
-		return Undoable, nil
-	case catalog.Optional(record):
-		// The record became a tombstone because no site has the image any more, so there is nothing to undo.
-	case isDeletedImage && t.deps.Env.Believed().Before(view.UndoUntil(record)):
-		return Undoable, nil
+	if !groupKeepsImage {
+		return t.stageIfNotKept(snap, record, digest), nil
 	}
-	return Unwanted, nil
+	if catalog.Expired(record) {
+		return Expired, nil
+	}
+	return Wanted, nil
+}
+
+// stageIfNotKept returns the stage that a record gives to an image that the group does not keep.
+func (t *Table) stageIfNotKept(snap *catalog.Snapshot, record *catalogv1.Record, digest string) Stage {
+	if catalog.Purges(record, digest) {
+		return Purged
+	}
+
+	// A new machine in a frozen group may need the image.
+	isImage := func(target catalog.Target) bool { return target.Descriptor.GetDigest() == digest }
+	if slices.ContainsFunc(snap.FrozenContent(catalog.RefOf(record)), isImage) {
+		return Undoable
+	}
+
+	// The record has expired: it became a tombstone because no site has the image any more. There is nothing to undo.
+	if catalog.Optional(record) {
+		return Unwanted
+	}
+
+	// A deletion can be undone for some time. Believed is like Now, but stands still while the clock is in doubt.
+	isDeletedImage := catalog.Tombstone(record) && record.GetTarget().GetDigest() == digest
+	if isDeletedImage && t.deps.Env.Believed().Before(t.deps.Desired.UndoUntil(record)) {
+		return Undoable
+	}
+	return Unwanted
 }
 
 // HoldsPrivately reports whether the hold of an image belongs in fanout's private repository.
