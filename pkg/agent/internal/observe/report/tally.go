@@ -61,16 +61,16 @@ func (t *Tally) replaceFailure(ref string, previous, current *treev1.PendingRef)
 	// A lasting failure is one that only a person can remove, such as a full quota. A later attempt may fail
 	// at an earlier step, for example at the link, although the quota is still full. So if the attempt got no
 	// further, list the ref under its lasting failure as well as under the new cause.
-	if lastingReport != nil && failedEarlier(previous, current) {
+	if lastingReport != nil && failedWithoutProgress(previous, current) {
 		lastingReport = proto.CloneOf(lastingReport)
 		lastingReport.NextAttempt = current.GetNextAttempt()
 		t.failed.add(ref, lastingReport)
 	}
 }
 
-// failedEarlier reports whether an attempt has failed for a passing cause, and got no further than the
+// failedWithoutProgress reports whether an attempt has failed for a passing cause, and got no further than the
 // previous one.
-func failedEarlier(previous, current *treev1.PendingRef) bool {
+func failedWithoutProgress(previous, current *treev1.PendingRef) bool {
 	hasFailed := current.GetAttempts() > 0
 	if !hasFailed || causes.LastsForImage(current.GetTrouble()) {
 		return false
