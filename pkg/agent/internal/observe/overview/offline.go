@@ -101,9 +101,6 @@ const recentRevisions = 2000
 // During a rollout, a record has a release: an entry with the rollout's ID, its image, and the groups that
 // should serve that image. A rollback removes this entry. So the site has missed a rollback if it had a
 // release that the current record lacks.
-//
-// If the record that the site had is no longer known, the site is assumed to have had the release of the
-// rollout that made the last change.
 func (o *Overview) missesRollbackByRecords(report *treev1.SiteHealth, since time.Time) bool {
 	if o.Config.Headquarters() {
 		return false
