@@ -1,7 +1,6 @@
 package diagnose
 
 import (
-	"cmp"
 	"os"
 	"slices"
 	"strings"
@@ -177,10 +176,9 @@ func newestEssential(members []*adminv1.DoctorResponse, name string) (site strin
 				continue
 			}
 
-			// A higher version is better. If the versions are equal, the site whose name sorts first is
-			// better.
-			isBetter := cmp.Or(cmp.Compare(e.GetVersion(), best.GetVersion()), cmp.Compare(site, m.GetSite())) > 0
-			if best == nil || isBetter {
+			isNewer := e.GetVersion() > best.GetVersion()
+			winsTie := e.GetVersion() == best.GetVersion() && m.GetSite() < site
+			if best == nil || isNewer || winsTie {
 				site = m.GetSite()
 				best = e
 			}
@@ -202,18 +200,16 @@ func areEquivalent(a, b *adminv1.Essential) bool {
 // with the same fix.
 var selfCheckedEssentials = []string{backupCheckName, projectWebhooksCheckName}
 
-// addWarning adds the warning about an essential to a response. What it does depends on the response's check
-// of the same name:
-//
-//   - If that check has passed, the warning replaces it.
-//   - If that check has not passed, and is in selfCheckedEssentials, the warning would repeat it and is left out.
-//   - In all other cases, the warning is appended.
+// addWarning adds the warning about an essential to a response, which may have a check of the same name.
 func addWarning(resp *adminv1.DoctorResponse, warning Check) {
 	i := slices.IndexFunc(resp.GetChecks(), func(c *adminv1.Check) bool { return c.GetName() == warning.Name })
-	switch {
-	case i >= 0 && resp.Checks[i].GetState() == CheckOK:
+	hasSameName := i >= 0
+	if hasSameName && resp.Checks[i].GetState() == CheckOK {
 		resp.Checks[i] = warning.Message()
-	case i < 0 || !slices.Contains(selfCheckedEssentials, warning.Name):
-		resp.Checks = append(resp.Checks, warning.Message())
+		return
 	}
+	if hasSameName && slices.Contains(selfCheckedEssentials, warning.Name) {
+		return // the member's own check has not passed, and the warning would repeat it
+	}
+	resp.Checks = append(resp.Checks, warning.Message())
 }

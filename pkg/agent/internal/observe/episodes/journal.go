@@ -115,6 +115,9 @@ func newJournal(group string, stored []*episode, now time.Time) *journal {
 	return j
 }
 
+// isRecorded reports whether an episode is in the journal. It gets its number at that time.
+func isRecorded(e *episode) bool { return e.GetNumber() != 0 }
+
 // isPrehistory reports whether an episode is the prehistory of its group: the only episode without a start. It
 // is not about a problem, but stands for the time before the group was first seen, when nothing was recorded
 // about it.
@@ -185,7 +188,6 @@ func (j *journal) update(tree *adminv1.TreeResponse, problems []problem.Problem,
 	// End or forget the problems that are not in the list any more.
 	for _, id := range slices.Sorted(maps.Keys(j.recent)) {
 		tracked := j.recent[id]
-		isRecorded := tracked.episode.GetNumber() != 0
 		switch {
 		case j.isPresent(id):
 			// The problem still exists.
@@ -193,17 +195,19 @@ func (j *journal) update(tree *adminv1.TreeResponse, problems []problem.Problem,
 			delete(j.recent, id)
 		case tracked.episode.GetEnd() != nil:
 			// The episode has ended, but the problem may still return and continue it.
-		case !isRecorded && j.echoesOutage(tracked.episode):
+		case isRecorded(tracked.episode):
+			// End the episode only if its subject can report. Otherwise leave it open.
+			if j.visibility.wouldBeListed(tracked.episode) {
+				tracked.episode = withEnd(tracked.episode, now)
+				j.put(tracked.episode)
+				changed = append(changed, tracked.episode)
+			}
+		case j.echoesOutage(tracked.episode):
 			// Forget the problem, so that it does not count as an occurrence.
 			delete(j.recent, id)
-		case !isRecorded:
+		default:
+			// The problem has ended before it was recorded.
 			tracked.episode = withEnd(tracked.episode, now)
-
-			// The episode is recorded. End it only if its subject can report, and otherwise leave it open.
-		case j.visibility.wouldBeListed(tracked.episode):
-			tracked.episode = withEnd(tracked.episode, now)
-			j.put(tracked.episode)
-			changed = append(changed, tracked.episode)
 		}
 	}
 
@@ -311,7 +315,7 @@ func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
 		e.Count = e.GetCount() + 1
 		e.LastStart = timestamppb.New(start)
 		e.PauseSeconds += start.Sub(old.GetEnd().AsTime()).Seconds()
-	case old.GetNumber() == 0:
+	case !isRecorded(old):
 		// The problem continues, and is not recorded yet.
 		tracked.observedFor += max(0, now.Sub(j.updatedAt))
 	default:
@@ -334,7 +338,7 @@ func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
 	// for it.
 	tracked.episode = e
 	isNotable := tracked.observedFor >= notableAfter || e.GetCount() >= notableCount
-	if e.GetNumber() == 0 {
+	if !isRecorded(e) {
 		if !isNotable || j.isFull() {
 			return false
 		}
@@ -347,7 +351,7 @@ func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
 // without any new report.
 func (j *journal) hasPendingDecisions() bool {
 	for _, t := range j.recent {
-		if t.episode.GetNumber() == 0 && t.episode.GetEnd() == nil {
+		if !isRecorded(t.episode) && t.episode.GetEnd() == nil {
 			return true
 		}
 	}

@@ -57,8 +57,7 @@ func (j *journal) takeNotifications(now time.Time, isWanted func(notify.Problem)
 	for _, id := range slices.Sorted(maps.Keys(j.present)) {
 		e := j.recent[id].episode
 		p := j.present[id]
-		isRecorded := e.GetNumber() != 0
-		isDue := notified[id] == nil && isRecorded && hasLasted(e, now)
+		isDue := notified[id] == nil && isRecorded(e) && hasLasted(e, now)
 		if !isDue || p.Severity == problem.Advice {
 			continue
 		}
@@ -126,9 +125,18 @@ func hasStayedAway(history []*episode, now time.Time) bool {
 		}
 	}
 
-	// One occurrence selects the first delay, two select the second, and more select the last.
-	delay := endDelays[min(max(occurrences, 1), len(endDelays))-1]
-	return now.Sub(end.AsTime()).Abs() >= delay
+	return now.Sub(end.AsTime()).Abs() >= delayOfEnd(occurrences)
+}
+
+// delayOfEnd returns the entry of endDelays for a problem with the given number of recent occurrences.
+func delayOfEnd(occurrences int) time.Duration {
+	if occurrences <= 1 {
+		return endDelays[0]
+	}
+	if occurrences > len(endDelays) {
+		return endDelays[len(endDelays)-1]
+	}
+	return endDelays[occurrences-1]
 }
 
 // setNotified replaces an episode in the journal with a copy that has the given mark.

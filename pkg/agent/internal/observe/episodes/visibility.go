@@ -144,9 +144,8 @@ func mayOmit(member *adminv1.TreeMember, e *episode) bool {
 		// A site that is still behind may be missing from the list in two cases. Either an error state has
 		// replaced the state "behind". Or the site's report still has the problem, but the list leaves it out
 		// because the group has a problem of its own.
-		isSame := func(p problem.Problem) bool { return p.Cause == e.GetCause() }
 		hiddenByError := hasError && member.GetLag() > 0
-		hiddenByGroup := member != nil && slices.ContainsFunc(problem.OfSite(member, "", nil), isSame)
+		hiddenByGroup := member != nil && reportsCause(member, e.GetCause())
 		return hiddenByError || hiddenByGroup
 	case member.GetAllTroubles():
 		return false // the site reports all of its conditions
@@ -159,6 +158,11 @@ func mayOmit(member *adminv1.TreeMember, e *episode) bool {
 		return e.GetCause() == cause.Drift || e.GetCause() == cause.NewerThanBackup
 	}
 	return hasError
+}
+
+// reportsCause reports whether a site's report, taken alone, leads to a problem with the given cause.
+func reportsCause(member *adminv1.TreeMember, wanted string) bool {
+	return slices.ContainsFunc(problem.OfSite(member, "", nil), func(p problem.Problem) bool { return p.Cause == wanted })
 }
 
 // hasChangedLately reports whether the contact with any subject has changed so recently that isCredible or

@@ -66,12 +66,13 @@ func (o *Overview) groupsNamed(view tree.HealthView, text string) []string {
 		return []string{text}
 	}
 
-	matches := func(g string) bool { return strings.HasSuffix(g, "/"+text) }
-	if text != "" && !slices.ContainsFunc(groups, matches) {
-		names := groupconfig.DisplayNames(o.Node.Catalog().GroupConfigs())
-		matches = func(g string) bool { return strings.EqualFold(names[g], text) }
+	byEndOfPath := slices.DeleteFunc(slices.Clone(groups), func(g string) bool { return !strings.HasSuffix(g, "/"+text) })
+	if len(byEndOfPath) > 0 || text == "" {
+		return byEndOfPath
 	}
-	return slices.DeleteFunc(groups, func(g string) bool { return !matches(g) })
+
+	displayNames := groupconfig.DisplayNames(o.Node.Catalog().GroupConfigs())
+	return slices.DeleteFunc(groups, func(g string) bool { return !strings.EqualFold(displayNames[g], text) })
 }
 
 // FindRef parses a name as a ref, and reports whether the catalog has a record of it.

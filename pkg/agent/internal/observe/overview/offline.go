@@ -84,7 +84,8 @@ func purgesIn(snap *catalog.Snapshot) (purges []*catalogv1.Record) {
 // which only headquarters stores.
 func missesRollback(snap *catalog.Snapshot, group string) bool {
 	hasRelease := func(g *catalogv1.RolloutGroup) bool {
-		return g.GetGroup() == group && g.GetAttempts() > 0 && g.GetPhase() != catalog.GroupRolledBack
+		gotRelease := g.GetAttempts() > 0
+		return g.GetGroup() == group && gotRelease && g.GetPhase() != catalog.GroupRolledBack
 	}
 	return slices.ContainsFunc(snap.Rollouts(), func(r *catalogv1.Rollout) bool {
 		return r.GetUndone() != nil && slices.ContainsFunc(r.GetGroups(), hasRelease)
@@ -107,36 +108,51 @@ func (o *Overview) missesRollbackByRecords(report *treev1.SiteHealth, since time
 	}
 
 	snap := o.Node.Catalog()
-	fromRevision := report.GetRevision()
-	if !status.HasReported(report) {
-		fromRevision = max(snap.Position().GetRevision(), recentRevisions) - recentRevisions
-	}
-
-	for rec := range snap.Since(fromRevision) {
-		rolloutID := desired.ChangedBy(rec)
-		if rolloutID == "" || !o.Subscribes(report.GetGroup(), rec.GetRepository()) {
+	for rec := range snap.Since(lastRevisionAt(report, snap)) {
+		if desired.ChangedBy(rec) == "" || !o.Subscribes(report.GetGroup(), rec.GetRepository()) {
 			continue
 		}
 
-		// First assume that the site had the release of that rollout. If the site's last report is not known,
-		// assume it only for a record that changed during the outage. If the record that the site had is still
-		// known, use its release instead.
-		mayHaveHadRelease := status.HasReported(report) || rec.GetPublishedAt().AsTime().After(since)
-		if recordAtSite := o.recordAt(report, catalog.RefOf(rec)); recordAtSite != nil {
-			releaseAtSite := desired.ReleaseFor(recordAtSite, report.GetGroup())
-			// A release also leaves the record when its image becomes the tag's image for all groups. That is
-			// no rollback.
-			hasBecomeBase := releaseAtSite.GetTarget().GetDigest() == catalog.TagDigest(rec)
-			rolloutID = releaseAtSite.GetRollout()
-			mayHaveHadRelease = releaseAtSite.GetRollout() != "" && !hasBecomeBase
-		}
-
+		rolloutID, mayHaveHadRelease := o.rolloutAtSite(report, rec, since)
 		isOfRollout := func(release *catalogv1.Release) bool { return release.GetRollout() == rolloutID }
 		if mayHaveHadRelease && !slices.ContainsFunc(rec.GetReleases(), isOfRollout) {
 			return true
 		}
 	}
 	return false
+}
+
+// lastRevisionAt returns the revision that a site has reported. Without a report, it assumes that the site is
+// recentRevisions behind.
+func lastRevisionAt(report *treev1.SiteHealth, snap *catalog.Snapshot) uint64 {
+	if status.HasReported(report) {
+		return report.GetRevision()
+	}
+	if head := snap.Position().GetRevision(); head > recentRevisions {
+		return head - recentRevisions
+	}
+	return 0
+}
+
+// rolloutAtSite returns the rollout whose release of a ref a site may have had when it went offline at the time since.
+// rec is the ref's current record, which a rollout has changed. ok is false if the site had no release that can have
+// been rolled back.
+func (o *Overview) rolloutAtSite(
+	report *treev1.SiteHealth, rec *catalogv1.Record, since time.Time,
+) (rolloutID string, ok bool) {
+	if recordAtSite := o.recordAt(report, catalog.RefOf(rec)); recordAtSite != nil {
+		release := desired.ReleaseFor(recordAtSite, report.GetGroup())
+		// A release also leaves the record when its image becomes the tag's image for all groups. That is no rollback.
+		hasBecomeBase := release.GetTarget().GetDigest() == catalog.TagDigest(rec)
+		return release.GetRollout(), release.GetRollout() != "" && !hasBecomeBase
+	}
+
+	// The record that the site had is no longer known, so assume the rollout that made the last change.
+	if status.HasReported(report) {
+		return desired.ChangedBy(rec), true
+	}
+	changedDuringOutage := rec.GetPublishedAt().AsTime().After(since)
+	return desired.ChangedBy(rec), changedDuringOutage
 }
 
 // purgeTime is how long a purge is assumed to take at a site whose last report is not known.

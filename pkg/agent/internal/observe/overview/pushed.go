@@ -172,8 +172,8 @@ func (o *Overview) servedAtHeadquarters(ctx context.Context, ref catalog.Ref) ma
 	}
 
 	out := map[string]trust.Receipt{}
-	// This is no request that watches (false), so only very recent replies are taken from the cache.
-	for q, receipt := range o.served.get(ctx, questions, false) {
+	const watch = false // so only very recent replies are taken from the cache
+	for q, receipt := range o.served.get(ctx, questions, watch) {
 		if receipt.Asked {
 			out[q.site] = receipt
 		}
@@ -213,7 +213,9 @@ func (o *Overview) tagsToAsk(ctx context.Context, repository string) (refs []cat
 	}
 
 	// Keep the last maxNewTags tags. Registries sort their tags by name, so these are often the newest.
-	refs = refs[max(0, len(refs)-maxNewTags):]
+	if len(refs) > maxNewTags {
+		refs = refs[len(refs)-maxNewTags:]
+	}
 
 	known := Newest(snap.Repository(repository))
 	for _, rec := range known[:min(len(known), maxKnownTags)] {

@@ -307,44 +307,62 @@ func (n nameResolver) resolveRepository(parsed pasted.Name) (string, error) {
 		name = parsed.Repository
 	}
 
-	// The address of a Harbor page lacks the name of the project, so only the end of the name can be compared.
-	// Any other name may be the name under which a site's registry stores the repository.
-	matches := func(repository string) bool { return repository == name || strings.HasSuffix(repository, "/"+name) }
-	if !parsed.IsHarborPage {
-		rules := n.namingRules()
-		if n.isInCatalog(name) || n.use == usePublish || len(rules) == 0 {
-			return name, nil
-		}
-		matches = func(repository string) bool {
-			return slices.ContainsFunc(rules, func(r *rename.Map) bool {
-				nameAtSite := r.Name(repository)
-				return nameAtSite == name || nameAtSite == parsed.Repository
-			})
-		}
+	if parsed.IsHarborPage {
+		return n.resolveHarborPage(name)
 	}
+	return n.resolveNameAtSite(name, parsed)
+}
 
+// resolveHarborPage returns the repository that the address of a Harbor page names. The address lacks the name of the
+// project, so only the end of the repository's name can be compared.
+func (n nameResolver) resolveHarborPage(name string) (string, error) {
 	var found []string
 	for repository := range n.snap.Repositories("**") {
-		if matches(repository) {
+		if repository == name || strings.HasSuffix(repository, "/"+name) {
 			found = append(found, repository)
 		}
 	}
 
-	// A request that changes something must use the catalog's name, and not the name in a site's registry.
-	acceptsMatch := parsed.IsHarborPage || n.use == useRead
-	switch {
-	case len(found) > 1:
-		return "", ambiguousNameError(name, found)
-	case len(found) == 1 && acceptsMatch:
-		return found[0], nil
-	case len(found) == 1:
-		return "", status.Errorf(codes.NotFound, "%s is not in the catalog; a site's registry has %s under this name: "+
-			"write %[2]s", name, found[0])
-	case parsed.IsHarborPage:
+	switch len(found) {
+	case 0:
 		return "", status.Errorf(codes.NotFound, "no repository of the catalog is named %s, in any project; "+
 			"'fanoutctl images' lists them", name)
+	case 1:
+		return found[0], nil
 	}
-	return name, nil
+	return "", ambiguousNameError(name, found)
+}
+
+// resolveNameAtSite returns the repository that a site's registry stores under name, or under parsed.Repository. It
+// returns name if the catalog has it, if the request publishes, or if nothing matches.
+func (n nameResolver) resolveNameAtSite(name string, parsed pasted.Name) (string, error) {
+	rules := n.namingRules()
+	if n.isInCatalog(name) || n.use == usePublish || len(rules) == 0 {
+		return name, nil
+	}
+
+	var found []string
+	for repository := range n.snap.Repositories("**") {
+		for _, r := range rules {
+			if nameAtSite := r.Name(repository); nameAtSite == name || nameAtSite == parsed.Repository {
+				found = append(found, repository)
+				break
+			}
+		}
+	}
+
+	if len(found) == 0 {
+		return name, nil
+	}
+	if len(found) > 1 {
+		return "", ambiguousNameError(name, found)
+	}
+	// A request that changes something must use the catalog's name, and not the name in a site's registry.
+	if n.use != useRead {
+		return "", status.Errorf(codes.NotFound, "%s is not in the catalog; a site's registry has %s under this name: "+
+			"write %[2]s", name, found[0])
+	}
+	return found[0], nil
 }
 
 // hasHost reports whether the first part of a name is the host of a registry, and not a part of the

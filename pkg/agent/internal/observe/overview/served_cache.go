@@ -48,16 +48,24 @@ type reply struct {
 	receipt trust.Receipt
 }
 
+// watchedReplyAge is how long a request that watches can use a cached reply.
+const watchedReplyAge = 30 * time.Second
+
 // maxAge returns how long a cached reply can be used. A request that watches is repeated all the time, so it
 // uses replies for longer. But a reply with an unexpected image always expires soon.
 func (r reply) maxAge(q question, watch bool) time.Duration {
-	switch {
-	case r.failed && !watch:
+	if r.failed {
+		if watch {
+			return watchedReplyAge
+		}
 		return 10 * time.Second
-	case !r.failed && status.ServedDigest(r.receipt) != q.digest: // the site may be about to repair that
-		return time.Second
-	case watch:
-		return 30 * time.Second
+	}
+
+	if status.ServedDigest(r.receipt) != q.digest {
+		return time.Second // the site may be about to repair that
+	}
+	if watch {
+		return watchedReplyAge
 	}
 	return 3 * time.Second
 }

@@ -214,15 +214,7 @@ func (o *Overview) TreeGroup(report *treev1.GroupHealth, sites []*treev1.SiteHea
 	}
 	numberChecksums(group.GetMembers())
 
-	// OwnReason is the part of the reason that does not repeat the reason of a member.
-	group.OwnReason = new(group.GetReason())
-	for _, member := range group.GetMembers() {
-		reason := group.GetReason()
-		repeatsMember := reason == member.GetReason() || reason == member.GetSite()+": "+member.GetReason()
-		if repeatsMember {
-			group.OwnReason = new("")
-		}
-	}
+	group.OwnReason = new(reasonOfGroupAlone(group))
 
 	if override := report.GetRateOverride(); override.GetUntil().AsTime().After(o.Env.Now()) {
 		prependReason(group, budgets.DescribeOverride(override))
@@ -232,6 +224,17 @@ func (o *Overview) TreeGroup(report *treev1.GroupHealth, sites []*treev1.SiteHea
 		prependReason(group, causes.DescribeFrozen(freeze))
 	}
 	return group
+}
+
+// reasonOfGroupAlone returns the reason of a group, or "" if it only repeats the reason of a member.
+func reasonOfGroupAlone(group *adminv1.TreeGroup) string {
+	reason := group.GetReason()
+	for _, member := range group.GetMembers() {
+		if reason == member.GetReason() || reason == member.GetSite()+": "+member.GetReason() {
+			return ""
+		}
+	}
+	return reason
 }
 
 // prependReason adds a reason that concerns a whole group.
@@ -304,7 +307,9 @@ func (o *Overview) treeMember(report *treev1.SiteHealth, head uint64) *adminv1.T
 	}
 
 	if report.GetRegistryType() != "none" && status.HasReported(report) {
-		member.Lag = max(head, report.GetRevision()) - report.GetRevision()
+		if head > report.GetRevision() {
+			member.Lag = head - report.GetRevision()
+		}
 		member.LagSeconds = o.Lag(report).Seconds()
 	}
 

@@ -145,10 +145,10 @@ func (r *Health) accountExpiry(ctx context.Context, client *harbor.Client) (*tre
 		return nil, err
 	}
 
-	// The agent can read its own account only if this version of Harbor has rights on robot accounts. The
-	// argument false leaves out the rights for webhooks.
+	// The agent can read its own account only if this version of Harbor has rights on robot accounts.
+	const withWebhooks = false
 	isAboutRobots := func(right harbor.Right) bool { return right.Resource == "robot" }
-	if !slices.ContainsFunc(harborrights.For(version, false), isAboutRobots) {
+	if !slices.ContainsFunc(harborrights.For(version, withWebhooks), isAboutRobots) {
 		return nil, nil
 	}
 
