@@ -341,7 +341,7 @@ func (ic *ItemChecker) shouldHave(ctx context.Context, rec *catalogv1.Record) (b
 
 	switch ic.Auditor.Refs.Pending(ref).GetState() {
 	case "", refs.Drifted, refs.Accepted, refs.Held:
-	// No delivery is in progress.
+		// No delivery is in progress, so the checks below decide.
 	default:
 		return false, nil
 	}

@@ -27,8 +27,6 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, record *catalogv1.Reco
 		}
 	}
 
-	// A tag that moves alone may still have to wait for an earlier phase of its release. For example, a Helm
-	// chart moves after the images.
 	others := dr.movingWith(record, rollout, isRollback)
 	if len(others) == 0 {
 		if len(record.GetReleases()) == 0 && desired.ChangedBy(record) == "" {
