@@ -35,6 +35,15 @@ type need struct {
 	presentPlatforms []string
 }
 
+// allPlatforms is the selection that includes all platforms.
+const allPlatforms = ""
+
+// isPresent reports whether a site of the group has the content for a selection of platforms, so that no disk
+// is needed for it.
+func (n need) isPresent(selection string) bool {
+	return slices.Contains(n.presentPlatforms, selection) || slices.Contains(n.presentPlatforms, allPlatforms)
+}
+
 // needsHere returns the records whose content this site lacks, the newest first.
 func (s *Service) needsHere() (needs []need, _ error) {
 	if err := s.requireRegistry(); err != nil {
@@ -139,12 +148,8 @@ func (s *Service) needsBelow(group string) (needs []need, _ error) {
 				}
 			}
 
-			// No disk is needed for platforms that a site of the group has. The empty selection includes all
-			// platforms.
-			n.lackingPlatforms = slices.DeleteFunc(n.lackingPlatforms, func(p string) bool {
-				return slices.Contains(n.presentPlatforms, p) || slices.Contains(n.presentPlatforms, "")
-			})
-			if len(n.lackingPlatforms)+len(n.presentPlatforms) > 0 {
+			n.lackingPlatforms = slices.DeleteFunc(n.lackingPlatforms, n.isPresent)
+			if len(n.lackingPlatforms) > 0 || len(n.presentPlatforms) > 0 {
 				needs = append(needs, n)
 			}
 		}

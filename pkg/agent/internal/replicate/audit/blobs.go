@@ -136,19 +136,26 @@ func (c *checker) checkForeign(
 
 	switch {
 	case errors.Is(err, registry.ErrNotFound):
-		if hadBlob, _ := c.auditor.Store.HasBlob(c.repo, digest); hadBlob {
-			damage = c.auditor.damageOf(err, local.KindMissingBlob)
-			break
-		}
-		isAvailable, findErr := c.auditor.Sites.FindForeign(ctx, purpose, digest)
-		if findErr == nil && isAvailable {
-			damage = &local.Damage{
-				Kind:   local.KindMissingBlob,
-				Reason: "the registry lacks this foreign layer, and headquarters has it now",
-			}
-		}
+		damage = c.absentForeignDamage(ctx, purpose, digest, err)
 	case err != nil:
 		damage = c.auditor.unreadableDamage(err)
 	}
 	return c.cacheBlobResult(ctx, digest, damage)
+}
+
+// absentForeignDamage returns the damage of a foreign layer for which the registry has returned notFoundErr. It
+// returns nil if the layer may be absent.
+func (c *checker) absentForeignDamage(
+	ctx context.Context, purpose *transferv1.Purpose, digest string, notFoundErr error,
+) *local.Damage {
+	if hadBlob, _ := c.auditor.Store.HasBlob(c.repo, digest); hadBlob {
+		return c.auditor.damageOf(notFoundErr, local.KindMissingBlob)
+	}
+	if isAvailable, err := c.auditor.Sites.FindForeign(ctx, purpose, digest); err != nil || !isAvailable {
+		return nil
+	}
+	return &local.Damage{
+		Kind:   local.KindMissingBlob,
+		Reason: "the registry lacks this foreign layer, and headquarters has it now",
+	}
 }

@@ -410,18 +410,7 @@ func (c *checker) checkManifest(ctx context.Context, digest string) (*local.Dama
 	}
 
 	c.counts.manifests.Add(1)
-	var err error
-	if c.deep {
-		var manifest registry.Manifest
-		manifest, err = c.auditor.Registry.Manifest(ctx, c.repo, digest)
-		if err == nil {
-			size := len(manifest.Content)
-			c.counts.bytes.Add(int64(size))
-			err = c.limiter.WaitN(ctx, min(size, c.limiter.Burst()))
-		}
-	} else {
-		_, err = c.auditor.Registry.Resolve(ctx, c.repo, digest)
-	}
+	err := c.requestManifest(ctx, digest)
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
@@ -429,6 +418,23 @@ func (c *checker) checkManifest(ctx context.Context, digest string) (*local.Dama
 	damage := c.auditor.damageOf(err, local.KindMissingManifest)
 	c.manifests[digest] = damage
 	return damage, nil
+}
+
+// requestManifest asks the registry for a manifest in the current repository. A deep checker reads it, and any
+// other checker only resolves it.
+func (c *checker) requestManifest(ctx context.Context, digest string) error {
+	if !c.deep {
+		_, err := c.auditor.Registry.Resolve(ctx, c.repo, digest)
+		return err
+	}
+
+	manifest, err := c.auditor.Registry.Manifest(ctx, c.repo, digest)
+	if err != nil {
+		return err
+	}
+	size := len(manifest.Content)
+	c.counts.bytes.Add(int64(size))
+	return c.limiter.WaitN(ctx, min(size, c.limiter.Burst()))
 }
 
 // unreadableDamage returns the damage of content that the registry failed to return with err.

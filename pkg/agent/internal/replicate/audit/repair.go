@@ -168,11 +168,7 @@ func (x *Auditor) dropDamaged(ctx context.Context, defect local.Defect) (blocker
 		return "", x.Store.ForgetDigest(defect.Digest)
 	}
 
-	advice := "remove the file " + causes.BlobFile(defect.Digest) + " from the registry's storage, and it is sent again"
-	if digests.IsSHA512(defect.Digest) {
-		advice = "remove it from the registry's storage, and it is sent again"
-	}
-
+	advice := removalAdvice(defect.Digest)
 	isCorruptBlob := !defect.Manifest && defect.Kind == local.KindWrongBytes
 	if x.Config.Registry.Type == registry.TypeHarbor && isCorruptBlob {
 		return "", nil // The delivery will fail, and its error contains the advice.
@@ -192,7 +188,20 @@ func (x *Auditor) dropDamaged(ctx context.Context, defect local.Defect) (blocker
 		return "the registry keeps its copy when the content is put again; " + advice, nil
 	}
 
-	// The blob has wrong bytes, so delete it.
+	return x.deleteCorruptBlob(ctx, defect, advice)
+}
+
+// removalAdvice explains how a person can remove damaged content from the registry's storage.
+func removalAdvice(digest string) string {
+	if digests.IsSHA512(digest) {
+		return "remove it from the registry's storage, and it is sent again"
+	}
+	return "remove the file " + causes.BlobFile(digest) + " from the registry's storage, and it is sent again"
+}
+
+// deleteCorruptBlob deletes a blob with wrong bytes through the registry's API. It returns a blocker that ends
+// with advice, since the registry may keep the file.
+func (x *Auditor) deleteCorruptBlob(ctx context.Context, defect local.Defect, advice string) (blocker string, err error) {
 	err = x.Registry.DeleteBlob(ctx, defect.Ref.Repository, defect.Digest)
 	if x.Registry.HasPrivateHolds(defect.Ref.Repository) {
 		// The blob may also be in the repository of held content, or only there.

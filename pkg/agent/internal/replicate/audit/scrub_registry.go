@@ -308,23 +308,29 @@ func (ic *ItemChecker) repair(
 	}
 	ic.Metrics.Damaged.Inc()
 
+	ic.Auditor.Events.Warning("Scrubbed", defects[0].Ref.String(), describeRepair(digest, defects, blockers[digest]))
+	ic.Auditor.Logger.Warn("the registry lost or damaged content",
+		"digest", digest, "reason", defects[0].Kind+": "+defects[0].Reason, "count", len(defects))
+	return nil
+}
+
+// describeRepair returns the text of the event about a lost or damaged digest. defects must not be empty.
+// blocker is empty if the repair needs no help from a person.
+func describeRepair(digest string, defects []local.Defect, blocker string) string {
 	var names []string
 	for _, d := range defects[:min(len(defects), maxRefsInEvent)] {
 		names = append(names, d.Ref.String())
 	}
+
 	text := fmt.Sprintf("%s of %s: %s", defects[0].Kind, digest, defects[0].Reason)
-	if why := blockers[digest]; why != "" {
-		text += "; " + why
+	if blocker != "" {
+		text += "; " + blocker
 	}
 	text += "; delivered again: " + strings.Join(names, ", ")
 	if n := len(defects) - len(names); n > 0 {
 		text += fmt.Sprintf(" and %d more", n)
 	}
-
-	ic.Auditor.Events.Warning("Scrubbed", defects[0].Ref.String(), text)
-	ic.Auditor.Logger.Warn("the registry lost or damaged content",
-		"digest", digest, "reason", defects[0].Kind+": "+defects[0].Reason, "count", len(defects))
-	return nil
+	return text
 }
 
 // shouldHave reports whether this site's registry should have all content of a record. The scrub repairs only

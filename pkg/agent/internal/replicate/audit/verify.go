@@ -417,13 +417,9 @@ func (v *verification) recheck(ctx context.Context) error {
 			continue
 		}
 
-		for i := range result.defects {
-			if why := failureReasons[ref.String()]; why != "" {
-				result.defects[i].Reason += "; repairing it fails: " + why
-			}
-			if why := cmp.Or(v.blockers[result.defects[i].Digest], fixes[ref.String()]); why != "" {
-				result.defects[i].Reason += "; " + why
-			}
+		id := ref.String()
+		for i, d := range result.defects {
+			result.defects[i].Reason += repairNote(failureReasons[id], cmp.Or(v.blockers[d.Digest], fixes[id]))
 		}
 		v.mismatches[ref] = result
 	}
@@ -438,16 +434,24 @@ func (v *verification) recheck(ctx context.Context) error {
 		if len(v.heldDefects[ref]) == 0 {
 			v.repaired++
 		}
+		id := ref.String()
 		for i := range v.heldDefects[ref] {
-			if why := failureReasons[ref.String()]; why != "" {
-				v.heldDefects[ref][i].Reason += "; repairing it fails: " + why
-			}
-			if fix := fixes[ref.String()]; fix != "" {
-				v.heldDefects[ref][i].Reason += "; " + fix
-			}
+			v.heldDefects[ref][i].Reason += repairNote(failureReasons[id], fixes[id])
 		}
 	}
 
 	v.checker.counts.mergeFirstPass(&oldChecker.counts)
 	return nil
+}
+
+// repairNote returns the text to append to the reason of a defect that remains after a repair. It says why the
+// repair fails, and how a person can fix that. Both may be empty.
+func repairNote(failure, fix string) (note string) {
+	if failure != "" {
+		note += "; repairing it fails: " + failure
+	}
+	if fix != "" {
+		note += "; " + fix
+	}
+	return note
 }

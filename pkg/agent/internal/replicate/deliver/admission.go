@@ -46,11 +46,18 @@ var noPermit = &refs.Wait{For: queue.Permit, Reason: sentence.New("wait-permit",
 func (d *delivery) acquirePermit(bytes int64) error {
 	rank := d.deliverer.Refs.Rank(d.ref)
 	rank.Left = max(rank.Left, bytes)
-	if d.workerRef == (catalog.Ref{}) || !d.deliverer.Queue.Acquire(queue.KeyOf(d.workerRef), rank) {
+	mayWaitForLink := d.workerRef != (catalog.Ref{})
+	if !mayWaitForLink || !d.deliverer.Queue.Acquire(queue.KeyOf(d.workerRef), rank) {
 		return noPermit
 	}
 	return nil
 }
+
+// allProjects is the project name under which a shortage of the whole registry is recorded.
+const allProjects = ""
+
+// runsForOtherRef reports whether the delivery is not run by the worker of its own ref.
+func (d *delivery) runsForOtherRef() bool { return d.workerRef != d.ref }
 
 // projectName returns the registry's name for the project into which the content goes.
 func (d *delivery) projectName() string {
@@ -136,19 +143,18 @@ func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke f
 		return release, nil
 	case isFull && noRoomErr.InTransit:
 		return nil, diskBusy
-	case !isFull || d.workerRef != d.ref:
+	case !isFull || d.runsForOtherRef():
 		// The error is not about space, or this delivery runs for another ref, so no shortage is recorded.
 		return nil, err
 	}
 
 	// If another ref has already failed although it needs no more space than this one, wait for that ref.
-	// Otherwise this ref becomes the one that keeps trying. The empty project name stands for the whole
-	// registry.
-	if shortage, found := deliverer.Refs.ShortageFor("", d.ref, bytes); found {
+	// Otherwise this ref becomes the one that keeps trying.
+	if shortage, found := deliverer.Refs.ShortageFor(allProjects, d.ref, bytes); found {
 		shortage.Err = err // each ref reports how much space it lacks itself
 		return nil, shortage
 	}
-	deliverer.Refs.NoteShortage("", refs.ShortageError{Ref: d.ref, Bytes: bytes, Err: err})
+	deliverer.Refs.NoteShortage(allProjects, refs.ShortageError{Ref: d.ref, Bytes: bytes, Err: err})
 	return nil, err
 }
 
@@ -196,14 +202,13 @@ func (d *delivery) noteRefusal(bytes int64, err error) {
 	switch {
 	case errors.Is(err, registry.ErrReadOnly):
 		deliverer.registryUnwritable.Store(true)
-	case bytes == 0 || d.workerRef != d.ref || errors.As(err, new(*causes.SignatureError)):
+	case bytes == 0 || d.runsForOtherRef() || errors.As(err, new(*causes.SignatureError)):
 		// Record nothing if there was nothing to fetch, or if the attempt or the error belongs to another ref.
 	case errors.Is(err, registry.ErrQuota):
 		deliverer.Refs.NoteShortage(d.projectName(), shortage)
 	case errors.Is(err, registry.ErrDiskFull),
 		errors.As(local.WithFreeSpace(deliverer.Env, deliverer.Config.Registry, err), new(*causes.DiskFullError)):
-		// A full disk affects all projects, which the empty project name stands for.
-		deliverer.Refs.NoteShortage("", shortage)
+		deliverer.Refs.NoteShortage(allProjects, shortage)
 	case errors.Is(err, registry.ErrUnavailable):
 		// The storage of the registry may be down although the registry itself answers.
 		deliverer.registryUnwritable.Store(true)

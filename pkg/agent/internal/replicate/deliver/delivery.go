@@ -150,13 +150,18 @@ func (d *delivery) attempt(ctx context.Context) (err error) {
 func (d *delivery) withDamage(err error) error {
 	_, waits := errors.AsType[*refs.Wait](err)
 	_, isStopped := transfer.StopOf(err)
-	hasFailed := err != nil && !waits && !isStopped
-	damaged := d.progress.damaged.Load()
-	staysDamaged := damaged != nil && d.deliverer.Registry.IsSuspect(damaged.Blob)
-	if hasFailed && staysDamaged && !local.IsUnrepairedDamage(err) {
-		return fmt.Errorf("%w; replacing it: %w", damaged, err)
+	if err == nil || waits || isStopped {
+		return err // the delivery has not failed
 	}
-	return err
+
+	damaged := d.progress.damaged.Load()
+	if damaged == nil || !d.deliverer.Registry.IsSuspect(damaged.Blob) {
+		return err // no blob is damaged any more
+	}
+	if local.IsUnrepairedDamage(err) {
+		return err // the error names the damage already
+	}
+	return fmt.Errorf("%w; replacing it: %w", damaged, err)
 }
 
 // request returns the request for a manifest or blob. target is the digest of the image or referrer that
@@ -356,7 +361,10 @@ func (d *delivery) isFirstDelivery() (bool, error) {
 		return false, err
 	}
 	begun, err := d.deliverer.Store.Marked(d.progress.repo, store.Begun, digest)
-	return !begun && err == nil, err
+	if err != nil {
+		return false, err
+	}
+	return !begun, nil
 }
 
 // runStep runs one step of a plan.

@@ -73,8 +73,13 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 	dr.Refs.ConfirmAhead(record, repairNumber)
 	dr.Events.Normal("Held", ref.String(), fmt.Sprintf("all content of revision %d is here", record.GetRevision()))
 
-	// Queue the ref and the tags that move together with it, in a release or in a rollback. They may have
-	// waited for this content.
+	dr.queueWithSets(ref, record)
+	return nil
+}
+
+// queueWithSets queues a ref and the tags that move together with it, in a release or in a rollback. They may
+// have waited for the content of its record.
+func (dr *Deliverer) queueWithSets(ref catalog.Ref, record *catalogv1.Record) {
 	dr.Queue.Add(queue.KeyOf(ref))
 	for _, release := range record.GetReleases() {
 		for _, isRollback := range []bool{false, true} {
@@ -83,7 +88,6 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 			}
 		}
 	}
-	return nil
 }
 
 // holdPin holds the image of a pin, so that the tag can be put back without a transfer. repairNumber is the
@@ -220,30 +224,49 @@ func (d *delivery) chooseLocation(ctx context.Context) (err error) {
 	heldIn := reg.LocationOf(ownRepo, digest)
 	switch {
 	case d.progress.repo != ownRepo:
-		// The content goes into the private repository. Its hold there may exist already.
-		d.progress.otherRepo = ownRepo
-		d.progress.hadImage, err = d.deliverer.Store.MayHold(ownRepo, digest)
-		if err != nil || heldIn == d.progress.repo {
-			return err
-		}
-		return errors.Join(reg.BeginHold(d.progress.repo, ownRepo, digest), d.forgetImage(d.progress.repo))
+		return d.enterPrivateRepository(heldIn)
 	case heldIn != ownRepo:
-		// The content is held privately, and now goes into the repository of the ref.
-		d.progress.otherRepo = heldIn
-		d.progress.hadImage = true
-		taggedDigest := d.observed
-		// For a hold, check the hold's tag instead of the ref's. Otherwise each attempt would forget the
-		// referrers and put them again, and the registry's notifications of those puts would cause the next
-		// attempt.
-		if d.kind.isHold() {
-			taggedDigest, err = reg.Observe(ctx, local.HoldRef(ownRepo, ownRepo, digest))
-		}
-		if err != nil || taggedDigest == digest {
-			return err
-		}
-		return d.forgetImage(ownRepo)
+		return d.leavePrivateRepository(ctx, heldIn)
 	}
 	return nil
+}
+
+// enterPrivateRepository prepares a delivery whose content goes into the private repository for holds. heldIn
+// is the repository in which the image is held now.
+func (d *delivery) enterPrivateRepository(heldIn string) (err error) {
+	ownRepo := d.ref.Repository
+	digest := d.wanted.GetTarget().GetDigest()
+
+	d.progress.otherRepo = ownRepo
+	d.progress.hadImage, err = d.deliverer.Store.MayHold(ownRepo, digest)
+	if err != nil {
+		return err
+	}
+	if heldIn == d.progress.repo {
+		return nil // the hold exists already
+	}
+	return errors.Join(d.deliverer.Registry.BeginHold(d.progress.repo, ownRepo, digest), d.forgetImage(d.progress.repo))
+}
+
+// leavePrivateRepository prepares a delivery whose content is held in the private repository heldIn, and now
+// goes into the repository of the ref.
+func (d *delivery) leavePrivateRepository(ctx context.Context, heldIn string) (err error) {
+	ownRepo := d.ref.Repository
+	digest := d.wanted.GetTarget().GetDigest()
+
+	d.progress.otherRepo = heldIn
+	d.progress.hadImage = true
+
+	// For a hold, check the hold's tag instead of the ref's. Otherwise each attempt would forget the referrers
+	// and put them again, and the registry's notifications of those puts would cause the next attempt.
+	taggedDigest := d.observed
+	if d.kind.isHold() {
+		taggedDigest, err = d.deliverer.Registry.Observe(ctx, local.HoldRef(ownRepo, ownRepo, digest))
+	}
+	if err != nil || taggedDigest == digest {
+		return err
+	}
+	return d.forgetImage(ownRepo)
 }
 
 // putHold puts the hold tag, which protects the delivered content from the registry's garbage collection while

@@ -151,7 +151,10 @@ func (dr *Deliverer) planReturn(ctx context.Context, record *catalogv1.Record) (
 	// move removes the tag.
 	formerDigest, followsRollback := dr.Desired.RollbackDespiteFreezes(record, observed)
 	wanted := dr.Desired.Project(record)
-	isKnownImage := formerDigest == "" || wanted.GetTarget().GetDigest() == formerDigest || slices.Contains(wanted.GetHistory(), formerDigest)
+	removesTag := formerDigest == ""
+	isKnownImage := removesTag ||
+		wanted.GetTarget().GetDigest() == formerDigest ||
+		slices.Contains(wanted.GetHistory(), formerDigest)
 	// An agent that has lost its data can't recognize its own tags, so it does not treat them as pushes.
 	pushedHere := stored.Known && !stored.IsOwn(observed)
 	if !followsRollback || !isKnownImage || pushedHere {
@@ -174,7 +177,7 @@ func (dr *Deliverer) planReturn(ctx context.Context, record *catalogv1.Record) (
 		Revision:    record.GetRevision(),
 		Target:      &catalogv1.Descriptor{Digest: cmp.Or(formerDigest, observed)},
 		Referrers:   referrers,
-		Deleted:     formerDigest == "",
+		Deleted:     removesTag,
 		PublishedAt: record.GetPublishedAt(),
 		MaxFreeze:   record.GetMaxFreeze(),
 	}, observed, seenAt)

@@ -179,9 +179,10 @@ func agreedBlobSizes(targets [][]parsedManifest) map[string]int64 {
 				if votes[digest] == nil {
 					votes[digest] = map[int64]int{}
 				}
-				votes[digest][size]++
-				if i == 0 {
-					votes[digest][size] = math.MaxInt32
+				if isImage := i == 0; isImage {
+					votes[digest][size] = math.MaxInt32 // more than all referrers together
+				} else {
+					votes[digest][size]++
 				}
 			}
 		}

@@ -107,22 +107,14 @@ func (dr *Deliverer) apply(ctx context.Context, m *move, start func(context.Cont
 // rollout that has moved the tag, or empty.
 func (dr *Deliverer) finish(m *move, rollout string) error {
 	digest := catalog.TagDigest(m.wanted)
-	text := fmt.Sprintf("%s, revision %d", digest, m.wanted.GetRevision())
-	switch {
-	case m.removes() && rollout == "":
-		text = "deleted at headquarters"
-	case m.removes():
-		text = "taken back by rollout " + rollout
-	case m.isFrozenReturn:
-		text = fmt.Sprintf("%s again, since rollout %s was rolled back", digest, rollout)
-		m.wanted.Target.MediaType = m.delivery.manifests[digest].MediaType
-	case rollout != "":
-		text += ", by rollout " + rollout
-	}
-
+	text := m.describe(rollout)
 	if m.removes() {
 		dr.Events.Normal("Removed", m.ref.String(), text)
 	} else {
+		if m.isFrozenReturn {
+			// planReturn knew only the digest of the image.
+			m.wanted.Target.MediaType = m.delivery.manifests[digest].MediaType
+		}
 		if m.delivery.progress.served {
 			dr.Events.Normal("Delivered", m.ref.String(), text)
 		}
@@ -142,6 +134,27 @@ func (dr *Deliverer) finish(m *move, rollout string) error {
 	return dr.Refs.MarkReturned(m.wanted, m.seenAt)
 }
 
+// describe returns the text of the event about a move. rollout is the ID of the rollout that has moved the
+// tag, or empty.
+func (m *move) describe(rollout string) string {
+	if m.removes() {
+		if rollout == "" {
+			return "deleted at headquarters"
+		}
+		return "taken back by rollout " + rollout
+	}
+
+	digest := catalog.TagDigest(m.wanted)
+	if m.isFrozenReturn {
+		return fmt.Sprintf("%s again, since rollout %s was rolled back", digest, rollout)
+	}
+	text := fmt.Sprintf("%s, revision %d", digest, m.wanted.GetRevision())
+	if rollout != "" {
+		text += ", by rollout " + rollout
+	}
+	return text
+}
+
 // checkTag reads a tag again just before it is changed. want is the new digest, or empty for a removal. There
 // are three cases:
 //
@@ -151,10 +164,15 @@ func (dr *Deliverer) finish(m *move, rollout string) error {
 //   - The tag has any other digest: the error is causes.ErrChanged.
 func (dr *Deliverer) checkTag(ctx context.Context, ref catalog.Ref, observed, want string) (done bool, err error) {
 	current, err := dr.Registry.Observe(ctx, ref)
-	if err == nil && current != observed && current != want {
-		err = fmt.Errorf("%w: the tag now shows %q", causes.ErrChanged, current)
+	switch {
+	case err != nil:
+		return false, err
+	case current == want:
+		return true, nil
+	case current == observed:
+		return false, nil
 	}
-	return err == nil && current == want, err
+	return false, fmt.Errorf("%w: the tag now shows %q", causes.ErrChanged, current)
 }
 
 // putTag moves the tag to the image, unless the tag has changed since the delivery began.

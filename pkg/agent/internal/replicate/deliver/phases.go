@@ -61,16 +61,21 @@ func (dr *Deliverer) classify(ctx context.Context, m *move) error {
 
 	// Ignore an invalid manifest here, since the delivery reports it.
 	parsed, _ := registry.ParseManifest(found.Manifest)
-	switch parsed.ArtifactType {
+	m.phase = phaseOf(parsed.ArtifactType, m.isRollback)
+	return nil
+}
+
+// phaseOf returns the phase in which the tag of a manifest with the given artifact type moves.
+func phaseOf(artifactType string, isRollback bool) phase {
+	switch artifactType {
 	case "", "application/vnd.oci.image.config.v1+json", "application/vnd.docker.container.image.v1+json":
 		// It is a container image, or an index without an artifact type.
-	default:
-		m.phase = phaseArtifactsForward
-		if m.isRollback {
-			m.phase = phaseArtifactsBack
-		}
+		return phaseImages
 	}
-	return nil
+	if isRollback {
+		return phaseArtifactsBack
+	}
+	return phaseArtifactsForward
 }
 
 // undoesRelease reports whether a move undoes a release. A rollback that has ended leaves no trace in the record.
@@ -196,7 +201,10 @@ func recordsOfStep(snap *catalog.Snapshot, record *catalogv1.Record) (step []*ca
 	}
 
 	// The step begins at most maxRolloutRefs revisions before this record.
-	since := max(record.GetRevision(), maxRolloutRefs) - maxRolloutRefs
+	since := uint64(0)
+	if record.GetRevision() > maxRolloutRefs {
+		since = record.GetRevision() - maxRolloutRefs
+	}
 	for candidate := range snap.Since(since) {
 		samePublisher := candidate.GetPublishedBy() == record.GetPublishedBy()
 		if samePublisher && proto.Equal(candidate.GetPublishedAt(), record.GetPublishedAt()) {

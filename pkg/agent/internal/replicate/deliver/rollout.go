@@ -29,18 +29,7 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, record *catalogv1.Reco
 
 	others := dr.movingWith(record, rollout, isRollback)
 	if len(others) == 0 {
-		if len(record.GetReleases()) == 0 && desired.ChangedBy(record) == "" {
-			return false, nil
-		}
-
-		m := dr.newMove(dr.Desired.Project(record), observed, dr.Env.Now())
-		if err := dr.classify(ctx, m); err != nil {
-			return false, err
-		}
-		if reason := dr.phaseWaitReason(ctx, []*move{m}, []*catalogv1.Record{record}); reason != nil {
-			return true, dr.postpone(m.ref, []*move{m}, reason)
-		}
-		return false, nil
+		return dr.awaitEarlierPhase(ctx, record, observed)
 	}
 
 	// The set moves only when the content of all its tags is here.
@@ -72,6 +61,23 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, record *catalogv1.Reco
 	set := append([]*catalogv1.Record{record}, others...)
 	plan := func(record *catalogv1.Record) (*move, error) { return dr.planMove(ctx, record) }
 	return true, dr.moveSet(ctx, rollout, set, plan)
+}
+
+// awaitEarlierPhase lets a tag that moves alone wait for an earlier phase of its release. For example, a Helm
+// chart moves after the images. It returns true if the tag must wait.
+func (dr *Deliverer) awaitEarlierPhase(ctx context.Context, record *catalogv1.Record, observed string) (bool, error) {
+	if len(record.GetReleases()) == 0 && desired.ChangedBy(record) == "" {
+		return false, nil // the tag belongs to no release
+	}
+
+	m := dr.newMove(dr.Desired.Project(record), observed, dr.Env.Now())
+	if err := dr.classify(ctx, m); err != nil {
+		return false, err
+	}
+	if reason := dr.phaseWaitReason(ctx, []*move{m}, []*catalogv1.Record{record}); reason != nil {
+		return true, dr.postpone(m.ref, []*move{m}, reason)
+	}
+	return false, nil
 }
 
 // canMove reports whether the tag of a record needs no more content before it can move. Other images of the
@@ -128,16 +134,21 @@ func (dr *Deliverer) movingWith(record *catalogv1.Record, rollout string, isRoll
 			continue
 		}
 
-		released := desired.ReleaseFor(candidate, dr.Config.Group)
-		moves := released.GetRollout() == rollout && released.GetTarget() != nil
-		if isRollback {
-			moves = desired.IsWithdrawn(candidate, rollout, dr.Config.Group)
-		}
-		if moves {
+		if dr.isMovedBy(candidate, rollout, isRollback) {
 			others = append(others, candidate)
 		}
 	}
 	return others
+}
+
+// isMovedBy reports whether a rollout has released a record to this group or, if isRollback is set, has
+// withdrawn it from this group.
+func (dr *Deliverer) isMovedBy(record *catalogv1.Record, rollout string, isRollback bool) bool {
+	if isRollback {
+		return desired.IsWithdrawn(record, rollout, dr.Config.Group)
+	}
+	released := desired.ReleaseFor(record, dr.Config.Group)
+	return released.GetRollout() == rollout && released.GetTarget() != nil
 }
 
 // maxAwaitedFailures is the number of failed attempts of a ref after which tags outside its set stop waiting

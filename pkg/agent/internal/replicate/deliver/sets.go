@@ -128,8 +128,7 @@ func (dr *Deliverer) applyPhases(
 	workerRef := catalog.RefOf(records[0])
 	ownRefMoved := false
 	for len(set) > 0 {
-		current := slices.DeleteFunc(slices.Clone(set), func(m *move) bool { return m.phase != set[0].phase })
-		later := set[len(current):]
+		current, later := splitFirstPhase(set)
 		if reason := dr.phaseWaitReason(ctx, current, records); reason != nil {
 			currentWait := dr.postpone(workerRef, current, reason)
 			laterWait := dr.postpone(workerRef, later, reasonMovesAfter(current[0].ref))
@@ -167,6 +166,17 @@ func (dr *Deliverer) applyPhases(
 
 	delete(dr.sets.lastFailed, rollout)
 	return outcome
+}
+
+// splitFirstPhase returns the moves of the earliest phase in a set, and the other moves. set must be sorted by
+// phase.
+func splitFirstPhase(set []*move) (first, later []*move) {
+	for _, m := range set {
+		if m.phase == set[0].phase {
+			first = append(first, m)
+		}
+	}
+	return first, set[len(first):]
 }
 
 // prepare puts all content that a move needs, but does not change its tag. workerRef is the ref whose permit

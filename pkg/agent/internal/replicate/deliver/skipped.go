@@ -122,8 +122,11 @@ func (dr *Deliverer) FetchSkipped(ctx context.Context, ref catalog.Ref) error {
 
 	_, wanted := dr.Desired.Record(ref)
 	for remaining := dr.skippedStillWanted(ref); ; remaining = remaining[1:] {
-		if err := dr.storeSkipped(ref, remaining); err != nil || len(remaining) == 0 {
+		if err := dr.storeSkipped(ref, remaining); err != nil {
 			return err
+		}
+		if len(remaining) == 0 {
+			return nil
 		}
 		if _, current := dr.Desired.Record(ref); current.GetRevision() != wanted.GetRevision() {
 			// The new record may be a rollback, which must go first.
