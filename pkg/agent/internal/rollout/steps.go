@@ -16,7 +16,7 @@ import (
 )
 
 // StepFinder finds the steps of rollouts that have not been reported in this term of leadership. A step is an
-// entry in a rollout's history. The search begins notify.MaxStepAge before the last change of the catalog, so
+// entry in a rollout's history. The search begins notify.StepAge before the last change of the catalog, so
 // that each step is reported at least once, even if the leader changes.
 type StepFinder struct {
 	report func(Step)
