@@ -57,7 +57,7 @@ func (f *StepFinder) Update(snap *catalog.Snapshot) {
 	if f.began.IsZero() || snap.Clock().Before(f.began) {
 		clear(f.cursors)
 		f.began = snap.Clock()
-		for _, r := range endedSince(snap, f.began.Add(-notify.MaxStepAge)) {
+		for _, r := range endedSince(snap, f.began.Add(-notify.StepAge)) {
 			f.updateRollout(snap, r)
 		}
 	}
@@ -96,7 +96,7 @@ func endedSince(snap *catalog.Snapshot, since time.Time) (out []*catalogv1.Rollo
 func (f *StepFinder) updateRollout(snap *catalog.Snapshot, r *catalogv1.Rollout) {
 	cursor := f.cursors[r.GetId()]
 	if cursor == nil {
-		cursor = &stepCursor{at: f.began.Add(-notify.MaxStepAge), reported: map[string]bool{}}
+		cursor = &stepCursor{at: f.began.Add(-notify.StepAge), reported: map[string]bool{}}
 		f.cursors[r.GetId()] = cursor
 	}
 
@@ -146,10 +146,11 @@ func stepIDs(r *catalogv1.Rollout) []string {
 			mayBeIncomplete = false
 		}
 
-		out[i] = fmt.Sprintf("%s/%d.%d", r.GetId(), at.UnixNano(), n)
 		if mayBeIncomplete {
 			sum := sha256.Sum256([]byte(s.GetActor() + "\n" + s.GetText()))
 			out[i] = fmt.Sprintf("%s/%d.%x", r.GetId(), at.UnixNano(), sum[:8])
+		} else {
+			out[i] = fmt.Sprintf("%s/%d.%d", r.GetId(), at.UnixNano(), n)
 		}
 	}
 	return out
@@ -225,6 +226,15 @@ func (s Step) eventMessage() *sentence.Sentence {
 		s.rollout.GetId(), sentence.Stored(s.step.GetText(), s.step.GetWhat()), s.step.GetActor())
 }
 
+// eventTypeOfStep returns the type of the event for a kind of step.
+func eventTypeOfStep(kind string) string {
+	switch kind {
+	case "failed", "paused", "rolling-back", "group": // "group" is the name of KIND_WARNING
+		return "Warning"
+	}
+	return "Normal"
+}
+
 // reportStep sends a notification about a step to all configured targets. If the step happened in this term of
 // leadership, it also logs the step and records an event.
 func (r *Runner) reportStep(s Step, names notify.Names) {
@@ -256,13 +266,7 @@ func (r *Runner) reportStep(s Step, names notify.Names) {
 
 	if s.inThisTerm {
 		logStep(r.Logger, s)
-		eventType := "Normal"
-		switch s.Kind {
-		// "group" is the name of KIND_WARNING.
-		case "failed", "paused", "rolling-back", "group":
-			eventType = "Warning"
-		}
-		r.Events.AddSentence(eventType, StepReason(s.Kind), refs, s.eventMessage(), "")
+		r.Events.AddSentence(eventTypeOfStep(s.Kind), StepReason(s.Kind), refs, s.eventMessage(), "")
 	}
 
 	var groups []string
