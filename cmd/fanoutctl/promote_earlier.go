@@ -82,7 +82,6 @@ func (a *app) reportEndedRelease(ctx context.Context, c *client.Client, p *promo
 
 	var servingErr error
 	if rollout.GetPhase() == catalog.RolloutSucceeded {
-		// Print only the most important message. Each step below replaces the text of the step before it:
 		var unservedText string
 		// nil selects all images of the rollout.
 		unservedText, servingErr = checkImagesServed(ctx, c, rollout, nil)
