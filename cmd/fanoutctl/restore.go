@@ -64,11 +64,12 @@ starts an empty catalog instead, without policies, roles and revocations. docs/b
   fanoutctl restore --finish
   kubectl -n fanout exec -i hq-0 -- fanoutctl restore - < headquarters.tar`,
 		Args: func(cmd *cobra.Command, given []string) error {
+			// --dry-run, --skip-offline, --replace and --without-policies are stored in order.
+			hasFinishFlags := proto.Size(&finishOptions.order) > 0
 			switch {
 			case finish && fresh:
 				return errors.New("use either --finish or --fresh")
-			case proto.Size(&finishOptions.order) > 0 && !finish:
-				// The four flags below are stored in order, so a size above 0 means that one of them is set.
+			case hasFinishFlags && !finish:
 				return errors.New("--dry-run, --skip-offline, --replace and --without-policies need --finish")
 			case finish || fresh:
 				return noArgs(cmd, given)

@@ -46,24 +46,8 @@ func (a *app) finishRestore(ctx context.Context, c *client.Client, flags *finish
 	}
 
 	if !report.GetFinished() {
-		// The agent refuses to finish while the old headquarters answers, or while a required group has not
-		// answered. In that case, skip the question: print the report as an explanation, and let the call of
-		// FinishRestore below return the agent's error.
-		lacksGroups := len(report.GetMissing()) > 0 && !flags.order.SkipOffline
-		oldHeadquartersAnswers := report.GetFormer() != ""
-		willRefuse := oldHeadquartersAnswers || lacksGroups
-		if willRefuse || !flags.yes {
-			fmt.Fprint(a.stderr, a.textOf(restored.Of(report), a.stderrCaps))
-		}
-
-		if !willRefuse && !flags.yes {
-			if !a.canAsk {
-				return wrongUsage("confirmation is required, but this is not a terminal", "To finish without confirmation, use --yes.")
-			}
-			if err := a.confirm(ctx, "Are the settings complete, and should all groups follow this headquarters?",
-				"the restore is not finished"); err != nil {
-				return err
-			}
+		if err := a.confirmFinish(ctx, report, flags); err != nil {
+			return err
 		}
 	}
 
@@ -72,6 +56,30 @@ func (a *app) finishRestore(ctx context.Context, c *client.Client, flags *finish
 		return err
 	}
 	return a.print(restored.Of(r.GetReport()))
+}
+
+// confirmFinish prints the report of an unfinished restore and asks for confirmation, where that is needed. It
+// returns nil if the request to finish should be sent.
+func (a *app) confirmFinish(ctx context.Context, report *treev1.RecoveryReport, flags *finishFlags) error {
+	// The agent will refuse to finish in these two cases, so skip the question. The report explains the error
+	// that the agent then returns.
+	oldHeadquartersAnswers := report.GetFormer() != ""
+	lacksGroups := len(report.GetMissing()) > 0 && !flags.order.SkipOffline
+	if oldHeadquartersAnswers || lacksGroups {
+		fmt.Fprint(a.stderr, a.textOf(restored.Of(report), a.stderrCaps))
+		return nil
+	}
+	if flags.yes {
+		return nil
+	}
+
+	fmt.Fprint(a.stderr, a.textOf(restored.Of(report), a.stderrCaps))
+	if !a.canAsk {
+		return wrongUsage("confirmation is required, but this is not a terminal",
+			"To finish without confirmation, use --yes.")
+	}
+	return a.confirm(ctx, "Are the settings complete, and should all groups follow this headquarters?",
+		"the restore is not finished")
 }
 
 // awaitAnswers polls the restored headquarters for its report, and returns the last one. It waits for the

@@ -118,29 +118,24 @@ func (a *app) restoreFromStandby(ctx context.Context, standby *standbySite, fini
 	}
 	a.flags.server = socket
 
-	var err error
+	if !finishOptions.yes && !a.canAsk {
+		return wrongUsage("confirmation is required, but this is not a terminal", "To finish without confirmation, use --yes.")
+	}
+
 	switch {
-	case !finishOptions.yes && !a.canAsk:
-		err = wrongUsage("confirmation is required, but this is not a terminal", "To finish without confirmation, use --yes.")
 	case standby.config.Raft.Standby:
 		// This is the usual case: the site is still a standby.
-		err = a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
-			return a.leaveStandby(ctx, c, standby)
-		})
+		leave := func(ctx context.Context, c *client.Client) error { return a.leaveStandby(ctx, c, standby) }
+		if err := a.withClient(ctx, leave); err != nil {
+			return err
+		}
 	case backup.WasStandby(standby.config):
-		// An earlier run has replaced the configuration already, so only check that the flags agree with that
-		// configuration.
-		site := existing.Site{File: standby.configFile, Config: standby.config}
-		differences := site.Differences(join.Site{Registry: standby.Registry})
-		err = site.Conflict(differences, standby.Registry)
-		if len(standby.RegistryHosts) > 0 && serving.CertFile(standby.config) == "" {
-			err = site.Conflict([]string{"its registry was set up without --registry-host"}, standby.Registry)
+		// An earlier run has replaced the configuration already.
+		if err := standby.checkFlagsMatchConfig(); err != nil {
+			return err
 		}
 	default:
-		err = &advice.Error{What: standby.Name + " is no standby", Hint: whereToRunHint}
-	}
-	if err != nil {
-		return err
+		return &advice.Error{What: standby.Name + " is no standby", Hint: whereToRunHint}
 	}
 
 	if err := a.awaitRestart(ctx, standby); err != nil {
@@ -166,6 +161,16 @@ func (a *app) restoreFromStandby(ctx context.Context, standby *standbySite, fini
 		fmt.Fprintln(a.stderr, screen.Clean(line))
 	}
 	return nil
+}
+
+// checkFlagsMatchConfig returns an error if the flags for the registry disagree with the configuration that an
+// earlier run has written.
+func (s *standbySite) checkFlagsMatchConfig() error {
+	site := existing.Site{File: s.configFile, Config: s.config}
+	if len(s.RegistryHosts) > 0 && serving.CertFile(s.config) == "" {
+		return site.Conflict([]string{"its registry was set up without --registry-host"}, s.Registry)
+	}
+	return site.Conflict(site.Differences(join.Site{Registry: s.Registry}), s.Registry)
 }
 
 // readConfig reads the site's configuration file, and fills in the other fields from it. user is the name of

@@ -221,24 +221,34 @@ func (a *app) completeRollouts(include func(*catalogv1.Rollout) bool, withGroups
 						words = append(words, g.GetGroup())
 					}
 				case completesRollout && include(rollout):
-					// The text after the tab is the description that the shell displays.
-					word := rollout.GetId() + "\t" + rollout.GetPhase()
-					if items := rollout.GetItems(); len(items) > 0 {
-						word += ": " + items[0].GetRepository() + ":" + items[0].GetTag()
-					}
-					words = append(words, word)
-
-					// A ref can name a rollout too. Refs are offered once the user has started to type.
-					for _, item := range rollout.GetItems() {
-						ref := item.GetRepository() + ":" + item.GetTag()
-						if prefix != "" && !slices.Contains(words, ref) {
-							words = append(words, ref)
-						}
-					}
+					words = appendRolloutCompletions(words, rollout, prefix)
 				}
 			}
 			return err
 		})
 		return withPrefix(words, prefix), noFiles
 	}
+}
+
+// appendRolloutCompletions appends the words that name a rollout: its ID, and those of its refs that words lacks.
+// prefix is what the user has typed so far.
+func appendRolloutCompletions(words []string, rollout *catalogv1.Rollout, prefix string) []string {
+	// The text after the tab is the description that the shell displays.
+	word := rollout.GetId() + "\t" + rollout.GetPhase()
+	if items := rollout.GetItems(); len(items) > 0 {
+		word += ": " + items[0].GetRepository() + ":" + items[0].GetTag()
+	}
+	words = append(words, word)
+
+	// Refs are offered only once the user has started to type.
+	if prefix == "" {
+		return words
+	}
+	for _, item := range rollout.GetItems() {
+		ref := item.GetRepository() + ":" + item.GetTag()
+		if !slices.Contains(words, ref) {
+			words = append(words, ref)
+		}
+	}
+	return words
 }

@@ -192,14 +192,16 @@ func (w *rolloutWatcher) show(doc view.Rollout) error {
 func groupsNotRolledBack(r view.Rollout, except ...string) (groups []string) {
 	for _, w := range r.Waves {
 		for _, g := range w.Groups {
-			// Attempts counts how often the group got the release.
-			if g.Attempts > 0 && g.Phase != catalog.GroupRolledBack && !slices.Contains(except, g.Phase) {
+			if gotRelease(g) && g.Phase != catalog.GroupRolledBack && !slices.Contains(except, g.Phase) {
 				groups = append(groups, g.Group)
 			}
 		}
 	}
 	return groups
 }
+
+// gotRelease reports whether the rollout has given the release to a group at least once.
+func gotRelease(g view.RolloutGroup) bool { return g.Attempts > 0 }
 
 // printFailedGroups prints why groups have failed to roll back, for the first few of them. The reasons name
 // the sites.
@@ -208,7 +210,7 @@ func (a *app) printFailedGroups(r view.Rollout) {
 	printed := 0
 	for _, w := range r.Waves {
 		for _, g := range w.Groups {
-			failed := g.Attempts > 0 && g.Phase == catalog.GroupFailed
+			failed := gotRelease(g) && g.Phase == catalog.GroupFailed
 			if failed && g.Reason != "" && printed < maxGroups {
 				fmt.Fprintln(a.stderr, screen.Clean(g.Group+": "+g.Reason))
 				printed++

@@ -12,8 +12,9 @@ import (
 // printHealth prints warnings about the workloads of a rollout that has ended. It names the groups in which
 // the release is not healthy, does not run at all, or still runs after a rollback.
 func (a *app) printHealth(rollout view.Rollout) {
-	// rollout.Undone is set if the rollout was rolled back. g.Running is what the clusters of a group have
-	// reported about the release, and is nil if there is nothing to report.
+	isRolledBack := rollout.Undone != nil
+
+	// g.Running is what the clusters of a group have reported about the release, or nil if there is nothing.
 	var lines, groupsNotRunning []string
 	for _, w := range rollout.Waves {
 		for _, g := range w.Groups {
@@ -24,7 +25,7 @@ func (a *app) printHealth(rollout view.Rollout) {
 				groupsNotRunning = append(groupsNotRunning, g.Group)
 				continue
 			}
-			if warning := healthWarning(g.Running.State, rollout.Undone != nil); warning != "" {
+			if warning := healthWarning(g.Running.State, isRolledBack); warning != "" {
 				lines = append(lines, fmt.Sprintf("Warning: the release %s in %s: %s", warning, g.Group, g.Running.Summary))
 			}
 		}
@@ -35,10 +36,10 @@ func (a *app) printHealth(rollout view.Rollout) {
 		lines = append(lines[:maxSitesNamed], rest)
 	}
 
-	if len(groupsNotRunning) > 0 && rollout.Undone == nil {
+	if len(groupsNotRunning) > 0 && !isRolledBack {
 		lines = append(lines, "These groups do not run the release: "+formatSiteNames(groupsNotRunning))
 	}
-	if len(rollout.Untested) > 0 && rollout.Undone == nil {
+	if len(rollout.Untested) > 0 && !isRolledBack {
 		lines = append(lines, "Warning: no canary ran these images: "+strings.Join(rollout.Untested, ", "))
 	}
 
@@ -50,16 +51,26 @@ func (a *app) printHealth(rollout view.Rollout) {
 // healthWarning returns the words that follow "the release" in a warning about a group whose workloads have
 // the given state. It returns "" if the state needs no warning.
 func healthWarning(state string, rolledBack bool) string {
-	switch {
-	case rolledBack && state == running.NotDeployed, !rolledBack && state == running.Healthy:
-		// This is the wanted state: the release is gone after a rollback, and healthy otherwise.
+	if rolledBack {
+		return warningAfterRollback(state)
+	}
+
+	switch state {
+	case running.Healthy:
 		return ""
-	case rolledBack && state == running.Unknown:
-		return "may still run"
-	case rolledBack:
-		return "still runs"
-	case state == running.Failing:
+	case running.Failing:
 		return "is not healthy"
 	}
 	return "is not known to be healthy"
+}
+
+// warningAfterRollback is healthWarning for a rollout that was rolled back, whose release should be gone.
+func warningAfterRollback(state string) string {
+	switch state {
+	case running.NotDeployed:
+		return ""
+	case running.Unknown:
+		return "may still run"
+	}
+	return "still runs"
 }

@@ -130,7 +130,13 @@ func (l *rolloutLog) prepareComparison(doc view.Rollout) {
 // admitFailedGroup reports whether the log should name a group as failed now. That is the case once for each
 // of the first maxFailuresLogged groups that fail. It adds such a group to failedGroups.
 func (l *rolloutLog) admitFailedGroup(g view.RolloutGroup) bool {
-	if g.Phase != catalog.GroupFailed || len(l.failedGroups) >= maxFailuresLogged || slices.Contains(l.failedGroups, g.Group) {
+	if g.Phase != catalog.GroupFailed {
+		return false
+	}
+
+	isFull := len(l.failedGroups) >= maxFailuresLogged
+	wasNamed := slices.Contains(l.failedGroups, g.Group)
+	if isFull || wasNamed {
 		return false
 	}
 	l.failedGroups = append(l.failedGroups, g.Group)

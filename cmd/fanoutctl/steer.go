@@ -42,27 +42,27 @@ var steerActions = []steerAction{
 	{
 		verb:      catalog.SteerPause,
 		short:     "Pause a rollout",
-		appliesTo: phaseFilter(catalog.RolloutPaused, false),
+		appliesTo: activeOutsidePhase(catalog.RolloutPaused),
 		long: `Pause the rollout. Groups that have already started are completed; no other group starts until you
 resume the rollout.`,
 	},
 	{
 		verb:      catalog.SteerResume,
 		short:     "Resume a paused rollout",
-		appliesTo: phaseFilter(catalog.RolloutPaused, true),
+		appliesTo: activeInPhase(catalog.RolloutPaused),
 		long: `Resume the rollout where it was paused. Failures that caused the pause are accepted; a failed gate
 is tried again.`,
 	},
 	{
 		verb:      catalog.SteerApprove,
 		short:     "Approve a gate that waits for approval",
-		appliesTo: phaseFilter(catalog.RolloutAwaitingApproval, true),
+		appliesTo: activeInPhase(catalog.RolloutAwaitingApproval),
 		long:      `Approve the gate that waits for approval, before or after the current wave.`,
 	},
 	{
 		verb:      catalog.SteerReject,
 		short:     "Reject a gate that waits for approval",
-		appliesTo: phaseFilter(catalog.RolloutAwaitingApproval, true),
+		appliesTo: activeInPhase(catalog.RolloutAwaitingApproval),
 		long: `Reject the gate that waits for approval. The gate fails, and the plan's onFailure setting applies:
 pause, abort or rollback.`,
 	},
@@ -129,13 +129,14 @@ with 3. Even without --wait, the exit code is 3 if groups had the image before t
 	},
 }
 
-// phaseFilter returns a filter for the active rollouts that are in a phase. If wantInPhase is false, the filter selects
-// the active rollouts in all other phases.
-func phaseFilter(phase string, wantInPhase bool) func(*catalogv1.Rollout) bool {
-	return func(r *catalogv1.Rollout) bool {
-		isInPhase := r.GetPhase() == phase
-		return isActiveRollout(r) && isInPhase == wantInPhase
-	}
+// activeInPhase returns a filter for the active rollouts that are in phase.
+func activeInPhase(phase string) func(*catalogv1.Rollout) bool {
+	return func(r *catalogv1.Rollout) bool { return isActiveRollout(r) && r.GetPhase() == phase }
+}
+
+// activeOutsidePhase returns a filter for the active rollouts that are not in phase.
+func activeOutsidePhase(phase string) func(*catalogv1.Rollout) bool {
+	return func(r *catalogv1.Rollout) bool { return isActiveRollout(r) && r.GetPhase() != phase }
 }
 
 // steerCommand builds the subcommand for an action.
@@ -242,9 +243,11 @@ func (a *app) confirmSteer(ctx context.Context, c *client.Client, action steerAc
 	if err != nil {
 		return err
 	}
-	// Skip the question if the agent will refuse the rollback anyway: it is too late for a rollback (Settled),
-	// and none has begun (Undone is nil). The caller then sends the request, and gets the agent's reason.
-	if action.verb == catalog.SteerRollback && doc.Settled && doc.Undone == nil {
+	// Skip the question if the agent will refuse the rollback anyway. The caller then sends the request, and gets
+	// the agent's reason.
+	rollbackHasBegun := doc.Undone != nil
+	isTooLate := doc.Settled && !rollbackHasBegun
+	if action.verb == catalog.SteerRollback && isTooLate {
 		return nil
 	}
 
@@ -320,36 +323,39 @@ func describeRollbackEffects(rollout view.Rollout) string {
 }
 
 // refsAddedBy returns the refs that a rollout has created. A rollback deletes those refs.
-//
-// A ref counts as created if, before the rollout, some group lacked the tag and no group had another image
-// under it. A group that already had the same image is ignored: headquarters has had that image since the
-// push.
 func refsAddedBy(rollout view.Rollout) (refs []string) {
 	for i, ref := range rollout.Refs {
-		someGroupLacked := false
 		// A ref that another rollout has changed or still needs is not deleted.
-		tagStays := ref.SupersededBy != "" || rollout.SharedWith[ref.Ref] != ""
-		for _, w := range rollout.Waves {
-			for _, g := range w.Groups {
-				// Before has the group's digest of each ref before the rollout, in the order of rollout.Refs. The digest
-				// is "" if the group lacked the tag.
-				if i >= len(g.Before) {
-					continue
-				}
-				before := g.Before[i]
-				if before == "" {
-					someGroupLacked = true
-				} else if before != ref.Digest {
-					tagStays = true
-				}
-			}
-		}
-
-		if someGroupLacked && !tagStays {
+		belongsToOtherRollout := ref.SupersededBy != "" || rollout.SharedWith[ref.Ref] != ""
+		if !belongsToOtherRollout && createdRef(rollout, i) {
 			refs = append(refs, ref.Ref)
 		}
 	}
 	return refs
+}
+
+// createdRef reports whether rollout has created rollout.Refs[i]: some group lacked the tag before, and no group had
+// another image under it.
+func createdRef(rollout view.Rollout, i int) bool {
+	someGroupLacked := false
+	for _, w := range rollout.Waves {
+		for _, g := range w.Groups {
+			// Before has the group's digest of each ref before the rollout, in the order of rollout.Refs.
+			if i >= len(g.Before) {
+				continue
+			}
+
+			switch g.Before[i] {
+			case "":
+				someGroupLacked = true
+			case rollout.Refs[i].Digest:
+			// The same image does not count, because headquarters has had it since the push.
+			default:
+				return false
+			}
+		}
+	}
+	return someGroupLacked
 }
 
 // shortList joins the first few names with commas, and counts the others.
@@ -365,12 +371,14 @@ func shortList(names []string) string {
 // Aborting a rollback has a different effect than aborting a rollout, so it has its own questions.
 func (s steerAction) question(rollout view.Rollout) string {
 	isRollingBack := rollout.Phase == catalog.RolloutRollingBack || rollout.ResumePhase == catalog.RolloutRollingBack
-	switch {
-	case s.verb != catalog.SteerAbort || !isRollingBack:
+	abortsRollback := s.verb == catalog.SteerAbort && isRollingBack
+	if !abortsRollback {
 		return s.confirmation
-	case rollout.Undone == nil:
-		// Headquarters has not recorded who began the rollback, so it runs an older version, in which an abort
-		// really stops the rollback.
+	}
+
+	// An older headquarters does not record who began the rollback. There, an abort really stops the rollback.
+	isOlderHeadquarters := rollout.Undone == nil
+	if isOlderHeadquarters {
 		return "Abort the rollback of rollout %s? Groups that have not gone back keep the release."
 	}
 	return "Stop waiting for rollout %s? All groups still return to their previous images, the last ones when they can."

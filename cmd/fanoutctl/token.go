@@ -222,8 +222,8 @@ Headquarters has those of sites and users. Each group has those of its own repor
 					return err
 				}
 
-				if group == "" && grouppath.Parent(r.GetGroup()) != "" {
-					// The agent's group has a parent, so it is not headquarters.
+				isBelowHeadquarters := grouppath.Parent(r.GetGroup()) != ""
+				if group == "" && isBelowHeadquarters {
 					fmt.Fprintln(a.stderr, "This group has only the tokens of its reporters. For those of sites and users, ask headquarters.")
 				}
 				return a.print(view.TokensOf(r))

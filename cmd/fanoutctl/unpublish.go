@@ -218,10 +218,10 @@ func tagBehindDigest(ctx context.Context, c *client.Client, ref string) string {
 		return ""
 	}
 
-	// If the digest has a pin, even an ended one, the agent deletes the pin and not the tag. A revision above
-	// 0 means that the catalog has a record of the pin.
+	// If the digest has a pin, even an ended one, the agent deletes the pin and not the tag.
 	pin := catalog.PinRef(resolved.FullRepository(), given.Digest)
-	if lookUp(pin.String()).GetRevision() > 0 {
+	hasPinRecord := lookUp(pin.String()).GetRevision() > 0
+	if hasPinRecord {
 		return ""
 	}
 	return view.Clean(resolved.String())

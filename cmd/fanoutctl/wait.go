@@ -116,39 +116,44 @@ func deletionVerdict(ref string, resp *adminv1.UnpublishResponse, last *adminv1.
 	summary := fmt.Sprintf("%s: deletion recorded as revision %d and complete at %d of %s; ",
 		ref, resp.GetRevision(), counts.Delivered, view.Plural(counts.Sites, "site"))
 
-	switch {
-	case waitErr == nil && counts.Complete():
-		return nil
-	case waitErr == nil:
+	if waitErr == nil {
+		if counts.Complete() {
+			return nil
+		}
 		// All sites are finished, but some will not delete the tag.
 		return &exitError{code: exitPartial, text: summary + counts.describeUndelivered(), hint: whereHint}
-	case errors.Is(waitErr, errTimeout) && last == nil:
+	}
+
+	if !errors.Is(waitErr, errTimeout) {
+		// The wait has failed. Keep the hint of that error.
+		var adviceErr *advice.Error
+		hint := ""
+		if errors.As(waitErr, &adviceErr) {
+			hint = adviceErr.Hint
+		}
+		return &exitError{
+			code: exitFailed,
+			text: fmt.Sprintf("%s: deletion recorded as revision %d, but: %s", ref, resp.GetRevision(), waitErr),
+			hint: hint,
+		}
+	}
+
+	// The wait has timed out.
+	if last == nil {
 		return &exitError{
 			code: exitTimeout,
 			text: fmt.Sprintf("%s: deletion recorded as revision %d, but timed out before any site reported", ref, resp.GetRevision()),
 			hint: whereHint,
 		}
-	case errors.Is(waitErr, errTimeout) && counts.hasOnlyRetriesLeft():
+	}
+	if counts.hasOnlyRetriesLeft() {
 		return &exitError{
 			code: exitPartial,
 			text: summary + counts.describeUndelivered() + "; failed sites are retried",
 			hint: whereHint,
 		}
-	case errors.Is(waitErr, errTimeout):
-		return &exitError{code: exitTimeout, text: "timed out: " + summary + "deletion at the others continues", hint: whereHint}
 	}
-
-	// The wait has failed for a reason other than a timeout. Keep the hint of that error.
-	var adviceErr *advice.Error
-	hint := ""
-	if errors.As(waitErr, &adviceErr) {
-		hint = adviceErr.Hint
-	}
-	return &exitError{
-		code: exitFailed,
-		text: fmt.Sprintf("%s: deletion recorded as revision %d, but: %s", ref, resp.GetRevision(), waitErr),
-		hint: hint,
-	}
+	return &exitError{code: exitTimeout, text: "timed out: " + summary + "deletion at the others continues", hint: whereHint}
 }
 
 // completedShare returns have divided by want, for a progress bar. It returns 1 if nothing is wanted.

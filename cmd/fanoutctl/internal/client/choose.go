@@ -313,11 +313,14 @@ func (c *Client) hasSeveralMembers() bool { return len(c.candidates()) > 1 }
 // Until a member is chosen, the agent at the first configured address may belong to any group: that address
 // decides which group the user means.
 func (c *Client) checkGroup(m *member, reportedGroup string) error {
-	want := c.cfg.Known.Group
-	if current := c.current.Load(); current != nil {
-		want = cmp.Or(current.version.GetGroup(), want)
-	} else if m == c.first {
+	current := c.current.Load()
+	if current == nil && m == c.first {
 		return nil
+	}
+
+	want := c.cfg.Known.Group
+	if current != nil {
+		want = cmp.Or(current.version.GetGroup(), want)
 	}
 
 	if want != "" && reportedGroup != want {

@@ -116,8 +116,8 @@ func (m *member) explainUnavailable(server string, err error) error {
 	// If the agent has answered, or the connection was lost during the call, then connecting has worked, and
 	// the agent just can't answer now. "Root" in the hint means the leader.
 	var callErr *callerr.Error
-	connectFailed := errors.As(err, &callErr) && !callErr.Answered() && !errors.Is(callErr.Cause(), callerr.ErrLost)
-	if !connectFailed {
+	hasCallError := errors.As(err, &callErr)
+	if !hasCallError || callErr.Answered() || errors.Is(callErr.Cause(), callerr.ErrLost) {
 		return advise("the agent at "+server+" can't answer now: "+message,
 			"It may be starting or stopping, or its group may have no root. Try again, or run: fanoutctl tree\n"+
 				"If machines are lost, see docs/emergencies.md.")

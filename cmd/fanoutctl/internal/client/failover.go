@@ -185,12 +185,12 @@ func (c *routedCall) prepareRetry(ctx context.Context, err error) error {
 
 	if isAgentAnswer(err) {
 		// The member itself has answered with UNAVAILABLE. Retry once, since its leader may just have failed.
-		// Give up in two cases:
-		//
-		//   - The same member has refused before. Something else is then unavailable, such as a site.
-		//   - The member was not ready when it was chosen (choice.err). No member was ready then.
-		if c.lastRefusedBy == c.choice.member || c.choice.err != nil {
-			return err
+		if c.lastRefusedBy == c.choice.member {
+			return err // It has refused before, so something else is unavailable, such as a site.
+		}
+		wasLastResort := c.choice.err != nil
+		if wasLastResort {
+			return err // No member was ready when this one was chosen.
 		}
 		c.lastRefusedBy = c.choice.member
 	}
