@@ -68,13 +68,13 @@ func (b *answerBuilder) findRecordBlocker() *treev1.Trouble {
 			continue
 		}
 
-		return b.explainMissingRecord(i, hasForeignCatalog)
+		return b.whyHopLacksRecord(i, hasForeignCatalog)
 	}
 	return nil
 }
 
-// explainMissingRecord returns the reason why the hop with the index i lacks the ref's record.
-func (b *answerBuilder) explainMissingRecord(i int, hasForeignCatalog bool) *treev1.Trouble {
+// whyHopLacksRecord returns the reason why the hop with the index i lacks the ref's record.
+func (b *answerBuilder) whyHopLacksRecord(i int, hasForeignCatalog bool) *treev1.Trouble {
 	hop := b.response.GetHops()[i]
 	blockerName, unreachable := b.blamedFor(i)
 	isAway := hop.GetAway() != ""
