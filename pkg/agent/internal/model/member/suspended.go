@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	"github.com/fanout-io/fanout/internal/rules/recovery"
+	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 // After a loss of data, headquarters must not act on a catalog that is empty or older than what the sites have. A
@@ -49,9 +50,12 @@ func (m *Member) Suspended() bool {
 	if recovery.IsUnfollowed(snap.Recovery()) {
 		return m.config.Registry.Type != "embedded" && !m.config.Witness()
 	}
+	return m.hasLostData(snap, replayed)
+}
 
-	// The last case is lost data: headquarters has no catalog (Founded is false), and must not start an empty
-	// one.
+// hasLostData reports whether headquarters has no catalog, and must not start an empty one. replayed is what Replayed
+// returned before snap was read.
+func (m *Member) hasLostData(snap *catalog.Snapshot, replayed bool) bool {
 	if snap.Founded() || m.Boot == nil || !m.Boot.AwaitsRestore() {
 		return false
 	}

@@ -164,23 +164,32 @@ func readCertificate(name, file string, kind notice.Kind, now time.Time) (Check,
 		return Fail(name, err.Error(), "put a certificate into "+file), nil
 	}
 
-	var chosen *x509.Certificate
-	for _, cert := range certs {
-		if chosen == nil {
-			chosen = cert
-			continue
-		}
-		areAuthorities := cert.IsCA && chosen.IsCA
-		if areAuthorities && cert.NotAfter.After(chosen.NotAfter) {
-			chosen = cert
-		}
-	}
+	chosen := chooseCertificate(certs)
 	if chosen == nil {
 		return Fail(name, file+" has no certificate", "put a certificate into "+file), nil
 	}
 
 	found := problem.OfExpiry(kind, chosen.NotAfter, chosen.NotAfter.Sub(chosen.NotBefore), now)
 	return pass(name, file+" "+describeValidity(chosen.NotAfter, now)), found
+}
+
+// chooseCertificate returns the first certificate, or nil if there is none. If that is an authority, it returns the
+// authority that expires last.
+func chooseCertificate(certs []*x509.Certificate) *x509.Certificate {
+	if len(certs) == 0 {
+		return nil
+	}
+	chosen := certs[0]
+	if !chosen.IsCA {
+		return chosen
+	}
+
+	for _, cert := range certs[1:] {
+		if cert.IsCA && cert.NotAfter.After(chosen.NotAfter) {
+			chosen = cert
+		}
+	}
+	return chosen
 }
 
 // describeValidity describes when a certificate or a key expires, or when it expired.

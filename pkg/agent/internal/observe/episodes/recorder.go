@@ -1,7 +1,6 @@
 package episodes
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -247,6 +246,17 @@ func (r *Recorder) save(ctx context.Context, j *journal) {
 	}
 }
 
+// newestEpisodes returns the episodes of the leader's journal, which is ahead of the catalog. At any other member, it
+// returns those of the catalog.
+func (r *Recorder) newestEpisodes() []*episode {
+	inJournal := r.current.Load()
+	inCatalog := r.Node.Catalog().Episodes()
+	if inJournal != nil {
+		return *inJournal
+	}
+	return inCatalog
+}
+
 // Since returns the episodes that still last, or that ended at or after the given time, ordered by their
 // start. It goes back at most by the duration Kept. The caller must not modify the episodes.
 func (r *Recorder) Since(since time.Time) *adminv1.EpisodesResponse {
@@ -260,9 +270,7 @@ func (r *Recorder) Since(since time.Time) *adminv1.EpisodesResponse {
 		GroupRecordedSince: map[string]*timestamppb.Timestamp{},
 	}
 
-	// The leader's journal is ahead of the catalog, so prefer it.
-	episodes := cmp.Or(r.current.Load(), new(r.Node.Catalog().Episodes()))
-	for _, e := range *episodes {
+	for _, e := range r.newestEpisodes() {
 		switch {
 		case isPrehistory(e):
 			// This special episode ends when the group was first seen.
