@@ -64,8 +64,7 @@ func (g *Guard) checkRecovery(method string, rules access.Method, caller Caller)
 	}
 
 	// Any user may view a headquarters that has no records yet.
-	hasNoRecords := !snap.Founded() && !snap.Restoring()
-	if rules.Verb == access.View && hasNoRecords {
+	if rules.Verb == access.View && !snap.Founded() && !snap.Restoring() {
 		return nil
 	}
 
