@@ -35,7 +35,8 @@ func (h *History) compareWithRestored(in *reconcile.Input, snap *catalog.Snapsho
 	epochs := recovery.HistoryOf(snap)
 	wanted := catalog.TagDigest(rec)
 	observed := in.Ours.Digest
-	if in.BaseRevision > 0 || !epochs.IsRestored(rec, wanted) {
+	isApplied := in.BaseRevision > 0
+	if isApplied || !epochs.IsRestored(rec, wanted) {
 		return
 	}
 
@@ -59,17 +60,22 @@ func (h *History) compareWithRestored(in *reconcile.Input, snap *catalog.Snapsho
 
 	ref := catalog.RefOf(rec)
 	in.Existing = in.Existing || st.Existing || !h.HasBaseline(ref.Repository)
+	in.BaseIsNewer = mayLackFirstRelease(snap, epochs, rec)
+}
 
-	// If the catalog's record is no tombstone (deleted for all groups), rec only looks deleted: the first
-	// release of the tag had not reached headquarters when the backup was made. The image in the registry then
-	// counts as newer if that rollout is still active, or if the catalog was adopted from a group below, whose
-	// records lack the releases of other groups.
+// mayLackFirstRelease reports whether a restored record only looks deleted, because the first release of its
+// tag had not reached headquarters when the backup was made. The image in the registry then counts as newer.
+func mayLackFirstRelease(snap *catalog.Snapshot, epochs recovery.History, rec *catalogv1.Record) bool {
+	ref := catalog.RefOf(rec)
 	catalogRecord, _ := snap.Get(ref)
+	// A catalog that was adopted from a group below lacks the releases of other groups.
 	isAdopted := epochs.Ancestors[len(epochs.Ancestors)-1].GetAdopted()
-	in.BaseIsNewer = false
-	if rec.GetDeleted() && !catalog.Tombstone(catalogRecord) {
-		in.BaseIsNewer = isAdopted || snap.ActiveRollout(ref) != nil
+
+	// A tombstone is deleted for all groups, so it does not only look deleted.
+	if !rec.GetDeleted() || catalog.Tombstone(catalogRecord) {
+		return false
 	}
+	return isAdopted || snap.ActiveRollout(ref) != nil
 }
 
 // awaitsDecision reports whether a tag must keep its image at this site, because a restore has left the ref
@@ -86,21 +92,24 @@ func (h *History) awaitsDecision(ref catalog.Ref, in reconcile.Input, snap *cata
 
 	catalogRecord, _ := snap.Get(ref)
 
-	// isNewImage means that the tag points to an image that is not in the record's history.
-	isNewImage := observed != "" && !slices.Contains(in.Theirs.GetHistory(), observed)
 	hasLostOwnState := !in.Base.Known && !h.Config.Headquarters()
 	if hasLostOwnState && h.awaitsLostWave(epochs, catalogRecord, observed) {
 		return true
 	}
 
 	// A push at headquarters and a purge change the tag even while the ref is undecided.
-	isPush := false
-	if h.Config.Headquarters() {
-		isPush = isNewImage || in.PushedAt.After(catalogRecord.GetPublishedAt().AsTime())
-	}
+	isPush := h.Config.Headquarters() && looksPushed(in, catalogRecord)
 	wanted := catalog.TagDigest(in.Theirs)
 	removesPurged := wanted == "" && isPurgedFrom(snap, catalogRecord, observed)
 	return !isPush && !removesPurged && epochs.KeepsServed(catalogRecord, h.Config.Group, observed, wanted)
+}
+
+// looksPushed reports whether the tag points to an image that is not in the record's history, or was pushed
+// after the record was published.
+func looksPushed(in reconcile.Input, catalogRecord *catalogv1.Record) bool {
+	observed := in.Ours.Digest
+	isNewImage := observed != "" && !slices.Contains(in.Theirs.GetHistory(), observed)
+	return isNewImage || in.PushedAt.After(catalogRecord.GetPublishedAt().AsTime())
 }
 
 // isPurgedFrom reports whether an image was purged from the repository of a record, and the record no longer

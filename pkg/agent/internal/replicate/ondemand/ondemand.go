@@ -210,6 +210,12 @@ func (s *Site) withFindTimeout(ctx context.Context) (context.Context, context.Ca
 	return context.WithTimeout(ctx, findTimeout)
 }
 
+// These are the values for the argument isManifest of find.
+const (
+	wantManifest = true
+	wantBlob     = false
+)
+
 // Manifest returns a manifest that the embedded registry does not have. registryName is the name of the
 // repository in the registry, and reference is a tag or a digest. It implements registry.Missing.
 func (s *Site) Manifest(ctx context.Context, registryName, reference string) (registry.Manifest, error) {
@@ -236,8 +242,7 @@ func (s *Site) Manifest(ctx context.Context, registryName, reference string) (re
 // serveManifest finds and reads a manifest. It refuses the manifest if there is no space for its blobs, so
 // that the pull fails before it fetches any layer.
 func (s *Site) serveManifest(ctx context.Context, repo, reference string) (registry.Manifest, error) {
-	// true selects a manifest, and not a blob.
-	found, err := s.find(ctx, repo, reference, true)
+	found, err := s.find(ctx, repo, reference, wantManifest)
 	if err != nil {
 		return registry.Manifest{}, err
 	}
@@ -267,8 +272,8 @@ func (s *Site) serveAttachment(ctx context.Context, repo, tag string) (registry.
 		return registry.Manifest{}, registry.ErrNotFound
 	}
 
-	// The subject must be an image that the client may get on demand. true selects a manifest.
-	found, err := s.find(ctx, repo, subject, true)
+	// The subject must be an image that the client may get on demand.
+	found, err := s.find(ctx, repo, subject, wantManifest)
 	if isTemporary(err) && !s.isManifestInRegistry(context.WithoutCancel(ctx), repo, subject) {
 		// The site can't tell now whether the image is signed, so the client must try again.
 		return registry.Manifest{}, err
@@ -320,8 +325,7 @@ func (s *Site) Blob(ctx context.Context, registryName, digest string) (io.ReadSe
 
 	findCtx, cancel := s.withFindTimeout(ctx)
 	defer cancel()
-	// false selects a blob, and not a manifest.
-	found, err := s.find(findCtx, repo, digest, false)
+	found, err := s.find(findCtx, repo, digest, wantBlob)
 	if err != nil {
 		s.countFailure(err)
 		return nil, err

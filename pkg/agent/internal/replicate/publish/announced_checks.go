@@ -70,14 +70,17 @@ func (p *Publisher) CheckChange(ctx context.Context, key queue.Key) (nextCheck t
 	isUnreadPush := err != nil && !change.Deleted
 	isMissing := isUnreadPush || p.isStillExpected(key, change, digest)
 	needsWorker, nextCheck := p.Announced.noteCheck(key, change, digest, err, isMissing)
-	// From the last regular check on, report a missing push as unpublished, or withdraw that report. change is
-	// a copy from before this check, so its count is one too low.
-	if change.Checks+1 >= MaxChecks && err == nil {
-		p.reportMissing(key, change, isMissing && nextCheck > 0)
+
+	// change is a copy from before this check, so its count is one too low.
+	checksDone := change.Checks + 1
+	if checksDone >= MaxChecks && err == nil {
+		// From the last regular check on, report a missing push as unpublished, or withdraw that report.
+		checksContinue := nextCheck > 0
+		p.reportMissing(key, change, isMissing && checksContinue)
 	}
 
 	p.Logger.Debug("checked whether the registry shows an announced change",
-		"ref", key.Repository+":"+reference, "digest", digest, "attempts", change.Checks+1, "error", err)
+		"ref", key.Repository+":"+reference, "digest", digest, "attempts", checksDone, "error", err)
 	if needsWorker {
 		p.QueueChanged(ctx, key)
 	}

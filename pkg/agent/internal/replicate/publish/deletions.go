@@ -48,11 +48,8 @@ func (p *Publisher) advanceDeletion(
 	deletion := p.Desired.Catalog().Deletion(ref, p.Config.Site)
 	switch {
 	case deletion == nil:
-		// The deletion is new. List it, which starts the grace period.
-		if err := p.recordDeletion(ctx, rec, false); err != nil {
-			return false, err
-		}
-		p.Queue.Later(queue.KeyOf(ref), catalog.DeletionGrace)
+		// The deletion is new. Listing it starts the grace period.
+		return false, p.listAndPostpone(ctx, ref, rec)
 
 	case deletion.GetRestore():
 		// An operator has ordered the tag to be restored.
@@ -67,40 +64,57 @@ func (p *Publisher) advanceDeletion(
 				"see 'fanoutctl deletions list' and publish.deleteLimit",
 		})
 		return true, nil
-
-	default:
-		// The deletion is listed. Publish it once the grace period has passed.
-		passed := p.Env.Since(deletion.GetNotedAt().AsTime())
-		if left := graceLeft(passed); left > 0 {
-			p.Queue.Later(queue.KeyOf(ref), left)
-			break
-		}
-
-		tombstone, err := p.Unpublish(ctx, ref, rec, p.Config.Site, p.Actor(ref))
-		if errors.Is(err, catalog.ErrHeld) && passed > 0 && passed < 2*catalog.DeletionGrace {
-			// The grace period has only just ended, so try again in a second. Either the leader's clock is a
-			// little behind, or the catalog has held the deletion a moment ago.
-			p.Queue.Later(queue.KeyOf(ref), time.Second)
-			break
-		}
-		if errors.Is(err, catalog.ErrHeld) {
-			// A leader with a wrong clock may have listed the deletion with a wrong time. In that case,
-			// listing it again corrects the time. Otherwise it changes nothing.
-			if err := p.recordDeletion(ctx, rec, false); err != nil {
-				return false, err
-			}
-			p.Queue.Later(queue.KeyOf(ref), catalog.DeletionGrace)
-			break
-		}
-		if err != nil {
-			return false, err
-		}
-		return true, p.Refs.MarkDelivered(p.Desired.Project(tombstone), since)
 	}
 
-	// The deletion must wait. Until it is published, there is nothing to deliver for the record.
+	// The deletion is listed. Publish it once the grace period has passed.
+	passed := p.Env.Since(deletion.GetNotedAt().AsTime())
+	if left := graceLeft(passed); left > 0 {
+		p.postponeDeletion(ref, rec, left)
+		return false, nil
+	}
+
+	tombstone, err := p.Unpublish(ctx, ref, rec, p.Config.Site, p.Actor(ref))
+	if errors.Is(err, catalog.ErrHeld) {
+		return false, p.retryHeldDeletion(ctx, ref, rec, passed)
+	}
+	if err != nil {
+		return false, err
+	}
+	return true, p.Refs.MarkDelivered(p.Desired.Project(tombstone), since)
+}
+
+// retryHeldDeletion arranges another attempt at a deletion that seemed due, but that the catalog has refused
+// with catalog.ErrHeld. passed is the time since the deletion was listed.
+func (p *Publisher) retryHeldDeletion(
+	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, passed time.Duration,
+) error {
+	hasGraceJustEnded := passed > 0 && passed < 2*catalog.DeletionGrace
+	if hasGraceJustEnded {
+		// Either the leader's clock is a little behind, or the catalog has held the deletion a moment ago.
+		p.postponeDeletion(ref, rec, time.Second)
+		return nil
+	}
+
+	// A leader with a wrong clock may have listed the deletion with a wrong time. In that case, listing it
+	// again corrects the time. Otherwise it changes nothing.
+	return p.listAndPostpone(ctx, ref, rec)
+}
+
+// listAndPostpone lists a deletion in the catalog, and postpones it for the grace period.
+func (p *Publisher) listAndPostpone(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record) error {
+	const isLapse = false
+	if err := p.recordDeletion(ctx, rec, isLapse); err != nil {
+		return err
+	}
+	p.postponeDeletion(ref, rec, catalog.DeletionGrace)
+	return nil
+}
+
+// postponeDeletion queues a ref again after a delay. Until its deletion is published, there is nothing to
+// deliver for the record.
+func (p *Publisher) postponeDeletion(ref catalog.Ref, rec *catalogv1.Record, delay time.Duration) {
+	p.Queue.Later(queue.KeyOf(ref), delay)
 	p.Refs.Done(ref, rec.GetRevision())
-	return false, nil
 }
 
 // graceLeft returns how much longer a deletion must wait, given the time that has passed since it was listed.

@@ -60,32 +60,39 @@ func (p *Publisher) orderedAt(ctx context.Context, ref catalog.Ref, digest strin
 	}
 	otherReleases := releases(snap.Releases(ref.Repository))
 
-	// A tag is old if it was in the registry before the agent. Otherwise it is a new push. For an old tag, the
-	// store has either the flag Existing, or the digest of its image in Base.
-	//
-	// BaselineAt is when the agent listed the old tags of the repository, so all new pushes came after that
-	// time.
+	// A tag is old if it was in the registry before the agent. The store then has either the flag Existing, or
+	// the digest of its image in Base.
 	hasOldImage := stored.IsOld() && stored.Base == digest
-	isOld := stored.Existing || hasOldImage
 	ownTime := cmp.Or(pushed, built)
-	switch {
-	case isOld && ownTime.IsZero() && p.isHighestUndated(ctx, ref.Repository):
-		// The old tag has no date, and neither has the highest version. So the undated tags are the newest of
-		// the old tags.
-		return otherReleases.placeByVersion(ref.Tag, p.History.BaselineAt(ref.Repository)), nil
-	case isOld && ownTime.IsZero():
-		// The old tag has no date. It takes the time of a lower version, or else counts as the oldest.
-		return otherReleases.placeByVersion(ref.Tag, undated), nil
-	case isOld:
-		return ownTime, nil
-	case ownTime.IsZero(), pushed.IsZero() && otherReleases.hasOtherImageAt(built, digest):
-		// The new push has no time, or only a build date that other images have, too. So it becomes the newest
-		// release.
-		return otherReleases.placeOnTop(ref.Tag, p.History.BaselineAt(ref.Repository), p.Env.Now()), nil
-	default:
-		// The new push has a usable time of its own.
-		return otherReleases.placeAfterEqual(ref.Tag, ownTime), nil
+	if stored.Existing || hasOldImage {
+		return p.timeOfOldTag(ctx, ref, ownTime, otherReleases), nil
 	}
+
+	// The tag is a new push. A build date is of no use if other images have it, too.
+	hasOnlySharedDate := pushed.IsZero() && !built.IsZero() && otherReleases.hasOtherImageAt(built, digest)
+	if ownTime.IsZero() || hasOnlySharedDate {
+		// It becomes the newest release. All new pushes came after the old tags were listed.
+		oldTagsListedAt := p.History.BaselineAt(ref.Repository)
+		return otherReleases.placeOnTop(ref.Tag, oldTagsListedAt, p.Env.Now()), nil
+	}
+	return otherReleases.placeAfterEqual(ref.Tag, ownTime), nil
+}
+
+// timeOfOldTag returns the value of ordered_at for a tag that was in the registry before the agent. ownTime is
+// the time of its push or its build, or zero if it has neither.
+func (p *Publisher) timeOfOldTag(ctx context.Context, ref catalog.Ref, ownTime time.Time, others releases) time.Time {
+	if !ownTime.IsZero() {
+		return ownTime
+	}
+
+	if p.isHighestUndated(ctx, ref.Repository) {
+		// The highest version has no date either, so the undated tags are the newest of the old tags.
+		oldTagsListedAt := p.History.BaselineAt(ref.Repository)
+		return others.placeByVersion(ref.Tag, oldTagsListedAt)
+	}
+
+	// The tag takes the time of a lower version, or else counts as the oldest.
+	return others.placeByVersion(ref.Tag, undated)
 }
 
 // highestVersion is the cached result of isHighestUndated for one repository. One entry is enough, since old

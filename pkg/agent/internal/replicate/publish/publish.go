@@ -178,15 +178,8 @@ func (p *Publisher) ProposePublish(ctx context.Context, push *catalogv1.Publish,
 	push.Traceparent = p.Tracer.Traceparent(ctx)
 	ref := catalog.Ref{Repository: push.GetRepository(), Tag: push.GetTag()}
 
-	// Refuse a new image while a policy of the repository is faulty, because the policy may have been meant to
-	// stage the image. Two kinds of pushes still pass: signature tags, and new referrers of the image that all
-	// groups already have. New referrers move no tag.
-	fault := p.Policies().StopsPush(ref.Repository)
-	if fault != "" && catalog.SignedDigest(ref.Tag) == "" {
-		current, _ := p.Desired.Catalog().Get(ref)
-		if catalog.TagDigest(current) != push.GetTarget().GetDigest() {
-			return nil, &causes.PolicyError{Ref: ref, Fault: fault}
-		}
+	if err := p.checkPolicyFault(ref, push.GetTarget().GetDigest()); err != nil {
+		return nil, err
 	}
 	if p.CheckProject != nil {
 		if err := p.CheckProject(ctx, ref.Repository); err != nil {
@@ -204,6 +197,25 @@ func (p *Publisher) ProposePublish(ctx context.Context, push *catalogv1.Publish,
 		p.Published(rec, push.GetTarget().GetDigest())
 	}
 	return rec, err
+}
+
+// checkPolicyFault refuses a new image while a policy of its repository is faulty, because the policy may have
+// been meant to stage the image.
+func (p *Publisher) checkPolicyFault(ref catalog.Ref, digest string) error {
+	fault := p.Policies().StopsPush(ref.Repository)
+	if fault == "" {
+		return nil
+	}
+	if isSignature := catalog.SignedDigest(ref.Tag) != ""; isSignature {
+		return nil
+	}
+
+	// A push of the image that all groups already have only adds referrers, and moves no tag.
+	current, _ := p.Desired.Catalog().Get(ref)
+	if catalog.TagDigest(current) == digest {
+		return nil
+	}
+	return &causes.PolicyError{Ref: ref, Fault: fault}
 }
 
 // proposeRecord proposes the change of one record to the leader, and returns the resulting record. changed is

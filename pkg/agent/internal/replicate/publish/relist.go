@@ -115,22 +115,16 @@ func (p *Publisher) ForgetLostReferrers(
 	}
 
 	for _, referrer := range unlisted {
-		wasListed, err := p.Store.Marked(ref.Repository, store.Listed, referrer.GetDigest())
+		isDeleted, err := p.isReferrerDeleted(ctx, ref.Repository, referrer.GetDigest())
 		if err != nil {
 			return forgotten, err
 		}
 
 		action := onChanged
 		what := "is no longer listed in the registry"
-		if wasListed {
-			_, err := p.Registry.Manifest(ctx, ref.Repository, referrer.GetDigest())
-			switch {
-			case errors.Is(err, registry.ErrNotFound):
-				action = onDeleted
-				what = "was deleted in the registry"
-			case err != nil:
-				return forgotten, err
-			}
+		if isDeleted {
+			action = onDeleted
+			what = "was deleted in the registry"
 		}
 
 		if action == "report" {
@@ -146,4 +140,18 @@ func (p *Publisher) ForgetLostReferrers(
 		}
 	}
 	return forgotten, nil
+}
+
+// isReferrerDeleted reports whether the registry once listed a referrer, and now lacks its manifest.
+func (p *Publisher) isReferrerDeleted(ctx context.Context, repo, digest string) (bool, error) {
+	wasListed, err := p.Store.Marked(repo, store.Listed, digest)
+	if err != nil || !wasListed {
+		return false, err
+	}
+
+	_, err = p.Registry.Manifest(ctx, repo, digest)
+	if errors.Is(err, registry.ErrNotFound) {
+		return true, nil
+	}
+	return false, err
 }

@@ -96,12 +96,8 @@ func (p *Publisher) NoteUnread(ref catalog.Ref, rec *catalogv1.Record, st refs.S
 		return
 	}
 
-	// A push is new if it came after this site's last action on the tag (st.At), and has neither the digest of
-	// that action (st.Base) nor a digest that the record has or had.
 	lastPush := p.Refs.LastPush(ref)
-	isAfterStoredState := lastPush.Digest != "" && lastPush.At.After(st.At)
-	isInRecord := lastPush.Digest == catalog.TagDigest(rec) || slices.Contains(rec.GetHistory(), lastPush.Digest)
-	isNewPush := isAfterStoredState && lastPush.Digest != st.Base && !isInRecord
+	isNewPush := isUnhandledPush(lastPush, rec, st)
 
 	// A new push replaces a report about referrers, about an unread tag, or about an earlier change.
 	reported := p.Refs.Unpublished(ref)
@@ -114,6 +110,19 @@ func (p *Publisher) NoteUnread(ref catalog.Ref, rec *catalogv1.Record, st refs.S
 	case rec != nil && !p.isRegistryDown(err):
 		p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision(), Unread: true})
 	}
+}
+
+// isUnhandledPush reports whether an announced push is new both to this site's stored state and to the record.
+func isUnhandledPush(push refs.Push, rec *catalogv1.Record, st refs.Stored) bool {
+	if push.Digest == "" {
+		return false
+	}
+
+	// st.At and st.Base are the time and the digest of this site's last action on the tag.
+	if !push.At.After(st.At) || push.Digest == st.Base {
+		return false
+	}
+	return push.Digest != catalog.TagDigest(rec) && !slices.Contains(rec.GetHistory(), push.Digest)
 }
 
 // isRegistryDown reports whether the registry does not answer at all, so that an error is not about one ref.

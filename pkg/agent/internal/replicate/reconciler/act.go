@@ -240,28 +240,16 @@ func (r *Reconciler) republish(ctx context.Context, facts *refFacts) error {
 	return r.decideAndAct(ctx, facts)
 }
 
-// move points the tag to the record's image, or removes the tag. If a rollout moves the tag, it moves together
-// with the other tags of that rollout.
-func (r *Reconciler) move(ctx context.Context, facts *refFacts, decision reconcile.Decision) (err error) {
-	movedTogether := false
-	if decision.Moves {
-		movedTogether, err = r.Deliverer.MoveWithRollout(ctx, facts.record, facts.observed)
-	}
-
-	switch {
-	case movedTogether || err != nil:
-		// The tag has moved with its rollout, or that has failed. Nothing more is needed here.
-	case decision.Action == reconcile.Remove:
-		err = r.Deliverer.Remove(ctx, facts.wanted, facts.observed, facts.askedAt)
-	default:
-		err = r.Deliverer.Deliver(ctx, facts.wanted, facts.observed)
-	}
-	if err == nil {
-		r.queueSignatures(facts.ref.Repository, facts.observed)
-	}
-
-	if err != nil || decision.Action == reconcile.Remove || !r.Config.Headquarters() {
+// move points the tag to the record's image, or removes the tag. It then queues the refs that may need work
+// because of that.
+func (r *Reconciler) move(ctx context.Context, facts *refFacts, decision reconcile.Decision) error {
+	if err := r.changeTag(ctx, facts, decision); err != nil {
 		return err
+	}
+	r.queueSignatures(facts.ref.Repository, facts.observed)
+
+	if decision.Action == reconcile.Remove || !r.Config.Headquarters() {
+		return nil
 	}
 
 	// Queue the ref again if its tag has really moved, so that a worker looks for referrers. A referrer that
@@ -272,6 +260,22 @@ func (r *Reconciler) move(ctx context.Context, facts *refFacts, decision reconci
 		r.Queue.Add(facts.key)
 	}
 	return err
+}
+
+// changeTag delivers or removes a tag. If a rollout moves the tag, it moves together with the other tags of
+// that rollout.
+func (r *Reconciler) changeTag(ctx context.Context, facts *refFacts, decision reconcile.Decision) error {
+	if decision.Moves {
+		movedTogether, err := r.Deliverer.MoveWithRollout(ctx, facts.record, facts.observed)
+		if movedTogether || err != nil {
+			return err
+		}
+	}
+
+	if decision.Action == reconcile.Remove {
+		return r.Deliverer.Remove(ctx, facts.wanted, facts.observed, facts.askedAt)
+	}
+	return r.Deliverer.Deliver(ctx, facts.wanted, facts.observed)
 }
 
 // adopt handles a tag that already matches its record. It first publishes or delivers missing referrers, and

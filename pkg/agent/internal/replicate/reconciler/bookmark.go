@@ -131,25 +131,7 @@ func (f *Follower) storeBookmarkIfDue(snap *catalog.Snapshot) {
 
 	mark := bookmark{Epoch: snap.Position().GetEpoch(), Revision: f.Refs.Reached(), Terms: f.deliveryConditions(snap)}
 	mark.Sum, _ = snap.SumAt(mark.Revision)
-
-	// Prompted omits the keys that only a sweep has queued.
-	for _, key := range f.Queue.Prompted() {
-		if key.Tag != "" {
-			mark.Open = append(mark.Open, key.Repository+":"+key.Tag)
-		}
-	}
-	pending, _ := f.Refs.AllPending()
-	for id, report := range pending {
-		// Tags that stay deleted on purpose are left out. There may be very many, and the sweep finds them in the list
-		// of their repository.
-		isLeftAsItIs := report.GetState() == refs.Accepted || report.GetState() == refs.Drifted
-		staysDeleted := isLeftAsItIs && report.GetDigest() == ""
-		if !staysDeleted {
-			mark.Open = append(mark.Open, id)
-		}
-	}
-	slices.Sort(mark.Open)
-	mark.Open = slices.Compact(mark.Open)
+	mark.Open = f.openRefs()
 
 	if len(mark.Open) > maxOpenRefs || reflect.DeepEqual(mark, f.lastBookmark) {
 		return
@@ -159,4 +141,28 @@ func (f *Follower) storeBookmarkIfDue(snap *catalog.Snapshot) {
 		return
 	}
 	f.lastBookmark = mark
+}
+
+// openRefs returns the refs that are queued or pending, as sorted "repository:tag".
+func (f *Follower) openRefs() (open []string) {
+	// Prompted omits the keys that only a sweep has queued.
+	for _, key := range f.Queue.Prompted() {
+		if key.Tag != "" {
+			open = append(open, key.Repository+":"+key.Tag)
+		}
+	}
+
+	pending, _ := f.Refs.AllPending()
+	for id, report := range pending {
+		// Tags that stay deleted on purpose are left out. There may be very many, and the sweep finds them in the list
+		// of their repository.
+		isLeftAsItIs := report.GetState() == refs.Accepted || report.GetState() == refs.Drifted
+		staysDeleted := isLeftAsItIs && report.GetDigest() == ""
+		if !staysDeleted {
+			open = append(open, id)
+		}
+	}
+
+	slices.Sort(open)
+	return slices.Compact(open)
 }

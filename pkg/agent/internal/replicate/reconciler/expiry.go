@@ -54,20 +54,7 @@ func (r *Reconciler) recordLapse(ctx context.Context, facts *refFacts) error {
 // registry.
 func (r *Reconciler) leaveExpired(facts *refFacts) error {
 	if facts.observed == "" && facts.state.TagMayExist() {
-		// Store the loss before deciding on the warning. If an image loses several tags, only the check for
-		// the last of them then finds no other tag, so there is one warning.
-		if err := r.Refs.MarkExpiredGone(facts.wanted, facts.askedAt); err != nil {
-			return err
-		}
-		// Warn only about the image that the group would keep as its newest. IsRelease excludes signatures and
-		// pins.
-		isKeptRelease := !facts.Unkept && catalog.IsRelease(facts.ref.Tag)
-		if !r.Config.Headquarters() && isKeptRelease && !r.Refs.HasSameOrNewer(facts.wanted) {
-			r.warnDeleted(facts, reconcile.Verdict{
-				Reason: "the newest image was deleted here, and stays deleted, since it has expired at headquarters",
-			})
-		}
-		return nil
+		return r.noteExpiredGone(facts)
 	}
 
 	servesRecord := facts.observed != "" && facts.observed == catalog.TagDigest(facts.wanted)
@@ -80,5 +67,24 @@ func (r *Reconciler) leaveExpired(facts *refFacts) error {
 		return r.Refs.MarkDelivered(facts.wanted, facts.askedAt)
 	}
 	r.markDone(facts)
+	return nil
+}
+
+// noteExpiredGone stores that the tag of an expired record is missing. It warns if the group has thereby lost
+// its newest image.
+func (r *Reconciler) noteExpiredGone(facts *refFacts) error {
+	// Store the loss before deciding on the warning. If an image loses several tags, only the check for the
+	// last of them then finds no other tag, so there is one warning.
+	if err := r.Refs.MarkExpiredGone(facts.wanted, facts.askedAt); err != nil {
+		return err
+	}
+
+	// IsRelease excludes signatures and pins.
+	isKeptRelease := !facts.Unkept && catalog.IsRelease(facts.ref.Tag)
+	if !r.Config.Headquarters() && isKeptRelease && !r.Refs.HasSameOrNewer(facts.wanted) {
+		r.warnDeleted(facts, reconcile.Verdict{
+			Reason: "the newest image was deleted here, and stays deleted, since it has expired at headquarters",
+		})
+	}
 	return nil
 }

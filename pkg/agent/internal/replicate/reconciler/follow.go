@@ -400,11 +400,7 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 	case catalog.Optional(record) && !mayHaveMissedRollback:
 		// The record has expired, so nothing is delivered. But a worker must settle what this site already has.
 		f.Refs.CancelDelivery(ref)
-		needsWorker := err != nil || f.Refs.Pending(ref) != nil
-		if !needsWorker && stored.TagMayExist() {
-			needsWorker = !isDelivered || !f.Desired.KeepsIn(snap, ref)
-		}
-		if needsWorker {
+		if err != nil || f.expiredNeedsWorker(snap, ref, stored, isDelivered) {
 			f.Queue.Renew(queue.KeyOf(ref))
 		}
 		f.Refs.Dismiss(ref, wanted.GetRevision())
@@ -422,4 +418,17 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 		// a worker must look for it.
 		f.Queue.Add(queue.KeyOf(ref))
 	}
+}
+
+// expiredNeedsWorker reports whether a worker has something to settle for a ref whose record has expired.
+func (f *Follower) expiredNeedsWorker(snap *catalog.Snapshot, ref catalog.Ref, stored refs.Stored, isDelivered bool) bool {
+	if f.Refs.Pending(ref) != nil {
+		return true
+	}
+	if !stored.TagMayExist() {
+		return false
+	}
+
+	// The tag may be in the registry, so a worker must store it as delivered, or trim it.
+	return !isDelivered || !f.Desired.KeepsIn(snap, ref)
 }

@@ -116,12 +116,14 @@ func (r *Reconciler) gather(facts *refFacts, observed string) {
 		r.gatherAcceptedDeletion(facts, snap)
 	}
 
-	// In shadow mode, a missing tag counts as deleted only with evidence, such as a notification. With true,
-	// DeletionReported also accepts a notification without a digest. With false, it requires the digest of the
-	// record's image.
+	// In shadow mode, a missing tag counts as deleted only with evidence, such as a notification.
 	if facts.Shadow && facts.wanted != nil && observed == "" {
-		facts.DeletionReported = r.History.DeletionReported(facts.wanted, true)
-		facts.ImageDeleted = r.History.DeletionReported(facts.wanted, false)
+		const (
+			digestOptional = true  // a notification without a digest counts, too
+			digestRequired = false // the notification must have the digest of the record's image
+		)
+		facts.DeletionReported = r.History.DeletionReported(facts.wanted, digestOptional)
+		facts.ImageDeleted = r.History.DeletionReported(facts.wanted, digestRequired)
 	}
 	if observed == "" && catalog.SignedDigest(facts.ref.Tag) != "" {
 		// The error is ignored, since a failing store ends the attempt at another step.
@@ -131,12 +133,19 @@ func (r *Reconciler) gather(facts *refFacts, observed string) {
 	r.gatherLapse(facts, snap)
 
 	if facts.Shared {
-		roster := r.Node.Roster()
-		// Root is the leader, or empty if there is none. Head is the newest known revision at headquarters.
-		facts.UpToDate = roster.Root != "" && snap.Position().GetRevision() >= roster.Head
-		isOrigin := func(m tree.Peer) bool { return m.Site == facts.wanted.GetOrigin() }
-		facts.MemberWorks = slices.ContainsFunc(roster.Sharing, isOrigin)
+		r.gatherSharing(facts, snap)
 	}
+}
+
+// gatherSharing adds the facts about the other members that share the registry's storage.
+func (r *Reconciler) gatherSharing(facts *refFacts, snap *catalog.Snapshot) {
+	roster := r.Node.Roster()
+	hasLeader := roster.Root != ""
+	// Head is the newest known revision at headquarters.
+	facts.UpToDate = hasLeader && snap.Position().GetRevision() >= roster.Head
+
+	isOrigin := func(m tree.Peer) bool { return m.Site == facts.wanted.GetOrigin() }
+	facts.MemberWorks = slices.ContainsFunc(roster.Sharing, isOrigin)
 }
 
 // gatherSubscription adds the facts about a tag that the group's subscription does not keep. Such a tag is

@@ -129,13 +129,16 @@ func (r *Reconciler) leaveForeign(ctx context.Context, facts *refFacts) error {
 // treated as a push. That applies to an image from before the agent whose digest is not stored yet, and to any
 // image that may have come back with a backup of the registry.
 func (r *Reconciler) isUnrecordedOld(facts *refFacts) bool {
-	// A base without a revision is the stored digest of an old tag.
-	isStoredAsOld := facts.state.Base == facts.observed && facts.state.BaseRevision == 0 && !facts.state.Gone
-	isUnstoredOld := facts.Existing && !isStoredAsOld
 	if !r.Config.Headquarters() {
 		return false
 	}
-	return facts.Distrusted || isUnstoredOld
+	if facts.Distrusted {
+		return true
+	}
+
+	// A base without a revision is the stored digest of an old tag.
+	isStoredAsOld := facts.state.Base == facts.observed && facts.state.BaseRevision == 0 && !facts.state.Gone
+	return facts.Existing && !isStoredAsOld
 }
 
 // leaveEqual handles a tag that needs no change. It brings the stored state up to date, and compares the
@@ -171,12 +174,7 @@ func (r *Reconciler) leaveEqual(ctx context.Context, facts *refFacts) error {
 		}
 	}
 
-	// An earlier attempt may have put the tag, and ended before it could store that. If so, finish its move.
-	// Intent is the digest that the attempt stored before the put.
-	servesIntent := facts.state.Intent != "" && facts.state.Intent == facts.observed
-	isIntentCurrent := facts.observed == catalog.TagDigest(facts.wanted) &&
-		facts.state.IntentRevision == facts.wanted.GetRevision()
-	if servesIntent && isIntentCurrent {
+	if facts.hasUnfinishedMove() {
 		if err := r.Deliverer.FinishMove(ctx, facts.wanted); err != nil {
 			return err
 		}
@@ -184,6 +182,15 @@ func (r *Reconciler) leaveEqual(ctx context.Context, facts *refFacts) error {
 
 	r.markDone(facts)
 	return nil
+}
+
+// hasUnfinishedMove reports whether an earlier attempt has put the tag for the current record, and ended before
+// it could store that.
+func (f *refFacts) hasUnfinishedMove() bool {
+	// Intent is the digest that the attempt stored before the put.
+	servesIntent := f.state.Intent != "" && f.state.Intent == f.observed
+	isIntentCurrent := f.observed == catalog.TagDigest(f.wanted) && f.state.IntentRevision == f.wanted.GetRevision()
+	return servesIntent && isIntentCurrent
 }
 
 // markDone notes that nothing is left to do for the ref.

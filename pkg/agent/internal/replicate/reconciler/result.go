@@ -67,16 +67,23 @@ func (r *Reconciler) conclude(key queue.Key, err error) queue.Result {
 		return result
 	}
 
-	// The step has failed.
+	return r.concludeFailure(key, err, failures)
+}
+
+// concludeFailure is conclude for a step that has failed. failures is the number of failures in a row before
+// this one.
+func (r *Reconciler) concludeFailure(key queue.Key, err error, failures int) queue.Result {
 	event, pause := r.backoff(key, err, failures)
 	result := queue.Result{Wait: event, After: pause, Reopens: time.Now().Add(pause), Failed: true}
-	// For is not 0 only if the key waits for the whole registry: for it to accept requests, or to have space.
-	failure := refs.Failure{Err: err, Attempts: failures + 1, For: event & (queue.Registry | queue.Space)}
 
-	// If the failure concerns the whole registry, the ref can wait long, since it is woken when the registry
-	// accepts work again. But a ref of a rollout keeps trying, since its failures decide whether its group has
-	// failed.
-	if failure.For != 0 && r.priority(key) < transferv1.Priority_PRIORITY_ROLLOUT {
+	// These events concern the whole registry: it must accept requests again, or have space.
+	registryEvents := event & (queue.Registry | queue.Space)
+	concernsWholeRegistry := registryEvents != 0
+	failure := refs.Failure{Err: err, Attempts: failures + 1, For: registryEvents}
+
+	// The ref can then wait long, since it is woken when the registry accepts work again. But a ref of a
+	// rollout keeps trying, since its failures decide whether its group has failed.
+	if concernsWholeRegistry && r.priority(key) < transferv1.Priority_PRIORITY_ROLLOUT {
 		result.After += r.Env.Between(registryTimeout/2, registryTimeout)
 	}
 	if errors.Is(err, registry.ErrTooMany) && failure.Attempts > maxRateLimitedAttempts {

@@ -4,6 +4,8 @@ import (
 	"context"
 	"time"
 
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
@@ -24,27 +26,36 @@ func (r *Reconciler) reportInShadow(ctx context.Context, facts *refFacts, decisi
 		}
 	}
 
-	wouldDo := causes.ShadowAction(catalog.TagDigest(facts.wanted))
-	why := causes.Shadow(wouldDo, decision.Reason)
 	switch decision.Action {
 	case reconcile.None, reconcile.Adopt:
 		return r.leaveEqualInShadow(ctx, facts)
 	case reconcile.Foreign:
 		return r.leaveForeign(ctx, facts)
-	case reconcile.Remove, reconcile.Trim:
-		// The empty digest stands for the removal of the tag.
-		wouldDo = causes.ShadowAction("")
-		why = causes.Shadow(wouldDo, decision.Reason)
-	case reconcile.Report, reconcile.Accept:
-		wouldDo = sentence.New("would-leave", "would leave the tag as it is")
-		summary := sentence.New("stays-after-shadow", "it stays as it is, also after the shadow mode: %s",
-			sentence.Quote(decision.Reason))
-		why = causes.New(cause.Accepted, summary, nil)
 	}
 
-	r.leaveDifferent(facts, refs.Accepted, wouldDo.GetText()+": "+decision.Reason, why)
+	wouldDo, why := describeShadowAction(facts, decision)
+	r.leaveDifferent(facts, refs.Accepted, wouldDo+": "+decision.Reason, why)
 	r.recheckSoon(facts)
 	return nil
+}
+
+// describeShadowAction returns what the agent would do with a tag that differs from its record, and the cause
+// that the site reports for the ref.
+func describeShadowAction(facts *refFacts, decision reconcile.Decision) (wouldDo string, why *treev1.Trouble) {
+	switch decision.Action {
+	case reconcile.Remove, reconcile.Trim:
+		// The empty digest stands for the removal of the tag.
+		remove := causes.ShadowAction("")
+		return remove.GetText(), causes.Shadow(remove, decision.Reason)
+	case reconcile.Report, reconcile.Accept:
+		leave := sentence.New("would-leave", "would leave the tag as it is")
+		summary := sentence.New("stays-after-shadow", "it stays as it is, also after the shadow mode: %s",
+			sentence.Quote(decision.Reason))
+		return leave.GetText(), causes.New(cause.Accepted, summary, nil)
+	}
+
+	deliver := causes.ShadowAction(catalog.TagDigest(facts.wanted))
+	return deliver.GetText(), causes.Shadow(deliver, decision.Reason)
 }
 
 // leaveEqualInShadow handles a tag that matches its record in shadow mode. Nothing is stored, since others
