@@ -98,12 +98,7 @@ func (m *missedImages) check(ctx context.Context) *sentence.Sentence {
 func (m *missedImages) hasLostTags(ctx context.Context) bool {
 	snap := m.agent.Node.Catalog()
 
-	// Only deletions that were noted around the time of the absence count: since the site last had all images,
-	// but no earlier than about missedTimeout before its return.
-	since := m.reachedAt.Add(-missedTimeout)
-	if m.completeAt.After(since) {
-		since = m.completeAt.Add(-causes.MaxClockDifference)
-	}
+	since := m.absenceStart()
 
 	for deletion := range snap.AllDeletions() {
 		if deletion.GetSite() != m.agent.Config.Site || !deletion.GetNotedAt().AsTime().After(since) {
@@ -118,6 +113,16 @@ func (m *missedImages) hasLostTags(ctx context.Context) bool {
 		}
 	}
 	return false
+}
+
+// absenceStart returns the time after which a deletion counts as part of the site's absence.
+func (m *missedImages) absenceStart() time.Time {
+	earliest := m.reachedAt.Add(-missedTimeout)
+	if m.completeAt.After(earliest) {
+		// The site had all images shortly before its return, so only the time since then counts.
+		return m.completeAt.Add(-causes.MaxClockDifference)
+	}
+	return earliest
 }
 
 // wasDeleted reports whether somebody has deleted a missing tag on purpose. It assumes so if the registry

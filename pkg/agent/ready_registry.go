@@ -210,10 +210,17 @@ func memberAhead(members []*adminv1.TreeMember, site string) (ahead string, know
 	}
 
 	for _, m := range others {
-		hasFewerPending := m.GetRevision() == own.GetRevision() && m.GetPending() < own.GetPending()
-		if m.GetRevision() > own.GetRevision() || hasFewerPending {
+		if isAhead(m, own) {
 			return m.GetSite(), true
 		}
 	}
 	return "", true
+}
+
+// isAhead reports whether the registry of member is ahead of the registry of other.
+func isAhead(member, other *adminv1.TreeMember) bool {
+	if member.GetRevision() != other.GetRevision() {
+		return member.GetRevision() > other.GetRevision()
+	}
+	return member.GetPending() < other.GetPending()
 }

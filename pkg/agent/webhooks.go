@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"time"
 
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
@@ -135,13 +136,7 @@ func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 	case ev.Tag != "":
 		// A tag was pushed or deleted.
 		if ev.Action == registry.ActionPush {
-			ref := catalog.Ref{Repository: ev.Repository, Tag: ev.Tag}
-			byAgent := a.isByAgent(ref, ev)
-			// HasJustPut must be called before NotePush, which changes its result.
-			isOwnPut := byAgent && a.refs.HasJustPut(ref, ev.Digest)
-			a.refs.NotePush(ref, refs.Push{At: eventTime, Digest: ev.Digest, Actor: ev.Actor, ByAgent: byAgent})
-			a.history.StorePush(ref, ev.Digest, eventTime)
-			if isOwnPut {
+			if isOwnPut := a.notePushEvent(ev, eventTime); isOwnPut {
 				// The agent's own delivery wrote the tag and has already read it, so the tag needs no check.
 				return
 			}
@@ -161,6 +156,18 @@ func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 		// delayed.
 		a.queue.Later(key, reconciler.DeletionTime)
 	}
+}
+
+// notePushEvent records the push of a tag. It reports whether the push is a put that the agent has just made.
+func (a *Agent) notePushEvent(ev registry.Event, eventTime time.Time) (isOwnPut bool) {
+	ref := catalog.Ref{Repository: ev.Repository, Tag: ev.Tag}
+	byAgent := a.isByAgent(ref, ev)
+
+	// HasJustPut must be called before NotePush, which changes its result.
+	isOwnPut = byAgent && a.refs.HasJustPut(ref, ev.Digest)
+	a.refs.NotePush(ref, refs.Push{At: eventTime, Digest: ev.Digest, Actor: ev.Actor, ByAgent: byAgent})
+	a.history.StorePush(ref, ev.Digest, eventTime)
+	return isOwnPut
 }
 
 // isByAgent reports whether the notification of a push counts as the result of the agent's own put. A put is

@@ -149,12 +149,7 @@ func (s *RecordHandlers) resolveConflict(
 		Repository: ref.Repository,
 		Tag:        ref.Tag,
 		PushedAt:   timestamppb.New(s.Env.Now()),
-	}
-	for _, c := range conflicts {
-		digest := c.GetTarget().GetDigest()
-		if !slices.Contains(change.Settles, digest) && len(change.Settles) < maxResolved {
-			change.Settles = append(change.Settles, digest)
-		}
+		Settles:    digestsToSettle(conflicts),
 	}
 
 	// Find the descriptor of the image to keep.
@@ -213,6 +208,18 @@ func (s *RecordHandlers) resolveConflict(
 		Settled:  uint32(resolved),
 		Losers:   change.GetSettles(),
 	}, nil
+}
+
+// digestsToSettle returns the distinct losing digests of conflicts, up to maxResolved of them.
+func digestsToSettle(conflicts []*catalogv1.Conflict) []string {
+	var digests []string
+	for _, c := range conflicts {
+		digest := c.GetTarget().GetDigest()
+		if !slices.Contains(digests, digest) && len(digests) < maxResolved {
+			digests = append(digests, digest)
+		}
+	}
+	return digests
 }
 
 // describeChoices lists the digests that the user can choose to keep, for an error message. It omits the
