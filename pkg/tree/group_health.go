@@ -133,35 +133,17 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 		}
 	}
 
-	// addCondition adds a fact about the whole group to the report:
-	//   - A condition with the state "degraded" is listed in Troubles, the report's list of conditions.
-	//   - The group takes the condition's state if that is worse than the group's.
-	//   - The group takes the condition's reason in the same case, and also whenever the condition is worse than
-	//     "unknown". That may replace the reason of a site, but the site's own report still has it.
-	addCondition := func(causeName, state, reason string) {
-		if states.Site(state) == states.Degraded {
-			report.Troubles = append(report.Troubles, &treev1.Trouble{Cause: causeName, Summary: message.Shorten(reason)})
-		}
-		worsensGroup := states.Site(state).Worse(states.OfSite(report))
-		if worsensGroup || states.Site(state).Worse(states.SiteUnknown) {
-			report.Reason = reason
-		}
-		if worsensGroup {
-			report.State = state
-		}
-	}
-
 	state, reason := l.attach.status()
-	addCondition(l.attach.cause(), state, reason)
+	addGroupCondition(report, l.attach.cause(), state, reason)
 
 	// The parent may be attached and yet hold back the new records of headquarters.
 	if why := node.Withheld(); why != "" {
-		addCondition(cause.Withheld, string(states.Degraded), why)
+		addGroupCondition(report, cause.Withheld, string(states.Degraded), why)
 	}
 
 	// A split means that the members have different catalogs, and that no majority agrees on one.
 	if split := l.roster.Load().GetSplit(); split != "" {
-		addCondition(cause.StateDiffers, string(states.Degraded), split)
+		addGroupCondition(report, cause.StateDiffers, string(states.Degraded), split)
 	}
 
 	if report.Reason == "" {
@@ -169,6 +151,26 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 	}
 	report.Reason = message.Shorten(report.Reason)
 	return report
+}
+
+// addGroupCondition adds a fact about the whole group to the group's report.
+func addGroupCondition(report *treev1.GroupHealth, causeName, state, reason string) {
+	// Troubles is the report's list of conditions.
+	if states.Site(state) == states.Degraded {
+		report.Troubles = append(report.Troubles, &treev1.Trouble{Cause: causeName, Summary: message.Shorten(reason)})
+	}
+
+	// The group has the worst state of its sites and conditions.
+	if states.Site(state).Worse(states.OfSite(report)) {
+		report.State = state
+		report.Reason = reason
+		return
+	}
+
+	// A serious condition still replaces the reason. If that was the reason of a site, the site's own report has it.
+	if states.Site(state).Worse(states.SiteUnknown) {
+		report.Reason = reason
+	}
 }
 
 // redundancyWarning returns a warning if the group has exactly two voters, and "" otherwise. Such a group
@@ -190,14 +192,15 @@ func (l *leadership) redundancyWarning() string {
 		}
 	}
 
+	if voters != 2 {
+		return ""
+	}
+
 	consequence := "no new record gets here"
 	if l.node.cfg.isHeadquarters() {
 		consequence = "nothing is published"
 	}
-	switch {
-	case voters != 2:
-		return ""
-	case witnesses == 0:
+	if witnesses == 0 {
 		return "two members and no witness: while either is down, " + consequence +
 			"; a third member, such as a witness, ends that"
 	}

@@ -166,11 +166,7 @@ func (n *Node) Health(refs ...catalog.Ref) HealthView {
 		reportedSites[s.Site] = true
 	}
 
-	reason := "only the root of " + n.cfg.Group + " knows the health of others"
-	if leader != nil {
-		reason = fmt.Sprintf("no report yet since %s became root of %s %s ago; agents that run report "+
-			"within seconds", n.cfg.Site, n.cfg.Group, time.Since(leader.began).Round(time.Second))
-	}
+	reason := n.unreportedReason(leader)
 	addUnreported := func(g *catalogv1.Group) {
 		if !reportedGroups[g.Path] {
 			h := health.FromCatalogGroup(g)
@@ -207,6 +203,16 @@ func (n *Node) Health(refs ...catalog.Ref) HealthView {
 
 	view.sort()
 	return view
+}
+
+// unreportedReason explains why this member has no report from a group or a site. leader is nil if this member
+// is not the leader.
+func (n *Node) unreportedReason(leader *leadership) string {
+	if leader == nil {
+		return "only the root of " + n.cfg.Group + " knows the health of others"
+	}
+	return fmt.Sprintf("no report yet since %s became root of %s %s ago; agents that run report "+
+		"within seconds", n.cfg.Site, n.cfg.Group, time.Since(leader.began).Round(time.Second))
 }
 
 // withSignatures returns refs, together with the refs of their images' signatures that are stored under

@@ -171,27 +171,15 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 
 	mayFound := r.LastIndex() == 0 && !n.cfg.Standby
 	if mayFound && !anyHasLog(answers) {
-		// No member that answers has a log. But a silent member may have one, so the group is founded only if
-		// no member is missing. The three checks look for former voters, for members that joined later, and
-		// for the members that were asked.
-		if len(n.formerVoters()) > 0 {
-			return errors.Join(errors.New("this member has lost its raft log, and no member that answers has one: start "+
-				"the others, or create the group again"), askErr)
-		}
-		if missing := n.missingLaterMembers(answers); len(missing) > 0 {
-			return errors.Join(fmt.Errorf("this member has lost its data, and waits for the other members (%s): start "+
-				"them, or if they are gone for good, delete %s and restart this agent",
-				strings.Join(missing, ", "), n.known.Path()), askErr)
-		}
-		if askErr != nil {
-			return fmt.Errorf("a group is founded when all its founding members answer: %w", askErr)
+		if err := n.checkNoMemberMissing(answers, askErr); err != nil {
+			return err
 		}
 		return n.foundGroup(ctx, r, answers)
 	}
 
 	// The group exists. Send a request to join to each leader that a member has named, until one accepts. The
 	// leader decides how this server is added.
-	var errs []error
+	var joinErrs []error
 	for _, site := range slices.Sorted(maps.Keys(answers)) {
 		leaderAddr := answers[site].GetRootRaftAddress()
 		if leaderAddr == "" {
@@ -209,27 +197,50 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 		if err == nil {
 			return errors.New("asked the root to join the group")
 		}
-		errs = append(errs, fmt.Errorf("asking the root at %s to join the group: %w", leaderAddr, err))
+		joinErrs = append(joinErrs, fmt.Errorf("asking the root at %s to join the group: %w", leaderAddr, err))
 	}
 
-	// Without an error so far, no member has named a leader. Explain the most likely cause.
-	if len(errs) == 0 {
-		switch formerName := n.FormerName(); {
-		case errors.Is(askErr, ErrRemoved):
-			// askErr is the explanation.
-		case formerName != "":
-			return fmt.Errorf("this agent's dataDir has the data of site %s, which was alone in its group: call this site "+
-				"%s again, or stop this agent, move 'raft' and 'store' out of its dataDir, and start it again", formerName, formerName)
-		case mayFound && len(n.formerVoters()) == 1:
-			errs = append(errs, errors.New("this member lost its raft log while a third member was joining: start all "+
-				"members, and if they elect no root, create the group again"))
-		default:
-			errs = append(errs, errors.New("no member that answers knows the root: a majority of members "+
-				"must be up, and raft.members must have the addresses of those that have moved"))
-		}
-		errs = append(errs, askErr)
+	if len(joinErrs) > 0 {
+		return errors.Join(joinErrs...)
 	}
-	return errors.Join(errs...)
+	return n.explainNoLeaderNamed(mayFound, askErr)
+}
+
+// checkNoMemberMissing returns an error if some member has not answered. That member may have a log, so the
+// group must not be founded. askErr is the error of askMembers.
+func (n *Node) checkNoMemberMissing(answers map[string]*treev1.IdentifyResponse, askErr error) error {
+	if len(n.formerVoters()) > 0 {
+		return errors.Join(errors.New("this member has lost its raft log, and no member that answers has one: start "+
+			"the others, or create the group again"), askErr)
+	}
+	if missing := n.missingLaterMembers(answers); len(missing) > 0 {
+		return errors.Join(fmt.Errorf("this member has lost its data, and waits for the other members (%s): start "+
+			"them, or if they are gone for good, delete %s and restart this agent",
+			strings.Join(missing, ", "), n.known.Path()), askErr)
+	}
+	if askErr != nil {
+		return fmt.Errorf("a group is founded when all its founding members answer: %w", askErr)
+	}
+	return nil
+}
+
+// explainNoLeaderNamed returns the most likely reason why no member has named a leader. mayFound is set if this
+// member has no log and is not a standby. askErr is the error of askMembers.
+func (n *Node) explainNoLeaderNamed(mayFound bool, askErr error) error {
+	formerName := n.FormerName()
+	if errors.Is(askErr, ErrRemoved) {
+		return errors.Join(askErr)
+	}
+	if formerName != "" {
+		return fmt.Errorf("this agent's dataDir has the data of site %s, which was alone in its group: call this site "+
+			"%s again, or stop this agent, move 'raft' and 'store' out of its dataDir, and start it again", formerName, formerName)
+	}
+	if mayFound && len(n.formerVoters()) == 1 {
+		return errors.Join(errors.New("this member lost its raft log while a third member was joining: start all "+
+			"members, and if they elect no root, create the group again"), askErr)
+	}
+	return errors.Join(errors.New("no member that answers knows the root: a majority of members "+
+		"must be up, and raft.members must have the addresses of those that have moved"), askErr)
 }
 
 // anyHasLog reports whether any of the members that have answered has a raft log.

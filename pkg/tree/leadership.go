@@ -173,15 +173,7 @@ func (n *Node) newLeadership(ctx context.Context, r *raft.Raft) *leadership {
 	}
 	l.ctx, l.cancel = context.WithCancelCause(ctx)
 
-	// With an empty site, the table asks only whether the catalog has the group.
-	l.table.InCatalog = func(group, site string) bool {
-		g, known := n.Catalog().Group(group)
-		if !known {
-			return false
-		}
-		isSite := func(s *catalogv1.GroupSite) bool { return s.Site == site }
-		return site == "" || slices.ContainsFunc(g.Sites, isSite)
-	}
+	l.table.InCatalog = n.catalogListsSite
 	l.table.GroupsOf = n.siteGroups.get
 	l.table.GoneAfter = n.cfg.Timeouts.Gone
 	l.table.Env = n.cfg.Env
@@ -189,11 +181,24 @@ func (n *Node) newLeadership(ctx context.Context, r *raft.Raft) *leadership {
 		l.table.Newest = func() *catalogv1.Position { return n.Catalog().Position() }
 	}
 
-	// The empty site makes this a source that reports on a whole group.
-	l.groupSource = l.table.Join(n.cfg.Group, "")
+	const wholeGroup = "" // the source reports on the group, and not on one of its sites
+	l.groupSource = l.table.Join(n.cfg.Group, wholeGroup)
 	l.attach = newAttachClient(l)
 	l.roster.Store(&treev1.Roster{})
 	return l
+}
+
+// catalogListsSite reports whether the catalog lists a site in a group. With an empty site, it reports whether
+// the catalog has the group.
+func (n *Node) catalogListsSite(group, site string) bool {
+	g, known := n.Catalog().Group(group)
+	if !known {
+		return false
+	}
+	if site == "" {
+		return true
+	}
+	return slices.ContainsFunc(g.Sites, func(s *catalogv1.GroupSite) bool { return s.Site == site })
 }
 
 // run does the work of the leader, and returns when the term has ended and all its goroutines have stopped.

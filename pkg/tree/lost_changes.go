@@ -1,7 +1,6 @@
 package tree
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -140,15 +139,7 @@ func (n *Node) remindRequests(welcome *treev1.Welcome) (requests []*treev1.Remin
 	if related && acceptsRecords {
 		records = lostRecords(snap, commonRevision, welcome)
 	}
-	for len(records) > 0 {
-		count := 0
-		fits := n.newMessageSizeCheck(initialSizeDivisor)
-		for count < len(records) && fits(records[count]) {
-			count++
-		}
-		requests = append(requests, &treev1.RemindRequest{Records: records[:count]})
-		records = records[count:]
-	}
+	requests = append(requests, n.splitIntoRemindRequests(records)...)
 
 	if !welcome.GetRecovering() {
 		return requests
@@ -158,9 +149,8 @@ func (n *Node) remindRequests(welcome *treev1.Welcome) (requests []*treev1.Remin
 	switch {
 	case isRival:
 		answer.Rival = own.Epoch
-	case related && len(table.GetOrigins()) > 0 && ancestorOf(offered.Ancestors, table.GetEpoch()) == nil:
-		// The group has begun to follow a rival, whose access table arrives before its records. Only a table
-		// that has been through a restore has origins.
+	case related && isRivalTable(table, offered.Ancestors):
+		// The group has begun to follow a rival, whose access table arrives before its records.
 		answer.Rival = table.GetEpoch()
 	}
 	// The succession counts the finished restores that have led to the headquarters that this group follows.
@@ -170,6 +160,26 @@ func (n *Node) remindRequests(welcome *treev1.Welcome) (requests []*treev1.Remin
 	return append(requests, &treev1.RemindRequest{Answer: answer})
 }
 
+// isRivalTable reports whether an access table comes from a restore that is not among the parent's ancestors.
+func isRivalTable(table *catalogv1.Access, ancestors []*catalogv1.Ancestor) bool {
+	wasRestored := len(table.GetOrigins()) > 0
+	return wasRestored && ancestorOf(ancestors, table.GetEpoch()) == nil
+}
+
+// splitIntoRemindRequests distributes records over small requests, and keeps their order.
+func (n *Node) splitIntoRemindRequests(records []*catalogv1.Record) (requests []*treev1.RemindRequest) {
+	for len(records) > 0 {
+		count := 0
+		fits := n.newMessageSizeCheck(initialSizeDivisor)
+		for count < len(records) && fits(records[count]) {
+			count++
+		}
+		requests = append(requests, &treev1.RemindRequest{Records: records[:count]})
+		records = records[count:]
+	}
+	return requests
+}
+
 // lostRecords returns the records that this group sends to the parent with Remind. savedRevision is the last
 // revision that the two have in common. The result has, in this order:
 //  1. The purges after savedRevision.
@@ -177,23 +187,7 @@ func (n *Node) remindRequests(welcome *treev1.Welcome) (requests []*treev1.Remin
 //     finished, or until this group has accepted its epoch. Otherwise only those that may prove a purge are sent.
 //  3. Older records that name groups, if an unfinished restore started from an adopted catalog.
 func lostRecords(snap *catalog.Snapshot, savedRevision uint64, welcome *treev1.Welcome) []*catalogv1.Record {
-	var records []*catalogv1.Record
-	hasPurge := map[string]bool{}
-	// Marked skips the ordinary records, which can't be purges.
-	for rec := range snap.Marked() {
-		if catalog.IsPurge(rec) {
-			hasPurge[rec.GetRepository()] = true
-			if rec.GetRevision() > savedRevision {
-				records = append(records, rec)
-			}
-		}
-	}
-
-	// Pins come first, because they prove the purge of an image that a tag still has in the backup.
-	// PinnedDigest is empty for any other tag, so a descending order puts those last.
-	slices.SortStableFunc(records, func(x, y *catalogv1.Record) int {
-		return strings.Compare(catalog.PinnedDigest(y.GetTag()), catalog.PinnedDigest(x.GetTag()))
-	})
+	records, hasPurge := purgesAfter(snap, savedRevision)
 
 	// Only a restored headquarters sets Trust in its welcome.
 	isUnacceptedSuccessor := welcome.GetTrust() != nil && snap.Accepted() != welcome.GetPosition().GetEpoch()
@@ -222,6 +216,29 @@ func lostRecords(snap *catalog.Snapshot, savedRevision uint64, welcome *treev1.W
 		}
 	}
 	return records
+}
+
+// purgesAfter returns the purges after a revision, with those of pins first. hasPurge has the repositories with
+// a purge at any revision.
+func purgesAfter(snap *catalog.Snapshot, revision uint64) (purges []*catalogv1.Record, hasPurge map[string]bool) {
+	hasPurge = map[string]bool{}
+	// Marked skips the ordinary records, which can't be purges.
+	for rec := range snap.Marked() {
+		if !catalog.IsPurge(rec) {
+			continue
+		}
+		hasPurge[rec.GetRepository()] = true
+		if rec.GetRevision() > revision {
+			purges = append(purges, rec)
+		}
+	}
+
+	// Pins come first, because they prove the purge of an image that a tag still has in the backup.
+	// PinnedDigest is empty for any other tag, so a descending order puts those last.
+	slices.SortStableFunc(purges, func(x, y *catalogv1.Record) int {
+		return strings.Compare(catalog.PinnedDigest(y.GetTag()), catalog.PinnedDigest(x.GetTag()))
+	})
+	return purges, hasPurge
 }
 
 // Remind implements the tree service. It handles the lost changes that a child returns after a restore.
@@ -307,24 +324,11 @@ type remindCall struct {
 	keys *trust.Document
 }
 
-// verifiedRecords returns the records of the request whose signature is valid for the child. A signature is
-// checked for one group at a time. So a record that gives staged images to named groups must also be valid for
-// each group below the child.
+// verifiedRecords returns the records of the request whose signature is valid for the child.
 func (r *remindCall) verifiedRecords() (verified []*catalogv1.Record) {
-	n := r.leader.node
-	child := r.req.GetGroup()
 	var lastErr error
-
 	for _, rec := range r.req.GetRecords() {
-		err := r.keys.VerifyRecord(rec, child, n.cfg.Env.Now())
-		if err == nil && lost.NamesGroups(rec) {
-			for g := range n.Catalog().Groups() {
-				if grouppath.Below(g.GetPath(), child) {
-					err = cmp.Or(err, r.keys.VerifyRecord(rec, g.GetPath(), n.cfg.Env.Now()))
-				}
-			}
-		}
-		if err != nil {
+		if err := r.verifyRecord(rec); err != nil {
 			lastErr = err
 			continue
 		}
@@ -335,6 +339,31 @@ func (r *remindCall) verifiedRecords() (verified []*catalogv1.Record) {
 		r.logSkipped("records and purges", lastErr)
 	}
 	return verified
+}
+
+// verifyRecord returns an error if the signature of a record is not valid for the child.
+func (r *remindCall) verifyRecord(rec *catalogv1.Record) error {
+	n := r.leader.node
+	child := r.req.GetGroup()
+	if err := r.keys.VerifyRecord(rec, child, n.cfg.Env.Now()); err != nil {
+		return err
+	}
+	if !lost.NamesGroups(rec) {
+		return nil
+	}
+
+	// A signature is checked for one group at a time. So a record that gives staged images to named groups must
+	// also be valid for each group below the child.
+	var firstErr error
+	for g := range n.Catalog().Groups() {
+		if !grouppath.Below(g.GetPath(), child) {
+			continue
+		}
+		if err := r.keys.VerifyRecord(rec, g.GetPath(), n.cfg.Env.Now()); firstErr == nil {
+			firstErr = err
+		}
+	}
+	return firstErr
 }
 
 // takeLateRecords takes back the records of a child that answers after the restore was finished. It does

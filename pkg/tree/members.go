@@ -67,25 +67,7 @@ func (n *Node) AddMember(ctx context.Context, actor, site, addr string) (*catalo
 func (l *leadership) checkAddition(
 	snap *catalog.Snapshot, servers []raft.Server, site, addr string,
 ) (*catalogv1.Member, error) {
-	members := map[string]*catalogv1.Member{}
-	for _, m := range snap.Members() {
-		members[m.Site] = m
-	}
-	// Where both lists have a site, raft's server wins, because raft has the current address.
-	for _, s := range servers {
-		name, incarnation := splitID(s.ID)
-		if snap.Member(name).GetRemoved() {
-			continue // it is being removed
-		}
-		m := &catalogv1.Member{Site: name, Incarnation: incarnation, RaftAddress: l.node.addressOf(s)}
-		if stored := members[name]; stored != nil {
-			m.FabricAddress = stored.FabricAddress
-			m.RegistryType = stored.RegistryType
-			m.Shared = stored.Shared
-		}
-		members[name] = m
-	}
-
+	members := l.currentMembers(snap, servers)
 	if m := members[site]; m != nil {
 		if m.RaftAddress == addr {
 			return m, nil
@@ -112,6 +94,30 @@ func (l *leadership) checkAddition(
 			len(members))
 	}
 	return nil, nil
+}
+
+// currentMembers merges the catalog's members and raft's servers into one list, by site.
+func (l *leadership) currentMembers(snap *catalog.Snapshot, servers []raft.Server) map[string]*catalogv1.Member {
+	members := map[string]*catalogv1.Member{}
+	for _, m := range snap.Members() {
+		members[m.Site] = m
+	}
+
+	// Where both lists have a site, raft's server wins, because raft has the current address.
+	for _, s := range servers {
+		name, incarnation := splitID(s.ID)
+		if snap.Member(name).GetRemoved() {
+			continue // it is being removed
+		}
+		m := &catalogv1.Member{Site: name, Incarnation: incarnation, RaftAddress: l.node.addressOf(s)}
+		if stored := members[name]; stored != nil {
+			m.FabricAddress = stored.FabricAddress
+			m.RegistryType = stored.RegistryType
+			m.Shared = stored.Shared
+		}
+		members[name] = m
+	}
+	return members
 }
 
 // RemoveMember removes a site from the group. The site stays marked as removed until AddMember adds it again.

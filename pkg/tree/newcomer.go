@@ -121,13 +121,15 @@ func (c *claim) isKnownSite(site string, catalogSites []string) bool {
 		return slices.Contains(catalogSites, site)
 	}
 
-	// While a newcomer is accepted, both it and the sites that it has reported to the catalog count as known.
-	if c.acceptedNewcomer != "" {
-		if site == c.acceptedNewcomer || slices.Contains(catalogSites, site) {
-			return true
-		}
+	if slices.Contains(c.originalSites, site) {
+		return true
 	}
-	return slices.Contains(c.originalSites, site)
+	if c.acceptedNewcomer == "" {
+		return false
+	}
+
+	// While a newcomer is accepted, both it and the sites that it has reported to the catalog count as known.
+	return site == c.acceptedNewcomer || slices.Contains(catalogSites, site)
 }
 
 // noteReportedSites copies the sites in a child's health update to the claim's originalSites. It does so only

@@ -141,14 +141,14 @@ func (p *prober) candidates(addrs known.Addresses) []string {
 		}
 	}
 
-	if len(out) == 0 && len(addrs.Configured) == 0 {
-		// An attempt needs at least one address, so that its error can explain what is wrong.
-		return addrs.Learned[:1]
+	if len(answered) > 0 && len(out) > 0 {
+		return out
 	}
-	if len(answered) == 0 || len(out) == 0 {
+	if len(addrs.Configured) > 0 {
 		return addrs.Configured
 	}
-	return out
+	// An attempt needs at least one address, so that its error can explain what is wrong.
+	return addrs.Learned[:1]
 }
 
 // collectAnswers waits up to Timeouts.Stream for the results of the probes, and returns the addresses that

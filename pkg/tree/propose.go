@@ -355,11 +355,7 @@ func (l *leadership) commitEntry(proposals []*proposal) {
 
 	partlyCommitted, err := l.applyAll(proposals[0].actor, slots)
 	if err != nil {
-		sentinel := ErrUnknownOutcome
-		if neverLogged(err) && !partlyCommitted {
-			sentinel = ErrNotRoot
-		}
-		err = fmt.Errorf("%w: %w", sentinel, err)
+		err = commitError(err, partlyCommitted)
 		l.node.metrics.countProposal("failed")
 	} else {
 		l.node.metrics.countProposal("committed")
@@ -377,6 +373,14 @@ func (l *leadership) commitEntry(proposals []*proposal) {
 		}
 		p.done <- out
 	}
+}
+
+// commitError wraps an error of applyAll in the error that says whether the proposals may be repeated.
+func commitError(err error, partlyCommitted bool) error {
+	if neverLogged(err) && !partlyCommitted {
+		return fmt.Errorf("%w: %w", ErrNotRoot, err)
+	}
+	return fmt.Errorf("%w: %w", ErrUnknownOutcome, err)
 }
 
 // applyAll commits changes until each has its final result, and stores the results in the slots. If it returns
@@ -405,9 +409,11 @@ func (l *leadership) applyAll(actor string, slots []*changeSlot) (partlyCommitte
 		partlyCommitted = true
 
 		var stale []*changeSlot
+		isLastRound := roundsLeft <= 1
 		for i, s := range slots {
 			s.result = results[i]
-			if roundsLeft > 1 && hasRevision(s.change) && errors.Is(s.result.Err, catalog.ErrStale) {
+			isStale := hasRevision(s.change) && errors.Is(s.result.Err, catalog.ErrStale)
+			if isStale && !isLastRound {
 				stale = append(stale, s)
 			}
 		}

@@ -156,20 +156,27 @@ func (n *Node) locate(ctx context.Context, server raft.Server) string {
 		if identity == nil {
 			continue
 		}
-
-		// An agent that listens on several addresses may still answer at an address that it no longer
-		// advertises. Prefer the advertised address, if the same process answers there. Founding is
-		// raft.members of the agent's own configuration, and Run is a random ID of its process.
-		advertised := identity.GetFounding()[site]
-		if advertised != addr && advertised != "" && !isWildcard(advertised) {
-			advertisedIdentity := n.probe(ctx, advertised, site)
-			if advertisedIdentity != nil && advertisedIdentity.GetRun() == identity.GetRun() {
-				return advertised
-			}
-		}
-		return addr
+		return n.preferAdvertised(ctx, site, addr, identity)
 	}
 	return ""
+}
+
+// preferAdvertised returns the address that a site advertises, if the same process answers there as at addr.
+// Otherwise it returns addr. identity is the answer from addr. An agent that listens on several addresses may
+// still answer at one that it no longer advertises.
+func (n *Node) preferAdvertised(ctx context.Context, site, addr string, identity *treev1.IdentifyResponse) string {
+	// Founding is raft.members of the agent's own configuration.
+	advertised := identity.GetFounding()[site]
+	if advertised == addr || advertised == "" || isWildcard(advertised) {
+		return addr
+	}
+
+	// Run is a random ID of the agent's process.
+	advertisedIdentity := n.probe(ctx, advertised, site)
+	if advertisedIdentity != nil && advertisedIdentity.GetRun() == identity.GetRun() {
+		return advertised
+	}
+	return addr
 }
 
 // isWildcard reports whether an address names no particular host, such as 0.0.0.0:7000 or :7000. That is also

@@ -280,22 +280,26 @@ func (l *raftListener) answer(ctx context.Context, hello *treev1.RaftHello) *tre
 	case hello.GetIdentify() != nil:
 		return &treev1.RaftReply{Identify: l.node.identity()}
 	case hello.GetJoin() != nil:
-		m := hello.GetJoin().GetMember()
-		// The incarnation is the random ID of the agent's data directory.
-		if m.GetSite() != hello.GetSite() || m.GetIncarnation() != hello.GetIncarnation() {
-			return &treev1.RaftReply{Refusal: "a site joins for itself only"}
-		}
-
-		err := l.node.refuseClone(ctx, hello)
-		if err == nil {
-			err = l.node.acceptJoin(hello.GetJoin())
-		}
-		if err != nil {
-			return &treev1.RaftReply{Refusal: err.Error()}
-		}
-		return &treev1.RaftReply{Join: &treev1.JoinResponse{Accepted: true}}
+		return l.answerJoin(ctx, hello)
 	}
 	return &treev1.RaftReply{Refusal: "unknown purpose: is one of the two agents older than the other?"}
+}
+
+// answerJoin returns the response to an authorized member's request to join.
+func (l *raftListener) answerJoin(ctx context.Context, hello *treev1.RaftHello) *treev1.RaftReply {
+	m := hello.GetJoin().GetMember()
+	// The incarnation is the random ID of the agent's data directory.
+	if m.GetSite() != hello.GetSite() || m.GetIncarnation() != hello.GetIncarnation() {
+		return &treev1.RaftReply{Refusal: "a site joins for itself only"}
+	}
+
+	if err := l.node.refuseClone(ctx, hello); err != nil {
+		return &treev1.RaftReply{Refusal: err.Error()}
+	}
+	if err := l.node.acceptJoin(hello.GetJoin()); err != nil {
+		return &treev1.RaftReply{Refusal: err.Error()}
+	}
+	return &treev1.RaftReply{Join: &treev1.JoinResponse{Accepted: true}}
 }
 
 // Accept implements net.Listener for raft. It returns the next admitted channel.

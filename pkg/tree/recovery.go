@@ -147,15 +147,23 @@ func (n *Node) expectedGroups(snap *catalog.Snapshot) (groups []*catalogv1.Group
 
 	healthView := n.Health()
 	for g := range snap.Groups() {
-		mayConnect := func(s *catalogv1.GroupSite) bool {
-			return !revoked[identity.ID{Group: g.GetPath(), Site: s.GetSite()}.String()]
-		}
-		isRevoked := len(g.GetSites()) > 0 && !slices.ContainsFunc(g.GetSites(), mayConnect)
-		if !isRevoked || !healthView.Group(g.GetPath()).GetLost() {
+		isGone := areAllSitesRevoked(g, revoked) && healthView.Group(g.GetPath()).GetLost()
+		if !isGone {
 			groups = append(groups, g)
 		}
 	}
 	return groups
+}
+
+// areAllSitesRevoked reports whether a group has sites, and revoked has the ID of each of them.
+func areAllSitesRevoked(g *catalogv1.Group, revoked map[string]bool) bool {
+	for _, s := range g.GetSites() {
+		id := identity.ID{Group: g.GetPath(), Site: s.GetSite()}
+		if !revoked[id.String()] {
+			return false
+		}
+	}
+	return len(g.GetSites()) > 0
 }
 
 // planFinish returns a report of what finishing the restore would do, and the changes that must be committed
@@ -249,8 +257,14 @@ func (a *recoveryAnswers) lostBudgets(snap *catalog.Snapshot) (names []string) {
 // is not signed, so it is trusted only if all groups agree. The caller must hold a.mu.
 func (a *recoveryAnswers) commonFreeze() (freeze *catalogv1.Freeze) {
 	for _, answer := range a.byGroup {
-		freeze = cmp.Or(freeze, answer.GetFreeze())
-		if answer.GetFreeze() == nil || !proto.Equal(freeze, answer.GetFreeze()) {
+		reported := answer.GetFreeze()
+		if reported == nil {
+			return nil
+		}
+		if freeze == nil {
+			freeze = reported
+		}
+		if !proto.Equal(freeze, reported) {
 			return nil
 		}
 	}
