@@ -53,11 +53,16 @@ func (s *Setup) setUpHookSecret(ctx context.Context, projects []harbor.Project) 
 		secret = cmp.Or(inHarbor, secret, rand.Text())
 	}
 
-	s.report.Webhook.SecretChange = string(createdIf(wantedFile.text == ""))
-	switch {
-	case wantedFile.text == "" && !s.opts.DryRun:
+	isMissing := wantedFile.text == ""
+	s.report.Webhook.SecretChange = string(createdIf(isMissing))
+	if isMissing {
+		if s.opts.DryRun {
+			return secret, nil
+		}
 		return secret, s.writeSecret(wantedFile.path, secret)
-	case wantedFile.text != "" && wantedFile.text != secret:
+	}
+
+	if wantedFile.text != secret {
 		return "", &advice.Error{
 			What: wantedFile.path + " is not the secret of the webhooks that the agent accepts",
 			Hint: "Choose another directory with --secrets-dir, or remove this file if nothing needs it.",
@@ -100,19 +105,11 @@ func webhookError(p harbor.Project, err error) error {
 	return &advice.Error{What: "project " + p.Name + ": " + err.Error(), Hint: hint}
 }
 
-// hookAddress returns the URL at which Harbor probably reaches the agent. The host is chosen in three steps:
-//  1. Take the host of http.listen. If that is a wildcard or loopback, take the host of fabric.advertise, at
-//     which other agents reach the agent. A Harbor on this machine also needs that host, as it runs in containers.
-//  2. Replace a DNS name by the first name in http.hosts, if that key applies to webhooks.
-//  3. If the host is still loopback, return "" unless harborURL is a loopback URL, too.
+// hookAddress returns the URL at which Harbor probably reaches the agent. It returns "" if the agent has only a
+// loopback address, and Harbor is on another machine.
 func hookAddress(cfg *config.Config, harborURL string) string {
 	listenHost, port, _ := net.SplitHostPort(cfg.HTTP.Listen)
-	host := listenHost
-	ip := net.ParseIP(host)
-	isUnspecified := ip != nil && ip.IsUnspecified()
-	if host == "" || isUnspecified || isLoopbackHost(host) {
-		host, _, _ = net.SplitHostPort(cfg.Fabric.Advertise)
-	}
+	host := reachableHost(listenHost, cfg.Fabric.Advertise)
 
 	// If http.hosts applies to webhooks, the agent refuses all other DNS names, so use the first listed name.
 	names := cfg.HTTP.Hosts.List()
@@ -136,6 +133,18 @@ func hookAddress(cfg *config.Config, harborURL string) string {
 		scheme = "https"
 	}
 	return scheme + "://" + net.JoinHostPort(host, port) + harbor.HookPath
+}
+
+// reachableHost returns listenHost, unless that is a wildcard or loopback. Then it returns the host of advertise,
+// at which other agents reach the agent. A Harbor on this machine also needs that host, as it runs in containers.
+func reachableHost(listenHost, advertise string) string {
+	isWildcard := listenHost == "" || net.ParseIP(listenHost).IsUnspecified()
+	if !isWildcard && !isLoopbackHost(listenHost) {
+		return listenHost
+	}
+
+	host, _, _ := net.SplitHostPort(advertise)
+	return host
 }
 
 // hookListen returns the value that http.listen needs, so that the agent can be reached at the URL hook.

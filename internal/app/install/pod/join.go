@@ -66,13 +66,8 @@ func (j *Joiner) Run(ctx context.Context) error {
 				return nil
 			}
 
-			// If no agent has answered, try again at the next poll. Any other error is likely to last, so wait
-			// for refusedPause.
 			failedRelease = release
-			retryAt = time.Now()
-			if !errors.Is(err, join.ErrNoAnswer) {
-				retryAt = retryAt.Add(refusedPause)
-			}
+			retryAt = time.Now().Add(retryPause(err))
 
 			if err.Error() != lastLogged && ctx.Err() == nil {
 				lastLogged = err.Error()
@@ -88,6 +83,14 @@ func (j *Joiner) Run(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// retryPause returns how long to wait after an attempt to join has failed with err.
+func retryPause(err error) time.Duration {
+	if errors.Is(err, join.ErrNoAnswer) {
+		return 0 // try again at the next poll
+	}
+	return refusedPause // any other error is likely to last
 }
 
 // errNoToken is the error of a pod that can't try to join, because it has no token.

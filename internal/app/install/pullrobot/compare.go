@@ -182,34 +182,41 @@ func (s Site) compareRobot(robot *harbor.Robot, h Harbor) (_ problem.RobotState,
 	}
 
 	secretState := s.secretState(robot, account)
-	lackedProject := s.missingProject(robot, account, h)
+	switch {
+	case marked && RecordedSecret(robot).IsZero():
+		// A mark without a secret means that the setup was interrupted, so the robot counts as missing.
+		return problem.RobotMissing, ""
+	case !robot.Usable():
+		return unusableRobotState(secretState), ""
+	case secretState == problem.RobotSecretRevoked:
+		return secretState, ""
+	case validHere && s.IsTooWide(robot):
+		return problem.RobotTooWide, ""
+	}
 
 	// A project that the robot lacks is only reported if somebody can add it: either "harbor setup", or the
 	// person who maintains an original.
+	lackedProject := s.missingProject(robot, account, h)
 	expected, exact := s.expectedProjects(account, h)
 	setupCanAdd := exact || slices.Contains(expected, lackedProject)
 	canBeExtended := setupCanAdd || s.IsOriginal(robot)
 
 	switch {
-	case marked && RecordedSecret(robot).IsZero():
-		// A mark without a secret means that the setup was interrupted, so the robot counts as missing.
-		return problem.RobotMissing, ""
-	case !robot.Usable() && secretState == problem.RobotSecretRevoked:
-		// Report the robot as missing. Calling it disabled would invite somebody to enable it with its revoked
-		// secret.
-		return problem.RobotMissing, ""
-	case !robot.Usable():
-		return problem.RobotDisabled, ""
-	case secretState == problem.RobotSecretRevoked:
-		return secretState, ""
-	case validHere && s.IsTooWide(robot):
-		return problem.RobotTooWide, ""
 	case lackedProject != "" && canBeExtended:
 		return problem.RobotTooNarrow, lackedProject
 	case marked && !exact:
 		return problem.RobotImpossible, ""
 	}
 	return secretState, ""
+}
+
+// unusableRobotState returns the state of a robot that does not work, given the state of its secret.
+func unusableRobotState(secretState problem.RobotState) problem.RobotState {
+	if secretState == problem.RobotSecretRevoked {
+		// Calling the robot disabled would invite somebody to enable it with its revoked secret.
+		return problem.RobotMissing
+	}
+	return problem.RobotDisabled
 }
 
 // secretState returns "" if a robot is known to have a valid secret of its account. Otherwise it returns

@@ -176,17 +176,29 @@ func (s Site) EndReason(r *harbor.Robot) string {
 func (s Site) IsTooWide(r *harbor.Robot) bool {
 	account := s.Account(r.Name)
 	projects, onlyPulls := r.Pulls()
-	if slices.ContainsFunc(projects, func(p string) bool { return !s.Layout.Allows(account, p) }) {
-		return true
+	for _, project := range projects {
+		if !s.Layout.Allows(account, project) {
+			return true
+		}
 	}
+
 	if _, marked := MarkOf(r); marked {
 		return !onlyPulls
 	}
+	return mayWrite(r)
+}
 
-	isWrite := func(a harbor.Access) bool { return a.Action != "pull" && a.Action != "list" && a.Action != "read" }
-	return slices.ContainsFunc(r.Permissions, func(p harbor.Permission) bool {
-		return slices.ContainsFunc(p.Access, isWrite)
-	})
+// mayWrite reports whether a robot may do anything other than pull, list and read.
+func mayWrite(r *harbor.Robot) bool {
+	for _, permission := range r.Permissions {
+		for _, access := range permission.Access {
+			onlyReads := access.Action == "pull" || access.Action == "list" || access.Action == "read"
+			if !onlyReads {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // Checksum returns a checksum of the data that can revoke or restrict a robot, or 0 if there is no such data:

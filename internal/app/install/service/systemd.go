@@ -174,12 +174,13 @@ func (s *Systemd) allowWrites(dirs []string) error {
 	}
 	text += "\n"
 
-	// Add the settings that make hidden directories visible, each only once. A directory that is already
-	// visible has the setting "", which counts as added so that it is skipped.
-	added := map[string]bool{"": true}
+	// Add the settings that make hidden directories visible, each only once.
+	added := map[string]bool{}
 	for _, dir := range dirs {
-		if setting := unhideSetting(dir); !added[setting] {
-			text = text + setting + "\n"
+		setting := unhideSetting(dir)
+		isHidden := setting != ""
+		if isHidden && !added[setting] {
+			text += setting + "\n"
 			added[setting] = true
 		}
 	}
