@@ -95,11 +95,7 @@ func lostApprover(rules *catalogv1.Access, hq string, r *catalogv1.Rollout) (per
 	for i, wave := range r.GetWaves() {
 		plan := r.GetPlan().GetWaves()[i]
 		for _, gate := range wave.GetGates() {
-			gates := plan.GetBefore()
-			if gate.GetAfter() {
-				gates = plan.GetAfter()
-			}
-			if gates[gate.GetIndex()].GetApproval() != nil {
+			if plannedGate(plan, gate).GetApproval() != nil {
 				last = gate
 			}
 		}
@@ -112,11 +108,11 @@ func lostApprover(rules *catalogv1.Access, hq string, r *catalogv1.Rollout) (per
 	}
 
 	why = whyRightLost(rules, hq, r, access.Approve, last.GetBy(), last.GetAt().AsTime())
-	if why != "" {
-		return last.GetBy(), fmt.Sprintf("%s, who approved it, %s; it needs a new approval: fanoutctl rollout approve %s",
-			last.GetBy(), why, r.GetId())
+	if why == "" {
+		return "", ""
 	}
-	return "", ""
+	return last.GetBy(), fmt.Sprintf("%s, who approved it, %s; it needs a new approval: fanoutctl rollout approve %s",
+		last.GetBy(), why, r.GetId())
 }
 
 // pauseIfUnauthorized pauses a rollout if the person who started or approved it has lost the right to do so.

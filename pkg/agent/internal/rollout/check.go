@@ -106,17 +106,21 @@ func dueCheck(r *catalogv1.Rollout) (gateKey, *catalogv1.RolloutGate, *catalogv1
 	}
 
 	for _, gate := range wave.GetGates() {
-		gates := plan.GetBefore()
-		if gate.GetAfter() {
-			gates = plan.GetAfter()
-		}
-		check := gates[gate.GetIndex()].GetCheck()
+		check := plannedGate(plan, gate).GetCheck()
 		if check != nil && gate.GetResult() == catalog.GateWaiting {
 			key := gateKey{rollout: r.GetId(), wave: r.GetWave(), after: gate.GetAfter(), index: gate.GetIndex()}
 			return key, gate, check
 		}
 	}
 	return gateKey{}, nil, nil
+}
+
+// plannedGate returns the definition of a gate in the plan of its wave.
+func plannedGate(wave *catalogv1.Wave, gate *catalogv1.RolloutGate) *catalogv1.Gate {
+	if gate.GetAfter() {
+		return wave.GetAfter()[gate.GetIndex()]
+	}
+	return wave.GetBefore()[gate.GetIndex()]
 }
 
 // startDueCheck starts the next attempt of the check that a rollout waits for, if that attempt is due. It

@@ -82,19 +82,22 @@ func (o *observer) needsHotfixFirst(r *catalogv1.Rollout, g plan.Group) bool {
 // A rollout that started after r had ended is not a hotfix, but the next release. It is left out, because a
 // new group needs the images of r until its wave in the next release opens.
 func hotfixes(snap *catalog.Snapshot, r *catalogv1.Rollout) (out []*catalogv1.Rollout) {
-	// The empty ID belongs to items that no rollout has taken over.
-	seen := map[string]bool{"": true}
+	seen := map[string]bool{}
 	for _, it := range r.GetItems() {
-		// Skip the item if the rollout that took it over started after r had ended (a follow-up). Below, also
-		// skip it if the image of that rollout has already become the record's own (Replaced).
-		if it.GetCover().GetKind() == catalogv1.Cover_KIND_FOLLOW_UP {
+		id := it.GetSupersededBy()
+		if id == "" || seen[id] {
 			continue
 		}
-		if id := it.GetSupersededBy(); !seen[id] && !it.GetReplaced() {
-			seen[id] = true
-			if hotfix := snap.Rollout(id); hotfix != nil && !catalog.Ended(hotfix) {
-				out = append(out, hotfix)
-			}
+		if it.GetCover().GetKind() == catalogv1.Cover_KIND_FOLLOW_UP {
+			continue // The other rollout started after r had ended.
+		}
+		if it.GetReplaced() {
+			continue // The image of the other rollout has already become the record's own.
+		}
+
+		seen[id] = true
+		if hotfix := snap.Rollout(id); hotfix != nil && !catalog.Ended(hotfix) {
+			out = append(out, hotfix)
 		}
 	}
 	return out

@@ -89,17 +89,27 @@ func measure(
 // parseConditions parses the success and the failure condition of a check, for an answer of the given form. A
 // condition that the check does not have is nil.
 func parseConditions(check *catalogv1.Check, form condition.Answer) (success, failure *condition.Condition, err error) {
-	var parsed [2]*condition.Condition
-	for i, text := range []string{check.GetSuccessCondition(), check.GetFailureCondition()} {
-		if text == "" {
-			continue
-		}
-		parsed[i], err = condition.Parse(text, form)
-		if err != nil {
-			return nil, nil, errors.New("the condition does not fit the answer: " + oneLine(err.Error()))
-		}
+	success, err = parseCondition(check.GetSuccessCondition(), form)
+	if err != nil {
+		return nil, nil, err
 	}
-	return parsed[0], parsed[1], nil
+	failure, err = parseCondition(check.GetFailureCondition(), form)
+	if err != nil {
+		return nil, nil, err
+	}
+	return success, failure, nil
+}
+
+// parseCondition parses one condition. It returns nil for an empty text.
+func parseCondition(text string, form condition.Answer) (*condition.Condition, error) {
+	if text == "" {
+		return nil, nil
+	}
+	parsed, err := condition.Parse(text, form)
+	if err != nil {
+		return nil, errors.New("the condition does not fit the answer: " + oneLine(err.Error()))
+	}
+	return parsed, nil
 }
 
 // nonNil returns the conditions that are not nil.
@@ -267,44 +277,62 @@ func parsePrometheusAnswer(status int, body []byte) (any, condition.Answer, erro
 		return nil, 0, errPartial
 	}
 
-	var samples []sample
-	var err error
-	switch doc.Data.ResultType {
+	numbers, ok := parseNumbers(doc.Data.ResultType, doc.Data.Result)
+	if !ok {
+		return nil, 0, errors.New("the query returns no numbers")
+	}
+	if doc.Data.ResultType == "scalar" {
+		return numbers[0], condition.Number, nil
+	}
+	return numbers, condition.Values, nil
+}
+
+// parseNumbers returns the numbers in the result of a Prometheus query. ok is false if it has anything else.
+func parseNumbers(resultType string, result json.RawMessage) (numbers []float64, ok bool) {
+	samples, err := decodeSamples(resultType, result)
+	if err != nil {
+		return nil, false
+	}
+
+	numbers = make([]float64, len(samples))
+	for i, s := range samples {
+		// A sample has two elements, and the second is the number.
+		if len(s) != 2 {
+			return nil, false
+		}
+		text, _ := s[1].(string)
+		numbers[i], err = strconv.ParseFloat(text, 64)
+		if err != nil {
+			return nil, false
+		}
+	}
+	return numbers, true
+}
+
+// decodeSamples returns the samples in the result of a Prometheus query. A scalar has exactly one.
+func decodeSamples(resultType string, result json.RawMessage) ([]sample, error) {
+	switch resultType {
 	case "scalar":
-		samples = make([]sample, 1)
-		err = json.Unmarshal(doc.Data.Result, &samples[0])
+		var scalar sample
+		err := json.Unmarshal(result, &scalar)
+		return []sample{scalar}, err
 	case "vector", "matrix":
 		var list []struct {
 			Value  sample
 			Values []sample
 		}
-		err = json.Unmarshal(doc.Data.Result, &list)
+		if err := json.Unmarshal(result, &list); err != nil {
+			return nil, err
+		}
+
+		var samples []sample
 		for _, series := range list {
 			samples = append(samples, series.Values...)
-			if doc.Data.ResultType == "vector" {
+			if resultType == "vector" {
 				samples = append(samples, series.Value)
 			}
 		}
-	default:
-		err = errors.ErrUnsupported
+		return samples, nil
 	}
-
-	// Parse the samples. Each has two elements, and the second is the number. err is checked at the next
-	// sample and after the loop, which covers both the decoding above and ParseFloat.
-	numbers := make([]float64, len(samples))
-	for i, s := range samples {
-		if len(s) != 2 || err != nil {
-			return nil, 0, errors.New("the query returns no numbers")
-		}
-		text, _ := s[1].(string)
-		numbers[i], err = strconv.ParseFloat(text, 64)
-	}
-
-	switch {
-	case err != nil:
-		return nil, 0, errors.New("the query returns no numbers")
-	case doc.Data.ResultType == "scalar":
-		return numbers[0], condition.Number, nil
-	}
-	return numbers, condition.Values, nil
+	return nil, errors.ErrUnsupported
 }

@@ -166,34 +166,41 @@ func isSameRunningState(a, b *catalogv1.Running) bool {
 // The last attempt of a check may run beyond the check's timeout. The proposal then waits for that attempt,
 // because it ends soon and its result becomes the reason that people read.
 func proposalForElapsed(r *catalogv1.Rollout, elapsed time.Duration, isCheckRunning bool) proposalKind {
-	timeLeft, step, hasDeadline := nextDeadline(r)
-	awaitsAttempt := false
-
 	// No wave ends while a deadline counts, so soaks and checks matter only without one.
-	if !hasDeadline {
-		isHalted := r.GetPhase() == catalog.RolloutPaused || r.GetPhase() == catalog.RolloutRollingBack
-		if isHalted || int(r.GetWave()) >= len(r.GetWaves()) {
-			return proposeNothing
-		}
-
-		wave := r.GetWaves()[r.GetWave()]
-		if wave.GetPhase() == catalog.WaveSoaking && !running.SoakIsStopped(r) {
-			soak := r.GetPlan().GetWaves()[r.GetWave()].GetSoak().AsDuration()
-			timeLeft = soak - wave.GetSoaked().AsDuration()
-			step = soakStep.clamp(soak / soakParts)
-		} else if _, gate, check := dueCheck(r); check != nil {
-			timeLeft = check.GetTimeout().AsDuration() - gate.GetWaited().AsDuration()
-			step = checkStep
-			awaitsAttempt = isCheckRunning
-		} else {
-			return proposeNothing
-		}
+	if timeLeft, step, hasDeadline := nextDeadline(r); hasDeadline {
+		return proposalForTimer(elapsed, timeLeft, step)
 	}
 
+	isHalted := r.GetPhase() == catalog.RolloutPaused || r.GetPhase() == catalog.RolloutRollingBack
+	if isHalted || int(r.GetWave()) >= len(r.GetWaves()) {
+		return proposeNothing
+	}
+
+	wave := r.GetWaves()[r.GetWave()]
+	if wave.GetPhase() == catalog.WaveSoaking && !running.SoakIsStopped(r) {
+		soak := r.GetPlan().GetWaves()[r.GetWave()].GetSoak().AsDuration()
+		timeLeft := soak - wave.GetSoaked().AsDuration()
+		return proposalForTimer(elapsed, timeLeft, soakStep.clamp(soak/soakParts))
+	}
+
+	_, gate, check := dueCheck(r)
+	if check == nil {
+		return proposeNothing
+	}
+	timeLeft := check.GetTimeout().AsDuration() - gate.GetWaited().AsDuration()
+	if isCheckRunning && elapsed >= timeLeft {
+		return proposeNothing // Wait for the last attempt.
+	}
+	return proposalForTimer(elapsed, timeLeft, checkStep)
+}
+
+// proposalForTimer returns how much to propose for a deadline, a soak or a timeout that has timeLeft according to
+// the catalog, and advances by step.
+func proposalForTimer(elapsed, timeLeft, step time.Duration) proposalKind {
 	switch {
-	case elapsed >= timeLeft && !awaitsAttempt:
+	case elapsed >= timeLeft:
 		return proposeAll
-	case elapsed >= step && elapsed < timeLeft:
+	case elapsed >= step:
 		return proposeElapsed
 	}
 	return proposeNothing

@@ -60,19 +60,24 @@ func AdviseRepromotion(snap *catalog.Snapshot, fullRecord *catalogv1.Record, hq 
 
 	planName := r.GetPlan().GetName()
 	file := r.GetRelease()
-	isPlanStored := snap.Plan(planName) != nil
-	isPlanInReleaseFile := file != nil && planName != "" && !isPlanStored
-	switch {
-	case file != nil && allUnchanged:
+	if file != nil && allUnchanged {
 		return promote(sentence.New("fix-release-again", "run fanoutctl release apply -f FILE --again, with the file of %s %s",
 			file.GetName(), file.GetVersion()))
-	case len(refs) > maxRefsInCommand, isPlanInReleaseFile:
+	}
+
+	isPlanStored := snap.Plan(planName) != nil
+	isPlanInFile := planName != "" && !isPlanStored
+	isPlanInReleaseFile := isPlanInFile && file != nil
+	if len(refs) > maxRefsInCommand || isPlanInReleaseFile {
 		return promote(sentence.New("fix-promote-again",
 			"promote %s again, with the plan and the other refs that fanoutctl rollout show %s lists", ownRef, id))
-	case planName != "" && !isPlanStored:
+	}
+	if isPlanInFile {
 		return promote(sentence.New("fix-promote-with-plan", "run fanoutctl promote %s --plan FILE, with the file of plan %s",
 			strings.Join(refs, " "), planName))
-	case isPlanStored:
+	}
+
+	if isPlanStored {
 		refs = append(refs, "--plan", planName)
 	}
 	return promote(causes.Promote(strings.Join(refs, " ")))

@@ -141,7 +141,7 @@ func attemptsBefore(
 
 	for _, other := range slices.SortedFunc(slices.Values(snap.Rollouts()), newestFirst) {
 		item := slices.IndexFunc(other.GetItems(), hasTag)
-		startedBefore := newestFirst(r, other) < 0
+		startedBefore := other.GetStarted().AsTime().Before(r.GetStarted().AsTime())
 		if item < 0 || !startedBefore {
 			continue
 		}

@@ -48,7 +48,6 @@ func (c *Controller) subjects(
 
 		s.item = i
 		s.releasedRevision = g.GetReleasedRevision()
-		s.replaced = before
 		related := c.promoted.related(o.snap, r, it)
 		s.concurrent = related.concurrent
 		switch before {
@@ -58,6 +57,8 @@ func (c *Controller) subjects(
 		case s.digest:
 			// An earlier rollout has moved the tag, but perhaps not all workloads.
 			s.replaced = cmp.Or(previousImage(r, i), related.replacedIn(g.GetGroup()))
+		default:
+			s.replaced = before
 		}
 		if s.replaced != "" {
 			s.unfinished = related.unfinished

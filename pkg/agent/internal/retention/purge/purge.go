@@ -229,37 +229,26 @@ func (p *Purger) attempt(ctx context.Context, t *task) {
 }
 
 // explain returns the state of a purge after an attempt has failed with err, and a condition that tells a
-// person what to do. failures is the number of earlier failed attempts. The state is:
-//
-//   - states.PurgeKept if only published refs need the image.
-//   - states.PurgeWaits without a condition if the image is busy, or if the blocker may still go away by itself.
-//   - states.PurgeRefused if a person must act, because the blocker has stayed or the registry refuses the deletion.
-//   - states.PurgeWaits with a condition after any other error.
+// person what to do, or nil. failures is the number of earlier failed attempts.
 func (p *Purger) explain(ref catalog.Ref, err error, failures int) (string, *treev1.Trouble) {
-	var inUse *inUseError
-	isInUse := errors.As(err, &inUse)
-	mayBeTemporary := isInUse || errors.Is(err, errNotDeleted)
+	if errors.Is(err, errBusy) {
+		return states.PurgeWaits, nil
+	}
 
-	switch {
-	case errors.Is(err, errBusy):
+	// During the first attempts, some blockers may still go away by themselves.
+	isEarlyAttempt := failures < attemptsBeforeRefusal
+	if inUse, ok := errors.AsType[*inUseError](err); ok {
+		return explainInUse(inUse, isEarlyAttempt)
+	}
+	if isEarlyAttempt && errors.Is(err, errNotDeleted) {
 		return states.PurgeWaits, nil
-	case isInUse && len(inUse.records) == len(inUse.all()):
-		// Only published refs need the image.
-		if inUse.needsWholeImage {
-			return states.PurgeKept, causes.PurgeShared(inUse.records)
-		}
-		return states.PurgeKept, causes.PurgePartStays(inUse.records)
-	case failures < attemptsBeforeRefusal && mayBeTemporary:
-		return states.PurgeWaits, nil
-	case isInUse && len(inUse.images) == 0:
-		// Another tag in the registry needs the image.
-		return states.PurgeRefused, causes.PurgeBlocked(inUse.all())
-	case isInUse:
-		// A held image or an index without a tag needs the image.
-		return states.PurgeRefused, causes.PurgeShared(inUse.all())
-	case errors.Is(err, registry.ErrReferenced):
+	}
+
+	// A person must act if the registry refuses or ignores the deletion.
+	if errors.Is(err, registry.ErrReferenced) {
 		return states.PurgeRefused, causes.PurgeReferenced(ref.Repository)
-	case errors.Is(err, errNotDeleted):
+	}
+	if errors.Is(err, errNotDeleted) {
 		return states.PurgeRefused, causes.PurgeIgnored()
 	}
 
@@ -277,6 +266,27 @@ func (p *Purger) explain(ref catalog.Ref, err error, failures int) (string, *tre
 		}
 	}
 	return states.PurgeWaits, p.Explainer.Explain(ref, err)
+}
+
+// explainInUse is explain for an image that something else needs.
+func explainInUse(inUse *inUseError, isEarlyAttempt bool) (string, *treev1.Trouble) {
+	onlyPublishedRefs := len(inUse.tags) == 0 && len(inUse.images) == 0
+	if onlyPublishedRefs {
+		if inUse.needsWholeImage {
+			return states.PurgeKept, causes.PurgeShared(inUse.records)
+		}
+		return states.PurgeKept, causes.PurgePartStays(inUse.records)
+	}
+
+	if isEarlyAttempt {
+		return states.PurgeWaits, nil
+	}
+	if len(inUse.images) > 0 {
+		// A held image or an index without a tag needs the image.
+		return states.PurgeRefused, causes.PurgeShared(inUse.all())
+	}
+	// Another tag in the registry needs the image.
+	return states.PurgeRefused, causes.PurgeBlocked(inUse.all())
 }
 
 // Report returns this site's progress with each purge.
