@@ -291,9 +291,8 @@ func isGroupUnfinished(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	case catalog.GroupRunning, catalog.GroupRollingBack:
 		return true
 	case catalog.GroupOffline, catalog.GroupFailed:
-		// Attempts is how often the group was given the release. If that has happened, the release may still
-		// arrive.
-		return g.GetAttempts() > 0
+		// If the group was given the release, that release may still arrive.
+		return everReleased(g)
 	}
 
 	// A rollback may have ended without a group that still has the release.

@@ -80,7 +80,7 @@ func (c *Controller) requestFreezeExceptions(
 	// frozenRollback is nil unless a person has ordered the rollback with --frozen.
 	frozenRollback := r.GetUndone().GetFrozen()
 	frozen := observed.GetState() == catalog.ObservedFrozen
-	if frozenRollback == nil || g.GetAttempts() == 0 {
+	if frozenRollback == nil || !everReleased(g) {
 		return
 	}
 	if !frozen && !o.groupKeepsImage(r, g.GetGroup()) {
@@ -166,7 +166,7 @@ func frozenReturnsOf(r *catalogv1.Rollout, group string) (out []*catalogv1.Froze
 			if grouppath.Within(g.GetGroup(), group) {
 				before := g.GetBefore()[i]
 				groupsByDigest[before] = append(groupsByDigest[before], g.GetGroup())
-				if g.GetAttempts() > 0 && before != digest {
+				if everReleased(g) && before != digest {
 					changed = true
 				}
 			}

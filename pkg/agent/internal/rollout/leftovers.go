@@ -31,7 +31,7 @@ import (
 func (o *observer) leftoverState(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth, it *catalogv1.RolloutItem,
 ) (state string, reason *sentence.Sentence) {
-	if catalog.UndoneOf(r) == nil || g.GetAttempts() == 0 {
+	if catalog.UndoneOf(r) == nil || !everReleased(g) {
 		return "", nil
 	}
 

@@ -181,20 +181,19 @@ func outcomeOf(s Step, names notify.Names) (msg stepMessage) {
 		msg.headline = sentence.New("chat-rolling-back", "is being rolled back%s", s.byActor())
 		msg.actions = append(msg.actions, s.command(follow, "watch"))
 
-	case s.Kind == "rolled-back" || s.Kind == "succeeded":
+	case s.Kind == "rolled-back":
 		msg.headline = rolledBack
 		msg.reason = progressOf(r, names)
-		if s.Kind == "succeeded" {
-			msg.headline = sentence.State(catalog.RolloutSucceeded)
-			if refs := running.Untested(r); len(refs) > 0 {
-				msg.actions = append(msg.actions,
-					sentence.New("chat-untested", "No canary ran %s", sentence.List(refs, maxUntestedRefs)))
-			}
-		}
-		if len(leftOutGroups(r)) > 0 {
+		msg.actions = s.leftOutActions()
+
+	case s.Kind == "succeeded":
+		msg.headline = sentence.State(catalog.RolloutSucceeded)
+		msg.reason = progressOf(r, names)
+		if refs := running.Untested(r); len(refs) > 0 {
 			msg.actions = append(msg.actions,
-				s.command(sentence.New("chat-left-out", "See the groups that are left out"), "show"))
+				sentence.New("chat-untested", "No canary ran %s", sentence.List(refs, maxUntestedRefs)))
 		}
+		msg.actions = append(msg.actions, s.leftOutActions()...)
 
 	case s.Kind == "aborted":
 		msg.headline = sentence.New("chat-aborted", "was aborted%s; groups keep what they show", s.byActor())
@@ -205,6 +204,14 @@ func outcomeOf(s Step, names notify.Names) (msg stepMessage) {
 		msg.reason = sentence.New("chat-newer", "the newer rollout was started%s", s.byActor())
 	}
 	return msg
+}
+
+// leftOutActions returns the line that points to the groups that a rollout has left out, or nil if there are none.
+func (s Step) leftOutActions() []*sentence.Sentence {
+	if len(leftOutGroups(s.rollout)) == 0 {
+		return nil
+	}
+	return []*sentence.Sentence{s.command(sentence.New("chat-left-out", "See the groups that are left out"), "show")}
 }
 
 func countGroups(n int) *sentence.Sentence {
@@ -243,25 +250,35 @@ func healthOf(r *catalogv1.Rollout, reason string, names notify.Names) *sentence
 	})
 	group := names.Of(worst.GetGroup())
 	description := reasons.Running(worst.GetRunning())
-	line := sentence.New("chat-workloads", "Workloads in %s: %s", group, description)
-	switch {
-	case strings.Contains(reason, description.GetText()):
+	if strings.Contains(reason, description.GetText()) {
 		return nil
-	case rolledBack && worst.GetRunning().GetState() == running.Unknown:
-		line = sentence.New("chat-may-run", "It may still run in %s: %s", group, description)
-	case rolledBack:
-		line = sentence.New("chat-still-runs", "It still runs in %s: %s", group, description)
 	}
 
 	others := len(concerned) - 1
-	switch {
-	case others == 0:
-		return line
-	case rolledBack:
-		return sentence.New("chat-not-back", "%s. Not back either: %s", line, countGroups(others))
-	default:
-		return sentence.New("chat-not-healthy", "%s. Not healthy either: %s", line, countGroups(others))
+	if rolledBack {
+		return stillRunsLine(group, worst.GetRunning().GetState(), description, others)
 	}
+	line := sentence.New("chat-workloads", "Workloads in %s: %s", group, description)
+	if others == 0 {
+		return line
+	}
+	return sentence.New("chat-not-healthy", "%s. Not healthy either: %s", line, countGroups(others))
+}
+
+// stillRunsLine returns the line on a group in which a rolled-back release may still run. state and description
+// are those of its workloads, and others is the number of further such groups.
+func stillRunsLine(group, state string, description *sentence.Sentence, others int) *sentence.Sentence {
+	var line *sentence.Sentence
+	if state == running.Unknown {
+		line = sentence.New("chat-may-run", "It may still run in %s: %s", group, description)
+	} else {
+		line = sentence.New("chat-still-runs", "It still runs in %s: %s", group, description)
+	}
+
+	if others == 0 {
+		return line
+	}
+	return sentence.New("chat-not-back", "%s. Not back either: %s", line, countGroups(others))
 }
 
 // isLastOfKind reports whether the rollout has no later step of the same kind as s.
@@ -288,21 +305,22 @@ func waveNames(r *catalogv1.Rollout) string {
 	return strings.Join(names, ", ")
 }
 
-// leftOutGroups returns the groups that have not reached the rollout's goal. After a rollback, these are the
-// groups that got the release and have not returned. Otherwise they are the groups that have not succeeded.
+// leftOutGroups returns the groups that have not reached the rollout's goal.
 func leftOutGroups(r *catalogv1.Rollout) (out []string) {
-	want := catalog.GroupSucceeded
-	if r.GetPhase() == catalog.RolloutRolledBack {
-		want = catalog.GroupRolledBack
-	}
-
 	for _, g := range r.GetGroups() {
-		isAffected := want == catalog.GroupSucceeded || g.GetAttempts() > 0
-		if isAffected && g.GetPhase() != want {
+		if isShortOfGoal(r, g) {
 			out = append(out, g.GetGroup())
 		}
 	}
 	return out
+}
+
+// isShortOfGoal reports whether a group has not succeeded or, after a rollback, got the release and has not returned.
+func isShortOfGoal(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
+	if r.GetPhase() == catalog.RolloutRolledBack {
+		return everReleased(g) && g.GetPhase() != catalog.GroupRolledBack
+	}
+	return g.GetPhase() != catalog.GroupSucceeded
 }
 
 // progressOf describes how far a rollout has got:

@@ -284,7 +284,7 @@ func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup)
 
 		servesAll := o.observeItems(r, g, site, worsen)
 		// out.Sites lists the sites that have carried out the release or its rollback.
-		if servesAll && !unreleased && g.GetAttempts() > 0 {
+		if servesAll && !unreleased && everReleased(g) {
 			out.Sites = append(out.Sites, site.GetSite())
 		}
 	}
@@ -466,6 +466,9 @@ func isUnreleased(g *catalogv1.RolloutGroup) bool {
 	return slices.Contains([]string{catalog.GroupPending, catalog.GroupStaging, catalog.GroupStaged}, g.GetPhase())
 }
 
+// everReleased reports whether a group was given the release at least once, even if it was rolled back since.
+func everReleased(g *catalogv1.RolloutGroup) bool { return g.GetAttempts() > 0 }
+
 // whyOffline returns why a site counts as offline in a rollout, or nil.
 func (o *observer) whyOffline(h *treev1.SiteHealth) *sentence.Sentence {
 	unreachable := states.OfSite(h) == states.Unreachable
@@ -548,7 +551,7 @@ func (o *observer) refState(
 	accepted := verdict.Received && verdict.State.Is(states.Accepted, states.Expired)
 	isHeldPush := verdict.State == states.Held && pending.GetPushed()
 	hasUserPush := isHeldPush || verdict.State == states.Unpublished
-	wasReleased := g.GetAttempts() > 0
+	wasReleased := everReleased(g)
 	exactCause := causes.Exact(pending.GetTrouble())
 
 	switch {

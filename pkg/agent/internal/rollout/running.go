@@ -52,7 +52,7 @@ var (
 // isAskedAfterRollback reports whether a group must still be asked about a release that was rolled back,
 // because the release runs there or may yet start.
 func isAskedAfterRollback(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, now time.Time) bool {
-	if r.GetUndone() == nil || g.GetAttempts() == 0 {
+	if r.GetUndone() == nil || !everReleased(g) {
 		return false
 	}
 	return g.GetRunning() != nil || now.Sub(g.GetSince().AsTime()) < deployLag
@@ -69,7 +69,7 @@ func isAskedAfterRollback(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, now t
 func (c *Controller) addRunning(
 	o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup,
 ) {
-	if o.snap.Level() < feature.Clusters || g.GetAttempts() == 0 {
+	if o.snap.Level() < feature.Clusters || !everReleased(g) {
 		return
 	}
 

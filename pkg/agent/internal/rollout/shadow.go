@@ -81,9 +81,11 @@ func (o *observer) observeShadowGroup(r *catalogv1.Rollout, g *catalogv1.Rollout
 		servesAll := true
 		for _, it := range r.GetItems() {
 			ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
-			// Skip a ref that another rollout has taken over, or that the group does not want.
-			if it.GetSupersededBy() != "" || !o.fabric.Wants(site.GetGroup(), ref) {
-				servesAll = servesAll && it.GetSupersededBy() == ""
+			if it.GetSupersededBy() != "" {
+				servesAll = false // Another rollout has taken over the ref.
+				continue
+			}
+			if !o.fabric.Wants(site.GetGroup(), ref) {
 				continue
 			}
 
@@ -105,7 +107,7 @@ func (o *observer) observeShadowGroup(r *catalogv1.Rollout, g *catalogv1.Rollout
 			}
 			servesAll = false
 		}
-		if servesAll && g.GetAttempts() > 0 {
+		if servesAll && everReleased(g) {
 			out.Sites = append(out.Sites, site.GetSite())
 		}
 	}
