@@ -166,5 +166,6 @@ func (u *unpublished) isReported() bool {
 	if u == nil {
 		return false
 	}
-	return u.GetAttempts() > 0 || time.Since(u.begunAt) >= publishGrace
+	hasFailed := u.GetAttempts() > 0 // only failed attempts are counted
+	return hasFailed || time.Since(u.begunAt) >= publishGrace
 }

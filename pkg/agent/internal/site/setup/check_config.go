@@ -74,26 +74,35 @@ func Warnings(cfg *config.Config) []config.Warning {
 		}
 	}
 
-	if dir := cfg.Authority.Dir; dir != "" {
-		_, err := identity.LoadAuthority(dir, cfg.TLS.TrustDomain)
-		_, statErr := os.Stat(filepath.Join(dir, identity.CACertFile))
-		// Do not warn about missing files in a group of several members, since another member sends a copy of
-		// the authority.
-		getsCopy := errors.Is(statErr, fs.ErrNotExist) && len(cfg.Raft.Members) >= 2
-		if err != nil && !getsCopy {
-			fix := "correct authority.dir"
-			if errors.Is(err, identity.ErrNotYetValid) {
-				fix = FixEarlyAuthority
-			}
-			warnings = append(warnings, config.Warning{
-				Fix:     fix,
-				Problem: fmt.Sprintf("this agent can't issue certificates: %v", err),
-			})
-		}
-	}
-
+	warnings = append(warnings, warnAuthority(cfg)...)
 	warnings = append(warnings, warnRegistryCert(cfg)...)
 	return append(warnings, warnReadableSecrets(cfg)...)
+}
+
+// warnAuthority returns a warning if the configured certificate authority can't be loaded.
+func warnAuthority(cfg *config.Config) []config.Warning {
+	dir := cfg.Authority.Dir
+	if dir == "" {
+		return nil
+	}
+
+	_, err := identity.LoadAuthority(dir, cfg.TLS.TrustDomain)
+	_, statErr := os.Stat(filepath.Join(dir, identity.CACertFile))
+	if err == nil {
+		return nil
+	}
+	if errors.Is(statErr, fs.ErrNotExist) && len(cfg.Raft.Members) >= 2 {
+		return nil // another member sends a copy of the authority
+	}
+
+	fix := "correct authority.dir"
+	if errors.Is(err, identity.ErrNotYetValid) {
+		fix = FixEarlyAuthority
+	}
+	return []config.Warning{{
+		Fix:     fix,
+		Problem: fmt.Sprintf("this agent can't issue certificates: %v", err),
+	}}
 }
 
 // FixEarlyAuthority is the advice for a certificate authority that is not valid yet.

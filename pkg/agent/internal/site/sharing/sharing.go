@@ -97,6 +97,9 @@ type probeResult struct {
 	retryPause time.Duration
 }
 
+// isAnswered reports whether the other member has answered the probe.
+func (r probeResult) isAnswered() bool { return r.member != nil }
+
 // Open returns a Detector that starts with the storage name from the last run of the agent. Call it before the
 // node runs.
 func Open(deps Deps) (*Detector, error) {
@@ -156,7 +159,7 @@ func (d *Detector) Forget() {
 // them, and the storage names do not decide. writeErr is not nil if this registry has refused the blob of the
 // last probe.
 func (d *Detector) Unknown() (sites []string, writeErr error) {
-	isUnanswered := func(m *catalogv1.Member, result probeResult) bool { return result.member == nil && d.isConnected(m) }
+	isUnanswered := func(m *catalogv1.Member, result probeResult) bool { return !result.isAnswered() && d.isConnected(m) }
 	for _, m := range d.membersWith(isUnanswered) {
 		hasOwnRegistry := m.GetRegistryType() == "embedded"
 		bothHaveNames := m.GetShared() != "" && d.Config.Registry.Shared != ""
@@ -199,10 +202,11 @@ func (d *Detector) probeDue(ctx context.Context) error {
 	defer d.probeLock.Unlock()
 
 	isDue := func(m *catalogv1.Member, result probeResult) bool {
-		if result.probedAt.IsZero() || d.isOutdated(m, result) {
+		neverAsked := result.probedAt.IsZero()
+		if neverAsked || d.isOutdated(m, result) {
 			return true
 		}
-		return result.member == nil && time.Since(result.probedAt) >= result.retryPause && d.isConnected(m)
+		return !result.isAnswered() && time.Since(result.probedAt) >= result.retryPause && d.isConnected(m)
 	}
 	return d.probe(ctx, d.membersWith(isDue))
 }
@@ -211,8 +215,11 @@ func (d *Detector) probeDue(ctx context.Context) error {
 // probe result. The member may have changed its registry while the two members could not reach each other.
 // d.mu must be held.
 func (d *Detector) isOutdated(m *catalogv1.Member, result probeResult) bool {
-	sameName := d.name != "" && desired.StorageWord(m.GetShared()) == d.name
-	return result.member != nil && m.GetShared() != result.announcedName && sameName != result.isShared
+	if !result.isAnswered() || m.GetShared() == result.announcedName {
+		return false
+	}
+	isSharedByName := d.name != "" && desired.StorageWord(m.GetShared()) == d.name
+	return isSharedByName != result.isShared
 }
 
 // isConnected reports whether a member is connected to the leader.
@@ -250,7 +257,7 @@ func (d *Detector) recordResult(site string, result probeResult) {
 
 	result.probedAt = time.Now()
 	result.announcedName = d.Node.Catalog().Member(site).GetShared()
-	if result.member == nil {
+	if !result.isAnswered() {
 		result.retryPause = min(2*d.results[site].retryPause+pollInterval, maxAskPause)
 	}
 	d.results[site] = result
@@ -284,7 +291,7 @@ func (d *Detector) announce() {
 		// Members with different layouts (registry.names and subscribe.platforms) can't use each other's
 		// images, so they do not count as sharing.
 		bothConfigured := own.GetShared() != "" && result.member.GetShared() != ""
-		if result.member != nil && !bothConfigured {
+		if result.isAnswered() && !bothConfigured {
 			sharing.Probed[site] = result.isShared && result.member.GetLayout() == own.GetLayout()
 		}
 	}

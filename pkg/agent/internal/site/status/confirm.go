@@ -53,12 +53,14 @@ func (v Verdict) withHop(hop *adminv1.WhyHop, group Group) Verdict {
 	v.Digest = hop.GetDigest()
 	v.Pending = nil
 
-	// If the hop says that the ref is delivered, check that against the reader's own record. Live means that
+	if state != states.Delivered {
+		return v
+	}
+
+	// The hop says that the ref is delivered, so check that against the reader's own record. Live means that
 	// the agent has answered just now, so that the hop is not taken from an earlier report.
 	servesOther := hop.GetLive() && hop.GetReason() == "" && v.Digest != "" && v.Digest != v.Want
 	switch {
-	case state != states.Delivered:
-		// Any other state is taken as it is.
 	case hop.GetRevision() < v.record.GetRevision():
 		v.State = states.Waiting
 		v.Cause = NotReceived
@@ -93,53 +95,51 @@ func (v Verdict) outranksHop(hop *adminv1.WhyHop) bool {
 func (v Verdict) withAnswer(answer trust.Receipt, readerGroup string) Verdict {
 	expected := v.Digest
 	served := ServedDigest(answer)
-	isRefused := answer.Refusal != "" && served == "" && answer.Digest == expected
+	v.answer = &answer
 
-	// Only a reader below headquarters can lack a record that a site has.
-	hasNewerRecord := answer.Revision > v.record.GetRevision() && grouppath.Parent(readerGroup) != ""
-	isEmpty := !answer.Asked && answer.Revision == 0
-
-	answered := func(state states.Ref, reason *sentence.Sentence, problem *treev1.Trouble) Verdict {
-		v.State = state
-		v.Cause = Answered
-		v.reason = reason
-		v.problem = problem
+	if v.State == states.Expired {
+		v.Digest = served
+		if served != "" && served == v.Want {
+			return v.answered(states.Delivered, causes.Summary(v.expiredProblem()), nil)
+		}
 		return v
 	}
 
-	// First handle the cases in which no other digest has to be explained.
-	v.answer = &answer
-	switch {
-	case v.State == states.Expired:
-		v.Digest = served
-		if served != "" && served == v.Want {
-			return answered(states.Delivered, causes.Summary(v.expiredProblem()), nil)
-		}
+	isRefused := answer.Refusal != "" && served == "" && answer.Digest == expected
+	if isRefused {
+		return v.answered(states.Failed, nil, causes.PullRuleRefusal(answer.Refusal, answer.Fix))
+	}
+	if served == expected {
 		return v
-	case isRefused:
-		return answered(states.Failed, nil, causes.PullRuleRefusal(answer.Refusal, answer.Fix))
-	case served == expected:
-		return v
-	case hasNewerRecord, isEmpty:
-		// The answer is about a record that the reader does not have yet, or it has no information. Ignore it.
+	}
+
+	// Ignore an answer that has no information, or is about a record that the reader does not have yet. Only a
+	// reader below headquarters can lack a record that a site has.
+	hasNewerRecord := answer.Revision > v.record.GetRevision() && !isHeadquarters(readerGroup)
+	isEmpty := !answer.Asked && answer.Revision == 0
+	if hasNewerRecord || isEmpty {
 		v.answer = nil
 		return v
 	}
+	return v.withContradiction(answer, expected, readerGroup)
+}
 
-	// The site serves another digest than expected, or none. Find out why. groupRecord is the record as it
-	// applies to the site's group, and its history has the digests that the tag had before.
+// withContradiction explains why a site answers that it serves another digest than expected, or none.
+func (v Verdict) withContradiction(answer trust.Receipt, expected, readerGroup string) Verdict {
+	served := ServedDigest(answer)
 	v.Digest = served
+
+	// groupRecord is the record as it applies to the site's group. Its history has the tag's earlier digests.
 	groupRecord := catalog.Project(v.record, v.site.GetGroup())
 	isFromRecord := served == groupRecord.GetTarget().GetDigest() || slices.Contains(groupRecord.GetHistory(), served)
-	// A digest is a user's push if the record does not list it. At headquarters, which has no parent, any
-	// digest counts as a push.
-	isUsersPush := !isFromRecord || grouppath.Parent(v.site.GetGroup()) == ""
+	isUsersPush := !isFromRecord || isHeadquarters(v.site.GetGroup())
+
 	switch {
 	case catalog.Purges(v.record, served):
 		v.Purge = states.PurgeWaits
-		return answered(states.Waiting, DescribeChange(served), nil)
+		return v.answered(states.Waiting, DescribeChange(served), nil)
 	case expected == "" && isUsersPush: // the site has carried out the deletion, and a user has pushed since
-		return answered(v.State, sentence.New("set-after-deletion", "the tag was set there after its deletion"), nil)
+		return v.answered(v.State, sentence.New("set-after-deletion", "the tag was set there after its deletion"), nil)
 	case catalog.Optional(groupRecord):
 		expired := causes.Expired(catalog.RefOf(groupRecord), true)
 		if catalog.Tombstone(v.record) {
@@ -147,15 +147,25 @@ func (v Verdict) withAnswer(answer trust.Receipt, readerGroup string) Verdict {
 			expired.Mend = ""
 			expired.MendSentence = nil
 		}
-		return answered(states.Expired, nil, expired)
+		return v.answered(states.Expired, nil, expired)
 	case answer.Accepted:
-		return answered(states.Accepted, nil, causes.DifferenceAccepted())
+		return v.answered(states.Accepted, nil, causes.DifferenceAccepted())
 	case answer.Digest == expected: // the agent has delivered the image, and has not noticed the change yet
-		return answered(states.Waiting, DescribeChange(served), nil)
+		return v.answered(states.Waiting, DescribeChange(served), nil)
 	case answer.Revision < v.record.GetRevision():
-		return answered(states.Waiting, nil, otherImageProblem(v.site, served, readerGroup))
+		return v.answered(states.Waiting, nil, otherImageProblem(v.site, served, readerGroup))
 	}
-	return answered(states.Drifted, nil, otherImageProblem(v.site, served, readerGroup))
+	return v.answered(states.Drifted, nil, otherImageProblem(v.site, served, readerGroup))
+}
+
+// answered returns the verdict with the cause Answered, the given state, and an explanation. reason and problem
+// may be nil.
+func (v Verdict) answered(state states.Ref, reason *sentence.Sentence, problem *treev1.Trouble) Verdict {
+	v.State = state
+	v.Cause = Answered
+	v.reason = reason
+	v.problem = problem
+	return v
 }
 
 // otherImageProblem describes a site that has delivered another image than headquarters has published, or none

@@ -99,20 +99,19 @@ func (f Fabric) verdictOf(report Report, record *catalogv1.Record) Verdict {
 		group.KeptSince = func(uint64) bool { return catalog.Tombstone(record) || catalog.IsPin(record) }
 	}
 
-	// Two more facts apply to a group below:
-	//   - It counts as receiving until its demand includes the repository. The demand is what the group and the
-	//     groups below it subscribe to.
-	//   - It may have newer records than this agent, unless this agent is at headquarters, which has no parent.
 	if path != f.OwnGroup {
+		// A group below counts as receiving until its demand includes the repository. The demand is what the
+		// group and the groups below it subscribe to.
 		group.Receiving = group.Receiving || !scopeIncludes(health.GetDemand(), ref.Repository)
-		if grouppath.Parent(f.OwnGroup) != "" {
+		// It may also have newer records than this agent.
+		if !isHeadquarters(f.OwnGroup) {
 			group.KnownUpTo = snap.Reached().GetRevision()
 		}
 	}
 
 	// A hop is the verdict of an agent that is nearer to the site. To check it, the reader must know that its
 	// record is the newest, and only headquarters can be sure of that.
-	if report.Hop != nil && grouppath.Parent(f.OwnGroup) == "" {
+	if report.Hop != nil && isHeadquarters(f.OwnGroup) {
 		current, exists := snap.Get(ref)
 		group.Newest = exists && current.GetRevision() == record.GetRevision()
 	}
@@ -129,6 +128,9 @@ func (f Fabric) verdictOf(report Report, record *catalogv1.Record) Verdict {
 
 	return Of(record, group, report)
 }
+
+// isHeadquarters reports whether a group is the top of the tree.
+func isHeadquarters(group string) bool { return grouppath.Parent(group) == "" }
 
 // hasOtherEpoch reports whether the revision in a site's report belongs to another epoch of the catalog than
 // that of its group. This happens if a member is away while its group follows a restored headquarters, which

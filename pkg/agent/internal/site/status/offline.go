@@ -46,16 +46,22 @@ func Outage(site *treev1.SiteHealth, sites []*treev1.SiteHealth) *sentence.Sente
 		return nil
 	}
 
-	// Choose the reported condition that best explains the outage.
-	condition := problem.Condition(reporter, cause.MayBeOutage()...)
-	if condition == nil && reporter.GetRegistryFailingSince() != nil {
-		condition = reporter.GetTrouble() // such as a wrong password
+	if condition := outageCondition(reporter); condition != nil {
+		return causes.Summary(condition)
 	}
-	condition = cmp.Or(condition, problem.Condition(reporter, cause.NoClients))
-	if condition == nil {
-		return sentence.New("registry-accepts-nothing", "the registry accepts no pushes")
+	return sentence.New("registry-accepts-nothing", "the registry accepts no pushes")
+}
+
+// outageCondition returns the condition in a site's report that best explains an outage, or nil.
+func outageCondition(reporter *treev1.SiteHealth) *treev1.Trouble {
+	if condition := problem.Condition(reporter, cause.MayBeOutage()...); condition != nil {
+		return condition
 	}
-	return causes.Summary(condition)
+	isFailing := reporter.GetRegistryFailingSince() != nil
+	if isFailing && reporter.GetTrouble() != nil {
+		return reporter.GetTrouble() // such as a wrong password
+	}
+	return problem.Condition(reporter, cause.NoClients)
 }
 
 // outageReporter returns the site whose report shows an outage of the given site's registry, or nil if there

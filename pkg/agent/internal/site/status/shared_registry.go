@@ -74,8 +74,13 @@ func CountsInRollouts(site *treev1.SiteHealth, group *treev1.GroupHealth, sites 
 		return false
 	}
 
+	if problem.Condition(site, cause.NoAccount) == nil {
+		return true
+	}
+
+	// The site has no account. It counts only if no working member uses its registry.
 	sameServer := func(other *treev1.SiteHealth) bool { return hasSameServer(site, other, group) }
-	return problem.Condition(site, cause.NoAccount) == nil || workingMember(site, sites, sameServer) == nil
+	return workingMember(site, sites, sameServer) == nil
 }
 
 // workingMember returns another member of a site's group that answers, can use its registry, and satisfies

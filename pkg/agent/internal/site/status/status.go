@@ -212,7 +212,6 @@ func Of(record *catalogv1.Record, group Group, report Report) Verdict {
 // fromReport returns the state of the tag as it follows from the site's last report.
 func fromReport(record *catalogv1.Record, group Group, report Report) Verdict {
 	site := report.Site
-	revision := record.GetRevision()
 	silent := states.OfSite(site).Silent()
 
 	// ShownBy returns the digest that the site's group should serve.
@@ -223,86 +222,110 @@ func fromReport(record *catalogv1.Record, group Group, report Report) Verdict {
 		v.Pending = nil // the site decides again when it gets the record
 	}
 
-	withState := func(s states.Ref, c Cause) Verdict {
-		v.State = s
-		v.Cause = c
-		return v
-	}
-	uncertain := func(s states.Ref, c Cause) Verdict {
-		v.Certain = false
-		return withState(s, c)
-	}
-
-	// The first case that applies decides.
-	pending := v.Pending
-	hasExpired := catalog.Optional(record) || report.Lapsed
-	isBehind := revision > site.GetDeferred().GetFollowed() || site.GetStarting()
-	mayBePending := !v.Received || mayBeUnlisted(site, revision)
+	// These cases do not depend on what the report says about the ref.
 	switch {
-	// The group does not want the tag.
 	case group.Unsubscribed != None:
 		v.Want = ""
 		v.Pending = nil
 		v.Certain = true
 		v.Leftover, v.Digest = v.findLeftover(group)
 		v.OnDemand = group.OnDemand
-		return withState(states.Unsubscribed, group.Unsubscribed)
+		return v.withState(states.Unsubscribed, group.Unsubscribed)
 	case site.GetCloned():
 		v.Pending = nil
-		return uncertain(states.Unknown, Cloned)
+		return v.withUncertainState(states.Unknown, Cloned)
 	case group.OtherHistory:
 		v.Pending = nil
-		return uncertain(states.Unknown, OtherHistory)
-	case pending.GetReferrers(): // only new signatures wait to be published
+		return v.withUncertainState(states.Unknown, OtherHistory)
+	}
+
+	if v.Pending != nil {
+		return v.asListed()
+	}
+
+	// A tombstone, the record of a tag that all sites must remove, is handled like any other record.
+	hasExpired := catalog.Optional(record) || report.Lapsed
+	if hasExpired && !catalog.Tombstone(record) {
+		return v.withState(states.Expired, Deleted)
+	}
+	return v.asUnlisted(group)
+}
+
+// asListed completes the verdict about a ref that the site's report lists as pending.
+func (v Verdict) asListed() Verdict {
+	pending := v.Pending
+	if pending.GetReferrers() { // only new signatures wait to be published
 		v.Digest = v.Want
-		return withState(states.Delivered, Listed)
-	case !silent && isPushPublished(pending, record, site.GetGroup()):
+		return v.withState(states.Delivered, Listed)
+	}
+
+	v.Digest = pending.GetDigest()
+	silent := states.OfSite(v.site).Silent()
+	if !silent && isPushPublished(pending, v.record, v.site.GetGroup()) {
 		// The site's own push is published by this record, which the site has not received yet.
 		v.Pending = nil
 		v.Received = false
-		v.Digest = pending.GetDigest()
-		return withState(states.Waiting, NotReceived)
-	case pending != nil:
-		// The report lists the ref, so its entry decides.
-		v.State = states.Of(pending)
-		v.Cause = Listed
-		v.Digest = pending.GetDigest()
-		if silent && !v.IsTagCorrect() {
-			return uncertain(states.Waiting, Silent)
-		}
-		if pending.GetUnread() {
-			return uncertain(states.Unknown, Unread)
-		}
-		return v
-		// The record has expired, or the tag was deleted at this site. A tombstone, the record of a tag that all
-		// sites must remove, is handled like any other record.
-	case !catalog.Tombstone(record) && hasExpired:
-		return withState(states.Expired, Deleted)
-		// The site has records that the reader lacks.
+		return v.withState(states.Waiting, NotReceived)
+	}
+
+	listed := v.withState(states.Of(pending), Listed)
+	if silent && !listed.IsTagCorrect() {
+		return v.withUncertainState(states.Waiting, Silent)
+	}
+	if pending.GetUnread() {
+		return v.withUncertainState(states.Unknown, Unread)
+	}
+	return listed
+}
+
+// asUnlisted completes the verdict about a ref that the site's report does not list. The tag is correct unless
+// the report may have left the ref out for another reason. The first such reason decides.
+func (v Verdict) asUnlisted(group Group) Verdict {
+	site := v.site
+	revision := v.record.GetRevision()
+	silent := states.OfSite(site).Silent()
+	isBehind := revision > site.GetDeferred().GetFollowed() || site.GetStarting()
+	mayBePending := !v.Received || mayBeUnlisted(site, revision)
+
+	switch {
 	case group.KnownUpTo > 0 && FollowedRevision(site) > group.KnownUpTo:
-		return uncertain(states.Unknown, NewerRecords)
+		// The site has records that the reader lacks.
+		return v.withUncertainState(states.Unknown, NewerRecords)
 	case silent && !HasReported(site):
-		return uncertain(states.Unknown, NoReport)
+		return v.withUncertainState(states.Unknown, NoReport)
 	case silent && mayBePending:
-		return uncertain(states.Waiting, Silent)
+		return v.withUncertainState(states.Waiting, Silent)
 	case !v.Received && isBehind:
-		return withState(states.Waiting, NotReceived)
-		// The record has reached the site, but is deferred, or may be missing from a shortened list.
+		return v.withState(states.Waiting, NotReceived)
 	case mayBePending:
-		return uncertain(states.Waiting, Backlog)
-		// The report may have left out a held or accepted ref with this revision.
+		// The record has reached the site, but is deferred, or may be missing from a shortened list.
+		return v.withUncertainState(states.Waiting, Backlog)
 	case revision < site.GetUnlistedBelow(), group.Frozen && mayOmitHeld(site):
-		return uncertain(states.Unknown, LeftUnlisted)
+		// The report may have left out a held or accepted ref with this revision.
+		return v.withUncertainState(states.Unknown, LeftUnlisted)
 	case group.KeptSince != nil && !group.KeptSince(FollowedRevision(site)):
-		return uncertain(states.Unknown, KeepUnsure)
+		return v.withUncertainState(states.Unknown, KeepUnsure)
 	}
 
 	// The report covers the record and does not list the ref, so the tag is correct.
 	v.Digest = v.Want
 	if v.heldReason() != nil {
-		return withState(states.Held, None)
+		return v.withState(states.Held, None)
 	}
-	return withState(states.Delivered, None)
+	return v.withState(states.Delivered, None)
+}
+
+// withState returns the verdict with a state and its cause.
+func (v Verdict) withState(s states.Ref, c Cause) Verdict {
+	v.State = s
+	v.Cause = c
+	return v
+}
+
+// withUncertainState is like withState, for a site that may have another state by now.
+func (v Verdict) withUncertainState(s states.Ref, c Cause) Verdict {
+	v.Certain = false
+	return v.withState(s, c)
 }
 
 // coversRecord reports whether a site's last report takes a record into account.

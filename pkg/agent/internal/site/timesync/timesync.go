@@ -168,21 +168,27 @@ func (c *Checker) collectReadings(ctx context.Context) []clock.Reading {
 	}
 	askingLearned.Wait()
 
-	readings = oncePerSite(readings)
-	// Machines at one location, or in one province, often have the same wrong time. So drop the readings of
-	// clocks that are themselves in doubt. Only headquarters keeps some of them:
-	//   - the readings of the groups below it;
-	//   - the readings of its other members, if there is no group below it.
-	return slices.DeleteFunc(readings, func(r clock.Reading) bool {
-		if r.Site == "" {
-			return true // the agent did not answer
-		}
-		if !r.Doubted {
-			return false
-		}
-		isIndependent := r.Below || hasNoGroupsBelow
-		return !c.Config.Headquarters() || !isIndependent
+	return slices.DeleteFunc(oncePerSite(readings), func(r clock.Reading) bool {
+		return !c.counts(r, hasNoGroupsBelow)
 	})
+}
+
+// counts reports whether a reading is evidence of the true time.
+func (c *Checker) counts(r clock.Reading, hasNoGroupsBelow bool) bool {
+	if r.Site == "" {
+		return false // the agent did not answer
+	}
+	if !r.Doubted {
+		return true
+	}
+
+	// The other clock is in doubt, too. Machines at one location, or in one province, often have the same wrong
+	// time, so only headquarters uses such readings.
+	if !c.Config.Headquarters() {
+		return false
+	}
+	// It uses those of the groups below it or, if there are none, those of its other members.
+	return r.Below || hasNoGroupsBelow
 }
 
 // oncePerSite keeps only the first reading of each site, since a site may answer at two addresses.
