@@ -1,7 +1,6 @@
 package catalog
 
 import (
-	"cmp"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -57,38 +56,7 @@ func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 				m.access.GetVersion(), expected)
 		}
 
-		next.Version = m.access.GetVersion() + 1
-		next.Epoch = m.position.GetEpoch()
-		next.ChangedBy = actor
-		next.ChangedAt = m.now()
-		next.Signature = nil // The table is signed when it is sent.
-
-		// Other kinds of changes set the following fields, so they keep their values. The exception is the first
-		// table of a restored catalog, which may bring its revocations.
-		next.Authority = m.access.GetAuthority()
-		if m.access.GetDecided() || len(next.Revocations) == 0 {
-			next.Revocations = m.access.GetRevocations()
-		}
-
-		if m.level >= feature.Lifecycle {
-			next.Budgets = m.access.GetBudgets()
-		}
-		if m.level >= feature.GroupConfigs {
-			next.GroupConfigs = m.access.GetGroupConfigs()
-		}
-		if m.level >= feature.PullAccounts {
-			next.Pull = m.access.GetPull()
-			next.PullHashes = m.access.GetPullHashes()
-		}
-		if m.level >= feature.Recovery {
-			next.Origins = m.access.GetOrigins()
-			next.Merged = m.access.GetMerged()
-			recovery.NoteChanges(m.access, next)
-		}
-
-		// Decided means that the roles and grants have been set. A table may exist before that, for its other
-		// settings.
-		next.Decided = true
+		m.completeAccess(next, actor)
 	}
 
 	if err := validateAccess(next); err != nil {
@@ -103,6 +71,43 @@ func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 	return nil
 }
 
+// completeAccess turns the roles and grants in next into the next version of the table of headquarters.
+func (m *Machine) completeAccess(next *catalogv1.Access, actor string) {
+	next.Version = m.access.GetVersion() + 1
+	next.Epoch = m.position.GetEpoch()
+	next.ChangedBy = actor
+	next.ChangedAt = m.now()
+	next.Signature = nil // The table is signed when it is sent.
+
+	// The first table of a restored catalog may bring its own revocations.
+	bringsRevocations := !m.access.GetDecided() && len(next.Revocations) > 0
+	if !bringsRevocations {
+		next.Revocations = m.access.GetRevocations()
+	}
+
+	// Other kinds of changes set the following fields, so they keep their values.
+	next.Authority = m.access.GetAuthority()
+	if m.level >= feature.Lifecycle {
+		next.Budgets = m.access.GetBudgets()
+	}
+	if m.level >= feature.GroupConfigs {
+		next.GroupConfigs = m.access.GetGroupConfigs()
+	}
+	if m.level >= feature.PullAccounts {
+		next.Pull = m.access.GetPull()
+		next.PullHashes = m.access.GetPullHashes()
+	}
+	if m.level >= feature.Recovery {
+		next.Origins = m.access.GetOrigins()
+		next.Merged = m.access.GetMerged()
+		recovery.NoteChanges(m.access, next)
+	}
+
+	// Decided means that the roles and grants have been set. A table may exist before that, for its other
+	// settings.
+	next.Decided = true
+}
+
 // AccessChanges returns the changes that replace the stored access table at headquarters with next. The caller
 // must propose them together.
 //
@@ -111,22 +116,24 @@ func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 // unchanged, but all members must decide alike. So the first change then sets an intermediate table that also
 // differs in another field, and the second change sets next.
 func AccessChanges(stored, next *catalogv1.Access) []*catalogv1.Change {
-	tables := []*catalogv1.Access{{}}
+	table := &catalogv1.Access{}
 	if next != nil {
-		tables[0] = proto.CloneOf(next)
+		table = proto.CloneOf(next)
 
 		// Other kinds of changes set these fields, so leave them out. Older members would otherwise store the
 		// values from this change.
-		tables[0].Budgets = nil
-		tables[0].GroupConfigs = nil
-		tables[0].Pull = nil
-		tables[0].PullHashes = nil
+		table.Budgets = nil
+		table.GroupConfigs = nil
+		table.Pull = nil
+		table.PullHashes = nil
 	}
 
-	if stored.GetDecided() && sameAccess(stored, tables[0]) && !samePeople(stored, tables[0]) {
-		intermediate := proto.CloneOf(tables[0])
+	tables := []*catalogv1.Access{table}
+	differsOnlyInPeople := stored.GetDecided() && sameAccess(stored, table) && !samePeople(stored, table)
+	if differsOnlyInPeople {
+		intermediate := proto.CloneOf(table)
 		intermediate.AllowSelfApproval = !intermediate.AllowSelfApproval
-		tables = append([]*catalogv1.Access{intermediate}, tables...)
+		tables = []*catalogv1.Access{intermediate, table}
 	}
 
 	changes := make([]*catalogv1.Change, len(tables))
@@ -234,8 +241,11 @@ func Granted(table *catalogv1.Access, group string) *catalogv1.Subscription {
 	intended := grantedWith(table, group, groups.GuessIntended)
 
 	// Nil allows all repositories, so the other result alone sets the limit.
-	if literal == nil || intended == nil {
-		return cmp.Or(literal, intended)
+	if literal == nil {
+		return intended
+	}
+	if intended == nil {
+		return literal
 	}
 
 	both := &catalogv1.Subscription{}

@@ -54,12 +54,13 @@ func (s *Snapshot) Archivable() (out []*catalogv1.Rollout) {
 
 	ended := s.endedRollouts()
 
-	// needed is true for the ID of a rollout that has taken over a ref from an unsettled rollout. Such a rollout
-	// is not archived.
+	// A rollout that has taken over a ref from an unsettled rollout is still needed, and is not archived.
 	needed := map[string]bool{}
 	s.rollouts.Scan(func(r *catalogv1.Rollout) bool {
-		for _, it := range r.Items {
-			needed[it.SupersededBy] = needed[it.SupersededBy] || !r.Settled
+		if !r.Settled {
+			for _, it := range r.Items {
+				needed[it.SupersededBy] = true
+			}
 		}
 		return true
 	})
@@ -68,12 +69,8 @@ func (s *Snapshot) Archivable() (out []*catalogv1.Rollout) {
 	unfinished := 0
 	older := ended[:max(len(ended)-keepUnarchived, 0)]
 	for _, r := range slices.Backward(older) {
-		isLeftBehind := func(g *catalogv1.RolloutGroup) bool {
-			stillRuns := r.Phase == RolloutRolledBack && g.Running != nil
-			return stillRuns || LeftBehind(r, g)
-		}
 		switch {
-		case unfinished < maxUnfinishedRollbacks && slices.ContainsFunc(r.Groups, isLeftBehind):
+		case unfinished < maxUnfinishedRollbacks && isUnfinishedRollback(r):
 			unfinished++
 		case r.Settled && !needed[r.Id]:
 			out = append(out, r)
@@ -82,6 +79,17 @@ func (s *Snapshot) Archivable() (out []*catalogv1.Rollout) {
 
 	slices.Reverse(out)
 	return out
+}
+
+// isUnfinishedRollback reports whether a group may still have or run the release that a rollout has rolled back.
+func isUnfinishedRollback(r *catalogv1.Rollout) bool {
+	for _, g := range r.Groups {
+		stillRuns := r.Phase == RolloutRolledBack && g.Running != nil
+		if stillRuns || LeftBehind(r, g) {
+			return true
+		}
+	}
+	return false
 }
 
 // endedRollouts returns the ended rollouts that are not archived, ordered by their end.

@@ -104,8 +104,7 @@ func (m *Machine) setRateOverride(override *catalogv1.RateOverride) *Refusal {
 	switch {
 	case !until.After(now):
 		return refuse(ErrInvalid, "an override until %s, which is past: it is %s", formatTime(until), formatTime(now))
-		// Allow one extra minute, since the caller's clock may be a little ahead.
-	case until.Sub(now) > MaxRateOverride+time.Minute:
+	case until.Sub(now) > MaxRateOverride+time.Minute: // The caller's clock may be a little ahead.
 		return refuse(ErrInvalid, "an override until %s: at most %d days are allowed; for longer, change the budget "+
 			"at headquarters", formatTime(until), MaxRateOverride/(24*time.Hour))
 	}

@@ -109,21 +109,8 @@ func (e *edit) setDecisions(stored, rec *catalogv1.Record, rolledBack []string) 
 	history := e.machine.recoveryHistory()
 	var decisions, withdrawn []*catalogv1.Decision
 	for _, digest := range servedDigests(rec) {
-		decision := recovery.Find(e.decisions[RefOf(rec)], digest)
-		if decision == nil {
-			// This edit has not chosen the image. There are three cases:
-			//   - The stored record has the image. It keeps its decision.
-			//   - The image is new. It is a staged push, which needs no decision.
-			//   - The digest is empty and new. It is the missing tag of a record that had expired, and gets a
-			//     decision without an epoch, which is older than all others.
-			decision = &catalogv1.Decision{Digest: digest}
-			if stored != nil && slices.Contains(servedDigests(stored), digest) {
-				decision = history.Decided(stored, digest)
-			} else if digest != "" {
-				continue
-			}
-		}
-		if decision.Epoch != history.Epoch {
+		decision := e.decisionFor(stored, rec, digest, history)
+		if decision != nil && decision.Epoch != history.Epoch {
 			decisions = append(decisions, decision)
 		}
 	}
@@ -143,6 +130,23 @@ func (e *edit) setDecisions(stored, rec *catalogv1.Record, rolledBack []string) 
 		rec.Lifecycle.Decisions = decisions
 		rec.Lifecycle.Withdrawn = withdrawn[:min(len(withdrawn), maxHistory)]
 	}
+}
+
+// decisionFor returns the decision that chose an image of rec, or nil if the image needs none. stored is the
+// record that rec replaces, or nil.
+func (e *edit) decisionFor(stored, rec *catalogv1.Record, digest string, history recovery.History) *catalogv1.Decision {
+	if decision := recovery.Find(e.decisions[RefOf(rec)], digest); decision != nil {
+		return decision // This edit has chosen the image.
+	}
+	if stored != nil && slices.Contains(servedDigests(stored), digest) {
+		return history.Decided(stored, digest) // The image keeps its decision.
+	}
+	if digest == "" {
+		// This is the missing tag of a record that had expired. A decision without an epoch is older than all
+		// others.
+		return &catalogv1.Decision{}
+	}
+	return nil // The image is a staged push.
 }
 
 // servedDigests returns the digests that any group may serve for a record, sorted: that of its base, and those

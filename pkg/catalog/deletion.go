@@ -113,16 +113,15 @@ func (m *Machine) tooManyDeletions(rec *catalogv1.Record) bool {
 		return true
 	}
 
-	// The second limit counts the repositories that lose their newest release. Check it only if some deletions
-	// are held already, or if this deletion removes the newest release of its repository.
+	// The second limit counts the repositories that lose their newest release.
 	anyHeld := m.deletions.countWhere((*catalogv1.Deletion).GetHeld) > 0
-	if !anyHeld {
-		isNewestRelease := IsRelease(rec.Tag) && recent.isNewest(&m.state, agedRelease{rec.Repository, AgeOf(rec)})
-		if !isNewestRelease {
-			return false
-		}
+	if anyHeld {
+		return recent.manyLoseNewest(&m.state)
 	}
-	return recent.manyLoseNewest(&m.state)
+
+	// Nothing is held yet, so only the deletion of a newest release can reach that limit.
+	isNewestRelease := IsRelease(rec.Tag) && recent.isNewest(&m.state, agedRelease{rec.Repository, AgeOf(rec)})
+	return isNewestRelease && recent.manyLoseNewest(&m.state)
 }
 
 // wasNotedInFuture reports whether a deletion was listed by a leader whose clock was ahead. Such a deletion

@@ -84,13 +84,7 @@ func (m *Machine) recentDeletions() *recentDeletions {
 	cache := m.recent
 	snap := &Snapshot{state: m.state}
 
-	// A cache can only move its window forward. So build a new cache if the window must move back: if the time
-	// has gone back, or if the last record before the window has been replaced.
-	isUnusable := cache == nil || since.Before(cache.since)
-	if !isUnusable && cache.afterRevision > 0 {
-		isUnusable = snap.At(cache.afterRevision) == nil
-	}
-	if isUnusable {
+	if cache == nil || cache.mustMoveBack(since, snap) {
 		cache = m.newRecentDeletions(since)
 	}
 
@@ -100,6 +94,17 @@ func (m *Machine) recentDeletions() *recentDeletions {
 	cache.moveStart(since, snap)
 	m.recent = cache
 	return cache
+}
+
+// mustMoveBack reports whether a window that starts at since may begin before the cached one. That needs a new
+// cache, because a cache can only move its window forward.
+func (r *recentDeletions) mustMoveBack(since time.Time, snap *Snapshot) bool {
+	if since.Before(r.since) {
+		return true // The time has gone back.
+	}
+	// The window also grows if the last record before it has been replaced.
+	hasRecordBefore := r.afterRevision > 0
+	return hasRecordBefore && snap.At(r.afterRevision) == nil
 }
 
 // moveStart moves the start of the window forward to since, and drops the entries that leave the window.

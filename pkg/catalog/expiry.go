@@ -33,10 +33,15 @@ func Optional(rec *catalogv1.Record) bool { return rec.GetLifecycle().GetExpired
 // happens when a staged push or a promotion puts a layer on an expired record. Its field expired_at is then
 // present, but zero. For the groups that serve the base, the record is still Optional: see Project.
 func ExpiredBase(rec *catalogv1.Record) string {
-	if rec.GetLifecycle().GetExpiredAt() == nil || Optional(rec) {
+	if !hasOnlyBaseExpired(rec) {
 		return ""
 	}
 	return TagDigest(rec)
+}
+
+// hasOnlyBaseExpired reports whether the field expired_at is present, but zero.
+func hasOnlyBaseExpired(rec *catalogv1.Record) bool {
+	return rec.GetLifecycle().GetExpiredAt() != nil && !Optional(rec)
 }
 
 // expireOnlyBase must be called when rec gets a new layer. If the stored record has expired, it marks rec so
@@ -47,31 +52,37 @@ func expireOnlyBase(stored, rec *catalogv1.Record) {
 	}
 }
 
-// reviveBase reverses expireOnlyBase: it clears the expiry of the base in any of these cases:
-//   - The base was replaced or deleted.
-//   - No layer remains.
-//   - A layer has the same image as the base.
-//   - A rollback returns a group from a layer to the base.
-//
-// rec is the changed record, and stored is the record that it replaces.
+// reviveBase reverses expireOnlyBase when its reason has gone. rec is the changed record, and stored is the
+// record that it replaces.
 func reviveBase(stored, rec *catalogv1.Record) {
-	if rec.GetLifecycle().GetExpiredAt() == nil || Optional(rec) {
-		return
+	if hasOnlyBaseExpired(rec) && endsBaseExpiry(stored, rec) {
+		setExpiry(rec, nil)
+	}
+}
+
+// endsBaseExpiry reports whether the change from stored to rec ends the expiry of the base.
+func endsBaseExpiry(stored, rec *catalogv1.Record) bool {
+	base := TagDigest(rec)
+	if base == "" || base != TagDigest(stored) {
+		return true // The base was deleted or replaced.
+	}
+	if len(rec.Releases) == 0 {
+		return true // No layer remains.
 	}
 
-	base := TagDigest(rec)
-	hasBaseImage := func(l *layer) bool { return l.Target.GetDigest() == base }
-	lostGroup := func(l *layer) bool {
-		return slices.ContainsFunc(l.Groups, func(g string) bool { return releaseOf(rec, g) == nil })
+	for _, l := range rec.Releases {
+		if l.Target.GetDigest() == base {
+			return true // A layer has the same image as the base.
+		}
 	}
-	isBaseGone := base == "" || base != TagDigest(stored)
-	if isBaseGone || len(rec.Releases) == 0 {
-		setExpiry(rec, nil)
-		return
+	for _, l := range stored.Releases {
+		for _, group := range l.Groups {
+			if releaseOf(rec, group) == nil {
+				return true // A rollback returns the group from a layer to the base.
+			}
+		}
 	}
-	if slices.ContainsFunc(rec.Releases, hasBaseImage) || slices.ContainsFunc(stored.Releases, lostGroup) {
-		setExpiry(rec, nil)
-	}
+	return false
 }
 
 // Lapsed reports whether the registry of a site has deleted a tag that stays deleted there, although the
