@@ -292,34 +292,28 @@ func (r *referrerSearch) addNote(text string) {
 }
 
 // mayLeaveOut reports whether the search may continue without a master whose lookup has failed. mayWait is
-// true if there is still time to wait for that master. The first rule that applies decides:
-//  1. Its agent is too old, or it probably shares this member's storage: yes.
-//  2. It is not down: no.
-//  3. It went down before the push: yes.
-//  4. It may have the only signature of the image: no.
-//  5. It has been down for a while: yes.
-//  6. It has just failed: only if the caller skips offline sites, and the master has had time to restart.
+// true if there is still time to wait for that master.
 func (r *referrerSearch) mayLeaveOut(lookup *remote.Lookup, mayWait bool) bool {
 	s := r.handlers
 	if errors.Is(lookup.Err, errTooOld) || s.Desired.ProbablySharesWith(lookup.Site) {
 		return true
 	}
 
-	// Rule 2. An agent that is still silent after the wait also counts as down, because a new leader takes
-	// longer to declare a member unreachable than a promotion may wait.
+	// A master that is up must answer. An agent that is still silent after the wait counts as down, because a
+	// new leader takes longer to declare a member unreachable than a promotion may wait.
 	downSince, isDown := s.Remote.DownSince(lookup.Site)
 	hasStayedSilent := !mayWait && lookup.IsAgentSilent()
 	if !isDown && !hasStayedSilent {
 		return false
 	}
 
-	// Rule 3. Such a master can't have the signature.
+	// A master that went down before the push can't have the signature.
 	if downSince.Before(r.pushedAt) {
 		return true
 	}
 
-	// Rule 4. "Just failed" means so shortly before the search that the caller's pipeline may still have used
-	// the master.
+	// "Just failed" means so shortly before the search that the caller's pipeline may still have used the
+	// master.
 	hasJustFailed := r.began.Sub(downSince) < maxPushToPublishDelay
 	if r.mayHaveOnlySignature(downSince, hasJustFailed) {
 		return false
