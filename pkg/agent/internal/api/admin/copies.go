@@ -129,7 +129,13 @@ func (c copyCount) total() int { return c.delivered + len(c.copiesBelow) }
 func (c copyCount) wanted() int { return min(c.configured, c.registries) }
 
 // neededBelow returns how many copies headquarters can't make, because registries are offline.
-func (c copyCount) neededBelow() int { return max(0, c.wanted()-(c.registries-len(c.offline))) }
+func (c copyCount) neededBelow() int {
+	available := c.registries - len(c.offline)
+	if available >= c.wanted() {
+		return 0
+	}
+	return c.wanted() - available
+}
 
 // canReplaceOffline reports whether enough groups below can stand in for the offline registries.
 func (c copyCount) canReplaceOffline() bool { return c.candidates >= c.neededBelow() }
@@ -154,16 +160,20 @@ func (c copyCount) describeLimit(shared bool) string {
 // describeOfflineWait returns a note that explains what the command waits for while a copy is missing because
 // a registry is offline. It returns "" if there is nothing to explain.
 func (c copyCount) describeOfflineWait() string {
-	switch {
-	case len(c.copiesBelow) == c.neededBelow():
+	if len(c.copiesBelow) == c.neededBelow() {
 		// No copy is missing because of an offline registry.
 		return ""
-	case c.skipOffline && c.canReplaceOffline():
-		return c.describeOfflineRegistries() + ", so the command waits until a site below keeps the whole image"
-	case c.skipOffline:
-		return "" // checkPossible ends the command with an error.
-	case c.canReplaceOffline():
+	}
+
+	if c.canReplaceOffline() {
+		if c.skipOffline {
+			return c.describeOfflineRegistries() + ", so the command waits until a site below keeps the whole image"
+		}
 		return c.describeOfflineRegistries() + ": with --wait --skip-offline, a site below counts in its place"
+	}
+
+	if c.skipOffline {
+		return "" // checkPossible ends the command with an error.
 	}
 	return c.describeImpossible()
 }

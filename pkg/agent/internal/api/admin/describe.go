@@ -63,14 +63,7 @@ func (s *StatusHandlers) describe(
 	ctx context.Context, name, actor, noLeaderReason string,
 ) (*adminv1.DescribeResponse, error) {
 	health := s.Node.Health()
-	subj, err := findSubject(ctx, s.Overview, health, name)
-	if ref, parseErr := catalog.ParseRef(name); parseErr == nil && status.Code(err) == codes.NotFound {
-		// The name is a valid ref that the catalog lacks, so it may have just been pushed. If Overview.Find
-		// finds the ref after all, search again.
-		if _, findErr := s.Overview.Find(ctx, ref); findErr == nil {
-			subj, err = findSubject(ctx, s.Overview, health, name)
-		}
-	}
+	subj, err := s.findSubjectOrNewPush(ctx, health, name)
 	if err != nil {
 		return nil, err
 	}
@@ -120,6 +113,22 @@ func (s *StatusHandlers) describe(
 	events := query.gather(peers.OnBehalf(ctx, actor), sources)
 	resp.Events = events[max(0, len(events)-maxDescribedEvents):]
 	return resp, nil
+}
+
+// findSubjectOrNewPush is like findSubject, but also finds a ref that has just been pushed.
+func (s *StatusHandlers) findSubjectOrNewPush(ctx context.Context, health tree.HealthView, name string) (subject, error) {
+	subj, err := findSubject(ctx, s.Overview, health, name)
+	ref, parseErr := catalog.ParseRef(name)
+	isUnknownRef := parseErr == nil && status.Code(err) == codes.NotFound
+	if !isUnknownRef {
+		return subj, err
+	}
+
+	// The catalog lacks the ref, so it may have just been pushed. If Overview.Find finds it, search again.
+	if _, findErr := s.Overview.Find(ctx, ref); findErr != nil {
+		return subj, err
+	}
+	return findSubject(ctx, s.Overview, health, name)
 }
 
 // describeOutage adds a note if a group can't report because a group above it is down.

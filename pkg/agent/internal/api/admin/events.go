@@ -72,20 +72,10 @@ func (s *EventHandlers) sendSubjectEvents(
 	ctx context.Context, req *adminv1.EventsRequest, actor string, send sendEvent,
 ) error {
 	subj, err := findSubject(ctx, s.Overview, s.Node.Health(), req.GetOf())
-
-	// A user may follow a ref that does not exist yet, so that is not an error. The user gets a notice
-	// instead. A call from a group above (s.Tunnel) gets no notice, because the leader of that group sends it.
 	if ref, isRef := followedRef(req); status.Code(err) == codes.NotFound && isRef {
+		// A user may follow a ref that does not exist yet, so that is not an error.
 		subj = subject{kindRef, ref.String()}
-		err = nil
-		if err := subj.checkAccess(ctx, s.Node.Health()); err != nil {
-			return err
-		}
-		if !s.Tunnel {
-			if err := send(s.unknownRefEvent(ctx, ref)); err != nil {
-				return err
-			}
-		}
+		err = s.announceUnknownRef(ctx, subj, ref, send)
 	}
 	if err != nil {
 		return err
@@ -96,6 +86,18 @@ func (s *EventHandlers) sendSubjectEvents(
 
 	query := newEventQuery(s.Base, subj, guard.RegionOf(ctx))
 	return query.run(peers.OnBehalf(ctx, actor), req.GetFollow(), send)
+}
+
+// announceUnknownRef checks the caller's access to subj, which names ref. It then sends the notice that ref is
+// not in the catalog yet.
+func (s *EventHandlers) announceUnknownRef(ctx context.Context, subj subject, ref catalog.Ref, send sendEvent) error {
+	if err := subj.checkAccess(ctx, s.Node.Health()); err != nil {
+		return err
+	}
+	if s.Tunnel {
+		return nil // The call comes from a group above, whose leader sends the notice.
+	}
+	return send(s.unknownRefEvent(ctx, ref))
 }
 
 // unknownRefEvent returns the notice that a followed ref is not in the catalog yet. It suggests similar refs

@@ -80,12 +80,14 @@ func (s *PublishHandlers) findPush(
 	intendedIsDown := req.GetFailover() || ownErr != nil
 	for _, l := range lookups {
 		found := l.Answer.GetFound()
-		switch {
-		case l.Err != nil, found == promotion.FoundNothing: // Try the next registry.
-		case intendedIsDown:
+		if l.Err != nil || found == promotion.FoundNothing {
+			continue
+		}
+		if intendedIsDown {
 			// The intended registry is down, so take any push that was found.
 			return l.Site, nil
-		case found == promotion.FoundNew:
+		}
+		if found == promotion.FoundNew {
 			return s.preferOwnPush(ctx, ref, l.Site), nil
 		}
 	}
@@ -116,7 +118,8 @@ func (s *PublishHandlers) findPush(
 		isCallersPush := !isMovingTag && rec.GetPublishedAt().AsTime().After(s.Remote.DownSinceOrNow(l.Site))
 		return mayWait && !isCallersPush && s.mayBeRestarting(l)
 	})
-	if !mayBeInIntendedRegistry && !mayBeInFailedRegistry && restartingIndex < 0 {
+	mayBeInRestartingMember := restartingIndex >= 0
+	if !mayBeInIntendedRegistry && !mayBeInFailedRegistry && !mayBeInRestartingMember {
 		return "", nil
 	}
 
@@ -128,7 +131,7 @@ func (s *PublishHandlers) findPush(
 		}
 	}
 
-	if restartingIndex >= 0 {
+	if mayBeInRestartingMember {
 		return "", &silentMemberError{site: lookups[restartingIndex].Site}
 	}
 	ownLookup := &remote.Lookup{Site: s.Config.Site, Err: ownErr}

@@ -102,18 +102,24 @@ func (s *PublishHandlers) LookUp(ctx context.Context, name string) (*adminv1.Pub
 			return resp, nil
 		}
 
-		// There is an unpublished push. The message is the reason why it can't be published, if there is one.
 		resp.Digest = digest
-		resp.Message = s.whyRefused(ref, verdict)
-		if resp.GetMessage() == "" {
-			resp.Message = s.addContent(ctx, ref, resp)
-		}
-		resp.Found = promotion.FoundNew
-		if resp.GetMessage() != "" {
-			resp.Found = promotion.FoundKept
-		}
+		resp.Found, resp.Message = s.classifyPush(ctx, ref, verdict, resp)
 		return resp, nil
 	}
+}
+
+// classifyPush decides whether the unpublished push with the digest in resp can be published. If so, it adds
+// the image's content to resp. Otherwise it returns the reason.
+func (s *PublishHandlers) classifyPush(
+	ctx context.Context, ref catalog.Ref, verdict reconcile.Verdict, resp *adminv1.PublishResponse,
+) (found, reason string) {
+	if reason := s.whyRefused(ref, verdict); reason != "" {
+		return promotion.FoundKept, reason
+	}
+	if reason := s.addContent(ctx, ref, resp); reason != "" {
+		return promotion.FoundKept, reason
+	}
+	return promotion.FoundNew, ""
 }
 
 // observeAndMerge returns the digest that the registry serves under a ref, and the verdict of comparing it

@@ -215,14 +215,8 @@ func (s *GroupHandlers) listMembers() []*adminv1.MemberInfo {
 			Id:          server.ID,
 			Voter:       server.Voter,
 			RaftAddress: server.Addr,
-			Role:        "follower",
+			Role:        memberRole(server.Leader, server.Voter, catalogMembers[server.Site]),
 			State:       string(states.Unreachable),
-		}
-		if server.Leader {
-			info.Role = "root"
-		}
-		if catalogMembers[server.Site].GetStandby() && !server.Voter {
-			info.Role = issuer.StandbyRole
 		}
 		if m := catalogMembers[server.Site]; m != nil {
 			info.FabricAddress = m.GetFabricAddress()
@@ -240,6 +234,17 @@ func (s *GroupHandlers) listMembers() []*adminv1.MemberInfo {
 	}
 	slices.SortFunc(out, func(x, y *adminv1.MemberInfo) int { return strings.Compare(x.GetSite(), y.GetSite()) })
 	return out
+}
+
+// memberRole returns the role under which a raft member is listed. entry is its entry in the catalog, or nil.
+func memberRole(isLeader, isVoter bool, entry *catalogv1.Member) string {
+	if entry.GetStandby() && !isVoter {
+		return issuer.StandbyRole
+	}
+	if isLeader {
+		return "root"
+	}
+	return "follower"
 }
 
 // pendingMemberInfo describes a member whose agent has not joined yet.

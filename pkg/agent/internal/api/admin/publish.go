@@ -396,17 +396,8 @@ func (s *PublishHandlers) publishElsewhere(
 ) error {
 	ctx := stream.Context()
 
-	// Prepare the error for the case that no member has the push. A more specific local reason replaces the
-	// general one.
-	notFound := status.Errorf(codes.NotFound, "no registry of headquarters that answers has %s; push it first%s",
-		ref, overview.HostHint(ref))
-	if incomplete := new(causes.IncompleteError); errors.As(localErr, &incomplete) {
-		notFound = incomplete.GRPCStatus().Err()
-	}
-	if errors.Is(localErr, registry.ErrProxyCache) {
-		notFound = status.Errorf(codes.NotFound,
-			"%s is in a proxy-cache project, from which nothing is published; push the image to another project", ref)
-	}
+	// notFound is the error for the case that no member has the push.
+	notFound := explainNoLocalPush(ref, localErr)
 	if peers.Forwarded(ctx) {
 		return notFound
 	}
@@ -465,4 +456,18 @@ func (s *PublishHandlers) publishElsewhere(
 		return s.followPublish(ctx, req, ref, served, stream)
 	}
 	return notFound
+}
+
+// explainNoLocalPush converts localErr, the reason why this site's registry has no usable push of ref, into an
+// error for the caller.
+func explainNoLocalPush(ref catalog.Ref, localErr error) error {
+	if errors.Is(localErr, registry.ErrProxyCache) {
+		return status.Errorf(codes.NotFound,
+			"%s is in a proxy-cache project, from which nothing is published; push the image to another project", ref)
+	}
+	if incomplete, ok := errors.AsType[*causes.IncompleteError](localErr); ok {
+		return incomplete.GRPCStatus().Err()
+	}
+	return status.Errorf(codes.NotFound, "no registry of headquarters that answers has %s; push it first%s",
+		ref, overview.HostHint(ref))
 }

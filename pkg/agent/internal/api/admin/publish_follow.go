@@ -191,14 +191,7 @@ func (f *publishFollower) update(refStatus *adminv1.WhereResponse) error {
 			refStatus.GetRevision())
 	}
 
-	// Track since when each site serves the image.
-	for _, site := range refStatus.GetSites() {
-		if states.Of(site) != states.Delivered {
-			delete(f.deliveredAt, site.GetSite())
-		} else if f.deliveredAt[site.GetSite()] == nil {
-			f.deliveredAt[site.GetSite()] = refStatus.GetAsOf()
-		}
-	}
+	f.noteDeliveryTimes(refStatus)
 
 	copies := f.handlers.countCopies(refStatus, f.wait && f.goal.GetSkipOffline())
 	progress := f.handlers.publishProgress(f.rec, refStatus, copies)
@@ -213,19 +206,9 @@ func (f *publishFollower) update(refStatus *adminv1.WhereResponse) error {
 			fmt.Sprintf("superseded by %s as revision %d, whose progress is shown", refStatus.GetDigest(), refStatus.GetRevision()))
 	}
 
-	// Left counts the sites that won't get the image until a person or a rollout acts, for example because
-	// somebody has changed the tag there. The publish does not wait for them.
-	sitesAreDone := !f.wait || progress.GetDelivered()+progress.GetLeft() == progress.GetSites()
-	if f.wait && f.goal != nil {
-		// A goal needs to know which sites are offline, and only a leader knows that. So fail while there is
-		// no leader (NoRoot is the reason). The caller then repeats the request.
-		if refStatus.GetNoRoot() != "" {
-			return status.Error(codes.Unavailable, refStatus.GetNoRoot())
-		}
-		outcome := waitgoal.Evaluate(f.goal, refStatus.GetSites())
-		setCounts(progress, outcome.Count)
-		progress.SitesWanted = uint32(outcome.Wanted)
-		sitesAreDone = outcome.Ended()
+	sitesAreDone, err := f.evaluateSites(refStatus, progress)
+	if err != nil {
+		return err
 	}
 
 	progress.Done = sitesAreDone && progress.GetCopies() >= progress.GetCopiesWanted()
@@ -250,6 +233,42 @@ func (f *publishFollower) update(refStatus *adminv1.WhereResponse) error {
 		return errPublishDone
 	}
 	return copies.checkPossible()
+}
+
+// noteDeliveryTimes tracks since when each site serves the image.
+func (f *publishFollower) noteDeliveryTimes(refStatus *adminv1.WhereResponse) {
+	for _, site := range refStatus.GetSites() {
+		if states.Of(site) != states.Delivered {
+			delete(f.deliveredAt, site.GetSite())
+		} else if f.deliveredAt[site.GetSite()] == nil {
+			f.deliveredAt[site.GetSite()] = refStatus.GetAsOf()
+		}
+	}
+}
+
+// evaluateSites reports whether the wait for the sites is over. If the caller has a goal, it replaces the counts
+// in progress with those of the goal.
+func (f *publishFollower) evaluateSites(
+	refStatus *adminv1.WhereResponse, progress *adminv1.PublishResponse,
+) (done bool, err error) {
+	if !f.wait {
+		return true, nil
+	}
+	if f.goal == nil {
+		// Left counts the sites that won't get the image until a person or a rollout acts, for example because
+		// somebody has changed the tag there. The publish does not wait for them.
+		return progress.GetDelivered()+progress.GetLeft() == progress.GetSites(), nil
+	}
+
+	// A goal needs to know which sites are offline, and only a leader knows that. So fail while there is no
+	// leader (NoRoot is the reason). The caller then repeats the request.
+	if refStatus.GetNoRoot() != "" {
+		return false, status.Error(codes.Unavailable, refStatus.GetNoRoot())
+	}
+	outcome := waitgoal.Evaluate(f.goal, refStatus.GetSites())
+	setCounts(progress, outcome.Count)
+	progress.SitesWanted = uint32(outcome.Wanted)
+	return outcome.Ended(), nil
 }
 
 // isSameProgress reports whether two progress messages have the same counts, revision and note.

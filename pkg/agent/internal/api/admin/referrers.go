@@ -173,8 +173,15 @@ func (r *referrerSearch) run(ctx context.Context, waitUntil time.Time) error {
 // subjects. One answer may not be enough: a master that lacks the image learns the digests of its platforms
 // only from the answer of another master.
 func (r *referrerSearch) isDone(m *master) bool {
-	// The master has examined all subjects if the union adds nothing to examinedSubjects.
-	return m.isLeftOut || len(unionDigests(m.examinedSubjects, r.subjects)) == len(m.examinedSubjects)
+	if m.isLeftOut {
+		return true
+	}
+	for _, digest := range r.subjects {
+		if !slices.Contains(m.examinedSubjects, digest) {
+			return false
+		}
+	}
+	return true
 }
 
 // askAll asks the given masters concurrently, and returns their answers in the same order.
@@ -319,10 +326,13 @@ func (r *referrerSearch) mayLeaveOut(lookup *remote.Lookup, mayWait bool) bool {
 		return false
 	}
 
-	// Rules 5 and 6.
+	if !hasJustFailed {
+		return true
+	}
+
+	// The master has just failed. The caller may skip it once it has had time to restart.
 	isRestarting := mayWait && s.Env.Since(downSince) < restartTimeout
-	isSkipped := r.skipOffline && !isRestarting
-	return !hasJustFailed || isSkipped
+	return r.skipOffline && !isRestarting
 }
 
 // mayHaveOnlySignature reports whether a master that has been down since downSince may have the only signature
