@@ -141,7 +141,6 @@ func LeftOut(selector PlatformSelector, index []byte) map[string]bool {
 		return nil
 	}
 
-	// For each wanted platform, select the entries of the best compatible platform that the index offers.
 	selected := map[string]bool{}
 	for _, wanted := range selector.wanted {
 		for _, candidate := range wanted.compatiblePlatforms() {

@@ -165,7 +165,7 @@ func (c *Client) queryReferrersAPI(ctx context.Context, repo,
 		}
 		if err := c.decodeJSON(ctx, req, resp, &index); err != nil {
 			// Invalid JSON is an error in Harbor, and in a response that claims to be JSON. Any other response
-			// may be a web page of a registry that lacks the API, which classifyReferrersError decides.
+			// may be a web page of a registry that lacks the API, which ignoreUnservedList decides.
 			if c.isHarbor || strings.Contains(resp.Header.Get("Content-Type"), "json") {
 				return ReferrerList{}, false, err
 			}

@@ -111,8 +111,6 @@ func (c *Client) do(ctx context.Context, req call) (*http.Response, error) {
 		// Report the cancellation instead of err, because err may be misleading: a refusal may not have been
 		// examined completely. In Harbor, a missing project would then look like a wrong password.
 		if ctx.Err() != nil {
-			// The cancellation may have prevented a refusal from being read or examined completely. In Harbor,
-			// a missing project would then look like a wrong password.
 			return nil, canceledError(req.op, ctx)
 		}
 
