@@ -112,38 +112,44 @@ type credentials struct {
 // configuration for reg. They are loaded when they are first needed.
 func newCredentials(cfg Config, reg name.Registry) *credentials {
 	if cfg.Username == "" {
-		return &credentials{load: func() (authn.AuthConfig, error) {
-			auth, err := authn.DefaultKeychain.Resolve(reg)
-			if err != nil {
-				return authn.AuthConfig{}, fmt.Errorf("reading the docker configuration: %w: %w", err,
-					ErrUnauthorized)
-			}
-
-			config, err := auth.Authorization()
-			if err != nil {
-				return authn.AuthConfig{}, fmt.Errorf("reading the docker configuration: %w: %w", err,
-					ErrUnauthorized)
-			}
-			return *config, nil
-		}}
+		return &credentials{load: func() (authn.AuthConfig, error) { return loadDockerCredentials(reg) }}
 	}
 
 	isRobot := cfg.Type == TypeHarbor && strings.HasPrefix(cfg.Username, "robot$")
 	return &credentials{
 		passwordWritten: cfg.PasswordWritten,
 		isRobot:         isRobot,
-		load: func() (authn.AuthConfig, error) {
-			config := authn.AuthConfig{Username: cfg.Username}
-			if cfg.Password != nil {
-				password, err := cfg.Password()
-				if err != nil {
-					return config, fmt.Errorf("reading the registry's password: %w: %w", err, ErrUnauthorized)
-				}
-				config.Password = password
-			}
-			return config, nil
-		},
+		load:            func() (authn.AuthConfig, error) { return loadConfiguredCredentials(cfg) },
 	}
+}
+
+// loadDockerCredentials reads the credentials for reg from Docker's configuration.
+func loadDockerCredentials(reg name.Registry) (authn.AuthConfig, error) {
+	auth, err := authn.DefaultKeychain.Resolve(reg)
+	if err != nil {
+		return authn.AuthConfig{}, fmt.Errorf("reading the docker configuration: %w: %w", err, ErrUnauthorized)
+	}
+
+	config, err := auth.Authorization()
+	if err != nil {
+		return authn.AuthConfig{}, fmt.Errorf("reading the docker configuration: %w: %w", err, ErrUnauthorized)
+	}
+	return *config, nil
+}
+
+// loadConfiguredCredentials returns the user name of cfg with its current password, if it has one.
+func loadConfiguredCredentials(cfg Config) (authn.AuthConfig, error) {
+	config := authn.AuthConfig{Username: cfg.Username}
+	if cfg.Password == nil {
+		return config, nil
+	}
+
+	password, err := cfg.Password()
+	if err != nil {
+		return config, fmt.Errorf("reading the registry's password: %w: %w", err, ErrUnauthorized)
+	}
+	config.Password = password
+	return config, nil
 }
 
 // Authorization implements authn.Authenticator. Every transport that sends the password gets it here. While

@@ -14,6 +14,9 @@ import (
 // above those of all earlier logins. The functions call each other in this order: sendWithLogin, ensureLogin,
 // tryLogin, sendCredentials.
 
+// anyLogin is the value of afterLogin with which any successful login is enough.
+const anyLogin = 0
+
 // errLoginCanceled means that the request that performed a shared login was cancelled. The other requests that
 // waited for this login then start another one.
 var errLoginCanceled = errors.New("the login was cancelled")
@@ -29,10 +32,9 @@ var errLoginCanceled = errors.New("the login was cancelled")
 func (c *Client) sendWithLogin(ctx context.Context, req call) (*http.Response, error) {
 	c.endWaitIfOutageOver(ctx)
 
-	// With afterLogin 0, any successful login is enough. For needsNewLogin, only a login that starts after
-	// this point counts.
-	afterLogin := 0
+	afterLogin := anyLogin
 	if req.needsNewLogin {
+		// Only a login that starts after this point counts.
 		afterLogin = c.auth.creds.loginCount()
 	}
 

@@ -133,18 +133,15 @@ func (w *wireManifest) parse(mediaType string) (Parsed, error) {
 		return parsed, fmt.Errorf("%d entries exceed %d: %w", n, MaxEntries, ErrInvalid)
 	}
 
-	ambiguous := false
 	var err error
 	switch mediaType {
 	case MediaTypeOCIIndex, MediaTypeDockerList:
-		ambiguous = len(w.Layers)+len(w.Blobs) > 0 || w.Config != nil
 		manifests, content := w.splitEntries()
 		parsed.Children, _, err = convertDescriptors("manifest", manifests)
 		if err == nil {
 			parsed.Blobs, parsed.Foreign, err = convertDescriptors("entry", content)
 		}
 	case MediaTypeOCIManifest, MediaTypeDockerManifest:
-		ambiguous = len(w.Manifests)+len(w.Blobs) > 0
 		if w.Config == nil {
 			return parsed, fmt.Errorf("no config: %w", ErrInvalid)
 		}
@@ -154,7 +151,6 @@ func (w *wireManifest) parse(mediaType string) (Parsed, error) {
 		blobs := append([]wireDescriptor{*w.Config}, w.Layers...)
 		parsed.Blobs, parsed.Foreign, err = convertDescriptors("layer", blobs)
 	case MediaTypeOCIArtifact:
-		ambiguous = len(w.Manifests)+len(w.Layers) > 0 || w.Config != nil
 		parsed.Blobs, parsed.Foreign, err = convertDescriptors("blob", w.Blobs)
 	case "":
 		return parsed, fmt.Errorf("no media type: %w", ErrInvalid)
@@ -164,7 +160,7 @@ func (w *wireManifest) parse(mediaType string) (Parsed, error) {
 	if err != nil {
 		return parsed, err
 	}
-	if ambiguous {
+	if w.hasFieldsOfOtherKind(mediaType) {
 		return parsed, fmt.Errorf("both an index and an image: %w", ErrInvalid)
 	}
 
@@ -174,6 +170,19 @@ func (w *wireManifest) parse(mediaType string) (Parsed, error) {
 		}
 	}
 	return parsed, nil
+}
+
+// hasFieldsOfOtherKind reports whether w has fields that belong to another kind of manifest than mediaType.
+func (w *wireManifest) hasFieldsOfOtherKind(mediaType string) bool {
+	switch mediaType {
+	case MediaTypeOCIIndex, MediaTypeDockerList:
+		return len(w.Layers) > 0 || len(w.Blobs) > 0 || w.Config != nil
+	case MediaTypeOCIManifest, MediaTypeDockerManifest:
+		return len(w.Manifests) > 0 || len(w.Blobs) > 0
+	case MediaTypeOCIArtifact:
+		return len(w.Manifests) > 0 || len(w.Layers) > 0 || w.Config != nil
+	}
+	return false
 }
 
 // splitEntries splits the entries of an index into manifests and other content. A build cache is an index of

@@ -39,8 +39,7 @@ func (c *Client) diagnoseRefusedManifest(ctx context.Context, repo string, m Man
 	}
 
 	// The distribution registry refuses the URLs of foreign layers with status 500, and lists these layers as missing.
-	isNotForeign := func(digest string) bool { return !containsDigest(parsed.Foreign, digest) }
-	onlyForeignMissing := len(regErr.Missing) > 0 && !slices.ContainsFunc(regErr.Missing, isNotForeign)
+	onlyForeignMissing := len(regErr.Missing) > 0 && containsAllDigests(parsed.Foreign, regErr.Missing)
 	if onlyForeignMissing && regErr.Status == http.StatusInternalServerError {
 		regErr.kind = ErrForeignLayer
 	}
@@ -140,6 +139,15 @@ func markSHA512Refusal(digest string, err error) error {
 
 func containsDigest(list []*Descriptor, digest string) bool {
 	return slices.ContainsFunc(list, func(d *Descriptor) bool { return d.Digest == digest })
+}
+
+func containsAllDigests(list []*Descriptor, wanted []string) bool {
+	for _, digest := range wanted {
+		if !containsDigest(list, digest) {
+			return false
+		}
+	}
+	return true
 }
 
 func isIndex(mediaType string) bool {

@@ -94,28 +94,25 @@ func (p platform) compatiblePlatforms() []platform {
 		"amd64": {"v4", "v3", "v2", ""},
 	}
 	variants := variantsByArchitecture[p.Architecture]
-	i := slices.Index(variants, p.Variant)
-
-	// The lists lack this architecture or this variant. The machine then runs only images for p itself, except
-	// on arm64.
-	if i < 0 {
-		list := []platform{p}
-		if p.Architecture == "arm64" {
-			if p.Variant != "" {
-				list = append(list, platform{p.OS, "arm64", ""})
-			}
-			// An arm64 machine can also run images for 32-bit arm.
-			arm32 := platform{p.OS, "arm", "v8"}
-			list = append(list, arm32.compatiblePlatforms()...)
+	if i := slices.Index(variants, p.Variant); i >= 0 {
+		var list []platform
+		for _, v := range variants[i:] {
+			list = append(list, platform{p.OS, p.Architecture, v})
 		}
 		return list
 	}
 
-	var list []platform
-	for _, v := range variants[i:] {
-		list = append(list, platform{p.OS, p.Architecture, v})
+	if p.Architecture != "arm64" {
+		return []platform{p}
 	}
-	return list
+
+	// An arm64 machine can also run images for the default variant, and for 32-bit arm.
+	list := []platform{p}
+	if p.Variant != "" {
+		list = append(list, platform{p.OS, "arm64", ""})
+	}
+	arm32 := platform{p.OS, "arm", "v8"}
+	return append(list, arm32.compatiblePlatforms()...)
 }
 
 // subjectAnnotation is the annotation with which Docker's builder marks an attestation in an index. An
@@ -128,6 +125,24 @@ type annotatedEntry struct {
 	Digest      string
 	Platform    platform
 	Annotations map[string]string
+}
+
+func (e annotatedEntry) hasPlatform() bool { return e.Platform.name() != "" }
+
+// bestEntries returns the entries with the best platform that a machine of the wanted platform can run.
+func bestEntries(entries []annotatedEntry, wanted platform) []annotatedEntry {
+	for _, candidate := range wanted.compatiblePlatforms() {
+		var matches []annotatedEntry
+		for _, entry := range entries {
+			if entry.hasPlatform() && entry.Platform.normalize() == candidate {
+				matches = append(matches, entry)
+			}
+		}
+		if len(matches) > 0 {
+			return matches
+		}
+	}
+	return nil
 }
 
 // LeftOut returns the digests of the entries of an index that the selector does not select. An attestation is
@@ -143,23 +158,14 @@ func LeftOut(selector PlatformSelector, index []byte) map[string]bool {
 
 	selected := map[string]bool{}
 	for _, wanted := range selector.wanted {
-		for _, candidate := range wanted.compatiblePlatforms() {
-			found := false
-			for _, entry := range doc.Manifests {
-				if entry.Platform.name() != "" && entry.Platform.normalize() == candidate {
-					selected[entry.Digest] = true
-					found = true
-				}
-			}
-			if found {
-				break
-			}
+		for _, entry := range bestEntries(doc.Manifests, wanted) {
+			selected[entry.Digest] = true
 		}
 	}
 
 	leftOut := map[string]bool{}
 	for _, entry := range doc.Manifests {
-		if entry.Platform.name() != "" && !selected[entry.Digest] {
+		if entry.hasPlatform() && !selected[entry.Digest] {
 			leftOut[entry.Digest] = true
 		}
 	}
@@ -167,7 +173,7 @@ func LeftOut(selector PlatformSelector, index []byte) map[string]bool {
 	// An attestation is left out together with its image.
 	for _, entry := range doc.Manifests {
 		subject := entry.Annotations[subjectAnnotation]
-		if entry.Platform.name() == "" && leftOut[subject] {
+		if !entry.hasPlatform() && leftOut[subject] {
 			leftOut[entry.Digest] = true
 		}
 	}

@@ -127,17 +127,16 @@ func (c *Client) putUnlessPresent(ctx context.Context, repo, reference string, m
 func (c *Client) tagPointsTo(ctx context.Context, repo, tag, digest string) (bool, error) {
 	desc, err := c.resolveWithScopes(ctx, repo, tag, c.pushScopes(repo))
 	switch {
-	// This error also matches ErrNotFound, but must reach withProject, which creates the project.
 	case errors.Is(err, errProjectNotFound):
+		// This error also matches ErrNotFound, but must reach withProject, which creates the project.
 		return false, err
 	case errors.Is(err, ErrNotFound):
 		return false, nil
 	case errors.Is(err, ErrInvalid) || errors.Is(err, ErrDigest):
 		// The tag points to an invalid manifest, which the push will replace.
 		return false, nil
-		// The rule only forbids pulling the old image, so the push can be tried.
 	case errors.Is(err, ErrPullRule):
-		// The rule forbids pulling the old image. Other rules apply to a push.
+		// The rule only forbids pulling the old image, so the push can be tried.
 		return false, nil
 	case err != nil:
 		return false, err

@@ -156,8 +156,7 @@ func (c *Client) queryReferrersAPI(ctx context.Context, repo,
 		}
 		resp, err := c.do(ctx, req)
 		if err != nil {
-			supported, err := c.classifyReferrersError(err)
-			return ReferrerList{}, supported, err
+			return ReferrerList{}, false, c.ignoreUnservedList(err)
 		}
 
 		var index struct {
@@ -169,8 +168,7 @@ func (c *Client) queryReferrersAPI(ctx context.Context, repo,
 			if c.isHarbor || strings.Contains(resp.Header.Get("Content-Type"), "json") {
 				return ReferrerList{}, false, err
 			}
-			supported, err := c.classifyReferrersError(err)
-			return ReferrerList{}, supported, err
+			return ReferrerList{}, false, c.ignoreUnservedList(err)
 		}
 
 		for i := range index.Manifests {
@@ -204,41 +202,49 @@ func (c *Client) queryReferrersAPI(ctx context.Context, repo,
 	}
 }
 
-// classifyReferrersError examines the error of a request to the referrers API. There are three cases:
-//
-//   - The registry has refused the request or has failed: it returns err.
-//   - The registry certainly lacks the API: it remembers that, and returns nil.
-//   - The registry does not serve this list, but may have the API: it only returns nil.
-//
-// supported is always false.
-func (c *Client) classifyReferrersError(err error) (supported bool, _ error) {
+// ignoreUnservedList returns nil if the error of a request to the referrers API means that the registry does not
+// serve the list, and err otherwise. If the error proves that the registry lacks the API, it remembers that.
+func (c *Client) ignoreUnservedList(err error) error {
 	var e *Error
 	if !errors.As(err, &e) || errors.Is(err, errProjectNotFound) {
-		return false, err
+		return err
+	}
+	if !isUnservedList(e) {
+		return err
 	}
 
-	// Only the statuses listed here, and Harbor's answer to an unknown path, can mean that the list is not
-	// served.
-	switch e.Status {
-	case http.StatusNotFound, http.StatusMethodNotAllowed, http.StatusBadRequest, http.StatusNotAcceptable:
-	case http.StatusOK: // Some registries return a web page for every path that they don't serve.
-	default:
-		if !e.isUnknownHarborPath() {
-			return false, err
-		}
-	}
-
-	// Remember that the API is missing only if the response proves it:
-	//
-	//   - Harbor proves it only with its answer to an unknown path.
-	//   - Another registry proves it with an error that has no specific code, since a specific code may concern a
-	//     missing repository. An error for a SHA-512 digest proves nothing, since it may concern the algorithm.
-	hasGenericCode := e.Code == "" || e.Code == codeUnsupported
-	ociLacksAPI := !c.isHarbor && !digests.IsSHA512(e.Reference) && hasGenericCode
-	if e.isUnknownHarborPath() || ociLacksAPI {
+	if c.provesNoReferrersAPI(e) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.noReferrersAPIAt = time.Now()
 	}
-	return false, nil
+	return nil
+}
+
+// isUnservedList reports whether e means that the registry does not serve a list of referrers.
+func isUnservedList(e *Error) bool {
+	switch e.Status {
+	case http.StatusNotFound, http.StatusMethodNotAllowed, http.StatusBadRequest, http.StatusNotAcceptable:
+		return true
+	case http.StatusOK:
+		return true // Some registries return a web page for every path that they don't serve.
+	}
+	return e.isUnknownHarborPath()
+}
+
+// provesNoReferrersAPI reports whether the error for an unserved list proves that the registry lacks the
+// referrers API.
+func (c *Client) provesNoReferrersAPI(e *Error) bool {
+	if e.isUnknownHarborPath() {
+		return true
+	}
+	if c.isHarbor {
+		return false // No other answer of Harbor proves it.
+	}
+	if digests.IsSHA512(e.Reference) {
+		return false // The error may concern the algorithm.
+	}
+
+	// A more specific code may concern a missing repository.
+	return e.Code == "" || e.Code == codeUnsupported
 }

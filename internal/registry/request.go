@@ -175,12 +175,7 @@ func (c *Client) send(ctx context.Context, req call) (*http.Response, error) {
 		}
 
 		if !isRedirect(resp) {
-			// The error comes from the storage if the request went to another host, or to a signed URL. A
-			// signed URL is a blob request with a query, which the registry's own proxy may pass on to the
-			// storage.
-			isBlobRead := req.op == OpGetBlob || req.op == OpStatBlob
-			isSignedURL := isBlobRead && target.RawQuery != ""
-			if target.Host != c.baseURL.Host || isSignedURL {
+			if c.isStorageURL(req, target) {
 				return nil, c.storageError(req, resp, target.Host)
 			}
 			return nil, c.responseError(req, resp)
@@ -198,6 +193,17 @@ func (c *Client) send(ctx context.Context, req call) (*http.Response, error) {
 			return nil, c.requestError(ctx, req, trace, err)
 		}
 	}
+}
+
+// isStorageURL reports whether target, to which req was sent, belongs to the registry's storage.
+func (c *Client) isStorageURL(req call, target *url.URL) bool {
+	if target.Host != c.baseURL.Host {
+		return true
+	}
+
+	// A blob request with a query has a signed URL, which the registry's own proxy may pass on to the storage.
+	isBlobRead := req.op == OpGetBlob || req.op == OpStatBlob
+	return isBlobRead && target.RawQuery != ""
 }
 
 // cleanupKey is the context key that ForCleanup sets.

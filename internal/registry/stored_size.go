@@ -67,9 +67,8 @@ func StoredSize(ctx context.Context, c *Client, repo, digest string, size int64)
 	// of the storage to which the registry has redirected the read needs the checks below.
 	isFromStorage := errors.As(readErr, new(*RedirectError))
 	isMissing := errors.Is(readErr, ErrNotFound)
-	isMissingOrBusy := isMissing || asksToWait(readErr)
-	isFinal := !isFromStorage && isMissingOrBusy
-	if isFinal || ctx.Err() != nil {
+	registryIsMissingOrBusy := !isFromStorage && (isMissing || asksToWait(readErr))
+	if registryIsMissingOrBusy || ctx.Err() != nil {
 		return 0, markSHA512Refusal(digest, readErr)
 	}
 

@@ -191,13 +191,7 @@ func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err
 		return false, err
 	}
 
-	// Wait for the first byte of the blob before opening the session. If one request must carry the whole
-	// blob, wait for all bytes, unless the source can't hold them all.
-	firstBytes := int64(1)
-	if u.mode != inParts && u.passingSource == nil {
-		firstBytes = u.size
-	}
-	available, err := u.waitForBytes(ctx, 0, firstBytes)
+	available, err := u.waitForBytes(ctx, 0, u.bytesBeforeOpening())
 	if err != nil {
 		return false, err
 	}
@@ -215,8 +209,8 @@ func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err
 			return false, err
 		}
 		length := u.nextRequestSize(available, minSize, maxSize)
-		if u.passingSource != nil && u.mode != inParts {
-			length = u.size // The body is streamed while the blob arrives.
+		if u.streamsWholeBlob() {
+			length = u.size
 		}
 
 		// The request that closes the session carries the last bytes. In the mode inOnePatch, it must be empty.
@@ -253,15 +247,28 @@ func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err
 	}
 }
 
+// bytesBeforeOpening returns how many bytes of the blob must have arrived before the session is opened.
+func (u *upload) bytesBeforeOpening() int64 {
+	if u.mode == inParts || u.streamsWholeBlob() {
+		return 1
+	}
+	return u.size
+}
+
+// streamsWholeBlob reports whether one request carries the whole blob while it is still arriving. That is needed
+// if the registry accepts no parts, and the source can't hold all bytes.
+func (u *upload) streamsWholeBlob() bool {
+	return u.passingSource != nil && u.mode != inParts
+}
+
 // requestSizeBounds returns how many bytes must have arrived before the next request, and how many that
 // request may carry. The last request of a blob may be smaller than the minimum. Parts are preferably
 // multiples of PartBytes, which a registry stores most efficiently in S3.
 func (u *upload) requestSizeBounds() (minSize, maxSize int64) {
+	if u.streamsWholeBlob() {
+		return 1, u.size
+	}
 	if u.mode != inParts {
-		if u.passingSource != nil {
-			// The body is streamed while the blob arrives, so one byte is enough to begin.
-			return 1, u.size
-		}
 		return u.size, u.size
 	}
 
@@ -526,7 +533,7 @@ func (u *upload) send(ctx context.Context, req call, n int64) (*http.Response, e
 	req.noRetry = true
 	req.bodySize = n
 	req.body = func() io.Reader { return io.NewSectionReader(reader, off, n) }
-	isStreamed := u.passingSource != nil && u.mode != inParts && n > 0
+	isStreamed := u.streamsWholeBlob() && n > 0
 	if isStreamed {
 		req.body = func() io.Reader {
 			return &streamingBody{ctx: ctx, src: u.passingSource, offset: off, end: off + n}

@@ -25,42 +25,57 @@ func (u *upload) handleFailure(ctx context.Context, n int64, cause error) error 
 		return cause
 	}
 
-	isBroken := regErr.Status == 0 && isBrokenConnection(regErr)
-	sentInOneRequest := n == u.size || u.mode != inParts
-	switch {
-	case errors.Is(regErr, ErrTooLarge):
+	if errors.Is(regErr, ErrTooLarge) {
 		if u.reduceParts(n, u.minChunk) {
 			return nil // The registry has accepted none of the bytes, so send them again in smaller parts.
 		}
 		return u.tooLargeError(regErr, n)
-	case errors.Is(regErr, ErrDigest) && sentInOneRequest:
+	}
+
+	sentInOneRequest := n == u.size || u.mode != inParts
+	if errors.Is(regErr, ErrDigest) && sentInOneRequest {
 		return cause // The content itself is wrong.
-	case isBroken:
-		// Some proxies break the connection when a request reaches their size limit. So reduce the parts if
-		// the request was larger than all accepted ones, and this is not the first ambiguous failure.
-		mayExceedLimit := u.bodyStarted && n > u.largestAccepted
-		if mayExceedLimit {
-			if isRepeated := u.recordAmbiguousFailure(); isRepeated {
-				u.reduceParts(n, u.minChunk)
-			}
-		}
-	case !mayRefuseStrategy(regErr):
+	}
+	if regErr.Status == 0 && isBrokenConnection(regErr) {
+		return u.handleBrokenConnection(ctx, n, cause)
+	}
+	if !mayRefuseStrategy(regErr) {
 		return cause // Another strategy would not help.
+	}
+	return u.handleRefusal(ctx, n, regErr, cause)
+}
+
+// handleBrokenConnection implements handleFailure for a request whose connection broke.
+func (u *upload) handleBrokenConnection(ctx context.Context, n int64, cause error) error {
+	// Some proxies break the connection when a request reaches their size limit. So reduce the parts if
+	// the request was larger than all accepted ones, and this is not the first ambiguous failure.
+	mayExceedLimit := u.bodyStarted && n > u.largestAccepted
+	if mayExceedLimit {
+		if isRepeated := u.recordAmbiguousFailure(); isRepeated {
+			u.reduceParts(n, u.minChunk)
+		}
 	}
 
 	// Try to continue the session at the position that the registry has reached.
-	isWrongOffset := regErr.Status == http.StatusRequestedRangeNotSatisfiable && u.offset > 0
-	mayResume := isBroken || isWrongOffset
-	if u.mode == inParts && mayResume {
+	if u.mode == inParts {
 		if canResume, err := u.syncOffset(ctx, n); canResume || err != nil {
 			return err
 		}
 	}
-	if isBroken {
-		return sessionError{cause}
+	return sessionError{cause}
+}
+
+// handleRefusal implements handleFailure for a refusal that may concern the strategy. regErr is the *Error in cause.
+func (u *upload) handleRefusal(ctx context.Context, n int64, regErr *Error, cause error) error {
+	// After a wrong offset, try to continue the session at the position that the registry has reached.
+	isWrongOffset := regErr.Status == http.StatusRequestedRangeNotSatisfiable && u.offset > 0
+	if u.mode == inParts && isWrongOffset {
+		if canResume, err := u.syncOffset(ctx, n); canResume || err != nil {
+			return err
+		}
 	}
 
-	// The registry has refused the request. If that may be an accident, the same mode gets one more chance.
+	// If the refusal may be an accident, the same mode gets one more chance.
 	mayBeAccident := isSessionUnknown(regErr) || u.resumed || isWrongOffset
 	if mayBeAccident {
 		if isRepeated := u.recordAmbiguousFailure(); !isRepeated {

@@ -144,15 +144,7 @@ func (e entry) matches(tag string, isExclusion, shortOnly bool) bool {
 		return matchesPattern(e.pattern, tag)
 	}
 
-	var numbers, extraNumbers, suffix string
-	if m := versionTag.FindStringSubmatch(tag); m != nil {
-		numbers = m[1]
-		suffix = m[2]
-	} else if m := longVersionTag.FindStringSubmatch(tag); m != nil && !shortOnly {
-		numbers = m[1]
-		extraNumbers = m[2]
-		suffix = m[3]
-	}
+	numbers, extraNumbers, suffix := splitVersion(tag, shortOnly)
 	version, err := semver.NewVersion(numbers)
 	if err != nil {
 		return false // The tag is not a version.
@@ -181,6 +173,18 @@ func (e entry) matches(tag string, isExclusion, shortOnly bool) bool {
 
 	// An entry that excludes 2.1.0 also excludes 2.1.0.345.
 	return isExclusion && e.versions.Check(version)
+}
+
+// splitVersion returns the first three numbers of a version, its remaining numbers and its suffix. All are empty
+// if the tag is not a version. If shortOnly is true, a long version does not count as one.
+func splitVersion(tag string, shortOnly bool) (numbers, extraNumbers, suffix string) {
+	if m := versionTag.FindStringSubmatch(tag); m != nil {
+		return m[1], "", m[2]
+	}
+	if m := longVersionTag.FindStringSubmatch(tag); m != nil && !shortOnly {
+		return m[1], m[2], m[3]
+	}
+	return "", "", ""
 }
 
 // matchesPattern reports whether name matches the doublestar pattern p. An invalid pattern matches nothing.
