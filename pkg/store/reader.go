@@ -145,16 +145,20 @@ func (r *Reader) ReadAt(p []byte, off int64) (int, error) {
 
 	want := p[:min(int64(len(p)), avail)]
 	n, err := data.readAt(want, off)
-	// want is the part of p for which bytes are present. If it was read completely but is shorter than p, the
-	// blob either ends there or has a gap. An end of the file within want is damage.
-	switch {
-	case n == len(p):
+	if n == len(p) {
 		return n, nil
-	case n == len(want) && off+int64(n) == e.size:
-		return n, io.EOF
-	case n == len(want):
+	}
+
+	// All bytes that are present were read, but they do not fill p. The blob either ends here or has a gap.
+	if n == len(want) {
+		if off+int64(n) == e.size {
+			return n, io.EOF
+		}
 		return n, ErrAbsent
-	case errors.Is(err, io.EOF):
+	}
+
+	// Bytes that should be present could not be read. If the file ends before them, it is damaged.
+	if errors.Is(err, io.EOF) {
 		err = fmt.Errorf("%w: its file ends at %d", ErrDamaged, off+int64(n))
 	}
 	return n, fmt.Errorf("reading %s at %d: %w", e.digest(), off, diskErr(err))

@@ -111,13 +111,8 @@ func (s *Store) PutRefState(ref string, st RefState) error {
 
 	err = s.update("meta.ref.put", func(tx *bolt.Tx) error {
 		if st.Receipt != nil {
-			// Update the stored time of the latest receipt. If no time is stored yet, leave it to the first
-			// call of LastReceipt, which computes it from all states.
-			last, known := lastReceipt(tx)
-			if known && st.Receipt.At.After(last) {
-				if err := putLastReceipt(tx, st.Receipt.At); err != nil {
-					return err
-				}
+			if err := advanceLastReceipt(tx, st.Receipt.At); err != nil {
+				return err
 			}
 		}
 		return tx.Bucket(bucketRefs).Put([]byte(ref), v)
@@ -158,6 +153,19 @@ func (s *Store) LastReceipt() (last time.Time, err error) {
 func lastReceipt(tx *bolt.Tx) (at time.Time, known bool) {
 	err := at.UnmarshalText(tx.Bucket(bucketState).Get(keyLastReceipt))
 	return at, err == nil
+}
+
+// advanceLastReceipt stores at as the time of the latest receipt, if it is later than the stored time.
+func advanceLastReceipt(tx *bolt.Tx, at time.Time) error {
+	last, known := lastReceipt(tx)
+	if !known {
+		// The first call of LastReceipt will compute the time from all states.
+		return nil
+	}
+	if !at.After(last) {
+		return nil
+	}
+	return putLastReceipt(tx, at)
 }
 
 func putLastReceipt(tx *bolt.Tx, at time.Time) error {

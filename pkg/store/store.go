@@ -106,6 +106,17 @@ func (cfg *Config) setDefaults() error {
 	return nil
 }
 
+// minSpoolLimit returns the number of bytes that the spool may hold even if its disk is short of space.
+func (cfg *Config) minSpoolLimit() int64 {
+	if cfg.Room == nil {
+		// The free space is unknown, so the limit is never lowered.
+		return cfg.SpoolBytes
+	}
+
+	atLeastOnePiece := max(cfg.LeastSpoolBytes, PieceSize)
+	return min(atLeastOnePiece, cfg.SpoolBytes)
+}
+
 // Store is an open store directory, with the spool and the two databases.
 type Store struct {
 	dir         string
@@ -176,21 +187,19 @@ func Open(cfg Config) (_ *Store, err error) {
 		cache:           s.cache,
 		log:             cfg.Logger,
 		limit:           cfg.SpoolBytes,
-		minLimit:        cfg.SpoolBytes,
+		minLimit:        cfg.minSpoolLimit(),
 		room:            cfg.Room,
 		checkpointEvery: cfg.CheckpointBytes,
 	}
-	if cfg.Room != nil {
-		s.spool.minLimit = min(max(cfg.LeastSpoolBytes, PieceSize), cfg.SpoolBytes)
-	}
 
-	if err := s.spool.load(lastBoot != boot); err != nil {
+	isNewBoot := lastBoot != boot
+	if err := s.spool.load(isNewBoot); err != nil {
 		return nil, fmt.Errorf("opening the spool: %w", err)
 	}
 
 	// Record the new boot only after load has moved the blobs of the earlier boot to the directory for
 	// unverified blobs. Otherwise a crash in between would make them count as verified in this boot.
-	if lastBoot != boot {
+	if isNewBoot {
 		put := func(tx *bolt.Tx) error { return tx.Bucket(bucketState).Put(keyBoot, []byte(boot)) }
 		if err := s.update("spool.boot.put", put); err != nil {
 			return nil, fmt.Errorf("opening the spool: %w", err)
