@@ -147,11 +147,7 @@ func (l *leadership) yieldIfChildHeardFormer(ctx context.Context, hello *treev1.
 }
 
 // possibleFollowers returns the groups that a successor waits for when its restore is finished. One of them
-// must follow it. The result is the first of these that applies:
-//
-//  1. The groups that have answered with a catalog during the restore, and the provinces that are still missing.
-//  2. The name of headquarters itself, which stands for any group, if the catalog was adopted from a group below.
-//  3. The groups that have answered without a catalog.
+// must follow it. The name of headquarters itself stands for any group.
 func (n *Node) possibleFollowers(snap *catalog.Snapshot, report *treev1.RecoveryReport) []string {
 	health := n.Health()
 	ancestors := snap.Ancestors()
