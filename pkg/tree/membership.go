@@ -185,10 +185,7 @@ func (l *leadership) promoteNonvoter() error {
 		if s.Suffrage == raft.Voter || l.node.isStandby(s.ID) {
 			continue
 		}
-		// The server may be at most maxVoterLag entries behind. The call of max keeps the unsigned result from
-		// wrapping around.
-		minIndex := max(l.raft.LastIndex(), maxVoterLag) - maxVoterLag
-		if !l.hasLogUpTo(l.ctx, s, minIndex) {
+		if !l.hasLogUpTo(l.ctx, s, minVoterIndex(l.raft.LastIndex())) {
 			continue
 		}
 
@@ -198,6 +195,14 @@ func (l *leadership) promoteNonvoter() error {
 		return nil // one change at a time
 	}
 	return nil
+}
+
+// minVoterIndex returns the index up to which a server must have the log to get a vote.
+func minVoterIndex(leaderIndex uint64) uint64 {
+	if leaderIndex < maxVoterLag {
+		return 0
+	}
+	return leaderIndex - maxVoterLag
 }
 
 // hasLogUpTo reports whether a server answers, and has the raft log up to index. It returns false for a

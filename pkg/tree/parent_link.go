@@ -290,12 +290,13 @@ func (a *attachClient) checkParentBehind(welcome *treev1.Welcome, parent *catalo
 	isBehind := parent.GetEpoch() == own.GetEpoch() && parent.GetRevision() < own.GetRevision()
 
 	state, _ := a.status()
+	isHealthy := state == ""
 	// While the group is attached, only this function sets the state "behind", so it may also clear that
 	// state.
 	wasBehind := states.Site(state) == states.Behind
 
 	switch {
-	case isBehind && state == "":
+	case isBehind && isHealthy:
 		a.update(func() {
 			a.state = string(states.Behind)
 			a.reason = fmt.Sprintf("%s%s is at revision %d", behind, welcome.GetGroup(),

@@ -53,18 +53,25 @@ type storedServers struct {
 // canReplaceLog reports whether this member's log may be given up, because the other members or the parent
 // have everything that it had.
 func (s storedServers) canReplaceLog(cfg *Config) bool {
-	switch {
-	case s.New, cfg.Standby, len(s.Others) > 1:
-		// The group does not depend on this member, or the other voters are a majority without it.
+	// The group does not depend on a new member or a standby.
+	if s.New || cfg.Standby {
 		return true
-	case s.ID == "" && cfg.RaftListen != "":
-		// The file is missing, and more members may have joined. Only a configuration with at least three
-		// members shows that the others are a majority.
+	}
+	// The other voters are a majority without this member.
+	if len(s.Others) > 1 {
+		return true
+	}
+
+	// Without the file, more members may have joined. Only a configuration with at least three members then
+	// shows that the others are a majority.
+	isFileMissing := s.ID == ""
+	if isFileMissing && cfg.RaftListen != "" {
 		return len(cfg.Members) > 2
 	}
 
 	// The only voter of a group gets the catalog from its parent again. A group of two needs both logs.
-	return len(s.Others) == 0 && !cfg.isHeadquarters()
+	isOnlyVoter := len(s.Others) == 0
+	return isOnlyVoter && !cfg.isHeadquarters()
 }
 
 // mayHaveGrownToThree reports whether a group of two voters may have a third voter by now, although the file

@@ -58,7 +58,6 @@ func (r *restingSender) wake() { r.pause = 0 }
 // shorten returns the part of a heartbeat that must be sent, with the time until the next one. It returns nil
 // if nothing has changed and no heartbeat is due. It may modify heartbeat.
 func (r *restingSender) shorten(heartbeat *treev1.Heartbeat) *treev1.Heartbeat {
-	timeouts := r.timeouts
 	permanent := permanentFields(heartbeat)
 	hasOptionalField := heartbeat.Unpublished != nil || heartbeat.Access != nil || heartbeat.Trust != nil
 	hasNews := hasOptionalField || !proto.Equal(permanent, r.lastPermanent)
@@ -68,27 +67,39 @@ func (r *restingSender) shorten(heartbeat *treev1.Heartbeat) *treev1.Heartbeat {
 	}
 
 	if isDue {
-		// Double the pause, up to its limit. It is a whole number of ticks, and at least one.
-		maxPause := min(maxRestTicks*timeouts.Stream, timeouts.Silence/minHeartbeatsPerSilence)
-		doubled := min(2*r.pause, maxPause)
-		r.pause = max(timeouts.Stream, doubled.Truncate(timeouts.Stream))
+		r.doublePause()
 	}
 	r.waited = 0
 	r.lastPermanent = permanent
 
-	switch {
-	case !hasNews:
+	if hasNews {
+		r.omitKnownKeys(heartbeat)
+	} else {
 		heartbeat = &treev1.Heartbeat{}
-	case heartbeat.Trust == nil:
-	// There is nothing to leave out.
-	case string(heartbeat.Trust.Document) == r.signingKeys:
-		// The child already has this list of keys.
-		heartbeat.Trust = &treev1.Trust{Newest: heartbeat.Trust.Newest}
-	default:
-		r.signingKeys = string(heartbeat.Trust.Document)
 	}
 	heartbeat.Next = durationpb.New(r.pause)
 	return heartbeat
+}
+
+// doublePause doubles the pause, up to its limit. The pause is a whole number of ticks, and at least one.
+func (r *restingSender) doublePause() {
+	tick := r.timeouts.Stream
+	maxPause := min(maxRestTicks*tick, r.timeouts.Silence/minHeartbeatsPerSilence)
+	doubled := min(2*r.pause, maxPause)
+	r.pause = max(tick, doubled.Truncate(tick))
+}
+
+// omitKnownKeys removes the list of signing keys from a heartbeat if the child already has it. Otherwise it
+// remembers the list as sent.
+func (r *restingSender) omitKnownKeys(heartbeat *treev1.Heartbeat) {
+	if heartbeat.Trust == nil {
+		return
+	}
+	if string(heartbeat.Trust.Document) == r.signingKeys {
+		heartbeat.Trust = &treev1.Trust{Newest: heartbeat.Trust.Newest}
+		return
+	}
+	r.signingKeys = string(heartbeat.Trust.Document)
 }
 
 // restingReceiver is the child's side of a resting stream. It restores what a restingSender has left out.

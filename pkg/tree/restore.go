@@ -158,30 +158,35 @@ func (l *leadership) commitRestoreParts(
 	number := 0
 	for part, err := range parts {
 		number++
-		var results []catalog.Result
-		if err == nil {
-			results, err = l.propose(ctx, actor, []*catalogv1.Change{part})
+		if err != nil {
+			return l.restorePartError(err, number, total)
 		}
-		if err == nil {
-			err = restoreRefusal(results[0].Err)
+		results, err := l.propose(ctx, actor, []*catalogv1.Change{part})
+		if err != nil {
+			return l.restorePartError(err, number, total)
 		}
-		if err == nil {
-			continue
+		if err := restoreRefusal(results[0].Err); err != nil {
+			return l.restorePartError(err, number, total)
 		}
-
-		// If the first part is rejected, nothing was done. After that, the catalog is partly restored, so the
-		// error must not be ErrNotRoot.
-		wasRejected := errors.Is(err, ErrNotRoot) || errors.Is(err, ErrRefused)
-		if number == 1 && wasRejected {
-			return err
-		}
-		if errors.Is(err, ErrNotRoot) {
-			err = fmt.Errorf("%w: the root of %s changed", ErrUnknownOutcome, l.node.cfg.Group)
-		}
-		return fmt.Errorf("restoring part %d of %d; check the catalog, and restore again if it is "+
-			"not complete: %w", number, total, err)
 	}
 	return nil
+}
+
+// restorePartError returns the error of a restore in which a part has failed with err. The first part has the
+// number 1.
+func (l *leadership) restorePartError(err error, number, total int) error {
+	// If the first part is rejected, nothing was done.
+	wasRejected := errors.Is(err, ErrNotRoot) || errors.Is(err, ErrRefused)
+	if number == 1 && wasRejected {
+		return err
+	}
+
+	// The catalog may be partly restored, so the error must not be ErrNotRoot.
+	if errors.Is(err, ErrNotRoot) {
+		err = fmt.Errorf("%w: the root of %s changed", ErrUnknownOutcome, l.node.cfg.Group)
+	}
+	return fmt.Errorf("restoring part %d of %d; check the catalog, and restore again if it is "+
+		"not complete: %w", number, total, err)
 }
 
 // newRecovery returns the Recovery with which the restore of a saved catalog begins.

@@ -299,9 +299,13 @@ func (l *leadership) substituteCarrier(failing []string) string {
 // hasOnlyWitnesses reports whether none of the members has a registry. A member without an incarnation, the ID
 // of a data directory, has never run and does not count.
 func hasOnlyWitnesses(members []*catalogv1.Member) bool {
-	return !slices.ContainsFunc(members, func(m *catalogv1.Member) bool {
-		return m.GetIncarnation() != "" && m.GetRegistryType() != health.Witness
-	})
+	for _, m := range members {
+		hasRun := m.GetIncarnation() != ""
+		if hasRun && m.GetRegistryType() != health.Witness {
+			return false
+		}
+	}
+	return true
 }
 
 // connectedMembers returns this member and the members that have a stream to it, ordered by site.

@@ -176,28 +176,37 @@ func (l *leadership) runConfirmer() {
 // checkStillLeader returns nil if this member was the leader at some time after the call began. It also makes
 // sure that the index of its state machine is one that all members will reach. Any error wraps ErrNotRoot.
 func (l *leadership) checkStillLeader() error {
-	servers, voters, err := l.countServers()
-	switch {
-	case err != nil:
-		// The error is returned below.
-	case servers == 1:
-		// Write nothing: no other member can be elected, and a write could fail on a full disk.
-	case l.node.fsm.isFromSnapshot():
-		// The last entry of the snapshot may not be a command, and then other members would never reach its
-		// index. An empty command gives the state machine an index that they do reach.
-		var data []byte
-		data, err = encodeCommand(&catalogv1.Command{Actor: leaderActor})
-		if err == nil {
-			err = l.raft.Apply(data, l.node.cfg.Timeouts.Call).Error()
-		}
-	case voters > 1:
-		// Write a barrier, an entry of the log that only a leader can commit. A single voter needs none,
-		// because no other member can be elected.
-		err = l.raft.Barrier(l.node.cfg.Timeouts.Call).Error()
-	}
-
-	if err != nil {
+	if err := l.proveLeadership(); err != nil {
 		return fmt.Errorf("%w: %w", ErrNotRoot, err)
 	}
 	return nil
+}
+
+// proveLeadership commits the log entry that checkStillLeader needs, if it needs one.
+func (l *leadership) proveLeadership() error {
+	servers, voters, err := l.countServers()
+	if err != nil {
+		return err
+	}
+	// Write nothing: no other member can be elected, and a write could fail on a full disk.
+	if servers == 1 {
+		return nil
+	}
+
+	// The last entry of the snapshot may not be a command, and then other members would never reach its index.
+	// An empty command gives the state machine an index that they do reach.
+	if l.node.fsm.isFromSnapshot() {
+		data, err := encodeCommand(&catalogv1.Command{Actor: leaderActor})
+		if err != nil {
+			return err
+		}
+		return l.raft.Apply(data, l.node.cfg.Timeouts.Call).Error()
+	}
+
+	// A single voter needs no proof, because no other member can be elected.
+	if voters <= 1 {
+		return nil
+	}
+	// A barrier is an entry of the log that only a leader can commit.
+	return l.raft.Barrier(l.node.cfg.Timeouts.Call).Error()
 }

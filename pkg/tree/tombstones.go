@@ -91,13 +91,7 @@ func (l *leadership) planPrune(snap *catalog.Snapshot, now time.Time, limit int)
 		}
 
 		age := now.Sub(rec.GetPublishedAt().AsTime())
-		isTooYoung := age < minAge
-		// An optional tombstone belongs to a ref that had already expired. No site has the image, so there is
-		// nothing to undo, and the age limit is at most the hold time.
-		if catalog.Optional(rec) {
-			isTooYoung = age < min(minAge, snap.HoldTime())
-		}
-		if isTooYoung {
+		if age < minTombstoneAge(snap, rec, minAge) {
 			safeThrough = min(safeThrough, rec.Revision-1)
 			break
 		}
@@ -114,14 +108,7 @@ func (l *leadership) planPrune(snap *catalog.Snapshot, now time.Time, limit int)
 	// If too many tombstones are waiting, the oldest are due as well. That is safe only if a missing record
 	// proves that a ref was deleted.
 	if hasLifecycle && snap.NeverLostRecords() {
-		excess := len(oldEnough) - limit
-		if l.node.cfg.isHeadquarters() {
-			// A member of headquarters that has missed a tombstone would keep the tag. So prune only what all
-			// members have applied.
-			appliedCount, _ := slices.BinarySearch(oldEnough, l.revisionAppliedByMembers(snap)+1)
-			excess = min(excess, appliedCount)
-		}
-		dueCount = max(dueCount, excess)
+		dueCount = max(dueCount, l.countExcessTombstones(snap, oldEnough, limit))
 	}
 
 	if dueCount == 0 {
@@ -138,6 +125,30 @@ func (l *leadership) planPrune(snap *catalog.Snapshot, now time.Time, limit int)
 	through := max(lastDue, min(safeThrough, snap.Pruned()+1))
 	isEarly := hasLifecycle && lastDue > reachedByAll
 	return &catalogv1.Prune{Through: through, Early: isEarly}, recordsRead
+}
+
+// minTombstoneAge returns the age from which a tombstone may be pruned. usual is that of an ordinary tombstone.
+func minTombstoneAge(snap *catalog.Snapshot, rec *catalogv1.Record, usual time.Duration) time.Duration {
+	// An optional tombstone belongs to a ref that had already expired. No site has the image, so there is nothing
+	// to undo, and the age limit is at most the hold time.
+	if catalog.Optional(rec) {
+		return min(usual, snap.HoldTime())
+	}
+	return usual
+}
+
+// countExcessTombstones returns how many of the oldest tombstones may be pruned because more than limit are
+// waiting. revisions has their revisions, in ascending order. The result is negative below the limit.
+func (l *leadership) countExcessTombstones(snap *catalog.Snapshot, revisions []uint64, limit int) int {
+	excess := len(revisions) - limit
+	if !l.node.cfg.isHeadquarters() {
+		return excess
+	}
+
+	// A member of headquarters that has missed a tombstone would keep the tag. So prune only what all members
+	// have applied.
+	appliedCount, _ := slices.BinarySearch(revisions, l.revisionAppliedByMembers(snap)+1)
+	return min(excess, appliedCount)
 }
 
 // revisionReachedByAll returns the revision that every group below, and every member's registry, is known to

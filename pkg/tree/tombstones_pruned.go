@@ -167,12 +167,7 @@ func (n *Node) answerTombstones(
 
 	resp := &treev1.GetTombstonesResponse{PrunedEarly: snap.PrunedEarly()}
 	for _, ref := range refs {
-		rec, ok := snap.Get(ref)
-		if !ok && snap.NeverLostRecords() {
-			// No record was ever lost here, so the tombstone was pruned. Make a new one with the revision of
-			// the last prune.
-			rec = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Deleted: true, Revision: snap.Pruned()}
-		}
+		rec := recordOrPrunedTombstone(snap, ref)
 		if rec == nil || !catalog.Tombstone(rec) {
 			continue
 		}
@@ -182,4 +177,15 @@ func (n *Node) answerTombstones(
 		resp.Tombstones = append(resp.Tombstones, rec)
 	}
 	return resp, nil
+}
+
+// recordOrPrunedTombstone returns the record of a ref at headquarters, or a new tombstone in place of one that
+// was pruned. It returns nil if the record is missing, and may have been lost.
+func recordOrPrunedTombstone(snap *catalog.Snapshot, ref catalog.Ref) *catalogv1.Record {
+	rec, ok := snap.Get(ref)
+	if ok || !snap.NeverLostRecords() {
+		return rec
+	}
+	// No record was ever lost here, so the tombstone was pruned. The new one has the revision of the last prune.
+	return &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Deleted: true, Revision: snap.Pruned()}
 }

@@ -42,35 +42,40 @@ func (n *Node) Lead(ctx context.Context, site string) (string, error) {
 		return "", err
 	}
 	if site == "" {
-		// The argument allowWitnesses is false, so a witness is chosen only if no member has a working
-		// registry.
-		return l.transferToAny(ctx, servers, false)
+		// A witness is chosen only if no member has a working registry.
+		const allowWitnesses = false
+		return l.transferToAny(ctx, servers, allowWitnesses)
 	}
 
 	i := slices.IndexFunc(servers, func(s raft.Server) bool { return isServerOf(s, site) })
-	isSite := func(m *catalogv1.Member) bool { return m.Site == site }
-	switch {
-	case i < 0 && slices.ContainsFunc(n.Catalog().Members(), isSite):
-		return "", refused("site %s was added to group %s, but its agent has not joined yet", site, n.cfg.Group)
-	case i < 0:
+	if i < 0 {
+		isSite := func(m *catalogv1.Member) bool { return m.Site == site }
+		if slices.ContainsFunc(n.Catalog().Members(), isSite) {
+			return "", refused("site %s was added to group %s, but its agent has not joined yet", site, n.cfg.Group)
+		}
 		return "", notMember(site, n.cfg.Group)
-	case n.isStandby(servers[i].ID):
+	}
+
+	target := servers[i]
+	switch {
+	case n.isStandby(target.ID):
 		return "", refused("site %s is a standby, which never leads: see docs/standby.md", site)
-	case servers[i].Suffrage != raft.Voter:
+	case target.Suffrage != raft.Voter:
 		return "", refused("site %s has no vote yet: it gets one when it has caught up", site)
 	case l.isWitness(site) && l.hasWorkingRegistry():
 		return "", refused("site %s is a witness, and would transfer leadership again immediately: a member "+
 			"with a working registry is up", site)
-	case len(n.unreachableServers(ctx, servers[i:i+1])) > 0:
-		return "", refused("site %s can't be reached at %s", site, servers[i].Address)
+	case len(n.unreachableServers(ctx, []raft.Server{target})) > 0:
+		return "", refused("site %s can't be reached at %s", site, target.Address)
 	}
 
-	return l.transferTo(ctx, servers[i])
+	return l.transferTo(ctx, target)
 }
 
 // transferAway transfers leadership to any other voter, even to a witness.
 func (l *leadership) transferAway(ctx context.Context, servers []raft.Server) error {
-	_, err := l.transferToAny(ctx, servers, true)
+	const allowWitnesses = true
+	_, err := l.transferToAny(ctx, servers, allowWitnesses)
 	return err
 }
 

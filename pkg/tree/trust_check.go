@@ -79,17 +79,24 @@ func (s *trustState) checkRecord(rec *catalogv1.Record, snap *catalog.Snapshot) 
 
 	// The record's revision must be part of the history that headquarters has announced.
 	epoch := rec.GetSignature().GetEpoch()
-	valid, known := newest.Has(epoch, rec.GetRevision())
-	if !known {
-		// Headquarters does not list the record's epoch, so check the record against the group's own history.
-		// A group may stay in such an epoch until an operator accepts the new epoch.
-		own := trust.NewestOf(snap.Position(), snap.Ancestors(), time.Time{}, 0)
-		valid, _ = own.Has(epoch, rec.GetRevision())
-	}
-	if !valid {
+	if !isInHistory(newest, snap, epoch, rec.GetRevision()) {
 		return fmt.Errorf("%w: it belongs to an earlier history, epoch %.40q", trust.ErrForged, epoch)
 	}
 	return nil
+}
+
+// isInHistory reports whether a revision of an epoch is part of the history that headquarters has announced in
+// newest.
+func isInHistory(newest *trust.Newest, snap *catalog.Snapshot, epoch string, revision uint64) bool {
+	if valid, known := newest.Has(epoch, revision); known {
+		return valid
+	}
+
+	// Headquarters does not list the epoch, so use the group's own history. A group may stay in such an epoch
+	// until an operator accepts the new epoch.
+	own := trust.NewestOf(snap.Position(), snap.Ancestors(), time.Time{}, 0)
+	valid, _ := own.Has(epoch, revision)
+	return valid
 }
 
 // checkAccess verifies that headquarters signed an access table, and that the table is not from an earlier

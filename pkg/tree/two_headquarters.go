@@ -158,14 +158,17 @@ func (n *Node) possibleFollowers(snap *catalog.Snapshot, report *treev1.Recovery
 	answeredWithCatalog := slices.DeleteFunc(slices.Clone(report.GetAnswered()), mayHaveJoinedDrill)
 	provinces := slices.Concat(answeredWithCatalog, report.GetMissing())
 
-	switch {
-	case len(provinces) > 0:
+	if len(provinces) > 0 {
 		return provinces
-	case ancestors[len(ancestors)-1].GetAdopted():
-		// The catalog was adopted from a group below, so provinces exist, but their names are unknown. Wait
-		// for any group.
+	}
+
+	// The catalog was adopted from a group below, so provinces exist, but their names are unknown. Wait for any
+	// group.
+	if backup := ancestors[len(ancestors)-1]; backup.GetAdopted() {
 		return []string{n.cfg.Group}
 	}
+
+	// Only the groups that have answered without a catalog are left.
 	return report.GetAnswered()
 }
 

@@ -143,24 +143,7 @@ func (a *attachClient) refetchRecords(ctx context.Context, conn grpc.ClientConnI
 			return replaced, message.Errorf("%d of %d records answered", resp.GetAnswered(), len(unverified))
 		}
 
-		change := &catalogv1.ReplaceRecords{}
-		snap := n.Catalog()
-		for _, rec := range resp.GetRecords() {
-			if !belongsToHistory(snap, rec) {
-				continue
-			}
-			// Skip a record that was not requested or is unchanged. Also skip a revision that the group has
-			// not reached yet, because that record will arrive on the stream.
-			old := storedByRef[catalog.RefOf(rec)]
-			if old == nil || proto.Equal(old, rec) || rec.GetRevision() > snap.Reached().GetRevision() {
-				continue
-			}
-			if n.trust.checkRecord(rec, snap) != nil {
-				continue
-			}
-			// With Expect, the catalog can tell if the stored record has changed in the meantime.
-			change.Records = append(change.Records, &catalogv1.ReplaceRecord{Record: rec, Expect: old.GetRevision()})
-		}
+		change := n.verifiedReplacements(resp.GetRecords(), storedByRef)
 
 		if len(change.Records) > 0 {
 			results, err := a.leader.propose(ctx, leaderActor, []*catalogv1.Change{
@@ -178,6 +161,34 @@ func (a *attachClient) refetchRecords(ctx context.Context, conn grpc.ClientConnI
 		unverified = unverified[resp.GetAnswered():]
 	}
 	return replaced, nil
+}
+
+// verifiedReplacements returns the change that replaces stored records with those received copies that can be
+// verified. storedByRef has the records that were requested.
+func (n *Node) verifiedReplacements(
+	received []*catalogv1.Record, storedByRef map[catalog.Ref]*catalogv1.Record,
+) *catalogv1.ReplaceRecords {
+	change := &catalogv1.ReplaceRecords{}
+	snap := n.Catalog()
+	for _, rec := range received {
+		if !belongsToHistory(snap, rec) {
+			continue
+		}
+		old := storedByRef[catalog.RefOf(rec)]
+		if old == nil || proto.Equal(old, rec) {
+			continue // it was not requested, or is unchanged
+		}
+		if rec.GetRevision() > snap.Reached().GetRevision() {
+			continue // it will arrive on the stream
+		}
+		if n.trust.checkRecord(rec, snap) != nil {
+			continue
+		}
+
+		// With Expect, the catalog can tell if the stored record has changed in the meantime.
+		change.Records = append(change.Records, &catalogv1.ReplaceRecord{Record: rec, Expect: old.GetRevision()})
+	}
+	return change
 }
 
 // belongsToHistory reports whether the revision of rec may be compared with that of the stored record for the
@@ -227,8 +238,8 @@ func (s *service) GetRecords(ctx context.Context, req *treev1.GetRecordsRequest)
 	snap := n.Catalog()
 	view := snap.View(snap.Cut(req.GetGroup(), child.demand))
 	resp := &treev1.GetRecordsResponse{}
-	// The argument divides the size limit of a message, so 1 allows the full size.
-	fits := n.newMessageSizeCheck(1)
+	const fullSizeDivisor = 1
+	fits := n.newMessageSizeCheck(fullSizeDivisor)
 	for _, text := range req.GetRefs() {
 		ref, err := catalog.ParseRef(text)
 		if err != nil {

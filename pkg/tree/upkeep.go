@@ -143,10 +143,7 @@ func (l *leadership) catalogUpdates(snap *catalog.Snapshot) []*catalogv1.Change 
 
 	// A headquarters without a catalog starts its first epoch (the change Found), unless it waits for a
 	// restore.
-	awaitsRestore := snap.Restoring()
-	if !awaitsRestore && n.cfg.AwaitsRestore != nil {
-		awaitsRestore = n.cfg.AwaitsRestore()
-	}
+	awaitsRestore := n.awaitsRestore(snap)
 	if n.cfg.isHeadquarters() && snap.Position().GetEpoch() == "" && !awaitsRestore {
 		changes = append(changes, &catalogv1.Change{
 			Kind: &catalogv1.Change_Found{Found: &catalogv1.Found{Epoch: randomID()}}})
@@ -176,6 +173,14 @@ func (l *leadership) catalogUpdates(snap *catalog.Snapshot) []*catalogv1.Change 
 		changes = append(changes, &catalogv1.Change{Kind: &catalogv1.Change_Prune{Prune: prune}})
 	}
 	return append(changes, l.groupChangesIfNeeded(snap, maxBatchChanges-len(changes))...)
+}
+
+// awaitsRestore reports whether a restore of the catalog has begun, or the agent expects one.
+func (n *Node) awaitsRestore(snap *catalog.Snapshot) bool {
+	if snap.Restoring() {
+		return true
+	}
+	return n.cfg.AwaitsRestore != nil && n.cfg.AwaitsRestore()
 }
 
 // keepExternalURL returns the announced member, with the stored external URL if the announcement lacks one and

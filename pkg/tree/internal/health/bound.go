@@ -75,20 +75,23 @@ func (s *withholdingState) hasSpace() bool {
 // countPending updates the counts for a pending ref that is new or has changed. It reports whether readers get
 // the ref.
 func (t *Table) countPending(e *entry, isNew bool) bool {
-	switch {
-	case isNew: // a new ref is listed until Table.balance withholds it
-	case !e.withheld:
-		// The ref is already listed and counted.
+	// A new ref is listed until Table.balance withholds it.
+	if isNew {
+		t.withholding.listed++
 		return true
-	case e.revision() >= t.withholding.withheld[e.name].from:
-		// The ref is still in the gap of its site's list, so it stays withheld.
+	}
+	// The ref is already listed and counted.
+	if !e.withheld {
+		return true
+	}
+	// The ref is still in the gap of its site's list, so it stays withheld.
+	if e.revision() >= t.withholding.withheld[e.name].from {
 		return false
-	default:
-		// The ref's revision is now below the gap of its site's list, so the list must have it.
-		e.withheld = false
-		t.countNoLongerWithheld(e.name)
 	}
 
+	// The ref's revision is now below the gap, so the list must have it.
+	e.withheld = false
+	t.countNoLongerWithheld(e.name)
 	t.withholding.listed++
 	return true
 }
