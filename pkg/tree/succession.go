@@ -201,20 +201,27 @@ func (a *attachClient) followSuccessor(ctx context.Context, welcome *treev1.Welc
 
 	newest, err := n.trust.verifyNewest(received)
 	_, followed := n.trust.keysAndNewest()
-	// A rival comes from another restore. Its succession is not higher than that of the headquarters which
-	// this group has followed, so the group must not follow the rival.
-	isRival := err == nil && followed != nil && followed.Epoch != offered && followed.Succession >= newest.Succession
-	switch {
-	case err != nil:
+	if err != nil {
 		a.explainForeignEpoch(unprovenSuccessorMessage(err), fixUnprovenSuccessor)
 		return nil
-	case newest.Epoch != offered || newest.Succession == 0 || offered == snap.Position().GetEpoch():
-		return nil // the signature is not that of a finished restore with an epoch that is new to this group
-	case isRival || !isSuccessorOf(newest, snap.Position().GetEpoch()):
-		a.explainForeignEpoch("this group follows another headquarters", "stop the wrong one; if that is the group's own, "+
-			"run this at the other: fanoutctl restore --finish --replace "+snap.Position().GetEpoch())
+	}
+
+	// The signature must be that of a finished restore, with an epoch that is new to this group.
+	ownEpoch := snap.Position().GetEpoch()
+	isFinished := newest.Succession > 0
+	if !isFinished || newest.Epoch != offered || offered == ownEpoch {
 		return nil
-	case snap.Level() < feature.Recovery:
+	}
+
+	// A rival comes from another restore. Its succession is not higher than that of the headquarters which
+	// this group has followed, so the group must not follow the rival.
+	isRival := followed != nil && followed.Epoch != offered && followed.Succession >= newest.Succession
+	if isRival || !isSuccessorOf(newest, ownEpoch) {
+		a.explainForeignEpoch("this group follows another headquarters", "stop the wrong one; if that is the group's own, "+
+			"run this at the other: fanoutctl restore --finish --replace "+ownEpoch)
+		return nil
+	}
+	if snap.Level() < feature.Recovery {
 		a.explainForeignEpoch("an older member of this group would move its tags back", "upgrade all agents of "+n.cfg.Group)
 		return nil
 	}
