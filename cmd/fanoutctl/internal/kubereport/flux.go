@@ -75,18 +75,7 @@ func newFluxEvaluator(all *objects, workloads []*workload, now time.Time) *fluxE
 	}
 
 	for _, w := range workloads {
-		// Find the applier of the workload. Usually Flux's labels name it. A workload that an operator has
-		// created for a custom resource has no such labels. In that case, look up the custom resource
-		// (topOwner) in the inventories of the appliers.
-		topOwner := w.ref
-		if w.controller != nil && topOwner.Kind != kindJob {
-			topOwner = w.controller.owner()
-		}
-		applierRef := applierFromLabels(w.labels)
-		if applierRef.Name == "" {
-			applierRef = inventoryOwner[topOwner]
-		}
-
+		applierRef := w.findApplier(inventoryOwner)
 		eval.listed[w.ref] = true
 		eval.observationsByApplier[applierRef] = append(eval.observationsByApplier[applierRef], w.observations...)
 	}
@@ -97,6 +86,21 @@ func newFluxEvaluator(all *objects, workloads []*workload, now time.Time) *fluxE
 		eval.children[parent] = append(eval.children[parent], &a)
 	}
 	return eval
+}
+
+// findApplier returns the applier that has created the workload, or the zero ref if none is known.
+// inventoryOwner maps each object in an inventory to its applier.
+func (w *workload) findApplier(inventoryOwner map[ref]ref) ref {
+	if labeled := applierFromLabels(w.labels); labeled.Name != "" {
+		return labeled
+	}
+
+	// A workload that an operator has created for a custom resource lacks Flux's labels. The inventory then
+	// lists the custom resource.
+	if w.controller != nil && w.ref.Kind != kindJob {
+		return inventoryOwner[w.controller.owner()]
+	}
+	return inventoryOwner[w.ref]
 }
 
 // applierFromLabels returns the applier that has created an object, according to the labels that Flux gives to
@@ -222,31 +226,31 @@ func (e *fluxEvaluator) evaluateApplier(a *applier, visited map[ref]bool) verdic
 		return result // the workloads may still belong to the previous revision
 	}
 
-	// add merges the verdict of a workload or a child into result. It lowers a failure to "starting" if the
-	// failure began before the revision was applied, since the new manifests may be the fix. After
-	// repairGrace, the failure counts again.
-	add := func(part verdict) {
-		hasDatedFailure := part.isFailing() && !part.since.IsZero()
-		failedBeforeApply := hasDatedFailure && appliedAt.Sub(part.since) > statusLag
-		if failedBeforeApply && e.now.Sub(appliedAt) < repairGrace {
-			part = starting("since before these manifests, %s", part.reason)
-		}
-		result = worse(result, part)
-	}
-
 	for _, obs := range e.observationsByApplier[a.ref()] {
 		// Skip observations with the role Present. Their pods, such as those of an earlier template, prove
 		// nothing.
 		if obs.role != running.Present {
-			add(obs.verdict)
+			result = worse(result, e.excuseOldFailure(obs.verdict, appliedAt))
 		}
 	}
 	for _, child := range e.children[a.ref()] {
 		if !visited[child.ref()] {
-			add(e.evaluateApplier(child, visited))
+			childVerdict := e.evaluateApplier(child, visited)
+			result = worse(result, e.excuseOldFailure(childVerdict, appliedAt))
 		}
 	}
 	return worse(result, e.checkCoverage(a))
+}
+
+// excuseOldFailure lowers a failure to "starting" if it began before the revision was applied, since the new
+// manifests may be the fix. After repairGrace, the failure counts again. Other verdicts are returned unchanged.
+func (e *fluxEvaluator) excuseOldFailure(v verdict, appliedAt time.Time) verdict {
+	hasDatedFailure := v.isFailing() && !v.since.IsZero()
+	failedBeforeApply := hasDatedFailure && appliedAt.Sub(v.since) > statusLag
+	if failedBeforeApply && e.now.Sub(appliedAt) < repairGrace {
+		return starting("since before these manifests, %s", v.reason)
+	}
+	return v
 }
 
 // ownVerdict returns the verdict that follows from the applier's own status, without its workloads:
@@ -260,49 +264,69 @@ func (e *fluxEvaluator) evaluateApplier(a *applier, visited map[ref]bool) verdic
 // checks run, because only then is the cluster known to have the objects of that revision.
 func (e *fluxEvaluator) ownVerdict(a *applier) (_ verdict, appliedAt time.Time) {
 	ready := a.Status.Conditions.get("Ready")
-	healthCheck := a.Status.Conditions.get("Healthy")
 	readyText := joinReason(a.ref().String(), joinReason(ready.Reason, ready.Message))
 
-	// The applier is behind if it has not yet tried the newest artifact, or the newest version of its own spec.
-	fetched := e.fetchedDigest(a)
-	hasUntriedArtifact := fetched != "" && fetched != a.attemptedDigest()
-	isBehind := hasUntriedArtifact || ready.ObservedGeneration != a.Metadata.Generation
-	// wasApplied is true if the last attempted artifact is also the last applied one, and the status is up to
-	// date.
-	wasApplied := a.appliedDigest() == a.attemptedDigest() && a.Status.ObservedGeneration == a.Metadata.Generation
+	if e.isBehind(a) {
+		if a.Spec.Suspend {
+			return starting("%s is suspended", a.ref()), time.Time{}
+		}
+		if ready.isFalse() {
+			return starting("not applied yet by %s", readyText), time.Time{}
+		}
+		return starting("not applied yet by %s", a.ref()), time.Time{}
+	}
 
-	// Count the applier as ready while Flux applies a successful revision again. Ready is unknown for a short
-	// time then, which must not interrupt a soak.
-	last := a.lastAttempt()
-	lastSucceeded := last.LastReconciledStatus == "ReconciliationSucceeded" &&
-		last.Metadata.Revision == a.Status.LastAttemptedRevision
-	isReapplying := lastSucceeded && ready.isUnknown() && e.now.Sub(ready.LastTransitionTime) < reapplyGrace
-	countsAsReady := ready.isTrue() || isReapplying
+	if ready.isFalse() && a.failsRevision(ready.Reason) {
+		return failing(ready.LastTransitionTime, "%s", readyText), time.Time{}
+	}
 
-	// A release error always fails the revision. An apply error does so only if the revision was never
-	// applied.
-	firstApplyFailed := !wasApplied && slices.Contains(applyErrors, ready.Reason)
-	reasonFailsRevision := slices.Contains(releaseErrors, ready.Reason) || firstApplyFailed
+	countsAsReady := ready.isTrue() || a.isReapplying(e.now)
+	if a.hasAppliedLastAttempt() && countsAsReady {
+		return healthy, cmp.Or(a.lastAttempt().FirstReconciled, ready.LastTransitionTime)
+	}
 
 	// With "wait: true", the condition Healthy becomes unknown once the revision is applied.
+	healthCheck := a.Status.Conditions.get("Healthy")
 	isCheckingHealth := ready.isUnknown() && healthCheck.isUnknown() &&
 		!healthCheck.LastTransitionTime.Before(ready.LastTransitionTime)
-
-	switch {
-	case isBehind && a.Spec.Suspend:
-		return starting("%s is suspended", a.ref()), time.Time{}
-	case isBehind && ready.isFalse():
-		return starting("not applied yet by %s", readyText), time.Time{}
-	case isBehind:
-		return starting("not applied yet by %s", a.ref()), time.Time{}
-	case ready.isFalse() && reasonFailsRevision:
-		return failing(ready.LastTransitionTime, "%s", readyText), time.Time{}
-	case wasApplied && countsAsReady:
-		return healthy, cmp.Or(last.FirstReconciled, ready.LastTransitionTime)
-	case isCheckingHealth:
+	if isCheckingHealth {
 		return starting("%s runs its health checks", a.ref()), healthCheck.LastTransitionTime
 	}
 	return starting("%s", readyText), time.Time{}
+}
+
+// isBehind reports whether the applier has yet to try the newest artifact, or the newest version of its spec.
+func (e *fluxEvaluator) isBehind(a *applier) bool {
+	fetched := e.fetchedDigest(a)
+	hasUntriedArtifact := fetched != "" && fetched != a.attemptedDigest()
+	hasUntriedSpec := a.Status.Conditions.get("Ready").ObservedGeneration != a.Metadata.Generation
+	return hasUntriedArtifact || hasUntriedSpec
+}
+
+// hasAppliedLastAttempt reports whether the last attempted artifact is also the last applied one, according to
+// a status that is up to date.
+func (a *applier) hasAppliedLastAttempt() bool {
+	return a.appliedDigest() == a.attemptedDigest() && a.Status.ObservedGeneration == a.Metadata.Generation
+}
+
+// failsRevision reports whether the reason for which the applier is not ready fails the revision.
+func (a *applier) failsRevision(reason string) bool {
+	if slices.Contains(releaseErrors, reason) {
+		return true
+	}
+	// If the revision was applied before, the cluster may have caused the error.
+	return slices.Contains(applyErrors, reason) && !a.hasAppliedLastAttempt()
+}
+
+// isReapplying reports whether Flux is applying a successful revision again. The condition Ready is unknown
+// for a short time then, which must not interrupt a soak.
+func (a *applier) isReapplying(now time.Time) bool {
+	last := a.lastAttempt()
+	lastSucceeded := last.LastReconciledStatus == "ReconciliationSucceeded" &&
+		last.Metadata.Revision == a.Status.LastAttemptedRevision
+
+	ready := a.Status.Conditions.get("Ready")
+	return lastSucceeded && ready.isUnknown() && now.Sub(ready.LastTransitionTime) < reapplyGrace
 }
 
 // checkCoverage returns healthy if all workloads and appliers in the applier's inventory are checked by

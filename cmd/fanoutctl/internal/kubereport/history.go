@@ -117,12 +117,14 @@ func (t *tracker) endRound(now time.Time) (deleted []observation) {
 		}
 		maps.DeleteFunc(h.incidentStarts, func(_ image, starts []time.Time) bool { return len(starts) == 0 })
 
-		switch {
-		case h.lastSeen.Equal(now): // the workload still exists
-		case h.unproven == nil || now.Sub(h.lastSeen) >= failureLifetime:
-			delete(t.histories, workloadRef)
-		default:
+		stillExists := h.lastSeen.Equal(now)
+		if stillExists {
+			continue
+		}
+		if h.unproven != nil && now.Sub(h.lastSeen) < failureLifetime {
 			deleted = append(deleted, h.unproven...)
+		} else {
+			delete(t.histories, workloadRef)
 		}
 	}
 	return deleted
@@ -181,20 +183,9 @@ func (h *history) checkCrashes(ctr podContainer, podCount int, now time.Time) ve
 	inc := h.incidents[key]
 	hadRecovered := inc != nil && crash.FinishedAt.After(inc.lastFailure) && crash.duration() >= h.grace
 	if inc == nil || hadRecovered {
-		inc = &incident{firstFailure: crash.FinishedAt}
-		if currentRun != nil {
-			// The crashed run may have used the image that the tag had before, so the incident starts with this run.
-			inc.firstFailure = currentRun.StartedAt
-		}
+		inc = &incident{firstFailure: crashIncidentStart(ctr, crash)}
 		h.incidents[key] = inc
-		h.incidentStarts[key.image] = append(h.incidentStarts[key.image], now)
-
-		// Restart the soak, by setting lastLoss, only if the image has had more than one incident, and more
-		// incidents than half the number of pods.
-		crashesRepeatedly := len(h.incidentStarts[key.image]) > max(1, podCount/2)
-		if crashesRepeatedly {
-			h.lastLoss = now
-		}
+		h.countIncident(key.image, podCount, now)
 	}
 	inc.lastFailure = crash.FinishedAt
 	inc.lastSeen = now
@@ -212,6 +203,26 @@ func (h *history) checkCrashes(ctr podContainer, podCount int, now time.Time) ve
 		return failing(crash.StartedAt, "%s", reason)
 	}
 	return starting("%s", reason)
+}
+
+// crashIncidentStart returns the start of the incident that a crash of the container opens.
+func crashIncidentStart(ctr podContainer, crash *termination) time.Time {
+	if currentRun := ctr.State.Running; currentRun != nil {
+		// The crashed run may have used the image that the tag had before, so the incident starts with this run.
+		return currentRun.StartedAt
+	}
+	return crash.FinishedAt
+}
+
+// countIncident records a new crash incident of an image. It restarts the soak if the image crashes repeatedly.
+func (h *history) countIncident(img image, podCount int, now time.Time) {
+	h.incidentStarts[img] = append(h.incidentStarts[img], now)
+
+	count := len(h.incidentStarts[img])
+	crashesRepeatedly := count > 1 && count > podCount/2
+	if crashesRepeatedly {
+		h.lastLoss = now
+	}
 }
 
 // checkLostPods checks whether any of a workload's ended pods is lost, as defined by pod.isLost. The verdict

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/rules/running"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // This file evaluates the workloads that end: Jobs, CronJobs and pods without an owner. It returns
@@ -83,23 +84,25 @@ func (w *workload) evaluateJob(now time.Time) (observations []observation) {
 			}
 			return worse(w.history.checkStartError(ctr, now), result)
 		}
-		// The 0 leaves the pod out of the counts of ready and expected pods.
-		observations = append(observations, observePod(p, 0, check)...)
+		observations = append(observations, observePod(p, notCounted, check)...)
 	}
 
 	annotations := w.controller.Metadata.Annotations
 	isRunningForCronJob := !hasEnded && w.controller.owner().Kind == kindCronJob
 	for i := range observations {
-		observations[i].role = running.Job
+		observations[i].role = jobRole(observations[i].verdict, isRunningForCronJob)
 		observations[i].isHook = annotations.HelmHook != "" || annotations.ArgoHook != ""
-
-		// Give a running Job of a CronJob the role Present, unless it fails. Its verdict is "starting", so
-		// with the role Job, each run would interrupt a soak.
-		if isRunningForCronJob && !observations[i].isFailing() {
-			observations[i].role = running.Present
-		}
 	}
 	return observations
+}
+
+// jobRole returns the role of a Job's image that has the verdict v.
+func jobRole(v verdict, isRunningForCronJob bool) catalogv1.WorkloadRole {
+	if isRunningForCronJob && !v.isFailing() {
+		// The verdict is "starting", so with the role Job, each run of the CronJob would interrupt a soak.
+		return running.Present
+	}
+	return running.Job
 }
 
 // evaluateCronJobs returns an observation for each image that the next runs of the CronJobs will use. It skips
@@ -111,7 +114,7 @@ func evaluateCronJobs(cronJobs []cronJob) (observations []observation) {
 		}
 
 		template := &pod{Spec: c.Spec.JobTemplate.Spec.Template.Spec}
-		for _, obs := range observePod(template, 0, alwaysHealthy) {
+		for _, obs := range observePod(template, notCounted, alwaysHealthy) {
 			obs.workload = c.ref()
 			obs.role = running.Scheduled
 			observations = append(observations, obs)

@@ -179,11 +179,15 @@ func (c podContainer) observation(v verdict) observation {
 // lastCrash returns the container's last termination if that was a crash, and nil otherwise.
 func (c podContainer) lastCrash(now time.Time) *termination {
 	end := cmp.Or(c.State.Terminated, c.LastState.Terminated)
-	switch {
-	case end == nil && c.isBackingOff():
-		// The kubelet reports a crash loop without the details of a crash, so the crash is dated now.
-		return &termination{Reason: c.State.Waiting.Reason, StartedAt: now, FinishedAt: now}
-	case end == nil, c.endedWithNode(end), c.endedAsDesigned(end):
+	if end == nil {
+		if c.isBackingOff() {
+			// The kubelet reports a crash loop without the details of a crash, so the crash is dated now.
+			return &termination{Reason: c.State.Waiting.Reason, StartedAt: now, FinishedAt: now}
+		}
+		return nil
+	}
+
+	if c.endedWithNode(end) || c.endedAsDesigned(end) {
 		return nil
 	}
 	return end

@@ -34,24 +34,7 @@ func (w *workload) evaluateService(now time.Time) (observations []observation) {
 	updateVerdict := w.checkUpdate()
 	readyPods, readinessVerdict := w.evaluateReadiness(now, updateVerdict)
 
-	// check evaluates one container. As a side effect, it lowers containersVerdict to starting if the
-	// container is broken. containersVerdict is the effect of the containers on the whole service, and is
-	// never failing.
-	containersVerdict := healthy
-	check := func(ctr podContainer) verdict {
-		result := w.checkContainer(ctr, readinessVerdict, now)
-		if result != healthy {
-			containersVerdict = worse(containersVerdict, starting("%s", result.reason))
-		}
-		return result
-	}
-
-	// Missing pods have no observations of their own, so they are added to the total of the first pod.
-	uncounted := missing
-	for _, p := range w.current {
-		observations = append(observations, observePod(p, 1+uncounted, check)...)
-		uncounted = 0
-	}
+	observations, containersVerdict := w.observeCurrentPods(readinessVerdict, now)
 
 	// Combine the verdicts on the whole service. If two are equally bad, the first in this order provides the
 	// reason.
@@ -63,8 +46,8 @@ func (w *workload) evaluateService(now time.Time) (observations []observation) {
 	case len(w.current) == 0:
 		// No pod has been created yet, so the template provides the images.
 		observations = observePod(w.templatePod(), missing, func(podContainer) verdict {
-			// The zero time means that no container runs.
-			return worse(serviceVerdict, w.checkDeadline(time.Time{}))
+			var notStarted time.Time
+			return worse(serviceVerdict, w.checkDeadline(notStarted))
 		})
 	case serviceVerdict == healthy:
 		observations = w.healthyObservations(readyPods)
@@ -84,6 +67,27 @@ func (w *workload) evaluateService(now time.Time) (observations []observation) {
 	return observations
 }
 
+// observeCurrentPods checks each container of the current pods. It also returns the effect of the containers on
+// the whole service, which is starting if any of them is broken, and healthy otherwise.
+func (w *workload) observeCurrentPods(readiness verdict, now time.Time) (observations []observation, effect verdict) {
+	effect = healthy
+	check := func(ctr podContainer) verdict {
+		result := w.checkContainer(ctr, readiness, now)
+		if result != healthy {
+			effect = worse(effect, starting("%s", result.reason))
+		}
+		return result
+	}
+
+	// Missing pods have no observations of their own, so they are added to the total of the first pod.
+	uncounted := w.missingPods()
+	for _, p := range w.current {
+		observations = append(observations, observePod(p, 1+uncounted, check)...)
+		uncounted = 0
+	}
+	return observations, effect
+}
+
 // healthyObservations returns the observations of a service that is healthy as a whole. Only the images of the
 // ready pods are reported as healthy. The images of the other pods are reported as present, since those pods
 // prove nothing.
@@ -98,7 +102,7 @@ func (w *workload) healthyObservations(ready map[*pod]bool) (observations []obse
 		}
 
 		notReady := func(podContainer) verdict { return starting("%s is not ready", p.ref()) }
-		observations = append(observations, withRole(running.Present, observePod(p, 0, notReady))...)
+		observations = append(observations, withRole(running.Present, observePod(p, notCounted, notReady))...)
 	}
 	return observations
 }
@@ -251,5 +255,5 @@ func (w *workload) evaluateStopped() []observation {
 	if w.controller == nil || w.history.unproven != nil {
 		return slices.Clone(w.history.unproven)
 	}
-	return withRole(running.Stopped, observePod(w.templatePod(), 0, alwaysHealthy))
+	return withRole(running.Stopped, observePod(w.templatePod(), notCounted, alwaysHealthy))
 }

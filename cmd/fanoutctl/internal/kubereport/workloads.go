@@ -117,16 +117,19 @@ func (c *controller) isCurrent(p *pod, replicaSet object) bool {
 // missingPods returns how many pods of the newest template the workload still has to create.
 func (w *workload) missingPods() int {
 	c := w.controller
-	switch {
-	case c == nil || c.isDeleted():
+	if c == nil || c.isDeleted() {
 		return 0
-	case c.Kind != kindDaemonSet:
-		return max(0, c.Spec.Replicas-len(w.current)-w.keptOldPods())
-	case !c.isObserved():
-		// The desired number of a DaemonSet is in its status, which is out of date, so at least one pod is assumed.
-		return max(1, c.Status.DesiredNumberScheduled)
 	}
-	return max(0, c.Status.DesiredNumberScheduled-len(w.current)-w.keptOldPods())
+
+	desired := c.Spec.Replicas
+	if c.Kind == kindDaemonSet {
+		desired = c.Status.DesiredNumberScheduled
+		if !c.isObserved() {
+			// The status is out of date, so at least one pod is assumed.
+			return max(1, desired)
+		}
+	}
+	return max(0, desired-len(w.current)-w.keptOldPods())
 }
 
 // keptOldPods returns how many old pods the controller's update strategy does not replace. Kubernetes' own
@@ -189,6 +192,9 @@ func (w *workload) evaluate(now time.Time) (observations []observation) {
 // templatePod returns a pod that is made from the controller's template. It stands for the pods that the
 // workload has not created. The workload must have a controller.
 func (w *workload) templatePod() *pod { return &pod{Spec: w.controller.Spec.Template.Spec} }
+
+// notCounted is the argument for observePod that leaves a pod out of the counts of ready and expected pods.
+const notCounted = 0
 
 // observePod returns an observation for each container of a pod, with the verdict that check returns for the
 // container.
