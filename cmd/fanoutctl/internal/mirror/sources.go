@@ -55,7 +55,6 @@ func New(tree []*adminv1.TreeGroup, opts Options) (*Mirror, error) {
 		account:       opts.PullAccount,
 	}
 
-	// opts.Site may name a group or one of its sites.
 	groups := map[string]*adminv1.TreeGroup{}
 	for _, g := range tree {
 		groups[g.GetGroup()] = g
