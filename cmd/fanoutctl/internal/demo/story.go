@@ -246,21 +246,26 @@ Press Ctrl-C to stop the demo.
 func (s *stage) waitSynced() (tree view.Tree) {
 	s.waitUntil(func() bool {
 		tree = runJSON[view.Tree](s, "tree")
-		unsynced := len(s.Sites)
-		for _, g := range tree.Groups {
-			// The sites of a group can be synced before the group has reached its parent, so both are checked.
-			if states.Site(g.State) != states.Synced {
-				return false
-			}
-			for _, m := range g.Members {
-				if states.Site(m.State) == states.Synced {
-					unsynced--
-				}
-			}
-		}
-		return unsynced == 0
+		return isTreeSynced(tree, len(s.Sites))
 	})
 	return tree
+}
+
+// isTreeSynced reports whether all groups in the tree are synced, and have siteCount synced sites in total.
+func isTreeSynced(tree view.Tree, siteCount int) bool {
+	synced := 0
+	for _, g := range tree.Groups {
+		// The sites of a group can be synced before the group has reached its parent, so both are checked.
+		if states.Site(g.State) != states.Synced {
+			return false
+		}
+		for _, m := range g.Members {
+			if states.Site(m.State) == states.Synced {
+				synced++
+			}
+		}
+	}
+	return synced == siteCount
 }
 
 // push pushes a version of the sample image to headquarters, and returns the size of its blobs.

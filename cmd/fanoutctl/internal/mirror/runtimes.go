@@ -161,10 +161,11 @@ const dialTimeoutLine = `dial_timeout = "2s"` + "\n"
 // containerd tries each "host" table in turn, and then the "server", which is the original registry by
 // default. So the last source becomes the server, and the other sources become hosts. A single source is both,
 // because containerd 1.6 needs at least one host.
-func (m *Mirror) hostsFileContent(name string) (text string) {
+func (m *Mirror) hostsFileContent(name string) string {
 	// hosts.toml can only put the same prefix before all repositories.
 	appliesToAll := func(rule prefixRule, _ []prefixRule) bool { return rule.from == "" && rule.wildcard == "**" }
 
+	var serverKeys, hostTables string
 	for i, s := range m.Sources {
 		address := s.URL
 		keys := `capabilities = ["pull", "resolve"]` + "\n" + m.loginHeader()
@@ -177,19 +178,19 @@ func (m *Mirror) hostsFileContent(name string) (text string) {
 		}
 
 		isLast := i == len(m.Sources)-1
-		if isLast {
-			// In TOML, the top-level keys must come before all tables.
-			text = fmt.Sprintf("server = %q\n%s", address, keys) + text
-		} else {
+		if !isLast {
 			keys += dialTimeoutLine
 		}
-
-		// Every source but the last gets a "host" table, and so does a single source.
-		if !isLast || i == 0 {
-			text += fmt.Sprintf("\n[host.%q]\n%s", address, keys)
+		if !isLast || len(m.Sources) == 1 {
+			hostTables += fmt.Sprintf("\n[host.%q]\n%s", address, keys)
+		}
+		if isLast {
+			serverKeys = fmt.Sprintf("server = %q\n%s", address, keys)
 		}
 	}
-	return text
+
+	// In TOML, the top-level keys must come before all tables.
+	return serverKeys + hostTables
 }
 
 // addContainersFiles adds the files of Podman and CRI-O: registries.conf, the node's login and the CAs.
@@ -229,14 +230,7 @@ func (m *Mirror) registryTables(name string) (text string) {
 
 	// location returns the TOML keys that send the repositories below prefix to m.Sources[i].
 	location := func(i int, prefix string) string {
-		// The rules are in reverse order, so the site's first matching rule is applied last, and wins.
-		stored := prefix
-		for _, rule := range rulesBySource[i] {
-			if hasPathPrefix(prefix, rule.from) {
-				stored = path.Join(rule.to, strings.TrimPrefix(prefix, rule.from))
-			}
-		}
-
+		stored := storedPrefix(prefix, rulesBySource[i])
 		keys := fmt.Sprintf("location = %q\n", path.Join(m.Sources[i].host, stored))
 		if strings.HasPrefix(m.Sources[i].URL, "http://") {
 			keys += "insecure = true\n"
@@ -252,6 +246,17 @@ func (m *Mirror) registryTables(name string) (text string) {
 		}
 	}
 	return text
+}
+
+// storedPrefix returns the prefix under which a source stores the repositories below prefix. rules is the
+// result of prefixRules, in which the last matching rule wins.
+func storedPrefix(prefix string, rules []prefixRule) string {
+	for _, rule := range slices.Backward(rules) {
+		if hasPathPrefix(prefix, rule.from) {
+			return path.Join(rule.to, strings.TrimPrefix(prefix, rule.from))
+		}
+	}
+	return prefix
 }
 
 // addRancherFiles adds the files of k3s or RKE2: registries.yaml, the setting that turns off the fallback to

@@ -59,11 +59,9 @@ func New(tree []*adminv1.TreeGroup, opts Options) (*Mirror, error) {
 	for _, g := range tree {
 		groups[g.GetGroup()] = g
 	}
-	siteGroup := groups[opts.Site]
-	for _, g := range tree {
-		if slices.ContainsFunc(g.GetMembers(), isSite(opts.Site)) {
-			siteGroup = g
-		}
+	siteGroup := groupOfSite(tree, opts.Site)
+	if siteGroup == nil {
+		siteGroup = groups[opts.Site] // opts.Site may also name a group
 	}
 	if siteGroup == nil {
 		return nil, &advice.Error{
@@ -104,6 +102,16 @@ func New(tree []*adminv1.TreeGroup, opts Options) (*Mirror, error) {
 	addRuntimeFiles(m)
 	m.addCommonSteps()
 	return m, m.addSetup(siteGroup.GetGroup())
+}
+
+// groupOfSite returns the last group in tree that has the site as a member, or nil if there is none.
+func groupOfSite(tree []*adminv1.TreeGroup, site string) *adminv1.TreeGroup {
+	for _, g := range slices.Backward(tree) {
+		if slices.ContainsFunc(g.GetMembers(), isSite(site)) {
+			return g
+		}
+	}
+	return nil
 }
 
 // isSite returns a function that reports whether a member is the site with the given name.
@@ -209,8 +217,8 @@ func (m *Mirror) fetchCAs(source Source, opts Options) (text string, err error) 
 		if !source.embedded {
 			return "", nil
 		}
-		// The empty site asks for the fabric's CA.
-		certs, err = opts.Authority("")
+		const fabricCA = "" // in place of a site's name
+		certs, err = opts.Authority(fabricCA)
 	}
 
 	for _, der := range certs {

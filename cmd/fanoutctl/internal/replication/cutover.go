@@ -111,7 +111,7 @@ func (m Migration) Undo(ctx context.Context, req Request) (docs []view.Cutover, 
 		return nil, err
 	}
 
-	replaced := filter(planned, func(c *change) bool { return len(c.takeoversToEnd) > 0 })
+	replaced := filter(planned, (*change).endsAnyTakeover)
 	waiting, err := m.giveBack(ctx, current, replaced)
 	if err != nil {
 		// An advice.Error already lists the disabled rules, so list them only for other errors.
@@ -131,7 +131,7 @@ func (m Migration) Undo(ctx context.Context, req Request) (docs []view.Cutover, 
 		} else {
 			doc.Ended = current.leftOverPatterns(c.harborRule)
 			doc.Disabled = c.wasDisabled
-			doc.Unchanged = len(c.takeoversToEnd) == 0
+			doc.Unchanged = !c.endsAnyTakeover()
 		}
 		docs = append(docs, doc)
 	}
@@ -211,7 +211,7 @@ func (m Migration) disable(ctx context.Context, planned changes) (disabled chang
 		if err := replace(ctx, c.policy.ID, c.takeoverName); err != nil {
 			if ctx.Err() != nil {
 				// Harbor may have received the interrupted request, so include this rule.
-				i++
+				return planned[:i+1], err
 			}
 			return planned[:i], err
 		}

@@ -193,15 +193,8 @@ func (r *review) checkNames() {
 		// The site has already validated its rename rules.
 		renames, _ := rename.New(r.fabric.renameRules[site])
 
-		// Collect the destination names on which fanout and the rule agree. If the rule gives such a name to a
-		// second repository, that is a collision.
-		repositoryByAgreedName := map[string]string{}
-		for _, repository := range r.rule.selectedRepositories {
-			ruleName, ok := r.rule.Destination(repository)
-			if ok && renames.Name(repository) == ruleName {
-				repositoryByAgreedName[ruleName] = repository
-			}
-		}
+		// If the rule gives an agreed name to a second repository, that is a collision.
+		repositoryByAgreedName := r.rule.agreedNames(renames.Name)
 
 		for _, repository := range r.rule.selectedRepositories {
 			ruleName, ok := r.rule.Destination(repository)
@@ -223,6 +216,19 @@ func (r *review) checkNames() {
 	if collisionNote != "" {
 		r.notes = append(r.notes, collisionNote)
 	}
+}
+
+// agreedNames finds the repositories to which the rule and fanoutName give the same name at the destination.
+// It returns them by that name.
+func (r harborRule) agreedNames(fanoutName func(repository string) string) map[string]string {
+	repositories := map[string]string{}
+	for _, repository := range r.selectedRepositories {
+		ruleName, ok := r.Destination(repository)
+		if ok && fanoutName(repository) == ruleName {
+			repositories[ruleName] = repository
+		}
+	}
+	return repositories
 }
 
 // checkGroups adds notes for the images that a destination group would not get because of its grant or its
@@ -358,7 +364,8 @@ func (r *review) checkDoubleDelivery() {
 // registry protects images from garbage collection.
 func (r *review) checkHolds() {
 	const sampleHoldTag = registry.HoldPrefix + "0123456789ab"
-	if !r.rule.isEnabled() || !r.rule.Tag(sampleHoldTag) {
+	copiesHolds := r.rule.isEnabled() && r.rule.Tag(sampleHoldTag)
+	if !copiesHolds {
 		return
 	}
 

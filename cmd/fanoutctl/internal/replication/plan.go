@@ -45,6 +45,9 @@ type change struct {
 	wasDisabled bool
 }
 
+// endsAnyTakeover reports whether the change has a takeover to end. Without one, an undo has nothing to do.
+func (c *change) endsAnyTakeover() bool { return len(c.takeoversToEnd) > 0 }
+
 // changes is a plan: a list of changes that are carried out together.
 type changes []*change
 
@@ -123,14 +126,18 @@ func (s *state) changeForDeletedRule(name string, undo bool) (*change, error) {
 
 	var otherOrphans []string
 	for _, t := range s.orphanedTakeovers() {
+		if s.isForeign(t) {
+			continue
+		}
+
 		displayName := s.displayName(t)
-		switch {
-		case s.isForeign(t):
-			// The takeover belongs to another Harbor.
-		case name != displayName && name != t.name:
-			// The takeover has another name than the requested one, so it is only listed in the hint.
+		isRequested := name == displayName || name == t.name
+		if !isRequested {
 			otherOrphans = append(otherOrphans, displayName)
-		case undo:
+			continue
+		}
+
+		if undo {
 			rule := harborRule{
 				policy:           &harbor.Policy{Name: name},
 				takeoverName:     t.name,
@@ -138,7 +145,8 @@ func (s *state) changeForDeletedRule(name string, undo bool) (*change, error) {
 				patterns:         t.repositories,
 			}
 			return &change{harborRule: rule, deleted: true}, nil
-		case s.hasEffect(t):
+		}
+		if s.hasEffect(t) {
 			// A cutover was requested, but the rule is deleted and only its takeover is left.
 			hint += "\nfanout still delivers in place of " + name + ". To end that, use --undo."
 		}
@@ -153,8 +161,8 @@ func (s *state) changeForDeletedRule(name string, undo bool) (*change, error) {
 // planCutover returns the changes that replace the requested rules. Its error explains why they can't be
 // replaced.
 func (s *state) planCutover(req Request) (changes, error) {
-	// The argument false means that this is not an undo.
-	planned, err := s.findChanges(req, false)
+	const undo = false
+	planned, err := s.findChanges(req, undo)
 	if err != nil {
 		return nil, err
 	}
@@ -203,8 +211,8 @@ func (s *state) checkSameDelivery(list []harborRule, facts deliveryFacts) error 
 // planUndo returns the changes that give the requested rules back to Harbor. Its error explains why they can't
 // be given back. A change with an empty takeoversToEnd has nothing to do.
 func (s *state) planUndo(req Request) (changes, error) {
-	// The argument true means an undo, for which a rule may have been deleted in Harbor.
-	planned, err := s.findChanges(req, true)
+	const undo = true
+	planned, err := s.findChanges(req, undo)
 	if err != nil {
 		return nil, err
 	}
@@ -222,7 +230,7 @@ func (s *state) planUndo(req Request) (changes, error) {
 	// An enabled rule that was never replaced has no takeover of its own. But other takeovers of this Harbor
 	// may deliver its images, so end those.
 	for _, c := range planned {
-		if len(c.takeoversToEnd) == 0 && c.isEnabled() {
+		if !c.endsAnyTakeover() && c.isEnabled() {
 			for _, t := range s.overlappingTakeovers(c.harborRule) {
 				if !s.isForeign(t) {
 					c.takeoversToEnd = append(c.takeoversToEnd, t.name)
@@ -231,20 +239,29 @@ func (s *state) planUndo(req Request) (changes, error) {
 		}
 	}
 
-	// Refuse the undo if an affected site has left shadow mode. That site would continue to deliver after its
-	// takeover ends.
+	if err := s.checkSitesCanStop(planned); err != nil {
+		return nil, err
+	}
+	return planned, nil
+}
+
+// checkSitesCanStop returns an error if an undo affects a site that has left shadow mode. That site would
+// continue to deliver after its takeover ends.
+func (s *state) checkSitesCanStop(planned changes) error {
 	for _, m := range s.fabric.members {
-		stopsAtSite := func(c *change) bool {
-			return len(c.takeoversToEnd) > 0 && slices.Contains(c.affectedSites, m.Site)
+		if inShadowMode(m) {
+			continue
 		}
-		if !inShadowMode(m) && slices.ContainsFunc(planned.inHarbor(), stopsAtSite) {
-			return nil, &advice.Error{
-				What: m.Site + " is not in shadow mode, and would deliver beside Harbor",
-				Hint: `Set "mode: shadow" in its configuration, restart its agent, and run the command again.`,
+		for _, c := range planned.inHarbor() {
+			if c.endsAnyTakeover() && slices.Contains(c.affectedSites, m.Site) {
+				return &advice.Error{
+					What: m.Site + " is not in shadow mode, and would deliver beside Harbor",
+					Hint: `Set "mode: shadow" in its configuration, restart its agent, and run the command again.`,
+				}
 			}
 		}
 	}
-	return planned, nil
+	return nil
 }
 
 // takeoversFor returns the names of the takeovers for the rule of c, and the sites that they affect. It
@@ -295,19 +312,24 @@ func (s *state) wasDisabledByPerson(c *change) bool {
 		return c.policy.DisabledBefore()
 	}
 
-	// The rule is disabled and has no cutover note. It counts as disabled by a person in two cases: the rule
-	// is newer than the takeover of its name, or no site delivers in place of the rule.
+	// The rule is disabled and has no cutover note. If it is newer than the takeover of its name, that cutover
+	// can't have disabled it.
 	predatesRule := func(t takeover) bool {
 		return t.isNamedAfter(c.harborRule) && !t.changedAt.IsZero() && c.policy.Created.After(t.changedAt)
 	}
+	if slices.ContainsFunc(s.takeovers, predatesRule) {
+		return true
+	}
+
+	// A cutover has disabled the rule only if some site delivers in its place.
 	delivers := func(m member) bool { return len(c.takeoversReportedBy(m)) > 0 }
-	return slices.ContainsFunc(s.takeovers, predatesRule) || !slices.ContainsFunc(s.fabric.members, delivers)
+	return !slices.ContainsFunc(s.fabric.members, delivers)
 }
 
 // checkUndoIsComplete returns an error if, after the planned undo, fanout would still deliver images of c's
 // rule in place of other rules of this Harbor.
 func (s *state) checkUndoIsComplete(planned changes, c *change) error {
-	hasNothingToDo := len(c.takeoversToEnd) == 0 && !c.isEnabled()
+	hasNothingToDo := !c.endsAnyTakeover() && !c.isEnabled()
 	if c.deleted || hasNothingToDo {
 		return nil
 	}

@@ -169,8 +169,10 @@ func (r *review) filterByLabels(
 		imageLabels := labelsByImage[r.rule.imageOf(d)]
 		if imageLabels.missing {
 			missing++
+			return false
 		}
-		return !imageLabels.missing && !r.rule.Labels(imageLabels.names)
+		isSelected := r.rule.Labels(imageLabels.names)
+		return !isSelected
 	})
 
 	if missing > 0 {

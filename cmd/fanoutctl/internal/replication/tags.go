@@ -51,7 +51,12 @@ func hasTagPatterns(f *catalogv1.TagFilter, include, exclude []string) bool {
 
 // containsAll reports whether list contains every element of wanted.
 func containsAll(list, wanted []string) bool {
-	return !slices.ContainsFunc(wanted, func(e string) bool { return !slices.Contains(list, e) })
+	for _, e := range wanted {
+		if !slices.Contains(list, e) {
+			return false
+		}
+	}
+	return true
 }
 
 // checkTags compares the rule's tag filters with subscribe.tags of its destination groups, for every image at
@@ -61,17 +66,7 @@ func (r *review) checkTags() {
 	destinationGroups := filter(r.fabric.groups, r.rule.sendsToGroup)
 	sourceGroups := filter(r.fabric.groups, r.rule.sendsFromGroup)
 
-	// filterAt returns the tag filter of a group for a repository, or nil if the group gets all tags of that
-	// repository. It caches the filters.
-	type key struct{ group, repository string }
-	filters := map[key]func(string) bool{}
-	filterAt := func(g view.Group, repository string) func(string) bool {
-		k := key{g.Group, repository}
-		if _, ok := filters[k]; !ok {
-			filters[k] = tagfilter.For(r.tagFilterOf(g), repository)
-		}
-		return filters[k]
-	}
+	filters := &tagFilterCache{review: r, filters: map[groupRepository]func(string) bool{}}
 
 	var extraRefs []string               // the images that only fanout would deliver
 	missingRefs := map[string][]string{} // the images that only the rule delivers, by group
@@ -82,16 +77,13 @@ func (r *review) checkTags() {
 
 		// The rule can only send a tag that passes its own filters, and that its source has subscribed to.
 		ruleSends := r.rule.Tag(ref.Tag)
-		sourceHasTag := !slices.ContainsFunc(sourceGroups, func(g view.Group) bool {
-			selects := filterAt(g, ref.Repository)
-			return selects != nil && !selects(ref.Tag)
-		})
+		sourceHasTag := filters.allSelect(sourceGroups, ref)
 
 		// A ref is extra if only fanout would deliver it. Without a known destination group, fanout would
 		// deliver every tag, so each tag that the rule omits is extra.
 		isExtra := !ruleSends && len(destinationGroups) == 0
 		for _, g := range destinationGroups {
-			selects := filterAt(g, ref.Repository)
+			selects := filters.get(g, ref.Repository)
 			switch {
 			case selects == nil:
 				// The group gets all tags.
@@ -102,10 +94,7 @@ func (r *review) checkTags() {
 			case selects(ref.Tag):
 				// The group subscribes to the tag. Its filter may stand for several of Harbor's rules, so the
 				// tag is extra only if none of those rules sends it.
-				sendsRef := func(other harborRule) bool {
-					return other.sendsToGroup(g) && other.Repository(ref.Repository) && other.Tag(ref.Tag)
-				}
-				isExtra = isExtra || !slices.ContainsFunc(r.rules, sendsRef)
+				isExtra = isExtra || !r.anyRuleSends(ref, g)
 			case ruleSends && sourceHasTag:
 				// The group's filter rejects a tag that the rule sends.
 				missingRefs[g.Group] = append(missingRefs[g.Group], ref.String())
@@ -122,6 +111,40 @@ func (r *review) checkTags() {
 		r.noteList("nobody would deliver %s to %s, whose subscribe.tags does not select it: "+
 			"change that at all agents there, and restart them", missingRefs[g.Group], g.Group)
 	}
+}
+
+// anyRuleSends reports whether any of Harbor's rules sends the ref to the group.
+func (r *review) anyRuleSends(ref catalog.Ref, g view.Group) bool {
+	return slices.ContainsFunc(r.rules, func(rule harborRule) bool {
+		return rule.sendsToGroup(g) && rule.Repository(ref.Repository) && rule.Tag(ref.Tag)
+	})
+}
+
+// tagFilterCache builds the tag filter of each group for each repository only once.
+type tagFilterCache struct {
+	review  *review
+	filters map[groupRepository]func(tag string) bool
+}
+
+type groupRepository struct{ group, repository string }
+
+// get returns the tag filter of a group for a repository, or nil if the group gets all tags of that repository.
+func (c *tagFilterCache) get(g view.Group, repository string) func(tag string) bool {
+	key := groupRepository{g.Group, repository}
+	if _, ok := c.filters[key]; !ok {
+		c.filters[key] = tagfilter.For(c.review.tagFilterOf(g), repository)
+	}
+	return c.filters[key]
+}
+
+// allSelect reports whether the tag of ref passes the filters of all the groups.
+func (c *tagFilterCache) allSelect(groups []view.Group, ref catalog.Ref) bool {
+	for _, g := range groups {
+		if selects := c.get(g, ref.Repository); selects != nil && !selects(ref.Tag) {
+			return false
+		}
+	}
+	return true
 }
 
 // sendsFromGroup reports whether the rule's source registry belongs to a member of the group.

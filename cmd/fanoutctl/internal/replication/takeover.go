@@ -146,26 +146,32 @@ func (s *state) supersededTakeovers(rule harborRule) []takeover {
 // overlappingTakeovers returns the takeovers that deliver images of the rule to its sites, whatever their
 // names are.
 func (s *state) overlappingTakeovers(rule harborRule) []takeover {
-	return filter(s.takeovers, func(t takeover) bool {
-		i := slices.IndexFunc(t.sites, rule.sendsTo)
-		switch {
-		case i < 0:
-			return false
-		case len(t.repositories) == 0:
-			// The takeover's repositories are not known, so only its name can be compared.
-			return t.isNamedAfter(rule)
-		case rules.OverlapPatterns(t.repositories, rule.patterns):
-			return true
-		}
+	return filter(s.takeovers, func(t takeover) bool { return s.takeoverOverlaps(t, rule) })
+}
 
-		// The patterns do not overlap, but the names at the site still can: the site may store a repository of
-		// the takeover under a name to which the rule writes. rename.New can't fail, because the site has
-		// validated its rename rules.
-		renames, _ := rename.New(s.fabric.renameRules[t.sites[i]])
-		return slices.ContainsFunc(s.repositories, func(repository string) bool {
-			isTakenOver := catalog.MatchPatterns(t.repositories, nil, repository)
-			return isTakenOver && rule.destinationNames[renames.Name(repository)]
-		})
+// takeoverOverlaps reports whether the takeover delivers images of the rule to one of the rule's sites.
+func (s *state) takeoverOverlaps(t takeover, rule harborRule) bool {
+	i := slices.IndexFunc(t.sites, rule.sendsTo)
+	if i < 0 {
+		return false
+	}
+	commonSite := t.sites[i]
+
+	if len(t.repositories) == 0 {
+		// The takeover's repositories are not known, so only its name can be compared.
+		return t.isNamedAfter(rule)
+	}
+	if rules.OverlapPatterns(t.repositories, rule.patterns) {
+		return true
+	}
+
+	// The patterns do not overlap, but the names at the site still can: the site may store a repository of
+	// the takeover under a name to which the rule writes. rename.New can't fail, because the site has
+	// validated its rename rules.
+	renames, _ := rename.New(s.fabric.renameRules[commonSite])
+	return slices.ContainsFunc(s.repositories, func(repository string) bool {
+		isTakenOver := catalog.MatchPatterns(t.repositories, nil, repository)
+		return isTakenOver && rule.destinationNames[renames.Name(repository)]
 	})
 }
 
