@@ -83,7 +83,7 @@ func (l *lossReport) comparePlan(before, after *plan.Plan) {
 	}
 }
 
-// successorsOf returns, for each wave of oldPlan, the index of the same wave in newPlan, or -1 if the wave is
+// successorsOf returns, for each wave of oldPlan, the index of the same wave in newPlan, or noWave if the wave is
 // gone. Waves are matched by name. A wave without a match counts as renamed if both of these are true:
 //   - newPlan has at least as many waves as oldPlan.
 //   - The wave at the same index in newPlan has a name that oldPlan lacks.
@@ -103,7 +103,7 @@ func successorsOf(oldPlan, newPlan *plan.Plan) []int {
 	return successors
 }
 
-// waveOf returns the index of the first wave that selects the group with the given path and values, or -1 if
+// waveOf returns the index of the first wave that selects the group with the given path and values, or noWave if
 // no wave does.
 func waveOf(p *plan.Plan, path string, values *catalogv1.GroupValues) int {
 	return slices.IndexFunc(p.Waves, func(w plan.Wave) bool {
