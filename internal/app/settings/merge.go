@@ -116,13 +116,19 @@ func (m *Merged) addGroups(stored Settings, req *adminv1.ApplySettingsRequest) {
 
 // hasKind reports whether s has a document of the given kind.
 func (s Settings) hasKind(kind string) bool {
-	return map[string]bool{
-		KindBudget: len(s.Budgets) > 0,
-		KindPolicy: len(s.Policies) > 0,
-		KindPlan:   len(s.Plans) > 0,
-		KindGroup:  len(s.Groups) > 0,
-		KindAccess: s.Access != nil,
-	}[kind]
+	switch kind {
+	case KindBudget:
+		return len(s.Budgets) > 0
+	case KindPolicy:
+		return len(s.Policies) > 0
+	case KindPlan:
+		return len(s.Plans) > 0
+	case KindGroup:
+		return len(s.Groups) > 0
+	case KindAccess:
+		return s.Access != nil
+	}
+	return false
 }
 
 // checkMergeable returns an error if the documents can't be merged. fanoutctl does not send such documents,
@@ -210,21 +216,27 @@ func namesOf[T interface{ GetName() string }](docs []T) map[string]bool {
 func requestsFor(next Settings, changes []*adminv1.SettingChange) *adminv1.CheckSettingsRequest {
 	req := &adminv1.CheckSettingsRequest{}
 	for _, c := range changes {
-		switch {
-		case c.Action == view.SettingUnchanged, c.Kind == KindGroup:
-		case c.Kind == KindBudget:
+		if c.Action == view.SettingUnchanged {
+			continue
+		}
+
+		switch c.Kind {
+		case KindBudget:
 			req.Budgets = &adminv1.SetBudgetsRequest{Budgets: next.Budgets}
-		case c.Kind == KindPolicy:
+		case KindPolicy:
 			req.Policies = &adminv1.SetPoliciesRequest{Policies: next.Policies}
-		case c.Kind == KindAccess:
+		case KindAccess:
 			req.Access = &adminv1.SetAccessRequest{Access: next.Access}
-		// The remaining cases are plans, which have one request each.
-		case c.Action == view.SettingDeleted:
-			// Deletions come first, to make room for new plans.
-			req.Plans = slices.Insert(req.Plans, 0, &adminv1.SetPlanRequest{Remove: []string{c.Name}})
-		default:
-			p, _ := next.findPlan(c.Name)
-			req.Plans = append(req.Plans, &adminv1.SetPlanRequest{File: p.Text, FileName: p.File})
+		case KindGroup:
+		// addGroups adds this request.
+		default: // each plan has its own request
+			if c.Action == view.SettingDeleted {
+				// Deletions come first, to make room for new plans.
+				req.Plans = slices.Insert(req.Plans, 0, &adminv1.SetPlanRequest{Remove: []string{c.Name}})
+			} else {
+				p, _ := next.findPlan(c.Name)
+				req.Plans = append(req.Plans, &adminv1.SetPlanRequest{File: p.Text, FileName: p.File})
+			}
 		}
 	}
 	return req

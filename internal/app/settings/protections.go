@@ -100,11 +100,7 @@ func (l *lossReport) compareGroupValues() {
 		before := g.before
 		after := g.after
 
-		hadNoLimit := before.GetKeep() == 0 // 0 keeps all images
-		hasLowerLimit := hadNoLimit || after.GetKeep() < before.GetKeep()
-		keepsFewer := after.GetKeep() > 0 && hasLowerLimit
-		// Report a lower limit only if subscribe.keep was set before, even to 0. It is nil if it was not set.
-		if before.Keep != nil && keepsFewer {
+		if lowersKeep(before, after) {
 			l.addForGroup(g, "subscribe.keep is no longer %d but %d; older images are removed", before.GetKeep(), after.GetKeep())
 		}
 		if before.GetKeep() > 0 && after.GetKeep() == 0 {
@@ -147,6 +143,17 @@ func (l *lossReport) comparePullRules(before, after []*catalogv1.GroupConfig) {
 			l.addForGroup(g, "pull.login no longer requires a login for %s", phrase.List(lost, maxNamed))
 		}
 	}
+}
+
+// lowersKeep reports whether subscribe.keep was set, and now keeps fewer images.
+func lowersKeep(before, after *catalogv1.GroupValues) bool {
+	const keepAll = 0
+
+	wasSet := before.Keep != nil
+	if !wasSet || after.GetKeep() == keepAll {
+		return false
+	}
+	return before.GetKeep() == keepAll || after.GetKeep() < before.GetKeep()
 }
 
 // limitsRepositories reports whether a group subscribes only to some repositories.

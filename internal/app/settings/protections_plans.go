@@ -11,6 +11,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/plan"
 )
 
+// noWave is the index of a wave that does not exist, as slices.IndexFunc returns it.
+const noWave = -1
+
 // comparePlans reports the protections that the plans for rollouts lose. It also examines unchanged plans,
 // since a change of labels can move groups between their waves.
 func (l *lossReport) comparePlans(before, after Settings) {
@@ -35,7 +38,7 @@ func (l *lossReport) comparePlans(before, after Settings) {
 func (l *lossReport) comparePlan(before, after *plan.Plan) {
 	successors := successorsOf(before, after)
 	for i, oldWave := range before.Waves {
-		if successors[i] < 0 {
+		if successors[i] == noWave {
 			l.add("plan %s no longer has the wave %s", before.Name, oldWave.Name)
 			continue
 		}
@@ -55,8 +58,13 @@ func (l *lossReport) comparePlan(before, after *plan.Plan) {
 		}
 	}
 
-	// Find the groups that move to an earlier wave. hadGroups and hasGroups are sets of the indexes of waves
-	// that select a group, in the old and in the new plan.
+	l.compareWaveGroups(before, after, successors)
+}
+
+// compareWaveGroups reports the groups that move to an earlier wave, and the waves that have lost all their
+// groups. successors is the result of successorsOf.
+func (l *lossReport) compareWaveGroups(before, after *plan.Plan, successors []int) {
+	// These are the indexes of the waves that select a group, in the old and in the new plan.
 	hadGroups := map[int]bool{}
 	hasGroups := map[int]bool{}
 	for _, g := range l.groups {
@@ -64,7 +72,7 @@ func (l *lossReport) comparePlan(before, after *plan.Plan) {
 		newWaveIndex := waveOf(after, g.path, g.after)
 		hadGroups[oldWaveIndex] = true
 		hasGroups[newWaveIndex] = true
-		if oldWaveIndex < 0 || newWaveIndex < 0 {
+		if oldWaveIndex == noWave || newWaveIndex == noWave {
 			continue
 		}
 
@@ -77,7 +85,7 @@ func (l *lossReport) comparePlan(before, after *plan.Plan) {
 	}
 
 	for i, successor := range successors {
-		if successor >= 0 && hadGroups[i] && !hasGroups[successor] {
+		if successor != noWave && hadGroups[i] && !hasGroups[successor] {
 			l.add("plan %s: wave %s no longer has a group", before.Name, before.Waves[i].Name)
 		}
 	}
@@ -95,8 +103,8 @@ func successorsOf(oldPlan, newPlan *plan.Plan) []int {
 	successors := make([]int, len(oldPlan.Waves))
 	for i, w := range oldPlan.Waves {
 		successors[i] = index(newPlan, w.Name)
-		mayBeRenamed := successors[i] < 0 && len(newPlan.Waves) >= len(oldPlan.Waves)
-		if mayBeRenamed && index(oldPlan, newPlan.Waves[i].Name) < 0 {
+		mayBeRenamed := successors[i] == noWave && len(newPlan.Waves) >= len(oldPlan.Waves)
+		if mayBeRenamed && index(oldPlan, newPlan.Waves[i].Name) == noWave {
 			successors[i] = i
 		}
 	}
@@ -203,6 +211,7 @@ func isAsStrict(newCheck, oldCheck *catalogv1.Check) bool {
 	sameQuestion := newCheck.GetUrl() == oldCheck.GetUrl() && newCheck.GetQuery() == oldCheck.GetQuery()
 	sameConditions := newCheck.GetSuccessCondition() == oldCheck.GetSuccessCondition() &&
 		newCheck.GetFailureCondition() == oldCheck.GetFailureCondition()
-	hasStrictCounts := max(newCheck.GetCount(), 1) >= oldCheck.GetCount() && newCheck.GetFailureLimit() <= oldCheck.GetFailureLimit()
-	return sameQuestion && sameConditions && hasStrictCounts
+	needsAsManyAnswers := max(newCheck.GetCount(), 1) >= oldCheck.GetCount()
+	toleratesNoMoreFailures := newCheck.GetFailureLimit() <= oldCheck.GetFailureLimit()
+	return sameQuestion && sameConditions && needsAsManyAnswers && toleratesNoMoreFailures
 }

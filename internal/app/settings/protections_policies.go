@@ -36,9 +36,10 @@ func rulesOf(policies []*catalogv1.Policy) (rules []policyRule) {
 
 // ruleOf returns the rule for the pattern text of the policy p.
 func ruleOf(text string, p *catalogv1.Policy) policyRule {
-	// Appending "*" lets the search find the end of a pattern that has no wildcard.
-	firstWildcard := strings.IndexAny(text+"*", `*?[{\`)
-	literal := text[:firstWildcard]
+	literal := text
+	if firstWildcard := strings.IndexAny(text, `*?[{\`); firstWildcard >= 0 {
+		literal = text[:firstWildcard]
+	}
 	return policyRule{
 		pattern:      text,
 		alternatives: pattern.Alternatives(text),
@@ -134,12 +135,7 @@ func (l *lossReport) comparePolicies(before, after []*catalogv1.Policy) {
 
 // describeShared names the repositories that match both rules, and none of the patterns in excluded.
 func (n *comparisonCounter) describeShared(oldRule, newRule policyRule, excluded []string) string {
-	text := "the part of " + oldRule.pattern + " that matches " + newRule.pattern
-	if covers([]string{newRule.pattern}, oldRule.pattern) {
-		text = oldRule.pattern
-	} else if covers([]string{oldRule.pattern}, newRule.pattern) {
-		text = newRule.pattern
-	}
+	text := describeIntersection(oldRule.pattern, newRule.pattern)
 
 	isIrrelevant := func(p string) bool { return !n.overlap(newRule, ruleOf(p, nil)) }
 	except := slices.DeleteFunc(slices.Clone(excluded), isIrrelevant)
@@ -148,6 +144,17 @@ func (n *comparisonCounter) describeShared(oldRule, newRule policyRule, excluded
 	}
 	slices.Sort(except)
 	return text + " (except " + phrase.List(slices.Compact(except), maxNamed) + ")"
+}
+
+// describeIntersection names the repositories that match both patterns.
+func describeIntersection(oldPattern, newPattern string) string {
+	if covers([]string{newPattern}, oldPattern) {
+		return oldPattern
+	}
+	if covers([]string{oldPattern}, newPattern) {
+		return newPattern
+	}
+	return "the part of " + oldPattern + " that matches " + newPattern
 }
 
 // policyLosses describes the protections that a repository loses if newPolicy applies to it in place of
@@ -176,9 +183,11 @@ func policyLosses(oldPolicy, newPolicy *catalogv1.Policy) (lost []string) {
 	// a protection.
 	oldMaxFreeze := oldPolicy.GetMaxFreeze().AsDuration()
 	newMaxFreeze := newPolicy.GetMaxFreeze().AsDuration()
+	losesLimit := newMaxFreeze == 0
+	raisesLimit := oldMaxFreeze > 0 && newMaxFreeze > oldMaxFreeze
 	switch {
 	case oldMaxFreeze == newMaxFreeze:
-	case newMaxFreeze == 0, oldMaxFreeze > 0 && newMaxFreeze > oldMaxFreeze: // a freeze may last longer than before
+	case losesLimit, raisesLimit:
 		lost = append(lost, fmt.Sprintf("no longer passes a freeze after %s; a freeze can delay a fix for longer", durationText(oldMaxFreeze)))
 	default:
 		lost = append(lost, fmt.Sprintf("no longer waits for a freeze that lasts more than %s", durationText(newMaxFreeze)))

@@ -245,31 +245,44 @@ func splitDocuments(name string, data []byte) (docs []document, err error) {
 
 		var root yaml.Node
 		if err := yaml.Unmarshal(doc.text, &root); err != nil {
-			// Prefer a more precise explanation than the parser's: missing quotes, or a character that only
-			// looks like ASCII.
-			line, what := textfile.YAMLError(err)
-			if invalid := textfile.FindUnquoted(doc.text); invalid != nil {
-				line = invalid.Line
-				what = invalid.Text
-			} else if invalid := textfile.FindLookalike(doc.text); invalid != nil {
-				line = invalid.Line
-				what = invalid.Text
-			}
+			line, what := explainYAMLError(doc.text, err)
 			return nil, fmt.Errorf("%s:%d: is not valid YAML: %s", name, doc.linesBefore+max(line, 1), what)
 		}
 		if len(root.Content) == 0 || root.Content[0].ShortTag() == "!!null" {
 			continue
 		}
 
-		// Find the value of the key "kind". The content of a YAML mapping alternates between keys and values.
 		top := root.Content[0]
-		for i := 0; i+1 < len(top.Content) && top.Kind == yaml.MappingNode; i += 2 {
-			if top.Content[i].Value == "kind" {
-				doc.kind = top.Content[i+1].Value
-			}
-		}
+		doc.kind = kindOfDocument(top)
 		doc.line = doc.linesBefore + top.Line
 		docs = append(docs, doc)
 	}
 	return docs, nil
+}
+
+// explainYAMLError returns the line and the reason why the parser has refused text with err. It prefers a more
+// precise explanation than the parser's: missing quotes, or a character that only looks like ASCII.
+func explainYAMLError(text []byte, err error) (line int, what string) {
+	if invalid := textfile.FindUnquoted(text); invalid != nil {
+		return invalid.Line, invalid.Text
+	}
+	if invalid := textfile.FindLookalike(text); invalid != nil {
+		return invalid.Line, invalid.Text
+	}
+	return textfile.YAMLError(err)
+}
+
+// kindOfDocument returns the value of the last key "kind" in the top node of a document, or "" if it has none.
+func kindOfDocument(top *yaml.Node) (kind string) {
+	if top.Kind != yaml.MappingNode {
+		return ""
+	}
+
+	// The content of a mapping alternates between keys and values.
+	for i := 0; i+1 < len(top.Content); i += 2 {
+		if top.Content[i].Value == "kind" {
+			kind = top.Content[i+1].Value
+		}
+	}
+	return kind
 }

@@ -48,7 +48,11 @@ func Own(settings *catalogv1.GroupSettings) *catalogv1.GroupValues {
 	if settings.GetOwn() != nil {
 		return settings.GetOwn()
 	}
+	return ownFromSettings(settings)
+}
 
+// ownFromSettings returns the values of settings that differ from the defaults. It ignores the field Own.
+func ownFromSettings(settings *catalogv1.GroupSettings) *catalogv1.GroupValues {
 	values := &catalogv1.GroupValues{Labels: settings.GetLabels(), Tags: settings.GetSubscribe().GetTags()}
 	sub := settings.GetSubscribe()
 	if sub != nil && !slices.Equal(sub.GetRepositories(), []string{allRepositories}) {
@@ -151,8 +155,9 @@ func withValues(s *catalogv1.GroupSettings, v *catalogv1.GroupValues) *catalogv1
 // withOwn sets s.Own to own, which holds the values of the configuration, and returns s. If headquarters has
 // changed nothing, s itself shows these values, so s.Own is set to nil instead.
 func withOwn(s *catalogv1.GroupSettings, own *catalogv1.GroupValues) *catalogv1.GroupSettings {
-	s.Own = nil
-	if !proto.Equal(Own(s), own) {
+	if proto.Equal(ownFromSettings(s), own) {
+		s.Own = nil
+	} else {
 		s.Own = own
 	}
 	return s
@@ -230,14 +235,18 @@ func Labels(snap *catalog.Snapshot, topGroup string, next *catalogv1.GroupConfig
 	top := &catalogv1.Group{Path: topGroup, Labels: snap.Settings().GetLabels(), Own: Own(snap.Settings())}
 
 	for _, g := range slices.AppendSeq([]*catalogv1.Group{top}, snap.Groups()) {
-		labels[g.GetPath()] = g.GetLabels()
-		// A group that reports no own values is too old to apply the documents, so it keeps its reported
-		// labels.
-		if g.GetOwn() != nil {
-			labels[g.GetPath()] = Resolve(g.GetOwn(), next, g.GetPath()).GetLabels()
-		}
+		labels[g.GetPath()] = labelsUnder(next, g)
 	}
 	return labels
+}
+
+// labelsUnder returns the labels that the group g has under the given documents.
+func labelsUnder(documents *catalogv1.GroupConfigs, g *catalogv1.Group) map[string]string {
+	// A group that reports no own values is too old to apply the documents, so it keeps its reported labels.
+	if g.GetOwn() == nil {
+		return g.GetLabels()
+	}
+	return Resolve(g.GetOwn(), documents, g.GetPath()).GetLabels()
 }
 
 // HasGrandparent reports whether there is a group above the parent of a group.

@@ -52,40 +52,56 @@ func (l *list) addOutage(g *group, outages map[string]int) bool {
 
 	// Case 3: the outage of the parent explains the silence, unless g was down before that outage began.
 	parent := l.parentInTree(g)
-	if i, isParentDown := outages[parent]; isParentDown {
-		outageStart := l.problems[i].Since
-		hasBothTimes := outageStart != nil && g.LastContact != nil
-		wasDownBefore := hasBothTimes && outageStart.Sub(g.LastContact.AsTime()) > sameOutageTolerance
-		if !wasDownBefore {
-			outages[g.Group] = i
-			l.markAffected(i, g.Group)
-			// NoFallback means that g could have bypassed its parent if a setting had allowed that. So suggest
-			// the setting.
-			if g.NoFallback && l.problems[i].Subject.Group == parent {
-				l.problems[i].suggestFallback()
-			}
-			return true
+	if i, isParentDown := outages[parent]; isParentDown && !wasDownBefore(g, l.problems[i].Since) {
+		outages[g.Group] = i
+		l.markAffected(i, g.Group)
+		// NoFallback means that g could have bypassed its parent if a setting had allowed that. So suggest
+		// the setting.
+		if g.NoFallback && l.problems[i].Subject.Group == parent {
+			l.problems[i].suggestFallback()
 		}
+		return true
 	}
 
 	// Case 4: after an election, g may be healthy although it has not reported to the new leader yet.
-	allAwaited := !slices.ContainsFunc(g.Members, func(s *site) bool { return !IsAwaited(s) })
-	if allAwaited {
+	if areAllAwaited(g.Members) {
 		waitingGroup := cmp.Or(parent, g.Group)
 		outages[g.Group] = l.add(awaitedReportsProblem(waitingGroup, g.Members[0]))
 		l.markAffected(outages[g.Group], g.Group)
 		return true
 	}
 
-	// Case 5: g has an outage of its own. Normally the problem of the first member stands for it. If g has
-	// several members, and one of them is silent for an unknown reason, the subject is the group instead.
-	// IsDown has checked that g has a member.
-	p := siteStateProblem(g.Members[0], g.Group)
-	if len(g.Members) > 1 && slices.ContainsFunc(g.Members, IsOnlySilent) {
-		p = groupStateProblem(g)
-	}
-	outages[g.Group] = l.add(p)
+	// Case 5: g has an outage of its own.
+	outages[g.Group] = l.add(ownOutageProblem(g))
 	return true
+}
+
+// wasDownBefore reports whether g became silent clearly before an outage began. It returns false if either time
+// is unknown.
+func wasDownBefore(g *group, outageStart *time.Time) bool {
+	if outageStart == nil || g.LastContact == nil {
+		return false
+	}
+	return outageStart.Sub(g.LastContact.AsTime()) > sameOutageTolerance
+}
+
+// areAllAwaited reports whether a new leader still waits for the first report of each of the sites.
+func areAllAwaited(sites []*site) bool {
+	for _, s := range sites {
+		if !IsAwaited(s) {
+			return false
+		}
+	}
+	return true
+}
+
+// ownOutageProblem returns the problem that stands for the outage of g, which must have a member. Its subject is
+// the group if one of several members is silent for an unknown reason, and otherwise the first member.
+func ownOutageProblem(g *group) Problem {
+	if len(g.Members) > 1 && slices.ContainsFunc(g.Members, IsOnlySilent) {
+		return groupStateProblem(g)
+	}
+	return siteStateProblem(g.Members[0], g.Group)
 }
 
 // downgradeAllowedOutages lowers the severity of an outage to Advice if the setting maxOffline allows all of its

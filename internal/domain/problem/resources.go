@@ -31,13 +31,16 @@ func diskProblems(s *site) (out []Problem) {
 	dataFull := Condition(s, cause.DiskFull) != nil
 	registryFull := Condition(s, cause.RegistryDisk, cause.ImageDoesNotFit) != nil
 	if isSameDisk {
-		dataFull = dataFull || registryFull
+		if dataFull || registryFull {
+			return nil
+		}
+		return OfDisk(dataDisk)
 	}
 
 	if !dataFull {
 		out = OfDisk(dataDisk)
 	}
-	if !registryFull && !isSameDisk {
+	if !registryFull {
 		out = append(out, lowDiskProblems(registryDisk, cause.RegistryDiskLow, "its registry's disk")...)
 	}
 	return out

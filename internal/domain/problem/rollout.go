@@ -237,23 +237,28 @@ func (l *list) addRollout(r Rollout) {
 
 	l.addStillRunning(r, p)
 
-	// The remaining problems explain why an active rollout waits.
-	if r.Ended {
-		return
+	if !r.Ended {
+		l.addWaitingRollout(r, p)
 	}
+}
 
+// addWaitingRollout adds the reason why an active rollout does not continue by itself, if there is one. p has the
+// fields that all problems of the rollout share.
+func (l *list) addWaitingRollout(r Rollout, p Problem) {
 	// An agent below headquarters sees only its own region, so the top group of its tree has a parent.
 	groups := l.Tree.GetGroups()
 	isRegion := len(groups) > 0 && grouppath.Parent(groups[0].GetGroup()) != ""
 	waitsOutsideRegion := isRegion && len(l.filterInTree(slices.Concat(r.Awaited, r.Failed))) == 0
-	switch {
-	case waitsOutsideRegion:
+	if waitsOutsideRegion {
 		// No group of this region is awaited or has failed. A wait for another region or for an approval at
 		// headquarters is no problem here. So list only the region's own groups whose health is unknown.
 		isElsewhere := func(x UnknownHealth) bool { return len(l.filterInTree([]string{x.Group})) == 0 }
 		r.UnknownHealth = slices.DeleteFunc(slices.Clone(r.UnknownHealth), isElsewhere)
 		l.addUnknownHealth(r, p)
 		return
+	}
+
+	switch {
 	case r.Phase == catalog.RolloutAwaitingApproval:
 		p.Cause = cause.RolloutApproval
 		p.Command = "fanoutctl rollout approve " + r.ID

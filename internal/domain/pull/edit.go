@@ -58,41 +58,58 @@ func (e Edit) Apply(t Table) (*catalogv1.Change, error) {
 	}
 
 	name := e.Request.GetName()
-	verb := e.Request.GetVerb()
 	account := proto.CloneOf(t.Account(name))
-	_, wasRevoked := t.revokedUntil[name]
-	endsRotation := verb == Finish || verb == Abort
-
-	switch {
-	case account != nil && e.hasAddedSecretTo(account):
-		// The request repeats a Create or a Rotate that has succeeded.
-		return nil, nil
-	case account == nil && verb == Revoke && wasRevoked:
-		// The request repeats a Revoke that has succeeded.
-		return nil, nil
-	case account == nil && verb != Create:
-		return nil, status.Errorf(codes.NotFound, "there is no pull account %s; see 'fanoutctl pull-account list'", name)
-	case account != nil && verb == Create:
-		return nil, status.Errorf(codes.AlreadyExists, "the pull account %s exists; change it with 'fanoutctl pull-account "+
-			"update', or give it a new secret with 'fanoutctl pull-account rotate'", name)
-	case verb == Rotate && len(account.GetSecrets()) > 1:
-		return nil, status.Errorf(codes.FailedPrecondition, "%s has two secrets; when no client uses the older one any more, "+
-			"end it with 'fanoutctl pull-account rotate --finish'; if the newer one is lost, withdraw it with --abort", name)
-	case endsRotation && len(account.GetSecrets()) == 1:
-		// No rotation is in progress, so there is nothing to end.
-		return nil, nil
-	case verb == Finish:
-		olderSecret := account.GetSecrets()[0]
-		return e.revocationChange(olderSecret.GetCreatedAt().AsTime()), nil
-	case verb == Abort:
-		// Remove the newer secret from the list, since a revocation would also end the older secret.
-		account.Secrets = account.Secrets[:1]
-	case verb == Revoke:
-		return e.revocationChange(e.nextTime(t)), nil
+	if account == nil {
+		return e.applyToMissingAccount(t)
+	}
+	if e.hasAddedSecretTo(account) {
+		return nil, nil // the request repeats a Create or a Rotate that has succeeded
 	}
 
-	// What remains is a Create, an Update, a Rotate or an Abort.
-	return e.storeChange(t, account)
+	secretCount := len(account.GetSecrets())
+	switch e.Request.GetVerb() {
+	case Create:
+		return nil, status.Errorf(codes.AlreadyExists, "the pull account %s exists; change it with 'fanoutctl pull-account "+
+			"update', or give it a new secret with 'fanoutctl pull-account rotate'", name)
+	case Rotate:
+		if secretCount > 1 {
+			return nil, status.Errorf(codes.FailedPrecondition, "%s has two secrets; when no client uses the older one any more, "+
+				"end it with 'fanoutctl pull-account rotate --finish'; if the newer one is lost, withdraw it with --abort", name)
+		}
+		return e.storeChange(t, account)
+	case Finish:
+		if secretCount == 1 {
+			return nil, nil // no rotation is in progress
+		}
+		olderSecret := account.GetSecrets()[0]
+		return e.revocationChange(olderSecret.GetCreatedAt().AsTime()), nil
+	case Abort:
+		if secretCount == 1 {
+			return nil, nil // no rotation is in progress
+		}
+		// Remove the newer secret from the list, since a revocation would also end the older secret.
+		account.Secrets = account.Secrets[:1]
+		return e.storeChange(t, account)
+	case Revoke:
+		return e.revocationChange(e.nextTime(t)), nil
+	default: // Update
+		return e.storeChange(t, account)
+	}
+}
+
+// applyToMissingAccount is the part of Apply for an account that t does not have.
+func (e Edit) applyToMissingAccount(t Table) (*catalogv1.Change, error) {
+	name := e.Request.GetName()
+	verb := e.Request.GetVerb()
+	if verb == Create {
+		return e.storeChange(t, nil)
+	}
+
+	_, wasRevoked := t.revokedUntil[name]
+	if verb == Revoke && wasRevoked {
+		return nil, nil // the request repeats a Revoke that has succeeded
+	}
+	return nil, status.Errorf(codes.NotFound, "there is no pull account %s; see 'fanoutctl pull-account list'", name)
 }
 
 // validate returns an error for a request that is invalid regardless of the contents of the table.

@@ -109,11 +109,18 @@ func LosesLogins(old, next *catalogv1.Access) bool {
 	_ = proto.Unmarshal(old.GetGroupConfigs(), &oldConfigs)
 	_ = proto.Unmarshal(next.GetGroupConfigs(), &nextConfigs)
 
-	return slices.ContainsFunc(oldConfigs.GetConfigs(), func(c *catalogv1.GroupConfig) bool {
-		isSame := func(other *catalogv1.GroupConfig) bool {
-			return slices.Equal(c.GetGroups(), other.GetGroups()) && proto.Equal(c.GetPull(), other.GetPull())
+	for _, c := range oldConfigs.GetConfigs() {
+		if RequiresLogin(c.GetPull()) && !containsSameRules(&nextConfigs, c) {
+			return true
 		}
-		return RequiresLogin(c.GetPull()) && !slices.ContainsFunc(nextConfigs.GetConfigs(), isSame)
+	}
+	return false
+}
+
+// containsSameRules reports whether one of the documents has the same groups and the same section "pull" as c.
+func containsSameRules(documents *catalogv1.GroupConfigs, c *catalogv1.GroupConfig) bool {
+	return slices.ContainsFunc(documents.GetConfigs(), func(other *catalogv1.GroupConfig) bool {
+		return slices.Equal(c.GetGroups(), other.GetGroups()) && proto.Equal(c.GetPull(), other.GetPull())
 	})
 }
 
@@ -190,13 +197,20 @@ func (r Rules) NeedsLogin(repository string) bool {
 // RequiresLoginInProject reports whether any repository of a project needs a login, including repositories
 // that do not exist yet.
 func (r Rules) RequiresLoginInProject(project string) bool {
-	reachesProject := func(p string) bool {
-		return slices.ContainsFunc(pattern.Alternatives(p), func(alternative string) bool {
-			return pattern.Overlap(alternative, project+"/**")
-		})
-	}
 	isPrivate := r.Private && !slices.Contains(r.PublicProjects, project)
-	return isPrivate || slices.ContainsFunc(r.Login, reachesProject)
+	return isPrivate || reachesSubtree(r.Login, project)
+}
+
+// reachesSubtree reports whether one of the patterns can match path, or a name below it.
+func reachesSubtree(patterns []string, path string) bool {
+	for _, p := range patterns {
+		for _, alternative := range pattern.Alternatives(p) {
+			if pattern.Overlap(alternative, path+"/**") {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // AlwaysNeedsLogin reports whether a repository needs a login even if its project is public.

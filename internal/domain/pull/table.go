@@ -13,7 +13,6 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/internal/names/pattern"
 	"github.com/fanout-io/fanout/internal/names/revocation"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -190,17 +189,11 @@ func Narrow(access *catalogv1.Access, group string) *catalogv1.Access {
 		return access
 	}
 
-	reachesSubtree := func(p string) bool {
-		return slices.ContainsFunc(pattern.Alternatives(p), func(alternative string) bool {
-			return pattern.Overlap(alternative, group+"/**")
-		})
-	}
-
 	t := TableOf(access)
 	narrowed := proto.CloneOf(access)
 	narrowed.PullHashes = nil
 	for _, a := range t.Accounts {
-		if slices.ContainsFunc(a.GetGroups(), reachesSubtree) {
+		if reachesSubtree(a.GetGroups(), group) {
 			narrowed.PullHashes = append(narrowed.PullHashes, t.hashesOf(a)...)
 		}
 	}
@@ -210,7 +203,7 @@ func Narrow(access *catalogv1.Access, group string) *catalogv1.Access {
 // WithoutAccounts returns an access table without the pull accounts, their hashes and the public projects. It
 // is for callers that need only the roles. The argument is not modified.
 func WithoutAccounts(access *catalogv1.Access) *catalogv1.Access {
-	if len(access.GetPull())+len(access.GetPullHashes()) == 0 {
+	if len(access.GetPull()) == 0 && len(access.GetPullHashes()) == 0 {
 		return access
 	}
 	access = proto.CloneOf(access)
@@ -225,16 +218,7 @@ func WithoutAccounts(access *catalogv1.Access) *catalogv1.Access {
 // A project that was private before a restore is withheld: it counts as private although Harbor lists it in
 // public. The project stays withheld until a later call omits it from public.
 func (t Table) WithProjects(public []string) (_ Table, leftOut []string) {
-	public = slices.Compact(slices.Sorted(slices.Values(public)))
-	size := 0
-	for i, project := range public {
-		size += len(project) + 2 // protobuf adds a tag and a length
-		if size > maxProjectBytes {
-			leftOut = public[i:]
-			public = public[:i]
-			break
-		}
-	}
+	public, leftOut = splitAtSizeLimit(slices.Compact(slices.Sorted(slices.Values(public))))
 
 	before := t
 	t.PublicProjects = nil
@@ -251,6 +235,18 @@ func (t Table) WithProjects(public []string) (_ Table, leftOut []string) {
 		}
 	}
 	return t, leftOut
+}
+
+// splitAtSizeLimit returns the first projects, which fit into maxProjectBytes, and the remaining ones.
+func splitAtSizeLimit(projects []string) (fitting, leftOut []string) {
+	size := 0
+	for i, project := range projects {
+		size += len(project) + 2 // protobuf adds a tag and a length
+		if size > maxProjectBytes {
+			return projects[:i], projects[i:]
+		}
+	}
+	return projects, nil
 }
 
 // RestoreProjects copies the public projects of saved into access, and marks them as restored. saved is a

@@ -174,16 +174,10 @@ func (c repoChecker) checkDeletesRequired() Finding {
 	}
 
 	consequence := "delivers them again"
-	fix := "set drift.deleted: accept in the agent's configuration"
 	if drift == "report" {
 		consequence = "reports them as drift"
 	}
-	if keep > 0 {
-		fix = "delete the rule, since subscribe.keep already removes old images, or add the rule " +
-			c.ruleRetainingNewest(keep).describeAsNew()
-	} else if retained > 0 {
-		fix += fmt.Sprintf(", or subscribe.keep: %d", retained)
-	}
+	fix := c.deletesRequiredFix(retained)
 
 	return Finding{
 		Fix: fix,
@@ -191,6 +185,20 @@ func (c repoChecker) checkDeletesRequired() Finding {
 			"the rule %s deletes images that this site must have, and after each run the agent %s%s", c.deletingRule(), consequence,
 			c.attachedNote()),
 	}
+}
+
+// deletesRequiredFix returns the fix for checkDeletesRequired. retained is the number of images that are safe.
+func (c repoChecker) deletesRequiredFix(retained int) string {
+	if keep := c.cfg.Subscribe.Keep; keep > 0 {
+		return "delete the rule, since subscribe.keep already removes old images, or add the rule " +
+			c.ruleRetainingNewest(keep).describeAsNew()
+	}
+
+	fix := "set drift.deleted: accept in the agent's configuration"
+	if retained > 0 {
+		fix += fmt.Sprintf(", or subscribe.keep: %d", retained)
+	}
+	return fix
 }
 
 // checkRetainsTooFew finds a rule that retains fewer images than subscribe.keep asks for, at a site that
@@ -215,18 +223,23 @@ func (c repoChecker) checkDeletesNewest() Finding {
 		return Finding{}
 	}
 
-	consequence := "the agent delivers it again after each run"
-	if c.cfg.Headquarters() {
-		consequence = "new sites do not get it"
-		if c.cfg.Publish.Deletes == "propagate" {
-			consequence = "the deletion is propagated to all sites"
-		}
-	}
+	consequence := c.consequenceOfDeletion()
 	return Finding{
 		Fix: "add the rule " + c.ruleRetainingNewest(1).describeAsNew(),
 		Problem: fmt.Sprintf(
 			"the rule %s can delete the newest image of a repository, and then %s%s", c.deletingRule(), consequence, c.attachedNote()),
 	}
+}
+
+// consequenceOfDeletion describes what happens after a rule has deleted the newest image at this site.
+func (c repoChecker) consequenceOfDeletion() string {
+	if !c.cfg.Headquarters() {
+		return "the agent delivers it again after each run"
+	}
+	if c.cfg.Publish.Deletes == "propagate" {
+		return "the deletion is propagated to all sites"
+	}
+	return "new sites do not get it"
 }
 
 // ownTags returns examples of the tags that fanout may add to the repository. They always include a pin,
@@ -261,7 +274,7 @@ func (c repoChecker) ownTagsFinding(r rule, effect, fix string) Finding {
 // stay. Or the rules may delete these tags.
 func (c repoChecker) checkOwnTagsRetained() Finding {
 	var effects, fixes []string
-	countsOwnTags := func(blamedRule rule) bool { return blamedRule.retainsByCount() && blamedRule.selects(c.ownTags()...) }
+	countsOwnTags := func(r rule) bool { return r.retainsByCount() && r.selects(c.ownTags()...) }
 	blamedRule, counted := findRule(c.retention, countsOwnTags)
 	if counted && c.minRetainedCount() < unlimited {
 		effects = append(effects, "counts")
@@ -382,10 +395,14 @@ func (c repoChecker) checkUserTagsImmutable() Finding {
 		}
 	}
 
-	// The rule blocks no move. It may still block the deletion of a tag, by a rollback, by subscribe.keep or
-	// by a purge.
+	return c.checkDeletionsBlocked()
+}
+
+// checkDeletionsBlocked finds a rule for immutable tags that blocks the deletion of a user's tag: by a rollback,
+// by subscribe.keep or by a purge.
+func (c repoChecker) checkDeletionsBlocked() Finding {
 	tags := slices.Concat(c.Images...)
-	r, found = findSelecting(c.immutable, tags...)
+	r, found := findSelecting(c.immutable, tags...)
 	switch {
 	case !found:
 		return Finding{}
