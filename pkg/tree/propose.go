@@ -375,7 +375,8 @@ func (l *leadership) commitEntry(proposals []*proposal) {
 	}
 }
 
-// commitError wraps an error of applyAll in the error that says whether the proposals may be repeated.
+// commitError wraps an error of applyAll in ErrNotRoot if the proposals may be repeated, and otherwise in
+// ErrUnknownOutcome.
 func commitError(err error, partlyCommitted bool) error {
 	if neverLogged(err) && !partlyCommitted {
 		return fmt.Errorf("%w: %w", ErrNotRoot, err)
