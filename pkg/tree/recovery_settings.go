@@ -159,10 +159,12 @@ func isSameVersion(x, y *catalogv1.Access) bool {
 // differsInOrigins reports whether two access tables have the same version but different origins. That means
 // that this group or its parent has merged newer settings into the table, or has given up such settings.
 func differsInOrigins(received, stored *catalogv1.Access) bool {
-	sameOrigin := func(x, y *catalogv1.Access) bool {
-		return proto.Equal(&catalogv1.Access{Origins: x.GetOrigins()}, &catalogv1.Access{Origins: y.GetOrigins()})
+	if !isSameVersion(received, stored) {
+		return false
 	}
-	return isSameVersion(received, stored) && !sameOrigin(received, stored)
+	receivedOrigins := &catalogv1.Access{Origins: received.GetOrigins()}
+	storedOrigins := &catalogv1.Access{Origins: stored.GetOrigins()}
+	return !proto.Equal(receivedOrigins, storedOrigins)
 }
 
 // takeRevocations repeats the revocations in the child's table that this group still lacks after takeSettings.
