@@ -118,19 +118,27 @@ func (s *AccessHandlers) createToken(
 	}
 	s.Events.Normal("TokenCreated", "", fmt.Sprintf("%s may join %s, by %s", token.GetSite(), token.GetGroup(), actor))
 
-	if token.GetStandby() {
-		resp.Warnings = []string{token.GetSite() + " gets the keys of headquarters: its certificate authority and its signing key. " +
-			"Protect that machine as you protect headquarters."}
-	}
+	resp.Warnings = newTokenWarnings(table, token)
+	return resp, nil
+}
+
+// newTokenWarnings returns the warning, if any, for the creator of a join token. table is the access table.
+func newTokenWarnings(table *catalogv1.Access, token *catalogv1.JoinToken) []string {
 	if user := token.GetUser(); user != "" {
 		groups, viewsAll := access.Views(table, access.Person{Name: user})
 		if access.Open(table) {
-			resp.Warnings = []string{"No roles apply, so " + user + " may do everything. See docs/security.md."}
-		} else if !viewsAll && len(groups) == 0 {
-			resp.Warnings = []string{user + " has no role yet. Add one to the access file, and run 'fanoutctl apply -f FILE'."}
+			return []string{"No roles apply, so " + user + " may do everything. See docs/security.md."}
+		}
+		if !viewsAll && len(groups) == 0 {
+			return []string{user + " has no role yet. Add one to the access file, and run 'fanoutctl apply -f FILE'."}
 		}
 	}
-	return resp, nil
+
+	if token.GetStandby() {
+		return []string{token.GetSite() + " gets the keys of headquarters: its certificate authority and its signing key. " +
+			"Protect that machine as you protect headquarters."}
+	}
+	return nil
 }
 
 // awaitAddressesAbove returns the addresses of the agents at which a new site of a group joins. It returns nil

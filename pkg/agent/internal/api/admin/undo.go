@@ -103,14 +103,7 @@ const jointDeletionWindow = time.Minute
 func (s *RecordHandlers) undoSignatures(ctx context.Context, image *catalogv1.Record, actor string) {
 	manifests := s.Content.Manifests(image.GetTarget().GetDigest())
 	for _, rec := range desired.Signatures(s.Node.Catalog(), image.GetRepository(), manifests...) {
-		// A signature is restored in two cases: it was deleted with the image, or it has expired.
-		//
-		// In a tombstone, Origin is the site from whose registry the tag has vanished, and is empty if a
-		// person has unpublished the tag. PublishedAt is the time of the deletion.
-		isDeletedByRegistry := catalog.Tombstone(rec) && rec.GetOrigin() != ""
-		isDeletedWithImage := isDeletedByRegistry &&
-			image.GetPublishedAt().AsTime().Sub(rec.GetPublishedAt().AsTime()) < jointDeletionWindow
-		if !isDeletedWithImage && !catalog.Expired(rec) {
+		if !isDeletedWithImage(rec, image) && !catalog.Expired(rec) {
 			continue
 		}
 
@@ -124,6 +117,20 @@ func (s *RecordHandlers) undoSignatures(ctx context.Context, image *catalogv1.Re
 			s.Events.ReportError("SignatureNotUndone", ref.String(), "", err)
 		}
 	}
+}
+
+// isDeletedWithImage reports whether a registry has deleted a signature together with its image.
+func isDeletedWithImage(signature, image *catalogv1.Record) bool {
+	if !catalog.Tombstone(signature) {
+		return false
+	}
+	// In a tombstone, Origin is the site from whose registry the tag has vanished.
+	if signature.GetOrigin() == "" {
+		return false // A person has unpublished the tag.
+	}
+
+	// PublishedAt is the time of the deletion.
+	return image.GetPublishedAt().AsTime().Sub(signature.GetPublishedAt().AsTime()) < jointDeletionWindow
 }
 
 // checkContentExists returns an error unless some registry still has an image, so that it can be published

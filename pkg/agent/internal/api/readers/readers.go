@@ -256,17 +256,23 @@ func (rs *Readers) Reader(r *http.Request) *web.Reader {
 		TeamsOmitted: loggedIn.TeamsOmitted,
 	}
 
-	groups, viewsAll := access.Views(rs.guard.Tables.Access(), person)
-	if rs.guard.Ready != nil && rs.guard.Ready() != nil {
-		// Ready has returned an error. The roles are not known yet, so the person may view nothing.
-		groups = nil
-		viewsAll = false
-	}
+	groups, viewsAll := rs.viewableGroups(person)
 	if !viewsAll {
 		reader.Sees = "groups " + strings.Join(groups, " ")
 		reader.Fabric = limitedPage{Page: rs.page, readers: rs, person: person, groupPatterns: groups}
 	}
 	return reader
+}
+
+// viewableGroups returns the patterns of the groups that a person may view, and whether the person may view
+// everything.
+func (rs *Readers) viewableGroups(person access.Person) (groups []string, viewsAll bool) {
+	groups, viewsAll = access.Views(rs.guard.Tables.Access(), person)
+	if rs.guard.Ready != nil && rs.guard.Ready() != nil {
+		// Ready has returned an error. The roles are not known yet, so the person may view nothing.
+		return nil, false
+	}
+	return groups, viewsAll
 }
 
 // browserAddr is the network address of a browser. It implements net.Addr.

@@ -279,16 +279,8 @@ func (x *Explainer) addDetails(vals values, c Cause, err error) {
 		vals["{figures}"] = quoteError(private.Err)
 	}
 
-	if quota, ok := registry.QuotaOf(err); ok && quota.Limit != "" {
-		vals["{figures}"] = sentence.New("quota-figures", "%s of %s, and %s more are needed",
-			quota.Used, quota.Limit, quota.Adding)
-		if x.HeldBytes != nil {
-			if held := x.HeldBytes(quota.Project); held > 0 {
-				vals["{figures}"] = sentence.New("quota-figures-held",
-					"%s of %s, of which %s are held content, and %s more are needed",
-					quota.Used, quota.Limit, phrase.Bytes(held), quota.Adding)
-			}
-		}
+	if figures := x.quotaFigures(err); figures != nil {
+		vals["{figures}"] = figures
 	}
 
 	if errors.As(err, &size) {
@@ -298,10 +290,7 @@ func (x *Explainer) addDetails(vals values, c Cause, err error) {
 		vals["{figures}"] = sentence.New("part-missing", "%s is missing", sentence.Quote(incomplete.MissingPart))
 	}
 	if damaged := new(DamagedError); errors.As(err, &damaged) {
-		vals["{figures}"] = sentence.New("damaged-figures", "%s of %s bytes", damaged.ActualSize, damaged.ExpectedSize)
-		if damaged.ActualSize == damaged.ExpectedSize {
-			vals["{figures}"] = sentence.New("wrong-bytes", "its bytes do not match its digest")
-		}
+		vals["{figures}"] = damageFigures(damaged)
 		vals["{file}"] = BlobFile(damaged.Blob)
 	}
 
@@ -341,6 +330,32 @@ func (x *Explainer) addDetails(vals values, c Cause, err error) {
 	} else if c.Name == "content-invalid" && vals["{figures}"] == nil {
 		vals["{figures}"] = quoteError(err)
 	}
+}
+
+// quotaFigures describes the use of the quota that err reports. It returns nil if err has no such figures.
+func (x *Explainer) quotaFigures(err error) *sentence.Sentence {
+	quota, ok := registry.QuotaOf(err)
+	if !ok || quota.Limit == "" {
+		return nil
+	}
+
+	if x.HeldBytes != nil {
+		if held := x.HeldBytes(quota.Project); held > 0 {
+			return sentence.New("quota-figures-held",
+				"%s of %s, of which %s are held content, and %s more are needed",
+				quota.Used, quota.Limit, phrase.Bytes(held), quota.Adding)
+		}
+	}
+	return sentence.New("quota-figures", "%s of %s, and %s more are needed",
+		quota.Used, quota.Limit, quota.Adding)
+}
+
+// damageFigures describes how a damaged blob differs from the expected one.
+func damageFigures(damaged *DamagedError) *sentence.Sentence {
+	if damaged.ActualSize == damaged.ExpectedSize {
+		return sentence.New("wrong-bytes", "its bytes do not match its digest")
+	}
+	return sentence.New("damaged-figures", "%s of %s bytes", damaged.ActualSize, damaged.ExpectedSize)
 }
 
 // badSource returns the site that sent content with wrong bytes. It returns "" if that site is unknown.

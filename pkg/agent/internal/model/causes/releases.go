@@ -131,12 +131,17 @@ func WaveEnded(id string, r *catalogv1.Rollout, getAdvice func() Advice) *treev1
 // Undone explains that a group does not get the image of a rollout, because the rollout was rolled back or a
 // gate refused it. Only headquarters uses this explanation.
 func Undone(r *catalogv1.Rollout) *treev1.Trouble {
-	outcome := describeRollback(catalog.UndoneOf(r))
-	if wave := catalog.RefusedBy(r); wave != nil && catalog.UndoneOf(r) == nil {
-		outcome = sentence.Detailed(sentence.New("refused-by-gate", "refused by a gate of wave %s", wave.GetName()),
+	return New(cause.RolledBack, sentence.New("rolled-back", "its newest image was %s", describeUndoing(r)), PromoteAFix())
+}
+
+// describeUndoing returns a phrase that states how a rollout was undone: by a rollback, or else by a gate.
+func describeUndoing(r *catalogv1.Rollout) *sentence.Sentence {
+	rollback := catalog.UndoneOf(r)
+	if wave := catalog.RefusedBy(r); wave != nil && rollback == nil {
+		return sentence.Detailed(sentence.New("refused-by-gate", "refused by a gate of wave %s", wave.GetName()),
 			sentence.Quote(wave.GetReason()))
 	}
-	return New(cause.RolledBack, sentence.New("rolled-back", "its newest image was %s", outcome), PromoteAFix())
+	return describeRollback(rollback)
 }
 
 // describeRollback returns a phrase that states who rolled a rollout back, when and why.

@@ -205,11 +205,17 @@ func (c *comparison) missingBytes(present, wanted []*catalogv1.Record) (bytes in
 	}
 
 	seen := map[string]bool{}
-	for i, record := range slices.Concat(present, wanted) {
+	for _, record := range present {
 		c.measuredImages++
-		isWanted := i >= len(present)
 		for _, b := range c.blobs(record) {
-			if !seen[b.GetDigest()] && isWanted {
+			seen[b.GetDigest()] = true
+		}
+	}
+
+	for _, record := range wanted {
+		c.measuredImages++
+		for _, b := range c.blobs(record) {
+			if !seen[b.GetDigest()] {
 				bytes += b.GetSize()
 			}
 			seen[b.GetDigest()] = true

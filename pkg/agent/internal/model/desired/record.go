@@ -155,8 +155,11 @@ func TakenOver(rec *catalogv1.Record, rollout, group string) bool {
 	// The releases are ordered from oldest to newest. The group's release is the later one if the loop reaches
 	// the release of the given rollout first.
 	for _, r := range rec.GetReleases() {
-		if r == groupRelease || r.GetRollout() == rollout {
-			return r != groupRelease
+		if r == groupRelease {
+			return false
+		}
+		if r.GetRollout() == rollout {
+			return true
 		}
 	}
 	return false

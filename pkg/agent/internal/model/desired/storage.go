@@ -71,17 +71,21 @@ func (v *View) Storage(site string) string {
 	name := v.Catalog().Member(site).GetShared()
 	ownName := v.currentSharing().Name
 
-	switch {
-	case site == v.config.Site || v.SharesWith(site):
+	if site == v.config.Site || v.SharesWith(site) {
 		// The site uses this site's storage, so it gets this site's identifier.
-		site = v.config.Site
-		name = ownName
-	case name == ownName:
+		return storageID(v.config.Site, ownName)
+	}
+	if name == ownName {
 		// The member announces this site's name, but a probe has shown that it has another storage. So ignore
 		// the name.
-		name = ""
+		const noName = ""
+		return storageID(site, noName)
 	}
+	return storageID(site, name)
+}
 
+// storageID returns the identifier of a site's storage. name is the name of a shared storage, or empty.
+func storageID(site, name string) string {
 	if name != "" {
 		return "shared " + name
 	}

@@ -108,15 +108,7 @@ func (ps *Policies) addHiddenFault(index int, patterns []string, earlier *patter
 		return
 	}
 
-	slices.Sort(hiddenBy)
-	var names []string
-	for _, j := range slices.Compact(hiddenBy) {
-		names = append(names, ps.list[j].GetName())
-	}
-	hidersText := "policy " + names[0] + " comes first and matches"
-	if len(names) > 1 {
-		hidersText = "policies " + listFirstNames(names) + " come first and match"
-	}
+	hidersText, firstHider := ps.describeHiders(hiddenBy)
 
 	ps.faults = append(ps.faults, policyFault{
 		policyIndex:      index,
@@ -124,8 +116,23 @@ func (ps *Policies) addHiddenFault(index int, patterns []string, earlier *patter
 		hidden:           true,
 		text: fmt.Sprintf(
 			"policy %s never applies to %s, because %s all these repositories; put all policies into one file, with %[1]s "+
-				"before %[4]s, and run fanoutctl apply -f FILE", policy.GetName(), listFirstNames(hidden), hidersText, names[0]),
+				"before %[4]s, and run fanoutctl apply -f FILE", policy.GetName(), listFirstNames(hidden), hidersText, firstHider),
 	})
+}
+
+// describeHiders returns a phrase about the policies that hide a pattern, and the name of the first of them.
+// It sorts and compacts their indexes in place. There must be at least one.
+func (ps *Policies) describeHiders(indexes []int) (text, firstName string) {
+	slices.Sort(indexes)
+	var names []string
+	for _, i := range slices.Compact(indexes) {
+		names = append(names, ps.list[i].GetName())
+	}
+
+	if len(names) > 1 {
+		return "policies " + listFirstNames(names) + " come first and match", names[0]
+	}
+	return "policy " + names[0] + " comes first and matches", names[0]
 }
 
 // listFirstNames joins the first few names, and counts the rest.
@@ -200,8 +207,12 @@ func (ps *Policies) hasFault(name string, f policyFault) bool {
 		if ps.list[own.policyIndex].GetName() != name || own.hidden != f.hidden {
 			return false
 		}
-		isNew := func(p string) bool { return !slices.Contains(own.intendedPatterns, p) }
-		return !slices.ContainsFunc(f.intendedPatterns, isNew)
+		for _, p := range f.intendedPatterns {
+			if !slices.Contains(own.intendedPatterns, p) {
+				return false
+			}
+		}
+		return true
 	})
 }
 
