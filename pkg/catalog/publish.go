@@ -241,8 +241,6 @@ func (e *edit) push(stored *catalogv1.Record, publish *catalogv1.Publish) *Refus
 	rec.PushedAt = proto.CloneOf(publish.PushedAt)
 	rec.Lifecycle = nil
 	e.setOrderedAt(rec, cmp.Or(publish.OrderedAt, publish.PushedAt, e.now()))
-	// A group with an older version counts a pin for subscribe.keep. So give the pin the earliest time: as the
-	// oldest tag, it displaces no release there.
 	if e.machine.level >= feature.Lifecycle && PinnedDigest(ref.Tag) != "" {
 		// A group with an older version counts a pin for subscribe.keep. As the oldest tag, it displaces no
 		// release there.
