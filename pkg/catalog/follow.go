@@ -342,15 +342,20 @@ func (s *Snapshot) UnnamedTombstones(end *catalogv1.Import) iter.Seq[*catalogv1.
 			if rec.Revision > through {
 				return
 			}
-			wasSent := false
-			if s.resyncID == end.GetResync() {
-				_, wasSent = s.resyncSeen.Get(RefOf(rec))
-			}
-			if Tombstone(rec) && !wasSent && !yield(rec) {
+			if Tombstone(rec) && !s.wasSentByResync(end.GetResync(), RefOf(rec)) && !yield(rec) {
 				return
 			}
 		}
 	}
+}
+
+// wasSentByResync reports whether the resync with an ID is the current one, and has sent the record of a ref.
+func (s *state) wasSentByResync(id string, ref Ref) bool {
+	if s.resyncID != id {
+		return false
+	}
+	_, seen := s.resyncSeen.Get(ref)
+	return seen
 }
 
 // prune removes the tombstones up to a revision, and returns their refs. It keeps recent purges, and the

@@ -58,9 +58,20 @@ func (m *Machine) setFreeze(set *catalogv1.SetFreeze) *Refusal {
 		return refuse(ErrInvalid, "a freeze until %s: at most %v are allowed", formatTime(until), MaxFreeze)
 	}
 
-	// The machine sets the start, the exceptions and the revision itself. The revision marks the last change
-	// from before the freeze.
 	freeze = proto.CloneOf(freeze)
+	isFrozen := m.freeze != nil && m.freeze.Group == freeze.Group && m.freeze.Until.AsTime().After(now)
+	if isFrozen {
+		m.inheritFreezeStart(freeze)
+	} else {
+		m.setFreezeStart(freeze)
+	}
+	m.freeze = freeze
+	return nil
+}
+
+// setFreezeStart makes a freeze start now, without exceptions. Its revision marks the last change from before
+// the freeze.
+func (m *Machine) setFreezeStart(freeze *catalogv1.Freeze) {
 	freeze.Since = m.now()
 	if m.level >= feature.FreezeExceptions {
 		freeze.Exceptions = nil
@@ -69,21 +80,17 @@ func (m *Machine) setFreeze(set *catalogv1.SetFreeze) *Refusal {
 		snap := &Snapshot{state: m.state}
 		freeze.Revision = new(snap.Reached().GetRevision())
 	}
+}
 
-	// If the group is frozen already, that freeze continues, and keeps its start and its exceptions.
-	isFrozen := m.freeze != nil && m.freeze.Group == freeze.Group && m.freeze.Until.AsTime().After(now)
-	if isFrozen {
-		freeze.Since = m.freeze.Since
-		if m.level >= feature.FreezeExceptions {
-			freeze.Exceptions = m.freeze.Exceptions
-		}
-		if m.level >= feature.FreezeMemory {
-			freeze.Revision = m.freeze.Revision
-		}
+// inheritFreezeStart makes a freeze continue the group's current one, whose start and exceptions it gets.
+func (m *Machine) inheritFreezeStart(freeze *catalogv1.Freeze) {
+	freeze.Since = m.freeze.Since
+	if m.level >= feature.FreezeExceptions {
+		freeze.Exceptions = m.freeze.Exceptions
 	}
-
-	m.freeze = freeze
-	return nil
+	if m.level >= feature.FreezeMemory {
+		freeze.Revision = m.freeze.Revision
+	}
 }
 
 // addFreezeException adds an exception to this group's freeze, so that the rollback of a rollout moves tags
@@ -124,23 +131,28 @@ func Excepts(f *catalogv1.Freeze, rollout string) bool {
 // rolled back, or "" if the tag did not exist then. If ok is false, the tag stays as it is.
 func ReturnsTo(f *catalogv1.Freeze, ref Ref, group, digest string) (before string, ok bool) {
 	for _, x := range slices.Backward(f.GetExceptions()) {
-		var found *catalogv1.FrozenReturn
-		for _, r := range x.GetReturns() {
-			if r.GetRepository() != ref.Repository || r.GetTag() != ref.Tag || r.GetDigest() != digest {
-				continue
-			}
-			// An entry that names the group takes precedence over an entry for all other groups.
-			namesGroup := slices.Contains(r.GetGroups(), group)
-			isDefault := len(r.GetGroups()) == 0 && found == nil
-			if namesGroup || isDefault {
-				found = r
-			}
-		}
+		found := findReturn(x, ref, group, digest)
 		if found != nil && found.GetBefore() != digest {
 			return found.GetBefore(), true
 		}
 	}
 	return "", false
+}
+
+// findReturn returns the entry of an exception that applies to a group whose tag has a digest, or nil. An entry
+// that names the group takes precedence over an entry for all other groups.
+func findReturn(x *catalogv1.FreezeException, ref Ref, group, digest string) (found *catalogv1.FrozenReturn) {
+	for _, r := range x.GetReturns() {
+		if r.GetRepository() != ref.Repository || r.GetTag() != ref.Tag || r.GetDigest() != digest {
+			continue
+		}
+		namesGroup := slices.Contains(r.GetGroups(), group)
+		isDefault := len(r.GetGroups()) == 0 && found == nil
+		if namesGroup || isDefault {
+			found = r
+		}
+	}
+	return found
 }
 
 func validateExceptions(f *catalogv1.Freeze) *Refusal {

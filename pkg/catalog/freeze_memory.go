@@ -71,6 +71,18 @@ func (s *state) allFreezes(now time.Time) (active []*catalogv1.Freeze) {
 	return active
 }
 
+// freezesEvenIfExpired is like allFreezes, but also returns the freezes that have expired.
+func (s *state) freezesEvenIfExpired() []*catalogv1.Freeze { return s.allFreezes(time.Time{}) }
+
+// unexpiredFreezes returns the freezes that have not certainly expired. While the leader doubts its clock,
+// that is all of them.
+func (m *Machine) unexpiredFreezes() []*catalogv1.Freeze {
+	if m.timeDoubted {
+		return m.freezesEvenIfExpired()
+	}
+	return m.allFreezes(m.time())
+}
+
 // FirstFreeze returns the oldest of the freezes that keep a record's tag unchanged, or nil.
 func FirstFreeze(freezes []*catalogv1.Freeze, rec *catalogv1.Record, now time.Time) (first *catalogv1.Freeze) {
 	for i, f := range freezes {
@@ -186,12 +198,11 @@ func (s *Snapshot) FrozenTagFor(ref Ref, child string, childRevision uint64) *ca
 		return nil
 	}
 
-	// Only the freezes of the child and of the groups above and below it matter. With the zero time,
-	// allFreezes also returns the freezes that have ended.
+	// Only the freezes of the child and of the groups above and below it matter.
 	isUnrelated := func(f *catalogv1.Freeze) bool {
 		return !grouppath.Within(f.Group, child) && !grouppath.Within(child, f.Group)
 	}
-	freezes := slices.DeleteFunc(s.allFreezes(time.Time{}), isUnrelated)
+	freezes := slices.DeleteFunc(s.freezesEvenIfExpired(), isUnrelated)
 	needed := partsNeededBy(stored, freezes)
 
 	out := emptyFrozenTag(ref)
@@ -338,12 +349,7 @@ func (m *Machine) noteFreezes(note *catalogv1.NoteFreezes) *Refusal {
 	}
 	m.addFrozenTags(note.GetTags()...)
 
-	// While the leader doubts its clock, no freeze may count as expired. The zero time achieves that.
-	now := m.time()
-	if m.timeDoubted {
-		now = time.Time{}
-	}
-	freezes := m.allFreezes(now)
+	freezes := m.unexpiredFreezes()
 	for _, t := range m.frozenTags.Items() {
 		needed := partsNeededBy(t, freezes)
 		if len(needed.Former) < len(t.Former) || len(needed.Reports) < len(t.Reports) {

@@ -114,22 +114,34 @@ func (n *Newest) excludedAmong(
 		}
 	}
 
-	// Of the staged tags, keep the images that changed last. But exclude a tag that is older than all served
-	// images within the limit, since it would be removed as soon as it is served. The exception is a tag that
-	// a rollout will make live.
+	placeholders = n.excludeStaged(staged, oldestKept, excluded)
+	excludeSignatures(records, through, excluded)
+	return excluded, placeholders
+}
+
+// excludeStaged adds the staged tags that are not kept to excluded, and returns the placeholders among them.
+// oldestKept is the served record with which the limit was reached, or nil.
+func (n *Newest) excludeStaged(
+	staged []*catalogv1.Record, oldestKept *catalogv1.Record, excluded map[string]bool,
+) (placeholders []string) {
+	// Keep the images that changed last.
 	slices.SortFunc(staged, func(a, b *catalogv1.Record) int { return cmp.Compare(b.Revision, a.Revision) })
 	n.keepFirst(staged, excluded)
+
 	for _, rec := range staged {
-		tooOld := oldestKept != nil && CompareAge(oldestKept, rec) < 0
-		becomesLive := n.rule.GetLive() && countRollouts(rec.Releases) > 0
-		if tooOld && !becomesLive && !excluded[rec.Tag] {
+		if excluded[rec.Tag] {
+			continue
+		}
+		if n.rule.GetLive() && countRollouts(rec.Releases) > 0 {
+			continue // A rollout will make the tag live.
+		}
+		if oldestKept != nil && CompareAge(oldestKept, rec) < 0 {
+			// The tag is so old that it would be removed as soon as it is served.
 			excluded[rec.Tag] = true
 			placeholders = append(placeholders, rec.Tag)
 		}
 	}
-
-	excludeSignatures(records, through, excluded)
-	return excluded, placeholders
+	return placeholders
 }
 
 // keepFirst keeps the first n.keep images of a sorted list of records, and adds the tags of all other records

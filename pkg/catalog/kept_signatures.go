@@ -99,17 +99,30 @@ func excludeSignatures(records []*catalogv1.Record, through uint64, excluded map
 	cutoff := facts.earlyCutoff(signaturesByImage)
 	for digest, list := range signaturesByImage {
 		for _, rec := range list {
-			// A signature is early if it is recent, and was pushed after the last push of its image. That
-			// includes an image that a tag had before, since the tag may be about to get that image again.
-			isEarly := !pushedAt(rec).Before(cutoff) && pushedAt(rec).After(facts.lastPush[digest])
-			// An image without a tag may also be one of the unknown children of a needed index.
-			isLikelyWanted := isEarly || facts.hasUnknownChildren
-			mayBeNeeded := !facts.tagged[digest] && isLikelyWanted
-			if facts.needed[digest] || mayBeNeeded || rec.Revision > through {
+			if facts.mayNeedSignature(rec, digest, cutoff) || rec.Revision > through {
 				keep(rec)
 			}
 		}
 	}
+}
+
+// mayNeedSignature reports whether the image of a signature is kept, or may be. image is its short digest, and
+// cutoff is the result of earlyCutoff.
+func (f *imageFacts) mayNeedSignature(signature *catalogv1.Record, image string, cutoff time.Time) bool {
+	if f.needed[image] {
+		return true
+	}
+	if f.tagged[image] {
+		return false // No kept tag has the image.
+	}
+	if f.hasUnknownChildren {
+		return true // The image has no tag, and may be a child of a needed index.
+	}
+
+	// A signature is early if it is recent, and was pushed after the last push of its image. That includes an
+	// image that a tag had before, since the tag may be about to get that image again.
+	at := pushedAt(signature)
+	return !at.Before(cutoff) && at.After(f.lastPush[image])
 }
 
 // newImageFacts collects the facts from the records of a repository that are not signatures. excluded contains

@@ -23,8 +23,11 @@ import (
 // layer is an image and the groups that serve it. Record.Releases is the stack of layers, the lowest first.
 type layer = catalogv1.Release
 
-// layerIndex returns the index of a rollout's layer in a record, or -1 if it has none. With an empty rollout
-// ID, it finds the layer of a staged push.
+// noRollout is the rollout ID of the layer of a staged push.
+const noRollout = ""
+
+// layerIndex returns the index of a rollout's layer in a record, or -1 if it has none. With noRollout, it finds
+// the layer of a staged push.
 func layerIndex(rec *catalogv1.Record, rollout string) int {
 	return slices.IndexFunc(rec.GetReleases(), func(l *layer) bool { return l.Rollout == rollout })
 }
@@ -61,7 +64,7 @@ func (e *edit) rolloutAbove(r *catalogv1.Rollout, it *catalogv1.RolloutItem) str
 	}
 
 	for _, l := range rec.Releases[i+1:] {
-		if l.Rollout != "" {
+		if l.Rollout != noRollout {
 			return l.Rollout
 		}
 	}
@@ -160,7 +163,7 @@ func checkSize(rec *catalogv1.Record, r *catalogv1.Rollout) *Refusal {
 // countRollouts returns the number of layers that belong to a rollout, and not to a staged push.
 func countRollouts(layers []*layer) (n int) {
 	for _, l := range layers {
-		if l.Rollout != "" {
+		if l.Rollout != noRollout {
 			n++
 		}
 	}

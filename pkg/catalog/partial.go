@@ -258,11 +258,11 @@ func decidingPredicate(records []*catalogv1.Record, excluded map[string]bool) fu
 	facts := &imageFacts{}
 	if len(signatures) > 0 {
 		facts = newImageFacts(images, excluded)
-	}
-	cutoff := facts.earlyCutoff(bySubject(signatures))
-	for _, rec := range signatures {
-		if facts.hasUnknownChildren || !pushedAt(rec).Before(cutoff) {
-			relevant[shortDigest(SignedDigest(rec.Tag))] = true
+		cutoff := facts.earlyCutoff(bySubject(signatures))
+		for _, rec := range signatures {
+			if facts.hasUnknownChildren || !pushedAt(rec).Before(cutoff) {
+				relevant[shortDigest(SignedDigest(rec.Tag))] = true
+			}
 		}
 	}
 

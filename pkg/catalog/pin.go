@@ -116,8 +116,8 @@ func (e *edit) addGroups(rec *catalogv1.Record, publish *catalogv1.Publish) {
 		return
 	}
 
-	// The new layer replaces that of the staged push, which has no rollout ID, and takes over its groups.
-	if i := layerIndex(rec, ""); i >= 0 {
+	// The new layer replaces that of the staged push, and takes over its groups.
+	if i := layerIndex(rec, noRollout); i >= 0 {
 		top.Groups = mergeSorted(top.Groups, rec.Releases[i].Groups)
 		rec.Releases = slices.Delete(rec.Releases, i, i+1)
 	}

@@ -111,29 +111,8 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 
 	// The edit works on copies, so a refusal before its commit changes nothing.
 	e := m.newEdit(actor)
-	switch {
-	case publish.Pin != nil && m.level >= feature.Lifecycle:
-		err = e.pinImage(stored, publish)
-	case m.onlyAddsReferrers(stored, publish):
-		err = e.addReferrers(e.mutableRecord(ref), publish)
-		if len(resolvedConflicts) > 0 && err != nil && err.Kind == ErrUnchanged {
-			err = nil // Resolving a conflict is a change, even if the image stays.
-		}
-	default:
-		err = e.push(stored, publish)
-	}
-
-	// Hold back an ErrUnchanged until it is known whether the record becomes urgent, since that is a change,
-	// too.
-	unchanged := err != nil && err.Kind == ErrUnchanged
-	if err != nil && !unchanged {
-		return nil, err
-	}
-	becameUrgent := false
-	if publish.Urgent {
-		becameUrgent = e.makeUrgent(e.mutableRecord(ref))
-	}
-	if unchanged && !becameUrgent {
+	onlyBecameUrgent, err := e.applyPublish(stored, publish, len(resolvedConflicts) > 0)
+	if err != nil {
 		return nil, err
 	}
 
@@ -146,7 +125,7 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 	// Set the origin, except in two cases: the record only becomes urgent, or a person has decided a conflict
 	// in favour of the image that headquarters serves already.
 	confirmsImage := len(resolvedConflicts) > 0 && stored != nil && servedDigest(stored, publish.Group) == publish.Target.Digest
-	if !unchanged && !confirmsImage {
+	if !onlyBecameUrgent && !confirmsImage {
 		rec.Origin = publish.Origin
 		rec.Traceparent = publish.Traceparent
 	}
@@ -162,6 +141,46 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 		m.conflicts.Delete(c)
 	}
 	return changed, nil
+}
+
+// applyPublish applies the image and the urgency of a publish to its record. onlyBecameUrgent is true if the
+// urgency is the only change.
+func (e *edit) applyPublish(
+	stored *catalogv1.Record, publish *catalogv1.Publish, resolvesConflict bool,
+) (onlyBecameUrgent bool, err *Refusal) {
+	err = e.applyImage(stored, publish, resolvesConflict)
+	if err != nil && err.Kind != ErrUnchanged {
+		return false, err
+	}
+
+	becameUrgent := false
+	if publish.Urgent {
+		becameUrgent = e.makeUrgent(e.mutableRecord(Ref{publish.Repository, publish.Tag}))
+	}
+
+	switch {
+	case err == nil:
+		return false, nil
+	case becameUrgent:
+		return true, nil // Becoming urgent is a change, even if the image stays.
+	}
+	return false, err
+}
+
+// applyImage pins or pushes the image of a publish, or only adds its referrers.
+func (e *edit) applyImage(stored *catalogv1.Record, publish *catalogv1.Publish, resolvesConflict bool) *Refusal {
+	if publish.Pin != nil && e.machine.level >= feature.Lifecycle {
+		return e.pinImage(stored, publish)
+	}
+	if !e.machine.onlyAddsReferrers(stored, publish) {
+		return e.push(stored, publish)
+	}
+
+	err := e.addReferrers(e.mutableRecord(Ref{publish.Repository, publish.Tag}), publish)
+	if resolvesConflict && err != nil && err.Kind == ErrUnchanged {
+		return nil // Resolving a conflict is a change, even if the image stays.
+	}
+	return err
 }
 
 // onlyAddsReferrers reports whether a publish moves no tag, because headquarters serves its image already and the
@@ -247,21 +266,27 @@ func (e *edit) push(stored *catalogv1.Record, publish *catalogv1.Publish) *Refus
 		rec.PushedAt = &timestamppb.Timestamp{}
 	}
 
-	if !staged {
-		e.decideNow(ref, publish.Target.Digest)
-		e.settleAll(rec)
-		rec.Target = proto.CloneOf(publish.Target)
-		rec.Referrers = uniteDescriptors(nil, publish.Referrers)
-		rec.Releases = nil
-		rec.Deleted = false
-		return nil
+	if staged {
+		return stagePush(stored, rec, publish)
 	}
 
-	// A staged push replaces the layer of an earlier staged push, which is the one without a rollout ID. The
-	// new layer lies above the layers of rollouts, which can still be rolled back.
-	rec.Releases = slices.DeleteFunc(rec.Releases, func(rel *catalogv1.Release) bool {
-		return rel.Rollout == ""
-	})
+	e.decideNow(ref, publish.Target.Digest)
+	e.settleAll(rec)
+	rec.Target = proto.CloneOf(publish.Target)
+	rec.Referrers = uniteDescriptors(nil, publish.Referrers)
+	rec.Releases = nil
+	rec.Deleted = false
+	return nil
+}
+
+// stagePush gives the image of a publish to headquarters alone. rec is the changed record, and stored is the
+// record that it replaces, or nil.
+func stagePush(stored, rec *catalogv1.Record, publish *catalogv1.Publish) *Refusal {
+	ref := Ref{publish.Repository, publish.Tag}
+
+	// The new layer replaces that of an earlier staged push. It lies above the layers of rollouts, which can
+	// still be rolled back.
+	rec.Releases = slices.DeleteFunc(rec.Releases, func(l *layer) bool { return l.Rollout == noRollout })
 	if servedDigest(rec, publish.Group) == publish.Target.Digest && releaseOf(rec, publish.Group) == nil {
 		// The pushed image is the base, which headquarters now serves again, so it needs no layer.
 		rec.Referrers = uniteDescriptors(rec.Referrers, publish.Referrers)

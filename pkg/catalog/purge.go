@@ -216,7 +216,7 @@ func (e *edit) preventReturn(repository, digest string) {
 // image.
 func isPromotedOver(rec *catalogv1.Record, digest string) bool {
 	for _, l := range slices.Backward(rec.Releases) {
-		if l.Rollout != "" {
+		if l.Rollout != noRollout {
 			return l.Target.GetDigest() != digest && hasDigest(rec, digest)
 		}
 	}
@@ -241,11 +241,12 @@ func (m *Machine) checkNotPurged(ref Ref, digest string) *Refusal {
 // end that purge. stored is the record that the publish replaces, or nil.
 func (e *edit) endPurges(stored *catalogv1.Record, p *catalogv1.Publish) {
 	digest := p.Target.Digest
-	// Return early if there is no purge to end, or if this is no new push of the image. An image without a
-	// record under the ref of its pin was not purged. A publish without an origin comes from a person.
-	_, hasPinRecord := e.machine.get(PinRef(p.Repository, digest))
-	if !hasPinRecord || p.Origin == "" || hasDigest(stored, digest) {
-		return
+	if _, hasPinRecord := e.machine.get(PinRef(p.Repository, digest)); !hasPinRecord {
+		return // A purged image has a record under the ref of its pin.
+	}
+	isFromPerson := p.Origin == ""
+	if isFromPerson || hasDigest(stored, digest) {
+		return // This is no new push of the image.
 	}
 
 	for _, old := range e.machine.recordsOf(p.Repository) {

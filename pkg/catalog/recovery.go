@@ -178,7 +178,7 @@ func (e *edit) addCandidates(stored, returned *catalogv1.Record, decision *catal
 	e.abortRollouts(rec)
 	e.settleAll(rec)
 	expireOnlyBase(stored, rec)
-	isReplaced := func(l *layer) bool { return l.Rollout == "" || recovery.IsCandidate(l) }
+	isReplaced := func(l *layer) bool { return l.Rollout == noRollout || recovery.IsCandidate(l) }
 	rec.Releases = slices.DeleteFunc(rec.Releases, isReplaced)
 	rec.Releases = append(rec.Releases, returned.Releases...)
 	rec.Origin = ""
@@ -229,7 +229,7 @@ func (s *Snapshot) lastRolloutGaveUp(rec *catalogv1.Record) bool {
 // withRolloutsOf merges a later record into a restored record that keeps its own target and its rollouts. It
 // modifies and returns restored, which gets the staged push and the referrers of later.
 func withRolloutsOf(restored, later *catalogv1.Record) *catalogv1.Record {
-	restored.Releases = slices.DeleteFunc(restored.Releases, func(l *layer) bool { return l.Rollout == "" })
+	restored.Releases = slices.DeleteFunc(restored.Releases, func(l *layer) bool { return l.Rollout == noRollout })
 	for _, l := range restored.Releases {
 		if !later.Deleted && sameTarget(l.Target, later.Target) {
 			l.Referrers = uniteDescriptors(l.Referrers, later.Referrers)

@@ -27,8 +27,7 @@ func validateReleaseFile(f *catalogv1.ReleaseFile) *Refusal {
 	switch {
 	case f == nil:
 		return nil
-		// A checksum has two hexadecimal digits for each byte.
-	case f.Name == "" || f.Version == "" || !isHex(f.Sha256, 2*keyOrChecksumBytes):
+	case f.Name == "" || f.Version == "" || !isHex(f.Sha256, 2*keyOrChecksumBytes): // Each byte has two digits.
 		return refuse(ErrInvalid, "release %s %s without a name, a version or a sum", quote(f.Name), quote(f.Version))
 	case len(f.Notes) > maxNotes || !utf8.ValidString(f.Notes) || strings.ContainsFunc(f.Notes, isForbiddenInNotes):
 		return refuse(ErrInvalid, "release %s: notes of %d bytes, or with control characters; at most %d are kept",
