@@ -270,22 +270,32 @@ func successors(certs, trusted []*x509.Certificate, td spiffeid.TrustDomain, now
 func signedBy(certs, trusted []*x509.Certificate) (out []*x509.Certificate) {
 	// Each round moves to out the certificates whose signer is trusted or already in out. The search ends with
 	// the first round that moves none.
-	remaining := slices.Clone(certs)
-	for found := true; found; {
-		found = false
-		remaining = slices.DeleteFunc(remaining, func(c *x509.Certificate) bool {
-			isSigner := func(signer *x509.Certificate) bool {
-				return !c.Equal(signer) && c.CheckSignatureFrom(signer) == nil
-			}
-			signed := slices.ContainsFunc(append(slices.Clone(trusted), out...), isSigner)
-			if signed {
+	remaining := certs
+	for {
+		var unsigned []*x509.Certificate
+		for _, c := range remaining {
+			if isSignedByAny(c, trusted) || isSignedByAny(c, out) {
 				out = append(out, c)
-				found = true
+			} else {
+				unsigned = append(unsigned, c)
 			}
-			return signed
-		})
+		}
+
+		if len(unsigned) == len(remaining) {
+			return out
+		}
+		remaining = unsigned
 	}
-	return out
+}
+
+// isSignedByAny reports whether one of signers, other than c itself, has signed c.
+func isSignedByAny(c *x509.Certificate, signers []*x509.Certificate) bool {
+	for _, signer := range signers {
+		if !c.Equal(signer) && c.CheckSignatureFrom(signer) == nil {
+			return true
+		}
+	}
+	return false
 }
 
 // Sign signs data with the key of the authority. A receiver that has only the authority's certificates can
@@ -298,9 +308,9 @@ func (a *Authority) Sign(data []byte) ([]byte, error) {
 // VerifySigned returns an error unless data was signed by the authority that issued certs[0]. It looks for
 // that authority among the other certificates. The caller must have verified certs[0].
 func VerifySigned(certs []*x509.Certificate, data, signature []byte) error {
-	// Skip certs[0]. The call of min allows for an empty list.
-	for _, c := range certs[min(1, len(certs)):] {
-		if certs[0].CheckSignatureFrom(c) != nil {
+	for i, c := range certs {
+		isIssuer := i > 0 && certs[0].CheckSignatureFrom(c) == nil
+		if !isIssuer {
 			continue
 		}
 

@@ -202,7 +202,6 @@ func isSelfSigned(c *x509.Certificate) bool { return c.CheckSignatureFrom(c) == 
 // certificate names it.
 func loadCA(dir, trustDomain string, now time.Time) (*authority, error) {
 	certPath := filepath.Join(dir, CACertFile)
-	keyPath := filepath.Join(dir, CAKeyFile)
 	certBytes, err := readPEM("CA", certPath)
 	if err != nil {
 		if errors.Is(err, fs.ErrNotExist) {
@@ -212,27 +211,35 @@ func loadCA(dir, trustDomain string, now time.Time) (*authority, error) {
 		return nil, err
 	}
 
-	// Do not return keyErr or err yet, because the right key may be in nextKeyFile.
-	keyBytes, keyErr := readPEM("CA key", keyPath)
-	pair, err := tls.X509KeyPair(certBytes, keyBytes)
+	pair, err := loadCAKeyPair(dir, certPath, certBytes)
+	if err != nil {
+		return nil, err
+	}
+	return newAuthority(certPath, certBytes, pair, trustDomain, now)
+}
+
+// loadCAKeyPair finds the key in dir that belongs to the authority's certificate. certBytes is the content of
+// the certificate file, and certPath is that file's name, for use in errors.
+func loadCAKeyPair(dir, certPath string, certBytes []byte) (tls.Certificate, error) {
+	keyPath := filepath.Join(dir, CAKeyFile)
+	keyBytes, readErr := readPEM("CA key", keyPath)
+	pair, matchErr := tls.X509KeyPair(certBytes, keyBytes)
 
 	// If replaceCA was interrupted, the key that matches the certificate is still in nextKeyFile.
-	nextKeyBytes, nextErr := readPEM("CA key", filepath.Join(dir, nextKeyFile))
-	if err != nil && nextErr == nil {
-		if nextPair, nextPairErr := tls.X509KeyPair(certBytes, nextKeyBytes); nextPairErr == nil {
-			pair = nextPair
-			err = nil
-			keyErr = nil
+	nextKeyBytes, nextReadErr := readPEM("CA key", filepath.Join(dir, nextKeyFile))
+	if matchErr != nil && nextReadErr == nil {
+		if nextPair, err := tls.X509KeyPair(certBytes, nextKeyBytes); err == nil {
+			return nextPair, nil
 		}
 	}
 
-	switch {
-	case keyErr != nil:
-		return nil, keyErr
-	case err != nil:
-		return nil, fmt.Errorf("CA %s and %s: %w: %w", certPath, keyPath, ErrKeyMismatch, err)
+	if readErr != nil {
+		return tls.Certificate{}, readErr
 	}
-	return newAuthority(certPath, certBytes, pair, trustDomain, now)
+	if matchErr != nil {
+		return tls.Certificate{}, fmt.Errorf("CA %s and %s: %w: %w", certPath, keyPath, ErrKeyMismatch, matchErr)
+	}
+	return pair, nil
 }
 
 // newAuthority checks that a key pair is an authority of the trust domain that is valid at now, and returns

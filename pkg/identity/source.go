@@ -350,15 +350,7 @@ func load(idFiles Files) (*loadedIdentity, error) {
 			tdName, idFiles.TrustDomain, ErrTrustDomain)
 	}
 
-	// AnyTime accepts a certificate outside its period of validity, and Renews accepts an expired one. For
-	// such a certificate, move verifyAt into that period.
-	verifyAt := verificationTime(idFiles.Env, leaf)
-	if idFiles.AnyTime && checkTimes(leaf, verifyAt) != nil {
-		verifyAt = leaf.NotBefore
-	}
-	if idFiles.Renews || idFiles.AnyTime {
-		verifyAt = capAtExpiry(leaf, verifyAt)
-	}
+	verifyAt := idFiles.timeToVerify(leaf)
 	if err := checkTimes(leaf, verifyAt); err != nil {
 		return nil, fmt.Errorf("loading identity: certificate %s of %s: %w", idFiles.Cert, id, err)
 	}
@@ -379,6 +371,20 @@ func load(idFiles Files) (*loadedIdentity, error) {
 		return nil, fmt.Errorf("loading identity: certificate %s against CA %s: %w", idFiles.Cert, idFiles.CA, err)
 	}
 	return &loadedIdentity{cert: pair, id: id, trustDomain: td, bundle: bundle, notAfter: leaf.NotAfter}, nil
+}
+
+// timeToVerify returns the time at which load verifies leaf. To accept a certificate that is not valid now, it
+// returns a time within the certificate's period of validity.
+func (f Files) timeToVerify(leaf *x509.Certificate) time.Time {
+	now := verificationTime(f.Env, leaf)
+	if f.AnyTime && checkTimes(leaf, now) != nil {
+		return capAtExpiry(leaf, leaf.NotBefore)
+	}
+	if f.AnyTime || f.Renews {
+		// Both options accept an expired certificate.
+		return capAtExpiry(leaf, now)
+	}
+	return now
 }
 
 // readPEM returns the content of a file without parsing it. what describes the file in the error.

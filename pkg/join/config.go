@@ -207,20 +207,24 @@ func (s *Site) Config() ([]byte, error) {
 
 	noEnv := func(string) (string, bool) { return "", false }
 	cfg, err := config.Parse(s.path(ConfigFile), text.Bytes(), noEnv)
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, fmt.Errorf("the configuration would not be valid: %w", err)
-		// Without settings from the group, the faults come from this site's own values.
-	case len(cfg.Faults) > 0 && s.Settings == nil:
+	}
+	if len(cfg.Faults) == 0 {
+		return text.Bytes(), nil
+	}
+
+	// Without settings from the group, the faults come from this site's own values.
+	if s.Settings == nil {
 		return nil, fmt.Errorf("the configuration would not be valid: %s", strings.Join(cfg.Faults, "\n"))
-	case len(cfg.Faults) > 0:
-		// Faults in the settings of the group must not keep a new member out. So fail only if the configuration
-		// also has faults without these settings.
-		withoutSettings := *s
-		withoutSettings.Settings = nil
-		if _, err := withoutSettings.Config(); err != nil {
-			return nil, err
-		}
+	}
+
+	// Faults in the settings of the group must not keep a new member out. So fail only if the configuration
+	// also has faults without these settings.
+	withoutSettings := *s
+	withoutSettings.Settings = nil
+	if _, err := withoutSettings.Config(); err != nil {
+		return nil, err
 	}
 	return text.Bytes(), nil
 }

@@ -348,13 +348,16 @@ func (s *Site) writePushPasswords(key crypto.Signer, res *joinv1.JoinResponse) e
 	}
 
 	err = atomicfile.Create(file, users, 0o600)
-	switch {
-	case errors.Is(err, fs.ErrExist):
+	if errors.Is(err, fs.ErrExist) {
 		return nil
-	case err != nil || res.GetHtpasswdChangedAt() == nil:
+	}
+	if err != nil {
 		return err
 	}
 
 	// Keep the time of the original, so that the copy does not count as a newer version.
-	return os.Chtimes(file, time.Time{}, res.GetHtpasswdChangedAt().AsTime())
+	if changedAt := res.GetHtpasswdChangedAt(); changedAt != nil {
+		return os.Chtimes(file, time.Time{}, changedAt.AsTime())
+	}
+	return nil
 }

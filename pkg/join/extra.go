@@ -137,22 +137,28 @@ func (s *Site) addExtra(node *yaml.Node) error {
 			if generated, err = toMapping(site.registryEntries()); err != nil {
 				return err
 			}
-			mergeMapping(value, generated, true)
+			mergeMapping(value, generated, replaceExisting)
 		case "http":
 			// Extra takes precedence, except for the address, whose port may have been replaced with a free one.
-			mergeMapping(value, generated, false)
+			mergeMapping(value, generated, keepExisting)
 			if generated, err = toMapping(s.httpListenEntries()); err != nil {
 				return err
 			}
-			mergeMapping(value, generated, true)
+			mergeMapping(value, generated, replaceExisting)
 		case "authority", "trust", "holds":
 			// Keep the keys for what was created or chosen here, unless Extra sets them.
-			mergeMapping(value, generated, false)
+			mergeMapping(value, generated, keepExisting)
 		}
 		setMappingValue(node, key, value)
 	}
 	return nil
 }
+
+// These are the values for the parameter replace of mergeMapping.
+const (
+	keepExisting    = false
+	replaceExisting = true
+)
 
 // mergeMapping copies to dst the keys of src that dst lacks. If replace is set, it also overwrites the keys
 // whose scalar values differ. It does nothing unless both nodes are mappings, and does not descend into nested

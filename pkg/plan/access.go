@@ -74,7 +74,7 @@ func (o object) readAccess(a *catalogv1.Access) {
 		}
 	}
 
-	if o.keys["bindings"].node == nil && o.keys["grants"].node == nil {
+	if !o.has("bindings") && !o.has("grants") {
 		o.fail("has neither bindings nor grants; write some, such as bindings: [{role: admin, users: [alice]}]")
 	}
 
@@ -152,9 +152,7 @@ func (v value) binding() *catalogv1.AccessBinding {
 			b.Teams = append(b.Teams, item.node.Value)
 		}
 	}
-	_, hasUsers := o.get("users")
-	_, hasTeams := o.get("teams")
-	if !hasUsers && !hasTeams {
+	if !o.has("users") && !o.has("teams") {
 		v.fail("names nobody; write users: [alice], or teams")
 	}
 

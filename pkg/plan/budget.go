@@ -85,14 +85,10 @@ func (r *budgetReader) budget(doc value) *catalogv1.Budget {
 		return b
 	}
 
-	has := func(key string) bool {
-		_, found := o.get(key)
-		return found
-	}
-	if !has("groups") && !has("selector") {
+	if !o.has("groups") && !o.has("selector") {
 		o.fail("has neither groups nor selector; write one of them, such as groups: ['hq/*']")
 	}
-	if !has("link") && !has("children") {
+	if !o.has("link") && !o.has("children") {
 		o.fail("has neither link nor children; write a schedule, such as link: [{rate: 2Mbps}]")
 	}
 

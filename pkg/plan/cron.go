@@ -110,25 +110,9 @@ func (f cronField) parse(s string) (uint64, error) {
 			}
 		}
 
-		from := f.min
-		to := f.max
-		if part != "*" {
-			first, last, isRange := strings.Cut(part, "-")
-			var err error
-			if from, err = f.parseValue(first); err != nil {
-				return 0, err
-			}
-			switch {
-			case isRange:
-				if to, err = f.parseValue(last); err != nil {
-					return 0, err
-				}
-			case !hasStep:
-				to = from
-			}
-			if from > to {
-				return 0, fmt.Errorf("%s is not a valid range for the %s; write the smaller value first", quote(part), f.name)
-			}
+		from, to, err := f.parseRange(part, hasStep)
+		if err != nil {
+			return 0, err
 		}
 
 		for v := from; v <= to; v += step {
@@ -136,6 +120,32 @@ func (f cronField) parse(s string) (uint64, error) {
 		}
 	}
 	return bits, nil
+}
+
+// parseRange reads *, N or N-M, and returns the first and the last value. hasStep means that /STEP follows.
+func (f cronField) parseRange(part string, hasStep bool) (from, to int, err error) {
+	if part == "*" {
+		return f.min, f.max, nil
+	}
+
+	first, last, isRange := strings.Cut(part, "-")
+	if from, err = f.parseValue(first); err != nil {
+		return 0, 0, err
+	}
+	if !isRange {
+		if hasStep {
+			return from, f.max, nil
+		}
+		return from, from, nil
+	}
+
+	if to, err = f.parseValue(last); err != nil {
+		return 0, 0, err
+	}
+	if from > to {
+		return 0, 0, fmt.Errorf("%s is not a valid range for the %s; write the smaller value first", quote(part), f.name)
+	}
+	return from, to, nil
 }
 
 // parseValue reads one value of the field, as a name or as a number.

@@ -184,27 +184,13 @@ func (o object) readConditions(c *catalogv1.Check, parse func(string) (example s
 	o.readTiming(c)
 }
 
-// readTiming reads the interval and the timeout of a check into c, whose Count must already be set. The
-// default timeout is the time that Count answers take at that interval, plus DefaultCheckTimeout, but at most
-// MaxTimeout.
+// readTiming reads the interval and the timeout of a check into c, whose Count must already be set.
 func (o object) readTiming(c *catalogv1.Check) {
-	interval := DefaultCheckInterval
-	timeout := DefaultCheckTimeout
-	laterAnswers := time.Duration(max(1, c.Count) - 1) // the number of answers after the first one
-
-	timeoutValue, hasTimeout := o.get("timeout")
-	if hasTimeout {
-		timeout = timeoutValue.duration(time.Second, MaxTimeout)
+	var laterAnswers time.Duration // the number of answers after the first one
+	if c.Count > 1 {
+		laterAnswers = time.Duration(c.Count - 1)
 	}
-	if d, found := o.get("interval"); found {
-		interval = d.duration(time.Second, MaxInterval)
-	} else if hasTimeout && timeout > 0 {
-		// Shorten the default interval, so that all answers fit into the timeout and the check runs at least twice.
-		interval = min(interval, max(time.Second, timeout/(laterAnswers+1)))
-	}
-	if !hasTimeout {
-		timeout = min(timeout+laterAnswers*interval, MaxTimeout)
-	}
+	interval, timeout := o.intervalAndTimeout(laterAnswers)
 
 	switch {
 	case timeout == 0 || interval == 0: // the value is invalid, and its error was already added
@@ -218,6 +204,34 @@ func (o object) readTiming(c *catalogv1.Check) {
 
 	c.Interval = durationpb.New(interval)
 	c.Timeout = durationpb.New(timeout)
+}
+
+// intervalAndTimeout reads the interval and the timeout of a check, and chooses defaults for missing ones. An
+// invalid value is returned as 0. laterAnswers is the number of answers after the first one.
+func (o object) intervalAndTimeout(laterAnswers time.Duration) (interval, timeout time.Duration) {
+	timeoutValue, hasTimeout := o.get("timeout")
+	if hasTimeout {
+		timeout = timeoutValue.duration(time.Second, MaxTimeout)
+	}
+	hasValidTimeout := timeout > 0
+
+	intervalValue, hasInterval := o.get("interval")
+	switch {
+	case hasInterval:
+		interval = intervalValue.duration(time.Second, MaxInterval)
+	case hasValidTimeout:
+		// Shorten the default interval, so that all answers fit into the timeout and the check runs at least twice.
+		timePerAnswer := max(time.Second, timeout/(laterAnswers+1))
+		interval = min(DefaultCheckInterval, timePerAnswer)
+	default:
+		interval = DefaultCheckInterval
+	}
+
+	if hasTimeout {
+		return interval, timeout
+	}
+	// The default timeout grows by the time that the later answers take.
+	return interval, min(DefaultCheckTimeout+laterAnswers*interval, MaxTimeout)
 }
 
 // address reads an HTTP or HTTPS URL without a user name or password. It returns "" if the URL is invalid.

@@ -182,13 +182,11 @@ func (w *Wave) read(v value) {
 func (w *Wave) readSelection(o object) {
 	groups, byPath := o.get("groups")
 	selector, byLabel := o.get("selector")
-	// Exactly one of the two keys must be present.
-	if byPath == byLabel {
-		message := "has neither groups nor selector; write one of them"
-		if byPath {
-			message = "has both groups and selector; keep one of them, or write two waves"
-		}
-		o.fail("%s", message)
+	switch {
+	case byPath && byLabel:
+		o.fail("%s", "has both groups and selector; keep one of them, or write two waves")
+	case !byPath && !byLabel:
+		o.fail("%s", "has neither groups nor selector; write one of them")
 	}
 
 	if byPath {

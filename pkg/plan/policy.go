@@ -54,23 +54,13 @@ func ParsePolicies(name string, data []byte) ([]*catalogv1.Policy, []Warning, er
 		}
 
 		for _, text := range policy.Repositories {
-			warn := func(mistake string) {
+			for _, mistake := range patternMistakes(text, policyOfPattern) {
 				warnings = append(warnings, Warning{
 					File: name,
 					Line: doc.line,
 					Key:  "spec.repositories",
 					Text: "policy " + policy.Name + ": " + text + " " + mistake,
 				})
-			}
-			// An earlier policy hides the pattern if it has "**" or the same pattern.
-			if first := cmp.Or(policyOfPattern[matchAllPattern], policyOfPattern[text]); first != "" {
-				warn("has no effect, because the earlier policy " + first + " already matches it")
-			}
-
-			host, _, hasSlash := strings.Cut(text, "/")
-			looksLikeHost := hasSlash && strings.Contains(host, ".") && !isPattern(host)
-			if looksLikeHost {
-				warn("matches only repositories whose name begins with " + host + "; if that is the host of the registry, remove it")
 			}
 		}
 
@@ -87,6 +77,23 @@ func ParsePolicies(name string, data []byte) ([]*catalogv1.Policy, []Warning, er
 		return nil, nil, err
 	}
 	return policies, warnings, nil
+}
+
+// patternMistakes describes the likely mistakes in text, which is a pattern of repositories. policyOfPattern
+// has the name of the first earlier policy for each pattern.
+func patternMistakes(text string, policyOfPattern map[string]string) (mistakes []string) {
+	// An earlier policy hides the pattern if it has "**" or the same pattern.
+	if first := cmp.Or(policyOfPattern[matchAllPattern], policyOfPattern[text]); first != "" {
+		mistakes = append(mistakes, "has no effect, because the earlier policy "+first+" already matches it")
+	}
+
+	host, _, hasSlash := strings.Cut(text, "/")
+	looksLikeHost := hasSlash && strings.Contains(host, ".") && !isPattern(host)
+	if looksLikeHost {
+		mistakes = append(mistakes,
+			"matches only repositories whose name begins with "+host+"; if that is the host of the registry, remove it")
+	}
+	return mistakes
 }
 
 // policy reads one Policy document. It returns nil if the document has another kind or no valid spec.

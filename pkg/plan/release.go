@@ -143,40 +143,59 @@ func (v value) ref(version string) string {
 
 	lastPart := name[strings.LastIndexByte(name, '/')+1:]
 	if !strings.Contains(lastPart, ":") {
-		if version != "" && !validTag(version) {
+		if version == "" { // the missing or invalid version already has its error
+			return ""
+		}
+		if !validTag(version) {
 			v.fail("%s has no tag, and the version %s can't be one; write REPOSITORY:TAG", quote(name), quote(version))
 			return ""
 		}
 		name += ":" + version
-		if version == "" { // the missing or invalid version already has its error
-			return ""
-		}
 	}
 
 	repository, tag, _ := cutTag(name)
-	var refusal *catalog.Refusal
-	patternErr := pattern.Repositories.Check(repository)
-	// The cases check the repository and the tag, first for a pattern and then for a plain name, and finally
-	// the digest.
-	switch {
-	case IsPattern(repository) && hasDigest:
-		v.fail("%s is a pattern, and a digest belongs to one image; remove one of them", quote(repository))
-	case IsPattern(repository) && pattern.Syntax(repository) != nil:
-		v.fail("%v; in a pattern, * matches one part of a name and ** any number", pattern.Syntax(repository))
-	case IsPattern(repository) && patternErr != nil:
-		v.fail("%v", patternErr)
-	case IsPattern(repository) && !validTag(tag):
-		v.fail("%s is not a valid tag; patterns are for repositories only", quote(tag))
-	case !IsPattern(repository) && errors.As(catalog.Ref{Repository: repository, Tag: tag}.Validate(), &refusal):
-		v.fail("%s; write REPOSITORY:TAG", refusal.Message)
-	case hasDigest && !catalog.ValidDigest(digest):
-		v.fail("%s is not a digest; write sha256: and 64 hexadecimal digits", quote(digest))
-	case hasDigest:
-		return name + "@" + digest
-	default:
+	if IsPattern(repository) {
+		if !v.checkPatternRef(repository, tag, hasDigest) {
+			return ""
+		}
 		return name
 	}
-	return ""
+
+	var refusal *catalog.Refusal
+	if errors.As(catalog.Ref{Repository: repository, Tag: tag}.Validate(), &refusal) {
+		v.fail("%s; write REPOSITORY:TAG", refusal.Message)
+		return ""
+	}
+
+	if !hasDigest {
+		return name
+	}
+	if !catalog.ValidDigest(digest) {
+		v.fail("%s is not a digest; write sha256: and 64 hexadecimal digits", quote(digest))
+		return ""
+	}
+	return name + "@" + digest
+}
+
+// checkPatternRef reports whether an image whose repository is a pattern is valid, and adds an error if not.
+func (v value) checkPatternRef(repository, tag string, hasDigest bool) bool {
+	if hasDigest {
+		v.fail("%s is a pattern, and a digest belongs to one image; remove one of them", quote(repository))
+		return false
+	}
+	if err := pattern.Syntax(repository); err != nil {
+		v.fail("%v; in a pattern, * matches one part of a name and ** any number", err)
+		return false
+	}
+	if err := pattern.Repositories.Check(repository); err != nil {
+		v.fail("%v", err)
+		return false
+	}
+	if !validTag(tag) {
+		v.fail("%s is not a valid tag; patterns are for repositories only", quote(tag))
+		return false
+	}
+	return true
 }
 
 // IsPattern reports whether s is a pattern of repositories or groups, and not a name.

@@ -176,6 +176,12 @@ func (o object) get(name string) (value, bool) {
 	return v, ok
 }
 
+// has reports whether a key is present.
+func (o object) has(name string) bool {
+	_, ok := o.keys[name]
+	return ok
+}
+
 // require is like get, but adds an error if the key is missing.
 func (o object) require(name, fix string) (value, bool) {
 	v, ok := o.keys[name]

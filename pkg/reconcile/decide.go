@@ -389,16 +389,18 @@ func (d *decider) repairLosses() {
 		return
 	}
 
-	// First case: the tag exists.
-	if d.Ours.Digest != "" {
-		if d.Incomplete && d.Ours.Digest == catalog.TagDigest(d.Theirs) {
-			d.Verdict = verdict(Deliver, "something under it was lost")
-		}
+	if d.Ours.Digest == "" {
+		d.repairLostManifest()
 		return
 	}
+	if d.Incomplete && d.Ours.Digest == catalog.TagDigest(d.Theirs) {
+		d.Verdict = verdict(Deliver, "something under it was lost")
+	}
+}
 
-	// Second case: the tag seems to be missing. A registry also lists a tag while it is deleting it, so pause
-	// before the delivery. That gives such a deletion time to finish.
+// repairLostManifest delivers a tag that seems to be missing, but that the registry still lists. A registry
+// also lists a tag while it is deleting it, so a pause first gives such a deletion time to finish.
+func (d *decider) repairLostManifest() {
 	isDeletionVerdict := d.Action == Unpublish || d.Action == Lapse || d.Action == Report || d.Action == Accept
 	mayBeLoss := isDeletionVerdict || d.Incomplete
 	if d.Action == Deliver || !mayBeLoss {

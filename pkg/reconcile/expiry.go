@@ -1,8 +1,6 @@
 package reconcile
 
 import (
-	"slices"
-
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -18,22 +16,13 @@ func mergeExpired(in Input) Verdict {
 
 	if in.Place == Headquarters && ours != "" {
 		isRecordImage := ours == catalog.TagDigest(theirs)
-		wasPublished := ours == theirs.GetTarget().GetDigest() || slices.Contains(theirs.GetHistory(), ours)
-
-		// Two signs point to a new push: the push time is after the record's publication, or the tag or the
-		// record has changed since this site stored its base. Neither counts if the registry was wiped or
-		// restored (Distrusted).
-		isAdopted := in.Base == in.Ours && in.BaseRevision == theirs.GetRevision()
-		changedSinceBase := in.BaseRevision > 0 && !isAdopted
-		isAfterRecord := in.pushedAfter(theirs.GetPublishedAt().AsTime())
-		looksPushed := isAfterRecord || changedSinceBase
-		isNew := looksPushed && !in.Distrusted
+		isNew := in.looksPushedAfterExpiry()
 
 		switch {
 		case isNew && isRecordImage:
 			// The record's own image was pushed again. It is published whatever the settings are.
 			return verdict(Publish, "pushed here after its deletion")
-		case isNew, !wasPublished, in.Distrusted && !isRecordImage:
+		case isNew, !in.oursWasPublished(), in.Distrusted && !isRecordImage:
 			// Another image is here: it is a new push, was never published, or is in a distrusted registry.
 			// pushVerdict publishes it only if the settings allow that and the registry is trusted.
 			return pushVerdict(in, "pushed here after its deletion")
@@ -47,20 +36,35 @@ func mergeExpired(in Input) Verdict {
 	return verdict(None, "it has expired")
 }
 
-// allowLapse is a rule of Decide. It lets a missing tag lapse: the tag stays deleted in this registry of
-// headquarters, so that its record can expire. A tag lapses in three cases:
-//   - It has lapsed already (Deletion has Expires).
-//   - It was deleted here, and the deletion is not propagated (the verdict is Report).
-//   - It would be delivered, but has lapsed in another registry of headquarters, and this registry is trusted.
-//
-// A tag never lapses if an operator wants it back (Deletion has Restore).
-func (d *decider) allowLapse() {
-	if !d.MayLapse || d.Ours.Digest != "" || !d.shouldExist() || d.Deletion.GetRestore() {
-		return
+// looksPushedAfterExpiry reports whether the tag of an expired record seems to come from a new push.
+func (in Input) looksPushedAfterExpiry() bool {
+	// In a registry that was wiped or restored, nothing is a sign of a push.
+	if in.Distrusted {
+		return false
+	}
+	if in.pushedAfter(in.Theirs.GetPublishedAt().AsTime()) {
+		return true
 	}
 
+	// It is also a sign if the tag or the record has changed since this site stored its base.
+	isAdopted := in.Base == in.Ours && in.BaseRevision == in.Theirs.GetRevision()
+	return in.baseIsFromRecord() && !isAdopted
+}
+
+// allowLapse is a rule of Decide. It lets a missing tag lapse: the tag stays deleted in this registry of
+// headquarters, so that its record can expire.
+func (d *decider) allowLapse() {
+	if !d.MayLapse || d.Ours.Digest != "" || !d.shouldExist() {
+		return
+	}
+	if d.Deletion.GetRestore() {
+		return // an operator wants the tag back
+	}
+
+	hasLapsed := d.Deletion.GetExpires()
+	isDeletedOnlyHere := d.Action == Report // the deletion is not propagated
 	followsOtherRegistry := d.Action == Deliver && d.LapsedElsewhere && !d.Distrusted
-	if d.Deletion.GetExpires() || d.Action == Report || followsOtherRegistry {
+	if hasLapsed || isDeletedOnlyHere || followsOtherRegistry {
 		d.Verdict = verdict(Lapse, "deleted here")
 	}
 }

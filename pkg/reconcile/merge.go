@@ -298,7 +298,7 @@ func Merge(in Input) Verdict {
 	// The record is live, and the tag differs from it. If the tag is unchanged here, only the catalog has
 	// changed.
 	if in.Base.Known && in.Base.Digest == in.Ours.Digest {
-		predatesFanout := in.Place == Headquarters && in.Existing && in.BaseRevision == 0
+		predatesFanout := in.Place == Headquarters && in.Existing && !in.baseIsFromRecord()
 		// A tag from before fanout may have an image that was never published. A conflict keeps that image.
 		if predatesFanout && !in.Distrusted && in.hasUnpublishedImage() {
 			return verdict(Conflict, "set here before fanout was installed")
@@ -337,7 +337,7 @@ func (in Input) hasUnpublishedImage() bool {
 // mergeUnlisted decides about a ref that has no record in the catalog.
 func mergeUnlisted(in Input) Verdict {
 	switch {
-	case in.Place == Headquarters && in.BaseRevision > 0:
+	case in.Place == Headquarters && in.baseIsFromRecord():
 		return verdict(None, "the catalog here is older than the content of this site")
 	case in.Ours.Digest == "":
 		return verdict(None, "neither here nor in the catalog")
@@ -350,7 +350,7 @@ func mergeUnlisted(in Input) Verdict {
 // mergeUnkept decides about a live record whose tag the group does not keep. Only a tag that this site has
 // delivered is removed.
 func mergeUnkept(in Input) Verdict {
-	deliveredHere := in.Base == in.Ours && in.BaseRevision > 0
+	deliveredHere := in.Base == in.Ours && in.baseIsFromRecord()
 	switch {
 	case in.Ours.Digest == "" || !deliveredHere:
 		return verdict(None, "newer tags are kept")
@@ -388,40 +388,68 @@ func pushVerdict(in Input, reason string) Verdict {
 // mergeTombstone decides about a tag that exists although its record is a tombstone. The tag is either left
 // over from before the deletion, and is removed, or was set again later.
 func mergeTombstone(in Input) Verdict {
-	theirs := in.Theirs
 	ours := in.Ours.Digest
-	wasPublished := ours == theirs.GetTarget().GetDigest() || slices.Contains(theirs.GetHistory(), ours)
 
-	// If this site has already carried out this tombstone, the tag must have been set again later. A missing
-	// tag in the base proves that only if the base has the tombstone's revision.
-	isTombstoneApplied := in.Base.Known && in.Base.Digest == "" && in.BaseRevision == theirs.GetRevision()
-
-	switch {
-	case in.Base.Known && in.Base.Digest == ours && in.BaseRevision > 0:
-		// The tag is unchanged since this site delivered or published it.
+	// The tag is unchanged since this site delivered or published it.
+	if in.Base.Known && in.Base.Digest == ours && in.baseIsFromRecord() {
 		return verdict(Remove, "deleted at headquarters")
-	case in.Distrusted && wasPublished:
-		// The registry is distrusted, so the deleted image counts as restored from a backup.
+	}
+	// In a distrusted registry, the deleted image counts as restored from a backup.
+	if in.Distrusted && in.oursWasPublished() {
 		return verdict(Remove, "deleted at headquarters, before the registry was restored")
-	case in.Place == Below && !wasPublished && !in.Base.Known && in.HistoryFull:
-		// The image may have been published so long ago that the history has dropped it. So treat it as drift.
-		return driftVerdict(in.Drift.Changed, Remove, "deleted at headquarters")
-	case in.Place == Below && !wasPublished:
+	}
+
+	if in.Place == Below {
+		return mergeTombstoneBelow(in)
+	}
+	return mergeTombstoneAtHeadquarters(in)
+}
+
+// mergeTombstoneBelow continues mergeTombstone for a site below headquarters.
+func mergeTombstoneBelow(in Input) Verdict {
+	if !in.oursWasPublished() {
+		if !in.Base.Known && in.HistoryFull {
+			// The image may have been published so long ago that the history has dropped it. So treat it as drift.
+			return driftVerdict(in.Drift.Changed, Remove, "deleted at headquarters")
+		}
 		return verdict(Foreign, "deleted at headquarters; the version here was never in the catalog")
-	case in.Place == Below && isTombstoneApplied:
+	}
+
+	if in.isTombstoneApplied() {
 		return driftVerdict(in.Drift.Changed, Remove, "set here after its deletion at headquarters")
-	case in.Place == Below:
-		// The tag is left over from before the deletion.
-		return verdict(Remove, "deleted at headquarters")
-	case isTombstoneApplied:
-		// From here on, the site belongs to headquarters. The tag was set after the site had removed it.
+	}
+	// The tag is left over from before the deletion.
+	return verdict(Remove, "deleted at headquarters")
+}
+
+// mergeTombstoneAtHeadquarters continues mergeTombstone for a site of headquarters.
+func mergeTombstoneAtHeadquarters(in Input) Verdict {
+	if in.isTombstoneApplied() {
+		// The tag was set after the site had removed it.
 		return pushVerdict(in, "pushed here after its deletion")
-	case wasPublished && !in.pushedAfter(theirs.GetPublishedAt().AsTime()):
+	}
+	if in.oursWasPublished() && !in.pushedAfter(in.Theirs.GetPublishedAt().AsTime()) {
 		// The image is a published one, and nothing shows that it was pushed after the deletion.
 		return verdict(Remove, "deleted at headquarters")
 	}
 	return pushVerdict(in, "pushed here, deleted elsewhere")
 }
+
+// isTombstoneApplied reports whether this site has already carried out the tombstone Theirs. A missing tag in
+// the base proves that only if the base has the tombstone's revision.
+func (in Input) isTombstoneApplied() bool {
+	return in.Base.Known && in.Base.Digest == "" && in.BaseRevision == in.Theirs.GetRevision()
+}
+
+// oursWasPublished reports whether Ours is the target of Theirs, or one of its earlier targets.
+func (in Input) oursWasPublished() bool {
+	ours := in.Ours.Digest
+	return ours == in.Theirs.GetTarget().GetDigest() || slices.Contains(in.Theirs.GetHistory(), ours)
+}
+
+// baseIsFromRecord reports whether the base came from a record in the catalog's current epoch, or in one from
+// which the catalog descends.
+func (in Input) baseIsFromRecord() bool { return in.BaseRevision > 0 }
 
 // mergeBelow decides, below headquarters, about a tag that differs from both its live record and the base.
 func mergeBelow(in Input) Verdict {

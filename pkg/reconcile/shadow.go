@@ -62,41 +62,50 @@ func (d *decider) watchUnlessPublishing() {
 // A deletion and the push of an older image are doubtful. A restored backup and Harbor's replication can look
 // the same, since both bring back an earlier state.
 func (d *decider) requireUserChange() {
-	isGone := d.Ours.Digest == ""
-
-	// Deletion is the catalog's entry for a deletion of the tag at this site. DeletionReported means that the
-	// registry has reported one.
-	isKnownDeletion := d.Deletion != nil || d.DeletionReported
-
-	// Each case that returns keeps the verdict. The other cases continue below the switch, which replaces it.
-	switch {
-	case !isGone && !slices.Contains(d.Theirs.GetHistory(), d.Ours.Digest):
-		// Publish: the image is not among the record's earlier targets, so this is a new push.
+	if !d.isDoubtfulChange() {
 		return
-	case d.Deletion.GetRestore():
-		// Do not publish: an operator wants the tag back.
-	case isGone && isKnownDeletion:
-		// Publish: the registry has reported the deletion, or the catalog lists it. The catalog lists only
-		// deletions that have passed this check before.
-		return
-	case !d.Own:
-		// Do not publish: the record comes from another registry, so this registry may just be behind.
-	case !isGone && d.PushedAt.After(d.Theirs.GetPublishedAt().AsTime()):
-		// Publish: the older image was pushed again after the record was published.
-		return
-	default:
-		// Publish if a user has made the change. If that is not known yet, ask makes the caller find it out
-		// and decide again, so the verdict is left as it is.
-		if byUser, answered := d.ask(ChangedByUser); byUser || !answered {
-			return
-		}
 	}
 
 	// Forget the base, and only report the difference.
 	d.Forget = true
-	d.Verdict = verdict(Deliver, "an older version is here")
-	if isGone {
-		d.Reason = "the tag is missing here"
+	if d.Ours.Digest == "" {
+		d.Verdict = verdict(Deliver, "the tag is missing here")
+	} else {
+		d.Verdict = verdict(Deliver, "an older version is here")
 	}
 	d.watchUnlessPublishing()
+}
+
+// isDoubtfulChange reports whether the change of the tag may come from a backup or from Harbor's replication.
+// If it needs an answer first, it sets the step Ask and returns false, so that the verdict stays as it is.
+func (d *decider) isDoubtfulChange() bool {
+	isGone := d.Ours.Digest == ""
+
+	// An image that is not among the record's earlier targets is a new push.
+	if !isGone && !slices.Contains(d.Theirs.GetHistory(), d.Ours.Digest) {
+		return false
+	}
+	// An operator wants the tag back.
+	if d.Deletion.GetRestore() {
+		return true
+	}
+
+	// The registry has reported the deletion, or the catalog lists it. The catalog lists only deletions that
+	// have passed this check before.
+	isKnownDeletion := d.Deletion != nil || d.DeletionReported
+	if isGone && isKnownDeletion {
+		return false
+	}
+
+	// The record comes from another registry, so this registry may just be behind.
+	if !d.Own {
+		return true
+	}
+	// The older image was pushed again after the record was published.
+	if !isGone && d.PushedAt.After(d.Theirs.GetPublishedAt().AsTime()) {
+		return false
+	}
+
+	byUser, answered := d.ask(ChangedByUser)
+	return answered && !byUser
 }

@@ -42,6 +42,11 @@ func (r tagRule) hasSameFilter(other tagRule) bool {
 	return slices.Equal(r.include, other.include) && slices.Equal(r.exclude, other.exclude)
 }
 
+// selectsSameTags reports whether both entries have the same patterns of repositories and of tags.
+func (r tagRule) selectsSameTags(other tagRule) bool {
+	return r.repositories == other.repositories && r.hasSameFilter(other)
+}
+
 // Tags returns the tag filters of a rule as the include and exclude lists of subscribe.tags. ok is false if
 // these lists cannot express the filters.
 func Tags(p *harbor.Policy) (include, exclude []string, ok bool) {
@@ -96,10 +101,7 @@ func (g *group) tagRules() (out []tagRule) {
 			for _, repositories := range l.selected {
 				own := tagRule{ruleName: l.policy.Name, repositories: repositories, include: include, exclude: exclude}
 				for _, r := range own.intersect(upstreamRules) {
-					isDuplicate := slices.ContainsFunc(out, func(other tagRule) bool {
-						return other.repositories == r.repositories && other.hasSameFilter(r)
-					})
-					if !isDuplicate {
+					if !slices.ContainsFunc(out, r.selectsSameTags) {
 						out = append(out, r)
 					}
 				}

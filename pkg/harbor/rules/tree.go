@@ -338,38 +338,39 @@ func (g *group) onlySends() bool { return !g.isHeadquarters && len(g.senders()) 
 // assignParents gives each group its parent. Among the groups from which it gets images, the parent is the one
 // that is farthest from headquarters.
 func (t *tree) assignParents() {
-	// depth returns the depth of a group. The first call for a group also sets its parent.
-	var depth func(g *group) int
-	depth = func(g *group) int {
-		if g.isHeadquarters || g.depth > 0 {
-			return g.depth
-		}
-		for _, sender := range g.senders() {
-			// A sender that only sends does not become a site. Its images must be pushed to headquarters, so
-			// headquarters counts as the sender.
-			if sender.onlySends() {
-				sender = t.headquarters
-			}
-			if d := depth(sender) + 1; d > g.depth {
-				g.parent = sender
-				g.depth = d
-			}
-		}
-		return g.depth
-	}
-
 	for _, g := range t.groups {
 		if g.onlySends() {
 			t.headquarters.places[0].addNote("%s sends images and gets none, so it is no site: push these images to headquarters instead", g.places[0].name)
 			continue
 		}
 
-		// This call sets g.parent.
-		depth(g)
+		t.assignParent(g)
 		for _, sender := range g.senders() {
 			if sender != g.parent && !sender.onlySends() {
 				g.places[0].addNote("it also gets images from %s; a group has one parent, so all come from %s", sender.places[0].name, g.parent.places[0].name)
 			}
+		}
+	}
+}
+
+// assignParent sets the parent and the depth of g, after those of the groups from which g gets images.
+func (t *tree) assignParent(g *group) {
+	isAssigned := g.depth > 0
+	if g.isHeadquarters || isAssigned {
+		return
+	}
+
+	for _, sender := range g.senders() {
+		// A sender that only sends does not become a site. Its images must be pushed to headquarters, so
+		// headquarters counts as the sender.
+		if sender.onlySends() {
+			sender = t.headquarters
+		}
+
+		t.assignParent(sender)
+		if depth := sender.depth + 1; depth > g.depth {
+			g.parent = sender
+			g.depth = depth
 		}
 	}
 }
