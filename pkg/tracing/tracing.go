@@ -116,16 +116,22 @@ func newResource(ctx context.Context, cfg Config, logger *slog.Logger) *resource
 		attribute.String("fanout.group", cfg.Group),
 	)
 
-	env, err := resource.New(ctx, resource.WithTelemetrySDK(), resource.WithFromEnv())
-	if err == nil {
-		if env, err = resource.Merge(own, env); err == nil {
-			return env
-		}
+	merged, err := withEnvAttributes(ctx, own)
+	if err != nil {
+		// Spans without these attributes are better than no spans.
+		logger.Warn("spans go without the attributes that OTEL_RESOURCE_ATTRIBUTES names", "error", err)
+		return own
 	}
+	return merged
+}
 
-	// Spans without these attributes are better than no spans.
-	logger.Warn("spans go without the attributes that OTEL_RESOURCE_ATTRIBUTES names", "error", err)
-	return own
+// withEnvAttributes returns own with the attributes from the environment and those of the SDK.
+func withEnvAttributes(ctx context.Context, own *resource.Resource) (*resource.Resource, error) {
+	env, err := resource.New(ctx, resource.WithTelemetrySDK(), resource.WithFromEnv())
+	if err != nil {
+		return nil, err
+	}
+	return resource.Merge(own, env)
 }
 
 // Close sends the spans that have ended, and stops the tracer. It waits for at most FlushTime. Spans that end

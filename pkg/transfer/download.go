@@ -437,7 +437,7 @@ func (d *download) fetchInTurn(ctx context.Context, state *streamState) (err err
 
 	cause := context.Cause(requestCtx)
 	switch {
-	case err != nil && errors.As(errors.Join(err, cause), new(*localError)):
+	case err != nil && (isLocalError(err) || isLocalError(cause)):
 		// The bytes under way are lost, because this stream (err) or another stream (cause) can't write to the
 		// spool. Count them like the bytes of a recalled request.
 		go d.countRecalled(*state)
@@ -447,6 +447,12 @@ func (d *download) fetchInTurn(ctx context.Context, state *streamState) (err err
 		return nil
 	}
 	return err
+}
+
+// isLocalError reports whether err is this site's own error, and not a failure of the source.
+func isLocalError(err error) bool {
+	var local *localError
+	return errors.As(err, &local)
 }
 
 // sendRequest requests the range that state describes, and writes the answers. It fails if the source stalls.
@@ -531,13 +537,7 @@ func (d *download) handleMessage(state *streamState, msg *piece) error {
 	before := fl.assembler.keptUpTo(state.pos)
 	err := msg.each(func(p []byte) error {
 		if err := fl.assembler.add(d.content, state.pos, p); err != nil {
-			// The whole piece is dropped, and counts as lost: the part before the current block, and the part after the
-			// end of this request. fetch and countRecalled count the rest, which belongs to this request.
-			begin := state.pos - state.pos%store.PieceSize
-			end := min(begin+store.PieceSize, fl.size)
-			lostBefore := fl.assembler.keptUpTo(state.pos) - begin
-			lostAfter := end - min(state.end, end)
-			d.countLost(lostBefore + lostAfter)
+			d.countLost(d.lostOutsideRequest(state))
 			return &localError{fmt.Errorf("writing %s at byte %d: %w", fl.digest, state.pos, err)}
 		}
 		state.pos += int64(len(p))
@@ -552,6 +552,20 @@ func (d *download) handleMessage(state *streamState, msg *piece) error {
 		fl.mu.Unlock()
 	}
 	return err
+}
+
+// lostOutsideRequest returns how many bytes outside the current request are lost if the piece at state.pos is
+// dropped: the part before the current block, and the part after the end of the request. fetch and
+// countRecalled count the rest of the piece.
+func (d *download) lostOutsideRequest(state *streamState) int64 {
+	pieceStart := state.pos - state.pos%store.PieceSize
+	pieceEnd := min(pieceStart+store.PieceSize, d.flight.size)
+
+	lost := d.flight.assembler.keptUpTo(state.pos) - pieceStart
+	if state.end < pieceEnd {
+		lost += pieceEnd - state.end
+	}
+	return lost
 }
 
 // countReceived records n bytes at the offset off in the metrics and meters.

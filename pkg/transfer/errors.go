@@ -67,33 +67,37 @@ func toStatus(err error) error {
 		return stop.status()
 	}
 
-	var code codes.Code
 	switch {
 	case errors.Is(err, ErrSize):
 		return sizeStatus(err)
 	case errors.Is(err, ErrLater):
 		return laterStatus(err)
 	case errors.Is(err, ErrInvalid):
-		code = codes.InvalidArgument
+		return status.Error(codes.InvalidArgument, wording.Of(err))
 	case errors.Is(err, ErrNotFound), errors.Is(err, store.ErrNotFound):
-		code = codes.NotFound
+		return status.Error(codes.NotFound, wording.Of(err))
 	case errors.Is(err, ErrDenied):
-		code = codes.PermissionDenied
+		return status.Error(codes.PermissionDenied, wording.Of(err))
 	case errors.Is(err, ErrCorrupt), errors.Is(err, store.ErrDigestMismatch):
-		code = codes.DataLoss
-	default:
-		// An error that already has a status keeps it, except for Unavailable without details. The caller
-		// would take that status to mean that this site did not answer, so unavailableStatus adds the details.
-		var statusErr interface{ GRPCStatus() *status.Status }
-		if errors.As(err, &statusErr) {
-			st := statusErr.GRPCStatus()
-			if st.Code() != codes.Unavailable || len(st.Details()) > 0 {
-				return st.Err()
-			}
-		}
+		return status.Error(codes.DataLoss, wording.Of(err))
+	}
+	return otherErrorStatus(err)
+}
+
+// otherErrorStatus returns the status for an error that has no code of its own in toStatus. An error that
+// already has a status usually keeps it.
+func otherErrorStatus(err error) error {
+	var statusErr interface{ GRPCStatus() *status.Status }
+	if !errors.As(err, &statusErr) {
 		return unavailableStatus(err)
 	}
-	return status.Error(code, wording.Of(err))
+
+	st := statusErr.GRPCStatus()
+	if st.Code() == codes.Unavailable && len(st.Details()) == 0 {
+		// Without details, the caller would take the status to mean that this site did not answer.
+		return unavailableStatus(err)
+	}
+	return st.Err()
 }
 
 // laterStatus returns the status for ErrLater: Unavailable, with the time after which the caller should ask

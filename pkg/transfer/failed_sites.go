@@ -45,6 +45,8 @@ func FailingSites(err error) []string { return failedSitesOf(err).failing }
 // failedSites names the sites because of which content did not arrive.
 type failedSites struct{ silent, failing []string }
 
+func (s failedSites) isEmpty() bool { return len(s.silent) == 0 && len(s.failing) == 0 }
+
 // failedSitesOf returns the sites that a SourcesError or a SilentError names. Both lists are sorted and
 // bounded.
 func failedSitesOf(err error) (sites failedSites) {
@@ -90,21 +92,25 @@ func failedSitesOfSource(site string, err error) failedSites {
 	}
 
 	nested := failedSitesOf(err)
-	if len(nested.silent)+len(nested.failing) > 0 || site == "" {
+	if !nested.isEmpty() {
 		return nested
 	}
-
-	// Any other code than these shows that the source has answered.
-	code := status.Code(err)
-	mayBeSilent := code == codes.Unknown || code == codes.Unavailable || code == codes.DeadlineExceeded
-	if !mayBeSilent {
-		return failedSites{}
-	}
-	// No connection and a stalled stream both mean that the source did not answer.
-	if errors.Is(err, ErrUnavailable) || errors.Is(err, ErrStalled) {
+	if site != "" && isSilence(err) {
 		return failedSites{silent: []string{site}}
 	}
 	return failedSites{}
+}
+
+// isSilence reports whether the error of a source means that the source did not answer.
+func isSilence(err error) bool {
+	switch status.Code(err) {
+	case codes.Unknown, codes.Unavailable, codes.DeadlineExceeded:
+		// There was no connection, or the stream has stalled.
+		return errors.Is(err, ErrUnavailable) || errors.Is(err, ErrStalled)
+	default:
+		// Any other code shows that the source has answered.
+		return false
+	}
 }
 
 // namesIn reads a list of sites that the site sender has sent. An empty name in the list means the sender

@@ -160,11 +160,18 @@ func NewFetcher(cfg FetcherConfig) (*Fetcher, error) {
 		return nil, errors.New("transfer: a fetcher needs Self with group and site")
 	}
 
-	// A value of 0 or less selects the default.
-	cfg.Streams = cmp.Or(max(cfg.Streams, 0), DefaultStreams)
-	cfg.Blobs = cmp.Or(max(cfg.Blobs, 0), DefaultBlobs)
-	cfg.SmallBlobs = cmp.Or(max(cfg.SmallBlobs, 0), DefaultSmallBlobs)
-	cfg.Stall = cmp.Or(max(cfg.Stall, 0), DefaultStall)
+	if cfg.Streams <= 0 {
+		cfg.Streams = DefaultStreams
+	}
+	if cfg.Blobs <= 0 {
+		cfg.Blobs = DefaultBlobs
+	}
+	if cfg.SmallBlobs <= 0 {
+		cfg.SmallBlobs = DefaultSmallBlobs
+	}
+	if cfg.Stall <= 0 {
+		cfg.Stall = DefaultStall
+	}
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}

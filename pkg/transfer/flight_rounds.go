@@ -75,22 +75,30 @@ func (fl *flight) runRounds() error {
 			continue
 		}
 
-		wait := progressPause
-		if fl.arrivedBytes.Load() <= before {
-			// The round was idle. The bound of 8 keeps the shift from overflowing.
-			wait = min(firstRoundPause<<min(idle, 8), maxRoundPause)
-			idle++
-		} else {
+		if fl.arrivedBytes.Load() > before {
 			idle = 0
+		} else {
+			idle++
 		}
 
 		if fl.markEndingIfHopeless(idle, sourcesErr) {
 			return err
 		}
-		if err := fl.pause(wait); err != nil {
+		if err := fl.pause(pauseAfterRound(idle)); err != nil {
 			return err
 		}
 	}
+}
+
+// pauseAfterRound returns the pause before the next round. idle is the number of idle rounds in a row.
+func pauseAfterRound(idle int) time.Duration {
+	if idle == 0 {
+		return progressPause
+	}
+
+	const maxDoublings = 8 // keeps the shift from overflowing
+	doublings := min(idle-1, maxDoublings)
+	return min(firstRoundPause<<doublings, maxRoundPause)
 }
 
 // request returns the request to use in a round. The callers that share the flight may need the blob for
@@ -215,15 +223,7 @@ func (fl *flight) fetchFrom(src Source, req Request) error {
 	}
 
 	if err != nil {
-		fl.fetcher.metrics.errors.WithLabelValues(errorKind(err)).Inc()
-		fl.fetcher.log.Debug("source failed", "digest", fl.digest, "source", src.Site, "error", err)
-		if errors.Is(err, errDataLoss) {
-			if derr := fl.handleCorruptSource(src, err); derr != nil {
-				return derr
-			}
-			err = fmt.Errorf("%w: %w", ErrBadSource, err)
-		}
-		return &sourceError{err}
+		return fl.handleFailedSource(src, err)
 	}
 
 	// The download is complete. If the content does not match its digest, another source may help.
@@ -232,6 +232,21 @@ func (fl *flight) fetchFrom(src Source, req Request) error {
 		return &sourceError{fmt.Errorf("%w: %w", ErrBadSource, err)}
 	}
 	return err
+}
+
+// handleFailedSource counts and logs the failure of a source. It returns a *sourceError, unless the flight
+// can't continue.
+func (fl *flight) handleFailedSource(src Source, err error) error {
+	fl.fetcher.metrics.errors.WithLabelValues(errorKind(err)).Inc()
+	fl.fetcher.log.Debug("source failed", "digest", fl.digest, "source", src.Site, "error", err)
+	if !errors.Is(err, errDataLoss) {
+		return &sourceError{err}
+	}
+
+	if fatalErr := fl.handleCorruptSource(src, err); fatalErr != nil {
+		return fatalErr
+	}
+	return &sourceError{fmt.Errorf("%w: %w", ErrBadSource, err)}
 }
 
 func (fl *flight) isComplete() bool { return len(fl.content.Missing()) == 0 }

@@ -78,6 +78,9 @@ type pacer struct {
 	lastGrowth  time.Time // when the rate of a long link last grew by startGain
 }
 
+// isOpen reports whether the lease still counts against the window.
+func (l *lease) isOpen() bool { return l.openBytes > 0 }
+
 // lease is the part of the window that one request uses.
 type lease struct {
 	priority      transferv1.Priority
@@ -112,14 +115,8 @@ func (p *pacer) setWindow(n int64) {
 //
 // If the link has been idle for forgetAfter, requestSize first discards the pacer's measurements.
 func (p *pacer) requestSize() int64 {
-	if p.openBytesFrom(0) == 0 && time.Since(p.lastUsed) > forgetAfter {
-		p.roundTrip = 0
-		p.lookupTime = 0
-		p.peakRate = 0
-		p.lastProbe = time.Time{}
-		p.lastUsed = time.Now()
-		// This resets the window to its minimum.
-		p.setWindow(0)
+	if p.isIdle() && time.Since(p.lastUsed) > forgetAfter {
+		p.forgetMeasurements()
 	}
 
 	// halfWindow is the largest power of two that fits into the window twice.
@@ -128,6 +125,16 @@ func (p *pacer) requestSize() int64 {
 		return max(halfWindow/4, minLongRequest) // one request for each of the eight connections
 	}
 	return halfWindow
+}
+
+// forgetMeasurements makes the pacer start again with the smallest window.
+func (p *pacer) forgetMeasurements() {
+	p.roundTrip = 0
+	p.lookupTime = 0
+	p.peakRate = 0
+	p.makeProbeDue()
+	p.lastUsed = time.Now()
+	p.setWindow(0) // setWindow raises this to the minimum
 }
 
 // isLong reports whether the link is long: its round trip is so high that one connection may be unable to fill
@@ -149,7 +156,12 @@ func (p *pacer) openBytesFrom(minPriority transferv1.Priority) (n int64) {
 	return n
 }
 
+// isIdle reports whether no request of any priority is open.
+func (p *pacer) isIdle() bool { return p.openBytesFrom(0) == 0 }
+
 func (p *pacer) probeIsDue() bool { return time.Since(p.lastProbe) > probeEvery*p.horizon(minRate) }
+
+func (p *pacer) makeProbeDue() { p.lastProbe = time.Time{} }
 
 // hasRoom reports whether a request of size bytes may begin. A request never waits for lower priorities: it
 // may always begin if only requests of lower priorities are open.
@@ -166,7 +178,7 @@ func (p *pacer) hasRoom(priority transferv1.Priority, size int64) bool {
 // begin returns the lease of a request for up to size bytes. If a probe is due and no request is open, the
 // request becomes the probe, and gets only one block.
 func (p *pacer) begin(priority transferv1.Priority, size int64) lease {
-	isProbe := p.openBytesFrom(0) == 0 && p.probeIsDue()
+	isProbe := p.isIdle() && p.probeIsDue()
 	if isProbe {
 		size = min(size, blockSize)
 		p.lastProbe = time.Now()
@@ -211,7 +223,7 @@ func (p *pacer) recordBytes(l *lease, n int64) {
 	if l.received >= l.size {
 		p.measure(l)
 		p.release(l)
-	} else if l.openBytes > 0 {
+	} else if l.isOpen() {
 		l.openBytes -= n
 		p.openBytes[l.priority] -= n
 	}
@@ -237,19 +249,21 @@ func (p *pacer) measure(l *lease) {
 
 	// Move peakRate towards a higher rate, by the fraction of a horizon that has passed since the last update.
 	weight := min(time.Since(p.peakUpdated).Seconds()/p.horizon(minRate).Seconds(), 1)
-	p.peakRate += (max(rate, p.peakRate) - p.peakRate) * weight
+	if rate > p.peakRate {
+		p.peakRate += (rate - p.peakRate) * weight
+	}
 	p.peakUpdated = time.Now()
 
 	fittingWindow := int64(min(rate*horizon.Seconds(), MaxBlob))
 	switch {
 	case took <= horizon:
 		p.setWindow(max(p.window, min(fittingWindow, maxWindow)))
-	case l.openBytes > 0:
+	case l.isOpen():
 		p.setWindow(min(p.window, fittingWindow))
 	}
 
 	// A lease that has already ended shows nothing about the rate of the link.
-	if l.openBytes == 0 {
+	if !l.isOpen() {
 		return
 	}
 
@@ -264,13 +278,13 @@ func (p *pacer) measure(l *lease) {
 
 // expire ends a lease that takes too long, and reports whether it was still open.
 func (p *pacer) expire(l *lease) bool {
-	if l.openBytes == 0 {
+	if !l.isOpen() {
 		return false
 	}
 
 	// If no bytes have arrived at all, the round trip may have become longer. So a probe is due.
 	if p.arrivedBytes == l.arrivedBefore {
-		p.lastProbe = time.Time{}
+		p.makeProbeDue()
 	}
 
 	p.measure(l)
@@ -280,10 +294,14 @@ func (p *pacer) expire(l *lease) bool {
 
 // release ends a lease without a measurement.
 func (p *pacer) release(l *lease) {
-	if l.openBytes > 0 {
-		p.openBytes[l.priority] -= l.openBytes
-		l.openBytes = 0
-		p.lastUsed = time.Now()
-		p.probing = p.probing && !l.isProbe
+	if !l.isOpen() {
+		return
+	}
+
+	p.openBytes[l.priority] -= l.openBytes
+	l.openBytes = 0
+	p.lastUsed = time.Now()
+	if l.isProbe {
+		p.probing = false
 	}
 }

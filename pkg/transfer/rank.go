@@ -48,10 +48,13 @@ func (r Rank) class() int {
 // withPull returns the rank of the same content, depending on whether a client waits for it. A pull always has
 // the priority push. Content of a higher priority never counts as a pull, since it already goes before pulls.
 func (r Rank) withPull(clientWaits bool) Rank {
-	r.ClientWaits = clientWaits && r.Priority <= push
-	if r.ClientWaits {
-		r.Priority = push
+	if !clientWaits || r.Priority > push {
+		r.ClientWaits = false
+		return r
 	}
+
+	r.ClientWaits = true
+	r.Priority = push
 	return r
 }
 

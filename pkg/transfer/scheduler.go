@@ -140,11 +140,21 @@ func (s *scheduler) update(fn func()) {
 
 	// Wake up when a rate limit allows the next turn. No timer is needed for a full pacer or a budget of 0,
 	// because update is called whenever a turn or the budget changes.
-	configuredDelay := min(s.configuredLimit.delay(now), configuredPoll)
-	delay := cmp.Or(configuredDelay, s.budgetLimit.delay(now))
+	delay := s.limitDelay(now)
 	if delay > 0 && delay != never {
 		s.timer = time.AfterFunc(delay, func() { s.update(func() {}) })
 	}
+}
+
+// limitDelay returns how long to wait before the rate limits are checked again. The caller holds s.mu.
+func (s *scheduler) limitDelay(now time.Time) time.Duration {
+	configuredDelay := s.configuredLimit.delay(now)
+	budgetDelay := s.budgetLimit.delay(now)
+	if configuredDelay == 0 {
+		return budgetDelay
+	}
+	// The configured limit may change at any time, so check it often.
+	return min(configuredDelay, configuredPoll)
 }
 
 // refuseIfBudgeted ends a waiting turn with the budget's StoppedError if the budget applies to the turn, and
@@ -272,13 +282,13 @@ func (s *scheduler) countGroupShare(t *turn) {
 }
 
 func (s *scheduler) budgetApplies(t *turn) bool {
-	isExempt := s.budget.UrgentExceeds && t.lastRank.Priority == urgent
-	return t.budgeted && !isExempt
+	return t.budgeted && s.budgetAppliesToRank(t.lastRank)
 }
 
 // budgetAppliesToRank reports whether the budget applies to content of a rank. The caller holds s.mu.
 func (s *scheduler) budgetAppliesToRank(r Rank) bool {
-	return s.budgetApplies(&turn{turnRequest: turnRequest{budgeted: true}, lastRank: r})
+	isExempt := s.budget.UrgentExceeds && r.Priority == urgent
+	return !isExempt
 }
 
 // sizeOf returns how many bytes a turn gets if it begins now.

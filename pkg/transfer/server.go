@@ -261,8 +261,8 @@ func (s *Server) findMissing(
 	if err := checkDigests(digests); err != nil {
 		return nil, err
 	}
-	// The argument false keeps Authorize from asking other sites.
-	if err := s.cfg.Authorize(ctx, req.GetCaller(), req.GetPurpose(), false, digests...); err != nil {
+	const mayAskOtherSites = false
+	if err := s.cfg.Authorize(ctx, req.GetCaller(), req.GetPurpose(), mayAskOtherSites, digests...); err != nil {
 		return nil, err
 	}
 
@@ -300,16 +300,11 @@ func (s *Server) findMissing(
 
 	resp := new(transferv1.FindMissingResponse)
 	for i, digest := range digests {
-		// For a caller above this group, a blob is not missing if another site in this group or below it has
-		// the blob.
-		if states[i] == missing && s.isAbove(req.GetCaller()) && s.cfg.Near != nil {
-			if _, _, err := s.cfg.Near(ctx, req.GetPurpose(), digest); err == nil {
-				continue
-			}
-		}
 		switch states[i] {
 		case missing:
-			resp.Missing = append(resp.Missing, digest)
+			if !s.isNear(ctx, req, digest) {
+				resp.Missing = append(resp.Missing, digest)
+			}
 		case arriving:
 			resp.Arriving = append(resp.Arriving, digest)
 		}
@@ -325,6 +320,16 @@ func (s *Server) findMissing(
 	return resp, nil
 }
 
+// isNear reports whether the caller is above this group, and another site in this group or below it has the
+// blob. For such a caller, the blob is not missing.
+func (s *Server) isNear(ctx context.Context, req *transferv1.FindMissingRequest, digest string) bool {
+	if !s.isAbove(req.GetCaller()) || s.cfg.Near == nil {
+		return false
+	}
+	_, _, err := s.cfg.Near(ctx, req.GetPurpose(), digest)
+	return err == nil
+}
+
 // trustsSources reports whether a blob is certainly missing when this site's sources lack it, even if this
 // site's registry could not answer. All of these must be true:
 //
@@ -332,7 +337,7 @@ func (s *Server) findMissing(
 //   - This site is below headquarters (the group without a parent), so its registry has only content from its sources.
 //   - The caller is below this group.
 func (s *Server) trustsSources(req *transferv1.FindMissingRequest) bool {
-	return req.GetAskSources() && grouppath.Parent(s.cfg.Self.GetGroup()) != "" && s.isBelow(req.GetCaller())
+	return req.GetAskSources() && !s.isAtHeadquarters() && s.isBelow(req.GetCaller())
 }
 
 // Manifests implements transferv1.TransferServiceServer. It leaves out the manifests that it does not find.
@@ -409,6 +414,9 @@ func (s *Server) mayFollow(c *transferv1.Caller, handle *Flight) bool {
 	}
 	return s.isBelow(c)
 }
+
+// isAtHeadquarters reports whether this site's group has no parent.
+func (s *Server) isAtHeadquarters() bool { return grouppath.Parent(s.cfg.Self.GetGroup()) == "" }
 
 // isBelow reports whether the caller's group is below this one. Without ServerConfig.Self, that is always so.
 func (s *Server) isBelow(c *transferv1.Caller) bool {
