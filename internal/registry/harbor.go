@@ -121,31 +121,38 @@ func (c *Client) createProject(ctx context.Context, repo, project string) error 
 		bodySize:   int64(len(body)),
 		okStatuses: []int{http.StatusCreated, http.StatusConflict},
 	})
-
-	var e *Error
-	if errors.As(err, &e) {
-		lacksRight := errors.Is(err, ErrDenied) || errors.Is(err, ErrUnauthorized)
-		// Harbor checks the right before the name, so an invalid name can appear as a missing right. Report
-		// the name then, because granting the right would not help.
-		rightWouldNotHelp := lacksRight && !harborProjectName.MatchString(project)
-		if e.Status == http.StatusBadRequest || rightWouldNotHelp {
-			e.kind = ErrProjectName
-			return e
-		}
-		if lacksRight {
-			e.Message = c.clean(fmt.Sprintf("project %s does not exist, and the account of the agent may not create it: "+
-				"create it in Harbor, or use a system robot account that may create projects (%s)", project, e.Message))
-			e.kind = ErrNoProject
-			return e
-		}
-	}
 	if err != nil {
-		return err
+		return c.explainCreationError(err, project)
 	}
 
 	closeBody(resp)
 	c.log.Info("created a project", "repository", project)
 	return nil
+}
+
+// explainCreationError marks the error of a request to create a project as ErrProjectName or ErrNoProject, if one
+// of them applies. It returns other errors unchanged.
+func (c *Client) explainCreationError(err error, project string) error {
+	var e *Error
+	if !errors.As(err, &e) {
+		return err
+	}
+
+	lacksRight := errors.Is(err, ErrDenied) || errors.Is(err, ErrUnauthorized)
+	// Harbor checks the right before the name, so an invalid name can appear as a missing right. Report
+	// the name then, because granting the right would not help.
+	rightWouldNotHelp := lacksRight && !harborProjectName.MatchString(project)
+	if e.Status == http.StatusBadRequest || rightWouldNotHelp {
+		e.kind = ErrProjectName
+		return e
+	}
+	if lacksRight {
+		e.Message = c.clean(fmt.Sprintf("project %s does not exist, and the account of the agent may not create it: "+
+			"create it in Harbor, or use a system robot account that may create projects (%s)", project, e.Message))
+		e.kind = ErrNoProject
+		return e
+	}
+	return err
 }
 
 // errProjectNotFound marks a request that was refused because its Harbor project doesn't exist. withProject

@@ -101,17 +101,21 @@ func ParseHarbor(body []byte) ([]Event, error) {
 		return nil, nil
 	}
 
-	data := hook.EventData
-	when := time.Time{}
-	// Only the format CloudEvents has a specversion. An invalid time is no error, since Event.Time may be
-	// zero.
-	if hook.SpecVersion != "" {
-		data = hook.Data
-		when, _ = time.Parse(time.RFC3339, hook.Time)
-	} else if hook.OccurAt > 0 {
-		when = time.Unix(hook.OccurAt, 0)
-	}
+	data, when := hook.dataAndTime()
 	return data.events(action, actorName(hook.Operator), when.UTC())
+}
+
+// dataAndTime returns the data and the time of the webhook, from the fields of its format. The time is zero if
+// it is missing or invalid.
+func (h *harborHook) dataAndTime() (harborData, time.Time) {
+	if isCloudEvents := h.SpecVersion != ""; isCloudEvents {
+		when, _ := time.Parse(time.RFC3339, h.Time)
+		return h.Data, when
+	}
+	if h.OccurAt > 0 {
+		return h.EventData, time.Unix(h.OccurAt, 0)
+	}
+	return h.EventData, time.Time{}
 }
 
 // events returns an event for each valid resource, and the error of the first invalid resource.

@@ -36,6 +36,9 @@ const (
 	Administer Verb = "administer"
 )
 
+// isAboutRepositories reports whether the right to use a verb can be limited to repositories.
+func (v Verb) isAboutRepositories() bool { return v == Publish || v == Approve }
+
 // rolesByVerb lists the roles that allow each verb. The usual role comes first, and a denial names that role.
 // Every role may view.
 var rolesByVerb = map[Verb][]string{
@@ -96,17 +99,19 @@ func (d *Denied) Error() string {
 			"users of an agent's own machine may; one of them gives roles with 'fanoutctl apply -f FILE'", d.Person, d.OnlyAdmin)
 	}
 
-	what := string(d.Action.Verb)
-	where := "in group " + d.Action.Group
-	if d.Action.Verb == Publish || d.Action.Verb == Approve {
-		where = "for all repositories"
-		if d.Repository != "" {
-			where = "for repository " + d.Repository
-		}
-	}
-
 	return fmt.Sprintf("%s is not allowed to %s %s: this needs the role %s; 'fanoutctl access list' shows who "+
-		"has it", d.Person, what, where, d.Role)
+		"has it", d.Person, string(d.Action.Verb), d.where(), d.Role)
+}
+
+// where names the group or the repositories for which the person lacks the role.
+func (d *Denied) where() string {
+	if !d.Action.Verb.isAboutRepositories() {
+		return "in group " + d.Action.Group
+	}
+	if d.Repository != "" {
+		return "for repository " + d.Repository
+	}
+	return "for all repositories"
 }
 
 // Open reports whether a table has no bindings. A binding gives a role to some people. Without bindings,
@@ -141,9 +146,7 @@ func Check(table *catalogv1.Access, person Person, action Action) error {
 		return denied
 	}
 
-	// Only publishing and approving can be limited to repositories.
-	isAboutRepositories := action.Verb == Publish || action.Verb == Approve
-	if action.AnyRepository || !isAboutRepositories {
+	if action.AnyRepository || !action.Verb.isAboutRepositories() {
 		return nil
 	}
 
@@ -227,15 +230,16 @@ func Views(table *catalogv1.Access, p Person) (groups []string, all bool) {
 	}
 
 	for _, b := range table.GetBindings() {
-		if bindsPerson(b, p) { // every role may view
-			groups = append(groups, b.GetGroups()...)
-			all = all || len(b.GetGroups()) == 0
+		// Every role may view, so the binding's role does not matter.
+		if !bindsPerson(b, p) {
+			continue
 		}
+		if len(b.GetGroups()) == 0 {
+			return nil, true
+		}
+		groups = append(groups, b.GetGroups()...)
 	}
 
-	if all {
-		return nil, true
-	}
 	slices.Sort(groups)
 	return slices.Compact(groups), false
 }

@@ -249,28 +249,36 @@ func (e *hostedRegistry) close() error {
 //   - Otherwise, a pull uses the last known table. The pull gets an error if there is no such table, if the stored
 //     rules may be out of date, or if the table revokes the certificate.
 func (e *hostedRegistry) rolesFor(conn tls.ConnectionState, isPush bool) (*catalogv1.Access, error) {
-	// reason is why the current table is not available.
-	reason := errNoAgent
-	if a := e.agent(); a != nil {
-		// After a loss of data, the table of headquarters is not used, because it may lack revocations that
-		// the groups still have.
-		if a.member.AccessInDoubt() {
-			reason = errSuspended
-		} else {
-			reason = a.member.CheckRoles()
-		}
-		if reason == nil {
-			return a.Node.Catalog().Access(), nil
-		}
+	table, reason := e.currentRoles()
+	if reason == nil {
+		return table, nil
 	}
 
-	table := e.lastRoles.Load()
+	table = e.lastRoles.Load()
 	if isPush || table == nil || e.pulls.InDoubt() {
 		return nil, errors.New(wording.Of(reason))
 	}
 
 	id, err := identity.ConnID(conn)
 	return table, cmp.Or(err, issuer.CheckRevoked(table, id, conn.PeerCertificates[0]))
+}
+
+// currentRoles returns the access table of the running agent, or the reason why that table is not available.
+func (e *hostedRegistry) currentRoles() (*catalogv1.Access, error) {
+	a := e.agent()
+	if a == nil {
+		return nil, errNoAgent
+	}
+
+	// After a loss of data, the table of headquarters is not used, because it may lack revocations that
+	// the groups still have.
+	if a.member.AccessInDoubt() {
+		return nil, errSuspended
+	}
+	if err := a.member.CheckRoles(); err != nil {
+		return nil, err
+	}
+	return a.Node.Catalog().Access(), nil
 }
 
 // persistRoles copies the roles from the member's catalog to lastRoles and to rolesFile whenever they change.

@@ -28,14 +28,8 @@ func (a *Agent) updatePullRules() {
 	ruleStore := a.embedded.pulls
 	switch {
 	case a.member.AccessInDoubt():
-		// This headquarters has lost its data, or is being restored. The registry's stored rules may be
-		// outdated in two cases:
-		//   - The registry's data is inside dataDir, so it shares the fate of the agent's data.
-		//   - A restore has begun: there is a saved catalog, or a catalog was founded. The registry's own disk is then assumed to come from a backup, too.
-		dataDirPrefix := filepath.Clean(a.Config.DataDir) + string(filepath.Separator)
-		hasOwnDisk := !strings.HasPrefix(a.Config.Registry.Data, dataDirPrefix)
-		isRestoring := a.boot.HasSavedCatalog() || a.Node.Catalog().Founded()
-		mayBeOutdated := isRestoring || !hasOwnDisk
+		// This headquarters has lost its data, or is being restored.
+		mayBeOutdated := a.pullRulesMayBeOutdated()
 
 		// The rules are never in doubt without registry.auth. Clients that push are then anonymous too, and
 		// must be able to read.
@@ -47,6 +41,19 @@ func (a *Agent) updatePullRules() {
 		ruleStore.Update(a.Node.Catalog(), a.Names)
 		ruleStore.SetDoubt(false)
 	}
+}
+
+// pullRulesMayBeOutdated reports whether the registry's stored rules may be out of date, at a headquarters that has
+// lost its data or is being restored.
+func (a *Agent) pullRulesMayBeOutdated() bool {
+	// Once a restore has begun, even a disk that only the registry uses is assumed to come from a backup.
+	if isRestoring := a.boot.HasSavedCatalog() || a.Node.Catalog().Founded(); isRestoring {
+		return true
+	}
+
+	// If the registry's data is inside dataDir, it shares the fate of the agent's data.
+	dataDirPrefix := filepath.Clean(a.Config.DataDir) + string(filepath.Separator)
+	return strings.HasPrefix(a.Config.Registry.Data, dataDirPrefix)
 }
 
 // maintainPulls stores the rules for pulls whenever they change, even if no request arrives. It also enables

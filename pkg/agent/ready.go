@@ -113,60 +113,76 @@ func isReady(checks map[string]string) bool {
 // check to "ok", or to the reason why the check has failed.
 func (a *Agent) readinessChecks() map[string]string {
 	registryState := a.Checks.State()
-	roster := a.Node.Roster()
+	hasLeader := a.Node.Roster().Root != ""
+	whyNoLeader := a.Node.Waiting()
 
 	checks := map[string]string{}
-	check := func(name string, ok bool, why string) {
-		if ok {
-			why = "ok"
-		}
-		checks[name] = why
-	}
-
-	// "Root", in roster.Root and in this text, means the leader of the group. Node.Waiting explains why there
-	// is no leader.
-	noLeaderReason := "the group has no root now"
-	if why := a.Node.Waiting(); why != "" {
-		noLeaderReason += ": " + wording.OneLine(why)
-	}
 	if a.Identity != nil {
 		checks["certificate"] = cmp.Or(certificateProblem(a.env, a.Identity), "ok")
 	}
-
-	// Where several lines set the same check, the last one that applies wins.
-	check("raft", roster.Root != "", noLeaderReason)
-	if a.Node.Removed() {
-		checks["raft"] = a.member.RemovedReason()
-	}
-	if err := a.Node.DiskTrouble(); err != nil {
-		checks["raft"] = "the raft log can't be written: " + a.explainer.Summarize(err)
-	}
+	checks["raft"] = a.raftReadiness(hasLeader, whyNoLeader)
 
 	// A suspended headquarters must be reachable for its restore, so it needs neither a catalog nor a sweep.
 	suspended := a.member.Suspended()
-	// A catalog has no epoch until it was founded or received.
-	hasCatalog := a.Node.Catalog().Position().GetEpoch() != ""
-	check("catalog", hasCatalog || suspended, "no catalog was received yet")
-	if checks["catalog"] == "ok" {
-		check("catalog", a.hasReported(), "the log of the group is not replayed yet")
-	}
-	if recovery.IsReplaced(a.Node.Catalog().Recovery()) {
-		checks["catalog"] = "another headquarters has replaced this one"
+	checks["catalog"] = a.catalogReadiness(suspended)
+	if a.Registry == nil {
+		return checks
 	}
 
-	if a.Registry != nil {
-		checks["registry"] = "ok"
-		if registryState.Err != nil {
-			checks["registry"] = a.explainer.Summarize(registryState.Err)
-		}
+	checks["registry"] = "ok"
+	if registryState.Err != nil {
+		checks["registry"] = a.explainer.Summarize(registryState.Err)
+	}
 
-		why := "the first sweep of the registry is not complete"
-		if registryState.SweepErr != nil {
-			why += ": " + a.explainer.Summarize(registryState.SweepErr)
-		}
-		check("sweep", registryState.Swept() || suspended, why)
+	whyNotSwept := "the first sweep of the registry is not complete"
+	if registryState.SweepErr != nil {
+		whyNotSwept += ": " + a.explainer.Summarize(registryState.SweepErr)
+	}
+	if registryState.Swept() || suspended {
+		checks["sweep"] = "ok"
+	} else {
+		checks["sweep"] = whyNotSwept
 	}
 	return checks
+}
+
+// raftReadiness returns "ok", or why this member can't take part in its group. whyNoLeader may be empty.
+func (a *Agent) raftReadiness(hasLeader bool, whyNoLeader string) string {
+	isRemoved := a.Node.Removed()
+	if err := a.Node.DiskTrouble(); err != nil {
+		return "the raft log can't be written: " + a.explainer.Summarize(err)
+	}
+	if isRemoved {
+		return a.member.RemovedReason()
+	}
+	if hasLeader {
+		return "ok"
+	}
+
+	// In this text, "root" means the leader of the group.
+	reason := "the group has no root now"
+	if whyNoLeader != "" {
+		reason += ": " + wording.OneLine(whyNoLeader)
+	}
+	return reason
+}
+
+// catalogReadiness returns "ok", or why the catalog can't be used.
+func (a *Agent) catalogReadiness(suspended bool) string {
+	// A catalog has no epoch until it was founded or received.
+	hasCatalog := a.Node.Catalog().Position().GetEpoch() != ""
+	awaitsCatalog := !hasCatalog && !suspended
+	awaitsReplay := !awaitsCatalog && !a.hasReported()
+
+	switch {
+	case recovery.IsReplaced(a.Node.Catalog().Recovery()):
+		return "another headquarters has replaced this one"
+	case awaitsCatalog:
+		return "no catalog was received yet"
+	case awaitsReplay:
+		return "the log of the group is not replayed yet"
+	}
+	return "ok"
 }
 
 // certificateProblem returns why this site's certificate is not valid now. It returns "" if the certificate is

@@ -164,6 +164,9 @@ func (b *balancerReadiness) isCatchingUp() bool {
 	return b.isBeingChecked() && isBehindOrDamaged
 }
 
+// isValid reports whether a result of balancerReadiness.current is a real comparison, and not its substitute.
+func (c comparison) isValid() bool { return !c.startedAt.IsZero() }
+
 // reason returns why the site is not offered.
 func (c comparison) reason() *sentence.Sentence { return cmp.Or(c.whyBehind, c.damage.reason) }
 
@@ -214,7 +217,7 @@ func (a *Agent) whyNoClients() *sentence.Sentence {
 func (a *Agent) awaitComparison(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, balancerPoll)
 	defer cancel()
-	for a.balancer.current().startedAt.IsZero() {
+	for !a.balancer.current().isValid() {
 		if !wait.Sleep(ctx, fastCompareInterval) {
 			return
 		}
@@ -285,7 +288,7 @@ func (a *Agent) compareOnce(ctx context.Context, missed *missedImages, damaged *
 
 	last := a.balancer.current()
 	readOnly := members[ownIndex].GetReadOnly() || !a.Checks.State().ReadOnlySince.IsZero()
-	if last.startedAt.IsZero() || readOnly {
+	if !last.isValid() || readOnly {
 		// There is no valid comparison, or the registry is read-only. Commands may have skipped this site
 		// until now, so it must catch up with all that is published so far.
 		missed.reset()

@@ -234,14 +234,7 @@ func (e *evaluation) evalMember(node ast.Node) (x value, shortCircuited bool, er
 	size := len(list) + len(numbers)               // At least one of the two is nil.
 	isInRange := isIndex && -size <= i && i < size // A negative index counts from the end.
 
-	// parentName is the name of the parent in errors.
-	parentName := strings.TrimPrefix(parent.part, resultName+".")
-	switch parent.part {
-	case resultName:
-		parentName = "the answer"
-	case baselineName:
-		parentName = "the baseline"
-	}
+	parentName := displayName(parent.part)
 
 	switch {
 	case isObject && isField:
@@ -258,6 +251,17 @@ func (e *evaluation) evalMember(node ast.Node) (x value, shortCircuited bool, er
 		err = &NoDataError{part: x.part, message: fmt.Sprintf("%s has no entry %v", parentName, key)}
 	}
 	return x, false, err
+}
+
+// displayName returns the name that an error uses for a part of the answer.
+func displayName(part string) string {
+	switch part {
+	case resultName:
+		return "the answer"
+	case baselineName:
+		return "the baseline"
+	}
+	return strings.TrimPrefix(part, resultName+".")
 }
 
 // evalUnary evaluates a logical negation or the sign of a number.
@@ -366,8 +370,12 @@ func comparesWithNil(n *ast.BinaryNode) bool {
 // lacked data. It returns the part of the first operand that is nil or NaN. If there is none, it returns the
 // part of operands[0].
 func origin(operands ...value) string {
-	i := slices.IndexFunc(operands, func(x value) bool { return x.checkPresent() != nil })
-	return operands[max(i, 0)].part
+	for _, x := range operands {
+		if x.checkPresent() != nil {
+			return x.part
+		}
+	}
+	return operands[0].part
 }
 
 // anyTestReturns calls test for 0 to n-1, and reports whether a call returns want without an error. It stops

@@ -26,8 +26,11 @@ import (
 // as a change of all settings of the kind, so that one origin replaces them all.
 const maxOriginBytes = 8 << 10
 
-// origins maps the names of the settings of one kind to their origins. The entry with the empty name applies
-// to all settings that have no later origin of their own.
+// wholeKind is the name that stands for all settings of a kind.
+const wholeKind = ""
+
+// origins maps the names of the settings of one kind to their origins. The entry wholeKind applies to all
+// settings that have no later origin of their own.
 type origins map[string]*catalogv1.Decision
 
 // versionOf returns the epoch and the version of a table, in the form that History.Compare takes.
@@ -38,7 +41,7 @@ func versionOf(table *catalogv1.Access) *catalogv1.Decision {
 // originsOf returns the origins that a table has for one kind. If the table has none, all settings are as new
 // as the table.
 func (h History) originsOf(table *catalogv1.Access, kind string) origins {
-	all := origins{"": versionOf(table)}
+	all := origins{wholeKind: versionOf(table)}
 	for _, o := range table.GetOrigins() {
 		if o.GetKind() != kind {
 			continue
@@ -64,13 +67,17 @@ func (h History) later(x, y *catalogv1.Decision) *catalogv1.Decision {
 	return x
 }
 
+// originOf returns the origin of a setting: its own or that of the whole kind, whichever is later.
+func (h History) originOf(all origins, name string) *catalogv1.Decision {
+	return h.later(all[name], all[wholeKind])
+}
+
 // encodeOrigins converts origins to the form in which a table stores them. It omits the origins that are not
 // later than the origin of the whole kind.
 func (h History) encodeOrigins(kind string, all origins) (list []*catalogv1.SettingOrigin) {
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		version := all[name]
-		// The empty name stands for the whole kind.
-		if name == "" || h.Compare(version, all[""]) > 0 {
+		if name == wholeKind || h.Compare(version, all[wholeKind]) > 0 {
 			list = append(list, &catalogv1.SettingOrigin{
 				Kind:    kind,
 				Name:    name,
@@ -121,7 +128,7 @@ func NoteChanges(before, next *catalogv1.Access) {
 // origins, or if the setting was already decided since the restore.
 func Confirm(table *catalogv1.Access, kind, name string) {
 	isDecided := slices.ContainsFunc(table.GetOrigins(), func(o *catalogv1.SettingOrigin) bool {
-		coversSetting := o.GetName() == name || o.GetName() == ""
+		coversSetting := o.GetName() == name || o.GetName() == wholeKind
 		return o.GetKind() == kind && coversSetting && o.GetEpoch() == table.GetEpoch()
 	})
 	if len(table.GetOrigins()) > 0 && !isDecided {
@@ -139,11 +146,11 @@ func setOrigin(table *catalogv1.Access, kind, name string) {
 		}
 	}
 	if size > maxOriginBytes {
-		name = ""
+		name = wholeKind
 	}
 
 	table.Origins = slices.DeleteFunc(slices.Clone(table.Origins), func(o *catalogv1.SettingOrigin) bool {
-		isReplaced := name == "" || o.GetName() == name
+		isReplaced := name == wholeKind || o.GetName() == name
 		return o.GetKind() == kind && isReplaced
 	})
 	table.Origins = append(table.Origins, &catalogv1.SettingOrigin{
@@ -179,10 +186,7 @@ func (h History) MergeSettings(table, other *catalogv1.Access) *catalogv1.Access
 			otherOrigins = nil // Without origins, no setting of other is newer.
 		}
 		isNewer := func(name string) bool {
-			// A setting is as new as its own origin, or as that of the whole kind, which has the empty name.
-			otherOrigin := h.later(otherOrigins[name], otherOrigins[""])
-			ownOrigin := h.later(ownOrigins[name], ownOrigins[""])
-			return h.Compare(otherOrigin, ownOrigin) > 0
+			return h.Compare(h.originOf(otherOrigins, name), h.originOf(ownOrigins, name)) > 0
 		}
 
 		// Merge the settings.

@@ -72,12 +72,7 @@ func (c Cluster) digestOf(entry Image, subject Subject) (digest string, isReleva
 	inRepository := hasRepositoryName || slices.Contains(subject.OtherDigests, digest)
 
 	if inRepository && !slices.Contains(subject.Digests, digest) {
-		// tagDigest is the image that the entry's tag should have according to the catalog. If the catalog has
-		// none, and the subject was promoted from this tag, it is the subject's image.
-		tagDigest := c.CatalogDigest(subject.Repository, entry.Tag)
-		if tagDigest == "" && entry.Tag == subject.SourceTag {
-			tagDigest = subject.Digest
-		}
+		tagDigest := c.expectedDigest(entry.Tag, subject)
 		// Use the digest of the entry's tag if the image was not pulled yet, or if the runtime reports the
 		// same image under the digest of an earlier build.
 		if digest == "" || subject.Same(digest, tagDigest) {
@@ -89,6 +84,17 @@ func (c Cluster) digestOf(entry Image, subject Subject) (digest string, isReleva
 		return subject.Digest, true
 	}
 	return digest, inRepository
+}
+
+// expectedDigest returns the image that a tag of the subject's repository should have, or "" if that is unknown.
+func (c Cluster) expectedDigest(tag string, subject Subject) string {
+	if digest := c.CatalogDigest(subject.Repository, tag); digest != "" {
+		return digest
+	}
+	if tag == subject.SourceTag {
+		return subject.Digest // The subject was promoted from this tag.
+	}
+	return ""
 }
 
 // Concerns reports whether the cluster has reported the subject, or another image of its repository.
@@ -226,9 +232,8 @@ func (c Cluster) releaseState(entries []Image, subject Subject) *catalogv1.Runni
 func (s Subject) mustMove(entry Image, digest string) bool {
 	runsImage := func(image string) bool { return s.Same(digest, image) }
 	switch {
-	// Only a service and the template of a CronJob have to move.
 	case entry.Role != Service && entry.Role != Scheduled:
-		return false
+		return false // Only a service and the template of a CronJob have to move.
 	case slices.ContainsFunc(s.Replaced, runsImage):
 		return true
 	case slices.ContainsFunc(s.AlsoReleased, runsImage):

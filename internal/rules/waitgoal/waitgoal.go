@@ -66,19 +66,11 @@ type Result struct {
 func Evaluate(goal *adminv1.WaitGoal, sites []*adminv1.SiteRef) (result Result) {
 	var awaitedGroups []string // the group of each awaited site
 	for _, site := range sites {
-		state := states.Of(site)
-		// If the goal accepts staged content, a site that has the staged image counts as delivered. GetHeld is
-		// the digest of that image.
-		if goal.GetStaged() && state == states.Held && site.GetHeld() != "" {
-			state = states.Delivered
-		}
-
-		selects := func(p string) bool { return doublestar.MatchUnvalidated(p, site.GetGroup()) }
+		state := countedState(goal, site)
 		switch {
 		case state == states.Unsubscribed:
 			// The site does not subscribe to the ref, and is not counted.
-		case len(goal.GetGroups()) > 0 && !slices.ContainsFunc(goal.GetGroups(), selects):
-			// The goal does not select the site's group.
+		case !selectsGroup(goal, site.GetGroup()):
 			if state.Missing() {
 				result.Outside = append(result.Outside, site)
 			}
@@ -90,19 +82,40 @@ func Evaluate(goal *adminv1.WaitGoal, sites []*adminv1.SiteRef) (result Result) 
 		}
 	}
 
-	// The percentage is rounded up, and its base includes the offline sites. Otherwise headquarters alone would be
-	// 100% when its link is down.
-	selectedSites := result.Sites + len(result.Offline)
-	wantedByPercent := (selectedSites*int(goal.GetMinPercent()) + 99) / 100
-	result.Wanted = max(int(goal.GetMinSites()), wantedByPercent)
-
-	// A goal without a minimum, or one that skips offline sites, requires all awaited sites.
-	if result.Wanted == 0 || goal.GetSkipOffline() {
-		result.Wanted = max(result.Wanted, result.Sites, 1)
-	}
-
+	result.Wanted = wantedSites(goal, result.Sites, len(result.Offline))
 	result.Unmatched = firstUnmatched(goal.GetGroups(), awaitedGroups)
 	return result
+}
+
+// countedState returns the state with which a site counts. If the goal accepts staged content, a site that has
+// the staged image counts as delivered.
+func countedState(goal *adminv1.WaitGoal, site *adminv1.SiteRef) states.Ref {
+	state := states.Of(site)
+	hasStagedImage := state == states.Held && site.GetHeld() != ""
+	if goal.GetStaged() && hasStagedImage {
+		return states.Delivered
+	}
+	return state
+}
+
+// selectsGroup reports whether a goal selects a group. A goal without patterns selects all groups.
+func selectsGroup(goal *adminv1.WaitGoal, group string) bool {
+	matches := func(p string) bool { return doublestar.MatchUnvalidated(p, group) }
+	return len(goal.GetGroups()) == 0 || slices.ContainsFunc(goal.GetGroups(), matches)
+}
+
+// wantedSites returns how many sites must have the ref, given the numbers of awaited and of skipped offline sites.
+func wantedSites(goal *adminv1.WaitGoal, awaited, offline int) int {
+	// The percentage is rounded up, and its base includes the offline sites. Otherwise headquarters alone would be
+	// 100% when its link is down.
+	byPercent := ((awaited+offline)*int(goal.GetMinPercent()) + 99) / 100
+	minimum := max(int(goal.GetMinSites()), byPercent)
+
+	// A goal without a minimum, or one that skips offline sites, requires all awaited sites.
+	if minimum == 0 || goal.GetSkipOffline() {
+		return max(minimum, awaited, 1)
+	}
+	return minimum
 }
 
 // add counts an awaited site.
