@@ -141,7 +141,7 @@ func (e *evaluation) evalAggregate(name string, args []ast.Node) (value, error) 
 	for i, x := range operands {
 		numbers[i] = x.data
 		if x.checkPresent() != nil {
-			// add has rejected nil, so x is NaN, which becomes the result.
+			// appendFlattened has rejected nil, so x is NaN, which becomes the result.
 			return x, nil
 		}
 	}
