@@ -108,29 +108,10 @@ func callBuiltin(name string, args ...any) (any, error) {
 // nested. The result is NaN if one of the numbers is NaN.
 func (e *evaluation) evalAggregate(name string, args []ast.Node) (value, error) {
 	var operands []value
-
-	// add flattens a value into operands. It fails for nil and for an empty list.
-	var add func(x value) error
-	add = func(x value) error {
-		if _, isList := entries(x.data); !isList {
-			operands = append(operands, x)
-			if x.data == nil {
-				return x.checkPresent()
-			}
-			return nil
-		}
-
-		list, err := nonEmptyEntries(x)
-		for i := 0; err == nil && i < len(list); i++ {
-			err = add(value{list[i], x.part})
-		}
-		return err
-	}
-
 	for _, arg := range args {
 		x, err := e.eval(arg)
 		if err == nil {
-			err = add(x)
+			operands, err = appendFlattened(operands, x)
 		}
 		if err != nil {
 			return x, err
@@ -148,6 +129,28 @@ func (e *evaluation) evalAggregate(name string, args []ast.Node) (value, error) 
 
 	v, err := callBuiltin(name, numbers)
 	return value{v, operands[0].part}, err
+}
+
+// appendFlattened appends x to operands or, if x is a list, its entries at any depth. It fails for nil and for an
+// empty list.
+func appendFlattened(operands []value, x value) ([]value, error) {
+	if x.data == nil {
+		return nil, x.checkPresent()
+	}
+	if _, isList := entries(x.data); !isList {
+		return append(operands, x), nil
+	}
+
+	list, err := nonEmptyEntries(x)
+	if err != nil {
+		return nil, err
+	}
+	for _, entry := range list {
+		if operands, err = appendFlattened(operands, value{entry, x.part}); err != nil {
+			return nil, err
+		}
+	}
+	return operands, nil
 }
 
 // evalLoop evaluates a function that iterates over a list: all, any, none, one, count, filter or sum. The
@@ -217,8 +220,15 @@ func (e *evaluation) evalLoop(name string, args []ast.Node) (value, error) {
 		}
 	}
 
-	resultByName := map[string]any{"filter": matching, "count": len(matching), "one": len(matching) == 1}
-	return value{resultByName[name], "filter(" + source.part + ")"}, nil
+	part := "filter(" + source.part + ")"
+	switch name {
+	case "filter":
+		return value{matching, part}, nil
+	case "count":
+		return value{len(matching), part}, nil
+	default: // one
+		return value{len(matching) == 1, part}, nil
+	}
 }
 
 // isEmptyDocumentList reports whether x is an empty list in a JSON document. A service uses such a list to
@@ -263,8 +273,13 @@ func nonEmptyEntries(x value) ([]any, error) {
 // checkComplete returns an error if a list is empty, or if one of its entries is nil or NaN.
 func checkComplete(x value) error {
 	list, err := nonEmptyEntries(x)
-	for i := 0; err == nil && i < len(list); i++ {
-		err = value{list[i], x.part}.checkPresent()
+	if err != nil {
+		return err
 	}
-	return err
+	for _, entry := range list {
+		if err := (value{entry, x.part}).checkPresent(); err != nil {
+			return err
+		}
+	}
+	return nil
 }
