@@ -35,7 +35,7 @@ func Images(digest, platform string, get func(digest string) ([]byte, error)) (i
 	for queue := []indexEntry{{Digest: digest}}; len(queue) > 0 && len(seen) < maxManifests; queue = queue[1:] {
 		entry := queue[0]
 		entryPlatform := entry.platformName()
-		if seen[entry] || !(Image{Platform: entryPlatform}).Fits(Image{Platform: platform}) {
+		if seen[entry] || !platformsFit(entryPlatform, platform) {
 			continue
 		}
 		seen[entry] = true
@@ -95,9 +95,10 @@ func (e indexEntry) platformName() string {
 }
 
 // Fits reports whether two images may be for the same platform. An image without a platform fits any other.
-func (m Image) Fits(other Image) bool {
-	return m.Platform == other.Platform || m.Platform == "" || other.Platform == ""
-}
+func (m Image) Fits(other Image) bool { return platformsFit(m.Platform, other.Platform) }
+
+// platformsFit reports whether two names of platforms are equal, or one of them is empty.
+func platformsFit(a, b string) bool { return a == b || a == "" || b == "" }
 
 // Candidates returns the layers of oldImage that may be the base of a delta for layer i of newImage. It omits very
 // small layers, and layer i itself. The most likely base is first:
@@ -110,16 +111,16 @@ func (m Image) Fits(other Image) bool {
 func Candidates(oldImage, newImage Image, i int) []Blob {
 	target := newImage.Layers[i]
 
-	// The distance is the number of doublings between the two sizes. Adding 64 puts a layer last, and -1 puts
-	// it first.
+	// The distance is the number of doublings between the two sizes, except for the layers that come first or last.
+	const firstDistance, sharedLayerPenalty = -1, 64
 	distance := func(b Blob) float64 {
 		doublings := math.Abs(math.Log2(float64(b.Size) / float64(max(target.Size, 1))))
 		if slices.Contains(newImage.Layers, b) {
-			return doublings + 64
+			return doublings + sharedLayerPenalty
 		}
 		hasSamePosition := len(oldImage.Layers) == len(newImage.Layers) && b == oldImage.Layers[i]
 		if hasSamePosition && doublings < 0.5 {
-			return -1
+			return firstDistance
 		}
 		return doublings
 	}

@@ -169,15 +169,17 @@ func makeInFiles(ctx context.Context, unpack Unpacker, open Opener, opts Options
 func (d *Delta) setDiffIfSmaller(levels files, diff File, rebuildTime time.Duration) {
 	// The header has 8 bytes for the size of each file in levels.
 	size := int64(headerSize+8*len(levels)) + d.Recipe + levels.size() + diff.Size()
-	if d.diff == nil || size < d.Size {
-		d.Size = size
-		d.Rebuild = rebuildTime
-		d.levels, levels = levels, d.levels
-		d.diff, diff = diff, d.diff
+	if d.diff != nil && size >= d.Size {
+		_ = append(levels, diff).close()
+		return
 	}
 
-	// levels and diff now hold the files that are not kept.
-	_ = append(levels, diff).close()
+	replaced := append(d.levels, d.diff)
+	d.Size = size
+	d.Rebuild = rebuildTime
+	d.levels = levels
+	d.diff = diff
+	_ = replaced.close()
 }
 
 // A draft is a delta that has its recipe, but whose difference is not set yet.
@@ -217,14 +219,7 @@ func splitTarget(ctx context.Context, open Opener, opts Options, filter tarFilte
 			candidate, err = splitWith(ctx, m, open, opts, filter)
 		}
 
-		// Keep the better of the two drafts in best. After the swap, candidate is the one to discard.
-		isSmaller := best != nil && candidate != nil && candidate.Recipe < best.Recipe
-		if best == nil || isSmaller {
-			best, candidate = candidate, best
-		}
-		if candidate != nil {
-			_ = candidate.discard()
-		}
+		best = keepSmallerDraft(best, candidate)
 
 		if err == nil && !best.hasLargeRecipe {
 			break
@@ -242,6 +237,23 @@ func splitTarget(ctx context.Context, open Opener, opts Options, filter tarFilte
 		return nil, errors.Join(cmp.Or(context.Cause(ctx), err), best.discard())
 	}
 	return best, nil
+}
+
+// keepSmallerDraft returns the draft with the smaller recipe, and discards the other one. Either may be nil.
+func keepSmallerDraft(best, candidate *draft) *draft {
+	if best == nil {
+		return candidate
+	}
+	if candidate == nil {
+		return best
+	}
+
+	if candidate.Recipe < best.Recipe {
+		_ = best.discard()
+		return candidate
+	}
+	_ = candidate.discard()
+	return best
 }
 
 // readHead returns the first TargetHeadSize bytes of a blob, or all of it if it is shorter.

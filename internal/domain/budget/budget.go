@@ -25,8 +25,13 @@ const (
 
 // Lower returns the stricter of two rates. A negative rate means Unlimited.
 func Lower(a, b int64) int64 {
-	if a < 0 || b < 0 {
-		return max(a, b, Unlimited)
+	switch {
+	case a < 0 && b < 0:
+		return Unlimited
+	case a < 0:
+		return b
+	case b < 0:
+		return a
 	}
 	return min(a, b)
 }
@@ -109,23 +114,28 @@ func (s Schedule) At(t time.Time) int64 {
 	}
 
 	t, minute := s.localTime(t)
-	today := uint32(1) << t.Weekday()
-	yesterday := uint32(1) << ((t.Weekday() + 6) % 7)
 	for _, p := range s.Periods {
-		// A period that runs past midnight belongs to the day on which it begins.
-		overnight := p.GetTo() <= p.GetFrom()
-		beganToday := p.GetDays()&today != 0 && minute >= p.GetFrom()
-		beganYesterday := p.GetDays()&yesterday != 0
-		isBeforeEnd := minute < p.GetTo()
-
-		stillRuns := overnight || isBeforeEnd
-		runsSinceToday := beganToday && stillRuns
-		runsSinceYesterday := beganYesterday && overnight && isBeforeEnd
-		if runsSinceToday || runsSinceYesterday {
+		if periodCovers(p, t.Weekday(), minute) {
 			return max(p.GetRate(), Unlimited)
 		}
 	}
 	return Unlimited
+}
+
+// periodCovers reports whether a period includes the given minute of a weekday.
+func periodCovers(p *catalogv1.RatePeriod, day time.Weekday, minute uint32) bool {
+	today := uint32(1) << day
+	yesterday := uint32(1) << ((day + 6) % 7)
+	beganToday := p.GetDays()&today != 0 && minute >= p.GetFrom()
+	beganYesterday := p.GetDays()&yesterday != 0
+	isBeforeEnd := minute < p.GetTo()
+
+	// A period that runs past midnight belongs to the day on which it begins.
+	isOvernight := p.GetTo() <= p.GetFrom()
+	if isOvernight {
+		return beganToday || (beganYesterday && isBeforeEnd)
+	}
+	return beganToday && isBeforeEnd
 }
 
 // Next returns the first time after t at which the rate changes, or the zero time if it never changes.

@@ -80,14 +80,18 @@ func DescribeClients(cfg *config.Config) string {
 		return ""
 	case !hosts.Remote(listenHost):
 		return "only this machine can pull, from " + registry.Listen + "; for clusters, see --registry-host in docs/embedded.md"
-	case urls != "" && registry.Auth.Enabled() && !registry.Auth.AnonymousPull:
-		return "clients with a login can pull from " + urls
-	case urls != "" && registry.Auth.Enabled() && registry.Auth.Htpasswd == "":
-		return "anybody on this network can pull from " + urls + "; a push needs a user's certificate, or registry.auth.htpasswd"
-	case urls != "":
-		return "anybody on this network can pull from " + urls
+	case urls == "":
+		return ""
 	}
-	return ""
+
+	hasLogins := registry.Auth.Enabled()
+	if hasLogins && !registry.Auth.AnonymousPull {
+		return "clients with a login can pull from " + urls
+	}
+	if hasLogins && registry.Auth.Htpasswd == "" {
+		return "anybody on this network can pull from " + urls + "; a push needs a user's certificate, or registry.auth.htpasswd"
+	}
+	return "anybody on this network can pull from " + urls
 }
 
 // Authorities returns the certificate authorities that clients of the site's registry must trust, as far as

@@ -50,7 +50,7 @@ func FindUnquoted(text []byte) *InvalidLine {
 
 	// Put all suspects into quotes, and then leave out one at a time. A suspect is to blame if that changes
 	// the decoder's error.
-	errorIfAllQuoted := errorWithQuotes(text, candidates, -1)
+	errorIfAllQuoted := errorWithQuotes(text, candidates, noException)
 	for i, s := range candidates {
 		if errorWithQuotes(text, candidates, i) != errorIfAllQuoted {
 			return &InvalidLine{s.line, fmt.Sprintf("%s%.80s needs quotes; write %.80q", s.key, s.value, s.value)}
@@ -59,9 +59,11 @@ func FindUnquoted(text []byte) *InvalidLine {
 	return nil
 }
 
+// noException makes errorWithQuotes quote all suspects.
+const noException = -1
+
 // errorWithQuotes puts all suspects into quotes, apart from the suspect with the index except, and decodes the
-// result. If except is -1, it quotes all of them. It returns the text of the decoder's error, or "" if there
-// is none.
+// result. It returns the text of the decoder's error, or "" if there is none.
 func errorWithQuotes(text []byte, candidates []suspect, except int) string {
 	var changed bytes.Buffer
 	copied := 0

@@ -51,23 +51,28 @@ const (
 // take excessive time or memory to decode (see Undecodable).
 func ParseYAML(data []byte) (text []byte, doc *yaml.Node, err error) {
 	text, invalid := Decode(data)
-	if invalid == nil {
-		doc = &yaml.Node{}
-		if err := yaml.Unmarshal(text, doc); err == nil {
-			invalid = Undecodable(doc)
-		} else {
-			// Prefer an explanation of the mistake to the decoder's own error.
-			invalid = cmp.Or(FindUnquoted(text), FindLookalike(text))
-			if invalid == nil {
-				return nil, nil, err
-			}
-		}
+	if invalid != nil {
+		return nil, nil, lineError(invalid)
 	}
 
-	if invalid != nil {
-		return nil, nil, fmt.Errorf("line %d: %s", invalid.Line, invalid.Text)
+	doc = &yaml.Node{}
+	if err := yaml.Unmarshal(text, doc); err != nil {
+		// Prefer an explanation of the mistake to the decoder's own error.
+		if invalid := cmp.Or(FindUnquoted(text), FindLookalike(text)); invalid != nil {
+			return nil, nil, lineError(invalid)
+		}
+		return nil, nil, err
+	}
+
+	if invalid := Undecodable(doc); invalid != nil {
+		return nil, nil, lineError(invalid)
 	}
 	return text, doc, nil
+}
+
+// lineError returns the error for an invalid line.
+func lineError(invalid *InvalidLine) error {
+	return fmt.Errorf("line %d: %s", invalid.Line, invalid.Text)
 }
 
 // Oversized returns the line at which aliases make a document larger than maxExpanded, or nil if they do not.

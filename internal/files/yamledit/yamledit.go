@@ -76,18 +76,7 @@ func edit(text string, top *yaml.Node, section, key, value string) string {
 	case keyNode == nil && value == "":
 		return text
 	case keyNode == nil:
-		// Insert the key after the last entry that has a scalar on the line of its key.
-		after := sectionKey.Line
-		indent := "  "
-		for i := 0; i+1 < len(mapping.Content); i += 2 {
-			entryKey := mapping.Content[i]
-			entryValue := mapping.Content[i+1]
-			indent = strings.Repeat(" ", entryKey.Column-1)
-			if entryValue.Kind == yaml.ScalarNode && entryValue.Line == entryKey.Line {
-				after = entryValue.Line
-			}
-		}
-
+		after, indent := insertionPoint(sectionKey, mapping)
 		if !strings.HasSuffix(lines[after-1], "\n") {
 			lines[after-1] += "\n"
 		}
@@ -98,6 +87,22 @@ func edit(text string, top *yaml.Node, section, key, value string) string {
 		lines[keyNode.Line-1] = replaceValue(lines[keyNode.Line-1], valueNode, value)
 	}
 	return strings.Join(lines, "")
+}
+
+// insertionPoint returns the line after which a new key of a section belongs, and the key's indentation. That is
+// the last line that has a key with a scalar, or else the line of the section's own key.
+func insertionPoint(sectionKey, mapping *yaml.Node) (after int, indent string) {
+	after = sectionKey.Line
+	indent = "  "
+	for i := 0; i+1 < len(mapping.Content); i += 2 {
+		entryKey := mapping.Content[i]
+		entryValue := mapping.Content[i+1]
+		indent = strings.Repeat(" ", entryKey.Column-1)
+		if entryValue.Kind == yaml.ScalarNode && entryValue.Line == entryKey.Line {
+			after = entryValue.Line
+		}
+	}
+	return after, indent
 }
 
 // replaceValue replaces the value in a line, and keeps the comment after it.
@@ -133,12 +138,14 @@ func editFlow(text string, lines []string, mapping *yaml.Node, key, value string
 	}
 
 	keyNode, valueNode := lookup(mapping, key)
+	exists := keyNode != nil
+	removes := value == ""
 	switch {
-	case keyNode == nil && value != "": // add the key
+	case !exists && !removes: // add the key
 		mapping.Content = append(mapping.Content, &yaml.Node{Kind: yaml.ScalarNode, Value: key}, textfile.TextNode(value))
-	case value != "": // replace the value
+	case exists && !removes: // replace the value
 		*valueNode = *textfile.TextNode(value)
-	case keyNode != nil: // remove the key and its value
+	case exists && removes: // remove the key and its value
 		i := slices.Index(mapping.Content, keyNode)
 		mapping.Content = slices.Delete(mapping.Content, i, i+2)
 	}

@@ -90,15 +90,19 @@ func Parse(text string) Name {
 		}
 	}
 
-	// A colon begins the tag only if it is in the last part of the name, and is followed by something.
-	lastPart := strings.LastIndexByte(text, '/') + 1
-	n.Repository = text
-	i := strings.IndexByte(text[lastPart:], ':')
-	if i >= 0 && lastPart+i+1 < len(text) {
-		n.Repository = text[:lastPart+i]
-		n.Tag = text[lastPart+i+1:]
-	}
+	n.Repository, n.Tag = cutTag(text)
 	return n
+}
+
+// cutTag splits repository[:tag]. A colon begins the tag only if it is in the last part of the name, and is
+// followed by something.
+func cutTag(text string) (repository, tag string) {
+	lastPart := text[strings.LastIndexByte(text, '/')+1:]
+	_, tag, _ = strings.Cut(lastPart, ":")
+	if tag == "" {
+		return text, ""
+	}
+	return strings.TrimSuffix(text, ":"+tag), tag
 }
 
 // extractReference returns the word of a text that names the image, without quotes. In a pull command or an
@@ -147,13 +151,13 @@ func Join(repository, tag, digest string) string {
 		text += ":" + tag
 	}
 
-	switch {
-	case digest != "" && text != "":
-		text += "@" + digest
-	case digest != "":
-		text = digest
+	if digest == "" {
+		return text
 	}
-	return text
+	if text == "" {
+		return digest
+	}
+	return text + "@" + digest
 }
 
 // pinTag matches the tag of a pin in a ref, and the digest that may follow it. A pin is an image that is

@@ -76,23 +76,11 @@ func (k Kind) repair(word string) string {
 		word += Everything
 	}
 
-	// Repair each part of the path. partKind has no headquarters, because a single part need not begin with
-	// the name of headquarters.
-	partKind := Kind{isGroup: k.isGroup}
 	var parts []string
 	for part := range strings.SplitSeq(word, "/") {
-		switch {
-		case part == "" || part == ".":
-			continue
-		case part == ".*" || part == "...":
-			part = Everything
-		case partKind.Check(part) != nil:
-			part = unknownText.ReplaceAllString(strings.Trim(part, "._-"), "*")
-			if partKind.Check(part) != nil {
-				part = "*"
-			}
+		if part != "" && part != "." {
+			parts = append(parts, k.repairPart(part))
 		}
-		parts = append(parts, part)
 	}
 
 	word = strings.Join(parts, "/")
@@ -102,6 +90,25 @@ func (k Kind) repair(word string) string {
 		}
 	}
 	return Everything
+}
+
+// repairPart turns one part of a path into a valid pattern. If nothing else works, it returns "*".
+func (k Kind) repairPart(part string) string {
+	if part == ".*" || part == "..." {
+		return Everything
+	}
+
+	// partKind has no headquarters, because a single part need not begin with the name of headquarters.
+	partKind := Kind{isGroup: k.isGroup}
+	if partKind.Check(part) == nil {
+		return part
+	}
+
+	withWildcards := unknownText.ReplaceAllString(strings.Trim(part, "._-"), "*")
+	if partKind.Check(withWildcards) == nil {
+		return withWildcards
+	}
+	return "*"
 }
 
 // normalizeRune is a mapping for strings.Map. It turns a full-width character into its ASCII form, and any

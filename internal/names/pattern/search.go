@@ -134,14 +134,19 @@ func (l *List) Add(pattern string, owner int) {
 // Covers reports whether patterns match all repositories that others match. It returns false if the patterns
 // are too complex to decide that.
 func Covers(patterns, others []string) bool {
-	others = slices.DeleteFunc(slices.Clone(others), func(p string) bool { return slices.Contains(patterns, p) })
-
 	var list List
 	for _, p := range patterns {
 		// The owner does not matter here.
 		list.Add(p, 0)
 	}
-	return !slices.ContainsFunc(others, func(p string) bool { return list.Hiders(p) == nil })
+
+	for _, other := range others {
+		isCovered := slices.Contains(patterns, other) || list.Hiders(other) != nil
+		if !isCovered {
+			return false
+		}
+	}
+	return true
 }
 
 // Hiders checks whether the list matches all repositories that pattern matches. If so, each of these
@@ -284,11 +289,16 @@ func reachable(elements []element, positions []int) []int {
 		i := positions[n]
 		e := elements[i]
 		isOptional := e.repeats || e.skip > 0
-		if isOptional && !seen[i] {
-			seen[i] = true
-			// Add the position after a repeating element, and the target of a skip. If either does not apply,
-			// its value is i itself, and Compact removes the duplicate.
-			positions = append(positions, i+1-e.step(), i+e.skip)
+		if !isOptional || seen[i] {
+			continue
+		}
+
+		seen[i] = true
+		if e.repeats {
+			positions = append(positions, i+1)
+		}
+		if e.skip > 0 {
+			positions = append(positions, i+e.skip)
 		}
 	}
 

@@ -48,22 +48,32 @@ func Check(text string) error {
 	case parseErr != nil:
 		return fmt.Errorf("%q is not a range of versions; write one such as \">=2.0 <3\", or a pattern such as v2.*. "+
 			"Regular expressions are not supported", text)
-	case parsed.versions == nil: // The entry is only a pattern.
-		if parseErr := checkPattern(text); parseErr != nil {
-			return fmt.Errorf("%w%s", parseErr, pattern.RegexpHint(text))
-		}
-		return nil
-	case versionSuffix.MatchString(parsed.bounds):
-		return fmt.Errorf("%q has a version with a suffix, but a range compares only numbers; write the suffix as a "+
-			"pattern after the range, as in \">=2.0 <3 *-alpine\"", text)
-	case parsed.pattern != "":
-		if parseErr := checkPattern(parsed.pattern); parseErr != nil {
-			return parseErr
-		}
 	}
 
-	// Each alternative of a range must contain at least one version.
-	for part := range strings.SplitSeq(parsed.bounds, "||") {
+	isOnlyPattern := parsed.versions == nil
+	if isOnlyPattern {
+		if err := checkPattern(text); err != nil {
+			return fmt.Errorf("%w%s", err, pattern.RegexpHint(text))
+		}
+		return nil
+	}
+
+	// The entry is a range, which a pattern may follow.
+	if versionSuffix.MatchString(parsed.bounds) {
+		return fmt.Errorf("%q has a version with a suffix, but a range compares only numbers; write the suffix as a "+
+			"pattern after the range, as in \">=2.0 <3 *-alpine\"", text)
+	}
+	if parsed.pattern != "" {
+		if err := checkPattern(parsed.pattern); err != nil {
+			return err
+		}
+	}
+	return checkBounds(parsed.bounds)
+}
+
+// checkBounds returns an error unless each alternative of a range contains at least one version.
+func checkBounds(bounds string) error {
+	for part := range strings.SplitSeq(bounds, "||") {
 		constraint, parseErr := semver.NewConstraint(part)
 		if parseErr != nil || !slices.ContainsFunc(boundaryVersions(part), constraint.Check) {
 			return fmt.Errorf("no version is in %q, since all of its bounds must hold; correct them, or write "+
@@ -119,22 +129,23 @@ func CheckTogether(list []string) error {
 	}
 
 	versions := boundaryVersions(strings.Join(texts, " "))
-	coverAll := func(ranges ...*semver.Constraints) bool {
-		for _, version := range versions {
-			containsVersion := func(c *semver.Constraints) bool { return c.Check(version) }
-			if !slices.ContainsFunc(ranges, containsVersion) {
-				return false
-			}
-		}
-		return true
-	}
-	coversAllAlone := func(c *semver.Constraints) bool { return coverAll(c) }
-
-	if coverAll(ranges...) && !slices.ContainsFunc(ranges, coversAllAlone) {
+	coversAllAlone := func(c *semver.Constraints) bool { return containAll(versions, c) }
+	if containAll(versions, ranges...) && !slices.ContainsFunc(ranges, coversAllAlone) {
 		return fmt.Errorf("%q match every version together, since one matching entry is enough; write both bounds "+
 			"in one entry, as in \">=2.0 <3\"", texts)
 	}
 	return nil
+}
+
+// containAll reports whether each of the versions is in at least one of the ranges.
+func containAll(versions []*semver.Version, ranges ...*semver.Constraints) bool {
+	for _, version := range versions {
+		containsVersion := func(c *semver.Constraints) bool { return c.Check(version) }
+		if !slices.ContainsFunc(ranges, containsVersion) {
+			return false
+		}
+	}
+	return true
 }
 
 // boundaryVersions returns the versions at which the ranges in text can begin or end: 0.0.0, each version in
