@@ -262,7 +262,7 @@ func (v *repositoryView) removeManifests(ctx context.Context, cutoff time.Time) 
 }
 
 // removeLinks removes the repository's links to the unneeded digests, unless they were used at or after the
-// cutoff. It returns the number of removed links. path returns the directory of a link.
+// cutoff. It returns the number of removed links. linkDir returns the directory of a link.
 func (v *repositoryView) removeLinks(ctx context.Context, unneeded []string, linkDir func(repo, digest string) string,
 	cutoff time.Time) (n int, err error) {
 	if err := v.forget(unneeded); err != nil {
