@@ -167,11 +167,12 @@ func decodeCheckpoint(b []byte) (checkpoint, error) {
 		return checkpoint{}, fmt.Errorf("%w: checkpoint at byte %d of %d", ErrDamaged, c.hashed, c.size)
 	}
 
-	// The checkpoint does not name its algorithm, so try both. The loop assigns each hash to c.hash. Both may
-	// refuse a hash state from another version of Go. The caller then hashes the blob from the start.
+	// The checkpoint does not name its algorithm, so try both. Both may refuse a hash state from another
+	// version of Go. The caller then hashes the blob from the start.
 	var err error
-	for _, c.hash = range []hash.Hash{sha256.New(), sha512.New()} {
-		if err = c.hash.(encoding.BinaryUnmarshaler).UnmarshalBinary(body[checkpointFixedSize:]); err == nil {
+	for _, h := range []hash.Hash{sha256.New(), sha512.New()} {
+		if err = h.(encoding.BinaryUnmarshaler).UnmarshalBinary(body[checkpointFixedSize:]); err == nil {
+			c.hash = h
 			return c, nil
 		}
 	}

@@ -124,15 +124,16 @@ func (s *Store) manifest(digest string, countsAsUse bool) (Manifest, error) {
 		return Manifest{}, fmt.Errorf("reading manifest %s: %w", digest, err)
 	}
 
+	if !found {
+		return Manifest{}, fmt.Errorf("%w: manifest %s", ErrNotFound, digest)
+	}
+
 	// A damaged manifest is removed from the cache, and reported as not found.
-	if found && digests.Of(m.Content, digest) != digest {
-		found = false
+	if digests.Of(m.Content, digest) != digest {
 		remove := func(tx *bolt.Tx) error { return manifestTx{tx}.remove(k) }
 		if err := s.cache.update("cache.manifests.delete", remove); err != nil {
 			return Manifest{}, fmt.Errorf("dropping damaged manifest %s: %w", digest, err)
 		}
-	}
-	if !found {
 		return Manifest{}, fmt.Errorf("%w: manifest %s", ErrNotFound, digest)
 	}
 

@@ -265,13 +265,7 @@ func (g *gate) authorize(r *http.Request, rules *pullRules) (client, error) {
 	}
 
 	if caller.account != "" {
-		switch {
-		case push:
-			return caller, errAccountPushes
-		case repo != "" && !rules.MayPull(caller.account, repo) && !g.isProbe(r):
-			return caller, errAccountScope
-		}
-		return caller, nil
+		return caller, g.authorizeAccount(r, rules, caller.account, repo)
 	}
 
 	// A request that anybody may send gets here only if it names no repository. Allow it if the client has the
@@ -281,16 +275,37 @@ func (g *gate) authorize(r *http.Request, rules *pullRules) (client, error) {
 		return caller, nil
 	}
 
-	// The request is refused. Choose the most specific reason.
-	switch {
-	case certErr != nil:
+	// The request is refused. The reason for refusing a certificate is the most specific one.
+	if certErr != nil {
 		return caller, certErr
-	case push && g.isOpen:
-		return caller, errNoPusher
-	case push && g.AnonymousPull && g.users == nil:
-		return caller, errPullOnly
 	}
-	return caller, errLogin
+	return caller, g.refusalWithoutLogin(r)
+}
+
+// authorizeAccount returns an error unless a pull account may send the request. repo is the repository that
+// the request names, if any.
+func (g *gate) authorizeAccount(r *http.Request, rules *pullRules, account, repo string) error {
+	if isPush(r) {
+		return errAccountPushes
+	}
+	if repo == "" || rules.MayPull(account, repo) || g.isProbe(r) {
+		return nil
+	}
+	return errAccountScope
+}
+
+// refusalWithoutLogin returns the reason for refusing the request of a client that has not logged in.
+func (g *gate) refusalWithoutLogin(r *http.Request) error {
+	if !isPush(r) {
+		return errLogin
+	}
+	if g.isOpen {
+		return errNoPusher
+	}
+	if g.AnonymousPull && g.users == nil {
+		return errPullOnly
+	}
+	return errLogin
 }
 
 // isPush reports whether a request may change the registry. That includes deletions.

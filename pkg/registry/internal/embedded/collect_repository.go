@@ -158,40 +158,57 @@ func (v *repositoryView) mark(keepDigests map[string]bool, cutoff time.Time) (or
 
 	// Mark the referrers of the marked manifests. A referrer can have referrers itself, so repeat this until a
 	// round marks nothing new.
-	for markedMore := true; markedMore; {
-		markedMore = false
-
-		// Mark the list of referrers behind each fallback tag whose subject is marked. The other fallback tags
-		// remain in orphanedTags for the next round.
-		withoutSubject := orphanedTags[:0:0]
-		for _, t := range orphanedTags {
-			if subject, _ := oci.IsFallbackTag(t.name); !v.kept[subject] {
-				withoutSubject = append(withoutSubject, t)
-				continue
-			}
-			markedMore = true
-			if err := v.markKept(t.digest); err != nil {
-				return nil, fmt.Errorf("tag %s: %w", t.name, err)
-			}
+	for {
+		withoutSubject, err := v.markFallbackTags(orphanedTags)
+		if err != nil {
+			return nil, err
 		}
+		markedTag := len(withoutSubject) < len(orphanedTags)
 		orphanedTags = withoutSubject
 
-		// Find referrers through the subject field of each unmarked manifest.
-		for digest := range v.revisions {
-			if v.kept[digest] {
-				continue
-			}
-			refs, err := v.referencesOf(digest)
-			if err != nil || !v.kept[refs.subject] {
-				continue // an unreadable manifest that nothing needs may be removed
-			}
-			markedMore = true
-			if err := v.markKept(digest); err != nil {
-				return nil, err
-			}
+		markedReferrer, err := v.markReferrers()
+		if err != nil {
+			return nil, err
+		}
+		if !markedTag && !markedReferrer {
+			return orphanedTags, nil
 		}
 	}
-	return orphanedTags, nil
+}
+
+// markFallbackTags marks the list of referrers behind each of the given fallback tags whose subject is marked.
+// It returns the other tags.
+func (v *repositoryView) markFallbackTags(tags []tagLink) (withoutSubject []tagLink, err error) {
+	for _, t := range tags {
+		if subject, _ := oci.IsFallbackTag(t.name); !v.kept[subject] {
+			withoutSubject = append(withoutSubject, t)
+			continue
+		}
+		if err := v.markKept(t.digest); err != nil {
+			return nil, fmt.Errorf("tag %s: %w", t.name, err)
+		}
+	}
+	return withoutSubject, nil
+}
+
+// markReferrers marks each unmarked manifest whose subject field names a marked manifest. It reports whether
+// there was any.
+func (v *repositoryView) markReferrers() (markedAny bool, err error) {
+	for digest := range v.revisions {
+		if v.kept[digest] {
+			continue
+		}
+		refs, err := v.referencesOf(digest)
+		if err != nil || !v.kept[refs.subject] {
+			continue // an unreadable manifest that nothing needs may be removed
+		}
+
+		if err := v.markKept(digest); err != nil {
+			return false, err
+		}
+		markedAny = true
+	}
+	return markedAny, nil
 }
 
 // referencesOf returns the digests to which a manifest refers. It caches the result.

@@ -27,21 +27,7 @@ func (e *Registry) answerMisses(next http.Handler) http.Handler {
 		repo := repositoryOf(r)
 		kind, reference, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/v2/"+repo+"/"), "/")
 
-		// answer replaces a 404 response. It stays nil for a request whose response must not be replaced.
-		var answer func(w http.ResponseWriter, r *http.Request, repo, reference string) bool
-		switch {
-		case repo == "", isInProcess(r.Context()), isPush(r):
-			// This is not a pull from outside.
-		case kind == "manifests" && e.gate.isCheckBeforePush(r):
-			// The client must get the 404, or it would skip its upload.
-		case kind == "manifests":
-			if oci.ValidTag(reference) || digests.Valid(reference) {
-				answer = e.answerManifest
-			}
-		case kind == "blobs" && digests.Valid(reference) && r.Method == http.MethodGet:
-			// HEAD is excluded, because a pushing client uses it to find the blobs that it must upload.
-			answer = e.answerBlob
-		}
+		answer := e.missAnswerFor(r, repo, kind, reference)
 		if answer == nil {
 			next.ServeHTTP(w, r)
 			return
@@ -59,6 +45,33 @@ func (e *Registry) answerMisses(next http.Handler) http.Handler {
 			_, _ = w.Write(recorder.body)
 		}
 	})
+}
+
+// missAnswer replaces a 404 response. It returns false, and writes nothing, if it has no better response.
+type missAnswer func(w http.ResponseWriter, r *http.Request, repo, reference string) bool
+
+// missAnswerFor returns the function that replaces a 404 response to r, or nil if that response must not be
+// replaced. repo, kind and reference are the parts of the request's path.
+func (e *Registry) missAnswerFor(r *http.Request, repo, kind, reference string) missAnswer {
+	if repo == "" || isInProcess(r.Context()) || isPush(r) {
+		return nil // this is not a pull from outside
+	}
+
+	switch kind {
+	case "manifests":
+		if e.gate.isCheckBeforePush(r) {
+			return nil // the client must get the 404, or it would skip its upload
+		}
+		if oci.ValidTag(reference) || digests.Valid(reference) {
+			return e.answerManifest
+		}
+	case "blobs":
+		// HEAD is excluded, because a pushing client uses it to find the blobs that it must upload.
+		if digests.Valid(reference) && r.Method == http.MethodGet {
+			return e.answerBlob
+		}
+	}
+	return nil
 }
 
 // answerManifest responds to the pull of a manifest that the registry lacks, with the manifest from

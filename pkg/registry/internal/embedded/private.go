@@ -36,11 +36,14 @@ func (p privateRepository) contains(name string) bool {
 // repository, and does not let them mount a blob from a repository that they may not read.
 func (p privateRepository) guard(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		isHidden := func(repo string) bool { return p.contains(repo) || !isReadable(r.Context(), repo) }
-		outside := !isInProcess(r.Context())
+		if isInProcess(r.Context()) {
+			next.ServeHTTP(w, r)
+			return
+		}
 
+		isHidden := func(repo string) bool { return p.contains(repo) || !isReadable(r.Context(), repo) }
 		switch {
-		case outside && p.contains(strings.TrimPrefix(r.URL.Path, "/v2/")):
+		case p.contains(strings.TrimPrefix(r.URL.Path, "/v2/")):
 			// To a pull, the private repository looks as if it did not exist. A push is denied with a reason.
 			refusal := errcode.ErrorCodeNameUnknown.WithDetail(nil)
 			if isPush(r) {
@@ -49,14 +52,14 @@ func (p privateRepository) guard(next http.Handler) http.Handler {
 			w.Header().Set("Docker-Distribution-Api-Version", "registry/2.0")
 			_ = errcode.ServeJSON(w, refusal)
 			return
-		case outside && r.Method == http.MethodPost && slices.ContainsFunc(r.URL.Query()["from"], isHidden):
+		case r.Method == http.MethodPost && slices.ContainsFunc(r.URL.Query()["from"], isHidden):
 			r = r.Clone(r.Context())
 			query := r.URL.Query()
 			// The client wants to mount a blob from a hidden repository. Remove "from", so that the registry
 			// begins an upload, as for any blob that can't be mounted.
 			query.Del("from")
 			r.URL.RawQuery = query.Encode()
-		case outside && r.Method == http.MethodGet:
+		case r.Method == http.MethodGet:
 			// This makes hidingDriver.List filter the tags.
 			r = r.WithContext(context.WithValue(r.Context(), filterListsKey{}, true))
 		}
