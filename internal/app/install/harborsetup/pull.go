@@ -221,11 +221,6 @@ func (s *Setup) noteDifferences(ctx context.Context) error {
 }
 
 // restrictRobot makes sure that a robot allows no more than its pull account. It never adds a right.
-//   - A robot that was made by hand keeps its rights, and is at most disabled.
-//   - A marked robot of another group is skipped, unless this is the agent's own Harbor.
-//   - A marked robot that must no longer work is deleted.
-//   - A marked robot whose account is unknown stays as it is.
-//   - Any other marked robot loses the rights that its account does not allow. If none remain, it is deleted.
 func (s *Setup) restrictRobot(ctx context.Context, robot *harbor.Robot) error {
 	site := s.pulls.site
 	mark, marked := pullrobot.MarkOf(robot)
