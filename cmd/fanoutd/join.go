@@ -342,8 +342,8 @@ func (j *joiner) enroll(ctx context.Context, systemd *service.Systemd, existingS
 // prepareNewSite checks the data directory and the registry before the token is used. With --service, it also
 // copies the registry's password and CA files to a place where the service can read them.
 func (j *joiner) prepareNewSite(ctx context.Context, systemd *service.Systemd) error {
-	// The argument false means that the site does not found a new fabric.
-	if err := agent.CheckData(j.Site.DataDir, j.Site.Name, false); err != nil {
+	const foundsFabric = false
+	if err := agent.CheckData(j.Site.DataDir, j.Site.Name, foundsFabric); err != nil {
 		return err
 	}
 

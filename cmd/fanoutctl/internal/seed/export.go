@@ -36,6 +36,9 @@ import (
 // that the index and the inventory fit even if the blobs have filled the disk.
 const reserveFile = tempDir + "/reserve"
 
+// noTimeout lets a stream from the agent take as long as it needs.
+const noTimeout = 0
+
 var (
 	errDiskFull       = errors.New("the disk is full")
 	errDigestMismatch = errors.New("the agent sent content that does not match its digest; 'fanoutctl verify' checks its registry")
@@ -114,8 +117,7 @@ func (j *Job) listMissing(ctx context.Context, group string) (images []*seedv1.L
 		return nil
 	}
 
-	// The timeout 0 means no limit.
-	err = client.ReceiveEach(ctx, 0, j.Agent.ListSeed, &seedv1.ListSeedRequest{Group: group}, collect)
+	err = client.ReceiveEach(ctx, noTimeout, j.Agent.ListSeed, &seedv1.ListSeedRequest{Group: group}, collect)
 	return images, err
 }
 
@@ -344,21 +346,19 @@ func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) e
 		}
 		isFull = isFull || errors.Is(err, errDiskFull)
 
-		// Record the outcome. A problem with this file alone does not end the export.
-		code := status.Code(err)
-		switch {
-		case errors.Is(err, syscall.EFBIG):
-			reason := "the file system takes no file of " + view.Bytes(b.GetSize()) + "; use exFAT instead of FAT32"
-			j.addProblem(image.GetRef(), b.GetDigest(), reason)
-		case code == codes.NotFound, code == codes.PermissionDenied, errors.Is(err, errDigestMismatch):
-			j.addProblem(image.GetRef(), b.GetDigest(), status.Convert(err).Message())
-		case err != nil && !errors.Is(err, errDiskFull):
-			// Any other error ends the export, unless the disk is just full.
+		// Neither a problem with this file alone nor a full disk ends the export.
+		reason, isProblem := fileProblem(err, b.GetSize())
+		if err != nil && !isProblem && !errors.Is(err, errDiskFull) {
 			return err
+		}
+
+		// Record the outcome.
+		switch {
+		case isProblem:
+			j.addProblem(image.GetRef(), b.GetDigest(), reason)
 		case isManifest:
-			// An import does not need manifests, so they are not counted.
-		case err != nil:
-			// The blob did not fit on the disk.
+		// An import does not need manifests, so they are not counted.
+		case errors.Is(err, errDiskFull):
 			j.countNotTransferred(image.GetRef(), b.GetSize())
 		case wasPresent:
 			countBlob(&j.doc.Present, b.GetSize())
@@ -375,6 +375,19 @@ func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) e
 	}
 
 	return j.exportWrapper(ctx, image)
+}
+
+// fileProblem reports whether err concerns only one file of the given size, and returns the reason for the user.
+func fileProblem(err error, size int64) (reason string, ok bool) {
+	if errors.Is(err, syscall.EFBIG) {
+		return "the file system takes no file of " + view.Bytes(size) + "; use exFAT instead of FAT32", true
+	}
+
+	code := status.Code(err)
+	if code == codes.NotFound || code == codes.PermissionDenied || errors.Is(err, errDigestMismatch) {
+		return status.Convert(err).Message(), true
+	}
+	return "", false
 }
 
 // pruneDamagedFiles verifies the files of an image that are already on the disk, and removes the damaged ones. It adds the
@@ -484,7 +497,7 @@ func (j *Job) completeFile(ctx context.Context, file *os.File, req *seedv1.ReadS
 	req.Offset = written
 	if err == nil && written < size {
 		j.advance(written)
-		err = client.ReceiveEach(ctx, 0, j.Agent.ReadSeed, req, func(part *seedv1.ReadSeedResponse) error {
+		err = client.ReceiveEach(ctx, noTimeout, j.Agent.ReadSeed, req, func(part *seedv1.ReadSeedResponse) error {
 			if written+int64(len(part.GetData())) > size {
 				return errDigestMismatch
 			}

@@ -39,20 +39,25 @@ func (a *Archive) Plan(dirs []string) (*Plan, error) {
 	plan := &Plan{}
 	for _, f := range slices.Concat(a.Files, []File{a.Config}) {
 		current, err := files.ReadFileUpTo(f.Path, files.MaxBundle)
-		isMissing := errors.Is(err, fs.ErrNotExist)
-		isAllowed := slices.ContainsFunc(dirs, func(dir string) bool { return isBelow(f.Path, dir) })
-
-		switch {
-		case isMissing && isAllowed:
-			plan.Missing = append(plan.Missing, f)
-		case isMissing:
-			plan.Outside = append(plan.Outside, f.Path)
-		case err != nil:
+		if errors.Is(err, fs.ErrNotExist) {
+			isAllowed := slices.ContainsFunc(dirs, func(dir string) bool { return isBelow(f.Path, dir) })
+			if isAllowed {
+				plan.Missing = append(plan.Missing, f)
+			} else {
+				plan.Outside = append(plan.Outside, f.Path)
+			}
+			continue
+		}
+		if err != nil {
 			return nil, err
-		case bytes.Equal(current, f.Data): // an earlier attempt has written it
-		case isBelow(f.Path, filepath.Dir(a.Config.Path)):
+		}
+
+		if bytes.Equal(current, f.Data) {
+			continue // an earlier attempt has written it
+		}
+		if isBelow(f.Path, filepath.Dir(a.Config.Path)) {
 			plan.Conflicts = append(plan.Conflicts, f.Path)
-		default:
+		} else {
 			plan.Kept = append(plan.Kept, f.Path)
 		}
 	}

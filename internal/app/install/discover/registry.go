@@ -131,18 +131,24 @@ func (f finder) registry(ctx context.Context, reg *config.Registry, password str
 		reg.Type = registry.TypeOCI
 		fix = "If it is a Harbor, set registry.type to harbor."
 	}
-	if errors.As(firstErr, new(x509.UnknownAuthorityError)) {
+	return f.explainFailure(*reg, firstErr, fix), nil
+}
+
+// explainFailure returns the finding for a registry that could not be identified because of err. defaultFix is
+// the advice for all errors but an untrusted certificate.
+func (f finder) explainFailure(reg config.Registry, err error, defaultFix string) Finding {
+	if errors.As(err, new(x509.UnknownAuthorityError)) {
 		return Finding{
 			Text: "The certificate of " + reg.URL + " is signed by an authority that this machine does not trust.",
 			Fix: "The agent can't use the registry without the certificate of that authority, which --registry-ca-file names. " +
 				"To add it afterwards, set registry.caFile. For a Harbor, run instead: " +
 				harbor.SetupCommand(reg.URL, f.configFile, true) + " --ca-file FILE",
 			Untrusted: true,
-		}, nil
+		}
 	}
 
-	firstErr = wording.WithoutURL(firstErr) // the sentence below already has the URL
-	return Finding{Text: "The registry at " + reg.URL + " could not be asked: " + wording.Of(firstErr) + ".", Fix: fix}, nil
+	err = wording.WithoutURL(err) // the sentence below already has the URL
+	return Finding{Text: "The registry at " + reg.URL + " could not be asked: " + wording.Of(err) + ".", Fix: defaultFix}
 }
 
 // identify asks a registry for its type. If the registry's certificate is not trusted and r.CAFile is empty,
@@ -192,11 +198,11 @@ func (f finder) checkLogin(ctx context.Context, reg config.Registry, id registry
 		text += ", with the authority in " + reg.CAFile
 	}
 
-	switch {
-	// id.Login reports whether the registry asks for a login.
-	case !id.Login:
+	asksForLogin := id.Login
+	if !asksForLogin {
 		return Finding{Text: text + ". It needs no login.", Login: LoginNotNeeded}
-	case reg.Username == "":
+	}
+	if reg.Username == "" {
 		fix := "Set registry.username and registry.passwordFile."
 		if id.Type == registry.TypeHarbor {
 			fix = "To create the agent's account, run afterwards: " + harbor.SetupCommand(reg.URL, f.configFile, true)

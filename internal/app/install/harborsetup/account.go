@@ -211,14 +211,16 @@ func (s *Setup) findSecret(ctx context.Context, acct *account) (string, error) {
 		}
 
 		f := readSecret(path)
-		switch {
-		// Only the agent's current file may be unreadable here. setUpPassword reports that error if it
-		// matters.
-		case f.err != nil && path != s.agent.password.path:
+		if f.err != nil {
+			if path == s.agent.password.path {
+				continue // setUpPassword reports an unreadable file of the agent if that matters
+			}
 			return "", f.err
-		case f.err != nil || slices.Contains(triedSecrets, f.text):
+		}
+		if slices.Contains(triedSecrets, f.text) {
 			continue
-		case !acct.robot.Usable():
+		}
+		if !acct.robot.Usable() {
 			return f.text, nil
 		}
 
@@ -315,20 +317,10 @@ func (s *Setup) setUpPassword(ctx context.Context, acct *account, rights []harbo
 	s.want.passwordFile = accountFile.path
 	change := createdIf(acct.secret == "" || acct.secret != accountFile.text)
 
-	// A renewal locks out every agent that has the old secret. So refuse it if the account may be shared, or
-	// if this agent uses the account with a password file that can't be read.
-	agentFile := s.agent.password
 	needsRenewal := acct.secret == "" && acct.robot != nil
 	if needsRenewal {
-		if !s.agent.owns(acct.robot) {
-			return "", s.unknownPasswordError(acct)
-		}
-		if agentFile.err != nil && s.agent.uses(acct) {
-			return "", &advice.Error{
-				What: fmt.Sprintf("the agent uses %s, and its password can't be read: %v", acct.login, agentFile.err),
-				Hint: "Run the command as root, or choose another account with --robot.",
-				Err:  agentFile.err,
-			}
+		if err := s.checkRenewal(acct); err != nil {
+			return "", err
 		}
 	}
 	if s.opts.DryRun {
@@ -348,6 +340,7 @@ func (s *Setup) setUpPassword(ctx context.Context, acct *account, rights []harbo
 
 	// The running agent may read another file that still has an old password, so write the secret there, too.
 	// A lack of permission is ignored, because the agent works again as soon as it has the new configuration.
+	agentFile := s.agent.password
 	agentUsesAccount := s.agent.usesThisHarbor && s.agent.uses(acct)
 	isOutdated := agentFile.text != "" && agentFile.text != acct.secret
 	if agentFile.path != accountFile.path && agentUsesAccount && isOutdated {
@@ -356,6 +349,25 @@ func (s *Setup) setUpPassword(ctx context.Context, acct *account, rights []harbo
 		}
 	}
 	return change, nil
+}
+
+// checkRenewal returns an error if the secret of an existing account must not be renewed. A renewal locks out
+// every agent that has the old secret.
+func (s *Setup) checkRenewal(acct *account) error {
+	if !s.agent.owns(acct.robot) {
+		// The account may be shared.
+		return s.unknownPasswordError(acct)
+	}
+
+	agentFile := s.agent.password
+	if agentFile.err != nil && s.agent.uses(acct) {
+		return &advice.Error{
+			What: fmt.Sprintf("the agent uses %s, and its password can't be read: %v", acct.login, agentFile.err),
+			Hint: "Run the command as root, or choose another account with --robot.",
+			Err:  agentFile.err,
+		}
+	}
+	return nil
 }
 
 // passwordFile returns the file in which to store the secret of an account. It returns an error if that file

@@ -94,14 +94,14 @@ func (a agent) accountNames(chosen, prefix string) []string {
 		return []string{chosen}
 	}
 
-	names := []string{commonRobot}
+	preferred := commonRobot
 	if site := a.config.Site; site != "" {
-		names = []string{commonRobot + "-" + repeatedSeparators.ReplaceAllString(site, "-"), commonRobot}
+		preferred = commonRobot + "-" + repeatedSeparators.ReplaceAllString(site, "-")
 	}
 	if used, found := strings.CutPrefix(a.username, prefix); found && used != "" {
-		names = []string{used, names[0]}
+		return slices.Compact([]string{used, preferred})
 	}
-	return slices.Compact(names)
+	return slices.Compact([]string{preferred, commonRobot})
 }
 
 // description returns the description of the site's account in Harbor. It names the site, if that is known, so
@@ -147,29 +147,38 @@ func (a agent) chooseAccount(candidates []*account, isNamedByUser bool) (acct *a
 		}
 	}
 
-	acct = cmp.Or(repairable, unused)
-	return cmp.Or(acct, candidates[0]), acct != nil
+	if repairable != nil {
+		return repairable, true
+	}
+	if unused != nil {
+		return unused, true
+	}
+	return candidates[0], false
 }
 
-// choosePasswordFile chooses one of two files for the secret of acct. A file is "occupied" if it holds another
-// password, which must not be overwritten. The result is usual, unless usual is occupied and one of these is true:
-//   - The agent logs in with the password in usual, and needs that password until its restart.
-//   - An earlier run has already stored the secret in other.
-//
-// ok is false if the chosen file is occupied.
+// choosePasswordFile chooses one of two files for the secret of acct. ok is false if the chosen file holds
+// another password, which must not be overwritten.
 func (a agent) choosePasswordFile(acct *account, usual, other secretFile) (f secretFile, ok bool) {
-	isAvailable := func(f secretFile) bool {
-		// The agent's own password for this same account may be overwritten with the account's current secret.
-		isAgentsOldPassword := a.usesThisHarbor && a.uses(acct) && f.text == a.password.text
-		return f.text == "" || f.text == acct.secret || isAgentsOldPassword
+	if a.mayStoreSecret(acct, usual) {
+		return usual, true
+	}
+	if usual.err != nil {
+		return usual, false
 	}
 
-	isUsualOccupied := usual.err == nil && !isAvailable(usual)
+	// The usual file holds another password. If the agent logs in with it, the agent needs it until its restart.
 	agentNeedsUsual := usual.path == a.password.path && a.username != ""
+	// An earlier run may already have stored the secret in the other file.
 	otherHasSecret := other.text != "" && other.text == acct.secret
-	prefersOther := agentNeedsUsual || otherHasSecret
-	if isUsualOccupied && prefersOther {
-		return other, isAvailable(other)
+	if agentNeedsUsual || otherHasSecret {
+		return other, a.mayStoreSecret(acct, other)
 	}
-	return usual, isAvailable(usual)
+	return usual, false
+}
+
+// mayStoreSecret reports whether the secret of acct can be written to f without losing another password.
+func (a agent) mayStoreSecret(acct *account, f secretFile) bool {
+	// The agent's own password for this same account may be overwritten with the account's current secret.
+	isAgentsOldPassword := a.usesThisHarbor && a.uses(acct) && f.text == a.password.text
+	return f.text == "" || f.text == acct.secret || isAgentsOldPassword
 }

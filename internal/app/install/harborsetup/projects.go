@@ -114,22 +114,25 @@ func (s *Setup) changeProject(name, what string, change func() error) error {
 // be decided, because there is no configuration or because registry.names renames the repositories.
 func (a agent) mayUse(project string) bool {
 	cfg := a.config
-	patterns := cfg.Subscribe.Repositories
-	exclude := cfg.Subscribe.Exclude
-	if cfg.Headquarters() {
-		patterns = cfg.Publish.Repositories
-		exclude = cfg.Publish.Exclude
-	}
 	if !a.isConfigured() || cfg.Registry.Names != "" {
 		return true
+	}
+
+	patterns, exclude := cfg.Subscribe.Repositories, cfg.Subscribe.Exclude
+	if cfg.Headquarters() {
+		patterns, exclude = cfg.Publish.Repositories, cfg.Publish.Exclude
 	}
 
 	wholeProject := project + "/**"
 	if slices.Contains(exclude, wholeProject) {
 		return false
 	}
-	overlapsProject := func(alternative string) bool { return pattern.Overlap(alternative, wholeProject) }
-	return slices.ContainsFunc(patterns, func(p string) bool {
-		return slices.ContainsFunc(pattern.Alternatives(p), overlapsProject)
-	})
+	for _, p := range patterns {
+		for _, alternative := range pattern.Alternatives(p) {
+			if pattern.Overlap(alternative, wholeProject) {
+				return true
+			}
+		}
+	}
+	return false
 }

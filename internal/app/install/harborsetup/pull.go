@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/app/install/harborrights"
 	"github.com/fanout-io/fanout/internal/app/install/pullrobot"
@@ -229,8 +230,7 @@ func (s *Setup) restrictRobot(ctx context.Context, robot *harbor.Robot) error {
 	// work.
 	endReason := site.EndReason(robot)
 
-	switch {
-	case !marked:
+	if !marked {
 		// The robot was made by hand, so it may have another purpose. Disable it only if an earlier run has
 		// linked it to the account by recording a secret in its description.
 		hasRecordedSecret := !pullrobot.RecordedSecret(robot).IsZero()
@@ -238,17 +238,29 @@ func (s *Setup) restrictRobot(ctx context.Context, robot *harbor.Robot) error {
 			return s.disableRobot(ctx, robot, endReason)
 		}
 		return nil
-	case mark.Group != site.Group && !s.agent.usesThisHarbor:
+	}
+
+	// A robot of another group is skipped, unless this is the agent's own Harbor.
+	if mark.Group != site.Group && !s.agent.usesThisHarbor {
 		s.note("%s was not checked, since it is for %s, and not for %s. Run the command at a site of that group.",
 			view.Clean(robot.Name), view.Clean(mark.Group), site.Group)
 		return nil
-	case endReason != "":
+	}
+
+	if endReason != "" {
 		return s.deleteRobot(ctx, robot, endReason)
-	case account == nil:
+	}
+	if account == nil {
 		s.note("%s stays, although the agent knows no such pull account. If there is none, delete it in Harbor.", view.Clean(robot.Name))
 		return nil
 	}
+	return s.narrowRobot(ctx, robot, account)
+}
 
+// narrowRobot removes the rights of a marked robot that its account does not allow. If none remain, it deletes
+// the robot.
+func (s *Setup) narrowRobot(ctx context.Context, robot *harbor.Robot, account *catalogv1.PullAccount) error {
+	site := s.pulls.site
 	projects, _ := robot.Pulls()
 	if !site.IsTooWide(robot) {
 		s.reportRobot(robot.Name, harbor.Unchanged, projects, "")

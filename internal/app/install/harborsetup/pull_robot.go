@@ -48,6 +48,9 @@ type wantedRobot struct {
 	projects  []string // the projects from which the robot may pull
 }
 
+// isSecretVerified reports whether the agent has confirmed that the secret belongs to the account.
+func (w wantedRobot) isSecretVerified() bool { return !w.secretCreated.IsZero() }
+
 // IsSecretAccepted reports whether a secret has the characters that Harbor requires: a capital letter, a small
 // letter and a digit. It does not check the length.
 func IsSecretAccepted(secret string) bool {
@@ -150,7 +153,7 @@ func (s *Setup) checkRobot(ctx context.Context, wanted *wantedRobot) (err error)
 	} else if s.pulls.site.IsOriginal(wanted.robot) {
 		// The original is disabled or expired, and stays so. No login can test its secret, so rely on the time
 		// that its description records.
-		wanted.hasSecret = !wanted.secretCreated.IsZero() && pullrobot.RecordedSecret(wanted.robot).Equal(wanted.secretCreated)
+		wanted.hasSecret = wanted.isSecretVerified() && pullrobot.RecordedSecret(wanted.robot).Equal(wanted.secretCreated)
 	}
 
 	// A robot that was made by hand keeps its rights, unless this Harbor is known to be below headquarters.
@@ -167,22 +170,22 @@ func (s *Setup) checkRobot(ctx context.Context, wanted *wantedRobot) (err error)
 	return nil
 }
 
-// mayReplaceSecret reports whether a robot that was made by hand may get the secret of its account. The agent
-// must have verified that secret. A robot with the same name may have another purpose, so one of these must
-// also show that the robot belongs to the account:
-//   - An earlier run has recorded a secret in the robot's description.
-//   - The account's secret was rotated, and this is the agent's own Harbor.
+// mayReplaceSecret reports whether a robot that was made by hand may get the secret of its account. A robot
+// with the same name may have another purpose, so something must show that it belongs to the account.
 func (s *Setup) mayReplaceSecret(wanted *wantedRobot) bool {
-	if wanted.secretCreated.IsZero() {
+	if !wanted.isSecretVerified() {
 		return false
 	}
 
+	// Only an earlier run for this account records a secret in the robot's description.
 	hasRecordedSecret := !pullrobot.RecordedSecret(wanted.robot).IsZero()
-	// After a rotation, the account either still has its old secret as well, or has a revoked one.
-	wasRotated := len(wanted.account.GetSecrets()) > 1 || s.pulls.site.RevokedUntil[wanted.Name] != nil
 	if hasRecordedSecret {
 		return true
 	}
+
+	// In the agent's own Harbor, a rotation explains why the robot has another secret. After a rotation, the
+	// account either still has its old secret as well, or has a revoked one.
+	wasRotated := len(wanted.account.GetSecrets()) > 1 || s.pulls.site.RevokedUntil[wanted.Name] != nil
 	return wasRotated && s.agent.usesThisHarbor
 }
 
@@ -197,36 +200,43 @@ func (s *Setup) projectsFor(account *catalogv1.PullAccount, ownerProject string)
 	existing := s.pulls.harbor.ProjectNames()
 	projects, missing, err := layout.Projects(account, existing)
 
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, &advice.Error{
 			What: err.Error(),
 			Err:  err,
 			Hint: "The robot would get more than that. Give the account " +
 				"whole projects, as in 'shop/**', or create another account for this site.",
 		}
-	case ownerProject != "" && !slices.Contains(existing, ownerProject):
-		return nil, &advice.Error{
-			What: account.GetName() + " belongs to the project " + ownerProject + ", which this Harbor lacks",
-			Hint: retryHint,
+	}
+
+	if ownerProject != "" {
+		if !slices.Contains(existing, ownerProject) {
+			return nil, &advice.Error{
+				What: account.GetName() + " belongs to the project " + ownerProject + ", which this Harbor lacks",
+				Hint: retryHint,
+			}
 		}
-	case ownerProject != "" && !layout.Allows(account, ownerProject):
-		return nil, &advice.Error{
-			What: account.GetName() + " belongs to the project " + ownerProject + ", which the account may not pull",
-			Hint: "Add it with 'fanoutctl pull-account update', or create an account whose name has no plus sign.",
+		if !layout.Allows(account, ownerProject) {
+			return nil, &advice.Error{
+				What: account.GetName() + " belongs to the project " + ownerProject + ", which the account may not pull",
+				Hint: "Add it with 'fanoutctl pull-account update', or create an account whose name has no plus sign.",
+			}
 		}
-	case ownerProject != "":
+
 		// The robot of a project can pull only from that project. Add a note if the account allows more.
 		if !slices.Equal(projects, []string{ownerProject}) || len(missing) > 0 {
 			s.note("%s belongs to the project %s, so Harbor lets it pull from no other one.", account.GetName(), ownerProject)
 		}
 		return []string{ownerProject}, nil
-	case len(projects) == 0:
+	}
+
+	if len(projects) == 0 {
 		return nil, &advice.Error{
 			What: "this Harbor has no project from which " + account.GetName() + " may pull",
 			Hint: retryHint,
 		}
-	case len(missing) > 0:
+	}
+	if len(missing) > 0 {
 		s.note("%s can't pull from %s yet, which this Harbor lacks. %s", account.GetName(), strings.Join(missing, ", "), retryHint)
 	}
 	return projects, nil
@@ -239,26 +249,8 @@ func (s *Setup) setUpRobot(ctx context.Context, wanted wantedRobot) error {
 	}
 
 	mark := pullrobot.Mark{Group: s.pulls.site.Group, Secret: wanted.secretToRecord()}
-	change := harbor.Created
-	why := ""
-	if robot := wanted.robot; robot != nil {
-		_, marked := pullrobot.MarkOf(robot)
-		switch {
-		case !marked:
-			why = "it was made by hand, and now has only the rights and the secret of the pull account"
-		case !wanted.hasSecret:
-			why = "it has only the secret from the file now"
-		}
-
-		projects, onlyPulls := robot.Pulls()
-		sameRights := onlyPulls && slices.Equal(projects, wanted.projects)
-		sameSettings := robot.Expiry().IsZero() && robot.Description == mark.String()
-		change = harbor.Updated
-		if wanted.hasSecret && sameRights && sameSettings {
-			change = harbor.Unchanged
-		}
-	}
-
+	change := wanted.neededChange(mark)
+	why := wanted.changeReason()
 	if change != harbor.Unchanged && !s.opts.DryRun {
 		if err := s.writeRobot(ctx, wanted, mark); err != nil {
 			return &advice.Error{
@@ -272,13 +264,42 @@ func (s *Setup) setUpRobot(ctx context.Context, wanted wantedRobot) error {
 	return nil
 }
 
+// neededChange returns what the setup must do so that the robot matches the plan, and has the description mark.
+func (w wantedRobot) neededChange(mark pullrobot.Mark) harbor.Change {
+	if w.robot == nil {
+		return harbor.Created
+	}
+
+	projects, onlyPulls := w.robot.Pulls()
+	sameRights := onlyPulls && slices.Equal(projects, w.projects)
+	sameSettings := w.robot.Expiry().IsZero() && w.robot.Description == mark.String()
+	if w.hasSecret && sameRights && sameSettings {
+		return harbor.Unchanged
+	}
+	return harbor.Updated
+}
+
+// changeReason returns the explanation of the robot's change for the report, or "" if it needs none.
+func (w wantedRobot) changeReason() string {
+	if w.robot == nil {
+		return ""
+	}
+	if _, marked := pullrobot.MarkOf(w.robot); !marked {
+		return "it was made by hand, and now has only the rights and the secret of the pull account"
+	}
+	if !w.hasSecret {
+		return "it has only the secret from the file now"
+	}
+	return ""
+}
+
 // secretToRecord returns the time to write into the robot's description, which is when headquarters got the
 // secret. It uses the first of these that is known:
 //   - the time that the agent has reported when it checked the secret;
 //   - the time in the robot's description, if the robot already has the secret;
 //   - the time of the account's newest secret, as a guess.
 func (w wantedRobot) secretToRecord() time.Time {
-	if !w.secretCreated.IsZero() {
+	if w.isSecretVerified() {
 		return w.secretCreated
 	}
 	if w.hasSecret && !pullrobot.RecordedSecret(w.robot).IsZero() {
@@ -294,7 +315,7 @@ func (w wantedRobot) secretToRecord() time.Time {
 func (s *Setup) setUpHandMadeRobot(ctx context.Context, wanted wantedRobot) error {
 	robot := wanted.robot
 	projects, _ := robot.Pulls()
-	nothingToRecord := wanted.secretCreated.IsZero() || pullrobot.RecordedSecret(robot).Equal(wanted.secretCreated)
+	nothingToRecord := !wanted.isSecretVerified() || pullrobot.RecordedSecret(robot).Equal(wanted.secretCreated)
 	if wanted.hasSecret && nothingToRecord {
 		s.reportRobot(wanted.Name, harbor.Unchanged, projects, "it has this secret, and this command has not created it")
 		return nil

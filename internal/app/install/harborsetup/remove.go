@@ -48,13 +48,18 @@ func (s *Setup) removeAccount(ctx context.Context) error {
 	report := &s.report.Account
 	for _, name := range names {
 		acct, err := s.readAccount(ctx, name)
-		switch {
-		case err != nil:
+		if err != nil {
 			return err
-		case acct.robot == nil: // no account has this name
-		case s.opts.Robot != "" || s.agent.owns(acct.robot):
+		}
+		if acct.robot == nil {
+			continue
+		}
+
+		isNamedByUser := s.opts.Robot != ""
+		if isNamedByUser || s.agent.owns(acct.robot) {
 			return s.deleteAccount(ctx, acct)
-		case report.Note == "":
+		}
+		if report.Note == "" {
 			// The robot stays. The report names only the first such robot.
 			report.Name = acct.login
 			report.Note = "Other agents may use this account, so it stays. To delete it, add --robot " + name + "."
