@@ -192,8 +192,7 @@ func (l *leadership) proposeAll(ctx context.Context, changes []*catalogv1.Change
 func (l *leadership) groupChanges(snap *catalog.Snapshot, limit int) (changes []*catalogv1.Change) {
 	node := l.node
 
-	// tryDemand reports whether a group's new demand fits, and if so, puts it into current. Headquarters has
-	// no parent, so any demand fits there.
+	// acceptedDemands has the stored demands, and the new ones that fit. It is filled on its first use.
 	var acceptedDemands demands
 	// tryDemand reports whether a group's new demand fits, and if so, puts it into acceptedDemands.
 	// Headquarters has no parent, so any demand fits there.
