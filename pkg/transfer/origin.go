@@ -10,7 +10,6 @@ import (
 
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
-	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
@@ -54,17 +53,10 @@ func (s *Server) findOrigin(
 		handle.Release()
 	}
 
-	// refusal is the error to return if no other place has the blob:
-	//
-	//   - Usually it is ErrNotFound.
-	//   - It is ErrUnavailable if there is a flight that the caller may not follow, since the blob will be here later.
-	//   - It stays ErrNotFound if that flight is at headquarters (the group without a parent) and has received nothing.
-	//     All members there may be searching for a lost blob, and each member must learn that the others lack it.
+	// refusal is the error to return if no other place has the blob.
 	refusal := fmt.Errorf("%w: %s", ErrNotFound, req.GetDigest())
-	isSearchAtHeadquarters := hasFlight &&
-		handle.flight.arrivedBytes.Load() == 0 &&
-		grouppath.Parent(s.cfg.Self.GetGroup()) == ""
-	if hasFlight && !isSearchAtHeadquarters {
+	if hasFlight && !s.isSearchAtHeadquarters(handle.flight) {
+		// The caller may not follow the flight, but the blob will be here later.
 		refusal = fmt.Errorf("%w: %s is still arriving here, and %s cannot wait for it", ErrUnavailable,
 			req.GetDigest(), req.GetCaller().GetGroup())
 	}
@@ -103,6 +95,12 @@ func (s *Server) findOrigin(
 		return nil, refusal
 	}
 	return found, err
+}
+
+// isSearchAtHeadquarters reports whether the flight has received nothing and this site is at headquarters. All
+// members there may be searching for a lost blob, and each member must learn that the others lack it.
+func (s *Server) isSearchAtHeadquarters(fl *flight) bool {
+	return fl.arrivedBytes.Load() == 0 && s.isAtHeadquarters()
 }
 
 const (

@@ -78,9 +78,6 @@ type pacer struct {
 	lastGrowth  time.Time // when the rate of a long link last grew by startGain
 }
 
-// isOpen reports whether the lease still counts against the window.
-func (l *lease) isOpen() bool { return l.openBytes > 0 }
-
 // lease is the part of the window that one request uses.
 type lease struct {
 	priority      transferv1.Priority
@@ -92,6 +89,9 @@ type lease struct {
 	isProbe       bool
 	answered      bool // the first answer has arrived
 }
+
+// isOpen reports whether the lease still counts against the window.
+func (l *lease) isOpen() bool { return l.openBytes > 0 }
 
 // horizon returns the time for which the open requests should keep a link busy that carries rate bytes per
 // second.

@@ -53,32 +53,32 @@ func (e *SourcesError) Error() string {
 
 // Is implements errors.Is, by the rules in the comment on SourcesError.
 func (e *SourcesError) Is(target error) bool {
-	allAre := func(reason error) bool {
-		for _, err := range e.Errs {
-			if !errors.Is(err, reason) {
-				return false
-			}
-		}
-		return len(e.Errs) > 0
+	if len(e.Errs) == 0 {
+		return target == ErrNotFound
 	}
 
 	switch target {
-	case ErrNotFound:
-		return len(e.Errs) == 0 || allAre(ErrNotFound)
-	case ErrDenied, ErrBadSource:
-		return allAre(target)
+	case ErrNotFound, ErrDenied, ErrBadSource:
+		return e.allAre(target)
 	case ErrSize:
 		return e.hasOtherSize()
 	case ErrLater:
 		return slices.ContainsFunc(e.Errs, func(err error) bool { return errors.Is(err, ErrLater) })
 	case ErrUnavailable:
-		if len(e.Errs) == 0 {
-			return false
-		}
-		hasCommonReason := allAre(ErrNotFound) || allAre(ErrDenied) || allAre(ErrBadSource) || e.hasOtherSize()
+		hasCommonReason := e.allAre(ErrNotFound) || e.allAre(ErrDenied) || e.allAre(ErrBadSource) || e.hasOtherSize()
 		return !hasCommonReason
 	}
 	return false
+}
+
+// allAre reports whether every source has failed for the given reason.
+func (e *SourcesError) allAre(reason error) bool {
+	for _, err := range e.Errs {
+		if !errors.Is(err, reason) {
+			return false
+		}
+	}
+	return true
 }
 
 // hasOtherSize reports whether every source that has the content states another size than the requested one.

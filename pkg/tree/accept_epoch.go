@@ -3,6 +3,7 @@ package tree
 import (
 	"context"
 
+	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
@@ -25,16 +26,9 @@ func (n *Node) AcceptEpoch(ctx context.Context, actor, epoch string) (string, *c
 
 	snap := n.Catalog()
 	if epoch == "" {
-		parent, offered := l.attach.parentAndForeignEpoch()
-		switch {
-		case parent == "":
-			return "", nil, refused("group %s is attached to no parent now, so there is no epoch to accept; "+
-				"name one, or wait", n.cfg.Group)
-		case offered == "" && snap.Accepted() != "":
-			return "", nil, refused("epoch %s is already accepted, and will be received", snap.Accepted())
-		case offered == "":
-			return "", nil, refused("group %s follows %s: there is no foreign epoch to accept", n.cfg.Group,
-				parent)
+		offered, err := l.epochToAccept(snap)
+		if err != nil {
+			return "", nil, err
 		}
 		epoch = offered
 	}
@@ -56,6 +50,23 @@ func (n *Node) AcceptEpoch(ctx context.Context, actor, epoch string) (string, *c
 		return "", nil, refused("%v", err)
 	}
 	return epoch, ownPosition, nil
+}
+
+// epochToAccept returns the foreign epoch that the parent offers now, or the reason why there is none.
+func (l *leadership) epochToAccept(snap *catalog.Snapshot) (string, error) {
+	group := l.node.cfg.Group
+	parent, offered := l.attach.parentAndForeignEpoch()
+	if parent == "" {
+		return "", refused("group %s is attached to no parent now, so there is no epoch to accept; "+
+			"name one, or wait", group)
+	}
+	if offered != "" {
+		return offered, nil
+	}
+	if snap.Accepted() != "" {
+		return "", refused("epoch %s is already accepted, and will be received", snap.Accepted())
+	}
+	return "", refused("group %s follows %s: there is no foreign epoch to accept", group, parent)
 }
 
 // acceptIfEmpty accepts the parent's foreign epoch without an operator, if this group has no records and thus

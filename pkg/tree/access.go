@@ -1,7 +1,6 @@
 package tree
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -34,26 +33,10 @@ func (s *childSender) changedAccess() *catalogv1.Access {
 	}
 
 	table := s.narrowAccess(s.leader.tableToPassOn(snap))
-	// Headquarters always sends a table with its current epoch, so set the epoch in a copy. There are two
-	// cases:
-	//
-	//   - There is no table. An empty table is sent, to replace the table of an earlier headquarters.
-	//   - A restore has left the table unchanged. The table then names the epoch from before the restore, which is not
-	//     an ancestor of the current epoch.
-	if epoch := snap.Position().GetEpoch(); node.cfg.isHeadquarters() && table.GetEpoch() != epoch {
-		// Headquarters always sends a table with its own epoch. Even an empty table must replace the table of
-		// an earlier headquarters. And a table that a restore has left unchanged still names the epoch from
-		// before the restore, which is not an ancestor of the current epoch.
-		table = proto.CloneOf(cmp.Or(table, &catalogv1.Access{}))
-		table.Epoch = epoch
+	if node.cfg.isHeadquarters() {
+		table = accessWithEpoch(table, snap.Position().GetEpoch())
 	}
-	// People (the names of approvers) and Merged (the kinds of settings that this group has kept across a
-	// restore) are not sent. Only this group uses them, and they are not signed.
-	if len(table.GetPeople())+len(table.GetMerged()) > 0 {
-		table = proto.CloneOf(table)
-		table.People = nil
-		table.Merged = nil
-	}
+	table = accessWithoutLocalFields(table)
 
 	if node.cfg.isHeadquarters() {
 		table = node.trust.signAccess(table, node.Catalog())
@@ -66,6 +49,37 @@ func (s *childSender) changedAccess() *catalogv1.Access {
 		return nil
 	}
 	s.sentAccess = table
+	return table
+}
+
+// accessWithEpoch returns the table with the given epoch, which is the current epoch of headquarters. It does
+// not modify its argument.
+func accessWithEpoch(table *catalogv1.Access, epoch string) *catalogv1.Access {
+	if table.GetEpoch() == epoch {
+		return table
+	}
+	if table == nil {
+		// Even an empty table must be sent, to replace the table of an earlier headquarters.
+		return &catalogv1.Access{Epoch: epoch}
+	}
+
+	// A table that a restore has left unchanged still names the epoch from before the restore, which is not an
+	// ancestor of the current epoch.
+	table = proto.CloneOf(table)
+	table.Epoch = epoch
+	return table
+}
+
+// accessWithoutLocalFields returns the table without the fields that only this group uses, and that are not
+// signed: People (the names of approvers) and Merged (the kinds of settings that were kept across a restore).
+// It does not modify its argument.
+func accessWithoutLocalFields(table *catalogv1.Access) *catalogv1.Access {
+	if len(table.GetPeople()) == 0 && len(table.GetMerged()) == 0 {
+		return table
+	}
+	table = proto.CloneOf(table)
+	table.People = nil
+	table.Merged = nil
 	return table
 }
 

@@ -133,14 +133,7 @@ func (a *attachClient) run() {
 
 		a.noteDetached(err)
 
-		// A repeated error, or a stream that was ended on purpose, is no reason for a warning.
-		level := slog.LevelWarn
-		switch {
-		case err.Error() == lastLogged:
-			level = slog.LevelDebug
-		case errors.Is(err, errAttachAgain):
-			level = slog.LevelInfo
-		}
+		level := detachedLogLevel(err, lastLogged)
 		lastLogged = err.Error()
 		a.leader.node.log.Log(ctx, level, "not attached to a parent", "error", err)
 
@@ -151,6 +144,18 @@ func (a *attachClient) run() {
 			return
 		}
 	}
+}
+
+// detachedLogLevel returns the level at which to log why the group is not attached. lastLogged is the error in
+// the last such line.
+func detachedLogLevel(err error, lastLogged string) slog.Level {
+	if err.Error() == lastLogged {
+		return slog.LevelDebug
+	}
+	if errors.Is(err, errAttachAgain) {
+		return slog.LevelInfo // the stream was ended on purpose
+	}
+	return slog.LevelWarn
 }
 
 // isParentFailure reports whether a stream ended because of what the parent sent or failed to send. Another

@@ -172,23 +172,25 @@ func (a *attachClient) storeFreezesAbove(
 
 	var above []*catalogv1.Freeze
 	for _, f := range heartbeat.GetFreezes() {
-		switch {
-		case !grouppath.Within(parent, f.GetGroup()):
+		if !grouppath.Within(parent, f.GetGroup()) {
 			return message.Errorf("group %.80q reports a freeze of %.80q, which is not above it", parent,
 				f.GetGroup())
-		case f.GetUntil().AsTime().After(now):
+		}
+		if f.GetUntil().AsTime().After(now) {
 			above = append(above, f)
 		}
 	}
 
-	// Keep a stored freeze that the parent does not report in two cases:
-	//
-	//   - The parent has no catalog (its epoch is empty), so it may have lost the freeze with its data.
-	//   - The freeze is of a group between a fallback parent and this group. The fallback parent can't report it.
+	// Keep the stored freezes that the parent is unable to report.
+	parentHasCatalog := heartbeat.GetPosition().GetEpoch() != ""
 	for _, f := range stored {
 		isReported := slices.ContainsFunc(above, func(o *catalogv1.Freeze) bool { return o.GetGroup() == f.GetGroup() })
-		mayBeLost := !isReported && heartbeat.GetPosition().GetEpoch() == ""
-		if mayBeLost || grouppath.Below(f.GetGroup(), parent) {
+		switch {
+		case grouppath.Below(f.GetGroup(), parent):
+			// The frozen group is between a fallback parent and this group.
+			above = append(above, f)
+		case !parentHasCatalog && !isReported:
+			// The parent may have lost the freeze with its data.
 			above = append(above, f)
 		}
 	}

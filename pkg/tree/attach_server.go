@@ -244,6 +244,19 @@ func (l *leadership) isNewest(c *child) bool {
 	return l.children[c.group] == c
 }
 
+// describeDetachment returns the reason for the health table and the log level, for a stream of a child group
+// that has ended with cause.
+func describeDetachment(group string, wasNewest bool, cause error) (reason string, level slog.Level) {
+	noContact := "no contact with the root of " + group
+	if !wasNewest {
+		return noContact, slog.LevelDebug // the group is still attached
+	}
+	if isRefusal(cause) {
+		return fmt.Sprintf("%s; this root closed its stream: %s", noContact, wording.Of(cause)), slog.LevelWarn
+	}
+	return noContact, slog.LevelInfo
+}
+
 // removeChild ends the attachment of a child whose stream has ended.
 func (l *leadership) removeChild(removed *child, cause error) {
 	l.mu.Lock()
@@ -263,14 +276,7 @@ func (l *leadership) removeChild(removed *child, cause error) {
 	l.node.metrics.children.Set(float64(len(l.children)))
 	l.mu.Unlock()
 
-	reason := "no contact with the root of " + removed.group
-	level := slog.LevelInfo
-	if !isNewest {
-		level = slog.LevelDebug // the group is still attached
-	} else if isRefusal(cause) {
-		reason = fmt.Sprintf("%s; this root closed its stream: %s", reason, wording.Of(cause))
-		level = slog.LevelWarn
-	}
+	reason, level := describeDetachment(removed.group, isNewest, cause)
 	l.table.Leave(removed.source, message.Shorten(reason))
 
 	for _, other := range groupsInBetween {

@@ -40,17 +40,20 @@ func (l *leadership) checkChangeLevel(change *catalogv1.Change) error {
 		return refused("a decision about a restore can't be stored yet: upgrade all members of %s first", l.node.cfg.Group)
 	}
 
-	// The last check applies to the changes that concern access.
+	if isAccessChange(change) && l.node.Catalog().Level() < feature.Access {
+		return refused("a member of group %s is too old to store who may do what: upgrade all of its agents",
+			l.node.cfg.Group)
+	}
+	return nil
+}
+
+// isAccessChange reports whether a change concerns who may do what.
+func isAccessChange(change *catalogv1.Change) bool {
 	switch change.GetKind().(type) {
 	case *catalogv1.Change_SetAccess, *catalogv1.Change_AddToken, *catalogv1.Change_DeleteToken,
 		*catalogv1.Change_UseToken, *catalogv1.Change_SetRevocation, *catalogv1.Change_SetAuthority:
+		return true
 	default:
-		return nil
+		return false
 	}
-
-	if l.node.Catalog().Level() >= feature.Access {
-		return nil
-	}
-	return refused("a member of group %s is too old to store who may do what: upgrade all of its agents",
-		l.node.cfg.Group)
 }

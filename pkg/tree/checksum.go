@@ -216,12 +216,12 @@ func (l *leadership) majorityChecksums() (majority *treev1.Checksums, split stri
 			sums = f.checksums
 		}
 
-		switch {
-		// If a member is still computing, keep the last result. If it runs another version, nothing can be
-		// compared.
-		case sums.Id != own.Id:
+		if sums.Id != own.Id {
+			// The member is still computing, so keep the last result.
 			return lastRoster.GetChecksums(), lastRoster.GetSplit()
-		case sums.Version != own.Version:
+		}
+		if sums.Version != own.Version {
+			// The checksums of different versions can't be compared.
 			return nil, ""
 		}
 		bySite[site] = sums
@@ -237,7 +237,7 @@ func (l *leadership) majorityChecksums() (majority *treev1.Checksums, split stri
 				agreeing++
 			}
 		}
-		if agreeing > max(1, voters/2) {
+		if agreeing >= 2 && agreeing > voters/2 {
 			return bySite[site], ""
 		}
 		if len(differingParts(bySite[site], own)) > 0 {

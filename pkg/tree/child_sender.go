@@ -290,10 +290,15 @@ func (s *childSender) relation(view catalog.View) catalog.Relation {
 		return catalog.RelationResync
 	}
 
-	if relation == catalog.RelationForeign && s.acceptedEpoch != "" && s.acceptedEpoch == view.Position().GetEpoch() {
+	if relation == catalog.RelationForeign && s.hasAcceptedEpoch(view.Position().GetEpoch()) {
 		return catalog.RelationResync
 	}
 	return relation
+}
+
+// hasAcceptedEpoch reports whether an operator of the child has accepted epoch in place of the child's own.
+func (s *childSender) hasAcceptedEpoch(epoch string) bool {
+	return s.acceptedEpoch != "" && s.acceptedEpoch == epoch
 }
 
 // sendNext sends the next message of records, if there is one. more reports whether the caller should call it
@@ -520,7 +525,7 @@ func (s *childSender) sendResyncPart(view catalog.View) error {
 	// Send manifests with the newest changes, and with every part of a resync that leaves out what the child
 	// has (Difference) or does not keep (Partial). But send none to a child that takes the catalog of a
 	// restored headquarters: all records are new to that child, yet it already has their manifests.
-	replacesCatalog := s.acceptedEpoch != "" && s.acceptedEpoch == s.epoch
+	replacesCatalog := s.hasAcceptedEpoch(s.epoch)
 	needsManifests := part.Newest || part.Difference || msg.Partial
 	if needsManifests && !replacesCatalog {
 		msg.Manifests = s.unsentManifests(part.Records)

@@ -299,13 +299,7 @@ func (c *Config) validate() error {
 	}
 
 	if c.RaftAdvertise == "" {
-		c.RaftAdvertise = c.RaftListen
-	}
-	if c.RaftAdvertise == "" {
-		c.RaftAdvertise = c.Members[c.Site]
-	}
-	if c.RaftListen == "" && c.RaftAdvertise == "" {
-		c.RaftAdvertise = "none" // no member dials it
+		c.RaftAdvertise = c.defaultRaftAdvertise()
 	}
 	if c.Members[c.Site] == "" && len(c.Members) == 1 {
 		c.Members = map[string]string{c.Site: c.RaftAdvertise}
@@ -345,6 +339,17 @@ func (c *Config) validate() error {
 	c.Timeouts = c.Timeouts.withDefaults()
 
 	return errors.Join(errs...)
+}
+
+// defaultRaftAdvertise returns the address to use if RaftAdvertise is empty.
+func (c *Config) defaultRaftAdvertise() string {
+	if c.RaftListen != "" {
+		return c.RaftListen
+	}
+	if addr := c.Members[c.Site]; addr != "" {
+		return addr
+	}
+	return "none" // no member dials it
 }
 
 // subscriptionOf returns the subscription in a group's settings. A group without one subscribes to all

@@ -238,9 +238,9 @@ func (l *leadership) groupChanges(snap *catalog.Snapshot, limit int) (changes []
 	// Drop the demands of absent groups if the stored demands don't fit. That happens if an earlier version of
 	// fanout has accepted too many patterns. admitChild checks only the groups that attach again.
 	if !node.demandFits(snap) {
-		// No group is exempt, and any length of absence is enough. If dropping does not help, there are no
-		// changes.
-		changes, _ = l.dropDemands(snap, node.demands(snap), "", 0)
+		// If dropping does not help, there are no changes.
+		const noExemptGroup, anyAbsence = "", 0
+		changes, _ = l.dropDemands(snap, node.demands(snap), noExemptGroup, anyAbsence)
 	}
 	return changes
 }

@@ -67,25 +67,29 @@ var refusalErrors = map[string]error{
 
 // toResult encodes the result of a change for a response.
 func toResult(r catalog.Result) *treev1.ChangeResult {
-	out := &treev1.ChangeResult{Revision: r.Revision, Record: r.Record}
 	if r.Err == nil {
-		return out
+		return &treev1.ChangeResult{Revision: r.Revision, Record: r.Record}
 	}
+	return &treev1.ChangeResult{Record: r.Record, Refusal: refusalName(r.Err), Message: refusalMessage(r.Err)}
+}
 
-	out.Revision = 0
-	out.Refusal = "refused"
-	out.Message = r.Err.Error()
+// refusalName returns the name under which the error of a change is sent.
+func refusalName(err error) string {
 	for name, kind := range refusalErrors {
-		if errors.Is(r.Err, kind) {
-			out.Refusal = name
+		if errors.Is(err, kind) {
+			return name
 		}
 	}
+	return "refused"
+}
 
+// refusalMessage returns the text with which the error of a change is sent.
+func refusalMessage(err error) string {
 	var refusal *catalog.Refusal
-	if errors.As(r.Err, &refusal) {
-		out.Message = refusal.Message
+	if errors.As(err, &refusal) {
+		return refusal.Message
 	}
-	return out
+	return err.Error()
 }
 
 // fromResult is the reverse of toResult.
@@ -113,26 +117,34 @@ func toStatus(err error) error {
 		return err
 	}
 
-	code := codes.Unavailable
-	switch {
-	case errors.Is(err, ErrUnknownOutcome):
-		// The code stays UNAVAILABLE, even if the error also wraps one of the errors below.
-	case errors.Is(err, ErrNotRoot), errors.Is(err, ErrNoRoot), errors.Is(err, ErrStopped):
-		code = codes.FailedPrecondition
-	case errors.Is(err, ErrRefused), errors.Is(err, ErrRemoved):
-		code = codes.PermissionDenied
-	case errors.Is(err, ErrRubbish), errors.Is(err, catalog.ErrInvalid):
-		code = codes.InvalidArgument
-	case errors.Is(err, errAttachAgain):
-		code = codes.Aborted
-	case errors.Is(err, errReplaced):
-		code = codes.AlreadyExists
-	case errors.Is(err, context.Canceled):
-		code = codes.Canceled
-	case errors.Is(err, context.DeadlineExceeded):
-		code = codes.DeadlineExceeded
+	return status.Error(statusCodeOf(err), wording.Of(err))
+}
+
+// statusCodeOf returns the gRPC code for an error that has no status yet.
+func statusCodeOf(err error) codes.Code {
+	// An unknown outcome takes precedence over any other error that err wraps.
+	if errors.Is(err, ErrUnknownOutcome) {
+		return codes.Unavailable
 	}
-	return status.Error(code, wording.Of(err))
+
+	switch {
+	case errors.Is(err, ErrNotRoot), errors.Is(err, ErrNoRoot), errors.Is(err, ErrStopped):
+		return codes.FailedPrecondition
+	case errors.Is(err, ErrRefused), errors.Is(err, ErrRemoved):
+		return codes.PermissionDenied
+	case errors.Is(err, ErrRubbish), errors.Is(err, catalog.ErrInvalid):
+		return codes.InvalidArgument
+	case errors.Is(err, errAttachAgain):
+		return codes.Aborted
+	case errors.Is(err, errReplaced):
+		return codes.AlreadyExists
+	case errors.Is(err, context.Canceled):
+		return codes.Canceled
+	case errors.Is(err, context.DeadlineExceeded):
+		return codes.DeadlineExceeded
+	default:
+		return codes.Unavailable
+	}
 }
 
 // fromStatus decodes the gRPC error of a call that may have changed something. The result is

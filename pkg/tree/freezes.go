@@ -81,7 +81,9 @@ func (l *leadership) rememberFreezes(state *freezeUpkeep) error {
 	mayBeLeftOver := len(active) == 0 && time.Since(state.lastTidy) >= tidyInterval
 	freezesChanged := !slices.Equal(active, state.activeAtTidy)
 	mustTidy := snap.HasFrozenTags() && (mayBeLeftOver || freezesChanged)
-	if proto.Size(note) == 0 && !mustTidy {
+
+	hasNews := proto.Size(note) > 0
+	if !hasNews && !mustTidy {
 		return nil
 	}
 
@@ -126,12 +128,15 @@ func (l *leadership) changedFreezes(snap *catalog.Snapshot) *catalogv1.NoteFreez
 
 		f := groupHealth.GetFreeze()
 		isFrozen := f.GetGroup() == g.Path && f.GetUntil().AsTime().After(now)
-		switch {
-		case !isFrozen && stored[g.Path] != nil:
-			note.Thawed = append(note.Thawed, g.Path)
-		case !isFrozen, proto.Equal(f, stored[g.Path]):
-			// Nothing has changed.
-		case len(note.Below) < maxNotedFreezes && catalog.ValidFreeze(f):
+		if !isFrozen {
+			if stored[g.Path] != nil {
+				note.Thawed = append(note.Thawed, g.Path)
+			}
+			continue
+		}
+
+		hasChanged := !proto.Equal(f, stored[g.Path])
+		if hasChanged && len(note.Below) < maxNotedFreezes && catalog.ValidFreeze(f) {
 			note.Below = append(note.Below, f)
 		}
 	}
@@ -326,6 +331,19 @@ func (s *childSender) newSizeCheck(sizeDivisor int) func(*catalogv1.Record) bool
 	}
 }
 
+// changeToRestoreFreeze returns the change that stores a freeze of this group or of a group below it. canStore
+// is false if the group's feature level is too low for that.
+func (n *Node) changeToRestoreFreeze(freeze *catalogv1.Freeze) (_ *catalogv1.Change, canStore bool) {
+	if freeze.GetGroup() == n.cfg.Group {
+		setFreeze := &catalogv1.SetFreeze{Freeze: freeze, Restored: true}
+		return &catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: setFreeze}}, true
+	}
+	if n.Catalog().Level() < feature.FreezeMemory {
+		return nil, false
+	}
+	return noteFreezesChange(&catalogv1.NoteFreezes{Below: []*catalogv1.Freeze{freeze}}), true
+}
+
 // restoreFreezes stores the freezes that the parent has given back in its welcome, if this group has no
 // catalog. It must return before the first record is imported.
 func (a *attachClient) restoreFreezes(ctx context.Context, lost []*catalogv1.Freeze) error {
@@ -335,19 +353,15 @@ func (a *attachClient) restoreFreezes(ctx context.Context, lost []*catalogv1.Fre
 	}
 
 	for _, freeze := range lost {
-		var change *catalogv1.Change
-		switch {
-		case !grouppath.Within(freeze.GetGroup(), node.cfg.Group):
+		if !grouppath.Within(freeze.GetGroup(), node.cfg.Group) {
 			return message.Errorf("the parent returns a freeze of %.80q, which is not within this group", freeze.GetGroup())
-		case !freeze.GetUntil().AsTime().After(node.cfg.Env.Now()):
+		}
+		if !freeze.GetUntil().AsTime().After(node.cfg.Env.Now()) {
 			continue // the freeze has ended
-		case freeze.GetGroup() == node.cfg.Group:
-			setFreeze := &catalogv1.SetFreeze{Freeze: freeze, Restored: true}
-			change = &catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: setFreeze}}
-		case node.Catalog().Level() >= feature.FreezeMemory:
-			change = noteFreezesChange(&catalogv1.NoteFreezes{Below: []*catalogv1.Freeze{freeze}})
-		default:
-			continue // at its feature level, this group can't store the freezes of groups below
+		}
+		change, canStore := node.changeToRestoreFreeze(freeze)
+		if !canStore {
+			continue
 		}
 
 		if err := a.leader.proposeAll(ctx, []*catalogv1.Change{change}); err != nil {
