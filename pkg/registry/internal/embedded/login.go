@@ -72,11 +72,14 @@ func (g *gate) verifyPassword(ctx context.Context, rules *pullRules, name, passw
 		}
 	}
 
+	if g.users != nil && !isAccount {
+		return client{}, nil, errPassword
+	}
+
 	// Try the pull accounts. Without an htpasswd file, an unknown name is checked here instead.
-	if isAccount || g.users == nil {
-		if hash, err = rules.accounts.Verify(ctx, name, password); err != nil {
-			return client{}, nil, err
-		}
+	hash, err = rules.accounts.Verify(ctx, name, password)
+	if err != nil {
+		return client{}, nil, err
 	}
 	if hash == nil {
 		return client{}, nil, errPassword
@@ -92,16 +95,6 @@ func (g *gate) verifyPassword(ctx context.Context, rules *pullRules, name, passw
 //   - 401 with a challenge that tells the client how to log in, with a token or with Basic authentication.
 //   - A redirect, if the registry needs the client's port for that challenge: see askForPort.
 func (g *gate) refuse(w http.ResponseWriter, r *http.Request, rules *pullRules, err error) {
-	isWrite := isPush(r) && r.URL.Path != tokenPath
-	pullAccountHelps := rules.restrictsPulls() && !isWrite
-	passwordHelps := g.users != nil || pullAccountHelps
-
-	// A pull account that may not read the repository normally gets a final 403. A node that has sent its own
-	// login (NodeLoginHeader) gets a 401 instead, because the challenge makes its runtime try the pull secret
-	// of the pod.
-	mayHavePodSecret := r.Header.Get(probe.NodeLoginHeader) != ""
-	isFinallyOutOfScope := errors.Is(err, errAccountScope) && !mayHavePodSecret
-
 	status := http.StatusUnauthorized
 	code := "UNAUTHORIZED"
 	switch {
@@ -109,7 +102,7 @@ func (g *gate) refuse(w http.ResponseWriter, r *http.Request, rules *pullRules, 
 		status = http.StatusTooManyRequests
 		code = "TOOMANYREQUESTS"
 		w.Header().Set("Retry-After", "5")
-	case !passwordHelps, errors.Is(err, errAccountPushes), isFinallyOutOfScope:
+	case !g.anotherLoginMayHelp(r, rules, err):
 		status = http.StatusForbidden
 		code = "DENIED"
 	case g.issuesTokens(rules) && expectsToken(r):
@@ -132,6 +125,23 @@ func (g *gate) refuse(w http.ResponseWriter, r *http.Request, rules *pullRules, 
 		Message string `json:"message"`
 	}
 	_ = json.NewEncoder(w).Encode(map[string]any{"errors": []refusal{{code, err.Error()}}})
+}
+
+// anotherLoginMayHelp reports whether a client whose request is refused with err should be asked to log in.
+func (g *gate) anotherLoginMayHelp(r *http.Request, rules *pullRules, err error) bool {
+	isWrite := isPush(r) && r.URL.Path != tokenPath
+	pullAccountHelps := rules.restrictsPulls() && !isWrite
+	passwordHelps := g.users != nil || pullAccountHelps
+	if !passwordHelps || errors.Is(err, errAccountPushes) {
+		return false
+	}
+
+	// For a pull account that may not read the repository, the refusal is normally final. But if a node has
+	// sent its own login (NodeLoginHeader), a challenge makes its runtime try the pull secret of the pod.
+	if errors.Is(err, errAccountScope) {
+		return r.Header.Get(probe.NodeLoginHeader) != ""
+	}
+	return true
 }
 
 // expectsToken reports whether a refused client should get a bearer challenge. That is the case if it has
