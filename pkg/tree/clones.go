@@ -41,25 +41,30 @@ type claimant struct {
 // describeClones returns the text that reports two agents as clones. The text does not depend on the order of
 // x and y.
 func describeClones(group string, x, y claimant) string {
-	places := []string{}
-	for _, c := range []claimant{x, y} {
-		place := "at " + c.addr
-		if x.site != y.site {
-			place = c.site + " " + place
-		}
-		// A copy with an unchanged configuration advertises the same address as the original.
-		if x.addr == y.addr && c.sourceHost != "" {
-			place += " (connecting from " + c.sourceHost + ")"
-		}
-		places = append(places, place)
-	}
+	places := []string{x.describePlace(y), y.describePlace(x)}
 	slices.Sort(places)
+	return message.Shorten("two agents claim to " + describeClaim(group, x, y) + ", " + strings.Join(places, " and "))
+}
 
-	claim := "be site " + x.site
-	if x.site != y.site {
-		claim = "lead group " + group
+// describeClaim returns what the two agents both claim.
+func describeClaim(group string, x, y claimant) string {
+	if x.site == y.site {
+		return "be site " + x.site
 	}
-	return message.Shorten("two agents claim to " + claim + ", " + strings.Join(places, " and "))
+	return "lead group " + group
+}
+
+// describePlace returns where c runs, with the details that distinguish it from the other agent.
+func (c claimant) describePlace(other claimant) string {
+	place := "at " + c.addr
+	if c.site != other.site {
+		place = c.site + " " + place
+	}
+	// A copy with an unchanged configuration advertises the same address as the original.
+	if c.addr == other.addr && c.sourceHost != "" {
+		place += " (connecting from " + c.sourceHost + ")"
+	}
+	return place
 }
 
 // cloneEvidence is what a leader has seen of two agents with one name.
