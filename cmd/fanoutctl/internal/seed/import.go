@@ -28,9 +28,9 @@ func (j *Job) Import(ctx context.Context) (_ view.Seed, refused bool, err error)
 	j.doc.WrittenFor = j.disk.groups()
 	j.doc.OtherGroup = !isMeantFor(j.doc.WrittenFor, j.Group)
 
-	// The total for the progress is the size of the missing blobs that the disk has. The empty group stands
-	// for the agent's own.
-	images, err := j.listMissing(ctx, "")
+	// The total for the progress is the size of the missing blobs that the disk has.
+	const agentsOwnGroup = ""
+	images, err := j.listMissing(ctx, agentsOwnGroup)
 	if err != nil {
 		return j.doc, false, err
 	}
@@ -48,7 +48,7 @@ func (j *Job) Import(ctx context.Context) (_ view.Seed, refused bool, err error)
 	j.advance(j.totalBytes)
 
 	// Report what the agent still lacks.
-	images, err = j.listMissing(ctx, "")
+	images, err = j.listMissing(ctx, agentsOwnGroup)
 	for _, image := range images {
 		if image.GetProblem() != "" {
 			j.addProblem(image.GetRef(), "", image.GetProblem())

@@ -108,8 +108,13 @@ func (l layout) groups() []string {
 // path. For example, a disk for hq/gd is meant for hq/gd, hq/gd/sz and gd. A disk that names no groups is
 // meant for every group.
 func isMeantFor(diskGroups []string, group string) bool {
-	return len(diskGroups) == 0 || slices.ContainsFunc(diskGroups, func(diskGroup string) bool {
-		return strings.Contains("/"+group+"/", "/"+diskGroup+"/") || strings.HasSuffix(diskGroup, "/"+group)
+	if len(diskGroups) == 0 {
+		return true
+	}
+	return slices.ContainsFunc(diskGroups, func(diskGroup string) bool {
+		isSameOrBelow := strings.Contains("/"+group+"/", "/"+diskGroup+"/")
+		isShortName := strings.HasSuffix(diskGroup, "/"+group)
+		return isSameOrBelow || isShortName
 	})
 }
 
