@@ -66,7 +66,9 @@ func (r *retained) expireAll(unused bool) {
 
 func (r *retained) held() (n int) {
 	for d := range r.Snapshot().AllDeletions() {
-		n += boolToInt(d.Held)
+		if d.Held {
+			n++
+		}
 	}
 	return n
 }

@@ -203,13 +203,6 @@ func (e *edit) commit(first Ref) []Ref {
 	return changed
 }
 
-func boolToInt(b bool) int {
-	if b {
-		return 1
-	}
-	return 0
-}
-
 // setGroupState sets the phase and the reason of a group, and clears its blocker, which is what keeps the
 // rollout from changing the group. It reports whether the phase has changed.
 func (e *edit) setGroupState(g *catalogv1.RolloutGroup, phase string, reason *storedtext.Text) bool {

@@ -152,8 +152,8 @@ var mutants = []mutant{
 	{
 		guarantee: "bytes cross a link once: let every member fetch",
 		file:      "pkg/agent/internal/replicate/source/neighbors.go",
-		old:       "if !roster.IsCarrier || n.Config.Headquarters() {",
-		broken:    "if n.Config.Headquarters() {",
+		old:       "if !roster.IsCarrier {",
+		broken:    "if false {",
 		sim:       "TestThreeTiers", simSays: "once per link: ",
 	},
 	{
@@ -169,8 +169,8 @@ var mutants = []mutant{
 	{
 		guarantee: "a deposed root answers with nothing old: let it confirm its leadership without a majority",
 		file:      "pkg/tree/sync.go",
-		old:       "	case servers == 1:\n",
-		broken:    "	case servers >= 1:\n",
+		old:       "if servers == 1 {",
+		broken:    "if servers >= 1 {",
 		pkg:       "./pkg/tree", test: "TestSync_NeedsMajority",
 		says: "a root without a majority confirmed its leadership: <nil>",
 		sim:  "TestNoOldAnswers", simSays: "whose majority it can't reach",
