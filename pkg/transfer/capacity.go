@@ -89,7 +89,7 @@ func (s *scheduler) measure(current *sample, n int64, isLast bool) {
 		return // the sample measures only the limit
 	}
 
-	lastStepIsFaster := current.recentRate > startGain*perSecond
+	lastStepIsFaster := current.recentRate > speedUpGain*perSecond
 	// The rate may still be growing, so that the average is too low. Use the recent rate then. Take the slower
 	// of the last two steps, because one fast step may only be content that was buffered during a stall.
 	if lastStepIsFaster {

@@ -27,13 +27,13 @@ const (
 	minLongRequest = 64 << 10
 
 	// TCP speeds up only while it has more data than it may send. So while the rate of a long link is above
-	// startRate (in bytes per second) and still grows by the factor startGain, the horizon is longer by
-	// startQueue.
-	startRate  = 128 << 10
-	startGain  = 1.5
-	startQueue = 3 * time.Second
-	// startTrips is the number of round trips in which a new connection brings its first piece.
-	startTrips = 5
+	// speedUpMinRate (in bytes per second) and still grows by the factor speedUpGain, the horizon is longer by
+	// speedUpQueueTime.
+	speedUpMinRate   = 128 << 10
+	speedUpGain      = 1.5
+	speedUpQueueTime = 3 * time.Second
+	// speedUpTrips is the number of round trips in which a new connection brings its first piece.
+	speedUpTrips = 5
 
 	// maxGrowth bounds how much a quick answer widens the window, as a multiple of the answer's size. A router may
 	// let a burst pass at full speed, so one answer proves little.
@@ -75,7 +75,7 @@ type pacer struct {
 	rate        int64     // bytes per second when the link was last full, or 0 if that is not known
 	peakRate    float64   // follows the highest rate, about one horizon late
 	peakUpdated time.Time // when peakRate was last updated
-	lastGrowth  time.Time // when the rate of a long link last grew by startGain
+	lastGrowth  time.Time // when the rate of a long link last grew by speedUpGain
 }
 
 // lease is the part of the window that one request uses.
@@ -145,7 +145,7 @@ func (p *pacer) isLong() bool {
 
 // isSpeedingUp reports whether the connections of a long link are still speeding up. Their rate grows in
 // bursts, since a new connection needs several round trips for its first piece.
-func (p *pacer) isSpeedingUp() bool { return time.Since(p.lastGrowth) < startTrips*p.roundTrip }
+func (p *pacer) isSpeedingUp() bool { return time.Since(p.lastGrowth) < speedUpTrips*p.roundTrip }
 
 // openBytesFrom returns the bytes that the requests with minPriority or a higher priority still expect. With 0, it
 // counts all requests.
@@ -240,9 +240,9 @@ func (p *pacer) measure(l *lease) {
 	horizon := p.horizon(rate)
 	maxWindow := p.window + maxGrowth*l.size
 
-	// While the connections of a long link speed up, the window must stay ahead of them: see startRate.
-	if p.isLong() && rate > startRate && rate > startGain*p.peakRate {
-		horizon += startQueue
+	// While the connections of a long link speed up, the window must stay ahead of them: see speedUpMinRate.
+	if p.isLong() && rate > speedUpMinRate && rate > speedUpGain*p.peakRate {
+		horizon += speedUpQueueTime
 		maxWindow = MaxBlob
 		p.lastGrowth = time.Now()
 	}

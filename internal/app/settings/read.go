@@ -110,7 +110,7 @@ func (r *Reader) Parse(kind, file string, text []byte) (name string, err error) 
 func (r *Reader) checkLabels(file, owner string, labels map[string]string) {
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
 		label := []rune(key + "=" + labels[key])
-		if i := slices.IndexFunc(label, looksLikeASCII); i >= 0 {
+		if i := slices.IndexFunc(label, isSuspectInLabel); i >= 0 {
 			r.Warnings = append(r.Warnings, plan.Warning{
 				File: file,
 				Text: fmt.Sprintf(
@@ -121,9 +121,9 @@ func (r *Reader) checkLabels(file, owner string, labels map[string]string) {
 	}
 }
 
-// looksLikeASCII reports whether a character outside of ASCII is easily mistaken for an ASCII character, or is
+// isSuspectInLabel reports whether a character outside of ASCII is easily mistaken for an ASCII character, or is
 // invisible.
-func looksLikeASCII(c rune) bool {
+func isSuspectInLabel(c rune) bool {
 	fullWidth := '！' <= c && c <= '～'
 	isPunctOrInvisible := c > unicode.MaxASCII && unicode.In(c, unicode.Punct, unicode.White_Space, unicode.Cf)
 	return fullWidth || isPunctOrInvisible

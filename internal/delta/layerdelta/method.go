@@ -104,7 +104,7 @@ func methodsFor(head []byte, libraries recompress.Set) iter.Seq2[method, error] 
 // exactOnly is a recompress.Distance that accepts an encoder only if its output equals the blob. It is used
 // for the libraries that can be guides: if their output differs at all, methodGuided gives a smaller recipe
 // than methodLibrary.
-func exactOnly(head, output []byte, isComplete bool) (share float64, known bool) {
+func exactOnly(head, output []byte, isComplete bool) (distance float64, known bool) {
 	const minCompared = 64 // bytes
 	n := min(len(head), len(output))
 	if !bytes.Equal(head[:n], output[:n]) {

@@ -15,14 +15,14 @@ import (
 
 // These messages are shared by the script for the nodes, Mirror.Write and "fanoutctl node check".
 const (
-	// FallbackEntry describes such an entry. It is a format with two arguments: the file and the registry's
+	// FallbackEntryFormat describes such an entry. It is a format with two arguments: the file and the registry's
 	// name.
-	FallbackEntry = `%s has the entry "%s" under configs, so the node pulls from that host what its site lacks or refuses`
+	FallbackEntryFormat = `%s has the entry "%s" under configs, so the node pulls from that host what its site lacks or refuses`
 	// FallbackLoginHint explains what to use instead of a login in that entry.
 	FallbackLoginHint = "if the site needs a login, use pull secrets or fanoutctl mirror --pull-account"
 
 	// fallbackWarning is the whole warning. Its third argument is the runtime.
-	fallbackWarning = FallbackEntry + "; remove that entry, and restart %s; " + FallbackLoginHint
+	fallbackWarning = FallbackEntryFormat + "; remove that entry, and restart %s; " + FallbackLoginHint
 )
 
 // RegistriesFile returns the path of a runtime's registries.yaml, or "" if the runtime has none.
@@ -33,10 +33,10 @@ func RegistriesFile(runtime string) string {
 	return path.Join("/etc/rancher", runtime, "registries.yaml")
 }
 
-// FallbackEntries returns those of the registry hosts in names that have an entry under "configs" in
+// HostsWithFallback returns those of the registry hosts in names that have an entry under "configs" in
 // registriesYAML. Such an entry makes the runtime fall back to the original host. A host that is its own
 // mirror endpoint is skipped, because the node needs the entry to reach that endpoint.
-func FallbackEntries(registriesYAML []byte, names []string) (found []string, err error) {
+func HostsWithFallback(registriesYAML []byte, names []string) (found []string, err error) {
 	var file struct {
 		Mirrors map[string]struct{ Endpoint []string }
 		Configs map[string]any
@@ -69,7 +69,7 @@ func (m *Mirror) replacedNames() []string {
 // warnOfFallbacks adds a warning for each entry that lets the node fall back to an original host. file is the
 // path of a registries.yaml, and content is its content.
 func (m *Mirror) warnOfFallbacks(file, content string) {
-	names, err := FallbackEntries([]byte(content), m.replacedNames())
+	names, err := HostsWithFallback([]byte(content), m.replacedNames())
 	if err != nil {
 		m.warn("the entries under configs in %s can't be checked: %v", file, err)
 	}

@@ -101,7 +101,7 @@ func (c *checker) checkRegistriesFile() {
 		}
 		c.report("configs "+name, state, &problem{
 			cause:  "configs-entry",
-			detail: fmt.Sprintf(mirror.FallbackEntry, file, name),
+			detail: fmt.Sprintf(mirror.FallbackEntryFormat, file, name),
 			fix:    "remove that entry, and " + c.runtime.reloadHint() + "; " + mirror.FallbackLoginHint,
 		})
 	}
@@ -114,5 +114,5 @@ func (c *checker) fallbackEntries(file string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	return mirror.FallbackEntries(data, slices.Concat(c.setup.Names, c.setup.Foreign))
+	return mirror.HostsWithFallback(data, slices.Concat(c.setup.Names, c.setup.Foreign))
 }

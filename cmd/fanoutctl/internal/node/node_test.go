@@ -361,7 +361,7 @@ func FuzzParse(f *testing.F) {
 	f.Add([]byte("[plugins.'io.containerd.cri.v1.images'.registry]\nconfig_path = ':'"))
 	f.Add([]byte("{mirrors: {a: {endpoint: ['https://b']}}, configs: {a: {}}}"))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		if names, _ := mirror.FallbackEntries(data, []string{"a"}); len(names) > 1 {
+		if names, _ := mirror.HostsWithFallback(data, []string{"a"}); len(names) > 1 {
 			t.Errorf("one name has the entries %v", names)
 		}
 		if setup, err := parseSetup(data); err == nil && len(setup.Registries) == 0 {

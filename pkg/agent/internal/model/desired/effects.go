@@ -157,8 +157,8 @@ func (c *comparison) effect(oldGroup, newGroup *catalogv1.Group) *Effect {
 	for repo := range c.snap.Repositories("**") {
 		followedBefore := follows(oldGroup, repo)
 		followsAfter := follows(newGroup, repo)
-		presentInOtherRepos := len(present)
-		fetchedInOtherRepos := effect.Fetched
+		presentBeforeRepo := len(present)
+		fetchedBeforeRepo := effect.Fetched
 
 		for record := range c.snap.Repository(repo) {
 			ref := catalog.RefOf(record)
@@ -187,9 +187,9 @@ func (c *comparison) effect(oldGroup, newGroup *catalogv1.Group) *Effect {
 		// Drop the present images of this repository from the measurement in two cases. If nothing is fetched
 		// here, they probably share no blob with the wanted images. And the other repositories may already
 		// have too many images to measure.
-		fetchesNothing := effect.Fetched == fetchedInOtherRepos
-		if fetchesNothing || presentInOtherRepos > maxMeasuredImages {
-			present = present[:presentInOtherRepos]
+		fetchesNothing := effect.Fetched == fetchedBeforeRepo
+		if fetchesNothing || presentBeforeRepo > maxMeasuredImages {
+			present = present[:presentBeforeRepo]
 		}
 	}
 

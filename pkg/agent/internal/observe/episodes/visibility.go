@@ -129,13 +129,13 @@ func (v *visibility) wouldBeListed(e *episode) bool {
 	if isOutage(e) {
 		return true
 	}
-	return v.updatedAt.Sub(c.since) >= recheckTime && !mayOmit(c.report, e)
+	return v.updatedAt.Sub(c.since) >= recheckTime && !mayBeUnlisted(c.report, e)
 }
 
-// mayOmit reports whether a site's report may leave out the condition of an episode, although the site still
+// mayBeUnlisted reports whether a site's report may leave out the condition of an episode, although the site still
 // has that condition. A site with an older version reports only one state at a time, so one condition can hide
 // another. member is nil if the episode is about a group.
-func mayOmit(member *adminv1.TreeMember, e *episode) bool {
+func mayBeUnlisted(member *adminv1.TreeMember, e *episode) bool {
 	state := states.OfSite(member)
 	hasError := state == states.Degraded || state == states.Conflict
 
@@ -144,9 +144,9 @@ func mayOmit(member *adminv1.TreeMember, e *episode) bool {
 		// A site that is still behind may be missing from the list in two cases. Either an error state has
 		// replaced the state "behind". Or the site's report still has the problem, but the list leaves it out
 		// because the group has a problem of its own.
-		hiddenByError := hasError && member.GetLag() > 0
-		hiddenByGroup := member != nil && reportsCause(member, e.GetCause())
-		return hiddenByError || hiddenByGroup
+		replacedByError := hasError && member.GetLag() > 0
+		omittedForGroup := member != nil && reportsCause(member, e.GetCause())
+		return replacedByError || omittedForGroup
 	case member.GetAllTroubles():
 		return false // the site reports all of its conditions
 	case e.GetState() == "":

@@ -126,7 +126,7 @@ func (dr *Deliverer) applyPhases(
 	ctx context.Context, rollout string, records []*catalogv1.Record, set []*move,
 ) (outcome error) {
 	workerRef := catalog.RefOf(records[0])
-	ownRefMoved := false
+	workerRefMoved := false
 	for len(set) > 0 {
 		current, later := splitFirstPhase(set)
 		if reason := dr.phaseWaitReason(ctx, current, records); reason != nil {
@@ -144,7 +144,7 @@ func (dr *Deliverer) applyPhases(
 		}
 
 		moved, unsupportedErr, err := dr.applyAll(ctx, workerRef, rollout, current)
-		if err != nil && ownRefMoved {
+		if err != nil && workerRefMoved {
 			// The caller's ref has moved in an earlier phase. The failed ref is queued, and reports the error itself.
 			return outcome
 		}
@@ -157,7 +157,7 @@ func (dr *Deliverer) applyPhases(
 				return err
 			}
 			dr.Queue.WakeKey(queue.Set, queue.KeyOf(m.ref))
-			ownRefMoved = ownRefMoved || m.ref == workerRef
+			workerRefMoved = workerRefMoved || m.ref == workerRef
 		}
 
 		set = later

@@ -161,10 +161,10 @@ func (d *Detector) Forget() {
 func (d *Detector) Unknown() (sites []string, writeErr error) {
 	isUnanswered := func(m *catalogv1.Member, result probeResult) bool { return !result.isAnswered() && d.isConnected(m) }
 	for _, m := range d.membersWith(isUnanswered) {
-		hasOwnRegistry := m.GetRegistryType() == "embedded"
+		isEmbedded := m.GetRegistryType() == "embedded"
 		bothHaveNames := m.GetShared() != "" && d.Config.Registry.Shared != ""
 		isKnownByName := d.Desired.SharesWith(m.GetSite()) || bothHaveNames
-		if !hasOwnRegistry && !isKnownByName {
+		if !isEmbedded && !isKnownByName {
 			sites = append(sites, m.GetSite())
 		}
 	}
