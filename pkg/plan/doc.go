@@ -6,7 +6,8 @@
 //   - Budgets, access files and the settings of groups are written in the same form.
 //
 // The functions that parse these files are strict. Unknown keys and invalid values are errors, and each error
-// names the file, the line, the key and the fix. All errors are reported at once.
+// names the file, the line, the key and the fix. Several errors are reported together, up to a limit. But an
+// error such as invalid YAML or a wrong kind keeps the rest from being checked.
 //
 // Resolve turns a plan into the form that a rollout stores, with groups instead of patterns and numbers
 // instead of percentages. It also returns warnings about likely mistakes. Open and Next evaluate windows.

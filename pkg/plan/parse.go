@@ -42,7 +42,7 @@ func Parse(name string, data []byte, zones Zones) (*Plan, error) {
 }
 
 // read reads the spec of a plan into p. Like all read methods here, it adds errors to the file's source and
-// continues, so that all errors are found at once.
+// continues where it can, so that one run finds several errors.
 //
 // A wave takes each setting from its own keys, otherwise from the plan's defaults, and otherwise from Default.
 func (p *Plan) read(spec value, zones Zones) {

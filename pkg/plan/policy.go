@@ -96,7 +96,8 @@ func patternMistakes(text string, policyOfPattern map[string]string) (mistakes [
 	return mistakes
 }
 
-// policy reads one Policy document. It returns nil if the document has another kind or no valid spec.
+// policy reads one Policy document, and adds its errors to the source. It returns nil if the document has
+// another kind, or if its spec can't be read as a mapping. A policy with invalid values is still returned.
 func (v value) policy() *catalogv1.Policy {
 	name, spec, ok := v.header("Policy")
 	if !ok {

@@ -28,7 +28,7 @@ const (
 // APIVersion is the value of apiVersion in every file.
 const APIVersion = "fanout/v1"
 
-// source is a file that is being read. It collects the errors, so that all of them can be reported at once.
+// source is a file that is being read. It collects the errors, so that they can be reported together.
 type source struct {
 	name   string
 	text   []byte

@@ -8,11 +8,16 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// The terms window, horizon and probe are explained at the type pacer.
+// These constants use four terms, which the type pacer explains in full:
+//
+//   - The window is the number of bytes that may be requested and not yet received.
+//   - The horizon is the time that the link should need to carry one window.
+//   - A probe is a small request that measures the round trip.
+//   - A link is long if its round trip is so high that one connection may be unable to fill it.
 const (
-	// The horizon is two round trips plus a queue time. The queue time is how long the link needs for two
-	// pieces, but within these bounds. For that long, more important content may have to share the link with
-	// content that was requested earlier.
+	// The horizon is a queue time plus twice the round trip, or plus twice pacer.lookupTime if that is longer.
+	// The queue time is how long the link needs for two pieces, but within these bounds. For that long, more
+	// important content may have to share the link with content that was requested earlier.
 	minQueueTime = 250 * time.Millisecond
 	maxQueueTime = 2 * time.Second
 	// minRate is the rate of the slowest link that is expected, 64 kbit/s. The window always allows this rate, since
@@ -32,7 +37,8 @@ const (
 	speedUpMinRate   = 128 << 10
 	speedUpGain      = 1.5
 	speedUpQueueTime = 3 * time.Second
-	// speedUpTrips is the number of round trips in which a new connection brings its first piece.
+	// speedUpTrips is the number of round trips in which a new connection brings its first piece. A link still
+	// counts as speeding up for that long after its rate last grew.
 	speedUpTrips = 5
 
 	// maxGrowth bounds how much a quick answer widens the window, as a multiple of the answer's size. A router may
@@ -40,7 +46,8 @@ const (
 	maxGrowth = 3
 	// probeEvery is the number of horizons after which the round trip is measured again.
 	probeEvery = 20
-	// forgetAfter is the idle time after which the pacer discards its measurements, since the link may have changed.
+	// forgetAfter is the idle time after which the pacer calls forgetMeasurements, since the link may have
+	// changed.
 	forgetAfter = 30 * time.Second
 )
 
@@ -113,7 +120,8 @@ func (p *pacer) setWindow(n int64) {
 // is busy while the next request travels. The size is a power of two, so all sites cut a blob at the same
 // offsets.
 //
-// If the link has been idle for forgetAfter, requestSize first discards the pacer's measurements.
+// requestSize can also reset the pacer: if the link has been idle for forgetAfter, it first calls
+// forgetMeasurements.
 func (p *pacer) requestSize() int64 {
 	if p.isIdle() && time.Since(p.lastUsed) > forgetAfter {
 		p.forgetMeasurements()
@@ -122,12 +130,15 @@ func (p *pacer) requestSize() int64 {
 	// halfWindow is the largest power of two that fits into the window twice.
 	halfWindow := int64(1) << (bits.Len64(uint64(p.window)) - 2)
 	if p.isLong() {
-		return max(halfWindow/4, minLongRequest) // one request for each of the eight connections
+		// An eighth of the window gives each connection one request. A long link has 2*FetcherConfig.Streams
+		// connections, which is eight by default.
+		return max(halfWindow/4, minLongRequest)
 	}
 	return halfWindow
 }
 
-// forgetMeasurements makes the pacer start again with the smallest window.
+// forgetMeasurements makes the pacer start again with the smallest window and a probe. It keeps p.rate, which
+// remains the best estimate until measure replaces it.
 func (p *pacer) forgetMeasurements() {
 	p.roundTrip = 0
 	p.lookupTime = 0
@@ -163,8 +174,9 @@ func (p *pacer) probeIsDue() bool { return time.Since(p.lastProbe) > probeEvery*
 
 func (p *pacer) makeProbeDue() { p.lastProbe = time.Time{} }
 
-// hasRoom reports whether a request of size bytes may begin. A request never waits for lower priorities: it
-// may always begin if only requests of lower priorities are open.
+// hasRoom reports whether a request of size bytes may begin. It may always begin if no request of its own or a
+// higher priority is open. Otherwise it must fit into the window, in which the requests of lower priorities
+// count too.
 func (p *pacer) hasRoom(priority transferv1.Priority, size int64) bool {
 	if p.openBytesFrom(priority) == 0 {
 		return true
@@ -234,6 +246,14 @@ func (p *pacer) recordBytes(l *lease, n int64) {
 //   - A request that ends within the horizon can only widen the window, since there may have been nothing more to
 //     request.
 //   - A slower request can only narrow the window, and only if its lease is still open.
+//
+// It works with three rates and two horizons:
+//
+//   - rate is the new sample. It counts the bytes of all requests that have arrived since l began.
+//   - p.peakRate follows the highest samples with a delay. A sample far above it means that the link speeds up.
+//   - p.rate is the estimate for the users of the pacer. It has no effect on the window.
+//   - The horizon for the sample decides whether the request was quick, and gives the window that fits.
+//   - The horizon for minRate is the longest one. It sets the delay of p.peakRate.
 func (p *pacer) measure(l *lease) {
 	took := max(time.Since(l.began), time.Microsecond)
 	rate := float64(p.arrivedBytes-l.arrivedBefore) / took.Seconds()

@@ -58,9 +58,12 @@ func (r *Reader) Add(name string, data []byte) error {
 	return errors.Join(errs...)
 }
 
-// Parse adds the documents in text, which must all be of the given kind. It returns the name of the last
-// document, or "" for the kind Access, which has no name. Unlike Add, it does not look for an earlier document
-// with the same name.
+// Parse parses the documents in text, which must all be of the given kind, and changes r: it adds them to
+// r.Settings, and their warnings to r.Warnings. An Access document replaces r.Access. r may change even if
+// there is an error.
+//
+// Parse returns the name of the last document, or "" for the kind Access, which has no name. Unlike Add, it
+// does not look for an earlier document with the same name.
 func (r *Reader) Parse(kind, file string, text []byte) (name string, err error) {
 	var warnings []plan.Warning
 	switch kind {
@@ -94,6 +97,7 @@ func (r *Reader) Parse(kind, file string, text []byte) (name string, err error) 
 		}
 	case KindAccess:
 		r.Access, err = plan.ParseAccess(file, text)
+		// access.Open reports whether the table is open to everybody, because it has no bindings.
 		if err == nil && access.Open(r.Access) {
 			warnings = []plan.Warning{{Text: "the file has no bindings. With it, everybody with a user certificate may operate, " +
 				"publish and approve, and only you may administer."}}
@@ -104,9 +108,9 @@ func (r *Reader) Parse(kind, file string, text []byte) (name string, err error) 
 	return name, err
 }
 
-// checkLabels adds a warning for each label that contains punctuation from a Chinese keyboard, or an invisible
-// character. YAML treats such a character as a part of the text, so the label is valid, but is not the label
-// that its author meant. owner names the document that has the labels.
+// checkLabels adds a warning for each label with a character for which isSuspectInLabel is true, such as a
+// comma from a Chinese keyboard. YAML treats such a character as a part of the text, so the label is valid,
+// but is probably not the label that its author meant. owner names the document that has the labels.
 func (r *Reader) checkLabels(file, owner string, labels map[string]string) {
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
 		label := []rune(key + "=" + labels[key])
@@ -121,8 +125,8 @@ func (r *Reader) checkLabels(file, owner string, labels map[string]string) {
 	}
 }
 
-// isSuspectInLabel reports whether a character outside of ASCII is easily mistaken for an ASCII character, or is
-// invisible.
+// isSuspectInLabel reports whether c is the full-width form of an ASCII character, or any punctuation, space
+// or invisible format character outside of ASCII. It is false for all of ASCII.
 func isSuspectInLabel(c rune) bool {
 	fullWidth := '！' <= c && c <= '～'
 	isPunctOrInvisible := c > unicode.MaxASCII && unicode.In(c, unicode.Punct, unicode.White_Space, unicode.Cf)

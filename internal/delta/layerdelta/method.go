@@ -61,8 +61,9 @@ type method struct {
 // only the given libraries. The last value may be an error that wraps ErrNoRecipe.
 func methodsFor(head []byte, libraries recompress.Set) iter.Seq2[method, error] {
 	return func(yield func(method, error) bool) {
-		// First try to reproduce the blob with its library. The libraries in recompress.Guides must match
-		// exactly, and the others may need small corrections.
+		// First try to reproduce the blob with its library. For a library in recompress.Guides, the output
+		// must equal the blob: if it differs at all, methodGuided gives a smaller recipe than methodLibrary.
+		// The other libraries can't be guides, so their output may need small corrections.
 		encoder, ok := recompress.Identify(head, libraries&^recompress.Guides)
 		if !ok {
 			encoder, ok = recompress.IdentifyBy(head, libraries&recompress.Guides, exactOnly)
@@ -80,7 +81,8 @@ func methodsFor(head []byte, libraries recompress.Set) iter.Seq2[method, error] 
 			}
 		}
 
-		// Then try a library that finds the same matches, but may write them with other Huffman codes.
+		// Then try a library that finds the same repeated strings in the tar, but may write them with other
+		// Huffman codes.
 		disagreement := func(head, output []byte, _ bool) (float64, bool) { return reflate.Disagreement(head, output) }
 		encoder, ok = recompress.IdentifyBy(head, libraries&recompress.Guides, disagreement)
 		if ok {
@@ -101,13 +103,14 @@ func methodsFor(head []byte, libraries recompress.Set) iter.Seq2[method, error] 
 	}
 }
 
-// exactOnly is a recompress.Distance that accepts an encoder only if its output equals the blob. It is used
-// for the libraries that can be guides: if their output differs at all, methodGuided gives a smaller recipe
-// than methodLibrary.
+// exactOnly is a recompress.Distance that accepts an encoder only if its output equals the blob, as far as
+// both are available. The distance is 0 to accept the encoder, and 1 to reject it. known is false if there are
+// too few bytes to judge.
 func exactOnly(head, output []byte, isComplete bool) (distance float64, known bool) {
 	const minCompared = 64 // bytes
 	n := min(len(head), len(output))
 	if !bytes.Equal(head[:n], output[:n]) {
+		// The largest distance rejects the encoder.
 		return 1, true
 	}
 	return 0, isComplete || n >= minCompared

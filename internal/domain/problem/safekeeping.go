@@ -90,8 +90,11 @@ func (l *list) addMemberDifferences(g *group) {
 // apply to a member is absent.
 type MemberChecksums map[string]map[string]string
 
-// Differences returns the configuration keys in which a site differs from most members, and the members that
-// have the most common values of these keys. Both lists are sorted.
+// Differences returns the configuration keys for which a site does not have the most common value, and the
+// members that have the most common values of these keys. Both lists are sorted.
+//
+// If several values are equally common, the value whose last site comes first in the order of names wins. So
+// of two members that disagree, only the second one differs.
 func (c MemberChecksums) Differences(site string) (keys, majoritySites []string) {
 	for _, key := range slices.Sorted(maps.Keys(c[site])) {
 		if majority := c.sitesWithCommonestValue(key); !slices.Contains(majority, site) {

@@ -8,15 +8,17 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// This file finds a setting with which k3s and RKE2 still fall back to the original registry. They ignore
-// disable-default-registry-endpoint for a registry that has an entry under "configs" in registries.yaml. A
-// node that has pulled from a private Harbor usually has such an entry, with the login or the CA for that
-// Harbor.
+// This file finds a setting with which k3s and RKE2 still fall back to the original registry. Falling back is
+// a hazard: the node bypasses its site, and can pull an image that the site lacks or refuses on purpose.
+//
+// The two runtimes ignore disable-default-registry-endpoint for a registry that has an entry under "configs"
+// in registries.yaml. A node that has pulled from a private Harbor usually has such an entry, with the login
+// or the CA for that Harbor.
 
 // These messages are shared by the script for the nodes, Mirror.Write and "fanoutctl node check".
 const (
-	// FallbackEntryFormat describes such an entry. It is a format with two arguments: the file and the registry's
-	// name.
+	// FallbackEntryFormat is the format of the message about such an entry. Its arguments are the file and the
+	// registry's name.
 	FallbackEntryFormat = `%s has the entry "%s" under configs, so the node pulls from that host what its site lacks or refuses`
 	// FallbackLoginHint explains what to use instead of a login in that entry.
 	FallbackLoginHint = "if the site needs a login, use pull secrets or fanoutctl mirror --pull-account"

@@ -45,9 +45,9 @@ type Effect struct {
 // Effects compares the tags that the groups below headquarters have now with the tags that they would have with
 // the Group documents in next. blobs must return the blobs of a record's image.
 //
-// Groups with the same settings share one Effect, which is computed for the first of them. Groups at which
-// nothing would change are left out. skipped lists the groups that were not compared because maxComparedRecords
-// was reached.
+// Groups share one Effect if their old settings, their new settings and their grants are all equal. It is
+// computed for the first of them. Groups at which nothing would change are left out. skipped lists the groups
+// that were not compared because maxComparedRecords was reached.
 func Effects(
 	snap *catalog.Snapshot, next *catalogv1.GroupConfigs, blobs func(*catalogv1.Record) []*catalogv1.Descriptor,
 ) (effects []*Effect, skipped []string) {
@@ -62,6 +62,7 @@ func Effects(
 		newGroup := after[path]
 		oldSettings := subscriptionKey(oldGroup)
 		newSettings := subscriptionKey(newGroup)
+		// The key includes the grants, because a group follows only the repositories that are granted to it.
 		key := fmt.Sprint(oldSettings, newSettings, catalog.Granted(snap.Access(), path))
 
 		effect := effectByKey[key]
@@ -117,6 +118,8 @@ func groupsWithConfigs(snap *catalog.Snapshot, next *catalogv1.GroupConfigs) map
 		}
 
 		// Add the demands of the children, and cut the result down to what headquarters grants to the group.
+		// The Union of a single scope puts it into canonical form, so that equal demands get the same
+		// subscriptionKey.
 		requested := catalog.Union(append(demandsBelow[g.Path], g.Demand)...)
 		g.Demand = catalog.Union(snap.Cut(g.Path, requested))
 		groups[g.Path] = g
@@ -157,6 +160,7 @@ func (c *comparison) effect(oldGroup, newGroup *catalogv1.Group) *Effect {
 	for repo := range c.snap.Repositories("**") {
 		followedBefore := follows(oldGroup, repo)
 		followsAfter := follows(newGroup, repo)
+		// Note the counts from the earlier repositories, to see below what this one has added.
 		presentBeforeRepo := len(present)
 		fetchedBeforeRepo := effect.Fetched
 
@@ -178,6 +182,8 @@ func (c *comparison) effect(oldGroup, newGroup *catalogv1.Group) *Effect {
 				}
 			case keepsAfter && followsAfter && !catalog.Expired(record):
 				effect.Fetched++
+				// wanted may exceed the limit by one. missingBytes then sees that there are too many images,
+				// and does not return the size of only some of them.
 				if len(wanted) <= maxMeasuredImages {
 					wanted = append(wanted, record)
 				}
@@ -185,7 +191,7 @@ func (c *comparison) effect(oldGroup, newGroup *catalogv1.Group) *Effect {
 		}
 
 		// Drop the present images of this repository from the measurement in two cases. If nothing is fetched
-		// here, they probably share no blob with the wanted images. And the other repositories may already
+		// here, they probably share no blob with the wanted images. And the earlier repositories may already
 		// have too many images to measure.
 		fetchesNothing := effect.Fetched == fetchedBeforeRepo
 		if fetchesNothing || presentBeforeRepo > maxMeasuredImages {

@@ -32,8 +32,8 @@ type contact struct {
 	isSilent bool
 	// since is when isSilent got its current value.
 	since time.Time
-	// hiddenAt is the last time at which a silent subject had no way to report: a group above it was down, or this
-	// leader had only just begun to watch it. It is zero if the subject has reported since then.
+	// hiddenAt is the last time at which the subject was hidden (see visibility). It is zero if the subject
+	// has reported since then.
 	hiddenAt time.Time
 	// report is the last report of a site. It is nil for a group.
 	report *adminv1.TreeMember
@@ -42,8 +42,9 @@ type contact struct {
 // visibility tracks which groups and sites the leader can see. The list of problems is reliable only for those
 // subjects, and can mislead in two ways:
 //
-//   - It lists a site as unreachable, although only a group above the site is down. Such a site is "hidden".
-//     isCredible decides whether a listed problem is real.
+//   - It lists a subject as unreachable, although the subject is only "hidden", which means that it has no way to
+//     report: a group above it is down, or this leader has only just begun to watch it. isCredible decides
+//     whether a listed problem is real.
 //   - It lacks the problems of a site that can't report, although they are not solved. wouldBeListed decides
 //     whether a problem that has left the list has ended.
 type visibility struct {
@@ -125,16 +126,17 @@ func (v *visibility) wouldBeListed(e *episode) bool {
 	}
 
 	// The subject answers, so an outage has ended. Any other problem has ended only if the subject has had
-	// recheckTime to detect it again, and its report can't have omitted it.
+	// recheckTime to detect it again, and nothing else can keep it out of the list.
 	if isOutage(e) {
 		return true
 	}
 	return v.updatedAt.Sub(c.since) >= recheckTime && !mayBeUnlisted(c.report, e)
 }
 
-// mayBeUnlisted reports whether a site's report may leave out the condition of an episode, although the site still
-// has that condition. A site with an older version reports only one state at a time, so one condition can hide
-// another. member is nil if the episode is about a group.
+// mayBeUnlisted reports whether the problem of an episode may be missing from the list, although its site
+// answers and still has the problem. The usual reason is that a site with an older version reports only one
+// state at a time, so one condition can replace another. member is the site's last report, or nil if the
+// episode is about a group.
 func mayBeUnlisted(member *adminv1.TreeMember, e *episode) bool {
 	state := states.OfSite(member)
 	hasError := state == states.Degraded || state == states.Conflict
@@ -154,7 +156,7 @@ func mayBeUnlisted(member *adminv1.TreeMember, e *episode) bool {
 		// report may omit a warning, but no other problem.
 		return problem.KindOf(e.GetCause()).Severity == problem.Warning
 	case state == states.Syncing:
-		// The state "syncing" can hide these two conditions.
+		// The state "syncing" can replace these two conditions.
 		return e.GetCause() == cause.Drift || e.GetCause() == cause.NewerThanBackup
 	}
 	return hasError

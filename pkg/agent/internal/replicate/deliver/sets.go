@@ -39,11 +39,14 @@ type moveSets struct {
 // maxLastFailed limits the entries of moveSets.lastFailed. The map is emptied when it has more.
 const maxLastFailed = 256
 
-// moveSet moves the tags of the records together. The first record belongs to the ref that the caller works
-// on, and the returned error is reported for that ref. plan returns the move that a record needs now, or nil.
+// moveSet moves the tags of the records together. plan returns the move that a record needs now, or nil.
 //
-// A set never waits for the link while it holds the lock. If content turns out to be missing, moveSet fetches
-// it after releasing the lock, and returns causes.ErrChanged so that the set is tried again.
+// The worker's ref (workerRef) is the ref for which the queue's worker makes this call. records[0] must be its
+// record, and the returned error is reported for it. Two errors are signals, and not failures: a *refs.Wait
+// means that the ref waits for an event, and causes.ErrChanged asks for another attempt.
+//
+// A set never waits for the link while it holds the lock. If content turns out to be missing, the attempt ends
+// with a wait for a permit. moveSet then fetches the content without the lock.
 func (dr *Deliverer) moveSet(
 	ctx context.Context, rollout string, records []*catalogv1.Record, plan func(*catalogv1.Record) (*move, error),
 ) error {
@@ -52,7 +55,7 @@ func (dr *Deliverer) moveSet(
 		return err
 	}
 
-	// A move needs the link. Fetch its content now, with the permit of the caller's ref. The argument true
+	// A move needs the link. Fetch its content now, with the permit of the worker's ref. The argument true
 	// marks a delivery that does not move a tag.
 	return dr.Refs.RunDelivery(ctx, records[0], true, func(ctx context.Context) error {
 		for _, m := range set {
@@ -60,6 +63,7 @@ func (dr *Deliverer) moveSet(
 				return err
 			}
 		}
+		// The fetch has succeeded, but no tag has moved yet. So ask for another attempt.
 		return causes.ErrChanged
 	})
 }
@@ -80,7 +84,7 @@ func (dr *Deliverer) tryMoveSet(
 			return nil, err
 		}
 		if m != nil {
-			// A move without a worker gets no permit, so it does not wait for the link.
+			// The zero Ref means that the move must not wait for the link, since the lock is held.
 			set = append(set, m.forWorker(catalog.Ref{}))
 		}
 	}
@@ -121,7 +125,7 @@ func (dr *Deliverer) FinishMove(ctx context.Context, wanted *catalogv1.Record) e
 }
 
 // applyPhases applies and finishes the moves of a set, one phase after the other. set must be sorted by phase.
-// The result is the outcome for the ref of the first record.
+// The result is the outcome for the worker's ref.
 func (dr *Deliverer) applyPhases(
 	ctx context.Context, rollout string, records []*catalogv1.Record, set []*move,
 ) (outcome error) {
@@ -135,7 +139,8 @@ func (dr *Deliverer) applyPhases(
 			return cmp.Or(outcome, currentWait, laterWait)
 		}
 
-		// A completed phase is never undone, so prepare the later phases before any tag of this one moves.
+		// A completed phase is never undone, so prepare the later phases before any tag of this one moves. The
+		// zero Ref means that they must not wait for the link.
 		err := wait.Each(ctx, len(later), func(ctx context.Context, i int) error {
 			return errorInSet(workerRef, later[i], dr.prepare(ctx, later[i], catalog.Ref{}))
 		})
@@ -145,7 +150,8 @@ func (dr *Deliverer) applyPhases(
 
 		moved, unsupportedErr, err := dr.applyAll(ctx, workerRef, rollout, current)
 		if err != nil && workerRefMoved {
-			// The caller's ref has moved in an earlier phase. The failed ref is queued, and reports the error itself.
+			// The worker's ref has moved in an earlier phase. The failed ref is queued, and reports the error
+			// itself.
 			return outcome
 		}
 		if err != nil {
@@ -182,7 +188,8 @@ func splitFirstPhase(set []*move) (first, later []*move) {
 // prepare puts all content that a move needs, but does not change its tag. workerRef is the ref whose permit
 // it uses to wait for the link, or the zero value if it must not wait.
 func (dr *Deliverer) prepare(ctx context.Context, m *move, workerRef catalog.Ref) error {
-	// Apply a copy of the move, and stop it with this error just before the tag would change.
+	// Apply a copy of the move, and stop it with errPrepared just before the tag would change. So that error
+	// means success: all content is in place.
 	errPrepared := &refs.Wait{For: queue.Set}
 	trial := dr.newMove(m.wanted, m.observed, m.seenAt).forWorker(workerRef)
 	err := dr.apply(ctx, trial, func(context.Context) error { return errPrepared })
@@ -209,8 +216,8 @@ func errorInSet(ref catalog.Ref, m *move, err error) error {
 }
 
 // applyAll applies the moves of one phase at the same time, and returns the moves that succeeded. If one
-// fails, it puts the other tags back, and returns the error for workerRef, the ref on which the caller works.
-// unsupportedErr is set if the registry can't remove the tag of workerRef, which does not count as a failure.
+// fails, it puts the other tags back, and returns the error as it is reported for workerRef. unsupportedErr is
+// set if the registry can't remove the tag of workerRef, which does not count as a failure.
 //
 // The move that failed last time goes first. Otherwise, if the registry refused one tag permanently, each
 // attempt would change the other tags for a moment.

@@ -19,7 +19,8 @@ import (
 
 // ReadClosure reads the manifest with the digest from this site's registry, and checks that the registry has
 // all of its content for the platforms to which this site subscribes. It then records that content in the
-// store. Content that the store has already recorded is not checked again.
+// store. Content that the store has already recorded is not checked again, except for a blob that is suspect
+// or is recorded with another size: see local.Registry.IsBlobRecorded.
 //
 // It returns the descriptor of the manifest, and its closure, which lists all manifests and blobs that belong
 // to it. The manifests in the closure have no Content, but are in the cache. The descriptor is nil if the top
@@ -218,7 +219,8 @@ func InvalidContent(err error) bool {
 	return errors.Is(err, registry.ErrInvalid) || errors.Is(err, registry.ErrDigest)
 }
 
-// HasAll reports whether the registry has the manifest with the digest, and all of its content.
+// HasAll reports whether the registry has the manifest with the digest, and all of its content for the
+// platforms to which this site subscribes.
 func (l *Local) HasAll(ctx context.Context, repo, digest string) bool {
 	_, _, err := l.ReadClosure(ctx, repo, digest)
 	return err == nil

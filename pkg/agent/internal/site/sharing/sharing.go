@@ -5,11 +5,15 @@
 // manifest refers to, and asks the other members whether their registries have that blob. No backup contains
 // the blob, and no replication copies it. Both members learn the result.
 //
+// The storage is the place where a registry keeps its images. Members share a registry if they use the same
+// storage, even through different addresses.
+//
 // Probe results are kept only in memory. What is stored is a name for the storage, which takes the place of
-// the key registry.shared. Each member derives this name from its results (see name.go), stores it, and
-// announces it to the group, whose catalog keeps it. Two members that have no probe result about each other
-// count as sharing if their names are equal. So a restart or a network partition changes nothing, and a new
-// member also learns about a member that is down.
+// the key registry.shared. Each member derives this name from its results (see name.go), and stores it. The
+// group's catalog keeps the member's announced name, which is that name plus a suffix for the member's layout,
+// if any (see desired.StorageName). Two members that have no probe result about each other count as sharing if
+// their announced names are equal. So a restart or a network partition changes nothing, and a new member also
+// learns about a member that is down.
 //
 // A member probes when it starts, when it learns of a new member, and when its registry may have been
 // replaced. The workers that handle refs wait for that probe. They do not wait for the retries that follow if
@@ -42,7 +46,8 @@ const (
 	nameKey = "shared-storage"
 	// pollInterval is how often Run checks whether a probe is due. That check needs no request.
 	pollInterval = time.Second
-	// recheckEvery is the minimum time between two probes of Recheck, however often it is called.
+	// recheckEvery is the age from which Recheck repeats a probe. A missing or outdated result is probed at
+	// once.
 	recheckEvery = 20 * time.Second
 	// maxWritePause bounds the pause after the registry has refused the blob.
 	maxWritePause = time.Minute
@@ -76,7 +81,8 @@ type Detector struct {
 
 	// mu guards the fields below.
 	mu sync.Mutex
-	// name is the name of the storage. It is empty if this member shares its registry with no other member.
+	// name is the name of the storage, without the suffix for the layout. It is empty if this member shares
+	// its registry with no other member.
 	name string
 	// results has the last result for each site. A member without an entry has not been asked yet.
 	results map[string]probeResult
@@ -84,14 +90,16 @@ type Detector struct {
 	writeErr error
 }
 
-// probeResult is the result of the last probe between this member and another one.
+// probeResult is the result of the last probe between this member and another one. The zero value has no
+// answer. Its probedAt is zero, which means that the member was never asked, until recordResult sets that
+// time.
 type probeResult struct {
 	// member is the other member's description of itself. It is nil if that member did not answer.
 	member *adminv1.RegistryUser
 	// isShared is true if both members use the same registry.
 	isShared bool
 	probedAt time.Time
-	// announcedName is the storage name that the catalog had for the other member at probedAt.
+	// announcedName is the announced name that the catalog had for the other member at probedAt.
 	announcedName string
 	// retryPause is the time until a member that did not answer is asked again.
 	retryPause time.Duration
@@ -123,7 +131,8 @@ func (d *Detector) Check(ctx context.Context) { d.probeOlderThan(ctx, time.Time{
 // worker that has a reason to distrust the results.
 func (d *Detector) Recheck(ctx context.Context) { d.probeOlderThan(ctx, time.Now().Add(-recheckEvery)) }
 
-// probeOlderThan probes each member whose result is missing, outdated, or no newer than cutoff.
+// probeOlderThan probes each member whose result is missing, outdated, or no newer than cutoff. A missing
+// result has the zero time, so even a zero cutoff selects it.
 func (d *Detector) probeOlderThan(ctx context.Context, cutoff time.Time) {
 	isDue := func(m *catalogv1.Member, result probeResult) bool {
 		return !result.probedAt.After(cutoff) || d.isOutdated(m, result)
@@ -139,7 +148,8 @@ func (d *Detector) probeOlderThan(ctx context.Context, cutoff time.Time) {
 
 	members := d.membersWith(isDue) // another worker may have asked them in the meantime
 	if err := d.probe(ctx, members); err != nil && ctx.Err() == nil {
-		// Record the members as not answering, so that Run repeats the probe and other workers do not wait for it.
+		// Record a result without an answer for each member, so that Run repeats the probe and other workers
+		// do not wait for it.
 		for _, m := range members {
 			d.recordResult(m.GetSite(), probeResult{})
 		}
@@ -156,8 +166,8 @@ func (d *Detector) Forget() {
 }
 
 // Unknown returns the connected members that may or may not use this registry: no probe has an answer from
-// them, and the storage names do not decide. writeErr is not nil if this registry has refused the blob of the
-// last probe.
+// them, and the storage names do not decide. A member with an embedded registry is left out, since no other
+// member uses that registry. writeErr is not nil if this registry has refused the blob of the last probe.
 func (d *Detector) Unknown() (sites []string, writeErr error) {
 	isUnanswered := func(m *catalogv1.Member, result probeResult) bool { return !result.isAnswered() && d.isConnected(m) }
 	for _, m := range d.membersWith(isUnanswered) {
@@ -211,9 +221,9 @@ func (d *Detector) probeDue(ctx context.Context) error {
 	return d.probe(ctx, d.membersWith(isDue))
 }
 
-// isOutdated reports whether a member has announced a new storage name (Member.Shared) that contradicts the
-// probe result. The member may have changed its registry while the two members could not reach each other.
-// d.mu must be held.
+// isOutdated reports whether a member has a new announced name (Member.Shared) that contradicts the probe
+// result. The member may have changed its registry while the two members could not reach each other. d.mu must
+// be held.
 func (d *Detector) isOutdated(m *catalogv1.Member, result probeResult) bool {
 	if !result.isAnswered() || m.GetShared() == result.announcedName {
 		return false
@@ -281,8 +291,8 @@ func (d *Detector) updateName() string {
 	return d.name
 }
 
-// announce passes the name of the storage to the group, and the name and the probe results to the other parts
-// of this agent. d.mu must be held.
+// announce builds this member's announced name, and passes it to the group. It also passes that name and the
+// probe results to the other parts of this agent. d.mu must be held.
 func (d *Detector) announce() {
 	own := d.self()
 	sharing := desired.Sharing{Name: desired.StorageName(d.Config, d.name), Probed: map[string]bool{}}
