@@ -180,7 +180,8 @@ func requiredVerb(command, group string) access.Verb {
 // sampleRequestOf returns a request like the one that command sends to method. It returns nil if the permission
 // for that method does not depend on the request.
 func sampleRequestOf(command, method, group string) any {
-	// These commands share a method with another command, but send a different request.
+	// These commands share a method with another command, but send a different request. For the permission, it
+	// matters only that a request is about a user, so any name will do.
 	switch command {
 	case "ca revoke user":
 		return &adminv1.RevokeRequest{User: "anybody"}
@@ -275,7 +276,7 @@ func (a *app) splitCommand(root *cobra.Command, args []string) (command, subject
 	return command, strings.Join(rest, ""), nil
 }
 
-// checkPermission reports in a document whether the roles in table allow person to run command.
+// checkPermission returns a document that says whether the roles in table allow person to run command.
 //
 // subject is a ref for commands about images, such as app/web:1.4, and a group for the others, such as hq/gd.
 // It may be empty. Unless subject names a group, the check is for agentGroup, the group of the agent that was

@@ -77,6 +77,7 @@ func (a *app) readSettings(opts applyFlags) (settings.Settings, error) {
 	var reader settings.Reader
 	var errs []error
 	for _, path := range opts.paths {
+		// Files needs all paths to skip a linked file that another path includes, too.
 		files, err := reader.Files(path, opts.paths...)
 		errs = append(errs, err)
 		for _, file := range files {
@@ -191,9 +192,9 @@ func (a *app) apply(ctx context.Context, c *client.Client, files settings.Settin
 
 // applyOnce makes a dry run, asks for confirmation if documents would be deleted, and then applies the files.
 //
-// Without --yes, the command may delete only the documents that the dry run has listed. To ensure that, a
-// request that can delete documents fails with the gRPC code Aborted if the stored settings have changed since
-// the dry run.
+// Without --yes, the command may delete only the documents that the dry run has listed. So if the request can
+// delete documents, and the stored settings have changed since the dry run, applyOnce returns the gRPC code
+// Aborted. That tells apply to start again.
 func (a *app) applyOnce(ctx context.Context, call applyFunc, files settings.Settings, opts applyFlags) error {
 	req := files.Request()
 	req.Prune = opts.prune
@@ -219,6 +220,7 @@ func (a *app) applyOnce(ctx context.Context, call applyFunc, files settings.Sett
 	hasDeletions := slices.ContainsFunc(preview.GetChanges(), func(c *adminv1.SettingChange) bool {
 		return c.GetAction() == view.SettingDeleted
 	})
+	// Even if the dry run deletes nothing, pruning would delete a document that somebody adds after the dry run.
 	mayDelete := hasDeletions || opts.prune || opts.pruneAll
 	if mayDelete && !opts.yes {
 		// With this checksum of the previewed settings, the real call fails with Aborted if they have changed.

@@ -125,7 +125,7 @@ func (a *app) writeBackup(ctx context.Context, contents *backup.Contents, name s
 			if err := contents.Write(w, temp); err != nil {
 				return err
 			}
-			// Before the new file replaces an older backup, make sure that this loses no data.
+			// Refuse to replace an older backup that a restore may need, or move that backup aside.
 			return a.protectFile(name, saved)
 		})
 	}

@@ -55,8 +55,8 @@ func (r retirement) mayAffect(tree *adminv1.TreeResponse) bool {
 	return hasCertificates && !hasReports
 }
 
-// affectedSites returns the sites for which a person must act. These are sites that can't renew their own
-// certificate, and that are not revoked. A site can be in TrustOld and in one of the other two lists:
+// affectedSites returns the sites for which a person must act, because they can't renew their own certificate.
+// It leaves out revoked sites. The result has three lists, and a site in TrustOld can be in another one, too:
 //
 //   - CutOff: it has no certificate of the current CA, so it could no longer connect.
 //   - Unknown: it has not reported its CAs, so it may be cut off.

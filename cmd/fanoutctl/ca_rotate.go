@@ -76,7 +76,7 @@ prevent that, run the second command immediately after the first, and let all si
 	return cmd
 }
 
-// finishRotation ends the trust in the old CAs in dir. It first asks an agent which sites that affects:
+// finishRotation ends the trust in the old CAs in dir. It first asks an agent about the affected sites:
 //
 //   - If a site may be cut off, it refuses.
 //   - If the check fails, and the user or a configuration file names the agent, it refuses.
@@ -84,7 +84,7 @@ prevent that, run the second command immediately after the first, and let all si
 //
 // With yes or leaked, it continues instead of refusing. A leaked key must be retired in any case.
 func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) error {
-	// The empty argument makes LoadAuthority take the trust domain from the CA's certificate.
+	// Without a trust domain, LoadAuthority takes the one in the CA's certificate.
 	authority, err := identity.LoadAuthority(dir, "")
 	if err != nil {
 		return err

@@ -161,8 +161,8 @@ func completeFiles(*cobra.Command, []string, string) ([]string, cobra.ShellCompD
 	return nil, cobra.ShellCompDirectiveDefault
 }
 
-// checkedCatalog is a saved catalog that checkCatalog has read to its end. It keeps only the number of the
-// records, not the records themselves.
+// checkedCatalog is a saved catalog that checkCatalog has read to its end. Its Snapshot has no records: they are
+// only counted.
 type checkedCatalog struct {
 	*catalog.Snapshot
 	records uint64
@@ -251,7 +251,7 @@ func (a *app) saveCatalog(ctx context.Context, c *client.Client, name string) er
 		if err != nil {
 			return err
 		}
-		// Before the new file replaces an older one, make sure that this loses no data.
+		// Refuse to replace an older file that a restore may need, or move that file aside.
 		return a.protectFile(name, snap)
 	})
 	if err != nil {

@@ -24,8 +24,8 @@ import (
 // epoch.
 
 // catchUp asks the agent to catch up with the leader of its group. If the agent answers that it can't, catchUp
-// prints a warning and returns true. That is not an error, because this member may be the last one that is
-// left.
+// prints a warning and reports that the catalog may be stale. The caller should still save the catalog, because
+// this member may be the last one that is left.
 func (a *app) catchUp(ctx context.Context, c *client.Client) (mayBeStale bool) {
 	// Confirm makes the agent contact its leader. If that fails, the response has the reason in Unavailable,
 	// but only if the request also sets Members.
@@ -65,8 +65,10 @@ func (a *app) protectFile(name string, newCatalog *checkedCatalog) error {
 		return keptFileError(name + " has the catalog of headquarters, and this agent does not")
 	}
 
-	// Keep a file of another epoch under another name. Either the catalog was restored since, perhaps from the
-	// wrong backup. Or the file has no images, but may have settings.
+	// A file of another epoch may have data that the new catalog lacks, so keep both. There are two such cases:
+	//
+	//   - The catalog was restored after the file was saved, perhaps from the wrong backup.
+	//   - The file is unrelated and has no images, but it may have settings.
 	if oldPosition.GetEpoch() != newPosition.GetEpoch() {
 		return a.moveAside(name, oldPosition)
 	}

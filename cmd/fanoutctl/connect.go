@@ -28,8 +28,8 @@ const (
 // authenticates.
 type target struct {
 	servers client.Addresses
-	// members caches the addresses of the other members of the agent's group. It is nil unless servers are the network
-	// addresses of a context.
+	// members caches the addresses of the other members of the agent's group. It is nil for a socket, and if
+	// servers do not come from a context.
 	members *userconf.MemberCache
 
 	tls userconf.TLS
@@ -42,8 +42,8 @@ type target struct {
 // first of these that is set: --server, the context that --context names, FANOUT_SERVER, the current context,
 // and the default socket.
 //
-// The certificate of a context is meant for the context's own server. It is used for another server only if
-// that server requires TLS, which means that its address is not local.
+// A context is a named entry in the user's configuration file, with an address and TLS files. The TLS flags and
+// the environment take precedence over these files.
 func (a *app) resolveTarget() (target, error) {
 	conf, err := userconf.Load(userconf.Path(a.env))
 	if err != nil {

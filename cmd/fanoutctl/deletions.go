@@ -113,8 +113,8 @@ the repositories left its subscription. Tags that were pushed at its sites stay.
 			r, err := client.Call(ctx, c.AllowDeletions, req)
 
 			outcome := "deleted at every site"
-			// With a group and arguments, the command has removed the tags of repositories that left the
-			// group's subscription. With a group alone, it has allowed the changed subscription.
+			// With a group, refs names repositories that have left the group's subscription, and the agent has
+			// removed their tags. With a group alone, the agent has allowed the changed subscription.
 			if r.GetGroup() != "" && len(refs) > 0 {
 				outcome = "removed at " + r.GetGroup()
 				fmt.Fprintln(a.stderr, "Warning: the images can still be pulled by their digests until the registries collect them, and no\n"+

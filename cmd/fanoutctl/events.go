@@ -113,8 +113,8 @@ type eventList struct {
 
 	// mu guards the output and the following fields.
 	mu sync.Mutex
-	// responded allows retryOnDisconnect to reconnect. It is set when the current connection delivers an event
-	// of an agent. With --follow, it is also set when the history arrives.
+	// responded tells retryOnDisconnect that the current connection has worked, so that it may reconnect. It is
+	// set when an event of an agent arrives. With --follow, it is also set when the history arrives.
 	responded bool
 	// historyCursor tracks which events of the history were already added to pending.
 	historyCursor view.HistoryCursor
@@ -175,8 +175,8 @@ func (l *eventList) printEvents(ctx context.Context, c *client.Client) error {
 		return l.printAgentEvents(ctx, c, false)
 	}
 
-	// Unless --since asks for the history alone, print the agents' events with the history merged in. With
-	// --follow, also poll the history at the same time.
+	// Print the agents' events with the history merged in, or print the history alone. With --follow, also poll
+	// the history at the same time.
 	g, ctx := errgroup.WithContext(ctx)
 	if l.since == "" || l.all {
 		g.Go(func() error { return l.printAgentEvents(ctx, c, l.selectsWholeGroup(history.GetGroup())) })
