@@ -244,7 +244,7 @@ func (a *app) applyOnce(ctx context.Context, call applyFunc, files settings.Sett
 	wasDisplayed := func(warning string) bool { return slices.Contains(displayedWarnings, warning) }
 	newWarnings := slices.DeleteFunc(slices.Clone(resp.GetWarnings()), wasDisplayed)
 	a.printWarnings(newWarnings)
-	return a.print(view.AppliedOf(resp, false))
+	return a.print(view.AppliedOf(resp, false /* dryRun */))
 }
 
 // changesSettings reports whether the response changes a document, or approves the tags that Group documents
@@ -265,7 +265,7 @@ func changesGroups(r *adminv1.ApplySettingsResponse) bool {
 // confirmApply prints the result of a dry run and asks the user to confirm it. The warnings come last, so that
 // they are next to the question.
 func (a *app) confirmApply(ctx context.Context, preview *adminv1.ApplySettingsResponse) error {
-	fmt.Fprint(a.stderr, a.textOf(view.AppliedOf(preview, true), a.stderrCaps))
+	fmt.Fprint(a.stderr, a.textOf(view.AppliedOf(preview, true /* dryRun */), a.stderrCaps))
 	a.printWarnings(preview.GetWarnings())
 	if !a.canAsk {
 		return wrongUsage("confirmation is required, but this is not a terminal", "To delete these without confirmation, use --yes.")

@@ -54,7 +54,8 @@ func (a *app) applyByKind(
 
 	resp := merged.Response
 	resp.Effects = checked.GetEffects()
-	resp.Warnings = slices.Concat(settings.RemovedProtections(stored, merged.Next, nil), checked.GetWarnings())
+	removedProtections := settings.RemovedProtections(stored, merged.Next, nil /* groups */)
+	resp.Warnings = slices.Concat(removedProtections, checked.GetWarnings())
 	if req.GetDryRun() {
 		return resp, nil
 	}

@@ -25,7 +25,8 @@ SPIRE, cert-manager or Vault. These commands only work on local files, except re
 		Example: `  fanoutctl ca init --dir ./ca --trust-domain example.com
   fanoutctl ca issue --ca-dir ./ca --group hq --site hq-a --out ./hq-a
   fanoutctl ca issue --ca-dir ./ca --user alice --out ./alice --ttl 30d`,
-	}, a.caInitCommand(), a.caIssueCommand(), a.caRotateCommand(), a.caRevokeCommand(false), a.caRevokeCommand(true))
+	}, a.caInitCommand(), a.caIssueCommand(), a.caRotateCommand(),
+		a.caRevokeCommand(false /* undo */), a.caRevokeCommand(true /* undo */))
 }
 
 func (a *app) caInitCommand() *cobra.Command {
@@ -141,7 +142,7 @@ func describeCertificate(dir string) (view.Certificate, error) {
 		Key:  filepath.Join(dir, identity.KeyFile),
 		CA:   filepath.Join(dir, identity.CACertFile),
 	}
-	source, err := identity.Load(paths, nil)
+	source, err := identity.Load(paths, nil /* logger */)
 	if err != nil {
 		return view.Certificate{}, err
 	}

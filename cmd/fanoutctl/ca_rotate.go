@@ -85,7 +85,7 @@ prevent that, run the second command immediately after the first, and let all si
 // With yes or leaked, it continues instead of refusing. A leaked key must be retired in any case.
 func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) error {
 	// Without a trust domain, LoadAuthority takes the one in the CA's certificate.
-	authority, err := identity.LoadAuthority(dir, "")
+	authority, err := identity.LoadAuthority(dir, "" /* trustDomain */)
 	if err != nil {
 		return err
 	}

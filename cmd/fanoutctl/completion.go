@@ -152,7 +152,7 @@ func (a *app) refsWithPrefix(ctx context.Context, prefix string) (refs []string)
 		}
 
 		// The call needs no timeout of its own, because ctx ends after completionTimeout.
-		return client.ReceiveEach(ctx, 0, c.Images, req, func(r *adminv1.ImagesResponse) error {
+		return client.ReceiveEach(ctx, 0 /* timeout */, c.Images, req, func(r *adminv1.ImagesResponse) error {
 			if strings.HasPrefix(r.GetRef(), prefix) {
 				refs = append(refs, r.GetRef())
 			}

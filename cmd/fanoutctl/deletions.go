@@ -152,7 +152,7 @@ func (a *app) decideDeletionsCommand(name, short, long string, decide decideDele
 		Use:               name + " REF… | --all",
 		Short:             short,
 		Long:              long,
-		ValidArgsFunction: a.completeRefs(0),
+		ValidArgsFunction: a.completeRefs(0 /* maxArgs */),
 		Example:           "  fanoutctl deletions " + name + " team/app:1.4\n  fanoutctl deletions " + name + " --all",
 		Args: func(cmd *cobra.Command, given []string) error {
 			group, _ := cmd.Flags().GetString("group") // Only "deletions allow" has this flag.

@@ -84,11 +84,11 @@ func (a *app) diff(ctx context.Context, c *client.Client, nameA, nameB string) (
 
 	// Each site reports one digest that covers all its refs. Compare only these first, and fetch the lists of
 	// refs only if the comparison finds a difference.
-	d, err := compare(false)
+	d, err := compare(false /* listRefs */)
 	if err != nil || d.Equal {
 		return d, err
 	}
-	return compare(true)
+	return compare(true /* listRefs */)
 }
 
 // fetchSiteTags asks the site that req names to compare the tags in its registry with its catalog, without

@@ -152,7 +152,7 @@ func (l *eventList) printEvents(ctx context.Context, c *client.Client) error {
 	case err != nil && l.since == "":
 		// Without --since, the history is optional, so print only the agents' events. Those are available even
 		// from an older agent, or in a group without a leader.
-		return l.printAgentEvents(ctx, c, false)
+		return l.printAgentEvents(ctx, c, false /* skipHistoryEvents */)
 	case status.Code(err) == codes.Unimplemented:
 		return &advice.Error{
 			What: "the agent or the leader of its group is too old for --since",
@@ -172,13 +172,14 @@ func (l *eventList) printEvents(ctx context.Context, c *client.Client) error {
 	// There is no history if the response names no group, so print only the agents' events. That happens if
 	// --for names a ref, or an unknown name, which the agent then refuses.
 	if history.GetGroup() == "" {
-		return l.printAgentEvents(ctx, c, false)
+		return l.printAgentEvents(ctx, c, false /* skipHistoryEvents */)
 	}
 
 	// Print the agents' events with the history merged in, or print the history alone. With --follow, also poll
 	// the history at the same time.
 	g, ctx := errgroup.WithContext(ctx)
-	if l.since == "" || l.all {
+	wantsAgentEvents := l.since == "" || l.all
+	if wantsAgentEvents {
 		g.Go(func() error { return l.printAgentEvents(ctx, c, l.selectsWholeGroup(history.GetGroup())) })
 	} else if err := l.flush(); err != nil {
 		return err

@@ -105,7 +105,7 @@ func (a *app) printSettings(docs []settings.Document) error {
 
 	switch {
 	case a.flags.output == "json":
-		return view.JSON(a.stdout, map[string]any{"schemaVersion": view.SchemaVersion, "items": items}, true)
+		return view.JSON(a.stdout, map[string]any{"schemaVersion": view.SchemaVersion, "items": items}, true /* indent */)
 	case len(docs) == 0:
 		fmt.Fprintln(a.stderr, "No settings.")
 	case a.flags.output == "table":

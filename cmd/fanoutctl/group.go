@@ -65,7 +65,7 @@ func (a *app) forgetGroup(ctx context.Context, group string, yes bool) error {
 		}
 
 		if !yes {
-			preview, err := forget(true)
+			preview, err := forget(true /* dryRun */)
 			if err != nil {
 				return err
 			}
@@ -77,7 +77,7 @@ func (a *app) forgetGroup(ctx context.Context, group string, yes bool) error {
 			}
 		}
 
-		doc, err := forget(false)
+		doc, err := forget(false /* dryRun */)
 		if err != nil {
 			return err
 		}
