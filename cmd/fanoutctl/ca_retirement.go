@@ -34,13 +34,13 @@ func (r retirement) containsOldCA(ids []uint32) bool {
 	return slices.ContainsFunc(ids, func(id uint32) bool { return slices.Contains(r.oldCAs, id) })
 }
 
-// mayAffect reports whether the fabric in tree may use these CAs. That is so in two cases:
+// mayBeSameFabric reports whether the fabric in tree may use these CAs. That is so in two cases:
 //
 //   - A site trusts the current CA or an old one.
 //   - Sites have certificates, but no site has reported its CAs, as with older agents.
 //
 // Otherwise the tree belongs to an unrelated fabric.
-func (r retirement) mayAffect(tree *adminv1.TreeResponse) bool {
+func (r retirement) mayBeSameFabric(tree *adminv1.TreeResponse) bool {
 	var hasCertificates, hasReports bool
 	for _, g := range tree.GetGroups() {
 		for _, m := range g.GetMembers() {

@@ -106,7 +106,7 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 	}
 
 	isForced := yes || leaked
-	sites, err := a.checkSites(ctx, retiring)
+	sites, err := a.fetchAffectedSites(ctx, retiring)
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
@@ -163,9 +163,9 @@ func socketOfIssuer(dir string) string {
 	return cfg.Fabric.Socket
 }
 
-// checkSites gets the tree from an agent of headquarters, and returns the sites that the retirement affects.
+// fetchAffectedSites gets the tree from an agent of headquarters, and returns the sites that the retirement affects.
 // It returns an error if the agent does not know all sites, or belongs to another fabric.
-func (a *app) checkSites(ctx context.Context, retiring retirement) (view.RotationSites, error) {
+func (a *app) fetchAffectedSites(ctx context.Context, retiring retirement) (view.RotationSites, error) {
 	if a.flags.timeout == 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, siteCheckTimeout, fmt.Errorf("no agent answered within %s", siteCheckTimeout))
@@ -188,7 +188,7 @@ func (a *app) checkSites(ctx context.Context, retiring retirement) (view.Rotatio
 		return view.RotationSites{}, errors.New("the agent knows only itself: " + tree.GetNoRoot())
 	case !slices.ContainsFunc(tree.GetGroups(), isHeadquarters):
 		return view.RotationSites{}, errors.New("the agent is not at headquarters, so it knows only some sites")
-	case !retiring.mayAffect(tree):
+	case !retiring.mayBeSameFabric(tree):
 		return view.RotationSites{}, errors.New("the agent belongs to a fabric that does not use this CA")
 	}
 	return retiring.affectedSites(tree), nil

@@ -300,7 +300,7 @@ func (a *app) restoreCatalog(ctx context.Context, in io.Reader, name string, yes
 			if saved, err = checkCatalog(r); err != nil {
 				return damagedCatalogError(name, err)
 			}
-			return a.acceptCatalog(saved, name, yes)
+			return a.checkRestorable(saved, name, yes)
 		})
 		if err != nil {
 			return err
@@ -330,9 +330,9 @@ func damagedCatalogError(name string, err error) error {
 	}
 }
 
-// acceptCatalog decides whether a saved catalog may be restored. It refuses a catalog that lacks records,
+// checkRestorable decides whether a saved catalog may be restored. It refuses a catalog that lacks records,
 // unless yes is set. For an accepted catalog, it prints warnings about the missing data.
-func (a *app) acceptCatalog(saved checkedCatalog, name string, yes bool) error {
+func (a *app) checkRestorable(saved checkedCatalog, name string, yes bool) error {
 	if part := describeCatalogPart(saved.Snapshot); part != "" {
 		warning := fmt.Sprintf("%s has only a part of the catalog: %s. Headquarters will lose everything else", screen.Clean(name), screen.Clean(part))
 		if !yes {

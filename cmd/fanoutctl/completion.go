@@ -41,9 +41,9 @@ func (a *app) completeFlag(cmd *cobra.Command, flag string, f completer) {
 	}
 }
 
-// completePaths registers the completion of file names for all flags of cmd and its subcommands that take a
+// registerPathCompletion registers the completion of file names for all flags of cmd and its subcommands that take a
 // path and have no completer yet.
-func completePaths(cmd *cobra.Command) {
+func registerPathCompletion(cmd *cobra.Command) {
 	cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
 		_, hasCompleter := cmd.GetFlagCompletionFunc(f.Name)
 		if !hasCompleter && takesPath(f) {
@@ -51,7 +51,7 @@ func completePaths(cmd *cobra.Command) {
 		}
 	})
 	for _, c := range cmd.Commands() {
-		completePaths(c)
+		registerPathCompletion(c)
 	}
 }
 
@@ -157,7 +157,7 @@ func (a *app) refsWithPrefix(ctx context.Context, prefix string) (refs []string)
 				refs = append(refs, r.GetRef())
 			}
 			if len(refs) >= maxCompletions {
-				return errEnough
+				return errStopReading
 			}
 			return nil
 		})
@@ -165,8 +165,8 @@ func (a *app) refsWithPrefix(ctx context.Context, prefix string) (refs []string)
 	return refs
 }
 
-// errEnough is returned by a callback to stop reading a stream once it has enough results.
-var errEnough = &exitError{}
+// errStopReading is returned by a callback to stop reading a stream once it has enough results.
+var errStopReading = &exitError{}
 
 // withCompletionClient is like withClient, but gives up after completionTimeout and ignores errors, because a
 // completion must not print messages.

@@ -214,7 +214,7 @@ func (a *app) rootCommand() *cobra.Command {
 	describeCompletion(root)
 
 	setRootHelp(root, groups[0].commands)
-	completePaths(root)
+	registerPathCompletion(root)
 	useDecimalFlags(root)
 	a.recordStartOnRun(root)
 	return root
