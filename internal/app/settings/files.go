@@ -44,7 +44,7 @@ func (r *Reader) Files(path string, allPaths ...string) ([]string, error) {
 	}
 
 	r.Warnings = append(r.Warnings, walker.warnings...)
-	r.linkedDirs = append(r.linkedDirs, walker.roots[1:]...)
+	r.linkedDirs = append(r.linkedDirs, walker.roots[1:]...) // roots[0] is path itself
 	r.BrokenLinks = append(r.BrokenLinks, walker.brokenLinks...)
 	if walker.files == nil && !walker.skippedDuplicate {
 		return nil, fmt.Errorf("%s has no files whose names end with .yaml or .yml", path)
@@ -52,8 +52,8 @@ func (r *Reader) Files(path string, allPaths ...string) ([]string, error) {
 	return walker.files, nil
 }
 
-// dirWalker collects the YAML files below one directory. A "real path" is an absolute path without symbolic
-// links.
+// dirWalker collects the YAML files below one directory. Symbolic links can lead to a file a second time, or
+// into a loop. The walker detects both by comparing "real paths": absolute paths without symbolic links.
 type dirWalker struct {
 	roots         []string // the real paths of that directory, and then of the linked directories that were entered
 	readElsewhere []string // the real paths that the command also reads without these links

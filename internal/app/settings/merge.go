@@ -67,8 +67,7 @@ func Merge(stored Settings, req *adminv1.ApplySettingsRequest) (*Merged, error) 
 
 	changes := compare(stored, next)
 
-	// If the user prunes, set Kept on the documents of each kind that is absent from the request and is not
-	// pruned.
+	// Kept marks a document that survives the pruning although the request has no document of its kind.
 	if req.GetPrune() || req.GetPruneAll() {
 		for _, c := range changes {
 			c.Kept = !given.hasKind(c.Kind) && !prunes(c.Kind)
@@ -228,7 +227,7 @@ func requestsFor(next Settings, changes []*adminv1.SettingChange) *adminv1.Check
 		case KindAccess:
 			req.Access = &adminv1.SetAccessRequest{Access: next.Access}
 		case KindGroup:
-		// addGroups adds this request.
+			// addGroups adds this request.
 		default: // each plan has its own request
 			if c.Action == view.SettingDeleted {
 				// Deletions come first, to make room for new plans.

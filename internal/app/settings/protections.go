@@ -72,8 +72,8 @@ func (s Settings) valuesOf(g *catalogv1.Group) *catalogv1.GroupValues {
 type lossReport struct {
 	groups    []group  // all groups of the fabric
 	sentences []string // in the order in which they were added
-	// affectedGroups has a key for each sentence. The value has the paths of the groups that the sentence is about, and
-	// is nil for a sentence that is not about particular groups.
+	// affectedGroups maps each sentence to the paths of the groups that it is about. The value is nil for a
+	// sentence that is not about particular groups.
 	affectedGroups map[string][]string
 }
 
@@ -182,7 +182,8 @@ func (l *lossReport) compareDrift(g group, key, before, after string) {
 	}
 }
 
-// missingFrom returns the items that other does not contain.
+// missingFrom returns the items that other does not contain. It compares plain strings, whereas uncovered
+// compares patterns.
 func missingFrom(items, other []string) []string {
 	return slices.DeleteFunc(slices.Clone(items), func(item string) bool { return slices.Contains(other, item) })
 }

@@ -31,7 +31,7 @@ func (l *lossReport) compareAccess(before, after *catalogv1.Access) {
 	if after.GetAllowSelfApproval() && !before.GetAllowSelfApproval() {
 		l.add("an approval no longer needs a second person; the user who starts a rollout may approve it")
 	} else {
-		l.comparePeople(before, after)
+		l.comparePeople(before, after) // the sentence above would already cover these losses
 	}
 
 	for _, role := range catalog.Roles {
@@ -93,7 +93,7 @@ func (l *lossReport) comparePeople(before, after *catalogv1.Access) {
 			// Ask whether this name may approve a rollout that was started under the person's first name.
 			person := access.Person{Name: name}
 			first := aliases.GetNames()[0]
-			wasRefused := access.MayApprove(before, person, first) != nil
+			wasRefused := access.MayApprove(before, person, first) != nil // the error is the refusal
 			if wasRefused && access.MayApprove(after, person, first) == nil {
 				l.add("%s and %s no longer count as one person; one may approve the rollouts of the other", first, name)
 			}

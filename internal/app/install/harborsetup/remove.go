@@ -34,7 +34,7 @@ func (s *Setup) remove(ctx context.Context) (*view.HarborSetup, error) {
 
 // removeAccount deletes the site's account. It tries the names that the account can have, and deletes the
 // first robot that the user has named with --robot, or whose description names this site. Any other robot
-// stays, since other agents may use it.
+// stays, since other agents may use it. Finding no account is not an error.
 func (s *Setup) removeAccount(ctx context.Context) error {
 	names := s.agent.accountNames(s.opts.Robot, s.robotPrefix)
 	s.report.Account = view.HarborAccount{
@@ -94,7 +94,8 @@ func (s *Setup) deleteAccount(ctx context.Context, acct *account) error {
 	return nil
 }
 
-// findPasswordFile returns the file with the password of an account, or "" if none is known.
+// findPasswordFile returns the file with the password of an account, or "" if none is known. It finds the
+// password by trying to log in.
 func (s *Setup) findPasswordFile(ctx context.Context, acct *account) (string, error) {
 	// The path is empty if --site names another site. That site's password file is not on this machine.
 	if s.want.passwordFile == "" {

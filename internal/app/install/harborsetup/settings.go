@@ -23,7 +23,7 @@ import (
 // setting is a key of the agent's configuration, with its current value (have) and its desired value (want).
 type setting struct{ section, key, have, want string }
 
-// missingSettings returns the settings in which the configuration have differs from d.
+// missingSettings compares the agent's current configuration with d, and returns the settings that differ.
 func (d desiredConfig) missingSettings(have *config.Config) []setting {
 	r := have.Registry
 	if u, err := harbor.CleanURL(r.URL); err == nil {
@@ -121,6 +121,7 @@ func (s *Setup) writeConfig(settings []setting) error {
 		}
 	}
 
+	// Replace the file that a symbolic link points to, and not the link.
 	file, err := filepath.EvalSymlinks(s.agent.file)
 	if err != nil {
 		return err

@@ -233,6 +233,7 @@ func desiredConfigOf(opts Options, url string, a agent) (want desiredConfig, err
 	passwordFile := have.Registry.PasswordFile
 	hookSecretFile := have.Webhook.SecretFile
 	if opts.SecretsDir != "" {
+		// The user's directory overrides the files that the configuration names.
 		dir = opts.SecretsDir
 		passwordFile = ""
 		hookSecretFile = ""
@@ -303,7 +304,7 @@ func (s *Setup) Run(ctx context.Context, h Harbor, fabric Fabric) (report *view.
 
 	// A failure with the robots of pull accounts does not stop the other steps. It is reported after them.
 	pullsErr := s.setUpPullRobots(ctx)
-	s.wakeAgent(acct)
+	s.wakeAgent(acct) // a running agent now reads its rights and the robots again
 	s.setUpProjects(ctx)
 	err = s.connectAgent(ctx)
 	if pullsErr != nil {

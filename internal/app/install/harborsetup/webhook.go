@@ -38,6 +38,7 @@ func (s *Setup) setUpHookSecret(ctx context.Context, projects []harbor.Project) 
 	if path := s.agent.config.Webhook.SecretFile; path != "" {
 		agentFile = readSecret(path)
 	}
+	// A file that this user may not read does not stop the setup, since Harbor may have the secret, too.
 	if agentFile.err != nil && !errors.Is(agentFile.err, fs.ErrPermission) {
 		return "", agentFile.err
 	}
@@ -123,6 +124,7 @@ func hookAddress(cfg *config.Config, harborURL string) string {
 		if !isLoopbackURL(harborURL) {
 			return ""
 		}
+		// Harbor is on this machine. Use the loopback address on which the agent really listens.
 		if isLoopbackHost(listenHost) {
 			host = listenHost
 		}

@@ -150,7 +150,8 @@ func (j *Joiner) dropOldLog() error {
 	// startedFile shows that the agent has run before. Remove it, or the agent would report the empty data
 	// directory as lost data.
 	startedFile := filepath.Join(j.Dir, "started-"+j.Name)
-	// The log is removed last, so that a start after a crash repeats these steps.
+	// The peers file has the known addresses of the old members. The log is removed last, so that the next call
+	// still finds it after a crash, and repeats these steps.
 	return errors.Join(
 		os.RemoveAll(startedFile),
 		os.RemoveAll(filepath.Join(j.Dir, "peers-"+j.Name+".json")),

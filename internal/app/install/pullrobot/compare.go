@@ -68,8 +68,8 @@ func (h Harbor) SplitName(login string) (owner, short string, ok bool) {
 	return parts[1], parts[2], true
 }
 
-// IsOriginal reports whether a robot was made by hand at headquarters. Such a robot belongs to the pull
-// account of the same name, even if that account is not valid at headquarters. It returns false if r is nil.
+// IsOriginal reports whether a robot was made by hand at headquarters, the group without a parent. Such a robot
+// belongs to the pull account of the same name, even if that account is not valid at headquarters. r may be nil.
 func (s Site) IsOriginal(r *harbor.Robot) bool {
 	if r == nil {
 		return false
@@ -166,7 +166,7 @@ func (s Site) stateWithoutRobot(name string, h Harbor) problem.RobotState {
 // compareRobot returns how a robot differs from the pull account of the same name, or "" if they agree. For
 // the state RobotTooNarrow, it also returns a project that the robot lacks.
 func (s Site) compareRobot(robot *harbor.Robot, h Harbor) (_ problem.RobotState, missingProject string) {
-	account := s.Account(robot.Name)
+	account := s.Account(robot.Name) // nil if the account is revoked
 	_, marked := MarkOf(robot)
 
 	// If the account is revoked or is not valid here, the only question is whether the robot still works

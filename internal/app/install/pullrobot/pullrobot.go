@@ -41,7 +41,8 @@ const (
 type Mark struct {
 	// Group is the group for which the robot was set up.
 	Group string
-	// Secret is when headquarters got the secret that the robot has. It is zero until the robot has one.
+	// Secret identifies the robot's secret by the time at which headquarters got it. It is zero until the robot
+	// has a secret.
 	Secret time.Time
 }
 
@@ -159,7 +160,7 @@ func (s Site) EndReason(r *harbor.Robot) string {
 	switch {
 	case slices.Contains(s.Revoked, r.Name):
 		return "its pull account is revoked"
-	case !marked || account == nil:
+	case !marked || account == nil: // the cases below only apply to a robot that "harbor setup" manages
 		return ""
 	case !pull.ValidAt(account, s.Group):
 		return "its pull account is not valid at " + s.Group
@@ -232,7 +233,7 @@ func (s Site) FullChecksum() uint32 {
 }
 
 // IsProjectRobot reports whether a login names a robot that belongs to a single project, and not to the whole
-// Harbor.
+// Harbor. Such a login ends with "project+name".
 func IsProjectRobot(login string) bool { return strings.Contains(login, "+") }
 
 // MayBelongTo reports whether a login can name a robot of the given project, whatever Harbor's prefix is.

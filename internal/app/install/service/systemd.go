@@ -86,8 +86,8 @@ func (s *Systemd) StartCommand() (command string, ready bool) {
 }
 
 // Install prepares the service, but does not start it. It creates the agent's Unix user, makes that user the
-// owner of dir, the directory of the configuration, and installs the unit. It also lets the agent write to
-// dataDirs, where empty strings are ignored.
+// owner of the configuration's directory dir, and installs the unit. It also lets the agent write to dataDirs.
+// It ignores empty strings in dataDirs, and may overwrite the slice.
 func (s *Systemd) Install(ctx context.Context, dir string, dataDirs ...string) error {
 	if _, err := user.Lookup(serviceUser); err != nil {
 		err := runCommand(ctx, "useradd", "--system", "--user-group", "--home-dir", DataDir, "--no-create-home",
@@ -174,7 +174,8 @@ func (s *Systemd) allowWrites(dirs []string) error {
 	}
 	text += "\n"
 
-	// Add the settings that make hidden directories visible, each only once.
+	// The unit's sandbox hides some directories from the agent. Add the settings that make them visible, each
+	// only once.
 	added := map[string]bool{}
 	for _, dir := range dirs {
 		setting := unhideSetting(dir)

@@ -11,9 +11,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// These are examples of the tags that fanout adds. The checks match them against the patterns of rules.
+// These are examples of the tags that fanout adds: a pin publishes an image by its digest, a hold protects an
+// image from garbage collection, and a marker reveals a wiped registry. The checks match the examples against
+// the patterns of rules.
 var (
-	pinPrefix = catalog.PinRef("", "").Tag
+	pinPrefix = catalog.PinRef("", "").Tag // without a digest, only the prefix of the tag remains
 	pinTag    = pinPrefix + strings.Repeat("0a", 32)
 	holdTag   = registry.HoldPrefix + strings.Repeat("0a", 6)
 	markerTag = "site-" + strings.Repeat("0a", 8)
@@ -22,8 +24,9 @@ var (
 // repoChecker checks one repository at a site against the rules that apply to it. A check that finds no
 // problem returns the zero Finding.
 //
-// Most checks compare how many images Harbor's rules retain (retainedCount) with how many the site must have.
-// That depends on two keys of the agent's configuration:
+// Harbor deletes each image that no retention rule retains, so one more rule can only save images. Most checks
+// compare how many images the rules retain (retainedCount) with how many the site must have. The second number
+// depends on two keys of the agent's configuration:
 //   - subscribe.keep is the number of newest images that the site keeps of a repository. 0 means all of them.
 //   - drift.deleted is the agent's reaction when a tag is deleted in its registry: it delivers the image again,
 //     which is the default, or it only reports that ("report"), or it allows it ("accept").
@@ -35,7 +38,7 @@ type repoChecker struct {
 
 // runChecks returns the results of all checks, including zero Findings.
 func (c repoChecker) runChecks() []Finding {
-	if c.Own {
+	if c.Own { // one of fanout's own repositories
 		return c.checkOwnRepository()
 	}
 	return []Finding{
@@ -51,9 +54,8 @@ func (c repoChecker) runChecks() []Finding {
 	}
 }
 
-// retainedCount returns a number n, such that an image with the given tags is safe from retention as long as
-// it is one of the n newest images. It returns unlimited if the image is always safe, and 0 if no rule is sure
-// to retain it.
+// retainedCount returns how many of the newest images the rules retain, for images with the given tags. It
+// returns unlimited if such an image is always safe, and 0 if no rule is sure to retain it.
 //
 // For example, a rule that retains the 10 most recently pushed artifacts gives 10. It gives only 5 if it also
 // selects an SBOM of each image. A rule that retains by age or by pulls gives 0.
@@ -380,7 +382,7 @@ func (c repoChecker) checkOwnTagsImmutable() Finding {
 }
 
 // checkUserTagsImmutable finds a rule for immutable tags that prevents the agent from moving or deleting the
-// users' tags.
+// users' tags. A blocked move is reported first. If there is none, checkDeletionsBlocked decides.
 func (c repoChecker) checkUserTagsImmutable() Finding {
 	// The agent moves tags at every site below headquarters, and at headquarters only in staged repositories.
 	// In the other repositories of headquarters, the rule only refuses the user's own push, which is no

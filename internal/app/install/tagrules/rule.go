@@ -58,7 +58,7 @@ type selector struct {
 // rulesFor returns the enabled rules that apply to a repository, which is named without its project.
 func rulesFor(all []harbor.TagRule, repository string) (rules []rule) {
 	for _, r := range all {
-		amount, _ := r.Params[r.Template].(float64)
+		amount, _ := r.Params[r.Template].(float64) // 0 for a template without a parameter
 		parsed := rule{
 			template:     r.Template,
 			amount:       int(amount),
@@ -92,7 +92,7 @@ func selectsUntagged(tags []harbor.Selector) bool {
 	if len(tags) == 0 {
 		return true
 	}
-	// Extras is a JSON object with the state of the checkbox.
+	// Extras is a JSON object with the state of the checkbox. A Harbor without the checkbox sends no such object.
 	var extras struct{ Untagged bool }
 	if err := json.Unmarshal([]byte(tags[0].Extras), &extras); err != nil {
 		return true
@@ -115,7 +115,7 @@ func (s selector) selects(name string) bool {
 // the first character of a class such as [ab].
 var wildcard = regexp.MustCompile(`\{([^{},]*)[^{}]*\}|\[(\w)[^]]*\]|\*+|\?`)
 
-// example returns a name that the selector is likely to select.
+// example returns a name that the selector is likely to select, such as "web-1" for "{web,api}-*".
 func (s selector) example() string {
 	if s.excludes {
 		return "other"
