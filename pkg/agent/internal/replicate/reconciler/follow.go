@@ -49,7 +49,9 @@ type OwnRecords interface {
 //   - It queues the ref, and makes it pending, so that the site reports it as not delivered (QueueRecord).
 //   - It defers the record while the queue is full, and returns to its repository later (queueOrDefer).
 //
-// A group "keeps" the tags that its subscription selects. A tombstone is the record of a deleted tag.
+// A group "keeps" the tags that its subscription selects. A tombstone is the record of a deleted tag. A
+// referrer is a manifest that belongs to an image, such as a signature. The sweep is the periodic comparison of
+// the whole registry with the catalog.
 type Follower struct {
 	Config  *config.Config
 	Env     *env.Env
@@ -75,8 +77,9 @@ type Follower struct {
 	Events *telemetry.Events
 	Logger *slog.Logger
 
-	// sweepCoversUpTo decides who looks for new referrers of a record that this site has published. For
-	// records up to this revision, the sweep does. For later records, QueueRecord queues the ref if necessary.
+	// sweepCoversUpTo is a revision that divides the records that this site has published. The sweep looks for
+	// new referrers of the records up to this revision. QueueRecord treats later records as just published, and
+	// queues their refs if a referrer may be new.
 	sweepCoversUpTo uint64
 	// lastBookmark is the last bookmark that this process has stored.
 	lastBookmark bookmark
@@ -124,9 +127,9 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 	clusters := clusterWatch{}
 	defer clusters.worker.Wait()
 
-	// If the catalog is incomplete now, request another sweep when it is complete. The first sweep checks only
-	// the records that the catalog has now, and the store may wrongly claim that the later records were
-	// delivered.
+	// The store may list a record as delivered although the registry has changed since, and only a sweep notices
+	// that. The first sweep sees only the records that the catalog has now. So if the catalog is incomplete,
+	// request another sweep when it is complete.
 	needsLateSweep := f.SweptBefore() && !desired.IsComplete(f.Desired.Catalog())
 
 	for first := true; ; first = false {
@@ -198,10 +201,12 @@ func (f *Follower) rewindOnChange(cursor *catalogCursor, snap *catalog.Snapshot)
 		cursor.handled = 0
 	}
 
+	// All records are about to be read. Only the most recent ones may count as just published.
 	if cursor.handled == 0 {
 		f.sweepCoversUpTo = max(f.sweepCoversUpTo, f.Desired.BeforeRecent(snap))
 	}
-	// Tags are put oldest first, so they must wait until all older records are pending.
+	// Tags are put oldest first, and older records may still be unread. So all tags wait until advance has read
+	// the records and called SetReached.
 	if cursor.handled == 0 || snap.Resyncing() != "" {
 		f.Refs.ExpectOlder()
 	}
@@ -295,6 +300,7 @@ const recentRecordAge = 10 * time.Minute
 func (f *Follower) queueOrDefer(snap *catalog.Snapshot, record *catalogv1.Record) {
 	ref := catalog.RefOf(record)
 	if refs.BasePriority(record, f.Env.Now()) != transferv1.Priority_PRIORITY_BACKLOG {
+		// The record is urgent, so it may overtake deferred records.
 		f.QueueRecord(snap, record)
 		f.Refs.NoteOutOfTurn(record.GetRevision())
 		return
@@ -350,7 +356,7 @@ func (f *Follower) QueueKept(snap *catalog.Snapshot, changedRepos map[string]boo
 				continue
 			}
 			if ref := catalog.RefOf(record); !f.Desired.KeepsIn(snap, ref) {
-				f.Refs.ReviewKept(ref)
+				f.Refs.ReviewKept(ref) // may end or demote a running delivery of the displaced tag
 			}
 			if snap.EpochOf(record) != "" {
 				f.queueOrDefer(snap, record)
@@ -361,19 +367,22 @@ func (f *Follower) QueueKept(snap *catalog.Snapshot, changedRepos map[string]boo
 
 // QueueRecord makes the ref of a record pending and queues it, unless this site has delivered that record or
 // does not need it. It reads only the store, not the registry.
+//
+// Refs has the state that the site reports: Want makes a ref pending, and Dismiss makes it synced. Queue gives
+// the ref to a worker: Add does only that, and Renew also resets the ref's backoff.
 func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record) {
 	f.Refs.NoteFirstRecord(snap)
 	if f.Config.Headquarters() { // Only headquarters needs this time, to decide the order of pushes.
 		f.Refs.NoteSeen(record)
 	}
-	f.Refs.Supersede(record)
+	f.Refs.Supersede(record) // may end the delivery of the ref's previous record
 	if !catalog.Tombstone(record) {
 		// Reserve the repository's name in the registry, unless another repository already has that name.
 		f.Names.Claim(record.GetRepository())
 	}
 
 	ref := catalog.RefOf(record)
-	wanted := f.Desired.Project(record)
+	wanted := f.Desired.Project(record) // the record as it applies to this site's group
 
 	// A record that this site has just published counts as delivered only when the publish has stored its result.
 	isOwn := f.Config.Headquarters() && wanted.GetOrigin() == f.Config.Site
@@ -387,9 +396,10 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 	// the ref to a worker.
 	stored, err := f.Refs.Stored(ref)
 	isDelivered := stored.HasApplied(snap, wanted) && f.Refs.HasAhead(record) && stored.HasPlatforms(wanted, f.Desired.Platforms)
-	// An optional record has expired, and normally requires nothing. The exception is a record that gives this
-	// group no image, while the tag may exist here. The group may then have missed a rollback, so wanted is an
-	// ordinary deletion.
+
+	// catalog.Optional means that a record has expired, so that it normally requires nothing. But if the record
+	// gives this group no image, wanted is an ordinary deletion. If the tag may then still exist here, the group
+	// may have missed a rollback, and the deletion must be carried out.
 	mayHaveMissedRollback := stored.TagMayExist() && !catalog.Optional(wanted)
 	switch {
 	case stored.Base == "" && f.Refs.HadImage(record, stored):
@@ -398,7 +408,7 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 		f.Refs.Want(ref, wanted.GetRevision())
 		f.Queue.Renew(queue.KeyOf(ref))
 	case catalog.Optional(record) && !mayHaveMissedRollback:
-		// The record has expired, so nothing is delivered. But a worker must settle what this site already has.
+		// The record has expired, so nothing is delivered. But a worker must check what this site already has.
 		f.Refs.CancelDelivery(ref)
 		if err != nil || f.expiredNeedsWorker(snap, ref, stored, isDelivered) {
 			f.Queue.Renew(queue.KeyOf(ref))
@@ -420,7 +430,7 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 	}
 }
 
-// expiredNeedsWorker reports whether a worker has something to settle for a ref whose record has expired.
+// expiredNeedsWorker reports whether a worker has something to do for a ref whose record has expired.
 func (f *Follower) expiredNeedsWorker(snap *catalog.Snapshot, ref catalog.Ref, stored refs.Stored, isDelivered bool) bool {
 	if f.Refs.Pending(ref) != nil {
 		return true

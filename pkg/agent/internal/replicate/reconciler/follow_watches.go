@@ -14,6 +14,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// Clusters, freezes and listed deletions change in the catalog without a new record. This file has a watch for
+// each of them. FollowCatalog calls update with every snapshot, and the watch acts on what has changed.
+
 // clusterWatch starts Follower.FollowClusters when the group gets its first cluster, and wakes it whenever the
 // clusters change.
 type clusterWatch struct {
@@ -73,7 +76,8 @@ type deletionWatch struct {
 	// lastRestore is the value of Snapshot.LastRestore when the deletions were last read. While it stays the
 	// same, no further restore was ordered.
 	lastRestore *catalogv1.Deletion
-	// queuedRestores has the deletions whose refs were already queued for a restore.
+	// queuedRestores has the deletions whose refs were already queued for a restore. The deletions are compared
+	// by pointer, so a ref is queued again if the catalog has replaced its deletion.
 	queuedRestores map[catalog.Ref]*catalogv1.Deletion
 }
 

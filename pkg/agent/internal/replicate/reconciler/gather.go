@@ -54,8 +54,8 @@ type refFacts struct {
 	wanted *catalogv1.Record
 	// state is what this site has stored about its last action for the ref.
 	state refs.Stored
-	// isUnconfirmed is true if state is from before the registry was wiped or restored, and the record has not changed
-	// since.
+	// isUnconfirmed is true if state was stored before the registry was wiped or restored, and is for the
+	// current revision of the record.
 	isUnconfirmed bool
 
 	// observed is the digest that the registry serves for the tag. It is empty if the tag is missing.
@@ -153,16 +153,16 @@ func (r *Reconciler) gatherSharing(facts *refFacts, snap *catalog.Snapshot) {
 func (r *Reconciler) gatherSubscription(facts *refFacts, snap *catalog.Snapshot) {
 	facts.Unkept = facts.wanted != nil && !facts.wanted.GetDeleted() && !r.Desired.KeepsIn(snap, facts.ref)
 
-	// A new agent in a frozen group treats the tags that the group had as kept. It then adopts them, so that
-	// it can remove them after the freeze.
+	// A new agent in a frozen group treats the tags that the group had as kept. It then adopts them, which
+	// stores them as delivered, so that it can remove them after the freeze.
 	adoptable := !facts.state.Known && facts.observed == catalog.TagDigest(facts.wanted)
 	if facts.Unkept && adoptable && r.Refs.HadImage(facts.record, facts.state) {
 		facts.Unkept = false
 	}
 
-	// A restore of headquarters may have lost the revision that this site delivered, which makes
-	// facts.BaseRevision 0. But this site has put the tag, and may therefore remove it. So set the revision to
-	// 1: any value above 0 means that this site has put the tag.
+	// facts.BaseRevision is 0 if a restore of headquarters has lost the revision that this site delivered. The
+	// stored state still shows that this site has put the tag, so the site may remove it. Any revision above 0
+	// tells that to reconcile.Decide.
 	isFromLostRecord := facts.BaseRevision == 0 && facts.state.BaseRevision > 0
 	if facts.Unkept && isFromLostRecord && !facts.BaseIsNewer {
 		facts.BaseRevision = 1
@@ -252,14 +252,17 @@ func (r *Reconciler) answer(ctx context.Context, facts *refFacts, question recon
 	return false, fmt.Errorf("unknown question %d about %s", question, facts.ref)
 }
 
-// predatesTarget reports whether the image under a tag was pushed before the record's image, so that it must
-// have come back with a backup. The registry's time of the push must be before two other times: the push of
-// the record, and when this site saw the record's image in the registry. They come from different clocks, so
-// both must agree.
+// predatesTarget reports whether the image under a tag was pushed before the record's image. Such an image must
+// have come back with a backup. The registry's time of the push is compared with two times:
+//
+//   - when the record's image was pushed (catalog.OrderedAt)
+//   - when this site saw the record's image in the registry (state.At)
+//
+// These times come from different clocks, so the push must be before both.
 func (r *Reconciler) predatesTarget(ctx context.Context, facts *refFacts) (bool, error) {
 	if r.Refs.NotifiedSince(facts.ref, facts.observed, facts.state.At) {
-		// Answer "no" if there are two signs of a real push: it was notified, which a restore is not, and the
-		// image that it replaced is still in the repository. An early time then only means that the registry's
+		// The registry has sent a notification, which it does not do for a restore. If the record's image is
+		// also still in the repository, the push was real. An early time then only means that the registry's
 		// clock is behind.
 		if has, err := r.answer(ctx, facts, reconcile.HasTarget); has || err != nil {
 			return false, err
@@ -287,9 +290,9 @@ func HasManifest(ctx context.Context, r Registry, repo, digest string) (bool, er
 	return served != "", err
 }
 
-// servesNewer reports whether the registry still serves an image that was published from it after the record
-// of a ref. If so, it was not restored from a backup since that record. This check is for the shadow mode,
-// where there is no marker to reveal a restore. It examines only the first few of the later records.
+// servesNewer reports whether the registry serves an image that this site has published later than the record in
+// facts. If so, the registry was not restored to a state from before that record. The check is for the shadow
+// mode, in which the agent writes no marker that would reveal a restore. It tries only the first few later records.
 func (r *Reconciler) servesNewer(ctx context.Context, facts *refFacts) (bool, error) {
 	const (
 		maxRequests = 3

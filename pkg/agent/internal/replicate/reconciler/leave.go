@@ -34,9 +34,12 @@ func (r *Reconciler) leaveDifferent(facts *refFacts, state, reason string, cause
 	})
 }
 
-// leaveUnread handles the error err of a request for a tag, and returns the error for the worker. A closed
-// repository (see local.IsClosed), such as one in a proxy cache, can have no content. There the error is
-// ignored, unless the site should have the image.
+// leaveUnread handles a tag that could not be read, because the request has failed with err. It returns err, or
+// nil if the failure does not matter.
+//
+// The failure can be ignored only in a closed repository (see local.IsClosed), such as one in a proxy cache. Such
+// a repository can have no content, so there is nothing to publish. It is a problem only if the site should have
+// the image.
 func (r *Reconciler) leaveUnread(facts *refFacts, err error) error {
 	if !local.IsClosed(err) {
 		r.Publisher.NoteUnread(facts.ref, facts.wanted, facts.state, err)
@@ -45,8 +48,8 @@ func (r *Reconciler) leaveUnread(facts *refFacts, err error) error {
 
 	r.Refs.EndPublish(facts.ref, catalog.TagDigest(facts.wanted))
 
-	// Return the error only if this site should have the image. That is not so for a tag that was published
-	// from this closed repository, which only an earlier version of the agent can have done.
+	// An earlier version of the agent may have published the tag from this closed repository. The site need not
+	// have the image of such a tag.
 	publishedHere := r.Config.Headquarters() && facts.wanted.GetOrigin() == r.Config.Site
 	hasUnexpiredImage := facts.wanted != nil && !facts.wanted.GetDeleted() && !catalog.Optional(facts.wanted)
 	if hasUnexpiredImage && !publishedHere && r.Desired.Keeps(facts.ref) {
@@ -59,7 +62,8 @@ func (r *Reconciler) leaveUnread(facts *refFacts, err error) error {
 // reportDrift reports a tag that differs from its record, and leaves it as it is.
 func (r *Reconciler) reportDrift(ctx context.Context, facts *refFacts, verdict reconcile.Verdict) error {
 	if facts.observed == "" && facts.Deletion != nil {
-		// The tag is missing, and its deletion is still listed although it is no longer propagated.
+		// The catalog still lists the tag as deleted at this site. The verdict is no longer to propagate that
+		// deletion, so the entry is outdated.
 		return r.Publisher.EndDeletion(ctx, facts.wanted)
 	}
 
@@ -165,7 +169,7 @@ func (r *Reconciler) leaveEqual(ctx context.Context, facts *refFacts) error {
 		}
 	}
 
-	// The referrers are compared, unless the sweep has already seen that they have not changed.
+	// queue.Swept means that the sweep has seen no change of the referrers, so they need no comparison.
 	hasImage := facts.wanted != nil && !facts.wanted.GetDeleted()
 	servesImage := hasImage && facts.observed == facts.wanted.GetTarget().GetDigest()
 	if facts.why != queue.Swept && servesImage {

@@ -46,7 +46,7 @@ type Missing struct {
 }
 
 // Run starts a search when a push has failed because its repository is missing, and repeats it until no
-// repository is missing. It returns when ctx ends.
+// repository is missing. Explainer.Missing.Found signals such a push. Run returns when ctx ends.
 func (m *Missing) Run(ctx context.Context) {
 	for {
 		if len(m.Explainer.Missing.All()) == 0 {
@@ -95,7 +95,7 @@ func (m *Missing) Search(ctx context.Context) {
 			return nil
 		})
 	}
-	_ = g.Wait()
+	_ = g.Wait() // the tests return no errors
 
 	missing := map[string]bool{}
 	for i, repo := range repos {

@@ -57,8 +57,8 @@ func (m *Monitor) Run(ctx context.Context) {
 			return
 		}
 
-		// A rate limit is no outage, since the registry still answers. Each outage is followed by a sweep,
-		// which would use up the new allowance.
+		// A rate limit is no outage, since the registry still answers. Besides, the sweep that follows an
+		// outage would run into the limit again.
 		if errors.Is(err, registry.ErrTooMany) {
 			err = nil
 		}
@@ -75,8 +75,8 @@ func (m *Monitor) Run(ctx context.Context) {
 }
 
 // SetRegistryError notes the result of a check. When the registry answers again after an outage, it calls
-// OnRecovery. That retries failed work at once and starts a sweep, since notifications of the last pushes may
-// be lost, and the content may have changed.
+// OnRecovery, which retries failed work at once and starts a sweep. The sweep is needed because notifications
+// of the last pushes may be lost, and the content may have changed.
 func (m *Monitor) SetRegistryError(err error) {
 	before := m.Checks.Update(func(s *local.RegistryState) {
 		// Since is the start of an outage, so it stays the same while the outage lasts.

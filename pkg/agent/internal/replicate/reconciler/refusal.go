@@ -17,8 +17,10 @@ import (
 // does not count as delivered, even if its tag is correct.
 
 // checkPullable notes whether the registry allows pulls of the image under a tag that matches its record.
-// refusal is the error with which the registry has refused the tag itself, or nil. If a rule refuses the pull,
-// checkPullable stores the ref as unserved, and does not return the refusal.
+// refusal is the error with which the registry has refused the tag itself, or nil.
+//
+// If a rule refuses the pull, checkPullable stores the ref as "unserved", and does not return the refusal. The
+// worker reads it from Refs.Refusal when the rest of its work is done.
 func (r *Reconciler) checkPullable(ctx context.Context, facts *refFacts, refusal error) error {
 	servesRecord := facts.observed != "" && facts.observed == catalog.TagDigest(facts.wanted)
 	// The image need not be pullable in shadow mode, if the subscription does not keep it, or if it has
@@ -28,8 +30,8 @@ func (r *Reconciler) checkPullable(ctx context.Context, facts *refFacts, refusal
 		return r.Refs.ClearUnserved(facts.ref)
 	}
 
-	// The registry can also refuse single platforms of an index. Each platform costs a request, so a sweep checks them
-	// only when it also checks the referrers, or if the image was refused before.
+	// The registry can also refuse single platforms of an index. Each platform costs a request, so the quick
+	// check for a sweep (queue.Swept) skips them, unless the image was refused before.
 	if refusal == nil && desired.IsIndex(facts.wanted.GetTarget()) {
 		if facts.why != queue.Swept || r.Refs.Unserved(facts.ref) != "" {
 			refusal = r.Registry.CheckPlatforms(ctx, facts.ref, facts.observed)
@@ -72,7 +74,8 @@ func (r *Reconciler) refusalWait(key queue.Key, err error, failures int) time.Du
 		return shortWait
 	}
 
-	// All other refs share one rate of checks, so the wait grows with the number of waiting refs.
+	// All other refs together make about one check per queue.RefusalPause. So the wait is about the time that
+	// one round through all waiting refs takes.
 	roundTime := time.Duration(r.Queue.Waiting(queue.Recovery|queue.Timeout)) * queue.RefusalPause
 	return max(shortWait, r.Env.Between(roundTime/2, roundTime+roundTime/2))
 }
@@ -82,8 +85,9 @@ func (r *Reconciler) refusalWait(key queue.Key, err error, failures int) time.Du
 // failures:
 //
 //   - A push to headquarters waits for its scan or its signature (isPush).
-//   - The RefusedError has Waits set.
+//   - The tag has not been moved to the refused image yet, or a scan is running (RefusedError.Waits).
 func (r *Reporter) reportRefusedPull(ref catalog.Ref, failure refs.Failure) {
+	// A refused delivery has a RefusedError. Without one, refused keeps its zero value.
 	refused := new(causes.RefusedError)
 	isPush := !errors.As(failure.Err, &refused) && r.Config.Headquarters()
 

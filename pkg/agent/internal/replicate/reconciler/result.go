@@ -43,13 +43,12 @@ func (r *Reconciler) conclude(key queue.Key, err error) queue.Result {
 		return queue.Result{}
 	}
 
-	// The step waits for an event.
+	// A *refs.Wait is no failure: it names the event for which the step waits.
 	failures := r.Queue.Failures(key)
 	if waitErr, ok := errors.AsType[*refs.Wait](err); ok {
 		r.Refs.Await(key.Ref(), waitErr)
 		if waitErr.For == queue.Member {
-			// Poll for the other member's work. Failed only makes the queue count the attempt, so that the
-			// waits grow.
+			// Poll for the other member's work. Nothing has failed: Failed is set only to make the waits grow.
 			return queue.Result{Wait: waitErr.For, After: queue.Delay(r.Env, failures, memberPollInterval, 0), Failed: true}
 		}
 		return queue.Result{Wait: waitErr.For, After: waitErr.After}
@@ -81,8 +80,8 @@ func (r *Reconciler) concludeFailure(key queue.Key, err error, failures int) que
 	concernsWholeRegistry := registryEvents != 0
 	failure := refs.Failure{Err: err, Attempts: failures + 1, For: registryEvents}
 
-	// The ref can then wait long, since it is woken when the registry accepts work again. But a ref of a
-	// rollout keeps trying, since its failures decide whether its group has failed.
+	// If the whole registry refuses work, the ref can wait long, since it is woken when the registry accepts
+	// work again. But a ref of a rollout keeps trying, since its failures decide whether its group has failed.
 	if concernsWholeRegistry && r.priority(key) < transferv1.Priority_PRIORITY_ROLLOUT {
 		result.After += r.Env.Between(registryTimeout/2, registryTimeout)
 	}
@@ -92,7 +91,8 @@ func (r *Reconciler) concludeFailure(key queue.Key, err error, failures int) que
 		failure.For = queue.Recovery
 	}
 
-	// ErrChanged is normal, and is reported only if it persists.
+	// ErrChanged means that something has changed during the attempt. That is normal, and is reported only if it
+	// persists.
 	if !errors.Is(err, causes.ErrChanged) || failure.Attempts >= ChangedFailureThreshold {
 		r.Failed(key, failure, pause)
 	}

@@ -19,7 +19,8 @@ import (
 
 // reportInShadow reports what the agent would do with a tag if its repository were not in shadow mode.
 func (r *Reconciler) reportInShadow(ctx context.Context, facts *refFacts, decision reconcile.Decision) error {
-	// Forget means that the stored state is no longer valid. The state of a tag from before the agent stays.
+	// Forget means that the stored state is no longer valid. But keep the state of an old tag, which the registry
+	// had before the agent: its stored digest is needed to notice a push.
 	if decision.Forget && facts.state.Known && !facts.state.IsOld() {
 		if err := r.Refs.Forget(facts.ref); err != nil {
 			return err
@@ -73,6 +74,7 @@ func (r *Reconciler) leaveEqualInShadow(ctx context.Context, facts *refFacts) er
 		r.Refs.MarkServed(facts.wanted)
 	}
 
+	// Headquarters publishes new referrers, such as signatures, also in shadow mode.
 	servesImage := matchesRecord && facts.observed != ""
 	if r.Config.Headquarters() && !facts.Swept && servesImage {
 		if changed, _, err := r.Publisher.PublishReferrers(ctx, facts.ref, facts.wanted); changed || err != nil {

@@ -33,8 +33,8 @@ func (r *Reconciler) IsUpToDate(ref catalog.Ref, served string) (bool, error) {
 
 	r.gather(facts, served)
 	decision := reconcile.Decide(facts.Facts)
-	// Act carries out the verdict, and Watch reports it in shadow mode. Any other step needs a worker. So does
-	// a tag whose state is in doubt because the registry was wiped or restored.
+	// Only with the next step Act, or Watch in shadow mode, is decision.Action final. Any other step needs a
+	// worker. So does a tag whose state is in doubt because the registry was wiped or restored.
 	isFinal := decision.Next == reconcile.Act || decision.Next == reconcile.Watch
 	if facts.Distrusted || facts.isUnconfirmed || !isFinal {
 		return false, nil
