@@ -68,7 +68,7 @@ type Push struct {
 }
 
 // TimeOf returns when the tag's current digest, observed, was pushed. It returns the zero time if p pushed
-// another digest. In that case there was a later push without a notification.
+// another digest, because the tag then had a later push without a notification.
 func (p Push) TimeOf(observed string) time.Time {
 	if p.Digest != "" && observed != "" && p.Digest != observed {
 		return time.Time{}
@@ -105,8 +105,9 @@ func (t *Table) withCorrectedTime(p *notedPush) *notedPush {
 		return nil
 	}
 
-	// Compute the time of arrival on the current wall clock from the elapsed monotonic time. The two clocks are
-	// never read at the same instant, so allow a second of difference.
+	// The notification arrived at the current time of day minus its age. The age comes from the monotonic clock,
+	// which is never set back. Round(0) strips the monotonic reading, so that times of day are compared. The two
+	// clocks are never read at the same instant, so allow a second of difference.
 	arrivedAt := t.deps.Env.Now().Round(0).Add(-time.Since(p.notifiedAt))
 	if p.At.Sub(arrivedAt) <= time.Second {
 		return p
@@ -117,8 +118,11 @@ func (t *Table) withCorrectedTime(p *notedPush) *notedPush {
 	return &corrected
 }
 
-// NotePush notes the notification of a push. It becomes the ref's last push, unless a later push is already
-// known.
+// NotePush notes the notification of a push. Notifications can arrive out of order, so a ref has three notes:
+//
+//   - lastPush is the push with the latest push time.
+//   - clientPush is the same, but leaves out the puts of this agent.
+//   - lastNotified is the push whose notification arrived last.
 func (t *Table) NotePush(ref catalog.Ref, p Push) {
 	t.editNote(t.pushNotes, ref, func(e *entry) {
 		t.correctPushTimes(e)

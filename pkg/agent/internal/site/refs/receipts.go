@@ -97,10 +97,11 @@ func SendersBySize(sent map[string]int64) []string {
 	})
 }
 
-// receiptToKeep chooses between the stored receipt of a tag and that of a later delivery of digest. Both may
-// be nil.
+// receiptToKeep chooses between the stored receipt of a tag and the receipt of a later delivery of digest. Both
+// may be nil.
 //
-// For the same image, it keeps the receipt of the delivery that brought the image itself.
+// An image can be delivered several times, for example again when it gets a signature. The receipt should then
+// describe the delivery that brought the image itself, so the larger delivery wins.
 func receiptToKeep(old, later *store.Receipt, digest string) *store.Receipt {
 	if old == nil || old.Digest != digest {
 		return later

@@ -14,8 +14,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// unservedKeyPrefix starts the store's keys for unserved refs. They are stored because a restart would
-// otherwise report them as delivered until a sweep checks them.
+// unservedKeyPrefix starts the store's keys for unserved refs. Without these stored notes, a restarted agent
+// would report such refs as delivered until a sweep checks them.
 const unservedKeyPrefix = "unserved/"
 
 // unserved is the note that a tag matches its record, but that the registry was not seen to serve the image to
@@ -92,8 +92,8 @@ func (t *Table) Refusal(ref catalog.Ref) error {
 	return nil
 }
 
-// loadUnserved restores the notes that an earlier process has stored, and queues their refs with a pause
-// between each two. It ignores notes that it can't parse.
+// loadUnserved restores the notes that an earlier process has stored, and ignores those that it can't parse. It
+// queues the refs with growing delays, so that the workers do not ask the registry about all of them at once.
 func (t *Table) loadUnserved() error {
 	stored, err := t.deps.Store.Values(unservedKeyPrefix)
 
@@ -109,7 +109,8 @@ func (t *Table) loadUnserved() error {
 	return err
 }
 
-// refusedState returns the state of a ref whose pull a rule of the registry refuses. onlyWaits is as for Refuse.
+// refusedState returns the state of a ref for which the registry refuses pulls. onlyWaits means that the
+// refusal does not count as a failure.
 func (t *Table) refusedState(ref catalog.Ref, onlyWaits bool) string {
 	record, wanted := t.deps.Desired.Record(ref)
 	waitsForWave := desired.HeldReason(record, wanted) != nil && causes.Held(record).GetCause() == cause.HeldByWave
@@ -128,8 +129,9 @@ func (t *Table) refusedState(ref catalog.Ref, onlyWaits bool) string {
 	return Failed
 }
 
-// Refuse is like Fail, for an image whose pull a rule of the registry refuses. The ref becomes Failed, unless it waits
-// for a wave, or onlyWaits is true. onlyWaits means that the caller does not count the refusal as a failure.
+// Refuse is like Fail, for an image that a rule of the registry keeps clients from pulling. The ref becomes
+// Failed, unless it waits for a wave of a rollout, or onlyWaits is true. onlyWaits means that the caller does not
+// count the refusal as a failure.
 func (t *Table) Refuse(ref catalog.Ref, failure Failure, onlyWaits bool) {
 	state := t.refusedState(ref, onlyWaits)
 

@@ -140,7 +140,7 @@ func (t *Table) Interrupt(ref catalog.Ref) {
 	t.deps.Queue.Add(queue.KeyOf(ref))
 }
 
-// interrupt ends the delivery of the entry, unless that is putting the tag right now.
+// interrupt ends the entry's delivery, unless the delivery is putting its tag right now. See WhilePutting.
 func (e *entry) interrupt() {
 	if !e.isPuttingTag {
 		e.cancelDelivery()
@@ -157,7 +157,7 @@ func (e *entry) cancelDelivery() {
 }
 
 // Supersede is called when a new record of a ref arrives. It ends the delivery of an earlier record, if the
-// new record must not wait for that delivery.
+// new record must not wait for that delivery. reconcile.Successor.Interrupts has the rule.
 func (t *Table) Supersede(record *catalogv1.Record) {
 	ref := catalog.RefOf(record)
 	delivery := t.get(ref).delivery
@@ -240,7 +240,8 @@ func (t *Table) applySuccessor(ref catalog.Ref, delivery *activeDelivery, succes
 }
 
 // hasFasterCompetitor reports whether another delivery to the same repository will finish first. The other
-// delivery counts only if its image is newer, or if it is marked as replaced.
+// delivery counts only if its image is newer, or if it is marked as replaced. A replaced delivery competes for
+// the one place that ReviewKept allows in each repository.
 func (t *Table) hasFasterCompetitor(ref catalog.Ref, delivery *activeDelivery) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

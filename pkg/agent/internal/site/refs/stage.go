@@ -50,7 +50,8 @@ const (
 	InUse
 )
 
-// NeedsHold reports whether an image in this stage must be held.
+// NeedsHold reports whether an image in this stage must be held. It relies on the order of the constants: all
+// stages from Disputed upwards have a hold.
 func (s Stage) NeedsHold() bool { return s.IsUndoable() || s >= Disputed }
 
 // IsUndoable reports whether an image in this stage is held only so that its deletion can be undone.
@@ -196,9 +197,9 @@ func (t *Table) stageByRecord(snap *catalog.Snapshot, record *catalogv1.Record, 
 			return Staged, nil // this registry has deleted the tag, but the record must not expire
 		}
 
-		// The image is staged unless the tag already points to it, and no rollout or freeze can change that.
-		// st.Base is the digest that this site has delivered last. A record has releases if it has staged or
-		// promoted images.
+		// The image is staged in two cases: the tag does not point to it yet, or a rollout or a freeze may still
+		// move the tag. st.Base is the digest that this site has delivered last. A record has releases if it has
+		// staged or promoted images.
 		st, err := t.Stored(ref)
 		pending := t.Pending(ref)
 		isDeliveredAgain := pending != nil && !isLeftAsIs(pending.GetState()) && pending.GetDigest() != digest
@@ -224,7 +225,8 @@ func (t *Table) stageByRecord(snap *catalog.Snapshot, record *catalogv1.Record, 
 	return Wanted, nil
 }
 
-// stageIfNotKept returns the stage that a record gives to an image that the group does not keep.
+// stageIfNotKept returns the stage that a record gives to an image that the group does not keep. The stage is
+// Purged, Undoable or Unwanted.
 func (t *Table) stageIfNotKept(snap *catalog.Snapshot, record *catalogv1.Record, digest string) Stage {
 	if catalog.Purges(record, digest) {
 		return Purged

@@ -99,7 +99,8 @@ func (t *Table) put(ref catalog.Ref, st store.RefState) error {
 	return t.deps.Store.PutRefState(ref.String(), st)
 }
 
-// Each calls yield for each ref that has a stored state, sorted by name, until yield returns false.
+// Each calls yield for each ref that has a stored state, sorted by name, until yield returns false. Unlike
+// EachOf, it includes the states that were stored under another registry name.
 func (t *Table) Each(yield func(catalog.Ref, Stored) bool) error {
 	return t.deps.Store.RefStates(func(id string, st store.RefState) bool {
 		return yield(parseRef(id), Stored{st, true})
@@ -279,8 +280,8 @@ func (t *Table) Confirm(ref catalog.Ref, st Stored, at time.Time) error {
 	return t.put(ref, st.RefState)
 }
 
-// Backdate sets the time of all states that are dated in the future to the given time. Such states were stored
-// while the clock was ahead. Without this, they would seem to be newer than a wipe or restore of the registry.
+// Backdate moves each state that is dated in the future back to the given time. Such states were stored while
+// the clock was ahead. They would otherwise seem to be newer than a wipe or restore of the registry.
 func (t *Table) Backdate(to time.Time) error {
 	var ids []string
 	err := t.Each(func(ref catalog.Ref, st Stored) bool {

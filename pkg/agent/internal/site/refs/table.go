@@ -112,7 +112,7 @@ type Table struct {
 	// first. See order.go.
 	order sorted.Set[*orderItem]
 	// movedTags are the pending tags, such as "main", that have moved to a new image since the last
-	// SetReached. That call lowers the rank of the builds that they pointed to before.
+	// SetReached. SetReached lowers the rank of the builds that these tags pointed to before.
 	movedTags []*orderItem
 	// expectsOlder means that older records may not be pending yet. See ExpectOlder.
 	expectsOlder bool
@@ -260,7 +260,7 @@ func (t *Table) editNote(notes lru.Cache[catalog.Ref, struct{}], ref catalog.Ref
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	// Adding a ref that is already in the cache would drop its note.
+	// Adding a ref that is already in the cache would count as an eviction, and so drop the ref's note.
 	if _, has := notes.Get(ref); !has {
 		notes.Add(ref, struct{}{})
 	}

@@ -66,8 +66,8 @@ func (u *unpublished) with(change func(*treev1.PendingRef)) *unpublished {
 }
 
 // BeginPublish notes that an attempt to publish a change begins, and makes the ref Unpublished. If the same
-// change is already noted, its earlier attempts still count. A new ref is not noted if maxNotes refs are
-// already unpublished.
+// change is already noted, its earlier attempts still count. To bound the memory, BeginPublish ignores a further
+// ref if maxNotes refs are already unpublished.
 func (t *Table) BeginPublish(ref catalog.Ref, change Change) {
 	now := time.Now()
 	if change.At.IsZero() {
@@ -105,7 +105,7 @@ func (t *Table) BeginPublish(ref catalog.Ref, change Change) {
 }
 
 // EndPublish notes that the tag of a ref has no unpublished change. digest is the digest that the tag should
-// point to. New referrers of that digest stay unpublished: see EndPublishReferrers.
+// point to. If the noted change is about new referrers of that digest, it stays until EndPublishReferrers.
 func (t *Table) EndPublish(ref catalog.Ref, digest string) {
 	t.edit(ref, func(e *entry) {
 		if e.unpublished == nil {
@@ -146,7 +146,7 @@ func (t *Table) NextWork(ref catalog.Ref) *treev1.PendingRef {
 }
 
 // AllUnpublished returns the unpublished changes, with keys of the form "repository:tag". It leaves out
-// changes whose first attempt has only just begun.
+// changes whose first attempt has run for less than publishGrace.
 func (t *Table) AllUnpublished() map[string]*treev1.PendingRef {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -30,7 +30,7 @@ import (
 // that the configuration names, but writes nothing and connects to nothing. If anyTime is true, it accepts a
 // certificate that has expired or is not valid yet.
 func Check(cfg *config.Config, anyTime bool) error {
-	// Only the errors matter here, so the arguments that only a running agent has are nil.
+	// Only the errors matter here. The nil arguments are parts of a running agent.
 	id, identityErr := LoadIdentity(nil, cfg, anyTime, nil)
 	_, certErr := LoadHTTPCert(cfg)
 	_, accessErr := LoadRegistryAccess(cfg, id, nil, slog.New(slog.DiscardHandler))
@@ -134,8 +134,8 @@ func checkPaths(cfg *config.Config) error {
 	return errors.Join(errs...)
 }
 
-// fileInPath returns the longest existing prefix of a path, if that prefix is not a directory. Otherwise it
-// returns "".
+// fileInPath returns the file that keeps path from being a directory, or "" if there is none. For example, it
+// returns /data for /data/fanout/store if /data is a regular file.
 func fileInPath(path string) string {
 	for path != "" {
 		if fi, err := os.Stat(path); err == nil {

@@ -79,6 +79,7 @@ func LoadRegistryAccess(
 			}
 		}
 
+		// A client certificate is optional, and the handshake does not verify it. certificateUser does.
 		result.TLS.ClientAuth = tls.RequestClientCert
 		result.Auth.Certificate = func(cs tls.ConnectionState, repository string, push bool) error {
 			user, err := certificateUser(id, cfg.Group, cs)
@@ -105,8 +106,10 @@ func LoadRegistryAccess(
 const openSinceKey = "registry-open"
 
 // RegistryOpenSince returns since when everybody can push to the embedded registry. That is the first start of
-// the agent at which a push needed no login. It returns the zero time if a push needs a login. It updates the
-// stored time when the configuration has changed.
+// the agent at which a push needed no login. It returns the zero time if a push needs a login.
+//
+// It also writes to the store: it saves the time when it first finds the registry open, and removes the time
+// when it finds that a login is needed again.
 func RegistryOpenSince(cfg *config.Config, s naming.Store) (since time.Time, err error) {
 	if err := s.ReadValue(openSinceKey, &since); err != nil {
 		return since, err

@@ -17,6 +17,8 @@ import (
 func NeedsRestart(active, cfg *config.Config) bool {
 	current := *active
 	next := *cfg
+
+	// Make the copies equal in the fields that do not count.
 	current.Limits.Download = next.Limits.Download
 	current.Limits.Upload = next.Limits.Upload
 	current.Faults = next.Faults

@@ -26,7 +26,7 @@ func chooseName(site, current string, others []*catalogv1.Member, results map[st
 		// configured are the values of registry.shared at those members.
 		configured []string
 		// votes has a score for each storage name. A member with that name adds 1 if it uses this registry,
-		// and subtracts 1 if it uses another.
+		// and subtracts 1 if it uses another. This member has already voted for its current name.
 		votes = map[string]int{current: 1}
 		// hasAbsentHolder is true if an absent member has the current name. A member is absent if it has not
 		// answered a probe.
@@ -71,14 +71,14 @@ func chooseName(site, current string, others []*catalogv1.Member, results map[st
 		return ""
 	case len(usable) > 0:
 		return slices.Min(usable)
-	case isAlone:
+	case isAlone: // an absent member has the current name, but that name is empty or has lost the vote
 		return ""
 	}
 	return newName(sharing, votes)
 }
 
 // newName derives a name from a set of sites, so that each of these sites computes the same name. The name is
-// not a key of taken.
+// not a key of taken: after a collision, newName hashes the name again.
 func newName(sites []string, taken map[string]int) string {
 	name := strings.Join(slices.Sorted(slices.Values(sites)), " ")
 	for {

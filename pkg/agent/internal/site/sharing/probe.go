@@ -76,8 +76,8 @@ func (d *Detector) writeAndAsk(ctx context.Context, members []*catalogv1.Member)
 	}
 	asking.Wait()
 
-	// Fail the probe if the blob is gone here, as after a garbage collection. Its absence at the other members
-	// would then prove nothing.
+	// Fail the probe if this registry has lost the blob, as after a garbage collection. A member that did not
+	// find the blob may then still share this registry.
 	_, err := d.Registry.StatBlob(ctx, registry.MarkerRepository, digest)
 	return results, err
 }

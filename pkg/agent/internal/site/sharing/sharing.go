@@ -90,9 +90,11 @@ type Detector struct {
 	writeErr error
 }
 
-// probeResult is the result of the last probe between this member and another one. The zero value has no
-// answer. Its probedAt is zero, which means that the member was never asked, until recordResult sets that
-// time.
+// probeResult is the result of the last probe between this member and another one. There are three cases:
+//
+//   - probedAt is zero: the other member was never asked. recordResult sets that time.
+//   - probedAt is set, and member is nil: the probe brought no answer.
+//   - member is set: isShared has the answer.
 type probeResult struct {
 	// member is the other member's description of itself. It is nil if that member did not answer.
 	member *adminv1.RegistryUser
@@ -188,6 +190,7 @@ func (d *Detector) Unknown() (sites []string, writeErr error) {
 // probes that got no answer, and stores the name of the storage. Call it only after the member has its
 // catalog.
 func (d *Detector) Run(ctx context.Context) {
+	// Each probe writes a blob. While that fails, the pause before the next write doubles.
 	var pause time.Duration
 	var nextWrite time.Time
 	for alive := true; alive; alive = wait.Sleep(ctx, pollInterval) {

@@ -183,8 +183,8 @@ func (d *Disk) bytesAhead(c *Claim) (bytes int64) {
 }
 
 // preempt revokes claims that c outranks until the missing bytes are free, and reports whether it has revoked
-// any. busySpool is the number of bytes that are in use in the spool. If these bytes and all revocable claims
-// together would not be enough, preempt revokes nothing.
+// any. busySpool is the number of bytes that are in use in the spool. They count as space that will become
+// free. If these bytes and all revocable claims together would not be enough, preempt revokes nothing.
 func (d *Disk) preempt(c *Claim, missing, busySpool int64) bool {
 	// Rank takes other locks, so it is called before d.mu is locked.
 	isOutranked := map[*Claim]bool{}

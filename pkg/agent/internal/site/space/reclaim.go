@@ -19,7 +19,8 @@ import (
 //
 // The "reserve" is the part of a disk that is kept free for the agent, and the "room" is the free space beyond
 // it. A "shortfall" is the number of bytes by which a claim does not fit. A "pull on demand" fetches an image
-// that the group does not keep into the spool, because a client has asked for it.
+// that the group does not keep into the spool, because a client has asked for it. A "plan" (reclaimPlan) says
+// how far to shrink the spool, and which untagged images to remove.
 
 const (
 	// shortGrace replaces the setting registry.gc.grace while space is short. It is long enough to cover the
@@ -275,7 +276,7 @@ func (d *Disk) FreeForAgent(ctx context.Context) {
 	// removes nothing else.
 	options := d.reclaimOptions()
 	options.Uploading = nil
-	_ = d.Registry.Reclaim(ctx, options)
+	_ = d.Registry.Reclaim(ctx, options) // hasEnough below measures the result
 
 	// Finally remove untagged content, except at headquarters, where it may be the only copy.
 	if hasEnough() || d.Config.Headquarters() {

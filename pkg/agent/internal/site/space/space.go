@@ -170,6 +170,7 @@ func (d *Disk) Check(bytes int64) error {
 // already have claims. They are stopped only if other programs have taken that space in the meantime.
 func (d *Disk) Admit(ctx context.Context, bytes int64, own bool) error {
 	if !own {
+		// An empty claim has no rank, so it revokes no other claim. It reserves nothing either.
 		return d.makeRoom(ctx, &Claim{}, func() int64 { return d.shortfall(min(bytes, unlimited)) })
 	}
 
