@@ -14,6 +14,7 @@ import (
 func compare(from, to Settings) (changes []*adminv1.SettingChange) {
 	before := from.Documents()
 	after := to.Documents()
+	const noText = "" // the text of a document before its creation, and after its deletion
 
 	for _, kind := range Kinds {
 		isOtherKind := func(d Document) bool { return d.Kind != kind }
@@ -29,7 +30,7 @@ func compare(from, to Settings) (changes []*adminv1.SettingChange) {
 				Kind:   kind,
 				Name:   d.Name,
 				Action: view.SettingCreated,
-				Lines:  diffLines("", d.Text),
+				Lines:  diffLines(noText, d.Text),
 			}
 			if at := indexOf(oldDocs, d); at >= 0 {
 				change.Action = view.SettingUnchanged
@@ -55,7 +56,7 @@ func compare(from, to Settings) (changes []*adminv1.SettingChange) {
 					Kind:   kind,
 					Name:   d.Name,
 					Action: view.SettingDeleted,
-					Lines:  diffLines(d.Text, ""),
+					Lines:  diffLines(d.Text, noText),
 				})
 			}
 		}
@@ -81,6 +82,7 @@ func diffLines(old, next string) []string {
 
 	lines := append(linesOnlyIn("- ", oldLines, newLines), linesOnlyIn("+ ", newLines, oldLines)...)
 	if len(lines) == 0 {
+		// At most the order differs. Compared with no other lines, every remaining line is returned.
 		lines = append(linesOnlyIn("- ", oldLines, nil), linesOnlyIn("+ ", newLines, nil)...)
 	}
 	return lines

@@ -84,8 +84,8 @@ func (a agent) editConfig(settings []setting) (text string, removed []string, er
 	if a.config.Registry.Type == "embedded" {
 		for _, key := range embeddedKeys {
 			before := text
-			// An empty value removes the key.
-			if text, err = yamledit.Set(text, "registry", key, ""); err != nil {
+			const removeKey = ""
+			if text, err = yamledit.Set(text, "registry", key, removeKey); err != nil {
 				return "", nil, err
 			}
 			if text != before {

@@ -199,7 +199,7 @@ func harborURL(given string, a agent) (string, error) {
 
 	url, err := harbor.CleanURL(cmp.Or(given, a.config.Registry.URL))
 	if err != nil {
-		return "", usageError(err.Error(), "")
+		return "", usageError(err.Error(), "" /* hint */)
 	}
 	return url, nil
 }

@@ -69,7 +69,8 @@ func (l Layout) sourcesOf(a *catalogv1.PullAccount, project string) []string {
 // harbor.AllProjects.
 func (l Layout) Allows(a *catalogv1.PullAccount, project string) bool {
 	whole, _ := wholeProjects(a)
-	if slices.Contains(whole, "*") {
+	allowsEverything := slices.Contains(whole, "*")
+	if allowsEverything {
 		return true
 	}
 	if project == harbor.AllProjects {
@@ -77,7 +78,7 @@ func (l Layout) Allows(a *catalogv1.PullAccount, project string) bool {
 	}
 
 	sources := l.sourcesOf(a, project)
-	isForbidden := func(p string) bool { return !catalog.MatchPatterns(whole, nil, p) }
+	isForbidden := func(p string) bool { return !catalog.MatchPatterns(whole, nil /* exclude */, p) }
 	return len(sources) > 0 && !slices.ContainsFunc(sources, isForbidden)
 }
 
@@ -94,7 +95,7 @@ func (l Layout) Projects(account *catalogv1.PullAccount, existing []string) (pro
 		return nil, nil, fmt.Errorf("%s may pull %s, and Harbor can allow only whole projects", account.GetName(), narrower[0])
 	}
 
-	isAllowed := func(p string) bool { return catalog.MatchPatterns(whole, nil, p) }
+	isAllowed := func(p string) bool { return catalog.MatchPatterns(whole, nil /* exclude */, p) }
 	for _, p := range slices.Sorted(slices.Values(existing)) {
 		sources := l.sourcesOf(account, p)
 		switch {

@@ -132,7 +132,7 @@ func evaluateProject(cfg *config.Config, p Project) (findings []Finding) {
 			i := slices.IndexFunc(findings, func(other Finding) bool { return other.Fix == f.Fix })
 			switch {
 			case f.Problem == "": // the check has found nothing
-			case i < 0:
+			case i < 0: // the first finding with this fix
 				findings = append(findings, f)
 			case findings[i].Latent:
 				findings[i] = f
@@ -146,8 +146,8 @@ func evaluateProject(cfg *config.Config, p Project) (findings []Finding) {
 // The authors of a retention rule presumably push tags that match the rule. So the newest image gets such a
 // tag for each retention rule, except for rules that retain always or that are meant for fanout's tags.
 func exampleRepositories(p Project) (out []Repository) {
-	for _, r := range slices.Concat(p.Retention, p.Immutable) {
-		name := selectorOf(r.Scope["repository"]).example()
+	for _, tagRule := range slices.Concat(p.Retention, p.Immutable) {
+		name := selectorOf(tagRule.Scope["repository"]).example()
 		newest := []string{"1.0"}
 		for _, r := range rulesFor(p.Retention, name) {
 			tag := r.tags.example()
