@@ -358,7 +358,7 @@ func (f *Follower) QueueKept(snap *catalog.Snapshot, changedRepos map[string]boo
 			if ref := catalog.RefOf(record); !f.Desired.KeepsIn(snap, ref) {
 				f.Refs.ReviewKept(ref) // may end or demote a running delivery of the displaced tag
 			}
-			if snap.EpochOf(record) != "" {
+			if hasKnownEpoch := snap.EpochOf(record) != ""; hasKnownEpoch {
 				f.queueOrDefer(snap, record)
 			}
 		}

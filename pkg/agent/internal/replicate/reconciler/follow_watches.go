@@ -57,9 +57,9 @@ func (w *freezeWatch) update(f *Follower, snap *catalog.Snapshot) {
 	}
 
 	if current != "" {
-		f.Events.Warning("Frozen", "", current)
+		f.Events.Warning("Frozen", "" /* ref */, current)
 	} else {
-		f.Events.Normal("Thawed", "", "tags may change again")
+		f.Events.Normal("Thawed", "" /* ref */, "tags may change again")
 	}
 
 	w.reported = current
@@ -105,7 +105,7 @@ func (w *deletionWatch) update(f *Follower, snap *catalog.Snapshot) {
 	}
 
 	if held > 0 && w.heldCount == 0 {
-		f.Events.Warning("DeletionsHeld", "", "a live release or many tags vanished from this registry; their deletion "+
+		f.Events.Warning("DeletionsHeld", "" /* ref */, "a live release or many tags vanished from this registry; their deletion "+
 			"waits for approval: see 'fanoutctl deletions list' and publish.deleteLimit")
 		f.Logger.Warn("deletions are held", "count", held)
 	}

@@ -165,7 +165,8 @@ func (r *Reconciler) gatherSubscription(facts *refFacts, snap *catalog.Snapshot)
 	// tells that to reconcile.Decide.
 	isFromLostRecord := facts.BaseRevision == 0 && facts.state.BaseRevision > 0
 	if facts.Unkept && isFromLostRecord && !facts.BaseIsNewer {
-		facts.BaseRevision = 1
+		const anyDeliveredRevision = 1
+		facts.BaseRevision = anyDeliveredRevision
 	}
 
 	facts.Stays = facts.Unkept && facts.observed != "" && !r.mayTrim(snap, facts.record)

@@ -96,7 +96,7 @@ func (m *Monitor) SetRegistryError(err error) {
 
 	m.Report.Set()
 	if err != nil {
-		m.Events.ReportError("RegistryUnavailable", "", "", err)
+		m.Events.ReportError("RegistryUnavailable", "" /* ref */, "" /* prefix */, err)
 		return
 	}
 
@@ -107,6 +107,6 @@ func (m *Monitor) SetRegistryError(err error) {
 	if !m.Embedded {
 		text += "; if its machine lost power, run fanoutctl verify --repair to find damaged files"
 	}
-	m.Events.Normal("RegistryAvailable", "", text)
+	m.Events.Normal("RegistryAvailable", "" /* ref */, text)
 	m.OnRecovery()
 }

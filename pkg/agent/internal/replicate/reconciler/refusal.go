@@ -61,7 +61,7 @@ func (r *Reconciler) refusalWait(key queue.Key, err error, failures int) time.Du
 	}
 
 	// People wait for fresh pushes and for rollouts, so these get the short wait.
-	shortWait := queue.Delay(r.Env, failures, queue.FetchBackoffMax, 0)
+	shortWait := queue.Delay(r.Env, failures, queue.FetchBackoffMax, 0 /* minDelay */)
 	record, _ := r.Desired.Record(ref)
 	since := record.GetPublishedAt()
 	if push := r.Refs.Unpublished(ref); push != nil {

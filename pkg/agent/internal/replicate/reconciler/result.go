@@ -49,7 +49,8 @@ func (r *Reconciler) conclude(key queue.Key, err error) queue.Result {
 		r.Refs.Await(key.Ref(), waitErr)
 		if waitErr.For == queue.Member {
 			// Poll for the other member's work. Nothing has failed: Failed is set only to make the waits grow.
-			return queue.Result{Wait: waitErr.For, After: queue.Delay(r.Env, failures, memberPollInterval, 0), Failed: true}
+			pause := queue.Delay(r.Env, failures, memberPollInterval, 0 /* minDelay */)
+			return queue.Result{Wait: waitErr.For, After: pause, Failed: true}
 		}
 		return queue.Result{Wait: waitErr.For, After: waitErr.After}
 	}

@@ -45,14 +45,14 @@ func (r *Reconciler) reportInShadow(ctx context.Context, facts *refFacts, decisi
 func describeShadowAction(facts *refFacts, decision reconcile.Decision) (wouldDo string, why *treev1.Trouble) {
 	switch decision.Action {
 	case reconcile.Remove, reconcile.Trim:
-		// The empty digest stands for the removal of the tag.
-		remove := causes.ShadowAction("")
+		const noImage = "" // as a digest, it stands for the removal of the tag
+		remove := causes.ShadowAction(noImage)
 		return remove.GetText(), causes.Shadow(remove, decision.Reason)
 	case reconcile.Report, reconcile.Accept:
 		leave := sentence.New("would-leave", "would leave the tag as it is")
 		summary := sentence.New("stays-after-shadow", "it stays as it is, also after the shadow mode: %s",
 			sentence.Quote(decision.Reason))
-		return leave.GetText(), causes.New(cause.Accepted, summary, nil)
+		return leave.GetText(), causes.New(cause.Accepted, summary, nil /* fix */)
 	}
 
 	deliver := causes.ShadowAction(catalog.TagDigest(facts.wanted))

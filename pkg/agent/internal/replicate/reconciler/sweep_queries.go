@@ -77,12 +77,13 @@ func (r *Reconciler) HasOpenWork(ref catalog.Ref) bool {
 // put oldest first. With this call, all missing tags have their place in that order before the first of them
 // is put.
 func (r *Reconciler) NoteMissing(ref catalog.Ref) {
+	const missing = "" // the digest that the registry serves for the tag
 	facts, err := r.readLocalFacts(ref, queue.Swept)
-	if err != nil || !r.History.Distrusted(ref, facts.state, "") {
+	if err != nil || !r.History.Distrusted(ref, facts.state, missing) {
 		return
 	}
 
-	r.gather(facts, "")
+	r.gather(facts, missing)
 	decision := reconcile.Decide(facts.Facts)
 	if decision.Next == reconcile.Requeue && decision.Action == reconcile.Deliver {
 		r.Refs.WantAgain(ref, facts.wanted.GetRevision())
