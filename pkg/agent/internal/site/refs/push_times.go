@@ -165,8 +165,8 @@ func (t *Table) HasJustPut(ref catalog.Ref, digest string) bool {
 
 	age := t.deps.Env.Since(st.At)
 	last := t.get(ref).lastNotified
-	isFirst := last == nil || time.Since(last.notifiedAt) > age
-	return isFirst && age >= 0 && age < ownPutNotificationWindow
+	noNotificationSince := last == nil || time.Since(last.notifiedAt) > age
+	return noNotificationSince && age >= 0 && age < ownPutNotificationWindow
 }
 
 // LastPush returns the last notified push to a ref, or the zero value if none is known.

@@ -54,7 +54,7 @@ func (t *Table) noteUnserved(ref catalog.Ref, note *unserved) {
 		e.unserved = note
 		e.skipped = true
 		if e.pending == nil {
-			e.pending = t.changedReport(ref, nil, func(p *treev1.PendingRef) {
+			e.pending = t.changedReport(ref, nil /* old */, func(p *treev1.PendingRef) {
 				p.Revision = note.revision
 				p.Digest = note.digest
 			})
@@ -69,7 +69,7 @@ func (t *Table) ClearUnserved(ref catalog.Ref) error {
 		return nil
 	}
 	t.edit(ref, func(e *entry) { e.unserved = nil })
-	return t.deps.Store.PutValue(unservedKeyPrefix+ref.String(), nil)
+	return t.deps.Store.PutValue(unservedKeyPrefix+ref.String(), nil) // nil removes the key
 }
 
 // Unserved returns the digest that a tag points to, if the registry was not seen to serve that image.

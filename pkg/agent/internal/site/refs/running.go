@@ -82,7 +82,7 @@ func (t *Table) RunDelivery(
 
 	var resumes bool
 	t.edit(ref, func(e *entry) {
-		resumes = delivery.inherit(e.delivery)
+		resumes = delivery.inherit(e.delivery) // take over from a paused delivery
 		e.delivery = delivery
 	})
 
@@ -311,17 +311,17 @@ func (t *Table) competitors(ref catalog.Ref, delivery *activeDelivery) map[catal
 	return found
 }
 
-// hasDeliveredNewer reports whether this site has delivered a newer tag than baseline, in the same repository
+// hasDeliveredNewer reports whether this site has delivered a newer tag than older, in the same repository
 // and with another image. Signatures and pins do not count.
-func (t *Table) hasDeliveredNewer(baseline *catalogv1.Record) bool {
+func (t *Table) hasDeliveredNewer(older *catalogv1.Record) bool {
 	view := t.deps.Desired
-	for record := range view.Catalog().Repository(baseline.GetRepository()) {
-		if !catalog.IsRelease(record.GetTag()) || catalog.CompareAge(record, baseline) >= 0 {
+	for record := range view.Catalog().Repository(older.GetRepository()) {
+		if !catalog.IsRelease(record.GetTag()) || catalog.CompareAge(record, older) >= 0 {
 			continue
 		}
 
 		image := catalog.TagDigest(view.Project(record))
-		if image == "" || desired.HasContent(baseline, image) {
+		if image == "" || desired.HasContent(older, image) {
 			continue
 		}
 

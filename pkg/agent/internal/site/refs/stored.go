@@ -90,7 +90,7 @@ func (t *Table) Stored(ref catalog.Ref) (Stored, error) {
 	if err != nil || !known || st.Name != t.registryName(ref.Repository) {
 		return Stored{}, err
 	}
-	return Stored{st, true}, nil
+	return Stored{RefState: st, Known: true}, nil
 }
 
 // put stores the state of a ref, together with the current name of its repository in the registry.
@@ -103,7 +103,7 @@ func (t *Table) put(ref catalog.Ref, st store.RefState) error {
 // EachOf, it includes the states that were stored under another registry name.
 func (t *Table) Each(yield func(catalog.Ref, Stored) bool) error {
 	return t.deps.Store.RefStates(func(id string, st store.RefState) bool {
-		return yield(parseRef(id), Stored{st, true})
+		return yield(parseRef(id), Stored{RefState: st, Known: true})
 	})
 }
 
@@ -134,7 +134,7 @@ func (t *Table) EachOf(repo string, yield func(tag string, st Stored) bool) erro
 		if st.Name != name {
 			return true
 		}
-		return yield(tag, Stored{st, true})
+		return yield(tag, Stored{RefState: st, Known: true})
 	})
 }
 

@@ -31,10 +31,10 @@ import (
 // certificate that has expired or is not valid yet.
 func Check(cfg *config.Config, anyTime bool) error {
 	// Only the errors matter here. The nil arguments are parts of a running agent.
-	id, identityErr := LoadIdentity(nil, cfg, anyTime, nil)
+	id, identityErr := LoadIdentity(nil /* env */, cfg, anyTime, nil /* logger */)
 	_, certErr := LoadHTTPCert(cfg)
-	_, accessErr := LoadRegistryAccess(cfg, id, nil, slog.New(slog.DiscardHandler))
-	_, loginErr := LoadLogin(nil, cfg)
+	_, accessErr := LoadRegistryAccess(cfg, id, nil /* accessTable */, slog.New(slog.DiscardHandler))
+	_, loginErr := LoadLogin(nil /* env */, cfg)
 	_, trustErr := LoadTrust(cfg, slog.New(slog.DiscardHandler))
 	_, initialErr := LoadInitialAccess(cfg)
 

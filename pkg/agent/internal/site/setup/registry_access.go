@@ -120,7 +120,7 @@ func RegistryOpenSince(cfg *config.Config, s naming.Store) (since time.Time, err
 		return since, nil
 	}
 	if wasOpen {
-		return time.Time{}, s.PutValue(openSinceKey, nil)
+		return time.Time{}, s.PutValue(openSinceKey, nil) // nil removes the key
 	}
 	since = time.Now()
 	return since, s.WriteValue(openSinceKey, since)

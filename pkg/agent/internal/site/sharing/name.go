@@ -38,7 +38,7 @@ func chooseName(site, current string, others []*catalogv1.Member, results map[st
 		name := desired.StorageWord(m.GetShared())
 		result := results[m.GetSite()]
 		switch {
-		case result.member == nil:
+		case !result.isAnswered():
 			// The member was not asked, or did not answer.
 			hasAbsentHolder = hasAbsentHolder || name == current
 		case result.isShared:

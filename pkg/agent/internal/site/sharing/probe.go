@@ -117,9 +117,9 @@ func (d *Detector) Answer(ctx context.Context, req *adminv1.ProbeRegistryRequest
 		return resp, nil
 	}
 
-	ctx, answered := d.Checks.WhileAnswering(ctx)
+	ctx, doneAnswering := d.Checks.WhileAnswering(ctx)
 	_, err := d.Registry.StatBlob(ctx, registry.MarkerRepository, req.GetDigest())
-	answered()
+	doneAnswering()
 	switch {
 	case err == nil:
 		resp.Found = true

@@ -127,7 +127,10 @@ func Open(deps Deps) (*Detector, error) {
 // Check probes the members that have not been asked yet, or whose result is outdated. It does nothing if
 // registry.shared is configured. A worker calls it before it decides about a tag. If the registry refuses the
 // blob, the worker continues with the known name, since a full registry must still have its old tags removed.
-func (d *Detector) Check(ctx context.Context) { d.probeOlderThan(ctx, time.Time{}) }
+func (d *Detector) Check(ctx context.Context) {
+	var noCutoff time.Time // no result is too old
+	d.probeOlderThan(ctx, noCutoff)
+}
 
 // Recheck is like Check, but it also probes the members whose result is older than recheckEvery. It is for a
 // worker that has a reason to distrust the results.

@@ -185,7 +185,7 @@ func (d *Disk) bytesAhead(c *Claim) (bytes int64) {
 // preempt revokes claims that c outranks until the missing bytes are free, and reports whether it has revoked
 // any. busySpool is the number of bytes that are in use in the spool. They count as space that will become
 // free. If these bytes and all revocable claims together would not be enough, preempt revokes nothing.
-func (d *Disk) preempt(c *Claim, missing, busySpool int64) bool {
+func (d *Disk) preempt(c *Claim, missing, busySpool int64) (hasRevoked bool) {
 	// Rank takes other locks, so it is called before d.mu is locked.
 	isOutranked := map[*Claim]bool{}
 	for _, other := range d.allClaims() {
@@ -262,7 +262,8 @@ func (d *Disk) Progress(digest string, unwritten int64) {
 	if unwritten > b.granted {
 		// The registry has lost the upload that was to be continued, so the blob needs more space than it claimed.
 		b.granted = unwritten
-		if d.shortfall(0) > 0 {
+		isOverbooked := d.shortfall(0) > 0
+		if isOverbooked {
 			d.revokeLocked(digest)
 		}
 	}
@@ -278,5 +279,6 @@ func (d *Disk) isUploading(repo, id string) bool {
 		return true
 	}
 	room, reserve := d.measure(d.Config.Registry.Data)
-	return room >= -reserve/2 && d.Resumable(repo, id)
+	isHalfOfReserveFree := room >= -reserve/2 // the room is negative while the reserve is in use
+	return isHalfOfReserveFree && d.Resumable(repo, id)
 }

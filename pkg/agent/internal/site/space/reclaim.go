@@ -42,7 +42,7 @@ func (d *Disk) makeRoom(ctx context.Context, c *Claim, try func() (shortfall int
 		return nil
 	}
 
-	mayRetry, err := d.reclaimFor(ctx, c, try, false)
+	mayRetry, err := d.reclaimFor(ctx, c, try, false /* isSecondRound */)
 	if err == nil || !mayRetry {
 		return err
 	}
@@ -51,7 +51,7 @@ func (d *Disk) makeRoom(ctx context.Context, c *Claim, try func() (shortfall int
 	if err := wait.For(ctx, shortGrace+time.Second); err != nil {
 		return err
 	}
-	_, err = d.reclaimFor(ctx, c, try, true)
+	_, err = d.reclaimFor(ctx, c, try, true /* isSecondRound */)
 	return err
 }
 
@@ -150,10 +150,10 @@ func (d *Disk) spoolUsage() (idle, busy int64) {
 
 // collectIfDue collects garbage, unless the last collection was too recent. It reports whether it has
 // collected. The caller must hold d.reclaimLock.
-func (d *Disk) collectIfDue(ctx context.Context) bool {
+func (d *Disk) collectIfDue(ctx context.Context) (collected bool) {
 	due := !time.Now().Before(d.nextCollect)
 	if due {
-		d.collect(ctx, reclaimPlan{})
+		d.collect(ctx, reclaimPlan{}) // an empty plan removes only garbage
 	}
 	return due
 }
@@ -217,7 +217,7 @@ func (d *Disk) WouldLack(ctx context.Context, bytes int64) int64 {
 func (d *Disk) Run(ctx context.Context) {
 	lastTidy := time.Now()
 	for {
-		isShort, alive := d.LowSpace.Wait(ctx, 0, checkEvery)
+		isShort, alive := d.LowSpace.Wait(ctx, 0 /* minWait */, checkEvery)
 		if !alive {
 			return
 		}
@@ -284,8 +284,9 @@ func (d *Disk) FreeForAgent(ctx context.Context) {
 	}
 	// IgnoreKeep makes the registry collect garbage without asking the agent which images are still needed.
 	options.IgnoreKeep = true
-	reclaimable, err := d.Registry.Reclaimable(ctx, options, func(_, _ string) bool { return false })
-	plan, missing := planReclaim(shortfall(), 0, reclaimable)
+	noTagIsExpendable := func(_, _ string) bool { return false }
+	reclaimable, err := d.Registry.Reclaimable(ctx, options, noTagIsExpendable)
+	plan, missing := planReclaim(shortfall(), 0 /* idleSpool */, reclaimable)
 	if err == nil && missing == 0 {
 		options.PreviousUntil = plan.previousUntil
 		err = d.Registry.Reclaim(ctx, options)
@@ -297,7 +298,7 @@ func (d *Disk) FreeForAgent(ctx context.Context) {
 
 // endPulls ends the pulls on demand if their blobs take space on the registry's disk. It reports whether it has ended
 // any.
-func (d *Disk) endPulls() bool {
+func (d *Disk) endPulls() (hadPulls bool) {
 	if d.EndPulls == nil || !d.registryOnDataDisk() {
 		return false
 	}
