@@ -149,7 +149,7 @@ func TestRemove_Stuck(t *testing.T) {
 		b := newBusyHarbor(t, time.Hour)
 		began := time.Now()
 		doc, err := b.remove(t.Context())
-		if err == nil || !strings.Contains(err.Error(), "project busy") || time.Since(began) > jobsTimeout+jobsPause {
+		if err == nil || !strings.Contains(err.Error(), "project busy") || time.Since(began) > jobsTimeout+deletionPause {
 			t.Fatalf("after %s: %v", time.Since(began), err)
 		}
 		b.requireLeft("busy")

@@ -20,8 +20,8 @@ const (
 	// jobsTimeout limits that wait. The three attempts of a job take up to three minutes, and Harbor notices
 	// the end of a job within 30 seconds.
 	jobsTimeout = 4 * time.Minute
-	// jobsPause is the time between two attempts to delete a webhook.
-	jobsPause = 3 * time.Second
+	// deletionPause is the time between two attempts to delete a webhook.
+	deletionPause = 3 * time.Second
 )
 
 // hookRemoval is the state of the site's webhook in one project.
@@ -94,7 +94,7 @@ func (s *Setup) deleteWebhooks(ctx context.Context, removals []*hookRemoval) err
 
 	deadline := time.Now().Add(jobsTimeout)
 	for len(busy) > 0 && time.Now().Before(deadline) {
-		if err := wait.For(ctx, jobsPause); err != nil {
+		if err := wait.For(ctx, deletionPause); err != nil {
 			break
 		}
 		busy = s.tryDeletions(ctx, busy)

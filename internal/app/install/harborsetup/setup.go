@@ -252,7 +252,7 @@ func desiredConfigOf(opts Options, url string, a agent) (want desiredConfig, err
 		want.hookURL = cmp.Or(want.hookURL, have.Webhook.URL)
 		if want.hookURL == "" {
 			want.hookURL = hookAddress(have, url)
-			want.listen = hookListen(have, want.hookURL)
+			want.listen = listenValueForHook(have, want.hookURL)
 		}
 		if want.hookURL == "" && !opts.Remove {
 			return want, &advice.Error{

@@ -149,8 +149,8 @@ func reachableHost(listenHost, advertise string) string {
 	return host
 }
 
-// hookListen returns the value that http.listen needs, so that the agent can be reached at the URL hook.
-func hookListen(cfg *config.Config, hook string) string {
+// listenValueForHook returns the value that http.listen needs, so that the agent can be reached at the URL hook.
+func listenValueForHook(cfg *config.Config, hook string) string {
 	host, port, _ := net.SplitHostPort(cfg.HTTP.Listen)
 	if isLoopbackHost(host) && !isLoopbackURL(hook) {
 		return net.JoinHostPort("0.0.0.0", port)

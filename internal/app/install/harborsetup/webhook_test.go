@@ -33,8 +33,8 @@ func TestHookAddress(t *testing.T) {
 		if isLoopbackURL(got) != strings.Contains(got, "127.") {
 			t.Errorf("%s: only for this machine: %v", got, isLoopbackURL(got))
 		}
-		if got != tt.address || got != "" && hookListen(cfg, got) != tt.listen {
-			t.Errorf("%+v: %s, %s", tt, got, hookListen(cfg, got))
+		if got != tt.address || got != "" && listenValueForHook(cfg, got) != tt.listen {
+			t.Errorf("%+v: %s, %s", tt, got, listenValueForHook(cfg, got))
 		}
 	}
 }

@@ -103,9 +103,9 @@ func hasSecret(a *catalogv1.PullAccount, created time.Time) bool {
 	})
 }
 
-// oldestSecret returns when the oldest valid secret of an account was created, or the zero time if it has
+// oldestSecretTime returns when the oldest valid secret of an account was created, or the zero time if it has
 // none.
-func oldestSecret(a *catalogv1.PullAccount) time.Time {
+func oldestSecretTime(a *catalogv1.PullAccount) time.Time {
 	if len(a.GetSecrets()) == 0 {
 		return time.Time{}
 	}
@@ -214,7 +214,7 @@ func (s Site) Checksum() uint32 {
 	}
 	for _, a := range s.Accounts {
 		if pull.ValidAt(a, s.Group) {
-			fmt.Fprintf(sum, "%q %q %d ", a.GetName(), a.GetRepositories(), oldestSecret(a).UnixNano())
+			fmt.Fprintf(sum, "%q %q %d ", a.GetName(), a.GetRepositories(), oldestSecretTime(a).UnixNano())
 		}
 	}
 	return sum.Sum32()

@@ -46,7 +46,7 @@ func (c repoChecker) runChecks() []Finding {
 		c.checkRetainsTooFew(),
 		c.checkDeletesNewest(),
 		c.checkOwnTagsRetained(),
-		c.checkRedated(),
+		c.checkPinsDisplaceNewest(),
 		c.checkCountsUntagged(),
 		c.checkKeepsUntagged(),
 		c.checkOwnTagsImmutable(),
@@ -300,10 +300,10 @@ func (c repoChecker) checkOwnTagsRetained() Finding {
 	return c.ownTagsFinding(blamedRule, strings.Join(effects, " and "), strings.Join(fixes, ", and "))
 }
 
-// checkRedated finds a rule that deletes the newest image because older images were pinned after its push.
+// checkPinsDisplaceNewest finds a rule that deletes the newest image because older images were pinned after its push.
 // Harbor dates an image by its newest tag, so the pinned images use up the number that the rule retains. A
 // rule can't exclude a pinned image that also has other tags, so the fix is a higher number.
-func (c repoChecker) checkRedated() Finding {
+func (c repoChecker) checkPinsDisplaceNewest() Finding {
 	if len(c.Images) == 0 {
 		return Finding{}
 	}
