@@ -34,8 +34,8 @@ func (l *leadership) reportSelf() {
 }
 
 // sendOwnHealth calls send with this site's health, and then with each change of it, until ctx ends or send
-// fails. After a change it waits for settle, to collect further changes. If nothing changes, it sends an empty
-// update once in each interval.
+// fails. After a change it waits for collectFor, to send further changes in the same update. If nothing changes,
+// it sends an empty update once in each interval.
 func (n *Node) sendOwnHealth(
 	ctx context.Context, interval, settle time.Duration, send func(*treev1.HealthUpdate) error,
 ) {
@@ -153,7 +153,8 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 	return report
 }
 
-// addGroupCondition adds a fact about the whole group to the group's report.
+// addGroupCondition adds a fact about the whole group to the group's report. The fact may change the report's
+// state and reason. It is listed as a condition only if its state is Degraded.
 func addGroupCondition(report *treev1.GroupHealth, causeName, state, reason string) {
 	// Troubles is the report's list of conditions.
 	if states.Site(state) == states.Degraded {
@@ -167,7 +168,8 @@ func addGroupCondition(report *treev1.GroupHealth, causeName, state, reason stri
 		return
 	}
 
-	// A serious condition still replaces the reason. If that was the reason of a site, the site's own report has it.
+	// The group is already in this state or a worse one. A serious condition still replaces the reason. If the
+	// old reason came from a site, it is not lost, because the site's own report has it.
 	if states.Site(state).Worse(states.SiteUnknown) {
 		report.Reason = reason
 	}

@@ -57,6 +57,7 @@ func (v HealthView) Children(index *catalogv1.Descriptor) []string {
 			children = append(children, m.GetDigest())
 		}
 	}
+	// An empty result is not cached, because the manifests may still arrive.
 	if len(children) > 0 {
 		v.node.indexChildren.Add(index.GetDigest(), children)
 	}
@@ -108,8 +109,8 @@ type Ledger = health.Ledger
 // NewLedger returns the empty ledger of a site in a group.
 func NewLedger(group string) *Ledger { return health.NewLedger(group) }
 
-// Processed reports whether a site has processed a revision of the catalog. If so, the ref that this revision
-// has changed is delivered there, unless the site reports it as pending.
+// Processed reports whether a site has processed a revision of the catalog. Each revision changes one ref. If the
+// revision is processed, the site has delivered that ref, unless the site reports the ref as pending.
 func Processed(site *treev1.SiteHealth, revision uint64) bool {
 	return health.HasProcessed(site, revision)
 }
@@ -288,7 +289,7 @@ func (n *Node) WatchHealth() (<-chan struct{}, func()) { return n.healthChanged.
 func (n *Node) groupSites(snap *catalog.Snapshot) []*catalogv1.GroupSite {
 	members := map[string]*catalogv1.Member{}
 	for site := range n.cfg.Members {
-		members[site] = nil
+		members[site] = nil // only the name is known so far
 	}
 	// A member has an incarnation, the ID of its data directory, once its agent has joined.
 	for _, m := range snap.Members() {

@@ -24,6 +24,9 @@ import (
 //
 // Readers get the entries in the order of their sequence numbers. To "bump" an entry gives it the next number,
 // so that it is sent again.
+//
+// Diff calls balance, which decides what to withhold. Between those calls, countPending and countRemoved keep the
+// counts up to date.
 
 const (
 	// maxReported is the maximum number of pending refs in the reports to the parent. It is below
@@ -229,7 +232,8 @@ func (t *Table) withhold(site string, from uint64) (relisted []*entry, changed b
 }
 
 // fairShare returns the length to which lists must be cut, so that they have at most total entries together
-// and only the longest are shortened. It returns math.MaxInt if all lists fit. It sorts lengths.
+// and only the longest are shortened. For example, the lengths 2, 10 and 20 with a total of 12 result in 5.
+// It returns math.MaxInt if all lists fit. It sorts lengths.
 func fairShare(lengths []int, total int) int {
 	slices.Sort(lengths)
 	for i, n := range lengths {

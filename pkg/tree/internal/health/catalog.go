@@ -116,8 +116,8 @@ func FromCatalogGroup(g *catalogv1.Group) *treev1.GroupHealth {
 }
 
 // MarkMissing adds entries in the state Unreachable for the groups and sites on which no source has reported.
-// It covers the catalog's groups with their sites, and absentMembers, which are sites of the leader's own
-// group. It also removes such entries again when the catalog no longer has them.
+// It covers the catalog's groups with their sites, and absentMembers. These are sites of group, which is the
+// leader's own group. It also removes such entries again when the catalog no longer has them.
 func (t *Table) MarkMissing(snap *catalog.Snapshot, group string, absentMembers []*catalogv1.GroupSite,
 	reason string) {
 	t.mu.Lock()
@@ -157,8 +157,8 @@ func (t *Table) MarkMissing(snap *catalog.Snapshot, group string, absentMembers 
 	}
 }
 
-// dropForgotten removes the groups and sites that the catalog no longer has, if no current report backs their
-// entries.
+// dropForgotten removes the groups and sites that the catalog no longer has. It keeps a site for which a source
+// has reported a state other than Unknown, and a group that has a source and is not lost.
 func (t *Table) dropForgotten(snap *catalog.Snapshot, ownGroup string) {
 	isForgotten := func(group string) bool {
 		_, known := snap.Group(group)

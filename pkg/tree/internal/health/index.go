@@ -30,10 +30,10 @@ import (
 // The index is split into blocks of revisions, and only a block that has changed is sent again. Within a
 // block, the refs are grouped by "kind": refs with the same state, cause and flags share one list of runs.
 //
-// A block is sent as a PendingRef without a repository and with revision 0. So groups that run older versions
-// forward it. And a group that must shorten its report keeps it, because it leaves out the highest revisions
-// first. The site's health has the XOR of the checksums of all blocks (IndexSum), with which a reader can
-// verify that it has them all.
+// A block is sent as a PendingRef without a repository, so that groups that run older versions forward it like
+// any ref. Its revision is 0, because a group that must shorten its report leaves out the highest revisions
+// first. The site's health has the XOR of the checksums of all blocks (IndexSum). A reader compares that sum to
+// verify that no block is missing.
 
 const (
 	// indexThreshold is the number of pending refs above which a site reports an index. Shorter lists arrive
@@ -96,7 +96,7 @@ func kindOfRuns(r *treev1.PendingRuns) refKind {
 // have duplicates.
 //
 // The runs are pairs of counts: revisions to skip, and revisions to include. For example, the offsets 3, 4, 5
-// and 9 from the start of the block are encoded as 3, 3, 3, 1.
+// and 9 from the start of the block are encoded as 3, 3, 3, 1: skip 0-2, include 3-5, skip 6-8, include 9.
 func (k refKind) encodeRuns(block uint64, revisions []uint64) *treev1.PendingRuns {
 	r := &treev1.PendingRuns{
 		State:       k.state,
@@ -236,7 +236,7 @@ func (t *Table) withIndex(h *treev1.SiteHealth) *treev1.SiteHealth {
 		h.PendingFrom = 0
 		h.UnlistedBelow = 0
 	case HasGaps(h):
-		// From revision 1 on, that is everywhere, refs may be missing.
+		// Refs may be missing everywhere: from revision 1 on. The sum 0 means that there is no index to consult.
 		h.PendingFrom = 1
 		h.IndexSum = 0
 	}

@@ -246,8 +246,8 @@ func (l *Ledger) listCandidates() (refs []*ownRef) {
 	for key, laneRefs := range l.lanes {
 		take(laneRefs.Scan, maxDetailed+1)
 		if isOpen(key.state) {
-			// Take twice maxOldest, to include the oldest ref that the report leaves out. The report lists the
-			// maxOldest oldest refs, and fewer than maxOldest further ones as the newest of their lane.
+			// listRefs must see the oldest ref that it leaves out. It lists the maxOldest oldest refs, and may
+			// list up to maxDetailed more with their details. Twice maxOldest is more than both together.
 			take(laneRefs.Reverse, 2*maxOldest)
 		}
 	}

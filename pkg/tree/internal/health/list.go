@@ -85,8 +85,9 @@ func (t *Table) ReportLedger(source *Source, report *treev1.SiteHealth, ledger *
 		t.set(t.ensurePending(source.site, id), p, source)
 	}
 
-	// If anything has changed, bump moves the site's entry behind its refs. Otherwise a reader could see the
-	// site's revision without a pending ref, and take that ref as delivered.
+	// Readers get the entries in the order of their sequence numbers. If anything has changed, bump gives the
+	// site's entry the next number, so that it comes after its refs. Otherwise a reader could see the site's
+	// revision without a pending ref, and take that ref as delivered.
 	e := t.ensureSite(source.site)
 	t.set(e, report, source)
 	if t.seq != seqBefore {

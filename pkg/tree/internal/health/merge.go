@@ -34,10 +34,11 @@ func splitRef(ref string) (repository, tag string) {
 }
 
 // Merge stores an update from a source. It ignores the entries that the source may not report, and those that
-// exceed the limits of one source. ignored counts them, except for pending refs that do not fit: those are
-// recorded as a gap in their site's list.
+// exceed the limits of one source. ignored counts these entries, except for pending refs that do not fit. Such
+// refs are recorded as a "gap" in their site's list: a range of revisions in which the list is incomplete.
 //
-// An error means that the update is malformed. The caller must then drop the source.
+// After an error, the caller must drop the source. Either the update is malformed, and nothing was stored, or
+// the source has sent pending refs of too many sites.
 func (t *Table) Merge(source *Source, update *treev1.HealthUpdate) (ignored int, err error) {
 	if err := checkUpdate(update); err != nil {
 		return 0, err
@@ -136,8 +137,8 @@ func (t *Table) mergePending(source *Source, refs []*treev1.PendingRef, touched 
 	return ignored
 }
 
-// mergeSites stores the health of sites, and removes each site whose entry has changed from touched. It
-// returns the number of sites that it has ignored.
+// mergeSites stores the health of sites, and returns the number of sites that it has ignored. If a site's entry
+// changes, the entry already comes after the site's refs, so mergeSites removes the site from touched.
 func (t *Table) mergeSites(source *Source, sites []*treev1.SiteHealth, touched map[string]bool) (ignored int) {
 	for _, report := range sites {
 		if !t.mayReportSiteOf(source, report.GetSite(), report.GetGroup()) {
@@ -353,8 +354,8 @@ func (e *entry) lastGroupHealth(state, reason string) *treev1.GroupHealth {
 	return h
 }
 
-// mayRemovePending reports whether a source is responsible for a pending ref, so that its full update would
-// have listed the ref.
+// mayRemovePending reports whether a source is responsible for a pending ref. If so, a full update from that
+// source removes the ref by not listing it.
 func (t *Table) mayRemovePending(s *Source, e *entry) bool {
 	if site := t.sites[e.name]; site != nil && !site.removed {
 		return t.mayReportSiteOf(s, e.name, site.msg.(*treev1.SiteHealth).Group)

@@ -18,10 +18,10 @@ import (
 //
 // A source is a sender of reports, and is "live" while it is connected. There are three kinds:
 //
-//	source                               site  childLeader  may report on
-//	a member of this group               set   empty        itself
-//	a child group                        empty set          its subtree
-//	a child whose leader is not known    set   set          that leader's site
+//	source                               site   childLeader  may report on
+//	a member of this group               set    empty        itself
+//	a child group                        empty  set          its subtree
+//	a child whose leader is not known    set    set          that leader's site
 //	to be a member of the child group
 //
 // To choose a check: mayReportGroup is for a group, mayReportSiteOf for a site whose group is named, and
@@ -81,7 +81,8 @@ func (t *Table) mayReportSite(s *Source, site string) bool {
 }
 
 // isCloser reports whether a is a live source that is closer to the leaves of the tree than b. It is closer if
-// its group is deeper, or if it reports on one site and b on a whole subtree. a may be nil.
+// its group is deeper, or if it reports on one site and b on a whole subtree. a may be nil. The depth is judged
+// by the length of the path, so the result is meaningful only if one group is within the other.
 func isCloser(a, b *Source) bool {
 	if a == nil || a == b || !a.live {
 		return false
@@ -156,8 +157,8 @@ func (t *Table) warnIfForeignSite(s *Source, site string) {
 	}
 }
 
-// withoutForeignSites returns the health of a group without the members that belong to other groups. It does
-// not modify g.
+// withoutForeignSites returns the health of a group without the members that belong to other groups. It may raise
+// a warning for the source. It does not modify g.
 func (t *Table) withoutForeignSites(s *Source, g *treev1.GroupHealth) *treev1.GroupHealth {
 	isForeign := func(m *catalogv1.GroupSite) bool {
 		return t.isMember(m.GetSite()) || !t.mayClaimSite(s, m.GetSite())

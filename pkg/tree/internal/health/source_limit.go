@@ -102,13 +102,13 @@ func withShortTexts(m proto.Message) proto.Message {
 }
 
 // noteDropped records that a site's pending ref with that revision was not stored for lack of space. The
-// site's list then has a gap, which begins at the lowest dropped revision.
+// site's list of pending refs then has a "gap": it is incomplete from the lowest dropped revision on.
 func (s *Source) noteDropped(site string, revision uint64) {
 	if s.droppedFrom == nil {
 		s.droppedFrom = map[string]uint64{}
 	}
 	if from, ok := s.droppedFrom[site]; !ok || revision < from {
-		s.droppedFrom[site] = max(revision, 1)
+		s.droppedFrom[site] = max(revision, 1) // in a site's health, 0 would mean that there is no gap
 	}
 }
 

@@ -228,8 +228,8 @@ func (t *Table) bump(e *entry) {
 	t.bySeq.Set(e)
 }
 
-// set stores a message from source in an entry, and reports whether the message has changed. source may be
-// nil. The caller must hold t.mu.
+// set stores a message from source in an entry, and reports whether the message has changed. source is nil if
+// the table has made the message itself. The caller must hold t.mu.
 func (t *Table) set(e *entry, msg proto.Message, source *Source) bool {
 	if g, ok := msg.(*treev1.GroupHealth); ok {
 		if e.source != source || !hasSameShape(e, g) {
@@ -260,7 +260,8 @@ func (t *Table) set(e *entry, msg proto.Message, source *Source) bool {
 	e.msg = msg
 	e.resize(proto.Size(msg) + entryOverheadBytes)
 
-	// Readers do not get a pending ref that is withheld.
+	// countPending updates the counts of listed and withheld refs. It returns false for a withheld ref, which
+	// readers do not get.
 	if e.kind != pendingEntry || t.countPending(e, isNew) {
 		t.bump(e)
 	}
@@ -341,8 +342,8 @@ func (t *Table) removeAll(entries map[string]*entry) {
 }
 
 // pruneRemoved deletes the oldest removed entries when there are too many. A reader that has not seen them yet
-// gets the whole table again. The limit grows with the number of refs that the sites can list, since beyond
-// that number the whole table is cheaper to send than the removals.
+// gets the whole table again. The limit is about the number of refs that the sites can list. With more removals
+// than that, the whole table is cheaper to send.
 func (t *Table) pruneRemoved() {
 	listableRefs := max(1, len(t.sites)) * 2 * maxOldest
 	limit := min(maxRemovedEntries, listableRefs)
@@ -465,9 +466,9 @@ func (t *Table) Diff(cursor *Cursor) (update *treev1.HealthUpdate, more bool) {
 	})
 
 	for site := range awaitingSiteEntry {
-		// If the site's entry comes in a later update and its list has "gaps" (leaves out some pending refs),
-		// mark the whole list as a gap, from revision 1 on. A ref that this update removes may still be
-		// pending, and only the site's entry tells the reader where the gaps really begin.
+		// A site's list may have "gaps", which leave out some pending refs. A ref that this update removes may
+		// then still be pending, and only the site's entry tells the reader where the gaps begin. If that entry
+		// comes in a later update, send a stand-in now that marks the whole list as a gap, from revision 1 on.
 		e := t.sites[site]
 		if !more || !e.hasMessage() {
 			continue

@@ -26,7 +26,7 @@ func IsUnpublished(p *treev1.PendingRef) bool {
 }
 
 // isDrifted reports whether the registry differs from the catalog for a ref, and the settings leave it that
-// way. That applies to most deletions.
+// way. Most deletions in a registry end in this state.
 func isDrifted(p *treev1.PendingRef) bool { return states.Of(p) == states.Drifted }
 
 func countUnpublished(refs []*treev1.PendingRef) (n uint64) {
@@ -78,7 +78,7 @@ func (t *Table) Unpublished(group string) *treev1.Unpublished {
 				Since:  h.GetCompared(),
 				Polled: true,
 			})
-		default:
+		default: // the site sees every push to its registry
 			coveredSites = append(coveredSites, h.GetSharesRegistryWith()...)
 		}
 

@@ -114,6 +114,8 @@ func checkPendingRef(p *treev1.PendingRef) error {
 	dropLongSentence(&p.ReasonSentence)
 	shortenCondition(condition)
 
+	// An index has the states of a site's pending refs (see index.go). Each of its runs is a pair of numbers, and
+	// a block can't have more runs than revisions.
 	for _, r := range p.GetIndex() {
 		if !message.ValidText(r.GetState(), r.GetCause(), r.GetExactCause()) || len(r.GetRuns()) > 2*blockSize {
 			return message.Errorf("index of site %.80q", p.GetSite())
