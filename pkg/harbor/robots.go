@@ -139,8 +139,8 @@ func (c *Client) RobotPrefix(ctx context.Context) (string, error) {
 	return cmp.Or(settings.Prefix.Value, "robot$"), err
 }
 
-// Robot returns the account with the given name, which is without Harbor's prefix. It returns nil if there is
-// no such account.
+// Robot returns the account with the given name. Pass the name without Harbor's prefix: "fanout" for
+// robot$fanout. Robot returns nil if there is no such account.
 func (c *Client) Robot(ctx context.Context, name string) (*Robot, error) {
 	found, err := collect(list[Robot](ctx, c, "/robots", url.Values{"q": {"name=" + name}}))
 	if err != nil || len(found) == 0 {
@@ -180,8 +180,9 @@ func (c *Client) CreateRobot(ctx context.Context, name, description string, righ
 	return created.Name, created.Secret, err
 }
 
-// UpdateRobot enables an account and stores it with its rights. If the account expires soon, UpdateRobot also
-// removes the expiry.
+// UpdateRobot makes an account usable, and writes it to Harbor with the rights in r.Permissions. It enables
+// the account, and removes an expiry that is near or past (see ExpiresSoon). It makes these changes in r, too.
+// To write r as it is, use StoreRobot.
 func (c *Client) UpdateRobot(ctx context.Context, r *Robot) error {
 	r.Disable = false
 	if r.ExpiresSoon() {

@@ -22,6 +22,12 @@ import (
 // A place is a registry that takes part in replication, and a link is a Harbor rule between two places. An
 // exception is a rename rule for a single repository, where no pattern gives the right name. A note is a
 // comment for the operator in the site's generated file.
+//
+// nameRepositories is the entry point. It derives the rename rules of one place in three steps:
+//  1. addRenames adds a rule for each name filter of a link, and exceptions where those rules give other names
+//     than Harbor does.
+//  2. dropContradictions removes the rules that fanout would refuse.
+//  3. restoreHarborNames adds exceptions for the repositories that have lost their rule in step 2.
 
 // maxNames is the largest number of rules in registry.names.
 const maxNames = 64
@@ -30,7 +36,8 @@ const maxNames = 64
 const everything = "**"
 
 // nameRepositories determines which repositories the incoming rules of p select (link.selected), and which
-// names those repositories have at p (p.renames). Call it first for the places that send to p.
+// names those repositories have at p (p.renames). It uses the same results of the places that send to p, so
+// call it for those places first.
 func (t *tree) nameRepositories(p *place) {
 	for _, l := range p.incoming {
 		for _, selected := range l.nameFilters() {

@@ -98,8 +98,8 @@ type settings struct {
 	// rules are the rules that are still to be replaced, and that send images to the site. At headquarters,
 	// they send from the site, or between two registries of headquarters.
 	rules []*link
-	// replaced are the site's rules that fanout has already replaced. At headquarters, they are the replaced
-	// rules of all sites.
+	// replaced are the site's rules whose work fanout has already taken over. At headquarters, they are the
+	// replaced rules of all sites.
 	replaced []*link
 
 	// patterns select the repositories that the site publishes or subscribes to.
@@ -242,7 +242,7 @@ func (s *settings) setPublishing() {
 
 	for _, sender := range s.tree.headquarters.places {
 		for _, l := range sender.outgoing {
-			// The file of p lists p's own rules, and all rules within headquarters.
+			// The file of p lists the rules that send from p, and all rules within headquarters.
 			if sender == p || l.to.group == s.tree.headquarters {
 				s.addRule(l)
 			}

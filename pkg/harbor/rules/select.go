@@ -142,9 +142,10 @@ func (s *Selection) Patterns(known []string) (patterns, extra, individual []stri
 	return patterns, extra, individual
 }
 
-// usableFilter returns the first of the rule's own name filters that, untranslated, matches a repository and no
-// known repository that the rule does not replicate. A filter can match if the repository has a similar name in
-// both registries.
+// usableFilter looks among the rule's own name filters for one that can serve, untranslated, as a pattern of
+// names at headquarters. The filter must match repository, and must not match any known repository that the
+// rule does not replicate. For example, "**/web" matches both "mirror/web" in the sending registry and
+// "shop/web" at headquarters.
 func (s *Selection) usableFilter(repository string, known []string) (filter string, found bool) {
 	for _, f := range s.nameFilters {
 		if catalog.MatchPatterns([]string{f}, nil, repository) && !s.selectsTooMuch(f, known) {
@@ -192,8 +193,8 @@ func (s *Selection) patternsAtHeadquarters(pattern string) (out []string) {
 // selectsAll reports whether pattern selects every name that matches the pattern other, which may have only
 // the wildcards * and **. For example, "mirror/**" selects all of "mirror/*/web".
 func selectsAll(pattern, other string) bool {
-	// Replace the wildcards of other by a short and by a deep sample, and match the resulting names. No real
-	// name contains "~", so only a wildcard in pattern can match a sample.
+	// Build two sample names from other, a short and a deep one, and require pattern to match both. For example,
+	// "a/**" gives "a/~" and "a/~~/~~/~~". No real name contains "~", so only a wildcard in pattern can match it.
 	for _, sample := range []string{"~", "~~/~~/~~"} {
 		parts := strings.Split(other, "/")
 		for i, part := range parts {

@@ -21,8 +21,9 @@ func siteName(name string) string {
 	return strings.Trim(name[:min(len(name), maxSiteNameLength)], "._-")
 }
 
-// namePlaces names the places that got no name from a rule, and makes all names unique. It prefers the name
-// under which some Harbor lists the registry, and otherwise derives a name from the address.
+// namePlaces names the places that got no name from a rule. It prefers the name under which some Harbor lists
+// the registry, and otherwise derives a name from the address. It also makes all names unique, by a suffix:
+// "edge", "edge-2", "edge-3".
 func (t *tree) namePlaces(harbors []Harbor) {
 	for _, h := range harbors {
 		for _, r := range h.Registries {

@@ -151,6 +151,8 @@ func newTree(harbors []Harbor) (*tree, error) {
 		return nil, fmt.Errorf("%w: %s", ErrNoRules, cmp.Or(strings.Join(skippedNotes, "; "), "there is none"))
 	}
 
+	// The order matters. formGroups sorts the places by their names, and the notes of assignParents contain the
+	// final name of headquarters.
 	t.namePlaces(harbors)
 	t.formGroups()
 	t.nameHeadquarters()
@@ -172,7 +174,7 @@ func externalURLs(harbors []Harbor) map[string]string {
 	out := map[string]string{}
 	readAddresses := map[string]string{}
 	for _, h := range harbors {
-		url, _ := harbor.CleanURL(h.URL)
+		url, _ := harbor.CleanURL(h.URL) // newTree reports an invalid URL when it creates the place
 		readAddresses[url] = url
 		if external, err := harbor.CleanURL(h.ExternalURL); err == nil {
 			if _, isDuplicate := out[external]; isDuplicate {
@@ -240,7 +242,8 @@ func (t *tree) newLink(ruleOwner *place, policy *harbor.Policy) (_ *link, note s
 	if err != nil {
 		return nil, "", fmt.Errorf("rule %s: %w", policy.Name, err)
 	}
-	// Use the address from the rule, because fanoutctl finds the rule's site by that address.
+	// Use the address from the rule, because fanoutctl finds the rule's site by that address. CleanURL cannot
+	// fail here, since ensurePlace has accepted the address.
 	remote.url, _ = harbor.CleanURL(remoteRegistry.URL)
 	if remote == ruleOwner {
 		return nil, policy.Name + " copies images within one registry, which fanout does not: leave this rule enabled", nil
