@@ -165,13 +165,13 @@ func (t *Table) Supersede(record *catalogv1.Record) {
 		return
 	}
 
-	if t.supersedes(record, delivery) {
+	if t.mustInterrupt(record, delivery) {
 		t.edit(ref, (*entry).interrupt)
 	}
 }
 
-// supersedes reports whether a new record of a ref must interrupt the delivery of an earlier record.
-func (t *Table) supersedes(record *catalogv1.Record, delivery *activeDelivery) bool {
+// mustInterrupt reports whether a new record of a ref must interrupt the delivery of an earlier record.
+func (t *Table) mustInterrupt(record *catalogv1.Record, delivery *activeDelivery) bool {
 	nextImage := catalog.TagDigest(t.deps.Desired.Project(record))
 	priority, _ := t.Priority(catalog.RefOf(record))
 

@@ -59,7 +59,7 @@ func (s Stage) IsUndoable() bool { return s == Undoable || s == WantedAndUndoabl
 
 // Stage returns the stage of an image in a repository.
 func (t *Table) Stage(snap *catalog.Snapshot, repo, digest string) (Stage, error) {
-	return t.stage(snap, repo, digest, maxSignatureDepth)
+	return t.stageWithinDepth(snap, repo, digest, maxSignatureDepth)
 }
 
 // StageOfHold returns the stage that decides whether one hold of an image is needed. private selects the hold
@@ -90,8 +90,8 @@ func (t *Table) ClusterRuns(snap *catalog.Snapshot, image string) bool {
 // cycle.
 const maxSignatureDepth = 3
 
-// stage implements Stage. depth is how many more levels of signatures it may follow.
-func (t *Table) stage(snap *catalog.Snapshot, repo, digest string, depth int) (Stage, error) {
+// stageWithinDepth implements Stage. depth is how many more levels of signatures it may follow.
+func (t *Table) stageWithinDepth(snap *catalog.Snapshot, repo, digest string, depth int) (Stage, error) {
 	if snap.Purged(repo, digest) { // a purge outranks even a freeze and a conflict
 		return Purged, nil
 	}
@@ -108,7 +108,7 @@ func (t *Table) stage(snap *catalog.Snapshot, repo, digest string, depth int) (S
 
 		// If the image is a signature, it is held as long as the image that it signs.
 		if catalog.TagDigest(record) == digest && depth > 0 {
-			held, err := t.heldImagesOf(snap, record, depth-1)
+			held, err := t.heldImagesWithinDepth(snap, record, depth-1)
 			if err != nil {
 				return Unwanted, err
 			}
@@ -133,11 +133,11 @@ func (t *Table) stage(snap *catalog.Snapshot, repo, digest string, depth int) (S
 // the record signs only a part of it, such as one platform. The result is empty if the record is not a
 // signature.
 func (t *Table) HeldImagesOf(snap *catalog.Snapshot, record *catalogv1.Record) ([]string, error) {
-	return t.heldImagesOf(snap, record, maxSignatureDepth-1)
+	return t.heldImagesWithinDepth(snap, record, maxSignatureDepth-1)
 }
 
-// heldImagesOf implements HeldImagesOf. depth is as for Table.stage.
-func (t *Table) heldImagesOf(snap *catalog.Snapshot, record *catalogv1.Record, depth int) (held []string, _ error) {
+// heldImagesWithinDepth implements HeldImagesOf. depth is as for Table.stage.
+func (t *Table) heldImagesWithinDepth(snap *catalog.Snapshot, record *catalogv1.Record, depth int) (held []string, _ error) {
 	repo := record.GetRepository()
 	signed := catalog.SignedDigest(record.GetTag())
 	if signed == "" {
@@ -146,7 +146,7 @@ func (t *Table) heldImagesOf(snap *catalog.Snapshot, record *catalogv1.Record, d
 
 	containing := t.deps.Desired.ImagesContaining(snap, repo, signed, t.Children)
 	for _, image := range append([]string{signed}, containing...) {
-		stage, err := t.stage(snap, repo, image, depth)
+		stage, err := t.stageWithinDepth(snap, repo, image, depth)
 		if err != nil {
 			return nil, err
 		}

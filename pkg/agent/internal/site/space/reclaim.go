@@ -140,7 +140,7 @@ func (d *Disk) reclaimFor(
 // spoolUsage returns the bytes that the spool takes on the registry's disk. Idle bytes can be evicted now, and
 // busy bytes are being read or written. Both are 0 if the spool is on another disk.
 func (d *Disk) spoolUsage() (idle, busy int64) {
-	if !d.registryOnDataDisk() {
+	if !d.isRegistryOnDataDisk() {
 		return 0, 0
 	}
 	used, _ := d.Spool.Usage()
@@ -268,7 +268,7 @@ func (d *Disk) FreeForAgent(ctx context.Context) {
 	} else {
 		d.Spool.Shrink(shortfall())
 	}
-	if hasEnough() || d.Registry == nil || !d.registryOnDataDisk() {
+	if hasEnough() || d.Registry == nil || !d.isRegistryOnDataDisk() {
 		return
 	}
 
@@ -299,7 +299,7 @@ func (d *Disk) FreeForAgent(ctx context.Context) {
 // endPulls ends the pulls on demand if their blobs take space on the registry's disk. It reports whether it has ended
 // any.
 func (d *Disk) endPulls() (hadPulls bool) {
-	if d.EndPulls == nil || !d.registryOnDataDisk() {
+	if d.EndPulls == nil || !d.isRegistryOnDataDisk() {
 		return false
 	}
 	return d.EndPulls()

@@ -106,9 +106,9 @@ func (d *Disk) measure(dir string) (room, reserve int64) {
 	return min(free-reserve, unlimited), reserve
 }
 
-// registryOnDataDisk reports whether the registry is embedded, and is on the same disk as the agent's data
+// isRegistryOnDataDisk reports whether the registry is embedded, and is on the same disk as the agent's data
 // directory, which contains the spool.
-func (d *Disk) registryOnDataDisk() bool {
+func (d *Disk) isRegistryOnDataDisk() bool {
 	return d.Config.Registry.Type == "embedded" && sameDevice(d.Config.DataDir, d.Config.Registry.Data)
 }
 
@@ -116,7 +116,7 @@ func (d *Disk) registryOnDataDisk() bool {
 func (d *Disk) DataRoom() int64 {
 	claimed := d.claimed.Load()
 	room, _ := d.measure(d.Config.DataDir)
-	if claimed > 0 && d.registryOnDataDisk() {
+	if claimed > 0 && d.isRegistryOnDataDisk() {
 		room -= claimed
 	}
 	return room
@@ -140,7 +140,7 @@ func (d *Disk) shortfall(bytes int64) int64 {
 
 	// If space is tight, also count the bytes that the spool has reserved on the same disk, but not written yet.
 	used, _ := d.Spool.Usage()
-	if spare < used && d.registryOnDataDisk() {
+	if spare < used && d.isRegistryOnDataDisk() {
 		unwritten := d.Spool.Footprint().Unwritten
 		// The disk must be measured after Unwritten is read: see store.Footprint.
 		room, _ = d.measure(d.Config.Registry.Data)
