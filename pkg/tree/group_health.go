@@ -26,7 +26,8 @@ func (l *leadership) reportSelf() {
 	source := l.table.Join(l.node.cfg.Group, l.node.cfg.Site)
 
 	// No network is in between, so changes are passed on without the delay that collects them.
-	l.node.sendOwnHealth(l.ctx, l.node.cfg.Timeouts.Stream, 0, func(u *treev1.HealthUpdate) error {
+	const noDelay = 0
+	l.node.sendOwnHealth(l.ctx, l.node.cfg.Timeouts.Stream, noDelay, func(u *treev1.HealthUpdate) error {
 		l.table.NoteContact(source)
 		_, err := l.table.Merge(source, u)
 		return err
@@ -37,7 +38,7 @@ func (l *leadership) reportSelf() {
 // fails. After a change it waits for collectFor, to send further changes in the same update. If nothing changes,
 // it sends an empty update once in each interval.
 func (n *Node) sendOwnHealth(
-	ctx context.Context, interval, settle time.Duration, send func(*treev1.HealthUpdate) error,
+	ctx context.Context, interval, collectFor time.Duration, send func(*treev1.HealthUpdate) error,
 ) {
 	changed, stop := n.ownTable.Changed.Watch()
 	defer stop()
@@ -62,7 +63,7 @@ func (n *Node) sendOwnHealth(
 			return
 		case <-tick.C:
 		case <-changed:
-			if settle > 0 && !pause(ctx, settle) {
+			if collectFor > 0 && !pause(ctx, collectFor) {
 				return
 			}
 		}

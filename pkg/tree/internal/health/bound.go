@@ -77,7 +77,7 @@ func (s *withholdingState) hasSpace() bool {
 
 // countPending updates the counts for a pending ref that is new or has changed. It reports whether readers get
 // the ref.
-func (t *Table) countPending(e *entry, isNew bool) bool {
+func (t *Table) countPending(e *entry, isNew bool) (listed bool) {
 	// A new ref is listed until Table.balance withholds it.
 	if isNew {
 		t.withholding.listed++

@@ -134,7 +134,7 @@ func (t *Table) MarkMissing(snap *catalog.Snapshot, group string, absentMembers 
 					State:        Unreachable,
 					Reason:       reason,
 					RegistryType: s.RegistryType,
-				}, nil)
+				}, nil /* source */)
 			}
 		}
 	}
@@ -147,7 +147,7 @@ func (t *Table) MarkMissing(snap *catalog.Snapshot, group string, absentMembers 
 			h.State = Unreachable
 			h.Reason = reason
 			h.Lost = true
-			t.set(e, h, nil)
+			t.set(e, h, nil /* source */)
 		}
 	}
 
@@ -221,7 +221,7 @@ func (t *Table) Forget(group string) {
 // MarkRefused marks a group as unreachable, because its attempt to connect to this group was refused for
 // reason. It does nothing if the group is in contact in another way. It reports whether it has changed the
 // table.
-func (t *Table) MarkRefused(g *catalogv1.Group, reason string) bool {
+func (t *Table) MarkRefused(g *catalogv1.Group, reason string) (changed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
@@ -237,7 +237,7 @@ func (t *Table) MarkRefused(g *catalogv1.Group, reason string) bool {
 	h.State = Unreachable
 	h.Reason = message.Shorten(reason)
 	h.Lost = true
-	if !t.set(e, h, nil) {
+	if !t.set(e, h, nil /* source */) {
 		return false
 	}
 	t.Changed.Notify()

@@ -44,7 +44,7 @@ func (t *Table) Report(
 		named := &treev1.PendingRef{}
 		proto.Merge(named, p)
 		named.Repository, named.Tag = splitRef(id)
-		ledger.replace(nil, named, records)
+		ledger.replace(nil /* old */, named, records)
 	}
 	t.ReportLedger(source, report, ledger)
 }
@@ -152,7 +152,7 @@ func (l *Ledger) listRefs(report *treev1.SiteHealth, environment *env.Env) map[s
 		case !open:
 			report.UnlistedBelow = r.GetRevision() + 1
 		case openCount <= env.Bound(environment, maxOldest):
-			add(listing{ref: r})
+			add(listing{ref: r, detailed: false})
 		case report.PendingFrom == 0:
 			// This is the oldest open ref that is left out, so the gap begins here. 0 would mean no gap.
 			report.PendingFrom = max(r.GetRevision(), 1)

@@ -251,7 +251,7 @@ func (t *Table) removeUnlisted(source *Source, update *treev1.HealthUpdate) {
 
 	for path, e := range t.groups {
 		switch {
-		case e.removed || listedGroups[path] || !t.mayReportGroup(source, path):
+		case e.removed || listedGroups[path] || !t.mayReportGroup(source, path): // leave the entry as it is
 		case t.InCatalog != nil && t.InCatalog(path, ""): // the empty site asks about the group itself
 			t.set(e, e.lastGroupHealth(Unknown, reason), source)
 		default:

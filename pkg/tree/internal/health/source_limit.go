@@ -15,7 +15,9 @@ const maxShortText = 160
 // raises a warning for the source.
 //
 // replaced is the entry that the message would replace, and may be nil.
-func (t *Table) fit(source *Source, replaced *entry, kind entryKind, msg proto.Message) (proto.Message, bool) {
+func (t *Table) fit(
+	source *Source, replaced *entry, kind entryKind, msg proto.Message,
+) (toStore proto.Message, fits bool) {
 	maxEntries, maxBytes := sourceLimits(kind)
 
 	// The entry that is replaced makes room, if it counts for the same source.

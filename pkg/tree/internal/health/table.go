@@ -230,7 +230,7 @@ func (t *Table) bump(e *entry) {
 
 // set stores a message from source in an entry, and reports whether the message has changed. source is nil if
 // the table has made the message itself. The caller must hold t.mu.
-func (t *Table) set(e *entry, msg proto.Message, source *Source) bool {
+func (t *Table) set(e *entry, msg proto.Message, source *Source) (changed bool) {
 	if g, ok := msg.(*treev1.GroupHealth); ok {
 		if e.source != source || !hasSameShape(e, g) {
 			t.shape++
@@ -318,7 +318,7 @@ func (t *Table) remove(e *entry) {
 	if e.kind == pendingEntry {
 		t.countRemoved(e)
 	}
-	t.updateIndex(e, nil)
+	t.updateIndex(e, nil /* next */)
 
 	e.removed = true
 	e.msg = nil
@@ -532,7 +532,7 @@ func (t *Table) Join(group, site string) *Source {
 // JoinChild returns a new live source for a child group whose leader is site. If the site is not known to be a
 // member of that group, it may report only on itself.
 func (t *Table) JoinChild(group, site string, isKnownSite bool) *Source {
-	s := t.Join(group, "")
+	s := t.Join(group, "" /* site */)
 	s.childLeader = site
 	if !isKnownSite {
 		s.site = site
@@ -549,10 +549,10 @@ func (t *Table) JoinChild(group, site string, isKnownSite bool) *Source {
 
 // Leave records that a source has disconnected. It marks all sites and groups that the source has reported as
 // unreachable, and keeps their other data.
-func (t *Table) Leave(s *Source, reason string) { t.leave(s, reason, false) }
+func (t *Table) Leave(s *Source, reason string) { t.leave(s, reason, false /* diverged */) }
 
 // LeaveDiverged is Leave for a member that has stopped because its state differs from that of the others.
-func (t *Table) LeaveDiverged(s *Source, reason string) { t.leave(s, reason, true) }
+func (t *Table) LeaveDiverged(s *Source, reason string) { t.leave(s, reason, true /* diverged */) }
 
 func (t *Table) leave(source *Source, reason string, diverged bool) {
 	t.mu.Lock()
@@ -633,7 +633,7 @@ func (t *Table) KeepSites(group string, isMember func(site string) bool) {
 
 // Site returns the health of a site, and whether its source is connected. The health is nil if the table does
 // not have the site.
-func (t *Table) Site(name string) (*treev1.SiteHealth, bool) {
+func (t *Table) Site(name string) (health *treev1.SiteHealth, connected bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	e := t.sites[name]
@@ -645,7 +645,7 @@ func (t *Table) Site(name string) (*treev1.SiteHealth, bool) {
 
 // Group returns the health of a group, and whether its source is connected. The health is nil if the table
 // does not have the group.
-func (t *Table) Group(path string) (*treev1.GroupHealth, bool) {
+func (t *Table) Group(path string) (health *treev1.GroupHealth, connected bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	e := t.groups[path]
@@ -657,7 +657,7 @@ func (t *Table) Group(path string) (*treev1.GroupHealth, bool) {
 
 // MarkUnreachable marks a site as unreachable and keeps its other data. It reports whether that has changed
 // the table.
-func (t *Table) MarkUnreachable(group, site, reason string) bool {
+func (t *Table) MarkUnreachable(group, site, reason string) (changed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
@@ -672,7 +672,7 @@ func (t *Table) MarkUnreachable(group, site, reason string) bool {
 	h.Diverged = false
 	h.Down = nil
 
-	changed := t.set(e, h, nil)
+	changed = t.set(e, h, nil /* source */)
 	if changed {
 		t.Changed.Notify()
 	}
@@ -682,7 +682,7 @@ func (t *Table) MarkUnreachable(group, site, reason string) bool {
 // NoteDown stores the condition with which an unreachable site explains why it takes no part in its group. The
 // site's next report replaces the condition. NoteDown returns false and stores nothing unless the table has
 // the site in that group, in the state Unreachable.
-func (t *Table) NoteDown(group, site string, condition *treev1.Trouble) bool {
+func (t *Table) NoteDown(group, site string, condition *treev1.Trouble) (stored bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
