@@ -61,7 +61,7 @@ func (t *tree) nameRepositories(p *place) {
 		p.addRenames(l)
 	}
 
-	if p.dropContradictions() {
+	if dropped := p.dropContradictions(); dropped {
 		p.nameIndividually()
 	}
 }
@@ -156,8 +156,9 @@ func inverted(rules []rename.Rule) []rename.Rule {
 var errTooShort = errors.New("the name has too few parts")
 
 // destinationName returns the name that Harbor gives a repository at the destination of a rule. The namespace
-// replaces the first count parts of the name or, if count is negative, all parts but the last. It returns
-// errTooShort if no part would be left.
+// replaces the first count parts of the name or, if count is negative, all parts but the last. For example,
+// the namespace "mirror" with a count of 1 turns "shop/eu/web" into "mirror/eu/web". An empty namespace keeps
+// the name. destinationName returns errTooShort if no part would be left.
 func destinationName(name, namespace string, count int) (string, error) {
 	parts := strings.Split(name, "/")
 	last := len(parts) - 1
@@ -263,6 +264,7 @@ func (l *link) knownRepositories() iter.Seq2[string, string] {
 
 			harborName, err := destinationName(name, l.policy.Namespace, l.policy.Replaces())
 			if err != nil {
+				// Harbor does not replicate a repository whose name is too short.
 				continue
 			}
 			origin := applyRenames(inverted(l.from.renames), name)

@@ -58,7 +58,7 @@ var ErrNoRules = errors.New("no enabled replication rule connects two registries
 // headquarters gets no file if all of its rules are replaced. Otherwise its file subscribes to the
 // repositories of all its rules, including the replaced rules, so that the site continues to get those
 // repositories.
-func Convert(harbors []Harbor) ([]File, error) { return ConvertInto("", harbors) }
+func Convert(harbors []Harbor) ([]File, error) { return ConvertInto("" /* dir */, harbors) }
 
 // ConvertInto is like Convert, for files that will be written to the directory dir. The commands in the files'
 // comments refer to that directory.

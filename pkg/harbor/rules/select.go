@@ -31,7 +31,7 @@ func Select(p *harbor.Policy, names []rename.Rule) *Selection {
 	m, problems := rename.New(names)
 	if len(problems) > 0 {
 		names = nil
-		m = nil
+		m = nil // a nil Map renames nothing
 	}
 	return &Selection{policy: p, nameFilters: Repositories(p), renames: names, renameMap: m}
 }
@@ -47,7 +47,12 @@ func (s *Selection) Destination(repository string) (string, bool) {
 }
 
 // Sends reports whether the rule replicates the repository that has the given name in the sending registry.
-func (s *Selection) Sends(name string) bool { return catalog.MatchPatterns(s.nameFilters, nil, name) }
+func (s *Selection) Sends(name string) bool { return matchesAny(s.nameFilters, name) }
+
+// matchesAny reports whether the name of a repository or a tag matches one of the patterns.
+func matchesAny(patterns []string, name string) bool {
+	return catalog.MatchPatterns(patterns, nil /* exclude */, name)
+}
 
 // Repository reports whether the rule replicates the repository that has the given name at headquarters.
 func (s *Selection) Repository(repository string) bool { return s.Sends(s.Source(repository)) }
@@ -58,7 +63,7 @@ func (s *Selection) Tag(tag string) bool {
 		if f.Type != harbor.FilterTag || f.Text() == "" {
 			continue
 		}
-		matches := catalog.MatchPatterns([]string{f.Text()}, nil, tag)
+		matches := matchesAny([]string{f.Text()}, tag)
 		if !passesFilter(f, matches) {
 			return false
 		}
@@ -121,7 +126,7 @@ func (s *Selection) Patterns(known []string) (patterns, extra, individual []stri
 
 	// Add the repositories that the rule replicates and that the translated patterns miss.
 	for _, repository := range known {
-		if !s.Repository(repository) || catalog.MatchPatterns(patterns, nil, repository) {
+		if !s.Repository(repository) || matchesAny(patterns, repository) {
 			continue
 		}
 
@@ -135,7 +140,7 @@ func (s *Selection) Patterns(known []string) (patterns, extra, individual []stri
 	}
 
 	for _, repository := range known {
-		if catalog.MatchPatterns(patterns, nil, repository) && !s.Repository(repository) {
+		if matchesAny(patterns, repository) && !s.Repository(repository) {
 			extra = append(extra, repository)
 		}
 	}
@@ -148,7 +153,7 @@ func (s *Selection) Patterns(known []string) (patterns, extra, individual []stri
 // "shop/web" at headquarters.
 func (s *Selection) usableFilter(repository string, known []string) (filter string, found bool) {
 	for _, f := range s.nameFilters {
-		if catalog.MatchPatterns([]string{f}, nil, repository) && !s.selectsTooMuch(f, known) {
+		if matchesAny([]string{f}, repository) && !s.selectsTooMuch(f, known) {
 			return f, true
 		}
 	}
@@ -158,7 +163,7 @@ func (s *Selection) usableFilter(repository string, known []string) (filter stri
 // selectsTooMuch reports whether a pattern matches a known repository that the rule does not replicate.
 func (s *Selection) selectsTooMuch(pattern string, known []string) bool {
 	for _, repository := range known {
-		if catalog.MatchPatterns([]string{pattern}, nil, repository) && !s.Repository(repository) {
+		if matchesAny([]string{pattern}, repository) && !s.Repository(repository) {
 			return true
 		}
 	}
@@ -204,7 +209,7 @@ func selectsAll(pattern, other string) bool {
 				parts[i] = strings.Replace(part, "*", strings.ReplaceAll(sample, "/", "-"), 1)
 			}
 		}
-		if !catalog.MatchPatterns([]string{pattern}, nil, strings.Join(parts, "/")) {
+		if !matchesAny([]string{pattern}, strings.Join(parts, "/")) {
 			return false
 		}
 	}

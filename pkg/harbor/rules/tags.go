@@ -136,7 +136,7 @@ func (r tagRule) intersect(upstreamRules []tagRule) (out []tagRule) {
 			// The patterns overlap only in part. The upstream filter would also apply to repositories outside of
 			// its own pattern, so it is dropped.
 			combined.ignoredRule = upstream.ruleName
-			upstream = tagRule{}
+			upstream = tagRule{} // an entry without a filter
 		}
 
 		// Intersect the tags. The exclude lists add up, but two different include lists cannot be written as one.

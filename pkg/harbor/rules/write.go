@@ -65,42 +65,43 @@ func (s *settings) render() []byte {
 // the site's Harbor rules and the notes about how fanout differs from them.
 func (s *settings) writeHeader(b *strings.Builder) {
 	p := s.place
-	comment := func(indent, text string) { writeComment(b, indent, text) }
+	comment := func(text string) { writeComment(b, "" /* indent */, text) }
+	listItem := func(text string) { writeComment(b, "  " /* indent */, text) }
 	// A command is not wrapped, so that it can be copied.
 	command := func(text string) { b.WriteString("#   " + text + "\n") }
 	file := File{Site: p.name}.Name()
 
-	comment("", "Site "+p.name+" of group "+p.path()+", as Harbor's replication rules have it.")
+	comment("Site " + p.name + " of group " + p.path() + ", as Harbor's replication rules have it.")
 	// The first site of headquarters creates the fabric. All other sites join it.
 	if p.group.isHeadquarters && p == p.group.places[0] {
-		comment("", "Use it when the site is made. If that is on another machine, copy this file to it first:")
+		comment("Use it when the site is made. If that is on another machine, copy this file to it first:")
 		command("fanoutctl init --site " + p.name + " --settings " + phrase.ShellQuote(path.Join(s.dir, file)))
 		s.writeNameHint(b)
-		comment("", "If the site exists, add these keys to its fanoutd.yaml, and restart its agent. Then run:")
+		comment("If the site exists, add these keys to its fanoutd.yaml, and restart its agent. Then run:")
 		command("fanoutctl publish --existing")
 	} else {
-		comment("", "Use it when the site joins: copy this file to the site's machine. There, add --settings "+file+" to the line that "+
+		comment("Use it when the site joins: copy this file to the site's machine. There, add --settings " + file + " to the line that " +
 			"this prints at headquarters:")
 		command("fanoutctl token create --group " + p.path() + " --site " + p.name)
 		s.writeNameHint(b)
-		comment("", "If the site exists, add these keys to its fanoutd.yaml, and restart its agent.")
+		comment("If the site exists, add these keys to its fanoutd.yaml, and restart its agent.")
 	}
 
-	comment("", "")
-	comment("", "Rules:")
+	comment("")
+	comment("Rules:")
 	for _, l := range s.rules {
 		filters := strings.Join(l.nameFilters(), ", ")
-		comment("  ", l.policy.Name+": from "+l.from.name+" to "+l.to.name+", "+filters+", "+describeTrigger(l.policy))
+		listItem(l.policy.Name + ": from " + l.from.name + " to " + l.to.name + ", " + filters + ", " + describeTrigger(l.policy))
 	}
 	for _, l := range s.replaced {
-		comment("  ", l.policy.Name+": replaced by fanout already")
+		listItem(l.policy.Name + ": replaced by fanout already")
 	}
 
 	if len(p.notes) > 0 {
-		comment("", "")
-		comment("", "What differs, or has no equivalent:")
+		comment("")
+		comment("What differs, or has no equivalent:")
 		for _, n := range p.notes {
-			comment("  ", n+".")
+			listItem(n + ".")
 		}
 	}
 	b.WriteString("\n")
