@@ -60,9 +60,9 @@ func newWithholdingState() withholdingState {
 	return withholdingState{limit: maxReported, target: targetReported, withheld: map[string]*withheldRefs{}}
 }
 
-// hasSpace reports whether enough withheld refs would fit again to make a call of Table.balance worthwhile.
+// isWorthRelisting reports whether enough withheld refs would fit again to make a call of Table.balance worthwhile.
 // That is so if all of them fit, or if the listed refs have shrunk by a quarter since the last call.
-func (s *withholdingState) hasSpace() bool {
+func (s *withholdingState) isWorthRelisting() bool {
 	all := s.listed
 	for _, withheld := range s.withheld {
 		all += withheld.count
@@ -131,7 +131,7 @@ func (t *Table) countNoLongerWithheld(site string) {
 // removals before any unread refs. So the reader never holds many more refs than the limit.
 func (t *Table) balance(readSeq uint64) {
 	state := &t.withholding
-	if state.listed <= state.limit && !state.hasSpace() {
+	if state.listed <= state.limit && !state.isWorthRelisting() {
 		return
 	}
 

@@ -47,7 +47,7 @@ func (t *Table) Merge(source *Source, update *treev1.HealthUpdate) (ignored int,
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	seqBefore := t.seq
-	t.readCatalog()
+	t.refreshFromCatalog()
 
 	if update.GetFull() {
 		source.droppedFrom = nil
@@ -164,7 +164,7 @@ func (t *Table) mergeSites(source *Source, sites []*treev1.SiteHealth, touched m
 		}
 
 		e := t.ensureSite(report.GetSite())
-		toStore := t.withDroppedGaps(source, t.keepLastSite(report))
+		toStore := t.withDroppedGaps(source, t.siteToStore(report))
 		if changed := t.set(e, toStore, source); changed {
 			delete(touched, report.GetSite())
 		}
@@ -183,7 +183,7 @@ func (t *Table) mergeGroups(source *Source, groups []*treev1.GroupHealth) (ignor
 
 		g = t.withoutForeignSites(source, fitted.(*treev1.GroupHealth))
 		g = t.limitPosition(source, g)
-		t.set(t.ensureGroup(g.GetGroup()), t.keepLastGroup(g), source)
+		t.set(t.ensureGroup(g.GetGroup()), t.groupToStore(g), source)
 	}
 	return ignored
 }
@@ -298,11 +298,11 @@ func hasNeverReported(h *treev1.SiteHealth) bool {
 	return isEmpty && isSilent(h.GetState())
 }
 
-// keepLastSite returns the health to store for a site, which is usually h. If h is only a placeholder and the
+// siteToStore returns the health to store for a site, which is usually h. If h is only a placeholder and the
 // table has an earlier report, it returns that report with the state and the reason of h.
 //
 // A new leader sends such placeholders, because it lacks the reports that its predecessor received.
-func (t *Table) keepLastSite(h *treev1.SiteHealth) *treev1.SiteHealth {
+func (t *Table) siteToStore(h *treev1.SiteHealth) *treev1.SiteHealth {
 	e := t.sites[h.GetSite()]
 	if e.hasMessage() && hasNeverReported(h) && e.msg.(*treev1.SiteHealth).GetGroup() == h.GetGroup() {
 		return e.lastSiteHealth(h.GetState(), h.GetReason())
@@ -310,8 +310,8 @@ func (t *Table) keepLastSite(h *treev1.SiteHealth) *treev1.SiteHealth {
 	return h
 }
 
-// keepLastGroup is like keepLastSite, for a group.
-func (t *Table) keepLastGroup(g *treev1.GroupHealth) *treev1.GroupHealth {
+// groupToStore is like siteToStore, for a group.
+func (t *Table) groupToStore(g *treev1.GroupHealth) *treev1.GroupHealth {
 	// Root is the group's leader, and Position is how much of the catalog the group has.
 	isPlaceholder := g.GetRoot() == "" && g.GetPosition() == nil && isSilent(g.GetState())
 	if e := t.groups[g.GetGroup()]; e.hasMessage() && isPlaceholder {

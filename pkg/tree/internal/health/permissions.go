@@ -93,9 +93,9 @@ func isCloser(a, b *Source) bool {
 	return isDeeper || isNarrower
 }
 
-// readCatalog refreshes two copies of data from the catalog: t.groupsOf, the groups that list each site, and
+// refreshFromCatalog refreshes two copies of data from the catalog: t.groupsOf, the groups that list each site, and
 // t.newest, the newest epoch and revision of headquarters. Merge calls it once for each update.
-func (t *Table) readCatalog() {
+func (t *Table) refreshFromCatalog() {
 	if t.GroupsOf != nil {
 		t.groupsOf = t.GroupsOf()
 	}
