@@ -62,7 +62,7 @@ func (t *tree) nameRepositories(p *place) {
 	}
 
 	if dropped := p.dropContradictions(); dropped {
-		p.nameIndividually()
+		p.restoreHarborNames()
 	}
 }
 
@@ -286,12 +286,12 @@ func (p *place) prependExceptions(l *link, exceptions []rename.Rule) {
 	p.renames = append(exceptions, p.renames...)
 }
 
-// nameIndividually runs after dropContradictions has removed rename rules. It adds an exception for each
+// restoreHarborNames runs after dropContradictions has removed rename rules. It adds an exception for each
 // existing repository that now lacks Harbor's name at p.
 //
 // A repository gets no exception if another repository has that name already. Harbor would mix the images of
 // the two, but fanout does not allow that.
-func (p *place) nameIndividually() {
+func (p *place) restoreHarborNames() {
 	isNameTaken := map[string]bool{}   // by the name at p
 	hasHarborName := map[string]bool{} // by the name at headquarters
 	for _, l := range p.incoming {
