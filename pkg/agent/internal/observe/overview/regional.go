@@ -47,11 +47,10 @@ func isPromotion(r *catalogv1.Release) bool { return r.GetRollout() != "" && r.G
 // promotedRecords returns the records that have a release of a rollout, newest first. It leaves out signatures
 // and pins.
 func promotedRecords(snap *catalog.Snapshot) (records []*catalogv1.Record) {
-	// Marked yields only the unusual records, which include all that have releases. Despite its name,
-	// IsRelease does not refer to those releases: it is true for each tag that is neither a signature nor a
-	// pin.
+	// Marked skips most of the catalog, but yields every record that has releases, the oldest first.
 	for rec := range snap.Marked() {
-		if catalog.IsRelease(rec.GetTag()) && slices.ContainsFunc(rec.GetReleases(), isPromotion) {
+		isOrdinaryTag := catalog.IsRelease(rec.GetTag()) // neither a signature nor a pin
+		if isOrdinaryTag && slices.ContainsFunc(rec.GetReleases(), isPromotion) {
 			records = append(records, rec)
 		}
 	}
@@ -67,10 +66,10 @@ func (o *Overview) regionalRollouts(records []*catalogv1.Record) (list []*adminv
 
 	for _, rec := range records {
 		ref := catalog.RefOf(rec)
-		sites := o.siteRefs(o.Node.Health(ref), ref, rec, nil)
+		sites := o.siteRefs(o.Node.Health(ref), ref, rec, nil /* siteAnswers */)
 		sites = slices.DeleteFunc(sites, func(s *adminv1.SiteRef) bool { return states.Of(s) == states.Unsubscribed })
 
-		for i, release := range slices.Backward(rec.GetReleases()) {
+		for i, release := range slices.Backward(rec.GetReleases()) { // the newest first
 			if len(sites) == 0 || !isPromotion(release) {
 				continue
 			}

@@ -76,7 +76,9 @@ func (o *Overview) newNameResolver(use refUse) nameResolver {
 //   - the name that a repository has in a site's registry
 //   - the address of a page of Harbor
 //   - the last part of a group's path, or the group's display name
-func (o *Overview) ResolveNames(req any) error { return o.ResolveNamesWithPushes(req, nil) }
+func (o *Overview) ResolveNames(req any) error {
+	return o.ResolveNamesWithPushes(req, nil /* isPushed */)
+}
 
 // ResolveNamesWithPushes is like ResolveNames, for a request that may name a push which is not published yet.
 // isPushed reports whether a registry of headquarters has such a push of a ref.
@@ -126,8 +128,8 @@ func (n nameResolver) resolveSpecificFields(req any) error {
 	var err error
 	switch r := req.(type) {
 	case *adminv1.PublishRequest:
-		// REPOSITORY:TAG@DIGEST asks for a pin only if the request has a duration for it. Otherwise the name moves
-		// to ExactRef, because an older member would pin the digest if it found the name in Ref.
+		// REPOSITORY:TAG@DIGEST asks for a pin only if the request says how long to pin (PinFor). Otherwise the
+		// name moves to ExactRef, because an older agent would pin the digest if it found the name in Ref.
 		if p := pasted.Parse(r.GetRef()); p.Tag != "" && registry.ValidDigest(p.Digest) {
 			if r.GetPinFor() != nil {
 				r.Ref = catalog.PinRef(p.FullRepository(), p.Digest).String()
@@ -365,15 +367,16 @@ func (n nameResolver) resolveNameAtSite(name string, parsed pasted.Name) (string
 	return found[0], nil
 }
 
-// hasHost reports whether the first part of a name is the host of a registry, and not a part of the
-// repository's name. The caller has found that the catalog does not have the whole name. The part is a host
-// if:
+// hasHost reports whether the first part of a name is the host of a registry. For example, docker.io/library/nginx
+// may mean the repository library/nginx, or a repository whose name begins with docker.io. The caller has found
+// that the catalog does not have the whole name. The first part is a host in each of these cases:
 //
-//   - it is the host of a site's registry, or
-//   - the catalog has the rest of the name, and the request does not publish, or
-//   - n.isPushed finds no push under the whole name, and no repository of the catalog begins with the part.
+//   - It is the host of a site's registry.
+//   - The catalog has the rest of the name, and the request does not publish.
+//   - n.isPushed is set and finds no push under the whole name, and no repository of the catalog begins with
+//     that part.
 //
-// The first case is not enough, because people often use the name of a load balancer, which appears in no
+// The first case alone would miss the name of a load balancer, which people often use, and which appears in no
 // site's report.
 func (n nameResolver) hasHost(p pasted.Name) bool {
 	if n.isRegistryHost(p.Host) {
@@ -407,8 +410,8 @@ func (n nameResolver) isNamespace(part string) bool {
 	return false
 }
 
-// resolveTargetRepository returns the repository into which a request promotes. It removes the first part of
-// the name if that is the host of a site's registry, or the host with which the request names its images.
+// resolveTargetRepository returns the repository into which a request promotes, without a leading host. The first
+// part of r.To counts as a host if it belongs to a site's registry, or if one of r.Refs has the same host.
 func (n nameResolver) resolveTargetRepository(r *adminv1.StartRolloutRequest) string {
 	to := pasted.Parse(r.GetTo())
 	if !to.HostIsAmbiguous || n.isInCatalog(to.FullRepository()) {
@@ -497,8 +500,8 @@ func (n nameResolver) resolveDigest(repository, tag, digest string) (string, str
 
 	found := n.refsWithDigest(repository, digest)
 	if len(found) > 1 && repository != "" && n.promoteAs != "" {
-		// Each of the tags leads to the same promotion, so take the first tag that the promotion does not
-		// move. The promotion moves at most one of the tags, so at least one is left.
+		// All these tags name the same image, so any of them can be the source of the promotion. Take the first,
+		// but not the tag that the promotion moves (promoteAs). That removes at most one tag, so one is left.
 		isMovedTag := func(ref string) bool { return ref == repository+":"+n.promoteAs }
 		found = slices.DeleteFunc(found, isMovedTag)[:1]
 	}
@@ -520,7 +523,8 @@ func (n nameResolver) resolveDigest(repository, tag, digest string) (string, str
 }
 
 // refsWithDigest returns the refs that a digest may stand for. It searches the whole catalog if repository is
-// empty. Pins are preferred to other tags, except in a promotion, which would then move no tag that clusters use.
+// empty. If both pins and ordinary tags have the digest, it returns only the pins. For a promotion it returns
+// only the tags, because promoting a pin would move no tag that clusters use.
 func (n nameResolver) refsWithDigest(repository, digest string) []string {
 	records := n.snap.Mentioning(digest)
 	if repository != "" {
@@ -551,8 +555,8 @@ func (n nameResolver) refsWithDigest(repository, digest string) []string {
 	return tags
 }
 
-// OtherDigestError returns the error for a ref that was named with the digest named, but points to the digest
-// current. current is empty if the tag is deleted.
+// OtherDigestError returns the error for a request that gives a ref with the wrong digest. named is the digest in
+// the request. current is the digest that the ref points to, or "" if the tag is deleted.
 func OtherDigestError(ref catalog.Ref, named, current string) error {
 	return status.Errorf(codes.FailedPrecondition, "%s is not %s now, but %s; leave out the digest for that",
 		ref, digests.Short(named), cmp.Or(digests.Short(current), "deleted"))
@@ -612,7 +616,8 @@ func (n nameResolver) withUndeliveredTag(text, place string) string {
 	isIrrelevant := func(h *treev1.SiteHealth) bool {
 		isInGroup := group != "" && h.GetGroup() == group
 		isAtPlace := h.GetSite() == place || isInGroup
-		return h.GetRegistryType() == "none" || !isAtPlace
+		isWitness := h.GetRegistryType() == "none"
+		return isWitness || !isAtPlace
 	}
 
 	// Go through the tags from the newest to the oldest, and return the first that a site at the place lacks.
@@ -701,7 +706,7 @@ func (n nameResolver) resolveWhySite(req *adminv1.WhyRequest) error {
 
 	rec, _ := n.snap.Get(ref)
 	view := n.overview.Node.Health(ref)
-	for _, s := range n.overview.siteRefs(view, ref, rec, nil) {
+	for _, s := range n.overview.siteRefs(view, ref, rec, nil /* siteAnswers */) {
 		if s.GetGroup() != group {
 			continue
 		}

@@ -23,7 +23,8 @@ import (
 const maxRunningReplies = 2000
 
 // runningAt asks the groups of the given sites which images of a ref's repository run in their clusters. It
-// leaves out the groups that have no clusters. If watch is set, cached replies are used for longer.
+// leaves out the groups that have no clusters. watch means that the user's request is repeated all the time, so
+// cached replies are used for longer.
 func (o *Overview) runningAt(
 	ctx context.Context, sites []*adminv1.SiteRef, ref catalog.Ref, rec *catalogv1.Record, watch bool,
 ) (groups []*adminv1.GroupRunning) {
@@ -76,7 +77,7 @@ type runningQuestion struct {
 	digest string
 }
 
-// runningReply contains the answer of a group or, in failure, the reason why there is no answer.
+// runningReply is the answer of a group. If the group gave no answer, the field failure says why.
 type runningReply struct {
 	at      time.Time
 	details []*catalogv1.Running
@@ -86,8 +87,8 @@ type runningReply struct {
 // maxAge returns how long a cached reply can be used. A request that watches uses it for longer, but asks
 // again sooner while the group is still deploying the image.
 func (r runningReply) maxAge(q runningQuestion, watch bool) time.Duration {
-	isDeploying := func(r *catalogv1.Running) bool {
-		return r.GetState() != running.Healthy || r.GetDigest() != q.digest
+	isDeploying := func(detail *catalogv1.Running) bool {
+		return detail.GetState() != running.Healthy || detail.GetDigest() != q.digest
 	}
 
 	switch {

@@ -51,14 +51,14 @@ type reply struct {
 // watchedReplyAge is how long a request that watches can use a cached reply.
 const watchedReplyAge = 30 * time.Second
 
-// maxAge returns how long a cached reply can be used. A request that watches is repeated all the time, so it
-// uses replies for longer. But a reply with an unexpected image always expires soon.
+// maxAge returns how long a cached reply can be used. watch means that the user's request is repeated all the
+// time, so it uses replies for longer. But a reply with an unexpected image always expires soon.
 func (r reply) maxAge(q question, watch bool) time.Duration {
 	if r.failed {
 		if watch {
 			return watchedReplyAge
 		}
-		return 10 * time.Second
+		return 10 * time.Second // so that not every request waits for a site that does not answer
 	}
 
 	if status.ServedDigest(r.receipt) != q.digest {
@@ -116,7 +116,7 @@ func (s *servedCache) get(ctx context.Context, questions []question, watch bool)
 	defer cancel()
 	for _, q := range questions {
 		if !isCached(q) {
-			s.refresh(ctx, questions, isCached)
+			s.refresh(ctx, questions, isCached) // one call covers all questions
 			break
 		}
 	}
@@ -167,11 +167,11 @@ func (s *servedCache) refresh(ctx context.Context, questions []question, isCache
 	}
 
 	answers := route.Poll(ctx, &s.poller, sites, siteTimeout, func(ctx context.Context, i int) (any, error) {
-		return nil, s.askSite(ctx, bySite[i])
+		return nil, s.askSite(ctx, bySite[i]) // no result: askSite puts the replies into the cache
 	})
 
-	// Cache a failure for the sites that have not answered yet, so that the next caller does not wait for
-	// them.
+	// Poll may return before the slowest sites have answered. Cache a failure for these sites, so that the next
+	// caller does not wait for them.
 	for i, a := range answers {
 		for _, q := range bySite[i] {
 			if !a.Done && ctx.Err() == nil && !isCached(q) {

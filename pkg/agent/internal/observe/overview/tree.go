@@ -78,8 +78,8 @@ func (o *Overview) Tree(top string) *adminv1.TreeResponse {
 	o.markAllowedOffline(resp.GetGroups(), sites)
 	setWorst(resp.GetGroups())
 	if top != "" {
-		// The response lacks the groups above top, so its reader could not see an outage there. Put the fix
-		// for such an outage into the members that it makes unreachable.
+		// A member may be unreachable only because a group above top is down. The response does not show that
+		// group, so give the member the fix for that group's outage.
 		o.Outages().RedirectMembers(resp.GetGroups()...)
 	}
 
@@ -169,9 +169,10 @@ func (o *Overview) TreeGroup(report *treev1.GroupHealth, sites []*treev1.SiteHea
 		group.Troubles = report.GetTroubles()
 	}
 
-	// A group with old agents can't follow a headquarters that was restored from a backup (Recovery), so
-	// advise an upgrade. The group's own reason would advise a command that moves its tags back. Old agents
-	// are those that do not report the field FollowsSuccessors.
+	// After headquarters was restored from a backup (Recovery), a group may be in another history: it has
+	// changes that differ from those in this catalog. Old agents, which do not report FollowsSuccessors, then
+	// can't follow headquarters. Their own reason advises a command that moves the group's tags back, so advise
+	// an upgrade instead.
 	otherHistory := o.Node.OtherHistory(report)
 	hasOldAgents := report.FollowsSuccessors == nil && group.GetAnswers()
 	isTooOldToFollow := hasOldAgents && o.Node.Catalog().Recovery() != nil && otherHistory
@@ -301,19 +302,20 @@ func (o *Overview) treeMember(report *treev1.SiteHealth, head uint64) *adminv1.T
 			member.Reason = member.GetTrouble().GetSummary()
 		}
 	} else if report.GetStarting() && states.OfSite(report) == states.SiteUnknown && member.GetTrouble() == nil {
-		// The site has itself reported that it is starting, so set the cause Unheard. A site whose first
-		// report is only awaited gets no cause.
+		// The site has reported that it is starting, and nothing else yet. A site that has not reported at all
+		// has the same state, but gets no cause.
 		member.Trouble = &treev1.Trouble{Cause: cause.Unheard}
 	}
 
-	if report.GetRegistryType() != "none" && status.HasReported(report) {
+	hasRegistry := report.GetRegistryType() != "none"
+	if hasRegistry && status.HasReported(report) {
 		if head > report.GetRevision() {
 			member.Lag = head - report.GetRevision()
 		}
 		member.LagSeconds = o.Lag(report).Seconds()
 	}
 
-	// The reported time belongs to the reported state, so it does not apply if that state was replaced.
+	// Since says when the reported state began. It does not apply if status.OfSite has chosen another state.
 	if states.OfSite(member) != states.OfSite(report) {
 		member.Since = nil
 	}
@@ -364,7 +366,8 @@ func (o *Overview) Lag(h *treev1.SiteHealth) time.Duration {
 const maxLagRecords = 2000
 
 // recordLag finds the first record after the given revision to which a group subscribes, and returns how long
-// ago headquarters committed it. It returns 0 if there is no such record.
+// ago headquarters committed it. It returns 0 if there is no such record. After maxLagRecords records, it takes
+// the next record, even if the group does not subscribe to it.
 func (o *Overview) recordLag(group string, revision uint64) time.Duration {
 	snap := o.Node.Catalog()
 	if revision >= snap.Position().GetRevision() {

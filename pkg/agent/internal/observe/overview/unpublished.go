@@ -55,8 +55,10 @@ func (o *Overview) UnpublishedPushes(health tree.HealthView) (list []*treev1.Pen
 }
 
 // UnpublishedPushesOf returns the unpublished pushes of one ref, newest first. health must have been requested
-// for that ref. Below headquarters, the result includes the pushes that the settings leave unpublished, since
-// no site in the response would reveal them.
+// for that ref.
+//
+// Below headquarters, the result also has the pushes that stay unpublished because of the settings. A response
+// there lists no site of headquarters, so nothing else in it would show these pushes.
 func (o *Overview) UnpublishedPushesOf(health tree.HealthView, ref catalog.Ref) (list []*treev1.PendingRef) {
 	if o.Config.Headquarters() {
 		for _, h := range health.Sites {
@@ -91,8 +93,8 @@ func (o *Overview) UnlistedPushes(health tree.HealthView) []string {
 	return nil
 }
 
-// UnreadRegistries returns the registries of headquarters that may have newer pushes which are not known,
-// because they can't be read now, or are read only by sweeps.
+// UnreadRegistries returns the registries of headquarters that may have pushes which no agent has seen yet. Such
+// a registry can't be read now, or sends no notifications and is read only by sweeps.
 func (o *Overview) UnreadRegistries() []*treev1.UnreadRegistry {
 	return remote.Unread(o.Router)
 }
@@ -100,7 +102,7 @@ func (o *Overview) UnreadRegistries() []*treev1.UnreadRegistry {
 // DescribeUnread returns one sentence for each registry that can't be read.
 func DescribeUnread(list []*treev1.UnreadRegistry) (texts []string) {
 	for _, r := range view.UnreadOf(list) {
-		texts = append(texts, r.Text(nil))
+		texts = append(texts, r.Text(nil /* now */))
 	}
 	return texts
 }

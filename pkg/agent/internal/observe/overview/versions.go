@@ -29,7 +29,9 @@ func precision(tag string) int {
 // betterVersion returns the better of two tags of an image: the tag with more numbers, or else the shorter
 // tag. So 2.5.0 is better than 2.5, and better than 2.5.0-rc.1.
 func betterVersion(a, b string) string {
-	if cmp.Or(precision(a)-precision(b), len(b)-len(a)) >= 0 {
+	extraNumbers := precision(a) - precision(b)
+	shorterBy := len(b) - len(a)
+	if cmp.Or(extraNumbers, shorterBy) >= 0 {
 		return a
 	}
 	return b

@@ -23,12 +23,13 @@ import (
 
 // Where returns the state of a ref at every site that is known here, according to the sites' last reports.
 //
-// Throughout this file, rec and raw are the ref's record as the catalog stores it. Such a record may have
+// Throughout this file, rec is the ref's record as the catalog stores it. Such a record may have
 // releases: entries that give some groups another image, because of a rollout or a staged push. To project a
 // record means to reduce it to the image that one group should serve. The field Trouble of a SiteRef explains
 // what is wrong with the ref at that site.
 func (o *Overview) Where(ref catalog.Ref, rec *catalogv1.Record) *adminv1.WhereResponse {
-	return o.where(ref, rec, func(tree.HealthView) answers { return nil })
+	askNobody := func(tree.HealthView) answers { return nil }
+	return o.where(ref, rec, askNobody)
 }
 
 // where implements Where and WhereNow. ask returns what the sites answer now about their registries, which is
@@ -70,7 +71,8 @@ func newestRelease(rec *catalogv1.Record) string {
 	return rec.GetReleases()[len(rec.GetReleases())-1].GetTarget().GetDigest()
 }
 
-// siteRefs returns the state of a ref at each site that has a registry. siteAnswers may be nil.
+// siteRefs returns the state of a ref at each site that has a registry. siteAnswers has what the sites
+// say that they serve now. If it is nil, only their last reports are used.
 func (o *Overview) siteRefs(
 	view tree.HealthView, ref catalog.Ref, rec *catalogv1.Record, siteAnswers answers,
 ) (refs []*adminv1.SiteRef) {
@@ -94,8 +96,9 @@ func (o *Overview) siteRefs(
 		}
 
 		// If the site holds the tag back, add the details that only this agent's catalog has.
-		if t := explainHeld(s.GetTrouble()); t != s.GetTrouble() {
-			status.SetProblem(s, t)
+		// explainHeld returns its argument if it has nothing to add.
+		if explained := explainHeld(s.GetTrouble()); explained != s.GetTrouble() {
+			status.SetProblem(s, explained)
 		}
 		refs = append(refs, s)
 	}
@@ -184,7 +187,7 @@ func (o *Overview) OnlySite(ref catalog.Ref, rec *catalogv1.Record) string {
 		return ""
 	}
 	view := o.Node.Health(ref)
-	if !isOnlyAtSilentOrigin(o.siteRefs(view, ref, rec, nil), view.Sites, rec.GetOrigin()) {
+	if !isOnlyAtSilentOrigin(o.siteRefs(view, ref, rec, nil /* siteAnswers */), view.Sites, rec.GetOrigin()) {
 		return ""
 	}
 	return rec.GetOrigin()
@@ -235,8 +238,8 @@ func (o *Overview) siteRef(
 	return result
 }
 
-// addHeldRelease adds the digest of the release that a site holds. If the rollout of that release will not
-// reach the site's group, it also adds the explanation. advise is the result of RepromotionAdvice.
+// addHeldRelease adds to s the digest of the newest release, which the site does not serve yet. If the rollout of
+// that release will not reach the site's group, it also explains why. advise is the result of RepromotionAdvice.
 func (o *Overview) addHeldRelease(s *adminv1.SiteRef, view tree.HealthView, raw *catalogv1.Record, advise func() causes.Advice) {
 	s.Held = newestRelease(raw)
 

@@ -55,18 +55,18 @@ func (c *conditions) addDetailed(t *treev1.Trouble, reason *sentence.Sentence) {
 
 // addRef adds the condition of a pending ref. If the ref's report names no cause, the cause is "degraded".
 func (c *conditions) addRef(p *treev1.PendingRef, reason *sentence.Sentence) {
-	fallback := causes.New(string(states.Degraded), reason, nil)
+	fallback := causes.New(string(states.Degraded), reason, nil /* fix */)
 	c.addDetailed(cmp.Or(causes.PendingProblem(p), fallback), reason)
 }
 
 // conditions detects the conditions of this site. h is the report that is being built, and pending counts the
-// site's pending refs.
+// site's pending refs. The order of the checks matters: the first error in the list sets the site's state.
 func (r *Health) conditions(h *treev1.SiteHealth, pending *Tally) (c conditions) {
 	r.addMembership(&c)
 	r.addStorage(&c)
 
-	// A site is "unofficial" if it belongs to a headquarters that is suspended, or that was restored and that
-	// no group follows yet. Like a witness, it skips the checks about deliveries.
+	// A site of headquarters is "unofficial" while headquarters is suspended, or after a restore until a group
+	// follows it. Like a witness, such a site skips the checks about deliveries.
 	//
 	// While the site is starting, its catalog may be out of date, so the checks that depend on it are skipped.
 	delivers := !r.Config.Witness() && !r.Node.Unofficial()
@@ -122,7 +122,7 @@ func (r *Health) addMembership(c *conditions) {
 
 	c.add(r.Boot.Problem())
 	if r.Config.Raft.Standby && r.Issuer.StandbyProblem() != nil {
-		c.add(causes.New(cause.StandbyNotReady, r.Issuer.StandbyProblem(), nil))
+		c.add(causes.New(cause.StandbyNotReady, r.Issuer.StandbyProblem(), nil /* fix */))
 	}
 }
 
@@ -193,6 +193,7 @@ func (r *Health) addFailures(c *conditions, h *treev1.SiteHealth, pending *Tally
 		}
 	}
 
+	// Each entry has all refs that fail with one cause. The first ref serves as the example.
 	for _, refs := range pending.failed.sorted() {
 		ref, p, _ := refs.Min()
 		switch {
@@ -217,10 +218,11 @@ func (r *Health) addFailures(c *conditions, h *treev1.SiteHealth, pending *Tally
 func (r *Health) addDecisions(c *conditions, pending *Tally) {
 	if n := r.Publisher.HeldDeletions(); n > 0 {
 		c.add(causes.New(cause.DeletionWaits, sentence.New("deletions-wait",
-			"deletions here that wait for approval: %s; see 'fanoutctl deletions list' and publish.deleteLimit", n), nil))
+			"deletions here that wait for approval: %s; see 'fanoutctl deletions list' and publish.deleteLimit", n),
+			nil /* fix */))
 	}
 	if n := r.lostPushes(); n > 0 {
-		c.add(causes.New(cause.Conflict, describeLost(n), nil))
+		c.add(causes.New(cause.Conflict, describeLost(n), nil /* fix */))
 	}
 	c.add(causes.Undecided(r.Node.Catalog()))
 

@@ -38,9 +38,9 @@ var (
 	retryAllowance    = allowance{rate: 20, burst: 64 << 10, maxWait: 10 * time.Minute}
 )
 
-// spend calls update if the time *notBefore has come, and reports whether it did. update returns its size in
-// bytes. spend then moves *notBefore forward by the time that the allowance needs for so many bytes.
-func (a allowance) spend(notBefore *time.Time, update func() int) bool {
+// spend calls update, unless *notBefore is still in the future. update returns the size of the update in bytes.
+// spend then sets *notBefore to the time at which the allowance has paid for these bytes.
+func (a allowance) spend(notBefore *time.Time, update func() int) (updated bool) {
 	now := time.Now()
 	if now.Before(*notBefore) {
 		return false
@@ -68,7 +68,7 @@ type detailThrottle struct {
 
 	// heldProgress and heldRetries contain the changes that are held back.
 	heldProgress, heldRetries changes
-	// nextProgress and nextRetries are the earliest times at which those changes may be sent.
+	// nextProgress and nextRetries are the earliest times at which the held changes may be sent.
 	nextProgress, nextRetries time.Time
 }
 
@@ -86,7 +86,7 @@ type reportedRef struct {
 // holdBack modifies pending, the changes for the next report. It removes the changes that concern only
 // details, and adds the held changes that may be sent now. rate is the site's current transfer rate, and the
 // result is the rate to report.
-func (d *detailThrottle) holdBack(pending changes, rate int64) int64 {
+func (d *detailThrottle) holdBack(pending changes, rate int64) (reportedRate int64) {
 	if d.reported == nil {
 		d.reported = map[catalog.Ref]reportedRef{}
 		d.heldProgress = changes{}
@@ -112,6 +112,7 @@ func (d *detailThrottle) holdBack(pending changes, rate int64) int64 {
 			}
 			d.reported[ref] = reported
 		case isSignificantChange(p, reported):
+			// The change stays in pending, so it is reported at once.
 			d.reported[ref] = reportedRef{p, reported.watchedUntil}
 		default:
 			// Only details have changed, so the change is held back.

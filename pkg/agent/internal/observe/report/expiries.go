@@ -45,7 +45,10 @@ type Expiring struct {
 	authority *treev1.Expiry
 }
 
-// newExpiry returns an entry for a report. lifetime is the total time of validity, or 0 if that is not known.
+// unknownLifetime is the lifetime in an entry that gives only the end of the validity.
+const unknownLifetime time.Duration = 0
+
+// newExpiry returns an entry for a report. lifetime is the total time of validity, or unknownLifetime.
 func newExpiry(kind notice.Kind, end time.Time, lifetime time.Duration) *treev1.Expiry {
 	return &treev1.Expiry{Kind: string(kind), NotAfter: timestamppb.New(end), LifetimeSeconds: int64(lifetime.Seconds())}
 }
@@ -55,7 +58,8 @@ func (r *Health) expiries() (out []*treev1.Expiry) {
 	if r.Identity != nil {
 		lifetime := r.Identity.Lifetime()
 		if r.Config.TLS.Renew && r.Issuer.Problem() != "" {
-			lifetime = 0 // a short lifetime must not delay the warning about a renewal that has already failed
+			// A short lifetime delays the warning. But the renewal has already failed, so hide the lifetime.
+			lifetime = unknownLifetime
 		}
 		out = append(out, newExpiry(notice.Fabric, r.Identity.NotAfter(), lifetime), r.authorityExpiry())
 	}
@@ -72,7 +76,7 @@ func (r *Health) expiries() (out []*treev1.Expiry) {
 
 	// The version is 0 if records are not signed.
 	if keys := r.Node.TrustStatus(); keys.Version > 0 {
-		out = append(out, newExpiry(notice.SigningKey, keys.Ends, 0))
+		out = append(out, newExpiry(notice.SigningKey, keys.Ends, unknownLifetime))
 	}
 	if account := r.Expiring.account.Load(); account != nil {
 		out = append(out, account)
@@ -92,8 +96,8 @@ func (r *Health) authorityExpiry() *treev1.Expiry {
 	return r.Expiring.authority
 }
 
-// authorityLifetime returns the lifetime of the certificate in a file that expires at the time end. It returns
-// 0 if it finds no such certificate.
+// authorityLifetime looks in a file for the certificate that expires at the time end, and returns its lifetime.
+// It returns 0 if it finds no such certificate.
 func authorityLifetime(file string, end time.Time) (lifetime time.Duration) {
 	certs, _ := serving.ReadCertificates(file) // doctor reports a file that can't be read
 	for _, c := range certs {

@@ -119,7 +119,7 @@ type Health struct {
 	// share.
 	safekeeping *treev1.Safekeeping
 
-	// issuedLeaf is the certificate for which issuers, the key IDs of its authorities, was computed.
+	// issuers caches the key IDs of the authorities behind the certificate issuedLeaf.
 	issuedLeaf *x509.Certificate
 	issuers    []uint32
 
@@ -171,9 +171,9 @@ func (r *Health) Run(ctx context.Context) {
 
 		pending, revision := r.takeChanges()
 		if p := pending[probeRef]; p.GetState() == refs.Delivering && p.GetBlob().GetHave() == 0 {
-			// Leave this attempt out of the report. It only tests whether a budget still stops the link, so
-			// the ref will probably wait again at once. Reporting both changes would send two reports over the
-			// stopped link.
+			// A budget has stopped the link, and this attempt only tests whether that is still so. The ref will
+			// probably wait again at once. Leave the attempt out, so that its start and its end do not send two
+			// reports over the stopped link.
 			delete(pending, probeRef)
 		}
 		rate := r.rate()
@@ -274,8 +274,8 @@ func (r *Health) takeChanges() (changes, uint64) {
 	return pending, revision
 }
 
-// isStarting reports whether this site is still processing the records that it had before it was started. Once
-// it has returned false, it never returns true again.
+// isStarting reports whether this site is still processing the records that it had before it was started. The
+// first time that the answer is false, it sets r.started. From then on, the answer stays false.
 func (r *Health) isStarting() bool {
 	if r.started.Load() {
 		return false
@@ -357,7 +357,10 @@ func (r *Health) Describe(pending *Tally, revision uint64, starting bool) *treev
 
 // Conditions returns a report with the site's current conditions, except for the conditions of its pending
 // refs. The report's revision and its counts of refs are 0.
-func (r *Health) Conditions() problem.Report { return r.Describe(&Tally{}, 0, !r.Node.Replayed()) }
+func (r *Health) Conditions() problem.Report {
+	starting := !r.Node.Replayed()
+	return r.Describe(&Tally{}, 0 /* revision */, starting)
+}
 
 // AddNames adds to a report the rules by which the site renames repositories in its registry (registry.names).
 func AddNames(h *treev1.SiteHealth, cfg *config.Config) {

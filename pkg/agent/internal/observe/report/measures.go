@@ -285,7 +285,8 @@ func (m *Measures) collectSites(ch chan<- prometheus.Metric) {
 		}
 
 		// The remaining metrics need a registry, and a report of the records that the site has.
-		if report.GetRegistryType() == "none" || !status.HasReported(report) {
+		isWitness := report.GetRegistryType() == "none"
+		if isWitness || !status.HasReported(report) {
 			continue
 		}
 
@@ -305,7 +306,7 @@ func (m *Measures) collectSites(ch chan<- prometheus.Metric) {
 // collectProblems sends the metrics for the list of problems. Problems of refs and rollouts are only counted,
 // and get no label with their name, since their number has no limit.
 func collectProblems(ch chan<- prometheus.Metric, problems []problem.Problem) {
-	counts := map[[4]string]int{}
+	counts := map[[4]string]int{} // by the labels of descProblems, in their order
 	mayBeOffline := map[string]bool{}
 	for _, p := range problems {
 		counts[[4]string{p.Cause, string(p.Severity), p.Subject.Group, p.Subject.Site}]++
