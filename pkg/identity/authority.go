@@ -117,8 +117,8 @@ func (a *Authority) Renew(id ID, old *x509.Certificate, at time.Time, ttl time.D
 	return a.issue(id, hosts.Of(old), old.PublicKey, IssuedAt(old), at, ttl)
 }
 
-// issue signs a certificate that is valid from about now until ttl later, and returns its chain. issuedAt is the
-// time that is recorded in the serial number.
+// issue signs a certificate that is valid from shortly before now until now+ttl, and returns its chain.
+// issuedAt is the time that is recorded in the serial number. It differs from now only in a renewal.
 func (a *Authority) issue(
 	id ID, hostList []string, key crypto.PublicKey, issuedAt, now time.Time, ttl time.Duration,
 ) ([]*x509.Certificate, error) {
@@ -238,8 +238,9 @@ func KeySum(c *x509.Certificate) []byte {
 
 // verifyChain verifies the first certificate of chain against the authorities of a bundle, at the time now.
 //
-// An authority in the chain is trusted, too, if an authority of the bundle has signed it, regardless of limits
-// on the path length. So a site that was offline during a rotation of the CA still accepts the other sites.
+// A site that was offline during a rotation of the CA has only the old authority in its bundle, and must still
+// accept the other sites. So verifyChain also trusts the successors of the bundle's authorities that it finds
+// in the chain. Limits on the path length do not apply to these successors.
 func verifyChain(chain []*x509.Certificate, bundle *x509bundle.Bundle, now time.Time) error {
 	newer := successors(chain[1:], bundle.X509Authorities(), bundle.TrustDomain(), now)
 	if len(newer) > 0 {

@@ -15,6 +15,9 @@ import (
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
 )
 
+// Replacing a certificate authority takes two steps, so that all sites can talk to each other in between.
+// RotateCA creates the new authority, and keeps the old one trusted. Later, RetireCA ends that trust.
+
 // RotateCA replaces the authority in dir with a new one. The old authority also signs the new key, so that
 // peers that trust only the old authority accept the certificates of the new one. The old authority stays
 // trusted until RetireCA is called. After an interruption, call RotateCA again.
@@ -56,6 +59,7 @@ func RotateCA(dir string) error {
 		return fmt.Errorf("rotating CA: %w", err)
 	}
 
+	// The first certificate of ca.crt is the issuing one, so the new self-signed certificate must come first.
 	certs := slices.Concat(certPEM(selfSigned), certPEM(crossSigned), EncodePEM(old.certs))
 	if err := replaceCA(dir, certs, nextKeyPEM, changeTime(dir)); err != nil {
 		return fmt.Errorf("rotating CA: %w", err)
@@ -119,6 +123,7 @@ func RetireCA(dir string, leaked bool) error {
 		return fmt.Errorf("retiring CA: %s has no authority but the current one", dir)
 	}
 
+	// After a leak, retired stays empty, so that replaceRetired removes the file.
 	var retired []byte
 	if !leaked {
 		retired, err = os.ReadFile(filepath.Join(dir, RetiredFile))

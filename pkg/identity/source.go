@@ -36,8 +36,8 @@ type Files struct {
 	// TrustDomain is the trust domain of the fabric, such as example.com. If it is empty, the certificate
 	// determines it.
 	TrustDomain string
-	// Renews means that the agent renews the certificate itself, with Source.Renew. Then the files may also
-	// contain a certificate that has expired.
+	// Renews means that the agent renews the certificate itself, with Source.Renew. The Source then accepts an
+	// expired certificate, since the agent needs it to ask for a new one.
 	Renews bool
 	// AnyTime makes Load accept a certificate that has expired or is not valid yet. It does not apply when the
 	// files are read again later.
@@ -113,7 +113,9 @@ func (s *Source) Reload() error {
 
 // Refresh reads the files again if they have changed, as each handshake does. It does nothing if the last
 // check was less than CheckInterval ago.
-func (s *Source) Refresh() { s.current() }
+func (s *Source) Refresh() {
+	s.current() // called only for its side effect
+}
 
 // ID returns the identity.
 func (s *Source) ID() ID {
