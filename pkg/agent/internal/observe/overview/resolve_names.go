@@ -240,12 +240,12 @@ func (o *Overview) FindPlace(text string) (group, site string, err error) {
 		groups = o.groupsNamed(view, strings.TrimPrefix(text, "group/"))
 	}
 
-	h := FindSite(view, strings.TrimPrefix(text, "site/"))
+	report := FindSite(view, strings.TrimPrefix(text, "site/"))
 	switch {
-	case h != nil && slices.Contains(groups, h.GetGroup()):
-		return h.GetGroup(), "", nil
-	case h != nil:
-		return h.GetGroup(), h.GetSite(), nil
+	case report != nil && slices.Contains(groups, report.GetGroup()):
+		return report.GetGroup(), "", nil
+	case report != nil:
+		return report.GetGroup(), report.GetSite(), nil
 	case len(groups) == 1:
 		return groups[0], "", nil
 	case len(groups) > 1:

@@ -132,9 +132,9 @@ func (o *Overview) keepsWhole(h *treev1.SiteHealth, rec *catalogv1.Record) *bool
 
 // RepromotionAdvice returns a function that returns advice on how to bring the newest release of a record to
 // the groups that did not get it. The advice is computed at the first call, and is then reused for all groups.
-func (o *Overview) RepromotionAdvice(raw *catalogv1.Record) func() causes.Advice {
+func (o *Overview) RepromotionAdvice(rec *catalogv1.Record) func() causes.Advice {
 	return sync.OnceValue(func() causes.Advice {
-		return rollout.AdviseRepromotion(o.Node.Catalog(), raw, o.Config.Group)
+		return rollout.AdviseRepromotion(o.Node.Catalog(), rec, o.Config.Group)
 	})
 }
 
@@ -194,21 +194,21 @@ func (o *Overview) OnlySite(ref catalog.Ref, rec *catalogv1.Record) string {
 }
 
 // SiteRef returns the state of a ref at a site, compared with the image that the site's group should serve.
-// raw is the record with the releases for all groups.
+// rec is the record with the releases for all groups.
 func (o *Overview) SiteRef(
-	view tree.HealthView, h *treev1.SiteHealth, ref catalog.Ref, raw *catalogv1.Record,
+	view tree.HealthView, h *treev1.SiteHealth, ref catalog.Ref, rec *catalogv1.Record,
 ) *adminv1.SiteRef {
-	return o.siteRef(view, o.Fabric(view).ReportOf(h, ref), ref, raw, o.RepromotionAdvice(raw))
+	return o.siteRef(view, o.Fabric(view).ReportOf(h, ref), ref, rec, o.RepromotionAdvice(rec))
 }
 
 // siteRef converts the verdict of package status, which is the state of a ref at a site and the reason for it,
 // to a SiteRef. It adds the explanations that need more than the site's report. advise is the result of
 // RepromotionAdvice.
 func (o *Overview) siteRef(
-	view tree.HealthView, report status.Report, ref catalog.Ref, raw *catalogv1.Record, advise func() causes.Advice,
+	view tree.HealthView, report status.Report, ref catalog.Ref, rec *catalogv1.Record, advise func() causes.Advice,
 ) *adminv1.SiteRef {
 	site := report.Site
-	verdict := o.Fabric(view).AtWithReport(report, ref, raw)
+	verdict := o.Fabric(view).AtWithReport(report, ref, rec)
 	result := verdict.SiteRef()
 	result.Offline = status.Offline(site, view.Sites, o.Env.Now())
 	result.Outage = status.Outage(site, view.Sites).GetText()
@@ -222,14 +222,14 @@ func (o *Overview) siteRef(
 		reason := causes.ReasonField(result)
 		result.Trouble = o.UnreachableProblem(site)
 		result.Trouble.Summary, result.Trouble.SummarySentence = sentence.Fields(reason)
-	case verdict.State == states.Held && desired.HeldReason(raw, catalog.Project(raw, site.GetGroup())) != nil:
-		o.addHeldRelease(result, view, raw, advise)
+	case verdict.State == states.Held && desired.HeldReason(rec, catalog.Project(rec, site.GetGroup())) != nil:
+		o.addHeldRelease(result, view, rec, advise)
 	}
 
 	if states.Of(result) != states.Unsubscribed {
 		result.RegistryRef = naming.RefAt(site, ref)
 		if IsSilent(site) {
-			o.addLastSeen(result, view, site, raw)
+			o.addLastSeen(result, view, site, rec)
 		}
 	}
 	if states.Of(result) == states.Delivered && result.GetTrouble() == nil {
@@ -240,11 +240,11 @@ func (o *Overview) siteRef(
 
 // addHeldRelease adds to s the digest of the newest release, which the site does not serve yet. If the rollout of
 // that release will not reach the site's group, it also explains why. advise is the result of RepromotionAdvice.
-func (o *Overview) addHeldRelease(s *adminv1.SiteRef, view tree.HealthView, raw *catalogv1.Record, advise func() causes.Advice) {
-	s.Held = newestRelease(raw)
+func (o *Overview) addHeldRelease(s *adminv1.SiteRef, view tree.HealthView, rec *catalogv1.Record, advise func() causes.Advice) {
+	s.Held = newestRelease(rec)
 
 	snap := o.Node.Catalog()
-	r := snap.Rollout(raw.GetReleases()[len(raw.GetReleases())-1].GetRollout())
+	r := snap.Rollout(rec.GetReleases()[len(rec.GetReleases())-1].GetRollout())
 
 	// Only headquarters stores rollouts, so another group can't explain more.
 	if r == nil && !o.Config.Headquarters() {
@@ -252,9 +252,9 @@ func (o *Overview) addHeldRelease(s *adminv1.SiteRef, view tree.HealthView, raw 
 	}
 
 	labels := rollout.Labels(snap, view.Group(s.GetGroup()))
-	reason, t := rollout.ExplainMissed(snap, raw, r, s.GetGroup(), labels, advise)
-	if t != nil {
+	reason, trouble := rollout.ExplainMissed(snap, rec, r, s.GetGroup(), labels, advise)
+	if trouble != nil {
 		s.Reason = reason
-		s.Trouble = t
+		s.Trouble = trouble
 	}
 }
