@@ -92,7 +92,7 @@ func (c *Client) EnsureWebhook(ctx context.Context, p Project, w Webhook, dryRun
 	}
 
 	policy := policies[i]
-	if !policy.applyWebhook(w) {
+	if changed := policy.applyWebhook(w); !changed {
 		return Unchanged, nil
 	}
 	if !dryRun {
@@ -171,8 +171,8 @@ func (c *Client) DisableWebhook(ctx context.Context, p Project, w Webhook) (Chan
 
 // ownPolicies returns the policies of a project that belong to w. A policy belongs to w in two cases:
 //   - It has w's name.
-//   - Its only target is w's address. If w is named after a site, this case excludes the policies that are
-//     named after other sites.
+//   - Its only target is w's address. But several sites can share an address, so fanout-hq-a does not own a
+//     policy that is named after another site, such as fanout-hq-b.
 func (c *Client) ownPolicies(ctx context.Context, p Project, w Webhook) ([]hookPolicy, error) {
 	policies, err := c.hookPolicies(ctx, p)
 	if err != nil {
@@ -182,8 +182,7 @@ func (c *Client) ownPolicies(ctx context.Context, p Project, w Webhook) ([]hookP
 	var own []hookPolicy
 	for _, h := range policies {
 		onlyThisAddress := h.targetIndex(w.Address) >= 0 && len(h.Targets) == 1
-		// WebhookName("") is the name without a site, "fanout".
-		namedAfterOtherSite := w.Name != WebhookName("") && strings.HasPrefix(h.Name, WebhookName("")+"-")
+		namedAfterOtherSite := w.Name != WebhookName(noSite) && strings.HasPrefix(h.Name, WebhookName(noSite)+"-")
 		isOwnByAddress := onlyThisAddress && !namedAfterOtherSite
 		if h.Name == w.Name || isOwnByAddress {
 			own = append(own, h)
@@ -279,6 +278,9 @@ func (h hookPolicy) reportsToAgent() bool {
 	})
 }
 
+// noSite makes WebhookName return the name without a site, "fanout".
+const noSite = ""
+
 // WebhookName returns the name of the webhook that reports to the agent of a site: "fanout-SITE", or "fanout"
 // if site is empty.
 func WebhookName(site string) string { return strings.TrimSuffix("fanout-"+site, "-") }
@@ -287,7 +289,7 @@ func WebhookName(site string) string { return strings.TrimSuffix("fanout-"+site,
 func (c *Client) WebhookSites(ctx context.Context, p Project) (sites []string, err error) {
 	policies, err := c.hookPolicies(ctx, p)
 	for _, h := range policies {
-		if site, found := strings.CutPrefix(h.Name, WebhookName("")+"-"); found {
+		if site, found := strings.CutPrefix(h.Name, WebhookName(noSite)+"-"); found {
 			sites = append(sites, site)
 		}
 	}

@@ -50,7 +50,7 @@ type Authority struct {
 // LoadAuthority reads the authority in a directory. The directory was created by InitCA, or contains an
 // intermediate authority in the same files. trustDomain may be empty if the authority's certificate names it.
 func LoadAuthority(dir, trustDomain string) (*Authority, error) {
-	return loadAuthority(nil, dir, trustDomain)
+	return loadAuthority(nil /* env: the machine's clock */, dir, trustDomain)
 }
 
 // LoadAuthority is like the function LoadAuthority, but uses the trust domain and the clock of this Source.
@@ -98,14 +98,14 @@ func (a *Authority) Certificates() []*x509.Certificate { return slices.Clone(a.c
 // with the authority if that is earlier. Issue returns a chain: the new certificate, followed by the
 // intermediate certificates.
 func (a *Authority) Issue(id ID, key crypto.PublicKey, at time.Time, ttl time.Duration) ([]*x509.Certificate, error) {
-	return a.IssueWithHosts(id, nil, key, at, ttl)
+	return a.IssueWithHosts(id, nil /* hostList */, key, at, ttl)
 }
 
 // IssueWithHosts is like Issue, but the certificate also contains the host names and IP addresses of hostList.
 func (a *Authority) IssueWithHosts(
 	id ID, hostList []string, key crypto.PublicKey, at time.Time, ttl time.Duration,
 ) ([]*x509.Certificate, error) {
-	return a.issue(id, hostList, key, at, at, ttl)
+	return a.issue(id, hostList, key, at /* issuedAt */, at /* now */, ttl)
 }
 
 // Renew is like Issue, but takes the key and the hosts from an earlier certificate.

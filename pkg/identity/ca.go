@@ -131,8 +131,7 @@ func Issue(caDir string, id ID, opts IssueOptions) error {
 	}
 
 	now := time.Now()
-	// The empty trust domain means that the authority's certificate determines it.
-	ca, err := loadCA(caDir, "", now)
+	ca, err := loadCA(caDir, trustDomainFromCert, now)
 	if err != nil {
 		return fmt.Errorf("issuing certificate: %w", err)
 	}
@@ -149,7 +148,7 @@ func Issue(caDir string, id ID, opts IssueOptions) error {
 	if err != nil {
 		return fmt.Errorf("issuing certificate: %w", err)
 	}
-	der, err := signIdentity(ca, id, opts, key.Public(), now, now, notAfter)
+	der, err := signIdentity(ca, id, opts, key.Public(), now /* issuedAt */, now, notAfter)
 	if err != nil {
 		return fmt.Errorf("issuing certificate: %w", err)
 	}
@@ -197,6 +196,9 @@ func (a *authority) intermediates() []*x509.Certificate {
 }
 
 func isSelfSigned(c *x509.Certificate) bool { return c.CheckSignatureFrom(c) == nil }
+
+// trustDomainFromCert tells loadCA to accept the trust domain that the authority's certificate names.
+const trustDomainFromCert = ""
 
 // loadCA reads the authority in dir, which must be valid at now. trustDomain may be empty if the authority's
 // certificate names it.

@@ -13,11 +13,14 @@ import (
 	"github.com/fanout-io/fanout/internal/env"
 )
 
+// This file has the TLS configurations for "open" connections, on which only the server shows a certificate. A
+// joining site connects with PinnedTLS, and a site whose certificate has expired connects with OpenClientTLS.
+
 // OpenServerTLS returns the TLS configuration of a listener that is open to clients without a valid
 // certificate, such as sites that are joining. protocol is the only ALPN protocol that the listener supports.
 //
-// The server sends its authorities after its own certificate. So a client can verify it with no more than the
-// checksum of an authority's key: see PinnedTLS.
+// The server sends its authorities after its own certificate. So a client needs only the checksum of an
+// authority's key to verify the server: see PinnedTLS.
 func (s *Source) OpenServerTLS(protocol string) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
@@ -40,7 +43,8 @@ func (s *Source) OpenServerTLS(protocol string) *tls.Config {
 // are called pinned. The server's certificate must come from a pinned authority, and have an ID that allow
 // accepts.
 func PinnedTLS(protocol string, sums [][]byte, allow func(ID) error) *tls.Config {
-	return openClientTLS(nil, protocol, allow, func(chain []*x509.Certificate) (*x509bundle.Bundle, error) {
+	var machineClock *env.Env // nil
+	return openClientTLS(machineClock, protocol, allow, func(chain []*x509.Certificate) (*x509bundle.Bundle, error) {
 		return pinnedBundle(chain, sums)
 	})
 }
@@ -62,7 +66,9 @@ func VerifyPinned(chain []*x509.Certificate, sums [][]byte) (id ID, trustDomain 
 		return ID{}, "", err
 	}
 
-	err = verifyPeer(nil, tls.ConnectionState{PeerCertificates: chain}, bundle, func(verified ID) error {
+	// The callback accepts every ID. It only records the ID, which verifyPeer does not return.
+	var machineClock *env.Env // nil
+	err = verifyPeer(machineClock, tls.ConnectionState{PeerCertificates: chain}, bundle, func(verified ID) error {
 		id = verified
 		return nil
 	})
@@ -78,7 +84,8 @@ func openClientTLS(
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
 		NextProtos: []string{protocol},
-		// This disables only the check of host names. VerifyConnection verifies the chain.
+		// This disables the standard verification, which requires a host name. VerifyConnection verifies the
+		// chain and the ID instead.
 		InsecureSkipVerify: true,
 		VerifyConnection: func(cs tls.ConnectionState) error {
 			bundle, err := bundleFor(cs.PeerCertificates)

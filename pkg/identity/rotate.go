@@ -23,7 +23,7 @@ import (
 // trusted until RetireCA is called. After an interruption, call RotateCA again.
 func RotateCA(dir string) error {
 	now := time.Now()
-	old, err := loadCA(dir, "", now)
+	old, err := loadCA(dir, trustDomainFromCert, now)
 	if err != nil {
 		return fmt.Errorf("rotating CA: %w", err)
 	}
@@ -112,7 +112,7 @@ func replaceCA(dir string, certs, key []byte, changed time.Time) error {
 // Set leaked if a key was stolen. Then all earlier authorities are dropped, including those that were retired
 // before, since nobody knows when the theft happened. Their certificates cannot be renewed.
 func RetireCA(dir string, leaked bool) error {
-	ca, err := loadCA(dir, "", time.Now())
+	ca, err := loadCA(dir, trustDomainFromCert, time.Now())
 	if err != nil {
 		return fmt.Errorf("retiring CA: %w", err)
 	}
