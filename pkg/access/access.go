@@ -114,14 +114,15 @@ func (d *Denied) where() string {
 	return "for all repositories"
 }
 
-// Open reports whether a table has no bindings. A binding gives a role to some people. Without bindings,
-// people with a certificate may do everything, except as Check describes for a table with grants.
+// Open reports whether a table is open, which means that it has no bindings. A binding gives a role to some
+// people. An open table allows almost everything: see Check.
 func Open(table *catalogv1.Access) bool { return len(table.GetBindings()) == 0 }
 
 // Check returns nil if the table allows the person to perform the action, and a *Denied otherwise.
 //
 // An open table allows everything, with two exceptions. People who log in with OpenID Connect may only view.
-// And if the table has grants, only the person who last changed it, and Local, may administer.
+// And if the table has grants, which limit the repositories that groups receive, only Local and the person who
+// last changed the table may administer.
 func Check(table *catalogv1.Access, person Person, action Action) error {
 	if Open(table) {
 		return checkOpenTable(table, person, action)
@@ -198,7 +199,6 @@ func bindsPerson(b *catalogv1.AccessBinding, p Person) bool {
 // coversGroup reports whether a binding applies in the group of an action. A binding without groups applies in
 // all groups.
 func coversGroup(b *catalogv1.AccessBinding, a Action) bool {
-	// The nil argument means that no patterns are excluded.
 	return len(b.GetGroups()) == 0 || catalog.MatchPatterns(b.GetGroups(), nil, a.Group)
 }
 

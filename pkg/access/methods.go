@@ -37,12 +37,13 @@ type Method struct {
 	// Agents are the agents that may call the method. The handler checks their requests further, since the
 	// result depends on the subscription of the calling agent's group.
 	Agents Agents
-	// Verb is the verb that a person's role must allow. If it is empty, no role allows the method. VerbFor
-	// applies VerbOf first.
+	// Verb is the verb that a person's role must allow. If it is empty, no role allows the method. VerbOf
+	// overrides it, so callers use VerbFor.
 	Verb Verb
 	// Anybody means that every authenticated person may call the method.
 	Anybody bool
-	// Reads means that the method changes nothing, although it may need more than the role viewer.
+	// Reads marks a method that changes nothing, although it may need more than the verb View. A client may
+	// safely repeat its calls.
 	Reads bool
 	// VerbOf returns the verb for a method whose verb depends on the request. If it is nil, Verb applies to
 	// all requests.

@@ -8,9 +8,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// MayApprove returns an error if the approver may not approve a rollout because they started it themselves,
-// even under another name. startedBy is the name of the person who started the rollout. MayApprove does not
-// check roles.
+// MayApprove enforces that a second person approves a rollout. It returns an error if the approver is the person
+// startedBy, even under another name. MayApprove does not check roles.
 //
 // People may approve their own rollouts if the table has no bindings or allows self-approval. Local always
 // may.

@@ -131,7 +131,7 @@ type Agent struct {
 	// Deprecated: Queue is internal to the agent.
 	Queue *releasedQueue
 
-	// These fields come from the options, the configuration and the data directory. See load.
+	// These fields come from the options, the configuration and the data directory. See emptyAgent and load.
 	opts          Options
 	env           *env.Env
 	recentLog     *bugreport.Log                  // the latest lines of Logger, for bug reports
@@ -251,8 +251,7 @@ type Agent struct {
 // call either Run or Close. New does not repair a damaged data directory, and does not wait for a failing
 // disk. Use a Supervisor for that.
 func New(cfg *config.Config, opts Options) (_ *Agent, err error) {
-	// This check comes first, so that a start refuses nothing that 'fanoutd --check' accepts. Here and in
-	// LoadIdentity, false means that the site's certificate must be valid now.
+	// This check comes first, so that a start refuses nothing that 'fanoutd --check' accepts.
 	if err := setup.Check(cfg, false); err != nil {
 		return nil, err
 	}
@@ -263,7 +262,6 @@ func New(cfg *config.Config, opts Options) (_ *Agent, err error) {
 	}
 
 	a.embedded = newHostedRegistry(cfg, opts, a.Identity, a.Logger, func() *Agent { return a })
-	// The empty argument keeps the stored incarnation.
 	if err := a.open(""); err != nil {
 		return nil, err
 	}
@@ -357,7 +355,8 @@ func (a *Agent) load(incarnation string) error {
 	return err
 }
 
-// Close releases the resources that New has opened. Run calls it before it returns.
+// Close releases the resources that New has opened. Run calls it before it returns. So does a New that fails
+// while it creates the parts, which is why some of them may be nil here.
 func (a *Agent) Close() error {
 	a.queue.Stop()
 	if a.publisher != nil {

@@ -11,7 +11,6 @@ import (
 // has faults (see config.Config.Faults), although New accepts them. It reads the files that the configuration
 // refers to, but writes nothing and makes no connections.
 func Check(cfg *config.Config) error {
-	// false means that the site's certificate must be valid now.
 	return errors.Join(setup.Check(cfg, false), setup.RefuseFaults(cfg))
 }
 

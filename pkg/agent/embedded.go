@@ -52,8 +52,10 @@ var (
 
 // hostedRegistry connects the embedded registry to the agent that is currently running. A Supervisor, which
 // restarts the agent within the process, keeps the same registry for all its agents. While no agent runs, the
-// registry serves the content that it has, and it collects garbage only if the disk is too full for an agent
+// registry serves the content that it has. It then collects garbage only if the disk is too full for an agent
 // to start.
+//
+// Every agent has a hostedRegistry. At a site without an embedded registry, it stays empty.
 type hostedRegistry struct {
 	config   *config.Config
 	env      *env.Env
@@ -245,9 +247,9 @@ func (e *hostedRegistry) close() error {
 // rolesFor returns the access table that decides what a user with a client certificate may do. There are three
 // cases:
 //   - A running agent has the current table: rolesFor returns that table.
-//   - Otherwise, a push gets an error.
-//   - Otherwise, a pull uses the last known table. The pull gets an error if there is no such table, if the stored
-//     rules may be out of date, or if the table revokes the certificate.
+//   - Without the current table, a push gets an error.
+//   - Without the current table, a pull uses the last known one. The pull gets an error if there is none, if the
+//     stored rules may be out of date, or if the table revokes the certificate.
 func (e *hostedRegistry) rolesFor(conn tls.ConnectionState, isPush bool) (*catalogv1.Access, error) {
 	table, reason := e.currentRoles()
 	if reason == nil {

@@ -48,15 +48,15 @@ type kind struct {
 	// write replaces the table's settings of this kind.
 	write func(*catalogv1.Access, []setting)
 
-	// onlyGrows is true if a merge keeps a setting even though the newer table lacks it.
+	// onlyGrows is true if a merge keeps a setting even though the newer table lacks it. That applies to pull
+	// accounts, which only a revocation ends, and to the revocations themselves.
 	onlyGrows bool
-	// mayBeLeftOut reports whether a group could have removed all settings of this kind from a table without
-	// breaking the table's signature. If so, the merge takes no setting of this kind from that table. The
-	// field may be nil.
+	// mayBeLeftOut reports whether a group could have stripped this kind from a table without breaking the
+	// table's signature. The merge then takes no setting of this kind from the table. The field may be nil.
 	mayBeLeftOut func(*catalogv1.Access) bool
 }
 
-// kinds lists all kinds of settings, sorted by name.
+// kinds lists all kinds of settings, sorted by their display names, such as "Harbor cutovers".
 var kinds = []kind{
 	{
 		name:  Groups,
@@ -141,6 +141,7 @@ func readRoles(t *catalogv1.Access) []setting {
 	return []setting{{value: roles}}
 }
 
+// writeRoles replaces the roles and grants. list must have exactly one setting, as readRoles returns it.
 func writeRoles(t *catalogv1.Access, list []setting) {
 	roles := list[0].value.(*catalogv1.Access)
 	t.Bindings = roles.Bindings
@@ -239,9 +240,9 @@ func writeAccounts(t *catalogv1.Access, list []setting) {
 	t.Pull = marshal(pull)
 }
 
-// withoutRevokedSecrets returns a copy of table without the pull secrets that are revoked in table or in the
-// table of headquarters. It also drops the revocations of secrets that headquarters does not have, because
-// nobody could repeat such a revocation at headquarters.
+// withoutRevokedSecrets prepares a table for a merge into the table of headquarters. It returns a copy without:
+//   - The pull secrets that either table revokes.
+//   - The revocations of secrets that headquarters does not have. Nobody could repeat such a revocation there.
 func withoutRevokedSecrets(table, headquarters *catalogv1.Access) *catalogv1.Access {
 	// A revocation of an account applies to all secrets that the account had at that time.
 	revokedBy := func(r *catalogv1.Revocation, a *catalogv1.PullAccount) func(*catalogv1.PullSecret) bool {

@@ -110,8 +110,9 @@ func (h History) IsLost(change *catalogv1.Decision) bool {
 	return ancestor.GetAdopted() || change.GetRevision() > ancestor.GetPosition().GetRevision()
 }
 
-// CommonRevision returns the last revision that h shares with another history. ok is false if no ancestor of h
-// is part of the other history.
+// CommonRevision returns the last revision that h shares with another history. It uses the newest ancestor of h
+// that the other history has, too. If both were restored from that epoch, they share it up to the earlier
+// backup. ok is false if no ancestor of h is part of the other history.
 func (h History) CommonRevision(other History) (revision uint64, ok bool) {
 	for _, a := range slices.Backward(h.Ancestors) {
 		saved := a.GetPosition()
@@ -158,13 +159,14 @@ func (h History) IsRestored(rec *catalogv1.Record, digest string) bool {
 	return rec != nil && len(h.Ancestors) > 0 && h.Decided(rec, digest).GetEpoch() != h.Epoch
 }
 
-// KeepsDelivered reports whether a site keeps its delivered image for a tag, although rec now assigns the
-// digest wanted to that site. delivered is the change that chose the delivered image.
+// KeepsDelivered reports whether a site keeps the image that it has delivered for a tag, although rec now
+// assigns it the image wanted. This keeps a restore from moving a tag back. delivered is the change that chose
+// the site's image.
 //
-// The site keeps the image if all of these hold:
-//   - The change delivered is lost, and its image differs from wanted.
-//   - The image was not purged.
-//   - The change delivered is later than the decision for wanted, and later than any rollback of the image.
+// The site keeps its image if all of these hold:
+//   - The restore has lost that change, and the site's image differs from wanted.
+//   - The site's image was not purged.
+//   - That change is later than the decision for wanted, and later than any rollback of the site's image.
 func (h History) KeepsDelivered(delivered *catalogv1.Decision, rec *catalogv1.Record, wanted string) bool {
 	digest := delivered.GetDigest()
 	if !h.IsLost(delivered) || digest == wanted || slices.Contains(rec.GetLifecycle().GetPurged(), digest) {

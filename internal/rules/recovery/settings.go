@@ -100,9 +100,9 @@ func RestoredOrigins(saved Catalog, table *catalogv1.Access) (list []*catalogv1.
 	return list
 }
 
-// NoteChanges updates the origins in next, a new table of headquarters. Each setting that differs from the
-// previous table, before, gets the version of next as its origin. NoteChanges does nothing if next has no
-// origins.
+// NoteChanges updates the origins when headquarters replaces the table before with the table next. Each setting
+// that has changed gets the version of next as its origin. NoteChanges does nothing if next has no origins,
+// which means that headquarters was never restored.
 //
 // The catalog's state machine calls it, so its result must not change within a feature level.
 func NoteChanges(before, next *catalogv1.Access) {
@@ -123,9 +123,10 @@ func NoteChanges(before, next *catalogv1.Access) {
 	}
 }
 
-// Confirm records that a person has confirmed a setting as it is in a table of headquarters, by making that
-// table its origin. The empty name confirms the whole kind. Confirm changes nothing if the table has no
-// origins, or if the setting was already decided since the restore.
+// Confirm records that a person accepts a setting as it is in a table of headquarters. The table becomes the
+// setting's origin, so a merge no longer replaces the setting with one from before the restore. The empty name
+// confirms the whole kind. Confirm changes nothing if the table has no origins, or if the setting was already
+// decided since the restore.
 func Confirm(table *catalogv1.Access, kind, name string) {
 	isDecided := slices.ContainsFunc(table.GetOrigins(), func(o *catalogv1.SettingOrigin) bool {
 		coversSetting := o.GetName() == name || o.GetName() == wholeKind
@@ -166,9 +167,9 @@ func compareOrigins(x, y *catalogv1.SettingOrigin) int {
 	return cmp.Or(cmp.Compare(x.GetKind(), y.GetKind()), cmp.Compare(x.GetName(), y.GetName()))
 }
 
-// MergeSettings returns a copy of table, which is from a restored headquarters, with the settings that are
-// newer in other. The copy takes the hashes that its pull secrets need from both tables, and the kinds that
-// have changed are added to its field Merged.
+// MergeSettings returns a copy of table in which the newer settings of other replace the older ones. table comes
+// from a restored headquarters. The copy lists the changed kinds in its field Merged, and takes the hashes for
+// its pull secrets from both tables.
 //
 // MergeSettings returns table itself if it has no origins, or if the two tables are not related by a restore.
 func (h History) MergeSettings(table, other *catalogv1.Access) *catalogv1.Access {
@@ -195,8 +196,8 @@ func (h History) MergeSettings(table, other *catalogv1.Access) *catalogv1.Access
 		if !slices.EqualFunc(ownSettings, mergedSettings, setting.equal) {
 			k.write(merged, mergedSettings)
 			merged.Merged = append(merged.Merged, k.name)
-			// ChangedBy is copied with the roles, because that user administers a table that has grants but
-			// gives nobody a role.
+			// ChangedBy belongs to the roles: if a table has grants but no bindings, the user in ChangedBy
+			// is its administrator.
 			if k.name == Roles {
 				merged.ChangedBy = other.GetChangedBy()
 			}
@@ -249,8 +250,8 @@ func (k kind) merge(own, other []setting, isNewer func(name string) bool) (merge
 		return isNewer(s.name) && otherCanOverride
 	})
 
-	// The order matters for Group documents, and follows "fanoutctl apply". The loop below visits each place
-	// in other:
+	// The rest of this function puts the settings in order. That matters only for Group documents, whose order
+	// follows "fanoutctl apply". All other kinds are sorted at the end. The loop visits each place in other:
 	//   - If other's setting is newer, it keeps that place.
 	//   - Otherwise, if own has the setting too, the next entry of kept fills that place.
 	//

@@ -57,8 +57,8 @@ type Subject struct {
 	Replaced []string
 	// AlsoReleased are other images of the repository that are released at the same time.
 	AlsoReleased []string
-	// Same reports whether a digest that a cluster has reported identifies an image. The two digests need not
-	// be equal: for example, a cluster may report the manifest of one platform.
+	// Same reports whether the digest reported, from a cluster, identifies the image with the digest image. The
+	// two need not be equal: for example, a cluster may report the manifest of one platform.
 	Same func(reported, image string) bool
 }
 
@@ -156,7 +156,8 @@ func Summarize(clusters []Cluster, subject Subject) (combined *catalogv1.Running
 //   - Unknown, if the report is older than the release.
 //   - Otherwise, the worst state among the workloads that run the release or must move to it.
 func (c Cluster) releaseState(entries []Image, subject Subject) *catalogv1.Running {
-	// services and jobs combine the workloads that run the release, and unmoved is the first one that must still move.
+	// The loop sorts the workloads into three results, of which the worst one decides. services and jobs are the
+	// worst states of the workloads that run the release. unmoved is the first workload that must still move.
 	var services, jobs, unmoved *catalogv1.Running
 	var hasRepository, hasService, namesWorkloads bool
 	// A report is stale if it arrived before the group's catalog had the release.
@@ -184,7 +185,7 @@ func (c Cluster) releaseState(entries []Image, subject Subject) *catalogv1.Runni
 			// The report has expired.
 			return state
 		case entry.Role == Present, isTemplate && isStale:
-			continue // The entry proves nothing about the release.
+			continue // An old pod, or a template in a stale report, proves nothing about the release.
 		case digest != subject.Digest:
 			// The workload has another image of the repository.
 			if subject.mustMove(entry, digest) {
@@ -227,8 +228,8 @@ func (c Cluster) releaseState(entries []Image, subject Subject) *catalogv1.Runni
 	return combined
 }
 
-// mustMove reports whether a wave waits for a workload to move to the subject. The workload has another image
-// of the repository, with the given digest.
+// mustMove reports whether a rollout waits for a workload to move to the subject. digest is the image that the
+// workload has now, which is another image of the same repository.
 func (s Subject) mustMove(entry Image, digest string) bool {
 	runsImage := func(image string) bool { return s.Same(digest, image) }
 	switch {

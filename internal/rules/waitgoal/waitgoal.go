@@ -28,7 +28,6 @@ func Check(goal *adminv1.WaitGoal) error {
 
 	numPatterns := 0
 	for _, p := range goal.GetGroups() {
-		// The path of headquarters is not known here, so it is empty.
 		if err := pattern.Groups("").Check(p); err != nil {
 			return err
 		}
@@ -111,14 +110,15 @@ func wantedSites(goal *adminv1.WaitGoal, awaited, offline int) int {
 	byPercent := ((awaited+offline)*int(goal.GetMinPercent()) + 99) / 100
 	minimum := max(int(goal.GetMinSites()), byPercent)
 
-	// A goal without a minimum, or one that skips offline sites, requires all awaited sites.
+	// A goal without a minimum, or one that skips offline sites, requires all awaited sites. It requires at
+	// least one site, so that it is not met when no site is awaited.
 	if minimum == 0 || goal.GetSkipOffline() {
 		return max(minimum, awaited, 1)
 	}
 	return minimum
 }
 
-// add counts an awaited site.
+// add counts an awaited site, and lists it if it lacks the ref.
 func (r *Result) add(s *adminv1.SiteRef, state states.Ref) {
 	r.Add(state)
 	if !state.Missing() {

@@ -78,8 +78,8 @@ func Fields(s *Sentence) (text string, translatable *Sentence) {
 // Of returns the sentence for a plain text in a message: the first candidate that has this text, or else a
 // quote.
 //
-// The sentence in a message can't be used without this comparison. An older agent sends no sentence, or may
-// change the text and leave the old sentence beside it.
+// The comparison is needed because an older agent sends no sentence, or may change the text and leave the old
+// sentence beside it.
 func Of(text string, candidates ...*Sentence) *Sentence {
 	for _, s := range candidates {
 		if s != nil && s.GetText() == text {
@@ -89,9 +89,8 @@ func Of(text string, candidates ...*Sentence) *Sentence {
 	return Quote(text)
 }
 
-// Stored returns the sentence for a text that a rollout has stored. t is the translatable form that was stored
-// with it, or nil if there is none, as before feature level 11. The result is a quote unless t matches the
-// text.
+// Stored returns the sentence for a text that a rollout has stored. t is the translatable form of that text. It
+// is nil if none was stored, as before feature level 11. The result is a quote unless t matches the text.
 func Stored(text string, t *storedtext.Text) *Sentence { return Of(text, fromStored(t)) }
 
 func fromStored(t *storedtext.Text) *Sentence {

@@ -145,8 +145,8 @@ func describeCall(e *callerr.Error) string {
 		return describe(cause)
 	}
 
-	// Without an answer, the status comes from gRPC on this side, so its timeout or cancellation is put in
-	// plain words.
+	// If the server has not answered, gRPC has made the status on this side. Replace gRPC's text for a timeout or
+	// a cancellation.
 	st := e.GRPCStatus()
 	if !e.Answered() {
 		switch st.Code() {
@@ -159,8 +159,8 @@ func describeCall(e *callerr.Error) string {
 	return describeStatus(st)
 }
 
-// describeStatus returns the message of a status. If that message is the text of a context's error, which the
-// server's handler has returned, describeStatus replaces it with plain words.
+// describeStatus returns the message of a status. If the server's handler has returned a context's error, the
+// message is that error's text, and describeStatus replaces it with plain words.
 func describeStatus(st *status.Status) string {
 	for _, err := range []error{context.Canceled, context.DeadlineExceeded} {
 		if st.Message() == err.Error() {

@@ -111,8 +111,8 @@ func (l *failureLog) recordFailure(attempt int, cause error) {
 	}
 }
 
-// causeSince returns the cause of the latest failure, if that is the failure of the given attempt or of a
-// later one. Otherwise it returns nil.
+// causeSince returns the cause of the latest failure. It returns nil if neither the given attempt nor a later
+// one has failed.
 func (l *failureLog) causeSince(attempt int) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -213,7 +213,7 @@ func (w *watchedConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Write implements net.Conn.
+// Write implements net.Conn. After a failure, it gives Read time to find the cause. See alertTimeout.
 func (w *watchedConn) Write(p []byte) (int, error) {
 	n, err := w.Conn.Write(p)
 	if err != nil && !errors.Is(err, net.ErrClosed) {

@@ -5,8 +5,8 @@
 // lists:
 //
 //   - The members of the parent group. The leader gets them from the parent, and passes them to the other members.
-//   - The members of the fallback parent, which are learned in the same way. The fallback parent is the parent's own
-//     parent, unless the group is currently attached to a fallback parent.
+//   - The members of the fallback parent, which are learned in the same way. Normally this list describes the
+//     parent's own parent. While the group is attached to a fallback parent, it describes that group.
 //   - The other voters of the site's own group, from raft. A member needs them when it has lost its log.
 //
 // A new list replaces the old one, so removed members are forgotten. Each list is stored with the configuration
@@ -182,8 +182,8 @@ func (b *Book) Learn(role Role, group string, addrs []string) {
 	above.Members = addrs
 	above.Departed = departed[:min(len(departed), maxDeparted)]
 
-	// If a member advertises an address that is also configured, record that this address leads to that
-	// member. A known route is not replaced. noteRoute ignores the addresses that are not configured.
+	// A configured address that a member also advertises leads to that member. Record that, unless the address
+	// already has a route. noteRoute ignores the addresses that are not configured.
 	for _, addr := range addrs {
 		if above.LeadsTo[addr] == "" {
 			above.noteRoute(addr, addr)
@@ -204,9 +204,9 @@ func (b *Book) Departed() (addrs []string) {
 	return addrs
 }
 
-// NoteRoute records that a dial of addr has reached the agent whose advertised address is advertised. If addr
-// is a configured address, the site dials addr for that member from now on, because a person has chosen this
-// route.
+// NoteRoute records that a dial of addr has reached a member. advertised is the address that this member gives
+// for itself. If addr is a configured address, the site dials addr for that member from now on, because a person
+// has chosen this route.
 func (b *Book) NoteRoute(addr, advertised string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

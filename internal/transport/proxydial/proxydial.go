@@ -91,6 +91,7 @@ func (d *Dialer) dialByBestRoute(ctx context.Context, addr string) (net.Conn, er
 		return d.dial(ctx, "tcp", addr)
 	}
 
+	// Each of these two functions remembers its route if it succeeds.
 	dialDirect := func() (net.Conn, error) {
 		dialCtx, cancel := context.WithTimeout(ctx, directTimeout)
 		defer cancel()
@@ -115,6 +116,7 @@ func (d *Dialer) dialByBestRoute(ctx context.Context, addr string) (net.Conn, er
 	// After a recent failure of the direct route, try the proxy first.
 	failedAt := d.LastRoute(addr).directFailedAt
 	if !failedAt.IsZero() && time.Since(failedAt) < preferProxyFor {
+		// Keep the old time, so that the direct route gets its next try when preferProxyFor has passed.
 		conn, err := dialProxy(failedAt)
 		if err == nil || ctx.Err() != nil {
 			return conn, err

@@ -103,7 +103,8 @@ func (s *AccessHandlers) ownCalls(req *adminv1.CallsRequest) ([]*adminv1.CallsRe
 // repository may be a pattern. If the repositories match, the result is true in three cases:
 //   - ref has no tag, so it asks for the whole repository.
 //   - The tags are equal.
-//   - subject is a pattern without a tag. "shop/*" matches "shop/web:1.4", but "shop/web" does not.
+//   - subject is a pattern without a tag. The ref "shop/web:1.4" matches the subject "shop/*", but not the
+//     subject "shop/web".
 func callSubjectMatches(subject, ref string) bool {
 	subject, _, _ = strings.Cut(subject, "@")
 	repository, tag, _ := strings.Cut(subject, ":")

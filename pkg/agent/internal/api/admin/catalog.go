@@ -123,7 +123,7 @@ func (s *CatalogHandlers) RestoreCatalog(
 	if err != nil {
 		return err
 	}
-	if leader != nil {
+	if leader != nil { // Another member is the leader.
 		to, err := leader.RestoreCatalog(peers.OnBehalf(ctx, actor))
 		return route.RelayUp(stream, to, err)
 	}
@@ -154,9 +154,8 @@ func (s *CatalogHandlers) RestoreCatalog(
 	}
 
 	// Supersede runs the restore, and then removes any saved catalog that still waits on the disk, since
-	// loading it would undo the restore. position is the epoch and the revision from which the restored
-	// catalog continues.
-	var position *catalogv1.Position
+	// loading it would undo the restore.
+	var position *catalogv1.Position // the epoch and the revision from which the restored catalog continues
 	err = s.Boot.Supersede(ctx, func() (err error) {
 		position, err = s.Node.RestoreRecords(ctx, actor, saved, boot.RecordsIn(file))
 		return err

@@ -25,7 +25,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// maxResolved is the maximum number of losing digests that one call resolves. A record can remember only a
+// maxResolved is the maximum number of losing digests that one call settles. A record can remember only a
 // limited number of them.
 const maxResolved = 10
 
@@ -97,8 +97,8 @@ func conflictInfo(view *desired.View, versions *overview.Versions, conflict *cat
 	return info
 }
 
-// SettleConflict resolves the conflicts of a ref in favor of the digest that the request names. The call is
-// handled at a site that has the content of that image.
+// SettleConflict settles the conflicts of a ref in favor of the image that the request names. If the ref must
+// move to that image, a site that has its content handles the call.
 //
 // That site makes a single change to the catalog, after which the record points to the kept digest and
 // remembers the losing digests. The conflicts of those digests are then no longer listed.
@@ -126,7 +126,8 @@ func (s *RecordHandlers) SettleConflict(
 }
 
 // resolveConflict makes one attempt to settle the conflicts of a ref, or forwards the request to a site that
-// has the image to keep. It returns causes.ErrChanged if the record changed during the attempt.
+// has the image to keep. If the record changes meanwhile, it returns causes.ErrChanged, and the caller tries
+// again.
 func (s *RecordHandlers) resolveConflict(
 	ctx context.Context, ref catalog.Ref, req *adminv1.SettleConflictRequest, actor string,
 ) (*adminv1.SettleConflictResponse, error) {

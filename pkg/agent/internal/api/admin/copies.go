@@ -101,10 +101,9 @@ func (c *copyCount) addBelow(sites []*adminv1.SiteRef, digest string) {
 		state := states.Of(site)
 		group := site.GetGroup()
 
-		// Skip a site that can't become a copy. The image is "staged" if a rollout still holds it back, but
-		// the site already fetches its content. KeepsWhole is nil while the answer is unknown, and the site is
-		// then a candidate, but not yet a copy.
+		// The image is "staged" if a rollout still holds it back, but the site already fetches its content.
 		isStaged := state == states.Held && site.GetHeld() == digest
+		// KeepsWhole is nil while the answer is unknown. The site is then a candidate, but not yet a copy.
 		keepsOnlyPart := site.KeepsWhole != nil && !site.GetKeepsWhole()
 		willNotGetImage := state.IsLeftAlone() && !isStaged
 		if keepsOnlyPart || willNotGetImage {
@@ -141,7 +140,7 @@ func (c copyCount) neededBelow() int {
 func (c copyCount) canReplaceOffline() bool { return c.candidates >= c.neededBelow() }
 
 // describeLimit returns a note for the user if headquarters has fewer registries than publish.copies, or else
-// "". Unless the setting is above its default, a single registry is a normal setup and needs no note. shared
+// "". A single registry is a normal setup, so it gets a note only if the setting is above its default. shared
 // is true if members share a storage.
 func (c copyCount) describeLimit(shared bool) string {
 	isNormal := c.configured <= config.DefaultCopies && c.registries > 0
