@@ -39,10 +39,10 @@ func (o *Overview) HeldTags() *HeldTags { return &HeldTags{overview: o} }
 // function adds details from this agent's catalog, and returns all other causes unchanged.
 //
 // A record has a release for each image that only some groups should serve, such as a staged image.
-// newestRelease returns the digest of the last one.
+// newestReleaseDigest returns the digest of the last one.
 func (x *HeldTags) Explainer(raw *catalogv1.Record) func(*treev1.Trouble) *treev1.Trouble {
 	rolledBack := sync.OnceValue(func() *catalogv1.Rollout {
-		return x.overview.Node.Catalog().RolledBack(newestRelease(raw))
+		return x.overview.Node.Catalog().RolledBack(newestReleaseDigest(raw))
 	})
 
 	return func(trouble *treev1.Trouble) *treev1.Trouble {
@@ -62,7 +62,7 @@ func (x *HeldTags) Explainer(raw *catalogv1.Record) func(*treev1.Trouble) *treev
 
 		// If the image was promoted under another tag, say so. describeOtherTag also loads the cache, which
 		// sets the field lastPromotion that is used below.
-		if why := x.describeOtherTag(ref, newestRelease(raw)); why != nil {
+		if why := x.describeOtherTag(ref, newestReleaseDigest(raw)); why != nil {
 			if atHeadquarters {
 				fix = asPublisher(fix)
 			}

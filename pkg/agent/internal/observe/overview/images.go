@@ -254,7 +254,7 @@ func (o *Overview) describeImage(raw *catalogv1.Record, viewable *region.Region)
 	// the tag points to, and the held digest.
 	if desired.HeldReason(raw, projected) != nil {
 		image.Digest = catalog.TagDigest(projected)
-		image.Held = newestRelease(raw)
+		image.Held = newestReleaseDigest(raw)
 		image.Deleted = false
 	}
 	return image

@@ -305,7 +305,7 @@ func (n nameResolver) resolveRepository(parsed pasted.Name) (string, error) {
 
 	// In a name such as docker.io/library/nginx, the first part may be a host, or belong to the repository's
 	// name. FullRepository includes that part, and Repository does not.
-	if parsed.HostIsAmbiguous && n.hasHost(parsed) {
+	if parsed.HostIsAmbiguous && n.beginsWithHost(parsed) {
 		name = parsed.Repository
 	}
 
@@ -367,7 +367,7 @@ func (n nameResolver) resolveNameAtSite(name string, parsed pasted.Name) (string
 	return found[0], nil
 }
 
-// hasHost reports whether the first part of a name is the host of a registry. For example, docker.io/library/nginx
+// beginsWithHost reports whether the first part of a name is the host of a registry. For example, docker.io/library/nginx
 // may mean the repository library/nginx, or a repository whose name begins with docker.io. The caller has found
 // that the catalog does not have the whole name. The first part is a host in each of these cases:
 //
@@ -378,7 +378,7 @@ func (n nameResolver) resolveNameAtSite(name string, parsed pasted.Name) (string
 //
 // The first case alone would miss the name of a load balancer, which people often use, and which appears in no
 // site's report.
-func (n nameResolver) hasHost(p pasted.Name) bool {
+func (n nameResolver) beginsWithHost(p pasted.Name) bool {
 	if n.isRegistryHost(p.Host) {
 		return true
 	}
@@ -420,7 +420,7 @@ func (n nameResolver) resolveTargetRepository(r *adminv1.StartRolloutRequest) st
 
 	sharesHost := func(text string) bool {
 		p := pasted.Parse(text)
-		return p.Host == to.Host && !n.isInCatalog(p.FullRepository()) && n.hasHost(p)
+		return p.Host == to.Host && !n.isInCatalog(p.FullRepository()) && n.beginsWithHost(p)
 	}
 	if n.isRegistryHost(to.Host) || slices.ContainsFunc(r.GetRefs(), sharesHost) {
 		return to.Repository

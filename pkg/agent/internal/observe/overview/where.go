@@ -49,7 +49,7 @@ func (o *Overview) where(
 
 	// Held is the image of the newest release, if this group does not serve it yet.
 	if !catalog.Expired(rec) && desired.HeldReason(rec, o.Desired.Project(rec)) != nil {
-		resp.Held = newestRelease(rec)
+		resp.Held = newestReleaseDigest(rec)
 	}
 
 	view := o.Node.Health(ref)
@@ -66,8 +66,8 @@ func (o *Overview) where(
 	return resp
 }
 
-// newestRelease returns the digest of a record's newest release. The record must have a release.
-func newestRelease(rec *catalogv1.Record) string {
+// newestReleaseDigest returns the digest of a record's newest release. The record must have a release.
+func newestReleaseDigest(rec *catalogv1.Record) string {
 	return rec.GetReleases()[len(rec.GetReleases())-1].GetTarget().GetDigest()
 }
 
@@ -241,7 +241,7 @@ func (o *Overview) siteRef(
 // addHeldRelease adds to s the digest of the newest release, which the site does not serve yet. If the rollout of
 // that release will not reach the site's group, it also explains why. advise is the result of RepromotionAdvice.
 func (o *Overview) addHeldRelease(s *adminv1.SiteRef, view tree.HealthView, rec *catalogv1.Record, advise func() causes.Advice) {
-	s.Held = newestRelease(rec)
+	s.Held = newestReleaseDigest(rec)
 
 	snap := o.Node.Catalog()
 	r := snap.Rollout(rec.GetReleases()[len(rec.GetReleases())-1].GetRollout())
