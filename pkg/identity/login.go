@@ -13,7 +13,7 @@ func (s *Source) LoginServerTLS() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
 		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-			return &s.current().cert, nil
+			return &s.refreshed().cert, nil
 		},
 		SessionTicketsDisabled: true,
 	}

@@ -26,7 +26,7 @@ func (s *Source) OpenServerTLS(protocol string) *tls.Config {
 		MinVersion: tls.VersionTLS13,
 		NextProtos: []string{protocol},
 		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-			cur := s.current()
+			cur := s.refreshed()
 			cert := cur.cert
 			cert.Certificate = slices.Clone(cert.Certificate)
 			for _, ca := range cur.bundle.X509Authorities() {
@@ -54,7 +54,7 @@ func PinnedTLS(protocol string, sums [][]byte, allow func(ID) error) *tls.Config
 // with allow.
 func (s *Source) OpenClientTLS(protocol string, allow func(ID) error) *tls.Config {
 	return openClientTLS(s.files.Env, protocol, allow, func([]*x509.Certificate) (*x509bundle.Bundle, error) {
-		return s.current().bundle, nil
+		return s.refreshed().bundle, nil
 	})
 }
 

@@ -37,7 +37,7 @@ func (a *Authority) IssueForRegistry(site *x509.Certificate) ([]byte, error) {
 // certificate from IssueForRegistry, and separate is true. If that certificate is missing or does not match
 // the site's certificate, the result is the site's certificate, and separate is false.
 func (s *Source) RegistryCertificate() (_ *tls.Certificate, separate bool) {
-	cur := s.current()
+	cur := s.refreshed()
 	if cur.registryCert == nil {
 		return &cur.cert, false
 	}

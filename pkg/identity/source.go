@@ -114,7 +114,7 @@ func (s *Source) Reload() error {
 // Refresh reads the files again if they have changed, as each handshake does. It does nothing if the last
 // check was less than CheckInterval ago.
 func (s *Source) Refresh() {
-	s.current() // called only for its side effect
+	s.refreshed() // called only for its side effect
 }
 
 // ID returns the identity.
@@ -231,9 +231,9 @@ func (s *Source) AuthoritySums() (sums [][]byte) {
 	return sums
 }
 
-// current returns the identity for a handshake. It first reads the files again if they have changed, but
+// refreshed returns the identity for a handshake. It first reads the files again if they have changed, but
 // checks for that at most once in CheckInterval.
-func (s *Source) current() *loadedIdentity {
+func (s *Source) refreshed() *loadedIdentity {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 

@@ -19,7 +19,7 @@ func (s *Source) ServerTLS() *tls.Config {
 		// handshake.
 		ClientAuth: tls.RequireAnyClientCert,
 		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-			return &s.current().cert, nil
+			return &s.refreshed().cert, nil
 		},
 		VerifyConnection:       func(cs tls.ConnectionState) error { return s.verify(cs, nil) },
 		SessionTicketsDisabled: true, // each connection authenticates again
@@ -32,7 +32,7 @@ func (s *Source) ClientTLS(allow func(ID) error) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			return &s.current().cert, nil
+			return &s.refreshed().cert, nil
 		},
 		// This disables only the check of host names. VerifyConnection verifies the chain, also when a session
 		// is resumed.
@@ -45,7 +45,7 @@ func (s *Source) ClientTLS(allow func(ID) error) *tls.Config {
 // verify verifies a peer's certificate against the current authorities, checks its ID with allow, which may be
 // nil, and applies the function that was set with Refuse.
 func (s *Source) verify(cs tls.ConnectionState, allow func(ID) error) error {
-	if err := verifyPeer(s.files.Env, cs, s.current().bundle, allow); err != nil {
+	if err := verifyPeer(s.files.Env, cs, s.refreshed().bundle, allow); err != nil {
 		return err
 	}
 	return s.checkRefused(cs)
