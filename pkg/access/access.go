@@ -199,13 +199,13 @@ func bindsPerson(b *catalogv1.AccessBinding, p Person) bool {
 // coversGroup reports whether a binding applies in the group of an action. A binding without groups applies in
 // all groups.
 func coversGroup(b *catalogv1.AccessBinding, a Action) bool {
-	return len(b.GetGroups()) == 0 || catalog.MatchPatterns(b.GetGroups(), nil, a.Group)
+	return len(b.GetGroups()) == 0 || catalog.MatchPatterns(b.GetGroups(), nil /* exclude */, a.Group)
 }
 
 // coversRepository reports whether a binding applies to a repository. A binding without repositories applies
 // to all of them.
 func coversRepository(b *catalogv1.AccessBinding, repository string) bool {
-	return len(b.GetRepositories()) == 0 || catalog.MatchPatterns(b.GetRepositories(), nil, repository)
+	return len(b.GetRepositories()) == 0 || catalog.MatchPatterns(b.GetRepositories(), nil /* exclude */, repository)
 }
 
 func coversAllRepositories(b *catalogv1.AccessBinding) bool {

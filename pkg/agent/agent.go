@@ -252,17 +252,19 @@ type Agent struct {
 // disk. Use a Supervisor for that.
 func New(cfg *config.Config, opts Options) (_ *Agent, err error) {
 	// This check comes first, so that a start refuses nothing that 'fanoutd --check' accepts.
-	if err := setup.Check(cfg, false); err != nil {
+	const anyTime = false // The site's certificate must be valid now.
+	if err := setup.Check(cfg, anyTime); err != nil {
 		return nil, err
 	}
 
 	a := emptyAgent(cfg, opts, new(bugreport.Log))
-	if a.Identity, err = setup.LoadIdentity(a.env, cfg, false, a.Logger); err != nil {
+	if a.Identity, err = setup.LoadIdentity(a.env, cfg, anyTime, a.Logger); err != nil {
 		return nil, err
 	}
 
 	a.embedded = newHostedRegistry(cfg, opts, a.Identity, a.Logger, func() *Agent { return a })
-	if err := a.open(""); err != nil {
+	const keepIncarnation = ""
+	if err := a.open(keepIncarnation); err != nil {
 		return nil, err
 	}
 	return a, nil

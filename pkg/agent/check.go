@@ -11,7 +11,8 @@ import (
 // has faults (see config.Config.Faults), although New accepts them. It reads the files that the configuration
 // refers to, but writes nothing and makes no connections.
 func Check(cfg *config.Config) error {
-	return errors.Join(setup.Check(cfg, false), setup.RefuseFaults(cfg))
+	const anyTime = false // The site's certificate must be valid now.
+	return errors.Join(setup.Check(cfg, anyTime), setup.RefuseFaults(cfg))
 }
 
 // CheckData returns an error if the data directory of a new site contains the data of another site. With that

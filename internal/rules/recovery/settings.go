@@ -203,8 +203,8 @@ func (h History) MergeSettings(table, other *catalogv1.Access) *catalogv1.Access
 			}
 		}
 
-		// Merge the origins. If the result is too large, keep only table's own origins, so that a group can't
-		// fill the table.
+		// Merge the origins into ownOrigins. If the result is too large, use only the origins that table had
+		// before, so that a group can't fill the table.
 		for name, version := range otherOrigins {
 			ownOrigins[name] = h.later(ownOrigins[name], version)
 		}

@@ -28,7 +28,8 @@ func Check(goal *adminv1.WaitGoal) error {
 
 	numPatterns := 0
 	for _, p := range goal.GetGroups() {
-		if err := pattern.Groups("").Check(p); err != nil {
+		const unknownHeadquarters = ""
+		if err := pattern.Groups(unknownHeadquarters).Check(p); err != nil {
 			return err
 		}
 		numPatterns += len(pattern.Alternatives(p))

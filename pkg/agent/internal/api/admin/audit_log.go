@@ -112,7 +112,7 @@ func callSubjectMatches(subject, ref string) bool {
 	if subject == ref {
 		return true
 	}
-	if !catalog.MatchPatterns([]string{repository}, nil, wantedRepository) {
+	if !catalog.MatchPatterns([]string{repository}, nil /* exclude */, wantedRepository) {
 		return false
 	}
 	if wantedTag == "" || tag == wantedTag {

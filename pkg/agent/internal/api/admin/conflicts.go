@@ -176,7 +176,7 @@ func (s *RecordHandlers) resolveConflict(
 		}
 	default:
 		err = status.Errorf(codes.InvalidArgument, "%q is none of the digests that %s is in conflict over: keep %s",
-			keep, ref, describeChoices(served, conflicts, ""))
+			keep, ref, describeChoices(served, conflicts, "" /* unavailable */))
 	}
 	if err != nil {
 		return nil, err
