@@ -114,7 +114,7 @@ func publishWaitOf(result *waitgoal.Result) *view.PublishWait {
 	}
 
 	return &view.PublishWait{
-		Met:         result.Met(),
+		Met:         result.IsMet(),
 		Ready:       result.Delivered,
 		Wanted:      result.Wanted,
 		Missing:     names(result.Missing),
@@ -144,7 +144,7 @@ func (p publishResult) goalVerdict() (code int, text string) {
 
 	text = fmt.Sprintf("published as revision %d, but ", p.lastResponse.GetRevision())
 	switch {
-	case r.Met():
+	case r.IsMet():
 		return exitOK, ""
 	case r.Unmatched != "":
 		return exitPartial, text + fmt.Sprintf("--group %q leaves no site: its sites are offline or don't subscribe to the image", r.Unmatched)
@@ -152,7 +152,7 @@ func (p publishResult) goalVerdict() (code int, text string) {
 
 	text += fmt.Sprintf("it is ready at %s instead of %d; ", view.Plural(r.Delivered, "site"), r.Wanted)
 	switch {
-	case errors.Is(p.err, errTimeout) && !r.Ended() && !missing.hasOnlyRetriesLeft():
+	case errors.Is(p.err, errTimeout) && !r.HasEnded() && !missing.hasOnlyRetriesLeft():
 		// The time ran out, and a longer wait could still have met the goal.
 		return exitTimeout, "timed out: " + text + "delivery to the others continues"
 	case missing.Failed+missing.Left > 0:

@@ -184,7 +184,7 @@ func (s *site) publishAndRequireSites(ref string, goal *adminv1.WaitGoal, met bo
 	all, err := s.publish(&adminv1.PublishRequest{Ref: ref, Wait: true, Goal: goal})
 	must(s.t, err)
 	r := waitgoal.Evaluate(goal, all[len(all)-1].GetWhere())
-	if r.Met() != met || r.Delivered != ready || len(r.Offline) != offline {
+	if r.IsMet() != met || r.Delivered != ready || len(r.Offline) != offline {
 		s.t.Fatalf("%s with %v: %+v", ref, goal, r)
 	}
 }
@@ -242,7 +242,7 @@ func (s *site) publishSkippingOffline(ref, digest string, below ...string) {
 	all, err := s.publish(&adminv1.PublishRequest{Ref: ref, Wait: true, Goal: goal})
 	must(s.t, err)
 	last := all[len(all)-1]
-	met := waitgoal.Evaluate(goal, last.GetWhere()).Met()
+	met := waitgoal.Evaluate(goal, last.GetWhere()).IsMet()
 	if !met || last.GetDigest() != digest || last.GetCopies() != 2 || !slices.Equal(last.GetCopiesBelow(), below) {
 		s.t.Fatalf("%s, want %s with copies at %v: %v", ref, digest, below, last)
 	}

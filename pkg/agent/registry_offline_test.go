@@ -84,7 +84,7 @@ func (s *site) requireSkipped(ref, cause string, sites ...string) {
 		skipped = append(skipped, site.GetSite())
 		must(s.t, checkContains(site.GetOutage(), cause))
 	}
-	if !result.Met() || fmt.Sprint(skipped) != fmt.Sprint(sites) {
+	if !result.IsMet() || fmt.Sprint(skipped) != fmt.Sprint(sites) {
 		s.t.Fatalf("want a success without %v: %+v", sites, result)
 	}
 }

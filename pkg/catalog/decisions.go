@@ -139,7 +139,7 @@ func (e *edit) decisionFor(stored, rec *catalogv1.Record, digest string, history
 		return decision // This edit has chosen the image.
 	}
 	if stored != nil && slices.Contains(servedDigests(stored), digest) {
-		return history.Decided(stored, digest) // The image keeps its decision.
+		return history.DecisionFor(stored, digest) // The image keeps its decision.
 	}
 	if digest == "" {
 		// This is the missing tag of a record that had expired. A decision without an epoch is older than all

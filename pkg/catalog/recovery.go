@@ -192,7 +192,7 @@ func (e *edit) addCandidates(stored, returned *catalogv1.Record, decision *catal
 	for _, l := range returned.Releases {
 		digest := l.Target.GetDigest()
 		isNew := stored == nil || !slices.Contains(servedDigests(stored), digest)
-		if isNew || history.Compare(history.Decided(stored, digest), decision) < 0 {
+		if isNew || history.Compare(history.DecisionFor(stored, digest), decision) < 0 {
 			e.recordDecision(ref, &catalogv1.Decision{Digest: digest, Epoch: decision.Epoch, Revision: decision.Revision})
 		}
 	}

@@ -143,7 +143,7 @@ func sendRequest(
 			reason = fmt.Errorf("%s shows no authority with the checksum that you gave", addr)
 		}
 		var callErr *callerr.Error
-		if errors.As(err, &callErr) && callerr.Terminated(callErr.Cause()) {
+		if errors.As(err, &callErr) && callerr.IsTerminatedByProxy(callErr.Cause()) {
 			// Another TLS server, such as a proxy, has answered in place of the agent.
 			reason = fmt.Errorf("%w; %s", reason, callerr.TerminatedFix)
 		}

@@ -63,7 +63,7 @@ func SentenceOf(text string, s *treev1.Sentence) *Sentence { return sentenceOf(t
 // this text, or if that candidate has no ID. The texts are compared because an older agent may change a text
 // without changing the sentence that belongs to it.
 func sentenceOf(text string, candidates ...*treev1.Sentence) *Sentence {
-	if s := sentence.Of(text, candidates...); sentence.Translatable(s) {
+	if s := sentence.Of(text, candidates...); sentence.IsTranslatable(s) {
 		return convertSentence(s)
 	}
 	return nil
@@ -112,7 +112,7 @@ func groupSentences(g *adminv1.TreeGroup) Sentences {
 	var candidates []*treev1.Sentence
 	for _, m := range g.GetMembers() {
 		reason := sentence.Of(m.GetReason(), m.GetReasonSentence(), m.GetTrouble().GetSummarySentence())
-		if sentence.Translatable(reason) {
+		if sentence.IsTranslatable(reason) {
 			candidates = append(candidates, reason, sentence.Colon(m.GetSite(), reason))
 		}
 	}

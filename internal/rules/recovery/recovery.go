@@ -136,9 +136,9 @@ func Find(list []*catalogv1.Decision, digest string) *catalogv1.Decision {
 	return nil
 }
 
-// Decided returns the change in which an image of a record was chosen. An empty digest asks for the change
+// DecisionFor returns the change in which an image of a record was chosen. An empty digest asks for the change
 // that decided that the tag should not exist.
-func (h History) Decided(rec *catalogv1.Record, digest string) *catalogv1.Decision {
+func (h History) DecisionFor(rec *catalogv1.Record, digest string) *catalogv1.Decision {
 	if d := Find(rec.GetLifecycle().GetDecisions(), digest); d != nil {
 		return d
 	}
@@ -156,7 +156,7 @@ func (h History) Decided(rec *catalogv1.Record, digest string) *catalogv1.Decisi
 
 // IsRestored reports whether an image of a record was chosen before the last restore. The record may be nil.
 func (h History) IsRestored(rec *catalogv1.Record, digest string) bool {
-	return rec != nil && len(h.Ancestors) > 0 && h.Decided(rec, digest).GetEpoch() != h.Epoch
+	return rec != nil && len(h.Ancestors) > 0 && h.DecisionFor(rec, digest).GetEpoch() != h.Epoch
 }
 
 // KeepsDelivered reports whether a site keeps the image that it has delivered for a tag, although rec now
@@ -176,7 +176,7 @@ func (h History) KeepsDelivered(delivered *catalogv1.Decision, rec *catalogv1.Re
 	// withdrawn is the change that rolled the delivered image back. It is nil, and so the earliest, if there
 	// was none.
 	withdrawn := Find(rec.GetLifecycle().GetWithdrawn(), digest)
-	return h.Compare(h.Decided(rec, wanted), delivered) < 0 && h.Compare(withdrawn, delivered) < 0
+	return h.Compare(h.DecisionFor(rec, wanted), delivered) < 0 && h.Compare(withdrawn, delivered) < 0
 }
 
 // IsSuperseded reports whether an image of a record is from before the last restore, and a rollout has begun

@@ -77,7 +77,7 @@ func Evaluate(goal *adminv1.WaitGoal, sites []*adminv1.SiteRef) (result Result) 
 		case state.Missing() && site.GetOffline() && goal.GetSkipOffline():
 			result.Offline = append(result.Offline, site)
 		default:
-			result.add(site, state)
+			result.addAwaited(site, state)
 			awaitedGroups = append(awaitedGroups, site.GetGroup())
 		}
 	}
@@ -119,8 +119,8 @@ func wantedSites(goal *adminv1.WaitGoal, awaited, offline int) int {
 	return minimum
 }
 
-// add counts an awaited site, and lists it if it lacks the ref.
-func (r *Result) add(s *adminv1.SiteRef, state states.Ref) {
+// addAwaited counts an awaited site, and lists it if it lacks the ref.
+func (r *Result) addAwaited(s *adminv1.SiteRef, state states.Ref) {
 	r.Add(state)
 	if !state.Missing() {
 		return
@@ -147,13 +147,13 @@ func firstUnmatched(patterns, groups []string) string {
 	return ""
 }
 
-// Met reports whether the goal is reached.
-func (r Result) Met() bool { return r.Unmatched == "" && r.Delivered >= r.Wanted }
+// IsMet reports whether the goal is reached.
+func (r Result) IsMet() bool { return r.Unmatched == "" && r.Delivered >= r.Wanted }
 
-// Ended reports whether the wait is over. That is the case if the goal is met, or if no online site can make
+// HasEnded reports whether the wait is over. That is the case if the goal is met, or if no online site can make
 // progress and the remaining awaited sites can't meet the goal.
-func (r Result) Ended() bool {
-	if r.Met() {
+func (r Result) HasEnded() bool {
+	if r.IsMet() {
 		return true
 	}
 

@@ -39,8 +39,8 @@ func TestJudge(t *testing.T) {
 		{"hq/frozen", &goal{Staged: true}, false, true},
 	} {
 		tc.goal.Groups = []string{tc.groups}
-		if r := Evaluate(tc.goal, sites); r.Met() != tc.met || r.Ended() != tc.ended {
-			t.Errorf("%v: met %t, ended %t", tc.goal, r.Met(), r.Ended())
+		if r := Evaluate(tc.goal, sites); r.IsMet() != tc.met || r.HasEnded() != tc.ended {
+			t.Errorf("%v: met %t, ended %t", tc.goal, r.IsMet(), r.HasEnded())
 		}
 	}
 }
@@ -49,7 +49,7 @@ func FuzzJudge(f *testing.F) {
 	f.Add("hq/{a,b}/**", uint32(0), uint32(95), true)
 	f.Fuzz(func(t *testing.T, groups string, least, percent uint32, skip bool) {
 		g := &goal{Groups: []string{groups}, MinSites: least, MinPercent: percent, SkipOffline: skip}
-		if Check(g) == nil && Evaluate(g, sites[2:]).Met() {
+		if Check(g) == nil && Evaluate(g, sites[2:]).IsMet() {
 			t.Errorf("%v is met, but no site has the ref", g)
 		}
 	})

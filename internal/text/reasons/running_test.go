@@ -23,7 +23,7 @@ func TestRunning(t *testing.T) {
 // TestRunningReason: each sentence has the English that the rules write, or it would lose its translation.
 func TestRunningReason(t *testing.T) {
 	for text, isOwn := range map[string]bool{running.ReasonSilent: true, running.ReasonStale: true, "exit 1": false} {
-		if s := RunningReason(text); sentence.Translatable(s) != isOwn {
+		if s := RunningReason(text); sentence.IsTranslatable(s) != isOwn {
 			t.Errorf("%q has the sentence %v", text, s)
 		}
 	}

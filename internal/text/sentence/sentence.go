@@ -62,14 +62,14 @@ func Quote(text string) *Sentence {
 	return New(quoteID, "%s", text)
 }
 
-// Translatable reports whether a sentence has an ID by which it can be translated. A quote or a plain value
+// IsTranslatable reports whether a sentence has an ID by which it can be translated. A quote or a plain value
 // has none.
-func Translatable(s *Sentence) bool { return s.GetId() != "" && s.GetId() != quoteID }
+func IsTranslatable(s *Sentence) bool { return s.GetId() != "" && s.GetId() != quoteID }
 
 // Fields returns the values of the two fields in which a protobuf message carries a sentence: the plain text,
 // and the sentence itself. The second result is nil if the sentence is not translatable.
 func Fields(s *Sentence) (text string, translatable *Sentence) {
-	if !Translatable(s) {
+	if !IsTranslatable(s) {
 		return s.GetText(), nil
 	}
 	return s.GetText(), s

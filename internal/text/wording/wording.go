@@ -108,7 +108,7 @@ func describeKnown(err error) (string, bool) {
 	case *callerr.Error:
 		return describeCall(e), true
 	case *callerr.HandshakeError:
-		if callerr.Terminated(e) {
+		if callerr.IsTerminatedByProxy(e) {
 			return prefixTLSTerminated + describe(e.Err), true
 		}
 		return describe(e.Err), true
@@ -148,7 +148,7 @@ func describeCall(e *callerr.Error) string {
 	// If the server has not answered, gRPC has made the status on this side. Replace gRPC's text for a timeout or
 	// a cancellation.
 	st := e.GRPCStatus()
-	if !e.Answered() {
+	if !e.WasAnswered() {
 		switch st.Code() {
 		case codes.DeadlineExceeded:
 			return textNoAnswer
@@ -174,7 +174,7 @@ func describeStatus(st *status.Status) string {
 func describeConnection(e *net.OpError) string {
 	// This is how crypto/tls reports an alert from the server.
 	if e.Op == "remote error" {
-		if callerr.CertificateRefused(e) {
+		if callerr.IsCertificateRefused(e) {
 			return textCertificateRejected
 		}
 		return prefixHandshakeRejected + strings.TrimPrefix(e.Err.Error(), "tls: ")

@@ -49,8 +49,8 @@ func (e *Error) GRPCStatus() *status.Status { return status.Convert(e.err) }
 // connection attempt that timed out would look like a call that timed out.
 func (e *Error) Unwrap() error { return e.err }
 
-// Answered reports whether the server has sent the status. Otherwise gRPC has made it on this side.
-func (e *Error) Answered() bool { return e.answered }
+// WasAnswered reports whether the server has sent the status. Otherwise gRPC has made it on this side.
+func (e *Error) WasAnswered() bool { return e.answered }
 
 // Cause returns why the connection failed. It returns nil if the connection did not fail, or if the cause is
 // unknown.

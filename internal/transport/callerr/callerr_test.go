@@ -67,10 +67,10 @@ func TestCause(t *testing.T) {
 			t.Parallel()
 			_, err := connect(t, dial, tt.addr, tt.creds).Check(t.Context(), &grpc_health_v1.HealthCheckRequest{})
 			var e *callerr.Error
-			if !errors.As(err, &e) || e.Answered() || !tt.want(e.Cause()) {
+			if !errors.As(err, &e) || e.WasAnswered() || !tt.want(e.Cause()) {
 				t.Errorf("got %v", err)
 				if e != nil {
-					t.Errorf("cause %T %v, answered %v", e.Cause(), e.Cause(), e.Answered())
+					t.Errorf("cause %T %v, answered %v", e.Cause(), e.Cause(), e.WasAnswered())
 				}
 			}
 			if status.Code(err) != codes.Unavailable {
@@ -120,7 +120,7 @@ func TestAnswered(t *testing.T) {
 
 	_, err = client.Check(t.Context(), &grpc_health_v1.HealthCheckRequest{})
 	var e *callerr.Error
-	if !errors.As(err, &e) || !e.Answered() || e.Cause() != nil ||
+	if !errors.As(err, &e) || !e.WasAnswered() || e.Cause() != nil ||
 		status.Convert(err).Message() != "no root now" {
 		t.Errorf("got %v, %+v", err, e)
 	}
@@ -134,7 +134,7 @@ func TestAnswered(t *testing.T) {
 	}
 	s.Stop() // cuts the stream
 	_, err = stream.Recv()
-	if e = nil; !errors.As(err, &e) || e.Answered() ||
+	if e = nil; !errors.As(err, &e) || e.WasAnswered() ||
 		!errors.Is(e.Cause(), callerr.ErrLost) && !errors.Is(e.Cause(), syscall.ECONNREFUSED) {
 		t.Errorf("a stream that was cut: %v, %+v", err, e)
 	}

@@ -31,9 +31,9 @@ const (
 	alertNoApplicationProtocol  = 120
 )
 
-// CertificateRefused reports whether the server has refused the client certificate, or has required one that was
+// IsCertificateRefused reports whether the server has refused the client certificate, or has required one that was
 // not sent.
-func CertificateRefused(err error) bool {
+func IsCertificateRefused(err error) bool {
 	return isAlert(err, alertBadCertificate, alertUnsupportedCertificate, alertCertificateRevoked,
 		alertCertificateExpired, alertCertificateUnknown, alertUnknownCA, alertCertificateRequired)
 }
@@ -45,10 +45,10 @@ const (
 	TerminatedFix  = "let it pass TLS through to fabric.listen of the agent (docs/networks.md); if there is none, correct the address"
 )
 
-// Terminated reports whether a handshake failed because the TLS server is not an agent, which suggests that a
+// IsTerminatedByProxy reports whether a handshake failed because the TLS server is not an agent, which suggests that a
 // proxy terminates TLS. Such a server presents a certificate without a fanout ID, or refuses a handshake that
 // all agents accept.
-func Terminated(err error) bool {
+func IsTerminatedByProxy(err error) bool {
 	if !errors.As(err, new(*HandshakeError)) {
 		return false
 	}

@@ -7,10 +7,10 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// TooOld reports whether an agent has refused a call from a group above it because the agent's version is too
+// IsAgentTooOld reports whether an agent has refused a call from a group above it because the agent's version is too
 // old. Either the agent lacks the method, or it does not yet allow groups above to call it. Older agents
 // report the second case only in the text of the error.
-func TooOld(err error) bool {
+func IsAgentTooOld(err error) bool {
 	st := status.Convert(err)
 	if st.Code() == codes.Unimplemented {
 		return true

@@ -15,7 +15,7 @@ func TestTooOld(t *testing.T) {
 		status.Error(codes.InvalidArgument, "may not call"):                         false,
 		nil: false,
 	} {
-		if got := TooOld(err); got != want {
+		if got := IsAgentTooOld(err); got != want {
 			t.Errorf("%v: %v", err, got)
 		}
 	}

@@ -55,9 +55,9 @@ type Route struct {
 	directFailedAt time.Time
 }
 
-// Cut reports whether the last connection was direct, and ended before any data had arrived. The next
+// WasCut reports whether the last connection was direct, and ended before any data had arrived. The next
 // connection then tries the proxy first.
-func (r Route) Cut() bool { return r.Proxy == "" && !r.directFailedAt.IsZero() }
+func (r Route) WasCut() bool { return r.Proxy == "" && !r.directFailedAt.IsZero() }
 
 // New returns a Dialer that opens its TCP connections with dial. proxy is like http.Transport.Proxy, and may
 // be nil.

@@ -117,7 +117,7 @@ func (m *member) explainUnavailable(server string, err error) error {
 	// the agent just can't answer now. "Root" in the hint means the leader.
 	var callErr *callerr.Error
 	hasCallError := errors.As(err, &callErr)
-	if !hasCallError || callErr.Answered() || errors.Is(callErr.Cause(), callerr.ErrLost) {
+	if !hasCallError || callErr.WasAnswered() || errors.Is(callErr.Cause(), callerr.ErrLost) {
 		return advise("the agent at "+server+" can't answer now: "+message,
 			"It may be starting or stopping, or its group may have no root. Try again, or run: fanoutctl tree\n"+
 				"If machines are lost, see docs/emergencies.md.")
@@ -165,10 +165,10 @@ func (m *member) explainUnavailable(server string, err error) error {
 	case errors.Is(cause, identity.ErrNoLogin):
 		return advise("the agent at "+server+" takes no logins",
 			"Set oidc in its configuration, or use a certificate: --tls-cert and --tls-key.")
-	case callerr.CertificateRefused(cause):
+	case callerr.IsCertificateRefused(cause):
 		return advise("the agent at "+server+" rejected your certificate",
 			"The certificate in --tls-cert was revoked, or has ended, or is not from the agent's certificate authority and trust domain. An administrator can give you another one with 'fanoutctl token create --user NAME', or from the files of the CA: fanoutctl ca issue")
-	case callerr.Terminated(cause):
+	case callerr.IsTerminatedByProxy(cause):
 		return advise("can't reach the agent at "+server+": "+message, "What to do: "+callerr.TerminatedFix)
 	case errors.As(cause, &handshakeErr) && isUntrustedCertificate(cause):
 		return advise("the agent at "+server+" is not trusted: "+message,

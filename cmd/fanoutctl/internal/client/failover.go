@@ -243,7 +243,7 @@ func (c *Client) suggestOtherMembers(err error) error {
 // isAgentAnswer reports whether err was sent by an agent, rather than caused by a failed connection.
 func isAgentAnswer(err error) bool {
 	callErr, ok := errors.AsType[*callerr.Error](err)
-	return ok && callErr.Answered()
+	return ok && callErr.WasAnswered()
 }
 
 // answerStream is a call with one request and a stream of answers, which can fail over to another member. The

@@ -142,7 +142,7 @@ func (m *member) dialOnce(ctx context.Context) (net.Conn, error) {
 // call was not sent, so it can be repeated. Before it returns true, awaitReroute waits up to ConnectTimeout
 // for the next connection, which goes through the proxy.
 func (m *member) awaitReroute(ctx context.Context, err error) bool {
-	if status.Code(err) != codes.Unavailable || !m.tcpDialer.LastRoute(m.addr.HostPort).Cut() {
+	if status.Code(err) != codes.Unavailable || !m.tcpDialer.LastRoute(m.addr.HostPort).WasCut() {
 		return false
 	}
 

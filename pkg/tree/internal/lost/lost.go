@@ -144,7 +144,7 @@ func (r Records) missesPurge(snap *catalog.Snapshot, n *newest, digest string) b
 	}
 	ref := catalog.PinRef(repo, digest)
 	purge, _ := snap.Get(ref)
-	if history.Compare(ChangeOf(n.record), history.Decided(purge, "")) > 0 {
+	if history.Compare(ChangeOf(n.record), history.DecisionFor(purge, "")) > 0 {
 		return false
 	}
 	returned := r[ref]
@@ -193,9 +193,9 @@ func isSettled(history recovery.History, restored, returned *catalogv1.Record) b
 // lastDecision returns when the image of a record's last rollout was chosen, or else its base.
 func lastDecision(history recovery.History, rec *catalogv1.Record) *catalogv1.Decision {
 	if l := recovery.LastRollout(rec); l != nil {
-		return history.Decided(rec, l.GetTarget().GetDigest())
+		return history.DecisionFor(rec, l.GetTarget().GetDigest())
 	}
-	return history.Decided(rec, catalog.TagDigest(rec))
+	return history.DecisionFor(rec, catalog.TagDigest(rec))
 }
 
 // shown returns the images that the record gives to the groups. complete is false if that is not known for some group.

@@ -163,7 +163,7 @@ func (n *newest) addPromotion(history recovery.History, current *catalogv1.Recor
 	rec := proto.CloneOf(current)
 	rec.Lifecycle = cmp.Or(rec.Lifecycle, &catalogv1.Lifecycle{})
 	rec.Lifecycle.PromotedAt, rec.Lifecycle.PromotedForAllAt = promotion.PromotedAt, promotion.PromotedForAllAt
-	return &catalogv1.TakeBack{Record: rec, Decided: history.Decided(current, digest)}
+	return &catalogv1.TakeBack{Record: rec, Decided: history.DecisionFor(current, digest)}
 }
 
 // widenPin adds the child's groups that have a pin in a staged repository to its record. It returns nil if none is missing.
@@ -182,7 +182,7 @@ func (n *newest) widenPin(history recovery.History, current *catalogv1.Record, g
 	rec := proto.CloneOf(current)
 	release := rec.Releases[0] // a pin that leaves out a group has one
 	release.Groups = slices.Sorted(slices.Values(slices.Concat(release.Groups, missing)))
-	return &catalogv1.TakeBack{Record: rec, Decided: history.Decided(current, "")}
+	return &catalogv1.TakeBack{Record: rec, Decided: history.DecisionFor(current, "")}
 }
 
 // newsFor returns what the child's groups show, if that changes the record at headquarters.

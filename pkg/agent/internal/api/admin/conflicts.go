@@ -25,9 +25,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// maxResolved is the maximum number of losing digests that one call settles. A record can remember only a
+// maxSettled is the maximum number of losing digests that one call settles. A record can remember only a
 // limited number of them.
-const maxResolved = 10
+const maxSettled = 10
 
 // Conflicts lists the unresolved conflicts. A conflict arises when the same tag is pushed to two registries of
 // headquarters. One push wins, and the other is listed until a person chooses which image to keep.
@@ -121,14 +121,14 @@ func (s *RecordHandlers) SettleConflict(
 		if err := s.Router.Sync(ctx); err != nil {
 			return nil, err
 		}
-		return s.resolveConflict(ctx, ref, req, actor)
+		return s.trySettle(ctx, ref, req, actor)
 	})
 }
 
-// resolveConflict makes one attempt to settle the conflicts of a ref, or forwards the request to a site that
+// trySettle makes one attempt to settle the conflicts of a ref, or forwards the request to a site that
 // has the image to keep. If the record changes meanwhile, it returns causes.ErrChanged, and the caller tries
 // again.
-func (s *RecordHandlers) resolveConflict(
+func (s *RecordHandlers) trySettle(
 	ctx context.Context, ref catalog.Ref, req *adminv1.SettleConflictRequest, actor string,
 ) (*adminv1.SettleConflictResponse, error) {
 	snap := s.Node.Catalog()
@@ -163,16 +163,16 @@ func (s *RecordHandlers) resolveConflict(
 	case loserIndex >= 0 && conflicts[loserIndex].GetSite() != s.Config.Site:
 		// The user keeps a loser that was pushed at another site. A hold tag protects the image there, so that
 		// site must handle the call.
-		return s.resolveAt(ctx, conflicts[loserIndex].GetSite(), actor, req)
+		return s.settleAt(ctx, conflicts[loserIndex].GetSite(), actor, req)
 	case loserIndex >= 0:
 		// The user keeps a loser that was pushed at this site.
-		change.Target, change.Referrers, err = s.localImage(ctx, ref, keep)
+		change.Target, change.Referrers, err = s.restoreLocalImage(ctx, ref, keep)
 	case slices.ContainsFunc(conflicts, func(c *catalogv1.Conflict) bool { return c.GetWinner() == keep }):
 		// The user keeps a former winner, which has been replaced since. No site protects that image, so look
 		// in this site's registry first, and then ask the other members.
-		change.Target, change.Referrers, err = s.localImage(ctx, ref, keep)
+		change.Target, change.Referrers, err = s.restoreLocalImage(ctx, ref, keep)
 		if status.Code(err) == codes.FailedPrecondition && !peers.Forwarded(ctx) {
-			return s.resolveAnywhere(ctx, ref, actor, req, conflicts)
+			return s.settleAtAnyMember(ctx, ref, actor, req, conflicts)
 		}
 	default:
 		err = status.Errorf(codes.InvalidArgument, "%q is none of the digests that %s is in conflict over: keep %s",
@@ -211,12 +211,12 @@ func (s *RecordHandlers) resolveConflict(
 	}, nil
 }
 
-// digestsToSettle returns the distinct losing digests of conflicts, up to maxResolved of them.
+// digestsToSettle returns the distinct losing digests of conflicts, up to maxSettled of them.
 func digestsToSettle(conflicts []*catalogv1.Conflict) []string {
 	var digests []string
 	for _, c := range conflicts {
 		digest := c.GetTarget().GetDigest()
-		if !slices.Contains(digests, digest) && len(digests) < maxResolved {
+		if !slices.Contains(digests, digest) && len(digests) < maxSettled {
 			digests = append(digests, digest)
 		}
 	}
@@ -245,9 +245,9 @@ func describeChoices(rec *catalogv1.Record, conflicts []*catalogv1.Conflict, una
 	return strings.Join(out, " or ")
 }
 
-// resolveAt forwards the call to a site that should have the image to keep. It fails if that site is not
+// settleAt forwards the call to a site that should have the image to keep. It fails if that site is not
 // connected, or if the call has already been forwarded once.
-func (s *RecordHandlers) resolveAt(
+func (s *RecordHandlers) settleAt(
 	ctx context.Context, site, actor string, req *adminv1.SettleConflictRequest,
 ) (*adminv1.SettleConflictResponse, error) {
 	for _, m := range s.otherMembers() {
@@ -260,15 +260,15 @@ func (s *RecordHandlers) resolveAt(
 		"%s is only at site %s, which is not connected now; try again when it is back", req.GetKeep(), site)
 }
 
-// resolveAnywhere forwards the call to the other members, one after another, until it finds a member that has
+// settleAtAnyMember forwards the call to the other members, one after another, until it finds a member that has
 // the image to keep.
-func (s *RecordHandlers) resolveAnywhere(
+func (s *RecordHandlers) settleAtAnyMember(
 	ctx context.Context, ref catalog.Ref, actor string, req *adminv1.SettleConflictRequest,
 	conflicts []*catalogv1.Conflict,
 ) (*adminv1.SettleConflictResponse, error) {
 	var failures []string
 	for _, m := range s.otherMembers() {
-		r, err := s.resolveAt(ctx, m.Site, actor, req)
+		r, err := s.settleAt(ctx, m.Site, actor, req)
 		switch status.Code(err) {
 		case codes.OK:
 			return r, nil
@@ -288,9 +288,9 @@ func (s *RecordHandlers) resolveAnywhere(
 		describeChoices(rec, conflicts, req.GetKeep()))
 }
 
-// localImage returns the descriptor and the referrers of an image in this site's registry. It fails with
+// restoreLocalImage returns the descriptor and the referrers of an image in this site's registry. It fails with
 // codes.FailedPrecondition unless the registry has the complete image.
-func (s *RecordHandlers) localImage(
+func (s *RecordHandlers) restoreLocalImage(
 	ctx context.Context, ref catalog.Ref, digest string,
 ) (target *catalogv1.Descriptor, referrers []*catalogv1.Descriptor, err error) {
 	if s.Registry == nil {

@@ -268,7 +268,7 @@ func (f *publishFollower) evaluateSites(
 	outcome := waitgoal.Evaluate(f.goal, refStatus.GetSites())
 	setCounts(progress, outcome.Count)
 	progress.SitesWanted = uint32(outcome.Wanted)
-	return outcome.Ended(), nil
+	return outcome.HasEnded(), nil
 }
 
 // isSameProgress reports whether two progress messages have the same counts, revision and note.
@@ -306,7 +306,7 @@ func (s *PublishHandlers) publishProgress(
 			notes = append(notes, site.GetReason())
 		}
 	}
-	notes = append(notes, copies.describeLimit(s.Desired.Shared()), copies.describeOfflineWait())
+	notes = append(notes, copies.describeTooFewRegistries(s.Desired.Shared()), copies.describeOfflineWait())
 
 	// The notes also mention newer pushes that are not published, and registries that can't be read. A polled
 	// registry is left out. It merely sends no notifications, and the caller knows what was pushed.

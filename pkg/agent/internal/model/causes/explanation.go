@@ -65,7 +65,7 @@ func Reason(p *treev1.PendingRef) *sentence.Sentence {
 	if summary := Summary(p.GetTrouble()); summary != nil {
 		return summary
 	}
-	if reason := ReasonField(p); sentence.Translatable(reason) {
+	if reason := ReasonField(p); sentence.IsTranslatable(reason) {
 		return reason
 	}
 	return sentence.Quote(wording.FirstLine(p.GetReason()))

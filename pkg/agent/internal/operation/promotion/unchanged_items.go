@@ -62,7 +62,7 @@ func (pl *Planner) SplitUnchanged(
 func isFromBackup(snap *catalog.Snapshot, item *catalogv1.RolloutItem) bool {
 	rec, _ := snap.Get(destinationRef(item))
 	history := recovery.HistoryOf(snap)
-	return snap.Recovery() != nil && history.Decided(rec, item.GetTarget().GetDigest()).GetEpoch() != history.Epoch
+	return snap.Recovery() != nil && history.DecisionFor(rec, item.GetTarget().GetDigest()).GetEpoch() != history.Epoch
 }
 
 // lastRolloutWith returns the last rollout that brought the image of one of the items, and was not rolled

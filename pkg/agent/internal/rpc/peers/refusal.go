@@ -65,12 +65,12 @@ var handshakeFailures = []struct {
 		"replace the file in tls.cert of that agent by a new certificate; the agent reads it again by itself"},
 	{wraps(identity.ErrNotYetValid), "the certificate of the agent there is not valid yet, by the clock here",
 		"synchronise the clocks of both machines with NTP"},
-	{callerr.Terminated, callerr.TerminatedText, callerr.TerminatedFix},
+	{callerr.IsTerminatedByProxy, callerr.TerminatedText, callerr.TerminatedFix},
 	{isNotTLS, "the server there does not speak TLS",
 		"correct the address, if it is not the fabric.listen of an agent; or set tls in the configuration of that agent"},
 	{wraps(callerr.ErrProtocol), "the server there is not an agent",
 		"correct the address: it must lead to the fabric.listen of an agent"},
-	{callerr.CertificateRefused, "the agent there refuses the certificate of this site",
+	{callerr.IsCertificateRefused, "the agent there refuses the certificate of this site",
 		"check whether this site's certificate has expired or was revoked, and whether its authority is in the file of tls.ca there"},
 }
 

@@ -44,7 +44,7 @@ func changeError(child string, err error) error {
 	code := status.Code(err)
 	text := wording.Of(err)
 	switch {
-	case callerr.TooOld(err):
+	case callerr.IsAgentTooOld(err):
 		return status.Errorf(codes.FailedPrecondition, "the agents of %s are too old for that: upgrade them; to freeze "+
 			"or thaw, you can also ask one of them", child)
 		// Put the child's name in front, unless a group further down has already done so.

@@ -138,7 +138,7 @@ func forwardTo[Res any](ctx context.Context, i *Issuer, addr string, call forwar
 		defer cancel()
 		res, err := call(callCtx, joinv1.NewJoinServiceClient(conn))
 		var callErr *callerr.Error
-		isUnanswered := errors.As(err, &callErr) && !callErr.Answered()
+		isUnanswered := errors.As(err, &callErr) && !callErr.WasAnswered()
 		if !isUnanswered || ctx.Err() != nil {
 			return res, err
 		}

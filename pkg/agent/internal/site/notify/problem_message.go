@@ -47,7 +47,7 @@ func (n *notifier) messageOf(problems []Problem, names Names) string {
 func (n *notifier) details(p Problem) Message {
 	summary := sentence.Of(p.Summary, p.Listed.Summary)
 	// If the summary has no translation, use the translated description of its cause.
-	if n.translations != nil && !sentence.Translatable(summary) {
+	if n.translations != nil && !sentence.IsTranslatable(summary) {
 		summary = cmp.Or(sentence.Value(n.translations.Cause(p.Cause, p.Listed.Args)), summary)
 	}
 
