@@ -161,8 +161,8 @@ func completeFiles(*cobra.Command, []string, string) ([]string, cobra.ShellCompD
 	return nil, cobra.ShellCompDirectiveDefault
 }
 
-// checkedCatalog is a saved catalog that checkCatalog has read to its end. Its Snapshot has no records: they are
-// only counted.
+// checkedCatalog is a saved catalog that checkCatalog has read to its end. To save memory, its Snapshot lacks
+// most records. The field records counts all of them.
 type checkedCatalog struct {
 	*catalog.Snapshot
 	records uint64

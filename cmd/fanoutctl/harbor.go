@@ -115,7 +115,7 @@ func (a *app) harborClients(flags *harborFlags, urls ...string) ([]*harbor.Clien
 }
 
 // withMigration connects to the Harbor that flags names and to the agent, and calls f with a Migration that
-// uses both. A Migration replaces Harbor's replication rules by fanout, or gives the work back to them.
+// uses both. A Migration replaces Harbor's replication rules by fanout, or undoes that replacement.
 func (a *app) withMigration(ctx context.Context, flags *harborFlags, f func(context.Context, replication.Migration) error) error {
 	clients, err := a.harborClients(flags, flags.url)
 	if err != nil {
@@ -144,10 +144,11 @@ func valueForHarbor(list []string, i int) string {
 	return list[i]
 }
 
-// harborPassword returns the administrator's password for one Harbor. It takes it from file, from the
-// environment, or from the terminal, in that order. number is the position of the Harbor on the command line,
-// starting at 1. previous is the password of the Harbor before it, which is used again if the user enters
-// nothing.
+// harborPassword returns the administrator's password for one Harbor. The sources are file, the environment and
+// the terminal, in that order.
+//
+// number is the position of the Harbor on the command line, starting at 1. It selects the Harbor's own
+// environment variable. previous is the password of the preceding Harbor, and applies if the user enters nothing.
 func (a *app) harborPassword(username, file, url string, number int, previous string) (string, error) {
 	if file != "" {
 		b, err := files.ReadFile(file)

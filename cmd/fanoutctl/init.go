@@ -250,7 +250,6 @@ func (a *app) gatherSettings(ctx context.Context, s *firstSite, isFlagSet func(f
 		return err
 	}
 	if !s.printOnly {
-		// The last argument says that the site founds a new fabric.
 		if err := agent.CheckData(s.DataDir, s.Name, true); err != nil {
 			return err
 		}
@@ -408,8 +407,8 @@ func (s *firstSite) otherTrustDomainError(domain string) error {
 	}
 }
 
-// copyFilesForService copies the registry's password file and CA file into the site's directory if the agent's service
-// can't read them where they are, and updates their paths in s.
+// copyFilesForService makes sure that the agent's service can read the registry's password file and CA file. If
+// necessary, it copies them into the site's directory, and updates their paths in s.
 func (a *app) copyFilesForService(ctx context.Context, s *firstSite) error {
 	if s.systemd == nil {
 		return nil
@@ -433,19 +432,18 @@ func (a *app) addNote(s *firstSite, note string) {
 	}
 }
 
-// preparePaths sets the paths of the site's files, and finds out whether systemd will run the agent. It
-// returns an error if the directory is not writable, or if it already has a configuration and --if-missing is
-// not set.
+// preparePaths sets the paths of the site's files and the lifetime of certificates. With --print, that is all.
+// Otherwise it also finds out whether systemd will run the agent, and checks s.Dir. That directory must be
+// writable and have no configuration yet, but --if-missing accepts one that has a configuration.
 func (s *firstSite) preparePaths() error {
 	if err := files.Abs(&s.Dir, &s.DataDir, &s.Registry.Data); err != nil {
 		return err
 	}
 
-	// These are the CA, the public root key, the signing key, and the access file with the first roles.
 	s.Authority = filepath.Join(s.Dir, "ca")
 	s.Trust = filepath.Join("trust", rootPublicFile) // This path is relative to s.Dir.
 	s.TrustKey = filepath.Join(s.Dir, "trust", signingKeyFile)
-	s.Access = filepath.Join(s.Dir, "access.yaml")
+	s.Access = filepath.Join(s.Dir, "access.yaml") // This file has the first roles.
 	// This is the lifetime of the certificates that the CA issues to sites.
 	s.Lifetime = validity.NewFabricLifetime
 	if s.printOnly {

@@ -20,9 +20,8 @@ const (
 	// has typed.
 	registryPasswordFile = "registry-password"
 
-	// maxLoginAttempts is how many times the user is asked for the login at the registry. A question for the
-	// CA file also counts. The number is low because directory services, such as LDAP, often lock an account
-	// after five failures.
+	// maxLoginAttempts is how many times the user is asked for the registry's login or CA file, in total. The
+	// number is low because directory services, such as LDAP, often lock an account after five failures.
 	maxLoginAttempts = 3
 )
 
@@ -99,7 +98,7 @@ func validateRegistry(address string) error {
 func (a *app) discoverRegistry(ctx context.Context, s *firstSite) error {
 	s.Registry.URL = s.harbor.Address(s.Registry.URL)
 	reg := &s.Registry
-	// initial keeps the values from before any probe or answer, because reg changes.
+	// Probes and answers change reg, so keep a copy of its initial values.
 	initial := s.Registry
 
 	// Each attempt probes the registry, and then handles one of the four cases below. If the user supplies a
@@ -137,8 +136,8 @@ func (a *app) discoverRegistry(ctx context.Context, s *firstSite) error {
 			// The setup of Harbor will create the agent's account, so no login is asked for.
 			return s.connectHarbor(ctx, probe)
 		case mayAsk && initial.PasswordFile == "" && needsLogin:
-			// The agent needs a login. For a Harbor, offer to create the account. Otherwise ask for an
-			// existing one.
+			// The agent needs a login. For a Harbor, first offer to create the account. Unless the user accepts
+			// that offer, ask for an existing account.
 			a.addNote(s, probe.Text)
 			if needsHarborAccount {
 				if err := a.offerHarborSetup(ctx, s); err != nil {

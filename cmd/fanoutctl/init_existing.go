@@ -13,8 +13,9 @@ import (
 )
 
 // resumeFirstSite implements "init --if-missing" for a site that exists already. It returns an error if the
-// site does not match the flags. It writes files only if it has to create a missing account at Harbor. It
-// starts the service if that is not running, because the first run may have ended before that step.
+// site does not match the flags. The first run may have ended early, so resumeFirstSite makes up for two steps:
+// it creates a missing account at Harbor, and starts a service that is not running. Only the step at Harbor
+// writes files.
 func (a *app) resumeFirstSite(ctx context.Context, s *firstSite, site *existing.Site, isFlagSet func(flag string) bool) error {
 	if err := s.harbor.Check(s.Registry, isFlagSet); err != nil {
 		return err

@@ -34,6 +34,7 @@ func (s *firstSite) addNextSteps(doc *view.FirstSite) {
 // project becomes the first path component if a pattern has a wildcard there.
 func exampleRepository(p config.Publish, project string) string {
 	for _, pattern := range p.Repositories {
+		// Try several words, because p.Exclude may rule out a name.
 		for _, word := range []string{"app", "web", "api"} {
 			name := fillPattern(pattern, project, word)
 			if registry.ValidRepository(name) && catalog.MatchPatterns(p.Repositories, p.Exclude, name) {

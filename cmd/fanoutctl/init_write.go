@@ -62,7 +62,8 @@ func (a *app) writeFirstSite(ctx context.Context, s *firstSite, text []byte) err
 		return err
 	}
 
-	// Create the keys for signed records, unless they exist already or come from a pod's secret.
+	// Create the keys for signed records, unless they exist already. TrustKey is empty if they come from a
+	// pod's secret.
 	if _, err := os.Lstat(s.TrustKey); s.TrustKey != "" && errors.Is(err, fs.ErrNotExist) {
 		if _, err := createKeys(filepath.Dir(s.TrustKey), defaultKeysTTL); err != nil {
 			return err
@@ -203,8 +204,8 @@ func freeContextName(conf *userconf.File, preferredName, cert string) string {
 	}
 }
 
-// checkConfig validates the configuration text as "fanoutd --check" does, but without environment variables,
-// and allows that the registry's password file does not exist yet. It stores the parsed result in s.config.
+// checkConfig validates the configuration text, and stores the parsed result in s.config. Unlike "fanoutd
+// --check", it ignores environment variables, and accepts a missing password file of the registry.
 func (s *firstSite) checkConfig(text []byte) error {
 	readable := func(file string) error {
 		err := config.Readable(file)
@@ -232,8 +233,9 @@ func (s *firstSite) checkConfig(text []byte) error {
 	return nil
 }
 
-// startFirstSite starts the agent's systemd service and waits until the agent answers. If there is no service,
-// or it can't or should not be started, it sets doc.Start to the command with which the user starts the agent.
+// startFirstSite starts the agent's systemd service, waits until the agent answers, and then leaves doc.Start
+// empty. Without a service, with --no-start, or if the agent's program is missing, it starts nothing. doc.Start
+// is then the command with which the user starts the agent.
 func (a *app) startFirstSite(ctx context.Context, s *firstSite, doc *view.FirstSite) error {
 	doc.Start = s.startCommand()
 	if s.systemd == nil {

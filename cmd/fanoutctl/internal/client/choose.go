@@ -26,7 +26,10 @@ import (
 //   - down: it can't be reached, or belongs to another group.
 //
 // choose probes the members, and makes the first ready one current. From then on, monitor probes the current
-// member in the background, and calls choose again if it is no longer ready.
+// member in the background, and calls choose again if that member is no longer ready.
+//
+// The client has two kinds of addresses. The configured ones are in Config.Servers. The learned ones come from
+// the answers to probes, which list the members of the group.
 
 const (
 	// headStart is how long a member may be silent before the next member is probed, too. It is also the pause
@@ -60,8 +63,8 @@ type probeResult struct {
 type choice struct {
 	probeResult
 	// tenure is a context that lasts as long as this member is current. It is canceled when a different member
-	// is chosen, or the client is closed. Repeatable calls are canceled with it, so that they move to the new
-	// member.
+	// is chosen, or the client is closed. Calls that are safe to repeat are canceled with it, so that they move
+	// to the new member.
 	tenure    context.Context
 	endTenure context.CancelFunc
 }
@@ -253,14 +256,14 @@ func (c *Client) setCurrent(result probeResult) *choice {
 	return next
 }
 
-// renewLogin renews the user's token, if necessary. It must be called before members are probed. A probe may
-// be canceled at any time, and a renewal that is canceled with it would lose the refresh token, which works
-// only once.
+// renewLogin renews the user's token, if necessary. Call it before probing members, so that no probe has to
+// renew the token. A probe may be canceled at any time, and a canceled renewal would lose the refresh token,
+// which works only once.
 func (c *Client) renewLogin(ctx context.Context) error {
 	if c.cfg.Login == nil {
 		return nil
 	}
-	_, err := c.cfg.Login.GetRequestMetadata(ctx)
+	_, err := c.cfg.Login.GetRequestMetadata(ctx) // renews the token as a side effect
 	return err
 }
 
@@ -347,9 +350,9 @@ func (c *Client) learnMembers(result probeResult) {
 		return
 	}
 
-	// Without TLS, learn nothing from a member that was reached at an address other than its own. The
-	// connection may then be a tunnel from another machine. That machine's loopback addresses would lead to
-	// unrelated programs here, and only TLS could detect that.
+	// Without TLS, learn nothing from a member that was reached at an address other than its own. The agent may
+	// then run on another machine, behind a forwarded port. The loopback addresses that it reports would lead to
+	// unrelated programs on this machine, and only TLS could detect that.
 	if c.cfg.isPlaintext() && result.member.addr.HostPort != result.version.GetFabricAddress() {
 		return
 	}

@@ -180,9 +180,9 @@ func (l *Login) RequireTransportSecurity() bool { return true }
 // isPlaintext reports whether the connections are made without TLS.
 func (c *Config) isPlaintext() bool { return c.Identity == nil && c.Login == nil && c.Reporter == "" }
 
-// Client is a client of a group. It has a connection (a member) for each address, and sends all calls to one
-// of them, the current member. The addresses are those in Config.Servers, and the learned ones, which the
-// group has reported. The methods of AdminServiceClient go through router, which fails over to another member.
+// Client is a client of a group. It knows the configured addresses in Config.Servers, and the learned addresses,
+// which the group has reported. It has one connection for each address, of the type member. All calls go to the
+// current member. They pass through router, which fails over to another member.
 //
 // A Client connects with the first call, and is safe for concurrent use.
 type Client struct {
@@ -199,8 +199,8 @@ type Client struct {
 
 	// mu guards the fields below.
 	mu sync.Mutex
-	// members has the member at each address. It keeps the members whose addresses were dropped from learned,
-	// since calls may still use their connections.
+	// members has the member at each address. A member stays here after its address has left learned, since
+	// calls may still use its connection.
 	members map[Address]*member
 	// learned has the addresses that the group has reported last.
 	learned Addresses
@@ -217,6 +217,7 @@ func New(cfg Config) (*Client, error) {
 		keepAlive := net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 4}
 		cfg.Dial = (&net.Dialer{KeepAliveConfig: keepAlive}).DialContext
 	}
+	// Without TLS, the client connects only to this machine.
 	if cfg.isPlaintext() {
 		cfg.Proxy = nil
 	}

@@ -62,8 +62,8 @@ func (c *Client) Explain(err error) error {
 	message := screen.Clean(callStatus.Message())
 	advise := func(what, hint string) error { return &advice.Error{What: what, Hint: hint, Err: err} }
 
-	// Prefer a fix that the agent has attached to the general hints below. Trouble is the agent's condition,
-	// and Mend is the text of its fix.
+	// The agent may have attached its condition (Trouble) and a fix for it (Mend). Such a fix is better than the
+	// general hints below.
 	for _, detail := range callStatus.Details() {
 		if condition, ok := detail.(*treev1.Trouble); ok && condition.GetMend() != "" {
 			return advise(message, "What to do: "+screen.Clean(condition.GetMend()))
@@ -113,8 +113,9 @@ func (m *member) explainUnavailable(server string, err error) error {
 	advise := func(what, hint string) error { return &advice.Error{What: what, Hint: hint, Err: err} }
 	message := screen.Clean(wording.Of(err))
 
-	// If the agent has answered, or the connection was lost during the call, then connecting has worked, and
-	// the agent just can't answer now. "Root" in the hint means the leader.
+	// A callerr.Error says how far the call got. If the agent has answered, or the connection was lost during
+	// the call, then connecting has worked, and the agent just can't answer now. An error without these details
+	// gets the same explanation. "Root" in the hint means the leader.
 	var callErr *callerr.Error
 	hasCallError := errors.As(err, &callErr)
 	if !hasCallError || callErr.WasAnswered() || errors.Is(callErr.Cause(), callerr.ErrLost) {
@@ -222,9 +223,9 @@ func isUntrustedCertificate(err error) bool {
 		errors.Is(err, identity.ErrExpired)
 }
 
-// speaksTLS reports whether the server responds to a TLS handshake with TLS. There is no other way to find out
-// whether it requires TLS: an agent that requires TLS closes other connections, but so does a proxy whose
-// agent is down. Only the handshake is sent on this connection.
+// speaksTLS opens a new connection, sends only a TLS handshake, and reports whether the server responds with TLS.
+// This tells two cases apart that look the same without TLS: an agent that requires TLS closes the connection,
+// and so does a proxy whose agent is down.
 func (m *member) speaksTLS() bool {
 	ctx, cancel := context.WithTimeout(context.Background(), tlsCheckTimeout)
 	defer cancel()
@@ -248,6 +249,7 @@ func (m *member) speaksTLS() bool {
 	if err == nil || errors.As(err, &alert) {
 		return true
 	}
+	// Package tls reports an alert that it has received in this form.
 	var opErr *net.OpError
 	return errors.As(err, &opErr) && opErr.Op == "remote error"
 }

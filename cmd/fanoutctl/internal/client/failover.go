@@ -23,13 +23,18 @@ import (
 //   - Any other call may have taken effect. It fails with an error that says how to check that.
 //
 // Uploads, and calls that are about one agent rather than its group, never move to another member.
+//
+// router starts each call, routedCall holds the state of its attempts, and answerStream restarts a stream of
+// answers. choose.go decides which member is the current one, and so gets the next attempt.
 
 // maxAttempts limits how often one call is sent.
 const maxAttempts = 5
 
 var (
+	// errNoResponse stands for the answer of a member that has stayed silent.
 	errNoResponse = status.Error(codes.Unavailable, "it does not respond")
-	errReplaced   = status.Error(codes.Unavailable, "another member has taken over")
+	// errReplaced is the error of an attempt that was canceled because another member became current.
+	errReplaced = status.Error(codes.Unavailable, "another member has taken over")
 )
 
 // router implements grpc.ClientConnInterface. It sends each call to the client's current member. If that
@@ -117,9 +122,8 @@ func (c *Client) newCall(ctx context.Context, method string, req any) (_ *routed
 		return nil, err
 	}
 
-	// Give the start of a rollout an ID, which makes the call repeatable. Only newer agents support such IDs.
-	// They are recognized by the member addresses in their answer to the probe, which older agents do not
-	// send.
+	// If the request starts a rollout, give it an ID, which makes the call repeatable. Older agents support no
+	// such IDs. They also send no member addresses in their answer to a probe, which is how to recognize them.
 	supportsRolloutIDs := len(call.choice.version.GetMemberAddresses()) > 0
 	if supportsRolloutIDs && c.hasSeveralMembers() {
 		call.req = withRolloutID(req)

@@ -138,9 +138,9 @@ func (m *member) dialOnce(ctx context.Context) (net.Conn, error) {
 	return conn, nil
 }
 
-// awaitReroute reports whether a call has failed because a firewall cut the direct connection at once. Such a
-// call was not sent, so it can be repeated. Before it returns true, awaitReroute waits up to ConnectTimeout
-// for the next connection, which goes through the proxy.
+// awaitReroute decides whether to repeat a call that has ended with err. A call is repeated only if a firewall
+// cut the direct connection at once, because then nothing was sent. In that case, awaitReroute first waits up to
+// ConnectTimeout for the next connection, which goes through the HTTP proxy.
 func (m *member) awaitReroute(ctx context.Context, err error) bool {
 	if status.Code(err) != codes.Unavailable || !m.tcpDialer.LastRoute(m.addr.HostPort).WasCut() {
 		return false

@@ -34,9 +34,9 @@ func isAboutOneAgent(req any) bool {
 // isRepeatable reports whether a request may be sent again after an agent may have acted on it. Requests that
 // only read are repeatable. A request that changes something is repeatable only if it is listed here.
 //
-// For example, a second approval could pass the next gate, and a second "member lead" could move the
-// leadership again. Other changes would undo what a colleague has done in the meantime, or report a failure
-// although their first attempt has succeeded.
+// The changes that are not listed can do harm when repeated. A second approval could pass the next gate, and a
+// second "member lead" could move the leadership again. Others would undo what a colleague has done in the
+// meantime, or report a failure although their first attempt has succeeded.
 func isRepeatable(method string, req any) bool {
 	switch req := req.(type) {
 	case *adminv1.PublishRequest:

@@ -139,7 +139,7 @@ func newFabric(dir string) (*Fabric, error) {
 
 // sitesInSubnet gives each site its own address in 127.0.SUBNET.0/24, with the usual ports. It returns false
 // if an address is not free. The registries listen on 127.0.0.1 instead, because only there do all clients
-// push without TLS by default.
+// push without TLS by default. So each subnet has its own range of ten ports for them.
 func sitesInSubnet(subnet int) (sites []Site, ok bool) {
 	for i, planned := range demoSites {
 		host := fmt.Sprintf("127.0.%d.%d", subnet, i+1)

@@ -46,7 +46,7 @@ type Options struct {
 }
 
 // Run starts the fabric, publishes the sample and runs until ctx ends. It leaves nothing behind except for
-// Options.Dir.
+// Options.Dir. After a failure, it also keeps its temporary directory, which has the log.
 func Run(ctx context.Context, opts Options) (err error) {
 	dir := opts.Dir
 	keepDir := false // set after a failure, so that the user can read the log
@@ -81,7 +81,7 @@ func Run(ctx context.Context, opts Options) (err error) {
 		link:       &link{parentAddr: fabric.Sites[guangdongIndex].Fabric},
 	}
 	demoStage.Dir = dir
-	demoStage.link.restore()
+	demoStage.link.restore() // The link starts in working order. The story cuts it later.
 
 	// If no context can be added, the commands use --server. The home directory may be missing or read-only.
 	name, remove, contextErr := addContext(opts.Contexts, server)
@@ -94,6 +94,7 @@ func Run(ctx context.Context, opts Options) (err error) {
 	for i, site := range fabric.Sites {
 		machine := env.Real()
 		if i == shenzhenIndex {
+			// Shenzhen dials through the link, so that the story can cut it off from its parent.
 			machine.Dial = demoStage.link.dial
 		}
 		group.Go(func() error {

@@ -66,7 +66,8 @@ func (s *stage) print(text string) {
 }
 
 // wrapText breaks a text into lines, and joins them with separator. It leaves two columns free at the end of
-// each line, so that the separator can add a backslash there.
+// each line, so that the separator can add a backslash there. The separator replaces the newline and the indent
+// with which view.Fit continues a line.
 func wrapText(text, separator string) string {
 	return strings.ReplaceAll(view.Fit(text, columns-2), "\n    ", separator)
 }
@@ -103,7 +104,7 @@ func (s *stage) showCommand(command string) time.Duration {
 	out, caps := s.printPrompt(command)
 	began := time.Now()
 	s.runWithRetries(out, caps, strings.Fields(command))
-	defer s.pause(outputPause)
+	defer s.pause(outputPause) // deferred, so that the result does not include it
 	return time.Since(began)
 }
 
