@@ -84,7 +84,7 @@ func (a *app) harborClients(flags *harborFlags, urls ...string) ([]*harbor.Clien
 	// Validate the arguments first, so that the user does not type a password in vain.
 	for _, u := range urls {
 		if _, err := harbor.CleanURL(u); err != nil {
-			return nil, wrongUsage(err.Error(), "")
+			return nil, wrongUsage(err.Error(), "" /* hint */)
 		}
 	}
 	for _, given := range [][]string{flags.usernames, flags.passwordFiles} {
@@ -99,8 +99,9 @@ func (a *app) harborClients(flags *harborFlags, urls ...string) ([]*harbor.Clien
 	for i, u := range urls {
 		username := valueForHarbor(flags.usernames, i)
 		passwordFile := valueForHarbor(flags.passwordFiles, i)
+		previousPassword := password
 		var err error
-		password, err = a.harborPassword(username, passwordFile, u, i+1, password)
+		password, err = a.harborPassword(username, passwordFile, u, i+1, previousPassword)
 		if err != nil {
 			return nil, err
 		}

@@ -250,7 +250,7 @@ func (a *app) gatherSettings(ctx context.Context, s *firstSite, isFlagSet func(f
 		return err
 	}
 	if !s.printOnly {
-		if err := agent.CheckData(s.DataDir, s.Name, true); err != nil {
+		if err := agent.CheckData(s.DataDir, s.Name, true /* founds a new fabric */); err != nil {
 			return err
 		}
 	}
@@ -363,7 +363,7 @@ func (s *firstSite) checkNames() error {
 	names := []struct{ flag, value string }{{"--site", s.Name}, {"--group", s.Group}}
 	for _, name := range names {
 		if err := validateName(name.value); err != nil {
-			return wrongUsage(name.flag+": "+err.Error(), "")
+			return wrongUsage(name.flag+": "+err.Error(), "" /* hint */)
 		}
 	}
 	return nil
@@ -373,7 +373,7 @@ func (s *firstSite) checkNames() error {
 // The trust domain is the fabric's name in all certificates. isDomainGiven reports whether the user has set
 // --trust-domain. In that case, a CA of a different domain is an error.
 func (a *app) adoptTrustDomain(s *firstSite, isDomainGiven bool) error {
-	authority, err := identity.LoadAuthority(s.Authority, "")
+	authority, err := identity.LoadAuthority(s.Authority, "" /* trustDomain */)
 	if err != nil {
 		return nil // Either there is no CA, or issuing the first certificate will report the error.
 	}

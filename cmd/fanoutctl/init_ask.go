@@ -122,7 +122,7 @@ func (a *app) discoverRegistry(ctx context.Context, s *firstSite) error {
 			// The registry's certificate is not trusted, so ask for its CA.
 			a.addNote(s, probe.Text)
 			reg.CAFile, err = a.askQuestion(ctx,
-				"File with the certificate of that authority, or Enter to add it later", "", validateOptionalFile)
+				"File with the certificate of that authority, or Enter to add it later", "" /* defaultAnswer */, validateOptionalFile)
 			if err != nil {
 				return err
 			}
@@ -170,7 +170,7 @@ func (a *app) discoverRegistry(ctx context.Context, s *firstSite) error {
 
 // askLogin asks for the agent's account and password at the registry, and stores them in s. It returns false
 // if the user leaves either one empty.
-func (a *app) askLogin(ctx context.Context, s *firstSite) (bool, error) {
+func (a *app) askLogin(ctx context.Context, s *firstSite) (answered bool, err error) {
 	reg := &s.Registry
 	user, err := a.askQuestion(ctx,
 		"Account of the agent there, or Enter to add it later", reg.Username, acceptAnyAnswer)

@@ -157,7 +157,7 @@ func (c *Client) keepProbing(ctx context.Context, m *member, answers chan<- prob
 		// The limit is longer than ConnectTimeout, so that a failing connection reports its own, better error
 		// first.
 		probeCtx, cancel := context.WithTimeout(ctx, 2*c.cfg.ConnectTimeout)
-		result := c.probe(probeCtx, m, true)
+		result := c.probe(probeCtx, m, true /* confirmLeader */)
 		cancel()
 		if status.Code(result.err) == codes.DeadlineExceeded {
 			result = probeResult{member: m, err: m.wrapError(errNoResponse)}
@@ -178,7 +178,7 @@ func (c *Client) currentChoice(ctx context.Context) (*choice, error) {
 	if current := c.current.Load(); current != nil {
 		return current, nil
 	}
-	return c.choose(ctx, nil)
+	return c.choose(ctx, nil /* previous */)
 }
 
 // choose probes the members and makes the first ready member current. previous is the choice that the caller
@@ -277,13 +277,14 @@ func (c *Client) monitor() {
 
 		current := c.current.Load()
 		ctx, cancel := context.WithTimeout(c.lifetime, heartbeatTimeout)
-		result := c.probe(ctx, current.member, false)
+		result := c.probe(ctx, current.member, false /* confirmLeader */)
 		cancel()
 		c.learnMembers(result)
 
-		// Choose again if the current member is not ready now. Also choose again if it was not ready when it
-		// was chosen (current.err), because it was only a last resort then.
-		shouldReconsider := result.err != nil || current.err != nil
+		// A member that was not ready when it was chosen was only a last resort, so look for a better one.
+		isReady := result.err == nil
+		wasLastResort := current.err != nil
+		shouldReconsider := !isReady || wasLastResort
 		if shouldReconsider && c.hasSeveralMembers() {
 			_, _ = c.choose(c.lifetime, current) // if no member answers, the current member keeps getting the calls
 		}

@@ -99,10 +99,10 @@ func (c *Client) Explain(err error) error {
 		return advise("permission denied: "+message,
 			"Use the certificate of a user who has this permission, or ask an administrator of the fabric.")
 	case codes.ResourceExhausted:
-		return advise("the agent at "+server+" refused the request because a limit is reached: "+message, "")
+		return advise("the agent at "+server+" refused the request because a limit is reached: "+message, "" /* hint */)
 	case codes.NotFound, codes.FailedPrecondition, codes.InvalidArgument, codes.AlreadyExists, codes.Aborted,
 		codes.OutOfRange:
-		return advise(message, "") // the agent's message already includes what to do
+		return advise(message, "" /* hint */) // the agent's message already includes what to do
 	}
 	return advise("the agent at "+server+" failed ("+callStatus.Code().String()+"): "+message, "Check its log.")
 }

@@ -57,9 +57,8 @@ func (r router) Invoke(ctx context.Context, method string, req, reply any, opts 
 			return nil
 		}
 
-		// Do not retry a call that was sent and is not repeatable. Without a peer address, the call had no
-		// connection and was never sent.
-		if reachedPeer.Addr != nil && !call.repeatable {
+		mayBeSent := reachedPeer.Addr != nil
+		if mayBeSent && !call.repeatable {
 			return call.unknownOutcomeError(ctx, err)
 		}
 		if err := call.prepareRetry(ctx, err); err != nil {
@@ -77,7 +76,7 @@ func (r router) NewStream(
 	}
 
 	// An upload is never repeated at another member, since the client does not keep the data that it has sent.
-	call, err := r.client.newCall(ctx, method, nil)
+	call, err := r.client.newCall(ctx, method, nil /* req */)
 	if err != nil {
 		return nil, err
 	}

@@ -141,7 +141,7 @@ func (m *member) dialOnce(ctx context.Context) (net.Conn, error) {
 // awaitReroute decides whether to repeat a call that has ended with err. A call is repeated only if a firewall
 // cut the direct connection at once, because then nothing was sent. In that case, awaitReroute first waits up to
 // ConnectTimeout for the next connection, which goes through the HTTP proxy.
-func (m *member) awaitReroute(ctx context.Context, err error) bool {
+func (m *member) awaitReroute(ctx context.Context, err error) (shouldRepeat bool) {
 	if status.Code(err) != codes.Unavailable || !m.tcpDialer.LastRoute(m.addr.HostPort).WasCut() {
 		return false
 	}

@@ -128,7 +128,7 @@ func (s *stage) printPrompt(command string) (io.Writer, screen.Caps) {
 	if s.Screen.Terminal {
 		return s.Out, s.Screen
 	}
-	caps := screen.Fixed(columns, 0, false)
+	caps := screen.Fixed(columns, 0 /* height */, false /* color */)
 	caps.Terminal = false
 	return s, caps
 }
