@@ -85,7 +85,7 @@ func (a *app) resolveTarget() (target, error) {
 
 	// The context supplies the TLS files that neither the flags nor the environment have set. It does so for
 	// its own server, and for any server that is not on this machine, because such a server requires TLS.
-	usesContextTLS := isServerFromContext || !t.servers.Loopback()
+	usesContextTLS := isServerFromContext || !t.servers.AreLoopback()
 	if hasContext && usesContextTLS {
 		t.tls = fillTLSFromContext(t.tls, savedContext.TLS)
 	}

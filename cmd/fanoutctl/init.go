@@ -204,7 +204,7 @@ func (a *app) createFirstSite(ctx context.Context, s *firstSite, isFlagSet func(
 	if err := a.copyFilesForService(ctx, s); err != nil {
 		return err
 	}
-	s.addPushLogin()
+	s.planPushLogin()
 	text, err := s.Config()
 	if err != nil {
 		return err
@@ -314,9 +314,9 @@ func (a *app) printFirstSite(ctx context.Context, s *firstSite, text []byte) err
 	return err
 }
 
-// addPushLogin chooses the files for a push password if the embedded registry serves the network and the
+// planPushLogin chooses the files for a push password if the embedded registry serves the network and the
 // settings don't define who may push. writePushLogin creates the files later.
-func (s *firstSite) addPushLogin() {
+func (s *firstSite) planPushLogin() {
 	if len(s.RegistryHosts) > 0 && !s.Registry.Auth.Enabled() {
 		s.Registry.Auth.Htpasswd = filepath.Join(s.Dir, htpasswd.FileName)
 		s.pushPasswordFile = filepath.Join(filepath.Dir(s.adminTLS().Cert), "password")

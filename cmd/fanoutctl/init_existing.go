@@ -31,7 +31,7 @@ func (a *app) resumeFirstSite(ctx context.Context, s *firstSite, site *existing.
 		want.DataDir = ""
 	}
 	differences := site.Differences(want)
-	if isFlagSet("user") && s.createdForOtherUser() {
+	if isFlagSet("user") && s.wasCreatedForOtherUser() {
 		differences = append(differences, "--user is "+s.user+", but the site was created for another administrator")
 	}
 	if err := site.Conflict(differences, want.Registry); err != nil {
@@ -78,9 +78,9 @@ func (a *app) resumeFirstSite(ctx context.Context, s *firstSite, site *existing.
 	return a.print(doc)
 }
 
-// createdForOtherUser reports whether the site's directory has certificates of users, but no certificate of
+// wasCreatedForOtherUser reports whether the site's directory has certificates of users, but no certificate of
 // s.user.
-func (s *firstSite) createdForOtherUser() bool {
+func (s *firstSite) wasCreatedForOtherUser() bool {
 	// Ignore the error, because the administrator may have moved the certificates away.
 	users, _ := os.ReadDir(filepath.Join(s.Dir, "users"))
 	return len(users) > 0 && !slices.ContainsFunc(users, func(e os.DirEntry) bool { return e.Name() == s.user })

@@ -67,7 +67,7 @@ func (a *app) createFirstPod(ctx context.Context, s *firstSite, ownPod *pod.Pod,
 		return err
 	}
 
-	s.addPushLogin()
+	s.planPushLogin()
 	text, err := s.Config()
 	if err != nil {
 		return err

@@ -33,7 +33,7 @@ func newPeers(known userconf.Known, servers client.Addresses) peers {
 	all := peers{}
 	for _, addr := range servers {
 		// Loopback addresses are not tracked, because an SSH tunnel may lead to another agent each time.
-		if !addr.Loopback() {
+		if !addr.IsLoopback() {
 			all[addr] = &peer{known: known, addr: addr.HostPort}
 		}
 	}

@@ -194,7 +194,7 @@ func (s *standbySite) readConfig(user string) (err error) {
 	s.Host = (&existing.Site{Config: s.config}).Host()
 	s.user = user
 	s.systemd = service.Find(s.Dir)
-	s.addPushLogin()
+	s.planPushLogin()
 	return nil
 }
 

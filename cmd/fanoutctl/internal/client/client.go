@@ -99,9 +99,9 @@ func (all Addresses) String() string {
 	return strings.Join(texts, ",")
 }
 
-// Loopback reports whether all agents are on this machine.
-func (all Addresses) Loopback() bool {
-	return !slices.ContainsFunc(all, func(a Address) bool { return !a.Loopback() })
+// AreLoopback reports whether all agents are on this machine.
+func (all Addresses) AreLoopback() bool {
+	return !slices.ContainsFunc(all, func(a Address) bool { return !a.IsLoopback() })
 }
 
 func (a Address) String() string {
@@ -111,8 +111,8 @@ func (a Address) String() string {
 	return a.HostPort
 }
 
-// Loopback reports whether the agent is on this machine, so that TLS is optional.
-func (a Address) Loopback() bool {
+// IsLoopback reports whether the agent is on this machine, so that TLS is optional.
+func (a Address) IsLoopback() bool {
 	if a.Socket != "" {
 		return true
 	}

@@ -19,6 +19,6 @@ func FuzzParseAddress(f *testing.F) {
 		if err != nil || again != a {
 			t.Fatalf("%q gave %v, which gave %v, %v", s, a, again, err)
 		}
-		_ = a.Loopback()
+		_ = a.IsLoopback()
 	})
 }

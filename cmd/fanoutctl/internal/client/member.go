@@ -33,7 +33,7 @@ type member struct {
 // allow is called during the TLS handshake with the identity of the agent, and can reject that agent before
 // anything is sent to it.
 func newMember(cfg *Config, addr Address, allow func(*member, identity.ID) error) (*member, error) {
-	if cfg.isPlaintext() && !addr.Loopback() {
+	if cfg.isPlaintext() && !addr.IsLoopback() {
 		return nil, &advice.Error{
 			What:  fmt.Sprintf("%s is not on this machine, and fanoutctl connects to other machines only with TLS", addr),
 			Hint:  "Set --tls-cert, --tls-key and --tls-ca, or use a context that has them (fanoutctl config set).",
