@@ -62,8 +62,8 @@ func (r *Reconciler) leaveUnread(facts *refFacts, err error) error {
 // reportDrift reports a tag that differs from its record, and leaves it as it is.
 func (r *Reconciler) reportDrift(ctx context.Context, facts *refFacts, verdict reconcile.Verdict) error {
 	if facts.observed == "" && facts.Deletion != nil {
-		// The catalog still lists the tag as deleted at this site. The verdict is no longer to propagate that
-		// deletion, so the entry is outdated.
+		// The catalog still lists the tag as deleted at this site. But the settings no longer propagate
+		// deletions, so the entry is outdated.
 		return r.Publisher.EndDeletion(ctx, facts.wanted)
 	}
 

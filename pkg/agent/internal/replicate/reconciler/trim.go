@@ -59,8 +59,8 @@ func (r *Reconciler) queueReplaced(arrived catalog.Ref) error {
 		return nil
 	}
 
-	// A tag that may be trimmed itself replaces nothing. Without this check, two tags whose removal fails would queue each
-	// other forever.
+	// If the arrived tag may itself be trimmed, it replaces nothing. Without this check, two tags whose removal
+	// fails would queue each other forever.
 	if r.mayTrim(snap, record) {
 		return nil
 	}
@@ -123,9 +123,12 @@ func (r *Reconciler) trim(ctx context.Context, facts *refFacts) error {
 	return nil
 }
 
-// isKeptAfterRestore reports whether ref must stay because of a restore of headquarters. That is so if another
-// tag here points to the same image, and is newer than the restored catalog. That catalog may not know that
-// the image is live in this group, so all tags of the image must stay.
+// isKeptAfterRestore reports whether ref, whose tag points to image, must stay because headquarters was restored
+// from a backup.
+//
+// For example, the tags 1.5 and live point to the same image here, but the restored catalog has an older image
+// for live. The catalog then does not know that this group uses the image. So if another tag of the image is
+// newer than its record, all tags of the image stay.
 func (r *Reconciler) isKeptAfterRestore(ref catalog.Ref, image string) (bool, error) {
 	snap := r.Desired.Catalog()
 	if len(snap.Ancestors()) == 0 {
@@ -176,8 +179,8 @@ func (r *Reconciler) signsServedImage(ref catalog.Ref) (bool, error) {
 	return slices.ContainsFunc(served, keepsSignedImage), err
 }
 
-// queueSignatures is called when a tag no longer points to an image. It queues the signatures of that image
-// that the group does not keep, since they may be trimmed now.
+// queueSignatures is called when a tag no longer points to an image. The image's signatures may then be trimmed,
+// so it queues those of them that the group does not keep.
 func (r *Reconciler) queueSignatures(repo, image string) {
 	snap := r.Desired.Catalog()
 	if image == "" || snap.KeepRule() == nil {

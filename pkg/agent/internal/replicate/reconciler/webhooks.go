@@ -99,6 +99,8 @@ func (w *Webhooks) Ensure(ctx context.Context, recheckAll bool) error {
 		return err
 	}
 
+	// checkedAt is built anew, which drops the deleted projects. Each project that is checked gets the time now,
+	// and loses it again below if its check fails.
 	checkedBefore := w.checkedAt
 	now := time.Now()
 	w.checkedAt = map[int64]time.Time{}
@@ -140,7 +142,6 @@ func (w *Webhooks) Ensure(ctx context.Context, recheckAll bool) error {
 
 // ensureWebhook creates or corrects the webhook of one project.
 func (w *Webhooks) ensureWebhook(ctx context.Context, client *harbor.Client, p harbor.Project, hook harbor.Webhook) error {
-	// false means that this is no dry run.
 	change, err := client.EnsureWebhook(ctx, p, hook, false)
 	if errors.Is(err, registry.ErrShadow) {
 		return errors.New("the agent creates none in shadow mode")

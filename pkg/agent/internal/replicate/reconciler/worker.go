@@ -17,10 +17,11 @@ import (
 
 // A worker takes a key from the queue, and makes one attempt for it. A key is a ref, or a manifest without a tag. The
 // attempt reconciles the tag, delivers the content that must arrive ahead of the tag, and completes a requested repair.
+// A repair restores content that the registry has lost.
 //
 // The queue knows why it has a key. A key is queue.Prompted if a notification, a change in the catalog or a user has
-// added it. Any other key comes from a sweep, and its attempt only compares. If that finds something to deliver, it
-// adds the key again as prompted, which leaves the delivery to a "regular worker".
+// added it. Any other key comes from a sweep, and its attempt only compares. If the comparison finds something to
+// deliver, the attempt adds the key again as prompted. That leaves the delivery to a "regular worker".
 
 // Work runs the workers, which take keys from the queue and reconcile them, until ctx ends. It must not be
 // called before the site has loaded its catalog.
@@ -39,8 +40,8 @@ func (r *Reconciler) attempt(ctx context.Context, key queue.Key) queue.Result {
 
 	tagWait, err := r.handle(ctx, key)
 
-	// A delivered tag may replace older tags, so queue those. That is needless after a sweep, which delivers
-	// nothing and checks the older tags itself.
+	// A delivered tag may replace older tags, so queue the older tags. A key from a sweep needs no such step: its
+	// attempt delivers nothing, and the sweep checks the older tags itself.
 	if r.Queue.Cause(key) == queue.Prompted {
 		err = cmp.Or(err, r.queueReplaced(key.Ref()))
 	}
@@ -63,9 +64,9 @@ func (r *Reconciler) attempt(ctx context.Context, key queue.Key) queue.Result {
 	return r.conclude(key, err).Or(tagWait)
 }
 
-// retrySkipped fetches the earlier images of a ref that this registry of headquarters has skipped and still
-// lacks. It returns when to try again. A failure is not reported, since the state of the ref does not depend
-// on these images.
+// retrySkipped fetches the earlier images of a ref that this registry of headquarters still lacks, because their
+// delivery was skipped. The result says when to try again. A failure is not reported, since the state of the ref
+// does not depend on these images.
 func (r *Reconciler) retrySkipped(ctx context.Context, key queue.Key) queue.Result {
 	err := r.Deliverer.FetchSkipped(ctx, key.Ref())
 	if w, waits := errors.AsType[*refs.Wait](err); waits {
@@ -113,6 +114,7 @@ func (r *Reconciler) handle(ctx context.Context, key queue.Key) (tagWait queue.R
 
 	err = r.resumeOrReconcile(ctx, ref, why)
 	if refs.WaitsFor(err, refs.TagEvents) {
+		// err only signals that the tag must wait. Move it into tagWait, so that the other work continues.
 		tagWait = r.conclude(key, err)
 		err = nil
 	}
@@ -121,6 +123,7 @@ func (r *Reconciler) handle(ctx context.Context, key queue.Key) (tagWait queue.R
 		return tagWait, err
 	}
 	err = r.fetchAhead(ctx, ref, why, err)
+	// While the tag waits for older tags, its delivery has not ended, so the repair stays open.
 	if err != nil || !hasOpenRepair || tagWait.Wait == queue.OlderTags {
 		return tagWait, err
 	}
@@ -143,6 +146,7 @@ func (r *Reconciler) handle(ctx context.Context, key queue.Key) (tagWait queue.R
 // record has replaced meanwhile, it first completes that delivery.
 func (r *Reconciler) resumeOrReconcile(ctx context.Context, ref catalog.Ref, why queue.Cause) (err error) {
 	if why == queue.Prompted {
+		// Forget the paused delivery afterwards, unless err pauses it again.
 		defer func() { r.Refs.EndPause(ref, err) }()
 	}
 
@@ -184,7 +188,7 @@ func (r *Reconciler) fetchAhead(ctx context.Context, ref catalog.Ref, why queue.
 	}
 
 	err := r.Deliverer.FetchAhead(ctx, ref)
-	// Any other error is more important than a refused pull. In all other cases, the tag's error comes first.
+	// The tag's error comes first, unless it is only a refused pull.
 	if errors.Is(tagErr, registry.ErrPullRule) {
 		return cmp.Or(err, tagErr)
 	}

@@ -48,8 +48,8 @@ func AuthorizePeer(ctx context.Context, tls bool, group, site string) error {
 // sha256:1a2b of app/web:1 at revision 7.
 //
 // The caller's group must request the record's repository (see InScope), and all digests must be parts of the
-// target. Checking the digests needs the target's manifests, which this site may lack. For a caller from a group
-// below, it then requests them from other sites. For a member of its own group, it does so only if mayAskOthers is set.
+// target. To check the digests, Authorize needs the target's manifests. If this site lacks them, Authorize requests
+// them from other sites. For a caller from this site's own group, it does so only if mayAskOthers is set.
 func (srv *Server) Authorize(
 	ctx context.Context, caller *transferv1.Caller, purpose *transferv1.Purpose, mayAskOthers bool, digests ...string,
 ) error {
@@ -100,7 +100,7 @@ func (srv *Server) Authorize(
 }
 
 // mayNeedFormerImages reports whether a caller may have a reason to fetch a former image of a tag. Only frozen groups
-// and the other masters of headquarters do that. sameGroup is true if the caller is a member of this group.
+// and the other members of headquarters do that. sameGroup is true if the caller is a member of this group.
 func (srv *Server) mayNeedFormerImages(snap *catalog.Snapshot, sameGroup bool) bool {
 	isMaster := sameGroup && srv.Config.Headquarters()
 	return isMaster || srv.hasFreezes(snap)
@@ -117,8 +117,8 @@ func (srv *Server) InScope(snap *catalog.Snapshot, group, repo string) bool {
 	return ok && catalog.MatchScope(subgroup.GetDemand(), repo)
 }
 
-// IsPartOf reports whether a blob is part of the image with the digest target, and this site has that image in
-// the repository or holds it for the repository. The image need not be published.
+// IsPartOf reports whether the blob with the digest is part of the image with the digest target. This site must
+// have that image in the repository, or hold it for the repository. The image need not be published.
 func (srv *Server) IsPartOf(ctx context.Context, repo, target, digest string) bool {
 	if held, _ := srv.Local.Registry.HasHold(repo, target); !held {
 		if _, err := srv.Local.Registry.Resolve(ctx, repo, target); err != nil {
@@ -158,8 +158,8 @@ func (srv *Server) checkPartsOf(
 }
 
 // waitForRevision waits until this member has at least the given revision of a ref, since the calling site may
-// have received that revision earlier. After revisionTimeout it returns what this member has, so the record
-// may be older or nil.
+// have received that revision first. After revisionTimeout it returns what this member has, so the record may be
+// older or nil.
 func (srv *Server) waitForRevision(
 	ctx context.Context, ref catalog.Ref, revision uint64,
 ) (*catalog.Snapshot, *catalogv1.Record) {

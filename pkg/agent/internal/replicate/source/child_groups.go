@@ -17,10 +17,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// If a parent has lost content that a site below still has, it gets the content back through a tunnel, which
-// is the connection that the child keeps open to it. A request goes down only if no site of the group, or
-// above it, has the content. Such a request is only for a complete blob and is never sent up again, so no two
-// sites wait for each other.
+// Content usually travels down the tree. This file lets a parent get lost content back from a site below. The
+// parent asks through a tunnel, which is the connection that the child keeps open to the parent.
+//
+// A request goes down only if no site in the group, or above it, has the content. The sites below offer only
+// complete blobs, and never send such a request up again. So no two sites wait for each other.
 
 const (
 	// BelowScheme is the prefix of the address of a child group that is reached through its tunnel.
@@ -48,7 +49,8 @@ func (n *Neighbors) ChildrenWith(repository string) []transfer.Source {
 }
 
 // FindBelow returns children that can serve a complete blob, from their own group or from a group below them.
-// It stops the search when it has found two. If it finds none, it returns the result of checkOrigin.
+// It stops the search when it has found two. If it finds none, the error is nil, unless the site at which the
+// image was pushed is not connected: see checkOrigin.
 //
 // It implements transfer.FetcherConfig.Resort: the fetcher calls it when no other source has the blob.
 func (n *Neighbors) FindBelow(ctx context.Context, req transfer.Request) ([]transfer.Source, error) {
@@ -108,8 +110,8 @@ func (n *Neighbors) checkOrigin(ref catalog.Ref) error {
 	return &transfer.SilentError{Site: origin}
 }
 
-// FindNearby finds a member of this group, or a site below, that has a complete blob for a caller from a group
-// above. It returns a client for that site, and the purpose to send to it. A purpose names the record and the
+// FindNearby serves a caller from a group above. It finds a site in this group, or below it, that has the complete
+// blob. It returns a client for that site, and the purpose to send to the site. A purpose names the record and the
 // image for which the blob is requested. FindNearby implements transfer.ServerConfig.Near.
 func (n *Neighbors) FindNearby(
 	ctx context.Context, purpose *transferv1.Purpose, digest string,

@@ -39,7 +39,7 @@ func (c *closureCache) get(key string) Closure {
 	return c.byKey[key]
 }
 
-// Put adds a closure to the cache. If the closure is nil, it will be computed again when it is needed.
+// Put adds a closure to the cache. A nil closure clears the entry, so that it is computed again when needed.
 func (c *closureCache) Put(key string, closure Closure) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -157,9 +157,9 @@ func (l *Local) isLayer(target, digest string) bool {
 	return false
 }
 
-// closureContaining returns the closure of the target in which the caller should look for the digests. That is
-// the closure for this site's platforms if it contains them all, since it needs fewer manifests. Otherwise it
-// is the closure for all platforms, which may lack some of the digests, too.
+// closureContaining returns the closure of the target in which the caller should look for the digests. It tries
+// the closure for this site's platforms first, since that one needs fewer manifests. If a digest is not in there,
+// it returns the closure for all platforms. The caller must still check that the result has the digests.
 func (l *Local) closureContaining(
 	ctx context.Context, digests []string, target *catalogv1.Descriptor, get registry.GetFunc,
 ) (Closure, error) {

@@ -58,13 +58,14 @@ func (x *Sites) FindForeign(ctx context.Context, purpose *transferv1.Purpose, di
 		}
 		isCertain = isCertain || isSourceCertain
 
-		// This source has asked its own sources, too, so its answer is final.
+		// A source with ReadThrough has asked its own sources, too. If it is certain, no further source is needed.
 		if isSourceCertain && source.ReadThrough {
 			break
 		}
 	}
 
 	// New images come to headquarters first, so ask the sites below only for a layer that this group may have lost.
+	// Their errors are ignored, so a child that does not answer does not delay the delivery.
 	isRepair := x.Refs.RepairNumber(refOf(purpose)) > 0
 	mayBeLostAtHeadquarters := isHeadquarters && !isCertain
 	if isRepair || mayBeLostAtHeadquarters {
@@ -147,14 +148,18 @@ func (srv *Server) ConfirmMissing(
 			continue
 		}
 		stillMissing = append(stillMissing, digest)
+		// A source with an older version will not send the layer, so that answer is final, too.
 		isFinal := err == nil || errors.As(err, new(*transfer.OlderVersionError))
 		certain = certain && isFinal
 	}
 	return stillMissing, certain
 }
 
-// searchesForCaller reports whether this site searches its own sources for a caller that asks it to. sameGroup
-// is true if the caller is a member of this group, for which only one site of the group searches.
+// searchesForCaller reports whether this site searches its own sources when a caller asks for that. sameGroup is
+// true if the caller is a member of this group.
+//
+// Every site searches for a caller from another group. For a member, only one site of the group searches: the
+// leader at headquarters, and elsewhere the carrier, which fetches over the group's link.
 func (srv *Server) searchesForCaller(sameGroup, hasWholeImage bool) bool {
 	if !sameGroup {
 		return true

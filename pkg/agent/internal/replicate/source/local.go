@@ -101,9 +101,10 @@ func (l *Local) cacheManifest(m store.Manifest) error {
 }
 
 // HasWholeImage reports whether this site has all content of an image or a referrer, according to the store. p
-// names the repository, and has the digest in Root. The result is false while the registry is down. It is also
-// false if the site subscribes only to some platforms, since a missing layer may then belong to another
-// platform.
+// names the repository, and has the digest in Root.
+//
+// The result is false while the registry is down. It is also false if the site subscribes only to some
+// platforms, since a missing layer may then belong to another platform.
 func (l *Local) HasWholeImage(p *transferv1.Purpose) bool {
 	if l.Registry == nil || !l.Platforms.All() || l.Checks.State().Err != nil {
 		return false
@@ -135,6 +136,7 @@ func (l *Local) SpoolBlob(digest string, size int64, content io.Reader) error {
 	}
 	defer ingest.Close()
 
+	// The spool checks and resumes a blob in pieces, so write it in that unit.
 	pieces := bufio.NewWriterSize(io.NewOffsetWriter(ingest, 0), store.PieceSize)
 	if _, err := pieces.ReadFrom(content); err != nil {
 		return err

@@ -38,6 +38,7 @@ func (x *Sites) ManifestFromPeers(ctx context.Context, purpose *transferv1.Purpo
 
 	sources, err := x.Sources(ctx, requestOf(purpose, digest))
 	children := x.ChildrenWith(purpose.GetRepository())
+	// err only explains why there are no usual sources. It does not matter if a child can be asked.
 	if err != nil && len(children) == 0 {
 		return store.Manifest{}, cmp.Or(x.checkOrigin(refOf(purpose)), err)
 	}
@@ -124,7 +125,7 @@ var errEnoughManifests = errors.New("enough manifests")
 // Closure returns the cached manifests of a record's images and referrers, up to a total size of maxSentAlong.
 func (m Manifests) Closure(rec *catalogv1.Record) []*transferv1.Manifest {
 	if catalog.IsPurge(rec) {
-		return nil
+		return nil // The record orders an image to be erased, so its manifests must not spread.
 	}
 
 	var manifests []*transferv1.Manifest

@@ -56,7 +56,7 @@ type Neighbors struct {
 const memberTimeout = 15 * time.Second
 
 // Sources returns the sites to ask for a blob, the best first. A source with ReadThrough fetches the blob for
-// this site if it lacks it. A source with Upstream is outside the group.
+// this site, if necessary. A source with Upstream is outside the group.
 //
 // Only one member, the carrier, fetches from outside of the group, so that a blob crosses the link once. The
 // other members ask the carrier, and each other. The carrier asks the members that already have the whole
@@ -89,7 +89,7 @@ func (n *Neighbors) Sources(ctx context.Context, req transfer.Request) ([]transf
 		return nil, fmt.Errorf("group %s: %w", n.Config.Group, causes.ErrNoMember)
 	}
 
-	// Elsewhere, so does a site that is not the carrier.
+	// Below headquarters, a site that is not the carrier also asks only the other members.
 	if !roster.IsCarrier {
 		if len(members) == 0 {
 			return nil, fmt.Errorf("group %s: %w", n.Config.Group, causes.ErrNoMember)

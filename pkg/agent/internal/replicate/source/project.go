@@ -95,7 +95,7 @@ func (n *Neighbors) publicSetting(repo string, atHeadquarters registry.ProjectSe
 }
 
 // wasPublicBeforeRestore reports whether the project of a repository was public in a Harbor that headquarters
-// has lost.
+// has lost. The catalog's list of public projects is then the only trace of that setting.
 func (n *Neighbors) wasPublicBeforeRestore(repo string) bool {
 	table := pull.TableOf(n.Node.Catalog().Access())
 	project := naming.ProjectOf(repo)
@@ -144,10 +144,12 @@ func (n *Neighbors) isProjectRenamed(repo string) bool {
 	return naming.ProjectOf(n.Names.Name(repo)) != naming.ProjectOf(repo)
 }
 
-// askForProject asks other sites for the settings that the project of a repository has at headquarters. It
-// returns transfer.ErrNotFound if a site answers that it does not have them, denies the request, or runs an
-// older version. At headquarters, every failure gives that error. Elsewhere it returns transfer.ErrUnavailable
-// if no site answers.
+// askForProject asks other sites for the settings that the project of a repository has at headquarters. If no site
+// sends them, the error is one of these:
+//
+//   - transfer.ErrNotFound, if any site lacks the settings, denies the request, or runs an older version. At
+//     headquarters, every failure gives this error.
+//   - transfer.ErrUnavailable otherwise.
 func (n *Neighbors) askForProject(ctx context.Context, repo string) (registry.ProjectSettings, error) {
 	ctx, cancel := context.WithTimeout(ctx, projectTimeout)
 	defer cancel()
@@ -223,6 +225,7 @@ func (srv *Server) DescribeProject(ctx context.Context, req *transferv1.Describe
 	isCallerMember := caller.GetGroup() == srv.Config.Group
 
 	// Below headquarters, pass the question on. For another member of this group, only the carrier does that.
+	// failure is the error to return if none of the steps below finds the settings.
 	var failure error
 	if !isHeadquarters {
 		if !isCallerMember || srv.Node.Roster().IsCarrier {

@@ -18,13 +18,13 @@ import (
 )
 
 // ReadClosure reads the manifest with the digest from this site's registry, and checks that the registry has
-// all of its content for the platforms to which this site subscribes. It then records that content in the
-// store. Content that the store has already recorded is not checked again, except for a blob that is suspect
-// or is recorded with another size: see local.Registry.IsBlobRecorded.
+// all of its content for the platforms to which this site subscribes. It then records that content in the store.
 //
-// It returns the descriptor of the manifest, and its closure, which lists all manifests and blobs that belong
-// to it. The manifests in the closure have no Content, but are in the cache. The descriptor is nil if the top
-// manifest itself can't be read.
+// Recorded content is not checked again. The exceptions are a blob that may be damaged, and a blob that is
+// recorded with another size: see local.Registry.IsBlobRecorded.
+//
+// ReadClosure returns the manifest's descriptor, which is nil if that manifest can't be read. It also returns the
+// closure: all manifests and blobs of the image. The manifests in the closure have no Content, but are in the cache.
 func (l *Local) ReadClosure(ctx context.Context, repo, digest string) (*catalogv1.Descriptor, registry.Closure, error) {
 	return l.readClosure(ctx, repo, digest, l.Registry.CheckBlob)
 }
@@ -67,6 +67,7 @@ func (l *Local) readClosure(
 	}
 	target := &catalogv1.Descriptor{MediaType: top.MediaType, Digest: top.Digest, Size: int64(len(top.Content))}
 
+	// Survey starts with the top manifest, which need not be read again.
 	getPart := func(ctx context.Context, part string) (registry.Manifest, error) {
 		if part == digest {
 			return top, nil

@@ -137,8 +137,8 @@ func transferError(err error) error {
 	return err
 }
 
-// ReadThrough starts or joins the fetch of a blob that another site has requested and this site lacks. It
-// implements transfer.ServerConfig.ReadThrough.
+// ReadThrough starts or joins the fetch of a blob that another site has requested and this site lacks. The result
+// is that running fetch. ReadThrough implements transfer.ServerConfig.ReadThrough.
 func (srv *Server) ReadThrough(ctx context.Context, req *transferv1.FetchRequest) (*transfer.Flight, error) {
 	fetchesForGroup := srv.fetchesForGroup()
 	if req.GetCaller().GetGroup() == srv.Config.Group && !fetchesForGroup {
@@ -167,9 +167,9 @@ func (srv *Server) fetchesForGroup() bool {
 // registryRestartGrace is how long a registry may be down before its blobs are fetched again for other sites.
 const registryRestartGrace = 30 * time.Second
 
-// isInRestartingRegistry reports whether a blob is in this site's registry, and that registry has been down
-// only so briefly that it may be restarting. The caller should then not fetch the blob, which would send it
-// over a link a second time. The requesting site can ask another member in the meantime.
+// isInRestartingRegistry reports whether this site's registry has a blob, but has just gone down and may only be
+// restarting. Fetching the blob would then send it over a link a second time. The requesting site can ask another
+// member in the meantime.
 func (srv *Server) isInRestartingRegistry(ctx context.Context, digest string) bool {
 	if repos, _ := srv.Local.Store.BlobRepositories(digest); len(repos) == 0 || srv.Local.Registry == nil {
 		return false
@@ -237,8 +237,8 @@ func (srv *Server) manifestOrFind(
 func (srv *Server) manifestForCaller(
 	ctx context.Context, caller *transferv1.Caller, purpose *transferv1.Purpose, digest string,
 ) (store.Manifest, error) {
-	// A group above gets the manifest only from this group or from below. So does another member of headquarters, if
-	// this site is the leader.
+	// Search only in this group and below it if the caller is above. The leader of headquarters searches in the
+	// same way for its members.
 	sameGroup := caller.GetGroup() == srv.Config.Group
 	isCallerAbove := strings.HasPrefix(srv.Config.Group, caller.GetGroup()+"/")
 	asksHeadquartersLeader := sameGroup && srv.Config.Headquarters() && srv.Node.IsRoot()
@@ -246,9 +246,8 @@ func (srv *Server) manifestForCaller(
 		return srv.nearbyManifest(ctx, purpose, digest)
 	}
 
-	// A group below gets the manifest from any source. So does another member, if this site is the carrier. A
-	// member receives a record at the same time as the carrier, so it may ask before the carrier has the
-	// manifest.
+	// Search all sources if the caller is below. The carrier, which fetches over the group's link, does the same
+	// for its members. They receive a record at the same time as the carrier, and may ask before it has the manifest.
 	asksCarrier := sameGroup && srv.Node.Roster().IsCarrier && !srv.Config.Headquarters()
 	if !sameGroup || asksCarrier {
 		return srv.ManifestFromPeers(ctx, purpose, digest)

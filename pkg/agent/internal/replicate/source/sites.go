@@ -92,6 +92,7 @@ func (x *Sites) Has(ctx context.Context, req transfer.Request) (bool, error) {
 
 // Open implements Source.
 func (x *Sites) Open(ctx context.Context, req transfer.Request, acquire func() error) (Blob, error) {
+	// acquire waits for the work queue's permission to fetch.
 	if err := acquire(); err != nil {
 		return nil, err
 	}
@@ -152,6 +153,7 @@ type spooledBlob struct {
 
 // Wait implements Blob. If the fetch fails, it returns that error.
 func (b *spooledBlob) Wait(ctx context.Context, off int64) (int64, error) {
+	// A failed fetch cancels ctx with its error, which ends the wait of the reader.
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go func() {
@@ -167,7 +169,9 @@ func (b *spooledBlob) Wait(ctx context.Context, off int64) (int64, error) {
 	return n, err
 }
 
-// Close implements Blob. After a successful upload, a leaf (a site from which no other site fetches) removes
+// Close implements Blob. result is the error of the upload to the registry, or nil.
+//
+// After a successful upload, a leaf (a site from which no other site fetches) removes
 // the blob from the spool, since its registry now has it. If another site asks for the blob after all, it is
 // served from the registry.
 func (b *spooledBlob) Close(ctx context.Context, result error) (sent map[string]int64, saved int64) {
@@ -188,7 +192,7 @@ func (b *spooledBlob) Close(ctx context.Context, result error) (sent map[string]
 		_ = b.flight.Wait(ctx)
 	}
 
-	// The eviction is deferred, so that it happens after the reader and the flight have released the blob.
+	// Evict is deferred first, so that it runs last: after the reader and the flight have released the blob.
 	isNeeded := b.neededOnDemand || !b.sites.IsLeaf()
 	if result == nil && !isNeeded {
 		if err := b.flight.Wait(ctx); err == nil {

@@ -141,8 +141,8 @@ func (s *smallBlobs) put(key string, content []byte, wasRequested bool) {
 // ReadSmall returns the content of a small blob in this site's registry, from memory if possible. The caller
 // must not modify the result.
 //
-// It returns transfer.ErrSize if the blob is not small, if the registry has other content or another size, or
-// if the read breaks off. The caller can then read the blob in the ordinary way.
+// The error transfer.ErrSize is a signal that the caller should read the blob in the ordinary way. ReadSmall returns
+// it if the blob is not small, if the registry's copy differs or may be damaged, or if the read breaks off.
 func (srv *Server) ReadSmall(ctx context.Context, repo, digest string, size int64) ([]byte, error) {
 	if !isSmall(size) {
 		return nil, transfer.ErrSize
@@ -165,7 +165,6 @@ func (srv *Server) ReadSmall(ctx context.Context, repo, digest string, size int6
 		return nil, transfer.ErrSize
 	}
 
-	// The copy may be damaged. ErrSize makes the caller read the blob in the ordinary way.
 	if registry.MayBeDamage(err) {
 		return nil, transfer.ErrSize
 	}

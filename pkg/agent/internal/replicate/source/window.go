@@ -37,7 +37,7 @@ func (w *window) currentPassage() *transfer.Passage {
 	return w.passage
 }
 
-// openPassage returns a passage that contains the byte at off. It starts a new passage if necessary.
+// openPassage returns a passage that begins at or before off. It starts a new passage if necessary.
 func (w *window) openPassage(ctx context.Context, off int64) (*transfer.Passage, error) {
 	if err := w.openLock.Lock(ctx); err != nil {
 		return nil, err
@@ -74,8 +74,8 @@ func (w *window) openPassage(ctx context.Context, off int64) (*transfer.Passage,
 	return passage, nil
 }
 
-// endPassage releases a passage and adds up its counts, if it is still the current one. It reports whether the
-// window is closed.
+// endPassage releases a passage, and adds its bytes to sent and saved. It does nothing if the passage is nil or is
+// no longer the current one. In either case, closed says whether the window is closed.
 func (w *window) endPassage(passage *transfer.Passage) (closed bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -59,6 +59,7 @@ func (s *Sweeper) discoverRepositories(ctx context.Context) []string {
 		return nil
 	}
 
+	// A registry may refuse to list its repositories. That is no failure if the configuration names them.
 	lossesBefore := s.Baseline.LastLoss().Losses
 	configured := s.Config.Registry.Repositories.List()
 	found, err := s.listRepositories(ctx)
@@ -115,7 +116,7 @@ func (s *Sweeper) listBaselines(ctx context.Context, repos []string) {
 		unfinished[repo] = true
 	}
 
-	// The order of a map is random, so that the same repositories are not always last.
+	// Range over the map for its random order, so that the same repositories are not always last.
 	for repo := range unfinished {
 		s.baselineLists.Go(func() {
 			err := s.Baseline.ListBaseline(ctx, startCtx, repo)
@@ -164,8 +165,8 @@ func (s *Sweeper) knownRepositories() []string {
 // makeFirstBaseline lists the baselines of a new registry while headquarters is still waiting for its catalog.
 // That wait may be long, and a tag that is pushed meanwhile must count as a push.
 //
-// It retries until the repositories are listed or the catalog arrives. Below headquarters it does nothing. It
-// returns false if ctx has ended.
+// It retries until the repositories are listed or the catalog arrives. Below headquarters it does nothing. alive
+// is false if ctx has ended.
 func (s *Sweeper) makeFirstBaseline(ctx context.Context) bool {
 	changed, stop := s.Node.Watch()
 	defer stop()
@@ -186,7 +187,7 @@ func (s *Sweeper) makeFirstBaseline(ctx context.Context) bool {
 		s.Begin(true)
 		s.unreadBefore = nil
 		s.unread = map[string]error{}
-		s.discoverRepositories(ctx)
+		s.discoverRepositories(ctx) // called only because it lists the baselines
 		if s.Baseline.ReposListed() {
 			break
 		}

@@ -26,18 +26,20 @@ import (
 //   - The list of tags, which every registry has, shows which tags exist, but not their digests.
 //   - A HEAD request for one tag shows its digest, and that its manifest can be read.
 //
-// Which of them it uses depends on its depth. A regular sweep runs at an interval, and trusts the lists. A quick
-// sweep follows a start or an outage, and also requests the tags that are likely to have moved. A whole sweep trusts
-// no list and requests each tag, because the registry may have been restored or replaced.
+// The depth of a sweep decides which of them it uses:
+//
+//   - A regular sweep runs at an interval, and trusts the lists.
+//   - A quick sweep follows a start or an outage, and also requests the tags that are likely to have moved.
+//   - A whole sweep trusts no list and requests each tag, because the registry may have been restored or replaced.
 //
 // Referrers are manifests that refer to an image, such as signatures. Checking them costs further requests. So after
 // a repository has changed, these checks are spread over the next ReferrersEvery sweeps.
 
 // rereadInterval is the time within which each repository is read once even if Harbor shows no change, in case
-// Harbor has failed to record one.
+// Harbor has failed to record one. Such a read is called a reread.
 const rereadInterval = 24 * time.Hour
 
-// maxRereadSweeps limits the number of sweeps over which these reads are spread.
+// maxRereadSweeps limits the number of sweeps over which the rereads are spread.
 const maxRereadSweeps = 1000
 
 // harborPageSize is the number of entries that one request for a list of Harbor returns.
@@ -276,7 +278,7 @@ func (s *Sweeper) needsPullRuleCheck(ctx context.Context, repo string) bool {
 	s.pace.Requests++
 	rules, err := s.Registry.PullRules(ctx, repo)
 	if err != nil {
-		return false
+		return false // The rules are requested again at the next reread.
 	}
 	return rules.Scanned || rules.Signed
 }
