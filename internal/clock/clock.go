@@ -175,7 +175,7 @@ func (c *Clock) Now() time.Time {
 func (c *Clock) Believed() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.advance()
+	c.advance() // it updates lastBelieved
 	return c.lastBelieved
 }
 
@@ -186,7 +186,7 @@ func (c *Clock) Doubt() *Doubt {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.advance()
+	c.advance() // it may begin or end a doubt
 	return c.doubt
 }
 
@@ -209,8 +209,8 @@ type Reading struct {
 	Site string
 	Time time.Time
 	// Doubted is true if Time is the raw clock of that agent's machine, which the agent itself may not
-	// believe. Such a reading never refutes this machine's clock. It confirms only a clock that is ahead of
-	// the expected time, since two machines with dead batteries would confirm each other's early date.
+	// believe. Such a reading never refutes this machine's clock. It can only confirm a clock that is ahead of
+	// the expected time. Otherwise, two machines with dead batteries would confirm each other's early date.
 	Doubted bool
 	// Below is true if the agent is in a group below this one. Such a reading is trusted less, so that a group
 	// can't move its parent's time into the future at each boot of the parent. See Clock.refute for the rule.
@@ -273,8 +273,9 @@ func (c *Clock) mayConfirm(reading Reading) bool {
 	return c.doubt.Offset > 0 && c.doubt.RefutedBy == ""
 }
 
-// isMoreReliable reports whether reading should replace best, the most reliable reading so far. Only a reading
-// from a group below is ever replaced: by a reading that is not from below, or by one with an earlier time.
+// isMoreReliable reports whether reading should replace best, the most reliable reading so far. The first
+// reading that is not from a group below wins. Among readings from below, the earliest time wins, since it
+// moves the expected time forward the least.
 func isMoreReliable(reading, best Reading) bool {
 	if !best.Below {
 		return false
@@ -282,8 +283,9 @@ func isMoreReliable(reading, best Reading) bool {
 	return !reading.Below || reading.Time.Before(best.Time)
 }
 
-// refute records that opponent contradicts the machine's clock. If the opponent's time is later than the expected
-// time, the expected time moves forward to it. For an opponent in a group below, that also requires one of these:
+// refute records that opponent contradicts the machine's clock. If the opponent's time is later than the
+// expected time, the expected time moves forward to it. A group below must not push its parent's time into the
+// future at each boot. So the time follows an opponent from below only in one of these cases:
 //   - The machine's clock is behind the expected time, as after a dead battery.
 //   - The opponent's time is earlier than the machine's clock.
 //

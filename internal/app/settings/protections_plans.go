@@ -47,9 +47,8 @@ func (l *lossReport) comparePlan(before, after *plan.Plan) {
 			l.add("plan %s: wave %s no longer %s", before.Name, oldWave.Name, loss)
 		}
 
-		// By default, a wave skips offline groups, but still waits for at least one group if the wave awaits
-		// health or another wave follows. An explicit "onOffline: skip" removes that minimum, so report it as
-		// a loss.
+		// By default, a wave skips offline groups. It still waits for at least one group if it awaits health, or
+		// if another wave follows. An explicit "onOffline: skip" removes that minimum, which is a loss.
 		isDependedOn := oldWave.AwaitHealthy || i+1 < len(before.Waves)
 		waitedForOneGroup := oldWave.SkipsOfflineByDefault() && isDependedOn
 		alwaysSkips := newWave.OnOffline == "skip" && !newWave.SkipsOfflineByDefault()
@@ -76,8 +75,8 @@ func (l *lossReport) compareWaveGroups(before, after *plan.Plan, successors []in
 			continue
 		}
 
-		// The group has overtaken a wave if it came after that wave in the old plan, and is now in the same
-		// wave or an earlier one. Report the first such wave.
+		// Report the first wave that the group no longer waits for. For example, a group that moves from the
+		// third wave to the second has overtaken the second wave.
 		isOvertaken := func(successor int) bool { return successor >= newWaveIndex }
 		if overtaken := slices.IndexFunc(successors[:oldWaveIndex], isOvertaken); overtaken >= 0 {
 			l.addForGroup(g, "a release with plan %s no longer waits for the wave %s", before.Name, before.Waves[overtaken].Name)

@@ -52,7 +52,7 @@ func ruleOf(text string, p *catalogv1.Policy) policyRule {
 // some microseconds.
 const maxComparisons = 100_000
 
-// comparisonCounter counts the pairs of patterns that were compared in full.
+// comparisonCounter compares patterns, and counts the pairs that it has compared in full, to limit the work.
 type comparisonCounter int
 
 // overlap reports whether a repository can match both rules. Once the counter exceeds maxComparisons, it only
@@ -88,6 +88,7 @@ func (n *comparisonCounter) overlap(a, b policyRule) bool {
 // through the new rules that overlap with it, since these take over its repositories. If it can't decide
 // whether any repository passes from an old rule to a weaker new one, it warns.
 func (l *lossReport) comparePolicies(before, after []*catalogv1.Policy) {
+	// This shortcut compares pointers, so it only applies if both lists share their policies.
 	if slices.Equal(before, after) {
 		return
 	}

@@ -58,9 +58,8 @@ func (r *Reader) Add(name string, data []byte) error {
 	return errors.Join(errs...)
 }
 
-// Parse parses the documents in text, which must all be of the given kind, and changes r: it adds them to
-// r.Settings, and their warnings to r.Warnings. An Access document replaces r.Access. r may change even if
-// there is an error.
+// Parse adds the documents in text to r.Settings, and their warnings to r.Warnings. They must all be of the
+// given kind. An Access document replaces r.Access. r may change even if there is an error.
 //
 // Parse returns the name of the last document, or "" for the kind Access, which has no name. Unlike Add, it
 // does not look for an earlier document with the same name.
@@ -108,9 +107,9 @@ func (r *Reader) Parse(kind, file string, text []byte) (name string, err error) 
 	return name, err
 }
 
-// checkLabels adds a warning for each label with a character for which isSuspectInLabel is true, such as a
-// comma from a Chinese keyboard. YAML treats such a character as a part of the text, so the label is valid,
-// but is probably not the label that its author meant. owner names the document that has the labels.
+// checkLabels adds a warning for each label with a suspect character, such as a comma from a Chinese
+// keyboard. YAML treats such a character as a part of the text. So the label is valid, but is probably not
+// what its author meant. owner names the document that has the labels.
 func (r *Reader) checkLabels(file, owner string, labels map[string]string) {
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
 		label := []rune(key + "=" + labels[key])

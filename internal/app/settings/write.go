@@ -87,9 +87,10 @@ func groupSpec(g *catalogv1.GroupConfig) any {
 		pull["private"] = rule
 	}
 	if login := g.GetPull().GetLogin(); login != nil {
-		pull["login"] = append([]string{}, login.GetPatterns()...)
+		pull["login"] = append([]string{}, login.GetPatterns()...) // an empty list is written, too
 	}
 
+	// keys has the entries of groupconfig.Keys that the document sets. They are written directly under "spec".
 	keys := map[string]any{}
 	for _, key := range groupconfig.Keys {
 		if value := key.ValueIn(g); value != nil {

@@ -88,7 +88,7 @@ func (u *Users) Verify(ctx context.Context, user, password string) (hash []byte,
 	// Spend as much time on an unknown user as on a wrong password, so that the response time does not reveal
 	// which users exist.
 	if !u.Has(user) {
-		_ = u.compare(u.decoy, []byte(password))
+		_ = u.compare(u.decoy, []byte(password)) // decoy is another user's hash, so the result must not count
 	}
 	for _, hash := range u.hashes[user] {
 		if u.compare(hash, []byte(password)) == nil {
@@ -100,7 +100,7 @@ func (u *Users) Verify(ctx context.Context, user, password string) (hash []byte,
 	}
 
 	u.refused.Add(attempt, struct{}{})
-	return nil, nil
+	return nil, nil // a refusal is not an error
 }
 
 // Hashes returns the hashes of a user's passwords.

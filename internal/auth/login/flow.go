@@ -58,6 +58,7 @@ func (p *Provider) Begin(ctx context.Context, redirectURL string) (*Attempt, err
 		return nil, err
 	}
 
+	// GenerateVerifier returns a new random string, so it serves for all three values.
 	a := &Attempt{
 		State:    oauth2.GenerateVerifier(),
 		nonce:    oauth2.GenerateVerifier(),

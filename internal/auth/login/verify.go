@@ -83,7 +83,7 @@ func (p *Provider) Verify(ctx context.Context, token string) (*Person, error) {
 	isFromIssuer := claims.Issuer == p.cfg.Issuer
 	issuerMetadata, err := p.metadata(ctx, keysMaxAge)
 	if err == nil && isFromIssuer && !issuerMetadata.hasKey(claims.keyID) {
-		// The issuer may have a new key, so fetch its keys earlier than usual.
+		// The issuer may have a new key. So fetch its keys again, unless they are younger than minFetchInterval.
 		issuerMetadata, err = p.metadata(ctx, minFetchInterval)
 	}
 	if err != nil {
@@ -168,6 +168,7 @@ func (p *Provider) explainRefusal(claims *unverifiedClaims, err error) error {
 		return refuse("this login is for the application %s, not for %s; log in again",
 			phrase.Clip(audience, maxNameLength), p.cfg.ClientID)
 	}
+	// The remaining causes include a wrong signature, and a token that is not valid yet.
 	return refuse("%s has not signed this login, or not for now; log in again, and compare the clocks (%s)",
 		p.cfg.Issuer, phrase.Clip(strings.TrimPrefix(err.Error(), "oidc: "), maxNameLength))
 }

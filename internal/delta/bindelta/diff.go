@@ -18,7 +18,12 @@ const minMemory = 32 << 20
 // Diff writes the delta that turns base into target. It reads target once, in order.
 //
 // It first builds an index of the base. Then it runs a pipeline: a frameReader cuts the target into frames,
-// one encoder for each worker turns frames into sections, and a frameWriter compresses them in order.
+// one encoder for each worker turns frames into sections, and a frameWriter compresses them in order. A frame
+// is a part of the target. Its sections are lists that describe it in three ways:
+//   - Matches are ranges that are copied from the base. A match's diagonal is its offset in the base minus its
+//     position in the frame.
+//   - Literals are the bytes outside the matches.
+//   - Edits correct the words of 32 bits in which a match differs from the frame.
 //
 // memory is the limit in bytes for all that Diff allocates. The usual value is 160 MiB, and the minimum is 32
 // MiB. To stay within the limit, a larger base gets a sparser index, and Diff may use fewer workers than
@@ -165,7 +170,8 @@ func (e *encoder) encode(ctx context.Context, frame []byte) encodedFrame {
 		unmatched -= m.end - m.start
 	}
 
-	// The sections may not be larger than the frame. If they would be, the whole frame becomes literals.
+	// The sections may not be larger than the frame. The literals take the unmatched bytes, and the other
+	// sections must fit into the rest. If they do not, the whole frame becomes literals.
 	result := encodedFrame{size: len(frame), body: frame}
 	if !e.findEdits(padded, matches, len(frame)-unmatched) {
 		result.sectionSizes[literals] = len(frame)
@@ -175,7 +181,7 @@ func (e *encoder) encode(ctx context.Context, frame []byte) encodedFrame {
 	// The draft now equals the frame, so the frame may be overwritten. The literals are taken from the draft.
 	result.body = frame[:0]
 	result.sectionSizes[literals] = unmatched
-	for i, section := range out[:literals] {
+	for i, section := range out[:literals] { // all sections before the literals, which come last
 		result.body = append(result.body, section...)
 		result.sectionSizes[i] = len(section)
 	}

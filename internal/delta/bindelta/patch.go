@@ -22,6 +22,9 @@ func Patch(base io.ReaderAt, baseSize int64, delta io.Reader) io.ReadCloser {
 // patcher is the reader that Patch returns. It decodes one frame at a time, in three steps: readFrame reads
 // the sections, buildDraft copies the matches from the base and fills in the literals, and applyEdits corrects
 // that draft.
+//
+// A frame is a part of the target. Its sections are lists of matches (ranges to copy from the base), literals
+// (the bytes between the matches) and edits (values to add to single words of a match).
 type patcher struct {
 	base  baseCache
 	delta io.Reader
@@ -76,7 +79,8 @@ func (r *patcher) start() (err error) {
 
 func readError(err error) error { return fmt.Errorf("read the delta: %w", shortReadError(err)) }
 
-// decodeFrame decodes the next frame into r.unread. It returns io.EOF after the last frame.
+// decodeFrame decodes the next frame into r.unread. It returns io.EOF after the last frame. A failed read of
+// the base is only recorded in r.base.err, which decodeFrame returns at its end.
 func (r *patcher) decodeFrame() error {
 	if r.decompressed == nil {
 		if err := r.start(); err != nil {

@@ -59,7 +59,8 @@ const (
 //   - among the diagonals that it has used recently,
 //   - in the index of the whole base.
 //
-// Tables of addresses need another method, which is in table.go.
+// Bytes that no match covers are stored as they are, as "literals". Tables of addresses need another method,
+// which is in table.go.
 type searcher struct {
 	base  baseCache
 	index *seedIndex
@@ -237,7 +238,7 @@ func (s *searcher) addNear(offset int64) {
 		s.nearEnd = start
 	}
 
-	// Only every second offset is added.
+	// Only every second offset is added. An offset needs 8 bytes, so the last 7 of baseBytes can't start one.
 	for s.nearEnd < end {
 		baseBytes := s.base.bytesAt(s.nearEnd)
 		n := min(len(baseBytes)-7, int(end-s.nearEnd))
@@ -358,7 +359,8 @@ func (s *searcher) extendForward(m match, limit int) int {
 }
 
 // byteGain returns what is gained if the byte at p is part of a match on the given diagonal, instead of a
-// literal. It is negative if the byte differs. The offset p+diagonal must be inside the base.
+// literal. An equal byte gains 2 and a differing byte loses 1, so a match pays while more than a third of its
+// bytes are equal. The offset p+diagonal must be inside the base.
 func (s *searcher) byteGain(p int, diagonal int64) int {
 	if s.base.bytesAt(int64(p) + diagonal)[0] == s.frame[p] {
 		return 2

@@ -95,7 +95,8 @@ func (s *searcher) tableDiagonal(pos int) (diagonal int64, found bool) {
 // repeated difference counts 0. A new one counts 1 if it is close to an earlier one, and 2 otherwise. variety
 // stops counting once it has reached limit.
 func variety(a, b []byte, limit int) (n int) {
-	// These are hash sets of the differences so far: of their exact values, and of their high 19 bits.
+	// These are hash sets of the differences so far: of their exact values, and of their high 19 bits. An entry
+	// is 1 if its hash has occurred, and 0 otherwise.
 	var exact, rough [256]byte
 	for i := 0; i+4 <= len(a) && n < limit; i += 4 {
 		difference := le.Uint32(a[i:]) - le.Uint32(b[i:])
