@@ -51,8 +51,8 @@ func (r *Reconciler) mayTrim(snap *catalog.Snapshot, record *catalogv1.Record) b
 func (r *Reconciler) queueReplaced(arrived catalog.Ref) error {
 	snap := r.Desired.Catalog()
 	record, _ := snap.Get(arrived)
-	// Keep is 0 if the group does not limit the number of tags.
-	if snap.Keep() == 0 || !catalog.IsRelease(arrived.Tag) {
+	hasNoLimit := snap.Keep() == 0 // the group keeps any number of tags
+	if hasNoLimit || !catalog.IsRelease(arrived.Tag) {
 		return nil
 	}
 	if !r.Refs.Serves(arrived, catalog.ShownBy(record, r.Config.Group)) {

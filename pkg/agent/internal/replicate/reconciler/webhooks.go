@@ -62,7 +62,7 @@ func (w *Webhooks) Run(ctx context.Context) {
 	}
 
 	for {
-		err := w.Ensure(ctx, false)
+		err := w.Ensure(ctx, false /* recheckAll */)
 		if ctx.Err() != nil {
 			return
 		}
@@ -142,7 +142,7 @@ func (w *Webhooks) Ensure(ctx context.Context, recheckAll bool) error {
 
 // ensureWebhook creates or corrects the webhook of one project.
 func (w *Webhooks) ensureWebhook(ctx context.Context, client *harbor.Client, p harbor.Project, hook harbor.Webhook) error {
-	change, err := client.EnsureWebhook(ctx, p, hook, false)
+	change, err := client.EnsureWebhook(ctx, p, hook, false /* dryRun */)
 	if errors.Is(err, registry.ErrShadow) {
 		return errors.New("the agent creates none in shadow mode")
 	}

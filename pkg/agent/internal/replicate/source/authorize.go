@@ -102,8 +102,8 @@ func (srv *Server) Authorize(
 // mayNeedFormerImages reports whether a caller may have a reason to fetch a former image of a tag. Only frozen groups
 // and the other members of headquarters do that. sameGroup is true if the caller is a member of this group.
 func (srv *Server) mayNeedFormerImages(snap *catalog.Snapshot, sameGroup bool) bool {
-	isMaster := sameGroup && srv.Config.Headquarters()
-	return isMaster || srv.hasFreezes(snap)
+	isHeadquartersMember := sameGroup && srv.Config.Headquarters()
+	return isHeadquartersMember || srv.hasFreezes(snap)
 }
 
 // InScope reports whether a group may read a repository at this site. This site's own group may read all
@@ -127,7 +127,7 @@ func (srv *Server) IsPartOf(ctx context.Context, repo, target, digest string) bo
 	}
 
 	ref := catalog.Ref{Repository: repo}
-	return srv.checkPartsOf(ctx, ref, &catalogv1.Descriptor{Digest: target}, []string{digest}, nil) == nil
+	return srv.checkPartsOf(ctx, ref, &catalogv1.Descriptor{Digest: target}, []string{digest}, nil /* findElsewhere */) == nil
 }
 
 // checkPartsOf returns an error unless all digests are parts of target, which is an image or a referrer. It also

@@ -88,15 +88,16 @@ func (l *Local) closureFor(
 		return nil, err
 	}
 
+	const asBlob, asManifest = false, true
 	set := make(Closure, len(survey.Blobs)+len(survey.Foreign)+len(survey.Manifests))
 	for _, b := range slices.Concat(survey.Blobs, survey.Foreign) {
-		set[b.GetDigest()] = false
+		set[b.GetDigest()] = asBlob
 	}
 	for _, m := range survey.Manifests {
-		set[m.Digest] = true
+		set[m.Digest] = asManifest
 	}
 	for _, name := range sha512Names {
-		set[name] = true
+		set[name] = asManifest
 	}
 
 	l.Closures.Put(key, set)
@@ -150,8 +151,8 @@ func (l *Local) isLayer(target, digest string) bool {
 	// The empty selector stands for all platforms.
 	for _, p := range []registry.PlatformSelector{{}, l.Platforms} {
 		if set := l.Closures.get(closureKey(p, target)); set.has(digest) {
-			// The value in a Closure is false for a blob.
-			return !set[digest]
+			isManifest := set[digest]
+			return !isManifest
 		}
 	}
 	return false
@@ -170,7 +171,8 @@ func (l *Local) closureContaining(
 			return set, nil
 		}
 	}
-	return l.closureFor(ctx, registry.PlatformSelector{}, target, get)
+	allPlatforms := registry.PlatformSelector{}
+	return l.closureFor(ctx, allPlatforms, target, get)
 }
 
 // Survey returns the manifests and blobs of a target, with all its platforms. The result is empty if this site

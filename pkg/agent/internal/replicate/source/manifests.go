@@ -42,7 +42,7 @@ func (x *Sites) ManifestFromPeers(ctx context.Context, purpose *transferv1.Purpo
 	if err != nil && len(children) == 0 {
 		return store.Manifest{}, cmp.Or(x.checkOrigin(refOf(purpose)), err)
 	}
-	return x.AskManifests(ctx, append(sources, children...), purpose, digest, false)
+	return x.AskManifests(ctx, append(sources, children...), purpose, digest, false /* localOnly */)
 }
 
 // AskManifests requests a manifest from one source after the other, until one sends it. If localOnly is set, a

@@ -125,10 +125,10 @@ func (l *Local) checkAndRecord(ctx context.Context, repo string, closure registr
 	}
 
 	for _, b := range closure.Blobs {
-		startCheck(b, false)
+		startCheck(b, false /* isForeign */)
 	}
 	for _, layer := range closure.Foreign {
-		startCheck(layer, true)
+		startCheck(layer, true /* isForeign */)
 	}
 	if err := group.Wait(); err != nil {
 		return err

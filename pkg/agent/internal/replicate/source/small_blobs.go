@@ -79,7 +79,7 @@ func (s *smallBlobs) get(key string) ([]byte, bool) {
 //
 // Blobs that no site has asked for may fill only half of the cache. If that half is full, the sites are slower
 // than the pushes. A further blob would be evicted before its first request, so reserve refuses it.
-func (s *smallBlobs) reserve(size int) bool {
+func (s *smallBlobs) reserve(size int) (hadRoom bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -180,7 +180,7 @@ func (srv *Server) ReadSmall(ctx context.Context, repo, digest string, size int6
 	if digests.Of(content, digest) != digest {
 		return nil, errors.Join(transfer.ErrSize, srv.Local.Registry.MarkSuspect(digest))
 	}
-	small.put(key, content, true)
+	small.put(key, content, true /* wasRequested */)
 	return content, nil
 }
 
@@ -191,7 +191,7 @@ func (l *Local) checkByReading(ctx context.Context, repo, digest string, size in
 		defer l.small.release(int(size))
 		content, hasExpectedSize := l.readWhole(ctx, repo, digest, size)
 		if hasExpectedSize && digests.Of(content, digest) == digest {
-			l.small.put(smallKey(repo, digest, size), content, false)
+			l.small.put(smallKey(repo, digest, size), content, false /* wasRequested */)
 			return size, nil
 		}
 
@@ -210,7 +210,8 @@ func (l *Local) checkByReading(ctx context.Context, repo, digest string, size in
 // readWhole reads a blob from the registry, and reports whether it has the expected size. It returns false if
 // the read fails.
 func (l *Local) readWhole(ctx context.Context, repo, digest string, size int64) (content []byte, hasExpectedSize bool) {
-	body, err := l.Registry.OpenBlob(ctx, repo, digest, 0, -1)
+	const fromStart, toEnd = 0, -1
+	body, err := l.Registry.OpenBlob(ctx, repo, digest, fromStart, toEnd)
 	if err != nil {
 		return nil, false
 	}

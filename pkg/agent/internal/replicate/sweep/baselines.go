@@ -167,7 +167,7 @@ func (s *Sweeper) knownRepositories() []string {
 //
 // It retries until the repositories are listed or the catalog arrives. Below headquarters it does nothing. alive
 // is false if ctx has ended.
-func (s *Sweeper) makeFirstBaseline(ctx context.Context) bool {
+func (s *Sweeper) makeFirstBaseline(ctx context.Context) (alive bool) {
 	changed, stop := s.Node.Watch()
 	defer stop()
 
@@ -184,7 +184,7 @@ func (s *Sweeper) makeFirstBaseline(ctx context.Context) bool {
 	for failures := 0; isNeeded(); failures++ {
 		// This is not a sweep, but discoverRepositories needs the state of one: an urgent sweep without
 		// earlier failures.
-		s.Begin(true)
+		s.Begin(true /* urgent */)
 		s.unreadBefore = nil
 		s.unread = map[string]error{}
 		s.discoverRepositories(ctx) // called only because it lists the baselines
@@ -196,7 +196,7 @@ func (s *Sweeper) makeFirstBaseline(ctx context.Context) bool {
 		case <-ctx.Done():
 			return false
 		case <-changed:
-		case <-time.After(queue.Delay(s.Env, failures, queue.BackoffMax, 0)):
+		case <-time.After(queue.Delay(s.Env, failures, queue.BackoffMax, 0 /* minDelay */)):
 		}
 	}
 	return ctx.Err() == nil

@@ -141,7 +141,8 @@ func (c *changeTracker) recordRead(repo string, skipReferrerChecks bool) {
 //     rereadInterval, and not for all repositories at once.
 func (s *Sweeper) noteRead(repo string) {
 	changes := &s.Changes
-	changes.recordRead(repo, s.depth != depthRegular)
+	skipReferrerChecks := s.depth != depthRegular
+	changes.recordRead(repo, skipReferrerChecks)
 
 	read, ok := changes.lastRead[repo]
 	if !ok {
@@ -182,7 +183,7 @@ func (s *Sweeper) readRepositoryStates(ctx context.Context) {
 	s.pace.Requests += 2 + len(found)/harborPageSize
 	// Harbor's lists leave few tags to request. So this sweep takes all of them, instead of a share that
 	// spreads them over several sweeps.
-	s.share.begin(true)
+	s.share.begin(true /* includesAll */)
 
 	for name, state := range found {
 		if repo, known := s.Names.CatalogName(name); known {
@@ -258,7 +259,7 @@ func (s *Sweeper) sweepUnchangedRepository(ctx context.Context, repo string) {
 		}
 		s.Queue.AddFor(queue.KeyOf(ref), cause)
 	}
-	s.Changes.recordRead(repo, false)
+	s.Changes.recordRead(repo, false /* skipReferrerChecks */)
 }
 
 // needsPullRuleCheck reports whether this sweep must check if Harbor refuses to serve the tags of a
