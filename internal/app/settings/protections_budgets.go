@@ -12,8 +12,8 @@ import (
 func (l *lossReport) compareBudgets(before, after []*catalogv1.Budget) {
 	for _, g := range l.groups {
 		// Temporary overrides are no settings, so none is passed.
-		oldBudget := budget.Of(before, g.path, g.before.GetLabels(), nil)
-		newBudget := budget.Of(after, g.path, g.after.GetLabels(), nil)
+		oldBudget := budget.Of(before, g.path, g.before.GetLabels(), nil /* override */)
+		newBudget := budget.Of(after, g.path, g.after.GetLabels(), nil /* override */)
 
 		if loss := scheduleLoss(oldBudget.Link, newBudget.Link, "the link"); loss != "" {
 			l.addForGroup(g, "budget %s no longer %s", oldBudget.Name, loss)
@@ -21,7 +21,8 @@ func (l *lossReport) compareBudgets(before, after []*catalogv1.Budget) {
 		if loss := scheduleLoss(oldBudget.Children, newBudget.Children, "the links to the children"); loss != "" {
 			l.addForGroup(g, "budget %s no longer %s", oldBudget.Name, loss)
 		}
-		if oldBudget.Name != "" && !oldBudget.UrgentExceeds && newBudget.UrgentExceeds {
+		hadBudget := oldBudget.Name != ""
+		if hadBudget && !oldBudget.UrgentExceeds && newBudget.UrgentExceeds {
 			l.addForGroup(g, "budget %s no longer limits urgent images", oldBudget.Name)
 		}
 	}
@@ -36,13 +37,14 @@ func scheduleLoss(oldSchedule, newSchedule budget.Schedule, links string) (loss 
 	start := time.Date(2026, time.January, 5, 0, 0, 0, 0, time.UTC) // any week in which no clock changes
 	end := start.AddDate(0, 0, 7)
 	when := ""
-	// Next returns the zero time if the rate is the same all week. Otherwise the loss may apply to only a part
-	// of the week, and the text says so.
-	if !newSchedule.Next(start).IsZero() {
+	// If the new rate varies, the loss may apply to only a part of the week, and the text says so.
+	newRateVaries := !newSchedule.Next(start).IsZero()
+	if newRateVaries {
 		when = " at some times of the week"
 	}
 
-	// Compare the rates at each time of the week at which either schedule changes. A rate of 0 shuts the link.
+	// Compare the rates at each time of the week at which either schedule changes. Next returns the zero time
+	// if a schedule never changes.
 	for _, s := range []budget.Schedule{oldSchedule, newSchedule} {
 		for t := start; !t.IsZero() && t.Before(end); t = s.Next(t) {
 			oldRate := oldSchedule.At(t)

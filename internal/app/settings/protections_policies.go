@@ -95,7 +95,7 @@ func (l *lossReport) comparePolicies(before, after []*catalogv1.Policy) {
 
 	oldRules := rulesOf(before)
 	// The last new rule has no policy, and takes the repositories that no policy matches.
-	newRules := append(rulesOf(after), ruleOf(pattern.Everything, nil))
+	newRules := append(rulesOf(after), ruleOf(pattern.Everything, nil /* policy */))
 	var counter comparisonCounter
 	for i, oldRule := range oldRules {
 		// excluded has the patterns whose repositories can't pass from oldRule to newRule. It starts with the
@@ -138,7 +138,7 @@ func (l *lossReport) comparePolicies(before, after []*catalogv1.Policy) {
 func (n *comparisonCounter) describeShared(oldRule, newRule policyRule, excluded []string) string {
 	text := describeIntersection(oldRule.pattern, newRule.pattern)
 
-	isIrrelevant := func(p string) bool { return !n.overlap(newRule, ruleOf(p, nil)) }
+	isIrrelevant := func(p string) bool { return !n.overlap(newRule, ruleOf(p, nil /* policy */)) }
 	except := slices.DeleteFunc(slices.Clone(excluded), isIrrelevant)
 	if len(except) == 0 {
 		return text
@@ -203,11 +203,12 @@ func covers(patterns []string, other string) bool {
 		return true
 	}
 
-	// Hiders returns a non-nil result exactly if it finds that the patterns cover other. The result lists the
-	// owners of the patterns, which do not matter here, so each pattern gets the owner 0.
+	// Hiders returns the owners of the patterns that cover other, or nil if it finds no such patterns. Who the
+	// owners are does not matter here.
+	const anyOwner = 0
 	var list pattern.List
 	for _, p := range patterns {
-		list.Add(p, 0)
+		list.Add(p, anyOwner)
 	}
 	return list.Hiders(other) != nil
 }

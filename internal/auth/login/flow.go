@@ -23,6 +23,11 @@ import (
 //
 // Finish, FinishDevice and Refresh may return tokens together with an error. Such tokens must not be used.
 
+const (
+	noRedirectURL  = "" // the request involves no browser
+	noRefreshToken = "" // the login is new, so it has no earlier refresh token
+)
+
 // ErrNoDeviceFlow means that the issuer does not offer the device flow, which a machine without a browser
 // needs to log in.
 var ErrNoDeviceFlow = errors.New("it has no login for devices")
@@ -101,7 +106,7 @@ func (p *Provider) Finish(ctx context.Context, attempt *Attempt, query url.Value
 		return Tokens{}, nil, p.classifyError(err)
 	}
 
-	tokens, person, err := p.verifyTokens(ctx, t, "")
+	tokens, person, err := p.verifyTokens(ctx, t, noRefreshToken)
 	if err == nil && person.nonce != attempt.nonce {
 		err = refuse("this login was not begun here; log in again")
 	}
@@ -124,7 +129,7 @@ func (d *Device) Code() string { return d.auth.UserCode }
 // BeginDevice starts a login that needs no browser on this machine. It returns ErrNoDeviceFlow if the issuer
 // does not support that.
 func (p *Provider) BeginDevice(ctx context.Context) (*Device, error) {
-	conf, err := p.oauthConfig(ctx, "")
+	conf, err := p.oauthConfig(ctx, noRedirectURL)
 	if err != nil {
 		return nil, err
 	}
@@ -155,7 +160,7 @@ func (p *Provider) FinishDevice(ctx context.Context, d *Device) (Tokens, *Person
 	if err != nil {
 		return Tokens{}, nil, p.classifyError(err)
 	}
-	return p.verifyTokens(ctx, t, "")
+	return p.verifyTokens(ctx, t, noRefreshToken)
 }
 
 // Refresh exchanges a refresh token for new tokens, and verifies the new ID token.
@@ -164,7 +169,7 @@ func (p *Provider) Refresh(ctx context.Context, refreshToken string) (Tokens, *P
 		return Tokens{}, nil, refuse("this login has ended; log in again")
 	}
 
-	conf, err := p.oauthConfig(ctx, "")
+	conf, err := p.oauthConfig(ctx, noRedirectURL)
 	if err != nil {
 		return Tokens{}, nil, err
 	}

@@ -199,7 +199,7 @@ func (e *encoder) encode(ctx context.Context, frame []byte) encodedFrame {
 // whether all sections except the literals fit into maxSize bytes, and stops early if they do not.
 //
 // It must update the model in the same way as patcher.applyEdits.
-func (e *encoder) findEdits(frame []byte, matches []match, maxSize int) bool {
+func (e *encoder) findEdits(frame []byte, matches []match, maxSize int) (fits bool) {
 	e.model = model{}
 	out := &e.sections
 	draft := e.draft
@@ -320,7 +320,8 @@ func (w *frameWriter) write(frame encodedFrame) error {
 
 // close writes the end mark, and finishes the zstd stream.
 func (w *frameWriter) close() error {
-	if err := w.write(encodedFrame{}); err != nil {
+	endMark := encodedFrame{}
+	if err := w.write(endMark); err != nil {
 		return err
 	}
 	return w.zstd.Close()

@@ -125,7 +125,7 @@ func (r *patcher) readFrame() (int, sections, error) {
 	if err != nil {
 		return 0, frameSections, readError(err)
 	}
-	if size == 0 {
+	if isEndMark := size == 0; isEndMark {
 		return 0, frameSections, r.checkEnd()
 	}
 
@@ -174,7 +174,7 @@ func (r *patcher) checkEnd() error {
 
 // buildDraft fills the first size bytes of r.frame with the matches and the literals. It reports whether their
 // sections are valid.
-func (r *patcher) buildDraft(in parser, size int) bool {
+func (r *patcher) buildDraft(in parser, size int) (valid bool) {
 	literalsLeft := in.sections[literals]
 	previousEnd := 0
 	for len(in.sections[skips]) > 0 {
@@ -203,13 +203,13 @@ func (r *patcher) buildDraft(in parser, size int) bool {
 // the corrections that the model predicts. It reports whether the edits are valid.
 //
 // It must update the model in the same way as encoder.findEdits.
-func (r *patcher) applyEdits(in parser) bool {
+func (r *patcher) applyEdits(in parser) (valid bool) {
 	r.model = model{}
 	frame := r.frame
 	model := &r.model
 
 	pos := 0
-	editPos := in.nextEdit(0)
+	editPos := in.nextEdit(0 /* previousEnd */)
 	for len(in.sections[skips]) > 0 {
 		m := in.nextMatch()
 		for pos = max(pos, m.start); pos < m.end; pos += wordSize {
@@ -279,13 +279,13 @@ func (in *parser) nextMatch() (m match) {
 // noEdit is a position beyond any real edit. It means that no edit is left.
 const noEdit = 4 * maxFrame
 
-// nextEdit returns the position of the next edit, or noEdit. end is the position at which the previous edit
-// ended.
-func (in *parser) nextEdit(end int) int {
+// nextEdit returns the position of the next edit, or noEdit. previousEnd is the position at which the
+// previous edit ended.
+func (in *parser) nextEdit(previousEnd int) int {
 	if len(in.sections[gaps]) == 0 {
 		return noEdit
 	}
-	return end + in.readLength(gaps)
+	return previousEnd + in.readLength(gaps)
 }
 
 // readLength reads a uvarint from a section. The result is at most maxFrame, even if the number is invalid.

@@ -305,13 +305,13 @@ func (s *searcher) followDiagonal(pos int, diagonal int64) {
 	// Find the best start for the new match. Walk back from pos, and compare for each byte the new diagonal
 	// with the match or literal that covers the byte now. The match starts where the total gain is highest.
 	start := pos
-	i := len(s.matches) - 1
+	matchIndex := len(s.matches) - 1 // the last match that starts at q or before
 	gain, bestGain := 0, 0
 	for q := pos - 1; q >= minStart && int64(q)+diagonal >= 0 && gain > bestGain-maxScoreDrop; q-- {
-		for i > 0 && q < s.matches[i].start {
-			i--
+		for matchIndex > 0 && q < s.matches[matchIndex].start {
+			matchIndex--
 		}
-		m := s.matches[i]
+		m := s.matches[matchIndex]
 
 		gain += s.byteGain(q, diagonal)
 		if q >= m.start && q < m.end {
