@@ -101,7 +101,7 @@ func (r *Reconciler) servedRecords(snap *catalog.Snapshot, repo string) (served 
 // particular, a signature stays while a tag here still points to its image. The next image can take hours to
 // arrive, and until then clusters verify the image that they get.
 func (r *Reconciler) trim(ctx context.Context, facts *refFacts) error {
-	isNeededSignature, err := r.signsServedImage(facts.ref)
+	isNeededSignature, err := r.signsImageInUse(facts.ref)
 	if err != nil {
 		return err
 	}
@@ -159,9 +159,9 @@ func (r *Reconciler) isKeptAfterRestore(ref catalog.Ref, image string) (bool, er
 	return false, nil
 }
 
-// signsServedImage reports whether a ref is the signature of an image that is still in use here: the image
+// signsImageInUse reports whether a ref is the signature of an image that is still in use here: the image
 // runs in a cluster of the group, or has a tag that may not be trimmed yet.
-func (r *Reconciler) signsServedImage(ref catalog.Ref) (bool, error) {
+func (r *Reconciler) signsImageInUse(ref catalog.Ref) (bool, error) {
 	snap := r.Desired.Catalog()
 	signed := catalog.SignedDigest(ref.Tag)
 	if signed == "" || snap.KeepRule() == nil {

@@ -133,13 +133,13 @@ func (c *changeTracker) recordRead(repo string, skipReferrerChecks bool) {
 	c.lastRead[repo] = read
 }
 
-// noteRead records that the current sweep has read a repository, and schedules the checks of its referrers:
+// noteReadAndPlanReferrers records that the current sweep has read a repository, and schedules the checks of its referrers:
 //
 //   - A whole sweep has checked the referrers, so no checks follow.
 //   - A quick sweep has left out most referrers, so their checks are postponed.
 //   - A regular sweep starts the postponed checks once the repository's reread is due. That happens within
 //     rereadInterval, and not for all repositories at once.
-func (s *Sweeper) noteRead(repo string) {
+func (s *Sweeper) noteReadAndPlanReferrers(repo string) {
 	changes := &s.Changes
 	skipReferrerChecks := s.depth != depthRegular
 	changes.recordRead(repo, skipReferrerChecks)

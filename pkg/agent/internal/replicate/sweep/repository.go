@@ -66,7 +66,7 @@ func (s *Sweeper) sweepRepository(ctx context.Context, repo string) {
 		for ref := range s.Desired.Catalog().Refs(repo) {
 			s.Queue.AddUnlessWaiting(queue.KeyOf(ref))
 		}
-		s.noteRead(repo)
+		s.noteReadAndPlanReferrers(repo)
 		return
 	}
 
@@ -99,7 +99,7 @@ func (s *Sweeper) sweepRepository(ctx context.Context, repo string) {
 		s.quietChecksums[repo] = s.current.checksum
 	}
 	delete(s.owedDepth, repo)
-	s.noteRead(repo)
+	s.noteReadAndPlanReferrers(repo)
 }
 
 // sweepRecords sweeps the records of the repository whose listing is in s.current. fallbacks is the result of
