@@ -40,9 +40,9 @@ type Clock struct {
 
 	// mu guards the fields below.
 	mu sync.Mutex
-	// current is the expected time as of the last call of advance. Without a doubt, it equals the machine's
+	// expected is the expected time as of the last call of advance. Without a doubt, it equals the machine's
 	// time.
-	current time.Time
+	expected time.Time
 	// advancedAt is when current was last advanced. Only its monotonic reading is used.
 	advancedAt time.Time
 	// lastBelieved is the latest time at which the machine's clock was believed.
@@ -83,16 +83,16 @@ type Doubt struct {
 // file is missing or damaged, the machine's clock is believed until Assume is called.
 func Open(path string, machineTime func() time.Time) *Clock {
 	// Round(0) removes the monotonic reading, here and below, so that times of day are compared.
-	c := &Clock{machineTime: machineTime, path: path, advancedAt: time.Now(), current: machineTime().Round(0)}
+	c := &Clock{machineTime: machineTime, path: path, advancedAt: time.Now(), expected: machineTime().Round(0)}
 
 	text, _ := os.ReadFile(path)
 	if t, err := time.Parse(time.RFC3339Nano, strings.TrimSpace(string(text))); err == nil {
-		c.current = t
+		c.expected = t
 		c.saved = t
 		c.hadStoredTime = true
 	}
 
-	c.lastBelieved = c.current
+	c.lastBelieved = c.expected
 	return c
 }
 
@@ -103,7 +103,7 @@ func (c *Clock) Assume(t time.Time) {
 	defer c.mu.Unlock()
 
 	if !c.hadStoredTime {
-		c.current = t.Round(0)
+		c.expected = t.Round(0)
 		c.advancedAt = time.Now()
 		c.lastBelieved = t.Round(0)
 		c.doubt = nil
@@ -140,17 +140,17 @@ func (c *Clock) Saved() time.Time {
 func (c *Clock) advance() time.Time {
 	machine := c.machineTime()
 	now := time.Now()
-	c.current = c.current.Add(now.Sub(c.advancedAt))
+	c.expected = c.expected.Add(now.Sub(c.advancedAt))
 	c.advancedAt = now
 
-	offset := machine.Sub(c.current)
+	offset := machine.Sub(c.expected)
 	switch {
 	case offset.Abs() <= Tolerance:
-		c.current = machine.Round(0)
+		c.expected = machine.Round(0)
 		c.doubt = nil
 		c.isBorrowed = false
-		if c.current.After(c.lastBelieved) {
-			c.lastBelieved = c.current
+		if c.expected.After(c.lastBelieved) {
+			c.lastBelieved = c.expected
 		}
 	case c.doubt == nil || (offset-c.doubt.Offset).Abs() > Tolerance:
 		// The machine's clock has left the expected time, or has jumped again during a doubt.
@@ -168,11 +168,11 @@ func (c *Clock) Now() time.Time {
 	if c.doubt == nil {
 		return machine
 	}
-	return c.current
+	return c.expected
 }
 
-// Believed returns the latest time that was believed. It stands still during a doubt.
-func (c *Clock) Believed() time.Time {
+// LastBelieved returns the latest time that was believed. It stands still during a doubt.
+func (c *Clock) LastBelieved() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.advance() // it updates lastBelieved
@@ -194,12 +194,12 @@ func (c *Clock) Doubt() *Doubt {
 func (c *Clock) Accept() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.accept(c.advance())
+	c.acceptLocked(c.advance())
 }
 
-// accept believes the given time of the machine's clock. The caller must hold c.mu.
-func (c *Clock) accept(machine time.Time) {
-	c.current = machine.Round(0)
+// acceptLocked believes the given time of the machine's clock. The caller must hold c.mu.
+func (c *Clock) acceptLocked(machine time.Time) {
+	c.expected = machine.Round(0)
 	c.lastBelieved = machine.Round(0)
 	c.doubt = nil
 }
@@ -254,7 +254,7 @@ func (c *Clock) Compare(readings ...Reading) {
 	}
 
 	if votes > 0 {
-		c.accept(machine)
+		c.acceptLocked(machine)
 	} else if votes < 0 {
 		// Blame this machine if there is more evidence than one reading: an earlier verdict, a jump of its
 		// clock, or a second location that agrees with the opponent.
@@ -292,18 +292,18 @@ func isMoreReliable(reading, best Reading) bool {
 // The caller must hold c.mu, and the clock must be in doubt.
 func (c *Clock) refute(machine time.Time, opponent Reading, blamed bool) {
 	mayFollow := !opponent.Below || c.doubt.Offset < 0 || opponent.Time.Before(machine)
-	if mayFollow && opponent.Time.After(c.current) {
-		c.current = opponent.Time
+	if mayFollow && opponent.Time.After(c.expected) {
+		c.expected = opponent.Time
 		c.isBorrowed = true
 	}
 
 	previous := c.doubt
 	next := &Doubt{
-		Offset:     machine.Sub(c.current),
+		Offset:     machine.Sub(c.expected),
 		RefutedBy:  opponent.Site,
 		Difference: machine.Sub(opponent.Time),
 		Blamed:     blamed,
-		Corrected:  timesAgree(opponent.Time, c.current),
+		Corrected:  timesAgree(opponent.Time, c.expected),
 		Began:      previous.Began,
 	}
 
@@ -323,7 +323,7 @@ func (c *Clock) refute(machine time.Time, opponent Reading, blamed bool) {
 //
 // The caller must hold c.mu, and the clock must be in doubt.
 func (c *Clock) hasJumped(opponent Reading) bool {
-	return !c.isBorrowed && timesAgree(opponent.Time, c.current) && c.doubt.Offset.Abs() > maxDrift
+	return !c.isBorrowed && timesAgree(opponent.Time, c.expected) && c.doubt.Offset.Abs() > maxDrift
 }
 
 // isConfirmedElsewhere reports whether an agent at another location has the same time as reading. The members

@@ -25,7 +25,7 @@ var _ = func(a *agent.Agent) []any {
 		a.Counts.Collectors, a.Counts.Delivered, a.Counts.Failed, a.Counts.Saved, a.Counts.Webhooks,
 		a.Events.Add, a.Events.Normal, a.Events.ReportError, a.Events.Since, a.Events.Warning,
 		a.Explainer.Address, a.Explainer.Explain, a.Explainer.Summarize,
-		a.Login.Ask, a.Login.Begin, a.Login.BeginDevice, a.Login.ClientID, a.Login.Close, a.Login.Finish,
+		a.Login.CheckReachable, a.Login.Begin, a.Login.BeginDevice, a.Login.ClientID, a.Login.Close, a.Login.Finish,
 		a.Login.FinishDevice, a.Login.Issuer, a.Login.Refresh, a.Login.Resume, a.Login.Verify,
 		a.Missing.All, a.Missing.Found, a.Missing.Has, a.Missing.Replace,
 		a.Names.CatalogName, a.Names.NameHere, a.Names.Rules.Name, a.Names.Tenant,

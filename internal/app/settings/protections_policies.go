@@ -55,9 +55,9 @@ const maxComparisons = 100_000
 // comparisonCounter compares patterns, and counts the pairs that it has compared in full, to limit the work.
 type comparisonCounter int
 
-// overlap reports whether a repository can match both rules. Once the counter exceeds maxComparisons, it only
+// findsOverlap reports whether a repository can match both rules. Once the counter exceeds maxComparisons, it only
 // finds the obvious cases: equal patterns, and the pattern that matches everything.
-func (n *comparisonCounter) overlap(a, b policyRule) bool {
+func (n *comparisonCounter) findsOverlap(a, b policyRule) bool {
 	if a.pattern == b.pattern || a.pattern == pattern.Everything || b.pattern == pattern.Everything {
 		return true
 	}
@@ -103,13 +103,13 @@ func (l *lossReport) comparePolicies(before, after []*catalogv1.Policy) {
 		// since that rule takes its repositories before the later new rules can.
 		var excluded []string
 		for _, earlier := range oldRules[:i] {
-			if counter.overlap(oldRule, earlier) {
+			if counter.findsOverlap(oldRule, earlier) {
 				excluded = append(excluded, earlier.pattern)
 			}
 		}
 
 		for _, newRule := range newRules {
-			if !counter.overlap(oldRule, newRule) {
+			if !counter.findsOverlap(oldRule, newRule) {
 				continue
 			}
 
@@ -138,7 +138,7 @@ func (l *lossReport) comparePolicies(before, after []*catalogv1.Policy) {
 func (n *comparisonCounter) describeShared(oldRule, newRule policyRule, excluded []string) string {
 	text := describeIntersection(oldRule.pattern, newRule.pattern)
 
-	isIrrelevant := func(p string) bool { return !n.overlap(newRule, ruleOf(p, nil /* policy */)) }
+	isIrrelevant := func(p string) bool { return !n.findsOverlap(newRule, ruleOf(p, nil /* policy */)) }
 	except := slices.DeleteFunc(slices.Clone(excluded), isIrrelevant)
 	if len(except) == 0 {
 		return text

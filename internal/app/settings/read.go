@@ -69,7 +69,7 @@ func (r *Reader) Parse(kind, file string, text []byte) (name string, err error) 
 	case KindGroup:
 		g, err := plan.ParseGroup(file, text)
 		r.Groups = append(r.Groups, g)
-		r.checkLabels(file, "Group "+g.GetName(), g.GetValues().GetLabels())
+		r.warnOfSuspectLabels(file, "Group "+g.GetName(), g.GetValues().GetLabels())
 		return g.GetName(), err
 	case KindBudget:
 		var list []*catalogv1.Budget
@@ -77,7 +77,7 @@ func (r *Reader) Parse(kind, file string, text []byte) (name string, err error) 
 		r.Budgets = append(r.Budgets, list...)
 		name = lastName(list)
 		for _, b := range list {
-			r.checkLabels(file, "budget "+b.GetName(), b.GetMatchLabels())
+			r.warnOfSuspectLabels(file, "budget "+b.GetName(), b.GetMatchLabels())
 		}
 	case KindPolicy:
 		var list []*catalogv1.Policy
@@ -92,7 +92,7 @@ func (r *Reader) Parse(kind, file string, text []byte) (name string, err error) 
 		r.Plans = append(r.Plans, Plan{Name: p.Name, File: file, Text: text})
 		name = p.Name
 		for _, w := range p.Waves {
-			r.checkLabels(file, "plan "+p.Name+", wave "+w.Name, w.MatchLabels)
+			r.warnOfSuspectLabels(file, "plan "+p.Name+", wave "+w.Name, w.MatchLabels)
 		}
 	case KindAccess:
 		r.Access, err = plan.ParseAccess(file, text)
@@ -107,10 +107,10 @@ func (r *Reader) Parse(kind, file string, text []byte) (name string, err error) 
 	return name, err
 }
 
-// checkLabels adds a warning for each label with a suspect character, such as a comma from a Chinese
+// warnOfSuspectLabels adds a warning for each label with a suspect character, such as a comma from a Chinese
 // keyboard. YAML treats such a character as a part of the text. So the label is valid, but is probably not
 // what its author meant. owner names the document that has the labels.
-func (r *Reader) checkLabels(file, owner string, labels map[string]string) {
+func (r *Reader) warnOfSuspectLabels(file, owner string, labels map[string]string) {
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
 		label := []rune(key + "=" + labels[key])
 		if i := slices.IndexFunc(label, isSuspectInLabel); i >= 0 {

@@ -173,7 +173,7 @@ func (e *encoder) encode(ctx context.Context, frame []byte) encodedFrame {
 	// The sections may not be larger than the frame. The literals take the unmatched bytes, and the other
 	// sections must fit into the rest. If they do not, the whole frame becomes literals.
 	result := encodedFrame{size: len(frame), body: frame}
-	if !e.findEdits(padded, matches, len(frame)-unmatched) {
+	if !e.appendEdits(padded, matches, len(frame)-unmatched) {
 		result.sectionSizes[literals] = len(frame)
 		return result
 	}
@@ -195,11 +195,11 @@ func (e *encoder) encode(ctx context.Context, frame []byte) encodedFrame {
 	return result
 }
 
-// findEdits turns the draft into the frame, and appends the necessary edits to the sections. It reports
+// appendEdits turns the draft into the frame, and appends the necessary edits to the sections. It reports
 // whether all sections except the literals fit into maxSize bytes, and stops early if they do not.
 //
 // It must update the model in the same way as patcher.applyEdits.
-func (e *encoder) findEdits(frame []byte, matches []match, maxSize int) (fits bool) {
+func (e *encoder) appendEdits(frame []byte, matches []match, maxSize int) (fits bool) {
 	e.model = model{}
 	out := &e.sections
 	draft := e.draft

@@ -202,7 +202,7 @@ func (r *patcher) buildDraft(in parser, size int) (valid bool) {
 // applyEdits turns the draft in r.frame into the target. It applies the edits of the delta, and between them
 // the corrections that the model predicts. It reports whether the edits are valid.
 //
-// It must update the model in the same way as encoder.findEdits.
+// It must update the model in the same way as encoder.appendEdits.
 func (r *patcher) applyEdits(in parser) (valid bool) {
 	r.model = model{}
 	frame := r.frame

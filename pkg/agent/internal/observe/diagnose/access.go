@@ -36,7 +36,7 @@ func (d *Doctor) checkLogin(ctx context.Context) []Check {
 		return nil
 	}
 
-	if err := d.Login.Ask(ctx); err != nil {
+	if err := d.Login.CheckReachable(ctx); err != nil {
 		return []Check{Warn(name, fmt.Sprintf("%s can't be asked, so nobody can log in here: %s", d.Login.Issuer(),
 			wording.FirstLine(err.Error())), "start that server, or correct oidc.issuer or oidc.caFile")}
 	}
