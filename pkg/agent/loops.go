@@ -79,9 +79,8 @@ func (a *Agent) loops() []loop {
 	return append(loops, a.unlessSuspended(suspendable)...)
 }
 
-// unlessSuspended wraps loops so that they pause while headquarters is suspended. That is the case, for
-// example, while headquarters waits for its restore, or after it was replaced. Below headquarters, it returns
-// the loops unchanged.
+// unlessSuspended combines loops into one loop that pauses them while headquarters is suspended, for example
+// while it waits for its restore, or after it was replaced. Below headquarters, it returns the loops unchanged.
 func (a *Agent) unlessSuspended(loops []loop) []loop {
 	if !a.Config.Headquarters() {
 		return loops
@@ -144,6 +143,6 @@ func (a *Agent) runWithCatalog(ctx context.Context) {
 	for _, run := range loops {
 		running.Go(func() { run(ctx) })
 	}
-	a.member.UnlessSuspended(ctx, suspendable...)
+	a.member.UnlessSuspended(ctx, suspendable...) // runs these loops until ctx ends
 	running.Wait()
 }

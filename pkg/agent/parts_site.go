@@ -120,6 +120,7 @@ func (a *Agent) openRegistry() (address string, err error) {
 	if a.Embedded != nil {
 		a.registry.Embedded = a.Embedded
 	}
+	// err is the result of creating the client in the switch above.
 	return address, errors.Join(err, a.registry.LoadSuspects())
 }
 
@@ -259,8 +260,8 @@ const namesKey = "names"
 // claimNames prepares the rules of registry.names, which give repositories other names in this site's
 // registry. It records an event if the rules have changed since the last start.
 //
-// The rules may map two repositories to the same name, and the first one to claim that name owns it. So
-// claimNames claims the names of the repositories that already have tags, and of the agent's own repositories.
+// The rules may map two repositories to the same name, and the first repository to claim that name owns it. So
+// claimNames makes the first claims: for the agent's own repositories, and for those that already have tags.
 func (a *Agent) claimNames() error {
 	if a.Registry == nil {
 		return nil

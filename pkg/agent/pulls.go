@@ -79,7 +79,8 @@ func (a *Agent) maintainPulls(ctx context.Context) {
 	}
 }
 
-// pullState returns the part of this site's report that concerns pulls.
+// pullState returns the part of this site's report that concerns pulls. It first updates the rules of an embedded
+// registry, so that the report is current.
 func (a *Agent) pullState() *treev1.PullState {
 	state := a.harborGuard.State()
 
@@ -97,7 +98,8 @@ func (a *Agent) pullState() *treev1.PullState {
 }
 
 // missingContent implements registry.Missing. When a client pulls content that the embedded registry does not
-// have, it asks the running agent to fetch that content on demand.
+// have, missingContent asks the running agent to fetch that content on demand. The function agent returns nil
+// while no agent runs.
 type missingContent struct{ agent func() *Agent }
 
 // Manifest implements registry.Missing. If a manifest that is requested by digest is not found, the error

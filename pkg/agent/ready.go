@@ -23,9 +23,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// healthService implements gRPC's health service. The overall status, whose service name is empty, is the same
-// as the result of /readyz. It is computed only while a client asks for it or watches it. The service "live"
-// is always serving.
+// healthService implements gRPC's health service. It has two service names:
+//
+//   - "" is the overall status, which is the same as the result of /readyz. It is computed only while a client
+//     asks for it or watches it.
+//   - "live" is serving until the agent stops.
 type healthService struct {
 	*health.Server
 	ready func() bool
@@ -113,7 +115,7 @@ func isReady(checks map[string]string) bool {
 // check to "ok", or to the reason why the check has failed.
 func (a *Agent) readinessChecks() map[string]string {
 	registryState := a.Checks.State()
-	hasLeader := a.Node.Roster().Root != ""
+	hasLeader := a.Node.Roster().Root != "" // Root is the leader of the group
 	whyNoLeader := a.Node.Waiting()
 
 	checks := map[string]string{}

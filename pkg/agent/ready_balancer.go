@@ -164,7 +164,8 @@ func (b *balancerReadiness) isCatchingUp() bool {
 	return b.isBeingChecked() && isBehindOrDamaged
 }
 
-// isValid reports whether a result of balancerReadiness.current is a real comparison, and not its substitute.
+// isValid reports whether c is a real comparison. It is false for the placeholder that balancerReadiness.current
+// returns when the last comparison is no longer valid.
 func (c comparison) isValid() bool { return !c.startedAt.IsZero() }
 
 // reason returns why the site is not offered.
@@ -232,6 +233,8 @@ func (a *Agent) compareForBalancer(ctx context.Context) {
 	missed := &missedImages{agent: a, completeAt: a.env.Now()}
 	damaged := &damagedLayers{agent: a}
 
+	// The loop sleeps until a health check arrives, a delivery is refused, or a test upload is due. Once health
+	// checks arrive, one iteration lasts until they stop.
 	for {
 		select {
 		case <-ctx.Done():

@@ -56,6 +56,7 @@ func (m *missedImages) check(ctx context.Context) *sentence.Sentence {
 		if !a.Node.CaughtUp() {
 			return reasonNotCompared
 		}
+		// Sync waits until this member's catalog is as new as the leader's.
 		if err := a.Node.Sync(ctx); err != nil {
 			return reasonNotCompared
 		}
@@ -68,7 +69,7 @@ func (m *missedImages) check(ctx context.Context) *sentence.Sentence {
 	if m.reachedAt.IsZero() && a.refs.Reached() >= m.returnRevision {
 		m.reachedAt = a.env.Now()
 	}
-	sweepIsDue := len(a.history.Stale) > 0
+	sweepIsDue := len(a.history.Stale) > 0 // Stale is a channel, so len checks for a signal without taking it
 	if m.reachedAt.IsZero() || sweepIsDue || a.sweeper.Comparing() {
 		return reasonReturning
 	}
@@ -115,11 +116,13 @@ func (m *missedImages) hasLostTags(ctx context.Context) bool {
 	return false
 }
 
-// absenceStart returns the time after which a deletion counts as part of the site's absence.
+// absenceStart returns the time after which a deletion counts as part of the site's absence. It looks back from
+// reachedAt by about missedTimeout at most.
 func (m *missedImages) absenceStart() time.Time {
 	earliest := m.reachedAt.Add(-missedTimeout)
 	if m.completeAt.After(earliest) {
-		// The site had all images shortly before its return, so only the time since then counts.
+		// The site had all images shortly before its return, so only the time since then counts. The time of a
+		// deletion may come from the clock of another member, so allow for a difference.
 		return m.completeAt.Add(-causes.MaxClockDifference)
 	}
 	return earliest
@@ -193,7 +196,7 @@ func (m *missedImages) forecastArrivals() (isExpected, isUncertain bool) {
 		}
 	}
 
-	// A lacking skipped image also counts as uncertain. A skipped image is one that a tag had only while the
-	// site was away. The site fetches it because clients may pull it by its digest.
+	// A tag may have pointed to an image only while the site was away. The site still fetches such a "skipped"
+	// image, because clients may pull it by its digest. Its arrival counts as uncertain.
 	return false, isUncertain || m.agent.deliverer.LacksSkipped()
 }

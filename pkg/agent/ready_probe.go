@@ -70,6 +70,9 @@ func (a *Agent) queryReadOnlyMode(ctx context.Context) (bool, error) {
 
 // uploadProbe tests whether the registry can store content. It uploads a blob to the repository of the agent's
 // marker image, because a refused delivery may concern only one image or one project.
+//
+// run decides whether a probe is due, and counts the failures. check makes one probe: it combines the evidence
+// from failed deliveries with a test upload, which upload makes.
 type uploadProbe struct {
 	agent *Agent
 
@@ -85,8 +88,8 @@ func (p *uploadProbe) isUnconfirmed() bool {
 	return p.failures > 0 && p.failures < requiredUploadFailures
 }
 
-// due returns a channel that fires when run must be called again. It returns nil if run is needed only after
-// the next refused delivery.
+// due returns a channel that fires when run must be called again. It returns a nil channel, which never fires, if
+// run is needed only after the next refused delivery.
 func (p *uploadProbe) due() <-chan time.Time {
 	switch {
 	case p.isUnconfirmed():

@@ -75,7 +75,7 @@ func newRegistryReadiness(cfg *config.Config, version string) *registryReadiness
 		startedAt:    time.Now(),
 	}
 
-	stored, _ := os.ReadFile(r.file)
+	stored, _ := os.ReadFile(r.file) // without a readable file, the registry counts as never caught up
 	r.caughtUpBefore = string(stored) == r.stamp
 	return r
 }
@@ -134,7 +134,7 @@ func (a *Agent) awaitCatchUp(ctx context.Context) {
 // example before the site has its vote in the group and has compared its registry with the catalog.
 func (a *Agent) compareWithMembers(ctx context.Context) (ahead string, known bool) {
 	checks := a.readinessChecks()
-	// A member that has a leader does not need the check of its certificate.
+	// Ignore the check of the certificate. The check "raft" already requires contact with a leader.
 	delete(checks, "certificate")
 	if !isReady(checks) || !a.Node.CaughtUp() {
 		return "", false

@@ -183,7 +183,7 @@ func (a *Agent) serveHTTP(ctx context.Context, group *errgroup.Group, listener n
 				MinVersion:     tls.VersionTLS12,
 				GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return a.httpCert.Load(), nil },
 			}
-			err = server.ServeTLS(listener, "", "")
+			err = server.ServeTLS(listener, "", "") // no files, since TLSConfig has the certificate
 		} else {
 			err = server.Serve(listener)
 		}

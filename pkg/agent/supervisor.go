@@ -67,8 +67,7 @@ type Supervisor struct {
 // NewSupervisor checks the configuration and returns a Supervisor for it. Unlike New, it accepts a certificate
 // that is not valid at the current time.
 func NewSupervisor(cfg *config.Config, opts Options) (s *Supervisor, err error) {
-	// The argument true, here and for LoadIdentity, accepts a certificate that has expired or is not valid
-	// yet.
+	// The machine's time may be wrong, so accept a certificate that has expired or is not valid yet.
 	if err := setup.Check(cfg, true); err != nil {
 		return nil, err
 	}
@@ -276,7 +275,8 @@ func (s *Supervisor) repairAndOpen(cfg *config.Config) (a *Agent, err error) {
 	}
 
 	// Save the clock before the databases are opened, because a wrong clock would give their files a wrong
-	// date. ranUntil gets the previously saved time first. An error of MkdirAll is left for a.open to report.
+	// date. Saving overwrites the time of the last run, so read that into ranUntil first. If the data directory
+	// can't be written, a.open reports the error.
 	a.ranUntil = a.env.Clock.Saved()
 	if err := os.MkdirAll(cfg.DataDir, 0o750); err == nil {
 		_ = a.env.Clock.Save()

@@ -76,7 +76,7 @@ func (a *Agent) webhookHandler(parse func([]byte) ([]registry.Event, error)) htt
 // ones and then returns an error. A registry may store a repository under another name than the catalog does.
 // Events about a repository that maps to no name of the catalog are ignored.
 func (a *Agent) handleWebhook(ctx context.Context, parse func([]byte) ([]registry.Event, error), body []byte) error {
-	events, err := parse(body)
+	events, err := parse(body) // the valid events are returned even with an error
 	hasCatalogName := false
 	for _, ev := range events {
 		ev.Repository, hasCatalogName = a.Names.CatalogName(ev.Repository)

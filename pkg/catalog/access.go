@@ -85,7 +85,8 @@ func (m *Machine) completeAccess(next *catalogv1.Access, actor string) {
 		next.Revocations = m.access.GetRevocations()
 	}
 
-	// Other kinds of changes set the following fields, so they keep their values.
+	// Other kinds of changes set the following fields, so they keep their values. Each field is kept only from the
+	// feature level at which all members know it, since all members must compute the same table.
 	next.Authority = m.access.GetAuthority()
 	if m.level >= feature.Lifecycle {
 		next.Budgets = m.access.GetBudgets()
@@ -139,6 +140,7 @@ func AccessChanges(stored, next *catalogv1.Access) []*catalogv1.Change {
 	changes := make([]*catalogv1.Change, len(tables))
 	for i, t := range tables {
 		set := &catalogv1.SetAccess{Access: t}
+		// Each change raises the version by one, so the second change expects the result of the first.
 		if v := stored.GetVersion(); v > 0 {
 			set.Expect = v + uint64(i)
 		}
@@ -289,7 +291,8 @@ func MayHave(table *catalogv1.Access, group, repository string) bool {
 
 // Cut limits the demand of a group to the repositories that headquarters grants. The demand is the set of
 // repositories to which the group and the groups below it subscribe. The result includes the repositories that
-// are granted only to groups below it, since the group must pass them on.
+// are granted only to groups below it, since the group must pass them on. So if any of these groups may have
+// all repositories, the demand stays as it is.
 func (s *Snapshot) Cut(group string, demand *catalogv1.Scope) *catalogv1.Scope {
 	if len(s.access.GetGrants()) == 0 {
 		return demand

@@ -18,9 +18,11 @@ import (
 // CompareAge orders the records of a repository by age, the newest first. This order decides, for example,
 // which images subscribe.keep keeps. It is a total order.
 //
-// It compares the times that OrderedAt returns. If these are equal, records with the field ordered_at come
-// first. They are ordered by the version in the tag and then by name, so that a later signature does not
-// change their order. Records without that field follow, ordered by revision.
+// The result is negative if a is newer than b. It compares the times that OrderedAt returns. If these are equal:
+//
+//   - Records with the field ordered_at come first. They are ordered by the version in the tag, and then by name.
+//     Their revisions are ignored, because a later signature changes the revision.
+//   - Records without that field follow, ordered by revision.
 func CompareAge(a, b *catalogv1.Record) int { return AgeOf(a).Compare(AgeOf(b)) }
 
 // Age contains the fields of a record that CompareAge compares.
@@ -86,9 +88,9 @@ func (e *edit) keepOrder(stored, rec *catalogv1.Record) {
 	}
 }
 
-// orderPromotion makes a record the newest of its repository if a rollout gives it an image from another ref,
-// since that is like a push. A rollout that brings an image of the record to more groups does not change the
-// order.
+// orderPromotion makes a record the newest of its repository if a rollout gives it a new image from another ref,
+// since that is like a push. If the record already has the image, the rollout only brings it to more groups, and
+// the order stays.
 func (e *edit) orderPromotion(rec *catalogv1.Record, item *catalogv1.RolloutItem) {
 	isItemTarget := func(t Target) bool { return sameTarget(t.Descriptor, item.Target) }
 	hasImage := slices.ContainsFunc(Content(rec), isItemTarget)

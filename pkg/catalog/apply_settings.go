@@ -62,6 +62,7 @@ func (m *Machine) changeSetting(c *catalogv1.Change, actor string) *Refusal {
 func plansSum(plans []*catalogv1.StoredPlan) []byte {
 	h := sha256.New()
 	for _, p := range plans {
+		// The lengths keep the boundary between a name and its file unambiguous.
 		fmt.Fprintf(h, "%d %d %s%s", len(p.Name), len(p.File), p.Name, p.File)
 	}
 	return h.Sum(nil)

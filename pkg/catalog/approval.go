@@ -12,8 +12,8 @@ import (
 // headquarters gets a release.
 const ApprovalRequired = "required"
 
-// refuseUnapproved refuses a rollout if a policy requires an approval for one of its images, but its plan
-// would give them to groups below headquarters without one.
+// refuseUnapproved refuses a rollout that would bypass a required approval. That is the case if a policy requires
+// an approval for one of the rollout's images, and a wave reaches below headquarters before any approval gate.
 func (m *Machine) refuseUnapproved(rollout *catalogv1.Rollout) *Refusal {
 	wave := firstUnapprovedWave(rollout.Plan)
 	if wave == nil {
@@ -62,8 +62,8 @@ func isApproval(g *catalogv1.Gate) bool { return g.GetApproval() != nil }
 // Withholds returns the policy that keeps a release from the groups that join the fabric later, or nil if no
 // policy does. p is the plan of the release, and items are its images.
 //
-// A plan that names only headquarters needs no approval. But while no other group exists, it counts as a plan
-// for all groups, and groups that join later would get an unapproved release. To prevent that, Withholds
+// A plan that names only headquarters needs no approval. But while no other group exists, such a plan counts as
+// a plan for all groups. Groups that join later would then get an unapproved release. To prevent that, Withholds
 // returns a policy if all of these are true:
 //   - All waves name only headquarters.
 //   - No wave has an approval gate before it.

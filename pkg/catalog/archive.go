@@ -54,7 +54,8 @@ func (s *Snapshot) Archivable() (out []*catalogv1.Rollout) {
 
 	ended := s.endedRollouts()
 
-	// A rollout that has taken over a ref from an unsettled rollout is still needed, and is not archived.
+	// An unsettled rollout refers to the rollouts that have taken over its refs (SupersededBy). These are still
+	// needed, and are not archived.
 	needed := map[string]bool{}
 	s.rollouts.Scan(func(r *catalogv1.Rollout) bool {
 		if !r.Settled {
@@ -186,6 +187,7 @@ func decodeArchived(archived *catalogv1.ArchivedRollout, without ...protoreflect
 //   - the fractions of seconds in all times.
 func compactRollout(r *catalogv1.Rollout) *catalogv1.Rollout {
 	r = proto.CloneOf(r)
+	// Go backwards, so that the previous group still has its Before when it is compared.
 	for i, g := range slices.Backward(r.GetGroups()) {
 		if i > 0 && slices.Equal(g.Before, r.Groups[i-1].Before) {
 			g.Before = nil
@@ -210,8 +212,8 @@ func compactRollout(r *catalogv1.Rollout) *catalogv1.Rollout {
 	return r
 }
 
-// expandRollout restores the fields that compactRollout has cleared and that follow from the plan or from the
-// previous group. They may be set already, since the first archived rollouts were stored without compaction.
+// expandRollout restores the path, the wave and Before of each group, which compactRollout has cleared. They may
+// be set already, since older versions archived rollouts without compaction.
 func expandRollout(r *catalogv1.Rollout) {
 	// The groups of a rollout are in the same order as the groups of its plan.
 	next := 0
@@ -234,8 +236,8 @@ func expandRollout(r *catalogv1.Rollout) {
 // Archived returns the archived rollouts, ordered by their end.
 func (s *Snapshot) Archived() []*catalogv1.ArchivedRollout { return s.archived }
 
-// FindRollout returns the rollout with an ID, even if it is archived. It returns nil if the catalog does not
-// have that rollout.
+// FindRollout returns the rollout with an ID, even if it is archived. It returns nil and no error if the catalog
+// does not have that rollout.
 func (s *Snapshot) FindRollout(id string) (*catalogv1.Rollout, error) {
 	if r := s.rollout(id); r != nil {
 		return r, nil

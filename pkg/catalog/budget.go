@@ -13,8 +13,8 @@ import (
 const (
 	// MaxRateOverride is the longest time for which a group can override its budget.
 	MaxRateOverride = 7 * 24 * time.Hour
-	// WaitsForBudget is the prefix of the reason that a rollout gives for a group if a budget has stopped the
-	// transfer to that group. The leader of headquarters reports that reason only from feature.Lifecycle on.
+	// WaitsForBudget starts the reason that a rollout gives for a group whose transfer a budget has stopped. The
+	// leader of headquarters reports that reason only from feature.Lifecycle on.
 	// Below feature level 6, the machine pauses the group's deadline while the reason has this prefix.
 	WaitsForBudget = "waits for a budget: "
 	// MaxBudgetBytes is the maximum size of all budgets. They are stored in the access table, and must leave

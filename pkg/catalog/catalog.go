@@ -30,8 +30,8 @@
 //
 // # Positions and resyncs
 //
-// A scope is a set of repositories, given by patterns. A follower receives only the records in the scope to
-// which it and the groups below it subscribe, which is called its demand. A follower with a "partial catalog"
+// A scope is a set of repositories, given by patterns. A follower's "demand" is the scope to which it and the
+// groups below it subscribe. It receives only the records in that scope. A follower with a "partial catalog"
 // stores even fewer: only the records that decide which tags its subscribe.keep and subscribe.tags keep.
 //
 // A follower's position consists of the epoch, the revision up to which it has received all changes, a hash
@@ -337,8 +337,8 @@ func (m *Machine) Apply(cmd *catalogv1.Command) []Result {
 // apply makes one change. It is long because it has a case for each kind of change.
 func (m *Machine) apply(change *catalogv1.Change, actor string) Result {
 	var (
-		ref  Ref
-		refs []Ref
+		ref  Ref   // the ref whose record the result includes, if the change names one
+		refs []Ref // the refs whose records the change has set or removed
 		err  *Refusal
 	)
 	switch k := change.Kind.(type) {
@@ -363,7 +363,7 @@ func (m *Machine) apply(change *catalogv1.Change, actor string) Result {
 	case *catalogv1.Change_ForgetGroup:
 		m.groups.Delete(&catalogv1.Group{Path: k.ForgetGroup.GetPath()})
 	case *catalogv1.Change_Prune:
-		m.recent = nil
+		m.recent = nil // drop the cache of recent deletions
 		refs, err = m.prune(k.Prune.GetThrough(), k.Prune.GetEarly())
 	case *catalogv1.Change_NoteConflict:
 		err = m.noteConflict(k.NoteConflict)

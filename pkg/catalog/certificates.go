@@ -13,9 +13,11 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// This file has the changes that decide who has a certificate: join tokens, with which a new site or user gets a
-// certificate once, revocations, and the certificate authority. Only headquarters applies them. It keeps the tokens
-// to itself, and sends the revocations and the authority to all groups in the access table.
+// This file has the changes that decide who has a certificate: those of join tokens, of revocations, and of the
+// certificate authority. With a join token, a new site or user gets a certificate once.
+//
+// Only headquarters applies these changes. It keeps the tokens to itself. It stores the revocations and the
+// authority in the access table, which all groups get.
 
 const (
 	// maxTokens is the maximum number of join tokens. Tokens that have ended do not count.
@@ -191,6 +193,7 @@ func (m *Machine) setRevocation(set *catalogv1.SetRevocation, actor string) *Ref
 		})
 	}
 
+	// A revocation that already has a time keeps that time and its author. changeAccess refuses a nil one.
 	next := proto.CloneOf(requested)
 	if next != nil && next.At == nil {
 		next.At = m.now()

@@ -48,9 +48,9 @@ func (m *Machine) setClock(cmd *catalogv1.Command) {
 	}
 }
 
-// turnClockBack moves the clock, and all times in rollouts that are after now, to just after now. Each second
-// after now becomes a nanosecond, so that rollouts and their steps keep their order. Records keep their times,
-// since sites have them already.
+// turnClockBack moves the clock to just after now. It does the same with each time in a rollout that is after now.
+// Each second after now becomes a nanosecond: a time 60 seconds after now ends up 60 nanoseconds after now. So
+// rollouts and their steps keep their order. Records keep their times, since sites have them already.
 func (m *Machine) turnClockBack(now time.Time) {
 	// Dividing a duration by time.Second turns each of its seconds into a nanosecond.
 	squeeze := func(t time.Time) time.Time { return now.Add(t.Sub(now) / time.Second) }
@@ -80,6 +80,7 @@ func eachTime(msg protoreflect.Message, visit func(*timestamppb.Timestamp)) {
 	msg.Range(func(field protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		switch {
 		case field.Message() == nil || field.IsMap():
+			// Skip scalars and maps.
 		case field.IsList():
 			for i := range v.List().Len() {
 				eachTime(v.List().Get(i).Message(), visit)

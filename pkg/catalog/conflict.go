@@ -52,7 +52,7 @@ func (m *Machine) noteConflict(note *catalogv1.NoteConflict) *Refusal {
 	conflict = proto.CloneOf(conflict)
 	conflict.NotedAt = m.now()
 	if listed, ok := m.conflicts.Get(conflict); ok {
-		conflict.NotedAt = listed.NotedAt
+		conflict.NotedAt = listed.NotedAt // an update keeps the time of the first note
 		if proto.Equal(listed, conflict) {
 			return refuse(ErrUnchanged, "the conflict over %s is listed", ref)
 		}

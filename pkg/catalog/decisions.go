@@ -25,7 +25,8 @@ import (
 //
 // A record also lists its "withdrawn" images, which were rolled back after the restore.
 
-// recordDecision notes in which change an image of a ref was chosen.
+// recordDecision notes in the edit in which change an image of a ref was chosen. setDecisions later copies the
+// notes into the record.
 func (e *edit) recordDecision(ref Ref, d *catalogv1.Decision) {
 	if e.decisions == nil {
 		e.decisions = map[Ref][]*catalogv1.Decision{}
@@ -125,6 +126,7 @@ func (e *edit) setDecisions(stored, rec *catalogv1.Record, rolledBack []string) 
 		withdrawn = nil
 	}
 
+	// Create no lifecycle only for two empty lists, but do replace the lists of an existing one.
 	if len(decisions) > 0 || rec.Lifecycle != nil {
 		rec.Lifecycle = proto.CloneOf(cmp.Or(rec.Lifecycle, &catalogv1.Lifecycle{}))
 		rec.Lifecycle.Decisions = decisions

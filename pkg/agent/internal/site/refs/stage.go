@@ -136,7 +136,7 @@ func (t *Table) HeldImagesOf(snap *catalog.Snapshot, record *catalogv1.Record) (
 	return t.heldImagesWithinDepth(snap, record, maxSignatureDepth-1)
 }
 
-// heldImagesWithinDepth implements HeldImagesOf. depth is as for Table.stage.
+// heldImagesWithinDepth implements HeldImagesOf. depth is as for stageWithinDepth.
 func (t *Table) heldImagesWithinDepth(snap *catalog.Snapshot, record *catalogv1.Record, depth int) (held []string, _ error) {
 	repo := record.GetRepository()
 	signed := catalog.SignedDigest(record.GetTag())

@@ -260,7 +260,7 @@ func (t *Table) editNote(notes lru.Cache[catalog.Ref, struct{}], ref catalog.Ref
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	// Adding a ref that is already in the cache would count as an eviction, and so drop the ref's note.
+	// Get marks a ref that is already in the cache as recently used. Add may evict the note of another ref.
 	if _, has := notes.Get(ref); !has {
 		notes.Add(ref, struct{}{})
 	}

@@ -97,6 +97,7 @@ func (v Verdict) withAnswer(answer trust.Receipt, readerGroup string) Verdict {
 	served := ServedDigest(answer)
 	v.answer = &answer
 
+	// A site may keep the image of an expired tag or lose it, so neither answer is a contradiction.
 	if v.State == states.Expired {
 		v.Digest = served
 		if served != "" && served == v.Want {
@@ -129,7 +130,8 @@ func (v Verdict) withContradiction(answer trust.Receipt, expected, readerGroup s
 	served := ServedDigest(answer)
 	v.Digest = served
 
-	// groupRecord is the record as it applies to the site's group. Its history has the tag's earlier digests.
+	// groupRecord is the record as it applies to the site's group. Its history has the tag's earlier digests. Below
+	// headquarters, an image that the record names is taken to be a delivery, and not the push of a user.
 	groupRecord := catalog.Project(v.record, v.site.GetGroup())
 	isFromRecord := served == groupRecord.GetTarget().GetDigest() || slices.Contains(groupRecord.GetHistory(), served)
 	isUsersPush := !isFromRecord || isHeadquarters(v.site.GetGroup())
@@ -140,7 +142,7 @@ func (v Verdict) withContradiction(answer trust.Receipt, expected, readerGroup s
 		return v.answered(states.Waiting, DescribeChange(served), nil)
 	case expected == "" && isUsersPush: // the site has carried out the deletion, and a user has pushed since
 		return v.answered(v.State, sentence.New("set-after-deletion", "the tag was set there after its deletion"), nil)
-	case catalog.Optional(groupRecord):
+	case catalog.Optional(groupRecord): // the record has expired, so it requires nothing of the site
 		expired := causes.Expired(catalog.RefOf(groupRecord), true)
 		if catalog.Tombstone(v.record) {
 			// The record is that of a deleted tag, so there is nothing to undo. Remove the suggested fix.

@@ -18,7 +18,7 @@ import (
 )
 
 // SiteRef returns the verdict, which is the state of a ref at a site, in the form that commands display. It
-// adds a reason that explains the state to a person. Where there is a problem (the field Trouble), that also
+// adds a reason that explains the state to a person. If there is a problem, the field Trouble describes it, and
 // suggests a fix.
 func (v Verdict) SiteRef() *adminv1.SiteRef {
 	site := v.site
@@ -64,6 +64,7 @@ func (v Verdict) SiteRef() *adminv1.SiteRef {
 			out.NextAttempt = nil
 		} else {
 			SetReason(out, sentence.New("site-unreachable", "the site is unreachable"))
+			// The site can't have waited for the record before the record was published.
 			out.Since = laterTime(site.GetLastContact(), published)
 		}
 	case NotReceived:
@@ -88,7 +89,7 @@ func (v Verdict) SiteRef() *adminv1.SiteRef {
 		if v.reason != nil {
 			SetReason(out, v.reason)
 		}
-		return out
+		return out // this explanation is final, so the replacements below do not apply
 	case NotSubscribed, NotKept, Listed, Unread, Relayed:
 		// These causes add no reason of their own.
 	}
@@ -164,6 +165,7 @@ func FillReported(out *adminv1.SiteRef, pending *treev1.PendingRef) {
 func CorrectReported(site, reason string, problem *treev1.Trouble) *treev1.Trouble {
 	switch problem.GetCause() {
 	case "content-invalid", "content-nowhere", "sources-unreachable":
+		// Only these causes can hide an older version.
 	default:
 		return problem
 	}
@@ -176,8 +178,7 @@ func CorrectReported(site, reason string, problem *treev1.Trouble) *treev1.Troub
 	return causes.New(cause.OlderVersion, sentence.Quote(older.Error()), causes.Upgrade(older.Site))
 }
 
-// laterTime returns the later of two times, or y if x is nil. It is needed because a site can't have waited
-// for a record before the record was published.
+// laterTime returns the later of two times, or y if x is nil.
 func laterTime(x, y *timestamppb.Timestamp) *timestamppb.Timestamp {
 	if x == nil || x.AsTime().Before(y.AsTime()) {
 		return y

@@ -89,8 +89,8 @@ func (f Fabric) verdictOf(report Report, record *catalogv1.Record) Verdict {
 		KeptSince:    func(revision uint64) bool { return f.Desired.KeptSince(path, record, revision) },
 	}
 
-	// Read the group from the current catalog, because snap may be older than the subscription that was just
-	// read.
+	// Read the group from the current catalog, and not from snap. unsubscribedCause has read the catalog after snap
+	// was taken, and group.Stored must not be older than that result.
 	group.Stored, _ = f.Desired.Catalog().Group(path)
 
 	// If the group keeps fewer tags than the catalog has recorded, only deletions (tombstones) and pins are
@@ -103,7 +103,7 @@ func (f Fabric) verdictOf(report Report, record *catalogv1.Record) Verdict {
 		// A group below counts as receiving until its demand includes the repository. The demand is what the
 		// group and the groups below it subscribe to.
 		group.Receiving = group.Receiving || !scopeIncludes(health.GetDemand(), ref.Repository)
-		// It may also have newer records than this agent.
+		// Unless this agent is at headquarters, that group may also have newer records than this agent.
 		if !isHeadquarters(f.OwnGroup) {
 			group.KnownUpTo = snap.Reached().GetRevision()
 		}
@@ -121,6 +121,7 @@ func (f Fabric) verdictOf(report Report, record *catalogv1.Record) Verdict {
 	report.Lapsed = snap.Lapsed(ref, report.Site.GetSite())
 	report.Pending = f.withDelivererProblem(report.Pending, ref)
 
+	// A site can fetch a tag on demand only if its group gets the repository, and merely leaves the tag out.
 	isLeftOut := group.Unsubscribed == NotKept || group.Unsubscribed == NotSelected
 	if isLeftOut && report.Site.GetPull().GetOnDemand() {
 		group.OnDemand = desired.OnDemand(snap, record, path, f.Freezes(path), f.Now)

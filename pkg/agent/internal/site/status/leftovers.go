@@ -54,13 +54,14 @@ func isLeftoverReportCurrent(site *treev1.SiteHealth, record *catalogv1.Record, 
 		return report.GetFilterSum() == tagfilter.Sum(group.Stored.GetKeepRule().GetTags())
 	}
 
-	// The remaining cause is NotKept. The site must have checked the tags up to the record's revision.
+	// The remaining cause is NotKept. The site must have checked the tags up to the record's revision, unless the
+	// catalog has no limit (Keep) for the group.
 	hasCheckedRecord := group.Stored.GetKeep() == 0 || report.GetRevision() >= record.GetRevision()
 	return report.GetFollowed() != nil && hasCheckedRecord
 }
 
-// searchLeftovers searches a site's report for a leftover of a repository for which match returns true. The
-// returned tag is nil unless the result is LeftoverListed.
+// searchLeftovers searches a site's report for a leftover tag that is in repo and satisfies match. The returned
+// tag is nil unless the result is LeftoverListed.
 func searchLeftovers(
 	report *treev1.Leftovers, repo string, match func(*treev1.LeftoverTag) bool,
 ) (Leftover, *treev1.LeftoverTag) {

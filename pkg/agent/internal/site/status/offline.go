@@ -86,11 +86,12 @@ func outageReporter(site *treev1.SiteHealth, sites []*treev1.SiteHealth) *treev1
 	})
 }
 
-// awaitsOtherMaster reports whether a load balancer still sends clients to the read-only registry of a site,
-// because the member that could replace it has not caught up yet.
+// awaitsOtherMaster reports whether a load balancer still sends clients to the read-only registry of a site. It
+// does so while other members could replace the site, but all of them are still catching up. A master is a
+// registry of headquarters.
 func awaitsOtherMaster(site *treev1.SiteHealth, sites []*treev1.SiteHealth) bool {
 	if site.GetRegistryFailingSince() != nil {
-		return false
+		return false // a registry that is down gets no clients in any case
 	}
 
 	canReplace := func(other *treev1.SiteHealth) bool {

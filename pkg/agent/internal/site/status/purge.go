@@ -41,7 +41,8 @@ func (v Verdict) withPurge() Verdict {
 	problem := open.GetTrouble()
 
 	// An agent is too old for this purge if it has processed the record, but does not report the purge. It
-	// either reports no purges at all, or omits this one.
+	// either reports no purges at all, or omits this one. A purge that is done is not listed as open either, so
+	// the switch checks for that first.
 	reportsNoPurges := report == nil && site.GetRevision() >= revision
 	omitsThisPurge := isTagDeleted && purgeState == "" && report.GetRevision() >= revision
 
@@ -86,6 +87,7 @@ func (v Verdict) withUnreachedPurge() Verdict {
 		return v
 	}
 
+	// tag is nil if the site has more leftovers than it lists. The digest and the tag's name are then empty.
 	v.Digest = tag.GetDigest()
 	problem := droppedProblem(v.site.GetGroup(), v.record, tag.GetTag(), v.Digest)
 	return v.withPurgeState(states.Failed, states.PurgeRefused, nil, problem)

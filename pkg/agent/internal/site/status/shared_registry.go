@@ -35,9 +35,9 @@ func StandIn(site *treev1.SiteHealth, group *treev1.GroupHealth, sites []*treev1
 	})
 }
 
-// reportsOtherRegistry reports whether a site's last report contradicts another member, which claims to share
-// the site's registry. A site that has moved to another registry reports that before the other members notice
-// it.
+// reportsOtherRegistry reports whether the last report of site shows that it does not share the registry of
+// other. It overrules the claim of other: a site that has moved to another registry reports that before the
+// other members notice it.
 func reportsOtherRegistry(site, other *treev1.SiteHealth) bool {
 	hasOtherURL := site.GetRegistry() != "" && site.GetRegistry() != other.GetRegistry()
 	return hasOtherURL && !slices.Contains(site.GetSharesRegistryWith(), other.GetSite())
@@ -51,8 +51,8 @@ func hasSameServer(site, other *treev1.SiteHealth, group *treev1.GroupHealth) bo
 		return false
 	}
 
-	// A local URL such as localhost leads to another server on each machine. So equal URLs prove nothing if
-	// the member's own address is remote.
+	// A local URL such as localhost leads to another server on each machine. So equal local URLs prove nothing,
+	// unless the fabric address of other is local, too. The members then run on one machine.
 	machine, _, _ := net.SplitHostPort(other.GetFabricAddress())
 	if !hosts.Remote(registry.Hostname()) && hosts.Remote(machine) {
 		return false

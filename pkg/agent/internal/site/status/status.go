@@ -1,8 +1,8 @@
 // Package status decides which state a ref has at a site, and estimates when content arrives. Commands,
 // rollouts and the web page only present its results.
 //
-// Each site sends a report up the tree. It has the revision of the catalog up to which the site has processed
-// the records, and lists the "pending" refs, which are not delivered. A report "covers" a record if the site
+// Each site sends a report up the tree. The report has the revision up to which the site has processed the
+// catalog's records, and lists the "pending" refs, which are not delivered. A report "covers" a record if the site
 // had processed that record. For example, take a site that reports revision 40 and does not list app/web:1.
 // That ref is delivered if its record has revision 38, and is waiting if its record has revision 41. Cause
 // lists all cases.
@@ -89,7 +89,7 @@ type Report struct {
 // Cause is the reason why a ref has its state in a Verdict.
 type Cause int
 
-// The causes, in the order in which Of checks them.
+// The causes, grouped by the step of Of that finds them.
 const (
 	// None means that the report covers the record, and does not list the ref as pending.
 	None Cause = iota
@@ -243,7 +243,8 @@ func fromReport(record *catalogv1.Record, group Group, report Report) Verdict {
 		return v.asListed()
 	}
 
-	// A tombstone, the record of a tag that all sites must remove, is handled like any other record.
+	// Optional means that the record has expired. A tombstone, the record of a tag that all sites must remove, never
+	// gives the state Expired. It is handled like any other record.
 	hasExpired := catalog.Optional(record) || report.Lapsed
 	if hasExpired && !catalog.Tombstone(record) {
 		return v.withState(states.Expired, Deleted)

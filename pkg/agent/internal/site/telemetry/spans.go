@@ -77,9 +77,9 @@ func DescribeRecord(span *tracing.Span, ref catalog.Ref, rec *catalogv1.Record) 
 	span.Number(tracing.Revision, int64(rec.GetRevision()))
 }
 
-// TracePublish calls propose in a new span with the given name, and returns the results of propose. propose
-// must propose a record to the catalog, and store the span's traceparent (its W3C ID) in that record. link is
-// the traceparent of another span to link to, or empty.
+// TracePublish calls propose in a new span with the given name, and passes on its results. The function must
+// propose a record to the catalog, and store the span's traceparent (its W3C ID) in that record. link is the
+// traceparent of another span to link to, or empty.
 //
 // The span has one of three ends:
 //   - It succeeds if the published record has the span's traceparent.

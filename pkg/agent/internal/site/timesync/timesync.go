@@ -33,9 +33,9 @@ const (
 	answeredPause   = 10 * time.Minute
 	// askTimeout is the timeout for one round of requests.
 	askTimeout = 20 * time.Second
-	// learnedGrace is how long a round waits for the parents at learned addresses after a parent has answered
-	// at a configured one. Learned addresses are those that this agent did not get from its configuration.
-	// They may be private ones that can't be reached from here.
+	// A "learned" address of a parent is one that is not in this agent's configuration. It may be a private
+	// address that can't be reached from here. So once a parent has answered at a configured address, a round
+	// waits only learnedGrace for the learned ones.
 	learnedGrace = time.Second
 	// maxGroupsBelow is the maximum number of child groups that are asked.
 	maxGroupsBelow = 5
@@ -187,7 +187,7 @@ func (c *Checker) counts(r clock.Reading, hasNoGroupsBelow bool) bool {
 	if !c.Config.Headquarters() {
 		return false
 	}
-	// It uses those of the groups below it or, if there are none, those of its other members.
+	// Headquarters relies on the groups below it. Its other members count only if there are no such groups.
 	return r.Below || hasNoGroupsBelow
 }
 
