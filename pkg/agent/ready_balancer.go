@@ -312,8 +312,9 @@ func (a *Agent) compareOnce(ctx context.Context, missed *missedImages, damaged *
 	// A damaged site that gets clients withdraws only after the leader lists it as catching up. Otherwise two
 	// damaged masters could leave their clients to each other.
 	mayWithdraw := !last.isOffered || members[ownIndex].GetCatchingUp()
-	next.damage = damaged.evaluate(ctx, members, next.whyBehind == nil, mayWithdraw)
-	if next.whyBehind == nil {
+	hasCaughtUp := next.whyBehind == nil
+	next.damage = damaged.evaluate(ctx, members, hasCaughtUp, mayWithdraw)
+	if hasCaughtUp {
 		next.isOffered = !next.damage.mustWithdraw
 	} else {
 		next.isOffered = !a.hasBetterMember(members, last.isOffered)

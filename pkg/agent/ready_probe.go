@@ -263,8 +263,10 @@ func (a *Agent) noteProbe(change func(*local.RegistryState)) {
 
 // whyNoPushes returns why the registry accepts no pushes. Call it only if the registry counts as read-only.
 func (a *Agent) whyNoPushes() *sentence.Sentence {
+	// Without an error of a test upload, the registry itself has reported its read-only mode.
 	err := a.Checks.State().UploadErr
-	if err == nil || causes.SuggestsReadOnly(a.explainer.Explain(catalog.Ref{}, err)) {
+	var noRef catalog.Ref // the error concerns the whole registry
+	if err == nil || causes.SuggestsReadOnly(a.explainer.Explain(noRef, err)) {
 		return sentence.New("master-read-only", "the registry is read-only; turn that mode off")
 	}
 	if errors.Is(err, registry.ErrDiskFull) {

@@ -149,7 +149,7 @@ func (a *Agent) serve(ctx context.Context, group *errgroup.Group, opened listene
 		}
 
 		creds := alpn.Credentials(a.Identity.ServerTLS(), otherPorts...)
-		creds = a.Identity.Watched(creds, nil)
+		creds = a.Identity.Watched(creds, nil /* allow */)
 		fabricOpts = append(fabricOpts, grpc.Creds(halfopen.Credentials(creds, maxHandshakes)))
 	}
 
@@ -214,7 +214,7 @@ func (a *Agent) serveGRPC(
 	opts = append(opts, a.newGuard(entryPoint).Options()...)
 	opts = append(opts, grpc.ConnectionTimeout(a.handshakeTimeout()))
 	if isFabric {
-		opts = append(opts, grpc.StatsHandler(a.Counts.Links.Through(a.Config.Group, nil)))
+		opts = append(opts, grpc.StatsHandler(a.Counts.Links.Through(a.Config.Group, nil /* linkKind */)))
 		// This timeout replaces the one above, because the link of another agent may have a long queue.
 		opts = append(opts, grpc.ConnectionTimeout(cmp.Or(a.opts.Timeouts.Call, liveness.Timeout)))
 	}

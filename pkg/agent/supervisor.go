@@ -68,7 +68,8 @@ type Supervisor struct {
 // that is not valid at the current time.
 func NewSupervisor(cfg *config.Config, opts Options) (s *Supervisor, err error) {
 	// The machine's time may be wrong, so accept a certificate that has expired or is not valid yet.
-	if err := setup.Check(cfg, true); err != nil {
+	const anyTime = true
+	if err := setup.Check(cfg, anyTime); err != nil {
 		return nil, err
 	}
 
@@ -78,7 +79,7 @@ func NewSupervisor(cfg *config.Config, opts Options) (s *Supervisor, err error) 
 	s.setServing = sync.OnceFunc(func() { close(s.serving) })
 	s.config.Store(cfg)
 
-	if s.identity, err = setup.LoadIdentity(opts.Env, cfg, true, s.logger); err != nil {
+	if s.identity, err = setup.LoadIdentity(opts.Env, cfg, anyTime, s.logger); err != nil {
 		return nil, err
 	}
 

@@ -130,7 +130,7 @@ func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 	case isFallbackTag:
 		// A fallback tag lists the referrers of a manifest, such as its signatures. ExpectChange returns false
 		// if it does not poll for this change, and the key is then queued directly.
-		if !a.publisher.ExpectChange(key, change, 0) {
+		if !a.publisher.ExpectChange(key, change, 0 /* firstCheck */) {
 			a.publisher.QueueChanged(ctx, key)
 		}
 	case ev.Tag != "":

@@ -231,7 +231,8 @@ func Granted(table *catalogv1.Access, group string) *catalogv1.Subscription {
 	// Evaluate the grants with each group pattern as it is written. If all patterns are valid, that is the
 	// result.
 	groups := pattern.Groups(grouppath.Headquarters(group))
-	literal := grantedWith(table, group, func(p string) []string { return []string{p} })
+	asWritten := func(p string) []string { return []string{p} }
+	literal := grantedWith(table, group, asWritten)
 	isInvalid := func(p string) bool { return groups.Check(p) != nil }
 	hasInvalidPattern := func(g *catalogv1.Grant) bool { return slices.ContainsFunc(g.GetGroups(), isInvalid) }
 	if !slices.ContainsFunc(table.GetGrants(), hasInvalidPattern) {
@@ -265,7 +266,7 @@ func Granted(table *catalogv1.Access, group string) *catalogv1.Subscription {
 // patterns that are matched.
 func grantedWith(table *catalogv1.Access, group string, interpret func(string) []string) *catalogv1.Subscription {
 	for path := group; path != ""; path = grouppath.Parent(path) {
-		matchesPath := func(p string) bool { return MatchPatterns(interpret(p), nil, path) }
+		matchesPath := func(p string) bool { return MatchPatterns(interpret(p), nil /* exclude */, path) }
 		var allowed *catalogv1.Subscription
 		for _, g := range table.GetGrants() {
 			if slices.ContainsFunc(g.GetGroups(), matchesPath) {

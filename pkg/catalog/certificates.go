@@ -183,7 +183,7 @@ func validateTokens(tokens []*catalogv1.JoinToken, isHeadquarters bool) *Refusal
 func (m *Machine) setRevocation(set *catalogv1.SetRevocation, actor string) *Refusal {
 	requested := set.GetRevocation()
 	revocations := m.access.GetRevocations()
-	existingIndex := slices.IndexFunc(revocations, func(h *catalogv1.Revocation) bool { return h.Id == requested.GetId() })
+	existingIndex := slices.IndexFunc(revocations, func(r *catalogv1.Revocation) bool { return r.Id == requested.GetId() })
 	if set.GetUndo() {
 		if existingIndex < 0 {
 			return refuse(ErrUnchanged, "%s is not revoked", quote(requested.GetId()))

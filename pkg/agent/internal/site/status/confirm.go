@@ -101,14 +101,14 @@ func (v Verdict) withAnswer(answer trust.Receipt, readerGroup string) Verdict {
 	if v.State == states.Expired {
 		v.Digest = served
 		if served != "" && served == v.Want {
-			return v.answered(states.Delivered, causes.Summary(v.expiredProblem()), nil)
+			return v.answeredWithReason(states.Delivered, causes.Summary(v.expiredProblem()))
 		}
 		return v
 	}
 
 	isRefused := answer.Refusal != "" && served == "" && answer.Digest == expected
 	if isRefused {
-		return v.answered(states.Failed, nil, causes.PullRuleRefusal(answer.Refusal, answer.Fix))
+		return v.answeredWithProblem(states.Failed, causes.PullRuleRefusal(answer.Refusal, answer.Fix))
 	}
 	if served == expected {
 		return v
@@ -139,25 +139,35 @@ func (v Verdict) withContradiction(answer trust.Receipt, expected, readerGroup s
 	switch {
 	case catalog.Purges(v.record, served):
 		v.Purge = states.PurgeWaits
-		return v.answered(states.Waiting, DescribeChange(served), nil)
+		return v.answeredWithReason(states.Waiting, DescribeChange(served))
 	case expected == "" && isUsersPush: // the site has carried out the deletion, and a user has pushed since
-		return v.answered(v.State, sentence.New("set-after-deletion", "the tag was set there after its deletion"), nil)
+		return v.answeredWithReason(v.State, sentence.New("set-after-deletion", "the tag was set there after its deletion"))
 	case catalog.Optional(groupRecord): // the record has expired, so it requires nothing of the site
-		expired := causes.Expired(catalog.RefOf(groupRecord), true)
+		expired := causes.Expired(catalog.RefOf(groupRecord), true /* everywhere */)
 		if catalog.Tombstone(v.record) {
 			// The record is that of a deleted tag, so there is nothing to undo. Remove the suggested fix.
 			expired.Mend = ""
 			expired.MendSentence = nil
 		}
-		return v.answered(states.Expired, nil, expired)
+		return v.answeredWithProblem(states.Expired, expired)
 	case answer.Accepted:
-		return v.answered(states.Accepted, nil, causes.DifferenceAccepted())
+		return v.answeredWithProblem(states.Accepted, causes.DifferenceAccepted())
 	case answer.Digest == expected: // the agent has delivered the image, and has not noticed the change yet
-		return v.answered(states.Waiting, DescribeChange(served), nil)
+		return v.answeredWithReason(states.Waiting, DescribeChange(served))
 	case answer.Revision < v.record.GetRevision():
-		return v.answered(states.Waiting, nil, otherImageProblem(v.site, served, readerGroup))
+		return v.answeredWithProblem(states.Waiting, otherImageProblem(v.site, served, readerGroup))
 	}
-	return v.answered(states.Drifted, nil, otherImageProblem(v.site, served, readerGroup))
+	return v.answeredWithProblem(states.Drifted, otherImageProblem(v.site, served, readerGroup))
+}
+
+// answeredWithReason is like answered, for a state that is no problem.
+func (v Verdict) answeredWithReason(state states.Ref, reason *sentence.Sentence) Verdict {
+	return v.answered(state, reason, nil /* problem */)
+}
+
+// answeredWithProblem is like answered, for a state that the summary of a problem explains.
+func (v Verdict) answeredWithProblem(state states.Ref, problem *treev1.Trouble) Verdict {
+	return v.answered(state, nil /* reason */, problem)
 }
 
 // answered returns the verdict with the cause Answered, the given state, and an explanation. reason and problem

@@ -88,7 +88,7 @@ func searchLeftovers(
 
 // findLeftover returns whether the site still serves the tag of a record that its group does not want. It also
 // returns the digest of the tag, if the site lists it.
-func (v Verdict) findLeftover(group Group) (Leftover, string) {
+func (v Verdict) findLeftover(group Group) (_ Leftover, digest string) {
 	if !isLeftoverReportCurrent(v.site, v.record, group) {
 		return LeftoverUnreported, ""
 	}

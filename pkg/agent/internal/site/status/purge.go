@@ -52,7 +52,8 @@ func (v Verdict) withPurge() Verdict {
 		v.Purge = states.Purged
 	case purgeState == states.PurgeAwaitsGC && isTagDeleted:
 		return v.withPurgeState(states.Delivered, purgeState,
-			sentence.New("purge-awaits-gc", "the image is deleted; its layers stay until the registry's garbage collection"), nil)
+			sentence.New("purge-awaits-gc", "the image is deleted; its layers stay until the registry's garbage collection"),
+			nil /* problem */)
 	case purgeState == states.PurgeKept:
 		kept := sentence.New("purge-kept", "the image stays, since another tag or a pin has it")
 		return v.withPurgeState(states.Accepted, purgeState, cmp.Or(causes.Summary(problem), kept), problem)
@@ -67,7 +68,7 @@ func (v Verdict) withPurge() Verdict {
 		return v.withPurgeState(states.Waiting, states.PurgeWaits, causes.Summary(problem), problem)
 	case isTagDeleted:
 		return v.withPurgeState(states.Waiting, states.PurgeWaits,
-			sentence.New("purge-waits", "the tag is deleted, and the image is not removed yet"), nil)
+			sentence.New("purge-waits", "the tag is deleted, and the image is not removed yet"), nil /* problem */)
 	}
 	return v
 }
@@ -78,7 +79,7 @@ func (v Verdict) withPurge() Verdict {
 func (v Verdict) withUnreachedPurge() Verdict {
 	if v.Leftover == LeftoverUnreported {
 		return v.withPurgeState(states.Waiting, states.PurgeWaits, sentence.New("leftover-unreported",
-			"the site does not get the repository, but has not reported yet whether it still has tags of it"), nil)
+			"the site does not get the repository, but has not reported yet whether it still has tags of it"), nil /* problem */)
 	}
 
 	isPurged := func(t *treev1.LeftoverTag) bool { return catalog.Purges(v.record, t.GetDigest()) }
@@ -90,7 +91,7 @@ func (v Verdict) withUnreachedPurge() Verdict {
 	// tag is nil if the site has more leftovers than it lists. The digest and the tag's name are then empty.
 	v.Digest = tag.GetDigest()
 	problem := droppedProblem(v.site.GetGroup(), v.record, tag.GetTag(), v.Digest)
-	return v.withPurgeState(states.Failed, states.PurgeRefused, nil, problem)
+	return v.withPurgeState(states.Failed, states.PurgeRefused, nil /* reason */, problem)
 }
 
 // withPurgeState returns the verdict with the cause Purging, the given states of the ref and of the purge, and

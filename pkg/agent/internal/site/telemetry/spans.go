@@ -106,7 +106,7 @@ func (t Tracer) TracePublish(
 	switch {
 	case span.Traceparent() == recordTrace(published):
 		DescribeRecord(span, ref, published)
-		t.EndSpan(ctx, span, ref, nil)
+		t.EndSpan(ctx, span, ref, nil /* err */)
 	case err != nil && !willRetry:
 		span.Text(tracing.Ref, ref.String())
 		t.EndSpan(ctx, span, ref, err)
