@@ -303,7 +303,7 @@ func (a *Agent) compareOnce(ctx context.Context, missed *missedImages, damaged *
 	if readOnly {
 		next.whyBehind = a.whyNoPushes()
 	} else if last.whyBehind != nil {
-		next.whyBehind = missed.check(ctx)
+		next.whyBehind = missed.whyBehind(ctx)
 	}
 	if next.whyBehind == nil {
 		missed.completeAt = a.env.Now()

@@ -48,9 +48,9 @@ type missedImages struct {
 // reset forgets the site's last return. The next call of check then treats the site as having just returned.
 func (m *missedImages) reset() { *m = missedImages{agent: m.agent, completeAt: m.completeAt} }
 
-// check returns why the site has not caught up yet, or nil if it has. Call it only after the leader has
+// whyBehind returns why the site has not caught up yet, or nil if it has. Call it only after the leader has
 // learned that the site is back.
-func (m *missedImages) check(ctx context.Context) *sentence.Sentence {
+func (m *missedImages) whyBehind(ctx context.Context) *sentence.Sentence {
 	a := m.agent
 	if !m.hasRevision {
 		if !a.Node.CaughtUp() {

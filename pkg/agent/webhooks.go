@@ -161,7 +161,7 @@ func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 // notePushEvent records the push of a tag. It reports whether the push is a put that the agent has just made.
 func (a *Agent) notePushEvent(ev registry.Event, eventTime time.Time) (isOwnPut bool) {
 	ref := catalog.Ref{Repository: ev.Repository, Tag: ev.Tag}
-	byAgent := a.isByAgent(ref, ev)
+	byAgent := a.attributeToAgent(ref, ev)
 
 	// HasJustPut must be called before NotePush, which changes its result.
 	isOwnPut = byAgent && a.refs.HasJustPut(ref, ev.Digest)
@@ -170,14 +170,14 @@ func (a *Agent) notePushEvent(ev registry.Event, eventTime time.Time) (isOwnPut 
 	return isOwnPut
 }
 
-// isByAgent reports whether the notification of a push counts as the result of the agent's own put. A put is
-// the write of a tag during a delivery. Call isByAgent only once for each notification, because a match uses
+// attributeToAgent reports whether the notification of a push counts as the result of the agent's own put. A put is
+// the write of a tag during a delivery. Call attributeToAgent only once for each notification, because a match uses
 // up the recorded put.
 //
 // The caller has already dropped the notifications that carry the agent's user agent. Two cases remain:
 //   - Harbor reports only the account, which is compared with the agent's account.
 //   - Some registries report no sender. The push is then compared with the agent's recent puts.
-func (a *Agent) isByAgent(ref catalog.Ref, ev registry.Event) bool {
+func (a *Agent) attributeToAgent(ref catalog.Ref, ev registry.Event) bool {
 	if a.Config.Registry.Type == registry.TypeHarbor {
 		return ev.Actor == a.Config.Registry.Username
 	}

@@ -62,7 +62,7 @@ func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 	if err := validateAccess(next); err != nil {
 		return err
 	}
-	hasSameRules := m.isHeadquarters && m.access.GetDecided() && sameAccess(m.access, next)
+	hasSameRules := m.isHeadquarters && m.access.GetDecided() && haveSameRules(m.access, next)
 	if hasSameRules || proto.Equal(m.access, next) {
 		return refuse(ErrUnchanged, "this table already applies")
 	}
@@ -130,7 +130,7 @@ func AccessChanges(stored, next *catalogv1.Access) []*catalogv1.Change {
 	}
 
 	tables := []*catalogv1.Access{table}
-	differsOnlyInPeople := stored.GetDecided() && sameAccess(stored, table) && !samePeople(stored, table)
+	differsOnlyInPeople := stored.GetDecided() && haveSameRules(stored, table) && !samePeople(stored, table)
 	if differsOnlyInPeople {
 		intermediate := proto.CloneOf(table)
 		intermediate.AllowSelfApproval = !intermediate.AllowSelfApproval
@@ -153,9 +153,9 @@ func samePeople(a, b *catalogv1.Access) bool {
 	return proto.Equal(&catalogv1.Access{People: a.GetPeople()}, &catalogv1.Access{People: b.GetPeople()})
 }
 
-// sameAccess reports whether two tables allow the same actions. It ignores the field People: see
+// haveSameRules reports whether two tables allow the same actions. It ignores the field People: see
 // AccessChanges.
-func sameAccess(a, b *catalogv1.Access) bool {
+func haveSameRules(a, b *catalogv1.Access) bool {
 	rules := func(t *catalogv1.Access) *catalogv1.Access {
 		return &catalogv1.Access{Bindings: t.Bindings, Grants: t.Grants, AllowSelfApproval: t.AllowSelfApproval}
 	}

@@ -46,7 +46,7 @@ func TestSetAccess_Headquarters(t *testing.T) {
 		}
 	}
 	got := m.Snapshot().Access()
-	if got.GetVersion() != 3 || got.GetEpoch() != "e" || got.GetChangedBy() != "alice" || !sameAccess(got, bob()) {
+	if got.GetVersion() != 3 || got.GetEpoch() != "e" || got.GetChangedBy() != "alice" || !haveSameRules(got, bob()) {
 		t.Errorf("got %v", got)
 	}
 	var b bytes.Buffer
@@ -179,7 +179,7 @@ func TestAccessChanges(t *testing.T) {
 		if next == nil {
 			next = &catalogv1.Access{}
 		}
-		if got := today.Snapshot().Access(); !sameAccess(got, next) || !samePeople(got, next) {
+		if got := today.Snapshot().Access(); !haveSameRules(got, next) || !samePeople(got, next) {
 			t.Errorf("table %d: got %v", i, got)
 		}
 		var a, b bytes.Buffer

@@ -46,7 +46,7 @@ func (e *edit) decideNow(ref Ref, digest string) {
 // A site may have got a newer image after the backup was made. Without a new decision, the site would keep
 // that image instead of taking the image of the rollout.
 func (e *edit) renewDecisions(r *catalogv1.Rollout) {
-	if !e.machine.listsDecisions() || e.machine.level < feature.UndecidedTags || Ended(r) {
+	if !e.machine.mustListDecisions() || e.machine.level < feature.UndecidedTags || Ended(r) {
 		return
 	}
 	for _, it := range r.Items {
@@ -66,9 +66,11 @@ func (m *Machine) recoveryHistory() recovery.History {
 	return recovery.History{Epoch: m.position.Epoch, Ancestors: m.ancestors}
 }
 
-// listsDecisions reports whether records must list decisions, which is the case once headquarters has been
+// mustListDecisions reports whether records must list decisions, which is the case once headquarters has been
 // restored.
-func (m *Machine) listsDecisions() bool { return m.level >= feature.Recovery && len(m.ancestors) > 0 }
+func (m *Machine) mustListDecisions() bool {
+	return m.level >= feature.Recovery && len(m.ancestors) > 0
+}
 
 // noteRollbacks returns the digests of the images that this edit rolls back, by ref. It returns nil unless
 // headquarters has been restored.
@@ -76,7 +78,7 @@ func (m *Machine) listsDecisions() bool { return m.level >= feature.Recovery && 
 // It also marks the records of these refs as touched, so that they get a new revision. It does so even if the
 // rollout seems to have reached no group, since a wave may have reached groups after the backup was made.
 func (e *edit) noteRollbacks() (withdrawn map[Ref][]string) {
-	if !e.machine.listsDecisions() {
+	if !e.machine.mustListDecisions() {
 		return nil
 	}
 
@@ -101,7 +103,7 @@ func (e *edit) noteRollbacks() (withdrawn map[Ref][]string) {
 // setDecisions sets the decisions and the withdrawn images in the lifecycle of rec. stored is the record that
 // rec replaces, or nil. rolledBack contains the digests of the images that this edit rolls back.
 func (e *edit) setDecisions(stored, rec *catalogv1.Record, rolledBack []string) {
-	if !e.machine.listsDecisions() {
+	if !e.machine.mustListDecisions() {
 		return
 	}
 

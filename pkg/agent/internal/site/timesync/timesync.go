@@ -169,12 +169,12 @@ func (c *Checker) collectReadings(ctx context.Context) []clock.Reading {
 	askingLearned.Wait()
 
 	return slices.DeleteFunc(oncePerSite(readings), func(r clock.Reading) bool {
-		return !c.counts(r, hasNoGroupsBelow)
+		return !c.isEvidence(r, hasNoGroupsBelow)
 	})
 }
 
-// counts reports whether a reading is evidence of the true time.
-func (c *Checker) counts(r clock.Reading, hasNoGroupsBelow bool) bool {
+// isEvidence reports whether a reading is evidence of the true time.
+func (c *Checker) isEvidence(r clock.Reading, hasNoGroupsBelow bool) bool {
 	if r.Site == "" {
 		return false // the agent did not answer
 	}
