@@ -94,7 +94,7 @@ func (w *watchedConn) abortIfRejected() {
 	if err == nil && w.source.files.Renews {
 		err = w.source.verify(w.state, w.allow)
 
-		// Set the timer again, since the clock may have jumped.
+		// The timer measures elapsed time, so set it again in case the wall clock has jumped.
 		notAfter := w.state.PeerCertificates[0].NotAfter
 		w.expiryTimer.Reset(w.source.files.Env.Until(notAfter))
 	}

@@ -96,17 +96,11 @@ func isUntrusted(err error) bool {
 // another, and returns the first response. sums are the checksums of the keys of the authorities that the site
 // trusts. The agent must belong to the site's group or to a group above it.
 //
-// An error that is not Transient ends the attempts. If no agent answers, the error wraps ErrNoAnswer, unless
-// addrs is empty or all agents presented an authority that does not match sums.
+// An error that is not Transient ends the attempts. If all attempts fail with Transient errors, the result
+// wraps ErrNoAnswer, so that the caller may try again later. It does not wrap ErrNoAnswer if addrs is empty,
+// or if no agent's authority matches sums.
 func Apply(
 	ctx context.Context, dial Dialer, addrs []string, sums [][]byte, group string, req *joinv1.JoinRequest,
-	// Apply sends the join request of a new site to the agents at addrs, one after another, and returns the first
-	// response. sums are the checksums of the trusted authorities' keys. The agent must belong to the site's group
-	// or to a group above it.
-	//
-	// An error that is not Transient ends the attempts. If all attempts fail with Transient errors, the result
-	// wraps ErrNoAnswer, so that the caller may try again later. It does not wrap ErrNoAnswer if addrs is empty,
-	// or if no agent's authority matches sums.
 ) (*joinv1.JoinResponse, error) {
 	res, _, err := sendRequest(ctx, dial, addrs, sums, Related(group), req)
 	return res, err

@@ -158,13 +158,14 @@ func (s *Site) httpHostsEntries() []entry {
 
 	var pageHosts []string
 	for _, name := range append(names, "localhost") {
-		// IP addresses are left out of the list. A name that parses as an address is not a host name.
+		// IP addresses are left out, because the agent always serves requests for an IP address.
 		_, err := netip.ParseAddr(name)
 		isHostName := err != nil && origin.Host(name) != ""
 		if isHostName && !slices.Contains(pageHosts, name) {
 			pageHosts = append(pageHosts, name)
 		}
 	}
+	// hostsOnlyForPage exempts health checks, metrics and webhooks from the restriction.
 	return []entry{{"hosts", pageHosts}, {"hostsOnlyForPage", true}}
 }
 
@@ -210,6 +211,7 @@ func (s *Site) Config() ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("the configuration would not be valid: %w", err)
 	}
+	// Faults are mistakes that Parse lists without failing.
 	if len(cfg.Faults) == 0 {
 		return text.Bytes(), nil
 	}

@@ -17,9 +17,9 @@ import (
 // them.
 var identityKeys = []string{"site", "group", "tls", "raft", "fabric"}
 
-// ReadSettings reads additional keys of the configuration from a YAML file, and stores them in Extra. The
-// file's values for the data directory, the addresses to listen on and the registry also fill those fields of
-// s that are still empty.
+// ReadSettings reads additional keys of the configuration from a YAML file, and stores them in Extra. It also
+// copies some of the values into s: the data directory, the web page's address and the registry. A field that
+// a flag has set keeps its value, but two different data directories are an error.
 func (s *Site) ReadSettings(file string) error {
 	data, err := files.ReadFile(file)
 	if err != nil {

@@ -43,10 +43,12 @@ func (s *Site) FindPorts() (notes []string, err error) {
 func (s *Site) findPorts(listen func(address string) error) (notes []string, err error) {
 	isTaken := func(address string) bool { return errors.Is(listen(address), syscall.EADDRINUSE) }
 	if net.ParseIP(s.Host) != nil {
+		// Port 0 means any free port, so this tests only whether the address belongs to this machine.
 		s.Forwarded = errors.Is(listen(net.JoinHostPort(s.Host, "0")), syscall.EADDRNOTAVAIL)
 	}
 
-	// The ports for the fabric, raft and the web page move together. A web page with its own address is handled below.
+	// The ports for the fabric, raft and the web page move together: from 7400-7402 to 7410-7412, and so on. A
+	// web page with its own address is handled below.
 	isAnyTaken := func() bool {
 		if isTaken(s.listenAddress(s.Ports.fabric())) || isTaken(s.listenAddress(s.Ports.raft())) {
 			return true

@@ -226,7 +226,7 @@ func (c cron) nextOn(date, t time.Time, tz *time.Location) (time.Time, bool) {
 	instantOf := func(h, m int) time.Time {
 		return firstInstant(date.Add(time.Duration(h)*time.Hour+time.Duration(m)*time.Minute), tz)
 	}
-	// Skip the date, and below each hour, if even its last minute is not after t.
+	// Skip the date if even its last minute is not after t. The loop skips each hour in the same way.
 	if !instantOf(23, 59).After(t) {
 		return time.Time{}, false
 	}
@@ -260,7 +260,7 @@ func firstInstant(wall time.Time, tz *time.Location) time.Time {
 	zoneStart, zoneEnd := guess.ZoneBounds()
 
 	// If the clocks show another time at guess, they skip the wanted time. The result is then the instant of
-	// the change, which is the start or the end of guess's offset.
+	// the change. zoneStart and zoneEnd are the changes of the clocks before and after guess.
 	displayed := wallClock(guess)
 	switch {
 	case displayed.After(wall):

@@ -176,6 +176,7 @@ func (o object) readConditions(c *catalogv1.Check, parse func(string) (example s
 	}
 	if v, ok := o.get("failureLimit"); ok {
 		c.FailureLimit = v.number(0, maxCount)
+		// A Count of 0 means that the count is invalid, and already has its error.
 		if c.FailureLimit >= c.Count && c.Count > 0 {
 			v.fail("%d of %d answers may be bad, so the gate would always pass; write a lower limit", c.FailureLimit, c.Count)
 		}
@@ -186,7 +187,9 @@ func (o object) readConditions(c *catalogv1.Check, parse func(string) (example s
 
 // readTiming reads the interval and the timeout of a check into c, whose Count must already be set.
 func (o object) readTiming(c *catalogv1.Check) {
-	var laterAnswers time.Duration // the number of answers after the first one
+	// laterAnswers is the number of answers after the first one. It has the type Duration only so that it can be
+	// multiplied by the interval.
+	var laterAnswers time.Duration
 	if c.Count > 1 {
 		laterAnswers = time.Duration(c.Count - 1)
 	}

@@ -115,6 +115,7 @@ func (v value) timezone(zones Zones) string {
 		return ""
 	}
 
+	// time.LoadLocation accepts "Local", but that zone differs from machine to machine.
 	if zoneName.MatchString(s) && s != "Local" {
 		if _, err := zones(s); err == nil {
 			return s

@@ -143,9 +143,9 @@ func (r *resolver) resolveWave(i int) *catalogv1.Wave {
 		AwaitHealthy:  w.AwaitHealthy,
 	}
 
-	// By default, a wave skips offline groups. But a wave that tests the release must not skip all its groups,
-	// so NeedsCanary makes it wait until a group below headquarters has the release. A wave tests the release
-	// if it awaits health, or if other waves follow.
+	// A wave tests the release if it awaits health, or if other waves follow. By default, a wave skips offline
+	// groups, and it would test nothing if it skipped them all. So NeedsCanary makes such a wave wait until a
+	// group below headquarters has the release.
 	testsRelease := w.AwaitHealthy || i+1 < len(r.plan.Waves)
 	out.NeedsCanary = w.SkipsOfflineByDefault() && testsRelease
 
@@ -157,8 +157,9 @@ func (r *resolver) resolveWave(i int) *catalogv1.Wave {
 	return out
 }
 
-// selectGroups assigns its groups to the wave with index i, and returns their sorted paths. It adds an error if the
-// wave gets no group, and otherwise warns of the entries that select fewer groups than they seem to.
+// selectGroups finds the groups of the wave with index i, records them in r.waveOf, and returns their sorted
+// paths. It adds an error if the wave gets no group. Otherwise it warns of each entry that selects fewer groups
+// than it seems to.
 func (r *resolver) selectGroups(i int) []string {
 	w := &r.plan.Waves[i]
 	var groups []string
