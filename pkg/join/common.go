@@ -70,13 +70,14 @@ func (s *Site) addCommonKeys(node *yaml.Node) error {
 	}
 	removeEmpty(commonNode)
 
-	// First add the sections that are missing. Then add the missing keys within the existing sections, but
-	// skip a section that names its own issuer: another login server must not get the shared secret.
-	mergeMapping(node, commonNode, false)
+	// First add the sections that are missing. Then add the missing keys within the existing sections. If the
+	// section oidc has the key issuer already, add nothing to it: another login server must not get the shared
+	// secret.
+	mergeMapping(node, commonNode, keepExisting)
 	for _, key := range []string{"oidc", "rollouts", "registry"} {
 		section := mappingValue(node, key)
 		if section != nil && mappingValue(section, "issuer") == nil {
-			mergeMapping(section, mappingValue(commonNode, key), false)
+			mergeMapping(section, mappingValue(commonNode, key), keepExisting)
 		}
 	}
 	return nil

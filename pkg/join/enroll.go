@@ -116,6 +116,7 @@ func (e *Enrollment) Enroll(ctx context.Context) (file string, err error) {
 		return "", err
 	}
 
+	// The request contains the site's raft address, so the host and the ports must be known first.
 	if site.Host == "" {
 		if site.Host, err = retryUntilAnswered(ctx, e, e.ownAddress); err != nil {
 			return "", err
@@ -276,6 +277,7 @@ func (e *Enrollment) writeFiles(file string, key crypto.Signer, res *joinv1.Join
 
 	certs := slices.Concat(cert.chain, cert.received)
 	if rootKey := res.GetTrustRoot(); len(rootKey) > 0 {
+		// The authority signs the root key, since an agent that forwards the response could otherwise replace it.
 		if err := identity.VerifySigned(certs, rootKey, res.GetTrustSignature()); err != nil {
 			return fmt.Errorf("the root key for signed records: %w", err)
 		}
@@ -357,7 +359,8 @@ func (s *Site) writePushPasswords(key crypto.Signer, res *joinv1.JoinResponse) e
 
 	// Keep the time of the original, so that the copy does not count as a newer version.
 	if changedAt := res.GetHtpasswdChangedAt(); changedAt != nil {
-		return os.Chtimes(file, time.Time{}, changedAt.AsTime())
+		keepAccessTime := time.Time{}
+		return os.Chtimes(file, keepAccessTime, changedAt.AsTime())
 	}
 	return nil
 }

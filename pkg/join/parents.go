@@ -44,13 +44,14 @@ func (e *Enrollment) chooseParents(ctx context.Context, responder contact, adver
 	for _, c := range e.probe(ctx, responder, advertised) {
 		isNewParent := c.id.Group == parentGroup && !slices.Contains(parentSites, c.id.Site)
 		didNotAnswer := c.id.Site == ""
+		isGivenByUser := !slices.Contains(advertised, c.addr)
 		switch {
 		case isNewParent:
 			parents = append(parents, c.addr)
 			parentSites = append(parentSites, c.id.Site)
-		case didNotAnswer && responder.id.Group == parentGroup && !slices.Contains(advertised, c.addr):
-			// The user gave this address together with a parent's address. Its agent may be a parent that is
-			// down, so keep the address.
+		case didNotAnswer && responder.id.Group == parentGroup && isGivenByUser:
+			// The user gave this address together with the responder's, and the responder is a parent. So this
+			// address may belong to a parent that is down, and is kept.
 			parents = append(parents, c.addr)
 		}
 	}

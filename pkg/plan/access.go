@@ -25,6 +25,8 @@ func ParseInitialAccess(name string, data []byte) (*catalogv1.Access, error) {
 	return parseAccess(&source{name: name, lenient: true}, data)
 }
 
+// parseAccess reads an access file. The read methods below do not return errors. They add them to src and
+// continue, so that one run finds several errors.
 func parseAccess(src *source, data []byte) (*catalogv1.Access, error) {
 	doc, ok := src.document(data,
 		"write bindings. To allow everything to everybody again, run: fanoutctl access delete", "keep all bindings in one")
@@ -34,7 +36,7 @@ func parseAccess(src *source, data []byte) (*catalogv1.Access, error) {
 
 	// The limits of the single lists would together allow millions of entries, so check the total size.
 	if invalid := textfile.Oversized(doc.node); invalid != nil {
-		src.fail(invalid.Line, "", "%s", invalid.Text)
+		src.fail(invalid.Line, noKey, "%s", invalid.Text)
 		return nil, src.err()
 	}
 
@@ -67,8 +69,8 @@ func (o object) readAccess(a *catalogv1.Access) {
 		for _, item := range items {
 			if g, isObject := item.object("groups", "repositories"); isObject {
 				a.Grants = append(a.Grants, &catalogv1.Grant{
-					Groups:       g.patterns("groups", "write patterns of groups such as ['hq/guangdong/**']", true),
-					Repositories: g.patterns("repositories", "write patterns such as ['app/**']", true),
+					Groups:       g.patterns("groups", "write patterns of groups such as ['hq/guangdong/**']", requiredKey),
+					Repositories: g.patterns("repositories", "write patterns such as ['app/**']", requiredKey),
 				})
 			}
 		}
@@ -157,8 +159,8 @@ func (v value) binding() *catalogv1.AccessBinding {
 	}
 
 	// The roles publisher and approver can be limited to repositories, and the other roles to groups.
-	b.Groups = o.patterns("groups", "write patterns of groups such as ['hq/guangdong/**']", false)
-	b.Repositories = o.patterns("repositories", "write patterns such as ['app/**']", false)
+	b.Groups = o.patterns("groups", "write patterns of groups such as ['hq/guangdong/**']", optionalKey)
+	b.Repositories = o.patterns("repositories", "write patterns such as ['app/**']", optionalKey)
 	repositoryRoles := []string{catalog.RolePublisher, catalog.RoleApprover}
 	switch {
 	case len(b.Repositories) > 0 && b.Role != "" && !slices.Contains(repositoryRoles, b.Role):
@@ -168,6 +170,12 @@ func (v value) binding() *catalogv1.AccessBinding {
 	}
 	return b
 }
+
+// These are the values for the parameter required of object.patterns.
+const (
+	requiredKey = true
+	optionalKey = false
+)
 
 // patterns reads the list of patterns under a key. They are patterns of groups if the key is "groups", and
 // otherwise patterns of repositories. If the key is missing, patterns returns nil, and adds an error if
@@ -183,8 +191,7 @@ func (o object) patterns(key, fix string, required bool) []string {
 
 	kind := pattern.Repositories
 	if key == "groups" {
-		// The name of headquarters is not known here.
-		kind = pattern.Groups("")
+		kind = pattern.Groups("" /* headquarters is not known here */)
 	}
 
 	var out []string

@@ -48,9 +48,9 @@ func ParseBudgets(
 	switch {
 	case len(src.errors) > 0: // the file could not be decoded, and its error was already added
 	case len(docs) == 0:
-		src.fail(0, "", "is empty; write a budget. To remove one, run: fanoutctl budget delete NAME")
+		src.fail(noLine, noKey, "is empty; write a budget. To remove one, run: fanoutctl budget delete NAME")
 	case len(docs) > maxBudgets:
-		src.fail(docs[maxBudgets].line, "", "has %d budgets; at most %d are allowed", len(docs), maxBudgets)
+		src.fail(docs[maxBudgets].line, noKey, "has %d budgets; at most %d are allowed", len(docs), maxBudgets)
 		docs = nil
 	}
 
@@ -92,7 +92,7 @@ func (r *budgetReader) budget(doc value) *catalogv1.Budget {
 		o.fail("has neither link nor children; write a schedule, such as link: [{rate: 2Mbps}]")
 	}
 
-	b.Groups = o.patterns("groups", "write paths or patterns such as [hq/guangdong, 'hq/hunan/*']", false)
+	b.Groups = o.patterns("groups", "write paths or patterns such as [hq/guangdong, 'hq/hunan/*']", optionalKey)
 	if v, found := o.get("selector"); found {
 		b.MatchLabels = v.selector()
 	}
@@ -189,6 +189,7 @@ func (r *budgetReader) period(v value) *catalogv1.RatePeriod {
 	from, hasFrom := o.get("from")
 	to, hasTo := o.get("to")
 	if hasFrom && hasTo {
+		// A period may end at 24:00, but must begin by 23:59.
 		p.From = from.minuteOfDay(minutesPerDay - 1)
 		p.To = to.minuteOfDay(minutesPerDay)
 	} else if hasFrom || hasTo {

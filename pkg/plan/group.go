@@ -53,7 +53,7 @@ func readGroup(c *catalogv1.GroupConfig, spec value) {
 		return
 	}
 
-	c.Groups = o.patterns("groups", "write paths or patterns such as [hq/guangdong, 'hq/*/*']", true)
+	c.Groups = o.patterns("groups", "write paths or patterns such as [hq/guangdong, 'hq/*/*']", requiredKey)
 	if v, found := o.get("displayName"); found {
 		c.DisplayName, _ = v.text()
 		isLong := utf8.RuneCountInString(c.DisplayName) > maxDisplayName
@@ -133,7 +133,7 @@ func (o object) optionalPatterns(key, fix string) *catalogv1.Patterns {
 	case v.node.Kind == yaml.SequenceNode && len(v.node.Content) == 0:
 		return &catalogv1.Patterns{}
 	}
-	return &catalogv1.Patterns{Patterns: o.patterns(key, fix, false)}
+	return &catalogv1.Patterns{Patterns: o.patterns(key, fix, optionalKey)}
 }
 
 // readSubscribe reads the subscription of a group, which selects the repositories and tags that the group
@@ -142,7 +142,7 @@ func readSubscribe(to *catalogv1.GroupValues, subscribe value) {
 	o, _ := subscribe.object("repositories", "exclude", "keep", "tags", "platforms")
 	const fix = "write patterns such as ['shop/**']"
 	if _, found := o.get("repositories"); found {
-		to.Repositories = &catalogv1.Patterns{Patterns: o.patterns("repositories", fix, false)}
+		to.Repositories = &catalogv1.Patterns{Patterns: o.patterns("repositories", fix, optionalKey)}
 	}
 	to.Exclude = o.optionalPatterns("exclude", fix)
 
@@ -158,6 +158,7 @@ func readSubscribe(to *catalogv1.GroupValues, subscribe value) {
 	if v, found := o.get("tags"); found {
 		to.Tags = v.tagFilter()
 	}
+	// The key platforms is listed above only so that it gets a better error than an unknown key.
 	if v, found := o.get("platforms"); found {
 		v.fail("belongs to a site, not to its group; set it in the configuration of each site")
 	}
@@ -173,7 +174,7 @@ func (v value) tagFilter() *catalogv1.TagFilter {
 		for _, item := range items {
 			if rule, ok := item.object("repositories", "include", "exclude"); ok {
 				f.Rules = append(f.Rules, &catalogv1.TagRule{
-					Repositories: rule.patterns("repositories", fix, true),
+					Repositories: rule.patterns("repositories", fix, requiredKey),
 					Include:      rule.tags("include"),
 					Exclude:      rule.tags("exclude"),
 				})

@@ -130,12 +130,11 @@ var waveSettingKeys = []string{"maxConcurrent", "maxFailures", "soak", "onFailur
 
 // readSettings reads the waveSettingKeys into w. A field whose key is missing keeps its value.
 func (w *Wave) readSettings(o object) {
-	// The arguments of quantity are the smallest allowed number and percentage.
 	if v, ok := o.get("maxConcurrent"); ok {
-		w.MaxConcurrent, _ = v.quantity(1, 1)
+		w.MaxConcurrent, _ = v.quantity(1 /* minNumber */, 1 /* minPercent */)
 	}
 	if v, ok := o.get("maxFailures"); ok {
-		w.MaxFailures, _ = v.quantity(0, 0)
+		w.MaxFailures, _ = v.quantity(0 /* minNumber */, 0 /* minPercent */)
 	}
 	if v, ok := o.get("soak"); ok {
 		w.Soak = v.duration(0, MaxSoak)
@@ -194,8 +193,7 @@ func (w *Wave) readSelection(o object) {
 		for _, item := range groups.texts(maxEntries, "write paths or patterns such as [hq/guangdong, hq/hunan/*]") {
 			s := item.node.Value
 			if isPattern(s) {
-				// The name of headquarters is not known here.
-				item.checkPattern(pattern.Groups(""))
+				item.checkPattern(pattern.Groups("" /* headquarters is not known here */))
 			} else if !grouppath.Valid(s) {
 				item.fail("%s is not a valid group path; write names joined by '/', such as hq/guangdong, or a pattern such as hq/*", quote(s))
 			}

@@ -21,10 +21,10 @@ func ParsePolicies(name string, data []byte) ([]*catalogv1.Policy, []Warning, er
 		return nil, nil, src.err()
 	}
 	if len(docs) == 0 {
-		src.fail(0, "", "is empty; write a policy. To have none, write one with repositories ['**'] and delivery cascade")
+		src.fail(noLine, noKey, "is empty; write a policy. To have none, write one with repositories ['**'] and delivery cascade")
 	}
 	if len(docs) > MaxPolicies {
-		src.fail(docs[MaxPolicies].line, "", "has %d policies; at most %d are allowed", len(docs), MaxPolicies)
+		src.fail(docs[MaxPolicies].line, noKey, "has %d policies; at most %d are allowed", len(docs), MaxPolicies)
 		return nil, nil, src.err()
 	}
 

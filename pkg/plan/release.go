@@ -112,8 +112,8 @@ func (r *Release) readRefs(items []value) {
 		ref := item.ref(r.Version)
 		name, _, _ := strings.Cut(ref, "@")
 
-		// Each tag that the sites update may get only one image. With As, that tag is the same for all refs of a
-		// repository.
+		// Each tag that the sites update may get only one image. For example, with As "stable", web:1 and web:2
+		// would both update web:stable.
 		updatedRef := name
 		if repository, _, _ := cutTag(name); r.As != "" && !IsPattern(repository) {
 			updatedRef = repository + ":" + r.As
@@ -155,7 +155,7 @@ func (v value) ref(version string) string {
 
 	repository, tag, _ := cutTag(name)
 	if IsPattern(repository) {
-		if !v.checkPatternRef(repository, tag, hasDigest) {
+		if valid := v.checkPatternRef(repository, tag, hasDigest); !valid {
 			return ""
 		}
 		return name
@@ -178,7 +178,7 @@ func (v value) ref(version string) string {
 }
 
 // checkPatternRef reports whether an image whose repository is a pattern is valid, and adds an error if not.
-func (v value) checkPatternRef(repository, tag string, hasDigest bool) bool {
+func (v value) checkPatternRef(repository, tag string, hasDigest bool) (valid bool) {
 	if hasDigest {
 		v.fail("%s is a pattern, and a digest belongs to one image; remove one of them", quote(repository))
 		return false

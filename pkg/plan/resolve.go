@@ -79,7 +79,7 @@ func Resolve(p *Plan, groups []Group) (*catalogv1.Plan, []Warning, error) {
 func WaveFor(p *catalogv1.Plan, g Group) int {
 	for i, w := range p.GetWaves() {
 		matchesLabels := len(w.GetMatchLabels()) > 0 && hasLabels(w.GetMatchLabels(), g.Labels)
-		if matchesLabels || catalog.MatchPatterns(w.GetPatterns(), nil, g.Path) {
+		if matchesLabels || catalog.MatchPatterns(w.GetPatterns(), nil /* exclude */, g.Path) {
 			return i
 		}
 	}
@@ -178,7 +178,7 @@ func (r *resolver) selectGroups(i int) []string {
 		}
 
 		if isPattern(entry) {
-			matches := func(g Group) bool { return catalog.MatchPatterns([]string{entry}, nil, g.Path) }
+			matches := func(g Group) bool { return catalog.MatchPatterns([]string{entry}, nil /* exclude */, g.Path) }
 			added, patternNotes := r.addMatching(i, entry, at, matches)
 			groups = append(groups, added...)
 			notes = slices.Concat(notes, patternNotes, r.unmatchedAlternatives(entry, at))
@@ -248,7 +248,7 @@ func (r *resolver) addMatching(
 func (r *resolver) unmatchedAlternatives(entry string, at place) (notes []selectionNote) {
 	alternatives := pattern.Alternatives(entry)
 	for _, alternative := range alternatives {
-		matches := func(g Group) bool { return catalog.MatchPatterns([]string{alternative}, nil, g.Path) }
+		matches := func(g Group) bool { return catalog.MatchPatterns([]string{alternative}, nil /* exclude */, g.Path) }
 		if !slices.ContainsFunc(r.groups, matches) {
 			notes = append(notes, selectionNote{at, alternative + " in " + entry + " matches no group"})
 		}

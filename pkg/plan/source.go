@@ -46,6 +46,12 @@ type fileError struct {
 // isFull reports whether no more errors are collected, so that it is useless to continue reading.
 func (s *source) isFull() bool { return len(s.errors) == maxCollectedErrors }
 
+// These arguments of source.fail mean that an error is not about a certain line, or not about a certain key.
+const (
+	noLine = 0
+	noKey  = ""
+)
+
 // fail adds an error about a key, or about the whole file if key is empty.
 func (s *source) fail(line int, key, format string, args ...any) {
 	if s.isFull() {
