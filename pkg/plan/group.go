@@ -113,7 +113,7 @@ func (v value) fieldValue(field protoreflect.FieldDescriptor) protoreflect.Value
 // nil if they set nothing.
 func readPull(pull value) *catalogv1.PullRules {
 	o, _ := pull.object("private", "login")
-	rules := &catalogv1.PullRules{Login: o.optionalPatterns("login", "write patterns such as ['payroll/**']")}
+	rules := &catalogv1.PullRules{Login: o.patternsOrEmptyList("login", "write patterns such as ['payroll/**']")}
 	if v, found := o.get("private"); found {
 		rules.Private = v.oneOf("login", "report", "open")
 	}
@@ -123,9 +123,9 @@ func readPull(pull value) *catalogv1.PullRules {
 	return rules
 }
 
-// optionalPatterns reads the patterns under a key. Unlike the method patterns, it accepts an empty list. It
+// patternsOrEmptyList reads the patterns under a key. Unlike the method patterns, it accepts an empty list. It
 // returns nil only if the key is absent. fix is the advice that ends the errors.
-func (o object) optionalPatterns(key, fix string) *catalogv1.Patterns {
+func (o object) patternsOrEmptyList(key, fix string) *catalogv1.Patterns {
 	v, found := o.get(key)
 	switch {
 	case !found:
@@ -144,7 +144,7 @@ func readSubscribe(to *catalogv1.GroupValues, subscribe value) {
 	if _, found := o.get("repositories"); found {
 		to.Repositories = &catalogv1.Patterns{Patterns: o.patterns("repositories", fix, optionalKey)}
 	}
-	to.Exclude = o.optionalPatterns("exclude", fix)
+	to.Exclude = o.patternsOrEmptyList("exclude", fix)
 
 	if v, found := o.get("keep"); found {
 		n, err := strconv.ParseUint(v.node.Value, 10, 32)
