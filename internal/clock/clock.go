@@ -43,7 +43,7 @@ type Clock struct {
 	// expected is the expected time as of the last call of advance. Without a doubt, it equals the machine's
 	// time.
 	expected time.Time
-	// advancedAt is when current was last advanced. Only its monotonic reading is used.
+	// advancedAt is when expected was last advanced. Only its monotonic reading is used.
 	advancedAt time.Time
 	// lastBelieved is the latest time at which the machine's clock was believed.
 	lastBelieved time.Time
@@ -51,7 +51,7 @@ type Clock struct {
 	saved time.Time
 	// doubt is nil while the machine's clock is believed.
 	doubt *Doubt
-	// isBorrowed is true if current comes from another agent or from Assume, and not from this machine.
+	// isBorrowed is true if expected comes from another agent or from Assume, and not from this machine.
 	isBorrowed bool
 }
 
@@ -135,7 +135,7 @@ func (c *Clock) Saved() time.Time {
 	return c.saved
 }
 
-// advance adds the time that has passed to c.current, and compares the result with the machine's clock. That
+// advance adds the time that has passed to c.expected, and compares the result with the machine's clock. That
 // may begin or end a doubt. It returns the machine's time. The caller must hold c.mu.
 func (c *Clock) advance() time.Time {
 	machine := c.machineTime()

@@ -78,7 +78,7 @@ func Map[J, R any](
 			if i < n {
 				start(worker)
 			}
-			t := task{job, make(chan R, 1)}
+			t := task{job, make(chan R, 1)} // with this buffer, a worker does not wait for emit
 			send(ctx, order, t.result)
 			send(ctx, tasks, t)
 		}
@@ -89,7 +89,7 @@ func Map[J, R any](
 	start(func() error {
 		for {
 			result, err := receive(ctx, order)
-			// The channel is nil if order was closed after the last job, or if ctx has ended.
+			// result is nil in two cases: order was closed after the last job (err is nil), or ctx has ended.
 			if result == nil {
 				return err
 			}

@@ -43,11 +43,13 @@ func parseDelta(delta *io.SectionReader, targetSize int64) (p parsedDelta, err e
 	}
 
 	tarSize := binary.BigEndian.Uint64(header[tarSizeOffset:])
+	// The maker of a delta refuses a blob that unpacks to more than maxGrowth times its size.
 	if tarSize/maxGrowth > uint64(targetSize) {
 		return p, fmt.Errorf("%w: it names a tar of %d bytes", ErrDamaged, tarSize)
 	}
 
-	// nextPart returns the next part, whose size is in the header at sizeOffset. It sets err if the delta is too short.
+	// nextPart returns the next part, whose size is in the header at sizeOffset. If the delta is too short, it
+	// returns nil and sets err, which parseDelta returns at its end.
 	nextPart := func(sizeOffset int) *io.SectionReader {
 		size := binary.BigEndian.Uint64(header[sizeOffset:])
 		if size > uint64(delta.Size()-offset) {

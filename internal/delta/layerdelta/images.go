@@ -111,7 +111,8 @@ func platformsFit(a, b string) bool { return a == b || a == "" || b == "" }
 func Candidates(oldImage, newImage Image, i int) []Blob {
 	target := newImage.Layers[i]
 
-	// The distance is the number of doublings between the two sizes, except for the layers that come first or last.
+	// The layers are sorted by distance: the number of doublings between the two sizes. firstDistance is below
+	// all such numbers, and sharedLayerPenalty is above them.
 	const firstDistance, sharedLayerPenalty = -1, 64
 	distance := func(b Blob) float64 {
 		doublings := math.Abs(math.Log2(float64(b.Size) / float64(max(target.Size, 1))))

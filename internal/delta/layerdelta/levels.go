@@ -21,8 +21,9 @@ import (
 // Each round of unpacking is a level, and adds two parts to the delta: a list that tells the receiver what to
 // unpack in the base, and a recipe with which it compresses the target's parts again, to the same bytes.
 //
-// computeDiff is the entry point. The functions also add to the estimates of processor time in the Delta: Make is
-// the time to make the delta, and Rebuild is the time to apply it.
+// computeDiff is the entry point. The functions use these fields of the Delta:
+//   - Tar is the size of the target's tar, and Size is the size of the best delta so far.
+//   - Make and Rebuild estimate the processor time to make the delta and to apply it. Each step adds its share.
 
 // maxLevels is the maximum depth to which nested streams are unpacked. A stream is a deflate-compressed part
 // of a file in the tar, and its text is its uncompressed content. A Java war file needs two levels: one for
@@ -48,7 +49,7 @@ func maxUnpacked(tarSize int64) int64 { return tarSize + maxLevels*unpackBudget(
 // side is one of the two files that are compared: the base or the target. It begins as the tar, and each level
 // replaces the file by a copy in which the changed streams are unpacked.
 type side struct {
-	File
+	File              // the file at the current level
 	maxTextSize int64 // the unpackBudget of the original tar
 	temporary   files // one file for each unpacked level
 

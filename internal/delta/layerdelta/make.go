@@ -99,6 +99,7 @@ func UnpackAndMake(ctx context.Context, unpack Unpacker, open Opener, opts Optio
 	// Libraries also has the bit by which the receiver announces that it can apply version 2.
 	if opts.Libraries&Version2 != 0 {
 		d, err := makeInFiles(ctx, unpack, open, opts)
+		// ErrNoScratch means that there is no room for the temporary files. Version 1 may still work.
 		if !errors.Is(err, ErrNoScratch) {
 			return d, err
 		}
@@ -119,8 +120,7 @@ func UnpackAndMake(ctx context.Context, unpack Unpacker, open Opener, opts Optio
 		return nil, err
 	}
 
-	// In version 1, the filter has written the finished difference, so store it in the delta. There are no
-	// levels.
+	// In version 1, the filter has written the finished difference, so store it in the delta.
 	d.Make += diffTime(d.Tar, d.filterOutput.Size())
 	d.setDiffIfSmaller(nil, d.filterOutput, d.Rebuild)
 	return d.Delta, nil

@@ -122,7 +122,7 @@ func (s *sketcher) read(ctx context.Context, text io.Reader, level int) error {
 		n := len(buf)
 		headerLen := int64(0)
 		if n == 0 {
-			return source.unlessEOF()
+			return source.unlessEOF() // the text has ended, or can't be read
 		}
 		if err == nil {
 			// More bytes follow. Leave the last ones for the next round, since a header in them may be incomplete.
@@ -140,7 +140,7 @@ func (s *sketcher) read(ctx context.Context, text io.Reader, level int) error {
 		}
 
 		// Hash the content of the stream. Errors are ignored, since the header may have been a false start.
-		// Each attempt costs a fixed amount, which limits the work for false starts.
+		// Each attempt counts as trialCost hashed bytes, which limits the work for false starts.
 		s.remaining -= trialCost
 		if s.decoders[level] == nil {
 			s.decoders[level] = flate.NewReader(in)

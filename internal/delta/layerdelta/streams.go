@@ -138,7 +138,7 @@ func streamHeaderLen(b []byte) int64 {
 		const hasSum, hasExtra, hasName, hasComment = 2, 4, 8, 16
 		b := b[:min(len(b), maxStreamHeader)]
 		flags := b[3]
-		n := 10
+		n := 10 // the size of the fixed part
 		if flags&hasExtra != 0 {
 			n += 2 + int(binary.LittleEndian.Uint16(b[n:]))
 		}

@@ -117,9 +117,10 @@ func (s *spec) newWriter(w io.Writer) (io.WriteCloser, error) {
 }
 
 // newChunkCompressor returns a function that compresses a chunk, which is a part of the plain text with up to
-// 1 MiB. The function sets chunk.prediction to the encoder's output, and drops chunk.plain. It must be called
-// with all chunks in order, unless the encoder has parallelCuts. A short chunk that is not marked as the last
-// gives a prefix of the real output.
+// 1 MiB. The function sets chunk.prediction to the encoder's output, and drops chunk.plain.
+//
+// The function must be called with all chunks in order, unless the encoder has parallelCuts. A short chunk that
+// is not marked as the last gives a prefix of the real output.
 //
 // If the compressor can't be created, each call of the function returns that error.
 func (e Encoder) newChunkCompressor() func(chunk) (chunk, error) {
@@ -153,6 +154,7 @@ func (e Encoder) newChunkCompressor() func(chunk) (chunk, error) {
 // destination of w.
 func (s *spec) write(w io.WriteCloser, out io.Writer, c chunk) error {
 	if s.cuts == parallelCuts {
+		// pgzip starts each chunk afresh, with the end of the previous chunk as its dictionary.
 		w.(*flate.Writer).ResetDict(out, c.dict)
 	}
 	if s.cuts == sniffedCut && c.first && len(c.plain) >= sniffedSize {

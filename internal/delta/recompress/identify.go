@@ -87,7 +87,7 @@ func (s *spec) matchesHeader(head []byte) bool {
 	if s.library == klauspostZstd {
 		return bytes.HasPrefix(head, []byte(s.header)) || isShortZstdHeader(head)
 	}
-	if len(head) < 10 || string(head[:3]) != gzipMagic {
+	if len(head) < 10 || string(head[:3]) != gzipMagic { // a gzip header has at least 10 bytes
 		return false
 	}
 
@@ -128,7 +128,7 @@ func editShare(head, output []byte, isComplete bool) (share float64, known bool)
 	}
 
 	var d differ
-	// The differ fails only if too much differs. The argument true tells it that no more bytes follow.
+	// The differ fails only if too much differs. The whole blob then counts as wrong.
 	if d.add(head, output, true) != nil {
 		return 1, true
 	}

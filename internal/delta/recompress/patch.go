@@ -44,6 +44,7 @@ type patcher struct {
 func (p *patcher) add(predictedBytes []byte, isLast bool) error {
 	prediction := bitQueue{buf: predictedBytes}
 	for p.ctx.Err() == nil {
+		// Copy and skip for the current edit. Before the first edit, all three numbers are 0, so nothing happens.
 		p.keep -= p.copyBits(&prediction, p.keep)
 		skipped := min(p.skip, uint64(prediction.len()))
 		prediction.pos += int(skipped)

@@ -164,7 +164,7 @@ func (k *chunker) next() (chunk, error) {
 		return chunk{}, io.EOF
 	}
 
-	// The buffer for the first chunk grows as needed, since the whole text may be short.
+	// Only the first chunk has no dictionary. Its buffer grows as needed, since the whole text may be short.
 	c := chunk{dict: k.prev.dict, first: k.prev.dict == nil}
 	var buf bytes.Buffer
 	if !c.first {

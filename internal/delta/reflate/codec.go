@@ -85,7 +85,7 @@ func (c *codec) poll() error {
 	switch {
 	case c.err != nil:
 		return c.err
-	case c.tokenCount > maxTokens || c.pos > len(c.buf):
+	case c.tokenCount > maxTokens || c.pos > len(c.buf): // too many tokens, or the decoder has passed the body's end
 		return errRecipe
 	case len(c.buf) > maxBody-4 && !c.decoding:
 		// The limit leaves room for the 4 bytes that coder.finish appends.
@@ -108,6 +108,7 @@ func (c *codec) encode(s *segment) error {
 	}
 
 	// Try the models in order, until the failed passes together have taken twice the work of a complete pass.
+	// Only errMisfit continues the search. Success and any other error end it.
 	// The last model is goFastModel, except for a gzipRecipe, which stops one model earlier.
 	bestModel := genericModel
 	maxTokensReached := -1
@@ -173,8 +174,7 @@ func (c *codec) encodeWith(s *segment, model, tolerance int) error {
 // are the checksum of the text, which the caller has verified.
 func (c *codec) decode(s *segment) error {
 	c.coder = newDecodingCoder(s.body[4:])
-	// When decoding, beginPass ignores the two zeros, and reads the model and the number of items from the
-	// body.
+	// When decoding, beginPass reads the model and the number of items from the body.
 	itemCount, err := c.beginPass(s, 0, 0)
 	s.out = bitWriter{buf: s.out.buf[:0], accBits: uint(s.bitPhase)}
 

@@ -68,7 +68,7 @@ func (c *coder) readByte() {
 // finish ends the encoding, and returns the complete output.
 func (c *coder) finish() []byte { return binary.BigEndian.AppendUint32(c.buf, c.low) }
 
-// codeFlag codes one flag with the probability in o, and adapts that probability.
+// codeFlag codes one flag with the probability in o, and adapts that probability. It returns the flag's value.
 func (c *coder) codeFlag(o *odds, v bool) bool {
 	mid := c.low + uint32(uint64(c.high-c.low)*uint64(o.bias+oneHalf)>>probabilityBits)
 	if c.decoding {
@@ -157,7 +157,7 @@ type numberOdds struct {
 }
 
 // codeNumber codes a value below 2^31. It codes the value's length in bits, and then the bits after the
-// leading 1.
+// leading 1. For example, 6 is 110 in binary, so it is coded as the length 3 and the bits 1 and 0.
 func (c *coder) codeNumber(o *numberOdds, v int) int {
 	size := c.codeSymbol(o.size[:], bits.Len(uint(v)))
 	n := min(size, 1)

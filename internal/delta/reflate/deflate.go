@@ -67,7 +67,8 @@ var (
 )
 
 func init() {
-	// Literals and the first 8 lengths have no extra bits. After them, the number of extra bits grows every 4 symbols.
+	// Literals and the first 8 lengths (the symbols 257 to 264) have no extra bits. After them, the number of
+	// extra bits grows by one every 4 symbols.
 	v := 0
 	for s := range lastLengthSymbol {
 		if s == endOfBlock {
@@ -147,7 +148,7 @@ func assignCodes(lengths []uint8, codes []uint16) bool {
 		codes[s] = bits.Reverse16(uint16(next[n])) >> (16 - n)
 		next[n]++
 	}
-	return next[16] <= 1<<16
+	return next[16] <= 1<<16 // otherwise the codes of some length have outgrown that length
 }
 
 // load32 and load64 return the little-endian word at b[i:].

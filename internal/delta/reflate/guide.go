@@ -114,7 +114,7 @@ func (g *guide) parseSegment() {
 			}
 			at += uint32(t.length())
 		}
-		at = end
+		at = end // a stored block has text, but no tokens
 		tokens = tokens[it.tokenCount:]
 	}
 	g.unread = s.plain()
