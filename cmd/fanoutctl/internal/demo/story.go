@@ -15,7 +15,8 @@ import (
 )
 
 // This file is the script of the story, the demo's guided tour in five chapters. It pushes versions of one
-// sample image, and names them by number: for version 2, tag(2) is "1.2" and ref(2) is "demo/hello:1.2".
+// sample image, and numbers them from 0. For example, push(2) pushes version 2, tag(2) is "1.2", and ref(2) is
+// "demo/hello:1.2".
 //
 // There are no error checks, because the first error cancels s.ctx, and the methods of stage then do nothing.
 
@@ -100,7 +101,7 @@ func (s *stage) showIntroduction() {
 	s.showCommand("tree")
 }
 
-// showDelivery is chapter 1: it pushes the first version, and waits until all sites have it.
+// showDelivery is chapter 1: it pushes version 0, and waits until all sites have it.
 func (s *stage) showDelivery() {
 	s.chapter("1. One push reaches all sites")
 	s.say("We push the image of a small web shop to headquarters. fanout takes it to the provinces, and from there to the cities.")
@@ -109,7 +110,7 @@ func (s *stage) showDelivery() {
 	s.say("%s reached all sites in %.1f s. %s", view.Bytes(size), took.Seconds(), s.describeServing(tag(0), 0))
 }
 
-// showUpdate is chapter 2: it pushes the second version, and shows how much the deltas have saved.
+// showUpdate is chapter 2: it pushes version 1, and shows how much the deltas have saved.
 func (s *stage) showUpdate() {
 	s.chapter("2. An update costs only what has changed")
 	s.say("Version %s has one new picture and some new prices. Its layer has a new digest, so a plain copy would "+
@@ -211,6 +212,8 @@ func (s *stage) showReleases() {
 	s.push(crashingVersion)
 	s.runQuietly("publish", ref(crashingVersion), "--wait")
 	s.showFailingCommand(promote(crashingVersion))
+
+	// Wait until the rollback has reached the canary's registry.
 	canary := s.Sites[shenzhenIndex]
 	s.waitUntil(func() bool { return s.digestAt(canary, "stable") == s.digestAt(canary, tag(2)) })
 	s.say("Nobody had to act. %s", s.describeServing("stable", 2))

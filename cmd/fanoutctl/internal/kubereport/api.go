@@ -99,8 +99,8 @@ var (
 	podResource        = resource{kind: kindPod, apiPath: "api/v1", name: "pods"}
 )
 
-// read lists all objects for one round. It lists owners before the objects that they own, so that the state of
-// a pod is never older than the status of its owner.
+// read lists all objects for one round, that is, for one report. It lists owners before the objects that they
+// own, so that the state of a pod is never older than the status of its owner.
 func (c *Cluster) read(ctx context.Context) (*objects, error) {
 	sess, err := c.openSession()
 	if err != nil {
@@ -121,7 +121,8 @@ func (c *Cluster) read(ctx context.Context) (*objects, error) {
 		}
 	}
 
-	// The Role of an older chart does not allow listing CronJobs. The report is then made without them.
+	// The Role of an older Helm chart does not allow listing CronJobs. The report is then made without them, and
+	// listErr only causes a warning.
 	all.cronJobs, err = list[cronJob](ctx, sess, cronJobResource)
 	if errors.Is(err, errForbidden) {
 		all.listErr = err
@@ -190,7 +191,7 @@ func list[T any, P kindSetter[T]](ctx context.Context, s *session, resources ...
 		for _, namespace := range s.namespaces {
 			items, err := listPages[T](ctx, s, res, namespace)
 			if res.optional && errors.Is(err, errUnknownKind) {
-				break
+				break // the other namespaces lack the kind, too
 			}
 			if err != nil {
 				return nil, fmt.Errorf("listing %s in namespace %s: %w", res.name, namespace, err)

@@ -39,6 +39,9 @@ var (
 // In this file, a revision is Flux's name for one version of an artifact, and a ref identifies an object of
 // Kubernetes. A verdict is healthy, starting (a rollout waits) or failing (it may be rolled back). An
 // observation is a verdict on one image or artifact.
+//
+// evaluate calls evaluateApplier for each applier. That combines the applier's own status (ownVerdict) with the
+// verdicts on the workloads and appliers that it has created.
 type fluxEvaluator struct {
 	now      time.Time
 	appliers []applier
@@ -89,14 +92,14 @@ func newFluxEvaluator(all *objects, workloads []*workload, now time.Time) *fluxE
 }
 
 // findApplier returns the applier that has created the workload, or the zero ref if none is known.
-// inventoryOwner maps each object in an inventory to its applier.
+// An applier's inventory lists the objects that it has applied. inventoryOwner maps each of them to its applier.
 func (w *workload) findApplier(inventoryOwner map[ref]ref) ref {
 	if labeled := applierFromLabels(w.labels); labeled.Name != "" {
 		return labeled
 	}
 
-	// A workload that an operator has created for a custom resource lacks Flux's labels. The inventory then
-	// lists the custom resource.
+	// A workload lacks Flux's labels if a Kubernetes operator has created it for a custom resource. The inventory
+	// then lists that custom resource, which is the workload's owner.
 	if w.controller != nil && w.ref.Kind != kindJob {
 		return inventoryOwner[w.controller.owner()]
 	}
@@ -165,7 +168,7 @@ func (e *fluxEvaluator) evaluate() (observations []observation) {
 		// Only the newest artifact of the source is evaluated.
 		name := strings.TrimPrefix(src.Spec.URL, "oci://")
 		if digest := e.fetchedDigest(&a); digest != "" {
-			visited := map[ref]bool{}
+			visited := map[ref]bool{} // evaluateApplier fills it for latestPodLoss
 			result := e.evaluateApplier(&a, visited)
 			observations = append(observations, observation{
 				image:    image{name, digest},
@@ -217,8 +220,8 @@ func (a *applier) inventory() (all []ref) {
 }
 
 // evaluateApplier returns the worst verdict of an applier and of all workloads and appliers that it has
-// applied. It adds each applier that it evaluates to visited. That ends the recursion, since an applier may
-// apply itself.
+// applied. It adds each applier that it evaluates to visited, and evaluates none twice. Otherwise an applier
+// that applies itself would cause an endless recursion.
 func (e *fluxEvaluator) evaluateApplier(a *applier, visited map[ref]bool) verdict {
 	visited[a.ref()] = true
 	result, appliedAt := e.ownVerdict(a)
@@ -329,9 +332,8 @@ func (a *applier) isReapplying(now time.Time) bool {
 	return lastSucceeded && ready.isUnknown() && now.Sub(ready.LastTransitionTime) < reapplyGrace
 }
 
-// checkCoverage returns healthy if all workloads and appliers in the applier's inventory are checked by
-// somebody: either by the reporter, which has read them, or by Flux, which does so with "wait: true".
-// Otherwise it returns a starting verdict.
+// checkCoverage returns a starting verdict if nobody checks a workload or an applier in a's inventory, and healthy
+// otherwise. The reporter checks the objects that it has read. With "wait: true", Flux checks all of them.
 func (e *fluxEvaluator) checkCoverage(a *applier) verdict {
 	if a.Spec.Wait {
 		return healthy

@@ -52,16 +52,17 @@ type history struct {
 
 	// updateFinished is true once the update to this template has finished. It then stays true.
 	updateFinished bool
-	// unproven has the observations to report if the service is stopped or deleted now. They keep its images
-	// from looking healthy. It is set until the update has finished, and while a container is broken.
-	// Otherwise it is nil. See recordUnproven.
+	// unproven keeps the images of a service from looking healthy just because it was stopped or deleted. It has
+	// the observations (verdicts on images) to report in that case. recordUnproven sets it until the update has
+	// finished, and while a container is broken. Otherwise it is nil.
 	unproven []observation
 
 	// incidents has the incidents that are not over yet.
 	incidents map[incidentKey]*incident
 	// incidentStarts has, for each image, the times at which its recent crash incidents began.
 	incidentStarts map[image][]time.Time
-	// lastLoss is when the workload last lost a pod or crashed repeatedly. That restarts the soak of a rollout.
+	// lastLoss is when the workload last lost a pod or crashed repeatedly. A new time here restarts the soak of a
+	// rollout, which is the period for which the image must stay healthy.
 	lastLoss time.Time
 }
 
@@ -76,7 +77,8 @@ type incidentKey struct {
 // incident is a series of failures. It is over when there has been no failure for a grace period.
 type incident struct {
 	firstFailure, lastFailure time.Time
-	// lastSeen is the time of the last round in which the incident was not over.
+	// lastSeen is the time of the last round in which the incident was not over. The checks renew it in each
+	// round, and endRound drops the incidents that they have not renewed.
 	lastSeen time.Time
 }
 
@@ -145,8 +147,8 @@ func (h *history) checkStartError(ctr podContainer, now time.Time) verdict {
 	inc.lastSeen = now
 	h.incidents[key] = inc
 
-	// The status does not contain the time at which the error began. It can't have begun before the last round
-	// without the error, or before any step of the pod's start, so the latest of those times is used.
+	// The status does not say when the error began. But the error came after the last round without it, and
+	// after each step of the pod's start. So use the latest of these times.
 	lowerBounds := []time.Time{
 		inc.firstFailure,
 		status.StartTime,
@@ -214,7 +216,8 @@ func crashIncidentStart(ctr podContainer, crash *termination) time.Time {
 	return crash.FinishedAt
 }
 
-// countIncident records a new crash incident of an image. It restarts the soak if the image crashes repeatedly.
+// countIncident records a new crash incident of an image. It restarts the soak if the image crashes repeatedly:
+// within incidentWindow, there were at least two incidents, and more than one for every two pods.
 func (h *history) countIncident(img image, podCount int, now time.Time) {
 	h.incidentStarts[img] = append(h.incidentStarts[img], now)
 
@@ -225,9 +228,9 @@ func (h *history) countIncident(img image, podCount int, now time.Time) {
 	}
 }
 
-// checkLostPods checks whether any of a workload's ended pods is lost, as defined by pod.isLost. The verdict
-// is starting for a grace period after the latest loss. It is failing if losses have continued for a grace
-// period.
+// checkLostPods looks for lost pods among a workload's ended pods, and updates h.lastLoss. A pod is lost if it
+// should have kept running, but has ended through its own fault. The verdict is starting for a grace period
+// after the latest loss. It is failing if losses have continued for a grace period.
 func (h *history) checkLostPods(ended []*pod, now time.Time) verdict {
 	lost := slices.DeleteFunc(slices.Clone(ended), func(p *pod) bool { return !p.isLost(ended) })
 	if len(lost) == 0 {

@@ -99,7 +99,8 @@ func (w *workload) evaluateJob(now time.Time) (observations []observation) {
 // jobRole returns the role of a Job's image that has the verdict v.
 func jobRole(v verdict, isRunningForCronJob bool) catalogv1.WorkloadRole {
 	if isRunningForCronJob && !v.isFailing() {
-		// The verdict is "starting", so with the role Job, each run of the CronJob would interrupt a soak.
+		// A Job is "starting" while it runs. With the role Job, each run of the CronJob would therefore interrupt
+		// the soak of a rollout, during which the image must stay healthy.
 		return running.Present
 	}
 	return running.Job

@@ -17,9 +17,10 @@ const (
 	minReadyDuration = 10 * time.Second
 	// newPodTimeout is how long an additional pod of a healthy workload may take to become ready.
 	newPodTimeout = 10 * time.Minute
-	// statusLag is how much later than an event Kubernetes may write the condition that reports it.
+	// statusLag is how long Kubernetes may take to record an event in a condition. Two times that are closer
+	// than this may belong to the same event.
 	statusLag = 5 * time.Second
-	// replacementLag is the longest time between the end of a pod and the start of a pod that counts as its replacement.
+	// A pod counts as the replacement of another one if it starts within replacementLag of the other's end.
 	replacementLag = time.Minute
 )
 
@@ -145,7 +146,7 @@ func (p *pod) containers() (all []podContainer) {
 	}
 
 	for _, c := range p.Spec.InitContainers {
-		add(c, "OnFailure")
+		add(c, "OnFailure") // an init container is meant to end, unless it has its own restart policy
 	}
 	for _, c := range p.Spec.Containers {
 		add(c, p.Spec.RestartPolicy)
@@ -156,9 +157,9 @@ func (p *pod) containers() (all []podContainer) {
 // image returns the container's image. The name comes from the pod's spec. The digest comes from the spec,
 // too, or else from the ImageID in the status.
 //
-// The name in ImageID is ignored, since it may be any name under which the node has the image. An ImageID
-// without a name is ignored altogether, since it is the digest of the image's configuration and not of a
-// manifest.
+// ImageID has the form NAME@DIGEST. Its NAME is ignored, since it may be any name under which the node has the
+// image. An ImageID without a NAME is ignored altogether, since its digest is that of the image's configuration
+// and not of a manifest.
 func (c podContainer) image() image {
 	name, _, _ := strings.Cut(c.specImage, "@")
 	return image{name, cmp.Or(digestOf(c.specImage), digestOf(c.ImageID))}

@@ -117,7 +117,7 @@ func withRole(role catalogv1.WorkloadRole, observations []observation) []observa
 }
 
 // buildReport evaluates the objects of one round, updates the histories, and returns the report for the site.
-// The report has the result twice: by workload, and by image for retention and for older sites.
+// The report has the result twice: by workload, and by image. Retention and older sites use the list by image.
 func (t *tracker) buildReport(all *objects, now time.Time) *adminv1.ReportClusterRequest {
 	var observations []observation
 	workloads := findWorkloads(all)
@@ -144,9 +144,9 @@ func (t *tracker) buildReport(all *objects, now time.Time) *adminv1.ReportCluste
 
 // byImage returns the observations for the report by image, with their workloads and roles removed. It omits:
 //
-//   - images that only a template names;
-//   - an observation with the role running.Present, such as that of an old pod, if the same image also has a
-//     real verdict.
+//   - an observation of an image that only a template names;
+//   - an observation with the role running.Present, such as that of an old pod, if a service or a job also uses
+//     the image. Their verdicts then decide.
 func byImage(observations []observation) (out []observation) {
 	hasVerdict := map[string]bool{} // by name and by digest
 	for _, obs := range observations {

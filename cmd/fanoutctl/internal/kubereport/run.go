@@ -100,7 +100,7 @@ func (r *reporter) round(ctx context.Context) (pause time.Duration, _ error) {
 	all, err := r.read(readCtx)
 	pause = min(max(minPause, pauseFactor*time.Since(start)), maxPause)
 	if err != nil {
-		return max(pause, 2*minPause), err
+		return max(pause, 2*minPause), err // ask a failing API server less often
 	}
 
 	report := r.tracker.buildReport(all, start)

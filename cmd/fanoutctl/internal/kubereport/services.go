@@ -20,6 +20,9 @@ import (
 //
 // The current pods (w.current) are those of the workload's newest pod template. An update is Kubernetes' replacement
 // of the old pods by current ones. w.history keeps what the reporter has seen since the template last changed.
+//
+// observePod(p, n, check) returns one observation for each container of the pod p. Their verdicts come from check,
+// and n is the total.
 
 // evaluateService returns the observations of a service, and updates its history.
 //
@@ -50,11 +53,12 @@ func (w *workload) evaluateService(now time.Time) (observations []observation) {
 			return worse(serviceVerdict, w.checkDeadline(notStarted))
 		})
 	case serviceVerdict == healthy:
+		// A healthy service may have some pods that are not ready. Their images must not count as healthy.
 		observations = w.healthyObservations(readyPods)
 	}
 
-	// No image is in a better state than the service as a whole. lastLoss is when the service last lost a pod
-	// or crashed repeatedly, which restarts the soak of a rollout.
+	// No image in service is in a better state than the service as a whole. Also pass on when the service last
+	// lost a pod or crashed repeatedly (lastLoss). A rollout measures again from then how long it stays healthy.
 	for i := range observations {
 		if observations[i].role == running.Service {
 			observations[i].verdict = worse(observations[i].verdict, serviceVerdict)
@@ -220,8 +224,9 @@ func (w *workload) checkSameImages() verdict {
 	return healthy
 }
 
-// recordUnproven stores in the history what to report if the service is stopped or deleted now. Unproven
-// images remain "starting", because stopping the service must not make them look healthy.
+// recordUnproven stores in the history what to report if the service is stopped or deleted now. An image is
+// unproven if the service has not shown that it runs well. Such an image remains "starting", because stopping
+// the service must not make it look healthy.
 //
 // It stores nothing, and clears what was stored, in three cases:
 //

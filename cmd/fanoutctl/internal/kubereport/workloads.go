@@ -52,7 +52,7 @@ func findWorkloads(all *objects) (workloads []*workload) {
 	for _, c := range all.controllers {
 		add(&workload{ref: c.ref(), controller: &c, labels: c.Metadata.Labels})
 	}
-	markSuperseded(workloads)
+	markSuperseded(workloads) // It needs controllers, so it must run before the loop over the pods adds workloads.
 
 	replicaSets := map[ref]object{}
 	for _, replicaSet := range all.replicaSets {
@@ -200,8 +200,8 @@ const notCounted = 0
 // container.
 //
 // The report counts the ready and the expected pods of each image, as in "2 of 3 pods are ready". expectedPods
-// is what p adds to the second number: 1 for p itself, more if p also stands for missing pods, and 0 if p is
-// not counted. Only the first container with each image is counted.
+// is what p adds to the second number: 1 for p itself, more if p also stands for missing pods, or notCounted.
+// A pod counts once for each image, even if several of its containers have that image.
 func observePod(p *pod, expectedPods int, check func(podContainer) verdict) (observations []observation) {
 	for _, ctr := range p.containers() {
 		obs := ctr.observation(check(ctr))

@@ -114,7 +114,7 @@ func (m *Mirror) Write(dir string) error {
 		file := filepath.Join(dir, f.Path)
 		mode := fs.FileMode(0o644)
 		if strings.HasPrefix(f.Path, copiesDir) {
-			mode = 0o600
+			mode = 0o600 // the user's lines in a copy may have secrets
 		}
 
 		if err := makeDirs(filepath.Dir(file)); err != nil {
@@ -130,8 +130,8 @@ func (m *Mirror) Write(dir string) error {
 }
 
 // planWrites returns the files to write so that newFile replaces the file at location, whose content is old.
-// The result is empty if the existing file is kept. It includes a copy of the existing file if lines of the
-// user might be lost.
+// old is empty if there is no such file. The result is empty if the existing file is kept. It includes a copy of
+// the existing file if lines of the user might be lost.
 //
 // planWrites returns an error if the replacement would destroy the user's work or a login, or if the new
 // content is only a guess because a site has not answered.

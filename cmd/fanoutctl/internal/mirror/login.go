@@ -32,9 +32,9 @@ func (m *Mirror) mappedProjects() []string {
 	return slices.Compact(slices.Sorted(maps.Values(m.Projects)))
 }
 
-// checkLogin asks the site of the first source which logins the nodes need. If the nodes have a pull account,
-// checkLogin checks that account. Without an account it never fails, and only warns if one of mappedProjects
-// is "closed", that is, requires a login.
+// checkLogin asks the first site from which the nodes pull which logins they need. If the nodes have a pull
+// account, checkLogin checks that account. Without an account it never fails, and only warns if one of
+// mappedProjects is "closed", that is, requires a login.
 func (m *Mirror) checkLogin(opts Options) error {
 	site := m.Sources[0].Site
 	mapped := m.mappedProjects()

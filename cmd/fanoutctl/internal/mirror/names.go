@@ -94,11 +94,12 @@ func (m *Mirror) addName(name string) error {
 	return nil
 }
 
-// rulesFor returns the rules that translate a repository below the registry host name to the repository in the
-// source's registry. The first rule that matches applies.
+// rulesFor returns the rules that find the images of one name, such as docker.io, in the source's registry. The
+// first rule that matches applies.
 //
 // For a name of headquarters, these are simply the source's rules. For a foreign name, two steps are combined:
-// headquarters keeps the repository NAME as PROJECT/NAME, and the source's rules may rename that again.
+// headquarters keeps the repository REPO as PROJECT/REPO, and the source's rules may rename that again. For
+// example, with docker.io=hub, the source's rule "hub/** as cache/**" becomes "** as cache/**".
 func (m *Mirror) rulesFor(name string, source Source) (rules []rename.Rule) {
 	project := m.Projects[name]
 	if project == "" {

@@ -29,7 +29,8 @@ const ContainerdDir = "/etc/containerd/certs.d"
 const rancherFallbackNote = `For a mirror in registries.yaml, it then falls back to the original host only
 if that host has an entry under configs.`
 
-// runtimes maps the name of each supported runtime to the function that adds its files and sets its steps.
+// runtimes maps the name of each supported runtime to the function that adds its files. The function also sets
+// m.Steps, the text that tells the user how to put the files into effect.
 var runtimes = map[string]func(*Mirror){
 	"containerd": func(m *Mirror) {
 		m.addHostsFiles(ContainerdDir)
@@ -83,7 +84,7 @@ type prefixRule struct {
 // rules.
 //
 // A site applies its first matching rule, so its widest rule comes last. prefixRules visits and returns the
-// rules in reverse, widest first. For each rule, it calls canFollow with the rules accepted so far.
+// rules in reverse, widest first. canFollow decides on each rule, and also gets the rules accepted so far.
 func (m *Mirror) prefixRules(
 	name string, source Source, canFollow func(rule prefixRule, accepted []prefixRule) bool,
 ) (accepted []prefixRule) {
@@ -171,7 +172,7 @@ func (m *Mirror) hostsFileContent(name string) string {
 		keys := `capabilities = ["pull", "resolve"]` + "\n" + m.loginHeader()
 		for _, rule := range m.prefixRules(name, s, appliesToAll) {
 			address = s.URL + path.Join("/v2", rule.to)
-			keys += "override_path = true\n"
+			keys += "override_path = true\n" // containerd then adds no "/v2" of its own
 		}
 		if s.caPEM != "" {
 			keys += fmt.Sprintf("ca = %q\n", caFileName)
@@ -216,7 +217,7 @@ func (m *Mirror) registryTables(name string) (text string) {
 	// The table for the whole name matches repositories of any depth, so it can't follow a rule for just "*".
 	canFollow := func(rule prefixRule, _ []prefixRule) bool { return rule.wildcard == "**" || rule.from != "" }
 
-	// There is one table for the whole name, and one for each prefix that some source renames.
+	// There is one table for the whole name (the empty prefix), and one for each prefix that some source renames.
 	prefixes := []string{""}
 	rulesBySource := make([][]prefixRule, len(m.Sources))
 	for i, s := range m.Sources {

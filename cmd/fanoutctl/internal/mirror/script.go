@@ -10,6 +10,9 @@ import (
 // same rules as Mirror.Write, and use the variables that Mirror.Script defines. The script takes one optional
 // argument: a directory that is used in place of the root directory.
 //
+// Each file begins with a head of two lines: a marker, and the checksum of the rest. So "2s" and "2d" in sed
+// address the checksum, and "tail -n +3" prints the rest. The function "recorded" prints the checksum in the head.
+//
 // The text is part of the command's output, including its comments.
 const scriptFunctions = `set -eu
 umask 022

@@ -30,7 +30,7 @@ type Setup struct {
 	Account string `yaml:"account,omitempty"`
 	// Registries are the registries of Group.
 	Registries []Registry `yaml:"registries"`
-	// Files are the paths of the other files.
+	// Files are the paths of the runtime's files on the node.
 	Files []string `yaml:"files"`
 }
 
