@@ -167,7 +167,7 @@ func (d *Delta) computeDiff(ctx context.Context, baseTar, targetTar File, opts O
 	}
 
 	// Compare the tars as they are, without levels.
-	if err := d.tryDiff(ctx, baseTar, targetTar, nil, plainRebuildTime, opts); err != nil {
+	if err := d.tryDiff(ctx, baseTar, targetTar, nil /* levels */, plainRebuildTime, opts); err != nil {
 		return err
 	}
 

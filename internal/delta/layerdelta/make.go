@@ -122,7 +122,7 @@ func UnpackAndMake(ctx context.Context, unpack Unpacker, open Opener, opts Optio
 
 	// In version 1, the filter has written the finished difference, so store it in the delta.
 	d.Make += diffTime(d.Tar, d.filterOutput.Size())
-	d.setDiffIfSmaller(nil, d.filterOutput, d.Rebuild)
+	d.setDiffIfSmaller(nil /* levels */, d.filterOutput, d.Rebuild)
 	return d.Delta, nil
 }
 

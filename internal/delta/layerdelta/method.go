@@ -185,7 +185,10 @@ func join(ctx context.Context, method byte, tar, recipe io.Reader, blob io.Write
 func withGuide(
 	ctx context.Context, encoder recompress.Encoder, tar io.Reader, use func(context.Context, io.Reader) error,
 ) error {
-	compress := func(ctx context.Context, w io.Writer) error { return recompress.Compress(ctx, encoder, tar, w, 1) }
+	const workers = 1
+	compress := func(ctx context.Context, w io.Writer) error {
+		return recompress.Compress(ctx, encoder, tar, w, workers)
+	}
 	consume := func(ctx context.Context, guide io.Reader) error {
 		if err := use(ctx, guide); err != nil {
 			return err

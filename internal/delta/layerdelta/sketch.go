@@ -61,7 +61,7 @@ func SketchOf(ctx context.Context, open Opener) (Sketch, error) {
 	hasher := newSketcher()
 	err := withTar(open, func(tar io.Reader) error {
 		return readAhead(ctx, io.LimitReader(tar, sketchedBytes), func(tar io.Reader) error {
-			return hasher.read(ctx, tar, 0)
+			return hasher.read(ctx, tar, 0 /* level */)
 		})
 	})
 	if err != nil {

@@ -64,19 +64,20 @@ func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int
 				searchEnd -= maxStreamHeader
 			}
 
-			// Each round finds the next header in the buffer, and then the end of its stream.
-			i := int64(0)
-			for ; i < int64(searchEnd); i++ {
-				skipped, headerLen := nextStream(buf[i:n], searchEnd-int(i))
-				i += int64(skipped)
+			// Each round finds the next header in the buffer, and then the end of its stream. buf begins at the
+			// offset "at" of the file.
+			bufPos := int64(0)
+			for ; bufPos < int64(searchEnd); bufPos++ {
+				skipped, headerLen := nextStream(buf[bufPos:n], searchEnd-int(bufPos))
+				bufPos += int64(skipped)
 				if headerLen == 0 {
 					break
 				}
 
 				// Use the sizes that a zip file declares. If there are none, or they exceed the budget, unpack
 				// the stream to measure it.
-				rest := span{at + i + headerLen, end - at - i - headerLen}
-				s, valid := declaredStream(buf[i:n], headerLen, rest)
+				rest := span{at + bufPos + headerLen, end - at - bufPos - headerLen}
+				s, valid := declaredStream(buf[bufPos:n], headerLen, rest)
 				if !valid || s.textSize > budget {
 					s, valid = in.measure(ctx, rest, budget)
 				}
@@ -90,13 +91,13 @@ func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int
 				}
 
 				// Continue after the stream, which may end beyond the buffer. The -1 makes up for the loop's
-				// i++.
-				i += headerLen + s.size - 1
+				// increment.
+				bufPos += headerLen + s.size - 1
 				if s.size >= minStreamSize {
 					found = append(found, s)
 				}
 			}
-			at += i
+			at += bufPos
 		}
 	}
 	return found

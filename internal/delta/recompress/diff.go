@@ -86,7 +86,7 @@ func (d *differ) add(blob, prediction []byte, isLast bool) error {
 
 	// Each round passes a run of equal bits, and then the difference that ends it.
 	for d.cost <= limit {
-		n := d.countEqual(0, 0, d.blob.len())
+		n := d.countEqual(0 /* blobBit */, 0 /* predictionBit */, d.blob.len())
 		d.equalBits += uint64(n)
 		d.blob.pos += n
 		d.prediction.pos += n
@@ -108,7 +108,7 @@ func (d *differ) add(blob, prediction []byte, isLast bool) error {
 	if isLast {
 		// The equal bits at the end need an edit that only copies.
 		if d.equalBits > 0 {
-			d.appendEdit(0, 0)
+			d.appendEdit(0 /* insert */, 0 /* skip */)
 		}
 		d.recipe = append(d.recipe, 0, 0, 0) // the end mark
 		d.recipe = binary.LittleEndian.AppendUint32(d.recipe, d.crc)
@@ -116,12 +116,12 @@ func (d *differ) add(blob, prediction []byte, isLast bool) error {
 	return nil
 }
 
-// countEqual returns the length of the run of equal bits that starts at bit i of the blob and bit j of the
-// prediction, up to limit.
-func (d *differ) countEqual(i, j, limit int) int {
-	limit = min(limit, d.blob.len()-i, d.prediction.len()-j)
+// countEqual returns the length of the run of equal bits that starts at the given unread bits of the blob
+// and of the prediction, up to limit.
+func (d *differ) countEqual(blobBit, predictionBit, limit int) int {
+	limit = min(limit, d.blob.len()-blobBit, d.prediction.len()-predictionBit)
 	for n := 0; n < limit; n += peekBits {
-		if x := d.blob.peek(i+n) ^ d.prediction.peek(j+n); x != 0 {
+		if x := d.blob.peek(blobBit+n) ^ d.prediction.peek(predictionBit+n); x != 0 {
 			return min(limit, n+bits.TrailingZeros64(x))
 		}
 	}

@@ -127,11 +127,11 @@ func (e Encoder) newChunkCompressor() func(chunk) (chunk, error) {
 	encoderSpec := e.spec()
 	isGzip := encoderSpec.library != klauspostZstd
 	var out bytes.Buffer
-	w, err := encoderSpec.newWriter(&out)
+	w, createErr := encoderSpec.newWriter(&out)
 
 	return func(c chunk) (chunk, error) {
-		if err != nil {
-			return c, err
+		if createErr != nil {
+			return c, createErr
 		}
 
 		out.Reset()

@@ -129,7 +129,7 @@ func editShare(head, output []byte, isComplete bool) (share float64, known bool)
 
 	var d differ
 	// The differ fails only if too much differs. The whole blob then counts as wrong.
-	if d.add(head, output, true) != nil {
+	if d.add(head, output, true /* isLast */) != nil {
 		return 1, true
 	}
 	return float64(d.cost) / float64(len(head)), true

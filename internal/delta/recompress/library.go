@@ -79,7 +79,7 @@ func vectorSum(library Set, text []byte) string {
 			longSize = len(text)
 		}
 		for _, n := range []int{longSize, 3000} {
-			out, err := Encoder{byte(id)}.predict(text[:n], true)
+			out, err := Encoder{byte(id)}.predict(text[:n], true /* isComplete */)
 			if err != nil {
 				return err.Error()
 			}

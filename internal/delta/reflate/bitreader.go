@@ -99,7 +99,7 @@ var repeatSpans = [3]symbolSpan{{3, 2}, {3, 3}, {11, 7}}
 
 // readDynamicHeader reads the header of a dynamic block, from after the block type, and stores the code
 // lengths in lengths. It reports whether the header is valid.
-func (r *bitReader) readDynamicHeader(lengths *codeLengths) bool {
+func (r *bitReader) readDynamicHeader(lengths *codeLengths) (valid bool) {
 	litCount := r.take(5) + minLitCount
 	distCount := r.take(5) + minDistCount
 	headerCount := r.take(4) + minHeaderCount
@@ -175,7 +175,7 @@ type huffmanDecoder struct {
 
 // init builds the tables from the code length of each symbol. It reports whether the lengths form a valid
 // code.
-func (d *huffmanDecoder) init(lengths []uint8) bool {
+func (d *huffmanDecoder) init(lengths []uint8) (valid bool) {
 	var codes [litSymbols]uint16
 	if !assignCodes(lengths, codes[:]) {
 		return false

@@ -27,6 +27,9 @@ const (
 	unlimitedTolerance = 0    // the pass never gives up
 )
 
+// ignored is the argument of a "code" method when decoding. The method reads the value from the body instead.
+const ignored = 0
+
 // A codec encodes a segment of a blob to its body in the recipe, or decodes the body again. It keeps no state
 // from one segment to the next.
 //
@@ -175,7 +178,7 @@ func (c *codec) encodeWith(s *segment, model, tolerance int) error {
 func (c *codec) decode(s *segment) error {
 	c.coder = newDecodingCoder(s.body[4:])
 	// When decoding, beginPass reads the model and the number of items from the body.
-	itemCount, err := c.beginPass(s, 0, 0)
+	itemCount, err := c.beginPass(s, ignored, ignored)
 	s.out = bitWriter{buf: s.out.buf[:0], accBits: uint(s.bitPhase)}
 
 	for i := 0; i < itemCount && err == nil; i++ {
@@ -366,7 +369,7 @@ func (c *codec) encodeHeader(it *item, counts *histogram) {
 	for _, style := range []int{c.lastStyle, otherStyle} {
 		w := bitWriter{buf: make([]byte, 0, maxOverrun)}
 		predictHeader(style, *counts, &w)
-		w.align(0)
+		w.align(0 /* pad */)
 		if bytes.Equal(w.buf, it.raw) {
 			c.lastStyle = c.codeSymbol(c.odds.style[:], style)
 			return
@@ -379,15 +382,15 @@ func (c *codec) encodeHeader(it *item, counts *histogram) {
 
 // decodeHeader is the inverse of encodeHeader. It writes the header to w, and stores its code lengths in
 // lengths. It reports whether the header is valid.
-func (c *codec) decodeHeader(counts *histogram, lengths *codeLengths, w *bitWriter) bool {
-	style := c.codeSymbol(c.odds.style[:], 0)
+func (c *codec) decodeHeader(counts *histogram, lengths *codeLengths, w *bitWriter) (valid bool) {
+	style := c.codeSymbol(c.odds.style[:], ignored)
 	if style < rawStyle {
 		*lengths = predictHeader(style, *counts, w)
 		return true
 	}
 
 	r := bitReader{buf: make([]byte, maxOverrun+8)}
-	raw := c.codeBytes(nil, c.odds.rawBytes[:1], maxOverrun)
+	raw := c.codeBytes(nil /* ignored */, c.odds.rawBytes[:1], maxOverrun)
 	r.end = copy(r.buf, raw)
 	if style != rawStyle || !r.readDynamicHeader(lengths) {
 		return false

@@ -134,7 +134,7 @@ func (h *histogram) count(tokens []token) {
 // length are consecutive numbers in the order of their symbols, and follow those of the shorter lengths. The
 // codes are stored with their bits reversed, which is the order of writing. It reports whether there are
 // enough codes for these lengths.
-func assignCodes(lengths []uint8, codes []uint16) bool {
+func assignCodes(lengths []uint8, codes []uint16) (valid bool) {
 	// For each length, count is the number of its codes, and next is its next free code.
 	var count, next [17]int
 	for _, n := range lengths {
@@ -194,7 +194,7 @@ func (w *bitWriter) copyBits(b []byte, n int) {
 
 // writeTokens writes tokens with the codes of the given lengths, and then the end of the block if endsBlock is
 // set. It reports whether the lengths form valid codes.
-func (w *bitWriter) writeTokens(tokens []token, lengths *codeLengths, endsBlock bool) bool {
+func (w *bitWriter) writeTokens(tokens []token, lengths *codeLengths, endsBlock bool) (valid bool) {
 	var codes [len(lengths)]uint16
 	if !assignCodes(lengths[:litSymbols], codes[:]) || !assignCodes(lengths[litSymbols:], codes[litSymbols:]) {
 		return false
