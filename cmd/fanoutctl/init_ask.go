@@ -122,7 +122,8 @@ func (a *app) discoverRegistry(ctx context.Context, s *firstSite) error {
 			// The registry's certificate is not trusted, so ask for its CA.
 			a.addNote(s, probe.Text)
 			reg.CAFile, err = a.askQuestion(ctx,
-				"File with the certificate of that authority, or Enter to add it later", "" /* defaultAnswer */, validateOptionalFile)
+				"File with the certificate of that authority, or Enter to add it later",
+				"" /* defaultAnswer */, validateOptionalFile)
 			if err != nil {
 				return err
 			}

@@ -268,19 +268,20 @@ func (e *fluxEvaluator) excuseOldFailure(v verdict, appliedAt time.Time) verdict
 func (e *fluxEvaluator) ownVerdict(a *applier) (_ verdict, appliedAt time.Time) {
 	ready := a.Status.Conditions.get("Ready")
 	readyText := joinReason(a.ref().String(), joinReason(ready.Reason, ready.Message))
+	var notKnownApplied time.Time
 
 	if e.isBehind(a) {
 		if a.Spec.Suspend {
-			return starting("%s is suspended", a.ref()), time.Time{}
+			return starting("%s is suspended", a.ref()), notKnownApplied
 		}
 		if ready.isFalse() {
-			return starting("not applied yet by %s", readyText), time.Time{}
+			return starting("not applied yet by %s", readyText), notKnownApplied
 		}
-		return starting("not applied yet by %s", a.ref()), time.Time{}
+		return starting("not applied yet by %s", a.ref()), notKnownApplied
 	}
 
 	if ready.isFalse() && a.failsRevision(ready.Reason) {
-		return failing(ready.LastTransitionTime, "%s", readyText), time.Time{}
+		return failing(ready.LastTransitionTime, "%s", readyText), notKnownApplied
 	}
 
 	countsAsReady := ready.isTrue() || a.isReapplying(e.now)
@@ -295,7 +296,7 @@ func (e *fluxEvaluator) ownVerdict(a *applier) (_ verdict, appliedAt time.Time) 
 	if isCheckingHealth {
 		return starting("%s runs its health checks", a.ref()), healthCheck.LastTransitionTime
 	}
-	return starting("%s", readyText), time.Time{}
+	return starting("%s", readyText), notKnownApplied
 }
 
 // isBehind reports whether the applier has yet to try the newest artifact, or the newest version of its spec.

@@ -33,9 +33,10 @@ func isResultCurrent(result verdict, age time.Duration) bool {
 
 // jobResult returns the verdict of a Job, and the time at which the Job ended. The time is zero if it has not
 // ended.
-func (c *controller) jobResult() (verdict, time.Time) {
+func (c *controller) jobResult() (_ verdict, endedAt time.Time) {
 	if failed := c.Status.Conditions.get("Failed"); failed.isTrue() {
-		return failing(time.Time{}, "%s has failed: %s", c.ref(), failed.Reason), failed.LastTransitionTime
+		var unknownStart time.Time
+		return failing(unknownStart, "%s has failed: %s", c.ref(), failed.Reason), failed.LastTransitionTime
 	}
 	if complete := c.Status.Conditions.get("Complete"); complete.isTrue() {
 		return healthy, complete.LastTransitionTime

@@ -125,7 +125,8 @@ func (w *workload) checkContainer(ctr podContainer, readiness verdict, now time.
 	if ctr.State.Running != nil {
 		started = ctr.State.Running.StartedAt
 	}
-	return worse(ctr.checkLostReadiness(now, 2*w.history.grace), w.checkDeadline(started))
+	maxUnreadyTime := 2 * w.history.grace
+	return worse(ctr.checkLostReadiness(now, maxUnreadyTime), w.checkDeadline(started))
 }
 
 // checkDeadline returns a failing verdict if the workload is a Deployment that has exceeded its progress
@@ -143,7 +144,8 @@ func (w *workload) checkDeadline(containerStarted time.Time) verdict {
 	}
 
 	detail := c.Status.Conditions.get("ReplicaFailure").Message
-	return failing(time.Time{}, "%s: %s", w.ref, joinReason(progress.Reason, detail))
+	var unknownStart time.Time
+	return failing(unknownStart, "%s: %s", w.ref, joinReason(progress.Reason, detail))
 }
 
 // evaluateReadiness returns the current pods that are ready, and a verdict that is healthy if enough pods are

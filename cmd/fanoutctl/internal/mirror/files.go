@@ -137,9 +137,9 @@ func (m *Mirror) Write(dir string) error {
 // content is only a guess because a site has not answered.
 func (m *Mirror) planWrites(location, old string, newFile File) ([]File, error) {
 	recordedSum, isEdited := recordedChecksum(old)
+	hasSameBody := old == newFile.Content || old == header+newFile.body // with or without a checksum
 	switch {
-	case old == "", old == newFile.Content, old == header+newFile.body:
-		// There is no file yet, or it has the same body, with or without a checksum.
+	case old == "", hasSameBody:
 		return []File{newFile}, nil
 	case !strings.HasPrefix(old, header):
 		// "fanoutctl mirror" has not written this file.
