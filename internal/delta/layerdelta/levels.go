@@ -68,9 +68,9 @@ func (s *side) findStreams(ctx context.Context) {
 	s.streams = findStreams(ctx, s.File, s.spans, s.maxTextSize)
 }
 
-// verifyStreams unpacks the streams, and sets s.sketch from their text. It removes each stream that is
+// verifyAndSketchStreams unpacks the streams, and sets s.sketch from their text. It removes each stream that is
 // invalid, or does not have the sizes that its zip file declares.
-func (s *side) verifyStreams(ctx context.Context) {
+func (s *side) verifyAndSketchStreams(ctx context.Context) {
 	in := newInflater(s.File)
 	textSketcher := newSketcher()
 	s.streams = slices.DeleteFunc(s.streams, func(expected stream) bool {
@@ -198,7 +198,7 @@ func (d *Delta) findChangedStreams(ctx context.Context, base, target *side) (pac
 		return 0
 	}
 
-	runTogether(ctx, base.verifyStreams, target.verifyStreams)
+	runTogether(ctx, base.verifyAndSketchStreams, target.verifyAndSketchStreams)
 	packed, _ = totalSizes(target.streams)
 	return packed
 }

@@ -167,8 +167,8 @@ func FuzzStreams(f *testing.F) {
 		old, next := newSide(&memory{file}), newSide(&memory{file})
 		old.findStreams(t.Context())
 		next.findStreams(t.Context())
-		old.verifyStreams(t.Context())
-		next.verifyStreams(t.Context())
+		old.verifyAndSketchStreams(t.Context())
+		next.verifyAndSketchStreams(t.Context())
 		var parts files
 		if err := unpackLevel(t.Context(), old, next, &parts, options()); errors.Is(err, reflate.ErrDeclined) {
 			return

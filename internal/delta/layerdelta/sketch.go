@@ -122,7 +122,7 @@ func (s *sketcher) read(ctx context.Context, text io.Reader, level int) error {
 		n := len(buf)
 		headerLen := int64(0)
 		if n == 0 {
-			return source.unlessEOF() // the text has ended, or can't be read
+			return source.errUnlessEOF() // the text has ended, or can't be read
 		}
 		if err == nil {
 			// More bytes follow. Leave the last ones for the next round, since a header in them may be incomplete.
@@ -131,7 +131,7 @@ func (s *sketcher) read(ctx context.Context, text io.Reader, level int) error {
 
 		// Hash the bytes up to the next header, and skip the header.
 		if level < maxLevels {
-			n, headerLen = nextStream(buf, n)
+			n, headerLen = nextStreamHeader(buf, n)
 		}
 		_, _ = s.Write(buf[:n])
 		_, _ = in.Discard(n + int(headerLen))
@@ -166,8 +166,8 @@ func (f *stickyErrorReader) Read(p []byte) (n int, _ error) {
 	return n, f.err
 }
 
-// unlessEOF returns the error of src, or nil if that is io.EOF.
-func (f *stickyErrorReader) unlessEOF() error {
+// errUnlessEOF returns the error of src, or nil if that is io.EOF.
+func (f *stickyErrorReader) errUnlessEOF() error {
 	if f.err == io.EOF {
 		return nil
 	}

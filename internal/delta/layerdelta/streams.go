@@ -68,7 +68,7 @@ func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int
 			// offset "at" of the file.
 			bufPos := int64(0)
 			for ; bufPos < int64(searchEnd); bufPos++ {
-				skipped, headerLen := nextStream(buf[bufPos:n], searchEnd-int(bufPos))
+				skipped, headerLen := nextStreamHeader(buf[bufPos:n], searchEnd-int(bufPos))
 				bufPos += int64(skipped)
 				if headerLen == 0 {
 					break
@@ -103,9 +103,9 @@ func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int
 	return found
 }
 
-// nextStream returns the position and the length of the first stream header that begins in b[:end]. If there
+// nextStreamHeader returns the position and the length of the first stream header that begins in b[:end]. If there
 // is none, it returns end and 0.
-func nextStream(b []byte, end int) (at int, headerLen int64) {
+func nextStreamHeader(b []byte, end int) (at int, headerLen int64) {
 	for at, c := range b[:end] {
 		// These are the first bytes of a zip entry, of gzip and of zlib.
 		if c == 'P' || c == 0x1f || c == 0x78 {

@@ -97,7 +97,7 @@ func (d *differ) add(blob, prediction []byte, isLast bool) error {
 		if needsMoreInput || isDone {
 			break
 		}
-		insert, skip := d.resync()
+		insert, skip := d.findDifferenceEnd()
 		d.cost += int64(d.appendEdit(insert, skip))
 	}
 
@@ -128,13 +128,13 @@ func (d *differ) countEqual(blobBit, predictionBit, limit int) int {
 	return limit
 }
 
-// resync finds the end of the difference at the front of both queues. The two agree again after insert bits of
+// findDifferenceEnd finds the end of the difference at the front of both queues. The two agree again after insert bits of
 // the blob and skip bits of the prediction. If it finds no such place, it returns a range to replace as a
 // whole.
 //
 // It searches short ranges first, because most differences are short, and because a distant match in
 // repetitive data is often the wrong one.
-func (d *differ) resync() (insert, skip int) {
+func (d *differ) findDifferenceEnd() (insert, skip int) {
 	// The range grows by a factor of 8 in each of four rounds.
 	for searchRange := lookahead >> 9; searchRange <= lookahead; searchRange <<= 3 {
 		insert = min(searchRange, d.blob.len())

@@ -82,9 +82,9 @@ type progress struct {
 	lastStyle int
 }
 
-// poll returns an error if the pass must end: because the recipe is invalid or would be too large, or because
+// checkPass returns an error if the pass must end: because the recipe is invalid or would be too large, or because
 // checkStop fails.
-func (c *codec) poll() error {
+func (c *codec) checkPass() error {
 	switch {
 	case c.err != nil:
 		return c.err
@@ -166,7 +166,7 @@ func (c *codec) encodeWith(s *segment, model, tolerance int) error {
 		err = c.codeItem(s, &it, tokens)
 	}
 	if err == nil {
-		err = c.poll()
+		err = c.checkPass()
 	}
 
 	s.body = c.finish()
@@ -219,7 +219,7 @@ func (c *codec) beginPass(s *segment, model, itemCount int) (int, error) {
 
 // codeItem codes an item with its tokens. When decoding, it also writes the item's bits to s.out.
 func (c *codec) codeItem(s *segment, it *item, tokens []token) error {
-	if err := c.poll(); err != nil {
+	if err := c.checkPass(); err != nil {
 		return err
 	}
 

@@ -83,7 +83,7 @@ func (c *codec) codeTokens(tokens []token, end int) ([]token, error) {
 			if c.decoding {
 				tokens = reserve(tokens, pollEvery, maxTokens+pollEvery)
 			}
-			if err := c.poll(); err != nil {
+			if err := c.checkPass(); err != nil {
 				return nil, err
 			}
 		}
