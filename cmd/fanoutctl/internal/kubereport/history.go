@@ -82,9 +82,9 @@ type incident struct {
 	lastSeen time.Time
 }
 
-// historyOf returns the history of a workload, and records that the workload exists in the round at now. It starts
+// touchHistory returns the history of a workload, and records that the workload exists in the round at now. It starts
 // a new history if the workload is new or its template has changed.
-func (t *tracker) historyOf(w *workload, now time.Time) *history {
+func (t *tracker) touchHistory(w *workload, now time.Time) *history {
 	h := t.histories[w.ref]
 	templateID := w.templateID()
 	templateChanged := h != nil && templateID != "" && templateID != h.templateID

@@ -131,7 +131,7 @@ func evaluateEndedPod(p *pod, now time.Time) (observations []observation) {
 	for _, ctr := range p.containers() {
 		end := ctr.State.Terminated
 		wasStopped := p.wasDisrupted() || p.isDeleted()
-		if end == nil || wasStopped || ctr.endedWithNode(end) {
+		if end == nil || wasStopped || ctr.hasEndedWithNode(end) {
 			continue
 		}
 

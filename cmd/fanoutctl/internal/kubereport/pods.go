@@ -188,15 +188,15 @@ func (c podContainer) lastCrash(now time.Time) *termination {
 		return nil
 	}
 
-	if c.endedWithNode(end) || c.endedAsDesigned(end) {
+	if c.hasEndedWithNode(end) || c.hasEndedAsDesigned(end) {
 		return nil
 	}
 	return end
 }
 
-// endedAsDesigned reports whether a termination is a regular end of the container. The exit code must be 0. In
+// hasEndedAsDesigned reports whether a termination is a regular end of the container. The exit code must be 0. In
 // addition, the container must be meant to end, or be a worker that exits after it has worked for some time.
-func (c podContainer) endedAsDesigned(end *termination) bool {
+func (c podContainer) hasEndedAsDesigned(end *termination) bool {
 	if end.ExitCode != 0 {
 		return false
 	}
@@ -215,9 +215,9 @@ func (t *termination) duration() time.Duration {
 	return t.FinishedAt.Sub(t.StartedAt)
 }
 
-// endedWithNode reports whether the container ended because its node went down. That is assumed if the runtime
+// hasEndedWithNode reports whether the container ended because its node went down. That is assumed if the runtime
 // has lost track of the container, or if the pod's sandbox is newer than the termination.
-func (c podContainer) endedWithNode(end *termination) bool {
+func (c podContainer) hasEndedWithNode(end *termination) bool {
 	runtimeLostTrack := end.Reason == "Unknown" || end.Reason == "ContainerStatusUnknown"
 	return runtimeLostTrack || c.pod.sandboxChangedAt().Sub(end.FinishedAt) > statusLag
 }

@@ -122,7 +122,7 @@ func (t *tracker) buildReport(all *objects, now time.Time) *adminv1.ReportCluste
 	var observations []observation
 	workloads := findWorkloads(all)
 	for _, w := range workloads {
-		w.history = t.historyOf(w, now)
+		w.history = t.touchHistory(w, now)
 		w.observations = w.evaluate(now)
 		for i := range w.observations {
 			w.observations[i].workload = w.ref
