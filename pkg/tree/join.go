@@ -25,6 +25,9 @@ import (
 // To choose between them, the agent asks the other members for their identities. An identity has the member's
 // incarnation (the random ID of its data directory), whether it has a log, and the address of its leader. Messages
 // and their fields call the leader "root".
+//
+// joinGroup is the loop, and foundOrJoin is one attempt. While the group has a leader, the loop calls
+// checkOtherGroup instead, which looks for a second group with the same path.
 
 // joinGroup makes this agent a member of its group, and keeps it one until ctx ends. While there is no leader,
 // or this server is not in the group, it founds the group, waits for the founder, or asks to join.
@@ -77,6 +80,7 @@ func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 		case time.Since(lastLeaderAt) < maxElectionWait && n.mayGetLeaderByElection(r):
 			n.setWaiting(electingReason)
 		default:
+			// The error says what this member waits for, even after an accepted request to join.
 			if err := n.foundOrJoin(ctx, r); err != nil && ctx.Err() == nil {
 				n.noteJoinFailure(err)
 			}
@@ -195,6 +199,7 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 		// The leader's site is not known here, so none is required.
 		_, err := n.callRaftListener(ctx, leaderAddr, "", hello)
 		if err == nil {
+			// This is no failure. The text becomes the reason for waiting, until the leader has added this member.
 			return errors.New("asked the root to join the group")
 		}
 		joinErrs = append(joinErrs, fmt.Errorf("asking the root at %s to join the group: %w", leaderAddr, err))
@@ -209,6 +214,7 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 // checkNoMemberMissing returns an error if some member has not answered. That member may have a log, so the
 // group must not be founded. askErr is the error of askMembers.
 func (n *Node) checkNoMemberMissing(answers map[string]*treev1.IdentifyResponse, askErr error) error {
+	// This member remembers other voters, so the group has existed before.
 	if len(n.formerVoters()) > 0 {
 		return errors.Join(errors.New("this member has lost its raft log, and no member that answers has one: start "+
 			"the others, or create the group again"), askErr)
@@ -253,8 +259,8 @@ func anyHasLog(answers map[string]*treev1.IdentifyResponse) bool {
 	return false
 }
 
-// missingLaterMembers returns the remembered members that the configuration does not list, and that have not
-// answered. They have joined later, and may have the group's log.
+// missingLaterMembers returns the members that have joined after the founding and have not answered. They may
+// have the group's log. The file of known addresses has these members, but the configuration does not.
 func (n *Node) missingLaterMembers(answers map[string]*treev1.IdentifyResponse) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(n.known.Members())), func(site string) bool {
 		return answers[site] != nil || n.cfg.Members[site] != ""
@@ -294,8 +300,8 @@ func (n *Node) noteMembers(answers map[string]*treev1.IdentifyResponse) {
 }
 
 // memberRaftAddresses returns the raft addresses of the other members, by site. It combines several sources,
-// of which a later one wins: the remembered addresses, the catalog, the configuration, and the addresses at
-// which raft's servers were found.
+// of which a later one wins: the two lists of members on disk, the catalog, the configuration, and the
+// addresses at which raft's servers were found.
 func (n *Node) memberRaftAddresses() map[string]string {
 	out := map[string]string{}
 	maps.Copy(out, n.known.Members())

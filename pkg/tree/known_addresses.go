@@ -33,8 +33,8 @@ func openKnownAddresses(cfg *Config) *known.Book {
 	})
 }
 
-// Above returns the configured and the learned addresses of the groups above. While the group is attached, it
-// also has the addresses that are in use. It also works while the group has no leader.
+// Above returns the configured and the learned addresses of the groups above. While the group is attached, the
+// result also has the addresses that are in use. Above does not need a leader.
 func (n *Node) Above() known.Above {
 	above := n.known.Above()
 	if roster := n.currentRoster(); roster.GetParent() != "" {
@@ -61,7 +61,7 @@ func (n *Node) saveKnownAddresses(ctx context.Context) {
 			retry = time.After(n.cfg.Timeouts.Backoff)
 		}
 		select {
-		case <-ctx.Done():
+		case <-ctx.Done(): // save once more before the loop ends
 		case <-n.known.Changed():
 		case <-retry:
 		}
@@ -93,7 +93,7 @@ func (l *leadership) parentMembers() *treev1.Parents {
 	}
 }
 
-// learnFromParent stores the addresses that the group to which this leader is attached has reported. role is
+// learnFromParent stores the addresses that a group above has reported on this leader's stream. role says
 // whether that group is the parent or a fallback parent. The parent also reports its own parent, which is this
 // group's fallback parent.
 func (n *Node) learnFromParent(role known.Role, reported *treev1.Parents) {

@@ -47,7 +47,8 @@ type leadership struct {
 
 	// proposals has the changes that wait to be written to the raft log.
 	proposals chan *proposal
-	// confirmations has the calls that wait for a proof that this member is still the leader.
+	// confirmations has the calls that wait for a proof that this member is still the leader. Each call sends the
+	// channel on which it expects the result.
 	confirmations chan chan error
 
 	// table has the latest health reports of this group and of all groups below it.
@@ -66,8 +67,8 @@ type leadership struct {
 	activeRestores atomic.Int32
 	// restoreLock is held while a catalog is restored, or a restore is finished.
 	restoreLock wait.Lock
-	// remindLock is held while a restored headquarters repeats the revocations of certificates that a child
-	// has returned in a Remind call.
+	// remindLock is held while a restored headquarters repeats lost revocations of certificates. A child returns
+	// them in a Remind call.
 	remindLock wait.Lock
 
 	// wake triggers a round of reconcile, the loop that brings the catalog and the roster up to date.
@@ -78,8 +79,8 @@ type leadership struct {
 	// membersLock is held while the set of members is checked and changed. It is a channel, so that a wait for
 	// it can be cancelled.
 	membersLock chan struct{}
-	// demandLock is held while admitChild decides whether there is room for a child's demand, the repositories
-	// that the child and the groups below it subscribe to.
+	// demandLock is held while admitChild decides whether there is room for a child's demand. The demand has the
+	// repositories that the child and the groups below it subscribe to.
 	demandLock chan struct{}
 
 	// Only the goroutine of reconcile uses the next four fields.
@@ -126,6 +127,7 @@ func (n *Node) leadWhenElected(ctx context.Context, r *raft.Raft) {
 	}
 	defer endTerm()
 
+	// rosterChanged also notifies when the disk stalls or recovers.
 	changed, stop := n.rosterChanged.Watch()
 	defer stop()
 
@@ -251,7 +253,7 @@ func (l *leadership) run() {
 }
 
 // awaitBarrier waits until everything that earlier terms have committed is applied here. It returns false if
-// the term ends first, or if the fsm is broken.
+// the term ends first, or if the state machine has failed to apply a command.
 func (l *leadership) awaitBarrier() bool {
 	for l.ctx.Err() == nil {
 		err := l.raft.Barrier(l.node.cfg.Timeouts.Call).Error()

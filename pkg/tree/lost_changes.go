@@ -107,7 +107,7 @@ func (a *attachClient) remind(stream *liveStream, conn grpc.ClientConnInterface,
 	}
 
 	// If the parent's catalog has changed, the earlier responses and the messages that are waiting on the
-	// stream are out of date.
+	// stream are out of date. errAttachAgain is no failure: it makes the caller open a new stream at once.
 	if changed && !welcome.GetRecovering() {
 		return errAttachAgain
 	}
@@ -133,7 +133,7 @@ func (n *Node) remindRequests(welcome *treev1.Welcome) (requests []*treev1.Remin
 	related := haveCommonHistory && own.Epoch != offered.Epoch
 	isRival := related && ancestorOf(offered.Ancestors, own.Epoch) == nil
 
-	// The records of a rival are returned only while the restore is not finished.
+	// If this group has a rival's epoch, it returns its records only while the parent's restore is not finished.
 	var records []*catalogv1.Record
 	acceptsRecords := !isRival || welcome.GetRecovering()
 	if related && acceptsRecords {
@@ -265,7 +265,8 @@ func (s *service) Remind(ctx context.Context, req *treev1.RemindRequest) (*treev
 		return nil, toStatus(err)
 	}
 
-	// While a restore is being written, its saved revocations would replace the newer ones from the child.
+	// While a restore is being written, its saved revocations would replace the newer ones from the child. So
+	// make the child attach again, and repeat the call then.
 	if l.activeRestores.Load() > 0 {
 		return nil, toStatus(errAttachAgain)
 	}
@@ -308,7 +309,8 @@ func (s *service) Remind(ctx context.Context, req *treev1.RemindRequest) (*treev
 		return nil, toStatus(err)
 	}
 
-	// Only headquarters reports its version. Another parent may still have the table of the old epoch.
+	// Only headquarters reports the version of its access table. Another parent may still have the table of the
+	// old epoch.
 	if n.cfg.isHeadquarters() {
 		call.resp.AccessVersion = n.Catalog().Access().GetVersion()
 	}
@@ -399,6 +401,7 @@ func (r *remindCall) holdRepositories(ctx context.Context) error {
 		return nil
 	}
 
+	// Records that could not be verified count too, because at worst pushes wait for a person.
 	return r.leader.changeRecovery(ctx, leaderActor, func(state *catalogv1.Recovery) {
 		for _, rec := range r.req.GetRecords() {
 			if catalog.RefOf(rec).Validate() != nil {
@@ -449,7 +452,8 @@ func (r *remindCall) repeatDecision(ctx context.Context, what, actor string, cha
 	case err != nil:
 		return err
 	case errors.Is(results[0].Err, catalog.ErrConflict):
-		// Another child has returned the same change at the same time.
+		// Another child has returned the same change at the same time. Make this child attach again, so that its
+		// changes are compared with the new catalog.
 		return errAttachAgain
 	case results[0].Err != nil:
 		r.logSkipped(what, results[0].Err)

@@ -50,7 +50,7 @@ func (n *Node) AddMember(ctx context.Context, actor, site, addr string) (*catalo
 	snap := n.Catalog()
 	existing, err := leader.checkAddition(snap, servers, site, addr)
 	if existing != nil || err != nil {
-		return existing, err
+		return existing, err // if the site is a member already, the call succeeds without a change
 	}
 
 	m := &catalogv1.Member{Site: site, RaftAddress: addr}
@@ -223,6 +223,7 @@ func (l *leadership) checkRemoval(ctx context.Context, servers []raft.Server, si
 // removeServers removes all servers of a site from raft's configuration, and ends the site's stream to this
 // leader.
 func (l *leadership) removeServers(site string) error {
+	// Each removal changes the configuration, and raft accepts the next one only with the new index.
 	for {
 		future := l.raft.GetConfiguration()
 		if err := future.Error(); err != nil {

@@ -130,8 +130,8 @@ func (l *leadership) addServer(m *catalogv1.Member) error {
 }
 
 // addServerLocked adds a member to raft's configuration as a server without a vote. If the member's site has a
-// server with another incarnation (another data directory), that server is removed first. The caller must hold
-// membersLock.
+// server with another incarnation (another data directory), that server is removed first. It is an error if
+// that server still answers. The caller must hold membersLock.
 func (l *leadership) addServerLocked(member *catalogv1.Member) error {
 	future := l.raft.GetConfiguration()
 	if err := future.Error(); err != nil {
@@ -159,7 +159,7 @@ func (l *leadership) addServerLocked(member *catalogv1.Member) error {
 			if err := l.raft.RemoveServer(server.ID, future.Index(), l.node.cfg.Timeouts.Call).Error(); err != nil {
 				return fmt.Errorf("removing server %s: %w", server.ID, err)
 			}
-			return l.addServerLocked(member)
+			return l.addServerLocked(member) // start again with the configuration that lacks the old server
 		case server.Address == addr:
 			return fmt.Errorf("raft address %s is that of site %s", addr, site)
 		}

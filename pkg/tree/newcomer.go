@@ -67,7 +67,8 @@ func (l *leadership) recognizeSite(group, site string) (mayRepresent bool, err e
 	c := l.claims[group]
 	if c == nil {
 		c = &claim{}
-		// An earlier leader may have accepted a newcomer, whose report has replaced the sites in the catalog.
+		// Claims last for one term. An earlier leader may have accepted a newcomer, whose report has replaced the
+		// sites in the catalog. Any of those sites can stand for that newcomer, since they all count as known.
 		if former != nil {
 			c.acceptedNewcomer = catalogSites[0]
 			c.originalSites = former

@@ -43,9 +43,9 @@ type attachClient struct {
 	// ackDue triggers an acknowledgement to the parent.
 	ackDue notify.Notifier
 
-	// preferredAddr is the address at which the group's own headquarters has answered while the group was
-	// attached to another headquarters, such as one that was restored from a backup. The next attempt to
-	// attach uses it.
+	// preferredAddr is the address that the next attempt to attach uses, or nil. It is set when the group is
+	// attached to another headquarters, such as one that was restored from a backup, and the group's own
+	// headquarters answers at that address.
 	preferredAddr atomic.Pointer[string]
 	// headquartersContact is the last contact with the group's own headquarters, if that is its parent.
 	headquartersContact atomic.Pointer[contact]
@@ -67,7 +67,7 @@ type attachClient struct {
 	state  string
 	reason string
 	// whyDetached explains for an operator why the group has no parent. It is empty while the group is
-	// attached.
+	// attached, and stays empty when a stream is ended on purpose.
 	whyDetached string
 
 	// foreignEpoch is the parent's epoch, if this group does not follow it, because the parent's catalog has
@@ -146,8 +146,8 @@ func (a *attachClient) currentCutOff() *treev1.CutOff {
 	return a.cutOff
 }
 
-// noteCutOff stores which group the parent reports as detached. cutOff is nil if there is none. The group must
-// be the parent itself or a group above it.
+// noteCutOff stores which group the parent reports as detached. cutOff is nil if there is none. It returns an
+// error unless that group is the parent itself or a group above it.
 func (a *attachClient) noteCutOff(parent string, cutOff *treev1.CutOff) error {
 	if cutOff != nil {
 		isAbove := grouppath.Within(parent, cutOff.GetGroup())
@@ -181,7 +181,8 @@ func (a *attachClient) status() (state, reason string) {
 	return a.state, a.reason
 }
 
-// cause returns the fixed word that names why the link is degraded. It is meaningful only for a degraded link.
+// cause returns the cause for the condition of a degraded link, such as cause.NoParent. If no specific cause
+// applies, it returns the name of the state. The result is meaningless for a link that is not degraded.
 func (a *attachClient) cause() string {
 	parent, foreignEpoch := a.parentAndForeignEpoch()
 	switch {

@@ -12,8 +12,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 )
 
-// prober asks the addresses of a group above which agent answers there, and who its leader is. The probes run in
-// the background, so that a silent address does not delay the others. Only one goroutine may use a prober.
+// prober probes the addresses of the parent or the fallback parent. A probe asks the agent at one address for
+// its group and its leader. The probes run in the background, so that a silent address does not delay the
+// others. Only one goroutine may use a prober.
 //
 // An address is either configured (it is in the configuration file) or learned (another agent has reported it).
 // Configured addresses are preferred.
@@ -141,6 +142,7 @@ func (p *prober) candidates(addrs known.Addresses) []string {
 		}
 	}
 
+	// out may be empty despite an answer, if that came from an earlier probe of an address that is no longer listed.
 	if len(answered) > 0 && len(out) > 0 {
 		return out
 	}

@@ -28,7 +28,7 @@ type parentRoutes struct {
 	client *attachClient
 	// group is the path of the parent group.
 	group string
-	// role is whether that group is the real parent or a fallback parent.
+	// role says whether that group is the real parent or a fallback parent.
 	role known.Role
 	// gateway is the member at the other end of the stream's connection, with the address that was dialled.
 	gateway Peer
@@ -44,7 +44,8 @@ type parentRoutes struct {
 	changed notify.Notifier
 }
 
-// setMembers stores the members that the parent reports.
+// setMembers stores the members that the parent reports, and wakes run. It also records the route to the gateway
+// and the parent's addresses in Node.known.
 func (p *parentRoutes) setMembers(members *treev1.Parents) {
 	p.members.Store(members)
 	n := p.client.leader.node
@@ -121,7 +122,7 @@ func (p *parentRoutes) hasObviousRoute(m *treev1.ParentMember) bool {
 	return p.isDirect() && slices.Contains(p.configured, m.GetFabricAddress())
 }
 
-// search asks the configured and the advertised addresses which agent answers there. It returns an address for
+// search asks the agent at each configured and advertised address for its identity. It returns an address for
 // each site of the parent group that has answered. If a site answers at several addresses, a configured one is
 // preferred.
 func (p *parentRoutes) search(ctx context.Context, members []*treev1.ParentMember) map[string]string {
@@ -166,6 +167,7 @@ func (p *parentRoutes) publishSources(members []*treev1.ParentMember, found map[
 			// The member was not found, and its advertised address is unlikely to work.
 			continue
 		}
+		// A member that matches no case keeps its advertised address, which probably works.
 		sources = append(sources, m)
 	}
 

@@ -27,12 +27,14 @@ func (n *Node) wantedPartial(snap *catalog.Snapshot) *catalogv1.Partial {
 	if n.isFrozenWithFullCatalog(snap) {
 		return nil
 	}
+	// Prefer the settings that the group is about to commit.
 	settings := cmp.Or(n.wantedSettings(snap), snap.Settings())
 	return snap.WantedPartial(n.cfg.Group, settings.GetSubscribe())
 }
 
-// isFrozenWithFullCatalog reports whether the group is frozen, and its catalog is not partial yet. The catalog
-// must not become partial then, because it would lack the tags that the group kept when the freeze started.
+// isFrozenWithFullCatalog reports whether a freeze applies to the group, and its catalog is not partial yet. The
+// catalog must not become partial then, because it would lack the tags that the group kept when the freeze
+// started.
 func (n *Node) isFrozenWithFullCatalog(snap *catalog.Snapshot) bool {
 	return len(snap.Freezes(n.cfg.Env.Now())) > 0 && snap.Partial() == nil
 }
@@ -72,9 +74,9 @@ func (a *attachClient) awaitLevel() {
 func (n *Node) refsToReport(snap *catalog.Snapshot, demand *catalogv1.Scope) catalog.RefHashes {
 	switch {
 	case n.cfg.Unlisted != nil && !catalog.Covers(snap.Holding().GetDemand(), demand):
-		// The demand has repositories whose records the group has not received yet, perhaps one that it
-		// subscribed to earlier. Its registry may still have tags there, which Config.Unlisted returns. The
-		// group needs their records, to remove the tags that it no longer keeps.
+		// The demand has new repositories: Holding has those whose records the group has received. If the group
+		// subscribed to such a repository earlier, its registry may still have tags there. Config.Unlisted
+		// returns these tags. The group needs their records, to remove the tags that it no longer keeps.
 		withoutRecord, err := n.cfg.Unlisted(snap, maxUnlistedRefs)
 		if err != nil {
 			// Continue without them, because old tags must not keep new ones from arriving.

@@ -234,8 +234,8 @@ func (l *leadership) propose(ctx context.Context, actor string,
 		done:    make(chan proposalOutcome, 1),
 	}
 	for i, c := range changes {
-		// Reject a change that can't be encoded, or that a member can't decode. In the log, it would make the
-		// whole entry invalid, including the changes of other proposals.
+		// Reject a change that can't be encoded, or that a member with an older agent can't decode. In the log,
+		// it would make the whole entry invalid, including the changes of other proposals.
 		if c.GetKind() == nil {
 			return nil, message.Errorf("change %d has no kind", i+1)
 		}
@@ -291,9 +291,9 @@ func cloneIfHasRevision(c *catalogv1.Change) *catalogv1.Change {
 // catalog in a term, and has only one entry in flight. So it can compute the next revisions from the last
 // revision of the catalog. Batching makes up for the lost concurrency.
 //
-// Some changes use a number of revisions that can't be predicted: a change of a rollout, and a push that takes
-// over a promoted ref. The changes after them in the same entry are refused as stale, and go into the next
-// entry.
+// For some changes, it can't predict how many revisions they use: a change of a rollout, and a push that takes
+// over a promoted ref. The later changes of the same entry may then have wrong revisions. The catalog refuses
+// those as stale, and applyAll puts them into the next entry.
 func (l *leadership) runProposer() {
 	for {
 		select {
@@ -344,7 +344,8 @@ type changeSlot struct {
 	result catalog.Result
 }
 
-// commitEntry commits proposals that have the same actor, and sends each proposal its outcome.
+// commitEntry commits proposals that have the same actor, and sends each proposal its outcome. That takes one
+// entry of the log, unless applyAll must repeat some changes.
 func (l *leadership) commitEntry(proposals []*proposal) {
 	var slots []*changeSlot
 	for _, p := range proposals {

@@ -129,9 +129,9 @@ func (n *Node) canYieldLeadership() bool {
 	return r != nil && r.State() == raft.Leader && n.countVoters() > 1
 }
 
-// isStalled reports whether this member's disk does not answer, while the other voters are a majority without
-// it. Raft waits for the disk but keeps sending heartbeats, so the others would not replace such a leader.
-// Therefore a stalled member acts as if it were cut off: it neither leads nor follows.
+// isStalled reports whether this member's disk does not answer, and the group has at least three voters, so that
+// the others are a majority. Raft waits for the disk but keeps sending heartbeats, so the others would not
+// replace such a leader. Therefore a stalled member acts as if it were cut off: it neither leads nor follows.
 func (n *Node) isStalled() bool {
 	return n.DiskTrouble() == raftio.ErrStalled && n.countVoters() > 2
 }
@@ -168,7 +168,7 @@ func (n *Node) startRaft(stores *raftStores, layer raft.StreamLayer) (*raft.Raft
 	conf.LocalID = n.id
 	conf.HeartbeatTimeout = n.cfg.Timeouts.Heartbeat
 	// The leader sends a standby fewer heartbeats, so a standby must tolerate a longer silence. Every member
-	// needs the timing of a standby, because it may become the leader.
+	// needs standbyInterval, because it may become the leader that sends those heartbeats.
 	standbyInterval, standbySilence := n.cfg.Timeouts.followerTiming(true)
 	if n.cfg.Standby {
 		conf.HeartbeatTimeout = max(conf.HeartbeatTimeout, standbySilence)

@@ -130,9 +130,11 @@ func (n *Node) locateMembers(ctx context.Context, r *raft.Raft) {
 	}
 }
 
-// locate returns the address at which the site of a server answers. It returns "" if the site answers nowhere,
-// or if the address in raft's configuration is the only candidate. That address is tried first, so that a copy
-// of a server does not replace an original that still runs.
+// locate returns the address at which the site of a server answers. It returns "" if the site answers nowhere.
+// It also returns "", without a probe, if the address in raft's configuration is the only candidate.
+//
+// The address in raft's configuration is tried first, so that a copy of a server does not replace an original
+// that still runs.
 func (n *Node) locate(ctx context.Context, server raft.Server) string {
 	site, _ := splitID(server.ID)
 	likely := []string{
@@ -195,8 +197,8 @@ func (n *Node) probe(ctx context.Context, addr, site string) *treev1.IdentifyRes
 	return id
 }
 
-// callerRaftAddress returns the raft address that the sender of a hello, the first message of a raft
-// connection, advertises. An older agent sends it only in a request to join.
+// callerRaftAddress returns the raft address that the sender of a hello advertises. A hello is the first message
+// of a raft connection. An older agent sends the address only in a request to join.
 func callerRaftAddress(hello *treev1.RaftHello) string {
 	return cmp.Or(hello.GetRaftAddress(), hello.GetJoin().GetMember().GetRaftAddress())
 }

@@ -41,7 +41,8 @@ func (l *raftListener) Dial(address raft.ServerAddress, timeout time.Duration) (
 	}
 
 	_ = conn.SetDeadline(time.Time{}) // raft sets its own deadlines
-	// A server without a vote may be a standby, which is far away behind a slow link.
+	// A server without a vote may be a standby, which is far away behind a slow link. The catalog may show that
+	// only later, so IsSlow asks each time.
 	if nonvoter {
 		conn = &raftio.SlowConn{Conn: conn, IsSlow: func() bool { return l.node.isStandby(id) }}
 	}

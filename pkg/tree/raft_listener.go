@@ -185,15 +185,15 @@ func (l *raftListener) handle(raw net.Conn) {
 
 	hello, err := readHello(conn)
 	switch {
-	case err != nil:
-	// The error is logged below.
+	case err != nil: // logged below
 	case hello.GetChannel() == nil:
 		err = writeFrame(conn, l.answer(ctx, hello))
 	default:
 		err = l.admitChannel(ctx, hello)
 		if err == nil {
+			// The hello is processed, so the connection must not be closed to make room for new handshakes.
 			l.handshakes.Remove(raw)
-			_ = conn.SetDeadline(time.Time{})
+			_ = conn.SetDeadline(time.Time{}) // raft sets its own deadlines
 			select {
 			case l.channels <- conn:
 				return // raft owns the connection now
@@ -209,7 +209,8 @@ func (l *raftListener) handle(raw net.Conn) {
 }
 
 // secure performs the TLS handshake, if raft uses TLS. It returns the connection to use, and a context that
-// has the peer in the same form as in a gRPC call, for Config.AuthorizePeer.
+// has the peer in the same form as in a gRPC call, for Config.AuthorizePeer. After an error, it returns the
+// original connection, which the caller must close.
 func (l *raftListener) secure(ctx context.Context, conn net.Conn) (net.Conn, context.Context, error) {
 	p := &peer.Peer{Addr: conn.RemoteAddr()}
 	if l.node.cfg.RaftServerTLS != nil {
@@ -328,8 +329,8 @@ type advertisedAddr string
 func (a advertisedAddr) Network() string { return "tcp" }
 func (a advertisedAddr) String() string  { return string(a) }
 
-// identity returns the identity of this agent. While raft runs, it also describes the agent's log, its leader
-// (Root and RootRaftAddress) and the members that it knows.
+// identity returns the identity of this agent. While raft runs, it also describes the agent's log, the members
+// that it knows, and its leader. Root is the leader's fabric address.
 func (n *Node) identity() *treev1.IdentifyResponse {
 	id := &treev1.IdentifyResponse{
 		Site:          n.cfg.Site,

@@ -41,6 +41,9 @@ import (
 // The restored headquarters is the successor of the former one, and its succession is the number of finished
 // restores that have led to it. A rival is another successor that some groups follow. The whole model is in
 // internal/rules/recovery/DESIGN.md.
+//
+// FinishRestore is the entry point. It calls applyRecoveryOrder, whose main step is finishRestoreLocked: plan
+// (planFinish), look for reasons to refuse (checkFinish), commit the lost changes (takeBack), and end the phase.
 
 const (
 	// maxReportedRefs limits each list of refs in a report.
@@ -118,8 +121,8 @@ func (a *recoveryAnswers) missingGroups(groups []*catalogv1.Group, headquarters 
 	return paths
 }
 
-// GroupsHaveAnswered reports whether all groups directly below a restored headquarters have returned to this
-// leader what they have beyond the backup. It returns false if this member is not the leader, or while the
+// GroupsHaveAnswered reports whether all groups directly below a restored headquarters have returned their
+// changes since the backup to this leader. It returns false if this member is not the leader, or while the
 // backup is still being loaded.
 func (n *Node) GroupsHaveAnswered() bool {
 	l := n.leadership.Load()
@@ -290,8 +293,8 @@ func (n *Node) FinishRestore(
 	}
 	l.describeBlockers(report)
 
-	// Wait for the first group to follow, if any group that has answered can do so without a person. The
-	// groups in Unsigned can't, because they can't verify this headquarters.
+	// Wait until the first group follows the new epoch, if some group that has answered can follow by itself.
+	// The groups in Unsigned need a person, because they can't verify this headquarters.
 	followsSoon := func(group string) bool { return !slices.Contains(report.Unsigned, group) }
 	if !order.GetDryRun() && slices.ContainsFunc(report.GetAnswered(), followsSoon) {
 		l.awaitFollower(ctx)
@@ -479,7 +482,7 @@ func (l *leadership) describeBlockers(report *treev1.RecoveryReport) {
 	for _, g := range l.node.Health().Groups {
 		epoch := g.GetPosition().GetEpoch()
 
-		// A group that has the new epoch is no longer missing. It may have answered after the end.
+		// A group that has the new epoch is no longer missing. It may have answered after the restore was finished.
 		if report.GetFinished() && epoch == snap.Position().GetEpoch() {
 			report.Missing = slices.DeleteFunc(report.Missing, func(group string) bool { return group == g.GetGroup() })
 		}
@@ -519,10 +522,11 @@ func hasPolicy(snap *catalog.Snapshot, repository string) bool {
 	return snap.PolicyFor(repository) != nil
 }
 
-// holdRepository adds the repository of a record from a group below to state.Held, if the record suggests that
-// the repository has lost its policy in the restore. Pushes to a repository in that list wait until it has a
-// policy again, or until a person confirms that no policy is missing (WithoutPolicies). The record needs no
-// signature, because at worst pushes wait for a person.
+// holdRepository adds the repository of rec to state.Held, if rec suggests that the repository has lost its
+// policy in the restore. Pushes to a held repository wait until it has a policy again, or until a person
+// confirms that no policy is missing (WithoutPolicies).
+//
+// rec comes from a group below. It needs no signature, because at worst pushes wait for a person.
 func holdRepository(state *catalogv1.Recovery, snap *catalog.Snapshot, rec *catalogv1.Record) {
 	repo := rec.GetRepository()
 	if state.GetWithoutPolicies() || !lost.SuggestsPolicy(rec) {
@@ -534,7 +538,7 @@ func holdRepository(state *catalogv1.Recovery, snap *catalog.Snapshot, rec *cata
 
 	state.Held = append(state.Held, repo)
 	if len(state.Held) > maxHeldRepositories {
-		state.Held = []string{"**"}
+		state.Held = []string{"**"} // the pattern for all repositories
 	}
 }
 

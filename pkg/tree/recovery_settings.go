@@ -96,7 +96,8 @@ func (r *remindCall) takeSettings(ctx context.Context) error {
 
 	if r.keys.VerifyAccess(reported, n.cfg.Env.Now()) != nil {
 		// Use only the hashes of pull secrets from a table that can't be verified. A hash needs no signature,
-		// because it counts only if a pull account of headquarters has its checksum.
+		// because it counts only if a pull account of headquarters has its checksum. The stand-in table has
+		// nothing else, and gets the epoch of the first ancestor.
 		reported = &catalogv1.Access{
 			Epoch:      snap.Ancestors()[0].GetPosition().GetEpoch(),
 			PullHashes: reported.GetPullHashes(),
@@ -191,8 +192,8 @@ func (r *remindCall) takeRevocations(ctx context.Context) error {
 			break
 		}
 
-		// The change is made in the name of the last author of this group's table. If a table has only grants
-		// and no roles, that person is its administrator, and must remain so.
+		// The change is made in the name of the last author of this group's table. In a table with grants and
+		// no roles, the last author is the administrator, and the change must not replace that person.
 		change := &catalogv1.Change{
 			Kind: &catalogv1.Change_SetRevocation{SetRevocation: &catalogv1.SetRevocation{Revocation: revocation}},
 		}
@@ -203,8 +204,8 @@ func (r *remindCall) takeRevocations(ctx context.Context) error {
 	return nil
 }
 
-// lostRevocations returns the revocations of certificates that would be lost if the table next replaced the
-// table old. A revocation is lost if next lacks it, or has it with an earlier time.
+// lostRevocations returns the revocations of certificates in old that next lacks, or has with an earlier time.
+// They would be lost if next replaced old.
 func lostRevocations(old, next *catalogv1.Access) (lost []*catalogv1.Revocation) {
 	kept := map[string]time.Time{}
 	for _, r := range next.GetRevocations() {
@@ -221,7 +222,7 @@ func lostRevocations(old, next *catalogv1.Access) (lost []*catalogv1.Revocation)
 	return lost
 }
 
-// lostAccess describes for an operator what a group loses if the access table next replaces its table old.
+// lostAccess describes for an operator what a group loses if its access table changes from old to next.
 func lostAccess(old, next *catalogv1.Access) (lost []string) {
 	rules := func(t *catalogv1.Access) *catalogv1.Access {
 		return &catalogv1.Access{

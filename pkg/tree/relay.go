@@ -107,6 +107,7 @@ func (n *Node) relayAttach(child attachServerStream) error {
 		leaderAddr := n.otherLeaderAddr()
 		if !hello.GetRelay() || leaderAddr == "" {
 			redirect := &treev1.Redirect{Group: n.cfg.Group, FabricAddress: leaderAddr}
+			// The nil stream tells relayStream that the child has its answer, and that nothing is relayed.
 			return nil, child.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Redirect{Redirect: redirect}})
 		}
 
@@ -177,7 +178,7 @@ func relayStream[Req, Res any](
 	for {
 		select {
 		case err := <-result:
-			if errors.Is(err, io.EOF) {
+			if errors.Is(err, io.EOF) { // the stream has ended normally
 				return nil
 			}
 			return toStatus(err)

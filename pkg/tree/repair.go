@@ -62,8 +62,8 @@ func (s storedServers) canReplaceLog(cfg *Config) bool {
 		return true
 	}
 
-	// Without the file, more members may have joined. Only a configuration with at least three members then
-	// shows that the others are a majority.
+	// Without the file, the number of voters is not known: members may have joined if this one has a raft
+	// listener. Only a configuration with at least three members then shows that the others are a majority.
 	isFileMissing := s.ID == ""
 	if isFileMissing && cfg.RaftListen != "" {
 		return len(cfg.Members) > 2
@@ -117,7 +117,7 @@ func (n *Node) storeServers() error {
 		updated.Fabric = n.fabricAddressesOf(updated.Others)
 	} else if old.ID == "" {
 		// There is no file yet. If there is no log either, the member is new. Otherwise write nothing until
-		// the member has caught up.
+		// the member has caught up, because a file without other voters would describe a group of one.
 		if _, err := os.Stat(filepath.Join(n.cfg.DataDir, "raft", "raft.db")); !errors.Is(err, fs.ErrNotExist) {
 			return nil
 		}

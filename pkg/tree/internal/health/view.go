@@ -18,7 +18,7 @@ import (
 // Pending is a snapshot that shows at which sites some refs are pending. Table.Read returns it. It must not be
 // modified.
 //
-// It has two sources for each site. The site's list has details, but may leave out refs. A site with many
+// It has two parts for each site. The site's list has details, but may leave out refs. A site with many
 // pending refs also has an index, which has the state of all of them, but identifies them only by their
 // revisions.
 type Pending struct {
@@ -51,11 +51,10 @@ func (p Pending) Get(site string, ref catalog.Ref, records Catalog) *treev1.Pend
 		return nil // the ref is delivered
 	}
 
-	// The site has not processed the ref's current record.
+	// The site has not processed the ref's current record, so report the ref as waiting. A nil result could
+	// mislead a caller that asks about the ref's previous record, which may still be pending. The index can't
+	// tell, because the revision of the previous record is not known here.
 	reason := unprocessedReason(index.health, rec.GetRevision())
-
-	// Report the ref as waiting. The caller may be asking about the ref's previous record, which may still be
-	// pending. The index can't be asked about that record, because its revision is not known here.
 	return &treev1.PendingRef{
 		Site:           site,
 		Repository:     ref.Repository,
@@ -164,14 +163,15 @@ func (t *Table) ReadSite(site string) *treev1.SiteHealth {
 
 // readSite returns the health in a site's entry, with three adjustments:
 //
-//   - A cloned site reports no progress.
-//   - A list of pending refs counts as complete if the index fills its gaps.
+//   - A cloned site, which several agents claim to be, reports no progress.
+//   - A list that leaves out some pending refs counts as complete if the table has the site's whole index.
 //   - The last contact is brought up to date, unless the site is out of contact.
 //
 // The caller must hold t.mu.
 func (t *Table) readSite(e *entry) *treev1.SiteHealth {
 	h := t.withIndex(t.maskIfCloned(e.msg.(*treev1.SiteHealth)))
 
+	// A site that is starting may have the state Unknown too, but it is in contact.
 	isUnheard := h.State == Unknown && !h.Starting
 	keepStored := h.State == Unreachable || isUnheard
 	if at := t.liveContact(e, keepStored); at != nil {

@@ -86,8 +86,8 @@ func checkTerms(tx *bbolt.Tx) error {
 // too, since a leader sends them to other members. A gap in the log is allowed up to snapshotIndex, because
 // installing a snapshot from the leader leaves such a gap.
 //
-// It returns the first damage that it finds. If any entry is from a newer version, it returns that error
-// instead.
+// The error describes the first damage that it finds. If any entry is from a newer version, the error wraps
+// boltfile.ErrNewer instead.
 func checkLog(tx *bbolt.Tx, snapshotIndex uint64, content Content) (last uint64, damage error) {
 	log, err := boltfile.FlatBucket(tx, []byte("logs"))
 	if err != nil {
@@ -198,6 +198,7 @@ func listSnapshots(dir string) (list []snapshotMeta, newest uint64, err error) {
 		if err != nil && !errors.Is(err, os.ErrNotExist) {
 			return nil, 0, err
 		}
+		// A missing file leaves data empty, so it is skipped like a file that can't be decoded.
 		var meta snapshotMeta
 		if err := json.NewDecoder(bytes.NewReader(data)).Decode(&meta); err != nil {
 			continue // raft skips this snapshot, too

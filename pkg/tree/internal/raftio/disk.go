@@ -64,9 +64,9 @@ type Disk struct {
 	stopped  chan struct{}
 	stopOnce sync.Once
 
-	// retryingAsLeader is set while a leader stores a change of the members, which it must retry even though
-	// canYield is true. To the other members, a failing retry looks like a disk that does not answer, so Err
-	// then reports ErrStalled.
+	// retryingAsLeader is set while a leader stores a change of the members. It must retry that write even though
+	// canYield is true. Raft is blocked during the retries, as with a disk that does not answer. So Err then
+	// reports a failure as ErrStalled.
 	retryingAsLeader atomic.Bool
 
 	mu            sync.Mutex
@@ -148,7 +148,8 @@ func (d *Disk) writeOnce(op string, write func() error) (err error) {
 		<-stallRecorded
 	}
 
-	// Remember a slow write, so that the next ones get more time.
+	// Remember a slow write, so that the next ones get more time. The timeout is twice the slowest write, so a
+	// write below minStall/2 would not raise it. A write of maxStall or more is a stall with any timeout.
 	took := time.Since(began)
 	if took > minStall/2 && took < maxStall {
 		d.mu.Lock()

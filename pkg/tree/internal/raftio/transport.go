@@ -17,7 +17,8 @@ type transport struct {
 	*raft.NetworkTransport
 	// isSilent reports whether this member must send no entries and no heartbeats, because its disk is stalled.
 	isSilent func() bool
-	// throttle limits the idle requests to a standby. If it is nil, every request is sent.
+	// throttle limits how often a standby gets a request without entries, such as a heartbeat. If it is nil,
+	// every request is sent.
 	throttle *idleThrottle
 	// rpcs delivers the incoming requests to raft.
 	rpcs chan raft.RPC
