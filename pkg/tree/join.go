@@ -196,8 +196,8 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 			LastIndex: r.LastIndex(),
 			Servers:   n.ownServerIDs(),
 		}}
-		// The leader's site is not known here, so none is required.
-		_, err := n.callRaftListener(ctx, leaderAddr, "", hello)
+		const anySite = "" // the leader's site is not known here
+		_, err := n.callRaftListener(ctx, leaderAddr, anySite, hello)
 		if err == nil {
 			// This is no failure. The text becomes the reason for waiting, until the leader has added this member.
 			return errors.New("asked the root to join the group")

@@ -254,7 +254,7 @@ func (l *leadership) run() {
 
 // awaitBarrier waits until everything that earlier terms have committed is applied here. It returns false if
 // the term ends first, or if the state machine has failed to apply a command.
-func (l *leadership) awaitBarrier() bool {
+func (l *leadership) awaitBarrier() (mayLead bool) {
 	for l.ctx.Err() == nil {
 		err := l.raft.Barrier(l.node.cfg.Timeouts.Call).Error()
 		if err == nil {

@@ -66,7 +66,7 @@ func (n *Node) AddMember(ctx context.Context, actor, site, addr string) (*catalo
 // are nil.
 func (l *leadership) checkAddition(
 	snap *catalog.Snapshot, servers []raft.Server, site, addr string,
-) (*catalogv1.Member, error) {
+) (existing *catalogv1.Member, err error) {
 	members := l.currentMembers(snap, servers)
 	if m := members[site]; m != nil {
 		if m.RaftAddress == addr {

@@ -178,6 +178,7 @@ func New(cfg Config) (*Node, error) {
 		return nil, fmt.Errorf("registering metrics: %w", err)
 	}
 
+	isMember := func(string) bool { return true } // ownTable has only this site
 	n = &Node{
 		cfg:           cfg,
 		id:            serverID(cfg.Site, cfg.Incarnation),
@@ -185,7 +186,7 @@ func New(cfg Config) (*Node, error) {
 		log:           cfg.Logger,
 		metrics:       m,
 		fsm:           newFSM(cfg.DataDir, cfg.SnapshotBytes),
-		ownTable:      health.NewTable(func(string) bool { return true }),
+		ownTable:      health.NewTable(isMember),
 		stopped:       make(chan struct{}),
 		waitingReason: "starting",
 		level:         feature.Latest,
@@ -311,7 +312,7 @@ func (n *Node) runWorkers(ctx context.Context, r *raft.Raft, disk *raftio.Disk) 
 // is full. That does no harm, because one pending observation is enough to notify the watchers.
 func (n *Node) observeLeaderChanges(r *raft.Raft) (*raft.Observer, <-chan raft.Observation) {
 	ch := make(chan raft.Observation, 1)
-	o := raft.NewObserver(ch, false, func(o *raft.Observation) bool {
+	o := raft.NewObserver(ch, false /* blocking */, func(o *raft.Observation) bool {
 		_, ok := o.Data.(raft.LeaderObservation)
 		return ok
 	})

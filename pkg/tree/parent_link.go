@@ -235,8 +235,8 @@ func (a *attachClient) noteDetached(err error) {
 	})
 
 	if isFailure {
-		// The empty parent reports that the group is detached.
-		a.callOnParent("", "", false, why)
+		const noParent, noPeer = "", ""
+		a.callOnParent(noParent, noPeer, false /* fallback */, why)
 	}
 }
 

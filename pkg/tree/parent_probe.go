@@ -113,13 +113,13 @@ func (p *prober) attach(first int) attachAttempt {
 	// Go straight to the group's own headquarters if it has just answered, while the group was attached to
 	// another one. Swap clears the address, so it is used at most once.
 	if own := p.client.preferredAddr.Swap(nil); own != nil && !fallback {
-		return p.client.attachToAny(p.ctx, []string{*own}, 0, false)
+		return p.client.attachToAny(p.ctx, []string{*own}, 0 /* first */, false /* fallback */)
 	}
 
 	if len(addrs.Learned) == 0 {
 		return p.client.attachToAny(p.ctx, addrs.Configured, first, fallback)
 	}
-	return p.client.attachToAny(p.ctx, p.candidates(addrs), 0, fallback)
+	return p.client.attachToAny(p.ctx, p.candidates(addrs), 0 /* first */, fallback)
 }
 
 // candidates probes all addresses, and returns the addresses to try in one attempt:
@@ -127,7 +127,7 @@ func (p *prober) attach(first int) attachAttempt {
 //     addresses that have answered.
 //   - Otherwise: all configured addresses, or the first learned address if none is configured.
 func (p *prober) candidates(addrs known.Addresses) []string {
-	p.probe(addrs, "")
+	p.probe(addrs, "" /* except */)
 	answered := p.collectAnswers(addrs.Configured)
 
 	var out []string
@@ -203,7 +203,7 @@ func (a *attachClient) watchForParent(stream *liveStream) {
 		case <-stream.ctx.Done():
 			return
 		case <-tick.C:
-			p.probe(a.leader.node.known.Addresses(known.Parent), "")
+			p.probe(a.leader.node.known.Addresses(known.Parent), "" /* except */)
 		case r := <-p.results:
 			delete(p.pending, r.addr)
 			if r.leaderAddr != "" {

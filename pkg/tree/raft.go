@@ -169,7 +169,7 @@ func (n *Node) startRaft(stores *raftStores, layer raft.StreamLayer) (*raft.Raft
 	conf.HeartbeatTimeout = n.cfg.Timeouts.Heartbeat
 	// The leader sends a standby fewer heartbeats, so a standby must tolerate a longer silence. Every member
 	// needs standbyInterval, because it may become the leader that sends those heartbeats.
-	standbyInterval, standbySilence := n.cfg.Timeouts.followerTiming(true)
+	standbyInterval, standbySilence := n.cfg.Timeouts.followerTiming(true /* isStandby */)
 	if n.cfg.Standby {
 		conf.HeartbeatTimeout = max(conf.HeartbeatTimeout, standbySilence)
 	}

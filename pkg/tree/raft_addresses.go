@@ -231,9 +231,9 @@ func (l *leadership) storeAddresses() error {
 			continue
 		}
 
-		// For a server that has a vote, AddNonvoter changes only the address. The index 0 lets raft make the
-		// change whatever its current configuration is.
-		if err := l.raft.AddNonvoter(server.ID, addr, 0, l.node.cfg.Timeouts.Call).Error(); err != nil {
+		// For a server that has a vote, AddNonvoter changes only the address.
+		const anyConfiguration = 0 // raft makes the change whatever the index of its current configuration is
+		if err := l.raft.AddNonvoter(server.ID, addr, anyConfiguration, l.node.cfg.Timeouts.Call).Error(); err != nil {
 			return fmt.Errorf("server %s: %w", server.ID, err)
 		}
 		servers[i].Address = addr

@@ -532,7 +532,7 @@ func holdRepository(state *catalogv1.Recovery, snap *catalog.Snapshot, rec *cata
 	if state.GetWithoutPolicies() || !lost.SuggestsPolicy(rec) {
 		return
 	}
-	if hasPolicy(snap, repo) || catalog.MatchPatterns(state.Held, nil, repo) {
+	if hasPolicy(snap, repo) || catalog.MatchPatterns(state.Held, nil /* exclude */, repo) {
 		return
 	}
 
