@@ -18,6 +18,12 @@ import (
 //
 // Decide does no I/O. If a rule needs a fact that costs a request, Decide returns the step Ask. The caller
 // puts the answer into Facts.Answers, and calls Decide again.
+//
+// Several rules guard against a registry that was wiped or restored from a backup. Its missing and older tags
+// look like deletions and pushes, and must not be published. A site normally notices a restore by its "marker",
+// a small image that it keeps in its registry for that purpose.
+//
+// Most rules are in this file. allowLapse is in expiry.go, and the rules of shadow mode are in shadow.go.
 
 // Facts is everything that is known about one ref at one site without costly requests. It extends the input of
 // Merge.
@@ -135,8 +141,8 @@ const (
 	Ask
 	// Requeue means that a sweep has found work, which the caller leaves to a regular worker.
 	Requeue
-	// Pause means that the caller decides again after Decision.Wait. If that is 0, the ref waits for an
-	// announced push, and the check of that push queues the ref again.
+	// Pause means that the caller decides again after Decision.Wait. A Wait of 0 means that the ref waits for
+	// an announced push (Facts.Announced). The code that checks for that push queues the ref again.
 	Pause
 	// StandBy means that another member may have changed the shared storage. The caller tries again later.
 	StandBy
@@ -192,7 +198,7 @@ func (a Action) Changes() bool { return a != None && a != Report && a != Accept 
 func Decide(f Facts) Decision {
 	d := decider{Facts: f, Decision: Decision{Verdict: Merge(f.Input)}}
 	if f.Ours.Digest != "" {
-		// The tag exists, so a listed deletion is outdated.
+		// The tag exists, so the catalog's entry for its deletion is outdated. Hide that entry from the rules.
 		d.Withdraw = f.Deletion != nil
 		d.Deletion = nil
 	}
@@ -383,6 +389,7 @@ func (d *decider) awaitAnnouncedPush() {
 //   - The tag is correct, but content of its image was lost.
 //   - The tag seems to be missing, but the registry still lists it, so only its manifest was lost.
 func (d *decider) repairLosses() {
+	// Do not repair with a record that is older than the site's content, or undo a deletion that has lapsed.
 	isOutdated := d.Theirs.GetRevision() < d.BaseRevision || d.BaseIsNewer
 	hasLapsed := d.Action == Lapse && d.Deletion.GetExpires()
 	if !d.shouldExist() || isOutdated || hasLapsed {
@@ -458,7 +465,8 @@ func (d *decider) resolveEarlierImage() {
 	}
 
 	// There is no evidence. Leave the decision to the other member, whose marker can detect a restore. This
-	// site keeps its own verdict only if that member does not work and memberDelay has passed.
+	// site acts on its own verdict only if that member is down or can't use the storage, and memberDelay has
+	// passed.
 	d.Disputed = true
 	if d.MemberWorks || d.DisputedFor < memberDelay {
 		d.Next = StandBy

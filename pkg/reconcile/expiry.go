@@ -46,7 +46,8 @@ func (in Input) looksPushedAfterExpiry() bool {
 		return true
 	}
 
-	// It is also a sign if the tag or the record has changed since this site stored its base.
+	// The time of the push proves nothing, so compare with the base. If the tag or the record has changed since
+	// this site stored a base from a record, that counts as a push.
 	isAdopted := in.Base == in.Ours && in.BaseRevision == in.Theirs.GetRevision()
 	return in.baseIsFromRecord() && !isAdopted
 }

@@ -19,7 +19,10 @@ import (
 //	1     2     3       both have changed: the later push wins, or it is a conflict
 //
 // A record is either "live", or a "tombstone", which records a deletion. Its target is its image, and its
-// history has the digests of its earlier targets.
+// history has the digests of its earlier targets. A live record has "expired" once all registries of
+// headquarters have deleted its tag. A "pin" is the record of an image that was published by its digest.
+//
+// The table at Merge lists all cases. The functions merge* below each implement one part of that table.
 
 // Place is the position of a site in the tree.
 type Place int
@@ -180,6 +183,9 @@ func verdict(a Action, reason string) Verdict { return Verdict{Action: a, Reason
 //	−    the tag is absent
 //	?    the state is unknown
 //	HQ   the site belongs to headquarters
+//
+// "Publishable" stands for Input.PublishMatch, "existing" for Input.Existing, "distrusted" for
+// Input.Distrusted, and "it stays" for Input.Stays.
 //
 // "Before" and "after" compare the times of pushes, and allow for differences between the clocks: both times must be
 // known, and differ by more than ClockBound. A push after this site first saw T is also after T. If the time of T's push

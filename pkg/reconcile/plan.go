@@ -169,7 +169,8 @@ func NewPlan(ref catalog.Ref, rec *catalogv1.Record, manifests map[string]Manife
 	return plan, nil
 }
 
-// planner holds the state of NewPlan.
+// planner holds the state of NewPlan, which works in two phases. walk finds the manifests and the missing
+// blobs. stages then puts them in order, and uses levels to sort the manifests by their dependencies.
 type planner struct {
 	manifests map[string]Manifest
 	have      Have
@@ -332,7 +333,7 @@ func (p *planner) stages() (Plan, error) {
 }
 
 // dependencies returns the manifests that must be uploaded before the given one: its children, and its subject
-// if it has one. The target does not count as a subject, because it is uploaded last.
+// if it has one. The target does not count as a subject, because its referrers must arrive before it.
 func (p *planner) dependencies(digest string) []string {
 	m := p.manifests[digest]
 	if m.Subject == "" || m.Subject == p.target {

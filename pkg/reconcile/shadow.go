@@ -39,7 +39,8 @@ func (d *decider) recallUnseenDeletion() {
 	}
 }
 
-// watchUnlessPublishing turns every action into a report, unless the action publishes a push or a deletion.
+// watchUnlessPublishing sets the step Watch, so that the caller only reports the verdict. A verdict that
+// publishes a push or a deletion is exempt.
 func (d *decider) watchUnlessPublishing() {
 	if d.Action.Publishes() {
 		return
@@ -66,7 +67,8 @@ func (d *decider) requireUserChange() {
 		return
 	}
 
-	// Forget the base, and only report the difference.
+	// Forget the base, and only report the difference. Nothing is delivered: watchUnlessPublishing turns the
+	// verdict Deliver into a report.
 	d.Forget = true
 	if d.Ours.Digest == "" {
 		d.Verdict = verdict(Deliver, "the tag is missing here")

@@ -154,8 +154,8 @@ var (
 // clients in this process are always allowed.
 func (g *gate) wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// Call Config.Pulls even for a client in this process, although the rules do not apply to that client.
-		// The rules for an image must be stored before that client puts the image.
+		// The rules do not apply to a client in this process. Get them anyway, for a side effect of Config.Pulls:
+		// it stores the rules, which must happen before that client puts an image that they protect.
 		rules := g.currentRules()
 		if isInProcess(r.Context()) {
 			next.ServeHTTP(w, r)
@@ -242,8 +242,9 @@ func (g *gate) authorize(r *http.Request, rules *pullRules) (client, error) {
 		return caller, err
 	}
 
-	// If anybody may send the request, its credentials are ignored, because a node also sends its login for
-	// headquarters to a mirror. But clients test a login at /v2/, so credentials are checked if no repository is named.
+	// If anybody may send the request, its credentials are ignored. A node that uses this registry as a mirror
+	// sends its login for headquarters, which may be invalid here. The exception is a request that names no
+	// repository: clients test a login with such a request to /v2/, so its credentials are checked.
 	mayTestLogin := repo == "" && g.checksPasswords(rules)
 	if isAllowedAnonymously && !mayTestLogin {
 		return client{}, nil

@@ -64,8 +64,8 @@ type collector struct {
 
 	// keepPrevious returns how long a manifest stays after a tag has moved away from it. It may be nil.
 	keepPrevious func() time.Duration
-	// previousUntil ends the protection of keepPrevious early, for each manifest whose tag moved away at or
-	// before this time. Only Reclaim sets it.
+	// previousUntil overrides keepPrevious: a manifest is not protected if its tag moved away at or before this
+	// time. Only Reclaim sets it.
 	previousUntil time.Time
 
 	// beforeStep is set by tests, to stop a collection at a certain step.
@@ -117,8 +117,8 @@ func (c *collector) run(ctx context.Context) (sum Collection, err error) {
 		return sum, fmt.Errorf("listing repositories: %w", err)
 	}
 
-	// Repair the links for SHA-512 digests first, because the collection may remove the intact links that a
-	// repair needs. The links for the digests in unrepaired must stay.
+	// Repair the "long links", which name a blob by its SHA-512 digest. That comes first, because the
+	// collection may remove the intact links that a repair needs. The links for the digests in unrepaired must stay.
 	unrepaired := c.repairLongLinks(repos)
 
 	var errs []error

@@ -39,6 +39,7 @@ func (c *collector) collectBlobs(ctx context.Context, cutoff time.Time) (sum Col
 				continue
 			}
 
+			// The size is only for the statistics, so an error is ignored.
 			var size int64
 			if fi, err := os.Stat(filepath.Join(dir, blob.Name(), dataFile)); err == nil {
 				size = fi.Size()

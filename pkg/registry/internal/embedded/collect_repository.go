@@ -380,8 +380,9 @@ func (v *repositoryView) removeLayers(ctx context.Context, keepDigests, unrepair
 	slices.SortStableFunc(layers, func(a, b entry) int { return strings.Compare(b.digest, a.digest) })
 	mustStay := func(l entry) bool { return referenced[l.digest] || keepDigests[l.digest] || !l.lastUsed.Before(cutoff) }
 
-	// For each long link that stays, keep the link by SHA-256, too. A long link normally contains that SHA-256
-	// digest. If it does not, the link is "unresolved", and resolveByContent looks for its blob below.
+	// For each long link that stays, keep the link by SHA-256, too. The file of a long link normally contains
+	// that SHA-256 digest. If the file does not, the link is "unresolved". resolveByContent, which is called
+	// below, then looks for its blob among the unneeded ones.
 	unresolved := map[string]bool{}
 	for _, l := range layers {
 		if !digests.IsSHA512(l.digest) || !l.exists || !mustStay(l) {

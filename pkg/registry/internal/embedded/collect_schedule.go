@@ -51,6 +51,7 @@ func (e *Registry) collectForever(ctx context.Context) {
 			continue
 		}
 
+		// After any other error, the collection counts as done, so that it is not repeated before the next interval.
 		if err := e.collector.recordRun(); err != nil {
 			// lastRun still returns the old time, so wait here. Otherwise the next collection would start at once.
 			e.log.Warn("recording the time of the garbage collection failed", "error", err)
