@@ -126,7 +126,7 @@ func (a *attachClient) applyHeartbeat(
 		return err
 	}
 
-	a.checkParentBehind(welcome, heartbeat.GetPosition())
+	a.updateBehindState(welcome, heartbeat.GetPosition())
 	if err := a.noteCutOff(welcome.GetGroup(), heartbeat.GetCutOff()); err != nil {
 		return err
 	}

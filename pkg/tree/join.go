@@ -68,7 +68,7 @@ func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 			continue
 		}
 
-		if n.isOnlyVoter(r) {
+		if n.canElectItself(r) {
 			n.campaign(ctx)
 		}
 
@@ -146,9 +146,9 @@ func (n *Node) isNotInConfiguration(r *raft.Raft) bool {
 	return r.LastIndex() > 0 && !slices.ContainsFunc(n.Servers(), isSelf)
 }
 
-// isOnlyVoter reports whether this member is the only one with a vote, and is a follower. It can then start an
+// canElectItself reports whether this member is the only one with a vote, and is a follower. It can then start an
 // election immediately.
-func (n *Node) isOnlyVoter(r *raft.Raft) bool {
+func (n *Node) canElectItself(r *raft.Raft) bool {
 	voters := 0
 	isVoter := false
 	for _, s := range n.Servers() {
@@ -398,7 +398,7 @@ func (n *Node) foundGroup(ctx context.Context, r *raft.Raft, answers map[string]
 		return fmt.Errorf("founding the group: %w", err)
 	}
 	n.log.Info("founded the group", "members", formatMembers(n.cfg.Members))
-	if n.isOnlyVoter(r) {
+	if n.canElectItself(r) {
 		n.campaign(ctx)
 	}
 	return nil
@@ -459,15 +459,15 @@ func (n *Node) findOtherGroup(ctx context.Context) string {
 	}
 
 	if reason == "" && len(n.Servers()) == 1 {
-		reason = n.calledByOtherGroup(ctx)
+		reason = n.findOtherGroupAmongCallers(ctx)
 	}
 	return reason
 }
 
-// calledByOtherGroup returns the reason for Estranged if another running group counts this site as its member,
+// findOtherGroupAmongCallers returns the reason for Estranged if another running group counts this site as its member,
 // and "" otherwise. That happens when this agent has lost all information about the other members, and has
 // founded a second group.
-func (n *Node) calledByOtherGroup(ctx context.Context) string {
+func (n *Node) findOtherGroupAmongCallers(ctx context.Context) string {
 	answers := n.askCallers(ctx)
 	if len(answers) == 0 {
 		return ""

@@ -326,14 +326,14 @@ func (n *Node) Removed() bool {
 	return n.removedByPeer.Load() || n.Catalog().Member(n.cfg.Site).GetRemoved()
 }
 
-// isOwnLog reports whether the raft log of a server that asks to join is empty or belongs to this group. A
+// isLogEmptyOrOwn reports whether the raft log of a server that asks to join is empty or belongs to this group. A
 // server with another group's log could keep entries that this group never committed, because raft compares
 // only the index and the term.
 //
 // The log belongs to this group if it lists any server that this group knows. Server IDs contain random
 // incarnations, so another group's log has different IDs. The result for a log that is not empty is false if
 // raft's configuration can't be read.
-func (l *leadership) isOwnLog(join *treev1.JoinRequest) bool {
+func (l *leadership) isLogEmptyOrOwn(join *treev1.JoinRequest) bool {
 	if join.GetLastIndex() == 0 {
 		return true
 	}

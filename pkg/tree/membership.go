@@ -44,7 +44,7 @@ func (n *Node) acceptJoin(join *treev1.JoinRequest) error {
 		return message.Errorf("the joining member has no valid incarnation or raft address")
 	}
 
-	if !l.isOwnLog(join) {
+	if !l.isLogEmptyOrOwn(join) {
 		return refused("the raft log of %s belongs to another group: stop its agent, move 'raft' and 'store' "+
 			"out of its dataDir, and start it again", member.GetSite())
 	}

@@ -282,10 +282,10 @@ func (a *attachClient) noteHead(revision uint64) {
 	}
 }
 
-// checkParentBehind sets the state of the link to "behind" while the parent's catalog has a lower revision
+// updateBehindState sets the state of the link to "behind" while the parent's catalog has a lower revision
 // than this group's, and clears that state when the parent has caught up. It replaces no other state. parent
 // is the epoch and the revision of the parent's catalog.
-func (a *attachClient) checkParentBehind(welcome *treev1.Welcome, parent *catalogv1.Position) {
+func (a *attachClient) updateBehindState(welcome *treev1.Welcome, parent *catalogv1.Position) {
 	const behind = "the parent is behind this group: "
 	own := a.leader.node.Catalog().Position()
 	isBehind := parent.GetEpoch() == own.GetEpoch() && parent.GetRevision() < own.GetRevision()
@@ -366,12 +366,12 @@ func (n *Node) EpochProblem() (problem, fix string) {
 	return a.epochProblem, a.epochFix
 }
 
-// explainForeignEpoch records why the group does not follow its parent.
-func (a *attachClient) explainForeignEpoch(problem, fix string) {
+// noteEpochProblem records why the group does not follow its parent.
+func (a *attachClient) noteEpochProblem(problem, fix string) {
 	a.update(func() { a.setEpochProblem(problem, fix) })
 }
 
-// setEpochProblem is explainForeignEpoch for a caller that holds a.mu.
+// setEpochProblem is noteEpochProblem for a caller that holds a.mu.
 func (a *attachClient) setEpochProblem(problem, fix string) {
 	a.epochProblem = "foreign epoch: " + problem
 	a.epochFix = fix

@@ -74,9 +74,9 @@ func (p *prober) discardResults() {
 	}
 }
 
-// probe starts a probe of each address that has no pending probe. It skips the address except, which may be
+// startProbes starts a probe of each address that has no pending probe. It skips the address except, which may be
 // empty.
-func (p *prober) probe(addrs known.Addresses, except string) {
+func (p *prober) startProbes(addrs known.Addresses, except string) {
 	cfg := &p.client.leader.node.cfg
 	for _, addr := range slices.Concat(addrs.Configured, addrs.Learned) {
 		if p.pending[addr] || addr == except {
@@ -119,15 +119,15 @@ func (p *prober) attach(first int) attachAttempt {
 	if len(addrs.Learned) == 0 {
 		return p.client.attachToAny(p.ctx, addrs.Configured, first, fallback)
 	}
-	return p.client.attachToAny(p.ctx, p.candidates(addrs), 0 /* first */, fallback)
+	return p.client.attachToAny(p.ctx, p.probeForCandidates(addrs), 0 /* first */, fallback)
 }
 
-// candidates probes all addresses, and returns the addresses to try in one attempt:
+// probeForCandidates probes all addresses, and returns the addresses to try in one attempt:
 //   - If some address has answered: the configured addresses whose probe has ended, and then the learned
 //     addresses that have answered.
 //   - Otherwise: all configured addresses, or the first learned address if none is configured.
-func (p *prober) candidates(addrs known.Addresses) []string {
-	p.probe(addrs, "" /* except */)
+func (p *prober) probeForCandidates(addrs known.Addresses) []string {
+	p.startProbes(addrs, "" /* except */)
 	answered := p.collectAnswers(addrs.Configured)
 
 	var out []string
@@ -203,7 +203,7 @@ func (a *attachClient) watchForParent(stream *liveStream) {
 		case <-stream.ctx.Done():
 			return
 		case <-tick.C:
-			p.probe(a.leader.node.known.Addresses(known.Parent), "" /* except */)
+			p.startProbes(a.leader.node.known.Addresses(known.Parent), "" /* except */)
 		case r := <-p.results:
 			delete(p.pending, r.addr)
 			if r.leaderAddr != "" {
@@ -231,7 +231,7 @@ func (a *attachClient) watchForNextLeader(stream *liveStream, routes *parentRout
 			maxSilence := max(timeouts.memberSilence(), a.overdueAfter())
 			if stream.silentFor() >= maxSilence {
 				// Ask all members except the one at the other end of the silent stream.
-				p.probe(a.leader.node.known.Addresses(known.Parent), routes.gateway.Addr)
+				p.startProbes(a.leader.node.known.Addresses(known.Parent), routes.gateway.Addr)
 			}
 		case r := <-p.results:
 			delete(p.pending, r.addr)

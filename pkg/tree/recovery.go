@@ -291,7 +291,7 @@ func (n *Node) FinishRestore(
 	if err != nil {
 		return nil, err
 	}
-	l.describeBlockers(report)
+	l.addBlockers(report)
 
 	// Wait until the first group follows the new epoch, if some group that has answered can follow by itself.
 	// The groups in Unsigned need a person, because they can't verify this headquarters.
@@ -304,7 +304,7 @@ func (n *Node) FinishRestore(
 }
 
 // applyRecoveryOrder checks that there is a restore to finish, and carries out an order. The returned report
-// does not have the blockers yet: see describeBlockers.
+// does not have the blockers yet: see addBlockers.
 func (l *leadership) applyRecoveryOrder(
 	ctx context.Context, actor string, order *treev1.RecoveryOrder,
 ) (*treev1.RecoveryReport, error) {
@@ -465,9 +465,9 @@ func (l *leadership) amendRecovery(ctx context.Context, actor string, order *tre
 	})
 }
 
-// describeBlockers adds to a report what still needs a person, even when the restore is finished. Examples are
+// addBlockers adds to a report what still needs a person, even when the restore is finished. Examples are
 // repositories whose pushes wait for a policy, undecided refs, and groups that can't follow by themselves.
-func (l *leadership) describeBlockers(report *treev1.RecoveryReport) {
+func (l *leadership) addBlockers(report *treev1.RecoveryReport) {
 	snap := l.node.Catalog()
 	report.Succession = max(report.GetSuccession(), snap.Recovery().GetSuccession())
 	held := slices.Clone(snap.Recovery().GetHeld())

@@ -202,7 +202,7 @@ func (a *attachClient) followSuccessor(ctx context.Context, welcome *treev1.Welc
 	newest, err := n.trust.verifyNewest(received)
 	_, followed := n.trust.keysAndNewest()
 	if err != nil {
-		a.explainForeignEpoch(unprovenSuccessorMessage(err), fixUnprovenSuccessor)
+		a.noteEpochProblem(unprovenSuccessorMessage(err), fixUnprovenSuccessor)
 		return nil
 	}
 
@@ -217,12 +217,12 @@ func (a *attachClient) followSuccessor(ctx context.Context, welcome *treev1.Welc
 	// this group has followed, so the group must not follow the rival.
 	isRival := followed != nil && followed.Epoch != offered && followed.Succession >= newest.Succession
 	if isRival || !isSuccessorOf(newest, ownEpoch) {
-		a.explainForeignEpoch("this group follows another headquarters", "stop the wrong one; if that is the group's own, "+
+		a.noteEpochProblem("this group follows another headquarters", "stop the wrong one; if that is the group's own, "+
 			"run this at the other: fanoutctl restore --finish --replace "+ownEpoch)
 		return nil
 	}
 	if snap.Level() < feature.Recovery {
-		a.explainForeignEpoch("an older member of this group would move its tags back", "upgrade all agents of "+n.cfg.Group)
+		a.noteEpochProblem("an older member of this group would move its tags back", "upgrade all agents of "+n.cfg.Group)
 		return nil
 	}
 

@@ -33,8 +33,8 @@ type recentWarnings struct {
 // logged at the debug level.
 const warnInterval = time.Minute
 
-// allow reports whether a message may be logged as a warning at that time. If so, it records the time.
-func (s *recentWarnings) allow(msg string, at time.Time) bool {
+// tryRecord reports whether a message may be logged as a warning at that time. If so, it records the time.
+func (s *recentWarnings) tryRecord(msg string, at time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if before, ok := s.last[msg]; ok && at.Sub(before) < warnInterval {
@@ -64,7 +64,7 @@ func (l *raftLogger) Log(level hclog.Level, msg string, args ...any) {
 		slogLevel = slog.LevelWarn
 	}
 
-	if slogLevel == slog.LevelWarn && !l.recent.allow(msg, time.Now()) {
+	if slogLevel == slog.LevelWarn && !l.recent.tryRecord(msg, time.Now()) {
 		slogLevel = slog.LevelDebug
 	}
 	if !l.log.Enabled(context.Background(), slogLevel) {

@@ -30,7 +30,7 @@ func TestRaftLogger_WarnsOnceAMinute(t *testing.T) {
 		after time.Duration
 		want  bool
 	}{{0, true}, {warnInterval - 1, false}, {warnInterval, true}, {warnInterval + 1, false}} {
-		if got := s.allow("x", at.Add(c.after)); got != c.want {
+		if got := s.tryRecord("x", at.Add(c.after)); got != c.want {
 			t.Errorf("after %v: %v", c.after, got)
 		}
 	}
