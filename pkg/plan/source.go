@@ -46,7 +46,7 @@ type fileError struct {
 // isFull reports whether no more errors are collected, so that it is useless to continue reading.
 func (s *source) isFull() bool { return len(s.errors) == maxCollectedErrors }
 
-// These arguments of source.fail mean that an error is not about a certain line, or not about a certain key.
+// noLine and noKey stand for a position in a file that has no certain line, or no certain key.
 const (
 	noLine = 0
 	noKey  = ""
@@ -97,13 +97,13 @@ func (s *source) err() error {
 // expand.
 func (s *source) documents(data []byte) []value {
 	if len(data) > MaxBytes {
-		s.fail(0, "", "is larger than %d bytes; check that this is the right file", MaxBytes)
+		s.fail(noLine, noKey, "is larger than %d bytes; check that this is the right file", MaxBytes)
 		return nil
 	}
 
 	text, invalid := textfile.Decode(data)
 	if invalid != nil {
-		s.fail(invalid.Line, "", "%s", invalid.Text)
+		s.fail(invalid.Line, noKey, "%s", invalid.Text)
 		return nil
 	}
 	s.text = text
@@ -123,14 +123,14 @@ func (s *source) documents(data []byte) []value {
 				line = invalid.Line
 				message = invalid.Text
 			}
-			s.fail(line, "", "is not valid YAML: %s", message)
+			s.fail(line, noKey, "is not valid YAML: %s", message)
 			return nil
 		}
 
 		if doc.Kind != yaml.DocumentNode || len(doc.Content) == 0 || isNull(doc.Content[0]) {
 			continue
 		}
-		docs = append(docs, newValue(s, "", doc.Content[0].Line, doc.Content[0]))
+		docs = append(docs, newValue(s, noKey, doc.Content[0].Line, doc.Content[0]))
 	}
 }
 
@@ -143,10 +143,10 @@ func (s *source) document(data []byte, fixIfEmpty, fixIfSeveral string) (doc val
 	case len(s.errors) > 0:
 		return value{}, false
 	case len(docs) == 0:
-		s.fail(0, "", "is empty; %s", fixIfEmpty)
+		s.fail(noLine, noKey, "is empty; %s", fixIfEmpty)
 		return value{}, false
 	case len(docs) > 1:
-		s.fail(docs[1].line, "", "has more than one document; %s", fixIfSeveral)
+		s.fail(docs[1].line, noKey, "has more than one document; %s", fixIfSeveral)
 	}
 	return docs[0], true
 }

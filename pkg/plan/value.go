@@ -43,13 +43,13 @@ type value struct {
 	node *yaml.Node
 }
 
-// newValue returns the value for a node, and follows an alias. line is the line of the node's key, or 0 if it
-// has none.
+// newValue returns the value for a node, and follows an alias. line is the line of the node's key, or noLine
+// if it has none.
 func newValue(src *source, key string, line int, n *yaml.Node) value {
 	if n.Kind == yaml.AliasNode {
 		n = n.Alias
 	}
-	if n.Kind == yaml.ScalarNode || line == 0 {
+	if n.Kind == yaml.ScalarNode || line == noLine {
 		line = n.Line
 	}
 	return value{src: src, key: key, line: line, node: n}
@@ -155,13 +155,13 @@ func (v value) object(known ...string) (object, bool) {
 	}
 	pairs, ok := v.pairs(fix)
 	if !ok {
-		return object{}, false
+		return object{}, false // it has no keys, so get and has are safe to call
 	}
 
 	o := object{v, map[string]value{}}
 	for _, p := range pairs {
 		if !slices.Contains(known, p.name) {
-			v.src.fail(p.line, "", "unknown key %s; remove it, or check its spelling: the known keys are %s",
+			v.src.fail(p.line, noKey, "unknown key %s; remove it, or check its spelling: the known keys are %s",
 				p.key, strings.Join(known, ", "))
 			continue
 		}
@@ -211,7 +211,7 @@ func (v value) list(limit int, fix string) ([]value, bool) {
 
 	out := make([]value, 0, len(v.node.Content))
 	for i, n := range v.node.Content {
-		out = append(out, newValue(v.src, fmt.Sprintf("%s[%d]", v.key, i), 0, n))
+		out = append(out, newValue(v.src, fmt.Sprintf("%s[%d]", v.key, i), noLine, n))
 	}
 	return out, true
 }

@@ -34,7 +34,7 @@ func (e *Registry) admit(next http.Handler) http.Handler {
 				// Admit may free space with Reclaim, which must not remove this upload. So record it as a
 				// write of an unfinished push. The first request of an upload has no ID yet.
 				if !inProcess && uploadID.MatchString(id) {
-					e.collector.pushes.record(repo, id, true)
+					e.collector.pushes.record(repo, id, true /* isWrite */)
 				}
 				return e.cfg.Admit(r.Context(), bytes, inProcess)
 			},
