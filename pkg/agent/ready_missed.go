@@ -32,7 +32,7 @@ type missedImages struct {
 	completeAt time.Time
 
 	// returnRevision is the newest revision of the catalog at the site's return. hasRevision is false until
-	// check has read it.
+	// whyBehind has read it.
 	returnRevision uint64
 	hasRevision    bool
 	// reachedAt is when all records from before the site's return were either delivered or listed as pending.
@@ -45,7 +45,7 @@ type missedImages struct {
 	deletedByRef map[catalog.Ref]bool
 }
 
-// reset forgets the site's last return. The next call of check then treats the site as having just returned.
+// reset forgets the site's last return. The next call of whyBehind treats the site as having just returned.
 func (m *missedImages) reset() { *m = missedImages{agent: m.agent, completeAt: m.completeAt} }
 
 // whyBehind returns why the site has not caught up yet, or nil if it has. Call it only after the leader has

@@ -97,13 +97,14 @@ func (m *Machine) noteDeletion(note *catalogv1.NoteDeletion) *Refusal {
 }
 
 // tooManyDeletions reports whether the listed deletions need an approval. rec is the record whose deletion has
-// just been listed.
+// just been listed, and is first added to the cache of recent deletions.
 func (m *Machine) tooManyDeletions(rec *catalogv1.Record) bool {
 	recent := m.recentDeletions()
 	recent.noteDeleted(rec)
 
-	// The first limit counts the refs whose deletions are listed, or were propagated within the window. The
-	// setting publish.deleteLimit replaces the default limit unless it is 0.
+	// The first limit counts the refs whose deletions are listed (vanishedRefs), or were propagated within the
+	// window. The default limit grows with the number of refs that existed before these deletions. The setting
+	// publish.deleteLimit replaces the default limit unless it is 0.
 	total := m.deletions.vanishedRefs + len(recent.propagated)
 	defaultLimit := max(minDeletionLimit, (m.records.live+len(recent.propagated))/refsPerDeletion)
 	if m.level < feature.Lifecycle {
@@ -211,7 +212,7 @@ func (m *Machine) forgetDeletions(ref Ref, site string) int {
 		m.deletions.Delete(d)
 	}
 	if m.deletions.vanishedRefs == 0 {
-		m.recent = nil
+		m.recent = nil // Free the cache. The next deletion builds it again.
 	}
 	return len(gone)
 }

@@ -6,10 +6,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// releasesInUse contains the releases of a repository that some group runs, or needs for a rollback. A release
-// is a promoted tag here. If a registry of headquarters deletes such a tag, the deletion waits for an
-// operator's approval before it reaches the sites. These are the same promoted tags that subscribe.keep never
-// removes.
+// releasesInUse contains the releases of a repository that some group runs, or needs for a rollback. In this file,
+// a release is a promoted tag. subscribe.keep never removes a release that is in use. If a registry of
+// headquarters deletes one, the deletion waits for an operator's approval before it reaches the sites.
 type releasesInUse struct {
 	tags map[string]bool
 	// images contains the short digests (see shortDigest) of all images of the tags in use, and of the
@@ -57,8 +56,7 @@ func (s *Snapshot) releasesInUseOf(repo string) releasesInUse {
 
 	used := releasesInUse{tags: map[string]bool{}, images: map[string]bool{}}
 	for group := range groups {
-		// Newest(0) sets no limit on the number of tags, and nil is no filter. The spared releases are the
-		// live tags, and those to which a rollback returns.
+		// The spared releases are the live tags, and those to which a rollback returns.
 		tags := s.Newest(0).For(group).tagsAmong(promoted, nil)
 		for _, t := range tags.SparedReleases() {
 			used.tags[t.Name] = true

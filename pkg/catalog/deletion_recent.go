@@ -11,16 +11,20 @@ import (
 
 // recentDeletions is a cache from which the machine checks whether too many tags were deleted in the
 // registries of headquarters. A deletion is first "listed", and later "propagated", which turns its record
-// into a tombstone. There are two limits (see deletion.go): on the number of deletions, and on the number of
-// repositories that lose their newest release. Both count the listed deletions, and those that were propagated
-// in the last hour, the "window". A release is any tag except those of signatures and pins.
+// into a tombstone. The "window" is the last hour. A "release" is any tag except those of signatures and pins.
+//
+// The listed deletions and those that were propagated within the window count against two limits (see
+// deletion.go):
+//
+//   - the number of deletions, for which the cache has the field propagated;
+//   - the number of repositories that lose their newest release, which manyLoseNewest checks.
 //
 // The cache is not replicated, since a new cache gives the same answers. It reads each new record once.
 // Entries may become out of date, and are checked only when they are used.
 //
-// The cache converts the window to a range of revisions. The window contains all records after the last one
-// that was published before its start. So a record from a leader whose clock was ahead does not stay in the
-// window for longer than the records after it.
+// The cache converts the window to a range of revisions. It finds the last record that was published before the
+// window's start, and the window contains all later revisions. So a record whose time is too late, because the
+// leader's clock was ahead, leaves the window together with the records after it.
 type recentDeletions struct {
 	// since is the time at which the window starts.
 	since time.Time
@@ -172,7 +176,8 @@ func (r *recentDeletions) addRecord(rec *catalogv1.Record, listed bool) {
 	r.throughRevision = rec.Revision
 	r.byTime.Set(datedRevision{rec.PublishedAt.AsTime(), rec.Revision})
 
-	// A tombstone has an origin only if a registry deleted the tag, and not a person.
+	// The new record replaces any earlier tombstone of the ref. It counts as a propagated deletion if it is a
+	// tombstone with an origin: a tombstone has none if a person requested the deletion.
 	delete(r.propagated, ref)
 	if Tombstone(rec) && rec.Origin != "" {
 		r.propagated[ref] = rec.Revision
@@ -230,7 +235,8 @@ func (r *recentDeletions) isNewest(s *state, candidate agedRelease) bool {
 	return newest == nil || newest.Compare(candidate.Age) >= 0
 }
 
-// manyLoseNewest reports whether at least manyRepositories repositories lose their newest release.
+// manyLoseNewest reports whether at least manyRepositories repositories lose their newest release. It also drops
+// the suspects that it finds not to lose theirs.
 func (r *recentDeletions) manyLoseNewest(s *state) bool {
 	n := 0
 	for repo := range r.suspects {
@@ -250,7 +256,7 @@ func (r *recentDeletions) manyLoseNewest(s *state) bool {
 // within the window. It drops the entries of r.deleted that it finds out of date.
 func (r *recentDeletions) losesNewest(s *state, repo string) bool {
 	for {
-		// Find the newest of the deleted releases.
+		// Find the newest of the deleted releases. If repo has none, the search ends in another repository.
 		var newestDeleted agedRelease
 		r.deleted.Ascend(agedRelease{repository: repo}, func(x agedRelease) bool {
 			newestDeleted = x

@@ -44,19 +44,19 @@ func hasOnlyBaseExpired(rec *catalogv1.Record) bool {
 	return rec.GetLifecycle().GetExpiredAt() != nil && !Optional(rec)
 }
 
-// expireOnlyBase must be called when rec gets a new layer. If the stored record has expired, it marks rec so
-// that its base stays expired, but the layer is not: see ExpiredBase.
+// expireOnlyBase must be called when rec gets a new layer. If the stored record or its base has expired, it marks
+// rec so that the base stays expired, and the new layer does not count as expired: see ExpiredBase.
 func expireOnlyBase(stored, rec *catalogv1.Record) {
 	if stored.GetLifecycle().GetExpiredAt() != nil {
-		setExpiry(rec, &timestamppb.Timestamp{})
+		setExpiry(rec, &timestamppb.Timestamp{}) // A zero time means that only the base has expired.
 	}
 }
 
-// reviveBase reverses expireOnlyBase when its reason has gone. rec is the changed record, and stored is the
+// reviveBase reverses expireOnlyBase in the cases that endsBaseExpiry lists. rec is the changed record, and stored is the
 // record that it replaces.
 func reviveBase(stored, rec *catalogv1.Record) {
 	if hasOnlyBaseExpired(rec) && endsBaseExpiry(stored, rec) {
-		setExpiry(rec, nil)
+		setExpiry(rec, nil) // Nil means that nothing has expired.
 	}
 }
 
@@ -182,8 +182,8 @@ func (x *Expiry) liveReleases(repo string) map[string]bool {
 		}
 	}
 
-	// In a staged repository, the newest image that each group serves among the settled records is live, too.
-	// It is the newest image that the group has after a rollback of the other records.
+	// In a staged repository, each group also needs the newest image that it would have if all unsettled rollouts
+	// were rolled back. That is the image of the newest settled record that the group serves.
 	if x.snap.staged(repo) {
 		slices.SortFunc(settled, CompareAge)
 		for g := range groups {
@@ -194,8 +194,7 @@ func (x *Expiry) liveReleases(repo string) map[string]bool {
 		}
 	}
 
-	// Add the images of the channels, such as the tag "live", and of the last promoted version. Newest(0) sets
-	// no limit on the number of tags, and nil is no filter.
+	// Add the images of the channels, such as the tag "live", and of the last promoted version.
 	if x.snap.groupLevel >= feature.LiveImages {
 		promoted := onlyPromoted(settled)
 		for g := range groups {
@@ -231,9 +230,13 @@ func (x *Expiry) MayLeave(rec *catalogv1.Record) bool {
 	return Expired(rec) && !slices.ContainsFunc(Content(rec), isNeeded)
 }
 
-// expire lets the records with the revisions in c expire. If c.Unused is set, they have expired already and no
-// site has their images, so it turns them into tombstones. It skips the records that have changed, or must
-// stay. It returns the refs that changed, or ErrUnchanged if there are none.
+// expire takes the records with the revisions in c one state further:
+//
+//   - Without c.Unused, they expire.
+//   - With c.Unused, they have expired already and no site has their images, so they become tombstones.
+//
+// It skips the records that have changed, or must stay. It returns the refs that changed, or ErrUnchanged if
+// there are none.
 func (m *Machine) expire(c *catalogv1.Expire, actor string) ([]Ref, *Refusal) {
 	if !m.isHeadquarters {
 		return nil, refuse(ErrNotHeadquarters, "records expire at headquarters only")
@@ -247,7 +250,7 @@ func (m *Machine) expire(c *catalogv1.Expire, actor string) ([]Ref, *Refusal) {
 	expiry := snap.Expiry()
 	e := m.newEdit(actor)
 	for _, revision := range c.GetRevisions() {
-		stored := snap.At(revision)
+		stored := snap.At(revision) // If the record has changed, this is nil, and neither case applies.
 		switch {
 		case c.Unused && expiry.MayLeave(stored):
 			rec := e.mutableRecord(RefOf(stored))

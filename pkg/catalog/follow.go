@@ -15,9 +15,9 @@ import (
 //
 //   - An ordinary import has the changes after the group's position.
 //   - A resync is a series of imports with the same ID in Import.Resync, of which the last has End set. It sends
-//     the records of the group's demand, the repositories that the group and the groups below it subscribe to. Its
-//     end removes the records that it has not sent. A resync that is a "difference" leaves out the records that the
-//     group has already.
+//     all records of the group's demand: the repositories that the group and the groups below it subscribe to. At
+//     its end, the group removes the records that were not sent. A resync that is a "difference" leaves out the
+//     records that the group has already.
 //
 // An import must continue the group's history: the group's epoch must be the import's epoch, or one of its
 // "ancestors", the epochs before a restore. Only an epoch that an operator has accepted is exempt.
@@ -102,7 +102,7 @@ func (m *Machine) acceptEpoch(epoch string) *Refusal {
 	}
 
 	if epoch == m.position.Epoch && !m.replacingEpoch {
-		epoch = ""
+		epoch = "" // No epoch is accepted any more.
 	}
 	m.acceptedEpoch = epoch
 	return nil
@@ -193,8 +193,8 @@ func (m *Machine) importResync(im *catalogv1.Import) []Ref {
 // not sent.
 //
 // A resync that is a difference does not send the records that the group already had. So it removes nothing
-// from the repositories that stay in the scope. It also keeps the tombstones, which a member may still have to
-// apply.
+// from the repositories that stay in the scope. It also keeps the tombstones, because a member may still have to
+// apply them.
 func (m *Machine) refsDroppedByResync(end *catalogv1.Import) (gone []Ref) {
 	snap := &Snapshot{state: m.state}
 	for repo := range snap.Repositories(everything) {
@@ -257,9 +257,9 @@ func (m *Machine) applyRecords(im *catalogv1.Import, visit func(Ref)) []Ref {
 // Continues reports whether the position of a child is in the history that leads to the position current. That
 // history consists of the epoch of current and its ancestors, which are given oldest first.
 //
-// An empty position is in every history. So is any position in the epoch of current, even a later one, since a
-// parent may be behind its child for a while. Continues compares sums only where an ancestor ended: see also
-// Snapshot.Relation.
+// An empty position is in every history. Any position in the epoch of current is in its history, even a later
+// one, since a parent may be behind its child for a while. A position in an ancestor must not be after the end of
+// that ancestor. Continues compares sums only if it is exactly at that end: see also Snapshot.Relation.
 func Continues(ancestors []*catalogv1.Ancestor, current *catalogv1.Position, child *catalogv1.Position) bool {
 	if child.GetEpoch() == "" || child.GetEpoch() == current.GetEpoch() {
 		return true
@@ -319,9 +319,9 @@ func (s *state) isOfReplacedEpoch(ref Ref) bool {
 	return !seen
 }
 
-// UnnamedTombstones yields, in revision order, the tombstones that the current resync would remove because it
-// has not sent them. end is the last import of that resync. The refs of these tombstones are still deleted at
-// headquarters, but a parent that has pruned a tombstone does not send it.
+// UnnamedTombstones yields, in revision order, the tombstones that the current resync has not sent, and so would
+// remove. end is the last import of that resync. A parent does not send a tombstone that it has pruned, although
+// the ref is still deleted at headquarters.
 //
 // It yields nothing if the resync replaces the epoch, or is a difference. It leaves out a tombstone that is
 // newer than the group's position or than end.Position, since such a tombstone may not be valid any more.

@@ -126,9 +126,11 @@ func Excepts(f *catalogv1.Freeze, rollout string) bool {
 	return slices.ContainsFunc(f.GetExceptions(), isForRollout)
 }
 
-// ReturnsTo reports whether an exception of a freeze moves a group's tag back, given the digest that the tag
-// has now. If it does, ok is true, and before is the digest that the tag had before the rollout that was
-// rolled back, or "" if the tag did not exist then. If ok is false, the tag stays as it is.
+// ReturnsTo reports whether an exception of a freeze moves a group's tag back. digest is the digest that the tag
+// has now. The latest exception that moves the tag decides.
+//
+// If ok is true, before is the digest from before the rolled-back rollout, or "" if the tag did not exist then.
+// If ok is false, the tag stays as it is.
 func ReturnsTo(f *catalogv1.Freeze, ref Ref, group, digest string) (before string, ok bool) {
 	for _, x := range slices.Backward(f.GetExceptions()) {
 		found := findReturn(x, ref, group, digest)
@@ -140,7 +142,7 @@ func ReturnsTo(f *catalogv1.Freeze, ref Ref, group, digest string) (before strin
 }
 
 // findReturn returns the entry of an exception that applies to a group whose tag has a digest, or nil. An entry
-// that names the group takes precedence over an entry for all other groups.
+// without groups is the default. An entry that names the group takes precedence over it.
 func findReturn(x *catalogv1.FreezeException, ref Ref, group, digest string) (found *catalogv1.FrozenReturn) {
 	for _, r := range x.GetReturns() {
 		if r.GetRepository() != ref.Repository || r.GetTag() != ref.Tag || r.GetDigest() != digest {
@@ -294,8 +296,8 @@ func (s *Snapshot) Freezes(now time.Time) []*catalogv1.Freeze {
 func (s *Snapshot) Freeze() *catalogv1.Freeze { return s.freeze }
 
 // FrozenBy returns the freeze that keeps a record's tag unchanged for the longest time, and the time at which
-// that freeze ends for the tag. It returns nil if no freeze applies. If the record's policy limits the
-// duration of freezes, a freeze ends earlier for that record.
+// that freeze ends for the tag. It returns nil if no freeze applies. The record's policy may limit the duration
+// of freezes (MaxFreeze). For this tag, a freeze then ends that long after its start at the latest.
 func FrozenBy(freezes []*catalogv1.Freeze, rec *catalogv1.Record, now time.Time) (by *catalogv1.Freeze, until time.Time) {
 	for _, f := range freezes {
 		end := f.GetUntil().AsTime()

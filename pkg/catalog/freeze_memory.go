@@ -18,10 +18,10 @@ import (
 // must get these images, and not those of the current records. So the group and the groups above it store the
 // freeze, and a catalogv1.FrozenTag for each tag that has changed since. A FrozenTag has two parts:
 //
-//   - Former records are the records that were current when a freeze started, and have been replaced since. One
-//     whose field Record is nil means that the tag did not exist then.
-//   - Reports name the image of a group whose site was behind, and so has another image than the former record. A
-//     report identifies its freeze by the time of its start, Since.
+//   - Former records are the records that were current when a freeze started, and have been replaced since. If
+//     the field Record of one is nil, the tag did not exist then.
+//   - Reports correct the former records. A site that was behind at the start of the freeze has an older image,
+//     which its group reports. A report identifies its freeze by the time of the freeze's start, Since.
 //
 // For example, app/web:1 has image A when hq/gd is frozen, and then B is pushed. The record with A becomes a former
 // record, and AtFreeze returns it. "A freeze outlives its group's machines" in DESIGN.md has the model.
@@ -86,7 +86,7 @@ func (m *Machine) unexpiredFreezes() []*catalogv1.Freeze {
 // FirstFreeze returns the oldest of the freezes that keep a record's tag unchanged, or nil.
 func FirstFreeze(freezes []*catalogv1.Freeze, rec *catalogv1.Record, now time.Time) (first *catalogv1.Freeze) {
 	for i, f := range freezes {
-		by, _ := FrozenBy(freezes[i:i+1], rec, now)
+		by, _ := FrozenBy(freezes[i:i+1], rec, now) // Check f alone.
 		if by == nil {
 			continue
 		}
@@ -190,8 +190,8 @@ func (s *Snapshot) FrozenContent(ref Ref) (content []Target) {
 }
 
 // FrozenTagFor returns the parts of a ref's FrozenTag that must be sent to a child group, or nil if there are
-// none. child is the path of that group. childRevision is the revision up to which it has received the
-// records, or 0 if it has none. It has stored the former records up to that revision itself.
+// none. child is the path of that group. childRevision is the revision up to which the child has received the
+// records, or 0 if it has none. The child has saved the former records up to that revision itself.
 func (s *Snapshot) FrozenTagFor(ref Ref, child string, childRevision uint64) *catalogv1.FrozenTag {
 	stored := s.frozenTag(ref)
 	if stored == nil {
@@ -251,9 +251,9 @@ func partsNeededBy(t *catalogv1.FrozenTag, freezes []*catalogv1.Freeze) *catalog
 // saveFormerRecord stores the record that next is about to replace as a former record, if an active freeze
 // needs it.
 //
-// For a tag that was created during a freeze, it stores a former record whose field Record is nil, which means
-// that the tag did not exist. It does so only when the tag gets a second image, which most tags never do.
-// Until then, AtFreeze can derive that fact.
+// A tag that was created during a freeze needs no former record while it has had only one image: AtFreeze then
+// assumes that it did not exist. Most tags never get a second image. When one does, saveFormerRecord stores a
+// former record whose field Record is nil, which means that the tag did not exist.
 func (m *Machine) saveFormerRecord(next *catalogv1.Record) {
 	freezes := m.allFreezes(m.time())
 	if m.level < feature.FreezeMemory || len(freezes) == 0 {
@@ -369,9 +369,9 @@ func (m *Machine) setFreezeBelow(f *catalogv1.Freeze) {
 	}
 }
 
-// restoreFreeze sets lost, the freeze that this group had before it lost its data. If a person has frozen the
-// group again in the meantime, the two are merged. The reason, the author and the end then come from the new
-// freeze, and the start and the exceptions from the lost one.
+// restoreFreeze brings back the freeze that this group had before it lost its data. If a person has frozen the
+// group again in the meantime, the two freezes are merged. The reason, the author and the end then come from the
+// new freeze, and the start and the exceptions from the lost one.
 func (m *Machine) restoreFreeze(lost *catalogv1.Freeze) *Refusal {
 	if err := validateWholeFreeze(lost); err != nil {
 		return err

@@ -49,8 +49,9 @@ func (m *Machine) setGroupConfigs(data []byte, actor string) *Refusal {
 	return m.changeAccess(actor, func(a *catalogv1.Access) { a.GroupConfigs = bytes.Clone(data) })
 }
 
-// putAccess stores an access table, and decodes the settings of groups in it. Invalid settings are ignored,
-// and the table is still stored. Older members can't check the settings, and all members must decide alike.
+// putAccess stores an access table, and decodes the settings of groups in it. If these settings are invalid, it
+// ignores them and still stores the table. It must not refuse the table, because older members can't check the
+// settings, and all members must decide alike.
 func (m *Machine) putAccess(a *catalogv1.Access) {
 	if !bytes.Equal(a.GetGroupConfigs(), m.access.GetGroupConfigs()) {
 		m.groupConfigs, _ = decodeGroupConfigs(a.GetGroupConfigs())

@@ -34,9 +34,10 @@ func (s *Snapshot) KeepRule() *catalogv1.KeepRule {
 		return nil
 	}
 
-	// A group with a partial catalog gets only the records that its parent selects for it. An older parent
-	// does not send the records of old live tags. So the rule includes live tags only if the group gets all
-	// records (Keep is 0), or if the parent sends those of live tags.
+	// A live tag, such as the last promoted version, is kept however old it is. That needs its record. A group with
+	// a partial catalog gets only the records that its parent selects, and an older parent leaves out old live
+	// tags. So the rule includes live tags only if the group gets all records (Keep is 0), or if the parent sends
+	// those of live tags.
 	getsLive := s.partial.GetKeep() == 0 || s.partial.GetLive()
 	return &catalogv1.KeepRule{Tags: tags, Live: s.groupLevel >= feature.LiveImages && getsLive}
 }
@@ -67,9 +68,9 @@ func (n *Newest) excludedByRule(repo string) map[string]bool {
 // excludedAmong returns the tags that are not in the set, given all records of a repository. selects is the
 // filter of tags, or nil if all tags are selected.
 //
-// The limit n.keep applies separately to the served tags and to the staged tags. placeholders are staged tags
-// that are excluded as too old, but still count against the limit of staged tags. So their records affect
-// which other tags are kept.
+// The limit n.keep applies separately to the served tags and to the staged tags. A "placeholder" is a staged tag
+// that is within the limit of staged tags, but is excluded because it is older than all kept served tags. It still
+// takes a place within that limit, so its record affects which other tags are kept.
 func (n *Newest) excludedAmong(
 	records []*catalogv1.Record, selects func(string) bool,
 ) (excluded map[string]bool, placeholders []string) {
@@ -148,8 +149,9 @@ func (n *Newest) excludeStaged(
 // to excluded. lastKept is the record with which the limit was reached, or nil if there is room for more
 // images.
 //
-// An expired image is kept only if it is among the first n.keep of all images. It does not count against the
-// limit, since a site may lack it.
+// An expired image does not count against the limit, since a site may lack it. It is kept only if it is among the
+// first n.keep of all images. For example, with keep: 2 and the images A (expired), B, C (expired) and D, all but C
+// are kept.
 func (n *Newest) keepFirst(records []*catalogv1.Record, excluded map[string]bool) (lastKept *catalogv1.Record) {
 	countedImages := map[string]bool{} // the images that count against the limit
 	firstImages := map[string]bool{}   // the first n.keep images, including expired ones

@@ -73,7 +73,8 @@ func excludeSignatures(records []*catalogv1.Record, through uint64, excluded map
 	facts := newImageFacts(images, excluded)
 	signaturesByImage := bySubject(signatures)
 
-	// Exclude all signatures first, and then remove those that are kept from excluded.
+	// Exclude all signatures first, and then remove those that are kept from excluded. The manifests of the
+	// signatures count as tagged, so that a signature of a signature is never taken for an early one.
 	for _, rec := range signatures {
 		for _, c := range Content(rec) {
 			facts.tagged[shortDigest(c.Descriptor.GetDigest())] = true
@@ -140,6 +141,7 @@ func newImageFacts(images []*catalogv1.Record, excluded map[string]bool) *imageF
 		}
 	}
 
+	// Note the times of each record, and then which images it has. The children of all indexes are known by now.
 	for _, rec := range images {
 		at := pushedAt(rec)
 		if Tombstone(rec) {
@@ -186,7 +188,8 @@ func pushedAt(rec *catalogv1.Record) time.Time {
 // earlyCutoff returns the earliest time at which a signature can have been pushed and still count as early.
 // It is the later of two times:
 //   - earlyTime before the last push of any image;
-//   - the time of the oldest signature among the earlyImages known images that were signed last.
+//   - the time at which the earlyImages-th most recently signed image was signed. Only images that a tag has or
+//     had count, each with the first signature in its list.
 //
 // signaturesByImage is the result of bySubject.
 func (f *imageFacts) earlyCutoff(signaturesByImage map[string][]*catalogv1.Record) time.Time {

@@ -15,10 +15,13 @@ import (
 //	layer of the rollout      image B    hq, hq/gd
 //	base                      image A    all other groups
 //
-// A rollout has an item for each of its refs, and a layer in the record of each item. This file has the code with
-// which a rollout adds its layers, names groups in them, and removes them. An item is "covered" if a later rollout
-// has put a layer above its own. A rollout is "settled" once it can no longer be rolled back. Its layer can then be
-// "folded": it replaces the images below it to which no group can return. See "The model of rollouts" in DESIGN.md.
+// A rollout has an item for each of its refs, and a layer in the record of each item. It adds its layers at its start
+// (addLayer), names the groups that it reaches in them (nameGroups), and removes them after a rollback
+// (removeLayers).
+//
+// An item is "covered" if a later rollout has put a layer above the item's own. A rollout is "settled" once it can no
+// longer be rolled back. Its layer can then be "folded": it replaces the images below it to which no group can
+// return. See "The model of rollouts" in DESIGN.md.
 
 // layer is an image and the groups that serve it. Record.Releases is the stack of layers, the lowest first.
 type layer = catalogv1.Release
@@ -97,8 +100,8 @@ func (e *edit) addLayer(r *catalogv1.Rollout, itemIndex int) *Refusal {
 		rec = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Target: item.Target, Deleted: true}
 		e.records[ref] = rec
 	}
-	// If the record has expired, its base stays expired. No push has reset its lifecycle, so rec also serves
-	// as the stored record.
+	// If the record has expired, its base stays expired. rec still has the expiry of the stored record, so it can
+	// stand in for that record, too.
 	expireOnlyBase(rec, rec)
 	e.orderPromotion(rec, item)
 	e.notePromotion(rec)
@@ -152,6 +155,7 @@ func checkSize(rec *catalogv1.Record, r *catalogv1.Rollout) *Refusal {
 	if r.Plan.AllGroups {
 		limit = maxReleases - layersForPush
 	}
+	// One more path, of at most maxText bytes, must still fit.
 	if rolloutCount > limit || pathBytes > maxReleasePathBytes-maxText {
 		// The count in the message leaves out the layer that has just been added.
 		return refuse(ErrInvalid, "%s already has %d different releases, which is the maximum: promote one "+
@@ -221,9 +225,9 @@ func (e *edit) nameGroups(r *catalogv1.Rollout, reached []string) {
 
 // groupsToName returns which of the reached groups an item's layer should name. Usually that is all of them.
 //
-// The exception is an item whose later rollout has become the base. The item's layer would then hide that newer
-// image. So the layer names only the groups that the later rollout left out. These groups are named already,
-// by the item's layer or by a layer below it.
+// The exception is a ref for which the image of a later rollout has become the base. The item's layer would hide
+// that newer image from each group that it names. So it may name only the groups that the later rollout left out.
+// These are the groups that the item's layer, or a layer below it, names already.
 func (e *edit) groupsToName(r *catalogv1.Rollout, it *catalogv1.RolloutItem, reached []string) []string {
 	if !e.machine.isReplaced(it) {
 		return reached

@@ -18,8 +18,9 @@ import (
 // version. subscribe.keep never removes them. Package keep decides which images are live. This file stores the
 // times of promotions in the records, and converts records to the input of that package.
 //
-// A rollout adds a layer to a record, which gives its image to the groups that it has reached. Once it is final for
-// all groups, its image becomes the base, which groups serve by default. So there are three times of promotion:
+// A rollout adds a layer to a record. The layer gives the rollout's image to the groups that the rollout has reached.
+// Once the rollout is final for all groups, its image becomes the base, which groups serve by default. So there are
+// three times of promotion:
 //
 //   - promotedAt is the start of the last rollout.
 //   - promotedForAllAt is the start of the last rollout that has become the base.
@@ -104,8 +105,8 @@ func (e *edit) keepPromotion(stored, rec *catalogv1.Record) {
 }
 
 // marksRelease reports whether a layer is the only evidence that the tag was promoted for the layer's groups.
-// Such a layer must stay even if the base has the same image, which happens in a repository that is not
-// staged.
+// Such a layer must stay even if the base has the same image. The base has it in a repository that is not staged,
+// where a push reaches all groups before it is promoted.
 func (e *edit) marksRelease(rec *catalogv1.Record, l *layer) bool {
 	return e.machine.level >= feature.LiveImages && l.Rollout != "" && promotedForAllAt(rec).Before(promotedAt(rec))
 }

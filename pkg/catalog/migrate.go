@@ -105,6 +105,7 @@ func TypedStep(step *catalogv1.RolloutStep) *catalogv1.RolloutStep {
 		}
 	case catalogv1.RolloutStep_KIND_PAUSED: // "pause: PERSON, who started it, was revoked"
 		person, _, ok := strings.Cut(rest, ", who ")
+		// A person's own reason for a pause may contain the same words, so the actor must be fanout itself.
 		if ok && first == "pause:" && step.Actor == fanoutActor {
 			step.LostRight = person
 		}
@@ -143,8 +144,8 @@ func blockerFromText(reason string) catalogv1.Obstacle {
 	return catalogv1.Obstacle_OBSTACLE_NONE
 }
 
-// coverOf returns why an item is covered, which means that a later rollout has given its ref another layer in
-// the record, on top of the item's own. It returns nil if the item is not covered.
+// coverOf returns why an item is covered, or nil if it is not. An item is covered if a later rollout has put its
+// own layer above the item's layer in the record.
 func coverOf(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *catalogv1.Cover {
 	if it.GetCover() != nil && it.GetSupersededBy() != "" {
 		return it.Cover
@@ -171,7 +172,7 @@ func coverFromSteps(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *catalogv1.
 		if !ok {
 			continue
 		}
-		// A list of refs that was cut off counts for every ref.
+		// A long list of refs was cut off with an ellipsis. Such a list counts for every ref.
 		id, refs, hasRefs := strings.Cut(rest, " for ")
 		isForAllRefs := !hasRefs || strings.HasSuffix(refs, "…")
 		if isForAllRefs || slices.Contains(strings.Split(refs, ", "), itemRef(it).String()) {

@@ -55,9 +55,9 @@ func (s *Snapshot) Newest(keep uint32) *Newest { return &Newest{snap: s, keep: k
 // For changes the set to that of one group, given by its path, and returns n.
 //
 // Only the tags that the group serves then count against the limit, so a push that nobody promotes removes no
-// tag. The other tags are staged: the group gets their content ahead of a promotion. The set has up to the
-// same number of staged tags. These are the ones that changed last, except those that newer tags would replace
-// as soon as they were promoted.
+// tag. The other tags are staged: the group gets their content ahead of a promotion. The same limit applies to
+// them separately, and keeps those that changed last. A staged tag is also left out if it is so old that it
+// would exceed the limit of served tags as soon as it was promoted.
 func (n *Newest) For(group string) *Newest {
 	if n.group != group {
 		n.group = group

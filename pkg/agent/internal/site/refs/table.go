@@ -260,7 +260,8 @@ func (t *Table) editNote(notes lru.Cache[catalog.Ref, struct{}], ref catalog.Ref
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	// Get marks a ref that is already in the cache as recently used. Add may evict the note of another ref.
+	// Do not add a ref that is already in the cache. The cache would report that as an eviction, which drops the
+	// ref's note.
 	if _, has := notes.Get(ref); !has {
 		notes.Add(ref, struct{}{})
 	}
