@@ -262,8 +262,8 @@ func (d *decider) ask(q Question) (yes, answered bool) {
 	return yes, answered
 }
 
-// pause marks the tag as disputed, and makes the ref wait until it has been disputed for the given time.
-func (d *decider) pause(atLeast time.Duration) {
+// pauseDisputed marks the tag as disputed, and makes the ref wait until it has been disputed for the given time.
+func (d *decider) pauseDisputed(atLeast time.Duration) {
 	d.Disputed = true
 	if d.DisputedFor < atLeast {
 		d.Next = Pause
@@ -415,7 +415,7 @@ func (d *decider) repairLostManifest() {
 	}
 	if listed, _ := d.ask(IsListed); listed {
 		d.Verdict = verdict(Deliver, "the tag is there, and its manifest was lost")
-		d.pause(d.DeletionTime)
+		d.pauseDisputed(d.DeletionTime)
 	}
 }
 
@@ -475,7 +475,7 @@ func (d *decider) resolveEarlierImage() {
 
 // hasNotifiedPush reports whether the registry has reported a push of Ours that may be later than the push of Theirs.
 func (d *decider) hasNotifiedPush() bool {
-	return isKnownTime(d.PushedAt) && !d.pushedBefore(latestPush(d.Theirs))
+	return isKnownTime(d.PushedAt) && !d.wasPushedBefore(latestPush(d.Theirs))
 }
 
 // checkIntact asks whether the registry was just wiped or restored, if the verdict relies on the registry's
@@ -538,7 +538,7 @@ func (d *decider) detectMissedRestore() {
 // that time may resolve the conflict.
 func (d *decider) awaitPushTime() {
 	if d.Action == Conflict && d.PushedAt.IsZero() {
-		d.pause(d.NotificationDelay)
+		d.pauseDisputed(d.NotificationDelay)
 	}
 }
 

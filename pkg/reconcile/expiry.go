@@ -42,7 +42,7 @@ func (in Input) looksPushedAfterExpiry() bool {
 	if in.Distrusted {
 		return false
 	}
-	if in.pushedAfter(in.Theirs.GetPublishedAt().AsTime()) {
+	if in.wasPushedAfter(in.Theirs.GetPublishedAt().AsTime()) {
 		return true
 	}
 

@@ -434,7 +434,7 @@ func mergeTombstoneAtHeadquarters(in Input) Verdict {
 		// The tag was set after the site had removed it.
 		return pushVerdict(in, "pushed here after its deletion")
 	}
-	if in.oursWasPublished() && !in.pushedAfter(in.Theirs.GetPublishedAt().AsTime()) {
+	if in.oursWasPublished() && !in.wasPushedAfter(in.Theirs.GetPublishedAt().AsTime()) {
 		// The image is a published one, and nothing shows that it was pushed after the deletion.
 		return verdict(Remove, "deleted at headquarters")
 	}
@@ -496,9 +496,9 @@ func mergeBaseLost(in Input) Verdict {
 		return verdict(Conflict, "set here, in a repository that is not published")
 	case in.Existing:
 		return verdict(Conflict, "set here before fanout was installed")
-	case in.pushedBefore(theirs.GetPushedAt().AsTime()):
+	case in.wasPushedBefore(theirs.GetPushedAt().AsTime()):
 		return verdict(Deliver, "the version here was pushed earlier")
-	case in.pushedAfter(latestPush(theirs)), in.Own, in.TheirsShown:
+	case in.wasPushedAfter(latestPush(theirs)), in.Own, in.TheirsShown:
 		// Ours came later: either the push times show it, or this registry has had the image of Theirs before.
 		return verdict(Publish, "pushed here")
 	}
@@ -535,9 +535,9 @@ func mergeAllDiffer(in Input) Verdict {
 		return verdict(Deliver, "an older version is here")
 	case !in.PublishMatch:
 		return verdict(Conflict, "changed here, in a repository that is not published, and published elsewhere")
-	case in.pushedAfter(latestPush(theirs)):
+	case in.wasPushedAfter(latestPush(theirs)):
 		return verdict(Publish, "pushed here later than elsewhere")
-	case in.pushedBefore(theirs.GetPushedAt().AsTime()):
+	case in.wasPushedBefore(theirs.GetPushedAt().AsTime()):
 		return verdict(Deliver, "pushed elsewhere later than here")
 	case slices.Contains(theirs.GetHistory(), ours):
 		return verdict(Deliver, "an older version is here")
@@ -562,20 +562,20 @@ func latestPush(rec *catalogv1.Record) time.Time {
 	return rec.GetPublishedAt().AsTime()
 }
 
-// pushedAfter reports whether Ours was certainly pushed after the time at, which is the push or publication
+// wasPushedAfter reports whether Ours was certainly pushed after the time at, which is the push or publication
 // time of Theirs. That is certain in two cases:
 //   - Ours was pushed after this site first saw Theirs. Both times come from the same clock.
 //   - Ours was pushed more than ClockBound after at.
-func (in Input) pushedAfter(at time.Time) bool {
+func (in Input) wasPushedAfter(at time.Time) bool {
 	if isKnownTime(in.PushedAt) && isKnownTime(in.TheirsSeen) && in.PushedAt.After(in.TheirsSeen) {
 		return true
 	}
 	return isKnownTime(in.PushedAt) && isKnownTime(at) && in.PushedAt.Sub(at) > in.ClockBound
 }
 
-// pushedBefore reports whether Ours was certainly pushed before the time at. It allows for differences between
+// wasPushedBefore reports whether Ours was certainly pushed before the time at. It allows for differences between
 // the clocks.
-func (in Input) pushedBefore(at time.Time) bool {
+func (in Input) wasPushedBefore(at time.Time) bool {
 	return isKnownTime(in.PushedAt) && isKnownTime(at) && at.Sub(in.PushedAt) > in.ClockBound
 }
 

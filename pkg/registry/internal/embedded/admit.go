@@ -30,7 +30,7 @@ func (e *Registry) admit(next http.Handler) http.Handler {
 		body := &admittedBody{
 			ReadCloser: r.Body,
 			remaining:  r.ContentLength,
-			admit: func(bytes int64) error {
+			checkDisk: func(bytes int64) error {
 				// Admit may free space with Reclaim, which must not remove this upload. So record it as a
 				// write of an unfinished push. The first request of an upload has no ID yet.
 				if !inProcess && uploadID.MatchString(id) {
@@ -64,8 +64,8 @@ func (e *Registry) admit(next http.Handler) http.Handler {
 // admittedBody is the body of an upload. Read fails as soon as the rest of the body does not fit on the disk.
 type admittedBody struct {
 	io.ReadCloser
-	// admit returns an error if the disk has no space for that many more bytes.
-	admit func(bytes int64) error
+	// checkDisk returns an error if the disk has no space for that many more bytes.
+	checkDisk func(bytes int64) error
 	// remaining is the number of unread bytes. It is negative if the length is unknown.
 	remaining int64
 	// untilNextCheck is the number of bytes that may be read before admit is called again.
@@ -85,7 +85,7 @@ func (b *admittedBody) checkSpace() error {
 	if need < 0 { // the length is unknown
 		need = admitStep
 	}
-	b.refusal = b.admit(need)
+	b.refusal = b.checkDisk(need)
 	b.untilNextCheck = admitStep
 	return b.refusal
 }
