@@ -278,8 +278,9 @@ func (a *Agent) claimNames() error {
 
 	if rules := string(a.Config.Registry.Names); string(previousRules) != rules {
 		if len(repos) > 0 {
-			a.Events.Normal("NamesChanged", "" /* ref */, "registry.names has changed: images are delivered under their new names; "+
-				"what is under the old ones stays, and can be deleted in the registry")
+			a.Events.Normal("NamesChanged", "", /* ref */
+				"registry.names has changed: images are delivered under their new names; "+
+					"what is under the old ones stays, and can be deleted in the registry")
 			a.Logger.Info("registry.names has changed; images under old names stay in the registry")
 		}
 		if err := a.Store.PutValue(namesKey, []byte(rules)); err != nil {

@@ -53,6 +53,9 @@ func deletionKey(ref Ref, site string) *catalogv1.Deletion {
 	return &catalogv1.Deletion{Repository: ref.Repository, Tag: ref.Tag, Site: site}
 }
 
+// firstDeletionKey returns the key that sorts before the deletions of a ref at all sites.
+func firstDeletionKey(ref Ref) *catalogv1.Deletion { return deletionKey(ref, "" /* site */) }
+
 // noteDeletion adds a deletion to the list. It holds this deletion if its release is in use, and all listed
 // deletions if there are too many. It changes no record.
 func (m *Machine) noteDeletion(note *catalogv1.NoteDeletion) *Refusal {
@@ -200,7 +203,7 @@ func (m *Machine) resolveDeletion(settle *catalogv1.SettleDeletion) *Refusal {
 
 // forgetDeletions removes the deletions of a ref at a site from the list, or at all sites if site is empty. It
 // returns how many it removed.
-func (m *Machine) forgetDeletions(ref Ref, site string) int {
+func (m *Machine) forgetDeletions(ref Ref, site string) (removed int) {
 	var gone []*catalogv1.Deletion
 	for d := range m.deletionsOf(ref) {
 		if site == "" || site == d.Site {
@@ -236,7 +239,7 @@ func (s *Snapshot) AllDeletions() iter.Seq[*catalogv1.Deletion] {
 // DeletionsAfter is like AllDeletions, but yields only the deletions whose refs sort after ref.
 func (s *Snapshot) DeletionsAfter(ref Ref) iter.Seq[*catalogv1.Deletion] {
 	ref.Tag += "\x00" // This is the smallest tag that sorts after ref.Tag.
-	return func(yield func(*catalogv1.Deletion) bool) { s.deletions.Ascend(deletionKey(ref, ""), yield) }
+	return func(yield func(*catalogv1.Deletion) bool) { s.deletions.Ascend(firstDeletionKey(ref), yield) }
 }
 
 // Deletion returns the listed deletion of a ref at a site, or nil.
@@ -247,7 +250,7 @@ func (s *Snapshot) Deletion(ref Ref, site string) *catalogv1.Deletion {
 
 func (s *state) deletionsOf(ref Ref) iter.Seq[*catalogv1.Deletion] {
 	return func(yield func(*catalogv1.Deletion) bool) {
-		s.deletions.Ascend(deletionKey(ref, ""), func(d *catalogv1.Deletion) bool {
+		s.deletions.Ascend(firstDeletionKey(ref), func(d *catalogv1.Deletion) bool {
 			return d.Repository == ref.Repository && d.Tag == ref.Tag && yield(d)
 		})
 	}

@@ -57,7 +57,7 @@ func (s *Snapshot) releasesInUseOf(repo string) releasesInUse {
 	used := releasesInUse{tags: map[string]bool{}, images: map[string]bool{}}
 	for group := range groups {
 		// The spared releases are the live tags, and those to which a rollback returns.
-		tags := s.Newest(0).For(group).tagsAmong(promoted, nil)
+		tags := s.Newest(keepAll).For(group).tagsAmong(promoted, nil /* no filter */)
 		for _, t := range tags.SparedReleases() {
 			used.tags[t.Name] = true
 		}

@@ -198,7 +198,7 @@ func (x *Expiry) liveReleases(repo string) map[string]bool {
 	if x.snap.groupLevel >= feature.LiveImages {
 		promoted := onlyPromoted(settled)
 		for g := range groups {
-			tags := x.snap.Newest(0).For(g).tagsAmong(promoted, nil)
+			tags := x.snap.Newest(keepAll).For(g).tagsAmong(promoted, nil /* no filter */)
 			for _, t := range tags.Live() {
 				live[t.Image] = true
 			}
@@ -271,7 +271,7 @@ func (m *Machine) expire(c *catalogv1.Expire, actor string) ([]Ref, *Refusal) {
 	if len(e.records) == 0 {
 		return nil, refuse(ErrUnchanged, "none of the records is due")
 	}
-	return e.commit(Ref{}), nil
+	return e.commit(Ref{} /* no ref goes first */), nil
 }
 
 // setExpiry sets the time at which a record expired. If at is nil, the record is no longer expired. It

@@ -65,7 +65,7 @@ func (m *Machine) applyImport(im *catalogv1.Import) ([]Ref, *Refusal) {
 	if err := m.validateOrdinary(im); err != nil {
 		return nil, err
 	}
-	changed := m.applyRecords(im, nil)
+	changed := m.applyRecords(im, nil /* visit */)
 	m.adoptAncestors(im)
 
 	// The same batch may arrive twice, from an old leader and from a new one. So within an epoch, the position

@@ -72,7 +72,10 @@ func (s *state) allFreezes(now time.Time) (active []*catalogv1.Freeze) {
 }
 
 // freezesEvenIfExpired is like allFreezes, but also returns the freezes that have expired.
-func (s *state) freezesEvenIfExpired() []*catalogv1.Freeze { return s.allFreezes(time.Time{}) }
+func (s *state) freezesEvenIfExpired() []*catalogv1.Freeze {
+	var beforeAnyEnd time.Time
+	return s.allFreezes(beforeAnyEnd)
+}
 
 // unexpiredFreezes returns the freezes that have not certainly expired. While the leader doubts its clock,
 // that is all of them.

@@ -58,7 +58,7 @@ func (n *Newest) Under(rule *catalogv1.KeepRule) *Newest {
 // excludedByRule returns the tags of a repository that are not in the set, for a set with a KeepRule.
 func (n *Newest) excludedByRule(repo string) map[string]bool {
 	selects := tagfilter.For(n.rule.GetTags(), repo)
-	if selects == nil && n.keep == 0 {
+	if selects == nil && n.keep == keepAll {
 		return map[string]bool{}
 	}
 	excluded, _ := n.excludedAmong(slices.Collect(n.snap.Repository(repo)), selects)
@@ -93,7 +93,7 @@ func (n *Newest) excludedAmong(
 			// The records of deleted tags are always in the set, and signatures are handled last.
 		case selects != nil && !selects(rec.Tag):
 			excluded[rec.Tag] = true
-		case n.keep == 0, rec.Revision > through:
+		case n.keep == keepAll, rec.Revision > through:
 			// The tag is in the set, and is not counted.
 		case n.group != "" && ShownBy(rec, n.group) == "":
 			staged = append(staged, rec)
@@ -107,7 +107,7 @@ func (n *Newest) excludedAmong(
 	slices.SortFunc(served, CompareAge)
 	oldestKept := n.keepFirst(served, excluded)
 	if n.rule.GetLive() && len(excluded) > 0 {
-		spared := n.tagsAmong(slices.Concat(served, pins), nil).Spared()
+		spared := n.tagsAmong(slices.Concat(served, pins), nil /* no filter */).Spared()
 		for _, rec := range served {
 			if spared[ShownBy(rec, n.group)] {
 				delete(excluded, rec.Tag)

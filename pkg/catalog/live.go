@@ -59,7 +59,7 @@ func promotedForAllAt(rec *catalogv1.Record) time.Time {
 // releasedAt is like promotedAt, but counts only the rollouts that have reached the given group, and were not
 // rolled back.
 func releasedAt(rec *catalogv1.Record, group string) time.Time {
-	if releaseOf(rec, group).GetRollout() != "" {
+	if releaseOf(rec, group).GetRollout() != noRollout {
 		return promotedAt(rec)
 	}
 	return promotedForAllAt(rec)
@@ -108,7 +108,7 @@ func (e *edit) keepPromotion(stored, rec *catalogv1.Record) {
 // Such a layer must stay even if the base has the same image. The base has it in a repository that is not staged,
 // where a push reaches all groups before it is promoted.
 func (e *edit) marksRelease(rec *catalogv1.Record, l *layer) bool {
-	return e.machine.level >= feature.LiveImages && l.Rollout != "" && promotedForAllAt(rec).Before(promotedAt(rec))
+	return e.machine.level >= feature.LiveImages && l.Rollout != noRollout && promotedForAllAt(rec).Before(promotedAt(rec))
 }
 
 // setPromotion sets the times of promotedAt and promotedForAllAt in a record. If forAll is zero, that time
@@ -204,9 +204,8 @@ func (s *Snapshot) MakesLive(plan *catalogv1.Plan, item *catalogv1.RolloutItem) 
 			selects := tagfilter.For(g.GetKeepRule().GetTags(), repo)
 			isSelected := selects == nil || selects(item.GetTag())
 			isSubscribed := isSelected && MatchScope(g.GetDemand(), repo)
-			// Skip a group that does not get the tag. Also skip a group with a Keep of 0, which keeps all tags
-			// anyway.
-			if !isSubscribed || g.GetKeep() == 0 {
+			// Skip a group that does not get the tag, or that keeps all tags anyway.
+			if !isSubscribed || g.GetKeep() == keepAll {
 				continue
 			}
 

@@ -49,6 +49,9 @@ type Newest struct {
 	excluded   map[string]bool
 }
 
+// keepAll is the value of keep that sets no limit on the number of tags.
+const keepAll = 0
+
 // Newest returns the set of the newest keep tags of each repository. If keep is 0, the set has all refs.
 func (s *Snapshot) Newest(keep uint32) *Newest { return &Newest{snap: s, keep: keep} }
 
@@ -68,7 +71,7 @@ func (n *Newest) For(group string) *Newest {
 
 // Has reports whether a ref is in the set.
 func (n *Newest) Has(ref Ref) bool {
-	if n.keep == 0 && n.rule == nil {
+	if n.keep == keepAll && n.rule == nil {
 		return true
 	}
 
