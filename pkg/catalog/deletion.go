@@ -93,15 +93,15 @@ func (m *Machine) noteDeletion(note *catalogv1.NoteDeletion) *Refusal {
 		deletion.Held = m.isInUse(rec)
 	}
 	m.deletions.Set(deletion)
-	if !deletion.Expires && m.tooManyDeletions(rec) {
+	if !deletion.Expires && m.hasTooManyDeletions(rec) {
 		m.holdDeletions()
 	}
 	return nil
 }
 
-// tooManyDeletions reports whether the listed deletions need an approval. rec is the record whose deletion has
+// hasTooManyDeletions reports whether the listed deletions need an approval. rec is the record whose deletion has
 // just been listed, and is first added to the cache of recent deletions.
-func (m *Machine) tooManyDeletions(rec *catalogv1.Record) bool {
+func (m *Machine) hasTooManyDeletions(rec *catalogv1.Record) bool {
 	recent := m.recentDeletions()
 	recent.noteDeleted(rec)
 

@@ -100,22 +100,22 @@ func FirstFreeze(freezes []*catalogv1.Freeze, rec *catalogv1.Record, now time.Ti
 	return first
 }
 
-// precedes reports whether the change with a revision and a time of publication came before a freeze started.
+// isBeforeFreeze reports whether the change with a revision and a time of publication came before a freeze started.
 // A freeze from before feature.FreezeMemory has no revision, so the times are compared then.
-func precedes(revision uint64, published *timestamppb.Timestamp, f *catalogv1.Freeze) bool {
+func isBeforeFreeze(revision uint64, published *timestamppb.Timestamp, f *catalogv1.Freeze) bool {
 	if f.Revision != nil {
 		return revision <= f.GetRevision()
 	}
 	return !published.AsTime().After(f.GetSince().AsTime())
 }
 
-func recordPrecedes(rec *catalogv1.Record, f *catalogv1.Freeze) bool {
-	return precedes(rec.GetRevision(), rec.GetPublishedAt(), f)
+func isRecordBeforeFreeze(rec *catalogv1.Record, f *catalogv1.Freeze) bool {
+	return isBeforeFreeze(rec.GetRevision(), rec.GetPublishedAt(), f)
 }
 
 // wasCurrent reports whether a former record was the current one when a freeze started.
 func wasCurrent(former *catalogv1.FormerRecord, f *catalogv1.Freeze) bool {
-	return recordPrecedes(former.Record, f) && !precedes(former.ReplacedBy, former.ReplacedAt, f)
+	return isRecordBeforeFreeze(former.Record, f) && !isBeforeFreeze(former.ReplacedBy, former.ReplacedAt, f)
 }
 
 // hasOneImage reports whether the tag of a record has never had more than one image.
@@ -125,7 +125,7 @@ func hasOneImage(rec *catalogv1.Record) bool { return len(knownDigests(rec)) <= 
 // then. known is false if the answer is lost, because that record was replaced before this catalog learned of
 // the freeze.
 func (s *Snapshot) AtFreeze(f *catalogv1.Freeze, rec *catalogv1.Record) (atFreeze *catalogv1.Record, known bool) {
-	if recordPrecedes(rec, f) {
+	if isRecordBeforeFreeze(rec, f) {
 		return rec, true
 	}
 	if former := formerAt(s.frozenTag(RefOf(rec)), f); former != nil {
@@ -271,12 +271,12 @@ func (m *Machine) saveFormerRecord(next *catalogv1.Record) {
 	getsSecondImage := hasOneImage(stored) && !hasOneImage(next)
 	for _, f := range freezes {
 		// Skip the freeze if it started after next, or if its former record is stored already.
-		if recordPrecedes(next, f) || formerAt(m.frozenTag(ref), f) != nil {
+		if isRecordBeforeFreeze(next, f) || formerAt(m.frozenTag(ref), f) != nil {
 			continue
 		}
 		addition := emptyFrozenTag(ref)
 		switch {
-		case recordPrecedes(stored, f):
+		case isRecordBeforeFreeze(stored, f):
 			addition.Former = []*catalogv1.FormerRecord{{
 				Record:     m.withoutTraces(stored),
 				ReplacedBy: next.Revision,
