@@ -20,7 +20,7 @@ import (
 
 // addResources adds to a report the free space of the disks, the state of the backups, everything that
 // expires, and the site's certificate authorities. The disks and the backups are read at most once in
-// diskInterval.
+// diskInterval. At the same interval, it reloads the certificate files, unless the agent renews them itself.
 func (r *Health) addResources(h *treev1.SiteHealth) {
 	now := time.Now()
 	if now.Sub(r.measuredAt) >= diskInterval {

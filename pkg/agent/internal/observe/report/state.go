@@ -27,7 +27,7 @@ func (r *Health) setProgress(h *treev1.SiteHealth, pending *Tally) {
 	head := r.Node.Roster().Head
 	switch {
 	case r.Config.Witness():
-		setState(h, states.Witness, nil)
+		setState(h, states.Witness, nil /* reason */)
 	case h.GetStarting():
 		setState(h, states.SiteUnknown, sentence.New("starting", "the agent has just started, and reads the log of its group"))
 	case pending.toDeliver > 0:
@@ -41,12 +41,12 @@ func (r *Health) setProgress(h *treev1.SiteHealth, pending *Tally) {
 	case pending.publishing.Len() > 0:
 		ref, p, _ := pending.publishing.Min()
 		setState(h, states.Syncing, describeUnpublished(ref, p, pending.publishing.Len()))
-	case h.GetRevision()+1 == head:
+	case h.GetRevision()+1 == head: // like the next case, with a text in the singular
 		setState(h, states.Behind, sentence.New("revision-behind", "%s revision behind", 1))
 	case h.GetRevision() < head:
 		setState(h, states.Behind, sentence.New("revisions-behind", "%s revisions behind", head-h.GetRevision()))
 	default:
-		setState(h, states.Synced, nil)
+		setState(h, states.Synced, nil /* reason */)
 	}
 }
 

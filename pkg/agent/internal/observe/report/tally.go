@@ -44,8 +44,8 @@ type refSet = btree.Map[string, *treev1.PendingRef]
 // replace updates the tally when the report of a ref changes from previous to current. A nil report means that
 // the ref is synced. At most one of the two may be nil.
 func (t *Tally) replace(previous, current *treev1.PendingRef) {
-	t.add(previous, -1)
-	t.add(current, 1)
+	t.count(previous, countOut)
+	t.count(current, countIn)
 
 	p := cmp.Or(current, previous)
 	ref := p.GetRepository() + ":" + p.GetTag()
@@ -68,8 +68,8 @@ func (t *Tally) replaceFailure(ref string, previous, current *treev1.PendingRef)
 	}
 }
 
-// failedWithoutProgress reports whether an attempt has failed for a passing cause, and got no further than the
-// previous one.
+// failedWithoutProgress reports whether an attempt has failed for a temporary cause, and got no further than
+// the previous attempt.
 func failedWithoutProgress(previous, current *treev1.PendingRef) bool {
 	hasFailed := current.GetAttempts() > 0
 	if !hasFailed || causes.LastsForImage(current.GetTrouble()) {
@@ -93,9 +93,15 @@ func isFailing(p *treev1.PendingRef) bool {
 	return p.GetState() == refs.Failed
 }
 
-// add adds the report of a ref to the counts if n is 1, and removes it if n is -1. It does not update failed
-// and drifted.
-func (t *Tally) add(p *treev1.PendingRef, n int64) {
+// These are the directions for Tally.count.
+const (
+	countIn  = 1
+	countOut = -1
+)
+
+// count adds the report of a ref to the counts if sign is countIn, and removes it if sign is countOut. It does
+// not update failed and drifted.
+func (t *Tally) count(p *treev1.PendingRef, n int64) {
 	if p == nil {
 		return
 	}

@@ -22,8 +22,8 @@ const (
 	// maxSampleImages limits the number of images in a class whose manifests are read. The size of the other
 	// images is estimated.
 	maxSampleImages = 1000
-	// cacheTimePerRef determines how long a result is cached. It is multiplied by the number of pending refs,
-	// which gives a minute for 100,000 refs.
+	// cacheTimePerRef is how long a result is cached for each pending ref, since more refs make a count more
+	// expensive. For example, the result for 100,000 refs is cached for a minute.
 	cacheTimePerRef = 600 * time.Microsecond
 )
 
@@ -85,8 +85,8 @@ func (b *Backlog) recount() (classes []class, pending int) {
 	for p := range all {
 		pending++
 		ref := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
-		raw, _ := snap.Get(ref)
-		content := b.Desired.Needed(raw)
+		rec, _ := snap.Get(ref)
+		content := b.Desired.Needed(rec)
 		state := p.GetState()
 		isBeingDelivered := state == refs.Waiting || state == refs.Delivering || state == refs.Failed
 		if len(content) == 0 || !isBeingDelivered {
@@ -123,16 +123,16 @@ func (b *Backlog) missingBytes(images []image, seen map[string]bool) int64 {
 	slices.SortFunc(images, func(x, y image) int { return strings.Compare(x.GetDigest(), y.GetDigest()) })
 	images = slices.CompactFunc(images, func(x, y image) bool { return x.GetDigest() == y.GetDigest() })
 
-	cached := func(_ context.Context, digest string) (registry.Manifest, error) {
+	readStored := func(_ context.Context, digest string) (registry.Manifest, error) {
 		m, err := b.Store.Manifest(digest)
 		return registry.Manifest(m), err
 	}
 
 	var bytes, uniqueBytes, numRead int64
-	uniqueBlobs := map[string]int64{}
+	uniqueBlobs := map[string]int64{} // the missing bytes of each blob that only one image has so far
 	for _, image := range images[:min(len(images), maxSampleImages)] {
 		// The closure lists all manifests and blobs of the image, for the platforms that this site fetches.
-		closure, err := b.Desired.Platforms.Survey(context.Background(), cached, image.Descriptor)
+		closure, err := b.Desired.Platforms.Survey(context.Background(), readStored, image.Descriptor)
 		if err != nil {
 			continue // the image's manifests have not arrived yet, so its size is estimated
 		}

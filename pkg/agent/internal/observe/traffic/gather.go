@@ -18,7 +18,7 @@ import (
 
 // This file answers a request for the figures of links. Each member knows only the bytes that it has exchanged
 // itself, and Part returns those. The leader collects the parts of its members and the answers of the groups
-// below, and combines them with Merge. Share caches the result.
+// below, and combines them with Merge. CachedAnswer caches the result.
 //
 // If a link has no reliable figures, its field Unknown gives the reason. Otherwise Unknown is empty.
 
@@ -34,9 +34,9 @@ func (s *Site) Part(req *adminv1.LinksRequest) *adminv1.LinksResponse {
 	return r
 }
 
-// Merge combines the answers of this site, of the other members and of the groups below into one response. top
-// is the path of a group. The response has a link for each of the given groups that is top itself or is below
-// it. absent lists the sites and groups that did not answer.
+// Merge combines the answers of this site, of the other members and of the groups below into one response. The
+// response has a link for the group top and for each group below it, as far as groups lists them. absent lists
+// the sites and groups that did not answer.
 func (s *Site) Merge(
 	top string, groups []*treev1.GroupHealth, answers []*adminv1.LinksResponse, absent []*adminv1.Absent,
 ) *adminv1.LinksResponse {
@@ -92,8 +92,9 @@ func bestAnswer(answers []*adminv1.Link) *adminv1.Link {
 // sumParts combines the parts of a group's members into the link of the group. The first part is the leader's.
 // It modifies one of the parts, and returns it.
 //
-// The rates and the bytes are added up. Everything else is taken from the carrier, the member that fetches
-// content over the link, since each blob crosses the link once, however many members lack it.
+// The rates and the bytes are added up. Everything else, such as the backlog, comes from the carrier: the member
+// that fetches content over the link. A sum of backlogs would be too large, since a blob crosses the link only
+// once, however many members lack it.
 func sumParts(parts []*adminv1.Link, carrier string, absent []*adminv1.Absent) *adminv1.Link {
 	// Add the other parts to the carrier's part, or to the leader's part if no part has the field Carrier set.
 	sum := parts[0]

@@ -26,7 +26,8 @@ const (
 	quarter        = 15 * time.Minute
 	quartersPerDay = int64(24 * time.Hour / quarter)
 
-	// maxDays limits the number of days that are kept. The longest two months touch 63 days of UTC.
+	// maxDays limits the number of days that are kept. They must cover this month and the last one, which
+	// together touch up to 63 days of UTC.
 	maxDays = 66
 	// oldMaxDays is the number of days that agents up to version 0.3.0 keep.
 	oldMaxDays = 35
@@ -158,7 +159,7 @@ func (m *Meter) noteLimit(now time.Time, rate int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	d, i := m.dayForUpdate(now)
-	// Keep the higher rate. budget.Lower is used because a rate may also be budget.Unlimited.
+	// Replace the noted rate if it is the lower one. A plain comparison would get budget.Unlimited wrong.
 	if noted := d.Limit[i]; noted == nil || budget.Lower(*noted, rate) == *noted {
 		d.Limit[i] = &rate
 	}
@@ -211,9 +212,10 @@ func (m *Meter) lastMonth(now time.Time) (bytes *int64, saved int64) {
 	return &total, saved
 }
 
-// mayHaveDropped reports whether an agent up to version 0.3.0 may have removed days since t. That is the case
-// if all stored days are later than t, and such an agent created at least oldMaxDays of them, which was its
-// limit.
+// mayHaveDropped reports whether days since t may be missing because an old agent (up to version 0.3.0) has
+// removed them. An old agent removes days only when it has oldMaxDays of them. So both of these must be true:
+//   - All stored days are later than the day of t.
+//   - Old agents created at least oldMaxDays of the stored days.
 func (m *Meter) mayHaveDropped(t time.Time) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -296,14 +298,14 @@ type countingConn struct {
 // Read implements net.Conn.
 func (c *countingConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	c.count(n, 0)
+	c.count(n, 0 /* out */)
 	return n, err
 }
 
 // Write implements net.Conn.
 func (c *countingConn) Write(p []byte) (int, error) {
 	n, err := c.Conn.Write(p)
-	c.count(0, n)
+	c.count(0 /* in */, n)
 	return n, err
 }
 

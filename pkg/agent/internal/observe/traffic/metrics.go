@@ -44,8 +44,7 @@ func (s *Site) Collect(ch chan<- prometheus.Metric) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 	}
 
-	// The metrics need no samples of the last 24 hours.
-	link := s.OwnLink(false)
+	link := s.OwnLink(false /* withSamples */)
 	budgetByLink := map[string]*adminv1.LinkBudget{"parent": link.GetBudget(), "children": link.GetChildren()}
 	for name, b := range budgetByLink {
 		switch {

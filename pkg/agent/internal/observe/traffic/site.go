@@ -102,7 +102,8 @@ func limitOf(snap *catalog.Snapshot, group string, labels map[string]string, ove
 func (s *Site) currentLimit() linkLimit {
 	snap := s.Node.Catalog()
 	l := limitOf(snap, s.Config.Group, snap.Settings().GetLabels(), snap.RateOverride())
-	l.configured, _ = s.Limits()
+	download, _ := s.Limits()
+	l.configured = download
 	return l
 }
 
@@ -162,7 +163,8 @@ func (s *Site) OwnLink(withSamples bool) *adminv1.Link {
 	link := limit.link(s.Config.Group, now)
 
 	if link.Children != nil {
-		_, link.Children.Configured = s.Limits()
+		_, upload := s.Limits()
+		link.Children.Configured = upload
 	}
 	if link.Parent == "" {
 		return link // headquarters has no link to a parent
@@ -185,7 +187,7 @@ func (s *Site) OwnLink(withSamples bool) *adminv1.Link {
 	}
 
 	// Only the carrier, the member that fetches content over the link, adds its name and the backlog. If there is
-	// no carrier, the leader adds the backlog.
+	// no carrier, the leader (IsRoot) adds the backlog.
 	replacesCarrier := roster.Carrier == "" && roster.IsRoot
 	if roster.IsCarrier || replacesCarrier {
 		link.Carrier = roster.Carrier

@@ -22,10 +22,10 @@ func (p *Pinner) EndPins(ctx context.Context) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 
-	// seen is the epoch and the revision of the catalog at the last check. After a change of the catalog, only
-	// the records that have changed since then are checked. When the timer fires, all records are checked
-	// again. No pin ends before nextCheck, which is zero if no pin has an end.
+	// seen is the position of the catalog at the last check. After a change of the catalog, only the newer
+	// records are checked. Setting seen to nil causes a check of all records.
 	var seen *catalogv1.Position
+	// No pin ends before nextCheck. It is zero if no pin has an end.
 	var nextCheck time.Time
 	for {
 		select {
@@ -72,12 +72,13 @@ func (p *Pinner) endIfDue(ctx context.Context, rec *catalogv1.Record) (nextCheck
 	}
 
 	if p.Node.IsRoot() {
-		// The empty origin means that the deletion was requested, and not found in a registry. The last
-		// argument is recorded as the actor.
-		_, err := p.Publisher.Unpublish(ctx, catalog.RefOf(rec), rec, "", "the end of its time")
+		const noOrigin = "" // the deletion was not found in the registry of any site
+		const actor = "the end of its time"
+		_, err := p.Publisher.Unpublish(ctx, catalog.RefOf(rec), rec, noOrigin, actor)
 		if err == nil {
 			return time.Time{}, false
 		}
+		// ErrChanged is no failure: the record has changed, and EndPins will check the new record.
 		if !errors.Is(err, causes.ErrChanged) {
 			p.Logger.Debug("a pin can't be ended now", "ref", catalog.RefOf(rec).String(), "error", err)
 		}

@@ -61,6 +61,7 @@ func (r *Request) findImage(ctx context.Context, snap *catalog.Snapshot, pin cat
 			r.unknownReferrers.Store(pin, true)
 		}
 	}
+	// Even if headquarters has the image, it may have lost some of the referrers.
 	for _, d := range former.referrers {
 		same := func(x *catalogv1.Descriptor) bool { return x.GetDigest() == d.GetDigest() }
 		if !slices.ContainsFunc(image.Referrers, same) && r.findBelow(ctx, former.record, d.GetDigest()) != nil {
@@ -170,15 +171,15 @@ func (r *Request) readImageAt(ctx context.Context, site string, pin catalog.Ref)
 	return catalog.Target{Descriptor: found.GetTarget(), Referrers: found.GetReferrers()}, err
 }
 
-// findBelow returns the descriptor of an image or a referrer that the record former once had. It returns nil
-// unless the sites below headquarters still have all of its manifests and blobs. Once the image is pinned,
-// headquarters fetches it from these sites, like any content that it has lost.
+// findBelow searches the sites below headquarters for an image or a referrer that the record former once had.
+// It returns the descriptor if these sites still have all manifests and blobs, and otherwise nil. Once the image
+// is pinned, headquarters fetches it from these sites, like any content that it has lost.
 func (p *Pinner) findBelow(ctx context.Context, former *catalogv1.Record, digest string) *catalogv1.Descriptor {
 	repo := former.GetRepository()
 	purpose := &transferv1.Purpose{Repository: repo, Tag: former.GetTag(), Revision: former.GetRevision(), Root: digest}
 	getManifest := func(ctx context.Context, d string) (registry.Manifest, error) {
-		// false lets a child group ask further sites if it does not have the manifest itself.
-		m, err := p.Sites.AskManifests(ctx, p.Sites.ChildrenWith(repo), purpose, d, false)
+		const localOnly = false // a child group that lacks the manifest may ask further sites
+		m, err := p.Sites.AskManifests(ctx, p.Sites.ChildrenWith(repo), purpose, d, localOnly)
 		return registry.Manifest(m), err
 	}
 
@@ -234,6 +235,7 @@ func (p *Pinner) wholeImages(ctx context.Context, repo string) map[string]string
 		}
 	}
 
+	// The first index that contains a manifest wins, so the pinned indexes come first.
 	for _, index := range append(pinned, others...) {
 		parts, _ := p.nestedManifests(ctx, repo, index)
 		for _, part := range parts {

@@ -105,7 +105,7 @@ func (r *Request) catalogMatches(ids []string) map[string]map[string]match {
 		for i, digest := range digests {
 			found := matches[digest]
 			if found == nil {
-				continue
+				continue // no ID has this digest
 			}
 
 			recordHasIt := i < currentCount && !catalog.Tombstone(rec) && !catalog.Expired(rec)
@@ -119,8 +119,8 @@ func (r *Request) catalogMatches(ids []string) map[string]map[string]match {
 // repositoriesByName returns the repositories of the catalog, keyed by each name that they have in the
 // registry of any site.
 func (r *Request) repositoriesByName(ctx context.Context, groups []*adminv1.TreeGroup) map[string][]*repository {
-	// Collect the distinct rules by which sites rename repositories. The nil rule keeps the name of the
-	// catalog.
+	// Collect the distinct rules by which sites rename repositories, keyed by their text. The nil rule renames
+	// nothing, so each repository is also found under its name in the catalog.
 	rules := map[string]*rename.Map{"": nil}
 	for _, g := range groups {
 		for _, m := range g.GetMembers() {
@@ -145,9 +145,9 @@ func (r *Request) repositoriesByName(ctx context.Context, groups []*adminv1.Tree
 	return reposByName
 }
 
-// pinID pins the image of one image ID, and returns a response for each repository in which it tried that. If
-// there is no such repository, it returns a single response with the reason. reposByName is the result of
-// repositoriesByName, and matches that of catalogMatches.
+// pinID pins the image of one image ID. It returns a response for each repository in which it tried to pin the
+// image. If there is no such repository, it returns a single response with the reason. reposByName comes from
+// repositoriesByName, and matches comes from catalogMatches.
 //
 // It looks for the digest among the images of records, and then inside their indexes. If no repository with
 // the name in the ID has the digest, it also asks the registries of headquarters for that name.
@@ -230,8 +230,8 @@ func (r *Request) repositoriesWithConfigOf(digest string, reposByName map[string
 
 // pinFound pins an image in the repositories that are the keys of found, and appends the responses to results.
 //
-// A repository in which the image is not current may refuse the pin, for example because the content is lost.
-// Such a refusal is reported as Skipped if at least one response in results has an outcome other than Failed.
+// The pin may be refused in a repository where match.isCurrent is false, for example because the content is
+// lost. If the image could be pinned in another repository, such a refusal is reported as Skipped, not as Failed.
 func (r *Request) pinFound(
 	ctx context.Context, found map[string]match, results []*adminv1.PublishResponse,
 ) []*adminv1.PublishResponse {

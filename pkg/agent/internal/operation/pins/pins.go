@@ -157,6 +157,7 @@ func (r *Request) reviveSignatures(ctx context.Context, pin *catalogv1.Record) {
 	snap := r.Node.Catalog()
 	for _, rec := range r.expiredSignatures(snap, pin) {
 		rec = r.Desired.Project(rec)
+		// Only check that the signature's content still exists. Undo then publishes its record again.
 		_, err := r.findImage(ctx, snap, catalog.PinRef(rec.GetRepository(), rec.GetTarget().GetDigest()))
 		if err == nil {
 			_, err = r.Publisher.Undo(ctx, rec, r.actor)
@@ -173,7 +174,8 @@ func (r *Request) tryPin(ctx context.Context, ref catalog.Ref) (*catalogv1.Recor
 	snap := r.Node.Catalog()
 	existing, _ := snap.Get(ref)
 	pin := &catalogv1.Pin{Until: catalog.PinnedUntil(existing)}
-	if catalog.TagDigest(existing) == "" { // the pin is new, or only some groups have it
+	isForAllGroups := catalog.TagDigest(existing) != ""
+	if !isForAllGroups { // the pin is new, or only some groups have it
 		pin.Groups, pin.AllGroups = r.approvedGroups(snap, ref)
 	}
 
@@ -181,7 +183,7 @@ func (r *Request) tryPin(ctx context.Context, ref catalog.Ref) (*catalogv1.Recor
 	// are nil if the request has no time limit.
 	var minEnd, until *timestamppb.Timestamp
 	if r.duration > 0 {
-		end := r.Env.Latest().Add(r.duration)
+		end := r.Env.Latest().Add(r.duration) // Latest is Now, or later if the clock is in doubt
 		minEnd = timestamppb.New(end)
 		until = timestamppb.New(end.Add(r.duration / marginDivisor))
 	}
@@ -272,6 +274,7 @@ func groupsByRolloutImage(snap *catalog.Snapshot) map[catalog.Ref][]string {
 	add := func(r *catalogv1.Rollout) {
 		for i, item := range r.GetItems() {
 			for _, g := range r.GetGroups() {
+				// Before has, for each item, the digest that the group served before the rollout, or "".
 				if i < len(g.GetBefore()) && g.GetBefore()[i] != "" {
 					pin := catalog.PinRef(item.GetRepository(), g.GetBefore()[i])
 					groups[pin] = append(groups[pin], g.GetGroup())
@@ -319,8 +322,8 @@ func (p *Pinner) describeLimits(rec *catalogv1.Record) string {
 			"pin the image again when all sites answer, or sign it again"
 	}
 
-	// The record of a pin that is only for some groups is marked as deleted. It gives these groups the image
-	// through its releases, which are entries that override the record for the groups that they name.
+	// If a pin is only for some groups, its record is marked as deleted. The record's releases override that
+	// mark for the groups that they name, and give these groups the image.
 	isForSomeGroups := catalog.IsPin(rec) && rec.GetDeleted()
 	lacksPin := func(g *catalogv1.Group) bool { return catalog.ShownBy(rec, g.GetPath()) == "" }
 	if !isForSomeGroups || !slices.ContainsFunc(slices.Collect(snap.Groups()), lacksPin) {

@@ -23,6 +23,9 @@ import (
 // Not every such push is an image of its own: clients push the manifests of an index in the same way, and some
 // add the tag later. So all pushes to a matching repository are kept in a list in the store. They are
 // processed together when the repository has become quiet.
+//
+// RecordPush and searchMissed add pushes to the list. The loop in PinPushes calls processRepository for each
+// quiet repository, which decides which pushes get a pin.
 
 const (
 	// quietTime is how long a repository must have had no push before its pushes are processed.
@@ -60,7 +63,7 @@ type searchState struct {
 
 // pinsPushes reports whether pushes without a tag are pinned automatically in a repository.
 func (p *Pinner) pinsPushes(repo string) bool {
-	return catalog.MatchPatterns(p.Config.Publish.Digests, nil, repo) &&
+	return catalog.MatchPatterns(p.Config.Publish.Digests, nil /* exclude */, repo) &&
 		p.Desired.Publishes(catalog.Ref{Repository: repo})
 }
 
@@ -107,7 +110,7 @@ func (p *Pinner) PinPushes(ctx context.Context) {
 		} else if len(p.Config.Publish.Digests) == 0 {
 			return
 		}
-		_, alive = p.Pushed.Wait(ctx, time.Second, timeout)
+		_, alive = p.Pushed.Wait(ctx, time.Second /* minWait */, timeout)
 	}
 }
 
@@ -140,12 +143,12 @@ func (p *Pinner) searchMissed(ctx context.Context) error {
 		}
 
 		untagged, err := p.Registry.Untagged(ctx, repo)
-		if !errors.Is(err, registry.ErrProxyCache) {
+		if !errors.Is(err, registry.ErrProxyCache) { // nobody can push to a proxy cache, so nothing is missed
 			errs = append(errs, err)
 		}
 		for digest, pushedAt := range untagged {
-			_, isPinned := p.Node.Catalog().Get(catalog.PinRef(repo, digest))
-			if isPinned || !pushedAt.After(state.From) {
+			_, isOrWasPinned := p.Node.Catalog().Get(catalog.PinRef(repo, digest))
+			if isOrWasPinned || !pushedAt.After(state.From) {
 				continue
 			}
 			// The registry's clock may be ahead, and a push must not be listed with a time in the future.
@@ -197,8 +200,8 @@ func (p *Pinner) processPushes(ctx context.Context) (waiting bool, err error) {
 // pushes from the list. pushes has the time of each push. Its keys are digests, followed by taggedSuffix if
 // the push had a tag.
 func (p *Pinner) processRepository(ctx context.Context, repo string, pushes map[string]time.Time) error {
-	// The duration 0 makes pins that do not end.
-	request, err := p.NewRequest(automaticActor, 0)
+	const noTimeLimit = 0
+	request, err := p.NewRequest(automaticActor, noTimeLimit)
 	if err != nil {
 		return err
 	}
@@ -213,6 +216,7 @@ func (p *Pinner) processRepository(ctx context.Context, repo string, pushes map[
 	for push := range pushes {
 		digest, tagged := strings.CutSuffix(push, taggedSuffix)
 		parts, err := p.nestedManifests(ctx, repo, digest)
+		// After any other error, parts is empty, and the push counts as a manifest without parts.
 		if errors.Is(err, transfer.ErrUnavailable) {
 			return err
 		}
@@ -288,7 +292,7 @@ func (p *Pinner) endAutomaticPin(ctx context.Context, pin catalog.Ref) error {
 		return nil
 	}
 
-	// The empty origin means that the deletion was requested, and not found in a registry.
-	_, err := p.Publisher.Unpublish(ctx, pin, rec, "", automaticActor)
+	const noOrigin = "" // the deletion was not found in the registry of any site
+	_, err := p.Publisher.Unpublish(ctx, pin, rec, noOrigin, automaticActor)
 	return err
 }

@@ -83,9 +83,10 @@ func (pl *Planner) openLayer(ctx context.Context, repository, digest string) (io
 	if pl.Registry == nil {
 		return nil, registry.ErrNotFound
 	}
-	blob, err := pl.Registry.OpenBlob(ctx, repository, digest, 0, -1)
+	const fromStart, toEnd = 0, -1
+	blob, err := pl.Registry.OpenBlob(ctx, repository, digest, fromStart, toEnd)
 	if pl.Registry.MayBeHeld(repository, err) {
-		return pl.Registry.OpenBlob(ctx, registry.HeldRepository, digest, 0, -1)
+		return pl.Registry.OpenBlob(ctx, registry.HeldRepository, digest, fromStart, toEnd)
 	}
 	return blob, err
 }
@@ -104,7 +105,8 @@ func (pl *Planner) describeReadError(ctx context.Context, err error) string {
 // chartWarnings returns a warning if a Helm chart gets a tag that is not a version, since Helm can't pull such
 // a tag.
 func chartWarnings(item *catalogv1.RolloutItem, chart manifests.Artifact) []string {
-	if manifests.IsChartTag(item.GetTag()) || catalog.PinnedDigest(item.GetTag()) != "" {
+	isPin := catalog.PinnedDigest(item.GetTag()) != ""
+	if manifests.IsChartTag(item.GetTag()) || isPin {
 		return nil
 	}
 

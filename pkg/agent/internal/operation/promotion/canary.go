@@ -15,7 +15,8 @@ import (
 // A canary wave has NeedsCanary set: until a group below headquarters has the release, the wave waits for its
 // offline groups instead of skipping them all. The flag has no effect if none of the wave's groups below
 // headquarters subscribes to the images, or if the feature level is too low. previewCanaries then clears the
-// flag in resp, so that the preview does not promise the wait.
+// flag in resp, so that the preview does not promise the wait. It adds a warning only if no earlier wave can
+// test the release.
 //
 // level is the feature level of headquarters, and subscribes reports whether a group subscribes to a ref.
 func previewCanaries(resp *adminv1.StartRolloutResponse, level uint32, subscribes func(string, catalog.Ref) bool) {
@@ -36,6 +37,7 @@ func previewCanaries(resp *adminv1.StartRolloutResponse, level uint32, subscribe
 		reason := ""
 		switch {
 		case !wave.GetNeedsCanary():
+			// This is no canary wave.
 		case hasGroupBelow && !subscribed:
 			reason = "tests nothing: none of its groups below headquarters subscribes to these images"
 		case level < feature.Canaries:

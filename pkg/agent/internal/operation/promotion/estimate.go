@@ -45,7 +45,8 @@ func estimateTransferTimes(
 	r *catalogv1.Rollout, sites []*adminv1.PreflightSite, ready []*adminv1.ReadyResponse, limits *budgets.Limits,
 	now time.Time,
 ) {
-	// Use the largest saving in a group for all its sites, since only the group's carrier uses deltas.
+	// Only a group's carrier, the member that fetches over the link, uses deltas. So use the largest saving in
+	// a group for all its sites.
 	savings := map[string]int64{}
 	for i, site := range sites {
 		savings[site.GetGroup()] = max(savings[site.GetGroup()], ready[i].GetExpectedSaving())
@@ -84,14 +85,14 @@ func estimateTransferTimes(
 		}
 
 		end, known := status.Finish(now, route...)
-		site.Seconds = -1
+		site.Seconds = -1 // not known
 		if known {
 			site.Seconds = end.Sub(now).Seconds()
 		}
 
 		// limit describes the budget that limits the transfer, or is nil. Its field Mend is the suggested fix.
-		limit, stops := routeLimits.Explain(now)
-		if stops {
+		limit, isStoppedNow := routeLimits.Explain(now)
+		if isStoppedNow {
 			site.Checks = append(site.Checks, diagnose.Warn("budget", limit.GetSummary()+"; that time does not count for the "+
 				"deadline", limit.GetMend()).Message())
 			continue

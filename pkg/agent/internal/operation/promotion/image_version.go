@@ -64,7 +64,7 @@ func (pl *Planner) readImageVersion(ctx context.Context, repository, digest stri
 			return version
 		}
 
-		applyLabels(version, "", m.Annotations)
+		applyLabels(version, "" /* created */, m.Annotations)
 		if len(m.Manifests) == 0 {
 			if c, ok := pl.readImageConfig(ctx, repository, m.Config.Digest); ok {
 				applyLabels(version, c.Created, c.Config.Labels)
@@ -116,7 +116,8 @@ func (pl *Planner) readImageConfig(ctx context.Context, repository, digest strin
 		return c, false
 	}
 
-	blob, err := pl.Registry.OpenBlob(ctx, repository, digest, 0, -1)
+	const fromStart, toEnd = 0, -1
+	blob, err := pl.Registry.OpenBlob(ctx, repository, digest, fromStart, toEnd)
 	if err != nil {
 		return c, false
 	}
@@ -136,7 +137,7 @@ func (pl *Planner) readImageConfig(ctx context.Context, repository, digest strin
 func applyLabels(v *adminv1.ImageVersion, created string, labels map[string]string) {
 	shorten := func(s string) string {
 		s = strings.ToValidUTF8(wording.OneLine(s), "")
-		return strings.ToValidUTF8(s[:min(len(s), maxLabelLength)], "")
+		return strings.ToValidUTF8(s[:min(len(s), maxLabelLength)], "") // the cut may split a character
 	}
 	v.Version = cmp.Or(shorten(labels[labelVersion]), v.GetVersion())
 	v.Revision = cmp.Or(shorten(labels[labelRevision]), v.GetRevision())
@@ -154,8 +155,8 @@ func applyLabels(v *adminv1.ImageVersion, created string, labels map[string]stri
 var versionPattern = regexp.MustCompile(`^v?(\d{1,9}(?:\.\d{1,9}){1,5})([-_][0-9A-Za-z.-]+)?(\+.*)?$`)
 
 // isOlder reports whether image a is older than image b. It compares their version numbers if both have them,
-// and otherwise their build times. So a recent fix of an old version is older than a new version that was
-// built before the fix.
+// and otherwise their build times. So 1.4.7 is older than 2.0.0, even if it was built later. Equal numbers are
+// also decided by the build times.
 func isOlder(a, b *adminv1.ImageVersion) bool {
 	if a.GetDigest() == b.GetDigest() || a.GetDigest() == "" || b.GetDigest() == "" {
 		return false

@@ -55,9 +55,9 @@ func (pl *Planner) Items(
 		named = append(named, requestedRef{ref: ref, digest: digest})
 	}
 
-	// The user may have meant "promote SOURCE DESTINATION". If the request fails and headquarters does not
-	// serve the second ref, that mistake is likely, so add the advice to the error. advice is empty unless
-	// exactly two refs are named, so named[1] exists.
+	// A user who names two refs may think that the second is the destination, as in "docker tag". advice then has
+	// the right command, and is empty for other requests. The mistake is likely if the request fails and
+	// headquarters does not serve the second ref, so the error then includes the advice.
 	advice := destinationAdvice(req, named)
 	items, warnings, err := pl.itemsOf(ctx, req, named, actor)
 	if err != nil && advice != "" {
@@ -190,11 +190,12 @@ func (pl *Planner) readEarlierImage(ctx context.Context, ref catalog.Ref, digest
 
 	// Ask the registry itself, since ReadToPublish trusts the store, which does not notice a garbage collection.
 	// After a collection, the image would be released without its signatures.
-	present, err := pl.Registry.Observe(ctx, catalog.Ref{Repository: ref.Repository, Tag: digest})
+	// Observe accepts a digest in place of a tag.
+	servedDigest, err := pl.Registry.Observe(ctx, catalog.Ref{Repository: ref.Repository, Tag: digest})
 	if err != nil {
 		return nil, pl.Explainer.CallerError(ctx, ref, err)
 	}
-	if present == "" {
+	if servedDigest == "" {
 		return nil, status.Errorf(codes.FailedPrecondition,
 			"the registry of headquarters' root %s no longer has %s; push it again, with its signatures", pl.Config.Site, digest)
 	}

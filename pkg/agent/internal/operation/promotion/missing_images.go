@@ -19,8 +19,12 @@ import (
 
 // This file checks the images that the Kubernetes manifests in a release refer to. A cluster can deploy such
 // manifests only if its group also has these images after the rollout.
+//
+// fabricImages picks the images that fanout distributes. For each of them, holdersOf finds the tags that will
+// have the image, and lackingGroups finds the groups that get none of these tags.
 
-// publicHosts are registries that belong to no fabric, although it may have copies of their repositories.
+// publicHosts are public registries. An image from one of them is not pulled from this fabric, even if the
+// catalog has a repository with the same name.
 var publicHosts = []string{
 	"docker.io", "index.docker.io", "registry-1.docker.io", "gcr.io", "ghcr.io", "mcr.microsoft.com", "public.ecr.aws",
 	"quay.io", "registry.k8s.io",
@@ -60,6 +64,7 @@ func (o *prediction) missingImageWarnings(
 		name := pasted.Join(image.Name, image.Tag, digests.Short(image.Digest))
 		switch {
 		case len(lacking) == 0:
+			// All groups will have the image.
 		case len(warnings) == maxDetailed:
 			undescribed = append(undescribed, name)
 		default:
@@ -104,7 +109,7 @@ func (o *prediction) fabricImages(images []manifests.Image) (own []manifests.Ima
 		}
 		if repository != "" && !slices.Contains(publicHosts, name.Host) {
 			repositoryOf[image.Name] = repository
-			ownHosts[name.Host] = name.Host != ""
+			ownHosts[name.Host] = name.Host != "" // a name without a host says nothing about other names
 		}
 	}
 

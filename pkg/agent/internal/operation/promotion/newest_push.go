@@ -41,7 +41,8 @@ const (
 	FoundNothing = "nothing"
 	// FoundNew means that the registry has a push that is not published yet.
 	FoundNew = "new"
-	// FoundKept means that the registry has an image that can't be published. The response's message has the reason.
+	// FoundKept means that the registry has an image that is kept out of the catalog: it can't be published. The
+	// response's message has the reason.
 	FoundKept = "kept"
 )
 
@@ -147,7 +148,8 @@ func (pl *Planner) publishNewestPushes(
 
 		_, rec := pl.Desired.Record(l.requested.ref)
 		maySkipMember := req.GetSkipOffline() && !hasDigest && NeverMoved(rec)
-		warning, err := pl.checkSilentMember(l.requested, l.site, l.err, hasPush || maySkipMember)
+		isImageDecided := hasPush || maySkipMember
+		warning, err := pl.checkSilentMember(l.requested, l.site, l.err, isImageDecided)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -235,7 +237,7 @@ func NeverMoved(rec *catalogv1.Record) bool {
 //   - the member's version is too old for lookups;
 //   - isImageDecided is true: another registry has a new push, or the user skips offline sites and the tag has only
 //     ever had one image;
-//   - the record was published after the contact was lost, so that it is newer than anything there; or
+//   - the record was published after the contact to the member was lost, so it counts as the newest push; or
 //   - the member probably shares this site's registry.
 func (pl *Planner) checkSilentMember(
 	requested requestedRef, site string, err error, isImageDecided bool,
@@ -261,8 +263,8 @@ func (pl *Planner) publishedAfterLoss(rec *catalogv1.Record, site string) bool {
 		return published.Sub(lost) > causes.MaxClockDifference
 	}
 
-	// The time of the loss is not known if the member failed before the election, as the previous leader may
-	// have. So compare with the time of the election instead.
+	// The time of the loss is not known if the member failed before this leader was elected. For example, the
+	// member may be the previous leader. So compare with the time of the election instead.
 	health := overview.FindSite(pl.Node.Health(), site)
 	isSilent := states.OfSite(health).Silent()
 	elected := pl.Node.RootSince()

@@ -89,6 +89,7 @@ func (pl *Planner) expandPatterns(
 		}
 
 		// It is an error if the pattern finds no image, unless all its repositories are named explicitly.
+		// matchCount still includes the named repositories, and the two lists do not.
 		allAreNamed := matchCount > 0 && len(withoutTag) == 0
 		if len(found) == 0 && !allAreNamed {
 			return nil, nil, status.Errorf(codes.NotFound, "%s matches no image: %s, and none has the tag %s; %s", text,
@@ -129,7 +130,7 @@ func (pl *Planner) matchPattern(pattern, tag string, newRepositories []string) (
 
 	for _, repository := range newRepositories {
 		ref := catalog.Ref{Repository: repository, Tag: tag}
-		matches := catalog.MatchPatterns([]string{pattern}, nil, repository)
+		matches := catalog.MatchPatterns([]string{pattern}, nil /* exclude */, repository)
 		if matches && desired.Publishable(snap.Settings().GetPublish(), ref) {
 			withoutTag = append(withoutTag, ref)
 		}
@@ -193,8 +194,8 @@ func (pl *Planner) findPushedRefs(
 // askAll calls serves for each member and each ref, and returns the refs for which any call returned true.
 // whyIncomplete describes the first member that could not be asked about all refs, and is empty if there is none.
 //
-// Only the time is limited, and not the number of refs, since a release must not leave out a service because
-// there are many. A member that hangs does not keep the others from being asked.
+// Only the time is limited. A limit on the number of refs would leave services out of a large release. Each
+// member has its own goroutines, so a member that hangs does not keep the others from being asked.
 func askAll(
 	ctx context.Context, members []string, refs []catalog.Ref,
 	serves func(context.Context, string, catalog.Ref) (bool, error),
@@ -239,6 +240,7 @@ func askAll(
 		failed := slices.DeleteFunc(answers[m], func(a answer) bool { return a.err == nil })
 		switch {
 		case len(failed) == 0:
+			// The member has answered for all refs.
 		case len(failed) < len(refs) && ctx.Err() != nil:
 			return found, fmt.Sprintf("%s could check only %d of %d repositories in time; name the new images, or use a narrower pattern",
 				site, len(refs)-len(failed), len(refs))

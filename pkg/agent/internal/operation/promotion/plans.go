@@ -19,8 +19,8 @@ import (
 )
 
 // CheckPlan checks a request to store or remove plans, and returns its warnings and the changes to the
-// catalog. It does not apply them. next has the settings of groups that are applied together with the request,
-// and is nil if there are none.
+// catalog. It does not apply the changes. If the user applies new settings of groups together with the plan, next
+// has these settings, and the plan is checked against their labels. Otherwise next is nil.
 func (pl *Planner) CheckPlan(
 	snap *catalog.Snapshot, req *adminv1.SetPlanRequest, next *catalogv1.GroupConfigs,
 ) (warnings []string, changes []*catalogv1.SetPlan, err error) {
@@ -84,7 +84,7 @@ func (pl *Planner) planGroups(health tree.HealthView) (out []plan.Group) {
 // planOf returns the parsed plan of a request. That is a plan file, the plan in a release file, or a plan that
 // headquarters stores. It returns the default plan if the request has none.
 func (pl *Planner) planOf(req *adminv1.StartRolloutRequest) (*plan.Plan, error) {
-	name := cmp.Or(req.GetPlanName(), "plan")
+	name := cmp.Or(req.GetPlanName(), "plan") // names the file in error messages
 	file := req.GetPlan()
 	// If the request is for a release file, the field Plan contains that whole file.
 	if len(file) > 0 && req.GetRelease() != nil {
@@ -128,6 +128,7 @@ func (pl *Planner) PlanOfPolicies(req *adminv1.StartRolloutRequest, items []*cat
 		policy := snap.PolicyFor(item.GetRepository())
 		switch {
 		case policy.GetPlan() == "":
+			// This repository accepts any plan.
 		case snap.Plan(policy.GetPlan()) == nil:
 			return "", status.Errorf(codes.FailedPrecondition, "the policy %s names the plan %s, which headquarters does not keep: "+
 				"store it with 'fanoutctl apply -f FILE', or name another one with --plan", policy.GetName(), policy.GetPlan())

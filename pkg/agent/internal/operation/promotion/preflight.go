@@ -63,15 +63,15 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 		waveOf[g.GetGroup()] = r.GetWaves()[g.GetWave()].GetName()
 	}
 
-	// Ask the sites what their registries serve now. false means that this is a single call, and no watch.
+	// Ask the sites what their registries serve now.
 	servedAt := map[string][]*adminv1.SiteRef{}
-	for _, s := range pl.Overview.RolloutSites(ctx, false, r) {
+	for _, s := range pl.Overview.RolloutSites(ctx, false /* watch */, r) {
 		servedAt[s.GetSite()] = s.GetRefs()[:len(refs)] // the refs of the unchanged items follow, and are cut off
 	}
 
 	// Describe each site by its last report. needs[i] is the content that sites[i] needs.
 	view := pl.Node.Health(refs...)
-	// Takeovers name the repositories in which a site in shadow mode delivers after all.
+	// A site in shadow mode does not change its registry, except in the repositories that takeovers name.
 	takeovers := catalog.Takeovers(snap.Access())
 	var sites []*adminv1.PreflightSite
 	var needs [][]*adminv1.Need
@@ -107,9 +107,8 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 				Digest:     item.GetTarget().GetDigest(),
 			}
 
-			// Set Counted, the bytes that may count against the registry's quota, to the image's whole size if
-			// the image comes from another repository. Such an image is only mounted, but a quota counts all
-			// of its bytes.
+			// Counted is the number of bytes that may count against the registry's quota. An image from another
+			// repository is only mounted, but the quota counts its whole size.
 			isFromOtherRepository := item.GetRepository() != item.GetSourceRepository()
 			isServed := site.Shows[i] == item.GetTarget().GetDigest()
 			if isFromOtherRepository && !isServed && pl.Overview.Subscribes(health.GetGroup(), item.GetRepository()) {
@@ -135,7 +134,8 @@ func (pl *Planner) addSiteWarnings(
 	snap *catalog.Snapshot, view tree.HealthView, r *catalogv1.Rollout, sites []*adminv1.PreflightSite,
 	shadowDetails map[string]string,
 ) {
-	observer := rollout.NewObserver(pl.Config.Group, pl.Env.Now(), snap, rollout.FabricView{Groups: view.Groups}, nil)
+	observer := rollout.NewObserver(pl.Config.Group, pl.Env.Now(), snap, rollout.FabricView{Groups: view.Groups},
+		nil /* failures */)
 	for _, site := range sites {
 		if detail := shadowDetails[site.GetSite()]; detail != "" {
 			site.Checks = append(site.Checks, diagnose.Warn("shadow mode", detail, "when all is as you want it, take the "+

@@ -90,7 +90,7 @@ func (pl *Planner) Versions(ctx context.Context, r *catalogv1.Rollout) []*adminv
 	tags := sourceTags(pl.Node.Catalog())
 	for i, change := range changes {
 		item := items[i]
-		// Do not use a tag such as "latest" as the version if the tag is promoted to itself.
+		// "1.4 --as live" and "1.4" both give the version 1.4, but "latest" alone gives no version.
 		if item.GetSourceTag() != item.GetTag() || versionPattern.MatchString(item.GetTag()) {
 			change.To.Version = cmp.Or(change.GetTo().GetVersion(), item.GetSourceTag())
 		}
@@ -120,15 +120,15 @@ func sourceTags(snap *catalog.Snapshot) map[promotedImage]string {
 	return out
 }
 
-// isDowngrade reports whether it is a downgrade to promote the image next where some groups serve the image
-// current.
+// isDowngrade reports whether it is a downgrade to replace the image current with the image next.
 func isDowngrade(next *adminv1.ImageVersion, current *adminv1.VersionChange_Now) bool {
 	if !isOlder(next, withTagAsVersion(current.GetImage(), current.GetTag())) {
 		return false
 	}
-	// next is older. That is no downgrade if the current image has another tag and next was built later: next
-	// is then a fix of an old version, and both images stay.
-	return current.GetTag() == "" || !isBuiltLater(next, current.GetImage())
+	// next is older. That is no downgrade if it gets a new tag and was built later, like a fix 1.4.7 next to
+	// 2.0.0. Both images then stay.
+	replacesCurrent := current.GetTag() == "" // see servedImage
+	return replacesCurrent || !isBuiltLater(next, current.GetImage())
 }
 
 // withTagAsVersion returns a copy of v for comparisons, in which tag is the version if the image has no
@@ -175,7 +175,7 @@ func (pl *Planner) currentImages(r *catalogv1.Rollout, item *catalogv1.RolloutIt
 // It skips signatures, pins, and pushes at headquarters that wait for a promotion.
 func newestTag(tags []*catalogv1.Record, group string) servedImage {
 	for _, rec := range tags {
-		if !catalog.IsRelease(rec.GetTag()) {
+		if isOrdinaryTag := catalog.IsRelease(rec.GetTag()); !isOrdinaryTag {
 			continue
 		}
 		if digest := catalog.ShownBy(rec, group); digest != "" && !isOnlyPushed(rec, group) {

@@ -95,10 +95,11 @@ func (pl *Planner) existingResponse(
 	return &adminv1.StartRolloutResponse{Rollout: summary, Existing: true}
 }
 
-// lastReleased returns the newest release that is still in effect, or that has the file with the given hash.
-// So it skips other files that were rolled back, since the groups have returned to an earlier release. If it
-// skips all releases, it returns the newest one. appliedFiles is ordered from old to new, and must not be
-// empty.
+// lastReleased returns the release that counts as the last one, for a request whose file has the hash fileHash.
+// That is the newest release that was not rolled back, since the groups have returned to it. But a release of
+// the requested file counts even if it was rolled back. If no release counts, it returns the newest one.
+//
+// appliedFiles is ordered from old to new, and must not be empty.
 func lastReleased(appliedFiles []*catalogv1.Released, fileHash string) *catalogv1.Released {
 	for _, released := range slices.Backward(appliedFiles) {
 		if released.GetRelease().GetSha256() == fileHash || isInEffect(released) {
@@ -181,13 +182,13 @@ func (pl *Planner) SupersededRollouts(
 // whatever their refs, except those that are rolling back. others is the value of the option --others.
 func endedByRelease(snap *catalog.Snapshot, file *catalogv1.ReleaseFile, others string) []*catalogv1.Rollout {
 	if others == catalog.OthersFinish {
-		return nil
+		return nil // the user lets them continue
 	}
 	return slices.DeleteFunc(runningRolloutsOf(snap, file), isRollingBack)
 }
 
-// EndReplaced ends the other rollouts of successor's product that are still running. These share no ref with
-// successor, since the catalog itself has ended the rollouts that do.
+// EndReplaced ends the other rollouts of successor's product that are still running. The catalog has already
+// ended those that share a ref with successor, so only rollouts with different refs are left.
 //
 // others is the value of the option --others. It chooses whether the replaced rollouts are aborted, are rolled
 // back, or continue. EndReplaced returns a warning for each rollout that it fails to end.

@@ -51,6 +51,7 @@ func (pl *Planner) CheckReporters(
 		names := phrase.List(lacking, maxWithoutReporter)
 		switch len(lacking) {
 		case 0:
+			// No group is known to lack a reporter.
 		case len(subscribed):
 			return nil, status.Errorf(codes.FailedPrecondition, "wave %s awaits health, but none of its groups has a reporter: %s; "+
 				"set one up (see 'fanoutctl report --help'), or write 'await: delivered' in that wave", wave.GetName(), names)
@@ -67,7 +68,7 @@ func (pl *Planner) CheckReporters(
 	return warnings, nil
 }
 
-// waveUsage describes how far the groups of a wave run the repositories of a release.
+// waveUsage describes which groups of a wave run images from the repositories of a release.
 type waveUsage struct {
 	// groupCount is the number of groups that were asked.
 	groupCount int
@@ -116,7 +117,7 @@ func (pl *Planner) askUsage(ctx context.Context, groups []string, items []*catal
 }
 
 // askGroups asks each group for the state that the items would have at its clusters. It returns the answers in
-// the order of the groups. An answer is nil if it does not come in time.
+// the order of the groups. An answer is nil if the request fails or takes too long.
 func (pl *Planner) askGroups(
 	ctx context.Context, groups []string, items []*catalogv1.RolloutItem,
 ) []*adminv1.RunningAnswer {
@@ -146,7 +147,7 @@ func (pl *Planner) askGroups(
 	for i, group := range groups {
 		asking.Go(func() {
 			req := &adminv1.RunningRequest{Group: group, Subjects: subjects[i]}
-			answers[i], _ = pl.Overview.Clusters.Ask(ctx, req)
+			answers[i], _ = pl.Overview.Clusters.Ask(ctx, req) // after an error, the answer is nil
 		})
 	}
 	asking.Wait()

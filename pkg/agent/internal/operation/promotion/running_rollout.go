@@ -14,7 +14,7 @@ import (
 
 // A CI system repeats a job whose runner has died, while the rollout of the first attempt continues. This file
 // lets the second attempt find that rollout. Nothing is stored for this: the rollout is recognized by its
-// images and its plan.
+// images and its plan. FindRunning checks the images with bringsExactly, and the plan with wasStartedWith.
 
 // FindRunning returns the running rollout that does exactly what a request asks for. It returns nil if there
 // is none, or if the request does not accept a running rollout. resolved is the request's plan with its
@@ -44,9 +44,9 @@ func (pl *Planner) FindRunning(
 	return nil
 }
 
-// restartDiffers reports whether superseding a rollout with the same images and the same plan would change
-// anything. That is the case if it ends a pause, records another release file, or puts groups into other
-// waves.
+// restartDiffers reports whether a new rollout would differ from r, even with the same images and the same
+// plan. That is the case if r is paused, has another release file, or has other groups in its waves. A request
+// with --supersede must then replace r.
 func restartDiffers(r *catalogv1.Rollout, resolved *catalogv1.Plan, file *catalogv1.ReleaseFile) bool {
 	sameGroups := slices.EqualFunc(r.GetPlan().GetWaves(), resolved.GetWaves(), func(a, b *catalogv1.Wave) bool {
 		return slices.Equal(a.GetGroups(), b.GetGroups())

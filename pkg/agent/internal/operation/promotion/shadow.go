@@ -14,8 +14,8 @@ import (
 // describeShadowedTags describes which tags of a rollout a site does not get because it is in shadow mode,
 // where the agent does not change the registry. It returns "" if there are no such tags.
 //
-// takeovers name the repositories in which such a site delivers after all. served has the digest that the site
-// serves now for each item.
+// takeovers name the exceptions: the repositories that such a site does change. served has the digest that the
+// site serves now for each item.
 func (pl *Planner) describeShadowedTags(
 	takeovers []catalog.Takeover, r *catalogv1.Rollout, health *treev1.SiteHealth, served []string,
 ) string {

@@ -24,9 +24,9 @@ import (
 //   - "rollback": the old rollout rolls it back.
 //   - not set: the old rollout ends, and db stays as it is in each group.
 
-// ReportSuperseded checks the options --supersede and --others of a promotion. rollouts are those that the
-// promotion ends or takes refs from. It adds them to the response, with a warning for each, but does not end
-// them.
+// ReportSuperseded checks the options --supersede and --others of a promotion. The argument rollouts lists the
+// rollouts that the promotion ends or takes refs from. ReportSuperseded adds each of them to resp, with a
+// warning. It does not end them.
 func (pl *Planner) ReportSuperseded(
 	start *catalogv1.StartRollout, rollouts []*catalogv1.Rollout, resp *adminv1.StartRolloutResponse,
 ) error {
@@ -164,7 +164,7 @@ func describeSuperseded(
 	case summary.GetReleased() == 0:
 		return fmt.Sprintf("ends %s; it has released nothing yet", which)
 	case isRollingBack(r) && canChooseOthers:
-		// At this feature level, the catalog orders all remaining groups back at once.
+		// From the feature level that has --others, the catalog tells all remaining groups at once to roll back.
 		return fmt.Sprintf("ends %s; its groups still go back, until the new waves reach them", which)
 	case otherRefs == "":
 		return fmt.Sprintf("ends %s; what it has released stays until the new waves reach it", which)

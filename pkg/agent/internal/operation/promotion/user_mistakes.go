@@ -35,7 +35,8 @@ func (pl *Planner) refuseGroupAsDestination(to string) error {
 	displayNames := groupconfig.DisplayNames(snap.GroupConfigs())
 	for _, g := range pl.Node.Health().Groups {
 		group := g.GetGroup()
-		if strings.HasSuffix("/"+group, "/"+to) || strings.EqualFold(displayNames[group], to) {
+		endsGroupPath := strings.HasSuffix("/"+group, "/"+to) // such as "gd" or "hq/gd" for hq/gd
+		if endsGroupPath || strings.EqualFold(displayNames[group], to) {
 			return status.Errorf(codes.InvalidArgument, "--to takes a repository, but %s is a group; to release to it and the groups "+
 				"below it, replace --to with --plan FILE, and write into that file: {apiVersion: fanout/v1, kind: Plan, "+
 				`metadata: {name: region}, spec: {waves: [{name: region, groups: ["%s/**"]}]}}`, to, group)
@@ -78,6 +79,7 @@ func destinationAdvice(req *adminv1.StartRolloutRequest, named []requestedRef) s
 // the user then certainly means it as the destination. Otherwise it returns at most a warning, because two
 // pushed tags may well be released together.
 func (pl *Planner) checkSecondRef(advice string, items []*catalogv1.RolloutItem) (warnings []string, _ error) {
+	// If both refs have the same image already, the mistake would do no harm.
 	if advice == "" || items[0].GetTarget().GetDigest() == items[1].GetTarget().GetDigest() {
 		return nil, nil
 	}

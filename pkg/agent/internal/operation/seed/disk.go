@@ -17,7 +17,9 @@ import (
 )
 
 var (
+	// errAbsent is an ordinary answer, and no failure: the import continues with other blobs.
 	errAbsent = errors.New("the disk does not have the blob")
+	// errClient ends the import.
 	errClient = errors.New("the client does not answer")
 )
 
@@ -64,7 +66,7 @@ func (d *disk) openBlob(ctx context.Context, ref catalog.Ref, desc *catalogv1.De
 
 // probe returns nil if the disk has the blob, and errAbsent if it does not. It reads no content.
 func (b *blob) probe() error {
-	_, err := b.readRange(0, 0)
+	_, err := b.readRange(0 /* off */, 0 /* length */)
 	return err
 }
 

@@ -39,7 +39,7 @@ func (s *Service) ImportSeed(stream importStream) error {
 	if err != nil {
 		return err
 	}
-	if client != nil {
+	if isForOtherMember := client != nil; isForOtherMember {
 		remote, err := client.ImportSeed(ctx)
 		if err != nil {
 			return err
@@ -60,7 +60,7 @@ func (s *Service) ImportSeed(stream importStream) error {
 	session := &importSession{Service: s, disk: &disk{stream: stream}, unusable: map[string]bool{}}
 	defer func() {
 		s.Content.Fetcher.NoteImport()
-		s.Events.Normal("Seeded", "", fmt.Sprintf("%s imported %s with %s from a disk", callerName(ctx),
+		s.Events.Normal("Seeded", "" /* ref */, fmt.Sprintf("%s imported %s with %s from a disk", callerName(ctx),
 			phrase.Count(session.importedBlobs, "blob"), phrase.Bytes(session.importedBytes)))
 	}()
 
@@ -112,11 +112,11 @@ func (im *importSession) putImage(ctx context.Context, n need, image catalog.Tar
 
 	repo, err := im.destinationRepository(ctx, n.record, image.Descriptor.GetDigest())
 	if err != nil {
-		return im.reportRefusal(ctx, ref, nil, err)
+		return im.reportRefusal(ctx, ref, nil /* blob */, err)
 	}
 	releaseSpace, err := im.claimSpace(ctx, ref, repo, slices.Collect(maps.Values(blobs)))
 	if err != nil {
-		return im.reportRefusal(ctx, ref, nil, err)
+		return im.reportRefusal(ctx, ref, nil /* blob */, err)
 	}
 	defer releaseSpace()
 
@@ -145,7 +145,8 @@ func (im *importSession) putImage(ctx context.Context, n need, image catalog.Tar
 	im.holdBlobs(ctx, ref, image.Descriptor.GetDigest(), blobs)
 	im.Refs.Interrupt(ref)
 	for digest := range present {
-		// Other members and child groups may wait for the transfer of this blob, too.
+		// Other members and child groups may wait for the transfer of this blob, too. ErrChanged tells them to
+		// start again.
 		im.Content.Fetcher.Cancel(digest, causes.ErrChanged)
 	}
 	return err
@@ -175,8 +176,8 @@ func (im *importSession) claimSpace(
 
 // putEarlierImage imports the blobs of an earlier image of a tag, if blobs of the current image are still
 // missing. That helps when the tag has moved while the disk was on its way: the link then carries only deltas
-// against the earlier blobs. It goes through the record's history, and imports only the first image that is on
-// the disk and was not purged.
+// against the earlier blobs. putEarlierImage goes through the record's history, and imports only the first image
+// that is on the disk and was not purged.
 func (im *importSession) putEarlierImage(ctx context.Context, n need) error {
 	ref := catalog.RefOf(n.record)
 	store := im.Content.Local.Store
@@ -190,7 +191,7 @@ func (im *importSession) putEarlierImage(ctx context.Context, n need) error {
 	}
 
 	for _, digest := range n.record.GetHistory() {
-		top := &catalogv1.Descriptor{Digest: digest}
+		top := &catalogv1.Descriptor{Digest: digest} // the disk stores manifests like blobs
 		err := im.disk.openBlob(ctx, ref, top).probe()
 		if errors.Is(err, errAbsent) || im.Node.Catalog().Purged(ref.Repository, digest) {
 			continue
@@ -202,7 +203,7 @@ func (im *importSession) putEarlierImage(ctx context.Context, n need) error {
 		earlier, _ := im.partsOf(ctx, n.record, top, n.lackingPlatforms)
 		releaseSpace, err := im.claimSpace(ctx, ref, ref.Repository, earlier.blobs)
 		if err != nil {
-			return im.reportRefusal(ctx, ref, nil, err)
+			return im.reportRefusal(ctx, ref, nil /* blob */, err)
 		}
 		defer releaseSpace()
 
@@ -258,12 +259,12 @@ func (im *importSession) destinationRepository(
 	return record.GetRepository(), nil
 }
 
-// putBlob imports one blob, and reports the outcome to the client. It returns true if the blob is on the disk
+// putBlob imports one blob, and reports the outcome to the client. isPresent is true if the blob is on the disk
 // and is now also in the repository. A blob that is absent, damaged or refused gives false without an error.
 // An error means that the whole import must end.
 func (im *importSession) putBlob(
 	ctx context.Context, ref catalog.Ref, repo string, b *catalogv1.Descriptor,
-) (bool, error) {
+) (isPresent bool, _ error) {
 	im.mu.Lock()
 	unusable := im.unusable[b.GetDigest()]
 	im.mu.Unlock()
@@ -326,7 +327,7 @@ func (im *importSession) upload(ctx context.Context, repo string, b *blob) (wasR
 	if err != nil {
 		return false, err
 	}
-	im.Space.Progress(digest, 0) // no bytes of the blob are left to write, so it needs no reserved space
+	im.Space.Progress(digest, 0 /* unwritten */) // the blob needs no reserved space any more
 	return !mounted, nil
 }
 

@@ -32,14 +32,14 @@ func (s *Service) ListSeed(req *seedv1.ListSeedRequest, out grpc.ServerStreaming
 		if err := s.requireRegistry(); err != nil && !peers.Forwarded(out.Context()) {
 			return err
 		}
-		site = s.Node.Roster().Root
+		site = s.Node.Roster().Root // the leader
 	}
 
 	client, ctx, err := s.clientFor(out.Context(), site)
 	if err != nil {
 		return err
 	}
-	if client != nil {
+	if isForOtherMember := client != nil; isForOtherMember {
 		remote, err := client.ListSeed(ctx, req)
 		if err != nil {
 			return err
@@ -95,9 +95,12 @@ func topManifests(t catalog.Target) []*catalogv1.Descriptor {
 // registry need not store. Each digest occurs once.
 type imageParts struct{ manifests, blobs, foreign []*catalogv1.Descriptor }
 
-// partsOf returns the parts of top that are needed for the given selections of platforms. top is an image or a
-// referrer of record. partsOf reads the manifests from this site, or else from other sites. After an error, it
-// returns the parts that it has found so far.
+// partsOf returns the parts of top, which is an image or a referrer of record. Each entry of platforms is one
+// site's selection, such as "linux/amd64 linux/arm64". The result has the parts that any of the selections needs,
+// so it is empty if platforms is empty.
+//
+// partsOf reads the manifests from this site, or else from other sites. After an error, it returns the parts that
+// it has found so far.
 func (s *Service) partsOf(
 	ctx context.Context, record *catalogv1.Record, top *catalogv1.Descriptor, platforms []string,
 ) (imageParts, error) {

@@ -22,8 +22,9 @@ import (
 // healthBatch is the number of refs whose states at all sites are read at a time.
 const healthBatch = 1000
 
-// need is a record that matters for a seed disk: some sites lack its content, or the group has its blobs
-// already, so that other images need not bring them.
+// need is a record that matters for a seed disk, in one of two ways. If sites lack its content, the disk must
+// bring that content. If the group has its content, the disk can leave out the blobs that other images share
+// with it.
 //
 // Sites can select platforms with subscribe.platforms. Each entry of the two lists is one such selection, with
 // its platforms joined by spaces, such as "linux/amd64 linux/arm64". The empty entry selects all platforms.
@@ -81,7 +82,8 @@ func (s *Service) isUndelivered(ref catalog.Ref, revision uint64) bool {
 	case refs.Held, refs.Accepted, refs.Drifted:
 		// The tag differs from the catalog, but no content is being fetched for it.
 		return false
-	case "": // the ref is not pending, so it is delivered if this site has reached the revision
+	case "":
+		// The ref is not pending. It is delivered, unless this site has not processed the revision yet.
 		return revision > s.Refs.Reached()
 	}
 	return true

@@ -77,7 +77,8 @@ func (s *Service) ReadSeed(req *seedv1.ReadSeedRequest, out grpc.ServerStreaming
 		return out.Send(&seedv1.ReadSeedResponse{Data: m.Content[offset:]})
 	}
 
-	blob, err := s.Content.OpenBlob(ctx, ref.Repository, req.GetDigest(), req.GetOffset(), -1)
+	const toEnd = -1
+	blob, err := s.Content.OpenBlob(ctx, ref.Repository, req.GetDigest(), req.GetOffset(), toEnd)
 	if err != nil {
 		return s.readError(ctx, err)
 	}
