@@ -101,14 +101,14 @@ const (
 
 // count adds the report of a ref to the counts if sign is countIn, and removes it if sign is countOut. It does
 // not update failed and drifted.
-func (t *Tally) count(p *treev1.PendingRef, n int64) {
+func (t *Tally) count(p *treev1.PendingRef, sign int64) {
 	if p == nil {
 		return
 	}
 
 	updateSet := func(set *refSet) {
 		ref := p.GetRepository() + ":" + p.GetTag()
-		if n > 0 {
+		if sign > 0 {
 			set.Set(ref, p)
 		} else {
 			set.Delete(ref)
@@ -122,21 +122,21 @@ func (t *Tally) count(p *treev1.PendingRef, n int64) {
 		updateSet(&t.forbidden)
 	}
 
-	t.bytesLeft += n * p.GetBytesLeft()
+	t.bytesLeft += sign * p.GetBytesLeft()
 	if tree.Unpublished(p) {
-		t.unpublished += n
+		t.unpublished += sign
 	}
 	switch state {
 	case refs.Accepted:
 		if isMissing := p.GetDigest() == ""; isMissing {
-			t.acceptedMissing += n
+			t.acceptedMissing += sign
 		} else {
-			t.acceptedChanged += n
+			t.acceptedChanged += sign
 		}
 	case refs.Unpublished, refs.Drifted, refs.Held:
 	// No delivery is due in these states.
 	default:
-		t.toDeliver += n
+		t.toDeliver += sign
 	}
 }
 

@@ -50,17 +50,17 @@ func (pl *Planner) predict(r *catalogv1.Rollout) *prediction {
 
 // missingImageWarnings warns of each image of an artifact that will be missing in a group that gets the
 // artifact. The first maxDetailed such images each get a warning, and a last warning lists the rest.
-func (o *prediction) missingImageWarnings(
+func (p *prediction) missingImageWarnings(
 	ctx context.Context, artifact catalog.Ref, images []manifests.Image,
 ) (warnings []string) {
 	var undescribed []string
-	for _, image := range o.fabricImages(images) {
-		holders := o.holdersOf(ctx, image)
+	for _, image := range p.fabricImages(images) {
+		holders := p.holdersOf(ctx, image)
 		if ctx.Err() != nil {
 			break
 		}
 
-		lacking := o.lackingGroups(artifact, holders)
+		lacking := p.lackingGroups(artifact, holders)
 		name := pasted.Join(image.Name, image.Tag, digests.Short(image.Digest))
 		switch {
 		case len(lacking) == 0:
@@ -69,7 +69,7 @@ func (o *prediction) missingImageWarnings(
 			undescribed = append(undescribed, name)
 		default:
 			warnings = append(warnings, fmt.Sprintf("the manifests in %s name %s, which %s will not have; %s",
-				artifact, name, phrase.List(lacking, maxDetailed), o.suggestFix(image, holders, lacking[0])))
+				artifact, name, phrase.List(lacking, maxDetailed), p.suggestFix(image, holders, lacking[0])))
 		}
 	}
 
@@ -81,11 +81,11 @@ func (o *prediction) missingImageWarnings(
 }
 
 // lackingGroups returns the groups that get an artifact, but none of the tags that hold one of its images.
-func (o *prediction) lackingGroups(artifact catalog.Ref, holders []holder) (lacking []string) {
-	for _, g := range o.groups {
+func (p *prediction) lackingGroups(artifact catalog.Ref, holders []holder) (lacking []string) {
+	for _, g := range p.groups {
 		group := g.GetGroup()
-		serves := func(h holder) bool { return h.isAt(group) && o.isSubscribed(group, h) }
-		if o.planner.subscribes(group, artifact) && !slices.ContainsFunc(holders, serves) {
+		serves := func(h holder) bool { return h.isAt(group) && p.isSubscribed(group, h) }
+		if p.planner.subscribes(group, artifact) && !slices.ContainsFunc(holders, serves) {
 			lacking = append(lacking, group)
 		}
 	}
@@ -96,15 +96,15 @@ func (o *prediction) lackingGroups(artifact catalog.Ref, holders []holder) (lack
 // duplicates. Agents do not know all host names of their registries, so an image counts in two cases:
 //   - Its repository is known, and its host is not a public registry.
 //   - Its host is that of an image of the first case, and a push to its repository would be published.
-func (o *prediction) fabricImages(images []manifests.Image) (own []manifests.Image) {
+func (p *prediction) fabricImages(images []manifests.Image) (own []manifests.Image) {
 	// First find the images whose repositories are known, and note their hosts.
 	ownHosts := map[string]bool{}
 	repositoryOf := map[string]string{}
-	findRepository := o.planner.Overview.RepositoryFinder()
+	findRepository := p.planner.Overview.RepositoryFinder()
 	for _, image := range images {
 		name := pasted.Parse(image.Name)
 		repository := name.Repository
-		if !o.hasRepository(repository) {
+		if !p.hasRepository(repository) {
 			repository = findRepository(name)
 		}
 		if repository != "" && !slices.Contains(publicHosts, name.Host) {
@@ -115,7 +115,7 @@ func (o *prediction) fabricImages(images []manifests.Image) (own []manifests.Ima
 
 	for _, image := range images {
 		name := pasted.Parse(image.Name)
-		isPublished := desired.Publishable(o.snap.Settings().GetPublish(), catalog.Ref{Repository: name.Repository})
+		isPublished := desired.Publishable(p.snap.Settings().GetPublish(), catalog.Ref{Repository: name.Repository})
 		wouldBeOwn := ownHosts[name.Host] && isPublished
 		isOwn := repositoryOf[image.Name] != "" || wouldBeOwn
 		if !isOwn {
@@ -160,16 +160,16 @@ func (h holder) isAt(group string) bool {
 }
 
 // holdersOf returns the tags that have an image after the rollout.
-func (o *prediction) holdersOf(ctx context.Context, image manifests.Image) (holders []holder) {
+func (p *prediction) holdersOf(ctx context.Context, image manifests.Image) (holders []holder) {
 	matches := func(repository, tag string, target *catalogv1.Descriptor) bool {
 		if image.Digest == "" {
 			return tag == image.Tag
 		}
-		return target.GetDigest() == image.Digest || o.hasPlatform(ctx, repository, target, image.Digest)
+		return target.GetDigest() == image.Digest || p.hasPlatform(ctx, repository, target, image.Digest)
 	}
 
 	moved := map[string]bool{}
-	for _, item := range o.items {
+	for _, item := range p.items {
 		if item.GetRepository() != image.Name {
 			continue
 		}
@@ -180,7 +180,7 @@ func (o *prediction) holdersOf(ctx context.Context, image manifests.Image) (hold
 	}
 
 	// The other tags of the repository keep the images that they have now.
-	for rec := range o.snap.Repository(image.Name) {
+	for rec := range p.snap.Repository(image.Name) {
 		if moved[rec.GetTag()] || catalog.Expired(rec) {
 			continue
 		}
@@ -194,12 +194,12 @@ func (o *prediction) holdersOf(ctx context.Context, image manifests.Image) (hold
 }
 
 // hasPlatform reports whether a target is an index that lists a digest.
-func (o *prediction) hasPlatform(ctx context.Context, repository string, target *catalogv1.Descriptor, digest string) bool {
+func (p *prediction) hasPlatform(ctx context.Context, repository string, target *catalogv1.Descriptor, digest string) bool {
 	if !desired.IsIndex(target) || ctx.Err() != nil {
 		return false
 	}
 
-	stored, err := o.planner.Content.ReadManifest(ctx, repository, target.GetDigest())
+	stored, err := p.planner.Content.ReadManifest(ctx, repository, target.GetDigest())
 	var index manifest
 	if err != nil || json.Unmarshal(stored.Content, &index) != nil {
 		return false
@@ -215,22 +215,22 @@ func (o *prediction) hasPlatform(ctx context.Context, repository string, target 
 
 // isSubscribed reports whether the subscription of a group includes a tag. If the rollout does not move the
 // tag, the group's subscribe.keep must also keep the tag.
-func (o *prediction) isSubscribed(group string, h holder) bool {
-	if !o.planner.subscribes(group, h.ref) {
+func (p *prediction) isSubscribed(group string, h holder) bool {
+	if !p.planner.subscribes(group, h.ref) {
 		return false
 	}
-	return h.isMoved() || o.planner.Desired.KeptAt(group, h.ref)
+	return h.isMoved() || p.planner.Desired.KeptAt(group, h.ref)
 }
 
 // suggestFix returns advice on how a group can get an image that it would lack. holders is the result of
 // holdersOf for that image.
-func (o *prediction) suggestFix(image manifests.Image, holders []holder, group string) string {
+func (p *prediction) suggestFix(image manifests.Image, holders []holder, group string) string {
 	isOffered := slices.ContainsFunc(holders, func(h holder) bool { return h.isAt(group) })
 	switch {
-	case isOffered || !o.planner.Overview.Subscribes(group, image.Name):
+	case isOffered || !p.planner.Overview.Subscribes(group, image.Name):
 		// The group's subscription leaves the image out.
 		return "extend the subscription of " + group
-	case o.hasRepository(image.Name):
+	case p.hasRepository(image.Name):
 		// The release has an image of this repository, but the manifests name another one.
 		return "name the released image of " + image.Name + " by its digest"
 	case len(holders) == 0:

@@ -34,7 +34,7 @@ const askTimeout = 2 * time.Second
 func (pl *Planner) CheckReporters(
 	ctx context.Context, p *catalogv1.Plan, items []*catalogv1.RolloutItem,
 ) (warnings []string, err error) {
-	isCanary := true
+	isFirstWave := true
 	for _, wave := range p.GetWaves() {
 		if !wave.GetAwaitHealthy() || len(items) == 0 {
 			continue
@@ -62,8 +62,8 @@ func (pl *Planner) CheckReporters(
 
 		reporting := slices.DeleteFunc(subscribed, func(group string) bool { return slices.Contains(lacking, group) })
 		usage := pl.askUsage(ctx, reporting, items)
-		warnings = append(warnings, usage.warnings(wave.GetName(), isCanary)...)
-		isCanary = false
+		warnings = append(warnings, usage.warnings(wave.GetName(), isFirstWave)...)
+		isFirstWave = false
 	}
 	return warnings, nil
 }
