@@ -102,8 +102,8 @@ const (
 	maxListBytes = 8 << 20
 )
 
-// List sends the rollouts, newest first, and the archived ones too if req asks for them. Those may need
-// hundreds of MiB in total, so the request can ask for several messages instead of one.
+// List sends the rollouts, newest first. If req asks for the archived rollouts, they follow. The archived rollouts
+// may need hundreds of MiB in total, so the request can ask for several messages instead of one.
 func List(
 	snap *catalog.Snapshot, req *adminv1.RolloutsRequest, now time.Time, logger *slog.Logger,
 	send func(*adminv1.RolloutsResponse) error,

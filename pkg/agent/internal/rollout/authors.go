@@ -39,7 +39,7 @@ func movesForward(r *catalogv1.Rollout) bool {
 //
 //   - They have resumed the rollout after the person lost the right.
 //   - They have the right themselves.
-//   - If they replace an approver, they may approve the work of whoever started the rollout.
+//   - If they replace an approver, the access rules let them approve the work of whoever started the rollout.
 func whyRightLost(
 	rules *catalogv1.Access, hq string, r *catalogv1.Rollout, verb access.Verb, person string, actedAt time.Time,
 ) string {
@@ -116,7 +116,7 @@ func lostApprover(rules *catalogv1.Access, hq string, r *catalogv1.Rollout) (per
 }
 
 // pauseIfUnauthorized pauses a rollout if the person who started or approved it has lost the right to do so.
-// It reports whether the rollout has to pause, even if proposing the pause has failed.
+// mustPause is true even if proposing the pause has failed.
 func (c *Controller) pauseIfUnauthorized(ctx context.Context, rules *catalogv1.Access, r *catalogv1.Rollout) bool {
 	if !movesForward(r) || r.GetPhase() == catalog.RolloutPaused {
 		return false

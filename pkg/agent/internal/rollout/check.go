@@ -139,6 +139,7 @@ func (c *Controller) startDueCheck(ctx context.Context, p *progress, now time.Ti
 		}
 	}
 
+	// Only one attempt runs at a time, and its result must be proposed before the next one starts.
 	isBusy := p.cancelAttempt != nil || p.result != nil
 	if check == nil || isBusy || now.Before(p.nextAttemptAt) {
 		return
@@ -220,6 +221,7 @@ func checkStatus(ctx context.Context, client *http.Client, url string, timeout t
 // isRedirectedElsewhere reports whether a response comes from another host or path than the one first
 // requested. It ignores a trailing slash.
 func isRedirectedElsewhere(resp *http.Response) bool {
+	// Follow the chain of redirects backwards. Request.Response is the redirect that has caused a request.
 	first := resp.Request
 	for first != nil && first.Response != nil {
 		first = first.Response.Request

@@ -193,9 +193,9 @@ func (c *Controller) storeCheckResult(result checkResult) {
 	}
 }
 
-// pauseFor returns the pause between two observations, given the number of groups. Each step of a wave sends
-// its records to all sites. A longer pause in a large tree lets many answers arrive together. Otherwise every
-// few answers would cause another step.
+// pauseFor returns the pause between two observations, which grows with the number of groups. Each step of a wave
+// sends records to all sites, so steps are expensive in a large tree. A longer pause lets the reports of many
+// groups cause one step together.
 func pauseFor(groups int) time.Duration {
 	return min(observeInterval, minObservePause*time.Duration(1+groups/groupsPerPause))
 }
@@ -206,7 +206,7 @@ func pauseFor(groups int) time.Duration {
 // It reads the health of the sites only after the caller has read snap. In the other order, an old report
 // could be treated as the answer to a newer record.
 func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (groups int) {
-	defer c.running.commit(ctx)
+	defer c.running.commit(ctx) // the observations below decide which groups are polled from now on
 	now := time.Now()
 	// believed is the time of day, except that it stands still while the clock is in doubt.
 	believed := c.Env.Believed()
@@ -336,9 +336,11 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 		group.Reason, group.Why = storedtext.Fields(reason, group.GetWhy())
 		observation.Groups = append(observation.Groups, group)
 	}
+	// Skipping a group changes the rollout, so this observation is then outdated.
 	if c.skipShadowGroups(ctx, r, observation.GetGroups()) {
 		return
 	}
+	// Between two checks for groups that have joined, repeat the last result.
 	observation.Joined = p.joined
 	if o.checksJoins {
 		observation.Joined = o.joinedGroups(r)

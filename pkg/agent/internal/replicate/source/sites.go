@@ -171,9 +171,8 @@ func (b *spooledBlob) Wait(ctx context.Context, off int64) (int64, error) {
 
 // Close implements Blob. result is the error of the upload to the registry, or nil.
 //
-// After a successful upload, a leaf (a site from which no other site fetches) removes
-// the blob from the spool, since its registry now has it. If another site asks for the blob after all, it is
-// served from the registry.
+// After a successful upload, a leaf (a site from which no other site fetches) removes the blob from the spool, since
+// its registry now has it. If another site asks for the blob after all, it is served from the registry.
 func (b *spooledBlob) Close(ctx context.Context, result error) (sent map[string]int64, saved int64) {
 	spool := b.sites.Local.Store.Spool()
 	if errors.Is(result, registry.ErrDigest) {

@@ -24,7 +24,7 @@ import (
 // the list differs from the catalog. The depth decides which further tags are "due", that is, requested
 // anyway. DESIGN.md has the reasons.
 //
-// A quick or a whole sweep is also called urgent.
+// A quick or a whole sweep is also called urgent. The constants are in ascending order, so max gives the deeper one.
 type depth int
 
 const (
@@ -52,7 +52,10 @@ const (
 )
 
 // chooseDepth decides whether an urgent sweep is quick or whole, and prepares the state that depends on the
-// depth. An urgent sweep arrives here with depthWhole. Call it after the marker has been checked.
+// depth. An urgent sweep arrives here with depthWhole.
+//
+// Call it after the marker has been checked. The marker is a small image in the registry that reveals a wipe or a
+// restore, and such a loss keeps the sweep whole.
 func (s *Sweeper) chooseDepth(neverSwept bool) {
 	snap := s.Desired.Catalog()
 
@@ -80,7 +83,7 @@ func (s *Sweeper) chooseDepth(neverSwept bool) {
 		s.share.begin(true)
 	}
 
-	s.share.Tags = 0
+	s.share.Tags = 0 // compareNames counts the tags again
 	s.siblingBudget = env.Bound(s.Env, maxSiblingTags)
 
 	// A repository is busy if it has a pending ref or an open deletion from this site. An open deletion is a
@@ -160,8 +163,9 @@ func (s *Sweeper) compareNames(repo string, tags map[string]string) listing {
 	result.size = len(tags) + onlyInCatalog
 	result.differences = result.size - len(result.hasRecord)
 
-	// s.share.Tags estimates the requests of a round. A tag without a listed digest costs one request. A tag
-	// with a listed digest costs only the check of its referrers, once in ReferrersEvery rounds.
+	// s.share.Tags estimates the requests of a round, which is the series of sweeps that gives each tag its turn.
+	// A tag without a listed digest costs one request. A tag with a listed digest costs only the check of its
+	// referrers, once in ReferrersEvery rounds.
 	withoutDigest := len(tags) - withDigest
 	s.share.Tags += withoutDigest + withDigest*requestsWithReferrers/ReferrersEvery
 
@@ -285,9 +289,10 @@ func (s *Sweeper) drain(ctx context.Context, deadline time.Time) {
 	}
 }
 
-// advanceComparison moves the comparison of an urgent sweep from stepSweeping to stepQueued. Once the workers
-// have checked all queued refs, it also stores that the registry's last loss (a wipe or a restore) has been
-// handled.
+// advanceComparison notes the progress of an urgent sweep's comparison of the registry with the catalog:
+//
+//   - When the sweep has queued all its refs, the step changes from stepSweeping to stepQueued.
+//   - When the workers have checked these refs, the registry's last loss (a wipe or a restore) is stored as handled.
 //
 // It does nothing while a repository that the urgent sweep has postponed is still waiting.
 func (s *Sweeper) advanceComparison() {
@@ -307,7 +312,7 @@ func (s *Sweeper) advanceComparison() {
 // progress is the state of the sweeps that is kept over a restart. It is stored as JSON.
 type progress struct {
 	// Losses is the number of the last loss of the registry, such as a wipe or a restore, after which all tags
-	// were compared. It is -1 if they must be compared again in any case.
+	// were compared. It is mustCompareAll if they must be compared again in any case.
 	Losses int
 	// Round is the position within the round, which is the series of regular sweeps that requests every tag
 	// once.

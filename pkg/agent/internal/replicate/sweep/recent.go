@@ -55,6 +55,7 @@ func (r *recentTracker) update(list []registry.RecentRepository) {
 		if !isDue {
 			due = dueRepository{since: time.Now(), mayBeOnlyPulls: true}
 		}
+		// Pulls explain the changes only if the count of pulls has changed at each of them.
 		wasPulled := wasListed && previous.Pulls != current.Pulls
 		due.mayBeOnlyPulls = due.mayBeOnlyPulls && wasPulled
 		r.due[current.Name] = due

@@ -22,25 +22,27 @@ import (
 // A regular sweep runs at an interval. An urgent sweep, which is quick or whole, follows a start, an outage or
 // a restore.
 
-// ReferrersEvery is the number of sweeps within which the referrers of every ref are checked once, in a
-// registry with a referrers API. Nothing shows there that referrers have changed, so each sweep checks a part
-// of the refs. A referrer for which no notification came is found after that many intervals at the latest, and
-// at once by a whole sweep. Only Harbor can show that a repository has not changed at all: see changeTracker.
+// ReferrersEvery is the number of sweeps within which the referrers of every ref are checked once. It applies to a
+// registry with a referrers API, where no list shows that referrers have changed. Each sweep then checks a part of
+// the refs, and a whole sweep checks all. That finds the referrers for which no notification came.
+//
+// Harbor can show that a repository has not changed at all, which saves these checks: see changeTracker.
 const ReferrersEvery = 12
 
 // requestsWithReferrers is about how many requests a worker needs to check a ref and its referrers.
 const requestsWithReferrers = 3
 
-// queueCauseOf returns the cause with which a ref is queued: queue.SweptWhole if its referrers must be
-// checked, and otherwise queue.Swept. It also updates the ref's entry in s.referrerFingerprints. The referrers
-// must be checked in these cases:
+// queueCauseOf returns the cause with which a ref is queued: queue.SweptWhole if its referrers must be checked, and
+// otherwise queue.Swept. fallbacks contains the digest of each fallback tag, by the digest of its subject.
+//
+// It also updates the ref's fingerprint in s.referrerFingerprints. That string has everything that the lists show
+// about the ref's referrers. The ref counts as changed if its fingerprint or its record has changed.
+//
+// The referrers of a deleted tag are never checked. Those of other tags must be checked in these cases:
 //
 //   - The list of tags could not be read, so tags is nil.
 //   - The registry has a referrers API, and the sweep is urgent, the ref has changed, or the ref has its turn.
 //   - The ref has changed, and its fingerprint shows that it has or had referrers.
-//
-// The referrers of a deleted tag are never checked. fallbacks contains the digest of each fallback tag, by the
-// digest of its subject.
 func (s *Sweeper) queueCauseOf(
 	ctx context.Context, rec *catalogv1.Record, tags, fallbacks map[string]string,
 ) queue.Cause {
@@ -51,13 +53,12 @@ func (s *Sweeper) queueCauseOf(
 		return queue.SweptWhole
 	}
 
-	// The fingerprint contains everything that the lists show about the referrers.
 	ref := catalog.RefOf(rec)
 	fingerprint := s.fallbackTagsUnder(ctx, rec, fallbacks)
 	s.probeReferrersAPI(ctx, rec)
 	if !s.hasReferrersAPI && len(rec.GetReferrers()) > 0 {
-		// The record has referrers, so keep the fingerprint from being empty. The loss of all fallback tags
-		// then counts as a change even after a restart, when the last fingerprint is empty, too.
+		// After a restart, the last fingerprint is empty. If all fallback tags are lost, the new one would be
+		// empty, too, and the loss would go unnoticed. So a record with referrers never gets an empty one.
 		fingerprint += " signed"
 	}
 

@@ -27,6 +27,7 @@ import (
 //   - A repository is quiet if its tags and records are the same as in an earlier sweep that found nothing to do.
 //   - A fallback tag is the tag under which a registry without a referrers API lists the referrers of an image, such
 //     as its signatures. That image is their subject.
+//   - A hold tag is a tag that the agent puts on an image, so that the registry does not collect the image.
 //   - The stored state of a ref is what this site remembers about the tag, such as the digest that it has set (Base).
 //
 // A ref is queued with a cause. queue.Swept has a worker check the tag, and queue.SweptWhole its referrers, too.
@@ -95,6 +96,7 @@ func (s *Sweeper) sweepRepository(ctx context.Context, repo string) {
 		return
 	}
 
+	// If there was nothing to do, the repository is quiet for as long as its checksum stays the same.
 	if !s.current.foundWork && s.depth != depthWhole {
 		s.quietChecksums[repo] = s.current.checksum
 	}
@@ -145,8 +147,8 @@ func (s *Sweeper) listTags(ctx context.Context, repo string) (map[string]string,
 	return tags, err
 }
 
-// readTags requests the list of a repository's tags. A whole sweep and the first sweep read only the names.
-// Other sweeps also read the digests, if the registry lists them.
+// readTags requests the list of a repository's tags. A whole sweep and the first sweep read only the names, since
+// they request each tag anyway. Other sweeps also read the digests, if the registry lists them.
 func (s *Sweeper) readTags(ctx context.Context, repo string) (map[string]string, error) {
 	if s.depth != depthWhole && !s.isFirstSweep {
 		tags, err := s.Registry.TagDigests(ctx, repo)
@@ -317,8 +319,8 @@ func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bo
 		return s.sweepMissing(ref, rec, due)
 	}
 
-	// The tag may exist although the registry has not served its image yet. unserved is then the digest of
-	// that image. That image is polled outside the sweep, so skip the ref unless the list shows another image.
+	// unserved is the digest of the tag's image if a rule of the registry refuses to serve that image. A worker
+	// already polls such a ref, so skip it unless the list shows another image.
 	unserved := s.Refs.Unserved(ref)
 	mayBeSameImage := served == "" || served == unserved
 	if listed && unserved != "" && mayBeSameImage {
@@ -397,8 +399,8 @@ func (s *Sweeper) mayDiffer(rec *catalogv1.Record, served string) bool {
 //   - The absence of the tag is already accounted for, so nothing is done.
 //   - Otherwise the ref is queued, so that a worker examines it.
 func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record, due bool) error {
-	// If a frozen tag was lost, its repair must not wait for the end of the freeze (queue.Thaw). So queue it
-	// now.
+	// A pending ref with a digest had an image under its tag, which is now lost. If the ref waits for the end of
+	// a freeze (queue.Thaw), queue it now, since the repair must not wait.
 	key := queue.KeyOf(ref)
 	if s.Refs.Pending(ref).GetDigest() != "" && s.Queue.WaitsFor(key, queue.Thaw) {
 		s.Queue.Add(key)

@@ -67,6 +67,7 @@ func (s *Sweeper) sweepForever(ctx context.Context) {
 		if !isSweepDue {
 			err = s.retryUnread(ctx)
 		}
+		// errListReadable is no failure: with it, the retry asks for a complete sweep.
 		if isSweepDue || errors.Is(err, errListReadable) {
 			if urgent {
 				s.comparisonStep.Store(stepSweeping)
@@ -98,6 +99,7 @@ func (s *Sweeper) sweepForever(ctx context.Context) {
 		s.advanceComparison()
 		wakeAt := time.Now().Add(delay)
 		wasQuick := s.depth == depthQuick
+		// drain sweeps the postponed repositories, and waits for the comparison to complete.
 		needsDrain := len(s.postponed) > 0 || wasQuick || s.losses > s.stored.Losses
 		s.reportResult(err, failures, delay)
 		if err != nil {
@@ -186,6 +188,8 @@ const (
 
 // Comparing reports whether the comparison after a start, an outage or a loss is still in progress. Until it
 // ends, the registry may lack images that are not marked as pending yet. It is safe for concurrent use.
+//
+// The last step happens here: the first call that finds the swept refs gone from the queue completes the comparison.
 func (s *Sweeper) Comparing() bool {
 	step := &s.comparisonStep
 	if step.Load() == stepQueued && !s.Queue.HasSwept() {
@@ -246,8 +250,8 @@ type Sweeper struct {
 	// stored is the progress that is kept over a restart.
 	stored progress
 
-	// unread contains the errors of the repositories that this sweep can't read. The key "" stands for the
-	// list of repositories.
+	// unread contains the errors of the repositories that this sweep can't read. The key repositoryList stands
+	// for the list of repositories.
 	unread map[string]error
 	// unreadBefore is the value that unread had in the previous sweep.
 	unreadBefore map[string]error
@@ -337,6 +341,7 @@ func (s *Sweeper) Sweep(ctx context.Context, urgent bool) error {
 		s.noteFailure(ctx, registry.MarkerRepository, fmt.Errorf("checking the marker: %w", err))
 	}
 
+	// Read these before any tag is compared, so that a change during the sweep does not count as covered.
 	losses := s.Baseline.LastLoss().Losses
 	revision := s.Desired.Catalog().Position().GetRevision()
 	s.chooseDepth(neverSwept)
@@ -449,6 +454,7 @@ func (s *Sweeper) end(revision uint64, losses int) {
 		// Have the old tags counted again, because a crash may have left an outdated count.
 		s.Refs.OldChanged.Set()
 	}
+	// A quick sweep has requested no share of the tags, so it does not use up a turn.
 	if s.depth != depthQuick {
 		s.share.end()
 	}

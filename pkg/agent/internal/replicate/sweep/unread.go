@@ -94,11 +94,10 @@ func (s *Sweeper) noteFailure(ctx context.Context, part string, err error) {
 		}
 	}
 
-	// The marker is a small image by which the agent detects a wipe or a restore. Its failure counts at every
-	// site.
+	// Below headquarters, a failure does not fail the sweep: each ref reports its own failure, and other
+	// repositories are only read to find blobs to mount. The exception is the marker, a small image by which the
+	// agent detects a wipe or a restore.
 	if !s.Config.Headquarters() && part != registry.MarkerRepository {
-		// Below headquarters, this does not fail the sweep. Each ref reports its own failure, and other
-		// repositories are only read to find blobs to mount.
 		s.skipped = true
 		s.Logger.Debug("a sweep could not read everything", "repository", part, "error", err)
 		return

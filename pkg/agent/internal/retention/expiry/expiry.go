@@ -82,8 +82,8 @@ type Collector struct {
 
 	// mu guards knownAbsent.
 	mu sync.Mutex
-	// knownAbsent contains a set of revisions for each peer (another member or a child group). These records
-	// are expired, and the peer does not have their tags. The sets are in the run-length encoding of toRuns.
+	// knownAbsent lists, for each peer (another member or a child group), the revisions of the expired records
+	// whose tags that peer does not have. The lists are in the run-length encoding of toRuns.
 	knownAbsent map[peer][]uint64
 
 	// indexCursor is the digest up to which tidyIndex has checked the store's index of the registry's content.
@@ -181,6 +181,7 @@ func (c *Collector) removeUnused(ctx context.Context) error {
 
 	snap := c.Node.Catalog()
 	rules := snap.Expiry()
+	// Marked includes all expired records. MayLeave rules out, for example, the images that are pinned or live.
 	var expired, unused []uint64
 	for rec := range snap.Marked() {
 		if rules.MayLeave(rec) {

@@ -59,6 +59,9 @@ func (p searchProgress) appliesTo(snap *catalog.Snapshot) bool {
 // applyMissed finds the tombstones that were pruned before this site applied them, and has the reconciler
 // remove their tags. It runs until ctx ends. A search reads the stored states of all refs, so its progress is
 // saved to avoid repeating it after a restart.
+//
+// Each pass searches if necessary, drops the tombstones that are applied by now, and saves the progress if none is
+// left. Desired.SetMissed makes the tombstones visible to the reconciler, as if the catalog still had them.
 func (c *Collector) applyMissed(ctx context.Context) {
 	var savedProgress searchProgress
 	if err := c.Store.ReadValue(searchProgressKey, &savedProgress); err != nil {
@@ -103,6 +106,7 @@ func (c *Collector) applyMissed(ctx context.Context) {
 			progress.Early = snap.PrunedEarly()
 			searchedAt = time.Now()
 		}
+		// All tombstones up to now were either found by a search, or are still in the catalog.
 		if desired.IsComplete(snap) {
 			progress.Seen = snap.Position().GetRevision()
 		}
@@ -128,8 +132,8 @@ func (c *Collector) applyMissed(ctx context.Context) {
 // tags that have no record, in the repositories to which the group subscribes.
 func (c *Collector) findMissed(ctx context.Context, snap *catalog.Snapshot) (map[catalog.Ref]*catalogv1.Record, error) {
 	// Collect each such tag with the revision of the record that this site has applied (Base), or began to
-	// apply (Intent). snap.Demand has the patterns of the repositories that the group requests from its
-	// parent.
+	// apply (Intent). A pruned tombstone must be newer than that revision, so the revision must lie before
+	// snap.Pruned. snap.Demand has the patterns of the repositories that the group requests from its parent.
 	delivered := map[catalog.Ref]uint64{}
 	err := c.Refs.Each(func(ref catalog.Ref, st refs.Stored) bool {
 		st = st.InEpochOf(snap)

@@ -49,7 +49,7 @@ func (c *Collector) tidy(ctx context.Context) error {
 
 	used := usedDigests{store: c.Store.Store, seed: maphash.MakeSeed(), hashes: map[uint64]bool{}}
 
-	// In use are the images that the site has last recorded for its tags (Base), and those of all records.
+	// An image is in use if a record has it, or if the site has last stored it for one of its tags (Base).
 	err := c.Refs.Each(func(_ catalog.Ref, st refs.Stored) bool {
 		used.add(st.Base)
 		return ctx.Err() == nil
@@ -135,6 +135,7 @@ func (u usedDigests) add(digests ...string) {
 		for _, child := range parsed.Children {
 			queue = append(queue, child.GetDigest())
 		}
+		// Add the blobs with the value false, but never overwrite the true of a visited manifest.
 		for _, blob := range slices.Concat(parsed.Blobs, parsed.Foreign) {
 			if h := u.hash(blob.GetDigest()); !u.hashes[h] {
 				u.hashes[h] = false

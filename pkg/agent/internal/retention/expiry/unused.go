@@ -74,8 +74,8 @@ func (c *Collector) findUnused(ctx context.Context, epoch string, candidates []u
 		return candidates
 	}
 
-	// If a peer does not answer, the revisions that it may have are excluded only at the end. The other peers
-	// are still asked about them, so that their answers are known in the next round.
+	// unanswered collects the revisions that a silent peer may have. They stay among the candidates until the end,
+	// so that the other peers are still asked. The answers of those peers are then known in the next round.
 	var unanswered []uint64
 	allPeers := c.peers(snap)
 	for _, p := range allPeers {
@@ -119,8 +119,8 @@ func (c *Collector) mayHave(snap *catalog.Snapshot, revision uint64, isListed fu
 
 	ref := catalog.RefOf(rec)
 
-	// A record that has not expired (catalog.Optional) may still be delivered. Reached is the revision up to
-	// which this site has processed the records.
+	// catalog.Optional means that a record has expired. Any other record may still be delivered. Reached is the
+	// revision up to which this site has processed the records.
 	if !catalog.Optional(rec) {
 		if revision > c.Refs.Reached() || c.Refs.Pending(ref) != nil {
 			return true // The image may be on its way.
@@ -174,8 +174,8 @@ func (c *Collector) newTagChecker(ctx context.Context) func(catalog.Ref) bool {
 func (c *Collector) peers(snap *catalog.Snapshot) (all []peer) {
 	epoch := snap.Position().GetEpoch()
 
-	// A member without an incarnation, which is the ID of its data directory, is left out, and so is a
-	// witness.
+	// Leave out a member that has no incarnation (the ID of its data directory), and a witness, whose registry
+	// type is "none".
 	for _, m := range snap.Members() {
 		if m.GetSite() != c.Config.Site && m.GetIncarnation() != "" && m.GetRegistryType() != "none" {
 			all = append(all, peer{epoch: epoch, site: m.GetSite()})

@@ -157,6 +157,7 @@ func (t *Tracker) Run(ctx context.Context) {
 // update searches for the leftovers that may have changed since the last search, and returns the new report.
 // It returns nil if the leftovers are not known, because the catalog is incomplete or the search has failed.
 func (t *Tracker) update(ctx context.Context, snap *catalog.Snapshot) (_ *treev1.Leftovers, err error) {
+	// searchedCatalog is set again only on success. After an early return, the next search covers everything.
 	previous := t.searchedCatalog
 	t.searchedCatalog = nil
 	if !desired.IsComplete(snap) {
@@ -193,8 +194,8 @@ func (t *Tracker) update(ctx context.Context, snap *catalog.Snapshot) (_ *treev1
 	// The readers of the report rely on the outdated tags coming first.
 	report := summarize(slices.Concat(outdated, t.dropped))
 
-	// State for which subscription the list was made: the group's demand, the hash of subscribe.tags, and with
-	// subscribe.keep, how far the catalog was searched.
+	// The report also says for which subscription the list was made. Followed is the group's demand, and FilterSum
+	// is the hash of subscribe.tags. With subscribe.keep, Revision says how far the catalog was searched.
 	report.Followed = snap.Demand()
 	if report.Followed == nil || proto.Size(report.Followed) > maxDemandBytes {
 		// If Followed is empty, the groups above use the demand in the group's own report.
@@ -320,8 +321,11 @@ func (t *Tracker) updateOutdated(previous, snap *catalog.Snapshot) error {
 	return nil
 }
 
-// isOutdated reports whether a delivered tag is outdated: the group no longer keeps it, and it either has another
-// image than its record or is left out by subscribe.tags.
+// isOutdated reports whether a delivered tag is outdated. The group must no longer keep the tag, and one of these
+// must be true:
+//
+//   - The tag has another image than its record.
+//   - subscribe.tags does not select the tag.
 func (t *Tracker) isOutdated(snap *catalog.Snapshot, tag deliveredTag) bool {
 	record, ok := snap.Get(tag.Ref)
 	if !ok {

@@ -110,7 +110,7 @@ func (p *Purger) neededByCatalog(digests []string) *contentSet {
 }
 
 // readManifest is a manifestReader that tries the store's cache first, and then the image's repository. It
-// adds nothing to the cache.
+// adds nothing to the cache. A manifest that the registry lacks, refuses or serves damaged counts as empty.
 func (rm *removal) readManifest(ctx context.Context, digest string) (registry.Manifest, error) {
 	if m, err := rm.Store.Manifest(digest); err == nil || rm.Registry == nil {
 		return registry.Manifest(m), nil

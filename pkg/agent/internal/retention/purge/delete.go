@@ -14,6 +14,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// This file deletes a purged image from the registry without harming other images. classifyTags finds out which
+// manifests the rest of the repository needs, and deleteManifests deletes the image's other manifests.
+//
+// A hold is a tag that the agent puts on an image, so that the registry does not collect it.
+
 // inUseError lists the refs and images that still need a manifest of the purged image.
 type inUseError struct {
 	// records are published refs.
@@ -61,7 +66,7 @@ func (rm *removal) deleteManifests(ctx context.Context) error {
 		return errBusy
 	}
 
-	// Afterwards, the reconciler checks the tags that were deleted with the image.
+	// The reconciler must check the tags that go with the image. defer queues them only after the deletions.
 	for _, ref := range tagsToDelete {
 		defer rm.Queue.Add(queue.KeyOf(ref))
 	}
@@ -231,8 +236,7 @@ func (rm *removal) classifyTags(
 				rm.displayRef = ref
 				continue
 			}
-			// The purge may not delete this tag, so queue it for the reconciler, which may remove or publish
-			// it.
+			// The purge must not delete this tag. Queue it for the reconciler, which may remove or publish it.
 			rm.Queue.Add(queue.KeyOf(ref))
 		}
 		addUser(&users.tags, pasted.FormatPins(ref.String()), served)

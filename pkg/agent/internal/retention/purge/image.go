@@ -87,7 +87,6 @@ func (rm *removal) remove(ctx context.Context) (string, error) {
 		return "", err
 	}
 	if rm.isKept() || hasLeftover {
-		// Writing nil deletes the note.
 		return states.PurgeKept, rm.Store.PutValue(rm.noteKey(), nil)
 	}
 
@@ -220,6 +219,8 @@ func (rm *removal) removeAll(ctx context.Context, present bool) error {
 
 	rm.note.Removed = true
 	rm.note.Checked = true
+	// If the image was not here, its blobs may be gone already, so they are checked at once. Otherwise the
+	// registry's garbage collection needs time first.
 	rm.note.AskAt = rm.Env.Now()
 	if present {
 		rm.note.AskAt = rm.Env.Now().Add(rm.blobCheckInterval())
@@ -234,6 +235,7 @@ func (rm *removal) removeAll(ctx context.Context, present bool) error {
 }
 
 // recordContents adds all manifests and blobs of the image and its referrers to the note, and stores the note.
+// It also resets the note's progress, since a new removal begins. An earlier removal turns into Returned.
 func (rm *removal) recordContents(ctx context.Context) error {
 	var found contentSet
 	targets := []string{rm.digest}
@@ -296,7 +298,7 @@ func (rm *removal) dropCached() (needed *contentSet, _ error) {
 }
 
 // withDeltas returns the given blobs, preceded by the deltas in the spool from which one of them can be built.
-// It skips the search for deltas if an earlier attempt has removed the image.
+// A delta reveals the content of its layer, so it must go, too.
 func (rm *removal) withDeltas(blobs []string) (all []string) {
 	if rm.note.Removed || len(blobs) == 0 {
 		return blobs
@@ -364,6 +366,7 @@ func (p *Purger) blobCheckInterval() time.Duration {
 // removeEndedNotes removes from the store the notes of the images that no task lists any more.
 func (p *Purger) removeEndedNotes() error {
 	notes, err := p.Store.Values(noteKeyPrefix)
+	// Take the notes that are still needed out of the map. The remaining ones are deleted from the store.
 	for ref, t := range p.tasks {
 		for _, digest := range t.rec.GetLifecycle().GetPurged() {
 			delete(notes, ref.Repository+"@"+digest)

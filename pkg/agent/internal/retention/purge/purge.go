@@ -146,6 +146,7 @@ func (p *Purger) syncTasks(snap *catalog.Snapshot) {
 		syncedRevision = 0
 	}
 
+	// MarkedSince skips the ordinary records, but yields every purge.
 	for rec := range snap.MarkedSince(syncedRevision) {
 		if catalog.IsPurge(rec) && rec.GetRevision() <= pos.GetRevision() {
 			p.tasks[catalog.RefOf(rec)] = &task{rec: rec, state: states.PurgeWaits}
@@ -268,7 +269,8 @@ func (p *Purger) explain(ref catalog.Ref, err error, failures int) (string, *tre
 	return states.PurgeWaits, p.Explainer.Explain(ref, err)
 }
 
-// explainInUse is explain for an image that something else needs.
+// explainInUse is explain for an image that something else needs. If only published refs need the image, it is
+// rightly kept. Anything else blocks the purge, and a person must act unless it goes away in the early attempts.
 func explainInUse(inUse *inUseError, isEarlyAttempt bool) (string, *treev1.Trouble) {
 	onlyPublishedRefs := len(inUse.tags) == 0 && len(inUse.images) == 0
 	if onlyPublishedRefs {
