@@ -135,8 +135,8 @@ func (p *prediction) fabricImages(images []manifests.Image) (own []manifests.Ima
 }
 
 // hasRepository reports whether the release has an image of a repository.
-func (o *prediction) hasRepository(repository string) bool {
-	return slices.ContainsFunc(o.items, func(it *catalogv1.RolloutItem) bool { return it.GetRepository() == repository })
+func (p *prediction) hasRepository(repository string) bool {
+	return slices.ContainsFunc(p.items, func(it *catalogv1.RolloutItem) bool { return it.GetRepository() == repository })
 }
 
 // holder is a tag through which a group can have an image. It is either a tag that the rollout moves, or

@@ -154,9 +154,9 @@ func (pl *Planner) askGroups(
 	return answers
 }
 
-// warnings returns the warnings about a wave. isCanary is true for the first wave that waits for health. Only
+// warnings returns the warnings about a wave. isFirstWave is true for the first wave that waits for health. Only
 // that wave gets a warning about untested refs.
-func (u waveUsage) warnings(wave string, isCanary bool) (all []string) {
+func (u waveUsage) warnings(wave string, isFirstWave bool) (all []string) {
 	add := func(format string, names []string) {
 		if len(names) > 0 {
 			all = append(all, fmt.Sprintf(format, wave, phrase.List(names, maxWithoutReporter)))
@@ -170,7 +170,7 @@ func (u waveUsage) warnings(wave string, isCanary bool) (all []string) {
 		return all
 	}
 	add("in wave %s, these groups do not run what this release replaces, and test it only if they deploy it: %s", u.unusedGroups)
-	if isCanary {
+	if isFirstWave {
 		add("no group of wave %s runs these images now, so they may pass it untested: %s", u.untestedRefs)
 	}
 	return all
