@@ -117,7 +117,9 @@ func lostApprover(rules *catalogv1.Access, hq string, r *catalogv1.Rollout) (per
 
 // pauseIfUnauthorized pauses a rollout if the person who started or approved it has lost the right to do so.
 // mustPause is true even if proposing the pause has failed.
-func (c *Controller) pauseIfUnauthorized(ctx context.Context, rules *catalogv1.Access, r *catalogv1.Rollout) bool {
+func (c *Controller) pauseIfUnauthorized(
+	ctx context.Context, rules *catalogv1.Access, r *catalogv1.Rollout,
+) (mustPause bool) {
 	if !movesForward(r) || r.GetPhase() == catalog.RolloutPaused {
 		return false
 	}

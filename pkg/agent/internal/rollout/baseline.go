@@ -80,8 +80,8 @@ func loadBaseline(
 func measureBaseline(
 	ctx context.Context, client *http.Client, p *catalogv1.Plan, check *catalogv1.Check, timeout time.Duration,
 ) (answer *catalogv1.GateAnswer, detail string) {
-	// The zero time asks for the current value.
-	document, _, err := fetchValue(ctx, client, check, time.Time{}, timeout)
+	atPresent := time.Time{}
+	document, _, err := fetchValue(ctx, client, check, atPresent, timeout)
 	if err != nil {
 		return nil, err.Error()
 	}

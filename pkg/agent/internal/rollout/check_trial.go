@@ -76,7 +76,8 @@ func TryChecks(ctx context.Context, e *env.Env, c config.Rollouts, p *catalogv1.
 // tryCheck returns an error if the conditions of a check can't be evaluated now. The rollout has not started,
 // so the current answer serves as both the result and the baseline.
 func tryCheck(ctx context.Context, client *http.Client, check *catalogv1.Check) error {
-	result, form, err := fetchValue(ctx, client, check, time.Time{}, tryTimeout)
+	atPresent := time.Time{}
+	result, form, err := fetchValue(ctx, client, check, atPresent, tryTimeout)
 	if err != nil {
 		return err
 	}
@@ -93,7 +94,7 @@ func tryCheck(ctx context.Context, client *http.Client, check *catalogv1.Check) 
 		return err
 	}
 	if _, _, err := evaluate(success, failure, result, result); err != nil {
-		return errors.New(cmp.Or(describeEmptyAnswer(result, nil), oneLine(err.Error())))
+		return errors.New(cmp.Or(describeEmptyAnswer(result, nil /* baseline */), oneLine(err.Error())))
 	}
 	return nil
 }

@@ -154,7 +154,7 @@ func (c *Controller) Run(
 
 	for {
 		snap := c.Catalog()
-		if c.signatures.publish(ctx, snap) {
+		if changed := c.signatures.publish(ctx, snap); changed {
 			snap = c.Catalog()
 		}
 		onSnapshot(snap)

@@ -77,10 +77,10 @@ func (s *Sweeper) chooseDepth(neverSwept bool) {
 		s.changedAfter = s.Desired.BeforeRecent(snap)
 	case depthRegular:
 		s.changedAfter = max(s.sweptRevision, s.Desired.BeforeRecent(snap))
-		s.share.begin(false)
+		s.share.begin(false /* includesAll */)
 	case depthWhole:
 		s.changedAfter = s.sweptRevision
-		s.share.begin(true)
+		s.share.begin(true /* includesAll */)
 	}
 
 	s.share.Tags = 0 // compareNames counts the tags again
@@ -319,6 +319,9 @@ type progress struct {
 	Round round
 }
 
+// mustCompareAll is a value of progress.Losses that matches no number of losses, so that the next urgent sweep is whole.
+const mustCompareAll = -1
+
 // loadProgress reads the progress from the store.
 func (s *Sweeper) loadProgress() {
 	if err := s.Store.ReadValue(history.SweepKey, &s.stored); err != nil {
@@ -330,7 +333,7 @@ func (s *Sweeper) loadProgress() {
 	if s.Config.Mode == config.ModeShadow {
 		// In shadow mode, others change the registry and the marker is not updated. So the store can't be
 		// trusted.
-		s.stored.Losses = -1
+		s.stored.Losses = mustCompareAll
 		s.saveProgress()
 	}
 	s.losses = s.stored.Losses

@@ -406,7 +406,7 @@ func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record, due bool)
 		s.Queue.Add(key)
 	}
 
-	if s.isShadowResultCurrent(ref, "") || s.Desired.StaysDeleted(ref) {
+	if s.isShadowResultCurrent(ref, "" /* served */) || s.Desired.StaysDeleted(ref) {
 		return nil
 	}
 	if isRequired(rec) && s.Desired.Keeps(ref) {

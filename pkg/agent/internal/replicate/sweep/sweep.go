@@ -87,7 +87,7 @@ func (s *Sweeper) sweepForever(ctx context.Context) {
 		unread := UnreadOf(err)
 		failedEntirely := err != nil && unread == nil
 		if err != nil {
-			backoff := queue.Delay(s.Env, failures, queue.BackoffMax, 0)
+			backoff := queue.Delay(s.Env, failures, queue.BackoffMax, 0 /* minDelay */)
 			delay = max(min(delay, backoff), registry.RetryAfter(err))
 		}
 		if failedEntirely {

@@ -121,9 +121,9 @@ func (s *Sweeper) retryUnread(ctx context.Context) error {
 	savedNumber := s.number
 	savedShare := s.share
 	deadline := time.Now().Add(maxRetryTime)
-	s.Begin(false)
+	s.Begin(false /* urgent */)
 	s.number = savedNumber
-	s.share.begin(true)
+	s.share.begin(true /* includesAll */)
 	defer func() { s.share = savedShare }()
 
 	for part, lastErr := range s.unreadBefore {

@@ -166,9 +166,9 @@ func (c *Collector) expire(ctx context.Context) error {
 	// adjacent, so Compact removes them without a sort.
 	due = slices.Compact(due)
 
-	n, err := c.proposeExpire(ctx, due, false)
+	n, err := c.proposeExpire(ctx, due, false /* unused */)
 	if n > 0 {
-		c.Events.Normal("Expired", "", phrase.Count(n, "tag")+" that the registries of headquarters have deleted")
+		c.Events.Normal("Expired", "" /* ref */, phrase.Count(n, "tag")+" that the registries of headquarters have deleted")
 	}
 	return err
 }
@@ -190,12 +190,12 @@ func (c *Collector) removeUnused(ctx context.Context) error {
 	}
 
 	for batch := range slices.Chunk(expired, maxRevisionsPerRequest) {
-		unused = append(unused, c.findUnused(ctx, snap.Position().GetEpoch(), batch, false)...)
+		unused = append(unused, c.findUnused(ctx, snap.Position().GetEpoch(), batch, false /* onlyThisSite */)...)
 	}
 
-	n, err := c.proposeExpire(ctx, unused, true)
+	n, err := c.proposeExpire(ctx, unused, true /* unused */)
 	if n > 0 {
-		c.Events.Normal("ExpiredRemoved", "", phrase.Count(n, "tag")+" that no site has any more")
+		c.Events.Normal("ExpiredRemoved", "" /* ref */, phrase.Count(n, "tag")+" that no site has any more")
 	}
 	return err
 }

@@ -50,8 +50,9 @@ func (c *Collector) runShedding(ctx context.Context) {
 		if snap.Position().GetScope() != lastPosition.GetScope() || snap.Position().GetEpoch() != lastPosition.GetEpoch() {
 			checkedRevision = 0
 		}
+		atOnce := time.Time{}
 		for rec := range snap.Since(checkedRevision) {
-			nextCheck[rec.GetRepository()] = time.Time{}
+			nextCheck[rec.GetRepository()] = atOnce
 		}
 		lastPosition = snap.Position()
 
@@ -81,7 +82,7 @@ func (c *Collector) runShedding(ctx context.Context) {
 // needless.
 func (c *Collector) shed(ctx context.Context, seen *catalogv1.Position, revisions []uint64) error {
 	slices.Sort(revisions)
-	unused := c.findUnused(ctx, seen.GetEpoch(), revisions, false)
+	unused := c.findUnused(ctx, seen.GetEpoch(), revisions, false /* onlyThisSite */)
 	change := &catalogv1.Shed{Revisions: unused, Seen: seen.GetRevision()}
 	if len(change.Revisions) == 0 {
 		return nil

@@ -54,7 +54,7 @@ func (c *Collector) tidy(ctx context.Context) error {
 		used.add(st.Base)
 		return ctx.Err() == nil
 	})
-	err = cmp.Or(err, used.addRecords(ctx, snap, 0), ctx.Err())
+	err = cmp.Or(err, used.addRecords(ctx, snap, 0 /* after */), ctx.Err())
 	if err != nil {
 		return err
 	}
@@ -172,7 +172,7 @@ func (c *Collector) tidyIndex(ctx context.Context, inUse func(string) bool) (mor
 
 	// Only an unavailable registry or the end of ctx stops the batch. After any other error, the entry just
 	// stays.
-	pace := wait.NewPace(indexBatchSize, c.Config.Sweep.Interval, nil)
+	pace := wait.NewPace(indexBatchSize, c.Config.Sweep.Interval, nil /* hurry */)
 	gone := map[string][]string{}
 	for _, place := range places {
 		if err = pace.Wait(ctx, 1); err != nil {

@@ -218,7 +218,8 @@ func (c *Collector) possiblyPresentAt(snap *catalog.Snapshot, p peer, revisions 
 func (c *Collector) knownAbsentAt(p peer) []uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	known, _ := fromRuns(c.knownAbsent[p], -1)
+	const noLimit = -1
+	known, _ := fromRuns(c.knownAbsent[p], noLimit)
 	return known
 }
 

@@ -47,7 +47,7 @@ func (c *contentSet) include(manifests, blobs []string) {
 // indirectly.
 func (c *contentSet) addRecursive(ctx context.Context, read manifestReader, digests ...string) error {
 	next := len(c.manifests)
-	c.include(digests, nil)
+	c.include(digests, nil /* blobs */)
 
 	// The list grows while it is read, since the children of each manifest are appended to it.
 	for ; next < len(c.manifests); next++ {
@@ -90,7 +90,7 @@ func assignedTargets(rec *catalogv1.Record) (targets []string) {
 func (p *Purger) neededByCatalog(digests []string) *contentSet {
 	asked := new(contentSet)
 	needed := new(contentSet)
-	asked.include(nil, digests)
+	asked.include(nil /* manifests */, digests)
 
 	readCached := func(_ context.Context, digest string) (registry.Manifest, error) {
 		m, _ := p.Store.Manifest(digest)
@@ -102,7 +102,7 @@ func (p *Purger) neededByCatalog(digests []string) *contentSet {
 		_ = recordContent.addRecursive(context.Background(), readCached, assignedTargets(rec)...) // readCached never fails.
 		for d := range recordContent.has {
 			if asked.has[d] {
-				needed.include(nil, []string{d})
+				needed.include(nil /* manifests */, []string{d})
 			}
 		}
 	}

@@ -201,7 +201,7 @@ func (rm *removal) classifyTags(
 		}
 		var userContent contentSet
 		err = userContent.addRecursive(ctx, rm.readManifest, targets...)
-		needed.include(userContent.manifests, nil)
+		needed.include(userContent.manifests, nil /* blobs */)
 		sharesManifest := len(userContent.notContained(rm.note.Manifests)) < len(rm.note.Manifests)
 		if sharesManifest && !slices.Contains(users.all(), name) {
 			*list = append(*list, name)
@@ -212,7 +212,7 @@ func (rm *removal) classifyTags(
 	var recordTargets contentSet
 	for rec := range rm.Node.Catalog().Repository(rm.repo) {
 		addUser(&users.records, pasted.FormatPins(catalog.RefOf(rec).String()), assignedTargets(rec)...)
-		recordTargets.include(assignedTargets(rec), nil)
+		recordTargets.include(assignedTargets(rec), nil /* blobs */)
 	}
 
 	// The content of a tag in the registry is needed, unless the tag is deleted with the image.

@@ -87,7 +87,7 @@ func (rm *removal) remove(ctx context.Context) (string, error) {
 		return "", err
 	}
 	if rm.isKept() || hasLeftover {
-		return states.PurgeKept, rm.Store.PutValue(rm.noteKey(), nil)
+		return states.PurgeKept, rm.Store.PutValue(rm.noteKey(), nil /* deletes the note */)
 	}
 
 	if err := rm.Store.ReadValue(rm.noteKey(), &rm.note); err != nil {
@@ -284,7 +284,7 @@ func (rm *removal) dropCached() (needed *contentSet, _ error) {
 	needed = rm.neededByCatalog(slices.Concat(blobs, rm.note.Manifests))
 	var errs []error
 	for _, digest := range rm.withDeltas(needed.notContained(blobs)) {
-		err := spool.Remove(digest, nil)
+		err := spool.Remove(digest, nil /* cause */)
 		if errors.Is(err, store.ErrBusy) {
 			errs = append(errs, errBusy)
 		} else {
@@ -373,7 +373,7 @@ func (p *Purger) removeEndedNotes() error {
 		}
 	}
 	for key := range notes {
-		err = errors.Join(err, p.Store.PutValue(noteKeyPrefix+key, nil))
+		err = errors.Join(err, p.Store.PutValue(noteKeyPrefix+key, nil /* deletes the note */))
 	}
 	return err
 }

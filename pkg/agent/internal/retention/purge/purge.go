@@ -215,7 +215,7 @@ func (p *Purger) attempt(ctx context.Context, t *task) {
 	t.state = worst
 	t.condition = condition
 	if worst == states.PurgeWaits || worst == states.PurgeRefused {
-		t.due = time.Now().Add(queue.Delay(p.Env, t.failures, maxRetryDelay, 0))
+		t.due = time.Now().Add(queue.Delay(p.Env, t.failures, maxRetryDelay, 0 /* minDelay */))
 		t.failures++
 	} else {
 		// Even a complete purge is checked again, since the image may return.
