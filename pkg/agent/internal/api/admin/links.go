@@ -54,7 +54,7 @@ func (s *LinkHandlers) Links(ctx context.Context, req *adminv1.LinksRequest) (*a
 			if s.Tunnel {
 				return gather(), nil
 			}
-			return s.Traffic.Share(ctx, req, gather)
+			return s.Traffic.CachedAnswer(ctx, req, gather)
 		})
 	if route.IsNoLeader(err) {
 		resp = s.Traffic.Part(req)

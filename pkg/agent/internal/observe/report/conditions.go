@@ -221,7 +221,7 @@ func (r *Health) addDecisions(c *conditions, pending *Tally) {
 			"deletions here that wait for approval: %s; see 'fanoutctl deletions list' and publish.deleteLimit", n),
 			nil /* fix */))
 	}
-	if n := r.lostPushes(); n > 0 {
+	if n := r.countLostPushes(); n > 0 {
 		c.add(causes.New(cause.Conflict, describeLost(n), nil /* fix */))
 	}
 	c.add(causes.Undecided(r.Node.Catalog()))

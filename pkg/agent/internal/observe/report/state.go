@@ -105,8 +105,8 @@ func describeDrift(first string, p *treev1.PendingRef, n int) *sentence.Sentence
 	return sentence.New("refs-differ", "%s refs differ, such as %s: %s", n, first, causes.Reason(p))
 }
 
-// lostPushes returns the number of this site's pushes that lost a conflict which is not resolved.
-func (r *Health) lostPushes() (n int) {
+// countLostPushes returns the number of this site's pushes that lost a conflict which is not resolved.
+func (r *Health) countLostPushes() (n int) {
 	for c := range r.Node.Catalog().AllConflicts() {
 		if c.GetSite() == r.Config.Site {
 			n++

@@ -191,9 +191,9 @@ type cachedAnswer struct {
 	at          time.Time
 }
 
-// Share returns a recent answer to a request from the cache, or else calls ask and caches its result. So many
+// CachedAnswer returns a recent answer to a request from the cache, or else calls ask and caches its result. So many
 // readers cause no more traffic on the links than one reader does. The caller must not modify the result.
-func (s *Site) Share(
+func (s *Site) CachedAnswer(
 	ctx context.Context, req *adminv1.LinksRequest, ask func() *adminv1.LinksResponse,
 ) (*adminv1.LinksResponse, error) {
 	q := question{req.GetGroup(), req.GetDay()}

@@ -324,7 +324,7 @@ func TestShare(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, asked := new(Site), 0
 		share := func() {
-			_, _ = s.Share(t.Context(), &adminv1.LinksRequest{}, func() *adminv1.LinksResponse {
+			_, _ = s.CachedAnswer(t.Context(), &adminv1.LinksRequest{}, func() *adminv1.LinksResponse {
 				asked++
 				time.Sleep(time.Second)
 				return &adminv1.LinksResponse{}

@@ -175,14 +175,14 @@ func (r *Request) pinID(
 	// A runtime may report the manifest of its platform, while the pod names the index. Then the index is pinned.
 	found := maps.Clone(matches[name.Digest])
 	for _, repo := range slices.Concat(namedRepos, r.repositoriesWithConfigOf(name.Digest, reposByName)) {
-		if _, isFound := found[repo.name]; isFound || mayPublish(ctx, repo.name) != nil {
+		if _, isFound := found[repo.name]; isFound || checkMayPublish(ctx, repo.name) != nil {
 			continue
 		}
 		if image := repo.wholeImages()[name.Digest]; image != "" {
 			found[repo.name] = match{image: image}
 		}
 	}
-	maps.DeleteFunc(found, func(repo string, _ match) bool { return mayPublish(ctx, repo) != nil })
+	maps.DeleteFunc(found, func(repo string, _ match) bool { return checkMayPublish(ctx, repo) != nil })
 
 	// If no repository with the name in the ID has the image, ask the registries of headquarters. Then pin the
 	// image wherever it was found.
@@ -199,7 +199,7 @@ func (r *Request) pinID(
 	// Nothing was pinned. Choose the answer by the name in the ID alone, so that it does not reveal the
 	// content of repositories that the caller may not publish.
 	for _, repo := range namedRepos {
-		if err := mayPublish(ctx, repo.name); err != nil {
+		if err := checkMayPublish(ctx, repo.name); err != nil {
 			return singleResponse(Failed, wording.Of(err))
 		}
 	}
@@ -263,7 +263,7 @@ func (r *Request) pinUnrecorded(ctx context.Context, name pasted.Name, namedRepo
 		if slices.Contains(tried, repo.name) || !registry.ValidRepository(repo.name) {
 			continue
 		}
-		if !r.Desired.Publishes(catalog.Ref{Repository: repo.name}) || mayPublish(ctx, repo.name) != nil {
+		if !r.Desired.Publishes(catalog.Ref{Repository: repo.name}) || checkMayPublish(ctx, repo.name) != nil {
 			continue
 		}
 
@@ -289,8 +289,8 @@ func (repo *repository) lacksImage(pinErr error) bool {
 	return status.Code(pinErr) != codes.Unavailable
 }
 
-// mayPublish returns an error unless the caller's roles allow a pin in a repository.
-func mayPublish(ctx context.Context, repo string) error {
+// checkMayPublish returns an error unless the caller's roles allow a pin in a repository.
+func checkMayPublish(ctx context.Context, repo string) error {
 	return guard.Allow(ctx, access.Action{Verb: access.Publish, Repositories: []string{repo}})
 }
 

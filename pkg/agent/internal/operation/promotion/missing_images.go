@@ -104,7 +104,7 @@ func (p *prediction) fabricImages(images []manifests.Image) (own []manifests.Ima
 	for _, image := range images {
 		name := pasted.Parse(image.Name)
 		repository := name.Repository
-		if !p.hasRepository(repository) {
+		if !p.releasesRepository(repository) {
 			repository = findRepository(name)
 		}
 		if repository != "" && !slices.Contains(publicHosts, name.Host) {
@@ -134,8 +134,8 @@ func (p *prediction) fabricImages(images []manifests.Image) (own []manifests.Ima
 	return own
 }
 
-// hasRepository reports whether the release has an image of a repository.
-func (p *prediction) hasRepository(repository string) bool {
+// releasesRepository reports whether the release has an image of a repository.
+func (p *prediction) releasesRepository(repository string) bool {
 	return slices.ContainsFunc(p.items, func(it *catalogv1.RolloutItem) bool { return it.GetRepository() == repository })
 }
 
@@ -230,7 +230,7 @@ func (p *prediction) suggestFix(image manifests.Image, holders []holder, group s
 	case isOffered || !p.planner.Overview.Subscribes(group, image.Name):
 		// The group's subscription leaves the image out.
 		return "extend the subscription of " + group
-	case p.hasRepository(image.Name):
+	case p.releasesRepository(image.Name):
 		// The release has an image of this repository, but the manifests name another one.
 		return "name the released image of " + image.Name + " by its digest"
 	case len(holders) == 0:

@@ -249,15 +249,15 @@ func (pl *Planner) checkSilentMember(
 
 	message := fmt.Sprintf("%s can't say whether a newer %s was pushed there: %s", site, requested.ref, wording.Of(err))
 	_, rec := pl.Desired.Record(requested.ref)
-	if isImageDecided || pl.publishedAfterLoss(rec, site) || pl.Desired.ProbablySharesWith(site) {
+	if isImageDecided || pl.wasPublishedAfterLoss(rec, site) || pl.Desired.ProbablySharesWith(site) {
 		return message, nil
 	}
 	return "", status.Errorf(codes.FailedPrecondition, "%s%s", message, pl.adviceForPublished(requested))
 }
 
-// publishedAfterLoss reports whether a record was published after a member became unreachable, or could no
+// wasPublishedAfterLoss reports whether a record was published after a member became unreachable, or could no
 // longer read its registry.
-func (pl *Planner) publishedAfterLoss(rec *catalogv1.Record, site string) bool {
+func (pl *Planner) wasPublishedAfterLoss(rec *catalogv1.Record, site string) bool {
 	published := rec.GetPublishedAt().AsTime()
 	if lost := pl.lostSince(site); !lost.IsZero() {
 		return published.Sub(lost) > causes.MaxClockDifference

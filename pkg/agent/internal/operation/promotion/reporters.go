@@ -22,8 +22,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// maxWithoutReporter is the largest number of groups, clusters or refs that a message of this file names.
-const maxWithoutReporter = 40
+// maxListedInWarning is the largest number of groups, clusters or refs that a message of this file names.
+const maxListedInWarning = 40
 
 // askTimeout limits the time for asking the groups of a wave which images they run.
 const askTimeout = 2 * time.Second
@@ -48,7 +48,7 @@ func (pl *Planner) CheckReporters(
 		}
 
 		lacking := pl.groupsWithoutReporter(subscribed)
-		names := phrase.List(lacking, maxWithoutReporter)
+		names := phrase.List(lacking, maxListedInWarning)
 		switch len(lacking) {
 		case 0:
 			// No group is known to lack a reporter.
@@ -159,7 +159,7 @@ func (pl *Planner) askGroups(
 func (u waveUsage) warnings(wave string, isFirstWave bool) (all []string) {
 	add := func(format string, names []string) {
 		if len(names) > 0 {
-			all = append(all, fmt.Sprintf(format, wave, phrase.List(names, maxWithoutReporter)))
+			all = append(all, fmt.Sprintf(format, wave, phrase.List(names, maxListedInWarning)))
 		}
 	}
 

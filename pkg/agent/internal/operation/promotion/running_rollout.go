@@ -37,7 +37,7 @@ func (pl *Planner) FindRunning(
 		if req.GetSupersede() && restartDiffers(r, resolved, req.GetRelease()) {
 			continue
 		}
-		if bringsExactly(r, items) && startedWith(r, parsed, resolved) {
+		if bringsExactly(r, items) && wasStartedWith(r, parsed, resolved) {
 			return r
 		}
 	}
@@ -73,10 +73,10 @@ func sameImage(a, b *catalogv1.RolloutItem) bool {
 	return sameRef && a.GetTarget().GetDigest() == b.GetTarget().GetDigest()
 }
 
-// startedWith reports whether a rollout was started with a plan. parsed is the plan as it was written, and
+// wasStartedWith reports whether a rollout was started with a plan. parsed is the plan as it was written, and
 // resolved is the same plan with today's groups. Groups may have joined, left or got other labels since the
-// start. So startedWith puts the rollout's own groups into a copy of resolved, and compares that copy.
-func startedWith(r *catalogv1.Rollout, parsed *plan.Plan, resolved *catalogv1.Plan) bool {
+// start. So wasStartedWith puts the rollout's own groups into a copy of resolved, and compares that copy.
+func wasStartedWith(r *catalogv1.Rollout, parsed *plan.Plan, resolved *catalogv1.Plan) bool {
 	waves := r.GetPlan().GetWaves()
 	if len(waves) != len(resolved.GetWaves()) || len(waves) != len(parsed.Waves) {
 		return false

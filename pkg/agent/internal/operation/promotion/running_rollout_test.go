@@ -40,7 +40,7 @@ func TestStartedWith(t *testing.T) {
 		"groups: ['**'], maxConcurrent: 50%, soak: 1h, gates: {before: [{approval: {}}]}": false,
 	} {
 		written, resolved := resolve(wave, "hq", "hq/a", "hq/b", "hq/c", "hq/d")
-		if got := startedWith(r, written, resolved); got != want {
+		if got := wasStartedWith(r, written, resolved); got != want {
 			t.Errorf("%s: %v", wave, got)
 		}
 	}

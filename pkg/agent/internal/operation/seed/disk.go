@@ -19,8 +19,8 @@ import (
 var (
 	// errAbsent is an ordinary answer, and no failure: the import continues with other blobs.
 	errAbsent = errors.New("the disk does not have the blob")
-	// errClient ends the import.
-	errClient = errors.New("the client does not answer")
+	// errClientFailed ends the import.
+	errClientFailed = errors.New("the client does not answer")
 )
 
 // disk is the seed disk of an import. Only the client can read the disk, so the roles on the import's stream
@@ -71,7 +71,7 @@ func (b *blob) probe() error {
 }
 
 // readRange asks the client for a range of the blob. It returns errAbsent if the disk does not have the blob,
-// and an error that wraps errClient if the stream fails.
+// and an error that wraps errClientFailed if the stream fails.
 func (b *blob) readRange(off, length int64) ([]byte, error) {
 	if err := b.disk.streamLock.Lock(b.ctx); err != nil {
 		return nil, err
@@ -92,11 +92,11 @@ func (b *blob) readRange(off, length int64) ([]byte, error) {
 
 	switch {
 	case err != nil:
-		return nil, fmt.Errorf("%w: %w", errClient, err)
+		return nil, fmt.Errorf("%w: %w", errClientFailed, err)
 	case answer.GetAbsent():
 		return nil, errAbsent
 	case int64(len(answer.GetData())) != length:
-		return nil, fmt.Errorf("%w as asked: it sent %d bytes instead of %d", errClient, len(answer.GetData()), length)
+		return nil, fmt.Errorf("%w as asked: it sent %d bytes instead of %d", errClientFailed, len(answer.GetData()), length)
 	}
 	return answer.GetData(), nil
 }

@@ -335,7 +335,7 @@ func (im *importSession) upload(ctx context.Context, repo string, b *blob) (wasR
 // which ends the import, only if nothing else can succeed: the client is gone, or the registry is down. b is
 // nil if the error is not about a single blob.
 func (im *importSession) reportRefusal(ctx context.Context, ref catalog.Ref, b *catalogv1.Descriptor, err error) error {
-	if errors.Is(err, errClient) || ctx.Err() != nil {
+	if errors.Is(err, errClientFailed) || ctx.Err() != nil {
 		return err
 	}
 	if down := im.checkRegistry(ctx); down != nil {
