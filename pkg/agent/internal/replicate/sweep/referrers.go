@@ -32,7 +32,7 @@ const ReferrersEvery = 12
 // requestsWithReferrers is about how many requests a worker needs to check a ref and its referrers.
 const requestsWithReferrers = 3
 
-// queueCauseOf returns the cause with which a ref is queued: queue.SweptWhole if its referrers must be checked, and
+// chooseQueueCause returns the cause with which a ref is queued: queue.SweptWhole if its referrers must be checked, and
 // otherwise queue.Swept. fallbacks contains the digest of each fallback tag, by the digest of its subject.
 //
 // It also updates the ref's fingerprint in s.referrerFingerprints. That string has everything that the lists show
@@ -43,7 +43,7 @@ const requestsWithReferrers = 3
 //   - The list of tags could not be read, so tags is nil.
 //   - The registry has a referrers API, and the sweep is urgent, the ref has changed, or the ref has its turn.
 //   - The ref has changed, and its fingerprint shows that it has or had referrers.
-func (s *Sweeper) queueCauseOf(
+func (s *Sweeper) chooseQueueCause(
 	ctx context.Context, rec *catalogv1.Record, tags, fallbacks map[string]string,
 ) queue.Cause {
 	if rec.GetDeleted() {

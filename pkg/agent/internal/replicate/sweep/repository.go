@@ -339,7 +339,7 @@ func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bo
 
 	// Unless the referrers or the pull rules must be checked, the list may be enough to show that the ref is
 	// up to date.
-	cause := s.queueCauseOf(ctx, rec, tags, fallbacks)
+	cause := s.chooseQueueCause(ctx, rec, tags, fallbacks)
 	if s.current.hasPullRules && !rec.GetDeleted() {
 		cause = queue.SweptWhole
 	}

@@ -206,7 +206,7 @@ func (s *Sweeper) Comparing() bool {
 //   - It lists the tags of each repository. Harbor shows in a few requests which repositories have changed, so
 //     the others are skipped there: see changeTracker.
 //   - It requests each tag of its share. In a small registry, the share is all tags: see share.
-//   - It has referrers checked only if they may have changed: see queueCauseOf.
+//   - It has referrers checked only if they may have changed: see chooseQueueCause.
 type Sweeper struct {
 	Deps
 
@@ -236,7 +236,7 @@ type Sweeper struct {
 	Changes changeTracker
 
 	// referrerFingerprints contains what the lists showed about the referrers of each ref when it was last
-	// examined. See queueCauseOf.
+	// examined. See chooseQueueCause.
 	referrerFingerprints lru.Cache[catalog.Ref, string]
 	// fallbackDigests contains the digest that each fallback tag had when it was last read.
 	fallbackDigests lru.Cache[catalog.Ref, string]

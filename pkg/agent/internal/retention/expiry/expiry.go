@@ -86,7 +86,7 @@ type Collector struct {
 	// whose tags that peer does not have. The lists are in the run-length encoding of toRuns.
 	knownAbsent map[peer][]uint64
 
-	// indexCursor is the digest up to which tidyIndex has checked the store's index of the registry's content.
+	// indexCursor is the digest up to which tidyNextIndexBatch has checked the store's index of the registry's content.
 	// It is empty if the next check starts at the beginning.
 	indexCursor string
 }

@@ -111,7 +111,7 @@ func (c *Collector) applyMissed(ctx context.Context) {
 			progress.Seen = snap.Position().GetRevision()
 		}
 
-		missed = c.stillMissed(missed)
+		missed = c.dropApplied(missed)
 		pause = missedCheckInterval
 		c.Desired.SetMissed(missed)
 
@@ -157,9 +157,9 @@ func (c *Collector) findMissed(ctx context.Context, snap *catalog.Snapshot) (map
 	return found, err
 }
 
-// stillMissed returns the tombstones in missed that are not applied yet. For each tombstone that is applied,
+// dropApplied returns the tombstones in missed that are not applied yet. For each tombstone that is applied,
 // it removes the stored state of the ref. It leaves out the refs that were pushed again.
-func (c *Collector) stillMissed(missed map[catalog.Ref]*catalogv1.Record) map[catalog.Ref]*catalogv1.Record {
+func (c *Collector) dropApplied(missed map[catalog.Ref]*catalogv1.Record) map[catalog.Ref]*catalogv1.Record {
 	remaining := map[catalog.Ref]*catalogv1.Record{}
 	for ref, rec := range missed {
 		if _, pushed := c.Node.Catalog().Get(ref); pushed {

@@ -151,7 +151,7 @@ func (c *Collector) tidyIndexBatches(ctx context.Context, inUse func(string) boo
 		if c.Registry == nil || c.Comparing() {
 			return nil
 		}
-		more, err := c.tidyIndex(ctx, inUse)
+		more, err := c.tidyNextIndexBatch(ctx, inUse)
 		if err != nil || !more {
 			return err
 		}
@@ -159,12 +159,12 @@ func (c *Collector) tidyIndexBatches(ctx context.Context, inUse func(string) boo
 	return nil
 }
 
-// tidyIndex checks the next batch of the store's index. It removes an entry if the digest is unused and the
+// tidyNextIndexBatch checks the next batch of the store's index. It removes an entry if the digest is unused and the
 // registry no longer has the content. Unused content that the registry still has stays in the index, so that
 // it can be mounted instead of fetched.
 //
 // more is true if the index has further entries, and more than half of this batch was removed.
-func (c *Collector) tidyIndex(ctx context.Context, inUse func(string) bool) (more bool, _ error) {
+func (c *Collector) tidyNextIndexBatch(ctx context.Context, inUse func(string) bool) (more bool, _ error) {
 	places, err := c.Store.Places(c.indexCursor, indexBatchSize, inUse)
 	if err != nil {
 		return false, err

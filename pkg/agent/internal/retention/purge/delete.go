@@ -289,5 +289,5 @@ func (rm *removal) isManaged(ref catalog.Ref) (bool, error) {
 	if delivered {
 		return true, err
 	}
-	return !rm.Config.Headquarters() && rm.isFormerImageOf(rec), err
+	return !rm.Config.Headquarters() && rm.isOrWasImageOf(rec), err
 }

@@ -149,8 +149,8 @@ func (rm *removal) hasLeftoverTag() (found bool, _ error) {
 	return found, err
 }
 
-// isFormerImageOf reports whether the image is the target of rec, or is in its history.
-func (rm *removal) isFormerImageOf(rec *catalogv1.Record) bool {
+// isOrWasImageOf reports whether the image is the target of rec, or is in its history.
+func (rm *removal) isOrWasImageOf(rec *catalogv1.Record) bool {
 	return rec.GetTarget().GetDigest() == rm.digest || slices.Contains(rec.GetHistory(), rm.digest)
 }
 
@@ -164,7 +164,7 @@ func (rm *removal) stopDeliveries() error {
 	}
 
 	for rec := range rm.Node.Catalog().Repository(rm.repo) {
-		if rm.isFormerImageOf(rec) {
+		if rm.isOrWasImageOf(rec) {
 			rm.Refs.CancelDelivery(catalog.RefOf(rec))
 		}
 	}
