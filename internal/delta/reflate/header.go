@@ -60,7 +60,7 @@ func predictHeader(style int, counts histogram, w *bitWriter) (lengths codeLengt
 		headerCounts[r.symbol]++
 	}
 	buildLengths(headerCounts[:], maxHeaderCodeLength, headerLengths[:])
-	assignCodes(headerLengths[:], headerCodes[:])
+	assignCodes(headerLengths[:], headerCodes[:]) // lengths from buildLengths always form a valid code
 	for i, s := range headerSymbolOrder {
 		reordered[i] = headerLengths[s]
 	}
@@ -138,7 +138,7 @@ func packageMergeLengths(counts []uint32, limit int, lengths []uint8) {
 		}
 	}
 	n := len(leaves)
-	if n <= 2 {
+	if n <= 2 { // one bit is enough, and the loop above has set that length
 		return
 	}
 	slices.Sort(leaves)
@@ -248,6 +248,7 @@ func huffmanLengths(counts []uint32, limit int, lengths []uint8) {
 		parent[a.id] = id
 		parent[b.id] = id
 
+		// The low 8 bits of a weight are the height, and the bits above them are the count.
 		count := a.weight&^255 + b.weight&^255
 		height := max(a.weight&255, b.weight&255) + 1
 		heap[0] = node{count + height, id}

@@ -182,7 +182,8 @@ func (f *inflater) parseGzipHeader(s *segment) error {
 func (f *inflater) parseGzipTrailer(s *segment) error {
 	pad := f.take(-f.pos & 7) // the bits up to the next byte
 	it := item{kind: framing, pad: pad}
-	it.raw = f.appendBytes(nil, 8)
+	it.raw = f.appendBytes(nil, 8) // the checksum and the size, with 4 bytes each
+	// The input is cut off, which next reports.
 	if f.isPastEnd() {
 		return nil
 	}
@@ -228,7 +229,7 @@ func (f *inflater) parseUncompressed(s *segment) error {
 	if int64(n) == untilStream {
 		f.streams = f.streams[1:]
 		f.step = f.parseBlockHeader
-		if len(f.streams) == 0 {
+		if len(f.streams) == 0 { // the last entry was no stream, but the size of the file
 			f.step = nil
 		}
 	}

@@ -105,6 +105,7 @@ func (p *probe) sample(head []byte) error {
 	// even failed ones.
 	var finishedWork, currentWork int64
 	sampler.checkStop = func() error {
+		// Only a new pass moves the position back to the start of the segment.
 		isNewPass := sampler.at == seg.start && currentWork > 0
 		if isNewPass {
 			finishedWork += currentWork + passStartCost
@@ -138,7 +139,7 @@ func (p *probe) sample(head []byte) error {
 			p.addSample(sampler, seg, in.bitOffset()-from)
 		}
 
-		if parseErr != nil {
+		if parseErr != nil { // errTruncated: head ends within this segment
 			break
 		}
 	}
@@ -151,7 +152,7 @@ func (p *probe) addSample(c *codec, seg *segment, blobBits int64) {
 	covered := c.at - seg.start
 	p.votes[c.name] += c.tokenCount
 	p.plainBytes += covered
-	p.recipeBytes += max(len(seg.body)-learningBytes, 4)
+	p.recipeBytes += max(len(seg.body)-learningBytes, 4) // a body has at least 4 bytes
 	p.cost += c.passCost(seg)
 	p.blobBytes += float64(blobBits) / 8 * float64(covered) / float64(len(seg.plain()))
 }

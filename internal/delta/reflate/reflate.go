@@ -144,6 +144,7 @@ func Join(ctx context.Context, plain, recipe io.Reader, blob io.Writer, workers 
 	if err != nil {
 		return err
 	}
+	// A blob ends with a whole byte, and has at least one segment.
 	if partialByte.accBits != 0 || !hasSegments {
 		return errRecipe
 	}

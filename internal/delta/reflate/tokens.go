@@ -24,7 +24,7 @@ const (
 const maxCandidates = 48
 
 const (
-	// pollEvery is the number of tokens between two calls of codec.poll.
+	// pollEvery is the number of tokens between two calls of codec.checkPass.
 	pollEvery = 256
 	// minLiteralRun is the number of literals in a row after which more of them are likely.
 	minLiteralRun = 8
@@ -95,7 +95,7 @@ func (c *codec) codeTokens(tokens []token, end int) ([]token, error) {
 		// above 0.
 		inRun := at-lastMatchEnd >= minLiteralRun && previousWasWrong == 0 && m.deferred == 0
 		if inRun && m.maxTries > 0 {
-			// Leave room for one more token before the end of the block, the next poll, and the next call of
+			// Leave room for one more token before the end of the block, the next check, and the next call of
 			// extendChains.
 			limit := min(end-at, pollEvery-i%pollEvery, m.indexedEnd-maxMatch-1-at) - 1
 			var n int
@@ -177,7 +177,8 @@ func (c *codec) codeLiteralRun(tokens []token, i, at, limit int) (_ []token, n i
 // candidate? If all are refused, it asks whether the token is a literal. If not, it codes the distance as a
 // number.
 //
-// Like all methods that code, it ignores t when decoding, and returns the token.
+// Like all methods that code, it ignores t when decoding, and returns the token. If the decoded values are
+// invalid, it sets c.err, and returns a literal so that the caller can continue until its next check.
 func (c *codec) spellToken(t token, at, end int) token {
 	m := &c.matcher
 	o := &c.odds.tokenOdds

@@ -107,7 +107,7 @@ func (s Schedule) Overridden(t time.Time) bool {
 }
 
 // At returns the rate at time t. Periods follow the local wall clock, also when daylight saving time shifts
-// it.
+// it. Any negative rate is returned as Unlimited.
 func (s Schedule) At(t time.Time) int64 {
 	if s.Overridden(t) {
 		return max(s.Override.GetRate(), Unlimited)
@@ -124,6 +124,7 @@ func (s Schedule) At(t time.Time) int64 {
 
 // periodCovers reports whether a period includes the given minute of a weekday.
 func periodCovers(p *catalogv1.RatePeriod, day time.Weekday, minute uint32) bool {
+	// Days has one bit for each weekday, with Sunday as the lowest bit.
 	today := uint32(1) << day
 	yesterday := uint32(1) << ((day + 6) % 7)
 	beganToday := p.GetDays()&today != 0 && minute >= p.GetFrom()

@@ -66,7 +66,7 @@ func (v linesByKey) addOIDC(c *config.Config) {
 
 func (v linesByKey) addNotify(targets []config.Notify) {
 	byTarget := func(a, b config.Notify) int { return strings.Compare(targetLine(a), targetLine(b)) }
-	v.add("notify")
+	v.add("notify") // a member without targets gets a checksum, too
 	for _, n := range slices.SortedFunc(slices.Values(targets), byTarget) {
 		v.add("notify", targetLine(n))
 		v.add("notify.format", cmp.Or(n.Format, "cloudevents"))
@@ -102,7 +102,7 @@ func (v linesByKey) addHeadquarters(c *config.Config) {
 		v.add("rollouts.checks", "any")
 	}
 
-	v.add("rollouts.logins")
+	v.add("rollouts.logins") // a member without logins gets a checksum, too
 	// The secrets are left out, since each member may have a token of its own.
 	for _, l := range c.Rollouts.Logins {
 		v.add("rollouts.logins", l.URL+" "+l.Username)
@@ -147,7 +147,7 @@ func SigningKeyVersion(c *config.Config) uint64 {
 		return 0
 	}
 
-	// nil in place of the root keys skips the check of the signature. doctor reports a wrong signature.
+	// Without root keys, the signature is not checked. "fanoutctl doctor" reports a wrong signature.
 	_, _, keyList, err := trust.DecodeSigning(nil, data)
 	if err != nil {
 		return 0

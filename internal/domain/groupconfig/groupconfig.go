@@ -152,7 +152,7 @@ func withValues(s *catalogv1.GroupSettings, v *catalogv1.GroupValues) *catalogv1
 	return s
 }
 
-// withOwn sets s.Own to own, which holds the values of the configuration, and returns s. If headquarters has
+// withOwn modifies s: it sets s.Own to own, the values of the configuration, and returns s. If headquarters has
 // changed nothing, s itself shows these values, so s.Own is set to nil instead.
 func withOwn(s *catalogv1.GroupSettings, own *catalogv1.GroupValues) *catalogv1.GroupSettings {
 	if proto.Equal(ownFromSettings(s), own) {
@@ -188,7 +188,7 @@ func Configured(active *catalogv1.GroupSettings) *catalogv1.GroupSettings {
 }
 
 // HoldSubscription returns the settings to use while a change of subscribe.keep or subscribe.tags is held
-// back. They equal wanted, except that those two keys keep their active values.
+// back. They equal wanted, except that subscribe.keep and subscribe.tags keep their active values.
 //
 // If headquarters has made the change, the whole subscription keeps its active value. Holding back only the two
 // keys would not be enough: the group would fetch all tags of newly subscribed repositories, and lose track of

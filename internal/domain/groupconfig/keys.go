@@ -13,7 +13,7 @@ import (
 )
 
 // Key is a key of a Group document that has a single value, and that no configuration can override. The
-// parser, the writer and the command describe all read the table Keys. So a new key needs only a field in
+// parser, the writer and the "describe" command all read the table Keys. So a new key needs only a field in
 // GroupConfig, an entry in Keys, and a line in the schema.
 type Key struct {
 	// Name is the JSON name of the key's field in GroupConfig, which is an optional bool or a duration.
@@ -52,7 +52,7 @@ func (k Key) ValueIn(c *catalogv1.GroupConfig) any {
 }
 
 // DecidingDocument returns the first document that sets the key for a group. It returns nil if there is none,
-// or if the group's depth is less than the key's Tier.
+// or if the group's depth is less than the key's Tier. The getters of a nil document return zero values.
 func (k Key) DecidingDocument(documents *catalogv1.GroupConfigs, group string) *catalogv1.GroupConfig {
 	if strings.Count(group, "/") < k.Tier {
 		return nil

@@ -151,9 +151,9 @@ func FixDetached(group string) *sentence.Sentence {
 		grouppath.Parent(group), group)
 }
 
-// subscriptionAsDecision returns p unchanged, unless p says that a changed subscription waits for approval. In
-// that case it returns a Decision whose subject is the whole group, so that the problem is listed once and not
-// for each site.
+// subscriptionAsDecision converts a site's problem that a changed subscription waits for approval. The result
+// is a Decision about the whole group, so that it is listed once and not for each site. Any other problem is
+// returned unchanged.
 func subscriptionAsDecision(p Problem) Problem {
 	if p.Cause != cause.SubscriptionWaits {
 		return p

@@ -21,8 +21,8 @@ import (
 // part of the parent's outage.
 const sameOutageTolerance = 5 * time.Minute
 
-// addOutage reports whether a single problem explains why the sites of g are silent. If so, it adds that
-// problem, or marks g as affected by a problem that is already listed. The cases are, in this order:
+// addOutage adds the one problem that explains why all sites of g are silent, or marks g as affected if that
+// problem is already listed. It reports whether there is such a problem. The cases are, in this order:
 //
 //  1. g is the top group, and has no leader.
 //  2. g is not down, so there is no outage.
@@ -143,8 +143,8 @@ func (l *list) parentInTree(g *group) string {
 	return path
 }
 
-// Outages maps each group that can't report to the outage above it that is the reason. problems is the result
-// of List.
+// Outages maps each group that can't report because of an outage above it to that outage. problems is the
+// result of List.
 func Outages(problems []Problem) map[string]Problem {
 	outages := map[string]Problem{}
 	for _, p := range problems {
