@@ -73,7 +73,7 @@ func (f *inflater) next(s *segment) error {
 		return io.EOF
 	}
 
-	s.begin(f.recipeKind, f.history, 0)
+	s.begin(f.recipeKind, f.history, 0 /* size: not known yet */)
 	s.bitPhase = f.pos & 7
 	// A match may not refer to text before the start of the current gzip member or stream.
 	s.floor = int(max(0, int64(s.start)-f.memberSize))

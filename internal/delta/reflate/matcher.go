@@ -31,6 +31,9 @@ const (
 	zlibMinLength = 3
 )
 
+// noMatch is the result of a search that has found no match.
+const noMatch token = 0
+
 // The indexes of the models that do not search chains.
 const (
 	genericModel = 0  // predicts nothing, for encoders that no other model fits: see codec.spellToken
@@ -164,7 +167,7 @@ func matchLength(text []byte, a, b, maxLen int) int {
 
 // find searches for a match at the position at that has more than bestLength and at most maxLen bytes. It
 // considers as many candidates of the chain as tries allows. It returns the longest match, or the nearest of
-// several equally long ones, or 0 if there is none.
+// several equally long ones, or noMatch if there is none.
 //
 // The result is the same as from a plain walk along the chain, but find takes a shortcut. A longer match must
 // agree in two places: in its first bytes, and in its tail, the minLength bytes that end at the offset
@@ -181,7 +184,7 @@ func (m *matcher) find(at, bestLength, maxLen, tries int) (found token) {
 	tailOffset := bestLength + 1 - m.minLength
 	tailCandidate := at - int(m.link[uint16(at+tailOffset)])
 	if min(candidate, tailCandidate) < lowest || bestLength >= maxLen {
-		return 0
+		return noMatch
 	}
 
 	firstWord := load32(text, at)
@@ -257,16 +260,16 @@ func (m *matcher) predict(at, end int) token {
 		return m.predictGuided(at, end)
 	}
 
-	// Find the match at this position, unless the previous call has already found it. The token 0 means that
-	// there is no match.
+	// Find the match at this position, unless the previous call has already found it. Without a match, the
+	// prediction is the literal token(m.text[at]).
 	current := m.deferred
-	m.deferred = 0
-	if current == 0 {
-		if int(m.link[uint16(at)]) > m.maxDistance {
+	m.deferred = noMatch
+	if current == noMatch {
+		if int(m.link[uint16(at)]) > m.maxDistance { // even the nearest candidate is too far back
 			return token(m.text[at])
 		}
 		current = m.find(at, m.minLength-1, min(maxMatch, end-at), m.maxTries)
-		if current == 0 {
+		if current == noMatch {
 			return token(m.text[at])
 		}
 	}
@@ -279,7 +282,7 @@ func (m *matcher) predict(at, end int) token {
 			tries /= 4
 		}
 		m.deferred = m.find(at+1, n, min(maxMatch, end-at-1), tries)
-		if m.deferred != 0 {
+		if m.deferred != noMatch {
 			return token(m.text[at])
 		}
 	}

@@ -73,7 +73,7 @@ type tokenOdds struct {
 func (c *codec) codeTokens(tokens []token, end int) ([]token, error) {
 	m := &c.matcher
 	previousWasWrong := 0 // 1 if the previous prediction was wrong
-	m.deferred = 0
+	m.deferred = noMatch
 	m.fast.begin(c.at)
 
 	lastMatchEnd := c.at
@@ -93,7 +93,7 @@ func (c *codec) codeTokens(tokens []token, end int) ([]token, error) {
 
 		// Take the shortcut for long runs of literals. Only the models that search hash chains have a maxTries
 		// above 0.
-		inRun := at-lastMatchEnd >= minLiteralRun && previousWasWrong == 0 && m.deferred == 0
+		inRun := at-lastMatchEnd >= minLiteralRun && previousWasWrong == 0 && m.deferred == noMatch
 		if inRun && m.maxTries > 0 {
 			// Leave room for one more token before the end of the block, the next check, and the next call of
 			// extendChains.
@@ -121,7 +121,7 @@ func (c *codec) codeTokens(tokens []token, end int) ([]token, error) {
 			} else {
 				t = c.spellToken(t, at, end)
 				previousWasWrong = 1
-				m.deferred = 0
+				m.deferred = noMatch
 				c.mispredicted++
 				if c.tolerance > 0 && c.mispredicted > freeMisses+c.tokenCount/c.tolerance {
 					return nil, errMisfit

@@ -44,7 +44,7 @@ func Selects(b *catalogv1.Budget, group string, labels map[string]string) bool {
 			return false
 		}
 	}
-	return len(b.GetGroups()) == 0 || catalog.MatchPatterns(b.GetGroups(), nil, group)
+	return len(b.GetGroups()) == 0 || catalog.MatchPatterns(b.GetGroups(), nil /* exclude */, group)
 }
 
 // For returns the first budget that selects the group with the given path and labels, or nil if there is none.
@@ -238,9 +238,9 @@ func (s Series) StoppedDuration(from, to time.Time) (sum time.Duration) {
 }
 
 // FinishTime returns when a transfer of the given bytes ends if it begins at t. capacity is the highest rate
-// that the links can carry, or 0 if that is unknown. The result is false if the transfer takes more than a
+// that the links can carry, or 0 if that is unknown. known is false if the transfer takes more than a
 // year, or if it reaches a time without a limit while the capacity is unknown.
-func (s Series) FinishTime(t time.Time, bytes, capacity int64) (time.Time, bool) {
+func (s Series) FinishTime(t time.Time, bytes, capacity int64) (_ time.Time, known bool) {
 	if capacity <= 0 {
 		capacity = Unlimited
 	}

@@ -148,7 +148,7 @@ func SigningKeyVersion(c *config.Config) uint64 {
 	}
 
 	// Without root keys, the signature is not checked. "fanoutctl doctor" reports a wrong signature.
-	_, _, keyList, err := trust.DecodeSigning(nil, data)
+	_, _, keyList, err := trust.DecodeSigning(nil /* rootKeys */, data)
 	if err != nil {
 		return 0
 	}

@@ -80,12 +80,11 @@ func Selecting(documents *catalogv1.GroupConfigs, group string) iter.Seq2[string
 	return func(yield func(string, *catalogv1.GroupValues) bool) {
 		for _, c := range documents.GetConfigs() {
 			v := c.GetValues()
-			if v == nil || !catalog.MatchPatterns(c.GetGroups(), nil, group) {
+			if v == nil || !catalog.MatchPatterns(c.GetGroups(), nil /* exclude */, group) {
 				continue
 			}
 
-			// Only headquarters has no parent.
-			if grouppath.Parent(group) == "" {
+			if isHeadquarters := grouppath.Parent(group) == ""; isHeadquarters {
 				v = &catalogv1.GroupValues{Labels: v.GetLabels()}
 			}
 			if !yield(c.GetName(), v) {
@@ -173,7 +172,7 @@ func Wanted(configured *catalogv1.GroupSettings, snap *catalog.Snapshot, group s
 	own := Own(configured)
 	resolved := Resolve(own, snap.GroupConfigs(), group)
 	s := withOwn(withValues(configured, resolved), own)
-	if s.Own != nil {
+	if documentsChangeSomething := s.Own != nil; documentsChangeSomething {
 		return s
 	}
 	return configured

@@ -24,9 +24,9 @@ type Key struct {
 }
 
 var (
-	fallback   = Key{"fallback", 2}
-	maxOffline = Key{"maxOffline", 1}
-	onDemand   = Key{"onDemand", 1}
+	fallback   = Key{Name: "fallback", Tier: 2} // it needs a group above the parent
+	maxOffline = Key{Name: "maxOffline", Tier: 1}
+	onDemand   = Key{Name: "onDemand", Tier: 1}
 
 	// Keys lists all values of type Key.
 	Keys = []Key{fallback, maxOffline, onDemand}
@@ -60,7 +60,7 @@ func (k Key) DecidingDocument(documents *catalogv1.GroupConfigs, group string) *
 
 	field := k.Field()
 	for _, c := range documents.GetConfigs() {
-		if c.ProtoReflect().Has(field) && catalog.MatchPatterns(c.GetGroups(), nil, group) {
+		if c.ProtoReflect().Has(field) && catalog.MatchPatterns(c.GetGroups(), nil /* exclude */, group) {
 			return c
 		}
 	}

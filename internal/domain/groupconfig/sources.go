@@ -83,7 +83,7 @@ func formatValues(v *catalogv1.GroupValues) map[string]string {
 	tags := []string{formatFilter(v.GetTags().GetInclude(), v.GetTags().GetExclude())}
 	for _, r := range v.GetTags().GetRules() {
 		ruleFilter := formatFilter(r.GetInclude(), r.GetExclude())
-		tags = append(tags, "in "+formatList(r.GetRepositories(), "")+": "+ruleFilter)
+		tags = append(tags, "in "+formatList(r.GetRepositories(), "" /* ifEmpty */)+": "+ruleFilter)
 	}
 	add("subscribe.tags", v.GetTags() != nil, strings.Join(tags, "; "))
 	return out
@@ -95,5 +95,5 @@ func formatList(items []string, ifEmpty string) string {
 
 // formatFilter describes a filter for tags, such as "all" or "v* except *-rc".
 func formatFilter(include, exclude []string) string {
-	return strings.TrimSuffix(formatList(include, "all")+" except "+formatList(exclude, ""), " except ")
+	return strings.TrimSuffix(formatList(include, "all")+" except "+formatList(exclude, "" /* ifEmpty */), " except ")
 }

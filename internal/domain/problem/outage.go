@@ -32,7 +32,7 @@ const sameOutageTolerance = 5 * time.Minute
 //
 // Reports travel through the parent, so a group that is down hides all groups below it. outages maps each
 // group that is down to the index of the problem that explains it, and addOutage adds g to this map.
-func (l *list) addOutage(g *group, outages map[string]int) bool {
+func (l *list) addOutage(g *group, outages map[string]int) (silenceExplained bool) {
 	// Case 1: only a leader has the reports of the whole subtree, so a top group without a leader explains all
 	// silence. NoRoot is the reason why there is no leader. It is empty if a leader has answered.
 	if reason := l.Tree.GetNoRoot(); reason != "" && l.parentInTree(g) == "" {
@@ -214,4 +214,4 @@ func (p Problem) isSilence() bool { return p.Cause == cause.Unreachable || p.Cau
 
 // IsOnlySilent reports whether a site does not answer, and the reason for that is unknown. Only the cause of
 // the problem matters here, so it passes no group.
-func IsOnlySilent(s *site) bool { return siteStateProblem(s, "").isSilence() }
+func IsOnlySilent(s *site) bool { return siteStateProblem(s, "" /* group */).isSilence() }
