@@ -24,7 +24,7 @@ func (n *Node) watchFallbackSetting(ctx context.Context) {
 	for {
 		if snap := n.Catalog(); snap.Access() != seen {
 			seen = snap.Access()
-			enabled := groupconfig.Fallback(snap.GroupConfigs(), n.cfg.Group)
+			enabled := groupconfig.AllowsFallback(snap.GroupConfigs(), n.cfg.Group)
 			n.known.EnableFallback(enabled)
 		}
 

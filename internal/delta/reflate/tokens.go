@@ -24,8 +24,8 @@ const (
 const maxCandidates = 48
 
 const (
-	// pollEvery is the number of tokens between two calls of codec.checkPass.
-	pollEvery = 256
+	// checkEvery is the number of tokens between two calls of codec.checkPass.
+	checkEvery = 256
 	// minLiteralRun is the number of literals in a row after which more of them are likely.
 	minLiteralRun = 8
 	// freeMisses is the number of wrong predictions that are always allowed, in addition to one in every
@@ -78,10 +78,10 @@ func (c *codec) codeTokens(tokens []token, end int) ([]token, error) {
 
 	lastMatchEnd := c.at
 	for i, at := 0, c.at; at < end; i++ {
-		if i%pollEvery == 0 {
+		if i%checkEvery == 0 {
 			c.at = at
 			if c.decoding {
-				tokens = reserve(tokens, pollEvery, maxTokens+pollEvery)
+				tokens = reserve(tokens, checkEvery, maxTokens+checkEvery)
 			}
 			if err := c.checkPass(); err != nil {
 				return nil, err
@@ -97,7 +97,7 @@ func (c *codec) codeTokens(tokens []token, end int) ([]token, error) {
 		if inRun && m.maxTries > 0 {
 			// Leave room for one more token before the end of the block, the next check, and the next call of
 			// extendChains.
-			limit := min(end-at, pollEvery-i%pollEvery, m.indexedEnd-maxMatch-1-at) - 1
+			limit := min(end-at, checkEvery-i%checkEvery, m.indexedEnd-maxMatch-1-at) - 1
 			var n int
 			tokens, n = c.codeLiteralRun(tokens, i, at, limit)
 			i += n

@@ -101,15 +101,15 @@ func (s Schedule) localTime(t time.Time) (_ time.Time, minute uint32) {
 	return t, uint32(t.Hour()*60 + t.Minute())
 }
 
-// Overridden reports whether the override applies at time t.
-func (s Schedule) Overridden(t time.Time) bool {
+// IsOverridden reports whether the override applies at time t.
+func (s Schedule) IsOverridden(t time.Time) bool {
 	return s.Override != nil && t.Before(s.Override.GetUntil().AsTime())
 }
 
 // At returns the rate at time t. Periods follow the local wall clock, also when daylight saving time shifts
 // it. Any negative rate is returned as Unlimited.
 func (s Schedule) At(t time.Time) int64 {
-	if s.Overridden(t) {
+	if s.IsOverridden(t) {
 		return max(s.Override.GetRate(), Unlimited)
 	}
 
@@ -142,7 +142,7 @@ func periodCovers(p *catalogv1.RatePeriod, day time.Weekday, minute uint32) bool
 // Next returns the first time after t at which the rate changes, or the zero time if it never changes.
 func (s Schedule) Next(t time.Time) time.Time {
 	rate := s.At(t)
-	if s.Overridden(t) {
+	if s.IsOverridden(t) {
 		t = s.Override.GetUntil().AsTime()
 		if s.At(t) != rate {
 			return t

@@ -67,13 +67,13 @@ func (k Key) DecidingDocument(documents *catalogv1.GroupConfigs, group string) *
 	return nil
 }
 
-// OnDemand reports whether a group fetches images on demand.
-func OnDemand(documents *catalogv1.GroupConfigs, group string) bool {
+// FetchesOnDemand reports whether a group fetches images on demand.
+func FetchesOnDemand(documents *catalogv1.GroupConfigs, group string) bool {
 	return onDemand.DecidingDocument(documents, group).GetOnDemand()
 }
 
-// Fallback reports whether a group may connect to the group above its parent while the parent is down.
-func Fallback(documents *catalogv1.GroupConfigs, group string) bool {
+// AllowsFallback reports whether a group may connect to the group above its parent while the parent is down.
+func AllowsFallback(documents *catalogv1.GroupConfigs, group string) bool {
 	return fallback.DecidingDocument(documents, group).GetFallback()
 }
 

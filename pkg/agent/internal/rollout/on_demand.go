@@ -43,7 +43,7 @@ func (o *observer) canPull(group string, ref catalog.Ref) bool {
 func (o *observer) servesOnDemand(h *treev1.SiteHealth, repository string) bool {
 	enabled := h.GetPull().GetOnDemand()
 	if h.GetPull() == nil {
-		enabled = groupconfig.OnDemand(o.snap.GroupConfigs(), h.GetGroup())
+		enabled = groupconfig.FetchesOnDemand(o.snap.GroupConfigs(), h.GetGroup())
 	}
 	return enabled && o.fabric.Desired.SubscribedAt(h.GetGroup(), repository)
 }

@@ -267,7 +267,7 @@ func addDocumentOnlySettings(resp *adminv1.DescribeResponse, group *treev1.Group
 		}
 	}
 
-	if groupconfig.Fallback(configs, group.GetGroup()) && len(group.GetFallbackParents()) == 0 {
+	if groupconfig.AllowsFallback(configs, group.GetGroup()) && len(group.GetFallbackParents()) == 0 {
 		resp.Notes = append(resp.Notes, "it has reported no fallback parents: the key fallback has not reached it, or "+
 			"its agents or those of its parent are too old")
 	}

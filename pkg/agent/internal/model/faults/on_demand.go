@@ -20,7 +20,7 @@ func OnDemand(all *catalogv1.GroupConfigs, sites []*treev1.SiteHealth) []string 
 
 	found := siteWarnings{}
 	for _, site := range sites {
-		isEnabled := groupconfig.OnDemand(all, site.GetGroup())
+		isEnabled := groupconfig.FetchesOnDemand(all, site.GetGroup())
 		if !isEnabled || !hasRegistry(site) {
 			continue
 		}

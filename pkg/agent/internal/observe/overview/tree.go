@@ -99,7 +99,7 @@ func (o *Overview) lacksFallback(g *treev1.GroupHealth) bool {
 	if hasReported := len(g.GetParents()) > 0; hasReported {
 		return true
 	}
-	return !groupconfig.Fallback(o.Node.Catalog().GroupConfigs(), g.GetGroup())
+	return !groupconfig.AllowsFallback(o.Node.Catalog().GroupConfigs(), g.GetGroup())
 }
 
 // Members returns a tree that contains only this agent's own group, with its members.

@@ -115,7 +115,7 @@ func (l linkLimit) rates() budget.Series {
 // describe returns the limit that applies now, and its next change. It returns nil if the link is never
 // limited.
 func (l linkLimit) describe(now time.Time) *adminv1.LinkBudget {
-	overridden := l.schedule.Overridden(now)
+	overridden := l.schedule.IsOverridden(now)
 	if len(l.schedule.Periods) == 0 && !overridden && l.configured == 0 {
 		return nil
 	}

@@ -165,7 +165,7 @@ func (s *Site) Record(ctx context.Context, ref catalog.Ref) (*catalogv1.Record, 
 
 	// Only the group's setting counts here. Site.On would also require the embedded registry, but a carrier
 	// with another kind of registry looks up records for the other members.
-	isOnDemand := groupconfig.OnDemand(snap.GroupConfigs(), s.Config.Group)
+	isOnDemand := groupconfig.FetchesOnDemand(snap.GroupConfigs(), s.Config.Group)
 	if listed || snap.Partial() == nil || !isOnDemand {
 		return record, nil
 	}

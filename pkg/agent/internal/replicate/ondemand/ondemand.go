@@ -128,7 +128,7 @@ func (s *Site) Start(ctx context.Context) (wait func()) {
 // On reports whether this site fetches on demand: its group has that setting, and its registry is the embedded
 // one.
 func (s *Site) On() bool {
-	on := groupconfig.OnDemand(s.Node.Catalog().GroupConfigs(), s.Config.Group)
+	on := groupconfig.FetchesOnDemand(s.Node.Catalog().GroupConfigs(), s.Config.Group)
 	return on && s.Config.Registry.Type == "embedded"
 }
 

@@ -174,7 +174,7 @@ func (r Route) Explain(now time.Time) (_ *treev1.Trouble, stops bool) {
 
 // source names the override or the budget that sets the limit at the time now.
 func (l Limit) source(now time.Time) *sentence.Sentence {
-	if l.Overridden(now) {
+	if l.IsOverridden(now) {
 		return sentence.New("override-by", "an override by %s", l.Override.GetBy())
 	}
 	return sentence.New("budget-named", "budget %s", l.budget)
