@@ -38,8 +38,8 @@ func IsCertificateRefused(err error) bool {
 		alertCertificateExpired, alertCertificateUnknown, alertUnknownCA, alertCertificateRequired)
 }
 
-// TerminatedText and TerminatedFix are the explanation and the fix for an error for which Terminated returns
-// true.
+// TerminatedText and TerminatedFix are the explanation and the fix for an error for which
+// IsTerminatedByProxy returns true.
 const (
 	TerminatedText = "the TLS server there is not an agent; probably an ingress, load balancer or proxy on the way terminates TLS"
 	TerminatedFix  = "let it pass TLS through to fabric.listen of the agent (docs/networks.md); if there is none, correct the address"

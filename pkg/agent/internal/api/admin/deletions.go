@@ -23,7 +23,7 @@ import (
 // applied at all sites or the tag is restored. Two kinds of deletions matter here:
 //
 //   - A deletion is "held" if too many tags have disappeared. It waits for a person to decide.
-//   - A tag is "lost" if it is recent, and another registry of headquarters still has it.
+//   - A deletion is "lost" if its tag is recent, and another registry of headquarters still has that tag.
 //
 // A group below headquarters has a similar list: the tags that a pending change of its subscription would
 // remove (see subscription.go).
@@ -49,7 +49,7 @@ func (s *CatalogHandlers) listDeletions(
 	_ context.Context, req *adminv1.DeletionsRequest, _ string,
 ) (*adminv1.DeletionsResponse, error) {
 	resp := &adminv1.DeletionsResponse{Subscriptions: s.waitingSubscriptions()}
-	var last catalog.Ref
+	var last catalog.Ref // the last ref that was listed, at first that of the previous page
 	last.Repository, last.Tag, _ = strings.Cut(req.GetAfter(), ":")
 
 	limit := int(req.GetLimit())
@@ -175,6 +175,7 @@ func (s *CatalogHandlers) restoreDeletions(
 	ctx context.Context, req *adminv1.RestoreDeletionsRequest, actor string,
 ) (*adminv1.RestoreDeletionsResponse, error) {
 	snap := s.Node.Catalog()
+	// Here "All" selects the lost tags, too, unlike in allowDeletions.
 	refs, err := s.selectDeletions(req.GetRefs(), func(d *catalogv1.Deletion) bool {
 		if !req.GetAll() {
 			return false

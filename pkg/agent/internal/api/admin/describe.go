@@ -92,7 +92,8 @@ func (s *StatusHandlers) describe(
 		s.describeContent(ctx, resp)
 	}
 
-	// Add the parts that come from other agents. Without a leader, only this agent's events are available.
+	// Add the parts that come from other agents: the events and, for a group or a site, its activity. Without a
+	// leader, only this agent's events are available.
 	query := newEventQuery(s.Base, subj, guard.RegionOf(ctx))
 	sources := query.sources(health)
 	if noLeaderReason != "" {
@@ -124,7 +125,8 @@ func (s *StatusHandlers) findSubjectOrNewPush(ctx context.Context, health tree.H
 		return subj, err
 	}
 
-	// The catalog lacks the ref, so it may have just been pushed. If Overview.Find finds it, search again.
+	// The catalog lacks the ref, so it may have just been pushed. Overview.Find looks for such a push. If it
+	// succeeds, repeat the search. Otherwise the first error stands.
 	if _, findErr := s.Overview.Find(ctx, ref); findErr != nil {
 		return subj, err
 	}
@@ -171,6 +173,7 @@ func (s *StatusHandlers) describeActivity(ctx context.Context, resp *adminv1.Des
 	activity := s.gatherTop(ctx, actor, topFilter{group, site})
 	for _, absent := range activity.GetAbsent() {
 		isThisSite := absent.GetSite() == site && site != ""
+		// An absent group matters if it is the subject's group, or lies on the route to it.
 		if isThisSite || grouppath.Within(group, absent.GetGroup()) {
 			resp.Notes = append(resp.Notes, fmt.Sprintf("what %s fetches is not known: %s",
 				cmp.Or(absent.GetSite(), absent.GetGroup()), absent.GetReason()))

@@ -37,6 +37,8 @@ type SiteHandlers struct {
 // Doctor runs the health checks of this site and, unless the request asks only for this one, of all other
 // members of the group. It sends one message for each site. It works without a leader, since it is needed most
 // while there is none.
+//
+// Doctor reaches only this group, and Examine also reaches the groups below. Both use examineInGroup.
 func (s *SiteHandlers) Doctor(
 	req *adminv1.DoctorRequest, stream grpc.ServerStreamingServer[adminv1.DoctorResponse],
 ) error {
@@ -139,7 +141,7 @@ func (s *SiteHandlers) examineInGroup(
 	}
 	wg.Wait()
 
-	// Add a warning for each member that could not take over from another member.
+	// Compare changes the answers: it adds a warning for each member that could not take over from another one.
 	diagnose.Compare(answers)
 	return answers, ctx.Err()
 }

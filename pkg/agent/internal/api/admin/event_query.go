@@ -43,6 +43,8 @@ func (src *eventSource) key() string { return src.group + " " + src.site }
 // A source sends its past events again whenever it is asked again, for example over a new route. The query
 // recognizes these duplicates and drops them. If a source can't be asked, the query reports that in an event
 // of its own, with the reason view.NotAsked.
+//
+// run is the entry point. It calls gather for the past events, and follow for new ones.
 type eventQuery struct {
 	base    *Base
 	subject subject
@@ -91,8 +93,8 @@ func (q *eventQuery) sendIfNew(ev *adminv1.EventsResponse, send sendEvent) error
 
 // recordIfNew records an event, and reports whether it is new. The caller must hold q.mu.
 func (q *eventQuery) recordIfNew(ev *adminv1.EventsResponse) bool {
-	// A NotAsked event is new unless the same failure was seen within notAskedRepeatInterval. It must not move
-	// the cursor, because earlier events of its site may still arrive.
+	// A NotAsked event is new unless the same failure was seen within notAskedRepeatInterval. Such an event must
+	// not move the cursor, because earlier events of its site may still arrive.
 	if ev.GetReason() == view.NotAsked {
 		key := ev.GetSite() + " " + ev.GetMessage()
 		at := ev.GetTime().AsTime()
@@ -180,9 +182,9 @@ func (q *eventQuery) attachedGroupSource(attachedGroup string, isRelevant func(*
 	}
 }
 
-// attachedGroupFor returns the attached group through which a group below is reached. If there is no route
-// now, it returns the attached group of the last known route, or else group itself. The source thus keeps its
-// name when it becomes unreachable, and is reported only once.
+// attachedGroupFor returns the attached group through which a group below is reached, and remembers it. If there
+// is no route now, it returns the remembered group, or else group itself. A source thus keeps its name when it
+// becomes unreachable, and is reported only once. toward looks up the tunnel that leads to a group.
 func (q *eventQuery) attachedGroupFor(group string, toward func(string) (tree.Tunnel, bool)) string {
 	if t, ok := toward(group); ok {
 		q.attachedGroupOf[group] = t.Group

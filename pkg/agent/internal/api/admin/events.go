@@ -73,7 +73,7 @@ func (s *EventHandlers) sendSubjectEvents(
 ) error {
 	subj, err := findSubject(ctx, s.Overview, s.Node.Health(), req.GetOf())
 	if ref, isRef := followedRef(req); status.Code(err) == codes.NotFound && isRef {
-		// A user may follow a ref that does not exist yet, so that is not an error.
+		// A user may follow a ref that does not exist yet. So replace the error with a notice.
 		subj = subject{kindRef, ref.String()}
 		err = s.announceUnknownRef(ctx, subj, ref, send)
 	}

@@ -21,7 +21,7 @@ import (
 const confirmTimeout = 2 * time.Second
 
 // addFailoverInfo adds to resp either the reason why this member can't answer for its group, or the addresses
-// of all members. See whyUnavailable for confirm.
+// of all members. If confirm is true, it contacts the leader to find out which applies.
 func (s *Base) addFailoverInfo(ctx context.Context, confirm bool, resp *adminv1.VersionResponse) {
 	// An agent of another group may ask for the version, but gets no data about the members.
 	caller, _ := guard.From(ctx)
@@ -56,7 +56,7 @@ func (s *Base) whyUnavailable(ctx context.Context, confirm bool) string {
 		}
 	}
 
-	return wording.Of(s.Node.CheckRoles())
+	return wording.Of(s.Node.CheckRoles()) // "" if there is no error
 }
 
 // otherRegistryUser returns another member that can use the same registry as this member. site is empty if
@@ -78,6 +78,7 @@ func (s *Base) otherRegistryUser(ctx context.Context) (site string, worksHere bo
 // fallbackRegistryUser returns the member to ask after a request to this member's registry has failed, or "" if
 // there is none.
 func (s *PublishHandlers) fallbackRegistryUser(ctx context.Context) string {
+	// A forwarded call is not forwarded again, so site is then empty.
 	if site, _ := s.otherRegistryUser(ctx); site != "" || peers.Forwarded(ctx) {
 		return site
 	}

@@ -42,9 +42,9 @@ func mayBePushedElsewhere(ctx context.Context, req *adminv1.PublishRequest) bool
 	return !knowsImage && !peers.Forwarded(ctx)
 }
 
-// ownRegistryError returns the reason why this member's registry can't be used. After such an error, the
-// publish relies on the other registries alone. So the result is nil if no other registry is readable, or if
-// the call was forwarded, even though this member's registry may be down.
+// ownRegistryError returns an error if this member's registry is down, and the publish should rely on the other
+// registries alone. It returns nil if they are no alternative, even though this member's registry may be down.
+// That is so if no other registry is readable, or if the call was forwarded.
 func (s *PublishHandlers) ownRegistryError(ctx context.Context) error {
 	isReadable := func(site string) bool { return !s.Remote.IsOffline(site) }
 	hasOther := slices.ContainsFunc(s.Desired.OtherRegistries(), isReadable)
@@ -107,14 +107,13 @@ func (s *PublishHandlers) findPush(
 	acceptsPublished := req.GetGoal().GetSkipOffline() && promotion.NeverMoved(rec)
 	mayBeInIntendedRegistry := intendedIsDown && !acceptsPublished
 
-	// Case 2.
+	// Case 2: a new push of a moving tag may be in a registry that has just failed.
 	mayBeInFailedRegistry := isMovingTag && slices.ContainsFunc(lookups, s.hasJustFailed)
 
-	// Case 3.
+	// Case 3: a member that may be restarting is worth waiting for.
 	restartingIndex := slices.IndexFunc(lookups, func(l *remote.Lookup) bool {
-		// There is no need to wait if the tag has never moved and was published after the member became
-		// silent, because that is the caller's push. Any other tag may have been pushed again at the silent
-		// member.
+		// If the tag has never moved, and was published after the member became silent, the published image is
+		// the caller's push. Any other tag may have been pushed again at the silent member.
 		isCallersPush := !isMovingTag && rec.GetPublishedAt().AsTime().After(s.Remote.DownSinceOrNow(l.Site))
 		return mayWait && !isCallersPush && s.mayBeRestarting(l)
 	})
@@ -131,6 +130,8 @@ func (s *PublishHandlers) findPush(
 		}
 	}
 
+	// A silentMemberError makes the caller wait and try again. Case 3 needs no further check, but cases 1 and 2
+	// do.
 	if mayBeInRestartingMember {
 		return "", &silentMemberError{site: lookups[restartingIndex].Site}
 	}

@@ -84,8 +84,9 @@ func (s *GroupHandlers) forgetGroup(
 		}
 	}
 
-	// If the fabric has a CA of its own, headquarters must also revoke the certificates of the sites.
-	// Otherwise it would keep renewing them, because it takes an unknown group for one that has just joined.
+	// If the fabric has a CA of its own, headquarters must also revoke the certificates of the sites. It would
+	// keep renewing them otherwise, because it takes an unknown group for one that has just joined.
+	// resp.Revoked holds this decision, and the revocation follows below.
 	resp.Revoked = s.Config.Headquarters() && s.Node.Catalog().Access().GetAuthority() != nil
 	if req.GetDryRun() {
 		return resp, nil
@@ -182,7 +183,7 @@ func isLastCanary(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, forgotten []s
 	canReplace := func(other *catalogv1.RolloutGroup) bool {
 		switch other.GetPhase() {
 		case catalog.GroupSkipped, catalog.GroupFailed, catalog.GroupSucceeded:
-			return false // This group is done, and has not tested the release.
+			return false // This group is done, so it will not test the release any more.
 		}
 		remains := !slices.Contains(forgotten, other.GetGroup())
 		return remains && other.GetWave() <= g.GetWave() && catalog.IsCanary(r, other)

@@ -83,8 +83,8 @@ func (s *GroupHandlers) SetFreeze(
 	s.Logger.Info("the group was frozen", "actor", actor, "until", req.GetUntil().AsTime(), "reason",
 		req.GetReason())
 
-	// Return the freeze from the catalog if it has arrived, because only that copy has the start time. It is
-	// recognized by its end time. A member that is not the leader may still have the previous freeze.
+	// Prefer the catalog's copy of the new freeze, because only that copy has the start time. But a member that
+	// is not the leader may still have the previous freeze, so compare the end times.
 	stored := s.Node.Catalog().Freeze()
 	if stored.GetUntil().AsTime().Equal(set.Freeze.GetUntil().AsTime()) {
 		set.Freeze = stored
@@ -156,7 +156,11 @@ func (s *GroupHandlers) awaitFreezeStored(ctx context.Context, group string, wan
 }
 
 // shorterFreezes counts the refs for which a freeze ends early, because their policy limits how long they can
-// be frozen. It returns one entry for each such limit, the shortest first.
+// be frozen. It returns one entry for each such limit, the shortest first. A ref counts only if the frozen group,
+// or a group below it, serves the tag.
+//
+// Headquarters takes the limit from the current policy, because the next change of a tag will carry that limit.
+// Any other group takes it from each record, which has the limit from the time when it was written.
 func (s *GroupHandlers) shorterFreezes(freeze *catalogv1.Freeze) (out []*adminv1.SetFreezeResponse_Shorter) {
 	duration := freeze.GetUntil().AsTime().Sub(freeze.GetSince().AsTime())
 	byLimit := map[time.Duration]*adminv1.SetFreezeResponse_Shorter{}
@@ -181,8 +185,6 @@ func (s *GroupHandlers) shorterFreezes(freeze *catalogv1.Freeze) (out []*adminv1
 		}
 
 		for rec := range snap.Repository(repo) {
-			// A record carries the limit that applied when it was written. Headquarters uses the limit of the
-			// current policy instead, because the next change of the tag will carry that limit.
 			limit := rec.GetMaxFreeze().AsDuration()
 			if s.Config.Headquarters() {
 				limit = policyLimit

@@ -34,7 +34,7 @@ func (s *CatalogHandlers) removeLeftovers(
 		}
 	}
 
-	// This is the leader's request to a single member.
+	// The leader has sent this request to a single member. See removeGroupLeftovers.
 	if req.GetHere() && req.GetGroup() == s.Config.Group && peers.Forwarded(ctx) {
 		return s.removeOwnLeftovers(ctx, req)
 	}
@@ -47,7 +47,7 @@ func (s *CatalogHandlers) removeLeftovers(
 }
 
 // checkReportsLeftovers returns an error if a site of the group has an agent that is too old to report and
-// remove leftovers. It does not check headquarters.
+// remove leftovers. It does not check headquarters, whose sites report no leftovers in any version.
 func (s *CatalogHandlers) checkReportsLeftovers(group string) error {
 	if grouppath.Parent(group) == "" {
 		return nil

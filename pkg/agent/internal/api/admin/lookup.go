@@ -79,7 +79,7 @@ func (s *PublishHandlers) LookUp(ctx context.Context, name string) (*adminv1.Pub
 	for {
 		digest, verdict, err := s.observeAndMerge(ctx, ref)
 		if errors.Is(err, registry.ErrProxyCache) {
-			return resp, nil
+			return resp, nil // Nothing is published from a proxy cache.
 		}
 		if err != nil {
 			return nil, status.Errorf(codes.Unavailable, "its registry can't be read: %s", s.Explainer.Summarize(err))
@@ -147,9 +147,9 @@ func (s *PublishHandlers) observeAndMerge(ctx context.Context, ref catalog.Ref) 
 		input.Existing = false // The user has named the tag, so it counts even if it is older than fanout.
 	}
 
-	// If the registry has lost the record's image, it may have been restored from a backup, and the tag is
-	// distrusted. The marker (the image that detects restores) can miss that in a shared registry. The check
-	// runs only if a regular delivery would run it, too, which reconcile.Decide signals with HasTarget.
+	// A marker image normally reveals that the registry was restored from a backup, but in a shared registry it
+	// can miss the restore. So also distrust the tag if the registry has lost the record's image. Look for that
+	// image only where a regular delivery would, which is when reconcile.Decide asks the question HasTarget.
 	facts := reconcile.Facts{Input: input, ByMember: s.Desired.SharesWith(rec.GetOrigin())}
 	if reconcile.Decide(facts).Question == reconcile.HasTarget {
 		hasTarget, err := reconciler.HasManifest(ctx, s.Registry, ref.Repository, catalog.TagDigest(rec))

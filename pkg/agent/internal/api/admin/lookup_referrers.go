@@ -92,9 +92,10 @@ func (s *PublishHandlers) readReferrers(
 		}
 	}
 
-	// A record has room for a limited number of referrers. ReferrersLeft returns the remaining room, and
-	// result.LeftOut describes the referrers that FindReferrers could not include. The ref is passed without
-	// its tag, so that a failed read is never counted in LeftOut.
+	// A record has room for a limited number of referrers, and ReferrersLeft returns how many more fit.
+	// result.LeftOut describes the referrers that FindReferrers could not include.
+	//
+	// The ref is passed without its tag, so that a failed read is never counted in LeftOut.
 	repository := catalog.Ref{Repository: ref.Repository}
 	result, err := s.Publisher.FindReferrers(ctx, repository, manifests, known, s.Publisher.ReferrersLeft(ref, image))
 	if err != nil {

@@ -70,6 +70,7 @@ func (s *GroupHandlers) AddMember(
 					m.GetRaftAddress(), s.Config.Group, actor))
 			}
 
+			// Describe the member as the group lists it or, if it is not listed, from the result of the change.
 			if info := s.memberInfo(m.GetSite()); info != nil {
 				return s.addMemberResponse(info), nil
 			}

@@ -146,8 +146,8 @@ func (s *RolloutHandlers) startRollout(
 		return nil, err
 	}
 
-	// Start nothing if no tag would change. Only then is previous set, to the last rollout that brought one of
-	// the images.
+	// Start nothing if no tag would change. In that case, previous is the last rollout that brought one of the
+	// images. Otherwise it is nil.
 	items, unchanged, previous := planner.SplitUnchanged(plan, items, req.GetRelease())
 	if previous != nil {
 		// Versions describes the images for the user. It must cover the requested refs, since the previous
@@ -175,6 +175,7 @@ func (s *RolloutHandlers) startRollout(
 	resp := &adminv1.StartRolloutResponse{
 		Warnings: slices.Concat(planner.WarnUnprotected(plan, items), warnings, reporterWarnings),
 	}
+	// The planner's Report and Preview methods add their results to resp.
 	planner.ReportRolledBack(items, unchanged, resp)
 
 	start := s.newStartChange(req, plan, items, unchanged)
@@ -248,9 +249,9 @@ func (s *RolloutHandlers) resolvePlanAndItems(
 		return nil, nil, nil, err
 	}
 
-	// Do not extend the plan to groups that join later if they would get the release without an approval that
-	// a policy requires. This can happen while headquarters is the only group, because a plan that names only
-	// headquarters then counts as a plan for all groups.
+	// A plan with AllGroups also gives the release to groups that join later. Clear that field if those groups
+	// would get the release without an approval that a policy requires. This can happen while headquarters is
+	// the only group, because a plan that names only headquarters then counts as a plan for all groups.
 	if policy := s.Node.Catalog().Withholds(plan, items); policy != nil && plan.GetAllGroups() {
 		plan.AllGroups = false
 		warnings = append(warnings, fmt.Sprintf("groups that join later don't get this release: the policy %s "+

@@ -62,7 +62,8 @@ func (s *RolloutHandlers) publishReferrersOfExisting(
 	return resp, nil
 }
 
-// completeReferrers adds all referrers that the registries of headquarters have to the items of a new rollout.
+// completeReferrers publishes the referrers that the registries of headquarters have for the images of a new
+// rollout, and adds them to its items. The unchanged items get their referrers published, but not added.
 func (s *RolloutHandlers) completeReferrers(
 	ctx context.Context, r *catalogv1.Rollout, actor string,
 ) (warnings []string, err error) {
@@ -142,7 +143,8 @@ func (s *PublishHandlers) publishItemReferrers(
 		return sourceSearch.referrers, sourceSearch.notes, nil
 	}
 
-	// The destination repository already has the image, and may have referrers of its own. So search it, too.
+	// The destination is in another repository, already has the image, and may have referrers of its own. So
+	// search that repository, too.
 	s.awaitSignatureCopies(ctx, source.Repository, destination.Repository, sourceSearch.publishedTags)
 	destinationSearch := s.newReferrerSearch(destination, image, actor, skipOffline)
 	err = destinationSearch.run(ctx, waitUntil)

@@ -81,9 +81,10 @@ var errNothingNew = errors.New("nothing here that is not published")
 // Publish publishes the image that a registry of headquarters has under a ref, and streams the progress. If
 // the ref is a digest, it pins that image.
 //
-// The same call also serves three other kinds of requests, which have no ref: pinning a list of image IDs,
-// listing the images that existed before fanout, and lookups, with which other members ask whether this
-// registry has a push (see LookUp).
+// The same call also serves three other kinds of requests, which have no ref:
+//   - Pinning a list of image IDs.
+//   - Listing the images that existed before fanout.
+//   - Lookups, with which other members ask whether this registry has a push (see LookUp).
 func (s *PublishHandlers) Publish(
 	req *adminv1.PublishRequest, stream grpc.ServerStreamingServer[adminv1.PublishResponse],
 ) error {
@@ -192,6 +193,7 @@ func (s *PublishHandlers) publishTag(
 		}
 	}
 	if ownErr != nil {
+		// This member's registry is down, so treat it as one without a push.
 		return s.publishElsewhere(req, ref, actor, stream, errNothingNew)
 	}
 
@@ -402,9 +404,9 @@ func (s *PublishHandlers) publishElsewhere(
 		return notFound
 	}
 
+	want := wantedDigest(req)
 	// An incomplete image or a proxy-cache project already explains the failure, so a silent member is not
 	// waited for in those cases.
-	want := wantedDigest(req)
 	hasLocalExplanation := errors.As(localErr, new(*causes.IncompleteError)) || errors.Is(localErr, registry.ErrProxyCache)
 	otherPush, hasOtherPush := errors.AsType[*otherPushError](localErr)
 	if hasOtherPush {
@@ -422,6 +424,7 @@ func (s *PublishHandlers) publishElsewhere(
 		from, err := s.Router.Member(ctx, m.Addr).Publish(peers.OnBehalf(ctx, actor), req)
 		err = route.Relay(from, err, stream.Send)
 
+		// NotFound means that the member has no such push, and Unavailable that the member is silent.
 		code := status.Code(err)
 		if code == codes.InvalidArgument && want != "" {
 			// An older agent does not know the field with the exact ref, so it finds no ref in the request.

@@ -71,8 +71,8 @@ func (s *PublishHandlers) followWithReferrers(
 	err = search.run(ctx, restartDeadline(ctx))
 	if errors.As(err, new(*silentMasterError)) {
 		// A registry of headquarters has not answered. Wait for the image first, which gives that registry
-		// time to return, and then search again. Done is cleared, so that the caller does not take the end of
-		// this first wait for the end of the publish.
+		// time to return, and then search again. Clear Done in the messages of this first wait, because the
+		// publish continues after it.
 		err = s.followRecord(ctx, req, rec, func(p *adminv1.PublishResponse) error {
 			if p.GetDone() {
 				p = proto.CloneOf(p)
@@ -125,7 +125,8 @@ func (s *PublishHandlers) followRecord(
 		deliveredAt: map[string]*timestamppb.Timestamp{},
 	}
 
-	// With Reported, the leader uses what the sites have reported, and does not ask them again.
+	// With Reported, the leader uses what the sites have reported, and does not ask them again. Both branches
+	// below watch the status until follower.update returns an error, which is errPublishDone after a success.
 	whereReq := &adminv1.WhereRequest{Ref: ref.String(), Watch: true, Reported: !req.GetWait()}
 	if leader != nil {
 		watchCtx, cancel := context.WithCancel(ctx)
@@ -309,7 +310,8 @@ func (s *PublishHandlers) publishProgress(
 	notes = append(notes, copies.describeTooFewRegistries(s.Desired.Shared()), copies.describeOfflineWait())
 
 	// The notes also mention newer pushes that are not published, and registries that can't be read. A polled
-	// registry is left out. It merely sends no notifications, and the caller knows what was pushed.
+	// registry counts as unread only because it sends no notifications. It is left out, since the caller knows
+	// what was pushed.
 	for _, push := range refStatus.GetUnpublished() {
 		notes = append(notes, overview.DescribePush(push).GetText())
 	}

@@ -72,12 +72,12 @@ func (s *AccessHandlers) listPullAccounts() *adminv1.PullAccountsResponse {
 			wanted := table.For(snap.GroupConfigs(), site.GetGroup()).State()
 			isBehind = mayBeStale || site.GetPull().GetChecksum() != wanted.GetChecksum()
 		case registry.TypeHarbor:
-			// A Harbor has a robot account for each pull account, and its agent compares the two. The site is
-			// behind in three cases:
+			// A Harbor has a robot account for each pull account, and its agent reports how the two compare. The
+			// site is behind in three cases:
 			//   - The robots differ from the accounts.
-			//   - The agent has compared them with other secrets. RobotsChecksum covers the secrets, and is 0 if the
-			//     agent has not reported it.
-			//   - The agent has compared them with other accounts.
+			//   - The comparison used other secrets than the current ones. RobotsChecksum covers the secrets, and
+			//     is 0 if the agent has not reported it.
+			//   - The comparison used other accounts than the current ones.
 			isFault := func(r *treev1.RobotDifference) bool { return problem.RobotState(r.GetState()).IsFault() }
 			robotsDiffer := site.GetPull().GetStaleRobots() || slices.ContainsFunc(site.GetPull().GetRobots(), isFault)
 			wanted := pullrobot.SiteOf(table, site.GetGroup())

@@ -302,6 +302,7 @@ func (r *referrerSearch) addNote(text string) {
 // true if there is still time to wait for that master.
 func (r *referrerSearch) mayLeaveOut(lookup *remote.Lookup, mayWait bool) bool {
 	s := r.handlers
+	// An old agent can never answer, and a master that shares this member's storage has nothing to add.
 	if errors.Is(lookup.Err, errTooOld) || s.Desired.ProbablySharesWith(lookup.Site) {
 		return true
 	}
@@ -319,13 +320,14 @@ func (r *referrerSearch) mayLeaveOut(lookup *remote.Lookup, mayWait bool) bool {
 		return true
 	}
 
-	// "Just failed" means so shortly before the search that the caller's pipeline may still have used the
-	// master.
+	// A master has "just failed" if it went down so shortly before the search that the caller's pipeline may
+	// still have used it.
 	hasJustFailed := r.began.Sub(downSince) < maxPushToPublishDelay
 	if r.mayHaveOnlySignature(downSince, hasJustFailed) {
 		return false
 	}
 
+	// A master that has been down for longer is left out, even without skipOffline.
 	if !hasJustFailed {
 		return true
 	}
@@ -350,8 +352,8 @@ func (r *referrerSearch) mayHaveOnlySignature(downSince time.Time, hasJustFailed
 		return true
 	}
 
-	// Otherwise assume that only if the repository's images are usually signed, and the master failed before a
-	// sweep could find the signature.
+	// In all other cases, assume a signature only if the repository's images are usually signed, and the master
+	// failed before a sweep could find the signature.
 	mayBeUnreported := hasJustFailed || downSince.Sub(r.pushedAt) < maxPushToSignatureDelay
 	return mayBeUnreported && isRepositorySigned(snap, r.ref.Repository)
 }

@@ -53,8 +53,8 @@ func (s *AccessHandlers) createReporterToken(
 	group := s.Config.Group
 	switch {
 	case req.GetSite() != "" || req.GetUser() != "":
-		// This must be refused. If the request names a site, the guard has checked the caller's role only for
-		// the group of that site.
+		// This refusal is an access check. If the request names a site, the guard has checked the caller's role
+		// only for the group of that site.
 		return nil, status.Error(codes.InvalidArgument, "the token of a reporter names no site and no user")
 	case s.Identity == nil:
 		return nil, status.Errorf(codes.FailedPrecondition, "%s uses no TLS, so a reporter on its machine needs no token", group)

@@ -77,9 +77,9 @@ func (s *AccessHandlers) revoke(
 	return resp, nil
 }
 
-// checkMayRevoke returns an error if a revocation would make the caller an admin. That can happen if the
-// access table has grants but no roles, because the person who last changed such a table is its admin. A
-// revocation counts as a change, so only an admin may revoke then.
+// checkMayRevoke returns an error if a revocation would make the caller an admin. If the access table has grants
+// but no roles, the person who last changed it is its admin. A revocation changes the table. So under such a
+// table, only somebody who is an admin already may revoke.
 func (s *Base) checkMayRevoke(ctx context.Context) error {
 	if faults.GrantsOnly(s.Node.Catalog().Access()) == nil {
 		return nil

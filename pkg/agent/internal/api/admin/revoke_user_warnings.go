@@ -134,6 +134,7 @@ func (u revokedUser) loginWarnings() []string {
 	for _, b := range u.table.GetBindings() {
 		teams = append(teams, b.GetTeams()...)
 	}
+	// The bare prefix access.OIDC stands for a login that no binding names.
 	groups, all := access.Views(u.table, access.Person{Name: access.OIDC, Teams: teams})
 	givesAccess := all || len(groups) > 0
 	if !givesAccess || len(u.credentials.GetLoginServers()) == 0 {
@@ -191,8 +192,8 @@ func (u revokedUser) certificateWarnings() (warnings []string) {
 	return warnings
 }
 
-// hasInvited reports whether the person created a join token for name before the given join, and after the
-// last revocation of the identity that joined.
+// hasInvited reports whether a join may have used a token that the person created for name. The token must be
+// older than the join. It must also be newer than the last revocation of the identity that joined.
 func (u revokedUser) hasInvited(name string, joined *adminv1.CallsResponse) bool {
 	var revokedAt time.Time
 	for _, r := range u.table.GetRevocations() {

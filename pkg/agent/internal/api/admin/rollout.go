@@ -35,8 +35,8 @@ type RolloutHandlers struct {
 	Releases   *promotion.Turns
 	Publishing *PublishHandlers
 	Tracer     telemetry.Tracer
-	// CheckProject returns an error while the groups would treat the private project of a repository as
-	// public, and so would let too many clients pull it.
+	// CheckProject returns an error if a repository's project is private, but the groups still treat it as
+	// public. They would then let too many clients pull the repository.
 	CheckProject func(ctx context.Context, repo string) error
 }
 
@@ -67,7 +67,7 @@ func (s *RolloutHandlers) Rollouts(
 	}
 	return route.StreamAtLeader(s.Router, actor, route.ReadCatalog, req, stream, adminv1.AdminServiceClient.Rollouts,
 		func() error {
-			// Repeat sends once or, for a watch, again after each change. The 0 turns off periodic updates.
+			// Repeat sends once or, for a watch, again after each change.
 			return s.Router.Repeat(ctx, req.GetWatch(), 0, func() error {
 				if req.GetId() == "" {
 					return rollout.List(s.Node.Catalog(), req, s.Env.Now(), s.Logger, stream.Send)
@@ -142,7 +142,7 @@ func (s *RolloutHandlers) steerRollout(
 		}
 	}
 
-	// The field Past names what the rollout should override, in this case the freezes of its groups.
+	// A rollback that overrides the freezes of its groups needs more rights. Past names what to override.
 	if req.GetVerb() == catalog.SteerRollback && req.GetPast() == catalog.PastFreezes {
 		if err := s.checkMayPassFreezes(ctx, current); err != nil {
 			return nil, err

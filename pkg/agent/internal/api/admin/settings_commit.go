@@ -71,8 +71,7 @@ func (s *SettingsHandlers) confirmAfterRestore(ctx context.Context, req *adminv1
 		}
 		prunesGivenGroups := req.GetPrune() && len(req.GetGroups()) > 0
 		if req.GetPruneAll() || prunesGivenGroups {
-			// With pruning, the request also decides about the documents that it omits. The empty name
-			// confirms all Group documents.
+			// With pruning, the request also decides about the documents that it omits.
 			recovery.Confirm(next, recovery.Groups, "")
 		}
 		for _, doc := range req.GetGroups() {
@@ -84,8 +83,7 @@ func (s *SettingsHandlers) confirmAfterRestore(ctx context.Context, req *adminv1
 
 		restore := &catalogv1.RestoreAccess{Access: next, Expect: before.GetVersion()}
 		change := &catalogv1.Change{Kind: &catalogv1.Change_RestoreAccess{RestoreAccess: restore}}
-		// The change is proposed in the name of the person who last changed the table, and not in that of the
-		// caller.
+		// The change is proposed in the name of the person who last changed the table, not in the caller's name.
 		err := s.Node.Change(ctx, before.GetChangedBy(), change)
 		if !errors.Is(err, catalog.ErrConflict) {
 			return err

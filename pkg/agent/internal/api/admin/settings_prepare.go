@@ -120,7 +120,7 @@ func (s *SettingsHandlers) warnOfRemovedProtections(c *settingsChange) {
 }
 
 // requiredLevel returns the highest feature level that the parts of a request need. neededFor names the part
-// that needs it, for an error message.
+// that needs it, for an error message. The first match decides, so the cases must stay sorted by falling level.
 func requiredLevel(req *adminv1.CheckSettingsRequest) (level uint32, neededFor string) {
 	switch {
 	case pull.AnyRequiresLogin(req.GetGroups().GetConfigs()):
@@ -192,8 +192,8 @@ func (s *SettingsHandlers) draftProjects(ctx context.Context, c *settingsChange,
 	return nil
 }
 
-// awaitProjects reports whether the projects of headquarters' Harbor are known. It waits a few seconds for
-// them, because an agent that has just started may not have listed them yet.
+// awaitProjects waits a few seconds until the projects of headquarters' Harbor are known. An agent that has just
+// started may not have listed them yet.
 func (s *SettingsHandlers) awaitProjects(ctx context.Context) bool {
 	const (
 		timeout      = 5 * time.Second

@@ -44,6 +44,8 @@ func findSubject(ctx context.Context, o *overview.Overview, health tree.HealthVi
 		},
 	}
 
+	// Try the whole name as each kind, and then as "KIND/NAME". Both can match, since the names of groups and
+	// refs may contain slashes.
 	var found []subject
 	for _, kind := range []string{kindGroup, kindSite, kindRef} {
 		if exists[kind](name) {
@@ -96,5 +98,5 @@ func (x subject) checkAccess(ctx context.Context, health tree.HealthView) error 
 	if isInRegion {
 		return nil
 	}
-	return guard.Allow(ctx, access.Action{Verb: access.View})
+	return guard.Allow(ctx, access.Action{Verb: access.View}) // fails unless the caller may view everything
 }

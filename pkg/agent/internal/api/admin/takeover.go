@@ -22,8 +22,8 @@ func (s *CatalogHandlers) TakeOver(ctx context.Context, req *adminv1.TakeOverReq
 		})
 }
 
-// takeOver allows sites in shadow mode to change the repositories that a replication rule of Harbor has filled
-// so far. If the request is an undo, it gives the repositories back to the rule.
+// takeOver hands repositories over from a replication rule of Harbor to fanout. Sites in shadow mode may then
+// change these repositories. If the request is an undo, takeOver gives the repositories back to the rule.
 //
 // The call can be repeated. Each call replaces all earlier takeovers of the same rule.
 func (s *CatalogHandlers) takeOver(ctx context.Context, req *adminv1.TakeOverRequest, actor string) error {

@@ -55,8 +55,8 @@ func (s *AccessHandlers) createToken(
 		return nil, status.Errorf(codes.FailedPrecondition, "%s uses no TLS, so new sites need no certificate", s.Config.Group)
 	}
 
-	// Check that headquarters has a usable certificate authority. Only two errors of Issuer.Authority, which
-	// loads this agent's authority, end the call:
+	// Check that headquarters has a usable certificate authority. Issuer.Authority loads this agent's own, but
+	// another member's may do. So an error ends the call only in two cases:
 	//   - The authority is not valid yet, and the clock is trusted.
 	//   - The catalog lists no authority, so no other member has one either.
 	_, err := s.Issuer.Authority(ctx)
@@ -101,8 +101,8 @@ func (s *AccessHandlers) createToken(
 	token.EndsAt = timestamppb.New(s.Env.Now().Add(lifetime))
 	table := s.Node.Catalog().Access()
 
-	// Record when and by whom the token was created. The token becomes void if its creator loses the right to
-	// create it.
+	// Stamp records in the token when and by whom it was created. The token becomes void if its creator loses
+	// the right to create it.
 	issuer.Stamp(ctx, table, token, s.Env.Now())
 
 	// The member that forwarded the call may have checked it against an outdated access table.

@@ -135,7 +135,7 @@ func (p topFilter) includesMember(ownGroup, site string) bool {
 	return p.group == ownGroup && includesSite
 }
 
-// includesGroup reports whether a group below must be asked.
+// includesGroup reports whether a group below must be asked: it is the selected group, or on the route to it.
 func (p topFilter) includesGroup(group string) bool {
 	return p.group == "" || grouppath.Within(p.group, group)
 }

@@ -93,8 +93,8 @@ func (s *RecordHandlers) undo(
 	})
 }
 
-// jointDeletionWindow decides whether a registry has deleted a signature together with its image. That is
-// assumed unless the signature was deleted at least this long before the image.
+// jointDeletionWindow is how long before its image a signature may have been deleted, and still count as deleted
+// together with the image. A signature that was deleted after the image counts, too.
 const jointDeletionWindow = time.Minute
 
 // undoSignatures publishes the signatures of an image again if they have expired, or if a registry has deleted
@@ -150,7 +150,7 @@ func (s *RecordHandlers) checkContentExists(ctx context.Context, ref catalog.Ref
 		failures = append(failures, s.Config.Site+": "+wording.Error(err))
 	}
 
-	// Ask the other members for the manifest. The argument true makes each answer only from its own content.
+	// Ask the other members for the manifest. Each answers only from its own content.
 	// The purpose names the ref and the image (Root) for which the manifest is needed.
 	rec, _ := s.Node.Catalog().Get(ref)
 	purpose := &transferv1.Purpose{
@@ -167,8 +167,8 @@ func (s *RecordHandlers) checkContentExists(ctx context.Context, ref catalog.Ref
 		failures = append(failures, m.Site+": "+wording.Error(err))
 	}
 
-	// If a group below still has the image, headquarters fetches it from there. The argument false lets each
-	// child ask further sites.
+	// If a group below still has the image, headquarters fetches it from there. Each child may ask
+	// further sites.
 	children := s.Sites.ChildrenWith(ref.Repository)
 	if _, err := s.Sites.AskManifests(ctx, children, purpose, digest, false); err == nil {
 		return nil

@@ -69,8 +69,8 @@ func (s *SiteHandlers) Verify(
 		return status.Errorf(codes.PermissionDenied, "%s is an agent, and only users may ask for a repair", actor)
 	}
 
-	// If another agent has forwarded the call and the call names this site, skip the comparison of the
-	// catalogs, and check only the registry.
+	// A forwarded call that names this site checks only the registry. This is how verifySite at the leader
+	// reaches a site, after it has compared the catalogs.
 	if req.GetSite() == s.Config.Site && peers.Forwarded(ctx) {
 		return s.verifyHere(ctx, req, actor, stream.Send)
 	}
@@ -80,8 +80,8 @@ func (s *SiteHandlers) Verify(
 			return s.verifyKnown(ctx, h, req, actor, stream.Send)
 		}
 
-		// The named site has no health report, so there is no result "unreachable" for it: a failure is
-		// returned as an error.
+		// The request names a site without a health report. Bypass verifyKnown, so that a failure is returned
+		// as an error, and not as the result "unreachable".
 		if req.GetSite() != "" {
 			return s.verifySite(ctx, req, actor, stream.Send)
 		}

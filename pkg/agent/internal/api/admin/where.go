@@ -65,8 +65,7 @@ func (s *StatusHandlers) Where(
 
 			resp := s.Overview.WhereNow(stream.Context(), req, ref, rec)
 
-			// A group without sites in the answer is an error only if the tree does not have that group
-			// either.
+			// If the answer has no site of the requested group, that group may not exist. Ask the tree.
 			hasNoSitesInGroup := req.GetGroup() != "" && len(resp.GetSites()) == 0
 			if hasNoSitesInGroup && len(s.Overview.Tree(req.GetGroup()).GetGroups()) == 0 {
 				return s.Overview.UnknownGroup(s.Node.Health(), req.GetGroup())

@@ -31,7 +31,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// whyTimeout bounds the call to the next group on the route.
+// whyTimeout bounds the call to the next group on the route, or to the site itself.
 const whyTimeout = 10 * time.Second
 
 // Why implements adminv1.AdminServiceServer. It explains why a ref has or has not arrived at a site. The
@@ -219,9 +219,7 @@ func (s *StatusHandlers) collectHops(
 	record *catalogv1.Record, actor string,
 ) (hops []*adminv1.WhyHop, notes []string) {
 	diagnosis := s.Diagnosis
-	// addReportedHops adds the hops of groups[from:] and of the site, from their last reports. For a group's
-	// hop, the site argument is "", so ReportedHop picks the member that can first pass the ref to the groups
-	// below.
+	// addReportedHops adds the hops of groups[from:] and of the site, from their last reports.
 	addReportedHops := func(from int) {
 		for _, g := range groups[from:] {
 			hops = append(hops, diagnosis.ReportedHop(view, g, "", ref, record))
@@ -292,8 +290,9 @@ func (s *StatusHandlers) ownHop(
 	return h
 }
 
-// fillUnknown replaces the hops whose state the group below does not know with hops from the reports that this
-// agent has. That helps after an election below, when the new leader there has fewer reports than this agent.
+// fillUnknown completes the hops that the group below has sent. Where the state of a hop is unknown, it uses this
+// agent's reports instead. That helps after an election below, when the new leader there has fewer reports than
+// this agent.
 func (s *StatusHandlers) fillUnknown(
 	view tree.HealthView, groups []*treev1.GroupHealth, siteHealth *treev1.SiteHealth, ref catalog.Ref,
 	record *catalogv1.Record, hops []*adminv1.WhyHop,

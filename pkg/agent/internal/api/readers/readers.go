@@ -47,7 +47,7 @@ const (
 type Readers struct {
 	provider *login.Provider
 	page     admin.Page
-	// guard checks the roles of the people who are logged in. Its entry point is guard.Login.
+	// guard checks the roles of the people who are logged in.
 	guard *guard.Guard
 	conf  *config.Config
 

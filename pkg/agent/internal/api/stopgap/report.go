@@ -63,8 +63,8 @@ func (r *Reporter) Run(ctx context.Context) {
 	}
 }
 
-// reportToMemberOrParent sends the report to another member or, if none accepts it, to a parent. It returns
-// true if the report was accepted and will last.
+// reportToMemberOrParent sends the report to another member or, if none accepts it, to a parent. isLasting is
+// true if the report was accepted, and nothing will overwrite it.
 //
 // A report to a parent lasts only if this agent is the sole known member of its group. Otherwise the group's
 // leader overwrites the report.
@@ -76,7 +76,7 @@ func (r *Reporter) reportToMemberOrParent(ctx context.Context, condition *treev1
 	return reported && len(members) == 0
 }
 
-// reportToFirst sends the report to the agents at addrs, and returns true as soon as one of them has accepted it.
+// reportToFirst sends the report to the agents at addrs, until one of them has accepted it.
 func (r *Reporter) reportToFirst(ctx context.Context, condition *treev1.Trouble, addrs []string) bool {
 	conns := peers.NewPeers(r.Env, r.Identity, r.Config.Group, nil, nil)
 	defer conns.Close()

@@ -21,7 +21,8 @@ var (
 	ErrNoMember = errors.New("no other member is reachable")
 	// ErrOnlyRegistry is the form of ErrNoMember at a headquarters that has only one registry.
 	ErrOnlyRegistry = fmt.Errorf("it has no other registry, so %w", ErrNoMember)
-	// errSourceConnected means that some sources sent no content although their agents are still connected.
+	// errSourceConnected means that some sites were asked for content and sent none, although their agents are
+	// still connected.
 	errSourceConnected = errors.New("its agent is connected")
 
 	// ErrSilent means that a check of the registry got no response in time. It is unknown whether the registry
@@ -98,9 +99,9 @@ type LeftOutError struct {
 // Empty reports whether no referrer is left out.
 func (e *LeftOutError) Empty() bool { return len(e.Reasons) == 0 && e.Surplus == 0 }
 
-// unwrapListingFailure returns the error that should be explained in place of err. If referrers were left out
-// because the registry was unavailable or denied access, nothing is wrong with the referrers, so it returns
-// the registry's error. Otherwise it returns err.
+// unwrapListingFailure returns the error that should be explained in place of err. Referrers may be left out
+// only because the registry was unavailable or denied access. Nothing is wrong with the referrers then, so the
+// result is the registry's error. In all other cases it is err.
 func unwrapListingFailure(err error) error {
 	var leftOut *LeftOutError
 	if errors.As(err, &leftOut) {

@@ -90,7 +90,8 @@ func (x *Explainer) Explain(ref catalog.Ref, err error) *treev1.Trouble {
 	vals := x.placeholders(ref)
 	x.addDetails(vals, errCause, err)
 	var tagStays *sentence.Sentence
-	// The tag was not moved to the image that the registry refuses to serve. So name that image by its digest.
+	// If the tag was not moved to the image that the registry refuses to serve, name that image by its digest.
+	// refused is an empty RefusedError if err has none.
 	if refused.NextDigest != "" {
 		vals["{ref}"] = ref.Repository + "@" + digests.Short(refused.NextDigest)
 		tagStays = sentence.New("tag-stays", "the tag %s stays as it is", ref)
@@ -168,9 +169,9 @@ func (x *Explainer) markMissingAccount(err error) error {
 	return err
 }
 
-// markConnectedSources wraps err with errSourceConnected if some sources (the sites that were asked for
-// content) sent nothing, although the heartbeats of all of them still arrive. The fix must then not advise to
-// start their agents. It returns other errors unchanged.
+// markConnectedSources looks at the silent sources of err: the sites that were asked for content and sent
+// nothing. If all of them are still connected, it wraps err with errSourceConnected, so that the fix does not
+// advise to start their agents. Otherwise it returns err unchanged.
 func (x *Explainer) markConnectedSources(err error) error {
 	silent := transfer.SilentSites(err)
 	if len(silent) == 0 || x.Roster == nil {
@@ -254,8 +255,8 @@ func (x *Explainer) placeholders(ref catalog.Ref) values {
 // addDetails adds to vals the values of the placeholders that depend on the error. c is the cause of err.
 //
 // The placeholders {figures} and {said} are details, which appear in parentheses at the end of a summary.
-// {said} quotes the error. If several kinds of error in the chain set the same placeholder, the last one below
-// applies.
+// {said} quotes the error. The order of the checks matters: if the chain has several errors that set the same
+// placeholder, the later check wins.
 func (x *Explainer) addDetails(vals values, c Cause, err error) {
 	var (
 		taken      *naming.TakenError

@@ -96,6 +96,7 @@ func (x *Explainer) ToCreate(missingCause, repo string, limit int) *sentence.Sen
 		localName = x.ProjectHere
 	}
 
+	// x.Missing applies only to the kind of thing that this site's registry needs created.
 	var names []string
 	if missingCause == x.MissingCause() {
 		for _, other := range x.Missing.All() {

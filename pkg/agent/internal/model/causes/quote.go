@@ -35,9 +35,9 @@ func quoteError(err error) *sentence.Sentence {
 			// text, and quote only the status below.
 			text = ""
 		} else if registryErr.Status < http.StatusInternalServerError {
-			text = firstPartAfterCode(registryErr.Code, text)
+			text = firstPartAfterCode(registryErr.Code, text) // A refusal begins with its reason.
 		} else {
-			text = lastPart(text)
+			text = lastPart(text) // A server error ends with its innermost cause.
 		}
 
 		text, _, _ = strings.Cut(text, harborSettingPrefix)

@@ -40,7 +40,7 @@ func NewerThanBackup(rec *catalogv1.Record, digest string) *treev1.Trouble {
 	}
 	for _, release := range rec.GetReleases() {
 		if release.GetRollout() != "" && release.GetTarget().GetDigest() == digest {
-			// The rollout has reached this group after the backup was made.
+			// The record has a rollout of the site's image. That rollout has reached this group after the backup.
 			fix = fixShowRollout(release.GetRollout())
 		}
 	}

@@ -155,11 +155,11 @@ func describeRollback(u *catalogv1.Undone) *sentence.Sentence {
 
 func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
-// HeldFor refines the explanation t of a ref that waits for a promotion, with facts that only headquarters
-// has. It returns other explanations unchanged.
+// HeldFor refines the explanation t with facts that only headquarters has. It changes t only if the ref waits
+// for a promotion, or if t advises one.
 //
-// If an earlier rollout of the same image was rolled back or refused by a gate, rolledBack is that rollout,
-// and the result no longer advises to promote the image. Otherwise rolledBack is nil.
+// rolledBack is an earlier rollout of the same image that was rolled back or refused by a gate, or nil. If there
+// is such a rollout, the result no longer advises to promote the image.
 func HeldFor(t *treev1.Trouble, ref catalog.Ref, rolledBack *catalogv1.Rollout) *treev1.Trouble {
 	advisesPromotion := Exact(t) == cause.HeldForPromotion || t.GetPromotes()
 	switch {

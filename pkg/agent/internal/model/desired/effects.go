@@ -96,8 +96,8 @@ func groupsWithConfigs(snap *catalog.Snapshot, next *catalogv1.GroupConfigs) map
 	groups := map[string]*catalogv1.Group{}
 	demandsBelow := map[string][]*catalogv1.Scope{} // the demands of each group's children
 
-	// The demand of a group, which is the set of repositories that it asks for, includes the demands of its
-	// children. So visit the children before their parent.
+	// The demand of a group includes the demands of its children. So go backward, which visits the children
+	// before their parent.
 	for _, g := range slices.Backward(slices.Collect(snap.Groups())) {
 		g = proto.CloneOf(g)
 
@@ -190,9 +190,9 @@ func (c *comparison) effect(oldGroup, newGroup *catalogv1.Group) *Effect {
 			}
 		}
 
-		// Drop the present images of this repository from the measurement in two cases. If nothing is fetched
-		// here, they probably share no blob with the wanted images. And the earlier repositories may already
-		// have too many images to measure.
+		// Drop the present images of this repository from the measurement in two cases:
+		//   - Nothing is fetched here, so they probably share no blob with the wanted images.
+		//   - The earlier repositories already have too many images to measure.
 		fetchesNothing := effect.Fetched == fetchedBeforeRepo
 		if fetchesNothing || presentBeforeRepo > maxMeasuredImages {
 			present = present[:presentBeforeRepo]

@@ -54,7 +54,7 @@ func rollbackDespiteFreezes(freezes []*catalogv1.Freeze, ref catalog.Ref, group,
 		}
 
 		if len(freezes) == 0 {
-			return "", false
+			return "", false // The tag is not frozen, so no exemption applies.
 		}
 		if slices.Contains(seen, next) {
 			// The rollbacks form a cycle, so every one of these images was rolled back. There is no image to
@@ -84,9 +84,9 @@ func (v *View) ServedAtFreeze(
 	}
 
 	recordAtFreeze, known := snap.AtFreeze(f, record)
-	// The record from the start of the freeze is lost. The answer is then known only for a tag that the group
-	// does not keep: it served no image.
 	if !known {
+		// The record from the start of the freeze is lost. The answer is then known only for a tag that the
+		// group does not keep: the group served no image for it.
 		return "", !v.KeepsIn(snap, ref)
 	}
 	if recordAtFreeze == nil || !v.keptAtFreeze(snap, f, ref) {
