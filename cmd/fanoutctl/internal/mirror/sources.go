@@ -45,8 +45,8 @@ type Options struct {
 // New returns the files for the nodes that pull from opts.Site. tree has all groups that the agent knows.
 //
 // It first collects the sources, which are the registries from which the nodes pull. Then it determines the
-// names, which are the registry hosts in image names whose pulls go to those sources. Last, it generates the
-// runtime's files.
+// names, which are registry hosts such as hq.example.com or docker.io. Last, it generates the runtime's files,
+// which send the pulls for each name to the sources.
 func New(tree []*adminv1.TreeGroup, opts Options) (*Mirror, error) {
 	m := &Mirror{
 		SchemaVersion: view.SchemaVersion,
@@ -192,10 +192,10 @@ func (m *Mirror) addSite(group string, member *adminv1.TreeMember, address strin
 	if !hosts.Remote(parsed.Hostname()) {
 		m.warn("only a node on the machine of %s reaches %s; for other nodes, use --address", source.Site, source.URL)
 	}
-	// Without a recent report of the site, the tree has neither its Registry nor its rename rules. The files
-	// are then only a guess.
+	// An empty Registry shows that the tree has no recent report of the site. The site's rename rules are then
+	// unknown, so the files are only a guess.
 	if member.GetRegistry() == "" {
-		m.unansweredSite = source.Site
+		m.unansweredSite = source.Site // keeps the guess from replacing existing files
 		m.warn("%s has not reported lately, so the files ignore its registry.names, if it has any", source.Site)
 	}
 

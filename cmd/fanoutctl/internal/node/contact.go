@@ -85,7 +85,7 @@ func (c *checker) contactRegistry(ctx context.Context, reg mirror.Registry) cont
 }
 
 // caPool returns the CAs of the operating system, together with the CAs that the node's files have for a
-// registry.
+// registry. If the system's CAs can't be loaded, the pool has only those from the files.
 func (c *checker) caPool(r mirror.Registry) (*x509.CertPool, error) {
 	roots, err := x509.SystemCertPool()
 	if err != nil {

@@ -16,12 +16,12 @@ import (
 // not a warning, because even a healthy node gets this state if headquarters uses a Harbor.
 const checkUnknown = "unknown"
 
-// checkFallback checks that the runtime does not fall back to headquarters for images that the site lacks. It
-// returns false only if it has proven a fallback.
+// checkFallback checks that the runtime does not fall back to headquarters for images that the site lacks. mayPass
+// is false only if it has proven a fallback.
 //
-// The test pulls the probe, an empty test image of embedded registries, under each host of headquarters
-// (c.setup.Names). Only the group of headquarters (c.setup.Forbidden) serves the tag, so a successful pull is
-// a fallback.
+// The test uses the probe, an empty test image that embedded registries serve. Each tag of the probe is served by
+// only one group. checkFallback pulls a tag for the group of headquarters (c.setup.Forbidden) under each host of
+// headquarters (c.setup.Names). So a successful pull is a fallback.
 //
 // badSetting is a setting that makes the runtime ignore the node's files, or nil. Such a setting is reported
 // with its own fix, so a fallback is then reported without a fix.

@@ -80,7 +80,7 @@ func (c *checker) filesHaveLogin(account login) bool {
 
 // openRegistryRefuses reports whether a registry that allows anonymous requests refuses the given login. A
 // registry client would not notice that, because it sends a login only when the registry asks for one. So this
-// function sends the login unasked.
+// function sends the login unasked. It returns false if the registry can't be reached, or always needs a login.
 func (c *checker) openRegistryRefuses(ctx context.Context, r mirror.Registry, account login) bool {
 	anonymous, err := ping(ctx, r.URL)
 	if err != nil || anonymous.StatusCode != http.StatusOK {
@@ -162,9 +162,9 @@ func (c *checker) checkPullsWithoutPodSecret(ctx context.Context, r mirror.Regis
 	c.pass("pause image", pause+" can be pulled")
 }
 
-// tryForeignPull tests whether the node may pull images of the foreign registry name without the secret of a
-// pod, and returns an error if not. It asks for a guarded tag of the probe, which needs the same login as the
-// project with those images.
+// tryForeignPull returns an error unless the node may pull images of a foreign registry without the secret of a
+// pod. name is the host of that registry, such as docker.io. The test asks for a "guarded" tag of the probe. Such
+// a tag needs the same login as the project with the foreign images.
 func (c *checker) tryForeignPull(ctx context.Context, r mirror.Registry, name string, hasProbe bool) error {
 	tag := probe.NewGuardedTag(c.setup.Group)
 	if hasProbe {

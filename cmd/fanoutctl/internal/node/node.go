@@ -1,7 +1,8 @@
 // Package node checks whether a node's container runtime pulls from the node's site.
 //
-// The main check is a real pull. Under each name that "fanoutctl mirror" has set up, the runtime must get an image that
-// only the node's group has. It must not get an image that only headquarters has. The other checks explain a failure.
+// "fanoutctl mirror" redirects registry hosts, such as hq.example.com, to the site. The main check is a real pull
+// under each of these hosts. The runtime must get an image that only the node's group has. It must not get an
+// image that only headquarters has. The other checks explain a failure.
 // They look at the files, at a direct connection to each registry, and at the runtime's settings.
 package node
 
@@ -163,6 +164,8 @@ func (c *checker) run(ctx context.Context) {
 
 	inspectCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
+	// badSetting is a setting that makes the runtime ignore the node's files, or nil. It is reported last,
+	// because the test pulls decide how serious it is.
 	badSetting, runtimeErr := c.runtime.inspect(inspectCtx)
 	if runtimeErr != nil {
 		c.report("runtime", view.CheckFail, &problem{

@@ -29,6 +29,7 @@ type testImage struct {
 
 // checkPulls makes the test pulls, one under each registry host that the node redirects to its site. It
 // reports whether the runtime has pulled the test image from the site and has not fallen back to headquarters.
+// c.setup.Names has the hosts of headquarters, and c.setup.Foreign has the others, such as docker.io.
 //
 // usable are the site's registries that answer, and must not be empty. badSetting is a setting that makes the
 // runtime ignore the node's files, or nil.
@@ -42,8 +43,7 @@ func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, badS
 		} else {
 			c.report("pull", view.CheckWarn, noImageProblem)
 		}
-		// There is no test image, but these checks work without one. The argument false means that the site
-		// serves no probe.
+		// There is no test image, but these checks work without one.
 		c.checkPullsWithoutPodSecret(ctx, usable[0], false)
 		c.checkFallback(ctx, badSetting)
 		return false

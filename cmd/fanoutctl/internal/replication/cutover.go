@@ -13,8 +13,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// This file carries out a cutover and its undo. Both follow a plan, which has one change for each replication rule of
-// Harbor, and both leave their progress in two places:
+// A cutover replaces replication rules of Harbor by fanout, and an undo reverses that. This file carries out both.
+// They follow a plan, which has one change for each rule, and they leave their progress in two places:
 //
 //   - A takeover is an entry at headquarters that makes sites deliver a rule's repositories although they are in shadow
 //     mode. Each site reports the names of the takeovers that it applies.
@@ -79,13 +79,15 @@ func (m Migration) takeOver(ctx context.Context, s *state, planned changes) (doc
 		}
 	}
 
-	// End the superseded takeovers: their rules were deleted in Harbor, and the new takeovers cover them.
+	// End the old takeovers that the new ones cover. Their rules were deleted in Harbor.
 	if err := m.endTakeovers(ctx, planned); err != nil {
 		return nil, err
 	}
 
 	for _, c := range planned {
 		doc := c.document()
+		// Masters are the destination sites to which users push, too. Ended are the patterns that fanout no longer
+		// delivers, and Waiting are the sites that can't be reached.
 		doc.Masters = s.writableDestinations(c.harborRule)
 		doc.Ended = s.leftOverPatterns(c.harborRule)
 		doc.Waiting, err = m.waitForSites(ctx, c.affectedSites, func(site member) bool {
@@ -127,6 +129,7 @@ func (m Migration) Undo(ctx context.Context, req Request) (docs []view.Cutover, 
 		if c.deleted {
 			doc.Deleted = true
 			doc.Waiting = waiting[c]
+			// These sites continue to deliver, because they need no takeover.
 			doc.Live = current.fabric.nonShadowSites(c.affectedSites)
 		} else {
 			doc.Ended = current.leftOverPatterns(c.harborRule)
@@ -252,7 +255,8 @@ func (m Migration) publish(ctx context.Context, patterns []string) error {
 	return err
 }
 
-// waitForRuns waits until no run of a rule can change the destination any more.
+// waitForRuns waits until no run of a rule can change the destination any more. A run is one execution of the
+// rule by Harbor.
 func (m Migration) waitForRuns(ctx context.Context, rule harborRule) error {
 	for first := true; ; first = false {
 		mayWrite, err := m.mayStillWrite(ctx, rule)

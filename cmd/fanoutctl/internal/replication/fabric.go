@@ -53,7 +53,7 @@ func fabricOf(resp *adminv1.TreeResponse) fabric {
 	return f
 }
 
-// isBelowHeadquarters reports whether a group is below headquarters.
+// isBelowHeadquarters reports whether a group is below headquarters. Only the path of headquarters has no slash.
 func isBelowHeadquarters(g view.Group) bool { return strings.Contains(g.Group, "/") }
 
 // inShadowMode reports whether a site only compares and reports. Such a site delivers nothing but the
@@ -72,7 +72,7 @@ func (f fabric) shadowMembers() []member {
 	return filter(f.members, func(m member) bool { return inShadowMode(m) && m.RegistryType != "none" })
 }
 
-// nonShadowSites filters sites, and keeps the sites that have a registry and are not in shadow mode.
+// nonShadowSites returns those of the given sites that have reported a registry and are not in shadow mode.
 func (f fabric) nonShadowSites(sites []string) (names []string) {
 	for _, m := range f.membersNamed(sites) {
 		if !inShadowMode(m) && m.Registry != "" {

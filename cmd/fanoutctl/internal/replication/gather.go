@@ -162,7 +162,8 @@ func (m Migration) observe(ctx context.Context, s *state, since time.Time) (obse
 	return observed, err
 }
 
-// readBacklog returns the refs for which a site's registry differs from the catalog.
+// readBacklog returns the refs for which a site's registry differs from the catalog. It marks the result as
+// partial if the site counts more refs than it lists.
 func (m Migration) readBacklog(ctx context.Context, site string) (result backlog, err error) {
 	listed := uint64(0)
 	err = m.Fabric.Pending(ctx, site, func(page *adminv1.PendingResponse) {
@@ -203,8 +204,8 @@ func (m Migration) readServedDigests(
 ) map[string]string {
 	var refs []string
 	for _, entry := range pending[:min(len(pending), maxLookupRefs)] {
-		// Look up a ref whose reported digest is wrong or empty. It may be empty only because a site with very
-		// many pending refs does not report their digests.
+		// Look up a ref whose reported digest is wrong or empty. An empty digest does not prove that the tag is
+		// missing: a site with very many pending refs does not report their digests.
 		siteReport := entry.GetAt()
 		if siteReport.GetDigest() != siteReport.GetWant() || siteReport.GetDigest() == "" {
 			refs = append(refs, entry.GetRef())

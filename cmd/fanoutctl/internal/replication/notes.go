@@ -40,9 +40,8 @@ type deliveryFacts struct {
 	unpublished map[int64][]string
 }
 
-// review compares one rule with what fanout would do in its place. Each check adds a note, which is a sentence
-// for the user, for each difference that it finds. The report displays the notes. A cutover is refused if
-// there are any, unless it is forced.
+// review compares one rule with what fanout would do in its place. The checks add a note for each difference.
+// The report displays the notes. A cutover is refused if there are any, unless it is forced.
 type review struct {
 	*state
 	facts deliveryFacts
@@ -193,7 +192,8 @@ func (r *review) checkNames() {
 		// The site has already validated its rename rules.
 		renames, _ := rename.New(r.fabric.renameRules[site])
 
-		// If the rule gives an agreed name to a second repository, that is a collision.
+		// A name is agreed if the rule and fanout both give it to the same repository. If the rule also gives
+		// that name to a second repository, that is a collision.
 		repositoryByAgreedName := r.rule.agreedNames(renames.Name)
 
 		for _, repository := range r.rule.selectedRepositories {
@@ -239,9 +239,7 @@ func (r *review) checkGroups() {
 			continue
 		}
 
-		// In a group's description, Demand is the repositories to which the group and the groups below it
-		// subscribe, and nil means all. Keep is how many of the newest tags of each repository it keeps, and 0
-		// means all.
+		// Demand has the repositories to which the group and the groups below it subscribe. nil means all.
 		description := r.facts.groups[g.Group]
 		isGranted := func(name string) bool { return catalog.MayHave(r.access, g.Group, name) }
 		isSubscribed := func(name string) bool {
@@ -256,6 +254,8 @@ func (r *review) checkGroups() {
 			r.rule.undelivered(isGranted), g.Group)
 		r.noteList("nobody would deliver %s to %s, which does not subscribe to it: "+
 			"add it to subscribe.repositories of all agents there, and restart them", r.rule.undelivered(isSubscribed), g.Group)
+
+		// Keep is how many of the newest tags of each repository the group keeps. 0 means all.
 		if keep := int(description.GetKeep()); keep > 0 && r.maxTagCount() > keep {
 			r.note("%s keeps only the newest tags of each repository (subscribe.keep: %d), and the rule sends all",
 				g.Group, keep)

@@ -10,7 +10,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// This file plans a cutover (planCutover) or an undo (planUndo), without I/O. It uses these terms:
+// A cutover replaces replication rules of Harbor by fanout, and an undo gives them back to Harbor. This file plans
+// both (planCutover and planUndo), without I/O. It uses these terms:
 //
 //   - A takeover makes sites in shadow mode deliver in place of a rule, which is then "replaced". Its name is
 //     RULE@HOST, with the host of the rule's Harbor. Older versions used only RULE.
@@ -312,8 +313,8 @@ func (s *state) wasDisabledByPerson(c *change) bool {
 		return c.policy.DisabledBefore()
 	}
 
-	// The rule is disabled and has no cutover note. If it is newer than the takeover of its name, that cutover
-	// can't have disabled it.
+	// The rule is disabled and has no cutover note. If the rule was created after the takeover of its name, the
+	// cutover behind that takeover can't have disabled it.
 	predatesRule := func(t takeover) bool {
 		return t.isNamedAfter(c.harborRule) && !t.changedAt.IsZero() && c.policy.Created.After(t.changedAt)
 	}
@@ -326,8 +327,8 @@ func (s *state) wasDisabledByPerson(c *change) bool {
 	return !slices.ContainsFunc(s.fabric.members, delivers)
 }
 
-// checkUndoIsComplete returns an error if, after the planned undo, fanout would still deliver images of c's
-// rule in place of other rules of this Harbor.
+// checkUndoIsComplete returns an error if the planned undo omits a rule or a takeover of this Harbor that
+// overlaps with c's rule. fanout would then continue to deliver some images that Harbor sends again.
 func (s *state) checkUndoIsComplete(planned changes, c *change) error {
 	hasNothingToDo := !c.endsAnyTakeover() && !c.isEnabled()
 	if c.deleted || hasNothingToDo {
@@ -392,14 +393,14 @@ func (s *state) unplannedOverlaps(planned changes, rule harborRule, match func(h
 	})
 }
 
-// overlapClosure returns all rules that must be handled together. It starts with the planned rules and others.
-// Then it adds the rules that overlap with others, directly or through further added rules. Only rules that
-// satisfy match are added.
+// overlapClosure returns all rules that must be handled together. overlapping has unplanned rules that overlap
+// with the plan. The result has the planned rules, then overlapping, and then the rules that overlap with those,
+// directly or indirectly. Only rules that satisfy match are added in the last step.
 func (s *state) overlapClosure(planned changes, others []harborRule, match func(harborRule) bool) []harborRule {
 	list := append(planned.rules(), others...)
 	isNewMatch := func(rule harborRule) bool { return !slices.ContainsFunc(list, rule.isSameRule) && match(rule) }
 
-	// The list grows during the loop, so the added rules are visited, too.
+	// The loop skips the planned rules. The list grows during the loop, so the added rules are visited, too.
 	for i := len(planned); i < len(list); i++ {
 		found := s.overlappingRules(list[i], isNewMatch)
 		list = append(list, found...)

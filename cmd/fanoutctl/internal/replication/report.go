@@ -36,9 +36,10 @@ func Differs(doc view.ShadowReport) bool {
 		slices.ContainsFunc(doc.Rules, func(r view.ShadowRule) bool { return len(r.Differences) > 0 })
 }
 
-// Incomplete reports whether some images were not compared. That is the case if the report has notes about
-// sites of headquarters, or if a rule is marked as Unknown. The sites of such a rule may serve other images
-// than they report.
+// Incomplete reports whether some images were not compared. That is so in two cases:
+//
+//   - The report has notes about sites of headquarters.
+//   - A rule is marked as Unknown, because its sites may serve other images than they report.
 func Incomplete(doc view.ShadowReport) bool {
 	return len(doc.Notes) > 0 || slices.ContainsFunc(doc.Rules, func(r view.ShadowRule) bool { return r.Unknown })
 }
@@ -135,8 +136,8 @@ func (s *state) reportRule(rule harborRule, facts deliveryFacts, observed observ
 	}
 
 	r := s.review(rule, facts)
-	// A cutover marks and disables the rule first, and lets fanout deliver afterwards. It is unfinished if it
-	// was interrupted between these steps.
+	// A cutover first disables the rule and writes the cutover note into its description. Then it lets fanout
+	// deliver. The cutover is unfinished if it was interrupted between these steps.
 	out.Unfinished = rule.hasCutoverNote() && !out.Replaced && !out.Enabled
 	if out.Unfinished {
 		r.note("nobody delivers these images: run the cutover again, or undo it")
@@ -181,7 +182,7 @@ func (r *review) filterByLabels(
 	return differences
 }
 
-// failedRuns returns the failed runs among runs, which are ordered newest first. If repaired is true, the
+// failedRuns returns the failed runs among runs, which are ordered newest first. isInSync means that the
 // destination lacks nothing now, so all failed runs count as repaired. Otherwise only those before a
 // successful full run do.
 func failedRuns(runs []harbor.Execution, repaired bool) []view.FailedRun {

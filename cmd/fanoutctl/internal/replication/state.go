@@ -42,13 +42,13 @@ func newState(url string, policies []harbor.Policy, f fabric, images []catalog.R
 // into this Harbor.
 //
 // A repository can have three names: at headquarters, in the sending registry, and at the destination. The
-// embedded Selection translates between them. Its methods Repository and Tag report whether the rule sends a
-// repository, by its name at headquarters, or a tag.
+// embedded Selection translates between them. Selection.Repository takes a name at headquarters, and reports
+// whether the rule sends that repository. Selection.Tag does the same for a tag.
 type harborRule struct {
 	*rules.Selection
 	policy *harbor.Policy
-	// takeoverName is the name of the takeover that makes sites deliver in place of the rule, whether or not
-	// it exists yet.
+	// A takeover is an entry at headquarters that makes sites deliver in place of a rule. takeoverName is the
+	// name of this rule's takeover, which need not exist yet.
 	takeoverName string
 
 	sourceSites      []string // the sites of the sending registry
@@ -83,8 +83,8 @@ func (s *state) ruleOf(policy *harbor.Policy) harborRule {
 		destinationNames: map[string]bool{},
 	}
 
-	// If no site has the destination's address, use the sites of the rule's takeover, which the user has named
-	// in an earlier cutover.
+	// If no site has the destination's address, the user may have named the sites in an earlier cutover. The
+	// rule's takeover has them.
 	if t, ok := s.findTakeover(rule.takeoverName); ok && len(rule.destinationSites) == 0 {
 		rule.destinationSites = t.sites
 	}

@@ -92,8 +92,8 @@ func (r *review) checkTags() {
 				// The tag belongs to a signature or a pin. These follow their image whatever the filter is, so
 				// the tag is neither extra nor missing.
 			case selects(ref.Tag):
-				// The group subscribes to the tag. Its filter may stand for several of Harbor's rules, so the
-				// tag is extra only if none of those rules sends it.
+				// The group subscribes to the tag. Several of Harbor's rules may send to the group, and its one
+				// filter replaces them all. So the tag is extra only if none of those rules sends it.
 				isExtra = isExtra || !r.anyRuleSends(ref, g)
 			case ruleSends && sourceHasTag:
 				// The group's filter rejects a tag that the rule sends.

@@ -64,7 +64,7 @@ func takeoversOf(table *catalogv1.Access, members []member) (all []takeover) {
 		for _, name := range m.takeovers {
 			t := findOrAdd(name)
 			isInTable := len(t.repositories) > 0
-			if !isInTable {
+			if !isInTable { // otherwise the table has all its sites
 				t.sites = append(t.sites, m.Site)
 			}
 		}
@@ -132,8 +132,8 @@ func (s *state) orphanedTakeovers() []takeover {
 	return filter(s.takeovers, func(t takeover) bool { return !slices.ContainsFunc(s.rules, t.isNamedAfter) })
 }
 
-// supersededTakeovers returns the takeovers for deleted rules of this Harbor whose sites and repositories are
-// all covered by the given rule.
+// supersededTakeovers returns the takeovers that the given rule makes unnecessary. Such a takeover is for a
+// deleted rule of this Harbor, and the given rule covers all its sites and repositories.
 func (s *state) supersededTakeovers(rule harborRule) []takeover {
 	return filter(s.orphanedTakeovers(), func(t takeover) bool {
 		if !s.isOwn(t) || !t.isWithinSitesOf(rule) {

@@ -105,7 +105,7 @@ func refsOf(list []*treev1.NewerRef) (refs []Ref) {
 // come from other machines.
 type textBuilder struct{ strings.Builder }
 
-// add appends a formatted line, and keeps its indentation.
+// add appends a formatted line. It cleans only the text after the indentation, which it keeps.
 func (l *textBuilder) add(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
 	words := strings.TrimLeft(text, " ")
