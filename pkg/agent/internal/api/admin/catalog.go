@@ -166,7 +166,7 @@ func (s *CatalogHandlers) RestoreCatalog(
 	}
 
 	savedPosition := saved.Position()
-	s.Events.Normal("CatalogRestored", "", /* ref */
+	s.Events.Normal("CatalogRestored", noRef,
 		fmt.Sprintf("%s restored a catalog of %s, %s and %s, saved in epoch %s; it continues from revision %d in epoch %s",
 			actor, phrase.Count(records, "record"), phrase.Count(len(saved.Policies()), "policy", "policies"),
 			phrase.Count(len(saved.Rollouts()), "rollout"),

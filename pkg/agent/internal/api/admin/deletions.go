@@ -157,7 +157,7 @@ func (s *CatalogHandlers) allowDeletions(
 		return nil, err
 	}
 
-	s.Events.Normal("DeletionsAllowed", "", fmt.Sprintf("%d, by %s", done, actor))
+	s.Events.Normal("DeletionsAllowed", noRef, fmt.Sprintf("%d, by %s", done, actor))
 	return &adminv1.AllowDeletionsResponse{Settled: done, Changed: skipped}, nil
 }
 
@@ -197,7 +197,7 @@ func (s *CatalogHandlers) restoreDeletions(
 		return nil, err
 	}
 
-	s.Events.Normal("DeletionsRestored", "", fmt.Sprintf("%d, by %s", done, actor))
+	s.Events.Normal("DeletionsRestored", noRef, fmt.Sprintf("%d, by %s", done, actor))
 	return &adminv1.RestoreDeletionsResponse{Settled: done}, nil
 }
 

@@ -44,7 +44,7 @@ func (s *StatusHandlers) Describe(ctx context.Context, req *adminv1.DescribeRequ
 
 	resp, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Describe,
 		func(ctx context.Context) (*adminv1.DescribeResponse, error) {
-			return s.describe(ctx, req.GetName(), actor, "")
+			return s.describe(ctx, req.GetName(), actor, "" /* noLeaderReason */)
 		})
 
 	noLeaderReason := s.Router.WhyNoLeader()
@@ -206,7 +206,8 @@ func (s *StatusHandlers) describeContent(ctx context.Context, resp *adminv1.Desc
 // describeGroup adds the status of the group, its child groups, its settings, and the active rollouts that
 // include it.
 func (s *StatusHandlers) describeGroup(resp *adminv1.DescribeResponse, health tree.HealthView) {
-	all := s.Overview.Tree("").GetGroups()
+	const wholeTree = ""
+	all := s.Overview.Tree(wholeTree).GetGroups()
 	resp.Group = findGroup(all, resp.GetName())
 	for _, g := range all {
 		if g.GetParent() == resp.GetName() && g != resp.GetGroup() {
@@ -339,7 +340,7 @@ func (s *StatusHandlers) describeRef(ctx context.Context, resp *adminv1.Describe
 	if note := urgentNote(rec, s.Env.Now()); note != "" {
 		resp.Notes = append(resp.Notes, note)
 	}
-	resp.Sites = s.Overview.WhereNow(ctx, nil, ref, rec).GetSites()
+	resp.Sites = s.Overview.WhereNow(ctx, nil /* no options */, ref, rec).GetSites()
 
 	versions := s.Overview.Versions()
 	for c := range snap.Conflicts(ref) {

@@ -92,7 +92,7 @@ func (q *eventQuery) sendIfNew(ev *adminv1.EventsResponse, send sendEvent) error
 }
 
 // recordIfNew records an event, and reports whether it is new. The caller must hold q.mu.
-func (q *eventQuery) recordIfNew(ev *adminv1.EventsResponse) bool {
+func (q *eventQuery) recordIfNew(ev *adminv1.EventsResponse) (isNew bool) {
 	// A NotAsked event is new unless the same failure was seen within notAskedRepeatInterval. Such an event must
 	// not move the cursor, because earlier events of its site may still arrive.
 	if ev.GetReason() == view.NotAsked {
@@ -297,7 +297,7 @@ func (q *eventQuery) followSource(ctx context.Context, source *eventSource, send
 	lastFailure := ""
 	for {
 		var sendErr error
-		err := source.ask(ctx, true, func(ev *adminv1.EventsResponse) error {
+		err := source.ask(ctx, true /* follow */, func(ev *adminv1.EventsResponse) error {
 			lastFailure = ""
 			sendErr = q.sendIfNew(ev, send)
 			return sendErr
@@ -338,7 +338,8 @@ func (q *eventQuery) gather(ctx context.Context, sources []*eventSource) (out []
 	g.SetLimit(route.AgentsAtOnce)
 	for _, source := range sources {
 		g.Go(func() error {
-			err := source.ask(ctx, false, func(ev *adminv1.EventsResponse) error { return q.sendIfNew(ev, collect) })
+			const follow = false
+			err := source.ask(ctx, follow, func(ev *adminv1.EventsResponse) error { return q.sendIfNew(ev, collect) })
 			if err != nil {
 				return q.sendIfNew(q.notAskedEvent(source, err), collect)
 			}

@@ -132,6 +132,9 @@ func followedRef(req *adminv1.EventsRequest) (catalog.Ref, bool) {
 	return ref, err == nil
 }
 
+// noRef is the ref of an event that is not about a single ref.
+const noRef = ""
+
 // sendEvent is a function that sends one event to the caller.
 type sendEvent = func(*adminv1.EventsResponse) error
 

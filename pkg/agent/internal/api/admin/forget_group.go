@@ -126,7 +126,7 @@ func (s *GroupHandlers) forgetGroup(
 	}
 
 	s.Logger.Info("groups were forgotten", "child", resp.GetGroups(), "members", resp.GetSites(), "actor", actor)
-	s.Events.Normal("GroupForgotten", "", fmt.Sprintf("%s, with %s, by %s",
+	s.Events.Normal("GroupForgotten", noRef, fmt.Sprintf("%s, with %s, by %s",
 		strings.Join(resp.GetGroups(), ", "), phrase.Count(len(resp.GetSites()), "site"), actor))
 	return resp, nil
 }

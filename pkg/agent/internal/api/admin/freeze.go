@@ -70,7 +70,7 @@ func (s *GroupHandlers) SetFreeze(
 		hadExpired := before != nil && !before.GetUntil().AsTime().After(s.Env.Now())
 		s.Logger.Info("the group was thawed", "actor", actor)
 		if unchangedReason == "" {
-			s.Events.Normal("Thawed", "", group+", by "+actor)
+			s.Events.Normal("Thawed", noRef, group+", by "+actor)
 		}
 
 		// Report the freezes of the groups above, which still apply. The group's own freeze is filtered out,
@@ -111,7 +111,7 @@ func (s *GroupHandlers) setFreezeBelow(
 			switch {
 			case resp.GetThawed():
 				// The thawed group records such an event, too.
-				s.Events.Normal("Thawed", "", req.GetGroup()+", by "+actor)
+				s.Events.Normal("Thawed", noRef, req.GetGroup()+", by "+actor)
 			case resp.GetFreeze() != nil:
 				// Shorter counts the refs whose policy ends the freeze early. Headquarters computes it again,
 				// because the frozen group does not know the policies that are newer than its records.

@@ -105,7 +105,7 @@ func (s *CatalogHandlers) removeGroupLeftovers(
 			"its agents have delivered", group, phrase.List(req.GetRefs(), maxListedPatterns))
 	}
 
-	s.Events.Normal("DeletionsAllowed", "", fmt.Sprintf("%d, by %s", removed, actor))
+	s.Events.Normal("DeletionsAllowed", noRef, fmt.Sprintf("%d, by %s", removed, actor))
 	return &adminv1.AllowDeletionsResponse{Group: group, Settled: removed}, nil
 }
 

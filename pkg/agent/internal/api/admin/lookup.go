@@ -186,7 +186,7 @@ func (s *PublishHandlers) whyRefused(ref catalog.Ref, verdict reconcile.Verdict)
 
 // addContent adds the descriptor and the referrers of the image to resp. It returns the reason why the image
 // can't be published, or "" if it can.
-func (s *PublishHandlers) addContent(ctx context.Context, ref catalog.Ref, resp *adminv1.PublishResponse) string {
+func (s *PublishHandlers) addContent(ctx context.Context, ref catalog.Ref, resp *adminv1.PublishResponse) (reason string) {
 	target, closure, err := s.Content.ReadToPublish(ctx, ref.Repository, resp.GetDigest())
 	if err != nil {
 		return s.Explainer.Summarize(err)
@@ -219,7 +219,8 @@ func (s *PublishHandlers) PublishAt(ctx context.Context, site string, ref catalo
 	}
 
 	if site == s.Config.Site {
-		_, err := s.PublishHere(s.Tracer.Join(ctx, peers.CallerTrace(ctx)), ref, "", actor)
+		const anyDigest = ""
+		_, err := s.PublishHere(s.Tracer.Join(ctx, peers.CallerTrace(ctx)), ref, anyDigest, actor)
 		return err
 	}
 	_, err := s.Router.FirstPublishAnswer(ctx, site, actor, &adminv1.PublishRequest{Ref: ref.String()})

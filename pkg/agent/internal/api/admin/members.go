@@ -66,7 +66,7 @@ func (s *GroupHandlers) AddMember(
 			// Record the event only for a member whose agent has not joined yet. Such a member has no
 			// incarnation, which is the random ID of a member's data.
 			if m.GetIncarnation() == "" {
-				s.Events.Normal("MemberAdded", "", fmt.Sprintf("%s at %s may join %s, by %s", m.GetSite(),
+				s.Events.Normal("MemberAdded", noRef, fmt.Sprintf("%s at %s may join %s, by %s", m.GetSite(),
 					m.GetRaftAddress(), s.Config.Group, actor))
 			}
 
@@ -120,7 +120,7 @@ func (s *GroupHandlers) RemoveMember(
 				s.Logger.Info("the next sweep does that", "error", err)
 			}
 
-			s.Events.Normal("MemberRemoved", "", fmt.Sprintf("%s was removed from %s, by %s", req.GetSite(),
+			s.Events.Normal("MemberRemoved", noRef, fmt.Sprintf("%s was removed from %s, by %s", req.GetSite(),
 				s.Config.Group, actor))
 			return &adminv1.RemoveMemberResponse{Warnings: s.removalWarnings(req.GetSite())}, nil
 		})
@@ -140,7 +140,7 @@ func (s *GroupHandlers) Lead(ctx context.Context, req *adminv1.LeadRequest) (*ad
 				return nil, membershipStatus(err)
 			}
 			if site != s.Config.Site {
-				s.Events.Normal("LeadershipMoved", "", fmt.Sprintf("%s leads %s in place of %s, by %s", site,
+				s.Events.Normal("LeadershipMoved", noRef, fmt.Sprintf("%s leads %s in place of %s, by %s", site,
 					s.Config.Group, s.Config.Site, actor))
 			}
 			return &adminv1.LeadResponse{Site: site}, nil

@@ -106,7 +106,8 @@ func (s *PublishHandlers) Publish(
 			if err := s.Router.Sync(ctx); err != nil {
 				return err
 			}
-			return s.pin(req, catalog.Ref{}, actor, stream)
+			var unusedRef catalog.Ref // The image IDs name what to pin.
+			return s.pin(req, unusedRef, actor, stream)
 		case req.GetExisting():
 			return s.listExisting(req, actor, stream)
 		case req.GetLook() != "":
@@ -177,7 +178,7 @@ func (s *PublishHandlers) publishTag(
 		// If the call fails, continue below and try to publish the tag here. The roster may come from a leader
 		// that has just died, and other may be that leader.
 		if from, err := callPublishAt(other); err == nil {
-			return route.Relay(from, nil, stream.Send)
+			return route.Relay(from, nil /* err */, stream.Send)
 		}
 	}
 

@@ -108,7 +108,8 @@ func (s *PublishHandlers) followWithReferrers(
 func (s *PublishHandlers) followRecord(
 	ctx context.Context, req *adminv1.PublishRequest, rec *catalogv1.Record, send func(*adminv1.PublishResponse) error,
 ) error {
-	leader, err := s.Router.Leader(ctx, route.Call{})
+	withoutSync := route.Call{} // If this member is the leader, it does not wait for a current catalog.
+	leader, err := s.Router.Leader(ctx, withoutSync)
 	if err != nil {
 		return err
 	}
@@ -137,7 +138,7 @@ func (s *PublishHandlers) followRecord(
 
 	// Router.Leader has returned nil, so this member is the leader. It computes the status itself, again after
 	// each change.
-	err = s.Router.Repeat(ctx, true, route.RefreshInterval, func() error {
+	err = s.Router.Repeat(ctx, true /* watch */, route.RefreshInterval, func() error {
 		current, ok := s.Node.Catalog().Get(ref)
 		if !ok {
 			return status.Errorf(codes.Aborted, "%s is no longer in the catalog", ref)

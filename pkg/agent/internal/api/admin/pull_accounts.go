@@ -127,7 +127,7 @@ func (s *AccessHandlers) changePullAccount(
 			if err != nil {
 				return nil, changeStatus(err)
 			}
-			s.Events.Normal("PullAccountChanged", "", fmt.Sprintf("%s %s, by %s", req.GetVerb(), req.GetName(), actor))
+			s.Events.Normal("PullAccountChanged", noRef, fmt.Sprintf("%s %s, by %s", req.GetVerb(), req.GetName(), actor))
 		}
 
 		snap := s.Node.Catalog()

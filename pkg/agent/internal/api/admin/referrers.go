@@ -362,7 +362,8 @@ func (r *referrerSearch) mayHaveOnlySignature(downSince time.Time, hasJustFailed
 // of the record's images.
 func isSigned(snap *catalog.Snapshot, record *catalogv1.Record, image string) bool {
 	hasReferrers := func(t catalog.Target) bool { return t.Descriptor.GetDigest() == image && len(t.Referrers) > 0 }
-	return slices.ContainsFunc(catalog.Content(record), hasReferrers) || len(snap.SignaturesOf(record, image, nil)) > 0
+	return slices.ContainsFunc(catalog.Content(record), hasReferrers) ||
+		len(snap.SignaturesOf(record, image, nil /* children */)) > 0
 }
 
 // isRepositorySigned reports whether any of the most recent images of a repository is signed. The very last

@@ -73,7 +73,7 @@ func (s *AccessHandlers) createReporterToken(
 	if err := s.setReporterToken(ctx, &catalogv1.SetReporterToken{Token: token}, actor); err != nil {
 		return nil, err
 	}
-	s.Events.Normal("TokenCreated", "", s.describeReporterToken(token, actor))
+	s.Events.Normal("TokenCreated", noRef, s.describeReporterToken(token, actor))
 
 	resp := &adminv1.CreateTokenResponse{Token: &catalogv1.JoinToken{Key: token.Key, Group: group}}
 	for _, m := range s.Node.Catalog().Members() {
@@ -99,7 +99,7 @@ func (s *AccessHandlers) deleteReporterToken(
 	if err := s.setReporterToken(ctx, deletion, actor); err != nil {
 		return nil, err
 	}
-	s.Events.Normal("TokenDeleted", "", s.describeReporterToken(tokens[i], actor))
+	s.Events.Normal("TokenDeleted", noRef, s.describeReporterToken(tokens[i], actor))
 	return &adminv1.DeleteTokenResponse{}, nil
 }
 

@@ -55,9 +55,9 @@ func (s *AccessHandlers) revoke(
 	case unchangedReason != "":
 		return nil, status.Error(codes.FailedPrecondition, unchangedReason)
 	case req.GetUndo():
-		s.Events.Normal("RevocationUndone", "", fmt.Sprintf("%s, by %s", id, actor))
+		s.Events.Normal("RevocationUndone", noRef, fmt.Sprintf("%s, by %s", id, actor))
 	default:
-		s.Events.Warning("CertificateRevoked", "", fmt.Sprintf("%s, by %s", id, actor))
+		s.Events.Warning("CertificateRevoked", noRef, fmt.Sprintf("%s, by %s", id, actor))
 	}
 
 	// The revocation is stored, but it covers only the certificates that were issued before its time. If the

@@ -68,7 +68,8 @@ func (s *RolloutHandlers) Rollouts(
 	return route.StreamAtLeader(s.Router, actor, route.ReadCatalog, req, stream, adminv1.AdminServiceClient.Rollouts,
 		func() error {
 			// Repeat sends once or, for a watch, again after each change.
-			return s.Router.Repeat(ctx, req.GetWatch(), 0, func() error {
+			const noPeriodicRefresh = 0
+			return s.Router.Repeat(ctx, req.GetWatch(), noPeriodicRefresh, func() error {
 				if req.GetId() == "" {
 					return rollout.List(s.Node.Catalog(), req, s.Env.Now(), s.Logger, stream.Send)
 				}

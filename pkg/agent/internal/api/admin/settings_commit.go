@@ -63,16 +63,17 @@ func (s *SettingsHandlers) commit(ctx context.Context, actor string, edit settin
 // applied documents replace those copies, even if the documents have not changed at headquarters. If
 // confirmAfterRestore fails, the groups keep their copies until the call is repeated.
 func (s *SettingsHandlers) confirmAfterRestore(ctx context.Context, req *adminv1.ApplySettingsRequest) error {
+	const wholeKind = "" // As the name of a setting, this confirms all settings of the kind.
 	for tries := 0; ; tries++ {
 		before := s.Node.Catalog().Access()
 		next := proto.CloneOf(before)
 		if req.GetAccess() != nil {
-			recovery.Confirm(next, recovery.Roles, "")
+			recovery.Confirm(next, recovery.Roles, wholeKind)
 		}
 		prunesGivenGroups := req.GetPrune() && len(req.GetGroups()) > 0
 		if req.GetPruneAll() || prunesGivenGroups {
 			// With pruning, the request also decides about the documents that it omits.
-			recovery.Confirm(next, recovery.Groups, "")
+			recovery.Confirm(next, recovery.Groups, wholeKind)
 		}
 		for _, doc := range req.GetGroups() {
 			recovery.Confirm(next, recovery.Groups, doc.GetName())
@@ -100,19 +101,19 @@ func (s *SettingsHandlers) recordEvents(draft *catalog.SettingsDraft, actor stri
 	for _, change := range draft.Changes() {
 		switch k := change.GetKind().(type) {
 		case *catalogv1.Change_SetBudgets:
-			s.Events.Normal("BudgetsSet", "", phrase.Count(len(after.Budgets()), "budget")+", by "+actor)
+			s.Events.Normal("BudgetsSet", noRef, phrase.Count(len(after.Budgets()), "budget")+", by "+actor)
 		case *catalogv1.Change_SetPolicies:
-			s.Events.Normal("PoliciesSet", "", phrase.Count(len(after.Policies()), "policy", "policies")+", by "+actor)
+			s.Events.Normal("PoliciesSet", noRef, phrase.Count(len(after.Policies()), "policy", "policies")+", by "+actor)
 		case *catalogv1.Change_SetPlan:
 			what := k.SetPlan.GetName() + " stored"
 			if len(k.SetPlan.GetFile()) == 0 {
 				what = k.SetPlan.GetName() + " deleted"
 			}
-			s.Events.Normal("PlanSet", "", what+", by "+actor)
+			s.Events.Normal("PlanSet", noRef, what+", by "+actor)
 		case *catalogv1.Change_SetGroupConfigs:
-			s.Events.Normal("GroupConfigsSet", "", fmt.Sprintf("%d, by %s", len(after.GroupConfigs().GetConfigs()), actor))
+			s.Events.Normal("GroupConfigsSet", noRef, fmt.Sprintf("%d, by %s", len(after.GroupConfigs().GetConfigs()), actor))
 		case *catalogv1.Change_SetAccess:
-			s.Events.Normal("AccessSet", "", phrase.Count(len(after.Access().GetBindings()), "binding")+" and "+
+			s.Events.Normal("AccessSet", noRef, phrase.Count(len(after.Access().GetBindings()), "binding")+" and "+
 				phrase.Count(len(after.Access().GetGrants()), "grant")+", by "+actor)
 			return // the roles come last, and get only one event even if they take two changes
 		}

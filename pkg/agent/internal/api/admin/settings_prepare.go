@@ -194,7 +194,7 @@ func (s *SettingsHandlers) draftProjects(ctx context.Context, c *settingsChange,
 
 // awaitProjects waits a few seconds until the projects of headquarters' Harbor are known. An agent that has just
 // started may not have listed them yet.
-func (s *SettingsHandlers) awaitProjects(ctx context.Context) bool {
+func (s *SettingsHandlers) awaitProjects(ctx context.Context) (areKnown bool) {
 	const (
 		timeout      = 5 * time.Second
 		pollInterval = 200 * time.Millisecond

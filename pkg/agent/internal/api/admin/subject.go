@@ -70,7 +70,8 @@ func findSubject(ctx context.Context, o *overview.Overview, health tree.HealthVi
 		refs := slices.DeleteFunc(o.RefsLike(name), func(ref string) bool {
 			return !callerRegion.SubscribesTo(pasted.Parse(ref).FullRepository())
 		})
-		names := slices.Concat(overview.GroupNames(health), overview.SiteNames(health, ""), refs)
+		const allGroups = ""
+		names := slices.Concat(overview.GroupNames(health), overview.SiteNames(health, allGroups), refs)
 		return subject{}, status.Error(codes.NotFound, overview.UnknownName("group, site or ref", name, names,
 			"'fanoutctl tree' and 'fanoutctl images' list them")+o.WhyIncomplete())
 	}

@@ -129,13 +129,14 @@ func (s *CatalogHandlers) allowSubscription(
 	}
 
 	resp := &adminv1.AllowDeletionsResponse{Group: group}
-	for range s.Desired.WouldRemove(snap, catalog.Ref{}) {
+	var fromStart catalog.Ref
+	for range s.Desired.WouldRemove(snap, fromStart) {
 		resp.Settled++
 	}
 
 	if err := s.Node.Change(ctx, actor, s.Node.OwnSettings()); err != nil {
 		return nil, changeStatus(err)
 	}
-	s.Events.Normal("DeletionsAllowed", "", fmt.Sprintf("%d, by %s", resp.GetSettled(), actor))
+	s.Events.Normal("DeletionsAllowed", noRef, fmt.Sprintf("%d, by %s", resp.GetSettled(), actor))
 	return resp, nil
 }

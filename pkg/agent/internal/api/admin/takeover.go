@@ -57,24 +57,24 @@ func (s *CatalogHandlers) takeOver(ctx context.Context, req *adminv1.TakeOverReq
 	current := catalog.Takeovers(s.Node.Catalog().Access())
 	for _, t := range wanted {
 		if !contains(current, t.ID()) {
-			if err := propose(t, false); err != nil {
+			if err := propose(t, false /* undo */); err != nil {
 				return err
 			}
 		}
 	}
 	for _, t := range current {
 		if t.Rule == req.GetRule() && !contains(wanted, t.ID()) {
-			if err := propose(t, true); err != nil {
+			if err := propose(t, true /* undo */); err != nil {
 				return err
 			}
 		}
 	}
 
 	if req.GetUndo() {
-		s.Events.Normal("GivenBack", "", fmt.Sprintf("to Harbor's replication (rule %s), by %s", req.GetRule(), actor))
+		s.Events.Normal("GivenBack", noRef, fmt.Sprintf("to Harbor's replication (rule %s), by %s", req.GetRule(), actor))
 		return nil
 	}
-	s.Events.Normal("TakenOver", "", fmt.Sprintf("%s at %s (rule %s), by %s", strings.Join(req.GetRepositories(), ", "),
+	s.Events.Normal("TakenOver", noRef, fmt.Sprintf("%s at %s (rule %s), by %s", strings.Join(req.GetRepositories(), ", "),
 		strings.Join(req.GetSites(), ", "), req.GetRule(), actor))
 	return nil
 }

@@ -116,7 +116,7 @@ func (s *AccessHandlers) createToken(
 	if err := s.Node.Change(ctx, actor, change); err != nil && !errors.Is(err, catalog.ErrUnchanged) {
 		return nil, changeStatus(err)
 	}
-	s.Events.Normal("TokenCreated", "", fmt.Sprintf("%s may join %s, by %s", token.GetSite(), token.GetGroup(), actor))
+	s.Events.Normal("TokenCreated", noRef, fmt.Sprintf("%s may join %s, by %s", token.GetSite(), token.GetGroup(), actor))
 
 	resp.Warnings = newTokenWarnings(table, token)
 	return resp, nil
@@ -220,7 +220,7 @@ func (s *AccessHandlers) DeleteToken(
 			if err := s.Node.Change(ctx, actor, change); err != nil {
 				return nil, changeStatus(err)
 			}
-			s.Events.Normal("TokenDeleted", "", "of "+req.GetGroup()+", by "+actor)
+			s.Events.Normal("TokenDeleted", noRef, "of "+req.GetGroup()+", by "+actor)
 			return &adminv1.DeleteTokenResponse{}, nil
 		})
 }

@@ -67,7 +67,7 @@ func (s *RecordHandlers) undo(
 
 		s.undoSignatures(ctx, rec, actor)
 		traceCtx := s.Tracer.Join(ctx, peers.CallerTrace(ctx))
-		restored, err := s.Tracer.TracePublish(traceCtx, telemetry.SpanUndo, ref, "", actor,
+		restored, err := s.Tracer.TracePublish(traceCtx, telemetry.SpanUndo, ref, "" /* link */, actor,
 			func(ctx context.Context) (*catalogv1.Record, error) {
 				return s.Publisher.Undo(ctx, rec, actor)
 			})
@@ -114,7 +114,7 @@ func (s *RecordHandlers) undoSignatures(ctx context.Context, image *catalogv1.Re
 			_, err = s.Publisher.Undo(ctx, rec, actor)
 		}
 		if err != nil {
-			s.Events.ReportError("SignatureNotUndone", ref.String(), "", err)
+			s.Events.ReportError("SignatureNotUndone", ref.String(), "" /* prefix */, err)
 		}
 	}
 }
@@ -160,7 +160,8 @@ func (s *RecordHandlers) checkContentExists(ctx context.Context, ref catalog.Ref
 		Root:       digest,
 	}
 	for _, m := range s.otherMembers() {
-		_, err := s.Sites.AskManifest(ctx, transfer.Source{Site: m.Site, Addr: m.Addr}, purpose, digest, true)
+		const localOnly = true
+		_, err := s.Sites.AskManifest(ctx, transfer.Source{Site: m.Site, Addr: m.Addr}, purpose, digest, localOnly)
 		if err == nil {
 			return nil
 		}
@@ -170,7 +171,7 @@ func (s *RecordHandlers) checkContentExists(ctx context.Context, ref catalog.Ref
 	// If a group below still has the image, headquarters fetches it from there. Each child may ask
 	// further sites.
 	children := s.Sites.ChildrenWith(ref.Repository)
-	if _, err := s.Sites.AskManifests(ctx, children, purpose, digest, false); err == nil {
+	if _, err := s.Sites.AskManifests(ctx, children, purpose, digest, false /* localOnly */); err == nil {
 		return nil
 	}
 

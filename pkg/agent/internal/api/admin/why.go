@@ -34,6 +34,10 @@ import (
 // whyTimeout bounds the call to the next group on the route, or to the site itself.
 const whyTimeout = 10 * time.Second
 
+// anyMember is the site argument of ReportedHop for the hop of a whole group. ReportedHop then picks the member
+// that can first pass the ref to the groups below.
+const anyMember = ""
+
 // Why implements adminv1.AdminServiceServer. It explains why a ref has or has not arrived at a site. The
 // answer has one hop for each group on the route to the site, and the last hop is the site itself. For a site
 // in hq/gd/sz, the route is hq, hq/gd, hq/gd/sz.
@@ -222,7 +226,7 @@ func (s *StatusHandlers) collectHops(
 	// addReportedHops adds the hops of groups[from:] and of the site, from their last reports.
 	addReportedHops := func(from int) {
 		for _, g := range groups[from:] {
-			hops = append(hops, diagnosis.ReportedHop(view, g, "", ref, record))
+			hops = append(hops, diagnosis.ReportedHop(view, g, anyMember, ref, record))
 		}
 		hops = withSiteHop(hops, diagnosis.ReportedHop(view, groups[len(groups)-1], siteHealth.GetSite(), ref, record))
 	}
@@ -285,7 +289,7 @@ func (s *StatusHandlers) collectHops(
 func (s *StatusHandlers) ownHop(
 	view tree.HealthView, own *treev1.GroupHealth, ref catalog.Ref, record *catalogv1.Record,
 ) *adminv1.WhyHop {
-	h := s.Diagnosis.ReportedHop(view, own, "", ref, record)
+	h := s.Diagnosis.ReportedHop(view, own, anyMember, ref, record)
 	s.Diagnosis.RefreshHop(h, ref)
 	return h
 }
@@ -304,7 +308,7 @@ func (s *StatusHandlers) fillUnknown(
 			continue
 		}
 
-		site := "" // only the last hop describes a particular site
+		site := anyMember // only the last hop describes a particular site
 		if i == len(hops)-1 {
 			site = siteHealth.GetSite()
 		}

@@ -136,8 +136,13 @@ func (rs *Readers) cookieName(kind string) string {
 	return "fanout-" + kind + "-" + rs.conf.Site
 }
 
-// newCookie returns a cookie of a kind that expires after age. If age is 0, the cookie lasts until the browser
-// is closed. A negative age deletes the cookie.
+// These ages of a cookie have a special meaning to the browser.
+const (
+	untilBrowserCloses time.Duration = 0
+	deleteNow                        = -time.Second
+)
+
+// newCookie returns a cookie of a kind that expires after age.
 func (rs *Readers) newCookie(r *http.Request, kind, value string, age time.Duration) *http.Cookie {
 	return &http.Cookie{
 		Name:     rs.cookieName(kind),
@@ -193,7 +198,7 @@ func (rs *Readers) finishLogin(w http.ResponseWriter, r *http.Request) {
 		writeLoginError(w, err)
 		return
 	}
-	http.SetCookie(w, rs.newCookie(r, "attempt", "", -time.Second))
+	http.SetCookie(w, rs.newCookie(r, "attempt", "", deleteNow))
 
 	tokens, person, err := rs.provider.Finish(ctx, attempt, r.URL.Query())
 	if err != nil {
@@ -203,7 +208,7 @@ func (rs *Readers) finishLogin(w http.ResponseWriter, r *http.Request) {
 
 	id := rand.Text()
 	rs.sessions.Add(id, &session{person: person, refreshToken: tokens.Refresh})
-	http.SetCookie(w, rs.newCookie(r, "session", id, 0))
+	http.SetCookie(w, rs.newCookie(r, "session", id, untilBrowserCloses))
 
 	w.Header().Set("Cache-Control", "no-store")
 	http.Redirect(w, r, strings.TrimSuffix(rs.redirectURL(r), config.CallbackPath)+"/", http.StatusFound)
@@ -217,7 +222,7 @@ func (rs *Readers) logout(w http.ResponseWriter, r *http.Request) {
 	}
 
 	rs.sessions.Remove(rs.cookieValue(r, "session"))
-	http.SetCookie(w, rs.newCookie(r, "session", "", -time.Second))
+	http.SetCookie(w, rs.newCookie(r, "session", "", deleteNow))
 	w.WriteHeader(http.StatusNoContent)
 }
 

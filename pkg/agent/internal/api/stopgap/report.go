@@ -68,7 +68,9 @@ func (r *Reporter) Run(ctx context.Context) {
 //
 // A report to a parent lasts only if this agent is the sole known member of its group. Otherwise the group's
 // leader overwrites the report.
-func (r *Reporter) reportToMemberOrParent(ctx context.Context, condition *treev1.Trouble, members []string) bool {
+func (r *Reporter) reportToMemberOrParent(
+	ctx context.Context, condition *treev1.Trouble, members []string,
+) (isLasting bool) {
 	if r.reportToFirst(ctx, condition, members) {
 		return true
 	}
@@ -77,8 +79,8 @@ func (r *Reporter) reportToMemberOrParent(ctx context.Context, condition *treev1
 }
 
 // reportToFirst sends the report to the agents at addrs, until one of them has accepted it.
-func (r *Reporter) reportToFirst(ctx context.Context, condition *treev1.Trouble, addrs []string) bool {
-	conns := peers.NewPeers(r.Env, r.Identity, r.Config.Group, nil, nil)
+func (r *Reporter) reportToFirst(ctx context.Context, condition *treev1.Trouble, addrs []string) (accepted bool) {
+	conns := peers.NewPeers(r.Env, r.Identity, r.Config.Group, nil /* statsHandler */, nil /* wrap */)
 	defer conns.Close()
 
 	_, err := known.Ask(ctx, addrs, func(ctx context.Context, addr string) (*treev1.ReportDownResponse, error) {

@@ -111,7 +111,8 @@ func (x *Explainer) Explain(ref catalog.Ref, err error) *treev1.Trouble {
 // ExplainWithError is like Explain without a ref, but also stores the text of the error in the explanation. It
 // is for reports that have no other field for the error.
 func (x *Explainer) ExplainWithError(err error) *treev1.Trouble {
-	t := x.Explain(catalog.Ref{}, err)
+	var noRef catalog.Ref
+	t := x.Explain(noRef, err)
 	t.Error = wording.Error(err)
 	return t
 }
@@ -128,7 +129,8 @@ func (x *Explainer) Describe(err error) *sentence.Sentence {
 	if errors.As(err, &statusErr) && !errors.As(err, new(*transfer.SourcesError)) {
 		return sentence.Quote(wording.Of(err))
 	}
-	return Summary(x.Explain(catalog.Ref{}, err))
+	var noRef catalog.Ref
+	return Summary(x.Explain(noRef, err))
 }
 
 // CallerError converts an error to the gRPC error that the caller of a command receives. The message is the
@@ -234,7 +236,7 @@ func (x *Explainer) placeholders(ref catalog.Ref) values {
 		"{username}":     x.Config.Registry.Username,
 		"{passwordFile}": x.Config.Registry.PasswordFile,
 		"{site}":         x.Config.Site,
-		"{setup}":        x.HarborSetup(true),
+		"{setup}":        x.HarborSetup(true /* updateConfig */),
 		"{group}":        x.Config.Group,
 		"{parent}":       cmp.Or(grouppath.Parent(x.Config.Group), x.Config.Group),
 		"{source}":       "", // the site that sent wrong bytes, as an argument of a command
