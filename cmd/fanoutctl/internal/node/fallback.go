@@ -25,7 +25,7 @@ const checkUnknown = "unknown"
 //
 // badSetting is a setting that makes the runtime ignore the node's files, or nil. Such a setting is reported
 // with its own fix, so a fallback is then reported without a fix.
-func (c *checker) checkFallback(ctx context.Context, badSetting *problem) bool {
+func (c *checker) checkFallback(ctx context.Context, badSetting *problem) (mayPass bool) {
 	if c.setup.Forbidden == "" {
 		// The node is set up to pull from headquarters, so that is not a fallback.
 		return true
@@ -69,7 +69,8 @@ func (c *checker) checkFallback(ctx context.Context, badSetting *problem) bool {
 // embedded registries usually have the same CA.
 func (c *checker) headquartersServesProbe(ctx context.Context, name string) bool {
 	original := mirror.Registry{URL: c.originalURL(name), CA: c.setup.Registries[0].CA}
-	return c.resolveTag(ctx, original, login{}, probe.Repository, probe.NewTag(c.setup.Forbidden)) == nil
+	var anonymous login
+	return c.resolveTag(ctx, original, anonymous, probe.Repository, probe.NewTag(c.setup.Forbidden)) == nil
 }
 
 // checkRegistriesFile reports the entries in registries.yaml that make k3s or RKE2 fall back to the original

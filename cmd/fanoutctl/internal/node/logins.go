@@ -46,7 +46,7 @@ func isRefusal(err error) bool {
 // checkPasswords checks the login from the command line and the node's own login at the usable registries. It
 // returns false if a registry refuses either login, or if the runtime's files lack the secret from
 // mirror.SecretFile.
-func (c *checker) checkPasswords(ctx context.Context, usable []mirror.Registry) bool {
+func (c *checker) checkPasswords(ctx context.Context, usable []mirror.Registry) (passed bool) {
 	const fixOwnLogin = "write the account's current secret into " + mirror.SecretFile + ", and run the node's script again; " +
 		"a Harbor also needs 'fanoutctl harbor setup --pull-account'"
 
@@ -106,7 +106,7 @@ func (c *checker) openRegistryRefuses(ctx context.Context, r mirror.Registry, ac
 // checkPassword tries a login at each usable registry. If one refuses the login, checkPassword records a
 // failure with the advice fix, and returns false. Other errors, such as a timeout, are ignored. The zero login
 // is always accepted.
-func (c *checker) checkPassword(ctx context.Context, usable []mirror.Registry, account login, fix string) bool {
+func (c *checker) checkPassword(ctx context.Context, usable []mirror.Registry, account login, fix string) (passed bool) {
 	if account.user == "" {
 		return true
 	}
@@ -150,7 +150,7 @@ func (c *checker) checkPullsWithoutPodSecret(ctx context.Context, r mirror.Regis
 	}
 
 	// The image is not removed afterwards, since all pods need it.
-	if err := c.pull(ctx, pause, login{}); err != nil {
+	if err := c.pull(ctx, pause, login{} /* no pod secret */); err != nil {
 		c.report("pause image", view.CheckFail, &problem{
 			cause:  "pause-image",
 			err:    err,
@@ -168,7 +168,7 @@ func (c *checker) checkPullsWithoutPodSecret(ctx context.Context, r mirror.Regis
 func (c *checker) tryForeignPull(ctx context.Context, r mirror.Registry, name string, hasProbe bool) error {
 	tag := probe.NewGuardedTag(c.setup.Group)
 	if hasProbe {
-		return c.pullAndRemove(ctx, name+"/"+probe.Repository+":"+tag, login{})
+		return c.pullAndRemove(ctx, name+"/"+probe.Repository+":"+tag, login{} /* no pod secret */)
 	}
 
 	// Without the probe, the runtime has nothing to pull in that project, so the registry is asked directly.

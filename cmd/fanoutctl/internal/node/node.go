@@ -196,7 +196,7 @@ func (c *checker) run(ctx context.Context) {
 }
 
 // checkFiles reports whether the node has all files that its setup file lists. If not, it records a failure.
-func (c *checker) checkFiles() bool {
+func (c *checker) checkFiles() (passed bool) {
 	missing := slices.DeleteFunc(slices.Clone(c.setup.Files), func(file string) bool {
 		_, err := os.Stat(filepath.Join(c.root, file))
 		return err == nil

@@ -33,7 +33,7 @@ type testImage struct {
 //
 // usable are the site's registries that answer, and must not be empty. badSetting is a setting that makes the
 // runtime ignore the node's files, or nil.
-func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, badSetting *problem) bool {
+func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, badSetting *problem) (pullsFromSite bool) {
 	image, noImageProblem := c.findTestImage(ctx, usable)
 	if noImageProblem != nil {
 		if c.User != "" && isRefusal(noImageProblem.err) {
@@ -44,7 +44,7 @@ func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, badS
 			c.report("pull", view.CheckWarn, noImageProblem)
 		}
 		// There is no test image, but these checks work without one.
-		c.checkPullsWithoutPodSecret(ctx, usable[0], false)
+		c.checkPullsWithoutPodSecret(ctx, usable[0], false /* hasProbe */)
 		c.checkFallback(ctx, badSetting)
 		return false
 	}
@@ -66,7 +66,8 @@ func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, badS
 		c.pass(check, "comes from "+image.source)
 	}
 
-	c.checkPullsWithoutPodSecret(ctx, usable[0], !image.isMarker)
+	hasProbe := !image.isMarker
+	c.checkPullsWithoutPodSecret(ctx, usable[0], hasProbe)
 	return c.checkFallback(ctx, badSetting)
 }
 

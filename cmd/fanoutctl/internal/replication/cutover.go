@@ -248,7 +248,9 @@ func (m Migration) publish(ctx context.Context, patterns []string) error {
 		return err
 	}
 
-	refs = filter(refs, func(ref catalog.Ref) bool { return catalog.MatchPatterns(patterns, nil, ref.Repository) })
+	refs = filter(refs, func(ref catalog.Ref) bool {
+		return catalog.MatchPatterns(patterns, nil /* exclude */, ref.Repository)
+	})
 	_, err = callForEach(ctx, refs, func(ctx context.Context, ref catalog.Ref) (struct{}, error) {
 		return struct{}{}, m.Fabric.Publish(ctx, ref)
 	})

@@ -273,7 +273,7 @@ func (r *review) checkGroups() {
 func (r harborRule) undelivered(isDelivered func(string) bool) (names []string) {
 	for _, pattern := range r.patterns {
 		matching := filter(r.selectedRepositories, func(name string) bool {
-			return catalog.MatchPatterns([]string{pattern}, nil, name)
+			return catalog.MatchPatterns([]string{pattern}, nil /* exclude */, name)
 		})
 		missing := filter(matching, func(name string) bool { return !isDelivered(name) })
 

@@ -396,8 +396,8 @@ func (s *state) unplannedOverlaps(planned changes, rule harborRule, match func(h
 // overlapClosure returns all rules that must be handled together. overlapping has unplanned rules that overlap
 // with the plan. The result has the planned rules, then overlapping, and then the rules that overlap with those,
 // directly or indirectly. Only rules that satisfy match are added in the last step.
-func (s *state) overlapClosure(planned changes, others []harborRule, match func(harborRule) bool) []harborRule {
-	list := append(planned.rules(), others...)
+func (s *state) overlapClosure(planned changes, overlapping []harborRule, match func(harborRule) bool) []harborRule {
+	list := append(planned.rules(), overlapping...)
 	isNewMatch := func(rule harborRule) bool { return !slices.ContainsFunc(list, rule.isSameRule) && match(rule) }
 
 	// The loop skips the planned rules. The list grows during the loop, so the added rules are visited, too.

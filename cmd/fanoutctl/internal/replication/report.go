@@ -185,7 +185,8 @@ func (r *review) filterByLabels(
 // failedRuns returns the failed runs among runs, which are ordered newest first. isInSync means that the
 // destination lacks nothing now, so all failed runs count as repaired. Otherwise only those before a
 // successful full run do.
-func failedRuns(runs []harbor.Execution, repaired bool) []view.FailedRun {
+func failedRuns(runs []harbor.Execution, isInSync bool) []view.FailedRun {
+	repaired := isInSync
 	failed := []view.FailedRun{}
 	for _, run := range runs {
 		switch {

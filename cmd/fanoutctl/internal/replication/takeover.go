@@ -170,7 +170,7 @@ func (s *state) takeoverOverlaps(t takeover, rule harborRule) bool {
 	// validated its rename rules.
 	renames, _ := rename.New(s.fabric.renameRules[commonSite])
 	return slices.ContainsFunc(s.repositories, func(repository string) bool {
-		isTakenOver := catalog.MatchPatterns(t.repositories, nil, repository)
+		isTakenOver := catalog.MatchPatterns(t.repositories, nil /* exclude */, repository)
 		return isTakenOver && rule.destinationNames[renames.Name(repository)]
 	})
 }
