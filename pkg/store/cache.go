@@ -30,14 +30,14 @@ var (
 	keyManifestBytes = []byte("manifest-bytes")
 )
 
-// cache is the database cache.db, which is not synced. A killed process loses nothing. But if the machine
-// crashes while the cache is open, the whole cache is discarded: see openMarker. A transaction that finds
-// damage discards the file, and runs again on an empty database.
+// cache is the database cache.db, which holds data that can be obtained again. Its transactions do not wait
+// for the disk (there is no fsync). A killed process loses nothing. But if the machine crashes while the cache
+// is open, the whole cache is discarded: see openMarker. A transaction that finds damage discards the file,
+// and runs again on an empty database.
 //
 // A checkpoint is the saved state of the hash of a blob that is still arriving. It refers to files that are
-// not synced either. So it is valid only within one boot of the machine, even after a clean stop. The
-// transaction that records a new boot also removes the checkpoints of the previous boot, and runs before all
-// other transactions.
+// not synced either. So it is valid only within one boot of the machine, even after a clean stop. initBuckets
+// removes the checkpoints of the previous boot, before any other transaction runs.
 type cache struct {
 	path          string
 	markerPath    string
@@ -137,6 +137,7 @@ func bootID() string {
 // catchDamage calls fn, and returns ErrDamaged if fn panics or causes a memory fault, as bbolt does on a
 // damaged file.
 func catchDamage(fn func() error) (err error) {
+	// The inner call runs now and turns faults into panics. The deferred call restores the previous setting.
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if p := recover(); p != nil {

@@ -50,5 +50,7 @@ func parseHex(k *key, h string) bool {
 	return err == nil
 }
 
-func (k key) hex() string    { return hex.EncodeToString(k[:]) }
+func (k key) hex() string { return hex.EncodeToString(k[:]) }
+
+// String returns the key as a SHA-256 digest. For the key of a SHA-512 digest, that is not the content's digest.
 func (k key) String() string { return digestPrefix + k.hex() }

@@ -214,7 +214,8 @@ func (e *entry) markPresent(i, j int) {
 	e.waiters = keep
 }
 
-// create creates the files of a new ingest. It unlocks prepareMu, which Spool.claimWriter has locked.
+// create creates the files of a new ingest. It unlocks prepareMu, which Spool.claimWriter has locked so that
+// no reader prepares the entry before its files exist.
 func (e *entry) create() error {
 	defer e.prepareMu.Unlock()
 	err := e.createFiles()

@@ -220,6 +220,7 @@ func (in *Ingest) Commit() error {
 		return fmt.Errorf("committing %s: %w", e.digest(), err)
 	}
 
+	// Writing e.committed requires both locks: see entry.
 	sp.mu.Lock()
 	e.mu.Lock()
 	e.committed = true
@@ -232,8 +233,8 @@ func (in *Ingest) Commit() error {
 	sp.mu.Unlock()
 	marks.close()
 
-	// The blob is committed now. The next Open repairs anything that fails from here on, so Commit does not
-	// return such an error.
+	// The blob is committed now. The next Open of the store repairs anything that fails from here on, so Commit
+	// does not return such an error.
 	if err := sp.disk.remove("commit.pieces.remove", sp.piecesPath(e.key)); err != nil {
 		sp.log.Warn("removing a committed blob's pieces", "digest", e.digest(), "error", err)
 	}

@@ -68,14 +68,14 @@ type admittedBody struct {
 	checkDisk func(bytes int64) error
 	// remaining is the number of unread bytes. It is negative if the length is unknown.
 	remaining int64
-	// untilNextCheck is the number of bytes that may be read before admit is called again.
+	// untilNextCheck is the number of bytes that may be read before checkDisk is called again.
 	untilNextCheck int64
-	// refusal is the error of admit, once it has failed.
+	// refusal is the error of checkDisk, once it has failed.
 	refusal error
 }
 
-// checkSpace returns the refusal, or nil if the upload may continue. It calls admit once for every admitStep
-// bytes, and not at all after a refusal or at the end of the body.
+// checkSpace returns the refusal, or nil if the upload may continue. It calls checkDisk once for every
+// admitStep bytes, and not at all after a refusal or at the end of the body.
 func (b *admittedBody) checkSpace() error {
 	if b.refusal != nil || b.untilNextCheck > 0 || b.remaining == 0 {
 		return b.refusal

@@ -212,7 +212,7 @@ func (e *Registry) URL() string {
 }
 
 // Open reports whether the registry is open to plain HTTP requests without a login: it has neither TLS nor an
-// Auth. It does not open anything.
+// Auth.
 func (e *Registry) Open() bool { return e.cfg.TLS == nil && e.gate.isOpen }
 
 // Dial returns a connection for a client in this process. The connection carries HTTP without TLS, and its
@@ -233,6 +233,7 @@ func (e *Registry) Run(ctx context.Context) error {
 
 	hooks := newHookSender(e.cfg, e.log)
 	hooksDone := make(chan struct{})
+	// The sender outlives ctx, because the requests that finish during the shutdown may still cause notifications.
 	hookCtx, stopHooks := context.WithCancel(context.WithoutCancel(ctx))
 	go func() {
 		defer close(hooksDone)

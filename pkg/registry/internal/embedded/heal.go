@@ -62,8 +62,8 @@ func (e *Registry) healReference(ctx context.Context, repo, reference string) {
 		return
 	}
 
-	// The digest may belong to a blob or to a manifest, so check both links. The content is checked only if
-	// the repository has an intact link to it as a manifest.
+	// The digest may belong to a blob or to a manifest, so drop either link if it is damaged. The content is
+	// checked only if the repository has an intact link to it as a manifest.
 	u.readOrDropLink(filepath.Join(u.layerPath(repo, reference), linkFile))
 	if u.readOrDropLink(filepath.Join(u.revisionPath(repo, reference), linkFile)) == "" {
 		return
@@ -98,7 +98,7 @@ func (u *usage) healBeforePut(repo string, content []byte, referenced []string) 
 		_ = os.Remove(path) // if this fails, the next read fails and tries the removal again
 	}
 	for _, digest := range referenced {
-		u.readOrDropLink(filepath.Join(u.layerPath(repo, digest), linkFile))
+		u.readOrDropLink(filepath.Join(u.layerPath(repo, digest), linkFile)) // only to drop a damaged link
 	}
 }
 

@@ -59,8 +59,8 @@ func (g *gate) authenticate(r *http.Request, rules *pullRules) (client, error) {
 // A user of the htpasswd file and a pull account may have the same name. The password then decides which of
 // them has logged in.
 func (g *gate) verifyPassword(ctx context.Context, rules *pullRules, name, password string) (_ client, hash []byte, err error) {
-	// Try the users first, unless the name belongs only to a pull account. An unknown name is checked here,
-	// too.
+	// Try the users first, unless the name belongs only to a pull account. An unknown name also goes through
+	// Verify, so that the response time does not reveal which names exist.
 	isAccount := rules.accounts.Has(name)
 	if g.users != nil {
 		mayBeUser := g.users.Get().Has(name) || !isAccount
@@ -76,7 +76,7 @@ func (g *gate) verifyPassword(ctx context.Context, rules *pullRules, name, passw
 		return client{}, nil, errPassword
 	}
 
-	// Try the pull accounts. Without an htpasswd file, an unknown name is checked here instead.
+	// Try the pull accounts. Without an htpasswd file, an unknown name goes through this Verify instead.
 	hash, err = rules.accounts.Verify(ctx, name, password)
 	if err != nil {
 		return client{}, nil, err
@@ -129,6 +129,7 @@ func (g *gate) refuse(w http.ResponseWriter, r *http.Request, rules *pullRules, 
 
 // anotherLoginMayHelp reports whether a client whose request is refused with err should be asked to log in.
 func (g *gate) anotherLoginMayHelp(r *http.Request, rules *pullRules, err error) bool {
+	// isPush looks only at the method, but a request for a token changes nothing.
 	isWrite := isPush(r) && r.URL.Path != tokenPath
 	pullAccountHelps := rules.restrictsPulls() && !isWrite
 	passwordHelps := g.users != nil || pullAccountHelps

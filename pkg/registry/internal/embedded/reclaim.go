@@ -25,8 +25,8 @@ type ReclaimOptions struct {
 	IgnoreKeep    bool
 }
 
-// forReclaim returns a copy of the collector that applies opts. Its grace period may be too short to protect
-// the unfinished pushes of clients, so it explicitly keeps what these have pushed so far.
+// forReclaim returns a copy of the collector that applies opts. The copy's grace period may be too short to
+// protect an unfinished push. So the copy explicitly keeps the content that c.pushes tracks for such pushes.
 func (c *collector) forReclaim(opts ReclaimOptions) *collector {
 	reclaiming := *c
 	reclaiming.grace = min(c.grace, opts.Grace)
@@ -64,6 +64,7 @@ func (e *Registry) Reclaim(ctx context.Context, opts ReclaimOptions) error {
 		if err != nil || data.Size() == 0 {
 			return true
 		}
+		// Spare an upload that belongs to a client's unfinished push.
 		if c.pushes.partsIn(repo)[id] {
 			return true
 		}
@@ -158,8 +159,8 @@ type retentionSurvey struct {
 	needed map[string]bool
 	// expendable contains the digests that stay if the expendable tags are not deleted. They may also be needed.
 	expendable map[string]bool
-	// replacedAt contains the digests of the content of previous images. The time of each digest is when a tag
-	// last moved away from an image with that content.
+	// replacedAt has an entry for each manifest and blob of a previous image. The value is the last time that a
+	// tag moved away from an image with that content.
 	replacedAt map[string]time.Time
 }
 
