@@ -289,7 +289,7 @@ func (a *Agent) PastFreezes(rec *catalogv1.Record, ours string) (before string, 
 func (a *Agent) Project(raw *catalogv1.Record) *catalogv1.Record { return a.desired.Project(raw) }
 
 // Deprecated: ProjectHere is internal to the agent.
-func (a *Agent) ProjectHere(repo string) string { return a.Explainer.ProjectHere(repo) }
+func (a *Agent) ProjectHere(repo string) string { return a.Explainer.LocalProject(repo) }
 
 // Deprecated: PutHold is internal to the agent.
 func (a *Agent) PutHold(ctx context.Context, repo, digest string, m registry.Manifest) error {
@@ -353,7 +353,7 @@ func (a *Agent) Tenant(repo string) string { return a.Names.Tenant(repo) }
 
 // Deprecated: ToCreate is internal to the agent.
 func (a *Agent) ToCreate(cause, repo string, limit int) string {
-	return a.Explainer.ToCreate(cause, repo, limit).GetText()
+	return a.Explainer.DescribeToCreate(cause, repo, limit).GetText()
 }
 
 // Deprecated: TracePublish is internal to the agent.

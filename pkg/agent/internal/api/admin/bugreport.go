@@ -108,7 +108,7 @@ func (s *BugReportHandlers) reportSources(req *adminv1.BugReportRequest, actor s
 
 			// Only the checks are included. The rest of the response contains checksums, against which
 			// somebody could test guessed secrets.
-			resp := s.Sites.examine(ctx, s.Config.Site, examination{actor: actor})
+			resp := s.Sites.examineMember(ctx, s.Config.Site, examination{actor: actor})
 			return &adminv1.DoctorResponse{Checks: resp.GetChecks()}
 		}),
 		bugreport.Message("health.json", func(context.Context) proto.Message {

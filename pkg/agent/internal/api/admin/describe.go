@@ -238,7 +238,7 @@ func (s *StatusHandlers) describeGroup(resp *adminv1.DescribeResponse, health tr
 		return !catalog.Ended(r) && slices.ContainsFunc(r.GetGroups(),
 			func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == resp.GetName() })
 	})
-	s.noteHeadquarters(resp)
+	s.noteIfBelowHeadquarters(resp)
 }
 
 // addOverridableSettings adds the settings that both the group's own configuration and a Group document at
@@ -285,9 +285,9 @@ func noteMissingParents(resp *adminv1.DescribeResponse, group *treev1.GroupHealt
 	}
 }
 
-// noteHeadquarters adds a note, at an agent below headquarters, that some data is available only at
+// noteIfBelowHeadquarters adds a note, at an agent below headquarters, that some data is available only at
 // headquarters.
-func (s *StatusHandlers) noteHeadquarters(resp *adminv1.DescribeResponse) {
+func (s *StatusHandlers) noteIfBelowHeadquarters(resp *adminv1.DescribeResponse) {
 	if !s.Config.Headquarters() {
 		resp.Notes = append(resp.Notes, fmt.Sprintf("asked at %s: rollouts, policies and conflicts are known at "+
 			"headquarters only", s.Config.Group))
@@ -353,7 +353,7 @@ func (s *StatusHandlers) describeRef(ctx context.Context, resp *adminv1.Describe
 			return i.GetRepository() == ref.Repository && i.GetTag() == ref.Tag
 		})
 	})
-	s.noteHeadquarters(resp)
+	s.noteIfBelowHeadquarters(resp)
 }
 
 // findRollouts returns the rollouts that match, newest first.

@@ -137,7 +137,7 @@ func (s *SiteHandlers) examineInGroup(
 	answers := make([]*adminv1.DoctorResponse, len(sites))
 	var wg sync.WaitGroup
 	for i, site := range sites {
-		wg.Go(func() { answers[i] = s.examine(ctx, site, exam) })
+		wg.Go(func() { answers[i] = s.examineMember(ctx, site, exam) })
 	}
 	wg.Wait()
 
@@ -146,12 +146,12 @@ func (s *SiteHandlers) examineInGroup(
 	return answers, ctx.Err()
 }
 
-// examine returns the checks of one member, which may be this one. If another member does not answer, the
+// examineMember returns the checks of one member, which may be this one. If another member does not answer, the
 // result has a single check that reports this.
-func (s *SiteHandlers) examine(ctx context.Context, site string, exam examination) *adminv1.DoctorResponse {
+func (s *SiteHandlers) examineMember(ctx context.Context, site string, exam examination) *adminv1.DoctorResponse {
 	resp := &adminv1.DoctorResponse{Site: site, Group: s.Config.Group}
 	if site != s.Config.Site {
-		answer, err := s.doctorAt(ctx, site, exam)
+		answer, err := s.askMemberForChecks(ctx, site, exam)
 		if err == nil {
 			return answer
 		}
@@ -175,8 +175,8 @@ func (s *SiteHandlers) examine(ctx context.Context, site string, exam examinatio
 	return resp
 }
 
-// doctorAt asks another member to check itself.
-func (s *SiteHandlers) doctorAt(ctx context.Context, site string, exam examination) (*adminv1.DoctorResponse, error) {
+// askMemberForChecks asks another member to check itself.
+func (s *SiteHandlers) askMemberForChecks(ctx context.Context, site string, exam examination) (*adminv1.DoctorResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, diagnose.MemberTimeout)
 	defer cancel()
 	if err := s.checkSite(site); err != nil {

@@ -88,7 +88,7 @@ func (s *PublishHandlers) findPush(
 			return l.Site, nil
 		}
 		if found == promotion.FoundNew {
-			return s.preferOwnPush(ctx, ref, l.Site), nil
+			return s.siteUnlessPushedHere(ctx, ref, l.Site), nil
 		}
 	}
 
@@ -144,9 +144,9 @@ func (s *PublishHandlers) mayBeRestarting(lookup *remote.Lookup) bool {
 	return lookup.IsSilent() && s.hasJustFailed(lookup) && s.Env.Since(s.Remote.DownSinceOrNow(lookup.Site)) < restartTimeout
 }
 
-// preferOwnPush chooses between this member and otherSite, which has a push of ref. It returns "" if this
+// siteUnlessPushedHere chooses between this member and otherSite, which has a push of ref. It returns "" if this
 // member's registry also has a push of ref, and otherwise otherSite.
-func (s *PublishHandlers) preferOwnPush(ctx context.Context, ref catalog.Ref, otherSite string) string {
+func (s *PublishHandlers) siteUnlessPushedHere(ctx context.Context, ref catalog.Ref, otherSite string) string {
 	here, err := s.LookUp(ctx, ref.String())
 	if err == nil && here.GetFound() != promotion.FoundNothing {
 		return ""

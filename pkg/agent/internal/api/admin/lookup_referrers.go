@@ -103,7 +103,7 @@ func (s *PublishHandlers) readReferrers(
 	}
 
 	resp := &adminv1.PublishResponse{Ref: ref.String(), Referrers: result.Found, Done: true}
-	if !result.LeftOut.Empty() {
+	if !result.LeftOut.IsEmpty() {
 		resp.Message = result.LeftOut.Error()
 	}
 	resp.Subjects = unionDigests(subjects, digestsOf(result.Found))

@@ -40,12 +40,12 @@ func (s *RolloutHandlers) StartRollout(
 	ctx context.Context, req *adminv1.StartRolloutRequest,
 ) (*adminv1.StartRolloutResponse, error) {
 	return atHeadquarters(ctx, s.Base, "promote", route.ChangeCatalog, req, adminv1.AdminServiceClient.StartRollout,
-		s.startOnce)
+		s.startUnlessStarted)
 }
 
-// startOnce makes the start of a rollout safe to repeat. If the request has a rollout ID, and an earlier
+// startUnlessStarted makes the start of a rollout safe to repeat. If the request has a rollout ID, and an earlier
 // attempt has already started a rollout with that ID, it returns that rollout. Otherwise it starts a new one.
-func (s *RolloutHandlers) startOnce(
+func (s *RolloutHandlers) startUnlessStarted(
 	ctx context.Context, req *adminv1.StartRolloutRequest, actor string,
 ) (*adminv1.StartRolloutResponse, error) {
 	id := req.GetRolloutId()

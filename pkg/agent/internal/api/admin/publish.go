@@ -283,7 +283,7 @@ func (s *PublishHandlers) PublishHere(
 	}
 
 	rec, err := reconciler.WhileChanged(ctx, s.Env, s.Node.DiskTrouble, func() (*catalogv1.Record, error) {
-		return s.publishOnce(ctx, ref, want, actor)
+		return s.tryPublishHere(ctx, ref, want, actor)
 	})
 	if errors.Is(err, errNothingNew) {
 		return nil, err
@@ -291,8 +291,8 @@ func (s *PublishHandlers) PublishHere(
 	return rec, s.Explainer.CallerError(ctx, ref, err)
 }
 
-// publishOnce makes one attempt of PublishHere. It returns causes.ErrChanged if the attempt must be repeated.
-func (s *PublishHandlers) publishOnce(
+// tryPublishHere makes one attempt of PublishHere. It returns causes.ErrChanged if the attempt must be repeated.
+func (s *PublishHandlers) tryPublishHere(
 	ctx context.Context, ref catalog.Ref, want, actor string,
 ) (*catalogv1.Record, error) {
 	// Keep the reconciler's workers away from the ref. A worker could overwrite the tag with the image that it

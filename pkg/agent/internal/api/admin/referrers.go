@@ -122,7 +122,7 @@ func (r *referrerSearch) run(ctx context.Context, waitUntil time.Time) error {
 		}
 
 		mayWait := time.Now().Before(waitUntil)
-		lookups := r.askAll(ctx, pending)
+		lookups := r.askMasters(ctx, pending)
 		for i, l := range lookups {
 			if l.Err == nil {
 				l.Err = r.processAnswer(ctx, pending[i], l)
@@ -184,20 +184,20 @@ func (r *referrerSearch) isDone(m *master) bool {
 	return true
 }
 
-// askAll asks the given masters concurrently, and returns their answers in the same order.
-func (r *referrerSearch) askAll(ctx context.Context, masters []*master) []*remote.Lookup {
+// askMasters asks the given masters concurrently, and returns their answers in the same order.
+func (r *referrerSearch) askMasters(ctx context.Context, masters []*master) []*remote.Lookup {
 	lookups := make([]*remote.Lookup, len(masters))
 	var wg sync.WaitGroup
 	for i, m := range masters {
-		wg.Go(func() { lookups[i] = r.askAny(ctx, m.members) })
+		wg.Go(func() { lookups[i] = r.askAnyMember(ctx, m.members) })
 	}
 	wg.Wait()
 	return lookups
 }
 
-// askAny asks the members of one registry concurrently, and returns the first successful answer. If all fail,
+// askAnyMember asks the members of one registry concurrently, and returns the first successful answer. If all fail,
 // it returns one of the failures, and prefers any other error to errTooOld.
-func (r *referrerSearch) askAny(ctx context.Context, members []string) (failed *remote.Lookup) {
+func (r *referrerSearch) askAnyMember(ctx context.Context, members []string) (failed *remote.Lookup) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -206,7 +206,7 @@ func (r *referrerSearch) askAny(ctx context.Context, members []string) (failed *
 	lookups := make(chan *remote.Lookup, len(members))
 	for _, site := range members {
 		wg.Go(func() {
-			answer, err := r.ask(ctx, site)
+			answer, err := r.askMember(ctx, site)
 			lookups <- &remote.Lookup{Site: site, Answer: answer, Err: err}
 		})
 	}
@@ -226,9 +226,9 @@ func (r *referrerSearch) askAny(ctx context.Context, members []string) (failed *
 // errTooOld means that a member's agent is too old to answer a request for referrers.
 var errTooOld = status.Error(codes.Unimplemented, "its agent has an older version")
 
-// ask asks one member what its registry has attached to the subjects. The call has no timeout of its own,
+// askMember asks one member what its registry has attached to the subjects. The call has no timeout of its own,
 // since a large image takes a long time. It is canceled early only if the member turns out to be down.
-func (r *referrerSearch) ask(ctx context.Context, site string) (answer *adminv1.PublishResponse, err error) {
+func (r *referrerSearch) askMember(ctx context.Context, site string) (answer *adminv1.PublishResponse, err error) {
 	s := r.handlers
 	if s.Remote.IsOffline(site) {
 		return nil, remote.ErrDown

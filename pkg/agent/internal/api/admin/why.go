@@ -179,7 +179,7 @@ func (s *StatusHandlers) whyAtLeader(ctx context.Context, ref catalog.Ref, site,
 	}
 
 	if !s.Config.Headquarters() {
-		resp.Notes = append(resp.Notes, s.noteAbove(resp.Hops[0]))
+		resp.Notes = append(resp.Notes, s.describeMissingAbove(resp.Hops[0]))
 	}
 	if slices.Contains(siteHealth.GetPull().GetAwaited(), ref.String()) && !overview.IsSilent(siteHealth) {
 		resp.Notes = append(resp.Notes,
@@ -198,9 +198,9 @@ func (s *StatusHandlers) whyAtLeader(ctx context.Context, ref catalog.Ref, site,
 	return resp, nil
 }
 
-// noteAbove returns a note about the information that is missing from an answer which begins below
+// describeMissingAbove returns a note about the information that is missing from an answer which begins below
 // headquarters. own is the hop of this group.
-func (s *StatusHandlers) noteAbove(own *adminv1.WhyHop) string {
+func (s *StatusHandlers) describeMissingAbove(own *adminv1.WhyHop) string {
 	group := s.Config.Group
 	if own.GetDetachedSince() != nil {
 		return fmt.Sprintf("asked at %s, which is attached to no parent since %s: newer revisions above are not "+

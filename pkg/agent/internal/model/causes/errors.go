@@ -96,8 +96,8 @@ type LeftOutError struct {
 	Surplus int
 }
 
-// Empty reports whether no referrer is left out.
-func (e *LeftOutError) Empty() bool { return len(e.Reasons) == 0 && e.Surplus == 0 }
+// IsEmpty reports whether no referrer is left out.
+func (e *LeftOutError) IsEmpty() bool { return len(e.Reasons) == 0 && e.Surplus == 0 }
 
 // unwrapListingFailure returns the error that should be explained in place of err. Referrers may be left out
 // only because the registry was unavailable or denied access. Nothing is wrong with the referrers then, so the

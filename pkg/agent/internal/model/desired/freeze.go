@@ -89,16 +89,16 @@ func (v *View) ServedAtFreeze(
 		// group does not keep: the group served no image for it.
 		return "", !v.KeepsIn(snap, ref)
 	}
-	if recordAtFreeze == nil || !v.keptAtFreeze(snap, f, ref) {
+	if recordAtFreeze == nil || !v.wasKeptAtFreeze(snap, f, ref) {
 		return "", true
 	}
 	return catalog.ShownBy(recordAtFreeze, v.config.Group), true
 }
 
-// keptAtFreeze reports whether the group's subscription (subscribe.keep and subscribe.tags) included a ref
+// wasKeptAtFreeze reports whether the group's subscription (subscribe.keep and subscribe.tags) included a ref
 // when a freeze started. If the group keeps only some tags, the answer requires a complete catalog, and it is
 // false without one.
-func (v *View) keptAtFreeze(snap *catalog.Snapshot, f *catalogv1.Freeze, ref catalog.Ref) bool {
+func (v *View) wasKeptAtFreeze(snap *catalog.Snapshot, f *catalogv1.Freeze, ref catalog.Ref) bool {
 	if snap.Keep() == 0 && snap.KeepRule() == nil {
 		return true
 	}

@@ -56,7 +56,7 @@ type View struct {
 	tags             repositoryCache[*keep.Repository]               // Tags
 	recordsByDigest  repositoryCache[map[string][]*catalogv1.Record] // RecordsOfImage
 	imagesByPart     repositoryCache[map[string][]string]            // ImagesContaining
-	keptTagsAtFreeze repositoryCache[map[string]bool]                // keptAtFreeze
+	keptTagsAtFreeze repositoryCache[map[string]bool]                // wasKeptAtFreeze
 	lossCheck        lossCheck                                       // checkLoss
 
 	// mu guards the caches below. Each is valid only for the snapshot in the field before it.

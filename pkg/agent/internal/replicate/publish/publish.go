@@ -102,7 +102,7 @@ func (p *Publisher) Publish(
 	}
 
 	// Some referrers could not be published. Queue the ref, so that a worker reports them.
-	if !referrers.LeftOut.Empty() {
+	if !referrers.LeftOut.IsEmpty() {
 		p.Queue.Add(queue.KeyOf(ref))
 	}
 

@@ -301,7 +301,7 @@ func (p *Publisher) PublishReferrers(
 	added = append(added, slices.DeleteFunc(atSources, isKnown)...)
 
 	if len(added) == 0 {
-		if !inRegistry.LeftOut.Empty() {
+		if !inRegistry.LeftOut.IsEmpty() {
 			inRegistry.LeftOut.Revision = rec.GetRevision()
 			err = &inRegistry.LeftOut
 		}
