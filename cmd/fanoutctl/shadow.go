@@ -49,7 +49,7 @@ not compared, such as those of a site that does not answer.`,
 				switch {
 				case replication.Differs(doc):
 					return &exitError{code: exitNotEqual}
-				case replication.Incomplete(doc):
+				case replication.IsIncomplete(doc):
 					return &exitError{code: exitPartial}
 				}
 				return nil

@@ -43,15 +43,15 @@ func isRefusal(err error) bool {
 	return errors.Is(err, registry.ErrUnauthorized) || errors.Is(err, registry.ErrDenied)
 }
 
-// checkPasswords checks the login from the command line and the node's own login at the usable registries. It
+// checkAllLogins checks the login from the command line and the node's own login at the usable registries. It
 // returns false if a registry refuses either login, or if the runtime's files lack the secret from
 // mirror.SecretFile.
-func (c *checker) checkPasswords(ctx context.Context, usable []mirror.Registry) (passed bool) {
+func (c *checker) checkAllLogins(ctx context.Context, usable []mirror.Registry) (passed bool) {
 	const fixOwnLogin = "write the account's current secret into " + mirror.SecretFile + ", and run the node's script again; " +
 		"a Harbor also needs 'fanoutctl harbor setup --pull-account'"
 
-	givenWorks := c.checkPassword(ctx, usable, c.givenLogin(), "correct --username or --password-file")
-	ownWorks := c.checkPassword(ctx, usable, c.ownLogin(), fixOwnLogin)
+	givenWorks := c.checkLogin(ctx, usable, c.givenLogin(), "correct --username or --password-file")
+	ownWorks := c.checkLogin(ctx, usable, c.ownLogin(), fixOwnLogin)
 
 	if ownWorks && !c.filesHaveLogin(c.ownLogin()) {
 		c.report("login "+c.setup.Account, view.CheckFail, &problem{
@@ -103,10 +103,10 @@ func (c *checker) openRegistryRefuses(ctx context.Context, r mirror.Registry, ac
 	return resp.StatusCode == http.StatusUnauthorized || resp.StatusCode == http.StatusForbidden
 }
 
-// checkPassword tries a login at each usable registry. If one refuses the login, checkPassword records a
+// checkLogin tries a login at each usable registry. If one refuses the login, checkLogin records a
 // failure with the advice fix, and returns false. Other errors, such as a timeout, are ignored. The zero login
 // is always accepted.
-func (c *checker) checkPassword(ctx context.Context, usable []mirror.Registry, account login, fix string) (passed bool) {
+func (c *checker) checkLogin(ctx context.Context, usable []mirror.Registry, account login, fix string) (passed bool) {
 	if account.user == "" {
 		return true
 	}

@@ -178,7 +178,7 @@ func (c *checker) run(ctx context.Context) {
 
 	// A test pull needs a runtime that answers, a usable registry and valid logins.
 	pullsFromSite := false
-	loginsWork := c.checkPasswords(ctx, usable)
+	loginsWork := c.checkAllLogins(ctx, usable)
 	if runtimeErr == nil && len(usable) > 0 && loginsWork {
 		pullsFromSite = c.checkPulls(ctx, usable, badSetting)
 	}

@@ -118,7 +118,7 @@ func (m Migration) Undo(ctx context.Context, req Request) (docs []view.Cutover, 
 	if err != nil {
 		// An advice.Error already lists the disabled rules, so list them only for other errors.
 		if !errors.As(err, new(*advice.Error)) {
-			m.reportUnfinished(replaced.inHarbor(), "Run the command again.")
+			m.reportUnfinished(replaced.withExistingRules(), "Run the command again.")
 		}
 		return nil, err
 	}
@@ -148,7 +148,7 @@ func (m Migration) Undo(ctx context.Context, req Request) (docs []view.Cutover, 
 // if there is any rule to restore.
 func (m Migration) giveBack(ctx context.Context, s *state, planned changes) (waiting map[*change][]string, err error) {
 	// Disable the rules first, because somebody may have enabled a rule or removed its cutover note.
-	inHarbor := planned.inHarbor()
+	inHarbor := planned.withExistingRules()
 	if _, err := m.disable(ctx, inHarbor); err != nil {
 		return nil, err
 	}

@@ -62,8 +62,10 @@ func (cs changes) rules() (list []harborRule) {
 // names returns the names of the rules in Harbor, separated by commas.
 func (cs changes) names() string { return strings.Join(ruleNames(cs.rules()), ", ") }
 
-// inHarbor returns the changes whose rules still exist in Harbor.
-func (cs changes) inHarbor() changes { return filter(cs, func(c *change) bool { return !c.deleted }) }
+// withExistingRules returns the changes whose rules still exist in Harbor.
+func (cs changes) withExistingRules() changes {
+	return filter(cs, func(c *change) bool { return !c.deleted })
+}
 
 // endsTakeover reports whether one of the changes ends a takeover.
 func (cs changes) endsTakeover(t takeover) bool {
@@ -253,7 +255,7 @@ func (s *state) checkSitesCanStop(planned changes) error {
 		if inShadowMode(m) {
 			continue
 		}
-		for _, c := range planned.inHarbor() {
+		for _, c := range planned.withExistingRules() {
 			if c.endsAnyTakeover() && slices.Contains(c.affectedSites, m.Site) {
 				return &advice.Error{
 					What: m.Site + " is not in shadow mode, and would deliver beside Harbor",

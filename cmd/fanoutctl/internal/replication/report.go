@@ -36,11 +36,11 @@ func Differs(doc view.ShadowReport) bool {
 		slices.ContainsFunc(doc.Rules, func(r view.ShadowRule) bool { return len(r.Differences) > 0 })
 }
 
-// Incomplete reports whether some images were not compared. That is so in two cases:
+// IsIncomplete reports whether some images were not compared. That is so in two cases:
 //
 //   - The report has notes about sites of headquarters.
 //   - A rule is marked as Unknown, because its sites may serve other images than they report.
-func Incomplete(doc view.ShadowReport) bool {
+func IsIncomplete(doc view.ShadowReport) bool {
 	return len(doc.Notes) > 0 || slices.ContainsFunc(doc.Rules, func(r view.ShadowRule) bool { return r.Unknown })
 }
 

@@ -33,7 +33,7 @@ func TestReport(t *testing.T) {
 		for _, d := range r.Differences {
 			got = append(got, strings.TrimSpace(d.Ref+" "+d.Digest))
 		}
-		if !slices.Equal(got, differences) || Differs(doc) != (len(got) > 0) || Incomplete(doc) || r.Partial != partial ||
+		if !slices.Equal(got, differences) || Differs(doc) != (len(got) > 0) || IsIncomplete(doc) || r.Partial != partial ||
 			len(r.Failures) != 1 || r.Failures[0].Repaired != repaired {
 			t.Errorf("%+v", r)
 		}
