@@ -42,7 +42,7 @@ func parseDigest(digest string) (key, error) {
 
 // parseHex decodes the hex digits h into k, and reports whether they are valid. It accepts only lower case, so
 // that every digest has exactly one form.
-func parseHex(k *key, h string) bool {
+func parseHex(k *key, h string) (valid bool) {
 	if len(h) != 2*len(k) || strings.ContainsAny(h, "ABCDEF") {
 		return false
 	}

@@ -84,7 +84,8 @@ func (d disk) touch(op, path string, t time.Time) error {
 	if err := d.injectedError(op); err != nil {
 		return err
 	}
-	return os.Chtimes(path, time.Time{}, t)
+	keepAccessTime := time.Time{}
+	return os.Chtimes(path, keepAccessTime, t)
 }
 
 // file is an open file whose operations have labels, like those of disk. Each label consists of the label with

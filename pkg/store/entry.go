@@ -343,7 +343,7 @@ func (e *entry) openCommitted() error {
 			return err
 		}
 	}
-	return e.attachFiles(f, nil)
+	return e.attachFiles(f, nil /* a committed blob has no .pieces file */)
 }
 
 // openIngest opens the existing files of an ingest.

@@ -28,12 +28,13 @@ var piecePool = sync.Pool{New: func() any { return new([PieceSize]byte) }}
 func getPiece() *[PieceSize]byte  { return piecePool.Get().(*[PieceSize]byte) }
 func putPiece(b *[PieceSize]byte) { piecePool.Put(b) }
 
-// advanceHash hashes the next pieces until one is missing, or budget bytes have been hashed. p is the data
-// that was just written at the offset off, and is hashed from memory. Other pieces are read from disk.
+// advanceHash hashes the next pieces until one is missing, or budget bytes have been hashed. written is the
+// data that was just written at the offset writtenAt, and is hashed from memory. It may be nil. Other pieces
+// are read from disk.
 //
 // If another goroutine is already hashing, advanceHash leaves the work to it, because that goroutine checks
 // for more work after each piece.
-func (e *entry) advanceHash(p []byte, off, budget int64) error {
+func (e *entry) advanceHash(written []byte, writtenAt, budget int64) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 
@@ -51,7 +52,7 @@ func (e *entry) advanceHash(p []byte, off, budget int64) error {
 		e.mu.Unlock()
 
 		// Hash without the lock, so that readers and other writers can continue.
-		err := e.hashPiece(p, off, from, n, data)
+		err := e.hashPiece(written, writtenAt, from, n, data)
 		hashed := from
 		if err == nil {
 			hashed += n
@@ -122,7 +123,8 @@ func (e *entry) releaseHash() {
 
 // finishHash hashes the rest of the blob. All pieces must be present.
 func (e *entry) finishHash() error {
-	if err := e.advanceHash(nil, 0, math.MaxInt64); err != nil {
+	const unlimitedBudget = math.MaxInt64
+	if err := e.advanceHash(nil /* written */, 0 /* writtenAt */, unlimitedBudget); err != nil {
 		return err
 	}
 

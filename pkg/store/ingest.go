@@ -284,7 +284,7 @@ func (in *Ingest) verify() error {
 		// although the content is right. So hash everything again from disk before reporting a mismatch.
 		e.hash = digests.New(e.digest())
 		for off := int64(0); off < e.size; off += PieceSize {
-			if err := e.hashPiece(nil, 0, off, min(PieceSize, e.size-off), data); err != nil {
+			if err := e.hashPiece(nil /* written */, 0 /* writtenAt */, off, min(PieceSize, e.size-off), data); err != nil {
 				// The new hash is incomplete. Leave resumed set, so that the next Commit hashes everything
 				// again.
 				e.resumed = true

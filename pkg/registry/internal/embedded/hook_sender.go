@@ -70,7 +70,7 @@ type hookRequest struct {
 }
 
 func newHookSender(cfg Config, log *slog.Logger) *hookSender {
-	transport := redial.New(cfg.Env, nil, func(t *http.Transport) { t.Proxy = nil })
+	transport := redial.New(cfg.Env, nil /* TLS configuration */, func(t *http.Transport) { t.Proxy = nil })
 	return &hookSender{
 		url:    cfg.HookURL,
 		secret: cfg.HookSecret,
@@ -137,6 +137,7 @@ func (s *hookSender) post(ctx context.Context, body []byte) error {
 	}
 	defer resp.Body.Close()
 
+	// Drain the body, so that the connection can be reused.
 	_, _ = io.CopyN(io.Discard, resp.Body, maxHookResponseBytes)
 	if resp.StatusCode/100 != 2 {
 		return fmt.Errorf("the response is %d %s", resp.StatusCode, http.StatusText(resp.StatusCode))

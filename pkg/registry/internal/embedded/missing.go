@@ -48,7 +48,7 @@ func (e *Registry) answerMisses(next http.Handler) http.Handler {
 }
 
 // missAnswer replaces a 404 response. It returns false, and writes nothing, if it has no better response.
-type missAnswer func(w http.ResponseWriter, r *http.Request, repo, reference string) bool
+type missAnswer func(w http.ResponseWriter, r *http.Request, repo, reference string) (answered bool)
 
 // missAnswerFor returns the function that replaces a 404 response to r, or nil if that response must not be
 // replaced. repo, kind and reference are the parts of the request's path.
@@ -76,9 +76,8 @@ func (e *Registry) missAnswerFor(r *http.Request, repo, kind, reference string) 
 
 // answerManifest responds to the pull of a manifest that the registry lacks, with the manifest from
 // Config.Missing or with the reason for its absence. It returns false, and writes nothing, if it has neither.
-func (e *Registry) answerManifest(w http.ResponseWriter, r *http.Request, repo, reference string) bool {
-	// Ask Config.Missing first. If its error is a Miss, errors.As replaces this empty miss, which has no
-	// reason.
+func (e *Registry) answerManifest(w http.ResponseWriter, r *http.Request, repo, reference string) (answered bool) {
+	// Ask Config.Missing first. An error of the type Miss explains why the manifest is missing.
 	miss := &registry.Miss{}
 	if e.cfg.Missing != nil {
 		m, err := e.cfg.Missing.Manifest(r.Context(), repo, reference)
@@ -86,7 +85,7 @@ func (e *Registry) answerManifest(w http.ResponseWriter, r *http.Request, repo, 
 			serveContent(w, r, m.MediaType, m.Digest, bytes.NewReader(m.Content))
 			return true
 		}
-		errors.As(err, &miss)
+		errors.As(err, &miss) // after any other error, miss stays without a reason
 	}
 
 	// If there is no reason yet, ask Config.WhyMissing. It is not asked about digests, or about tags that are
@@ -115,7 +114,7 @@ func (e *Registry) answerManifest(w http.ResponseWriter, r *http.Request, repo, 
 }
 
 // answerBlob is like answerManifest, for a blob.
-func (e *Registry) answerBlob(w http.ResponseWriter, r *http.Request, repo, digest string) bool {
+func (e *Registry) answerBlob(w http.ResponseWriter, r *http.Request, repo, digest string) (answered bool) {
 	if e.cfg.Missing == nil {
 		return false
 	}
@@ -141,7 +140,7 @@ func (e *Registry) answerBlob(w http.ResponseWriter, r *http.Request, repo, dige
 func serveContent(w http.ResponseWriter, r *http.Request, mediaType, digest string, content io.ReadSeeker) {
 	w.Header().Set("Content-Type", mediaType)
 	w.Header().Set("Docker-Content-Digest", digest)
-	http.ServeContent(w, r, "", time.Time{}, content)
+	http.ServeContent(w, r, "" /* name */, time.Time{} /* no modification time */, content)
 }
 
 // serveMiss sends an error response with the reason of a miss. The message begins with the usual text for the

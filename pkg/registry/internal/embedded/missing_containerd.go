@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// resolvesAtMirror reports whether the request comes from containerd, which resolves a tag of another registry
-// at this mirror, with no proxy in between. Docker uses the same code if it has containerd's image store.
+// resolvesAtMirror reports whether containerd has sent the request, directly and not through a proxy, to
+// resolve a tag of another registry at this mirror. Docker also counts if it uses containerd's image store.
 func resolvesAtMirror(r *http.Request) bool {
 	header := r.Header
 	accept := header.Get("Accept")
@@ -28,7 +28,7 @@ func resolvesAtMirror(r *http.Request) bool {
 // writeStatusLine responds with status 409, and with reason as the text of the status line. After a failed
 // HEAD request, containerd prints only the status line. For status 404 it does not even print that line, so
 // another status is needed. writeStatusLine returns false if it cannot take over the connection.
-func writeStatusLine(w http.ResponseWriter, reason string) bool {
+func writeStatusLine(w http.ResponseWriter, reason string) (written bool) {
 	// net/http itself writes only the standard texts in a status line.
 	conn, _, err := http.NewResponseController(w).Hijack()
 	if err != nil {
@@ -36,6 +36,7 @@ func writeStatusLine(w http.ResponseWriter, reason string) bool {
 	}
 	defer conn.Close()
 
+	// The status line must be a single line, so all white space in reason becomes single spaces.
 	_, _ = fmt.Fprintf(conn, "HTTP/1.1 %d %s\r\nConnection: close\r\nContent-Length: 0\r\n\r\n",
 		http.StatusConflict, strings.Join(strings.Fields(reason), " "))
 	return true

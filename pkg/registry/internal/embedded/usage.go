@@ -140,8 +140,8 @@ func (u *usage) renewForRequest(r *http.Request) error {
 		return nil
 	}
 
-	// A repository name may contain slashes, so the path is read from its end. repoWithoutLast returns the
-	// name that remains without the last tail parts. The paths are:
+	// A repository name may contain slashes, so the path is read from its end. repoWithoutLast(2) returns
+	// the path without its last two parts. The paths are:
 	//
 	//	REPO/manifests/REFERENCE
 	//	REPO/blobs/uploads/ID
@@ -344,7 +344,8 @@ func (u *usage) renew(path string) error {
 		}
 	}
 
-	err := os.Chtimes(path, time.Time{}, now)
+	keepAccessTime := time.Time{}
+	err := os.Chtimes(path, keepAccessTime, now)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
