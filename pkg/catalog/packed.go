@@ -61,9 +61,11 @@ func packHead(ref Ref, revision uint64, flags byte) []byte {
 // each referrer, so unpacking it would take quadratic time.
 const maxPackedReferrers = 128
 
-// pack returns the packed form of a record. A record stays whole if a rollout has an entry in its field
-// Releases, since that entry may name hundreds of groups, and is read for each of them. It also stays whole if
-// it has too many referrers, or can't be encoded.
+// pack returns the packed form of a record. A record stays whole in three cases:
+//
+//   - It has a layer of a rollout. The layer may name hundreds of groups, and the record is read for each of them.
+//   - It has more than maxPackedReferrers referrers.
+//   - It can't be encoded.
 func pack(rec *catalogv1.Record) packed {
 	var flags byte
 	if Tombstone(rec) {
@@ -198,7 +200,7 @@ func (p packed) mentions(needles map[string]bool) bool {
 			return true
 		}
 		if n >= minPairs {
-			body = body[n:]
+			body = body[n:] // Skip the pairs, since one of them may equal the byte escape.
 		}
 	}
 	return false
@@ -209,6 +211,8 @@ func (p packed) mentions(needles map[string]bool) bool {
 func shorten(out, in []byte) []byte {
 next:
 	for len(in) > 0 {
+		// Write a long enough run of hexadecimal digits as pairs. Otherwise try the common words, and otherwise
+		// copy one byte.
 		digits := 0
 		for digits < min(len(in), 2*maxPairs) && isHexDigit(in[digits]) {
 			digits++

@@ -60,7 +60,7 @@ func GrantedPartial(asked *catalogv1.Partial, im *catalogv1.Import) *catalogv1.P
 	if !asked.GetLive() {
 		return asked
 	}
-	// The empty parent hash gives the hash of the subscribed repositories alone.
+	// Compute the hash that a parent sends if it honours Live.
 	askedHash := partialHash(scopeHash("", im.GetDemand()), asked)
 	if im.GetPosition().GetScope() == askedHash {
 		return asked
@@ -165,8 +165,9 @@ func (s *Snapshot) recordsUpToPosition(repo string) []*catalogv1.Record {
 }
 
 // neededRecords returns the records that a partial catalog must have, given the records of one repository.
-// These are the kept records, the purges, and the records that decide whether another record is kept. Any
-// subset of the records that includes these has the same needed records, and the same kept tags.
+// These are the kept records, the purges, and the records that decide whether another record is kept. Dropping
+// any of the other records changes neither the needed records nor the kept tags. So the group and its parent get
+// the same result, although the parent has more records.
 //
 // A filter of tags has two interpretations. Older agents (tagfilter.ForShort) don't treat a long tag such as
 // 1.2.3.4 as a version number, and current agents (tagfilter.For) do. The result includes the records that
@@ -178,6 +179,7 @@ func (s *Snapshot) neededRecords(p *catalogv1.Partial, records []*catalogv1.Reco
 		return list
 	}
 
+	// Return the union of both results, in the order of records.
 	list = append(list, s.neededWith(tagfilter.For, p, records)...)
 	isNeeded := revisionsOf(list)
 	return slices.DeleteFunc(slices.Clone(records), func(rec *catalogv1.Record) bool { return !isNeeded[rec.Revision] })
@@ -282,6 +284,7 @@ func lastPushedRecord(images []*catalogv1.Record, excluded map[string]bool) (las
 		at := pushedAt(rec)
 		switch {
 		case Tombstone(rec):
+			// Skip it.
 		case last == nil || at.After(pushedAt(last)):
 			last = rec
 		case at.Equal(pushedAt(last)) && !excluded[rec.Tag]:
@@ -355,8 +358,8 @@ func (v View) changedRepositories(after uint64) map[string]bool {
 // revision order. lastView is an earlier view for the same child, or the zero View.
 //
 // The records are all changes since childRevision, and the older records that the child needs because of them.
-// The child must import them together. So if fits returns false for any of them, ok is false, and the child
-// needs a resync instead.
+// The child must import them in one message. partialUpdate calls fits for one record after another, to ask whether
+// the message has room for it. If one does not fit, ok is false, and the child needs a resync instead.
 func (v View) partialUpdate(
 	lastView View, childRevision uint64, fits func(*catalogv1.Record) bool,
 ) (records []*catalogv1.Record, ok bool) {
@@ -390,9 +393,11 @@ func (v View) partialUpdate(
 	return records, true
 }
 
-// Needless returns the revisions of the records in a repository that this partial catalog can shed. It never
-// returns those of tombstones. seenRevision is the revision on which the caller bases its decision. The result
-// is nil if the repository has changed since then, during a resync, and if the catalog is not partial.
+// Needless returns the revisions of the records in a repository that this partial catalog can shed. Tombstones are
+// never shed. seenRevision is the revision on which the caller bases its decision.
+//
+// The result is nil in three cases: the repository has changed after seenRevision, a resync is in progress, or the
+// catalog is not partial.
 func (s *Snapshot) Needless(repo string, seenRevision uint64) (revisions []uint64) {
 	return s.needless(repo, seenRevision, s.neededRecords)
 }

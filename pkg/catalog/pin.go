@@ -72,12 +72,14 @@ func (e *edit) pinImage(stored *catalogv1.Record, publish *catalogv1.Publish) *R
 
 	rec := e.mutableRecord(ref)
 	if !proto.Equal(until, rec.Lifecycle.GetPinnedUntil()) {
+		// Change a copy, since the stored record shares the lifecycle.
 		next := &catalogv1.Lifecycle{}
 		proto.Merge(next, rec.Lifecycle)
 		next.PinnedUntil = proto.CloneOf(until)
 		rec.Lifecycle = next
 	}
 
+	// While a rollout of the pin runs, the groups stay as they are, since addGroups would settle that rollout.
 	if LacksGroups(rec, publish.Pin) && e.machine.activeRolloutOf(rec) == nil {
 		e.addGroups(rec, publish)
 	}
@@ -99,9 +101,9 @@ func laterEnd(a, b *timestamppb.Timestamp) *timestamppb.Timestamp {
 	return a
 }
 
-// addGroups gives a pin to the groups that publish.Pin names, in one layer together with headquarters. If it
-// asks for all groups, the image becomes the base instead. Earlier rollouts of the pin can no longer be rolled
-// back then.
+// addGroups gives a pin to the groups that publish.Pin names, in one layer together with headquarters. If
+// publish.Pin asks for all groups, the image becomes the base instead. In both cases, earlier rollouts of the pin
+// can no longer be rolled back.
 func (e *edit) addGroups(rec *catalogv1.Record, publish *catalogv1.Publish) {
 	e.settleAll(rec)
 	content := Content(rec)[0] // A pin has only one image.

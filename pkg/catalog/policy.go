@@ -22,8 +22,8 @@ const (
 // maxPolicies is the maximum number of policies. Every publish may scan them all.
 const maxPolicies = 256
 
-// setPolicies replaces the policies. If set.Compare is true, the current policies must equal set.Expect. A
-// record keeps the policy with which it was published until the record changes.
+// setPolicies replaces the policies. If set.Compare is true, the current policies must equal set.Expect. It changes
+// no record, so a new policy affects a record only from the record's next change on.
 func (m *Machine) setPolicies(set *catalogv1.SetPolicies) *Refusal {
 	if !m.isHeadquarters {
 		return refuse(ErrNotHeadquarters, "policies are kept at headquarters only")

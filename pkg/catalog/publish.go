@@ -93,8 +93,8 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 		return nil, err
 	}
 
-	// Only a new push to a registry may bring a purged image back. A publish without an origin comes from a
-	// person.
+	// A publish without an origin comes from a person, and not from a push to a registry. Only such a push may
+	// bring a purged image back.
 	if publish.Origin == "" {
 		if err := m.checkNotPurged(ref, publish.Target.Digest); err != nil {
 			return nil, err
@@ -122,8 +122,9 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 		e.endPurges(stored, publish)
 	}
 
-	// Set the origin, except in two cases: the record only becomes urgent, or a person has decided a conflict
-	// in favour of the image that headquarters serves already.
+	// Set the origin. In two cases no new push has happened, so the record keeps the origin of the last one: the
+	// record only becomes urgent, or a person has decided a conflict in favour of the image that headquarters
+	// serves already.
 	confirmsImage := len(resolvedConflicts) > 0 && stored != nil && servedDigest(stored, publish.Group) == publish.Target.Digest
 	if !onlyBecameUrgent && !confirmsImage {
 		rec.Origin = publish.Origin
@@ -134,7 +135,7 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 	}
 
 	if len(resolvedConflicts) > 0 {
-		e.lostDigests = publish.Settles
+		e.lostDigests = publish.Settles // The rejected images go into the record's history.
 	}
 	changed := e.commit(ref)
 	for _, c := range resolvedConflicts {
@@ -144,7 +145,7 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 }
 
 // applyPublish applies the image and the urgency of a publish to its record. onlyBecameUrgent is true if the
-// urgency is the only change.
+// urgency is the only change. The error is ErrUnchanged only if neither the image nor the urgency has changed.
 func (e *edit) applyPublish(
 	stored *catalogv1.Record, publish *catalogv1.Publish, resolvesConflict bool,
 ) (onlyBecameUrgent bool, err *Refusal) {
@@ -261,8 +262,8 @@ func (e *edit) push(stored *catalogv1.Record, publish *catalogv1.Publish) *Refus
 	rec.Lifecycle = nil
 	e.setOrderedAt(rec, cmp.Or(publish.OrderedAt, publish.PushedAt, e.now()))
 	if e.machine.level >= feature.Lifecycle && PinnedDigest(ref.Tag) != "" {
-		// A group with an older version counts a pin for subscribe.keep. As the oldest tag, it displaces no
-		// release there.
+		// A group with an older version counts a pin for subscribe.keep. The time zero makes the pin the oldest
+		// tag, so that it displaces no release there.
 		rec.PushedAt = &timestamppb.Timestamp{}
 	}
 
@@ -358,7 +359,7 @@ func (e *edit) delete(rec *catalogv1.Record) {
 	e.settleAll(rec)
 
 	// A tombstone keeps its last target for an undo. If the base was deleted already, use the image of the top
-	// layer, so that an undo restores an image that a group had.
+	// layer, so that an undo restores an image that a group had. The loop ends with the top layer.
 	for _, rel := range rec.Releases {
 		if rec.Deleted && rel.Target != nil {
 			rec.Target = rel.Target
@@ -377,7 +378,7 @@ func (m *Machine) commit(rec *catalogv1.Record) {
 	rec.Sum = NextSum(m.position.Sum, rec)
 
 	// Remove the listed deletions of the ref (see deletion.go) if they are obsolete: the record becomes a
-	// tombstone, or gets another image. The empty site stands for all sites.
+	// tombstone, or gets another image.
 	if stored, ok := m.get(RefOf(rec)); ok {
 		if Tombstone(rec) || stored.Target.GetDigest() != rec.Target.GetDigest() {
 			m.forgetDeletions(RefOf(rec), "")

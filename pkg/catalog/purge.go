@@ -77,6 +77,7 @@ func (m *Machine) purge(unpublish *catalogv1.Unpublish, stored *catalogv1.Record
 		return nil, refuse(ErrInvalid, "%s has several images, and not all may have leaked: push a corrected image, roll "+
 			"back or unpublish it; then purge %s@DIGEST ('fanoutctl describe %[1]s' lists the digests)", ref, ref.Repository)
 	case Tombstone(stored) && len(stored.History) > 0 && m.stagesPush(ref):
+		// A tombstone has only one target. With staged delivery, groups may have had other images, too.
 		return nil, refuse(ErrInvalid, "%s may have had several images when it was deleted: purge %s@DIGEST "+
 			"('fanoutctl describe %[1]s' lists the digests)", ref, ref.Repository)
 	}
@@ -144,9 +145,9 @@ func (e *edit) purge(rec *catalogv1.Record) []Target {
 
 // repeatPurge handles the purge of a record that is a purge already.
 //
-// Another tag may have kept the image at the time of the first purge. If a fix was promoted to that tag since
-// then, the image stays only because the fix can be rolled back. repeatPurge makes such rollbacks impossible.
-// If there is no such rollback, it refuses the change as unchanged.
+// For example, app/web:1 is purged while app/web:live has the same image, so the sites keep the image. A fix is then
+// promoted to app/web:live. Now the image stays only because the fix can be rolled back. repeatPurge makes such
+// rollbacks impossible. If there is none, it refuses the change as unchanged.
 func (e *edit) repeatPurge(purge *catalogv1.Record) ([]Ref, *Refusal) {
 	var replacedDigests []string
 	for _, digest := range purge.Lifecycle.Purged {
@@ -166,8 +167,10 @@ func (e *edit) repeatPurge(purge *catalogv1.Record) ([]Ref, *Refusal) {
 }
 
 // resumePurge is called for a record that is being deleted. If the record is a pin, and a tag with the pinned
-// image was purged earlier, it turns the pin into a purge of that image. Otherwise only the tag would store
-// the purge. The next push to the tag would replace it, and sites that are offline would keep the image.
+// image was purged earlier, it turns the pin into a purge of that image.
+//
+// The pin kept that purge from writing its second tombstone, so only the tag's record stores the purge. The next
+// push to the tag would replace that record, and sites that are offline would keep the image.
 func (e *edit) resumePurge(rec *catalogv1.Record) {
 	digest := PinnedDigest(rec.Tag)
 	if digest == "" || e.machine.level < feature.ResumePurge {
@@ -212,8 +215,8 @@ func (e *edit) preventReturn(repository, digest string) {
 	}
 }
 
-// isPromotedOver reports whether a record still has an image, although its last rollout has brought another
-// image.
+// isPromotedOver reports whether a record still has the image with a digest, although the record's last rollout
+// has brought another image. A rollback could then return to that digest.
 func isPromotedOver(rec *catalogv1.Record, digest string) bool {
 	for _, l := range slices.Backward(rec.Releases) {
 		if l.Rollout != noRollout {
@@ -236,9 +239,10 @@ func (m *Machine) checkNotPurged(ref Ref, digest string) *Refusal {
 	return nil
 }
 
-// endPurges removes an image from the purges in its repository when it is pushed again. Otherwise its next
-// ordinary deletion would purge it. A push that happened before a purge, but is only published now, does not
-// end that purge. stored is the record that the publish replaces, or nil.
+// endPurges removes an image from the purges in its repository when the image is pushed again. Otherwise the next
+// ordinary deletion of its tag would remove the image for good.
+// A push that happened before a purge, but is only published now, does not end that purge. stored is the record
+// that the publish replaces, or nil.
 func (e *edit) endPurges(stored *catalogv1.Record, p *catalogv1.Publish) {
 	digest := p.Target.Digest
 	if _, hasPinRecord := e.machine.get(PinRef(p.Repository, digest)); !hasPinRecord {

@@ -20,9 +20,9 @@ type recordSet struct {
 	// marked contains the records that are deleted, expired or pins, or that give some groups another image.
 	// It is sorted by revision and then by ref.
 	marked sorted.Set[packed]
-	// whole contains the messages of the whole records. Each has one entry with an empty rollout ID, by which
-	// decode finds it, and one entry for each of its rollouts. Only headquarters stores the rollouts
-	// themselves, so other groups find the refs of a rollout here.
+	// whole contains the messages of the whole records. Each record has an entry with the ID noRollout, by which
+	// decode finds it. It also has an entry for each of its rollouts. That is how the groups below headquarters
+	// find the refs of a rollout, since only headquarters stores the rollouts themselves.
 	whole sorted.Set[wholeRecord]
 	// live is the number of records that are not tombstones, which are the records of deleted tags.
 	live int

@@ -45,8 +45,8 @@ func (m *Machine) setRecovery(set *catalogv1.SetRecovery) *Refusal {
 }
 
 // restoreAccess replaces the settings in the access table with restored ones, except for the people, the
-// budgets and the authority. Other changes of the table mark the changed settings as new. Here each setting
-// keeps its entry in Access.Origins, which shows how old it is.
+// budgets and the authority. Unlike other changes of the table, it does not mark the changed settings as new. Each
+// setting keeps its entry in Access.Origins, which shows how old the setting is.
 func (m *Machine) restoreAccess(request *catalogv1.RestoreAccess, actor string) *Refusal {
 	switch {
 	case m.level < feature.Recovery:
@@ -107,8 +107,8 @@ func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
 		return nil, refuse(ErrStale, "this is no restored headquarters")
 	}
 	stored, known := m.get(RefOf(request.GetRecord()))
-	// After the restore has finished, a late answer may replace a record only if it names the record's
-	// revision.
+	// After the restore has finished, new pushes can change the record. So a group's late answer may then replace
+	// it only if the request names the record's current revision.
 	if known && !recovery.IsPending(m.recovery) && request.GetExpect() != stored.Revision {
 		return nil, refuse(ErrConflict, "%s has a record, and the restore is finished", RefOf(stored))
 	}
@@ -124,11 +124,12 @@ func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
 	rec.Origin = "" // No registry of this headquarters may treat the record as its own push.
 	rec.Signature = nil
 
-	// Refuse a purged image only below feature.RecoverKeptImages. From that level on, the leader decides
-	// instead.
+	// Below feature.RecoverKeptImages, the machine refuses a purged image. From that level on, it leaves this check
+	// to the leader.
 	//
-	// The reason is that purges are taken back before all other records. So an image looks purged until the
-	// tags that have kept it are back, and only the leader can distinguish these tags from outdated records.
+	// The reason is that purges are taken back before all other records. A purge is suspended while another tag
+	// has the image, but the image looks purged until that tag is back. Only the leader can distinguish such a tag
+	// from an outdated record.
 	if m.level < feature.RecoverKeptImages {
 		for _, image := range Content(rec) {
 			if err := m.checkNotPurged(ref, image.Descriptor.GetDigest()); err != nil {
@@ -155,8 +156,8 @@ func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
 	}
 
 	e.records[ref] = rec
-	e.touched[ref] = true
-	e.lostDigests = request.Record.History
+	e.touched[ref] = true                  // The record gets a new revision even if it is unchanged.
+	e.lostDigests = request.Record.History // These digests go into the record's history.
 	e.recordDecision(ref, proto.CloneOf(request.Decided))
 	return e.commit(ref), nil
 }

@@ -33,9 +33,9 @@ type Target struct {
 // Project returns a record as it applies to one group, given by its path. The result has that group's image as
 // its target and has no releases. It is deleted if the group should not have the tag.
 //
-// Its history lists every other digest of the record, and may therefore be longer than maxHistory. So a site
-// recognises an image as one that fanout has delivered, even if it belongs to other groups, or if the site had
-// it before a release or a rollback.
+// The history of the result lists every other digest of the record, and may therefore be longer than maxHistory.
+// With this list, a site recognises each image that fanout may have delivered: the image of another group, and the
+// image from before a release or a rollback.
 //
 // A record without releases, or nil, is returned as it is. The result is shared and must not be modified.
 func Project(rec *catalogv1.Record, group string) *catalogv1.Record {
@@ -139,7 +139,7 @@ func releaseOf(rec *catalogv1.Record, group string) *catalogv1.Release {
 	return nil
 }
 
-// releasesTo reports whether a release names a group.
+// releasesTo reports whether a release names a group. The groups of a release are sorted.
 func releasesTo(r *catalogv1.Release, group string) bool {
 	_, found := slices.BinarySearch(r.GetGroups(), group)
 	return found

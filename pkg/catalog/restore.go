@@ -108,8 +108,10 @@ func (m *Machine) restoreCatalog(part *catalogv1.RestoreCatalog) ([]Ref, *Refusa
 }
 
 // haltRollouts pauses the rollouts that were running when the catalog was saved. The groups may have made
-// progress since then, so an operator must check the groups first. It aborts a rollout instead if a saved
-// record lacks the rollout's layer, the entry of Record.Releases with its image.
+// progress since then, so an operator must check the groups first.
+//
+// A rollout can't continue if a saved record lacks its layer, the entry of Record.Releases with its image.
+// haltRollouts aborts such a rollout instead.
 func (m *Machine) haltRollouts() {
 	e := m.newEdit(fanoutActor)
 	reason := storedtext.New("restored-look",
@@ -143,6 +145,7 @@ func (m *Machine) haltRollouts() {
 		}
 	}
 
+	// Store only the rollouts. The edit is not committed, so no record changes.
 	for _, rollout := range e.rollouts {
 		m.rollouts.Set(rollout)
 	}

@@ -39,8 +39,8 @@ type Resync struct {
 	// startRevision divides the records. Those after it are sent as the newest changes, and the others as older
 	// records.
 	startRevision uint64
-	// since is the lower end of the range that was sent. The child has every record that it needs with a
-	// higher revision, up to position. It is 0 once all older records were sent.
+	// since is the lower end of the range that was sent: the child has all records that it needs after since, up to
+	// position. since falls as older records are sent, and is 0 once all were sent.
 	since uint64
 	// prunedThrough is the revision up to which the parent had pruned tombstones, the records of deleted tags,
 	// when it sent the last part.
@@ -151,6 +151,7 @@ func (v View) resumeFor(progress *catalogv1.ResyncProgress, child Child) *Resync
 		return nil
 	}
 
+	// Use the holding only if the resync began as a difference, and the holding is not empty.
 	if !progress.GetDifference() || child.Holding.GetDemand() == nil {
 		child.Holding = nil
 	}
@@ -183,7 +184,7 @@ func (r *Resync) Next(v View, fits func(*catalogv1.Record) bool) ResyncPart {
 	}
 
 	// The records that a partial catalog needs were computed for this snapshot only. So the older records count as
-	// progress only once the child has all changes up to the snapshot.
+	// progress only once the child has all changes up to the snapshot. Until then, since returns to its start.
 	canCountProgress := isUpToDate || v.partial == nil
 	switch {
 	case isScanDone && canCountProgress:
@@ -202,7 +203,8 @@ func (r *Resync) Next(v View, fits func(*catalogv1.Record) bool) ResyncPart {
 	}
 }
 
-// holding describes the records of a child that has received this view up to the position at.
+// holding describes the records of a child that has received this view up to the position at. It is empty if this
+// catalog itself lacks some records of the view.
 func (v View) holding(at *catalogv1.Position) *catalogv1.Holding {
 	if !v.isExact {
 		return &catalogv1.Holding{}

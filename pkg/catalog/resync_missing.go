@@ -21,7 +21,8 @@ import (
 //   - The child has a "partial catalog". It keeps only some tags, such as the newest three, and stores only the
 //     records that it needs to choose them. These are the "needed" records.
 //
-// A tombstone is the record of a deleted ref.
+// The resync calls missingRecords.scan until all missing records are known, and then takes them with takeNewest, one
+// message at a time. A tombstone is the record of a deleted ref.
 
 const (
 	// MaxRefHashes is the largest size of RefHashes, in bytes.
@@ -197,10 +198,9 @@ func (m *missingRecords) scanRepository(v View, repo string) int {
 	// With a full catalog, the child must be sent every record that it lacks. With a partial catalog,
 	// addNeeded has just listed the needed records.
 	//
-	// Outside its holding, the child must also be sent the records that it already has, and the recent
-	// tombstones. The reason is that the end of the resync drops all unsent records of those repositories.
-	// Older tombstones are left out, since they would be pruned anyway in a tree where all groups are
-	// connected.
+	// In a repository outside the child's holding, the end of the resync drops every record that was not sent. So
+	// for such a repository, also send the records that the child has already, and the recent tombstones. Older
+	// tombstones are left out, since they would be pruned anyway in a tree where all groups are connected.
 	recent := v.snap.clock.Add(-DefaultHoldTime)
 	mustSend := func(rec *catalogv1.Record) bool {
 		if v.partial == nil && !childHas(rec) {
@@ -247,7 +247,8 @@ func (m *missingRecords) isUnchanged(v View, repo string) bool {
 }
 
 // childHasPredicate returns a function that reports whether the child certainly has a record of a repository.
-// If the child holds that repository, its catalog must be a partial one.
+// Call it only for a repository for which mayLackRecordsOf is true: if the holding includes the repository, the
+// holding must be that of a partial catalog.
 func (m *missingRecords) childHasPredicate(v View, repo string) func(*catalogv1.Record) bool {
 	switch {
 	case !m.childHasRepository(repo):

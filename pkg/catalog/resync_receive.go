@@ -7,8 +7,17 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// validateDifference checks an import that belongs to a difference or to a partial catalog, and accepts all
-// others. Such an import is valid only together with the records that the group already has.
+// This file has the child's side of a resync, a series of imports that brings its catalog up to date. resync.go has
+// the parent's side, and explains the procedure. The terms are:
+//
+//   - The group's "demand" is the set of repositories to which it and the groups below it subscribe.
+//   - A "difference" is a resync that leaves out the records that the group has already.
+//   - The "progress" is the range of revisions that the resync has brought. Another parent can continue from there.
+//   - The "served scope" has the repositories that the group had completely before the resync, and still wants.
+//     During the resync, the groups below get their records from it.
+
+// validateDifference checks an import that belongs to a difference or to a partial catalog. It accepts all other
+// imports. A difference is valid only if the group has the records that it leaves out.
 func (m *Machine) validateDifference(im *catalogv1.Import) *Refusal {
 	switch {
 	case !im.Difference && im.Partial == nil:
@@ -57,9 +66,9 @@ func (m *Machine) beginResync(im *catalogv1.Import) {
 		m.served = &catalogv1.Served{Position: m.position, Demand: m.demand}
 	}
 
-	// A new resync replaces an unfinished one. The refs that the old resync has sent prove nothing about the
-	// new parent's catalog, so they are forgotten. Their records stay until the end of the new resync, since
-	// they are not older than the records that it may send.
+	// A new resync replaces an unfinished one. Forget which refs the old resync has sent, since that proves nothing
+	// about the new parent's catalog. Their records can stay until the new resync ends: none of them is older than
+	// a record that the new resync may send.
 	m.resyncID = im.Resync
 	m.resyncSeen = newRefSet()
 	m.progress = nil
