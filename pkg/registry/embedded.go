@@ -170,7 +170,7 @@ func (e *Embedded) URL() string { return e.server.URL() }
 func (e *Embedded) Client(cfg Config) (*Client, error) {
 	cfg.URL = e.URL()
 	cfg.Env = e.env
-	hasNoTLSOrAuth := e.server.Open()
+	hasNoTLSOrAuth := e.server.IsOpen()
 
 	// Use the caller's Transport, which connects like a client from outside.
 	if hasNoTLSOrAuth && cfg.Transport != nil {

@@ -94,9 +94,9 @@ func (e *entry) digest() string {
 	return e.key.String()
 }
 
-// setDigest records the digest by which the entry was found, if it can't be derived from the key. The caller
+// rememberLongDigest records the digest by which the entry was found, if it can't be derived from the key. The caller
 // holds Spool.mu.
-func (e *entry) setDigest(digest string) {
+func (e *entry) rememberLongDigest(digest string) {
 	if digests.IsSHA512(digest) && e.longDigest.Load() == nil {
 		e.longDigest.Store(&digest)
 	}

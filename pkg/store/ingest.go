@@ -102,7 +102,7 @@ var marksPool = sync.Pool{New: func() any { return new([maxRun * markSize]byte) 
 func (e *entry) writeNextRun(i, end int, p []byte) (next int, wrote bool, err error) {
 	e.mu.Lock()
 	// If another call is writing the piece, wait for its result.
-	for e.err == nil && e.busy.get(i) && !e.present.get(i) {
+	for e.err == nil && e.busy.isSet(i) && !e.present.isSet(i) {
 		e.cond.Wait()
 	}
 	if e.err != nil {
@@ -110,7 +110,7 @@ func (e *entry) writeNextRun(i, end int, p []byte) (next int, wrote bool, err er
 		e.mu.Unlock()
 		return 0, false, err
 	}
-	if e.present.get(i) {
+	if e.present.isSet(i) {
 		e.mu.Unlock()
 		return i + 1, false, nil
 	}
@@ -118,7 +118,7 @@ func (e *entry) writeNextRun(i, end int, p []byte) (next int, wrote bool, err er
 	// Reserve the run by marking its pieces as busy, so that it can be written without the lock.
 	j := i
 	runLimit := min(end, i+maxRun)
-	for j < runLimit && !e.busy.get(j) && !e.present.get(j) {
+	for j < runLimit && !e.busy.isSet(j) && !e.present.isSet(j) {
 		e.busy.set(j)
 		j++
 	}

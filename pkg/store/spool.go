@@ -206,7 +206,7 @@ func (sp *Spool) Stat(digest string) (Status, error) {
 	sp.mu.Lock()
 	e := sp.entries[k]
 	if e != nil {
-		e.setDigest(digest)
+		e.rememberLongDigest(digest)
 	}
 	sp.mu.Unlock()
 

@@ -59,7 +59,7 @@ func (sp *Spool) claimWriter(k key, digest string, size int64) (e *entry, isNew 
 		sp.addLocked(e)
 	}
 
-	e.setDigest(digest)
+	e.rememberLongDigest(digest)
 	e.hasWriter = true
 	e.openCount++
 	sp.lru.MoveToBack(e.lruElem)
@@ -190,7 +190,7 @@ func (sp *Spool) acquire(k key, digest string) (*entry, error) {
 		return nil, fmt.Errorf("%w: %s is not in the spool", ErrNotFound, digest)
 	}
 
-	e.setDigest(digest)
+	e.rememberLongDigest(digest)
 	e.openCount++
 	sp.lru.MoveToBack(e.lruElem)
 	return e, nil

@@ -211,9 +211,9 @@ func (e *Registry) URL() string {
 	return scheme + net.JoinHostPort(host, port)
 }
 
-// Open reports whether the registry is open to plain HTTP requests without a login: it has neither TLS nor an
+// IsOpen reports whether the registry is open to plain HTTP requests without a login: it has neither TLS nor an
 // Auth.
-func (e *Registry) Open() bool { return e.cfg.TLS == nil && e.gate.isOpen }
+func (e *Registry) IsOpen() bool { return e.cfg.TLS == nil && e.gate.isOpen }
 
 // Dial returns a connection for a client in this process. The connection carries HTTP without TLS, and its
 // requests need no login.
