@@ -53,6 +53,9 @@ func deletionKey(ref Ref, site string) *catalogv1.Deletion {
 	return &catalogv1.Deletion{Repository: ref.Repository, Tag: ref.Tag, Site: site}
 }
 
+// allSites stands for every site in the argument of forgetDeletions.
+const allSites = ""
+
 // firstDeletionKey returns the key that sorts before the deletions of a ref at all sites.
 func firstDeletionKey(ref Ref) *catalogv1.Deletion { return deletionKey(ref, "" /* site */) }
 
@@ -201,12 +204,12 @@ func (m *Machine) resolveDeletion(settle *catalogv1.SettleDeletion) *Refusal {
 	return nil
 }
 
-// forgetDeletions removes the deletions of a ref at a site from the list, or at all sites if site is empty. It
+// forgetDeletions removes the deletions of a ref at a site from the list, or at every site with allSites. It
 // returns how many it removed.
 func (m *Machine) forgetDeletions(ref Ref, site string) (removed int) {
 	var gone []*catalogv1.Deletion
 	for d := range m.deletionsOf(ref) {
-		if site == "" || site == d.Site {
+		if site == allSites || site == d.Site {
 			gone = append(gone, d)
 		}
 	}

@@ -61,7 +61,7 @@ func GrantedPartial(asked *catalogv1.Partial, im *catalogv1.Import) *catalogv1.P
 		return asked
 	}
 	// Compute the hash that a parent sends if it honours Live.
-	askedHash := partialHash(scopeHash("", im.GetDemand()), asked)
+	askedHash := partialHash(scopeHash("" /* parentHash */, im.GetDemand()), asked)
 	if im.GetPosition().GetScope() == askedHash {
 		return asked
 	}
@@ -81,20 +81,19 @@ func (s *Snapshot) mayLackKeptTags() bool {
 		return true
 	}
 
-	// In both numbers, 0 means all images.
 	received := s.partial.Keep
 	wanted := s.Keep()
-	if received == 0 {
+	if received == keepAll {
 		return false
 	}
-	return wanted == 0 || wanted > received
+	return wanted == keepAll || wanted > received
 }
 
 // KeptUnder returns the set of refs that a group with the partial catalog p keeps. If p is nil, the set has
 // all refs.
 func (s *Snapshot) KeptUnder(p *catalogv1.Partial) *Newest {
 	if p == nil {
-		return s.Newest(0)
+		return s.Newest(keepAll)
 	}
 	return s.Newest(p.Keep).For(p.Group).Under(&catalogv1.KeepRule{Tags: p.Tags, Live: p.Live})
 }
@@ -329,7 +328,7 @@ func alwaysNeededPredicate(p *catalogv1.Partial, repo string) func(*catalogv1.Re
 		}
 		// With a limit, newer images can replace any other record, so no such record is always needed. Neither
 		// is a tombstone.
-		if p.Keep != 0 || Tombstone(rec) {
+		if p.Keep != keepAll || Tombstone(rec) {
 			return false
 		}
 		if selects == nil {

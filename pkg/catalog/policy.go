@@ -139,7 +139,7 @@ func (s *Snapshot) PolicyFor(repository string) *catalogv1.Policy { return s.pol
 
 func (s *state) policyFor(repository string) *catalogv1.Policy {
 	for _, p := range s.policies {
-		if MatchPatterns(p.Repositories, nil, repository) {
+		if MatchPatterns(p.Repositories, nil /* exclude */, repository) {
 			return p
 		}
 	}

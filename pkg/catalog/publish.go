@@ -105,13 +105,14 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 	}
 	// publish.Settles is set if a person has decided a conflict. It lists the rejected images.
 	resolvedConflicts := m.conflictsResolvedBy(ref, publish)
-	if len(publish.Settles) > 0 && len(resolvedConflicts) == 0 {
+	resolvesConflict := len(resolvedConflicts) > 0
+	if len(publish.Settles) > 0 && !resolvesConflict {
 		return nil, refuse(ErrUnchanged, "no such conflict over %s is listed", ref)
 	}
 
 	// The edit works on copies, so a refusal before its commit changes nothing.
 	e := m.newEdit(actor)
-	onlyBecameUrgent, err := e.applyPublish(stored, publish, len(resolvedConflicts) > 0)
+	onlyBecameUrgent, err := e.applyPublish(stored, publish, resolvesConflict)
 	if err != nil {
 		return nil, err
 	}
@@ -125,7 +126,7 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 	// Set the origin. In two cases no new push has happened, so the record keeps the origin of the last one: the
 	// record only becomes urgent, or a person has decided a conflict in favour of the image that headquarters
 	// serves already.
-	confirmsImage := len(resolvedConflicts) > 0 && stored != nil && servedDigest(stored, publish.Group) == publish.Target.Digest
+	confirmsImage := resolvesConflict && stored != nil && servedDigest(stored, publish.Group) == publish.Target.Digest
 	if !onlyBecameUrgent && !confirmsImage {
 		rec.Origin = publish.Origin
 		rec.Traceparent = publish.Traceparent
@@ -134,7 +135,7 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 		return nil, err
 	}
 
-	if len(resolvedConflicts) > 0 {
+	if resolvesConflict {
 		e.lostDigests = publish.Settles // The rejected images go into the record's history.
 	}
 	changed := e.commit(ref)
@@ -274,7 +275,7 @@ func (e *edit) push(stored *catalogv1.Record, publish *catalogv1.Publish) *Refus
 	e.decideNow(ref, publish.Target.Digest)
 	e.settleAll(rec)
 	rec.Target = proto.CloneOf(publish.Target)
-	rec.Referrers = uniteDescriptors(nil, publish.Referrers)
+	rec.Referrers = uniteDescriptors(nil, publish.Referrers) // a sorted copy
 	rec.Releases = nil
 	rec.Deleted = false
 	return nil
@@ -355,7 +356,7 @@ func (m *Machine) unpublish(unpublish *catalogv1.Unpublish, actor string) ([]Ref
 
 // delete makes a record a tombstone. Its ended rollouts can no longer be rolled back.
 func (e *edit) delete(rec *catalogv1.Record) {
-	e.decideNow(RefOf(rec), "")
+	e.decideNow(RefOf(rec), "") // The empty digest stands for the deleted tag.
 	e.settleAll(rec)
 
 	// A tombstone keeps its last target for an undo. If the base was deleted already, use the image of the top
@@ -381,7 +382,7 @@ func (m *Machine) commit(rec *catalogv1.Record) {
 	// tombstone, or gets another image.
 	if stored, ok := m.get(RefOf(rec)); ok {
 		if Tombstone(rec) || stored.Target.GetDigest() != rec.Target.GetDigest() {
-			m.forgetDeletions(RefOf(rec), "")
+			m.forgetDeletions(RefOf(rec), allSites)
 		}
 	}
 	m.forgetLapses(RefOf(rec))

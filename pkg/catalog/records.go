@@ -79,6 +79,12 @@ func rolloutsOf(rec *catalogv1.Record) (ids []string) {
 	return ids
 }
 
+// refKey returns the search key for a ref in recordSet.byRef, which compares only refs.
+func refKey(ref Ref) packed { return packed(packHead(ref, 0 /* revision */, 0 /* flags */)) }
+
+// revisionKey returns a search key that sorts before the records with a revision, in a tree that is sorted by revision.
+func revisionKey(revision uint64) packed { return packed(packHead(Ref{}, revision, 0 /* flags */)) }
+
 // put stores rec, which must not be modified any more, as the record of its ref.
 func (r *recordSet) put(rec *catalogv1.Record) {
 	p := pack(rec)
@@ -91,7 +97,7 @@ func (r *recordSet) put(rec *catalogv1.Record) {
 		r.marked.Set(p)
 	}
 	if p.has(flagWhole) {
-		for _, id := range append(rolloutsOf(rec), "") {
+		for _, id := range append(rolloutsOf(rec), noRollout) {
 			r.whole.Set(wholeRecord{id, p.key(), rec})
 		}
 	}
@@ -102,8 +108,7 @@ func (r *recordSet) put(rec *catalogv1.Record) {
 
 // drop removes the record of a ref.
 func (r *recordSet) drop(ref Ref) {
-	// byRef compares only refs, so the revision and the flags of a search key are 0.
-	if old, found := r.byRef.Delete(packed(packHead(ref, 0, 0))); found {
+	if old, found := r.byRef.Delete(refKey(ref)); found {
 		r.unindex(old)
 	}
 }
@@ -115,7 +120,7 @@ func (r *recordSet) unindex(p packed) {
 		r.marked.Delete(p)
 	}
 	if p.has(flagWhole) {
-		for _, id := range append(rolloutsOf(r.decode(p)), "") {
+		for _, id := range append(rolloutsOf(r.decode(p)), noRollout) {
 			r.whole.Delete(wholeRecord{rollout: id, key: p.key()})
 		}
 	}
@@ -127,7 +132,7 @@ func (r *recordSet) unindex(p packed) {
 // decode returns the message for a packed record of this set.
 func (r *recordSet) decode(p packed) *catalogv1.Record {
 	if p.has(flagWhole) {
-		w, _ := r.whole.Get(wholeRecord{key: p.key()})
+		w, _ := r.whole.Get(wholeRecord{rollout: noRollout, key: p.key()})
 		return w.rec
 	}
 	return p.unpack()
@@ -140,7 +145,7 @@ func (r *recordSet) decodeAll(all iter.Seq[packed]) iter.Seq[*catalogv1.Record] 
 	}
 }
 
-func (r *recordSet) find(ref Ref) (packed, bool) { return r.byRef.Get(packed(packHead(ref, 0, 0))) }
+func (r *recordSet) find(ref Ref) (packed, bool) { return r.byRef.Get(refKey(ref)) }
 
 // inRepository yields the records of a repository, ordered by tag.
 func (r *recordSet) inRepository(repository string) iter.Seq[packed] {
@@ -150,7 +155,7 @@ func (r *recordSet) inRepository(repository string) iter.Seq[packed] {
 // withPrefix yields the records of a repository whose tags begin with prefix.
 func (r *recordSet) withPrefix(repository, prefix string) iter.Seq[packed] {
 	return func(yield func(packed) bool) {
-		from := packed(packHead(Ref{Repository: repository, Tag: prefix}, 0, 0))
+		from := refKey(Ref{Repository: repository, Tag: prefix})
 		r.byRef.Ascend(from, func(p packed) bool { return strings.HasPrefix(p.key(), from.key()) && yield(p) })
 	}
 }
@@ -161,7 +166,7 @@ func afterRevision(tree sorted.Set[packed], revision uint64) iter.Seq[packed] {
 	return func(yield func(packed) bool) {
 		// If revision+1 overflows, no record can follow, so nothing is yielded.
 		if revision+1 != 0 {
-			tree.Ascend(packed(packHead(Ref{}, revision+1, 0)), yield)
+			tree.Ascend(revisionKey(revision+1), yield)
 		}
 	}
 }
@@ -231,7 +236,7 @@ func (s *Snapshot) Repositories(pattern string) iter.Seq[string] {
 		for {
 			// Find the first repository that does not sort before from.
 			repo := ""
-			s.records.byRef.Ascend(packed(packHead(Ref{Repository: from}, 0, 0)), func(p packed) bool {
+			s.records.byRef.Ascend(refKey(Ref{Repository: from}), func(p packed) bool {
 				repo = p.ref().Repository
 				return false
 			})
@@ -239,7 +244,7 @@ func (s *Snapshot) Repositories(pattern string) iter.Seq[string] {
 				return
 			}
 
-			if MatchPatterns([]string{pattern}, nil, repo) && !yield(repo) {
+			if MatchPatterns([]string{pattern}, nil /* exclude */, repo) && !yield(repo) {
 				return
 			}
 			// In a key, a zero byte follows the repository. So this sorts after all its keys, and before the next name.
@@ -267,7 +272,7 @@ func (s *Snapshot) MarkedSince(revision uint64) iter.Seq[*catalogv1.Record] {
 func (s *Snapshot) InRollout(id string) iter.Seq[*catalogv1.Record] {
 	return func(yield func(*catalogv1.Record) bool) {
 		s.records.whole.Ascend(wholeRecord{rollout: id}, func(w wholeRecord) bool {
-			return id != "" && w.rollout == id && yield(w.rec)
+			return id != noRollout && w.rollout == id && yield(w.rec)
 		})
 	}
 }

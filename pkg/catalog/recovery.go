@@ -93,7 +93,7 @@ func (s *state) checkMayPublish() *Refusal {
 // might have staged the push, which would otherwise reach all groups at once.
 func (s *state) checkPolicyKnown(repository string) *Refusal {
 	// Held has the patterns of the repositories whose policies may be lost.
-	if s.policyFor(repository) != nil || !MatchPatterns(s.recovery.GetHeld(), nil, repository) {
+	if s.policyFor(repository) != nil || !MatchPatterns(s.recovery.GetHeld(), nil /* exclude */, repository) {
 		return nil
 	}
 	return refuse(ErrHeld, "%s may have lost its policy in the restore of headquarters: apply that policy, or run "+

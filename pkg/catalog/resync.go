@@ -70,7 +70,8 @@ type ResyncPart struct {
 // Resync starts a resync that sends all records of this view, which is the part of the parent's catalog that
 // the child subscribes to. child is the position of the child.
 func (v View) Resync(id string, child *catalogv1.Position) *Resync {
-	return v.resyncFor(id, child, Child{})
+	var undescribed Child // Nothing is known about the child's records.
+	return v.resyncFor(id, child, undescribed)
 }
 
 // resyncFor starts a resync of this view for a child. It uses the child's description of its records to send

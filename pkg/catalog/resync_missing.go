@@ -136,7 +136,7 @@ func (m *missingRecords) mayLackRecordsOf(repo string) bool {
 
 // scan reads the next repositories, and reports whether all missing records are known now. It ignores the
 // records after the revision newestChangesAfter, because the resync sends those as the newest changes.
-func (m *missingRecords) scan(v View, newestChangesAfter uint64) bool {
+func (m *missingRecords) scan(v View, newestChangesAfter uint64) (isDone bool) {
 	before := len(m.pending)
 
 	// The changes since the last call may have made a partial catalog need more of the older records.
@@ -165,7 +165,7 @@ func (m *missingRecords) scan(v View, newestChangesAfter uint64) bool {
 
 // scanRepository adds the records that the child lacks in a repository to the pending revisions. It returns
 // the cost of that, as a number of decoded records.
-func (m *missingRecords) scanRepository(v View, repo string) int {
+func (m *missingRecords) scanRepository(v View, repo string) (cost int) {
 	isKnownToChild := m.childHasRepository(repo)
 
 	// A repository that is new to the child is sent completely. The exception is a child that gets a partial
