@@ -184,7 +184,7 @@ func (x *Expiry) liveReleases(repo string) map[string]bool {
 
 	// In a staged repository, each group also needs the newest image that it would have if all unsettled rollouts
 	// were rolled back. That is the image of the newest settled record that the group serves.
-	if x.snap.staged(repo) {
+	if x.snap.isStaged(repo) {
 		slices.SortFunc(settled, CompareAge)
 		for g := range groups {
 			isServed := func(rec *catalogv1.Record) bool { return servedDigest(rec, g) != "" }

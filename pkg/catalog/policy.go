@@ -146,9 +146,9 @@ func (s *state) policyFor(repository string) *catalogv1.Policy {
 	return nil
 }
 
-// staged reports whether pushes to a repository reach only headquarters' own registries until they are
+// isStaged reports whether pushes to a repository reach only headquarters' own registries until they are
 // promoted.
-func (s *state) staged(repository string) bool {
+func (s *state) isStaged(repository string) bool {
 	return s.policyFor(repository).GetDelivery() == DeliveryStaged
 }
 
@@ -160,7 +160,7 @@ func (s *state) staged(repository string) bool {
 // signatures needs them before the image.
 func (m *Machine) stagesPush(ref Ref) bool {
 	isExempt := m.level >= feature.FlexibleRollouts && SignedDigest(ref.Tag) != ""
-	return !isExempt && m.staged(ref.Repository)
+	return !isExempt && m.isStaged(ref.Repository)
 }
 
 // maxFreeze returns how long a freeze may keep the tags of a repository unchanged, or nil if there is no

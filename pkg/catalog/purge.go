@@ -33,9 +33,9 @@ func StillPurges(rec *catalogv1.Record, now time.Time) bool {
 
 // Purged reports whether an image must be removed from a repository: it was purged, and no other record has
 // it.
-func (s *Snapshot) Purged(repository, digest string) bool { return s.purged(repository, digest) }
+func (s *Snapshot) Purged(repository, digest string) bool { return s.isPurged(repository, digest) }
 
-func (s *state) purged(repository, digest string) bool {
+func (s *state) isPurged(repository, digest string) bool {
 	pin, _ := s.get(PinRef(repository, digest))
 	hasImage := func(rec *catalogv1.Record) bool { return hasDigest(rec, digest) }
 	return Purges(pin, digest) && !slices.ContainsFunc(s.recordsOf(repository), hasImage)
@@ -233,7 +233,7 @@ func (m *Machine) checkNotPurged(ref Ref, digest string) *Refusal {
 		return nil
 	}
 	stored, _ := m.get(ref)
-	if Purges(stored, digest) || m.purged(ref.Repository, digest) {
+	if Purges(stored, digest) || m.isPurged(ref.Repository, digest) {
 		return refuse(ErrInvalid, "%s: %s was purged, which can't be undone: push another image", ref, digest)
 	}
 	return nil

@@ -22,7 +22,7 @@ func TestPurge_OutlivesTheTag(t *testing.T) {
 		t.Fatal("it was purged below the feature level")
 	}
 	r.must(r.purgeOf(ref))
-	if !IsPurge(r.record(ref)) || !r.purged("app/web", numbered(9)) || !Tombstone(r.record(signature)) {
+	if !IsPurge(r.record(ref)) || !r.isPurged("app/web", numbered(9)) || !Tombstone(r.record(signature)) {
 		t.Fatalf("the records are %v and %v", r.record(ref), r.record(signature))
 	}
 	if err := r.do(r.purgeOf(ref)); !errors.Is(err, ErrUnchanged) {
@@ -39,7 +39,7 @@ func TestPurge_OutlivesTheTag(t *testing.T) {
 		r.push(Ref{"app/other", "1"}, int(r.position.Revision))
 		r.must(&catalogv1.Change{Kind: &catalogv1.Change_Prune{Prune: &catalogv1.Prune{Through: r.position.Revision}}})
 	}
-	if prune(30 * 24 * time.Hour); !r.purged("app/web", leaked) {
+	if prune(30 * 24 * time.Hour); !r.isPurged("app/web", leaked) {
 		t.Error("a push and a prune have ended the purge")
 	}
 	if prune(purgeRetention); r.record(PinRef("app/web", leaked)) != nil {
@@ -52,11 +52,11 @@ func TestPurge_WaitsForOtherRecords(t *testing.T) {
 	ref, pin := r.push(Ref{"app/web", "1"}, 1), r.push(PinRef("app/web", numbered(1)), 1)
 	latest := r.push(Ref{"app/web", "latest"}, 1)
 	for _, next := range []Ref{ref, pin} {
-		if r.must(r.purgeOf(next)); r.purged("app/web", numbered(1)) || Tombstone(r.record(latest)) {
+		if r.must(r.purgeOf(next)); r.isPurged("app/web", numbered(1)) || Tombstone(r.record(latest)) {
 			t.Fatalf("the purge of %s has taken the image of %s", next, latest)
 		}
 	}
-	if r.push(latest, 2); !r.purged("app/web", numbered(1)) {
+	if r.push(latest, 2); !r.isPurged("app/web", numbered(1)) {
 		t.Error("the image stays without a record")
 	}
 }
@@ -104,7 +104,7 @@ func TestPurge_ResumesWhenThePinEnds(t *testing.T) {
 		t.Fatal(res[0].Err)
 	}
 	r.push(ref, 2)
-	if !r.purged("app/web", numbered(1)) {
+	if !r.isPurged("app/web", numbered(1)) {
 		t.Errorf("the purge is lost: %v", r.record(pin))
 	}
 }

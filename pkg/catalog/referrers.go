@@ -26,7 +26,7 @@ func (s *Snapshot) ReferrersLeft(rec *catalogv1.Record, target string) int {
 		}
 	}
 
-	if copies == 0 && !s.staged(rec.GetRepository()) {
+	if copies == 0 && !s.isStaged(rec.GetRepository()) {
 		return maxReferrers // The publish replaces the base and all releases, with their referrers.
 	}
 

@@ -209,7 +209,7 @@ func (m *missingRecords) scanRepository(v View, repo string) (cost int) {
 		if isKnownToChild {
 			return false
 		}
-		return m.Refs.has(RefOf(rec)) || deletedAfter(rec, recent)
+		return m.Refs.has(RefOf(rec)) || wasDeletedAfter(rec, recent)
 	}
 	for _, rec := range records {
 		if rec.Revision <= m.maxRevision && mustSend(rec) {
@@ -219,8 +219,8 @@ func (m *missingRecords) scanRepository(v View, repo string) (cost int) {
 	return len(records)
 }
 
-// deletedAfter reports whether a record is a tombstone that was published after t.
-func deletedAfter(rec *catalogv1.Record, t time.Time) bool {
+// wasDeletedAfter reports whether a record is a tombstone that was published after t.
+func wasDeletedAfter(rec *catalogv1.Record, t time.Time) bool {
 	return Tombstone(rec) && rec.PublishedAt.AsTime().After(t)
 }
 
