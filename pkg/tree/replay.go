@@ -66,8 +66,8 @@ func (n *Node) LogRead() bool {
 		return false
 	}
 
-	// Look for a command among the entries that are not applied yet. The log may have become shorter since the
-	// start, if its end was never committed.
+	// Look for a command among the entries that are not applied yet. Other entries don't count, because they do
+	// not change the catalog. The log may have become shorter since the start, if its end was never committed.
 	applied := n.fsm.appliedIndex()
 	last := min(n.lastIndexAtStart, r.LastIndex())
 	for i := last; i > applied; i-- {
@@ -93,7 +93,8 @@ func (n *Node) LogRead() bool {
 func (n *Node) CatalogToSave() (*catalog.Snapshot, error) {
 	r := n.raft.Load()
 	disk := n.disk.Load()
-	// A standby notices the loss of its leader only late, so it never relies on having one.
+	// A member that follows a leader has the newest catalog in memory. A standby notices the loss of its leader
+	// only late, so it never relies on having one.
 	followsLeader := n.LogRead() && n.Roster().Root != "" && !n.cfg.Standby
 	snap, applied := n.fsm.snapshotWithIndex()
 	if r == nil || disk == nil || followsLeader {

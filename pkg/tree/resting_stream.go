@@ -56,7 +56,8 @@ func (r *restingSender) tick() { r.waited += r.timeouts.Stream }
 func (r *restingSender) wake() { r.pause = 0 }
 
 // shorten returns the part of a heartbeat that must be sent, with the time until the next one. It returns nil
-// if nothing has changed and no heartbeat is due. It may modify heartbeat.
+// if nothing has changed and no heartbeat is due. It may modify heartbeat. It records any other result as sent,
+// so the caller must send it.
 func (r *restingSender) shorten(heartbeat *treev1.Heartbeat) *treev1.Heartbeat {
 	permanent := permanentFields(heartbeat)
 	hasOptionalField := heartbeat.Unpublished != nil || heartbeat.Access != nil || heartbeat.Trust != nil
@@ -75,7 +76,7 @@ func (r *restingSender) shorten(heartbeat *treev1.Heartbeat) *treev1.Heartbeat {
 	if hasNews {
 		r.omitKnownKeys(heartbeat)
 	} else {
-		heartbeat = &treev1.Heartbeat{}
+		heartbeat = &treev1.Heartbeat{} // the missing time tells the child that nothing has changed
 	}
 	heartbeat.Next = durationpb.New(r.pause)
 	return heartbeat
@@ -134,6 +135,7 @@ func (r *restingReceiver) restore(heartbeat *treev1.Heartbeat) {
 // noteHeartbeat records the number of a heartbeat and when the next one is due, and triggers an
 // acknowledgement if one is needed.
 func (a *attachClient) noteHeartbeat(heartbeat *treev1.Heartbeat) {
+	// Limit the announced pause, so that a heartbeat counts as late before silence ends the stream.
 	untilNext := max(heartbeat.GetNext().AsDuration(), 0)
 	untilNext = min(untilNext, a.leader.node.cfg.Timeouts.Silence/2)
 	a.heartbeatPause.Store(int64(untilNext))
@@ -142,7 +144,8 @@ func (a *attachClient) noteHeartbeat(heartbeat *treev1.Heartbeat) {
 	// Acknowledge at once in two cases:
 	//   - It is the first heartbeat. From the acknowledged numbers, the parent notices a clone (a second agent
 	//     that claims to lead this group), and it should notice that early.
-	//   - The stream is resting (Next is set).
+	//   - The stream is resting (Next is set). The child then omits unchanged acknowledgements, so this answer
+	//     shows the parent that the child is alive.
 	isFirst := previous == 0 && heartbeat.GetNumber() > 0
 	if isFirst || heartbeat.GetNext() != nil {
 		a.ackDue.Notify()
@@ -164,7 +167,7 @@ type acknowledger struct {
 }
 
 // next returns the acknowledgement to send now. On a resting stream, it returns nil if nothing has changed,
-// and leaves out an unchanged position.
+// and leaves out an unchanged position. It records any other result than nil as sent.
 func (k *acknowledger) next() *treev1.Ack {
 	l := k.client.leader
 	l.mu.Lock()

@@ -109,6 +109,7 @@ func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapsho
 	epoch := randomID()
 	state := n.newRecovery(saved)
 	if !saved.Founded() { // the catalog comes from a group below
+		// The iterator fills state.Held. That is in time, because only the last part of the restore has state.
 		records = n.adoptedRecords(saved, records, state)
 	}
 	parts := restoreParts(saved, records, settings, n.cfg.Group, &catalogv1.RestoreCatalog{
@@ -181,7 +182,8 @@ func (l *leadership) restorePartError(err error, number, total int) error {
 		return err
 	}
 
-	// The catalog may be partly restored, so the error must not be ErrNotRoot.
+	// The catalog may be partly restored, so the error must not be ErrNotRoot, which promises that nothing was
+	// done.
 	if errors.Is(err, ErrNotRoot) {
 		err = fmt.Errorf("%w: the root of %s changed", ErrUnknownOutcome, l.node.cfg.Group)
 	}
@@ -370,7 +372,9 @@ func restoreRefusal(err error) error {
 }
 
 // restoreParts splits a saved catalog into changes that each fit into one entry of the log. It yields them,
-// and then the changes in settings. Saved groups that are not below the path headquarters are left out.
+// and then the changes in settings. headquarters is this group's path. Saved groups that are not below it are
+// left out.
+//
 // newValues has the values that do not come from the saved catalog: the ID of the restore, the new epoch and
 // the Recovery.
 func restoreParts(
@@ -418,7 +422,7 @@ func restoreParts(
 		}
 		for rec, err := range records {
 			if err != nil || stopped {
-				emit(nil, err)
+				emit(nil, err) // does nothing if the consumer has stopped
 				return
 			}
 			if rec.GetSignature() != nil {

@@ -31,6 +31,7 @@ func (n *Node) pauseForParents(ctx context.Context, d time.Duration, endOnReconn
 			continue
 		}
 
+		// End the pause early when this connection works again. The goroutine ends with waitCtx.
 		go func() {
 			changed := client.WaitForStateChange(waitCtx, connectivity.TransientFailure)
 			if changed && client.GetState() == connectivity.Ready {

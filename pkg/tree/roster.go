@@ -28,7 +28,7 @@ type Roster struct {
 	// Carrier is the site that fetches content over the link to the parent. It is empty if no site can do that.
 	Carrier string
 	// Members are the other members that are connected to the leader and have a registry. The members whose
-	// registry works come first.
+	// registry works come first. In a group without any registry, it has the witnesses instead.
 	Members []Peer
 	// Sharing are the members, including this one, whose working registries use the same storage as this
 	// member's registry. The carrier comes first, and the others are ordered by name. It is empty if this site
@@ -233,7 +233,8 @@ func (l *leadership) makeRoster() *treev1.Roster {
 	roster.KnownParents = n.routesTo(known.Parent)
 	roster.KnownFallbacks = n.routesTo(known.Fallback)
 
-	// Witnesses are sources of content only in a group that has no registry at all.
+	// A standby is never a source of content. Other witnesses are sources only in a group that has no registry
+	// at all.
 	connected := slices.DeleteFunc(l.connectedMembers(), (*catalogv1.Member).GetStandby)
 	onlyForwards := hasOnlyWitnesses(connected) && hasOnlyWitnesses(n.Catalog().Members())
 
@@ -255,7 +256,7 @@ func (l *leadership) makeRoster() *treev1.Roster {
 
 		registryWorks := isConnected && siteHealth.GetRegistryOk()
 		if registryWorks || onlyForwards {
-			entry.Well = true
+			entry.Well = true // the member can provide content
 			working = append(working, entry)
 			if roster.Carrier == "" || m.Site == n.cfg.Site {
 				roster.Carrier = m.Site

@@ -27,7 +27,7 @@ const maxStandbyLag = time.Minute
 // may be silent.
 //
 // A standby is far away, so it gets t.Silence, the long limit for links between groups, with three heartbeats
-// in that time. Any other member gets t.silence(), the short limit within a group.
+// in that time. Any other member gets t.memberSilence(), the short limit within a group.
 func (t Timeouts) followerTiming(isStandby bool) (interval, silence time.Duration) {
 	if isStandby {
 		return t.Silence / 3, t.Silence
@@ -97,7 +97,8 @@ func (s *standbyLag) update(leaderIndex, ownIndex uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	// The log of a new leader may end before the awaited index, which the standby might then never reach.
+	// Also begin again if the leader's log ends before the awaited index. That can happen with a new leader, and
+	// the standby might then never reach that index.
 	if ownIndex >= s.awaitedIndex || leaderIndex < s.awaitedIndex {
 		s.awaitedIndex = leaderIndex
 		s.since = time.Now()

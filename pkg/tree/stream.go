@@ -95,8 +95,8 @@ type liveStream struct {
 	busy atomic.Bool
 	// callCtx is the context of the gRPC call. It identifies the connection that carries the stream.
 	callCtx context.Context
-	// extendedSilence is a time.Duration that replaces the limit of cancelWhenSilent if it is longer. It is
-	// set when the peer turns out to be far away.
+	// extendedSilence is a time.Duration. cancelWhenSilent uses the longer of it and its own limit. It is set
+	// when the peer turns out to be far away.
 	extendedSilence atomic.Int64
 }
 
@@ -113,6 +113,7 @@ func (s *liveStream) touch() { s.lastReceived.Store(new(time.Now())) }
 // silentFor returns for how long nothing has arrived. On a slow link one message may take minutes, so any
 // bytes that arrive on the connection also end the silence.
 func (s *liveStream) silentFor() time.Duration {
+	// The time in which a message is processed does not count, so the silence begins anew.
 	if s.busy.Load() {
 		s.touch()
 	}

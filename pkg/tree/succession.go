@@ -20,10 +20,10 @@ import (
 // This file decides which headquarters a group follows after headquarters was restored from a backup.
 //
 // A restore starts a new epoch. The restored headquarters is the successor, and the one from before the
-// restore is the former headquarters. The successor proves that it may take over with its signed newest
-// revision (trust.Newest). That lists the epochs that it continues or replaces, and has its succession: the
-// number of finished restores that have led to it. A succession of 0 means that there was no restore, or that
-// it is not finished.
+// restore is the former headquarters. The successor's proof that it may take over is its signed statement of its
+// newest revision (trust.Newest). The statement lists the epochs that the successor continues or replaces. It
+// also has the succession: the number of finished restores that have led to the successor. A succession of 0
+// means that there was no restore, or that the restore is not finished.
 //
 // A group learns the parent's epoch from the welcome, the first message on a stream. If the new epoch simply
 // continues the group's catalog, checkSuccessor decides. If the group has changes that the backup lacks, the
@@ -122,8 +122,9 @@ func unprovenSuccessorMessage(err error) string {
 // fixUnprovenSuccessor is the advice that goes with unprovenSuccessorMessage.
 const fixUnprovenSuccessor = "give it the current signing key, or repeat 'fanoutctl trust rotate' until its version is higher"
 
-// checkOwnHeadquarters returns an error that wraps errAttachAgain if the headquarters that this group follows
-// still answers. The next stream then goes to that address. welcome is from the other headquarters.
+// checkOwnHeadquarters looks for the headquarters that this group follows. If that one still answers, it stores
+// the address for the next stream, and returns an error that wraps errAttachAgain to end the current stream.
+// If nobody answers, it returns nil, unless ctx has ended. welcome is from the other headquarters.
 func (a *attachClient) checkOwnHeadquarters(ctx context.Context, welcome *treev1.Welcome) error {
 	n := a.leader.node
 	ownEpoch := n.Catalog().Position().GetEpoch()
@@ -140,7 +141,7 @@ func (a *attachClient) checkOwnHeadquarters(ctx context.Context, welcome *treev1
 	}
 	addr := n.findLeader(ctx, slices.Concat(parents.Configured, parents.Learned), nil, isOwnHeadquarters)
 	if addr == "" {
-		return context.Cause(ctx) // a search that was cut short proves nothing
+		return context.Cause(ctx) // nil, unless the search was cut short and so proves nothing
 	}
 
 	a.headquartersContact.Store(&contact{addr, time.Now()})
@@ -171,7 +172,7 @@ func (n *Node) findLeader(
 
 	wg.Wait()
 	close(found)
-	return <-found
+	return <-found // "" if nothing was sent before the close
 }
 
 // identifyPeer returns the identity of the agent at a fabric address. It returns nil if the call fails.
@@ -297,6 +298,7 @@ func (a *attachClient) notifyFormer(ctx context.Context, addr, successorAddr str
 	defer cancel()
 	answer := n.identifyPeer(ctx, addr, &treev1.IdentifyRequest{})
 	if !isSuccessorOf(newest, answer.GetEpoch()) {
+		// The agent does not answer, or is no former headquarters. Give up only if it belongs to the successor.
 		return answer.GetEpoch() == newest.Epoch
 	}
 

@@ -188,13 +188,14 @@ func (l *leadership) proveLeadership() error {
 	if err != nil {
 		return err
 	}
-	// Write nothing: no other member can be elected, and a write could fail on a full disk.
+	// In a group of one, write nothing: no other member can be elected, and a write could fail on a full disk.
 	if servers == 1 {
 		return nil
 	}
 
-	// The last entry of the snapshot may not be a command, and then other members would never reach its index.
-	// An empty command gives the state machine an index that they do reach.
+	// The caller of Sync waits for the index of this state machine, and the other members' indexes advance only
+	// with commands. An index that comes from a snapshot may belong to another kind of entry, so they would never
+	// reach it. An empty command gives the state machine an index that they do reach, and is the proof too.
 	if l.node.fsm.isFromSnapshot() {
 		data, err := encodeCommand(&catalogv1.Command{Actor: leaderActor})
 		if err != nil {

@@ -43,6 +43,7 @@ func (l *leadership) duePrune(snap *catalog.Snapshot) *catalogv1.Prune {
 		l.nextPruneCheck = now.Add(max(minPause, time.Duration(recordsRead)*pruneCheckPausePerRecord))
 	}
 
+	// No prune is planned, or the planned one is already committed.
 	if l.prune.GetThrough() <= snap.Pruned() {
 		return nil
 	}
@@ -118,9 +119,9 @@ func (l *leadership) planPrune(snap *catalog.Snapshot, now time.Time, limit int)
 		safeThrough = min(safeThrough, oldEnough[dueCount]-1)
 	}
 
-	// End the prune at the last due tombstone. If a resync has kept that tombstone from before the last prune,
-	// end one revision after the last prune instead, if that is safe. duePrune would drop a prune that ends
-	// earlier.
+	// The prune normally ends at the last due tombstone. But a resync may have kept a tombstone that is older
+	// than the last prune, and duePrune drops a prune that does not go beyond the last one. For example, the
+	// tombstone has revision 40, and the last prune 50. The new prune then ends at 51, if that is safe.
 	lastDue := oldEnough[dueCount-1]
 	through := max(lastDue, min(safeThrough, snap.Pruned()+1))
 	isEarly := hasLifecycle && lastDue > reachedByAll

@@ -20,8 +20,8 @@ import (
 // travels up from parent to parent. PrunedEarly is the revision of the last early prune.
 
 // Tombstones asks headquarters for the tombstones that this site has missed, because they were pruned early
-// while the site was away. delivered has the refs that the site has delivered and that have no record any
-// more, each with the delivered revision.
+// while the site was away. delivered has the refs to ask about: the site has delivered them, but they have no
+// record any more. Each comes with the revision that the site delivered.
 //
 // The returned records are verified. The result has no record for a ref that may still exist.
 func (n *Node) Tombstones(ctx context.Context, delivered map[catalog.Ref]uint64) ([]*catalogv1.Record, error) {
@@ -108,8 +108,8 @@ type memberRequest interface {
 }
 
 // demandOfCaller authorizes the sender of a request, and returns the repositories about which the sender may
-// ask. These are the repositories that its group subscribes to (the demand) and that headquarters grants. It
-// refuses a sender that is not in a known group below this one, or that has another epoch.
+// ask. That is the part of its group's subscriptions (the demand) that headquarters grants. It refuses a sender
+// that is not in a known group below this one, or that has another epoch.
 func (n *Node) demandOfCaller(
 	ctx context.Context, snap *catalog.Snapshot, req memberRequest,
 ) (*catalogv1.Scope, error) {

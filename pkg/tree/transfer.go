@@ -15,7 +15,7 @@ import (
 // This file moves the leadership of a group to another member without waiting for an election. The callers are:
 //
 //   - Lead, when an operator asks for it.
-//   - transferAway, when any other voter is better than this leader.
+//   - transferAway, when this leader must give way to any other voter, for example because its site is removed.
 //   - transferFromWitness, when a witness has become the leader.
 //   - transferLeadershipOnStop, when the leader's agent stops.
 //
@@ -160,9 +160,9 @@ func (l *leadership) transferTo(ctx context.Context, target raft.Server) (string
 // requestTransfer waits until target has the whole log, and then asks raft to transfer leadership to it. It
 // gives up if target has not caught up within the election timeout.
 //
-// The wait keeps raft from blocking. A transfer to a server that takes no entries leaves a request in raft's
-// queue. The next transfer blocks on that queue, and raft then refuses all entries. If the term ends while the
-// transfer is blocked, raft refuses entries in all later terms, too.
+// Without the wait, raft could block. If the target does not accept log entries, the transfer leaves a request
+// in raft's queue. The next transfer blocks on that queue, and raft then refuses all entries. If the term ends
+// while the transfer is blocked, raft refuses entries in all later terms, too.
 func (l *leadership) requestTransfer(ctx context.Context, target raft.Server) error {
 	site, _ := splitID(target.ID)
 	lastIndex := l.raft.LastIndex()

@@ -34,8 +34,8 @@ type Trust struct {
 	// signatures.
 	Roots []ed25519.PublicKey
 	// Signed makes this member refuse records and access tables without a valid signature. If it is false, the
-	// member refuses only those that differ from what was signed. It then accepts those without a signature,
-	// and those whose key is unknown or has expired.
+	// member refuses only content that differs from what was signed. It then accepts content that has no
+	// signature, or whose key is unknown or has expired.
 	Signed bool
 	// Signing returns the signing key and the signed list that names it. The leader of headquarters calls it
 	// about once a minute, so that the key can be replaced at runtime. If it is nil, headquarters signs
@@ -139,8 +139,8 @@ func (s *trustState) current() *treev1.Trust {
 // receive adopts the keys and the newest revision of headquarters that the parent or this group's leader has
 // sent. It ignores older or invalid ones. received may be nil.
 //
-// A member without root keys can't tell whether a list of keys is genuine. It also adopts older ones, and
-// leaves the decision to the groups below.
+// A member without root keys can't tell whether a list of keys is genuine. So it adopts older lists and
+// revisions too, and leaves the decision to the groups below.
 func (s *trustState) receive(received *treev1.Trust) {
 	if received == nil {
 		return
@@ -224,7 +224,7 @@ func (s *trustState) store() error {
 	return os.Rename(temp, s.path())
 }
 
-// renew reads the signing key and signs the newest revision of headquarters again, in these cases:
+// renew reads the signing key and signs the newest revision of headquarters again, in either of these cases:
 //
 //   - A tenth of the signature's validity has passed since the last attempt.
 //   - The last attempt did not fail, and this member has not signed the current epoch and succession yet. The

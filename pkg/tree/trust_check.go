@@ -153,6 +153,8 @@ func (s *trustState) addsValidSignature(received, stored *catalogv1.Access) bool
 //
 // It returns "" if there is no such sign, if headquarters does not sign, if this member has no root keys, or
 // if parent is empty because the group has none now.
+//
+// It updates s.awaited, so the second sign appears only over repeated calls.
 func (s *trustState) withheldReason(snap *catalog.Snapshot, parent string, attachedAt, now time.Time) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()

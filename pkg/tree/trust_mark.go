@@ -20,8 +20,8 @@ const (
 )
 
 // verifiedMark is the revision up to which all records of the catalog have a signature that this member has
-// verified. The leader requests records that do not verify from its parent again. With the mark, it does not
-// have to verify the whole catalog after each reconnect and restart.
+// verified. The leader looks for records that it can't verify, and requests them from its parent again. With
+// the mark, it does not have to verify the whole catalog after each reconnect and restart.
 //
 // The mark only saves work. No site relies on it, because CheckRecord verifies each record before it is
 // applied. So the file is not synced, and a missing file means that the mark is zero.
@@ -133,8 +133,8 @@ func (s *trustState) noteUnverified(rec *catalogv1.Record) {
 // checkImported verifies records that were just imported from the parent, and lowers the mark for each one
 // that fails.
 //
-// It verifies only the records up to revisionBeforeImport. The mark may already be above them, so
-// replaceUnverifiedRecords, which starts at the mark, would miss them.
+// It verifies only the records up to revisionBeforeImport, because the mark may already be above them.
+// replaceUnverifiedRecords starts at the mark, so it would miss these records, but finds the newer ones.
 func (s *trustState) checkImported(records []*catalogv1.Record, revisionBeforeImport uint64, snap *catalog.Snapshot) {
 	if document, _ := s.keysAndNewest(); document == nil {
 		return

@@ -164,6 +164,7 @@ func (l *leadership) serveTunnel(
 		}
 		return liveness.Conn(clientEnd), nil
 	}
+	// So the client must never close an idle connection, which the idle timeout 0 ensures.
 	opts := slices.Concat(l.node.cfg.TunnelOptions, callerr.Options(dial, insecure.NewCredentials()),
 		[]grpc.DialOption{grpc.WithIdleTimeout(0)})
 	conn, err := grpc.NewClient("passthrough:///"+hello.GetGroup(), opts...)
@@ -190,6 +191,7 @@ func (l *leadership) serveTunnel(
 	}
 	conn.Connect()
 
+	// errAttachAgain is no failure. It only ends the stream, and the child opens a new tunnel.
 	stop := func() { live.cancel(errAttachAgain) }
 	recv := func() ([]byte, error) {
 		req, err := stream.Recv()
@@ -250,6 +252,8 @@ func copyBothWays(ctx context.Context, pipe net.Conn, stop func(), recv func() (
 	send func([]byte) error) error {
 	stopAfterFunc := context.AfterFunc(ctx, func() { pipe.Close() })
 	defer stopAfterFunc()
+	// The deferred calls run from the last to the first. Closing the pipe and stop unblock the goroutine for
+	// which wg waits.
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer stop()

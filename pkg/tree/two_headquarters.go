@@ -140,7 +140,7 @@ func (l *leadership) yieldIfChildHeardFormer(ctx context.Context, hello *treev1.
 	// age of that contact, but the hello itself may have been delayed by up to the timeout of a call.
 	heardAt := l.node.cfg.Env.Now().Add(-hello.GetHeardHeadquarters().AsDuration() - l.node.cfg.Timeouts.Call)
 	if heardAt.Before(snap.Recovery().GetFinishedAt().AsTime()) {
-		return nil
+		return nil // the former headquarters may have been stopped before the restore was finished
 	}
 
 	return l.yieldToFormer(ctx, cmp.Or(message.Shorten(hello.GetHeadquartersAddress()), hello.GetGroup()))
@@ -152,8 +152,8 @@ func (n *Node) possibleFollowers(snap *catalog.Snapshot, report *treev1.Recovery
 	health := n.Health()
 	ancestors := snap.Ancestors()
 
-	// Leave out the groups without a catalog. They may have joined only a drill, which is a restore that tests
-	// a backup.
+	// Leave out the groups without a catalog. They may have been set up only for a drill, which is a restore
+	// that tests a backup. That such a group follows does not show that the real groups do.
 	mayHaveJoinedDrill := func(group string) bool { return health.Group(group).GetPosition().GetEpoch() == "" }
 	answeredWithCatalog := slices.DeleteFunc(slices.Clone(report.GetAnswered()), mayHaveJoinedDrill)
 	provinces := slices.Concat(answeredWithCatalog, report.GetMissing())
@@ -162,8 +162,8 @@ func (n *Node) possibleFollowers(snap *catalog.Snapshot, report *treev1.Recovery
 		return provinces
 	}
 
-	// The catalog was adopted from a group below, so provinces exist, but their names are unknown. Wait for any
-	// group.
+	// If the catalog was adopted from a group below, provinces exist, but their names are unknown. Then wait for
+	// any group.
 	if backup := ancestors[len(ancestors)-1]; backup.GetAdopted() {
 		return []string{n.cfg.Group}
 	}

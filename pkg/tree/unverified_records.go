@@ -231,7 +231,7 @@ func (s *service) GetRecords(ctx context.Context, req *treev1.GetRecordsRequest)
 	child := l.children[req.GetGroup()]
 	l.mu.Unlock()
 	if child == nil || child.site != req.GetSite() {
-		return nil, toStatus(ErrNotRoot)
+		return nil, toStatus(ErrNotRoot) // the child's stream may go to an earlier leader
 	}
 
 	// The child gets only records in the part of its demand that the access file grants to it.

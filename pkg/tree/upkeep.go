@@ -51,6 +51,7 @@ func (l *leadership) reconcile() {
 			l.markMissing(snap)
 		}
 
+		// Look first without the lock on the members. applyUpkeep takes that lock, and computes the changes again.
 		if len(l.upkeepChanges(snap)) > 0 {
 			if err := l.applyUpkeep(); err != nil && l.ctx.Err() == nil {
 				n.log.Warn("updating the group's catalog", "error", err)
@@ -131,6 +132,7 @@ func changeKey(c *catalogv1.Change) string {
 // term.
 func (l *leadership) upkeepChanges(snap *catalog.Snapshot) []*catalogv1.Change {
 	return slices.DeleteFunc(l.catalogUpdates(snap), func(c *catalogv1.Change) bool {
+		// The test of the length saves encoding the change.
 		return len(l.refusedChanges) > 0 && l.refusedChanges[changeKey(c)]
 	})
 }

@@ -22,8 +22,8 @@ type Newest struct {
 	// Earlier lists the epochs that this epoch continues, each with its last revision.
 	Earlier []Epoch `json:"earlier,omitempty"`
 	// Succession counts the finished restores that have led to this epoch. If it is not zero, a group may
-	// follow this epoch even if the group is ahead of the last revision that Earlier lists for the group's
-	// epoch.
+	// follow this epoch even if the group has changes that the backup lacked. For example, Earlier lists the
+	// group's epoch up to revision 100, and the group is at revision 120.
 	Succession uint32 `json:"succession,omitempty"`
 	// Replaces lists the epochs of rival headquarters, which came from other restores. Groups that have
 	// followed one of them may follow this epoch, too.
