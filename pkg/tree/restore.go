@@ -477,8 +477,8 @@ func completeLastPart(
 // freezeOf returns the freeze of a group, even if it has ended, or nil if there is none. saved may be the
 // catalog of that group or of a group below it.
 func freezeOf(saved *catalog.Snapshot, group string) *catalogv1.Freeze {
-	// At the zero time, no freeze has ended yet.
-	for _, f := range saved.Freezes(time.Time{}) {
+	var beforeAnyFreezeEnded time.Time
+	for _, f := range saved.Freezes(beforeAnyFreezeEnded) {
 		if f.GetGroup() == group {
 			return f
 		}

@@ -12,12 +12,12 @@ import (
 )
 
 // pause waits for the duration d. It returns false if ctx ends first.
-func pause(ctx context.Context, d time.Duration) bool { return wait.For(ctx, d) == nil }
+func pause(ctx context.Context, d time.Duration) (elapsed bool) { return wait.For(ctx, d) == nil }
 
 // pauseForParents is like pause, for the time between two attempts to attach. If endOnReconnect is set, it
 // also ends as soon as a failed connection to a configured parent works again. gRPC has its own backoff for
 // such a connection, and the two pauses would otherwise add up. It returns false only if ctx has ended.
-func (n *Node) pauseForParents(ctx context.Context, d time.Duration, endOnReconnect bool) bool {
+func (n *Node) pauseForParents(ctx context.Context, d time.Duration, endOnReconnect bool) (keepGoing bool) {
 	if !endOnReconnect {
 		return pause(ctx, d)
 	}

@@ -68,7 +68,7 @@ func (n *Node) Roster() Roster {
 	current := n.currentRoster()
 	r := Roster{
 		Carrier:     current.GetCarrier(),
-		Parents:     peersExcept(current.GetParents(), ""),
+		Parents:     peersExcept(current.GetParents(), "" /* except */),
 		Members:     peersExcept(current.GetMembers(), n.cfg.Site),
 		Parent:      current.GetParent(),
 		Head:        max(current.GetHead(), n.Catalog().Position().GetRevision()),

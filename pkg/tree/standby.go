@@ -171,6 +171,6 @@ func (n *Node) FindHeadquarters(ctx context.Context) (string, error) {
 	}
 
 	hasCatalog := func(id *treev1.IdentifyResponse) bool { return id.GetEpoch() != "" }
-	found := n.findLeader(ctx, addrs, nil, hasCatalog)
+	found := n.findLeader(ctx, addrs, nil /* req */, hasCatalog)
 	return found, ctx.Err()
 }

@@ -175,7 +175,7 @@ func (n *Node) serveStream(l *leadership, ctx context.Context, maxSilence time.D
 }
 
 // goTracked runs f in a goroutine that Run waits for. If Run has ended, it does not start f and returns false.
-func (n *Node) goTracked(f func()) bool {
+func (n *Node) goTracked(f func()) (started bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.ended {

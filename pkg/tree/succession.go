@@ -139,7 +139,7 @@ func (a *attachClient) checkOwnHeadquarters(ctx context.Context, welcome *treev1
 		}
 		return id.Epoch == nil && offeredByCurrentAgent
 	}
-	addr := n.findLeader(ctx, slices.Concat(parents.Configured, parents.Learned), nil, isOwnHeadquarters)
+	addr := n.findLeader(ctx, slices.Concat(parents.Configured, parents.Learned), nil /* req */, isOwnHeadquarters)
 	if addr == "" {
 		return context.Cause(ctx) // nil, unless the search was cut short and so proves nothing
 	}
@@ -256,9 +256,9 @@ func (a *attachClient) watchHeadquarters(stream *liveStream, welcome *treev1.Wel
 		_, newest := n.trust.keysAndNewest()
 		switch {
 		case a.isOtherHeadquarters(welcome):
-			// The stream may go to the former headquarters itself, so notify it. With the empty address,
-			// notifyFormer chooses the successor's address.
-			a.notifyFormer(stream.ctx, streamAddr, "")
+			// The stream may go to the former headquarters itself, so notify it.
+			const anySuccessorAddr = "" // notifyFormer chooses one
+			a.notifyFormer(stream.ctx, streamAddr, anySuccessorAddr)
 			if err := a.checkOwnHeadquarters(stream.ctx, welcome); err != nil {
 				stream.cancel(err)
 			}

@@ -94,7 +94,8 @@ func isInHistory(newest *trust.Newest, snap *catalog.Snapshot, epoch string, rev
 
 	// Headquarters does not list the epoch, so use the group's own history. A group may stay in such an epoch
 	// until an operator accepts the new epoch.
-	own := trust.NewestOf(snap.Position(), snap.Ancestors(), time.Time{}, 0)
+	// The statement is never signed, so its times do not matter.
+	own := trust.NewestOf(snap.Position(), snap.Ancestors(), time.Time{} /* at */, 0 /* validFor */)
 	valid, _ := own.Has(epoch, revision)
 	return valid
 }

@@ -85,7 +85,7 @@ func (m *verifiedMark) set(state markState) {
 
 // raise raises the mark to revision. expected is the state that the caller read before it verified the
 // records. If the state has changed since then, raise does nothing and returns false.
-func (m *verifiedMark) raise(expected markState, revision uint64) bool {
+func (m *verifiedMark) raise(expected markState, revision uint64) (accepted bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 

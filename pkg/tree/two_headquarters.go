@@ -224,7 +224,7 @@ func (l *leadership) lookForSuccessor(ctx context.Context, snap *catalog.Snapsho
 	// The function runs concurrently for all addresses. Only the first valid proof matches, so that the proof
 	// and the address belong together.
 	var proof atomic.Pointer[treev1.Trust]
-	addr := l.node.findLeader(ctx, addrs, nil, func(id *treev1.IdentifyResponse) bool {
+	addr := l.node.findLeader(ctx, addrs, nil /* req */, func(id *treev1.IdentifyResponse) bool {
 		newest, _ := l.node.trust.verifyNewest(id.GetSuccessor())
 		if !isSuccessorOf(newest, snap.Position().GetEpoch()) {
 			return false

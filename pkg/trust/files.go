@@ -91,7 +91,7 @@ func DecodePrivate(data []byte) (key ed25519.PrivateKey, document []byte, err er
 // DecodeSigning parses the file of a signing key. It returns a signer for the key, and the file's Document in
 // both signed and decoded form. The document must list the key, and is verified with rootKeys as in
 // OpenDocument.
-func DecodeSigning(rootKeys []ed25519.PublicKey, data []byte) (*Signer, []byte, *Document, error) {
+func DecodeSigning(rootKeys []ed25519.PublicKey, data []byte) (_ *Signer, signed []byte, _ *Document, _ error) {
 	key, signed, err := DecodePrivate(data)
 	if err != nil {
 		return nil, nil, nil, err
