@@ -244,7 +244,7 @@ func (a *attachClient) importRecords(ctx context.Context, msg *treev1.Records, i
 		return err
 	}
 
-	node.trust.checkImported(imp.Records, reached, node.Catalog())
+	node.trust.lowerMarkForImported(imp.Records, reached, node.Catalog())
 	node.metrics.received.Add(float64(len(msg.GetRecords())))
 	a.noteHead(msg.GetPosition().GetRevision())
 	return nil

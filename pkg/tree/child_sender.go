@@ -191,7 +191,7 @@ func (s *childSender) run(ctx context.Context) error {
 				return err
 			}
 
-			s.rest.tick()
+			s.rest.noteTick()
 			// Rivals are earlier streams of the same group that are still open.
 			if s.leader.hasRivals(s.group) {
 				// Frequent heartbeats show whether the group's streams come from clones.

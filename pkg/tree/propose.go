@@ -379,7 +379,7 @@ func (l *leadership) commitEntry(proposals []*proposal) {
 // commitError wraps an error of applyAll in ErrNotRoot if the proposals may be repeated, and otherwise in
 // ErrUnknownOutcome.
 func commitError(err error, partlyCommitted bool) error {
-	if neverLogged(err) && !partlyCommitted {
+	if wasNeverLogged(err) && !partlyCommitted {
 		return fmt.Errorf("%w: %w", ErrNotRoot, err)
 	}
 	return fmt.Errorf("%w: %w", ErrUnknownOutcome, err)

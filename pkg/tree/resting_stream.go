@@ -49,8 +49,8 @@ func permanentFields(h *treev1.Heartbeat) *treev1.Heartbeat {
 	}
 }
 
-// tick records that a tick has passed.
-func (r *restingSender) tick() { r.waited += r.timeouts.Stream }
+// noteTick records that a tick has passed.
+func (r *restingSender) noteTick() { r.waited += r.timeouts.Stream }
 
 // wake makes the next heartbeat due at once, and starts again with the shortest pause.
 func (r *restingSender) wake() { r.pause = 0 }

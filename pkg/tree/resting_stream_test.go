@@ -32,7 +32,7 @@ func TestRest(t *testing.T) {
 			sender.wake()
 		}
 		made.Freezes = freezes
-		sender.tick()
+		sender.noteTick()
 		h := sender.shorten(proto.CloneOf(made))
 		if h == nil {
 			if second >= due {

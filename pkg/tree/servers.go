@@ -138,7 +138,7 @@ func (l *leadership) raftError(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrRaftShutdown):
 		return ErrStopped
-	case neverLogged(err):
+	case wasNeverLogged(err):
 		return fmt.Errorf("%w: %w", ErrNotRoot, err)
 	case errors.Is(err, raft.ErrLeadershipLost):
 		return fmt.Errorf("%w: %w", ErrUnknownOutcome, err)
@@ -186,8 +186,8 @@ func (n *Node) leader(r *raft.Raft) (site, addr string) {
 	return site, string(a)
 }
 
-// neverLogged reports whether a failed raft.Apply certainly left nothing in the log.
-func neverLogged(err error) bool {
+// wasNeverLogged reports whether a failed raft.Apply certainly left nothing in the log.
+func wasNeverLogged(err error) bool {
 	return errors.Is(err, raft.ErrNotLeader) || errors.Is(err, raft.ErrEnqueueTimeout) ||
 		errors.Is(err, raft.ErrLeadershipTransferInProgress)
 }

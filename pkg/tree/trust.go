@@ -89,7 +89,7 @@ type trustState struct {
 	signingKeys *trust.Document
 	// newest is the newest revision of headquarters, decoded from announced.
 	newest *trust.Newest
-	// awaited is an announced revision that the group is expected to reach. withheldReason uses it to notice a
+	// awaited is an announced revision that the group is expected to reach. detectWithholding uses it to notice a
 	// parent that holds back records. It is nil at first.
 	awaited *trust.Newest
 	// err is the error of the last attempt to adopt or sign the keys and the newest revision, or to store

@@ -147,7 +147,7 @@ func (s *trustState) addsValidSignature(received, stored *catalogv1.Access) bool
 	return isSameVersion && s.checkAccess(stored) != nil && s.checkAccess(received) == nil
 }
 
-// withheldReason returns an explanation if the parent seems to hold back what headquarters sends. There are
+// detectWithholding returns an explanation if the parent seems to hold back what headquarters sends. There are
 // two signs of that: the signed newest revision has expired, or the group has not reached an announced
 // revision within the time for which its signature was valid. attachedAt is when the group connected to
 // parent, and is zero if that is not known.
@@ -156,7 +156,7 @@ func (s *trustState) addsValidSignature(received, stored *catalogv1.Access) bool
 // if parent is empty because the group has none now.
 //
 // It updates s.awaited, so the second sign appears only over repeated calls.
-func (s *trustState) withheldReason(snap *catalog.Snapshot, parent string, attachedAt, now time.Time) string {
+func (s *trustState) detectWithholding(snap *catalog.Snapshot, parent string, attachedAt, now time.Time) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -215,7 +215,7 @@ func (n *Node) Withheld() string {
 		l.attach.mu.Unlock()
 	}
 
-	return n.trust.withheldReason(n.Catalog(), parent, attachedAt, n.cfg.Env.Now())
+	return n.trust.detectWithholding(n.Catalog(), parent, attachedAt, n.cfg.Env.Now())
 }
 
 // TrustStatus describes the signing keys of headquarters that a member has.

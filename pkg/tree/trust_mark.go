@@ -130,12 +130,12 @@ func (s *trustState) noteUnverified(rec *catalogv1.Record) {
 	s.mark.set(state)
 }
 
-// checkImported verifies records that were just imported from the parent, and lowers the mark for each one
+// lowerMarkForImported verifies records that were just imported from the parent, and lowers the mark for each one
 // that fails.
 //
 // It verifies only the records up to revisionBeforeImport, because the mark may already be above them.
 // replaceUnverifiedRecords starts at the mark, so it would miss these records, but finds the newer ones.
-func (s *trustState) checkImported(records []*catalogv1.Record, revisionBeforeImport uint64, snap *catalog.Snapshot) {
+func (s *trustState) lowerMarkForImported(records []*catalogv1.Record, revisionBeforeImport uint64, snap *catalog.Snapshot) {
 	if document, _ := s.keysAndNewest(); document == nil {
 		return
 	}
