@@ -168,10 +168,10 @@ func (c *checker) checkRecord(ctx context.Context, rec *catalogv1.Record, tagsOn
 	case ctx.Err() != nil:
 		return result, ctx.Err()
 	case errors.Is(err, registry.ErrNotFound):
-		defects.add(true, want, c.notFoundDamage(ctx, ref, err))
+		defects.add(true /* isManifest */, want, c.notFoundDamage(ctx, ref, err))
 		return result, ctx.Err()
 	case err != nil:
-		add(true, want, c.auditor.unreadableDamage(err))
+		add(true /* isManifest */, want, c.auditor.unreadableDamage(err))
 		return result, nil
 	}
 
@@ -193,7 +193,7 @@ func (c *checker) checkRecord(ctx context.Context, rec *catalogv1.Record, tagsOn
 		refusal = c.auditor.Registry.CheckPlatforms(ctx, ref, want)
 	}
 	if errors.Is(refusal, registry.ErrPullRule) {
-		add(true, want, c.auditor.unreadableDamage(&causes.RefusedError{Ref: ref, Err: refusal}))
+		add(true /* isManifest */, want, c.auditor.unreadableDamage(&causes.RefusedError{Ref: ref, Err: refusal}))
 	}
 
 	if !tagsOnly {
@@ -218,7 +218,7 @@ func (c *checker) checkRecord(ctx context.Context, rec *catalogv1.Record, tagsOn
 			result.referrers = append(result.referrers, referrer.GetDigest())
 			continue
 		}
-		defects.add(true, referrer.GetDigest(), damage)
+		defects.add(true /* isManifest */, referrer.GetDigest(), damage)
 	}
 	return result, nil
 }
@@ -267,7 +267,7 @@ func (c *checker) checkAhead(ctx context.Context, record, projected *catalogv1.R
 // returns the first damage as an error. It is used when a user publishes content that has been in the registry
 // for some time.
 func (x *Auditor) CheckContent(ctx context.Context, ref catalog.Ref, target *catalogv1.Descriptor) error {
-	c := x.newChecker(false, rate.NewLimiter(verifyRate, MinBurst))
+	c := x.newChecker(false /* deep */, rate.NewLimiter(verifyRate, MinBurst))
 	c.enterRepository(ref.Repository)
 
 	var firstDamage *local.Damage
@@ -312,13 +312,13 @@ func (c *checker) checkTarget(
 			return registry.Manifest{}, err
 		}
 		if damage != nil {
-			add(true, digest, damage)
+			add(true /* isManifest */, digest, damage)
 		}
 
 		manifest, err := c.readManifest(ctx, rec, target, digest)
 		walkErrorAdded = err != nil
 		if walkErrorAdded && damage == nil {
-			add(true, digest, c.auditor.unreadableDamage(err))
+			add(true /* isManifest */, digest, c.auditor.unreadableDamage(err))
 		}
 		return manifest, err
 	}
@@ -342,7 +342,7 @@ func (c *checker) checkTarget(
 		return ctx.Err()
 	}
 	if err != nil && !walkErrorAdded {
-		add(true, target.GetDigest(), c.auditor.unreadableDamage(err))
+		add(true /* isManifest */, target.GetDigest(), c.auditor.unreadableDamage(err))
 	}
 
 	// A layer that is foreign in one manifest and an ordinary blob in another is checked as an ordinary blob.
@@ -373,7 +373,7 @@ func (c *checker) checkTarget(
 
 	for i, damage := range damages {
 		if damage != nil {
-			add(false, blobs[i].GetDigest(), damage)
+			add(false /* isManifest */, blobs[i].GetDigest(), damage)
 		}
 	}
 	return nil

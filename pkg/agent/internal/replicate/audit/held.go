@@ -103,7 +103,7 @@ func (c *checker) checkHeld(ctx context.Context, held heldContent) ([]local.Defe
 
 	damage, err := c.checkHoldTag(ctx, held.rec.GetRepository(), held.rec.GetTarget().GetDigest())
 	if damage != nil {
-		defects.add(true, held.rec.GetTarget().GetDigest(), damage)
+		defects.add(true /* isManifest */, held.rec.GetTarget().GetDigest(), damage)
 	}
 	return defects.items, err
 }

@@ -106,9 +106,9 @@ func (s *scrubber) run(ctx context.Context) {
 
 	for s.finishPass(ctx) {
 		s.state = ScrubState{Ends: s.env.Now().Add(s.interval)}
-		s.saveState(true)
+		s.saveState(true /* force */)
 	}
-	s.saveState(true)
+	s.saveState(true /* force */)
 }
 
 // saveState stores the state. Unless force is set, it does so at most once in scrubSaveInterval.
@@ -160,7 +160,7 @@ func (s *scrubber) finishPass(ctx context.Context) bool {
 
 			s.state.At = item.Prefix + item.Digest
 			s.state.Done = item.Due
-			s.saveState(false)
+			s.saveState(false /* force */)
 		}
 
 		if end == "" {

@@ -94,7 +94,7 @@ func (x *Auditor) addContent(ctx context.Context, w *window, repository string) 
 		// Add the manifest again, because addHold needs its item in memory, and the window may have moved that
 		// item to the temporary file.
 		digest := h.rec.GetTarget().GetDigest()
-		w.add(digest, true, 0, h.location)
+		w.add(digest, true /* isManifest */, 0 /* size */, h.location)
 		w.addHold(digest, repository)
 	}
 }
@@ -123,7 +123,7 @@ func (x *Auditor) addRecord(ctx context.Context, w *window, rec *catalogv1.Recor
 func (x *Auditor) addImage(ctx context.Context, w *window, rec *catalogv1.Record, image catalog.Target, repo string) {
 	getManifest := func(ctx context.Context, digest string) (registry.Manifest, error) {
 		// The manifest is added even if it can't be read, so that the check finds it missing.
-		w.add(digest, true, 0, repo)
+		w.add(digest, true /* isManifest */, 0 /* size */, repo)
 		manifest, err := x.Content.ReadManifest(ctx, repo, digest)
 		return registry.Manifest(manifest), err
 	}
@@ -131,7 +131,7 @@ func (x *Auditor) addImage(ctx context.Context, w *window, rec *catalogv1.Record
 	for _, target := range append([]*catalogv1.Descriptor{image.Descriptor}, image.Referrers...) {
 		addBlobs := func(_ *registry.Descriptor, _ registry.Manifest, parsed registry.Parsed) error {
 			for _, blob := range parsed.Blobs {
-				w.add(blob.GetDigest(), false, blob.GetSize(), repo)
+				w.add(blob.GetDigest(), false /* isManifest */, blob.GetSize(), repo)
 			}
 			for _, layer := range parsed.Foreign {
 				w.addForeign(layer, repo, PurposeOf(rec, target.GetDigest()))
@@ -210,7 +210,7 @@ func (ic *ItemChecker) Check(ctx context.Context, item scrubItem) bool {
 			return false
 		}
 		// One item must not block the rest of the pass. The next pass finds the damage again.
-		ic.Auditor.Events.ReportError("Scrubbed", "", digest+" is lost or damaged, and can't be replaced: ", err)
+		ic.Auditor.Events.ReportError("Scrubbed", "" /* ref */, digest+" is lost or damaged, and can't be replaced: ", err)
 	}
 	ic.failedRepairs = 0
 	return true
@@ -296,7 +296,7 @@ func (ic *ItemChecker) repair(
 		if !isExpected {
 			continue
 		}
-		defects = append(defects, defectOf(catalog.RefOf(rec), item.Manifest, digest, damage, ""))
+		defects = append(defects, defectOf(catalog.RefOf(rec), item.Manifest, digest, damage, "" /* note */))
 	}
 	if len(defects) == 0 {
 		return nil // No ref at this site contains the digest any more.

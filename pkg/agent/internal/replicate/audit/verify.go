@@ -197,7 +197,7 @@ func (v *verification) checkAll(ctx context.Context) error {
 			return nil
 		}
 
-		if err := v.sendProgress(false, uint64(v.checker.counts.refs.Load()), v.totalRefs); err != nil {
+		if err := v.sendProgress(false /* repairing */, uint64(v.checker.counts.refs.Load()), v.totalRefs); err != nil {
 			return err
 		}
 	}
@@ -363,7 +363,7 @@ func (v *verification) repair(ctx context.Context) error {
 			break
 		}
 
-		if err := v.sendProgress(true, uint64(len(refs))-openRepairs, uint64(len(refs))); err != nil {
+		if err := v.sendProgress(true /* repairing */, uint64(len(refs))-openRepairs, uint64(len(refs))); err != nil {
 			return err
 		}
 		if !wait.Sleep(ctx, repairPollInterval) {

@@ -75,7 +75,7 @@ func (v *verification) report() error {
 	}
 
 	if v.repaired > 0 {
-		v.auditor.Events.Normal("Repaired", "",
+		v.auditor.Events.Normal("Repaired", "", /* ref */
 			phrase.Count(v.repaired, "ref")+" that differed from the catalog, by "+v.actor)
 	}
 

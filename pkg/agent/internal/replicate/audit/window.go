@@ -66,7 +66,7 @@ func (w *window) addHold(digest, repo string) {
 // addForeign records that repo may have a foreign layer. It changes nothing if the blob was already added for
 // repo.
 func (w *window) addForeign(layer *catalogv1.Descriptor, repo string, purpose *transferv1.Purpose) {
-	item, isNewRepo := w.ensureItem(layer.GetDigest(), false, layer.GetSize(), repo)
+	item, isNewRepo := w.ensureItem(layer.GetDigest(), false /* isManifest */, layer.GetSize(), repo)
 	if !isNewRepo {
 		return
 	}

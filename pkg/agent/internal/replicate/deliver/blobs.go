@@ -86,7 +86,7 @@ func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *trac
 
 	// The blob needs no more of its reserved disk space. Count it as uploaded, or as a transfer that the mount
 	// has saved.
-	d.deliverer.Disk.Progress(step.Digest, 0)
+	d.deliverer.Disk.Progress(step.Digest, 0 /* unwritten */)
 	if isFetch(step) {
 		blobUpload.arrivals.advanceTo(req.Size)
 	}

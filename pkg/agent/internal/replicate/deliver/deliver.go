@@ -115,7 +115,7 @@ type Deliverer struct {
 func (dr *Deliverer) Deliver(ctx context.Context, wanted *catalogv1.Record, observed string) error {
 	m := dr.newMove(wanted, observed, dr.Env.Now())
 	m.kind = kindTagAlone
-	return dr.Refs.RunDelivery(ctx, wanted, false, func(ctx context.Context) error {
+	return dr.Refs.RunDelivery(ctx, wanted, false /* ahead */, func(ctx context.Context) error {
 		if !dr.Refs.IsReplaced(m.ref) {
 			dr.Refs.Begin(m.ref, wanted.GetRevision(), observed)
 		} else if pending := dr.Refs.Pending(m.ref); pending != nil {
@@ -125,7 +125,7 @@ func (dr *Deliverer) Deliver(ctx context.Context, wanted *catalogv1.Record, obse
 
 		stopReviewing := dr.keepReviewing(ctx, wanted)
 		defer stopReviewing()
-		return dr.moveAlone(ctx, m, "")
+		return dr.moveAlone(ctx, m, "" /* rollout */)
 	})
 }
 

@@ -103,7 +103,7 @@ func (d *delivery) carryOut(ctx context.Context) error {
 // plan would not help, or maxPlans is reached.
 func (d *delivery) attempt(ctx context.Context) (err error) {
 	// Adding no bytes resets the ref's byte counts if they belong to another image.
-	d.deliverer.Refs.AddReceived(d.ref, d.wanted.GetTarget().GetDigest(), nil, 0)
+	d.deliverer.Refs.AddReceived(d.ref, d.wanted.GetTarget().GetDigest(), nil /* bytesBySite */, 0 /* saved */)
 
 	if err := d.gather(ctx); err != nil {
 		return err
