@@ -78,7 +78,7 @@ func (r *Reader) Wait(ctx context.Context, off int64) (n int64, err error) {
 			return available, nil
 		}
 
-		// Waiters are not pooled, because a channel belongs to the synctest bubble that created it.
+		// Waiters are not pooled: in tests with package synctest, a channel must not pass from one test to another.
 		w := &waiter{woken: make(chan struct{}, 1), off: off, reader: r}
 		e.waiters = append(e.waiters, w)
 		e.mu.Unlock()

@@ -124,8 +124,8 @@ func (s *Store) PutRefState(ref string, st RefState) error {
 }
 
 // LastReceipt returns when content last came to this site: the latest Receipt.At that PutRefState has stored,
-// or the zero time if there is none. The first call for a store's directory reads all states and stores the
-// result. That call must not run concurrently with PutRefState.
+// or the zero time if there is none. The very first call for a store's directory computes that time from all
+// states, and stores it. That call must not run concurrently with PutRefState, whose receipt it could miss.
 func (s *Store) LastReceipt() (last time.Time, err error) {
 	known := false
 	err = s.view("meta.receipt.get", func(tx *bolt.Tx) error {
@@ -199,8 +199,8 @@ func (s *Store) refStates(prefix []byte, yield func(ref string, st RefState) boo
 		st  RefState
 	}
 	const batchSize = 256
-	// statesPerPage is an estimate. The pages that were read are counted, so that their memory is released
-	// from time to time.
+	// statesPerPage estimates how many states fit into one page of the database. s.reads counts the pages that
+	// were read, and releases their memory from time to time.
 	const statesPerPage = 8
 
 	items := make([]item, 0, batchSize)

@@ -73,6 +73,7 @@ func (sp *Spool) Shrink(bytes int64) {
 // ShrinkClosed deletes files of the spool in a store's directory until enough returns true. It is meant for a
 // disk that is too full to open the store. The store must not be open.
 func ShrinkClosed(dir string, enough func() bool) {
+	// This Spool only supplies the names of the directories. The loop takes the least valuable files first.
 	paths := &Spool{dir: filepath.Join(dir, "spool")}
 	for _, dir := range []string{paths.trashDir(), paths.unverifiedDir(), paths.blobDir(), paths.ingestDir()} {
 		files, _ := os.ReadDir(dir)

@@ -296,6 +296,7 @@ func (sp *Spool) close() {
 	windows := slices.Collect(maps.Keys(sp.windows))
 	sp.mu.Unlock()
 
+	// Close the writers before the entries fail, because a failed entry no longer saves its checkpoint.
 	for _, in := range writers {
 		_ = in.Close()
 	}

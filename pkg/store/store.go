@@ -332,8 +332,8 @@ func (s *Store) update(op string, fn func(*bolt.Tx) error) error {
 
 	fn = countingRead(&s.reads, fn)
 	if s.disk.noSync {
-		// Do not batch, which has no benefit without a sync. The timer of a batch would also stop the virtual
-		// time of a test if the caller holds a mutex.
+		// Only tests set noSync. Batching has no benefit without a sync. Also, a batch waits for a timer, and
+		// a test's virtual time does not advance while another goroutine waits for a mutex that the caller holds.
 		return dbErr(s.meta.Update(fn))
 	}
 	return dbErr(s.meta.Batch(fn))
