@@ -33,7 +33,7 @@ func (c *checker) checkBlob(ctx context.Context, blob *catalogv1.Descriptor) (*l
 	c.counts.blobs.Add(1)
 	size, err := c.auditor.Registry.StoredSize(ctx, c.repo, digest, blob.GetSize())
 	isCutShort := errors.Is(err, registry.ErrCutShort)
-	if !isCutShort {
+	if !isCutShort { // a blob that seems cut short is judged below, by reading it
 		damage = c.auditor.damageOf(err, local.KindMissingBlob)
 	}
 	if damage == nil && size != blob.GetSize() {
@@ -76,7 +76,7 @@ func (c *checker) cacheBlobResult(ctx context.Context, digest string, damage *lo
 // checkBlobBytes reads a blob and compares its bytes with its digest. It returns nil if they match. It reads
 // each blob only once for all repositories, because a registry stores it only once.
 func (c *checker) checkBlobBytes(ctx context.Context, digest string, size int64) *local.Damage {
-	key := sha256.Sum256([]byte(digest))
+	key := sha256.Sum256([]byte(digest)) // the key of c.intact, which is smaller than the digest's text
 	c.mu.Lock()
 	isIntact := c.intact[key]
 	knownDamage := c.damaged[digest]
@@ -134,6 +134,7 @@ func (c *checker) checkForeign(
 		return c.checkBlob(ctx, layer)
 	}
 
+	// If the layer is there with another size, no case applies, and it does not count as damaged.
 	switch {
 	case errors.Is(err, registry.ErrNotFound):
 		damage = c.absentForeignDamage(ctx, purpose, digest, err)

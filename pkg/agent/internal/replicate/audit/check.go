@@ -133,9 +133,9 @@ func defectOf(ref catalog.Ref, isManifest bool, digest string, damage *local.Dam
 	}
 }
 
-// checkRecord checks the tag of a record, that the registry lists its referrers and, unless tagsOnly is set,
-// all content under it. rec is the record as it applies to this group, and must not be deleted. It returns an
-// error only if ctx has ended.
+// checkRecord checks that the tag of a record points to its target, and that the registry lists its referrers.
+// Unless tagsOnly is set, it also checks all their manifests and blobs. rec is the record as it applies to this
+// group, and must not be deleted. checkRecord returns an error only if ctx has ended.
 func (c *checker) checkRecord(ctx context.Context, rec *catalogv1.Record, tagsOnly bool) (result refResult, err error) {
 	ref := catalog.RefOf(rec)
 	want := rec.GetTarget().GetDigest()
@@ -145,9 +145,9 @@ func (c *checker) checkRecord(ctx context.Context, rec *catalogv1.Record, tagsOn
 	defects := &defectList{ref: ref}
 	defer func() { result.defects = defects.items }()
 
-	// For attached content such as a signature, ignore a pull that a rule of the registry refuses, since no
-	// client runs such content. That applies to all referrers, and to the ref itself if the pull rules do not
-	// matter for it.
+	// A rule of the registry may forbid a pull. That is no defect for attached content such as a signature,
+	// since no client runs it. So addUnlessForbidden is used for all referrers, and also for the ref itself if
+	// PullRulesMatter is false.
 	addUnlessForbidden := func(isManifest bool, digest string, damage *local.Damage) {
 		if !damage.Forbidden {
 			defects.add(isManifest, digest, damage)
@@ -284,7 +284,8 @@ func (x *Auditor) CheckContent(ctx context.Context, ref catalog.Ref, target *cat
 }
 
 // hasTag reports whether the registry lists the tag of ref, which it may do even if it can't resolve the tag.
-// The tags of the current repository are listed only once.
+// The tags of the current repository are listed only once. If the listing fails, the remaining tags count as
+// absent.
 func (c *checker) hasTag(ctx context.Context, ref catalog.Ref) bool {
 	if c.tags == nil {
 		tags := map[string]bool{}

@@ -17,7 +17,7 @@ import (
 // heldContent is an image under a hold, which is an extra tag that protects it from garbage collection. The
 // image is needed to undo a deletion, to resolve a conflict, or to repair a pin.
 //
-// Images that are held for a rollout are no heldContent. They are checked together with their records.
+// This type does not cover the images that are held for a rollout. checkAhead checks those with their records.
 type heldContent struct {
 	// rec contains the ref, the target and its referrers, and the revision with which they are requested from
 	// other sites.

@@ -16,10 +16,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// repair queues the refs of the defects, so that they are delivered again. It first removes damaged content
-// from the registry. It also removes missing and damaged content from the store's lists, so that the
-// deliveries do not skip that content. It ignores repositories in shadow mode, and does not wait for the
-// deliveries.
+// repair has the refs of the defects delivered again. It takes three steps for each defect:
+//
+//  1. dropDamaged removes damaged content from the registry.
+//  2. forgetContent removes the content from the store's lists, so that the delivery does not skip it.
+//  3. RequestRepair queues the ref. repair does not wait for the delivery.
+//
+// It ignores repositories in shadow mode, where the agent must not change the registry.
 //
 // The result blockers explains, by digest, what can't be repaired automatically and what a person can do.
 func (x *Auditor) repair(ctx context.Context, defects []local.Defect) (blockers map[string]string, err error) {
@@ -171,7 +174,7 @@ func (x *Auditor) dropDamaged(ctx context.Context, defect local.Defect) (blocker
 	advice := removalAdvice(defect.Digest)
 	isCorruptBlob := !defect.Manifest && defect.Kind == local.KindWrongBytes
 	if x.Config.Registry.Type == registry.TypeHarbor && isCorruptBlob {
-		return "", nil // The delivery will fail, and its error contains the advice.
+		return "", nil // No blocker is needed: the delivery will fail, and its error contains the advice.
 	}
 
 	// If the manifest can be read by its digest, only the tag is damaged.
@@ -237,8 +240,8 @@ func (x *Auditor) recordsContaining(ctx context.Context, digest string, location
 		}
 	}
 
-	// HeldRepository has no records of its own, but may contain the staged or promoted images of any record
-	// that has Releases. So also search those records. snap.Marked includes all of them.
+	// HeldRepository has no records of its own. But it may contain the staged or promoted images of any record
+	// that has Releases, so search these records too. snap.Marked yields them without reading the whole catalog.
 	if slices.Contains(locations, registry.HeldRepository) {
 		for rec := range snap.Marked() {
 			_, wasVisited := slices.BinarySearch(locations, rec.GetRepository())

@@ -53,9 +53,9 @@ type scrubber struct {
 	// list yields the items whose position p satisfies after < p < before, in order. If before is empty, there
 	// is no upper bound.
 	list func(ctx context.Context, after, before string) iter.Seq[scrubItem]
-	// check checks one item, and repairs it. It returns false if the registry does not answer or the repair
-	// has failed. The scrub then tries the item again later.
-	check func(ctx context.Context, item scrubItem) bool
+	// check checks one item, and repairs it. done is false if the registry does not answer or the repair has
+	// failed. The scrub then tries the item again later.
+	check func(ctx context.Context, item scrubItem) (done bool)
 
 	// load and save read and write the state in the store.
 	load func() (ScrubState, error)
@@ -69,7 +69,7 @@ type scrubber struct {
 }
 
 // fraction maps a position to a number between 0 and 1, by reading its first 16 hex digits as a binary
-// fraction.
+// fraction. For example, "" gives 0, "80…" gives 0.5, and "c0…" gives 0.75.
 func fraction(position string) float64 {
 	var b [8]byte
 	_, _ = hex.Decode(b[:], []byte(position[:min(len(position), 16)]))
@@ -122,8 +122,8 @@ func (s *scrubber) saveState(force bool) {
 	}
 }
 
-// finishPass runs the rest of the current pass. It returns false if ctx has ended.
-func (s *scrubber) finishPass(ctx context.Context) bool {
+// finishPass runs the rest of the current pass. completed is false if ctx has ended first.
+func (s *scrubber) finishPass(ctx context.Context) (completed bool) {
 	begin := time.Now()
 	startFraction := max(fraction(s.state.At), s.state.Done)
 
@@ -163,8 +163,9 @@ func (s *scrubber) finishPass(ctx context.Context) bool {
 			s.saveState(false /* force */)
 		}
 
-		if end == "" {
-			return sleepUntil(1)
+		if isLastSlice := end == ""; isLastSlice {
+			const endOfPass = 1
+			return sleepUntil(endOfPass)
 		}
 		if !sleepUntil(fraction(end)) {
 			return false

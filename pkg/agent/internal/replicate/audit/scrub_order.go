@@ -22,8 +22,8 @@ import (
 // a point in the pass. The checks of a repository are spread over the part of the pass between its hash and
 // the hash of the next repository.
 //
-// With this order, the catalog is the only index that the scrub needs. A pass reads each manifest for only one
-// list of digests, and no list covers more than one repository.
+// With this order, the scrub needs no index besides the catalog. It lists and sorts the digests of only one
+// repository at a time, so it does not have to read the manifests of all repositories to find the next item.
 
 // maxRecentBlobs limits how many blobs the scrub remembers as recently read. The cache evicts the least
 // recently used blob, so the blobs that many repositories share stay in it.
@@ -36,6 +36,7 @@ func (x *Auditor) ScrubList(ctx context.Context, after, before string) iter.Seq[
 	repoByHash := map[string]string{}
 	for repo := range x.Desired.Catalog().Repositories("**") {
 		hash := digests.Hex(registry.DigestOf([]byte(repo)))
+		// Keep the repositories that the pass has not reached, and the one in which it has stopped.
 		if hash > after || strings.HasPrefix(after, hash) {
 			repoByHash[hash] = repo
 		}

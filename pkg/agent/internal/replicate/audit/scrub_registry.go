@@ -23,8 +23,8 @@ import (
 )
 
 // This file is the part of the scrub that deals with content, while scrub.go decides when each check is due.
-// addContent collects the manifests and blobs that a repository should have in a window, a buffer that has one item
-// for each digest. ItemChecker then checks each item, and queues the refs that need a repair.
+// addContent lists the manifests and blobs that a repository should have. It puts them into a window: a buffer with
+// one item for each digest. ItemChecker then checks each item, and queues the refs that need a repair.
 //
 // Held content is an image that only a hold tag protects from garbage collection. It may be in its record's repository
 // or in fanout's own, registry.HeldRepository. A record's releases are entries that give some groups a staged or
@@ -158,10 +158,10 @@ type ItemChecker struct {
 	recentlyRead lru.Cache[string, time.Time]
 }
 
-// Check checks the manifest or blob of an item in each of its repositories, and repairs any damage. It returns
+// Check checks the manifest or blob of an item in each of its repositories, and repairs any damage. done is
 // false if the caller should try the item again later, because the registry does not answer or the repair has
 // failed.
-func (ic *ItemChecker) Check(ctx context.Context, item scrubItem) bool {
+func (ic *ItemChecker) Check(ctx context.Context, item scrubItem) (done bool) {
 	c := ic.Auditor.newChecker(!ic.shallow, ic.Limiter)
 	digest := digests.FromHex(item.Digest)
 
@@ -178,7 +178,7 @@ func (ic *ItemChecker) Check(ctx context.Context, item scrubItem) bool {
 		c.enterRepository(repo)
 		damage, err := ic.checkInCurrentRepository(ctx, c, item, digest)
 		if err != nil {
-			return true // ctx has ended.
+			return true // ctx has ended, so there is no point in another attempt.
 		}
 		// Forbidden means that a rule of the registry refuses the pull. Nothing is damaged then.
 		if damage != nil && !damage.Forbidden {
@@ -189,6 +189,7 @@ func (ic *ItemChecker) Check(ctx context.Context, item scrubItem) bool {
 		return ic.Check(ctx, ic.withAllRepositories(item))
 	}
 
+	// Remember a blob that this check has read and found correct.
 	if mayBeShared && !wasRead && c.counts.bytes.Load() > 0 {
 		ic.recentlyRead.Add(digest, time.Now())
 	}
@@ -283,7 +284,7 @@ func (ic *ItemChecker) repair(
 	for _, rec := range ic.Auditor.recordsContaining(ctx, digest, damagedRepos) {
 		damage := damages[rec.GetRepository()]
 		if damage == nil && len(rec.GetReleases()) > 0 {
-			damage = damages[registry.HeldRepository]
+			damage = damages[registry.HeldRepository] // a staged or promoted image may be kept there
 		}
 		if damage == nil {
 			continue

@@ -89,9 +89,9 @@ type sortedRun struct {
 	next func(*scrubItem) error
 }
 
-// write appends the sorted items to the file as a new run, and reports whether that succeeded. The first call
-// creates the file.
-func (s *spill) write(items []scrubItem) bool {
+// write appends the sorted items to the file as a new run. The first call creates the file. If ok is false,
+// s.err has the error.
+func (s *spill) write(items []scrubItem) (ok bool) {
 	if s.file == nil && s.err == nil {
 		s.file, s.err = os.CreateTemp(s.dir, "scrub-")
 		if s.err == nil {
@@ -139,7 +139,7 @@ func (s *spill) merge(inMemory []scrubItem) iter.Seq[scrubItem] {
 		// All heads are empty at first, so the first round only fills them, and yields nothing.
 		smallest := ""
 		for {
-			combined := window{items: map[string]*scrubItem{}}
+			combined := window{items: map[string]*scrubItem{}} // only used to combine the items of one digest
 			for i, run := range runs {
 				if run.head.Digest != smallest {
 					continue

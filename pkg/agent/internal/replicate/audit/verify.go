@@ -38,9 +38,11 @@ const (
 	maxUnreadable = 20
 )
 
-// verification is the state of one call of Auditor.Verify. It has three steps: checkAll finds the defects,
-// repair queues their refs and checks them again if the request asks for that, and report sends what still
-// differs.
+// verification is the state of one call of Auditor.Verify. It has three steps:
+//
+//  1. checkAll finds the defects.
+//  2. If the request asks for a repair, repair has their refs delivered again, and checks them once more.
+//  3. report sends what still differs.
 //
 // A defect is one thing that is wrong with a ref, such as a missing tag or a damaged blob. The client gets it
 // as a difference.
@@ -107,7 +109,9 @@ func (x *Auditor) Verify(
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		v.siteDefects = append(v.siteDefects, defectOf(catalog.Ref{}, false, "", x.unreadableDamage(err), ""))
+		wholeSite := catalog.Ref{}
+		v.siteDefects = append(v.siteDefects,
+			defectOf(wholeSite, false /* isManifest */, "" /* digest */, x.unreadableDamage(err), "" /* note */))
 	} else if err := v.checkAll(ctx); err != nil {
 		return err
 	}
@@ -139,6 +143,7 @@ func (x *Auditor) Verify(
 // group does not keep, and the repositories that the patterns in req.Within exclude.
 func (v *verification) desiredRecords() func(func(*catalogv1.Record) bool) {
 	return func(yield func(*catalogv1.Record) bool) {
+		// kept is the set of tags that this group fetches under subscribe.keep and subscribe.tags.
 		newest := v.snap.Newest(v.snap.Keep())
 		kept := newest.For(v.auditor.Config.Group).Under(v.snap.KeepRule())
 		for rec := range recordsInView(v.snap, WholeCatalog(), v.req.GetWithin()) {
@@ -150,7 +155,7 @@ func (v *verification) desiredRecords() func(func(*catalogv1.Record) bool) {
 }
 
 // recordNewDefects adds the current defects to seen, and reports whether at least one of them is new.
-func (v *verification) recordNewDefects(seen map[defectKey]bool) bool {
+func (v *verification) recordNewDefects(seen map[defectKey]bool) (anyNew bool) {
 	before := len(seen)
 	for _, d := range v.defects() {
 		seen[defectKey{ref: d.Ref.String(), kind: d.Kind, digest: d.Digest}] = true

@@ -79,7 +79,8 @@ func (v *verification) report() error {
 			phrase.Count(v.repaired, "ref")+" that differed from the catalog, by "+v.actor)
 	}
 
-	// View is the checksum of what the catalog expects, and Shown that of what the registry serves.
+	// View is the checksum of what the catalog expects, and Shown is the checksum of what the registry serves.
+	// The state starts as "equal", and outcome.ApplyTo changes it if differences were sent.
 	done := v.summary("equal")
 	done.View = expected.Digest()
 	done.Shown = served.Digest()

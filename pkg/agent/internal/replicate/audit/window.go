@@ -55,8 +55,8 @@ func (w *window) add(digest string, isManifest bool, size int64, repo string) {
 	}
 }
 
-// addHold records that a manifest is held for a repository. The caller must have added the manifest directly
-// before, since any other addition can move it out of memory.
+// addHold records that a manifest is held for a repository. Call it right after add for that manifest, because
+// any other addition can move the manifest's item out of memory.
 func (w *window) addHold(digest, repo string) {
 	if item := w.items[digests.Hex(digest)]; item != nil && !slices.Contains(item.Holds, repo) {
 		item.Holds = append(item.Holds, repo)
@@ -81,6 +81,7 @@ func (w *window) addForeign(layer *catalogv1.Descriptor, repo string, purpose *t
 // reports whether the item did not have repo before. The item is nil if the digest is outside the bounds of
 // the window.
 func (w *window) ensureItem(digest string, isManifest bool, size int64, repo string) (item *scrubItem, isNewRepo bool) {
+	// Grow to twice scrubWindow. Even without a file, makeRoom then frees half of the items at once.
 	if len(w.items) >= 2*scrubWindow {
 		w.makeRoom()
 	}

@@ -40,9 +40,9 @@ import (
 // noPermit is the wait of a delivery that got no permit.
 var noPermit = &refs.Wait{For: queue.Permit, Reason: sentence.New("wait-permit", "other images are fetched first")}
 
-// acquirePermit takes a permit to wait for the link, for a fetch of at least the given number of bytes. It
-// returns noPermit if none is free, or if workerRef is zero, which means that the delivery must not wait for
-// the link.
+// acquirePermit takes a permit to wait for the link, for a fetch of at least the given number of bytes. The
+// permit belongs to d.workerRef, the ref whose queue worker runs this delivery. acquirePermit returns noPermit if
+// no permit is free, or if d.workerRef is zero, which means that the delivery must not wait for the link.
 func (d *delivery) acquirePermit(bytes int64) error {
 	rank := d.deliverer.Refs.Rank(d.ref)
 	rank.Left = max(rank.Left, bytes)
@@ -66,8 +66,8 @@ func (d *delivery) projectName() string {
 }
 
 // checkWritable tests the registry if it has refused an earlier upload. It uploads a tiny blob from memory,
-// which does not have to cross the link. It returns only a temporary error. After any other result, deliveries
-// may try their own uploads again.
+// which does not have to cross the link. If that fails with a temporary error, checkWritable returns the error.
+// After a success or any other error, it returns nil, and deliveries may try their own uploads again.
 func (d *delivery) checkWritable(ctx context.Context) error {
 	if !d.deliverer.registryUnwritable.Load() {
 		return nil
@@ -173,7 +173,8 @@ func (d *delivery) checkSpace(bytes int64) error {
 	shortage, found := deliverer.Refs.ShortageFor(d.projectName(), d.ref, bytes)
 	// An earlier NoRoomError is outdated, because this delivery has just claimed its disk space successfully.
 	outdated := errors.As(shortage.Err, new(*causes.NoRoomError))
-	if !found || outdated || shortage.Ref == d.workerRef {
+	isOwnRefusal := shortage.Ref == d.workerRef // this is the attempt for which the other refs wait
+	if !found || outdated || isOwnRefusal {
 		return nil
 	}
 

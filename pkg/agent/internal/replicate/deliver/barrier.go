@@ -55,14 +55,14 @@ func (b *barrier) run(ctx context.Context, i int, move func(start func(context.C
 	defer func() { <-b.semaphore }()
 
 	started := false
-	prepared := sync.OnceFunc(b.markPrepared)
+	markPreparedOnce := sync.OnceFunc(b.markPrepared)
 	err := move(func(ctx context.Context) error {
 		if started {
 			return nil
 		}
 
 		// Give up the slot while waiting, so that the remaining moves can prepare.
-		prepared()
+		markPreparedOnce()
 		<-b.semaphore
 		err := b.wait(ctx, i)
 		b.semaphore <- struct{}{}
@@ -74,6 +74,7 @@ func (b *barrier) run(ctx context.Context, i int, move func(start func(context.C
 	// ErrUnsupported does not count as a failure. It means that the registry can't remove tags, so this tag
 	// stays and the other moves continue.
 	hasFailed := err != nil && !errors.Is(err, registry.ErrUnsupported)
+	// The others wait until this move is prepared. If it goes first, they also wait until it has ended.
 	othersStillWait := !started || i == b.first
 	if hasFailed && othersStillWait {
 		b.failOnce.Do(func() { close(b.failed) })
@@ -83,7 +84,7 @@ func (b *barrier) run(ctx context.Context, i int, move func(start func(context.C
 
 	// Count the move as prepared even if it never called start because its tag needed no change. Otherwise the
 	// other moves would wait for it.
-	prepared()
+	markPreparedOnce()
 	return err
 }
 

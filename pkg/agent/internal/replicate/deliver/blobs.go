@@ -38,8 +38,8 @@ func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *trac
 		describeBlob(span, req, mounted, opened, sent)
 	}()
 
-	// Start to fetch the blob, unless it may be mounted. An error does not return at once, because a
-	// *source.TooLargeError from any of the following steps leads to an upload through a window.
+	// Start to fetch the blob, unless it may be mounted. The following steps keep their error in err and do not
+	// return it at once, because a *source.TooLargeError from any of them leads to an upload through a window.
 	switch {
 	case len(step.From) > 0:
 		// Try a mount first, and fetch nothing yet.
@@ -47,7 +47,7 @@ func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *trac
 		if err := d.acquirePermit(req.Size); err != nil {
 			return err
 		}
-		// This error leads to pushThroughWindow below, which continues the earlier upload.
+		// Nothing has failed. This error only selects pushThroughWindow below, which continues the earlier upload.
 		err = &source.TooLargeError{Err: store.ErrSpoolFull, Window: d.deliverer.Window(req)}
 	default:
 		// Open the blob now, so that bytes already arrive while the registry opens the upload.

@@ -123,13 +123,14 @@ func (d *delivery) attempt(ctx context.Context) (err error) {
 	unregister := d.deliverer.Underway.add(d)
 	defer unregister()
 	if d.deliverer.Desired.Catalog().Purged(d.ref.Repository, d.wanted.GetTarget().GetDigest()) {
+		// ErrChanged makes the agent decide again what the ref needs.
 		return fmt.Errorf("%w: the image was purged", causes.ErrChanged)
 	}
 
 	for range maxPlans {
 		err = d.runPlan(ctx)
-		// The image can be delivered without a referrer or a foreign layer whose size is wrong. Each round leaves
-		// out one of them, so this loop ends.
+		// If err is about a referrer or a foreign layer with a wrong size, leave that part out and run the plan
+		// again, since the image works without it. Each round leaves out one more part, so this loop ends.
 		for d.leaveOutWrongSize(err) || d.leaveOutWrongForeign(err) {
 			err = d.runPlan(ctx)
 		}
@@ -218,6 +219,7 @@ func (d *delivery) runPlan(ctx context.Context) error {
 			return err
 		}
 		defer release()
+		// Stop if an earlier refusal of the registry suggests that it would refuse these blobs, too.
 		if err := cmp.Or(d.checkWritable(ctx), d.checkSpace(plan.BytesToFetch)); err != nil {
 			return err
 		}
@@ -383,7 +385,7 @@ func (d *delivery) runStep(ctx context.Context, step reconcile.Step) error {
 
 	switch step.Kind {
 	case reconcile.MountBlob, reconcile.FetchBlob:
-		return d.traceBlob(ctx, step)
+		return d.traceBlob(ctx, step) // calls pushBlob within a span
 	case reconcile.PutManifest:
 		return d.putByDigest(ctx, step.Digest)
 	case reconcile.PutReferrer:
@@ -439,8 +441,8 @@ func (d *delivery) putTagWhenReady(ctx context.Context) error {
 
 // forgetMissing handles the error with which the registry refuses a manifest whose content is missing. It
 // removes the whole image from the store's entries for the repository, so that the next plan checks every
-// part, including the referrers. It returns true if it did so, and the caller then plans again.
-func (d *delivery) forgetMissing(err error) bool {
+// part, including the referrers. planAgain is false for any other error, and if the store can't be changed.
+func (d *delivery) forgetMissing(err error) (planAgain bool) {
 	if !errors.Is(err, registry.ErrBlobUnknown) || errors.As(err, new(*causes.PlatformsRefusedError)) {
 		return false
 	}
