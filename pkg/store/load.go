@@ -26,6 +26,9 @@ import (
 // it is missing. It may also have a checkpoint in cache.db, which is the state of the hash after the first pieces.
 // An "unverified" blob was committed before the machine restarted, and has not been hashed since.
 
+// missingMark is the mark of a piece that has not been written.
+const missingMark = 0
+
 // foundEntry is an entry that Spool.load has found on disk, with the time of its last use.
 type foundEntry struct {
 	entry    *entry
@@ -47,12 +50,13 @@ func (sp *Spool) load(newBoot bool) error {
 		return err
 	}
 	if newBoot {
+		// The committed blobs may not have reached the disk before the restart, so they become unverified.
 		if err := sp.setAsideBlobs(); err != nil {
 			return err
 		}
 	}
 
-	blobs, err := sp.loadBlobs(sp.blobDir(), false)
+	blobs, err := sp.loadBlobs(sp.blobDir(), false /* isUnverified */)
 	if err != nil {
 		return err
 	}
@@ -63,7 +67,7 @@ func (sp *Spool) load(newBoot bool) error {
 
 	// Load the unverified blobs last, so that loadBlobs deletes an unverified copy of a blob that already has
 	// an entry. Such a copy is damaged, or the blob would not have been received again.
-	unverified, err := sp.loadBlobs(sp.unverifiedDir(), true)
+	unverified, err := sp.loadBlobs(sp.unverifiedDir(), true /* isUnverified */)
 	if err != nil {
 		return err
 	}
@@ -83,7 +87,7 @@ func (sp *Spool) load(newBoot bool) error {
 
 	// The limit may be lower than in the last run. Reserving 0 bytes evicts blobs until the spool is within
 	// the limit.
-	trash, err := sp.reserveLocked("", 0)
+	trash, err := sp.reserveLocked("" /* digest */, 0 /* size */)
 	sp.deleteDropped(trash)
 	return err
 }
@@ -96,6 +100,7 @@ func (sp *Spool) emptyTrash() error {
 	}
 
 	for _, de := range files {
+		// The spool names its trash files with numbers.
 		if _, err := strconv.ParseUint(de.Name(), 10, 64); err != nil {
 			sp.warnUnknownFile(sp.trashDir(), de)
 			continue
@@ -244,7 +249,7 @@ func (sp *Spool) loadIngest(k key) (*entry, error) {
 	e.started = h.started
 	e.updated = fi.ModTime()
 	for i, m := range marks {
-		if m != 0 {
+		if m != missingMark {
 			e.received += e.pieceLen(i)
 		}
 	}
@@ -371,7 +376,7 @@ func (e *entry) findPresentPieces(data *file, marks []uint32, state ingestState)
 	buf := getPiece()
 	defer putPiece(buf)
 	for i := trusted; i < len(marks); i++ {
-		if marks[i] == 0 {
+		if marks[i] == missingMark {
 			continue
 		}
 		if err := e.failure(); err != nil {
@@ -397,7 +402,7 @@ func (e *entry) findPresentPieces(data *file, marks []uint32, state ingestState)
 func (sp *Spool) pruneCheckpoints() error {
 	var stale [][]byte
 	err := sp.cache.view("checkpoint.list", func(tx *bolt.Tx) error {
-		stale = nil
+		stale = nil // view may run this function twice
 		return tx.Bucket(bucketCheckpoints).ForEach(func(k, v []byte) error {
 			if !sp.isCheckpointInUse(k, v) {
 				stale = append(stale, slices.Clone(k))

@@ -89,11 +89,15 @@ func (s *Store) PutManifests(manifests ...Manifest) error {
 }
 
 // Manifest returns a manifest after verifying its digest, or ErrNotFound.
-func (s *Store) Manifest(digest string) (Manifest, error) { return s.manifest(digest, true) }
+func (s *Store) Manifest(digest string) (Manifest, error) {
+	return s.manifest(digest, true /* countsAsUse */)
+}
 
 // PeekManifest is like Manifest, but does not count as a use of the manifest. It is meant for a pass over many
 // images, which should not cause a write for each of them.
-func (s *Store) PeekManifest(digest string) (Manifest, error) { return s.manifest(digest, false) }
+func (s *Store) PeekManifest(digest string) (Manifest, error) {
+	return s.manifest(digest, false /* countsAsUse */)
+}
 
 func (s *Store) manifest(digest string, countsAsUse bool) (Manifest, error) {
 	k, err := parseDigest(digest)
@@ -319,7 +323,7 @@ func (t manifestTx) evict(limit int64) error {
 	for t.total() > limit {
 		seq, v := t.tx.Bucket(bucketManifestLRU).Cursor().First()
 		if len(v) != len(key{}) {
-			return nil
+			return nil // no manifest is left to evict
 		}
 
 		// Check that the two buckets agree. remove finds the entry of bucketManifestLRU through

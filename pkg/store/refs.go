@@ -189,7 +189,7 @@ func (s *Store) DeleteRefState(ref string) error {
 // RefStates calls yield for each ref in sorted order, until yield returns false. It reads in batches, so yield
 // may use the store. Concurrent changes may or may not be seen.
 func (s *Store) RefStates(yield func(ref string, st RefState) bool) error {
-	return s.refStates(nil, yield)
+	return s.refStates(nil /* prefix */, yield)
 }
 
 // refStates is like RefStates, but lists only the refs that start with prefix.

@@ -233,7 +233,7 @@ func (sp *Spool) releaseLocked(e *entry) {
 
 // Evict removes a committed blob that has no readers, so that its space is free before it is needed. It
 // reports whether it has removed the blob.
-func (sp *Spool) Evict(digest string) bool {
+func (sp *Spool) Evict(digest string) (removed bool) {
 	k, err := parseDigest(digest)
 	if err != nil {
 		return false
