@@ -119,6 +119,8 @@ func OfExpiry(kind notice.Kind, end time.Time, lifetime time.Duration, now time.
 		return nil
 	}
 
+	// The problem began with the period of notice before the end. Start with the text for something that has
+	// expired.
 	p := Problem{
 		Cause:     texts.cause,
 		Severity:  severityByLevel[level],
@@ -140,7 +142,7 @@ func OfExpiry(kind notice.Kind, end time.Time, lifetime time.Duration, now time.
 // returns no problems if now is nil.
 func reportedExpiryProblems(s *site, now *time.Time, kinds ...notice.Kind) (out []Problem) {
 	for _, kind := range kinds {
-		var reported *treev1.Expiry
+		var reported *treev1.Expiry // stays nil if the site has reported none of this kind
 		for _, e := range s.GetExpiries() {
 			if notice.Kind(e.GetKind()) == kind {
 				reported = e

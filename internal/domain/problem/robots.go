@@ -62,7 +62,8 @@ func (s RobotState) Cause() string {
 	return cause.RobotNotVerified
 }
 
-// AllowsTooMuch reports whether Harbor grants access that the pull account does not allow.
+// AllowsTooMuch reports whether Harbor grants access that the pull account does not allow. That is true of
+// RobotTooWide, and of the states after it in mismatchStates.
 func (s RobotState) AllowsTooMuch() bool { return s.Rank() >= RobotTooWide.Rank() }
 
 // Robot is a difference between the Harbor of a site and a pull account.
@@ -137,6 +138,7 @@ func robotProblems(s *site) (out []Problem) {
 			ByHand:  d.GetByHand(),
 		}
 
+		// A further robot with the same cause only extends the summary.
 		if i := slices.IndexFunc(out, func(p Problem) bool { return p.Cause == r.State.Cause() }); i >= 0 {
 			out[i].Summary = sentence.Join(out[i].Summary, r.Summary())
 			continue

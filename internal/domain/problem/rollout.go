@@ -194,6 +194,7 @@ func TitleOf(release, ref, source string, refCount int) string {
 	case release != "":
 		title = release + ": " + ref
 	case version != "" && version != tag:
+		// Add the source, and omit its repository if that is the repository of ref.
 		title += " (" + strings.TrimPrefix(pasted.FormatPins(source), repository+":") + ")"
 	}
 

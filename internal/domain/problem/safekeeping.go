@@ -93,8 +93,8 @@ type MemberChecksums map[string]map[string]string
 // Differences returns the configuration keys for which a site does not have the most common value, and the
 // members that have the most common values of these keys. Both lists are sorted.
 //
-// If several values are equally common, the value whose last site comes first in the order of names wins. So
-// of two members that disagree, only the second one differs.
+// The sites are counted in the order of their names. If several values are equally common, the value that has
+// reached this count first wins. So if hq-a and hq-b disagree, only hq-b differs.
 func (c MemberChecksums) Differences(site string) (keys, majoritySites []string) {
 	for _, key := range slices.Sorted(maps.Keys(c[site])) {
 		if majority := c.sitesWithCommonestValue(key); !slices.Contains(majority, site) {

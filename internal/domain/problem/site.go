@@ -122,6 +122,7 @@ func conditionProblem(t *treev1.Trouble) Problem {
 		Summary: sentence.Of(t.GetSummary(), t.GetSummarySentence()),
 		Fix:     sentence.Of(t.GetMend(), t.GetMendSentence()),
 	}
+	// A condition with the severity Error is a reason for the state "degraded".
 	if KindOf(p.Cause).Severity == Error {
 		p.State = string(states.Degraded)
 	}

@@ -13,9 +13,9 @@ func isSuspension(p Problem) bool {
 	return p.Cause == cause.DataLost || p.Cause == cause.RestoreUnfinished || p.Cause == cause.Replaced
 }
 
-// attributeToSuspension reports whether the list already contains the suspension of headquarters, and if so,
-// marks g as affected by it. A suspended headquarters can't assess the groups below it, so the caller then
-// skips the problems of g.
+// attributeToSuspension marks g as affected by the suspension of headquarters, if the list contains one, and
+// reports whether it did. A suspended headquarters can't assess the groups below it, so the caller then skips
+// the problems of g.
 func (l *list) attributeToSuspension(g *group) bool {
 	i := slices.IndexFunc(l.problems, isSuspension)
 	if i >= 0 {

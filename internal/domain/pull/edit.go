@@ -211,7 +211,7 @@ func (e Edit) storeChange(t Table, account *catalogv1.PullAccount) (*catalogv1.C
 	}
 
 	if proto.Equal(account, t.Account(req.GetName())) {
-		return nil, nil
+		return nil, nil // the edit changes nothing
 	}
 
 	// Put the account into a copy of the list, since the caller's table shares the slice.

@@ -32,12 +32,11 @@ import (
 )
 
 // These are the values of pull.private in a Group document. The key decides how a group treats the
-// repositories of projects that are private at headquarters. PrivateLogin requires a login for them. The other
-// two do not: with PrivateReport that is listed as a problem, and PrivateOpen declares that it is meant.
+// repositories of projects that are private at headquarters.
 const (
-	PrivateReport = "report"
-	PrivateOpen   = "open"
-	PrivateLogin  = "login"
+	PrivateReport = "report" // they need no login, and that is listed as a problem
+	PrivateOpen   = "open"   // they need no login, on purpose
+	PrivateLogin  = "login"  // they need a login
 )
 
 // Setting returns the effective value of the section "pull" for a group. Each key in the section comes from
@@ -187,7 +186,7 @@ func (r Rules) Empty() bool { return !r.RequiresLogin() && len(r.Accounts) == 0 
 func (r Rules) NeedsLogin(repository string) bool {
 	project, _, inProject := strings.Cut(repository, "/")
 	_, listed := slices.BinarySearch(r.PublicProjects, project)
-	isPublic := inProject && listed
+	isPublic := inProject && listed // a repository without a project counts as private
 	if r.Private && !isPublic {
 		return true
 	}

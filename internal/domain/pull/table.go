@@ -33,8 +33,8 @@ const (
 //
 //  1. RestoreChange drops the list of the backup, and sets ProjectsUnknown if a document depends on that list.
 //  2. RestoreProjects may bring back a list from before the restore, and then sets ProjectsRestored.
-//  3. WithProjects takes the list that Harbor reports, and clears both flags. Where Harbor disagrees with a restored
-//     list, the project is noted in WithheldProjects, or by the caller in AbsentProjects.
+//  3. WithProjects takes the list that Harbor reports, and clears both flags. If Harbor disagrees with a restored
+//     list, WithProjects fills WithheldProjects, and its caller fills AbsentProjects.
 type Table struct {
 	// PublicProjects lists the projects that are public in the Harbor of headquarters. It is sorted.
 	PublicProjects []string
@@ -163,7 +163,7 @@ func IsRevocation(r *catalogv1.Revocation) bool {
 	return strings.HasPrefix(r.GetId(), revocationPrefix)
 }
 
-// ValidAt reports whether an account is valid at a group.
+// ValidAt reports whether an account is valid at a group. A nil account is valid nowhere.
 func ValidAt(a *catalogv1.PullAccount, group string) bool {
 	return catalog.MatchPatterns(a.GetGroups(), nil, group)
 }

@@ -43,7 +43,7 @@ const (
 // replaced the file while this process waited for the lock, since a lock on the old file does not protect the
 // new file.
 func Open(path string, options *bolt.Options, log *slog.Logger) (*bolt.DB, error) {
-	before, _ := os.Stat(path)
+	before, _ := os.Stat(path) // nil if the file is missing
 	if before != nil && before.Size() > 0 {
 		if err := check(path, cmp.Or(options, bolt.DefaultOptions), nil); err != nil {
 			return nil, err
@@ -116,6 +116,7 @@ func Compact(db *bolt.DB, log *slog.Logger) (replaced bool, err error) {
 
 // replaceWithCompactCopy copies the contents of db into a new database at temp, and renames that to path.
 func replaceWithCompactCopy(db *bolt.DB, temp, path string) (err error) {
+	// Turn a memory fault in the mapped file into a panic, until this function returns.
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() { // bbolt panics on a damaged page
 		if p := recover(); p != nil {

@@ -32,6 +32,7 @@ func Check(path string, checkContent func(*bolt.Tx) error) error {
 // check implements Check. It uses only the fields Timeout and OpenFile of options.
 func check(path string, options *bolt.Options, checkContent func(*bolt.Tx) error) (err error) {
 	damagedError := func(reason any) error { return fmt.Errorf("%s is %w: %v", path, ErrDamaged, reason) }
+	// Turn a memory fault into a panic, until this function returns.
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if p := recover(); p != nil { // a bad sector in a mapped file is a memory fault

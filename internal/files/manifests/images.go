@@ -78,7 +78,7 @@ func (r *reader) readDocument(file string, document []byte) error {
 	for _, object := range root.Content {
 		if isKustomization {
 			r.addOverrides(field(object, "images"))
-		} else if field(object, "kind").Value != "" {
+		} else if field(object, "kind").Value != "" { // each object of Kubernetes has a kind
 			r.findImages(object)
 		}
 	}
@@ -169,7 +169,7 @@ func (r *reader) addOverrides(list *yaml.Node) {
 	}
 }
 
-// applyOverrides applies the overrides to r.images, and returns the images that the pods really get, sorted.
+// applyOverrides replaces r.images by the images that the pods really get, and returns them sorted.
 // It is unknown which overlay of kustomize a cluster uses, so each matching override contributes an image.
 func (r *reader) applyOverrides() []Image {
 	original := r.sortedImages()

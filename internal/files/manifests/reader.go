@@ -63,7 +63,7 @@ func (a Artifact) Images(open func(digest string) (io.ReadCloser, error)) ([]Ima
 		r.recordError(errTooManyLayers)
 	}
 
-	images := r.applyOverrides()
+	images := r.applyOverrides() // it may set r.firstErr, too
 	return images, r.firstErr
 }
 
@@ -89,6 +89,7 @@ func (r *reader) readLayer(name string, blob io.Reader) error {
 	if err == nil && bytes.HasPrefix(data, []byte(gzipMagic)) {
 		data, err = gunzip(data, r.remainingBytes)
 	}
+	// The bytes count even after an error, so that invalid layers can't cause unlimited work.
 	r.remainingBytes -= int64(max(packedSize, len(data)))
 	if err != nil {
 		return err

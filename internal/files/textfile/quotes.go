@@ -48,8 +48,8 @@ func FindUnquoted(text []byte) *InvalidLine {
 		return nil
 	}
 
-	// Put all suspects into quotes, and then leave out one at a time. A suspect is to blame if that changes
-	// the decoder's error.
+	// First decode the text with all suspects in quotes. Then remove the quotes from one suspect at a time. If
+	// the decoder's result changes, that suspect needs its quotes.
 	errorIfAllQuoted := errorWithQuotes(text, candidates, noException)
 	for i, s := range candidates {
 		if errorWithQuotes(text, candidates, i) != errorIfAllQuoted {

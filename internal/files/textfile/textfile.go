@@ -87,7 +87,8 @@ func Value(data []byte) string {
 // spaceLookalikes matches characters that look like a space or are invisible, but are no white space in YAML.
 const spaceLookalikes = `[\x{A0}\x{2000}-\x{200B}\x{202F}\x{3000}\x{FEFF}]`
 
-// These expressions match the mistakes that FindLookalike reports.
+// These expressions match the mistakes that FindLookalike reports. otherSpace and otherQuote match only at the
+// edge of a key or a value, where YAML would expect syntax. Of the two groups in otherSpace, one is always empty.
 var (
 	tabIndent  = regexp.MustCompile(`^ *\t\s*[^\s#]`)
 	otherSpace = regexp.MustCompile(`(?:^|[\s:,\[{-])(` + spaceLookalikes + `)|(` + spaceLookalikes + `)(?:[\s:,\]}]|$)`)
@@ -97,7 +98,7 @@ var (
 )
 
 // FindLookalike returns the first line of a YAML file with a character that only looks like a space, a colon,
-// a comma or a straight quotation mark. It returns nil if there is none.
+// a comma or a straight quotation mark. A tab in the indentation counts, too. It returns nil if there is none.
 //
 // Call it only for a file that the parser has refused, to explain a mistake that is hard to see. Such
 // characters are valid within strings and comments.

@@ -101,7 +101,7 @@ func Oversized(doc *yaml.Node) *InvalidLine {
 		return sum
 	}
 
-	size(doc)
+	size(doc) // only its effect on invalid matters
 	return invalid
 }
 

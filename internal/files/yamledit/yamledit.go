@@ -83,14 +83,15 @@ func edit(text string, top *yaml.Node, section, key, value string) string {
 		lines = slices.Insert(lines, after, indent+key+": "+formatScalar(value)+"\n")
 	case value == "":
 		lines = slices.Delete(lines, keyNode.Line-1, lastLine(valueNode))
-	case valueNode.Line == keyNode.Line:
+	case valueNode.Line == keyNode.Line: // a value on a later line stays, so Set returns ErrLayout
 		lines[keyNode.Line-1] = replaceValue(lines[keyNode.Line-1], valueNode, value)
 	}
 	return strings.Join(lines, "")
 }
 
-// insertionPoint returns the line after which a new key of a section belongs, and the key's indentation. That is
-// the last line that has a key with a scalar, or else the line of the section's own key.
+// insertionPoint returns the line after which a new key of a section belongs, and the key's indentation. It
+// chooses the last line that has a key with a scalar, or else the line of the section's own key. Lines count
+// from 1.
 func insertionPoint(sectionKey, mapping *yaml.Node) (after int, indent string) {
 	after = sectionKey.Line
 	indent = "  "
