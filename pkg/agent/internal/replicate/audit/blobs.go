@@ -112,9 +112,9 @@ type throttledCounter struct {
 	*checker
 }
 
-func (p throttledCounter) Write(b []byte) (int, error) {
-	p.counts.bytes.Add(int64(len(b)))
-	return len(b), p.limiter.WaitN(p.ctx, len(b))
+func (w throttledCounter) Write(b []byte) (int, error) {
+	w.counts.bytes.Add(int64(len(b)))
+	return len(b), w.limiter.WaitN(w.ctx, len(b))
 }
 
 // checkForeign checks a foreign layer, which is a layer that a registry need not store. So an absent layer
