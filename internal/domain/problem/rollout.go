@@ -126,8 +126,9 @@ func (facts *Rollout) addGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) 
 		})
 	}
 
-	// The remaining lists apply only after a rollback. Undone is nil if there was none.
-	if r.GetUndone() == nil {
+	// The remaining lists apply only after a rollback.
+	wasRolledBack := r.GetUndone() != nil
+	if !wasRolledBack {
 		return
 	}
 	switch health {
@@ -299,7 +300,7 @@ func (l *list) groupsLeftBehind(r Rollout) (groups []string) {
 // for any other site.
 func mayChangeTags(s *site, repository string) bool {
 	if patterns := s.GetShadow().GetRepositories(); len(patterns) > 0 {
-		return catalog.MatchPatterns(patterns, nil, repository)
+		return catalog.MatchPatterns(patterns, nil /* exclude */, repository)
 	}
 
 	// There are no patterns. Either the site is not in shadow mode, or it names only the replication rules

@@ -19,7 +19,8 @@ const BackupAge = 7 * 24 * time.Hour
 // one of its agents. Both would make headquarters hard to replace. It does nothing if g is another group, or
 // if no other group depends on headquarters yet.
 func (l *list) addSafekeeping(g *group) {
-	servesOthers := grouppath.Parent(g.Group) == "" && len(l.Tree.GetGroups()) > 1
+	isHeadquarters := grouppath.Parent(g.Group) == ""
+	servesOthers := isHeadquarters && len(l.Tree.GetGroups()) > 1
 	if !servesOthers || len(g.Members) == 0 || l.now == nil {
 		return
 	}

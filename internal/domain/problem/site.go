@@ -63,7 +63,7 @@ func exactCause(t *treev1.Trouble) string { return cmp.Or(t.GetExactCause(), t.G
 func SiteIsHealthy(s *site, now *time.Time) bool {
 	isErrorOrWarning := func(p Problem) bool { return p.Severity == Error || p.Severity == Warning }
 	// The group only appears in the subjects and commands of the problems, so it is left empty.
-	return !slices.ContainsFunc(OfSite(s, "", now), isErrorOrWarning)
+	return !slices.ContainsFunc(OfSite(s, "" /* group */, now), isErrorOrWarning)
 }
 
 // GroupIsHealthy reports whether a group and all its sites are healthy.

@@ -16,7 +16,7 @@ func isSuspension(p Problem) bool {
 // attributeToSuspension marks g as affected by the suspension of headquarters, if the list contains one, and
 // reports whether it did. A suspended headquarters can't assess the groups below it, so the caller then skips
 // the problems of g.
-func (l *list) attributeToSuspension(g *group) bool {
+func (l *list) attributeToSuspension(g *group) (attributed bool) {
 	i := slices.IndexFunc(l.problems, isSuspension)
 	if i >= 0 {
 		l.markAffected(i, g.Group)

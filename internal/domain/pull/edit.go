@@ -102,7 +102,7 @@ func (e Edit) applyToMissingAccount(t Table) (*catalogv1.Change, error) {
 	name := e.Request.GetName()
 	verb := e.Request.GetVerb()
 	if verb == Create {
-		return e.storeChange(t, nil)
+		return e.storeChange(t, nil /* a new account */)
 	}
 
 	_, wasRevoked := t.revokedUntil[name]

@@ -44,7 +44,7 @@ const (
 func Setting(documents *catalogv1.GroupConfigs, group string) *catalogv1.PullRules {
 	s := &catalogv1.PullRules{}
 	for _, c := range documents.GetConfigs() {
-		if c.GetPull() == nil || !catalog.MatchPatterns(c.GetGroups(), nil, group) {
+		if c.GetPull() == nil || !catalog.MatchPatterns(c.GetGroups(), nil /* exclude */, group) {
 			continue
 		}
 
@@ -67,7 +67,7 @@ func IgnoredLogins(documents *catalogv1.GroupConfigs, group string) (first strin
 	var activePatterns []string
 	for _, c := range documents.GetConfigs() {
 		login := c.GetPull().GetLogin()
-		if login == nil || !catalog.MatchPatterns(c.GetGroups(), nil, group) {
+		if login == nil || !catalog.MatchPatterns(c.GetGroups(), nil /* exclude */, group) {
 			continue
 		}
 
@@ -214,13 +214,13 @@ func reachesSubtree(patterns []string, path string) bool {
 
 // AlwaysNeedsLogin reports whether a repository needs a login even if its project is public.
 func (r Rules) AlwaysNeedsLogin(repository string) bool {
-	return catalog.MatchPatterns(r.Login, nil, repository)
+	return catalog.MatchPatterns(r.Login, nil /* exclude */, repository)
 }
 
 // MayPull reports whether the account with the given name may pull from a repository.
 func (r Rules) MayPull(account, repository string) bool {
 	return slices.ContainsFunc(r.Accounts, func(a Account) bool {
-		return a.Name == account && catalog.MatchPatterns(a.Repositories, nil, repository)
+		return a.Name == account && catalog.MatchPatterns(a.Repositories, nil /* exclude */, repository)
 	})
 }
 

@@ -165,7 +165,7 @@ func IsRevocation(r *catalogv1.Revocation) bool {
 
 // ValidAt reports whether an account is valid at a group. A nil account is valid nowhere.
 func ValidAt(a *catalogv1.PullAccount, group string) bool {
-	return catalog.MatchPatterns(a.GetGroups(), nil, group)
+	return catalog.MatchPatterns(a.GetGroups(), nil /* exclude */, group)
 }
 
 // hashesOf returns the hashes of an account's secrets. It skips the hashes that the table does not have.

@@ -14,9 +14,12 @@ import (
 	"time"
 )
 
+// timeOfWrite is the zero time. As the argument modTime, it lets the file keep the time at which it is written.
+var timeOfWrite time.Time
+
 // Replace writes a file, and replaces an existing file with the same path.
 func Replace(path string, data []byte, mode os.FileMode) error {
-	return write(path, data, mode, time.Time{}, os.Rename)
+	return write(path, data, mode, timeOfWrite, os.Rename)
 }
 
 // ReplaceAsOf is like Replace, but sets the file's modification time to modTime.
@@ -27,7 +30,7 @@ func ReplaceAsOf(path string, data []byte, mode os.FileMode, modTime time.Time) 
 // Create writes a new file. If the file exists, the error wraps fs.ErrExist. Create uses a hard link instead
 // of a rename, because a link never replaces a file.
 func Create(path string, data []byte, mode os.FileMode) error {
-	return write(path, data, mode, time.Time{}, os.Link)
+	return write(path, data, mode, timeOfWrite, os.Link)
 }
 
 // CreateAsOf is like Create, but sets the file's modification time to modTime.

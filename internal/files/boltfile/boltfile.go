@@ -22,7 +22,6 @@ import (
 	"sync/atomic"
 
 	bolt "go.etcd.io/bbolt"
-	berrors "go.etcd.io/bbolt/errors"
 )
 
 const (
@@ -45,7 +44,7 @@ const (
 func Open(path string, options *bolt.Options, log *slog.Logger) (*bolt.DB, error) {
 	before, _ := os.Stat(path) // nil if the file is missing
 	if before != nil && before.Size() > 0 {
-		if err := check(path, cmp.Or(options, bolt.DefaultOptions), nil); err != nil {
+		if err := check(path, cmp.Or(options, bolt.DefaultOptions), nil /* checkContent */); err != nil {
 			return nil, err
 		}
 	}
@@ -56,9 +55,8 @@ func Open(path string, options *bolt.Options, log *slog.Logger) (*bolt.DB, error
 	}
 	after, _ := os.Stat(path)
 	if before != nil && !os.SameFile(before, after) {
-		// The file was replaced during the wait for the lock, so return ErrLocked, which is the same error as
-		// ErrTimeout.
-		return nil, errors.Join(berrors.ErrTimeout, db.Close())
+		// The file was replaced during the wait for the lock.
+		return nil, errors.Join(ErrLocked, db.Close())
 	}
 
 	replaced, err := Compact(db, log)

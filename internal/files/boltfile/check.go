@@ -53,7 +53,7 @@ func check(path string, options *bolt.Options, checkContent func(*bolt.Tx) error
 	if fi, err := file.Stat(); err == nil && fi.Size() == 0 {
 		return damagedError("it is empty")
 	}
-	if m, intact := readMeta(file, 0); intact && m.Version > formatVersion {
+	if m, intact := readMeta(file, 0 /* offset */); intact && m.Version > formatVersion {
 		return fmt.Errorf("%s: %w: bbolt format %d", path, ErrNewer, m.Version)
 	}
 
@@ -157,7 +157,7 @@ func CheckLastWrite(path string) error {
 	}
 	defer f.Close()
 
-	first, firstIntact := readMeta(f, 0)
+	first, firstIntact := readMeta(f, 0 /* offset */)
 	_, secondIntact := readMeta(f, int64(first.PageSize))
 	if !firstIntact || !secondIntact {
 		return fmt.Errorf("%s is %w: its last write may be lost", path, ErrDamaged)

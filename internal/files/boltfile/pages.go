@@ -170,7 +170,7 @@ func checkPages(file io.ReaderAt, size int64, m meta) error {
 	}
 
 	c := &checker{file: file, pageSize: int64(m.PageSize), claimed: make([]bool, m.Pages)}
-	if err := c.checkTree(m.Root, &bucketWalk{isTop: true}, nil, 1); err != nil {
+	if err := c.checkTree(m.Root, &bucketWalk{isTop: true}, nil /* firstKey */, 1 /* depth */); err != nil {
 		return err
 	}
 
@@ -238,6 +238,7 @@ func (c *checker) checkTree(id uint64, walk *bucketWalk, firstKey []byte, depth 
 func (c *checker) checkNode(p page, walk *bucketWalk, firstKey []byte, depth int) error {
 	isLeaf := p.kind() == leafPage
 	isBranch := p.kind() == branchPage && !walk.isInline
+	isRoot := firstKey == nil // only the root page of a bucket may be empty
 	if isLeaf && walk.leafDepth == 0 {
 		walk.leafDepth = depth
 	}
@@ -247,7 +248,7 @@ func (c *checker) checkNode(p page, walk *bucketWalk, firstKey []byte, depth int
 		return errors.New("it is of the wrong kind")
 	case depth > maxDepth, isLeaf && depth != walk.leafDepth:
 		return errors.New("it is at the wrong depth")
-	case isBranch && p.count() < 2, firstKey != nil && p.count() == 0:
+	case isBranch && p.count() < 2, !isRoot && p.count() == 0:
 		return errors.New("it has too few keys")
 	}
 
@@ -260,7 +261,7 @@ func (c *checker) checkNode(p page, walk *bucketWalk, firstKey []byte, depth int
 		}
 		// The first key must equal the key in the parent, because bbolt finds the page in its parent by this
 		// key when it writes the page.
-		if i == 0 && firstKey != nil && !bytes.Equal(elem.key, firstKey) {
+		if i == 0 && !isRoot && !bytes.Equal(elem.key, firstKey) {
 			return errors.New("its first key differs from that in its parent")
 		}
 
@@ -300,7 +301,7 @@ func (c *checker) checkLeafElement(p page, elem element, walk *bucketWalk, depth
 		return err
 	}
 	if root := native.Uint64(value); root != 0 {
-		return c.checkTree(root, &bucketWalk{}, nil, depth+1)
+		return c.checkTree(root, &bucketWalk{}, nil /* firstKey */, depth+1)
 	}
 
 	// The bucket has no root page, so its only page follows inline.
@@ -309,7 +310,7 @@ func (c *checker) checkLeafElement(p page, elem element, walk *bucketWalk, depth
 		return errors.New("it has a bucket without a page")
 	}
 	content := io.NewSectionReader(bytes.NewReader(inline), 0, int64(len(inline)))
-	return c.checkNode(page{inline, content}, &bucketWalk{isInline: true}, nil, depth+1)
+	return c.checkNode(page{inline, content}, &bucketWalk{isInline: true}, nil /* firstKey */, depth+1)
 }
 
 // checkFreelist claims all free pages. That detects a stale list, which contains pages that are in use. bbolt

@@ -58,8 +58,9 @@ func Set(text, section, key, value string) (string, error) {
 func edit(text string, top *yaml.Node, section, key, value string) string {
 	lines := strings.SplitAfter(text, "\n")
 	sectionKey, mapping := lookup(top, section)
+	removes := value == ""
 	switch {
-	case sectionKey == nil && value == "":
+	case sectionKey == nil && removes:
 		return text
 	case sectionKey == nil:
 		if text != "" && !strings.HasSuffix(text, "\n") {
@@ -73,7 +74,7 @@ func edit(text string, top *yaml.Node, section, key, value string) string {
 	// The section has one key per line, or is still empty.
 	keyNode, valueNode := lookup(mapping, key)
 	switch {
-	case keyNode == nil && value == "":
+	case keyNode == nil && removes:
 		return text
 	case keyNode == nil:
 		after, indent := insertionPoint(sectionKey, mapping)
@@ -81,7 +82,7 @@ func edit(text string, top *yaml.Node, section, key, value string) string {
 			lines[after-1] += "\n"
 		}
 		lines = slices.Insert(lines, after, indent+key+": "+formatScalar(value)+"\n")
-	case value == "":
+	case removes:
 		lines = slices.Delete(lines, keyNode.Line-1, lastLine(valueNode))
 	case valueNode.Line == keyNode.Line: // a value on a later line stays, so Set returns ErrLayout
 		lines[keyNode.Line-1] = replaceValue(lines[keyNode.Line-1], valueNode, value)
