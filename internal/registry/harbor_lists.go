@@ -90,7 +90,7 @@ func (c *Client) checkTracksChanges(ctx context.Context) error {
 
 	// Before version 2.15.2, Harbor changes the update_time of a repository only for pulls and descriptions,
 	// and not when a tag or an artifact is created, moved or deleted.
-	if !harborversion.Known(info.Version) || harborversion.Before(info.Version, 2, 15, 2) {
+	if !harborversion.IsKnown(info.Version) || harborversion.Before(info.Version, 2, 15, 2) {
 		return fmt.Errorf("list what changed: Harbor has version %q: %w", c.clean(info.Version), ErrUnsupported)
 	}
 	return nil

@@ -136,7 +136,7 @@ func parseText(name string, data []byte, lookup func(string) (string, bool)) (*C
 		}
 		return nil, nil, decodeError(name, &doc, err)
 	}
-	if invalid := textfile.Undecodable(&doc); invalid != nil {
+	if invalid := textfile.FindUndecodable(&doc); invalid != nil {
 		return nil, nil, fmt.Errorf("%s:%d: %s", name, invalid.Line, invalid.Text)
 	}
 

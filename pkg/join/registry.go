@@ -40,7 +40,7 @@ func (s *Site) hasEmbeddedRegistry() bool {
 // registryListen returns the address on which the embedded registry listens.
 func (s *Site) registryListen() string {
 	host := s.loopbackHost()
-	if slices.ContainsFunc(s.RegistryHosts, hosts.Remote) {
+	if slices.ContainsFunc(s.RegistryHosts, hosts.IsRemote) {
 		// Listen on all addresses, since the nodes that pull may be in another network than the other agents.
 		// This address includes IPv6.
 		host = "0.0.0.0"

@@ -35,7 +35,7 @@ func parseAccess(src *source, data []byte) (*catalogv1.Access, error) {
 	}
 
 	// The limits of the single lists would together allow millions of entries, so check the total size.
-	if invalid := textfile.Oversized(doc.node); invalid != nil {
+	if invalid := textfile.FindOversized(doc.node); invalid != nil {
 		src.fail(invalid.Line, noKey, "%s", invalid.Text)
 		return nil, src.err()
 	}

@@ -76,24 +76,24 @@ func (e Edit) Apply(t Table) (*catalogv1.Change, error) {
 			return nil, status.Errorf(codes.FailedPrecondition, "%s has two secrets; when no client uses the older one any more, "+
 				"end it with 'fanoutctl pull-account rotate --finish'; if the newer one is lost, withdraw it with --abort", name)
 		}
-		return e.storeChange(t, account)
+		return e.changeThatStores(t, account)
 	case Finish:
 		if secretCount == 1 {
 			return nil, nil // no rotation is in progress
 		}
 		olderSecret := account.GetSecrets()[0]
-		return e.revocationChange(olderSecret.GetCreatedAt().AsTime()), nil
+		return e.changeThatRevokes(olderSecret.GetCreatedAt().AsTime()), nil
 	case Abort:
 		if secretCount == 1 {
 			return nil, nil // no rotation is in progress
 		}
 		// Remove the newer secret from the list, since a revocation would also end the older secret.
 		account.Secrets = account.Secrets[:1]
-		return e.storeChange(t, account)
+		return e.changeThatStores(t, account)
 	case Revoke:
-		return e.revocationChange(e.nextTime(t)), nil
+		return e.changeThatRevokes(e.nextTime(t)), nil
 	default: // Update
-		return e.storeChange(t, account)
+		return e.changeThatStores(t, account)
 	}
 }
 
@@ -102,7 +102,7 @@ func (e Edit) applyToMissingAccount(t Table) (*catalogv1.Change, error) {
 	name := e.Request.GetName()
 	verb := e.Request.GetVerb()
 	if verb == Create {
-		return e.storeChange(t, nil /* a new account */)
+		return e.changeThatStores(t, nil /* a new account */)
 	}
 
 	_, wasRevoked := t.revokedUntil[name]
@@ -173,8 +173,8 @@ func (e Edit) nextTime(t Table) time.Time {
 	return latest.Add(time.Millisecond)
 }
 
-// revocationChange returns the change that revokes the account's secrets that were created at or before until.
-func (e Edit) revocationChange(until time.Time) *catalogv1.Change {
+// changeThatRevokes returns the change that revokes the account's secrets that were created at or before until.
+func (e Edit) changeThatRevokes(until time.Time) *catalogv1.Change {
 	revoked := &catalogv1.Revocation{
 		Id: revocationPrefix + e.Request.GetName(),
 		At: timestamppb.New(until),
@@ -184,9 +184,9 @@ func (e Edit) revocationChange(until time.Time) *catalogv1.Change {
 	return &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{SetRevocation: set}}
 }
 
-// storeChange returns the change that stores an account with the patterns and the secret of the edit, or nil
+// changeThatStores returns the change that stores an account with the patterns and the secret of the edit, or nil
 // if the account stays the same. account is a copy that it may modify, or nil for a new account.
-func (e Edit) storeChange(t Table, account *catalogv1.PullAccount) (*catalogv1.Change, error) {
+func (e Edit) changeThatStores(t Table, account *catalogv1.PullAccount) (*catalogv1.Change, error) {
 	req := e.Request
 	if account == nil {
 		account = &catalogv1.PullAccount{Name: req.GetName()}

@@ -176,11 +176,11 @@ func For(snap *catalog.Snapshot, group string) Rules {
 	return TableOf(snap.Access()).For(snap.GroupConfigs(), group)
 }
 
-// RequiresLogin reports whether at least one repository needs a login.
-func (r Rules) RequiresLogin() bool { return r.Private || len(r.Login) > 0 }
+// RequiresAnyLogin reports whether at least one repository needs a login.
+func (r Rules) RequiresAnyLogin() bool { return r.Private || len(r.Login) > 0 }
 
 // Empty reports whether the rules require no login and have no account.
-func (r Rules) Empty() bool { return !r.RequiresLogin() && len(r.Accounts) == 0 }
+func (r Rules) Empty() bool { return !r.RequiresAnyLogin() && len(r.Accounts) == 0 }
 
 // NeedsLogin reports whether a repository can't be pulled without a login.
 func (r Rules) NeedsLogin(repository string) bool {

@@ -313,7 +313,7 @@ func (t Table) Change() *catalogv1.Change {
 	return &catalogv1.Change{Kind: &catalogv1.Change_SetPullAccess{SetPullAccess: set}}
 }
 
-// StoredIn reports whether access contains exactly this table. If so, it contains no revoked secrets either.
-func (t Table) StoredIn(access *catalogv1.Access) bool {
+// IsStoredIn reports whether access contains exactly this table. If so, it contains no revoked secrets either.
+func (t Table) IsStoredIn(access *catalogv1.Access) bool {
 	return bytes.Equal(t.Change().GetSetPullAccess().GetPull(), access.GetPull())
 }

@@ -38,7 +38,7 @@ func URLs(cfg *config.Config) (urls []string) {
 	// plain HTTP.
 	certs, _ := ReadCertificates(CertFile(cfg))
 	if len(certs) == 0 {
-		if !hosts.Remote(machineHost) {
+		if !hosts.IsRemote(machineHost) {
 			return nil
 		}
 		return []string{"http://" + net.JoinHostPort(machineHost, port)}
@@ -61,7 +61,7 @@ func URLs(cfg *config.Config) (urls []string) {
 // ClientURL returns the first result of URLs that other machines can use, or "" if there is none.
 func ClientURL(cfg *config.Config) string {
 	for _, u := range URLs(cfg) {
-		if hosts.Remote(hosts.OfURL(u)) {
+		if hosts.IsRemote(hosts.OfURL(u)) {
 			return u
 		}
 	}
@@ -78,7 +78,7 @@ func DescribeClients(cfg *config.Config) string {
 	switch {
 	case registry.Type != "embedded":
 		return ""
-	case !hosts.Remote(listenHost):
+	case !hosts.IsRemote(listenHost):
 		return "only this machine can pull, from " + registry.Listen + "; for clusters, see --registry-host in docs/embedded.md"
 	case urls == "":
 		return ""

@@ -122,7 +122,7 @@ func findSuspects(text string) (found []suspect) {
 				value := strings.TrimSpace(rest[:size])
 				if strings.HasPrefix(rest[size:], ":") {
 					key = fmt.Sprintf("%.80s: ", value)
-				} else if needsQuotes(value, depth > 0) {
+				} else if mayNeedQuotes(value, depth > 0) {
 					found = append(found, suspect{line: lineNumber, offset: lineEnd - len(rest), key: key, value: value})
 				}
 			}
@@ -140,8 +140,8 @@ func beginsPlainText(rest string) bool {
 	return !isSeparator && !strings.HasPrefix(rest, "- ")
 }
 
-// needsQuotes reports whether YAML may read a character of an unquoted value as syntax.
-func needsQuotes(value string, inBrackets bool) bool {
+// mayNeedQuotes reports whether YAML may read a character of an unquoted value as syntax.
+func mayNeedQuotes(value string, inBrackets bool) bool {
 	beginsWithIndicator := strings.IndexAny(value, "*>|!@`%[{") == 0
 	if beginsWithIndicator && !blockHeader.MatchString(value) {
 		return true

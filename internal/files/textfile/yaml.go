@@ -64,7 +64,7 @@ func ParseYAML(data []byte) (text []byte, doc *yaml.Node, err error) {
 		return nil, nil, err
 	}
 
-	if invalid := Undecodable(doc); invalid != nil {
+	if invalid := FindUndecodable(doc); invalid != nil {
 		return nil, nil, lineError(invalid)
 	}
 	return text, doc, nil
@@ -75,8 +75,8 @@ func lineError(invalid *InvalidLine) error {
 	return fmt.Errorf("line %d: %s", invalid.Line, invalid.Text)
 }
 
-// Oversized returns the line at which aliases make a document larger than maxExpanded, or nil if they do not.
-func Oversized(doc *yaml.Node) *InvalidLine {
+// FindOversized returns the line at which aliases make a document larger than maxExpanded, or nil if they do not.
+func FindOversized(doc *yaml.Node) *InvalidLine {
 	// An anchor comes before its aliases, so its size is known when an alias needs it.
 	anchorSizes := map[*yaml.Node]int{}
 	var invalid *InvalidLine
@@ -105,9 +105,11 @@ func Oversized(doc *yaml.Node) *InvalidLine {
 	return invalid
 }
 
-// Undecodable returns the first mistake in a document that would cost the YAML decoder much time or memory, or
+// FindUndecodable returns the first mistake in a document that would cost the YAML decoder much time or memory, or
 // nil if there is none. For example, the decoder reports n² errors for a key that is repeated n times.
-func Undecodable(doc *yaml.Node) *InvalidLine { return cmp.Or(Oversized(doc), findInvalidKeys(doc)) }
+func FindUndecodable(doc *yaml.Node) *InvalidLine {
+	return cmp.Or(FindOversized(doc), findInvalidKeys(doc))
+}
 
 // findInvalidKeys returns the first repeated key in or below n, or the first mapping with more than maxKeys
 // keys. It returns nil if there is neither.

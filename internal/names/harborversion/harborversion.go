@@ -9,9 +9,9 @@ import (
 
 var versionPattern = regexp.MustCompile(`^v?(\d{1,6})\.(\d{1,6})\.(\d{1,6})`)
 
-// Known reports whether a version begins with major.minor.patch. A Harbor that was built from source may
+// IsKnown reports whether a version begins with major.minor.patch. A Harbor that was built from source may
 // report no numbers.
-func Known(version string) bool { return versionPattern.MatchString(version) }
+func IsKnown(version string) bool { return versionPattern.MatchString(version) }
 
 // Before reports whether a version is known and older than major.minor.patch.
 func Before(version string, major, minor, patch int) bool {

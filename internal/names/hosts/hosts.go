@@ -85,8 +85,8 @@ func Split(list []string) (names []string, ips []net.IP) {
 	return names, ips
 }
 
-// Remote reports whether a host can lead to another machine, that is, whether it is neither localhost nor a
+// IsRemote reports whether a host can lead to another machine, that is, whether it is neither localhost nor a
 // loopback address.
-func Remote(host string) bool {
+func IsRemote(host string) bool {
 	return !strings.HasSuffix("."+host, ".localhost") && !net.ParseIP(host).IsLoopback()
 }

@@ -36,14 +36,14 @@ func (t *site) mayLackRecord(f *ref) bool {
 func (p *clientPull) forbids(snap *catalog.Snapshot) bool {
 	rules := pull.For(snap, p.group.path)
 	hasAccount := slices.ContainsFunc(rules.Accounts, func(a pull.Account) bool { return a.Name == p.login })
-	needsLogin := rules.RequiresLogin() && strings.HasPrefix(p.ref.repo, stagedProject)
+	needsLogin := rules.RequiresAnyLogin() && strings.HasPrefix(p.ref.repo, stagedProject)
 	return needsLogin && (!hasAccount || p.login == appsLogin)
 }
 
 // knowsLogin reports whether the site has the settings, and they admit the client.
 func (p *clientPull) knowsLogin() bool {
 	return p.knows(func(snap *catalog.Snapshot) bool {
-		return pull.For(snap, p.group.path).RequiresLogin() && !p.forbids(snap)
+		return pull.For(snap, p.group.path).RequiresAnyLogin() && !p.forbids(snap)
 	})
 }
 

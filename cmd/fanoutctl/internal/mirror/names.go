@@ -66,7 +66,7 @@ func (m *Mirror) externalURLs(hq *adminv1.TreeGroup) (urls []string) {
 		m.warn("the external_url of headquarters' Harbor is not known, so the files may lack the name that your " +
 			"manifests use; if they do, give it with --name")
 	}
-	return slices.DeleteFunc(urls, func(u string) bool { return !hosts.Remote(hosts.OfURL(u)) })
+	return slices.DeleteFunc(urls, func(u string) bool { return !hosts.IsRemote(hosts.OfURL(u)) })
 }
 
 // addName adds one name, which is given as HOST or HOST=PROJECT. It ignores a name that was already added with

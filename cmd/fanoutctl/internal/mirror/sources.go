@@ -189,7 +189,7 @@ func (m *Mirror) addSite(group string, member *adminv1.TreeMember, address strin
 		source.rules = append(source.rules, rename.Rule{Match: r.GetMatch(), As: r.GetAs()})
 	}
 
-	if !hosts.Remote(parsed.Hostname()) {
+	if !hosts.IsRemote(parsed.Hostname()) {
 		m.warn("only a node on the machine of %s reaches %s; for other nodes, use --address", source.Site, source.URL)
 	}
 	// An empty Registry shows that the tree has no recent report of the site. The site's rename rules are then
@@ -246,7 +246,7 @@ func registryURLs(member *adminv1.TreeMember) []string {
 		urls = strings.Fields(member.GetRegistry())
 	}
 
-	isLocal := func(u string) bool { return !hosts.Remote(hosts.OfURL(u)) }
+	isLocal := func(u string) bool { return !hosts.IsRemote(hosts.OfURL(u)) }
 	remote := slices.DeleteFunc(slices.Clone(urls), isLocal)
 	if len(remote) > 0 {
 		return remote

@@ -124,7 +124,7 @@ func createdIf(created bool) harbor.Change {
 // noteUnavailableRights adds notes about the rights that an account can't have in a version of Harbor.
 // available are the rights that it can have.
 func (s *Setup) noteUnavailableRights(version string, available []harbor.Right) {
-	if !harborversion.Known(version) {
+	if !harborversion.IsKnown(version) {
 		s.note("Harbor reports the version %q, so it is taken to be the newest.", view.Clean(version))
 	}
 

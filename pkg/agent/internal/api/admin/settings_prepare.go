@@ -180,7 +180,7 @@ func (s *SettingsHandlers) draftProjects(ctx context.Context, c *settingsChange,
 
 	sites := s.Node.Health().Sites
 	table, _ := projects.WantedTable(c.draft.Result(), s.Config.Group, sites)
-	if !table.StoredIn(c.draft.Result().Access()) {
+	if !table.IsStoredIn(c.draft.Result().Access()) {
 		if err := c.draft.Add(table.Change()); err != nil {
 			return err
 		}

@@ -138,7 +138,7 @@ func pushPasswords(file string) *adminv1.Essential {
 func (d *Doctor) reachableMetrics() *adminv1.Essential {
 	return &adminv1.Essential{
 		Name:    "metrics",
-		Version: versionIf(hosts.Remote(hosts.OfURL("//" + d.Config.HTTP.Listen))),
+		Version: versionIf(hosts.IsRemote(hosts.OfURL("//" + d.Config.HTTP.Listen))),
 		Problem: "other machines can read the metrics of {site}, but not those here, and only the leader reports on all sites",
 		Mend:    "set http.listen as at {site}, restart the agent, and let Prometheus scrape it (docs/monitoring.md)",
 	}

@@ -99,7 +99,7 @@ func (i *Issuer) takenHosts() (taken []takenHost) {
 	for _, m := range snap.Members() {
 		addURLs(i.Config.Group, m.GetSite(), m.GetRegistryUrls())
 		// The host of a member's fabric address is taken, too. "//" turns the address into a URL.
-		if address := "//" + m.GetFabricAddress(); hosts.Remote(hosts.OfURL(address)) {
+		if address := "//" + m.GetFabricAddress(); hosts.IsRemote(hosts.OfURL(address)) {
 			addURLs(i.Config.Group, m.GetSite(), []string{address})
 		}
 	}

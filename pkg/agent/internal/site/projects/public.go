@@ -160,7 +160,7 @@ func (w *Watcher) storeTable(ctx context.Context, snap *catalog.Snapshot) {
 	}
 
 	table, leftOut := WantedTable(snap, w.Config.Group, sites)
-	if table.StoredIn(snap.Access()) {
+	if table.IsStoredIn(snap.Access()) {
 		return
 	}
 

@@ -274,7 +274,7 @@ func (s *Store) nextRules(snap *catalog.Snapshot) rulesFile {
 	hasSetting := proto.Size(pull.Setting(snap.GroupConfigs(), s.group)) > 0
 	// Rules without an epoch come from no table: Open sets them if the file is damaged.
 	wasDamaged := current.Epoch == ""
-	if sameEpoch || hasSetting || wasDamaged || !current.RequiresLogin() {
+	if sameEpoch || hasSetting || wasDamaged || !current.RequiresAnyLogin() {
 		return next
 	}
 
@@ -303,7 +303,7 @@ func (s *Store) activate(f rulesFile) {
 		Accounts: map[string][][]byte{},
 		MayPull:  func(account, name string) bool { return f.MayPull(account, f.nameAtHeadquarters(name)) },
 	}
-	if f.RequiresLogin() {
+	if f.RequiresAnyLogin() {
 		s.pulls.NeedsLogin = f.needsLogin
 	}
 	for _, a := range f.Accounts {
@@ -326,7 +326,7 @@ func (s *Store) persist() {
 	s.logger.Warn("the rules for pulls can't be stored; they apply while the agent runs", "path", s.path, "error", err)
 	// The old file may allow pulls that are refused now, so empty it. That works even on a full disk. Open
 	// treats an empty file as damaged, and then requires a login for all repositories.
-	if s.current.RequiresLogin() {
+	if s.current.RequiresAnyLogin() {
 		_ = os.WriteFile(s.path, nil, 0o600)
 	} else {
 		_ = os.Remove(s.path)

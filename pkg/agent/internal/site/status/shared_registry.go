@@ -54,7 +54,7 @@ func hasSameServer(site, other *treev1.SiteHealth, group *treev1.GroupHealth) bo
 	// A local URL such as localhost leads to another server on each machine. So equal local URLs prove nothing,
 	// unless the fabric address of other is local, too. The members then run on one machine.
 	machine, _, _ := net.SplitHostPort(other.GetFabricAddress())
-	if !hosts.Remote(registry.Hostname()) && hosts.Remote(machine) {
+	if !hosts.IsRemote(registry.Hostname()) && hosts.IsRemote(machine) {
 		return false
 	}
 
