@@ -15,7 +15,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// refill restores a frozen tag that the registry has lost. The tag gets its former image, the one that it had
+const tagMissing = "" // refill restores a frozen tag that the registry has lost. The tag gets its former image, the one that it had
 // before the loss, which need not be the image of the current record. refill returns false if there is no such
 // image. True means that it has tried, even if it also returns an error.
 func (dr *Deliverer) refill(ctx context.Context, record *catalogv1.Record) (bool, error) {
@@ -28,7 +28,7 @@ func (dr *Deliverer) refill(ctx context.Context, record *catalogv1.Record) (bool
 	former, err := dr.Refs.FrozenImage(record, stored)
 	if err != nil {
 		// Mark the ref as pending, so that the failure is reported.
-		dr.Refs.Begin(ref, record.GetRevision(), "")
+		dr.Refs.Begin(ref, record.GetRevision(), tagMissing)
 		return true, err
 	}
 	if former.Wanted == nil {
@@ -43,14 +43,14 @@ func (dr *Deliverer) refill(ctx context.Context, record *catalogv1.Record) (bool
 
 	// If the tag had the image of the current record, an ordinary delivery restores it.
 	if former.Wanted.GetRevision() == record.GetRevision() && dr.Desired.Keeps(ref) {
-		return true, dr.Deliver(ctx, former.Wanted, "")
+		return true, dr.Deliver(ctx, former.Wanted, tagMissing)
 	}
 
 	if former.ReferrersUnknown {
 		former.Wanted.Referrers, err = dr.formerReferrers(ctx, former)
 		if err != nil {
 			// Mark the ref as pending, so that the failure is reported.
-			dr.Refs.Begin(ref, record.GetRevision(), "")
+			dr.Refs.Begin(ref, record.GetRevision(), tagMissing)
 			return true, err
 		}
 	}
@@ -75,8 +75,8 @@ func (dr *Deliverer) formerReferrers(ctx context.Context, former refs.FrozenImag
 // record is the current record of the ref, and wanted describes the former image. Unlike with Deliver, a newer
 // record does not interrupt the delivery.
 func (dr *Deliverer) deliverFormer(ctx context.Context, record, wanted *catalogv1.Record) error {
-	m := dr.newMove(wanted, "", dr.Env.Now())
-	dr.Refs.Begin(m.ref, record.GetRevision(), "")
+	m := dr.newMove(wanted, tagMissing, dr.Env.Now())
+	dr.Refs.Begin(m.ref, record.GetRevision(), tagMissing)
 	err := dr.apply(ctx, m, func(context.Context) error {
 		if f, _ := dr.Desired.Frozen(record); f == nil {
 			return fmt.Errorf("%w: the freeze has ended", causes.ErrChanged)
@@ -102,7 +102,7 @@ func (dr *Deliverer) deliverFormer(ctx context.Context, record, wanted *catalogv
 
 	// Queue the ref again, since its current record still waits for the end of the freeze.
 	defer dr.Queue.Add(queue.KeyOf(m.ref))
-	return dr.finish(m, "")
+	return dr.finish(m, "" /* rollout */)
 }
 
 // freezeAllows reports whether the freezes let a tag move from the observed digest to the image of wanted.
@@ -115,7 +115,7 @@ func (dr *Deliverer) freezeAllows(wanted *catalogv1.Record, stored refs.Stored, 
 	}
 
 	// An existing tag may only follow a rollback.
-	if observed != "" {
+	if observed != tagMissing {
 		formerDigest, followsRollback := dr.Desired.RollbackDespiteFreezes(wanted, observed)
 		return followsRollback && formerDigest == digest
 	}
