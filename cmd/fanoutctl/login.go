@@ -63,7 +63,7 @@ login, and renew it, for all agents of the trust domain. It is in $XDG_CONFIG_HO
 			defer cancel()
 			err := a.login(ctx, opts)
 			if errors.Is(err, context.DeadlineExceeded) {
-				return context.Cause(ctx)
+				return context.Cause(ctx) // errTimeout if --timeout has passed, which has its own exit code
 			}
 			return err
 		},
@@ -136,11 +136,12 @@ func (a *app) savedLogin(t userconf.TLS) (*client.Login, error) {
 	return &client.Login{CAFile: t.CA, TrustDomain: t.TrustDomain, Token: token}, nil
 }
 
-// validToken returns the ID token of the login that is saved at path:
+// validToken returns the ID token of the login that is saved at path, and renews it if necessary:
 //
 //   - If the token stays valid for more than renewBefore, it is returned as it is.
 //   - If the login has no refresh token, the token is returned even if it has expired.
-//   - Otherwise the token is renewed, and the new one is saved and returned.
+//   - Otherwise the token is renewed, and the new one is saved and returned. While the OpenID Connect server is
+//     down, the old token is returned until it expires.
 func validToken(ctx context.Context, path string) (string, error) {
 	isFresh := func(l *userconf.Login) bool {
 		return l != nil && time.Until(login.Expiry(l.IDToken)) > renewBefore
@@ -181,7 +182,6 @@ func validToken(ctx context.Context, path string) (string, error) {
 	defer provider.Close()
 
 	tokens, _, err := provider.Refresh(ctx, saved.RefreshToken)
-	// While the OpenID Connect server is down, use the old token until it expires.
 	if errors.Is(err, login.ErrUnavailable) && time.Until(login.Expiry(saved.IDToken)) > 0 {
 		return saved.IDToken, nil
 	}

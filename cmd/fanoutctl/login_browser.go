@@ -33,6 +33,7 @@ func (a *app) authenticate(
 		if opts.device || !errors.Is(err, login.ErrNoDeviceFlow) {
 			return login.Tokens{}, nil, err
 		}
+		// The server offers no codes, so continue with the browser.
 	}
 
 	// After the login, the server redirects the browser to this local port, with its answer in the query.

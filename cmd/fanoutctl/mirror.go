@@ -75,7 +75,7 @@ A runtime can ignore the files without a message. To find that out, run "fanoutc
 					}
 				}
 
-				defer a.printWarnings(m.Warnings)
+				defer a.printWarnings(m.Warnings) // deferred, so that the warnings follow the output
 				if script {
 					_, err := io.WriteString(a.stdout, m.Script())
 					return err

@@ -47,7 +47,7 @@ type refLog struct {
 // textSet is a set of strings. The zero value is empty, and it is safe for concurrent use.
 type textSet struct{ texts sync.Map }
 
-// add adds text to the set, and reports whether it was new.
+// add adds text to the set, and reports whether the set lacked it.
 func (s *textSet) add(text string) bool {
 	_, had := s.texts.LoadOrStore(text, true)
 	return !had
@@ -97,7 +97,8 @@ func (p *progress) update(i int, r *adminv1.PublishResponse) {
 	hasContent := reportsPublished(r) || r.GetMessage() != ""
 	if !r.GetDone() && hasContent {
 		log := &p.logs[i]
-		// The first argument only identifies the state, so that the Pacer can ignore a repetition.
+		// The Pacer calls the function when the log may have its next line. The first argument only identifies
+		// the state, so that the Pacer can ignore a repetition.
 		log.Set(text+r.GetMessage(), func() {
 			newNotes := log.printedNotes.addNotes(r.GetMessage())
 			p.printLine(i, withNotes(text, newNotes))

@@ -231,8 +231,8 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 		if p.req.GetDryRun() || !p.yes || isTextOutput {
 			req := proto.CloneOf(p.req)
 			req.DryRun = true
-			// Let the preview publish new signatures and other referrers, except with --dry-run. If the
-			// rollout exists already, the preview is the only call, so no later call would publish them.
+			// If the rollout exists already, the preview is the command's only call. So the preview must publish
+			// new signatures and other referrers, unless the user has asked for --dry-run.
 			req.PublishReferrers = !p.req.GetDryRun()
 			preview, err := a.startRollout(ctx, c, req)
 			if err != nil {
@@ -299,8 +299,9 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 	})
 }
 
-// printUnseenWarnings prints the warnings about a started rollout that the user would otherwise miss. With text
-// output, it may overwrite the elements of warnings.
+// printUnseenWarnings prints on stderr the warnings about a started rollout that the user would otherwise miss.
+// With text output, it may overwrite the elements of warnings. With JSON or YAML, it prints only after --yes,
+// because that flag has skipped the preview.
 func (a *app) printUnseenWarnings(p *promotion, warnings, previewWarnings []string, rolledBack []view.RolledBack) {
 	if a.flags.output == "table" {
 		// Do not repeat the warnings of the preview.

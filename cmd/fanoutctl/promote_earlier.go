@@ -83,7 +83,6 @@ func (a *app) reportEndedRelease(ctx context.Context, c *client.Client, p *promo
 	var servingErr error
 	if rollout.GetPhase() == catalog.RolloutSucceeded {
 		var unservedText string
-		// nil selects all images of the rollout.
 		unservedText, servingErr = checkImagesServed(ctx, c, rollout, nil)
 		fmt.Fprintln(a.stderr, describeSucceededRelease(ctx, c, earlier, name, unservedText))
 	}
@@ -113,6 +112,7 @@ func describeSucceededRelease(
 	ctx context.Context, c *client.Client, earlier *adminv1.StartRolloutResponse, name, unservedText string,
 ) string {
 	rollout := earlier.GetRollout()
+	// If the agent can't be asked for images that were replaced since, use one of the other messages.
 	if resp, err := getRollouts(ctx, c, rollout.GetId()); err == nil {
 		if replacedText := describeReplacedImages(resp); replacedText != "" {
 			return replacedText

@@ -1,5 +1,6 @@
 // Package savings computes how many bytes an update of an image sends over a link. It reads the old and the
-// new image from registries, and makes the deltas of their layers in the same way as an agent.
+// new image from registries, and makes the deltas of their layers in the same way as an agent. A delta describes
+// a new layer by its differences from an old layer, the base.
 package savings
 
 import (
@@ -170,7 +171,7 @@ func (j *Job) mostSimilarBase(ctx context.Context, target layerdelta.Blob, bases
 	}
 
 	best := bases[0]
-	bestShare := -1.0
+	bestShare := -1.0 // lower than any real share
 	for _, b := range bases {
 		targetSketch := sketchOf(j.newSource, target)
 		share, unrelated := targetSketch.Similarity(sketchOf(j.oldSource, b))

@@ -120,7 +120,7 @@ func (s *source) load(ctx context.Context, j *Job, platforms registry.PlatformSe
 	}
 
 	// Walk has fetched only the manifests of the selected platforms, and Images skips the others. So Images
-	// needs no platform filter (""). Its error is returned after the loop.
+	// needs no platform filter. Its error is returned after the loop.
 	storedManifest := func(digest string) ([]byte, error) { return manifests[digest], nil }
 	images, err := layerdelta.Images(topManifest.Digest, "", storedManifest)
 	for _, image := range images {

@@ -62,7 +62,7 @@ func ReadPassword(r io.Reader, w io.Writer, question string) (string, error) {
 	return string(b), err
 }
 
-// Fixed returns the capabilities of a terminal with a fixed size. It is for tests.
+// Fixed returns the capabilities of a terminal with a fixed size. Tests and the demo use it.
 func Fixed(width, height int, color bool) Caps {
 	return Caps{Terminal: true, Color: color, size: func() (int, int) { return width, height }}
 }

@@ -40,6 +40,7 @@ const reserveFile = tempDir + "/reserve"
 const noTimeout = 0
 
 var (
+	// errDiskFull tells exportImage that a file does not fit. It does not end the export.
 	errDiskFull       = errors.New("the disk is full")
 	errDigestMismatch = errors.New("the agent sent content that does not match its digest; 'fanoutctl verify' checks its registry")
 )
@@ -226,8 +227,8 @@ func (j *Job) omitEarlierDisk(ctx context.Context, images []*seedv1.ListSeedResp
 	return ctx.Err()
 }
 
-// checkBlob reports whether a disk has a blob with the right content. If the file exists but is damaged, it
-// adds a note to the result.
+// checkBlob reports whether a disk has a blob with the right content, and records the answer in disk.verified. If
+// the file exists but is damaged, it adds a note to the result.
 func (j *Job) checkBlob(ctx context.Context, disk layout, b *catalogv1.Descriptor, progress func(int64)) bool {
 	ok := disk.isIntact(ctx, b, progress)
 	_, statErr := disk.Stat(blobPath(b.GetDigest()))
@@ -315,6 +316,8 @@ func isDiskFull(err error) bool {
 
 // exportImage writes the blobs of an image, the smallest first, and then its manifests. Once the free space is
 // known, it writes an image only if all its blobs fit, so that few images are split between disks.
+//
+// It first calls pruneDamagedFiles, which marks the intact files on the disk in j.disk.verified.
 func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) error {
 	if image.GetProblem() != "" {
 		j.addProblem(image.GetRef(), "", image.GetProblem())
@@ -396,8 +399,8 @@ func (j *Job) pruneDamagedFiles(ctx context.Context, image *seedv1.ListSeedRespo
 	for i, b := range slices.Concat(image.GetBlobs(), image.GetManifests()) {
 		isBlob := i < len(image.GetBlobs())
 
-		// checkBlob advances the progress while it reads. Only an intact blob should count, so done has the
-		// value to set afterwards.
+		// checkBlob advances the progress while it reads, but only an intact blob should count. So compute the
+		// right value in done, and set it afterwards.
 		done := j.doneBytes
 		isIntact := j.checkBlob(ctx, j.disk, b, j.advance)
 		switch {

@@ -45,7 +45,7 @@ func (j *Job) Import(ctx context.Context) (_ view.Seed, refused bool, err error)
 	if refused, err = j.serveImport(ctx); err != nil {
 		return j.doc, refused, err
 	}
-	j.advance(j.totalBytes)
+	j.advance(j.totalBytes) // completes the progress, which advance limits to the total
 
 	// Report what the agent still lacks.
 	images, err = j.listMissing(ctx, agentsOwnGroup)
@@ -63,8 +63,8 @@ func (j *Job) Import(ctx context.Context) (_ view.Seed, refused bool, err error)
 // serveImport runs the stream of an import until the agent ends it. The agent drives the import: it requests
 // ranges of blobs, and reports the outcome for each blob.
 func (j *Job) serveImport(ctx context.Context) (refused bool, _ error) {
-	// The inventory lists the blobs that this disk should have. Only those are reported as missing, since any
-	// other blob may be on another disk. The inventory is optional, so the error is ignored.
+	// The inventory lists the blobs that this disk should have. A missing file is a problem only if it is listed
+	// there, since any other blob may be on another disk. The inventory is optional, so the error is ignored.
 	expected, _ := readInventory(filepath.Join(j.Dir, InventoryFile))
 
 	ctx, cancel := context.WithCancel(ctx)

@@ -66,9 +66,9 @@ func (l layout) hasFile(b *catalogv1.Descriptor) bool {
 	return err == nil && fi.Mode().IsRegular() && fi.Size() == b.GetSize()
 }
 
-// isIntact reports whether a blob has a file with the right content. It reads each file only once, and calls
-// progress with the size of each part that it reads. After ctx has ended, it returns false for files that were
-// not verified before.
+// isIntact reports whether a blob has a file with the right content. It records the answer in l.verified, and so
+// reads each file only once. It calls progress with the size of each part that it reads. After ctx has ended, it
+// returns false for files that were not verified before.
 func (l layout) isIntact(ctx context.Context, b *catalogv1.Descriptor, progress func(int64)) bool {
 	if ok, known := l.verified[b.GetDigest()]; known {
 		return ok
@@ -218,7 +218,7 @@ func (l layout) index(ctx context.Context, images []*seedv1.ListSeedResponse) v1
 			mediaTypes[manifest.GetDigest()] = manifest.GetMediaType()
 		}
 
-		// The top manifest is the last one. If it is complete, it is the only one to list.
+		// The image's top manifest comes last. If that is complete, list only that one.
 		isImageComplete := len(manifests) > 0 && l.isComplete(ctx, manifests[len(manifests)-1], mediaTypes)
 		if isImageComplete {
 			manifests = manifests[len(manifests)-1:]

@@ -16,8 +16,8 @@ import (
 
 // Agent implements web.Fabric and web.Changes with calls to an agent. Those interfaces describe the methods.
 //
-// The argument 0 of client.ReceiveEach means no timeout. In a request, the field Of names the subject, such as
-// a group. If Of is empty, the methods set it to Region.
+// In a request, the field Group or Of names the subject. Where the page has left it empty, the methods set it to
+// Region.
 type Agent struct {
 	Client *client.Client
 	// Group is the agent's group.
@@ -83,8 +83,8 @@ func (a Agent) Make(ctx context.Context, c web.Change) error {
 }
 
 // Allowed returns the changes that the user's roles allow. It reads the roles from the agent and evaluates
-// them locally, as "fanoutctl access can" does. Once a call to the agent has failed, it allows no further
-// change.
+// them locally, as "fanoutctl access can" does. Once a call to the agent has failed, it drops all remaining
+// changes. It modifies the slice changes.
 func (a Agent) Allowed(ctx context.Context, changes []web.Change) []web.Change {
 	roles, err := client.Call(ctx, a.Client.Access, &adminv1.AccessRequest{})
 

@@ -90,7 +90,8 @@ func (s *Server) redeemSecret(secret string) bool {
 	return constantTimeEqual(secret, s.secret) && s.secretUsed.CompareAndSwap(false, true)
 }
 
-// Reader implements web.Readers. It returns the user if the request has the key, and otherwise nil.
+// Reader implements web.Readers, which finds the user of a request. It returns the user if the request has the
+// key, and otherwise nil.
 func (s *Server) Reader(r *http.Request) *web.Reader {
 	key := r.Header.Get(keyHeader)
 	if r.URL.Path == "/api/v1/watch" { // an EventSource can't set headers

@@ -16,9 +16,11 @@ import (
 // trusts the certificate of every agent of a fabric. So without this file, a stolen site could answer in place
 // of headquarters, and a command could reach another site than the user has named.
 //
-// Each line has the form "ADDRESS GROUP [SITE]". SITE is the name of a site if the address is that site's own.
-// It is * if any member of the group may answer there, as behind a load balancer. Check writes the line
-// without SITE at the first contact. Learn adds a line with SITE once the agent has reported its own address.
+// Each line has the form "ADDRESS GROUP [SITE]". An address gets up to two lines:
+//
+//   - At the first contact, Check writes a line without SITE.
+//   - Once the agent has reported its own address, Learn adds a line with SITE. That is the site's name if the
+//     two addresses are the same. Otherwise it is *: any member may answer there, as behind a load balancer.
 type Known struct {
 	// Path is the path of the file. If it is empty, nothing is recorded.
 	Path string

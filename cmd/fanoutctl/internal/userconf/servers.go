@@ -33,7 +33,7 @@ func SplitServers(list string) []string {
 }
 
 // loadServers replaces the single address of each context with its whole list from servers.json, if that list
-// is still valid.
+// starts with the single address. config is the path of the configuration file.
 func (f *File) loadServers(config string) error {
 	b, err := files.ReadFile(serversPath(config))
 	if errors.Is(err, fs.ErrNotExist) {

@@ -176,7 +176,8 @@ func (f *File) Marshal() ([]byte, error) {
 	return b.Bytes(), enc.Close()
 }
 
-// Save replaces the file atomically.
+// Save replaces the file atomically. The file gets only the first address of each context, because older versions
+// can't read a list. The lists go to servers.json, from which Load adds them again.
 func (f *File) Save(path string) error {
 	if path == "" {
 		return errors.New("writing configuration: neither XDG_CONFIG_HOME nor HOME is set")
