@@ -46,10 +46,10 @@ func (a *app) addFoldFlag(cmd *cobra.Command, help string) {
 type document interface{ Text(view.Style) string }
 
 // print writes a document to stdout, in the format of --output.
-func (a *app) print(doc document) error { return a.writeDocument(doc, true) }
+func (a *app) print(doc document) error { return a.writeDocument(doc, true /* indent */) }
 
 // printLine is like print for one of a series of documents. Each JSON document takes a single line.
-func (a *app) printLine(doc document) error { return a.writeDocument(doc, false) }
+func (a *app) printLine(doc document) error { return a.writeDocument(doc, false /* indent */) }
 
 // writeDocument implements print and printLine. If indent is true, JSON is indented, and a blank line
 // separates text from the previous document.

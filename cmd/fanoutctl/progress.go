@@ -48,7 +48,7 @@ type refLog struct {
 type textSet struct{ texts sync.Map }
 
 // add adds text to the set, and reports whether the set lacked it.
-func (s *textSet) add(text string) bool {
+func (s *textSet) add(text string) (isNew bool) {
 	_, had := s.texts.LoadOrStore(text, true)
 	return !had
 }
@@ -125,7 +125,7 @@ func (p *progress) show(i int, done float64, text string, bytesLeft int64) {
 // note displays text for ref i immediately. The log prints each text only once, whichever ref it is about.
 func (p *progress) note(i int, text string) {
 	if p.board != nil {
-		p.show(i, 0, text, 0)
+		p.show(i, 0 /* done */, text, 0 /* bytesLeft */)
 	} else if p.printedNotes.add(text) {
 		p.printLine(i, text)
 	}

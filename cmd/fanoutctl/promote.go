@@ -136,7 +136,8 @@ func (a *app) preparePromotion(p *promotion, args []string) error {
 	}
 
 	if p.req.GetAs() != "" && !registry.ValidTag(p.req.GetAs()) {
-		return wrongUsage(fmt.Sprintf("--as %q is not a tag (letters, digits, and . _ -; at most 128)", p.req.GetAs()), "")
+		what := fmt.Sprintf("--as %q is not a tag (letters, digits, and . _ -; at most 128)", p.req.GetAs())
+		return wrongUsage(what, "" /* hint */)
 	}
 	if to := p.req.GetTo(); to != "" {
 		// A repository is valid if it forms a valid ref with an arbitrary tag.
@@ -243,7 +244,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 			}
 
 			now := time.Now()
-			doc := view.PromotionOf(preview, true, &now)
+			doc := view.PromotionOf(preview, true /* dryRun */, &now)
 			previewWarnings = doc.Warnings
 			switch {
 			case p.req.GetDryRun():
@@ -284,7 +285,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 		}
 
 		now := time.Now()
-		doc := view.PromotionOf(started, false, &now)
+		doc := view.PromotionOf(started, false /* dryRun */, &now)
 		a.printUnseenWarnings(p, doc.Warnings, previewWarnings, doc.RolledBack)
 		if isTextOutput {
 			doc.Warnings = nil // They are printed already.

@@ -32,7 +32,7 @@ func (a *app) reportActiveRollout(ctx context.Context, c *client.Client, p *prom
 		return a.followRollout(ctx, c, rollout.GetId(), awaitSuccess)
 	}
 	now := time.Now()
-	return a.print(view.PromotionOf(earlier, false, &now))
+	return a.print(view.PromotionOf(earlier, false /* dryRun */, &now))
 }
 
 // reportEarlierRollout handles a "promote" or "release apply" whose rollout exists already, because the same
@@ -83,12 +83,12 @@ func (a *app) reportEndedRelease(ctx context.Context, c *client.Client, p *promo
 	var servingErr error
 	if rollout.GetPhase() == catalog.RolloutSucceeded {
 		var unservedText string
-		unservedText, servingErr = checkImagesServed(ctx, c, rollout, nil)
+		unservedText, servingErr = checkImagesServed(ctx, c, rollout, nil /* all images */)
 		fmt.Fprintln(a.stderr, describeSucceededRelease(ctx, c, earlier, name, unservedText))
 	}
 
 	now := time.Now()
-	doc := view.PromotionOf(earlier, false, &now)
+	doc := view.PromotionOf(earlier, false /* dryRun */, &now)
 	if err := a.print(doc); err != nil {
 		return err
 	}

@@ -248,7 +248,7 @@ func (j *Job) measure(ctx context.Context, task deltaTask) error {
 // opener returns a function that opens a layer. Reading from the layer reports the progress of the job.
 func (j *Job) opener(ctx context.Context, s *source, b layerdelta.Blob) layerdelta.Opener {
 	return func() (io.ReadCloser, error) {
-		r, err := s.client.OpenBlob(ctx, s.Repository, b.Digest, 0, b.Size)
+		r, err := s.client.OpenBlob(ctx, s.Repository, b.Digest, 0 /* offset */, b.Size)
 		return &progressReader{ReadCloser: r, job: j, text: "layer " + digests.Short(b.Digest)}, err
 	}
 }

@@ -81,7 +81,8 @@ func (s *source) connect(ctx context.Context, j *Job) (m registry.Manifest, err 
 
 		m, err = s.client.Manifest(ctx, s.Repository, cmp.Or(s.Digest, s.Tag))
 		registryErr, _ := errors.AsType[*registry.Error](err)
-		connectionFailed := registryErr != nil && registryErr.Status == 0 && !isUntrusted(err)
+		gotNoResponse := registryErr != nil && registryErr.Status == 0
+		connectionFailed := gotNoResponse && !isUntrusted(err)
 		if !connectionFailed || !allowsPlainHTTP {
 			break
 		}
@@ -122,7 +123,7 @@ func (s *source) load(ctx context.Context, j *Job, platforms registry.PlatformSe
 	// Walk has fetched only the manifests of the selected platforms, and Images skips the others. So Images
 	// needs no platform filter. Its error is returned after the loop.
 	storedManifest := func(digest string) ([]byte, error) { return manifests[digest], nil }
-	images, err := layerdelta.Images(topManifest.Digest, "", storedManifest)
+	images, err := layerdelta.Images(topManifest.Digest, "" /* platform */, storedManifest)
 	for _, image := range images {
 		if image.Platform == "unknown/unknown" {
 			// This is an attestation, and not an image.
@@ -149,7 +150,7 @@ func (s *source) load(ctx context.Context, j *Job, platforms registry.PlatformSe
 
 // platformOf returns the platform that the config of an image names, or "" if it names none.
 func (s *source) platformOf(ctx context.Context, config layerdelta.Blob) (string, error) {
-	r, err := s.client.OpenBlob(ctx, s.Repository, config.Digest, 0, min(config.Size, maxConfigBytes))
+	r, err := s.client.OpenBlob(ctx, s.Repository, config.Digest, 0 /* offset */, min(config.Size, maxConfigBytes))
 	if err != nil {
 		return "", err
 	}

@@ -72,6 +72,9 @@ func (j *Job) advance(n int64) {
 	j.Progress(min(j.doneBytes, j.totalBytes), j.totalBytes)
 }
 
+// ignoreProgress is the progress function for reads that do not count toward the job's progress.
+func ignoreProgress(int64) {}
+
 func newDoc(dir, group string) view.Seed {
 	return view.Seed{
 		SchemaVersion: view.SchemaVersion,
@@ -207,7 +210,7 @@ func (j *Job) omitEarlierDisk(ctx context.Context, images []*seedv1.ListSeedResp
 			j.addNote("%s was written for %s. Its content is left out here, so %s needs that disk too.", name,
 				strings.Join(groups, ", "), j.doc.Group)
 		}
-		diskHas = func(b *catalogv1.Descriptor) bool { return j.checkBlob(ctx, disk, b, func(int64) {}) }
+		diskHas = func(b *catalogv1.Descriptor) bool { return j.checkBlob(ctx, disk, b, ignoreProgress) }
 	} else {
 		found, err := readInventory(name)
 		if err != nil {
@@ -229,7 +232,7 @@ func (j *Job) omitEarlierDisk(ctx context.Context, images []*seedv1.ListSeedResp
 
 // checkBlob reports whether a disk has a blob with the right content, and records the answer in disk.verified. If
 // the file exists but is damaged, it adds a note to the result.
-func (j *Job) checkBlob(ctx context.Context, disk layout, b *catalogv1.Descriptor, progress func(int64)) bool {
+func (j *Job) checkBlob(ctx context.Context, disk layout, b *catalogv1.Descriptor, progress func(int64)) (isIntact bool) {
 	ok := disk.isIntact(ctx, b, progress)
 	_, statErr := disk.Stat(blobPath(b.GetDigest()))
 	isDamaged := !ok && statErr == nil && ctx.Err() == nil
@@ -279,7 +282,7 @@ func (j *Job) createLayout(ctx context.Context) (err error) {
 
 	err = errors.Join(j.disk.MkdirAll(tempDir, 0o755), j.disk.MkdirAll(v1.ImageBlobsDir, 0o755))
 	if err == nil && !hasIndex {
-		err = j.disk.writeMetadata(ctx, nil)
+		err = j.disk.writeMetadata(ctx, nil /* images */)
 	}
 	if err != nil {
 		j.disk.Close()
@@ -320,7 +323,7 @@ func isDiskFull(err error) bool {
 // It first calls pruneDamagedFiles, which marks the intact files on the disk in j.disk.verified.
 func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) error {
 	if image.GetProblem() != "" {
-		j.addProblem(image.GetRef(), "", image.GetProblem())
+		j.addProblem(image.GetRef(), "" /* blob */, image.GetProblem())
 	}
 
 	slices.SortStableFunc(image.Blobs, func(a, b *catalogv1.Descriptor) int {
@@ -434,7 +437,7 @@ func (j *Job) exportWrapper(ctx context.Context, image *seedv1.ListSeedResponse)
 	}
 
 	wrapper, content := j.disk.wrapper(top)
-	if wrapper == nil || j.disk.isIntact(ctx, wrapper, func(int64) {}) {
+	if wrapper == nil || j.disk.isIntact(ctx, wrapper, ignoreProgress) {
 		return nil
 	}
 

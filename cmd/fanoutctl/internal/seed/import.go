@@ -19,7 +19,7 @@ const maxReadBytes = 4 << 20
 // Import sends the agent its missing blobs from the disk. refused is true if the agent's registry has refused
 // at least one blob.
 func (j *Job) Import(ctx context.Context) (_ view.Seed, refused bool, err error) {
-	j.doc = newDoc(j.Dir, "")
+	j.doc = newDoc(j.Dir, "" /* group */)
 	if j.disk, err = openLayout(j.Dir); err != nil {
 		return j.doc, false, err
 	}
@@ -51,7 +51,7 @@ func (j *Job) Import(ctx context.Context) (_ view.Seed, refused bool, err error)
 	images, err = j.listMissing(ctx, agentsOwnGroup)
 	for _, image := range images {
 		if image.GetProblem() != "" {
-			j.addProblem(image.GetRef(), "", image.GetProblem())
+			j.addProblem(image.GetRef(), "" /* blob */, image.GetProblem())
 		}
 		for _, b := range image.GetBlobs() {
 			j.countNotTransferred(image.GetRef(), b.GetSize())

@@ -305,7 +305,7 @@ func (l layout) isComplete(ctx context.Context, manifest *catalogv1.Descriptor, 
 	}
 
 	for _, b := range content.Blobs {
-		if !l.isIntact(ctx, b, func(int64) {}) {
+		if !l.isIntact(ctx, b, ignoreProgress) {
 			return false
 		}
 	}

@@ -14,6 +14,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// noTimeout lets a stream from the agent be silent for any length of time.
+const noTimeout = 0
+
 // Agent implements web.Fabric and web.Changes with calls to an agent. Those interfaces describe the methods.
 //
 // In a request, the field Group or Of names the subject. Where the page has left it empty, the methods set it to
@@ -28,24 +31,24 @@ type Agent struct {
 
 func (a Agent) Tree(ctx context.Context, req *adminv1.TreeRequest, send func(*adminv1.TreeResponse) error) error {
 	req.Group = cmp.Or(req.GetGroup(), a.Region)
-	return client.ReceiveEach(ctx, 0, a.Client.Tree, req, send)
+	return client.ReceiveEach(ctx, noTimeout, a.Client.Tree, req, send)
 }
 
 func (a Agent) Where(ctx context.Context, req *adminv1.WhereRequest, send func(*adminv1.WhereResponse) error) error {
 	req.Group = a.Region
-	return client.ReceiveEach(ctx, 0, a.Client.Where, req, send)
+	return client.ReceiveEach(ctx, noTimeout, a.Client.Where, req, send)
 }
 
 func (a Agent) Pending(
 	ctx context.Context, req *adminv1.PendingRequest, send func(*adminv1.PendingResponse) error,
 ) error {
-	return client.ReceiveEach(ctx, 0, a.Client.Pending, req, send)
+	return client.ReceiveEach(ctx, noTimeout, a.Client.Pending, req, send)
 }
 
 func (a Agent) Rollouts(
 	ctx context.Context, req *adminv1.RolloutsRequest, send func(*adminv1.RolloutsResponse) error,
 ) error {
-	return client.ReceiveEach(ctx, 0, a.Client.Rollouts, req, send)
+	return client.ReceiveEach(ctx, noTimeout, a.Client.Rollouts, req, send)
 }
 
 func (a Agent) Images(ctx context.Context, req *adminv1.ImagesRequest, send func(*adminv1.ImagesResponse) error) error {
@@ -54,7 +57,7 @@ func (a Agent) Images(ctx context.Context, req *adminv1.ImagesRequest, send func
 
 func (a Agent) Events(ctx context.Context, req *adminv1.EventsRequest, send func(*adminv1.EventsResponse) error) error {
 	req.Of = cmp.Or(req.GetOf(), a.Region)
-	return client.ReceiveEach(ctx, 0, a.Client.Events, req, send)
+	return client.ReceiveEach(ctx, noTimeout, a.Client.Events, req, send)
 }
 
 func (a Agent) Why(ctx context.Context, req *adminv1.WhyRequest) (*adminv1.WhyResponse, error) {

@@ -67,6 +67,7 @@ func (s *Server) Serve(ctx context.Context, listener net.Listener) error {
 // ServeHTTP implements http.Handler.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	host := (&url.URL{Host: r.Host}).Hostname()
+	isLogin := r.Method == http.MethodPost && r.URL.Path == "/login"
 	switch {
 	case host != "127.0.0.1" && host != "localhost":
 		// A web site can point its own DNS name at this machine, so other names are refused.
@@ -74,8 +75,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case isCrossOrigin(r) && r.URL.Path != "/":
 		// Only the start page is exempt: it contains no data, and a link on another site may lead to it.
 		http.Error(w, "this request comes from another web site", http.StatusForbidden)
-	case r.Method != http.MethodPost || r.URL.Path != "/login":
-		// This is any request but POST /login, which the two cases below handle.
+	case !isLogin:
 		s.page.ServeHTTP(w, r)
 	case s.redeemSecret(r.Header.Get(keyHeader)):
 		w.Header().Set("Cache-Control", "no-store")
@@ -86,7 +86,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // redeemSecret reports whether secret is right and has not been used yet. If so, it marks the secret as used.
-func (s *Server) redeemSecret(secret string) bool {
+func (s *Server) redeemSecret(secret string) (redeemed bool) {
 	return constantTimeEqual(secret, s.secret) && s.secretUsed.CompareAndSwap(false, true)
 }
 
