@@ -142,7 +142,7 @@ domain of the certificate, or else that of the CA.`,
 		ValidArgsFunction: a.completeContexts,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name := args[0]
-			if err := userconf.ValidName(name); err != nil {
+			if err := userconf.CheckName(name); err != nil {
 				return &advice.Error{What: err.Error(), Usage: true, Err: err}
 			}
 

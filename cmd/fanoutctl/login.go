@@ -132,17 +132,17 @@ func (a *app) savedLogin(t userconf.TLS) (*client.Login, error) {
 		}
 	}
 
-	token := func(ctx context.Context) (string, error) { return validToken(ctx, path) }
+	token := func(ctx context.Context) (string, error) { return loadOrRenewToken(ctx, path) }
 	return &client.Login{CAFile: t.CA, TrustDomain: t.TrustDomain, Token: token}, nil
 }
 
-// validToken returns the ID token of the login that is saved at path, and renews it if necessary:
+// loadOrRenewToken returns the ID token of the login that is saved at path, and renews it if necessary:
 //
 //   - If the token stays valid for more than renewBefore, it is returned as it is.
 //   - If the login has no refresh token, the token is returned even if it has expired.
 //   - Otherwise the token is renewed, and the new one is saved and returned. While the OpenID Connect server is
 //     down, the old token is returned until it expires.
-func validToken(ctx context.Context, path string) (string, error) {
+func loadOrRenewToken(ctx context.Context, path string) (string, error) {
 	isFresh := func(l *userconf.Login) bool {
 		return l != nil && time.Until(login.Expiry(l.IDToken)) > renewBefore
 	}

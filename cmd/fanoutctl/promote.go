@@ -235,7 +235,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 			// If the rollout exists already, the preview is the command's only call. So the preview must publish
 			// new signatures and other referrers, unless the user has asked for --dry-run.
 			req.PublishReferrers = !p.req.GetDryRun()
-			preview, err := a.startRollout(ctx, c, req)
+			preview, err := a.callStartRollout(ctx, c, req)
 			if err != nil {
 				return err
 			}
@@ -269,7 +269,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 		}
 
 		// This call starts the rollout.
-		started, err := a.startRollout(ctx, c, p.req)
+		started, err := a.callStartRollout(ctx, c, p.req)
 		if client.IsUnavailable(err) {
 			return &advice.Error{
 				What: c.Explain(err).Error(),
@@ -357,9 +357,9 @@ func startTimeout(req *adminv1.StartRolloutRequest) time.Duration {
 	return client.ResponseTimeout
 }
 
-// startRollout calls StartRollout. If req asks for an urgent rollout and the result is not urgent, it prints a
+// callStartRollout calls StartRollout. If req asks for an urgent rollout and the result is not urgent, it prints a
 // warning and clears req.Urgent.
-func (a *app) startRollout(
+func (a *app) callStartRollout(
 	ctx context.Context, c *client.Client, req *adminv1.StartRolloutRequest,
 ) (*adminv1.StartRolloutResponse, error) {
 	r, err := client.CallWithin(a.withTrace(ctx), startTimeout(req), c.StartRollout, req)

@@ -154,7 +154,7 @@ Exit codes: 0 no difference, 4 different.`,
 			}
 
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				r, err := a.startRollout(ctx, c, req)
+				r, err := a.callStartRollout(ctx, c, req)
 				if err != nil {
 					return err
 				}

@@ -96,16 +96,16 @@ func (k Known) Learn(addr, group, site, ownAddr string) {
 	}
 
 	usedHost, usedPort, err := net.SplitHostPort(addr)
-	isOwnAddress := err == nil && usedPort == port && sameHost(usedHost, host)
+	isOwnAddress := err == nil && usedPort == port && isSameHost(usedHost, host)
 	if !isOwnAddress {
 		site = anySite
 	}
 	k.appendLine(addr, group, site)
 }
 
-// sameHost reports whether a and b are spellings of the same host name or IP address. It does not resolve
+// isSameHost reports whether a and b are spellings of the same host name or IP address. It does not resolve
 // names.
-func sameHost(a, b string) bool {
+func isSameHost(a, b string) bool {
 	x, errX := netip.ParseAddr(a)
 	y, errY := netip.ParseAddr(b)
 	if errX == nil && errY == nil {

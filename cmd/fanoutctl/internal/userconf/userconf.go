@@ -129,7 +129,7 @@ func Parse(data []byte) (*File, error) {
 	}
 
 	for name, ctx := range file.Contexts {
-		if err := ValidName(name); err != nil {
+		if err := CheckName(name); err != nil {
 			return nil, err
 		}
 		if ctx.Server == "" {
@@ -147,8 +147,8 @@ const MaxName = 63
 
 var namePattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 
-// ValidName returns an error if name is not a valid name for a context.
-func ValidName(name string) error {
+// CheckName returns an error if name is not a valid name for a context.
+func CheckName(name string) error {
 	if !namePattern.MatchString(name) {
 		return fmt.Errorf("context name %q is not valid: use at most 63 letters, digits, and . _ -", name)
 	}
