@@ -112,8 +112,9 @@ func (c *Controller) requestFreezeExceptions(
 	freeze := sentence.Stored(observed.GetReason(), observed.GetWhy())
 	switch {
 	case !frozen:
-		// Only some sites keep the image, and the group's observed state stays as it is.
+		// The group as a whole is not frozen, but a freeze keeps the image at some site. The state stays as it is.
 	case lastError == "":
+		// The exception is granted or on its way, so the rollback waits for the group.
 		setState(observed, catalog.ObservedPending, sentence.New("despite-freeze", "in spite of the freeze %s", freeze))
 		observed.Obstacle = catalogv1.Obstacle_OBSTACLE_NONE
 	default:
@@ -153,7 +154,8 @@ func (o *observer) siteKeepsImage(site *treev1.SiteHealth, r *catalogv1.Rollout,
 }
 
 // frozenReturnsOf returns the images to which the tags of a group, and of the groups below it, must return.
-// These are the images that the tags had before the rollout changed them.
+// These are the images that the tags had before the rollout changed them. An item has one entry for each such image,
+// since the groups may have had different ones.
 //
 // The result includes the refs that another rollout has taken over. Where that rollout has not changed them
 // yet, they are rolled back together with the other refs.

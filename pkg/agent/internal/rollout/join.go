@@ -113,11 +113,12 @@ func willReach(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group) (isMe
 }
 
 // blockingHotfix returns the hotfix for which a group waits although its wave in r is open, or nil if there is
-// none. If that hotfix waits for another one in turn, it returns the last in the chain.
+// none. That hotfix may wait for another one in turn. blockingHotfix then returns the one that must go first.
 //
 // waiting lists the IDs of the rollouts that the recursion has already visited. They are skipped, because
 // rollouts can take over each other's refs in a cycle.
 func blockingHotfix(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group, waiting ...string) *catalogv1.Rollout {
+	// If the group is already part of r, its actual wave counts.
 	wave := waveFor(snap, r, g)
 	for _, x := range r.GetGroups() {
 		if x.GetGroup() == g.Path {

@@ -21,11 +21,15 @@ import (
 
 // WithKept returns r with the images that groups still serve after its rollback: it fills in Rollout.Kept, and
 // sets KeepsRelease for those groups. It returns a copy if there is anything to add, and otherwise r itself.
-// It ignores a staged push at headquarters, an item that another rollout has taken over, and an image that
-// somebody has promoted again since.
+//
+// These do not count as kept:
+//
+//   - a push that waits at headquarters for its promotion
+//   - an item that another rollout has taken over
+//   - an image that somebody has promoted again since
 func WithKept(snap *catalog.Snapshot, r *catalogv1.Rollout) *catalogv1.Rollout {
 	if r.GetUndone() == nil {
-		return r
+		return r // It was not rolled back.
 	}
 
 	out := r

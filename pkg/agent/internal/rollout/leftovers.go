@@ -17,8 +17,8 @@ import (
 // rolled back: its sites still serve the bad image. This file finds such sites, so that their groups do not count as
 // rolled back.
 //
-// Each site reports a limited list of its leftovers. So a site "may serve" a tag if that list is too short, and the tag
-// is "unreported" if the site's report is too old to show it.
+// A site's report does not always tell. Its list of leftovers is limited, so the site "may serve" a tag for which the
+// list had no room. And a tag is "unreported" if the report is too old to show it.
 
 // leftoverState returns the state of a rolled-back item at a site that does not move the item's tag. Such a
 // site is in shadow mode, or its group no longer wants the tag. The first case that applies decides:
@@ -96,8 +96,9 @@ func (o *observer) mayStillKeep(site *treev1.SiteHealth, ref catalog.Ref, releas
 	return isPending || !verdict.Received || searchedRevision < status.FollowedRevision(site)
 }
 
-// addShadowSites worsens the group's state in out if a site that is not among the participants still serves
-// the release after a rollback. Such sites are in shadow mode.
+// addShadowSites worsens the group's state in out if a site in shadow mode still serves the release after a
+// rollback. It skips the participants, which are the sites for which the rollout waits, since the caller has
+// already observed them.
 func (o *observer) addShadowSites(
 	out *catalogv1.ObservedGroup, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, participants []*treev1.SiteHealth,
 ) {

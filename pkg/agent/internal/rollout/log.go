@@ -31,10 +31,12 @@ func logStep(logger *slog.Logger, s Step) {
 			return // The rollout continues with its other refs.
 		}
 	case "paused", "failed", "aborted", "rolling-back", "rolled-back", "succeeded":
+		// The name of the step serves as the phase.
 	default:
 		return
 	}
 
+	// A rollout has no items if all groups already served its images. Name the unchanged refs then.
 	items := s.rollout.GetItems()
 	if len(items) == 0 {
 		items = s.rollout.GetUnchanged()

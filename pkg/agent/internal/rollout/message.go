@@ -224,13 +224,15 @@ func countGroups(n int) *sentence.Sentence {
 // healthOf returns a line on how the release runs in the clusters, which names the group with the worst state.
 // It returns nil if no cluster reports, or if the message's reason already describes that state.
 func healthOf(r *catalogv1.Rollout, reason string, names notify.Names) *sentence.Sentence {
-	// concerned are the groups in which the release is not healthy or, after a rollback, may still run.
+	// concerned are the groups in which the release is not healthy. After a rollback, they are the groups in which
+	// it may still run.
 	var concerned []*catalogv1.RolloutGroup
 	healthy := 0
 	rolledBack := r.GetPhase() == catalog.RolloutRolledBack
 	for _, g := range r.GetGroups() {
 		switch {
 		case g.GetRunning() == nil, g.GetRunning().GetState() == running.Unused:
+			// No cluster of the group reports the release.
 		case g.GetRunning().GetState() == running.Healthy && !rolledBack:
 			healthy++
 		default:
@@ -315,7 +317,8 @@ func leftOutGroups(r *catalogv1.Rollout) (out []string) {
 	return out
 }
 
-// isShortOfGoal reports whether a group has not succeeded or, after a rollback, got the release and has not returned.
+// isShortOfGoal reports whether a group has not reached the rollout's goal. Usually the goal is to succeed. After a
+// rollback, it is to return to the previous images, which concerns only a group that got the release.
 func isShortOfGoal(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	if r.GetPhase() == catalog.RolloutRolledBack {
 		return everReleased(g) && g.GetPhase() != catalog.GroupRolledBack

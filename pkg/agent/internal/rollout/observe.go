@@ -29,6 +29,7 @@ import (
 // The states are the constants catalog.Observed...:
 //
 //   - Delivered: the tag points to the image that the catalog currently assigns to the group (catalog.ShownBy).
+//     After a rollback, that is the previous image.
 //   - Staged: the content has arrived, and the tag waits.
 //   - Pending: the site is still working, or its report is not conclusive.
 //   - Offline: the site is unreachable, or its registry can store nothing.
@@ -208,7 +209,7 @@ var observedRank = map[string]int{
 }
 
 // observeGroup returns the state of a group in a rollout, which is the worst state of any item at any of its
-// sites. Three cases are decided first:
+// sites. It starts with the best state, delivered, and each site can make it worse. Three cases are decided first:
 //
 //   - Nothing is known about the group, so it counts as offline.
 //   - The rollout has ended, and something newer was published.
@@ -320,7 +321,7 @@ func setState(g *catalogv1.ObservedGroup, state string, reason *sentence.Sentenc
 	g.Why = sentence.ToStore(reason)
 }
 
-// observeItems calls report with the state of each item of a rollout at a site. It returns true if the site
+// observeItems calls report with the state of each item of a rollout at a site. isComplete is true if the site
 // wants at least one item, and serves the right image for all items. In a rollback, that includes the
 // leftovers, which are the tags that the site no longer moves.
 func (o *observer) observeItems(
@@ -337,7 +338,7 @@ func (o *observer) observeItems(
 		}
 
 		if it.GetSupersededBy() != "" {
-			// Another rollout moves this tag.
+			// Another rollout moves this tag. It matters here only if a freeze keeps the rolled-back image in place.
 			if o.siteKeepsImage(site, r, it) {
 				servesAll = false
 				report(catalog.ObservedStaged, nil)
@@ -362,9 +363,12 @@ func (o *observer) observeItems(
 
 // whyUnknown returns why the state of a group's sites can't be determined, or nil if it can.
 //
-// A new group without known sites would otherwise count as delivered. That is wrong for a canary (a group that
-// tests the release for later waves), since it has tested nothing. It is also wrong in a rollback, since the
-// group may be the new machine of a frozen group, which is about to get the bad release again.
+// A new group has no known sites that could lack the release, so it usually counts as delivered. There are two
+// exceptions:
+//
+//   - The group is a canary, which tests the release for later waves. It has tested nothing yet.
+//   - The rollout is rolled back. The group may be frozen and have a new machine, which is about to get the bad
+//     release again.
 func (o *observer) whyUnknown(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *sentence.Sentence {
 	health := o.groups[g.GetGroup()]
 	if health == nil {
@@ -538,6 +542,7 @@ func (o *observer) refState(
 	pending := verdict.Pending
 	outage := cmp.Or(status.Outage(site, o.sites[site.GetGroup()]), o.sourceOutage(site, pending))
 
+	// failures counts the failed attempts since the group was last released or rolled back.
 	// Failures during an outage of a registry are not caused by the release, so they do not count.
 	var failures uint32
 	key := failureKey{rollout: r.GetId(), site: site.GetSite(), ref: ref, movedVersion: g.GetMoved()}
@@ -636,9 +641,9 @@ func (o *observer) sourceOutage(site *treev1.SiteHealth, pending *treev1.Pending
 	return nil
 }
 
-// overloadedAttempts replaces states.FailedAttempts for a failure that looks like an outage, although neither
-// the site nor a source reports one. That many attempts take several minutes. A failure that lasts so long is
-// specific to the image, for example when a proxy times out on its largest layer.
+// overloadedAttempts is the number of allowed failures, in place of states.FailedAttempts, if a failure looks like an
+// outage that neither the site nor a source reports. That many attempts take several minutes. A failure that lasts so
+// long is specific to the image, for example when a proxy times out on its largest layer.
 const overloadedAttempts = 12
 
 // allowedFailures returns the number of failed attempts after which a pending ref makes its group fail.

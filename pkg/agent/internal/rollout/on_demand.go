@@ -23,6 +23,7 @@ import (
 // running the release, now or earlier.
 func healthCounts(g *catalogv1.RolloutGroup, changed []subject, state *catalogv1.Running) bool {
 	isDeployed := slices.Contains([]string{running.Starting, running.Healthy, running.Failing}, state.GetState())
+	// g.Running is the stored state, which is set if a cluster has reported the release earlier.
 	return isDeployed || g.GetRunning() != nil || mustDeployAny(changed)
 }
 

@@ -14,11 +14,12 @@ import (
 
 // An observation is what the controller has found out about a rollout: the state of each group, the result of
 // a check, and the time that has elapsed. Each proposed observation is an entry in the raft log. This file
-// decides which observations are worth that.
+// decides which observations are worth an entry.
 //
-// Soaks, deadlines and the timeouts of checks advance only by the elapsed time that observations carry. Time
-// that was not proposed yet is lost when the leader changes, so the elapsed time is proposed at regular steps
-// even if nothing else has changed. For example, a soak of one hour advances in steps of six seconds.
+// A soak is the time for which a wave waits after its release. Soaks, deadlines and the timeouts of checks advance
+// only by the elapsed time that observations carry. Time that was not proposed yet is lost when the leader changes.
+// So the elapsed time is proposed at regular steps even if nothing else has changed. For example, a soak of one hour
+// advances in steps of six seconds.
 
 const (
 	// reasonInterval is the minimum time between two proposals in which only the reasons of groups have
@@ -163,8 +164,8 @@ func isSameRunningState(a, b *catalogv1.Running) bool {
 // proposal. The full observation is needed when a deadline, a soak or the timeout of a check is over. Before
 // that, the elapsed time is proposed once it has reached one step.
 //
-// The last attempt of a check may run beyond the check's timeout. The proposal then waits for that attempt,
-// because it ends soon and its result becomes the reason that people read.
+// The last attempt of a check may run beyond the check's timeout. The proposal then waits for that attempt, which
+// ends soon. The attempt's result becomes the reason that people read.
 func proposalForElapsed(r *catalogv1.Rollout, elapsed time.Duration, isCheckRunning bool) proposalKind {
 	// No wave ends while a deadline counts, so soaks and checks matter only without one.
 	if timeLeft, step, hasDeadline := nextDeadline(r); hasDeadline {

@@ -145,6 +145,8 @@ func (s *receiptCache) fetch(group, site string) {
 		return
 	}
 
+	// Take the records that have collected so far. whyMissing adds the unconfirmed ones again at the next
+	// observation.
 	s.mu.Lock()
 	request := s.sites[site]
 	records := request.records
@@ -212,9 +214,10 @@ func Receipts(resp *adminv1.ReceiptsResponse) []trust.Receipt {
 	return list
 }
 
-// ReadReceipts returns the receipts in a response, after verifying that the given site has signed them. nonce
-// is nil for ordinary receipts. A request that asks what the registry serves right now has a nonce, which the
-// signature must cover, so that an old answer can't be replayed.
+// ReadReceipts returns the receipts in a response, after verifying that the given site has signed them.
+//
+// nonce is nil for ordinary receipts. It is set if the request asked what the registry serves right now. The
+// signature must then cover the nonce, so that an old answer can't be replayed.
 func ReadReceipts(
 	verify func(message, signature []byte, certificates [][]byte) (identity.ID, error),
 	group, site string, nonce []byte, resp *adminv1.ReceiptsResponse,

@@ -15,9 +15,14 @@ import (
 const maxRefsInCommand = 8
 
 // AdviseRepromotion returns advice on how to bring the newest release of a record to groups that did not get
-// it. A record has a base image, and its releases are entries that give some groups another image. The advice
-// repeats the release file or the command that started the rollout, with its plan and its other refs. It
-// leaves out the refs that other rollouts have changed since.
+// it. A record has a base image, and its releases are entries that give some groups another image.
+//
+// The advice is to repeat the rollout, with its plan and its other refs. It leaves out the refs that other rollouts
+// have changed since. It takes the first of these forms that is possible:
+//
+//   - Apply the release file again, if the rollout came from one and no ref has changed.
+//   - Run a "fanoutctl promote" command that is spelled out.
+//   - Look up the plan and the refs, if the command would be too long or the plan is in the release file.
 //
 // fullRecord is the record with all its releases, and must have at least one. hq is the path of headquarters.
 func AdviseRepromotion(snap *catalog.Snapshot, fullRecord *catalogv1.Record, hq string) causes.Advice {

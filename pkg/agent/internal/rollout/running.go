@@ -79,7 +79,7 @@ func (c *Controller) addRunning(
 		observed.Contact = c.contactWithGrace(o, g.GetGroup())
 	}
 
-	// Nothing can change any more, so the state in the catalog stays.
+	// If nothing can change any more, the state in the catalog stays.
 	isFinal := catalog.Ended(r) && !isGroupUnfinished(r, g) && !isAskedAfterRollback(r, g, o.believed)
 	if isFinal {
 		observed.Running = g.GetRunning()
@@ -120,10 +120,15 @@ func (c *Controller) addRunning(
 	}
 }
 
-// askRunning returns a group's last answer on how the subjects run there, and the indexes of the rollout's
-// items that are healthy. The state is nil if no cluster runs the subjects. It does not wait: it registers the
-// query with c.running, which polls the group in the background. Until there is an answer, it returns
-// errNotAnswered.
+// askRunning returns a group's last answer on how the subjects run there, and the indexes of the rollout's items
+// that are healthy. The state is nil if no cluster runs the subjects.
+//
+// askRunning does not wait: it registers the query with c.running, which polls the group in the background. These
+// errors only say why there is no answer, and callers tell them apart:
+//
+//   - errNotAnswered: no answer has arrived yet.
+//   - errUnreachable: the group is lost.
+//   - errNoReporter: no cluster reports to the group.
 func (c *Controller) askRunning(
 	o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, subjects []subject,
 ) (state *catalogv1.Running, healthy []uint32, err error) {
@@ -159,6 +164,7 @@ func lastKnown(stored, state *catalogv1.Running, err error) *catalogv1.Running {
 	case err == nil:
 		return state
 	case errors.Is(err, errNoReporter), stored.GetCluster() == "":
+		// No cluster reports now, or none has reported the release before.
 		return nil
 	case errors.Is(err, errNotAnswered):
 		return stored
@@ -169,8 +175,8 @@ func lastKnown(stored, state *catalogv1.Running, err error) *catalogv1.Running {
 // withOthers returns the worse of two states: that of the images that a release changes, and that of its other
 // images.
 //
-// A failure of the other images may be exactly what the release fixes. So that failure counts as "starting",
-// and the wave waits. This lasts until the group has succeeded, has failed or has begun its soak.
+// A failure of the other images may be exactly what the release fixes. So that failure at first counts as "starting",
+// and the wave waits. It counts as a failure once the group has succeeded, has failed or has begun its soak.
 func withOthers(g *catalogv1.RolloutGroup, changed, others *catalogv1.Running) *catalogv1.Running {
 	if changed == nil || changed.State == running.Unused || others == nil {
 		return changed
@@ -335,6 +341,7 @@ func (o *observer) contact(group string) catalogv1.Contact {
 		state := states.OfSite(h)
 		switch {
 		case state == states.Unreachable:
+			// Another site may still answer.
 		case state == states.SiteUnknown, h.GetStarting():
 			contact = catalogv1.Contact_CONTACT_UNKNOWN
 		default:

@@ -119,7 +119,8 @@ func unfinishedBefore(
 		return digests
 	}
 
-	// The tag is new. Follow its predecessors back to the first one whose rollout did not fail.
+	// The tag is new. Follow its predecessors back to the first one whose rollout did not fail. For example, if
+	// the rollout of 1.4 has failed, workloads may run 1.4 or still 1.3 when 1.5 is released.
 	for _, rec := range earlier {
 		attempts, hasSucceeded := attemptsBefore(snap, r, rec.GetRepository(), rec.GetTag())
 		digests = append(digests, attempts...)
@@ -130,9 +131,9 @@ func unfinishedBefore(
 	return digests
 }
 
-// attemptsBefore returns the images of the unsuccessful rollouts of a tag that started before r, and the
-// images that they replaced. It goes back to the last successful rollout of the tag, and hasSucceeded reports
-// whether there is one.
+// attemptsBefore looks at the rollouts of a tag that started before r, from the newest back to the last successful
+// one. For each unsuccessful rollout, it returns the new image and the replaced image, which may be "". hasSucceeded
+// is true if it has reached a successful rollout.
 func attemptsBefore(
 	snap *catalog.Snapshot, r *catalogv1.Rollout, repository, tag string,
 ) (digests []string, hasSucceeded bool) {

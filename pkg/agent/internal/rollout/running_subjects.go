@@ -43,6 +43,7 @@ func (c *Controller) subjects(
 		before := g.GetBefore()[i]
 		hadImage := before == s.digest
 		if before == "" && !hadImage {
+			// The tag is new, but its image need not be: 1.5 may have the same image as 1.4.
 			hadImage = c.promoted.isServedUnderOtherTag(o.snap, r, g.GetGroup(), s)
 		}
 

@@ -150,9 +150,10 @@ func (w *runningWatch) get(group string, q runningQuery) (worst *catalogv1.Runni
 	return worst, healthy, nil
 }
 
-// confirm reports whether a group has answered a fresh query, which is one that was opened no earlier than
-// since. If the open query is older, confirm cancels it. commit then opens a fresh query, and the group
-// answers that at once.
+// confirm makes sure that a group is asked with a fresh query, which is one that was opened no earlier than since.
+// isAnswered is true once the group has answered such a query.
+//
+// If the open query is older, confirm cancels it. commit then opens a fresh query, and the group answers that at once.
 func (w *runningWatch) confirm(group string, since time.Time) bool {
 	if open, isOpen := w.open[group]; isOpen && open.opened.Before(since) {
 		open.cancel()
@@ -205,7 +206,7 @@ func (w *runningWatch) poll(ctx context.Context, group string, q runningQuery) {
 		}
 
 		w.mu.Lock()
-		if ctx.Err() == nil {
+		if ctx.Err() == nil { // A canceled poller must not overwrite the answer of its successor.
 			w.answers[group] = answer
 		}
 		w.mu.Unlock()

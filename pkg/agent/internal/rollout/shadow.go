@@ -31,7 +31,7 @@ func OnlyWatches(takeovers []catalog.Takeover, h *treev1.SiteHealth, repository 
 }
 
 // onlyWatches reports whether a site's group wants a ref, but the site does not change its tag because of
-// shadow mode. Unlike the function OnlyWatches, it is false for a ref that the group does not want.
+// shadow mode.
 func (o *observer) onlyWatches(h *treev1.SiteHealth, ref catalog.Ref) bool {
 	return OnlyWatches(o.takeovers, h, ref.Repository) && o.fabric.Wants(h.GetGroup(), ref)
 }

@@ -211,7 +211,7 @@ func (s *signaturePublisher) findMissing(
 			added[ref] = true
 		}
 	}
-	// copySignatures adds the changes that copy the signature tags of the digests to a promotion's
+	// copySignatures adds the changes that copy the signature tags of the given digests to a promotion's
 	// destination.
 	copySignatures := func(p desired.Promotion, newlySigned []string) {
 		for _, digest := range newlySigned {
@@ -239,8 +239,7 @@ func (s *signaturePublisher) findMissing(
 		byRef[p.From] = append(byRef[p.From], p)
 		byRef[p.To] = append(byRef[p.To], p)
 
-		// The promotion is not new, and no signature tag has changed at its source, so it needs no entry in
-		// byDigest.
+		// A promotion needs no entry in byDigest if it is not new, and no signature tag has changed at its source.
 		if s.searched[p.Key()] && !newlySigned[p.From.Repository] {
 			continue
 		}
@@ -260,7 +259,7 @@ func (s *signaturePublisher) findMissing(
 		// digest is what the record's tag signs. It is "" if the tag is no signature tag.
 		digest := catalog.SignedDigest(rec.GetTag())
 
-		// The record is the source or the destination of a promotion.
+		// Case 1: the record is the source or the destination of a promotion.
 		for _, p := range byRef[ref] {
 			add(s.referrersPublish(snap, p), publisher(p))
 			if ref == p.From {
@@ -270,7 +269,7 @@ func (s *signaturePublisher) findMissing(
 			}
 		}
 
-		// The record is a new signature of a promoted image.
+		// Case 2: the record is a new signature of a promoted image. The new promotions were handled above.
 		for _, p := range byDigest[digest] {
 			if s.searched[p.Key()] && p.From.Repository == ref.Repository {
 				add(s.signatureTagPublish(snap, rec, p), publisher(p))
@@ -280,8 +279,8 @@ func (s *signaturePublisher) findMissing(
 			}
 		}
 
-		// The record is a signature that only headquarters serves, because it was pushed before feature level
-		// 3 (FlexibleRollouts). Publish it again, for all groups, unless a rollout is moving its tag.
+		// Case 3: the record is a signature that only headquarters serves, because it was pushed before feature
+		// level 3 (FlexibleRollouts). Publish it again, for all groups, unless a rollout is moving its tag.
 		isIdleSignature := digest != "" && snap.ActiveRollout(ref) == nil
 		if isIdleSignature && catalog.TagDigest(rec) != catalog.ShownBy(rec, s.ownGroup) {
 			add(s.publishOf(rec, rec, ref), rec.GetPublishedBy())
@@ -364,9 +363,8 @@ func (s *signaturePublisher) signatureTagPublish(
 	return s.publishOf(rec, existing, to)
 }
 
-// publishOf returns the change that points the ref named by to at the image of rec, as headquarters serves it.
-// existing is the current record of to, and may be nil. publishOf returns nil if rec is deleted at
-// headquarters.
+// publishOf returns the change that gives the destination the image of rec, as headquarters serves it. existing is
+// the current record of the destination, and may be nil. publishOf returns nil if rec is deleted at headquarters.
 func (s *signaturePublisher) publishOf(rec, existing *catalogv1.Record, to catalog.Ref) *catalogv1.Publish {
 	from := catalog.Project(rec, s.ownGroup)
 	if from.GetDeleted() {

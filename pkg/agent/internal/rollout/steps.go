@@ -16,8 +16,10 @@ import (
 )
 
 // StepFinder finds the steps of rollouts that have not been reported in this term of leadership. A step is an
-// entry in a rollout's history. The search begins notify.StepAge before the last change of the catalog, so
-// that each step is reported at least once, even if the leader changes.
+// entry in a rollout's history.
+//
+// The previous leader may not have reported its last steps. So the search starts notify.StepAge before the term's
+// first snapshot, and a step may be reported twice, with the same ID.
 type StepFinder struct {
 	report func(Step)
 	// began is the time of the catalog's clock at the first update. That clock is the time of the catalog's
@@ -189,7 +191,8 @@ func kindOf(s *catalogv1.RolloutStep) catalogv1.RolloutStep_Kind {
 // warning, whose name is "group".
 func stepKind(s *catalogv1.RolloutStep) string { return cmp.Or(StepKinds[kindOf(s)], "group") }
 
-// StepReason returns the reason of the event for a kind of step, such as RolloutRolledBack.
+// StepReason returns the field "reason" of the event for a kind of step. For example, "rolled-back" gives
+// "RolloutRolledBack".
 func StepReason(kind string) string {
 	out := "Rollout"
 	for part := range strings.SplitSeq(kind, "-") {

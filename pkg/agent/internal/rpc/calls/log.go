@@ -120,7 +120,7 @@ func (l *Log) openCurrent() error {
 	l.file = file
 	l.size = info.Size()
 
-	lastByte := []byte{'\n'}
+	lastByte := []byte{'\n'} // an empty file counts as properly ended
 	if l.size > 0 {
 		if _, err := file.ReadAt(lastByte, l.size-1); err != nil {
 			return errors.Join(err, file.Close())
@@ -170,6 +170,7 @@ func (l *Log) Begin(call Call) (end func(result, message string)) {
 	return func(result, message string) {
 		call.Result = result
 		call.Message = phrase.Clip(message, MaxText)
+		// The second line has neither Identity nor From, and Calls recognizes it by that.
 		l.write(Call{
 			ID:      call.ID,
 			At:      l.env.Now().UTC(),
