@@ -202,7 +202,7 @@ func frozenReturnsOf(r *catalogv1.Rollout, group string) (out []*catalogv1.Froze
 // It does not wait for the answer. It returns why the last completed request failed, or "" if it did not fail.
 func (c *Controller) askException(
 	ctx context.Context, group, by string, exception *catalogv1.FreezeException,
-) string {
+) (lastError string) {
 	requests := &c.exceptions
 	requests.mu.Lock()
 	defer requests.mu.Unlock()

@@ -42,7 +42,7 @@ func Labels(snap *catalog.Snapshot, g *treev1.GroupHealth) map[string]string {
 // documents. A rollout keeps each of its groups in its wave, and adds the groups that its plan begins to
 // select.
 func LabelWarnings(snap *catalog.Snapshot, headquarters string, next *catalogv1.GroupConfigs) (warnings []string) {
-	before := groupconfig.Labels(snap, headquarters, nil)
+	before := groupconfig.Labels(snap, headquarters, nil /* the current documents */)
 	after := groupconfig.Labels(snap, headquarters, next)
 	for _, r := range snap.Rollouts() {
 		if !catalog.Ended(r) && catalog.UndoneOf(r) == nil {

@@ -49,7 +49,8 @@ func measure(
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
-	result, form, err := fetchValue(ctx, client, check, time.Time{}, timeout)
+	atPresent := time.Time{}
+	result, form, err := fetchValue(ctx, client, check, atPresent, timeout)
 	if err != nil {
 		return nil, err.Error()
 	}

@@ -101,7 +101,7 @@ func questionOf(s Step) (msg stepMessage) {
 	case catalog.TypedStep(s.step).GetWavePhase() == catalog.WaveAwaitingApproval:
 		msg.isUnanswered = r.GetPhase() == catalog.RolloutAwaitingApproval
 		msg.headline = sentence.New("chat-approval", "waits for approval")
-		msg.reason = sentence.New("chat-wave", "wave %s; %s", wave, progressOf(r, nil))
+		msg.reason = sentence.New("chat-wave", "wave %s; %s", wave, progressOf(r, nil /* names */))
 		msg.actions = append(msg.actions,
 			s.command(sentence.New("chat-approve", "An approver has to decide"), "approve"),
 			s.command(sentence.New("chat-or", "or"), "reject"))

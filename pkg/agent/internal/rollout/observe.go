@@ -251,7 +251,7 @@ func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup)
 		if out.GetState() == catalog.ObservedDelivered {
 			// That state covers only the tags that the group wants. A site may still serve the release under a
 			// tag that the group no longer wants.
-			o.addShadowSites(out, r, g, nil)
+			o.addShadowSites(out, r, g, nil /* participants */)
 		}
 		return out
 	}
@@ -295,7 +295,7 @@ func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup)
 	if g.GetPhase() == catalog.GroupStaged && out.GetState() == catalog.ObservedPending {
 		// The group stays staged. Its records change whenever another group gets the release, but that
 		// requires no new content here.
-		setState(out, catalog.ObservedStaged, nil)
+		setState(out, catalog.ObservedStaged, nil /* reason */)
 	}
 
 	if out.GetState() != catalog.ObservedDelivered || unreleased {
@@ -327,7 +327,7 @@ func setState(g *catalogv1.ObservedGroup, state string, reason *sentence.Sentenc
 func (o *observer) observeItems(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth,
 	report func(state string, reason *sentence.Sentence),
-) bool {
+) (isComplete bool) {
 	servesAll := true
 	wantsAny := false
 	for _, it := range r.GetItems() {
@@ -341,7 +341,7 @@ func (o *observer) observeItems(
 			// Another rollout moves this tag. It matters here only if a freeze keeps the rolled-back image in place.
 			if o.siteKeepsImage(site, r, it) {
 				servesAll = false
-				report(catalog.ObservedStaged, nil)
+				report(catalog.ObservedStaged, nil /* reason */)
 			}
 			continue
 		}

@@ -103,7 +103,8 @@ func (p *progress) neededProposal(
 		// The window has opened or closed, or the open window is that of another wave.
 		return proposeAll
 	}
-	return proposalForElapsed(r, observation.GetElapsed().AsDuration(), p.cancelAttempt != nil)
+	isCheckRunning := p.cancelAttempt != nil
+	return proposalForElapsed(r, observation.GetElapsed().AsDuration(), isCheckRunning)
 }
 
 // changesEndedRollout reports whether an observation matters to a rollout that has ended. It does if the release now

@@ -163,7 +163,7 @@ func (s *receiptCache) fetch(group, site string) {
 	resp, err := s.ask(ctx, site, refs)
 	var verified []trust.Receipt
 	if err == nil {
-		verified, err = ReadReceipts(s.verify, group, site, nil, resp)
+		verified, err = ReadReceipts(s.verify, group, site, nil /* nonce */, resp)
 	}
 
 	s.mu.Lock()

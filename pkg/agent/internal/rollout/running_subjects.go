@@ -28,7 +28,7 @@ func (c *Controller) subjects(
 			sourceTag:  it.GetSourceTag(),
 			rolledBack: rolledBack,
 			onDemand:   !o.fabric.Wants(g.GetGroup(), ref),
-			item:       -1,
+			item:       noItem,
 		}
 	}
 

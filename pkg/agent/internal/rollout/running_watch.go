@@ -35,6 +35,9 @@ const (
 
 var errNotAnswered = errors.New(reasons.NotAnswered.Text)
 
+// noItem is the value of subject.item for a ref that the rollout does not move.
+const noItem = -1
+
 // subject is an image about which a group's clusters are asked. It is a form of adminv1.RunningSubject that
 // can be compared, and used as a map key.
 type subject struct {
@@ -46,8 +49,8 @@ type subject struct {
 	rolledBack bool
 	// onDemand is true if the group's subscription leaves out the ref, so that the group need not deploy it.
 	onDemand bool
-	// item is the index in the rollout's list of refs to move. It is -1 for a ref that was promoted with them,
-	// but that all groups already had.
+	// item is the index in the rollout's list of refs to move. It is noItem for a ref that was promoted with
+	// them, but that all groups already had.
 	item int
 	// releasedRevision is the first revision of the catalog that gave the group the image.
 	releasedRevision uint64
@@ -154,7 +157,7 @@ func (w *runningWatch) get(group string, q runningQuery) (worst *catalogv1.Runni
 // isAnswered is true once the group has answered such a query.
 //
 // If the open query is older, confirm cancels it. commit then opens a fresh query, and the group answers that at once.
-func (w *runningWatch) confirm(group string, since time.Time) bool {
+func (w *runningWatch) confirm(group string, since time.Time) (isAnswered bool) {
 	if open, isOpen := w.open[group]; isOpen && open.opened.Before(since) {
 		open.cancel()
 		delete(w.open, group)

@@ -213,8 +213,8 @@ func (s *signaturePublisher) findMissing(
 	}
 	// copySignatures adds the changes that copy the signature tags of the given digests to a promotion's
 	// destination.
-	copySignatures := func(p desired.Promotion, newlySigned []string) {
-		for _, digest := range newlySigned {
+	copySignatures := func(p desired.Promotion, digests []string) {
+		for _, digest := range digests {
 			for _, rec := range signatureRecords(snap, p.From.Repository, digest) {
 				add(s.signatureTagPublish(snap, rec, p), publisher(p))
 			}
@@ -365,15 +365,15 @@ func (s *signaturePublisher) signatureTagPublish(
 
 // publishOf returns the change that gives the destination the image of rec, as headquarters serves it. existing is
 // the current record of the destination, and may be nil. publishOf returns nil if rec is deleted at headquarters.
-func (s *signaturePublisher) publishOf(rec, existing *catalogv1.Record, to catalog.Ref) *catalogv1.Publish {
+func (s *signaturePublisher) publishOf(rec, existing *catalogv1.Record, destination catalog.Ref) *catalogv1.Publish {
 	from := catalog.Project(rec, s.ownGroup)
 	if from.GetDeleted() {
 		return nil
 	}
 	return &catalogv1.Publish{
 		Expect:     existing.GetRevision(),
-		Repository: to.Repository,
-		Tag:        to.Tag,
+		Repository: destination.Repository,
+		Tag:        destination.Tag,
 		Target:     from.GetTarget(),
 		Referrers:  from.GetReferrers(),
 		PushedAt:   cmp.Or(rec.GetPushedAt(), rec.GetPublishedAt(), timestamppb.Now()),

@@ -120,6 +120,6 @@ func (s *spanRecorder) recordRollout(r *catalogv1.Rollout) {
 func setOutcome(span *tracing.Span, phase string, failed bool) {
 	span.Text(tracing.Outcome, phase)
 	if failed {
-		span.Fail(phase, "")
+		span.Fail(phase, "" /* message */)
 	}
 }
