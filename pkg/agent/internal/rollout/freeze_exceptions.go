@@ -105,7 +105,7 @@ func (c *Controller) requestFreezeExceptions(
 			Reason:  frozenRollback.GetReason(),
 			Returns: frozenReturnsOf(r, path),
 		}
-		failure := c.askException(ctx, path, frozenRollback.GetBy(), exception)
+		failure := c.startExceptionRequest(ctx, path, frozenRollback.GetBy(), exception)
 		lastError = cmp.Or(lastError, failure)
 	}
 
@@ -198,9 +198,9 @@ func frozenReturnsOf(r *catalogv1.Rollout, group string) (out []*catalogv1.Froze
 	return out
 }
 
-// askException starts a request to a group for an exception, unless a request is running or was made recently.
+// startExceptionRequest starts a request to a group for an exception, unless a request is running or was made recently.
 // It does not wait for the answer. It returns why the last completed request failed, or "" if it did not fail.
-func (c *Controller) askException(
+func (c *Controller) startExceptionRequest(
 	ctx context.Context, group, by string, exception *catalogv1.FreezeException,
 ) (lastError string) {
 	requests := &c.exceptions

@@ -46,15 +46,15 @@ func LabelWarnings(snap *catalog.Snapshot, headquarters string, next *catalogv1.
 	after := groupconfig.Labels(snap, headquarters, next)
 	for _, r := range snap.Rollouts() {
 		if !catalog.Ended(r) && catalog.UndoneOf(r) == nil {
-			warnings = append(warnings, labelWarnings(r, before, after)...)
+			warnings = append(warnings, warningsForRollout(r, before, after)...)
 		}
 	}
 	return warnings
 }
 
-// labelWarnings returns the warnings for one rollout. before and after contain the old and the new labels of
+// warningsForRollout returns the warnings for one rollout. before and after contain the old and the new labels of
 // all groups, by path.
-func labelWarnings(r *catalogv1.Rollout, before, after map[string]map[string]string) (warnings []string) {
+func warningsForRollout(r *catalogv1.Rollout, before, after map[string]map[string]string) (warnings []string) {
 	groups := map[string]*catalogv1.RolloutGroup{}
 	for _, g := range r.GetGroups() {
 		groups[g.GetGroup()] = g

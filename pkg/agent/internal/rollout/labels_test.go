@@ -38,7 +38,7 @@ func TestLabelWarnings(t *testing.T) {
 		for g := range strings.FieldsSeq(c.groups) {
 			before[g], after[g] = ring(c.from), ring(c.to)
 		}
-		got := strings.Join(labelWarnings(r, before, after), "\n")
+		got := strings.Join(warningsForRollout(r, before, after), "\n")
 		if !strings.Contains(got, c.want) || c.want == "" && got != "" {
 			t.Errorf("%s from %s to %s: got %q, want %q", c.groups, c.from, c.to, got, c.want)
 		}

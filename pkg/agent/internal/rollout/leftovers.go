@@ -44,7 +44,7 @@ func (o *observer) leftoverState(
 	}
 
 	verdict := o.verdict(site, ref)
-	isInShadow := o.onlyWatches(site, ref)
+	isInShadow := o.wantsButOnlyWatches(site, ref)
 	if !isInShadow && verdict.State != states.Unsubscribed {
 		return "", nil
 	}

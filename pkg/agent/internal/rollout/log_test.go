@@ -83,7 +83,7 @@ func TestLog_Step(t *testing.T) {
 	} {
 		var log bytes.Buffer
 		step := &catalogv1.RolloutStep{Text: tc.text, Phase: tc.phase, Actor: "fanout"}
-		logStep(slog.New(slog.NewTextHandler(&log, nil)), Step{Kind: stepKind(step), step: step, rollout: &catalogv1.Rollout{Id: "r1"}})
+		logStep(slog.New(slog.NewTextHandler(&log, nil)), Step{Kind: kindNameOf(step), step: step, rollout: &catalogv1.Rollout{Id: "r1"}})
 		if got := log.String(); !strings.Contains(got, tc.want) || (got == "") != (tc.want == "") {
 			t.Errorf("%s: %q", tc.text, got)
 		}

@@ -287,7 +287,7 @@ func stillRunsLine(group, state string, description *sentence.Sentence, others i
 func isLastOfKind(s Step) bool {
 	steps := s.rollout.GetSteps()
 	for i := len(steps) - 1; i >= 0 && steps[i] != s.step; i-- {
-		if stepKind(steps[i]) == s.Kind {
+		if kindNameOf(steps[i]) == s.Kind {
 			return false
 		}
 	}

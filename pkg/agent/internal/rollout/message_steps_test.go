@@ -61,7 +61,7 @@ func TestMessages(t *testing.T) {
 			{Actor: "fanout", Text: "back: hq/gd: shows again what it did", Phase: catalog.RolloutRolledBack, At: timestamppb.Now()}}}
 	for i, want := range []string{"fanout: prod/web:1 also goes back in frozen groups by anna\nFollow it: fanoutctl rollout show r1",
 		"fanout: prod/web:1 rolled back\nin all groups"} {
-		if got := messageOf(Step{Kind: stepKind(later.Steps[i]), rollout: later, inThisTerm: true, step: later.Steps[i]}, nil, time.Now()).String(); got != want {
+		if got := messageOf(Step{Kind: kindNameOf(later.Steps[i]), rollout: later, inThisTerm: true, step: later.Steps[i]}, nil, time.Now()).String(); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 		later.Groups[0].Phase = catalog.GroupRolledBack

@@ -301,7 +301,7 @@ func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup)
 	if out.GetState() != catalog.ObservedDelivered || unreleased {
 		o.addBlocker(out, r, g, unreachable)
 	}
-	if o.testsWithOtherSites(r, g, out, sites) {
+	if o.canTestAtOtherSites(r, g, out, sites) {
 		out.State = catalog.ObservedStaged
 	}
 	return out
@@ -347,7 +347,7 @@ func (o *observer) observeItems(
 		}
 
 		ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
-		if o.onlyWatches(site, ref) {
+		if o.wantsButOnlyWatches(site, ref) {
 			// The site is in shadow mode, so the rollout does not wait for it.
 			servesAll = servesAll && o.verdict(site, ref).IsTagCorrect()
 			continue
@@ -392,10 +392,10 @@ func (o *observer) isNewGroup(h *treev1.GroupHealth) bool {
 	return ok && len(stored.GetSites()) == 0
 }
 
-// testsWithOtherSites reports whether a canary group should count as staged although one of its sites is
+// canTestAtOtherSites reports whether a canary group should count as staged although one of its sites is
 // offline. A canary is a group that tests the release for later waves. The result is true if another site of
 // the group is online, and no site has the release yet. The online site can then still run the test.
-func (o *observer) testsWithOtherSites(
+func (o *observer) canTestAtOtherSites(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup, sites []*treev1.SiteHealth,
 ) bool {
 	if observed.GetState() != catalog.ObservedOffline || len(observed.GetSites()) > 0 {

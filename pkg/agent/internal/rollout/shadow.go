@@ -30,9 +30,9 @@ func OnlyWatches(takeovers []catalog.Takeover, h *treev1.SiteHealth, repository 
 		!slices.ContainsFunc(takeovers, func(t catalog.Takeover) bool { return t.Has(h.GetSite(), repository) })
 }
 
-// onlyWatches reports whether a site's group wants a ref, but the site does not change its tag because of
+// wantsButOnlyWatches reports whether a site's group wants a ref, but the site does not change its tag because of
 // shadow mode.
-func (o *observer) onlyWatches(h *treev1.SiteHealth, ref catalog.Ref) bool {
+func (o *observer) wantsButOnlyWatches(h *treev1.SiteHealth, ref catalog.Ref) bool {
 	return OnlyWatches(o.takeovers, h, ref.Repository) && o.fabric.Wants(h.GetGroup(), ref)
 }
 
@@ -49,7 +49,7 @@ func (o *observer) participatingSites(
 		for _, it := range r.GetItems() {
 			ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
 			if it.GetSupersededBy() == "" && o.fabric.Wants(h.GetGroup(), ref) {
-				isWatched := o.onlyWatches(h, ref)
+				isWatched := o.wantsButOnlyWatches(h, ref)
 				watchesSome = watchesSome || isWatched
 				changesSome = changesSome || !isWatched
 			}

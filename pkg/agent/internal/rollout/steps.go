@@ -117,7 +117,7 @@ func (f *StepFinder) updateRollout(snap *catalog.Snapshot, r *catalogv1.Rollout)
 		cursor.reported[id] = true
 		f.report(Step{
 			Id:   id,
-			Kind: stepKind(s),
+			Kind: kindNameOf(s),
 			// WithKept adds the images that groups still serve after a rollback.
 			rollout:    WithKept(snap, r),
 			step:       s,
@@ -187,9 +187,9 @@ func kindOf(s *catalogv1.RolloutStep) catalogv1.RolloutStep_Kind {
 	return catalog.TypedStep(s).GetKind()
 }
 
-// stepKind returns the name of a step's kind. A kind that only a newer version defines is treated as a
+// kindNameOf returns the name of a step's kind. A kind that only a newer version defines is treated as a
 // warning, whose name is "group".
-func stepKind(s *catalogv1.RolloutStep) string { return cmp.Or(StepKinds[kindOf(s)], "group") }
+func kindNameOf(s *catalogv1.RolloutStep) string { return cmp.Or(StepKinds[kindOf(s)], "group") }
 
 // StepReason returns the field "reason" of the event for a kind of step. For example, "rolled-back" gives
 // "RolloutRolledBack".
