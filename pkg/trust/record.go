@@ -34,8 +34,8 @@ const groupHashSize = 8
 //
 // Each release of a record lists the groups that it applies to. On the way down the tree, these lists are
 // reduced to the groups in each branch, so the lists themselves can't be signed. The signature instead covers
-// a hash of each listed group, and carries these hashes in its field Released. They reach every group
-// unchanged.
+// a hash of each listed group, and carries these hashes in its field Released. The hashes reach every group
+// unchanged, so each group can check whether headquarters has listed it.
 func (s *Signer) SignRecord(rec *catalogv1.Record, epoch string) *catalogv1.Signature {
 	groupHashes := make([][]byte, len(rec.GetReleases()))
 	for i, r := range rec.GetReleases() {
@@ -160,7 +160,8 @@ func lifecyclePayload(rec *catalogv1.Record, sig *catalogv1.Signature) []byte {
 }
 
 // SignAccess signs the access table. The table's settings of groups and its rules for pulls each get a
-// separate signature within the result.
+// separate signature within the result. Even empty settings are signed, so that a group can tell them from
+// settings that were removed on the way.
 func (s *Signer) SignAccess(table *catalogv1.Access) *catalogv1.Signature {
 	sig := s.signature(accessType, accessPayload(table))
 	sig.GroupConfigs = s.signature(groupsType, partPayload(table.GetGroupConfigs(), sig)).Value

@@ -76,7 +76,7 @@ func AccessOf(access *catalogv1.Access) Access {
 	for _, b := range access.GetBindings() {
 		doc.Bindings = append(doc.Bindings, Binding{
 			Role:         b.GetRole(),
-			Users:        append([]string{}, b.GetUsers()...),
+			Users:        append([]string{}, b.GetUsers()...), // never nil, so that JSON has [] and not null
 			Teams:        b.GetTeams(),
 			Groups:       b.GetGroups(),
 			Repositories: b.GetRepositories(),

@@ -106,6 +106,7 @@ func (d Budgets) Text(style Style) string {
 			}
 			rows = append(rows, append(row, lastCells...))
 
+			// Leave these cells empty in the budget's further rows. append has copied them into the first.
 			name = ""
 			clear(lastCells)
 		}

@@ -141,6 +141,7 @@ func (c Conflicts) Text(style Style) string {
 			addRow(conflict.Ref, "won", conflict.Winner)
 		}
 
+		// The revision 0 means that the current push is not known.
 		if isLastOfRef && !winnerIsCurrent && conflict.Now.Revision > 0 {
 			addRow(conflict.Ref, "current", conflict.Now)
 		}

@@ -28,7 +28,8 @@ type Cutover struct {
 	Masters []string `json:"masters,omitempty"`
 
 	// Undone means that the rule is responsible for its repositories again. The undo also enables the rule,
-	// unless Disabled is set. Disabled means that somebody had disabled the rule before the cutover.
+	// unless Disabled is set. Disabled means that somebody had disabled the rule before the cutover. Together
+	// with Unchanged, it only means that the rule is disabled now.
 	Undone   bool `json:"undone"`
 	Disabled bool `json:"disabled,omitempty"`
 	// Deleted means that Harbor does not have the rule. The undo has then only stopped fanout from delivering

@@ -35,9 +35,9 @@ type Deletion struct {
 	NotedAt *time.Time `json:"notedAt,omitempty"`
 	// State is one of these:
 	//   - held: the deletion waits for an operator's approval.
-	//   - noted: it is about to be applied at all sites.
+	//   - noted: the deletion is about to be applied at all sites.
 	//   - restoring: the tag is being restored.
-	//   - expiring: it is not applied at other sites, and the record has not expired yet.
+	//   - expiring: the deletion is not applied at other sites, and the ref's record has not expired yet.
 	State string `json:"state"`
 	// Lost means that the tag is recent, and that another registry of headquarters still has it.
 	Lost bool `json:"lost,omitempty"`

@@ -10,7 +10,8 @@ import (
 )
 
 // Describe is the document of `describe`: everything that is known about a group, a site or a ref. Kind is
-// "group", "site" or "ref". Keys that don't apply to the kind are absent.
+// "group", "site" or "ref". Keys that don't apply to the kind are absent. That is why some lists are pointers:
+// nil leaves the key out, while a pointer to an empty list gives [].
 type Describe struct {
 	SchemaVersion int        `json:"schemaVersion"`
 	Kind          string     `json:"kind"`
@@ -227,11 +228,11 @@ func subscriptionsOf(demand *catalogv1.Scope, keep uint32, rule *catalogv1.KeepR
 	return doc
 }
 
-// useServedImage replaces the image in d with the image in served, if the two differ. The previous digest then
-// moves to Base.
+// useServedImage replaces the image in d with the image in served, if the two differ. The record's own digest
+// then moves to Base.
 //
-// served is the record as the answering agent's group serves it, which a release may have changed. It is nil
-// if the agent is too old to send it.
+// served is the record as the answering agent's group serves it. During a rollout, that may be another image.
+// served is nil if the agent is too old to send it.
 func (d *RecordDetails) useServedImage(served *catalogv1.Record) {
 	digest := catalog.TagDigest(served)
 	if served == nil || d.Deleted || digest == d.Digest {

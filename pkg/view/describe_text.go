@@ -118,6 +118,7 @@ func (d Describe) writeGroup(out *detailsWriter) {
 	switch {
 	case group.Parent != "":
 		label := "Attached to"
+		// Silent would count an empty state as no contact, so exclude that state.
 		isSilent := group.State != "" && states.Site(group.State).Silent() && !group.Answers
 		if isSilent {
 			label = "Was attached to"
@@ -492,8 +493,8 @@ func (d Describe) writeRef(out *detailsWriter) {
 
 	out.writeLine("Revision", countText(rec.Revision))
 	published := strings.TrimSpace(timeText(rec.PublishedAt) + " by " + cmp.Or(rec.PublishedBy, "an unknown user"))
-	// Name the origin site, even if it is unknown. The exception is a record that a rollout published without
-	// an origin.
+	// Name the origin, the site whose registry had the push, even if it is unknown. The exception is a record
+	// that a rollout published without an origin.
 	if rec.Origin != "" || catalog.RolloutOfPublisher(rec.PublishedBy) == "" {
 		published += " at " + cmp.Or(rec.Origin, "an unknown site")
 	}

@@ -52,8 +52,8 @@ type DiffAtSite struct {
 	Referrers uint32 `json:"referrers"`
 }
 
-// DiffOf compares two verified sites. It also compares their individual refs, if the responses have listed
-// them.
+// DiffOf compares two sites by their results of `verify`. Their digests (View and Shown) decide whether they are
+// equal. Refs names the refs that differ only if the responses have listed the individual refs.
 func DiffOf(a, b VerifiedSite) Diff {
 	sideOf := func(x VerifiedSite) DiffSide {
 		return DiffSide{

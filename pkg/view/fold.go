@@ -33,13 +33,14 @@ const (
 // triage sorts a copy of the list by concern, and splits it into the rows to display and the rows to hide:
 //
 //   - Unhealthy rows are always displayed.
-//   - The rows with concernBusy are displayed if all of them fit within maxUnfoldedRows, and are otherwise all
-//     hidden. The same then applies to concernIdle.
+//   - The rows with concernBusy are displayed if the table then has at most maxUnfoldedRows rows, and are
+//     otherwise all hidden. The same then applies to concernIdle.
 //   - Rows with concernNone are always hidden.
 func triage[T any](list []T, concernOf func(T) concern) (displayed, hidden []T) {
 	list = slices.Clone(list)
 	slices.SortStableFunc(list, func(a, b T) int { return cmp.Compare(concernOf(a), concernOf(b)) })
 
+	// The list is sorted, so the displayed rows are its beginning. Find where they end.
 	displayedCount := 0
 	for i, row := range list {
 		level := concernOf(row)

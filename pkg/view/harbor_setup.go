@@ -110,6 +110,7 @@ type HarborProject struct {
 
 // Text describes what was done, what each right is for, and what the configuration still needs.
 func (d HarborSetup) Text(style Style) string {
+	// changeText turns "created" into "would be created" in a dry run.
 	changeText := func(change string) string {
 		if d.DryRun && change != changeUnchanged {
 			return "would be " + change
@@ -168,7 +169,7 @@ func (d HarborSetup) Text(style Style) string {
 	return text + "\nNow restart the agent: " + d.Restart + "\n"
 }
 
-// deletedText is Text for a run that removed the account and the webhooks.
+// deletedText is Text for a run that removed the account and the webhooks. d.Webhook must not be nil.
 func (d HarborSetup) deletedText(changeText func(string) string) string {
 	text := fmt.Sprintf("Robot account %s: %s.\n", d.Account.Name, changeText(d.Account.Change))
 	if d.Account.PasswordFile != "" {

@@ -124,7 +124,7 @@ type episodeKey struct {
 }
 
 // Events returns an event for the starts and ends of problems that the previous response did not contain,
-// oldest first.
+// oldest first. It advances the cursor, so that resp is the previous response of the next call.
 func (c *HistoryCursor) Events(resp *adminv1.EpisodesResponse) (out []Event) {
 	// Count the starts and ends of each episode, and compare with the previous response to find the changed ones.
 	transitions := map[episodeKey]uint32{}
@@ -226,7 +226,8 @@ func (h History) Tells(ev Event) bool {
 }
 
 // matchesEvent reports whether an event belongs to the episode. The event must have the reason of the
-// episode's start or end, and lie within the episode, give or take maxEventSkew. ev.Time must not be nil.
+// episode's start or end, and lie within the episode, give or take maxEventSkew. It does not check that both
+// are about the same site or group. ev.Time must not be nil.
 func (e Episode) matchesEvent(ev Event) bool {
 	// An event from the lost site itself never matches. It describes what that site saw while it was cut off,
 	// and not its own outage.

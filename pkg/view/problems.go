@@ -119,7 +119,7 @@ func OutagesOf(problems []Problem) map[string]Problem {
 // these sites get the fix for hq/gd, like the sites of hq/gd itself.
 func (t *Tree) redirectFixes() {
 	if !slices.ContainsFunc(t.Groups, func(g Group) bool { return problem.IsDown(g.facts()) }) {
-		return
+		return // no group is down, so there is no need to derive the problems
 	}
 
 	// Map each silent group to the outage that explains its silence. OutagesOf finds the groups below an

@@ -21,8 +21,8 @@ const (
 	maxPreflightRows = 20
 )
 
-// showAllFlags returns the flags that display everything that the preview of a promotion omits. If the style
-// hides healthy rows (Fold), --all is enough to turn that off.
+// showAllFlags returns the flags with which the user sees what the preview of a promotion omits. That is --all
+// if the style hides healthy rows (Fold), and otherwise the JSON output.
 func showAllFlags(style Style) string {
 	if style.Fold {
 		return "--all"
@@ -163,7 +163,7 @@ func (p Promotion) Text(style Style) string {
 	case style.folds(len(p.Preflight)):
 		// There are many sites, so the ready ones are only counted.
 		if len(unready) > 0 {
-			// The table of unready sites goes to the top, and [1:] removes its leading empty line. The table
+			// The table of unready sites goes before the refs, and [1:] removes its leading empty line. The table
 			// may have scrolled off the screen when the user is asked to confirm, so a line at the end refers
 			// to it.
 			text = unreadyText[1:] + "\n" + text + "\nNot ready: " + Plural(len(unready), "site") + ", see above.\n"

@@ -53,7 +53,8 @@ func PurgeWarnings(keptBy, elsewhere []string) (lines []string) {
 // Warnings returns lines that describe what the purge does not remove, each followed by the commands that
 // would remove it.
 func (p PurgedImages) Warnings() (lines []string) {
-	// warn adds a warning and a command for each ref. The first verb of the format gets the list of refs.
+	// warn adds one warning, followed by a command for each ref. It adds nothing if there are no refs. The first
+	// verb of the format gets the list of refs.
 	warn := func(format string, refs []string, moreArgs ...any) {
 		if len(refs) > 0 {
 			args := append([]any{phrase.List(refs, maxPurgeListLength)}, moreArgs...)

@@ -71,8 +71,8 @@ type RolloutSummary struct {
 	// WithoutTag lists some of the workloads that use a tag which the rollback has removed, each with its
 	// group.
 	WithoutTag []string `json:"withoutTag,omitempty"`
-	// Untested has the refs that passed the first wave with AwaitHealthy without a test: no group of that wave
-	// ran their images.
+	// Untested has the refs whose images no group ran in the first wave that has AwaitHealthy. They passed that
+	// wave without a test.
 	Untested []string `json:"untested,omitempty"`
 
 	// Sentences contains Reason in a form that can be translated.
@@ -122,8 +122,8 @@ type Rollout struct {
 	SharedWith map[string]string `json:"sharedWith,omitempty"`
 	// WithoutWave has the groups that don't get the release, since they are in no wave of the plan.
 	WithoutWave []string `json:"withoutWave,omitempty"`
-	// HalfWay has the IDs of other rollouts that reached only some groups. If this rollout is rolled back,
-	// those groups return to the images of these rollouts.
+	// HalfWay has the IDs of other rollouts that reached only some groups. If this rollout is rolled back, each
+	// such group returns to the image that the other rollout gave it.
 	HalfWay []string `json:"halfWay,omitempty"`
 	// Settled means that the rollout can't be rolled back any more.
 	Settled bool `json:"settled"`

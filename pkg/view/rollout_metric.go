@@ -93,8 +93,9 @@ func (m *GateMetric) conditionsText() string {
 	return " (" + strings.Join(parts, ", ") + ")"
 }
 
-// progressText returns how many answers the gate has, and lists the earlier answers. detail describes the last
-// attempt, and the caller prints it too. The text is empty or begins with a comma. m may be nil.
+// progressText returns how many answers the gate has, and lists the earlier answers, as in
+// ", 3 of 5 answers, earlier: 0.2; 0.9 (bad)". The text is empty or begins with a comma. detail describes the
+// last attempt, and the caller prints it too. m may be nil.
 func (m *GateMetric) progressText(detail string) string {
 	if m == nil {
 		return ""

@@ -95,7 +95,7 @@ func soakChange(old, current RolloutWave) string {
 }
 
 // workloadsReport returns the section of the audit report that lists the groups whose clusters have reported.
-// It returns nil if there are no such groups.
+// The result is a slice so that the caller can append it: it has one section, or none if no group has reported.
 func (r Rollout) workloadsReport() []reportTable {
 	label := r.workloadsLabel()
 	section := reportTable{

@@ -19,6 +19,9 @@ import (
 // A line describes what this rollout did, even if the tag has changed since. For this purpose, the rollout
 // stores a receipt for each site. The receipt has the time at which the site got the release, or was rolled
 // back.
+//
+// siteLineOf makes a line, either from what the rollout has stored (storedSiteLine), or from the site's current
+// state.
 type RolloutSite struct {
 	Site  string `json:"site"`
 	Group string `json:"group"`
@@ -142,7 +145,7 @@ func isDeliveredBeforeTakeover(deliveryTime *timestamppb.Timestamp, takeoverTime
 		return true // There was no takeover.
 	}
 
-	// Archived receipts have only whole seconds.
+	// Archived receipts have only whole seconds, so a delivery in the second of the takeover proves nothing.
 	return deliveryTime.AsTime().Before(takeoverTime.Truncate(time.Second))
 }
 
