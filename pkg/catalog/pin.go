@@ -79,7 +79,7 @@ func (e *edit) pinImage(stored *catalogv1.Record, publish *catalogv1.Publish) *R
 		rec.Lifecycle = next
 	}
 
-	// While a rollout of the pin runs, the groups stay as they are, since addGroups would settle that rollout.
+	// While a rollout of the pin runs, it controls the ref, so no groups are added.
 	if LacksGroups(rec, publish.Pin) && e.machine.activeRolloutOf(rec) == nil {
 		e.addGroups(rec, publish)
 	}

@@ -153,7 +153,7 @@ func (s *state) isStaged(repository string) bool {
 }
 
 // stagesPush reports whether a push to a ref reaches only headquarters' own registries until it is promoted.
-// It differs from staged only for signatures.
+// It differs from isStaged only for signatures.
 //
 // From feature level 3 on, the tags of cosign's signatures are never staged. They go to all sites at once,
 // like the content of a staged push. They release no image by themselves, and a cluster that verifies

@@ -241,6 +241,7 @@ func (m *Machine) checkNotPurged(ref Ref, digest string) *Refusal {
 
 // endPurges removes an image from the purges in its repository when the image is pushed again. Otherwise the next
 // ordinary deletion of its tag would remove the image for good.
+//
 // A push that happened before a purge, but is only published now, does not end that purge. stored is the record
 // that the publish replaces, or nil.
 func (e *edit) endPurges(stored *catalogv1.Record, p *catalogv1.Publish) {

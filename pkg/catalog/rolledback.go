@@ -27,8 +27,8 @@ func (s *Snapshot) RolledBack(digest string) *catalogv1.Rollout {
 	return s.lastFailure(digest, failed)
 }
 
-// lastRollback is like Snapshot.RolledBack, but ignores the images that a gate has refused. Policies use it,
-// since they have always ignored gates.
+// lastRollback is like Snapshot.RolledBack, but ignores the images that a gate has refused. The check of a policy
+// uses it: the policy forbids only images that were rolled back.
 func (s *state) lastRollback(digest string) *catalogv1.Rollout {
 	return s.lastFailure(digest, func(r *catalogv1.Rollout) bool { return UndoneOf(r) != nil })
 }
@@ -55,7 +55,7 @@ func (s *state) lastFailure(digest string, failed func(*catalogv1.Rollout) bool)
 	var succeeded []*catalogv1.Rollout
 	for _, r := range decided {
 		switch {
-		case !failed(r):
+		case !failed(r): // So it is a success.
 			succeeded = append(succeeded, r)
 		case !succeededLater(r, digest, succeeded):
 			return r
@@ -64,8 +64,8 @@ func (s *state) lastFailure(digest string, failed func(*catalogv1.Rollout) bool)
 	return s.lastArchivedFailure(digest, failed, succeeded)
 }
 
-// succeededLater reports whether the image with the given digest has succeeded since the rollout failure. One
-// of laterSuccesses must meet both conditions:
+// succeededLater reports whether an image has succeeded since it failed. failure is the rollout in which it failed.
+// One of laterSuccesses must meet both conditions:
 //
 //   - It included all groups of failure, or its plan was for all groups. A success in a lab does not count.
 //   - It brought the image to the same refs as failure.
@@ -227,7 +227,8 @@ func DescribeFault(r *catalogv1.Rollout) string {
 // If several images were rolled back together, nobody knows which of them was bad. So they may ship again
 // together with a new version of one of them: see Fixes.
 func (m *Machine) refuseRolledBack(start *catalogv1.StartRollout) *Refusal {
-	// DespiteRollback is the person's reason for overriding the policy. Any valid reason allows the start.
+	// DespiteRollback is the person's reason for overriding the policy. An invalid reason is refused. With a valid
+	// one, err is nil, and returning it allows the start.
 	if err := validateText(start.DespiteRollback); err != nil || start.DespiteRollback != "" {
 		return err
 	}
@@ -247,9 +248,11 @@ func (m *Machine) refuseRolledBack(start *catalogv1.StartRollout) *Refusal {
 	return nil
 }
 
-// Fixes reports whether the items of a promotion have a new version of an image that undoneRollout introduced.
-// undoneRollout was rolled back, and such a fix allows its other images to ship again. A version is not new if
-// a group served it before undoneRollout.
+// Fixes reports whether a promotion is a fix for undoneRollout, which was rolled back. Such a fix allows the other
+// images of undoneRollout to ship again. items are the items of the promotion.
+//
+// A fix has a new image in a repository in which undoneRollout introduced an image. An image is not new if a group
+// served it before undoneRollout.
 func Fixes(items []*catalogv1.RolloutItem, undoneRollout *catalogv1.Rollout) bool {
 	isNotShared := func(it *catalogv1.RolloutItem) bool { return !it.Shared }
 	for i, undoneItem := range undoneRollout.Items {

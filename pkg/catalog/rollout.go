@@ -169,7 +169,7 @@ func (s *Snapshot) Changes(plan *catalogv1.Plan, item *catalogv1.RolloutItem) bo
 		return true
 	}
 
-	// All groups have the image, so only new referrers are a change.
+	// All groups of the plan have the image, so only new referrers are a change.
 	for _, c := range Content(rec) {
 		if sameTarget(c.Descriptor, item.GetTarget()) {
 			return len(uniteDescriptors(c.Referrers, item.GetReferrers())) > len(c.Referrers)
@@ -179,7 +179,8 @@ func (s *Snapshot) Changes(plan *catalogv1.Plan, item *catalogv1.RolloutItem) bo
 }
 
 // reachesNewGroups reports whether the groups that join later get the image target. They get the image of the
-// latest rollout that is meant for all groups and still accepts new ones, or else the base.
+// latest rollout that is meant for all groups and still accepts new groups (TakesIn). Without such a rollout, they
+// get the base.
 func (s *state) reachesNewGroups(rec *catalogv1.Record, target *catalogv1.Descriptor) bool {
 	for _, rel := range slices.Backward(rec.GetReleases()) {
 		r := s.rollout(rel.Rollout)

@@ -23,7 +23,8 @@ import (
 //  4. closeWave waits for the gates after the wave.
 //
 // Each of these functions makes the transitions that are possible now, and reports whether it has changed
-// anything. They use these terms:
+// anything. applyTransition calls the one for the current stage, and edit.advance repeats that until nothing
+// changes. The file uses these terms:
 //
 //   - A rollout has a "layer" in the record of each of its refs: the new image, and the groups that should serve
 //     it. A group "gets the release" when these layers name it. RolloutGroup.Attempts counts how often it did.
@@ -88,11 +89,11 @@ func (e *edit) advance(rollout *catalogv1.Rollout, observed observation) {
 	e.rules.releaseToLateGroups(a)
 	e.nameGroups(rollout, slices.Sorted(maps.Keys(a.releasedGroups)))
 
-	// A covered rollout must wait in each group that this rollout has not reached. If that set of groups has
+	// A covered rollout must wait in each group that this rollout has not reached yet. If the unreached groups have
 	// changed, give the covered rollouts a new version, so that the leader observes them again.
 	//
-	// The old set comes from the stored rollout, because an operator's command may have changed the copy
-	// before this call.
+	// Compare with the stored rollout, because an operator's command may have changed the edit's copy before this
+	// call.
 	if len(covered) > 0 && !maps.Equal(Unreached(e.machine.rollout(rollout.Id)), Unreached(rollout)) {
 		for id := range covered {
 			if !Ended(e.readRollout(id)) {
@@ -101,6 +102,7 @@ func (e *edit) advance(rollout *catalogv1.Rollout, observed observation) {
 		}
 	}
 
+	// Clean up after a rollout that has ended. Otherwise derive its phase from its current wave.
 	switch {
 	case rollout.Phase == RolloutRolledBack:
 		// removeLayers settles the rollout, so Settled shows whether an earlier call has handled the end of
@@ -180,7 +182,7 @@ func (a *advancer) openWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) b
 		if g.Phase == GroupPending {
 			a.setGroupPhase(g, GroupStaging)
 		}
-		g.Waited = nil
+		g.Waited = nil // The group's deadline begins when its wave opens.
 	}
 	return true
 }
@@ -289,7 +291,7 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 		return changed || phaseChanged
 	}
 	if changed {
-		return true
+		return true // The next call can move the wave on.
 	}
 
 	if plan.Soak.AsDuration() > 0 {
@@ -505,7 +507,8 @@ func (a *advancer) tooManyFailures(wave uint32) (reason *storedtext.Text, tooMan
 	}
 	list := storedtext.Value(names)
 
-	// Copy the reason of the first group, since a rollback or a late success will replace it there.
+	// Include the reason of the first failed group. A rollback or a late success will overwrite the group's own
+	// copy of it.
 	if plan.AwaitHealthy || a.machine.level >= feature.WaveFailureCause {
 		list = storedtext.New("colon", "%s: %s", list, storedtext.Of(groupOf(a.rollout, failed[0])))
 	}
@@ -603,6 +606,7 @@ func (a *advancer) countRunning() int {
 func (a *advancer) addToRelease(g *catalogv1.RolloutGroup) {
 	a.releasedGroups[g.Group] = true
 	if !wasReleasedTo(g) && a.machine.level >= feature.Workloads {
+		// The commit of this edit gives the changed records their revisions, starting with this one.
 		g.ReleasedRevision = a.machine.position.Revision + 1
 	}
 

@@ -123,7 +123,8 @@ func (currentRules) refuseRollback(a *advancer) *Refusal {
 		}
 	}
 
-	// Refuse if this rollout introduced no image, and another rollout did, which the message can name.
+	// Refuse if all groups had the images before this rollout. That needs another rollout that brought them, so
+	// that the message can say which one to roll back instead.
 	changed := func(it *catalogv1.RolloutItem) bool {
 		return !a.machine.isCovered(it) && introducesUncovered(rollout, it.Target.GetDigest())
 	}
@@ -195,7 +196,7 @@ func (currentRules) rollBackGroups(a *advancer) bool {
 		// the group must confirm its return, like a group that is known to have the release.
 		mayHaveLostWave := a.rollout.Restored && !wasReleasedTo(g)
 		if mayHaveLostWave {
-			g.Attempts = 1
+			g.Attempts = 1 // This makes wasReleasedTo true.
 		}
 		if a.releasedGroups[g.Group] || mayHaveLostWave {
 			a.removeFromRelease(g)
@@ -203,6 +204,7 @@ func (currentRules) rollBackGroups(a *advancer) bool {
 		}
 		waiting = waiting || g.Phase == GroupRollingBack
 	}
+	// End the rollback only in a call that has changed nothing, and when no group is left to wait for.
 	if changed || waiting {
 		return changed
 	}

@@ -67,8 +67,9 @@ func (a *advancer) measuresBaseline(g *catalogv1.Gate) bool {
 	return a.rules.conditionsOf(g.GetCheck()).GetBaseline() == BaselineMeasure
 }
 
-// firstBaselineGate returns the index of the first gate before a wave that measures a baseline, or the number
-// of these gates if none does. That gate and the following ones wait until a group can get the release.
+// firstBaselineGate returns the index of the first gate in plan.Before that measures a baseline, or len(plan.Before)
+// if none does. That gate and the following ones wait until a group can get the release, so that the baseline is
+// fresh.
 func (a *advancer) firstBaselineGate(plan *catalogv1.Wave) int {
 	if i := slices.IndexFunc(plan.Before, a.measuresBaseline); i >= 0 {
 		return i
@@ -99,9 +100,9 @@ func (a *advancer) isMeasuringBaselines(w *catalogv1.RolloutWave, plan *catalogv
 // forgetBaselines drops the baselines of the open wave, so that they are measured again when its window opens.
 // The caller has found that the window is not known to be open.
 //
-// The baselines stay if a group of the wave has got the release. They also stay if the command is not an
-// observation by the leader, since only that shows that the window is closed. A gate that a person has skipped
-// always stays.
+// The baselines stay if a group of the wave has got the release, since a new measurement would no longer be from
+// before the release. They also stay if the command is not an observation by the leader, since only the leader can
+// find the window closed. A gate that a person has skipped always stays.
 func (a *advancer) forgetBaselines(w *catalogv1.RolloutWave, plan *catalogv1.Wave) {
 	for g := range a.groupsOf(a.rollout.Wave) {
 		if wasReleasedTo(g) || !a.isByLeader {

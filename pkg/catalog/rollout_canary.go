@@ -12,8 +12,8 @@ import (
 )
 
 // A wave in which no group got the release has tested nothing. So until a group below headquarters has the
-// release, the groups of a wave are "canaries", and the wave must not skip them all. This does not apply to
-// the last wave, or to a wave whose plan sets onOffline.
+// release, the groups of a wave are "canaries", and the wave must not skip them all. This applies to the waves
+// whose plan has NeedsCanary. The last wave does not have it, nor does a wave that sets onOffline.
 //
 // While one canary can still get the release, the wave skips the absent canaries as usual. If none can, the
 // absent canaries are "awaited": the wave stays open, without a deadline, until one of them has the release or
@@ -62,9 +62,11 @@ func canTest(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, wave uint32) bool 
 	return alone || grouppath.Parent(g.Group) != ""
 }
 
-// servesRelease reports whether a group is known to serve the images of a rollout. Either one of its sites has
-// confirmed the release with a receipt, or the group is staged and had all these images before the rollout. A
-// group with NothingToStage counts as staged without having the content, so it proves nothing.
+// servesRelease reports whether a group is known to serve the images of a rollout. There are two cases:
+//
+//   - The group is staged, and had all these images before the rollout. A group with NothingToStage does not
+//     count, since it is staged without having the content.
+//   - One of its sites has confirmed the release with a receipt, and the group has not failed.
 func servesRelease(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	if g.Phase == GroupStaged {
 		hadImage := func(before string, it *catalogv1.RolloutItem) bool { return before == it.Target.GetDigest() }

@@ -40,7 +40,7 @@ func (a *advancer) steerContinue(steer *catalogv1.SteerRollout, actor string) *R
 		g.Result = GatePassed
 		g.By = actor
 		g.At = a.now()
-		g.Skipped = steer.Reason
+		g.Skipped = steer.Reason // A reason in Skipped marks the gate as skipped.
 	case PastWindow:
 		if plan.Window == nil || wave.Phase != WaveAwaitingWindow || a.hasException(PastWindow) {
 			return refuse(ErrInvalid, "rollout %s waits for no window: it is %s", rollout.Id, rollout.Phase)

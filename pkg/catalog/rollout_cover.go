@@ -65,9 +65,9 @@ func (s *state) allCovered(r *catalogv1.Rollout) bool {
 	return true
 }
 
-// cover records that the rollout with the ID by covers an item. An empty ID ends the cover. A new cover is a
-// follow-up, unless the caller sets another kind afterwards. A cover that passes to another rollout keeps its
-// kind.
+// cover records that an item is covered by the rollout whose ID is topID. With noRollout, it ends the cover. A new
+// cover is a follow-up, unless the caller sets another kind afterwards. A cover that passes to another rollout keeps
+// its kind.
 func (e *edit) cover(it *catalogv1.RolloutItem, by string) {
 	switch {
 	case by == "":
@@ -96,8 +96,8 @@ func TakenOver(r *catalogv1.Rollout, it *catalogv1.RolloutItem) (by string, at t
 	return it.GetSupersededBy(), time.Time{}
 }
 
-// takeOver takes the refs of a new rollout from the running rollouts that control them. It refuses the start
-// if there are such rollouts and the command does not allow superseding them, or if too many rollouts would be
+// takeOver gives a new rollout the control of its refs. If running rollouts control some of them, it takes these
+// refs away with start.Supersede, and otherwise refuses the start. It also refuses if too many rollouts would be
 // running.
 func (e *edit) takeOver(start *catalogv1.StartRollout, actor string) *Refusal {
 	if !slices.Contains([]string{"", OthersFinish, OthersRollback}, start.Others) {
@@ -121,7 +121,8 @@ func (e *edit) takeOver(start *catalogv1.StartRollout, actor string) *Refusal {
 		}
 	}
 
-	// The superseded rollouts end at once, unless they must finish or go back.
+	// The superseded rollouts end at once, and so do not count against the limit, unless start.Others lets them
+	// finish or go back.
 	ending := len(controlling)
 	if start.Others != "" {
 		ending = 0
@@ -337,8 +338,9 @@ func (e *edit) afterRollback(top *catalogv1.Rollout, covered map[string][]string
 	e.uncoverSettled(top)
 }
 
-// uncoverSettled ends the covers that top, which was rolled back, has on settled rollouts, since the groups also
-// return to their images. These rollouts may have no layer left, so it searches all rollouts.
+// uncoverSettled is called when top has been rolled back. It ends the covers that top has on settled rollouts, since
+// the groups return to the images of those rollouts. A settled rollout may have no layer left, so all rollouts are
+// searched.
 func (e *edit) uncoverSettled(top *catalogv1.Rollout) {
 	isCoveredByTop := func(it *catalogv1.RolloutItem) bool {
 		return e.machine.mayBeUncovered(it) && it.SupersededBy == top.Id
@@ -347,7 +349,6 @@ func (e *edit) uncoverSettled(top *catalogv1.Rollout) {
 		if r.Settled && r.Phase != RolloutRolledBack && slices.ContainsFunc(r.Items, isCoveredByTop) {
 			for _, it := range e.reviseRollout(r.Id).Items {
 				if isCoveredByTop(it) {
-					// The empty ID ends the cover.
 					e.cover(it, "")
 				}
 			}
@@ -398,9 +399,9 @@ func releasedNothing(r *catalogv1.Rollout) bool {
 	return Ended(r) && !slices.ContainsFunc(r.Groups, wasReleasedTo)
 }
 
-// markReplaced records that the rollout with the ID by has replaced the given layers for good, because its
-// image becomes the base of the ref. For each unsettled layer, it marks the item of that layer's rollout as
-// covered and Replaced.
+// markReplaced is called when the image of a rollout becomes the base of a ref. by is the ID of that rollout, which
+// so replaces the given layers for good. For each unsettled layer, markReplaced marks the item of that layer's
+// rollout as covered and Replaced.
 func (e *edit) markReplaced(ref Ref, layers []*layer, by string) {
 	for _, l := range layers {
 		if e.rules.isUnsettled(e, l) {

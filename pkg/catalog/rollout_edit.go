@@ -124,8 +124,8 @@ func (e *edit) readRollout(id string) *catalogv1.Rollout {
 }
 
 // commit stores the changes in the machine, and returns the refs whose records have changed. Each of these
-// records gets a revision of its own. first is the ref that the command names, or the zero Ref. It gets the
-// next revision, and the others follow in the order of refs.
+// records gets a revision of its own. first is the ref that the command names, or the zero Ref if it names none.
+// That ref gets the next revision, and the others follow in the order of refs.
 func (e *edit) commit(first Ref) []Ref {
 	e.limitEnded()
 	rolledBack := e.noteRollbacks()
@@ -150,8 +150,8 @@ func (e *edit) commit(first Ref) []Ref {
 		}
 
 		if ref != first {
-			// A rollout has changed this record, not a push. So clear the origin and the trace of the last
-			// push: no site may treat the change as a push to its own registry.
+			// This change is no push to the ref, but comes from a rollout, for example. So clear the origin and the
+			// trace of the last push: no site may treat the change as a push to its own registry.
 			rec.Traceparent = ""
 			rec.Origin = ""
 		}
@@ -333,7 +333,7 @@ func (currentRules) addStep(r *catalogv1.Rollout, s *catalogv1.RolloutStep) {
 	}
 }
 
-// now returns the machine's clock. Unlike Machine.now, it never returns nil.
+// now returns the machine's clock. Unlike Machine.now, it never uses the command's own time, and never returns nil.
 func (e *edit) now() *timestamppb.Timestamp { return timestamppb.New(e.machine.clock) }
 
 // clip shortens a text to at most n bytes. A shortened text ends with an ellipsis, so n must be at least 3.

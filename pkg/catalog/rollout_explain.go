@@ -56,7 +56,7 @@ func wasCoveredBy(r *catalogv1.Rollout, id string) bool {
 	}
 
 	isCovered := func(it *catalogv1.RolloutItem) bool { return it.SupersededBy == id }
-	// A step with ReturnedBy records that r got refs back when that rollout was rolled back.
+	// A step with ReturnedBy records that r got refs back because the covering rollout was rolled back.
 	returnedRefs := func(s *catalogv1.RolloutStep) bool { return TypedStep(s).ReturnedBy == id }
 	return r.SupersededBy == id || slices.ContainsFunc(r.Items, isCovered) || slices.ContainsFunc(r.Steps, returnedRefs)
 }
@@ -106,12 +106,13 @@ func (s *state) whyFinal(rollout *catalogv1.Rollout) string {
 		" that ended" + advice
 }
 
-// servedBefore describes how to undo a rollout without a rollback. before lists, as "ref@digest", the image
-// that most groups had for each ref before the rollout. added lists the refs that the rollout has created, and
-// that can be removed.
+// servedBefore describes how to undo a rollout without a rollback:
 //
-// It ignores the rollout's own image, which headquarters may have served since its push. It also ignores the
-// images that were rolled back. onlyRolledBack is true if a ref had only such images.
+//   - before lists, as "ref@digest", the image that most groups had for each ref before the rollout.
+//   - added lists the refs that the rollout has created, and that can be removed.
+//   - onlyRolledBack is true if all earlier images of some ref were rolled back. before never lists such an image.
+//
+// The rollout's own image does not count as an earlier one, although headquarters may have served it since its push.
 func (s *state) servedBefore(rollout *catalogv1.Rollout) (before, added []string, onlyRolledBack bool) {
 	for i, item := range rollout.Items {
 		groupsByDigest := map[string]int{}

@@ -44,13 +44,14 @@ func Conditional(c *catalogv1.Check) bool {
 	return c.GetSuccessCondition() != "" || c.GetFailureCondition() != "" || c.GetBaseline() == BaselineMeasure
 }
 
-// conditionsOf returns the check from which the conditions and the baseline of a gate are read. Only the rules
-// of older levels, which have neither, return something other than c.
+// conditionsOf returns the check from which the conditions and the baseline of a gate are read. Here that is c
+// itself. Older feature levels know neither conditions nor baselines, so their rules override this method.
 func (currentRules) conditionsOf(c *catalogv1.Check) *catalogv1.Check { return c }
 
-// countAnswer adds an answer to the state of a gate. The gate passes when it has check.Count good or bad
-// answers (at least one), and fails as soon as more than check.FailureLimit are bad. An answer without a
-// verdict is stored, but does not count.
+// countAnswer adds an answer to the state of a gate. The gate fails as soon as more than check.FailureLimit answers
+// are bad. Otherwise it passes when it has check.Count answers (at least one), whether good or bad. For example,
+// with a count of 5 and a limit of 1, it passes with four good answers and one bad one. An answer without a verdict
+// is stored, but does not count.
 //
 // The leader has already evaluated the conditions, and the answer contains the verdict. So a later version of
 // the conditions' language can't change the result when the log is applied again.

@@ -13,8 +13,8 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// A soak tests a release only while a failure of the release would be noticed. This file has the rules for
-// that.
+// A soak is the time for which a wave watches the release before the next wave begins. It tests the release only
+// while a failure would be noticed. This file has the rules for when a soak counts.
 //
 // A wave can await health, which the clusters of its groups report. In such a wave, a group counts as
 // succeeded only while the release is healthy there. Otherwise it returns to the phase "running", so that its
@@ -54,7 +54,7 @@ func (a *advancer) staysFailed(g *catalogv1.RolloutGroup, o *catalogv1.ObservedG
 	if g.Phase != GroupFailed {
 		return false
 	}
-	// CONTACT_UNSPECIFIED means that a site of the group answers, or that this does not matter.
+	// Contact is set only if the leader has lost the group, or has not heard from it yet.
 	isSilent := o.Contact != catalogv1.Contact_CONTACT_UNSPECIFIED
 	return isSilent || running.AwaitsHealth(a.rollout, g)
 }
@@ -128,7 +128,7 @@ func isTesting(g *catalogv1.RolloutGroup) bool {
 func (a *advancer) watchSoak(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 	switch {
 	case plan.AwaitHealthy:
-		a.awaitCanaries()
+		a.awaitCanaries() // This marks the groups. Its result is not needed here.
 		a.takeShortestSoak(w)
 		return a.failOverdue()
 	case plan.SoakNeedsContact && w.Phase == WaveSoaking && a.machine.level >= feature.Clusters:

@@ -80,8 +80,8 @@ func canAddGroup(r *catalogv1.Rollout, j *catalogv1.JoinedGroup) bool {
 }
 
 // releaseToLateGroups gives the release to the groups that joined after their wave had finished releasing.
-// While the rollout runs, such a group must first wait for any later rollout that has taken over one of the
-// refs, like all other groups.
+// If a later rollout has taken over one of the refs, that rollout must reach the group first, as for all other
+// groups. This applies only while this rollout runs.
 func (currentRules) releaseToLateGroups(a *advancer) {
 	if !TakesIn(a.rollout) {
 		return
@@ -95,7 +95,7 @@ func (currentRules) releaseToLateGroups(a *advancer) {
 		isWaveReleasing := w.Phase == WaveRunning || w.Phase == WaveAwaitingWindow ||
 			a.isMeasuringBaselines(w, a.rollout.Plan.Waves[g.Wave])
 		if isWaveReleasing {
-			continue
+			continue // runWave gives this group the release.
 		}
 
 		if otherID := a.waitsFor[g.Group]; otherID != "" && !Ended(a.rollout) {

@@ -30,8 +30,8 @@ import (
 // longer be rolled back.
 
 // observeRollout applies an observation of a rollout, and returns the refs that changed. While the rollout
-// runs, it accepts every observation, even if only time has passed. After the rollout's end, it accepts an
-// observation only if the state of a group has changed, or if any rollout is due to settle.
+// runs, every observation is accepted, even if only time has passed. After the rollout's end, an observation is
+// accepted only if the state of a group has changed, or if any rollout is due to settle.
 func (m *Machine) observeRollout(report *catalogv1.ObserveRollout) ([]Ref, *Refusal) {
 	if err := m.checkHeadquarters(); err != nil {
 		return nil, err
@@ -362,8 +362,8 @@ func (currentRules) receivedAt(receipt *catalogv1.RolloutReceipt) *timestamppb.T
 }
 
 // noteLateReturn handles an offline or failed group that catches up after the rollout's refs have changed
-// again. If the rollout was rolled back, the group counts as rolled back, too, because it no longer serves the
-// release. It reports whether the group's phase has changed.
+// again. If the rollout was rolled back, the group counts as rolled back, too, because the rollback has nothing left
+// to do there. It reports whether the group's phase has changed.
 func (currentRules) noteLateReturn(a *advancer, g *catalogv1.RolloutGroup) bool {
 	if a.rollout.Phase != RolloutRolledBack {
 		return false
@@ -394,7 +394,7 @@ func (a *advancer) observeGroup(group *catalogv1.RolloutGroup, observed *catalog
 		group.Running = proto.CloneOf(observed.Running)
 	}
 
-	if a.observeSoak(group, observed) {
+	if hasFailed := a.observeSoak(group, observed); hasFailed {
 		return true
 	}
 	if a.failsLate(group, observed) {

@@ -43,7 +43,7 @@ func hasImage(items []*catalogv1.RolloutItem, item *catalogv1.RolloutItem) bool 
 }
 
 // repeatedBy returns the earlier rollouts that r repeats, and that are therefore rolled back together with r.
-// The set begins with r alone. A rollout that r repeats joins the set if all of these hold:
+// It builds a set, which begins with r alone. A rollout that r repeats joins the set if all of these hold:
 //
 //   - It has ended, and is not settled.
 //   - A rollout of the set covers at least one of its items.
@@ -79,9 +79,9 @@ func (s *state) isCoveredBySameImage(it *catalogv1.RolloutItem) bool {
 	return hasImage(s.rollout(it.SupersededBy).GetItems(), it)
 }
 
-// anyRepetition reports whether match returns true for any repetition of r. A repetition is a rollout that
-// covers and repeats r, or another repetition. find returns the rollout that covers an item, or nil to ignore
-// the item.
+// anyRepetition reports whether match returns true for any repetition of r. A repetition is a rollout that covers
+// and repeats r. The repetitions of a repetition count, too. find returns the rollout that covers an item, or nil
+// to ignore the item.
 func anyRepetition(
 	r *catalogv1.Rollout, find func(*catalogv1.RolloutItem) *catalogv1.Rollout, match func(*catalogv1.Rollout) bool,
 ) bool {

@@ -101,8 +101,8 @@ func (e *edit) settleBelow(rec *catalogv1.Record, top *catalogv1.Rollout) {
 		isRecent := countRollouts(layers[i+1:]) < maxUnsettledBelow
 		canBeRolledBack := !lower.Settled && Ended(lower) && lower.Phase != RolloutRolledBack
 
-		// top "follows up" the lower rollout if it covers that rollout, and both can still be rolled back.
-		// That happens in two cases:
+		// top may "follow up" the lower rollout: it then covers that rollout without settling it, so that both can
+		// be rolled back. That is allowed in two cases:
 		//
 		//   - top brings the same image to more groups.
 		//   - The lower rollout is recent, and no rollout in the stack is running.
@@ -112,11 +112,12 @@ func (e *edit) settleBelow(rec *catalogv1.Record, top *catalogv1.Rollout) {
 
 		switch {
 		case lower.SupersededBy == top.Id:
-			// top has just ended this rollout. It stays, since its other refs have reached only some groups.
+			// top has just ended the lower rollout. That rollout must not settle, since its other refs have reached
+			// only some groups.
 		case !hasRoom:
 			e.settle(lower.Id)
 		case haveNoCommonGroup(lower, top):
-		// The two rollouts do not affect each other, so the lower one stays as it is.
+			// The two rollouts do not affect each other, so the lower one stays as it is.
 		case e.isBeingRepeated(lower, top):
 		// The lower rollout stays as it is, since it would be rolled back together with its repetition.
 		case isRecent && e.isBelowUnsettled(lower, ref, top):
@@ -183,8 +184,8 @@ func (e *edit) limitEnded() {
 	}
 }
 
-// dropEnded is called for r, the oldest of the given number of ended rollouts. It drops r only if there are
-// far too many. Usually the leader archives a rollout before that.
+// dropEnded is called for r, the oldest ended rollout. ended is the number of ended rollouts, including r. It drops r
+// only if there are far too many. Usually the leader archives a rollout before that.
 func (currentRules) dropEnded(e *edit, r *catalogv1.Rollout, ended int) {
 	if ended > 2*maxEnded {
 		e.machine.rememberUndone(r)
@@ -217,6 +218,9 @@ func (currentRules) isForAllGroups(s *state, r *catalogv1.Rollout) bool {
 // fold simplifies a record's stack of layers after a rollout has settled. It removes the images to which no
 // group can return any more. If the rollout has succeeded and is meant for all groups, its image becomes the
 // base.
+//
+// It has four steps: it removes hidden groups from the lower layers, changes the base, merges the layers that have
+// the rollout's image, and drops the layers that have become useless.
 func (e *edit) fold(rec *catalogv1.Record, rollout *catalogv1.Rollout) {
 	ownIndex := layerIndex(rec, rollout.Id)
 	if ownIndex < 0 {
@@ -248,12 +252,13 @@ func (e *edit) fold(rec *catalogv1.Record, rollout *catalogv1.Rollout) {
 	if becomesBase {
 		e.markReplaced(ref, rec.Releases[:firstFoldable], rollout.Id)
 		if namesAllGroups {
-			own.Groups = nil
+			own.Groups = nil // removeUselessLayers drops a layer without groups.
 		} else {
 			// The groups that the rollout left out keep the old base, in a new layer.
 			oldBase := e.layerForLeftOut(rec, rollout, ownIndex, firstAfterBase)
 			if len(oldBase.Groups) > 0 {
 				rec.Releases = slices.Insert(rec.Releases, firstAfterBase, oldBase)
+				// The new layer has shifted both indexes.
 				firstFoldable++
 				ownIndex++
 			}

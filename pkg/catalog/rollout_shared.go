@@ -12,9 +12,9 @@ import (
 )
 
 // Two products can have a common image. For example, the releases of shop and of blog both contain
-// lib/proxy:1. The rollout of shop brings that image. The rollout of blog finds that all its groups have it
-// already, and lists the ref in Rollout.Unchanged, and not among its items, the refs that it changes. It is
-// then called a "user" of the image. If shop is rolled back, the groups of blog must keep the image.
+// lib/proxy:1. The rollout of shop brings that image, so the ref is one of its "items". The rollout of blog finds
+// that all its groups have the image already, so it lists the ref in Rollout.Unchanged instead. The rollout of blog
+// is then a "user" of the image. If shop is rolled back, the groups of blog must keep the image.
 //
 // A rollout gives an image to groups through its "layer" in the record: the image, and the groups that should
 // serve it. A user adds no layer, so that the products do not block each other. It gets its layer only when it
@@ -48,6 +48,7 @@ func (s *Snapshot) Shared(r *catalogv1.Rollout) map[string]string {
 func (currentRules) imageUsers(
 	s *state, rollout *catalogv1.Rollout, repeated []*catalogv1.Rollout,
 ) map[int][]*catalogv1.Rollout {
+	// A user must have started no earlier than the first rollout of the release.
 	since := rollout.GetStarted().AsTime()
 	for _, other := range repeated {
 		if at := other.Started.AsTime(); at.Before(since) {
@@ -82,8 +83,8 @@ func usesImage(user, owner *catalogv1.Rollout, item *catalogv1.RolloutItem) bool
 	case !hasImage(user.Unchanged, item), UndoneOf(user) != nil:
 		return false
 	case len(user.Items) == 0:
-		// The user changed no ref, so it needs the image only if it is another product. The names of the
-		// release files show that: with the same name, only the file of the same product has changed.
+		// The user changed no ref, so it needs the image only if it is another product. Two release files with
+		// the same name belong to the same product.
 		return user.GetRelease().GetName() != owner.GetRelease().GetName()
 	}
 	return !releasedNothing(user)

@@ -56,9 +56,9 @@ func hasNewLoss(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 	return o.GetRunning().GetLastLoss().AsTime().After(g.LastLoss.AsTime())
 }
 
-// observeSoak applies an observation to a group that has its own soak. It records which of the rollout's
-// images have been healthy in the group, as indexes of Rollout.Items, and restarts the group's soak if it has
-// lost a pod. It reports whether the group has failed because of too many restarts.
+// observeSoak applies an observation to a group that has its own soak. It adds the items whose images have been
+// healthy in the group to the wave's list Tested, which has indexes of Rollout.Items. If the group has lost a pod,
+// its soak restarts. After too many restarts, the group fails.
 func (a *advancer) observeSoak(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) bool {
 	if !running.SoaksByGroup(a.rollout, group) || !a.isInOpenWave(group) {
 		return false
@@ -137,7 +137,7 @@ func (a *advancer) groupsNotRunningRelease() (unused []*catalogv1.RolloutGroup) 
 		case g.Phase == GroupSucceeded && g.Running.GetState() == running.Unused:
 			unused = append(unused, g)
 		case g.Phase == GroupSucceeded, g.Phase == GroupOffline, g.Phase == GroupFailed, g.Phase == GroupSkipped:
-		// The rollout no longer waits for this group.
+			// The rollout no longer waits for this group.
 		default:
 			// The group may still test the release.
 			return nil

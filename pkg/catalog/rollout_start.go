@@ -163,7 +163,7 @@ func (e *edit) newRollout(given *catalogv1.Rollout, actor string) *catalogv1.Rol
 
 	for _, it := range given.Items {
 		it = proto.CloneOf(it)
-		it.Referrers = uniteDescriptors(nil, it.Referrers)
+		it.Referrers = uniteDescriptors(nil, it.Referrers) // This sorts them, and drops duplicates.
 		rollout.Items = append(rollout.Items, it)
 	}
 
@@ -179,7 +179,7 @@ func (e *edit) newRollout(given *catalogv1.Rollout, actor string) *catalogv1.Rol
 				Group:  g,
 				Wave:   uint32(i),
 				Phase:  GroupPending,
-				Before: make([]string, len(rollout.Items)),
+				Before: make([]string, len(rollout.Items)), // addLayer fills it.
 			})
 		}
 	}
