@@ -129,7 +129,7 @@ func (d *Doctor) Text(style Style) string {
 	}
 
 	passedStates := slices.Repeat([]string{CheckOK}, len(passed))
-	passedText := cmp.Or(foldedText("check", passedStates, false), "no check is ok.\n")
+	passedText := cmp.Or(foldedText("check", passedStates, false /* hasDisplayedRows */), "no check is ok.\n")
 	return "Checked " + Plural(len(d.Sites), "site") + ": " + passedText + "\n" + advice
 }
 

@@ -285,6 +285,7 @@ func (l groupLink) row(now *time.Time) []cell {
 // detailsText describes one link with a line for each fact, followed by a table of its backlog.
 func (l groupLink) detailsText(style Style, now *time.Time) string {
 	const labelWidth = 12
+	const continued = "" // the label of a line that continues the previous one
 	var out strings.Builder
 	writeLine := func(label, format string, args ...any) {
 		fmt.Fprintf(&out, "%s%s\n", pad(label, labelWidth), Clean(fmt.Sprintf(format, args...)))
@@ -304,13 +305,13 @@ func (l groupLink) detailsText(style Style, now *time.Time) string {
 	if x := l.Budget; x != nil {
 		if o := x.Override; o != nil {
 			override := fmt.Sprintf("override by %s until %s: %s", o.By, timeText(o.Until), o.Reason)
-			writeLine("", "%s", strings.TrimSuffix(override, ": "))
+			writeLine(continued, "%s", strings.TrimSuffix(override, ": "))
 		}
 		if x.Configured > 0 {
-			writeLine("", "limits.download is %s", measuredRateText(x.Configured))
+			writeLine(continued, "limits.download is %s", measuredRateText(x.Configured))
 		}
 		if x.UrgentExceeds {
-			writeLine("", "urgent content may exceed the budget")
+			writeLine(continued, "urgent content may exceed the budget")
 		}
 	}
 	if l.Children != nil {
@@ -369,7 +370,7 @@ func (l groupLink) lastDayText() string {
 // text describes a limit with its name and its next change. b may be nil, which means no limit.
 func (b *linkBudget) text(now *time.Time) string {
 	if b == nil {
-		return limitText(nil)
+		return limitText(nil /* rate */)
 	}
 
 	text := limitText(b.Rate)

@@ -109,7 +109,7 @@ func (c Check) hasFinding() bool { return c.State == CheckWarn || c.State == Che
 // asOf can be nil.
 func PromotionOf(resp *adminv1.StartRolloutResponse, dryRun bool, asOf *time.Time) Promotion {
 	doc := Promotion{
-		Rollout:  RolloutOf(resp.GetRollout(), nil, asOf),
+		Rollout:  RolloutOf(resp.GetRollout(), nil /* sites */, asOf),
 		DryRun:   dryRun,
 		Warnings: []string{},
 		Versions: versionsOf(resp.GetVersions()),
@@ -168,7 +168,7 @@ func (p Promotion) Text(style Style) string {
 			// to it.
 			text = unreadyText[1:] + "\n" + text + "\nNot ready: " + Plural(len(unready), "site") + ", see above.\n"
 		}
-		text += foldedText("site", slices.Repeat([]string{"ready"}, len(ready)), false)
+		text += foldedText("site", slices.Repeat([]string{"ready"}, len(ready)), false /* hasDisplayedRows */)
 	default:
 		text += unreadyText
 	}
@@ -188,7 +188,7 @@ func (p Promotion) changesText(style Style) string {
 	// Older agents send no versions, so count the digests that the sites have reported.
 	text := ""
 	for i, ref := range p.Refs {
-		text += wrap(Clean(ref.Ref)+" now: "+p.countByDigest(i, ref.Digest), 0, textWidth)
+		text += wrap(Clean(ref.Ref)+" now: "+p.countByDigest(i, ref.Digest), 0 /* indent */, textWidth)
 	}
 	return text + "\n"
 }

@@ -135,9 +135,9 @@ func (r Rollout) exceptionsReport() reportTable {
 	for _, x := range r.Refs {
 		switch {
 		case x.Shared:
-			addForAllGroups("all", "stayed", nil, x.Ref+" is needed by rollout "+x.SupersededBy)
+			addForAllGroups("all", "stayed", nil /* at */, x.Ref+" is needed by rollout "+x.SupersededBy)
 		case x.SupersededBy != "" && !x.supersededAfterEnd:
-			addForAllGroups("all", "superseded", nil, x.Ref+" was taken over by rollout "+x.SupersededBy)
+			addForAllGroups("all", "superseded", nil /* at */, x.Ref+" was taken over by rollout "+x.SupersededBy)
 		}
 	}
 
