@@ -130,7 +130,7 @@ func (e *edit) advance(rollout *catalogv1.Rollout, observed observation) {
 // applyTransition applies the observations of the groups and one transition of the rollout. It reports whether
 // anything has changed, so that another transition may be possible. Repeated calls terminate, since each
 // transition either leads to a later phase or stops the rollout.
-func (a *advancer) applyTransition() bool {
+func (a *advancer) applyTransition() (anyChanged bool) {
 	groupsChanged := a.observeGroups()
 	switch {
 	case a.rollout.Phase == RolloutRollingBack:
@@ -140,7 +140,7 @@ func (a *advancer) applyTransition() bool {
 	case Ended(a.rollout):
 		return groupsChanged
 	case int(a.rollout.Wave) >= len(a.rollout.Waves):
-		a.endRollout(a.rollout, RolloutSucceeded, nil)
+		a.endRollout(a.rollout, RolloutSucceeded, nil /* reason */)
 		a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_SUCCEEDED, storedtext.State(RolloutSucceeded))
 		return true
 	}
@@ -166,10 +166,10 @@ func (a *advancer) applyTransition() bool {
 
 // openWave opens a wave once the gates before it have passed and its window is open. The gates that measure
 // baselines, and the gates after those, are left to runWave.
-func (a *advancer) openWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
+func (a *advancer) openWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) (changed bool) {
 	gates := plan.Before[:a.firstBaselineGate(plan)]
-	if passed, changed := a.passGates(wave, gates, beforeWave); !passed {
-		return changed
+	if passed, gatesChanged := a.passGates(wave, gates, beforeWave); !passed {
+		return gatesChanged
 	}
 	if plan.Window != nil && !a.isInWindow() {
 		return a.setWavePhase(wave, WaveAwaitingWindow)
@@ -200,7 +200,7 @@ func (a *advancer) isInWindow() bool {
 //
 // Baselines are measured as soon as the first group can get the release, and not when the wave opens, since
 // the content may take hours to arrive.
-func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
+func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) (changed bool) {
 	if a.failOverdue() {
 		return true
 	}
@@ -210,7 +210,6 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 
 	// waitReasons counts the reasons for which the wave can't end yet: one for awaited canaries, and one for
 	// each unfinished group.
-	changed := false
 	waitReasons := 0
 	if a.awaitCanaries() {
 		waitReasons++
@@ -266,7 +265,7 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) bo
 			runningGroups++
 			waitReasons++
 			a.addToRelease(group)
-			a.setGroupState(group, GroupRunning, nil)
+			a.setGroupState(group, GroupRunning, nil /* reason */)
 			changed = true
 		default:
 			// The group waits for its content, for the window, or for a free place below MaxConcurrent.
@@ -313,7 +312,7 @@ func awaitsRelease(g *catalogv1.RolloutGroup) bool {
 //
 // If the window has closed and no group is running, the wave awaits its window again. Only an observation by
 // the leader can show that the window has closed, so other commands then leave the phase as it is.
-func (currentRules) updateWindowPhase(a *advancer, w *catalogv1.RolloutWave, open bool) bool {
+func (currentRules) updateWindowPhase(a *advancer, w *catalogv1.RolloutWave, open bool) (changed bool) {
 	switch {
 	case !open && !a.isByLeader:
 		return false
@@ -330,7 +329,7 @@ func waitsForRolloutReason(rolloutID string) *storedtext.Text {
 
 // soakWave waits until the open wave has soaked for long enough, and then closes it. It also handles a wave
 // that waits at the gates after its soak.
-func (a *advancer) soakWave(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
+func (a *advancer) soakWave(w *catalogv1.RolloutWave, plan *catalogv1.Wave) (changed bool) {
 	if reason, over := a.tooManyFailures(a.rollout.Wave); over {
 		return a.failWave(a.rollout.Wave, plan.OnFailure, reason)
 	}
@@ -346,9 +345,9 @@ func (a *advancer) soakWave(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool
 }
 
 // closeWave closes the open wave once the gates after it have passed, and moves to the next wave.
-func (a *advancer) closeWave(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
-	if passed, changed := a.passGates(w, plan.After, afterWave); !passed {
-		return changed
+func (a *advancer) closeWave(w *catalogv1.RolloutWave, plan *catalogv1.Wave) (changed bool) {
+	if passed, gatesChanged := a.passGates(w, plan.After, afterWave); !passed {
+		return gatesChanged
 	}
 	if running.SoakIsStopped(a.rollout) {
 		return false // A group has stopped being healthy while the wave waited at a gate.
@@ -435,14 +434,13 @@ func gateReason(gate *catalogv1.Gate, g *catalogv1.RolloutGate) *storedtext.Text
 //   - It is running, so it has the release.
 //   - It waits for its content. This does not count while the rollout is paused, or while another rollout must
 //     reach the group first.
-func (a *advancer) failOverdue() bool {
+func (a *advancer) failOverdue() (failedAny bool) {
 	hasOpenWave := int(a.rollout.Wave) < len(a.rollout.Waves) && a.rollout.Waves[a.rollout.Wave].Opened != nil
 	if !hasOpenWave || a.rollout.ResumePhase == RolloutRollingBack {
 		return false
 	}
 
 	limit := a.rollout.Plan.Waves[a.rollout.Wave].Deadline.AsDuration()
-	failedAny := false
 	for group := range a.groupsOf(a.rollout.Wave) {
 		isStaging := group.Phase == GroupStaging && a.rollout.Phase != RolloutPaused && a.waitsFor[group.Group] == ""
 		hasDeadline := group.Phase == GroupRunning || isStaging
@@ -527,7 +525,7 @@ func (a *advancer) tooManyFailures(wave uint32) (reason *storedtext.Text, tooMan
 
 // failWave handles the failure of a wave. Depending on onFailure, it ends the rollout, rolls it back or pauses
 // it. It always returns true, since the rollout has changed.
-func (a *advancer) failWave(wave uint32, onFailure string, reason *storedtext.Text) bool {
+func (a *advancer) failWave(wave uint32, onFailure string, reason *storedtext.Text) (changed bool) {
 	w := a.rollout.Waves[wave]
 	w.Reason, w.Why = a.textFields(reason, maxText)
 	summary := inWave(w, reason)
@@ -637,7 +635,7 @@ func (a *advancer) observationOf(g *catalogv1.RolloutGroup) *catalogv1.ObservedG
 }
 
 // setWavePhase moves a wave to a phase, and adds a step for that. It reports whether the phase has changed.
-func (a *advancer) setWavePhase(w *catalogv1.RolloutWave, phase string) bool {
+func (a *advancer) setWavePhase(w *catalogv1.RolloutWave, phase string) (changed bool) {
 	if w.Phase == phase {
 		return false
 	}

@@ -182,8 +182,7 @@ func (currentRules) setUndone(r *catalogv1.Rollout, u *catalogv1.Undone) { r.Und
 // removes the release from all groups at once, so that a group that does not answer delays no other group. The
 // rollback ends when each group has returned to its earlier images, or is no longer waited for, because it has
 // failed, is away or was skipped.
-func (currentRules) rollBackGroups(a *advancer) bool {
-	changed := false
+func (currentRules) rollBackGroups(a *advancer) (changed bool) {
 	for wave, plan := range a.rollout.Plan.Waves {
 		if a.failOverdueRollbacks(uint32(wave), plan) {
 			changed = true
@@ -219,7 +218,7 @@ func (a *advancer) removeFromRelease(g *catalogv1.RolloutGroup) {
 	delete(a.releasedGroups, g.Group)
 	// Observations of earlier versions no longer apply to the group.
 	g.Moved = a.rollout.Version
-	a.setGroupState(g, GroupRollingBack, nil)
+	a.setGroupState(g, GroupRollingBack, nil /* reason */)
 }
 
 func (a *advancer) endRollback() {
@@ -230,9 +229,8 @@ func (a *advancer) endRollback() {
 // failOverdueRollbacks fails the groups of a wave that have not been rolled back in time, and reports whether
 // there were any. The rollback stops waiting for these groups, but the catalog still gives them their earlier
 // images.
-func (a *advancer) failOverdueRollbacks(wave uint32, plan *catalogv1.Wave) bool {
+func (a *advancer) failOverdueRollbacks(wave uint32, plan *catalogv1.Wave) (failedAny bool) {
 	limit := plan.Deadline.AsDuration()
-	failedAny := false
 	for g := range a.groupsOf(wave) {
 		if g.Phase == GroupRollingBack && limit > 0 && g.Waited.AsDuration() >= limit {
 			a.failGroup(g, storedtext.New("overdue-rollback", "not rolled back within %s", limit))

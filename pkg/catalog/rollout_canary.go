@@ -77,7 +77,7 @@ func servesRelease(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 
 // awaitCanaries marks the groups that the open wave waits for, and reports whether there are any. These are
 // the absent canaries, or else the groups that have the images but do not run them.
-func (a *advancer) awaitCanaries() bool {
+func (a *advancer) awaitCanaries() (mustWait bool) {
 	needsTest := a.rollout.Plan.Waves[a.rollout.Wave].NeedsCanary || a.rollout.Waves[a.rollout.Wave].SoaksByGroup
 	if a.machine.level < feature.Canaries || !needsTest {
 		return false

@@ -68,14 +68,14 @@ func (s *state) allCovered(r *catalogv1.Rollout) bool {
 // cover records that an item is covered by the rollout whose ID is topID. With noRollout, it ends the cover. A new
 // cover is a follow-up, unless the caller sets another kind afterwards. A cover that passes to another rollout keeps
 // its kind.
-func (e *edit) cover(it *catalogv1.RolloutItem, by string) {
+func (e *edit) cover(it *catalogv1.RolloutItem, topID string) {
 	switch {
-	case by == "":
+	case topID == noRollout:
 		e.rules.setCover(it, nil)
 	case it.SupersededBy == "":
 		e.rules.setCover(it, &catalogv1.Cover{Kind: catalogv1.Cover_KIND_FOLLOW_UP})
 	}
-	it.SupersededBy = by
+	it.SupersededBy = topID
 }
 
 // setCover stores why an item is covered.
@@ -349,7 +349,7 @@ func (e *edit) uncoverSettled(top *catalogv1.Rollout) {
 		if r.Settled && r.Phase != RolloutRolledBack && slices.ContainsFunc(r.Items, isCoveredByTop) {
 			for _, it := range e.reviseRollout(r.Id).Items {
 				if isCoveredByTop(it) {
-					e.cover(it, "")
+					e.cover(it, noRollout)
 				}
 			}
 		}
@@ -359,7 +359,7 @@ func (e *edit) uncoverSettled(top *catalogv1.Rollout) {
 
 // pauseForDecision pauses a running rollout until a person decides how it continues. It returns false if the
 // rollout is paused already, or has ended.
-func (a *advancer) pauseForDecision(reason *storedtext.Text) bool {
+func (a *advancer) pauseForDecision(reason *storedtext.Text) (paused bool) {
 	if Ended(a.rollout) || a.rollout.Phase == RolloutPaused {
 		return false
 	}

@@ -205,14 +205,14 @@ func (e *edit) commit(first Ref) []Ref {
 
 // setGroupState sets the phase and the reason of a group, and clears its blocker, which is what keeps the
 // rollout from changing the group. It reports whether the phase has changed.
-func (e *edit) setGroupState(g *catalogv1.RolloutGroup, phase string, reason *storedtext.Text) bool {
+func (e *edit) setGroupState(g *catalogv1.RolloutGroup, phase string, reason *storedtext.Text) (phaseChanged bool) {
 	g.Reason, g.Why = e.textFields(reason, maxReason)
 	e.rules.setBlocker(g, catalogv1.Obstacle_OBSTACLE_NONE)
 	return e.setGroupPhase(g, phase)
 }
 
 // setObservedState is like setGroupState, but takes the reason and the blocker from an observation.
-func (e *edit) setObservedState(g *catalogv1.RolloutGroup, phase string, o *catalogv1.ObservedGroup) bool {
+func (e *edit) setObservedState(g *catalogv1.RolloutGroup, phase string, o *catalogv1.ObservedGroup) (phaseChanged bool) {
 	g.Reason, g.Why = e.textFields(observedReason(o), maxReason)
 	e.rules.setBlocker(g, o.Obstacle)
 	return e.setGroupPhase(g, phase)
@@ -225,7 +225,7 @@ func (currentRules) setBlocker(g *catalogv1.RolloutGroup, o catalogv1.Obstacle) 
 func (currentRules) blocker(g *catalogv1.RolloutGroup) catalogv1.Obstacle { return ObstacleOf(g) }
 
 // setGroupPhase is like setGroupState, but the group keeps its reason and its blocker.
-func (e *edit) setGroupPhase(g *catalogv1.RolloutGroup, phase string) bool {
+func (e *edit) setGroupPhase(g *catalogv1.RolloutGroup, phase string) (phaseChanged bool) {
 	if g.Phase == phase {
 		return false
 	}

@@ -63,7 +63,7 @@ func (a *advancer) staysFailed(g *catalogv1.RolloutGroup, o *catalogv1.ObservedG
 // time, so that a short period of health does not restart its deadline: see refundDeadline.
 func (a *advancer) succeedGroup(g *catalogv1.RolloutGroup) {
 	waited := g.Waited
-	a.setGroupState(g, GroupSucceeded, nil)
+	a.setGroupState(g, GroupSucceeded, nil /* reason */)
 	if running.AwaitsHealth(a.rollout, g) {
 		g.Waited = waited
 	}
@@ -82,7 +82,7 @@ func refundDeadline(g *catalogv1.RolloutGroup, healthyFor time.Duration) {
 
 // observeSucceeded applies the observation of a group in the open wave that has succeeded. The group may fail,
 // or return to the phase "running". It reports whether the group's phase has changed.
-func (a *advancer) observeSucceeded(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
+func (a *advancer) observeSucceeded(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) (phaseChanged bool) {
 	notHealthy := o.State != ObservedDelivered && o.Running != nil && !running.IsDone(o.Running.State)
 	lostInSoak := g.Obstacle == catalogv1.Obstacle_OBSTACLE_SILENCE && a.rollout.Phase == RolloutSoaking
 
@@ -125,7 +125,7 @@ func isTesting(g *catalogv1.RolloutGroup) bool {
 
 // watchSoak marks the groups for which the soak of the open wave must wait. If the wave awaits health, it also
 // fails the groups that have missed their deadline, and reports whether there were any.
-func (a *advancer) watchSoak(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
+func (a *advancer) watchSoak(w *catalogv1.RolloutWave, plan *catalogv1.Wave) (failedAny bool) {
 	switch {
 	case plan.AwaitHealthy:
 		a.awaitCanaries() // This marks the groups. Its result is not needed here.
@@ -154,7 +154,7 @@ func (a *advancer) silentTesters() (silent []*catalogv1.RolloutGroup) {
 
 // failEarlierWave applies onFailure of a finished wave if too many of its groups have failed since its end. It
 // reports whether there was such a wave.
-func (a *advancer) failEarlierWave() bool {
+func (a *advancer) failEarlierWave() (failed bool) {
 	for i, plan := range a.rollout.Plan.Waves[:a.rollout.Wave] {
 		if !plan.AwaitHealthy {
 			continue

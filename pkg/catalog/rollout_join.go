@@ -103,6 +103,6 @@ func (currentRules) releaseToLateGroups(a *advancer) {
 			continue
 		}
 		a.addToRelease(g)
-		a.setGroupState(g, GroupRunning, nil)
+		a.setGroupState(g, GroupRunning, nil /* reason */)
 	}
 }

@@ -90,7 +90,7 @@ func (m *Machine) observeRollout(report *catalogv1.ObserveRollout) ([]Ref, *Refu
 	if hadEnded && !settledAny && slices.Equal(statesBefore, groupStatesOf(rollout)) {
 		return nil, refuse(ErrUnchanged, "rollout %s ended as %s", rollout.Id, rollout.Phase)
 	}
-	return e.commit(Ref{}), nil
+	return e.commit(Ref{} /* no ref goes first */), nil
 }
 
 // groupState contains the facts about a group that can still change after its rollout has ended.
@@ -254,8 +254,7 @@ func (e *edit) tryCheck(r *catalogv1.Rollout, gate *catalogv1.RolloutGate, check
 
 // observeGroups applies the observations of all groups, and reports whether the phase of any group has
 // changed.
-func (a *advancer) observeGroups() bool {
-	anyChanged := false
+func (a *advancer) observeGroups() (anyChanged bool) {
 	for _, g := range a.rollout.Groups {
 		observed := a.observationOf(g)
 		if observed == nil {
@@ -364,7 +363,7 @@ func (currentRules) receivedAt(receipt *catalogv1.RolloutReceipt) *timestamppb.T
 // noteLateReturn handles an offline or failed group that catches up after the rollout's refs have changed
 // again. If the rollout was rolled back, the group counts as rolled back, too, because the rollback has nothing left
 // to do there. It reports whether the group's phase has changed.
-func (currentRules) noteLateReturn(a *advancer, g *catalogv1.RolloutGroup) bool {
+func (currentRules) noteLateReturn(a *advancer, g *catalogv1.RolloutGroup) (phaseChanged bool) {
 	if a.rollout.Phase != RolloutRolledBack {
 		return false
 	}
@@ -373,7 +372,7 @@ func (currentRules) noteLateReturn(a *advancer, g *catalogv1.RolloutGroup) bool 
 
 // markRolledBack marks a group as rolled back, because the rollback has nothing left to do there. It reports
 // whether the group's phase has changed.
-func (a *advancer) markRolledBack(g *catalogv1.RolloutGroup) bool {
+func (a *advancer) markRolledBack(g *catalogv1.RolloutGroup) (phaseChanged bool) {
 	text := storedtext.New("back-without-release", "back: %s: no longer shows the release", g.Group)
 	_, stands := standsIgnoring(a.rollout, g, a.mutableRecord, a.machine.isCovered)
 	if !stands && a.machine.level >= feature.LeftBehindGroups {
@@ -382,12 +381,12 @@ func (a *advancer) markRolledBack(g *catalogv1.RolloutGroup) bool {
 	}
 
 	a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_BACK, text)
-	return a.setGroupState(g, GroupRolledBack, nil)
+	return a.setGroupState(g, GroupRolledBack, nil /* reason */)
 }
 
 // observeGroup applies the observation of one group, and reports whether the group's phase has changed.
 // Applying the same observation again has no further effect.
-func (a *advancer) observeGroup(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) bool {
+func (a *advancer) observeGroup(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) (phaseChanged bool) {
 	if wasReleasedTo(group) {
 		a.noteReceipts(group, observed)
 		noteContact(group, observed.Contact)
@@ -429,10 +428,10 @@ func (a *advancer) observeGroup(group *catalogv1.RolloutGroup, observed *catalog
 
 // observeRollingBack applies the observation of a group that is returning to its earlier images. It reports
 // whether the group's phase has changed.
-func (a *advancer) observeRollingBack(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) bool {
+func (a *advancer) observeRollingBack(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) (phaseChanged bool) {
 	switch observed.State {
 	case ObservedDelivered:
-		return a.setGroupState(group, GroupRolledBack, nil)
+		return a.setGroupState(group, GroupRolledBack, nil /* reason */)
 	case ObservedFailed:
 		return a.setGroupState(group, GroupFailed, storedtext.Of(observed))
 	case ObservedOffline, ObservedFrozen:
@@ -447,7 +446,7 @@ func (a *advancer) observeRollingBack(group *catalogv1.RolloutGroup, observed *c
 // observeCatchUp applies the observation of a group that is offline or has failed. If such a group matches the
 // catalog after all, it counts as succeeded or as rolled back. It reports whether the group's phase has
 // changed.
-func (a *advancer) observeCatchUp(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) bool {
+func (a *advancer) observeCatchUp(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) (phaseChanged bool) {
 	if observed.State != ObservedDelivered || !wasReleasedTo(group) {
 		return false
 	}
@@ -461,14 +460,14 @@ func (a *advancer) observeCatchUp(group *catalogv1.RolloutGroup, observed *catal
 		// The group has completed its rollback.
 		a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_BACK,
 			storedtext.New("back-as-before", "back: %s: shows again what it did", group.Group))
-		return a.setGroupState(group, GroupRolledBack, nil)
+		return a.setGroupState(group, GroupRolledBack, nil /* reason */)
 	case a.staysFailed(group, observed):
 		return false
 	}
 
 	a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_BACK,
 		storedtext.New("back-with-release", "back: %s: shows the release", group.Group))
-	return a.setGroupState(group, GroupSucceeded, nil)
+	return a.setGroupState(group, GroupSucceeded, nil /* reason */)
 }
 
 // isInOpenWave reports whether a group belongs to the open wave of a rollout that moves forward.
@@ -478,7 +477,7 @@ func (a *advancer) isInOpenWave(g *catalogv1.RolloutGroup) bool {
 }
 
 // observeUnreleased applies the observation of a group that has not been given the release yet.
-func (a *advancer) observeUnreleased(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) bool {
+func (a *advancer) observeUnreleased(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) (phaseChanged bool) {
 	waitingPhase := GroupPending
 	isWaveOpen := a.isInOpenWave(group)
 	if isWaveOpen {
@@ -491,7 +490,7 @@ func (a *advancer) observeUnreleased(group *catalogv1.RolloutGroup, observed *ca
 		if observed.NothingToStage && a.machine.level >= feature.NothingToStage {
 			group.NothingToStage = true
 		}
-		return a.setGroupState(group, GroupStaged, nil)
+		return a.setGroupState(group, GroupStaged, nil /* reason */)
 	case ObservedFailed:
 		if canFail {
 			a.failGroup(group, storedtext.Of(observed))
@@ -507,7 +506,7 @@ func (a *advancer) observeUnreleased(group *catalogv1.RolloutGroup, observed *ca
 }
 
 // observeReleased applies the observation of a group that was given the release, and has not delivered it yet.
-func (a *advancer) observeReleased(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) bool {
+func (a *advancer) observeReleased(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) (phaseChanged bool) {
 	if observed.State == ObservedPending && a.staysSucceeded(group) {
 		a.succeedGroup(group)
 		return true

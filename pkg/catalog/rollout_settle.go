@@ -62,7 +62,7 @@ func (s *state) settleDue(r *catalogv1.Rollout, now time.Time) bool {
 
 // settleOld settles the rollouts that are due by their age, and reports whether there were any. It settles
 // none while the leader doubts its clock.
-func (e *edit) settleOld() bool {
+func (e *edit) settleOld() (settledAny bool) {
 	var due []string
 	e.machine.rollouts.Scan(func(r *catalogv1.Rollout) bool {
 		if !e.machine.timeDoubted && e.machine.settleDue(r, e.machine.clock) {

@@ -210,7 +210,7 @@ func (e *edit) endAliases(r *catalogv1.Rollout) {
 		alias.Why = r.Why
 		alias.Undone = proto.CloneOf(r.Undone)
 		for _, g := range alias.Groups {
-			e.setGroupState(g, GroupRolledBack, nil)
+			e.setGroupState(g, GroupRolledBack, nil /* reason */)
 		}
 		e.addStopStep(alias, catalogv1.RolloutStep_KIND_ROLLED_BACK,
 			storedtext.New("bringer-goes-back", "rollout %s, which had brought its images, goes back", r.Id))

@@ -59,7 +59,7 @@ func hasNewLoss(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 // observeSoak applies an observation to a group that has its own soak. It adds the items whose images have been
 // healthy in the group to the wave's list Tested, which has indexes of Rollout.Items. If the group has lost a pod,
 // its soak restarts. After too many restarts, the group fails.
-func (a *advancer) observeSoak(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) bool {
+func (a *advancer) observeSoak(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) (hasFailed bool) {
 	if !running.SoaksByGroup(a.rollout, group) || !a.isInOpenWave(group) {
 		return false
 	}

@@ -75,7 +75,7 @@ func (m *Machine) startRollout(start *catalogv1.StartRollout, actor string) ([]R
 	if err := e.rules.start(e, start, actor); err != nil {
 		return nil, err
 	}
-	return e.commit(Ref{}), nil
+	return e.commit(Ref{} /* no ref goes first */), nil
 }
 
 // start checks a new rollout against the policies, takes over its refs from other rollouts, and adds its
@@ -104,7 +104,7 @@ func (currentRules) start(e *edit, start *catalogv1.StartRollout, actor string) 
 	// Only the machine may set the fields that relate an item to other rollouts, so clear any values that came
 	// with the command.
 	for _, it := range rollout.Items {
-		e.cover(it, "")
+		e.cover(it, noRollout)
 		it.Replaced = false
 		it.Shared = false
 	}
@@ -197,7 +197,7 @@ func (e *edit) endUnchanged(r *catalogv1.Rollout) {
 		w.Phase = WaveSkipped
 	}
 	for _, g := range r.Groups {
-		e.setGroupState(g, GroupSucceeded, nil)
+		e.setGroupState(g, GroupSucceeded, nil /* reason */)
 	}
 
 	r.Wave = uint32(len(r.Waves))
