@@ -12,8 +12,8 @@ import (
 // maxUnfoldedRows is the number of rows up to which a table is displayed in full.
 const maxUnfoldedRows = 30
 
-// folds reports whether a table with this number of rows is folded.
-func (s Style) folds(rows int) bool { return s.Fold && rows > maxUnfoldedRows }
+// shouldFold reports whether a table with this number of rows is folded.
+func (s Style) shouldFold(rows int) bool { return s.Fold && rows > maxUnfoldedRows }
 
 // concern is how much attention a row needs. A lower value is more urgent.
 type concern int

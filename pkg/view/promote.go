@@ -160,7 +160,7 @@ func (p Promotion) Text(style Style) string {
 	switch {
 	case style.All:
 		text += unreadyText + p.preflightText(style, "Ready", ready)
-	case style.folds(len(p.Preflight)):
+	case style.shouldFold(len(p.Preflight)):
 		// There are many sites, so the ready ones are only counted.
 		if len(unready) > 0 {
 			// The table of unready sites goes before the refs, and [1:] removes its leading empty line. The table

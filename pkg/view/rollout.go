@@ -228,7 +228,7 @@ func rolloutRefOf(item *catalogv1.RolloutItem) RolloutRef {
 // RolloutOf converts one rollout to its document. sites has the current state of the refs at each site, and
 // asOf is the time of the response. Both can be nil.
 func RolloutOf(rollout *catalogv1.Rollout, sites []*adminv1.RolloutSite, asOf *time.Time) Rollout {
-	rollout = skipUnreachedGroups(rollout)
+	rollout = withUnreachedGroupsSkipped(rollout)
 	doc := Rollout{
 		SchemaVersion:  SchemaVersion,
 		AsOf:           asOf,
@@ -280,9 +280,9 @@ func RolloutOf(rollout *catalogv1.Rollout, sites []*adminv1.RolloutSite, asOf *t
 	return doc
 }
 
-// skipUnreachedGroups marks groups as skipped if the rollout ended before their turn. It never modifies its
+// withUnreachedGroupsSkipped marks groups as skipped if the rollout ended before their turn. It never modifies its
 // argument: if there are such groups, it returns a changed copy.
-func skipUnreachedGroups(rollout *catalogv1.Rollout) *catalogv1.Rollout {
+func withUnreachedGroupsSkipped(rollout *catalogv1.Rollout) *catalogv1.Rollout {
 	waitingPhases := []string{catalog.GroupPending, catalog.GroupStaging, catalog.GroupStaged}
 	isUnreached := func(g *catalogv1.RolloutGroup) bool {
 		return g.GetAttempts() == 0 && slices.Contains(waitingPhases, g.GetPhase())
@@ -322,7 +322,7 @@ func (r RolloutSummary) Over() bool { return catalog.Ended(&catalogv1.Rollout{Ph
 func (r Rollout) Partial() (groups []string) {
 	for _, w := range r.Waves {
 		for _, g := range w.Groups {
-			if g.Phase != catalog.GroupSucceeded || w.releaseFailsIn(g) {
+			if g.Phase != catalog.GroupSucceeded || w.isReleaseFailingIn(g) {
 				groups = append(groups, g.Group)
 			}
 		}

@@ -18,9 +18,9 @@ const (
 	soakStoppedText  = "the soak is stopped"
 )
 
-// releaseFailsIn reports whether the wave awaits health, and the release is failing in its group g. The
+// isReleaseFailingIn reports whether the wave awaits health, and the release is failing in its group g. The
 // failure can begin after the wave has ended.
-func (w RolloutWave) releaseFailsIn(g RolloutGroup) bool {
+func (w RolloutWave) isReleaseFailingIn(g RolloutGroup) bool {
 	return w.AwaitHealthy && g.Running.state() == running.Failing
 }
 

@@ -176,7 +176,7 @@ func (w Where) runningText(s Style) string {
 	}
 
 	// A long table displays the rows that need attention, and only counts healthy rows that don't fit.
-	if s.folds(len(displayed)) {
+	if s.shouldFold(len(displayed)) {
 		displayed, hidden = triage(displayed, clusterRow.concern)
 	}
 

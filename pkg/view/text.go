@@ -44,7 +44,7 @@ func (w Where) Text(s Style) string {
 	// A long table displays the sites that need attention, and only counts the others.
 	displayed := w.Sites
 	hidden := []Site(nil)
-	if s.folds(len(w.Sites)) {
+	if s.shouldFold(len(w.Sites)) {
 		displayed, hidden = triage(w.Sites, Site.concern)
 		displayed, hidden = hideRepeatedWaiting(displayed, hidden)
 	}

@@ -99,7 +99,7 @@ func (p Picture) table(s Style) string {
 
 	rows := p.rows()
 	hiddenHealthy := 0
-	if s.folds(len(rows)) {
+	if s.shouldFold(len(rows)) {
 		p, hiddenHealthy = p.problemsFirst()
 		rows = p.rows()
 	}
