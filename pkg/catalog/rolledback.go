@@ -57,19 +57,19 @@ func (s *state) lastFailure(digest string, failed func(*catalogv1.Rollout) bool)
 		switch {
 		case !failed(r): // So it is a success.
 			succeeded = append(succeeded, r)
-		case !succeededLater(r, digest, succeeded):
+		case !hasSucceededLater(r, digest, succeeded):
 			return r
 		}
 	}
 	return s.lastArchivedFailure(digest, failed, succeeded)
 }
 
-// succeededLater reports whether an image has succeeded since it failed. failure is the rollout in which it failed.
+// hasSucceededLater reports whether an image has succeeded since it failed. failure is the rollout in which it failed.
 // One of laterSuccesses must meet both conditions:
 //
 //   - It included all groups of failure, or its plan was for all groups. A success in a lab does not count.
 //   - It brought the image to the same refs as failure.
-func succeededLater(failure *catalogv1.Rollout, digest string, laterSuccesses []*catalogv1.Rollout) bool {
+func hasSucceededLater(failure *catalogv1.Rollout, digest string, laterSuccesses []*catalogv1.Rollout) bool {
 	for _, success := range laterSuccesses {
 		hasSameGroups := success.GetPlan().GetAllGroups() || includesAllGroups(success.GetPlan(), failure.GetPlan())
 		if hasSameGroups && hasImageAtSameRefs(success, failure, digest) {

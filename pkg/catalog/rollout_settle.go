@@ -32,11 +32,11 @@ const maxUnsettledBelow = 2
 // SettleDue reports whether a rollout that has not settled ended at least SettleAfter before now, so that it
 // can no longer be rolled back. [Snapshot.SettleDue] also considers the settings and the other rollouts.
 func SettleDue(r *catalogv1.Rollout, now time.Time) bool {
-	return endedBefore(r, now.Add(-SettleAfter))
+	return isUnsettledSince(r, now.Add(-SettleAfter))
 }
 
-// endedBefore reports whether a rollout has ended at t or earlier, and has not settled yet.
-func endedBefore(r *catalogv1.Rollout, t time.Time) bool {
+// isUnsettledSince reports whether a rollout has ended at t or earlier, and has not settled yet.
+func isUnsettledSince(r *catalogv1.Rollout, t time.Time) bool {
 	return Ended(r) && !r.GetSettled() && !t.Before(r.GetEnded().AsTime())
 }
 
@@ -45,9 +45,9 @@ func endedBefore(r *catalogv1.Rollout, t time.Time) bool {
 //
 // Later rollouts may have repeated r, with the same images for the groups that r missed. All of them are
 // rolled back together, so r is not due until its repetitions are.
-func (s *Snapshot) SettleDue(r *catalogv1.Rollout, now time.Time) bool { return s.settleDue(r, now) }
+func (s *Snapshot) SettleDue(r *catalogv1.Rollout, now time.Time) bool { return s.isSettleDue(r, now) }
 
-func (s *state) settleDue(r *catalogv1.Rollout, now time.Time) bool {
+func (s *state) isSettleDue(r *catalogv1.Rollout, now time.Time) bool {
 	findUnsettledCover := func(it *catalogv1.RolloutItem) *catalogv1.Rollout {
 		if by := s.rollout(s.coveredBy(it)); !by.GetSettled() {
 			return by
@@ -56,8 +56,8 @@ func (s *state) settleDue(r *catalogv1.Rollout, now time.Time) bool {
 	}
 
 	cutoff := now.Add(-s.holdTime())
-	isNotDue := func(repetition *catalogv1.Rollout) bool { return !endedBefore(repetition, cutoff) }
-	return endedBefore(r, cutoff) && !anyRepetition(r, findUnsettledCover, isNotDue)
+	isNotDue := func(repetition *catalogv1.Rollout) bool { return !isUnsettledSince(repetition, cutoff) }
+	return isUnsettledSince(r, cutoff) && !anyRepetition(r, findUnsettledCover, isNotDue)
 }
 
 // settleOld settles the rollouts that are due by their age, and reports whether there were any. It settles
@@ -65,7 +65,7 @@ func (s *state) settleDue(r *catalogv1.Rollout, now time.Time) bool {
 func (e *edit) settleOld() (settledAny bool) {
 	var due []string
 	e.machine.rollouts.Scan(func(r *catalogv1.Rollout) bool {
-		if !e.machine.timeDoubted && e.machine.settleDue(r, e.machine.clock) {
+		if !e.machine.timeDoubted && e.machine.isSettleDue(r, e.machine.clock) {
 			due = append(due, r.Id)
 		}
 		return true

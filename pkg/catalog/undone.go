@@ -38,7 +38,7 @@ func (m *Machine) rememberUndone(r *catalogv1.Rollout) {
 			return false
 		}
 		return introducesUncovered(r, image.Digest) &&
-			succeededLater(m.archivedOutline(image.Rollout), image.Digest, []*catalogv1.Rollout{r})
+			hasSucceededLater(m.archivedOutline(image.Rollout), image.Digest, []*catalogv1.Rollout{r})
 	})
 
 	// If the rollout was rolled back or refused, list each image that it introduced, once. Only the newest
@@ -99,7 +99,7 @@ func (s *state) lastArchivedFailure(
 			}
 		}
 
-		if failed(rollout) && !succeededLater(rollout, digest, succeeded) {
+		if failed(rollout) && !hasSucceededLater(rollout, digest, succeeded) {
 			return rollout
 		}
 	}
