@@ -164,7 +164,7 @@ func (a *authenticator) newSession(ctx context.Context, key string, scopes []str
 		return session{transport: rt}, err
 	}
 
-	// Fetch the first token. The argument "" means that there is no refused token to replace.
+	// Fetch the first token.
 	bearer := &bearerTransport{auth: a, sessionKey: key, scopes: scopes, challenge: challenge}
 	lifetime, err := bearer.exchange(ctx, "")
 	if err != nil {

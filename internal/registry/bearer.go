@@ -109,7 +109,7 @@ func (b *bearerTransport) renew(ctx context.Context, refusedToken string, extraS
 
 // exchange fetches a token for the transport's scopes and extraScopes, stores it, and returns its lifetime.
 // refusedToken is the token to replace, or "" for the first token. If another request has already replaced it,
-// exchange fetches nothing and returns 0.
+// exchange fetches nothing and returns 0. The caller must hold the lock for b.sessionKey.
 func (b *bearerTransport) exchange(ctx context.Context, refusedToken string,
 	extraScopes ...string) (time.Duration, error) {
 	b.mu.Lock()

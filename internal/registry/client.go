@@ -296,7 +296,7 @@ func (c *Client) Ping(ctx context.Context) error {
 		method:        http.MethodGet,
 		path:          "/v2/",
 		okStatuses:    []int{http.StatusOK},
-		basicAuth:     c.isHarbor,
+		basicAuth:     c.isHarbor, // Harbor issues a token even for a wrong password
 		needsNewLogin: true,
 	}
 	resp, err := c.do(ctx, req)

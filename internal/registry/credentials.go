@@ -248,6 +248,7 @@ func (c *credentials) state(afterLogin int) (loginState, error) {
 
 	now := time.Now()
 	if c.refusal != nil && now.After(c.nextLoad) {
+		// If loading fails, the refusal stays. Changed credentials clear it.
 		config, err := c.load()
 		if err == nil {
 			c.set(config)
@@ -331,6 +332,7 @@ func (c *credentials) recordRefused(state loginState, e *Error, kind error) *Err
 
 	c.nextLogin = time.Now().Add(c.nextWait())
 	c.nextOutageProbe = time.Now().Add(probeInterval)
+	// An error with NextLogin tells the user that the password is refused, which is not known during an outage.
 	if kind == ErrUnauthorized {
 		refusal.NextLogin = c.nextLogin
 	}

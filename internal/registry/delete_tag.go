@@ -72,12 +72,14 @@ func (c *Client) DeleteTag(ctx context.Context, repo, tag string) error {
 // cannotDeleteTags reports whether a request to delete a tag has failed because the registry does not support that
 // request. err and status are the result of the request.
 func (c *Client) cannotDeleteTags(err error, status int) bool {
+	// A read-only registry may answer 405, which also matches ErrUnsupported.
 	if errors.Is(err, ErrReadOnly) {
 		return false
 	}
 	if errors.Is(err, ErrUnsupported) {
 		return true
 	}
+	// A registry that deletes only by digest may refuse the tag as an invalid digest.
 	return status == http.StatusBadRequest && !c.isHarbor
 }
 
@@ -200,9 +202,9 @@ func (c *Client) deleteManifest(ctx context.Context, repo, digest string) error 
 	return nil
 }
 
-// finishInterruptedDeletion checks whether reference is a tag that points to its placeholder, given the digest to which
-// it has resolved. If so, a deletion was interrupted: finishInterruptedDeletion tries to complete it, and returns
-// ErrNotFound. Otherwise it returns nil.
+// finishInterruptedDeletion handles a tag that still points to its placeholder. digest is the digest to which
+// reference has resolved. For such a tag, it tries to complete the deletion, and returns ErrNotFound so that the
+// caller reports the tag as missing. For any other reference, it returns nil.
 func (c *Client) finishInterruptedDeletion(ctx context.Context, repo, reference, digest string) error {
 	if ValidDigest(reference) || !IsPlaceholder(repo, reference, digest) {
 		return nil

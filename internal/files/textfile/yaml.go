@@ -48,7 +48,7 @@ const (
 )
 
 // ParseYAML returns the text of a file as UTF-8, and its first YAML document. It refuses a document that would
-// take excessive time or memory to decode (see Undecodable).
+// take excessive time or memory to decode (see FindUndecodable).
 func ParseYAML(data []byte) (text []byte, doc *yaml.Node, err error) {
 	text, invalid := Decode(data)
 	if invalid != nil {
@@ -105,8 +105,8 @@ func FindOversized(doc *yaml.Node) *InvalidLine {
 	return invalid
 }
 
-// FindUndecodable returns the first mistake in a document that would cost the YAML decoder much time or memory, or
-// nil if there is none. For example, the decoder reports n² errors for a key that is repeated n times.
+// FindUndecodable returns the first mistake in a document that would cost the YAML decoder much time or memory,
+// or nil if there is none. For example, the decoder reports n² errors for a key that is repeated n times.
 func FindUndecodable(doc *yaml.Node) *InvalidLine {
 	return cmp.Or(FindOversized(doc), findInvalidKeys(doc))
 }

@@ -16,7 +16,7 @@ type Name struct {
 	// Host is the host of the registry. It is empty if the text has none.
 	Host string
 	// HostIsAmbiguous is true if Host may also be the first part of the repository's name, as in my.team/web.
-	// That is so if it has a dot, but no port and no scheme, and is not an IP address.
+	// Host is ambiguous if it has a dot, but no port and no scheme, and is not an IP address.
 	HostIsAmbiguous bool
 	// Repository is the name of the repository, without Host.
 	Repository string

@@ -49,7 +49,7 @@ func charsOf(token string) string {
 		if doublestar.MatchUnvalidated(token, string(c)) {
 			return c
 		}
-		return -1
+		return -1 // strings.Map drops the character
 	}, nameChars)
 }
 

@@ -94,7 +94,7 @@ func (k Kind) repair(word string) string {
 
 // repairPart turns one part of a path into a valid pattern. If nothing else works, it returns "*".
 func (k Kind) repairPart(part string) string {
-	if part == ".*" || part == "..." {
+	if part == ".*" || part == "..." { // the wildcards of regular expressions and of Go's package paths
 		return Everything
 	}
 

@@ -64,7 +64,7 @@ func Syntax(pattern string) error {
 	for i := 0; i < len(pattern); i++ {
 		switch pattern[i] {
 		case '\\':
-			i++
+			i++ // skip the escaped character
 		case '{':
 			depth++
 			if depth > 1 {
@@ -170,7 +170,7 @@ func describeForeignChar(pattern string) string {
 		switch {
 		case strings.ContainsRune(nameChars, c):
 		case c == '\\' && strings.IndexAny(pattern[i+1:], "._-/") == 0: // an escaped separator
-		case inClass && isNegation, inClass && isCapital:
+		case inClass && isNegation, inClass && isCapital: // as in [!A-Z] or [A-Za-z], which a name can match
 		case inClass && c == ']', !inClass && c == '[':
 			inClass = !inClass
 		case !inClass && isWildcard:

@@ -25,7 +25,8 @@ const (
 	invalid                          // no valid name begins with these characters
 )
 
-// nextState returns the state of a name after one more character.
+// nextState returns the state of a name after one more character. In a repository, words are separated by "/",
+// ".", "_", "__" or any number of "-". In a group, they are separated by "/", or by any run of ".", "_" and "-".
 func (k Kind) nextState(state nameState, c byte) nameState {
 	switch {
 	case 'a' <= c && c <= 'z', '0' <= c && c <= '9':
@@ -149,9 +150,10 @@ func Covers(patterns, others []string) bool {
 	return true
 }
 
-// Hiders checks whether the list matches all repositories that pattern matches. If so, each of these
-// repositories has a first matching entry, and Hiders returns the sorted owners of those entries. It returns
-// nil if some repository matches only pattern, or if the patterns are too complex to decide.
+// Hiders returns the sorted owners of the entries that hide pattern: for each repository of pattern, the first
+// entry that matches it. For example, if a/** has the owner 1 and b/** the owner 2, {a,b}/web gives 1 and 2.
+//
+// It returns nil if some repository matches pattern but no entry, or if the patterns are too complex to decide.
 func (l *List) Hiders(pattern string) []int {
 	var owners []int
 	for _, alternative := range Alternatives(pattern) {

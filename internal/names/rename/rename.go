@@ -33,8 +33,8 @@ type Problem struct {
 	Text string
 }
 
-// New parses rules, and returns the errors that each rule has by itself. Contradictions finds the errors
-// between rules.
+// New parses rules, and returns the errors that each rule has by itself. The Map contains the invalid rules,
+// too. Contradictions finds the errors between rules.
 func New(rules []Rule) (*Map, []Problem) {
 	m := &Map{}
 	var problems []Problem

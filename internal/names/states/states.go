@@ -127,6 +127,7 @@ func OfSite(m Message) Site { return cmp.Or(Site(m.GetState()), SiteUnknown) }
 // Worse reports whether s is worse than other. A group has the state of its worst site. A state that this
 // version does not know is never worse.
 func (s Site) Worse(other Site) bool {
+	// An unlisted state has the index -1. As other, it ranks like the best state.
 	return slices.Index(bySeverity, s) > max(slices.Index(bySeverity, other), 0)
 }
 

@@ -122,6 +122,7 @@ func CheckTogether(list []string) error {
 	var ranges []*semver.Constraints
 	var texts []string
 	for _, text := range list {
+		// Only ranges without a pattern count. Check reports the entries that can't be parsed.
 		if e, _ := parse(text); e.versions != nil && e.pattern == "" {
 			ranges = append(ranges, e.versions)
 			texts = append(texts, text)

@@ -3,9 +3,9 @@
 // A filter has lists of entries that include or exclude tags. An entry is a version range if it begins with an
 // operator, which no tag can contain. Otherwise it is a doublestar pattern.
 //
-// A range may end with a pattern for tags with a suffix, as in ">=2 <3 *-alpine". A range without a pattern
-// matches only versions without a suffix in an include list, but versions with any suffix in an exclude list.
-// So a tag is never selected when the meaning of an entry is in doubt.
+// A range may end with a pattern for tags with a suffix, as in ">=2 <3 *-alpine". Without a pattern, the meaning
+// of a range depends on its list: ">=2" does not include 2.1-alpine, but it does exclude it. So a tag is never
+// selected when the meaning of an entry is in doubt.
 package tagfilter
 
 import (
