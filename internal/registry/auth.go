@@ -77,7 +77,7 @@ func (a *authenticator) forgetTokens() {
 // basicTransport returns a transport that sends the user name and the password with each request, as Harbor's
 // API requires.
 func (a *authenticator) basicTransport() (http.RoundTripper, error) {
-	return transport.FromToken(a.registry, a.creds, a.outbound, &transport.Challenge{Scheme: "basic"}, nil)
+	return transport.FromToken(a.registry, a.creds, a.outbound, &transport.Challenge{Scheme: "basic"}, nil /* token */)
 }
 
 // sessionTransport returns a transport that authenticates requests for the scopes. It uses a cached session if
@@ -160,13 +160,13 @@ func (a *authenticator) newSession(ctx context.Context, key string, scopes []str
 		return session{transport: basic}, err
 	}
 	if !strings.EqualFold(challenge.Scheme, "bearer") {
-		rt, err := transport.FromToken(a.registry, a.creds, a.outbound, challenge, nil)
+		rt, err := transport.FromToken(a.registry, a.creds, a.outbound, challenge, nil /* token */)
 		return session{transport: rt}, err
 	}
 
 	// Fetch the first token.
 	bearer := &bearerTransport{auth: a, sessionKey: key, scopes: scopes, challenge: challenge}
-	lifetime, err := bearer.exchange(ctx, "")
+	lifetime, err := bearer.exchange(ctx, "" /* refusedToken */)
 	if err != nil {
 		return session{}, err
 	}
@@ -265,7 +265,7 @@ func (c *Client) addTokenServiceDetails(e *Error, err error) {
 
 	if len(serviceErr.Errors) > 0 {
 		e.Code = c.clean(string(serviceErr.Errors[0].Code))
-		if message := c.registryMessage(e.Code, serviceErr.Errors[0].Message, nil); message != "" {
+		if message := c.registryMessage(e.Code, serviceErr.Errors[0].Message, nil /* detail */); message != "" {
 			e.Message += ": " + message
 		}
 	}

@@ -306,7 +306,7 @@ func (c *Client) Ping(ctx context.Context) error {
 	defer closeBody(resp)
 
 	if isHTML(resp.Header) {
-		return req.invalidResponse(resp, "")
+		return req.invalidResponse(resp, "" /* message */)
 	}
 	return nil
 }

@@ -362,7 +362,7 @@ func (c *credentials) nextWait() time.Duration {
 //
 // Most 403 responses are caused by a missing right. For such a 403, claimLoginCheck records the time when it
 // returns true, and then returns false for deniedCheckInterval.
-func (c *credentials) claimLoginCheck(state loginState, e *Error) bool {
+func (c *credentials) claimLoginCheck(state loginState, e *Error) (mustLogIn bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 

@@ -164,7 +164,7 @@ func (c *Client) probeDeletion(ctx context.Context, repo string) error {
 	}
 
 	// The placeholder of the empty tag belongs to no real tag, so it can serve as the test manifest.
-	probe := placeholder(repo, "")
+	probe := placeholder(repo, "" /* tag */)
 	_, err := c.sendManifest(ctx, repo, probe.Digest, probe)
 	if err == nil {
 		err = c.deleteManifest(ctx, repo, probe.Digest)

@@ -196,11 +196,12 @@ func Finder(text string) func(ref, digest string) bool {
 	parsed := Parse(strings.ToLower(text))
 
 	// An ambiguous host may or may not be a part of the repository's name, so both forms are tried.
-	names := []string{Join(parsed.FullRepository(), parsed.Tag, ""), Join(parsed.Repository, parsed.Tag, "")}
+	const noDigest = "" // the digest is compared separately
+	names := []string{Join(parsed.FullRepository(), parsed.Tag, noDigest), Join(parsed.Repository, parsed.Tag, noDigest)}
 	return func(ref, digest string) bool {
-		ref = strings.ToLower(ref + " " + digest)
+		searched := strings.ToLower(ref + " " + digest)
 		return strings.Contains(digest, parsed.Digest) && slices.ContainsFunc(names, func(name string) bool {
-			return strings.Contains(ref, name)
+			return strings.Contains(searched, name)
 		})
 	}
 }

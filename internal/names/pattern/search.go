@@ -137,8 +137,8 @@ func (l *List) Add(pattern string, owner int) {
 func Covers(patterns, others []string) bool {
 	var list List
 	for _, p := range patterns {
-		// The owner does not matter here.
-		list.Add(p, 0)
+		const anyOwner = 0
+		list.Add(p, anyOwner)
 	}
 
 	for _, other := range others {
@@ -258,7 +258,7 @@ func (l *List) candidateStarts(pattern string) (starts []int) {
 }
 
 // spend adds steps to the work of the list, and reports whether the work is still below maxWork.
-func (l *List) spend(steps int) bool {
+func (l *List) spend(steps int) (withinLimit bool) {
 	l.work = min(l.work+steps, maxWork)
 	return l.work < maxWork
 }

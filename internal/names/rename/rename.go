@@ -104,7 +104,7 @@ func (m *Map) Name(repository string) string {
 
 // apply returns the index of the rule that applies to a repository, and the new name. If no rule matches, it
 // returns -1 and the unchanged name.
-func (m *Map) apply(repository string) (int, string) {
+func (m *Map) apply(repository string) (ruleIndex int, name string) {
 	parts := strings.Split(repository, "/")
 	for i, r := range m.rules {
 		if found, ok := capture(r.match, parts); ok {

@@ -29,14 +29,14 @@ const MaxBytes = 16 << 10
 // For returns a function that reports whether the filter selects a tag of the repository. It returns nil if
 // the filter does not restrict the tags of that repository.
 func For(f *catalogv1.TagFilter, repository string) func(tag string) bool {
-	return newSelector(f, repository, false)
+	return newSelector(f, repository, false /* shortOnly */)
 }
 
 // ForShort is like For, but does not treat a long version (see IsLongVersion) as a version, so no range
 // matches it. That is how fanout behaved up to version 0.3.0. The catalog's state machine uses ForShort, so
 // its results must not change.
 func ForShort(f *catalogv1.TagFilter, repository string) func(tag string) bool {
-	return newSelector(f, repository, true)
+	return newSelector(f, repository, true /* shortOnly */)
 }
 
 // IsLongVersion reports whether a tag is a version with more than three numbers, or with a suffix that does
@@ -92,8 +92,8 @@ func (r rule) selects(tag string, shortOnly bool) bool {
 	anyMatches := func(list []entry, isExclusion bool) bool {
 		return slices.ContainsFunc(list, func(e entry) bool { return e.matches(tag, isExclusion, shortOnly) })
 	}
-	isIncluded := len(r.include) == 0 || anyMatches(r.include, false)
-	return isIncluded && !anyMatches(r.exclude, true)
+	isIncluded := len(r.include) == 0 || anyMatches(r.include, false /* isExclusion */)
+	return isIncluded && !anyMatches(r.exclude, true /* isExclusion */)
 }
 
 // entry is a parsed entry of a list: a pattern, a range, or a range followed by a pattern.
