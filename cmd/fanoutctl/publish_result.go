@@ -109,7 +109,7 @@ func (a *app) printPublished(ref string, result publishResult, notes string) err
 // countMissingSites counts the sites that don't have a ref although they subscribe to it.
 func countMissingSites(sites []view.Site) (n int) {
 	for _, s := range sites {
-		if states.Ref(s.State).Missing() {
+		if states.Ref(s.State).IsMissing() {
 			n++
 		}
 	}
@@ -166,7 +166,7 @@ func (p publishResult) verdict(ref string, wait bool) (code int, text, hint stri
 	}
 
 	// The call has ended normally, but sites may still lack the ref.
-	if wait && !counts.Complete() {
+	if wait && !counts.IsComplete() {
 		return exitPartial, p.describeDelivery(counts) + counts.describeUndelivered(), whereHint
 	}
 	return exitOK, "", ""
@@ -196,7 +196,7 @@ func (p publishResult) timeoutVerdict(ref string, wait bool, counts siteTally, w
 	// The last site may have got the ref just after the wait ended, which is a success. The totals of a wait with a
 	// goal can't show that, because they do not cover all sites.
 	agentUsedGoal := p.lastResponse.GetSitesWanted() != 0
-	if counts.Sites > 0 && counts.Complete() && !agentUsedGoal {
+	if counts.Sites > 0 && counts.IsComplete() && !agentUsedGoal {
 		return exitOK, "", ""
 	}
 	return exitTimeout, "timed out: " + summary + "delivery to the others continues", whereHint

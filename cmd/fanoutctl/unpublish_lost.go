@@ -141,7 +141,7 @@ func lostAtHeadquarters(ctx context.Context, c *client.Client) (refs []string, _
 		}
 		// Pending refs are those in which the member's registry differs from the catalog. Only they can be
 		// lost.
-		if m.GetPending() == 0 || states.OfSite(m).Silent() {
+		if m.GetPending() == 0 || states.OfSite(m).IsSilent() {
 			continue
 		}
 

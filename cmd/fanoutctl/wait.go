@@ -90,7 +90,7 @@ func (a *app) awaitDeletion(
 		last = resp
 		t := tallyOf(view.SitesOf(resp.GetSites()))
 		show(t)
-		if t.Ended() {
+		if t.HasEnded() {
 			return errDone
 		}
 		return nil
@@ -117,7 +117,7 @@ func deletionVerdict(ref string, resp *adminv1.UnpublishResponse, last *adminv1.
 		ref, resp.GetRevision(), counts.Delivered, view.Plural(counts.Sites, "site"))
 
 	if waitErr == nil {
-		if counts.Complete() {
+		if counts.IsComplete() {
 			return nil
 		}
 		// All sites are finished, but some will not delete the tag.

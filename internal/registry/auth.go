@@ -153,7 +153,7 @@ func (a *authenticator) newSession(ctx context.Context, key string, scopes []str
 		return session{}, err
 	}
 
-	if a.isHarbor(challenge) && a.hasUntrustedRealm(challenge) {
+	if a.indicatesHarbor(challenge) && a.hasUntrustedRealm(challenge) {
 		// The token service must not get the credentials. So send them to Harbor itself with each request,
 		// which Harbor accepts in place of a token.
 		basic, err := a.basicTransport()
@@ -183,11 +183,11 @@ func (a *authenticator) newSession(ctx context.Context, key string, scopes []str
 func (a *authenticator) tokenProvesCredentials() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.challenge != nil && strings.EqualFold(a.challenge.Scheme, "bearer") && !a.isHarbor(a.challenge)
+	return a.challenge != nil && strings.EqualFold(a.challenge.Scheme, "bearer") && !a.indicatesHarbor(a.challenge)
 }
 
-// isHarbor reports whether the configuration or the challenge identifies the registry as a Harbor.
-func (a *authenticator) isHarbor(challenge *transport.Challenge) bool {
+// indicatesHarbor reports whether the configuration or the challenge identifies the registry as a Harbor.
+func (a *authenticator) indicatesHarbor(challenge *transport.Challenge) bool {
 	return a.configuredAsHarbor || challenge.Parameters["service"] == "harbor-registry"
 }
 
@@ -200,7 +200,7 @@ func (a *authenticator) isKnownHarbor() bool {
 	if a.configuredAsHarbor {
 		return true
 	}
-	return a.challenge != nil && a.isHarbor(a.challenge)
+	return a.challenge != nil && a.indicatesHarbor(a.challenge)
 }
 
 // getChallenge returns the registry's challenge. If none is cached, it requests /v2/ to get one.

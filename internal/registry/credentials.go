@@ -232,13 +232,13 @@ type loginState struct {
 	accepted bool
 }
 
-// state returns the current loginState. Its field accepted is true if a login with a number greater than
+// refreshState returns the current loginState. Its field accepted is true if a login with a number greater than
 // afterLogin has succeeded, or if there are no credentials to check. Logins are numbered from 1, so with
 // afterLogin 0 any successful login counts.
 //
 // While the credentials are refused and the wait for the next login is not over, state returns the refusal. It
 // first loads the credentials again, so that changed ones are used at once.
-func (c *credentials) state(afterLogin int) (loginState, error) {
+func (c *credentials) refreshState(afterLogin int) (loginState, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
@@ -330,7 +330,7 @@ func (c *credentials) recordRefused(state loginState, e *Error, kind error) *Err
 		return &refusal
 	}
 
-	c.nextLogin = time.Now().Add(c.nextWait())
+	c.nextLogin = time.Now().Add(c.waitAfterRefusal())
 	c.nextOutageProbe = time.Now().Add(probeInterval)
 	// An error with NextLogin tells the user that the password is refused, which is not known during an outage.
 	if kind == ErrUnauthorized {
@@ -343,8 +343,8 @@ func (c *credentials) recordRefused(state loginState, e *Error, kind error) *Err
 	return &refusal
 }
 
-// nextWait returns how long the credentials must not be sent if they are refused now. c.mu must be held.
-func (c *credentials) nextWait() time.Duration {
+// waitAfterRefusal returns how long the credentials must not be sent if they are refused now. c.mu must be held.
+func (c *credentials) waitAfterRefusal() time.Duration {
 	schedule := userWaits
 	if c.isRobot {
 		schedule = robotWaits

@@ -43,7 +43,7 @@ func (c *Client) Identify(ctx context.Context) (Identity, error) {
 	}
 
 	id := Identity{Type: TypeOCI, Login: challenge.Scheme != ""}
-	if c.auth.isHarbor(challenge) {
+	if c.auth.indicatesHarbor(challenge) {
 		id.Type = TypeHarbor
 	}
 	return id, nil

@@ -98,7 +98,7 @@ func (c *Client) sendWithLogin(ctx context.Context, req call) (*http.Response, e
 // wrong password is sent only once. req is the request that needs the login, and is named in errors.
 func (c *Client) ensureLogin(ctx context.Context, req call, afterLogin int) (loginState, error) {
 	for {
-		state, err := c.auth.creds.state(afterLogin)
+		state, err := c.auth.creds.refreshState(afterLogin)
 		if err != nil {
 			return state, c.requestError(ctx, req, &requestTrace{}, err)
 		}
@@ -108,7 +108,7 @@ func (c *Client) ensureLogin(ctx context.Context, req call, afterLogin int) (log
 
 		// All logins use the same key, so that only one runs at a time. The next round checks its result.
 		done := c.auth.logins.DoChan("", func() (any, error) {
-			if state, err := c.auth.creds.state(afterLogin); err != nil || state.accepted {
+			if state, err := c.auth.creds.refreshState(afterLogin); err != nil || state.accepted {
 				return nil, err // Another login has ended since the check above.
 			}
 			err := c.tryLogin(ctx)

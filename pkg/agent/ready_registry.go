@@ -183,7 +183,7 @@ func (a *Agent) treeAtLeader(ctx context.Context) (*adminv1.TreeResponse, error)
 // canServe reports whether a member has a registry that responds, according to the leader.
 func canServe(m *adminv1.TreeMember) bool {
 	isWitness := states.OfSite(m) == states.Witness || m.GetRegistryType() == "none"
-	return !isWitness && !states.OfSite(m).Silent() && !m.GetRegistryFails()
+	return !isWitness && !states.OfSite(m).IsSilent() && !m.GetRegistryFails()
 }
 
 // memberAhead returns a member whose registry is ahead of the registry of site, or "" if there is none. known

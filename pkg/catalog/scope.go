@@ -31,7 +31,7 @@ const everything = "**"
 // ValidatePattern checks the syntax and the size of a doublestar pattern. It also accepts patterns that no
 // repository can match, since older versions stored them.
 func ValidatePattern(p string) error {
-	if err := pattern.Syntax(p); err != nil {
+	if err := pattern.CheckSyntax(p); err != nil {
 		return refuse(ErrInvalid, "%v", err)
 	}
 	return nil
@@ -44,7 +44,7 @@ func validatePatterns(where string, lists ...[]string) *Refusal {
 	for _, list := range lists {
 		n += len(list)
 		for _, p := range list {
-			if err := pattern.Syntax(p); err != nil {
+			if err := pattern.CheckSyntax(p); err != nil {
 				return refuse(ErrInvalid, "%s: %v", where, err)
 			}
 		}

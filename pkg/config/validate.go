@@ -422,7 +422,7 @@ func (c *Config) validatePolicy(v *validator) {
 		for _, p := range list {
 			if p == "" || !doublestar.ValidatePattern(p) {
 				v.fail(path, "%q is not a valid pattern; write a repository, with * for one part and ** for any number", p)
-			} else if err := pattern.Syntax(p); err != nil {
+			} else if err := pattern.CheckSyntax(p); err != nil {
 				v.fail(path, "%v", err)
 			}
 		}

@@ -226,7 +226,7 @@ func (v value) checkPattern(kind pattern.Kind) {
 	if err == nil {
 		return
 	}
-	if v.src.lenient && pattern.Syntax(v.node.Value) == nil {
+	if v.src.lenient && pattern.CheckSyntax(v.node.Value) == nil {
 		return // the syntax is correct, although no name can match
 	}
 	v.fail("%v", err)

@@ -183,7 +183,7 @@ func (v value) checkPatternRef(repository, tag string, hasDigest bool) (valid bo
 		v.fail("%s is a pattern, and a digest belongs to one image; remove one of them", quote(repository))
 		return false
 	}
-	if err := pattern.Syntax(repository); err != nil {
+	if err := pattern.CheckSyntax(repository); err != nil {
 		v.fail("%v; in a pattern, * matches one part of a name and ** any number", err)
 		return false
 	}

@@ -128,7 +128,7 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 			state = health.Unknown
 			reason = fmt.Sprintf("no report yet since %s became root", node.cfg.Site)
 		}
-		if states.Site(state).Worse(states.OfSite(report)) {
+		if states.Site(state).IsWorseThan(states.OfSite(report)) {
 			report.State = state
 			report.Reason = s.Site + ": " + reason
 		}
@@ -163,7 +163,7 @@ func addGroupCondition(report *treev1.GroupHealth, causeName, state, reason stri
 	}
 
 	// The group has the worst state of its sites and conditions.
-	if states.Site(state).Worse(states.OfSite(report)) {
+	if states.Site(state).IsWorseThan(states.OfSite(report)) {
 		report.State = state
 		report.Reason = reason
 		return
@@ -171,7 +171,7 @@ func addGroupCondition(report *treev1.GroupHealth, causeName, state, reason stri
 
 	// The group is already in this state or a worse one. A serious condition still replaces the reason. If the
 	// old reason came from a site, it is not lost, because the site's own report has it.
-	if states.Site(state).Worse(states.SiteUnknown) {
+	if states.Site(state).IsWorseThan(states.SiteUnknown) {
 		report.Reason = reason
 	}
 }

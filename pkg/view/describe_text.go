@@ -119,7 +119,7 @@ func (d Describe) writeGroup(out *detailsWriter) {
 	case group.Parent != "":
 		label := "Attached to"
 		// Silent would count an empty state as no contact, so exclude that state.
-		isSilent := group.State != "" && states.Site(group.State).Silent() && !group.Answers
+		isSilent := group.State != "" && states.Site(group.State).IsSilent() && !group.Answers
 		if isSilent {
 			label = "Was attached to"
 		}
@@ -422,7 +422,7 @@ func (d Describe) writePending(out *detailsWriter, member Member) {
 // nothingPendingText explains an empty list of pending refs. An empty list does not always mean that the site
 // is up to date.
 func (m Member) nothingPendingText() string {
-	silent := states.Site(m.State).Silent()
+	silent := states.Site(m.State).IsSilent()
 	switch {
 	case hasNeverReported(m.State, m.Revision):
 		return "Unknown: the site has not reported yet."

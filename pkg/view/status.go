@@ -157,7 +157,7 @@ func StatusOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Delet
 func (t Tree) withSilentSites(about []string, problems []Problem) []string {
 	silentGroups := map[string]bool{}
 	for _, p := range problems {
-		if !states.Site(p.State).Silent() {
+		if !states.Site(p.State).IsSilent() {
 			continue
 		}
 		for _, group := range append([]string{p.Subject.Group}, p.Affected...) {

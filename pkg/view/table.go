@@ -58,7 +58,7 @@ func stateColor(state string) string {
 		return cyan
 	case site == states.Behind, ref.Is(states.Waiting, states.Held):
 		return yellow
-	case site.Worse(states.SiteUnknown),
+	case site.IsWorseThan(states.SiteUnknown),
 		ref.Is(states.Failed, states.Drifted, states.Unpublished, PurgeKept, PurgeRefused, PurgeTooOld):
 		return red
 	default: // witness, unsubscribed, unknown, and states of newer agents

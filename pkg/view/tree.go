@@ -80,7 +80,7 @@ func (p Picture) todos() *todos {
 	for _, g := range p.Groups {
 		for _, m := range g.Members {
 			isListed := slices.Contains(out.subjectsByFix[m.Mend], Clean(m.Site))
-			if !isListed && !states.Site(m.State).Silent() {
+			if !isListed && !states.Site(m.State).IsSilent() {
 				out.add(m.Site, m.Mend)
 			}
 		}
@@ -338,7 +338,7 @@ func (p Picture) groupRow(placed placedGroup) []cell {
 // hasNeverReported reports whether a group or a site has never sent a report. Its revision is then unknown
 // rather than 0.
 func hasNeverReported(state string, revision uint64) bool {
-	return revision == 0 && states.Site(state).Silent()
+	return revision == 0 && states.Site(state).IsSilent()
 }
 
 // memberRow returns the row of the site m, which is a member of the placed group. The row marks the group's

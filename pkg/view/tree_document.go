@@ -353,7 +353,7 @@ func treeMemberOf(m *adminv1.TreeMember) Member {
 		Platforms:             strings.Join(m.GetPlatforms(), ", "),
 		RegistryOpen:          m.GetRegistryOpen(),
 		Standby:               m.GetStandby(),
-		Stale:                 states.OfSite(m).Silent(),
+		Stale:                 states.OfSite(m).IsSilent(),
 		SharesRegistryWith:    strings.Join(m.GetSharesRegistryWith(), ", "),
 		RegistryOpenSince:     timeOrNil(m.GetRegistryOpenSince()),
 		Safekeeping:           safekeepingOf(m.GetSafekeeping()),

@@ -98,7 +98,7 @@ func (l *list) addGroupProblems(g *group) {
 // as affected. sharedExpiries holds the indexes of the problems that were added so far.
 func (l *list) addSharedExpiries(g *group, s *site, sharedExpiries map[expiryKey]int) {
 	// A silent site may have missed the renewal, so its last report does not count.
-	if states.OfSite(s).Silent() {
+	if states.OfSite(s).IsSilent() {
 		return
 	}
 

@@ -160,7 +160,7 @@ func Outages(problems []Problem) map[string]Problem {
 // IsOutage reports whether a problem with this cause and state means that its site or group is down. A site
 // that has not yet reported to a new leader does not count as down.
 func IsOutage(exactCause, state string) bool {
-	return state != "" && states.Site(state).Silent() && exactCause != cause.Unheard
+	return state != "" && states.Site(state).IsSilent() && exactCause != cause.Unheard
 }
 
 // SettingArg is a key of Problem.Args. Its value names the setting of a Group document that would have limited
@@ -204,7 +204,7 @@ func awaitedReportsProblem(group string, s *site) Problem {
 // IsDown reports whether a group has sites, and none of them answers. g.Answers means that the group's leader
 // can be reached.
 func IsDown(g *group) bool {
-	answers := func(s *site) bool { return !states.OfSite(s).Silent() }
+	answers := func(s *site) bool { return !states.OfSite(s).IsSilent() }
 	return !g.Answers && len(g.Members) > 0 && !slices.ContainsFunc(g.Members, answers)
 }
 

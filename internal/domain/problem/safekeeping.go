@@ -45,7 +45,7 @@ func (l *list) addSafekeeping(g *group) {
 	}
 
 	for _, s := range g.Members {
-		if s.Safekeeping.GetHasRootKey() && !states.OfSite(s).Silent() {
+		if s.Safekeeping.GetHasRootKey() && !states.OfSite(s).IsSilent() {
 			l.add(Problem{
 				Cause:   cause.RootKeyOnline,
 				Subject: Subject{Group: g.Group, Site: s.Site},
@@ -64,7 +64,7 @@ func (l *list) addSafekeeping(g *group) {
 func (l *list) addMemberDifferences(g *group) {
 	sums := MemberChecksums{}
 	for _, s := range g.Members {
-		if !states.OfSite(s).Silent() {
+		if !states.OfSite(s).IsSilent() {
 			sums[s.Site] = s.Safekeeping.GetChecksums()
 		}
 	}

@@ -93,7 +93,7 @@ func OfSite(s *site, group string, now *time.Time) (out []Problem) {
 	if !hasHealthyState(s) {
 		out = append(out, siteStateProblem(s, group))
 	}
-	if states.OfSite(s).Silent() {
+	if states.OfSite(s).IsSilent() {
 		return out
 	}
 

@@ -90,11 +90,11 @@ func parseElements(pattern string) (elements []element) {
 }
 
 // Overlap reports whether some text matches both patterns. They must have no alternatives in braces.
-func Overlap(a, b string) bool { return overlap(parseElements(a), parseElements(b)) }
+func Overlap(a, b string) bool { return elementsOverlap(parseElements(a), parseElements(b)) }
 
-// overlap reports whether some text matches both parsed patterns. It uses dynamic programming, from the ends
+// elementsOverlap reports whether some text matches both parsed patterns. It uses dynamic programming, from the ends
 // of the patterns to their starts.
-func overlap(a, b []element) bool {
+func elementsOverlap(a, b []element) bool {
 	// common[i][j] is true if some text matches both a[i:] and b[j:].
 	common := make([][]bool, len(a)+1)
 	for i := len(a); i >= 0; i-- {

@@ -29,7 +29,7 @@ func (k Kind) GuessIntended(pattern string) []string {
 	if k.Check(pattern) == nil {
 		return []string{pattern}
 	}
-	if Syntax(pattern) != nil {
+	if CheckSyntax(pattern) != nil {
 		return []string{Everything}
 	}
 

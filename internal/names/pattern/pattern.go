@@ -45,10 +45,10 @@ var Repositories = Kind{}
 // unknown.
 func Groups(headquarters string) Kind { return Kind{isGroup: true, headquarters: headquarters} }
 
-// Syntax returns an error if a pattern is malformed or too large. It limits the alternatives in braces, since
+// CheckSyntax returns an error if a pattern is malformed or too large. It limits the alternatives in braces, since
 // the time for a match grows exponentially with the number of braces. The catalog's state machine uses these
 // rules, so they must never change.
-func Syntax(pattern string) error {
+func CheckSyntax(pattern string) error {
 	switch {
 	case pattern == "":
 		return errors.New("an empty pattern: write ** for everything")
@@ -93,7 +93,7 @@ func (k Kind) Check(pattern string) error {
 	if k.isPlain(pattern) {
 		return nil
 	}
-	if err := Syntax(pattern); err != nil {
+	if err := CheckSyntax(pattern); err != nil {
 		return fmt.Errorf("%w; in a pattern, * matches one part of a path and ** any number", err)
 	}
 
@@ -150,7 +150,7 @@ func (k Kind) whyInvalid(pattern string) string {
 	switch {
 	case !k.canMatch(elements):
 		return describeMisplacedChar(pattern)
-	case k.headquarters != "" && !overlap(elements, parseElements(k.headquarters+"/**")):
+	case k.headquarters != "" && !elementsOverlap(elements, parseElements(k.headquarters+"/**")):
 		return fmt.Sprintf("does not begin with %s, as all groups do; write the whole path, such as %[1]s/%s",
 			k.headquarters, pattern)
 	}

@@ -66,9 +66,9 @@ func (s Ref) HasContent() bool { return s.Is(Delivered, Held) }
 // rollout acts.
 func (s Ref) IsLeftAlone() bool { return s.Is(Held, Drifted, Accepted, Unpublished, Expired) }
 
-// Missing reports whether a ref is neither delivered at a site nor unsubscribed. That includes the states in
+// IsMissing reports whether a ref is neither delivered at a site nor unsubscribed. That includes the states in
 // which the site need not have the ref, such as Expired and NoRegistry.
-func (s Ref) Missing() bool { return !s.Is(Delivered, Unsubscribed) }
+func (s Ref) IsMissing() bool { return !s.Is(Delivered, Unsubscribed) }
 
 // Count counts the sites that subscribe to a ref, by the state of the ref. All commands that wait for a ref
 // use it.
@@ -96,12 +96,12 @@ func (c *Count) Add(s Ref) {
 	c.Sites++
 }
 
-// Ended reports whether no site will make more progress by itself, because each site has the ref or leaves it
+// HasEnded reports whether no site will make more progress by itself, because each site has the ref or leaves it
 // alone. A failed site has not ended, since its agent tries again.
-func (c Count) Ended() bool { return c.Delivered+c.Left >= c.Sites }
+func (c Count) HasEnded() bool { return c.Delivered+c.Left >= c.Sites }
 
-// Complete reports whether the ref is delivered everywhere.
-func (c Count) Complete() bool { return c.Delivered >= c.Sites }
+// IsComplete reports whether the ref is delivered everywhere.
+func (c Count) IsComplete() bool { return c.Delivered >= c.Sites }
 
 // Site is the state of a site as a whole, or of a group.
 type Site string
@@ -124,15 +124,15 @@ var bySeverity = []Site{Witness, Synced, Syncing, Behind, SiteUnknown, Degraded,
 // reported.
 func OfSite(m Message) Site { return cmp.Or(Site(m.GetState()), SiteUnknown) }
 
-// Worse reports whether s is worse than other. A group has the state of its worst site. A state that this
+// IsWorseThan reports whether s is worse than other. A group has the state of its worst site. A state that this
 // version does not know is never worse.
-func (s Site) Worse(other Site) bool {
+func (s Site) IsWorseThan(other Site) bool {
 	// An unlisted state has the index -1. As other, it ranks like the best state.
 	return slices.Index(bySeverity, s) > max(slices.Index(bySeverity, other), 0)
 }
 
-// Silent reports whether there is no contact with the site now.
-func (s Site) Silent() bool { return s == Unreachable || s == SiteUnknown || s == "" }
+// IsSilent reports whether there is no contact with the site now.
+func (s Site) IsSilent() bool { return s == Unreachable || s == SiteUnknown || s == "" }
 
 // The states of a purge at a site. A purge removes an image from all sites for good. Package view exports
 // these states, and describes each of them.

@@ -85,7 +85,7 @@ func checkBounds(bounds string) error {
 
 // checkPattern is like Check for an entry that is a pattern, or for the pattern at the end of a range.
 func checkPattern(text string) error {
-	if err := pattern.Syntax(text); err != nil {
+	if err := pattern.CheckSyntax(text); err != nil {
 		return fmt.Errorf("%w; in a pattern, * matches any text", err)
 	}
 
@@ -130,16 +130,16 @@ func CheckTogether(list []string) error {
 	}
 
 	versions := boundaryVersions(strings.Join(texts, " "))
-	coversAllAlone := func(c *semver.Constraints) bool { return containAll(versions, c) }
-	if containAll(versions, ranges...) && !slices.ContainsFunc(ranges, coversAllAlone) {
+	coversAllAlone := func(c *semver.Constraints) bool { return areAllInRanges(versions, c) }
+	if areAllInRanges(versions, ranges...) && !slices.ContainsFunc(ranges, coversAllAlone) {
 		return fmt.Errorf("%q match every version together, since one matching entry is enough; write both bounds "+
 			"in one entry, as in \">=2.0 <3\"", texts)
 	}
 	return nil
 }
 
-// containAll reports whether each of the versions is in at least one of the ranges.
-func containAll(versions []*semver.Version, ranges ...*semver.Constraints) bool {
+// areAllInRanges reports whether each of the versions is in at least one of the ranges.
+func areAllInRanges(versions []*semver.Version, ranges ...*semver.Constraints) bool {
 	for _, version := range versions {
 		containsVersion := func(c *semver.Constraints) bool { return c.Check(version) }
 		if !slices.ContainsFunc(ranges, containsVersion) {

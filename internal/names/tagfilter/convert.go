@@ -16,7 +16,7 @@ func FromPattern(text string, isExclusion bool) (entries []string, ok bool) {
 	if checkPattern(text) == nil {
 		return []string{text}, true
 	}
-	if pattern.Syntax(text) != nil {
+	if pattern.CheckSyntax(text) != nil {
 		return nil, false
 	}
 

@@ -189,7 +189,7 @@ func splitVersion(tag string, shortOnly bool) (numbers, extraNumbers, suffix str
 
 // matchesPattern reports whether name matches the doublestar pattern p. An invalid pattern matches nothing.
 func matchesPattern(p, name string) bool {
-	return pattern.Syntax(p) == nil && doublestar.MatchUnvalidated(p, name)
+	return pattern.CheckSyntax(p) == nil && doublestar.MatchUnvalidated(p, name)
 }
 
 // Sum returns a hash by which two agents can compare their filters. It is 0 if there is no filter.

@@ -71,10 +71,10 @@ func Evaluate(goal *adminv1.WaitGoal, sites []*adminv1.SiteRef) (result Result) 
 		case state == states.Unsubscribed:
 			// The site does not subscribe to the ref, and is not counted.
 		case !selectsGroup(goal, site.GetGroup()):
-			if state.Missing() {
+			if state.IsMissing() {
 				result.Outside = append(result.Outside, site)
 			}
-		case state.Missing() && site.GetOffline() && goal.GetSkipOffline():
+		case state.IsMissing() && site.GetOffline() && goal.GetSkipOffline():
 			result.Offline = append(result.Offline, site)
 		default:
 			result.addAwaited(site, state)
@@ -122,7 +122,7 @@ func wantedSites(goal *adminv1.WaitGoal, awaited, offline int) int {
 // addAwaited counts an awaited site, and lists it if it lacks the ref.
 func (r *Result) addAwaited(s *adminv1.SiteRef, state states.Ref) {
 	r.Add(state)
-	if !state.Missing() {
+	if !state.IsMissing() {
 		return
 	}
 	r.Missing = append(r.Missing, s)

@@ -37,7 +37,7 @@ func (s *sim) lasting(r *rand.Rand, at *group, lock, what string, since *time.Ti
 // checkListed checks that the answer of a group has each lasting fault of a site among its problems, whatever else fails
 // there. Since every answer must, no problem ends early. s.mu is held.
 func (t *site) checkListed(reader *group, tree *adminv1.TreeResponse, m *adminv1.TreeMember, asked time.Time) {
-	g, isSilent := t.group, states.OfSite(m).Silent()
+	g, isSilent := t.group, states.OfSite(m).IsSilent()
 	hasLasted := func(since time.Time) bool { return !since.IsZero() && asked.Sub(since) > noticeTime }
 
 	// require looks for a cause with one of some prefixes. A silent site shows only that, and without any it must be silent.

@@ -68,7 +68,7 @@ func TestReadersAgree(t *testing.T) {
 		mayPass := state == states.Held && where.GetDigest() == digestNew || state == states.Accepted
 		var problem string
 		switch passes := wave == catalog.ObservedDelivered; {
-		case wait.Complete() != (state == states.Delivered):
+		case wait.IsComplete() != (state == states.Delivered):
 			problem = "a command succeeds exactly if where says delivered"
 		case state == states.Delivered && where.GetDigest() != digestNew:
 			problem = "a site that is delivered shows the image"
@@ -76,7 +76,7 @@ func TestReadersAgree(t *testing.T) {
 			problem = "a wave passes a site that is delivered"
 		case passes && state != states.Delivered && !mayPass:
 			problem = "a wave passes no other site"
-		case passes && !wait.Ended():
+		case passes && !wait.HasEnded():
 			problem = "no command waits for a site that a wave has passed"
 		case wave == catalog.ObservedFailed && state != states.Failed && !state.IsLeftAlone():
 			problem = "a wave fails only at a site that has failed, or whose tag was changed"

@@ -231,7 +231,7 @@ func dropInvalidLists(report *treev1.SiteHealth) {
 
 // dropInvalidPullLists is the part of dropInvalidLists for the state of pulls.
 func dropInvalidPullLists(report *treev1.SiteHealth) {
-	isInvalidPattern := func(p string) bool { return pattern.Syntax(p) != nil }
+	isInvalidPattern := func(p string) bool { return pattern.CheckSyntax(p) != nil }
 	login := report.GetPull().GetLogin()
 	if !message.ValidText(login...) || slices.ContainsFunc(login, isInvalidPattern) {
 		report.Pull = nil

@@ -89,7 +89,7 @@ func (v *visibility) update(tree *adminv1.TreeResponse, problems []problem.Probl
 	for _, g := range tree.Groups {
 		allSilent := !g.Answers
 		for _, m := range g.Members {
-			silent := states.Site(m.State).Silent()
+			silent := states.Site(m.State).IsSilent()
 			allSilent = allSilent && silent
 			note(subject{g.Group, m.Site}, silent, m, m.LastContact)
 		}

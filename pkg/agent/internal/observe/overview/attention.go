@@ -83,7 +83,7 @@ func (o *Overview) ProblemsForDoctor() []problem.Problem {
 	for _, m := range own.Members {
 		// This agent is running, so treat it as synced. The tree lists it as silent only if it has just
 		// started.
-		if states.Site(m.State).Silent() {
+		if states.Site(m.State).IsSilent() {
 			m.State = string(states.Synced)
 		}
 	}

@@ -28,7 +28,7 @@ func (o *Overview) addEstimates(groups []*adminv1.TreeGroup, reports []*treev1.G
 	for _, g := range groups {
 		var routeLimits budgets.Route
 		for _, m := range g.GetMembers() {
-			if m.GetBytesLeft() == 0 || states.OfSite(m).Silent() {
+			if m.GetBytesLeft() == 0 || states.OfSite(m).IsSilent() {
 				continue
 			}
 

@@ -126,7 +126,7 @@ func (o *Overview) SitesWithoutImage(ref catalog.Ref, rec *catalogv1.Record) (si
 }
 
 // IsSilent reports whether there is no contact with a site now.
-func IsSilent(h *treev1.SiteHealth) bool { return states.OfSite(h).Silent() }
+func IsSilent(h *treev1.SiteHealth) bool { return states.OfSite(h).IsSilent() }
 
 // OpenRefs returns the number of refs that are pending at a site. It does not count the accepted and the held
 // refs, which are left as they are on purpose.

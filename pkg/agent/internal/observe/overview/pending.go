@@ -58,7 +58,7 @@ func (o *Overview) Pending(site string, refs []catalog.Ref) *adminv1.PendingResp
 
 		// Skip a ref that is not missing, unless it has new referrers that are not published.
 		state := states.Of(siteRef)
-		isMissing := state.Missing() && state != states.Expired
+		isMissing := state.IsMissing() && state != states.Expired
 		if !isMissing && !pending.GetReferrers() {
 			continue
 		}

@@ -631,7 +631,7 @@ func (n nameResolver) withUndeliveredTag(text, place string) string {
 
 		for i, rec := range batch {
 			for _, h := range sites {
-				if n.overview.Fabric(view).At(h, refs[i], rec).State.Missing() {
+				if n.overview.Fabric(view).At(h, refs[i], rec).State.IsMissing() {
 					return refs[i].String()
 				}
 			}

@@ -138,7 +138,7 @@ func setWorst(groups []*adminv1.TreeGroup) {
 	for _, g := range groups {
 		path := parentOf(g.GetGroup())
 		for steps := 0; path != "" && steps < len(groups); steps++ {
-			if up := byPath[path]; up != nil && states.OfSite(g).Worse(states.Site(up.GetWorst())) {
+			if up := byPath[path]; up != nil && states.OfSite(g).IsWorseThan(states.Site(up.GetWorst())) {
 				up.Worst = g.GetState()
 				up.WorstAt = g.GetGroup()
 			}
@@ -206,7 +206,7 @@ func (o *Overview) TreeGroup(report *treev1.GroupHealth, sites []*treev1.SiteHea
 		group.Members = append(group.Members, member)
 
 		// The group takes the state of its worst member, or of its leader if the others refuse that leader.
-		isWorse := states.OfSite(member).Worse(states.OfSite(group))
+		isWorse := states.OfSite(member).IsWorseThan(states.OfSite(group))
 		isRefusedLeader := isCertificateRefused(member) && member.GetSite() == group.GetRoot()
 		if isWorse || isRefusedLeader {
 			group.State = member.GetState()
@@ -286,7 +286,7 @@ func (o *Overview) treeMember(report *treev1.SiteHealth, head uint64) *adminv1.T
 	}
 
 	// The conditions of a silent site are left out, because they may be out of date.
-	if !states.OfSite(report).Silent() {
+	if !states.OfSite(report).IsSilent() {
 		member.OtherTroubles = report.GetOtherTroubles()
 		member.AllTroubles = report.GetAllTroubles()
 	}

@@ -171,7 +171,7 @@ func explainOnlySource(refs []*adminv1.SiteRef, origin string) {
 		switch {
 		case s.GetSite() == origin:
 			status.SetReason(s, sentence.New("only-here", "only this site is known to have the content, and it does not answer"))
-		case states.Of(s).Missing() && !hasOtherProblem:
+		case states.Of(s).IsMissing() && !hasOtherProblem:
 			status.SetReason(s, sentence.New("only-at", "only at %s, which does not answer", origin))
 		default:
 			continue

@@ -266,7 +266,7 @@ func (pl *Planner) wasPublishedAfterLoss(rec *catalogv1.Record, site string) boo
 	// The time of the loss is not known if the member failed before this leader was elected. For example, the
 	// member may be the previous leader. So compare with the time of the election instead.
 	health := overview.FindSite(pl.Node.Health(), site)
-	isSilent := states.OfSite(health).Silent()
+	isSilent := states.OfSite(health).IsSilent()
 	elected := pl.Node.RootSince()
 	sinceElection := !elected.IsZero() && !published.Before(elected)
 	return isSilent && sinceElection && rec.GetOrigin() != site

@@ -68,7 +68,7 @@ func outageCondition(reporter *treev1.SiteHealth) *treev1.Trouble {
 // is no outage. That may be another member of the group: if several members use one registry server, only the
 // member that delivers notices that uploads fail.
 func outageReporter(site *treev1.SiteHealth, sites []*treev1.SiteHealth) *treev1.SiteHealth {
-	if states.OfSite(site).Silent() {
+	if states.OfSite(site).IsSilent() {
 		return nil
 	}
 	if downSince(site) != nil {

@@ -57,7 +57,7 @@ func (v Verdict) withPurge() Verdict {
 	case purgeState == states.PurgeKept:
 		kept := sentence.New("purge-kept", "the image stays, since another tag or a pin has it")
 		return v.withPurgeState(states.Accepted, purgeState, cmp.Or(causes.Summary(problem), kept), problem)
-	case states.OfSite(site).Silent() && !isTagDeleted:
+	case states.OfSite(site).IsSilent() && !isTagDeleted:
 		// The site does not answer. The verdict about the tag already has that reason.
 	case purgeState == states.PurgeRefused:
 		return v.withPurgeState(states.Failed, purgeState, causes.Summary(problem), problem)

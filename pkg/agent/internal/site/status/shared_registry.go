@@ -21,7 +21,7 @@ import (
 // if it does not answer or can't use its registry. Another member qualifies if it works, and uses the same
 // registry. StandIn returns nil if the site needs no stand-in, or has none.
 func StandIn(site *treev1.SiteHealth, group *treev1.GroupHealth, sites []*treev1.SiteHealth) *treev1.SiteHealth {
-	if !states.OfSite(site).Silent() && site.GetRegistryFailingSince() == nil {
+	if !states.OfSite(site).IsSilent() && site.GetRegistryFailingSince() == nil {
 		return nil
 	}
 
@@ -92,7 +92,7 @@ func workingMember(
 		if other == site || other.GetGroup() != site.GetGroup() {
 			continue
 		}
-		if other.GetRegistryOk() && !states.OfSite(other).Silent() && match(other) {
+		if other.GetRegistryOk() && !states.OfSite(other).IsSilent() && match(other) {
 			return other
 		}
 	}

@@ -212,7 +212,7 @@ func Of(record *catalogv1.Record, group Group, report Report) Verdict {
 // fromReport returns the state of the tag as it follows from the site's last report.
 func fromReport(record *catalogv1.Record, group Group, report Report) Verdict {
 	site := report.Site
-	silent := states.OfSite(site).Silent()
+	silent := states.OfSite(site).IsSilent()
 
 	// ShownBy returns the digest that the site's group should serve.
 	v := Verdict{record: record, site: site, Want: catalog.ShownBy(record, site.GetGroup()), Certain: !silent}
@@ -261,7 +261,7 @@ func (v Verdict) asListed() Verdict {
 	}
 
 	v.Digest = pending.GetDigest()
-	silent := states.OfSite(v.site).Silent()
+	silent := states.OfSite(v.site).IsSilent()
 	if !silent && isPushPublished(pending, v.record, v.site.GetGroup()) {
 		// The site's own push is published by this record, which the site has not received yet.
 		v.Pending = nil
@@ -284,7 +284,7 @@ func (v Verdict) asListed() Verdict {
 func (v Verdict) asUnlisted(group Group) Verdict {
 	site := v.site
 	revision := v.record.GetRevision()
-	silent := states.OfSite(site).Silent()
+	silent := states.OfSite(site).IsSilent()
 	isBehind := revision > site.GetDeferred().GetFollowed() || site.GetStarting()
 	mayBePending := !v.Received || mayBeUnlisted(site, revision)
 

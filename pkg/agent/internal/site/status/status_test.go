@@ -104,7 +104,7 @@ func TestOf(t *testing.T) {
 			t.Errorf("%s: %s, cause %d, certain %t, shows %t; want %s, %d, %t, %t", c.name, v.State, v.Cause, v.Certain, v.IsTagCorrect(),
 				c.state, c.cause, c.certain, c.shows)
 		}
-		if s := v.SiteRef(); states.Of(s) != v.State || v.State.Missing() && v.Pending == nil && s.GetReason() == "" {
+		if s := v.SiteRef(); states.Of(s) != v.State || v.State.IsMissing() && v.Pending == nil && s.GetReason() == "" {
 			t.Errorf("%s is shown as %v", c.name, s)
 		}
 	}
