@@ -32,10 +32,11 @@ func (s *Store) Places(from string, limit int, inUse func(digest string) bool) (
 	// An empty from is no digest, and gives the zero key, which comes before all others.
 	start, _ := parseDigest(from)
 	err = s.cache.view("cache.blobs.scan", func(tx *bolt.Tx) error {
-		places = nil
+		places = nil // view may run this function twice
 		c := tx.Bucket(bucketBlobs).Cursor()
 		countKey := s.scanCounter(tx)
-		// Each key begins with a digest, which has the length of start, and continues with a repository.
+		// Each key begins with a digest, which has the length of start, and continues with a repository. Only
+		// the key of a manifest goes on after that, with markSeparator and a mark.
 		for k, _ := c.Seek(start[:]); len(k) > len(start) && len(places) < limit; k, _ = c.Next() {
 			countKey()
 			repo, _, marked := strings.Cut(string(k[len(start):]), markSeparator)

@@ -11,6 +11,10 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
+// The spool does not sync its files, so it can't trust a committed blob after the machine has restarted. Such
+// a blob is "unverified" until it is first opened, when verifyCommitted hashes it. Spool.Verify is separate from
+// that: it hashes any committed blob on request.
+
 // setAsideBlobs moves the blobs that were committed in an earlier boot to the directory for unverified blobs.
 // They were not synced, so a crash of the machine may have damaged them. The directory of a blob is the only
 // record of whether it is verified, so setAsideBlobs can be interrupted and repeated at any point.

@@ -130,8 +130,8 @@ func (sp *Spool) addWindow(w *Window) ([]droppedEntry, error) {
 		return nil, ErrClosed
 	}
 
-	// Refuse a window for a large blob if all windows together would take more than half of the spool. A blob
-	// that is larger than its window takes long to pass. The first window is exempt from this rule.
+	// A blob that is larger than its window occupies that window for a long time. So refuse such a blob if all
+	// windows together would take more than half of the spool. The first window is exempt from this rule.
 	if w.capacity < w.size && sp.windowBytes > 0 && sp.windowBytes+w.capacity > sp.limitLocked()/2 {
 		return nil, fmt.Errorf("%w: %s waits until other blobs have passed", ErrSpoolFull, w.digest)
 	}

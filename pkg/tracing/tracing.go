@@ -156,7 +156,8 @@ func (t *Tracer) Counts() (ended, sent uint64) {
 	return t.ended.Load(), t.sent.Load()
 }
 
-// From contains the options of StartFrom, which place a span in a trace.
+// From contains the options of StartFrom, which place a span in a trace. A traceparent is the text by which
+// W3C Trace Context identifies a span and its trace, such as 00-TRACEID-SPANID-01.
 type From struct {
 	// Parent is the traceparent of the parent span. If it is empty or malformed, the parent is the span of
 	// the context, or the span starts a new trace.

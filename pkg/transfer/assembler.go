@@ -9,7 +9,8 @@ import (
 )
 
 // blockSize is the smallest unit of a request, 4 KiB. The spool stores a blob in pieces of 256 KiB, but on a
-// slow link a piece takes half a minute. So a piece is requested in up to 64 blocks.
+// slow link a piece takes half a minute. So a piece is requested in up to 64 blocks, one for each bit of
+// partialPiece.blocks.
 const blockSize = store.PieceSize / 64
 
 // expectedRange is the part of a requested range that has not arrived yet, from pos up to end.

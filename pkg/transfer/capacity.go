@@ -13,6 +13,10 @@ import (
 //
 // The pacer limits the bytes that are requested but have not arrived yet. It estimates a rate, too, but that rate
 // can't serve as the capacity: one slow answer lowers it, and it stays too low if only deltas follow.
+//
+// Each download has a sample, which measure updates with every message. A sample is "steady" once it has run
+// for a while and its rate no longer grows. It is "ample" once it has many bytes. A short sample can only raise
+// the capacity, and a long or ample one can also lower it.
 
 const (
 	// A sample can be steady only after both minSampleTime and sampleTrips round trips have passed. A sample of
@@ -85,6 +89,7 @@ func (s *scheduler) measure(current *sample, n int64, isLast bool) {
 	if tooSmall && !isAmple {
 		return
 	}
+	// The zero Rank is not urgent, so all limits apply to it.
 	if limit := s.lowestLimit(Rank{}); limit != rate.Inf && perSecond >= limitedShare*float64(limit) {
 		return // the sample measures only the limit
 	}

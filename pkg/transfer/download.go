@@ -154,15 +154,15 @@ func (fl *flight) withSource(src Source, get func(context.Context) error) error 
 //
 // It starts with one stream, and starts the other streams when the source has sent content. There is one
 // exception: a blob from outside the group starts with all its streams if it has a better rank than other
-// waiting blobs. Those blobs would otherwise fill the link again during its first request.
+// waiting blobs. Otherwise the waiting blobs would fill the link again while the first request is under way.
 func (fl *flight) download(ctx context.Context, src Source, req Request, hasEnough func() bool) error {
 	client, err := fl.fetcher.cfg.Dial(ctx, src.Addr)
 	if err != nil {
 		return fmt.Errorf("dialling: %w", err)
 	}
 
-	// While this flight depends on a member, other members must not wait for it, or they could wait in a
-	// circle.
+	// While this flight gets the blob from another member of the group, no member may wait for this flight.
+	// Otherwise the members could wait for each other in a circle.
 	fl.fromMember.Store(!src.Upstream)
 	defer fl.fromMember.Store(false)
 	peer := fl.fetcher.peers.acquire(src.Addr)
@@ -442,7 +442,7 @@ func (d *download) fetchInTurn(ctx context.Context, state *streamState) (err err
 		// spool. Count them like the bytes of a recalled request.
 		go d.countRecalled(*state)
 	case errors.Is(cause, errRecalled):
-		// The scheduler has recalled the request. After nil, fetch requests the rest again.
+		// The scheduler has recalled the request. That is no failure, so return nil: fetch requests the rest again.
 		go d.countRecalled(*state)
 		return nil
 	}

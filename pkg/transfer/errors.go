@@ -110,7 +110,7 @@ func laterStatus(err error) error {
 	return st.Err()
 }
 
-// isLater reports whether a status was made by laterStatus.
+// isLater reports whether a status was made by laterStatus. Only that status has a duration among its details.
 func isLater(err error) bool {
 	return slices.ContainsFunc(status.Convert(err).Details(), func(d any) bool {
 		_, ok := d.(*durationpb.Duration)

@@ -130,6 +130,7 @@ func namesIn(list *structpb.ListValue, sender string) (sites []string) {
 // show the caller that this site has answered.
 func unavailableStatus(err error) error {
 	sites := failedSitesOf(err)
+	// An error that is not ErrUnavailable counts as this site's own failure.
 	if !errors.Is(err, ErrUnavailable) {
 		sites.failing = append(sites.failing, "") // the empty name means this site
 	}

@@ -120,7 +120,7 @@ func (fl *flight) pinIfCommitted() (bool, error) {
 func (fl *flight) setContent(ingest *store.Ingest, pin *store.Reader) {
 	fl.mu.Lock()
 	old := fl.pin
-	fl.content = nil
+	fl.content = nil // assigning a nil *store.Ingest would make the interface non-nil
 	fl.lastIngest = ingest
 	fl.pin = pin
 	if ingest != nil {
@@ -146,6 +146,7 @@ func (fl *flight) openIngest() (whole bool, err error) {
 			fl.countPresent()
 			return false, nil
 		case errors.Is(err, store.ErrExists):
+			// The blob is committed already. If it has been evicted before it can be pinned, try again.
 			if whole, err := fl.pinIfCommitted(); whole || err != nil {
 				return whole, err
 			}

@@ -80,6 +80,8 @@ func (f *follower) read(ctx context.Context, p []byte, off int64) (int, error) {
 	}
 }
 
+// errMemberTimeout interrupts a wait on behalf of another member of the group, so that the members do not wait
+// for each other forever.
 var errMemberTimeout = errors.New("waited too long for a member of the group")
 
 // wait blocks until there is content at off, and returns the number of available bytes. For a member of the

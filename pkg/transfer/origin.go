@@ -42,7 +42,7 @@ func (s *Server) findOrigin(
 
 	handle, hasFlight := s.lookupFlight(req.GetDigest())
 	if hasFlight && handle.flight.isPassage {
-		// A passage does not store its blob, and its only reader is the upload to the registry.
+		// A passage is a flight that does not store its blob. Only the upload to the registry can read from it.
 		handle.Release()
 		hasFlight = false
 	}
@@ -97,8 +97,9 @@ func (s *Server) findOrigin(
 	return found, err
 }
 
-// isSearchAtHeadquarters reports whether the flight has received nothing and this site is at headquarters. All
-// members there may be searching for a lost blob, and each member must learn that the others lack it.
+// isSearchAtHeadquarters reports whether the flight has received nothing and this site is at headquarters. Such
+// a flight is no promise that the blob will arrive: all members there may be searching for a lost blob. So the
+// caller must get ErrNotFound, to learn that this member lacks the blob, too.
 func (s *Server) isSearchAtHeadquarters(fl *flight) bool {
 	return fl.arrivedBytes.Load() == 0 && s.isAtHeadquarters()
 }

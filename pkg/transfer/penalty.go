@@ -99,9 +99,9 @@ func (ps *penalties) makeSpace(now time.Time) {
 	}
 }
 
-// reorder returns the sources ordered by how often they have sent corrupt content for the blob, so those that
-// never did come first. A source stays at the end even when its penalty is over, for penaltyForget. Otherwise
-// all sites that forward the blob to each other would return to the bad source at the same time.
+// reorder returns the sources ordered by how often they have sent corrupt content for the blob. The sources
+// that never did come first. A bad source stays at the end until penaltyForget has passed, even if its penalty
+// is over. Otherwise all sites that forward the blob to each other would return to it at the same time.
 func (ps *penalties) reorder(sources []Source, blob claim) []Source {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()

@@ -123,8 +123,8 @@ const betweenRanges = 8 * time.Second
 // The site's rank counts in two ways:
 //
 //   - While the site waits, its whole rank counts (waitingRanks).
-//   - After that, the flight keeps only the site's priority, in the last place (remotePriority). So a flight that
-//     lingers after the last site has left delays no other content of its class.
+//   - After that, the flight keeps only the site's priority (remotePriority), and ranks last within that
+//     priority. So a flight that continues after the last site has left delays no other content of its class.
 func (fl *flight) addRemoteWaiter(ctx context.Context) {
 	if r, ok := ctx.Value(remoteRankKey{}).(Rank); ok {
 		fl.fetcher.mu.Lock()
