@@ -11,6 +11,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// This file answers which tags a group keeps. subscribe.tags selects tags by name, and subscribe.keep limits each
+// repository to its newest images. The group's keep rule has the tag filter, and says whether live releases are
+// exempt from the limit. A group with neither a limit nor a rule keeps all tags.
+
 // Keeps reports whether the registries of this group should have a ref. With subscribe.keep or subscribe.tags,
 // a group fetches only some tags. A tag that it no longer keeps stays in the registry until it is replaced.
 func (v *View) Keeps(ref catalog.Ref) bool { return v.KeepsIn(v.Catalog(), ref) }
@@ -83,8 +87,9 @@ func (v *View) KeptAt(group string, ref catalog.Ref) bool {
 // KeptSince reports whether a group certainly kept a record at an earlier revision, given that the group keeps
 // the record now. It returns false in case of doubt.
 //
-// A site does not report the tags that it leaves out. So if a site has processed the catalog only up to
-// revision, its silence about a tag means "delivered" only if the group already kept the tag then.
+// This matters for a site that has processed the catalog only up to revision. A site reports neither the tags
+// that it has delivered nor those that it leaves out. So its silence about a tag means "delivered" only if the
+// group already kept the tag at that revision.
 //
 // The catalog has no earlier snapshots, so KeptSince assumes the worst case: every tag that was moved or
 // deleted since revision had a newer image then, and used one of the places that subscribe.keep allows.

@@ -125,6 +125,7 @@ func (x *Promotions) update(snap *catalog.Snapshot) {
 		}
 	}
 
+	// Rebuild all three maps. The old x.byRollout stays until the end, as the cache of decoded rollouts.
 	byRollout := make(map[string][]Promotion, len(archived))
 	x.archived = archived
 	x.byRepository = map[string][]Promotion{}

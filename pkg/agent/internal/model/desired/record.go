@@ -113,8 +113,8 @@ func HeldReason(record, projected *catalogv1.Record) *sentence.Sentence {
 	}
 }
 
-// RolloutOf returns the ID of the rollout that moves a group's tag away from observed, the digest that the tag has
-// now. It returns "" if no rollout does.
+// RolloutOf returns the ID of the rollout that is moving a group's tag, or "" if there is none. observed is the
+// digest that the tag has now.
 //
 // If the tag moves forward, the result is the rollout whose release applies to the group. If the tag is rolled
 // back, the result is that of WithdrawnBy, and isRollback is true.
@@ -144,8 +144,8 @@ func WithdrawnBy(record *catalogv1.Record, group, observed string) string {
 	return ""
 }
 
-// TakenOver reports whether a later rollout has taken over a ref in a group, so that the group has the release
-// of that rollout instead of the release of the given one.
+// TakenOver reports whether a later rollout has taken a ref over from the given rollout, in one group. The
+// group then has the release of the later rollout.
 func TakenOver(rec *catalogv1.Record, rollout, group string) bool {
 	groupRelease := ReleaseFor(rec, group)
 	if groupRelease.GetTarget() == nil || groupRelease.GetRollout() == "" {
@@ -200,9 +200,9 @@ func HoldsContent(record *catalogv1.Record) bool {
 // Needed returns the images of a record that this site must have. These are the target and the images of all
 // releases, except those for which OnlyForRollback is true.
 //
-// Below headquarters, it also leaves out the image of an overtaken rollout. For example, r1 has not reached
+// Below headquarters, Needed also leaves out the image of an overtaken rollout. For example, r1 has not reached
 // this group yet when r2 begins with a corrected image. The image of r1 is then not needed, so r2 does not wait
-// for its transfer. It is needed again if the group must serve it after all, or if r2 is rolled back.
+// for its transfer. That image is needed again if the group must serve it after all, or if r2 is rolled back.
 func (v *View) Needed(record *catalogv1.Record) []catalog.Target {
 	content := slices.DeleteFunc(catalog.Content(record), func(t catalog.Target) bool {
 		return v.OnlyForRollback(record, t.Descriptor.GetDigest())

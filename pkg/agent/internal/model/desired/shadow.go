@@ -70,7 +70,8 @@ func (v *View) takeovers() []catalog.Takeover {
 }
 
 // MayWrite reports whether the agent may change a repository of its registry now. If ok is true, the caller
-// must call done when its request has ended.
+// must call done when its request has ended. Until then, the site keeps reporting the takeover that allowed the
+// request, even if headquarters has undone it.
 func (v *View) MayWrite(repository string) (done func(), ok bool) {
 	if v.config.Mode != config.ModeShadow {
 		return func() {}, true

@@ -21,10 +21,11 @@ func Signatures(snap *catalog.Snapshot, repo string, manifests ...string) (found
 	return found
 }
 
-// ImagesContaining returns the digests of the images in a repository that contain the manifest with the given
-// digest, as an entry of their index or as a referrer. It searches only the images that hold tags protect:
-// those of rollouts, staged pushes, pins and deleted tags. children must return the digests of the manifests
-// that an index lists. The result is shared and must not be modified.
+// ImagesContaining returns the digests of the images that have the manifest digest as a part. A part is an entry
+// of the image's index, or a referrer. The result is shared and must not be modified.
+//
+// It searches only the held images of a repository, which are protected by hold tags: those of rollouts, staged
+// pushes, pins and deleted tags. children must return the digests of the manifests that an index lists.
 func (v *View) ImagesContaining(snap *catalog.Snapshot, repo, digest string, children func(string) []string) []string {
 	imagesByPart := v.imagesByPart.get(snap, repo, func(snap *catalog.Snapshot, repo string) map[string][]string {
 		return indexByPart(snap, repo, children)

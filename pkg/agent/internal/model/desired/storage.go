@@ -76,8 +76,8 @@ func (v *View) Storage(site string) string {
 		return storageID(v.config.Site, ownName)
 	}
 	if name == ownName {
-		// The member announces this site's name, but a probe has shown that it has another storage. So ignore
-		// the name.
+		// Either both have no name, or the member announces this site's name although a probe has shown that
+		// it has another storage. So ignore the name.
 		const noName = ""
 		return storageID(site, noName)
 	}

@@ -67,8 +67,8 @@ func (v *View) HoldsSubscription(snap *catalog.Snapshot) bool { return v.checkLo
 // checkLoss returns why the change from the active to the wanted subscription needs approval. It returns nil
 // at headquarters, and for a change that is empty, approved or harmless.
 //
-// A check is expensive, so a recent result for an earlier snapshot may be reused. If confirmNoLoss is true,
-// only a loss is reused. Then only a check of snap itself can let the change pass.
+// A check is expensive, so a recent result for an earlier snapshot may be reused. A caller that applies the
+// change must not rely on an old "no loss", and sets confirmNoLoss. That result is then checked again for snap.
 func (v *View) checkLoss(snap *catalog.Snapshot, confirmNoLoss bool) *Loss {
 	wanted := v.wantedSettings(snap)
 	active := snap.Settings().GetSubscribe()

@@ -30,7 +30,7 @@ const defaultBatchSize = 1000
 //   - subscribe.tags filters the tags by name (SelectedAt).
 //   - subscribe.keep limits each repository to its newest images; 0 means no limit.
 //
-// A group keeps a tag if the tag passes the last two (Keeps, KeptAt). The group's keep rule contains the
+// A group keeps a tag that passes both of its keys (Keeps, KeptAt). The group's keep rule contains the
 // filter, and determines whether live releases and pinned images are kept regardless of the limit. Without a
 // rule, as in older versions, the limit counts tags instead of images.
 type View struct {

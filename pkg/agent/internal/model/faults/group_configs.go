@@ -47,6 +47,7 @@ func (f Fabric) checkDocumentPatterns(w *warnings, document *catalogv1.GroupConf
 	for _, rule := range values.GetTags().GetRules() {
 		tags = slices.Concat(tags, rule.GetInclude(), rule.GetExclude())
 	}
+	// A range of versions is no pattern, so it is not checked.
 	w.checkPatterns(owner, slices.DeleteFunc(tags, tagfilter.IsRange), func(alternative string) string {
 		if pattern.LooksLikeRegexp(alternative) {
 			return "is read as a pattern of tags"

@@ -181,11 +181,10 @@ func (ps *Policies) Faults() (out []string) {
 	return out
 }
 
-// CausedBy returns the faults because of which a change of the policies is refused. ps are the policies after
-// the change, before are the policies before it, and applied are the policies that the change adds or
-// replaces.
+// CausedBy returns the faults for which a change of the policies is refused. The change leads from before to ps,
+// and applied are the policies that it adds or replaces.
 //
-// The result has the faults of the applied policies, and the new faults that these cause in other policies.
+// The result has all faults of the applied policies, and the new faults of the other policies.
 // Faults that other policies had before do not count, so that they can be corrected one at a time. If applied
 // is empty, no fault counts.
 func (ps *Policies) CausedBy(applied []*catalogv1.Policy, before *Policies) (out []string) {
@@ -244,8 +243,9 @@ func (ps *Policies) blockingFault(repository string, restrictsMore func(p, other
 			effectivePolicy = ps.list[effectiveIndex]
 		}
 
-		// If the effective policy comes before the policy with the invalid pattern, it would still apply after
-		// the pattern is corrected. So it is an intended exception, and the repository need not wait.
+		// An effective policy that comes before the policy with the invalid pattern would still win once that
+		// pattern is corrected. So it is an intended exception, and the repository need not wait. A hidden
+		// pattern has no such exception, because the earlier policy is what causes its fault.
 		isException := !f.hidden && effectiveIndex >= 0 && effectiveIndex < f.policyIndex
 		if !isException && restrictsMore(ps.list[f.policyIndex], effectivePolicy) {
 			return f.text

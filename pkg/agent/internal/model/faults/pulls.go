@@ -101,9 +101,9 @@ func (f Fabric) ignoredLogins() []string {
 	return found.list()
 }
 
-// NewLogins returns the warnings about images that newly need a login. It compares the catalog of f with
-// before, which is the catalog without the change. It considers embedded registries, and Harbors below
-// headquarters.
+// NewLogins returns the warnings about images that need a login because of a change. before is the catalog
+// without the change, and f has the catalog with it. Only embedded registries and Harbors below headquarters are
+// considered.
 func (f Fabric) NewLogins(before *catalog.Snapshot, sites []*treev1.SiteHealth) []string {
 	oldTable := pull.TableOf(before.Access())
 	newTable := pull.TableOf(f.snap.Access())
@@ -181,7 +181,7 @@ func (f Fabric) PullAccount(before, after *catalogv1.PullAccount, sites []*treev
 
 		// Each site gets only the first warning that applies.
 		switch {
-		case needsRobot && len(after.GetSecrets()) > 1:
+		case needsRobot && len(after.GetSecrets()) > 1: // An account has two secrets during a rotation.
 			found.add(site, "a robot has only one secret, so the old one ends when you run 'fanoutctl harbor setup --pull-account'; "+
 				"do that when the clusters of these sites change their pull secret")
 		case losesSecret && mayHaveRobot:

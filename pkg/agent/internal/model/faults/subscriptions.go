@@ -25,8 +25,8 @@ func (f Fabric) Subscriptions() []string {
 	var w warnings
 
 	// Find the groups that subscribe to each pattern. The catalog has only the demand of a group, which also
-	// includes the patterns of the groups below. If a parent and its child both have a pattern, only the child
-	// certainly subscribes. Parents are visited first, so each group replaces its parent in the list.
+	// includes the patterns of the groups below. For example, if hq/gd and hq/gd/sz both demand "shop/**", only
+	// hq/gd/sz certainly subscribes. Parents are visited first, so each group replaces its parent in the list.
 	groupsByPattern := map[string][]string{}
 	for g := range f.snap.Groups() {
 		isSelfOrParent := func(other string) bool { return other == g.GetPath() || other == path.Dir(g.GetPath()) }

@@ -182,9 +182,9 @@ func (f Fabric) Budgets(all []*catalogv1.Budget) []string {
 	return w
 }
 
-// unusedLimitWarning returns a warning if the budget b limits no link, and otherwise "". It considers only the
-// groups that match groupPattern and get b, and returns "" if there are none. all is the ordered list of budgets.
-// A group gets the first budget that selects it.
+// unusedLimitWarning returns a warning if the budget b limits no link, and otherwise "". A group gets the first
+// budget in all that selects it. Only the groups that get b and match groupPattern are considered. If there are
+// none, the result is "".
 //
 // The booleans choose the limits of b to check. limitsLink is the key "link", for the link to a group's
 // parent. limitsChildren is the key "children", for the links to its children. If both are true, it is enough

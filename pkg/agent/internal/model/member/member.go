@@ -118,7 +118,7 @@ func (m *Member) WaitForLevel(ctx context.Context, level uint32) bool {
 // do not show what its sites serve. g is the group's report, whose position has the epoch and the revision of
 // its catalog.
 //
-// The caller must have read g before this call, so that g is older than the snapshot that is read here.
+// g must be older than the snapshot that is compared with it, which is why the snapshot is read only here.
 // Otherwise a healthy group could seem to be ahead of this catalog.
 func (m *Member) OtherHistory(g *treev1.GroupHealth) bool {
 	position := g.GetPosition()

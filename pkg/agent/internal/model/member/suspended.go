@@ -82,8 +82,8 @@ func (m *Member) AccessInDoubt() bool {
 		return false
 	}
 
-	// Before and while a backup is loaded, the rules are always in doubt. After that, the doubt ends when all
-	// groups have answered.
+	// Until the backup is loaded, the restore is not pending yet, and the rules are always in doubt. While it is
+	// pending, the doubt ends when all groups have answered.
 	return !recovery.IsPending(state) || !m.GroupsHaveAnswered()
 }
 
@@ -121,7 +121,7 @@ func (m *Member) runUnless(ctx context.Context, condition func() bool, loops []f
 }
 
 // waitForCondition waits until condition returns want. It evaluates condition again whenever the node signals
-// a change. It returns false if ctx has ended.
+// a change. alive is false if ctx has ended.
 func (m *Member) waitForCondition(ctx context.Context, condition func() bool, want bool) bool {
 	changed, stop := m.Watch()
 	defer stop()

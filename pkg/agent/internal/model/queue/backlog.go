@@ -22,9 +22,9 @@ func (q *Queue) Full() bool {
 // Admits reports whether the caller may add the keys of another repository of its backlog. If it admits a
 // repository to a full queue, it records the time, so the call is not a pure query.
 //
-// Keys that fail, or that wait for a rollout, must not delay the rest of the backlog. So a queue that is full
-// only because of such stuck keys still admits one repository a second. Keys that wait for the registry, the
-// link or the end of a freeze do not count as stuck, because new keys would only wait for the same event.
+// A key is stuck if it fails, or waits for a rollout. Such keys must not delay the rest of the backlog. So a
+// queue that is full only because of them still admits one repository a second. Keys that wait for the registry,
+// the link or the end of a freeze are not stuck, because new keys would only wait for the same event.
 func (q *Queue) Admits() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -149,8 +149,8 @@ func (ls *lanes) add(e entry) { putEntry(ls.ready, e.lane, e) }
 // remove takes a waiting key out of its lane.
 func (ls *lanes) remove(e entry) {
 	if dropEntry(ls.ready, e.lane, e) {
-		// readmit may have moved this key out of the overflow because a worker became free. Pass that chance
-		// on to the next key of its repository.
+		// This key may have come back from the overflow to use a free worker. Now that it leaves, bring back
+		// the next key of its repository instead.
 		ls.readmit(e.lane, e.key.Repository)
 	} else {
 		dropEntry(ls.overflow, quota{e.lane, e.key.Repository}, e)
@@ -161,7 +161,7 @@ func (ls *lanes) remove(e entry) {
 // and the lanes of the sweep come last.
 func (ls *lanes) take() (e entry, ok bool) {
 	for p := transferv1.Priority_PRIORITY_URGENT; p > 0; p-- {
-		for class := range len(permits) + 1 {
+		for class := range len(permits) + 1 { // the lane without content, and then each permit lane
 			if e, ok = ls.takeFrom(lane{priority: p, permitClass: class}); ok {
 				return e, true
 			}

@@ -47,8 +47,8 @@ func permitLane(rank transfer.Rank) lane {
 // Acquire asks for a permit to fetch content in the running attempt for k, and reports whether the attempt may
 // fetch. The key gives up its worker in exchange for the permit, so that no worker waits for the link.
 //
-// If Acquire returns false, the attempt must end with a wait for Permit. The next attempt then starts with the
-// permit.
+// If mayFetch is false, the attempt must end with a wait for the event Permit. The next attempt then starts with
+// the permit.
 func (q *Queue) Acquire(k Key, rank transfer.Rank) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()

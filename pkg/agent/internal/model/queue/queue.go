@@ -226,6 +226,7 @@ func (q *Queue) ServeByPriority(
 // first.
 func (q *Queue) Next(ctx context.Context) (Key, bool) { return q.next(ctx, nil) }
 
+// next implements Next. If priority is nil, all prompted keys stay in the lane in which they were added.
 func (q *Queue) next(ctx context.Context, priority func(Key) transferv1.Priority) (Key, bool) {
 	for {
 		q.rankNewKeys(priority)
@@ -238,7 +239,7 @@ func (q *Queue) next(ctx context.Context, priority func(Key) transferv1.Priority
 			q.endWait(e.key)
 			e.seenEvents = 0
 			q.active[e.key] = e
-			q.signal()
+			q.signal() // More keys may be ready, so pass the signal on.
 		}
 		q.mu.Unlock()
 		if ok {

@@ -13,7 +13,7 @@ type Event uint16
 
 // The events.
 const (
-	// Timeout means that the time of Result.After has passed. Every other wait ends then, too.
+	// Timeout means that the time of Result.After has passed. That ends a wait even if it does not list Timeout.
 	Timeout Event = 1 << iota
 	// Recovery means that the cause of a failure may be over: see Hurry.
 	Recovery
@@ -135,6 +135,7 @@ func (q *Queue) Finish(key Key, result Result) {
 		q.addLocked(key, e.cause)
 	}
 
+	// Tell the link probes and the slow start how the attempt has ended. See the fields of Queue.
 	q.planProbe(e, result)
 	q.updateSlowStart(key, result)
 }
@@ -170,7 +171,8 @@ func (q *Queue) endWait(k Key) {
 // Wake ends all waits for any of the events.
 func (q *Queue) Wake(events Event) { q.WakeIf(events, nil) }
 
-// WakeIf is like Wake, but only for the keys for which match returns true. match must not call the queue.
+// WakeIf is like Wake, but only for the keys for which match returns true. A nil match selects all keys. match
+// must not call the queue.
 func (q *Queue) WakeIf(events Event, match func(Key) bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

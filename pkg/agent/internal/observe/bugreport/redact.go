@@ -30,7 +30,7 @@ var (
 		`^(?:(?:v2|api/v2\.0|fanout-io/fanout)/[\w./:%-]*|service/token|hooks/harbor|hooks/distribution)?[.,;:)]*$`)
 
 	// secretForms match secrets by their form, or by the text that precedes them. The first submatch of each
-	// pattern is that preceding text, which is kept. The rest of the match is redacted.
+	// pattern is that preceding text, which is kept, or an empty "()". The rest of the match is redacted.
 	secretForms = []*regexp.Regexp{
 		regexp.MustCompile(`(?s)()-----BEGIN [A-Z ]*PRIVATE KEY-----(?:[\w\s+/=\\:,-]*?-----END [A-Z ]*-----|[\w\s+/=\\]*)`),
 		regexp.MustCompile(`()\beyJ[\w-]+\.[\w-]+\.[\w-]*`), // a JSON Web Token

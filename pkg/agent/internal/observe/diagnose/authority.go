@@ -83,7 +83,8 @@ type authorityHolders struct {
 	holding, lacking, unreachable []string
 }
 
-// evaluate returns the result of the check "authority".
+// evaluate returns the result of the check "authority". The check passes if another member has the authority, or
+// if this site has it and is the only member. The first case that applies decides.
 func (h authorityHolders) evaluate() Check {
 	const name = "authority"
 	holdingSites := strings.Join(h.holding, ", ")

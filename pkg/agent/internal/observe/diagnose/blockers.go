@@ -142,8 +142,8 @@ func (b *answerBuilder) findContentBlocker() *treev1.Trouble {
 		case hop.GetAway() != "":
 			return withSummary(b.unreachableGroup(hop), unreachableSince(hop))
 		case !isLast && states.Of(hop) == states.Failed && causes.IsSourceProblem(hop.GetTrouble()):
-			// This group can't get the content from its sources. But a site with many pending refs reports
-			// some of them without texts. Such a report explains nothing, so name no blocker.
+			// This group can't get the content from its sources, so it is the blocker. But a site with many
+			// pending refs reports some of them without texts. Such a report explains nothing, so return nil.
 			if hop.GetTrouble().GetSummary() == "" {
 				return nil
 			}

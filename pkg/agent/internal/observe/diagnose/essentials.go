@@ -129,7 +129,7 @@ func pushPasswords(file string) *adminv1.Essential {
 		return essential
 	}
 
-	essential.Version = uint64(max(info.ModTime().UnixNano(), 1))
+	essential.Version = uint64(max(info.ModTime().UnixNano(), 1)) // 0 would mean that the file is missing
 	essential.Checksum = htpasswd.Checksum(data)
 	essential.Problem = "the htpasswd file of {site} is newer and differs, so other passwords work there than here"
 	return essential
@@ -200,7 +200,8 @@ func areEquivalent(a, b *adminv1.Essential) bool {
 // with the same fix.
 var selfCheckedEssentials = []string{backupCheckName, projectWebhooksCheckName}
 
-// addWarning adds the warning about an essential to a response, which may have a check of the same name.
+// addWarning adds the warning about an essential to a response. The warning replaces a passed check of the same
+// name.
 func addWarning(resp *adminv1.DoctorResponse, warning Check) {
 	i := slices.IndexFunc(resp.GetChecks(), func(c *adminv1.Check) bool { return c.GetName() == warning.Name })
 	hasSameName := i >= 0

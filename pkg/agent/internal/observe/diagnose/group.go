@@ -73,7 +73,7 @@ func (d *Doctor) suggestRaftMembers() string {
 		}
 	}
 
-	if len(entries) < 2 {
+	if len(entries) < 2 { // One entry is this site itself.
 		return ""
 	}
 	return "{" + strings.Join(entries, ", ") + "}"
@@ -104,7 +104,6 @@ func (d *Doctor) checkClones() (checks []Check) {
 func (d *Doctor) checkEpoch() Check {
 	const name = "epoch"
 	if problem, fix := d.Node.EpochProblem(); problem != "" {
-		// The empty argument stands for the epoch that the parent has now.
 		if loses := d.Node.EpochLoss(""); loses != "" {
 			problem += "; if it is accepted, the group loses " + loses
 		}

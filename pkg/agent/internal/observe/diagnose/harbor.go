@@ -153,7 +153,7 @@ func (d *Doctor) checkImageAccess(ctx context.Context, client *harbor.Client, se
 	_ = d.Refs.Each(func(r catalog.Ref, st refs.Stored) bool {
 		ref = r
 		digest = st.Base
-		return digest == ""
+		return digest == "" // continue until a ref has an image
 	})
 	if digest == "" {
 		return nil
@@ -232,7 +232,7 @@ func (d *Doctor) checkProjectWebhooks(
 	}
 
 	if d.Config.Webhook.URL != "" {
-		// Check all projects again (true), including those whose webhook was correct a short time ago.
+		// Check all projects again, including those whose webhook was correct a short time ago.
 		if err := d.Webhooks.Ensure(ctx, true); err != nil {
 			if harborrights.RefusesAddress(err) {
 				fix = fixAllowWebhooks

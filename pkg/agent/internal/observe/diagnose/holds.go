@@ -43,6 +43,7 @@ func (d *Doctor) checkHolds(ctx context.Context) Check {
 		consequence = ". So staged content does not arrive, rollouts fail here, and other " + tagsText
 	}
 
+	// Each case with an error names its reason, followed by the consequence.
 	var refusal *registry.Error
 	switch {
 	case errors.Is(err, registry.ErrQuota):
@@ -71,8 +72,7 @@ func (d *Doctor) checkHolds(ctx context.Context) Check {
 			"* in its own repository and can be pulled, since holds.staged is not private")
 	}
 
-	// Private holds work. Some older holds may still be in the repositories of their images: Holds(false)
-	// lists those.
+	// Private holds work. Some older holds may still be in the repositories of their images.
 	if publicHolds, _ := d.Registry.Holds(false); len(publicHolds) > 0 {
 		return pass(name, "held and staged content goes to "+heldRepo+", but "+phrase.Count(len(publicHolds), "image")+
 			" with a tag "+registry.HoldPrefix+"* can be pulled until a sweep has moved it")

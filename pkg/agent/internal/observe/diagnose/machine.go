@@ -200,8 +200,8 @@ func describeValidity(end, now time.Time) string {
 	return "expired at " + end.UTC().Format(time.RFC3339)
 }
 
-// checkRenewal checks a certificate that the agent renews by itself, and that expires at end. failure is why
-// the last renewal failed. It is empty if that renewal succeeded.
+// checkRenewal checks a certificate that the agent renews by itself. end is when it expires. failure is why the
+// last renewal failed, or "" if that renewal succeeded.
 func checkRenewal(failure string, end, now time.Time) Check {
 	check := pass("certificate", "it "+describeValidity(end, now)+"; it renews itself").withCause(cause.CertificateExpires)
 	if failure == "" && now.Before(end) {

@@ -24,8 +24,8 @@ type parentAnswer struct {
 	addr string
 	// isFallback is true for an address of a fallback parent.
 	isFallback bool
-	// isReplaced is true if the member at this address has left its group, and this site's group is attached
-	// to a parent without that member.
+	// isReplaced is true if the member at this address has left its group, and this site's group has attached
+	// without it.
 	isReplaced bool
 	// isPortOpen is true if the request timed out, although the port accepts connections.
 	isPortOpen bool

@@ -178,9 +178,9 @@ var (
 	noContact = []string{cause.Unreachable, cause.Unheard, cause.NoParent}
 )
 
-// effectsByProblem lists the problems that delay an image without making its delivery fail. It maps the cause
-// of each such problem to its effects, which are the causes that the hops report instead. For example, a hop
-// with a full disk reports only that it lacks the record.
+// effectsByProblem lists the problems that delay an image without making its delivery fail. A hop does not name
+// such a problem, but only its effect. For example, a hop with a full disk reports only that it lacks the
+// record. The keys are the causes of the problems, and the values are the causes that the hops report.
 var effectsByProblem = map[string][]string{
 	cause.DiskFull:           noRecord,
 	cause.DiskError:          noRecord,
@@ -190,8 +190,8 @@ var effectsByProblem = map[string][]string{
 	cause.CertificateExpires: noContact,
 }
 
-// findProblemBehind returns the first error at one of the hops that can explain why a hop reports the cause effect.
-// It returns nil if there is none.
+// findProblemBehind returns the first problem that can explain effect, a cause that a hop reports. The problem
+// must have the severity Error, and concern one of the hops. The result is nil if there is no such problem.
 func findProblemBehind(problems []problem.Problem, hops []*adminv1.WhyHop, effect string) *problem.Problem {
 	for _, p := range problems {
 		hasEffect := p.Severity == problem.Error && slices.Contains(effectsByProblem[p.Cause], effect)

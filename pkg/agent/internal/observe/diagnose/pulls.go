@@ -20,7 +20,7 @@ import (
 // and is a warning otherwise. It returns nil if there are no such refs.
 func (d *Doctor) checkPulls() []Check {
 	var texts []string
-	check := Warn("pulls", "", "").withCause(cause.PullRule)
+	check := Warn("pulls", "", "").withCause(cause.PullRule) // The detail and the fix are filled in below.
 	numReasons := 0
 
 	pending, _ := d.Refs.PendingRefs()
@@ -70,8 +70,8 @@ const maxProjectsAsked = 20
 // checkRescans warns about projects with staged releases in which Harbor scans an image again, and refuses
 // pulls until the scan ends. That happens after each move of a tag, or after the end of a hold.
 //
-// It takes two settings of a project: pulls require a scan report (rules.Scanned), and images are scanned on
-// push (rules.ScanOnPush).
+// A project is affected if it has two settings: pulls require a scan report (rules.Scanned), and images are
+// scanned on push (rules.ScanOnPush).
 func (d *Doctor) checkRescans(ctx context.Context) (checks []Check) {
 	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()

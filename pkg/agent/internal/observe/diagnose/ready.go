@@ -77,8 +77,8 @@ func (d *Doctor) checkSpoolSpace(needs []*adminv1.Need) Check {
 		}
 	}
 
-	// A blob that passes in parts needs only the room for these parts, which WindowRoom returns.
 	used, _ := d.Spool.Usage()
+	// From here on, largest is the room that the blob needs. WindowRoom is the room for its parts.
 	largest = min(largest, d.Spool.WindowRoom(largest))
 	freeBytes, known := local.FreeSpace(d.Env, d.Config.DataDir)
 	if !known {

@@ -147,6 +147,7 @@ func (p testImage) read(ctx context.Context, m registry.Manifest) error {
 	}
 	defer rc.Close()
 
+	// Read one byte more than expected, so that a blob that is too long gets another digest.
 	b, err := io.ReadAll(io.LimitReader(rc, int64(len(p.blob))+1))
 	if err != nil {
 		return err
@@ -195,7 +196,7 @@ func (d *Doctor) checkListRepositories(ctx context.Context) Check {
 			// credentials.
 			return Fail(name, d.Explainer.Summarize(err), fix).withError(err)
 		case !d.Publisher.PolledAt().IsZero():
-			// Sweeps are the only way in which this agent finds pushes.
+			// PolledAt is set only while sweeps are the only way in which this agent finds pushes.
 			return Warn(name, "the registry refuses it and sends no notifications, so pushes to repositories that "+
 				"registry.repositories does not name are never found",
 				"let the registry send notifications, or name all repositories")

@@ -19,6 +19,7 @@ func (d *Doctor) CheckSweep() Check {
 	state := d.Checks.State()
 	cost := state.Sweep
 
+	// After an error with only some tags, the sweep has still compared the other ones.
 	tags := "all tags"
 	if state.SweepErr != nil && !sweep.IsListingFailure(state.SweepErr) {
 		tags = "all other tags"

@@ -99,8 +99,9 @@ func (d *Doctor) checkTagRules(ctx context.Context) []Check {
 // repositoryUsage describes what this site keeps in each repository, under the names that the repositories
 // have in its registry.
 //
-// The details of a repository are computed later, and only if a rule applies to it. Each project gets an equal
-// share of maxComparedTags for that. Each repository beyond its project's share increments *skipped.
+// The details of a repository are computed later: tagrules.Examine calls Describe if a rule applies to it. Each
+// project gets an equal share of maxComparedTags for these details. Each repository beyond its project's share
+// increments *skipped, so that count is valid only after Examine has returned.
 func (d *Doctor) repositoryUsage(skipped *int) tagrules.Usage {
 	snap := d.Desired.Catalog()
 	hasHolds := d.repositoriesWithHolds()
@@ -154,8 +155,7 @@ func isSignature(tag string) bool {
 
 // repositoriesWithHolds returns the users' repositories that contain the tags of holds.
 func (d *Doctor) repositoriesWithHolds() map[string]bool {
-	// Holds(false) leaves out the holds in fanout's private repository. Its keys are "repository@digest". The
-	// error is ignored, since other checks report a failing store.
+	// The keys of holds are "repository@digest". The error is ignored, since other checks report a failing store.
 	holds, _ := d.Registry.Holds(false)
 	repositories := map[string]bool{}
 	for hold := range holds {
