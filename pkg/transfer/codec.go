@@ -5,7 +5,7 @@ import (
 	"sync"
 
 	"google.golang.org/grpc/encoding"
-	_ "google.golang.org/grpc/encoding/proto" // registers the codec for all messages other than pieces
+	_ "google.golang.org/grpc/encoding/proto" // registers the codec for all messages other than blob data
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
@@ -48,7 +48,7 @@ func (p *piecePool) Put(b *[]byte) {
 	p.pool.Put(b)
 }
 
-// piece is a received FetchResponse: one message of blob data, of any size. To avoid a copy, this package's
+// piece is a received FetchResponse, with blob data of any size. To avoid a copy, this package's
 // codec leaves the data in gRPC's buffers (bufs), and fills only the other fields of the embedded message. Any
 // other codec puts the data into the embedded message. So read the data only through size, checksum and each,
 // which handle both cases.
@@ -57,7 +57,7 @@ type piece struct {
 	bufs mem.BufferSlice
 }
 
-// free returns the buffers to gRPC. The piece can then be reused.
+// free returns the buffers to gRPC. The message can then be reused.
 func (p *piece) free() {
 	p.bufs.Free()
 	p.bufs = p.bufs[:0]
@@ -124,7 +124,7 @@ func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 	return mem.BufferSlice{mem.SliceBuffer(head), p.data}, nil
 }
 
-// Unmarshal decodes a piece without copying its data: the piece references that part of gRPC's buffers.
+// Unmarshal decodes a receivedMessage without copying its data, which stays in gRPC's buffers.
 // Messages of an unusual form are left to the proto codec, so both codecs accept the same messages.
 func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 	p, ok := v.(*piece)
@@ -134,7 +134,7 @@ func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 
 	p.free()
 	proto.Reset(p.FetchResponse)
-	if p.decode(data) {
+	if decoded := p.decode(data); decoded {
 		return nil
 	}
 
@@ -151,7 +151,7 @@ const (
 
 // decode reads a message that has only the fields offset, data and CRC, each at most once. Every FetchResponse
 // with data has this form. For any other message decode returns false.
-func (p *piece) decode(data mem.BufferSlice) bool {
+func (p *piece) decode(data mem.BufferSlice) (decoded bool) {
 	c := cursor{bufs: data, left: data.Len()}
 	var seen [fieldCRC + 1]bool
 	for c.left > 0 {

@@ -85,11 +85,14 @@ func (s *Server) OfferDelta(
 	return offer, toStatus(err)
 }
 
+// mayAskOtherSites is the value of the parameter far that lets ServerConfig.Authorize ask other sites for the
+// facts that it needs.
+const mayAskOtherSites = true
+
 // authorizeFetch returns an error unless the caller may read what it requests.
 func (s *Server) authorizeFetch(ctx context.Context, req *transferv1.FetchRequest) error {
 	if req.GetDelta() == nil {
-		// The argument true allows Authorize to ask other sites for the facts that it needs.
-		return s.cfg.Authorize(ctx, req.GetCaller(), req.GetPurpose(), true, req.GetDigest())
+		return s.cfg.Authorize(ctx, req.GetCaller(), req.GetPurpose(), mayAskOtherSites, req.GetDigest())
 	}
 	if err := s.authorizeDelta(ctx, req.GetCaller(), req.GetPurpose(), req.GetDelta()); err != nil {
 		return err
@@ -115,8 +118,7 @@ func (s *Server) authorizeDelta(
 	if s.cfg.Deltas == nil || !s.isMemberOrBelow(caller) {
 		return fmt.Errorf("%w: this site has no deltas for %s", ErrNotFound, caller.GetGroup())
 	}
-	// The argument true allows Authorize to ask other sites for the facts that it needs.
-	return s.cfg.Authorize(ctx, caller, purpose, true, target)
+	return s.cfg.Authorize(ctx, caller, purpose, mayAskOtherSites, target)
 }
 
 // isMemberOrBelow reports whether the caller is a member of this group, or of a group below it.
@@ -133,7 +135,7 @@ func (f *Fetcher) Stops(p transferv1.Priority) error { return f.link.stopError(R
 // bytes are counted only once this site wants to rebuild from it, or when the flight ends.
 func (fl *flight) countLink() {
 	reason := linkBlob
-	if fl.request(0).Delta != (Delta{}) {
+	if fl.oldestRequest().Delta != (Delta{}) {
 		reason = linkForwarded
 		if fl.rebuilds.Load() {
 			reason = linkDelta

@@ -121,7 +121,9 @@ type download struct {
 
 // downloadFrom gets all missing ranges from one source. It returns nil when the blob is complete.
 func (fl *flight) downloadFrom(src Source, req Request) error {
-	return fl.withSource(src, func(ctx context.Context) error { return fl.download(ctx, src, req, nil) })
+	return fl.withSource(src, func(ctx context.Context) error {
+		return fl.download(ctx, src, req, nil /* hasEnough */)
+	})
 }
 
 // withSource makes src the current source of the flight, and calls get. Fetcher.Reroute cancels the context of
@@ -298,7 +300,7 @@ func (d *download) stream(ctx context.Context, n int) error {
 func (d *download) nextSize(last *streamState) int64 {
 	link := &d.flight.fetcher.link
 	// The offset and the size do not matter here: requestSize returns the largest size that a turn would get.
-	size := link.requestSize(d.turnRequest(0, 0))
+	size := link.requestSize(d.turnRequest(0 /* off */, 0 /* size */))
 	if !d.src.Upstream || !link.isLong() || last.rate == 0 {
 		return size
 	}
@@ -317,8 +319,9 @@ func (d *download) connect(n int) transferv1.TransferServiceClient {
 	if err != nil {
 		return d.client
 	}
-	// The request ID 0 asks about no earlier request, so io.EOF is the successful answer.
-	if _, err := d.requestEmptyRange(d.segmentsCtx, client, 0); !errors.Is(err, io.EOF) {
+	// The request asks about no earlier request, so io.EOF is the successful answer.
+	const noRequestID = 0
+	if _, err := d.requestEmptyRange(d.segmentsCtx, client, noRequestID); !errors.Is(err, io.EOF) {
 		return d.client
 	}
 	return client

@@ -276,7 +276,7 @@ func (f *Fetcher) admit(ctx context.Context, req Request) error {
 	if req.Size < 0 || req.Size > MaxBlob {
 		return fmt.Errorf("%w: size %d of %s", ErrInvalid, req.Size, req.Digest)
 	}
-	if req.Size == 0 && req.Digest != digests.Of(nil, req.Digest) {
+	if req.Size == 0 && req.Digest != digests.Of(nil /* no content */, req.Digest) {
 		return fmt.Errorf("%w: %s is not the digest of 0 bytes", ErrSize, req.Digest)
 	}
 
@@ -356,6 +356,7 @@ func (f *Fetcher) Lookup(digest string) (*Flight, bool) {
 	if fl == nil || !fl.isJoinable() {
 		return nil, false
 	}
+	// This holder adds no request of its own, so the flight continues with the requests that it has.
 	return fl.addHolder(Request{}), true
 }
 
@@ -410,7 +411,7 @@ func (f *Fetcher) Active() []Progress {
 	out := make([]Progress, len(flights))
 	for i, fl := range flights {
 		out[i] = fl.progress()
-		out[i].Request = fl.request(0)
+		out[i].Request = fl.oldestRequest()
 	}
 
 	slices.SortFunc(out, func(a, b Progress) int {

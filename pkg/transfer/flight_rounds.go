@@ -54,7 +54,7 @@ func (fl *flight) runRounds() error {
 		}
 
 		// Every source has failed. The flight now gives up, or pauses before the next round.
-		fl.setSource(Source{}, err)
+		fl.setSource(Source{} /* no current source */, err)
 		if stop, ok := StopOf(err); ok {
 			// A budget has stopped a link, so the flight fails. Only a passage that has begun continues its
 			// rounds, since it would lose the content of its window.
@@ -81,7 +81,7 @@ func (fl *flight) runRounds() error {
 			idle++
 		}
 
-		if fl.markEndingIfHopeless(idle, sourcesErr) {
+		if ending := fl.markEndingIfHopeless(idle, sourcesErr); ending {
 			return err
 		}
 		if err := fl.pause(pauseAfterRound(idle)); err != nil {
@@ -103,17 +103,19 @@ func pauseAfterRound(idle int) time.Duration {
 
 // request returns the request to use in a round. The callers that share the flight may need the blob for
 // different records. Their requests take turns, because a source may refuse one record and accept another.
-// Round 0 gives the oldest request.
 func (fl *flight) request(round int) Request {
 	fl.fetcher.mu.Lock()
 	defer fl.fetcher.mu.Unlock()
 	return fl.reqs[round%len(fl.reqs)]
 }
 
+// oldestRequest returns the oldest of the holders' requests.
+func (fl *flight) oldestRequest() Request { return fl.request(0) }
+
 // markEndingIfHopeless sets fl.ending if there were too many idle rounds in a row, or if another round would
 // fail in the same way. err is the error of the last round. It returns fl.ending: if that is true, the flight
 // must fail, and no caller can join it any more.
-func (fl *flight) markEndingIfHopeless(idle int, err *SourcesError) bool {
+func (fl *flight) markEndingIfHopeless(idle int, err *SourcesError) (ending bool) {
 	fl.fetcher.mu.Lock()
 	defer fl.fetcher.mu.Unlock()
 
@@ -180,8 +182,8 @@ func (fl *flight) runRound(req Request) error {
 		}
 	}
 
-	// If a member has answered ErrLater, this flight still depends on it during the pause before the next
-	// round. So members must not wait for this flight meanwhile.
+	// If another member of the group has answered ErrLater, this flight still depends on that member during the
+	// pause before the next round. So no member may wait for this flight meanwhile, or they could wait in a circle.
 	fl.fromMember.Store(awaitsMember)
 	return failures
 }

@@ -145,7 +145,8 @@ func newFlight(f *Fetcher, req Request) *flight {
 // caller holds Fetcher.mu.
 func (fl *flight) isJoinable() bool { return fl.holders > 0 && !fl.ending }
 
-// addHolder adds a holder with its request, and returns the holder's handle. The caller holds Fetcher.mu.
+// addHolder adds a holder with its request, and returns the holder's handle. req is zero for a holder that only
+// joins through Fetcher.Lookup. The caller holds Fetcher.mu.
 func (fl *flight) addHolder(req Request) *Flight {
 	fl.holders++
 	if req.rebuilds {
@@ -339,7 +340,7 @@ func (fl *flight) attempt() error {
 
 	// A delta needs no slot. The flight of the blob that is rebuilt from it already has one, at this site or
 	// further down.
-	if fl.request(0).Delta == (Delta{}) {
+	if fl.oldestRequest().Delta == (Delta{}) {
 		release, err := fl.fetcher.slots.acquire(fl)
 		if err != nil {
 			return err

@@ -78,7 +78,7 @@ func (fl *flight) closeEmpty() {
 
 // pinIfCommitted reports whether the blob is already committed in the spool. If it is, the flight pins it and
 // is complete.
-func (fl *flight) pinIfCommitted() (bool, error) {
+func (fl *flight) pinIfCommitted() (whole bool, _ error) {
 	spool := fl.fetcher.cfg.Spool
 	st, err := spool.Stat(fl.digest)
 	isIncomplete := err == nil && !st.Committed
@@ -109,7 +109,7 @@ func (fl *flight) pinIfCommitted() (bool, error) {
 		defer reader.Close()
 		return false, &sizeError{digest: fl.digest, actual: reader.Size(), requested: fl.size}
 	}
-	fl.setContent(nil, reader)
+	fl.setContent(nil /* ingest */, reader)
 	fl.arrivedBytes.Store(fl.size)
 	fl.markStarted()
 	return true, nil
@@ -152,11 +152,11 @@ func (fl *flight) openIngest() (whole bool, err error) {
 			}
 		case errors.Is(err, store.ErrSizeMismatch):
 			return false, fmt.Errorf("%w: %w", ErrSize, err)
-		case errors.Is(err, store.ErrSpoolFull) && rankOf(fl.fetcher.cfg.Rank, fl.request(0)).ClientWaits:
+		case errors.Is(err, store.ErrSpoolFull) && rankOf(fl.fetcher.cfg.Rank, fl.oldestRequest()).ClientWaits:
 			// A client of this site waits for the blob, and can't read from a window. So the flight asks
 			// flights of lower priorities for their space, and takes the next space that becomes free. The
 			// tries do not count while such flights are still receiving content.
-			if fl.askForSpace() {
+			if spaceIsComing := fl.askForSpace(); spaceIsComing {
 				try = 0
 			}
 		case !errors.Is(err, store.ErrBusy):

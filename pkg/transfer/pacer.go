@@ -158,8 +158,10 @@ func (p *pacer) isLong() bool {
 // bursts, since a new connection needs several round trips for its first piece.
 func (p *pacer) isSpeedingUp() bool { return time.Since(p.lastGrowth) < speedUpTrips*p.roundTrip }
 
-// openBytesFrom returns the bytes that the requests with minPriority or a higher priority still expect. With 0, it
-// counts all requests.
+// anyPriority is the lowest priority, so openBytesFrom counts all requests with it.
+const anyPriority = transferv1.Priority_PRIORITY_UNSPECIFIED
+
+// openBytesFrom returns the bytes that the requests with minPriority or a higher priority still expect.
 func (p *pacer) openBytesFrom(minPriority transferv1.Priority) (n int64) {
 	for _, open := range p.openBytes[minPriority:] {
 		n += open
@@ -168,7 +170,7 @@ func (p *pacer) openBytesFrom(minPriority transferv1.Priority) (n int64) {
 }
 
 // isIdle reports whether no request of any priority is open.
-func (p *pacer) isIdle() bool { return p.openBytesFrom(0) == 0 }
+func (p *pacer) isIdle() bool { return p.openBytesFrom(anyPriority) == 0 }
 
 func (p *pacer) probeIsDue() bool { return time.Since(p.lastProbe) > probeEvery*p.horizon(minRate) }
 
@@ -184,7 +186,7 @@ func (p *pacer) hasRoom(priority transferv1.Priority, size int64) bool {
 	if p.probing || p.probeIsDue() { // a probe needs the link for itself
 		return false
 	}
-	return p.openBytesFrom(0)+size <= p.window
+	return p.openBytesFrom(anyPriority)+size <= p.window
 }
 
 // begin returns the lease of a request for up to size bytes. If a probe is due and no request is open, the
@@ -229,7 +231,7 @@ func (p *pacer) recordAnswer(l *lease, delay time.Duration) {
 func (p *pacer) recordBytes(l *lease, n int64) {
 	p.arrivedBytes += n
 	p.lastUsed = time.Now()
-	p.recordAnswer(l, 0)
+	p.recordAnswer(l, 0 /* delay */)
 
 	l.received += n
 	if l.received >= l.size {
@@ -297,7 +299,7 @@ func (p *pacer) measure(l *lease) {
 }
 
 // expire ends a lease that takes too long, and reports whether it was still open.
-func (p *pacer) expire(l *lease) bool {
+func (p *pacer) expire(l *lease) (wasOpen bool) {
 	if !l.isOpen() {
 		return false
 	}

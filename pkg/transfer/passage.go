@@ -140,7 +140,7 @@ func (fl *flight) openWindow() error {
 			return err
 		}
 
-		fl.setSource(Source{}, err)
+		fl.setSource(Source{} /* no current source */, err)
 		if class := fl.rank().class(); class > askedClass {
 			askedClass = class
 			pause = busyPause

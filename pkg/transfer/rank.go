@@ -139,7 +139,7 @@ func (fl *flight) addRemoteWaiter(ctx context.Context) {
 		context.AfterFunc(ctx, func() { time.AfterFunc(betweenRanges, stopWaiting) })
 	}
 
-	if fl.updateRank() {
+	if risen := fl.updateRank(); risen {
 		fl.fetcher.applyRisenRanks()
 	}
 }
