@@ -167,7 +167,7 @@ func (v *View) KeptSince(group string, record *catalogv1.Record, revision uint64
 
 // keepSettingsOf returns the value of subscribe.keep and the keep rule of a group, according to this site's
 // catalog.
-func (v *View) keepSettingsOf(snap *catalog.Snapshot, group string) (uint32, *catalogv1.KeepRule) {
+func (v *View) keepSettingsOf(snap *catalog.Snapshot, group string) (limit uint32, rule *catalogv1.KeepRule) {
 	if group == v.config.Group {
 		return snap.Keep(), snap.KeepRule()
 	}

@@ -58,11 +58,13 @@ type lossCheck struct {
 
 // SubscriptionLoss returns why the changed subscription of this group waits for approval. It returns nil if no
 // change waits. The result may be up to a minute old.
-func (v *View) SubscriptionLoss() *Loss { return v.checkLoss(v.Catalog(), false) }
+func (v *View) SubscriptionLoss() *Loss { return v.checkLoss(v.Catalog(), false /* confirmNoLoss */) }
 
 // HoldsSubscription reports whether the group must keep its active values of subscribe.keep and subscribe.tags,
 // because the new values wait for approval.
-func (v *View) HoldsSubscription(snap *catalog.Snapshot) bool { return v.checkLoss(snap, true) != nil }
+func (v *View) HoldsSubscription(snap *catalog.Snapshot) bool {
+	return v.checkLoss(snap, true /* confirmNoLoss */) != nil
+}
 
 // checkLoss returns why the change from the active to the wanted subscription needs approval. It returns nil
 // at headquarters, and for a change that is empty, approved or harmless.

@@ -231,13 +231,13 @@ func (ps *Policies) StopsPromotion(repository string) string {
 // policy, which applies now. restrictsMore compares the two policies.
 func (ps *Policies) blockingFault(repository string, restrictsMore func(p, other *catalogv1.Policy) bool) string {
 	for _, f := range ps.faults {
-		if !catalog.MatchPatterns(f.intendedPatterns, nil, repository) {
+		if !catalog.MatchPatterns(f.intendedPatterns, nil /* exclude */, repository) {
 			continue
 		}
 
 		var effectivePolicy *catalogv1.Policy
 		effectiveIndex := slices.IndexFunc(ps.list, func(p *catalogv1.Policy) bool {
-			return catalog.MatchPatterns(p.GetRepositories(), nil, repository)
+			return catalog.MatchPatterns(p.GetRepositories(), nil /* exclude */, repository)
 		})
 		if effectiveIndex >= 0 {
 			effectivePolicy = ps.list[effectiveIndex]

@@ -80,12 +80,12 @@ func (w *warnings) checkTimezone(owner, name string) {
 
 // matchesNoGroup returns a warning if a pattern matches no group, and otherwise "".
 func (f Fabric) matchesNoGroup(groupPattern string) string {
-	return f.groupPatternWarning(groupPattern, nil, nil)
+	return f.groupPatternWarning(groupPattern, nil /* labels */, nil /* takenBy */)
 }
 
 // matchesNoRepository returns a warning if a pattern matches no repository, and otherwise "".
 func (f Fabric) matchesNoRepository(repoPattern string) string {
-	return f.repositoryPatternWarning(repoPattern, nil)
+	return f.repositoryPatternWarning(repoPattern, nil /* takenBy */)
 }
 
 // groupPatternWarning returns a warning if a pattern applies to no group that has the given labels, and
@@ -193,7 +193,8 @@ func (f Fabric) unusedLimitWarning(
 	all []*catalogv1.Budget, b *catalogv1.Budget, groupPattern string, limitsLink, limitsChildren bool,
 ) (warning string) {
 	for i, g := range f.groups {
-		getsBudget := catalog.MatchPatterns([]string{groupPattern}, nil, g.Path) && budget.For(all, g.Path, g.Labels) == b
+		getsBudget := catalog.MatchPatterns([]string{groupPattern}, nil /* exclude */, g.Path) &&
+			budget.For(all, g.Path, g.Labels) == b
 		if !getsBudget {
 			continue
 		}

@@ -83,7 +83,7 @@ func (m *Member) HasCatalog() bool {
 }
 
 // WaitForCatalog waits until HasCatalog is true. It returns false if ctx ends first.
-func (m *Member) WaitForCatalog(ctx context.Context) bool {
+func (m *Member) WaitForCatalog(ctx context.Context) (hasCatalog bool) {
 	for !m.HasCatalog() {
 		if !wait.Sleep(ctx, replayPollInterval) {
 			return false
@@ -97,7 +97,7 @@ const levelTimeout = 10 * time.Second
 
 // WaitForLevel waits until all members of the group support a feature level, and reports whether they do. It
 // gives up after levelTimeout, or when ctx ends.
-func (m *Member) WaitForLevel(ctx context.Context, level uint32) bool {
+func (m *Member) WaitForLevel(ctx context.Context, level uint32) (isSupported bool) {
 	ctx, cancel := context.WithTimeout(ctx, levelTimeout)
 	defer cancel()
 

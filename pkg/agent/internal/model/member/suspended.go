@@ -107,14 +107,14 @@ func (m *Member) runUnless(ctx context.Context, condition func() bool, loops []f
 		return
 	}
 
-	for m.waitForCondition(ctx, condition, false) {
+	for m.waitForCondition(ctx, condition, false /* want */) {
 		active, stop := context.WithCancel(ctx)
 		var running sync.WaitGroup
 		for _, run := range loops {
 			running.Go(func() { run(active) })
 		}
 
-		m.waitForCondition(ctx, condition, true)
+		m.waitForCondition(ctx, condition, true /* want */)
 		stop()
 		running.Wait()
 	}
@@ -122,7 +122,7 @@ func (m *Member) runUnless(ctx context.Context, condition func() bool, loops []f
 
 // waitForCondition waits until condition returns want. It evaluates condition again whenever the node signals
 // a change. alive is false if ctx has ended.
-func (m *Member) waitForCondition(ctx context.Context, condition func() bool, want bool) bool {
+func (m *Member) waitForCondition(ctx context.Context, condition func() bool, want bool) (alive bool) {
 	changed, stop := m.Watch()
 	defer stop()
 

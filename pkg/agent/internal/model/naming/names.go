@@ -170,7 +170,7 @@ func (n *Names) NameHere(repo string) (string, error) {
 // CatalogName returns the repository of the catalog to which a name in the registry belongs. A name without an
 // owner belongs to the repository of the same name. But if the rules rename that repository, the name belongs to
 // none, and ok is false.
-func (n *Names) CatalogName(name string) (string, bool) {
+func (n *Names) CatalogName(name string) (_ string, ok bool) {
 	if n.Rules == nil {
 		return name, true
 	}

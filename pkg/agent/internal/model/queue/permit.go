@@ -49,7 +49,7 @@ func permitLane(rank transfer.Rank) lane {
 //
 // If mayFetch is false, the attempt must end with a wait for the event Permit. The next attempt then starts with
 // the permit.
-func (q *Queue) Acquire(k Key, rank transfer.Rank) bool {
+func (q *Queue) Acquire(k Key, rank transfer.Rank) (mayFetch bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 

@@ -201,7 +201,7 @@ func (q *Queue) signal() {
 // Serve calls handle for each key, in a goroutine of its own and for up to limit keys of a priority at once. An empty
 // queue thus costs no goroutines. handle must call Finish. Serve returns when ctx and all calls have ended.
 func (q *Queue) Serve(ctx context.Context, limit int, handle func(Key)) {
-	q.ServeByPriority(ctx, limit, nil, handle)
+	q.ServeByPriority(ctx, limit, nil /* priority */, handle)
 }
 
 // ServeByPriority is like Serve, but calls priority to choose the lane of each prompted key. No lock is held
@@ -224,7 +224,7 @@ func (q *Queue) ServeByPriority(
 
 // Next waits for a key and makes it active. The caller must call Finish for it. Next returns false if ctx ends
 // first.
-func (q *Queue) Next(ctx context.Context) (Key, bool) { return q.next(ctx, nil) }
+func (q *Queue) Next(ctx context.Context) (Key, bool) { return q.next(ctx, nil /* priority */) }
 
 // next implements Next. If priority is nil, all prompted keys stay in the lane in which they were added.
 func (q *Queue) next(ctx context.Context, priority func(Key) transferv1.Priority) (Key, bool) {
@@ -271,7 +271,7 @@ func (q *Queue) rankNewKeys(priority func(Key) transferv1.Priority) {
 		l := lane{priority: priority(k)}
 		q.mu.Lock()
 		e, queued := q.queued[k]
-		isInPriorityLane := queued && e.cause == Prompted && e.lane.permitClass == 0
+		isInPriorityLane := queued && e.cause == Prompted && e.lane.needsNoContent()
 		if isInPriorityLane && e.lane != l {
 			q.enqueue(e, l)
 		}

@@ -119,7 +119,8 @@ func (q *Queue) Finish(key Key, result Result) {
 	if result.Wait&Permit != 0 {
 		q.enqueue(e, e.wantedLane)
 	}
-	if result.Wait&^(Permit|Timeout) != 0 || result.After > 0 {
+	waitsForOtherEvent := result.Wait&^(Permit|Timeout) != 0
+	if waitsForOtherEvent || result.After > 0 {
 		q.beginWait(e, result.Wait, result.After)
 	}
 
@@ -169,7 +170,7 @@ func (q *Queue) endWait(k Key) {
 }
 
 // Wake ends all waits for any of the events.
-func (q *Queue) Wake(events Event) { q.WakeIf(events, nil) }
+func (q *Queue) Wake(events Event) { q.WakeIf(events, nil /* match */) }
 
 // WakeIf is like Wake, but only for the keys for which match returns true. A nil match selects all keys. match
 // must not call the queue.
@@ -235,7 +236,7 @@ func (q *Queue) Hurry() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	clear(q.failures)
-	q.wakeAll(Recovery|Link|Member, nil)
+	q.wakeAll(Recovery|Link|Member, nil /* match */)
 }
 
 // After adds k after the time d, and replaces any other wait of k. It waits at least 1 ns, because a timeout

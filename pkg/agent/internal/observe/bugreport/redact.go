@@ -57,7 +57,9 @@ func (r *Redactor) Text(text string) string {
 
 	for _, form := range secretForms {
 		for _, match := range form.FindAllStringSubmatchIndex(text, -1) {
-			m.hide(submatch(match, 1).end, submatch(match, 0).end)
+			whole := submatch(match, 0)
+			keptPrefix := submatch(match, 1)
+			m.hide(keptPrefix.end, whole.end)
 		}
 	}
 	m.hideInURLs()

@@ -102,7 +102,8 @@ func (b *answerBuilder) whyHopLacksRecord(i int, hasForeignCatalog bool) *treev1
 		}
 	}
 	return causes.New(cause.RecordNotReceived, sentence.New("record-on-its-way",
-		"its record is on the way to %s, which is at revision %s of %s", blockerName, hop.GetRevision(), hop.GetWant()), nil)
+		"its record is on the way to %s, which is at revision %s of %s", blockerName, hop.GetRevision(), hop.GetWant()),
+		nil /* fix */)
 }
 
 // blamedFor returns the group or the site that the answer names if the hop with the index i lacks the record. It also
@@ -193,7 +194,7 @@ func (b *answerBuilder) unreachableGroup(h *adminv1.WhyHop) *treev1.Trouble {
 	if t := b.unreachableSite(h.GetRoot()); causes.Exact(t) != cause.Unreachable {
 		return t
 	}
-	return causes.New(cause.Unreachable, nil, problem.FixUnreachable(h.GetGroup()))
+	return causes.New(cause.Unreachable, nil /* summary */, problem.FixUnreachable(h.GetGroup()))
 }
 
 // onlySource returns the cause for content that exists only at one site, which does not answer.

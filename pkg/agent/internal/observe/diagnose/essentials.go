@@ -94,7 +94,7 @@ func (d *Doctor) harborWebhooks() *adminv1.Essential {
 		Name:    projectWebhooksCheckName,
 		Version: versionIf(d.Config.Webhook.URL != ""),
 		Problem: "{site} has webhook.url, but this agent has not, so on its own it finds pushes only by the sweep",
-		Mend:    asAdministrator + d.Explainer.HarborSetup(true),
+		Mend:    asAdministrator + d.Explainer.HarborSetup(true /* updateConfig */),
 	}
 }
 

@@ -104,7 +104,8 @@ func (d *Doctor) checkClones() (checks []Check) {
 func (d *Doctor) checkEpoch() Check {
 	const name = "epoch"
 	if problem, fix := d.Node.EpochProblem(); problem != "" {
-		if loses := d.Node.EpochLoss(""); loses != "" {
+		const parentsCurrentEpoch = ""
+		if loses := d.Node.EpochLoss(parentsCurrentEpoch); loses != "" {
 			problem += "; if it is accepted, the group loses " + loses
 		}
 		return Fail(name, problem, fix)

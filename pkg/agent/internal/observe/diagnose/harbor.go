@@ -67,7 +67,7 @@ func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
 		return []Check{Unknown(harborRightsCheckName, "Harbor does not tell its version: "+wording.Error(err))}
 	}
 
-	setupCommand := d.Explainer.HarborSetup(false)
+	setupCommand := d.Explainer.HarborSetup(false /* updateConfig */)
 	rights := harborrights.For(version, d.Config.Webhook.URL != "")
 	var out []Check
 	if err := harborrights.CheckVersion(version); err != nil {
@@ -233,7 +233,7 @@ func (d *Doctor) checkProjectWebhooks(
 
 	if d.Config.Webhook.URL != "" {
 		// Check all projects again, including those whose webhook was correct a short time ago.
-		if err := d.Webhooks.Ensure(ctx, true); err != nil {
+		if err := d.Webhooks.Ensure(ctx, true /* recheckAll */); err != nil {
 			if harborrights.RefusesAddress(err) {
 				fix = fixAllowWebhooks
 			}
@@ -249,7 +249,7 @@ func (d *Doctor) checkProjectWebhooks(
 		case !arrives:
 			return Warn(name, "Harbor did not report a push to "+d.Config.Webhook.URL+", so "+consequence,
 				"let Harbor's containers reach that address, or set another one with: "+
-					d.Explainer.HarborSetup(true)+" --webhook ADDRESS; "+
+					d.Explainer.HarborSetup(true /* updateConfig */)+" --webhook ADDRESS; "+
 					"check that its jobservice runs; "+fixAllowWebhooks)
 		}
 		return pass(name, "each project reports its pushes to "+d.Config.Webhook.URL)
@@ -281,7 +281,7 @@ func (d *Doctor) checkRemovedMembers(
 	sites, _ := client.WebhookSites(ctx, projects[0])
 	for _, site := range sites {
 		if d.Node.Catalog().Member(site).GetRemoved() {
-			command := harbor.SetupCommand(d.Config.Registry.URL, d.Explainer.ConfigFile, false)
+			command := harbor.SetupCommand(d.Config.Registry.URL, d.Explainer.ConfigFile, false /* write */)
 			out = append(out, Warn("removed members", "Harbor still sends webhooks to "+site+", which was removed",
 				asAdministrator+command+" --remove --site "+site))
 		}

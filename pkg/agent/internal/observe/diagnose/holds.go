@@ -73,7 +73,7 @@ func (d *Doctor) checkHolds(ctx context.Context) Check {
 	}
 
 	// Private holds work. Some older holds may still be in the repositories of their images.
-	if publicHolds, _ := d.Registry.Holds(false); len(publicHolds) > 0 {
+	if publicHolds, _ := d.Registry.Holds(false /* private */); len(publicHolds) > 0 {
 		return pass(name, "held and staged content goes to "+heldRepo+", but "+phrase.Count(len(publicHolds), "image")+
 			" with a tag "+registry.HoldPrefix+"* can be pulled until a sweep has moved it")
 	}

@@ -213,7 +213,7 @@ func checkRenewal(failure string, end, now time.Time) Check {
 		check.Detail = "it " + describeValidity(end, now) + " and can't be renewed now: " + failure
 	}
 	check.Fix = "make sure that this agent reaches a group above; a site that was revoked or removed joins again with a new token"
-	return applyProblems(check, problem.OfExpiry(notice.Fabric, end, 0, now))
+	return applyProblems(check, problem.OfExpiry(notice.Fabric, end, 0 /* lifetime */, now))
 }
 
 // checkDisk checks the disk of dataDir: whether the raft log can be written, and how much space is free. It

@@ -114,7 +114,7 @@ func evaluateAttachment(group, leader, parent string, answers []parentAnswer) Ch
 			return a.isFallback == fallback && a.identity.GetGroup() == parent
 		})
 	}
-	isOnlyFallback := parentAnswersAt(true) && !parentAnswersAt(false)
+	isOnlyFallback := parentAnswersAt(true /* fallback */) && !parentAnswersAt(false /* fallback */)
 	if isOnlyFallback {
 		return Warn(name, fmt.Sprintf("attached to the fallback parent %s: %s could not be reached", parent, directParent),
 			"start the agents of "+directParent+", or fix the network to them; the group returns to them by itself")

@@ -58,7 +58,7 @@ func (d *Doctor) tryRights(ctx context.Context) []Check {
 	fixGrant := "let the account push and pull in " + registry.ScratchRepository +
 		" and in all repositories that are delivered"
 	if d.Config.Registry.Type == registry.TypeHarbor {
-		fixGrant = asAdministrator + d.Explainer.HarborSetup(false)
+		fixGrant = asAdministrator + d.Explainer.HarborSetup(false /* updateConfig */)
 	}
 
 	manifest := local.OwnManifest("io.fanout.doctor", d.Config.Site)
@@ -141,7 +141,8 @@ func (p testImage) read(ctx context.Context, m registry.Manifest) error {
 	}
 
 	digest := registry.DigestOf(p.blob)
-	rc, err := p.registry.OpenBlob(ctx, registry.ScratchRepository, digest, 0, -1)
+	const fromStart, toEnd = 0, -1
+	rc, err := p.registry.OpenBlob(ctx, registry.ScratchRepository, digest, fromStart, toEnd)
 	if err != nil {
 		return err
 	}
@@ -220,7 +221,7 @@ func (d *Doctor) checkDeleteTag(ctx context.Context, tag, fixGrant string) Check
 		return Warn(name, d.Explainer.Summarize(err),
 			"enable deletion in the registry"+until+", and unused content stays").withError(err)
 	case d.Config.Registry.Type == registry.TypeHarbor:
-		fixGrant = asAdministrator + d.Explainer.HarborSetup(false)
+		fixGrant = asAdministrator + d.Explainer.HarborSetup(false /* updateConfig */)
 	}
 	return d.registryFailed(name, err, fixGrant+until)
 }
@@ -254,7 +255,7 @@ func (d *Doctor) CheckMissing(ctx context.Context) []Check {
 		return nil
 	}
 	return []Check{Fail("registry: repositories",
-		"the registry lacks some that this site needs, and the agent can't create them", d.fixMissing("")).
+		"the registry lacks some that this site needs, and the agent can't create them", d.fixMissing("" /* repo */)).
 		withCause(d.Explainer.MissingCause())}
 }
 
@@ -298,7 +299,7 @@ func (d *Doctor) explainNoWebhooks(projectsHaveWebhooks bool) (situation, advice
 
 	const sendsNone = "the registry sends none, so a push is found by the next sweep"
 	if d.Config.Registry.Type == registry.TypeHarbor {
-		return sendsNone, ". To have them, run: " + d.Explainer.HarborSetup(false)
+		return sendsNone, ". To have them, run: " + d.Explainer.HarborSetup(false /* updateConfig */)
 	}
 	return sendsNone, ". Let the registry send them to /hooks/distribution"
 }

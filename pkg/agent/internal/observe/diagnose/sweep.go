@@ -38,7 +38,8 @@ func (d *Doctor) CheckSweep() Check {
 	}
 
 	if err := state.SweepErr; err != nil {
-		t := d.Explainer.Explain(catalog.Ref{}, err)
+		var noRef catalog.Ref
+		t := d.Explainer.Explain(noRef, err)
 		return Warn(name, "the last sweep could not read everything: "+t.GetSummary()+"; "+text, t.GetMend()).
 			withError(err).withCause(causes.Exact(t))
 	}

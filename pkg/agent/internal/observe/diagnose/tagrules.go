@@ -82,7 +82,7 @@ func (d *Doctor) checkTagRules(ctx context.Context) []Check {
 	case errors.As(err, &refusal) && refusal.Status == http.StatusForbidden:
 		return append(out, Unknown(harborRulesCheckName,
 			"the account may not read them, so a rule can delete images unnoticed; "+
-				asAdministrator+d.Explainer.HarborSetup(false)))
+				asAdministrator+d.Explainer.HarborSetup(false /* updateConfig */)))
 	case err != nil:
 		return append(out, Unknown(harborRulesCheckName, "not all of them were read: "+wording.Error(err)))
 	case len(out) > 0:
@@ -115,7 +115,7 @@ func (d *Doctor) repositoryUsage(skipped *int) tagrules.Usage {
 		name := d.Explainer.Names.Rules.Name(repo)
 
 		project, _, _ := strings.Cut(name, "/")
-		describe := func(r *tagrules.Repository) bool {
+		describe := func(r *tagrules.Repository) (isDescribed bool) {
 			// usage has one entry for each project, so the quotient is this project's share. describe runs
 			// only after usage is complete, so usage is not empty.
 			if recordsRead[project] > maxComparedTags/len(usage) {
@@ -156,7 +156,7 @@ func isSignature(tag string) bool {
 // repositoriesWithHolds returns the users' repositories that contain the tags of holds.
 func (d *Doctor) repositoriesWithHolds() map[string]bool {
 	// The keys of holds are "repository@digest". The error is ignored, since other checks report a failing store.
-	holds, _ := d.Registry.Holds(false)
+	holds, _ := d.Registry.Holds(false /* private */)
 	repositories := map[string]bool{}
 	for hold := range holds {
 		repo, _, _ := strings.Cut(hold, "@")
