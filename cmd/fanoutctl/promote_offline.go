@@ -22,11 +22,15 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// This file implements --skip-offline for the commands that start a rollout. The flag lets a pipeline succeed
+// although offline sites lack the release, which is the set of images of the rollout. After the rollout has ended,
+// applySkipOffline polls the agent through awaitOnlineSites, and missingSitesOf classifies each answer.
+
 const (
 	// sitePollInterval is the time between two requests for the state of the sites, after a rollout has ended.
 	sitePollInterval = time.Second
-	// outageTimeout is how long the command waits for an online site that reports an outage: its registry can
-	// store nothing. After that time, the command assumes that the image is the cause, and stops waiting.
+	// A site has an outage if its registry can store nothing. Such a site soon counts as offline. If it stays
+	// online for outageTimeout instead, the command assumes that the image is the cause, and stops waiting.
 	outageTimeout = 10 * time.Minute
 	// maxSitesNamed is the maximum number of sites that one line of output names.
 	maxSitesNamed = 10
@@ -167,6 +171,7 @@ func missingSitesOf(resp *adminv1.RolloutsResponse) (result missingSites) {
 			// The site is online, but needs a person's help, has failed, or refuses to serve an image.
 			result.hasOtherFailure = true
 		}
+		// Any other site is ignored: it reports no failure, and the rollout did not leave out its group as offline.
 	}
 
 	return result
@@ -182,7 +187,7 @@ func hasNothingToDo(s *adminv1.SiteRef) bool {
 // hasOutage reports whether a ref waits because the site's whole registry is failing, or was failing at the
 // last attempt.
 func hasOutage(s *adminv1.SiteRef) bool {
-	// Trouble describes why the ref is not delivered.
+	// Trouble describes why the ref is not delivered. Its ExactCause is more specific than Cause, but may be empty.
 	exact := cmp.Or(s.GetTrouble().GetExactCause(), s.GetTrouble().GetCause())
 	return s.GetOutage() != "" || cause.IsOutage(exact)
 }

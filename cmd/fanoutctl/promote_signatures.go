@@ -95,10 +95,11 @@ func imagesPromotedBefore(started *adminv1.StartRolloutResponse) []*adminv1.Vers
 		// A new rollout lists as unchanged the refs that all groups serve already.
 		return imagesOfItems(rollout.GetUnchanged())
 	case len(started.GetVersions()) > 0:
-		// Versions has the images that this command names. The existing rollout may have more refs than that,
-		// or fewer.
+		// The rollout exists already. Versions has the images that this command names, which may be more or fewer
+		// than that rollout has.
 		return started.GetVersions()
 	}
+	// The rollout exists already, so all its images were promoted earlier.
 	return imagesOfItems(slices.Concat(rollout.GetItems(), rollout.GetUnchanged()))
 }
 
@@ -140,11 +141,11 @@ func (a *app) awaitSignatures(
 		case status.Code(err) == codes.NotFound:
 			return nil, nil // The ref was deleted in the meantime.
 		case err != nil && !client.IsUnavailable(err) && ctx.Err() == nil:
-			// Waiting does not repair this error. An unavailable agent is asked again, and the end of ctx is
-			// handled by the sleep below.
+			// Waiting does not repair this error.
 			return nil, err
 		case !isCurrent:
-			// The agent is unavailable or has no leader, so ask again after the sleep.
+			// The agent is unavailable or has no leader, so ask again after the sleep. If ctx has ended, the sleep
+			// notices that.
 		case !slices.ContainsFunc(lacking, isStillReceiving):
 			// The remaining sites, if any, are offline or need a person's help, so stop waiting.
 			return lacking, nil

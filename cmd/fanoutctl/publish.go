@@ -178,8 +178,8 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 				req := proto.CloneOf(options)
 				req.Ref = ref
 
-				// Send REPOSITORY:TAG@DIGEST as ExactRef, which publishes the tag only if it has that digest.
-				// As Ref, the same text would pin the digest, and only --for (PinFor) asks for that.
+				// The text REPOSITORY:TAG@DIGEST has two meanings. In Ref, it pins the digest, which only --for
+				// asks for. In ExactRef, it publishes the tag if the tag has that digest.
 				if hasTagAndDigest(ref) && req.GetPinFor() == nil {
 					req.Ref = ""
 					req.ExactRef = ref
@@ -251,14 +251,14 @@ func (s semaphore) tryAcquire() bool {
 // release frees a slot that was acquired.
 func (s semaphore) release() { <-s }
 
-// errNoWatchSlot ends the stream of a published ref when maxWatchedRefs refs are watched already. The stream is
-// opened again when a slot is free.
+// errNoWatchSlot is a signal within publishOne, which the user never sees. It ends the stream of a published ref
+// when maxWatchedRefs refs are watched already. The stream is opened again when a slot is free.
 var errNoWatchSlot = errors.New("too many refs are followed")
 
 // publishOne publishes one ref, and watches its progress until the agent reports that it is done.
 //
-// If the agent has more to report after the ref is published, publishOne calls onPublished, and needs a slot of
-// watchSlots to continue. It calls update with each response, and note with messages for the user.
+// If the agent has more to report after the ref is published, publishOne calls releasePublishSlot, and needs a
+// slot of watchSlots to continue. It calls update with each response, and note with messages for the user.
 //
 // With --wait, it reconnects and continues if the connection is lost after the ref was published. That is safe because
 // publishing the same ref again is harmless.
@@ -294,8 +294,8 @@ func (a *app) publishOne(
 			mayRetry = wait && reportsPublished(resp)
 			result.lastResponse = resp
 			if reportsPublished(resp) {
-				// Resumed tells the agent that the ref is published, and that a repeated call only continues
-				// to wait. It marks all further attempts, including those that the client makes by itself.
+				// Resumed tells the agent that the ref is published, so that a repeated call only continues to
+				// wait. The client keeps req, so the flag also applies when it fails over to another member.
 				req.Resumed = true
 			}
 			update(resp)
@@ -312,8 +312,7 @@ func (a *app) publishOne(
 				return nil
 			}
 
-			// The ref is published, and the rest of the stream only reports its progress. So give up the
-			// publish slot (onPublished), and take a watch slot.
+			// The ref is published, and the rest of the stream only reports its progress.
 			onPublished()
 			holdsWatchSlot = watchSlots.tryAcquire()
 			if !holdsWatchSlot {

@@ -103,7 +103,7 @@ func checkGoal(ctx context.Context, c *client.Client, goal *adminv1.WaitGoal) er
 	})
 }
 
-// publishWaitOf converts the result of a goal for the output.
+// publishWaitOf converts the result of a goal for the output. Its lists are never nil, so JSON shows them as [].
 func publishWaitOf(result *waitgoal.Result) *view.PublishWait {
 	names := func(sites []*adminv1.SiteRef) []string {
 		all := []string{}

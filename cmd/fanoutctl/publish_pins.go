@@ -82,7 +82,7 @@ func (f *pinFlags) duration() *durationpb.Duration {
 // parseImageIDs returns the distinct image IDs in a text, without the prefixes of container runtimes, such as
 // "docker-pullable://". IDs are separated by spaces, quotes, commas or semicolons, and "#" starts a comment.
 func parseImageIDs(text []byte) (ids []string) {
-	// The initial entries are placeholders that must not be returned as IDs.
+	// Treat an empty field and kubectl's placeholder "<none>" as seen, so that they are not returned.
 	seen := map[string]bool{"": true, "<none>": true}
 	isSeparator := func(r rune) bool { return unicode.IsSpace(r) || strings.ContainsRune("\"',;\uFEFF\u200B", r) }
 

@@ -27,8 +27,8 @@ type publishResult struct {
 	// asOf is the time at which sites was set.
 	asOf time.Time
 
-	// goalResult tells how far the sites meet the goal of the wait. It is nil if there is no goal, or if the
-	// state of the sites is not known.
+	// Flags such as --min set a goal, which lets fewer than all sites end the wait. goalResult tells how far the
+	// sites meet it. It is nil if there is no goal, or if the state of the sites is not known.
 	goalResult *waitgoal.Result
 	// staged is true if the goal also counts sites that have the content, but not yet the tag.
 	staged bool
@@ -150,7 +150,8 @@ func (p publishResult) verdict(ref string, wait bool) (code int, text, hint stri
 	counts := p.countSites()
 	whereHint := "To see the reason, run: fanoutctl where " + ref
 
-	// Once headquarters has enough copies, a goal decides alone.
+	// The copies are the registries at headquarters that have the image. Once there are enough of them, only the
+	// goal matters, if there is one.
 	hasEnoughCopies := p.lastResponse.GetCopies() >= p.lastResponse.GetCopiesWanted()
 	if p.goalResult != nil && hasEnoughCopies {
 		code, text = p.goalVerdict()
@@ -179,7 +180,8 @@ func (p publishResult) timeoutVerdict(ref string, wait bool, counts siteTally, w
 			"It may still be published; to check, run: fanoutctl where " + ref
 	}
 
-	// Without --wait, the command waits only for the copies. A goal is undecided only while copies are missing.
+	// Without --wait, the command waits only for the copies at headquarters. With a goal, verdict calls this
+	// function only if copies are missing.
 	wasWaitingForCopies := !wait || p.goalResult != nil
 	if wasWaitingForCopies {
 		copiesWanted := view.Plural(int(p.lastResponse.GetCopiesWanted()), "copy", "copies")
@@ -193,8 +195,8 @@ func (p publishResult) timeoutVerdict(ref string, wait bool, counts siteTally, w
 		return exitPartial, summary + counts.describeUndelivered() + "; failed sites are retried", whereHint
 	}
 
-	// The last site may have got the ref just after the wait ended, which is a success. The totals of a wait with a
-	// goal can't show that, because they do not cover all sites.
+	// The last site may have got the ref just after the wait ended, which is a success. But if the agent has used
+	// a goal, its totals do not cover all sites, so they prove nothing.
 	agentUsedGoal := p.lastResponse.GetSitesWanted() != 0
 	if counts.Sites > 0 && counts.IsComplete() && !agentUsedGoal {
 		return exitOK, "", ""

@@ -173,7 +173,7 @@ func (a *app) changePullAccount(ctx context.Context, change *pullAccountChange) 
 
 	// Refuse a name that the shell has probably shortened. Harbor's robots have names such as
 	// "robot$clusters". Without single quotes, the shell reads "$clusters" as a variable, and leaves only
-	// "robot".
+	// "robot". Of a project's robot, such as "robot$shop+ci", it leaves "robot+ci".
 	isCutAtDollar := req.Name == "robot" || strings.HasPrefix(req.Name, "robot+")
 	switch {
 	case req.Verb == pull.Create && isCutAtDollar:

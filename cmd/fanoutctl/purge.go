@@ -148,7 +148,7 @@ func purgeVerdict(doc view.Unpublish, waitErr error) error {
 		}
 	}
 
-	// Without --wait, the state of the sites is unknown.
+	// Without --wait, the state of the sites is unknown. Here, a "missing" site is one that lacks the purge.
 	sitesUnknown := doc.Sites == nil
 	someSitesNotPurged := !sitesUnknown && countMissingSites(*doc.Sites) > 0
 	mayBeIncomplete := sitesUnknown || someSitesNotPurged

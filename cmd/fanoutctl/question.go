@@ -22,7 +22,7 @@ const maxAnswerLength = 4096
 func (a *app) readLine(ctx context.Context) (string, error) {
 	return terminal.Await(ctx, a.stderr, func() (string, error) {
 		var line []byte
-		b := make([]byte, 1)
+		b := make([]byte, 1) // Read single bytes, so that the following lines stay in stdin.
 		for {
 			n, err := a.stdin.Read(b)
 			endsLine := n > 0 && b[0] == '\n'

@@ -69,8 +69,7 @@ func (d regionalRollouts) Text(view.Style) string {
 // rolloutsInRegion returns the rollouts that include a group of a region. It returns nil and no error if the
 // agent can't list rollouts, because it is below headquarters or is too old to answer a regional user.
 func rolloutsInRegion(ctx context.Context, c *client.Client, region string) (*adminv1.RolloutsResponse, error) {
-	// The argument false leaves out archived rollouts. listRollouts never returns a nil response, so the
-	// filter below is safe after an error.
+	// listRollouts never returns a nil response, so the filter below is safe after an error.
 	all, err := listRollouts(ctx, c, false)
 	if code := status.Code(err); code == codes.FailedPrecondition || code == codes.PermissionDenied {
 		return nil, nil

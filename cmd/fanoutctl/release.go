@@ -110,6 +110,7 @@ func (a *app) prepareRelease(req *adminv1.StartRolloutRequest, file string) erro
 	req.StoredPlan = release.StoredPlan
 	req.Release = &catalogv1.ReleaseFile{Name: release.Name, Version: release.Version, Sha256: release.Sum, Notes: release.Notes}
 	if release.Plan != nil {
+		// The plan is written in the release file, so send the whole file.
 		req.Plan = data
 		req.PlanName = name
 	}
@@ -134,6 +135,7 @@ func describeReplacedImages(resp *adminv1.RolloutsResponse) string {
 const releaseAgainHint = "\nTo release the same file again, run: fanoutctl release apply -f FILE --again"
 
 func (a *app) releaseDiffCommand() *cobra.Command {
+	// The diff is a dry run of the rollout. With Supersede, an active rollout of the same refs does not prevent it.
 	req := &adminv1.StartRolloutRequest{DryRun: true, Supersede: true}
 	var file string
 	cmd := &cobra.Command{

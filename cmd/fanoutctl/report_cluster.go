@@ -117,7 +117,8 @@ func (a *app) reportOnce(ctx context.Context, flags *reportFlags) error {
 		Dropped:       resp.GetDropped(),
 	}
 
-	// Warn of images that this report has dropped, because the user may think that reports add up.
+	// A report replaces the previous one, but the user may think that reports add up. So warn of the images that
+	// only the previous report had.
 	if len(doc.Dropped) > 0 && len(req.Images) > 0 {
 		a.printWarnings([]string{"the last report also had " + strings.Join(doc.Dropped, ", ") +
 			". This one replaces it, so name all images of the cluster in one command."})

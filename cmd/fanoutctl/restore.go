@@ -64,7 +64,7 @@ starts an empty catalog instead, without policies, roles and revocations. docs/b
   fanoutctl restore --finish
   kubectl -n fanout exec -i hq-0 -- fanoutctl restore - < headquarters.tar`,
 		Args: func(cmd *cobra.Command, given []string) error {
-			// --dry-run, --skip-offline, --replace and --without-policies are stored in order.
+			// The message finishOptions.order is empty unless one of the flags for --finish has set a field.
 			hasFinishFlags := proto.Size(&finishOptions.order) > 0
 			switch {
 			case finish && fresh:
@@ -111,8 +111,8 @@ func (a *app) restoreFiles(ctx context.Context, backupFile string, allowedDirs [
 		return err
 	}
 
-	// The restored agent must start without its former members, and must not treat the old tags of its
-	// registry as pushes. StartAlone edits the configuration in the archive accordingly.
+	// The restored agent must start without the other members of its former group. It must also not treat the old
+	// tags of its registry as pushes. StartAlone edits the configuration in the archive accordingly.
 	configFile := archive.Config.Path
 	changes, err := archive.StartAlone()
 	if err != nil {

@@ -21,7 +21,7 @@ const groupAnswerTimeout = 30 * time.Second
 // finishFlags are the flags of "restore --finish".
 type finishFlags struct {
 	yes bool
-	// order has the flags that are sent to the agent.
+	// order is the instruction for the agent. It has the values of all other flags.
 	order treev1.RecoveryOrder
 }
 
@@ -58,8 +58,8 @@ func (a *app) finishRestore(ctx context.Context, c *client.Client, flags *finish
 	return a.print(restored.Of(r.GetReport()))
 }
 
-// confirmFinish prints the report of an unfinished restore and asks for confirmation, where that is needed. It
-// returns nil if the request to finish should be sent.
+// confirmFinish returns nil if the request to finish the restore should be sent. Usually it prints the report and
+// asks for confirmation. It does not ask with --yes, or if the agent is going to refuse the request anyway.
 func (a *app) confirmFinish(ctx context.Context, report *treev1.RecoveryReport, flags *finishFlags) error {
 	// The agent will refuse to finish in these two cases, so skip the question. The report explains the error
 	// that the agent then returns.

@@ -52,7 +52,8 @@ const (
 
 // standbySite is a standby that becomes the first site of a new headquarters.
 type standbySite struct {
-	// firstSite is the state of "fanoutctl init", whose steps for setting up a registry are reused here.
+	// firstSite is the state of "fanoutctl init", whose steps for setting up a registry are reused here. Its field
+	// config is the parsed configuration file, and its method Config generates the text of a new one.
 	firstSite
 	// configFile is the path of the standby's configuration, and configText is the content that it had when the
 	// command started.
@@ -254,7 +255,7 @@ func (a *app) leaveStandby(ctx context.Context, c *client.Client, standby *stand
 // chooseRegistry completes the settings of the registry from the flags. Unlike "fanoutctl init", it rejects a
 // registry that does not work, because all groups are waiting for this headquarters.
 func (a *app) chooseRegistry(ctx context.Context, standby *standbySite) error {
-	// The empty password means that it is read from the password file.
+	// Without a password, discover.Registry reads the password file.
 	found, err := discover.Registry(ctx, &standby.Registry, "", standby.configFile)
 	works := found.Login == discover.LoginWorks || found.Login == discover.LoginNotNeeded
 	switch {
@@ -270,7 +271,7 @@ func (a *app) chooseRegistry(ctx context.Context, standby *standbySite) error {
 	}
 
 	a.addNote(&standby.firstSite, found.String())
-	// FindPorts chooses all ports of a new site, but only that of the registry is used.
+	// FindPorts stores free ports in standby. Only the port of the registry is used, so its notes are dropped.
 	if _, err := standby.FindPorts(); err != nil {
 		return err
 	}
@@ -331,7 +332,7 @@ func (s *standbySite) addHostsToCertificate() error {
 		return nil
 	}
 
-	// The empty trust domain means the one that the CA's certificate names.
+	// Without a trust domain, LoadAuthority takes the one in the CA's certificate.
 	authority, err := identity.LoadAuthority(s.config.Authority.Dir, "")
 	if err != nil {
 		return fmt.Errorf("--registry-host needs the certificate authority: %w", err)
