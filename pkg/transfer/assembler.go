@@ -18,7 +18,7 @@ type expectedRange struct{ pos, end int64 }
 
 // check returns an error unless msg, which has n bytes of data, is the next message of the range and matches
 // its CRC. The caller must check a message before it writes any of its data.
-func (r expectedRange) check(msg *piece, n int) error {
+func (r expectedRange) check(msg *receivedMessage, n int) error {
 	switch {
 	case msg.GetOffset() != r.pos:
 		return fmt.Errorf("%w: offset %d, expected %d", ErrProtocol, msg.GetOffset(), r.pos)

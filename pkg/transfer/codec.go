@@ -48,26 +48,26 @@ func (p *piecePool) Put(b *[]byte) {
 	p.pool.Put(b)
 }
 
-// piece is a received FetchResponse, with blob data of any size. To avoid a copy, this package's
+// receivedMessage is a received FetchResponse, with blob data of any size. To avoid a copy, this package's
 // codec leaves the data in gRPC's buffers (bufs), and fills only the other fields of the embedded message. Any
 // other codec puts the data into the embedded message. So read the data only through size, checksum and each,
 // which handle both cases.
-type piece struct {
+type receivedMessage struct {
 	*transferv1.FetchResponse
 	bufs mem.BufferSlice
 }
 
 // free returns the buffers to gRPC. The message can then be reused.
-func (p *piece) free() {
+func (p *receivedMessage) free() {
 	p.bufs.Free()
 	p.bufs = p.bufs[:0]
 }
 
 // size returns the number of bytes of data.
-func (p *piece) size() int { return p.bufs.Len() + len(p.GetData()) }
+func (p *receivedMessage) size() int { return p.bufs.Len() + len(p.GetData()) }
 
 // checksum returns the CRC-32C of the data.
-func (p *piece) checksum() uint32 {
+func (p *receivedMessage) checksum() uint32 {
 	crc := crc32.Checksum(p.GetData(), castagnoli)
 	for _, b := range p.bufs {
 		crc = crc32.Update(crc, castagnoli, b.ReadOnlyData())
@@ -76,7 +76,7 @@ func (p *piece) checksum() uint32 {
 }
 
 // each calls fn with the parts of the data in order, until fn returns an error.
-func (p *piece) each(fn func([]byte) error) error {
+func (p *receivedMessage) each(fn func([]byte) error) error {
 	if d := p.GetData(); len(d) > 0 {
 		if err := fn(d); err != nil {
 			return err
@@ -127,7 +127,7 @@ func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 // Unmarshal decodes a receivedMessage without copying its data, which stays in gRPC's buffers.
 // Messages of an unusual form are left to the proto codec, so both codecs accept the same messages.
 func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
-	p, ok := v.(*piece)
+	p, ok := v.(*receivedMessage)
 	if !ok {
 		return c.CodecV2.Unmarshal(data, v)
 	}
@@ -151,7 +151,7 @@ const (
 
 // decode reads a message that has only the fields offset, data and CRC, each at most once. Every FetchResponse
 // with data has this form. For any other message decode returns false.
-func (p *piece) decode(data mem.BufferSlice) (decoded bool) {
+func (p *receivedMessage) decode(data mem.BufferSlice) (decoded bool) {
 	c := cursor{bufs: data, left: data.Len()}
 	var seen [fieldCRC + 1]bool
 	for c.left > 0 {

@@ -487,7 +487,7 @@ func (d *download) sendRequest(ctx context.Context, state *streamState) error {
 	}
 	watchdog.watchConnectionOf(stream.Context())
 
-	msg := &piece{FetchResponse: new(transferv1.FetchResponse)}
+	msg := &receivedMessage{FetchResponse: new(transferv1.FetchResponse)}
 	defer msg.free()
 	begin := state.pos
 	for {
@@ -521,7 +521,7 @@ func (d *download) sendRequest(ctx context.Context, state *streamState) error {
 }
 
 // handleMessage checks one message and writes its data.
-func (d *download) handleMessage(state *streamState, msg *piece) error {
+func (d *download) handleMessage(state *streamState, msg *receivedMessage) error {
 	fl := d.flight
 	n := msg.size()
 	d.countReceived(msg.GetOffset(), n)

@@ -21,7 +21,7 @@ var (
 
 // Decode runs the receiving codec and returns the message as an ordinary FetchResponse.
 func Decode(c encoding.CodecV2, data mem.BufferSlice) (*transferv1.FetchResponse, error) {
-	p := &piece{FetchResponse: new(transferv1.FetchResponse)}
+	p := &receivedMessage{FetchResponse: new(transferv1.FetchResponse)}
 	defer p.free()
 	if err := c.Unmarshal(data, p); err != nil {
 		return nil, err
@@ -58,7 +58,7 @@ func NewReceiver(in *store.Ingest, off, end, size int64) *Receiver {
 
 // Take decodes, checks and writes one message.
 func (r *Receiver) Take(c encoding.CodecV2, data mem.BufferSlice) error {
-	p := &piece{FetchResponse: new(transferv1.FetchResponse)}
+	p := &receivedMessage{FetchResponse: new(transferv1.FetchResponse)}
 	defer p.free()
 	if err := c.Unmarshal(data, p); err != nil {
 		return err

@@ -230,7 +230,7 @@ func (f *Fetcher) Run(ctx context.Context) error {
 //
 // SpoolTooSmall reports true for the error if the spool cannot hold the whole blob.
 func (f *Fetcher) Fetch(ctx context.Context, req Request) (*Flight, error) {
-	if err := f.admit(ctx, req); err != nil {
+	if err := f.checkAndAwaitRun(ctx, req); err != nil {
 		return nil, err
 	}
 	if _, limit := f.cfg.Spool.Usage(); req.Size > limit {
@@ -268,8 +268,8 @@ func (f *Fetcher) Fetch(ctx context.Context, req Request) (*Flight, error) {
 	}
 }
 
-// admit validates a request and waits until the fetcher runs.
-func (f *Fetcher) admit(ctx context.Context, req Request) error {
+// checkAndAwaitRun validates a request and waits until the fetcher runs.
+func (f *Fetcher) checkAndAwaitRun(ctx context.Context, req Request) error {
 	if err := checkDigest(req.Digest); err != nil {
 		return err
 	}

@@ -198,7 +198,7 @@ func (e *sourceError) Unwrap() error { return e.err }
 // fetchFrom gets the missing bytes from one source, as a delta if possible, and commits the blob. It returns a
 // *sourceError if another source may help. Any other error ends the round.
 func (fl *flight) fetchFrom(src Source, req Request) error {
-	if t := fl.fetcher.penalties.until(src, fl.claim()); !t.IsZero() {
+	if t := fl.fetcher.penalties.blockedUntil(src, fl.claim()); !t.IsZero() {
 		return &sourceError{fmt.Errorf("%w: not asked again before %s", ErrBadSource,
 			t.UTC().Format(time.RFC3339))}
 	}

@@ -243,7 +243,7 @@ func (fl *flight) run() {
 	fl.mu.Unlock()
 
 	if fl.isPassage {
-		fl.endWindow(err)
+		fl.finishPassage(err)
 	}
 	if err != nil {
 		fl.unpin() // otherwise an ingest that received nothing would be kept

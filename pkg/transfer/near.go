@@ -61,7 +61,7 @@ func (r *remoteRange) read(ctx context.Context, p []byte, _ int64) (int, error) 
 
 // next receives and checks the next message, and copies its data to r.unread.
 func (r *remoteRange) next(ctx context.Context) error {
-	msg := &piece{FetchResponse: new(transferv1.FetchResponse)}
+	msg := &receivedMessage{FetchResponse: new(transferv1.FetchResponse)}
 	defer msg.free()
 	err := r.recv(msg)
 	if errors.Is(err, io.EOF) {

@@ -42,7 +42,7 @@ type Passage struct {
 // been read. Pass then returns ErrElsewhere. But if the other flight was already cancelled or failing, Pass starts
 // its own passage.
 func (f *Fetcher) Pass(ctx context.Context, req Request, from int64) (*Passage, error) {
-	if err := f.admit(ctx, req); err != nil {
+	if err := f.checkAndAwaitRun(ctx, req); err != nil {
 		return nil, err
 	}
 	if from < 0 || from > req.Size {
@@ -195,9 +195,9 @@ func (p *Passage) Release() { p.handle.Release() }
 // laterPause is how long a site waits before it again asks a source that returned ErrLater.
 const laterPause = 2 * time.Second
 
-// endWindow is called when a passage ends with the error err, which may be nil. It records how much of the
+// finishPassage is called when a passage ends with the error err, which may be nil. It records how much of the
 // blob has passed, and reports an error to the window's reader.
-func (fl *flight) endWindow(err error) {
+func (fl *flight) finishPassage(err error) {
 	fl.mu.Lock()
 	w := fl.window
 	fl.mu.Unlock()

@@ -128,8 +128,8 @@ func (ps *penalties) isSuspect(s Source, blob claim) bool {
 	return ps.byKey[penaltyKey{s.Site, s.Addr, blob}] != nil
 }
 
-// until returns when a source may be asked for a claim again, or the zero time if it may be asked now.
-func (ps *penalties) until(s Source, blob claim) time.Time {
+// blockedUntil returns when a source may be asked for a claim again, or the zero time if it may be asked now.
+func (ps *penalties) blockedUntil(s Source, blob claim) time.Time {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	k := penaltyKey{s.Site, s.Addr, blob}

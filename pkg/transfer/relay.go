@@ -178,7 +178,7 @@ func (f *Fetcher) relayFrom(
 			return cause
 		}
 		if err == nil {
-			n := m.(*piece).size()
+			n := m.(*receivedMessage).size()
 			turn.recordBytes(int64(n))
 			f.countRelayed(src, peer, blob.Digest, relay.expected.pos, n, lease)
 		}

@@ -166,7 +166,7 @@ func (f *Fetcher) fetchFirstByte(ctx context.Context, src Source, req Request) e
 		return fromStatus(err)
 	}
 
-	msg := &piece{FetchResponse: new(transferv1.FetchResponse)}
+	msg := &receivedMessage{FetchResponse: new(transferv1.FetchResponse)}
 	defer msg.free()
 	err = stream.RecvMsg(msg)
 	isEmptyBlob := req.Size == 0 && errors.Is(err, io.EOF)
