@@ -200,7 +200,7 @@ func (a *Agent) Hold(ctx context.Context, repo, digest string) error {
 }
 
 // Deprecated: KeptAt is internal to the agent.
-func (a *Agent) KeptAt(group string, ref catalog.Ref) bool { return a.desired.KeptAt(group, ref) }
+func (a *Agent) KeptAt(group string, ref catalog.Ref) bool { return a.desired.IsKeptAt(group, ref) }
 
 // Deprecated: LinkTrace is internal to the agent.
 func (a *Agent) LinkTrace(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record) {
@@ -278,7 +278,7 @@ func (a *Agent) Observe(ctx context.Context, ref catalog.Ref) (string, error) {
 }
 
 // Deprecated: OtherHistory is internal to the agent.
-func (a *Agent) OtherHistory(g *treev1.GroupHealth) bool { return a.member.OtherHistory(g) }
+func (a *Agent) OtherHistory(g *treev1.GroupHealth) bool { return a.member.HasOtherHistory(g) }
 
 // Deprecated: PastFreezes is internal to the agent.
 func (a *Agent) PastFreezes(rec *catalogv1.Record, ours string) (before string, back bool) {
@@ -289,7 +289,7 @@ func (a *Agent) PastFreezes(rec *catalogv1.Record, ours string) (before string, 
 func (a *Agent) Project(raw *catalogv1.Record) *catalogv1.Record { return a.desired.Project(raw) }
 
 // Deprecated: ProjectHere is internal to the agent.
-func (a *Agent) ProjectHere(repo string) string { return a.Explainer.LocalProject(repo) }
+func (a *Agent) ProjectHere(repo string) string { return a.Explainer.ProjectHere(repo) }
 
 // Deprecated: PutHold is internal to the agent.
 func (a *Agent) PutHold(ctx context.Context, repo, digest string, m registry.Manifest) error {
@@ -326,7 +326,7 @@ func (a *Agent) ReportError(reason, ref, begin string, err error) {
 }
 
 // Deprecated: Shadow is internal to the agent.
-func (a *Agent) Shadow() *treev1.Shadow { return a.desired.Shadow() }
+func (a *Agent) Shadow() *treev1.Shadow { return a.desired.ShadowReport() }
 
 // Deprecated: Shadows is internal to the agent.
 func (a *Agent) Shadows(repository string) bool { return a.desired.Shadows(repository) }
@@ -346,14 +346,14 @@ func (a *Agent) SubjectNames(repo string, manifests []registry.Manifest) ([]stri
 func (a *Agent) Summarize(err error) string { return a.Explainer.Summarize(err) }
 
 // Deprecated: TakenOver is internal to the agent.
-func (a *Agent) TakenOver() string { return a.desired.Takeovers() }
+func (a *Agent) TakenOver() string { return a.desired.TakeoverIDs() }
 
 // Deprecated: Tenant is internal to the agent.
 func (a *Agent) Tenant(repo string) string { return a.Names.Tenant(repo) }
 
 // Deprecated: ToCreate is internal to the agent.
 func (a *Agent) ToCreate(cause, repo string, limit int) string {
-	return a.Explainer.DescribeToCreate(cause, repo, limit).GetText()
+	return a.Explainer.ToCreate(cause, repo, limit).GetText()
 }
 
 // Deprecated: TracePublish is internal to the agent.

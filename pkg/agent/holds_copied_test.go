@@ -47,7 +47,7 @@ func testHoldsCopied(t *testing.T) {
 			t.Fatal(err)
 		}
 		eventually(t, "the site knows", func() error {
-			if got := s.desired.Shadow().GetTakenOver(); slices.Contains(got, req.GetRule()) == undo {
+			if got := s.desired.ShadowReport().GetTakenOver(); slices.Contains(got, req.GetRule()) == undo {
 				return fmt.Errorf("it has %q", got)
 			}
 			return nil

@@ -297,7 +297,7 @@ func (a *Agent) claimNames() error {
 		if err != nil {
 			return err
 		}
-		if hasTags || desired.OwnRepository(repo) {
+		if hasTags || desired.IsOwnRepository(repo) {
 			a.Names.Claim(repo)
 		}
 	}

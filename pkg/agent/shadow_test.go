@@ -78,7 +78,7 @@ func testShadow(t *testing.T) {
 			t.Fatal(err)
 		}
 		eventually(t, "the site knows", func() error {
-			if got := gd.desired.Shadow().GetTakenOver(); slices.Contains(got, "to-gd") == undo {
+			if got := gd.desired.ShadowReport().GetTakenOver(); slices.Contains(got, "to-gd") == undo {
 				return fmt.Errorf("it has %q", got)
 			}
 			return nil

@@ -99,7 +99,7 @@ func (a *Agent) isIgnoredEvent(ev registry.Event) bool {
 	}
 
 	isOwnContent := registry.IsHoldTag(ev.Tag) ||
-		desired.OwnRepository(ev.Repository) ||
+		desired.IsOwnRepository(ev.Repository) ||
 		registry.IsPlaceholder(ev.Repository, ev.Tag, ev.Digest)
 	return isOwnContent || ev.UserAgent == userAgent(a.Version) || a.Registry.InProxyCache(ev.Repository)
 }

@@ -68,7 +68,7 @@ func groupsKeeping(snap *catalog.Snapshot, r *catalogv1.Rollout, item int, rec *
 		groupRelease := desired.ReleaseFor(rec, path)
 		view := desired.At(snap, grouppath.Headquarters(path))
 		isStagedPush := groupRelease != nil && groupRelease.GetRollout() == ""
-		if !isStagedPush && view.SubscribedAt(path, rec.GetRepository()) && view.SelectedAt(path, catalog.RefOf(rec)) {
+		if !isStagedPush && view.IsSubscribedAt(path, rec.GetRepository()) && view.IsSelectedAt(path, catalog.RefOf(rec)) {
 			indexes = append(indexes, n)
 		}
 	}

@@ -46,5 +46,5 @@ func (o *observer) servesOnDemand(h *treev1.SiteHealth, repository string) bool 
 	if h.GetPull() == nil {
 		enabled = groupconfig.FetchesOnDemand(o.snap.GroupConfigs(), h.GetGroup())
 	}
-	return enabled && o.fabric.Desired.SubscribedAt(h.GetGroup(), repository)
+	return enabled && o.fabric.Desired.IsSubscribedAt(h.GetGroup(), repository)
 }

@@ -134,7 +134,7 @@ func (r *Runner) runTerm(ctx context.Context) {
 				Groups:          v.Groups,
 				Sites:           v.Sites,
 				Pending:         v.Pending,
-				HasOtherHistory: r.Node.OtherHistory,
+				HasOtherHistory: r.Node.HasOtherHistory,
 				MissingReceipt:  receipts.missingFunc(),
 			}
 		},

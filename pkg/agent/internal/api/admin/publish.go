@@ -149,7 +149,7 @@ func (s *PublishHandlers) Publish(
 	if settings == nil {
 		return overview.NoSettingsError()
 	}
-	if !desired.Publishable(settings.GetPublish(), ref) {
+	if !desired.IsPublishable(settings.GetPublish(), ref) {
 		return overview.NotPublishableError(ref)
 	}
 

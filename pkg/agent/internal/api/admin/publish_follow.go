@@ -308,7 +308,7 @@ func (s *PublishHandlers) publishProgress(
 			notes = append(notes, site.GetReason())
 		}
 	}
-	notes = append(notes, copies.describeTooFewRegistries(s.Desired.Shared()), copies.describeOfflineWait())
+	notes = append(notes, copies.describeTooFewRegistries(s.Desired.IsStorageShared()), copies.describeOfflineWait())
 
 	// The notes also mention newer pushes that are not published, and registries that can't be read. A polled
 	// registry counts as unread only because it sends no notifications. It is left out, since the caller knows

@@ -216,9 +216,9 @@ func (x *Explainer) FixFor(cause string, ref catalog.Ref) *sentence.Sentence {
 	return All[i].fixTemplate().fill(x.placeholders(ref))
 }
 
-// LocalProject returns the project to which a repository belongs in this site's registry. That is the first
+// ProjectHere returns the project to which a repository belongs in this site's registry. That is the first
 // part of the name that the repository has there.
-func (x *Explainer) LocalProject(repo string) string {
+func (x *Explainer) ProjectHere(repo string) string {
 	return naming.ProjectOf(x.Names.Rules.Name(repo))
 }
 
@@ -228,7 +228,7 @@ func (x *Explainer) placeholders(ref catalog.Ref) values {
 		"{ref}":          ref.Repository,
 		"{repository}":   ref.Repository,
 		"{there}":        x.Names.Rules.Name(ref.Repository), // the repository's name in the registry
-		"{project}":      x.LocalProject(ref.Repository),
+		"{project}":      x.ProjectHere(ref.Repository),
 		"{registry}":     x.Address,
 		"{certified}":    sentence.New("the-registry", "the registry"), // the server that presented a certificate
 		"{storage}":      x.Address,
@@ -241,8 +241,8 @@ func (x *Explainer) placeholders(ref catalog.Ref) values {
 		"{parent}":       cmp.Or(grouppath.Parent(x.Config.Group), x.Config.Group),
 		"{source}":       "", // the site that sent wrong bytes, as an argument of a command
 
-		"{repositories}": x.DescribeToCreate(cause.NoRepository, ref.Repository, maxToCreate),
-		"{projects}":     x.DescribeToCreate(cause.NoProject, ref.Repository, maxToCreate),
+		"{repositories}": x.ToCreate(cause.NoRepository, ref.Repository, maxToCreate),
+		"{projects}":     x.ToCreate(cause.NoProject, ref.Repository, maxToCreate),
 	}
 
 	if ref.Tag != "" {

@@ -84,16 +84,16 @@ func (x *Explainer) MissingCause() string {
 	return cause.NoRepository
 }
 
-// DescribeToCreate returns a phrase that names what a person must create, such as "repositories a, b and 3 more". It
+// ToCreate returns a phrase that names what a person must create, such as "repositories a, b and 3 more". It
 // names projects if missingCause is cause.NoProject, and otherwise repositories. It spells out at most limit
 // names.
 //
 // The list covers all repositories that are known to be missing. If repo is not empty, its name or its project
 // is always among the names that are spelled out.
-func (x *Explainer) DescribeToCreate(missingCause, repo string, limit int) *sentence.Sentence {
+func (x *Explainer) ToCreate(missingCause, repo string, limit int) *sentence.Sentence {
 	localName := x.Names.Rules.Name
 	if missingCause == cause.NoProject {
-		localName = x.LocalProject
+		localName = x.ProjectHere
 	}
 
 	// x.Missing applies only to the kind of thing that this site's registry needs created.

@@ -14,7 +14,7 @@ import (
 // TestToCreate: the list of names is limited, and always has the requested one.
 func TestToCreate(t *testing.T) {
 	x := &Explainer{Config: &config.Config{Registry: config.Registry{Type: "oci"}}, Names: &naming.Names{}, Missing: NewMissing()}
-	if got := x.DescribeToCreate(cause.NoRepository, "a", maxToCreate).GetText(); got != "repository a" {
+	if got := x.ToCreate(cause.NoRepository, "a", maxToCreate).GetText(); got != "repository a" {
 		t.Error(got)
 	}
 	x.Missing.repos = map[string]bool{}
@@ -27,15 +27,15 @@ func TestToCreate(t *testing.T) {
 		{"a/22", "repositories a/22, a/00, ", ", a/18 and 5 more"},
 		{"b", "repositories b, a/00, ", ", a/18 and 6 more"},
 	} {
-		if got := x.DescribeToCreate(cause.NoRepository, c.repo, maxToCreate).GetText(); !strings.HasPrefix(got, c.begin) || !strings.HasSuffix(got, c.end) {
+		if got := x.ToCreate(cause.NoRepository, c.repo, maxToCreate).GetText(); !strings.HasPrefix(got, c.begin) || !strings.HasSuffix(got, c.end) {
 			t.Errorf("%q: %s", c.repo, got)
 		}
 	}
-	if got := x.DescribeToCreate(cause.NoProject, "a/22", maxToCreate).GetText(); got != "project a" {
+	if got := x.ToCreate(cause.NoProject, "a/22", maxToCreate).GetText(); got != "project a" {
 		t.Errorf("a registry that is not Harbor: %s", got)
 	}
 	x.Config.Registry.Type = registry.TypeHarbor
-	if got := x.DescribeToCreate(cause.NoProject, "a/22", maxToCreate).GetText(); got != "project a" {
+	if got := x.ToCreate(cause.NoProject, "a/22", maxToCreate).GetText(); got != "project a" {
 		t.Error(got)
 	}
 }

@@ -48,9 +48,9 @@ func (v *View) Tags(snap *catalog.Snapshot, repo string) *keep.Repository {
 	})
 }
 
-// SubscribedAt reports whether a group subscribes to a repository and may read it, according to this site's
+// IsSubscribedAt reports whether a group subscribes to a repository and may read it, according to this site's
 // catalog. It returns true for this site's own group, and for a group that the catalog does not list.
-func (v *View) SubscribedAt(group, repository string) bool {
+func (v *View) IsSubscribedAt(group, repository string) bool {
 	if group == v.config.Group {
 		return true
 	}
@@ -58,9 +58,9 @@ func (v *View) SubscribedAt(group, repository string) bool {
 	return !ok || catalog.MatchScope(g.GetDemand(), repository)
 }
 
-// KeptAt is like Keeps, but for any group, according to this site's catalog. It returns true for a group that
+// IsKeptAt is like Keeps, but for any group, according to this site's catalog. It returns true for a group that
 // the catalog does not list.
-func (v *View) KeptAt(group string, ref catalog.Ref) bool {
+func (v *View) IsKeptAt(group string, ref catalog.Ref) bool {
 	snap := v.Catalog()
 	if group == v.config.Group {
 		return v.KeepsIn(snap, ref)
@@ -84,16 +84,16 @@ func (v *View) KeptAt(group string, ref catalog.Ref) bool {
 	return v.keptBelow[group].Has(ref)
 }
 
-// KeptSince reports whether a group certainly kept a record at an earlier revision, given that the group keeps
+// WasKeptSince reports whether a group certainly kept a record at an earlier revision, given that the group keeps
 // the record now. It returns false in case of doubt.
 //
 // This matters for a site that has processed the catalog only up to revision. A site reports neither the tags
 // that it has delivered nor those that it leaves out. So its silence about a tag means "delivered" only if the
 // group already kept the tag at that revision.
 //
-// The catalog has no earlier snapshots, so KeptSince assumes the worst case: every tag that was moved or
+// The catalog has no earlier snapshots, so WasKeptSince assumes the worst case: every tag that was moved or
 // deleted since revision had a newer image then, and used one of the places that subscribe.keep allows.
-func (v *View) KeptSince(group string, record *catalogv1.Record, revision uint64) bool {
+func (v *View) WasKeptSince(group string, record *catalogv1.Record, revision uint64) bool {
 	snap := v.Catalog()
 	limit, rule := v.keepSettingsOf(snap, group)
 	if limit == 0 || revision >= snap.Position().GetRevision() {
@@ -175,9 +175,9 @@ func (v *View) keepSettingsOf(snap *catalog.Snapshot, group string) (limit uint3
 	return g.GetKeep(), g.GetKeepRule()
 }
 
-// SelectedAt reports whether the filter subscribe.tags of a group selects a ref, according to this site's
+// IsSelectedAt reports whether the filter subscribe.tags of a group selects a ref, according to this site's
 // catalog. The filter does not apply to signatures and pins.
-func (v *View) SelectedAt(group string, ref catalog.Ref) bool {
+func (v *View) IsSelectedAt(group string, ref catalog.Ref) bool {
 	_, rule := v.keepSettingsOf(v.Catalog(), group)
 	selects := tagfilter.For(rule.GetTags(), ref.Repository)
 	return selects == nil || !catalog.IsRelease(ref.Tag) || selects(ref.Tag)

@@ -82,9 +82,9 @@ func ReleaseFor(record *catalogv1.Record, group string) *catalogv1.Release {
 	return nil
 }
 
-// Released reports whether an image of a record is released to this site's group: the group serves it now, or
+// IsReleased reports whether an image of a record is released to this site's group: the group serves it now, or
 // would serve it again after a rollback.
-func (v *View) Released(record *catalogv1.Record, digest string) bool {
+func (v *View) IsReleased(record *catalogv1.Record, digest string) bool {
 	// TagDigest is the record's own target, which a group serves if no release lists it.
 	if catalog.TagDigest(record) == digest {
 		return true
@@ -144,9 +144,9 @@ func WithdrawnBy(record *catalogv1.Record, group, observed string) string {
 	return ""
 }
 
-// TakenOver reports whether a later rollout has taken a ref over from the given rollout, in one group. The
+// IsTakenOver reports whether a later rollout has taken a ref over from the given rollout, in one group. The
 // group then has the release of the later rollout.
-func TakenOver(rec *catalogv1.Record, rollout, group string) bool {
+func IsTakenOver(rec *catalogv1.Record, rollout, group string) bool {
 	groupRelease := ReleaseFor(rec, group)
 	if groupRelease.GetTarget() == nil || groupRelease.GetRollout() == "" {
 		return false
@@ -198,14 +198,14 @@ func HoldsContent(record *catalogv1.Record) bool {
 }
 
 // Needed returns the images of a record that this site must have. These are the target and the images of all
-// releases, except those for which OnlyForRollback is true.
+// releases, except those for which IsOnlyForRollback is true.
 //
 // Below headquarters, Needed also leaves out the image of an overtaken rollout. For example, r1 has not reached
 // this group yet when r2 begins with a corrected image. The image of r1 is then not needed, so r2 does not wait
 // for its transfer. That image is needed again if the group must serve it after all, or if r2 is rolled back.
 func (v *View) Needed(record *catalogv1.Record) []catalog.Target {
 	content := slices.DeleteFunc(catalog.Content(record), func(t catalog.Target) bool {
-		return v.OnlyForRollback(record, t.Descriptor.GetDigest())
+		return v.IsOnlyForRollback(record, t.Descriptor.GetDigest())
 	})
 	if v.config.Headquarters() {
 		return content
@@ -223,14 +223,14 @@ func (v *View) Needed(record *catalogv1.Record) []catalog.Target {
 	// Keep only the images that are upcoming, or are already released to this group.
 	return slices.DeleteFunc(content, func(t catalog.Target) bool {
 		digest := t.Descriptor.GetDigest()
-		return !upcoming[digest] && !v.Released(record, digest)
+		return !upcoming[digest] && !v.IsReleased(record, digest)
 	})
 }
 
-// OnlyForRollback reports whether an image of a record dates from before a restore of headquarters, and would
+// IsOnlyForRollback reports whether an image of a record dates from before a restore of headquarters, and would
 // now be used only by a rollback. A site that has the image keeps it, but other sites fetch it only if that
 // rollback happens.
-func (v *View) OnlyForRollback(record *catalogv1.Record, digest string) bool {
+func (v *View) IsOnlyForRollback(record *catalogv1.Record, digest string) bool {
 	// The group should serve this image now.
 	if digest == catalog.ShownBy(record, v.config.Group) {
 		return false

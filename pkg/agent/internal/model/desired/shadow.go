@@ -42,7 +42,7 @@ func (v *View) Shadows(repository string) bool {
 func (v *View) takeoverRuleFor(repository string) string {
 	// A takeover never covers fanout's own repositories, or a request that concerns no repository (an empty
 	// name).
-	if repository == "" || OwnRepository(repository) {
+	if repository == "" || IsOwnRepository(repository) {
 		return ""
 	}
 
@@ -98,9 +98,9 @@ func (v *View) MayWrite(repository string) (done func(), ok bool) {
 	}, true
 }
 
-// Shadow returns the part of the site's report that describes its shadow mode. It returns nil if the site is
+// ShadowReport returns the part of the site's report that describes its shadow mode. It returns nil if the site is
 // not in shadow mode.
-func (v *View) Shadow() *treev1.Shadow {
+func (v *View) ShadowReport() *treev1.Shadow {
 	if v.config.Mode != config.ModeShadow {
 		return nil
 	}
@@ -123,9 +123,9 @@ func (v *View) Shadow() *treev1.Shadow {
 	return out
 }
 
-// Takeovers returns the IDs of this site's takeovers as one string, so that callers can detect a change by
+// TakeoverIDs returns the IDs of this site's takeovers as one string, so that callers can detect a change by
 // comparing it. It returns "" if the site is not in shadow mode.
-func (v *View) Takeovers() string {
+func (v *View) TakeoverIDs() string {
 	if v.config.Mode != config.ModeShadow {
 		return ""
 	}

@@ -43,8 +43,10 @@ func (v *View) currentSharing() Sharing {
 	return Sharing{Name: StorageName(v.config, v.config.Registry.Shared)}
 }
 
-// Shared reports whether other members of the group may change this site's storage.
-func (v *View) Shared() bool { return v.currentSharing().Name != "" || len(v.SharingMembers()) > 0 }
+// IsStorageShared reports whether other members of the group may change this site's storage.
+func (v *View) IsStorageShared() bool {
+	return v.currentSharing().Name != "" || len(v.SharingMembers()) > 0
+}
 
 // SharesWith reports whether another site of this group uses the same storage as this site.
 func (v *View) SharesWith(site string) bool {

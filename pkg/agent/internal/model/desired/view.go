@@ -26,11 +26,11 @@ const defaultBatchSize = 1000
 //
 // A group need not have every tag of the catalog. Three things narrow the choice:
 //
-//   - Its demand is the set of repositories that it or a group below it asks for (SubscribedAt).
-//   - subscribe.tags filters the tags by name (SelectedAt).
+//   - Its demand is the set of repositories that it or a group below it asks for (IsSubscribedAt).
+//   - subscribe.tags filters the tags by name (IsSelectedAt).
 //   - subscribe.keep limits each repository to its newest images; 0 means no limit.
 //
-// A group keeps a tag that passes both of its keys (Keeps, KeptAt). The group's keep rule contains the
+// A group keeps a tag that passes both of its keys (Keeps, IsKeptAt). The group's keep rule contains the
 // filter, and determines whether live releases and pinned images are kept regardless of the limit. Without a
 // rule, as in older versions, the limit counts tags instead of images.
 type View struct {
@@ -104,7 +104,7 @@ func (v *View) BeforeRecent(snap *catalog.Snapshot) uint64 {
 
 // Publishes reports whether the current settings publish a push to a ref automatically.
 func (v *View) Publishes(ref catalog.Ref) bool {
-	return Publishable(v.Catalog().Settings().GetPublish(), ref)
+	return IsPublishable(v.Catalog().Settings().GetPublish(), ref)
 }
 
 // IsComplete reports whether the group has received a whole catalog: it has an epoch, and is not in the middle
@@ -116,7 +116,7 @@ func IsComplete(snap *catalog.Snapshot) bool {
 // IsDropped reports whether the group receives no records of a repository, because neither it nor a group
 // below it asks for them. It is false at headquarters, which has no demand, and for fanout's own repositories.
 func IsDropped(snap *catalog.Snapshot, repo string) bool {
-	return snap.Demand() != nil && !catalog.MatchScope(snap.Demand(), repo) && !OwnRepository(repo)
+	return snap.Demand() != nil && !catalog.MatchScope(snap.Demand(), repo) && !IsOwnRepository(repo)
 }
 
 // MayHoldPrivately reports whether this site may store still untagged images in registry.HeldRepository, where
@@ -130,16 +130,16 @@ func (v *View) MayHoldPrivately() bool {
 // to it. The image then waits in registry.HeldRepository, and not in the repository of its ref.
 func (v *View) StagesPrivately() bool { return v.config.Holds.Staged == "private" }
 
-// OwnRepository reports whether fanout uses a repository for its own purposes. Such a repository is neither
+// IsOwnRepository reports whether fanout uses a repository for its own purposes. Such a repository is neither
 // published nor compared with the catalog.
-func OwnRepository(repo string) bool {
+func IsOwnRepository(repo string) bool {
 	return repo == registry.MarkerRepository || repo == registry.ScratchRepository || repo == registry.HeldRepository
 }
 
-// Publishable reports whether the settings p publish a push to a ref automatically. Hold tags, pins, fanout's
+// IsPublishable reports whether the settings p publish a push to a ref automatically. Hold tags, pins, fanout's
 // own repositories and the fallback tags for referrers are never published automatically.
-func Publishable(p *catalogv1.PublishSettings, ref catalog.Ref) bool {
-	if registry.IsHoldTag(ref.Tag) || catalog.PinnedDigest(ref.Tag) != "" || OwnRepository(ref.Repository) {
+func IsPublishable(p *catalogv1.PublishSettings, ref catalog.Ref) bool {
+	if registry.IsHoldTag(ref.Tag) || catalog.PinnedDigest(ref.Tag) != "" || IsOwnRepository(ref.Repository) {
 		return false
 	}
 	if _, fallback := registry.IsFallbackTag(ref.Tag); fallback {

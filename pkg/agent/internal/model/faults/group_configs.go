@@ -33,7 +33,7 @@ func (f Fabric) GroupConfigs(all *catalogv1.GroupConfigs) []string {
 // nothing, and about patterns of tags that look like regular expressions.
 func (f Fabric) checkDocumentPatterns(w *warnings, document *catalogv1.GroupConfig) {
 	owner := "Group " + document.GetName()
-	w.checkPatterns(owner, document.GetGroups(), f.matchesNoGroup)
+	w.checkPatterns(owner, document.GetGroups(), f.noGroupWarning)
 
 	values := document.GetValues()
 	repositories := slices.Concat(
@@ -41,7 +41,7 @@ func (f Fabric) checkDocumentPatterns(w *warnings, document *catalogv1.GroupConf
 		values.GetExclude().GetPatterns(),
 		document.GetPull().GetLogin().GetPatterns(),
 	)
-	w.checkPatterns(owner, repositories, f.matchesNoRepository)
+	w.checkPatterns(owner, repositories, f.noRepositoryWarning)
 
 	tags := slices.Concat(values.GetTags().GetInclude(), values.GetTags().GetExclude())
 	for _, rule := range values.GetTags().GetRules() {

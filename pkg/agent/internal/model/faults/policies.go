@@ -20,7 +20,7 @@ const maxNamesInFault = 5
 //
 // A pattern can fail to apply in two ways. It is invalid if no repository can match it. It is hidden if
 // earlier policies match all of its repositories, as "shop/**" hides a later "shop/pay". In both cases a
-// protection that the author meant may be missing, so StopsPush and StopsPromotion make the affected
+// protection that the author meant may be missing, so FaultStoppingPush and FaultStoppingPromotion make the affected
 // repositories wait.
 type Policies struct {
 	list   []*catalogv1.Policy
@@ -215,14 +215,14 @@ func (ps *Policies) hasFault(name string, f policyFault) bool {
 	})
 }
 
-// StopsPush returns the fault that makes a push to a repository wait, or "" if there is none. A push waits if
+// FaultStoppingPush returns the fault that makes a push to a repository wait, or "" if there is none. A push waits if
 // it would reach all groups at once, although a faulty policy was probably meant to stage it.
-func (ps *Policies) StopsPush(repository string) string {
+func (ps *Policies) FaultStoppingPush(repository string) string {
 	return ps.blockingFault(repository, restrictsPushesMore)
 }
 
-// StopsPromotion is like StopsPush, but for a promotion that a faulty policy was probably meant to restrict.
-func (ps *Policies) StopsPromotion(repository string) string {
+// FaultStoppingPromotion is like FaultStoppingPush, but for a promotion that a faulty policy was probably meant to restrict.
+func (ps *Policies) FaultStoppingPromotion(repository string) string {
 	return ps.blockingFault(repository, restrictsPromotionsMore)
 }
 

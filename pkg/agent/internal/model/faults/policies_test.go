@@ -67,7 +67,7 @@ func TestPolicies_Stops(t *testing.T) {
 		"prod/web": {true, true}, "pay/api": {false, true}, "app/shop/web": {true, false},
 		"prod/tools/lint": {}, "app/web": {}, "dev/web": {}, "other": {},
 	} {
-		if got := [2]bool{ps.StopsPush(repository) != "", ps.StopsPromotion(repository) != ""}; got != want {
+		if got := [2]bool{ps.FaultStoppingPush(repository) != "", ps.FaultStoppingPromotion(repository) != ""}; got != want {
 			t.Errorf("%s: pushes and promotions are stopped: %v; want %v", repository, got, want)
 		}
 	}

@@ -162,8 +162,8 @@ func (f Fabric) closedProjects(oldRules, newRules pull.Rules) []string {
 // change until somebody runs "fanoutctl harbor setup".
 func (f Fabric) PullAccount(before, after *catalogv1.PullAccount, sites []*treev1.SiteHealth) []string {
 	var w warnings
-	w.checkPatterns("groups", after.GetGroups(), f.matchesNoGroup)
-	w.checkPatterns("repositories", after.GetRepositories(), f.matchesNoRepository)
+	w.checkPatterns("groups", after.GetGroups(), f.noGroupWarning)
+	w.checkPatterns("repositories", after.GetRepositories(), f.noRepositoryWarning)
 
 	found := siteWarnings{}
 	for _, site := range sites {

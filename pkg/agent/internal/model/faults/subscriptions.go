@@ -40,7 +40,7 @@ func (f Fabric) Subscriptions() []string {
 
 	for _, p := range slices.Sorted(maps.Keys(groupsByPattern)) {
 		owner := "subscribe.repositories of " + phrase.List(groupsByPattern[p], maxGroupsInWarning)
-		w.checkPatterns(owner, []string{p}, f.matchesNoRepository)
+		w.checkPatterns(owner, []string{p}, f.noRepositoryWarning)
 	}
 
 	// Groups with the same tag filter and the same demand select the same tags, so check only one of them.

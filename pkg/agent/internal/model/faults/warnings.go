@@ -78,13 +78,13 @@ func (w *warnings) checkTimezone(owner, name string) {
 	}
 }
 
-// matchesNoGroup returns a warning if a pattern matches no group, and otherwise "".
-func (f Fabric) matchesNoGroup(groupPattern string) string {
+// noGroupWarning returns a warning if a pattern matches no group, and otherwise "".
+func (f Fabric) noGroupWarning(groupPattern string) string {
 	return f.groupPatternWarning(groupPattern, nil /* labels */, nil /* takenBy */)
 }
 
-// matchesNoRepository returns a warning if a pattern matches no repository, and otherwise "".
-func (f Fabric) matchesNoRepository(repoPattern string) string {
+// noRepositoryWarning returns a warning if a pattern matches no repository, and otherwise "".
+func (f Fabric) noRepositoryWarning(repoPattern string) string {
 	return f.repositoryPatternWarning(repoPattern, nil /* takenBy */)
 }
 
@@ -289,8 +289,8 @@ func (f Fabric) Access() []string {
 	var w warnings
 	check := func(what string, i int, groups, repositories []string) {
 		owner := fmt.Sprintf("%s %d of the access table", what, i+1)
-		w.checkPatterns(owner, groups, f.matchesNoGroup)
-		w.checkPatterns(owner, repositories, f.matchesNoRepository)
+		w.checkPatterns(owner, groups, f.noGroupWarning)
+		w.checkPatterns(owner, repositories, f.noRepositoryWarning)
 	}
 
 	for i, g := range f.snap.Access().GetGrants() {

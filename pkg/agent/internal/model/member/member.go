@@ -113,14 +113,14 @@ func (m *Member) WaitForLevel(ctx context.Context, level uint32) (isSupported bo
 	return true
 }
 
-// OtherHistory reports whether the catalog of a group below is not a part of this catalog's history, for
+// HasOtherHistory reports whether the catalog of a group below is not a part of this catalog's history, for
 // example after a restore of headquarters. The revisions of that group then stand for other changes, so they
 // do not show what its sites serve. g is the group's report, whose position has the epoch and the revision of
 // its catalog.
 //
 // g must be older than the snapshot that is compared with it, which is why the snapshot is read only here.
 // Otherwise a healthy group could seem to be ahead of this catalog.
-func (m *Member) OtherHistory(g *treev1.GroupHealth) bool {
+func (m *Member) HasOtherHistory(g *treev1.GroupHealth) bool {
 	position := g.GetPosition()
 	if g == nil || g.GetGroup() == m.config.Group || position.GetEpoch() == "" {
 		return false

@@ -121,8 +121,8 @@ func (n *Names) Renamed() map[string]string {
 // Changes returns a number that grows whenever the result of Renamed changes.
 func (n *Names) Changes() uint64 { return n.changes.Load() }
 
-// NameTaken reports whether an error is a TakenError.
-func NameTaken(err error) bool { return errors.As(err, new(*TakenError)) }
+// IsNameTaken reports whether an error is a TakenError.
+func IsNameTaken(err error) bool { return errors.As(err, new(*TakenError)) }
 
 // RulesAt returns the naming rules that a site has reported. It returns nil if the site has none, or if they
 // are invalid.
@@ -183,7 +183,7 @@ func (n *Names) CatalogName(name string) (_ string, ok bool) {
 // Tenant returns the repository of the catalog that occupies repo's name in the registry. That is repo itself,
 // unless another repository owns the name. Like NameHere, it may make repo the owner.
 func (n *Names) Tenant(repo string) string {
-	if _, err := n.NameHere(repo); !NameTaken(err) {
+	if _, err := n.NameHere(repo); !IsNameTaken(err) {
 		return repo
 	}
 	return n.Owner(n.Rules.Name(repo))

@@ -113,7 +113,7 @@ func (d *Doctor) checkEpoch() Check {
 
 	var divergedGroups []string
 	for _, g := range d.Node.Health().Groups {
-		if d.Node.OtherHistory(g) && !d.Node.Suspended() {
+		if d.Node.HasOtherHistory(g) && !d.Node.Suspended() {
 			divergedGroups = append(divergedGroups, g.GetGroup())
 		}
 	}

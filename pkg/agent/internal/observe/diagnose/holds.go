@@ -60,7 +60,7 @@ func (d *Doctor) checkHolds(ctx context.Context) Check {
 		return pass(name, text)
 	case errors.Is(err, local.ErrPublic):
 		return Warn(name, "the project of "+heldRepo+" is public"+consequence, "make the project "+
-			d.Explainer.LocalProject(registry.HeldRepository)+" private")
+			d.Explainer.ProjectHere(registry.HeldRepository)+" private")
 	case errors.Is(err, local.ErrNoMount):
 		return Warn(name, err.Error()+consequence, "enable cross-repository mounts, if the registry has them; "+
 			"else let retention rules keep these tags without counting them")

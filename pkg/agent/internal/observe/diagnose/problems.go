@@ -218,8 +218,8 @@ func concernsHop(p problem.Problem, h *adminv1.WhyHop) bool {
 	return p.Subject.Site == h.GetSite() || p.Subject.Site == h.GetRoot()
 }
 
-// recordProblem returns the problem that keeps records from a hop, or nil if none is known.
-func (w *Why) recordProblem(h *adminv1.WhyHop) *treev1.Trouble {
+// problemDelayingRecords returns the problem that keeps records from a hop, or nil if none is known.
+func (w *Why) problemDelayingRecords(h *adminv1.WhyHop) *treev1.Trouble {
 	p := findProblemBehind(w.Overview.Problems(), []*adminv1.WhyHop{h}, cause.RecordNotReceived)
 	if p == nil {
 		return nil
@@ -233,13 +233,13 @@ func (w *Why) recordProblem(h *adminv1.WhyHop) *treev1.Trouble {
 // route, it adds that problem to the answer.
 func (w *Why) NameProblem(resp *adminv1.WhyResponse) {
 	if resp.GetCause() != "" && states.Of(resp) != states.Delivered {
-		nameProblem(resp, w.Overview.Problems())
+		addProblemToAnswer(resp, w.Overview.Problems())
 	}
 }
 
-// nameProblem implements NameProblem. The problem becomes the exact cause and provides the fix. The field
+// addProblemToAnswer implements NameProblem. The problem becomes the exact cause and provides the fix. The field
 // Cause stays as it is, since scripts rely on it.
-func nameProblem(resp *adminv1.WhyResponse, problems []problem.Problem) {
+func addProblemToAnswer(resp *adminv1.WhyResponse, problems []problem.Problem) {
 	p := findProblemBehind(problems, resp.GetHops(), cmp.Or(resp.GetExactCause(), resp.GetCause()))
 	if p == nil {
 		return

@@ -51,7 +51,7 @@ func TestProblems_EachCauseInWhy(t *testing.T) {
 	for _, c := range problemtest.Cases(t, repositoryRoot) {
 		ask := func(group, site, effect string) *adminv1.WhyResponse {
 			resp := &adminv1.WhyResponse{Answer: "It waits.", Cause: effect, Hops: []*adminv1.WhyHop{{Group: group, Site: site}}}
-			nameProblem(resp, c.Problems())
+			addProblemToAnswer(resp, c.Problems())
 			return resp
 		}
 		effect, holdsUp := blamedFor[c.Cause]

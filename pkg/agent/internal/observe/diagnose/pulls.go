@@ -82,7 +82,7 @@ func (d *Doctor) checkRescans(ctx context.Context) (checks []Check) {
 
 	// Marked yields only the unusual records, which include those of staged images.
 	for rec := range d.Desired.Catalog().Marked() {
-		project := d.Explainer.LocalProject(rec.GetRepository())
+		project := d.Explainer.ProjectHere(rec.GetRepository())
 		if asked[project] || !desired.HoldsContent(rec) || len(asked) == maxProjectsAsked {
 			continue
 		}
@@ -120,5 +120,5 @@ func (d *Doctor) checkScansOfHolds(ctx context.Context) []Check {
 	return []Check{Warn("registry: scans of holds",
 		"Harbor scans held images, and discards the result when a hold ends. It then refuses the image in each project that "+
 			"prevents vulnerable images",
-		`turn off "Automatically scan images on push" in the project `+d.Explainer.LocalProject(registry.HeldRepository))}
+		`turn off "Automatically scan images on push" in the project `+d.Explainer.ProjectHere(registry.HeldRepository))}
 }

@@ -123,7 +123,7 @@ func (d *Doctor) checkQuotas(ctx context.Context, needs []*adminv1.Need) []Check
 	neededBytes := map[string]int64{}
 	repoByProject := map[string]string{}
 	for _, n := range needs {
-		project := d.Explainer.LocalProject(n.GetRepository())
+		project := d.Explainer.ProjectHere(n.GetRepository())
 		bytesToMount := d.Registry.BytesToMount(n.GetRepository(), n.GetDigest())
 		neededBytes[project] += max(n.GetCounted(), n.GetBytes(), bytesToMount)
 		repoByProject[project] = n.GetRepository()

@@ -238,7 +238,7 @@ func (d *Doctor) missingRepositoryCheck(ctx context.Context, name string, err er
 // fixMissing returns the fix that lists the projects or repositories that a person must create. repo is a
 // repository that is known to be missing, or "".
 func (d *Doctor) fixMissing(repo string) string {
-	toCreate := d.Explainer.DescribeToCreate(d.Explainer.MissingCause(), repo, reconciler.MaxSearched)
+	toCreate := d.Explainer.ToCreate(d.Explainer.MissingCause(), repo, reconciler.MaxSearched)
 	return "create " + toCreate.GetText() + " in " + d.Explainer.Address
 }
 

@@ -20,7 +20,7 @@ func (d *Doctor) Settings() map[string]string {
 	out := commonkeys.Checksums(d.Config)
 
 	// This key is compared only if other members may use this site's registry.
-	if d.Desired.Shared() {
+	if d.Desired.IsStorageShared() {
 		out["holds.staged"] = commonkeys.Checksum(d.Config.Holds.Staged)
 	}
 	// Below headquarters, any member with a registry can become the carrier, which downloads over the group's

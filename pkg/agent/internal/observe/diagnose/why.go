@@ -324,7 +324,7 @@ func (w *Why) explainMissingRecord(hop *adminv1.WhyHop) {
 // The cause names the responsible setting, subscribe.tags or subscribe.keep.
 func (w *Why) whyNotKept(group string, ref catalog.Ref) *treev1.Trouble {
 	switch {
-	case !w.Desired.SelectedAt(group, ref):
+	case !w.Desired.IsSelectedAt(group, ref):
 		return causes.New(cause.Unsubscribed, causes.NotSelected(group, ref.Tag),
 			sentence.New("fix-not-selected", "change subscribe.tags in the Group document for %s, or, if the "+
 				"configuration of its agents sets it, change that and restart them", group))

@@ -53,7 +53,7 @@ func (w *Why) Explain(resp *adminv1.WhyResponse, record, projected *catalogv1.Re
 		deleted:         catalog.Tombstone(record),
 		origin:          projected.GetOrigin(),
 		silentSource:    w.Overview.OnlySite(catalog.RefOf(record), record),
-		recordProblem:   w.recordProblem,
+		recordProblem:   w.problemDelayingRecords,
 		hasOtherHistory: map[string]bool{},
 		whyRefused: func(site string) *treev1.Trouble {
 			// Look for a refusal only if the site is known, and is silent.
@@ -70,7 +70,7 @@ func (w *Why) Explain(resp *adminv1.WhyResponse, record, projected *catalogv1.Re
 		// the old epoch. Such a report is outdated, and does not prove that the group has another history.
 		reported := view.Group(h.GetGroup())
 		isOutdated := h.GetEpoch() != "" && h.GetEpoch() != reported.GetPosition().GetEpoch()
-		builder.hasOtherHistory[h.GetGroup()] = !isOutdated && w.Node.OtherHistory(reported)
+		builder.hasOtherHistory[h.GetGroup()] = !isOutdated && w.Node.HasOtherHistory(reported)
 	}
 
 	// Complete the site's own hop and the notes, before the answer is built from them.

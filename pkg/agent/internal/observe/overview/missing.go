@@ -65,7 +65,7 @@ func (o *Overview) WhyMissing(names *naming.Names, name, reference string) strin
 	verdict := fabric.AtWithReport(status.Report{Site: report, Pending: o.Refs.NextWork(ref)}, ref, record)
 
 	switch {
-	case verdict.Cause == status.NotSelected, record == nil && !o.Desired.SelectedAt(o.Config.Group, ref):
+	case verdict.Cause == status.NotSelected, record == nil && !o.Desired.IsSelectedAt(o.Config.Group, ref):
 		return siteText + " is not subscribed to this tag"
 	case verdict.Cause == status.NotKept:
 		return "the tag is not among the newest ones, to which " + siteText + " is subscribed"
@@ -143,7 +143,7 @@ func (o *Overview) imageStatusInRecord(record *catalogv1.Record, group, digest s
 	projected := catalog.Project(record, group)
 	isCurrent := digest != "" && catalog.TagDigest(projected) == digest
 	groupKeepsTag := func() bool {
-		return o.Desired.SubscribedAt(group, record.GetRepository()) && o.Desired.KeptAt(group, catalog.RefOf(record))
+		return o.Desired.IsSubscribedAt(group, record.GetRepository()) && o.Desired.IsKeptAt(group, catalog.RefOf(record))
 	}
 
 	switch {

@@ -256,7 +256,7 @@ func (o *Overview) whyNotInPartialCatalog(ref catalog.Ref) string {
 	}
 
 	switch {
-	case !o.Desired.SelectedAt(o.Config.Group, ref):
+	case !o.Desired.IsSelectedAt(o.Config.Group, ref):
 		return "subscribe.tags does not select it"
 	case catalog.SignedDigest(ref.Tag) != "":
 		return "only the signatures of the images that it keeps are delivered"

@@ -100,12 +100,12 @@ func (o *Overview) WhyIncomplete() string {
 
 // Subscribes reports whether a group subscribes to a repository.
 func (o *Overview) Subscribes(group, repository string) bool {
-	return o.Desired.SubscribedAt(group, repository)
+	return o.Desired.IsSubscribedAt(group, repository)
 }
 
 // Fabric returns the status.Fabric that computes the state of refs at the sites of a view.
 func (o *Overview) Fabric(view tree.HealthView) status.Fabric {
-	return status.NewFabric(o.Config.Group, o.Desired, view, o.Node.OtherHistory)
+	return status.NewFabric(o.Config.Group, o.Desired, view, o.Node.HasOtherHistory)
 }
 
 // SitesWithoutImage returns the sorted names of the sites that subscribe to a ref's repository, but should

@@ -173,7 +173,7 @@ func (o *Overview) TreeGroup(report *treev1.GroupHealth, sites []*treev1.SiteHea
 	// changes that differ from those in this catalog. Old agents, which do not report FollowsSuccessors, then
 	// can't follow headquarters. Their own reason advises a command that moves the group's tags back, so advise
 	// an upgrade instead.
-	otherHistory := o.Node.OtherHistory(report)
+	otherHistory := o.Node.HasOtherHistory(report)
 	hasOldAgents := report.FollowsSuccessors == nil && group.GetAnswers()
 	isTooOldToFollow := hasOldAgents && o.Node.Catalog().Recovery() != nil && otherHistory
 	if isTooOldToFollow {

@@ -163,7 +163,7 @@ func (o *Overview) whyNotInCatalog(ref catalog.Ref) string {
 
 	settings := o.Node.Catalog().Settings()
 	canCheckSettings := o.Config.Headquarters() && settings != nil
-	if canCheckSettings && !desired.Publishable(settings.GetPublish(), ref) {
+	if canCheckSettings && !desired.IsPublishable(settings.GetPublish(), ref) {
 		return ref.Repository + " is not published: see publish.repositories and publish.exclude in the " +
 			"configuration of " + o.Config.Group
 	}

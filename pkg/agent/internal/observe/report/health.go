@@ -320,7 +320,7 @@ func (r *Health) Describe(pending *Tally, revision uint64, starting bool) *treev
 		Platforms:          strings.Fields(r.Desired.Platforms.String()),
 		SharesRegistryWith: r.Desired.SharingMembers(),
 		Compared:           wording.Timestamp(r.Publisher.PolledAt()),
-		Shadow:             r.Desired.Shadow(),
+		Shadow:             r.Desired.ShadowReport(),
 	}
 	if checked.Err != nil {
 		health.RegistryFailingSince = wording.Timestamp(checked.Since)

@@ -99,10 +99,10 @@ func (pl *Planner) itemsOf(
 			return nil, nil, err
 		}
 
-		if !desired.Publishable(settings.GetPublish(), destination) && !isPinOfPublished(settings, destination) {
+		if !desired.IsPublishable(settings.GetPublish(), destination) && !isPinOfPublished(settings, destination) {
 			return nil, nil, overview.NotPublishableError(destination)
 		}
-		if fault := pl.Faults.Policies().StopsPromotion(destination.Repository); fault != "" {
+		if fault := pl.Faults.Policies().FaultStoppingPromotion(destination.Repository); fault != "" {
 			return nil, nil, &causes.PolicyError{Ref: destination, Fault: fault}
 		}
 		items = append(items, item)
@@ -287,5 +287,5 @@ func (pl *Planner) unknownDigestError(
 // isPinOfPublished reports whether a ref is a pin in a repository that headquarters publishes.
 func isPinOfPublished(settings *catalogv1.GroupSettings, ref catalog.Ref) bool {
 	return catalog.PinnedDigest(ref.Tag) != "" &&
-		desired.Publishable(settings.GetPublish(), catalog.Ref{Repository: ref.Repository})
+		desired.IsPublishable(settings.GetPublish(), catalog.Ref{Repository: ref.Repository})
 }

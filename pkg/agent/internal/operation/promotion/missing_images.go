@@ -115,7 +115,7 @@ func (p *prediction) fabricImages(images []manifests.Image) (own []manifests.Ima
 
 	for _, image := range images {
 		name := pasted.Parse(image.Name)
-		isPublished := desired.Publishable(p.snap.Settings().GetPublish(), catalog.Ref{Repository: name.Repository})
+		isPublished := desired.IsPublishable(p.snap.Settings().GetPublish(), catalog.Ref{Repository: name.Repository})
 		wouldBeOwn := ownHosts[name.Host] && isPublished
 		isOwn := repositoryOf[image.Name] != "" || wouldBeOwn
 		if !isOwn {
@@ -219,7 +219,7 @@ func (p *prediction) isSubscribed(group string, h holder) bool {
 	if !p.planner.subscribes(group, h.ref) {
 		return false
 	}
-	return h.isMoved() || p.planner.Desired.KeptAt(group, h.ref)
+	return h.isMoved() || p.planner.Desired.IsKeptAt(group, h.ref)
 }
 
 // suggestFix returns advice on how a group can get an image that it would lack. holders is the result of

@@ -131,7 +131,7 @@ func (pl *Planner) matchPattern(pattern, tag string, newRepositories []string) (
 	for _, repository := range newRepositories {
 		ref := catalog.Ref{Repository: repository, Tag: tag}
 		matches := catalog.MatchPatterns([]string{pattern}, nil /* exclude */, repository)
-		if matches && desired.Publishable(snap.Settings().GetPublish(), ref) {
+		if matches && desired.IsPublishable(snap.Settings().GetPublish(), ref) {
 			withoutTag = append(withoutTag, ref)
 		}
 	}

@@ -202,5 +202,5 @@ func (pl *Planner) subscribesToAny(group string, items []*catalogv1.RolloutItem)
 // subscribes reports whether a group subscribes to a ref's repository, and its filter subscribe.tags selects
 // the tag.
 func (pl *Planner) subscribes(group string, ref catalog.Ref) bool {
-	return pl.Overview.Subscribes(group, ref.Repository) && pl.Desired.SelectedAt(group, ref)
+	return pl.Overview.Subscribes(group, ref.Repository) && pl.Desired.IsSelectedAt(group, ref)
 }

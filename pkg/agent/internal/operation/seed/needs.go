@@ -56,7 +56,7 @@ func (s *Service) needsHere() (needs []need, _ error) {
 	case !desired.IsComplete(snap):
 		return nil, status.Errorf(codes.FailedPrecondition, "group %s has not received all records yet, so it does not know "+
 			"what it needs; they come over the link: wait until 'fanoutctl tree' shows it attached", s.Config.Group)
-	case s.Config.Mode == config.ModeShadow && s.Desired.Takeovers() == "":
+	case s.Config.Mode == config.ModeShadow && s.Desired.TakeoverIDs() == "":
 		// A site in shadow mode delivers only to the repositories that it has taken over, and this site has none.
 		return nil, status.Errorf(codes.FailedPrecondition, "%s is in shadow mode, and does not change its registry", s.Config.Site)
 	}

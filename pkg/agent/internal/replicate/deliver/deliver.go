@@ -143,7 +143,7 @@ func (dr *Deliverer) Trim(ctx context.Context, wanted *catalogv1.Record) error {
 	}
 
 	why := "newer tags are kept"
-	if !dr.Desired.SelectedAt(dr.Config.Group, ref) {
+	if !dr.Desired.IsSelectedAt(dr.Config.Group, ref) {
 		why = "subscribe.tags does not select it"
 	}
 	dr.Events.Normal("Trimmed", ref.String(), why)

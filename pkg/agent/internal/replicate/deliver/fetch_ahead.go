@@ -48,7 +48,7 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 	// but hold them if the registry still has them.
 	for _, target := range catalog.Content(record) {
 		digest := target.Descriptor.GetDigest()
-		if dr.Desired.OnlyForRollback(record, digest) && dr.Desired.Released(record, digest) {
+		if dr.Desired.IsOnlyForRollback(record, digest) && dr.Desired.IsReleased(record, digest) {
 			if err := dr.Registry.Hold(ctx, ref.Repository, digest); err != nil {
 				return err
 			}
@@ -180,7 +180,7 @@ func (dr *Deliverer) fetchTarget(
 // storage.
 func (dr *Deliverer) checkTurnToHold(ctx context.Context, wanted *catalogv1.Record) error {
 	digest := wanted.GetTarget().GetDigest()
-	if !dr.Desired.Shared() || dr.HasImage(ctx, wanted.GetRepository(), digest) {
+	if !dr.Desired.IsStorageShared() || dr.HasImage(ctx, wanted.GetRepository(), digest) {
 		return nil
 	}
 	if dr.Desired.MayHoldPrivately() && dr.HasImage(ctx, registry.HeldRepository, digest) {

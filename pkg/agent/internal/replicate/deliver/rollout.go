@@ -166,7 +166,7 @@ func (dr *Deliverer) awaitTakenOver(record *catalogv1.Record, rollout string) er
 	snap := dr.Desired.Catalog()
 	for candidate := range snap.InRollout(rollout) {
 		other := catalog.RefOf(candidate)
-		if !desired.TakenOver(candidate, rollout, dr.Config.Group) {
+		if !desired.IsTakenOver(candidate, rollout, dr.Config.Group) {
 			continue
 		}
 		if !dr.Desired.KeepsIn(snap, other) || dr.Refs.HasAhead(candidate) {

@@ -15,7 +15,7 @@ import (
 // deliver the record. If that member makes no progress for some time, CheckTurn returns nil, so that this site
 // takes over.
 func (dr *Deliverer) CheckTurn(ctx context.Context, wanted *catalogv1.Record) error {
-	if !dr.Desired.Shared() {
+	if !dr.Desired.IsStorageShared() {
 		return nil
 	}
 

@@ -276,7 +276,7 @@ func (h *History) EnterBaseline(found, configured []string, complete bool) error
 	entries := map[string]BaselineEntry{}
 	enter := func(repos []string, pending bool) {
 		for _, repo := range repos {
-			if _, isEntered := entries[repo]; isEntered || desired.OwnRepository(repo) {
+			if _, isEntered := entries[repo]; isEntered || desired.IsOwnRepository(repo) {
 				continue
 			}
 			stored, ok := baseline.repositories[repo]

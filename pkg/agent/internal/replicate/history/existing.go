@@ -149,7 +149,7 @@ func (h *History) EachExisting(yield func(catalog.Ref, refs.Stored) bool) error 
 // isExisting reports whether a ref is an old tag that is still in the registry, may be published, and has no
 // record.
 func isExisting(snap *catalog.Snapshot, ref catalog.Ref, st refs.Stored) bool {
-	if !st.IsOld() || st.Gone || !desired.Publishable(snap.Settings().GetPublish(), ref) {
+	if !st.IsOld() || st.Gone || !desired.IsPublishable(snap.Settings().GetPublish(), ref) {
 		return false
 	}
 	_, known := snap.Get(ref)

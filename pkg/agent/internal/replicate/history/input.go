@@ -53,7 +53,7 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 	}
 	if h.Config.Headquarters() {
 		in.Place = reconcile.Headquarters
-		in.PublishMatch = desired.Publishable(settings.GetPublish(), ref)
+		in.PublishMatch = desired.IsPublishable(settings.GetPublish(), ref)
 		in.Deletes = settings.GetPublish().GetDeletes()
 		// TheirsShown means that this site has seen the tag point to the record's image.
 		in.TheirsShown = h.Refs.WasServed(rec)
@@ -119,7 +119,7 @@ func (h *History) DatePush(ctx context.Context, ref catalog.Ref, in reconcile.In
 	if !in.PushedAt.IsZero() || reconcile.Merge(in).Action != reconcile.Conflict {
 		return false, nil
 	}
-	knowsOwnPuts := in.Base.Known && !h.Desired.Shared()
+	knowsOwnPuts := in.Base.Known && !h.Desired.IsStorageShared()
 	// Leave the conflict if the image may be an earlier delivery instead of a push. A full history may have
 	// dropped its digest, so only this site's knowledge of its own puts can rule that out.
 	if catalog.HistoryFull(in.Theirs) && !knowsOwnPuts {

@@ -172,7 +172,7 @@ func (s *inUseSearch) candidateRepositories(digest string, names []string) ([]st
 		isInUse, err := s.Refs.IsRepositoryInUse(repo)
 		errs = errors.Join(errs, err)
 		belongsToFabric := isInUse || s.inCatalog(repo) || s.Registry.HasHolds(repo)
-		return !belongsToFabric || desired.OwnRepository(repo) || s.Desired.Shadows(repo)
+		return !belongsToFabric || desired.IsOwnRepository(repo) || s.Desired.Shadows(repo)
 	})
 	return repos, errs
 }

@@ -71,7 +71,7 @@ func (p *pass) observe(ctx context.Context) error {
 			h := parseHold(key, private)
 			p.holds[h] = holdFacts{state: state}
 			if state == local.HoldImmutable {
-				p.warnedProjects[p.Explainer.LocalProject(h.repo)] = true
+				p.warnedProjects[p.Explainer.ProjectHere(h.repo)] = true
 			}
 		}
 	}

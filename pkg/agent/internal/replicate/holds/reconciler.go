@@ -283,7 +283,7 @@ func (p *pass) reportImmutable(h hold, state local.HoldState) error {
 		return nil
 	}
 
-	if project := p.Explainer.LocalProject(h.repo); !p.warnedProjects[project] {
+	if project := p.Explainer.ProjectHere(h.repo); !p.warnedProjects[project] {
 		p.warnedProjects[project] = true
 		p.Events.Warning("HoldsKept", "", fmt.Sprintf("a rule in %s makes the tags %s* of %s immutable, "+
 			"so that the content of deleted images stays: let the rule exclude these tags",

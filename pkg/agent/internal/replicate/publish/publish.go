@@ -202,7 +202,7 @@ func (p *Publisher) ProposePublish(ctx context.Context, push *catalogv1.Publish,
 // checkPolicyFault refuses a new image while a policy of its repository is faulty, because the policy may have
 // been meant to stage the image.
 func (p *Publisher) checkPolicyFault(ref catalog.Ref, digest string) error {
-	fault := p.Policies().StopsPush(ref.Repository)
+	fault := p.Policies().FaultStoppingPush(ref.Repository)
 	if fault == "" {
 		return nil
 	}

@@ -121,7 +121,7 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 	changes, stop := f.Node.Watch()
 	defer stop()
 
-	cursor := catalogCursor{takeovers: f.Desired.Takeovers()}
+	cursor := catalogCursor{takeovers: f.Desired.TakeoverIDs()}
 	deletions := deletionWatch{}
 	freezes := freezeWatch{}
 	clusters := clusterWatch{}
@@ -189,7 +189,7 @@ func (f *Follower) rewindOnChange(cursor *catalogCursor, snap *catalog.Snapshot)
 	}
 
 	// Repositories have left the shadow mode or returned to it, so each ref may need a different treatment.
-	if takeovers := f.Desired.Takeovers(); takeovers != cursor.takeovers {
+	if takeovers := f.Desired.TakeoverIDs(); takeovers != cursor.takeovers {
 		cursor.takeovers = takeovers
 		cursor.handled = 0
 		f.Report.Set()

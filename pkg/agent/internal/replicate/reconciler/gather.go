@@ -99,7 +99,7 @@ func (r *Reconciler) gather(facts *refFacts, observed string) {
 		LacksPlatforms: !facts.state.HasPlatforms(facts.wanted, r.Desired.Platforms),
 		Incomplete:     r.Refs.IsIncomplete(facts.ref, observed),
 
-		Shared:            r.Desired.Shared(),
+		Shared:            r.Desired.IsStorageShared(),
 		ByMember:          r.Desired.SharesWith(facts.wanted.GetOrigin()),
 		DisputedFor:       r.Refs.DisputedFor(facts.ref, observed),
 		NotificationDelay: history.NotificationDelay,

@@ -33,7 +33,7 @@ func (r *Reconciler) mayTrim(snap *catalog.Snapshot, record *catalogv1.Record) b
 
 	// Signatures, pins, and tags that subscribe.tags does not select may go at once. Any other tag must wait
 	// until the newer images that replace it have arrived.
-	if !catalog.IsRelease(ref.Tag) || !r.Desired.SelectedAt(r.Config.Group, ref) {
+	if !catalog.IsRelease(ref.Tag) || !r.Desired.IsSelectedAt(r.Config.Group, ref) {
 		return true
 	}
 

@@ -36,7 +36,7 @@ const projectTimeout = liveness.Timeout
 // registry.Config.NewProject.
 func (n *Neighbors) NewProject(ctx context.Context, repo string) (registry.ProjectSettings, error) {
 	settings := registry.ProjectSettings{Metadata: map[string]string{}}
-	if desired.OwnRepository(repo) {
+	if desired.IsOwnRepository(repo) {
 		return settings, nil
 	}
 

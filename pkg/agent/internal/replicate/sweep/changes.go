@@ -204,7 +204,7 @@ func (s *Sweeper) readRepositoryStates(ctx context.Context) {
 func (s *Sweeper) compareSettings() {
 	changes := &s.Changes
 	encoded, err := proto.MarshalOptions{Deterministic: true}.Marshal(s.Desired.Catalog().Settings())
-	settings := string(encoded) + s.Desired.Takeovers()
+	settings := string(encoded) + s.Desired.TakeoverIDs()
 
 	changes.sameSettings = err == nil && changes.settings == settings
 	if !changes.sameSettings {

@@ -132,7 +132,7 @@ func (s *Sweeper) WatchRecent(ctx context.Context) {
 // from before the agent was installed) is not listed yet, since old tags would look like pushes.
 func (s *Sweeper) queueChanged(ctx context.Context, name string) (requests int, err error) {
 	repo, known := s.Names.CatalogName(name)
-	if !known || desired.OwnRepository(repo) {
+	if !known || desired.IsOwnRepository(repo) {
 		return 0, nil
 	}
 	if s.Registry.InProxyCache(repo) || !s.Baseline.HasBaseline(repo) {

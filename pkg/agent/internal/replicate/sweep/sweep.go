@@ -383,7 +383,7 @@ func (s *Sweeper) sweepRepositories(ctx context.Context, repos []string) error {
 	repos = slices.AppendSeq(repos, s.Desired.Catalog().Repositories("**"))
 	inThisSweep := map[string]bool{}
 	for _, repo := range repos {
-		if inThisSweep[repo] || desired.OwnRepository(repo) {
+		if inThisSweep[repo] || desired.IsOwnRepository(repo) {
 			continue
 		}
 		inThisSweep[repo] = true

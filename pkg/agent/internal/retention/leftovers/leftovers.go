@@ -334,7 +334,7 @@ func (t *Tracker) isOutdated(snap *catalog.Snapshot, tag deliveredTag) bool {
 
 	// A tombstone, the record of a deleted tag, assigns no image to the group.
 	hasOtherImage := !catalog.Tombstone(record) && catalog.ShownBy(record, t.Config.Group) != tag.digest
-	isSelected := t.Desired.SelectedAt(t.Config.Group, tag.Ref)
+	isSelected := t.Desired.IsSelectedAt(t.Config.Group, tag.Ref)
 	if isSelected && !hasOtherImage {
 		return false
 	}

@@ -114,4 +114,6 @@ func (r *Registry) IsListed(ctx context.Context, ref catalog.Ref) (bool, error) 
 // IsClosed reports whether an error means that a repository can't have any content in this registry. Either it
 // is in a proxy-cache project of Harbor, or another repository has taken its name. A tag that is found under
 // that name is not a push to the repository, and there is nothing to delete.
-func IsClosed(err error) bool { return errors.Is(err, registry.ErrProxyCache) || naming.NameTaken(err) }
+func IsClosed(err error) bool {
+	return errors.Is(err, registry.ErrProxyCache) || naming.IsNameTaken(err)
+}

@@ -141,7 +141,7 @@ func (t *Table) NoteShared(record *catalogv1.Record, observed string) error {
 	wanted := view.Project(record)
 	newestFirst := append([]string{wanted.GetTarget().GetDigest()}, wanted.GetHistory()...)
 	observedIndex := slices.Index(newestFirst, observed)
-	if !view.Shared() || observed == "" || observedIndex < 0 {
+	if !view.IsStorageShared() || observed == "" || observedIndex < 0 {
 		return nil
 	}
 

@@ -215,7 +215,7 @@ func (t *Table) ReviewKept(ref catalog.Ref) {
 	// Only a tag that newer tags have displaced may continue. That excludes signatures and pins, for which
 	// IsRelease is false, and the tags that subscribe.tags does not select.
 	record, _ := view.Record(ref)
-	if record == nil || !catalog.IsRelease(ref.Tag) || !view.SelectedAt(t.deps.Group, ref) {
+	if record == nil || !catalog.IsRelease(ref.Tag) || !view.IsSelectedAt(t.deps.Group, ref) {
 		t.CancelDelivery(ref)
 		return
 	}

@@ -290,7 +290,7 @@ func (t *Table) MustStayPrivate(repo, digest string) (bool, error) {
 		if st.Base == digest {
 			return false, nil // a tag already points to the image
 		}
-		if freeze == nil && view.Released(record, digest) {
+		if freeze == nil && view.IsReleased(record, digest) {
 			// The image is released to this group, and no freeze delays it.
 			return false, nil
 		}

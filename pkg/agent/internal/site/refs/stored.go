@@ -164,7 +164,7 @@ func (t *Table) Serves(ref catalog.Ref, image string) bool {
 // IsRepositoryInUse reports whether a repository is one of fanout's own, or has a tag in the catalog or in the
 // registry.
 func (t *Table) IsRepositoryInUse(repo string) (bool, error) {
-	if desired.OwnRepository(repo) {
+	if desired.IsOwnRepository(repo) {
 		return true, nil
 	}
 	for record := range t.deps.Desired.Catalog().Repository(repo) {

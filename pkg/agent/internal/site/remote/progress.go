@@ -45,7 +45,7 @@ func (r *Registries) ProgressOf(ctx context.Context, ref catalog.Ref, site strin
 func (r *Registries) reportedState(ref catalog.Ref, site string) *adminv1.WhereResponse {
 	record, _ := r.Desired.Record(ref)
 	view := r.Node.Health(ref)
-	fabric := status.NewFabric(r.Config.Group, r.Desired, view, r.Node.OtherHistory)
+	fabric := status.NewFabric(r.Config.Group, r.Desired, view, r.Node.HasOtherHistory)
 
 	where := &adminv1.WhereResponse{Revision: record.GetRevision()}
 	for _, health := range view.Sites {

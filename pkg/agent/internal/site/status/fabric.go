@@ -86,7 +86,7 @@ func (f Fabric) verdictOf(report Report, record *catalogv1.Record) Verdict {
 		Unsubscribed: f.unsubscribedCause(path, record),
 		Receiving:    !scopeIncludes(health.GetReceived(), ref.Repository),
 		OtherHistory: f.OtherHistory(health) || hasOtherEpoch(report.Site, health),
-		KeptSince:    func(revision uint64) bool { return f.Desired.KeptSince(path, record, revision) },
+		KeptSince:    func(revision uint64) bool { return f.Desired.WasKeptSince(path, record, revision) },
 	}
 
 	// Read the group from the current catalog, and not from snap. unsubscribedCause has read the catalog after snap
@@ -175,11 +175,11 @@ func (f Fabric) Wants(group string, ref catalog.Ref) bool {
 func (f Fabric) unsubscribedCause(group string, record *catalogv1.Record) Cause {
 	ref := catalog.RefOf(record)
 	switch {
-	case !f.Desired.SubscribedAt(group, ref.Repository):
+	case !f.Desired.IsSubscribedAt(group, ref.Repository):
 		return NotSubscribed
-	case catalog.Tombstone(record) || f.Desired.KeptAt(group, ref):
+	case catalog.Tombstone(record) || f.Desired.IsKeptAt(group, ref):
 		return None
-	case !f.Desired.SelectedAt(group, ref):
+	case !f.Desired.IsSelectedAt(group, ref):
 		return NotSelected
 	}
 	return NotKept
