@@ -75,7 +75,8 @@ func (v *verification) report() error {
 	}
 
 	if v.repaired > 0 {
-		v.auditor.Events.Normal("Repaired", "", /* ref */
+		const noRef = "" // the event is about the whole site
+		v.auditor.Events.Normal("Repaired", noRef,
 			phrase.Count(v.repaired, "ref")+" that differed from the catalog, by "+v.actor)
 	}
 

@@ -32,7 +32,7 @@ func (d *delivery) reportBytesLeft() {
 
 // updateSaving estimates again how many of the plan's bytes deltas will save, and reports whether the estimate
 // has changed.
-func (d *delivery) updateSaving(plan reconcile.Plan) bool {
+func (d *delivery) updateSaving(plan reconcile.Plan) (changed bool) {
 	var n int64
 	for _, stage := range plan.Stages {
 		for _, s := range stage {

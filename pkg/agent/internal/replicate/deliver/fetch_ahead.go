@@ -23,18 +23,18 @@ import (
 func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 	record, _ := dr.Desired.Record(ref)
 	if !desired.HoldsContent(record) || catalog.Optional(record) {
-		// There is nothing to fetch ahead: the record has no such content, or it has expired (it is
-		// "optional"). So clear the note that its content is here, by setting revision 0. Hold the record only
-		// if it is the signature of a held image.
-		dr.Refs.SetAhead(ref, 0)
+		// There is nothing to fetch ahead: the record is no pin and has no releases, or it has expired (it is
+		// "optional"). It needs a hold only if it is the signature of a held image.
+		const noRevision = 0 // clears the note that the content of some revision is here
+		dr.Refs.SetAhead(ref, noRevision)
 		return dr.holdSignature(ctx, record)
 	}
 	if !dr.Desired.Keeps(ref) || dr.Refs.HasAhead(record) {
 		return nil
 	}
 
-	// Read this number before the fetch. If content is found lost meanwhile, it changes, and ConfirmAhead does
-	// nothing.
+	// Read the repair number before the fetch. If content is found lost meanwhile, the number changes, and
+	// ConfirmAhead then does not confirm the content.
 	repairNumber := dr.Refs.RepairNumber(ref)
 	if err := dr.Node.CheckRecord(record); err != nil {
 		return err
@@ -163,8 +163,7 @@ func (dr *Deliverer) fetchTarget(
 		return err
 	}
 
-	// The argument true marks a delivery that does not move the tag.
-	return dr.Refs.RunDelivery(ctx, wanted, true, func(ctx context.Context) error {
+	return dr.Refs.RunDelivery(ctx, wanted, true /* ahead */, func(ctx context.Context) error {
 		observed, err := dr.Registry.Observe(ctx, ref)
 		if err != nil {
 			return err
@@ -204,9 +203,9 @@ func (dr *Deliverer) HoldContent(ctx context.Context, wanted *catalogv1.Record) 
 // which blobs may be mounted. The two candidates are the ref's own repository and the private repository for
 // holds.
 //
-// When content goes from one of them into the other, the destination may have no tag for the image. Its
-// garbage collection may then have removed any part of the image. In that case, chooseLocation removes the
-// image from the store's entries for the destination.
+// When content goes from one of them into the other, the destination may have no tag for the image. The garbage
+// collection may then have removed any part of the image there, although the store still lists it. So
+// chooseLocation removes the image from the store's entries for the destination.
 func (d *delivery) chooseLocation(ctx context.Context) (err error) {
 	reg := d.deliverer.Registry
 	ownRepo := d.ref.Repository

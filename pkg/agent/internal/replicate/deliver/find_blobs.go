@@ -17,8 +17,8 @@ import (
 // another tool, or from before the agent lost its data. So a delivery asks the registry before it fetches a
 // blob.
 
-// findBlobs asks the registry which blobs of the image repo has, and adds them to the store. It skips a blob
-// that the store already records for repo or for the destination, progress.repo.
+// findBlobs asks the registry for each blob of the image in the repository repo, and adds the blobs that exist
+// to the store. It skips a blob that the store already records for repo or for the destination, progress.repo.
 func (d *delivery) findBlobs(ctx context.Context, repo string) error {
 	var unknown []string
 	for _, digest := range slices.Sorted(maps.Keys(d.blobSizes)) {
@@ -41,7 +41,7 @@ func (d *delivery) askForBlobs(ctx context.Context, repo string, digests []strin
 		digest := digests[i]
 		size, err := d.deliverer.Registry.FindBlob(ctx, repo, digest, d.blobSizes[digest])
 		if damaged, ok := errors.AsType[*causes.DamagedError](err); ok {
-			d.progress.damaged.Store(damaged)
+			d.progress.damaged.Store(damaged) // withDamage reports it if the delivery fails
 		}
 
 		switch {

@@ -55,8 +55,8 @@ func (d *delivery) findForeign(ctx context.Context) error {
 			continue
 		}
 
-		// A source whose version is too old for foreign layers is only recorded. It does not fail the
-		// delivery.
+		// A source may be too old for foreign layers. That does not fail the delivery: errors.As only stores the
+		// error in progress.olderSourceErr, so that it can be reported later.
 		has, err := d.deliverer.Source.Has(ctx, d.request(d.targetOf[digest], digest))
 		if err != nil && !errors.As(err, &d.progress.olderSourceErr) {
 			return fmt.Errorf("foreign layer: %w", err)
@@ -66,10 +66,10 @@ func (d *delivery) findForeign(ctx context.Context) error {
 	return nil
 }
 
-// leaveOutWrongForeign reports whether err is about a foreign layer whose size at the sources differs from the
-// size in the manifest. If so, it marks the layer, and the next plan leaves it out. It reports each layer only
-// once.
-func (d *delivery) leaveOutWrongForeign(err error) bool {
+// leaveOutWrongForeign marks a foreign layer so that the next plan leaves it out, if err says that its size at
+// the sources differs from the size in the manifest. leftOut is false for any other error, and for a layer that
+// is already marked.
+func (d *delivery) leaveOutWrongForeign(err error) (leftOut bool) {
 	var sizeErr *causes.SizeError
 	if !errors.As(err, &sizeErr) || !d.foreign[sizeErr.Blob] || d.progress.wrongSizeForeign[sizeErr.Blob] {
 		return false

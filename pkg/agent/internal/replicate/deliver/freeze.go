@@ -27,8 +27,8 @@ import (
 func (dr *Deliverer) Freeze(
 	ctx context.Context, record *catalogv1.Record, observed string, freeze *catalogv1.Freeze, until time.Time,
 ) error {
-	if observed == "" {
-		if refilled, err := dr.refill(ctx, record); refilled || err != nil {
+	if observed == tagMissing {
+		if tried, err := dr.refill(ctx, record); tried || err != nil {
 			return err
 		}
 	}
@@ -45,6 +45,7 @@ func (dr *Deliverer) Freeze(
 	case ownMove == nil:
 		return dr.keepFrozen(ctx, record, observed, freeze, until)
 	}
+	// If members share a registry, only one of them moves the tag. The others get a *refs.Wait.
 	if err := dr.CheckTurn(ctx, ownMove.wanted); err != nil {
 		return err
 	}
@@ -91,7 +92,7 @@ func (dr *Deliverer) keepFrozen(
 		return err
 	}
 	if !slices.Contains(dr.Desired.Catalog().Freezes(dr.Env.Now()), freeze) {
-		// The freeze has ended or changed while the content arrived.
+		// The freeze has ended or changed while the content arrived. ErrChanged asks for another attempt.
 		return causes.ErrChanged
 	}
 

@@ -16,9 +16,9 @@ func (dr *Deliverer) holdInUse(ctx context.Context, repo, image string) {
 	if !dr.Refs.ClusterRuns(snap, image) {
 		return
 	}
-	// The stage is the reason for which a hold is needed. false asks about the hold in the image's own
-	// repository, from which nodes pull, instead of the private one.
-	if stage, _ := dr.Refs.StageOfHold(snap, repo, image, false); stage == refs.InUse {
+	// The stage is the reason for which a hold is needed. Nodes pull from the image's own repository, so the
+	// hold must be there, and not in the private one.
+	if stage, _ := dr.Refs.StageOfHold(snap, repo, image, false /* private */); stage == refs.InUse {
 		_, _ = dr.Registry.HoldInRepository(ctx, repo, image)
 	}
 }

@@ -35,7 +35,8 @@ func (d *delivery) gather(ctx context.Context) (err error) {
 		}
 	}()
 
-	// Invalid content does not cancel the other reads. Its error is handled below.
+	// The first target is the image, and the others are its referrers. Invalid content does not cancel the
+	// other reads. Its error is handled below.
 	targets := desired.Targets(d.progress.record)
 	found := make([][]parsedManifest, len(targets))
 	errs := make([]error, len(targets))
@@ -56,6 +57,7 @@ func (d *delivery) gather(ctx context.Context) (err error) {
 		if errs[i] == nil {
 			errs[i] = d.addManifests(target.GetDigest(), found[i], sizes)
 		}
+		// An invalid referrer is only left out. leaveOutReferrer refuses that for the image itself.
 		if errs[i] != nil && !d.leaveOutReferrer(target.GetDigest(), errs[i]) {
 			return fmt.Errorf("gathering manifests: %w", errs[i])
 		}

@@ -32,7 +32,7 @@ type move struct {
 
 	// classify sets these fields.
 	isRollback bool // true if the move undoes a release
-	// when the move happens within its set: images and other artifacts move at different times
+	// phase says when the move happens within its set. Images and other artifacts move at different times.
 	phase phase
 
 	// apply passes these fields on to the delivery. The type order describes them.
@@ -72,7 +72,8 @@ func (m *move) forWorker(ref catalog.Ref) *move {
 // moveAlone applies and finishes a move that does not wait for other moves. rollout is the ID of the rollout
 // that has caused the move, or empty.
 func (dr *Deliverer) moveAlone(ctx context.Context, m *move, rollout string) error {
-	if err := dr.apply(ctx, m, func(context.Context) error { return nil }); err != nil {
+	startAtOnce := func(context.Context) error { return nil }
+	if err := dr.apply(ctx, m, startAtOnce); err != nil {
 		return err
 	}
 	return dr.finish(m, rollout)
@@ -229,14 +230,15 @@ func (d *delivery) putTag(ctx context.Context) error {
 func (dr *Deliverer) removeTag(ctx context.Context, m *move) error {
 	// Put the hold before the tag is removed, so that the garbage collection keeps the content for an undo.
 	isPurged := catalog.Purges(m.wanted, m.observed) || dr.Desired.Catalog().Purged(m.ref.Repository, m.observed)
-	if dr.Env.Believed().Before(dr.Desired.UndoUntil(m.wanted)) && !isPurged {
+	canBeUndone := dr.Env.Believed().Before(dr.Desired.UndoUntil(m.wanted))
+	if canBeUndone && !isPurged {
 		if err := dr.holdForUndo(ctx, m); err != nil {
 			return err
 		}
 	}
 	dr.holdInUse(ctx, m.ref.Repository, m.observed)
 
-	if done, err := dr.checkTag(ctx, m.ref, m.observed, ""); done || err != nil {
+	if done, err := dr.checkTag(ctx, m.ref, m.observed, tagMissing); done || err != nil {
 		return err
 	}
 	return dr.deleteTag(ctx, m.ref)
@@ -253,7 +255,7 @@ func (dr *Deliverer) deleteTag(ctx context.Context, ref catalog.Ref) error {
 // putBack undoes a move that was applied but not finished. The tag gets its former image again, or is removed
 // if the move has created it.
 func (dr *Deliverer) putBack(ctx context.Context, m *move) error {
-	if m.observed == "" {
+	if m.observed == tagMissing {
 		return dr.deleteTag(ctx, m.ref)
 	}
 
@@ -261,6 +263,7 @@ func (dr *Deliverer) putBack(ctx context.Context, m *move) error {
 	if err != nil {
 		return err
 	}
+	// Store the intent first, as putTag does.
 	if err := dr.Refs.IntendBack(m.ref, m.observed); err != nil {
 		return err
 	}

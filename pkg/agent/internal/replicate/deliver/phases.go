@@ -79,7 +79,7 @@ func phaseOf(artifactType string, isRollback bool) phase {
 }
 
 // undoesRelease reports whether a move undoes a release. A rollback that has ended leaves no trace in the record.
-// So a site that was offline recognizes it by the fact that the tag pointed to the wanted digest earlier.
+// A site that was offline meanwhile still recognizes the rollback: the tag had the wanted digest earlier.
 func (dr *Deliverer) undoesRelease(m *move) bool {
 	if m.removes() || m.isFrozenReturn {
 		return true
@@ -142,8 +142,8 @@ func (dr *Deliverer) moveWaitReason(ctx context.Context, m *move, seen map[catal
 	}
 
 	// Wait if records may still be missing. One step of a rollout, such as a wave, changes several records,
-	// and they can arrive in parts. The step may be partial if this site's catalog ends with one of its
-	// records, while headquarters has a higher revision (Head).
+	// and they can arrive in parts. More of them may follow if the newest record here belongs to the step, and
+	// headquarters has a higher revision (Head).
 	snap := dr.Desired.Catalog()
 	record, _ := snap.Get(m.ref)
 	related, lastRevision := recordsOfStep(snap, record)
@@ -173,9 +173,9 @@ func (dr *Deliverer) moveWaitReason(ctx context.Context, m *move, seen map[catal
 		seen[ref] = true
 
 		// Neither a broken image of another release nor a tag that can't be deleted may block a fix forever.
-		// So stop waiting for such a ref if it keeps failing. The records from index stepSize on are those of
-		// other steps.
-		isDispensable := i >= stepSize || dr.Desired.Project(other).GetDeleted()
+		// So stop waiting for such a ref if it keeps failing.
+		isOfOtherStep := i >= stepSize
+		isDispensable := isOfOtherStep || dr.Desired.Project(other).GetDeleted()
 		if isDispensable && dr.Refs.Pending(ref).GetAttempts() >= maxAwaitedFailures {
 			continue
 		}

@@ -17,7 +17,8 @@ func (d *delivery) ensureProject(ctx context.Context) error {
 	}
 
 	// For a private hold, the team's project is only created if the repository has never existed here.
-	if d.progress.repo != d.ref.Repository && d.hadRepository() {
+	isPrivateHold := d.progress.repo != d.ref.Repository
+	if isPrivateHold && d.hadRepository() {
 		return d.deliverer.Registry.EnsureRepository(ctx, d.progress.repo)
 	}
 	return d.deliverer.Registry.EnsureRepository(ctx, d.ref.Repository)

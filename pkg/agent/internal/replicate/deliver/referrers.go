@@ -108,10 +108,9 @@ func (d *delivery) listBatch(ctx context.Context, subject string, digests []stri
 	return n, d.deliverer.Registry.EnterReferrers(ctx, d.progress.repo, subject, manifests...)
 }
 
-// leaveOutReferrer removes the referrer with the digest target from progress.record if err means that it is
-// invalid, and reports whether it did. Earlier versions of fanout have published such referrers. The image
-// itself is never left out.
-func (d *delivery) leaveOutReferrer(target string, err error) bool {
+// leaveOutReferrer removes a referrer from progress.record if err means that the referrer is invalid. target is
+// its digest. Earlier versions of fanout have published such referrers. The image itself is never left out.
+func (d *delivery) leaveOutReferrer(target string, err error) (leftOut bool) {
 	record := d.progress.record
 	i := slices.IndexFunc(record.GetReferrers(), func(referrer *catalogv1.Descriptor) bool {
 		return referrer.GetDigest() == target
@@ -131,8 +130,8 @@ func (d *delivery) leaveOutReferrer(target string, err error) bool {
 }
 
 // leaveOutWrongSize removes a referrer from progress.record if err means that one of its blobs has a wrong
-// size, and reports whether it did.
-func (d *delivery) leaveOutWrongSize(err error) bool {
+// size.
+func (d *delivery) leaveOutWrongSize(err error) (leftOut bool) {
 	var sizeErr *causes.SizeError
 	return errors.As(err, &sizeErr) && d.leaveOutReferrer(d.targetOf[sizeErr.Blob], err)
 }

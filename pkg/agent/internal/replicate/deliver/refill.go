@@ -15,10 +15,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-const tagMissing = "" // refill restores a frozen tag that the registry has lost. The tag gets its former image, the one that it had
-// before the loss, which need not be the image of the current record. refill returns false if there is no such
-// image. True means that it has tried, even if it also returns an error.
-func (dr *Deliverer) refill(ctx context.Context, record *catalogv1.Record) (bool, error) {
+// tagMissing is the observed digest of a tag that does not exist in the registry.
+const tagMissing = ""
+
+// refill restores a frozen tag that the registry has lost. The tag gets its former image, the one that it had
+// before the loss, which need not be the image of the current record. If there is no former image, refill
+// returns false and no error. tried does not mean success, so the caller must also check the error.
+func (dr *Deliverer) refill(ctx context.Context, record *catalogv1.Record) (tried bool, _ error) {
 	ref := catalog.RefOf(record)
 	stored, err := dr.Refs.Stored(ref)
 	if err != nil {

@@ -17,9 +17,12 @@ import (
 // MoveWithRollout moves a tag together with the other tags of its rollout, or lets it wait for them. observed
 // is the digest that the tag has now.
 //
-// It returns true if it has handled the tag. It returns false and no error if the tag moves alone and may move
-// now, which the caller must then do. A ref that waits for content is queued again when that content arrives.
-func (dr *Deliverer) MoveWithRollout(ctx context.Context, record *catalogv1.Record, observed string) (bool, error) {
+// If handled is false and there is no error, the tag moves alone and may move now. The caller must then move it.
+// If the tag has to wait, the error is a *refs.Wait. A ref that waits for content is queued again when that
+// content arrives.
+func (dr *Deliverer) MoveWithRollout(
+	ctx context.Context, record *catalogv1.Record, observed string,
+) (handled bool, _ error) {
 	rollout, isRollback := desired.RolloutOf(record, dr.Config.Group, observed)
 	if !isRollback && !dr.Desired.Project(record).GetDeleted() {
 		if err := dr.awaitTakenOver(record, rollout); err != nil {
@@ -64,8 +67,10 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, record *catalogv1.Reco
 }
 
 // awaitEarlierPhase lets a tag that moves alone wait for an earlier phase of its release. For example, a Helm
-// chart moves after the images. It returns true if the tag must wait.
-func (dr *Deliverer) awaitEarlierPhase(ctx context.Context, record *catalogv1.Record, observed string) (bool, error) {
+// chart moves after the images. It does not block: if mustWait is true, the error is the *refs.Wait.
+func (dr *Deliverer) awaitEarlierPhase(
+	ctx context.Context, record *catalogv1.Record, observed string,
+) (mustWait bool, _ error) {
 	if len(record.GetReleases()) == 0 && desired.ChangedBy(record) == "" {
 		return false, nil // the tag belongs to no release
 	}
@@ -95,7 +100,7 @@ func (dr *Deliverer) planMove(ctx context.Context, record *catalogv1.Record) (*m
 	wanted := dr.Desired.Project(record)
 	seenAt := dr.Env.Now()
 	if current, _ := dr.Desired.Record(ref); current.GetRevision() != record.GetRevision() {
-		return nil, causes.ErrChanged
+		return nil, causes.ErrChanged // asks for another attempt, with the newer record
 	}
 	if err := dr.Node.CheckRecord(record); err != nil {
 		return nil, fmt.Errorf("%s moves together with other refs: %w", ref, err)
@@ -156,8 +161,9 @@ func (dr *Deliverer) isMovedBy(record *catalogv1.Record, rollout string, isRollb
 const maxAwaitedFailures = 5
 
 // awaitTakenOver returns a *refs.Wait if another ref of the rollout was taken over by a later rollout, and its
-// new content is not here yet. Without this wait, a site that has missed both rollouts would for some time
-// serve a combination of images that nobody has released.
+// new content is not here yet. For example, one rollout releases web:2 and db:2, and a later one releases db:3.
+// A site that has missed both must not move web before it has db:3. It would serve web:2 with db:1, a
+// combination that nobody has released.
 func (dr *Deliverer) awaitTakenOver(record *catalogv1.Record, rollout string) error {
 	if rollout == "" {
 		return nil

@@ -39,6 +39,10 @@ type moveSets struct {
 // maxLastFailed limits the entries of moveSets.lastFailed. The map is emptied when it has more.
 const maxLastFailed = 256
 
+// noLinkWait is the workerRef of a move that must not wait for the link, because moveSets.lock is held. Such a
+// move gets no permit.
+var noLinkWait = catalog.Ref{}
+
 // moveSet moves the tags of the records together. plan returns the move that a record needs now, or nil.
 //
 // The worker's ref (workerRef) is the ref for which the queue's worker makes this call. records[0] must be its
@@ -55,9 +59,8 @@ func (dr *Deliverer) moveSet(
 		return err
 	}
 
-	// A move needs the link. Fetch its content now, with the permit of the worker's ref. The argument true
-	// marks a delivery that does not move a tag.
-	return dr.Refs.RunDelivery(ctx, records[0], true, func(ctx context.Context) error {
+	// A move needs the link. Fetch its content now, with the permit of the worker's ref.
+	return dr.Refs.RunDelivery(ctx, records[0], true /* ahead */, func(ctx context.Context) error {
 		for _, m := range set {
 			if err := dr.prepare(ctx, m, catalog.RefOf(records[0])); err != nil {
 				return err
@@ -84,8 +87,7 @@ func (dr *Deliverer) tryMoveSet(
 			return nil, err
 		}
 		if m != nil {
-			// The zero Ref means that the move must not wait for the link, since the lock is held.
-			set = append(set, m.forWorker(catalog.Ref{}))
+			set = append(set, m.forWorker(noLinkWait))
 		}
 	}
 
@@ -139,10 +141,9 @@ func (dr *Deliverer) applyPhases(
 			return cmp.Or(outcome, currentWait, laterWait)
 		}
 
-		// A completed phase is never undone, so prepare the later phases before any tag of this one moves. The
-		// zero Ref means that they must not wait for the link.
+		// A completed phase is never undone, so prepare the later phases before any tag of this one moves.
 		err := wait.Each(ctx, len(later), func(ctx context.Context, i int) error {
-			return errorInSet(workerRef, later[i], dr.prepare(ctx, later[i], catalog.Ref{}))
+			return errorInSet(workerRef, later[i], dr.prepare(ctx, later[i], noLinkWait))
 		})
 		if err != nil {
 			return err
@@ -186,7 +187,7 @@ func splitFirstPhase(set []*move) (first, later []*move) {
 }
 
 // prepare puts all content that a move needs, but does not change its tag. workerRef is the ref whose permit
-// it uses to wait for the link, or the zero value if it must not wait.
+// it uses to wait for the link, or noLinkWait if it must not wait.
 func (dr *Deliverer) prepare(ctx context.Context, m *move, workerRef catalog.Ref) error {
 	// Apply a copy of the move, and stop it with errPrepared just before the tag would change. So that error
 	// means success: all content is in place.
@@ -281,7 +282,7 @@ func (dr *Deliverer) putBackAll(ctx context.Context, set []*move) {
 		if err := dr.putBack(ctx, m); err != nil {
 			dr.Logger.Warn("putting back a tag failed; another ref of its rollout could not move",
 				"ref", m.ref.String(), "digest", m.observed, "error", err)
-			dr.Events.ReportError("NotPutBack", m.ref.String(), "", err)
+			dr.Events.ReportError("NotPutBack", m.ref.String(), "" /* prefix */, err)
 			continue
 		}
 		dr.Refs.Await(m.ref, waitForSet(m.wanted,

@@ -119,6 +119,7 @@ func (d *delivery) forgetLostReferrers(ctx context.Context) error {
 
 	known := map[string][]string{} // the digests of the referrers that the store lists, by subject
 	for digest, m := range d.parsed {
+		// MayHold is not about hold tags: it reports whether the store lists the manifest.
 		if has, _ := d.deliverer.Store.MayHold(d.progress.repo, digest); has && m.Subject != "" {
 			known[m.Subject] = append(known[m.Subject], digest)
 		}
@@ -134,6 +135,7 @@ func (d *delivery) forgetLostReferrers(ctx context.Context) error {
 		for _, r := range listed {
 			digests = slices.DeleteFunc(digests, func(digest string) bool { return digest == r.GetDigest() })
 		}
+		// Only the referrers that the registry lacks are left in digests.
 		if err := d.deliverer.Store.Forget(d.progress.repo, digests...); err != nil {
 			return err
 		}
@@ -182,7 +184,7 @@ func (d *delivery) restoreSignature(ctx context.Context, record *catalogv1.Recor
 		return err
 	}
 	digest := wanted.GetTarget().GetDigest()
-	if !deliverer.freezeAllows(wanted, stored, "") {
+	if !deliverer.freezeAllows(wanted, stored, tagMissing) {
 		return nil
 	}
 
@@ -211,7 +213,7 @@ func (d *delivery) restoreSignature(ctx context.Context, record *catalogv1.Recor
 	// listed that as a deletion.
 	defer deliverer.Queue.Add(queue.KeyOf(ref))
 
-	m := deliverer.newMove(wanted, "", seenAt)
+	m := deliverer.newMove(wanted, tagMissing, seenAt)
 	m.workerRef = d.workerRef
 	m.signedRefs = append(slices.Clone(d.signedRefs), d.ref)
 	err = deliverer.apply(ctx, m, func(context.Context) error {
@@ -223,5 +225,5 @@ func (d *delivery) restoreSignature(ctx context.Context, record *catalogv1.Recor
 	if err != nil {
 		return err
 	}
-	return deliverer.finish(m, "")
+	return deliverer.finish(m, "" /* rollout */)
 }

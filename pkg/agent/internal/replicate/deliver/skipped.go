@@ -84,8 +84,8 @@ func (dr *Deliverer) LacksSkipped() bool {
 // NoteSkipped adds the earlier images of a record that this registry has never had to the list of skipped
 // images.
 //
-// It checks the whole history of the record. The place of an image in the history does not show whether it is
-// newer than the image that the tag has here, because an image moves to the front while a release names it.
+// It checks the whole history of the record, and does not stop at the image that the tag has here. The history
+// is not strictly ordered by age, because an image moves to its front while a release names that image.
 func (dr *Deliverer) NoteSkipped(wanted *catalogv1.Record) error {
 	if !dr.Desired.HasOtherMaster() || catalog.TagDigest(wanted) == "" {
 		return nil
@@ -121,6 +121,7 @@ func (dr *Deliverer) FetchSkipped(ctx context.Context, ref catalog.Ref) error {
 	}
 
 	_, wanted := dr.Desired.Record(ref)
+	// Each round first stores what is left, so that a later attempt continues there.
 	for remaining := dr.skippedStillWanted(ref); ; remaining = remaining[1:] {
 		if err := dr.storeSkipped(ref, remaining); err != nil {
 			return err
@@ -136,6 +137,7 @@ func (dr *Deliverer) FetchSkipped(ctx context.Context, ref catalog.Ref) error {
 		err := dr.fetchSkippedImage(ctx, wanted, remaining[0])
 		switch {
 		case err == nil:
+			// Continue with the next image.
 		case refs.WaitsFor(err, queue.Permit):
 			return err
 		case errors.As(err, new(*registry.Error)) && causes.LastsForImage(dr.Tracer.Explain(ref, err)):
@@ -157,7 +159,7 @@ func (dr *Deliverer) everHadImage(repo, digest string) bool {
 
 // storeSkipped replaces the list of a ref's skipped images, in the store and in memory.
 func (dr *Deliverer) storeSkipped(ref catalog.Ref, digests []string) error {
-	var value []byte
+	var value []byte // nil deletes the list
 	if len(digests) > 0 {
 		value = []byte(strings.Join(digests, " "))
 	}

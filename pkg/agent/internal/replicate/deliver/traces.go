@@ -71,8 +71,8 @@ func (dr *Deliverer) spanOrigin(d *delivery) (name string, from tracing.From) {
 	return telemetry.SpanDeliver, tracing.From{Parent: telemetry.TraceCause(record, d.wanted, dr.Config.Group, d.observed)}
 }
 
-// isRepair reports whether this registry has had the image of a delivery before, under the same tag and
-// revision or under a hold.
+// isRepair reports whether a delivery brings back an image that this registry has had before. For a hold, the
+// store must already list that hold. Otherwise this site must have delivered the same revision of the tag.
 func (dr *Deliverer) isRepair(d *delivery) bool {
 	digest := d.wanted.GetTarget().GetDigest()
 	if d.kind.isHold() {

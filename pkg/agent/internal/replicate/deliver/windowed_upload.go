@@ -108,7 +108,7 @@ func (d *delivery) pushThroughWindow(ctx context.Context, up *upload, window sou
 		windowed.noteFailure(err)
 		return err
 	}
-	return d.deliverer.Store.PutValue(windowed.key, nil)
+	return d.deliverer.Store.PutValue(windowed.key, nil) // nil deletes the key
 }
 
 // loadSession loads the session of an earlier attempt, and deletes sessions that have expired.
@@ -118,6 +118,7 @@ func (w *windowedUpload) loadSession() error {
 		return err
 	}
 
+	// The names in all lack the prefix. The nil values in expired make PutValues delete these keys.
 	expired := map[string][]byte{}
 	for name, value := range all {
 		var session UploadSession
@@ -169,8 +170,9 @@ func (w *windowedUpload) Room() int64 { return w.window.Room() }
 func (w *windowedUpload) Wait(ctx context.Context, off int64) (int64, error) {
 	n, err := w.upload.Wait(ctx, off)
 	if errors.Is(err, transfer.ErrCorrupt) || errors.Is(err, store.ErrDigestMismatch) {
-		// The content is corrupt, so drop the session. Offset 0 without a location means that there is none.
-		w.Taken(0, "")
+		// The content is corrupt, so drop the session.
+		const noOffset, noLocation = 0, ""
+		w.Taken(noOffset, noLocation)
 	}
 	return n, err
 }
@@ -199,7 +201,7 @@ func (w *windowedUpload) Taken(off int64, location string) {
 	w.sessionReported = w.sessionReported || location != ""
 	w.isStuck = off > 0 && off <= previous.Offset
 	if w.isStuck {
-		w.session.Failed = previous.Failed
+		w.session.Failed = previous.Failed // without progress, the failures keep counting
 	}
 
 	if location != "" || previous.Location != "" {

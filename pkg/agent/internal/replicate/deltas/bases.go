@@ -121,6 +121,7 @@ func (s *Site) makeMissingSketches(ctx context.Context, list []candidate, target
 		}
 
 		base := list[i].layer
+		// usableBaseSize is 0 if the registry lacks the layer, which then can't be read for a sketch.
 		if base.Sketch == nil && s.usableBaseSize(ctx, base) == base.Size {
 			base.Sketch = s.localSketch(ctx, base)
 			newSketches++
@@ -129,12 +130,12 @@ func (s *Site) makeMissingSketches(ctx context.Context, list []candidate, target
 	}
 }
 
-// locate reports whether this site probably has a layer or is fetching it. It sends no request to the
-// registry.
+// locate looks for a layer at this site, and may change l to say where it is. found is true if the site probably
+// has the layer or is fetching it. locate sends no request to the registry.
 //
-// If the layer's image, whose digest is l.Root, is gone or purged, but another repository has the layer,
-// locate changes l to name that repository and no image.
-func (s *Site) locate(l *layer) bool {
+// The layer's image, whose digest is l.Root, may be gone or purged, while another repository has the layer.
+// locate then sets l.Repository to that repository, and clears l.Root.
+func (s *Site) locate(l *layer) (found bool) {
 	local := s.Content.Local
 
 	// An arriving layer is first in a flight (a running transfer), then in the spool, and then in the

@@ -49,10 +49,12 @@ func (a *attempt) hasBase(ctx context.Context, c candidate) bool {
 	return a.usableBaseSize(ctx, c.layer) == c.Size
 }
 
-// awaitBase waits for a candidate that this site is fetching, if the wait is worthwhile. It reports whether
-// the site has the candidate afterwards. Because of this wait, only one of several similar layers that start
-// together crosses the link whole.
-func (a *attempt) awaitBase(ctx context.Context, c candidate) bool {
+// awaitBase waits for a candidate that this site is fetching, if the wait is worthwhile. isAvailable reports
+// whether the site has the candidate afterwards.
+//
+// This helps when several similar layers are requested at the same time. Only one of them crosses the link
+// whole, and the others wait and use it as their base.
+func (a *attempt) awaitBase(ctx context.Context, c candidate) (isAvailable bool) {
 	flight, arriving := a.flightOf(c.Digest)
 	if !arriving {
 		// It may have arrived since the caller checked.
@@ -61,13 +63,13 @@ func (a *attempt) awaitBase(ctx context.Context, c candidate) bool {
 	if !a.isWorthWaiting(c, flight) || !a.setAwaited(c.Digest) {
 		return false
 	}
-	defer a.setAwaited("")
+	defer a.setAwaited("" /* no layer */)
 
 	lastProgress := time.Now()
 	for time.Since(lastProgress) < baseStall && wait.Sleep(ctx, basePollInterval) {
 		// This wait does not use up the grace period, the time by which a delta may delay the layer, since the
 		// base has to cross the link in any case.
-		a.restartGrace(0)
+		a.restartGrace(0 /* after */)
 
 		before := flight.Have
 		flight, arriving = a.flightOf(c.Digest)
@@ -104,10 +106,11 @@ func (a *attempt) isWorthWaiting(c candidate, flight transfer.Progress) bool {
 // setAwaited records the digest of the layer for which this attempt waits, or "" for none. It records nothing
 // and returns false if that layer waits for this one, directly or through others, since both would then wait
 // forever.
-func (a *attempt) setAwaited(digest string) bool {
+func (a *attempt) setAwaited(digest string) (ok bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
+	// Follow the chain of attempts that wait for each other.
 	for other := a.attempts[digest]; other != nil; other = a.attempts[other.awaitedDigest] {
 		if other == a {
 			return false

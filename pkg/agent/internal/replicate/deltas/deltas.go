@@ -241,7 +241,7 @@ func (s *Site) opener(ctx context.Context, l layer) layerdelta.Opener {
 		if content, err := s.Content.ReadSmall(ctx, l.Repository, l.Digest, l.Size); err == nil {
 			return io.NopCloser(bytes.NewReader(content)), nil
 		}
-		return s.Content.OpenBlob(ctx, l.Repository, l.Digest, 0, l.Size)
+		return s.Content.OpenBlob(ctx, l.Repository, l.Digest, 0 /* off */, l.Size)
 	}
 }
 
@@ -267,7 +267,7 @@ func (s *Site) unpackBase(ctx context.Context, base layer) (layerdelta.File, err
 // readHead returns the first bytes of a layer in this site's registry, up to limit.
 func (s *Site) readHead(ctx context.Context, l layer, limit int64) ([]byte, error) {
 	head := make([]byte, min(l.Size, limit))
-	r, err := s.Content.OpenBlob(ctx, l.Repository, l.Digest, 0, int64(len(head)))
+	r, err := s.Content.OpenBlob(ctx, l.Repository, l.Digest, 0 /* off */, int64(len(head)))
 	if err != nil {
 		return nil, err
 	}
