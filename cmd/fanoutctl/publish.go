@@ -263,7 +263,8 @@ var errNoWatchSlot = errors.New("too many refs are followed")
 // With --wait, it reconnects and continues if the connection is lost after the ref was published. That is safe because
 // publishing the same ref again is harmless.
 func (a *app) publishOne(
-	ctx context.Context, c *client.Client, req *adminv1.PublishRequest, onPublished func(), watchSlots semaphore,
+	ctx context.Context, c *client.Client, req *adminv1.PublishRequest,
+	releasePublishSlot func(), watchSlots semaphore,
 	update func(*adminv1.PublishResponse), note func(string),
 ) (result publishResult) {
 	outerCtx := ctx
@@ -290,7 +291,8 @@ func (a *app) publishOne(
 	}()
 
 	callPublish := func(ctx context.Context) error {
-		return client.ReceiveEach(a.withTrace(ctx), 0, c.Publish, req, func(resp *adminv1.PublishResponse) error {
+		const noTimeout = 0
+		return client.ReceiveEach(a.withTrace(ctx), noTimeout, c.Publish, req, func(resp *adminv1.PublishResponse) error {
 			mayRetry = wait && reportsPublished(resp)
 			result.lastResponse = resp
 			if reportsPublished(resp) {
@@ -313,7 +315,7 @@ func (a *app) publishOne(
 			}
 
 			// The ref is published, and the rest of the stream only reports its progress.
-			onPublished()
+			releasePublishSlot()
 			holdsWatchSlot = watchSlots.tryAcquire()
 			if !holdsWatchSlot {
 				return errNoWatchSlot

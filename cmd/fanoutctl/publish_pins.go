@@ -150,7 +150,7 @@ func (a *app) pinFile(ctx context.Context, flags *pinFlags) error {
 			// If another member takes over the call, that member reports all images again, so skip repeated
 			// responses.
 			reported := textSet{}
-			err := client.ReceiveEach(ctx, 0, c.Publish, req, func(r *adminv1.PublishResponse) error {
+			err := client.ReceiveEach(ctx, 0 /* no timeout */, c.Publish, req, func(r *adminv1.PublishResponse) error {
 				if !reported.add(r.GetImageId() + " " + r.GetRef()) {
 					return nil
 				}

@@ -100,7 +100,7 @@ func (a *app) printPublished(ref string, result publishResult, notes string) err
 
 	listsSites := a.flags.output == "table" && result.goalResult == nil && result.sites != nil
 	if listsSites && countMissingSites(*result.sites) > 0 {
-		_, err := fmt.Fprintln(a.stdout, "\n"+view.SitesText(a.style(), *result.sites, nil))
+		_, err := fmt.Fprintln(a.stdout, "\n"+view.SitesText(a.style(), *result.sites, nil /* now */))
 		return err
 	}
 	return nil

@@ -80,7 +80,8 @@ func (a *app) awaitPurge(ctx context.Context, c *client.Client, ref string, doc 
 		ref = catalog.PinRef(repository, doc.Purged[0]).String()
 	}
 
-	progress := a.newProgress([]string{doc.Ref}, true)
+	const refIndex = 0 // The progress has only one ref.
+	progress := a.newProgress([]string{doc.Ref}, true /* wait */)
 	defer progress.close()
 
 	responded := false
@@ -103,16 +104,17 @@ func (a *app) awaitPurge(ctx context.Context, c *client.Client, ref string, doc 
 		doc.AsOf = &asOf
 
 		counts := tallyOf(sites)
-		progress.show(0, completedShare(counts.Delivered, counts.Sites), view.PurgeSummary(sites), 0)
+		progress.show(refIndex, completedShare(counts.Delivered, counts.Sites), view.PurgeSummary(sites), 0 /* bytesLeft */)
 		if slices.ContainsFunc(sites, isPurgePending) {
 			return nil
 		}
 		return errDone
 	}
 
-	note := func(text string) { progress.note(0, text) }
+	note := func(text string) { progress.note(refIndex, text) }
 	err := a.retryOnDisconnect(ctx, c, &responded, note, func(ctx context.Context) error {
-		return client.ReceiveEach(ctx, 0, c.Where, &adminv1.WhereRequest{Ref: ref, Watch: true}, onResponse)
+		const noTimeout = 0
+		return client.ReceiveEach(ctx, noTimeout, c.Where, &adminv1.WhereRequest{Ref: ref, Watch: true}, onResponse)
 	})
 	if errors.Is(err, errDone) {
 		return nil

@@ -70,7 +70,7 @@ func (d regionalRollouts) Text(view.Style) string {
 // agent can't list rollouts, because it is below headquarters or is too old to answer a regional user.
 func rolloutsInRegion(ctx context.Context, c *client.Client, region string) (*adminv1.RolloutsResponse, error) {
 	// listRollouts never returns a nil response, so the filter below is safe after an error.
-	all, err := listRollouts(ctx, c, false)
+	all, err := listRollouts(ctx, c, false /* archived */)
 	if code := status.Code(err); code == codes.FailedPrecondition || code == codes.PermissionDenied {
 		return nil, nil
 	}

@@ -27,7 +27,7 @@ same document as that of "fanoutctl rollout show".`,
   fanoutctl rollout report 7f3a9c -o html > report.html`,
 		Args:              argsBetween(1, 1, "the ID of a rollout"),
 		Annotations:       map[string]string{extraFormatsAnnotation: "md html"},
-		ValidArgsFunction: a.completeRollouts(func(*catalogv1.Rollout) bool { return true }, false),
+		ValidArgsFunction: a.completeRollouts(func(*catalogv1.Rollout) bool { return true }, false /* withGroups */),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withRollout(cmd.Context(), args[0], func(ctx context.Context, c *client.Client, id string) error {
 				r, err := getRollouts(ctx, c, id)

@@ -100,8 +100,8 @@ func (a *app) awaitAnswers(ctx context.Context, c *client.Client) (*treev1.Recov
 			deadline = time.Now().Add(groupAnswerTimeout)
 		}
 
-		// Former is an address at which the old headquarters still answers.
-		moreMayCome := len(report.GetMissing()) > 0 && !report.GetFinished() && report.GetFormer() == ""
+		oldHeadquartersAnswers := report.GetFormer() != ""
+		moreMayCome := len(report.GetMissing()) > 0 && !report.GetFinished() && !oldHeadquartersAnswers
 		isFinal := !r.GetLoading() && !moreMayCome
 		if isFinal || time.Now().After(deadline) {
 			return report, err

@@ -256,7 +256,7 @@ func (a *app) leaveStandby(ctx context.Context, c *client.Client, standby *stand
 // registry that does not work, because all groups are waiting for this headquarters.
 func (a *app) chooseRegistry(ctx context.Context, standby *standbySite) error {
 	// Without a password, discover.Registry reads the password file.
-	found, err := discover.Registry(ctx, &standby.Registry, "", standby.configFile)
+	found, err := discover.Registry(ctx, &standby.Registry, "" /* password */, standby.configFile)
 	works := found.Login == discover.LoginWorks || found.Login == discover.LoginNotNeeded
 	switch {
 	case err != nil:
@@ -333,7 +333,7 @@ func (s *standbySite) addHostsToCertificate() error {
 	}
 
 	// Without a trust domain, LoadAuthority takes the one in the CA's certificate.
-	authority, err := identity.LoadAuthority(s.config.Authority.Dir, "")
+	authority, err := identity.LoadAuthority(s.config.Authority.Dir, "" /* trustDomain */)
 	if err != nil {
 		return fmt.Errorf("--registry-host needs the certificate authority: %w", err)
 	}
