@@ -82,7 +82,7 @@ func newDelivery(deliverer *Deliverer, o order) *delivery {
 
 // carryOut runs the delivery. It puts everything that the registry lacks, and then the tag or the hold.
 func (d *delivery) carryOut(ctx context.Context) error {
-	ctx, span := d.deliverer.traceDelivery(ctx, d)
+	ctx, span := d.deliverer.startDeliverySpan(ctx, d)
 	err := d.attempt(ctx)
 
 	// If the content was meant for the private repository for holds and the registry has refused it, try again
@@ -95,7 +95,7 @@ func (d *delivery) carryOut(ctx context.Context) error {
 		}
 	}
 
-	d.endTrace(ctx, span, err)
+	d.endDeliverySpan(ctx, span, err)
 	return err
 }
 
@@ -131,7 +131,7 @@ func (d *delivery) attempt(ctx context.Context) (err error) {
 		err = d.runPlan(ctx)
 		// If err is about a referrer or a foreign layer with a wrong size, leave that part out and run the plan
 		// again, since the image works without it. Each round leaves out one more part, so this loop ends.
-		for d.leaveOutWrongSize(err) || d.leaveOutWrongForeign(err) {
+		for d.leaveOutWrongReferrer(err) || d.leaveOutWrongForeign(err) {
 			err = d.runPlan(ctx)
 		}
 

@@ -129,9 +129,9 @@ func (d *delivery) leaveOutReferrer(target string, err error) (leftOut bool) {
 	return true
 }
 
-// leaveOutWrongSize removes a referrer from progress.record if err means that one of its blobs has a wrong
+// leaveOutWrongReferrer removes a referrer from progress.record if err means that one of its blobs has a wrong
 // size.
-func (d *delivery) leaveOutWrongSize(err error) (leftOut bool) {
+func (d *delivery) leaveOutWrongReferrer(err error) (leftOut bool) {
 	var sizeErr *causes.SizeError
 	return errors.As(err, &sizeErr) && d.leaveOutReferrer(d.targetOf[sizeErr.Blob], err)
 }

@@ -25,14 +25,14 @@ func (dr *Deliverer) MoveWithRollout(
 ) (handled bool, _ error) {
 	rollout, isRollback := desired.RolloutOf(record, dr.Config.Group, observed)
 	if !isRollback && !dr.Desired.Project(record).GetDeleted() {
-		if err := dr.awaitTakenOver(record, rollout); err != nil {
+		if err := dr.checkTakenOver(record, rollout); err != nil {
 			return true, err
 		}
 	}
 
 	others := dr.movingWith(record, rollout, isRollback)
 	if len(others) == 0 {
-		return dr.awaitEarlierPhase(ctx, record, observed)
+		return dr.checkEarlierPhase(ctx, record, observed)
 	}
 
 	// The set moves only when the content of all its tags is here.
@@ -66,9 +66,9 @@ func (dr *Deliverer) MoveWithRollout(
 	return true, dr.moveSet(ctx, rollout, set, plan)
 }
 
-// awaitEarlierPhase lets a tag that moves alone wait for an earlier phase of its release. For example, a Helm
+// checkEarlierPhase lets a tag that moves alone wait for an earlier phase of its release. For example, a Helm
 // chart moves after the images. It does not block: if mustWait is true, the error is the *refs.Wait.
-func (dr *Deliverer) awaitEarlierPhase(
+func (dr *Deliverer) checkEarlierPhase(
 	ctx context.Context, record *catalogv1.Record, observed string,
 ) (mustWait bool, _ error) {
 	if len(record.GetReleases()) == 0 && desired.ChangedBy(record) == "" {
@@ -160,11 +160,11 @@ func (dr *Deliverer) isMovedBy(record *catalogv1.Record, rollout string, isRollb
 // for it.
 const maxAwaitedFailures = 5
 
-// awaitTakenOver returns a *refs.Wait if another ref of the rollout was taken over by a later rollout, and its
+// checkTakenOver returns a *refs.Wait if another ref of the rollout was taken over by a later rollout, and its
 // new content is not here yet. For example, one rollout releases web:2 and db:2, and a later one releases db:3.
 // A site that has missed both must not move web before it has db:3. It would serve web:2 with db:1, a
 // combination that nobody has released.
-func (dr *Deliverer) awaitTakenOver(record *catalogv1.Record, rollout string) error {
+func (dr *Deliverer) checkTakenOver(record *catalogv1.Record, rollout string) error {
 	if rollout == "" {
 		return nil
 	}

@@ -41,8 +41,8 @@ func (dr *Deliverer) traceRemoval(
 	return err
 }
 
-// traceDelivery starts the span of a delivery. The span is nil if tracing is off.
-func (dr *Deliverer) traceDelivery(ctx context.Context, d *delivery) (context.Context, *tracing.Span) {
+// startDeliverySpan starts the span of a delivery. The span is nil if tracing is off.
+func (dr *Deliverer) startDeliverySpan(ctx context.Context, d *delivery) (context.Context, *tracing.Span) {
 	if dr.Tracer.Tracer == nil {
 		return ctx, nil
 	}
@@ -86,9 +86,9 @@ func (dr *Deliverer) isRepair(d *delivery) bool {
 		st.InEpochOf(dr.Desired.Catalog()).BaseRevision == d.wanted.GetRevision()
 }
 
-// endTrace ends the span of a delivery. It drops the span of a hold that had nothing to do, because holds are
+// endDeliverySpan ends the span of a delivery. It drops the span of a hold that had nothing to do, because holds are
 // checked after every change of their record.
-func (d *delivery) endTrace(ctx context.Context, span *tracing.Span, err error) {
+func (d *delivery) endDeliverySpan(ctx context.Context, span *tracing.Span, err error) {
 	didWork := d.progress.askedPeers.Load() || d.progress.wrote.Load()
 	if d.kind.isHold() && err == nil && !didWork {
 		return

@@ -60,10 +60,10 @@ func (a *attempt) awaitBase(ctx context.Context, c candidate) (isAvailable bool)
 		// It may have arrived since the caller checked.
 		return c.isSimilar() && a.hasBase(ctx, c)
 	}
-	if !a.isWorthWaiting(c, flight) || !a.setAwaited(c.Digest) {
+	if !a.isWorthWaiting(c, flight) || !a.trySetAwaited(c.Digest) {
 		return false
 	}
-	defer a.setAwaited("" /* no layer */)
+	defer a.trySetAwaited("" /* no layer */)
 
 	lastProgress := time.Now()
 	for time.Since(lastProgress) < baseStall && wait.Sleep(ctx, basePollInterval) {
@@ -103,10 +103,10 @@ func (a *attempt) isWorthWaiting(c candidate, flight transfer.Progress) bool {
 	return a.facts().shouldAwaitBase(priority, flight.Size-flight.Have, a.expectedDeltaSize(c))
 }
 
-// setAwaited records the digest of the layer for which this attempt waits, or "" for none. It records nothing
+// trySetAwaited records the digest of the layer for which this attempt waits, or "" for none. It records nothing
 // and returns false if that layer waits for this one, directly or through others, since both would then wait
 // forever.
-func (a *attempt) setAwaited(digest string) (ok bool) {
+func (a *attempt) trySetAwaited(digest string) (ok bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 

@@ -241,7 +241,7 @@ func TestWaitFor_RefusesCircles(t *testing.T) {
 		s.attempts[digest] = &attempt{Site: s}
 	}
 	a, b, c := s.attempts["a"], s.attempts["b"], s.attempts["c"]
-	if !a.setAwaited("b") || !b.setAwaited("c") || c.setAwaited("a") || !c.setAwaited("whole") {
+	if !a.trySetAwaited("b") || !b.trySetAwaited("c") || c.trySetAwaited("a") || !c.trySetAwaited("whole") {
 		t.Errorf("they wait for %q, %q and %q", a.awaitedDigest, b.awaitedDigest, c.awaitedDigest)
 	}
 }
