@@ -29,7 +29,7 @@ func (a *app) harborPullAccounts(names, secretFiles []string) (accounts []harbor
 		if slices.Contains(names[:i], name) {
 			return nil, wrongUsage(fmt.Sprintf("--pull-account %s is given twice", name), "A robot in Harbor has only one secret.")
 		}
-		secret, err := a.pullSecret(secretFiles[i])
+		secret, err := a.readOrGenerateSecret(secretFiles[i])
 		if err != nil {
 			return nil, err
 		}

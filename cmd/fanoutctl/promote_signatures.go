@@ -30,7 +30,7 @@ func (a *app) finishPromotion(
 	if err := a.applySkipOffline(ctx, c, p, started, rolloutErr); err != nil {
 		return err
 	}
-	return a.checkSignatures(ctx, c, p, started)
+	return a.awaitEarlierSignatures(ctx, c, p, started)
 }
 
 // finishExisting handles a promotion whose rollout an earlier command has started. It prints that rollout, and
@@ -44,7 +44,7 @@ func (a *app) finishExisting(ctx context.Context, c *client.Client, p *promotion
 
 	// Wait for the signatures first. Otherwise the output would report that a site does not serve the image,
 	// although the site is only receiving a signature.
-	signaturesErr := a.checkSignatures(ctx, c, p, earlier)
+	signaturesErr := a.awaitEarlierSignatures(ctx, c, p, earlier)
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
@@ -54,16 +54,16 @@ func (a *app) finishExisting(ctx context.Context, c *client.Client, p *promotion
 	return cmp.Or(rolloutErr, signaturesErr)
 }
 
-// checkSignatures waits until the images that were promoted earlier are at the sites with their signatures. It
+// awaitEarlierSignatures waits until the images that were promoted earlier are at the sites with their signatures. It
 // returns an error if a site still lacks a part, unless --skip-offline excuses that site. It does nothing
 // without --wait, or in a dry run.
-func (a *app) checkSignatures(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
+func (a *app) awaitEarlierSignatures(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
 	if !p.wait || p.req.GetDryRun() {
 		return nil
 	}
 
 	for _, image := range imagesPromotedBefore(started) {
-		lacking, err := a.awaitSignatures(ctx, c, started.GetRollout(), image)
+		lacking, err := a.awaitImageSignatures(ctx, c, started.GetRollout(), image)
 		if err != nil {
 			return err
 		}
@@ -114,16 +114,16 @@ func imagesOfItems(items []*catalogv1.RolloutItem) (images []*adminv1.VersionCha
 	return images
 }
 
-// awaitSignatures waits until no site of a rollout is still receiving a part of an image, such as a signature.
+// awaitImageSignatures waits until no site of a rollout is still receiving a part of an image, such as a signature.
 // It returns the sites that lack a part then, because they are offline or have failed.
-func (a *app) awaitSignatures(
+func (a *app) awaitImageSignatures(
 	ctx context.Context, c *client.Client, rollout *catalogv1.Rollout, image *adminv1.VersionChange,
 ) ([]*adminv1.SiteRef, error) {
 	// The wait covers only the sites that are in the rollout, have something pending, and should have this image.
 	needsNoWait := func(s *adminv1.SiteRef) bool {
 		isPending := states.Of(s).Is(states.Waiting, states.Delivering, states.Failed)
 		wantsImage := s.GetWant() == image.GetTo().GetDigest()
-		needsWait := rolloutCoversGroup(rollout, s.GetGroup()) && isPending && wantsImage
+		needsWait := isGroupInRollout(rollout, s.GetGroup()) && isPending && wantsImage
 		return !needsWait
 	}
 	isStillReceiving := func(s *adminv1.SiteRef) bool { return !s.GetOffline() && !isStuck(s) }
@@ -161,8 +161,8 @@ func (a *app) awaitSignatures(
 	}
 }
 
-// rolloutCoversGroup reports whether the group with this path takes part in the rollout.
-func rolloutCoversGroup(rollout *catalogv1.Rollout, path string) bool {
+// isGroupInRollout reports whether the group with this path takes part in the rollout.
+func isGroupInRollout(rollout *catalogv1.Rollout, path string) bool {
 	return slices.ContainsFunc(rollout.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == path })
 }
 

@@ -184,7 +184,7 @@ func (a *app) changePullAccount(ctx context.Context, change *pullAccountChange) 
 	}
 
 	if req.Verb == pull.Create || req.Verb == pull.Rotate {
-		secret, err := a.pullSecret(change.secretFile)
+		secret, err := a.readOrGenerateSecret(change.secretFile)
 		if err != nil {
 			return err
 		}
@@ -213,8 +213,8 @@ func (a *app) changePullAccount(ctx context.Context, change *pullAccountChange) 
 	})
 }
 
-// pullSecret reads the secret from a file, and checks it. If file is empty, it generates a new secret.
-func (a *app) pullSecret(file string) (string, error) {
+// readOrGenerateSecret reads the secret from a file, and checks it. If file is empty, it generates a new secret.
+func (a *app) readOrGenerateSecret(file string) (string, error) {
 	if file == "" {
 		return newPullSecret(), nil
 	}

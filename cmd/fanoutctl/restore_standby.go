@@ -158,7 +158,7 @@ func (a *app) restoreFromStandby(ctx context.Context, standby *standbySite, fini
 			fmt.Fprintln(a.stderr, "Warning: "+err.Error())
 		}
 	}
-	for _, line := range standby.changesForPipelines() {
+	for _, line := range standby.adviceForPipelines() {
 		fmt.Fprintln(a.stderr, screen.Clean(line))
 	}
 	return nil
@@ -376,9 +376,9 @@ func (a *app) awaitRestart(ctx context.Context, standby *standbySite) error {
 	}
 }
 
-// changesForPipelines returns the lines of output that explain what users must change to work with the new
+// adviceForPipelines returns the lines of output that explain what users must change to work with the new
 // headquarters.
-func (s *standbySite) changesForPipelines() []string {
+func (s *standbySite) adviceForPipelines() []string {
 	cfg := s.config
 	lines := []string{"", cfg.Site + " is headquarters now. Change this in your pipelines:",
 		"  Push to:    " + cmp.Or(strings.Join(serving.URLs(cfg), ", "), cfg.Registry.Listen)}

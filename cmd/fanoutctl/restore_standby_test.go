@@ -15,7 +15,7 @@ func TestRestore_FromStandbySaysWhatChanges(t *testing.T) {
 		Fabric:   config.Fabric{Advertise: "dr.example.com:7401"},
 		Registry: config.Registry{Type: "harbor", URL: "https://harbor.dr.example.com"},
 	}
-	got := strings.Join(s.changesForPipelines(), "\n")
+	got := strings.Join(s.adviceForPipelines(), "\n")
 	for _, want := range []string{
 		"Push to:    https://harbor.dr.example.com",
 		"--server dr.example.com:7401",
