@@ -13,7 +13,7 @@ import (
 
 // A wave in which no group got the release has tested nothing. So until a group below headquarters has the
 // release, the groups of a wave are "canaries", and the wave must not skip them all. This applies to the waves
-// whose plan has NeedsCanary. The last wave does not have it, nor does a wave that sets onOffline.
+// whose plan has NeedsCanary. A wave that sets onOffline does not have it, and usually the last wave does not either.
 //
 // While one canary can still get the release, the wave skips the absent canaries as usual. If none can, the
 // absent canaries are "awaited": the wave stays open, without a deadline, until one of them has the release or

@@ -22,8 +22,8 @@ const (
 	SteerContinue = "continue"
 )
 
-// steerRollout applies an operator's command to a rollout, and returns the refs that changed. It refuses most
-// commands that have already taken effect with ErrUnchanged, but a repeated approval, rejection or retry with
+// steerRollout applies an operator's command to a rollout, and returns the refs that changed. A command that has
+// already taken effect is usually refused with ErrUnchanged. A repeated approval, rejection or retry is refused with
 // ErrInvalid.
 func (m *Machine) steerRollout(steer *catalogv1.SteerRollout, actor string) ([]Ref, *Refusal) {
 	if err := m.checkHeadquarters(); err != nil {
@@ -38,6 +38,7 @@ func (m *Machine) steerRollout(steer *catalogv1.SteerRollout, actor string) ([]R
 
 	e := m.newEdit(RolloutPublisher(steer.Id))
 	rollout := e.mutableRollout(steer.Id)
+	// An ended rollout can still be rolled back. steerAbort has its own refusals for an ended rollout.
 	if Ended(rollout) && steer.Verb != SteerRollback && steer.Verb != SteerAbort {
 		return nil, refuse(ErrInvalid, "rollout %s has ended: it is %s", rollout.Id, rollout.Phase)
 	}
@@ -247,8 +248,8 @@ func (a *advancer) retryGroup(group *catalogv1.RolloutGroup) *Refusal {
 			quote(a.rollout.Waves[group.Wave].Name))
 	}
 
-	// Start the group again. Earlier observations of it no longer apply (Moved), and its next failure counts
-	// as a new one (Counted).
+	// Start the group again. Setting Moved makes its earlier observations void. Clearing Counted makes its next
+	// failure count as a new one.
 	a.setGroupState(group, GroupStaging, nil)
 	group.Moved = a.rollout.Version
 	group.Counted = false

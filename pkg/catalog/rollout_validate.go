@@ -61,7 +61,7 @@ func validateStart(r *catalogv1.Rollout, actor string) *Refusal {
 		return err
 	}
 
-	// The refs whose images all groups have already count, too, since they can become items: see shareImages.
+	// The unchanged refs count, too, since they can become items later: see shareImages.
 	refs := len(r.Items) + len(r.Unchanged)
 	if n := countPlanGroups(r.Plan) * refs; n > maxBefore {
 		return refuse(ErrInvalid, "%d refs at %d groups, at most %d together: promote fewer at once",

@@ -14,7 +14,8 @@ import (
 
 // level0Rules has the rules of feature levels 0 to 2, as version 0.1.0 applies them. They must never change,
 // since members that run that version must compute the same state. The comments here describe only what
-// differs from the methods of currentRules with the same names.
+// differs from the methods of currentRules with the same names. A method that is missing here comes from the
+// embedded level3Rules.
 //
 // A rollout adds a "layer" to the record of each of its refs: the new image, and the groups that should serve
 // it. When the rollout "settles", it can no longer be rolled back, and its image may become the record's own,

@@ -170,12 +170,13 @@ func keepsAsManyTags(a, b *catalogv1.Subscription) bool {
 // hash in its parent's position, which is empty if the parent is headquarters. parentDemand is the demand from
 // which that hash was computed, or nil if it is not known.
 //
-// A parent's demand includes the demands of the groups below it, so a group usually receives exactly its own
-// demand, from any parent. The hash then depends only on that demand, and the group can move to a parent
-// further up without a resync. If the parent's own scope is narrower or not known, the result also includes
-// the parent's hash. It then changes whenever a scope on the path to headquarters changes.
+// There are two cases:
+//
+//   - Usually the parent has all records of the demand, since its own demand includes those of the groups below it.
+//     The hash then depends only on the demand, so the group can move to a parent further up without a resync.
+//   - If the parent's scope is narrower or not known, the hash also depends on the parent's hash. It then changes
+//     whenever a scope on the path to headquarters changes.
 func ScopeHash(parentHash string, parentDemand, demand *catalogv1.Scope) string {
-	// The empty parent hash gives a hash that depends on the demand alone.
 	own := scopeHash("", demand)
 	if parentHash == "" {
 		return own

@@ -10,9 +10,12 @@ import (
 // repositories by patterns and exclusions. For example, the intersection of {app/**, lib/base} and {app/web,
 // lib/**} is {app/web, lib/base}.
 //
-// A pattern "covers" another if it selects at least the same repositories and tags. The subscriptions of scope
-// that other covers stay as they are. The result never selects more than either scope. It may select less
-// where two patterns overlap and neither is clearly wider, such as app/*-web and app/w*.
+// The result never selects a repository that either scope lacks. It may leave out common repositories where two
+// patterns overlap and neither is clearly wider, such as app/*-web and app/w*. The numbers of tags to keep come from
+// scope.
+//
+// A pattern "covers" another if it selects at least the same repositories and tags. If the patterns of other cover
+// a subscription of scope, that subscription stays as it is.
 func Common(scope, other *catalogv1.Scope) *catalogv1.Scope {
 	others := Union(other).AnyOf
 	patterns := newCoverage(others)

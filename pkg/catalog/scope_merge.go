@@ -81,6 +81,7 @@ func newCoverage(subs []*catalogv1.Subscription) coverage {
 	c := coverage{subs: subs, byPattern: map[string][]int{}}
 	for i, s := range subs {
 		for _, p := range s.Repositories {
+			// List a subscription only once, even if it has the pattern twice.
 			if list := c.byPattern[p]; len(list) == 0 || list[len(list)-1] != i {
 				c.byPattern[p] = append(list, i)
 			}
@@ -89,9 +90,9 @@ func newCoverage(subs []*catalogv1.Subscription) coverage {
 	return c
 }
 
-// covers reports whether an indexed pattern selects everything that the given pattern of the subscription s
-// selects. The subscription of the indexed pattern must keep at least as many tags as s, and s must have all
-// its exclusions.
+// covers reports whether an indexed pattern selects everything that pattern selects. pattern belongs to the
+// subscription s. The subscription of the indexed pattern must keep at least as many tags as s, and must have no
+// exclusion that s lacks.
 //
 // Only the indexed patterns for which isCandidate returns true are considered. isCandidate gets the index of a
 // subscription, and one of its patterns.

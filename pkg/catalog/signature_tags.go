@@ -25,7 +25,8 @@ func (s *Snapshot) SignaturesOf(
 		return nil
 	}
 
-	// subjects are the short digests whose signatures are wanted. The loop appends the signatures that it finds.
+	// subjects are the short digests whose signatures are wanted. A signature may itself be signed, so the loop
+	// appends the digest of each signature that it finds.
 	subjects := partsOf(rec, image, children)
 	for i := 0; i < len(subjects); i++ {
 		candidates := s.records.withPrefix(repo, fallbackPrefix+subjects[i])

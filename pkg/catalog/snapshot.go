@@ -62,6 +62,7 @@ func (s *Snapshot) EpochOf(rec *catalogv1.Record) string {
 	if !ok || s.isOfReplacedEpoch(RefOf(rec)) {
 		return ""
 	}
+	// rec belongs to the current epoch only if the stored record is the same change, or a later one.
 	isOtherChange := stored.Revision == rec.GetRevision() && !bytes.Equal(stored.Sum, rec.GetSum())
 	if stored.Revision < rec.GetRevision() || isOtherChange {
 		return ""

@@ -31,6 +31,7 @@ func Scan(r io.Reader, each func(*catalogv1.Record) error) (*Snapshot, error) {
 	var last Ref
 	m, err := readSnapshot(r, func(m *Machine, item *catalogv1.SnapshotItem, first bool) error {
 		rec := item.GetRecord()
+		// restoreItem handles all other items. It also refuses a record in the place of the header.
 		if rec == nil || first {
 			return m.restoreItem(item, first)
 		}
@@ -135,7 +136,7 @@ func readLength(r *bufio.Reader) (size uint64, prefix []byte, err error) {
 		}
 		prefix = append(prefix, b)
 
-		isLastByte := b < 0x80
+		isLastByte := b < 0x80 // In a varint, the high bit means that another byte follows.
 		if isLastByte {
 			size, n := protowire.ConsumeVarint(prefix)
 			if n != len(prefix) {
@@ -295,8 +296,8 @@ func (m *Machine) restoreHeader(header *catalogv1.SnapshotHeader) error {
 	m.prunedEarly = header.PrunedEarly
 	m.recovery = header.Recovery
 
-	// setPosition also remembers the sum, the hash over all changes so far. An empty catalog or a new resync
-	// has none.
+	// Call setPosition only if the position has a sum, the hash over all changes so far, since it adds that to the
+	// recent sums. An empty catalog or a new resync has none.
 	m.position = position
 	if len(position.Sum) == sumSize {
 		m.setPosition(position)

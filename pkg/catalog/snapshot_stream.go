@@ -21,7 +21,7 @@ import (
 
 const (
 	// formatWithoutLevel is the format of version 0.1.0. That version would ignore a feature level. So a
-	// snapshot with a feature level is written in formatWithLevel, which that version refuses to read.
+	// snapshot above feature.FirstRelease is written in formatWithLevel, which that version refuses to read.
 	formatWithoutLevel = 1
 	formatWithLevel    = 2
 

@@ -30,19 +30,22 @@ func firstSum(epoch string) []byte {
 //	descriptor(target) number(count of referrers) descriptor(referrer)… number(count of history) text(digest)…
 //	time(published_at) text(published_by) text(origin) time(pushed_at) text(traceparent)
 //
-// and, where the record has releases or a max_freeze, further
+// followed, only if the record has releases or a max_freeze, by
 //
 //	number(count of releases) release…
 //	number(max_freeze: 0 absent, 1) [number(seconds) number(nanoseconds)]
 //
-// where number is eight bytes, big endian; text is number(length in bytes) and the bytes; descriptor is
-// text(media type) text(digest) number(size) text(artifact type); time is number(0) when absent, else
-// number(1) number(seconds) number(nanoseconds); and release is
+// The parts are encoded as follows:
 //
-//	number(target: 0 absent, 1) [descriptor(target)] number(count) descriptor(referrer)…
-//	number(count) text(group)… text(rollout)
+//	number      eight bytes, big endian
+//	text        number(length in bytes), and the bytes
+//	descriptor  text(media type) text(digest) number(size) text(artifact type)
+//	time        number(0) if absent, else number(1) number(seconds) number(nanoseconds)
+//	release     number(target: 0 absent, 1) [descriptor(target)] number(count) descriptor(referrer)…
+//	            number(count) text(group)… text(rollout)
 //
-// No two changes have the same encoding.
+// Records that differ in one of these fields have different encodings. The other fields, such as the lifecycle and
+// the signature, do not affect the sum.
 func NextSum(previous []byte, rec *catalogv1.Record) []byte {
 	enc := encoder{}
 	enc.text(string(previous))

@@ -66,6 +66,7 @@ func (t *Tally) AddRecord(rec *catalogv1.Record) {
 	for _, r := range rec.GetReleases() {
 		t.Add(rec.GetRepository(), "release "+rec.GetTag(), r.GetTarget().GetDigest(),
 			digestsOf(r.GetReferrers())...)
+		// This entry has no target, and has the groups in the place of referrers.
 		t.Add(rec.GetRepository(), "released to "+rec.GetTag(), "", r.GetGroups()...)
 	}
 }

@@ -31,7 +31,8 @@ func (m *Machine) rememberUndone(r *catalogv1.Rollout) {
 		return
 	}
 
-	// Remove the earlier entries that this rollout makes obsolete.
+	// Remove the earlier entries of the images that this rollout has brought to the same groups again. Its outcome
+	// replaces theirs. hasSucceededLater compares only groups and refs, so it also works if r has failed.
 	list := slices.DeleteFunc(slices.Clone(m.undone), func(image *catalogv1.UndoneImage) bool {
 		// A refusal by a gate must not replace a rollback, since policies consider only rollbacks.
 		if refusingWave != "" && image.Wave == "" {
@@ -106,7 +107,8 @@ func (s *state) lastArchivedFailure(
 	return nil
 }
 
-// standInRollout returns a rollout that has only the ID and the outcome that an undone image records.
+// standInRollout returns a rollout that has only the ID and the outcome that an undone image records. That is
+// enough for UndoneOf and RefusedBy.
 func standInRollout(image *catalogv1.UndoneImage) *catalogv1.Rollout {
 	rollout := &catalogv1.Rollout{Id: image.Rollout, Ended: image.Undone.At, Settled: true}
 	wasRefusedByGate := image.Wave != ""

@@ -53,9 +53,8 @@ func (e *edit) makeUrgentForRollout(rec *catalogv1.Record) {
 	}
 }
 
-// endUrgency is called before a record gets the further image target, for example from a rollout. It ends the
-// record's urgency unless the record has that image already, since another image must not inherit the
-// priority.
+// endUrgency is called before a rollout adds the image target to a record. It ends the record's urgency unless the
+// record has that image already, since another image must not inherit the priority.
 func endUrgency(rec *catalogv1.Record, target *catalogv1.Descriptor) {
 	isTarget := func(t Target) bool { return sameTarget(t.Descriptor, target) }
 	if rec.GetLifecycle().GetUrgentUntil() != nil && !slices.ContainsFunc(Content(rec), isTarget) {

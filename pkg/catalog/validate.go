@@ -53,6 +53,7 @@ func quote(s string) string {
 
 // Validate checks a ref against the grammar of the OCI distribution specification.
 func (r Ref) Validate() error {
+	// Do not return the result directly, since an error that contains a nil *Refusal is not nil.
 	if err := r.validate(); err != nil {
 		return err
 	}
@@ -117,7 +118,7 @@ func validPathComponent(s string) bool {
 		if !validSeparator(s[i:j]) {
 			return false
 		}
-		i = j
+		i = j // s[j] is alphanumeric, so the loop may skip it.
 	}
 	return true
 }

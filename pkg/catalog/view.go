@@ -39,8 +39,8 @@ type View struct {
 	keep uint32
 	// rule refines which tags count as the newest ones to keep, and may be nil: see Newest.Under.
 	rule *catalogv1.KeepRule
-	// group is the path of a group. During a rollout, Record.Releases lists the groups that serve each image,
-	// and the view limits these lists to this group and the groups below it. If it is empty, the lists are
+	// group is the path that For has set. During a rollout, Record.Releases lists the groups that serve each image.
+	// The view limits these lists to that group and the groups below it. If the path is empty, the lists are
 	// complete.
 	group string
 	// partial is set if the child has a partial catalog, which stores only the records that it needs to choose
@@ -70,9 +70,9 @@ func (s *Snapshot) Part(demand *catalogv1.Scope) *catalogv1.Scope {
 	return Common(demand, s.demand)
 }
 
-// receivesKnownDemand reports whether the group's demand describes the records that it has. It does not at
-// headquarters, which has all records, or in a group that receives only a part of its demand, and so can't tell
-// which records it has.
+// receivesKnownDemand reports whether the group's demand describes the records that it has. That is false in two
+// cases. Headquarters has all records, and no demand. And a group that receives only a part of its demand can't
+// tell which records it has.
 func (s *Snapshot) receivesKnownDemand() bool {
 	isBelowHeadquarters := s.position.Scope != ""
 	return isBelowHeadquarters && s.isComplete()

@@ -13,6 +13,8 @@ import (
 	"github.com/fanout-io/fanout/internal/files/textfile"
 )
 
+// This file turns the errors of the YAML decoder into messages that name the key and say what to write.
+
 // The YAML decoder returns its errors only as text. These patterns extract the line number and the details
 // from that text.
 var (
@@ -186,7 +188,7 @@ func keyHasType(path, typeName string) bool {
 			t = t.Elem()
 		}
 		if t.Kind() != reflect.Struct {
-			break
+			break // The rest of the path is not a field, but the key of a map, for example.
 		}
 
 		field, ok := t.FieldByNameFunc(func(f string) bool {
@@ -212,8 +214,8 @@ func keyHasType(path, typeName string) bool {
 		return true
 	}
 
-	// typeName may also be the element type of a list or a map. The name of such a type ends with the name of
-	// its elements. Sections (structs) and durations, rates and sizes (Int64) have no elements, so their names
+	// typeName may also be the element type of a list or a map, which ends the name of that type: "[]string" ends
+	// with "string". Sections (structs) and durations, rates and sizes (Int64) have no elements, so their names
 	// must not match that way.
 	mayHaveElements := t.Kind() != reflect.Struct && t.Kind() != reflect.Int64
 	return mayHaveElements && strings.HasSuffix(t.String(), typeName)

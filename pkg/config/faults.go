@@ -16,8 +16,8 @@ import (
 )
 
 // This file contains the rules for Config.Faults. A fault is a setting that can't do what its author meant.
-// Older versions accepted such settings, so an agent must still start with them. A rule may make a faulty
-// restriction stricter than those versions interpreted it, but never looser.
+// Older versions accepted such settings, so an agent must still start with them. If the faulty setting is a
+// restriction, a rule may make it stricter than it was in those versions, but never looser.
 //
 // The rules run only after the configuration has been found free of errors. So here v.fail and its variants
 // record a fault, and not an error.
@@ -63,6 +63,7 @@ func (v *validator) checkSelection(key string, include []string, exclude *[]stri
 		}
 	}
 
+	// Keep the valid exclusions. The loops below add the probable meanings of the faulty patterns.
 	written := *exclude
 	isFaulty := func(p string) bool { return pattern.Repositories.Check(p) != nil }
 	*exclude = slices.DeleteFunc(slices.Clone(written), isFaulty)

@@ -17,8 +17,8 @@ import (
 // its own target.
 const maxNotify = 100
 
-// These constants describe whether the notifications of a format are signed. A format without signatures has a
-// secret in its address instead.
+// These constants describe whether the notifications of a format are signed, with the secret in secretFile. A format
+// without signatures has a secret in its address instead.
 const (
 	signatureRequired = iota
 	signatureOptional

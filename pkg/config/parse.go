@@ -144,7 +144,7 @@ func parseText(name string, data []byte, lookup func(string) (string, bool)) (*C
 	c := defaults()
 	dec := yaml.NewDecoder(bytes.NewReader(respell(data, &doc)))
 	dec.KnownFields(true)
-	if err := dec.Decode(&c); err != nil && !errors.Is(err, io.EOF) {
+	if err := dec.Decode(&c); err != nil && !errors.Is(err, io.EOF) { // io.EOF means that the file is empty.
 		return nil, nil, decodeError(name, &doc, err)
 	}
 	if err := dec.Decode(new(yaml.Node)); !errors.Is(err, io.EOF) {
@@ -181,9 +181,11 @@ func decoderSpelling(path string, v *yaml.Node) string {
 	return v.Value
 }
 
-// respell rewrites the values in data that the YAML decoder can't read, and returns the new text. It edits the
-// text and not the nodes of doc, because the decoder refuses unknown keys only when it decodes a text. All
-// lines keep their numbers.
+// respell rewrites the values in data that the YAML decoder can't read (see decoderSpelling), and returns the new
+// text.
+//
+// It edits the text and not the nodes of doc, because the decoder refuses unknown keys only when it decodes a text.
+// All lines keep their numbers.
 func respell(data []byte, doc *yaml.Node) []byte {
 	var values []*yaml.Node
 	spellings := map[*yaml.Node]string{}
@@ -227,7 +229,7 @@ func expandVariables(name string, data []byte, lookup func(string) (string, bool
 
 			size += len(value)
 			if size > maxExpandedBytes {
-				return ""
+				return "" // The check after this line's replacements reports the error.
 			}
 			if strings.ContainsAny(value, "\n\r") {
 				errs = append(errs, fmt.Errorf("%s:%d: the environment variable ${%s} contains a line break; use a single-line value",

@@ -50,6 +50,7 @@ func (l CheckLogin) hasValidCredentials() bool {
 // validateChecks checks rollouts.checks.
 func (c *Config) validateChecks(v *validator) {
 	const key = "rollouts.checks"
+	// An empty list counts as set: it allows no address, while nil allows all.
 	if c.Rollouts.Checks != nil && !c.Headquarters() {
 		v.fail(key, "is only for headquarters, which runs the rollouts; remove it")
 	}

@@ -108,8 +108,8 @@ func (v *validator) checkEntries(path string, list *yaml.Node, check func(string
 }
 
 // listItems returns the items of a YAML list, with aliases resolved. It returns nil if list is nil. If the
-// list is empty or an item has no value, it reports an error and returns nil, because the decoder would
-// silently drop such items.
+// list is empty or an item has no value, it reports an error and returns nil. The check needs the YAML nodes,
+// because the decoder silently drops an item without a value.
 func (v *validator) listItems(path string, list *yaml.Node) (items []*yaml.Node) {
 	if list == nil {
 		return nil

@@ -59,7 +59,8 @@ func ParseRate(s string) (Rate, error) {
 	return r, err
 }
 
-// hasByteUnit reports whether the valid rate s has a unit that stands for bytes, such as MBps.
+// hasByteUnit reports whether the valid rate s has a unit that stands for bytes, such as MBps. A valid unit with a
+// slash spells out "bit", as in MBit/s, so its capital B does not count.
 func hasByteUnit(s string) bool { return strings.Contains(s, "B") && !strings.Contains(s, "/") }
 
 // bytesError returns the error for the rate s, whose unit stands for bytes. parsed is the value of s when it

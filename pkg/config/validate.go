@@ -109,7 +109,7 @@ func (v *validator) failAtLine(path string, line int, text string) {
 }
 
 // lineOf returns the line of the key at path. If the file does not have that key, it returns the line of the
-// key's closest ancestor, or 0 if the file has no ancestor either.
+// key's closest ancestor, such as registry for registry.gc.grace. It returns 0 if the file has no ancestor either.
 func lineOf(n *yaml.Node, path []string) int {
 	line := 0
 	if n.Kind == yaml.DocumentNode && len(n.Content) > 0 {
@@ -239,7 +239,8 @@ func (c *Config) validateTree(v *validator) {
 		v.fail("raft.members", "has %d members; a group can have at most 7", len(c.Raft.Members))
 	}
 
-	// A group has parents exactly if its path has several parts. Headquarters is the group without parents.
+	// c.Headquarters is true if fabric.parents is empty. That must agree with the path of the group, which has
+	// several parts only below headquarters.
 	hasParentPath := strings.Contains(c.Group, "/")
 	if hasParentPath && c.Headquarters() {
 		parentPath := c.Group[:strings.LastIndex(c.Group, "/")]

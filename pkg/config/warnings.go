@@ -35,6 +35,7 @@ func (c *Config) Doubts() []string {
 // Warnings returns a warning for each setting that is valid but probably wrong.
 func (c *Config) Warnings() []Warning {
 	var out []Warning
+	// warn takes the fix first, since the arguments belong to the format of the problem.
 	warn := func(fix, problem string, args ...any) {
 		out = append(out, Warning{Problem: fmt.Sprintf(problem, args...), Fix: fix})
 	}

@@ -147,7 +147,8 @@ func (e *Error) Error() string {
 // mayUseOIDC reports whether username may be a person's account at an identity provider. It is false for
 // Harbor's local admin and for robots (their names contain "$"), which always log in with a password.
 //
-// A person's account has only a CLI secret, which Harbor accepts just for pulls, pushes and a few lists.
+// An account at an identity provider has no password in Harbor, only a CLI secret. Harbor accepts that secret just
+// for pulls, pushes and a few lists.
 func mayUseOIDC(username string) bool {
 	return username != "" && username != "admin" && !strings.Contains(username, "$")
 }
@@ -166,9 +167,9 @@ func IsForbidden(err error) bool {
 	return errors.As(err, &e) && e.Status == http.StatusForbidden
 }
 
-// call sends a request to path, which is relative to /api/v2.0, and returns the header of the response. Unless
-// in is nil, it is sent as a JSON body. Unless out is nil, the response body is decoded into it. A status
-// other than 2xx results in an *Error.
+// call sends a request to path, which is relative to /api/v2.0, and returns the header of the response. It sends
+// the value in as a JSON body, and decodes the response body into out. Either may be nil. A status other than 2xx
+// results in an *Error.
 func (c *Client) call(ctx context.Context, method, path string, in, out any) (http.Header, error) {
 	var body io.Reader
 	if in != nil {
