@@ -228,16 +228,16 @@ type loginState struct {
 	// generation and loginsStarted are copies of the fields of credentials. In the result of startLogin,
 	// loginsStarted is therefore the number of that login.
 	generation, loginsStarted int
-	// accepted is true if a request may be sent without another login. See credentials.state.
+	// accepted is true if a request may be sent without another login. See refreshState.
 	accepted bool
 }
 
-// refreshState returns the current loginState. Its field accepted is true if a login with a number greater than
-// afterLogin has succeeded, or if there are no credentials to check. Logins are numbered from 1, so with
-// afterLogin 0 any successful login counts.
+// refreshState loads the credentials if necessary, and returns the current loginState. Its field accepted is
+// true if a login with a number greater than afterLogin has succeeded, or if there are no credentials to check.
+// Logins are numbered from 1, so with afterLogin 0 any successful login counts.
 //
-// While the credentials are refused and the wait for the next login is not over, state returns the refusal. It
-// first loads the credentials again, so that changed ones are used at once.
+// While the credentials are refused and the wait for the next login is not over, it returns the refusal as its
+// error. It first loads the credentials again, so that changed ones are used at once.
 func (c *credentials) refreshState(afterLogin int) (loginState, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -155,9 +155,9 @@ func (c *Client) explainCreationError(err error, project string) error {
 	return err
 }
 
-// errProjectNotFound marks a request that was refused because its Harbor project doesn't exist. withProject
-// then tries to create the project. If the account may not create it, withProject returns ErrNoProject instead
-// of errProjectNotFound.
+// errProjectNotFound marks a request that was refused because its Harbor project doesn't exist. It is the signal
+// for withProject to create the project. If the account may not do that, the error of withProject matches
+// ErrNoProject, but not errProjectNotFound.
 var errProjectNotFound = fmt.Errorf("%w: %w", ErrNoProject, ErrNotFound)
 
 // isUnknownHarborPath reports whether Harbor has refused a request because it does not serve that path, as
@@ -175,6 +175,7 @@ func (e *Error) isUnknownHarborPath() bool {
 //   - If the project exists, it was created in the meantime. The result is true, because the request may now succeed.
 //   - If the question fails, it leaves e unchanged, and returns false.
 func (c *Client) checkMissingProject(ctx context.Context, req call, e *Error) (retry bool) {
+	// Only a request with a token, for a repository of Harbor, is examined.
 	if !c.isHarbor || req.basicAuth || req.repo == "" {
 		return false
 	}

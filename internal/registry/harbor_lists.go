@@ -78,8 +78,10 @@ func (c *Client) RecentRepositories(ctx context.Context) (list []RecentRepositor
 }
 
 // checkTracksChanges returns ErrUnsupported if the Harbor is too old for RepositoryStates, or if its version
-// is unknown. Harbor reveals its version only to accounts that have logged in, so the check also fails for wrong
-// credentials. Without it, Harbor would answer such credentials with a list of only the public repositories.
+// is unknown.
+//
+// Harbor reveals its version only to accounts that have logged in, so the check also fails for wrong
+// credentials. That matters, because Harbor would answer them with a list of only the public repositories.
 func (c *Client) checkTracksChanges(ctx context.Context) error {
 	var info struct {
 		Version string `json:"harbor_version"`
@@ -129,7 +131,7 @@ func (c *Client) TagDigests(ctx context.Context, repo string) (map[string]string
 	}
 
 	query := url.Values{
-		"q":                  {"tags=*"},
+		"q":                  {"tags=*"}, // only the artifacts that have a tag
 		"sort":               {"id"},
 		"with_tag":           {"true"},
 		"with_label":         {"false"},

@@ -175,7 +175,7 @@ type requestBody struct {
 func (b *requestBody) Read(p []byte) (int, error) {
 	b.watchdog.resetSendTimer(b.watchdog.stallTimeout)
 	n, err := b.ReadCloser.Read(p)
-	if err == io.EOF {
+	if err == io.EOF { // the body is sent, so the wait for the response begins
 		b.watchdog.resetSendTimer(b.watchdog.headerTimeout)
 	}
 	return n, err

@@ -30,7 +30,7 @@ func (c *Client) Repositories(ctx context.Context) iter.Seq2[string, error] {
 			// repositories that such an account may see.
 			isRefused := errors.Is(err, ErrUnauthorized) || errors.Is(err, ErrDenied)
 			if isFirst && c.isHarbor && isRefused {
-				c.harborRepositories(ctx)(yield)
+				c.harborRepositories(ctx)(yield) // pass all its entries on to the caller
 				return
 			}
 

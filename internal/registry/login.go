@@ -106,7 +106,8 @@ func (c *Client) ensureLogin(ctx context.Context, req call, afterLogin int) (log
 			return state, nil
 		}
 
-		// All logins use the same key, so that only one runs at a time. The next round checks its result.
+		// All logins use the same key, so that only one runs at a time. The next round of the loop checks whether
+		// that login was enough. It may have started too early for afterLogin.
 		done := c.auth.logins.DoChan("", func() (any, error) {
 			if state, err := c.auth.creds.refreshState(afterLogin); err != nil || state.accepted {
 				return nil, err // Another login has ended since the check above.

@@ -137,7 +137,7 @@ func (w *wireManifest) parse(mediaType string) (Parsed, error) {
 	switch mediaType {
 	case MediaTypeOCIIndex, MediaTypeDockerList:
 		manifests, content := w.splitEntries()
-		parsed.Children, _, err = convertDescriptors("manifest", manifests)
+		parsed.Children, _, err = convertDescriptors("manifest", manifests) // only layers can be foreign
 		if err == nil {
 			parsed.Blobs, parsed.Foreign, err = convertDescriptors("entry", content)
 		}

@@ -18,8 +18,8 @@ const maxParallelLookups = 8
 // the manifest names, for example after a garbage collection. Registries report that with different codes, and
 // many name at most the first missing digest. So it looks up each blob and each child manifest.
 //
-// It always returns refusal as err. It changes the *Error in refusal so that it matches one of these kinds, if
-// one applies:
+// It always returns refusal as err. It modifies the *Error in refusal (regErr below), so that refusal matches
+// one of these kinds, if one applies:
 //
 //   - ErrBlobUnknown: content is missing. Error.Missing lists all missing digests.
 //   - ErrForeignLayer: the registry refuses foreign layers, which clients fetch from URLs outside the registry.

@@ -54,7 +54,7 @@ func (c *Client) ProjectSettings(ctx context.Context, repo string) (ProjectSetti
 		method:     http.MethodGet,
 		basicAuth:  true,
 		path:       harborAPI + "/projects/" + url.PathEscape(project),
-		header:     http.Header{"X-Is-Resource-Name": {"true"}},
+		header:     http.Header{"X-Is-Resource-Name": {"true"}}, // a name of digits is not a project's ID
 		okStatuses: []int{http.StatusOK},
 	}
 	resp, err := c.do(ctx, req)
@@ -120,7 +120,7 @@ func (c *Client) newProjectBody(ctx context.Context, repo, project string) (map[
 
 	body := map[string]any{"project_name": project, "metadata": metadata}
 	if settings.StorageLimit != 0 {
-		body["storage_limit"] = max(settings.StorageLimit, -1)
+		body["storage_limit"] = max(settings.StorageLimit, -1) // Harbor's value for no limit is -1
 	}
 	return body, nil
 }

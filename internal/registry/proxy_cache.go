@@ -68,7 +68,7 @@ func (c *Client) checkProxyCache(ctx context.Context, req call) error {
 	c.mu.Lock()
 	kind := c.projectKinds[project]
 	c.mu.Unlock()
-	if !time.Now().Before(kind.expires) {
+	if !time.Now().Before(kind.expires) { // a missing entry has the zero time, so it counts as expired
 		if kind, err = c.fetchProjectKind(ctx, req, project); err != nil {
 			return err
 		}
@@ -111,7 +111,7 @@ func (c *Client) fetchProjectKind(ctx context.Context, original call, project st
 		method:     http.MethodGet,
 		basicAuth:  true,
 		path:       harborAPI + "/projects/" + url.PathEscape(project),
-		header:     http.Header{"X-Is-Resource-Name": {"true"}},
+		header:     http.Header{"X-Is-Resource-Name": {"true"}}, // a name of digits is not a project's ID
 		okStatuses: []int{http.StatusOK},
 	}
 	var answer struct {

@@ -50,7 +50,7 @@ func (c *Client) resolveWithRefusal(ctx context.Context, repo, reference string,
 			// The error is ignored, because the account may lack the right to read artifacts.
 			desc, _ = c.harborArtifact(ctx, repo, reference)
 		}
-		return desc, err, nil
+		return desc, err /* refusal */, nil
 	}
 
 	// A tag that an interrupted DeleteTag has left behind counts as missing.

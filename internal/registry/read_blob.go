@@ -88,6 +88,8 @@ func rangeHeader(off, length int64) string {
 // also works if the registry has ignored the Range header.
 func (c *Client) openRange(ctx context.Context, req call, resp *http.Response, off,
 	length int64) (io.ReadCloser, error) {
+	// A web page from the registry's own address is no blob. After a redirect to another host, the content type
+	// is not checked.
 	if isHTML(resp.Header) && resp.Request.URL.Host == c.baseURL.Host {
 		closeBody(resp)
 		return nil, req.invalidResponse(resp, "")
@@ -135,8 +137,8 @@ func rangeStart(s string) (int64, bool) {
 	return n, ok && err == nil
 }
 
-// blobReader reads a blob from the body of a response. It returns exactly the requested bytes, or an error
-// other than io.EOF.
+// blobReader reads a blob from the body of a response. It returns io.EOF only after all requested bytes. If the
+// body ends earlier, it returns another error.
 type blobReader struct {
 	client *Client
 	ctx    context.Context

@@ -114,6 +114,7 @@ func (c *Client) HasReferrersAPI(ctx context.Context, repo, digest string) (bool
 	if _, supported, err := c.queryReferrersAPI(ctx, repo, digest); err != nil || supported {
 		return supported, err
 	}
+	// The list was not served. queryReferrersAPI has recorded whether that proves that the API is missing.
 	return !c.lacksReferrersAPI(), nil
 }
 

@@ -79,7 +79,7 @@ func (c *Client) readFallbackIndex(ctx context.Context, repo, subject string,
 		return nil, noListError(c.clean(err.Error()))
 	}
 	var raw []json.RawMessage
-	list := index.fields["manifests"]
+	list := index.fields["manifests"] // an index without this field has no entries
 	if err := json.Unmarshal(list, &raw); err != nil && len(list) > 0 {
 		return nil, noListError(c.clean(err.Error()))
 	}

@@ -106,7 +106,7 @@ func elementsOverlap(a, b []element) bool {
 	return common[0][0]
 }
 
-// suffixesOverlap computes common[i][j] for overlap. The entries for later positions must already be known.
+// suffixesOverlap computes common[i][j] for elementsOverlap. The entries for later positions must be known.
 func suffixesOverlap(a, b []element, i, j int, common [][]bool) bool {
 	if i == len(a) && j == len(b) {
 		return true // the empty text matches both

@@ -281,7 +281,7 @@ func combine(starts []string, ends ...string) (out []string) {
 		}
 	}
 
-	// Syntax counts too few alternatives if brackets contain a brace, so cut the result to the limit here,
+	// CheckSyntax counts too few alternatives if brackets contain a brace, so cut the result to the limit here,
 	// too.
 	return slices.Clip(out[:min(len(out), maxAlternatives)])
 }
