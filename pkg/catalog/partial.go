@@ -61,7 +61,7 @@ func GrantedPartial(asked *catalogv1.Partial, im *catalogv1.Import) *catalogv1.P
 		return asked
 	}
 	// Compute the hash that a parent sends if it honours Live.
-	askedHash := partialHash(scopeHash("" /* parentHash */, im.GetDemand()), asked)
+	askedHash := partialHash(scopeHash(noParentHash, im.GetDemand()), asked)
 	if im.GetPosition().GetScope() == askedHash {
 		return asked
 	}

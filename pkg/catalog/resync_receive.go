@@ -26,7 +26,7 @@ func (m *Machine) validateDifference(im *catalogv1.Import) *Refusal {
 		return refuse(ErrInvalid, "a difference or a partial catalog needs a resync at feature level %d", feature.Lifecycle)
 	case im.Difference && !m.canApplyDifference(im):
 		return refuse(ErrResync, "the group holds nothing to which a difference applies: attach again")
-	case im.Position.Scope != partialHash(scopeHash("" /* parentHash */, im.Demand), im.Partial):
+	case im.Position.Scope != partialHash(scopeHash(noParentHash, im.Demand), im.Partial):
 		return refuse(ErrInvalid, "the hash of the scope is not that of the demand")
 	}
 	return validatePartial(im.Partial)
@@ -83,7 +83,7 @@ func narrowServed(s *catalogv1.Served, demand *catalogv1.Scope) *catalogv1.Serve
 		return nil
 	}
 	p := proto.CloneOf(s.Position)
-	p.Scope = scopeHash("" /* parentHash */, common)
+	p.Scope = scopeHash(noParentHash, common)
 	return &catalogv1.Served{Position: p, Demand: common}
 }
 
@@ -129,7 +129,7 @@ func includesAllServedChanges(im *catalogv1.Import, servedRevision uint64) bool 
 	}
 
 	// The parent must have the whole demand. The import's scope hash is then that of the demand alone.
-	return im.Position.Scope == scopeHash("" /* parentHash */, im.Demand)
+	return im.Position.Scope == scopeHash(noParentHash, im.Demand)
 }
 
 // Progress returns the progress of the current resync. It returns nil if there is no resync, or if it can't be

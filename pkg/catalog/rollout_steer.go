@@ -48,7 +48,7 @@ func (m *Machine) steerRollout(steer *catalogv1.SteerRollout, actor string) ([]R
 		return nil, err
 	}
 	e.advance(rollout, observation{})
-	return e.commit(Ref{}), nil
+	return e.commit(Ref{} /* no ref goes first */), nil
 }
 
 // steer applies the verb of a command, and adds a step for it to the rollout's history.
@@ -241,7 +241,7 @@ func (a *advancer) retryGroup(group *catalogv1.RolloutGroup) *Refusal {
 		return refuse(ErrInvalid, "rollout %s is being rolled back", a.rollout.Id)
 	case group.Wave > a.rollout.Wave, group.Wave == a.rollout.Wave && a.rollout.Waves[group.Wave].Opened == nil:
 		// The group was skipped before its wave opened, so it simply waits for that wave again.
-		a.setGroupState(group, GroupPending, nil)
+		a.setGroupState(group, GroupPending, nil /* reason */)
 		return nil
 	case !a.isInOpenWave(group):
 		return refuse(ErrInvalid, "%s: wave %s is over: promote again for groups that were left out", group.Group,
@@ -250,7 +250,7 @@ func (a *advancer) retryGroup(group *catalogv1.RolloutGroup) *Refusal {
 
 	// Start the group again. Setting Moved makes its earlier observations void. Clearing Counted makes its next
 	// failure count as a new one.
-	a.setGroupState(group, GroupStaging, nil)
+	a.setGroupState(group, GroupStaging, nil /* reason */)
 	group.Moved = a.rollout.Version
 	group.Counted = false
 

@@ -135,9 +135,9 @@ func (level0Rules) imageUsers(*state, *catalogv1.Rollout, []*catalogv1.Rollout) 
 
 // rollBackGroups rolls back one wave after another, starting with the last. It rolls back as many groups at
 // once as the wave allows.
-func (level0Rules) rollBackGroups(a *advancer) bool {
+func (level0Rules) rollBackGroups(a *advancer) (changed bool) {
 	for wave, plan := range slices.Backward(a.rollout.Plan.Waves) {
-		changed := a.failOverdueRollbacks(uint32(wave), plan)
+		changed = a.failOverdueRollbacks(uint32(wave), plan)
 		inProgress := 0
 		for g := range a.groupsOf(uint32(wave)) {
 			if g.Phase == GroupRollingBack {

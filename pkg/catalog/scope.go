@@ -177,12 +177,12 @@ func keepsAsManyTags(a, b *catalogv1.Subscription) bool {
 //   - If the parent's scope is narrower or not known, the hash also depends on the parent's hash. It then changes
 //     whenever a scope on the path to headquarters changes.
 func ScopeHash(parentHash string, parentDemand, demand *catalogv1.Scope) string {
-	own := scopeHash("", demand)
+	own := scopeHash(noParentHash, demand)
 	if parentHash == "" {
 		return own
 	}
 
-	parentHasItsDemand := parentDemand != nil && parentHash == scopeHash("", parentDemand)
+	parentHasItsDemand := parentDemand != nil && parentHash == scopeHash(noParentHash, parentDemand)
 	if parentHasItsDemand && covers(parentDemand, demand) {
 		return own
 	}
@@ -220,7 +220,10 @@ func covers(outer, inner *catalogv1.Scope) bool {
 	return true
 }
 
-// scopeHash hashes the canonical form of a demand together with a parent's scope hash, which may be empty.
+// noParentHash makes scopeHash return a hash that depends on the demand alone.
+const noParentHash = ""
+
+// scopeHash hashes the canonical form of a demand together with a parent's scope hash, or with noParentHash.
 func scopeHash(parentHash string, demand *catalogv1.Scope) string {
 	e := encoder{}
 	e.text("fanout scope")

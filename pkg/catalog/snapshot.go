@@ -84,7 +84,7 @@ func (s *Snapshot) PrunedEarly() uint64 { return s.prunedEarly }
 // Whole reports whether the catalog has all records of headquarters, up to its position.
 func (s *Snapshot) Whole() bool {
 	all := &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: []string{everything}}}}
-	return s.isHeadquarters || s.position.Scope == scopeHash("", all)
+	return s.isHeadquarters || s.position.Scope == scopeHash(noParentHash, all)
 }
 
 // NeverLostRecords reports whether headquarters has never lost a record. If so, a ref that was published and

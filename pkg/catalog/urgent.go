@@ -32,8 +32,9 @@ func setUrgent(rec *catalogv1.Record, until *timestamppb.Timestamp) {
 
 // makeUrgent makes a record urgent for urgentDuration, and reports whether it has changed the record. It
 // changes nothing if the record was made urgent within the last hour, or below feature.Lifecycle.
-func (e *edit) makeUrgent(rec *catalogv1.Record) bool {
-	if e.machine.level < feature.Lifecycle || Urgent(rec, e.machine.clock.Add(urgentDuration-time.Hour)) {
+func (e *edit) makeUrgent(rec *catalogv1.Record) (changed bool) {
+	wasJustMadeUrgent := Urgent(rec, e.machine.clock.Add(urgentDuration-time.Hour))
+	if e.machine.level < feature.Lifecycle || wasJustMadeUrgent {
 		return false
 	}
 	setUrgent(rec, timestamppb.New(e.machine.clock.Add(urgentDuration)))
@@ -58,6 +59,6 @@ func (e *edit) makeUrgentForRollout(rec *catalogv1.Record) {
 func endUrgency(rec *catalogv1.Record, target *catalogv1.Descriptor) {
 	isTarget := func(t Target) bool { return sameTarget(t.Descriptor, target) }
 	if rec.GetLifecycle().GetUrgentUntil() != nil && !slices.ContainsFunc(Content(rec), isTarget) {
-		setUrgent(rec, nil)
+		setUrgent(rec, nil /* until */)
 	}
 }

@@ -82,7 +82,7 @@ func (s *Snapshot) receivesKnownDemand() bool {
 // demand alone. A group may receive less if its parent runs version 0.1.0 and lacks some of the repositories.
 // Only the scope hash then identifies the records that the group has.
 func (s *state) isComplete() bool {
-	return s.demand != nil && s.position.Scope == partialHash(scopeHash("", s.demand), s.partial)
+	return s.demand != nil && s.position.Scope == partialHash(scopeHash(noParentHash, s.demand), s.partial)
 }
 
 // Offer returns the view that a child receives, given the result of [Snapshot.Part]. Its hash depends only on
@@ -92,7 +92,7 @@ func (s *Snapshot) Offer(part *catalogv1.Scope) View {
 	if s.position.Scope != "" && !s.isComplete() {
 		return s.View(part)
 	}
-	v := s.view(Union(part), scopeHash("", part))
+	v := s.view(Union(part), scopeHash(noParentHash, part))
 	v.isExact = true
 	return v
 }
@@ -142,7 +142,7 @@ func (v View) Match(rec *catalogv1.Record) bool {
 	if rec.GetRevision() > v.snap.position.Revision || !v.hasRepository(rec.GetRepository()) {
 		return false
 	}
-	if v.keep == 0 && v.rule == nil {
+	if v.keep == keepAll && v.rule == nil {
 		return true
 	}
 	return v.keptTags().Has(RefOf(rec))

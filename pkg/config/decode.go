@@ -142,7 +142,7 @@ func describeExpected(goType string) string {
 // true. It returns "" if there is no such key. For an item of a list, match gets the path of the list and an
 // empty key.
 func findPath(n *yaml.Node, match func(path string, key, value *yaml.Node) bool) string {
-	return findPathBelow("", n, match)
+	return findPathBelow("" /* prefix */, n, match)
 }
 
 // findPathBelow implements findPath. prefix is the path of n followed by a dot, or empty at the top of the

@@ -77,7 +77,7 @@ func New(cfg Config) (*Client, error) {
 		}
 		tlsConfig.RootCAs = pool
 	}
-	c.http.Transport = redial.New(nil, tlsConfig)
+	c.http.Transport = redial.New(nil /* env */, tlsConfig)
 	return c, nil
 }
 
@@ -248,7 +248,7 @@ func list[T any](ctx context.Context, c *Client, path string, query url.Values) 
 		for page := 1; page <= maxPages; page++ {
 			pageQuery.Set("page", strconv.Itoa(page))
 			var items []T
-			if _, err := c.call(ctx, http.MethodGet, path+"?"+pageQuery.Encode(), nil, &items); err != nil {
+			if _, err := c.call(ctx, http.MethodGet, path+"?"+pageQuery.Encode(), nil /* in */, &items); err != nil {
 				yield(zero, err)
 				return
 			}
