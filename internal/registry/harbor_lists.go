@@ -106,12 +106,13 @@ func (c *Client) checkTracksChanges(ctx context.Context) error {
 //   - the tag belongs to a signature, which Harbor does not list, or
 //   - the tag has moved during the call.
 func (c *Client) TagDigests(ctx context.Context, repo string) (map[string]string, error) {
+	const unknownDigest = ""
 	tags := map[string]string{}
 	for tag, err := range c.Tags(ctx, repo) {
 		if err != nil {
 			return nil, err
 		}
-		tags[tag] = ""
+		tags[tag] = unknownDigest
 	}
 	if !c.isHarbor || len(tags) == 0 {
 		return tags, nil
@@ -119,7 +120,7 @@ func (c *Client) TagDigests(ctx context.Context, repo string) (map[string]string
 
 	// Without a reference, this is the path of the list of artifacts, followed by a slash. The request below
 	// cuts off that slash.
-	path, err := c.harborArtifactPath(repo, "")
+	path, err := c.harborArtifactPath(repo, "" /* reference */)
 	if err != nil {
 		return nil, err
 	}
@@ -147,7 +148,7 @@ func (c *Client) TagDigests(ctx context.Context, repo string) (map[string]string
 		}
 		for _, tag := range artifact.Tags {
 			earlierDigest, isListed := tags[tag.Name]
-			if earlierDigest != "" && earlierDigest != artifact.Digest {
+			if earlierDigest != unknownDigest && earlierDigest != artifact.Digest {
 				moved = append(moved, tag.Name)
 			} else if isListed && ValidDigest(artifact.Digest) {
 				tags[tag.Name] = artifact.Digest
@@ -157,7 +158,7 @@ func (c *Client) TagDigests(ctx context.Context, repo string) (map[string]string
 
 	// A tag that was listed with two digests has moved during the listing, so its digest is unknown.
 	for _, tag := range moved {
-		tags[tag] = ""
+		tags[tag] = unknownDigest
 	}
 	return tags, nil
 }
@@ -196,6 +197,6 @@ func apiPages[T any](ctx context.Context, c *Client, req call, query url.Values)
 			}
 		}
 
-		yield(zero, req.invalidResponse(nil, fmt.Sprintf("its list has more than %d pages", maxPages)))
+		yield(zero, req.invalidResponse(nil /* resp */, fmt.Sprintf("its list has more than %d pages", maxPages)))
 	}
 }

@@ -122,7 +122,7 @@ func (c *Client) listNames(ctx context.Context, req call, isValid func(string) b
 			query = next
 		}
 
-		yield("", req.invalidResponse(nil, fmt.Sprintf("its list has more than %d pages", maxPages)))
+		yield("", req.invalidResponse(nil /* resp */, fmt.Sprintf("its list has more than %d pages", maxPages)))
 	}
 }
 

@@ -108,7 +108,8 @@ func (c *Client) ensureLogin(ctx context.Context, req call, afterLogin int) (log
 
 		// All logins use the same key, so that only one runs at a time. The next round of the loop checks whether
 		// that login was enough. It may have started too early for afterLogin.
-		done := c.auth.logins.DoChan("", func() (any, error) {
+		const sharedKey = ""
+		done := c.auth.logins.DoChan(sharedKey, func() (any, error) {
 			if state, err := c.auth.creds.refreshState(afterLogin); err != nil || state.accepted {
 				return nil, err // Another login has ended since the check above.
 			}
@@ -194,7 +195,7 @@ func (c *Client) sendCredentials(ctx context.Context) error {
 	}
 
 	if c.auth.tokenProvesCredentials() {
-		if _, err := c.auth.fetchToken(ctx, nil, challenge); err != nil {
+		if _, err := c.auth.fetchToken(ctx, nil /* scopes */, challenge); err != nil {
 			return c.requestError(ctx, req, &requestTrace{}, err)
 		}
 		return nil

@@ -56,9 +56,9 @@ func (c *Client) endWaitIfOutageOver(ctx context.Context) {
 	}
 }
 
-// startProbe reports whether the caller should probe Harbor now. It returns true only while mayRetryEarly
-// does, and at most once in probeInterval.
-func (c *credentials) startProbe() bool {
+// startProbe reserves the next probe of Harbor for the caller, and reports whether it did. It does so only while
+// mayRetryEarly is true, and at most once in probeInterval.
+func (c *credentials) startProbe() (claimed bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.mayRetryEarly() || time.Now().Before(c.nextOutageProbe) {

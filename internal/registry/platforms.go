@@ -208,5 +208,5 @@ func (s PlatformSelector) removeUnselected(m Manifest, parsed *Parsed) (removed 
 // Walk is like the function Walk, but skips the manifests of platforms that are not selected.
 func (s PlatformSelector) Walk(ctx context.Context, get GetFunc, root *Descriptor, visit VisitFunc) error {
 	w := walker{get: get, visit: visit, selector: s, seen: map[string]bool{}}
-	return w.walk(ctx, root, 0)
+	return w.walk(ctx, root, 0 /* depth */)
 }

@@ -24,15 +24,15 @@ import (
 // a subject and the registry has no referrers API, PutManifest also adds the manifest to the subject's
 // fallback tag (see FallbackTag). It is safe to repeat the call.
 func (c *Client) PutManifest(ctx context.Context, repo, reference string, m Manifest) error {
-	isTag := !isSupportedDigest(reference)
-	return c.putAndList(ctx, repo, reference, m, isTag)
+	skipIfPresent := !isSupportedDigest(reference) // only a tag is checked first
+	return c.putAndList(ctx, repo, reference, m, skipIfPresent)
 }
 
 // MoveTag is like PutManifest, but does not first check where the tag points. Use it if you have just seen
 // that the tag is missing or points to another manifest. It is not a method, because a method of Client would
 // become public API through pkg/registry.
 func MoveTag(ctx context.Context, c *Client, repo, tag string, m Manifest) error {
-	return c.putAndList(ctx, repo, tag, m, false)
+	return c.putAndList(ctx, repo, tag, m, false /* skipIfPresent */)
 }
 
 // putAndList pushes a manifest and, if it has a subject, makes sure that the registry lists it as a referrer.
@@ -56,7 +56,7 @@ func (c *Client) PutReferrer(ctx context.Context, repo string, m Manifest) (list
 	if err := checkReference(repo, DigestOf(m.Content)); err != nil {
 		return false, err
 	}
-	parsed, subjectHandled, err := c.putManifest(ctx, repo, DigestOf(m.Content), &m, false)
+	parsed, subjectHandled, err := c.putManifest(ctx, repo, DigestOf(m.Content), &m, false /* skipIfPresent */)
 	return subjectHandled || parsed.Subject == nil, err
 }
 
@@ -183,7 +183,7 @@ func (c *Client) sendManifest(ctx context.Context, repo, reference string, m Man
 	closeBody(resp)
 
 	if isHTML(resp.Header) {
-		return false, req.invalidResponse(resp, "")
+		return false, req.invalidResponse(resp, "" /* message */)
 	}
 	if got := resp.Header.Get("Docker-Content-Digest"); got != "" && !hasDigest(m.Content, got) {
 		e := req.invalidResponse(resp, fmt.Sprintf("the registry has stored digest %s, not %s", c.clean(got),

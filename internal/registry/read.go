@@ -170,7 +170,7 @@ func (c *Client) getManifest(ctx context.Context, repo, reference string, scopes
 		wantDigest = reference
 	}
 	if isHTML(resp.Header) {
-		return Manifest{}, req.invalidResponse(resp, "")
+		return Manifest{}, req.invalidResponse(resp, "" /* message */)
 	}
 	if digests.IsSHA512(reference) {
 		manifest.Digest = digests.Of(content, reference)

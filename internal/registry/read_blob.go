@@ -92,7 +92,7 @@ func (c *Client) openRange(ctx context.Context, req call, resp *http.Response, o
 	// is not checked.
 	if isHTML(resp.Header) && resp.Request.URL.Host == c.baseURL.Host {
 		closeBody(resp)
-		return nil, req.invalidResponse(resp, "")
+		return nil, req.invalidResponse(resp, "" /* message */)
 	}
 
 	reader := &blobReader{client: c, ctx: ctx, req: req, body: resp.Body, remaining: length}

@@ -238,8 +238,7 @@ func (x *referrerIndex) add(entries []referrerEntry) (added map[string]bool) {
 // dropAnnotations makes the index smaller by removing the annotations of the added entries, and reports
 // whether that has saved any bytes. No information is lost, because the manifests contain the same
 // annotations.
-func (x *referrerIndex) dropAnnotations(added map[string]bool) bool {
-	shorter := false
+func (x *referrerIndex) dropAnnotations(added map[string]bool) (shorter bool) {
 	for i, e := range x.entries {
 		if !added[e.digest] {
 			continue
