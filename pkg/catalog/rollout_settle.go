@@ -32,11 +32,11 @@ const maxUnsettledBelow = 2
 // SettleDue reports whether a rollout that has not settled ended at least SettleAfter before now, so that it
 // can no longer be rolled back. [Snapshot.SettleDue] also considers the settings and the other rollouts.
 func SettleDue(r *catalogv1.Rollout, now time.Time) bool {
-	return isUnsettledSince(r, now.Add(-SettleAfter))
+	return isUnsettledAndEndedBy(r, now.Add(-SettleAfter))
 }
 
-// isUnsettledSince reports whether a rollout has ended at t or earlier, and has not settled yet.
-func isUnsettledSince(r *catalogv1.Rollout, t time.Time) bool {
+// isUnsettledAndEndedBy reports whether a rollout has ended at t or earlier, and has not settled yet.
+func isUnsettledAndEndedBy(r *catalogv1.Rollout, t time.Time) bool {
 	return Ended(r) && !r.GetSettled() && !t.Before(r.GetEnded().AsTime())
 }
 
@@ -56,8 +56,8 @@ func (s *state) isSettleDue(r *catalogv1.Rollout, now time.Time) bool {
 	}
 
 	cutoff := now.Add(-s.holdTime())
-	isNotDue := func(repetition *catalogv1.Rollout) bool { return !isUnsettledSince(repetition, cutoff) }
-	return isUnsettledSince(r, cutoff) && !anyRepetition(r, findUnsettledCover, isNotDue)
+	isNotDue := func(repetition *catalogv1.Rollout) bool { return !isUnsettledAndEndedBy(repetition, cutoff) }
+	return isUnsettledAndEndedBy(r, cutoff) && !anyRepetition(r, findUnsettledCover, isNotDue)
 }
 
 // settleOld settles the rollouts that are due by their age, and reports whether there were any. It settles
