@@ -167,14 +167,14 @@ func (e *Error) isUnknownHarborPath() bool {
 	return e.Status == http.StatusUnauthorized && !e.hasChallenge && e.messageHas("un-recognized request")
 }
 
-// checkMissingProject finds out whether a request failed with e because its project doesn't exist. Harbor
+// diagnoseMissingProject finds out whether a request failed with e because its project doesn't exist. Harbor
 // reports a missing project with a 401 that has no challenge (WWW-Authenticate header). For such a response,
-// checkMissingProject asks Harbor for the project:
+// diagnoseMissingProject asks Harbor for the project:
 //
 //   - If the project is missing, it marks e with errProjectNotFound, and returns false.
 //   - If the project exists, it was created in the meantime. The result is true, because the request may now succeed.
 //   - If the question fails, it leaves e unchanged, and returns false.
-func (c *Client) checkMissingProject(ctx context.Context, req call, e *Error) (retry bool) {
+func (c *Client) diagnoseMissingProject(ctx context.Context, req call, e *Error) (retry bool) {
 	// Only a request with a token, for a repository of Harbor, is examined.
 	if !c.isHarbor || req.basicAuth || req.repo == "" {
 		return false

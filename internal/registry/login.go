@@ -86,7 +86,7 @@ func (c *Client) sendWithLogin(ctx context.Context, req call) (*http.Response, e
 			return nil, loginErr
 		}
 
-		if retry := c.checkMissingProject(ctx, req, regErr); retry {
+		if retry := c.diagnoseMissingProject(ctx, req, regErr); retry {
 			return c.send(ctx, req)
 		}
 		return nil, regErr
@@ -178,7 +178,7 @@ func (c *Client) tryLogin(ctx context.Context) error {
 func (c *Client) handleRefusedLogin(ctx context.Context, state loginState, e *Error) error {
 	defer c.auth.reset()
 	if c.auth.isKnownHarbor() {
-		if outage := c.probeHarbor(ctx); outage != nil {
+		if outage := c.findHarborOutage(ctx); outage != nil {
 			return c.auth.creds.recordRefused(state, outage, ErrUnavailable)
 		}
 	}

@@ -13,10 +13,10 @@ const (
 	probeTimeout = 5 * time.Second
 )
 
-// probeHarbor returns an error if Harbor can't check passwords now, and nil otherwise. While its database is
+// findHarborOutage returns an error if Harbor can't check passwords now, and nil otherwise. While its database is
 // down, Harbor answers even the right password with 401. The probe lists a public project, which needs the
 // database but no password. Harbor's own health check is not suitable, because its result is ten seconds old.
-func (c *Client) probeHarbor(ctx context.Context) *Error {
+func (c *Client) findHarborOutage(ctx context.Context) *Error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 
@@ -48,17 +48,17 @@ func (c *Client) probeHarbor(ctx context.Context) *Error {
 // Harbor could not check passwords, it probes Harbor, and allows the next login once that outage is over. It
 // is called before each request.
 func (c *Client) endWaitIfOutageOver(ctx context.Context) {
-	if !c.auth.creds.startProbe() {
+	if !c.auth.creds.claimProbe() {
 		return
 	}
-	if outage := c.probeHarbor(ctx); outage == nil {
+	if outage := c.findHarborOutage(ctx); outage == nil {
 		c.auth.creds.endOutage()
 	}
 }
 
-// startProbe reserves the next probe of Harbor for the caller, and reports whether it did. It does so only while
+// claimProbe reserves the next probe of Harbor for the caller, and reports whether it did. It does so only while
 // mayRetryEarly is true, and at most once in probeInterval.
-func (c *credentials) startProbe() (claimed bool) {
+func (c *credentials) claimProbe() (claimed bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.mayRetryEarly() || time.Now().Before(c.nextOutageProbe) {

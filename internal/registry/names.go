@@ -26,7 +26,7 @@ func ValidDigest(s string) bool { return oci.ValidDigest(s) }
 
 // isSupportedDigest reports whether s is a SHA-256 or a SHA-512 digest. SHA-512 is supported for the content
 // below an image, such as its layers.
-func isSupportedDigest(s string) bool { return oci.KnownDigest(s) }
+func isSupportedDigest(s string) bool { return oci.IsSupportedDigest(s) }
 
 // hasDigest reports whether content matches a digest.
 func hasDigest(content []byte, digest string) bool { return oci.HasDigest(content, digest) }

@@ -17,9 +17,9 @@ import (
 const (
 	// ordinaryKindTTL is how long the client remembers that a project is not a proxy cache.
 	ordinaryKindTTL = 10 * time.Minute
-	// proxyKindTTL is how long the client remembers that a project is a proxy cache or is missing. That time
+	// proxyOrMissingKindTTL is how long the client remembers that a project is a proxy cache or is missing. That time
 	// is short, because such a project may be replaced or created at any time.
-	proxyKindTTL = time.Second
+	proxyOrMissingKindTTL = time.Second
 	// maxProjectKinds limits the size of the cache. When the cache is full, it is emptied.
 	maxProjectKinds = 10_000
 )
@@ -124,9 +124,9 @@ func (c *Client) fetchProjectKind(ctx context.Context, original call, project st
 
 	switch {
 	case answer.Upstream > 0:
-		return projectKind{isProxyCache: true, expires: time.Now().Add(proxyKindTTL)}, nil
+		return projectKind{isProxyCache: true, expires: time.Now().Add(proxyOrMissingKindTTL)}, nil
 	case errors.Is(err, ErrNotFound):
-		return projectKind{expires: time.Now().Add(proxyKindTTL)}, nil // The project is missing, so check again soon.
+		return projectKind{expires: time.Now().Add(proxyOrMissingKindTTL)}, nil // The project is missing, so check again soon.
 	case err != nil && isTransientError(err):
 		return projectKind{}, err
 	}

@@ -230,7 +230,7 @@ func (e *Embedded) Reclaimable(ctx context.Context, opts ReclaimOptions,
 // returns false if there is no such content, or if it is intact. It reads the whole file, and the registry may
 // serve requests meanwhile.
 func (e *Embedded) DropDamaged(ctx context.Context, digest string) (bool, error) {
-	if !oci.KnownDigest(digest) {
+	if !oci.IsSupportedDigest(digest) {
 		return false, fmt.Errorf("%q is not a digest by SHA-256 or SHA-512: %w", digest, ErrInvalid)
 	}
 	return e.server.DropDamaged(ctx, digest)

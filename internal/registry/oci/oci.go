@@ -49,13 +49,13 @@ func ValidTag(s string) bool { return tagPattern.MatchString(s) }
 // digest.
 func ValidDigest(s string) bool { return digestPattern.MatchString(s) }
 
-// KnownDigest reports whether s is a SHA-256 or a SHA-512 digest. SHA-512 is supported for the content below
+// IsSupportedDigest reports whether s is a SHA-256 or a SHA-512 digest. SHA-512 is supported for the content below
 // an image, such as its layers.
-func KnownDigest(s string) bool { return digests.Valid(s) }
+func IsSupportedDigest(s string) bool { return digests.Valid(s) }
 
 // HasDigest reports whether content matches a digest.
 func HasDigest(content []byte, digest string) bool {
-	return KnownDigest(digest) && digests.Of(content, digest) == digest
+	return IsSupportedDigest(digest) && digests.Of(content, digest) == digest
 }
 
 // FallbackTag returns the tag under which a registry without the referrers API stores the list of a digest's

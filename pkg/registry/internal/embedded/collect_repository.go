@@ -401,7 +401,7 @@ func (v *repositoryView) removeLayers(ctx context.Context, keepDigests, unrepair
 
 	var unneeded []string
 	for _, l := range layers {
-		if !mustStay(l) && oci.KnownDigest(l.digest) {
+		if !mustStay(l) && oci.IsSupportedDigest(l.digest) {
 			unneeded = append(unneeded, l.digest)
 		}
 	}

@@ -58,7 +58,7 @@ func (e *Registry) healReference(ctx context.Context, repo, reference string) {
 	if oci.ValidTag(reference) {
 		reference = u.readOrDropLink(filepath.Join(u.tagPath(repo, reference), currentLink))
 	}
-	if !oci.KnownDigest(reference) {
+	if !oci.IsSupportedDigest(reference) {
 		return
 	}
 

@@ -159,7 +159,7 @@ func (u *usage) renewForRequest(r *http.Request) error {
 		return u.renewForManifest(r, repoWithoutLast(2), last)
 	case isUpload && oci.ValidRepository(repoWithoutLast(3)):
 		return u.renewForUpload(r, repoWithoutLast(3), last)
-	case isBlob && oci.ValidRepository(repoWithoutLast(2)) && oci.KnownDigest(last):
+	case isBlob && oci.ValidRepository(repoWithoutLast(2)) && oci.IsSupportedDigest(last):
 		if r.Method == http.MethodDelete {
 			return nil
 		}
@@ -281,14 +281,14 @@ func (u *usage) renewForUpload(r *http.Request, repo, id string) error {
 	}
 
 	query := r.URL.Query()
-	if d := query.Get("digest"); oci.KnownDigest(d) {
+	if d := query.Get("digest"); oci.IsSupportedDigest(d) {
 		u.recordPushPart(r, repo, d)
 		errs = append(errs, u.renewBlob(repo, d))
 	}
 
 	mountedDigest := query.Get("mount")
 	sourceRepo := query.Get("from")
-	if oci.KnownDigest(mountedDigest) && oci.ValidRepository(sourceRepo) {
+	if oci.IsSupportedDigest(mountedDigest) && oci.ValidRepository(sourceRepo) {
 		u.recordPushPart(r, repo, mountedDigest)
 		errs = append(errs, u.renewBlob(sourceRepo, mountedDigest), u.renewBlob(repo, mountedDigest))
 	}
