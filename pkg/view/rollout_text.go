@@ -174,7 +174,7 @@ func refsText(style Style, refs, unchanged []RolloutRef) string {
 		case ref.SupersededBy != "":
 			parts = append(parts, "taken over by "+Clean(ref.SupersededBy))
 		}
-		if i >= len(refs) {
+		if i >= len(refs) { // the ref comes from the list unchanged
 			parts = append(parts, "unchanged")
 		}
 
@@ -427,7 +427,7 @@ func (r Rollout) windowAndSoakNotes(wave RolloutWave) (notes []string) {
 	return notes
 }
 
-// windowText returns when the window opens next, in the given time zone if this machine has its data.
+// windowText returns when the window opens next. It uses the given time zone, if this machine knows that zone.
 // w.WindowNext must not be nil. If now is not nil, it adds the time until then.
 func (w RolloutWave) windowText(zone string, now *time.Time) string {
 	at := *w.WindowNext

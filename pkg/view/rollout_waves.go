@@ -255,8 +255,8 @@ func rolloutGroupOf(rollout *catalogv1.Rollout, group *catalogv1.RolloutGroup) R
 	reason := group.GetReason()
 	keptRefs := catalog.Kept(rollout, group)
 
-	// KeepsRelease means that the group serves one of the images in the rollout's list Kept. It does not say
-	// which one, so the first is named.
+	// KeepsRelease is a second sign of such an image: the group serves one of the images in the rollout's list
+	// Kept. The flag does not say which one, so the first is named.
 	if group.GetKeepsRelease() && len(rollout.GetKept()) > 0 {
 		keptRefs = append(keptRefs, rollout.GetKept()[0].GetRef())
 	}

@@ -140,6 +140,7 @@ func (r clusterRow) cells() []cell {
 
 // clusterRows returns a row for each image at each cluster, and a row for each group that could not be asked.
 func (w Where) clusterRows() (rows []clusterRow) {
+	// The first site of a group that has a digest decides. Its wanted digest comes before the one that it serves.
 	wantedByGroup := map[string]string{}
 	for _, site := range w.Sites {
 		wantedByGroup[site.Group] = cmp.Or(wantedByGroup[site.Group], site.Want, site.Digest)

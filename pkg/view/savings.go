@@ -88,7 +88,8 @@ func (l SavingsLayer) hasLargeRecipe() bool {
 	return l.RecipeBytes > max(l.DeltaBytes/4, l.Bytes/20)
 }
 
-// Text returns a table for each platform, and the total. The names of builders are long, so they are footnotes.
+// Text returns a table for each platform, and the total. The names of builders are long, so the table has only
+// numbers such as [1], which footnotes explain.
 func (d Savings) Text(s Style) string {
 	var b strings.Builder
 	var builders, notes []string

@@ -36,8 +36,8 @@ type Seed struct {
 	Present SeedBlobs `json:"present"`
 	// Left counts the blobs that did not fit on the disk, or that are still missing after an import.
 	Left SeedBlobs `json:"left"`
-	// LeftRefs lists the refs that need the blobs that were not copied. A blob that several refs share counts
-	// for the newest ref.
+	// LeftRefs lists the refs that need the blobs in Left. A blob that several refs share counts for the newest
+	// of them.
 	LeftRefs []string `json:"leftRefs"`
 
 	Problems []SeedProblem `json:"problems"`

@@ -118,8 +118,8 @@ type SettingChange struct {
 	// line with "+ ".
 	Lines []string `json:"lines"`
 	// Kept means that the document stays although the applied files lack it. Pruning (--prune) deletes such
-	// documents, with two exceptions: the table of roles, and a kind of which the files have no document at
-	// all.
+	// documents, with two exceptions. It never deletes the table of roles. And it skips a kind that the files
+	// don't have at all: if they have no budget, all budgets stay.
 	Kept bool `json:"kept,omitempty"`
 }
 

@@ -145,8 +145,8 @@ func StatusOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Delet
 }
 
 // withSilentSites returns the names in about, with silent groups replaced by their sites. Scripts need this,
-// because they look for the name of a site in the list. For example, if hq/gd is down, [hq/gd] becomes [gd-a
-// gd-b].
+// because they look for the name of a site in the list. For example, if hq/gd is down, its sites gd-a and gd-b
+// take its place.
 //
 // It looks at the groups that the problems report as silent, including the affected groups:
 //
@@ -272,7 +272,8 @@ func (d Status) itemOf(problems []Problem) statusItem {
 		item.Summary += "; " + first.Fix
 	}
 
-	// If a setting would have limited the effects of one of the problems, add the fix of that problem.
+	// A problem has the argument SettingArg if a setting would have limited its effects. Add the fix of the first
+	// such problem.
 	hasSettingArg := func(p Problem) bool { return p.Args[problem.SettingArg] != "" }
 	if i := slices.IndexFunc(problems, hasSettingArg); i >= 0 {
 		item.Summary += "; " + problems[i].Fix

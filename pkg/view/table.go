@@ -131,6 +131,7 @@ func table(s Style, head []string, rows [][]cell) string {
 // columnWidths returns the width of each column. On a terminal, a row with a single cell is a summary that
 // spans all columns, so it does not widen the first column.
 func columnWidths(head []string, rows [][]cell, terminalWidth int) []int {
+	// CellCount returns the width of a text on a terminal, where a Chinese character takes two places.
 	widths := make([]int, len(head))
 	for i, h := range head {
 		widths[i] = pb.CellCount(h)
@@ -191,7 +192,8 @@ func countFittingColumns(widths []int, terminalWidth int) int {
 }
 
 // overflowText joins the cells that do not fit beside their row. Each cell is labeled with the name of its
-// column, except for several words in the last column, which are clear without a label.
+// column, as in "rate 2 MiB/s". The exception is a text of several words in the last column, such as a reason,
+// which is clear without a label.
 func overflowText(head []string, row []cell) string {
 	var parts []string
 	for i, c := range row {

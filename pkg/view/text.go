@@ -105,7 +105,7 @@ func (x Site) concern() concern {
 	case states.Failed, states.Drifted, states.Unpublished, PurgeKept, PurgeRefused, PurgeTooOld:
 		return concernFailed
 	case states.Delivering:
-		if x.Attempts > 0 {
+		if x.Attempts > 0 { // earlier attempts have failed
 			return concernWarning
 		}
 		return concernBusy
@@ -193,6 +193,7 @@ func SitesText(s Style, sites []Site, now *time.Time) string {
 // follow, it returns both, with an arrow between them.
 func (x Site) digestText() string {
 	current := cmp.Or(x.Digest, x.LastDigest)
+	// Held is a new image that waits for a promotion or a wave.
 	next := cmp.Or(x.Held, x.Want)
 	if next == "" || next == current || states.Ref(x.State) == states.Unpublished {
 		return digests.Short(current)
@@ -430,7 +431,8 @@ func (p Publish) Text(s Style) string {
 	line := fmt.Sprintf("%s  %s  revision %s  %s", s.paint(bold, Clean(p.Ref)), Clean(cmp.Or(p.Digest, "unknown digest")),
 		countText(p.Revision), Plural(int(p.Copies), "copy", "copies")) + pinnedUntilText(p.PinnedUntil)
 
-	// Clean writes a pin as REPOSITORY@DIGEST, so the "@" identifies a pin.
+	// A pin is an image that is published by its digest. Clean writes its ref as REPOSITORY@DIGEST, so the "@"
+	// identifies a pin.
 	if p.PinnedUntil == nil && strings.Contains(Clean(p.Ref), "@") {
 		line += "  pinned without an end"
 	}

@@ -51,9 +51,9 @@ func (p Picture) Text(s Style) string {
 func (p Picture) todos() *todos {
 	var out todos
 	for _, prob := range p.Problems() {
-		// A problem needs its summary before its fix if the table may have no row that describes it. That is
-		// the case for a problem without a site, and for a notice. A notice is less severe than an error, and
-		// its fix needs more than a command.
+		// A fix makes sense alone only if a row of the table describes the problem. Two kinds of problem may
+		// have no such row, so their summary goes before the fix: a problem without a site, and a notice. A
+		// notice is less severe than an error, and its fix needs more than a command.
 		kind := problem.KindOf(prob.Cause)
 		isNotice := kind.StatusHasFix && kind.Severity != problem.Error
 		needsSummary := prob.Subject.Site == "" || isNotice
@@ -113,8 +113,8 @@ func (p Picture) table(s Style) string {
 }
 
 // problemsFirst returns a copy of p that hides healthy subtrees, and lists unhealthy subtrees before their
-// siblings. hiddenHealthy counts the groups that the copy hides in addition to those that the options Depth
-// and Unhealthy already hide.
+// siblings. hiddenHealthy counts the groups that only the copy hides. It leaves out the groups that the options
+// Depth and Unhealthy already hide.
 func (p Picture) problemsFirst() (_ Picture, hiddenHealthy int) {
 	all := p.arrange()
 	concerns := map[string]concern{}
@@ -142,6 +142,7 @@ func (p Picture) problemsFirst() (_ Picture, hiddenHealthy int) {
 // depth share one summary row.
 func (p Picture) rows() (rows [][]cell) {
 	all := p.arrange()
+	// folded collects the hidden subtrees for the next summary row, and flush writes that row.
 	var folded foldedGroups
 	flush := func() {
 		if folded.groups > 0 {

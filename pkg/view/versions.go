@@ -127,7 +127,7 @@ func (c VersionChange) changesAnyWave() bool {
 }
 
 // text returns the version of the image, or its digest if it has no version, followed by the day of its build.
-// other is the image that is displayed next to it. If they are different images with the same version, the
+// other is the image that is displayed next to v. If the two are different images with the same version, the
 // digest is added to distinguish them.
 func (v ImageVersion) text(other ImageVersion) string {
 	if v.Digest == "" {

@@ -22,7 +22,7 @@ const (
 // If there are many refs, the refs that need attention come first, and refs that change in the same way share
 // their rows. showAllOption is the command-line option that lists every ref, for the hint below the table.
 func versionsText(s Style, list []VersionChange, showAllOption string) string {
-	// The refs in each set share their rows.
+	// The refs in each set share their rows. Unless the list is folded, each ref is a set of its own.
 	sets := make([][]VersionChange, 0, len(list))
 	if len(list) > foldRefsAbove && !s.All {
 		sets = foldVersions(list)
@@ -99,6 +99,7 @@ func versionRows(refs []VersionChange) (rows [][]cell) {
 	if len(first.Now) == 0 {
 		rows = append(rows, []cell{plain(""), plain("in no group"), plain(first.To.text(ImageVersion{}))})
 	}
+	// The column REF is empty, except in the first row.
 	rows[0][0] = cell{text: first.Ref, color: bold}
 	return rows
 }

@@ -307,7 +307,7 @@ func (h Hop) groupFacts(now *time.Time) (facts []string) {
 		// The hop has just answered, so the time of its last report does not matter.
 	case h.LastContact != nil:
 		facts = append(facts, "last report "+ago(now, h.LastContact))
-	case h.Away == "": // Otherwise the text in Away contains the time.
+	case h.Away == "": // If Away is set, its text is printed instead, and contains the time.
 		facts = append(facts, "no report yet")
 	}
 	return facts

@@ -254,7 +254,7 @@ func listImages(r *http.Request, f Fabric) (any, error) {
 		isFull := limit > 0 && len(doc.Images.Images) == limit
 		if isFull && !sortByNewest {
 			doc.More = true
-			return errLimitReached
+			return errLimitReached // not a failure: it only stops the stream
 		}
 		doc.Images.Images = append(doc.Images.Images, view.ImageOf(m))
 		return nil
@@ -292,6 +292,7 @@ func writeJSON(w http.ResponseWriter, r *http.Request, code int, doc any) {
 
 	body := []byte(pasted.FormatPins(b.String()))
 	if acceptsGzip(r) {
+		// compress returns nil if compression is not worthwhile.
 		if compressed, err := compress(body); err == nil && compressed != nil {
 			h.Set("Content-Encoding", "gzip")
 			body = compressed

@@ -169,8 +169,8 @@ func (s *Server) applyChange(r *http.Request, reader *Reader, change Change) (an
 	s.hub.refresh()
 
 	// Despite its name, RolloutAction is the response to every change. Except counts the refs to which the
-	// change does not fully apply: they have changed since their deletion, or their policy shortens the
-	// freeze.
+	// change does not fully apply. For "allow", these refs have changed since their deletion. For "freeze", their
+	// policy shortens the freeze.
 	doc := RolloutAction{SchemaVersion: view.SchemaVersion}
 	switch resp := change.Response.(type) {
 	case *adminv1.SteerRolloutResponse:

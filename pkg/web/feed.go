@@ -69,7 +69,8 @@ type feed struct {
 	deletedCount int
 	// seq is the number of the last change.
 	seq uint64
-	// forgottenUpTo is the number of the last change whose deleted parts may have been removed from parts.
+	// forgottenUpTo is the number of the change at which the feed last dropped its deleted parts. A watcher
+	// that has not reached it may have missed a deletion.
 	forgottenUpTo uint64
 	// hasResult means that the source has provided a document or an error.
 	hasResult bool

@@ -10,7 +10,8 @@ import (
 )
 
 // hub starts a feed when its first watcher subscribes, and stops it some time after its last watcher has left.
-// It is safe for concurrent use.
+// A feed is a document that a source function keeps up to date, and a watcher is a client of /api/v1/watch. A
+// hub is safe for concurrent use.
 type hub struct {
 	cfg Config
 
@@ -62,7 +63,7 @@ func (h *hub) refresh() {
 	for _, f := range h.feeds {
 		select {
 		case f.stale <- struct{}{}:
-		default:
+		default: // the feed has an unread signal already
 		}
 	}
 }

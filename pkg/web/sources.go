@@ -305,8 +305,9 @@ func sameTime(a, b *time.Time) bool {
 	return a.Equal(*b)
 }
 
-// nearlySameDisk reports whether two disks are both nil, or have the same size and free space that differs by at most a
-// thousandth of that size. Such small changes happen all the time, because logs are written.
+// nearlySameDisk reports whether two disks are both nil, or have the same size and nearly the same free space.
+// The free space may differ by a thousandth of the size. Such small changes happen all the time, because logs
+// are written.
 func nearlySameDisk(a, b *view.Disk) bool {
 	if a == nil || b == nil {
 		return a == b

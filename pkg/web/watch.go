@@ -190,7 +190,7 @@ func (s *Server) startStream(w http.ResponseWriter, r *http.Request) *eventStrea
 	h.Set("X-Accel-Buffering", "no") // Proxies must not buffer the events.
 
 	out := &eventStream{writer: w, controller: http.NewResponseController(w), timeout: s.cfg.WriteTimeout}
-	_ = out.controller.SetReadDeadline(time.Time{})
+	_ = out.controller.SetReadDeadline(time.Time{}) // The zero time removes the deadline.
 	out.flush = out.controller.Flush
 
 	if acceptsGzip(r) {

@@ -63,7 +63,8 @@ const (
 
 // Config is the configuration of a Server. Only Fabric is required.
 type Config struct {
-	// Fabric provides the data if Readers is nil. Otherwise each Reader has its own Fabric.
+	// Fabric provides the data if Readers is nil. Otherwise each Reader has its own Fabric, but this field must
+	// still be set.
 	Fabric Fabric
 	// Readers identifies the people who log in. If it is nil, everybody may view everything and change nothing.
 	Readers Readers
@@ -187,6 +188,7 @@ var files = sync.OnceValue(func() map[string]file {
 		all[e.Name()] = newFile(e.Name(), body)
 	}
 
+	// Replace the embedded file with the finished page that manualPage makes from it.
 	all[manualFile] = newFile(manualFile, manualPage(all[manualFile].body))
 
 	// The variants of index.html differ only in the attribute data-login, which the scripts read.
