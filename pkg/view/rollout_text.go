@@ -94,10 +94,10 @@ func (r Rollout) Text(style Style) string {
 	if n := len(r.WithoutWave); n > 0 {
 		note := fmt.Sprintf("%s in no wave, so without this release: %s",
 			Plural(n, "group"), shortList(r.WithoutWave, maxExampleGroups))
-		b.WriteString(wrap(note, 0, textWidth))
+		b.WriteString(wrap(note, 0 /* indent */, textWidth))
 	}
 	if len(r.Untested) > 0 && r.Undone == nil {
-		b.WriteString(wrap("No canary ran: "+shortList(r.Untested, foldRefsAbove), 0, textWidth))
+		b.WriteString(wrap("No canary ran: "+shortList(r.Untested, foldRefsAbove), 0 /* indent */, textWidth))
 	}
 	if hint := r.hintText(); hint != "" {
 		b.WriteString("\n" + hint + "\n")
@@ -118,7 +118,7 @@ func (r Rollout) headerText(style Style) string {
 		titleParts = append(titleParts, "plan "+Clean(r.Plan))
 	}
 
-	text := joinWrapped(0, ", ", titleParts) + wrap(r.Reason, 2, textWidth)
+	text := joinWrapped(0 /* indent */, ", ", titleParts) + wrap(r.Reason, 2, textWidth)
 	if r.PastFreezes != nil {
 		text += wrap("also frozen groups, "+r.PastFreezes.text(), 2, textWidth)
 	}

@@ -150,8 +150,8 @@ func waveOf(rollout *catalogv1.Rollout, index int, wave *catalogv1.RolloutWave, 
 	}
 	doc.WindowNext = windowNext(plannedWave.GetWindow(), rollout.GetPlan().GetTimezone(), asOf)
 
-	gatesBefore := gatesOf(rollout, wave, plannedWave.GetBefore(), false)
-	gatesAfter := gatesOf(rollout, wave, plannedWave.GetAfter(), true)
+	gatesBefore := gatesOf(rollout, wave, plannedWave.GetBefore(), false /* isAfterWave */)
+	gatesAfter := gatesOf(rollout, wave, plannedWave.GetAfter(), true /* isAfterWave */)
 	doc.Gates = append(gatesBefore, gatesAfter...)
 	return doc
 }
@@ -173,7 +173,7 @@ func gatesOf(
 			gate.Kind = "check"
 			gate.URL = c.GetUrl()
 			gate.TimeoutSeconds = secondsOf(c.GetTimeout())
-			gate.Metric = metricOf(c, nil)
+			gate.Metric = metricOf(c, nil /* gate */)
 			if c.GetBaseline() == catalog.BaselineMeasure {
 				gate.Kind = "baseline"
 			}

@@ -94,9 +94,9 @@ func (w Where) sitesText(s Style, displayed, hidden []Site) string {
 		hiddenStates = append(hiddenStates, cmp.Or(x.Purge, x.State))
 	}
 	if len(displayed) == 0 && len(hidden) > 0 {
-		return foldedText("site", hiddenStates, false)
+		return foldedText("site", hiddenStates, false /* hasDisplayedRows */)
 	}
-	return SitesText(s, displayed, w.AsOf) + foldedText("site", hiddenStates, true)
+	return SitesText(s, displayed, w.AsOf) + foldedText("site", hiddenStates, true /* hasDisplayedRows */)
 }
 
 // concern returns how much attention the row of the site needs.

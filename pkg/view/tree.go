@@ -109,7 +109,7 @@ func (p Picture) table(s Style) string {
 	}
 
 	hiddenStates := slices.Repeat([]string{"healthy"}, hiddenHealthy)
-	return table(s, head, rows) + foldedText("hidden group", hiddenStates, false)
+	return table(s, head, rows) + foldedText("hidden group", hiddenStates, false /* hasDisplayedRows */)
 }
 
 // problemsFirst returns a copy of p that hides healthy subtrees, and lists unhealthy subtrees before their
@@ -323,7 +323,7 @@ func (p Picture) groupRow(placed placedGroup) []cell {
 		number(etaText(group.EtaSeconds)),
 	}
 	if p.Wide {
-		row = append(row, plain(""), plain(""), plain(""), plain(""))
+		row = append(row, plain(""), plain(""), plain(""), plain("")) // REGISTRY, DISK, CERTIFICATE, VERSION
 	}
 
 	// The reason of a site is displayed in the row of that site, so leave it out here.
@@ -437,7 +437,7 @@ func (m Member) remarks(now *time.Time) []string {
 	reasons := nonEmpty(m.Reason)
 
 	// Only the summaries are used, so the path of the group can be empty.
-	for _, p := range problem.OfSite(m.facts(), "", now) {
+	for _, p := range problem.OfSite(m.facts(), "" /* group */, now) {
 		summary := p.Summary.GetText()
 		switch {
 		case summary == m.Reason, p.Severity == problem.Decision:

@@ -146,9 +146,10 @@ func (c Changed) Text(style Style) string {
 		return text
 	}
 
-	waitingText := fmt.Sprintf("%s still without it: %s. ", Plural(len(c.Waiting), "site"), shortList(c.Waiting, 5))
+	const maxNames, noIndent = 5, 0
+	waitingText := fmt.Sprintf("%s still without it: %s. ", Plural(len(c.Waiting), "site"), shortList(c.Waiting, maxNames))
 	if c.RolledBack != nil {
-		return text + wrap(waitingText+Clean(c.RolledBack.Text())+". Push a fixed image and promote that.", 0, textWidth)
+		return text + wrap(waitingText+Clean(c.RolledBack.Text())+". Push a fixed image and promote that.", noIndent, textWidth)
 	}
-	return text + wrap(waitingText+"To bring it there, run:", 0, textWidth) + "  fanoutctl promote " + Clean(c.Ref) + "\n"
+	return text + wrap(waitingText+"To bring it there, run:", noIndent, textWidth) + "  fanoutctl promote " + Clean(c.Ref) + "\n"
 }

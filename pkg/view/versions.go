@@ -277,7 +277,7 @@ func (d ReleaseDiff) Text(s Style) string {
 		if len(d.ChangedSince) > 0 {
 			reasons += "Other images replaced " + shortList(d.ChangedSince, maxNamesInNote) + " since. "
 		}
-		text += "\n" + wrap(reasons+"To release the file again, run release apply with --again.", 0, textWidth)
+		text += "\n" + wrap(reasons+"To release the file again, run release apply with --again.", 0 /* indent */, textWidth)
 	}
 
 	if same := len(d.Versions) - len(changes); same > 0 {
@@ -290,7 +290,7 @@ func (d ReleaseDiff) Text(s Style) string {
 func warningsText(s Style, warnings []string) string {
 	text := ""
 	for _, w := range warnings {
-		lines := strings.TrimSuffix(wrap("Warning: "+w, 0, textWidth), "\n")
+		lines := strings.TrimSuffix(wrap("Warning: "+w, 0 /* indent */, textWidth), "\n")
 		text += s.paint(yellow, lines) + "\n"
 	}
 	if text != "" {

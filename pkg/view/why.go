@@ -217,7 +217,8 @@ func (w Why) Text(s Style) string {
 	var b strings.Builder
 	b.WriteString(s.paint(bold, Clean(w.Answer)) + "\n\n")
 	for i, h := range w.Hops {
-		h.write(&b, s, w.AsOf, i == len(w.Hops)-1)
+		isLast := i == len(w.Hops)-1
+		h.write(&b, s, w.AsOf, isLast)
 	}
 
 	for _, n := range w.Notes {

@@ -164,7 +164,7 @@ func (f *feed) setError(doc Trouble) {
 	if err != nil {
 		return
 	}
-	f.update(map[string][]byte{errorKey: b}, false)
+	f.update(map[string][]byte{errorKey: b}, false /* replaceAll */)
 }
 
 // frameSince returns the message for a watcher that has received all changes up to the number after. next is

@@ -71,7 +71,7 @@ func (h *hub) refresh() {
 // addWatcher counts a new watcher, and returns a channel that is closed when the hub stops. It returns false
 // if there are too many watchers, or if the hub is not running. After a success, the caller must call
 // removeWatcher.
-func (h *hub) addWatcher() (<-chan struct{}, bool) {
+func (h *hub) addWatcher() (hubStopped <-chan struct{}, added bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.ctx == nil || h.watcherCount >= h.cfg.MaxWatchers {
@@ -118,7 +118,7 @@ func (h *hub) stopIfIdle(f *feed) {
 // "" if there was none.
 //
 // It returns false if the name is invalid, if there are too many feeds, or if the hub is not running.
-func (h *hub) subscribe(w *watcher, reader *Reader, name, position string) bool {
+func (h *hub) subscribe(w *watcher, reader *Reader, name, position string) (subscribed bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 

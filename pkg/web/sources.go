@@ -160,7 +160,7 @@ func (p parts) storeIn(f *feed) error {
 		out[key] = b
 	}
 
-	f.update(out, true)
+	f.update(out, true /* replaceAll */)
 	return nil
 }
 
@@ -437,7 +437,7 @@ func eventSource(fabric Fabric) source {
 				keys = slices.Delete(keys, i, i+1)
 			}
 			keys = append(keys, key)
-			f.update(map[string][]byte{key: b}, false)
+			f.update(map[string][]byte{key: b}, false /* replaceAll */)
 
 			if n := len(keys) - maxFeedEvents; n > 0 {
 				f.remove(keys[:n]...)
