@@ -213,7 +213,7 @@ func (r Rollout) hintText() string {
 // print.
 func (r Rollout) rollbackHints(id string) (lines []string) {
 	// Suggest --frozen, unless somebody has already extended the rollback to frozen groups (PastFreezes).
-	hasFrozenGroup := func(w RolloutWave) bool { return slices.ContainsFunc(w.Groups, keepsReleaseByFreeze) }
+	hasFrozenGroup := func(w RolloutWave) bool { return slices.ContainsFunc(w.Groups, isRollbackFrozen) }
 	if r.PastFreezes == nil && slices.ContainsFunc(r.Waves, hasFrozenGroup) {
 		lines = append(lines, fmt.Sprintf("To take back frozen groups, too, run: fanoutctl rollout rollback %s --frozen", id))
 	}
@@ -239,9 +239,9 @@ func isFailedCheck(g RolloutGate) bool {
 	return g.Result == catalog.GateFailed && g.Kind != "approval"
 }
 
-// keepsReleaseByFreeze reports whether a freeze makes a group keep a release that was rolled back. Such a
+// isRollbackFrozen reports whether a freeze makes a group keep a release that was rolled back. Such a
 // group has got the release (Attempts > 0), and has the phase "offline" while the freeze blocks its rollback.
-func keepsReleaseByFreeze(g RolloutGroup) bool {
+func isRollbackFrozen(g RolloutGroup) bool {
 	return g.Attempts > 0 && g.Phase == catalog.GroupOffline && g.isFrozen
 }
 

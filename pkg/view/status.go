@@ -125,7 +125,7 @@ func StatusOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Delet
 			status.Decisions = append(status.Decisions, item)
 		default:
 			item.displayedNames = item.About
-			item.About = tree.withSilentSites(item.About, problems)
+			item.About = tree.replaceSilentGroupsBySites(item.About, problems)
 			status.Unhealthy = append(status.Unhealthy, item)
 		}
 	}
@@ -144,7 +144,7 @@ func StatusOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Delet
 	return status
 }
 
-// withSilentSites returns the names in about, with silent groups replaced by their sites. Scripts need this,
+// replaceSilentGroupsBySites returns the names in about, with silent groups replaced by their sites. Scripts need this,
 // because they look for the name of a site in the list. For example, if hq/gd is down, its sites gd-a and gd-b
 // take its place.
 //
@@ -154,7 +154,7 @@ func StatusOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Delet
 //   - A group whose new leader still waits for reports is replaced by the sites that have not reported.
 //
 // problems must have at least one entry, and all entries must have the same cause.
-func (t Tree) withSilentSites(about []string, problems []Problem) []string {
+func (t Tree) replaceSilentGroupsBySites(about []string, problems []Problem) []string {
 	silentGroups := map[string]bool{}
 	for _, p := range problems {
 		if !states.Site(p.State).IsSilent() {

@@ -166,7 +166,7 @@ func (s *Server) applyChange(r *http.Request, reader *Reader, change Change) (an
 	}
 
 	// Let the watched documents display the change soon.
-	s.hub.refresh()
+	s.hub.markAllStale()
 
 	// Despite its name, RolloutAction is the response to every change. Except counts the refs to which the
 	// change does not fully apply. For "allow", these refs have changed since their deletion. For "freeze", their

@@ -55,9 +55,9 @@ func (h *hub) countWatchers() int {
 	return h.watcherCount
 }
 
-// refresh signals to all feeds that their documents may be out of date. The sources that poll rarely then poll
+// markAllStale signals to all feeds that their documents may be out of date. The sources that poll rarely then poll
 // again soon.
-func (h *hub) refresh() {
+func (h *hub) markAllStale() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, f := range h.feeds {
