@@ -167,7 +167,7 @@ type acknowledger struct {
 }
 
 // next returns the acknowledgement to send now. On a resting stream, it returns nil if nothing has changed,
-// and leaves out an unchanged position. It records any other result than nil as sent.
+// and leaves out an unchanged position. It records the result as sent, so the caller must send it.
 func (k *acknowledger) next() *treev1.Ack {
 	l := k.client.leader
 	l.mu.Lock()

@@ -164,7 +164,7 @@ func (l *leadership) serveTunnel(
 		}
 		return liveness.Conn(clientEnd), nil
 	}
-	// So the client must never close an idle connection, which the idle timeout 0 ensures.
+	// The idle timeout 0 keeps gRPC from closing that connection while it is unused.
 	opts := slices.Concat(l.node.cfg.TunnelOptions, callerr.Options(dial, insecure.NewCredentials()),
 		[]grpc.DialOption{grpc.WithIdleTimeout(0)})
 	conn, err := grpc.NewClient("passthrough:///"+hello.GetGroup(), opts...)
