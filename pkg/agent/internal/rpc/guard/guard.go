@@ -200,6 +200,8 @@ func (g *Guard) interceptStream(
 	}
 
 	logResult := func(any, error) {} // replaced when the request is checked
+	// The stream calls checkRequest when the request arrives. That admits and logs the call, and prepares the two
+	// things that can end it later: the loss of the role, and the end of the login.
 	stream.checkRequest = func(req any) error {
 		err := g.admit(ss.Context(), rules, caller, req)
 		stream.checkRole = g.newRoleCheck(rules, caller, req)
@@ -334,6 +336,7 @@ func (g *Guard) findCaller(ctx context.Context, method string) (access.Method, C
 	// The caller is access.Local, the user of the agent's own machine, unless a certificate or a forwarded
 	// name identifies somebody else.
 	caller := Caller{Person: access.Person{Name: access.Local}, guard: g}
+	// rules.Agents is a bit set of the kinds of agents that may call the method.
 	if g.EntryPoint == Tunnel && rules.Agents&access.Above == 0 {
 		return rules, caller, status.Errorf(codes.PermissionDenied, "groups above may not call %s", method)
 	}
@@ -365,8 +368,8 @@ func (g *Guard) findCaller(ctx context.Context, method string) (access.Method, C
 	caller.Agent = id
 	relation := g.relationTo(id)
 	if rules.Agents&relation == 0 {
-		// The agent is refused. The error advises a user's certificate only if people may call the method,
-		// which requires that the method has a verb.
+		// The agent is refused. People may call only the methods that have a verb, so only for those does the
+		// error advise a user's certificate.
 		if rules.Verb == "" {
 			return rules, caller, status.Errorf(codes.PermissionDenied, "%s may not call %s here", id, method)
 		}
@@ -387,6 +390,8 @@ func (g *Guard) findCaller(ctx context.Context, method string) (access.Method, C
 
 // forwardedCaller returns the user in whose name an agent calls. relation is how that agent is related to this one.
 func (g *Guard) forwardedCaller(ctx context.Context, user string, relation access.Agents) Caller {
+	// The roles are checked again only if a member forwards a person's own call. A group above has checked them
+	// already, and an agent, whose name begins with "site ", needs none.
 	isForAgent := strings.HasPrefix(user, "site ")
 	hasPriorPermission := len(metadata.ValueFromIncomingContext(ctx, allowedKey)) > 0
 

@@ -81,7 +81,7 @@ func OnlyLocalPage(c *config.Config, next http.Handler) http.Handler {
 }
 
 // isMachinePath reports whether a path serves health probes, Prometheus, or the webhooks of registries. These
-// clients may use any name for the agent.
+// paths are for programs, so the limits on the web page do not apply to them.
 func isMachinePath(path string) bool {
 	return slices.Contains([]string{"/healthz", "/readyz", "/metrics", "/hooks/harbor", "/hooks/distribution"}, path)
 }

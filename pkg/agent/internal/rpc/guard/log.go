@@ -48,6 +48,7 @@ func (g *Guard) beginLog(
 	if refusal != nil {
 		entry.Result = calls.Denied
 		entry.Message = status.Convert(refusal).Message()
+		// A client may retry endlessly, so a refusal with the same key is not logged each time.
 		key := strings.Join(append(entry.Subjects, entry.Identity, entry.Action), " ")
 		if g.loggedRefusals.ShouldLog(key) {
 			// The entry already has its result, so the function that Begin returns is not needed.
@@ -96,8 +97,8 @@ func (g *Guard) needsLogEntry(rules access.Method, caller Caller, req any, refus
 		return false
 	}
 
-	// A method without a verb is only for agents. Agents call such methods all the time, so a call is logged
-	// only if a person makes it and is refused.
+	// A method without a verb is only for agents, which call such methods all the time. So a call is logged only
+	// if it comes from a person, and is refused.
 	isRefusedPerson := !caller.isAgent() && status.Code(refusal) == codes.PermissionDenied
 	if verb == "" && !isRefusedPerson {
 		return false

@@ -35,6 +35,7 @@ func (g *Guard) logKinds(entry calls.Call, resp *adminv1.ApplySettingsResponse) 
 				changes = append(changes, c.GetName()+" "+c.GetAction())
 			}
 		}
+		// List the option first, as settingsSubjects does for a call of SetGroupConfigs.
 		if kind == settings.KindGroup && resp.GetAllowsRemovals() {
 			subjects = slices.Insert(subjects, 0, "--allow-removals")
 		}

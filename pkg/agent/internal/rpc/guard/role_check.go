@@ -14,6 +14,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/access"
 )
 
+// This file decides whether a person's roles allow a request. actionOf turns the request into an access.Action: a
+// verb, a group and some repositories. newRoleCheck then compares that action with the roles.
+
 // admit resolves the names in a person's request, and then checks the person's roles. The requests of agents
 // already use the names of the catalog, and need no resolving.
 func (g *Guard) admit(ctx context.Context, rules access.Method, caller Caller, req any) error {
@@ -77,8 +80,10 @@ func (g *Guard) newRoleCheck(rules access.Method, caller Caller, req any) func()
 	}
 }
 
-// withDefaultGroup returns the request against which roles are checked. If the required role depends on a group
-// that req may leave out, the result names only that group, which defaults to this agent's. Otherwise it is req.
+// withDefaultGroup returns the request against which roles are checked. Usually that is req itself.
+//
+// Two kinds of requests may leave out a group on which the required role depends. For these it returns a stand-in
+// that has only the group, which defaults to this agent's.
 func (g *Guard) withDefaultGroup(req any) any {
 	switch r := req.(type) {
 	case *adminv1.AddMemberRequest:
@@ -155,8 +160,9 @@ func (g *Guard) actionOf(verb access.Verb, req any) access.Action {
 	}
 
 	if r, ok := req.(interface{ GetAll() bool }); ok && r.GetAll() {
+		// The request covers all repositories, whatever else it names. An empty list stands for all.
 		action.Repositories = nil
-		return action // the request covers all repositories, whatever else it names
+		return action
 	}
 
 	if r, ok := req.(interface{ GetRefs() []string }); ok {

@@ -179,6 +179,7 @@ func (p *Peers) connInLane(lane lane, addr string) (grpc.ClientConnInterface, er
 		opts = append(opts, grpc.WithStatsHandler(p.statsHandler(addr)))
 	}
 
+	// With "passthrough", gRPC does not resolve the name itself, and hands the address to the dialer as it is.
 	conn, err := grpc.NewClient("passthrough:///"+addr, opts...)
 	if err != nil {
 		return nil, fmt.Errorf("dialling %s: %w", addr, err)

@@ -33,7 +33,8 @@ type Region struct {
 func New(snap *catalog.Snapshot, includes func(group string) bool) *Region {
 	r := &Region{includes: includes, isForeign: map[string]bool{}}
 
-	// Collect the groups of the region, and mark them and their ancestors.
+	// Collect the groups of the region. These and their ancestors are "on the route" by which content reaches the
+	// region, and all other groups are foreign.
 	isOnRoute := map[string]bool{}
 	for group := range snap.Groups() {
 		if !includes(group.GetPath()) {
@@ -112,8 +113,8 @@ func (r *Region) Limit(answer proto.Message) proto.Message {
 		msg.Sites = keepInRegion(r, msg.Sites)
 		msg.Conflicts = nil
 		msg.Events = slices.DeleteFunc(msg.Events, func(e *adminv1.EventsResponse) bool { return r.isForeign[e.GetSite()] })
-		// Shown is the record as the answering group serves it. A record's releases give some groups another
-		// image.
+		// Each release of a record lists the groups that get its image, so these lists are limited, too. Shown is
+		// the record as the answering group serves it.
 		for _, release := range slices.Concat(msg.Record.GetReleases(), msg.Shown.GetReleases()) {
 			release.Groups = r.keepPaths(release.Groups)
 		}

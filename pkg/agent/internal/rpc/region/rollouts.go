@@ -22,8 +22,7 @@ func (r *Region) limitRollouts(list []*catalogv1.Rollout) (kept []*catalogv1.Rol
 
 	for _, rollout := range list {
 		rollout.Groups = keepInRegion(r, rollout.Groups)
-		// An entry in the list of archived rollouts shows its groups only in the plan, so the plan counts,
-		// too.
+		// An archived rollout is listed without Groups, so it also counts if its plan includes the region.
 		isPlanned := r.limitWaves(rollout)
 		// Unchanged lists the promoted refs whose image all groups already served. They count like items.
 		regionItems := slices.DeleteFunc(slices.Concat(rollout.Items, rollout.Unchanged), isUnsubscribed)
@@ -60,7 +59,7 @@ func failedGroup(rollout *catalogv1.Rollout) *catalogv1.RolloutGroup {
 	return nil
 }
 
-// limitWaves removes the other regions from the waves of a rollout, in place. It reports whether any wave
+// limitWaves removes the other regions from the waves of a rollout, in place. isPlanned is true if any wave
 // includes the region.
 //
 // A wave of other regions keeps its phase, because the region waits for that wave. Its gates and reasons are
@@ -92,7 +91,7 @@ func (r *Region) limitWaves(rollout *catalogv1.Rollout) (isPlanned bool) {
 		wave.Reason = ""
 		wave.Why = nil
 
-		// This is the current wave, so remove the reason of the rollout, too.
+		// If this is the current wave, the rollout's reason is about it, and is removed, too.
 		if int(rollout.GetWave()) == i {
 			rollout.Reason = ""
 			rollout.Why = nil

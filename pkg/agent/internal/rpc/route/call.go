@@ -26,8 +26,8 @@ type Call struct {
 	// once it was sent to a leader.
 	waitsForElection bool
 	// isRetryable marks a call that changes nothing. Such a call is retried if the leader has changed, or if
-	// the connection breaks before the first answer. The latter also happens in normal operation, because a
-	// connection ends when the certificate that it was made with expires.
+	// the connection breaks before the first answer. Connections break in normal operation, too: each one ends
+	// when its certificate expires.
 	isRetryable bool
 	// refreshInterval is the time after which a watch sends its status again without a known change, because
 	// sites do not report every change. If it is 0, the watch only reacts to changes. A watch is a call that
@@ -53,8 +53,8 @@ var (
 	ReadStatus = Call{isRetryable: true}
 )
 
-// awaitRetry reports whether to retry a call that ended with err and without an answer. If so, it pauses before it
-// returns. began is the time of the first attempt. sentToLeader reports whether the last attempt was forwarded to
+// awaitRetry decides whether to retry a call that ended with err and without an answer. If so, it pauses before it
+// returns. began is the time of the first attempt. sentToLeader is true if the last attempt was forwarded to
 // another member.
 //
 // Only codes.Unavailable leads to a retry, and only in these cases:

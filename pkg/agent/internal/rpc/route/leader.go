@@ -172,7 +172,7 @@ func WatchAtLeader[Req, Res any](
 			err = answerLocally(false)
 		}
 
-		// The group has no leader, so this member answers from its own state.
+		// If the group has no leader, this member answers from its own state.
 		if IsNoLeader(err) && r.WhyNoLeader() != "" {
 			err = answerLocally(true)
 		}
@@ -219,7 +219,7 @@ func relayStatus[Req, Res any](
 }
 
 // awaitOtherLeader waits until site is no longer the group's leader, whether or not another member has taken
-// over. It reports false if ctx ends first.
+// over. hasChanged is false if ctx ends first.
 func (r *Router) awaitOtherLeader(ctx context.Context, site string) bool {
 	changed, stop := r.Node.WatchRoster()
 	defer stop()
@@ -293,6 +293,7 @@ func (r *Router) Leader(ctx context.Context, kind Call) (adminv1.AdminServiceCli
 
 		var leader adminv1.AdminServiceClient
 		if conn != nil {
+			// A forwarded call does not wait, since the member that forwarded it looks for the next leader itself.
 			if !peers.Forwarded(ctx) && !awaitConnected(ctx, conn) {
 				// The leader may have failed just now, so wait for the election of the next one.
 				if time.Since(began) < electionTimeout && wait.Sleep(ctx, WatchInterval) {
@@ -323,7 +324,7 @@ func (r *Router) Leader(ctx context.Context, kind Call) (adminv1.AdminServiceCli
 			return nil, leaderNotFoundError{err}
 		}
 		if r.Node.IsRoot() {
-			return nil, nil
+			return nil, nil // A nil client tells the caller to answer locally.
 		}
 	}
 }

@@ -16,9 +16,11 @@ const (
 
 // Poller asks many sites the same kind of question while a person waits. The zero value is ready to use.
 //
-// Among hundreds of sites, one often hangs. So when 90 % of the sites have answered, a poll waits as long
-// again as it has taken so far, and then returns without the others. The calls to those sites continue. A site
-// that answers late is only slow, so the Poller records its latency, and the next poll waits for it.
+// Among hundreds of sites, one often hangs. So a poll does not wait for the last 10 % for long. For example, if 90 %
+// of the sites have answered after one second, it returns after two seconds at the latest.
+//
+// The calls to the remaining sites continue. A site that answers late is only slow, so the Poller records its
+// latency, and the next poll waits longer for that site.
 type Poller struct {
 	mu sync.Mutex
 	// latencies maps each site to the time that its last answer took.

@@ -63,6 +63,7 @@ func (l *Loader) Run(ctx context.Context) {
 			"path", l.config.DataDir, "to_do", condition.GetMend())
 	}
 
+	// The note is written only once, even if that fails.
 	noteAttempted := false
 	for l.Node.WaitForCatalog(ctx) {
 		pause := pollInterval
@@ -141,7 +142,6 @@ func (l *Loader) restoreFile(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// "fanoutd" is the actor of the restore.
 	position, err := l.Node.BeginRestore(ctx, "fanoutd", saved, RecordsIn(file))
 	if err != nil {
 		return err
@@ -239,7 +239,7 @@ func (l *Loader) StartFresh(ctx context.Context) error {
 // RecordsIn yields the records of a saved catalog.
 func RecordsIn(file io.ReaderAt) iter.Seq2[*catalogv1.Record, error] {
 	return func(yield func(*catalogv1.Record, error) bool) {
-		errStop := errors.New("enough")
+		errStop := errors.New("enough") // only ends the scan when the consumer stops
 		_, err := catalog.Scan(io.NewSectionReader(file, 0, math.MaxInt64), func(rec *catalogv1.Record) error {
 			if !yield(rec, nil) {
 				return errStop

@@ -14,7 +14,8 @@ import (
 // dataLossNoticeTime is how long a site reports the loss of its data directory if it recovers without help.
 const dataLossNoticeTime = 24 * time.Hour
 
-// Problem returns the condition of a headquarters for which Member.Unofficial is true. That covers two cases:
+// Problem returns the condition of a headquarters that does not work as usual (see Member.Unofficial). That covers
+// two cases:
 //
 //   - Headquarters is suspended: it has lost its data, is being restored, or was replaced.
 //   - Headquarters was restored, and no group follows it yet.
@@ -63,8 +64,8 @@ func (l *Loader) Notices() (out []*treev1.Trouble) {
 		out = append(out, causes.SecondHeadquarters(addr))
 	}
 
-	// A restore may have lost the policies of some repositories. Their pushes wait until they have a policy
-	// again.
+	// A restore may have lost the policies of some repositories, which Recovery.Held lists. Pushes to such a
+	// repository wait until it has a policy again.
 	snap := l.Node.Catalog()
 	hasPolicy := func(repo string) bool { return snap.PolicyFor(repo) != nil }
 	withoutPolicy := slices.DeleteFunc(slices.Clone(snap.Recovery().GetHeld()), hasPolicy)

@@ -21,9 +21,9 @@ const (
 	reorderAdvice = "put the more specific budget first, and apply all of them with --prune"
 )
 
-// Check returns an error if one of the given budgets could never do what its author meant, whichever groups
-// join later. all is the complete list of budgets in their order. given are the elements of all that the
-// current request sets, and only these are checked. headquarters is the path of the top group.
+// Check returns an error if a budget has an unknown time zone or an invalid pattern, or could never apply,
+// whichever groups join later. all is the complete list of budgets in their order. Only the budgets in given are
+// checked: the ones that the current request sets. headquarters is the path of the top group.
 //
 // Only the first budget that selects a group applies to it. So a budget for hq/** hides a later budget for
 // hq/gd.
@@ -35,6 +35,7 @@ func Check(all, given []*catalogv1.Budget, headquarters string) error {
 			continue
 		}
 
+		// "Local" is refused, since it would mean another zone on each machine.
 		if _, err := time.LoadLocation(candidate.GetTimezone()); err != nil || candidate.GetTimezone() == "Local" {
 			return fmt.Errorf("budget %s: %q is not a known time zone; write one such as Asia/Shanghai", candidate.GetName(),
 				candidate.GetTimezone())

@@ -75,8 +75,8 @@ func (c *Commands) Override(
 		c.Logger.Info("the budget was overridden", "actor", actor, "link", budget.FormatRate(override.GetRate()), "until",
 			override.GetUntil().AsTime(), "reason", override.GetReason())
 		c.Events.Normal("RateOverridden", "", group+": "+DescribeOverride(override))
-		// An override was active, and has ended.
 	case whyUnchanged == "":
+		// The catalog has changed, so an override was active and has now ended.
 		c.Logger.Info("the override of the budget was ended", "actor", actor)
 		c.Events.Normal("RateOverrideEnded", "", group+", by "+actor)
 	}

@@ -53,9 +53,10 @@ func (l *Limits) groupLimits(group string) budget.Group {
 		g, known := l.snap.Group(group)
 		labels = g.GetLabels()
 
-		// The catalog lacks the labels of a group above this one. So it is unknown whether a budget with a
-		// label selector applies to that group. Use only the budgets before the first such budget.
+		// The catalog does not know a group above this one, nor its labels. A budget with a label selector may or
+		// may not apply to that group, and would hide all later budgets. So use only the budgets before it.
 		dependsOnLabels := func(b *catalogv1.Budget) bool {
+			// With the budget's own labels, Selects tests only the group's path.
 			return len(b.GetMatchLabels()) > 0 && budget.Selects(b, group, b.GetMatchLabels())
 		}
 		if i := slices.IndexFunc(all, dependsOnLabels); !known && i >= 0 {

@@ -228,7 +228,7 @@ func (t *Throttle) applyShare(now time.Time, total int64, roster tree.Roster, li
 func (l Limit) transferBudget(now time.Time, shares int64) transfer.Budget {
 	why, stops := Route{l}.Explain(now)
 	if why == nil {
-		return transfer.Budget{}
+		return transfer.Budget{} // No limit applies now.
 	}
 
 	divisor := bitsPerByte * shares

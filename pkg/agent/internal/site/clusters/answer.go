@@ -167,8 +167,9 @@ func (r *Reports) buildAnswer(current view, req *adminv1.RunningRequest) *adminv
 		answer.Results = append(answer.Results, result)
 
 		if subject.RolledBack {
-			// A rolled-back image may crash and restart for weeks. Only the end of its use matters, so the
-			// checksum covers whether the image still runs, and leaves out its state.
+			// A rolled-back image may crash and restart for weeks, but only the end of its use matters. So the
+			// checksum leaves out its state. It covers whether the image still runs, and how many workloads name
+			// a tag that the rollback has removed.
 			fmt.Fprintln(checksum, result.Running != nil, len(result.Running.GetWithoutTag()))
 		} else {
 			fmt.Fprintln(checksum, result.Running.GetState(), result.Running.GetLastLoss().GetSeconds())

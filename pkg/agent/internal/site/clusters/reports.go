@@ -156,8 +156,8 @@ func readEntries(cluster string, entries []*adminv1.ReportedImage, limit int) (i
 // store writes the images and workloads of a report to the raft log, unless the same ones were written within
 // storeInterval.
 //
-// It also changes the entries of received in place: running.Remember notes the catalog revision since which
-// each workload has had its image.
+// It also changes the entries of received in place, even if it writes nothing: running.Remember notes the catalog
+// revision since which each workload has had its image.
 func (r *Reports) store(ctx context.Context, name string, received report, actor string) error {
 	now := r.Env.Believed()
 	next := &catalogv1.Cluster{Name: name, ReportedAt: timestamppb.New(now)}

@@ -85,8 +85,9 @@ func Unusable(err error) bool {
 const probeSize = 256 << 10
 
 // Diagnose examines err, the error with which an agent has ended. If the disk or the data in dir has caused
-// it, Diagnose returns an error that describes that cause. Otherwise it returns nil, and the program must
-// exit.
+// it, the result describes that cause.
+//
+// A nil result does not mean that all is well. It means that err has another cause, and the program must exit.
 func Diagnose(dir string, err error) error {
 	switch {
 	case Unusable(err), errors.Is(err, tree.ErrLogNeeded), errors.Is(err, tree.ErrBroken):

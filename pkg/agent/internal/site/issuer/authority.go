@@ -127,6 +127,7 @@ func (i *Issuer) compareWithActive(a *identity.Authority) (isNewer bool, err err
 	if catalog.SameAuthority(own, active) {
 		return false, nil
 	}
+	// The time of the files is not enough, since restored files look new. So the signatures are checked, too.
 	if !catalog.NewerAuthority(own, active) || a.ReplacedBy(active.GetKey(), i.knownAuthorityCerts()) {
 		return false, errOutdated
 	}
@@ -134,8 +135,7 @@ func (i *Issuer) compareWithActive(a *identity.Authority) (isNewer bool, err err
 }
 
 // knownAuthorityCerts returns the certificates of authorities that came with this site's own certificate.
-// Their signatures show which authority replaced which. That is needed because old files look new after they
-// were restored.
+// Their signatures show which authority replaced which.
 func (i *Issuer) knownAuthorityCerts() []*x509.Certificate {
 	chain, err := join.ParseChain(i.Identity.Certificate().Certificate)
 	if err != nil {
@@ -190,6 +190,7 @@ func (i *Issuer) WatchAuthority(ctx context.Context) {
 		lastPause := pause
 		pause = authorityCheckEvery
 
+		// Authority also announces the local files if they are newer.
 		_, err := i.Authority(ctx)
 		if errors.Is(err, errOutdated) || i.lacksAuthority() {
 			// Try again later if the group has no leader (Root), or does not list this member. The other
@@ -292,6 +293,7 @@ func (i *Issuer) requestAuthority(
 
 // PeerHasAuthority reports whether the member of headquarters at addr has the active authority.
 func (i *Issuer) PeerHasAuthority(ctx context.Context, addr string) (bool, error) {
+	// A member without the active authority answers FailedPrecondition: see authorityFor.
 	_, err := i.requestAuthority(ctx, addr, i.activeAuthority())
 	if status.Code(err) == codes.FailedPrecondition {
 		return false, nil

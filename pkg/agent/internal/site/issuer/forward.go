@@ -67,6 +67,7 @@ func forwardToOthers[Res any](ctx context.Context, i *Issuer, forward forwardFun
 		refusal error
 	}
 
+	// known.Ask tries further addresses after an error. So a final refusal is returned as a reply.
 	addrs := i.forwardAddresses()
 	got, err := known.Ask(ctx, addrs, func(ctx context.Context, addr string) (reply, error) {
 		res, err := forwardTo(ctx, i, addr, forward)

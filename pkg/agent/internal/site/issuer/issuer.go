@@ -3,9 +3,9 @@
 // requests. All other agents forward requests to them, group by group. Each request is signed, so it does not
 // matter who forwards it.
 //
-// The host names of a site's registry are first in the site's join token, and then in its certificate, from
-// which each renewal copies them. The site reports these names, and the catalog keeps them until the site is
-// removed, so that no other site gets them.
+// A site's certificate also has the host names of its registry. The first certificate takes them from the join
+// token, and each renewal copies them. The site reports these names, and the catalog reserves them for the site
+// until the site is removed.
 //
 // The join service is the only service that a site without a valid certificate can reach; see [Open].
 package issuer
@@ -353,9 +353,9 @@ func (i *Issuer) signWith(a *identity.Authority, sign func() ([]*x509.Certificat
 	return chain, nil
 }
 
-// compareClock passes the time in a site's request to this agent's clock. If this agent doubts its machine's
-// time, a site below headquarters can confirm that time in this way. The request is the only source of the
-// site's time, since a site without a valid certificate can't be asked.
+// compareClock passes the time in a site's request to this agent's clock. This agent may doubt its own machine's
+// time, and a site below headquarters can confirm that time. A site without a valid certificate can't be asked,
+// so its request is the only source of its time.
 func (i *Issuer) compareClock(id identity.ID, t *timestamppb.Timestamp) {
 	if id.Group != i.Config.Group && t.IsValid() {
 		i.Env.Clock.Compare(clock.Reading{Site: id.Site, Time: t.AsTime(), Doubted: true, Below: true})

@@ -25,7 +25,7 @@ const (
 	removalGrace = 3 * 24 * time.Hour
 	// removalCheckEvery is how often the leader checks for removals.
 	removalCheckEvery = time.Minute
-	// maxAutomaticRevocations is the length of the list of revocations from which only people can add more.
+	// maxAutomaticRevocations limits the list of revocations: once it is this long, only people can add more.
 	// Otherwise a stolen site could fill the list by reporting invented members, and then nobody could revoke
 	// that site.
 	maxAutomaticRevocations = 768
