@@ -269,7 +269,7 @@ func (r *Runner) reportStep(s Step, names notify.Names) {
 
 	if s.inThisTerm {
 		logStep(r.Logger, s)
-		r.Events.AddSentence(eventTypeOfStep(s.Kind), StepReason(s.Kind), refs, s.eventMessage(), "" /* full */)
+		r.Events.AddSentence(eventTypeOfStep(s.Kind), StepReason(s.Kind), refs, s.eventMessage(), "" /* errorText */)
 	}
 
 	var groups []string

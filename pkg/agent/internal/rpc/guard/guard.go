@@ -186,7 +186,7 @@ func (g *Guard) interceptStream(
 ) error {
 	rules, caller, err := g.identify(ss.Context(), info.FullMethod)
 	if err != nil {
-		g.beginLog(ss.Context(), info.FullMethod, rules, caller, nil, err)
+		g.beginLog(ss.Context(), info.FullMethod, rules, caller, nil /* req */, err)
 		return err
 	}
 
@@ -215,7 +215,7 @@ func (g *Guard) interceptStream(
 
 	if info.IsClientStream {
 		// A call with a stream of requests is checked at its start, by its method alone.
-		if err := stream.checkRequest(nil); err != nil {
+		if err := stream.checkRequest(nil /* req */); err != nil {
 			return err
 		}
 		stream.checkRequest = nil
@@ -228,7 +228,7 @@ func (g *Guard) interceptStream(
 	if errors.Is(cause, errLoginEnded) || status.Code(cause) == codes.PermissionDenied {
 		err = cause
 	}
-	logResult(nil, err)
+	logResult(nil /* resp */, err)
 	return caller.limitError(explainOmittedTeams(ctx, err))
 }
 

@@ -33,7 +33,7 @@ func (c Caller) region() *region.Region {
 	}
 
 	patterns, viewsAll := access.Views(g.Tables.Access(), c.Person)
-	if viewsAll || catalog.MatchPatterns(patterns, nil, g.Group) {
+	if viewsAll || catalog.MatchPatterns(patterns, nil /* exclude */, g.Group) {
 		return nil
 	}
 
@@ -41,7 +41,7 @@ func (c Caller) region() *region.Region {
 	// group or one of its ancestors below this agent's group.
 	return region.New(g.Catalog(), func(group string) bool {
 		for ; grouppath.Below(group, g.Group); group = grouppath.Parent(group) {
-			if catalog.MatchPatterns(patterns, nil, group) {
+			if catalog.MatchPatterns(patterns, nil /* exclude */, group) {
 				return true
 			}
 		}

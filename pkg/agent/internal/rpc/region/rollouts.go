@@ -40,7 +40,7 @@ func (r *Region) limitRollouts(list []*catalogv1.Rollout) (kept []*catalogv1.Rol
 		}
 		// Undone describes the rollback, if there was one.
 		if rollout.Undone != nil {
-			rollout.Undone.Reason, _ = r.limitReason(rollout.Undone.Reason, nil)
+			rollout.Undone.Reason, _ = r.limitReason(rollout.Undone.Reason, nil /* why */)
 		}
 
 		kept = append(kept, rollout)

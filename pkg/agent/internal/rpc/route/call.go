@@ -62,7 +62,7 @@ var (
 //   - The call waits for a leader. It is retried until ctx ends.
 //   - The call waits for an election, and no leader was found. It is retried for up to electionTimeout.
 //   - The call is retryable, and was sent to the leader. It is also retried for up to electionTimeout.
-func (c Call) awaitRetry(ctx context.Context, began time.Time, sentToLeader bool, err error) bool {
+func (c Call) awaitRetry(ctx context.Context, began time.Time, sentToLeader bool, err error) (shouldRetry bool) {
 	// A forwarded call is not retried here, because the member that forwarded it looks for the next leader
 	// itself.
 	if status.Code(err) != codes.Unavailable || peers.Forwarded(ctx) {

@@ -86,7 +86,8 @@ func AtLeader[Req, Res any](
 			res, err = handleLocally(ctx)
 		}
 
-		if !kind.awaitRetry(ctx, began, leader != nil, err) {
+		sentToLeader := leader != nil
+		if !kind.awaitRetry(ctx, began, sentToLeader, err) {
 			return res, err
 		}
 	}
@@ -115,7 +116,7 @@ func StreamAtLeader[Req, Res any](
 			answered = true
 			return stream.Send(m)
 		})
-		if answered || !kind.awaitRetry(ctx, began, true, err) {
+		if answered || !kind.awaitRetry(ctx, began, true /* sentToLeader */, err) {
 			return err
 		}
 	}
@@ -165,16 +166,16 @@ func WatchAtLeader[Req, Res any](
 		case leader != nil:
 			var answered bool
 			answered, err = relayStatus(r, leader, actor, req, stream, call)
-			if !answered && kind.awaitRetry(stream.Context(), began, true, err) {
+			if !answered && kind.awaitRetry(stream.Context(), began, true /* sentToLeader */, err) {
 				continue
 			}
 		default:
-			err = answerLocally(false)
+			err = answerLocally(false /* withoutLeader */)
 		}
 
 		// If the group has no leader, this member answers from its own state.
 		if IsNoLeader(err) && r.WhyNoLeader() != "" {
-			err = answerLocally(true)
+			err = answerLocally(true /* withoutLeader */)
 		}
 
 		// Only a change of the leader starts another round, which decides again which member answers.
@@ -220,7 +221,7 @@ func relayStatus[Req, Res any](
 
 // awaitOtherLeader waits until site is no longer the group's leader, whether or not another member has taken
 // over. hasChanged is false if ctx ends first.
-func (r *Router) awaitOtherLeader(ctx context.Context, site string) bool {
+func (r *Router) awaitOtherLeader(ctx context.Context, site string) (hasChanged bool) {
 	changed, stop := r.Node.WatchRoster()
 	defer stop()
 
@@ -331,7 +332,7 @@ func (r *Router) Leader(ctx context.Context, kind Call) (adminv1.AdminServiceCli
 
 // awaitConnected reports whether a connection is ready. If the connection is still being established, it waits
 // for up to leaderReadyTimeout.
-func awaitConnected(ctx context.Context, conn grpc.ClientConnInterface) bool {
+func awaitConnected(ctx context.Context, conn grpc.ClientConnInterface) (isReady bool) {
 	clientConn, ok := conn.(*grpc.ClientConn)
 	if !ok {
 		return true

@@ -73,7 +73,7 @@ func Poll[R any](
 			if !errors.Is(ctx.Err(), context.Canceled) {
 				poller.recordLatency(site, time.Since(askedAt), err == nil)
 			}
-			results <- result{Answer[R]{value, err, true}, i}
+			results <- result{Answer: Answer[R]{Value: value, Err: err, Done: true}, index: i}
 		}()
 	}
 

@@ -58,7 +58,7 @@ func (l *Loader) Run(ctx context.Context) {
 
 	if l.foundEmpty {
 		condition := causes.FoundEmpty(l.config.DataDir)
-		l.Events.AddSentence("Warning", "DataLost", nil, causes.Summary(condition), "")
+		l.Events.AddSentence("Warning", "DataLost", nil /* refs */, causes.Summary(condition), "" /* errorText */)
 		l.Logger.Warn("the data directory is empty, although this agent has run before",
 			"path", l.config.DataDir, "to_do", condition.GetMend())
 	}
@@ -142,13 +142,14 @@ func (l *Loader) restoreFile(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	position, err := l.Node.BeginRestore(ctx, "fanoutd", saved, RecordsIn(file))
+	position, err := l.Node.BeginRestore(ctx, "fanoutd" /* actor */, saved, RecordsIn(file))
 	if err != nil {
 		return err
 	}
 
-	l.Events.AddSentence("Normal", "CatalogRestored", nil,
-		sentence.New("catalog-loaded", "the agent has loaded the saved catalog, at revision %s", position.GetRevision()), "")
+	l.Events.AddSentence("Normal", "CatalogRestored", nil, /* refs */
+		sentence.New("catalog-loaded", "the agent has loaded the saved catalog, at revision %s", position.GetRevision()),
+		"" /* errorText */)
 	l.clearDataLoss()
 
 	loaded, _ := file.Stat()
@@ -167,12 +168,13 @@ func (l *Loader) removeSavedCatalog() error {
 // clearDataLoss stops reporting that the data directory was found empty, since a person has dealt with it. It
 // ignores a failed write: at worst, the loss is reported again after a restart.
 func (l *Loader) clearDataLoss() {
-	_ = l.setEmptySince(time.Time{})
+	notEmpty := time.Time{}
+	_ = l.setEmptySince(notEmpty)
 }
 
 // Loading reports whether a saved catalog is waiting to be restored. If so, it also returns the error of the
 // last attempt.
-func (l *Loader) Loading() (bool, error) {
+func (l *Loader) Loading() (isWaiting bool, lastErr error) {
 	if l.hasEnded.Load() || !mayExist(l.savedCatalogPath()) {
 		return false, nil
 	}

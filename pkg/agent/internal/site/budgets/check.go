@@ -66,7 +66,7 @@ type selection struct {
 func selectionOf(b *catalogv1.Budget) selection {
 	s := selection{labels: &catalogv1.Budget{MatchLabels: b.GetMatchLabels()}}
 	for _, p := range patternsOf(b) {
-		s.groups.Add(p, 0)
+		s.groups.Add(p, 0 /* owner, which is not needed here */)
 	}
 	return s
 }
@@ -77,7 +77,7 @@ func selectionOf(b *catalogv1.Budget) selection {
 func (s selection) hides(later *catalogv1.Budget) bool {
 	isNotHidden := func(p string) bool { return len(s.groups.Hiders(p)) == 0 }
 	// s.labels has no group patterns, so Selects compares only the labels, and needs no group.
-	labelsMatch := budget.Selects(s.labels, "", later.GetMatchLabels())
+	labelsMatch := budget.Selects(s.labels, "" /* group */, later.GetMatchLabels())
 	return labelsMatch && !slices.ContainsFunc(patternsOf(later), isNotHidden)
 }
 

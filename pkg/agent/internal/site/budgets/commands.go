@@ -74,11 +74,11 @@ func (c *Commands) Override(
 	case override != nil:
 		c.Logger.Info("the budget was overridden", "actor", actor, "link", budget.FormatRate(override.GetRate()), "until",
 			override.GetUntil().AsTime(), "reason", override.GetReason())
-		c.Events.Normal("RateOverridden", "", group+": "+DescribeOverride(override))
+		c.Events.Normal("RateOverridden", "" /* ref */, group+": "+DescribeOverride(override))
 	case whyUnchanged == "":
 		// The catalog has changed, so an override was active and has now ended.
 		c.Logger.Info("the override of the budget was ended", "actor", actor)
-		c.Events.Normal("RateOverrideEnded", "", group+", by "+actor)
+		c.Events.Normal("RateOverrideEnded", "" /* ref */, group+", by "+actor)
 	}
 	return &adminv1.OverrideRateResponse{Group: group, Override: override}, nil
 }

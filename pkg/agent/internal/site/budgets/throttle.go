@@ -95,9 +95,10 @@ func (t *Throttle) Hold() {
 	t.linkRate = budget.Unlimited
 	t.totalRate = budget.Unlimited
 
-	t.Fetcher.SetBudget(transfer.Budget{Limited: true})
-	t.Server.SetBudget(transfer.Budget{Limited: true})
-	t.Server.SetUpwardBudget(transfer.Budget{Limited: true})
+	blocked := transfer.Budget{Limited: true}
+	t.Fetcher.SetBudget(blocked)
+	t.Server.SetBudget(blocked)
+	t.Server.SetUpwardBudget(blocked)
 }
 
 // Run applies the rates whenever they may have changed, until ctx ends.
@@ -152,7 +153,7 @@ func (t *Throttle) apply(now time.Time) time.Duration {
 		budget:        limits.Name,
 		urgentExceeds: limits.UrgentExceeds,
 	}
-	linkBudget := linkLimit.transferBudget(now, 1) // the link's rate is not divided
+	linkBudget := linkLimit.transferBudget(now, 1 /* shares */)
 	if next := limits.Link.Next(now); !next.IsZero() {
 		sleep = min(sleep, next.Sub(now))
 		willFall := budget.Lower(link, limits.Link.At(next)) != link

@@ -54,7 +54,7 @@ func (r *Reports) Ask(ctx context.Context, req *adminv1.RunningRequest) (*adminv
 	}
 
 	if r.Identity == nil {
-		return readAnswer(req, resp, nil)
+		return readAnswer(req, resp, nil /* verify */)
 	}
 	return readAnswer(req, resp, r.Identity.VerifySigned)
 }

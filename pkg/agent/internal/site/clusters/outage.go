@@ -37,7 +37,7 @@ func (r *Reports) excuseFailedPulls(received report) {
 //
 // The leader always knows when its own registry last failed. It notices an outage at another member only here,
 // while it handles a report with a failed pull.
-func (r *Reports) hadOutage() bool {
+func (r *Reports) hadOutage() (isRecent bool) {
 	isDown := func(h *treev1.SiteHealth) bool {
 		return h.GetGroup() == r.Config.Group && h.GetRegistryFailingSince() != nil
 	}

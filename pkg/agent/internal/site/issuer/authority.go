@@ -230,7 +230,7 @@ func (i *Issuer) copyAuthority(ctx context.Context) error {
 
 	var errs []error
 	for _, addr := range i.forwardAddresses() {
-		res, err := i.requestAuthority(ctx, addr, nil)
+		res, err := i.requestAuthority(ctx, addr, nil /* have */)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %s", addr, wording.Of(err)))
 			continue
@@ -332,7 +332,7 @@ func (i *Service) CopyAuthority(
 	}
 
 	endCall := i.Calls.Begin(call)
-	endCall(calls.Done, "")
+	endCall(calls.Done, "" /* message */)
 	return &joinv1.CopyAuthorityResponse{Certificates: files.Certificates, Key: files.Key, Retired: files.Retired}, nil
 }
 

@@ -143,8 +143,9 @@ func (i *Service) join(
 		return i.admitSite(ctx, authority, application, token)
 	}
 
-	// A user's certificate has no registry hosts.
-	chain, err := i.issue(authority, application.ID, nil, application.Key, token.GetCertificateLifetime().AsDuration())
+	// The applicant is a user.
+	lifetime := token.GetCertificateLifetime().AsDuration()
+	chain, err := i.issue(authority, application.ID, nil /* registryHosts */, application.Key, lifetime)
 	if err != nil {
 		return nil, err
 	}
@@ -203,7 +204,7 @@ func (i *Service) admitSite(
 		return nil, status.Errorf(codes.Internal, "signing the root key for signed records: %v", err)
 	}
 
-	i.Events.Normal("SiteJoined", "", fmt.Sprintf("%s of %s got its certificate, with a token of %s",
+	i.Events.Normal("SiteJoined", "" /* ref */, fmt.Sprintf("%s of %s got its certificate, with a token of %s",
 		application.GetSite(), application.GetGroup(), token.GetCreatedBy()))
 	return res, nil
 }
@@ -264,7 +265,7 @@ func (i *Issuer) tokenOf(ctx context.Context, key []byte, id identity.ID) (*cata
 		case idOf(token) == id:
 			// Two tokens with the same host may have been created at the same time, so check the hosts again.
 			// A token does not record whether it may share hosts within its group, so sharing is allowed here.
-			return token, i.checkHosts(token, true)
+			return token, i.checkHosts(token, true /* shareInGroup */)
 		case token.GetUser() != "":
 			return nil, status.Errorf(codes.PermissionDenied, "this token is for user %s", token.GetUser())
 		}

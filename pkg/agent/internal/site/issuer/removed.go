@@ -87,7 +87,7 @@ func (i *Issuer) RevokeRemoved(ctx context.Context) {
 				i.Logger.Warn("the certificate of a removed member was not revoked yet", "member", id.Site, "error", err)
 				break
 			}
-			i.Events.Warning("CertificateRevoked", "", fmt.Sprintf("%s, by %s", id, actor))
+			i.Events.Warning("CertificateRevoked", "" /* ref */, fmt.Sprintf("%s, by %s", id, actor))
 		}
 	}
 }
