@@ -258,12 +258,12 @@ func (s *checkedStream) RecvMsg(m any) error {
 	if s.checkRequest != nil {
 		return s.checkRequest(m)
 	}
-	return s.recheck()
+	return s.cancelIfRoleLost()
 }
 
 // SendMsg implements grpc.ServerStream. It drops an answer of which the caller may view nothing.
 func (s *checkedStream) SendMsg(m any) error {
-	if err := s.recheck(); err != nil {
+	if err := s.cancelIfRoleLost(); err != nil {
 		return err
 	}
 	if limited := s.limitAnswer(m); limited != nil {
@@ -272,8 +272,8 @@ func (s *checkedStream) SendMsg(m any) error {
 	return nil
 }
 
-// recheck cancels the call and returns an error if the caller's current roles no longer allow it.
-func (s *checkedStream) recheck() error {
+// cancelIfRoleLost cancels the call and returns an error if the caller's current roles no longer allow it.
+func (s *checkedStream) cancelIfRoleLost() error {
 	if s.checkRole == nil {
 		return nil
 	}

@@ -185,13 +185,13 @@ func (p *Peers) connInLane(lane lane, addr string) (grpc.ClientConnInterface, er
 		return nil, fmt.Errorf("dialling %s: %w", addr, err)
 	}
 
-	p.evict()
+	p.evictIfFull()
 	p.conns[key] = &peerConn{conn, p.useCount}
 	return conn, nil
 }
 
-// evict closes one connection if the pool is full. The caller must hold p.mu.
-func (p *Peers) evict() {
+// evictIfFull closes one connection if the pool is full. The caller must hold p.mu.
+func (p *Peers) evictIfFull() {
 	if len(p.conns) < maxPeers {
 		return
 	}

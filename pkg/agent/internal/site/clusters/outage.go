@@ -19,7 +19,7 @@ const pullBackoff = 7 * time.Minute
 // pod does not fail a wave at once: the wave waits for it until the wave's deadline. A crash is not excused.
 func (r *Reports) excuseFailedPulls(received report) {
 	cannotPull := func(im running.Image) bool { return im.CannotPull }
-	if !slices.ContainsFunc(received.images, cannotPull) || !r.hadOutage() {
+	if !slices.ContainsFunc(received.images, cannotPull) || !r.checkForOutage() {
 		return
 	}
 
@@ -32,12 +32,12 @@ func (r *Reports) excuseFailedPulls(received report) {
 	}
 }
 
-// hadOutage reports whether a registry of the group is down, or was down within the last pullBackoff. If a
+// checkForOutage reports whether a registry of the group is down, or was down within the last pullBackoff. If a
 // registry is down now, it also records the time in r.lastOutage.
 //
 // The leader always knows when its own registry last failed. It notices an outage at another member only here,
 // while it handles a report with a failed pull.
-func (r *Reports) hadOutage() (isRecent bool) {
+func (r *Reports) checkForOutage() (isRecent bool) {
 	isDown := func(h *treev1.SiteHealth) bool {
 		return h.GetGroup() == r.Config.Group && h.GetRegistryFailingSince() != nil
 	}
