@@ -280,7 +280,7 @@ func (a *app) publishOne(
 		defer cancel()
 	}
 
-	// retryOnDisconnect reconnects only while mayRetry is set, which is with --wait after the ref was
+	// retryOnDisconnect reconnects only after mayRetry has been set, which happens with --wait when the ref is
 	// published.
 	mayRetry := false
 	holdsWatchSlot := false

@@ -98,7 +98,7 @@ func getRollouts(ctx context.Context, c *client.Client, id string) (*adminv1.Rol
 }
 
 // listRollouts returns the active and the recent rollouts, newest first. If archived is true, it also returns
-// those that ended up to a year ago.
+// those that ended up to a year ago. The response is never nil, not even after an error.
 func listRollouts(ctx context.Context, c *client.Client, archived bool) (*adminv1.RolloutsResponse, error) {
 	all := &adminv1.RolloutsResponse{}
 	// Parts lets the agent send a long list in several messages, so that it need not leave out the oldest.
@@ -207,7 +207,7 @@ func (a *app) completeRollouts(include func(*catalogv1.Rollout) bool, withGroups
 
 		var words []string
 		a.withCompletionClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-			// Without an argument the ID is empty, which asks for all rollouts.
+			// args has at most one element. Without one, the ID is empty, which asks for all rollouts.
 			id, err := resolveRolloutID(ctx, c, strings.Join(args, ""))
 			if err != nil {
 				return err

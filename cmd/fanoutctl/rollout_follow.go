@@ -20,7 +20,8 @@ import (
 // The functions whose names end in Verdict turn the result of a rollout into the result of the command: nil
 // for success, or an exitError with the exit code.
 
-// errRolloutEnded ends a watch when the rollout has ended.
+// errRolloutEnded is the signal with which followRollout stops its stream when the rollout has ended. It is no
+// failure, and the user never sees it.
 var errRolloutEnded = errors.New("the rollout has ended")
 
 // followMode is the purpose for which a command follows a rollout. It determines what is printed, and which result
@@ -34,8 +35,8 @@ const (
 	awaitSuccess
 	// awaitRollback is like awaitSuccess, but a completed rollback counts as success.
 	awaitRollback
-	// awaitFrozen is like awaitRollback, for "rollback --frozen". The rollout has already ended with the
-	// rollback of the groups that are not frozen. So this mode does not stop at the end of the rollout, but
+	// awaitFrozen is like awaitRollback, for a "rollback --frozen" after an earlier rollback. That one has skipped
+	// the frozen groups, and has ended the rollout. So this mode does not stop at the end of the rollout, but
 	// waits until each group is rolled back or has failed.
 	awaitFrozen
 )
@@ -85,7 +86,6 @@ func (a *app) followRollout(ctx context.Context, c *client.Client, id string, mo
 	}
 
 	err := a.retryOnDisconnect(ctx, c, &responded, note, func(ctx context.Context) error {
-		// The timeout 0 means no limit, because a rollout may not change for a long time.
 		err := client.ReceiveEach(ctx, 0, c.Rollouts, &adminv1.RolloutsRequest{Id: id, Watch: true}, onResponse)
 		if err == nil {
 			err = errors.New("the agent closed the connection before the rollout ended; to see its state, run: fanoutctl rollout show " + id)

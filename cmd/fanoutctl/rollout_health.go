@@ -14,7 +14,7 @@ import (
 func (a *app) printHealth(rollout view.Rollout) {
 	isRolledBack := rollout.Undone != nil
 
-	// g.Running is what the clusters of a group have reported about the release, or nil if there is nothing.
+	// g.Running is what the clusters of a group have reported about the release. It is nil without such reports.
 	var lines, groupsNotRunning []string
 	for _, w := range rollout.Waves {
 		for _, g := range w.Groups {

@@ -35,8 +35,11 @@ type rolloutLog struct {
 // changes returns the lines to print for a new state of the rollout. From time to time, it also writes the number of
 // completed groups to progress.
 //
-// It removes the groups that the log does not name from a copy of the state, compares that copy with the previous one,
-// and drops the lines that were printed before.
+// It works in three steps:
+//
+//  1. Copy the state, with only the groups that the log names.
+//  2. Compare that copy with the previous one, which gives a line for each change.
+//  3. Drop the lines that were printed before.
 func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) (lines []string) {
 	// During a rollback the log leaves out the workloads, because the output at its end names those that still
 	// run. Undone is set once somebody has rolled the rollout back.
@@ -50,9 +53,8 @@ func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) (lines []stri
 		doc.Waves[i].Groups = nil
 		total += len(w.Groups)
 		for _, g := range w.Groups {
-			// Do not count a group in Awaited as completed, even if the group succeeded before it stopped
-			// answering. Awaited has the groups for which the wave waits although they can't get the release
-			// now.
+			// Awaited has the groups that hold up the wave and can't get the release now. Such a group does not
+			// count as completed, even if it succeeded before it stopped answering.
 			if !slices.Contains(doc.Awaited, g.Group) {
 				groupsByPhase[g.Phase]++
 			}
@@ -127,8 +129,8 @@ func (l *rolloutLog) prepareComparison(doc view.Rollout) {
 	}
 }
 
-// admitFailedGroup reports whether the log should name a group as failed now. That is the case once for each
-// of the first maxFailuresLogged groups that fail. It adds such a group to failedGroups.
+// admitFailedGroup adds a failed group to failedGroups, unless that list is full or has the group already. It
+// reports whether it has added the group, so that the log names each failure once.
 func (l *rolloutLog) admitFailedGroup(g view.RolloutGroup) bool {
 	if g.Phase != catalog.GroupFailed {
 		return false
@@ -143,8 +145,9 @@ func (l *rolloutLog) admitFailedGroup(g view.RolloutGroup) bool {
 	return true
 }
 
-// admitUnhealthyGroup reports whether the log follows the workloads of a group. It follows the first
-// maxFailuresLogged groups whose workloads fail or delay a wave, and adds them to unhealthyGroups.
+// admitUnhealthyGroup adds a group to unhealthyGroups if its workloads fail or delay a wave, and the list is not
+// full. It reports whether the group is in the list. Unlike a failed group, such a group is named in all later
+// states, too, so that the log shows how its workloads change.
 func (l *rolloutLog) admitUnhealthyGroup(w view.RolloutWave, g view.RolloutGroup) bool {
 	if g.Running == nil {
 		return false

@@ -353,7 +353,7 @@ func (a *app) withTimeout(ctx context.Context) (context.Context, context.CancelF
 
 // withClient calls f with a client for the agent, and with a context that is limited by --timeout. It passes
 // the error of f through explainError. After a success, it records whether the address belongs to one site or
-// to a load balancer, for the checks of later commands.
+// to a load balancer. Later commands use that to check that the expected agent answers there.
 func (a *app) withClient(ctx context.Context, f func(context.Context, *client.Client) error) error {
 	c, err := a.connect()
 	if err != nil {
@@ -408,7 +408,8 @@ const (
 // retryOnDisconnect runs call, and runs it again each time the connection is lost. It retries only if the agent has
 // responded at least once. Otherwise, and for any other error, it returns the error.
 //
-// call must set *responded when it receives a response. onDisconnect gets a message for the user before each retry.
+// call must set *responded when it receives a response, and retryOnDisconnect clears it before each run.
+// onDisconnect gets a message for the user before each retry.
 func (a *app) retryOnDisconnect(
 	ctx context.Context, c *client.Client, responded *bool, onDisconnect func(reason string), call func(context.Context) error,
 ) error {

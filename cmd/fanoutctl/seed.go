@@ -59,7 +59,7 @@ The exit code is 1 if the disk is full, or if something could not be read.`,
 			switch {
 			case err != nil:
 				return err
-			case doc.Left.Blobs > 0:
+			case doc.Left.Blobs > 0: // Left counts the blobs that did not fit.
 				return &exitError{
 					code: exitFailed,
 					text: "the disk is full",

@@ -243,8 +243,8 @@ func (a *app) confirmSteer(ctx context.Context, c *client.Client, action steerAc
 	if err != nil {
 		return err
 	}
-	// Skip the question if the agent will refuse the rollback anyway. The caller then sends the request, and gets
-	// the agent's reason.
+	// A settled rollout is final, so the agent will refuse to begin a rollback. Skip the question then. The caller
+	// sends the request, and gets the agent's reason.
 	rollbackHasBegun := doc.Undone != nil
 	isTooLate := doc.Settled && !rollbackHasBegun
 	if action.verb == catalog.SteerRollback && isTooLate {
@@ -349,7 +349,7 @@ func createdRef(rollout view.Rollout, i int) bool {
 			case "":
 				someGroupLacked = true
 			case rollout.Refs[i].Digest:
-			// The same image does not count, because headquarters has had it since the push.
+				// The rollout's own image is no earlier use of the tag: headquarters has had it since the push.
 			default:
 				return false
 			}
@@ -402,8 +402,8 @@ func (a *app) steerRollout(ctx context.Context, c *client.Client, req *adminv1.S
 	if req.GetPast() == catalog.PastFreezes && changed && !includesFrozen {
 		fmt.Fprintln(a.stderr, "Frozen groups keep their tags: headquarters is too old to take them back. Upgrade its agents.")
 	}
-	// Warn of groups that keep the image because they had it before the rollout. This is needed only if the
-	// agent has not listed such images in Kept. Listed images are reported later, by keptImageVerdict.
+	// Groups that had the image before the rollout keep it. If the agent lists such images in Kept, the command's
+	// error reports them later (keptImageVerdict). Otherwise find them here, and warn of them.
 	if req.GetVerb() == catalog.SteerRollback && len(resp.GetRollout().GetKept()) == 0 {
 		a.warnOfKeptImages(resp.GetRollout())
 	}

@@ -149,7 +149,7 @@ func (a *app) printNewToken(ctx context.Context, c *client.Client, req *adminv1.
 		return err
 	}
 
-	// An older agent ignores the fields that it does not support, so check that the stored token has them.
+	// An older agent ignores Standby and RegistryHosts, so check that the stored token has them.
 	// "Root" in the error texts means the leader.
 	if req.Standby && !resp.GetToken().GetStandby() {
 		return &advice.Error{
@@ -237,8 +237,8 @@ Headquarters has those of sites and users. Each group has those of its own repor
 }
 
 // listTokens returns the tokens that the agent's group stores. If group is set, it returns the reporter tokens
-// of that group instead. An older agent ignores group and names no group in its response; listTokens then
-// returns an error.
+// of that group instead. It returns an error if the agent is too old for that, and so names no group in its
+// response.
 func listTokens(ctx context.Context, c *client.Client, group string) (*adminv1.TokensResponse, error) {
 	r, err := client.Call(ctx, c.Tokens, &adminv1.TokensRequest{Group: group})
 	if err == nil && group != "" && r.GetGroup() == "" {

@@ -102,7 +102,7 @@ func splitPodName(name string) (prefix string, number int, ok bool) {
 //
 // It returns an error if the group's members don't fit the Helm release.
 func (h *helmLine) adaptToGroup(ctx context.Context, c *client.Client, req *adminv1.CreateTokenRequest) error {
-	req.ShareHosts = true
+	req.ShareHosts = true // Otherwise headquarters would refuse a host that another pod of the group has.
 
 	fabric, err := getTree(ctx, c)
 	if err != nil {
@@ -117,7 +117,7 @@ func (h *helmLine) adaptToGroup(ctx context.Context, c *client.Client, req *admi
 	}
 
 	for _, m := range members {
-		prefix, number, _ := splitPodName(m.GetSite())
+		prefix, number, _ := splitPodName(m.GetSite()) // The prefix is empty if the member is not a pod.
 		if prefix != h.podPrefix {
 			return &advice.Error{
 				What: fmt.Sprintf("%s has the member %s, which is not a pod of the release %s",

@@ -168,7 +168,7 @@ func (a *app) printDeletion(doc view.Unpublish) error {
 }
 
 // confirmUnpublish asks for confirmation before a tag is deleted at sites that serve it. It does not ask if no
-// site serves the tag. It returns an error if an active rollout has the tag.
+// site serves the tag. It returns an error if an active rollout controls the tag, because the agent would refuse.
 func (a *app) confirmUnpublish(ctx context.Context, c *client.Client, ref string) error {
 	if tag := tagBehindDigest(ctx, c, ref); tag != "" {
 		fmt.Fprintf(a.stderr, "Warning: this digest is not pinned, so it stands for the tag %s.\n", tag)
@@ -209,6 +209,7 @@ func tagBehindDigest(ctx context.Context, c *client.Client, ref string) string {
 		return ""
 	}
 
+	// lookUp returns nil after an error, which reads as a ref without a record.
 	lookUp := func(ref string) *adminv1.WhereResponse {
 		found, _ := client.ReceiveOne(ctx, c.Where, &adminv1.WhereRequest{Ref: ref})
 		return found

@@ -90,7 +90,7 @@ func (a *app) unpublishLost(ctx context.Context, c *client.Client, skipOffline, 
 
 	for _, ref := range toDelete {
 		if err := doc.deleteIfStillLost(a.withTrace(ctx), c, ref, skipOffline); err != nil {
-			return cmp.Or(a.print(doc), err)
+			return cmp.Or(a.print(doc), err) // Show the tags that are deleted already.
 		}
 	}
 
@@ -119,8 +119,8 @@ func (d *lostImages) deleteIfStillLost(ctx context.Context, c *client.Client, re
 	return nil
 }
 
-// lostAtHeadquarters returns, in sorted order, the refs for which some member of headquarters reports that it
-// can't find the content anywhere.
+// lostAtHeadquarters asks the members of headquarters for the refs whose content they can't find anywhere. It
+// returns those refs in sorted order. The report of one member is enough.
 func lostAtHeadquarters(ctx context.Context, c *client.Client) (refs []string, _ error) {
 	tree, err := client.ReceiveOne(ctx, c.Tree, &adminv1.TreeRequest{})
 	if err != nil {
@@ -186,8 +186,8 @@ func (d *lostImages) reasonToSpare(ctx context.Context, c *client.Client, ref st
 
 	var silent []string
 	for _, site := range where.GetSites() {
-		// An offline site is not silent if only its registry has an Outage, such as being read-only or full,
-		// and the site still reports which image it serves.
+		// A site also counts as offline during an outage of its registry, as when that is read-only or full. Such
+		// a site is not silent if it still reports which image it serves.
 		knowsImage := site.GetOutage() != "" && site.GetDigest() != ""
 		isSilent := site.GetOffline() && !knowsImage
 

@@ -146,10 +146,11 @@ func (a *app) completeSites(maxArgs int) completer {
 	}
 }
 
-// getTree returns the groups and sites that the user may view. It returns an error if the agent's group has no
-// leader, together with the partial tree.
+// getTree returns the groups and sites that the user may view. If the agent's group has no leader, it returns
+// both an error and the partial tree.
 func getTree(ctx context.Context, c *client.Client) (tree *adminv1.TreeResponse, err error) {
 	req := &adminv1.TreeRequest{}
+	// For a user who may view only one region, retryInRegion sets req.Group to that region.
 	err = retryInRegion(ctx, c, &req.Group, func() error {
 		return client.ReceiveEach(ctx, client.ResponseTimeout, c.Tree, req, func(t *adminv1.TreeResponse) error {
 			tree = t

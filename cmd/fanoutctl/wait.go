@@ -66,15 +66,15 @@ func (t siteTally) describeUndelivered() string {
 	return strings.Join(parts, ", ")
 }
 
-// awaitDeletion watches the deletion of ref, which has the given revision, until every site that subscribes to the
-// repository has deleted the tag or will not delete it. It calls show with each new state, and note with messages about a
-// lost connection. It returns the last state, or nil if there was none.
+// awaitDeletion waits for the deletion of ref, which has the given revision. It returns when every site that
+// subscribes to the repository has deleted the tag, or will not delete it. It calls show with each new state, and
+// note with messages about a lost connection. It returns the last state, or nil if there was none.
 func (a *app) awaitDeletion(
 	ctx context.Context, c *client.Client, ref string, revision uint64, show func(siteTally), note func(string),
 ) (*adminv1.WhereResponse, error) {
 	var last *adminv1.WhereResponse
 	responded := false
-	errDone := errors.New("over")
+	errDone := errors.New("over") // It only stops the stream. The user never sees it.
 	onResponse := func(resp *adminv1.WhereResponse) error {
 		responded = true
 		switch {
@@ -97,7 +97,6 @@ func (a *app) awaitDeletion(
 	}
 
 	err := a.retryOnDisconnect(ctx, c, &responded, note, func(ctx context.Context) error {
-		// The timeout 0 means no limit, because the state may not change for a long time.
 		return client.ReceiveEach(ctx, 0, c.Where, &adminv1.WhereRequest{Ref: ref, Watch: true}, onResponse)
 	})
 	if errors.Is(err, errDone) {
