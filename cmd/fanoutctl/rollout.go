@@ -152,7 +152,7 @@ The JSON and YAML output also has every group, the history (steps), and the deli
   fanoutctl rollout show 7f3a9c -o json > receipt.json
   fanoutctl rollout show 7f3a9c -o json | jq -r '.sites[] | [.site, .ref, .digest, .state, .time] | @csv'`,
 		Args:              argsBetween(1, 1, "the ID of a rollout"),
-		ValidArgsFunction: a.completeRollouts(func(*catalogv1.Rollout) bool { return true }, false),
+		ValidArgsFunction: a.completeRollouts(func(*catalogv1.Rollout) bool { return true }, false /* withGroups */),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withRollout(cmd.Context(), args[0], func(ctx context.Context, c *client.Client, id string) error {
 				r, err := getRollouts(ctx, c, id)
@@ -183,7 +183,7 @@ were offline, skipped or failed; 5 timed out (--timeout).`,
 		Example: `  fanoutctl rollout watch 7f3a9c
   fanoutctl rollout watch 7f3a9c --timeout 2h`,
 		Args:              argsBetween(1, 1, "the ID of a rollout"),
-		ValidArgsFunction: a.completeRollouts(isActiveRollout, false),
+		ValidArgsFunction: a.completeRollouts(isActiveRollout, false /* withGroups */),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withRollout(cmd.Context(), args[0], func(ctx context.Context, c *client.Client, id string) error {
 				return a.followRollout(ctx, c, id, watchAll)

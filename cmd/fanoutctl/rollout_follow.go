@@ -79,14 +79,15 @@ func (a *app) followRollout(ctx context.Context, c *client.Client, id string, mo
 			return nil
 		}
 		// Keep waiting while some groups have neither been rolled back nor failed.
-		if mode == awaitFrozen && len(groupsNotRolledBack(doc, catalog.GroupFailed)) > 0 {
+		if mode == awaitFrozen && len(groupsNotRolledBack(doc, catalog.GroupFailed /* except */)) > 0 {
 			return nil
 		}
 		return errRolloutEnded
 	}
 
 	err := a.retryOnDisconnect(ctx, c, &responded, note, func(ctx context.Context) error {
-		err := client.ReceiveEach(ctx, 0, c.Rollouts, &adminv1.RolloutsRequest{Id: id, Watch: true}, onResponse)
+		const noTimeout = 0 // A rollout may not change for a long time.
+		err := client.ReceiveEach(ctx, noTimeout, c.Rollouts, &adminv1.RolloutsRequest{Id: id, Watch: true}, onResponse)
 		if err == nil {
 			err = errors.New("the agent closed the connection before the rollout ended; to see its state, run: fanoutctl rollout show " + id)
 		}

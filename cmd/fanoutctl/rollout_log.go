@@ -131,7 +131,7 @@ func (l *rolloutLog) prepareComparison(doc view.Rollout) {
 
 // admitFailedGroup adds a failed group to failedGroups, unless that list is full or has the group already. It
 // reports whether it has added the group, so that the log names each failure once.
-func (l *rolloutLog) admitFailedGroup(g view.RolloutGroup) bool {
+func (l *rolloutLog) admitFailedGroup(g view.RolloutGroup) (added bool) {
 	if g.Phase != catalog.GroupFailed {
 		return false
 	}
@@ -148,7 +148,7 @@ func (l *rolloutLog) admitFailedGroup(g view.RolloutGroup) bool {
 // admitUnhealthyGroup adds a group to unhealthyGroups if its workloads fail or delay a wave, and the list is not
 // full. It reports whether the group is in the list. Unlike a failed group, such a group is named in all later
 // states, too, so that the log shows how its workloads change.
-func (l *rolloutLog) admitUnhealthyGroup(w view.RolloutWave, g view.RolloutGroup) bool {
+func (l *rolloutLog) admitUnhealthyGroup(w view.RolloutWave, g view.RolloutGroup) (isListed bool) {
 	if g.Running == nil {
 		return false
 	}

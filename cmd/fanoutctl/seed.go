@@ -143,17 +143,18 @@ func (a *app) runSeed(
 			return
 		}
 		if bar == nil {
-			bar = a.newProgress([]string{dir}, false)
+			bar = a.newProgress([]string{dir}, false /* wait */)
 		}
 
+		const dirIndex = 0 // The progress has only one entry.
 		text := "of " + view.Bytes(total)
 		if bar.board == nil {
 			// Without a terminal, print a line for every 10 percent. note skips repeated texts.
 			percent := 10 * (10 * done / total)
-			bar.note(0, fmt.Sprintf("%d%% %s", percent, text))
+			bar.note(dirIndex, fmt.Sprintf("%d%% %s", percent, text))
 			return
 		}
-		bar.show(0, float64(done)/float64(total), text, total-done)
+		bar.show(dirIndex, float64(done)/float64(total), text, total-done)
 	}
 
 	err = a.withClient(ctx, func(ctx context.Context, c *client.Client) (err error) {

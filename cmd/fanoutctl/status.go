@@ -69,7 +69,7 @@ func statusOf(ctx context.Context, c *client.Client, group string) (_ view.Statu
 	conflicts := &adminv1.ConflictsResponse{}
 	deletions := &adminv1.DeletionsResponse{}
 	if tree.WholeFabric() {
-		rollouts, err = listRollouts(ctx, c, false)
+		rollouts, err = listRollouts(ctx, c, false /* archived */)
 		if err == nil {
 			conflicts, err = client.Call(ctx, c.Conflicts, &adminv1.ConflictsRequest{})
 		}

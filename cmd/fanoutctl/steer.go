@@ -419,7 +419,7 @@ func (a *app) steerRollout(ctx context.Context, c *client.Client, req *adminv1.S
 	}
 
 	now := time.Now()
-	doc := view.RolloutOf(resp.GetRollout(), nil, &now)
+	doc := view.RolloutOf(resp.GetRollout(), nil /* sites */, &now)
 	if err := a.print(doc); err != nil || req.GetVerb() != catalog.SteerRollback {
 		return err
 	}

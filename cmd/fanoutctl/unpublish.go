@@ -125,17 +125,18 @@ func (a *app) unpublish(ctx context.Context, ref string, wait, ask bool) error {
 			return a.print(doc)
 		}
 
-		progress := a.newProgress([]string{ref}, true)
+		const refIndex = 0 // The progress has only one ref.
+		progress := a.newProgress([]string{ref}, true /* wait */)
 		// For a deletion, a site counts as delivered when the tag is gone there.
 		show := func(t siteTally) {
 			text := fmt.Sprintf("revision %d, deleted at %d of %s", resp.GetRevision(), t.Delivered, view.Plural(t.Sites, "site"))
 			if t.Failed > 0 {
 				text += fmt.Sprintf(", %d failed", t.Failed)
 			}
-			progress.show(0, completedShare(t.Delivered, t.Sites), text, 0)
+			progress.show(refIndex, completedShare(t.Delivered, t.Sites), text, 0 /* bytesLeft */)
 		}
-		note := func(text string) { progress.note(0, text) }
-		last, err := a.awaitDeletion(ctx, c, cmp.Or(resp.GetRef(), ref), resp.GetRevision(), show, note)
+		note := func(text string) { progress.note(refIndex, text) }
+		last, waitErr := a.awaitDeletion(ctx, c, cmp.Or(resp.GetRef(), ref), resp.GetRevision(), show, note)
 		progress.close()
 
 		if last != nil {
@@ -149,7 +150,7 @@ func (a *app) unpublish(ctx context.Context, ref string, wait, ask bool) error {
 		if err := a.printDeletion(doc); err != nil {
 			return err
 		}
-		return deletionVerdict(ref, resp, last, err)
+		return deletionVerdict(ref, resp, last, waitErr)
 	})
 }
 
@@ -163,7 +164,7 @@ func (a *app) printDeletion(doc view.Unpublish) error {
 		return nil
 	}
 
-	_, err := fmt.Fprintln(a.stdout, "\n"+view.SitesText(a.style(), *doc.Sites, nil))
+	_, err := fmt.Fprintln(a.stdout, "\n"+view.SitesText(a.style(), *doc.Sites, nil /* now */))
 	return err
 }
 
@@ -231,7 +232,7 @@ func tagBehindDigest(ctx context.Context, c *client.Client, ref string) string {
 // activeRolloutOf returns the ID of the active rollout that has a ref. It returns "" if there is none, or if
 // the rollouts can't be listed.
 func activeRolloutOf(ctx context.Context, c *client.Client, ref string) (id string) {
-	all, err := listRollouts(ctx, c, false)
+	all, err := listRollouts(ctx, c, false /* archived */)
 	if err != nil {
 		return "" // If there is such a rollout, the agent will refuse the deletion anyway.
 	}
