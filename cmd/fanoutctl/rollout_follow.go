@@ -45,12 +45,12 @@ const (
 // its result. It reconnects if the connection is lost.
 func (a *app) followRollout(ctx context.Context, c *client.Client, id string, mode followMode) error {
 	// With --wait and JSON or YAML output, stdout is reserved for the final document.
-	watcher := &rolloutWatcher{app: a, printsProgress: mode == watchAll || a.flags.output == "table"}
+	watcher := &rolloutWatcher{app: a, progressToStdout: mode == watchAll || a.flags.output == "table"}
 	if mode != watchAll {
 		watcher.log = &rolloutLog{}
 		defer watcher.log.pacer.Stop()
 	}
-	if watcher.printsProgress {
+	if watcher.progressToStdout {
 		watcher.display = a.newDisplay()
 	}
 
@@ -97,7 +97,7 @@ func (a *app) followRollout(ctx context.Context, c *client.Client, id string, mo
 
 	// The rollout has ended. Print the result, and convert it to an exit code.
 	if errors.Is(err, errRolloutEnded) {
-		if !watcher.printsProgress {
+		if !watcher.progressToStdout {
 			if err := a.print(*watcher.last); err != nil {
 				return err
 			}
@@ -136,10 +136,10 @@ func (a *app) followRollout(ctx context.Context, c *client.Client, id string, mo
 type rolloutWatcher struct {
 	app *app
 
-	// printsProgress is true if the progress is written to stdout. Otherwise it is written to stderr, and stdout gets
+	// progressToStdout is true if the progress is written to stdout. Otherwise it is written to stderr, and stdout gets
 	// only the final JSON or YAML document.
-	printsProgress bool
-	// display is nil unless printsProgress is true.
+	progressToStdout bool
+	// display is nil unless progressToStdout is true.
 	display *display
 	// log selects the changes that are worth a line. If it is nil, every change is printed.
 	log *rolloutLog
@@ -163,7 +163,7 @@ func (w *rolloutWatcher) show(doc view.Rollout) error {
 	switch {
 	case w.drawsInPlace():
 		return w.display.show(doc)
-	case w.printsProgress && w.app.flags.output != "table":
+	case w.progressToStdout && w.app.flags.output != "table":
 		changed := old == nil || len(doc.Changes(old)) > 0 || len(old.Steps) != len(doc.Steps)
 		if !changed && !doc.Over() {
 			return nil
@@ -172,7 +172,7 @@ func (w *rolloutWatcher) show(doc view.Rollout) error {
 	}
 
 	out := w.app.stdout
-	if !w.printsProgress {
+	if !w.progressToStdout {
 		out = w.app.stderr
 	}
 	lines := doc.Changes(old)
@@ -193,7 +193,7 @@ func (w *rolloutWatcher) show(doc view.Rollout) error {
 func groupsNotRolledBack(r view.Rollout, except ...string) (groups []string) {
 	for _, w := range r.Waves {
 		for _, g := range w.Groups {
-			if gotRelease(g) && g.Phase != catalog.GroupRolledBack && !slices.Contains(except, g.Phase) {
+			if wasGivenRelease(g) && g.Phase != catalog.GroupRolledBack && !slices.Contains(except, g.Phase) {
 				groups = append(groups, g.Group)
 			}
 		}
@@ -201,8 +201,8 @@ func groupsNotRolledBack(r view.Rollout, except ...string) (groups []string) {
 	return groups
 }
 
-// gotRelease reports whether the rollout has given the release to a group at least once.
-func gotRelease(g view.RolloutGroup) bool { return g.Attempts > 0 }
+// wasGivenRelease reports whether the rollout has given the release to a group at least once.
+func wasGivenRelease(g view.RolloutGroup) bool { return g.Attempts > 0 }
 
 // printFailedGroups prints why groups have failed to roll back, for the first few of them. The reasons name
 // the sites.
@@ -211,7 +211,7 @@ func (a *app) printFailedGroups(r view.Rollout) {
 	printed := 0
 	for _, w := range r.Waves {
 		for _, g := range w.Groups {
-			failed := gotRelease(g) && g.Phase == catalog.GroupFailed
+			failed := wasGivenRelease(g) && g.Phase == catalog.GroupFailed
 			if failed && g.Reason != "" && printed < maxGroups {
 				fmt.Fprintln(a.stderr, screen.Clean(g.Group+": "+g.Reason))
 				printed++

@@ -27,7 +27,7 @@ the default. Only headquarters shows rollouts, and it shows conflicts only for t
 		ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				doc, noLeaderReason, err := statusOf(ctx, c, strings.Join(args, ""))
+				doc, noLeaderReason, err := fetchStatus(ctx, c, strings.Join(args, ""))
 				if err != nil {
 					return err
 				}
@@ -47,10 +47,10 @@ the default. Only headquarters shows rollouts, and it shows conflicts only for t
 	}
 }
 
-// statusOf fetches everything that "status" prints for a group and the groups below it. If group is empty, it
+// fetchStatus fetches everything that "status" prints for a group and the groups below it. If group is empty, it
 // covers all groups that the user may view. noLeaderReason is set if the agent's group has no leader. The
 // agent can then report only on itself.
-func statusOf(ctx context.Context, c *client.Client, group string) (_ view.Status, noLeaderReason string, err error) {
+func fetchStatus(ctx context.Context, c *client.Client, group string) (_ view.Status, noLeaderReason string, err error) {
 	var tree view.Tree
 	// If group is empty and the user may view only one region, retryInRegion sets group to that region.
 	err = retryInRegion(ctx, c, &group, func() error {

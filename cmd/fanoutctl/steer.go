@@ -327,16 +327,16 @@ func refsAddedBy(rollout view.Rollout) (refs []string) {
 	for i, ref := range rollout.Refs {
 		// A ref that another rollout has changed or still needs is not deleted.
 		belongsToOtherRollout := ref.SupersededBy != "" || rollout.SharedWith[ref.Ref] != ""
-		if !belongsToOtherRollout && createdRef(rollout, i) {
+		if !belongsToOtherRollout && isRefCreatedBy(rollout, i) {
 			refs = append(refs, ref.Ref)
 		}
 	}
 	return refs
 }
 
-// createdRef reports whether rollout has created rollout.Refs[i]: some group lacked the tag before, and no group had
+// isRefCreatedBy reports whether rollout has created rollout.Refs[i]: some group lacked the tag before, and no group had
 // another image under it.
-func createdRef(rollout view.Rollout, i int) bool {
+func isRefCreatedBy(rollout view.Rollout, i int) bool {
 	someGroupLacked := false
 	for _, w := range rollout.Waves {
 		for _, g := range w.Groups {
