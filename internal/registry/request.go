@@ -136,8 +136,8 @@ func retryPause(try int) time.Duration {
 }
 
 // isBrokenConnection reports whether a request without a response has failed because its connection broke, so
-// that an immediate retry may help. A request that hung is not retried, because it has already taken long
-// enough.
+// that an immediate retry may help. An error with a kind has another known cause. A request that hung is not
+// retried, because it has already taken long enough.
 func isBrokenConnection(e *Error) bool {
 	return e.kind == nil && !errors.Is(e.cause, ErrHangs)
 }
@@ -283,6 +283,7 @@ func (c *Client) redirectTarget(from *url.URL, resp *http.Response,
 		return nil, nil, fmt.Errorf("redirect to %s is not followed: %w", addr, ErrInvalid)
 	}
 
+	// Drop any credentials in the URL, and use the transport that adds none.
 	location.User = nil
 	return location, c.auth.outbound, nil
 }

@@ -102,8 +102,8 @@ func (c *Client) responseError(req call, resp *http.Response) *Error {
 		sentPassword: strings.HasPrefix(resp.Request.Header.Get("Authorization"), "Basic "),
 	}
 	if req.method == http.MethodPost && !req.basicAuth && regErr.Status == http.StatusNotFound {
-		// A 404 for the start of an upload means that the registry does not create the repository. For a read,
-		// the same status only means that nothing was pushed yet.
+		// A POST without basicAuth starts an upload. A 404 then means that the registry does not create the
+		// repository. For a read, the same status only means that nothing was pushed yet.
 		regErr.kind = ErrNoRepository
 	}
 

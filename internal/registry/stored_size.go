@@ -139,8 +139,8 @@ func (r *lastByteReads) noteSuccess() {
 	r.failingSince = time.Time{}
 }
 
-// noteFailure records an inconclusive read and begins a pause. It returns false if a concurrent read has
-// already begun a pause.
+// noteFailure records an inconclusive read and begins a pause. beganPause is false if a concurrent read has
+// already begun one.
 func (r *lastByteReads) noteFailure() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

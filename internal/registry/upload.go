@@ -87,7 +87,7 @@ func (c *Client) PushBlob(ctx context.Context, repo, digest string, src BlobSour
 			size:          src.Size(),
 			strategyTrial: trial,
 		}
-		attempt.passingSource, _ = src.(PassingSource)
+		attempt.passingSource, _ = src.(PassingSource) // nil for any other source
 		mounted, err := attempt.run(ctx, mountFrom)
 		if err == nil {
 			if !mounted {
@@ -234,6 +234,7 @@ func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err
 			u.largestAccepted = max(u.largestAccepted, length)
 			u.reportProgress()
 		} else {
+			// If handleFailure returns nil, the session continues. It may have moved u.offset.
 			if err := u.handleFailure(ctx, length, err); err != nil {
 				return false, err
 			}
@@ -324,7 +325,7 @@ func (u *upload) mount(ctx context.Context, sourceRepos []string) (mounted bool,
 			continue
 		}
 		tried++
-		u.cancel(ctx)
+		u.cancel(ctx) // the session that the previous try has opened, if any
 
 		query := url.Values{"mount": {u.digest}, "from": {sourceRepo}}
 		path := u.client.repoPath(u.repo) + "/blobs/uploads/?" + query.Encode()
@@ -479,7 +480,7 @@ func (u *upload) commit(ctx context.Context, n int64) error {
 			return err
 		}
 	}
-	u.location = ""
+	u.location = "" // the session is closed, so it needs no cancellation
 	return nil
 }
 
@@ -530,7 +531,7 @@ func (u *upload) send(ctx context.Context, req call, n int64) (*http.Response, e
 	defer reader.stop()
 
 	off := u.offset
-	req.noRetry = true
+	req.noRetry = true // the registry may have received a part of the bytes, so handleFailure decides
 	req.bodySize = n
 	req.body = func() io.Reader { return io.NewSectionReader(reader, off, n) }
 	isStreamed := u.streamsWholeBlob() && n > 0

@@ -52,14 +52,14 @@ func (u *upload) handleBrokenConnection(ctx context.Context, n int64, cause erro
 	mayExceedLimit := u.bodyStarted && n > u.largestAccepted
 	if mayExceedLimit {
 		if isRepeated := u.recordAmbiguousFailure(); isRepeated {
-			u.reduceParts(n, u.minChunk)
+			u.reduceParts(n, u.minChunk) // if no smaller size is left, the size stays
 		}
 	}
 
 	// Try to continue the session at the position that the registry has reached.
 	if u.mode == inParts {
 		if canResume, err := u.syncOffset(ctx, n); canResume || err != nil {
-			return err
+			return err // nil if the session continues
 		}
 	}
 	return sessionError{cause}
@@ -71,7 +71,7 @@ func (u *upload) handleRefusal(ctx context.Context, n int64, regErr *Error, caus
 	isWrongOffset := regErr.Status == http.StatusRequestedRangeNotSatisfiable && u.offset > 0
 	if u.mode == inParts && isWrongOffset {
 		if canResume, err := u.syncOffset(ctx, n); canResume || err != nil {
-			return err
+			return err // nil if the session continues
 		}
 	}
 

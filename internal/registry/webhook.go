@@ -98,7 +98,7 @@ func ParseHarbor(body []byte) ([]Event, error) {
 	case "DELETE_ARTIFACT", "harbor.artifact.deleted":
 		action = ActionDelete
 	default:
-		return nil, nil
+		return nil, nil // the event changes nothing
 	}
 
 	data, when := hook.dataAndTime()
@@ -248,7 +248,6 @@ func ParseDistribution(body []byte) ([]Event, error) {
 			event.Time = when.UTC()
 		}
 
-		// check may also clear event.Digest, so the event is appended after it.
 		if err := event.check(); err != nil {
 			firstErr = cmp.Or(firstErr, err)
 			continue

@@ -68,7 +68,7 @@ func pruneList(list []any, paths [][]any) any {
 			continue
 		}
 		i, isIndex := p[0].(int)
-		if !isIndex {
+		if !isIndex { // the key is another constant, such as 1.5, so keep everything
 			return list
 		}
 

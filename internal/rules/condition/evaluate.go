@@ -326,9 +326,9 @@ func (e *evaluation) evalBinary(n *ast.BinaryNode) (value, error) {
 
 	holds := comparisons[n.Operator](left.data, right.data)
 
-	// A value that "in" did not find could be among the missing data. So checkComplete turns the result into
-	// unknown if the list is empty or has nil or NaN. The exception is an empty list in a document, which
-	// validly contains nothing.
+	// If "in" has not found a value, that value could be among the missing data. So the result is unknown if the
+	// list is empty or has nil or NaN: checkComplete then returns an error. The exception is an empty list in a
+	// document, which validly contains nothing.
 	_, rightIsList := entries(right.data)
 	searchesAnswer := n.Operator == "in" && rightIsList && literalList == nil
 	if searchesAnswer && !holds && !e.isEmptyDocumentList(right) {

@@ -87,7 +87,7 @@ func (r *Repository) WithRunning(isRunning func(image string) bool) *Repository 
 // promotion or a push that is still on its way does not count.
 func (r *Repository) MayGo(image string, hasArrived func(Tag) bool) bool {
 	hasImage := func(t Tag) bool { return t.Image == image }
-	isAtSite := func(t Tag) bool { return hasImage(t) || hasArrived(t) }
+	isAtSite := func(t Tag) bool { return hasImage(t) || hasArrived(t) } // the image's own tags always count
 	isRunning := r.isRunning != nil && r.isRunning(image)
 	if isRunning || r.pinned[image] {
 		return false
@@ -97,7 +97,7 @@ func (r *Repository) MayGo(image string, hasArrived func(Tag) bool) bool {
 	}
 
 	// Count the newer images that have arrived. The tags are sorted newest first, so the count ends at the
-	// image's own first tag.
+	// image's own first tag. If r.keep is 0, the count never equals it, so every image stays.
 	newerImages := map[string]bool{}
 	for _, t := range r.tags {
 		if hasImage(t) {
