@@ -41,7 +41,7 @@ func (s *Site) earlierLayers(ctx context.Context, req transfer.Request) (found [
 	position := slices.Index(newImage.Layers, target)
 
 	earlierDigests := s.catalogImages(req)
-	if earlierDigests == nil {
+	if earlierDigests == nil { // the registry may still have images from before the agent was installed
 		earlierDigests = s.registryImages(ctx, req)
 	}
 
@@ -51,7 +51,7 @@ func (s *Site) earlierLayers(ctx context.Context, req transfer.Request) (found [
 		return manifest.Content, nil
 	}
 
-	// rank has the position of each layer among the candidates of the first image that contains it.
+	// rank says how likely each layer is as a base, within the first image that contains it. 0 is the likeliest.
 	rank := map[string]int{}
 	for _, earlier := range earlierDigests {
 		oldImages, _ := layerdelta.Images(earlier, newImage.Platform, readManifest)
@@ -122,7 +122,8 @@ func lastChangedRef(snap *catalog.Snapshot, repo string) catalog.Ref {
 // imagesOf returns the images of all platforms under a manifest or index. It leaves out those whose manifests
 // are not in the store.
 func (s *Site) imagesOf(imageDigest string) []layerdelta.Image {
-	images, _ := layerdelta.Images(imageDigest, "", func(digest string) ([]byte, error) {
+	const allPlatforms = ""
+	images, _ := layerdelta.Images(imageDigest, allPlatforms, func(digest string) ([]byte, error) {
 		m, _ := s.Content.Local.Store.PeekManifest(digest)
 		return m.Content, nil
 	})
@@ -182,7 +183,7 @@ func (s *Site) imagesOfRecord(rec *catalogv1.Record) (digests []string) {
 
 // hasManifestOrHold reports whether the store lists the manifest of an image, or a hold tag protects it.
 func (s *Site) hasManifestOrHold(repo, imageDigest string) bool {
-	hasManifest, _ := s.Content.Local.Store.MayHold(repo, imageDigest)
+	hasManifest, _ := s.Content.Local.Store.MayHold(repo, imageDigest) // MayHold is not about hold tags
 	hasHold, _ := s.Content.Local.Registry.HasHold(repo, imageDigest)
 	return hasManifest || hasHold
 }

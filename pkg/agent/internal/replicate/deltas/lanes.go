@@ -26,7 +26,8 @@ const (
 // Each lane runs one job at a time, which may use all cores. Waiting jobs with a higher priority go first.
 //
 // The cost of a job is nominal: it is the time that one ordinary core would need. lanes learns this machine's
-// slowness, which is the real time that it takes for one second of nominal time.
+// slowness: the real time of a job divided by its nominal time. For example, with a slowness of 2, a job that
+// costs 10 seconds takes 20.
 type lanes struct {
 	mu       sync.Mutex
 	queues   [2][]*job // the short jobs and the long jobs; the first job of each queue is running
@@ -37,7 +38,7 @@ type lanes struct {
 type job struct {
 	priority transferv1.Priority
 	cost     time.Duration // the estimated nominal processor time
-	// a better value for cost, which the job may set when it has run; otherwise 0
+	// actualCost is a better value for cost, which the job may set when it has run. Otherwise it is 0.
 	actualCost time.Duration
 
 	began time.Time     // zero while the job waits
@@ -45,7 +46,10 @@ type job struct {
 }
 
 // queueFor returns the queue of the job's lane. The caller must hold l.mu.
-func (l *lanes) queueFor(j *job) *[]*job { return &l.queues[min(j.cost/longJob, 1)] }
+func (l *lanes) queueFor(j *job) *[]*job {
+	lane := min(j.cost/longJob, 1) // 0 for a short job, and 1 for a long one
+	return &l.queues[lane]
+}
 
 // positionOf returns the index of a job in a queue. For a job that is not in the queue, it returns the index
 // at which the job would be inserted: before the waiting jobs of a lower priority, but never before the
@@ -131,9 +135,9 @@ func (l *lanes) timeUntilDone(j *job) (sum time.Duration) {
 	return sum
 }
 
-// decay moves a measured slowness above 1 back towards 1. Without that, no delta would seem worthwhile after a
-// busy hour, so no job would run that could correct the measurement. It decays quickly, because each layer
-// that is fetched whole in the meantime costs bytes on the link.
+// decay moves a measured slowness above 1 back towards 1. Without it, no delta would seem worthwhile after a
+// busy hour. No job would then run, so nothing would correct the measurement. The square root makes the decay
+// quick, because each layer that is fetched whole in the meantime costs bytes on the link.
 func (l *lanes) decay() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -73,7 +73,7 @@ func (s *Site) offerOwn(
 		timeout = longPoll
 		select {
 		case work.makeRequested <- req.GetPriority():
-		default:
+		default: // an earlier request is still in the channel, and one is enough
 		}
 	}
 	timer := time.NewTimer(timeout)
@@ -150,7 +150,7 @@ func (s *Site) startBuild(key offerKey, pair blobPair) *offerEntry {
 
 		// If the target was purged during the build, its delta must not stay in the spool.
 		if err == nil && s.Content.Desired.Catalog().Purged(key.repository, pair.target.Root) {
-			_ = s.Content.Local.Store.Spool().Remove(answer.GetDigest(), nil)
+			_ = s.Content.Local.Store.Spool().Remove(answer.GetDigest(), nil /* cause */)
 			answer = nil
 			err = errUnwanted
 		}
@@ -186,7 +186,8 @@ func (s *Site) runBuild(
 		return nil, err
 	}
 
-	// The receiver decides by the expected wait, so an old measurement of a busy machine must fade.
+	// The receiver decides by the expected wait. That wait depends on how slow this machine was in earlier jobs,
+	// so let an old measurement fade.
 	s.lanes.decay()
 	s.mu.Lock()
 	b.estimate = estimate
@@ -267,8 +268,8 @@ func (s *Site) makeDelta(ctx context.Context, pair blobPair, j *job) (*transferv
 
 // spoolDelta puts a delta into the spool, and returns its digest.
 func (s *Site) spoolDelta(delta *layerdelta.Delta) (string, error) {
-	// Without a digest whose algorithm it could follow, New uses SHA-256.
-	hash := digests.New("")
+	const defaultAlgorithm = "" // SHA-256
+	hash := digests.New(defaultAlgorithm)
 	if _, err := io.Copy(hash, delta.Reader()); err != nil {
 		return "", err
 	}

@@ -17,8 +17,8 @@ import (
 const maxPendingImages = 32
 
 // recordGroupLibraries records that the calling group uses deltas, and which compression libraries it has. A
-// receiver needs them to compress a rebuilt layer to its original bytes. It ignores the members of this site's
-// own group, and requests without a base, which only ask for a sketch.
+// receiver needs these libraries to compress a rebuilt layer to its original bytes. Two kinds of requests are
+// ignored: those from members of this site's own group, and those without a base, which only ask for a sketch.
 func (s *Site) recordGroupLibraries(req *transferv1.OfferDeltaRequest) {
 	group := req.GetCaller().GetGroup()
 	if group == s.Config.Group || req.GetDelta().GetBase() == "" {
@@ -119,12 +119,12 @@ func (s *Site) isNewLayer(req transfer.Request) bool {
 // makeInAdvance makes the delta for the requested layer, and waits until it is made or has failed. It uses the
 // base that a group would choose if it has the earlier images.
 func (s *Site) makeInAdvance(ctx context.Context, req transfer.Request) {
-	// The search can compare the candidates only if the layer has a sketch.
+	// Put the layer's sketch into the cache. The search needs it to compare the candidates.
 	s.localSketch(ctx, layerOf(req))
 
 	for _, c := range s.candidates(ctx, ctx, req) {
 		libraries, isShared := s.commonLibraries(req.Repository, c.Repository)
-		if !isShared || c.similarity == 0 || s.usableBaseSize(ctx, c.layer) != c.Size {
+		if !isShared || !c.isSimilar() || s.usableBaseSize(ctx, c.layer) != c.Size {
 			continue
 		}
 

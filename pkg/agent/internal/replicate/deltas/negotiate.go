@@ -28,7 +28,8 @@ func (a *attempt) negotiate(ctx context.Context, bases []candidate) error {
 		return err
 	}
 
-	// If the verdict is tryBoth, the deadline stays zero, and the download of the whole layer starts at once.
+	// After the deadline, the whole layer is downloaded while the source still works on the delta. If decide
+	// returns tryBoth, the deadline stays zero, so that download starts at once.
 	var deadline time.Time
 	f := a.facts()
 	if decide(f) == takeDelta {
@@ -36,10 +37,10 @@ func (a *attempt) negotiate(ctx context.Context, bases []candidate) error {
 		a.earlyBase = a.unpackEarly(ctx, a.base.layer)
 	}
 
-	// The argument true asks the source to make the delta. It answers when the delta is made, or after some
-	// seconds with a new estimate.
+	// Ask the source to make the delta. It answers when the delta is made, or after some seconds with a new
+	// estimate.
 	for a.offer != nil && !isMade(a.offer) && decide(a.facts()) != takeLayer {
-		offer, err := a.requestOffer(ctx, a.base, true, deadline)
+		offer, err := a.requestOffer(ctx, a.base, true /* shouldMake */, deadline)
 		a.accept(a.base, offer)
 		if err != nil {
 			return err
@@ -55,7 +56,7 @@ func (a *attempt) compareEstimates(ctx context.Context, bases []candidate) error
 	deadline := began.Add(a.facts().answerTimeout())
 
 	for _, base := range bases {
-		offer, err := a.requestOffer(ctx, base, false, deadline)
+		offer, err := a.requestOffer(ctx, base, false /* shouldMake */, deadline)
 		if err != nil {
 			return err
 		}
@@ -187,17 +188,18 @@ func (a *attempt) raceWithDownload(ctx context.Context, deadline time.Time, ask 
 	}()
 
 	if a.waitUntilOverdue(askCtx, deadline) {
-		err = a.Download(ctx, func() bool { return askCtx.Err() != nil })
+		isAnswered := func() bool { return askCtx.Err() != nil }
+		err = a.Download(ctx, isAnswered) // downloads until the layer is complete or the answer has come
 		stop()
 	}
 	<-answered
 	return cmp.Or(context.Cause(ctx), err)
 }
 
-// waitUntilOverdue waits until the deadline has passed and the layer's grace period is over, and then returns
-// true. A zero deadline is overdue at once. It returns false if ctx ends first, and immediately with "delta:
-// always".
-func (a *attempt) waitUntilOverdue(ctx context.Context, deadline time.Time) bool {
+// waitUntilOverdue waits until the deadline has passed and the layer's grace period is over. A zero deadline is
+// overdue at once. isOverdue is false if ctx ends first. With "delta: always", nothing is ever overdue, so the
+// function returns false without waiting.
+func (a *attempt) waitUntilOverdue(ctx context.Context, deadline time.Time) (isOverdue bool) {
 	if a.alwaysPrefersDelta() {
 		return false
 	}

@@ -128,7 +128,7 @@ func (s *Site) Offer(ctx context.Context, req *transferv1.OfferDeltaRequest) (*t
 	}
 
 	base.Size = s.usableBaseSize(ctx, base)
-	if base.Size > 0 {
+	if hasBase := base.Size > 0; hasBase {
 		hasTarget, err := s.hasTarget(ctx, req)
 		if err != nil {
 			return nil, err
@@ -238,8 +238,8 @@ func (s *Site) inSpool(digest string) bool {
 // forward passes a request on to the sites from which this site would fetch the target, and returns the first
 // answer. It tries the next source only if a source is unavailable.
 //
-// A request from a member of this group is forwarded only by the carrier, and only out of the group, so that
-// no request goes in a circle.
+// A request from a member of this group is forwarded only by the carrier, the member that fetches over the link.
+// The carrier forwards it only out of the group, so that no request goes in a circle.
 func (s *Site) forward(ctx context.Context, req *transferv1.OfferDeltaRequest) (*transferv1.OfferDeltaResponse, error) {
 	purpose := req.GetPurpose()
 	fromMember := req.GetCaller().GetGroup() == s.Config.Group

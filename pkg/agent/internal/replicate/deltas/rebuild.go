@@ -32,7 +32,8 @@ type attempt struct {
 	*transfer.Rebuild // the layer's request, its source, and access to its transfer
 
 	graceStart time.Time // when the layer's grace period starts: see facts.graceLeft
-	// the compression libraries, and the version of the delta format, that the attempt announces to the source
+	// libraries is what the attempt announces to the source: its compression libraries, and the version of the
+	// delta format.
 	libraries recompress.Set
 	lastRate  atomic.Int64 // the last known rate of the link: see rate
 	earlyBase *earlyBase   // nil unless the base is being unpacked early
@@ -74,9 +75,8 @@ func (s *Site) Rebuild(ctx context.Context, r *transfer.Rebuild) error {
 	return err
 }
 
-// register adds an attempt to s.attempts. It returns false instead if the rebuild of the layer has failed
-// recently.
-func (s *Site) register(a *attempt) bool {
+// register adds an attempt to s.attempts, unless the rebuild of the layer has failed recently.
+func (s *Site) register(a *attempt) (registered bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if time.Since(s.rebuildFailures[a.Request.Digest]) < rebuildBackoff {
@@ -201,7 +201,7 @@ func (a *attempt) rebuildFrom(ctx context.Context, bases []candidate) (result st
 		return resultNoOffer, nil
 	}
 	if !isMade(a.offer) || decide(a.facts()) == takeLayer {
-		a.lanes.decay()
+		a.lanes.decay() // an outdated measurement of this machine's slowness may have caused the decision
 		return resultNoGain, nil
 	}
 	return a.apply(ctx)
@@ -273,7 +273,7 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 		// Start again with version 1 of the format, which needs disk space only for the base.
 		a.libraries &^= layerdelta.Version2
 		base := a.base
-		a.accept(candidate{}, nil)
+		a.accept(candidate{}, nil /* offer */) // forget the offer, which is for version 2
 		closeBase()
 		return a.rebuildFrom(ctx, []candidate{base})
 	}
@@ -305,10 +305,11 @@ func (a *attempt) writeLayer(ctx context.Context, tar layerdelta.File, delta *io
 // errBehind cancels a step of a rebuild that is slower than downloading the layer would be.
 var errBehind = errors.New("the link is faster than the processor")
 
-// runUnlessBehind calls step, and watches its progress. Its lag is the time that it has run, minus the time in
-// which a plain download would have brought the bytes that it has rebuilt. If the lag exceeds the planned time
-// plus the slack, and the grace period is over, it cancels the step and returns errBehind. The bytes that were
-// rebuilt are kept.
+// runUnlessBehind calls step, and watches how far it lags behind a plain download. For example, if the step has
+// run for 10 seconds, and the link would have carried the rebuilt bytes in 4, the lag is 6 seconds.
+//
+// If the lag exceeds the planned time plus the slack, and the grace period is over, runUnlessBehind cancels the
+// step and returns errBehind. The bytes that were rebuilt are kept.
 //
 // With "delta: always", it never cancels the step.
 func (a *attempt) runUnlessBehind(ctx context.Context, planned time.Duration, step func(context.Context) error) error {

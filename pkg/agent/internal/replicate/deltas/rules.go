@@ -16,8 +16,8 @@ import (
 // saves most of its bytes. Without a grace period, a delta must be about as fast as the layer.
 
 const (
-	// slowLink is the speed in bytes per second below which the bytes of a link count as expensive. They also do on a
-	// link with a bandwidth limit.
+	// slowLink is 50 Mbit/s, in bytes per second. Bytes count as expensive on a link that is slower, and on any link
+	// with a bandwidth limit.
 	slowLink = 50e6 / 8
 	// maxGrace is the full grace period. It is enough for a large delta on machines whose other programs use all cores.
 	maxGrace = 5 * time.Minute
@@ -33,9 +33,9 @@ const (
 	// minSlack is the delay that is tolerated for every step.
 	minSlack = 500 * time.Millisecond
 
-	// A base that is not known to be similar is a guess. Trying it takes the source about guessTime, plus the time to
-	// read the base at guessSpeed bytes per second. It is tried only if the layer needs guessFactor times as long as that
-	// on the link.
+	// A base that is not known to be similar is a guess. To try it, the source needs about guessTime, plus the time to
+	// read the base at guessSpeed bytes per second. A guess is tried only if the download of the layer would take at
+	// least guessFactor times as long as the try.
 	guessTime   = 100 * time.Millisecond
 	guessSpeed  = 50e6
 	guessFactor = 5
@@ -61,7 +61,7 @@ type facts struct {
 	layerBytes int64 // the missing bytes of the layer
 	otherBytes int64 // the missing bytes of the other blobs that have the same or a better rank on the link
 
-	// the old layer from which the delta would start; nil until one is chosen
+	// base is the old layer from which the delta would start. It is nil until one is chosen.
 	base  *candidate
 	offer *offerFacts // nil until the source has made an offer for that base
 }
@@ -90,7 +90,7 @@ const (
 func decide(f facts) verdict {
 	switch {
 	case f.layerBytes == 0:
-		return takeLayer
+		return takeLayer // the whole layer has arrived already
 	case f.offer != nil:
 		return f.decideByOffer()
 	case f.always:
@@ -151,7 +151,7 @@ func (f facts) decideByOffer() verdict {
 
 	// An estimate is based only on the starts of both layers, so the real delta may be much smaller. That
 	// matters only if an empty delta would be worthwhile.
-	mayPayOnceMade := !f.offer.made && f.deltaPays(0)
+	mayPayOnceMade := !f.offer.made && f.deltaPays(0 /* size */)
 	if !mayPayOnceMade {
 		return takeLayer
 	}

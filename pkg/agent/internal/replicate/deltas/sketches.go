@@ -33,7 +33,7 @@ type sketchCache struct {
 	layers lru.Cache[string, *layer]
 }
 
-// lock locks c.mu. The first call also loads the cache from the store.
+// lock locks c.mu, which the caller must unlock. The first call also loads the cache from the store.
 func (c *sketchCache) lock() {
 	c.mu.Lock()
 	if c.layers != nil {
@@ -132,8 +132,8 @@ func (c *sketchCache) findSimilar(target layer) (found []candidate) {
 // sizeRatio returns the larger of two sizes divided by the smaller.
 func sizeRatio(a, b int64) float64 { return float64(max(a, b)) / float64(max(min(a, b), 1)) }
 
-// Delivered is called when the registry has received a blob. Unless the blob is too small for deltas or they
-// are turned off, it records the blob as a possible base, also for the layers of other repositories.
+// Delivered is called when the registry has received a blob. It records the blob as a possible base, also for
+// the layers of other repositories. It does nothing if the blob is too small, or if deltas are turned off.
 func (s *Site) Delivered(req transfer.Request) {
 	if req.Size >= layerdelta.MinLayerSize && s.Config.Delta != "never" {
 		s.sketches.add(layerOf(req))

@@ -64,9 +64,9 @@ type BaselineEntry struct {
 	Pending bool `json:"pending,omitempty"`
 	// At is when the list was read. Earlier versions of the agent did not store it.
 	At time.Time `json:"at,omitzero"`
-	// MissingFor names the account for which the registry may have hidden something. The name is empty for an
-	// anonymous client. It is set in the entry of a repository that was not found, and in the entry for the
-	// list of repositories. Otherwise it is nil. Earlier versions of the agent did not store it.
+	// MissingFor names the account from which the registry may have hidden something. It is set in the entry of
+	// a repository that was not found, and in the entry for the list of repositories. It points to "" for an
+	// anonymous client. It is nil in all other entries, and in entries from earlier versions of the agent.
 	MissingFor *string `json:"missingFor,omitempty"`
 }
 
@@ -160,12 +160,13 @@ func (h *History) skipBaselineIfNeedless() error {
 	wasLost := !loss.At.IsZero()
 	isReadSinceLoss := !wasLost || loss.Swept
 	hasReadAll := isFromFirstVersion && isReadSinceLoss
+	// publish.existing does not apply after a loss of the registry, or while headquarters is suspended.
 	publishesOld := h.Config.Publish.Existing == "publish" && !wasLost && !h.isSuspended()
 	if !hasReadAll && !publishesOld {
 		return nil
 	}
 	// Enter a complete list that has no repositories, so that every repository counts as new.
-	return h.EnterBaseline(nil, nil, true)
+	return h.EnterBaseline(nil /* found */, nil /* configured */, true /* complete */)
 }
 
 // hasValue reports whether the store has a key.
@@ -285,8 +286,8 @@ func (h *History) EnterBaseline(found, configured []string, complete bool) error
 			}
 		}
 	}
-	enter(found, !wasListed)
-	enter(configured, true)
+	enter(found, !wasListed /* pending */)
+	enter(configured, true /* pending */)
 
 	isFirstCompleteList := complete && !wasListed
 	if !isFirstCompleteList && len(entries) == 0 {
@@ -441,7 +442,7 @@ func (h *History) BeforePublish(ctx context.Context, repo string) {
 
 	ctx, cancel := context.WithTimeout(ctx, baselineTimeout)
 	defer cancel()
-	err := h.EnterBaseline([]string{repo}, nil, false)
+	err := h.EnterBaseline([]string{repo}, nil /* configured */, false /* complete */)
 	if err == nil {
 		err = h.ListBaseline(ctx, ctx, repo)
 	}

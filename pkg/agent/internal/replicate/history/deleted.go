@@ -38,6 +38,7 @@ func (h *History) DeletionReported(rec *catalogv1.Record, wasServed bool) bool {
 	digest := rec.GetTarget().GetDigest()
 	earliestPublishedAt := rec.GetPublishedAt().AsTime().Add(-causes.MaxClockDifference)
 
+	// A notification names either the tag or the manifest: see NoteDeleted.
 	for _, key := range []string{ref.String(), ref.Repository + "@" + digest} {
 		deletion, _ := h.deletions.Peek(key)
 		isImplied := deletion.Digest == "" && wasServed
@@ -73,7 +74,7 @@ func (h *History) HasRemainingContent(ctx context.Context, rec *catalogv1.Record
 	// missing.
 	for _, m := range content.Manifests {
 		if _, err := h.Registry.Resolve(ctx, repo, m.Digest); !errors.Is(err, registry.ErrNotFound) {
-			return false, err
+			return false, err // err is nil if the manifest still exists
 		}
 	}
 	uniqueBlobs := map[string]bool{}
@@ -93,8 +94,8 @@ func (h *History) HasRemainingContent(ctx context.Context, rec *catalogv1.Record
 	return len(uniqueBlobs) > 0, nil
 }
 
-// dropSharedBlobs removes from a set of an image's blobs those that other images of its repository contain.
-// These are the images of all records, and those in their histories.
+// dropSharedBlobs removes each blob from blobs that another image of the repository contains. It checks the
+// current and the earlier images of all records, except for the image imageDigest.
 func (h *History) dropSharedBlobs(ctx context.Context, blobs map[string]bool, repo, imageDigest string) {
 	for other := range h.Desired.Catalog().Repository(repo) {
 		images := append([]string{other.GetTarget().GetDigest()}, other.GetHistory()...)

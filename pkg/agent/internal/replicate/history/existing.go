@@ -56,7 +56,7 @@ func (h *History) CountExisting(ctx context.Context) {
 		} else {
 			h.Existing.since.Store(&result.Since)
 			if h.Existing.Images.Swap(result.Images) != result.Images {
-				h.Report.Set()
+				h.Report.Set() // the site's report has the number
 			}
 		}
 		if result.Images > 0 && !hasLogged {
@@ -80,8 +80,8 @@ func (h *History) CountExisting(ctx context.Context) {
 
 		// The stored count, if there is one, is outdated now. If it can't be removed and the agent restarts,
 		// it reports the old number until the next change.
-		if result.Settings != nil {
-			_ = h.Store.PutValue(countKey, nil)
+		if isStored := result.Settings != nil; isStored {
+			_ = h.Store.PutValue(countKey, nil) // nil deletes the key
 		}
 
 		if !wait.Sleep(ctx, time.Until(nextCountAt)) {
@@ -142,7 +142,7 @@ func (h *History) EachExisting(yield func(catalog.Ref, refs.Stored) bool) error 
 		return nil
 	}
 	return h.Refs.Each(func(ref catalog.Ref, st refs.Stored) bool {
-		return !isExisting(snap, ref, st) || yield(ref, st)
+		return !isExisting(snap, ref, st) || yield(ref, st) // true continues with the next ref
 	})
 }
 

@@ -79,9 +79,9 @@ func isReallyDeleted(snap *catalog.Snapshot, ref catalog.Ref) bool {
 	return catalog.Tombstone(record) && desired.ChangedBy(record) == ""
 }
 
-// compareWithBackup adjusts the input at a site below headquarters if a restore of headquarters has lost
-// lastChange, the last change that this site made to the tag. The site then keeps its newer image, unless a
-// person has ordered the group to give up everything that is newer than the backup.
+// compareWithBackup adjusts the input at a site below headquarters, after headquarters was restored from a
+// backup. lastChange is the last change that this site made to the tag. If the backup lacks that change, the
+// site keeps its newer image. The exception is that a person has ordered the group to move back to the backup.
 func compareWithBackup(in *reconcile.Input, snap *catalog.Snapshot, lastChange *catalogv1.Decision) {
 	epochs := recovery.HistoryOf(snap)
 	if !epochs.IsLost(lastChange) {
@@ -112,16 +112,16 @@ func (h *History) PushedHere(rec *catalogv1.Record) bool {
 }
 
 // DatePush tries to resolve a conflict that exists only because no notification has reported the time of a
-// push. It asks Harbor for that time. If the push is then later than the record, DatePush notes the time and
-// returns true, and the caller must build the input again. An earlier push stays a conflict, so that a wrong
-// clock can't lose an image.
-func (h *History) DatePush(ctx context.Context, ref catalog.Ref, in reconcile.Input) (bool, error) {
+// push. It asks Harbor for that time. If the push is later than the record, DatePush notes the time. noted is
+// then true, and the caller must build the input again. An earlier push stays a conflict, so that a wrong clock
+// can't lose an image.
+func (h *History) DatePush(ctx context.Context, ref catalog.Ref, in reconcile.Input) (noted bool, _ error) {
 	if !in.PushedAt.IsZero() || reconcile.Merge(in).Action != reconcile.Conflict {
 		return false, nil
 	}
 	knowsOwnPuts := in.Base.Known && !h.Desired.IsStorageShared()
-	// Leave the conflict if the image may be an earlier delivery instead of a push. A full history may have
-	// dropped its digest, so only this site's knowledge of its own puts can rule that out.
+	// Leave the conflict if the image may be an earlier delivery instead of a push. Usually the record's history
+	// would show that. But a full history may have dropped the digest, so the site must know its own puts.
 	if catalog.HistoryFull(in.Theirs) && !knowsOwnPuts {
 		return false, nil
 	}
@@ -131,6 +131,7 @@ func (h *History) DatePush(ctx context.Context, ref catalog.Ref, in reconcile.In
 		return false, err
 	}
 
+	// After any other error, pushedAt is zero, and the conflict stays.
 	in.PushedAt = pushedAt
 	isInFuture := pushedAt.Sub(h.Env.Now()) > in.ClockBound
 	if isInFuture || reconcile.Merge(in).Action != reconcile.Publish {

@@ -128,9 +128,11 @@ func earlierKnown(a, b time.Time) time.Time {
 }
 
 // MarkIfOld checks whether a tag that looks like a new push is really an old tag of a repository that earlier
-// lists lacked. If so, it stores the tag as old and returns true, and the caller must read the state of the
-// ref again. in is the input of the merge that was built from the stored state st.
-func (h *History) MarkIfOld(ctx context.Context, ref catalog.Ref, st refs.Stored, in reconcile.Input) (bool, error) {
+// lists lacked. If so, it stores the tag as old. stateChanged is then true, and the caller must read the state
+// of the ref again. in is the input of the merge that was built from the stored state st.
+func (h *History) MarkIfOld(
+	ctx context.Context, ref catalog.Ref, st refs.Stored, in reconcile.Input,
+) (stateChanged bool, _ error) {
 	// The tag has no record (Theirs), no stored state, and no notification of a push.
 	isUnexplained := in.Theirs == nil && !st.Known && in.PushedAt.IsZero()
 	if !isUnexplained || reconcile.Merge(in).Action != reconcile.Publish {
@@ -187,7 +189,9 @@ func (h *History) listIfHidden(ctx context.Context, repo string) error {
 		return err
 	}
 	if isUnlisted() {
-		return causes.ErrChanged // Harbor has just served a tag, and now answers that the repository does not exist.
+		// Harbor has just served a tag, and now answers that the repository does not exist. ErrChanged asks for
+		// another attempt.
+		return causes.ErrChanged
 	}
 	return nil
 }

@@ -24,8 +24,8 @@ type Loss struct {
 
 // storeLoss stores that the registry was lost.
 func (h *History) storeLoss(loss Loss) error {
-	// A ref's stored state can have a time in the future if the clock was ahead. Correct that, or its tag
-	// would count as seen after the loss.
+	// A ref's stored state can have a time in the future if the clock was ahead. Move such times back, or the
+	// tag would count as seen after the loss.
 	if err := h.Refs.Backdate(loss.At); err != nil {
 		return err
 	}
@@ -83,7 +83,7 @@ func (h *History) Distrusted(ref catalog.Ref, st refs.Stored, observed string) b
 		return !st.At.After(loss.At)
 	}
 
-	// A tag without a state is trusted once the baseline, the list of the tags that the registry had after the
-	// loss, is made.
+	// A tag without a state is trusted once its repository has a baseline. That is the list of the tags that the
+	// registry had after the loss.
 	return !h.HasBaseline(ref.Repository)
 }
