@@ -93,7 +93,7 @@ func StoredSize(ctx context.Context, c *Client, repo, digest string, size int64)
 	}
 
 	// The read is inconclusive, so pause further reads and trust the stated size.
-	if c.lastByteReads.noteFailure() {
+	if beganPause := c.lastByteReads.noteFailure(); beganPause {
 		c.log.Warn("the last byte of a blob can't be read, so damaged files may go unnoticed", "error", readErr)
 	}
 	return statedSize, nil
@@ -141,7 +141,7 @@ func (r *lastByteReads) noteSuccess() {
 
 // noteFailure records an inconclusive read and begins a pause. beganPause is false if a concurrent read has
 // already begun one.
-func (r *lastByteReads) noteFailure() bool {
+func (r *lastByteReads) noteFailure() (beganPause bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
@@ -175,7 +175,7 @@ func (c *Client) readLastByte(ctx context.Context, repo, digest string, size int
 	case resp.StatusCode == http.StatusRequestedRangeNotSatisfiable:
 		return 0, io.ErrUnexpectedEOF // The stored blob is shorter than size.
 	case isHTML(resp.Header) && resp.Request.URL.Host == c.baseURL.Host:
-		return 0, req.invalidResponse(resp, "")
+		return 0, req.invalidResponse(resp, "" /* message */)
 	case resp.StatusCode == http.StatusOK: // The registry has ignored the range.
 		statedSize = resp.ContentLength
 		length = min(size, maxWholeRead)

@@ -191,7 +191,7 @@ func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err
 		return false, err
 	}
 
-	available, err := u.waitForBytes(ctx, 0, u.bytesBeforeOpening())
+	available, err := u.waitForBytes(ctx, 0 /* available */, u.bytesBeforeOpening())
 	if err != nil {
 		return false, err
 	}
@@ -434,7 +434,7 @@ func (u *upload) patch(ctx context.Context, n int64) error {
 		return err
 	}
 	if isHTML(resp.Header) {
-		return req.invalidResponse(resp, "")
+		return req.invalidResponse(resp, "" /* message */)
 	}
 
 	// Some registries report their position late, or count differently. The upload continues, because the
@@ -512,7 +512,7 @@ func (u *upload) waitUntilStored(ctx context.Context, req call, resp *http.Respo
 // another digest than the blob's. The digest is not compared for a SHA-512 blob.
 func (u *upload) checkStoredDigest(req call, resp *http.Response) error {
 	if isHTML(resp.Header) {
-		return req.invalidResponse(resp, "")
+		return req.invalidResponse(resp, "" /* message */)
 	}
 
 	got := resp.Header.Get("Docker-Content-Digest")

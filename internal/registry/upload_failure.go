@@ -26,7 +26,7 @@ func (u *upload) handleFailure(ctx context.Context, n int64, cause error) error 
 	}
 
 	if errors.Is(regErr, ErrTooLarge) {
-		if u.reduceParts(n, u.minChunk) {
+		if reduced := u.reduceParts(n, u.minChunk); reduced {
 			return nil // The registry has accepted none of the bytes, so send them again in smaller parts.
 		}
 		return u.tooLargeError(regErr, n)

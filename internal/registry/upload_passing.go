@@ -27,6 +27,9 @@ type PassingSource interface {
 	Taken(off int64, location string)
 }
 
+// noSession is the location that tells a PassingSource that there is no session to continue.
+const noSession = ""
+
 // keepsSession reports whether the session should stay open after the upload has failed with err, so that the
 // next push can continue it. That is only done if the blob is sent in parts, a PassingSource remembers the
 // session, and the cause of the failure may go away.
@@ -57,7 +60,7 @@ func (u *upload) keepsSession(ctx context.Context, err error) bool {
 func (u *upload) abandon(ctx context.Context) {
 	u.cancel(ctx)
 	if u.passingSource != nil {
-		u.passingSource.Taken(0, "")
+		u.passingSource.Taken(0 /* off */, noSession)
 	}
 }
 
@@ -156,8 +159,8 @@ func (b *streamingBody) Read(p []byte) (int, error) {
 	n, err := b.src.ReadAt(p[:length], b.offset)
 	b.offset += int64(n)
 
-	// The empty location means that no later push can continue this request.
-	b.src.Taken(b.offset, "")
+	// No later push can continue this request.
+	b.src.Taken(b.offset, noSession)
 	// An error that comes with data is dropped: ReadAt may return io.EOF together with the last bytes.
 	if n > 0 {
 		err = nil

@@ -112,14 +112,14 @@ type strategyTrial struct {
 
 // recordAmbiguousFailure counts a failure that may have been an accident. It reports whether there was such a
 // failure before, which makes an accident unlikely.
-func (t *strategyTrial) recordAmbiguousFailure() bool {
+func (t *strategyTrial) recordAmbiguousFailure() (isRepeated bool) {
 	t.ambiguousFailures++
 	return t.ambiguousFailures > 1
 }
 
 // reduceParts lowers the size of parts after a part of n bytes was refused. minChunk is the minimum size that
 // the registry demands. It returns false if no smaller size is left, or if the blob is not sent in parts.
-func (t *strategyTrial) reduceParts(n, minChunk int64) bool {
+func (t *strategyTrial) reduceParts(n, minChunk int64) (reduced bool) {
 	for _, size := range partSizes {
 		if size < n && size >= minChunk && t.mode == inParts {
 			t.maxPartSize = size
@@ -131,7 +131,7 @@ func (t *strategyTrial) reduceParts(n, minChunk int64) bool {
 
 // switchMode changes to the next mode after a request was refused, and returns false if no mode is left. If
 // the refused request carried the whole blob, inOnePut is skipped, because it would send the same request.
-func (t *strategyTrial) switchMode(sentWholeBlob bool) bool {
+func (t *strategyTrial) switchMode(sentWholeBlob bool) (switched bool) {
 	switch {
 	case t.mode == inOnePatch:
 		return false

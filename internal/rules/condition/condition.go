@@ -56,7 +56,7 @@ func Parse(text string, form Answer) (*Condition, error) {
 	}
 
 	c := &Condition{tree: tree.Node, form: form}
-	if err := c.inspect(tree.Node, form, false); err != nil {
+	if err := c.inspect(tree.Node, form, false /* inLoop */); err != nil {
 		return nil, err
 	}
 
@@ -179,8 +179,8 @@ func (c *Condition) inspect(node ast.Node, form Answer, inLoop bool) error {
 		}
 		children = n.Arguments
 	case *ast.PredicateNode:
-		// A predicate is the body of a loop, so inLoop is true from here on.
-		return c.inspect(n.Node, form, true)
+		// A predicate is the body of a loop.
+		return c.inspect(n.Node, form, true /* inLoop */)
 	default:
 		return errors.New("only comparisons, arithmetic and functions are supported")
 	}

@@ -106,7 +106,7 @@ type evaluation struct {
 
 // recordMissingTest records that the condition has tested x for missing data, with the outcome isMissing. It
 // returns isMissing.
-func (e *evaluation) recordMissingTest(x value, isMissing bool) bool {
+func (e *evaluation) recordMissingTest(x value, isMissing bool) (outcome bool) {
 	if isMissing && !slices.Contains(e.expectedMissing, x.part) {
 		e.expectedMissing = append(e.expectedMissing, x.part)
 	}
@@ -293,9 +293,9 @@ func (e *evaluation) evalBinary(n *ast.BinaryNode) (value, error) {
 	evalOperand := e.evalRequired
 	switch {
 	case n.Operator == "&&" || n.Operator == "and":
-		return e.evalLogical(n, false)
+		return e.evalLogical(n, false /* decisive */)
 	case n.Operator == "||" || n.Operator == "or":
-		return e.evalLogical(n, true)
+		return e.evalLogical(n, true /* decisive */)
 	case n.Operator == "??":
 		return e.evalCall("default", []ast.Node{n.Left, n.Right})
 	case arithmetic[n.Operator] != nil:
