@@ -118,16 +118,16 @@ func (s *Site) startBuild(key offerKey, pair blobPair) *offerEntry {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if o := s.offers[key]; o != nil && o.build != nil {
-		b := o.build
+	if entry := s.offers[key]; entry != nil && entry.build != nil {
+		b := entry.build
 		if b.endedAt.IsZero() {
 			b.idleTimer.Reset(idleTimeout)
-			return o
+			return entry
 		}
-		isInSpool := o.answer != nil && s.inSpool(o.answer.GetDigest())
+		isInSpool := entry.answer != nil && s.inSpool(entry.answer.GetDigest())
 		hasFailedRecently := b.err != nil && b.err != errUnwanted && time.Since(b.endedAt) < makeBackoff
 		if isInSpool || hasFailedRecently {
-			return o
+			return entry
 		}
 	}
 
@@ -138,8 +138,8 @@ func (s *Site) startBuild(key offerKey, pair blobPair) *offerEntry {
 		makeRequested: make(chan transferv1.Priority, 1),
 		idleTimer:     time.AfterFunc(idleTimeout, func() { cancel(errUnwanted) }),
 	}
-	o := &offerEntry{build: b}
-	makeRoom(s.offers)[key] = o
+	entry := &offerEntry{build: b}
+	makeRoom(s.offers)[key] = entry
 
 	work := func() {
 		answer, err := s.runBuild(ctx, pair, b)
@@ -158,7 +158,7 @@ func (s *Site) startBuild(key offerKey, pair blobPair) *offerEntry {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		b.idleTimer.Stop()
-		o.answer = answer
+		entry.answer = answer
 		b.err = err
 		b.endedAt = time.Now()
 		close(b.ended)
@@ -170,7 +170,7 @@ func (s *Site) startBuild(key offerKey, pair blobPair) *offerEntry {
 	} else {
 		s.wg.Go(work)
 	}
-	return o
+	return entry
 }
 
 // runBuild takes the steps of a build, and returns the offer for the finished delta.
