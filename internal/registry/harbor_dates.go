@@ -28,7 +28,7 @@ func (d *Dates) Now(ctx context.Context) (time.Time, error) {
 
 	target := *d.client.baseURL
 	target.Path = harborAPI + "/ping"
-	req := call{method: http.MethodGet}.request(ctx, &target)
+	req := call{method: http.MethodGet}.httpRequest(ctx, &target)
 	resp, err := d.client.auth.outbound.RoundTrip(req)
 	if err != nil {
 		return time.Time{}, fmt.Errorf("ask for Harbor's time: %w", err)

@@ -29,7 +29,7 @@ func (c *Client) findHarborOutage(ctx context.Context) *Error {
 		Message: "Harbor can't check passwords now; its database may be down",
 	}
 
-	req := call{method: http.MethodGet}.request(ctx, &target)
+	req := call{method: http.MethodGet}.httpRequest(ctx, &target)
 	resp, err := c.auth.outbound.RoundTrip(req)
 	if err != nil {
 		return outage

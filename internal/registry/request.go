@@ -163,7 +163,7 @@ func (c *Client) send(ctx context.Context, req call) (*http.Response, error) {
 	}
 
 	for hop := 0; ; hop++ {
-		resp, err := transport.RoundTrip(req.request(ctx, target))
+		resp, err := transport.RoundTrip(req.httpRequest(ctx, target))
 		if err != nil {
 			if target.Host != c.baseURL.Host {
 				err = &RedirectError{Host: target.Host, Err: err}
@@ -288,8 +288,8 @@ func (c *Client) redirectTarget(from *url.URL, resp *http.Response,
 	return location, c.auth.outbound, nil
 }
 
-// request builds the HTTP request that sends the call to target.
-func (req call) request(ctx context.Context, target *url.URL) *http.Request {
+// httpRequest builds the HTTP request that sends the call to target.
+func (req call) httpRequest(ctx context.Context, target *url.URL) *http.Request {
 	httpReq := (&http.Request{
 		Method:     req.method,
 		URL:        target,

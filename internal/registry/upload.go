@@ -96,7 +96,7 @@ func (c *Client) PushBlob(ctx context.Context, repo, digest string, src BlobSour
 			return mounted, nil
 		}
 
-		if !attempt.keepsSession(ctx, err) {
+		if !attempt.shouldKeepSession(ctx, err) {
 			attempt.abandon(ctx)
 		}
 		if ctx.Err() != nil || !errors.Is(err, errSessionLost) {
@@ -187,7 +187,7 @@ func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err
 	}
 
 	// For a PassingSource, continue the session that an earlier push has left open.
-	if err := u.resumeEarlier(ctx); err != nil {
+	if err := u.resumeOrOpenSession(ctx); err != nil {
 		return false, err
 	}
 

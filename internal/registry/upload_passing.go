@@ -30,10 +30,10 @@ type PassingSource interface {
 // noSession is the location that tells a PassingSource that there is no session to continue.
 const noSession = ""
 
-// keepsSession reports whether the session should stay open after the upload has failed with err, so that the
+// shouldKeepSession reports whether the session should stay open after the upload has failed with err, so that the
 // next push can continue it. That is only done if the blob is sent in parts, a PassingSource remembers the
 // session, and the cause of the failure may go away.
-func (u *upload) keepsSession(ctx context.Context, err error) bool {
+func (u *upload) shouldKeepSession(ctx context.Context, err error) bool {
 	if u.passingSource == nil || u.location == "" || u.mode != inParts {
 		return false
 	}
@@ -64,10 +64,10 @@ func (u *upload) abandon(ctx context.Context) {
 	}
 }
 
-// resumeEarlier continues the session that an earlier push from a PassingSource has left open. If there is no
+// resumeOrOpenSession continues the session that an earlier push from a PassingSource has left open. If there is no
 // such session, or the registry no longer has its bytes, it opens a new session. It does nothing for other
 // sources, if a session is already open, or if the blob is not sent in parts.
-func (u *upload) resumeEarlier(ctx context.Context) error {
+func (u *upload) resumeOrOpenSession(ctx context.Context) error {
 	if u.passingSource == nil || u.location != "" || u.mode != inParts {
 		return nil
 	}
@@ -83,7 +83,7 @@ func (u *upload) resumeEarlier(ctx context.Context) error {
 	req := u.newCall(http.MethodGet, u.location, http.StatusNoContent, http.StatusAccepted, http.StatusOK)
 	resp, err := u.client.do(ctx, req)
 	if err != nil {
-		if u.keepsSession(ctx, err) {
+		if u.shouldKeepSession(ctx, err) {
 			return err
 		}
 		u.client.log.Debug("upload session can't be continued", "digest", u.digest, "error", err)

@@ -149,7 +149,7 @@ func (d *harborData) events(action, actor string, when time.Time) ([]Event, erro
 			event.Tag = ""
 		}
 
-		if err := event.check(); err != nil {
+		if err := event.cleanAndCheck(); err != nil {
 			firstErr = cmp.Or(firstErr, err)
 			continue
 		}
@@ -158,9 +158,9 @@ func (d *harborData) events(action, actor string, when time.Time) ([]Event, erro
 	return events, firstErr
 }
 
-// check returns ErrEvent if the event has an invalid name, or has neither a tag nor a SHA-256 digest. If the
+// cleanAndCheck returns ErrEvent if the event has an invalid name, or has neither a tag nor a SHA-256 digest. If the
 // event has a tag, an unusable digest is removed and is no error.
-func (e *Event) check() error {
+func (e *Event) cleanAndCheck() error {
 	if e.Tag != "" && !ValidDigest(e.Digest) {
 		e.Digest = "" // The tag is enough to find the change.
 	}
@@ -248,7 +248,7 @@ func ParseDistribution(body []byte) ([]Event, error) {
 			event.Time = when.UTC()
 		}
 
-		if err := event.check(); err != nil {
+		if err := event.cleanAndCheck(); err != nil {
 			firstErr = cmp.Or(firstErr, err)
 			continue
 		}

@@ -56,7 +56,7 @@ func Parse(text string, form Answer) (*Condition, error) {
 	}
 
 	c := &Condition{tree: tree.Node, form: form}
-	if err := c.inspect(tree.Node, form, false /* inLoop */); err != nil {
+	if err := c.checkAndCollectPaths(tree.Node, form, false /* inLoop */); err != nil {
 		return nil, err
 	}
 
@@ -110,10 +110,10 @@ var (
 	}
 )
 
-// inspect walks the syntax tree from node down. It returns an error for any feature that conditions do not
+// checkAndCollectPaths walks the syntax tree from node down. It returns an error for any feature that conditions do not
 // support, and adds the parts of the answer that the condition uses to c.paths. inLoop is true within the body
 // of a loop, which is evaluated for each entry of a list.
-func (c *Condition) inspect(node ast.Node, form Answer, inLoop bool) error {
+func (c *Condition) checkAndCollectPaths(node ast.Node, form Answer, inLoop bool) error {
 	if p, ok := pathOf(node); ok {
 		// A loop's body must not use a value that can be as large as the answer, since the cost would be
 		// quadratic.
@@ -147,7 +147,7 @@ func (c *Condition) inspect(node ast.Node, form Answer, inLoop bool) error {
 	case *ast.ChainNode:
 		children = []ast.Node{n.Node}
 	case *ast.MemberNode:
-		if _, ok := constant(n.Property); !ok {
+		if _, ok := constantValue(n.Property); !ok {
 			return errors.New("a key or an index must be written as a constant")
 		}
 		children = []ast.Node{n.Node}
@@ -160,7 +160,7 @@ func (c *Condition) inspect(node ast.Node, form Answer, inLoop bool) error {
 		children = []ast.Node{n.Cond, n.Exp1, n.Exp2}
 	case *ast.ArrayNode:
 		for _, x := range n.Nodes {
-			if _, ok := constant(x); !ok {
+			if _, ok := constantValue(x); !ok {
 				return errors.New("a list must consist of constants")
 			}
 		}
@@ -180,13 +180,13 @@ func (c *Condition) inspect(node ast.Node, form Answer, inLoop bool) error {
 		children = n.Arguments
 	case *ast.PredicateNode:
 		// A predicate is the body of a loop.
-		return c.inspect(n.Node, form, true /* inLoop */)
+		return c.checkAndCollectPaths(n.Node, form, true /* inLoop */)
 	default:
 		return errors.New("only comparisons, arithmetic and functions are supported")
 	}
 
 	for _, n := range children {
-		if err := c.inspect(n, form, inLoop); err != nil {
+		if err := c.checkAndCollectPaths(n, form, inLoop); err != nil {
 			return err
 		}
 	}
@@ -218,8 +218,8 @@ func isPartOfAnswer(node ast.Node) bool {
 	return ok
 }
 
-// constant returns the value of a literal or of a negated integer. It returns false for any other node.
-func constant(node ast.Node) (any, bool) {
+// constantValue returns the value of a literal or of a negated integer. It returns false for any other node.
+func constantValue(node ast.Node) (any, bool) {
 	switch n := node.(type) {
 	case *ast.IntegerNode:
 		return n.Value, true

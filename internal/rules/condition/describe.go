@@ -34,7 +34,7 @@ func pathOf(node ast.Node) (path, bool) {
 		return pathOf(n.Node)
 	case *ast.MemberNode:
 		p, ok := pathOf(n.Node)
-		key, isConstant := constant(n.Property)
+		key, isConstant := constantValue(n.Property)
 		if !ok || !isConstant {
 			return path{}, false
 		}

@@ -155,7 +155,7 @@ func (e *evaluation) eval(node ast.Node) (x value, err error) {
 		}
 	}()
 
-	if v, ok := constant(node); ok {
+	if v, ok := constantValue(node); ok {
 		return value{v, "the condition"}, nil
 	}
 
@@ -167,7 +167,7 @@ func (e *evaluation) eval(node ast.Node) (x value, err error) {
 	case *ast.ArrayNode:
 		list := make([]any, len(n.Nodes))
 		for i, entry := range n.Nodes {
-			list[i], _ = constant(entry)
+			list[i], _ = constantValue(entry)
 		}
 		return value{list, "the condition"}, nil
 	case *ast.ChainNode:
@@ -210,7 +210,7 @@ func (e *evaluation) evalMember(node ast.Node) (x value, shortCircuited bool, er
 
 	// x.part is set before err is checked, so that every return below carries the name.
 	parent, shortCircuited, err := e.evalMember(n.Node)
-	key, _ := constant(n.Property)
+	key, _ := constantValue(n.Property)
 	x.part = parent.part + fmt.Sprintf("[%v]", key)
 	name, isField := key.(string)
 	if isField {
@@ -314,7 +314,7 @@ func (e *evaluation) evalBinary(n *ast.BinaryNode) (value, error) {
 	}
 
 	if compute := arithmetic[n.Operator]; compute != nil {
-		return value{compute(left.data, right.data), origin(left, right)}, nil
+		return value{compute(left.data, right.data), partOfResult(left, right)}, nil
 	}
 
 	// A comparison such as result == [] is a test for missing data.
@@ -366,10 +366,10 @@ func comparesWithNil(n *ast.BinaryNode) bool {
 	return false
 }
 
-// origin chooses the value.part for the result of a computation, so that a later error names the operand that
+// partOfResult chooses the value.part for the result of a computation, so that a later error names the operand that
 // lacked data. It returns the part of the first operand that is nil or NaN. If there is none, it returns the
 // part of operands[0].
-func origin(operands ...value) string {
+func partOfResult(operands ...value) string {
 	for _, x := range operands {
 		if x.checkPresent() != nil {
 			return x.part

@@ -203,7 +203,7 @@ func (e *evaluation) evalLoop(name string, args []ast.Node) (value, error) {
 			if err != nil {
 				return next, err
 			}
-			sum = value{runtime.Add(sum.data, next.data), origin(next, sum)}
+			sum = value{runtime.Add(sum.data, next.data), partOfResult(next, sum)}
 		}
 		return sum, nil
 	}
