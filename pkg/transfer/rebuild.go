@@ -58,8 +58,8 @@ func (fl *flight) rebuild(src Source, req Request) (committed bool, err error) {
 		return true, nil
 	}
 	if err == nil {
-		// FetcherConfig.Rebuild has decided against a delta. Use up the allowed failures, so that it is not
-		// called again for this flight.
+		// FetcherConfig.Rebuild has returned nil without writing the blob, so it has decided against a delta.
+		// Use up the allowed failures, so that it is not called again for this flight.
 		fl.deltaFailures = maxDeltaFailures
 	}
 	return false, err
@@ -145,7 +145,7 @@ func (r *Rebuild) Fetch(
 		}
 	}()
 
-	// The context gives the delta's flight the rank of the blob.
+	// Pass the blob's rank like the rank of another site's request, so that the delta's flight gets that rank.
 	handle, err := r.flight.fetcher.Fetch(context.WithValue(ctx, remoteRankKey{}, r.flight.rank()), req)
 	if err != nil {
 		return nil, err
@@ -201,6 +201,7 @@ func (r *Rebuild) Write(ctx context.Context, deltaSize int64, write func(io.Writ
 	// The delta did not produce the blob.
 	fl.fetcher.metrics.resent.WithLabelValues(resentDelta).Add(float64(deltaSize))
 	if writer.off > 0 {
+		// Some of the wrong bytes have reached the spool. If they can't be dropped, the flight must end.
 		r.fatalErr = fl.dropContent(err)
 	}
 	if !errors.Is(err, ErrCorrupt) {

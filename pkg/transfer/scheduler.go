@@ -45,7 +45,7 @@ type scheduler struct {
 	detached map[*turn]bool
 
 	share      fairShare
-	pushCredit int64 // the bytes of pulls for which the lower classes have not yet had their share
+	pushCredit int64 // the bytes of pulls for which pushes and the backlog have not yet had their share
 
 	// Groups get equal shares by fair queueing. Each group has a position on a virtual scale, which advances by the bytes
 	// that it gets, and the group with the lowest position is next.
@@ -142,6 +142,7 @@ func (s *scheduler) update(fn func()) {
 	// because update is called whenever a turn or the budget changes.
 	delay := s.limitDelay(now)
 	if delay > 0 && delay != never {
+		// An update without a change only begins the turns that can begin by then.
 		s.timer = time.AfterFunc(delay, func() { s.update(func() {}) })
 	}
 }
@@ -202,6 +203,7 @@ func (s *scheduler) grant(now time.Time) bool {
 		t.expiryTimer = time.AfterFunc(s.pacer.requestTimeout(), t.expire)
 	}
 
+	// Decide now whether the budget applies, so that later charges and refunds go to the same limits.
 	t.budgeted = s.budgetApplies(t)
 	t.prepaid = t.size
 	s.charge(t, now, t.size)

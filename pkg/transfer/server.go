@@ -279,8 +279,8 @@ func (s *Server) findMissing(
 		if st, err := s.cfg.Spool.Stat(digest); err == nil && st.Committed {
 			states[i] = here
 		} else if s.isArriving(req.GetCaller(), digest) && !req.GetAskSources() {
-			// A caller that sets AskSources needs to know whether the sources still have the blob. So only for other
-			// callers does the blob count as arriving.
+			// A caller that sets AskSources needs to know whether the sources still have the blob. A running flight
+			// does not prove that, so the blob counts as arriving only for other callers.
 			states[i] = arriving
 		} else if s.cfg.Local != nil {
 			group.Go(func() error {

@@ -120,7 +120,7 @@ func (f *Fetcher) resolveSize(ctx context.Context, req Request) error {
 }
 
 // confirmSize asks the sources for the first byte of a blob with the requested size. It returns nil if one of
-// them sent it.
+// them sent that byte. An ErrSize means that the size is wrong. After any other error, the size is undecided.
 func (f *Fetcher) confirmSize(ctx context.Context, req Request) error {
 	ctx, cancel := context.WithTimeout(ctx, sizeWait)
 	defer cancel()

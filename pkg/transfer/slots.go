@@ -81,6 +81,7 @@ func (s *slots) update(fn func()) {
 		return counts.countsFor(entry)[0] < s.small
 	}
 	byRank := func(a, b *slot) int { return a.rank.compare(b.rank) }
+	// For the fair share, each flight counts as 1, whatever the size of its blob.
 	unitSize := func(*slot) int64 { return 1 }
 
 	for {
@@ -96,7 +97,7 @@ func (s *slots) update(fn func()) {
 	}
 }
 
-// sizeClasses is the number of possible results of Rank.SizeClass.
+// sizeClasses is the number of possible results of Rank.SizeClass: a size has at most 64 bits, and 64/3 is 21.
 const sizeClasses = 22
 
 // slotCounts has the number of running flights that count against a flight. Its three indexes describe that flight: 0

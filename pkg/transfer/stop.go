@@ -103,7 +103,7 @@ func (f *Fetcher) NoteImport() {
 	f.lastImport = time.Now()
 }
 
-// withImport returns the stop with the time of this site's last import, if that is later than stop.Imported.
+// withImport returns stop with Imported set to the time of this site's last import, if that time is later.
 func (f *Fetcher) withImport(stop StoppedError) StoppedError {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -33,7 +33,8 @@ func (n *Node) AcceptEpoch(ctx context.Context, actor, epoch string) (string, *c
 		epoch = offered
 	}
 
-	// If the parent has different changes in this group's own epoch, accepting that epoch can't help.
+	// The parent's epoch also counts as foreign if it is this group's own epoch, but with different changes.
+	// Accepting the epoch can't help in that case.
 	ownPosition := snap.Position()
 	parent, offered := l.attach.parentAndForeignEpoch()
 	if epoch == ownPosition.GetEpoch() && offered == epoch {
@@ -81,8 +82,9 @@ func (a *attachClient) acceptIfEmpty(ctx context.Context, welcome *treev1.Welcom
 		return
 	}
 
-	// Do not accept an epoch that would lose this group's revocations of certificates. Headquarters may yet be
-	// restored from a backup, and then needs them back from this group.
+	// If the parent's epoch does not descend from that of the access table, accepting it would lose this group's
+	// revocations of certificates. Keep them: headquarters may yet be restored from a backup, and then needs them
+	// back from this group.
 	table := snap.Access()
 	if len(table.GetRevocations()) > 0 && ancestorOf(welcome.GetAncestors(), table.GetEpoch()) == nil {
 		return

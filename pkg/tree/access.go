@@ -70,9 +70,9 @@ func accessWithEpoch(table *catalogv1.Access, epoch string) *catalogv1.Access {
 	return table
 }
 
-// accessWithoutLocalFields returns the table without the fields that only this group uses, and that are not
-// signed: People (the names of approvers) and Merged (the kinds of settings that were kept across a restore).
-// It does not modify its argument.
+// accessWithoutLocalFields returns the table without People (the names of approvers) and Merged (the kinds of
+// settings that were kept across a restore). Only this group uses these two fields, and they are not signed.
+// The function does not modify its argument.
 func accessWithoutLocalFields(table *catalogv1.Access) *catalogv1.Access {
 	if len(table.GetPeople()) == 0 && len(table.GetMerged()) == 0 {
 		return table
@@ -116,9 +116,8 @@ func (a *attachClient) storeAccess(ctx context.Context, welcome *treev1.Welcome,
 
 	a.mu.Lock()
 	a.offered.access = received
-	// After a restore, this group returns its revocations to headquarters, which answers with the first
-	// version of its table that has them (offered.accessVersion). An earlier version of that table is
-	// outdated.
+	// After a restore, this group returns its revocations to headquarters. Headquarters answers with the first
+	// version of its table that includes them (offered.accessVersion). A lower version is outdated.
 	isOutdated := received.GetEpoch() == welcome.GetPosition().GetEpoch() &&
 		received.GetVersion() < a.offered.accessVersion
 	a.mu.Unlock()

@@ -162,8 +162,8 @@ func (a *attachClient) storeFreezesAbove(
 	now := node.cfg.Env.Now()
 	parent := welcome.GetGroup()
 	if welcome.GetForeignEpoch() && grouppath.Parent(parent) == "" {
-		// Keep the stored freezes. The parent is another headquarters than the one that this group follows, and may
-		// not know the freeze of that one.
+		// Keep the stored freezes. The parent is not the headquarters that this group follows, so it may not know
+		// about a freeze that the followed headquarters has set.
 		return nil
 	}
 
@@ -285,7 +285,8 @@ func importOf(msg *treev1.Records, ancestors []*catalogv1.Ancestor, demand *cata
 	}
 }
 
-// checkManifests returns an error if a manifest is too large or does not match its digest.
+// checkManifests returns an error if a manifest is too large or does not match its digest. It accepts only
+// SHA-256 digests, since a parent sends no other manifests along with records.
 func checkManifests(list []*transferv1.Manifest) error {
 	for _, m := range list {
 		sum := sha256.Sum256(m.GetContent())

@@ -81,7 +81,8 @@ func (l *leadership) serveChild(live *liveStream, stream attachServerStream) (er
 	if err := l.checkHello(live.ctx, hello); err != nil {
 		return err
 	}
-	// A newcomer that may not attach is refused here, before anything is stored for it.
+	// A newcomer that may not attach is refused here, before anything is stored for it. addChild repeats this
+	// check, and uses its result.
 	if _, err := l.recognizeSite(hello.GetGroup(), hello.GetSite()); err != nil {
 		return err
 	}

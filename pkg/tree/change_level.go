@@ -5,8 +5,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// checkChangeLevel refuses a change that requires a higher feature level than the group has. A member with an
-// older agent could not apply the log entry of such a change, and would stop.
+// checkChangeLevel refuses a change that requires a higher feature level than the group has. The group's level
+// stays low while a member has an older agent. Such a member could not apply the log entry of the change, and
+// would stop.
 func (l *leadership) checkChangeLevel(change *catalogv1.Change) error {
 	if change.GetReplaceRecords() != nil && l.node.Catalog().Level() < feature.ReplaceRecords {
 		return refused("a member of group %s is too old to replace records: upgrade all of its agents", l.node.cfg.Group)

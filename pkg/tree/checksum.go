@@ -47,6 +47,7 @@ type checksumRequest struct {
 // requestChecksums hands a request to compareState without blocking. It replaces a request that is still
 // waiting. The caller must hold f.mu.
 func (f *fsm) requestChecksums(req checksumRequest) {
+	// Empty the channel first. Only the holder of f.mu sends, so the send below then can't block.
 	select {
 	case <-f.checksumRequests:
 	default:
@@ -90,6 +91,7 @@ func (n *Node) compareState(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case req := <-n.fsm.checksumRequests:
+			// Two builds without a version may differ, so their checksums can't be compared.
 			if strings.HasSuffix(n.cfg.Version, Unversioned) {
 				continue
 			}

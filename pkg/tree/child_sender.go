@@ -418,6 +418,7 @@ func (s *childSender) unsentManifests(records []*catalogv1.Record) []*transferv1
 		if catalog.Tombstone(rec) {
 			continue
 		}
+		// Forgetting the sent digests is harmless: at worst, a manifest is sent twice.
 		if len(s.sentManifests) > maxSentDigests || s.sentManifests == nil {
 			s.sentManifests = map[string]bool{}
 		}

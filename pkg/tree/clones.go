@@ -283,7 +283,7 @@ func (l *leadership) noteAck(from *child, ack *treev1.Ack) {
 			rival.aheadSince = time.Time{}
 			rival.rounds++
 			if !rival.isProved(newest) || isCloneReported {
-				break
+				break // leaves only the switch
 			}
 			reason := describeClones(newest.group, rival.claimant, newest.claimant)
 			l.noteClone(newest.group, reason, time.Now().Add(l.node.cfg.Timeouts.Grace))

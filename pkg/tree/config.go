@@ -265,6 +265,7 @@ func (c *Config) isHeadquarters() bool { return !strings.Contains(c.Group, "/") 
 
 // Check returns the errors that New would return for a configuration. It opens nothing.
 func Check(cfg Config) error {
+	// validateAndSetDefaults changes the configuration, so give it a copy.
 	cfg.Members = maps.Clone(cfg.Members)
 	return cfg.validate()
 }

@@ -34,7 +34,7 @@ func MembersIn(dataDir string) (sites map[string]string, err error) {
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, nil
-	case errors.Is(err, berrors.ErrTimeout):
+	case errors.Is(err, berrors.ErrTimeout): // the wait for the database's file lock has timed out
 		return nil, fmt.Errorf("reading %s: %w", dir, ErrInUse)
 	case err != nil:
 		return nil, fmt.Errorf("reading %s: %w", dir, err)

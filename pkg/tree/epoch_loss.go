@@ -36,8 +36,8 @@ func (n *Node) EpochLoss(epoch string) string {
 		return ""
 	}
 
-	// Collect the changes that the parent's catalog lacks. If that catalog does not continue this group's
-	// epoch, savedRevision is 0, so all changes are collected.
+	// Collect the changes that the parent's catalog lacks. If the parent was restored from a backup of this
+	// group's epoch, savedRevision is the revision of that backup. Otherwise it is 0, so all changes are collected.
 	var lostRefs, movedRefs, lostPurges []string
 	savedRevision := ancestorOf(offered.ancestors, snap.Position().GetEpoch()).GetRevision()
 	for rec := range snap.Since(savedRevision) {

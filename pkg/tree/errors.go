@@ -203,8 +203,8 @@ func notMember(site, group string) error {
 		fmt.Sprintf("site %s is not a member of group %s; 'fanoutctl member list' lists them", site, group)}
 }
 
-// kindError wraps one of the errors of this package, but has a text of its own, which does not include the
-// text of the wrapped error.
+// kindError matches one of the errors of this package with errors.Is. Its text is only the field text, without
+// the text of that error.
 type kindError struct {
 	kind error
 	text string

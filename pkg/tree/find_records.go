@@ -27,8 +27,8 @@ const (
 // digest, it returns a few records whose images for this group probably contain a manifest or a blob with that
 // digest.
 //
-// A group with a partial catalog, which has only the records of the tags that it keeps, asks a parent and
-// verifies the signatures of the answer.
+// A partial catalog has only the records of the tags that its group keeps. Such a group therefore asks a
+// parent, and verifies the signatures of the answer.
 func (n *Node) FindRecords(ctx context.Context, repository, reference string) ([]*catalogv1.Record, error) {
 	snap := n.Catalog()
 	if snap.Partial() == nil {

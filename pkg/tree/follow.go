@@ -34,7 +34,7 @@ func (n *Node) follow(ctx context.Context, r *raft.Raft) {
 	for ctx.Err() == nil {
 		site, raftAddr := n.leader(r)
 		if site == "" || site == n.cfg.Site {
-			// There is no leader to follow. Wait until that may have changed.
+			// The group has no leader, or this member is the leader. Wait until that may have changed.
 			if term, isLeader := n.RootContext(ctx); isLeader {
 				<-term.Done()
 			}

@@ -46,6 +46,7 @@ func readFormerSites(path string) formerSites {
 // After a crash, the file may be newer than the snapshot that is restored. That does no harm, because the log
 // entries after the snapshot are applied again, with the same result.
 func (f formerSites) write(path string) error {
+	// An existing file is replaced even if f is empty, so that its old entries go away.
 	if _, err := os.Stat(path); len(f) == 0 && errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}

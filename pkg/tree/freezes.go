@@ -75,9 +75,9 @@ func (l *leadership) rememberFreezes(state *freezeUpkeep) error {
 		state.nextTagCheck = time.Now().Add(frozenTagsInterval + time.Duration(compared)*frozenTagCost)
 	}
 
-	// The frozen tags are tidied whenever the active freezes change. While no freeze is active, they are also
-	// tidied once per tidyInterval, because a parent that has not learned of a freeze's end may still send
-	// some.
+	// Any NoteFreezes change, even an empty one, drops the frozen tags that are no longer needed. That is due
+	// whenever the active freezes change. While no freeze is active, it is also due once per tidyInterval,
+	// because a parent that has not learned of a freeze's end may still send frozen tags.
 	mayBeLeftOver := len(active) == 0 && time.Since(state.lastTidy) >= tidyInterval
 	freezesChanged := !slices.Equal(active, state.activeAtTidy)
 	mustTidy := snap.HasFrozenTags() && (mayBeLeftOver || freezesChanged)
@@ -222,8 +222,8 @@ func (l *leadership) unexpectedTag(
 		// The catalog stores one image for the whole group, so take the newest image that any of its sites
 		// serves. An older one would move the other sites back if they lose the tag.
 		//
-		// Store that image even if it is the expected one: a site that loses the tag also stops reporting its
-		// image.
+		// Store the newest image even if it is the expected one. Otherwise the older image would be stored later,
+		// when the site with the newest image loses the tag and stops reporting it.
 		served := append(l.servedImages(snap, rec, group), digest)
 		// The search always succeeds, because digest is in both lists.
 		newest := slices.IndexFunc(newestFirst, func(d string) bool { return slices.Contains(served, d) })
