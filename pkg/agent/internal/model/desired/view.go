@@ -30,9 +30,9 @@ const defaultBatchSize = 1000
 //   - subscribe.tags filters the tags by name (IsSelectedAt).
 //   - subscribe.keep limits each repository to its newest images; 0 means no limit.
 //
-// A group keeps a tag that passes both of its keys (Keeps, IsKeptAt). The group's keep rule contains the
-// filter, and determines whether live releases and pinned images are kept regardless of the limit. Without a
-// rule, as in older versions, the limit counts tags instead of images.
+// A group keeps a tag that passes subscribe.tags and subscribe.keep (Keeps, IsKeptAt).
+// The group's keep rule contains the filter, and determines whether live releases and pinned images are kept
+// regardless of the limit. Without a rule, as in older versions, the limit counts tags instead of images.
 type View struct {
 	// Catalog returns the current catalog of the site's group.
 	Catalog func() *catalog.Snapshot

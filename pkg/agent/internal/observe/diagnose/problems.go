@@ -22,8 +22,9 @@ import (
 // problem computes and "fanoutctl status" displays.
 //
 // For Doctor, applyProblems rates a single check, such as that of a certificate's expiry. When all checks have
-// run, withConditions and withProblems add what no check has covered. For Why, recordProblem and NameProblem
-// find the problem behind a hop's cause. A hop is the state of a ref at one group on the route to a site.
+// run, withConditions and withProblems add what no check has covered. For Why, problemDelayingRecords and
+// NameProblem find the problem behind a hop's cause. A hop is the state of a ref at one group on the route to a
+// site.
 
 // applyProblems turns a check into a warning or a failure if found is not empty. found contains the problems
 // that the caller has derived from its own measurement, for example with problem.OfDisk. That measurement may

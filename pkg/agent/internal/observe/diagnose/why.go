@@ -152,10 +152,11 @@ func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 	return hop
 }
 
-// setLocalState sets the state of a tag at this site in hop, and returns the verdict behind it. It decides
-// from the report that the site would send now, and from answer, which describes what the site's registry
-// serves. answer is nil if the registry was not asked, and record is nil if the catalog has no record of the
-// ref.
+// setLocalState writes the state of a tag at this site into hop, and returns the verdict behind that state. The
+// verdict follows from the report that the site would send now, and from answer.
+//
+// answer describes what the site's registry serves, and is nil if the registry was not asked. record is nil if
+// the catalog has no record of the ref.
 //
 // It ignores purges. The agent that the user asked adds the state of a purge.
 func (w *Why) setLocalState(
@@ -167,10 +168,9 @@ func (w *Why) setLocalState(
 		return status.Verdict{}
 	}
 
-	// Build the report that the site would send now. Its revision normally comes from Coverage, and is the
-	// revision up to which the site has processed all records. But only this one record matters here. So if
-	// the site has applied it (BaseRevision is the last applied revision of the ref), use the catalog's
-	// revision instead.
+	// Build the report that the site would send now. A report normally has the revision up to which the site has
+	// processed all records. But only this one record matters here. So if the site has applied it, report the
+	// catalog's newest revision. BaseRevision is the last revision of the ref that the site has applied.
 	siteReport := w.Refs.Coverage()
 	stored, err := w.Refs.Stored(ref)
 	isApplied := err == nil && stored.Known && stored.InEpochOf(w.Node.Catalog()).BaseRevision >= record.GetRevision()
@@ -370,6 +370,7 @@ func (w *Why) RefreshHop(hop *adminv1.WhyHop, ref catalog.Ref) {
 		return
 	}
 
+	// Compute this site's state in a separate hop first, because it may not replace the reported one.
 	own := &adminv1.WhyHop{Group: hop.GetGroup()}
 	verdict := w.setLocalState(own, ref, record, nil)
 	if !verdict.State.HasContent() && hop.GetSite() != w.Config.Site {
@@ -508,6 +509,7 @@ func setReported(
 	hop.Digest = siteRef.GetDigest()
 	hop.Reason = siteRef.GetReason()
 	hop.ReasonSentence = siteRef.GetReasonSentence()
+	// These three causes replace the cause of a pending ref. Any other cause of siteRef is a last resort below.
 	switch causes.Exact(siteRef.GetTrouble()) {
 	case cause.NoPlatform, cause.Expired, cause.ForeignEpoch:
 		hop.Trouble = siteRef.GetTrouble()

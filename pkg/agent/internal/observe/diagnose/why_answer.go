@@ -129,8 +129,8 @@ func (b *answerBuilder) answer(last *adminv1.WhyHop) (*sentence.Sentence, *treev
 		return b.answerDelivering(last)
 	}
 
-	// The site waits. If the site could not be asked now, and a group above it is silent, name that group: the
-	// reason that the site last reported may be outdated.
+	// In all other states, the site waits. If it could not be asked now, the reason that it last reported may be
+	// outdated. So prefer to name a silent group above it.
 	if above := b.findSilentGroup(); above != nil && !last.GetLive() {
 		return withReason(b.missingPrefix(), above)
 	}
@@ -172,7 +172,7 @@ func (b *answerBuilder) answerDelivered(last *adminv1.WhyHop) (*sentence.Sentenc
 
 	answer := b.describeArrival(last.GetReceipt())
 
-	// Add any reservation about that statement.
+	// Qualify that statement if the image can't be pulled, could not be checked now, or comes with a reason.
 	switch {
 	case trouble.GetCause() == cause.NoPlatform:
 		return sentence.New("answer-no-platform", "%s has nothing of %s that can be pulled: %s. Nothing is left to do",

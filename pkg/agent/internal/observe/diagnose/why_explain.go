@@ -92,10 +92,11 @@ func (w *Why) Explain(resp *adminv1.WhyResponse, record, projected *catalogv1.Re
 	builder.addUnpublished()
 }
 
-// finalVerdict decides the state of a record at the site that the question is about. It combines the site's
-// last report with last, the site's hop. Unless the verdict only repeats the hop (status.Relayed), it also
-// updates the hop. otherHistory means that the catalog of the site's group has another history than this
-// agent's catalog.
+// finalVerdict decides the state of a record at the site in question, and writes it into last, the hop of that
+// site. The verdict combines the hop with the site's latest report. If it only repeats the hop (status.Relayed),
+// the hop stays unchanged.
+//
+// otherHistory means that the catalog of the site's group has another history than this agent's catalog.
 func (w *Why) finalVerdict(
 	view tree.HealthView, last *adminv1.WhyHop, record *catalogv1.Record, otherHistory bool,
 ) status.Verdict {

@@ -111,7 +111,7 @@ func newJournal(group string, stored []*episode, now time.Time) *journal {
 			j.recent[e.GetProblem()] = &trackedProblem{episode: e}
 		}
 	}
-	clear(j.unsaved)
+	clear(j.unsaved) // put has marked the episodes as unsaved, but they are stored already.
 	return j
 }
 
@@ -250,7 +250,7 @@ func (j *journal) newEpisode(p problem.Problem) *episode {
 func isOutage(e *episode) bool { return states.OfSite(e) == states.Unreachable }
 
 // echoesOutage reports whether a short problem is only an aftereffect of an outage. That is assumed if a group
-// below reports that it has no parent. Such a report can arrive only after the group has attached again.
+// below reports that it has no parent: its report can arrive only once it has a parent again.
 func (j *journal) echoesOutage(e *episode) bool {
 	return e.GetCause() == cause.NoParent && e.GetGroup() != j.group
 }
@@ -275,11 +275,11 @@ func (j *journal) startOf(p problem.Problem, e *episode, now time.Time) time.Tim
 	return later(start, s.hiddenAt)
 }
 
-// observe notes that a problem exists now. e is a fresh result of newEpisode for it. observe merges the
-// problem's earlier episode into e, if that episode is not over. start is used if the problem is new or has
-// returned.
+// observe notes that a problem exists now. e is a fresh result of newEpisode for the problem. If the problem has
+// an earlier episode that is not over, observe copies that episode's history into e. start is used only if the
+// problem is new or has returned.
 //
-// It reports whether this call has recorded the beginning of an occurrence.
+// began is true if this call has recorded the beginning of an occurrence.
 func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
 	tracked := j.recent[e.GetProblem()]
 	if tracked == nil || tracked.isOver(start) {

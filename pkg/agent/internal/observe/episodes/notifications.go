@@ -80,6 +80,7 @@ func (j *journal) takeNotifications(now time.Time, isWanted func(notify.Problem)
 // notifiedProblems returns the problems whose beginning was reported, but whose end was not. It maps the ID of
 // each problem to all of its episodes, the oldest first.
 func (j *journal) notifiedProblems() map[string][]*episode {
+	// First find the problems that have a marked episode. Then collect all episodes of these problems.
 	problems := map[string][]*episode{}
 	for _, e := range j.episodes {
 		if e.GetNotified() {

@@ -120,7 +120,7 @@ func (r *Recorder) lead(ctx context.Context) {
 	snap := r.Node.Catalog()
 	j := newJournal(r.Config.Group, snap.Episodes(), r.now())
 	var updatedAt, savedAt time.Time
-	var pause time.Duration
+	var pause time.Duration // 0 at first, so that the first round begins at once
 	for wait.Sleep(ctx, pause) {
 		now := r.now()
 		if !r.leaderSeenAt.IsZero() && now.Sub(r.leaderSeenAt) > minGap {
@@ -159,7 +159,6 @@ func tryReceive(c <-chan struct{}) bool {
 // updateJournal compares the journal with the current problems, and sends the resulting notifications and
 // events. It returns the number of groups in the tree, or 0 if this agent is not the leader any more.
 func (r *Recorder) updateJournal(j *journal, now time.Time) int {
-	// The empty argument selects all groups.
 	fabricTree := r.Overview.Tree("")
 	// Record nothing if this agent has just stopped leading, because the tree may then be the partial view of
 	// an ordinary member. IsRoot is true at the leader, and NoRoot is set while the group has no leader.
@@ -196,7 +195,7 @@ func (r *Recorder) sendNotifications(j *journal, now time.Time) {
 	}
 }
 
-// announce adds an event to this agent's own events if an episode is about an outage or a cloned site. The
+// announce records an event for an episode that has begun or ended, if it is about an outage or a cloned site. The
 // texts contain no changing details, so that repeated events are equal and are counted together.
 func (r *Recorder) announce(e *episode) {
 	group := e.GetGroup()

@@ -85,6 +85,7 @@ func (j *journal) trim(now time.Time) {
 // hasOnlyFlappingChanges reports whether all unsaved changes belong to problems that come and go many times.
 func (j *journal) hasOnlyFlappingChanges() bool {
 	for n := range j.unsaved {
+		// A dropped episode is nil here, so its removal never counts as flapping.
 		if j.episodes[n].GetCount() <= flappingCount {
 			return false
 		}

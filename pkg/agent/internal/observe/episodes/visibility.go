@@ -32,8 +32,8 @@ type contact struct {
 	isSilent bool
 	// since is when isSilent got its current value.
 	since time.Time
-	// hiddenAt is the last time at which the subject was hidden (see visibility). It is zero if the subject
-	// has reported since then.
+	// hiddenAt is the last time at which the subject had no way to report, for example because a group above it
+	// was down. It is zero if the subject has reported since then.
 	hiddenAt time.Time
 	// report is the last report of a site. It is nil for a group.
 	report *adminv1.TreeMember
@@ -133,10 +133,11 @@ func (v *visibility) wouldBeListed(e *episode) bool {
 	return v.updatedAt.Sub(c.since) >= recheckTime && !mayBeUnlisted(c.report, e)
 }
 
-// mayBeUnlisted reports whether the problem of an episode may be missing from the list, although its site
-// answers and still has the problem. The usual reason is that a site with an older version reports only one
-// state at a time, so one condition can replace another. member is the site's last report, or nil if the
-// episode is about a group.
+// mayBeUnlisted reports whether a site that answers may still have the problem of an episode, although the list
+// lacks it. The usual reason is that a site with an older version reports only one state at a time. For example,
+// an error then hides that the site is also behind.
+//
+// member is the site's last report, or nil if the episode is about a group.
 func mayBeUnlisted(member *adminv1.TreeMember, e *episode) bool {
 	state := states.OfSite(member)
 	hasError := state == states.Degraded || state == states.Conflict

@@ -75,7 +75,8 @@ func (o *Overview) ProblemsForDoctor() []problem.Problem {
 		return nil
 	}
 
-	// Reduce this site's group to this site. Other checks of doctor probe the group as a whole.
+	// Reduce this site's group to this site, and clear the group's own state. Other checks of doctor probe the
+	// group as a whole.
 	own := tree.Groups[i]
 	own.Members = slices.DeleteFunc(own.Members, func(m *adminv1.TreeMember) bool { return m.Site != o.Config.Site })
 	own.State = string(states.Synced)

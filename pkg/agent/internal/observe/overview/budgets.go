@@ -26,13 +26,13 @@ func (o *Overview) addEstimates(groups []*adminv1.TreeGroup, reports []*treev1.G
 	linkOf := func(group string) status.Link { return links[group] }
 
 	for _, g := range groups {
-		var routeLimits budgets.Route
+		var routeLimits budgets.Route // stays empty unless a member that answers lacks content
 		for _, m := range g.GetMembers() {
 			if m.GetBytesLeft() == 0 || states.OfSite(m).IsSilent() {
 				continue
 			}
 
-			// The estimate is for content that is not urgent (false), so all budgets apply.
+			// The estimate is for content that is not urgent, so all budgets apply.
 			var route []status.Link
 			ownLink := status.Link{Bytes: m.GetBytesLeft(), Rate: m.GetRate()}
 			route, routeLimits = status.Route(limits, g.GetGroup(), false, ownLink, linkOf)
@@ -48,9 +48,9 @@ func (o *Overview) addEstimates(groups []*adminv1.TreeGroup, reports []*treev1.G
 	}
 }
 
-// Overdue returns for how long a site has been waiting for its oldest missing record or pending ref, as Lag
-// does. But it leaves out the time during which the schedule of a budget stopped the content on its way to the
-// site. The result is never less than the time for which the site has lacked a record.
+// Overdue returns how long a site has waited for its oldest missing record or pending ref. Unlike Lag, it does
+// not count the time in which the schedule of a budget stopped the content. The result is never less than the
+// time for which the site has lacked a record.
 func (o *Overview) Overdue(h *treev1.SiteHealth) time.Duration {
 	lag := o.Lag(h)
 	now := o.Env.Now()
@@ -58,7 +58,7 @@ func (o *Overview) Overdue(h *treev1.SiteHealth) time.Duration {
 		return 0
 	}
 
-	// Assume that the content is not urgent (false), and has to cross every link down to the site.
+	// Assume that the content is not urgent, and has to cross every link down to the site.
 	lacksContent := func(string) bool { return true }
 	route := budgets.NewLimits(o.Node.Catalog(), o.Config.Group, nil).To(h.GetGroup(), false, lacksContent)
 	stopped := route.Schedules().StoppedDuration(now.Add(-lag), now)

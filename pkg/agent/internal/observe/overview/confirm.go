@@ -61,9 +61,9 @@ type refAtSite struct {
 	site string
 }
 
-// askSites asks sites to confirm that they serve the given records. It asks the sites of the groups that
-// isAsked selects, and only about the records that they should serve according to their last reports. It
-// returns nil if the group has no leader.
+// askSites asks sites to confirm that they serve the given records. isAsked selects the groups. A site is asked
+// only about the records that it should serve according to its last report. If watch is true, older cached
+// answers are good enough. The result is nil if this group has no leader.
 func (o *Overview) askSites(
 	ctx context.Context, watch bool, view tree.HealthView, isAsked func(group string) bool,
 	records ...*catalogv1.Record,

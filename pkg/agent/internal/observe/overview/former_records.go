@@ -59,7 +59,7 @@ func (o *Overview) KeepFormer(ctx context.Context) {
 	}
 }
 
-// keepReplaced remembers the records of the snapshot before that are replaced in the snapshot after.
+// keepReplaced compares two consecutive snapshots, and remembers the old version of each record that has changed.
 func (o *Overview) keepReplaced(before, after *catalog.Snapshot) {
 	if before.Position().GetEpoch() != after.Position().GetEpoch() {
 		o.former.Purge() // in a new epoch, the same revisions may stand for other changes
@@ -113,10 +113,9 @@ func (o *Overview) addLastSeen(
 	ref := catalog.RefOf(rec)
 	kept, _ := o.former.Get(ref)
 	recordAtReport := cmp.Or(o.recordAt(report, ref), rec)
-	verdict := o.Fabric(view).TagAt(report, ref, recordAtReport)
 
-	// The verdict is the state that the tag had at the site, judged by the record that was current at its
-	// report.
+	// The verdict is the state that the tag had at the site, judged by the record that was current at that time.
+	verdict := o.Fabric(view).TagAt(report, ref, recordAtReport)
 	switch {
 	case verdict.Pending != nil:
 		siteRef.LastDigest = verdict.Digest

@@ -35,11 +35,11 @@ type HeldTags struct {
 // HeldTags returns a new HeldTags with an empty cache.
 func (o *Overview) HeldTags() *HeldTags { return &HeldTags{overview: o} }
 
-// Explainer returns a function that refines the cause that a site reports for holding the record raw. The
-// function adds details from this agent's catalog, and returns all other causes unchanged.
+// Explainer returns a function that improves a site's explanation of why it holds a tag, with details from this
+// agent's catalog. That function returns all other explanations unchanged.
 //
-// A record has a release for each image that only some groups should serve, such as a staged image.
-// newestReleaseDigest returns the digest of the last one.
+// raw is the tag's record as the catalog stores it. It has a release for each image that only some groups should
+// serve, such as a staged image. The held image is that of the newest release.
 func (x *HeldTags) Explainer(raw *catalogv1.Record) func(*treev1.Trouble) *treev1.Trouble {
 	rolledBack := sync.OnceValue(func() *catalogv1.Rollout {
 		return x.overview.Node.Catalog().RolledBack(newestReleaseDigest(raw))

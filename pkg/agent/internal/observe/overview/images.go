@@ -23,8 +23,8 @@ import (
 )
 
 const (
-	// maxCounted limits the work of counting sites for one list of images: it is the maximum number of images
-	// times the number of sites. If the list is longer, only the newest images are counted.
+	// maxCounted limits the work of counting sites for one list of images. It bounds the product of the numbers
+	// of images and of sites. If the list is longer, only the newest images are counted.
 	maxCounted = 200_000
 	// countBatch is the number of images whose sites are counted together.
 	countBatch = 100
@@ -85,6 +85,7 @@ func (s selection) newest(n int) (top []publishOrder) {
 		slices.SortFunc(top, publishOrder.compare)
 		top = top[:min(n, len(top))]
 	}
+	// add is also the yield function for byName, and returns true to get all records.
 	add := func(raw *catalogv1.Record) bool {
 		top = append(top, publishOrderOf(raw))
 		if len(top) >= 2*n {
@@ -255,7 +256,7 @@ func (o *Overview) describeImage(raw *catalogv1.Record, viewable *region.Region)
 	if desired.HeldReason(raw, projected) != nil {
 		image.Digest = catalog.TagDigest(projected)
 		image.Held = newestReleaseDigest(raw)
-		image.Deleted = false
+		image.Deleted = false // A tag that only waits for its first image is not deleted.
 	}
 	return image
 }

@@ -16,8 +16,10 @@ import (
 // the model.
 
 // maxLostAge is the age up to which a tag that disappears counts as lost. An older tag is assumed to have been
-// deleted by a retention rule. If a registry is restored from a backup and its marker does not reveal that, it
-// loses at most the last six hours. The rest of this time allows for the outage before the restore.
+// deleted by a retention rule.
+//
+// The limit must cover a restore of the registry from a backup that the agent's marker image does not reveal.
+// Such a restore loses at most the last six hours. The rest allows for the outage before the restore.
 const maxLostAge = 7 * 24 * time.Hour
 
 // IsLost reports whether a deletion is about a lost tag. A deletion is the catalog's note that a tag has

@@ -20,8 +20,9 @@ import (
 // that is not there. name is the repository's name in the registry, and reference is the tag or the digest. It
 // returns "" if no reason is known. It reads only memory.
 //
-// The client may be anonymous. So the texts are fixed, because the reasons in reports name digests, people and
-// other sites. And outside the subscription, the text does not depend on whether the tag exists.
+// The client may be anonymous, so the result must reveal little:
+//   - The texts are fixed. The reasons in reports are not used, since they name digests, people and other sites.
+//   - Outside the subscription, the text does not depend on whether the tag exists.
 func (o *Overview) WhyMissing(names *naming.Names, name, reference string) string {
 	repo, isKnownName := names.CatalogName(name)
 
@@ -132,6 +133,7 @@ func (o *Overview) imageStatusAt(snap *catalog.Snapshot, group, repo, digest str
 	for record := range snap.Repository(repo) {
 		best = max(best, o.imageStatusInRecord(record, group, digest))
 	}
+	// A pin can bring back an earlier image of a tag, but not a purged one.
 	if best == imageFormer && snap.Purged(repo, digest) {
 		return imageUnknown
 	}

@@ -224,9 +224,9 @@ func (o *Overview) unknownRef(view tree.HealthView, ref catalog.Ref, receipts ma
 		notes = append(notes, fmt.Sprintf("'fanoutctl publish --existing %s' publishes its images from before fanout", ref.Repository))
 	}
 
-	// Add a note for each unread registry: a registry of headquarters that may have pushes which are not known
-	// yet. A polled registry sends no webhooks, so only sweeps find its pushes. But if it has just answered,
-	// it is known to lack the ref.
+	// Add a note for each unread registry: a registry of headquarters that may have unknown pushes. A polled
+	// registry is unread because it sends no webhooks. If such a registry has sent a receipt, it lacks the ref,
+	// since the loop above would have returned otherwise.
 	anyPolled := false
 	for _, r := range o.UnreadRegistries() {
 		if _, asked := receipts[r.GetSite()]; asked && r.GetPolled() {

@@ -20,9 +20,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// markAllowedOffline sets MayBeOfflineUntil for each group that is down, but not yet for longer than its
-// setting maxOffline allows. That changes only the severity of the group's problem. A group that has missed a
-// purge or a rollback is not marked. sites contains the reports of each group's sites.
+// markAllowedOffline marks the groups whose outage is still within their setting maxOffline, by setting
+// MayBeOfflineUntil. The mark only lowers the severity of the group's problem. sites contains the reports of each
+// group's sites.
+//
+// A group that has missed a purge or a rollback is not marked, because it may still serve an image that should
+// be gone. The other functions in this file find out whether that is so.
 func (o *Overview) markAllowedOffline(groups []*adminv1.TreeGroup, sites map[string][]*treev1.SiteHealth) {
 	snap := o.Node.Catalog()
 
@@ -134,9 +137,9 @@ func lastRevisionAt(report *treev1.SiteHealth, snap *catalog.Snapshot) uint64 {
 	return 0
 }
 
-// rolloutAtSite returns the rollout whose release of a ref a site may have had when it went offline at the time since.
-// rec is the ref's current record, which a rollout has changed. ok is false if the site had no release that can have
-// been rolled back.
+// rolloutAtSite returns the rollout whose release a site may have had when it went offline. since is the start
+// of the outage. rec is the ref's current record, which a rollout has changed. ok is false if the site had no
+// release that can have been rolled back.
 func (o *Overview) rolloutAtSite(
 	report *treev1.SiteHealth, rec *catalogv1.Record, since time.Time,
 ) (rolloutID string, ok bool) {
@@ -165,9 +168,9 @@ func (o *Overview) missesPurge(h *treev1.SiteHealth, purges []*catalogv1.Record,
 		return p.GetState() == states.PurgeWaits || p.GetState() == states.PurgeRefused
 	}
 	isMissed := func(rec *catalogv1.Record) bool {
-		// A site with a report has missed the purges after the last revision that it has processed for purges.
-		// A site without a report is assumed to have missed those that began later than purgeTime before its
-		// outage.
+		// A report has the revision up to which the site has processed purges, so the later ones are missed.
+		// Without a report, assume that the site has finished only the purges that began at least purgeTime
+		// before its outage.
 		switch {
 		case h.GetRegistryType() == "none", !o.Subscribes(h.GetGroup(), rec.GetRepository()):
 			return false

@@ -37,7 +37,7 @@ func (o *Overview) addOpenProjects(groups []*adminv1.TreeGroup, sites map[string
 		return
 	}
 
-	// Each project is checked with an example repository. The examples are cached by the settings that select
+	// One example repository stands for each project. The examples are cached by the settings that select
 	// them, because hundreds of groups have only a few different settings.
 	examplesBySettings := map[string][]string{}
 	for _, group := range groups {

@@ -125,7 +125,7 @@ func exclusionProblem(report *treev1.SiteHealth, table *catalogv1.Access, now ti
 				"there; then start its agent if it does not run", site))
 	}
 
-	return proto.CloneOf(report.GetDown())
+	return proto.CloneOf(report.GetDown()) // nil unless the site has reported why it is down
 }
 
 // FixRevoked returns the advice on how to bring back a site whose certificate was revoked.

@@ -102,8 +102,9 @@ func (o *Overview) SharedParts(rec *catalogv1.Record) (shared SharedParts) {
 	return shared
 }
 
-// manifestsAmong returns each of the given digests that is the digest of image, or of one of its children.
-// image is an image of rec. The index is read from the cache only if the record does not list its children.
+// manifestsAmong returns those of the digests that belong to image, which is an image of rec. A digest belongs
+// to it if it is the image's own, or that of a child in the image's index. The children come from the record or,
+// if the record does not list them, from the cache.
 func (o *Overview) manifestsAmong(digests []string, rec *catalogv1.Record, image *catalogv1.Descriptor) (found []string) {
 	// Compare by prefix, because a record stores only the first digits of the digests of an index and of its
 	// children.

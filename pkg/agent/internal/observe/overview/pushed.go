@@ -23,7 +23,7 @@ const (
 	// publishWait limits the wait for the publication of pushes that were found in a registry.
 	publishWait = 3 * time.Second
 
-	// maxNewTags limits how many tags of a repository are checked for a push, of the tags that are not in the catalog.
+	// maxNewTags limits the check of a repository for pushes: at most this many of its unpublished tags are checked.
 	maxNewTags = 100
 	// maxKnownTags is the same limit for the tags that are in the catalog. The newest tags are checked.
 	maxKnownTags = 20
@@ -80,6 +80,7 @@ func (o *Overview) FindPushes(ctx context.Context, repository string) {
 	defer cancel()
 
 	for i, h := range sites {
+		// These questions bypass the cache o.served, but share its rate limit.
 		if !o.served.limiter.Allow() {
 			break
 		}
@@ -166,8 +167,8 @@ func (o *Overview) sitesToAskForPushes() (sites []*treev1.SiteHealth) {
 func (o *Overview) servedAtHeadquarters(ctx context.Context, ref catalog.Ref) map[string]trust.Receipt {
 	var questions []question
 	for _, h := range o.sitesToAskForPushes() {
-		// The push may arrive at any moment, so the reply must not be cached for long. A reply that differs
-		// from the expected digest is cached only briefly. So expect "pushed", which is not a real digest.
+		// The push may arrive at any moment, so the reply must not be cached for long. The cache keeps a reply
+		// only briefly if it differs from the question's digest. No reply can equal the made-up digest "pushed".
 		questions = append(questions, question{group: h.GetGroup(), site: h.GetSite(), ref: ref, digest: "pushed"})
 	}
 

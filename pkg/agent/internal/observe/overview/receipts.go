@@ -37,7 +37,7 @@ const (
 	registryTimeout = time.Second
 )
 
-// AskReceipts asks another site for signed receipts of refs.
+// AskReceipts asks a site for signed receipts of refs, without a nonce.
 func (o *Overview) AskReceipts(ctx context.Context, site string, refs []string) (*adminv1.ReceiptsResponse, error) {
 	return o.askReceipts(ctx, &adminv1.ReceiptsRequest{Site: site, Refs: refs})
 }
@@ -184,7 +184,8 @@ func (o *Overview) receipt(ref catalog.Ref) (r trust.Receipt, known bool, err er
 }
 
 // addServed asks the registry which image it serves now for a ref, and adds the answer to a receipt. It leaves
-// the receipt unchanged if the registry does not answer.
+// the receipt unchanged if the registry does not answer. If the answer is unexpected, it also queues the ref for
+// the reconciler (o.Compare).
 func (o *Overview) addServed(ctx context.Context, ref catalog.Ref, receipt *trust.Receipt) {
 	if o.Registry == nil || ctx.Err() != nil {
 		return
