@@ -85,13 +85,10 @@ func (s *Server) OfferDelta(
 	return offer, toStatus(err)
 }
 
-// mayAskOtherSites is the value of the parameter far that lets ServerConfig.Authorize ask other sites for the
-// facts that it needs.
-const mayAskOtherSites = true
-
 // authorizeFetch returns an error unless the caller may read what it requests.
 func (s *Server) authorizeFetch(ctx context.Context, req *transferv1.FetchRequest) error {
 	if req.GetDelta() == nil {
+		const mayAskOtherSites = true
 		return s.cfg.Authorize(ctx, req.GetCaller(), req.GetPurpose(), mayAskOtherSites, req.GetDigest())
 	}
 	if err := s.authorizeDelta(ctx, req.GetCaller(), req.GetPurpose(), req.GetDelta()); err != nil {
@@ -118,6 +115,7 @@ func (s *Server) authorizeDelta(
 	if s.cfg.Deltas == nil || !s.isMemberOrBelow(caller) {
 		return fmt.Errorf("%w: this site has no deltas for %s", ErrNotFound, caller.GetGroup())
 	}
+	const mayAskOtherSites = true
 	return s.cfg.Authorize(ctx, caller, purpose, mayAskOtherSites, target)
 }
 

@@ -156,7 +156,7 @@ func (fl *flight) openIngest() (whole bool, err error) {
 			// A client of this site waits for the blob, and can't read from a window. So the flight asks
 			// flights of lower priorities for their space, and takes the next space that becomes free. The
 			// tries do not count while such flights are still receiving content.
-			if spaceIsComing := fl.askForSpace(); spaceIsComing {
+			if othersWillFreeSpace := fl.askForSpace(); othersWillFreeSpace {
 				try = 0
 			}
 		case !errors.Is(err, store.ErrBusy):

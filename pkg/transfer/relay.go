@@ -65,8 +65,8 @@ func (r *relays) acquire(digest, caller string, relayedBefore int64) (*relayLeas
 
 // release ends one range of a lease. It renews the lease only if the range has relayed content.
 //
-// Otherwise sites could wait forever for a lost blob: the site with the lease asks other sites, they ask this
-// site in turn, and they get ErrLater because of that same lease.
+// If failed ranges renewed the lease too, sites could wait forever for a lost blob: the site with the lease
+// asks other sites, they ask this site in turn, and they get ErrLater because of that same lease.
 func (r *relays) release(lease *relayLease, hasRelayed bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -111,7 +111,7 @@ func (f *Fetcher) Relay(ctx context.Context, req *transferv1.FetchRequest) (*Rel
 		}
 	}
 
-	f.relays.release(lease, false)
+	f.relays.release(lease, false /* hasRelayed */)
 	return nil, failures
 }
 
@@ -191,7 +191,7 @@ func (f *Fetcher) relayFrom(
 	}
 	relay.close = func() {
 		release()
-		f.relays.release(lease, true)
+		f.relays.release(lease, true /* hasRelayed */)
 	}
 	return relay, nil
 }

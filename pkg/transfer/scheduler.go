@@ -130,7 +130,7 @@ func (s *scheduler) update(fn func()) {
 
 	now := time.Now()
 	for len(s.waiting) > 0 {
-		if !s.grant(now) {
+		if granted := s.grant(now); !granted {
 			break
 		}
 	}
@@ -160,7 +160,7 @@ func (s *scheduler) limitDelay(now time.Time) time.Duration {
 
 // refuseIfBudgeted ends a waiting turn with the budget's StoppedError if the budget applies to the turn, and
 // reports whether it did. The caller holds s.mu.
-func (s *scheduler) refuseIfBudgeted(t *turn) bool {
+func (s *scheduler) refuseIfBudgeted(t *turn) (refused bool) {
 	t.lastRank = t.rank()
 	if !s.budgetApplies(t) {
 		return false
@@ -171,7 +171,7 @@ func (s *scheduler) refuseIfBudgeted(t *turn) bool {
 }
 
 // grant begins the next turn, and reports whether there was a turn that could begin. The caller holds s.mu.
-func (s *scheduler) grant(now time.Time) bool {
+func (s *scheduler) grant(now time.Time) (granted bool) {
 	if s.configuredLimit.delay(now) > 0 {
 		return false
 	}
@@ -417,7 +417,7 @@ func (t *turn) recordBytes(n int64) {
 // holds up no other request.
 func (t *turn) expire() {
 	t.scheduler.update(func() {
-		if t.scheduler.pacer.expire(&t.lease) {
+		if wasOpen := t.scheduler.pacer.expire(&t.lease); wasOpen {
 			t.detach()
 		}
 	})

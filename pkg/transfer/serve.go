@@ -25,7 +25,7 @@ func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end in
 	// that is refused.
 	if out.callerIsBelow && s.link.isStopped() {
 		stop := s.reportWaiting(ctx, req, out)
-		err := out.waitForTurn(ctx, req.GetOffset(), 0)
+		err := out.waitForTurn(ctx, req.GetOffset(), 0 /* size */)
 		stop()
 		if err != nil {
 			return err

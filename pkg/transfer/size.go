@@ -189,7 +189,7 @@ func (fl *flight) protectOtherProgress() error {
 		return nil
 	}
 
-	if err := fl.fetcher.confirmSize(fl.ctx, fl.request(0)); err != nil {
+	if err := fl.fetcher.confirmSize(fl.ctx, fl.oldestRequest()); err != nil {
 		return fmt.Errorf("%d bytes of %s were fetched under a size of %d, not %d: %w", st.Received, fl.digest,
 			st.Size, fl.size, err)
 	}

@@ -34,7 +34,7 @@ func (fl *flight) askForSpace() (othersWillFreeSpace bool) {
 		askedFlights = append(askedFlights, other)
 		select {
 		case other.yieldRequest <- struct{}{}:
-		default:
+		default: // that flight has been asked already
 		}
 	}
 
@@ -49,9 +49,9 @@ func (fl *flight) askForSpace() (othersWillFreeSpace bool) {
 	return othersWillFreeSpace
 }
 
-// shouldYield reports whether the flight was asked to yield, and still can because it has received nothing. It
-// consumes the request. It must be called while no stream of the flight runs.
-func (fl *flight) shouldYield() bool {
+// shouldYield consumes the request to yield, if there is one. It reports whether the flight must yield: it
+// was asked to, and has received nothing. It must be called while no stream of the flight runs.
+func (fl *flight) shouldYield() (mustYield bool) {
 	select {
 	case <-fl.yieldRequest:
 		return !fl.hasStarted()

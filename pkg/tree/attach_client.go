@@ -103,7 +103,7 @@ func (a *attachClient) run() {
 			len(a.leader.node.fallbackParents()) > 0 &&
 			time.Since(unreachableSince) >= cfg.Timeouts.Fallback
 		if needsFallback && ctx.Err() == nil {
-			attempt = fallbacks.attach(0)
+			attempt = fallbacks.attach(0 /* first index */)
 		}
 		err := attempt.err
 		if ctx.Err() != nil {
@@ -140,7 +140,8 @@ func (a *attachClient) run() {
 		// An attempt returns only when its stream has ended, so there is always a pause. If the parents did
 		// not answer, the pause ends as soon as a connection to one of them works again.
 		delay := pauses.nextPause()
-		if !a.leader.node.pauseForParents(ctx, delay, pauses == &awayBackoff) {
+		endOnReconnect := pauses == &awayBackoff
+		if !a.leader.node.pauseForParents(ctx, delay, endOnReconnect) {
 			return
 		}
 	}
@@ -415,12 +416,12 @@ func (a *attachClient) newRoutes(welcome *treev1.Welcome, addr string, fallback 
 
 	routes.setMembers(welcome.GetParents())
 	// The sources of content must be known before the first record arrives.
-	routes.publishSources(welcome.GetParents().GetMembers(), nil)
+	routes.publishSources(welcome.GetParents().GetMembers(), nil /* no routes were found yet */)
 	return routes
 }
 
-// sendsRecords reports whether the child takes records from the parent that has sent a welcome. It does if the
-// parent has a catalog whose epoch is not foreign.
+// sendsRecords reports whether the parent that has sent a welcome will send records to this group. It will if
+// it has a catalog whose epoch is not foreign.
 func sendsRecords(welcome *treev1.Welcome) bool {
 	return !welcome.GetForeignEpoch() && welcome.GetPosition().GetEpoch() != ""
 }
@@ -550,8 +551,7 @@ func (a *attachClient) noteAttached(welcome *treev1.Welcome, addr string, fallba
 			a.reason = "attached to the fallback parent " + welcome.GetGroup() + ": no parent answers"
 		}
 	})
-	// The last argument is the reason for being detached, so it is empty here.
-	a.callOnParent(welcome.GetGroup(), welcome.GetSite(), fallback, "")
+	a.callOnParent(welcome.GetGroup(), welcome.GetSite(), fallback, "" /* why detached */)
 }
 
 // sendUpdates sends acknowledgements and health to the parent, until ctx ends or the stream fails. It sends

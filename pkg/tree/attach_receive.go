@@ -311,16 +311,15 @@ func (a *attachClient) keepTombstones(ctx context.Context, lastImport *catalogv1
 		Demand:    lastImport.Demand,
 	}
 
-	// The tombstones are committed in parts. The divisor 1 gives each part the full size of a message of
-	// records.
-	fits := a.leader.node.newMessageSizeCheck(1)
+	// The tombstones are committed in parts, each as large as a message of records may be.
+	fits := a.leader.node.newMessageSizeCheck(fullSizeDivisor)
 	for rec := range a.leader.node.Catalog().UnnamedTombstones(lastImport) {
 		if !fits(rec) {
 			if err := a.commitImport(ctx, part); err != nil {
 				return err
 			}
 			part.Records = nil
-			fits = a.leader.node.newMessageSizeCheck(1)
+			fits = a.leader.node.newMessageSizeCheck(fullSizeDivisor)
 			fits(rec) // counts the record in the next part, where the first record always fits
 		}
 		part.Records = append(part.Records, rec)

@@ -41,6 +41,8 @@ const (
 	// initialSizeDivisor divides the limits in bytes for the first message of a series. A link of 64 kbit/s
 	// carries such a message in ten seconds.
 	initialSizeDivisor = 16
+	// fullSizeDivisor leaves the limits as they are.
+	fullSizeDivisor = 1
 	// The size doubles after a send that took less than quickSend, and halves after a send that took more than
 	// slowSend.
 	quickSend = time.Second
@@ -345,7 +347,7 @@ func (s *childSender) sendNext(sendPosition bool) (more bool, err error) {
 	sizeDivisor := s.sizeDivisor
 	if view.IsPartial() {
 		// The changes of a partial catalog can't be split, so they get the full size.
-		sizeDivisor = 1
+		sizeDivisor = fullSizeDivisor
 	}
 	records, reached, ok := s.feed.Changes(view, s.newSizeCheck(sizeDivisor))
 	// If the feed can't provide the changes, the child needs a resync.
@@ -396,7 +398,7 @@ func (s *childSender) sendRecords(msg *treev1.Records) error {
 	// Send waits until earlier messages have left, so its duration shows whether the link keeps up.
 	switch took := time.Since(began); {
 	case took < quickSend:
-		s.sizeDivisor = max(s.sizeDivisor/2, 1)
+		s.sizeDivisor = max(s.sizeDivisor/2, fullSizeDivisor)
 	case took > slowSend:
 		s.sizeDivisor = min(s.sizeDivisor*2, initialSizeDivisor)
 	}

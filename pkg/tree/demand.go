@@ -137,7 +137,7 @@ func (l *leadership) admitChild(ctx context.Context, hello *treev1.Hello) error 
 	// Ignore the demand in the hello of a new group (one without an epoch) if headquarters sets that group's
 	// subscription. The group may not have received this subscription yet. Its demand is taken from its health
 	// report later.
-	configured := groupconfig.Resolve(nil, snap.GroupConfigs(), group.Path)
+	configured := groupconfig.Resolve(nil /* the group's own settings */, snap.GroupConfigs(), group.Path)
 	isNewGroup := hello.GetPosition().GetEpoch() == ""
 	subscribedByHeadquarters := configured.GetRepositories() != nil || configured.GetExclude() != nil
 	if isNewGroup && subscribedByHeadquarters {
@@ -238,7 +238,7 @@ func (l *leadership) groupChanges(snap *catalog.Snapshot, limit int) (changes []
 	// Drop the demands of absent groups if the stored demands don't fit. That happens if an earlier version of
 	// fanout has accepted too many patterns. admitChild checks only the groups that attach again.
 	if !node.demandFits(snap) {
-		// If dropping does not help, there are no changes.
+		// The second result is not needed: if dropping does not help, dropDemands returns no changes.
 		const noExemptGroup, anyAbsence = "", 0
 		changes, _ = l.dropDemands(snap, node.demands(snap), noExemptGroup, anyAbsence)
 	}

@@ -48,7 +48,7 @@ func (f formerImage) isIn(snap *catalog.Snapshot) bool {
 	return slices.ContainsFunc(records, func(rec *catalogv1.Record) bool {
 		// Project is given no group, because only the digests matter here. The target and the history of its
 		// result together have every digest of the record, also those of staged images.
-		all := catalog.Project(rec, "")
+		all := catalog.Project(rec, "" /* group */)
 		return all.GetTarget().GetDigest() == f.digest || slices.Contains(all.GetHistory(), f.digest)
 	})
 }

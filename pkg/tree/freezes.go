@@ -325,8 +325,9 @@ func (s *childSender) newSizeCheck(sizeDivisor int) func(*catalogv1.Record) bool
 		if frozenTagBytes > maxSendRecordBytes/sizeDivisor || !fits(rec) {
 			return false
 		}
-		// Revision 0 assumes that the child has seen nothing, which gives the largest possible size.
-		frozenTagBytes += proto.Size(snap.FrozenTagFor(catalog.RefOf(rec), s.group, 0))
+		// Assume that the child has seen no revision, which gives the largest possible size.
+		const noSeenRevision = 0
+		frozenTagBytes += proto.Size(snap.FrozenTagFor(catalog.RefOf(rec), s.group, noSeenRevision))
 		return true
 	}
 }
