@@ -171,8 +171,8 @@ func (c *Clock) Now() time.Time {
 	return c.expected
 }
 
-// LastBelieved returns the latest time that was believed. It stands still during a doubt.
-func (c *Clock) LastBelieved() time.Time {
+// Believed returns the latest time that was believed. It stands still during a doubt.
+func (c *Clock) Believed() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.advance() // it updates lastBelieved

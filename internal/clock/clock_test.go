@@ -50,8 +50,8 @@ func TestJump(t *testing.T) {
 			before := m.Now()
 			m.wrong = wrong
 			time.Sleep(day)
-			if m.is(true, 0); !m.LastBelieved().Equal(before) {
-				m.t.Errorf("%s is believed, want %s", m.LastBelieved(), before)
+			if m.is(true, 0); !m.Believed().Equal(before) {
+				m.t.Errorf("%s is believed, want %s", m.Believed(), before)
 			}
 			m.restart(time.Minute, wrong)
 			m.is(true, time.Minute)
@@ -66,8 +66,8 @@ func TestSmallSteps(t *testing.T) {
 		m.restart(time.Minute, 0)
 		m.is(false, 0)
 		m.wrong = -time.Minute
-		if m.is(false, time.Minute); !m.LastBelieved().Equal(time.Now()) {
-			m.t.Errorf("the believed time went back to %s", m.LastBelieved())
+		if m.is(false, time.Minute); !m.Believed().Equal(time.Now()) {
+			m.t.Errorf("the believed time went back to %s", m.Believed())
 		}
 	})
 }
@@ -111,8 +111,8 @@ func TestCompare(t *testing.T) {
 		m.restart(0, 0)
 		m.is(true, -day)
 		m.Compare(Reading{Site: "a", Time: at(0)})
-		if m.is(false, 0); m.LastBelieved().After(time.Now()) {
-			m.t.Errorf("%s is still believed", m.LastBelieved())
+		if m.is(false, 0); m.Believed().After(time.Now()) {
+			m.t.Errorf("%s is still believed", m.Believed())
 		}
 	})
 }

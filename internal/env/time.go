@@ -62,7 +62,7 @@ func (e *Env) Believed() time.Time {
 	if e == nil || e.Clock == nil {
 		return e.Now()
 	}
-	return e.Clock.LastBelieved()
+	return e.Clock.Believed()
 }
 
 // ClockDoubt returns the current doubt about the machine's clock, or nil while that clock is believed.
