@@ -135,7 +135,7 @@ func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 	}
 
 	record, _ := w.Desired.Record(ref)
-	verdict := w.setLocalState(hop, ref, record, nil)
+	verdict := w.setLocalState(hop, ref, record, nil /* answer */)
 	switch {
 	case verdict.Pending != nil:
 		// The site still works on the ref, so add the progress of its first running transfer.
@@ -213,7 +213,7 @@ func copyVerdict(hop *adminv1.WhyHop, verdict status.Verdict) {
 	case verdict.Cause == status.NotReceived:
 		hop.Trouble = lacksRecord(hop.GetGroup())
 	case isUnexplainedAnswer && verdict.State == states.Waiting:
-		hop.Trouble = causes.New("", causes.ReasonField(siteRef), nil)
+		hop.Trouble = withoutCause(causes.ReasonField(siteRef))
 	case isUnexplainedAnswer, verdict.Cause == status.Cloned, verdict.Cause == status.Purging:
 		hop.Reason = siteRef.GetReason()
 		hop.ReasonSentence = siteRef.GetReasonSentence()
@@ -305,9 +305,15 @@ func (w *Why) addRegistryProblem(hop *adminv1.WhyHop, ref catalog.Ref) {
 	hop.Trouble = w.Explainer.Explain(ref, err)
 }
 
+// withoutCause returns an explanation that has only a summary, and neither the name of a cause nor a fix.
+func withoutCause(summary *sentence.Sentence) *treev1.Trouble {
+	return causes.New("" /* cause */, summary, nil /* fix */)
+}
+
 // lacksRecord returns the cause for a group that has not received a ref's record.
 func lacksRecord(group string) *treev1.Trouble {
-	return causes.New(cause.RecordNotReceived, sentence.New("record-not-received", "%s has not received the record yet", group), nil)
+	return causes.New(cause.RecordNotReceived,
+		sentence.New("record-not-received", "%s has not received the record yet", group), nil /* fix */)
 }
 
 // explainMissingRecord sets the cause of a hop whose record this site's group has not received. If the parent
@@ -372,7 +378,7 @@ func (w *Why) RefreshHop(hop *adminv1.WhyHop, ref catalog.Ref) {
 
 	// Compute this site's state in a separate hop first, because it may not replace the reported one.
 	own := &adminv1.WhyHop{Group: hop.GetGroup()}
-	verdict := w.setLocalState(own, ref, record, nil)
+	verdict := w.setLocalState(own, ref, record, nil /* answer */)
 	if !verdict.State.HasContent() && hop.GetSite() != w.Config.Site {
 		return // the hop describes another member, which has the content or fetches it
 	}
@@ -536,7 +542,7 @@ func setReported(
 	case pending == nil && states.Of(hop) == states.Waiting:
 		hop.Trouble = lacksRecord(hop.GetGroup())
 	case pending == nil:
-		hop.Trouble = cmp.Or(siteRef.GetTrouble(), causes.New("", causes.ReasonField(siteRef), nil))
+		hop.Trouble = cmp.Or(siteRef.GetTrouble(), withoutCause(causes.ReasonField(siteRef)))
 	}
 }
 

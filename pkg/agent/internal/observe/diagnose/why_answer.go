@@ -135,7 +135,7 @@ func (b *answerBuilder) answer(last *adminv1.WhyHop) (*sentence.Sentence, *treev
 		return withReason(b.missingPrefix(), above)
 	}
 	reason := cmp.Or(causes.ReasonField(last), causes.Queued())
-	return withReason(b.missingPrefix(), cmp.Or(trouble, causes.New("", reason, nil)))
+	return withReason(b.missingPrefix(), cmp.Or(trouble, withoutCause(reason)))
 }
 
 // withReason appends the summary of a cause to an answer. It returns the new answer and the cause.

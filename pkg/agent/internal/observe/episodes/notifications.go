@@ -50,7 +50,7 @@ func (j *journal) takeNotifications(now time.Time, isWanted func(notify.Problem)
 		// a marked episode.
 		sinceNotified := history[slices.IndexFunc(history, (*episode).GetNotified):]
 		due = append(due, notificationOf(sinceNotified...))
-		j.setNotified(sinceNotified[0], false)
+		j.setNotified(sinceNotified[0], false /* notified */)
 	}
 
 	// Report each recorded problem that has lasted, unless people were already notified of it.
@@ -71,7 +71,7 @@ func (j *journal) takeNotifications(now time.Time, isWanted func(notify.Problem)
 		notification.Listed = p
 		if isWanted(notification) {
 			due = append(due, notification)
-			j.setNotified(e, true)
+			j.setNotified(e, true /* notified */)
 		}
 	}
 	return due

@@ -46,6 +46,9 @@ const (
 	saveTimeout = 5 * time.Second
 )
 
+// noRef is the ref of an event that is not about a single ref.
+const noRef = ""
+
 // Recorder maintains the journal of episodes while this agent leads its group, and sends the notifications
 // about problems. An episode is a period in which a problem existed.
 //
@@ -87,7 +90,7 @@ func (r *Recorder) Run(ctx context.Context) {
 		if leaderCtx, ok := r.Node.RootContext(ctx); ok {
 			if currentTerm := r.Node.Term(); currentTerm != term {
 				term = currentTerm
-				r.Events.Normal("Elected", "",
+				r.Events.Normal("Elected", noRef,
 					fmt.Sprintf("%s is the root of %s, in term %d", r.Config.Site, r.Config.Group, term))
 			}
 			r.lead(leaderCtx)
@@ -158,8 +161,9 @@ func tryReceive(c <-chan struct{}) bool {
 
 // updateJournal compares the journal with the current problems, and sends the resulting notifications and
 // events. It returns the number of groups in the tree, or 0 if this agent is not the leader any more.
-func (r *Recorder) updateJournal(j *journal, now time.Time) int {
-	fabricTree := r.Overview.Tree("")
+func (r *Recorder) updateJournal(j *journal, now time.Time) (numGroups int) {
+	const wholeTree = ""
+	fabricTree := r.Overview.Tree(wholeTree)
 	// Record nothing if this agent has just stopped leading, because the tree may then be the partial view of
 	// an ordinary member. IsRoot is true at the leader, and NoRoot is set while the group has no leader.
 	if !r.Node.IsRoot() || fabricTree.NoRoot != "" {
@@ -202,18 +206,18 @@ func (r *Recorder) announce(e *episode) {
 	began := e.GetEnd() == nil
 	switch {
 	case e.GetCause() == cause.Cloned && began:
-		r.Events.Warning("SiteCloned", "", e.GetSummary())
+		r.Events.Warning("SiteCloned", noRef, e.GetSummary())
 	case e.GetGroupLost() && began:
-		r.Events.Warning("GroupLost", "",
+		r.Events.Warning("GroupLost", noRef,
 			fmt.Sprintf("%s is not attached to %s any more", group, grouppath.Parent(group)))
 	case e.GetGroupLost():
-		r.Events.Normal("GroupBack", "", fmt.Sprintf("%s is attached to %s again", group, grouppath.Parent(group)))
+		r.Events.Normal("GroupBack", noRef, fmt.Sprintf("%s is attached to %s again", group, grouppath.Parent(group)))
 	case !isOutage(e) || group != r.Config.Group:
 		// The outage of a single site is announced only within its own group.
 	case began:
-		r.Events.Warning("MemberLost", "", fmt.Sprintf("%s of %s does not respond any more", e.GetSite(), group))
+		r.Events.Warning("MemberLost", noRef, fmt.Sprintf("%s of %s does not respond any more", e.GetSite(), group))
 	default:
-		r.Events.Normal("MemberBack", "", fmt.Sprintf("%s of %s responds again", e.GetSite(), group))
+		r.Events.Normal("MemberBack", noRef, fmt.Sprintf("%s of %s responds again", e.GetSite(), group))
 	}
 }
 

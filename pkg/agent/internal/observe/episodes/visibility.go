@@ -93,7 +93,7 @@ func (v *visibility) update(tree *adminv1.TreeResponse, problems []problem.Probl
 			allSilent = allSilent && silent
 			note(subject{g.Group, m.Site}, silent, m, m.LastContact)
 		}
-		note(subject{group: g.Group}, allSilent, nil, g.LastContact)
+		note(subject{group: g.Group}, allSilent, nil /* report */, g.LastContact)
 	}
 
 	v.updatedAt = now
@@ -165,7 +165,8 @@ func mayBeUnlisted(member *adminv1.TreeMember, e *episode) bool {
 
 // reportsCause reports whether a site's report, taken alone, leads to a problem with the given cause.
 func reportsCause(member *adminv1.TreeMember, wanted string) bool {
-	return slices.ContainsFunc(problem.OfSite(member, "", nil), func(p problem.Problem) bool { return p.Cause == wanted })
+	problems := problem.OfSite(member, "" /* group */, nil /* now */)
+	return slices.ContainsFunc(problems, func(p problem.Problem) bool { return p.Cause == wanted })
 }
 
 // hasChangedLately reports whether the contact with any subject has changed so recently that isCredible or

@@ -13,7 +13,10 @@ import (
 
 // Problems returns the problems that need an operator's attention. It is the list that "fanoutctl status"
 // computes from this agent's answers.
-func (o *Overview) Problems() []problem.Problem { return o.ProblemsIn(o.Tree("")) }
+func (o *Overview) Problems() []problem.Problem {
+	const wholeTree = ""
+	return o.ProblemsIn(o.Tree(wholeTree))
+}
 
 // ProblemsIn is like Problems, for a caller that already has the whole tree.
 func (o *Overview) ProblemsIn(tree *adminv1.TreeResponse) []problem.Problem {

@@ -35,7 +35,7 @@ func (o *Overview) addEstimates(groups []*adminv1.TreeGroup, reports []*treev1.G
 			// The estimate is for content that is not urgent, so all budgets apply.
 			var route []status.Link
 			ownLink := status.Link{Bytes: m.GetBytesLeft(), Rate: m.GetRate()}
-			route, routeLimits = status.Route(limits, g.GetGroup(), false, ownLink, linkOf)
+			route, routeLimits = status.Route(limits, g.GetGroup(), false /* urgent */, ownLink, linkOf)
 			if end, known := status.Finish(now, route...); known {
 				m.EtaSeconds = end.Sub(now).Seconds()
 				g.EtaSeconds = max(g.GetEtaSeconds(), m.GetEtaSeconds())
@@ -60,7 +60,8 @@ func (o *Overview) Overdue(h *treev1.SiteHealth) time.Duration {
 
 	// Assume that the content is not urgent, and has to cross every link down to the site.
 	lacksContent := func(string) bool { return true }
-	route := budgets.NewLimits(o.Node.Catalog(), o.Config.Group, nil).To(h.GetGroup(), false, lacksContent)
+	limits := budgets.NewLimits(o.Node.Catalog(), o.Config.Group, nil /* reports */)
+	route := limits.To(h.GetGroup(), false /* urgent */, lacksContent)
 	stopped := route.Schedules().StoppedDuration(now.Add(-lag), now)
 	return max(lag-stopped, o.recordLag(h.GetGroup(), status.FollowedRevision(h)))
 }

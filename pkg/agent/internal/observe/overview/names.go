@@ -156,7 +156,8 @@ func (o *Overview) UnknownSite(view tree.HealthView, name, command string) error
 			"%s is a ref, not a site; to see where it is, run 'fanoutctl where %s'", name, ref)
 	}
 
-	return status.Error(codes.NotFound, UnknownName("site", name, SiteNames(view, ""),
+	const allGroups = ""
+	return status.Error(codes.NotFound, UnknownName("site", name, SiteNames(view, allGroups),
 		"'fanoutctl tree' lists them")+o.WhyIncomplete())
 }
 
@@ -177,7 +178,7 @@ func (o *Overview) UnknownGroup(view tree.HealthView, name string) error {
 
 // UnknownRef returns the error for a ref that is not in the catalog. It includes the reason if that is known.
 func (o *Overview) UnknownRef(view tree.HealthView, ref catalog.Ref) error {
-	return o.unknownRef(view, ref, nil)
+	return o.unknownRef(view, ref, nil /* receipts */)
 }
 
 // unknownRef is like UnknownRef, but also uses receipts: the answers of the registries of headquarters about

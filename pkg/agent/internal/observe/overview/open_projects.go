@@ -59,7 +59,7 @@ func (o *Overview) addOpenProjects(groups []*adminv1.TreeGroup, sites map[string
 		if !known {
 			// Take separate examples for pull.login and for the private projects. A site may require a login
 			// for the repositories in pull.login, and still serve the rest of a private project without one.
-			examples = exampleRepositories(snap, loginPatterns, nil, subscription, catalogGroup)
+			examples = exampleRepositories(snap, loginPatterns, nil /* except */, subscription, catalogGroup)
 			if !isOpenOnPurpose {
 				examples = append(examples, exampleRepositories(snap, privatePatterns, loginPatterns, subscription, catalogGroup)...)
 			}
@@ -103,7 +103,7 @@ func exampleRepositories(
 			if found[project] && pattern == project+"/**" {
 				break // all further matches of this pattern are in the same project
 			}
-			if found[project] || catalog.MatchPatterns(except, nil, repo) {
+			if found[project] || catalog.MatchPatterns(except, nil /* exclude */, repo) {
 				continue
 			}
 

@@ -155,7 +155,8 @@ func NoPlatform(site string, selector registry.PlatformSelector, readIndex func(
 
 	platforms := strings.Join(strings.Fields(selector.String()), ", ")
 	return causes.New(cause.NoPlatform, sentence.New("no-platform",
-		"the image has none of the platforms that %s subscribes to (%s), so only its index is there", site, platforms), nil)
+		"the image has none of the platforms that %s subscribes to (%s), so only its index is there", site, platforms),
+		nil /* fix */)
 }
 
 // noPlatformAt calls NoPlatform with the platforms in a site's report.
