@@ -505,7 +505,7 @@ func (d *download) sendRequest(ctx context.Context, state *streamState) error {
 		// for a limit.
 		if msg.GetWaiting() && d.src.ReadThrough {
 			watchdog.noteSourceWaits()
-			state.turn.pause()
+			state.turn.noteSourceWaits()
 			continue
 		}
 

@@ -42,7 +42,7 @@ func (fl *flight) runRounds() error {
 		switch {
 		case fl.ctx.Err() != nil:
 			return context.Cause(fl.ctx)
-		case errors.Is(err, errRerouted) && fl.shouldYield():
+		case errors.Is(err, errRerouted) && fl.takeYieldRequest():
 			// A flight of a higher priority has interrupted the download, to get this flight's space in the spool.
 			return errYielded
 		case errors.Is(err, errRerouted):

@@ -423,9 +423,9 @@ func (t *turn) expire() {
 	})
 }
 
-// pause records that the source is itself waiting for the content. The request stays open, but it leaves the
+// noteSourceWaits records that the source is itself waiting for the content. The request stays open, but it leaves the
 // pacer's window, and its bytes are charged only when they come.
-func (t *turn) pause() {
+func (t *turn) noteSourceWaits() {
 	t.scheduler.update(func() {
 		if t.paced {
 			// The source sends its first report only after the time firstWaiting, which is not part of the

@@ -49,9 +49,9 @@ func (fl *flight) askForSpace() (othersWillFreeSpace bool) {
 	return othersWillFreeSpace
 }
 
-// shouldYield consumes the request to yield, if there is one. It reports whether the flight must yield: it
+// takeYieldRequest consumes the request to yield, if there is one. It reports whether the flight must yield: it
 // was asked to, and has received nothing. It must be called while no stream of the flight runs.
-func (fl *flight) shouldYield() (mustYield bool) {
+func (fl *flight) takeYieldRequest() (mustYield bool) {
 	select {
 	case <-fl.yieldRequest:
 		return !fl.hasStarted()

@@ -118,7 +118,7 @@ func (a *attachClient) applyHeartbeat(
 ) error {
 	state.rest.restore(heartbeat)
 	a.noteHeartbeat(heartbeat)
-	a.noteCloned(heartbeat.GetCloned())
+	a.storeCloneReport(heartbeat.GetCloned())
 	a.noteHead(heartbeat.GetHead())
 
 	state.keys = cmp.Or(heartbeat.GetTrust(), state.keys)

@@ -44,9 +44,9 @@ type checksumRequest struct {
 	snap  *catalog.Snapshot
 }
 
-// requestChecksums hands a request to compareState without blocking. It replaces a request that is still
+// queueChecksumRequest hands a request to compareState without blocking. It replaces a request that is still
 // waiting. The caller must hold f.mu.
-func (f *fsm) requestChecksums(req checksumRequest) {
+func (f *fsm) queueChecksumRequest(req checksumRequest) {
 	// Empty the channel first. Only the holder of f.mu sends, so the send below then can't block.
 	select {
 	case <-f.checksumRequests:
@@ -142,11 +142,11 @@ const divergedReason = "its agent has stopped, as its state differs from that of
 	"says what to do"
 
 // Diverged reports whether a site's agent has stopped because its state differs from that of the other members.
-func Diverged(h *treev1.SiteHealth) bool { return h.GetDiverged() || divergedFromText(h.GetReason()) }
+func Diverged(h *treev1.SiteHealth) bool { return h.GetDiverged() || isDivergedReason(h.GetReason()) }
 
-// divergedFromText recognizes a diverged member by the reason in its health. A leader of version 0.3.0 or
+// isDivergedReason recognizes a diverged member by the reason in its health. A leader of version 0.3.0 or
 // earlier does not set the field SiteHealth.Diverged.
-func divergedFromText(reason string) bool { return reason == divergedReason }
+func isDivergedReason(reason string) bool { return reason == divergedReason }
 
 // checkDiverged returns ErrDiverged with the reason if it can read a divergedFile in the data directory, and
 // nil otherwise.

@@ -328,9 +328,9 @@ func (l *leadership) inheritClone(hello *treev1.Hello) {
 	}
 }
 
-// noteCloned stores the parent's report that this group's leader is cloned. An empty reason means that it is
+// storeCloneReport stores the parent's report that this group's leader is cloned. An empty reason means that it is
 // not.
-func (a *attachClient) noteCloned(reason string) {
+func (a *attachClient) storeCloneReport(reason string) {
 	reason = message.Shorten(reason)
 	if reason == a.clonedReason() {
 		return

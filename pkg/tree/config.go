@@ -267,11 +267,11 @@ func (c *Config) isHeadquarters() bool { return !strings.Contains(c.Group, "/") 
 func Check(cfg Config) error {
 	// validateAndSetDefaults changes the configuration, so give it a copy.
 	cfg.Members = maps.Clone(cfg.Members)
-	return cfg.validate()
+	return cfg.validateAndSetDefaults()
 }
 
-// validate checks the configuration and fills in defaults. Its error lists everything that is wrong.
-func (c *Config) validate() error {
+// validateAndSetDefaults checks the configuration and fills in defaults. Its error lists everything that is wrong.
+func (c *Config) validateAndSetDefaults() error {
 	var errs []error
 	addError := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 

@@ -134,7 +134,7 @@ func (f *fsm) Apply(log *raft.Log) any {
 	f.restored = false
 
 	if id := cmd.GetChecksum(); id != "" {
-		f.requestChecksums(checksumRequest{id: id, index: log.Index, snap: f.machine.Snapshot()})
+		f.queueChecksumRequest(checksumRequest{id: id, index: log.Index, snap: f.machine.Snapshot()})
 	}
 
 	f.appliedBytes += int64(len(log.Data))

@@ -159,7 +159,7 @@ type Node struct {
 // New checks a configuration, and returns a node that is not running yet.
 func New(cfg Config) (*Node, error) {
 	cfg.Members = maps.Clone(cfg.Members)
-	if err := cfg.validate(); err != nil {
+	if err := cfg.validateAndSetDefaults(); err != nil {
 		return nil, fmt.Errorf("configuring site %s: %w", cfg.Site, err)
 	}
 	if err := checkDiverged(cfg.DataDir); err != nil {
