@@ -110,9 +110,9 @@ var (
 	}
 )
 
-// checkAndCollectPaths walks the syntax tree from node down. It returns an error for any feature that conditions do not
-// support, and adds the parts of the answer that the condition uses to c.paths. inLoop is true within the body
-// of a loop, which is evaluated for each entry of a list.
+// checkAndCollectPaths walks the syntax tree from node down. It returns an error for any feature that conditions
+// do not support, and adds the parts of the answer that the condition uses to c.paths. inLoop is true within the
+// body of a loop, which is evaluated for each entry of a list.
 func (c *Condition) checkAndCollectPaths(node ast.Node, form Answer, inLoop bool) error {
 	if p, ok := pathOf(node); ok {
 		// A loop's body must not use a value that can be as large as the answer, since the cost would be
