@@ -109,7 +109,7 @@ func (a *Agent) runWithCatalog(ctx context.Context) {
 		return
 	}
 
-	loops := []loop{a.follower.FollowCatalog, a.overview.KeepFormer}
+	loops := []loop{a.follower.FollowCatalog, a.overview.RememberReplacedRecords}
 	// As in Agent.loops, the suspendable loops pause while headquarters is suspended.
 	suspendable := []loop{a.expiry.Run, a.purger.Run}
 

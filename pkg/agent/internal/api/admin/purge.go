@@ -65,7 +65,7 @@ func (s *RecordHandlers) purge(
 			return nil, s.Explainer.CallerError(ctx, ref, err)
 		}
 
-		resp := s.Overview.Purge(rec)
+		resp := s.Overview.DescribePurge(rec)
 		resp.Deletion.Already = wasPurged
 		resp.Shared = parts.Manifests
 		resp.SharedWith = parts.With

@@ -179,7 +179,7 @@ func (s *StatusHandlers) Images(
 		func() error {
 			// If a person asks for one repository by its name, look for pushes to it that are not published yet.
 			if registry.ValidRepository(repositoryPattern) {
-				s.Overview.FindPushes(stream.Context(), repositoryPattern)
+				s.Overview.AwaitNewPushes(stream.Context(), repositoryPattern)
 			}
 			return sendImages()
 		})

@@ -211,7 +211,7 @@ func copyVerdict(hop *adminv1.WhyHop, verdict status.Verdict) {
 	case verdict.Cause == status.Listed:
 		setPending(hop, verdict.Pending)
 	case verdict.Cause == status.NotReceived:
-		hop.Trouble = lacksRecord(hop.GetGroup())
+		hop.Trouble = missingRecordCause(hop.GetGroup())
 	case isUnexplainedAnswer && verdict.State == states.Waiting:
 		hop.Trouble = withoutCause(causes.ReasonField(siteRef))
 	case isUnexplainedAnswer, verdict.Cause == status.Cloned, verdict.Cause == status.Purging:
@@ -310,8 +310,8 @@ func withoutCause(summary *sentence.Sentence) *treev1.Trouble {
 	return causes.New("" /* cause */, summary, nil /* fix */)
 }
 
-// lacksRecord returns the cause for a group that has not received a ref's record.
-func lacksRecord(group string) *treev1.Trouble {
+// missingRecordCause returns the cause for a group that has not received a ref's record.
+func missingRecordCause(group string) *treev1.Trouble {
 	return causes.New(cause.RecordNotReceived,
 		sentence.New("record-not-received", "%s has not received the record yet", group), nil /* fix */)
 }
@@ -319,7 +319,7 @@ func lacksRecord(group string) *treev1.Trouble {
 // explainMissingRecord sets the cause of a hop whose record this site's group has not received. If the parent
 // is known to hold back new records, that is the cause.
 func (w *Why) explainMissingRecord(hop *adminv1.WhyHop) {
-	hop.Trouble = lacksRecord(hop.GetGroup())
+	hop.Trouble = missingRecordCause(hop.GetGroup())
 	if why := w.Node.Withheld(); why != "" {
 		hop.Reason = why
 		hop.Trouble = causes.Withheld(w.Node.Roster().Parent)
@@ -339,12 +339,12 @@ func (w *Why) whyNotKept(group string, ref catalog.Ref) *treev1.Trouble {
 			sentence.New("signed-not-kept", "%s does not keep the image that this tag signs", group),
 			sentence.New("fix-signed-not-kept", "pin the image, or change subscribe.keep or subscribe.tags of %s", group))
 	}
-	return notKept(group)
+	return notKeptCause(group)
 }
 
-// notKept returns the cause for a group that does not serve a tag because the tag is too old for
+// notKeptCause returns the cause for a group that does not serve a tag because the tag is too old for
 // subscribe.keep.
-func notKept(group string) *treev1.Trouble {
+func notKeptCause(group string) *treev1.Trouble {
 	return causes.New(cause.NotKept,
 		sentence.New("newer-tags-kept", "%s keeps only the newest tags of the repository, and this is not one of them", group),
 		sentence.New("fix-newer-tags-kept", "pin or promote the image, or raise subscribe.keep of %s; a site that has the "+
@@ -428,13 +428,13 @@ func (w *Why) ReportedHop(
 	// member.
 	if group.GetLost() || group.GetRoot() == "" {
 		hop.Away = group.GetReason()
-		hop.ReportExpected = overview.ReportExpected(group.GetState(), group.GetLastContact())
+		hop.ReportExpected = overview.IsReportExpected(group.GetState(), group.GetLastContact())
 	}
 
 	if record == nil {
 		hop.Site = group.GetCarrier()
 		hop.State = string(states.Waiting)
-		hop.Trouble = lacksRecord(group.GetGroup())
+		hop.Trouble = missingRecordCause(group.GetGroup())
 		return hop
 	}
 
@@ -528,7 +528,7 @@ func setReported(
 		if hop.Away == "" {
 			hop.Away = report.GetReason()
 			hop.SiteAway = true
-			hop.ReportExpected = overview.ReportExpected(report.GetState(), report.GetLastContact())
+			hop.ReportExpected = overview.IsReportExpected(report.GetState(), report.GetLastContact())
 		}
 	}
 
@@ -540,7 +540,7 @@ func setReported(
 	case hop.GetAway() != "":
 		hop.Trouble = unreachable
 	case pending == nil && states.Of(hop) == states.Waiting:
-		hop.Trouble = lacksRecord(hop.GetGroup())
+		hop.Trouble = missingRecordCause(hop.GetGroup())
 	case pending == nil:
 		hop.Trouble = cmp.Or(siteRef.GetTrouble(), withoutCause(causes.ReasonField(siteRef)))
 	}

@@ -170,7 +170,7 @@ func TestVerdict(t *testing.T) {
 		{"under-rollout", func(_, _, sz *adminv1.WhyHop) {
 			missing(sz, "drifted", causes.UnderRollout(sentence.Quote("pushed here")))
 		}},
-		{"newer-tags-kept", func(_, _, sz *adminv1.WhyHop) { missing(sz, "unsubscribed", notKept("hq/gd/sz")) }},
+		{"newer-tags-kept", func(_, _, sz *adminv1.WhyHop) { missing(sz, "unsubscribed", notKeptCause("hq/gd/sz")) }},
 		{"no-platform", func(_, _, sz *adminv1.WhyHop) {
 			wants, _ := registry.ParsePlatforms([]string{"linux/arm64", "linux/riscv64"})
 			sz.Trouble = overview.NoPlatform("sz-a", wants, func() (store.Manifest, error) {

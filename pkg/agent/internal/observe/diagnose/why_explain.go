@@ -77,7 +77,7 @@ func (w *Why) Explain(resp *adminv1.WhyResponse, record, projected *catalogv1.Re
 	var final status.Verdict
 	if record != nil {
 		last := builder.lastHop()
-		final = w.finalVerdict(view, last, record, builder.hasOtherHistory[last.GetGroup()])
+		final = w.applyFinalVerdict(view, last, record, builder.hasOtherHistory[last.GetGroup()])
 	}
 	w.addBudget(resp, record, view.Groups)
 	w.adviseOnWave(builder.lastHop(), record, w.Overview.Fabric(view))
@@ -87,17 +87,17 @@ func (w *Why) Explain(resp *adminv1.WhyResponse, record, projected *catalogv1.Re
 
 	builder.build()
 	if final.Purge != "" {
-		builder.setPurgeAnswer(final, w.Overview.Purge(record).GetKeptBy())
+		builder.setPurgeAnswer(final, w.Overview.DescribePurge(record).GetKeptBy())
 	}
 	builder.addUnpublished()
 }
 
-// finalVerdict decides the state of a record at the site in question, and writes it into last, the hop of that
+// applyFinalVerdict decides the state of a record at the site in question, and writes it into last, the hop of that
 // site. The verdict combines the hop with the site's latest report. If it only repeats the hop (status.Relayed),
 // the hop stays unchanged.
 //
 // otherHistory means that the catalog of the site's group has another history than this agent's catalog.
-func (w *Why) finalVerdict(
+func (w *Why) applyFinalVerdict(
 	view tree.HealthView, last *adminv1.WhyHop, record *catalogv1.Record, otherHistory bool,
 ) status.Verdict {
 	ref := catalog.RefOf(record)

@@ -40,8 +40,8 @@ func (f formerRecord) wasCurrentAt(h *treev1.SiteHealth) bool {
 	return f.record.GetRevision() <= h.GetRevision() && h.GetRevision() <= f.until
 }
 
-// KeepFormer remembers the records that the catalog replaces, until ctx ends.
-func (o *Overview) KeepFormer(ctx context.Context) {
+// RememberReplacedRecords remembers the records that the catalog replaces, until ctx ends.
+func (o *Overview) RememberReplacedRecords(ctx context.Context) {
 	changed, stop := o.Node.Watch()
 	defer stop()
 

@@ -178,13 +178,13 @@ func (o *Overview) UnknownGroup(view tree.HealthView, name string) error {
 
 // UnknownRef returns the error for a ref that is not in the catalog. It includes the reason if that is known.
 func (o *Overview) UnknownRef(view tree.HealthView, ref catalog.Ref) error {
-	return o.unknownRef(view, ref, nil /* receipts */)
+	return o.unknownRefWithReceipts(view, ref, nil /* receipts */)
 }
 
-// unknownRef is like UnknownRef, but also uses receipts: the answers of the registries of headquarters about
+// unknownRefWithReceipts is like UnknownRef, but also uses receipts: the answers of the registries of headquarters about
 // the ref, by site. A receipt's field Shown is the digest that the registry serves, or "" if it lacks the tag.
 // receipts may be nil.
-func (o *Overview) unknownRef(view tree.HealthView, ref catalog.Ref, receipts map[string]trust.Receipt) error {
+func (o *Overview) unknownRefWithReceipts(view tree.HealthView, ref catalog.Ref, receipts map[string]trust.Receipt) error {
 	if catalog.PinnedDigest(ref.Tag) != "" {
 		return o.notPinnedError(ref)
 	}

@@ -24,14 +24,14 @@ import (
 // Trouble: a cause with its summary and its fix. For a site that does not answer, UnreachableProblem gives the
 // most specific result.
 
-// ReportExpected reports whether a site or a group is silent only because it has not reported yet to a newly
+// IsReportExpected reports whether a site or a group is silent only because it has not reported yet to a newly
 // elected leader. state and lastContact are taken from its health.
-func ReportExpected(state string, lastContact *timestamppb.Timestamp) bool {
+func IsReportExpected(state string, lastContact *timestamppb.Timestamp) bool {
 	return states.Site(state) == states.SiteUnknown && lastContact == nil
 }
 
 // NoReport returns the problem of a site or a group that has never reported to the current leader. who is its
-// name, and expected is the result of ReportExpected. fix is the advice that is given if expected is false.
+// name, and expected is the result of IsReportExpected. fix is the advice that is given if expected is false.
 func NoReport(who string, expected bool, fix *sentence.Sentence) *treev1.Trouble {
 	if expected {
 		return causes.New(cause.Unheard, sentence.New("not-heard-of", "%s has not reported to the new root yet", who),

@@ -14,10 +14,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// Purge describes a purge, which removes images from all sites for good. If rec is the record of a purge, it
+// DescribePurge describes a purge, which removes images from all sites for good. If rec is the record of a purge, it
 // describes that purge. Otherwise it describes what a purge of the record's images would do. It changes
 // nothing.
-func (o *Overview) Purge(rec *catalogv1.Record) *adminv1.PurgeResponse {
+func (o *Overview) DescribePurge(rec *catalogv1.Record) *adminv1.PurgeResponse {
 	ref := catalog.RefOf(rec)
 	resp := &adminv1.PurgeResponse{
 		Purged:   rec.GetLifecycle().GetPurged(),
@@ -138,7 +138,7 @@ func displayRef(ref catalog.Ref) string { return pasted.FormatPins(ref.String())
 // purged.
 func (o *Overview) purgeNotes(rec *catalogv1.Record) (notes []string) {
 	if catalog.IsPurge(rec) {
-		r := o.Purge(rec)
+		r := o.DescribePurge(rec)
 		return view.PurgeWarnings(r.GetKeptBy(), r.GetElsewhere())
 	}
 

@@ -58,7 +58,7 @@ func (o *Overview) FindNewest(ctx context.Context, ref catalog.Ref) (rec *catalo
 	after := o.Node.Catalog()
 	rec, ok := after.Get(ref)
 	if !ok {
-		return nil, "", o.unknownRef(o.Node.Health(), ref, receipts)
+		return nil, "", o.unknownRefWithReceipts(o.Node.Health(), ref, receipts)
 	}
 
 	for site, r := range receipts {
@@ -69,9 +69,9 @@ func (o *Overview) FindNewest(ctx context.Context, ref catalog.Ref) (rec *catalo
 	return rec, note, nil
 }
 
-// FindPushes asks the registries of headquarters for new pushes to a repository, and waits briefly until they
+// AwaitNewPushes asks the registries of headquarters for new pushes to a repository, and waits briefly until they
 // are published. Below headquarters, it finds nothing.
-func (o *Overview) FindPushes(ctx context.Context, repository string) {
+func (o *Overview) AwaitNewPushes(ctx context.Context, repository string) {
 	before := o.Node.Catalog()
 	sites := o.sitesToAskForPushes()
 	found := make([][]trust.Receipt, len(sites))
