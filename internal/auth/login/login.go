@@ -132,8 +132,8 @@ func (p *Provider) Issuer() string { return p.cfg.Issuer }
 // ClientID returns the name under which fanout is registered at the issuer.
 func (p *Provider) ClientID() string { return p.cfg.ClientID }
 
-// CheckReachable checks that the issuer is reachable: it fetches the issuer's metadata and keys, and returns the error if
-// that fails. It neither uses nor updates the cache.
+// CheckReachable fetches the issuer's metadata and keys, and returns the error if that fails. It neither uses nor
+// updates the cache.
 func (p *Provider) CheckReachable(ctx context.Context) error {
 	_, err := p.fetchMetadata(ctx)
 	return err

@@ -128,8 +128,8 @@ func (d *differ) countEqual(blobBit, predictionBit, limit int) int {
 	return limit
 }
 
-// findDifferenceEnd finds the end of the difference at the front of both queues. The two agree again after insert bits of
-// the blob and skip bits of the prediction. If it finds no such place, it returns a range to replace as a
+// findDifferenceEnd finds the end of the difference at the front of both queues. The two agree again after insert
+// bits of the blob and skip bits of the prediction. If it finds no such place, it returns a range to replace as a
 // whole.
 //
 // It searches short ranges first, because most differences are short, and because a distant match in
