@@ -66,8 +66,8 @@ type SharedParts struct {
 }
 
 // SharedParts finds the refs that share a manifest with the images of a record. It leaves out the refs that
-// have a whole image, since Purge lists them. It reads the whole catalog. Call it before the purge, which
-// removes the manifests from the cache.
+// have a whole image, since DescribePurge lists them. It reads the whole catalog. Call it before the purge,
+// which removes the manifests from the cache.
 func (o *Overview) SharedParts(rec *catalogv1.Record) (shared SharedParts) {
 	var images, parts []string
 	for _, t := range catalog.Images(rec) {
