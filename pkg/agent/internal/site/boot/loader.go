@@ -147,7 +147,7 @@ func (l *Loader) restoreFile(ctx context.Context) error {
 		return err
 	}
 
-	l.Events.AddSentence("Normal", "CatalogRestored", nil, /* refs */
+	l.Events.AddSentence("Normal", "CatalogRestored", nil,
 		sentence.New("catalog-loaded", "the agent has loaded the saved catalog, at revision %s", position.GetRevision()),
 		"" /* errorText */)
 	l.clearDataLoss()

@@ -134,8 +134,9 @@ func (r *renewal) dueReason(i *Issuer, now time.Time, lifetime time.Duration) st
 	if now.Before(cert.NotBefore) && i.Env.ClockDoubt() == nil {
 		return "it has not begun"
 	}
-	// While the agent doubts its machine's clock, now is an earlier time than that clock shows. The clock may
-	// still be right, so renew if the certificate has ended by that clock. Do so at most once in confirmTime.
+	// The agent may doubt a machine clock that has jumped ahead. now is then the earlier time that the agent
+	// believes. The machine may still be right, so renew if the certificate has ended by the machine's clock, but
+	// at most once in confirmTime.
 	if now.Add(i.unconfirmedOffset()).After(notAfter) && time.Since(r.renewedAt) > confirmTime {
 		return "it has ended by the clock of this machine, which may be right"
 	}
@@ -185,8 +186,9 @@ func (r *renewal) dueReason(i *Issuer, now time.Time, lifetime time.Duration) st
 // unconfirmedOffset returns how far the machine's clock is ahead of the time that this agent believes. It returns 0
 // unless this is a member of headquarters, and its clock has been in doubt for confirmTime without being refuted.
 //
-// The clock may be right, because the machine may have been switched off for as long as the offset. So this member's
-// certificate must be valid at both times. Otherwise no site could connect and report which time is right.
+// For example, a machine starts with a clock that is a month ahead of the last known time. The clock may be wrong, or
+// the machine may have been switched off for a month. So this member's certificate must be valid at both times.
+// Otherwise no site could connect and report which time is right.
 func (i *Issuer) unconfirmedOffset() time.Duration {
 	doubt := i.Env.ClockDoubt()
 	if doubt == nil || doubt.RefutedBy != "" {
@@ -206,7 +208,7 @@ func (i *Issuer) servesRegistry() bool {
 }
 
 // hasAuthorityChanged reports whether this site's certificate is from an authority other than the active one,
-// or whether this site trusts other authorities than active lists.
+// or whether the authorities that this site trusts differ from those in active.Trusted.
 func (i *Issuer) hasAuthorityChanged(active *catalogv1.Authority) bool {
 	if active == nil {
 		return false
@@ -230,6 +232,7 @@ func (i *Service) requestRenewal(ctx context.Context, req *joinv1.RenewRequest) 
 		if err == nil || status.Code(err) == codes.PermissionDenied {
 			return res, err
 		}
+		// No other member has given a certificate or a refusal, so this member answers itself if it can.
 	}
 	return i.Renew(ctx, req)
 }

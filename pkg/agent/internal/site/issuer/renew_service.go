@@ -86,8 +86,8 @@ func (i *Service) renewHere(
 // checkMayRenew returns an error if a site was removed from its group, or if that can't be found out. issuedAt is the
 // time at which the site's current certificate was issued.
 //
-// It first waits for the newest revocations, which needs a leader. If that wait fails, only members of headquarters
-// get a certificate. They are exempt because headquarters can't elect a leader while their certificates are expired.
+// It first waits for a current catalog, so that the caller also sees the newest revocations. That wait needs a leader.
+// If it fails, only members of headquarters get a certificate: they can't elect a leader with expired certificates.
 func (i *Service) checkMayRenew(ctx context.Context, id identity.ID, issuedAt time.Time) error {
 	syncCtx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()

@@ -26,8 +26,8 @@ const (
 	deleteRetryEvery = 5 * time.Second
 )
 
-// Stamp sets the fields of a new token that [VoidReason] needs: the time of its creation, and the certificate
-// time and the teams of its creator. The creator is the caller in ctx.
+// Stamp sets the fields of a new token that [VoidReason] needs: when the token was created, when its creator's
+// certificate was issued, and the creator's teams. The creator is the caller in ctx.
 func Stamp(ctx context.Context, table *catalogv1.Access, token *catalogv1.JoinToken, now time.Time) {
 	// An earlier leader whose clock was ahead may have dated a revocation of the token's site or user in the
 	// future. That revocation must not void the new token, so date the token at the time of the revocation.
@@ -56,7 +56,7 @@ func Stamp(ctx context.Context, table *catalogv1.Access, token *catalogv1.JoinTo
 //
 // A token becomes void in two cases:
 //
-//   - Its creator could not create it again.
+//   - Its creator has lost the right to create it.
 //   - Its site or user was revoked after its creation. A thief who has a site's key may also have its token.
 func VoidReason(table *catalogv1.Access, token *catalogv1.JoinToken) string {
 	created := token.GetCreatedAt().AsTime()

@@ -16,8 +16,8 @@ import (
 // truncated. The registry still reports that it has the blob, mounts it into other repositories, and discards
 // every upload of it. Only reading the blob reveals the damage.
 //
-// A blob is suspect from when the agent sees damage in it until a full read matches its digest. From the
-// cheapest check to the most thorough:
+// A blob becomes suspect when the agent sees damage in it, and stays suspect until a full read matches its digest.
+// These are the checks, from the cheapest to the most thorough:
 //
 //   - IsBlobRecorded asks only the agent's store.
 //   - StoredSize asks the registry for the size.
@@ -144,9 +144,9 @@ func (r *Registry) verifyBlob(ctx context.Context, repo, digest string, statedSi
 // ReadFile copies the bytes that the registry has of a blob to a writer, and returns their number. A truncated
 // file is not an error.
 //
-// A truncated file looks the same as a broken connection or an outage. So ReadFile continues after such a
-// failure. It accepts the end of the file only if two reads stop at the same byte while another blob can be
-// read.
+// A truncated file looks the same as a broken connection or an outage. So after a read has broken off, ReadFile
+// continues at that byte. It takes the file to end there only if that second read gets nothing either, while
+// another blob can be read.
 func (r *Registry) ReadFile(ctx context.Context, repo, digest string, to io.Writer) (int64, error) {
 	total, err := r.copyBlob(ctx, repo, digest, 0, to)
 	for registry.MayBeDamage(err) && r.canReadOtherBlob(ctx, digest) {
@@ -162,7 +162,6 @@ func (r *Registry) ReadFile(ctx context.Context, repo, digest string, to io.Writ
 
 // copyBlob copies a blob to a writer with one request, starting at offset.
 func (r *Registry) copyBlob(ctx context.Context, repo, digest string, offset int64, to io.Writer) (int64, error) {
-	// A length of -1 reads to the end.
 	body, err := r.OpenBlob(ctx, repo, digest, offset, -1)
 	if err != nil {
 		return 0, err
@@ -247,6 +246,7 @@ func (r *Registry) PushBlob(
 			return false, err
 		}
 
+		// Try once more, with an upload in place of a mount.
 		isLastAttempt = true
 		mountFrom = nil
 	}

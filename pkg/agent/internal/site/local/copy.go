@@ -32,7 +32,6 @@ func (r *Registry) manifestGetter(repo string) registry.GetFunc {
 // partsOf lists the parts of an image in a repository. It leaves out referrers that are incomplete or invalid.
 func (r *Registry) partsOf(ctx context.Context, repo, digest string) (parts imageParts, err error) {
 	seen := map[string]bool{}
-	// markSeen reports whether the digest is new.
 	markSeen := func(digest string) bool {
 		wasSeen := seen[digest]
 		seen[digest] = true
@@ -122,8 +121,8 @@ func (r *Registry) copyImage(ctx context.Context, sourceRepo, destinationRepo, d
 func (r *Registry) mount(ctx context.Context, sourceRepo, destinationRepo string, b *registry.Descriptor) error {
 	_, err := r.PushBlob(ctx, destinationRepo, b.GetDigest(), mountOnlyBlob(b.GetSize()), r.Store.Name(sourceRepo))
 	if errors.Is(err, ErrNoMount) {
-		// A registry also asks for an upload if the account lacks permission for the mount. So try a small
-		// upload, which returns that refusal.
+		// The registry may be unable to mount, or the account may lack the permission. A small upload tells the two
+		// apart: if it is refused, that refusal is the better error.
 		emptyDigest := registry.DigestOf([]byte(EmptyLayer))
 		if _, refusal := r.PushBlob(ctx, destinationRepo, emptyDigest, InMemory(EmptyLayer)); refusal != nil {
 			return refusal

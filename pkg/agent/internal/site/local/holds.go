@@ -33,8 +33,10 @@ const (
 const holdHexDigits = 12
 
 // HoldState is the state of a hold, as recorded in the store. A private hold goes from HoldBegun to HoldPut,
-// and to holdVerified if it is to replace another hold. For a hold in the image's own repository, the store
-// has a timestamp from the start, which counts as HoldPut.
+// and to holdVerified if it is to replace another hold.
+//
+// A hold in the image's own repository has no such steps. Its state is usually none of the constants, but the time at
+// which it was recorded. Such a timestamp means the same as HoldPut.
 type HoldState string
 
 const (
@@ -173,7 +175,7 @@ func (r *Registry) TagHold(ctx context.Context, location, repo, digest string, m
 			return err
 		}
 		defer r.private.tagLock.Unlock()
-		r.private.putCount++
+		r.private.putCount++ // tells a Releaser that its list of tags is out of date
 
 		// The tag may point to a blob list, a placeholder manifest with which HoldBlobs protects the image's
 		// blobs. Nothing could find that list after the tag has moved, so delete it first.
@@ -218,7 +220,6 @@ func (r *Registry) AdoptHold(ctx context.Context, repo, digest string) error {
 // HoldBegun, because parts of it may be left. The record of any other hold is removed.
 func (r *Registry) NoteLostHold(location, repo, digest string) error {
 	if location == repo {
-		// A nil value deletes the key.
 		return r.Store.PutValue(holdKey(location, repo, digest), nil)
 	}
 	return r.setHoldState(location, repo, digest, HoldBegun)
@@ -295,8 +296,8 @@ func (r *Registry) HasCompleteHold(location, repo, digest string) (bool, error) 
 
 // releaseInRepository deletes the hold tag in an image's own repository, and the record of that hold.
 func (r *Registry) releaseInRepository(ctx context.Context, repo, digest string) error {
-	// Delete the tag through the tenant, the repository that owns repo's name in the registry. That is usually
-	// repo itself.
+	// Two repositories of the catalog can map to the same name in the registry, and only one of them, the tenant,
+	// may use that name. So delete the tag through the tenant, which is usually repo itself.
 	if err := r.DeleteTag(ctx, r.Tenant(repo), HoldTag(digest)); ignoreNotFound(err) != nil {
 		return err
 	}

@@ -77,7 +77,7 @@ func (r *Registry) mountPresent(ctx context.Context, repo string, blobs map[stri
 		case err == nil:
 			mounted[digest] = size
 		case errors.Is(err, registry.ErrNotFound), errors.Is(err, ErrNoMount):
-		// Skip a blob that is missing or can't be mounted.
+			// Skip a blob that is missing or can't be mounted.
 		default:
 			return nil, err
 		}
@@ -88,7 +88,7 @@ func (r *Registry) mountPresent(ctx context.Context, repo string, blobs map[stri
 // deleteBlobList deletes the blob list that HoldBlobs has put for an image, if the tag of the private hold
 // points to such a list.
 func (r *Registry) deleteBlobList(ctx context.Context, repo, digest string) error {
-	// The private hold of the whole image has been put, so its tag points to no list.
+	// If the private hold of the whole image has been put, its tag points to no list.
 	if r.LocationOf(repo, digest) != repo {
 		return nil
 	}

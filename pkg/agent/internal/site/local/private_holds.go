@@ -70,8 +70,8 @@ func (r *Registry) LocationFor(ctx context.Context, repo, digest string) (string
 }
 
 // allowsPrivate reports whether the registry allows private holds. It tests that again when the last result is
-// older than privateCheckTTL. It returns only temporary errors: the doctor command reports the reason for a
-// refusal.
+// older than privateCheckTTL. A refusal gives false without an error, and the doctor command reports its reason.
+// Only a temporary failure of the test is returned as an error.
 func (r *Registry) allowsPrivate(ctx context.Context) (bool, error) {
 	r.private.mu.Lock()
 	refusal := r.private.refusal
@@ -151,10 +151,11 @@ func (r *Registry) mustStayPrivate(ctx context.Context, repo, digest string) (bo
 	return !isInRepo, nil
 }
 
-// ShouldFallBack handles the error of a delivery to a private hold. It reports whether the caller should put
-// the hold in the image's own repository instead. That is the case if err is a refusal of private holds, and
-// the image does not have to stay private. If the result is false, the caller should report the returned
-// error.
+// ShouldFallBack handles the error of a delivery to a private hold. fallBack is true if the caller should put the hold
+// in the image's own repository instead. That is the case if err is a refusal of private holds, and the image does not
+// have to stay private. ShouldFallBack also remembers such a refusal: see recordIfRefusal.
+//
+// toReport is the error that the caller should report if fallBack is false. Otherwise the caller ignores it.
 func (r *Registry) ShouldFallBack(ctx context.Context, repo, digest string, err error) (bool, error) {
 	if errors.As(err, new(*causes.PrivateError)) {
 		return false, err
@@ -168,9 +169,10 @@ func (r *Registry) ShouldFallBack(ctx context.Context, repo, digest string, err 
 	return !mustStayPrivate && checkErr == nil, &causes.PrivateError{Err: err}
 }
 
-// OverQuota returns the error with which the registry's quota has refused a private hold. It returns nil
-// unless such a hold is still wanted, and it forgets the refusals of the other holds. TryPrivateHolds can't
-// detect a full quota, because its test blob is small.
+// OverQuota returns the error with which the registry's quota has refused a private hold that is still wanted, or
+// nil. It also forgets the refusals of the holds that are no longer wanted.
+//
+// These errors are remembered because TryPrivateHolds can't detect a full quota: its test blob is small.
 func (r *Registry) OverQuota() (refusal error) {
 	r.private.mu.Lock()
 	defer r.private.mu.Unlock()
@@ -239,8 +241,8 @@ func (r *Registry) recordPrivateCheck(refusal error) {
 // maxOverQuota is the maximum number of entries in privateHolds.overQuota. A full map is cleared.
 const maxOverQuota = 1000
 
-// recordIfRefusal reports whether the error of a private hold means that the registry refuses private holds.
-// If so, it remembers the refusal. For privateCheckTTL, the agent then attempts private holds only for images
+// recordIfRefusal remembers the error of a private hold if it means that the registry refuses private holds.
+// For privateCheckTTL, the agent then attempts private holds only for images
 // that must stay private.
 func (r *Registry) recordIfRefusal(repo, digest string, err error) bool {
 	var registryErr *registry.Error

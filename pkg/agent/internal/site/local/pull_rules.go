@@ -18,8 +18,8 @@ import (
 // build. Clients don't pull attestations with the image.
 const attestationLayer = "application/vnd.in-toto+json"
 
-// HasNoPullRules reports whether the registry is of a kind that has no pull rules. Only the embedded registry
-// is.
+// HasNoPullRules reports whether the registry is known to have no pull rules, which is true only for the embedded
+// registry.
 func (r *Registry) HasNoPullRules() bool { return r.Embedded != nil }
 
 // PullRulesMatter reports whether it would be a problem if a rule refused the pull of a ref. It is no problem
@@ -87,7 +87,7 @@ func (r *Registry) LookWithPlatforms(
 
 	err = r.CheckPlatforms(ctx, ref, digest)
 	if errors.Is(err, registry.ErrPullRule) {
-		return digest, err, nil
+		return digest, err, nil // This error is the refusal, and no failure.
 	}
 	return digest, nil, err
 }

@@ -92,7 +92,6 @@ func (r *Releaser) releasePrivate(ctx context.Context, repo, digest string) erro
 	if err := r.deleteUnheld(ctx, digest); IsTemporary(err) {
 		return err
 	}
-	// A nil value deletes the record of the hold.
 	return r.Store.PutValue(holdKey(hold.Repository, repo, digest), nil)
 }
 
@@ -150,9 +149,9 @@ func (r *Releaser) deleteUnheld(ctx context.Context, digest string) error {
 		return err
 	}
 
-	// A manifest stays if a hold needs it, or if its subject, the manifest that it refers to, stays. Subjects
-	// are listed before their referrers, so one pass is enough. A manifest that can't be read counts as having
-	// no subject.
+	// A manifest stays if a hold needs it. A referrer, such as a signature, also stays if its subject stays.
+	// Subjects are listed before their referrers, so one pass is enough. A manifest that can't be read counts as
+	// having no subject.
 	var unheld []string
 	stays := map[string]bool{}
 	getManifest := r.manifestGetter(location)

@@ -59,8 +59,8 @@ func (r *Registry) notePut(repo, digest string) (ended func()) {
 	return note
 }
 
-// AwaitRescan waits until Harbor has had time to start the scan of a recently put image. It reports whether it has
-// waited. If so, the registry must be asked again whether it serves the image.
+// AwaitRescan waits until Harbor has had time to start the scan of a recently put image. If it has waited, the caller
+// must ask the registry again whether it serves the image.
 func (r *Registry) AwaitRescan(ctx context.Context, repo, digest string) bool {
 	project, _, _ := strings.Cut(r.Store.Name(repo), "/")
 

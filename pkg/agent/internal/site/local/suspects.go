@@ -64,6 +64,7 @@ func (o *blobAnomalies) edit(digest string, change func(*blobAnomaly)) (evicted 
 
 	b, found := o.byDigest[digest]
 	if !found && len(o.byDigest) >= maxAnomalies {
+		// Take whichever key the map yields first.
 		for evicted = range o.byDigest {
 			break
 		}
@@ -116,7 +117,6 @@ func (r *Registry) setAnomaly(digest string, next blobAnomaly) (err error) {
 
 	evicted := r.anomalies.edit(digest, func(b *blobAnomaly) { *b = next })
 	if evicted != "" {
-		// A nil value deletes the key.
 		err = r.Store.PutValue(suspectKeys+evicted, nil)
 	}
 

@@ -29,8 +29,8 @@ func (r *Registry) cachedBlobSizes(digest string) map[string]int64 {
 // HeldBytes returns the number of bytes in a project that only holds keep from garbage collection. It does not
 // count private holds.
 func (r *Registry) HeldBytes(snap *catalog.Snapshot, project string) (total int64) {
-	// Collect the blobs of all images that are held in the project. Holds(false) leaves out the private holds,
-	// which are in fanout's own repository.
+	// Collect the blobs of all images that are held in the project. The private holds are in fanout's own
+	// repository, so they are left out.
 	holds, _ := r.Holds(false)
 	held := map[string]int64{}
 	repos := map[string]bool{}

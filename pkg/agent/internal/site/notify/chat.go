@@ -18,8 +18,8 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// chat describes the webhook protocol of a chat service, such as Slack. A target (an entry under the
-// configuration key notify) names its service in the key format.
+// chat describes the webhook protocol of a chat service, such as Slack. A target is an entry under "notify" in the
+// configuration, and its key "format" names the service.
 //
 // All texts are sent as plain text, so that text from a user, such as the reason for a rollback, can't mention
 // anybody or contain markup.
@@ -204,6 +204,7 @@ func checkCodeIn(answer []byte, successes ...int) error {
 	for _, code := range []*int{doc.Code, doc.StatusCode, doc.ErrCode} {
 		switch {
 		case code == nil, slices.Contains(successes, *code):
+			// This field reports no failure.
 		case slices.Contains(busyCodes, *code):
 			return fmt.Errorf("%w: code %d", errBusy, *code)
 		default:

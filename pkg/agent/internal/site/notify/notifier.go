@@ -84,8 +84,8 @@ type notice struct {
 	isProblem bool
 }
 
-// isTooOld reports whether a notice has waited so long that it is given up. A web service gets less time than
-// a chat, since an event that it refuses blocks all later events.
+// isTooOld reports whether a notice has waited so long that it is given up. Only a problem for a chat gets the long
+// time. For a web service the time stays short, since a refused event blocks all later events.
 func (n *notifier) isTooOld(item notice) bool {
 	if item.isProblem && n.isChat() {
 		return time.Since(item.queuedAt) > maxProblemAge
@@ -330,8 +330,8 @@ func (n *notifier) Run(ctx context.Context) {
 // sendOneOf tries the notices in order, until one is not refused. list must not be empty. If all are refused,
 // it returns the first refusal.
 //
-// If a chat accepts a message right after it has refused others, their texts were the cause. The refused
-// messages are then dropped, since a message must never arrive after a later one.
+// If a chat accepts a message right after it has refused others, the texts of the refused messages were the cause.
+// These messages are then dropped, since they must not arrive after the later one.
 func (n *notifier) sendOneOf(ctx context.Context, list []notice) error {
 	var refused []error
 	for _, item := range list {

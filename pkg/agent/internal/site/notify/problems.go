@@ -65,6 +65,8 @@ func (n *notifier) getsProblem(p Problem) bool {
 	if p.Cause == cause.NotifyFails && n.currentFailure() != nil {
 		return false
 	}
+
+	// A target may be limited to some groups, its region.
 	return n.covers(p.Subject.Group) || n.coversAny(p.Affected)
 }
 

@@ -67,6 +67,7 @@ func (n *notifier) storeQueue() {
 // loadQueue loads the notices that were queued when this agent stopped, and makes the notifier store its queue
 // in values from now on.
 func (n *notifier) loadQueue(values Values) error {
+	// The key identifies the target. It has only a hash of the address, which may contain a secret.
 	key := fmt.Sprintf("notify/%x", sha256.Sum256([]byte(n.target.Format+" "+n.target.URL+" "+n.target.URLFile)))
 	var list []storedNotice
 	if err := values.ReadValue(key, &list); err != nil {

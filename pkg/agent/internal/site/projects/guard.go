@@ -132,8 +132,8 @@ func (g *Guard) Run(ctx context.Context) {
 		case <-tick.C:
 		}
 
-		// Skip the round while the registry's checks fail. The login may be wrong, and Harbor would then
-		// answer as if the request were anonymous.
+		// Skip the round while the registry's checks fail. The agent's password may be wrong, and Harbor would
+		// then answer as if the request were anonymous.
 		if g.Checks.State().Err != nil {
 			continue
 		}
@@ -189,7 +189,7 @@ func (g *Guard) checkProjects(ctx context.Context, client *harbor.Client, isNewS
 	case g.ShouldMakePrivate():
 		err = g.makeAllPrivate(ctx, client)
 	case isNewSetup && g.mayChangeVisibility():
-		_, err = g.MayMakePrivate(ctx, client)
+		_, err = g.MayMakePrivate(ctx, client) // called because it remembers the answer
 	}
 	return err
 }
