@@ -147,9 +147,8 @@ func (l *Loader) restoreFile(ctx context.Context) error {
 		return err
 	}
 
-	l.Events.AddSentence("Normal", "CatalogRestored", nil,
-		sentence.New("catalog-loaded", "the agent has loaded the saved catalog, at revision %s", position.GetRevision()),
-		"" /* errorText */)
+	message := sentence.New("catalog-loaded", "the agent has loaded the saved catalog, at revision %s", position.GetRevision())
+	l.Events.AddSentence("Normal", "CatalogRestored", nil /* refs */, message, "" /* errorText */)
 	l.clearDataLoss()
 
 	loaded, _ := file.Stat()

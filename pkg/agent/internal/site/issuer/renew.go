@@ -228,7 +228,7 @@ func (i *Service) requestRenewal(ctx context.Context, req *joinv1.RenewRequest) 
 		forward := func(ctx context.Context, c joinv1.JoinServiceClient) (*joinv1.RenewResponse, error) {
 			return c.Renew(ctx, req)
 		}
-		res, err := forwardToOthers(forwardCtx, i.Issuer, forward, nil)
+		res, err := forwardToOthers(forwardCtx, i.Issuer, forward, nil /* errs */)
 		if err == nil || status.Code(err) == codes.PermissionDenied {
 			return res, err
 		}

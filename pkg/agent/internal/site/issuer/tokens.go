@@ -150,7 +150,7 @@ func (i *Issuer) deleteVoid(ctx context.Context, table *catalogv1.Access, tokens
 			return err
 		}
 		if whyUnchanged == "" {
-			i.Events.Normal("TokenDeleted", "", fmt.Sprintf("%s for %s of %s: %s", join.TokenID(t.GetKey()),
+			i.Events.Normal("TokenDeleted", "" /* ref */, fmt.Sprintf("%s for %s of %s: %s", join.TokenID(t.GetKey()),
 				t.GetSite(), t.GetGroup(), why))
 		}
 	}

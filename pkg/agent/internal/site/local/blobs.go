@@ -148,7 +148,7 @@ func (r *Registry) verifyBlob(ctx context.Context, repo, digest string, statedSi
 // continues at that byte. It takes the file to end there only if that second read gets nothing either, while
 // another blob can be read.
 func (r *Registry) ReadFile(ctx context.Context, repo, digest string, to io.Writer) (int64, error) {
-	total, err := r.copyBlob(ctx, repo, digest, 0, to)
+	total, err := r.copyBlob(ctx, repo, digest, 0 /* offset */, to)
 	for registry.MayBeDamage(err) && r.canReadOtherBlob(ctx, digest) {
 		var more int64
 		more, err = r.copyBlob(ctx, repo, digest, total, to)
@@ -162,7 +162,8 @@ func (r *Registry) ReadFile(ctx context.Context, repo, digest string, to io.Writ
 
 // copyBlob copies a blob to a writer with one request, starting at offset.
 func (r *Registry) copyBlob(ctx context.Context, repo, digest string, offset int64, to io.Writer) (int64, error) {
-	body, err := r.OpenBlob(ctx, repo, digest, offset, -1)
+	const toEnd = -1
+	body, err := r.OpenBlob(ctx, repo, digest, offset, toEnd)
 	if err != nil {
 		return 0, err
 	}
@@ -177,7 +178,7 @@ func (r *Registry) canReadOtherBlob(ctx context.Context, digest string) bool {
 	if other == digest {
 		other = registry.DigestOf([]byte(ownConfig))
 	}
-	_, err := r.copyBlob(ctx, registry.MarkerRepository, other, 0, io.Discard)
+	_, err := r.copyBlob(ctx, registry.MarkerRepository, other, 0 /* offset */, io.Discard)
 	return !IsTemporary(err) && ctx.Err() == nil
 }
 

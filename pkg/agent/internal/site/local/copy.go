@@ -32,7 +32,7 @@ func (r *Registry) manifestGetter(repo string) registry.GetFunc {
 // partsOf lists the parts of an image in a repository. It leaves out referrers that are incomplete or invalid.
 func (r *Registry) partsOf(ctx context.Context, repo, digest string) (parts imageParts, err error) {
 	seen := map[string]bool{}
-	markSeen := func(digest string) bool {
+	markSeen := func(digest string) (isNew bool) {
 		wasSeen := seen[digest]
 		seen[digest] = true
 		return !wasSeen

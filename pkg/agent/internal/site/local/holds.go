@@ -220,7 +220,7 @@ func (r *Registry) AdoptHold(ctx context.Context, repo, digest string) error {
 // HoldBegun, because parts of it may be left. The record of any other hold is removed.
 func (r *Registry) NoteLostHold(location, repo, digest string) error {
 	if location == repo {
-		return r.Store.PutValue(holdKey(location, repo, digest), nil)
+		return r.Store.PutValue(holdKey(location, repo, digest), nil /* deletes the key */)
 	}
 	return r.setHoldState(location, repo, digest, HoldBegun)
 }

@@ -156,7 +156,7 @@ func (r *Registry) mustStayPrivate(ctx context.Context, repo, digest string) (bo
 // have to stay private. ShouldFallBack also remembers such a refusal: see recordIfRefusal.
 //
 // toReport is the error that the caller should report if fallBack is false. Otherwise the caller ignores it.
-func (r *Registry) ShouldFallBack(ctx context.Context, repo, digest string, err error) (bool, error) {
+func (r *Registry) ShouldFallBack(ctx context.Context, repo, digest string, err error) (fallBack bool, toReport error) {
 	if errors.As(err, new(*causes.PrivateError)) {
 		return false, err
 	}
@@ -244,7 +244,7 @@ const maxOverQuota = 1000
 // recordIfRefusal remembers the error of a private hold if it means that the registry refuses private holds.
 // For privateCheckTTL, the agent then attempts private holds only for images
 // that must stay private.
-func (r *Registry) recordIfRefusal(repo, digest string, err error) bool {
+func (r *Registry) recordIfRefusal(repo, digest string, err error) (wasRefused bool) {
 	var registryErr *registry.Error
 	if !errors.As(err, &registryErr) || registryErr.Repository != registry.HeldRepository || IsTemporary(registryErr) {
 		return false
@@ -306,7 +306,7 @@ func (r *Registry) MoveHold(ctx context.Context, repo, digest string) error {
 
 // CopyHold is the first step of MoveHold: it creates and verifies the private hold. It reports whether the
 // registry has the complete private hold.
-func (r *Registry) CopyHold(ctx context.Context, repo, digest string) (bool, error) {
+func (r *Registry) CopyHold(ctx context.Context, repo, digest string) (isComplete bool, _ error) {
 	location, err := r.LocationFor(ctx, repo, digest)
 	if err != nil || location == repo {
 		return false, err

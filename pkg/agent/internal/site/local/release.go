@@ -92,7 +92,7 @@ func (r *Releaser) releasePrivate(ctx context.Context, repo, digest string) erro
 	if err := r.deleteUnheld(ctx, digest); IsTemporary(err) {
 		return err
 	}
-	return r.Store.PutValue(holdKey(hold.Repository, repo, digest), nil)
+	return r.Store.PutValue(holdKey(hold.Repository, repo, digest), nil /* deletes the record */)
 }
 
 // refreshTags fills manifestsByTag and holdCounts from the registry, unless they are still up to date. The

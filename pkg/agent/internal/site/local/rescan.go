@@ -61,7 +61,7 @@ func (r *Registry) notePut(repo, digest string) (ended func()) {
 
 // AwaitRescan waits until Harbor has had time to start the scan of a recently put image. If it has waited, the caller
 // must ask the registry again whether it serves the image.
-func (r *Registry) AwaitRescan(ctx context.Context, repo, digest string) bool {
+func (r *Registry) AwaitRescan(ctx context.Context, repo, digest string) (hasWaited bool) {
 	project, _, _ := strings.Cut(r.Store.Name(repo), "/")
 
 	r.rescans.mu.Lock()

@@ -117,16 +117,16 @@ func (r *Registry) setAnomaly(digest string, next blobAnomaly) (err error) {
 
 	evicted := r.anomalies.edit(digest, func(b *blobAnomaly) { *b = next })
 	if evicted != "" {
-		err = r.Store.PutValue(suspectKeys+evicted, nil)
+		err = r.Store.PutValue(suspectKeys+evicted, nil /* deletes the key */)
 	}
 
 	switch {
 	case next.isSuspect == wasSuspect:
 		return err
 	case next.isSuspect:
-		return errors.Join(err, r.Store.WriteValue(suspectKeys+digest, true))
+		return errors.Join(err, r.Store.WriteValue(suspectKeys+digest, true /* any value: only the key matters */))
 	}
-	return errors.Join(err, r.Store.PutValue(suspectKeys+digest, nil))
+	return errors.Join(err, r.Store.PutValue(suspectKeys+digest, nil /* deletes the key */))
 }
 
 // RetrySuspects allows one more read and upload of each suspect blob. A person may have removed the damaged

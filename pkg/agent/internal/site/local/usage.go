@@ -31,7 +31,7 @@ func (r *Registry) cachedBlobSizes(digest string) map[string]int64 {
 func (r *Registry) HeldBytes(snap *catalog.Snapshot, project string) (total int64) {
 	// Collect the blobs of all images that are held in the project. The private holds are in fanout's own
 	// repository, so they are left out.
-	holds, _ := r.Holds(false)
+	holds, _ := r.Holds(false /* private */)
 	held := map[string]int64{}
 	repos := map[string]bool{}
 	for key := range holds {

@@ -161,6 +161,9 @@ func hmacOf(key, text string) string {
 	return base64.StdEncoding.EncodeToString(mac.Sum(nil))
 }
 
+// successCode is the code in a response by which a chat confirms a message.
+const successCode = 0
+
 var errNoCode = errors.New("the answer has no code, so it is not from the service")
 
 // checkAnyAnswer checks the response to a format that many services accept. Each of them reports success
@@ -177,7 +180,7 @@ func checkAnyAnswer(answer []byte) error {
 	}
 
 	// A gateway may repeat the HTTP status as the code, so 200 also means success.
-	if err := checkCodeIn(answer, 0, http.StatusOK); !errors.Is(err, errNoCode) {
+	if err := checkCodeIn(answer, successCode, http.StatusOK); !errors.Is(err, errNoCode) {
 		return err
 	}
 	return nil
@@ -185,7 +188,7 @@ func checkAnyAnswer(answer []byte) error {
 
 // checkCode checks a response of Feishu, DingTalk or WeCom. These services send the status 200 even if they
 // refuse a message, and put an error code in the body.
-func checkCode(answer []byte) error { return checkCodeIn(answer, 0) }
+func checkCode(answer []byte) error { return checkCodeIn(answer, successCode) }
 
 // checkCodeIn returns an error if a JSON response has a code that is not in successes. It returns errNoCode if
 // the response has no code.

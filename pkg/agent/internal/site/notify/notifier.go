@@ -305,7 +305,7 @@ func (n *notifier) Run(ctx context.Context) {
 			return
 		}
 
-		pause := queue.Delay(n.env, failures, noticeBackoffMax, 0)
+		pause := queue.Delay(n.env, failures, noticeBackoffMax, 0 /* minDelay */)
 		if asked, ok := errors.AsType[retryAfterError](err); ok {
 			pause = max(pause, time.Duration(asked))
 		}
