@@ -218,7 +218,7 @@ func (n *notifier) add(list ...notice) {
 		}
 		item.queuedAt = time.Now()
 		n.queue = append(n.queue, item)
-		mustStore = mustStore || !n.nextLeaderResends(item)
+		mustStore = mustStore || !n.isResentByNextLeader(item)
 	}
 
 	if excess := len(n.queue) - maxNotices; excess > 0 {
@@ -251,7 +251,7 @@ func (n *notifier) removeFirst(id string) {
 		return
 	}
 
-	wasStored := !n.nextLeaderResends(n.queue[0])
+	wasStored := !n.isResentByNextLeader(n.queue[0])
 	n.queue = n.queue[1:]
 	if wasStored {
 		n.storeQueue()

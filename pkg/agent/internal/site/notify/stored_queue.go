@@ -29,15 +29,15 @@ func (n *notifier) isChat() bool {
 	return ok
 }
 
-// nextLeaderResends reports whether the next leader would send a notice again, so that this agent need not
+// isResentByNextLeader reports whether the next leader would send a notice again, so that this agent need not
 // store it. That is true only for a step of a rollout that goes to a web service.
-func (n *notifier) nextLeaderResends(x notice) bool { return !x.isProblem && !n.isChat() }
+func (n *notifier) isResentByNextLeader(x notice) bool { return !x.isProblem && !n.isChat() }
 
 // dropStepsForNextLeader removes from the queue the notices that the next leader will send again.
 func (n *notifier) dropStepsForNextLeader() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.queue = slices.DeleteFunc(n.queue, n.nextLeaderResends)
+	n.queue = slices.DeleteFunc(n.queue, n.isResentByNextLeader)
 }
 
 // storeQueue stores the queued notices that the next leader would not send again. n.mu must be held.
@@ -48,7 +48,7 @@ func (n *notifier) storeQueue() {
 
 	list := []storedNotice{}
 	for _, item := range n.queue {
-		if n.nextLeaderResends(item) {
+		if n.isResentByNextLeader(item) {
 			continue
 		}
 		stored := storedNotice{ID: item.event.ID, Message: item.message, Since: item.queuedAt, Problem: item.isProblem}
