@@ -45,9 +45,9 @@ const (
 	TerminatedFix  = "let it pass TLS through to fabric.listen of the agent (docs/networks.md); if there is none, correct the address"
 )
 
-// IsTerminatedByProxy reports whether a handshake failed because the TLS server is not an agent, which suggests that a
-// proxy terminates TLS. Such a server presents a certificate without a fanout ID, or refuses a handshake that
-// all agents accept.
+// IsTerminatedByProxy reports whether a handshake failed because the TLS server is not an agent, which suggests
+// that a proxy terminates TLS. Such a server presents a certificate without a fanout ID, or refuses a handshake
+// that all agents accept.
 func IsTerminatedByProxy(err error) bool {
 	if !errors.As(err, new(*HandshakeError)) {
 		return false

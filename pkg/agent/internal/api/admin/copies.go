@@ -139,9 +139,9 @@ func (c copyCount) neededBelow() int {
 // canReplaceOffline reports whether enough groups below can stand in for the offline registries.
 func (c copyCount) canReplaceOffline() bool { return c.candidates >= c.neededBelow() }
 
-// describeTooFewRegistries returns a note for the user if headquarters has fewer registries than publish.copies, or else
-// "". A single registry is a normal setup, so it gets a note only if the setting is above its default. shared
-// is true if members share a storage.
+// describeTooFewRegistries returns a note for the user if headquarters has fewer registries than
+// publish.copies, or else "". A single registry is a normal setup, so it gets a note only if the setting is above
+// its default. shared is true if members share a storage.
 func (c copyCount) describeTooFewRegistries(shared bool) string {
 	isNormal := c.configured <= config.DefaultCopies && c.registries > 0
 	if c.registries >= c.configured || isNormal {

@@ -221,7 +221,8 @@ func (ps *Policies) FaultStoppingPush(repository string) string {
 	return ps.blockingFault(repository, restrictsPushesMore)
 }
 
-// FaultStoppingPromotion is like FaultStoppingPush, but for a promotion that a faulty policy was probably meant to restrict.
+// FaultStoppingPromotion is like FaultStoppingPush, but for a promotion that a faulty policy was probably
+// meant to restrict.
 func (ps *Policies) FaultStoppingPromotion(repository string) string {
 	return ps.blockingFault(repository, restrictsPromotionsMore)
 }

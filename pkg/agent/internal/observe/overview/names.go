@@ -181,9 +181,9 @@ func (o *Overview) UnknownRef(view tree.HealthView, ref catalog.Ref) error {
 	return o.unknownRefWithReceipts(view, ref, nil /* receipts */)
 }
 
-// unknownRefWithReceipts is like UnknownRef, but also uses receipts: the answers of the registries of headquarters about
-// the ref, by site. A receipt's field Shown is the digest that the registry serves, or "" if it lacks the tag.
-// receipts may be nil.
+// unknownRefWithReceipts is like UnknownRef, but also uses receipts: the answers of the registries of
+// headquarters about the ref, by site. A receipt's field Shown is the digest that the registry serves, or "" if
+// it lacks the tag. receipts may be nil.
 func (o *Overview) unknownRefWithReceipts(view tree.HealthView, ref catalog.Ref, receipts map[string]trust.Receipt) error {
 	if catalog.PinnedDigest(ref.Tag) != "" {
 		return o.notPinnedError(ref)
