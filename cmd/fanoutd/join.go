@@ -120,6 +120,7 @@ func (j *joiner) addFlags(cmd *cobra.Command) {
 
 // readFlags validates the flags, and adds the values from the file that --settings names.
 func (j *joiner) readFlags(cmd *cobra.Command) error {
+	// The logger is created only to validate --log-level.
 	if _, err := newLogger(io.Discard, j.logLevel); err != nil {
 		return err
 	}
@@ -172,7 +173,8 @@ func (j *joiner) run(cmd *cobra.Command, addresses []string) error {
 		}
 	}
 
-	// Only a site that has already joined, with --if-missing, needs no invitation.
+	// The invitation consists of the addresses, the token and the CA checksums. It may be left out only with
+	// --if-missing, at a site that has already joined.
 	if existingSite == nil || !j.ifMissing {
 		if err := j.readInvitation(addresses, cmd.InOrStdin()); err != nil {
 			return err
@@ -287,6 +289,7 @@ func (j *joiner) setUpService(ctx context.Context, systemd *service.Systemd, doc
 		}
 	}
 
+	// canStart is false if systemd can't find the agent's program. command then installs the program first.
 	command, canStart := systemd.StartCommand()
 	switch {
 	case isRunning:
@@ -348,7 +351,7 @@ func (j *joiner) prepareNewSite(ctx context.Context, systemd *service.Systemd) e
 	}
 
 	j.Site.Registry.URL = j.harbor.Address(j.Site.Registry.URL)
-	// The password "" makes discover.Registry use the password file.
+	// Without a password, discover.Registry reads the password file.
 	found, err := discover.Registry(ctx, &j.Site.Registry, "", filepath.Join(j.Site.Dir, join.ConfigFile))
 	if err != nil {
 		return err

@@ -62,7 +62,7 @@ func main() {
 	if os.Getenv("GOGC") == "" {
 		// Pause the garbage collector, or the growing ballast would cause several collections.
 		debug.SetGCPercent(-1)
-		defer runtime.KeepAlive(newBallast())
+		defer runtime.KeepAlive(newBallast()) // allocates now, and keeps the ballast until main ends
 		debug.SetGCPercent(gcPercent)
 	}
 
@@ -127,6 +127,8 @@ func checkConfig(cmd *cobra.Command, file, level string) error {
 	if err := agent.Check(cfg); err != nil {
 		return fmt.Errorf("%s: %w", file, err)
 	}
+
+	// The logger and the tracer are created only to validate their settings.
 	if _, err := newLogger(io.Discard, level); err != nil {
 		return err
 	}
@@ -158,7 +160,7 @@ type configSource interface {
 var grpcLoggerOnce sync.Once
 
 // runSupervisor runs the agent with the configuration cfg until ctx ends. On SIGHUP it reloads the
-// configuration from source. It reports the agent's state to systemd, if that has started it.
+// configuration from source. If systemd has started the process, it reports the agent's state there.
 func runSupervisor(ctx context.Context, stderr io.Writer, source configSource, cfg *config.Config, level string) error {
 	logger, err := newLogger(stderr, level)
 	if err != nil {
@@ -290,7 +292,7 @@ func simplifyAttr(_ []string, a slog.Attr) slog.Attr {
 	case a.Value.Kind() == slog.KindDuration:
 		a.Value = slog.StringValue(a.Value.Duration().String())
 	case a.Key == "digest" && a.Value.Kind() == slog.KindString && a.Value.String() == "":
-		return slog.Attr{}
+		return slog.Attr{} // slog drops an empty attribute.
 	}
 	return a
 }

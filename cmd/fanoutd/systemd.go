@@ -61,9 +61,9 @@ func (s systemdNotifier) reload(f func() error) {
 	s.notifyReady(status)
 }
 
-// reportHealth reports readiness once serving is closed. If systemd has a watchdog, it then calls checkAlive
-// regularly until ctx ends, and notifies the watchdog after each success. If the agent hangs, checkAlive fails
-// or never returns, and systemd kills and restarts the agent.
+// reportHealth reports readiness once the channel serving is closed. If systemd has a watchdog, reportHealth then
+// calls checkAlive regularly until ctx ends, and notifies the watchdog after each success. If the agent hangs,
+// checkAlive fails or never returns, and systemd kills and restarts the agent.
 func (s systemdNotifier) reportHealth(
 	ctx context.Context, serving <-chan struct{}, checkAlive func(context.Context) error,
 ) {

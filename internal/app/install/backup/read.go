@@ -96,6 +96,7 @@ func readUnverified(r io.Reader) (*Archive, error) {
 		}
 		path := filepath.Join("/", header.Name)
 
+		// The configuration is the first file, and its path determines the path of the catalog.
 		isCatalog := len(unpacked) > 0 && path == catalogBeside(unpacked[0].Path)
 		if isCatalog {
 			catalog := &lastEntryReader{entry: entries, rest: buffered, size: header.Size}
@@ -106,7 +107,7 @@ func readUnverified(r io.Reader) (*Archive, error) {
 		if header.Typeflag != tar.TypeReg {
 			continue
 		}
-		bytesLeft -= header.Size + tarBlock
+		bytesLeft -= header.Size + tarBlock // The header counts too, which limits the number of empty files.
 		if bytesLeft < 0 {
 			return nil, fmt.Errorf("%w: its files have more than %d MiB", errNoBackup, maxFileBytes>>20)
 		}

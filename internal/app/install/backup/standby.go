@@ -83,6 +83,7 @@ func LeaveStandby(cfg *config.Config) error {
 		}
 	}
 
+	// Renaming the catalog ends step 3, so the moves must be on the disk before that.
 	if err := errors.Join(atomicfile.SyncDir(formerDir), atomicfile.SyncDir(dir)); err != nil {
 		return err
 	}
@@ -114,7 +115,7 @@ func AsHeadquarters(standby, source []byte) ([]byte, error) {
 		copyKey(top, sourceTop, key)
 	}
 
-	// If the standby has a section "holds", copy only the duration. Otherwise copy the whole section.
+	// If the standby has a section "holds", keep its other keys, and copy only the duration.
 	if holds := valueOf(top, "holds"); holds.Kind == yaml.MappingNode {
 		copyKey(holds, valueOf(sourceTop, "holds"), "duration")
 	} else {
@@ -125,6 +126,7 @@ func AsHeadquarters(standby, source []byte) ([]byte, error) {
 
 // removeKey removes a key and its value from a YAML mapping, if the mapping has the key.
 func removeKey(mapping *yaml.Node, key string) {
+	// In Content, each key is followed by its value.
 	value := valueOf(mapping, key)
 	if at := slices.Index(mapping.Content, value); at > 0 {
 		mapping.Content = slices.Delete(mapping.Content, at-1, at+1)

@@ -22,8 +22,7 @@ import (
 type Plan struct {
 	// Missing are the files to write. The configuration comes last, because an agent may start as soon as it exists.
 	Missing []File
-	// Outside are files that are also missing, but are not below the directories that the restore may write
-	// to.
+	// Outside are missing files that the restore may not write, because they are outside the allowed directories.
 	Outside []string
 	// Conflicts are files in the directory of the configuration that exist with different content. A restore
 	// would mix the keys of two sites there.

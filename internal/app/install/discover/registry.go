@@ -1,8 +1,9 @@
 // Package discover completes the registry settings in the configuration of a new site. The user gives an
 // address, and the package gets the other settings by asking the registry.
 //
-// It never changes a value that the user has set. A registry that does not answer is not an error: the user's
-// settings stay as they are.
+// It completes the values that the user has set, for example by a scheme or to an absolute path, and fills in the
+// empty ones. A registry that does not answer is not an error: it counts as a generic OCI registry, unless the
+// user has set a type.
 package discover
 
 import (

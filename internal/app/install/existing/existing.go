@@ -92,7 +92,6 @@ func (s *Site) RegistryHint(want config.Registry) string {
 	if !strings.Contains(url, "://") {
 		url = "https://" + url
 	}
-	// The argument true adds the flag with which the command also edits the configuration.
 	command := harbor.SetupCommand(phrase.ShellQuote(url), s.File, true)
 	if want.CAFile != "" {
 		command += " --ca-file " + phrase.ShellQuote(want.CAFile)
@@ -187,9 +186,9 @@ func (s *Site) missingHosts(want []string) (found []string) {
 	return found
 }
 
-// adjustedKeys are the keys of --settings that the first run may write with another value: a free port, an
-// absolute path, or the value of a flag. So differingSettings skips them. Those that also have a flag are
-// compared by Differences.
+// adjustedKeys are the keys of --settings that differingSettings skips. The first run may have written them with
+// another value: a free port, an absolute path, or the value of a flag. For a key that also has a flag,
+// Differences compares the value of the flag.
 var adjustedKeys = []string{"dataDir", "http.listen", "registry.listen", "registry.data", "registry.type", "registry.url",
 	"registry.username", "registry.passwordFile", "registry.caFile"}
 

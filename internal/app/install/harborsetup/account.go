@@ -23,13 +23,16 @@ import (
 //
 // Harbor returns the secret of an account, its password, only when it creates or renews the secret. So the secret of
 // an existing account must be found in a password file on this machine. A renewal locks out everybody who has the
-// old secret, so it is only done for an account that the agent owns. The description of such an account names this
-// site. Other accounts may be shared with other agents.
+// old secret. So the setup renews it only if the agent owns the account, which means that the account's description
+// names this site. Any other account may be shared with other agents.
 //
 // There are up to three password files:
 //   - s.want.passwordFile is the file that the agent should read afterwards.
 //   - s.agent.password is the file that the agent reads now.
 //   - otherPasswordFile gets the secret if s.want.passwordFile has the password of another account.
+//
+// setUpAccount has three steps: findAccount chooses the account and looks for its secret, repairAccount updates an
+// existing account, and setUpPassword stores the secret. That last step also creates a missing account.
 
 // account is a robot account in Harbor that the site's agent uses, or could use.
 type account struct {
@@ -200,6 +203,7 @@ func (s *Setup) unknownPasswordError(acct *account) error {
 func (s *Setup) findSecret(ctx context.Context, acct *account) (string, error) {
 	files := []string{s.want.passwordFile, s.agent.password.path}
 	if files[0] == files[1] {
+		// An earlier run may have left the agent's file alone, and stored the secret in the other file.
 		files[1] = s.otherPasswordFile()
 	}
 

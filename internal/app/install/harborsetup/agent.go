@@ -107,6 +107,7 @@ func (a agent) accountNames(chosen, prefix string) []string {
 // description returns the description of the site's account in Harbor. It names the site, if that is known, so
 // that a later run can find out who uses the account.
 func (a agent) description() string {
+	// Without a site, the text ends in " at ", which is removed.
 	return strings.TrimSuffix(harborrights.AgentDescription+" at "+a.config.Site, " at ")
 }
 
@@ -127,8 +128,8 @@ func (a agent) usesOtherSitesAccount(acct *account) bool {
 // account that can log in, then an account that can be repaired, and then one that does not exist yet. An
 // account can be repaired if this site owns it, or if its secret may be on this machine.
 //
-// If no candidate is usable, because other agents may depend on them, it returns the first one and false.
-// isNamedByUser reports whether the user has named the account.
+// ok is false if no candidate qualifies, because other agents may depend on all of them. acct is then the first
+// candidate, for the error message. isNamedByUser is true if the user has named the account with --robot.
 func (a agent) chooseAccount(candidates []*account, isNamedByUser bool) (acct *account, ok bool) {
 	var repairable, unused *account
 	for _, candidate := range candidates {
@@ -156,8 +157,9 @@ func (a agent) chooseAccount(candidates []*account, isNamedByUser bool) (acct *a
 	return candidates[0], false
 }
 
-// choosePasswordFile chooses one of two files for the secret of acct. ok is false if the chosen file holds
-// another password, which must not be overwritten.
+// choosePasswordFile chooses the file for the secret of acct. It prefers usual, and falls back to other if usual
+// holds another password. ok is false if the chosen file holds another password, which must not be overwritten.
+// The caller must also check f.err, because a file that can't be read may count as empty.
 func (a agent) choosePasswordFile(acct *account, usual, other secretFile) (f secretFile, ok bool) {
 	if a.mayStoreSecret(acct, usual) {
 		return usual, true

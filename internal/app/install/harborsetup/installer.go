@@ -52,7 +52,7 @@ func (r *Request) Connect(ctx context.Context, reg config.Registry, found discov
 	if err != nil {
 		return nil, err
 	}
-	defer client.Close()
+	defer client.Close() // This closes only the idle connections, so the Installer can still use the client.
 
 	if err := checkHarbor(ctx, client); err != nil {
 		return nil, &advice.Error{What: err.Error(), Hint: nothingChanged, Err: err}
@@ -70,7 +70,7 @@ func (r *Request) Resume(ctx context.Context, file string, cfg *config.Config) (
 
 	reg := cfg.Registry
 
-	// The empty password makes Registry use the password file of reg, if there is one.
+	// Without a password, Registry reads the password file of reg, if there is one.
 	found, err := discover.Registry(ctx, &reg, "", file)
 	if err != nil {
 		return nil, err
@@ -149,10 +149,9 @@ func checkHarbor(ctx context.Context, client *harbor.Client) error {
 	return nil
 }
 
-// explainRefusal returns the error to report for a request that has failed with refusal. That is refusal
-// itself, unless Harbor is partly down: without its database, Harbor also refuses the right password. To
-// detect that case, explainRefusal lists the projects. That request needs no login, so a server error shows
-// that Harbor is at fault.
+// explainRefusal finds out whether Harbor itself is to blame for a refused request. Without its database, Harbor
+// refuses even the right password. So explainRefusal lists the projects, which needs no login. If that fails with
+// a server error, it reports that Harbor is down. Otherwise it returns refusal.
 func explainRefusal(ctx context.Context, client *harbor.Client, refusal error) error {
 	_, err := client.Projects(ctx)
 	answer, ok := errors.AsType[*harbor.Error](err)
@@ -212,7 +211,7 @@ func (i *Installer) run(ctx context.Context, opts Options, systemd *service.Syst
 
 	s, err := New(opts)
 	if err == nil {
-		// No Fabric is passed, so the robots of pull accounts are left alone.
+		// Without a Fabric, which is a connection to the agent, Run leaves the robots of pull accounts alone.
 		_, err = s.Run(ctx, i.client, nil)
 	}
 	if err != nil {

@@ -30,8 +30,8 @@ func (s *Setup) setUpProjects(ctx context.Context) {
 		}
 	}
 
-	// The repositories that the agent will use are not known here. A nil list makes Examine check the rules of
-	// a project against example repositories.
+	// used maps each project to the repositories that the agent uses there. Those are not known here, so the
+	// lists are nil. Examine then checks the rules of a project against example repositories.
 	used := tagrules.Usage{}
 	for _, p := range projects {
 		if s.agent.mayUse(p.Name) {

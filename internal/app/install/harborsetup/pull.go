@@ -18,8 +18,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// This file keeps Harbor's robots from allowing more than their pull accounts do. Run first calls readPullState,
-// which changes nothing, and later setUpPullRobots. A robot is handled in one of two ways:
+// A pull account is a name and a secret with which nodes may pull. At a Harbor, a robot with the same name
+// represents it. This file keeps these robots from allowing more than their pull accounts do. Run first calls
+// readPullState, which changes nothing, and later setUpPullRobots. A robot is handled in one of two ways:
 //   - If the user has named its account with --pull-account, the robot is "wanted". It is created or updated,
 //     and gets the account's secret.
 //   - Any other robot can only lose rights (restrictRobot).
@@ -27,8 +28,7 @@ import (
 // A robot is "marked" if its description shows that this command manages it, and for which group. A robot
 // without that mark was made by hand.
 
-// Fabric is the connection to a running agent, from which the setup gets the pull accounts. A pull account is
-// a name and a secret with which nodes may pull. At a Harbor, a robot with the same name represents it.
+// Fabric is the connection to a running agent, from which the setup gets the pull accounts.
 type Fabric interface {
 	// Expected reports whether an agent is likely to answer. If not, the setup asks the agent only if the user
 	// has named pull accounts, or if Harbor has marked robots.
@@ -51,7 +51,7 @@ func (s *Setup) Socket() string { return s.agent.config.Fabric.Socket }
 
 // readPullState fills s.pulls: it reads the robots from Harbor and the pull accounts from the agent, and
 // checks the accounts that the user has named. If the user has named none, a failure only results in a note,
-// since the agent works without these robots.
+// since the agent works without these robots. It does nothing if fabric is nil.
 func (s *Setup) readPullState(ctx context.Context, fabric Fabric) error {
 	if fabric == nil {
 		return nil

@@ -76,6 +76,7 @@ func (s *Setup) planRobot(ctx context.Context, fabric Fabric, named PullAccount)
 			Hint: "To list the accounts, run: fanoutctl pull-account list\nPut a name with a dollar sign in single quotes.",
 		}
 	case !pull.ValidAt(wanted.account, site.Group) && !site.IsOriginal(wanted.robot):
+		// The original at headquarters may get the secret even if the account is valid only at other groups.
 		return wanted, &advice.Error{
 			What: fmt.Sprintf("the pull account %s is not valid at %s", named.Name, site.Group),
 			Hint: "At headquarters, add the group with 'fanoutctl pull-account update'.",
@@ -183,8 +184,8 @@ func (s *Setup) mayReplaceSecret(wanted *wantedRobot) bool {
 		return true
 	}
 
-	// In the agent's own Harbor, a rotation explains why the robot has another secret. After a rotation, the
-	// account either still has its old secret as well, or has a revoked one.
+	// In the agent's own Harbor, a rotation of the account's secret explains why the robot has another one. An
+	// account shows a rotation in one of two ways: it still has the old secret too, or it has a revoked secret.
 	wasRotated := len(wanted.account.GetSecrets()) > 1 || s.pulls.site.RevokedUntil[wanted.Name] != nil
 	return wasRotated && s.agent.usesThisHarbor
 }
@@ -264,7 +265,7 @@ func (s *Setup) setUpRobot(ctx context.Context, wanted wantedRobot) error {
 	return nil
 }
 
-// neededChange returns what the setup must do so that the robot matches the plan, and has the description mark.
+// neededChange returns what the setup must do so that the robot matches the plan, and has mark as its description.
 func (w wantedRobot) neededChange(mark pullrobot.Mark) harbor.Change {
 	if w.robot == nil {
 		return harbor.Created
@@ -337,7 +338,7 @@ func (s *Setup) setUpHandMadeRobot(ctx context.Context, wanted wantedRobot) erro
 	return nil
 }
 
-// writeRobot creates or updates the robot of a pull account in Harbor, and gives it the description mark.
+// writeRobot creates or updates the robot of a pull account in Harbor, with mark as its description.
 //
 // Harbor accepts a secret only in a separate request. So writeRobot first stores the rights, with a
 // description that marks the robot as unfinished, then sets the secret, and finally stores mark. In this
