@@ -212,7 +212,7 @@ func (j *joiner) run(cmd *cobra.Command, addresses []string) error {
 	}
 
 	if j.output == "json" {
-		return view.JSON(cmd.OutOrStdout(), doc, true)
+		return view.JSON(cmd.OutOrStdout(), doc, true /* indent */)
 	}
 	_, err = io.WriteString(cmd.OutOrStdout(), doc.Text(view.Style{}))
 	return err
@@ -336,7 +336,7 @@ func (j *joiner) enroll(ctx context.Context, systemd *service.Systemd, existingS
 		fmt.Fprintf(j.stderr, "This site joined before: %s is used, and not the token. To join again, remove that file first.\n", file)
 	}
 	// For an embedded registry, print who can reach it. DescribeClients is empty if there is nothing to print.
-	if cfg, err := loadConfig(file, nil); err == nil && serving.DescribeClients(cfg) != "" {
+	if cfg, err := loadConfig(file, nil /* checkReadable */); err == nil && serving.DescribeClients(cfg) != "" {
 		j.Found("Registry: " + serving.DescribeClients(cfg) + ". The settings of headquarters can require a login for pulls.")
 	}
 	return file, nil
@@ -352,7 +352,7 @@ func (j *joiner) prepareNewSite(ctx context.Context, systemd *service.Systemd) e
 
 	j.Site.Registry.URL = j.harbor.Address(j.Site.Registry.URL)
 	// Without a password, discover.Registry reads the password file.
-	found, err := discover.Registry(ctx, &j.Site.Registry, "", filepath.Join(j.Site.Dir, join.ConfigFile))
+	found, err := discover.Registry(ctx, &j.Site.Registry, "" /* password */, filepath.Join(j.Site.Dir, join.ConfigFile))
 	if err != nil {
 		return err
 	}

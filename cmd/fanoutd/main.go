@@ -262,7 +262,9 @@ func loadConfig(file string, checkReadable func(string) error) (*config.Config, 
 // configFile is the path of a configuration file. It implements configSource.
 type configFile string
 
-func (f configFile) Load() (*config.Config, error) { return loadConfig(string(f), nil) }
+func (f configFile) Load() (*config.Config, error) {
+	return loadConfig(string(f), nil /* checkReadable */)
+}
 
 // String returns the absolute path, so that it is valid in every working directory.
 func (f configFile) String() string {

@@ -25,16 +25,20 @@ type systemdNotifier struct {
 	watchdogTimeout time.Duration
 }
 
+// unsetEnvironment is the first argument of the functions of package daemon. The variables from systemd must stay
+// set for later notifications.
+const unsetEnvironment = false
+
 func newSystemdNotifier(logger *slog.Logger, status string) systemdNotifier {
 	s := systemdNotifier{logger: logger, status: status, isService: os.Getenv("NOTIFY_SOCKET") != ""}
 	if s.isService {
-		s.watchdogTimeout, _ = daemon.SdWatchdogEnabled(false) // a value that is not valid means no watchdog
+		s.watchdogTimeout, _ = daemon.SdWatchdogEnabled(unsetEnvironment) // a value that is not valid means no watchdog
 	}
 	return s
 }
 
 func (s systemdNotifier) notify(lines ...string) {
-	if _, err := daemon.SdNotify(false, strings.TrimSpace(strings.Join(lines, "\n"))); err != nil {
+	if _, err := daemon.SdNotify(unsetEnvironment, strings.TrimSpace(strings.Join(lines, "\n"))); err != nil {
 		s.warn(err)
 	}
 }

@@ -143,7 +143,7 @@ func (f finder) explainFailure(reg config.Registry, err error, defaultFix string
 			Text: "The certificate of " + reg.URL + " is signed by an authority that this machine does not trust.",
 			Fix: "The agent can't use the registry without the certificate of that authority, which --registry-ca-file names. " +
 				"To add it afterwards, set registry.caFile. For a Harbor, run instead: " +
-				harbor.SetupCommand(reg.URL, f.configFile, true) + " --ca-file FILE",
+				harbor.SetupCommand(reg.URL, f.configFile, true /* write */) + " --ca-file FILE",
 			Untrusted: true,
 		}
 	}
@@ -180,7 +180,7 @@ func requestIdentity(ctx context.Context, r config.Registry) (registry.Identity,
 	defer cancel()
 
 	r.Type = "" // the type is yet to be found out
-	c, err := newClient(r, "")
+	c, err := newClient(r, "" /* password */)
 	if err != nil {
 		return registry.Identity{}, err
 	}
@@ -206,7 +206,8 @@ func (f finder) checkLogin(ctx context.Context, reg config.Registry, id registry
 	if reg.Username == "" {
 		fix := "Set registry.username and registry.passwordFile."
 		if id.Type == registry.TypeHarbor {
-			fix = "To create the agent's account, run afterwards: " + harbor.SetupCommand(reg.URL, f.configFile, true)
+			command := harbor.SetupCommand(reg.URL, f.configFile, true /* write */)
+			fix = "To create the agent's account, run afterwards: " + command
 		}
 		return Finding{Text: text + ". It needs a login.", Fix: fix, Login: LoginMissing}
 	}

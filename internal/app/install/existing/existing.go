@@ -92,7 +92,8 @@ func (s *Site) RegistryHint(want config.Registry) string {
 	if !strings.Contains(url, "://") {
 		url = "https://" + url
 	}
-	command := harbor.SetupCommand(phrase.ShellQuote(url), s.File, true)
+	const editsConfig = true
+	command := harbor.SetupCommand(phrase.ShellQuote(url), s.File, editsConfig)
 	if want.CAFile != "" {
 		command += " --ca-file " + phrase.ShellQuote(want.CAFile)
 	}
@@ -204,7 +205,7 @@ func (s *Site) differingSettings(settings []byte) (found []string) {
 		return []string{"--settings can't be compared: " + err.Error()}
 	}
 
-	for _, key := range differingKeys("", want, have) {
+	for _, key := range differingKeys("" /* prefix */, want, have) {
 		if !slices.Contains(adjustedKeys, key) {
 			found = append(found, "--settings has another value for "+key)
 		}

@@ -57,8 +57,8 @@ func (s *Setup) setUpAccount(ctx context.Context) (*account, error) {
 	if err := harborrights.CheckVersion(version); err != nil {
 		return nil, err
 	}
-	// The agent needs the rights for webhooks only if there is an address for them.
-	rights := harborrights.For(version, s.want.hookURL != "")
+	usesWebhooks := s.want.hookURL != ""
+	rights := harborrights.For(version, usesWebhooks)
 	s.noteUnavailableRights(version, rights)
 	if err := s.checkFiles(); err != nil {
 		return nil, err
@@ -132,7 +132,8 @@ func (s *Setup) noteUnavailableRights(version string, available []harbor.Right) 
 	}
 
 	var unavailable []string
-	for _, r := range harbor.AgentRights(s.want.hookURL != "") {
+	usesWebhooks := s.want.hookURL != ""
+	for _, r := range harbor.AgentRights(usesWebhooks) {
 		if !slices.Contains(available, r) {
 			unavailable = append(unavailable, fmt.Sprintf("  %s: %s", r, r.For))
 		}
@@ -180,7 +181,8 @@ func (s *Setup) findAccount(ctx context.Context) (*account, error) {
 		}
 	}
 
-	acct, ok := s.agent.chooseAccount(candidates, s.opts.Robot != "")
+	isNamedByUser := s.opts.Robot != ""
+	acct, ok := s.agent.chooseAccount(candidates, isNamedByUser)
 	if !ok {
 		return nil, s.unknownPasswordError(acct)
 	}

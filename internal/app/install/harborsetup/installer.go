@@ -71,7 +71,7 @@ func (r *Request) Resume(ctx context.Context, file string, cfg *config.Config) (
 	reg := cfg.Registry
 
 	// Without a password, Registry reads the password file of reg, if there is one.
-	found, err := discover.Registry(ctx, &reg, "", file)
+	found, err := discover.Registry(ctx, &reg, "" /* password */, file)
 	if err != nil {
 		return nil, err
 	}
@@ -96,7 +96,7 @@ func NextCommand(file string, reg config.Registry) string {
 	if reg.Type != registry.TypeHarbor || reg.Username != "" {
 		return ""
 	}
-	return harbor.SetupCommand(reg.URL, file, true)
+	return harbor.SetupCommand(reg.URL, file, true /* write */)
 }
 
 const nothingChanged = "Nothing was changed. Correct that, and run the same command again."
@@ -212,7 +212,7 @@ func (i *Installer) run(ctx context.Context, opts Options, systemd *service.Syst
 	s, err := New(opts)
 	if err == nil {
 		// Without a Fabric, which is a connection to the agent, Run leaves the robots of pull accounts alone.
-		_, err = s.Run(ctx, i.client, nil)
+		_, err = s.Run(ctx, i.client, nil /* fabric */)
 	}
 	if err != nil {
 		return nil, explainUnfinished(err)

@@ -263,7 +263,7 @@ func (s *Setup) narrowRobot(ctx context.Context, robot *harbor.Robot, account *c
 	site := s.pulls.site
 	projects, _ := robot.Pulls()
 	if !site.IsTooWide(robot) {
-		s.reportRobot(robot.Name, harbor.Unchanged, projects, "")
+		s.reportRobot(robot.Name, harbor.Unchanged, projects, "" /* why */)
 		return nil
 	}
 
@@ -294,7 +294,7 @@ func (s *Setup) deleteRobot(ctx context.Context, r *harbor.Robot, why string) er
 			return fmt.Errorf("deleting %s: %w", r.Name, err)
 		}
 	}
-	s.reportRobot(r.Name, harbor.Removed, nil, why)
+	s.reportRobot(r.Name, harbor.Removed, nil /* projects */, why)
 	return nil
 }
 
@@ -307,7 +307,7 @@ func (s *Setup) disableRobot(ctx context.Context, r *harbor.Robot, why string) e
 			return fmt.Errorf("disabling %s: %w", r.Name, err)
 		}
 	}
-	s.reportRobot(r.Name, harbor.Updated, nil, "it is disabled, because "+why)
+	s.reportRobot(r.Name, harbor.Updated, nil /* projects */, "it is disabled, because "+why)
 	return nil
 }
 
