@@ -82,8 +82,8 @@ func (s *Site) Conflict(differences []string, want config.Registry) error {
 func (s *Site) RegistryHint(want config.Registry) string {
 	have := s.Config.Registry
 	hasAddress := want.URL != "" && want.URL != "embedded" && want.URL != "none"
-	sameCA := want.CAFile == "" || sameFile(want.CAFile, have.CAFile)
-	same := sameAddress(want.URL, have.URL) && sameCA
+	sameCA := want.CAFile == "" || isSameFile(want.CAFile, have.CAFile)
+	same := isSameAddress(want.URL, have.URL) && sameCA
 	if !hasAddress || same {
 		return ""
 	}
@@ -125,11 +125,11 @@ func (s *Site) Differences(want join.Site) (found []string) {
 		{"--trust-domain", want.TrustDomain, have.TLS.TrustDomain, equal},
 		{"--host", want.Host, s.Host(), strings.EqualFold},
 		{"--data-dir", want.DataDir, filepath.Clean(have.DataDir), equal},
-		{"--registry", registry.URL, have.Registry.URL, sameAddress},
+		{"--registry", registry.URL, have.Registry.URL, isSameAddress},
 		{"--registry-type", registry.Type, have.Registry.Type, equal},
 		{"--registry-username", registry.Username, have.Registry.Username, equal},
-		{"--registry-password-file", registry.PasswordFile, have.Registry.PasswordFile, sameFile},
-		{"--registry-ca-file", registry.CAFile, have.Registry.CAFile, sameFile},
+		{"--registry-password-file", registry.PasswordFile, have.Registry.PasswordFile, isSameFile},
+		{"--registry-ca-file", registry.CAFile, have.Registry.CAFile, isSameFile},
 	}
 	for _, comparison := range comparisons {
 		if comparison.want != "" && !comparison.same(comparison.want, comparison.have) {
@@ -147,17 +147,17 @@ func (s *Site) hasOwnRobot() bool {
 	return strings.HasSuffix(s.Config.Registry.Username, "fanout-"+s.Config.Site)
 }
 
-// sameAddress reports whether two addresses name the same registry. The user may omit the scheme in want.
-func sameAddress(want, have string) bool {
+// isSameAddress reports whether two addresses name the same registry. The user may omit the scheme in want.
+func isSameAddress(want, have string) bool {
 	if !strings.Contains(want, "://") {
 		_, have, _ = strings.Cut(have, "://")
 	}
 	return strings.EqualFold(strings.TrimRight(want, "/"), strings.TrimRight(have, "/"))
 }
 
-// sameFile reports whether two paths name the same file, or files with the same content. A copy counts as the
+// isSameFile reports whether two paths name the same file, or files with the same content. A copy counts as the
 // same, because the first run copies a file that the service can't read.
-func sameFile(want, have string) bool {
+func isSameFile(want, have string) bool {
 	if path, err := filepath.Abs(want); err == nil && path == have {
 		return true
 	}

@@ -98,7 +98,7 @@ func (s *Setup) planRobot(ctx context.Context, fabric Fabric, named PullAccount)
 	if wanted.secretCreated, err = s.checkSecret(ctx, fabric, named); err != nil {
 		return wanted, err
 	}
-	if err := s.checkRobot(ctx, &wanted); err != nil || wanted.keepsRights {
+	if err := s.examineRobot(ctx, &wanted); err != nil || wanted.keepsRights {
 		return wanted, err
 	}
 
@@ -129,9 +129,9 @@ func (s *Setup) checkSecret(ctx context.Context, fabric Fabric, named PullAccoun
 	return answer.GetSecret().GetCreatedAt().AsTime(), nil
 }
 
-// checkRobot examines the existing robot with the account's name, if there is one, and sets wanted.hasSecret
+// examineRobot examines the existing robot with the account's name, if there is one, and sets wanted.hasSecret
 // and wanted.keepsRights. It returns an error if the setup must not change that robot.
-func (s *Setup) checkRobot(ctx context.Context, wanted *wantedRobot) (err error) {
+func (s *Setup) examineRobot(ctx context.Context, wanted *wantedRobot) (err error) {
 	agentNames := s.agent.accountNames(s.opts.Robot, s.robotPrefix)
 	isReservedForAgent := slices.Contains(agentNames, strings.TrimPrefix(wanted.Name, s.robotPrefix))
 	isAgentRobot := wanted.robot != nil && s.isAgent(wanted.robot)
