@@ -51,7 +51,8 @@ type MarkerCounters struct {
 	Intended uint64
 	// Removed is the counter up to which replaced markers were removed from the registry.
 	Removed uint64 `json:",omitempty"`
-	// Earlier is the counter up to which the markers have a legacy form, because an earlier version of the agent put them.
+	// Earlier is the counter up to which an earlier version of the agent put the markers. Those markers have a
+	// legacy form, with other digests.
 	Earlier uint64 `json:",omitempty"`
 	// Steps describes the steps that were put after the confirmed marker.
 	Steps Steps `json:",omitzero"`
@@ -113,7 +114,7 @@ func (h *History) CheckMarker(ctx context.Context) (lost bool, err error) {
 }
 
 // IsIntact reports whether the marker reveals no new loss of the registry. Unlike CheckMarker, it stores
-// nothing. The boolean has no meaning if there is an error.
+// nothing, though it may request a new marker. The boolean has no meaning if there is an error.
 func (h *History) IsIntact(ctx context.Context) (bool, error) {
 	if err := h.marker.ioLock.Lock(ctx); err != nil {
 		return false, err
@@ -160,6 +161,7 @@ func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 		return false, err
 	}
 
+	// next is what the store gets if the counter has changed, or if the registry was lost.
 	next := counters
 	next.Confirmed = served
 	next.Steps = Steps{}
@@ -196,7 +198,7 @@ func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 	h.Refs.ForgetAhead()
 	h.OnLost()
 
-	h.Events.Warning("RegistryLost", "", reason+"; delivering all images of the catalog again")
+	h.Events.Warning("RegistryLost", "" /* ref */, reason+"; delivering all images of the catalog again")
 	h.Logger.Warn("the registry has lost images", "reason", reason)
 
 	// Request a new marker, and a sweep.
@@ -269,6 +271,7 @@ func (h *History) KeepMarker(ctx context.Context) {
 	warned := false
 	delay := raiseDelay
 	if !counters.hasMarker() {
+		// Request the first marker, without a delay.
 		delay = 0
 		h.Refs.Written.Set()
 	}
@@ -294,7 +297,7 @@ func (h *History) KeepMarker(ctx context.Context) {
 			}
 			log("the registry has no marker, so a wipe or restore of it can't be noticed",
 				"error", err, "retry_in", minRaiseInterval)
-			h.Refs.Written.Set()
+			h.Refs.Written.Set() // requests the next attempt
 		}
 
 		raised.Set()
@@ -320,7 +323,7 @@ func (h *History) raiseMarker(ctx context.Context) error {
 		return err
 	}
 
-	// The new marker or step covers all changes until now, so they need no further raise.
+	// The new marker or step covers all changes until now, so drop any open request for a raise.
 	select {
 	case <-h.Refs.Written:
 	default:

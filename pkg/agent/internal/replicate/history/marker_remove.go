@@ -47,7 +47,8 @@ func (h *History) removeOldMarkers(ctx context.Context, raised wait.Notifier) {
 		case removed:
 			alive = wait.Sleep(ctx, removeInterval)
 		default:
-			_, alive = raised.Wait(ctx, 0, removeRetryInterval)
+			// Only the current marker is left, so wait for the next one.
+			_, alive = raised.Wait(ctx, 0 /* minWait */, removeRetryInterval)
 		}
 	}
 }
@@ -86,8 +87,8 @@ func (h *History) removeNextMarker(ctx context.Context) (removed bool, err error
 		}
 	}
 
-	// Read the counters again, since they may have changed during the requests. A restore may also have
-	// lowered Removed, which then must not skip any marker.
+	// Read the counters again, since they may have changed during the requests. A restore may have lowered
+	// Removed meanwhile. So raise it by at most one, or it would skip markers that the backup has brought back.
 	if err := h.marker.ioLock.Lock(ctx); err != nil {
 		return false, err
 	}
@@ -115,10 +116,11 @@ func (h *History) storeLegacyCounter(ctx context.Context) (MarkerCounters, error
 	return counters, h.Store.WriteValue(h.MarkerKeyHere(), counters)
 }
 
-// unusedLegacyMarkers returns the digests of the legacy markers with a counter, if they may be deleted. It
-// returns nil if another site with the same registry has that marker now, or has the one before it, and so
-// will put it next. The deletion would remove the tag of that site, too. That site removes the marker itself
-// after its own upgrade.
+// unusedLegacyMarkers returns the digests of the legacy markers with a counter, if they may be deleted.
+//
+// All sites that share a registry have the same legacy digests, so a deletion could remove another site's tag.
+// The result is therefore nil if another site has this marker now, or has the previous one and will put this one
+// next. That site removes the marker itself after its own upgrade.
 func (h *History) unusedLegacyMarkers(ctx context.Context, counter uint64) ([]string, error) {
 	digests := legacyMarkerDigests(counter)
 	inUse := slices.Concat(digests, legacyMarkerDigests(counter-1))

@@ -79,6 +79,7 @@ func (h *History) isLastStepLost(ctx context.Context, counters MarkerCounters) (
 	if hasStep {
 		return false, nil
 	}
+	// The step is gone. With the base still there, that was a restore, and not a garbage collection.
 	return h.hasBase(ctx, counters.Confirmed)
 }
 
@@ -96,7 +97,7 @@ func (h *History) warnIfCollected(ctx context.Context, replaced Steps) {
 
 	text := "after Harbor's garbage collection, the agent can't tell whether Harbor was restored from a backup; " +
 		"if it was, repeat the pushes and deletions since that backup"
-	h.Events.Warning("MarkerCollected", "", text)
+	h.Events.Warning("MarkerCollected", "" /* ref */, text)
 	h.Logger.Warn("a restore of the registry may have gone unnoticed", "reason", text)
 }
 

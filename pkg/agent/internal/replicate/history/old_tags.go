@@ -64,8 +64,8 @@ func (h *History) StorePush(ref catalog.Ref, digest string, at time.Time) {
 
 // ForgetOld handles an old tag that is missing in the registry. If somebody has deleted it, the tag is
 // forgotten, so that it counts as a push when it comes back. If the registry was wiped or restored, nothing
-// changes. The marker, a small image with a counter, distinguishes the two cases. If the registry has none,
-// the same image stays old if it comes back.
+// changes. The marker, a small image with a counter, distinguishes the two cases. Without a marker, they can't
+// be told apart, so the tag stays old if it comes back with the same image.
 func (h *History) ForgetOld(ctx context.Context, ref catalog.Ref) error {
 	if lost, err := h.CheckMarker(ctx); err != nil || lost {
 		return err

@@ -74,8 +74,8 @@ func (c *Collection) Keep(repo string) (map[string]bool, error) {
 			if err != nil {
 				return nil, err
 			}
-			// Skip an image whose stage is below Wanted, since no tag needs it now or later. The stage is the
-			// strongest reason for which this site needs the image.
+			// The stage is the strongest reason for which this site needs the image. Below Wanted, no tag needs
+			// the image now or later.
 			if stage < refs.Wanted {
 				continue
 			}
@@ -93,13 +93,13 @@ func (c *Collection) Keep(repo string) (map[string]bool, error) {
 
 	// A hold that was only begun, for example during a freeze, has no tag yet either.
 	if isHeldRepository {
-		stored, err := c.Holds(true)
+		stored, err := c.Holds(true /* private */)
 		if err != nil {
 			return nil, err
 		}
 		for key, state := range stored {
 			if state == local.HoldBegun {
-				c.addContent(keep, &registry.Descriptor{Digest: parseHold(key, true).digest})
+				c.addContent(keep, &registry.Descriptor{Digest: parseHold(key, true /* private */).digest})
 			}
 		}
 	}
@@ -134,8 +134,8 @@ func (c *Collection) addContent(keep map[string]bool, target *registry.Descripto
 // frozenTargets returns the images and referrers of a repository that headquarters keeps so that new machines
 // in frozen groups can still get them. It returns nil in other groups.
 func frozenTargets(snap *catalog.Snapshot, repo string) (targets []*registry.Descriptor) {
-	// Founded is true at headquarters.
-	if !snap.Founded() || !snap.HasFrozenTags() {
+	isHeadquarters := snap.Founded()
+	if !isHeadquarters || !snap.HasFrozenTags() {
 		return nil
 	}
 
@@ -181,12 +181,12 @@ func CollectionReporter(metrics prometheus.Registerer) func(*telemetry.Events, r
 		lastCollection.Set(float64(time.Now().Unix()))
 
 		if c.Blobs+c.Manifests+c.Links > 0 {
-			events.Normal("Collected", "", fmt.Sprintf("%s with %s, and %s of repositories",
+			events.Normal("Collected", "" /* ref */, fmt.Sprintf("%s with %s, and %s of repositories",
 				phrase.Count(c.Blobs, "blob"), phrase.Bytes(c.Bytes), phrase.Count(c.Manifests, "manifest")))
 		}
 		if err != nil {
 			failures.Inc()
-			events.ReportError("CollectFailed", "", "", err)
+			events.ReportError("CollectFailed", "" /* ref */, "" /* prefix */, err)
 		}
 	}
 }

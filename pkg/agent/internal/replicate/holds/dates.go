@@ -144,7 +144,8 @@ func (d *Dates) BeforePut(ctx context.Context, record *catalogv1.Record) (done f
 			continue
 		}
 		// The image that is being put may already be here under a newer tag. Then that tag determines its place.
-		isNewer := !isLive && catalog.CompareAge(records[i], record) < 0 && !slices.Contains(images[:i], digest)
+		hasEvenNewerTag := slices.Contains(images[:i], digest)
+		isNewer := !isLive && catalog.CompareAge(records[i], record) < 0 && !hasEvenNewerTag
 		if isNewer || slices.Contains(state.Undated, image) {
 			undated = append(undated, image)
 		}
@@ -171,7 +172,7 @@ func (d *Dates) BeforePut(ctx context.Context, record *catalogv1.Record) (done f
 func (d *Dates) save(repo string, state datingState) error {
 	state.LastPut = d.Env.Now()
 	if len(state.Undated) == 0 {
-		return d.Registry.Store.PutValue(dateKeyPrefix+repo, nil)
+		return d.Registry.Store.PutValue(dateKeyPrefix+repo, nil) // nil deletes the key
 	}
 	return d.Registry.Store.WriteValue(dateKeyPrefix+repo, state)
 }
@@ -218,7 +219,7 @@ func (d *Dates) dateNextImage(ctx context.Context, repo string) (next time.Durat
 		return dateStep - passed, nil
 	}
 
-	// Find the oldest image that needs a date.
+	// Find the oldest image that needs a date. The lists have the newest first, so images[:i] are newer than it.
 	records, images := d.servedReleases(repo)
 	i := len(images) - 1
 	for i >= 0 && !slices.Contains(state.Undated, images[i]) {
@@ -228,7 +229,7 @@ func (d *Dates) dateNextImage(ctx context.Context, repo string) (next time.Durat
 	switch {
 	case i < 0 || !d.isEnabled() || d.Desired.Shadows(repo):
 		// There is nothing left to do.
-		return 0, d.save(repo, datingState{})
+		return 0, d.save(repo, datingState{}) // deletes the state
 	case !d.Refs.AwaitsOlder(records[i]):
 		// No older release is on its way. Date this image now, and all newer ones after it.
 		state = datingState{Undated: images[:i]}

@@ -41,7 +41,7 @@ const (
 // holdFacts contains everything on which the decision about a hold depends: what exists, and what is needed.
 type holdFacts struct {
 	private bool // whether the hold is in registry.HeldRepository
-	// what the store has recorded; HoldAbsent if nothing, HoldBegun if the tag is not put yet
+	// state is what the store has recorded: HoldAbsent if nothing, and HoldBegun if the tag is not put yet.
 	state local.HoldState
 	tagStatus
 
@@ -116,7 +116,8 @@ func decideUnrecorded(f holdFacts) action {
 		return actionAdopt
 	}
 
-	// The hold is released only if nobody needs it, and two passes have seen it.
+	// The hold is released only if nobody needs it, and two passes have seen it. After only one pass, the record
+	// that needs the hold may still be on its way.
 	isSuperfluous := !f.needed || f.replaced
 	if isSuperfluous && !f.othersMayNeed && f.tagStatus == tagSeenAgain {
 		return actionRelease

@@ -49,7 +49,7 @@ func (r *Reconciler) listExpendable(includeUndo bool) (map[hold]local.HoldState,
 // Expendable returns the tags of the holds that can be released to free space, including those that only serve
 // to undo a deletion. The refs have the repository names that the registry uses. It implements space.Holds.
 func (r *Reconciler) Expendable() (map[catalog.Ref]bool, error) {
-	found, err := r.listExpendable(true)
+	found, err := r.listExpendable(true /* includeUndo */)
 	tags := map[catalog.Ref]bool{}
 	for h := range found {
 		tags[catalog.Ref{Repository: r.Registry.Store.Name(h.location()), Tag: h.tag()}] = true
@@ -76,6 +76,7 @@ func (r *Reconciler) ReleaseExpendable(ctx context.Context, includeUndo bool) er
 
 	p := &pass{Reconciler: r, releaser: r.Registry.Releaser()}
 	for h, state := range found {
+		// Without the manifest, it is not known whether a cluster runs one of the image's platforms.
 		if r.ensureManifestCached(ctx, h) != nil {
 			continue
 		}

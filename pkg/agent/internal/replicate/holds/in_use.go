@@ -38,8 +38,8 @@ func (r *Reconciler) FollowClusters(ctx context.Context, changed wait.Notifier) 
 		if err := r.runLock.Lock(ctx); err != nil {
 			return
 		}
-		// Examine only the digests that are new.
-		err := r.holdInUse(ctx, func(string) bool { return false })
+		neverRecheck := func(string) bool { return false } // examine only the digests that are new
+		err := r.holdInUse(ctx, neverRecheck)
 		r.runLock.Unlock()
 
 		// A lasting error is not reported here, since the sweep reports it.
@@ -107,8 +107,7 @@ func (r *Reconciler) forgetStoppedImages(reported map[string][]string) {
 		}
 		delete(r.inUse, digest)
 
-		// 0 means that the group keeps all tags.
-		if r.Desired.Catalog().Keep() == 0 {
+		if keepsAllTags := r.Desired.Catalog().Keep() == 0; keepsAllTags {
 			continue
 		}
 		for _, h := range held {
@@ -201,7 +200,7 @@ func (s *inUseSearch) holdIn(ctx context.Context, repo, digest string) (held []h
 
 // holdIfInUse holds an image in its own repository if its stage, the reason for a hold, is refs.InUse. It
 // reports whether it has held the image.
-func (s *inUseSearch) holdIfInUse(ctx context.Context, repo, image string) (bool, error) {
+func (s *inUseSearch) holdIfInUse(ctx context.Context, repo, image string) (isHeld bool, _ error) {
 	const private = false
 	stage, err := s.Refs.StageOfHold(s.Desired.Catalog(), repo, image, private)
 	if stage != refs.InUse {

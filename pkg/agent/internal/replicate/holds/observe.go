@@ -108,7 +108,7 @@ func (p *pass) selectDueHolds(passCount uint32) {
 	p.unknown = map[hold]bool{}
 	for h, f := range p.holds {
 		switch {
-		case f.state == local.HoldAbsent && f.tagStatus == tagSeen:
+		case f.state == local.HoldAbsent && f.tagStatus == tagSeen: // only the registry has it, so it is unknown
 			p.unknown[h] = true
 			if unknownBefore[h] {
 				p.holds[h] = holdFacts{tagStatus: tagSeenAgain}
@@ -151,8 +151,8 @@ func (p *pass) observeStoredUnknown() error {
 	}
 
 	for key := range unknownHolds {
-		if h := parseHold(key, false); recorded[withRegistryName(h)] {
-			err = errors.Join(err, p.Registry.Store.PutValue(h.unknownKey(), nil))
+		if h := parseHold(key, false /* private */); recorded[withRegistryName(h)] {
+			err = errors.Join(err, p.Registry.Store.PutValue(h.unknownKey(), nil)) // nil deletes the key
 		} else {
 			p.holds[h] = holdFacts{tagStatus: tagSeen}
 		}
@@ -208,6 +208,7 @@ func (p *pass) addUnknownPrivate(tags map[string]bool) {
 			continue
 		}
 
+		// Fill the map for the first hold. The suffix does not depend on the digest, so it serves all tags.
 		if len(repoBySuffix) == 0 {
 			for repo := range p.Desired.Catalog().Repositories("**") {
 				candidate := hold{repo: repo, digest: digest, private: true}
@@ -250,7 +251,7 @@ func (r *Reconciler) ObserveHoldTag(ctx context.Context, ref catalog.Ref, read f
 	case err != nil || digest == "":
 		return err
 	case h.tag() == ref.Tag:
-		return r.Registry.Store.PutValue(h.unknownKey(), []byte{1})
+		return r.Registry.Store.PutValue(h.unknownKey(), []byte{1}) // only the key matters
 	case isDateTag(ref.Tag) && !r.Desired.Shadows(h.repo) && !needsDate(r.Desired, h):
 		return r.Registry.DeleteTag(ctx, h.repo, ref.Tag)
 	}
@@ -258,8 +259,8 @@ func (r *Reconciler) ObserveHoldTag(ctx context.Context, ref catalog.Ref, read f
 }
 
 // RestoreLostHolds checks the recorded holds on the images of a record. If the registry has lost some, it
-// arranges for them to be put again, and returns true. The keys of tags are the tags of the record's
-// repository. If tags is nil, the repository was not listed, and nothing is checked.
+// arranges for them to be put again, and returns true. tags is keyed by the tags that the registry lists in the
+// record's repository. If it is nil, the repository was not listed, and nothing is checked.
 func (r *Reconciler) RestoreLostHolds(
 	ctx context.Context, record *catalogv1.Record, tags map[string]string,
 ) (lost bool, _ error) {

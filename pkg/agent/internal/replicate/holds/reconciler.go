@@ -154,7 +154,7 @@ func (p *pass) reconcileHold(ctx context.Context, h hold) error {
 	if err == nil && decide(facts) == actionRelease {
 		// A record that needs the hold may be newer than this member's catalog. So catch up, and decide again.
 		if !p.syncOnce() {
-			return nil
+			return nil // keep the hold until a later pass
 		}
 		facts, err = p.gatherFacts(h)
 	}
@@ -199,7 +199,7 @@ func (p *pass) gatherFacts(h hold) (holdFacts, error) {
 	// A running image is held in its own repository. If the image has no private hold yet, check whether a
 	// record needs a private hold in addition.
 	if stage == refs.InUse && p.Registry.LocationOf(h.repo, h.digest) == h.repo {
-		privateStage, err := p.Refs.StageOfHold(p.Desired.Catalog(), h.repo, h.digest, true)
+		privateStage, err := p.Refs.StageOfHold(p.Desired.Catalog(), h.repo, h.digest, true /* private */)
 		facts.needsPrivateCopy = privateStage.NeedsHold() && p.Refs.BelongsPrivate(privateStage)
 		return facts, err
 	}
@@ -227,6 +227,9 @@ func (p *pass) othersMayNeed(h hold, replaced bool) bool {
 	return !p.hasNewestCatalog() || !p.isOnlyFabricOnce()
 }
 
+// noRevision, passed to Refs.SetAhead, records that the content of a ref no longer counts as present.
+const noRevision = 0
+
 // put restores a missing hold. There are two cases:
 //
 //   - The hold was never put (HoldAbsent). put adds the tag to the registry.
@@ -241,7 +244,7 @@ func (r *Reconciler) put(ctx context.Context, h hold, state local.HoldState) err
 		if err := r.Registry.NoteLostHold(h.location(), h.repo, h.digest); err != nil {
 			return err
 		}
-		r.Refs.SetAhead(ref, 0) // The content of the ref no longer counts as present.
+		r.Refs.SetAhead(ref, noRevision)
 		r.Queue.Add(queue.KeyOf(ref))
 	}
 	return nil
@@ -255,12 +258,12 @@ func (p *pass) release(ctx context.Context, h hold, state local.HoldState) error
 
 	if state == local.HoldAbsent && !h.private {
 		// This site had not put the hold, so delete its entry among the store's unknown holds.
-		return p.Registry.Store.PutValue(h.unknownKey(), nil)
+		return p.Registry.Store.PutValue(h.unknownKey(), nil) // nil deletes the key
 	}
 	for _, ref := range p.refsOf(h) {
-		// The content of the ref may be missing now, but may be needed again after a period in shadow mode. So
-		// revision 0 records that the content no longer counts as present.
-		p.Refs.SetAhead(ref, 0)
+		// Without its hold, the content of the ref may get lost. It may be needed again, for example after a
+		// period in shadow mode, so it must no longer count as present.
+		p.Refs.SetAhead(ref, noRevision)
 	}
 	return nil
 }
@@ -285,7 +288,7 @@ func (p *pass) reportImmutable(h hold, state local.HoldState) error {
 
 	if project := p.Explainer.ProjectHere(h.repo); !p.warnedProjects[project] {
 		p.warnedProjects[project] = true
-		p.Events.Warning("HoldsKept", "", fmt.Sprintf("a rule in %s makes the tags %s* of %s immutable, "+
+		p.Events.Warning("HoldsKept", "" /* ref */, fmt.Sprintf("a rule in %s makes the tags %s* of %s immutable, "+
 			"so that the content of deleted images stays: let the rule exclude these tags",
 			p.Explainer.Address, registry.HoldPrefix, project))
 		p.Logger.Warn("a rule for immutable tags keeps fanout-hold.* tags that are no longer needed", "repository", project)
@@ -299,7 +302,7 @@ const syncTimeout = 10 * time.Second
 // syncCatalog waits until this site's catalog has everything that the group has committed so far. On a member
 // that is not the leader, the record that needs a hold may be newer than the catalog. It returns false if the
 // leader does not answer.
-func (r *Reconciler) syncCatalog(ctx context.Context) bool {
+func (r *Reconciler) syncCatalog(ctx context.Context) (synced bool) {
 	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 	return r.Node.Sync(ctx) == nil

@@ -119,7 +119,7 @@ func (s *Site) findRecords(ctx context.Context, name imageName) ([]*catalogv1.Re
 		return nil, nil
 	case s.isDetached():
 		return nil, s.temporaryRefusal(reasonLinkDown)
-	case tokensAreScarce || !s.answers.limiter.Allow():
+	case tokensAreScarce || !s.answers.limiter.Allow(): // Allow takes the token for the query
 		// If the ref has a note, Record answers from the note instead.
 		return nil, s.temporaryRefusal("%s gets too many requests for images that it lacks; try again in a minute")
 	}
@@ -141,8 +141,9 @@ func (s *Site) findRecords(ctx context.Context, name imageName) ([]*catalogv1.Re
 	return records, err
 }
 
-// reservedTokens returns how many tokens of the rate limit a query must leave for new names. Clients endlessly
-// poll tags that were already served, and retry mistyped names. Such queries must not use up the limit.
+// reservedTokens returns how many tokens of the rate limit a query must leave for new names. Each query to the
+// parent takes one token. Clients endlessly poll tags that were already served, and retry mistyped names. Such
+// queries must not use up the limit.
 func reservedTokens(isNoted, isRecent, isCached bool) float64 {
 	switch {
 	case isNoted, isRecent:
@@ -163,8 +164,8 @@ func (s *Site) Record(ctx context.Context, ref catalog.Ref) (*catalogv1.Record, 
 	snap := s.Node.Catalog()
 	record, listed := snap.Get(ref)
 
-	// Only the group's setting counts here. Site.On would also require the embedded registry, but a carrier
-	// with another kind of registry looks up records for the other members.
+	// Only the group's setting counts here. Site.On would also require the embedded registry. But the carrier,
+	// the member that fetches over the link, looks up records for the other members whatever its own registry.
 	isOnDemand := groupconfig.FetchesOnDemand(snap.GroupConfigs(), s.Config.Group)
 	if listed || snap.Partial() == nil || !isOnDemand {
 		return record, nil

@@ -104,9 +104,8 @@ func (set *fetchSet) list() []*fetch {
 	return slices.Collect(maps.Values(set.byDigest))
 }
 
-// GiveWay stops all fetches, so that the spool can evict their blobs and a delivery can use the space. It
-// reports whether there were any.
-func (s *Site) GiveWay() bool {
+// GiveWay stops all fetches, so that the spool can evict their blobs and a delivery can use the space.
+func (s *Site) GiveWay() (stoppedAny bool) {
 	s.fetches.admitMu.Lock()
 	defer s.fetches.admitMu.Unlock()
 
@@ -174,7 +173,7 @@ func (s *Site) runFetch(f *fetch) {
 	}
 
 	f.complete.Store(true)
-	<-f.ctx.Done()
+	<-f.ctx.Done() // until then, the unreleased flight protects the blob from eviction
 }
 
 // fillSpool starts the transfer of a fetch, sets f.flight, and waits until the spool has the whole blob.
@@ -217,7 +216,7 @@ func (s *Site) fillSpool(f *fetch) (err error) {
 // if it loses its source. Both last until the returned function is called.
 func (s *Site) watchTransfer(f *fetch) (stop func()) {
 	f.downloading.Store(true)
-	s.Report.Set()
+	s.Report.Set() // wakes the sender of the site's report
 
 	stopChecks := wait.Repeat(f.ctx, sourceCheckInterval, func() {
 		if s.isCutOff() && !s.isReceiving(f) && s.lacksSource(f) {
@@ -264,7 +263,7 @@ func (s *Site) dropIfDamaged(ctx context.Context, digest string) {
 		return
 	}
 
-	err := s.Content.Local.Store.Spool().Verify(ctx, digest)
+	err := s.Content.Local.Store.Spool().Verify(ctx, digest) // removes the blob if it is damaged
 	switch {
 	case err == nil:
 		s.verified.Add(digest, time.Now())

@@ -40,9 +40,9 @@ func (s *Site) permit(record *catalogv1.Record) (projected *catalogv1.Record, _ 
 	availability := desired.OnDemand(snap, record, s.Config.Group, snap.Freezes(now), now)
 	_, listed := snap.Get(ref)
 
-	// An image is new if clients have not got it under this ref yet. Two cases below refuse only new images.
-	// So an image that clients already get stays available while a pin causes its delivery, or while a freeze
-	// holds back its new signature.
+	// An image is new if clients have not got it under this ref yet. Two cases below refuse only new images,
+	// so that clients do not lose an image that they already get. That could otherwise happen when a pin starts
+	// its delivery, or when it gets a new signature during a freeze.
 	isNew := projected.GetDeleted() || s.noteOf(ref).Served != catalog.TagDigest(projected)
 
 	switch {
@@ -155,14 +155,14 @@ func (s *Site) isKnownPart(ctx context.Context, record *catalogv1.Record, digest
 // knownImages returns the image and the referrers of a record, as far as their manifests are cached at this
 // site.
 func (s *Site) knownImages(ctx context.Context, record *catalogv1.Record) (images []image) {
-	cached := func(_ context.Context, req transfer.Request) (registry.Manifest, error) {
+	readCached := func(_ context.Context, req transfer.Request) (registry.Manifest, error) {
 		m, err := s.Content.Local.Store.PeekManifest(req.Digest)
 		return registry.Manifest(m), err
 	}
 
 	projected := s.Desired.Project(record)
 	for _, target := range desired.Targets(projected) {
-		if img, err := s.imageOf(ctx, projected, target, cached); err == nil {
+		if img, err := s.imageOf(ctx, projected, target, readCached); err == nil {
 			images = append(images, img)
 		}
 	}

@@ -69,8 +69,8 @@ func (s *Site) countMiss(name imageName) {
 	}
 }
 
-// reportLimitFor returns the size up to which the report accepts a new name from a repository. See
-// maxReported.
+// reportLimitFor returns a number of names. While the report has fewer, it accepts a new name from the
+// repository. The number is lower for an unknown repository, since its name is probably mistyped.
 func (s *Site) reportLimitFor(repo string) int {
 	for range s.Node.Catalog().Refs(repo) {
 		return maxReported // The catalog has at least one record of the repository.

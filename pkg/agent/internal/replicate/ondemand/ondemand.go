@@ -140,9 +140,9 @@ func (s *Site) On() bool {
 //   - The site is On.
 func (s *Site) fetchesOnDemand(repo string) bool {
 	snap := s.Node.Catalog()
-	leavesOut := snap.Keep() > 0 || snap.KeepRule() != nil
+	keepsOnlySome := snap.Keep() > 0 || snap.KeepRule() != nil
 	isSubscribed := desired.IsComplete(snap) && catalog.MatchScope(snap.Demand(), repo)
-	return leavesOut && isSubscribed && s.On()
+	return keepsOnlySome && isSubscribed && s.On()
 }
 
 // refusal returns the error that explains to a client why it does not get an image. format must contain one
@@ -331,6 +331,7 @@ func (s *Site) Blob(ctx context.Context, registryName, digest string) (io.ReadSe
 		return nil, err
 	}
 
+	// In this metric, a miss is a blob that is served, but has to be fetched first.
 	result := resultMiss
 	if s.isLocal(ctx, found.request) {
 		result = resultHit
