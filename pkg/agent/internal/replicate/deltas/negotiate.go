@@ -68,7 +68,7 @@ func (a *attempt) compareEstimates(ctx context.Context, bases []candidate) error
 				a.restartGrace(seconds(offer.GetWaitSeconds()))
 			}
 		}
-		if a.hasGoodOffer() || a.searchedLongEnough(began) {
+		if a.hasGoodOffer() || a.hasSearchedLongEnough(began) {
 			break
 		}
 	}
@@ -107,9 +107,9 @@ func (a *attempt) hasGoodOffer() bool {
 	return a.offer.GetSize() < a.Request.Size/2
 }
 
-// searchedLongEnough reports whether the comparison of bases, which started at began, has used up its time: a
+// hasSearchedLongEnough reports whether the comparison of bases, which started at began, has used up its time: a
 // third of the slack. With "delta: always" it has no limit.
-func (a *attempt) searchedLongEnough(began time.Time) bool {
+func (a *attempt) hasSearchedLongEnough(began time.Time) bool {
 	return !a.alwaysPrefersDelta() && time.Since(began) > a.facts().slack()/3
 }
 

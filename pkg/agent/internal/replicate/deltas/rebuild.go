@@ -127,7 +127,7 @@ func (a *attempt) facts() facts {
 		f.offer = &offerFacts{
 			made:        isMade(a.offer),
 			size:        a.offer.GetSize() - a.spooledBytes(a.offer.GetDigest()),
-			computeTime: seconds(a.offer.GetWaitSeconds()) + a.lanes.timeUntilDone(a.rebuildJob()),
+			computeTime: seconds(a.offer.GetWaitSeconds()) + a.lanes.timeUntilDone(a.newRebuildJob()),
 		}
 	}
 	return f
@@ -212,8 +212,8 @@ func (a *attempt) deltaFrom(base candidate) transfer.Delta {
 	return deltaOf(base.layer, a.Request, uint64(a.libraries))
 }
 
-// rebuildJob returns a new job for applying the offered delta.
-func (a *attempt) rebuildJob() *job {
+// newRebuildJob returns a new job for applying the offered delta.
+func (a *attempt) newRebuildJob() *job {
 	return &job{priority: a.Priority(), cost: seconds(a.offer.GetRebuildSeconds())}
 }
 
@@ -227,7 +227,7 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 	var tar layerdelta.File
 	var baseErr error
 	unpackBase := func() error {
-		planned := timeFor(a.offer.GetSize(), a.rate()) + a.rebuildJob().cost/2
+		planned := timeFor(a.offer.GetSize(), a.rate()) + a.newRebuildJob().cost/2
 		baseErr = a.runUnlessBehind(ctx, planned, func(ctx context.Context) (err error) {
 			tar, err = a.takeBase(ctx)
 			return err
@@ -286,7 +286,7 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 // writeLayer waits for a lane, applies the delta to the tar of the base, and writes the layer to its transfer. It
 // returns the number of bytes that the delta has saved.
 func (a *attempt) writeLayer(ctx context.Context, tar layerdelta.File, delta *io.SectionReader) (saved int64, err error) {
-	j := a.rebuildJob()
+	j := a.newRebuildJob()
 	a.SetStep(transferv1.DeltaStep_DELTA_STEP_REBUILD)
 
 	err = a.runUnlessBehind(ctx, a.lanes.timeUntilDone(j), func(ctx context.Context) error {

@@ -145,13 +145,13 @@ func (f facts) decideByBase() verdict {
 
 // decideByOffer decides whether to wait for an offered delta, or to fetch it if it is made.
 func (f facts) decideByOffer() verdict {
-	if f.deltaPays(f.offer.size) {
+	if f.isDeltaWorthwhile(f.offer.size) {
 		return takeDelta
 	}
 
 	// An estimate is based only on the starts of both layers, so the real delta may be much smaller. That
 	// matters only if an empty delta would be worthwhile.
-	mayPayOnceMade := !f.offer.made && f.deltaPays(0 /* size */)
+	mayPayOnceMade := !f.offer.made && f.isDeltaWorthwhile(0 /* size */)
 	if !mayPayOnceMade {
 		return takeLayer
 	}
@@ -177,9 +177,9 @@ func (f facts) decideByPoorEstimate() verdict {
 	return tryBoth
 }
 
-// deltaPays reports whether fetching size more bytes of the offered delta is better than fetching the rest of
+// isDeltaWorthwhile reports whether fetching size more bytes of the offered delta is better than fetching the rest of
 // the layer.
-func (f facts) deltaPays(size int64) bool {
+func (f facts) isDeltaWorthwhile(size int64) bool {
 	if float64(size) >= layerdelta.MaxDeltaShare*float64(f.layerBytes) {
 		return false
 	}

@@ -94,7 +94,7 @@ func (a answer) isCurrent(position *catalogv1.Position) bool {
 func (s *Site) findRecords(ctx context.Context, name imageName) ([]*catalogv1.Record, error) {
 	unlock, err := s.answers.locks.Lock(ctx, name.String())
 	if err != nil {
-		return nil, s.toMiss(err)
+		return nil, s.toRefusal(err)
 	}
 	defer unlock()
 
@@ -132,7 +132,7 @@ func (s *Site) findRecords(ctx context.Context, name imageName) ([]*catalogv1.Re
 	if status.Code(err) == codes.Unimplemented {
 		err = registry.ErrNotFound // The parent runs an older version.
 	} else if err != nil {
-		err = s.toMiss(err)
+		err = s.toRefusal(err)
 	} else if len(records) == 0 {
 		s.noteAbsent(ref)
 	}

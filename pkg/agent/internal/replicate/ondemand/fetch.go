@@ -168,7 +168,7 @@ func (s *Site) runFetch(f *fetch) {
 		defer f.flight.Release()
 	}
 	if err != nil {
-		f.stop(s.toMiss(err))
+		f.stop(s.toRefusal(err))
 		return
 	}
 

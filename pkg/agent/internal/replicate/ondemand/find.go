@@ -130,7 +130,7 @@ func (s *Site) findInRecord(ctx context.Context, record *catalogv1.Record, diges
 	for _, target := range desired.Targets(projected) {
 		img, err := s.imageOf(ctx, projected, target, s.readManifest)
 		if err != nil {
-			return content{}, s.toMiss(err)
+			return content{}, s.toRefusal(err)
 		}
 
 		if part, ok := img.parts[digest]; ok && part.isManifest == isManifest {

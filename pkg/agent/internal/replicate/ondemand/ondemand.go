@@ -164,9 +164,9 @@ func isTemporary(err error) bool {
 	return explained && miss.Temporary
 }
 
-// toMiss converts the error of a query or a transfer into a refusal for the client, which is a *registry.Miss.
+// toRefusal converts the error of a query or a transfer into a refusal for the client, which is a *registry.Miss.
 // An error that is already a refusal stays as it is. All others become temporary refusals.
-func (s *Site) toMiss(err error) *registry.Miss {
+func (s *Site) toRefusal(err error) *registry.Miss {
 	if miss, ok := errors.AsType[*registry.Miss](err); ok {
 		return miss
 	}
@@ -249,7 +249,7 @@ func (s *Site) serveManifest(ctx context.Context, repo, reference string) (regis
 
 	m, err := s.readManifest(ctx, found.request)
 	if err != nil {
-		return m, s.toMiss(err)
+		return m, s.toRefusal(err)
 	}
 
 	parsed, _ := registry.ParseManifest(m) // This can't fail, since find has already parsed it.
@@ -292,7 +292,7 @@ func (s *Site) serveAttachment(ctx context.Context, repo, tag string) (registry.
 	for _, referrer := range found.projected.GetReferrers() {
 		m, err := s.readManifest(ctx, requestFor(found.projected, referrer.GetDigest(), referrer.GetDigest()))
 		if err != nil {
-			return m, s.toMiss(err)
+			return m, s.toRefusal(err)
 		}
 		referrers = append(referrers, m)
 	}
@@ -338,7 +338,7 @@ func (s *Site) Blob(ctx context.Context, registryName, digest string) (io.ReadSe
 	}
 	blob, err := s.openReader(ctx, found)
 	if err != nil {
-		miss := s.toMiss(err)
+		miss := s.toRefusal(err)
 		s.countMiss(imageName{repo: repo, reference: found.projected.GetTag()})
 		s.countFailure(miss)
 		return nil, miss
