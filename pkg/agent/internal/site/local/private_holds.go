@@ -242,8 +242,7 @@ func (r *Registry) recordPrivateCheck(refusal error) {
 const maxOverQuota = 1000
 
 // recordIfRefusal remembers the error of a private hold if it means that the registry refuses private holds.
-// For privateCheckTTL, the agent then attempts private holds only for images
-// that must stay private.
+// For privateCheckTTL, the agent then attempts private holds only for images that must stay private.
 func (r *Registry) recordIfRefusal(repo, digest string, err error) (wasRefused bool) {
 	var registryErr *registry.Error
 	if !errors.As(err, &registryErr) || registryErr.Repository != registry.HeldRepository || IsTemporary(registryErr) {

@@ -59,8 +59,8 @@ func (g *Guard) ShouldMakePrivate() bool {
 	return g.mayChangeVisibility() && pull.RequiresLogin(pull.Setting(g.Node.Catalog().GroupConfigs(), g.Config.Group))
 }
 
-// NoteOwnRobot records from the agent's own robot account whether the agent may make projects private. It is
-// for a caller that has read this account from Harbor anyway.
+// NoteOwnRobot records whether the agent may make projects private, according to r, the agent's own robot account.
+// It is for a caller that has read this account from Harbor anyway.
 func (g *Guard) NoteOwnRobot(r *harbor.Robot) {
 	g.recordRight(len(r.Lacks([]harbor.Right{harborrights.MakePrivate})) == 0)
 }
@@ -71,7 +71,8 @@ func (g *Guard) recordRight(has bool) {
 	g.update(func(s *treev1.PullState) { s.MayMakePrivate = has })
 }
 
-// MayMakePrivate asks Harbor whether the agent has the right to make projects private.
+// MayMakePrivate asks Harbor whether the agent has the right to make projects private. It also records the answer
+// for the site's report.
 func (g *Guard) MayMakePrivate(ctx context.Context, client *harbor.Client) (bool, error) {
 	projects, err := client.Projects(ctx)
 	// Harbor reports rights only for a project, so the first project serves as a sample. Without a project,
@@ -115,7 +116,6 @@ func (g *Guard) makeAllPrivate(ctx context.Context, client *harbor.Client) error
 	var errs []error
 	for _, p := range projects {
 		if p.Metadata.Public == "true" && needsLogin[p.Name] {
-			// The empty name means that no repository is about to be delivered.
 			errs = append(errs, g.makePrivate(ctx, client, p.Name, ""))
 		}
 	}
@@ -228,7 +228,7 @@ func (g *Guard) makePrivate(ctx context.Context, client *harbor.Client, project,
 func (g *Guard) repositories(
 	ctx context.Context, snap *catalog.Snapshot, project string,
 ) (repos []string, onlyFanout bool, _ error) {
-	inCatalog := func(repo string) bool {
+	inCatalog := func(repo string) bool { // true if the repository has at least one record
 		for range snap.Repository(repo) {
 			return true
 		}

@@ -120,6 +120,7 @@ func (w *Watcher) MaintainAccessTable(ctx context.Context) {
 	for {
 		snap := w.Node.Catalog()
 		needsProjects := pull.NeedsProjects(snap.GroupConfigs())
+		// The sites' reports matter only for the list of projects. Otherwise the channel stays nil, and never fires.
 		var nextReport <-chan struct{}
 		if needsProjects {
 			nextReport = reports
@@ -168,8 +169,8 @@ func (w *Watcher) storeTable(ctx context.Context, snap *catalog.Snapshot) {
 		w.Logger.Warn("Harbor has too many public projects, so these need a login, too",
 			"reason", phrase.List(leftOut, maxLoggedProjects))
 	}
-	// The change keeps the table's author, since that person is the administrator of a table that has only
-	// grants.
+	// Make the change in the name of the table's last author. If a table has only grants, its author is the
+	// administrator, and that must not change.
 	if err := w.Node.Change(ctx, snap.Access().GetChangedBy(), table.Change()); err != nil && ctx.Err() == nil {
 		w.Logger.Warn("the list of public projects is not stored yet", "error", err)
 	}
@@ -222,8 +223,8 @@ func (w *Watcher) BeforePublish(ctx context.Context, repo string) error {
 	return nil
 }
 
-// awaitCatalog calls done after each change of the catalog, and reports whether it returns true within
-// storeTimeout.
+// awaitCatalog waits until done returns true, for at most storeTimeout. It calls done at once, and after each change
+// of the catalog.
 func (w *Watcher) awaitCatalog(ctx context.Context, done func() bool) bool {
 	changed, stop := w.Node.Watch()
 	defer stop()

@@ -38,6 +38,7 @@ func (g *Guard) CheckRobots(ctx context.Context, client *harbor.Client) ([]probl
 		return nil, err
 	}
 
+	// If this site renames repositories, the comparison must know in which projects they are here.
 	if g.Names.Rules != nil && len(site.Accounts) > 0 {
 		site.Layout = pullrobot.LayoutOf(g.Names.Rules, slices.Values(repositoriesWithTags(snap)))
 	}

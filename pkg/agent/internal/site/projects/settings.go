@@ -21,9 +21,9 @@ import (
 )
 
 // If several Harbors of headquarters are behind one host name, an admin who changes a setting reaches only one
-// of them. So each master reports checksums of the settings that its account may read, and the leader compares
+// of them. So each member reports checksums of the settings that its account may read, and the leader compares
 // the checksums. The settings come in lists: the robots (accounts for programs) of the whole Harbor, and for
-// each project its robots, its retention rules and its immutability rules. A list that one of the masters
+// each project its robots, its retention rules and its immutability rules. A list that one of the members
 // can't read is not compared.
 
 // projectsPerRound is the number of projects whose settings are read in one round. If there are more projects,
@@ -89,7 +89,7 @@ func (w *Watcher) readSettings(
 		reader.record(problem.SettingRobot, p.Name, w.robotChecksums(robots), robotsErr)
 	}
 
-	// Forget the lists of deleted projects. The project "" stands for the whole Harbor.
+	// Forget the lists of deleted projects.
 	exists := map[string]bool{"": true}
 	for _, p := range projects {
 		exists[p.Name] = true

@@ -120,9 +120,10 @@ func HasOtherHarbor(cfg *config.Config, snap *catalog.Snapshot) bool {
 	})
 }
 
-// awaitTurn waits until Harbor should be asked again, and at most for pause. It returns false if ctx ends. It
-// waits in steps of compareInterval, because a reason for that shorter interval may appear in the meantime,
-// such as a second Harbor.
+// awaitTurn waits until Harbor should be asked again, and at most for pause. alive is false if ctx has ended.
+//
+// It waits in steps of compareInterval, and stops after a step if that shorter interval applies. The reason for the
+// shorter interval, such as a second Harbor, may appear during the wait.
 func (w *Watcher) awaitTurn(ctx context.Context, pause time.Duration) bool {
 	for remaining := pause; remaining > 0; remaining -= compareInterval {
 		prompted, alive := w.Recheck.Wait(ctx, minInterval, min(remaining, compareInterval))

@@ -186,8 +186,8 @@ func (s *Store) SetDoubt(inDoubt bool) {
 	}
 	s.inDoubt = inDoubt
 
-	// The file is needed only after a restart, until the agent has replayed its raft log and calls SetDoubt
-	// again. Errors are ignored.
+	// Errors are ignored, since the file matters only briefly: after a restart, until the agent has replayed its
+	// raft log and calls SetDoubt again.
 	if inDoubt {
 		_ = os.WriteFile(s.path+doubtSuffix, nil, 0o600)
 	} else {
@@ -246,8 +246,8 @@ func (s *Store) nextRules(snap *catalog.Snapshot) rulesFile {
 	current := s.current
 	sameEpoch := access.GetEpoch() == current.Epoch
 
-	// A group that has lost its data has no table until its parent sends one. And the parent's table, or this member's
-	// table, may be older than the current rules.
+	// The file may be ahead of the catalog. A group that has lost its data has no table until its parent sends one,
+	// and a table may be older than the one from which the current rules came.
 	isOlder := sameEpoch && access.GetVersion() < current.Version
 	if access == nil || isOlder {
 		return current

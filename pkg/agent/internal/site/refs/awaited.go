@@ -13,7 +13,7 @@ const awaitedTimeout = 6 * time.Minute
 
 // NotePull notes that a client has tried to pull a ref that is still pending. The ref is then "awaited", which
 // raises its rank on the link. The tag of a Helm chart waits for the images that were pushed before it, so for
-// a chart these images become awaited, too. NotePull reports whether any ref has become awaited.
+// a chart these images become awaited, too. rankRose is true if any ref has become awaited.
 func (t *Table) NotePull(ref catalog.Ref) (rankRose bool) {
 	for _, ref := range append(t.imagesBlocking(ref), ref) {
 		isNewlyAwaited := false

@@ -59,7 +59,8 @@ func isArriving(p *treev1.PendingRef) bool {
 }
 
 // CheckImages returns a *Wait if the tag of a chart must wait for an image that was pushed before it, and nil
-// if the tag may be put now. Call it when the content of the chart has arrived at this site.
+// if the tag may be put now. A *Wait is no failure: it tells the worker when to try again. Call CheckImages when the
+// content of the chart has arrived at this site.
 func (t *Table) CheckImages(chart *catalogv1.Record) error {
 	ref := catalog.RefOf(chart)
 	remainingWait := maxChartWait - t.deps.Env.Since(t.Pending(ref).GetSince().AsTime())
@@ -104,6 +105,7 @@ func (t *Table) firstBlockingImage(pending sorted.Set[*treev1.PendingRef], chart
 			return false
 		}
 
+		// The empty prefix matches every repository, so those with a project must be skipped here.
 		isInOtherProject := projectPrefix == "" && strings.Contains(rest, "/")
 		if !isInOtherProject && t.blocksChart(p, chart) {
 			blocking = p

@@ -61,10 +61,11 @@ func (e *entry) demote() {
 	}
 }
 
-// demoteIfOvertaken demotes the delivery of a newly pushed tag that is between two others: the link is still
-// busy with an older image, and a newer image is already waiting. This applies only if the group keeps only
-// its newest tags (subscribe.keep). The newest image should then go next, since the group will keep it the
-// longest.
+// demoteIfOvertaken demotes the delivery of a newly pushed tag that is between two others. For example, app:2 is
+// demoted if the link is still busy with app:1, and app:3 is already waiting.
+//
+// This applies only if the group keeps only its newest tags (subscribe.keep). The newest image should then go next,
+// since the group will keep it the longest.
 func (t *Table) demoteIfOvertaken(ref catalog.Ref, delivery *activeDelivery) {
 	isNewTag := delivery.priority == transferv1.Priority_PRIORITY_PUSH && len(delivery.record.GetHistory()) == 0
 	if !isNewTag || t.deps.Desired.Catalog().Keep() == 0 || t.retainsByOrder() {
@@ -103,8 +104,8 @@ func (t *Table) earlierBuilds(moved *orderItem) (builds []catalog.Ref) {
 
 	_, movedRecord := t.deps.Desired.Record(moved.ref())
 	history := movedRecord.GetHistory()
-	unrelated := 0
-	pastHistory := false
+	unrelated := 0       // the number of tags in a row that are not earlier builds
+	pastHistory := false // whether the search has passed the oldest image of a full history
 
 	t.order.Descend(moved, func(older *orderItem) bool {
 		if older.repository != moved.repository {

@@ -18,9 +18,12 @@ import (
 //
 // An epoch is one history of the catalog, and its ancestors are the earlier epochs that it continues. After
 // headquarters was rebuilt or restored from an old backup, the same revision numbers belong to other changes.
-// So a revision becomes 0 if its epoch is not an ancestor of the current epoch, or if that ancestor ended
-// before the revision. The digests remain valid. The state is returned unchanged if it has no epoch, or if the
-// site has no catalog yet.
+//
+// So a revision becomes 0 if its epoch is not an ancestor of the current epoch, or if that ancestor ended before
+// the revision. For example, after a backup at revision 100 was restored, revision 90 stays, and 110 becomes 0. The
+// digests remain valid.
+//
+// The state is returned unchanged if it has no epoch, or if the site has no catalog yet.
 func (st Stored) InEpochOf(snap *catalog.Snapshot) Stored {
 	epoch := snap.Position().GetEpoch()
 	if st.Epoch == "" || epoch == "" || st.Epoch == epoch {

@@ -38,7 +38,7 @@ func (t *Table) loadFirstRecordTime() error {
 	}
 
 	// Without a stored time, the site is new only if it has not stored any ref either.
-	t.isNewSite = true
+	t.isNewSite = true // until Each finds a first ref
 	return t.Each(func(catalog.Ref, Stored) bool {
 		t.isNewSite = false
 		return false
@@ -132,7 +132,7 @@ func (t *Table) FrozenImage(record *catalogv1.Record, st Stored) (FrozenImage, e
 }
 
 // NoteShared updates the base of a frozen tag in a shared registry. observed is the digest that the tag points
-// to. It becomes the base if the record lists it, and if it is newer than the stored base.
+// to. That digest becomes the base if the record lists it as a newer image than the stored base.
 //
 // That happens if another member has put the image while this site was away. With the outdated base, this site
 // would bring back an older image after the registry is wiped.
@@ -173,7 +173,8 @@ func (t *Table) DescribeFrozenImage(snap *catalog.Snapshot, record *catalogv1.Re
 		return FrozenImage{Wanted: wanted, From: record}, nil
 	}
 
-	// The new record gets an earlier revision, so that the current record still counts as new.
+	// Make up a record for the former image. It gets an earlier revision, so that the current record still counts
+	// as new after the freeze.
 	wanted := &catalogv1.Record{
 		Repository:  record.GetRepository(),
 		Tag:         record.GetTag(),
@@ -224,6 +225,7 @@ func referrersIn(record *catalogv1.Record, digest string) (referrers []*catalogv
 // HadImage reports whether a frozen tag had an image before the freeze, even if that image is lost. See
 // Table.FrozenImage.
 func (t *Table) HadImage(record *catalogv1.Record, st Stored) bool {
+	// The only error is ErrFrozenLost, which means that there was an image.
 	image, err := t.FrozenImage(record, st)
 	return image.Wanted != nil || err != nil
 }

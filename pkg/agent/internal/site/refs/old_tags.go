@@ -23,8 +23,8 @@ import (
 // The changes in this file race with the registry's notifications, which are handled without waiting for a
 // worker. So each change reads and writes the stored state in one transaction.
 
-// updateStored calls change for the stored state of each ref in ids, and stores the result if change returns
-// true. An empty result removes the state.
+// updateStored calls change for the stored state of each ref in ids, which have the form "repository:tag". change
+// returns the next state, and whether to write it. Writing an empty state removes the state.
 func (t *Table) updateStored(ids []string, change func(catalog.Ref, Stored) (store.RefState, bool)) error {
 	defer t.OldChanged.Set()
 	return t.deps.Store.UpdateRefStates(ids, func(id string, st store.RefState, known bool) (store.RefState, bool) {
@@ -63,8 +63,8 @@ func (t *Table) MarkOld(repo string, tags map[string]bool, lostAt time.Time) err
 			// The tag has no record, or only a record from a restored backup of the catalog. So it is old.
 			return store.RefState{Existing: true, At: now}, true
 		case !st.Known && wasLost:
-			// The tag has a record but no state, and the registry was wiped or restored. With this stale state,
-			// the tag does not count as a push until it matches its record.
+			// The tag has a record but no state, and the registry was wiped or restored. Give it a state that is
+			// stale on purpose. The tag then does not count as a push until it has matched its record.
 			return store.RefState{At: lostAt}, true
 		}
 		return st.RefState, false
@@ -101,9 +101,10 @@ func (t *Table) resetLostTags(snap *catalog.Snapshot, repo string, tags map[stri
 	})
 }
 
-// SetOldDigest stores the digest that an old tag was observed to point to after the time since, so that a
-// later push to the tag is noticed. It does nothing if the stored state differs from expected, which means
-// that a push was noted meanwhile.
+// SetOldDigest stores the observed digest of an old tag, so that a later push to the tag is noticed. since is a time
+// just before the registry was asked for the tag.
+//
+// It does nothing if the stored state differs from expected, which means that a push was noted meanwhile.
 func (t *Table) SetOldDigest(ref catalog.Ref, expected Stored, observed string, since time.Time) error {
 	return t.updateStored([]string{ref.String()}, func(_ catalog.Ref, st Stored) (store.RefState, bool) {
 		isUnchanged := st.At.Equal(expected.At) && st.Existing == expected.Existing && st.Base == expected.Base
@@ -141,7 +142,7 @@ func (t *Table) MarkOldGone(ref catalog.Ref, deletedByUser bool) error {
 	return t.updateStored([]string{ref.String()}, func(_ catalog.Ref, st Stored) (store.RefState, bool) {
 		switch {
 		case !st.IsOld() || st.Gone:
-			return st.RefState, false // a push was noted meanwhile
+			return st.RefState, false // a push was noted meanwhile, or the tag is already marked
 		case deletedByUser:
 			return store.RefState{}, true
 		}

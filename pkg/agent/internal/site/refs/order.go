@@ -20,9 +20,11 @@ import (
 // are not in it (catalog.IsRelease is false for them). A tag whose content has arrived waits until it is the
 // first of its repository in the order. reconcile.Order has the exceptions for urgent images and fresh pushes.
 //
-// A tag leaves the order, so that newer ones do not wait for it, if it has failed for a reason of its own, or
-// if it waits for a person, a rollout or another member. It also leaves if it is "demoted", because a newer
-// build should go first.
+// A tag leaves the order in these cases, so that newer tags do not wait for it:
+//
+//   - It has failed for a reason of its own.
+//   - It waits for a person, a rollout or another member.
+//   - It is "demoted", because a newer build should go first.
 
 const (
 	// freshArrival is how soon after its publication a record must reach the site to count as a fresh push.
@@ -50,7 +52,7 @@ func newOrder() sorted.Set[*orderItem] {
 		if a.Tag == "" || b.Tag == "" {
 			return b.Tag != ""
 		}
-		return a.Compare(b.Age) > 0
+		return a.Compare(b.Age) > 0 // positive means that a is older
 	})
 }
 
@@ -111,7 +113,7 @@ func (t *Table) newOrderItem(ref catalog.Ref) *orderItem {
 	}
 
 	item := &orderItem{repository: ref.Repository, Age: catalog.AgeOf(wanted)}
-	// The tag has pointed to other images before. The tags of those builds may have to be demoted.
+	// If the tag has pointed to other images before, the tags of those builds may have to be demoted.
 	if len(wanted.GetHistory()) > 0 {
 		t.movedTags = append(t.movedTags, item)
 	}
@@ -131,7 +133,7 @@ func (t *Table) wakeFirst(repo string) {
 // Call it when the content of the ref has arrived. wasDelivered means that the tag has pointed to this image
 // before, so that it is not a fresh push.
 func (t *Table) CheckOrder(ref catalog.Ref, wasDelivered bool) error {
-	var order reconcile.Order
+	var order reconcile.Order // the zero value does not wait
 	t.edit(ref, func(e *entry) {
 		e.skipped = false // an earlier failure is over
 		t.updateOrder(ref, e)

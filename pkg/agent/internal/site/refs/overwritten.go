@@ -59,9 +59,10 @@ func (t *Table) notePut(ref catalog.Ref, st Stored, observed, next string) {
 	})
 }
 
-// TakeOwnPut reports whether a notification about a digest was caused by a put of this site. It is meant for
-// notifications that do not name their sender. Each put matches only one notification, since a client may push
-// the same image afterwards.
+// TakeOwnPut matches a notification about a digest with a put of this site, and isOwn is true if there is such a put.
+// It is meant for notifications that do not name their sender.
+//
+// A put that has matched is forgotten, since a client may push the same image afterwards.
 func (t *Table) TakeOwnPut(ref catalog.Ref, digest string) (isOwn bool) {
 	t.edit(ref, func(e *entry) {
 		isOwn = e.ownPuts != nil && slices.Contains(e.ownPuts.unnotified, digest)
@@ -88,9 +89,9 @@ func (t *Table) noteDelivered(wanted *catalogv1.Record, previous Stored) {
 			e.ownPuts = nil
 		}
 
-		// Forget a client's push once it is known to be published: this site applied its digest last (Base),
-		// or the record lists the digest. A record lists only its last few digests, so a push that stayed
-		// noted would later look unpublished.
+		// Forget a client's push once it is known to be published. That is so if its digest is the one that this
+		// site applied last (Base), or if the record lists the digest. A record lists only its last few digests, so
+		// a push that stayed noted would later look unpublished.
 		push := e.clientPush
 		if push == nil {
 			return

@@ -39,8 +39,8 @@ func (d *activeDelivery) pausesFor(err error) bool {
 }
 
 // inherit copies the progress of the previous delivery of the ref, if that is paused and fetches the same
-// image. previous may be nil. inherit reports whether both deliveries also have the same record, so that d
-// resumes the previous delivery.
+// image. previous may be nil. If both deliveries also have the same record, d resumes the previous delivery,
+// and takes over its priority.
 func (d *activeDelivery) inherit(previous *activeDelivery) (resumes bool) {
 	if !previous.isPaused() || previous.image != d.image {
 		return false
@@ -71,8 +71,11 @@ func (d *activeDelivery) setBytesLeft(n int64) {
 }
 
 // RecordToResume returns the record of a ref's paused delivery, if that delivery must be resumed although a
-// newer image is wanted in its place. It returns nil if the tag is frozen or in shadow mode. It also returns
-// nil if the image is still wanted, since that delivery continues with the usual attempt for the ref.
+// newer image is wanted in its place. It returns nil in these cases:
+//
+//   - The ref has no paused delivery.
+//   - The image is still wanted. Its delivery then continues with the usual attempt for the ref.
+//   - The tag is frozen or in shadow mode.
 func (t *Table) RecordToResume(ref catalog.Ref) *catalogv1.Record {
 	view := t.deps.Desired
 	delivery := t.get(ref).delivery

@@ -36,8 +36,8 @@ func newPendingRefs() pendingRefs {
 }
 
 // countedState returns the state under which the metrics count a ref. A ref that the registry has refused
-// counts as failed even while it is tried again, as it does in the tree. Alerts depend on that, since they
-// fire only if the state lasts.
+// counts as failed even while it is tried again, as it does in the tree. An alert fires only if a state lasts, so
+// the count must not drop during each attempt.
 func countedState(p *treev1.PendingRef) string {
 	if p.GetRefused() {
 		return Failed

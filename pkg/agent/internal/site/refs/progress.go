@@ -29,6 +29,8 @@ import (
 // An attempt can also end with Fail, after which it is retried, or with Leave, if the tag stays different from
 // its record on purpose.
 //
+// t.apply makes such a change: it takes the ref to its next state, and lets a function edit the ref's report.
+//
 // In a ref's report, Trouble is the cause of the delay, and Trouble.Mend is the suggested fix. Refused means
 // that the registry has made the last attempt fail. Ahead means that only the content is being fetched, and
 // the tag does not move yet.
@@ -158,6 +160,7 @@ func (t *Table) Fail(ref catalog.Ref, failure Failure) {
 
 	noRoom := errors.As(failure.Err, new(*causes.NoRoomError))
 	event := cmp.Or(failure.For, queue.Recovery)
+	// waits has the change of state for each event that a ref can wait for.
 	t.apply(ref, waits[event], func(p *treev1.PendingRef) {
 		describe(p)
 		p.Refused = noRoom || errors.As(failure.Err, new(*registry.Error))
@@ -213,6 +216,8 @@ func (t *Table) Done(ref catalog.Ref, revision uint64) {
 	record, wanted := t.deps.Desired.Record(ref)
 	// Releases are the tag's staged and promoted images. Optional means that the record has expired.
 	isStaged := len(record.GetReleases()) > 0 && !catalog.Optional(record) && t.deps.Desired.Keeps(ref)
+
+	// Content for a later wave is missing: the ref stays pending.
 	if isStaged && !t.HasAhead(record) {
 		return
 	}
@@ -289,8 +294,8 @@ func (t *Table) Retain(snap *catalog.Snapshot) {
 }
 
 // SetReached notes that each record up to the given revision is delivered, pending or deferred (put off
-// because the queue is full). Since all older tags are known now, the tags that have waited for that can
-// continue.
+// because the queue is full). All older tags are then known, so SetReached also ends the wait that ExpectOlder
+// has begun.
 //
 // received has the patterns of the subscribed repositories whose records the group has received so far. It is
 // nil if the group has received all of them.
