@@ -116,7 +116,7 @@ func (g *Guard) makeAllPrivate(ctx context.Context, client *harbor.Client) error
 	var errs []error
 	for _, p := range projects {
 		if p.Metadata.Public == "true" && needsLogin[p.Name] {
-			errs = append(errs, g.makePrivate(ctx, client, p.Name, ""))
+			errs = append(errs, g.makePrivate(ctx, client, p.Name, "" /* arriving */))
 		}
 	}
 	return errors.Join(errs...)
@@ -218,7 +218,8 @@ func (g *Guard) makePrivate(ctx context.Context, client *harbor.Client, project,
 	if err := client.MakePrivate(ctx, *public); err != nil {
 		return fmt.Errorf("making the project %s private: %w", project, err)
 	}
-	g.Events.Normal("ProjectMadePrivate", "", "the project "+project+" is private now, since its repositories need a login")
+	message := "the project " + project + " is private now, since its repositories need a login"
+	g.Events.Normal("ProjectMadePrivate", "" /* ref */, message)
 	g.MadePrivate.Set()
 	return nil
 }

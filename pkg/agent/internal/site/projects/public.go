@@ -44,7 +44,7 @@ func WantedTable(
 	table := pull.TableOf(snap.Access())
 	if !pull.NeedsProjects(snap.GroupConfigs()) {
 		table.AbsentProjects = nil
-		return table.WithProjects(nil)
+		return table.WithProjects(nil /* public */)
 	}
 	if AwaitsHarbor(headquarters, sites) {
 		return table, nil
@@ -225,7 +225,7 @@ func (w *Watcher) BeforePublish(ctx context.Context, repo string) error {
 
 // awaitCatalog waits until done returns true, for at most storeTimeout. It calls done at once, and after each change
 // of the catalog.
-func (w *Watcher) awaitCatalog(ctx context.Context, done func() bool) bool {
+func (w *Watcher) awaitCatalog(ctx context.Context, done func() bool) (isDone bool) {
 	changed, stop := w.Node.Watch()
 	defer stop()
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)

@@ -40,7 +40,10 @@ type settingsReader struct {
 	readAt time.Time
 }
 
-// settingsKey identifies a list of settings. project is empty for the robots of the whole Harbor.
+// wholeHarbor stands in place of a project's name for the robots of the whole Harbor.
+const wholeHarbor = ""
+
+// settingsKey identifies a list of settings. project may be wholeHarbor.
 type settingsKey struct{ kind, project string }
 
 // record stores the checksums of a list, which was read with the result err. If Harbor has denied access, the
@@ -72,7 +75,7 @@ func (w *Watcher) readSettings(
 	}
 
 	robots, err := client.Robots(ctx)
-	reader.record(problem.SettingRobot, "", w.robotChecksums(robots), err)
+	reader.record(problem.SettingRobot, wholeHarbor, w.robotChecksums(robots), err)
 
 	// Few accounts may list the robots of projects, and the right is the same for all projects. So after Harbor has
 	// denied it once, the other projects are not asked.
@@ -90,7 +93,7 @@ func (w *Watcher) readSettings(
 	}
 
 	// Forget the lists of deleted projects.
-	exists := map[string]bool{"": true}
+	exists := map[string]bool{wholeHarbor: true}
 	for _, p := range projects {
 		exists[p.Name] = true
 	}

@@ -124,7 +124,7 @@ func HasOtherHarbor(cfg *config.Config, snap *catalog.Snapshot) bool {
 //
 // It waits in steps of compareInterval, and stops after a step if that shorter interval applies. The reason for the
 // shorter interval, such as a second Harbor, may appear during the wait.
-func (w *Watcher) awaitTurn(ctx context.Context, pause time.Duration) bool {
+func (w *Watcher) awaitTurn(ctx context.Context, pause time.Duration) (alive bool) {
 	for remaining := pause; remaining > 0; remaining -= compareInterval {
 		prompted, alive := w.Recheck.Wait(ctx, minInterval, min(remaining, compareInterval))
 		sitesNeedPublicList := w.Config.Headquarters() && pull.NeedsProjects(w.Node.Catalog().GroupConfigs())

@@ -25,7 +25,7 @@ import (
 
 // updateStored calls change for the stored state of each ref in ids, which have the form "repository:tag". change
 // returns the next state, and whether to write it. Writing an empty state removes the state.
-func (t *Table) updateStored(ids []string, change func(catalog.Ref, Stored) (store.RefState, bool)) error {
+func (t *Table) updateStored(ids []string, change func(catalog.Ref, Stored) (next store.RefState, write bool)) error {
 	defer t.OldChanged.Set()
 	return t.deps.Store.UpdateRefStates(ids, func(id string, st store.RefState, known bool) (store.RefState, bool) {
 		return change(parseRef(id), Stored{st, known})

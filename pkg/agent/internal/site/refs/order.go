@@ -199,7 +199,8 @@ func (t *Table) stopExpectingOlder() {
 	}
 	t.expectsOlder = false
 
-	// A name with "\x00" appended sorts directly after that name, so each step finds the next repository.
+	// The empty name sorts before all repositories. A name with "\x00" appended sorts directly after that name, so
+	// each step finds the next repository.
 	for first := t.firstFrom(""); first != nil; first = t.firstFrom(first.repository + "\x00") {
 		t.wakeFirst(first.repository)
 	}
