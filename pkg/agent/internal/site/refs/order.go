@@ -48,7 +48,7 @@ func newOrder() sorted.Set[*orderItem] {
 		if c := strings.Compare(a.repository, b.repository); c != 0 {
 			return c < 0
 		}
-		// An item without a tag is the search key of firstFrom. It sorts before all tags of its repository.
+		// An item without a tag is the search key of firstAtOrAfter. It sorts before all tags of its repository.
 		if a.Tag == "" || b.Tag == "" {
 			return b.Tag != ""
 		}
@@ -56,9 +56,9 @@ func newOrder() sorted.Set[*orderItem] {
 	})
 }
 
-// firstFrom returns the oldest tag of a repository in the order. If the repository has none, it returns the
+// firstAtOrAfter returns the oldest tag of a repository in the order. If the repository has none, it returns the
 // oldest tag of the next repository, or nil if there is none. The caller must hold t.mu.
-func (t *Table) firstFrom(repo string) (first *orderItem) {
+func (t *Table) firstAtOrAfter(repo string) (first *orderItem) {
 	t.order.Ascend(&orderItem{repository: repo}, func(p *orderItem) bool {
 		first = p
 		return false
@@ -123,7 +123,7 @@ func (t *Table) newOrderItem(ref catalog.Ref) *orderItem {
 // wakeFirst queues the oldest tag of a repository in the order, if it is waiting for older tags. It does
 // nothing while ExpectOlder applies. The caller must hold t.mu.
 func (t *Table) wakeFirst(repo string) {
-	first := t.firstFrom(repo)
+	first := t.firstAtOrAfter(repo)
 	if first != nil && first.repository == repo && !t.expectsOlder {
 		t.deps.Queue.WakeKey(queue.OlderTags, queue.KeyOf(first.ref()))
 	}
@@ -147,7 +147,7 @@ func (t *Table) CheckOrder(ref catalog.Ref, wasDelivered bool) error {
 		}
 
 		// e is in the order, so first is not nil, and belongs to the same repository.
-		first := t.firstFrom(ref.Repository)
+		first := t.firstAtOrAfter(ref.Repository)
 		since := e.pending.GetSince().AsTime()
 		_, wanted := t.deps.Desired.Record(ref)
 		_, oldest := t.deps.Desired.Record(first.ref())
@@ -201,7 +201,7 @@ func (t *Table) stopExpectingOlder() {
 
 	// The empty name sorts before all repositories. A name with "\x00" appended sorts directly after that name, so
 	// each step finds the next repository.
-	for first := t.firstFrom(""); first != nil; first = t.firstFrom(first.repository + "\x00") {
+	for first := t.firstAtOrAfter(""); first != nil; first = t.firstAtOrAfter(first.repository + "\x00") {
 		t.wakeFirst(first.repository)
 	}
 }
@@ -221,6 +221,6 @@ func (t *Table) AwaitsOlder(record *catalogv1.Record) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	first := t.firstFrom(record.GetRepository())
+	first := t.firstAtOrAfter(record.GetRepository())
 	return first != nil && first.repository == record.GetRepository() && first.Compare(catalog.AgeOf(record)) > 0
 }

@@ -18,14 +18,14 @@ import (
 // isPaused reports whether the delivery is paused. It returns false for a nil receiver.
 func (d *activeDelivery) isPaused() bool { return d != nil && d.paused.Load() }
 
-// pausesFor reports whether the delivery pauses, instead of ending, after an attempt that returned err. The
+// shouldPauseAfter reports whether the delivery pauses, instead of ending, after an attempt that returned err. The
 // first matching case decides:
 //
 //   - The delivery has received no bytes, or only fetches content ahead of the tag: it ends.
 //   - A budget has stopped the link: it pauses.
 //   - It has paused before, and now waits for a permit: it pauses.
 //   - Otherwise it ends.
-func (d *activeDelivery) pausesFor(err error) bool {
+func (d *activeDelivery) shouldPauseAfter(err error) bool {
 	_, isLinkStopped := transfer.StopOf(err)
 	if d.ahead || !d.hasAdvanced.Load() {
 		return false
@@ -96,7 +96,7 @@ func (t *Table) RecordToResume(ref catalog.Ref) *catalogv1.Record {
 // again.
 func (t *Table) EndPause(ref catalog.Ref, result error) {
 	t.edit(ref, func(e *entry) {
-		if e.delivery.isPaused() && !e.delivery.pausesFor(result) {
+		if e.delivery.isPaused() && !e.delivery.shouldPauseAfter(result) {
 			e.delivery = nil
 		}
 	})

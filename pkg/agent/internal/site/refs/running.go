@@ -99,7 +99,7 @@ func (t *Table) RunDelivery(
 
 	// A paused delivery stays in the table. Any other is removed.
 	t.edit(ref, func(e *entry) {
-		delivery.paused.Store(ctx.Err() == nil && delivery.pausesFor(err))
+		delivery.paused.Store(ctx.Err() == nil && delivery.shouldPauseAfter(err))
 		if e.delivery == delivery && !delivery.paused.Load() {
 			e.delivery = nil
 		}
