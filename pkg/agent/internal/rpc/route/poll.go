@@ -17,7 +17,7 @@ const (
 // Poller asks many sites the same kind of question while a person waits. The zero value is ready to use.
 //
 // Among hundreds of sites, one often hangs. So a poll does not wait for the last 10 % for long. For example, if 90 %
-// of the sites have answered after one second, it returns after two seconds at the latest.
+// of the sites have answered after one second, it usually gives the others one more second.
 //
 // The calls to the remaining sites continue. A site that answers late is only slow, so the Poller records its
 // latency, and the next poll waits longer for that site.
