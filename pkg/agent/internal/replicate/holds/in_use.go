@@ -149,7 +149,8 @@ func (s *inUseSearch) holdEverywhere(ctx context.Context, digest string, names [
 func (s *inUseSearch) candidateRepositories(digest string, names []string) ([]string, error) {
 	// Places returns the store's entries in the order of their digests, starting at this digest. So the result
 	// may include other digests, which the loop skips.
-	places, errs := s.Registry.Store.Places(digest, maxRepositoriesPerDigest, func(string) bool { return false })
+	skipNone := func(string) bool { return false }
+	places, errs := s.Registry.Store.Places(digest, maxRepositoriesPerDigest, skipNone)
 	registryNames := slices.Clone(names)
 	for _, place := range places {
 		if place.Digest == digest && place.Manifest {

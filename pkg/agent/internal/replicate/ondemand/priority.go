@@ -25,8 +25,7 @@ func (s *Site) Rank(ref catalog.Ref) (_ transfer.Rank, isPulled bool) {
 		if catalog.RefOf(f.record) == ref {
 			rank := transfer.Rank{
 				Priority: transferv1.Priority_PRIORITY_PUSH,
-				// Left is the number of bytes that are still expected. The size of the whole image is used for
-				// it.
+				// Left is the number of bytes that are still expected. The whole image counts as missing.
 				Left:        f.image.bytes,
 				ClientWaits: true,
 			}
@@ -89,6 +88,7 @@ func (s *Site) raisePriority(snap *catalog.Snapshot, record *catalogv1.Record) {
 	if table.IsDeferred(ref.Repository) && table.Pending(ref) == nil {
 		s.Queue(snap, record)
 	}
+	// If the ref's rank has changed, let the waiting transfers read their ranks again, and send a new report.
 	if table.NotePull(ref) {
 		s.Content.Fetcher.Reorder()
 		s.Report.Set()

@@ -52,7 +52,8 @@ func (s *Site) openReader(ctx context.Context, c content) (*reader, error) {
 	// The registry may have the blob as a layer of an image that the group keeps.
 	if s.isInRegistry(ctx, req.Repository, req.Digest, req.Size) {
 		r.open = func(offset int64) (io.ReadCloser, error) {
-			return s.Content.OpenBlob(ctx, req.Repository, req.Digest, offset, -1)
+			const toEnd = -1
+			return s.Content.OpenBlob(ctx, req.Repository, req.Digest, offset, toEnd)
 		}
 		// A blob in the registry is not verified again, so only the end of ctx can withhold its last byte.
 		r.verify = ctx.Err
@@ -73,6 +74,7 @@ func (s *Site) openReader(ctx context.Context, c content) (*reader, error) {
 		s.leaveFetch(f)
 	})
 
+	// Wait a while for the fetch to start, so that an early failure reaches the client with its reason.
 	select {
 	case <-ctx.Done():
 		r.release()

@@ -48,6 +48,7 @@ func (s *Site) copySharedLayers(ctx context.Context, c content) error {
 		if p.isManifest || !s.isOnlyInRegistry(ctx, c.request) {
 			continue
 		}
+		// The fetch finds the blob in the registry, and calls copyFromRegistry.
 		if err := s.startFetch(c); err != nil {
 			return err
 		}
@@ -78,7 +79,8 @@ func (s *Site) copyFromRegistry(ctx context.Context, req transfer.Request) error
 	if !s.isOnlyInRegistry(ctx, req) {
 		return nil
 	}
-	blob, err := s.Content.OpenBlob(ctx, req.Repository, req.Digest, 0, -1)
+	const fromStart, toEnd = 0, -1
+	blob, err := s.Content.OpenBlob(ctx, req.Repository, req.Digest, fromStart, toEnd)
 	if err != nil {
 		return err
 	}

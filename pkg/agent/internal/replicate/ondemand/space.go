@@ -25,13 +25,14 @@ func (s *Site) availableSpace() int64 {
 		}
 	}
 
-	// The spool reserves the whole size of a blob before the blob arrives. A pull may wait for that space, so
-	// arrivingBytes counts as free in the spool. Unwritten is the part of the reservations that is not on the
-	// disk yet, so it does not count as free on the disk. Idle is the size of the blobs that are not in use.
 	used, limit := spool.Usage()
 	footprint := spool.Footprint()
+	// The spool reserves the whole size of a blob before it arrives. A pull may wait for that space, so it
+	// counts as free.
 	freeInSpool := limit - used + arrivingBytes
+	// Unwritten bytes are reserved, and will still take space on the disk.
 	freeOnDisk := s.Disk.DataRoom() - footprint.Unwritten
+	// Idle is the size of the blobs that are not in use.
 	evictable := min(completeBytes, footprint.Idle)
 	return min(freeInSpool, freeOnDisk) + evictable
 }

@@ -97,7 +97,7 @@ func newAnnouncements() *announcements {
 
 // Note adds the announcement for a key. It adds nothing and returns false if the key has a newer announcement,
 // or if there are too many.
-func (s *announcements) Note(key queue.Key, change Announcement) bool {
+func (s *announcements) Note(key queue.Key, change Announcement) (added bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -155,9 +155,9 @@ func (s *announcements) NoteServed(key queue.Key, digest string, askedAt time.Ti
 	}
 }
 
-// noteCheck notes the result of a check. checked is the announcement for which the check began, and digest and
-// err are the registry's answer. isMissing is true if the change is a push that must still be published, so
-// that the checks continue after MaxChecks.
+// noteCheck notes the result of a check. checked is the announcement for which the check began. digest and err
+// are the registry's answer. isMissing is true for a push that the registry does not serve, and that must still
+// be published. The checks of such a push continue after MaxChecks.
 //
 // needsWorker is true if a worker should process the key now. nextCheck is the wait before the next check, or
 // 0 if the checks have ended.
@@ -193,8 +193,8 @@ func (s *announcements) noteCheck(
 		return needsWorker || hasLastRegularCheckFailed, max(age/lateCheckDivisor, registry.RetryAfter(err))
 	}
 
-	// The checks end after MaxChecks. They end earlier for a fallback tag (the list of an image's referrers)
-	// that shows the change, because no worker reads such a tag and removes its announcement.
+	// The checks end after MaxChecks. For a fallback tag (the list of an image's referrers), they end as soon
+	// as the change is visible. No worker reads such a tag, so no worker would remove its announcement.
 	_, isFallback := registry.IsFallbackTag(key.Tag)
 	isFallbackServed := isFallback && err == nil && change.isReflectedBy(digest)
 	if change.Checks >= MaxChecks || isFallbackServed {

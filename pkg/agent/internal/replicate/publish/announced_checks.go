@@ -18,7 +18,7 @@ import (
 //
 // The first check runs after the time firstCheck. ExpectChange returns false if a newer change of the key is
 // already being checked, or if too many changes are expected.
-func (p *Publisher) ExpectChange(key queue.Key, change Announcement, firstCheck time.Duration) bool {
+func (p *Publisher) ExpectChange(key queue.Key, change Announcement, firstCheck time.Duration) (started bool) {
 	if !p.Announced.Note(key, change) {
 		return false
 	}
@@ -110,8 +110,8 @@ func (p *Publisher) isStillExpected(key queue.Key, change Announcement, digest s
 	return rec.GetTarget().GetDigest() != change.Digest && !slices.Contains(rec.GetHistory(), change.Digest)
 }
 
-// AwaitsPush reports whether an announced push is reported as unpublished because, after all regular checks,
-// the registry still serves the given digest instead.
+// AwaitsPush reports whether an announced push is overdue: all regular checks are over, and the registry still
+// serves the given digest instead. The site reports such a push as unpublished.
 func (p *Publisher) AwaitsPush(key queue.Key, digest string) bool {
 	change, ok := p.Announced.Get(key)
 	return ok && change.Checks >= MaxChecks && p.isStillExpected(key, change, digest)
@@ -134,8 +134,8 @@ func (p *Publisher) reportMissing(key queue.Key, change Announcement, isMissing 
 func (p *Publisher) QueueChanged(ctx context.Context, key queue.Key) {
 	if subject, ok := registry.IsFallbackTag(key.Tag); ok {
 		p.Registry.NoteSubject(key.Repository, subject)
-		// The empty digest means that it is not known which referrer has changed.
-		p.handleChangedSubject(ctx, key.Repository, subject, "")
+		const unknownReferrer = ""
+		p.handleChangedSubject(ctx, key.Repository, subject, unknownReferrer)
 		return
 	}
 	p.Queue.Add(key)

@@ -18,7 +18,7 @@ const maxConfigSize = 1 << 20
 // the date in its configuration, and an index takes the date of its first image. Helm charts, other artifacts
 // and some indexes have the date in an annotation.
 func (p *Publisher) buildTime(ctx context.Context, repo, digest string) (time.Time, error) {
-	return p.buildTimeAtDepth(ctx, repo, digest, 0)
+	return p.buildTimeAtDepth(ctx, repo, digest, 0 /* depth */)
 }
 
 // buildTimeAtDepth is buildTime for a manifest below depth levels of indexes. A manifest that is nested too
@@ -64,7 +64,8 @@ func isSmallImageConfig(b *registry.Descriptor) bool {
 
 // configTime returns the date in the configuration of an image, or the zero time if it has no plausible date.
 func (p *Publisher) configTime(ctx context.Context, repo, digest string) (time.Time, error) {
-	body, err := p.Registry.OpenBlob(ctx, repo, digest, 0, -1)
+	const fromStart, toEnd = 0, -1
+	body, err := p.Registry.OpenBlob(ctx, repo, digest, fromStart, toEnd)
 	if err != nil {
 		return time.Time{}, err
 	}
@@ -83,8 +84,8 @@ func (p *Publisher) configTime(ctx context.Context, repo, digest string) (time.T
 }
 
 // plausibleDate parses the date of an image. It returns the zero time for an invalid date, for a date in the
-// future, and for the fixed dates that reproducible builds write: a day in 1970 or 1980, or the first instant
-// of a year.
+// future, and for the fixed dates that reproducible builds write: any date up to the year 1980, or the first
+// instant of a year.
 func plausibleDate(text string, now time.Time) time.Time {
 	at, err := time.Parse(time.RFC3339, text)
 	if err != nil || at.After(now.Add(time.Minute)) {

@@ -35,8 +35,8 @@ func (p *Publisher) PublishDeletion(ctx context.Context, rec *catalogv1.Record, 
 	if !done && err == nil {
 		return nil
 	}
-	// The empty digest stands for the missing tag.
-	return p.endAttempt(ref, rec, "", err)
+	const tagMissing = "" // the observed digest
+	return p.endAttempt(ref, rec, tagMissing, err)
 }
 
 // advanceDeletion takes the next step of a deletion, depending on its entry in the catalog. done is true if
@@ -131,7 +131,7 @@ func graceLeft(passed time.Duration) time.Duration {
 // not propagated to other sites. The record can expire when all registries of headquarters have listed a
 // lapse.
 func (p *Publisher) ListLapse(ctx context.Context, rec *catalogv1.Record) error {
-	return p.recordDeletion(ctx, rec, true)
+	return p.recordDeletion(ctx, rec, true /* isLapse */)
 }
 
 // recordDeletion lists in the catalog that this site has deleted the tag of a record, unless that is already
@@ -161,8 +161,8 @@ func (p *Publisher) recordDeletion(ctx context.Context, rec *catalogv1.Record, i
 // restoreTag delivers a tag again that has vanished from the registry. It then queues the ref, so that the
 // next reconciliation withdraws the listed deletion.
 func (p *Publisher) restoreTag(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record) error {
-	// The empty digest means that the registry has no such tag now.
-	if err := p.Deliverer.Deliver(ctx, rec, ""); err != nil {
+	const tagMissing = "" // the observed digest
+	if err := p.Deliverer.Deliver(ctx, rec, tagMissing); err != nil {
 		return err
 	}
 	p.Queue.Add(queue.KeyOf(ref))
@@ -232,8 +232,8 @@ func (p *Publisher) DropOrphanedDeletions(ctx context.Context) error {
 			continue
 		}
 		ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
-		// "fanout" is the actor under which the catalog enters the change.
-		if err := p.Node.Change(ctx, "fanout", unlistChange(ref, d.GetSite())); err != nil {
+		const actor = "fanout"
+		if err := p.Node.Change(ctx, actor, unlistChange(ref, d.GetSite())); err != nil {
 			return fmt.Errorf("drop the deletions of the removed site %s: %w", d.GetSite(), err)
 		}
 	}

@@ -140,12 +140,16 @@ func (p *Publisher) isHighestUndated(ctx context.Context, repo string) bool {
 // a new record among them.
 type releases iter.Seq[*catalogv1.Record]
 
-// placeByVersion returns the time for an old tag without a date. The result is earliest, or the time of the
-// newest lower version if that is later. It is then capped at the time of the oldest higher version. Releases
-// without a date are ignored.
+// placeByVersion returns the time for an old tag without a date, so that it lies between its neighbours in the
+// order of versions. It starts from earliest, and then applies two bounds:
+//
+//  1. The time is raised to that of the newest lower version.
+//  2. The time is lowered to that of the oldest higher version.
+//
+// Releases without a date are ignored.
 func (all releases) placeByVersion(tag string, earliest time.Time) time.Time {
 	at := cmp.Or(earliest, undated)
-	var latest time.Time // the earliest time of a higher version
+	var upperBound time.Time // the time of the oldest higher version, or zero if there is none
 	for rec := range all {
 		recTime := catalog.OrderedAt(rec)
 		if !recTime.After(undated) {
@@ -153,16 +157,16 @@ func (all releases) placeByVersion(tag string, earliest time.Time) time.Time {
 		}
 
 		order := tagorder.Compare(rec.GetTag(), tag)
-		isEarliest := latest.IsZero() || recTime.Before(latest)
+		isBelowBound := upperBound.IsZero() || recTime.Before(upperBound)
 		if order < 0 && recTime.After(at) {
 			at = recTime
-		} else if order > 0 && isEarliest {
-			latest = recTime
+		} else if order > 0 && isBelowBound {
+			upperBound = recTime
 		}
 	}
 
-	if !latest.IsZero() && latest.Before(at) {
-		return latest
+	if !upperBound.IsZero() && upperBound.Before(at) {
+		return upperBound
 	}
 	return at
 }
@@ -226,7 +230,8 @@ func (all releases) placeAfterEqual(tag string, ownTime time.Time) time.Time {
 	return at
 }
 
-// isAt reports whether a record has the time t, or was placed just after t.
+// isAt reports whether a record has the time t, or was placed just after t. Each placement adds a nanosecond, so
+// a millisecond covers all of them.
 func isAt(rec *catalogv1.Record, t time.Time) bool {
 	d := catalog.OrderedAt(rec).Sub(t)
 	return d >= 0 && d < time.Millisecond

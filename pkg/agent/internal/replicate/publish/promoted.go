@@ -15,8 +15,8 @@ import (
 // the source afterwards. The new signature must then reach the destination, too.
 //
 // As long as the source ref still has the image, its record gets the referrer, and the rollouts pass it on.
-// But once the source ref has moved on, no record shows that the source repository has the image. So the refs
-// of the destination also search the source repository for referrers.
+// But once the source ref points to another image, no record shows that the source repository has the promoted
+// one. So the refs of the destination also search the source repository for referrers.
 
 // promotedFrom returns the source refs from which an image was promoted into destinationRepo. It leaves out a
 // source ref whose record still contains the image.

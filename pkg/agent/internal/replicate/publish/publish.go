@@ -30,9 +30,9 @@ import (
 // Publish enters an image of this registry in the catalog, together with its referrers (such as signatures),
 // and returns the new record. It checks first that the image is complete.
 //
-// digest is the digest that the registry served for the ref when it was asked after seenAt. rec is the record
-// that the image replaces, or nil. If rec is no longer the current record, Publish returns causes.ErrChanged,
-// and the caller must read the tag again.
+// digest is what the registry served for the ref, and seenAt is a time just before that request. rec is the
+// record that the image replaces, or nil. If rec is no longer the current record, Publish returns
+// causes.ErrChanged, and the caller must read the tag again.
 func (p *Publisher) Publish(
 	ctx context.Context, ref catalog.Ref, digest string, rec *catalogv1.Record, actor string, seenAt time.Time,
 ) (*catalogv1.Record, error) {
@@ -49,7 +49,7 @@ func (p *Publisher) Publish(
 		if err != nil {
 			return nil, err
 		}
-		referrers, err = p.FindReferrers(ctx, ref, closure.Manifests, nil, p.ReferrersLeft(ref, digest))
+		referrers, err = p.FindReferrers(ctx, ref, closure.Manifests, nil /* known */, p.ReferrersLeft(ref, digest))
 		if err != nil {
 			return nil, err
 		}
@@ -81,7 +81,7 @@ func (p *Publisher) Publish(
 			OrderedAt:  wording.Timestamp(ordered),
 		}, actor)
 	}
-	published, err := p.Tracer.TracePublish(ctx, telemetry.SpanPublish, ref, "", actor, propose)
+	published, err := p.Tracer.TracePublish(ctx, telemetry.SpanPublish, ref, "" /* link */, actor, propose)
 	if err != nil {
 		return nil, err
 	}
@@ -89,9 +89,8 @@ func (p *Publisher) Publish(
 	p.Events.Normal("Published", ref.String(),
 		fmt.Sprintf("%s as revision %d, by %s", digest, published.GetRevision(), actor))
 
-	// This site may never have received the image of the record that the push replaces. That is so if
-	// BaseRevision, the last revision that the site has applied, is older than rec. Note that image as
-	// skipped, so that it is fetched later.
+	// BaseRevision is the last revision that this site has applied to the tag. If it is older than rec, the site
+	// never received the image that the push replaces. Note that image as skipped, so that it is fetched later.
 	stored, err := p.Refs.Stored(ref)
 	if err == nil && rec != nil && stored.BaseRevision < rec.GetRevision() {
 		err = p.Deliverer.NoteSkipped(p.Desired.Project(published))

@@ -30,6 +30,7 @@ func (p *Publisher) ManifestPushed(ctx context.Context, repo, digest string) err
 		return err
 	}
 
+	// The registry has the manifest, so the checks for its arrival can end.
 	p.Announced.NoteServed(queue.Key{Repository: repo, Digest: digest}, digest, askedAt)
 	if err != nil {
 		return nil // The manifest has an unsupported type.

@@ -44,8 +44,8 @@ type foundReferrers struct {
 }
 
 // FindReferrers returns the referrers that this registry has for some manifests. It uses the registry's lists
-// and its notifications. known has the referrers that the record already has, or is nil. They do not count
-// against limit, which is the largest number of new referrers in the result.
+// and its notifications. limit is the largest number of new referrers in the result. A referrer is new unless it
+// is in known, which has the referrers that the record already has, or is nil.
 //
 // A referrer can have referrers itself, so the search proceeds in rounds. Each round first reads the referrers
 // that are in known, and then new referrers in the order of their digests.
@@ -70,6 +70,7 @@ func (p *Publisher) FindReferrers(
 		for _, d := range listed {
 			switch {
 			case seen[d.GetDigest()]:
+				// It is a duplicate.
 			case isKnown[d.GetDigest()]:
 				listedKnown = append(listedKnown, d)
 			default:
@@ -241,7 +242,7 @@ func (p *Publisher) isSingleReferrerError(ctx context.Context, ref catalog.Ref, 
 func (p *Publisher) ReferrersOf(
 	ctx context.Context, ref catalog.Ref, digest string, manifests []registry.Manifest,
 ) ([]*catalogv1.Descriptor, error) {
-	referrers, err := p.FindReferrers(ctx, ref, manifests, nil, p.ReferrersLeft(ref, digest))
+	referrers, err := p.FindReferrers(ctx, ref, manifests, nil /* known */, p.ReferrersLeft(ref, digest))
 	if err != nil {
 		return nil, err
 	}

@@ -46,6 +46,7 @@ func (p *Publisher) SyncReferrers(ctx context.Context, ref catalog.Ref, rec *cat
 func (p *Publisher) relist(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, unlisted []*catalogv1.Descriptor,
 ) (changed bool, err error) {
+	// If members share a registry, only one of them delivers. The others get a *refs.Wait.
 	if err := p.Deliverer.CheckTurn(ctx, rec); err != nil {
 		return false, err
 	}
@@ -78,8 +79,8 @@ func (p *Publisher) UnlistedReferrers(
 		manifests = append(manifests, registry.Manifest{Digest: digest})
 	}
 
-	// The limit 0 means that no new referrers are read.
-	referrers, err := p.FindReferrers(ctx, ref, manifests, rec.GetReferrers(), 0)
+	const maxNewReferrers = 0 // only the record's own referrers matter here
+	referrers, err := p.FindReferrers(ctx, ref, manifests, rec.GetReferrers(), maxNewReferrers)
 	if err != nil {
 		return nil, err
 	}

@@ -16,8 +16,8 @@ import (
 // handleDeletedContent handles a manifest or a blob that the registry no longer has. It requests the repair of
 // each delivered image that contains it.
 //
-// If a tag points to the digest itself, the tag was probably deleted with it, and no repair is requested.
-// Headquarters then queues the ref, since a registry may not report the deletion of such tags.
+// If the digest is the image of a tag, and not only a part of it, the tag was probably deleted with it. No repair
+// is requested then. Headquarters queues the ref instead, since a registry may not report the tag's deletion.
 func (p *Publisher) handleDeletedContent(ctx context.Context, repo, digest string) error {
 	kind, err := p.kindOfLoss(ctx, repo, digest)
 	if err != nil || kind == "" {

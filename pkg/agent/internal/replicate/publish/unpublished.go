@@ -24,8 +24,8 @@ import (
 //   - new referrers of an image that is already published
 
 // PublishPush publishes a push that a worker has found. observed is the digest that the registry served for
-// the ref when it was asked after seenAt. Until the publish succeeds, the site reports the push as
-// unpublished.
+// the ref, and seenAt is a time just before that request. Until the publish succeeds, the site reports the push
+// as unpublished.
 func (p *Publisher) PublishPush(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, observed string, seenAt time.Time,
 ) error {
@@ -34,7 +34,7 @@ func (p *Publisher) PublishPush(
 
 	_, err := p.Publish(ctx, ref, observed, rec, p.ActorOf(ref, observed), seenAt)
 	if err == nil && pushed.IsZero() {
-		p.noteMissedPush()
+		p.noteMissedPush() // no notification has reported this push
 	}
 	return p.endAttempt(ref, rec, observed, err)
 }

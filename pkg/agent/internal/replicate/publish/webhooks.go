@@ -94,7 +94,7 @@ func (p *Publisher) PolledAt() time.Time {
 
 // Accept notes that a webhook was accepted at now. It returns true if the caller should write that time to the
 // store.
-func (w *Webhooks) Accept(now time.Time) bool {
+func (w *Webhooks) Accept(now time.Time) (shouldStore bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
@@ -119,7 +119,7 @@ func (w *Webhooks) AcceptedSince(t time.Time) bool {
 }
 
 // AwaitAccepted waits until a webhook has been accepted after since. It returns false if ctx ends first.
-func (w *Webhooks) AwaitAccepted(ctx context.Context, since time.Time) bool {
+func (w *Webhooks) AwaitAccepted(ctx context.Context, since time.Time) (accepted bool) {
 	for {
 		w.mu.Lock()
 		if w.acceptedAt.After(since) {
@@ -147,8 +147,8 @@ func (w *Webhooks) noteMissed() {
 	w.missedAt = time.Now()
 }
 
-// areArriving reports whether the registry sends webhooks. That is assumed if a webhook was accepted after a
-// sweep last found a push without one.
+// areArriving reports whether the registry sends webhooks. That is assumed if the last accepted webhook is newer
+// than the last push that came without a webhook.
 func (w *Webhooks) areArriving() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -156,7 +156,7 @@ func (w *Webhooks) areArriving() bool {
 }
 
 // noteRefused notes that a webhook was refused. It returns true if the caller should log a warning.
-func (w *Webhooks) noteRefused(kind, why string) bool {
+func (w *Webhooks) noteRefused(kind, why string) (shouldWarn bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 

@@ -46,8 +46,8 @@ func (r *Reconciler) reconcileTag(ctx context.Context, ref catalog.Ref, why queu
 	r.checkSharing(ctx, facts, observed)
 	r.gather(facts, observed)
 
-	// A tag that looks like a new push may be from before the agent. Its stored state then changes, so start
-	// again.
+	// A tag that looks like a new push may be from before the agent. MarkIfOld then changes its stored state, so
+	// start again.
 	isOld, err := r.History.MarkIfOld(ctx, ref, facts.state, facts.Input)
 	if err != nil {
 		return err
@@ -65,6 +65,7 @@ func (r *Reconciler) reconcileTag(ctx context.Context, ref catalog.Ref, why queu
 		r.gather(facts, observed)
 	}
 
+	// If a notification has announced this digest, the checks for its arrival can end.
 	r.Announced.NoteServed(facts.key, observed, facts.askedAt)
 	if err := r.checkPullable(ctx, facts, refusal); err != nil {
 		return err
@@ -105,7 +106,7 @@ func (r *Reconciler) decideAndAct(ctx context.Context, facts *refFacts) error {
 	case reconcile.Distrust:
 		// The registry seems to have been wiped or restored. Check and store that, and decide again.
 		_, err := r.History.CheckMarker(ctx)
-		return cmp.Or(err, causes.ErrChanged)
+		return cmp.Or(err, causes.ErrChanged) // ErrChanged asks for another attempt
 	case reconcile.Watch:
 		// The repository is in shadow mode.
 		return r.reportInShadow(ctx, facts, decision)
@@ -266,8 +267,8 @@ func (r *Reconciler) move(ctx context.Context, facts *refFacts, decision reconci
 // that rollout.
 func (r *Reconciler) changeTag(ctx context.Context, facts *refFacts, decision reconcile.Decision) error {
 	if decision.Moves {
-		movedTogether, err := r.Deliverer.MoveWithRollout(ctx, facts.record, facts.observed)
-		if movedTogether || err != nil {
+		handled, err := r.Deliverer.MoveWithRollout(ctx, facts.record, facts.observed)
+		if handled || err != nil {
 			return err
 		}
 	}

@@ -60,7 +60,8 @@ func (f *Follower) deliveryConditions(snap *catalog.Snapshot) []byte {
 // usesBookmark reports whether this site can keep a bookmark. That needs a complete catalog and a registry. It
 // is not possible in shadow mode, where the states of tags are not stored.
 func (f *Follower) usesBookmark(snap *catalog.Snapshot) bool {
-	return desired.IsComplete(snap) && f.Config.Registry.Type != "none" && f.Config.Mode != config.ModeShadow
+	hasRegistry := f.Config.Registry.Type != "none"
+	return desired.IsComplete(snap) && hasRegistry && f.Config.Mode != config.ModeShadow
 }
 
 // resumeFromBookmark queues the refs that the stored bookmark does not cover. It returns the revision after
@@ -70,7 +71,7 @@ func (f *Follower) resumeFromBookmark(snap *catalog.Snapshot) uint64 {
 		// The shadow mode forgets stored states, which would make a bookmark false. If the bookmark can't be removed,
 		// the sweep still finds those refs.
 		if f.Config.Mode == config.ModeShadow {
-			_ = f.Store.PutValue(bookmarkKey, nil)
+			_ = f.Store.PutValue(bookmarkKey, nil) // nil deletes the key
 		}
 		return 0
 	}
