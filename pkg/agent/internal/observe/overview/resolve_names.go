@@ -367,9 +367,10 @@ func (n nameResolver) resolveNameAtSite(name string, parsed pasted.Name) (string
 	return found[0], nil
 }
 
-// beginsWithHost reports whether the first part of a name is the host of a registry. For example, docker.io/library/nginx
-// may mean the repository library/nginx, or a repository whose name begins with docker.io. The caller has found
-// that the catalog does not have the whole name. The first part is a host in each of these cases:
+// beginsWithHost reports whether the first part of a name is the host of a registry. For example,
+// docker.io/library/nginx may mean the repository library/nginx, or a repository whose name begins with
+// docker.io. The caller has found that the catalog does not have the whole name. The first part is a host in
+// each of these cases:
 //
 //   - It is the host of a site's registry.
 //   - The catalog has the rest of the name, and the request does not publish.
