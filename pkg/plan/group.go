@@ -55,45 +55,65 @@ func readGroup(c *catalogv1.GroupConfig, spec value) {
 
 	c.Groups = o.patterns("groups", "write paths or patterns such as [hq/guangdong, 'hq/*/*']", requiredKey)
 	if v, found := o.get("displayName"); found {
-		c.DisplayName, _ = v.text()
-		isLong := utf8.RuneCountInString(c.DisplayName) > maxDisplayName
-		switch {
-		case len(c.Groups) > 1 || slices.ContainsFunc(c.Groups, isPattern):
-			v.fail("is for a single group; write one path in groups, and a document for each name")
-		case isLong || strings.ContainsFunc(c.DisplayName, unicode.IsControl):
-			v.fail("is not a short name; write one line of at most %d characters", maxDisplayName)
-		}
+		c.DisplayName = readDisplayName(v, c.Groups)
 	}
 	if v, found := o.get("pull"); found {
 		c.Pull = readPull(v)
 	}
 
-	// Each of these keys sets one field of c, which is a boolean or a duration.
+	// groupconfig.Keys is the table of the simple settings. Each entry names a key, and the field of c that the
+	// key sets.
 	for _, key := range groupconfig.Keys {
 		if v, found := o.get(key.Name); found {
 			c.ProtoReflect().Set(key.Field(), v.fieldValue(key.Field()))
 		}
 	}
 
+	c.Values = readGroupValues(o)
+}
+
+// readDisplayName reads the name under which a group is displayed. groups are the paths and patterns to which
+// the document applies.
+func readDisplayName(v value, groups []string) string {
+	name, _ := v.text()
+	isLong := utf8.RuneCountInString(name) > maxDisplayName
+	switch {
+	case len(groups) > 1 || slices.ContainsFunc(groups, isPattern):
+		v.fail("is for a single group; write one path in groups, and a document for each name")
+	case isLong || strings.ContainsFunc(name, unicode.IsControl):
+		v.fail("is not a short name; write one line of at most %d characters", maxDisplayName)
+	}
+	return name
+}
+
+// readGroupValues reads the keys labels, subscribe and drift of a spec. It returns nil if they set nothing.
+func readGroupValues(spec object) *catalogv1.GroupValues {
 	values := &catalogv1.GroupValues{}
-	if v, found := o.get("labels"); found {
+	if v, found := spec.get("labels"); found {
 		values.Labels = v.labels()
 	}
-	if v, found := o.get("subscribe"); found {
+	if v, found := spec.get("subscribe"); found {
 		readSubscribe(values, v)
 	}
-	if v, found := o.get("drift"); found {
-		drift, _ := v.object("changed", "deleted")
-		fields := map[string]*string{"changed": &values.DriftChanged, "deleted": &values.DriftDeleted}
-		for key, field := range fields {
-			if v, found := drift.get(key); found {
-				*field = v.oneOf("repair", "report", "accept")
-			}
-		}
+	if v, found := spec.get("drift"); found {
+		readDrift(values, v)
 	}
 
-	if proto.Size(values) > 0 {
-		c.Values = values
+	if proto.Size(values) == 0 {
+		return nil
+	}
+	return values
+}
+
+// readDrift reads how a site reacts if somebody changes or deletes a tag in its registry.
+func readDrift(to *catalogv1.GroupValues, drift value) {
+	o, _ := drift.object("changed", "deleted")
+	reactions := []string{"repair", "report", "accept"}
+	if v, found := o.get("changed"); found {
+		to.DriftChanged = v.oneOf(reactions...)
+	}
+	if v, found := o.get("deleted"); found {
+		to.DriftDeleted = v.oneOf(reactions...)
 	}
 }
 
@@ -123,8 +143,9 @@ func readPull(pull value) *catalogv1.PullRules {
 	return rules
 }
 
-// patternsOrEmptyList reads the patterns under a key. Unlike the method patterns, it accepts an empty list. It
-// returns nil only if the key is absent. fix is the advice that ends the errors.
+// patternsOrEmptyList reads the patterns under a key, and also accepts an empty list. An empty list is a
+// setting like any other, so the result is nil only if the key is absent. fix is the advice that ends the
+// errors.
 func (o object) patternsOrEmptyList(key, fix string) *catalogv1.Patterns {
 	v, found := o.get(key)
 	switch {
@@ -141,18 +162,13 @@ func (o object) patternsOrEmptyList(key, fix string) *catalogv1.Patterns {
 func readSubscribe(to *catalogv1.GroupValues, subscribe value) {
 	o, _ := subscribe.object("repositories", "exclude", "keep", "tags", "platforms")
 	const fix = "write patterns such as ['shop/**']"
-	if _, found := o.get("repositories"); found {
+	if o.has("repositories") {
 		to.Repositories = &catalogv1.Patterns{Patterns: o.patterns("repositories", fix, optionalKey)}
 	}
 	to.Exclude = o.patternsOrEmptyList("exclude", fix)
 
 	if v, found := o.get("keep"); found {
-		n, err := strconv.ParseUint(v.node.Value, 10, 32)
-		isPlainNumber := err == nil && strconv.FormatUint(n, 10) == v.node.Value // it has no leading zeros
-		if !isPlainNumber || n > math.MaxInt32 {
-			v.fail("%s is not a number of images; write one such as 3, or 0 for all", v.display())
-		}
-		to.Keep = proto.Uint32(uint32(n))
+		to.Keep = proto.Uint32(v.imageCount())
 	}
 
 	if v, found := o.get("tags"); found {
@@ -162,6 +178,16 @@ func readSubscribe(to *catalogv1.GroupValues, subscribe value) {
 	if v, found := o.get("platforms"); found {
 		v.fail("belongs to a site, not to its group; set it in the configuration of each site")
 	}
+}
+
+// imageCount reads a number of images, in decimal digits without leading zeros.
+func (v value) imageCount() uint32 {
+	n, err := strconv.ParseUint(v.node.Value, 10, 32)
+	isPlainNumber := err == nil && strconv.FormatUint(n, 10) == v.node.Value
+	if !isPlainNumber || n > math.MaxInt32 {
+		v.fail("%s is not a number of images; write one such as 3, or 0 for all", v.display())
+	}
+	return uint32(n)
 }
 
 // tagFilter reads subscribe.tags, which selects tags for all repositories and, in its rules, for some of them.

@@ -63,16 +63,17 @@ func (p *Plan) read(spec value, zones Zones) {
 		}
 	}
 
-	v, found := o.require("waves", "write at least one")
-	if !found {
-		return
+	if v, found := o.require("waves", "write at least one"); found {
+		p.readWaves(v, defaults)
+		p.checkBaselines(v.src)
 	}
-	items, _ := v.list(MaxWaves, "write waves such as - {name: all, groups: ['**']}")
+}
 
-	// These maps have the line of the wave in which each name and each group path was seen, to report
-	// duplicates.
-	nameLines := map[string]int{}
-	pathLines := map[string]int{}
+// readWaves reads the list of waves into p. Each wave starts with the settings of defaults.
+func (p *Plan) readWaves(list value, defaults Wave) {
+	items, _ := list.list(MaxWaves, "write waves such as - {name: all, groups: ['**']}")
+
+	seen := waveLines{byName: map[string]int{}, byPath: map[string]int{}}
 	for _, item := range items {
 		wave := Wave{
 			MaxConcurrent: defaults.MaxConcurrent,
@@ -86,26 +87,45 @@ func (p *Plan) read(spec value, zones Zones) {
 			place:         place{item.line, item.key},
 		}
 		wave.read(item)
-
-		if first, twice := nameLines[wave.Name]; twice && wave.Name != "" {
-			item.src.fail(item.line, item.childKey("name"),
-				"%s is also the name of the wave in line %d; give each wave its own name", quote(wave.Name), first)
-		}
-		nameLines[wave.Name] = item.line
-
-		// Patterns may overlap, but a path may be in only one wave.
-		for i, group := range wave.Groups {
-			if first, twice := pathLines[group]; twice {
-				at := wave.groupPlaces[i]
-				item.src.fail(at.line, at.key, "%s is also in the wave in line %d; remove it from one of them", group, first)
-			} else if !isPattern(group) {
-				pathLines[group] = wave.place.line
-			}
-		}
+		seen.addName(item, wave.Name)
+		seen.addPaths(item, wave)
 		p.Waves = append(p.Waves, wave)
 	}
+}
 
-	p.checkBaselines(v.src)
+// waveLines finds duplicates among the waves of a plan. For each wave name and each group path so far, it has
+// the line of the wave.
+type waveLines struct {
+	byName map[string]int
+	byPath map[string]int
+}
+
+// addName records the name of the wave in item, and adds an error if an earlier wave has that name.
+func (l waveLines) addName(item value, name string) {
+	if name == "" { // a missing or invalid name already has its error
+		return
+	}
+	if line, twice := l.byName[name]; twice {
+		item.src.fail(item.line, item.childKey("name"),
+			"%s is also the name of the wave in line %d; give each wave its own name", quote(name), line)
+	}
+	l.byName[name] = item.line
+}
+
+// addPaths records the group paths of wave, which was read from item. It adds an error for each path that an
+// earlier wave has.
+func (l waveLines) addPaths(item value, wave Wave) {
+	for i, group := range wave.Groups {
+		if isPattern(group) { // patterns may overlap
+			continue
+		}
+		if line, twice := l.byPath[group]; twice {
+			at := wave.groupPlaces[i]
+			item.src.fail(at.line, at.key, "%s is also in the wave in line %d; remove it from one of them", group, line)
+			continue
+		}
+		l.byPath[group] = item.line
+	}
 }
 
 // timezone reads the IANA name of a time zone that zones knows. It returns "" if the name is invalid.
@@ -190,20 +210,24 @@ func (w *Wave) readSelection(o object) {
 	}
 
 	if byPath {
-		for _, item := range groups.texts(maxEntries, "write paths or patterns such as [hq/guangdong, hq/hunan/*]") {
-			s := item.node.Value
-			if isPattern(s) {
-				item.checkPattern(pattern.Groups("" /* headquarters is not known here */))
-			} else if !grouppath.Valid(s) {
-				item.fail("%s is not a valid group path; write names joined by '/', such as hq/guangdong, or a pattern such as hq/*", quote(s))
-			}
-			w.Groups = append(w.Groups, s)
-			w.groupPlaces = append(w.groupPlaces, place{item.line, item.key})
-		}
+		w.readGroups(groups)
 	}
-
 	if byLabel {
 		w.MatchLabels = selector.selector()
+	}
+}
+
+// readGroups reads the list of a wave's paths and patterns into w.
+func (w *Wave) readGroups(list value) {
+	for _, item := range list.texts(maxEntries, "write paths or patterns such as [hq/guangdong, hq/hunan/*]") {
+		s := item.node.Value
+		if isPattern(s) {
+			item.checkPattern(pattern.Groups("" /* headquarters is not known here */))
+		} else if !grouppath.Valid(s) {
+			item.fail("%s is not a valid group path; write names joined by '/', such as hq/guangdong, or a pattern such as hq/*", quote(s))
+		}
+		w.Groups = append(w.Groups, s)
+		w.groupPlaces = append(w.groupPlaces, place{item.line, item.key})
 	}
 }
 
@@ -226,8 +250,9 @@ func (v value) checkPattern(kind pattern.Kind) {
 	if err == nil {
 		return
 	}
+	// Check also rejects a pattern that no name can match. A lenient source requires only correct syntax.
 	if v.src.lenient && pattern.CheckSyntax(v.node.Value) == nil {
-		return // the syntax is correct, although no name can match
+		return
 	}
 	v.fail("%v", err)
 }

@@ -135,8 +135,8 @@ type Wave struct {
 }
 
 // SkipsOfflineByDefault reports whether a wave skips offline groups only because its file does not set
-// onOffline. If other waves follow, such a wave must not skip all its groups, so it waits until a group below
-// headquarters has the release.
+// onOffline. Resolve treats that default with more caution than an explicit "skip": it keeps a wave that tests
+// the release from skipping all its groups.
 func (w Wave) SkipsOfflineByDefault() bool { return w.OnOffline == DefaultOnOffline && !w.onOfflineSet }
 
 // place is the position of a key in a file. It is the zero value if the plan is not from a file.
@@ -145,7 +145,8 @@ type place struct {
 	key  string
 }
 
-// child returns the place of a key below p. It has the line of p.
+// child returns the place of a key below p. It has the line of p. The child of the zero place is the zero
+// place.
 func (p place) child(key string) place {
 	if p.key == "" {
 		return p

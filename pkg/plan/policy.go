@@ -28,18 +28,27 @@ func ParsePolicies(name string, data []byte) ([]*catalogv1.Policy, []Warning, er
 		return nil, nil, src.err()
 	}
 
-	var policies []*catalogv1.Policy
-	var warnings []Warning
+	policies, warnings := readPolicies(src, docs)
+	if err := src.err(); err != nil {
+		return nil, nil, err
+	}
+	return policies, warnings, nil
+}
+
+// readPolicies reads the documents of src, and checks each policy against the earlier ones. It adds its errors
+// to src.
+func readPolicies(src *source, docs []value) (policies []*catalogv1.Policy, warnings []Warning) {
 	patternCount := 0
 	nameLines := map[string]int{}
-	policyOfPattern := map[string]string{} // the name of the first policy that has each pattern
+	earlier := patternOwners{}
 	for _, doc := range docs {
 		policy := doc.policy()
 		if policy == nil {
 			continue
 		}
 
-		if first, twice := nameLines[policy.Name]; twice && policy.Name != "" {
+		hasName := policy.Name != "" // a missing or invalid name already has its error
+		if first, twice := nameLines[policy.Name]; twice && hasName {
 			src.fail(doc.line, "metadata.name",
 				"%s is also the name of the policy in line %d; give each policy its own name", quote(policy.Name), first)
 		}
@@ -53,37 +62,45 @@ func ParsePolicies(name string, data []byte) ([]*catalogv1.Policy, []Warning, er
 			break
 		}
 
-		for _, text := range policy.Repositories {
-			for _, mistake := range patternMistakes(text, policyOfPattern) {
-				warnings = append(warnings, Warning{
-					File: name,
-					Line: doc.line,
-					Key:  "spec.repositories",
-					Text: "policy " + policy.Name + ": " + text + " " + mistake,
-				})
-			}
-		}
-
-		// The patterns are added only now, so that the warnings above are about earlier policies only.
-		for _, text := range policy.Repositories {
-			if policyOfPattern[text] == "" {
-				policyOfPattern[text] = policy.Name
-			}
-		}
+		warnings = append(warnings, patternWarnings(doc, policy, earlier)...)
+		earlier.add(policy)
 		policies = append(policies, policy)
 	}
-
-	if err := src.err(); err != nil {
-		return nil, nil, err
-	}
-	return policies, warnings, nil
+	return policies, warnings
 }
 
-// patternMistakes describes the likely mistakes in text, which is a pattern of repositories. policyOfPattern
-// has the name of the first earlier policy for each pattern.
-func patternMistakes(text string, policyOfPattern map[string]string) (mistakes []string) {
+// patternOwners maps each pattern of repositories to the name of the first policy that has it.
+type patternOwners map[string]string
+
+// add makes policy the owner of each of its patterns that has none yet.
+func (o patternOwners) add(policy *catalogv1.Policy) {
+	for _, text := range policy.Repositories {
+		if o[text] == "" {
+			o[text] = policy.Name
+		}
+	}
+}
+
+// patternWarnings returns a warning for each likely mistake in the patterns of policy, which was read from
+// doc. earlier has the patterns of the policies before it.
+func patternWarnings(doc value, policy *catalogv1.Policy, earlier patternOwners) (warnings []Warning) {
+	for _, text := range policy.Repositories {
+		for _, mistake := range patternMistakes(text, earlier) {
+			warnings = append(warnings, Warning{
+				File: doc.src.name,
+				Line: doc.line,
+				Key:  "spec.repositories",
+				Text: "policy " + policy.Name + ": " + text + " " + mistake,
+			})
+		}
+	}
+	return warnings
+}
+
+// patternMistakes describes the likely mistakes in text, which is a pattern of repositories.
+func patternMistakes(text string, earlier patternOwners) (mistakes []string) {
 	// An earlier policy hides the pattern if it has "**" or the same pattern.
-	if first := cmp.Or(policyOfPattern[matchAllPattern], policyOfPattern[text]); first != "" {
+	if first := cmp.Or(earlier[matchAllPattern], earlier[text]); first != "" {
 		mistakes = append(mistakes, "has no effect, because the earlier policy "+first+" already matches it")
 	}
 
@@ -120,6 +137,7 @@ func (v value) policy() *catalogv1.Policy {
 	if d, found := o.require("delivery", "write cascade or staged"); found {
 		p.Delivery = d.oneOf("cascade", "staged")
 	}
+	// With refuse, an image that a rollout has rolled back is not released again.
 	if d, found := o.get("rolledBack"); found {
 		p.RolledBack = d.oneOf("refuse")
 	}

@@ -70,21 +70,11 @@ func (r *Release) read(spec value, zones Zones) {
 	}
 
 	if v, found := o.require("version", "write that of the product, such as 2.4.0"); found {
-		if s, isText := v.text(); isText && !versionPattern.MatchString(s) {
-			v.fail("%s is not a valid version; use at most 128 letters, digits and '.', '_', '+', '-'", quote(s))
-		} else {
-			r.Version = s
-		}
+		r.Version = v.productVersion()
 	}
-
 	if v, found := o.get("as"); found {
-		if s, isText := v.text(); isText && !validTag(s) {
-			v.fail("%s is not a valid tag; write one such as stable", quote(s))
-		} else {
-			r.As = s
-		}
+		r.As = v.tag()
 	}
-
 	if v, found := o.get("notes"); found {
 		r.Notes = v.notes()
 	}
@@ -105,76 +95,117 @@ func (r *Release) read(spec value, zones Zones) {
 	}
 }
 
+// productVersion reads the version of a release. It returns "" if the version is invalid.
+func (v value) productVersion() string {
+	s, ok := v.text()
+	if ok && !versionPattern.MatchString(s) {
+		v.fail("%s is not a valid version; use at most 128 letters, digits and '.', '_', '+', '-'", quote(s))
+		return ""
+	}
+	return s
+}
+
+// tag reads a tag. It returns "" if the tag is invalid.
+func (v value) tag() string {
+	s, ok := v.text()
+	if ok && !validTag(s) {
+		v.fail("%s is not a valid tag; write one such as stable", quote(s))
+		return ""
+	}
+	return s
+}
+
 // readRefs reads the entries of the list refs into r, whose Version and As must already be set.
+//
+// Two entries must not move the same ref. For example, with As "stable", web:1 and web:2 would both move
+// web:stable.
 func (r *Release) readRefs(items []value) {
-	updatedRefLines := map[string]int{}
+	movedRefLines := map[string]int{}
 	for _, item := range items {
 		ref := item.ref(r.Version)
-		name, _, _ := strings.Cut(ref, "@")
-
-		// Each tag that the sites update may get only one image. For example, with As "stable", web:1 and web:2
-		// would both update web:stable.
-		updatedRef := name
-		if repository, _, _ := cutTag(name); r.As != "" && !IsPattern(repository) {
-			updatedRef = repository + ":" + r.As
-		}
-
-		first, twice := updatedRefLines[updatedRef]
-		switch {
-		case !twice || ref == "": // an invalid ref already has its error
-		case updatedRef != name:
-			item.fail("line %d has another image for %s; remove one of them", first, updatedRef)
-		default:
-			item.fail("%s is already listed in line %d; remove one of them", name, first)
-		}
-		updatedRefLines[updatedRef] = item.line
 		r.Refs = append(r.Refs, ref)
+		if ref == "" { // an invalid ref already has its error
+			continue
+		}
+
+		listedRef, _, _ := strings.Cut(ref, "@")
+		movedRef := r.movedRef(listedRef)
+		if line, twice := movedRefLines[movedRef]; twice {
+			if movedRef == listedRef {
+				item.fail("%s is already listed in line %d; remove one of them", listedRef, line)
+			} else {
+				item.fail("line %d has another image for %s; remove one of them", line, movedRef)
+			}
+		}
+		movedRefLines[movedRef] = item.line
 	}
+}
+
+// movedRef returns the REPOSITORY:TAG that the sites move for a listed one. A pattern is returned unchanged,
+// since its repositories are not known yet.
+func (r *Release) movedRef(listedRef string) string {
+	repository, _, _ := cutTag(listedRef)
+	if r.As == "" || IsPattern(repository) {
+		return listedRef
+	}
+	return repository + ":" + r.As
 }
 
 // ref reads an image of a release, and returns it as REPOSITORY:TAG or REPOSITORY:TAG@DIGEST. An image without
 // a tag gets the release's version as its tag. ref returns "" if the image is invalid.
 func (v value) ref(version string) string {
 	name, digest, hasDigest := strings.Cut(v.node.Value, "@")
+	// A colon before the first slash can only be that of a port, as in registry:5000/web.
 	if host, rest, nested := strings.Cut(name, "/"); nested && strings.Contains(host, ":") {
 		v.fail("%s begins with the host of a registry; write %s", quote(name), rest)
 		return ""
 	}
 
-	lastPart := name[strings.LastIndexByte(name, '/')+1:]
-	if !strings.Contains(lastPart, ":") {
-		if version == "" { // the missing or invalid version already has its error
-			return ""
-		}
-		if !validTag(version) {
-			v.fail("%s has no tag, and the version %s can't be one; write REPOSITORY:TAG", quote(name), quote(version))
-			return ""
-		}
-		name += ":" + version
+	tagged, ok := v.withDefaultTag(name, version)
+	if !ok {
+		return ""
 	}
 
-	repository, tag, _ := cutTag(name)
+	repository, tag, _ := cutTag(tagged)
 	if IsPattern(repository) {
 		if valid := v.checkPatternRef(repository, tag, hasDigest); !valid {
 			return ""
 		}
-		return name
+		return tagged
 	}
 
+	err := catalog.Ref{Repository: repository, Tag: tag}.Validate()
 	var refusal *catalog.Refusal
-	if errors.As(catalog.Ref{Repository: repository, Tag: tag}.Validate(), &refusal) {
+	if errors.As(err, &refusal) {
 		v.fail("%s; write REPOSITORY:TAG", refusal.Message)
 		return ""
 	}
 
 	if !hasDigest {
-		return name
+		return tagged
 	}
 	if !catalog.ValidDigest(digest) {
 		v.fail("%s is not a digest; write sha256: and 64 hexadecimal digits", quote(digest))
 		return ""
 	}
-	return name + "@" + digest
+	return tagged + "@" + digest
+}
+
+// withDefaultTag returns the name of an image as REPOSITORY:TAG. If name has no tag, version becomes its tag.
+// ok is false if version can't be a tag.
+func (v value) withDefaultTag(name, version string) (tagged string, ok bool) {
+	lastPart := name[strings.LastIndexByte(name, '/')+1:]
+	hasTag := strings.Contains(lastPart, ":")
+	switch {
+	case hasTag:
+		return name, true
+	case version == "": // the missing or invalid version already has its error
+		return "", false
+	case !validTag(version):
+		v.fail("%s has no tag, and the version %s can't be one; write REPOSITORY:TAG", quote(name), quote(version))
+		return "", false
+	}
+	return name + ":" + version, true
 }
 
 // checkPatternRef reports whether an image whose repository is a pattern is valid, and adds an error if not.

@@ -29,13 +29,11 @@ type Group struct {
 //   - A pattern or selector of an earlier wave matches a path that a later wave names. The group would then get the
 //     release earlier than the plan's author expects.
 func Resolve(p *Plan, groups []Group) (*catalogv1.Plan, []Warning, error) {
-	r := resolver{plan: p, src: &source{name: cmp.Or(p.file, "plan")}, waveOf: map[string]int{}}
-	byPath := func(a, b Group) int { return strings.Compare(a.Path, b.Path) }
-	for _, g := range slices.SortedFunc(slices.Values(groups), byPath) {
-		isDuplicate := len(r.groups) > 0 && r.groups[len(r.groups)-1].Path == g.Path
-		if !isDuplicate {
-			r.groups = append(r.groups, g)
-		}
+	r := resolver{
+		plan:   p,
+		groups: sortedUniqueGroups(groups),
+		waveOf: map[string]int{},
+		src:    &source{name: cmp.Or(p.file, "plan")},
 	}
 
 	out := &catalogv1.Plan{Name: p.Name, Timezone: p.Timezone}
@@ -46,22 +44,19 @@ func Resolve(p *Plan, groups []Group) (*catalogv1.Plan, []Warning, error) {
 		return nil, nil, err
 	}
 
-	// Some gates compare a document with its baseline, the answer from before the release. Add the gates that
-	// record those answers.
+	// Some checks compare a measurement with its baseline, which is its value before the release. Extra gates
+	// before the first wave measure the baselines.
 	if baselines := baselineGates(p.Waves); len(baselines) > 0 {
 		// Concat makes a copy, because the wave shares its list of gates with p.
 		out.Waves[0].Before = slices.Concat(out.Waves[0].Before, baselines)
 	}
+
+	// Warn of a zone such as Etc/GMT+8, which is behind UTC although it seems to be ahead.
 	if text := phrase.ReversedZone(p.Timezone); text != "" {
 		r.warnings = append(r.warnings, Warning{File: p.file, Key: "spec.timezone", Text: text})
 	}
 
-	var unselected []string
-	for _, g := range r.groups {
-		if _, taken := r.waveOf[g.Path]; !taken {
-			unselected = append(unselected, g.Path)
-		}
-	}
+	unselected := r.unselectedGroups()
 	out.AllGroups = len(unselected) == 0
 	if !out.AllGroups {
 		r.warnings = append(r.warnings, Warning{
@@ -71,6 +66,13 @@ func Resolve(p *Plan, groups []Group) (*catalogv1.Plan, []Warning, error) {
 		})
 	}
 	return out, r.warnings, nil
+}
+
+// sortedUniqueGroups returns a copy of groups that is sorted by path, and has each path once.
+func sortedUniqueGroups(groups []Group) []Group {
+	sorted := slices.Clone(groups)
+	slices.SortFunc(sorted, func(a, b Group) int { return strings.Compare(a.Path, b.Path) })
+	return slices.CompactFunc(sorted, func(a, b Group) bool { return a.Path == b.Path })
 }
 
 // WaveFor returns the index of the wave for a group that joined after the plan was resolved. That is the first
@@ -115,10 +117,14 @@ func (r *resolver) fail(at place, format string, args ...any) {
 	r.src.fail(at.line, at.key, format, args...)
 }
 
-// selectionNote explains why an entry of a wave selects no groups, or fewer than it matches.
-type selectionNote struct {
-	at   place
-	text string
+// unselectedGroups returns the paths of the groups that are in no wave.
+func (r *resolver) unselectedGroups() (paths []string) {
+	for _, g := range r.groups {
+		if _, taken := r.waveOf[g.Path]; !taken {
+			paths = append(paths, g.Path)
+		}
+	}
+	return paths
 }
 
 // resolveWave selects the groups of the wave with index i, and returns the wave in its stored form. The
@@ -143,33 +149,51 @@ func (r *resolver) resolveWave(i int) *catalogv1.Wave {
 		AwaitHealthy:  w.AwaitHealthy,
 	}
 
-	// A wave tests the release if it awaits health, or if other waves follow. By default, a wave skips offline
-	// groups, and it would test nothing if it skipped them all. So NeedsCanary makes such a wave wait until a
-	// group below headquarters has the release.
+	// By default, a wave skips offline groups. A wave that tests the release must not skip them all, so it
+	// needs a "canary": at least one group below headquarters that has the release.
 	testsRelease := w.AwaitHealthy || i+1 < len(r.plan.Waves)
 	out.NeedsCanary = w.SkipsOfflineByDefault() && testsRelease
 
-	// The soak needs contact with the groups, unless the file explicitly sets onOffline to "skip".
-	alwaysSkips := w.OnOffline == DefaultOnOffline && w.onOfflineSet
-	out.SoakNeedsContact = w.Soak > 0 && !alwaysSkips
+	// The soak is the wait after the wave. It takes into account whether the groups are reachable, unless the
+	// file asks to skip offline groups.
+	skipsOfflineExplicitly := w.OnOffline == DefaultOnOffline && w.onOfflineSet
+	out.SoakNeedsContact = w.Soak > 0 && !skipsOfflineExplicitly
 
 	r.warnOfMistakes(i, out)
 	return out
 }
 
+// selection is what the selector, patterns and paths of one wave have selected so far.
+type selection struct {
+	waveIndex int
+	// paths are the paths of the wave's groups.
+	paths []string
+	// notes become warnings if the wave gets a group, and otherwise the reasons in its error.
+	notes []selectionNote
+	// hasBadPath is true if an error was reported for one of the wave's paths.
+	hasBadPath bool
+}
+
+// selectionNote explains why a selector or a pattern selects no groups, or fewer than it matches.
+type selectionNote struct {
+	at   place
+	text string
+}
+
+func (s *selection) addNote(at place, text string) {
+	s.notes = append(s.notes, selectionNote{at, text})
+}
+
 // selectGroups finds the groups of the wave with index i, records them in r.waveOf, and returns their sorted
-// paths. It adds an error if the wave gets no group. Otherwise it warns of each entry that selects fewer groups
-// than it seems to.
+// paths.
 func (r *resolver) selectGroups(i int) []string {
 	w := &r.plan.Waves[i]
-	var groups []string
-	var notes []selectionNote
+	s := &selection{waveIndex: i}
 	if w.MatchLabels != nil {
 		matches := func(g Group) bool { return hasLabels(w.MatchLabels, g.Labels) }
-		groups, notes = r.addMatching(i, "selector "+labelsText(w.MatchLabels), w.place.child("selector"), matches)
+		r.addMatching(s, "selector "+labelsText(w.MatchLabels), w.place.child("selector"), matches)
 	}
 
-	hasError := false
 	for n, entry := range w.Groups {
 		at := w.place
 		// A plan that is not from a file has no groupPlaces.
@@ -178,44 +202,48 @@ func (r *resolver) selectGroups(i int) []string {
 		}
 
 		if isPattern(entry) {
-			matches := func(g Group) bool { return catalog.MatchPatterns([]string{entry}, nil /* exclude */, g.Path) }
-			added, patternNotes := r.addMatching(i, entry, at, matches)
-			groups = append(groups, added...)
-			notes = slices.Concat(notes, patternNotes, r.unmatchedAlternatives(entry, at))
-			continue
+			r.addMatching(s, entry, at, patternMatcher(entry))
+			s.notes = append(s.notes, r.unmatchedAlternatives(entry, at)...)
+		} else {
+			r.addByPath(s, entry, at)
 		}
-
-		added, ok := r.addByPath(i, entry, at)
-		if added {
-			groups = append(groups, entry)
-		}
-		hasError = hasError || !ok
 	}
-	slices.Sort(groups)
 
-	switch {
-	case len(groups) > 0:
-		for _, note := range notes {
-			r.warn(w, note.at, "%s", note.text)
-		}
-	case !hasError: // otherwise, addByPath has already reported why the wave is empty
-		var reasons []string
-		for _, note := range notes {
-			reasons = append(reasons, note.text)
-		}
-		r.fail(w.place, "wave %s has no groups: %s; fix its groups or selector, or remove the wave",
-			w.Name, strings.Join(reasons, "; "))
-	}
-	return groups
+	r.reportSelection(w, s)
+	slices.Sort(s.paths)
+	return s.paths
 }
 
-// addMatching adds to a wave each matching group that is in no wave yet, and returns the paths of those
-// groups. It also returns notes if nothing matches, or if earlier waves have some of the groups. description
-// is the pattern or the selector, for these notes.
-func (r *resolver) addMatching(
-	waveIndex int, description string, at place, match func(Group) bool,
-) (added []string, notes []selectionNote) {
+// reportSelection adds an error if the wave w has got no group. Otherwise it adds a warning for each note.
+func (r *resolver) reportSelection(w *Wave, s *selection) {
+	if len(s.paths) > 0 {
+		for _, note := range s.notes {
+			r.warn(w, note.at, "%s", note.text)
+		}
+		return
+	}
+	if s.hasBadPath { // that error already says why the wave is empty
+		return
+	}
+
+	var reasons []string
+	for _, note := range s.notes {
+		reasons = append(reasons, note.text)
+	}
+	r.fail(w.place, "wave %s has no groups: %s; fix its groups or selector, or remove the wave",
+		w.Name, strings.Join(reasons, "; "))
+}
+
+// patternMatcher returns a function that reports whether the path of a group matches the pattern text.
+func patternMatcher(text string) func(Group) bool {
+	return func(g Group) bool { return catalog.MatchPatterns([]string{text}, nil /* exclude */, g.Path) }
+}
+
+// addMatching adds to s each matching group that is in no wave yet. It adds notes if nothing matches, or if
+// earlier waves have some of the groups. description is the pattern or the selector, for these notes.
+func (r *resolver) addMatching(s *selection, description string, at place, match func(Group) bool) {
 	anyMatches := false
+	anyAdded := false
 	earlier := map[int][]string{} // the matching groups of each earlier wave
 	for _, g := range r.groups {
 		if !match(g) {
@@ -223,24 +251,26 @@ func (r *resolver) addMatching(
 		}
 		anyMatches = true
 		if otherWave, taken := r.waveOf[g.Path]; !taken {
-			r.waveOf[g.Path] = waveIndex
-			added = append(added, g.Path)
-		} else if otherWave < waveIndex {
+			r.waveOf[g.Path] = s.waveIndex
+			s.paths = append(s.paths, g.Path)
+			anyAdded = true
+		} else if otherWave < s.waveIndex {
 			earlier[otherWave] = append(earlier[otherWave], g.Path)
 		}
 	}
 
-	switch {
-	case !anyMatches:
-		return nil, []selectionNote{{at, description + " matches no group" + pattern.RegexpHint(description)}}
-	case description == matchAllPattern && len(added) > 0: // "**" means the remaining groups, so it needs no note
-		return added, nil
+	if !anyMatches {
+		s.addNote(at, description+" matches no group"+pattern.RegexpHint(description))
+		return
+	}
+	// "**" means the remaining groups, so it is expected to overlap with the earlier waves.
+	if description == matchAllPattern && anyAdded {
+		return
 	}
 	for _, otherWave := range slices.Sorted(maps.Keys(earlier)) {
-		notes = append(notes, selectionNote{at, fmt.Sprintf("%s also matches groups that are already in wave %s: %s",
-			description, r.plan.Waves[otherWave].Name, listGroups(earlier[otherWave]))})
+		s.addNote(at, fmt.Sprintf("%s also matches groups that are already in wave %s: %s",
+			description, r.plan.Waves[otherWave].Name, listGroups(earlier[otherWave])))
 	}
-	return added, notes
 }
 
 // unmatchedAlternatives returns a note for each alternative of a pattern such as hq/{a,b} that matches no
@@ -248,8 +278,7 @@ func (r *resolver) addMatching(
 func (r *resolver) unmatchedAlternatives(entry string, at place) (notes []selectionNote) {
 	alternatives := pattern.Alternatives(entry)
 	for _, alternative := range alternatives {
-		matches := func(g Group) bool { return catalog.MatchPatterns([]string{alternative}, nil /* exclude */, g.Path) }
-		if !slices.ContainsFunc(r.groups, matches) {
+		if !slices.ContainsFunc(r.groups, patternMatcher(alternative)) {
 			notes = append(notes, selectionNote{at, alternative + " in " + entry + " matches no group"})
 		}
 	}
@@ -260,29 +289,25 @@ func (r *resolver) unmatchedAlternatives(entry string, at place) (notes []select
 	return notes
 }
 
-// addByPath adds the group with the given path to a wave. There are three outcomes:
-//   - The group is added: added and ok are true.
-//   - The wave has the group already: only ok is true.
-//   - The group does not exist, or is in an earlier wave: addByPath adds an error, and both results are false.
-func (r *resolver) addByPath(waveIndex int, path string, at place) (added, ok bool) {
+// addByPath adds the group with the given path to s, unless s has it already. It is an error if the group does
+// not exist, or is in an earlier wave.
+func (r *resolver) addByPath(s *selection, path string, at place) {
 	comparePath := func(g Group, path string) int { return strings.Compare(g.Path, path) }
-	if _, known := slices.BinarySearchFunc(r.groups, path, comparePath); !known {
-		r.fail(at, "group %s does not exist; check its spelling, or list the groups with fanoutctl tree", path)
-		return false, false
-	}
-
+	_, exists := slices.BinarySearchFunc(r.groups, path, comparePath)
 	otherWave, taken := r.waveOf[path]
 	switch {
+	case !exists:
+		r.fail(at, "group %s does not exist; check its spelling, or list the groups with fanoutctl tree", path)
+		s.hasBadPath = true
 	case !taken:
-		r.waveOf[path] = waveIndex
-		return true, true
-	case otherWave < waveIndex:
+		r.waveOf[path] = s.waveIndex
+		s.paths = append(s.paths, path)
+	case otherWave < s.waveIndex:
 		r.fail(at,
 			"%s is already in the earlier wave %s; change that wave so that it doesn't match the group, or remove the group here",
 			path, r.plan.Waves[otherWave].Name)
-		return false, false
+		s.hasBadPath = true
 	}
-	return false, true
 }
 
 // warnOfMistakes adds warnings about likely mistakes in the wave with index i. out is that wave in its
