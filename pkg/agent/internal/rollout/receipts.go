@@ -115,23 +115,23 @@ func (s *receiptCache) whyMissing(h *treev1.SiteHealth, rec *catalogv1.Record) s
 		return ""
 	}
 
-	request := s.sites[h.GetSite()]
-	if request == nil {
-		request = &receiptRequest{records: map[catalog.Ref]*catalogv1.Record{}}
-		s.sites[h.GetSite()] = request
+	state := s.sites[h.GetSite()]
+	if state == nil {
+		state = &receiptRequest{records: map[catalog.Ref]*catalogv1.Record{}}
+		s.sites[h.GetSite()] = state
 	}
-	if len(request.records) < maxReceiptRefs {
-		request.records[ref] = rec
+	if len(state.records) < maxReceiptRefs {
+		state.records[ref] = rec
 	}
-	if !request.inFlight && time.Now().After(request.retryAt) {
-		request.inFlight = true
+	if !state.inFlight && time.Now().After(state.retryAt) {
+		state.inFlight = true
 		group := h.GetGroup()
 		site := h.GetSite()
 		s.wg.Go(func() { s.fetch(group, site) })
 	}
 
-	if request.lastFailure != "" {
-		return request.lastFailure
+	if state.lastFailure != "" {
+		return state.lastFailure
 	}
 	return "waits for the signed receipt of " + h.GetSite()
 }
@@ -145,51 +145,72 @@ func (s *receiptCache) fetch(group, site string) {
 		return
 	}
 
-	// Take the records that have collected so far. whyMissing adds the unconfirmed ones again at the next
-	// observation.
-	s.mu.Lock()
-	request := s.sites[site]
-	records := request.records
-	request.records = map[catalog.Ref]*catalogv1.Record{}
-	s.mu.Unlock()
+	state, unconfirmed := s.takeWanted(site)
+	ctx, cancel := context.WithTimeout(s.ctx, receiptTimeout)
+	defer cancel()
+	receipts, askErr := s.askAndVerify(ctx, group, site, unconfirmed)
 
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	// A failed request has no receipts, so all its records stay unconfirmed.
+	s.confirmLocked(group, site, receipts, unconfirmed)
+	state.inFlight = false
+	state.lastFailure = ""
+	if len(unconfirmed) > 0 {
+		state.retryAt = time.Now().Add(receiptRetryDelay)
+		state.lastFailure = describeUnconfirmed(site, askErr)
+	}
+}
+
+// takeWanted returns the state of a site, and takes out the records that have collected in it. Those that
+// stay unconfirmed are not lost: whyMissing adds them again when the controller next observes the site.
+func (s *receiptCache) takeWanted(site string) (*receiptRequest, map[catalog.Ref]*catalogv1.Record) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	state := s.sites[site]
+	wanted := state.records
+	state.records = map[catalog.Ref]*catalogv1.Record{}
+	return state, wanted
+}
+
+// askAndVerify asks a site for its receipts of the records, and verifies its signature.
+func (s *receiptCache) askAndVerify(
+	ctx context.Context, group, site string, records map[catalog.Ref]*catalogv1.Record,
+) ([]trust.Receipt, error) {
 	var refs []string
 	for ref := range records {
 		refs = append(refs, ref.String())
 	}
 	slices.Sort(refs)
-	ctx, cancel := context.WithTimeout(s.ctx, receiptTimeout)
-	defer cancel()
+
 	resp, err := s.ask(ctx, site, refs)
-	var verified []trust.Receipt
-	if err == nil {
-		verified, err = ReadReceipts(s.verify, group, site, nil /* nonce */, resp)
+	if err != nil {
+		return nil, err
 	}
+	return ReadReceipts(s.verify, group, site, nil /* nonce */, resp)
+}
 
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
+// confirmLocked moves the records that a site's receipts confirm from unconfirmed to s.confirmed.
+func (s *receiptCache) confirmLocked(
+	group, site string, receipts []trust.Receipt, unconfirmed map[catalog.Ref]*catalogv1.Record,
+) {
 	// Clearing is safe, since the receipts that are still needed are fetched again.
 	if len(s.confirmed) > maxConfirmed {
 		clear(s.confirmed)
 	}
-	for _, receipt := range verified {
+
+	for _, receipt := range receipts {
 		ref, err := catalog.ParseRef(receipt.Ref)
-		rec := records[ref]
-		if err != nil || rec == nil {
+		if err != nil {
 			continue
 		}
-		if receipt.Epoch == s.epoch() && confirmsRecord(receipt, rec, group) {
+		rec := unconfirmed[ref]
+		if rec != nil && receipt.Epoch == s.epoch() && confirmsRecord(receipt, rec, group) {
 			s.confirmed[receiptKey{group, site, ref, rec.GetRevision()}] = true
-			delete(records, ref)
+			delete(unconfirmed, ref)
 		}
-	}
-
-	request.inFlight = false
-	request.lastFailure = ""
-	if len(records) > 0 {
-		request.retryAt = time.Now().Add(receiptRetryDelay)
-		request.lastFailure = describeUnconfirmed(site, err)
 	}
 }
 

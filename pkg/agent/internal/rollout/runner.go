@@ -95,7 +95,7 @@ func (r *Runner) Run(ctx context.Context) {
 	changed, stop := r.Node.WatchRoster()
 	defer stop()
 	for {
-		if term, ok := r.Node.RootContext(ctx); ok {
+		if term, isLeader := r.Node.RootContext(ctx); isLeader {
 			r.runTerm(term)
 		}
 		select {
@@ -108,15 +108,40 @@ func (r *Runner) Run(ctx context.Context) {
 
 // runTerm runs the rollouts for one term of leadership, which ends with ctx.
 func (r *Runner) runTerm(ctx context.Context) {
-	changed, stopChanged := r.Node.Watch()
-	defer stopChanged()
-	health, stopHealth := r.Node.WatchHealth()
+	catalogChanged, stopCatalog := r.Node.Watch()
+	defer stopCatalog()
+	healthChanged, stopHealth := r.Node.WatchHealth()
 	defer stopHealth()
 	receipts := r.newReceiptCache(ctx)
 	defer receipts.wait()
 
+	controller := r.newController(receipts)
+
+	// The following parts only follow the catalog, and are updated with each snapshot that the controller observes.
+	steps := newStepFinder(func(s Step) {
+		r.reportStep(s, groupconfig.DisplayNames(r.Node.Catalog().GroupConfigs()))
+	})
+	spans := &spanRecorder{tracer: r.Tracer}
+	freezes := freezeReporter{}
+	archive := &archiver{propose: r.Node.Change, logger: r.Logger}
+	defer r.gauges.reset()
+	defer r.Notify.EndTerm()
+
+	groupReports := func() []*treev1.GroupHealth { return r.Node.Health().Groups }
+	onSnapshot := func(snap *catalog.Snapshot) {
+		freezes.update(r.Env.Now(), r.Group, groupReports, r.Events)
+		r.gauges.update(snap.Rollouts())
+		steps.Update(snap)
+		spans.update(snap.Rollouts())
+		archive.update(ctx, time.Now(), snap)
+	}
+	controller.Run(ctx, catalogChanged, healthChanged, onSnapshot)
+}
+
+// newController returns the Controller for one term. receipts is nil if rollouts require no receipts.
+func (r *Runner) newController(receipts *receiptCache) *Controller {
 	settings := r.Rollouts
-	c := (&Controller{
+	c := &Controller{
 		Env:           r.Env,
 		Group:         r.Group,
 		Catalog:       r.Node.Catalog,
@@ -126,7 +151,7 @@ func (r *Runner) runTerm(ctx context.Context) {
 		MeasureClient: newMeasureClient(r.Env, settings.Checks, settings.Logins...),
 		Logger:        r.Logger,
 		Propose: func(ctx context.Context, change *catalogv1.Change) error {
-			return r.Node.Change(ctx, "fanout", change)
+			return r.Node.Change(ctx, "fanout" /* actor */, change)
 		},
 		Health: func(refs ...catalog.Ref) FabricView {
 			v := r.Node.Health(refs...)
@@ -146,24 +171,6 @@ func (r *Runner) runTerm(ctx context.Context) {
 			promotions: r.Promotions,
 			logger:     r.Logger,
 		},
-	}).init()
-
-	// The following parts only follow the catalog, and are updated with each snapshot that the controller observes.
-	steps := newStepFinder(func(s Step) {
-		r.reportStep(s, groupconfig.DisplayNames(r.Node.Catalog().GroupConfigs()))
-	})
-	spans := &spanRecorder{tracer: r.Tracer}
-	freezes := freezeReporter{}
-	archive := &archiver{propose: r.Node.Change, logger: r.Logger}
-	defer r.gauges.reset()
-	defer r.Notify.EndTerm()
-
-	groupReports := func() []*treev1.GroupHealth { return r.Node.Health().Groups }
-	c.Run(ctx, changed, health, func(snap *catalog.Snapshot) {
-		freezes.update(r.Env.Now(), r.Group, groupReports, r.Events)
-		r.gauges.update(snap.Rollouts())
-		steps.Update(snap)
-		spans.update(snap.Rollouts())
-		archive.update(ctx, time.Now(), snap)
-	})
+	}
+	return c.init()
 }

@@ -52,7 +52,7 @@ var (
 // isAskedAfterRollback reports whether a group must still be asked about a release that was rolled back,
 // because the release runs there or may yet start.
 func isAskedAfterRollback(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, now time.Time) bool {
-	if r.GetUndone() == nil || !everReleased(g) {
+	if !isRolloutRolledBack(r) || !everReleased(g) {
 		return false
 	}
 	return g.GetRunning() != nil || now.Sub(g.GetSince().AsTime()) < deployLag
@@ -73,21 +73,20 @@ func (c *Controller) addRunning(
 		return
 	}
 
-	rolledBack := r.GetUndone() != nil
-	awaited := running.AwaitsHealth(r, g) && !rolledBack
-	if !awaited && !rolledBack && r.GetPlan().GetWaves()[g.GetWave()].GetSoakNeedsContact() {
+	awaited := running.AwaitsHealth(r, g) && !isRolloutRolledBack(r)
+	if soakNeedsOnlyContact(r, g) {
 		observed.Contact = c.contactWithGrace(o, g.GetGroup())
 	}
 
-	// If nothing can change any more, the state in the catalog stays.
-	isFinal := catalog.Ended(r) && !isGroupUnfinished(r, g) && !isAskedAfterRollback(r, g, o.believed)
-	if isFinal {
-		observed.Running = g.GetRunning()
+	stored := g.GetRunning()
+	if isRunningFinal(r, g, o.believed) {
+		observed.Running = stored
 		return
 	}
 
-	// Ask no group that has no clusters, unless its health is awaited or was reported before.
-	if !awaited && g.GetRunning() == nil && !o.hasClusters(g.GetGroup()) {
+	wasReported := stored != nil
+	isWorthAsking := awaited || wasReported || o.hasClusters(g.GetGroup())
+	if !isWorthAsking {
 		return
 	}
 
@@ -95,29 +94,53 @@ func (c *Controller) addRunning(
 	if len(changed) == 0 {
 		return
 	}
-	state, tested, err := c.askRunning(o, r, g, changed)
-	if !healthCounts(g, changed, state) {
+	changedState, changedHealthy, changedErr := c.askRunning(o, r, g, changed)
+	if !healthCounts(g, changed, changedState) {
+		// The group gets the release only on demand, and has not deployed it.
 		return
 	}
-
-	// If no wave depends on the group's health, the state is only displayed.
 	if !awaited {
-		observed.Running = o.sanitizeRunning(lastKnown(g.GetRunning(), state, err))
+		observed.Running = o.sanitizeRunning(lastKnown(stored, changedState, changedErr))
 		return
 	}
 
-	// Otherwise the images that the release does not change must be healthy, too.
-	othersState, testedOthers, othersErr := c.askRunning(o, r, g, others)
-	state = withOthers(g, state, othersState)
-	err = cmp.Or(err, othersErr)
-	observed.Running = o.sanitizeRunning(o.awaitedState(r, g, changed, state, err))
-
-	// Report only the healthy items that the wave does not list as tested yet.
-	isAlreadyTested := func(item uint32) bool { return slices.Contains(r.GetWaves()[g.GetWave()].GetTested(), item) }
-	observed.Tested = slices.DeleteFunc(append(tested, testedOthers...), isAlreadyTested)
+	// A wave awaits the group's health, so the images that the release does not change must be healthy, too.
+	othersState, othersHealthy, othersErr := c.askRunning(o, r, g, others)
+	state := withOthers(g, changedState, othersState)
+	askErr := cmp.Or(changedErr, othersErr)
+	observed.Running = o.sanitizeRunning(o.awaitedState(r, g, changed, state, askErr))
+	observed.Tested = newlyTested(r, g, append(changedHealthy, othersHealthy...))
 	if !isUnreleased(g) {
-		applyHealth(g, observed, err)
+		applyHealth(g, observed, askErr)
 	}
+}
+
+// isRolloutRolledBack reports whether a rollback of r has begun.
+func isRolloutRolledBack(r *catalogv1.Rollout) bool { return r.GetUndone() != nil }
+
+// soakNeedsOnlyContact reports whether a group must be reachable during its wave's soak, but need not be healthy.
+func soakNeedsOnlyContact(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
+	if running.AwaitsHealth(r, g) || isRolloutRolledBack(r) {
+		return false
+	}
+	return r.GetPlan().GetWaves()[g.GetWave()].GetSoakNeedsContact()
+}
+
+// isRunningFinal reports whether the rollout has ended, and the stored state of a group can no longer change.
+func isRunningFinal(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, now time.Time) bool {
+	if !catalog.Ended(r) {
+		return false
+	}
+	mayChange := isGroupUnfinished(r, g) || isAskedAfterRollback(r, g, now)
+	return !mayChange
+}
+
+// newlyTested returns those of the healthy items that the group's wave does not list as tested yet. An item is
+// tested once it was healthy in some group of the wave. newlyTested overwrites healthy.
+func newlyTested(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, healthy []uint32) []uint32 {
+	return slices.DeleteFunc(healthy, func(item uint32) bool {
+		return slices.Contains(r.GetWaves()[g.GetWave()].GetTested(), item)
+	})
 }
 
 // askRunning returns a group's last answer on how the subjects run there, and the indexes of the rollout's items
@@ -134,7 +157,7 @@ func (c *Controller) askRunning(
 ) (state *catalogv1.Running, healthy []uint32, err error) {
 	contact := c.contactWithGrace(o, g.GetGroup())
 	switch {
-	case o.groups[g.GetGroup()] == nil && r.GetUndone() != nil:
+	case o.groups[g.GetGroup()] == nil && isRolloutRolledBack(r):
 		// A person has removed the group.
 		return nil, nil, nil
 	case contact == catalogv1.Contact_CONTACT_LOST:
@@ -284,12 +307,16 @@ func applyHealth(g *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup, a
 	// The tags have moved if at least one site serves the release now, or has confirmed it earlier (Receipts).
 	tagsHaveMoved := observed.GetState() == catalog.ObservedDelivered || len(observed.GetSites()) > 0 ||
 		len(g.GetReceipts()) > 0
+	if !tagsHaveMoved || observed.GetState() == catalog.ObservedFailed {
+		return
+	}
 	health := observed.GetRunning().GetState()
-	staysOffline := g.GetPhase() == catalog.GroupOffline && errors.Is(askErr, errNotAnswered)
-	if !tagsHaveMoved || running.IsDone(health) || observed.GetState() == catalog.ObservedFailed {
+	if running.IsDone(health) {
 		return
 	}
 
+	// A group that was offline stays so until its first answer arrives.
+	staysOffline := g.GetPhase() == catalog.GroupOffline && errors.Is(askErr, errNotAnswered)
 	observed.Obstacle = catalogv1.Obstacle_OBSTACLE_NONE
 	switch {
 	case errors.Is(askErr, errUnreachable), staysOffline:

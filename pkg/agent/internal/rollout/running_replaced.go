@@ -53,7 +53,12 @@ func (p *promotedTags) related(snap *catalog.Snapshot, r *catalogv1.Rollout, it 
 
 // replacedIn returns the image that a new tag replaces in a group, or "" for a first release.
 func (s relatedReleases) replacedIn(group string) string {
-	for _, rec := range s.earlier {
+	return firstServedImage(s.earlier, group)
+}
+
+// firstServedImage returns the image of the first record that assigns one to the group, or "".
+func firstServedImage(records []*catalogv1.Record, group string) string {
+	for _, rec := range records {
 		if digest := catalog.ShownBy(rec, group); digest != "" {
 			return digest
 		}
@@ -64,9 +69,10 @@ func (s relatedReleases) replacedIn(group string) string {
 // Replaced returns a function that returns the digest of the image that an item would replace in a group, if
 // its rollout started now. That digest is empty for a first release.
 func Replaced(snap *catalog.Snapshot, now time.Time, it *catalogv1.RolloutItem) func(group string) string {
+	// The item's own record comes first: if the group already has the tag, its image is the replaced one.
 	own, _ := snap.Get(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
-	earlier := append([]*catalogv1.Record{own}, promotedBefore(snap, now, it)...)
-	return relatedReleases{earlier: earlier}.replacedIn
+	candidates := append([]*catalogv1.Record{own}, promotedBefore(snap, now, it)...)
+	return func(group string) string { return firstServedImage(candidates, group) }
 }
 
 // promotedBefore returns the records of the other tags in an item's repository that were promoted before
@@ -91,17 +97,19 @@ func promotedBefore(snap *catalog.Snapshot, start time.Time, it *catalogv1.Rollo
 // comparePredecessors compares a and b as predecessors of tag. The result is negative if a is more likely the
 // predecessor. A longer common prefix with tag wins, and then the highest version below that of tag.
 func comparePredecessors(tag, a, b string) int {
-	lowerVersion := func(other string) string {
-		// Only a tag with a dot counts as a version, because a tag such as 4711123 may be a commit.
-		if strings.Contains(other, ".") && tagorder.Compare(other, tag) < 0 {
-			return other
-		}
-		return ""
-	}
-
+	// b comes before a in both comparisons, so that the greater value sorts first.
 	byPrefix := commonPrefixParts(b, tag) - commonPrefixParts(a, tag)
-	byVersion := tagorder.Compare(lowerVersion(b), lowerVersion(a))
+	byVersion := tagorder.Compare(versionIfBelow(b, tag), versionIfBelow(a, tag))
 	return cmp.Or(byPrefix, byVersion)
+}
+
+// versionIfBelow returns candidate if it is a lower version than tag, and otherwise "". Only a tag with a dot
+// counts as a version, because a tag such as 4711123 may be a commit.
+func versionIfBelow(candidate, tag string) string {
+	if strings.Contains(candidate, ".") && tagorder.Compare(candidate, tag) < 0 {
+		return candidate
+	}
+	return ""
 }
 
 // unfinishedBefore returns the digests that workloads may still run because the rollouts before r did not
@@ -114,21 +122,35 @@ func unfinishedBefore(
 	snap *catalog.Snapshot, r *catalogv1.Rollout, it *catalogv1.RolloutItem, earlier []*catalogv1.Record,
 ) []string {
 	digests, _ := attemptsBefore(snap, r, it.GetRepository(), it.GetTag())
-	item := slices.Index(r.GetItems(), it)
-	if item < 0 || previousImage(r, item) != "" {
+	if !addsNewTag(r, it) {
 		return digests
 	}
 
-	// The tag is new. Follow its predecessors back to the first one whose rollout did not fail. For example, if
-	// the rollout of 1.4 has failed, workloads may run 1.4 or still 1.3 when 1.5 is released.
+	// Follow the predecessors back to the first one whose rollout did not fail. For example, if the rollout of
+	// 1.4 has failed, workloads may run 1.4 or still 1.3 when 1.5 is released.
 	for _, rec := range earlier {
 		attempts, hasSucceeded := attemptsBefore(snap, r, rec.GetRepository(), rec.GetTag())
 		digests = append(digests, attempts...)
-		if hasSucceeded || len(attempts) == 0 {
-			return append(digests, catalog.ShownBy(rec, r.GetGroups()[0].GetGroup()))
+		onlyFailed := len(attempts) > 0 && !hasSucceeded
+		if onlyFailed {
+			continue
 		}
+
+		// The result is the same for all groups, so the first group of the rollout stands for them.
+		firstGroup := r.GetGroups()[0].GetGroup()
+		return append(digests, catalog.ShownBy(rec, firstGroup))
 	}
 	return digests
+}
+
+// addsNewTag reports whether r moves an item's tag, and no group had another image under that tag before.
+func addsNewTag(r *catalogv1.Rollout, it *catalogv1.RolloutItem) bool {
+	index := slices.Index(r.GetItems(), it)
+	if index < 0 {
+		// The item is one of r.Unchanged, which all groups already had.
+		return false
+	}
+	return previousImage(r, index) == ""
 }
 
 // attemptsBefore looks at the rollouts of a tag that started before r, from the newest back to the last successful

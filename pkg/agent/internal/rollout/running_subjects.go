@@ -19,22 +19,22 @@ import (
 func (c *Controller) subjects(
 	o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup,
 ) (changed, others []subject) {
-	rolledBack := r.GetUndone() != nil
-	subjectOf := func(it *catalogv1.RolloutItem) subject {
-		ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
-		return subject{
-			ref:        ref,
-			digest:     it.GetTarget().GetDigest(),
-			sourceTag:  it.GetSourceTag(),
-			rolledBack: rolledBack,
-			onDemand:   !o.fabric.Wants(g.GetGroup(), ref),
-			item:       noItem,
-		}
+	changed, others = c.itemSubjects(o, r, g)
+	if hadWholeRelease(changed, others) && !isRolloutRolledBack(r) {
+		changed = append(changed, others...)
+		others = nil
 	}
+	return changed, append(others, c.unchangedSubjects(o, r, g)...)
+}
 
+// itemSubjects returns the subjects for the items of a rollout, divided by whether the group already had their
+// image.
+func (c *Controller) itemSubjects(
+	o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup,
+) (changed, others []subject) {
 	for i, it := range r.GetItems() {
-		s := subjectOf(it)
-		movedByAnother := it.GetSupersededBy() != "" && !rolledBack
+		s := o.newSubject(r, g, it)
+		movedByAnother := it.GetSupersededBy() != "" && !isRolloutRolledBack(r)
 		if movedByAnother || !o.canPull(g.GetGroup(), s.ref) {
 			continue
 		}
@@ -47,20 +47,11 @@ func (c *Controller) subjects(
 			hadImage = c.promoted.isServedUnderOtherTag(o.snap, r, g.GetGroup(), s)
 		}
 
+		related := c.promoted.related(o.snap, r, it)
 		s.item = i
 		s.releasedRevision = g.GetReleasedRevision()
-		related := c.promoted.related(o.snap, r, it)
 		s.concurrent = related.concurrent
-		switch before {
-		case "":
-			// The tag is new in this group.
-			s.replaced = related.replacedIn(g.GetGroup())
-		case s.digest:
-			// An earlier rollout has moved the tag, but perhaps not all workloads.
-			s.replaced = cmp.Or(previousImage(r, i), related.replacedIn(g.GetGroup()))
-		default:
-			s.replaced = before
-		}
+		s.replaced = replacedByItem(r, g, i, related)
 		if s.replaced != "" {
 			s.unfinished = related.unfinished
 		}
@@ -71,31 +62,63 @@ func (c *Controller) subjects(
 			changed = append(changed, s)
 		}
 	}
+	return changed, others
+}
 
-	// If the group already had the whole release, treat all items as changed. A changed image that the group
-	// gets only on demand is ignored for this test, since the group need not deploy it.
-	onlyOptionalChanged := !mustDeployAny(changed) && mustDeployAny(others)
-	hadRelease := len(changed) == 0 || onlyOptionalChanged
-	if hadRelease && !rolledBack {
-		changed = append(changed, others...)
-		others = nil
-	}
-
-	// Add the refs that were promoted together with the items, but that all groups already had.
+// unchangedSubjects returns the subjects for the refs that were promoted together with the items, but that all
+// groups already had.
+func (c *Controller) unchangedSubjects(o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup) []subject {
+	var unchanged []subject
 	for _, it := range r.GetUnchanged() {
-		s := subjectOf(it)
+		s := o.newSubject(r, g, it)
 		s.releasedRevision = g.GetReleasedRevision()
-		s.replaced = s.digest
+		s.replaced = s.digest // An empty value would mean a first release.
 		s.concurrent = c.promoted.related(o.snap, r, it).concurrent
 
 		// The rollout does not control this ref, so its tag may have moved since. Add it only if it still has
 		// this image.
 		rec, _ := o.snap.Get(s.ref)
 		if o.canPull(g.GetGroup(), s.ref) && catalog.ShownBy(rec, g.GetGroup()) == s.digest {
-			others = append(others, s)
+			unchanged = append(unchanged, s)
 		}
 	}
-	return changed, others
+	return unchanged
+}
+
+// newSubject returns the subject for a ref of a rollout, without what relates it to other releases.
+func (o *observer) newSubject(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, it *catalogv1.RolloutItem) subject {
+	ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
+	return subject{
+		ref:        ref,
+		digest:     it.GetTarget().GetDigest(),
+		sourceTag:  it.GetSourceTag(),
+		rolledBack: isRolloutRolledBack(r),
+		onDemand:   !o.fabric.Wants(g.GetGroup(), ref),
+		item:       noItem,
+	}
+}
+
+// hadWholeRelease reports whether a group already had all images of a release. A changed image that the group
+// gets only on demand does not count if the group must deploy one of the others.
+func hadWholeRelease(changed, others []subject) bool {
+	if len(changed) == 0 {
+		return true
+	}
+	return !mustDeployAny(changed) && mustDeployAny(others)
+}
+
+// replacedByItem returns the digest of the image that an item replaces in a group, or "" for a first release.
+func replacedByItem(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, item int, related relatedReleases) string {
+	switch before := g.GetBefore()[item]; before {
+	case "":
+		// The tag is new in this group.
+		return related.replacedIn(g.GetGroup())
+	case r.GetItems()[item].GetTarget().GetDigest():
+		// An earlier rollout has moved the tag, but perhaps not all workloads.
+		return cmp.Or(previousImage(r, item), related.replacedIn(g.GetGroup()))
+	default:
+		return before
+	}
 }
 
 // previousImage returns the digest that an item's tag had in some group before the rollout, other than the
@@ -116,7 +139,7 @@ type promotedTags struct {
 	revision uint64
 	// records caches recordsWithImage.
 	records map[subject][]*catalogv1.Record
-	// items caches related.
+	// items caches the results of the method related.
 	items map[itemKey]relatedReleases
 }
 
@@ -132,16 +155,19 @@ func (p *promotedTags) resetIfStale(snap *catalog.Snapshot) {
 // isServedUnderOtherTag reports whether another rollout has given a group the subject's image under another
 // tag, such as the tag of the previous version.
 func (p *promotedTags) isServedUnderOtherTag(snap *catalog.Snapshot, r *catalogv1.Rollout, group string, s subject) bool {
-	return slices.ContainsFunc(p.recordsWithImage(snap, s), func(rec *catalogv1.Record) bool {
+	for _, rec := range p.recordsWithImage(snap, s) {
 		isItem := func(it *catalogv1.RolloutItem) bool {
 			return it.GetRepository() == rec.GetRepository() && it.GetTag() == rec.GetTag()
 		}
-		return catalog.ShownBy(rec, group) == s.digest && !slices.ContainsFunc(r.GetItems(), isItem)
-	})
+		if catalog.ShownBy(rec, group) == s.digest && !slices.ContainsFunc(r.GetItems(), isItem) {
+			return true
+		}
+	}
+	return false
 }
 
 // recordsWithImage returns the records of the promoted tags in the subject's repository that have the
-// subject's image.
+// subject's image, for all groups or for some. It caches the result.
 func (p *promotedTags) recordsWithImage(snap *catalog.Snapshot, s subject) []*catalogv1.Record {
 	p.resetIfStale(snap)
 	found, known := p.records[s]
