@@ -51,7 +51,7 @@ type receiptCache struct {
 
 	mu        sync.Mutex
 	confirmed map[receiptKey]bool
-	sites     map[string]*receiptRequest
+	sites     map[string]*siteReceiptState
 }
 
 // receiptKey identifies a record that a site has confirmed. It needs no epoch: revisions are unique within an
@@ -62,8 +62,8 @@ type receiptKey struct {
 	revision    uint64
 }
 
-// receiptRequest is the state of the requests to one site.
-type receiptRequest struct {
+// siteReceiptState is the state of the requests to one site.
+type siteReceiptState struct {
 	// records are the records about which the next request asks.
 	records  map[catalog.Ref]*catalogv1.Record
 	inFlight bool
@@ -85,7 +85,7 @@ func (r *Runner) newReceiptCache(ctx context.Context) *receiptCache {
 		slots:     make(chan struct{}, maxReceiptRequests),
 		epoch:     func() string { return r.Node.Catalog().Position().GetEpoch() },
 		confirmed: map[receiptKey]bool{},
-		sites:     map[string]*receiptRequest{},
+		sites:     map[string]*siteReceiptState{},
 	}
 }
 
@@ -117,7 +117,7 @@ func (s *receiptCache) whyMissing(h *treev1.SiteHealth, rec *catalogv1.Record) s
 
 	state := s.sites[h.GetSite()]
 	if state == nil {
-		state = &receiptRequest{records: map[catalog.Ref]*catalogv1.Record{}}
+		state = &siteReceiptState{records: map[catalog.Ref]*catalogv1.Record{}}
 		s.sites[h.GetSite()] = state
 	}
 	if len(state.records) < maxReceiptRefs {
@@ -165,7 +165,7 @@ func (s *receiptCache) fetch(group, site string) {
 
 // takeWanted returns the state of a site, and takes out the records that have collected in it. Those that
 // stay unconfirmed are not lost: whyMissing adds them again when the controller next observes the site.
-func (s *receiptCache) takeWanted(site string) (*receiptRequest, map[catalog.Ref]*catalogv1.Record) {
+func (s *receiptCache) takeWanted(site string) (*siteReceiptState, map[catalog.Ref]*catalogv1.Record) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 

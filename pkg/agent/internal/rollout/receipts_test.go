@@ -61,7 +61,7 @@ func TestReceipts(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := &receiptCache{ctx: t.Context(), verify: hq.VerifySigned, epoch: func() string { return "e" }, slots: make(chan struct{}, 1),
-				confirmed: map[receiptKey]bool{}, sites: map[string]*receiptRequest{},
+				confirmed: map[receiptKey]bool{}, sites: map[string]*siteReceiptState{},
 				ask: func(_ context.Context, site string, refs []string) (*adminv1.ReceiptsResponse, error) {
 					if site != "sz-a" || len(refs) != 1 || refs[0] != "app:1" {
 						t.Errorf("%s was asked for %v", site, refs)
