@@ -56,48 +56,65 @@ func DescribeBaseline(answer any, conditions ...*Condition) string {
 	return describe(answer, baselineName, conditions)
 }
 
-// describe implements Describe and DescribeBaseline. root is resultName or baselineName. Of a JSON document,
-// it describes only the paths that begin with root, as in: errors=3, status="ok".
+// describe implements Describe and DescribeBaseline. root is resultName or baselineName.
 func describe(answer any, root string, conditions []*Condition) string {
-	var parts []string
 	switch answer := answer.(type) {
 	case float64:
 		return formatNumber(answer)
 	case []float64:
-		if len(answer) == 0 {
-			return "no value"
-		}
-		for _, f := range answer {
-			parts = append(parts, formatNumber(f))
-			// Each part takes at least one byte, so joinTruncated would drop all further parts.
-			if len(parts) > maxDescriptionBytes {
-				break
-			}
-		}
+		return describeNumbers(answer)
 	default:
-		var described []path
-		for _, c := range conditions {
-			for _, p := range c.paths {
-				if p.root != root || slices.ContainsFunc(described, p.equal) {
-					continue
-				}
-				described = append(described, p)
+		return describeDocument(answer, distinctPaths(conditions, root))
+	}
+}
 
-				// The path of the whole document has an empty name, which leaves a leading "=" to be trimmed.
-				part := p.name() + "=" + formatValue(p.lookup(answer))
-				parts = append(parts, strings.TrimPrefix(part, "="))
+// describeNumbers describes a Prometheus answer, as in: 0.5, 3.
+func describeNumbers(numbers []float64) string {
+	if len(numbers) == 0 {
+		return "no value"
+	}
+
+	var parts []string
+	for _, f := range numbers {
+		parts = append(parts, formatNumber(f))
+		// Each part takes at least one byte, so joinTruncated would drop all further parts.
+		if len(parts) > maxDescriptionBytes {
+			break
+		}
+	}
+	return joinTruncated(parts)
+}
+
+// distinctPaths returns the paths of the conditions that begin with root, each only once.
+func distinctPaths(conditions []*Condition, root string) []path {
+	var paths []path
+	for _, c := range conditions {
+		for _, p := range c.paths {
+			if p.root == root && !slices.ContainsFunc(paths, p.equal) {
+				paths = append(paths, p)
 			}
 		}
 	}
+	return paths
+}
 
+// describeDocument describes the parts of a JSON document to which the paths lead, as in: errors=3, status="ok".
+func describeDocument(document any, paths []path) string {
+	var parts []string
+	for _, p := range paths {
+		part := p.name() + "=" + formatValue(p.lookup(document))
+		// The path of the whole document has an empty name, so only its value is shown.
+		parts = append(parts, strings.TrimPrefix(part, "="))
+	}
 	return joinTruncated(parts)
 }
 
 // joinTruncated joins as many parts as fit into maxDescriptionBytes. An ellipsis replaces the others.
 func joinTruncated(parts []string) string {
 	out := strings.Join(parts, ", ")
-	for n := len(parts); len(out) > maxDescriptionBytes; n-- {
-		out = strings.Join(append(parts[:n-1:n-1], "…"), ", ")
+	for len(out) > maxDescriptionBytes {
+		parts = parts[:len(parts)-1]
+		out = strings.Join(append(slices.Clone(parts), "…"), ", ")
 	}
 	return out
 }
@@ -128,7 +145,7 @@ func (p path) lookup(answer any) any {
 				return nil
 			}
 			if i < 0 {
-				i += len(v)
+				i += len(v) // A negative index counts from the end.
 			}
 			if i < 0 || i >= len(v) {
 				return nil

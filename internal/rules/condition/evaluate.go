@@ -53,12 +53,14 @@ func (c *Condition) Expects(noData *NoDataError, answer, baseline any) bool {
 	_, _ = e.evalBool(c.tree) // The evaluation is needed only to fill e.expectedMissing.
 
 	// The tested part may contain the missing part, or the reverse: a test of result also covers result[0].
-	isWithin := func(inner, outer string) bool {
-		return inner == outer || strings.HasPrefix(inner, outer+".") || strings.HasPrefix(inner, outer+"[")
-	}
-	return slices.ContainsFunc(e.expectedMissing, func(part string) bool {
-		return isWithin(part, noData.part) || isWithin(noData.part, part)
+	return slices.ContainsFunc(e.expectedMissing, func(tested string) bool {
+		return isWithin(tested, noData.part) || isWithin(noData.part, tested)
 	})
+}
+
+// isWithin reports whether the part inner of an answer is the part outer, or lies below it.
+func isWithin(inner, outer string) bool {
+	return inner == outer || strings.HasPrefix(inner, outer+".") || strings.HasPrefix(inner, outer+"[")
 }
 
 // value is the result of evaluating a node.
@@ -104,13 +106,11 @@ type evaluation struct {
 	expectedMissing []string
 }
 
-// recordMissingTest records that the condition has tested x for missing data, with the outcome isMissing. It
-// returns isMissing.
-func (e *evaluation) recordMissingTest(x value, isMissing bool) (outcome bool) {
-	if isMissing && !slices.Contains(e.expectedMissing, x.part) {
+// expectMissing records that the condition has tested x for missing data, and has found it missing.
+func (e *evaluation) expectMissing(x value) {
+	if !slices.Contains(e.expectedMissing, x.part) {
 		e.expectedMissing = append(e.expectedMissing, x.part)
 	}
-	return isMissing
 }
 
 // evalRequired evaluates a node whose value must be present. It returns a *NoDataError for nil and NaN.
@@ -122,18 +122,35 @@ func (e *evaluation) evalRequired(node ast.Node) (value, error) {
 	return x, x.checkPresent()
 }
 
+// evalNonNil evaluates an operand of arithmetic or the argument of a function. It returns a *NoDataError for
+// nil. It accepts NaN, so that a condition can test the result of a computation with isNaN.
+func (e *evaluation) evalNonNil(node ast.Node) (value, error) {
+	x, err := e.eval(node)
+	if err != nil {
+		return x, err
+	}
+	if x.data == nil {
+		return x, x.checkPresent()
+	}
+	return x, nil
+}
+
 // evalOptional evaluates a node that the condition tests for missing data, such as the left side of ??. A
 // missing value is returned as nil, without an error.
 func (e *evaluation) evalOptional(node ast.Node) (value, error) {
 	x, err := e.eval(node)
 	var noData *NoDataError
-	// A function of an empty list, such as max([]), counts as nil here.
 	if errors.As(err, &noData) && noData.isEmptyList {
+		// A function of an empty list, such as max([]), counts as nil here.
 		x = value{nil, noData.part}
-		err = nil
+	} else if err != nil {
+		return x, err
 	}
-	e.recordMissingTest(x, err == nil && x.data == nil)
-	return x, err
+
+	if x.data == nil {
+		e.expectMissing(x)
+	}
+	return x, nil
 }
 
 // evalBool evaluates a node whose value must be true or false.
@@ -162,7 +179,7 @@ func (e *evaluation) eval(node ast.Node) (x value, err error) {
 	switch n := node.(type) {
 	case *ast.IdentifierNode:
 		return value{e.answers[n.Value], n.Value}, nil
-	case *ast.PointerNode:
+	case *ast.PointerNode: // #
 		return e.entry, nil
 	case *ast.ArrayNode:
 		list := make([]any, len(n.Nodes))
@@ -170,13 +187,13 @@ func (e *evaluation) eval(node ast.Node) (x value, err error) {
 			list[i], _ = constantValue(entry)
 		}
 		return value{list, "the condition"}, nil
-	case *ast.ChainNode:
+	case *ast.ChainNode: // wraps a chain of fields and indexes that has the operator ?.
 		x, _, err = e.evalMember(n.Node)
 		return x, err
 	case *ast.MemberNode:
 		x, _, err = e.evalMember(n)
 		return x, err
-	case *ast.PredicateNode:
+	case *ast.PredicateNode: // wraps the body of a loop
 		return e.eval(n.Node)
 	case *ast.ConditionalNode:
 		holds, err := e.evalBool(n.Cond)
@@ -204,53 +221,69 @@ func (e *evaluation) eval(node ast.Node) (x value, err error) {
 func (e *evaluation) evalMember(node ast.Node) (x value, shortCircuited bool, err error) {
 	n, ok := node.(*ast.MemberNode)
 	if !ok {
+		// This is the start of the chain, such as result.
 		x, err = e.eval(node)
 		return x, false, err
 	}
 
-	// x.part is set before err is checked, so that every return below carries the name.
 	parent, shortCircuited, err := e.evalMember(n.Node)
-	key, _ := constantValue(n.Property)
-	x.part = parent.part + fmt.Sprintf("[%v]", key)
-	name, isField := key.(string)
-	if isField {
-		x.part = parent.part + "." + name
-	}
-
 	if err != nil {
-		return x, false, err
-	}
-	if shortCircuited {
-		return x, true, nil
-	}
-	if n.Optional && parent.data == nil {
-		return x, true, nil
+		return value{}, false, err
 	}
 
-	object, isObject := parent.data.(map[string]any)
-	list, isList := parent.data.([]any)
-	numbers, isNumbers := parent.data.([]float64)
-	i, isIndex := key.(int)
-	size := len(list) + len(numbers)               // At least one of the two is nil.
-	isInRange := isIndex && -size <= i && i < size // A negative index counts from the end.
-
-	parentName := displayName(parent.part)
-
-	switch {
-	case isObject && isField:
-		x.data = object[name]
-	case isInRange:
-		x.data = runtime.Fetch(parent.data, i)
-	case isList && isField:
-		err = fmt.Errorf("%s is a list, and has no field %s", parentName, name)
-	case isField:
-		err = &NoDataError{part: x.part, message: fmt.Sprintf("%s has no field %s", parentName, name)}
-	case isNumbers:
-		err = &NoDataError{part: x.part, message: "the condition names more values than there are"}
-	default:
-		err = &NoDataError{part: x.part, message: fmt.Sprintf("%s has no entry %v", parentName, key)}
+	key, _ := constantValue(n.Property) // Parse allows only constant keys.
+	if shortCircuited || (n.Optional && parent.data == nil) {
+		return value{nil, parent.partAt(key)}, true, nil
+	}
+	if name, isField := key.(string); isField {
+		x, err = parent.field(name)
+	} else {
+		x, err = parent.index(key)
 	}
 	return x, false, err
+}
+
+// partAt returns the name of the part that a field name or an index selects in x.
+func (x value) partAt(key any) string {
+	if name, isField := key.(string); isField {
+		return x.part + "." + name
+	}
+	return x.part + fmt.Sprintf("[%v]", key)
+}
+
+// field evaluates x.name. A field that an object lacks has the value nil.
+func (x value) field(name string) (value, error) {
+	part := x.partAt(name)
+	switch data := x.data.(type) {
+	case map[string]any:
+		return value{data[name], part}, nil
+	case []any:
+		return value{}, fmt.Errorf("%s is a list, and has no field %s", displayName(x.part), name)
+	}
+	return value{}, &NoDataError{part: part, message: fmt.Sprintf("%s has no field %s", displayName(x.part), name)}
+}
+
+// index evaluates x[key]. It returns a *NoDataError unless x is a list with such an entry.
+func (x value) index(key any) (value, error) {
+	part := x.partAt(key)
+	switch list := x.data.(type) {
+	case []float64: // the answer of Prometheus
+		if isInRange(key, len(list)) {
+			return value{runtime.Fetch(list, key), part}, nil
+		}
+		return value{}, &NoDataError{part: part, message: "the condition names more values than there are"}
+	case []any:
+		if isInRange(key, len(list)) {
+			return value{runtime.Fetch(list, key), part}, nil
+		}
+	}
+	return value{}, &NoDataError{part: part, message: fmt.Sprintf("%s has no entry %v", displayName(x.part), key)}
+}
+
+// isInRange reports whether key is an index of a list with size entries. A negative index counts from the end.
+func isInRange(key any, size int) bool {
+	i, isIndex := key.(int)
+	return isIndex && -size <= i && i < size
 }
 
 // displayName returns the name that an error uses for a part of the answer.
@@ -278,32 +311,43 @@ func (e *evaluation) evalUnary(n *ast.UnaryNode) (value, error) {
 	return x, err
 }
 
-// evalNonNil evaluates an operand of arithmetic or the argument of a function. It returns a *NoDataError for
-// nil. It accepts NaN, so that a condition can test the result of a computation with isNaN.
-func (e *evaluation) evalNonNil(node ast.Node) (value, error) {
-	x, err := e.eval(node)
-	if err == nil && x.data == nil {
-		err = x.checkPresent()
-	}
-	return x, err
-}
-
 // evalBinary evaluates an operator with two operands.
 func (e *evaluation) evalBinary(n *ast.BinaryNode) (value, error) {
-	evalOperand := e.evalRequired
-	switch {
-	case n.Operator == "&&" || n.Operator == "and":
+	switch n.Operator {
+	case "&&", "and":
 		return e.evalLogical(n, false /* decisive */)
-	case n.Operator == "||" || n.Operator == "or":
+	case "||", "or":
 		return e.evalLogical(n, true /* decisive */)
-	case n.Operator == "??":
+	case "??":
 		return e.evalCall("default", []ast.Node{n.Left, n.Right})
-	case arithmetic[n.Operator] != nil:
-		evalOperand = e.evalNonNil
-	case comparesWithNil(n):
-		evalOperand = e.evalOptional
+	}
+	if _, isArithmetic := arithmetic[n.Operator]; isArithmetic {
+		return e.evalArithmetic(n)
+	}
+	return e.evalComparison(n)
+}
+
+// evalArithmetic evaluates an operator such as + or *.
+func (e *evaluation) evalArithmetic(n *ast.BinaryNode) (value, error) {
+	left, err := e.evalNonNil(n.Left)
+	if err != nil {
+		return left, err
+	}
+	right, err := e.evalNonNil(n.Right)
+	if err != nil {
+		return right, err
 	}
 
+	compute := arithmetic[n.Operator]
+	return value{compute(left.data, right.data), partOfResult(left, right)}, nil
+}
+
+// evalComparison evaluates an operator such as <, == or in.
+func (e *evaluation) evalComparison(n *ast.BinaryNode) (value, error) {
+	evalOperand := e.evalRequired
+	if comparesWithNil(n) {
+		evalOperand = e.evalOptional
+	}
 	left, err := evalOperand(n.Left)
 	if err != nil {
 		return left, err
@@ -313,28 +357,30 @@ func (e *evaluation) evalBinary(n *ast.BinaryNode) (value, error) {
 		return right, err
 	}
 
-	if compute := arithmetic[n.Operator]; compute != nil {
-		return value{compute(left.data, right.data), partOfResult(left, right)}, nil
-	}
-
 	// A comparison such as result == [] is a test for missing data.
-	literalList, _ := n.Right.(*ast.ArrayNode)
-	if literalList != nil && len(literalList.Nodes) == 0 {
-		list, isList := entries(left.data)
-		e.recordMissingTest(left, isList && len(list) == 0)
+	literalList, rightIsLiteralList := n.Right.(*ast.ArrayNode)
+	if rightIsLiteralList && len(literalList.Nodes) == 0 && isEmptyList(left) {
+		e.expectMissing(left)
 	}
 
 	holds := comparisons[n.Operator](left.data, right.data)
-
-	// If "in" has not found a value, that value could be among the missing data. So the result is unknown if the
-	// list is empty or has nil or NaN: checkComplete then returns an error. The exception is an empty list in a
-	// document, which validly contains nothing.
-	_, rightIsList := entries(right.data)
-	searchesAnswer := n.Operator == "in" && rightIsList && literalList == nil
-	if searchesAnswer && !holds && !e.isEmptyDocumentList(right) {
-		return value{data: false}, checkComplete(right)
+	searchesAnswer := n.Operator == "in" && !rightIsLiteralList
+	if searchesAnswer && !holds {
+		return value{data: false}, e.checkNotFound(right)
 	}
 	return value{data: holds}, nil
+}
+
+// checkNotFound is called when "in" has not found a value in x. It returns a *NoDataError if x is a list that is
+// empty or has nil or NaN, because the value could be among the missing data.
+func (e *evaluation) checkNotFound(x value) error {
+	if _, isList := entries(x.data); !isList {
+		return nil
+	}
+	if e.isEmptyDocumentList(x) {
+		return nil // An empty list in a JSON document validly contains nothing.
+	}
+	return checkComplete(x)
 }
 
 // evalLogical evaluates && or ||. decisive is the value with which one operand decides the result, even if the

@@ -43,50 +43,60 @@ func (e *evaluation) evalCall(name string, args []ast.Node) (value, error) {
 		return e.evalAggregate(name, args)
 	}
 
-	// The remaining functions have one argument. Each case replaces arg.data with its result, so the result
-	// keeps the name of the argument's part.
+	// The remaining functions have one argument. Errors call their result by the name of that argument.
 	arg, err := e.evalNonNil(args[0])
 	if err != nil {
 		return arg, err
 	}
-	// If the argument has another type, asNumber is 0 and asString is empty. isNaN and isInf are then false,
-	// and asInt and asFloat fail.
-	asNumber, _ := arg.data.(float64)
-	asString, _ := arg.data.(string)
+	result, err := e.callWithValue(name, arg)
+	return value{result, arg.part}, err
+}
+
+// callWithValue calls a function of one argument, which is already evaluated.
+func (e *evaluation) callWithValue(name string, arg value) (any, error) {
+	// If the argument has another type, number is 0 and text is empty. isNaN and isInf are then false, and
+	// asInt and asFloat fail.
+	number, _ := arg.data.(float64)
+	text, _ := arg.data.(string)
 
 	switch name {
 	case "isNaN":
-		arg.data = e.recordMissingTest(arg, math.IsNaN(asNumber))
+		if math.IsNaN(number) {
+			e.expectMissing(arg)
+		}
+		return math.IsNaN(number), nil
 	case "isInf":
-		// isInf(NaN) is unknown. The check comes first, because the next line overwrites the argument.
-		err = arg.checkPresent()
-		arg.data = math.IsInf(asNumber, 0)
+		return math.IsInf(number, 0), arg.checkPresent() // The result for NaN is unknown.
 	case "asInt":
 		// The errors of strconv quote the string. They are replaced, because users may not read the answer.
-		if arg.data, err = strconv.ParseInt(asString, 10, 64); err != nil {
-			err = errors.New("asInt needs a string with a whole number")
+		i, err := strconv.ParseInt(text, 10, 64)
+		if err != nil {
+			return nil, errors.New("asInt needs a string with a whole number")
 		}
+		return i, nil
 	case "asFloat":
-		if arg.data, err = strconv.ParseFloat(asString, 64); err != nil {
-			err = errors.New("asFloat needs a string with a number")
+		f, err := strconv.ParseFloat(text, 64)
+		if err != nil {
+			return nil, errors.New("asFloat needs a string with a number")
 		}
+		return f, nil
 	case "len":
-		arg.data = builtin.Len(arg.data)
-		e.recordMissingTest(arg, arg.data == 0)
+		length := builtin.Len(arg.data)
+		if length == 0 {
+			e.expectMissing(arg)
+		}
+		return length, nil
 	case "first", "last":
 		list, err := nonEmptyEntries(arg)
 		if err != nil {
-			return arg, err
+			return arg.data, err
 		}
 		if name == "first" {
-			arg.data = list[0]
-		} else {
-			arg.data = list[len(list)-1]
+			return list[0], nil
 		}
-	default:
-		arg.data, err = callBuiltin(name, arg.data)
+		return list[len(list)-1], nil
 	}
-	return arg, err
+	return callBuiltin(name, arg.data)
 }
 
 // callBuiltin calls a built-in function of expr-lang.
@@ -110,9 +120,10 @@ func (e *evaluation) evalAggregate(name string, args []ast.Node) (value, error) 
 	var operands []value
 	for _, arg := range args {
 		x, err := e.eval(arg)
-		if err == nil {
-			operands, err = appendFlattened(operands, x)
+		if err != nil {
+			return x, err
 		}
+		operands, err = appendFlattened(operands, x)
 		if err != nil {
 			return x, err
 		}
@@ -153,6 +164,13 @@ func appendFlattened(operands []value, x value) ([]value, error) {
 	return operands, nil
 }
 
+// loop is a list, together with the expression that a function evaluates for each of its entries.
+type loop struct {
+	list []any
+	part string // names the list in errors
+	body ast.Node
+}
+
 // evalLoop evaluates a function that iterates over a list: all, any, none, one, count, filter or sum. The
 // second argument is the body, which is evaluated for each entry. Without a second argument, the body is the
 // entry itself.
@@ -161,65 +179,39 @@ func (e *evaluation) evalLoop(name string, args []ast.Node) (value, error) {
 	if err != nil {
 		return source, err
 	}
-
-	// An empty list counts as missing data. The exception is a search (none, count or filter) in a JSON
-	// document, which continues and finds nothing.
-	list, err := nonEmptyEntries(source)
+	list, err := e.loopEntries(name, source)
 	if err != nil {
-		isSearch := name == "none" || name == "count" || name == "filter"
-		if !isSearch || !e.isEmptyDocumentList(source) {
-			return source, err
-		}
+		return source, err
 	}
 
-	// A PointerNode is #, the current entry.
-	var body ast.Node = &ast.PointerNode{}
+	l := loop{list: list, part: source.part, body: &ast.PointerNode{}} // A PointerNode is #, the current entry.
 	if len(args) > 1 {
-		body = args[1]
+		l.body = args[1]
 	}
 
 	// Loops can be nested, so the entry of the outer loop is restored at the end.
-	defer func(outer value) { e.entry = outer }(e.entry)
-	setEntry := func(i int) { e.entry = value{list[i], source.part} }
-	test := func(i int) (bool, error) {
-		setEntry(i)
-		return e.evalBool(body)
-	}
+	outerEntry := e.entry
+	defer func() { e.entry = outerEntry }()
 
 	switch name {
-	case "all", "any", "none":
-		// One false entry decides "all", and one true entry decides "any" and "none".
-		decisive := name != "all"
-		found, err := anyTestReturns(len(list), decisive, test)
-		if name == "any" {
-			return value{data: found}, err
-		}
-		return value{data: !found}, err
+	case "all":
+		foundFalse, err := e.anyEntryYields(l, false)
+		return value{data: !foundFalse}, err
+	case "any":
+		foundTrue, err := e.anyEntryYields(l, true)
+		return value{data: foundTrue}, err
+	case "none":
+		foundTrue, err := e.anyEntryYields(l, true)
+		return value{data: !foundTrue}, err
 	case "sum":
-		sum := value{0, source.part}
-		for i := range list {
-			setEntry(i)
-			next, err := e.evalNonNil(body)
-			if err != nil {
-				return next, err
-			}
-			sum = value{runtime.Add(sum.data, next.data), partOfResult(next, sum)}
-		}
-		return sum, nil
+		return e.sumEntries(l)
 	}
 
 	// filter, count and one need the result of the body for every entry.
-	matching := []any{}
-	for i, entry := range list {
-		holds, err := test(i)
-		if err != nil {
-			return source, err
-		}
-		if holds {
-			matching = append(matching, entry)
-		}
+	matching, err := e.matchingEntries(l)
+	if err != nil {
+		return source, err
 	}
-
 	part := "filter(" + source.part + ")"
 	switch name {
 	case "filter":
@@ -231,12 +223,65 @@ func (e *evaluation) evalLoop(name string, args []ast.Node) (value, error) {
 	}
 }
 
+// loopEntries returns the entries over which the named function iterates. An empty list counts as missing data.
+// The exception is a search in a JSON document, which continues and finds nothing.
+func (e *evaluation) loopEntries(name string, source value) ([]any, error) {
+	isSearch := name == "none" || name == "count" || name == "filter"
+	if isSearch && e.isEmptyDocumentList(source) {
+		return nil, nil
+	}
+	return nonEmptyEntries(source)
+}
+
+// anyEntryYields reports whether the body has the result want for some entry. One such entry decides, even if
+// the result for other entries is unknown.
+func (e *evaluation) anyEntryYields(l loop, want bool) (bool, error) {
+	return anyTestReturns(len(l.list), want, func(i int) (bool, error) {
+		e.entry = value{l.list[i], l.part}
+		return e.evalBool(l.body)
+	})
+}
+
+// sumEntries adds up the results of the body for all entries.
+func (e *evaluation) sumEntries(l loop) (value, error) {
+	sum := value{0, l.part}
+	for _, entry := range l.list {
+		e.entry = value{entry, l.part}
+		next, err := e.evalNonNil(l.body)
+		if err != nil {
+			return next, err
+		}
+		sum = value{runtime.Add(sum.data, next.data), partOfResult(next, sum)}
+	}
+	return sum, nil
+}
+
+// matchingEntries returns the entries for which the body is true.
+func (e *evaluation) matchingEntries(l loop) ([]any, error) {
+	matching := []any{}
+	for _, entry := range l.list {
+		e.entry = value{entry, l.part}
+		holds, err := e.evalBool(l.body)
+		if err != nil {
+			return nil, err
+		}
+		if holds {
+			matching = append(matching, entry)
+		}
+	}
+	return matching, nil
+}
+
 // isEmptyDocumentList reports whether x is an empty list in a JSON document. A service uses such a list to
 // report that it has no alerts or errors, so a search in it validly finds nothing. In contrast, an empty
 // answer of Prometheus means only that nothing was measured.
 func (e *evaluation) isEmptyDocumentList(x value) bool {
+	return e.form == Document && isEmptyList(x)
+}
+
+func isEmptyList(x value) bool {
 	list, isList := entries(x.data)
-	return e.form == Document && isList && len(list) == 0
+	return isList && len(list) == 0
 }
 
 // entries returns the entries of v if v is a list, either of numbers from Prometheus or of JSON values.

@@ -86,22 +86,35 @@ func (r *Repository) WithRunning(isRunning func(image string) bool) *Repository 
 // hasArrived reports whether clients can pull a tag at that site. Only such tags can replace the image, so a
 // promotion or a push that is still on its way does not count.
 func (r *Repository) MayGo(image string, hasArrived func(Tag) bool) bool {
-	hasImage := func(t Tag) bool { return t.Image == image }
-	isAtSite := func(t Tag) bool { return hasImage(t) || hasArrived(t) } // the image's own tags always count
 	isRunning := r.isRunning != nil && r.isRunning(image)
 	if isRunning || r.pinned[image] {
 		return false
 	}
-	if slices.ContainsFunc(r.releases(sparedVersions, isAtSite), hasImage) {
+	if r.isSparedRelease(image, hasArrived) {
 		return false
 	}
+	return r.hasEnoughNewerImages(image, hasArrived)
+}
 
-	// Count the newer images that have arrived. The tags are sorted newest first, so the count ends at the
-	// image's own first tag. If r.keep is 0, the count never equals it, so every image stays.
+// isSparedRelease reports whether a channel or one of the spared versions points to an image. The tags of other
+// images compete for these places only once they have arrived.
+func (r *Repository) isSparedRelease(image string, hasArrived func(Tag) bool) bool {
+	competes := func(t Tag) bool { return t.Image == image || hasArrived(t) }
+	for _, t := range r.releases(sparedVersions, competes) {
+		if t.Image == image {
+			return true
+		}
+	}
+	return false
+}
+
+// hasEnoughNewerImages reports whether r.keep images have arrived that are newer than the given one. It is
+// always false if r.keep is 0, so every image then stays.
+func (r *Repository) hasEnoughNewerImages(image string, hasArrived func(Tag) bool) bool {
 	newerImages := map[string]bool{}
 	for _, t := range r.tags {
-		if hasImage(t) {
-			return false
+		if t.Image == image {
+			return false // The remaining tags are older.
 		}
 		if newerImages[t.Image] || !hasArrived(t) {
 			continue
@@ -138,38 +151,47 @@ func (r *Repository) IsFull() bool {
 	return r.MayGo(olderThanAll, anyTag)
 }
 
-// releases returns up to maxChannels channels, followed by the versions of the last rolloutsToInclude
-// rollouts. Tags for which isAtSite returns false are skipped, and count toward neither limit.
+// releases returns up to maxChannels channels, followed by the versions of the last maxRollouts rollouts. Tags
+// for which include returns false are skipped, and count toward neither limit.
 //
 // A promotion to a channel does not replace a version, since some clusters may follow "canary" while others
 // run "v1.2.3".
-func (r *Repository) releases(rolloutsToInclude int, isAtSite func(Tag) bool) (tags []Tag) {
+func (r *Repository) releases(maxRollouts int, include func(Tag) bool) (tags []Tag) {
 	for _, t := range r.channels {
 		if len(tags) == maxChannels {
 			break
 		}
-		if isAtSite(t) {
+		if include(t) {
 			tags = append(tags, t)
 		}
 	}
 
-	// All tags of one rollout have the same time, so a different time marks the next older rollout.
-	var rolloutTime time.Time
-	for _, t := range r.versions {
-		ofEarlierRollout := !t.Released.Equal(rolloutTime)
-		if ofEarlierRollout && rolloutsToInclude == 0 {
-			break
+	versions := r.versions
+	for rollouts := 0; rollouts < maxRollouts && len(versions) > 0; {
+		var ofRollout []Tag
+		ofRollout, versions = cutRollout(versions)
+
+		numBefore := len(tags)
+		for _, t := range ofRollout {
+			if include(t) {
+				tags = append(tags, t)
+			}
 		}
-		if !isAtSite(t) {
-			continue
+		if len(tags) > numBefore {
+			rollouts++ // A rollout counts only if one of its tags is included.
 		}
-		if ofEarlierRollout {
-			rolloutTime = t.Released
-			rolloutsToInclude--
-		}
-		tags = append(tags, t)
 	}
 	return tags
+}
+
+// cutRollout splits a sorted, non-empty list of versions into those of the last rollout, and the older ones. The
+// versions of one rollout have the same time.
+func cutRollout(versions []Tag) (last, older []Tag) {
+	n := 1
+	for n < len(versions) && versions[n].Released.Equal(versions[0].Released) {
+		n++
+	}
+	return versions[:n], versions[n:]
 }
 
 // anyTag is a predicate that accepts every tag.

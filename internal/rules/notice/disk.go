@@ -16,7 +16,7 @@ func Reserve(total int64) int64 { return min(total/10, MaxReserve) }
 //   - Early: less than twice the reserve is free.
 //
 // Due begins well below the reserve, because in normal operation images may fill the disk up to the reserve,
-// and the spool a little further.
+// and the spool, which buffers blobs in transit, a little further.
 func Disk(free, total int64) Level {
 	reserve := Reserve(total)
 	switch {
@@ -61,12 +61,12 @@ func RoundFree(free, total int64) int64 {
 }
 
 // ReportedDisk is like Disk, for free space that a site has rounded down. Older agents do not use fine steps,
-// and one normal step can be half the reserve. So the level is Due only if it would still be Due with one more
-// step of free space.
+// and one normal step can be half the reserve. So Due becomes Early if the rounding alone may have caused it.
 func ReportedDisk(free, total int64) Level {
 	level := Disk(free, total)
-	if level == Due {
-		return max(Early, Disk(free+total/DiskSteps, total))
+	maxActualFree := free + total/DiskSteps
+	if level == Due && Disk(maxActualFree, total) < Due {
+		return Early
 	}
 	return level
 }

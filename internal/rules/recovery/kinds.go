@@ -58,30 +58,23 @@ type kind struct {
 
 // kinds lists all kinds of settings, sorted by their display names, such as "Harbor cutovers".
 var kinds = []kind{
-	{
-		name:  Groups,
-		read:  readGroups,
-		write: writeGroups,
-		mayBeLeftOut: func(t *catalogv1.Access) bool {
-			// The Group documents have a separate signature, which an older headquarters does not make. If a
-			// signed table lacks that signature, a group could have removed the documents unnoticed.
-			return t.GetSignature() != nil && len(t.GetSignature().GetGroupConfigs()) == 0
-		},
-	},
-	revocationKind(Cutovers),
+	{name: Groups, read: readGroups, write: writeGroups, mayBeLeftOut: hasUnsignedGroups},
+	{name: Cutovers, read: readCutovers, write: writeCutovers},
 	{name: Projects, read: readProjects, write: writeProjects},
-	{
-		name:      Accounts,
-		read:      readAccounts,
-		write:     writeAccounts,
-		onlyGrows: true,
-		mayBeLeftOut: func(t *catalogv1.Access) bool {
-			return len(t.GetPull()) == 0
-		},
-	},
-	revocationKind(Revocations),
+	{name: Accounts, read: readAccounts, write: writeAccounts, onlyGrows: true, mayBeLeftOut: lacksPullAccess},
+	{name: Revocations, read: readRevocations, write: writeRevocations, onlyGrows: true},
 	{name: Roles, read: readRoles, write: writeRoles},
 }
+
+// hasUnsignedGroups reports whether a signed table lacks the separate signature of the Group documents. An older
+// headquarters does not make that signature, so a group could have removed the documents unnoticed.
+func hasUnsignedGroups(t *catalogv1.Access) bool {
+	return t.GetSignature() != nil && len(t.GetSignature().GetGroupConfigs()) == 0
+}
+
+// lacksPullAccess reports whether the field Pull, which holds the pull accounts, is empty. An empty field has no
+// signature, so a group could have emptied it unnoticed.
+func lacksPullAccess(t *catalogv1.Access) bool { return len(t.GetPull()) == 0 }
 
 // isChanged reports whether a person has changed a setting. before and after are its values in two consecutive
 // tables, or nil where it does not exist. Headquarters drops the revoked secrets of pull accounts by itself,
@@ -172,30 +165,39 @@ func writeGroups(t *catalogv1.Access, list []setting) {
 	t.GroupConfigs = marshal(&catalogv1.GroupConfigs{Configs: valuesOf[*catalogv1.GroupConfig](list)})
 }
 
-// revocationKind returns the kind with the name Cutovers or Revocations. Both are stored in the table's list
-// of revocations, where the prefix of the ID distinguishes them.
-func revocationKind(name string) kind {
-	belongs := func(r *catalogv1.Revocation) bool {
-		isCutover := strings.HasPrefix(r.GetId(), revocation.CutoverPrefix)
-		return isCutover == (name == Cutovers)
-	}
+// isCutover reports whether an entry of Access.Revocations records a cutover. That list stores both cutovers
+// and real revocations, and the prefix of the ID distinguishes them.
+func isCutover(r *catalogv1.Revocation) bool {
+	return strings.HasPrefix(r.GetId(), revocation.CutoverPrefix)
+}
 
-	read := func(t *catalogv1.Access) (list []setting) {
-		for _, r := range t.GetRevocations() {
-			if belongs(r) {
-				list = append(list, setting{r.GetId(), r})
-			}
+func isRealRevocation(r *catalogv1.Revocation) bool { return !isCutover(r) }
+
+func readCutovers(t *catalogv1.Access) []setting { return selectRevocations(t, isCutover) }
+
+func writeCutovers(t *catalogv1.Access, list []setting) { replaceRevocations(t, isCutover, list) }
+
+func readRevocations(t *catalogv1.Access) []setting { return selectRevocations(t, isRealRevocation) }
+
+func writeRevocations(t *catalogv1.Access, list []setting) {
+	replaceRevocations(t, isRealRevocation, list)
+}
+
+// selectRevocations returns one setting for each entry of t.Revocations that matches.
+func selectRevocations(t *catalogv1.Access, matches func(*catalogv1.Revocation) bool) (list []setting) {
+	for _, r := range t.GetRevocations() {
+		if matches(r) {
+			list = append(list, setting{r.GetId(), r})
 		}
-		sortByName(list)
-		return list
 	}
+	sortByName(list)
+	return list
+}
 
-	write := func(t *catalogv1.Access, list []setting) {
-		otherKind := slices.DeleteFunc(t.Revocations, belongs)
-		t.Revocations = append(otherKind, valuesOf[*catalogv1.Revocation](list)...)
-	}
-
-	return kind{name: name, read: read, write: write, onlyGrows: name == Revocations}
+// replaceRevocations replaces the entries of t.Revocations that match with those of list.
+func replaceRevocations(t *catalogv1.Access, matches func(*catalogv1.Revocation) bool, list []setting) {
+	others := slices.DeleteFunc(t.Revocations, matches)
+	t.Revocations = append(others, valuesOf[*catalogv1.Revocation](list)...)
 }
 
 // decodePullAccess returns the pull accounts and the public projects of a table. The result is empty if they
@@ -220,7 +222,7 @@ func readProjects(t *catalogv1.Access) (list []setting) {
 func writeProjects(t *catalogv1.Access, list []setting) {
 	pull := decodePullAccess(t)
 	pull.PublicProjects = nil
-	pull.ProjectsUnknown = false
+	pull.ProjectsUnknown = false // A restore sets this flag, and sites ignore the list while it is set.
 	for _, s := range list {
 		pull.PublicProjects = append(pull.PublicProjects, s.name)
 	}
@@ -241,41 +243,54 @@ func writeAccounts(t *catalogv1.Access, list []setting) {
 }
 
 // withoutRevokedSecrets prepares a table for a merge into the table of headquarters. It returns a copy without:
-//   - The pull secrets that either table revokes.
-//   - The revocations of secrets that headquarters does not have. Nobody could repeat such a revocation there.
+//   - The pull secrets that either table revokes, and the accounts that then have no secret.
+//   - The revocations of secrets that headquarters does not have, since there is nothing to revoke there.
 func withoutRevokedSecrets(table, headquarters *catalogv1.Access) *catalogv1.Access {
-	// A revocation of an account applies to all secrets that the account had at that time.
-	revokedBy := func(r *catalogv1.Revocation, a *catalogv1.PullAccount) func(*catalogv1.PullSecret) bool {
-		return func(s *catalogv1.PullSecret) bool {
-			return r.GetId() == revocation.PullAccountPrefix+a.GetName() &&
-				!s.GetCreatedAt().AsTime().After(r.GetAt().AsTime())
-		}
-	}
-
 	table = proto.CloneOf(table)
-	pull := decodePullAccess(table)
-	headquartersAccounts := decodePullAccess(headquarters).GetAccounts()
 
-	// Remove the revoked secrets, and then the accounts that have no secret left.
-	for _, r := range slices.Concat(table.GetRevocations(), headquarters.GetRevocations()) {
+	pull := decodePullAccess(table)
+	dropRevokedSecrets(pull, slices.Concat(table.GetRevocations(), headquarters.GetRevocations()))
+	table.Pull = marshal(pull)
+
+	headquartersAccounts := decodePullAccess(headquarters).GetAccounts()
+	table.Revocations = slices.DeleteFunc(table.Revocations, func(r *catalogv1.Revocation) bool {
+		isOfPullAccount := strings.HasPrefix(r.GetId(), revocation.PullAccountPrefix)
+		return isOfPullAccount && !revokesAnySecret(r, headquartersAccounts)
+	})
+	return table
+}
+
+// dropRevokedSecrets removes the revoked secrets from pull, and then the accounts that have no secret left.
+func dropRevokedSecrets(pull *catalogv1.PullAccess, revocations []*catalogv1.Revocation) {
+	for _, r := range revocations {
 		for _, a := range pull.Accounts {
-			a.Secrets = slices.DeleteFunc(a.Secrets, revokedBy(r, a))
+			a.Secrets = slices.DeleteFunc(a.Secrets, func(s *catalogv1.PullSecret) bool { return revokesSecret(r, a, s) })
 		}
 	}
 	pull.Accounts = slices.DeleteFunc(pull.Accounts, func(a *catalogv1.PullAccount) bool {
 		return len(a.Secrets) == 0
 	})
-	table.Pull = marshal(pull)
+}
 
-	// Remove each revocation of a pull account that affects no secret at headquarters.
-	table.Revocations = slices.DeleteFunc(table.Revocations, func(r *catalogv1.Revocation) bool {
-		isAffected := func(a *catalogv1.PullAccount) bool {
-			return slices.ContainsFunc(a.GetSecrets(), revokedBy(r, a))
+// revokesAnySecret reports whether r applies to a secret of one of the accounts.
+func revokesAnySecret(r *catalogv1.Revocation, accounts []*catalogv1.PullAccount) bool {
+	for _, a := range accounts {
+		for _, s := range a.GetSecrets() {
+			if revokesSecret(r, a, s) {
+				return true
+			}
 		}
-		revokesSecrets := strings.HasPrefix(r.GetId(), revocation.PullAccountPrefix)
-		return revokesSecrets && !slices.ContainsFunc(headquartersAccounts, isAffected)
-	})
-	return table
+	}
+	return false
+}
+
+// revokesSecret reports whether r applies to the secret s of the account a. The revocation of an account applies
+// to all secrets that the account had at that time.
+func revokesSecret(r *catalogv1.Revocation, a *catalogv1.PullAccount, s *catalogv1.PullSecret) bool {
+	if r.GetId() != revocation.PullAccountPrefix+a.GetName() {
+		return false
+	}
+	return !s.GetCreatedAt().AsTime().After(r.GetAt().AsTime())
 }
 
 // neededHashes selects from hashes the bcrypt hashes that belong to the secrets of a table's pull accounts. An
