@@ -21,6 +21,10 @@ import (
 // Rollout.Changes prints what has changed while a command watches one. The text of one rollout has a header, a
 // table with a row for each wave and group, and a hint with the next command. A note is a wrapped text below a
 // row of the table.
+//
+// A wave is a set of groups that get the release in the same step. It passes the gates before it (approvals and
+// automatic checks), waits for its window of time, releases to its groups, waits for its soak time, and passes the
+// gates after it.
 
 const (
 	// textWidth is the width to which notes are wrapped.
@@ -96,7 +100,8 @@ func (r Rollout) Text(style Style) string {
 			Plural(n, "group"), shortList(r.WithoutWave, maxExampleGroups))
 		b.WriteString(wrap(note, 0 /* indent */, textWidth))
 	}
-	if len(r.Untested) > 0 && r.Undone == nil {
+	isRolledBack := r.Undone != nil
+	if len(r.Untested) > 0 && !isRolledBack {
 		b.WriteString(wrap("No canary ran: "+shortList(r.Untested, foldRefsAbove), 0 /* indent */, textWidth))
 	}
 	if hint := r.hintText(); hint != "" {
@@ -119,7 +124,7 @@ func (r Rollout) headerText(style Style) string {
 	}
 
 	text := joinWrapped(0 /* indent */, ", ", titleParts) + wrap(r.Reason, 2, textWidth)
-	if r.PastFreezes != nil {
+	if r.PastFreezes != nil { // Somebody has extended the rollback to frozen groups.
 		text += wrap("also frozen groups, "+r.PastFreezes.text(), 2, textWidth)
 	}
 	if r.Release != nil {
@@ -157,30 +162,36 @@ func (r Rollout) releaseNotesText() string {
 // refsText returns a line for each of refs, and then for each of the unchanged refs.
 func refsText(style Style, refs, unchanged []RolloutRef) string {
 	var b strings.Builder
-	for i, ref := range slices.Concat(refs, unchanged) {
-		parts := []string{style.paint(bold, Clean(ref.Ref)), Clean(digests.Short(ref.Digest))}
-		// The source is ":" if the rollout has neither a source repository nor a source tag.
-		hasSource := ref.Source != "" && ref.Source != ":"
-		if hasSource && ref.Source != ref.Ref {
-			parts = append(parts, "from "+Clean(ref.Source))
-		}
-
-		// RolloutRef explains the three cases of a superseded ref.
-		switch {
-		case ref.Shared:
-			parts = append(parts, "stayed for "+Clean(ref.SupersededBy))
-		case ref.supersededAfterEnd:
-			parts = append(parts, "until "+Clean(ref.SupersededBy))
-		case ref.SupersededBy != "":
-			parts = append(parts, "taken over by "+Clean(ref.SupersededBy))
-		}
-		if i >= len(refs) { // the ref comes from the list unchanged
-			parts = append(parts, "unchanged")
-		}
-
+	for _, ref := range refs {
+		b.WriteString(joinWrapped(2, "  ", ref.lineParts(style)))
+	}
+	for _, ref := range unchanged {
+		parts := append(ref.lineParts(style), "unchanged")
 		b.WriteString(joinWrapped(2, "  ", parts))
 	}
 	return b.String()
+}
+
+// lineParts returns the parts of the line for a ref: its name, its digest, its source, and the later rollout
+// that has superseded it.
+func (ref RolloutRef) lineParts(style Style) []string {
+	parts := []string{style.paint(bold, Clean(ref.Ref)), Clean(digests.Short(ref.Digest))}
+
+	// The source is ":" if the rollout has neither a source repository nor a source tag.
+	hasSource := ref.Source != "" && ref.Source != ":"
+	if hasSource && ref.Source != ref.Ref {
+		parts = append(parts, "from "+Clean(ref.Source))
+	}
+
+	switch {
+	case ref.Shared: // A rollback has left the ref alone, because the later rollout needs the same image.
+		parts = append(parts, "stayed for "+Clean(ref.SupersededBy))
+	case ref.supersededAfterEnd:
+		parts = append(parts, "until "+Clean(ref.SupersededBy))
+	case ref.SupersededBy != "": // The later rollout took the ref while this one was still running.
+		parts = append(parts, "taken over by "+Clean(ref.SupersededBy))
+	}
+	return parts
 }
 
 // hintText returns the commands with which the user can move the rollout on, or "" if there is nothing to do.
@@ -225,6 +236,7 @@ func (r Rollout) rollbackHints(id string) (lines []string) {
 			"To take them back, too, run: fanoutctl rollout rollback "+Clean(r.HalfWay[0]))
 	}
 
+	// The rollback leaves a ref alone if a later rollout has changed it, so point to that rollout.
 	isSupersededNotShared := func(ref RolloutRef) bool { return ref.SupersededBy != "" && !ref.Shared }
 	if i := slices.IndexFunc(r.Refs, isSupersededNotShared); i >= 0 {
 		lines = append(lines, fmt.Sprintf("%s stayed as rollout %s had left it: fanoutctl rollout show %[2]s",
@@ -362,17 +374,6 @@ func (w RolloutWave) progressText() string {
 // waveNotes returns the notes below the row of a wave: its reason, its exceptions, its gates, its window and
 // its soak time.
 func (r Rollout) waveNotes(wave RolloutWave) (notes []string) {
-	endPhases := []string{catalog.WaveSucceeded, catalog.WaveFailed, catalog.WaveSkipped}
-	hasEnded := slices.Contains(endPhases, wave.Phase) || r.Over()
-	addGates := func(when string) {
-		for _, g := range wave.Gates {
-			isNeverReached := hasEnded && g.Result == "pending"
-			if g.When == when && !isNeverReached {
-				notes = append(notes, g.text())
-			}
-		}
-	}
-
 	// Leave out the wave's reason if the header already displays it as the reason of the rollout.
 	inHeader := r.Reason == wave.Reason || r.Reason == "wave "+wave.Name+": "+wave.Reason
 	if wave.Reason != "" && !inHeader {
@@ -386,11 +387,33 @@ func (r Rollout) waveNotes(wave RolloutWave) (notes []string) {
 	}
 
 	// The other notes are in the order in which the steps happen.
-	addGates("before")
-	if !hasEnded {
+	notes = append(notes, r.gateNotes(wave, "before")...)
+	if !r.hasWaveEnded(wave) {
 		notes = append(notes, r.windowAndSoakNotes(wave)...)
 	}
-	addGates("after")
+	return append(notes, r.gateNotes(wave, "after")...)
+}
+
+// hasWaveEnded reports whether the wave has ended, by itself or with the whole rollout.
+func (r Rollout) hasWaveEnded(wave RolloutWave) bool {
+	switch wave.Phase {
+	case catalog.WaveSucceeded, catalog.WaveFailed, catalog.WaveSkipped:
+		return true
+	}
+	return r.Over()
+}
+
+// gateNotes returns a note for each gate on one side of a wave. when is "before" or "after".
+func (r Rollout) gateNotes(wave RolloutWave, when string) (notes []string) {
+	for _, g := range wave.Gates {
+		if g.When != when {
+			continue
+		}
+		if g.Result == "pending" && r.hasWaveEnded(wave) {
+			continue // The rollout will never reach this gate.
+		}
+		notes = append(notes, g.text())
+	}
 	return notes
 }
 
@@ -413,18 +436,30 @@ func (r Rollout) windowAndSoakNotes(wave RolloutWave) (notes []string) {
 		notes = append(notes, awaitsHealthText)
 	}
 
-	switch {
-	case wave.SoakSeconds <= 0: // The wave has no soak time.
-	case wave.SoakStopped:
-		notes = append(notes, fmt.Sprintf("%s after %s of %s", soakStoppedText,
-			durationText(durationOf(wave.SoakedSeconds)), durationText(durationOf(wave.SoakSeconds))))
-	case wave.Phase == catalog.WaveSoaking:
-		notes = append(notes, fmt.Sprintf("soak time %s, %s left", durationText(durationOf(wave.SoakSeconds)),
-			durationText(durationOf(max(wave.SoakSeconds-wave.SoakedSeconds, 0)))))
-	case wave.SoakedSeconds < wave.SoakSeconds:
-		notes = append(notes, "then soak time "+durationText(durationOf(wave.SoakSeconds)))
+	if soak := wave.soakNote(); soak != "" {
+		notes = append(notes, soak)
 	}
 	return notes
+}
+
+// soakNote describes the progress of the soak time. It returns "" if the wave has no soak time, or is past it.
+func (w RolloutWave) soakNote() string {
+	if w.SoakSeconds <= 0 {
+		return ""
+	}
+
+	total := durationText(durationOf(w.SoakSeconds))
+	switch {
+	case w.SoakStopped:
+		soaked := durationText(durationOf(w.SoakedSeconds))
+		return fmt.Sprintf("%s after %s of %s", soakStoppedText, soaked, total)
+	case w.Phase == catalog.WaveSoaking:
+		remaining := durationText(durationOf(max(w.SoakSeconds-w.SoakedSeconds, 0)))
+		return fmt.Sprintf("soak time %s, %s left", total, remaining)
+	case w.SoakedSeconds < w.SoakSeconds:
+		return "then soak time " + total
+	}
+	return ""
 }
 
 // windowText returns when the window opens next. It uses the given time zone, if this machine knows that zone.
@@ -469,32 +504,39 @@ func (g RolloutGate) text() string {
 	}
 
 	text += g.title()
-	if g.Result == "pending" {
+	switch {
+	case g.Result == "pending":
 		return strings.TrimSuffix(text+": "+g.Detail, ": ")
-	}
-	if g.Skipped != "" {
+	case g.Skipped != "": // Skipped is the reason that a person gave for continuing without the check.
 		return text + ": skipped by " + cmp.Or(g.By, "an unknown user") + ": " + g.Skipped
-	}
-
-	// A baseline gate only measures a value before the release, so that value is its result.
-	if g.Kind == "baseline" && g.Result == catalog.GatePassed {
+	case g.Kind == "baseline" && g.Result == catalog.GatePassed:
+		// A baseline gate only measures a value before the release, so that value is its result.
 		return text + ": " + cmp.Or(g.baseline, g.Detail)
 	}
+	return text + ": " + g.checkProgressText()
+}
 
-	text += ": " + g.Result
+// checkProgressText describes an automatic check that has begun: its result, its attempts, the last response, and
+// the time until it gives up.
+func (g RolloutGate) checkProgressText() string {
+	text := g.Result
 	if g.Attempts > 0 {
 		text += ", called " + Times(g.Attempts)
 	}
 	text += g.Metric.progressText(g.Detail)
+
 	if g.Detail != "" {
 		text += ", last response: " + g.Detail
-		// The duration is left out for a check with conditions (Metric), because only its answer matters.
-		if g.TookSeconds > 0 && g.Metric == nil {
+		// The duration is left out for a check with conditions, because only its answer matters.
+		hasConditions := g.Metric != nil
+		if g.TookSeconds > 0 && !hasConditions {
 			text += " in " + durationOf(g.TookSeconds).Round(time.Millisecond).String()
 		}
 	}
-	if left := g.TimeoutSeconds - g.WaitedSeconds; g.Result == "waiting" && left > 0 {
-		text += ", " + durationText(durationOf(left)) + " left"
+
+	secondsLeft := g.TimeoutSeconds - g.WaitedSeconds
+	if g.Result == "waiting" && secondsLeft > 0 {
+		text += ", " + durationText(durationOf(secondsLeft)) + " left"
 	}
 	return text
 }
@@ -578,62 +620,82 @@ func durationOf(seconds float64) time.Duration {
 // Changes returns a line for each change since the earlier document old. If old is nil, it returns the changes
 // since the start of the rollout.
 func (r Rollout) Changes(old *Rollout) (lines []string) {
-	add := func(format string, args ...any) {
-		at := ""
-		if r.AsOf != nil {
-			at = timeText(r.AsOf) + "  "
-		}
-		lines = append(lines, at+Clean(fmt.Sprintf(format, args...)))
-	}
-	reasonSuffix := func(reason string) string {
-		if reason == "" {
-			return ""
-		}
-		return ": " + reason
-	}
-
-	oldWaves := map[string]RolloutWave{}
-	oldGroups := map[string]RolloutGroup{}
-	if old != nil {
-		for _, wave := range old.Waves {
-			oldWaves[wave.Name] = wave
-			for _, g := range wave.Groups {
-				oldGroups[g.Group] = g
-			}
-		}
-	}
-
-	// A wave or a group that appears for the first time gets no line while it is still pending.
+	var changes []string
+	oldWaves, oldGroups := wavesAndGroupsByName(old)
 	for _, wave := range r.Waves {
-		oldWave, isKnownWave := oldWaves[wave.Name]
-		isNewPendingWave := !isKnownWave && wave.Phase == catalog.WavePending
-		if oldWave.Phase != wave.Phase && !isNewPendingWave {
-			add("wave %s: %s%s", wave.Name, wave.Phase, reasonSuffix(wave.Reason))
-		}
-
-		for _, g := range wave.Groups {
-			oldGroup, isKnownGroup := oldGroups[g.Group]
-			isNewPendingGroup := !isKnownGroup && g.Phase == catalog.GroupPending
-			if change := r.groupChange(oldGroup, g); change != "" && !isNewPendingGroup {
-				add("%s: %s", g.Group, change)
-			}
-		}
-
-		if change := soakChange(oldWave, wave); change != "" && r.Phase != catalog.RolloutPaused {
-			add("wave %s: %s", wave.Name, change)
-		}
+		changes = append(changes, r.waveChanges(wave, oldWaves, oldGroups)...)
 	}
 
-	hasNewPhase := old == nil || old.Phase != r.Phase
-	hasNewReason := old != nil && old.Reason != r.Reason && r.Reason != ""
-	if hasNewPhase || hasNewReason {
-		text := r.Phase
-		if waveText := r.waveText(); waveText != "" && !r.Over() {
-			text += ", wave " + waveText
+	if r.hasNewPhaseOrReason(old) {
+		state := r.Phase
+		if wave := r.waveText(); wave != "" && !r.Over() {
+			state += ", wave " + wave
 		}
-		add("rollout %s: %s%s", r.ID, text, reasonSuffix(r.Reason))
+		changes = append(changes, fmt.Sprintf("rollout %s: %s", r.ID, nonEmptyJoin(state, ": ", r.Reason)))
+	}
+
+	timePrefix := ""
+	if r.AsOf != nil {
+		timePrefix = timeText(r.AsOf) + "  "
+	}
+	for _, change := range changes {
+		lines = append(lines, timePrefix+Clean(change))
 	}
 	return lines
+}
+
+// wavesAndGroupsByName indexes the waves and the groups of a rollout. Both maps are empty if r is nil.
+func wavesAndGroupsByName(r *Rollout) (waves map[string]RolloutWave, groups map[string]RolloutGroup) {
+	if r == nil {
+		return nil, nil
+	}
+
+	waves = map[string]RolloutWave{}
+	groups = map[string]RolloutGroup{}
+	for _, wave := range r.Waves {
+		waves[wave.Name] = wave
+		for _, g := range wave.Groups {
+			groups[g.Group] = g
+		}
+	}
+	return waves, groups
+}
+
+// waveChanges describes the changes of a wave: of its phase, of its groups, and of its soak time. A wave or a
+// group that appears for the first time has not changed while it is still pending.
+func (r Rollout) waveChanges(
+	wave RolloutWave, oldWaves map[string]RolloutWave, oldGroups map[string]RolloutGroup,
+) (changes []string) {
+	oldWave, isKnownWave := oldWaves[wave.Name]
+	isNewAndPending := !isKnownWave && wave.Phase == catalog.WavePending
+	if oldWave.Phase != wave.Phase && !isNewAndPending {
+		changes = append(changes, fmt.Sprintf("wave %s: %s", wave.Name, nonEmptyJoin(wave.Phase, ": ", wave.Reason)))
+	}
+
+	for _, g := range wave.Groups {
+		oldGroup, isKnownGroup := oldGroups[g.Group]
+		if !isKnownGroup && g.Phase == catalog.GroupPending {
+			continue
+		}
+		if change := r.groupChange(oldGroup, g); change != "" {
+			changes = append(changes, fmt.Sprintf("%s: %s", g.Group, change))
+		}
+	}
+
+	// A pause is reported in the line for the rollout, so the soak time gets no line of its own then.
+	if change := soakChange(oldWave, wave); change != "" && r.Phase != catalog.RolloutPaused {
+		changes = append(changes, fmt.Sprintf("wave %s: %s", wave.Name, change))
+	}
+	return changes
+}
+
+// hasNewPhaseOrReason reports whether the rollout itself has changed since old, which may be nil. A reason that
+// has only disappeared is no change.
+func (r Rollout) hasNewPhaseOrReason(old *Rollout) bool {
+	if old == nil || old.Phase != r.Phase {
+		return true
+	}
+	return r.Reason != "" && r.Reason != old.Reason
 }
 
 // title returns a short name for the rollout, made of its release, its first ref, and the version that it

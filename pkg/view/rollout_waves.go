@@ -24,8 +24,8 @@ type RolloutWave struct {
 	// before the action in OnFailure is taken.
 	MaxConcurrent uint32 `json:"maxConcurrent"`
 	MaxFailures   uint32 `json:"maxFailures"`
-	// SoakSeconds is how long the rollout waits after the wave, and SoakedSeconds is how much of that has
-	// passed.
+	// SoakSeconds is the soak time, which is how long the rollout waits after the wave. SoakedSeconds is how much
+	// of it has passed.
 	SoakSeconds   float64 `json:"soakSeconds"`
 	SoakedSeconds float64 `json:"soakedSeconds"`
 	// DeadlineSeconds limits how long a group may take. It is 0 if there is no limit.
@@ -51,10 +51,11 @@ type RolloutWave struct {
 	// Sentences contains Reason in a form that can be translated.
 	Sentences Sentences `json:"sentences,omitzero"`
 
-	// isCurrent means that this is the open wave, or the next one to open.
-	isCurrent bool
 	// WindowZone is the time zone of Window.
 	WindowZone string `json:"windowZone,omitempty"`
+
+	// isCurrent means that this is the open wave, or the next one to open.
+	isCurrent bool
 }
 
 // RolloutGroup is one group of a wave.
@@ -166,41 +167,59 @@ func gatesOf(
 		when = "after"
 	}
 
-	out := []RolloutGate{}
+	gates := []RolloutGate{}
 	for i, planned := range plannedGates {
-		gate := RolloutGate{When: when, Kind: "approval", Result: "pending"}
-		if c := planned.GetCheck(); c != nil {
-			gate.Kind = "check"
-			gate.URL = c.GetUrl()
-			gate.TimeoutSeconds = secondsOf(c.GetTimeout())
-			gate.Metric = metricOf(c, nil /* gate */)
-			if c.GetBaseline() == catalog.BaselineMeasure {
-				gate.Kind = "baseline"
-			}
-			gate.Detail = missingBaselineText(rollout, c)
-		}
+		gate := pendingGateOf(rollout, planned, when)
 
 		// The wave has results only for the gates that the rollout has reached.
 		for _, result := range wave.GetGates() {
-			if result.GetAfter() != isAfterWave || int(result.GetIndex()) != i {
-				continue
-			}
-			gate.Result = result.GetResult()
-			gate.By = result.GetBy()
-			gate.Detail = result.GetDetail()
-			gate.Attempts = result.GetAttempts()
-			gate.TookSeconds = secondsOf(result.GetTook())
-			gate.WaitedSeconds = secondsOf(result.GetWaited())
-			gate.At = timeOrNil(result.GetAt())
-			gate.Metric = metricOf(planned.GetCheck(), result)
-			gate.Skipped = result.GetSkipped()
-			if answers := result.GetAnswers(); gate.Kind == "baseline" && len(answers) > 0 {
-				gate.baseline = answers[len(answers)-1].GetValue()
+			if result.GetAfter() == isAfterWave && int(result.GetIndex()) == i {
+				gate.setResult(planned, result)
 			}
 		}
-		out = append(out, gate)
+		gates = append(gates, gate)
 	}
-	return out
+	return gates
+}
+
+// pendingGateOf converts a gate of the plan, as it is before the rollout reaches it.
+func pendingGateOf(rollout *catalogv1.Rollout, planned *catalogv1.Gate, when string) RolloutGate {
+	check := planned.GetCheck()
+	if check == nil {
+		return RolloutGate{When: when, Kind: "approval", Result: "pending"}
+	}
+
+	kind := "check"
+	if check.GetBaseline() == catalog.BaselineMeasure {
+		kind = "baseline"
+	}
+	return RolloutGate{
+		When:           when,
+		Kind:           kind,
+		Result:         "pending",
+		URL:            check.GetUrl(),
+		TimeoutSeconds: secondsOf(check.GetTimeout()),
+		Metric:         metricOf(check, nil /* gate */),
+		Detail:         missingBaselineText(rollout, check),
+	}
+}
+
+// setResult fills in what has happened at the gate since the rollout reached it.
+func (g *RolloutGate) setResult(planned *catalogv1.Gate, result *catalogv1.RolloutGate) {
+	g.Result = result.GetResult()
+	g.By = result.GetBy()
+	g.Detail = result.GetDetail()
+	g.Attempts = result.GetAttempts()
+	g.TookSeconds = secondsOf(result.GetTook())
+	g.WaitedSeconds = secondsOf(result.GetWaited())
+	g.At = timeOrNil(result.GetAt())
+	g.Metric = metricOf(planned.GetCheck(), result)
+	g.Skipped = result.GetSkipped()
+
+	answers := result.GetAnswers()
+	if g.Kind == "baseline" && len(answers) > 0 {
+		g.baseline = answers[len(answers)-1].GetValue()
+	}
 }
 
 // missingBaselineText warns that a check will be skipped because its baseline is missing. The baseline is the
@@ -223,24 +242,33 @@ func missingBaselineText(rollout *catalogv1.Rollout, check *catalogv1.Check) str
 
 // hasTriedBaseline reports whether a gate of the rollout has tried to measure the baseline of a URL.
 func hasTriedBaseline(rollout *catalogv1.Rollout, url string) bool {
-	plannedWaves := rollout.GetPlan().GetWaves()
-	waveCount := min(len(rollout.GetWaves()), len(plannedWaves))
-	for i, wave := range rollout.GetWaves()[:waveCount] {
-		gatesBefore := plannedWaves[i].GetBefore()
-		for _, gate := range wave.GetGates() {
-			index := int(gate.GetIndex())
-			if gate.GetAfter() || index >= len(gatesBefore) {
-				continue
-			}
-			wasTried := gate.GetAttempts() > 0 || gate.GetResult() == catalog.GateFailed
-			planned := gatesBefore[index].GetCheck()
-			measuresBaseline := planned.GetBaseline() == catalog.BaselineMeasure && planned.GetUrl() == url
-			if wasTried && measuresBaseline {
+	for waveIndex, wave := range rollout.GetWaves() {
+		for _, result := range wave.GetGates() {
+			check := plannedCheckBefore(rollout, waveIndex, result)
+			measuresBaseline := check.GetBaseline() == catalog.BaselineMeasure && check.GetUrl() == url
+			wasTried := result.GetAttempts() > 0 || result.GetResult() == catalog.GateFailed
+			if measuresBaseline && wasTried {
 				return true
 			}
 		}
 	}
 	return false
+}
+
+// plannedCheckBefore returns the check of the plan to which the result of a gate belongs. It returns nil unless
+// the plan has that gate as a check before the wave.
+func plannedCheckBefore(rollout *catalogv1.Rollout, waveIndex int, result *catalogv1.RolloutGate) *catalogv1.Check {
+	plannedWaves := rollout.GetPlan().GetWaves()
+	if result.GetAfter() || waveIndex >= len(plannedWaves) {
+		return nil
+	}
+
+	plannedGates := plannedWaves[waveIndex].GetBefore()
+	gateIndex := int(result.GetIndex())
+	if gateIndex >= len(plannedGates) {
+		return nil
+	}
+	return plannedGates[gateIndex].GetCheck()
 }
 
 // rolloutGroupOf converts the state of one group in a rollout.
@@ -250,18 +278,9 @@ func rolloutGroupOf(rollout *catalogv1.Rollout, group *catalogv1.RolloutGroup) R
 		before = []string{}
 	}
 
-	// A group that served an image before the rollout keeps that image after a rollback. If the group has no
-	// other reason, its reason names the first such ref.
 	reason := group.GetReason()
-	keptRefs := catalog.Kept(rollout, group)
-
-	// KeepsRelease is a second sign of such an image: the group serves one of the images in the rollout's list
-	// Kept. The flag does not say which one, so the first is named.
-	if group.GetKeepsRelease() && len(rollout.GetKept()) > 0 {
-		keptRefs = append(keptRefs, rollout.GetKept()[0].GetRef())
-	}
-	if reason == "" && len(keptRefs) > 0 {
-		reason = "keeps this image of " + keptRefs[0] + ", which it had before the rollout"
+	if keptRef, ok := refKeptAfterRollback(rollout, group); ok && reason == "" {
+		reason = "keeps this image of " + keptRef + ", which it had before the rollout"
 	}
 
 	return RolloutGroup{
@@ -277,4 +296,20 @@ func rolloutGroupOf(rollout *catalogv1.Rollout, group *catalogv1.RolloutGroup) R
 		Running:       workloadsOf(group.GetRunning()),
 		Sentences:     storedSentences(group),
 	}
+}
+
+// refKeptAfterRollback returns a ref whose new image the group keeps in spite of a rollback, because it had that
+// image before the rollout.
+func refKeptAfterRollback(rollout *catalogv1.Rollout, group *catalogv1.RolloutGroup) (ref string, ok bool) {
+	// The stored rollout shows this if other groups go back to an older image.
+	if refs := catalog.Kept(rollout, group); len(refs) > 0 {
+		return refs[0], true
+	}
+
+	// Headquarters finds further cases in its catalog, and adds them to its response. It lists the images for the
+	// whole rollout and only marks the groups, so the first image has to stand for the group's.
+	if images := rollout.GetKept(); group.GetKeepsRelease() && len(images) > 0 {
+		return images[0].GetRef(), true
+	}
+	return "", false
 }

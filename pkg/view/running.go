@@ -121,6 +121,14 @@ func (r clusterRow) concern() concern {
 	return concernNone
 }
 
+// stateWhenHidden returns the state under which the row is counted if the table does not display it.
+func (r clusterRow) stateWhenHidden() string {
+	if r.isOtherImage {
+		return r.State + " with another image"
+	}
+	return r.State
+}
+
 func (r clusterRow) cells() []cell {
 	colors := map[string]string{running.Healthy: green, running.Starting: cyan, running.Failing: red}
 	note := r.Reason
@@ -140,19 +148,14 @@ func (r clusterRow) cells() []cell {
 
 // clusterRows returns a row for each image at each cluster, and a row for each group that could not be asked.
 func (w Where) clusterRows() (rows []clusterRow) {
-	// The first site of a group that has a digest decides. Its wanted digest comes before the one that it serves.
-	wantedByGroup := map[string]string{}
-	for _, site := range w.Sites {
-		wantedByGroup[site.Group] = cmp.Or(wantedByGroup[site.Group], site.Want, site.Digest)
-	}
-
+	wantedByGroup := w.wantedDigestByGroup()
 	for _, g := range w.Running {
-		if g.Reason != "" {
+		if g.Reason != "" { // The group could not be asked.
 			rows = append(rows, clusterRow{group: g.Group, workloads: workloads{State: running.Unknown, Reason: g.Reason}})
 		}
 
-		// A group that no longer subscribes to the tag has no desired digest, but its clusters may still run
-		// the image. So compare with the digest of the record in that case.
+		// A group that no longer subscribes to the tag has no wanted digest, but its clusters may still run
+		// the image. So compare with the tag's digest in the catalog in that case.
 		tagDigest := cmp.Or(wantedByGroup[g.Group], w.Digest)
 		for _, image := range g.Images {
 			isOtherImage := image.Digest != "" && image.Digest != tagDigest
@@ -162,6 +165,19 @@ func (w Where) clusterRows() (rows []clusterRow) {
 	return rows
 }
 
+// wantedDigestByGroup returns the digest that the tag should have in each group. It takes it from the first site
+// of the group that has one.
+func (w Where) wantedDigestByGroup() map[string]string {
+	wanted := map[string]string{}
+	for _, site := range w.Sites {
+		if wanted[site.Group] == "" {
+			// Want is the digest that the site should serve, and Digest is the one that it serves.
+			wanted[site.Group] = cmp.Or(site.Want, site.Digest)
+		}
+	}
+	return wanted
+}
+
 // runningText returns an empty line and a table of the images that the clusters run. It returns "" if no group
 // has clusters that report.
 func (w Where) runningText(s Style) string {
@@ -169,33 +185,32 @@ func (w Where) runningText(s Style) string {
 		return ""
 	}
 
-	displayed := w.clusterRows()
-	hidden := []clusterRow(nil)
-	if len(displayed) == 0 {
+	all := w.clusterRows()
+	if len(all) == 0 {
 		repository, _, _ := strings.Cut(w.Ref, ":")
 		return "\nNo cluster reports an image of " + Clean(repository) + ".\n"
 	}
 
-	// A long table displays the rows that need attention, and only counts healthy rows that don't fit.
-	if s.shouldFold(len(displayed)) {
-		displayed, hidden = triage(displayed, clusterRow.concern)
-	}
-
-	var rows [][]cell
-	for _, r := range displayed {
-		rows = append(rows, r.cells())
-	}
-	var hiddenStates []string
-	for _, r := range hidden {
-		if r.isOtherImage {
-			r.State += " with another image"
-		}
-		hiddenStates = append(hiddenStates, r.State)
+	// A long table displays the rows that need attention, and only counts the others.
+	displayed := all
+	var hidden []clusterRow
+	if s.shouldFold(len(all)) {
+		displayed, hidden = triage(all, clusterRow.concern)
 	}
 
 	text := "\n"
-	if len(rows) > 0 {
+	hasDisplayedRows := len(displayed) > 0
+	if hasDisplayedRows {
+		var rows [][]cell
+		for _, r := range displayed {
+			rows = append(rows, r.cells())
+		}
 		text += table(s, []string{"CLUSTER", "GROUP", "HEALTH", "RUNS", "READY", "REASON"}, rows)
 	}
-	return text + foldedText("deployment", hiddenStates, len(rows) > 0)
+
+	var hiddenStates []string
+	for _, r := range hidden {
+		hiddenStates = append(hiddenStates, r.stateWhenHidden())
+	}
+	return text + foldedText("deployment", hiddenStates, hasDisplayedRows)
 }
