@@ -88,70 +88,104 @@ func (l SavingsLayer) hasLargeRecipe() bool {
 	return l.RecipeBytes > max(l.DeltaBytes/4, l.Bytes/20)
 }
 
-// Text returns a table for each platform, and the total. The names of builders are long, so the table has only
-// numbers such as [1], which footnotes explain.
+// shortName returns the beginning of the layer's digest, without the algorithm.
+func (l SavingsLayer) shortName() string {
+	return strings.TrimPrefix(digests.Short(l.Digest), "sha256:")
+}
+
+// Text returns a table for each platform, the footnotes, and the total.
 func (d Savings) Text(s Style) string {
 	var b strings.Builder
-	var builders, notes []string
 
+	// The names of builders are long, so the tables have only numbers such as [1], which footnotes explain.
+	builders := d.builders()
 	for _, image := range d.Images {
-		var rows [][]cell
-		for _, layer := range image.Layers {
-			name := strings.TrimPrefix(digests.Short(layer.Digest), "sha256:")
-			builder := ""
-			if layer.Builder != "" {
-				if !slices.Contains(builders, layer.Builder) {
-					builders = append(builders, layer.Builder)
-				}
-				builder = fmt.Sprintf("[%d]", slices.Index(builders, layer.Builder)+1)
-			}
-			if layer.hasLargeRecipe() {
-				notes = append(notes, fmt.Sprintf("Layer %s needs %s to reproduce its compression. "+
-					"With the default gzip of Docker or BuildKit, it needs almost nothing.", name, Bytes(layer.RecipeBytes)))
-			}
-
-			rows = append(rows, []cell{
-				plain(name),
-				number(Bytes(layer.Bytes)),
-				number(Bytes(layer.SentBytes)),
-				plain(builder),
-				plain(layer.note()),
-			})
-		}
-
-		if image.Platform != "" {
-			b.WriteString(Clean(image.Platform) + "\n")
-		}
-		b.WriteString(table(s, []string{"LAYER", "SIZE", "SENT", "BUILDER", "NOTE"}, rows) + "\n")
+		b.WriteString(image.text(s, builders) + "\n")
 	}
 
-	writeLine := func(format string, args ...any) {
-		line := Clean(fmt.Sprintf(format, args...))
-		b.WriteString(Fit(line+"\n", textWidth))
-	}
-	for i, builder := range builders {
-		writeLine("[%d] %s", i+1, builder)
-	}
-	for _, note := range notes {
-		writeLine("%s", note)
-	}
-	if len(d.NewPlatforms) > 0 {
-		writeLine("Not counted, because the old image lacks them: %s.", strings.Join(d.NewPlatforms, ", "))
-	}
-
-	if len(builders)+len(d.NewPlatforms) > 0 {
+	b.WriteString(d.footnotesText(builders))
+	if len(builders) > 0 || len(d.NewPlatforms) > 0 {
 		b.WriteString("\n")
 	}
+	return b.String() + d.totalText()
+}
 
-	switch {
-	case d.ChangedBytes == 0:
-		writeLine("No layer has changed.")
-	case d.SentBytes == d.ChangedBytes:
-		writeLine("The update sends %s. No layer has a delta.", Bytes(d.SentBytes))
-	default:
-		writeLine("The update sends %s instead of %s, which is a factor of %.1f.",
-			Bytes(d.SentBytes), Bytes(d.ChangedBytes), d.Factor)
-		writeLine("A site needs about %.1f seconds of one core to rebuild the layers.", max(d.RebuildSeconds, 0.1))
+// builders returns each builder of the layers once, in the order of their first appearance.
+func (d Savings) builders() (builders []string) {
+	for _, image := range d.Images {
+		for _, layer := range image.Layers {
+			if layer.Builder != "" && !slices.Contains(builders, layer.Builder) {
+				builders = append(builders, layer.Builder)
+			}
+		}
 	}
-	return b.String()
+	return builders
+}
+
+// text returns the platform and a table of the layers. The table names a builder by its position in builders.
+func (image SavingsImage) text(s Style, builders []string) string {
+	var rows [][]cell
+	for _, layer := range image.Layers {
+		footnoteMark := ""
+		if layer.Builder != "" {
+			footnoteMark = fmt.Sprintf("[%d]", slices.Index(builders, layer.Builder)+1)
+		}
+		rows = append(rows, []cell{
+			plain(layer.shortName()),
+			number(Bytes(layer.Bytes)),
+			number(Bytes(layer.SentBytes)),
+			plain(footnoteMark),
+			plain(layer.note()),
+		})
+	}
+
+	heading := ""
+	if image.Platform != "" {
+		heading = Clean(image.Platform) + "\n"
+	}
+	return heading + table(s, []string{"LAYER", "SIZE", "SENT", "BUILDER", "NOTE"}, rows)
+}
+
+// footnotesText names the builders, the layers with a large recipe, and the platforms that were not compared.
+func (d Savings) footnotesText(builders []string) string {
+	text := ""
+	for i, builder := range builders {
+		text += fittedLinef("[%d] %s", i+1, builder)
+	}
+
+	for _, image := range d.Images {
+		for _, layer := range image.Layers {
+			if layer.hasLargeRecipe() {
+				text += fittedLinef("Layer %s needs %s to reproduce its compression. "+
+					"With the default gzip of Docker or BuildKit, it needs almost nothing.",
+					layer.shortName(), Bytes(layer.RecipeBytes))
+			}
+		}
+	}
+
+	if len(d.NewPlatforms) > 0 {
+		text += fittedLinef("Not counted, because the old image lacks them: %s.", strings.Join(d.NewPlatforms, ", "))
+	}
+	return text
+}
+
+// totalText sums up what the update sends, and what the deltas cost a site.
+func (d Savings) totalText() string {
+	if d.ChangedBytes == 0 {
+		return fittedLinef("No layer has changed.")
+	}
+	if d.SentBytes == d.ChangedBytes {
+		return fittedLinef("The update sends %s. No layer has a delta.", Bytes(d.SentBytes))
+	}
+
+	saving := fittedLinef("The update sends %s instead of %s, which is a factor of %.1f.",
+		Bytes(d.SentBytes), Bytes(d.ChangedBytes), d.Factor)
+	seconds := max(d.RebuildSeconds, 0.1) // Less could be printed as 0.0.
+	return saving + fittedLinef("A site needs about %.1f seconds of one core to rebuild the layers.", seconds)
+}
+
+// fittedLinef formats a line, makes it safe to print, and breaks it at textWidth.
+func fittedLinef(format string, args ...any) string {
+	line := Clean(fmt.Sprintf(format, args...))
+	return Fit(line+"\n", textWidth)
 }

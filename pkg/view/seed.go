@@ -3,6 +3,7 @@ package view
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/fanout-io/fanout/internal/text/phrase"
@@ -10,9 +11,9 @@ import (
 
 // These constants limit the lists in the text of a Seed. The JSON document has the complete lists.
 const (
-	// maxSeedProblems limits the number of problems, and also the number of notes.
-	maxSeedProblems = 100
-	maxSeedRefs     = 10
+	// maxSeedListLines limits the list of problems, and also the list of notes.
+	maxSeedListLines = 100
+	maxSeedRefs      = 10
 )
 
 // Seed is the document of `seed export` and `seed import`. These commands write and read a seed disk, which
@@ -34,7 +35,8 @@ type Seed struct {
 	Copied SeedBlobs `json:"copied"`
 	// Present counts the blobs that were already on the disk before an export.
 	Present SeedBlobs `json:"present"`
-	// Left counts the blobs that did not fit on the disk, or that are still missing after an import.
+	// Left counts the blobs that remain to be copied. They did not fit on the disk, or are still missing after an
+	// import.
 	Left SeedBlobs `json:"left"`
 	// LeftRefs lists the refs that need the blobs in Left. A blob that several refs share counts for the newest
 	// of them.
@@ -63,51 +65,76 @@ type SeedProblem struct {
 
 // Text lists the problems and notes, and then reports what was copied and what is left.
 func (s Seed) Text(Style) string {
-	var lines []string
-	addLine := func(format string, args ...any) {
-		lines = append(lines, Clean(fmt.Sprintf(format, args...)))
-	}
+	lines := slices.Concat(shortenSeedList(s.problemLines()), shortenSeedList(s.Notes))
 
-	for _, p := range s.Problems[:min(len(s.Problems), maxSeedProblems)] {
-		addLine("%s: %s", strings.TrimSuffix(p.Ref+": "+p.Blob, ": "), p.Reason)
-	}
-	if more := len(s.Problems) - maxSeedProblems; more > 0 {
-		addLine("... and %d more; -o json lists all.", more)
-	}
-
-	for _, note := range s.Notes[:min(len(s.Notes), maxSeedProblems)] {
-		addLine("%s", note)
-	}
-	if more := len(s.Notes) - maxSeedProblems; more > 0 {
-		addLine("... and %d more; -o json lists all.", more)
-	}
-
-	remainingText := s.Left.text() + " of " + phrase.List(s.LeftRefs, maxSeedRefs)
 	isImport := s.Group == ""
 	if isImport {
-		addLine("Imported %s from %s into %s.", s.Copied.text(), s.Dir, cmp.Or(s.ImportedAt, "the agent's group"))
-		groups := strings.Join(s.WrittenFor, ", ")
-		if s.OtherGroup {
-			addLine("The disk was written for %s: it has to be imported there.", groups)
-		} else if groups != "" {
-			addLine("The disk was written for %s.", groups)
-		}
-		if s.Left.Blobs > 0 {
-			addLine("Still to come over the link, or from another disk: %s.", remainingText)
-		} else if len(s.Problems) == 0 && !s.OtherGroup {
-			addLine("No blob has to come over the link.")
-		}
-		return strings.Join(lines, "\n") + "\n"
+		lines = append(lines, s.importLines()...)
+	} else {
+		lines = append(lines, s.exportLines()...)
 	}
 
-	addLine("Wrote %s for %s to %s.", s.Copied.text(), s.Group, s.Dir)
-	if s.Present.Blobs > 0 {
-		addLine("The disk already had %s.", s.Present.text())
+	var b strings.Builder
+	for _, line := range lines {
+		b.WriteString(Clean(line) + "\n")
 	}
+	return b.String()
+}
+
+// problemLines returns a line for each problem.
+func (s Seed) problemLines() (lines []string) {
+	for _, p := range s.Problems {
+		subject := strings.TrimSuffix(p.Ref+": "+p.Blob, ": ")
+		lines = append(lines, fmt.Sprintf("%s: %s", subject, p.Reason))
+	}
+	return lines
+}
+
+// shortenSeedList returns the first maxSeedListLines lines, and a line that counts the others if there are any.
+func shortenSeedList(lines []string) []string {
+	if len(lines) <= maxSeedListLines {
+		return lines
+	}
+	more := fmt.Sprintf("... and %d more; -o json lists all.", len(lines)-maxSeedListLines)
+	return append(slices.Clone(lines[:maxSeedListLines]), more)
+}
+
+// importLines reports what was imported, for which groups the disk was written, and what is still missing.
+func (s Seed) importLines() []string {
+	importer := cmp.Or(s.ImportedAt, "the agent's group")
+	lines := []string{fmt.Sprintf("Imported %s from %s into %s.", s.Copied.text(), s.Dir, importer)}
+
+	groups := strings.Join(s.WrittenFor, ", ")
+	if s.OtherGroup {
+		lines = append(lines, fmt.Sprintf("The disk was written for %s: it has to be imported there.", groups))
+	} else if groups != "" {
+		lines = append(lines, fmt.Sprintf("The disk was written for %s.", groups))
+	}
+
 	if s.Left.Blobs > 0 {
-		addLine("There was no space for %s.", remainingText)
-	} else if len(s.Problems) == 0 {
-		addLine("The group lacks nothing else.")
+		lines = append(lines, fmt.Sprintf("Still to come over the link, or from another disk: %s.", s.leftText()))
+	} else if len(s.Problems) == 0 && !s.OtherGroup {
+		lines = append(lines, "No blob has to come over the link.")
 	}
-	return strings.Join(lines, "\n") + "\n"
+	return lines
+}
+
+// exportLines reports what was written, what the disk already had, and what did not fit.
+func (s Seed) exportLines() []string {
+	lines := []string{fmt.Sprintf("Wrote %s for %s to %s.", s.Copied.text(), s.Group, s.Dir)}
+	if s.Present.Blobs > 0 {
+		lines = append(lines, fmt.Sprintf("The disk already had %s.", s.Present.text()))
+	}
+
+	if s.Left.Blobs > 0 {
+		lines = append(lines, fmt.Sprintf("There was no space for %s.", s.leftText()))
+	} else if len(s.Problems) == 0 {
+		lines = append(lines, "The group lacks nothing else.")
+	}
+	return lines
+}
+
+// leftText counts the blobs that remain to be copied, and names the refs that need them.
+func (s Seed) leftText() string {
+	return s.Left.text() + " of " + phrase.List(s.LeftRefs, maxSeedRefs)
 }

@@ -63,10 +63,11 @@ func SentenceOf(text string, s *treev1.Sentence) *Sentence { return sentenceOf(t
 // this text, or if that candidate has no ID. The texts are compared because an older agent may change a text
 // without changing the sentence that belongs to it.
 func sentenceOf(text string, candidates ...*treev1.Sentence) *Sentence {
-	if s := sentence.Of(text, candidates...); sentence.IsTranslatable(s) {
-		return convertSentence(s)
+	match := sentence.Of(text, candidates...)
+	if !sentence.IsTranslatable(match) {
+		return nil
 	}
-	return nil
+	return convertSentence(match)
 }
 
 // convertSentence converts a sentence and its arguments. An argument without an ID becomes a plain string.
@@ -88,8 +89,10 @@ type messageWithReason interface {
 	GetReasonSentence() *treev1.Sentence
 }
 
-// sentencesOf converts the sentences of a reason and of the condition behind it, which may be nil. The reason
-// is often the summary of the condition, so the summary's sentence is also a candidate for the reason.
+// sentencesOf converts the sentences of m's reason and of the condition that causes it. A condition is a fact that
+// a site reports about itself, with a summary and a fix (Mend). It may be nil.
+//
+// The reason is often the summary of the condition, so the summary's sentence is also a candidate for the reason.
 func sentencesOf(m messageWithReason, condition *treev1.Trouble) Sentences {
 	return Sentences{
 		Reason:  sentenceOf(m.GetReason(), m.GetReasonSentence(), condition.GetSummarySentence()),
@@ -106,15 +109,18 @@ func memberSentences(m *adminv1.TreeMember) Sentences {
 }
 
 // groupSentences returns the sentence for the reason of a group. A group has no sentence of its own, so it
-// borrows the sentence of a member with the same reason. The group's reason may have the member's name in
-// front. If no member matches, the result is empty.
+// borrows the sentence of a member with the same reason. If no member matches, the result is empty.
 func groupSentences(g *adminv1.TreeGroup) Sentences {
 	var candidates []*treev1.Sentence
 	for _, m := range g.GetMembers() {
-		reason := sentence.Of(m.GetReason(), m.GetReasonSentence(), m.GetTrouble().GetSummarySentence())
-		if sentence.IsTranslatable(reason) {
-			candidates = append(candidates, reason, sentence.Colon(m.GetSite(), reason))
+		memberReason := sentence.Of(m.GetReason(), m.GetReasonSentence(), m.GetTrouble().GetSummarySentence())
+		if !sentence.IsTranslatable(memberReason) {
+			continue
 		}
+
+		// The group may repeat the member's reason as it is, or in the form "SITE: REASON".
+		withSiteName := sentence.Colon(m.GetSite(), memberReason)
+		candidates = append(candidates, memberReason, withSiteName)
 	}
 	return Sentences{Reason: sentenceOf(g.GetReason(), candidates...)}
 }
@@ -122,5 +128,7 @@ func groupSentences(g *adminv1.TreeGroup) Sentences {
 // storedSentences returns the sentence for a reason that a rollout has stored for itself, for a wave or for a
 // group.
 func storedSentences(m storedtext.Reasoned) Sentences {
-	return Sentences{Reason: sentenceOf(m.GetReason(), sentence.Stored(m.GetReason(), m.GetWhy()))}
+	// A rollout stores the English text in Reason, and its ID and arguments in Why.
+	stored := sentence.Stored(m.GetReason(), m.GetWhy())
+	return Sentences{Reason: sentenceOf(m.GetReason(), stored)}
 }

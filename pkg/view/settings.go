@@ -1,7 +1,6 @@
 package view
 
 import (
-	"cmp"
 	"fmt"
 	"strings"
 
@@ -134,57 +133,72 @@ const (
 
 // keptText returns a line that explains why pruning does not delete the document.
 func (c SettingChange) keptText() string {
-	if c.Kind == "Access" {
+	if c.Kind == "Access" { // the table of roles
 		return "Access stays, although the files lack it: apply never deletes the roles\n"
 	}
 	return fmt.Sprintf("%s %s stays, because the files have no %[1]s; --prune-all deletes it\n", c.Kind, Clean(c.Name))
 }
 
-// Text returns a line for each change. A dry run also shows the lines that differ.
+// text returns a line that names the document and the action. For a dry run, the lines that differ follow.
+func (c SettingChange) text(dryRun bool) string {
+	action := c.Action
+	if dryRun {
+		action = "would be " + action
+	}
+	if c.Action == SettingMoved {
+		action += fmt.Sprintf(" to position %d", c.Position)
+	}
+
+	var b strings.Builder
+	fmt.Fprintf(&b, "%s %s %s\n", c.Kind, Clean(c.Name), action)
+	if dryRun {
+		for _, line := range c.Lines {
+			b.WriteString("  " + Clean(line) + "\n")
+		}
+	}
+	return b.String()
+}
+
+// Text returns a line for each change, a summary, and the effects on the registries. A dry run also shows the
+// lines that differ.
 func (d Applied) Text(Style) string {
 	var b strings.Builder
 	unchanged := 0
+	for _, change := range d.Changes {
+		switch {
+		case change.Kept:
+			b.WriteString(change.keptText())
+		case change.Action == SettingUnchanged:
+			unchanged++
+		default:
+			b.WriteString(change.text(d.DryRun))
+		}
+	}
+
+	b.WriteString(d.summaryText(unchanged))
 
 	modalVerb := "will"
-	actionPrefix := ""
 	if d.DryRun {
 		modalVerb = "would"
-		actionPrefix = "would be "
 	}
-
-	for _, change := range d.Changes {
-		if change.Kept {
-			b.WriteString(change.keptText())
-			continue
-		}
-		if change.Action == SettingUnchanged {
-			unchanged++
-			continue
-		}
-
-		fmt.Fprintf(&b, "%s %s %s%s", change.Kind, Clean(change.Name), actionPrefix, change.Action)
-		if change.Action == SettingMoved {
-			fmt.Fprintf(&b, " to position %d", change.Position)
-		}
-		b.WriteString("\n")
-		if d.DryRun {
-			for _, line := range change.Lines {
-				b.WriteString("  " + Clean(line) + "\n")
-			}
-		}
-	}
-
-	switch {
-	case d.AllowsRemovals:
-		b.WriteString("Removals " + cmp.Or(actionPrefix, "are ") + "allowed.\n")
-	case unchanged == len(d.Changes):
-		b.WriteString("Nothing to change: headquarters has these settings already.\n")
-	case unchanged > 0:
-		fmt.Fprintf(&b, "%d unchanged\n", unchanged)
-	}
-
 	for _, e := range d.Effects {
 		b.WriteString(e.text(modalVerb))
 	}
 	return b.String()
+}
+
+// summaryText returns the line below the changes, or "" if there is nothing to add. unchanged is the number of
+// documents that got no line.
+func (d Applied) summaryText(unchanged int) string {
+	switch {
+	case d.AllowsRemovals && d.DryRun:
+		return "Removals would be allowed.\n"
+	case d.AllowsRemovals:
+		return "Removals are allowed.\n"
+	case unchanged == len(d.Changes):
+		return "Nothing to change: headquarters has these settings already.\n"
+	case unchanged > 0:
+		return fmt.Sprintf("%d unchanged\n", unchanged)
+	}
+	return ""
 }

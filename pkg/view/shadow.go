@@ -11,7 +11,8 @@ import (
 )
 
 // ShadowReport is the document of `shadow report`. In shadow mode, an agent only compares its registry with
-// headquarters and reports the differences, while Harbor's replication rules still deliver the images.
+// headquarters and reports the differences, while Harbor's replication rules still deliver the images. A cutover
+// then disables a rule, and lets fanout deliver in its place.
 type ShadowReport struct {
 	SchemaVersion int          `json:"schemaVersion"`
 	AsOf          *time.Time   `json:"asOf,omitempty"`
@@ -112,8 +113,8 @@ func (d ShadowReport) Text(s Style) string {
 func (d ShadowReport) othersText(s Style) string {
 	text := "Outside of these rules, when the shadow mode ends:\n"
 
-	// An empty Digest means that the site lacks the tag, so fanout would create it.
-	movedOrDeleted := slices.DeleteFunc(slices.Clone(d.Others), func(x ShadowDifference) bool { return x.Digest == "" })
+	siteLacksTag := func(x ShadowDifference) bool { return x.Digest == "" }
+	movedOrDeleted := slices.DeleteFunc(slices.Clone(d.Others), siteLacksTag)
 	if len(movedOrDeleted) > 0 {
 		text += differenceTable(s, movedOrDeleted)
 	}
@@ -148,38 +149,16 @@ func (r ShadowRule) stateText() string {
 // text returns the section of the rule: a heading, the differences, the failed runs and the notes.
 func (r ShadowRule) text(s Style) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s (%s): %s to %s\n", s.paint(bold, Clean(r.Rule)), r.stateText(), Clean(strings.Join(r.Repositories, ", ")),
-		Clean(cmp.Or(strings.Join(r.Sites, ", "), r.Destination)))
+	repositories := strings.Join(r.Repositories, ", ")
+	destination := cmp.Or(strings.Join(r.Sites, ", "), r.Destination)
+	fmt.Fprintf(&b, "%s (%s): %s to %s\n",
+		s.paint(bold, Clean(r.Rule)), r.stateText(), Clean(repositories), Clean(destination))
 
-	switch {
-	case len(r.Sites) == 0:
-		b.WriteString("Not compared: no site has a registry with this address. fanoutctl tree --wide shows those of all sites.\n" +
-			"If a site has it under another address, use the same one in Harbor's endpoint and in registry.url.\n")
-	case len(r.Differences) == 0 && r.Unknown:
-		b.WriteString("No image is known to differ, but not all were compared: see below.\n")
-	case len(r.Differences) == 0:
-		b.WriteString("All images are as at headquarters.\n")
-	default:
-		b.WriteString(differenceTable(s, r.Differences))
-	}
+	b.WriteString(r.differencesText(s))
 	if r.Partial {
 		b.WriteString("There are more: the list is shortened.\n")
 	}
-
-	// Failed runs are listed only while their images are still missing. The others are counted.
-	var rows [][]cell
-	for _, f := range r.Failures {
-		if !f.Repaired {
-			failedTasks := fmt.Sprintf("%d of %d", f.Failed, f.Tasks)
-			rows = append(rows, []cell{plain(timeText(&f.Started)), number(failedTasks), plain(f.Message)})
-		}
-	}
-	if len(rows) > 0 {
-		b.WriteString(table(s, []string{"FAILED RUN", "TASKS", "MESSAGE"}, rows))
-	}
-	if n := len(r.Failures) - len(rows); n > 0 {
-		fmt.Fprintf(&b, "%s failed, and what was missing has arrived since.\n", Plural(n, "run"))
-	}
+	b.WriteString(r.failuresText(s))
 
 	if len(r.Notes) > 0 {
 		b.WriteString("What differs, or was not compared:\n")
@@ -188,4 +167,41 @@ func (r ShadowRule) text(s Style) string {
 		b.WriteString("  - " + Clean(note) + "\n")
 	}
 	return b.String()
+}
+
+// differencesText returns a table of the differences, or says why there is none.
+func (r ShadowRule) differencesText(s Style) string {
+	switch {
+	case len(r.Sites) == 0:
+		return "Not compared: no site has a registry with this address. fanoutctl tree --wide shows those of all sites.\n" +
+			"If a site has it under another address, use the same one in Harbor's endpoint and in registry.url.\n"
+	case len(r.Differences) > 0:
+		return differenceTable(s, r.Differences)
+	case r.Unknown:
+		return "No image is known to differ, but not all were compared: see below.\n"
+	}
+	return "All images are as at headquarters.\n"
+}
+
+// failuresText lists the failed runs whose images are still missing, and counts the others.
+func (r ShadowRule) failuresText(s Style) string {
+	var rows [][]cell
+	repaired := 0
+	for _, f := range r.Failures {
+		if f.Repaired {
+			repaired++
+			continue
+		}
+		failedTasks := fmt.Sprintf("%d of %d", f.Failed, f.Tasks)
+		rows = append(rows, []cell{plain(timeText(&f.Started)), number(failedTasks), plain(f.Message)})
+	}
+
+	text := ""
+	if len(rows) > 0 {
+		text = table(s, []string{"FAILED RUN", "TASKS", "MESSAGE"}, rows)
+	}
+	if repaired > 0 {
+		text += fmt.Sprintf("%s failed, and what was missing has arrived since.\n", Plural(repaired, "run"))
+	}
+	return text
 }

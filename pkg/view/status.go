@@ -76,10 +76,16 @@ const (
 )
 
 // WholeFabric reports whether the tree describes the whole fabric. For that, the tree must include
-// headquarters, and the responding group must have a leader (NoRoot is empty).
+// headquarters, and the responding group must have a leader.
 func (t Tree) WholeFabric() bool {
-	return t.NoRoot == "" && slices.ContainsFunc(t.Groups, func(g Group) bool { return parentPath(g.Group) == "" })
+	if t.NoRoot != "" { // NoRoot says why the responding group has no leader.
+		return false
+	}
+	return slices.ContainsFunc(t.Groups, func(g Group) bool { return isHeadquartersPath(g.Group) })
 }
+
+// isHeadquartersPath reports whether a group is headquarters, which is the only group without a parent.
+func isHeadquartersPath(group string) bool { return parentPath(group) == "" }
 
 // StatusOf builds a status from the documents of other commands. All arguments except the tree may be empty.
 func StatusOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletions) Status {
@@ -102,92 +108,127 @@ func StatusOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Delet
 		status.countSites(g)
 	}
 
-	status.Problems = ProblemsOf(tree, rollouts, conflicts, deletions)
 	// A caller that did not get the rollouts passes an empty document, which has no time.
 	status.hasRollouts = rollouts.AsOf != nil
 
-	// A rollout whose phase is reported as a problem (in Problem.State) is not listed again under Rollouts.
-	isListedRollout := map[string]bool{}
-	for _, problems := range groupByCause(status.Problems) {
-		p := problems[0]
-		item := status.itemOf(problems)
-		if p.State != "" {
-			isListedRollout[p.Subject.Rollout] = true
-		}
-
-		// A warning about an expiry needs a person to renew something, so it counts as a decision. Only such a
-		// problem has the argument "end".
-		needsRenewal := p.Severity == SeverityWarning && p.Args["end"] != ""
-		switch {
-		case p.Severity == SeverityAdvice:
-			status.Advice = append(status.Advice, item)
-		case p.Severity == SeverityDecision, needsRenewal:
-			status.Decisions = append(status.Decisions, item)
-		default:
-			item.displayedNames = item.About
-			item.About = tree.replaceSilentGroupsBySites(item.About, problems)
-			status.Unhealthy = append(status.Unhealthy, item)
-		}
-	}
-	slices.SortStableFunc(status.Unhealthy, func(a, b statusItem) int { return cmp.Compare(len(b.About), len(a.About)) })
-
-	for _, r := range rollouts.Rollouts {
-		if r.Ended == nil && !isListedRollout[r.ID] {
-			phase := nonEmptyJoin(r.Phase, ", wave ", r.waveText())
-			status.Rollouts = append(status.Rollouts, statusItem{
-				About:   []string{r.title()},
-				Summary: nonEmptyJoin(phase, ": ", r.Reason),
-				Command: "fanoutctl rollout watch " + r.ID,
-			})
-		}
-	}
+	status.Problems = ProblemsOf(tree, rollouts, conflicts, deletions)
+	status.summarizeProblems(tree)
+	status.addActiveRollouts(rollouts)
 	return status
 }
 
-// replaceSilentGroupsBySites returns the names in about, with silent groups replaced by their sites. Scripts need this,
-// because they look for the name of a site in the list. For example, if hq/gd is down, its sites gd-a and gd-b
-// take its place.
-//
-// It looks at the groups that the problems report as silent, including the affected groups:
-//
-//   - A group that is down is replaced by all its sites.
-//   - A group whose new leader still waits for reports is replaced by the sites that have not reported.
+// summarizeProblems fills Advice, Decisions and Unhealthy from d.Problems.
+func (d *Status) summarizeProblems(tree Tree) {
+	for _, problems := range groupByCause(d.Problems) {
+		first := problems[0]
+		item := d.itemOf(problems)
+
+		// A warning about an expiry needs a person to renew something, so it counts as a decision. Only such a
+		// problem has the argument "end".
+		needsRenewal := first.Severity == SeverityWarning && first.Args["end"] != ""
+		switch {
+		case first.Severity == SeverityAdvice:
+			d.Advice = append(d.Advice, item)
+		case first.Severity == SeverityDecision, needsRenewal:
+			d.Decisions = append(d.Decisions, item)
+		default:
+			item.displayedNames = item.About
+			item.About = tree.replaceSilentGroupsBySites(item.About, problems)
+			d.Unhealthy = append(d.Unhealthy, item)
+		}
+	}
+
+	mostNamesFirst := func(a, b statusItem) int { return cmp.Compare(len(b.About), len(a.About)) }
+	slices.SortStableFunc(d.Unhealthy, mostNamesFirst)
+}
+
+// addActiveRollouts fills d.Rollouts. It leaves out the rollouts whose phase d.Problems already reports.
+func (d *Status) addActiveRollouts(rollouts Rollouts) {
+	hasReportedPhase := map[string]bool{}
+	for _, p := range d.Problems {
+		if p.State != "" { // For a rollout, State is the phase.
+			hasReportedPhase[p.Subject.Rollout] = true
+		}
+	}
+
+	for _, r := range rollouts.Rollouts {
+		if r.Ended != nil || hasReportedPhase[r.ID] {
+			continue
+		}
+		phase := nonEmptyJoin(r.Phase, ", wave ", r.waveText())
+		d.Rollouts = append(d.Rollouts, statusItem{
+			About:   []string{r.title()},
+			Summary: nonEmptyJoin(phase, ": ", r.Reason),
+			Command: "fanoutctl rollout watch " + r.ID,
+		})
+	}
+}
+
+// replaceSilentGroupsBySites returns the names in about, with silent groups replaced by their sites. Scripts need
+// this, because they look for the name of a site in the list. For example, if hq/gd is down, its sites gd-a and
+// gd-b take its place.
 //
 // problems must have at least one entry, and all entries must have the same cause.
 func (t Tree) replaceSilentGroupsBySites(about []string, problems []Problem) []string {
-	silentGroups := map[string]bool{}
+	isSilent := silentGroupsOf(problems)
+	isReplaced := map[string]bool{}
+	var addedSites []string
+	for _, g := range t.Groups {
+		if !isSilent[g.Group] {
+			continue
+		}
+
+		sites, ok := g.sitesInItsPlace(problems[0].Cause)
+		isReplaced[g.Group] = ok
+		for _, site := range sites {
+			if !slices.Contains(about, site) {
+				addedSites = append(addedSites, site)
+			}
+		}
+	}
+	if len(addedSites) == 0 {
+		return about
+	}
+
+	remaining := slices.DeleteFunc(slices.Clone(about), func(name string) bool { return isReplaced[name] })
+	return append(remaining, addedSites...)
+}
+
+// silentGroupsOf returns the groups that are the subject of a problem about a lack of contact, or are affected
+// by one.
+func silentGroupsOf(problems []Problem) map[string]bool {
+	groups := map[string]bool{}
 	for _, p := range problems {
 		if !states.Site(p.State).IsSilent() {
 			continue
 		}
-		for _, group := range append([]string{p.Subject.Group}, p.Affected...) {
-			silentGroups[group] = true
+		groups[p.Subject.Group] = true
+		for _, group := range p.Affected {
+			groups[group] = true
 		}
 	}
+	return groups
+}
 
-	var sites []string
-	replacedGroups := map[string]bool{}
-	for _, g := range t.Groups {
-		if !silentGroups[g.Group] {
-			continue
-		}
-		isDown := problem.IsDown(g.facts())
-		awaitsReports := problems[0].Cause == cause.Unheard
-		replacedGroups[g.Group] = isDown || awaitsReports
+// sitesInItsPlace returns the sites that an item names in place of a silent group. ok is false if the item keeps
+// the name of the group.
+func (g Group) sitesInItsPlace(problemCause string) (sites []string, ok bool) {
+	switch {
+	case problem.IsDown(g.facts()):
 		for _, m := range g.Members {
-			isMissing := isDown || (awaitsReports && problem.IsAwaited(m.facts()))
-			if isMissing && !slices.Contains(about, m.Site) {
+			sites = append(sites, m.Site)
+		}
+		return sites, true
+	case problemCause == cause.Unheard:
+		// The group's new leader still waits for reports, so only the sites that have not reported are named.
+		for _, m := range g.Members {
+			if problem.IsAwaited(m.facts()) {
 				sites = append(sites, m.Site)
 			}
 		}
+		return sites, true
 	}
-
-	if len(sites) == 0 {
-		return about
-	}
-	isReplaced := func(name string) bool { return replacedGroups[name] }
-	remaining := slices.DeleteFunc(slices.Clone(about), isReplaced)
-	return append(remaining, sites...)
+	return nil, false
 }
 
 // countSites adds the sites of a group to the totals of the status. If the group as a whole has a problem,
@@ -223,64 +264,96 @@ func groupByCause(problems []Problem) (out [][]Problem) {
 	return out
 }
 
-// itemOf sums up problems with the same cause in one item. The summary and the command come from the first
-// problem.
+// itemOf sums up problems with the same cause in one item. The first problem decides which form the item has.
 func (d Status) itemOf(problems []Problem) statusItem {
 	first := problems[0]
-	stateAndWave := nonEmptyJoin(first.State, ", wave ", first.Args["wave"])
-	item := statusItem{Summary: first.Summary, Command: first.Command, manual: first.Manual}
-	if first.State != "" {
-		item.Summary = nonEmptyJoin(stateAndWave, ": ", first.Summary)
-	}
-
-	// A problem of a rollout is about the groups that it affects, or else about the rollout itself.
-	if first.Subject.Rollout != "" {
-		item.About = first.Affected
-		item.Summary = nonEmptyJoin(item.Summary, "; ", first.Fix)
-		if len(item.About) == 0 {
-			item.About = []string{first.Args["title"]}
+	switch {
+	case first.Subject.Rollout != "":
+		return rolloutProblemItem(first)
+	case first.concernsOnlyAffected():
+		// The problem has no subject, so the item is about the groups that it lists.
+		return statusItem{
+			About:   first.Affected,
+			Summary: first.Summary + "; " + first.Fix,
+			Command: d.command("tree") + " -o yaml",
+			manual:  first.Manual,
 		}
-		return item
 	}
 
-	// A problem without a subject is about the groups that it lists.
-	if first.concernsOnlyAffected() {
-		item.About = first.Affected
-		item.Summary = first.Summary + "; " + first.Fix
-		item.Command = d.command("tree") + " -o yaml"
-		return item
+	var subjects []string
+	for _, p := range problems {
+		subjects = append(subjects, cmp.Or(p.Subject.name(), "all users"))
+	}
+	return statusItem{
+		About:   subjects,
+		Summary: commonSummary(problems) + affectedAndFixesText(problems),
+		Command: d.nextCommand(problems),
+		manual:  first.Manual,
+	}
+}
+
+// rolloutProblemItem returns the item for a problem of a rollout. It is about the groups that the problem
+// affects, or else about the rollout itself.
+func rolloutProblemItem(p Problem) statusItem {
+	about := p.Affected
+	if len(about) == 0 {
+		about = []string{p.Args["title"]}
+	}
+	return statusItem{
+		About:   about,
+		Summary: nonEmptyJoin(p.summaryWithState(), "; ", p.Fix),
+		Command: p.Command,
+		manual:  p.Manual,
+	}
+}
+
+// commonSummary returns the summary that all problems share. If their summaries differ, it gives the first one
+// as an example.
+func commonSummary(problems []Problem) string {
+	first := problems[0]
+	hasOtherSummary := func(p Problem) bool { return p.Summary != first.Summary }
+	if !slices.ContainsFunc(problems, hasOtherSummary) {
+		return first.summaryWithState()
 	}
 
-	// Otherwise the item is about the subjects of all problems.
+	example := nonEmptyJoin(first.Subject.name(), ": ", first.Summary)
+	return cmp.Or(first.stateAndWave(), string(first.Severity)) + " (" + example + ")"
+}
+
+// summaryWithState returns the summary of the problem. If the problem has a state, that comes first.
+func (p Problem) summaryWithState() string {
+	if p.State == "" {
+		return p.Summary
+	}
+	return nonEmptyJoin(p.stateAndWave(), ": ", p.Summary)
+}
+
+// stateAndWave returns the state of the problem, followed by the wave if the problem names one.
+func (p Problem) stateAndWave() string { return nonEmptyJoin(p.State, ", wave ", p.Args["wave"]) }
+
+// affectedAndFixesText returns what follows the summary of problems with the same cause: what else they affect,
+// and the fixes that the item needs beside its command. Each part begins with a semicolon.
+func affectedAndFixesText(problems []Problem) string {
 	var affected []string
 	for _, p := range problems {
-		item.About = append(item.About, cmp.Or(p.Subject.name(), "all users"))
 		affected = append(affected, p.Affected...)
-		if p.Summary != first.Summary {
-			// The summaries differ, so the first one is displayed only as an example.
-			example := nonEmptyJoin(first.Subject.name(), ": ", first.Summary)
-			item.Summary = cmp.Or(stateAndWave, string(first.Severity)) + " (" + example + ")"
-		}
 	}
-
+	text := ""
 	if len(affected) > 0 {
-		item.Summary += "; this also affects " + phrase.List(affected, maxStatusNames)
+		text += "; this also affects " + phrase.List(affected, maxStatusNames)
 	}
 
 	// For some causes, the command alone is not enough, so add the fix.
-	if problem.KindOf(first.Cause).StatusHasFix {
-		item.Summary += "; " + first.Fix
+	if first := problems[0]; problem.KindOf(first.Cause).StatusHasFix {
+		text += "; " + first.Fix
 	}
 
-	// A problem has the argument SettingArg if a setting would have limited its effects. Add the fix of the first
-	// such problem.
-	hasSettingArg := func(p Problem) bool { return p.Args[problem.SettingArg] != "" }
-	if i := slices.IndexFunc(problems, hasSettingArg); i >= 0 {
-		item.Summary += "; " + problems[i].Fix
+	// If a setting would have limited the effects of a problem, add the fix of the first such problem.
+	namesLimitingSetting := func(p Problem) bool { return p.Args[problem.SettingArg] != "" }
+	if i := slices.IndexFunc(problems, namesLimitingSetting); i >= 0 {
+		text += "; " + problems[i].Fix
 	}
-
-	item.Command = d.nextCommand(problems)
-	return item
+	return text
 }
 
 // nextCommand returns the command that an item suggests for problems that have subjects and share a cause.
@@ -319,53 +392,66 @@ func (d Status) Text(s Style) string {
 	b.WriteString("\n")
 
 	if !d.WholeFabric && !d.hasRollouts {
-		// A single top group without a parent is headquarters. Its status is then incomplete because it has no
-		// leader, which the text calls "root".
-		reason := "only headquarters' status has them"
-		if len(d.Groups) == 1 && parentPath(d.Groups[0]) == "" {
-			reason = "headquarters has no root"
-		}
-		b.WriteString("Rollouts and conflicts are left out: " + reason + ".\n")
+		b.WriteString("Rollouts and conflicts are left out: " + d.whyRolloutsAreMissing() + ".\n")
 	}
 
-	writeSection := func(title string, items []statusItem) {
-		if len(items) > 0 {
-			b.WriteString("\n" + s.paint(bold, title) + "\n")
-		}
-
-		// A single extra item is displayed, because "and 1 more" would take its place anyway.
-		if n := len(items) - maxStatusItems; n > 1 {
-			more := statusItem{
-				About:   []string{fmt.Sprintf("and %d more", n)},
-				Command: d.command("status") + " -o yaml",
-			}
-			items = append(items[:maxStatusItems:maxStatusItems], more)
-		}
-
-		for _, item := range items {
-			names := item.About
-			if item.displayedNames != nil {
-				names = item.displayedNames
-			}
-			text := nonEmptyJoin(phrase.List(names, maxStatusNames), ": ", item.Summary)
-			fmt.Fprintf(&b, "  %s\n    $ %s\n", Clean(text), s.paint(cyan, Clean(item.Command)))
-			if item.manual != "" {
-				fmt.Fprintf(&b, "    %s\n", s.paint(dim, "see "+Clean(item.manual)))
-			}
-		}
-	}
-
-	writeSection("Waiting for a person", d.Decisions)
-	writeSection("Unhealthy", d.Unhealthy)
-	writeSection("Advice", d.Advice)
-	writeSection("Rollouts", d.Rollouts)
+	b.WriteString(d.sectionText(s, "Waiting for a person", d.Decisions))
+	b.WriteString(d.sectionText(s, "Unhealthy", d.Unhealthy))
+	b.WriteString(d.sectionText(s, "Advice", d.Advice))
+	b.WriteString(d.sectionText(s, "Rollouts", d.Rollouts))
 	if d.BytesLeft > 0 {
 		backlog := statusItem{
 			About:   []string{Plural(d.SitesFetching, "site")},
 			Summary: Bytes(d.BytesLeft) + " left",
 			Command: d.command("links"),
 		}
-		writeSection("Backlog", []statusItem{backlog})
+		b.WriteString(d.sectionText(s, "Backlog", []statusItem{backlog}))
 	}
 	return b.String()
+}
+
+// whyRolloutsAreMissing explains a status that has no rollouts and conflicts.
+func (d Status) whyRolloutsAreMissing() string {
+	// Headquarters lacks them only while it has no leader, which the text calls "root".
+	if len(d.Groups) == 1 && isHeadquartersPath(d.Groups[0]) {
+		return "headquarters has no root"
+	}
+	return "only headquarters' status has them"
+}
+
+// sectionText returns a title and the first items below it, or "" if there are no items.
+func (d Status) sectionText(s Style, title string, items []statusItem) string {
+	if len(items) == 0 {
+		return ""
+	}
+
+	// A single extra item is displayed, because "and 1 more" would take its place anyway.
+	if extra := len(items) - maxStatusItems; extra > 1 {
+		more := statusItem{
+			About:   []string{fmt.Sprintf("and %d more", extra)},
+			Command: d.command("status") + " -o yaml",
+		}
+		items = append(slices.Clone(items[:maxStatusItems]), more)
+	}
+
+	text := "\n" + s.paint(bold, title) + "\n"
+	for _, item := range items {
+		text += item.text(s)
+	}
+	return text
+}
+
+// text returns the lines of the item: its names and its summary, its command, and its place in the manual.
+func (item statusItem) text(s Style) string {
+	names := item.About
+	if item.displayedNames != nil {
+		names = item.displayedNames
+	}
+
+	headline := nonEmptyJoin(phrase.List(names, maxStatusNames), ": ", item.Summary)
+	text := fmt.Sprintf("  %s\n    $ %s\n", Clean(headline), s.paint(cyan, Clean(item.Command)))
+	if item.manual != "" {
+		text += fmt.Sprintf("    %s\n", s.paint(dim, "see "+Clean(item.manual)))
+	}
+	return text
 }
