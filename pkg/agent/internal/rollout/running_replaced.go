@@ -136,7 +136,7 @@ func unfinishedBefore(
 			continue
 		}
 
-		// The result is the same for all groups, so the first group of the rollout stands for them.
+		// One result is used for all groups, so the first group of the rollout stands for them.
 		firstGroup := r.GetGroups()[0].GetGroup()
 		return append(digests, catalog.ShownBy(rec, firstGroup))
 	}

@@ -114,29 +114,33 @@ func newRunningWatch(ask func(context.Context, *adminv1.RunningRequest) (*adminv
 	}
 }
 
-// get adds q to the query for a group, and returns the result from the group's last answer: the worst state of
-// q's subjects, and the indexes of the items that are healthy. The state is nil if no cluster runs the
-// subjects. get returns errNotAnswered if the last answer does not cover all of them. It also fails if the
-// last request has failed, or if the merged query has too many subjects.
+// get adds q to the query for a group, and returns the summary of q's subjects from the group's last answer.
+// It fails if the merged query has too many subjects.
 func (w *runningWatch) get(group string, q runningQuery) (worst *catalogv1.Running, healthy []uint32, err error) {
-	all := q
+	merged := q
 	if earlier, ok := w.wanted[group]; ok {
-		all = runningQuery{subjects: slices.Concat(earlier.subjects, q.subjects), wait: min(earlier.wait, q.wait)}
+		merged = runningQuery{subjects: slices.Concat(earlier.subjects, q.subjects), wait: min(earlier.wait, q.wait)}
 	}
-	if len(all.subjects) > clusters.MaxSubjects {
+	if len(merged.subjects) > clusters.MaxSubjects {
 		return nil, nil, errors.New(reasons.TooManyImages.Text)
 	}
-	w.wanted[group] = all
+	w.wanted[group] = merged
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	answer := w.answers[group]
-	if answer.err != nil {
-		return nil, nil, answer.err
+	return w.answers[group].summarize(q.subjects)
+}
+
+// summarize returns the worst state of the subjects, and the indexes of the items that are healthy. The state
+// is nil if no cluster runs the subjects. It returns the error of a failed request, or errNotAnswered if the
+// answer does not cover all subjects.
+func (a groupAnswer) summarize(subjects []subject) (worst *catalogv1.Running, healthy []uint32, err error) {
+	if a.err != nil {
+		return nil, nil, a.err
 	}
 
-	for _, s := range q.subjects {
-		state, answered := answer.running[s]
+	for _, s := range subjects {
+		state, answered := a.running[s]
 		if !answered {
 			return nil, nil, errNotAnswered
 		}
@@ -145,7 +149,7 @@ func (w *runningWatch) get(group string, q runningQuery) (worst *catalogv1.Runni
 		if s.onDemand && state.GetState() == running.NotDeployed {
 			continue
 		}
-		if state.GetState() == running.Healthy && s.item >= 0 {
+		if state.GetState() == running.Healthy && s.item != noItem {
 			healthy = append(healthy, uint32(s.item))
 		}
 		worst = running.Worst(worst, state)
@@ -153,10 +157,10 @@ func (w *runningWatch) get(group string, q runningQuery) (worst *catalogv1.Runni
 	return worst, healthy, nil
 }
 
-// confirm makes sure that a group is asked with a fresh query, which is one that was opened no earlier than since.
-// isAnswered is true once the group has answered such a query.
+// confirm reports whether a group has answered a query that was opened at since or later. Such an answer proves
+// that the group is still reachable, which the silence of a long poll does not.
 //
-// If the open query is older, confirm cancels it. commit then opens a fresh query, and the group answers that at once.
+// If the open query is older, confirm cancels it. commit then opens a new one, which the group answers at once.
 func (w *runningWatch) confirm(group string, since time.Time) (isAnswered bool) {
 	if open, isOpen := w.open[group]; isOpen && open.opened.Before(since) {
 		open.cancel()
@@ -171,18 +175,37 @@ func (w *runningWatch) confirm(group string, since time.Time) (isAnswered bool) 
 
 // commit starts polling for the queries of the last observation, and cancels all other queries.
 func (w *runningWatch) commit(ctx context.Context) {
+	w.cancelOutdated()
+	w.forgetUnwantedAnswers()
+	w.openWanted(ctx)
+	clear(w.wanted)
+}
+
+// cancelOutdated cancels each open query that has changed, or is no longer wanted.
+func (w *runningWatch) cancelOutdated() {
 	for group, open := range w.open {
-		q := w.wanted[group]
-		if q.wait != open.wait || !slices.Equal(q.subjects, open.subjects) {
+		wanted := w.wanted[group]
+		isUnchanged := wanted.wait == open.wait && slices.Equal(wanted.subjects, open.subjects)
+		if !isUnchanged {
 			open.cancel()
 			delete(w.open, group)
 		}
 	}
+}
 
+// forgetUnwantedAnswers drops the answers of the groups that are no longer asked about any subject.
+func (w *runningWatch) forgetUnwantedAnswers() {
 	w.mu.Lock()
-	maps.DeleteFunc(w.answers, func(group string, _ groupAnswer) bool { return w.wanted[group].subjects == nil })
-	w.mu.Unlock()
+	defer w.mu.Unlock()
+	for group := range w.answers {
+		if w.wanted[group].subjects == nil {
+			delete(w.answers, group)
+		}
+	}
+}
 
+// openWanted starts a poller for each wanted query that has none.
+func (w *runningWatch) openWanted(ctx context.Context) {
 	for _, group := range slices.Sorted(maps.Keys(w.wanted)) {
 		if _, isOpen := w.open[group]; isOpen {
 			continue
@@ -192,7 +215,6 @@ func (w *runningWatch) commit(ctx context.Context) {
 		w.open[group] = openQuery{runningQuery: q, opened: time.Now(), cancel: cancel}
 		w.pollers.Go(func() { w.poll(queryCtx, group, q) })
 	}
-	clear(w.wanted)
 }
 
 // poll sends a query to a group repeatedly and stores each answer, until ctx ends.
@@ -201,10 +223,12 @@ func (w *runningWatch) poll(ctx context.Context, group string, q runningQuery) {
 	opened := time.Now()
 	pause := minAskPause
 	for {
-		var err error
-		last, err = w.askOnce(ctx, group, q, last)
+		resp, err := w.askOnce(ctx, group, q, last)
+		last = resp
+
+		// The results have the same order as the subjects.
 		answer := groupAnswer{running: map[subject]*catalogv1.Running{}, err: err, queryOpenedAt: opened}
-		for i, result := range last.GetResults() {
+		for i, result := range resp.GetResults() {
 			answer.running[q.subjects[i]] = result.GetRunning()
 		}
 
@@ -214,8 +238,9 @@ func (w *runningWatch) poll(ctx context.Context, group string, q runningQuery) {
 		}
 		w.mu.Unlock()
 
-		pause = min(2*pause, maxAskPause)
-		if err == nil {
+		if err != nil {
+			pause = min(2*pause, maxAskPause)
+		} else {
 			pause = minAskPause
 		}
 		if !wait.Sleep(ctx, pause) {

@@ -36,29 +36,35 @@ func (o *observer) wantsButOnlyWatches(h *treev1.SiteHealth, ref catalog.Ref) bo
 	return OnlyWatches(o.takeovers, h, ref.Repository) && o.fabric.Wants(h.GetGroup(), ref)
 }
 
-// participatingSites returns the sites of a group for which a rollout waits. It leaves out a site that wants
-// some of the rollout's tags, but changes none of them because of shadow mode. allInShadow is true if the
-// group has sites, and all of them were left out.
+// participatingSites returns the sites of a group for which a rollout waits. It leaves out those that only
+// watch the rollout. allInShadow is true if the group has sites, and all of them were left out.
 func (o *observer) participatingSites(
 	r *catalogv1.Rollout, group *treev1.GroupHealth,
 ) (sites []*treev1.SiteHealth, allInShadow bool) {
 	all := o.sites[group.GetGroup()]
 	for _, h := range all {
-		watchesSome := false
-		changesSome := false
-		for _, it := range r.GetItems() {
-			ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
-			if it.GetSupersededBy() == "" && o.fabric.Wants(h.GetGroup(), ref) {
-				isWatched := o.wantsButOnlyWatches(h, ref)
-				watchesSome = watchesSome || isWatched
-				changesSome = changesSome || !isWatched
-			}
-		}
-		if changesSome || !watchesSome {
+		if !o.onlyWatchesRollout(h, r) {
 			sites = append(sites, h)
 		}
 	}
 	return sites, len(sites) == 0 && len(all) > 0
+}
+
+// onlyWatchesRollout reports whether a site wants some of a rollout's tags, but changes none of them because
+// of shadow mode. Tags that a later rollout has superseded do not count.
+func (o *observer) onlyWatchesRollout(h *treev1.SiteHealth, r *catalogv1.Rollout) bool {
+	wantsSome := false
+	for _, it := range r.GetItems() {
+		ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
+		if it.GetSupersededBy() != "" || !o.fabric.Wants(h.GetGroup(), ref) {
+			continue
+		}
+		if !OnlyWatches(o.takeovers, h, ref.Repository) {
+			return false
+		}
+		wantsSome = true
+	}
+	return wantsSome
 }
 
 // observeShadowGroup returns the state of a group whose sites are all in shadow mode. The group counts as
@@ -76,53 +82,68 @@ func (o *observer) observeShadowGroup(r *catalogv1.Rollout, g *catalogv1.Rollout
 	}
 
 	out.State = catalog.ObservedDelivered
-	lacksRelease := false
+	anyLacksRelease := false
 	for _, site := range o.sites[g.GetGroup()] {
-		servesAll := true
-		for _, it := range r.GetItems() {
-			ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
-			if it.GetSupersededBy() != "" {
-				servesAll = false // Another rollout has taken over the ref.
-				continue
-			}
-			if !o.fabric.Wants(site.GetGroup(), ref) {
-				continue
-			}
-
-			verdict := o.verdict(site, ref)
-			state, reason := o.refState(r, g, site, ref, verdict)
-			// A receipt is a site's signed confirmation of a delivery. A site signs only what it did itself,
-			// so it has no receipt in shadow mode. If a receipt is needed, even a correct tag therefore does
-			// not count.
-			needsReceipt := o.missingReceipt != nil && g.GetGroup() != o.ownGroup
-			isUntried := state == catalog.ObservedPending && verdict.Pending.GetAttempts() == 0
-			switch {
-			case verdict.IsTagCorrect() && !needsReceipt:
-				continue
-			case isUntried && states.OfSite(site) != states.Unreachable:
-				// The site has yet to compare the tag.
-				setState(out, state, reason)
-			default:
-				lacksRelease = true
-			}
-			servesAll = false
-		}
+		servesAll, lacksRelease := o.observeShadowSite(r, g, site, out)
 		if servesAll && everReleased(g) {
 			out.Sites = append(out.Sites, site.GetSite())
 		}
-	}
-	slices.Sort(out.Sites)
-
-	if lacksRelease {
-		setState(out, catalog.ObservedPending, inShadowMode)
-		out.Obstacle = catalogv1.Obstacle_OBSTACLE_SHADOW
-		if catalog.Ended(r) || catalog.IsCanary(r, g) {
-			// The rollout has ended, or the group is a canary, so skipShadowGroups does not skip it. Report it
-			// as offline instead.
-			out.State = catalog.ObservedOffline
+		if lacksRelease {
+			anyLacksRelease = true
 		}
 	}
+	slices.Sort(out.Sites)
+	if !anyLacksRelease {
+		return out
+	}
+
+	setState(out, catalog.ObservedPending, inShadowMode)
+	out.Obstacle = catalogv1.Obstacle_OBSTACLE_SHADOW
+	if catalog.Ended(r) || catalog.IsCanary(r, g) {
+		// skipShadowGroups does not skip the group in these cases, so report it as offline instead.
+		out.State = catalog.ObservedOffline
+	}
 	return out
+}
+
+// observeShadowSite checks the rollout's tags at one site in shadow mode. servesAll is true if every tag that
+// the site wants counts as delivered. lacksRelease is true if some tag does not, and waiting will not change that.
+//
+// If the site has yet to compare a tag, observeShadowSite marks out as pending, so that the rollout waits.
+func (o *observer) observeShadowSite(
+	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth, out *catalogv1.ObservedGroup,
+) (servesAll, lacksRelease bool) {
+	// A receipt is a site's signed confirmation of its own delivery, so a site in shadow mode has none. If
+	// receipts are required, even a correct tag therefore does not count, except at headquarters.
+	receiptsRequired := o.missingReceipt != nil
+	needsReceipt := receiptsRequired && g.GetGroup() != o.ownGroup
+
+	servesAll = true
+	for _, it := range r.GetItems() {
+		if it.GetSupersededBy() != "" {
+			servesAll = false // A later rollout moves this tag now.
+			continue
+		}
+		ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
+		if !o.fabric.Wants(site.GetGroup(), ref) {
+			continue
+		}
+
+		verdict := o.verdict(site, ref)
+		state, reason := o.refState(r, g, site, ref, verdict)
+		if verdict.IsTagCorrect() && !needsReceipt {
+			continue
+		}
+
+		servesAll = false
+		notComparedYet := state == catalog.ObservedPending && verdict.Pending.GetAttempts() == 0
+		if notComparedYet && states.OfSite(site) != states.Unreachable {
+			setState(out, state, reason)
+		} else {
+			lacksRelease = true
+		}
+	}
+	return servesAll, lacksRelease
 }
 
 // skipShadowGroups skips the groups that don't get the release because their sites are in shadow mode.
@@ -138,7 +159,8 @@ func (c *Controller) skipShadowGroups(
 	releasedPhases := []string{catalog.GroupRunning, catalog.GroupRollingBack, catalog.GroupOffline}
 	for i, g := range r.GetGroups() {
 		released := slices.Contains(releasedPhases, g.GetPhase())
-		if observed[i].GetObstacle() != catalogv1.Obstacle_OBSTACLE_SHADOW || !released || catalog.IsCanary(r, g) {
+		blockedByShadow := released && observed[i].GetObstacle() == catalogv1.Obstacle_OBSTACLE_SHADOW
+		if !blockedByShadow || catalog.IsCanary(r, g) {
 			continue
 		}
 

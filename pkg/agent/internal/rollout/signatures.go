@@ -170,17 +170,15 @@ func (s *signaturePublisher) publish(ctx context.Context, snap *catalog.Snapshot
 	for _, p := range pending {
 		change := &catalogv1.Change{Kind: &catalogv1.Change_Publish{Publish: p.Publish}}
 		err := s.propose(ctx, p.publisher, change)
-		refusal := new(catalog.Refusal)
 		switch {
 		case err == nil:
 			changed = true
-		case !errors.As(err, &refusal), errors.Is(err, catalog.ErrConflict):
-			// The failure may be temporary, so the next call repeats the pass.
-			isComplete = false
-		default:
-			// The refusal is final, so it is only logged, and the pass is not repeated for it.
+		case isFinalRefusal(err):
 			s.logger.Warn("the catalog refused the signature of a release", "ref", p.GetRepository()+":"+p.GetTag(),
 				"error", err)
+		default:
+			// The failure may be temporary, so the next call repeats the pass.
+			isComplete = false
 		}
 	}
 
@@ -189,6 +187,13 @@ func (s *signaturePublisher) publish(ctx context.Context, snap *catalog.Snapshot
 		s.searched = searched
 	}
 	return changed
+}
+
+// isFinalRefusal reports whether the catalog has refused a change, and would refuse it again. A conflict is not
+// final, because the next pass builds the change from the newer record.
+func isFinalRefusal(err error) bool {
+	var refusal *catalog.Refusal
+	return errors.As(err, &refusal) && !errors.Is(err, catalog.ErrConflict)
 }
 
 // publisher returns the actor in whose name the signatures of a promotion are published.
@@ -202,91 +207,141 @@ func publisher(p desired.Promotion) string { return catalog.RolloutPublisher(p.R
 func (s *signaturePublisher) findMissing(
 	snap *catalog.Snapshot,
 ) (pending []pendingPublish, searched map[desired.PromotionKey]bool) {
-	// add appends a change to the result, unless it is nil or its ref already has a change. by is the actor.
-	added := map[catalog.Ref]bool{}
-	add := func(p *catalogv1.Publish, by string) {
-		ref := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
-		if p != nil && !added[ref] {
-			pending = append(pending, pendingPublish{p, by})
-			added[ref] = true
-		}
-	}
-	// copySignatures adds the changes that copy the signature tags of the given digests to a promotion's
-	// destination.
-	copySignatures := func(p desired.Promotion, digests []string) {
-		for _, digest := range digests {
-			for _, rec := range signatureRecords(snap, p.From.Repository, digest) {
-				add(s.signatureTagPublish(snap, rec, p), publisher(p))
-			}
-		}
+	pass := &signaturePass{
+		signaturePublisher: s,
+		snap:               snap,
+		byRef:              map[catalog.Ref][]desired.Promotion{},
+		byDigest:           map[string][]desired.Promotion{},
+		pendingRefs:        map[catalog.Ref]bool{},
 	}
 
-	// Forget the promotions of the changed repositories. The loop below adds back those that still exist.
+	// Forget the promotions of the changed repositories, and add back those that still exist.
 	changed, newlySigned := s.changedRepositories(snap)
-	searched = maps.Clone(s.searched)
+	searched = s.searchedOutside(changed)
+	for _, p := range s.promotions.Of(snap, changed) {
+		searched[p.Key()] = true
+		pass.addPromotion(p, newlySigned)
+	}
+
+	for rec := range s.changedRecords(snap, pass.byRef) {
+		pass.followPromotedRecord(rec)
+		pass.followNewSignature(rec)
+		pass.republishForAllGroups(rec)
+	}
+	return pass.pending, searched
+}
+
+// searchedOutside returns a copy of s.searched without the promotions from or to the given repositories.
+func (s *signaturePublisher) searchedOutside(repositories map[string]bool) map[desired.PromotionKey]bool {
+	searched := maps.Clone(s.searched)
 	if searched == nil {
 		searched = map[desired.PromotionKey]bool{}
 	}
 	maps.DeleteFunc(searched, func(k desired.PromotionKey, _ bool) bool {
-		return changed[k.From.Repository] || changed[k.To.Repository]
+		return repositories[k.From.Repository] || repositories[k.To.Repository]
 	})
+	return searched
+}
 
-	// Index the promotions by their refs and by the digests that can be signed, and handle the new promotions.
-	byDigest := map[string][]desired.Promotion{}
-	byRef := map[catalog.Ref][]desired.Promotion{}
-	for _, p := range s.promotions.Of(snap, changed) {
-		searched[p.Key()] = true
-		byRef[p.From] = append(byRef[p.From], p)
-		byRef[p.To] = append(byRef[p.To], p)
+// signaturePass is the state of one call of findMissing.
+type signaturePass struct {
+	*signaturePublisher
+	snap *catalog.Snapshot
 
-		// A promotion needs no entry in byDigest if it is not new, and no signature tag has changed at its source.
-		if s.searched[p.Key()] && !newlySigned[p.From.Repository] {
+	// byRef indexes the promotions by their source and by their destination.
+	byRef map[catalog.Ref][]desired.Promotion
+	// byDigest indexes the promotions by the digests that their signatures may name.
+	byDigest map[string][]desired.Promotion
+
+	// pending are the changes found so far, and pendingRefs are their refs.
+	pending     []pendingPublish
+	pendingRefs map[catalog.Ref]bool
+}
+
+// addPromotion indexes a promotion. If it is new, addPromotion also copies all its existing signatures.
+// newlySigned contains the repositories in which a signature tag has changed.
+func (s *signaturePass) addPromotion(p desired.Promotion, newlySigned map[string]bool) {
+	s.byRef[p.From] = append(s.byRef[p.From], p)
+	s.byRef[p.To] = append(s.byRef[p.To], p)
+
+	isNew := !s.searched[p.Key()]
+	mayLackSignatures := isNew || newlySigned[p.From.Repository]
+	if !mayLackSignatures {
+		return
+	}
+
+	signable := s.signableAtSource(p)
+	for _, digest := range signable {
+		s.byDigest[digest] = append(s.byDigest[digest], p)
+	}
+	if isNew {
+		s.copySignatures(p, signable)
+	}
+}
+
+// followPromotedRecord copies the missing referrers if rec is the source or the destination of a promotion.
+func (s *signaturePass) followPromotedRecord(rec *catalogv1.Record) {
+	ref := catalog.RefOf(rec)
+	for _, p := range s.byRef[ref] {
+		s.addChange(s.referrersPublish(s.snap, p), publisher(p))
+		if ref == p.From {
+			// A signature may have been published before the referrer that it signs, so copy the existing
+			// signatures, too.
+			s.copySignatures(p, s.signableAtSource(p))
+		}
+	}
+}
+
+// followNewSignature copies rec to the destination if it is the signature tag of a promoted image.
+func (s *signaturePass) followNewSignature(rec *catalogv1.Record) {
+	for _, p := range s.byDigest[catalog.SignedDigest(rec.GetTag())] {
+		isNew := !s.searched[p.Key()] // addPromotion has copied all signatures of a new promotion.
+		if isNew || p.From.Repository != rec.GetRepository() {
 			continue
 		}
+		s.addChange(s.signatureTagPublish(s.snap, rec, p), publisher(p))
+		// This signature may be signed in turn, by a tag that was published earlier. Copy such tags, too.
+		s.copySignatures(p, s.signableDigests(s.snap, rec.GetRepository(), rec.GetTarget(), rec.GetReferrers()))
+	}
+}
 
-		signable := s.signableDigests(snap, p.From.Repository, p.Target, sourceReferrers(snap, p))
-		for _, digest := range signable {
-			byDigest[digest] = append(byDigest[digest], p)
-		}
-		if !s.searched[p.Key()] {
-			copySignatures(p, signable)
+// republishForAllGroups publishes rec again if it is a signature tag that only headquarters serves. Such a tag
+// was pushed before the feature level FlexibleRollouts. It is left alone while a rollout is moving it.
+func (s *signaturePass) republishForAllGroups(rec *catalogv1.Record) {
+	ref := catalog.RefOf(rec)
+	isSignature := catalog.SignedDigest(rec.GetTag()) != ""
+	if !isSignature || s.snap.ActiveRollout(ref) != nil {
+		return
+	}
+	if catalog.TagDigest(rec) != catalog.ShownBy(rec, s.ownGroup) {
+		s.addChange(s.publishOf(rec, rec /* existing */, ref), rec.GetPublishedBy())
+	}
+}
+
+// signableAtSource returns the digests that the signatures of a promoted image may name at its source.
+func (s *signaturePass) signableAtSource(p desired.Promotion) []string {
+	return s.signableDigests(s.snap, p.From.Repository, p.Target, sourceReferrers(s.snap, p))
+}
+
+// copySignatures adds the changes that copy the signature tags of the digests to a promotion's destination.
+func (s *signaturePass) copySignatures(p desired.Promotion, digests []string) {
+	for _, digest := range digests {
+		for _, rec := range signatureRecords(s.snap, p.From.Repository, digest) {
+			s.addChange(s.signatureTagPublish(s.snap, rec, p), publisher(p))
 		}
 	}
+}
 
-	// Handle the changed records.
-	for rec := range s.changedRecords(snap, byRef) {
-		ref := catalog.RefOf(rec)
-		// digest is what the record's tag signs. It is "" if the tag is no signature tag.
-		digest := catalog.SignedDigest(rec.GetTag())
-
-		// Case 1: the record is the source or the destination of a promotion.
-		for _, p := range byRef[ref] {
-			add(s.referrersPublish(snap, p), publisher(p))
-			if ref == p.From {
-				// A signature may have been published before the referrer that it signs, so copy the existing
-				// signatures, too.
-				copySignatures(p, s.signableDigests(snap, ref.Repository, p.Target, sourceReferrers(snap, p)))
-			}
-		}
-
-		// Case 2: the record is a new signature of a promoted image. The new promotions were handled above.
-		for _, p := range byDigest[digest] {
-			if s.searched[p.Key()] && p.From.Repository == ref.Repository {
-				add(s.signatureTagPublish(snap, rec, p), publisher(p))
-				// This signature may be signed in turn, by a tag that was published earlier. Copy such tags,
-				// too.
-				copySignatures(p, s.signableDigests(snap, ref.Repository, rec.GetTarget(), rec.GetReferrers()))
-			}
-		}
-
-		// Case 3: the record is a signature that only headquarters serves, because it was pushed before feature
-		// level 3 (FlexibleRollouts). Publish it again, for all groups, unless a rollout is moving its tag.
-		isIdleSignature := digest != "" && snap.ActiveRollout(ref) == nil
-		if isIdleSignature && catalog.TagDigest(rec) != catalog.ShownBy(rec, s.ownGroup) {
-			add(s.publishOf(rec, rec, ref), rec.GetPublishedBy())
-		}
+// addChange appends a change to s.pending, unless it is nil or its ref already has a change.
+func (s *signaturePass) addChange(change *catalogv1.Publish, actor string) {
+	if change == nil {
+		return
 	}
-	return pending, searched
+	ref := catalog.Ref{Repository: change.GetRepository(), Tag: change.GetTag()}
+	if !s.pendingRefs[ref] {
+		s.pending = append(s.pending, pendingPublish{change, actor})
+		s.pendingRefs[ref] = true
+	}
 }
 
 // changedRepositories returns the repositories that have changed since the last pass, and those among them in
@@ -327,7 +382,11 @@ func (s *signaturePublisher) changedRecords(
 				return
 			}
 		}
-		snap.Marked()(yield)
+		for rec := range snap.Marked() {
+			if !yield(rec) {
+				return
+			}
+		}
 	}
 }
 

@@ -36,6 +36,23 @@ type stepCursor struct {
 	reported map[string]bool
 }
 
+// hasPassed reports whether the step with the given time and ID is behind the cursor.
+func (c *stepCursor) hasPassed(at time.Time, id string) bool {
+	if at.Equal(c.at) {
+		return c.reported[id]
+	}
+	return at.Before(c.at)
+}
+
+// advance moves the cursor past the step with the given time and ID.
+func (c *stepCursor) advance(at time.Time, id string) {
+	if at.After(c.at) {
+		c.at = at
+		c.reported = map[string]bool{}
+	}
+	c.reported[id] = true
+}
+
 // Step is one step of a rollout.
 type Step struct {
 	// Id identifies the step. Every leader computes the same ID.
@@ -54,9 +71,10 @@ func newStepFinder(report func(Step)) *StepFinder {
 
 // Update reports the steps that are new.
 func (f *StepFinder) Update(snap *catalog.Snapshot) {
-	// Start the search again in two cases: at the first update, and after the catalog's clock was turned back.
-	// Turning the clock back also changes the times of the steps, so the cursors no longer fit.
-	if f.began.IsZero() || snap.Clock().Before(f.began) {
+	// Turning the catalog's clock back also changes the times of the steps, so the search must start again.
+	isFirstUpdate := f.began.IsZero()
+	clockTurnedBack := snap.Clock().Before(f.began)
+	if isFirstUpdate || clockTurnedBack {
 		clear(f.cursors)
 		f.began = snap.Clock()
 		for _, r := range endedSince(snap, f.began.Add(-notify.StepAge)) {
@@ -105,16 +123,11 @@ func (f *StepFinder) updateRollout(snap *catalog.Snapshot, r *catalogv1.Rollout)
 	for i, id := range stepIDs(r) {
 		s := r.GetSteps()[i]
 		at := s.GetAt().AsTime()
-		alreadyReported := at.Equal(cursor.at) && cursor.reported[id]
-		if at.Before(cursor.at) || alreadyReported {
+		if cursor.hasPassed(at, id) {
 			continue
 		}
 
-		if at.After(cursor.at) {
-			cursor.at = at
-			cursor.reported = map[string]bool{}
-		}
-		cursor.reported[id] = true
+		cursor.advance(at, id)
 		f.report(Step{
 			Id:   id,
 			Kind: kindNameOf(s),
@@ -136,23 +149,22 @@ func stepIDs(r *catalogv1.Rollout) []string {
 	steps := r.GetSteps()
 	out := make([]string, len(steps))
 	// A complete history begins with the start of the rollout.
-	mayBeIncomplete := len(steps) > 0 && kindOf(steps[0]) != catalogv1.RolloutStep_KIND_STARTED
-	// n is the number of the step among those with the same time, from 1.
-	n := 0
+	isTruncated := len(steps) > 0 && kindOf(steps[0]) != catalogv1.RolloutStep_KIND_STARTED
 
+	// runStart is the index of the first step that has the same time as the current one.
+	runStart := 0
 	for i, s := range steps {
 		at := s.GetAt().AsTime()
-		n++
-		if i > 0 && !at.Equal(steps[i-1].GetAt().AsTime()) {
-			n = 1
-			mayBeIncomplete = false
+		if !at.Equal(steps[runStart].GetAt().AsTime()) {
+			runStart = i
 		}
 
-		if mayBeIncomplete {
+		hasEarliestTime := runStart == 0
+		if isTruncated && hasEarliestTime {
 			sum := sha256.Sum256([]byte(s.GetActor() + "\n" + s.GetText()))
 			out[i] = fmt.Sprintf("%s/%d.%x", r.GetId(), at.UnixNano(), sum[:8])
 		} else {
-			out[i] = fmt.Sprintf("%s/%d.%d", r.GetId(), at.UnixNano(), n)
+			out[i] = fmt.Sprintf("%s/%d.%d", r.GetId(), at.UnixNano(), i-runStart+1)
 		}
 	}
 	return out
@@ -241,47 +253,52 @@ func eventTypeOfStep(kind string) string {
 // reportStep sends a notification about a step to all configured targets. If the step happened in this term of
 // leadership, it also logs the step and records an event.
 func (r *Runner) reportStep(s Step, names notify.Names) {
-	rollout := s.rollout
+	data := s.notificationData()
+	if s.inThisTerm {
+		var refs []string
+		for _, item := range data.Refs {
+			refs = append(refs, item.Ref)
+		}
+		logStep(r.Logger, s)
+		r.Events.AddSentence(eventTypeOfStep(s.Kind), StepReason(s.Kind), refs, s.eventMessage(), "" /* errorText */)
+	}
+
+	var groups []string
+	for _, g := range s.rollout.GetGroups() {
+		groups = append(groups, g.GetGroup())
+	}
+	event := notify.Event{
+		ID:      s.Id,
+		Type:    "io.fanout.rollout." + s.Kind,
+		Subject: s.rollout.GetId(),
+		Time:    s.step.GetAt().AsTime(),
+		Data:    data,
+	}
+	r.Notify.AddStep(event, messageOf(s, names, r.Env.Now()), groups)
+}
+
+func (s Step) notificationData() stepData {
 	data := stepData{
-		Rollout: rollout.GetId(),
-		Plan:    rollout.GetPlan().GetName(),
+		Rollout: s.rollout.GetId(),
+		Plan:    s.rollout.GetPlan().GetName(),
 		Kind:    s.Kind,
 		Text:    s.step.GetText(),
 		Actor:   s.step.GetActor(),
 		Phase:   s.step.GetPhase(),
 		Wave:    s.step.GetWave(),
 	}
-	if release := rollout.GetRelease(); release != nil {
+	if release := s.rollout.GetRelease(); release != nil {
 		data.Release = release.GetName() + " " + release.GetVersion()
 	}
 
-	var refs []string
-	items := rollout.GetItems()
 	// If all groups already served the promoted images, the rollout has no items. Name those refs instead.
+	items := s.rollout.GetItems()
 	if len(items) == 0 {
-		items = rollout.GetUnchanged()
+		items = s.rollout.GetUnchanged()
 	}
 	for _, it := range items {
 		ref := it.GetRepository() + ":" + it.GetTag()
-		refs = append(refs, ref)
 		data.Refs = append(data.Refs, itemRef{Ref: ref, Digest: it.GetTarget().GetDigest()})
 	}
-
-	if s.inThisTerm {
-		logStep(r.Logger, s)
-		r.Events.AddSentence(eventTypeOfStep(s.Kind), StepReason(s.Kind), refs, s.eventMessage(), "" /* errorText */)
-	}
-
-	var groups []string
-	for _, g := range rollout.GetGroups() {
-		groups = append(groups, g.GetGroup())
-	}
-	event := notify.Event{
-		ID:      s.Id,
-		Type:    "io.fanout.rollout." + s.Kind,
-		Subject: rollout.GetId(),
-		Time:    s.step.GetAt().AsTime(),
-		Data:    data,
-	}
-	r.Notify.AddStep(event, messageOf(s, names, r.Env.Now()), groups)
+	return data
 }
