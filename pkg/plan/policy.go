@@ -137,7 +137,7 @@ func (v value) policy() *catalogv1.Policy {
 	if d, found := o.require("delivery", "write cascade or staged"); found {
 		p.Delivery = d.oneOf("cascade", "staged")
 	}
-	// With refuse, an image that a rollout has rolled back is not released again.
+	// With refuse, a release that was rolled back can't be promoted again. By default, that needs a confirmation.
 	if d, found := o.get("rolledBack"); found {
 		p.RolledBack = d.oneOf("refuse")
 	}
