@@ -33,7 +33,8 @@ type source struct {
 	name   string
 	text   []byte
 	errors []fileError
-	// lenient is true if a pattern that no name can match is accepted.
+	// lenient means that a pattern is accepted even if no name can match it. ParseInitialAccess sets it, so that
+	// an agent still starts with a file that older versions accepted.
 	lenient bool
 }
 
@@ -68,16 +69,20 @@ func (s *source) fail(line int, key, format string, args ...any) {
 	s.errors = append(s.errors, fileError{line, where + fmt.Sprintf(format, args...)})
 }
 
-// err joins the errors in the order of the file, and returns nil if there are none. If there are errors and
-// the file has an invisible character, that character is reported first, because it can be their cause.
+// err joins the errors in the order of the file, and returns nil if there are none.
 func (s *source) err() error {
+	if len(s.errors) == 0 {
+		return nil
+	}
 	slices.SortStableFunc(s.errors, func(a, b fileError) int {
 		return cmp.Or(cmp.Compare(a.line, b.line), strings.Compare(a.text, b.text))
 	})
 
+	// A character that only looks like a space, a colon or a quote is hard to see, and may have caused the other
+	// errors. So it is reported first.
 	var errs []error
-	if invalid := textfile.FindLookalike(s.text); invalid != nil && len(s.errors) > 0 {
-		errs = append(errs, fmt.Errorf("%s:%d: %s", s.name, invalid.Line, invalid.Text))
+	if lookalike := textfile.FindLookalike(s.text); lookalike != nil {
+		errs = append(errs, fmt.Errorf("%s:%d: %s", s.name, lookalike.Line, lookalike.Text))
 	}
 	for i, fileErr := range s.errors {
 		if i == maxReportedErrors {
@@ -119,9 +124,9 @@ func (s *source) documents(data []byte) []value {
 		if err != nil {
 			// If a value lacks its quotes, report that instead of the decoder's message.
 			line, message := textfile.YAMLError(err)
-			if invalid := textfile.FindUnquoted(text); invalid != nil {
-				line = invalid.Line
-				message = invalid.Text
+			if unquoted := textfile.FindUnquoted(text); unquoted != nil {
+				line = unquoted.Line
+				message = unquoted.Text
 			}
 			s.fail(line, noKey, "is not valid YAML: %s", message)
 			return nil
@@ -145,7 +150,7 @@ func (s *source) document(data []byte, fixIfEmpty, fixIfSeveral string) (doc val
 	case len(docs) == 0:
 		s.fail(noLine, noKey, "is empty; %s", fixIfEmpty)
 		return value{}, false
-	case len(docs) > 1:
+	case len(docs) > 1: // the first document is still read, so that its errors are reported too
 		s.fail(docs[1].line, noKey, "has more than one document; %s", fixIfSeveral)
 	}
 	return docs[0], true
@@ -164,8 +169,13 @@ func (v value) header(kind string) (name string, spec value, ok bool) {
 	}
 
 	if k, found := o.require("kind", "write kind: "+kind); found {
-		if isOtherKind := k.checkKind(kind); isOtherKind {
-			return "", value{}, false
+		if got, isText := k.text(); isText && got != kind {
+			if advice := adviceForOtherKind(got, kind); advice != "" {
+				// The file was given to the wrong command. Reading on would only add misleading errors.
+				k.fail("%s", advice)
+				return "", value{}, false
+			}
+			k.fail("%s is not supported; write %s", quote(got), kind)
 		}
 	}
 	if a, found := o.require("apiVersion", "write apiVersion: "+APIVersion); found {
@@ -175,45 +185,49 @@ func (v value) header(kind string) (name string, spec value, ok bool) {
 	}
 
 	if m, found := o.require("metadata", "write metadata: {name: NAME}"); found {
-		if mo, isObject := m.object("name"); isObject {
-			if n, named := mo.require("name", "write one"); named {
-				name = n.name()
-			}
-		}
+		name = m.metadataName()
 	}
 
 	spec, ok = o.require("spec", "write the settings of the "+strings.ToLower(kind)+" under it")
 	return name, spec, ok
 }
 
-// checkKind adds an error unless v, the value of the key "kind", is want. It returns true if v is recognized
-// as another kind of document. The caller then stops reading the document, which would only add misleading
-// errors.
-func (v value) checkKind(want string) (isOtherKind bool) {
-	got, isText := v.text()
-	if !isText || got == want {
-		return false
+// metadataName reads the metadata of a document, and returns the document's name. It returns "" if the name
+// is missing or invalid.
+func (v value) metadataName() string {
+	o, ok := v.object("name")
+	if !ok {
+		return ""
 	}
+	n, ok := o.require("name", "write one")
+	if !ok {
+		return ""
+	}
+	return n.name()
+}
 
+// adviceForOtherKind returns the text of the error for a document of the kind got, which was given to a
+// command that expects the kind want. It returns "" if it has no advice for these two kinds.
+func adviceForOtherKind(got, want string) string {
 	isPlanOrPolicy := got == "Plan" || got == "Policy"
 	switch {
-	case got == "Plan" && want == "Policy":
-		v.fail("is Plan, but this command expects policies; use a plan with fanoutctl promote --plan")
+	// These cases name the command that takes the document.
 	case got == "Release":
-		v.fail("is Release, but this command expects another kind; use it with fanoutctl release apply -f")
+		return "is Release, but this command expects another kind; use it with fanoutctl release apply -f"
 	case got == "Access" || got == "Budget" || got == "Group":
-		v.fail("is %s, but this command expects another kind; use it with fanoutctl apply -f", got)
-	case isPlanOrPolicy && want == "Budget":
-		v.fail("is %s, but this command expects budgets; write kind: Budget", got)
-	case isPlanOrPolicy && want == "Release":
-		v.fail("is %s, but this command expects a release; write kind: Release", got)
-	case isPlanOrPolicy && want == "Access":
-		v.fail("is %s, but this command expects who may do what; write kind: Access", got)
+		return fmt.Sprintf("is %s, but this command expects another kind; use it with fanoutctl apply -f", got)
+	case got == "Plan" && want == "Policy":
+		return "is Plan, but this command expects policies; use a plan with fanoutctl promote --plan"
 	case got == "Policy" && want == "Plan":
-		v.fail("is Policy, but this command expects a plan; use policies with fanoutctl apply -f")
-	default:
-		v.fail("%s is not supported; write %s", quote(got), want)
-		return false
+		return "is Policy, but this command expects a plan; use policies with fanoutctl apply -f"
+
+	// These cases name the kind that the command takes.
+	case isPlanOrPolicy && want == "Budget":
+		return fmt.Sprintf("is %s, but this command expects budgets; write kind: Budget", got)
+	case isPlanOrPolicy && want == "Release":
+		return fmt.Sprintf("is %s, but this command expects a release; write kind: Release", got)
+	case isPlanOrPolicy && want == "Access":
+		return fmt.Sprintf("is %s, but this command expects who may do what; write kind: Access", got)
 	}
-	return true
+	return ""
 }

@@ -49,6 +49,7 @@ func newValue(src *source, key string, line int, n *yaml.Node) value {
 	if n.Kind == yaml.AliasNode {
 		n = n.Alias
 	}
+	// A mapping or a list usually begins in the line below its key, so it keeps the line of the key.
 	if n.Kind == yaml.ScalarNode || line == noLine {
 		line = n.Line
 	}
@@ -328,22 +329,25 @@ func (v value) quantity(minNumber, minPercent uint32) (Quantity, bool) {
 		return Quantity{}, false
 	}
 
-	q, err := parseQuantity(v.node)
-	isValidPercent := q.N >= minPercent && q.N <= 100
-	isValidNumber := q.N >= minNumber && q.N <= maxGroups
-	switch {
-	case err != nil && v.node.ShortTag() == "!!str" && digitsPattern.MatchString(v.node.Value):
+	if isString(v.node) && digitsPattern.MatchString(v.node.Value) {
 		v.fail("%s is a string; write the number without quotes", v.display())
-	case err != nil:
-		v.fail("%s is neither a number of groups nor a percentage; write one such as 4 or 25%%", v.display())
-	case q.Percent && !isValidPercent:
-		v.fail("%s is out of range; write a percentage from %d%% to 100%%", v.node.Value, minPercent)
-	case !q.Percent && !isValidNumber:
-		v.fail("%s is out of range; write a number from %d to %d", v.node.Value, minNumber, maxGroups)
-	default:
-		return q, true
+		return Quantity{}, false
 	}
-	return Quantity{}, false
+	q, err := parseQuantity(v.node)
+	if err != nil {
+		v.fail("%s is neither a number of groups nor a percentage; write one such as 4 or 25%%", v.display())
+		return Quantity{}, false
+	}
+
+	if q.Percent && (q.N < minPercent || q.N > 100) {
+		v.fail("%s is out of range; write a percentage from %d%% to 100%%", v.node.Value, minPercent)
+		return Quantity{}, false
+	}
+	if !q.Percent && (q.N < minNumber || q.N > maxGroups) {
+		v.fail("%s is out of range; write a number from %d to %d", v.node.Value, minNumber, maxGroups)
+		return Quantity{}, false
+	}
+	return q, true
 }
 
 var errQuantity = errors.New("not a quantity")
@@ -360,9 +364,8 @@ func parseQuantity(n *yaml.Node) (Quantity, error) {
 	}
 
 	digits := strings.TrimPrefix(s, "-")
-	isDecimal := digits != "" && strings.Trim(digits, "0123456789") == ""
-	hasLeadingZero := len(digits) > 1 && digits[0] == '0'
-	if !isDecimal || hasLeadingZero {
+	hasLeadingZero := len(digits) > 1 && digits[0] == '0' // YAML reads such a number as octal
+	if !digitsPattern.MatchString(digits) || hasLeadingZero {
 		return Quantity{}, errQuantity
 	}
 

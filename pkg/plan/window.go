@@ -41,9 +41,13 @@ func parseSpan(s string) (span, error) {
 // spanInHours rewrites the duration of a time range so that it uses hours instead of days. A rollout stores
 // its time ranges as text, and agents up to version 0.3.0 would ignore a range whose duration has days.
 func spanInHours(s string) string {
-	length := strings.TrimSpace(s[strings.LastIndexByte(s, '/')+1:])
-	i := strings.LastIndex(s, length)
-	return s[:i] + duration.InHours(length) + s[i+len(length):]
+	slash := strings.LastIndexByte(s, '/')
+	length := strings.TrimSpace(s[slash+1:])
+
+	// Replace only the duration, and keep the spaces around it.
+	from := strings.LastIndex(s, length)
+	to := from + len(length)
+	return s[:from] + duration.InHours(length) + s[to:]
 }
 
 // Open reports whether a window is open at the time now. A nil window is always open, and invalid time ranges
@@ -63,7 +67,8 @@ func Open(w *catalogv1.Window, tz *time.Location, now time.Time) bool {
 			continue
 		}
 
-		// The range is open if it has started within its length before now.
+		// Find the first start that is recent enough to last until now. The range is open if that start exists,
+		// and is not in the future.
 		start := allowed.start.next(now.Add(-allowed.length), tz)
 		if !start.IsZero() && !start.After(now) {
 			return true

@@ -277,6 +277,12 @@ func (d *decider) shouldExist() bool {
 	return d.Theirs != nil && !d.Theirs.GetDeleted() && !d.Unkept && !catalog.Optional(d.Theirs)
 }
 
+// reportsDeletion reports, for a missing tag, whether the verdict makes its deletion known: in the catalog, or
+// in the site's report.
+func (d *decider) reportsDeletion() bool {
+	return d.Action == Unpublish || d.Action == Lapse || d.Action == Report
+}
+
 // republishOverwritten publishes a push that a delivery has overwritten, before anything else changes the tag.
 func (d *decider) republishOverwritten() {
 	if d.Overwritten {
@@ -304,9 +310,9 @@ func (d *decider) restoreNewest() {
 	}
 }
 
-// completePlatforms delivers an index again if the registry lacks some of the subscribed platforms.
+// completePlatforms delivers an index again if the registry lacks some of the subscribed platforms. It applies
+// only below headquarters, to an index whose tag already matches the record.
 func (d *decider) completePlatforms() {
-	// The rule applies only below headquarters, to an index whose tag already matches the record.
 	if d.Action != None && d.Action != Adopt {
 		return
 	}
@@ -333,9 +339,12 @@ func (d *decider) completePlatforms() {
 // together with the image, the record is kept, because both may come back. If only the signature was deleted,
 // the verdict stays as it is.
 func (d *decider) keepHeldSignature() {
-	isDeletionVerdict := d.Action == Unpublish || d.Action == Lapse || d.Action == Report
-	if !isDeletionVerdict || !d.SignsHeld || d.Ours.Digest != "" || d.Deletion.GetRestore() {
+	isMissingSignature := d.SignsHeld && d.Ours.Digest == ""
+	if !isMissingSignature || !d.reportsDeletion() {
 		return
+	}
+	if d.Deletion.GetRestore() {
+		return // an operator wants the tag back
 	}
 
 	if leftWithImage, _ := d.ask(LeftWithImage); leftWithImage {
@@ -408,11 +417,15 @@ func (d *decider) repairLosses() {
 // repairLostManifest delivers a tag that seems to be missing, but that the registry still lists. A registry
 // also lists a tag while it is deleting it, so a pause first gives such a deletion time to finish.
 func (d *decider) repairLostManifest() {
-	isDeletionVerdict := d.Action == Unpublish || d.Action == Lapse || d.Action == Report || d.Action == Accept
-	mayBeLoss := isDeletionVerdict || d.Incomplete
-	if d.Action == Deliver || !mayBeLoss {
+	if d.Action == Deliver {
+		return // the tag is delivered anyway
+	}
+	// The question is worth a request only if the verdict takes the tag for deleted, or if a loss is known.
+	countsAsDeleted := d.reportsDeletion() || d.Action == Accept
+	if !countsAsDeleted && !d.Incomplete {
 		return
 	}
+
 	if listed, _ := d.ask(IsListed); listed {
 		d.Verdict = verdict(Deliver, "the tag is there, and its manifest was lost")
 		d.pauseDisputed(d.DeletionTime)
@@ -433,20 +446,8 @@ const memberDelay = 2 * time.Minute
 //   - The repository lacks the image of Theirs: the storage was restored, so deliver Theirs.
 //   - There is no evidence: stand by, so that the other member decides.
 func (d *decider) resolveEarlierImage() {
-	ours := d.Ours.Digest
-	theirs := d.Theirs
-	isTheirsUnseen := d.ByMember && !d.TheirsShown && d.BaseRevision < theirs.GetRevision()
-	isEarlierImage := ours == d.Base.Digest || slices.Contains(theirs.GetHistory(), ours)
-	if !isTheirsUnseen || !isEarlierImage || ours == "" {
-		return
-	}
-
-	// Continue only if the earlier image may have to be published. Without a base, Merge chooses Deliver for
-	// an earlier image, although that image may be a new push.
-	deliversWithoutBase := d.Action == Deliver && !d.Base.Known && ours != catalog.TagDigest(theirs)
-	mayPublish := d.PublishMatch && !d.Distrusted
-	mayBePush := deliversWithoutBase && mayPublish
-	if d.Action != Publish && !mayBePush {
+	isTheirsUnseen := d.ByMember && !d.TheirsShown && d.BaseRevision < d.Theirs.GetRevision()
+	if !isTheirsUnseen || !d.pointsToEarlierImage() || !d.mayBePushToPublish() {
 		return
 	}
 
@@ -473,6 +474,28 @@ func (d *decider) resolveEarlierImage() {
 	}
 }
 
+// pointsToEarlierImage reports whether the tag exists, and has the image of the base or one from the history
+// of Theirs.
+func (d *decider) pointsToEarlierImage() bool {
+	ours := d.Ours.Digest
+	if ours == "" {
+		return false
+	}
+	return ours == d.Base.Digest || slices.Contains(d.Theirs.GetHistory(), ours)
+}
+
+// mayBePushToPublish reports whether an earlier image under the tag may be a new push that must be published.
+func (d *decider) mayBePushToPublish() bool {
+	if d.Action == Publish {
+		return true
+	}
+	if !d.PublishMatch || d.Distrusted {
+		return false // pushes to this repository are not published now
+	}
+	// Without a base, Merge takes an earlier image for outdated and chooses Deliver, although it may be a push.
+	return d.Action == Deliver && !d.Base.Known && d.Ours.Digest != catalog.TagDigest(d.Theirs)
+}
+
 // hasNotifiedPush reports whether the registry has reported a push of Ours that may be later than the push of Theirs.
 func (d *decider) hasNotifiedPush() bool {
 	return isKnownTime(d.PushedAt) && !d.wasPushedBefore(latestPush(d.Theirs))
@@ -484,20 +507,31 @@ func (d *decider) hasNotifiedPush() bool {
 // A wipe or a restore looks like deletions and pushes of older images, which must not be published. At a
 // frozen site, it also looks like a deletion that waits for the end of the freeze.
 func (d *decider) checkIntact() {
-	// Besides publishing, two verdicts rely on the registry. A new Lapse lists a deletion in the catalog, and
-	// an Adopt stores that a frozen tag is missing.
-	listsDeletion := d.Action == Lapse && !d.Deletion.GetExpires()
-	adoptsMissingFrozenTag := d.Action == Adopt && d.HadImage
-	reliesOnRegistry := d.Action.Publishes() || listsDeletion || adoptsMissingFrozenTag
-	// A new ref with a notification is a push in any case, so it needs no check.
-	isNewPush := d.Action == Publish && d.Theirs == nil && !d.PushedAt.IsZero()
-	if !reliesOnRegistry || isNewPush {
+	if !d.reliesOnIntactRegistry() {
 		return
 	}
-
 	if intact, answered := d.ask(IsIntact); answered && !intact {
 		d.Next = Distrust
 	}
+}
+
+// reliesOnIntactRegistry reports whether the verdict would be wrong after a wipe or a restore.
+func (d *decider) reliesOnIntactRegistry() bool {
+	switch d.Action {
+	case Publish:
+		// A new ref with a notification is a push in any case.
+		isNotifiedNewRef := d.Theirs == nil && !d.PushedAt.IsZero()
+		return !isNotifiedNewRef
+	case Unpublish:
+		return true
+	case Lapse:
+		// Lapse lists the deletion in the catalog, unless it is listed already.
+		return !d.Deletion.GetExpires()
+	case Adopt:
+		// With HadImage, Adopt stores that a frozen tag is missing.
+		return d.HadImage
+	}
+	return false
 }
 
 // detectMissedRestore prevents publishing an image that a backup has brought back, in case the marker image
@@ -573,22 +607,11 @@ func (d *decider) coordinateSharedStorage() {
 	}
 
 	switch d.Action {
-	case Deliver, Conflict, Remove, Report:
-		d.Turn = d.Action != Report
-		// The intent is the digest that this site noted just before it last wrote the tag.
-		pointsToIntent := d.Intent != "" && d.Ours.Digest == d.Intent
-		// If the tag is as this site left it, no other member has changed it.
-		if d.Ours.Digest == d.Base.Digest || pointsToIntent {
-			return
-		}
-
-		// Somebody else has set the tag. Another member may have delivered a record that this site has not
-		// received yet. That delivery must not be reverted, so stand by until such a record has had time to
-		// arrive and this site is up to date.
-		d.Disputed = true
-		if d.DisputedFor < d.RecordDelay || !d.UpToDate {
-			d.Next = StandBy
-		}
+	case Deliver, Conflict, Remove:
+		d.Turn = true
+		d.standByForOtherDelivery()
+	case Report:
+		d.standByForOtherDelivery()
 	case Adopt:
 		if d.Referrers {
 			// Another member may have delivered the referrers. Upload them, and wait for the turn, only if
@@ -597,5 +620,21 @@ func (d *decider) coordinateSharedStorage() {
 			d.Referrers = !hasReferrers
 			d.Turn = !hasReferrers
 		}
+	}
+}
+
+// standByForOtherDelivery handles a tag in a shared storage that somebody else has set. Another member may
+// have delivered a record that this site has not received yet. That delivery must not be reverted, so the site
+// stands by until such a record has had time to arrive, and the site is up to date.
+func (d *decider) standByForOtherDelivery() {
+	// The intent is the digest that this site noted just before it last wrote the tag.
+	pointsToIntent := d.Intent != "" && d.Ours.Digest == d.Intent
+	if d.Ours.Digest == d.Base.Digest || pointsToIntent {
+		return // the tag is as this site left it
+	}
+
+	d.Disputed = true
+	if d.DisputedFor < d.RecordDelay || !d.UpToDate {
+		d.Next = StandBy
 	}
 }

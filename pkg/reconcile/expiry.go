@@ -11,29 +11,39 @@ import (
 // A record expires only when all registries of headquarters have deleted its tag. So a tag that exists there
 // again was either pushed, or restored from a backup. Only a push may be published.
 func mergeExpired(in Input) Verdict {
-	theirs := in.Theirs
-	ours := in.Ours.Digest
+	switch in.Ours.Digest {
+	case "":
+		return verdict(None, "it has expired")
+	case catalog.TagDigest(in.Theirs):
+		return mergeExpiredSameImage(in)
+	}
+	return mergeExpiredOtherImage(in)
+}
 
-	if in.Place == Headquarters && ours != "" {
-		isRecordImage := ours == catalog.TagDigest(theirs)
-		isNew := in.looksPushedAfterExpiry()
+// mergeExpiredSameImage decides about a tag that points to the image of its expired record.
+func mergeExpiredSameImage(in Input) Verdict {
+	if in.Place == Headquarters && in.looksPushedAfterExpiry() {
+		// The record's own image was pushed again. It is published whatever the settings are.
+		return verdict(Publish, "pushed here after its deletion")
+	}
+	// At most the base needs an update. Only the action is used, so that no referrers are uploaded.
+	return verdict(mergeEqual(in).Action, "as the catalog says")
+}
 
-		switch {
-		case isNew && isRecordImage:
-			// The record's own image was pushed again. It is published whatever the settings are.
-			return verdict(Publish, "pushed here after its deletion")
-		case isNew, !in.oursWasPublished(), in.Distrusted && !isRecordImage:
-			// Another image is here: it is a new push, was never published, or is in a distrusted registry.
-			// pushVerdict publishes it only if the settings allow that and the registry is trusted.
-			return pushVerdict(in, "pushed here after its deletion")
-		}
+// mergeExpiredOtherImage decides about a tag that points to another image than its expired record.
+func mergeExpiredOtherImage(in Input) Verdict {
+	if in.Place != Headquarters {
+		return verdict(None, "it has expired")
 	}
 
-	// There is nothing to publish. If the tag matches the record, at most the base needs an update.
-	if ours != "" && ours == catalog.TagDigest(theirs) {
-		return verdict(mergeEqual(in).Action, "as the catalog says")
+	// An image that was published earlier, and shows no sign of a push, is merely left over.
+	isLeftOver := in.oursWasPublished() && !in.looksPushedAfterExpiry()
+	if isLeftOver && !in.Distrusted {
+		return verdict(None, "it has expired")
 	}
-	return verdict(None, "it has expired")
+	// pushVerdict publishes the image only if the settings allow that. If the registry is distrusted (wiped or
+	// restored), it marks the tag as foreign instead.
+	return pushVerdict(in, "pushed here after its deletion")
 }
 
 // looksPushedAfterExpiry reports whether the tag of an expired record seems to come from a new push.
@@ -46,10 +56,12 @@ func (in Input) looksPushedAfterExpiry() bool {
 		return true
 	}
 
-	// The time of the push proves nothing, so compare with the base. If the tag or the record has changed since
-	// this site stored a base from a record, that counts as a push.
-	isAdopted := in.Base == in.Ours && in.BaseRevision == in.Theirs.GetRevision()
-	return in.baseIsFromRecord() && !isAdopted
+	// The time of the push proves nothing, so only a base that came from a record can give a sign.
+	if !in.baseIsFromRecord() {
+		return false
+	}
+	// If the tag or the record has changed since this site stored that base, that counts as a push.
+	return in.Base != in.Ours || in.BaseRevision != in.Theirs.GetRevision()
 }
 
 // allowLapse is a rule of Decide. It lets a missing tag lapse: the tag stays deleted in this registry of
@@ -62,8 +74,11 @@ func (d *decider) allowLapse() {
 		return // an operator wants the tag back
 	}
 
+	// The tag lapses if the catalog already lists it as lapsed here, or if the merge would only report its
+	// deletion. It also lapses instead of being delivered if another registry of headquarters has let it lapse,
+	// unless this registry was wiped or restored.
 	hasLapsed := d.Deletion.GetExpires()
-	isDeletedOnlyHere := d.Action == Report // the deletion is not propagated
+	isDeletedOnlyHere := d.Action == Report
 	followsOtherRegistry := d.Action == Deliver && d.LapsedElsewhere && !d.Distrusted
 	if hasLapsed || isDeletedOnlyHere || followsOtherRegistry {
 		d.Verdict = verdict(Lapse, "deleted here")

@@ -288,6 +288,7 @@ func Merge(in Input) Verdict {
 	if in.BaseIsNewer {
 		return verdict(Report, "the catalog here is older than the content of this site")
 	}
+	// A pin names its image by digest, so no other image can be right, whatever the settings are.
 	if catalog.IsPin(theirs) && !theirs.GetDeleted() {
 		return verdict(Deliver, "it is pinned")
 	}
@@ -300,38 +301,45 @@ func Merge(in Input) Verdict {
 	if theirs.GetDeleted() {
 		return mergeTombstone(in)
 	}
+	return mergeLive(in)
+}
 
-	// The record is live, and the tag differs from it. If the tag is unchanged here, only the catalog has
-	// changed.
-	if in.Base.Known && in.Base.Digest == in.Ours.Digest {
-		predatesFanout := in.Place == Headquarters && in.Existing && !in.baseIsFromRecord()
-		// A tag from before fanout may have an image that was never published. A conflict keeps that image.
-		if predatesFanout && !in.Distrusted && in.hasUnpublishedImage() {
-			return verdict(Conflict, "set here before fanout was installed")
-		}
-		return verdict(Deliver, "the catalog has a newer version")
-	}
-
-	// The tag differs from the base, too, or the base is unknown. In a distrusted registry, that is no sign of
-	// a push, so the record is delivered. If the tag at headquarters has an image that could have been
-	// published but never was, a conflict also keeps that image.
-	if in.Distrusted {
-		if in.Place == Headquarters && in.PublishMatch && in.hasUnpublishedImage() {
-			return verdict(Conflict, "the registry was wiped or restored, and has a version that was never "+
-				"published")
-		}
-		return verdict(Deliver, "the registry was wiped or restored")
-	}
-	if in.Place == Below {
-		return mergeBelow(in)
-	}
+// mergeLive decides about a tag that differs from its live record. The base shows which side has changed.
+func mergeLive(in Input) Verdict {
 	switch {
+	case in.Base.Known && in.Base.Digest == in.Ours.Digest:
+		return mergeChangedInCatalog(in)
+	case in.Distrusted:
+		return mergeDistrusted(in)
+	case in.Place == Below:
+		return mergeBelow(in)
 	case !in.Base.Known:
 		return mergeBaseLost(in)
-	case in.Base.Digest == theirs.GetTarget().GetDigest():
+	case in.Base.Digest == in.Theirs.GetTarget().GetDigest():
 		return mergeChangedHere(in)
 	}
 	return mergeAllDiffer(in)
+}
+
+// mergeChangedInCatalog decides about a tag that still matches the base, while its live record has changed.
+func mergeChangedInCatalog(in Input) Verdict {
+	// A tag from before fanout may have an image that was never published. A conflict keeps that image.
+	predatesFanout := in.Place == Headquarters && in.Existing && !in.baseIsFromRecord()
+	if predatesFanout && !in.Distrusted && in.hasUnpublishedImage() {
+		return verdict(Conflict, "set here before fanout was installed")
+	}
+	return verdict(Deliver, "the catalog has a newer version")
+}
+
+// mergeDistrusted decides about a tag in a registry that was wiped or restored. A changed tag is no sign of a
+// push there, so the live record is delivered.
+func mergeDistrusted(in Input) Verdict {
+	// The tag may have an image that could have been published but never was. A conflict keeps that image.
+	if in.Place == Headquarters && in.PublishMatch && in.hasUnpublishedImage() {
+		return verdict(Conflict, "the registry was wiped or restored, and has a version that was never "+
+			"published")
+	}
+	return verdict(Deliver, "the registry was wiped or restored")
 }
 
 // hasUnpublishedImage reports whether the tag exists, and points to an image that is not in the history of Theirs. The
@@ -554,7 +562,9 @@ func unorderedVerdict(in Input) Verdict {
 	return verdict(Conflict, "pushed here and elsewhere at about the same time")
 }
 
-// latestPush returns the latest time at which the target of a record can have been pushed.
+// latestPush returns the latest time at which the target of a record can have been pushed. If the time of the
+// push is unknown, that is the time of the publication. Such a bound can prove that another push came later,
+// but not that it came earlier. So wasPushedBefore gets the record's exact push time in this file.
 func latestPush(rec *catalogv1.Record) time.Time {
 	if at := rec.GetPushedAt().AsTime(); isKnownTime(at) {
 		return at

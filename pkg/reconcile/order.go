@@ -18,8 +18,8 @@ type Order struct {
 	Behind bool
 	// Urgent means that the image is marked as urgent.
 	Urgent bool
-	// Fresh means that this tag is a fresh push.
-	// OldestFresh means that the repository's oldest tag that is still being delivered is a fresh push.
+	// Fresh means that this tag is a fresh push. OldestFresh means the same for the oldest tag of the repository
+	// that is still being delivered.
 	Fresh, OldestFresh bool
 	// Pending is how long ago the site received this tag's record.
 	Pending time.Duration
@@ -64,15 +64,16 @@ type Successor struct {
 	Sooner bool
 }
 
-// Interrupts reports whether the running delivery must end. There are two kinds of delivery:
-//
-//   - A prefetch (Ahead) continues only if SameImage and StillNeeded are both true.
-//   - A delivery that moves the tag continues if the successor has the same image. It also continues unless
-//     the successor is more important (Outranks) or quicker (NoNewImage, Sooner). If every push interrupted
-//     it, a slow site would complete no image while pushes keep coming.
+// Interrupts reports whether the running delivery must end.
 func (s Successor) Interrupts() bool {
-	if s.SameImage {
-		return s.Ahead && !s.StillNeeded
+	if s.Ahead {
+		// A prefetch continues only while the record is for the same image, and still needs what it fetches.
+		return !s.SameImage || !s.StillNeeded
 	}
-	return s.Ahead || s.Outranks || s.NoNewImage || s.Sooner
+	if s.SameImage {
+		return false
+	}
+	// The delivery gives way only to a successor that is more important or quicker. If every push interrupted
+	// it, a slow site would complete no image while pushes keep coming.
+	return s.Outranks || s.NoNewImage || s.Sooner
 }

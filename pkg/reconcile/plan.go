@@ -285,15 +285,11 @@ func (p *planner) isPresent(digest string) bool {
 
 // stages builds the plan from the results of walk. Plan describes the order of the stages.
 func (p *planner) stages() (Plan, error) {
-	var plan Plan
-	for _, step := range p.blobSteps {
-		if step.Kind == FetchBlob {
-			plan.BytesToFetch += step.Size
-			if plan.BytesToFetch < 0 {
-				return Plan{}, fmt.Errorf("%w: the sizes of its blobs overflow", ErrMalformed)
-			}
-		}
+	size, err := p.bytesToFetch()
+	if err != nil {
+		return Plan{}, err
 	}
+	plan := Plan{BytesToFetch: size}
 
 	// The blobs are the first stage. MountBlob is less than FetchBlob, so the mounts come first.
 	slices.SortFunc(p.blobSteps, func(a, b Step) int {
@@ -310,26 +306,47 @@ func (p *planner) stages() (Plan, error) {
 		return Plan{}, err
 	}
 	for _, level := range levels {
-		var stage []Step
-		for _, digest := range level {
-			isPutWithTag := digest == p.target && !p.targetIsChild
-			if isPutWithTag || p.isPresent(digest) {
-				continue
-			}
-
-			step := Step{Kind: PutManifest, Digest: digest}
-			if p.referrers[digest] {
-				step.Kind = PutReferrer
-			}
-			stage = append(stage, step)
-		}
-		if len(stage) > 0 {
+		if stage := p.manifestSteps(level); len(stage) > 0 {
 			plan.Stages = append(plan.Stages, stage)
 		}
 	}
 
 	plan.Stages = append(plan.Stages, []Step{{Kind: PutTag, Digest: p.target}})
 	return plan, nil
+}
+
+// bytesToFetch returns the total size of the blobs that must be fetched.
+func (p *planner) bytesToFetch() (int64, error) {
+	var total int64
+	for _, step := range p.blobSteps {
+		if step.Kind != FetchBlob {
+			continue
+		}
+		total += step.Size
+		if total < 0 {
+			return 0, fmt.Errorf("%w: the sizes of its blobs overflow", ErrMalformed)
+		}
+	}
+	return total, nil
+}
+
+// manifestSteps returns the steps that upload the given manifests. It leaves out those that the registry has,
+// and the target if the step PutTag uploads it in time.
+func (p *planner) manifestSteps(digests []string) []Step {
+	var steps []Step
+	for _, digest := range digests {
+		isPutWithTag := digest == p.target && !p.targetIsChild
+		if isPutWithTag || p.isPresent(digest) {
+			continue
+		}
+
+		step := Step{Kind: PutManifest, Digest: digest}
+		if p.referrers[digest] {
+			step.Kind = PutReferrer
+		}
+		steps = append(steps, step)
+	}
+	return steps
 }
 
 // dependencies returns the manifests that must be uploaded before the given one: its children, and its subject
@@ -339,7 +356,27 @@ func (p *planner) dependencies(digest string) []string {
 	if m.Subject == "" || m.Subject == p.target {
 		return m.Children
 	}
-	return append(slices.Clip(m.Children), m.Subject)
+	return slices.Concat(m.Children, []string{m.Subject})
+}
+
+// dependencyGraph returns the dependencies within the closure. needCounts has the number of dependencies of
+// each manifest, and neededBy maps a manifest to the manifests that depend on it.
+func (p *planner) dependencyGraph() (needCounts map[string]int, neededBy map[string][]string) {
+	needCounts = map[string]int{}
+	for _, digest := range p.closure {
+		needCounts[digest] = 0
+	}
+
+	neededBy = map[string][]string{}
+	for _, digest := range p.closure {
+		for _, need := range p.dependencies(digest) {
+			if _, inClosure := needCounts[need]; inClosure {
+				needCounts[digest]++
+				neededBy[need] = append(neededBy[need], digest)
+			}
+		}
+	}
+	return needCounts, neededBy
 }
 
 // levels sorts the closure topologically, into levels. The first level has the manifests that need no other
@@ -349,21 +386,8 @@ func (p *planner) dependencies(digest string) []string {
 // Real digests cannot form a cycle. But manifests that were not verified against their digests can, and levels
 // returns an error for them.
 func (p *planner) levels() ([][]string, error) {
-	// unplacedNeeds counts, for each manifest, the dependencies that are not in a level yet. neededBy maps a
-	// manifest to the manifests that depend on it.
-	unplacedNeeds := map[string]int{}
-	neededBy := map[string][]string{}
-	for _, digest := range p.closure {
-		unplacedNeeds[digest] = 0
-	}
-	for _, digest := range p.closure {
-		for _, need := range p.dependencies(digest) {
-			if _, inClosure := unplacedNeeds[need]; inClosure {
-				unplacedNeeds[digest]++
-				neededBy[need] = append(neededBy[need], digest)
-			}
-		}
-	}
+	// unplacedNeeds counts, for each manifest, the dependencies that are not in a level yet.
+	unplacedNeeds, neededBy := p.dependencyGraph()
 
 	// The first level has the manifests without dependencies.
 	var levels [][]string
