@@ -10,6 +10,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// A group consists of sites, which are its members. This file has the changes of its members, of its settings, and
+// of the list of the groups below it. Snapshots share the slice m.members, so each change replaces it with a copy.
+
 func compareMember(m *catalogv1.Member, site string) int { return strings.Compare(m.Site, site) }
 
 // setMember adds or replaces a member. Setting the same member again is accepted, so that retries are safe.

@@ -34,24 +34,28 @@ func GroupConfigsChange(all *catalogv1.GroupConfigs) (*catalogv1.Change, error) 
 
 // setGroupConfigs replaces the settings of groups with data, an encoded catalogv1.GroupConfigs.
 func (m *Machine) setGroupConfigs(data []byte, actor string) *Refusal {
-	// An error is reported below, after the refusals that take precedence.
-	all, err := decodeGroupConfigs(data)
 	switch {
 	case m.level < feature.GroupConfigs:
 		return refuse(ErrUnknown, "a member of this group is too old for the settings of groups: upgrade its agent")
 	case !m.isHeadquarters:
 		return refuse(ErrNotHeadquarters, "the settings of groups are set at headquarters only")
-	case err != nil:
+	}
+
+	all, err := decodeGroupConfigs(data)
+	if err != nil {
 		return err
-	case proto.Equal(all, m.groupConfigs):
+	}
+	if proto.Equal(all, m.groupConfigs) {
 		return refuse(ErrUnchanged, "these settings already apply")
 	}
+	// changeAccess calls putAccess, which updates m.groupConfigs.
 	return m.changeAccess(actor, func(a *catalogv1.Access) { a.GroupConfigs = bytes.Clone(data) })
 }
 
-// putAccess stores an access table, and decodes the settings of groups in it. If these settings are invalid, it
-// ignores them and still stores the table. It must not refuse the table, because older members can't check the
-// settings, and all members must decide alike.
+// putAccess stores an access table, and keeps m.groupConfigs, the decoded form of its settings, up to date.
+//
+// Invalid settings count as no settings, and the table is still stored. Older members can't check the settings
+// and so accept the table, and all members must decide alike.
 func (m *Machine) putAccess(a *catalogv1.Access) {
 	if !bytes.Equal(a.GetGroupConfigs(), m.access.GetGroupConfigs()) {
 		m.groupConfigs, _ = decodeGroupConfigs(a.GetGroupConfigs())

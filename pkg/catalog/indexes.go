@@ -34,32 +34,45 @@ func shortDigest(digest string) string {
 	return hex[:min(len(hex), shortDigestLength)]
 }
 
-// setIndexes sets the list of indexes in rec after the publish p. The list has an entry for each image of rec
-// whose children are known, either from p or from stored, the record that rec replaces. If there is no such
-// image, rec stays as it is.
+// setIndexes lists in rec the children of those of its images that are indexes, as far as they are known. They
+// can be known from the publish p, or from stored, the record that rec replaces. If none are, rec stays as it is.
 func setIndexes(rec, stored *catalogv1.Record, p *catalogv1.Publish) {
 	known := slices.Clone(stored.GetLifecycle().GetIndexes())
-	isInvalid := func(d string) bool { return !ValidDigest(d) }
-	canList := len(p.Children) > 0 && len(p.Children) <= maxChildren && !slices.ContainsFunc(p.Children, isInvalid)
-	if canList {
-		index := &catalogv1.Index{Digest: shortDigest(p.Target.Digest)}
-		for _, d := range p.Children {
-			index.Children = append(index.Children, shortDigest(d))
-		}
+	if index := publishedIndex(p); index != nil {
 		known = append(known, index)
 	}
 
 	var indexes []*catalogv1.Index
-	for _, c := range Content(rec) {
-		digest := shortDigest(c.Descriptor.GetDigest())
+	for _, image := range Content(rec) {
+		digest := shortDigest(image.Descriptor.GetDigest())
 		if i := slices.IndexFunc(known, func(x *catalogv1.Index) bool { return x.Digest == digest }); i >= 0 {
 			indexes = append(indexes, known[i])
 		}
 	}
-	if indexes != nil {
-		rec.Lifecycle = cmp.Or(proto.CloneOf(rec.Lifecycle), &catalogv1.Lifecycle{})
-		rec.Lifecycle.Indexes = indexes
+	if len(indexes) == 0 {
+		return
 	}
+
+	// Change a copy, since the stored record may share the lifecycle.
+	rec.Lifecycle = cmp.Or(proto.CloneOf(rec.Lifecycle), &catalogv1.Lifecycle{})
+	rec.Lifecycle.Indexes = indexes
+}
+
+// publishedIndex returns the image of a publish together with its children. It returns nil if the publish lists no
+// children, too many, or an invalid one.
+func publishedIndex(p *catalogv1.Publish) *catalogv1.Index {
+	if len(p.Children) == 0 || len(p.Children) > maxChildren {
+		return nil
+	}
+
+	var children []string
+	for _, child := range p.Children {
+		if !ValidDigest(child) {
+			return nil
+		}
+		children = append(children, shortDigest(child))
+	}
+	return &catalogv1.Index{Digest: shortDigest(p.Target.Digest), Children: children}
 }
 
 func validateIndexes(where string, indexes []*catalogv1.Index) *Refusal {

@@ -27,19 +27,29 @@ import (
 // log. A filter of tags does not wait for that level, since the only consequence is that older members still
 // deliver the tags that it excludes.
 func (s *Snapshot) KeepRule() *catalogv1.KeepRule {
-	tags := s.settings.GetSubscribe().GetTags()
-	countsImages := s.Keep() > 0 && s.groupLevel >= feature.Lifecycle
-	needsRule := tags != nil || countsImages
-	if s.isHeadquarters || !needsRule {
-		return nil
+	if s.isHeadquarters {
+		return nil // Its registries have all tags.
 	}
 
-	// A live tag, such as the last promoted version, is kept however old it is. That needs its record. A group with
-	// a partial catalog gets only the records that its parent selects, and an older parent leaves out old live
-	// tags. So the rule includes live tags only if the group gets all records (Keep is 0), or if the parent sends
-	// those of live tags.
-	getsLive := s.partial.GetKeep() == 0 || s.partial.GetLive()
-	return &catalogv1.KeepRule{Tags: tags, Live: s.groupLevel >= feature.LiveImages && getsLive}
+	filter := s.settings.GetSubscribe().GetTags()
+	countsImages := s.Keep() != keepAll && s.groupLevel >= feature.Lifecycle
+	if filter == nil && !countsImages {
+		return nil
+	}
+	return &catalogv1.KeepRule{Tags: filter, Live: s.canKeepLiveTags()}
+}
+
+// canKeepLiveTags reports whether this group can keep its live tags, such as the last promoted version, however old
+// they are. It needs their records for that.
+func (s *Snapshot) canKeepLiveTags() bool {
+	if s.groupLevel < feature.LiveImages {
+		return false
+	}
+	if s.partial.GetKeep() == keepAll {
+		return true // The parent leaves out no record because of its age.
+	}
+	// The parent leaves out old records. An older parent does that even for live tags, and then Live is false.
+	return s.partial.GetLive()
 }
 
 // Under changes the set to that of a group with a KeepRule, and returns n. With a nil rule, the set follows
@@ -47,8 +57,8 @@ func (s *Snapshot) KeepRule() *catalogv1.KeepRule {
 //
 // With a rule, the set has only tags that the rule's filter selects, and the number to keep counts images
 // instead of tags: the set has all selected tags of the newest images. If rule.Live is true, it also has the
-// tags of the live and the pinned images. Pins are always in the set, and are not counted. A signature is in
-// the set if its image is.
+// tags of the live and the pinned images. Pins, the records that publish an image by its digest, are always in
+// the set, and are not counted. A signature is in the set if its image is.
 func (n *Newest) Under(rule *catalogv1.KeepRule) *Newest {
 	n.rule = rule
 	n.excluded = nil
@@ -66,34 +76,27 @@ func (n *Newest) excludedByRule(repo string) map[string]bool {
 }
 
 // excludedAmong returns the tags that are not in the set, given all records of a repository. selects is the
-// filter of tags, or nil if all tags are selected.
+// filter of tags, or nil if all tags are selected. It also returns the placeholders: see excludeStaged.
 //
-// The limit n.keep applies separately to the served tags and to the staged tags. A "placeholder" is a staged tag
-// that is within the limit of staged tags, but is excluded because it is older than all kept served tags. It still
-// takes a place within that limit, so its record affects which other tags are kept.
+// The limit n.keep applies separately to the served tags and to the staged tags.
 func (n *Newest) excludedAmong(
 	records []*catalogv1.Record, selects func(string) bool,
 ) (excluded map[string]bool, placeholders []string) {
 	excluded = map[string]bool{}
-
-	// Records with a revision higher than through are not counted, and stay in the set. They belong to an
-	// unfinished resync, which may still bring other records.
-	through := n.snap.position.Revision
-	if through == 0 && !n.snap.replacingEpoch {
-		// The group is receiving its first records. None of them is out of date, and the newest come first.
-		through = n.snap.Reached().Revision
-	}
+	lastCounted := n.lastCountedRevision()
 
 	var served, staged, pins []*catalogv1.Record
 	for _, rec := range records {
 		switch {
 		case IsPin(rec):
 			pins = append(pins, rec)
-		case Tombstone(rec) || !IsRelease(rec.Tag):
-			// The records of deleted tags are always in the set, and signatures are handled last.
+		case Tombstone(rec):
+			// The record of a deleted tag is always in the set.
+		case !IsRelease(rec.Tag):
+			// This is a signature. It depends on its image, so it is handled last.
 		case selects != nil && !selects(rec.Tag):
 			excluded[rec.Tag] = true
-		case n.keep == keepAll, rec.Revision > through:
+		case n.keep == keepAll, rec.Revision > lastCounted:
 			// The tag is in the set, and is not counted.
 		case n.group != "" && ShownBy(rec, n.group) == "":
 			staged = append(staged, rec)
@@ -102,10 +105,30 @@ func (n *Newest) excludedAmong(
 		}
 	}
 
-	// Of the served tags, keep the newest images, and also the "spared" ones: those that are live, pinned, or
-	// needed for a rollback.
+	oldestServed := n.excludeServed(served, pins, excluded)
+	placeholders = n.excludeStaged(staged, oldestServed, excluded)
+	excludeSignatures(records, lastCounted, excluded)
+	return excluded, placeholders
+}
+
+// lastCountedRevision returns the revision up to which records count against the limit. Later records stay in the
+// set. They belong to an unfinished resync (a catch-up with the parent), which may still bring other records.
+func (n *Newest) lastCountedRevision() uint64 {
+	isFirstResync := n.snap.position.Revision == 0 && !n.snap.replacingEpoch
+	if isFirstResync {
+		// No record is out of date, and the newest come first. So all that have arrived can count.
+		return n.snap.Reached().Revision
+	}
+	return n.snap.position.Revision
+}
+
+// excludeServed adds the served tags that are not kept to excluded. It returns the oldest record that counts against
+// the limit, or nil if the limit is not reached.
+func (n *Newest) excludeServed(served, pins []*catalogv1.Record, excluded map[string]bool) *catalogv1.Record {
 	slices.SortFunc(served, CompareAge)
-	oldestKept := n.keepFirst(served, excluded)
+	oldestServed := n.excludeBeyondLimit(served, excluded)
+
+	// The images that are live, pinned, or needed for a rollback are spared, however old they are.
 	if n.rule.GetLive() && len(excluded) > 0 {
 		spared := n.tagsAmong(slices.Concat(served, pins), nil /* no filter */).Spared()
 		for _, rec := range served {
@@ -114,20 +137,19 @@ func (n *Newest) excludedAmong(
 			}
 		}
 	}
-
-	placeholders = n.excludeStaged(staged, oldestKept, excluded)
-	excludeSignatures(records, through, excluded)
-	return excluded, placeholders
+	return oldestServed
 }
 
-// excludeStaged adds the staged tags that are not kept to excluded, and returns the placeholders among them.
-// oldestKept is the served record with which the limit was reached, or nil.
+// excludeStaged adds the staged tags that are not kept to excluded. oldestServed is the result of excludeServed.
+//
+// It returns the "placeholders": the staged tags that are within the limit, but too old to be kept. They still take
+// up a place within the limit, so a group needs their records to compute which other tags are kept.
 func (n *Newest) excludeStaged(
-	staged []*catalogv1.Record, oldestKept *catalogv1.Record, excluded map[string]bool,
+	staged []*catalogv1.Record, oldestServed *catalogv1.Record, excluded map[string]bool,
 ) (placeholders []string) {
 	// Keep the images that changed last.
 	slices.SortFunc(staged, func(a, b *catalogv1.Record) int { return cmp.Compare(b.Revision, a.Revision) })
-	n.keepFirst(staged, excluded)
+	n.excludeBeyondLimit(staged, excluded)
 
 	for _, rec := range staged {
 		if excluded[rec.Tag] {
@@ -136,8 +158,8 @@ func (n *Newest) excludeStaged(
 		if n.rule.GetLive() && countRollouts(rec.Releases) > 0 {
 			continue // A rollout will make the tag live.
 		}
-		if oldestKept != nil && CompareAge(oldestKept, rec) < 0 {
-			// The tag is so old that it would be removed as soon as it is served.
+		if oldestServed != nil && CompareAge(oldestServed, rec) < 0 {
+			// The tag is older than oldestServed, so it would be removed as soon as it is served.
 			excluded[rec.Tag] = true
 			placeholders = append(placeholders, rec.Tag)
 		}
@@ -145,14 +167,13 @@ func (n *Newest) excludeStaged(
 	return placeholders
 }
 
-// keepFirst keeps the first n.keep images of a sorted list of records, and adds the tags of all other records
-// to excluded. lastKept is the record with which the limit was reached, or nil if there is room for more
-// images.
+// excludeBeyondLimit keeps the first n.keep images of a sorted list of records, and adds the tags of all other
+// records to excluded. lastKept is the record with which the limit was reached, or nil if there is room for more.
 //
-// An expired image does not count against the limit, since a site may lack it. It is kept only if it is among the
-// first n.keep of all images. For example, with keep: 2 and the images A (expired), B, C (expired) and D, all but C
-// are kept.
-func (n *Newest) keepFirst(records []*catalogv1.Record, excluded map[string]bool) (lastKept *catalogv1.Record) {
+// An expired image, which headquarters has deleted, does not count against the limit, since a site may lack it. It is
+// kept only if it is among the first n.keep of all images. For example, with keep: 2 and the images A (expired), B,
+// C (expired) and D, all but C are kept.
+func (n *Newest) excludeBeyondLimit(records []*catalogv1.Record, excluded map[string]bool) (lastKept *catalogv1.Record) {
 	countedImages := map[string]bool{} // the images that count against the limit
 	firstImages := map[string]bool{}   // the first n.keep images, including expired ones
 	for _, rec := range records {
@@ -171,10 +192,10 @@ func (n *Newest) keepFirst(records []*catalogv1.Record, excluded map[string]bool
 		case lastKept != nil:
 			// The limit is reached.
 			excluded[rec.Tag] = true
-		case Expired(rec) && !firstImages[image]:
-			excluded[rec.Tag] = true
 		case Expired(rec):
-			// The tag is kept, but does not count.
+			if !firstImages[image] {
+				excluded[rec.Tag] = true
+			}
 		default:
 			countedImages[image] = true
 			if len(countedImages) == int(n.keep) {

@@ -11,10 +11,11 @@ import (
 // subscribe.tags give it only some tags. Usually it keeps a signature if it keeps the signed image.
 //
 // If no tag has the signed image, there are two explanations. The image may be an old one, which its record no
-// longer lists. Or the signature is "early": it was pushed before the tag of its image. A signature is treated
-// as early, and kept, until the repository has had earlyImages newer signed images, or a push more than
-// earlyTime later. If the tag arrives after that, the signature is kept again.
+// longer lists. Or the signature is "early": it was pushed before the tag of its image. So a recent signature counts
+// as early, and is kept. An older one is excluded, until a kept tag has its image.
 const (
+	// A signature stops counting as early once earlyImages other images were signed after it, or once an image
+	// was pushed more than earlyTime after it.
 	earlyImages = 5
 	earlyTime   = 24 * time.Hour
 )
@@ -62,47 +63,47 @@ func bySubject(signatures []*catalogv1.Record) map[string][]*catalogv1.Record {
 }
 
 // excludeSignatures adds the signatures of a repository that are not kept to excluded, which must already
-// contain all other tags that are not kept. Signatures with a revision after through are always kept, since
+// contain all other tags that are not kept. Signatures with a revision after keepAfter are always kept, since
 // the records of their images may not have arrived yet.
-func excludeSignatures(records []*catalogv1.Record, through uint64, excluded map[string]bool) {
+func excludeSignatures(records []*catalogv1.Record, keepAfter uint64, excluded map[string]bool) {
 	signatures, images := splitSignatures(records)
 	if len(signatures) == 0 {
 		return
 	}
 
+	// A signature may itself be signed. Its manifest counts as tagged, so that the outer signature is never taken
+	// for an early one.
 	facts := newImageFacts(images, excluded)
-	signaturesByImage := bySubject(signatures)
-
-	// Exclude all signatures first, and then remove those that are kept from excluded. The manifests of the
-	// signatures count as tagged, so that a signature of a signature is never taken for an early one.
 	for _, rec := range signatures {
 		for _, c := range Content(rec) {
 			facts.tagged[shortDigest(c.Descriptor.GetDigest())] = true
 		}
+	}
+
+	// Exclude all signatures, and then take back those that are kept.
+	for _, rec := range signatures {
 		excluded[rec.Tag] = true
 	}
-
-	// keep removes a signature from excluded. A signature may itself be signed, so it also keeps the
-	// signatures of that signature.
-	var keep func(rec *catalogv1.Record)
-	keep = func(rec *catalogv1.Record) {
-		if !excluded[rec.Tag] {
-			return
-		}
-		delete(excluded, rec.Tag)
-		for _, c := range Content(rec) {
-			for _, outer := range signaturesByImage[shortDigest(c.Descriptor.GetDigest())] {
-				keep(outer)
+	signaturesByImage := bySubject(signatures)
+	cutoff := facts.earlyCutoff(signaturesByImage)
+	for image, list := range signaturesByImage {
+		for _, rec := range list {
+			if facts.mayNeedSignature(rec, image, cutoff) || rec.Revision > keepAfter {
+				keepSignature(rec, signaturesByImage, excluded)
 			}
 		}
 	}
+}
 
-	cutoff := facts.earlyCutoff(signaturesByImage)
-	for digest, list := range signaturesByImage {
-		for _, rec := range list {
-			if facts.mayNeedSignature(rec, digest, cutoff) || rec.Revision > through {
-				keep(rec)
-			}
+// keepSignature removes a signature from excluded, and likewise the signatures of that signature.
+func keepSignature(rec *catalogv1.Record, signaturesByImage map[string][]*catalogv1.Record, excluded map[string]bool) {
+	if !excluded[rec.Tag] {
+		return // It is kept already.
+	}
+	delete(excluded, rec.Tag)
+	for _, c := range Content(rec) {
+		for _, outer := range signaturesByImage[shortDigest(c.Descriptor.GetDigest())] {
+			keepSignature(outer, signaturesByImage, excluded)
 		}
 	}
 }
@@ -135,46 +136,55 @@ func newImageFacts(images []*catalogv1.Record, excluded map[string]bool) *imageF
 		tagged:   map[string]bool{},
 		needed:   map[string]bool{},
 	}
+
+	// The children come first, since one record may list the children of an index that another record has, too.
 	for _, rec := range images {
 		for _, index := range rec.GetLifecycle().GetIndexes() {
 			facts.children[index.GetDigest()] = index.GetChildren()
 		}
 	}
-
-	// Note the times of each record, and then which images it has. The children of all indexes are known by now.
 	for _, rec := range images {
-		at := pushedAt(rec)
-		if Tombstone(rec) {
-			at = rec.PublishedAt.AsTime()
-		} else if at.After(facts.latestPush) {
-			facts.latestPush = at
-		}
-		for _, d := range knownDigests(rec) {
-			d = shortDigest(d)
-			if at.After(facts.lastPush[d]) {
-				facts.lastPush[d] = at
-			}
-		}
-
+		facts.notePush(rec)
 		isKept := !excluded[rec.Tag]
-		for _, c := range Content(rec) {
-			image := shortDigest(c.Descriptor.GetDigest())
-			children, listed := facts.children[image]
-			parts := append([]string{image}, children...)
-			for _, r := range c.Referrers {
-				parts = append(parts, shortDigest(r.GetDigest()))
-			}
-
-			for _, d := range parts {
-				facts.tagged[d] = true
-				facts.needed[d] = facts.needed[d] || isKept
-			}
-			if isKept && !listed && isIndex(c.Descriptor) {
-				facts.hasUnknownChildren = true
-			}
+		for _, image := range Content(rec) {
+			facts.noteTagged(image, isKept)
 		}
 	}
 	return facts
+}
+
+// notePush updates latestPush and lastPush with the time of a record.
+func (f *imageFacts) notePush(rec *catalogv1.Record) {
+	at := pushedAt(rec)
+	if Tombstone(rec) {
+		at = rec.PublishedAt.AsTime() // the time of the deletion
+	} else if at.After(f.latestPush) {
+		f.latestPush = at
+	}
+
+	for _, digest := range knownDigests(rec) {
+		if image := shortDigest(digest); at.After(f.lastPush[image]) {
+			f.lastPush[image] = at
+		}
+	}
+}
+
+// noteTagged marks an image with its children and referrers as tagged. If its tag is kept, they are also needed.
+func (f *imageFacts) noteTagged(image Target, isKept bool) {
+	digest := shortDigest(image.Descriptor.GetDigest())
+	children, knowsChildren := f.children[digest]
+	parts := append([]string{digest}, children...)
+	for _, referrer := range image.Referrers {
+		parts = append(parts, shortDigest(referrer.GetDigest()))
+	}
+
+	for _, part := range parts {
+		f.tagged[part] = true
+		f.needed[part] = f.needed[part] || isKept
+	}
+	if isKept && isIndex(image.Descriptor) && !knowsChildren {
+		f.hasUnknownChildren = true
+	}
 }
 
 // pushedAt returns when a record's target was pushed. If that is not known, it returns OrderedAt.
@@ -185,25 +195,26 @@ func pushedAt(rec *catalogv1.Record) time.Time {
 	return OrderedAt(rec)
 }
 
-// earlyCutoff returns the earliest time at which a signature can have been pushed and still count as early.
-// It is the later of two times:
-//   - earlyTime before the last push of any image;
-//   - the time at which the earlyImages-th most recently signed image was signed. Only images that a tag has or
-//     had count, each with the first signature in its list.
-//
-// signaturesByImage is the result of bySubject.
+// earlyCutoff returns the time before which a signature is too old to count as early. Each of the two limits,
+// earlyTime and earlyImages, gives a time, and the later one applies. signaturesByImage is the result of bySubject.
 func (f *imageFacts) earlyCutoff(signaturesByImage map[string][]*catalogv1.Record) time.Time {
-	var times []time.Time
-	for digest, list := range signaturesByImage {
-		if _, known := f.lastPush[digest]; known {
-			times = append(times, pushedAt(list[0]))
+	cutoffByTime := f.latestPush.Add(-earlyTime)
+
+	// Collect one time of signing for each image that a tag has or had.
+	var signedAt []time.Time
+	for image, signatures := range signaturesByImage {
+		if _, wasTagged := f.lastPush[image]; wasTagged {
+			signedAt = append(signedAt, pushedAt(signatures[0]))
 		}
 	}
-	slices.SortFunc(times, func(a, b time.Time) int { return b.Compare(a) })
-
-	cutoff := f.latestPush.Add(-earlyTime)
-	if len(times) >= earlyImages && times[earlyImages-1].After(cutoff) {
-		return times[earlyImages-1]
+	if len(signedAt) < earlyImages {
+		return cutoffByTime
 	}
-	return cutoff
+
+	slices.SortFunc(signedAt, func(a, b time.Time) int { return b.Compare(a) }) // newest first
+	cutoffByCount := signedAt[earlyImages-1]
+	if cutoffByCount.After(cutoffByTime) {
+		return cutoffByCount
+	}
+	return cutoffByTime
 }

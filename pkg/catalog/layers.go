@@ -100,9 +100,11 @@ func (e *edit) addLayer(r *catalogv1.Rollout, itemIndex int) *Refusal {
 		rec = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Target: item.Target, Deleted: true}
 		e.records[ref] = rec
 	}
-	// If the record has expired, its base stays expired. rec still has the expiry of the stored record, so it can
-	// stand in for that record, too.
-	expireOnlyBase(rec, rec)
+	// If the record has expired, its base stays expired, but the new layer must not count as expired.
+	expireOnlyBase(rec /* as stored, since its expiry is unchanged */, rec)
+
+	// A promotion can make the record the newest of its repository. The catalog also notes when the image was
+	// promoted and chosen. A new image does not inherit the urgency of an earlier one.
 	e.orderPromotion(rec, item)
 	e.notePromotion(rec)
 	e.decideNow(ref, item.Target.GetDigest())
@@ -113,7 +115,7 @@ func (e *edit) addLayer(r *catalogv1.Rollout, itemIndex int) *Refusal {
 		g.Before[itemIndex] = servedDigest(rec, g.Group)
 	}
 
-	// If the record has the image already, the layer also gets its referrers.
+	// If the record has the image already, the layer also gets its referrers, such as signatures.
 	referrers := item.Referrers
 	for _, c := range Content(rec) {
 		if sameTarget(c.Descriptor, item.Target) {
@@ -137,31 +139,36 @@ const (
 	layersForAllGroups = 3
 )
 
-// checkSize refuses a record that has too many layers or referrers, or that would become too large if the rollout
-// reached all groups of its plan.
+// checkSize refuses a record to which the rollout r has just added a layer, if the record now has too many layers or
+// referrers, or would become too large once r reaches all groups of its plan.
 func checkSize(rec *catalogv1.Record, r *catalogv1.Rollout) *Refusal {
-	rolloutCount := countRollouts(rec.Releases)
-	pathBytes := 0
+	maxRolloutLayers := maxReleases - layersForPush
+	if !r.Plan.AllGroups {
+		maxRolloutLayers -= layersForAllGroups
+	}
+	// One more path, of at most maxText bytes, must still fit.
+	const maxPathBytes = maxReleasePathBytes - maxText
+
+	rolloutLayers := countRollouts(rec.Releases)
+	if rolloutLayers > maxRolloutLayers || pathBytesAfter(rec, r) > maxPathBytes {
+		// The count in the message leaves out the layer that has just been added.
+		return refuse(ErrInvalid, "%s already has %d different releases, which is the maximum: promote one "+
+			"of them to all groups first", RefOf(rec), rolloutLayers-1)
+	}
+	return checkReferrerCount(RefOf(rec), rec)
+}
+
+// pathBytesAfter returns the total length of the group paths in a record's layers after r has reached all its groups.
+func pathBytesAfter(rec *catalogv1.Record, r *catalogv1.Rollout) (n int) {
 	for _, l := range rec.Releases {
-		for _, g := range l.Groups {
-			pathBytes += len(g)
+		for _, path := range l.Groups {
+			n += len(path)
 		}
 	}
 	for _, g := range r.Groups {
-		pathBytes += len(g.Group)
+		n += len(g.Group)
 	}
-
-	limit := maxReleases - layersForPush - layersForAllGroups
-	if r.Plan.AllGroups {
-		limit = maxReleases - layersForPush
-	}
-	// One more path, of at most maxText bytes, must still fit.
-	if rolloutCount > limit || pathBytes > maxReleasePathBytes-maxText {
-		// The count in the message leaves out the layer that has just been added.
-		return refuse(ErrInvalid, "%s already has %d different releases, which is the maximum: promote one "+
-			"of them to all groups first", RefOf(rec), rolloutCount-1)
-	}
-	return checkReferrerCount(RefOf(rec), rec)
+	return n
 }
 
 // countRollouts returns the number of layers that belong to a rollout, and not to a staged push.
@@ -218,23 +225,25 @@ func (e *edit) nameGroups(r *catalogv1.Rollout, reached []string) {
 
 		l.Groups = named
 		if e.machine.isCovered(it) {
+			// A rollback of the rollouts above may now return some groups to another image.
 			e.updateBefore(e.mutableRecord(itemRef(it)))
 		}
 	}
 }
 
 // groupsToName returns which of the reached groups an item's layer should name. Usually that is all of them.
-//
-// The exception is a ref for which the image of a later rollout has become the base. The item's layer would hide
-// that newer image from each group that it names. So it may name only the groups that the later rollout left out.
-// These are the groups that the item's layer, or a layer below it, names already.
 func (e *edit) groupsToName(r *catalogv1.Rollout, it *catalogv1.RolloutItem, reached []string) []string {
 	if !e.machine.isReplaced(it) {
 		return reached
 	}
+
+	// The image of a later rollout has become the base, and the item's layer would hide it from each group that it
+	// names. So the layer may name only the groups that the later rollout left out. These are the groups that this
+	// layer, or one below it, names already.
 	rec := e.mutableRecord(itemRef(it))
-	older := rec.Releases[:layerIndex(rec, r.Id)+1]
-	return slices.DeleteFunc(slices.Clone(reached), func(g string) bool { return !anyNames(older, g) })
+	thisAndBelow := rec.Releases[:layerIndex(rec, r.Id)+1]
+	hasNewerImage := func(group string) bool { return !anyNames(thisAndBelow, group) }
+	return slices.DeleteFunc(slices.Clone(reached), hasNewerImage)
 }
 
 // anyNames reports whether one of the layers names a group.
@@ -253,18 +262,17 @@ func (e *edit) removeLayers(r *catalogv1.Rollout) {
 		rec.Releases = slices.DeleteFunc(rec.Releases, func(l *layer) bool { return l.Rollout == r.Id })
 		e.updateBefore(rec)
 
-		// A shared item was not rolled back, because the rollout that covers it needs the same image. If that
-		// rollout has settled, its layer can now be folded.
-		successor := e.readRollout(it.SupersededBy)
-		if it.Shared && successor.GetSettled() {
-			e.fold(rec, successor)
+		// Shared means that the tag kept its image in the rollback, because the covering rollout needs the same
+		// image. If that rollout has settled, its layer can now be folded.
+		covering := e.readRollout(it.SupersededBy)
+		if it.Shared && covering.GetSettled() {
+			e.fold(rec, covering)
 		}
 	}
 }
 
-// updateBefore restores an invariant after a record's stack of layers has changed. For the layer of each
-// unsettled rollout, RolloutGroup.Before must be the digest that the group would serve without that layer and
-// the layers above it.
+// updateBefore recomputes RolloutGroup.Before, the image to which a group returns in a rollback, after a record's
+// layers have changed. For each unsettled rollout, that is what the layers below its own, or the base, give the group.
 func (e *edit) updateBefore(rec *catalogv1.Record) {
 	for _, l := range rec.Releases {
 		if !e.rules.isUnsettled(e, l) {

@@ -46,7 +46,7 @@ func PinnedDigest(tag string) string {
 }
 
 // Expired reports whether all registries of headquarters have deleted the tag of a record, and the record has
-// not become a tombstone yet.
+// not become a tombstone yet. In contrast, [Optional] stays true for an expired record that becomes a tombstone.
 func Expired(rec *catalogv1.Record) bool { return Optional(rec) && !Tombstone(rec) }
 
 // Purges reports whether a record orders every site to remove the image with a digest.
@@ -57,6 +57,7 @@ func Purges(rec *catalogv1.Record, digest string) bool {
 // HoldTime returns how long this group protects content from garbage collection for an undo or a rollback.
 func (s *Snapshot) HoldTime() time.Duration { return s.holdTime() }
 
+// holdTime ignores the setting below feature.Lifecycle, the feature level that introduced it.
 func (s *state) holdTime() time.Duration {
 	if d := s.settings.GetHoldTime(); d != nil && s.groupLevel >= feature.Lifecycle {
 		return d.AsDuration()

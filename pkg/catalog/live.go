@@ -26,18 +26,20 @@ import (
 //   - promotedForAllAt is the start of the last rollout that has become the base.
 //   - releasedAt is one of these two, depending on whether a group gets its image from the layer of a rollout.
 
-// promotedAt returns when the last rollout of a tag started, or the zero time if there was none. A record from
-// before feature level 9 does not store that time, so the result is an estimate.
+// promotedAt returns when the last rollout of a tag started, or the zero time if there was none.
 func promotedAt(rec *catalogv1.Record) time.Time {
-	at := rec.GetLifecycle().GetPromotedAt()
-	switch {
-	case at != nil:
+	if at := rec.GetLifecycle().GetPromotedAt(); at != nil {
 		return at.AsTime()
-	case countRollouts(rec.GetReleases()) > 0:
+	}
+
+	// A record from before feature.LiveImages does not store the time, so estimate it.
+	if countRollouts(rec.GetReleases()) > 0 {
 		return rec.PublishedAt.AsTime()
-	case RolloutOfPublisher(rec.GetPublishedBy()) != "":
-		// The rollout has become the base. Use OrderedAt, since published_at is the time at which the rollout
-		// settled, and later rollouts may have started before that.
+	}
+	baseIsFromRollout := RolloutOfPublisher(rec.GetPublishedBy()) != ""
+	if baseIsFromRollout {
+		// PublishedAt would be too late. It is the time at which the rollout became final, and later rollouts may
+		// have started before that.
 		return OrderedAt(rec)
 	}
 	return time.Time{}
@@ -46,21 +48,26 @@ func promotedAt(rec *catalogv1.Record) time.Time {
 // promotedForAllAt is like promotedAt, but counts only the rollouts whose image has become the base of the
 // record.
 func promotedForAllAt(rec *catalogv1.Record) time.Time {
-	lifecycle := rec.GetLifecycle()
-	switch {
-	case lifecycle.GetPromotedForAllAt() != nil:
-		return lifecycle.PromotedForAllAt.AsTime()
-	case lifecycle.GetPromotedAt() == nil && countRollouts(rec.GetReleases()) == 0:
-		return promotedAt(rec) // The record stores neither time, so use the estimate.
+	if at := rec.GetLifecycle().GetPromotedForAllAt(); at != nil {
+		return at.AsTime()
 	}
-	return time.Time{}
+	if rec.GetLifecycle().GetPromotedAt() != nil {
+		return time.Time{} // The record stores its times, so none of its rollouts has become the base.
+	}
+
+	// The record stores no times. The estimate of promotedAt describes the base only if no rollout has a layer.
+	if countRollouts(rec.GetReleases()) > 0 {
+		return time.Time{}
+	}
+	return promotedAt(rec)
 }
 
 // releasedAt is like promotedAt, but counts only the rollouts that have reached the given group, and were not
 // rolled back.
 func releasedAt(rec *catalogv1.Record, group string) time.Time {
-	if releaseOf(rec, group).GetRollout() != noRollout {
-		return promotedAt(rec)
+	groupLayer := releaseOf(rec, group) // nil if the group serves the base
+	if groupLayer.GetRollout() != noRollout {
+		return promotedAt(rec) // The group gets its image from the layer of a rollout.
 	}
 	return promotedForAllAt(rec)
 }
@@ -98,17 +105,25 @@ func (e *edit) notePromotionForAll(rec *catalogv1.Record) {
 // keepPromotion copies the times of the last promotion from the stored record to its successor rec, if the
 // change has dropped them. So a channel remains a channel after a signature or a push.
 func (e *edit) keepPromotion(stored, rec *catalogv1.Record) {
-	forgotten := rec.GetLifecycle().GetPromotedAt() == nil && !promotedAt(stored).IsZero()
-	if e.machine.level >= feature.LiveImages && forgotten {
+	if e.machine.level < feature.LiveImages {
+		return
+	}
+	wasPromoted := !promotedAt(stored).IsZero()
+	if wasPromoted && rec.GetLifecycle().GetPromotedAt() == nil {
 		setPromotion(rec, promotedAt(stored), promotedForAllAt(stored))
 	}
 }
 
 // marksRelease reports whether a layer is the only evidence that the tag was promoted for the layer's groups.
-// Such a layer must stay even if the base has the same image. The base has it in a repository that is not staged,
-// where a push reaches all groups before it is promoted.
+//
+// Such a layer must stay even if the base has the same image. That happens if a push has given the image to all
+// groups, and a rollout then promotes it for some of them.
 func (e *edit) marksRelease(rec *catalogv1.Record, l *layer) bool {
-	return e.machine.level >= feature.LiveImages && l.Rollout != noRollout && promotedForAllAt(rec).Before(promotedAt(rec))
+	if e.machine.level < feature.LiveImages || l.Rollout == noRollout {
+		return false
+	}
+	// If the last rollout has become the base, the two times are equal, and the base is evidence enough.
+	return promotedForAllAt(rec).Before(promotedAt(rec))
 }
 
 // setPromotion sets the times of promotedAt and promotedForAllAt in a record. If forAll is zero, that time
@@ -195,25 +210,32 @@ func (s *Snapshot) MakesLive(plan *catalogv1.Plan, item *catalogv1.RolloutItem) 
 		return false
 	}
 
-	repo := item.GetRepository()
-	promoted := onlyPromoted(slices.Collect(s.Releases(repo)))
-	isItem := func(t keep.Tag) bool { return t.Name == item.GetTag() }
+	promoted := onlyPromoted(slices.Collect(s.Releases(item.GetRepository())))
 	for _, wave := range plan.GetWaves() {
 		for _, path := range wave.GetGroups() {
-			g, _ := s.Group(path)
-			selects := tagfilter.For(g.GetKeepRule().GetTags(), repo)
-			isSelected := selects == nil || selects(item.GetTag())
-			isSubscribed := isSelected && MatchScope(g.GetDemand(), repo)
-			// Skip a group that does not get the tag, or that keeps all tags anyway.
-			if !isSubscribed || g.GetKeep() == keepAll {
-				continue
-			}
-
-			live := s.Newest(g.GetKeep()).For(path).tagsAmong(promoted, selects).Live()
-			if !slices.ContainsFunc(live, isItem) {
+			if s.makesLiveIn(path, item, promoted) {
 				return true
 			}
 		}
 	}
 	return false
+}
+
+// makesLiveIn is MakesLive for the group with a path. promoted are the promoted records of the item's repository.
+func (s *Snapshot) makesLiveIn(path string, item *catalogv1.RolloutItem, promoted []*catalogv1.Record) bool {
+	repo, tag := item.GetRepository(), item.GetTag()
+	group, _ := s.Group(path)
+	selects := tagfilter.For(group.GetKeepRule().GetTags(), repo)
+	switch {
+	case selects != nil && !selects(tag):
+		return false // The group's filter excludes the tag.
+	case !MatchScope(group.GetDemand(), repo):
+		return false // The group does not get the repository.
+	case group.GetKeep() == keepAll:
+		return false // The group keeps the tag anyway.
+	}
+
+	liveTags := s.Newest(group.GetKeep()).For(path).tagsAmong(promoted, selects).Live()
+	isLiveAlready := slices.ContainsFunc(liveTags, func(t keep.Tag) bool { return t.Name == tag })
+	return !isLiveAlready
 }

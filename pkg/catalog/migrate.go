@@ -84,33 +84,33 @@ func TypedStep(step *catalogv1.RolloutStep) *catalogv1.RolloutStep {
 	}
 
 	// The first word of the text determines the kind. The comment on each case shows the text that it parses.
-	step = &catalogv1.RolloutStep{At: step.At, Actor: step.Actor, Text: step.Text, Phase: step.Phase, Wave: step.Wave}
-	first, rest, _ := strings.Cut(step.Text, " ")
-	step.Kind = kindOfWord[strings.TrimSuffix(first, ":")]
-	switch step.Kind {
-	case catalogv1.RolloutStep_KIND_UNSPECIFIED:
-		step.Kind = catalogv1.RolloutStep_KIND_WARNING
-	case catalogv1.RolloutStep_KIND_STARTED: // "started although images were rolled back: REASON"
+	typed := &catalogv1.RolloutStep{At: step.At, Actor: step.Actor, Text: step.Text, Phase: step.Phase, Wave: step.Wave}
+	firstWord, rest, _ := strings.Cut(step.Text, " ")
+	typed.Kind = kindOfWord[strings.TrimSuffix(firstWord, ":")]
+	switch typed.Kind {
+	case catalogv1.RolloutStep_KIND_UNSPECIFIED: // The word is not in kindOfWord.
+		typed.Kind = catalogv1.RolloutStep_KIND_WARNING
+	case catalogv1.RolloutStep_KIND_STARTED: // "started", or "started although images were rolled back: REASON"
 		if rest != "" {
-			step.Kind = catalogv1.RolloutStep_KIND_STARTED_DESPITE_ROLLBACK
+			typed.Kind = catalogv1.RolloutStep_KIND_STARTED_DESPITE_ROLLBACK
 		}
 	case catalogv1.RolloutStep_KIND_WAVE: // "wave NAME: PHASE"
-		step.WavePhase = rest[strings.LastIndexByte(rest, ' ')+1:]
+		typed.WavePhase = rest[strings.LastIndexByte(rest, ' ')+1:]
 	case catalogv1.RolloutStep_KIND_JOINED: // "joined: GROUP: wave NAME"
-		step.Joined, _, _ = strings.Cut(rest, ": ")
+		typed.Joined, _, _ = strings.Cut(rest, ": ")
 	case catalogv1.RolloutStep_KIND_BACK: // "back: REFS: rollout ID, which had taken it over, was rolled back"
-		_, rest, _ = strings.Cut(rest, ": rollout ")
-		if id, _, ok := strings.Cut(rest, ","); ok {
-			step.ReturnedBy = id
+		_, afterRefs, _ := strings.Cut(rest, ": rollout ")
+		if id, _, ok := strings.Cut(afterRefs, ","); ok {
+			typed.ReturnedBy = id
 		}
 	case catalogv1.RolloutStep_KIND_PAUSED: // "pause: PERSON, who started it, was revoked"
 		person, _, ok := strings.Cut(rest, ", who ")
 		// A person's own reason for a pause may contain the same words, so the actor must be fanout itself.
-		if ok && first == "pause:" && step.Actor == fanoutActor {
-			step.LostRight = person
+		if ok && firstWord == "pause:" && step.Actor == fanoutActor {
+			typed.LostRight = person
 		}
 	}
-	return step
+	return typed
 }
 
 // StepReason returns the reason why a rollout stopped or went back in a step. For a step from before feature
@@ -147,7 +147,8 @@ func blockerFromText(reason string) catalogv1.Obstacle {
 // coverOf returns why an item is covered, or nil if it is not. An item is covered if a later rollout has put its
 // own layer above the item's layer in the record.
 func coverOf(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *catalogv1.Cover {
-	if it.GetCover() != nil && it.GetSupersededBy() != "" {
+	isCovered := it.GetSupersededBy() != ""
+	if isCovered && it.GetCover() != nil {
 		return it.Cover
 	}
 	return coverFromSteps(r, it)
@@ -156,30 +157,40 @@ func coverOf(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *catalogv1.Cover {
 // coverFromSteps derives the cover of an item from the steps of its rollout r. There are three kinds:
 //
 //   - Shared: r was rolled back, but the later rollout needs the same image.
-//   - Takeover: the later rollout took the ref while r was running. That added the step "superseded by ID" or
-//     "superseded by ID for REFS".
+//   - Takeover: the later rollout took the ref while r was running, and a step says so.
 //   - Follow-up: there is no such step for the item.
 func coverFromSteps(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *catalogv1.Cover {
 	switch {
 	case it.GetSupersededBy() == "":
-		return nil
+		return nil // No later rollout covers the item.
 	case it.Shared:
 		return &catalogv1.Cover{Kind: catalogv1.Cover_KIND_SHARED}
 	}
 
-	for _, s := range slices.Backward(r.GetSteps()) {
-		rest, ok := strings.CutPrefix(s.GetText(), "superseded by ")
-		if !ok {
-			continue
-		}
-		// A long list of refs was cut off with an ellipsis. Such a list counts for every ref.
-		id, refs, hasRefs := strings.Cut(rest, " for ")
-		isForAllRefs := !hasRefs || strings.HasSuffix(refs, "…")
-		if isForAllRefs || slices.Contains(strings.Split(refs, ", "), itemRef(it).String()) {
-			return &catalogv1.Cover{Kind: catalogv1.Cover_KIND_TAKEOVER, TakenBy: id, TakenAt: s.GetAt()}
+	for _, step := range slices.Backward(r.GetSteps()) {
+		if id, ok := parseTakeover(step.GetText(), itemRef(it)); ok {
+			return &catalogv1.Cover{Kind: catalogv1.Cover_KIND_TAKEOVER, TakenBy: id, TakenAt: step.GetAt()}
 		}
 	}
 	return &catalogv1.Cover{Kind: catalogv1.Cover_KIND_FOLLOW_UP}
+}
+
+// parseTakeover reports whether the text of a step says that the rollout with the returned ID took over ref. Such a
+// text is "superseded by ID for REFS", or "superseded by ID" if it took over all refs.
+func parseTakeover(text string, ref Ref) (id string, ok bool) {
+	rest, ok := strings.CutPrefix(text, "superseded by ")
+	if !ok {
+		return "", false
+	}
+
+	id, refs, hasRefs := strings.Cut(rest, " for ")
+	if !hasRefs {
+		return id, true
+	}
+	if strings.HasSuffix(refs, "…") {
+		return id, true // The list was too long and was cut off, so it counts for every ref.
+	}
+	return id, slices.Contains(strings.Split(refs, ", "), ref.String())
 }
 
 // undoneFromSteps returns who rolled back a rollout, when and why, for a rollout from before feature level 3.

@@ -57,10 +57,11 @@ func (s *Snapshot) Newest(keep uint32) *Newest { return &Newest{snap: s, keep: k
 
 // For changes the set to that of one group, given by its path, and returns n.
 //
-// Only the tags that the group serves then count against the limit, so a push that nobody promotes removes no
-// tag. The other tags are staged: the group gets their content ahead of a promotion. The same limit applies to
-// them separately, and keeps those that changed last. A staged tag is also left out if it is so old that it
-// would exceed the limit of served tags as soon as it was promoted.
+// The limit then applies separately to two kinds of tags, so that a push that nobody promotes displaces no tag in use:
+//
+//   - Served tags, which the group should have now. The newest are kept.
+//   - Staged tags, of which the group only gets the content ahead of a promotion. Those that changed last are kept,
+//     unless they are so old that they would be excluded as soon as they are served.
 func (n *Newest) For(group string) *Newest {
 	if n.group != group {
 		n.group = group
@@ -111,37 +112,47 @@ func (s *Snapshot) excludedByOlderRule(repo string, keep int, group string) map[
 
 	// Of the served tags, keep the newest.
 	slices.SortFunc(served, comparePush)
+	var oldestKept *catalogv1.Record // nil if the served tags don't fill the limit
+	if keep > 0 && len(served) >= keep {
+		oldestKept = served[keep-1]
+	}
 	excluded := map[string]bool{}
 	for _, rec := range served[min(len(served), keep):] {
 		excluded[rec.Tag] = true
 	}
 
-	// Of the staged tags, keep those that changed last. But if the served tags fill the limit, exclude a
-	// staged tag that is older than all kept served tags.
+	// Of the staged tags, keep those that changed last, unless they would be excluded as soon as they are served.
 	slices.SortFunc(staged, func(a, b *catalogv1.Record) int { return cmp.Compare(b.Revision, a.Revision) })
 	for i, rec := range staged {
-		if i >= keep {
-			excluded[rec.Tag] = true
-		} else if len(served) >= keep && comparePush(served[keep-1], rec) < 0 {
+		isTooOld := oldestKept != nil && comparePush(oldestKept, rec) < 0
+		if i >= keep || isTooOld {
 			excluded[rec.Tag] = true
 		}
 	}
 
-	// Exclude a signature if all tags of the signed image are excluded. A signature may itself be signed, so
-	// this repeats until nothing changes. There can be no cycle, since a digest can't name itself.
-	for done := false; !done; {
-		done = true
+	excludeSignaturesByOlderRule(signatures, tagsByDigest, excluded)
+	return excluded
+}
+
+// excludeSignaturesByOlderRule adds a signature to excluded if the signed image has tags, and all of them are
+// excluded. A signature may itself be signed, so this repeats until nothing changes.
+func excludeSignaturesByOlderRule(
+	signatures []*catalogv1.Record, tagsByDigest map[string][]string, excluded map[string]bool,
+) {
+	isKept := func(tag string) bool { return !excluded[tag] }
+	for {
+		countBefore := len(excluded)
 		for _, rec := range signatures {
-			tags := tagsByDigest[SignedDigest(rec.Tag)]
-			isKept := func(tag string) bool { return !excluded[tag] }
-			isImageExcluded := len(tags) > 0 && !slices.ContainsFunc(tags, isKept)
-			if isImageExcluded && !excluded[rec.Tag] {
-				excluded[rec.Tag] = true
-				done = false
+			imageTags := tagsByDigest[SignedDigest(rec.Tag)]
+			if len(imageTags) == 0 || slices.ContainsFunc(imageTags, isKept) {
+				continue
 			}
+			excluded[rec.Tag] = true
+		}
+		if len(excluded) == countBefore {
+			return
 		}
 	}
-	return excluded
 }
 
 // comparePush orders records by the time of their push, the newest first.

@@ -81,16 +81,21 @@ func pack(rec *catalogv1.Record) packed {
 		return packed(packHead(RefOf(rec), rec.Revision, flags|flagWhole))
 	}
 
-	// Skip the repository and the tag, which the key has already. They are the first two fields of the message.
+	head := packHead(RefOf(rec), rec.Revision, flags)
+	return packed(shorten(head, withoutRefFields(wire)))
+}
+
+// withoutRefFields returns an encoded record without its first two fields, the repository and the tag. The key of
+// a packed record has them already.
+func withoutRefFields(wire []byte) []byte {
 	const tagField = 2
 	for {
-		field, _, n := protowire.ConsumeField(wire)
-		if n < 0 || field > tagField {
-			break
+		field, _, length := protowire.ConsumeField(wire)
+		if length < 0 || field > tagField { // The length is negative if no field is left.
+			return wire
 		}
-		wire = wire[n:]
+		wire = wire[length:]
 	}
-	return packed(shorten(packHead(RefOf(rec), rec.Revision, flags), wire))
 }
 
 func (p packed) revision() uint64   { return binary.BigEndian.Uint64([]byte(p[:flagsOffset])) }
@@ -101,6 +106,8 @@ func (p packed) key() string {
 	return string(p[packedHeaderSize : packedHeaderSize+length])
 }
 
+func (p packed) body() string { return string(p[packedHeaderSize+len(p.key()):]) }
+
 func (p packed) ref() Ref {
 	repository, tag, _ := strings.Cut(p.key(), "\x00")
 	return Ref{repository, tag}
@@ -108,7 +115,7 @@ func (p packed) ref() Ref {
 
 // unpack decodes a packed record into a new message. The record must not be whole.
 func (p packed) unpack() *catalogv1.Record {
-	body := string(p[packedHeaderSize+len(p.key()):])
+	body := p.body()
 	// Twice the size of the body is only an estimate of the capacity.
 	wire := unshorten(make([]byte, 0, 2*len(body)), body)
 	rec := &catalogv1.Record{}
@@ -152,90 +159,117 @@ var commonWords = [minPairs]string{
 // other records, too, so the caller must check them. It searches the packed form and decodes only the records
 // that it yields. So a million records take a fraction of a second, however many digests there are.
 func (s *Snapshot) Mentioning(digests ...string) iter.Seq[*catalogv1.Record] {
-	wanted := map[string]bool{}
-	needles := map[string]bool{} // the digests in binary form, as shorten writes them
-	hasShortDigest := false
-	for _, digest := range digests {
-		_, digits, _ := strings.Cut(digest, ":")
-		// Ignore the error. An invalid digest gives too few bytes, so it sets hasShortDigest.
-		pairs, _ := hex.DecodeString(digits)
-		needle := string(pairs[:min(len(pairs), digestBytes)])
-		wanted[digest] = true
-		needles[needle] = true
-		hasShortDigest = hasShortDigest || len(pairs) < digestBytes
-	}
-
-	mayMention := func(p packed) bool {
-		// A digest that is too short can't be searched for, and a whole record has no body to search. In both
-		// cases, yield the record, and let the caller check it.
-		if hasShortDigest || p.has(flagWhole) {
-			return true
-		}
-		// A pin has its digest in the tag, which is not a part of the body.
-		isWantedPin := p.has(flagMarked) && wanted[PinnedDigest(p.ref().Tag)]
-		return isWantedPin || p.mentions(needles)
-	}
-	return s.records.decodeAll(func(yield func(packed) bool) {
+	search := newDigestSearch(digests)
+	matches := func(yield func(packed) bool) {
 		s.records.byRef.Scan(func(p packed) bool {
-			if !mayMention(p) {
-				return true
+			if !search.mayMatch(p) {
+				return true // Go on with the next record.
 			}
 			return yield(p)
 		})
-	})
+	}
+	return s.records.decodeAll(matches)
+}
+
+// digestSearch finds digests in packed records without unpacking them.
+type digestSearch struct {
+	asText  map[string]bool // the digests as they were given
+	asPairs map[string]bool // the digests in binary form, as shorten writes them
+	// matchesAll is true if a digest is too short or invalid. It can't be searched for, so any record may have it.
+	matchesAll bool
+}
+
+func newDigestSearch(digests []string) *digestSearch {
+	search := &digestSearch{asText: map[string]bool{}, asPairs: map[string]bool{}}
+	for _, digest := range digests {
+		_, digits, _ := strings.Cut(digest, ":")
+		pairs, _ := hex.DecodeString(digits) // Invalid digits give too few bytes.
+		if len(pairs) < digestBytes {
+			search.matchesAll = true
+			continue
+		}
+		search.asText[digest] = true
+		search.asPairs[string(pairs[:digestBytes])] = true
+	}
+	return search
+}
+
+// mayMatch reports whether a record may contain one of the digests.
+func (d *digestSearch) mayMatch(p packed) bool {
+	switch {
+	case d.matchesAll:
+		return true
+	case p.has(flagWhole):
+		return true // There is no body to search.
+	case p.has(flagMarked) && d.asText[PinnedDigest(p.ref().Tag)]:
+		return true // A pin, which is always marked, has its digest in the tag and so outside the body.
+	}
+	return p.mentions(d.asPairs)
 }
 
 // digestBytes is the length of a SHA-256 digest in bytes.
 const digestBytes = 32
 
-// mentions reports whether a run of hexadecimal digits in the body begins with one of the needles. Each needle
-// is a digest in binary form, of digestBytes bytes.
-func (p packed) mentions(needles map[string]bool) bool {
-	body := string(p[packedHeaderSize+len(p.key()):])
-	for i := strings.IndexByte(body, escape); i >= 0; i = strings.IndexByte(body, escape) {
-		// n is the index of a common word, or the number of hexadecimal pairs that follow: see escape.
-		n := int(body[i+1])
-		body = body[i+2:]
-		if n >= digestBytes && needles[body[:digestBytes]] {
+// mentions reports whether a run of hexadecimal pairs in the body begins with one of the digests, which are in
+// binary form.
+func (p packed) mentions(digests map[string]bool) bool {
+	rest := p.body()
+	for {
+		i := strings.IndexByte(rest, escape)
+		if i < 0 {
+			return false
+		}
+
+		n := int(rest[i+1])
+		rest = rest[i+2:]
+		if n < minPairs {
+			continue // This is a common word.
+		}
+		if n >= digestBytes && digests[rest[:digestBytes]] {
 			return true
 		}
-		if n >= minPairs {
-			body = body[n:] // Skip the pairs, since one of them may equal the byte escape.
-		}
+		rest = rest[n:] // Skip the pairs, since one of them may equal the byte escape.
 	}
-	return false
 }
 
 // shorten compresses in, which may be any bytes, and appends the result to out. The constant escape describes
 // the format.
 func shorten(out, in []byte) []byte {
-next:
 	for len(in) > 0 {
-		// Write a long enough run of hexadecimal digits as pairs. Otherwise try the common words, and otherwise
-		// copy one byte.
-		digits := 0
-		for digits < min(len(in), 2*maxPairs) && isHexDigit(in[digits]) {
-			digits++
-		}
-		if pairs := digits / 2; pairs >= minPairs {
+		if pairs := leadingPairs(in); pairs >= minPairs {
 			out = append(out, escape, byte(pairs))
 			out, _ = hex.AppendDecode(out, in[:2*pairs]) // It can't fail, since these are all digits.
 			in = in[2*pairs:]
 			continue
 		}
-
-		for i, word := range &commonWords {
-			if in[0] == word[0] && bytes.HasPrefix(in, []byte(word)) {
-				out = append(out, escape, byte(i))
-				in = in[len(word):]
-				continue next
-			}
+		if i := leadingWord(in); i >= 0 {
+			out = append(out, escape, byte(i))
+			in = in[len(commonWords[i]):]
+			continue
 		}
-
 		out = append(out, in[0])
 		in = in[1:]
 	}
 	return out
+}
+
+// leadingPairs returns the number of pairs of hexadecimal digits at the start of in, up to maxPairs.
+func leadingPairs(in []byte) int {
+	digits := 0
+	for digits < min(len(in), 2*maxPairs) && isHexDigit(in[digits]) {
+		digits++
+	}
+	return digits / 2
+}
+
+// leadingWord returns the index of the first of commonWords with which in begins, or -1. in must not be empty.
+func leadingWord(in []byte) int {
+	for i, word := range &commonWords {
+		if in[0] == word[0] && bytes.HasPrefix(in, []byte(word)) {
+			return i
+		}
+	}
+	return -1
 }
 
 // isHexDigit reports whether c is a hexadecimal digit in lower case.

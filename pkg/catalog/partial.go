@@ -172,16 +172,21 @@ func (s *Snapshot) recordsUpToPosition(repo string) []*catalogv1.Record {
 // 1.2.3.4 as a version number, and current agents (tagfilter.For) do. The result includes the records that
 // either of them needs.
 func (s *Snapshot) neededRecords(p *catalogv1.Partial, records []*catalogv1.Record) []*catalogv1.Record {
-	list := s.neededWith(tagfilter.ForShort, p, records)
+	forOlderAgents := s.neededByOlderAgents(p, records)
 	isLongVersion := func(rec *catalogv1.Record) bool { return tagfilter.IsLongVersion(rec.Tag) }
 	if p.Tags == nil || !slices.ContainsFunc(records, isLongVersion) {
-		return list
+		return forOlderAgents // The two interpretations agree.
 	}
 
 	// Return the union of both results, in the order of records.
-	list = append(list, s.neededWith(tagfilter.For, p, records)...)
-	isNeeded := revisionsOf(list)
+	forCurrentAgents := s.neededWith(tagfilter.For, p, records)
+	isNeeded := revisionsOf(append(forOlderAgents, forCurrentAgents...))
 	return slices.DeleteFunc(slices.Clone(records), func(rec *catalogv1.Record) bool { return !isNeeded[rec.Revision] })
+}
+
+// neededByOlderAgents is neededRecords for the older interpretation of the filter of tags alone.
+func (s *Snapshot) neededByOlderAgents(p *catalogv1.Partial, records []*catalogv1.Record) []*catalogv1.Record {
+	return s.neededWith(tagfilter.ForShort, p, records)
 }
 
 func revisionsOf(records []*catalogv1.Record) map[uint64]bool {
@@ -205,7 +210,7 @@ func (s *Snapshot) neededWith(
 	excluded := map[string]bool{}
 	var placeholders []string
 	selects := selectorFor(p.Tags, records[0].Repository)
-	if selects != nil || p.Keep > 0 {
+	if selects != nil || p.Keep != keepAll {
 		excluded, placeholders = s.KeptUnder(p).excludedAmong(records, selects)
 	}
 
@@ -223,56 +228,64 @@ func (s *Snapshot) neededWith(
 // signatures are kept, or whether a purge applies. records are the records of a repository, and excluded
 // contains the tags that are not kept.
 //
-// It collects the digests on which these decisions depend, and selects every record that mentions one of them.
-// It also selects the record of the last push, since that determines which signatures are early: see
-// kept_signatures.go.
+// These decisions depend on a few images, and every record that mentions one of them is needed.
 func decidingPredicate(records []*catalogv1.Record, excluded map[string]bool) func(*catalogv1.Record) bool {
 	signatures, images := splitSignatures(records)
-	lastPushed := lastPushedRecord(images, excluded)
-	relevant := map[string]bool{} // by short digest
-
-	// A purge is suspended while another record has the image, so the records of purged images are needed.
-	for _, rec := range records {
-		for _, d := range rec.GetLifecycle().GetPurged() {
-			relevant[shortDigest(d)] = true
-		}
+	deciding := map[string]bool{} // by short digest
+	addPurgedImages(deciding, records)
+	addUnlistedIndexes(deciding, images, excluded)
+	facts := &imageFacts{}
+	if len(signatures) > 0 {
+		facts = newImageFacts(images, excluded)
+		addRecentlySigned(deciding, signatures, facts)
 	}
 
-	// If a kept record does not list the children of its index, another record may list them. So all records
-	// that mention that index are needed.
+	lastPushed := lastPushedRecord(images, excluded)
+	isDeciding := func(digest string) bool { return deciding[digest] }
+	return func(rec *catalogv1.Record) bool {
+		if rec == lastPushed {
+			return true // Its time determines which signatures are recent: see earlyCutoff.
+		}
+		return len(deciding) > 0 && slices.ContainsFunc(facts.mentionedBy(rec), isDeciding)
+	}
+}
+
+// addPurgedImages adds the purged images to deciding. A purge is suspended while another record has its image.
+func addPurgedImages(deciding map[string]bool, records []*catalogv1.Record) {
+	for _, rec := range records {
+		for _, d := range rec.GetLifecycle().GetPurged() {
+			deciding[shortDigest(d)] = true
+		}
+	}
+}
+
+// addUnlistedIndexes adds each kept image index to deciding whose own record does not list its children. Another
+// record may list them.
+func addUnlistedIndexes(deciding map[string]bool, images []*catalogv1.Record, excluded map[string]bool) {
 	for _, rec := range images {
 		if excluded[rec.Tag] {
 			continue
 		}
 		for _, c := range Content(rec) {
 			digest := shortDigest(c.Descriptor.GetDigest())
-			describesIndex := func(x *catalogv1.Index) bool { return x.GetDigest() == digest }
-			if isIndex(c.Descriptor) && !slices.ContainsFunc(rec.GetLifecycle().GetIndexes(), describesIndex) {
-				relevant[digest] = true
+			listsChildren := func(x *catalogv1.Index) bool { return x.GetDigest() == digest }
+			if isIndex(c.Descriptor) && !slices.ContainsFunc(rec.GetLifecycle().GetIndexes(), listsChildren) {
+				deciding[digest] = true
 			}
 		}
 	}
+}
 
-	// The most recent signatures may be early, which means that they were pushed before the tag of their
-	// image. To decide that, the group needs these signatures and all records about their images. If the
-	// children of a kept index are not known, the same applies to all signatures, however old they are.
-	facts := &imageFacts{}
-	if len(signatures) > 0 {
-		facts = newImageFacts(images, excluded)
-		cutoff := facts.earlyCutoff(bySubject(signatures))
-		for _, rec := range signatures {
-			if facts.hasUnknownChildren || !pushedAt(rec).Before(cutoff) {
-				relevant[shortDigest(SignedDigest(rec.Tag))] = true
-			}
+// addRecentlySigned adds the images of recent signatures to deciding. Such a signature is kept if it was pushed
+// before the tag of its image, and only the records of that image show whether it was. If the children of a kept
+// index are not known, any signature may belong to one of them, so it adds all signed images.
+func addRecentlySigned(deciding map[string]bool, signatures []*catalogv1.Record, facts *imageFacts) {
+	cutoff := facts.earlyCutoff(bySubject(signatures))
+	for _, rec := range signatures {
+		isRecent := !pushedAt(rec).Before(cutoff)
+		if isRecent || facts.hasUnknownChildren {
+			deciding[shortDigest(SignedDigest(rec.Tag))] = true
 		}
-	}
-
-	isRelevant := func(digest string) bool { return relevant[digest] }
-	return func(rec *catalogv1.Record) bool {
-		if rec == lastPushed {
-			return true
-		}
-		return len(relevant) > 0 && slices.ContainsFunc(facts.mentionedBy(rec), isRelevant)
 	}
 }
 
@@ -405,7 +418,8 @@ func (s *Snapshot) Needless(repo string, seenRevision uint64) (revisions []uint6
 func (s *Snapshot) needless(
 	repo string, seenRevision uint64, needed func(*catalogv1.Partial, []*catalogv1.Record) []*catalogv1.Record,
 ) (revisions []uint64) {
-	if s.partial == nil || s.resyncID != "" {
+	isResyncing := s.resyncID != ""
+	if s.partial == nil || isResyncing {
 		return nil
 	}
 	for _, revision := range s.Refs(repo) {
@@ -428,10 +442,6 @@ func (s *Snapshot) needless(
 func (m *Machine) shed(request *catalogv1.Shed) ([]Ref, *Refusal) {
 	// The snapshot can share the machine's trees, since nothing changes until all records are checked.
 	snap := &Snapshot{state: m.state}
-	// Members of all versions must drop the same records, so this uses only the older interpretation of filters.
-	needed := func(p *catalogv1.Partial, records []*catalogv1.Record) []*catalogv1.Record {
-		return snap.neededWith(tagfilter.ForShort, p, records)
-	}
 
 	revisions := slices.Sorted(slices.Values(request.GetRevisions()))
 	needless := map[string][]uint64{} // caches the sorted revisions that each repository can shed
@@ -443,11 +453,12 @@ func (m *Machine) shed(request *catalogv1.Shed) ([]Ref, *Refusal) {
 		}
 		list, ok := needless[rec.Repository]
 		if !ok {
-			list = snap.needless(rec.Repository, request.GetSeen(), needed)
+			// Members of all versions must drop the same records, so the interpretation of older agents applies.
+			list = snap.needless(rec.Repository, request.GetSeen(), snap.neededByOlderAgents)
 			slices.Sort(list)
 			needless[rec.Repository] = list
 		}
-		if _, ok := slices.BinarySearch(list, revision); ok {
+		if _, isNeedless := slices.BinarySearch(list, revision); isNeedless {
 			refs = append(refs, RefOf(rec))
 		}
 	}

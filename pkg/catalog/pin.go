@@ -34,7 +34,8 @@ func LacksGroups(rec *catalogv1.Record, want *catalogv1.Pin) bool {
 		// A pin is for all groups only if its base is not deleted.
 		return rec.GetDeleted()
 	}
-	return slices.ContainsFunc(want.GetGroups(), func(g string) bool { return servedDigest(rec, g) == "" })
+	lacksPin := func(group string) bool { return servedDigest(rec, group) == "" }
+	return slices.ContainsFunc(want.GetGroups(), lacksPin)
 }
 
 // checkPinTarget refuses to give the tag of a pin any other image than the one that the tag names.
@@ -63,21 +64,16 @@ func (e *edit) pinImage(stored *catalogv1.Record, publish *catalogv1.Publish) *R
 		until = laterEnd(PinnedUntil(stored), until)
 	}
 
-	// If headquarters (publish.Group) does not have the pin yet, publish it like any other push.
-	if servedDigest(stored, publish.Group) == "" {
+	// If headquarters does not have the pin yet, publish it like any other push. So the record exists afterwards.
+	headquarters := publish.Group
+	if servedDigest(stored, headquarters) == "" {
 		if err := e.push(stored, publish); err != nil {
 			return err
 		}
 	}
 
 	rec := e.mutableRecord(ref)
-	if !proto.Equal(until, rec.Lifecycle.GetPinnedUntil()) {
-		// Change a copy, since the stored record shares the lifecycle.
-		next := &catalogv1.Lifecycle{}
-		proto.Merge(next, rec.Lifecycle)
-		next.PinnedUntil = proto.CloneOf(until)
-		rec.Lifecycle = next
-	}
+	setPinnedUntil(rec, until)
 
 	// While a rollout of the pin runs, it controls the ref, so no groups are added.
 	if LacksGroups(rec, publish.Pin) && e.machine.activeRolloutOf(rec) == nil {
@@ -88,6 +84,17 @@ func (e *edit) pinImage(stored *catalogv1.Record, publish *catalogv1.Publish) *R
 		return refuse(ErrUnchanged, "%s is pinned already", ref)
 	}
 	return validateReleases(ref.String(), rec)
+}
+
+// setPinnedUntil sets the end of a pin. It changes a copy of the lifecycle, which the stored record shares.
+func setPinnedUntil(rec *catalogv1.Record, until *timestamppb.Timestamp) {
+	if proto.Equal(until, rec.Lifecycle.GetPinnedUntil()) {
+		return
+	}
+	next := &catalogv1.Lifecycle{}
+	proto.Merge(next, rec.Lifecycle)
+	next.PinnedUntil = proto.CloneOf(until)
+	rec.Lifecycle = next
 }
 
 // laterEnd returns the later of two ends of a pin, or a if they are equal. A nil end means that the pin never ends.
@@ -101,24 +108,26 @@ func laterEnd(a, b *timestamppb.Timestamp) *timestamppb.Timestamp {
 	return a
 }
 
-// addGroups gives a pin to the groups that publish.Pin names, in one layer together with headquarters. If
-// publish.Pin asks for all groups, the image becomes the base instead. In both cases, earlier rollouts of the pin
-// can no longer be rolled back.
+// addGroups gives a pin to headquarters and to the groups that publish.Pin asks for. Earlier rollouts of the pin
+// can then no longer be rolled back.
 func (e *edit) addGroups(rec *catalogv1.Record, publish *catalogv1.Publish) {
 	e.settleAll(rec)
-	content := Content(rec)[0] // A pin has only one image.
+	image := Content(rec)[0] // A pin has only one image.
+	headquarters := publish.Group
 	top := &layer{
-		Target:    content.Descriptor,
-		Referrers: content.Referrers,
-		Groups:    mergeSorted(publish.Pin.Groups, []string{publish.Group}),
+		Target:    image.Descriptor,
+		Referrers: image.Referrers,
+		Groups:    mergeSorted(publish.Pin.Groups, []string{headquarters}),
 	}
 	if publish.Pin.AllGroups {
+		// The image becomes the base, which all groups serve, so no layer is needed.
 		rebase(rec, top)
 		rec.Releases = nil
 		return
 	}
 
-	// The new layer replaces that of the staged push, and takes over its groups.
+	// A record has at most one layer that belongs to no rollout. It comes from a staged push, or from an earlier
+	// call of addGroups. The new layer replaces it, and takes over its groups.
 	if i := layerIndex(rec, noRollout); i >= 0 {
 		top.Groups = mergeSorted(top.Groups, rec.Releases[i].Groups)
 		rec.Releases = slices.Delete(rec.Releases, i, i+1)

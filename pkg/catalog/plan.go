@@ -9,7 +9,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// The size and the number of stored plans are limited, since all plans are in the header of a snapshot.
+// A plan describes the waves in which a rollout reaches the groups. Headquarters stores plan files by name. Their size
+// and number are limited, since all of them are in the header of a snapshot.
 const (
 	// MaxPlan is the maximum size of a stored plan, in bytes.
 	MaxPlan = 64 << 10
@@ -29,6 +30,7 @@ func (m *Machine) setPlan(set *catalogv1.SetPlan, actor string) *Refusal {
 		return refuse(ErrNotHeadquarters, "plans are kept at headquarters only")
 	}
 
+	// Snapshots share m.plans, so each change below replaces it with a copy.
 	i, found := slices.BinarySearchFunc(m.plans, set.GetName(), comparePlan)
 	if len(set.GetFile()) == 0 {
 		if !found {

@@ -75,39 +75,15 @@ func validatePolicies(list []*catalogv1.Policy) *Refusal {
 	patterns := 0
 	for _, policy := range list {
 		name := policy.GetName()
-		switch {
-		case name == "":
+		if name == "" {
 			return refuse(ErrInvalid, "a policy without a name")
-		case seen[name]:
+		}
+		if seen[name] {
 			return refuse(ErrInvalid, "two policies have the name %s", quote(name))
-		case len(policy.Repositories) == 0:
-			return refuse(ErrInvalid, "policy %s: no repositories: write ** for all", quote(name))
-		case policy.Delivery != DeliveryCascade && policy.Delivery != DeliveryStaged:
-			return refuse(ErrInvalid, "policy %s: delivery %s: write %s or %s", quote(name), quote(policy.Delivery),
-				DeliveryCascade, DeliveryStaged)
 		}
-
-		if policy.RolledBack != "" && policy.RolledBack != RolledBackRefuse {
-			return refuse(ErrInvalid, "policy %s: rolled_back %s: write %s, or leave it out", quote(name),
-				quote(policy.RolledBack), RolledBackRefuse)
-		}
-		switch {
-		case policy.Approval != "" && policy.Approval != ApprovalRequired:
-			return refuse(ErrInvalid, "policy %s: approval %s: write %s, or leave it out", quote(name), quote(policy.Approval),
-				ApprovalRequired)
-		case policy.Approval != "" && policy.Delivery != DeliveryStaged:
-			return refuse(ErrInvalid, "policy %s: approval %s: a push reaches every group at once: write delivery %s",
-				quote(name), quote(policy.Approval), DeliveryStaged)
-		}
-
 		seen[name] = true
-		if err := validateText(name, policy.Plan); err != nil {
-			return err
-		}
-		if err := validatePatterns("policy "+quote(name), policy.Repositories); err != nil {
-			return err
-		}
-		if err := validateDuration("policy "+quote(name)+": max_freeze", policy.MaxFreeze, 0, maxWait); err != nil {
+
+		if err := validatePolicy(policy); err != nil {
 			return err
 		}
 		patterns += len(policy.Repositories)
@@ -117,6 +93,34 @@ func validatePolicies(list []*catalogv1.Policy) *Refusal {
 		return refuse(ErrInvalid, "policies with %d patterns, at most %d", patterns, maxPatterns)
 	}
 	return nil
+}
+
+func validatePolicy(policy *catalogv1.Policy) *Refusal {
+	name := quote(policy.Name)
+	switch {
+	case len(policy.Repositories) == 0:
+		return refuse(ErrInvalid, "policy %s: no repositories: write ** for all", name)
+	case policy.Delivery != DeliveryCascade && policy.Delivery != DeliveryStaged:
+		return refuse(ErrInvalid, "policy %s: delivery %s: write %s or %s", name, quote(policy.Delivery),
+			DeliveryCascade, DeliveryStaged)
+	case policy.RolledBack != "" && policy.RolledBack != RolledBackRefuse:
+		return refuse(ErrInvalid, "policy %s: rolled_back %s: write %s, or leave it out", name,
+			quote(policy.RolledBack), RolledBackRefuse)
+	case policy.Approval != "" && policy.Approval != ApprovalRequired:
+		return refuse(ErrInvalid, "policy %s: approval %s: write %s, or leave it out", name, quote(policy.Approval),
+			ApprovalRequired)
+	case policy.Approval != "" && policy.Delivery != DeliveryStaged:
+		return refuse(ErrInvalid, "policy %s: approval %s: a push reaches every group at once: write delivery %s",
+			name, quote(policy.Approval), DeliveryStaged)
+	}
+
+	if err := validateText(policy.Name, policy.Plan); err != nil {
+		return err
+	}
+	if err := validatePatterns("policy "+name, policy.Repositories); err != nil {
+		return err
+	}
+	return validateDuration("policy "+name+": max_freeze", policy.MaxFreeze, 0, maxWait)
 }
 
 // validateDuration checks that a duration is between minimum and maximum. A nil duration counts as zero.
@@ -155,12 +159,15 @@ func (s *state) isStaged(repository string) bool {
 // stagesPush reports whether a push to a ref reaches only headquarters' own registries until it is promoted.
 // It differs from isStaged only for signatures.
 //
-// From feature level 3 on, the tags of cosign's signatures are never staged. They go to all sites at once,
+// From feature.FlexibleRollouts on, the tags of cosign's signatures are never staged. They go to all sites at once,
 // like the content of a staged push. They release no image by themselves, and a cluster that verifies
 // signatures needs them before the image.
 func (m *Machine) stagesPush(ref Ref) bool {
-	isExempt := m.level >= feature.FlexibleRollouts && SignedDigest(ref.Tag) != ""
-	return !isExempt && m.isStaged(ref.Repository)
+	isSignature := SignedDigest(ref.Tag) != ""
+	if isSignature && m.level >= feature.FlexibleRollouts {
+		return false
+	}
+	return m.isStaged(ref.Repository)
 }
 
 // maxFreeze returns how long a freeze may keep the tags of a repository unchanged, or nil if there is no

@@ -93,16 +93,10 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 		return nil, err
 	}
 
-	// A publish without an origin comes from a person, and not from a push to a registry. Only such a push may
-	// bring a purged image back.
-	if publish.Origin == "" {
-		if err := m.checkNotPurged(ref, publish.Target.Digest); err != nil {
-			return nil, err
-		}
-	}
-	if err := m.checkPinTarget(ref, publish.Target.Digest); err != nil {
+	if err := m.checkPublishedImage(ref, publish); err != nil {
 		return nil, err
 	}
+
 	// publish.Settles is set if a person has decided a conflict. It lists the rejected images.
 	resolvedConflicts := m.conflictsResolvedBy(ref, publish)
 	resolvesConflict := len(resolvedConflicts) > 0
@@ -145,28 +139,39 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 	return changed, nil
 }
 
+// checkPublishedImage refuses an image that ref must not get: a purged one, or another than the one that ref pins.
+func (m *Machine) checkPublishedImage(ref Ref, publish *catalogv1.Publish) *Refusal {
+	// A new push to a registry may bring a purged image back, but a person's request may not.
+	isFromPerson := publish.Origin == ""
+	if isFromPerson {
+		if err := m.checkNotPurged(ref, publish.Target.Digest); err != nil {
+			return err
+		}
+	}
+	return m.checkPinTarget(ref, publish.Target.Digest)
+}
+
 // applyPublish applies the image and the urgency of a publish to its record. onlyBecameUrgent is true if the
 // urgency is the only change. The error is ErrUnchanged only if neither the image nor the urgency has changed.
 func (e *edit) applyPublish(
 	stored *catalogv1.Record, publish *catalogv1.Publish, resolvesConflict bool,
 ) (onlyBecameUrgent bool, err *Refusal) {
-	err = e.applyImage(stored, publish, resolvesConflict)
-	if err != nil && err.Kind != ErrUnchanged {
+	if err := e.applyImage(stored, publish, resolvesConflict); err != nil {
+		if err.Kind == ErrUnchanged && e.applyUrgency(publish) {
+			return true, nil // Becoming urgent is a change, even if the image stays.
+		}
 		return false, err
 	}
+	e.applyUrgency(publish)
+	return false, nil
+}
 
-	becameUrgent := false
-	if publish.Urgent {
-		becameUrgent = e.makeUrgent(e.mutableRecord(Ref{publish.Repository, publish.Tag}))
+// applyUrgency makes the record urgent if the publish asks for that, and reports whether the record has changed.
+func (e *edit) applyUrgency(publish *catalogv1.Publish) bool {
+	if !publish.Urgent {
+		return false
 	}
-
-	switch {
-	case err == nil:
-		return false, nil
-	case becameUrgent:
-		return true, nil // Becoming urgent is a change, even if the image stays.
-	}
-	return false, err
+	return e.makeUrgent(e.mutableRecord(Ref{publish.Repository, publish.Tag}))
 }
 
 // applyImage pins or pushes the image of a publish, or only adds its referrers.
@@ -185,20 +190,32 @@ func (e *edit) applyImage(stored *catalogv1.Record, publish *catalogv1.Publish, 
 	return err
 }
 
-// onlyAddsReferrers reports whether a publish moves no tag, because headquarters serves its image already and the
-// record has not expired there. stored is the record of the ref, or nil.
+// onlyAddsReferrers reports whether a publish moves no tag, because headquarters (p.Group) serves its image already.
+// stored is the record of the ref, or nil.
 func (m *Machine) onlyAddsReferrers(stored *catalogv1.Record, p *catalogv1.Publish) bool {
 	if stored == nil || servedDigest(stored, p.Group) != p.Target.Digest {
 		return false
 	}
-	return !m.widensSignature(stored, p) && !Optional(Project(stored, p.Group))
+	if m.widensSignature(stored, p) {
+		return false
+	}
+	// If the tag has expired at headquarters, the publish brings it back like a new push.
+	hasExpired := Optional(Project(stored, p.Group))
+	return !hasExpired
 }
 
 // widensSignature reports whether a publish gives all groups a signature that only headquarters has so far. Such a
 // signature was staged because it was pushed before feature level 3: see stagesPush.
 func (m *Machine) widensSignature(stored *catalogv1.Record, p *catalogv1.Publish) bool {
-	isStagedSignature := SignedDigest(stored.Tag) != "" && TagDigest(stored) != p.Target.Digest
-	return isStagedSignature && !m.stagesPush(RefOf(stored)) && m.activeRolloutOf(stored) == nil
+	isSignature := SignedDigest(stored.Tag) != ""
+	isBaseAlready := TagDigest(stored) == p.Target.Digest
+	if !isSignature || isBaseAlready {
+		return false
+	}
+	if m.stagesPush(RefOf(stored)) {
+		return false // A new push would reach only headquarters again.
+	}
+	return m.activeRolloutOf(stored) == nil // During a rollout, a push would be refused.
 }
 
 // addReferrers adds the referrers of a publish to the base and to each layer that has its image. This moves no
@@ -208,20 +225,17 @@ func (m *Machine) widensSignature(stored *catalogv1.Record, p *catalogv1.Publish
 // describe the content differently must not overwrite each other in turn.
 func (e *edit) addReferrers(rec *catalogv1.Record, p *catalogv1.Publish) *Refusal {
 	added := false
-	add := func(target *catalogv1.Descriptor, existing []*catalogv1.Descriptor) []*catalogv1.Descriptor {
-		if !sameTarget(target, p.Target) {
-			return existing
+	if !rec.Deleted && sameTarget(rec.Target, p.Target) {
+		all := uniteDescriptors(rec.Referrers, p.Referrers)
+		added = len(all) > len(rec.Referrers)
+		rec.Referrers = all
+	}
+	for _, l := range rec.Releases {
+		if sameTarget(l.Target, p.Target) {
+			all := uniteDescriptors(l.Referrers, p.Referrers)
+			added = added || len(all) > len(l.Referrers)
+			l.Referrers = all
 		}
-		all := uniteDescriptors(existing, p.Referrers)
-		added = added || len(all) > len(existing)
-		return all
-	}
-
-	if !rec.Deleted {
-		rec.Referrers = add(rec.Target, rec.Referrers)
-	}
-	for _, rel := range rec.Releases {
-		rel.Referrers = add(rel.Target, rel.Referrers)
 	}
 	if !added {
 		return refuse(ErrUnchanged, "%s shows %s with these referrers already", RefOf(rec), p.Target.Digest)
@@ -249,12 +263,7 @@ func (e *edit) push(stored *catalogv1.Record, publish *catalogv1.Publish) *Refus
 	// tag.
 	rec := e.mutableRecord(ref)
 	if rec == nil {
-		rec = &catalogv1.Record{
-			Repository: ref.Repository,
-			Tag:        ref.Tag,
-			Target:     proto.CloneOf(publish.Target),
-			Deleted:    true,
-		}
+		rec = newTombstone(ref, proto.CloneOf(publish.Target))
 		e.records[ref] = rec
 	}
 
@@ -272,6 +281,7 @@ func (e *edit) push(stored *catalogv1.Record, publish *catalogv1.Publish) *Refus
 		return stagePush(stored, rec, publish)
 	}
 
+	// The image becomes the base and replaces all layers, so ended rollouts can no longer be rolled back.
 	e.decideNow(ref, publish.Target.Digest)
 	e.settleAll(rec)
 	rec.Target = proto.CloneOf(publish.Target)
@@ -289,7 +299,8 @@ func stagePush(stored, rec *catalogv1.Record, publish *catalogv1.Publish) *Refus
 	// The new layer replaces that of an earlier staged push. It lies above the layers of rollouts, which can
 	// still be rolled back.
 	rec.Releases = slices.DeleteFunc(rec.Releases, func(l *layer) bool { return l.Rollout == noRollout })
-	if servedDigest(rec, publish.Group) == publish.Target.Digest && releaseOf(rec, publish.Group) == nil {
+	servesBase := releaseOf(rec, publish.Group) == nil
+	if servesBase && servedDigest(rec, publish.Group) == publish.Target.Digest {
 		// The pushed image is the base, which headquarters now serves again, so it needs no layer.
 		rec.Referrers = uniteDescriptors(rec.Referrers, publish.Referrers)
 		return nil
@@ -360,11 +371,14 @@ func (e *edit) delete(rec *catalogv1.Record) {
 	e.settleAll(rec)
 
 	// A tombstone keeps its last target for an undo. If the base was deleted already, use the image of the top
-	// layer, so that an undo restores an image that a group had. The loop ends with the top layer.
-	for _, rel := range rec.Releases {
-		if rec.Deleted && rel.Target != nil {
-			rec.Target = rel.Target
-			rec.Referrers = rel.Referrers
+	// layer, so that an undo restores an image that a group had.
+	if rec.Deleted {
+		for _, l := range slices.Backward(rec.Releases) {
+			if l.Target != nil {
+				rec.Target = l.Target
+				rec.Referrers = l.Referrers
+				break
+			}
 		}
 	}
 

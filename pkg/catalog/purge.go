@@ -58,30 +58,19 @@ func hasDigest(rec *catalogv1.Record, digest string) bool {
 func (m *Machine) purge(unpublish *catalogv1.Unpublish, stored *catalogv1.Record, actor string) ([]Ref, *Refusal) {
 	ref := Ref{unpublish.Repository, unpublish.Tag}
 	e := m.newEdit(actor)
-	switch {
-	case m.level < feature.Lifecycle:
+	if m.level < feature.Lifecycle {
 		return nil, refuse(ErrInvalid, "%s can't be purged yet: upgrade all agents of headquarters", ref)
-	case IsPurge(stored):
+	}
+	if IsPurge(stored) {
 		return e.repeatPurge(stored)
-	case stored == nil:
-		if err := validateDescriptor(ref.String(), unpublish.Target); err != nil {
-			return nil, err
-		}
-		if PinnedDigest(ref.Tag) != unpublish.Target.Digest {
-			return nil, refuse(ErrInvalid, "%s is not the pin of %s", ref, unpublish.Target.Digest)
-		}
-		e.records[ref] = newTombstone(ref, proto.CloneOf(unpublish.Target))
-	case m.activeRolloutOf(stored) != nil:
-		return nil, underRollout(ref, m.activeRolloutOf(stored))
-	case len(Content(stored)) > 1:
-		return nil, refuse(ErrInvalid, "%s has several images, and not all may have leaked: push a corrected image, roll "+
-			"back or unpublish it; then purge %s@DIGEST ('fanoutctl describe %[1]s' lists the digests)", ref, ref.Repository)
-	case Tombstone(stored) && len(stored.History) > 0 && m.stagesPush(ref):
-		// A tombstone has only one target. With staged delivery, groups may have had other images, too.
-		return nil, refuse(ErrInvalid, "%s may have had several images when it was deleted: purge %s@DIGEST "+
-			"('fanoutctl describe %[1]s' lists the digests)", ref, ref.Repository)
+	}
+	if err := m.checkMayPurge(ref, stored, unpublish.Target); err != nil {
+		return nil, err
 	}
 
+	if stored == nil {
+		e.records[ref] = newTombstone(ref, proto.CloneOf(unpublish.Target))
+	}
 	rec := e.mutableRecord(ref)
 	images := e.purge(rec)
 	rec.RemovalTraceparent = unpublish.Traceparent
@@ -97,6 +86,34 @@ func (m *Machine) purge(unpublish *catalogv1.Unpublish, stored *catalogv1.Record
 	return e.commit(ref), nil
 }
 
+// checkMayPurge refuses a purge during a rollout, and a purge that does not identify exactly one image. If stored is
+// nil, target is the image, and ref must be the ref of its pin.
+func (m *Machine) checkMayPurge(ref Ref, stored *catalogv1.Record, target *catalogv1.Descriptor) *Refusal {
+	if stored == nil {
+		if err := validateDescriptor(ref.String(), target); err != nil {
+			return err
+		}
+		if PinnedDigest(ref.Tag) != target.Digest {
+			return refuse(ErrInvalid, "%s is not the pin of %s", ref, target.Digest)
+		}
+		return nil
+	}
+
+	if r := m.activeRolloutOf(stored); r != nil {
+		return underRollout(ref, r)
+	}
+	if len(Content(stored)) > 1 {
+		return refuse(ErrInvalid, "%s has several images, and not all may have leaked: push a corrected image, roll "+
+			"back or unpublish it; then purge %s@DIGEST ('fanoutctl describe %[1]s' lists the digests)", ref, ref.Repository)
+	}
+	// A tombstone has only one target. With staged delivery, groups may have had images of its history, too.
+	if Tombstone(stored) && len(stored.History) > 0 && m.stagesPush(ref) {
+		return refuse(ErrInvalid, "%s may have had several images when it was deleted: purge %s@DIGEST "+
+			"('fanoutctl describe %[1]s' lists the digests)", ref, ref.Repository)
+	}
+	return nil
+}
+
 func newTombstone(ref Ref, target *catalogv1.Descriptor) *catalogv1.Record {
 	return &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Target: target, Deleted: true}
 }
@@ -110,37 +127,42 @@ func Images(rec *catalogv1.Record) []Target {
 	return Content(rec)
 }
 
-// purge turns rec into the purge of its images, and returns these images. It also writes a purge under the ref
-// of each image's pin, unless the image is pinned. Such a pin stays, and keeps the image until the pin itself
-// is purged or deleted.
+// purge turns rec into the purge of its images, and returns these images.
 func (e *edit) purge(rec *catalogv1.Record) []Target {
 	images := Images(rec)
 	e.delete(rec)
 
 	var digests []string
 	for _, image := range images {
-		digest := image.Descriptor.Digest
-		digests = append(digests, digest)
-		ref := PinRef(rec.Repository, digest)
-		if stored := e.readRecord(ref); stored == nil {
-			e.records[ref] = newTombstone(ref, image.Descriptor)
-		} else if !Tombstone(stored) {
-			// The image is pinned, so the pin stays.
-			continue
-		}
-
-		pin := e.mutableRecord(ref)
-		// Renew the purge even if it is equal to an earlier one, since the image may have been pushed again since then.
-		e.touched[ref] = true
-		pin.Target = image.Descriptor
-		pin.Referrers = image.Referrers
-		pin.Lifecycle = &catalogv1.Lifecycle{Purged: []string{digest}}
+		digests = append(digests, image.Descriptor.Digest)
+		e.writeSecondTombstone(rec.Repository, image)
 	}
 
 	rec.Origin = ""
 	rec.Traceparent = ""
 	rec.Lifecycle = &catalogv1.Lifecycle{Purged: sortedOnce(digests)}
 	return images
+}
+
+// writeSecondTombstone stores the purge of an image under the ref of its pin. If the image is pinned, it does
+// nothing: the pin keeps the image until the pin itself is purged or deleted.
+func (e *edit) writeSecondTombstone(repository string, image Target) {
+	digest := image.Descriptor.Digest
+	ref := PinRef(repository, digest)
+	current := e.readRecord(ref)
+	if current != nil && !Tombstone(current) {
+		return
+	}
+	if current == nil {
+		e.records[ref] = newTombstone(ref, image.Descriptor)
+	}
+
+	tombstone := e.mutableRecord(ref)
+	tombstone.Target = image.Descriptor
+	tombstone.Referrers = image.Referrers
+	tombstone.Lifecycle = &catalogv1.Lifecycle{Purged: []string{digest}}
+	// Store it even if it equals an earlier purge, since the image may have been pushed again since then.
+	e.touched[ref] = true
 }
 
 // repeatPurge handles the purge of a record that is a purge already.
@@ -169,8 +191,8 @@ func (e *edit) repeatPurge(purge *catalogv1.Record) ([]Ref, *Refusal) {
 // resumePurge is called for a record that is being deleted. If the record is a pin, and a tag with the pinned
 // image was purged earlier, it turns the pin into a purge of that image.
 //
-// The pin kept that purge from writing its second tombstone, so only the tag's record stores the purge. The next
-// push to the tag would replace that record, and sites that are offline would keep the image.
+// That purge has no second tombstone yet, because the pin occupied its ref. Without one, the next push to the tag
+// would replace the only record of the purge, and sites that are offline would keep the image.
 func (e *edit) resumePurge(rec *catalogv1.Record) {
 	digest := PinnedDigest(rec.Tag)
 	if digest == "" || e.machine.level < feature.ResumePurge {
@@ -184,25 +206,23 @@ func (e *edit) resumePurge(rec *catalogv1.Record) {
 	}
 }
 
-// preventReturn prevents a purged image from returning to a tag. It drops the conflicts that the image lost.
-// It settles the rollouts that replaced the image, so that they can't be rolled back. If no record has the
-// image after that, it also purges the tags of the image's signatures and attestations.
+// preventReturn prevents a purged image from returning to a tag through a conflict or a rollback. If no record has
+// the image after that, it also purges the tags of the image's signatures and attestations.
 func (e *edit) preventReturn(repository, digest string) {
 	var signatures []Ref
 	stillUsed := false
 	for _, stored := range e.machine.recordsOf(repository) {
 		ref := RefOf(stored)
-		for _, c := range slices.Collect(e.machine.conflictsOf(ref)) {
-			if c.Target.Digest == digest {
-				e.machine.conflicts.Delete(c)
-			}
-		}
+		e.dropConflictsLostBy(ref, digest)
 		if isPromotedOver(e.readRecord(ref), digest) {
-			e.settleAll(e.mutableRecord(ref))
+			e.settleAll(e.mutableRecord(ref)) // A settled rollout can't be rolled back.
 		}
 
-		stillUsed = stillUsed || hasDigest(e.readRecord(ref), digest)
-		if SignedDigest(ref.Tag) == digest && !IsPurge(stored) && e.machine.activeRolloutOf(stored) == nil {
+		// Read the record again, since settling may have removed the image from it.
+		if hasDigest(e.readRecord(ref), digest) {
+			stillUsed = true
+		}
+		if e.machine.isSignatureToPurge(stored, digest) {
 			signatures = append(signatures, ref)
 		}
 	}
@@ -213,6 +233,20 @@ func (e *edit) preventReturn(repository, digest string) {
 	for _, ref := range signatures {
 		e.purge(e.mutableRecord(ref))
 	}
+}
+
+// dropConflictsLostBy drops the conflicts over a ref that an image has lost, so that nobody can still choose it.
+func (e *edit) dropConflictsLostBy(ref Ref, digest string) {
+	for _, c := range slices.Collect(e.machine.conflictsOf(ref)) {
+		if c.Target.Digest == digest {
+			e.machine.conflicts.Delete(c)
+		}
+	}
+}
+
+// isSignatureToPurge reports whether a record signs an image, is not purged yet, and is not held by a rollout.
+func (m *Machine) isSignatureToPurge(rec *catalogv1.Record, image string) bool {
+	return SignedDigest(rec.Tag) == image && !IsPurge(rec) && m.activeRolloutOf(rec) == nil
 }
 
 // isPromotedOver reports whether a record still has the image with a digest, although the record's last rollout
@@ -240,10 +274,7 @@ func (m *Machine) checkNotPurged(ref Ref, digest string) *Refusal {
 }
 
 // endPurges removes an image from the purges in its repository when the image is pushed again. Otherwise the next
-// ordinary deletion of its tag would remove the image for good.
-//
-// A push that happened before a purge, but is only published now, does not end that purge. stored is the record
-// that the publish replaces, or nil.
+// ordinary deletion of its tag would remove the image for good. stored is the record that the publish replaces, or nil.
 func (e *edit) endPurges(stored *catalogv1.Record, p *catalogv1.Publish) {
 	digest := p.Target.Digest
 	if _, hasPinRecord := e.machine.get(PinRef(p.Repository, digest)); !hasPinRecord {
@@ -255,11 +286,17 @@ func (e *edit) endPurges(stored *catalogv1.Record, p *catalogv1.Publish) {
 	}
 
 	for _, old := range e.machine.recordsOf(p.Repository) {
-		pushedBeforePurge := p.PushedAt != nil && p.PushedAt.AsTime().Before(old.PublishedAt.AsTime())
-		if Purges(old, digest) && old.Tag != p.Tag && !pushedBeforePurge {
-			rec := e.mutableRecord(RefOf(old))
-			rec.Lifecycle = &catalogv1.Lifecycle{Purged: without(old.Lifecycle.Purged, []string{digest})}
+		if !Purges(old, digest) {
+			continue
 		}
+		if old.Tag == p.Tag {
+			continue // The publish replaces this record anyway.
+		}
+		if p.PushedAt != nil && p.PushedAt.AsTime().Before(old.PublishedAt.AsTime()) {
+			continue // The push happened before the purge, and is only published now.
+		}
+		rec := e.mutableRecord(RefOf(old))
+		rec.Lifecycle = &catalogv1.Lifecycle{Purged: without(old.Lifecycle.Purged, []string{digest})}
 	}
 }
 
