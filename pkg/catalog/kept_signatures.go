@@ -27,8 +27,8 @@ type imageFacts struct {
 	// lastPush maps an image to the time of the last push to any tag that has it or had it. For a deleted tag,
 	// the time of the deletion counts.
 	lastPush map[string]time.Time
-	// latestPush is the time of the last push of any image.
-	latestPush time.Time
+	// lastPushOfAny is the time of the last push of any image.
+	lastPushOfAny time.Time
 
 	// tagged contains the images that a tag has for any group, with their children and referrers.
 	tagged map[string]bool
@@ -153,13 +153,13 @@ func newImageFacts(images []*catalogv1.Record, excluded map[string]bool) *imageF
 	return facts
 }
 
-// notePush updates latestPush and lastPush with the time of a record.
+// notePush updates lastPushOfAny and lastPush with the time of a record.
 func (f *imageFacts) notePush(rec *catalogv1.Record) {
 	at := pushedAt(rec)
 	if Tombstone(rec) {
 		at = rec.PublishedAt.AsTime() // the time of the deletion
-	} else if at.After(f.latestPush) {
-		f.latestPush = at
+	} else if at.After(f.lastPushOfAny) {
+		f.lastPushOfAny = at
 	}
 
 	for _, digest := range knownDigests(rec) {
@@ -198,7 +198,7 @@ func pushedAt(rec *catalogv1.Record) time.Time {
 // earlyCutoff returns the time before which a signature is too old to count as early. Each of the two limits,
 // earlyTime and earlyImages, gives a time, and the later one applies. signaturesByImage is the result of bySubject.
 func (f *imageFacts) earlyCutoff(signaturesByImage map[string][]*catalogv1.Record) time.Time {
-	cutoffByTime := f.latestPush.Add(-earlyTime)
+	cutoffByTime := f.lastPushOfAny.Add(-earlyTime)
 
 	// Collect one time of signing for each image that a tag has or had.
 	var signedAt []time.Time

@@ -72,7 +72,7 @@ func (m *Machine) purge(unpublish *catalogv1.Unpublish, stored *catalogv1.Record
 		e.records[ref] = newTombstone(ref, proto.CloneOf(unpublish.Target))
 	}
 	rec := e.mutableRecord(ref)
-	images := e.purge(rec)
+	images := e.makePurge(rec)
 	rec.RemovalTraceparent = unpublish.Traceparent
 	if unpublish.Decided != nil {
 		// The change repeats a purge that a restore has lost. Keep the epoch and the revision of the original.
@@ -127,8 +127,8 @@ func Images(rec *catalogv1.Record) []Target {
 	return Content(rec)
 }
 
-// purge turns rec into the purge of its images, and returns these images.
-func (e *edit) purge(rec *catalogv1.Record) []Target {
+// makePurge turns rec into the purge of its images, and returns these images.
+func (e *edit) makePurge(rec *catalogv1.Record) []Target {
 	images := Images(rec)
 	e.delete(rec)
 
@@ -201,7 +201,7 @@ func (e *edit) resumePurge(rec *catalogv1.Record) {
 
 	purgesImage := func(other *catalogv1.Record) bool { return Purges(other, digest) }
 	if slices.ContainsFunc(e.machine.recordsOf(rec.Repository), purgesImage) {
-		e.purge(rec)
+		e.makePurge(rec)
 		e.preventReturn(rec.Repository, digest)
 	}
 }
@@ -231,7 +231,7 @@ func (e *edit) preventReturn(repository, digest string) {
 		return
 	}
 	for _, ref := range signatures {
-		e.purge(e.mutableRecord(ref))
+		e.makePurge(e.mutableRecord(ref))
 	}
 }
 
