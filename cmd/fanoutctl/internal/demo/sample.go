@@ -63,32 +63,34 @@ func pushSample(ctx context.Context, client *registry.Client, version int) (size
 		return 0, err
 	}
 
-	// push uploads a blob and returns its descriptor. After an error, it uploads nothing more, and err keeps
-	// that error.
-	push := func(mediaType string, blob []byte) v1.Descriptor {
-		d := v1.Descriptor{MediaType: mediaType, Digest: digest.FromBytes(blob), Size: int64(len(blob))}
-		size += d.Size
-		if err == nil {
-			_, err = client.PushBlob(ctx, repository, d.Digest.String(), memoryBlob(blob))
-		}
-		return d
+	configDesc, err := pushBlob(ctx, client, v1.MediaTypeImageConfig, config)
+	if err != nil {
+		return 0, err
 	}
-	manifest := v1.Manifest{
-		Versioned: specs.Versioned{SchemaVersion: 2},
-		MediaType: v1.MediaTypeImageManifest,
-		Config:    push(v1.MediaTypeImageConfig, config),
-		Layers:    []v1.Descriptor{push(v1.MediaTypeImageLayerGzip, layer)},
-	}
+	layerDesc, err := pushBlob(ctx, client, v1.MediaTypeImageLayerGzip, layer)
 	if err != nil {
 		return 0, err
 	}
 
+	manifest := v1.Manifest{
+		Versioned: specs.Versioned{SchemaVersion: 2},
+		MediaType: v1.MediaTypeImageManifest,
+		Config:    configDesc,
+		Layers:    []v1.Descriptor{layerDesc},
+	}
 	raw, err := json.Marshal(manifest)
 	if err != nil {
 		return 0, err
 	}
 	m := registry.Manifest{MediaType: manifest.MediaType, Digest: digest.FromBytes(raw).String(), Content: raw}
-	return size, client.PutManifest(ctx, repository, tag(version), m)
+	return configDesc.Size + layerDesc.Size, client.PutManifest(ctx, repository, tag(version), m)
+}
+
+// pushBlob uploads a blob to the sample's repository, and returns its descriptor.
+func pushBlob(ctx context.Context, client *registry.Client, mediaType string, blob []byte) (v1.Descriptor, error) {
+	desc := v1.Descriptor{MediaType: mediaType, Digest: digest.FromBytes(blob), Size: int64(len(blob))}
+	_, err := client.PushBlob(ctx, repository, desc.Digest.String(), memoryBlob(blob))
+	return desc, err
 }
 
 // sampleLayer returns the layer of a web shop, compressed as Docker does, and the digest of the uncompressed
@@ -99,39 +101,51 @@ func sampleLayer(version int) (layer []byte, diffID digest.Digest, err error) {
 	gzipWriter := gzip.NewWriter(&zipped)
 	digester := digest.Canonical.Digester()
 	tarWriter := tar.NewWriter(io.MultiWriter(gzipWriter, digester.Hash()))
-	addFile := func(name string, data []byte) {
-		built := time.Date(2026, 1, 1+version, 0, 0, 0, 0, time.UTC)
-		header := &tar.Header{Name: name, Mode: 0o644, Size: int64(len(data)), ModTime: built}
-		_ = tarWriter.WriteHeader(header) // if this fails, Write fails too
-		_, writeErr := tarWriter.Write(data)
-		err = errors.Join(err, writeErr)
-	}
 
+	built := time.Date(2026, 1, 1+version, 0, 0, 0, 0, time.UTC)
 	for product := range sampleProducts {
-		// The seed does not depend on the version, so most prices stay the same. Each version gives a discount
-		// on about another 1 % of them.
-		var prices []byte
-		numbers := rand.New(rand.NewPCG(uint64(product), 0))
-		for shop := range sampleShops {
-			price := numbers.IntN(10000)
-			if numbers.IntN(100) < version {
-				price -= price / 10
-			}
-			prices = fmt.Appendf(prices, `{"product": %d, "shop": %d, "price": %d}`+"\n", product, shop, price)
-		}
-
-		// A picture consists of random bytes. Version N has new pictures for the first N products.
-		picture := make([]byte, pictureSize)
-		seed := [32]byte{byte(product)}
-		if product < version {
-			seed[1]++
-		}
-		_, _ = rand.NewChaCha8(seed).Read(picture) // it never fails
-
-		addFile(fmt.Sprintf("shop/%03d/prices.json", product), prices)
-		addFile(fmt.Sprintf("shop/%03d/picture.jpg", product), picture)
+		pricesErr := addFile(tarWriter, fmt.Sprintf("shop/%03d/prices.json", product), samplePrices(product, version), built)
+		pictureErr := addFile(tarWriter, fmt.Sprintf("shop/%03d/picture.jpg", product), samplePicture(product, version), built)
+		err = errors.Join(err, pricesErr, pictureErr)
 	}
 
 	err = errors.Join(err, tarWriter.Close(), gzipWriter.Close())
 	return zipped.Bytes(), digester.Digest(), err
+}
+
+// addFile writes a regular file into a tar archive.
+func addFile(w *tar.Writer, name string, data []byte, modTime time.Time) error {
+	header := &tar.Header{Name: name, Mode: 0o644, Size: int64(len(data)), ModTime: modTime}
+	_ = w.WriteHeader(header) // if this fails, Write fails too
+	_, err := w.Write(data)
+	return err
+}
+
+// samplePrices returns the prices of a product, as one line of JSON for each shop.
+func samplePrices(product, version int) (prices []byte) {
+	// The seed does not depend on the version, so most prices stay the same.
+	numbers := rand.New(rand.NewPCG(uint64(product), 0))
+	for shop := range sampleShops {
+		price := numbers.IntN(10000)
+		hasDiscount := numbers.IntN(100) < version // each version adds about 1 % of the shops
+		if hasDiscount {
+			price -= price / 10
+		}
+		prices = fmt.Appendf(prices, `{"product": %d, "shop": %d, "price": %d}`+"\n", product, shop, price)
+	}
+	return prices
+}
+
+// samplePicture returns the picture of a product, which consists of random bytes. Version N has new pictures
+// for the first N products.
+func samplePicture(product, version int) []byte {
+	var edition byte
+	if product < version {
+		edition = 1
+	}
+	seed := [32]byte{byte(product), edition}
+
+	picture := make([]byte, pictureSize)
+	_, _ = rand.NewChaCha8(seed).Read(picture) // it never fails
+	return picture
 }

@@ -35,8 +35,8 @@ const (
 // fanoutctl. The first error cancels ctx, and after that the methods do nothing. So the code of the story
 // needs no error checks.
 type stage struct {
-	Options
-	*Fabric
+	Options // provides Out, Screen, Story and Run
+	*Fabric // the demo's sites
 
 	ctx  context.Context
 	fail context.CancelCauseFunc // cancels ctx with an error
@@ -52,7 +52,8 @@ func (s *stage) failOnError(err error) {
 	}
 }
 
-// Write implements io.Writer. It breaks lines that are too long, so p must consist of whole lines.
+// Write implements io.Writer, so that commands can print their output through the stage. It breaks lines that
+// are too long, so p must consist of whole lines.
 func (s *stage) Write(p []byte) (int, error) {
 	s.print(view.Fit(string(p), columns))
 	return len(p), nil
@@ -65,11 +66,13 @@ func (s *stage) print(text string) {
 	}
 }
 
-// wrapText breaks a text into lines, and joins them with separator. It leaves two columns free at the end of
-// each line, so that the separator can add a backslash there. The separator replaces the newline and the indent
-// with which view.Fit continues a line.
+// wrapText breaks a text into lines, and joins them with separator.
 func wrapText(text, separator string) string {
-	return strings.ReplaceAll(view.Fit(text, columns-2), "\n    ", separator)
+	const (
+		width     = columns - 2 // leaves room for the " \" that continues a shell command
+		lineBreak = "\n    "    // what view.Fit inserts where it breaks a line
+	)
+	return strings.ReplaceAll(view.Fit(text, width), lineBreak, separator)
 }
 
 // say prints a paragraph, and gives the user time to read it.
@@ -101,35 +104,48 @@ func (s *stage) chapter(title string) {
 // showCommand prints a command of fanoutctl, runs it, and prints its output. It returns how long the command
 // took, without the pause that follows it.
 func (s *stage) showCommand(command string) time.Duration {
-	out, caps := s.printPrompt(command)
+	s.printPrompt(command)
+	out, caps := s.commandOutput()
+
 	began := time.Now()
 	s.runWithRetries(out, caps, strings.Fields(command))
-	defer s.pause(outputPause) // deferred, so that the result does not include it
-	return time.Since(began)
+	took := time.Since(began)
+
+	s.pause(outputPause)
+	return took
 }
 
 // showFailingCommand is like showCommand, for a command that must fail. It runs the command only once, and
 // also prints its error.
 func (s *stage) showFailingCommand(command string) {
-	out, caps := s.printPrompt(command)
+	s.printPrompt(command)
+	out, caps := s.commandOutput()
+
 	err := s.Run(s.ctx, out, caps, strings.Fields(s.targetFlag+" "+command))
 	if err == nil {
+		// This ends the story, so nothing more is printed.
 		s.fail(fmt.Errorf("fanoutctl %s has succeeded, but should have failed", command))
 	}
 	fmt.Fprintf(s, "Error: %v\n", err)
 	s.pause(outputPause)
 }
 
-// printPrompt prints a command as if the user had typed it. It returns the writer for the command's output,
-// and the capabilities of that writer. Without a terminal, the writer is the stage itself, which breaks long
-// lines.
-func (s *stage) printPrompt(command string) (io.Writer, screen.Caps) {
-	s.print("\n" + s.bold(wrapText("$ fanoutctl "+s.targetFlag+" "+command, " \\\n    ")) + "\n")
+// printPrompt prints a command as if the user had typed it.
+func (s *stage) printPrompt(command string) {
+	line := "$ fanoutctl " + s.targetFlag + " " + command
+	s.print("\n" + s.bold(wrapText(line, " \\\n    ")) + "\n")
+}
+
+// commandOutput returns the writer for a command's output, and the capabilities of that writer.
+func (s *stage) commandOutput() (io.Writer, screen.Caps) {
 	if s.Screen.Terminal {
 		return s.Out, s.Screen
 	}
+
+	// In a file or a pipe, the output gets the demo's width and no colors. It passes through stage.Write, which
+	// breaks long lines.
 	caps := screen.Fixed(columns, 0 /* height */, false /* color */)
-	caps.Terminal = false
+	caps.Terminal = false // Fixed describes a terminal
 	return s, caps
 }
 
@@ -144,8 +160,9 @@ func runJSON[T any](s *stage, args ...string) (doc T) {
 	// Each attempt may have printed a document. The last document counts.
 	decoder := json.NewDecoder(&out)
 	for s.ctx.Err() == nil && decoder.More() {
-		doc = *new(T)
-		s.failOnError(decoder.Decode(&doc))
+		var next T
+		s.failOnError(decoder.Decode(&next))
+		doc = next
 	}
 	return doc
 }
@@ -160,6 +177,7 @@ func (s *stage) runWithRetries(out io.Writer, caps screen.Caps, args []string) {
 		}
 		if attempt == maxAttempts {
 			s.fail(fmt.Errorf("fanoutctl %s: %w", strings.Join(args, " "), err))
+			return
 		}
 		_ = wait.For(s.ctx, time.Second<<attempt) // the loop checks ctx
 	}
@@ -175,18 +193,24 @@ func (s *stage) waitUntil(done func() bool) {
 }
 
 // programCommand returns the word with which a shell in any directory calls this program. That is "fanoutctl"
-// if PATH leads to this program. Otherwise it is the program's path, with backslashes before special
-// characters.
+// if PATH leads to this program, and otherwise the program's path.
 func programCommand() string {
 	path, err := os.Executable()
 	if err != nil {
 		return os.Args[0]
 	}
-
-	found, _ := exec.LookPath("fanoutctl")
-	self, _ := os.Stat(path)
-	if other, err := os.Stat(found); err == nil && os.SameFile(self, other) {
+	if isFanoutctlInPath(path) {
 		return "fanoutctl"
 	}
+
+	// Put a backslash before each character that a shell might interpret.
 	return regexp.MustCompile(`[^\pL\d_./-]`).ReplaceAllString(path, `\$0`)
+}
+
+// isFanoutctlInPath reports whether the file at path is the program that PATH gives for "fanoutctl".
+func isFanoutctlInPath(path string) bool {
+	found, _ := exec.LookPath("fanoutctl") // if there is none, found is empty and its Stat fails
+	pathInfo, pathErr := os.Stat(path)
+	foundInfo, foundErr := os.Stat(found)
+	return pathErr == nil && foundErr == nil && os.SameFile(pathInfo, foundInfo)
 }

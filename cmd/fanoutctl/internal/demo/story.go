@@ -18,7 +18,9 @@ import (
 // sample image, and numbers them from 0. For example, push(2) pushes version 2, tag(2) is "1.2", and ref(2) is
 // "demo/hello:1.2".
 //
-// There are no error checks, because the first error cancels s.ctx, and the methods of stage then do nothing.
+// The script uses these methods of stage: say prints a paragraph, showCommand runs a command of fanoutctl and
+// prints it with its output, and runQuietly runs one unseen. There are no error checks, because the first error
+// cancels s.ctx, and the methods then do nothing.
 
 // linkRate is the bandwidth limit of each link during the story.
 const linkRate = "4 Mbit/s"
@@ -56,20 +58,14 @@ func (s *stage) runStory(ctx context.Context) error {
 	isFirstRun := s.digestAt(s.Sites[headquartersIndex], tag(0)) == ""
 	switch {
 	case isFirstRun && s.Story:
-		s.showIntroduction()
-		s.showDelivery()
-		s.showUpdate()
-		s.showOutage()
-		s.showReleases()
-		s.runQuietly("budget", "delete", "slow")
-		s.chapter("Your turn")
-		s.say("The sites keep running, and their links have no limit now.")
+		s.showChapters()
 	case isFirstRun:
 		s.push(0)
 	case s.Story:
 		s.say("This directory has the data of an earlier run, so the story is skipped.")
 	}
 
+	// The invitation says that every registry has version 0, so wait for that in all cases.
 	s.runQuietly("publish", ref(0), "--wait")
 	s.printInvitation()
 	if err := context.Cause(s.ctx); err != nil {
@@ -78,6 +74,19 @@ func (s *stage) runStory(ctx context.Context) error {
 
 	<-ctx.Done()
 	return ctx.Err()
+}
+
+// showChapters plays the whole tour, and then lifts the limit that it has put on the links.
+func (s *stage) showChapters() {
+	s.showIntroduction()
+	s.showDelivery()
+	s.showUpdate()
+	s.showOutage()
+	s.showReleases()
+
+	s.runQuietly("budget", "delete", "slow")
+	s.chapter("Your turn")
+	s.say("The sites keep running, and their links have no limit now.")
 }
 
 // showIntroduction applies the settings and the display names of the groups, and shows the tree.
@@ -133,12 +142,13 @@ func (s *stage) showUpdate() {
 func describeSavings(size int64, sites []view.Site) string {
 	var links, linksWithDelta, deltaBytes int64
 	for _, site := range sites {
-		if site.Group != demoSites[headquartersIndex].group {
-			links++
-			if site.BytesSaved > 0 {
-				linksWithDelta++
-				deltaBytes += site.BytesReceived
-			}
+		if site.Group == demoSites[headquartersIndex].group {
+			continue // only the sites below headquarters have a link to a parent
+		}
+		links++
+		if site.BytesSaved > 0 {
+			linksWithDelta++
+			deltaBytes += site.BytesReceived
 		}
 	}
 
@@ -186,32 +196,41 @@ func (s *stage) showOutage() {
 	s.say("Shenzhen caught up in %.1f s. %s", took.Seconds(), s.describeServing(tag(2), 2))
 }
 
-// showReleases is chapters 4 and 5: a release that goes out in waves, and a release that crashes at the canary
-// and is rolled back.
+// showReleases plays chapters 4 and 5. Both begin with a tag "stable", and with a simulated cluster in Shenzhen
+// that reports on the health of the image with that tag.
 func (s *stage) showReleases() {
 	s.runQuietly("promote", ref(1), "--as", "stable", "--yes", "--wait")
 	stop := s.simulateCluster(s.Sites[shenzhenIndex])
 	defer stop()
-	promote := func(version int) string {
-		return "promote " + ref(version) + " --as stable --plan waves --yes --wait"
-	}
 
+	s.showGoodRelease()
+	s.showCrashingRelease()
+}
+
+// showGoodRelease is chapter 4: it moves "stable" to version 2 in waves.
+func (s *stage) showGoodRelease() {
 	s.chapter("4. A release goes out in waves")
 	s.say("The shops run the tag \"stable\", which is version %s. We move it to %s in three waves. The first is "+
 		"Shenzhen, the canary, where it must run healthy.", tag(1), tag(2))
 	s.say("No container runs in this demo. A loop plays Shenzhen's cluster: it reads the tag there, and calls \"fanoutctl report\".")
+
 	// Wait until headquarters has learned of the cluster. Until then the dry run fails, and runQuietly retries
 	// it.
 	s.runQuietly("promote", ref(2), "--as", "stable", "--plan", "waves", "--dry-run")
-	s.showCommand(promote(2))
+
+	s.showCommand(promoteInWaves(2))
 	s.waitSynced()
 	s.say("%s", s.describeServing("stable", 2))
+}
 
+// showCrashingRelease is chapter 5: it releases a version that crashes at the canary, and shows that "stable"
+// returns to version 2.
+func (s *stage) showCrashingRelease() {
 	s.chapter("5. A release that crashes stops at the canary")
 	s.say("The loop will report that version %s crashes. The plan says \"await: healthy\" and \"onFailure: rollback\".", tag(crashingVersion))
 	s.push(crashingVersion)
 	s.runQuietly("publish", ref(crashingVersion), "--wait")
-	s.showFailingCommand(promote(crashingVersion))
+	s.showFailingCommand(promoteInWaves(crashingVersion))
 
 	// Wait until the rollback has reached the canary's registry.
 	canary := s.Sites[shenzhenIndex]
@@ -219,30 +238,43 @@ func (s *stage) showReleases() {
 	s.say("Nobody had to act. %s", s.describeServing("stable", 2))
 }
 
+// promoteInWaves returns the command that moves "stable" to a version, following the plan in settings.
+func promoteInWaves(version int) string {
+	return "promote " + ref(version) + " --as stable --plan waves --yes --wait"
+}
+
 // printInvitation prints the addresses of the sites, and commands that the user can try. Scripts wait for its
 // last line.
 func (s *stage) printInvitation() {
-	headquartersSite := s.Sites[headquartersIndex]
-	self := programCommand()
-	command := func(args string) string { return "  " + wrapText(self+" "+args, " \\\n      ") + "\n" }
+	hq := s.Sites[headquartersIndex]
+	program := programCommand()
 
-	s.print(fmt.Sprintf("\n%s\nEvery registry has %s:\n", s.waitSynced().Summary(), ref(0)))
+	tree := s.waitSynced()
+	s.print(fmt.Sprintf("\n%s\nEvery registry has %s:\n", tree.Summary(), ref(0)))
 	for _, site := range s.Sites {
 		fmt.Fprintf(s, "  %-6s %-24s http://%s\n", site.Name, site.Group, site.Registry)
 	}
 
-	s.print(fmt.Sprintf(`
-In another terminal, see whether all is well, and open the web page:
-%[3]s%[4]sPush your own image to headquarters, and see where it is:
-  crane copy IMAGE %[1]s/my/app:1.0
-  docker tag IMAGE %[1]s/my/app:1.0 && \
-      docker push %[1]s/my/app:1.0
-%[5]sThe agent at headquarters also answers at its own addresses:
-%[6]s  http://%[2]s/ in a browser
+	s.print("\nIn another terminal, see whether all is well, and open the web page:\n" +
+		exampleLine(program, s.targetFlag+" status") +
+		exampleLine(program, s.targetFlag+" ui") +
 
-Press Ctrl-C to stop the demo.
-`, headquartersSite.Registry, headquartersSite.HTTP, command(s.targetFlag+" status"), command(s.targetFlag+" ui"),
-		command(s.targetFlag+" where my/app:1.0"), command("--server "+headquartersSite.Fabric+" tree")))
+		"Push your own image to headquarters, and see where it is:\n" +
+		"  crane copy IMAGE " + hq.Registry + "/my/app:1.0\n" +
+		"  docker tag IMAGE " + hq.Registry + "/my/app:1.0 && \\\n" +
+		"      docker push " + hq.Registry + "/my/app:1.0\n" +
+		exampleLine(program, s.targetFlag+" where my/app:1.0") +
+
+		"The agent at headquarters also answers at its own addresses:\n" +
+		exampleLine(program, "--server "+hq.Fabric+" tree") +
+		"  http://" + hq.HTTP + "/ in a browser\n" +
+
+		"\nPress Ctrl-C to stop the demo.\n")
+}
+
+// exampleLine returns an indented command for the user to copy. A long command continues after a backslash.
+func exampleLine(program, args string) string {
+	return "  " + wrapText(program+" "+args, " \\\n      ") + "\n"
 }
 
 // waitSynced waits until all groups and sites are synced, and returns the tree in that state.
@@ -315,9 +347,10 @@ func (s *stage) digestAt(site Site, tagName string) (digest string) {
 // withRegistryClient calls use with a client for the registry of a site. An error ends the story.
 func (s *stage) withRegistryClient(site Site, use func(*registry.Client) error) {
 	c, err := registry.New(registry.Config{URL: "http://" + site.Registry})
-	if err == nil {
-		defer c.CloseIdle()
-		err = use(c)
+	if err != nil {
+		s.fail(err)
+		return
 	}
-	s.failOnError(err)
+	defer c.CloseIdle()
+	s.failOnError(use(c))
 }

@@ -87,6 +87,7 @@ var (
 		{kind: kindHelmRelease, apiPath: "apis/helm.toolkit.fluxcd.io/v2", name: "helmreleases", optional: true},
 	}
 
+	// A controller here is an object that runs pods from a template.
 	controllerResources = []resource{
 		{kind: kindDeployment, apiPath: "apis/apps/v1", name: "deployments"},
 		{kind: kindStatefulSet, apiPath: "apis/apps/v1", name: "statefulsets"},
@@ -122,7 +123,7 @@ func (c *Cluster) read(ctx context.Context) (*objects, error) {
 	}
 
 	// The Role of an older Helm chart does not allow listing CronJobs. The report is then made without them, and
-	// listErr only causes a warning.
+	// the error is kept only for a warning.
 	all.cronJobs, err = list[cronJob](ctx, sess, cronJobResource)
 	if errors.Is(err, errForbidden) {
 		all.listErr = err
@@ -177,8 +178,8 @@ func (c *Cluster) openSession() (*session, error) {
 	}, nil
 }
 
-// kindSetter is a pointer to an object of type T whose kind can be set. The API server omits the kind in the
-// items of a list, so list has to fill it in.
+// kindSetter is the constraint for *T in list, which needs the pointer type to call setKind. Callers of list
+// name only T, and the compiler infers the pointer type.
 type kindSetter[T any] interface {
 	*T
 	setKind(string)
@@ -197,6 +198,7 @@ func list[T any, P kindSetter[T]](ctx context.Context, s *session, resources ...
 				return nil, fmt.Errorf("listing %s in namespace %s: %w", res.name, namespace, err)
 			}
 
+			// The API server omits the kind in the items of a list.
 			for i := range items {
 				P(&items[i]).setKind(res.kind)
 			}
@@ -211,7 +213,7 @@ func listPages[T any](ctx context.Context, s *session, res resource, namespace s
 	query := url.Values{"limit": {strconv.Itoa(pageSize)}}
 	for range maxPages {
 		var page struct {
-			Metadata *struct{ Continue string }
+			Metadata *struct{ Continue string } // each list has it; Continue is the token for the next page
 			Items    []T
 		}
 		address := fmt.Sprintf("%s/%s/namespaces/%s/%s?%s", s.url, res.apiPath, namespace, res.name, query.Encode())

@@ -40,8 +40,8 @@ var (
 // Kubernetes. A verdict is healthy, starting (a rollout waits) or failing (it may be rolled back). An
 // observation is a verdict on one image or artifact.
 //
-// evaluate calls evaluateApplier for each applier. That combines the applier's own status (ownVerdict) with the
-// verdicts on the workloads and appliers that it has created.
+// An artifact passes three steps, each with its own digest: the source has fetched it, the applier has
+// attempted it, and the applier has applied it. The three digests are equal when Flux has caught up.
 type fluxEvaluator struct {
 	now      time.Time
 	appliers []applier
@@ -98,12 +98,14 @@ func (w *workload) findApplier(inventoryOwner map[ref]ref) ref {
 		return labeled
 	}
 
+	// A Job counts only if an inventory lists the Job itself. So the runs of a CronJob are left out.
+	if w.controller == nil || w.ref.Kind == kindJob {
+		return inventoryOwner[w.ref]
+	}
+
 	// A workload lacks Flux's labels if a Kubernetes operator has created it for a custom resource. The inventory
 	// then lists that custom resource, which is the workload's owner.
-	if w.controller != nil && w.ref.Kind != kindJob {
-		return inventoryOwner[w.controller.owner()]
-	}
-	return inventoryOwner[w.ref]
+	return inventoryOwner[w.controller.owner()]
 }
 
 // applierFromLabels returns the applier that has created an object, according to the labels that Flux gives to
@@ -122,13 +124,15 @@ func applierFromLabels(labels map[string]string) ref {
 // revisionDigest returns the digest in a revision of Flux, which has the form [TAG@]DIGEST. It returns "" if
 // there is none.
 func revisionDigest(revision string) string {
-	// digestOf needs the "@", which a revision without a tag lacks.
-	return cmp.Or(digestOf(revision), digestOf("@"+revision))
+	if digest := digestOf(revision); digest != "" {
+		return digest
+	}
+	return digestOf("@" + revision) // digestOf needs the "@", which a revision without a tag lacks
 }
 
 // sourceRef returns the source whose artifact the applier applies.
 func (a *applier) sourceRef() ref {
-	r := cmp.Or(a.Spec.SourceRef, a.Spec.ChartRef)
+	r := cmp.Or(a.Spec.SourceRef, a.Spec.ChartRef) // a Kustomization sets the first, and a HelmRelease the second
 	r.Namespace = cmp.Or(r.Namespace, a.Metadata.Namespace)
 	return r
 }
@@ -164,36 +168,39 @@ func (e *fluxEvaluator) evaluate() (observations []observation) {
 		if !ok {
 			continue
 		}
+		name := strings.TrimPrefix(src.Spec.URL, "oci://")
 
 		// Only the newest artifact of the source is evaluated.
-		name := strings.TrimPrefix(src.Spec.URL, "oci://")
 		if digest := e.fetchedDigest(&a); digest != "" {
-			visited := map[ref]bool{} // evaluateApplier fills it for latestPodLoss
-			result := e.evaluateApplier(&a, visited)
-			observations = append(observations, observation{
-				image:    image{name, digest},
-				verdict:  result,
-				workload: a.ref(),
-				lastLoss: e.latestPodLoss(visited),
-			})
+			observations = append(observations, e.observeNewest(&a, image{name, digest}))
 		}
 
-		// Also report the last attempted and the last applied artifact, because the cluster may still have
-		// their manifests. The role Present says that an artifact is there, and proves nothing about its
-		// health.
+		// The cluster may still have the manifests of the last attempted and the last applied artifact.
 		for _, digest := range []string{a.attemptedDigest(), a.appliedDigest()} {
 			if digest != "" {
-				outdated := starting("%s has not replaced these manifests yet", a.ref())
-				observations = append(observations, observation{
-					image:    image{name, digest},
-					verdict:  outdated,
-					workload: a.ref(),
-					role:     running.Present,
-				})
+				observations = append(observations, a.observePresent(image{name, digest}))
 			}
 		}
 	}
 	return observations
+}
+
+// observeNewest returns the observation of the artifact that the applier's source has fetched last.
+func (e *fluxEvaluator) observeNewest(a *applier, artifact image) observation {
+	visited := map[ref]bool{}
+	result := e.evaluateApplier(a, visited)
+	return observation{image: artifact, verdict: result, workload: a.ref(), lastLoss: e.latestPodLoss(visited)}
+}
+
+// observePresent returns an observation with the role Present, which says that an artifact is in the cluster,
+// and proves nothing about its health.
+func (a *applier) observePresent(artifact image) observation {
+	return observation{
+		image:    artifact,
+		verdict:  starting("%s has not replaced these manifests yet", a.ref()),
+		workload: a.ref(),
+		role:     running.Present,
+	}
 }
 
 // latestPodLoss returns the latest time at which a workload of one of the given appliers has lost a pod.
@@ -224,17 +231,21 @@ func (a *applier) inventory() (all []ref) {
 // that applies itself would cause an endless recursion.
 func (e *fluxEvaluator) evaluateApplier(a *applier, visited map[ref]bool) verdict {
 	visited[a.ref()] = true
-	result, appliedAt := e.ownVerdict(a)
+
+	// Until the newest revision is known to be applied, the workloads may still belong to the previous one.
+	if e.isBehind(a) {
+		return a.behindVerdict()
+	}
+	result, appliedAt := a.checkAttempt(e.now)
 	if appliedAt.IsZero() {
-		return result // the workloads may still belong to the previous revision
+		return result
 	}
 
 	for _, obs := range e.observationsByApplier[a.ref()] {
-		// Skip observations with the role Present. Their pods, such as those of an earlier template, prove
-		// nothing.
-		if obs.role != running.Present {
-			result = worse(result, e.excuseOldFailure(obs.verdict, appliedAt))
+		if obs.role == running.Present {
+			continue // its pod proves nothing, for example because it has an earlier template
 		}
+		result = worse(result, e.excuseOldFailure(obs.verdict, appliedAt))
 	}
 	for _, child := range e.children[a.ref()] {
 		if !visited[child.ref()] {
@@ -248,55 +259,68 @@ func (e *fluxEvaluator) evaluateApplier(a *applier, visited map[ref]bool) verdic
 // excuseOldFailure lowers a failure to "starting" if it began before the revision was applied, since the new
 // manifests may be the fix. After repairGrace, the failure counts again. Other verdicts are returned unchanged.
 func (e *fluxEvaluator) excuseOldFailure(v verdict, appliedAt time.Time) verdict {
-	hasDatedFailure := v.isFailing() && !v.since.IsZero()
-	failedBeforeApply := hasDatedFailure && appliedAt.Sub(v.since) > statusLag
+	if !v.isFailing() || v.since.IsZero() {
+		return v
+	}
+
+	failedBeforeApply := appliedAt.Sub(v.since) > statusLag // closer times may belong to the same event
 	if failedBeforeApply && e.now.Sub(appliedAt) < repairGrace {
 		return starting("since before these manifests, %s", v.reason)
 	}
 	return v
 }
 
-// ownVerdict returns the verdict that follows from the applier's own status, without its workloads:
-//
-//   - starting, if the applier has not tried the newest artifact or spec yet;
-//   - failing, if the applier is not ready because of an error that fails the revision;
-//   - healthy, if the applier has applied the revision and is ready;
-//   - starting in all other cases, for example during its health checks.
-//
-// appliedAt is when the newest revision was applied. It is set only if the verdict is healthy or the health
-// checks run, because only then is the cluster known to have the objects of that revision.
-func (e *fluxEvaluator) ownVerdict(a *applier) (_ verdict, appliedAt time.Time) {
+// behindVerdict returns the starting verdict for an applier that has yet to try the newest artifact or spec.
+func (a *applier) behindVerdict() verdict {
+	if a.Spec.Suspend {
+		return starting("%s is suspended", a.ref())
+	}
+	if a.Status.Conditions.get("Ready").isFalse() {
+		return starting("not applied yet by %s", a.readyText())
+	}
+	return starting("not applied yet by %s", a.ref())
+}
+
+// checkAttempt returns the verdict on the applier's last attempt, according to its own status and without its
+// workloads. appliedAt is when the attempted revision was applied. It is zero unless the cluster is known to
+// have the objects of that revision.
+func (a *applier) checkAttempt(now time.Time) (_ verdict, appliedAt time.Time) {
 	ready := a.Status.Conditions.get("Ready")
-	readyText := joinReason(a.ref().String(), joinReason(ready.Reason, ready.Message))
-	var notKnownApplied time.Time
-
-	if e.isBehind(a) {
-		if a.Spec.Suspend {
-			return starting("%s is suspended", a.ref()), notKnownApplied
-		}
-		if ready.isFalse() {
-			return starting("not applied yet by %s", readyText), notKnownApplied
-		}
-		return starting("not applied yet by %s", a.ref()), notKnownApplied
-	}
-
 	if ready.isFalse() && a.failsRevision(ready.Reason) {
-		return failing(ready.LastTransitionTime, "%s", readyText), notKnownApplied
+		return failing(ready.LastTransitionTime, "%s", a.readyText()), time.Time{}
 	}
 
-	countsAsReady := ready.isTrue() || a.isReapplying(e.now)
+	countsAsReady := ready.isTrue() || a.isReapplying(now)
 	if a.hasAppliedLastAttempt() && countsAsReady {
+		// A HelmRelease has no FirstReconciled.
 		return healthy, cmp.Or(a.lastAttempt().FirstReconciled, ready.LastTransitionTime)
 	}
 
-	// With "wait: true", the condition Healthy becomes unknown once the revision is applied.
-	healthCheck := a.Status.Conditions.get("Healthy")
-	isCheckingHealth := ready.isUnknown() && healthCheck.isUnknown() &&
-		!healthCheck.LastTransitionTime.Before(ready.LastTransitionTime)
-	if isCheckingHealth {
-		return starting("%s runs its health checks", a.ref()), healthCheck.LastTransitionTime
+	if since, ok := a.runsHealthChecks(); ok {
+		return starting("%s runs its health checks", a.ref()), since
 	}
-	return starting("%s", readyText), notKnownApplied
+	return starting("%s", a.readyText()), time.Time{}
+}
+
+// runsHealthChecks reports whether Flux has applied the revision and now checks the health of its objects, and
+// since when. With "wait: true", the condition Ready becomes unknown when an attempt begins, and the condition
+// Healthy once the revision is applied.
+func (a *applier) runsHealthChecks() (since time.Time, ok bool) {
+	ready := a.Status.Conditions.get("Ready")
+	health := a.Status.Conditions.get("Healthy")
+	if !ready.isUnknown() || !health.isUnknown() {
+		return time.Time{}, false
+	}
+	if health.LastTransitionTime.Before(ready.LastTransitionTime) {
+		return time.Time{}, false // Healthy is left from an earlier attempt
+	}
+	return health.LastTransitionTime, true
+}
+
+// readyText returns the applier's name, followed by the reason and the message of its condition Ready.
+func (a *applier) readyText() string {
+	ready := a.Status.Conditions.get("Ready")
+	return joinReason(a.ref().String(), joinReason(ready.Reason, ready.Message))
 }
 
 // isBehind reports whether the applier has yet to try the newest artifact, or the newest version of its spec.
@@ -323,7 +347,7 @@ func (a *applier) failsRevision(reason string) bool {
 }
 
 // isReapplying reports whether Flux is applying a successful revision again. The condition Ready is unknown
-// for a short time then, which must not interrupt a soak.
+// for a short time then. That must not interrupt a soak, the period for which a release must stay healthy.
 func (a *applier) isReapplying(now time.Time) bool {
 	last := a.lastAttempt()
 	lastSucceeded := last.LastReconciledStatus == "ReconciliationSucceeded" &&
