@@ -1,9 +1,7 @@
 package kubereport
 
 import (
-	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 )
@@ -52,9 +50,8 @@ type history struct {
 
 	// updateFinished is true once the update to this template has finished. It then stays true.
 	updateFinished bool
-	// unproven keeps the images of a service from looking healthy just because it was stopped or deleted. It has
-	// the observations (verdicts on images) to report in that case. recordUnproven sets it until the update has
-	// finished, and while a container is broken. Otherwise it is nil.
+	// unproven is nil if the service has shown that it runs well. Otherwise it has the verdicts to report for its
+	// images if the service is stopped or deleted, so that they do not look healthy then. See recordUnproven.
 	unproven []observation
 
 	// incidents has the incidents that are not over yet.
@@ -66,13 +63,15 @@ type history struct {
 	lastLoss time.Time
 }
 
-// incidentKey identifies the container that an incident is about. The zero key stands for the workload as a
-// whole, and is used for lost pods.
+// incidentKey identifies the container that an incident is about.
 type incidentKey struct {
 	pod, container string
 	image
 	cannotStart bool // true for errors at the container's start, and false for crashes
 }
+
+// lostPodsKey is the key of the incident of lost pods, which is about the whole workload and no single container.
+var lostPodsKey = incidentKey{}
 
 // incident is a series of failures. It is over when there has been no failure for a grace period.
 type incident struct {
@@ -86,7 +85,7 @@ type incident struct {
 // a new history if the workload is new or its template has changed.
 func (t *tracker) touchHistory(w *workload, now time.Time) *history {
 	h := t.histories[w.ref]
-	templateID := w.templateID()
+	templateID := w.templateID() // empty if the template is not known
 	templateChanged := h != nil && templateID != "" && templateID != h.templateID
 	if h == nil || templateChanged {
 		h = &history{
@@ -111,13 +110,7 @@ func (t *tracker) touchHistory(w *workload, now time.Time) *history {
 // still reported.
 func (t *tracker) endRound(now time.Time) (deleted []observation) {
 	for workloadRef, h := range t.histories {
-		maps.DeleteFunc(h.incidents, func(_ incidentKey, inc *incident) bool { return inc.lastSeen.Before(now) })
-
-		isExpired := func(start time.Time) bool { return now.Sub(start) >= incidentWindow }
-		for img, starts := range h.incidentStarts {
-			h.incidentStarts[img] = slices.DeleteFunc(starts, isExpired)
-		}
-		maps.DeleteFunc(h.incidentStarts, func(_ image, starts []time.Time) bool { return len(starts) == 0 })
+		h.dropPastIncidents(now)
 
 		stillExists := h.lastSeen.Equal(now)
 		if stillExists {
@@ -132,6 +125,37 @@ func (t *tracker) endRound(now time.Time) (deleted []observation) {
 	return deleted
 }
 
+// dropPastIncidents drops the incidents that no check has renewed in the round at now, and the starts of
+// incidents that are older than incidentWindow.
+func (h *history) dropPastIncidents(now time.Time) {
+	for key, inc := range h.incidents {
+		if inc.lastSeen.Before(now) {
+			delete(h.incidents, key)
+		}
+	}
+
+	for img, starts := range h.incidentStarts {
+		recent := slices.DeleteFunc(starts, func(start time.Time) bool { return now.Sub(start) >= incidentWindow })
+		if len(recent) == 0 {
+			delete(h.incidentStarts, img)
+		} else {
+			h.incidentStarts[img] = recent
+		}
+	}
+}
+
+// renewIncident returns the incident with the given key, and keeps it open in the round at now. If there is
+// none, it opens one that began at firstFailure.
+func (h *history) renewIncident(key incidentKey, firstFailure, now time.Time) *incident {
+	inc := h.incidents[key]
+	if inc == nil {
+		inc = &incident{firstFailure: firstFailure}
+		h.incidents[key] = inc
+	}
+	inc.lastSeen = now
+	return inc
+}
+
 // checkStartError checks whether the kubelet is unable to start a container. If so, the verdict is starting
 // during the grace period, and failing after it. Otherwise the verdict is healthy.
 func (h *history) checkStartError(ctr podContainer, now time.Time) verdict {
@@ -143,9 +167,7 @@ func (h *history) checkStartError(ctr podContainer, now time.Time) verdict {
 
 	// Record the incident. A new incident dates from the previous round, the last one without the error.
 	key := incidentKey{pod: ctr.pod.Metadata.Name, container: ctr.Name, cannotStart: true}
-	inc := cmp.Or(h.incidents[key], &incident{firstFailure: h.previouslySeen})
-	inc.lastSeen = now
-	h.incidents[key] = inc
+	inc := h.renewIncident(key, h.previouslySeen, now)
 
 	// The status does not say when the error began. But the error came after the last round without it, and
 	// after each step of the pod's start. So use the latest of these times.
@@ -179,18 +201,7 @@ func (h *history) checkCrashes(ctr podContainer, podCount int, now time.Time) ve
 		return healthy
 	}
 
-	// A crash starts a new incident if the container has no open incident, or had recovered from it by running
-	// for a grace period.
-	key := incidentKey{pod: ctr.pod.Metadata.Name, container: ctr.Name, image: ctr.image()}
-	inc := h.incidents[key]
-	hadRecovered := inc != nil && crash.FinishedAt.After(inc.lastFailure) && crash.duration() >= h.grace
-	if inc == nil || hadRecovered {
-		inc = &incident{firstFailure: crashIncidentStart(ctr, crash)}
-		h.incidents[key] = inc
-		h.countIncident(key.image, podCount, now)
-	}
-	inc.lastFailure = crash.FinishedAt
-	inc.lastSeen = now
+	inc := h.recordCrash(ctr, crash, podCount, now)
 
 	// If the container runs again, it was down only until the last crash. Otherwise it is still down.
 	downUntil := now
@@ -198,7 +209,7 @@ func (h *history) checkCrashes(ctr podContainer, podCount int, now time.Time) ve
 		downUntil = crash.FinishedAt
 	}
 	lastsTooLong := downUntil.Sub(inc.firstFailure) >= h.grace
-	happensTooOften := len(h.incidentStarts[key.image]) >= incidentsPerPod*podCount
+	happensTooOften := len(h.incidentStarts[ctr.image()]) >= incidentsPerPod*podCount
 
 	reason := fmt.Sprintf("%s has crashed: %s, exit code %d", ctr.pod.ref(), crash.Reason, crash.ExitCode)
 	if lastsTooLong || happensTooOften {
@@ -207,10 +218,32 @@ func (h *history) checkCrashes(ctr podContainer, podCount int, now time.Time) ve
 	return starting("%s", reason)
 }
 
+// recordCrash adds a container's last crash to its open incident or to a new one, and returns that incident.
+func (h *history) recordCrash(ctr podContainer, crash *termination, podCount int, now time.Time) *incident {
+	key := incidentKey{pod: ctr.pod.Metadata.Name, container: ctr.Name, image: ctr.image()}
+	inc := h.incidents[key]
+	if inc == nil || h.hadRecovered(inc, crash) {
+		inc = &incident{firstFailure: crashIncidentStart(ctr, crash)}
+		h.incidents[key] = inc
+		h.countIncident(key.image, podCount, now)
+	}
+	inc.lastFailure = crash.FinishedAt
+	inc.lastSeen = now
+	return inc
+}
+
+// hadRecovered reports whether a container had recovered from an incident before the given crash, by running
+// for a grace period.
+func (h *history) hadRecovered(inc *incident, crash *termination) bool {
+	isNewCrash := crash.FinishedAt.After(inc.lastFailure) // several rounds can see the same crash
+	return isNewCrash && crash.duration() >= h.grace
+}
+
 // crashIncidentStart returns the start of the incident that a crash of the container opens.
 func crashIncidentStart(ctr podContainer, crash *termination) time.Time {
 	if currentRun := ctr.State.Running; currentRun != nil {
-		// The crashed run may have used the image that the tag had before, so the incident starts with this run.
+		// The container was restarted, and its tag may have moved to another image in between. The current
+		// image is not blamed for the time before its own run.
 		return currentRun.StartedAt
 	}
 	return crash.FinishedAt
@@ -232,7 +265,12 @@ func (h *history) countIncident(img image, podCount int, now time.Time) {
 // should have kept running, but has ended through its own fault. The verdict is starting for a grace period
 // after the latest loss. It is failing if losses have continued for a grace period.
 func (h *history) checkLostPods(ended []*pod, now time.Time) verdict {
-	lost := slices.DeleteFunc(slices.Clone(ended), func(p *pod) bool { return !p.isLost(ended) })
+	var lost []*pod
+	for _, p := range ended {
+		if p.isLost(ended) {
+			lost = append(lost, p)
+		}
+	}
 	if len(lost) == 0 {
 		return healthy
 	}
@@ -247,11 +285,7 @@ func (h *history) checkLostPods(ended []*pod, now time.Time) verdict {
 		return healthy
 	}
 
-	workloadKey := incidentKey{}
-	inc := cmp.Or(h.incidents[workloadKey], &incident{firstFailure: lostAt})
-	inc.lastSeen = now
-	h.incidents[workloadKey] = inc
-
+	inc := h.renewIncident(lostPodsKey, lostAt, now)
 	reason := joinReason(latest.ref().String()+" was lost", latest.Status.Message)
 	if lostAt.Sub(inc.firstFailure) >= h.grace {
 		return failing(latest.Status.StartTime, "%s", reason)

@@ -15,6 +15,9 @@ import (
 //   - Job: one run of a Job.
 //   - Scheduled: the template of a CronJob, which does not run now.
 //   - Present: the image is there, but its verdict proves nothing.
+//
+// observePod returns an observation for each container of a pod, with the verdict of the given check. With
+// notCounted, the pod is left out of the image's counts of ready and expected pods.
 
 // The result of an ended Job or pod is reported only for a limited time, because Kubernetes may keep the
 // object indefinitely. A failure is reported for longer than a success.
@@ -45,7 +48,8 @@ func (c *controller) jobResult() (_ verdict, endedAt time.Time) {
 }
 
 // markSuperseded marks each ended Job of a CronJob as superseded, except for the Job that ended last. So only
-// the latest result of a CronJob is reported. All workloads must have a controller.
+// the latest result of a CronJob is reported. All workloads must have a controller. Those that are not Jobs of
+// a CronJob get no entry in lastEnd, and so are never marked.
 func markSuperseded(workloads []*workload) {
 	lastEnd := map[ref]time.Time{} // by CronJob
 	for _, w := range workloads {
@@ -58,43 +62,57 @@ func markSuperseded(workloads []*workload) {
 
 	for _, w := range workloads {
 		_, endedAt := w.controller.jobResult()
-		w.superseded = !endedAt.IsZero() && endedAt.Before(lastEnd[w.controller.owner()])
+		hasEnded := !endedAt.IsZero()
+		w.superseded = hasEnded && endedAt.Before(lastEnd[w.controller.owner()])
 	}
 }
 
 // evaluateJob returns the observations of a Job's containers. It does not count crashes, because the Job's
 // backoffLimit decides how many are too many. It returns nil if the Job is superseded or suspended, or ended
 // long ago.
-func (w *workload) evaluateJob(now time.Time) (observations []observation) {
-	result, endedAt := w.controller.jobResult()
+func (w *workload) evaluateJob(now time.Time) []observation {
+	job := w.controller
+	if w.superseded || job.Spec.Suspend {
+		return nil
+	}
+	result, endedAt := job.jobResult()
 	hasEnded := !endedAt.IsZero()
-	isOutdated := hasEnded && !isResultCurrent(result, now.Sub(endedAt))
-	if w.superseded || w.controller.Spec.Suspend || isOutdated {
+	if hasEnded && !isResultCurrent(result, now.Sub(endedAt)) {
 		return nil
 	}
 
-	// Without pods, the template provides the images.
-	pods := slices.Concat(w.current, w.ended)
-	if len(pods) == 0 {
-		pods = []*pod{w.templatePod()}
-	}
-	for _, p := range pods {
-		check := func(ctr podContainer) verdict {
-			if p.hasEnded() {
-				return result
-			}
-			return worse(w.history.checkStartError(ctr, now), result)
-		}
-		observations = append(observations, observePod(p, notCounted, check)...)
-	}
-
-	annotations := w.controller.Metadata.Annotations
-	isRunningForCronJob := !hasEnded && w.controller.owner().Kind == kindCronJob
+	isRunningForCronJob := !hasEnded && job.owner().Kind == kindCronJob
+	observations := w.observeJobPods(result, now)
 	for i := range observations {
 		observations[i].role = jobRole(observations[i].verdict, isRunningForCronJob)
-		observations[i].isHook = annotations.HelmHook != "" || annotations.ArgoHook != ""
+		observations[i].isHook = job.isHook()
 	}
 	return observations
+}
+
+// observeJobPods returns an observation for each container of a Job's pods. A container shares the Job's
+// result. If its pod has not ended, an error at its start can make the verdict worse.
+func (w *workload) observeJobPods(result verdict, now time.Time) (observations []observation) {
+	check := func(ctr podContainer) verdict {
+		if ctr.pod.hasEnded() {
+			return result
+		}
+		return worse(w.history.checkStartError(ctr, now), result)
+	}
+
+	pods := slices.Concat(w.current, w.ended)
+	if len(pods) == 0 {
+		pods = []*pod{w.templatePod()} // without pods, the template provides the images
+	}
+	for _, p := range pods {
+		observations = append(observations, observePod(p, notCounted, check)...)
+	}
+	return observations
+}
+
+// isHook reports whether Helm or Argo CD runs the Job as a step of an installation.
+func (c *controller) isHook() bool {
+	return c.Metadata.Annotations.HelmHook != "" || c.Metadata.Annotations.ArgoHook != ""
 }
 
 // jobRole returns the role of a Job's image that has the verdict v.
@@ -126,13 +144,16 @@ func evaluateCronJobs(cronJobs []cronJob) (observations []observation) {
 }
 
 // evaluateEndedPod returns the observations of a pod that has no owner and has ended. Like the result of a
-// Job, its result is reported for a limited time. Containers that were stopped from outside are skipped.
+// Job, its result is reported for a limited time.
 func evaluateEndedPod(p *pod, now time.Time) (observations []observation) {
+	if p.wasDisrupted() || p.isDeleted() {
+		return nil // the pod was stopped from outside, which says nothing about its images
+	}
+
 	for _, ctr := range p.containers() {
 		end := ctr.State.Terminated
-		wasStopped := p.wasDisrupted() || p.isDeleted()
-		if end == nil || wasStopped || ctr.hasEndedWithNode(end) {
-			continue
+		if end == nil || ctr.hasEndedWithNode(end) {
+			continue // the container has no result of its own
 		}
 
 		result := healthy

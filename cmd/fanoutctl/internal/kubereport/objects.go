@@ -13,8 +13,7 @@ type objects struct {
 	replicaSets []object
 	pods        []pod
 	cronJobs    []cronJob
-	// listErr is set if the reporter was not allowed to list an optional resource. It can report without that
-	// resource.
+	// listErr is set if the reporter was not allowed to list the CronJobs. It can report without them.
 	listErr error
 }
 
@@ -147,7 +146,8 @@ type podSpec struct {
 
 type container struct {
 	Name, Image, RestartPolicy string
-	LivenessProbe              *struct{ Exec *struct{} } // only the presence of the probe and of its command matters
+	// LivenessProbe is nil if there is no probe. Exec is nil if the probe runs no command, but connects to a port.
+	LivenessProbe *struct{ Exec *struct{} }
 }
 
 type containerStatus struct {

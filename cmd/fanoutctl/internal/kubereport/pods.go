@@ -47,31 +47,38 @@ func (p *pod) shouldKeepRunning() bool { return cmp.Or(p.Spec.RestartPolicy, "Al
 // isLost reports whether an ended pod is lost. A pod is lost if it should have kept running, but has ended
 // through its own fault, for example by filling a volume. siblings are the ended pods of the same workload.
 func (p *pod) isLost(siblings []*pod) bool {
-	wasRefusedByNode := len(p.Status.ContainerStatuses) == 0
-	if !p.shouldKeepRunning() || wasRefusedByNode {
+	if !p.shouldKeepRunning() {
 		return false
 	}
+	if len(p.Status.ContainerStatuses) == 0 {
+		return false // the node refused the pod, so no container has run
+	}
 
-	// DisruptionTarget means that Kubernetes has ended the pod for the sake of the node, which is normally not
-	// the pod's fault. The exception is a second eviction in a row: the workload then probably exhausts the
-	// nodes.
+	// Kubernetes sets DisruptionTarget if it ends the pod for the sake of the node, which is normally not the
+	// pod's fault. The exception is a second eviction in a row: the workload then probably exhausts the nodes.
 	if p.Status.Conditions.get("DisruptionTarget").isTrue() {
 		return p.isEvicted() && p.replacesEvictedPod(siblings)
 	}
+	if p.isEvicted() {
+		return true // not for the sake of the node, but because the pod has exceeded its own limits
+	}
 
-	// Without DisruptionTarget, an eviction is the pod's own fault.
-	endedByItself := p.Status.Reason == "" && !p.isDeleted()
-	return p.isEvicted() || endedByItself
+	// Otherwise the pod has ended by itself, unless Kubernetes gives a reason or somebody has deleted it.
+	return p.Status.Reason == "" && !p.isDeleted()
 }
 
 // replacesEvictedPod reports whether the pod started at about the time at which one of its siblings was evicted.
 func (p *pod) replacesEvictedPod(siblings []*pod) bool {
-	return slices.ContainsFunc(siblings, func(other *pod) bool {
+	for _, other := range siblings {
 		if other == p || !other.isEvicted() {
-			return false
+			continue
 		}
-		return p.Status.StartTime.Sub(other.readyChangedAt()).Abs() < replacementLag
-	})
+		evictedAt := other.readyChangedAt()
+		if p.Status.StartTime.Sub(evictedAt).Abs() < replacementLag {
+			return true
+		}
+	}
+	return false
 }
 
 func (p *pod) isEvicted() bool { return p.Status.Reason == "Evicted" }
@@ -84,12 +91,15 @@ func (p *pod) readyChangedAt() time.Time { return p.Status.Conditions.get("Ready
 func (p *pod) isNew(now time.Time) bool {
 	started := p.Status.StartTime
 	if started.IsZero() {
-		return true
+		return true // no node has accepted the pod yet
+	}
+	if now.Sub(started) >= newPodTimeout {
+		return false
 	}
 
 	// If Ready has changed well after the start and is not true now, the pod must have been ready before.
-	wasReadyBefore := !p.Status.Conditions.get("Ready").isTrue() && p.readyChangedAt().Sub(started) > statusLag
-	return now.Sub(started) < newPodTimeout && !wasReadyBefore
+	hasLostReadiness := !p.Status.Conditions.get("Ready").isTrue() && p.readyChangedAt().Sub(started) > statusLag
+	return !hasLostReadiness
 }
 
 // sandboxChangedAt returns when the pod last got or lost its sandbox, which has its network. After a reboot of
@@ -127,31 +137,38 @@ type podContainer struct {
 	isServer bool
 }
 
-// containers returns the pod's init containers, followed by its other containers. A container that has no
-// status yet gets the zero status.
+// containers returns the pod's init containers, followed by its other containers.
 func (p *pod) containers() (all []podContainer) {
-	statuses := slices.Concat(p.Status.InitContainerStatuses, p.Status.ContainerStatuses)
-	add := func(spec container, defaultPolicy string) {
-		ctr := podContainer{
-			pod:       p,
-			specImage: spec.Image,
-			mayEnd:    cmp.Or(spec.RestartPolicy, defaultPolicy, "Always") != "Always",
-			isServer:  spec.LivenessProbe != nil && spec.LivenessProbe.Exec == nil,
-		}
-		i := slices.IndexFunc(statuses, func(s containerStatus) bool { return s.Name == spec.Name })
-		if i >= 0 {
-			ctr.containerStatus = statuses[i]
-		}
-		all = append(all, ctr)
+	for _, spec := range p.Spec.InitContainers {
+		all = append(all, p.newContainer(spec, "OnFailure")) // by default, an init container is meant to end
 	}
-
-	for _, c := range p.Spec.InitContainers {
-		add(c, "OnFailure") // an init container is meant to end, unless it has its own restart policy
-	}
-	for _, c := range p.Spec.Containers {
-		add(c, p.Spec.RestartPolicy)
+	for _, spec := range p.Spec.Containers {
+		all = append(all, p.newContainer(spec, p.Spec.RestartPolicy))
 	}
 	return all
+}
+
+// newContainer combines the spec of one of the pod's containers with its status. defaultPolicy applies if the
+// container has no restart policy of its own.
+func (p *pod) newContainer(spec container, defaultPolicy string) podContainer {
+	restartPolicy := cmp.Or(spec.RestartPolicy, defaultPolicy, "Always")
+	return podContainer{
+		containerStatus: p.statusOf(spec.Name),
+		pod:             p,
+		specImage:       spec.Image,
+		mayEnd:          restartPolicy != "Always",
+		isServer:        spec.LivenessProbe != nil && spec.LivenessProbe.Exec == nil, // all other probes connect
+	}
+}
+
+// statusOf returns the status of the container with the given name, or the zero status if it has none yet.
+func (p *pod) statusOf(name string) containerStatus {
+	for _, statuses := range [][]containerStatus{p.Status.InitContainerStatuses, p.Status.ContainerStatuses} {
+		if i := slices.IndexFunc(statuses, func(s containerStatus) bool { return s.Name == name }); i >= 0 {
+			return statuses[i]
+		}
+	}
+	return containerStatus{}
 }
 
 // image returns the container's image. The name comes from the pod's spec. The digest comes from the spec,
@@ -169,9 +186,9 @@ func (c podContainer) image() image {
 // but reports no digest for it, the verdict is starting instead.
 func (c podContainer) observation(v verdict) observation {
 	img := c.image()
-	if img.digest == "" && c.ImageID != "" {
-		// Report starting in place of v. Without a digest, the site would apply v to the tag's current image,
-		// and the node may run another one.
+	nodeHasImage := c.ImageID != ""
+	if nodeHasImage && img.digest == "" {
+		// Without a digest, the site would apply v to the tag's current image, and the node may run another one.
 		v = starting("the node of %s knows no digest of the image: name the image by its digest", c.pod.ref())
 	}
 	return observation{image: img, verdict: v, byDigest: digestOf(c.specImage) != ""}
@@ -209,7 +226,8 @@ func (c podContainer) isBackingOff() bool { return c.State.Waiting.Reason == "Cr
 
 // duration returns how long the container ran. It returns 0 for a container that could not start.
 func (t *termination) duration() time.Duration {
-	if t.StartedAt.Unix() <= 0 {
+	neverStarted := t.StartedAt.Unix() <= 0 // the time is missing, or is the start of 1970
+	if neverStarted {
 		return 0
 	}
 	return t.FinishedAt.Sub(t.StartedAt)
@@ -228,17 +246,21 @@ func (c podContainer) hasEndedWithNode(end *termination) bool {
 // A node that is down must not fail an image, so this reads the condition ContainersReady. The loss of a node
 // changes only the condition Ready of its pods.
 func (c podContainer) checkLostReadiness(now time.Time, maxUnreadyTime time.Duration) verdict {
-	ready := c.pod.Status.Conditions.get("ContainersReady")
-	currentRun := c.State.Running
-	if c.Ready || !ready.isFalse() || now.Sub(ready.LastTransitionTime) < maxUnreadyTime {
+	containersReady := c.pod.Status.Conditions.get("ContainersReady")
+	isUnready := !c.Ready && containersReady.isFalse()
+	if !isUnready {
+		return healthy
+	}
+	unreadySince := containersReady.LastTransitionTime
+	if now.Sub(unreadySince) < maxUnreadyTime {
 		return healthy
 	}
 
-	// If the condition changed well after the container's start, the container was ready and now fails its
-	// probe.
-	failsProbe := currentRun != nil && ready.LastTransitionTime.Sub(currentRun.StartedAt) > statusLag
-	if failsProbe || c.isBackingOff() {
-		return failing(ready.LastTransitionTime, "%s is no longer ready", c.pod.ref())
+	// If that time is well after the container's start, the container was ready and now fails its probe.
+	currentRun := c.State.Running
+	wasReady := currentRun != nil && unreadySince.Sub(currentRun.StartedAt) > statusLag
+	if wasReady || c.isBackingOff() {
+		return failing(unreadySince, "%s is no longer ready", c.pod.ref())
 	}
 	return healthy
 }

@@ -104,7 +104,7 @@ type observation struct {
 
 	// byDigest is true if the pod names the image by its digest, so that its tag does not matter.
 	byDigest bool
-	// lastLoss is when the workload last lost a pod. A later time restarts the soak of a rollout.
+	// lastLoss is when the workload last lost a pod. A rollout measures from then how long the image stays healthy.
 	lastLoss time.Time
 }
 
@@ -117,7 +117,8 @@ func withRole(role catalogv1.WorkloadRole, observations []observation) []observa
 }
 
 // buildReport evaluates the objects of one round, updates the histories, and returns the report for the site.
-// The report has the result twice: by workload, and by image. Retention and older sites use the list by image.
+// The report has the result twice: by workload, and by image. Older sites use the list by image, and so does
+// retention, which must not delete an image that runs.
 func (t *tracker) buildReport(all *objects, now time.Time) *adminv1.ReportClusterRequest {
 	var observations []observation
 	workloads := findWorkloads(all)
@@ -130,10 +131,11 @@ func (t *tracker) buildReport(all *objects, now time.Time) *adminv1.ReportCluste
 		observations = append(observations, w.observations...)
 	}
 
-	// Add the workloads that were deleted before they became healthy, and the CronJobs. Flux's artifacts come
-	// last, since their verdicts depend on the observations of the workloads.
-	observations = append(observations, t.endRound(now)...)
+	deletedBeforeHealthy := t.endRound(now)
+	observations = append(observations, deletedBeforeHealthy...)
 	observations = append(observations, evaluateCronJobs(all.cronJobs)...)
+
+	// Flux's artifacts come last, since their verdicts depend on the observations of the workloads.
 	observations = append(observations, newFluxEvaluator(all, workloads, now).evaluate()...)
 
 	return &adminv1.ReportClusterRequest{
@@ -142,42 +144,56 @@ func (t *tracker) buildReport(all *objects, now time.Time) *adminv1.ReportCluste
 	}
 }
 
-// byImage returns the observations for the report by image, with their workloads and roles removed. It omits:
-//
-//   - an observation of an image that only a template names;
-//   - an observation with the role running.Present, such as that of an old pod, if a service or a job also uses
-//     the image. Their verdicts then decide.
+// byImage returns the observations for the report by image, with their workloads and roles removed.
 func byImage(observations []observation) (out []observation) {
-	hasVerdict := map[string]bool{} // by name and by digest
+	inUse := imagesInUse(observations)
 	for _, obs := range observations {
-		if obs.role != running.Present && !running.IsTemplate(obs.role) {
-			hasVerdict[obs.name] = true
-			hasVerdict[obs.digest] = true
+		if running.IsTemplate(obs.role) {
+			continue // the image does not run
 		}
-	}
 
-	for _, obs := range observations {
-		isRedundant := obs.role == running.Present && hasVerdict[cmp.Or(obs.digest, obs.name)]
-		if !isRedundant && !running.IsTemplate(obs.role) {
-			out = append(out, observation{image: obs.image, verdict: obs.verdict, ready: obs.ready, total: obs.total})
+		// An image that is only present, as in an old pod, must not spoil the verdict of a service or a job that
+		// uses the same image. The images are compared by digest, or by name if the digest is unknown.
+		if obs.role == running.Present && inUse[cmp.Or(obs.digest, obs.name)] {
+			continue
 		}
+		out = append(out, observation{image: obs.image, verdict: obs.verdict, ready: obs.ready, total: obs.total})
 	}
 	return out
 }
 
-// byWorkload returns the observations for the report by workload. It removes the tag from the name of an image
-// that a pod names by digest.
+// imagesInUse returns a set with both the name and the digest of each image that a service or a job uses.
+func imagesInUse(observations []observation) map[string]bool {
+	inUse := map[string]bool{}
+	for _, obs := range observations {
+		if obs.role == running.Present || running.IsTemplate(obs.role) {
+			continue
+		}
+		inUse[obs.name] = true
+		inUse[obs.digest] = true
+	}
+	return inUse
+}
+
+// byWorkload returns the observations for the report by workload. If a pod names an image by its digest, the
+// tag is removed from the image's name, because the pod does not follow that tag.
 func byWorkload(observations []observation) (out []observation) {
 	for _, obs := range observations {
-		// A colon before the last slash belongs to the registry's port.
-		colon := strings.LastIndex(obs.name, ":")
-		hasTag := colon > strings.LastIndex(obs.name, "/")
-		if obs.byDigest && hasTag {
-			obs.name = obs.name[:colon]
+		if obs.byDigest {
+			obs.name = withoutTag(obs.name)
 		}
 		out = append(out, obs)
 	}
 	return out
+}
+
+// withoutTag returns the name of an image without its tag.
+func withoutTag(name string) string {
+	// A colon before the last slash belongs to the registry's port.
+	if colon := strings.LastIndex(name, ":"); colon > strings.LastIndex(name, "/") {
+		return name[:colon]
+	}
+	return name
 }
 
 // placeholderName replaces the name of an image that a site would reject. The entry is still useful, since a
@@ -188,35 +204,40 @@ const placeholderName = "invalid-name"
 // and role. It sorts observations in place.
 func reportEntries(observations []observation) (report []*adminv1.ReportedImage) {
 	for _, obs := range mergeObservations(observations) {
-		entry := &adminv1.ReportedImage{
-			Name:   obs.name,
-			Digest: obs.digest,
-			State:  obs.state,
-			Ready:  obs.ready,
-			Total:  obs.total,
-			Reason: running.ShortText(obs.reason),
-			Role:   obs.role,
-		}
-		entry.CannotPull = obs.cannotPull
-		if obs.workload != (ref{}) {
-			entry.Workload = obs.workload.String()
-			entry.Hook = obs.isHook
-		}
-		if !obs.lastLoss.IsZero() {
-			entry.LastLoss = timestamppb.New(obs.lastLoss)
-		}
+		entry := newEntry(obs)
 
-		// If the site would reject the entry, replace its name by a placeholder. Drop the entry if it has no
-		// digest, because nothing would identify the image then.
+		// The site checks each entry with ReadImage.
 		if _, err := running.ReadImage(entry); err != nil {
 			if entry.Digest == "" {
-				continue
+				continue // without its name, nothing would identify the image
 			}
 			entry.Name = placeholderName
 		}
 		report = append(report, entry)
 	}
 	return report
+}
+
+// newEntry converts one observation to an entry of a report.
+func newEntry(obs observation) *adminv1.ReportedImage {
+	entry := &adminv1.ReportedImage{
+		Name:       obs.name,
+		Digest:     obs.digest,
+		State:      obs.state,
+		Ready:      obs.ready,
+		Total:      obs.total,
+		Reason:     running.ShortText(obs.reason),
+		Role:       obs.role,
+		CannotPull: obs.cannotPull,
+	}
+	if obs.workload != (ref{}) { // the report by image names no workloads
+		entry.Workload = obs.workload.String()
+		entry.Hook = obs.isHook
+	}
+	if !obs.lastLoss.IsZero() {
+		entry.LastLoss = timestamppb.New(obs.lastLoss)
+	}
+	return entry
 }
 
 // mergeObservations merges the observations that have the same image, role and workload. The result has the
