@@ -58,30 +58,23 @@ type reporter struct {
 	send    Send
 	log     *slog.Logger
 	tracker *tracker
+
+	// lastSucceeded is true if the last round has delivered its report.
+	lastSucceeded bool
+	// warnedFailedAt is when the warning about a failed round was last logged.
+	warnedFailedAt time.Time
 	// warnedIncompleteAt is when the warning about incomplete reports was last logged.
 	warnedIncompleteAt time.Time
 }
 
-// run runs rounds until ctx ends. It logs when the rounds begin to succeed or to fail, and repeats the warning
-// every logInterval while they fail.
+// run runs rounds until ctx ends.
 func (r *reporter) run(ctx context.Context) {
-	var lastSucceeded bool
-	var warnedAt time.Time
-
 	for {
 		pause, err := r.round(ctx)
-		switch {
-		case ctx.Err() != nil:
+		if ctx.Err() != nil {
 			return
-		case err == nil:
-			if !lastSucceeded {
-				r.log.Info("the site takes the reports")
-			}
-		case lastSucceeded || time.Since(warnedAt) >= logInterval:
-			r.log.Warn("nothing was reported", "error", err, "retry_in", pause)
-			warnedAt = time.Now()
 		}
-		lastSucceeded = err == nil
+		r.logOutcome(err, pause)
 
 		select {
 		case <-ctx.Done():
@@ -89,6 +82,24 @@ func (r *reporter) run(ctx context.Context) {
 		case <-time.After(pause):
 		}
 	}
+}
+
+// logOutcome logs when the rounds begin to succeed or to fail, and repeats the warning every logInterval while
+// they fail. err is the result of the round that has just ended.
+func (r *reporter) logOutcome(err error, pause time.Duration) {
+	if err == nil {
+		if !r.lastSucceeded {
+			r.log.Info("the site takes the reports")
+		}
+		r.lastSucceeded = true
+		return
+	}
+
+	if r.lastSucceeded || time.Since(r.warnedFailedAt) >= logInterval {
+		r.log.Warn("nothing was reported", "error", err, "retry_in", pause)
+		r.warnedFailedAt = time.Now()
+	}
+	r.lastSucceeded = false
 }
 
 // round reads the objects, and sends one report. It returns the pause before the next round. The pause is
@@ -109,20 +120,27 @@ func (r *reporter) round(ctx context.Context) (pause time.Duration, _ error) {
 			len(report.Images), running.MaxImages)
 	}
 
-	// If there are too many workloads, the report is still sent, but only by image.
-	incompleteErr := all.listErr
+	// An incomplete report is still sent. It may lack its list by workload, or the objects that the reporter was
+	// not allowed to list.
 	if n := len(report.Workloads); n > running.MaxWorkloads {
 		report.Workloads = nil
-		incompleteErr = fmt.Errorf("the workloads have %d images, and only %d can be told apart: divide the namespaces among several reporters",
-			n, running.MaxWorkloads)
-	}
-	if incompleteErr != nil && time.Since(r.warnedIncompleteAt) >= logInterval {
-		r.log.Warn("the reports are incomplete, so waves do not wait for all workloads", "error", incompleteErr)
-		r.warnedIncompleteAt = time.Now()
+		r.warnIncomplete(fmt.Errorf(
+			"the workloads have %d images, and only %d can be told apart: divide the namespaces among several reporters",
+			n, running.MaxWorkloads))
+	} else if all.listErr != nil {
+		r.warnIncomplete(all.listErr)
 	}
 
 	report.Ttl = durationpb.New(ttlFactor * pause)
 	sendCtx, cancelSend := context.WithTimeoutCause(ctx, sendTimeout, errSiteSilent)
 	defer cancelSend()
 	return pause, r.send(sendCtx, report)
+}
+
+// warnIncomplete logs why the reports are incomplete, at most once in each logInterval.
+func (r *reporter) warnIncomplete(cause error) {
+	if time.Since(r.warnedIncompleteAt) >= logInterval {
+		r.log.Warn("the reports are incomplete, so waves do not wait for all workloads", "error", cause)
+		r.warnedIncompleteAt = time.Now()
+	}
 }

@@ -1,7 +1,6 @@
 package kubereport
 
 import (
-	"cmp"
 	"slices"
 	"time"
 
@@ -20,6 +19,7 @@ import (
 //
 // The current pods (w.current) are those of the workload's newest pod template. An update is Kubernetes' replacement
 // of the old pods by current ones. w.history keeps what the reporter has seen since the template last changed.
+// w.controller is the object that owns the pods. It is nil if there is none, or the reporter does not read its kind.
 //
 // observePod(p, n, check) returns one observation for each container of the pod p. Their verdicts come from check,
 // and n is the total.
@@ -28,16 +28,19 @@ import (
 //
 // It first checks each container, and then the service as a whole. A broken container fails only its own
 // image. But the service is then not healthy, so all its other images are reported as "starting".
-func (w *workload) evaluateService(now time.Time) (observations []observation) {
-	missing := w.missingPods()
-	if len(w.current) == 0 && missing == 0 {
+func (w *workload) evaluateService(now time.Time) []observation {
+	if len(w.current) == 0 && w.missingPods() == 0 {
 		return w.evaluateStopped()
 	}
 
 	updateVerdict := w.checkUpdate()
-	readyPods, readinessVerdict := w.evaluateReadiness(now, updateVerdict)
+	pods := w.checkPods(now)
+	if updateVerdict == healthy && w.areNewPodsUp(pods) {
+		w.history.updateFinished = true
+	}
+	readinessVerdict := w.checkEnoughReady(pods)
 
-	observations, containersVerdict := w.observeCurrentPods(readinessVerdict, now)
+	checked, containersVerdict := w.observeCurrentPods(readinessVerdict, now)
 
 	// Combine the verdicts on the whole service. If two are equally bad, the first in this order provides the
 	// reason.
@@ -45,57 +48,68 @@ func (w *workload) evaluateService(now time.Time) (observations []observation) {
 	serviceVerdict = worse(serviceVerdict, containersVerdict)
 	serviceVerdict = worse(serviceVerdict, worse(updateVerdict, readinessVerdict))
 
+	var observations []observation
 	switch {
 	case len(w.current) == 0:
-		// No pod has been created yet, so the template provides the images.
-		observations = observePod(w.templatePod(), missing, func(podContainer) verdict {
-			var notStarted time.Time
-			return worse(serviceVerdict, w.checkDeadline(notStarted))
-		})
+		observations = w.observeTemplate(serviceVerdict)
 	case serviceVerdict == healthy:
-		// A healthy service may have some pods that are not ready. Their images must not count as healthy.
-		observations = w.healthyObservations(readyPods)
+		observations = w.observeHealthyService(pods.ready)
+	default:
+		observations = checked
 	}
-
-	// No image in service is in a better state than the service as a whole. Also pass on when the service last
-	// lost a pod or crashed repeatedly (lastLoss). A rollout measures again from then how long it stays healthy.
-	for i := range observations {
-		if observations[i].role == running.Service {
-			observations[i].verdict = worse(observations[i].verdict, serviceVerdict)
-			observations[i].lastLoss = w.history.lastLoss
-		}
-	}
+	w.applyServiceVerdict(observations, serviceVerdict)
 
 	isProven := w.history.updateFinished && containersVerdict == healthy
 	w.recordUnproven(observations, isProven)
 	return observations
 }
 
+// applyServiceVerdict makes sure that no image in service is in a better state than the service as a whole. It
+// also passes on when the service last lost a pod or crashed repeatedly, because a rollout measures from then
+// how long the image stays healthy.
+func (w *workload) applyServiceVerdict(observations []observation, serviceVerdict verdict) {
+	for i := range observations {
+		if observations[i].role == running.Service {
+			observations[i].verdict = worse(observations[i].verdict, serviceVerdict)
+			observations[i].lastLoss = w.history.lastLoss
+		}
+	}
+}
+
+// observeTemplate returns the observations of a service that has not created any current pod yet. Its template
+// provides the images.
+func (w *workload) observeTemplate(serviceVerdict verdict) []observation {
+	var notStarted time.Time
+	result := worse(serviceVerdict, w.checkDeadline(notStarted))
+	return observePod(w.templatePod(), w.missingPods(), func(podContainer) verdict { return result })
+}
+
 // observeCurrentPods checks each container of the current pods. It also returns the effect of the containers on
 // the whole service, which is starting if any of them is broken, and healthy otherwise.
 func (w *workload) observeCurrentPods(readiness verdict, now time.Time) (observations []observation, effect verdict) {
+	// The effect is collected during the checks, because observePod may replace a verdict in its observation.
 	effect = healthy
 	check := func(ctr podContainer) verdict {
 		result := w.checkContainer(ctr, readiness, now)
-		if result != healthy {
-			effect = worse(effect, starting("%s", result.reason))
+		if effect == healthy && result != healthy {
+			effect = starting("%s", result.reason)
 		}
 		return result
 	}
 
-	// Missing pods have no observations of their own, so they are added to the total of the first pod.
-	uncounted := w.missingPods()
-	for _, p := range w.current {
-		observations = append(observations, observePod(p, 1+uncounted, check)...)
-		uncounted = 0
+	for i, p := range w.current {
+		total := 1
+		if i == 0 {
+			total += w.missingPods() // they have no observations of their own
+		}
+		observations = append(observations, observePod(p, total, check)...)
 	}
 	return observations, effect
 }
 
-// healthyObservations returns the observations of a service that is healthy as a whole. Only the images of the
-// ready pods are reported as healthy. The images of the other pods are reported as present, since those pods
-// prove nothing.
-func (w *workload) healthyObservations(ready map[*pod]bool) (observations []observation) {
+// observeHealthyService returns the observations of a service that is healthy as a whole. Some of its pods may
+// still not be ready. They prove nothing, so their images are reported as present, and not as healthy.
+func (w *workload) observeHealthyService(ready map[*pod]bool) (observations []observation) {
 	// The pods that are not ready or are missing are added to the total of the first ready pod.
 	uncounted := len(w.current) - len(ready) + w.missingPods()
 	for _, p := range w.current {
@@ -112,11 +126,14 @@ func (w *workload) healthyObservations(ready map[*pod]bool) (observations []obse
 }
 
 // checkContainer returns healthy if nothing is wrong with the container itself, even if its pod is not ready.
-// readiness is the verdict of evaluateReadiness on the whole service.
+// readiness is the verdict of checkEnoughReady on the whole service.
 func (w *workload) checkContainer(ctr podContainer, readiness verdict, now time.Time) verdict {
 	result := worse(w.history.checkStartError(ctr, now), w.history.checkCrashes(ctr, len(w.current), now))
-	if readiness == healthy || result != healthy {
+	if result != healthy {
 		return result
+	}
+	if readiness == healthy {
+		return healthy
 	}
 
 	// The service has too few ready pods. The container fails if it has stopped being ready, or has run out of
@@ -148,49 +165,62 @@ func (w *workload) checkDeadline(containerStarted time.Time) verdict {
 	return failing(unknownStart, "%s: %s", w.ref, joinReason(progress.Reason, detail))
 }
 
-// evaluateReadiness returns the current pods that are ready, and a verdict that is healthy if enough pods are
-// ready. It also sets w.history.updateFinished when the update has finished. updateVerdict is the result of
-// checkUpdate.
-//
-// Until the update has finished, all pods must be ready. After that, a quarter of the pods may be unready, as
-// during the rolling update of a Deployment. New pods that are still starting are left out of that count.
-func (w *workload) evaluateReadiness(now time.Time, updateVerdict verdict) (ready map[*pod]bool, _ verdict) {
-	ctrl := cmp.Or(w.controller, &controller{})
-	minReadyTime := time.Duration(ctrl.Spec.MinReadySeconds) * time.Second
+// podReadiness is the readiness of the current pods of a service.
+type podReadiness struct {
+	ready map[*pod]bool
+	// unready is the number of pods that are not ready, without new pods that are still starting.
+	unready int
+	// worst is healthy if all pods exist and are ready. Otherwise it is starting.
+	worst verdict
+}
 
-	ready = map[*pod]bool{}
-	worst := healthy
-	unready := 0
+// checkPods checks which of the current pods are ready, and whether any are missing.
+func (w *workload) checkPods(now time.Time) podReadiness {
+	var minReadyTime time.Duration
+	if w.controller != nil {
+		minReadyTime = time.Duration(w.controller.Spec.MinReadySeconds) * time.Second
+	}
+
+	pods := podReadiness{ready: map[*pod]bool{}, worst: healthy}
 	for _, p := range w.current {
 		result := p.checkReadiness(now, minReadyTime)
-		worst = worse(worst, result)
+		pods.worst = worse(pods.worst, result)
 		if result == healthy {
-			ready[p] = true
+			pods.ready[p] = true
 		} else if !p.isNew(now) {
-			unready++
+			pods.unready++
 		}
 	}
-	if w.missingPods() > 0 {
-		replicaFailure := ctrl.Status.Conditions.get("ReplicaFailure")
+
+	if w.missingPods() > 0 { // only a workload with a controller can miss pods
+		replicaFailure := w.controller.Status.Conditions.get("ReplicaFailure")
 		detail := joinReason(replicaFailure.Reason, replicaFailure.Message)
 		reason := joinReason(w.ref.String()+" has not created all its pods", detail)
-		worst = worse(worst, starting("%s", reason))
+		pods.worst = worse(pods.worst, starting("%s", reason))
 	}
+	return pods
+}
 
-	// The update has finished if the old pods are replaced, and either all pods are ready or the Deployment
-	// itself reports that it has finished.
-	reportsFinished := len(ready) > 0 && ctrl.Status.Conditions.get("Progressing").Reason == "NewReplicaSetAvailable"
-	newPodsAreUp := worst == healthy || reportsFinished
-	if updateVerdict == healthy && newPodsAreUp {
-		w.history.updateFinished = true
+// areNewPodsUp reports whether enough current pods are ready for the update to finish. All must be ready, unless
+// the Deployment itself reports that it has finished. Then one is enough.
+func (w *workload) areNewPodsUp(pods podReadiness) bool {
+	if pods.worst == healthy {
+		return true
 	}
+	if w.controller == nil || len(pods.ready) == 0 {
+		return false
+	}
+	return w.controller.Status.Conditions.get("Progressing").Reason == "NewReplicaSetAvailable"
+}
 
-	// With at least three ready pods for each unready pod, at most a quarter is unready.
-	threeQuartersReady := len(ready) > 0 && 3*unready <= len(ready)
+// checkEnoughReady returns healthy if enough pods are ready. Until the update has finished, all pods must be
+// ready. After that, a quarter of them may be unready, as during the rolling update of a Deployment.
+func (w *workload) checkEnoughReady(pods podReadiness) verdict {
+	threeQuartersReady := len(pods.ready) > 0 && len(pods.ready) >= 3*pods.unready
 	if w.history.updateFinished && threeQuartersReady {
-		return ready, healthy
+		return healthy
 	}
-	return ready, worst
+	return pods.worst
 }
 
 // checkUpdate returns healthy if the workload has replaced its old pods by pods of the newest template.
@@ -256,11 +286,13 @@ func (w *workload) recordUnproven(observations []observation, isProven bool) {
 
 // evaluateStopped returns the observations of a service that has no current pod and needs none, for example
 // because it is scaled to zero. The images of its template are healthy, unless recordUnproven has stored them
-// as unproven. A service without a controller has no known template, so only stored observations are returned
-// for it.
+// as unproven.
 func (w *workload) evaluateStopped() []observation {
-	if w.controller == nil || w.history.unproven != nil {
+	if w.history.unproven != nil {
 		return slices.Clone(w.history.unproven)
+	}
+	if w.controller == nil {
+		return nil // the template is not known
 	}
 	return withRole(running.Stopped, observePod(w.templatePod(), notCounted, alwaysHealthy))
 }

@@ -44,15 +44,13 @@ type workload struct {
 // findWorkloads groups the pods by their owners. Each controller gets a workload, even if it has no pods.
 func findWorkloads(all *objects) (workloads []*workload) {
 	byRef := map[ref]*workload{}
-	add := func(w *workload) {
+	for _, c := range all.controllers {
+		w := &workload{ref: c.ref(), controller: &c, labels: c.Metadata.Labels}
 		byRef[w.ref] = w
 		workloads = append(workloads, w)
 	}
-
-	for _, c := range all.controllers {
-		add(&workload{ref: c.ref(), controller: &c, labels: c.Metadata.Labels})
-	}
-	markSuperseded(workloads) // It needs controllers, so it must run before the loop over the pods adds workloads.
+	// markSuperseded accepts only workloads with a controller, so it must run before the others are added.
+	markSuperseded(workloads)
 
 	replicaSets := map[ref]object{}
 	for _, replicaSet := range all.replicaSets {
@@ -66,27 +64,35 @@ func findWorkloads(all *objects) (workloads []*workload) {
 		if inSet {
 			owner = replicaSet.owner()
 		}
-		if byRef[owner] == nil {
-			add(&workload{ref: owner, labels: p.Metadata.Labels})
-		}
 
 		w := byRef[owner]
-		isCurrent := w.controller == nil || w.controller.isCurrent(&p, replicaSet)
-		if p.hasEnded() && isCurrent {
-			w.endedCurrent = append(w.endedCurrent, &p)
+		if w == nil {
+			w = &workload{ref: owner, labels: p.Metadata.Labels}
+			byRef[owner] = w
+			workloads = append(workloads, w)
 		}
-		switch {
-		case p.hasEnded():
-			w.ended = append(w.ended, &p)
-		case p.isDeleted():
-			w.terminating = append(w.terminating, &p)
-		case isCurrent:
-			w.current = append(w.current, &p)
-		default:
-			w.old = append(w.old, &p)
-		}
+		w.addPod(&p, replicaSet)
 	}
 	return workloads
+}
+
+// addPod puts a pod into the workload's lists. replicaSet is the pod's ReplicaSet, or the zero object.
+func (w *workload) addPod(p *pod, replicaSet object) {
+	// Without a controller there is no template to compare with, so each pod counts as current.
+	isCurrent := w.controller == nil || w.controller.isCurrent(p, replicaSet)
+	switch {
+	case p.hasEnded():
+		w.ended = append(w.ended, p)
+		if isCurrent {
+			w.endedCurrent = append(w.endedCurrent, p)
+		}
+	case p.isDeleted():
+		w.terminating = append(w.terminating, p)
+	case isCurrent:
+		w.current = append(w.current, p)
+	default:
+		w.old = append(w.old, p)
+	}
 }
 
 // isObserved reports whether Kubernetes has processed the controller's newest spec, so that its status is up
@@ -98,9 +104,9 @@ func (c *controller) isObserved() bool { return c.Status.ObservedGeneration >= c
 func (c *controller) isCurrent(p *pod, replicaSet object) bool {
 	switch {
 	case c.Kind == kindJob:
-		return true
+		return true // a Job gets no new template
 	case !c.isObserved():
-		return false
+		return false // the revisions below may still be those of the previous template
 	case c.Kind == kindDeployment:
 		return replicaSet.Metadata.Annotations.Revision == c.Metadata.Annotations.Revision
 	case c.Kind == kindStatefulSet:
@@ -110,8 +116,9 @@ func (c *controller) isCurrent(p *pod, replicaSet object) bool {
 	// The controller is a DaemonSet. After a rollback, a DaemonSet keeps the pods of an earlier generation if
 	// they have the same template. So a pod of another generation is current, too, if the status counts all
 	// pods as updated.
-	return p.Metadata.Labels["pod-template-generation"] == c.Metadata.Annotations.TemplateGeneration ||
-		c.Status.UpdatedNumberScheduled >= c.Status.DesiredNumberScheduled
+	hasNewestGeneration := p.Metadata.Labels["pod-template-generation"] == c.Metadata.Annotations.TemplateGeneration
+	allPodsAreUpdated := c.Status.UpdatedNumberScheduled >= c.Status.DesiredNumberScheduled
+	return hasNewestGeneration || allPodsAreUpdated
 }
 
 // missingPods returns how many pods of the newest template the workload still has to create.
@@ -140,8 +147,9 @@ func (w *workload) keptOldPods() int {
 	case !w.controller.isObserved():
 		return 0
 	case strategy.Type == "OnDelete":
-		return len(w.old)
+		return len(w.old) // a pod is replaced only when somebody deletes it
 	default:
+		// A StatefulSet does not replace the pods whose numbers are below its partition.
 		return min(len(w.old), strategy.RollingUpdate.Partition)
 	}
 }
@@ -150,6 +158,8 @@ func (w *workload) keptOldPods() int {
 // template is not known.
 func (w *workload) templateID() string {
 	if c := w.controller; c != nil {
+		// A Deployment or a DaemonSet numbers its templates in an annotation, and a StatefulSet names its template
+		// in UpdateRevision. The UID changes if the controller is created again.
 		return fmt.Sprint(c.Metadata.UID, c.Metadata.Annotations, c.Status.UpdateRevision)
 	}
 
@@ -164,8 +174,28 @@ func (w *workload) templateID() string {
 
 // evaluate returns the observations of all containers of the workload. The kind of the workload decides by which
 // rules they are checked.
-func (w *workload) evaluate(now time.Time) (observations []observation) {
-	// Old and terminating pods never fail an image, but their images are still reported as present.
+func (w *workload) evaluate(now time.Time) []observation {
+	outdated := w.observeOutdatedPods()
+	isJob := w.controller != nil && w.ref.Kind == kindJob
+	isPodWithoutOwner := w.ref.Kind == kindPod
+
+	switch {
+	case isJob:
+		return append(outdated, w.evaluateJob(now)...)
+	case isPodWithoutOwner && len(w.ended) > 0:
+		// The workload's only pod has ended, so it is checked and reported as a job.
+		return withRole(running.Job, evaluateEndedPod(w.ended[0], now))
+	case w.hasOnlyPodsThatEnd():
+		// Such pods are checked like a service, but reported as a job.
+		return append(outdated, withRole(running.Job, w.evaluateService(now))...)
+	default:
+		return append(outdated, w.evaluateService(now)...)
+	}
+}
+
+// observeOutdatedPods returns the observations of the old and the terminating pods. They never fail an image,
+// but their images are still reported as present.
+func (w *workload) observeOutdatedPods() (observations []observation) {
 	for _, p := range slices.Concat(w.old, w.terminating) {
 		for _, ctr := range p.containers() {
 			reason := joinReason(p.ref().String()+" is outdated", ctr.State.Waiting.Reason)
@@ -174,19 +204,18 @@ func (w *workload) evaluate(now time.Time) (observations []observation) {
 			observations = append(observations, obs)
 		}
 	}
+	return observations
+}
 
-	switch {
-	case w.controller != nil && w.ref.Kind == kindJob:
-		return append(observations, w.evaluateJob(now)...)
-	case w.ref.Kind == kindPod && len(w.ended) > 0:
-		// A pod without an owner has ended, so it is checked and reported as a job.
-		return withRole(running.Job, evaluateEndedPod(w.ended[0], now))
-	case len(w.current) > 0 && !slices.ContainsFunc(w.current, (*pod).shouldKeepRunning):
-		// These pods are meant to end, such as the steps of a workflow. They are checked like a service, but
-		// reported as a job.
-		return append(observations, withRole(running.Job, w.evaluateService(now))...)
+// hasOnlyPodsThatEnd reports whether the workload has current pods, and all of them are meant to end, such as
+// the steps of a workflow.
+func (w *workload) hasOnlyPodsThatEnd() bool {
+	for _, p := range w.current {
+		if p.shouldKeepRunning() {
+			return false
+		}
 	}
-	return append(observations, w.evaluateService(now)...)
+	return len(w.current) > 0
 }
 
 // templatePod returns a pod that is made from the controller's template. It stands for the pods that the
@@ -206,7 +235,8 @@ func observePod(p *pod, expectedPods int, check func(podContainer) verdict) (obs
 	for _, ctr := range p.containers() {
 		obs := ctr.observation(check(ctr))
 		isSameImage := func(other observation) bool { return other.image == obs.image }
-		if !slices.ContainsFunc(observations, isSameImage) {
+		isFirstWithImage := !slices.ContainsFunc(observations, isSameImage)
+		if isFirstWithImage {
 			obs.total = uint32(expectedPods)
 		}
 		if obs.total > 0 && p.Status.Conditions.get("Ready").isTrue() {

@@ -49,15 +49,22 @@ func HostsWithFallback(registriesYAML []byte, names []string) (found []string, e
 
 	for _, name := range names {
 		_, hasEntry := file.Configs[name]
-		isEndpoint := slices.ContainsFunc(file.Mirrors[name].Endpoint, func(endpoint string) bool {
-			u, err := url.Parse(endpoint)
-			return err == nil && u.Host == name
-		})
-		if hasEntry && !isEndpoint {
+		isOwnEndpoint := containsHost(file.Mirrors[name].Endpoint, name)
+		if hasEntry && !isOwnEndpoint {
 			found = append(found, name)
 		}
 	}
 	return found, nil
+}
+
+// containsHost reports whether one of the URLs has the given host.
+func containsHost(urls []string, host string) bool {
+	for _, raw := range urls {
+		if u, err := url.Parse(raw); err == nil && u.Host == host {
+			return true
+		}
+	}
+	return false
 }
 
 // replacedNames returns the registry hosts in image names from which the nodes must not pull. These are all of

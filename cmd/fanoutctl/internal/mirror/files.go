@@ -81,13 +81,14 @@ func checksum(body string) string {
 // recordedChecksum returns the checksum in the head of a file's content, and whether the body has been edited
 // since. If the content has no checksum, it returns "" and false.
 func recordedChecksum(content string) (sum string, isEdited bool) {
-	_, rest, _ := strings.Cut(content, "\n")
-	second, body, _ := strings.Cut(rest, "\n")
-	match := regexp.MustCompile(checksumPattern).FindStringSubmatch(second)
+	_, afterFirstLine, _ := strings.Cut(content, "\n")
+	secondLine, body, _ := strings.Cut(afterFirstLine, "\n")
+	match := regexp.MustCompile(checksumPattern).FindStringSubmatch(secondLine)
 	if match == nil {
 		return "", false
 	}
-	return match[1], match[1] != checksum(body)
+	sum = match[1]
+	return sum, sum != checksum(body)
 }
 
 // Write writes the files below dir, which stands for the root directory of a node. It first checks all
@@ -111,22 +112,27 @@ func (m *Mirror) Write(dir string) error {
 	// A file in m.Files may refer to later files, as hosts.toml refers to its CA file. Write in reverse order,
 	// so that those files exist first.
 	for _, f := range slices.Backward(writes) {
-		file := filepath.Join(dir, f.Path)
-		mode := fs.FileMode(0o644)
-		if strings.HasPrefix(f.Path, copiesDir) {
-			mode = 0o600 // the user's lines in a copy may have secrets
-		}
-
-		if err := makeDirs(filepath.Dir(file)); err != nil {
-			return err
-		}
-		if err := atomicfile.Replace(file, []byte(f.Content), mode); err != nil {
+		if err := f.writeBelow(dir); err != nil {
 			return err
 		}
 	}
 
 	m.Dir = dir
 	return nil
+}
+
+// writeBelow writes the file at its path below dir, and creates the missing directories.
+func (f File) writeBelow(dir string) error {
+	location := filepath.Join(dir, f.Path)
+	mode := fs.FileMode(0o644)
+	if strings.HasPrefix(f.Path, copiesDir) {
+		mode = 0o600 // the user's lines in a copy may have secrets
+	}
+
+	if err := makeDirs(filepath.Dir(location)); err != nil {
+		return err
+	}
+	return atomicfile.Replace(location, []byte(f.Content), mode)
 }
 
 // planWrites returns the files to write so that newFile replaces the file at location, whose content is old.
@@ -136,29 +142,31 @@ func (m *Mirror) Write(dir string) error {
 // planWrites returns an error if the replacement would destroy the user's work or a login, or if the new
 // content is only a guess because a site has not answered.
 func (m *Mirror) planWrites(location, old string, newFile File) ([]File, error) {
-	recordedSum, isEdited := recordedChecksum(old)
 	hasSameBody := old == newFile.Content || old == header+newFile.body // with or without a checksum
-	switch {
-	case old == "", hasSameBody:
+	if old == "" || hasSameBody {
 		return []File{newFile}, nil
-	case !strings.HasPrefix(old, header):
+	}
+	if !strings.HasPrefix(old, header) {
 		// "fanoutctl mirror" has not written this file.
 		return nil, fmt.Errorf("%s exists and is not overwritten; move it away, or run the command without --dir and "+
 			"merge the two", location)
-	case isEdited && recordedSum == checksum(newFile.body):
-		// The user has edited the file, but the generated content has not changed since. Keep the user's
-		// version.
-		m.warn(keptMessage, location)
-		if newFile.Path == RegistriesFile(m.Runtime) {
-			m.warnOfFallbacks(location, old)
+	}
+
+	// An edited file is never replaced. That is an error only if the generated content has changed since.
+	recordedSum, isEdited := recordedChecksum(old)
+	if isEdited {
+		if recordedSum != checksum(newFile.body) {
+			return nil, fmt.Errorf(editedMessage, location)
 		}
+		m.warnOfKeptFile(location, old, newFile)
 		return nil, nil
-	case isEdited:
-		return nil, fmt.Errorf(editedMessage, location)
-	case regexp.MustCompile("(?m)" + loginPattern).MatchString(old):
+	}
+
+	if hasLogin(old) {
 		// The new file has no login, because only the script can insert one.
 		return nil, fmt.Errorf(losesLoginMessage, location)
-	case m.unansweredSite != "":
+	}
+	if m.unansweredSite != "" {
 		return nil, fmt.Errorf("%s is not changed, because %s can't be asked for its settings; try again when it is "+
 			"online and upgraded, or use an empty directory", location, m.unansweredSite)
 	}
@@ -166,14 +174,37 @@ func (m *Mirror) planWrites(location, old string, newFile File) ([]File, error) 
 	m.warnOfDroppedNames(location, old)
 
 	// A file without a checksum may have been edited, so a copy is kept if any of its lines is lost.
-	oldLines := strings.Split(old, "\n")
-	newLines := strings.Split(newFile.Content, "\n")
-	losesLines := slices.ContainsFunc(oldLines, func(line string) bool { return !slices.Contains(newLines, line) })
-	if recordedSum == "" && losesLines {
+	if recordedSum == "" && losesLines(old, newFile.Content) {
 		m.warn(copiedMessage, location)
-		return []File{newFile, {Path: path.Join(copiesDir, newFile.Path), Content: old}}, nil
+		oldCopy := File{Path: path.Join(copiesDir, newFile.Path), Content: old}
+		return []File{newFile, oldCopy}, nil
 	}
 	return []File{newFile}, nil
+}
+
+// warnOfKeptFile warns that the user's version, old, stays in place of newFile. In a registries.yaml, the user's
+// changes may also let the node bypass its site, which gets a warning of its own.
+func (m *Mirror) warnOfKeptFile(location, old string, newFile File) {
+	m.warn(keptMessage, location)
+	if newFile.Path == RegistriesFile(m.Runtime) {
+		m.warnOfFallbacks(location, old)
+	}
+}
+
+// hasLogin reports whether any line of a file's content contains a login.
+func hasLogin(content string) bool {
+	return regexp.MustCompile("(?m)" + loginPattern).MatchString(content)
+}
+
+// losesLines reports whether oldContent has a line that newContent lacks.
+func losesLines(oldContent, newContent string) bool {
+	newLines := strings.Split(newContent, "\n")
+	for line := range strings.SplitSeq(oldContent, "\n") {
+		if !slices.Contains(newLines, line) {
+			return true
+		}
+	}
+	return false
 }
 
 // makeDirs creates the missing directories of a path with mode 0755, whatever the umask is. The mode matters

@@ -33,35 +33,44 @@ func (m *Mirror) mappedProjects() []string {
 }
 
 // checkLogin asks the first site from which the nodes pull which logins they need. If the nodes have a pull
-// account, checkLogin checks that account. Without an account it never fails, and only warns if one of
-// mappedProjects is "closed", that is, requires a login.
+// account, checkLogin checks that account. Without an account it only warns.
 func (m *Mirror) checkLogin(opts Options) error {
 	site := m.Sources[0].Site
-	mapped := m.mappedProjects()
-	if m.account == "" && len(mapped) == 0 {
+	if m.account == "" {
+		m.warnIfLoginIsNeeded(site, opts)
 		return nil
 	}
 
-	logins, err := opts.Logins(site, mapped)
-	switch {
-	case m.account != "" && err != nil:
+	logins, err := opts.Logins(site, m.mappedProjects())
+	if err != nil {
 		return fmt.Errorf("--pull-account needs an answer of %s: %w", site, err)
-	case m.account != "":
-		return m.checkAccount(site, logins)
-	case err != nil:
-		m.warn("%s can't be asked whether %s needs a login: %v", site, strings.Join(mapped, ", "), err)
-	case len(logins.GetClosedProjects()) > 0:
-		m.warn("%s requires a login for %s, and nodes pull these images without the secret of a pod, so new pods may not "+
-			"start; add --pull-account, or open these projects", site, strings.Join(logins.GetClosedProjects(), ", "))
 	}
-	return nil
+	return m.checkAccount(site, logins)
+}
+
+// warnIfLoginIsNeeded warns if one of mappedProjects is "closed" at the site, that is, requires a login.
+func (m *Mirror) warnIfLoginIsNeeded(site string, opts Options) {
+	mapped := m.mappedProjects()
+	if len(mapped) == 0 {
+		return
+	}
+
+	logins, err := opts.Logins(site, mapped)
+	if err != nil {
+		m.warn("%s can't be asked whether %s needs a login: %v", site, strings.Join(mapped, ", "), err)
+		return
+	}
+	if closed := logins.GetClosedProjects(); len(closed) > 0 {
+		m.warn("%s requires a login for %s, and nodes pull these images without the secret of a pod, so new pods may not "+
+			"start; add --pull-account, or open these projects", site, strings.Join(closed, ", "))
+	}
 }
 
 // checkAccount returns an error if the nodes' pull account is not valid at the site. It warns if the account
 // may pull too little or too much.
 func (m *Mirror) checkAccount(site string, logins *adminv1.NodeLogins) error {
 	allowed := logins.GetAccountRepositories()
-	if len(allowed) == 0 {
+	if len(allowed) == 0 { // the site lists no repositories for an account that is not valid there
 		return &advice.Error{
 			What: fmt.Sprintf("no pull account %q is valid at %s", m.account, site),
 			Hint: "To list the accounts, run: fanoutctl pull-account list\nPut a name with a dollar sign in single quotes.",
@@ -70,8 +79,9 @@ func (m *Mirror) checkAccount(site string, logins *adminv1.NodeLogins) error {
 
 	// The account must cover each mapped project that requires a login.
 	for _, project := range logins.GetClosedProjects() {
-		// The pattern stands for all repositories of the project.
-		if !pattern.Covers(allowed, []string{project + "/*/**"}) {
+		// "**" also matches nothing, so the "*" excludes the bare name of the project, which is no repository in it.
+		wholeProject := []string{project + "/*/**"}
+		if !pattern.Covers(allowed, wholeProject) {
 			m.warn("%s may not pull all of %s, which needs a login; add '%[2]s/**' with 'fanoutctl pull-account update'",
 				m.account, project)
 		}
@@ -92,6 +102,9 @@ func (m *Mirror) checkAccount(site string, logins *adminv1.NodeLogins) error {
 // loginHeader returns the line of hosts.toml that makes containerd send the node's login as an HTTP header. It
 // returns "" if the node has no login. Unlike a login in config.toml, the header needs no restart of
 // containerd, and no change to a file that somebody else maintains.
+//
+// The second header marks the login as the node's. If that login may not pull an image, an embedded registry
+// then answers with 401 in place of 403, because only 401 makes containerd try the secret of the pod.
 func (m *Mirror) loginHeader() string {
 	if m.account == "" {
 		return ""
@@ -109,5 +122,6 @@ func (m *Mirror) addAuthFile() {
 	for _, s := range m.Sources {
 		entries = append(entries, fmt.Sprintf(`  %q: {"auth": %q}`, s.host, loginPlaceholder))
 	}
+	// The head of the file opens the outer JSON object, so the body closes one more brace than it opens.
 	m.addFileWithHead(authFile, jsonHeadFormat, "\"auths\": {\n"+strings.Join(entries, ",\n")+"\n}}\n")
 }
