@@ -24,17 +24,19 @@ import (
 // makes the caller store the base and decide again.
 func (d *decider) recallUnseenDeletion() {
 	isMissing := d.Ours.Digest == "" && catalog.TagDigest(d.Theirs) != ""
-	if d.Place != Headquarters || !isMissing || d.Deletion.GetRestore() {
+	if d.Place != Headquarters || !isMissing {
 		return
 	}
+	if d.Deletion.GetRestore() {
+		return // an operator wants the tag back
+	}
+	if d.BaseRevision >= d.Theirs.GetRevision() {
+		return // the base is up to date
+	}
 
-	baseIsOlderThanRecord := d.BaseRevision < d.Theirs.GetRevision()
-
-	// Own means that the record was published from this registry's storage, so the registry has had its image.
-	// ImageDeleted means that the report of the deletion names that image.
-	ownTagDeleted := d.DeletionReported && d.Own
-	recordImageWasDeleted := d.ImageDeleted || ownTagDeleted
-	if baseIsOlderThanRecord && recordImageWasDeleted {
+	// The report of the deletion may name the record's image (ImageDeleted). If it does not, the registry has
+	// still had that image if the record was published from its storage (Own).
+	if d.ImageDeleted || (d.DeletionReported && d.Own) {
 		d.Next = Recall
 	}
 }
@@ -57,57 +59,65 @@ func (d *decider) watchUnlessPublishing() {
 	}
 }
 
-// requireUserChange keeps a verdict that publishes only if the change certainly comes from a user. Otherwise
-// it replaces the verdict with a report. Only verdicts that publish reach this rule.
+// requireUserChange lets a deletion or a push be published only if it certainly comes from a user. Otherwise
+// it forgets the base, and sets the step Watch. Only verdicts that publish reach this rule.
 //
 // A deletion and the push of an older image are doubtful. A restored backup and Harbor's replication can look
 // the same, since both bring back an earlier state.
 func (d *decider) requireUserChange() {
-	if !d.isDoubtfulChange() {
+	if d.Ours.Digest == "" {
+		if d.isDoubtfulDeletion() {
+			d.watchInstead("the tag is missing here")
+		}
 		return
 	}
-
-	// Forget the base, and only report the difference. Nothing is delivered: watchUnlessPublishing turns the
-	// verdict Deliver into a report.
-	d.Forget = true
-	if d.Ours.Digest == "" {
-		d.Verdict = verdict(Deliver, "the tag is missing here")
-	} else {
-		d.Verdict = verdict(Deliver, "an older version is here")
+	if d.isDoubtfulPush() {
+		d.watchInstead("an older version is here")
 	}
+}
+
+// watchInstead replaces a verdict that publishes, and forgets the base. The registry then counts as being
+// behind the record. So the new verdict is Deliver, which shadow mode only reports.
+func (d *decider) watchInstead(reason string) {
+	d.Forget = true
+	d.Verdict = verdict(Deliver, reason)
 	d.watchUnlessPublishing()
 }
 
-// isDoubtfulChange reports whether the change of the tag may come from a backup or from Harbor's replication.
-// If it needs an answer first, it sets the step Ask and returns false, so that the verdict stays as it is.
-func (d *decider) isDoubtfulChange() bool {
-	isGone := d.Ours.Digest == ""
-
-	// An image that is not among the record's earlier targets is a new push.
-	if !isGone && !slices.Contains(d.Theirs.GetHistory(), d.Ours.Digest) {
-		return false
-	}
-	// An operator wants the tag back.
+// isDoubtfulDeletion reports whether the tag may be missing because of a backup or Harbor's replication.
+func (d *decider) isDoubtfulDeletion() bool {
 	if d.Deletion.GetRestore() {
-		return true
+		return true // an operator wants the tag back
 	}
-
-	// The registry has reported the deletion, or the catalog lists it. The catalog lists only deletions that
-	// have passed this check before.
-	isKnownDeletion := d.Deletion != nil || d.DeletionReported
-	if isGone && isKnownDeletion {
+	if d.Deletion != nil {
+		return false // the catalog lists the deletion, so it has passed this check before
+	}
+	if d.DeletionReported {
 		return false
 	}
-
-	// The record comes from another registry, so this registry may just be behind.
 	if !d.Own {
-		return true
+		return true // the record comes from another registry, so this registry may just be behind
 	}
-	// The older image was pushed again after the record was published.
-	if !isGone && d.PushedAt.After(d.Theirs.GetPublishedAt().AsTime()) {
-		return false
-	}
+	return d.lacksProofOfUser()
+}
 
+// isDoubtfulPush reports whether the tag's image may come from a backup or from Harbor's replication.
+func (d *decider) isDoubtfulPush() bool {
+	if !slices.Contains(d.Theirs.GetHistory(), d.Ours.Digest) {
+		return false // the record never had this image, so it is a new push
+	}
+	if !d.Own {
+		return true // the record comes from another registry, so this registry may just be behind
+	}
+	if d.PushedAt.After(d.Theirs.GetPublishedAt().AsTime()) {
+		return false // the older image was pushed again after the record was published
+	}
+	return d.lacksProofOfUser()
+}
+
+// lacksProofOfUser asks the caller of Decide whether other content of the registry proves that a user has
+// changed the tag. Until it has the answer, it sets the step Ask and returns false, so that the verdict stays.
+func (d *decider) lacksProofOfUser() bool {
 	byUser, answered := d.ask(ChangedByUser)
 	return answered && !byUser
 }

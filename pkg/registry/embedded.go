@@ -117,6 +117,16 @@ func NewEmbedded(cfg EmbeddedConfig) (*Embedded, error) {
 		return nil, fmt.Errorf("embedded registry: no directory: %w", ErrInvalid)
 	}
 
+	inner := cfg.serverConfig()
+	server, err := embedded.New(inner)
+	if err != nil {
+		return nil, err
+	}
+	return &Embedded{server: server, env: inner.Env}, nil
+}
+
+// serverConfig converts cfg to the types of the internal package that implements the registry.
+func (cfg EmbeddedConfig) serverConfig() embedded.Config {
 	inner := embedded.Config{
 		Dir:          cfg.Dir,
 		Listen:       cfg.Listen,
@@ -148,12 +158,7 @@ func NewEmbedded(cfg EmbeddedConfig) (*Embedded, error) {
 	if cfg.Collected != nil {
 		inner.Collected = func(c embedded.Collection, err error) { cfg.Collected(Collection(c), err) }
 	}
-
-	r, err := embedded.New(inner)
-	if err != nil {
-		return nil, err
-	}
-	return &Embedded{server: r, env: inner.Env}, nil
+	return inner
 }
 
 // Addr returns the address of the listener.
@@ -165,26 +170,27 @@ func (e *Embedded) URL() string { return e.server.URL() }
 // Client returns a client that connects within this process, and may do everything without a login. It ignores
 // cfg.URL and cfg.Env.
 //
-// cfg.Transport is used only if the registry has neither TLS nor an Auth. The registry treats a client with
-// its own Transport like any client from outside, so that client does not see hold tags.
+// There is one exception. If cfg.Transport is set, and the registry has neither TLS nor an Auth, the client
+// connects through that Transport. It then counts as a client from outside, and does not see hold tags.
 func (e *Embedded) Client(cfg Config) (*Client, error) {
-	cfg.URL = e.URL()
 	cfg.Env = e.env
 	hasNoTLSOrAuth := e.server.IsOpen()
-
-	// Use the caller's Transport, which connects like a client from outside.
 	if hasNoTLSOrAuth && cfg.Transport != nil {
+		cfg.URL = e.URL()
 		return New(cfg)
 	}
 
-	_, addr, _ := strings.Cut(cfg.URL, "://")
-	// The connection is a pipe in memory, which has no TLS.
+	// Connect through a pipe in memory. It has no TLS, even if the registry serves HTTPS.
+	_, addr, _ := strings.Cut(e.URL(), "://")
 	cfg.URL = "http://" + addr
-	cfg.Transport = redial.New(nil, nil, registry.ForBlobs, func(t *http.Transport) {
-		t.Proxy = nil
-		t.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) { return e.server.Dial(ctx) }
-	})
+	cfg.Transport = redial.New(nil, nil, registry.ForBlobs, e.dialInProcess)
 	return New(cfg)
+}
+
+// dialInProcess makes t connect to the registry through a pipe in memory, whatever the address is.
+func (e *Embedded) dialInProcess(t *http.Transport) {
+	t.Proxy = nil
+	t.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) { return e.server.Dial(ctx) }
 }
 
 // Close closes the listener of a registry that was never run.

@@ -1,6 +1,7 @@
 package embedded
 
 import (
+	"context"
 	"encoding/json"
 	"io"
 	"net/http"
@@ -19,46 +20,52 @@ const admitStep = 1 << 20
 func (e *Registry) admit(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		repo := repositoryOf(r)
-		id := path.Base(r.URL.Path)
-		inProcess := isInProcess(r.Context())
 		isUpload := isPush(r) && strings.HasPrefix(r.URL.Path, "/v2/"+repo+"/blobs/uploads/")
 		if e.cfg.Admit == nil || !isUpload || r.ContentLength == 0 {
 			next.ServeHTTP(w, r)
 			return
 		}
 
+		id := path.Base(r.URL.Path)
 		body := &admittedBody{
 			ReadCloser: r.Body,
 			remaining:  r.ContentLength,
-			checkDisk: func(bytes int64) error {
-				// Admit may free space with Reclaim, which must not remove this upload. So record it as a
-				// write of an unfinished push. The first request of an upload has no ID yet.
-				if !inProcess && uploadID.MatchString(id) {
-					e.collector.pushes.record(repo, id, true /* isWrite */)
-				}
-				return e.cfg.Admit(r.Context(), bytes, inProcess)
-			},
+			checkDisk:  func(bytes int64) error { return e.checkDiskForUpload(r.Context(), repo, id, bytes) },
 		}
-
-		// Check the space before the first byte. Both this check and a later one in body.Read set body.refusal
-		// if they fail.
-		if body.checkSpace() == nil {
-			admitted := r.WithContext(r.Context())
-			admitted.Body = body
-			next.ServeHTTP(discardIfRefusedWriter{w, body}, admitted)
-		}
-		if body.refusal == nil {
+		if err := body.checkSpace(); err != nil {
+			e.refuseUpload(w, r, repo, id, err)
 			return
 		}
 
-		// The upload is refused, so Reclaim may remove what it has written.
-		e.collector.pushes.forget(repo, id)
-		// Read the rest of the body, or a client that is still sending would only see a broken connection.
-		_, _ = io.Copy(io.Discard, r.Body)
-		w.Header().Set("Content-Type", "application/json")
-		w.WriteHeader(http.StatusInsufficientStorage)
-		_ = json.NewEncoder(w).Encode(errcode.Errors{errcode.ErrorCodeUnknown.WithMessage(body.refusal.Error())})
+		admitted := r.WithContext(r.Context()) // a shallow copy, so that r keeps its own body
+		admitted.Body = body
+		next.ServeHTTP(discardIfRefusedWriter{w, body}, admitted)
+		if body.refusal != nil { // the space ran out while next was reading the body
+			e.refuseUpload(w, r, repo, id, body.refusal)
+		}
 	})
+}
+
+// checkDiskForUpload returns an error if the disk has no space for that many more bytes of the upload id.
+func (e *Registry) checkDiskForUpload(ctx context.Context, repo, id string, bytes int64) error {
+	// Admit may free space with Reclaim, which spares only the recorded pushes of clients from outside. So record
+	// this one first. The first request of an upload has no ID yet.
+	inProcess := isInProcess(ctx)
+	if !inProcess && uploadID.MatchString(id) {
+		e.collector.pushes.record(repo, id, true /* isWrite */)
+	}
+	return e.cfg.Admit(ctx, bytes, inProcess)
+}
+
+// refuseUpload responds with status 507 and the reason, and lets Reclaim remove what the upload has written.
+func (e *Registry) refuseUpload(w http.ResponseWriter, r *http.Request, repo, id string, reason error) {
+	e.collector.pushes.forget(repo, id)
+
+	// Read the rest of the body, or a client that is still sending would only see a broken connection.
+	_, _ = io.Copy(io.Discard, r.Body)
+	w.Header().Set("Content-Type", "application/json")
+	w.WriteHeader(http.StatusInsufficientStorage)
+	_ = json.NewEncoder(w).Encode(errcode.Errors{errcode.ErrorCodeUnknown.WithMessage(reason.Error())})
 }
 
 // admittedBody is the body of an upload. Read fails as soon as the rest of the body does not fit on the disk.
@@ -77,8 +84,11 @@ type admittedBody struct {
 // checkSpace returns the refusal, or nil if the upload may continue. It calls checkDisk once for every
 // admitStep bytes, and not at all after a refusal or at the end of the body.
 func (b *admittedBody) checkSpace() error {
-	if b.refusal != nil || b.untilNextCheck > 0 || b.remaining == 0 {
+	if b.refusal != nil {
 		return b.refusal
+	}
+	if b.untilNextCheck > 0 || b.remaining == 0 {
+		return nil
 	}
 
 	need := b.remaining

@@ -111,6 +111,7 @@ func (g *gate) currentRules() *pullRules {
 		source = g.pulls()
 	}
 
+	// If another request replaces the cached rules at the same time, look at the cache again.
 	for {
 		old := g.cachedRules.Load()
 		if old != nil && old.source == source {
@@ -215,29 +216,13 @@ func (g *gate) issuesTokens(rules *pullRules) bool {
 	return g.checksPasswords(rules) && g.allowsAnonymousPull()
 }
 
-// authorize identifies the client of a request. If the request is not allowed, the error is the reason. The
-// first case that applies decides:
-//
-//  1. A node tests its login at /v2/: the password must be correct.
-//  2. Anybody may send the request, and it is no test of a login: authorize returns the zero client.
-//  3. The request has a password or a token: an invalid one is refused, and a user is allowed.
-//  4. Auth.Certificate accepts the client's certificate: the request is allowed.
-//  5. The client has a pull account: it may only pull, and only from the account's repositories.
-//  6. Anybody may send the request, and the client has the anonymous token: the request is allowed.
-//
-// All other requests are refused.
+// authorize identifies the client of a request. If the request is not allowed, the error is the reason. It
+// returns the zero client for a request that is allowed without a look at its credentials.
 func (g *gate) authorize(r *http.Request, rules *pullRules) (client, error) {
 	repo := rawRepositoryOf(r)
-	push := isPush(r)
-	repoNeedsLogin := repo != "" && rules.needsLogin(repo) && !g.isProbe(r)
-	isAnonymousPull := g.AnonymousPull && !push
-	authAllowsAnybody := g.isOpen || isAnonymousPull
-	isAllowedAnonymously := !repoNeedsLogin && authAllowsAnybody
+	anybodyMay := g.allowsAnybody(r, rules, repo)
 
-	// A node that always sends its own login marks its requests with NodeLoginHeader. That login is checked at
-	// /v2/ even before any repository needs it, so that a wrong login is found in time.
-	testsNodeLogin := r.URL.Path == "/v2/" && r.Header.Get(probe.NodeLoginHeader) != "" && len(rules.Accounts) > 0
-	if name, password, ok := r.BasicAuth(); ok && testsNodeLogin {
+	if name, password, ok := r.BasicAuth(); ok && testsNodeLogin(r, rules) {
 		caller, _, err := g.verifyPassword(r.Context(), rules, name, password)
 		return caller, err
 	}
@@ -246,21 +231,48 @@ func (g *gate) authorize(r *http.Request, rules *pullRules) (client, error) {
 	// sends its login for headquarters, which may be invalid here. The exception is a request that names no
 	// repository: clients test a login with such a request to /v2/, so its credentials are checked.
 	mayTestLogin := repo == "" && g.checksPasswords(rules)
-	if isAllowedAnonymously && !mayTestLogin {
+	if anybodyMay && !mayTestLogin {
 		return client{}, nil
 	}
+	return g.authorizeByCredentials(r, rules, repo, anybodyMay)
+}
 
-	// Try the password or the token first, and then the certificate. A pull account counts only if neither
-	// identifies a user.
+// allowsAnybody reports whether a client without a login may send the request. repo is the repository that the
+// request names, if any.
+func (g *gate) allowsAnybody(r *http.Request, rules *pullRules, repo string) bool {
+	if repo != "" && rules.needsLogin(repo) && !g.isProbe(r) {
+		return false
+	}
+	if isPush(r) {
+		return g.isOpen
+	}
+	return g.allowsAnonymousPull()
+}
+
+// testsNodeLogin reports whether a node tests the login of its pull account. A node that always sends its own
+// login marks its requests with NodeLoginHeader. That login is checked at /v2/ even before any repository needs
+// it, so that a wrong login is found in time.
+func testsNodeLogin(r *http.Request, rules *pullRules) bool {
+	return r.URL.Path == "/v2/" && r.Header.Get(probe.NodeLoginHeader) != "" && len(rules.Accounts) > 0
+}
+
+// authorizeByCredentials continues authorize. It tries the credentials from the most rights to the fewest: a
+// user's password or token, a certificate, a pull account, and the anonymous token. anybodyMay is the result of
+// allowsAnybody.
+func (g *gate) authorizeByCredentials(r *http.Request, rules *pullRules, repo string, anybodyMay bool) (client, error) {
 	caller, err := g.authenticate(r, rules)
-	if caller.isUser || err != nil {
+	if err != nil {
 		return caller, err
 	}
+	if caller.isUser {
+		return caller, nil
+	}
 
-	var certErr error
+	// A refused certificate does not decide yet, since the other credentials may still allow the request.
+	var certRefusal error
 	if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 && g.Certificate != nil {
-		certErr = g.Certificate(*r.TLS, repositoryOf(r), push)
-		if certErr == nil {
+		certRefusal = g.Certificate(*r.TLS, repositoryOf(r), isPush(r))
+		if certRefusal == nil {
 			return client{isUser: true}, nil
 		}
 	}
@@ -269,16 +281,15 @@ func (g *gate) authorize(r *http.Request, rules *pullRules) (client, error) {
 		return caller, g.authorizeAccount(r, rules, caller.account, repo)
 	}
 
-	// A request that anybody may send gets here only if it names no repository. Allow it if the client has the
-	// anonymous token. Without a token it is refused below, so that the challenge tells the client how to log
-	// in.
-	if isAllowedAnonymously && caller.hasAnonymousToken {
+	// The anonymous token is the one that the gate issues to clients without a password. A client that lacks even
+	// that token is refused, so that the challenge tells it how to log in.
+	if anybodyMay && caller.hasAnonymousToken {
 		return caller, nil
 	}
 
 	// The request is refused. The reason for refusing a certificate is the most specific one.
-	if certErr != nil {
-		return caller, certErr
+	if certRefusal != nil {
+		return caller, certRefusal
 	}
 	return caller, g.refusalWithoutLogin(r)
 }

@@ -50,6 +50,7 @@ func (c *Collection) add(other Collection) {
 // each object (a blob or a link) on which it relies, and moveAndRemove checks that time again before the
 // object is gone.
 type collector struct {
+	// usage has the paths in the storage, and tracks when content was last used.
 	*usage
 	// dir is the directory of the embedded registry.
 	dir string
@@ -117,8 +118,8 @@ func (c *collector) run(ctx context.Context) (sum Collection, err error) {
 		return sum, fmt.Errorf("listing repositories: %w", err)
 	}
 
-	// Repair the "long links", which name a blob by its SHA-512 digest. That comes first, because the
-	// collection may remove the intact links that a repair needs. The links for the digests in unrepaired must stay.
+	// A "long link" names a blob by its SHA-512 digest. Repair the damaged ones first, because the collection
+	// may remove the intact links that a repair needs. The links for the digests in unrepaired must stay.
 	unrepaired := c.repairLongLinks(repos)
 
 	var errs []error
@@ -139,11 +140,14 @@ func (c *collector) run(ctx context.Context) (sum Collection, err error) {
 	removed, err := c.collectBlobs(ctx, cutoff)
 	sum.add(removed)
 	sum.Took = time.Since(began)
-	if err == nil {
-		// Nothing is left to restore, so this only removes the empty directories below collectedDir.
-		err = c.restoreAll()
+	if err != nil {
+		errs = append(errs, err)
+		return sum, errors.Join(errs...)
 	}
-	return sum, errors.Join(append(errs, err)...)
+
+	// Nothing is left to restore, so this only removes the empty directories below collectedDir.
+	errs = append(errs, c.restoreAll())
+	return sum, errors.Join(errs...)
 }
 
 // errRemoving marks an error during a removal, or from Config.Forget just before it. It ends the whole
@@ -230,15 +234,19 @@ func listEntries(dir, stampFile string) (list []entry, err error) {
 // usedAt returns when the object in dir was last used, which is the modification time of stampFile. If that
 // file does not exist, it returns the modification time of dir, and exists is false.
 func usedAt(dir, stampFile string) (used time.Time, exists bool, err error) {
-	fi, err := os.Stat(filepath.Join(dir, stampFile))
-	exists = err == nil
-	if errors.Is(err, fs.ErrNotExist) {
-		fi, err = os.Stat(dir)
+	stamp, err := os.Stat(filepath.Join(dir, stampFile))
+	if err == nil {
+		return stamp.ModTime(), true, nil
 	}
+	if !errors.Is(err, fs.ErrNotExist) {
+		return time.Time{}, false, err
+	}
+
+	dirInfo, err := os.Stat(dir)
 	if err != nil {
-		return used, false, err
+		return time.Time{}, false, err
 	}
-	return fi.ModTime(), exists, nil
+	return dirInfo.ModTime(), false, nil
 }
 
 // readReferences reads a stored manifest, and returns the digests to which it refers.
@@ -263,8 +271,11 @@ func (c *collector) readReferences(digest string) (references, error) {
 // is the file in dir that has the time of the last use.
 func (c *collector) removeIfUnused(dir, stampFile string, cutoff time.Time) (removed bool, err error) {
 	used, _, err := usedAt(dir, stampFile)
-	if err != nil || !used.Before(cutoff) {
+	if err != nil {
 		return false, ignoreNotExist(err)
+	}
+	if !used.Before(cutoff) {
+		return false, nil
 	}
 
 	removed, err = c.moveAndRemove(dir, stampFile, cutoff)
@@ -327,37 +338,39 @@ func (c *collector) restoreAll() error {
 	return c.restore(movedDir)
 }
 
-// restore moves the files below movedDir back to their original paths, and removes movedDir. A file that was
-// created at such a path in the meantime stays, since it is newer.
+// restore moves the files below movedDir back to their original paths, and removes movedDir.
 func (c *collector) restore(movedDir string) error {
 	err := filepath.WalkDir(movedDir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
 			return err
 		}
-
-		rel, err := filepath.Rel(filepath.Join(c.root, collectedDir), path)
-		if err != nil {
-			return err
-		}
-		original := filepath.Join(c.root, rel)
-		if err := os.MkdirAll(filepath.Dir(original), 0o777); err != nil {
-			return err
-		}
-
-		// Unlike a rename, a hard link does not replace an existing file.
-		err = os.Link(path, original)
-		if errors.Is(err, fs.ErrExist) {
-			return nil
-		}
-		if err != nil { // a file system without hard links
-			err = os.Rename(path, original)
-		}
-		return err
+		return c.restoreFile(path)
 	})
 	if err != nil {
 		return fmt.Errorf("restoring files that were not collected: %w", err)
 	}
 	return os.RemoveAll(movedDir)
+}
+
+// restoreFile puts a file from collectedDir back at its original path. A file that was created at that path in
+// the meantime stays, since it is newer.
+func (c *collector) restoreFile(moved string) error {
+	rel, err := filepath.Rel(filepath.Join(c.root, collectedDir), moved)
+	if err != nil {
+		return err
+	}
+	original := filepath.Join(c.root, rel)
+	if err := os.MkdirAll(filepath.Dir(original), 0o777); err != nil {
+		return err
+	}
+
+	// Unlike a rename, a hard link does not replace an existing file.
+	err = os.Link(moved, original)
+	if err == nil || errors.Is(err, fs.ErrExist) {
+		return nil
+	}
+	// The file system may have no hard links.
+	return os.Rename(moved, original)
 }
 
 // recoverInterrupted restores the files of an interrupted collection when the registry starts. It does nothing
