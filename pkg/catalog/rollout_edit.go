@@ -19,11 +19,12 @@ import (
 // them only in commit. So a change that is refused halfway modifies nothing.
 //
 // A command calls Machine.newEdit, reads with readRecord and readRollout, modifies the results of
-// mutableRecord and mutableRollout, and finally calls commit. The methods after commit are helpers that set
-// the phases of a rollout and add "steps", the entries of its history.
+// mutableRecord and mutableRollout, and finally calls commit. The methods from setGroupState on are helpers
+// that set the phases of a rollout and add "steps", the entries of its history.
 type edit struct {
 	machine *Machine
-	// rules are the rules of the feature level at which the change is applied.
+	// rules are the rules of the feature level at which the change is applied. The methods of currentRules in
+	// this file are those of the latest level, which older levels may override.
 	rules rules
 	// publisher becomes the publisher of the changed records.
 	publisher string
@@ -36,7 +37,7 @@ type edit struct {
 	// touched contains the refs whose records get a new revision even if nothing in them changes.
 	touched map[Ref]bool
 	// lostDigests are the digests that lost when an operator decided a conflict. They go into the history of
-	// the ref that commit gets as its argument, so that record always gets a new revision.
+	// the ref that the command names.
 	lostDigests []string
 	// decisions lists, for each ref, the images that this edit chooses, with the time of that choice: see
 	// decisions.go.
@@ -124,83 +125,108 @@ func (e *edit) readRollout(id string) *catalogv1.Rollout {
 }
 
 // commit stores the changes in the machine, and returns the refs whose records have changed. Each of these
-// records gets a revision of its own. first is the ref that the command names, or the zero Ref if it names none.
+// records gets a revision of its own. named is the ref that the command names, or the zero Ref if it names none.
 // That ref gets the next revision, and the others follow in the order of refs.
-func (e *edit) commit(first Ref) []Ref {
+func (e *edit) commit(named Ref) (changed []Ref) {
+	// These two calls come first, since they may add records to the edit.
 	e.limitEnded()
-	rolledBack := e.noteRollbacks()
+	rolledBackDigests := e.noteRollbacks()
 
+	for _, ref := range e.refsInCommitOrder(named) {
+		if e.commitRecord(ref, ref == named, rolledBackDigests[ref]) {
+			changed = append(changed, ref)
+		}
+	}
+	e.commitRollouts()
+	return changed
+}
+
+// refsInCommitOrder returns the refs of the edit's records in sorted order, but with named at the front.
+func (e *edit) refsInCommitOrder(named Ref) []Ref {
 	refs := slices.SortedFunc(maps.Keys(e.records), Ref.Compare)
-	if i := slices.Index(refs, first); i > 0 {
-		// Move first to the front.
+	if i := slices.Index(refs, named); i > 0 {
 		refs = slices.Delete(refs, i, i+1)
-		refs = slices.Insert(refs, 0, first)
+		refs = slices.Insert(refs, 0, named)
+	}
+	return refs
+}
+
+// commitRecord stores the edit's copy of a record under the next revision. It reports false if the record needs
+// no new revision. isNamed is true if the command names this ref.
+func (e *edit) commitRecord(ref Ref, isNamed bool, rolledBackDigests []string) (isChanged bool) {
+	rec := e.records[ref]
+	stored, _ := e.machine.get(ref)
+	var lostDigests []string
+	if isNamed {
+		lostDigests = e.lostDigests
+	}
+	needsRevision := !proto.Equal(stored, rec) || len(lostDigests) > 0 || e.touched[ref]
+	if !needsRevision {
+		return false
 	}
 
-	var changed []Ref
-	for _, ref := range refs {
-		rec := e.records[ref]
-		stored, _ := e.machine.get(ref)
-		var lost []string
-		if ref == first {
-			lost = e.lostDigests
-		}
-		if proto.Equal(stored, rec) && len(lost) == 0 && !e.touched[ref] {
-			continue
-		}
+	if !isNamed {
+		// This change is no push to the ref, but comes from a rollout, for example. So clear the origin and the
+		// trace of the last push: no site may treat the change as a push to its own registry.
+		rec.Traceparent = ""
+		rec.Origin = ""
+	}
+	e.updateLifecycle(stored, rec, rolledBackDigests)
 
-		if ref != first {
-			// This change is no push to the ref, but comes from a rollout, for example. So clear the origin and the
-			// trace of the last push: no site may treat the change as a push to its own registry.
-			rec.Traceparent = ""
-			rec.Origin = ""
-		}
-		// A record that is not a tombstone (a deleted ref) keeps nothing of an earlier deletion.
-		if !Tombstone(rec) {
-			rec.RemovalTraceparent = ""
-			clearPurge(rec)
-		}
-
-		// Update the record's lifecycle. An expiry that no longer applies ends, and the record keeps its place
-		// in the order of images and the time of its last promotion. After a restore, setDecisions also stores
-		// when each image was chosen or rolled back.
-		reviveBase(stored, rec)
-		e.keepOrder(stored, rec)
-		e.keepPromotion(stored, rec)
-		e.makeUrgentForRollout(rec)
-		e.setDecisions(stored, rec, rolledBack[ref])
-
-		rec.Revision = e.machine.position.Revision + 1
-		rec.PublishedAt = e.machine.now()
-		rec.PublishedBy = e.publisher
-		rec.History = nextHistory(stored, rec, lost)
-		rec.MaxFreeze = e.machine.maxFreeze(ref.Repository)
-		if len(rec.Releases) == 0 {
-			rec.Releases = nil
-		}
-
-		e.machine.commit(rec)
-		changed = append(changed, ref)
+	rec.Revision = e.machine.position.Revision + 1
+	rec.PublishedAt = e.machine.now()
+	rec.PublishedBy = e.publisher
+	rec.History = nextHistory(stored, rec, lostDigests)
+	rec.MaxFreeze = e.machine.maxFreeze(ref.Repository)
+	if len(rec.Releases) == 0 {
+		rec.Releases = nil
 	}
 
+	e.machine.commit(rec)
+	return true
+}
+
+// updateLifecycle updates what rec says about its deletion, expiry, age and urgency. stored is the record that
+// rec replaces, or nil.
+func (e *edit) updateLifecycle(stored, rec *catalogv1.Record, rolledBackDigests []string) {
+	// A record that is not a tombstone (a deleted ref) keeps nothing of an earlier deletion.
+	if !Tombstone(rec) {
+		rec.RemovalTraceparent = ""
+		clearPurge(rec)
+	}
+
+	reviveBase(stored, rec)      // An expiry that no longer applies ends.
+	e.keepOrder(stored, rec)     // The change does not make the image count as newer.
+	e.keepPromotion(stored, rec) // The time of the last promotion stays.
+	e.makeUrgentForRollout(rec)
+
+	// If headquarters was restored from a backup, also store when each image was chosen or rolled back.
+	e.setDecisions(stored, rec, rolledBackDigests)
+}
+
+// commitRollouts stores the edit's copies of the rollouts.
+func (e *edit) commitRollouts() {
 	for _, id := range slices.Sorted(maps.Keys(e.rollouts)) {
 		r := e.rollouts[id]
 		if r == nil {
 			continue // The rollout was dropped.
 		}
-
-		// Give the steps that this edit has added the rollout's final phase. They are the last steps, and have
-		// no phase yet.
-		for _, s := range slices.Backward(r.Steps) {
-			if s.Phase != "" || s.At.AsTime().Before(e.machine.clock) {
-				break
-			}
-			s.Phase = r.Phase
-		}
+		e.setPhaseOfNewSteps(r)
 		e.machine.rollouts.Set(r)
 		e.machine.rememberReleaseFile(r)
 	}
-	return changed
+}
+
+// setPhaseOfNewSteps gives the steps that this edit has added the phase in which the edit leaves the rollout.
+// They are the last steps, have the current time, and have no phase yet.
+func (e *edit) setPhaseOfNewSteps(r *catalogv1.Rollout) {
+	for _, s := range slices.Backward(r.Steps) {
+		isOldStep := s.Phase != "" || s.At.AsTime().Before(e.machine.clock)
+		if isOldStep {
+			return
+		}
+		s.Phase = r.Phase
+	}
 }
 
 // setGroupState sets the phase and the reason of a group, and clears its blocker, which is what keeps the
@@ -230,9 +256,9 @@ func (e *edit) setGroupPhase(g *catalogv1.RolloutGroup, phase string) (phaseChan
 		return false
 	}
 
-	// The waiting time starts again in the new phase, except between "staging" and "staged". A new leader must assume
-	// that content is missing at a site that has not reported yet. The group then returns from "staged" to "staging",
-	// which must not extend its deadline.
+	// Waited counts against the group's deadline, and starts again in each phase. The exception is a change
+	// between "staging" and "staged". A new leader returns a group to "staging" until its sites have reported
+	// their content again, and that must not extend the deadline.
 	wasStaging := g.Phase == GroupStaging || g.Phase == GroupStaged
 	isStaging := phase == GroupStaging || phase == GroupStaged
 	keepsWaitingTime := wasStaging && isStaging
@@ -246,7 +272,7 @@ func (e *edit) setGroupPhase(g *catalogv1.RolloutGroup, phase string) (phaseChan
 	return true
 }
 
-// endRollout ends a rollout in the given phase. It changes no layer, so the groups keep the images that they
+// endRollout ends a rollout in the given phase. It changes no record, so the groups keep the images that they
 // were given.
 func (e *edit) endRollout(r *catalogv1.Rollout, phase string, reason *storedtext.Text) {
 	r.Phase = phase

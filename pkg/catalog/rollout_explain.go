@@ -11,41 +11,46 @@ import (
 
 // This file explains to people what a rollback would do, or why it is refused. It changes nothing.
 //
-// A rollout has an "item" for each ref that it changes, and RolloutGroup.Before[i] is the digest that a group
-// had for item i before, or "" if it lacked the ref. A rollout "introduces" an image if one of its groups did
-// not have that image before. A later rollout "covers" an item if it has taken control of that ref, and
-// SupersededBy then has its ID. A "settled" rollout is final, and can no longer be rolled back.
+// It uses these terms:
+//
+//   - A rollout has an "item" for each ref that it changes. Rollout.Unchanged lists its other refs, whose images
+//     all groups had already.
+//   - RolloutGroup.Before[i] is the digest that a group had for item i before, or "" if it lacked the ref.
+//   - A rollout "introduces" an image if one of its groups did not have that image before.
+//   - A later rollout "covers" an item if it has taken control of that ref. SupersededBy then has its ID.
+//   - A "settled" rollout is final, and can no longer be rolled back.
 
 // HalfWay returns the IDs of the earlier rollouts that a rollback of r would leave half done.
 //
 // For example, rollout A reached half of the groups and was aborted, and then r replaced its image everywhere.
 // After a rollback of r, that half serves A's image again, while the other groups never had it.
-//
-// An earlier rollout is listed if all of these hold:
-//
-//   - It has ended, can still be rolled back, and was covered by r.
-//   - It did not succeed, or it has an image in common with r.
-//   - Some group still has its release, and some group of r does not.
 func (s *Snapshot) HalfWay(r *catalogv1.Rollout) (ids []string) {
-	s.rollouts.Scan(func(other *catalogv1.Rollout) bool {
-		canBeRolledBack := Ended(other) && !other.Settled && UndoneOf(other) == nil
-		if other.Id == r.GetId() || !canBeRolledBack || !wasCoveredBy(other, r.GetId()) {
-			return true
-		}
-
-		isImageOfR := func(it *catalogv1.RolloutItem) bool { return hasImage(r.Items, it) }
-		sharesImage := slices.ContainsFunc(other.Items, isImageOfR)
-		if other.Phase == RolloutSucceeded && !sharesImage {
-			return true
-		}
-
-		wasMissed := func(g *catalogv1.RolloutGroup) bool { return !keepsRelease(groupOf(other, g.Group)) }
-		if slices.ContainsFunc(other.Groups, keepsRelease) && slices.ContainsFunc(r.Groups, wasMissed) {
-			ids = append(ids, other.Id)
+	s.rollouts.Scan(func(earlier *catalogv1.Rollout) bool {
+		if earlier.Id != r.GetId() && leavesHalfDone(r, earlier) {
+			ids = append(ids, earlier.Id)
 		}
 		return true
 	})
 	return ids
+}
+
+// leavesHalfDone reports whether a rollback of r would leave an earlier rollout half done.
+func leavesHalfDone(r, earlier *catalogv1.Rollout) bool {
+	canBeRolledBack := Ended(earlier) && !earlier.Settled && UndoneOf(earlier) == nil
+	if !canBeRolledBack || !wasCoveredBy(earlier, r.GetId()) {
+		return false
+	}
+
+	// A rollout that has succeeded counts as done, unless r has promoted one of its images again.
+	isImageOfR := func(it *catalogv1.RolloutItem) bool { return hasImage(r.Items, it) }
+	sharesImage := slices.ContainsFunc(earlier.Items, isImageOfR)
+	if earlier.Phase == RolloutSucceeded && !sharesImage {
+		return false
+	}
+
+	// Half done means that some group has the earlier release, and some group of r does not.
+	lacksEarlierRelease := func(g *catalogv1.RolloutGroup) bool { return !keepsRelease(groupOf(earlier, g.Group)) }
+	return slices.ContainsFunc(earlier.Groups, keepsRelease) && slices.ContainsFunc(r.Groups, lacksEarlierRelease)
 }
 
 // wasCoveredBy reports whether the rollout with the given ID covers refs of r, or did so until it was rolled
@@ -68,73 +73,92 @@ func (s *state) whyFinal(rollout *catalogv1.Rollout) string {
 	if len(rollout.Items) == 0 {
 		return s.explainUnchanged(rollout)
 	}
+	undo := s.manualUndoOf(rollout)
 
-	// Compose the advice on what to do in place of a rollback.
-	before, added, onlyRolledBack := s.servedBefore(rollout)
-	advice := ""
-	if len(before) > 0 {
-		advice += "; promote what was shown before instead" + listSuffix(before)
-	}
-	if len(added) > 0 {
-		advice += "; remove what was new with 'fanoutctl unpublish'" + listSuffix(added)
-	}
-	if advice == "" && onlyRolledBack {
-		advice = "; promote a fixed image instead"
-	}
-
-	// The successor is the rollout that has replaced this one. A rollout that is not settled gets here only if
-	// all its items are covered.
-	successorID := rollout.SupersededBy
-	if successorID == "" && !rollout.Settled {
-		successorID = rollout.Items[0].SupersededBy
-	}
+	successorID := successorIDOf(rollout)
 	successor := s.rollout(successorID)
 	canRollBackSuccessor := successor != nil && successor.Phase != RolloutRolledBack && !successor.Settled
-
-	switch {
-	case canRollBackSuccessor && len(before) == 0:
-		return "rollout " + successorID + " took its place: roll that one back"
-	case canRollBackSuccessor:
+	if canRollBackSuccessor {
+		if len(undo.toPromote) == 0 {
+			return "rollout " + successorID + " took its place: roll that one back"
+		}
 		return "rollout " + successorID + " took its place: roll that one back, or promote what was shown " +
-			"before" + listSuffix(before)
-	case !slices.ContainsFunc(rollout.Groups, wasReleasedTo):
+			"before" + listSuffix(undo.toPromote)
+	}
+
+	if !slices.ContainsFunc(rollout.Groups, wasReleasedTo) {
 		return "it released nothing"
-	case !s.clock.Before(rollout.Ended.AsTime().Add(s.holdTime())):
-		return fmt.Sprintf("it ended more than %v ago%s", s.holdTime(), advice)
+	}
+	rollbackDeadline := rollout.Ended.AsTime().Add(s.holdTime())
+	if !s.clock.Before(rollbackDeadline) {
+		return fmt.Sprintf("it ended more than %v ago%s", s.holdTime(), undo.advice())
 	}
 	return "more releases or a push have followed, or it is one of more than " + fmt.Sprint(maxEnded) +
-		" that ended" + advice
+		" that ended" + undo.advice()
 }
 
-// servedBefore describes how to undo a rollout without a rollback:
-//
-//   - before lists, as "ref@digest", the image that most groups had for each ref before the rollout.
-//   - added lists the refs that the rollout has created, and that can be removed.
-//   - onlyRolledBack is true if all earlier images of some ref were rolled back. before never lists such an image.
-//
-// The rollout's own image does not count as an earlier one, although headquarters may have served it since its push.
-func (s *state) servedBefore(rollout *catalogv1.Rollout) (before, added []string, onlyRolledBack bool) {
+// successorIDOf returns the ID of the rollout that has replaced r, or "" if there is none. r must have items,
+// and must be either settled or covered in all its items.
+func successorIDOf(r *catalogv1.Rollout) string {
+	if r.SupersededBy != "" || r.Settled {
+		return r.SupersededBy
+	}
+	return r.Items[0].SupersededBy // All items are covered, so the first one can stand for them.
+}
+
+// manualUndo describes how a person can undo a rollout without a rollback.
+type manualUndo struct {
+	// toPromote lists, as "ref@digest", the image that most groups had for each ref before the rollout. Images
+	// that were rolled back are left out.
+	toPromote []string
+	// toRemove lists the refs that the rollout has created, and that nothing else needs.
+	toRemove []string
+	// needsFixedImage is true if some ref has no image to return to, since all its earlier images were rolled back.
+	needsFixedImage bool
+}
+
+// advice describes u for the end of a message. It returns "" if there is nothing to advise.
+func (u manualUndo) advice() string {
+	advice := ""
+	if len(u.toPromote) > 0 {
+		advice += "; promote what was shown before instead" + listSuffix(u.toPromote)
+	}
+	if len(u.toRemove) > 0 {
+		advice += "; remove what was new with 'fanoutctl unpublish'" + listSuffix(u.toRemove)
+	}
+	if advice == "" && u.needsFixedImage {
+		return "; promote a fixed image instead"
+	}
+	return advice
+}
+
+// manualUndoOf returns how to undo a rollout without a rollback.
+func (s *state) manualUndoOf(rollout *catalogv1.Rollout) (undo manualUndo) {
 	for i, item := range rollout.Items {
+		// Count the groups for each earlier image. The rollout's own image is not an earlier one, although
+		// headquarters may have served it since its push.
 		groupsByDigest := map[string]int{}
 		for _, g := range rollout.Groups {
 			if d := g.Before[i]; d != "" && d != item.Target.GetDigest() {
 				groupsByDigest[d]++
 			}
 		}
-		hadOtherImage := len(groupsByDigest) > 0
-		maps.DeleteFunc(groupsByDigest, func(d string, _ int) bool { return s.lastRollback(d) != nil })
+		hadEarlierImage := len(groupsByDigest) > 0
+
+		wasRolledBack := func(digest string, _ int) bool { return s.lastRollback(digest) != nil }
+		maps.DeleteFunc(groupsByDigest, wasRolledBack)
 
 		mostCommon := mostCommonDigest(groupsByDigest)
 		switch {
 		case mostCommon != "":
-			before = append(before, itemRef(item).String()+"@"+mostCommon)
-		case hadOtherImage:
-			onlyRolledBack = true
+			undo.toPromote = append(undo.toPromote, itemRef(item).String()+"@"+mostCommon)
+		case hadEarlierImage:
+			undo.needsFixedImage = true
 		case s.isOnlySource(rollout, i):
-			added = append(added, itemRef(item).String())
+			undo.toRemove = append(undo.toRemove, itemRef(item).String())
 		}
 	}
-	return before, added, onlyRolledBack
+	return undo
 }
 
 // mostCommonDigest returns the digest that most groups have, or "" if the map is empty. Of equally common digests
@@ -160,14 +184,7 @@ func (s *state) lastToIntroduce(r *catalogv1.Rollout) (last *catalogv1.Rollout) 
 		}
 
 		isLater := last == nil || other.Started.AsTime().After(last.Started.AsTime())
-		cameFromOther := func(own *catalogv1.RolloutItem) bool {
-			it := itemOf(other, itemRef(own))
-			if it == nil || s.isCovered(it) {
-				return false
-			}
-			return sameTarget(it.Target, own.Target) && introducesUncovered(other, own.Target.GetDigest())
-		}
-		if isLater && slices.ContainsFunc(slices.Concat(r.Items, r.Unchanged), cameFromOther) {
+		if isLater && s.introducesImageOf(other, r) {
 			last = other
 		}
 		return true
@@ -175,18 +192,34 @@ func (s *state) lastToIntroduce(r *catalogv1.Rollout) (last *catalogv1.Rollout) 
 	return last
 }
 
+// introducesImageOf reports whether the rollout other introduces one of r's images under the same ref, and still
+// controls that ref.
+func (s *state) introducesImageOf(other, r *catalogv1.Rollout) bool {
+	for _, item := range slices.Concat(r.Items, r.Unchanged) {
+		otherItem := itemOf(other, itemRef(item))
+		if otherItem == nil || s.isCovered(otherItem) {
+			continue
+		}
+		if sameTarget(otherItem.Target, item.Target) && introducesUncovered(other, item.Target.GetDigest()) {
+			return true
+		}
+	}
+	return false
+}
+
 // explainUnchanged describes why a rollout that changed nothing can't be rolled back, and how to go back
 // instead.
 func (s *state) explainUnchanged(r *catalogv1.Rollout) string {
 	last := s.lastToIntroduce(r)
-	if last != nil && !last.Settled {
+	if last == nil {
+		return unchangedReason.Text
+	}
+	if !last.Settled {
 		return fmt.Sprintf("it changed nothing: all groups had its images before; roll back %s instead", last.Id)
 	}
-	if last != nil {
-		if before, _, _ := s.servedBefore(last); len(before) > 0 {
-			return fmt.Sprintf("it changed nothing: all groups had its images before; promote what was shown before instead%s",
-				listSuffix(before))
-		}
+	if undo := s.manualUndoOf(last); len(undo.toPromote) > 0 {
+		return fmt.Sprintf("it changed nothing: all groups had its images before; promote what was shown before instead%s",
+			listSuffix(undo.toPromote))
 	}
 	return unchangedReason.Text
 }
@@ -206,15 +239,15 @@ func (s *state) isOnlySource(r *catalogv1.Rollout, i int) bool {
 	}
 
 	isSameImage := func(it *catalogv1.RolloutItem) bool { return itemRef(it) == ref && it.Target.GetDigest() == digest }
-	isOnly := true
+	isNeededByOther := false
 	s.rollouts.Scan(func(other *catalogv1.Rollout) bool {
 		if other.Id == r.Id || other.Phase == RolloutRolledBack {
 			return true
 		}
-		isOnly = !slices.ContainsFunc(slices.Concat(other.Items, other.Unchanged), isSameImage)
-		return isOnly
+		isNeededByOther = slices.ContainsFunc(slices.Concat(other.Items, other.Unchanged), isSameImage)
+		return !isNeededByOther // One such rollout ends the scan.
 	})
-	return isOnly
+	return !isNeededByOther
 }
 
 // listSuffix returns a colon followed by the first few refs, for the end of a message.

@@ -44,8 +44,8 @@ func Conditional(c *catalogv1.Check) bool {
 	return c.GetSuccessCondition() != "" || c.GetFailureCondition() != "" || c.GetBaseline() == BaselineMeasure
 }
 
-// conditionsOf returns the check from which the conditions and the baseline of a gate are read. Here that is c
-// itself. Older feature levels know neither conditions nor baselines, so their rules override this method.
+// conditionsOf returns the check whose conditions apply to a gate, which is c itself. It is a method of the rules
+// so that older feature levels, which know neither conditions nor baselines, can hide them.
 func (currentRules) conditionsOf(c *catalogv1.Check) *catalogv1.Check { return c }
 
 // countAnswer adds an answer to the state of a gate. The gate fails as soon as more than check.FailureLimit answers
@@ -138,6 +138,8 @@ func validateConditions(where string, c *catalogv1.Check) *Refusal {
 	return validateText(c.SuccessCondition, c.FailureCondition)
 }
 
+// validateAnswers checks the number, the verdicts and the sizes of a gate's answers. where begins the message of
+// the refusal.
 func validateAnswers(where string, list ...*catalogv1.GateAnswer) *Refusal {
 	if len(list) > maxAnswers {
 		return refuse(ErrInvalid, "%s: a gate has %d answers", where, len(list))

@@ -42,21 +42,34 @@ func (m *Machine) refuseAwaitHealthy(p *catalogv1.Plan) *Refusal {
 // failsLate reports whether the release is failing in a group that awaits health, although the rollout has
 // stopped waiting for that group.
 func (a *advancer) failsLate(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
-	isFailing := o.State == ObservedFailed && o.GetRunning().GetState() == running.Failing
-	isDone := g.Phase == GroupSucceeded || g.Phase == GroupOffline
-	movesForward := !Ended(a.rollout) && !isRollingBack(a.rollout)
-	return isFailing && isDone && running.AwaitsHealth(a.rollout, g) && movesForward
+	if Ended(a.rollout) || isRollingBack(a.rollout) {
+		return false
+	}
+	if !isSucceededOrOffline(g) || !running.AwaitsHealth(a.rollout, g) {
+		return false
+	}
+	return o.State == ObservedFailed && o.GetRunning().GetState() == running.Failing
 }
 
-// staysFailed reports whether a group remains in the phase "failed" although its tags have moved. It does if
-// it is not known to answer, or if its wave awaits health.
+// isSucceededOrOffline reports whether the rollout has stopped waiting for a group without failing or skipping
+// it. A group is "offline" even if only one of its sites is missing, so its other sites may run the release.
+func isSucceededOrOffline(g *catalogv1.RolloutGroup) bool {
+	return g.Phase == GroupSucceeded || g.Phase == GroupOffline
+}
+
+// staysFailed reports whether a group remains in the phase "failed" although it now serves the release. It does
+// if it is not known to answer, or if its wave awaits health.
 func (a *advancer) staysFailed(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 	if g.Phase != GroupFailed {
 		return false
 	}
-	// Contact is set only if the leader has lost the group, or has not heard from it yet.
-	isSilent := o.Contact != catalogv1.Contact_CONTACT_UNSPECIFIED
-	return isSilent || running.AwaitsHealth(a.rollout, g)
+	return !isAnswering(o.Contact) || running.AwaitsHealth(a.rollout, g)
+}
+
+// isAnswering reports whether a group is known to answer. The leader leaves the contact unspecified for such a
+// group. It sets a value only if it has lost the group, or has not heard from it yet.
+func isAnswering(contact catalogv1.Contact) bool {
+	return contact == catalogv1.Contact_CONTACT_UNSPECIFIED
 }
 
 // succeedGroup marks a running group as succeeded. If its wave awaits health, the group keeps its waiting
@@ -83,62 +96,81 @@ func refundDeadline(g *catalogv1.RolloutGroup, healthyFor time.Duration) {
 // observeSucceeded applies the observation of a group in the open wave that has succeeded. The group may fail,
 // or return to the phase "running". It reports whether the group's phase has changed.
 func (a *advancer) observeSucceeded(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) (phaseChanged bool) {
-	notHealthy := o.State != ObservedDelivered && o.Running != nil && !running.IsDone(o.Running.State)
-	lostInSoak := g.Obstacle == catalogv1.Obstacle_OBSTACLE_SILENCE && a.rollout.Phase == RolloutSoaking
-
-	switch {
-	case o.State == ObservedFailed:
+	if o.State == ObservedFailed {
 		a.failGroup(g, storedtext.Of(o))
-	case notHealthy && running.AwaitsHealth(a.rollout, g) && !a.staysSucceeded(g):
-		// The group must become healthy again. It keeps its waiting time, which a change of phase would reset.
+		return true
+	}
+
+	if a.mustRegainHealth(g, o) {
+		// The group keeps its waiting time, which a change of phase would reset.
 		waited := g.Waited
 		a.setObservedState(g, GroupRunning, o)
 		g.Waited = waited
-	case lostInSoak && a.rollout.Plan.Waves[g.Wave].OnOffline == OnOfflineFail:
+		return true
+	}
+
+	isSilentInSoak := g.Obstacle == catalogv1.Obstacle_OBSTACLE_SILENCE && a.rollout.Phase == RolloutSoaking
+	if isSilentInSoak && a.rollout.Plan.Waves[g.Wave].OnOffline == OnOfflineFail {
 		a.failGroup(g, storedtext.New("soak-unreachable", "unreachable during the soak"))
-	default:
+		return true
+	}
+	return false
+}
+
+// mustRegainHealth reports whether a group that has succeeded must become healthy again before its wave can end.
+func (a *advancer) mustRegainHealth(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
+	if !running.AwaitsHealth(a.rollout, g) {
 		return false
 	}
-	return true
+	if o.State == ObservedDelivered || o.Running == nil {
+		return false // The group has all that the wave asks for, or no health was observed.
+	}
+	if running.IsDone(o.Running.State) {
+		return false // The release is healthy there, or nothing uses it.
+	}
+	// A group that has finished its soak may stay succeeded while the release is starting there again.
+	return !a.staysSucceeded(g)
 }
 
 // noteContact records whether a group with the release still answers, by setting or clearing its blocker
-// OBSTACLE_SILENCE. CONTACT_LOST means that the group does not answer, and CONTACT_UNSPECIFIED that it does.
-// If the leader is new and has not heard from the group yet, the blocker stays as it is.
+// OBSTACLE_SILENCE. If the leader is new and has not heard from the group yet, the blocker stays as it is.
 func noteContact(g *catalogv1.RolloutGroup, contact catalogv1.Contact) {
 	wasSilent := g.Obstacle == catalogv1.Obstacle_OBSTACLE_SILENCE
 	switch {
 	case contact == catalogv1.Contact_CONTACT_LOST && isTesting(g):
 		g.Obstacle = catalogv1.Obstacle_OBSTACLE_SILENCE
-	case contact == catalogv1.Contact_CONTACT_UNSPECIFIED && wasSilent:
+	case isAnswering(contact) && wasSilent:
 		g.Obstacle = catalogv1.Obstacle_OBSTACLE_NONE
 	}
 }
 
 // isTesting reports whether a group tests the release: a site of the group has confirmed the release, and the
-// rollout no longer waits for the group. The group has then succeeded, or is "offline" because another of its
-// sites is missing.
+// rollout no longer waits for the group.
 func isTesting(g *catalogv1.RolloutGroup) bool {
-	isDone := g.Phase == GroupSucceeded || g.Phase == GroupOffline
-	return len(g.Receipts) > 0 && isDone
+	return len(g.Receipts) > 0 && isSucceededOrOffline(g)
 }
 
 // watchSoak marks the groups for which the soak of the open wave must wait. If the wave awaits health, it also
 // fails the groups that have missed their deadline, and reports whether there were any.
 func (a *advancer) watchSoak(w *catalogv1.RolloutWave, plan *catalogv1.Wave) (failedAny bool) {
-	switch {
-	case plan.AwaitHealthy:
-		a.awaitCanaries() // This marks the groups. Its result is not needed here.
+	if plan.AwaitHealthy {
+		// Mark the groups that must test the release (the canaries) but can't do so now. Only the marks matter
+		// here, not the result.
+		a.awaitCanaries()
+		// If each group has its own soak, the wave is only as far as its slowest group.
 		a.takeShortestSoak(w)
 		return a.failOverdue()
-	case plan.SoakNeedsContact && w.Phase == WaveSoaking && a.machine.level >= feature.Clusters:
-		a.markAwaited(a.silentTesters())
+	}
+
+	needsContact := plan.SoakNeedsContact && a.machine.level >= feature.Clusters
+	if needsContact && w.Phase == WaveSoaking {
+		a.markAwaited(a.silentTesters()) // An empty list clears the marks.
 	}
 	return false
 }
 
 // silentTesters returns the groups of the open wave that test the release, if none of them answers. Otherwise
-// it returns nil.
+// it returns nil. Headquarters counts only if it is alone in the wave: see canTest.
 func (a *advancer) silentTesters() (silent []*catalogv1.RolloutGroup) {
 	for g := range a.groupsOf(a.rollout.Wave) {
 		if !isTesting(g) || !canTest(a.rollout, g, g.Wave) {

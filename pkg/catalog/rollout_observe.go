@@ -45,52 +45,62 @@ func (m *Machine) observeRollout(report *catalogv1.ObserveRollout) ([]Ref, *Refu
 
 	e := m.newEdit(RolloutPublisher(report.Id))
 	settledAny := e.settleOld()
+
 	rollout := e.mutableRollout(report.Id)
 	hadEnded := Ended(rollout)
 	statesBefore := groupStatesOf(rollout)
+	e.applyObservation(rollout, report)
+
+	if hadEnded && !settledAny && slices.Equal(statesBefore, groupStatesOf(rollout)) {
+		return nil, refuse(ErrUnchanged, "rollout %s ended as %s", rollout.Id, rollout.Phase)
+	}
+	return e.commit(Ref{} /* no ref goes first */), nil
+}
+
+// applyObservation adds the new groups and the elapsed time to a rollout, and then advances it.
+func (e *edit) applyObservation(rollout *catalogv1.Rollout, report *catalogv1.ObserveRollout) {
 	e.rules.addJoinedGroups(e, rollout, report.Joined)
+	observed := observationFromReport(rollout, report)
 
-	observed := observation{
-		observedGroups: map[string]*catalogv1.ObservedGroup{},
-		seenVersion:    min(report.Seen, rollout.Version),
-		isWindowOpen:   report.WindowOpen,
-		windowWave:     rollout.Wave,
-		isByLeader:     true,
+	// rollout.Observed is the version that the last observation produced. If another command has changed the
+	// rollout since, the elapsed time may be from before that change, and does not count.
+	elapsed := report.Elapsed.AsDuration()
+	if rollout.Version != rollout.Observed {
+		elapsed = 0
 	}
-	for _, g := range report.Groups {
-		observed.observedGroups[g.Group] = g
-	}
-
-	// Drop the elapsed time if another command has changed the rollout since the last observation, because
-	// that time may be from before the change. rollout.Observed is the version that the last observation
-	// produced.
-	changedByOtherCommand := rollout.Version != rollout.Observed
 	rollout.Version++
 	rollout.Observed = rollout.Version
-	if changedByOtherCommand {
-		report = proto.CloneOf(report)
-		report.Elapsed = nil
-	}
 
-	if !hadEnded {
-		e.addGroupTime(rollout, report.Elapsed.AsDuration())
+	if !Ended(rollout) {
+		e.addGroupTime(rollout, elapsed)
 		if rollout.Phase != RolloutPaused {
-			e.addWaveTime(rollout, report)
-			addGroupSoaks(rollout, report.Elapsed.AsDuration(), observed.observedGroups)
+			e.addWaveTime(rollout, report.Check, elapsed)
+			addGroupSoaks(rollout, elapsed, observed.observedGroups)
 		}
 	}
 
 	// Do not advance a settled rollout: its refs may have changed since, so the observed groups reveal nothing
 	// about it. The exception is a rollout that was rolled back, which still notes the groups that return
 	// late.
-	if !rollout.Settled || rollout.Phase == RolloutRolledBack {
-		e.advance(rollout, observed)
+	if rollout.Settled && rollout.Phase != RolloutRolledBack {
+		return
 	}
+	e.advance(rollout, observed)
+}
 
-	if hadEnded && !settledAny && slices.Equal(statesBefore, groupStatesOf(rollout)) {
-		return nil, refuse(ErrUnchanged, "rollout %s ended as %s", rollout.Id, rollout.Phase)
+// observationFromReport returns the parts of the leader's report that are needed to advance a rollout.
+func observationFromReport(rollout *catalogv1.Rollout, report *catalogv1.ObserveRollout) observation {
+	groupsByPath := map[string]*catalogv1.ObservedGroup{}
+	for _, g := range report.Groups {
+		groupsByPath[g.Group] = g
 	}
-	return e.commit(Ref{} /* no ref goes first */), nil
+	return observation{
+		observedGroups: groupsByPath,
+		seenVersion:    min(report.Seen, rollout.Version),
+		isWindowOpen:   report.WindowOpen,
+		windowWave:     rollout.Wave,
+		isByLeader:     true,
+	}
 }
 
 // groupState contains the facts about a group that can still change after its rollout has ended.
@@ -197,14 +207,13 @@ func (e *edit) addGroupTime(r *catalogv1.Rollout, elapsed time.Duration) {
 	}
 }
 
-// addWaveTime adds the elapsed time of an observation to the soak or to the waiting checks of the current
-// wave. It also applies the observed attempt of a check.
-func (e *edit) addWaveTime(r *catalogv1.Rollout, report *catalogv1.ObserveRollout) {
+// addWaveTime adds elapsed time to the soak or to the waiting checks of the current wave. It also applies the
+// observed attempt of a check, which may be nil.
+func (e *edit) addWaveTime(r *catalogv1.Rollout, attempt *catalogv1.ObservedCheck, elapsed time.Duration) {
 	if int(r.Wave) >= len(r.Waves) || r.Phase == RolloutRollingBack {
 		return
 	}
 
-	elapsed := report.Elapsed.AsDuration()
 	w := r.Waves[r.Wave]
 	plan := r.Plan.Waves[r.Wave]
 	switch w.Phase {
@@ -215,7 +224,7 @@ func (e *edit) addWaveTime(r *catalogv1.Rollout, report *catalogv1.ObserveRollou
 	case WaveChecking:
 		for _, g := range w.Gates {
 			if check := gateOfWave(plan, g).GetCheck(); check != nil && g.Result == GateWaiting {
-				e.tryCheck(r, g, check, report, elapsed)
+				e.tryCheck(r, g, check, attempt, elapsed)
 			}
 		}
 	}
@@ -224,10 +233,9 @@ func (e *edit) addWaveTime(r *catalogv1.Rollout, report *catalogv1.ObserveRollou
 // tryCheck adds elapsed time to a waiting check, and applies the observed attempt if it belongs to this gate.
 // It fails the gate if it has waited for too long.
 func (e *edit) tryCheck(r *catalogv1.Rollout, gate *catalogv1.RolloutGate, check *catalogv1.Check,
-	report *catalogv1.ObserveRollout, elapsed time.Duration) {
+	attempt *catalogv1.ObservedCheck, elapsed time.Duration) {
 	gate.Waited = addElapsed(gate.Waited, elapsed)
 
-	attempt := report.Check
 	isForThisGate := attempt != nil && attempt.Wave == r.Wave && attempt.After == gate.After && attempt.Index == gate.Index
 	if isForThisGate {
 		gate.Attempts++
@@ -268,26 +276,33 @@ func (a *advancer) observeGroups() (anyChanged bool) {
 }
 
 // Stands reports whether the catalog still gives a group the images that a rollout has chosen for it. record
-// returns the current record of a ref. The results mean:
+// returns the current record of a ref.
 //
-//	back   stands
-//	false  true    The group should serve the rollout's images.
-//	true   true    The group should serve its images from before the rollout. It was rolled back, or never got
-//	               the release.
-//	any    false   Something else has been published since, or all items are covered. The group's state reveals
-//	               nothing about the rollout.
+// stands is false if something else has been published since, or if all items are covered. The group's state then
+// reveals nothing about the rollout.
+//
+// If stands is true, back says which images the rollout has chosen. It is false for the rollout's own images. It is
+// true for the images from before the rollout, because the group was rolled back or never got the release.
 func Stands(r *catalogv1.Rollout, g *catalogv1.RolloutGroup,
 	record func(Ref) *catalogv1.Record) (back, stands bool) {
-	return standsIgnoring(r, g, record, func(it *catalogv1.RolloutItem) bool { return it.GetSupersededBy() != "" })
+	isCovered := func(it *catalogv1.RolloutItem) bool { return it.GetSupersededBy() != "" }
+	return standsIgnoring(r, g, record, isCovered)
+}
+
+// standsInEdit is like Stands, but sees the records with the changes of the edit.
+func (a *advancer) standsInEdit(g *catalogv1.RolloutGroup) (back, stands bool) {
+	return standsIgnoring(a.rollout, g, a.mutableRecord, a.machine.isCovered)
 }
 
 // standsIgnoring is like Stands, but ignores the items for which isCovered returns true.
 func standsIgnoring(rollout *catalogv1.Rollout, group *catalogv1.RolloutGroup, record func(Ref) *catalogv1.Record,
-	isCovered func(*catalogv1.RolloutItem) bool) (expectsEarlierImages, stands bool) {
+	isCovered func(*catalogv1.RolloutItem) bool) (back, stands bool) {
+	// Before should have the group's earlier digest for each item.
 	if len(group.GetBefore()) != len(rollout.GetItems()) {
 		return false, false
 	}
 
+	foundUncovered := false
 	for i, it := range rollout.GetItems() {
 		if isCovered(it) {
 			continue
@@ -295,25 +310,25 @@ func standsIgnoring(rollout *catalogv1.Rollout, group *catalogv1.RolloutGroup, r
 		rec := record(itemRef(it))
 
 		// The first item that is not covered decides for all items which images the group should serve.
-		isFirstUncovered := !stands
-		if isFirstUncovered {
-			expectsEarlierImages = !layerNamesGroup(rec, rollout.GetId(), group.GetGroup())
+		if !foundUncovered {
+			foundUncovered = true
+			back = !layerNamesGroup(rec, rollout.GetId(), group.GetGroup())
 		}
 
 		want := it.GetTarget().GetDigest()
-		if expectsEarlierImages {
+		if back {
 			want = group.Before[i]
 		}
 		// ShownBy returns the digest that the record tells the group to serve.
 		if rec == nil || ShownBy(rec, group.GetGroup()) != want {
-			return expectsEarlierImages, false
+			return back, false
 		}
-		stands = true
 	}
-	return expectsEarlierImages, stands
+	return back, foundUncovered
 }
 
-// layerNamesGroup reports whether a record has a layer of the given rollout that names a group.
+// layerNamesGroup reports whether a record gives a group the image of the given rollout. It does so through the
+// rollout's "layer", the entry of Record.Releases that names the groups which the rollout has reached.
 func layerNamesGroup(rec *catalogv1.Record, rolloutID, group string) bool {
 	for _, rel := range rec.GetReleases() {
 		if rel.GetRollout() == rolloutID && slices.Contains(rel.GetGroups(), group) {
@@ -324,34 +339,40 @@ func layerNamesGroup(rec *catalogv1.Record, rolloutID, group string) bool {
 }
 
 // noteReceipts stores a receipt for each observed site of a group. A receipt confirms that the site has got
-// the rollout's images, or has returned to its earlier images.
+// the rollout's images, or has gone back to its earlier images.
 func (a *advancer) noteReceipts(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) {
 	if len(observed.GetSites()) == 0 {
 		return
 	}
-	isReturn, stands := standsIgnoring(a.rollout, group, a.mutableRecord, a.machine.isCovered)
+	back, stands := a.standsInEdit(group)
 	if !stands {
 		return
 	}
 
 	for _, site := range observed.Sites {
-		i, found := slices.BinarySearchFunc(group.Receipts, site,
-			func(x *catalogv1.RolloutReceipt, site string) int { return strings.Compare(x.Site, site) })
-		receipt := &catalogv1.RolloutReceipt{Site: site, At: a.now(), Back: isReturn}
-		switch {
-		case found && group.Receipts[i].Back == isReturn:
-			// The site has this receipt already, which keeps its time.
-		case found:
-			// The site has changed its direction, so replace its receipt. The receipt of a return keeps, in
-			// Got, the time at which the site had received the release.
-			if isReturn {
-				receipt.Got = a.rules.receivedAt(group.Receipts[i])
-			}
-			group.Receipts[i] = receipt
-		case len(group.Receipts) < maxReceipts:
+		a.storeReceipt(group, &catalogv1.RolloutReceipt{Site: site, At: a.now(), Back: back})
+	}
+}
+
+// storeReceipt stores a site's receipt in a group, whose receipts are sorted by site. Each site has at most one.
+func (a *advancer) storeReceipt(group *catalogv1.RolloutGroup, receipt *catalogv1.RolloutReceipt) {
+	compareSite := func(x *catalogv1.RolloutReceipt, site string) int { return strings.Compare(x.Site, site) }
+	i, found := slices.BinarySearchFunc(group.Receipts, receipt.Site, compareSite)
+	if !found {
+		if len(group.Receipts) < maxReceipts {
 			group.Receipts = slices.Insert(group.Receipts, i, receipt)
 		}
+		return
 	}
+
+	previous := group.Receipts[i]
+	if previous.Back == receipt.Back {
+		return // The site has confirmed this already, and that receipt keeps its time.
+	}
+	if receipt.Back {
+		receipt.Got = a.rules.receivedAt(previous)
+	}
+	group.Receipts[i] = receipt
 }
 
 // receivedAt returns when a site got the release, given its receipt. The receipt of the site's return keeps
@@ -374,7 +395,7 @@ func (currentRules) noteLateReturn(a *advancer, g *catalogv1.RolloutGroup) (phas
 // whether the group's phase has changed.
 func (a *advancer) markRolledBack(g *catalogv1.RolloutGroup) (phaseChanged bool) {
 	text := storedtext.New("back-without-release", "back: %s: no longer shows the release", g.Group)
-	_, stands := standsIgnoring(a.rollout, g, a.mutableRecord, a.machine.isCovered)
+	_, stands := a.standsInEdit(g)
 	if !stands && a.machine.level >= feature.LeftBehindGroups {
 		// The later change may have the same images, so the group may still serve them.
 		text = storedtext.New("back-later-change", "back: %s: has followed a later change", g.Group)
@@ -393,6 +414,8 @@ func (a *advancer) observeGroup(group *catalogv1.RolloutGroup, observed *catalog
 		group.Running = proto.CloneOf(observed.Running)
 	}
 
+	// These three rules apply across phases, and so come first: a group fails if it loses too many pods during its
+	// soak, or becomes unhealthy after its success. A canary that was offline runs again when it is back.
 	if hasFailed := a.observeSoak(group, observed); hasFailed {
 		return true
 	}
@@ -414,6 +437,7 @@ func (a *advancer) observeGroup(group *catalogv1.RolloutGroup, observed *catalog
 	case GroupOffline, GroupFailed:
 		return a.observeCatchUp(group, observed)
 	case GroupSkipped:
+		// A rollback does not wait for a skipped group, but still notes when that group has caught up.
 		isDelivered := observed.State == ObservedDelivered
 		if a.machine.level >= feature.LeftBehindGroups && isDelivered && LeftBehind(a.rollout, group) {
 			return a.markRolledBack(group)
@@ -451,12 +475,12 @@ func (a *advancer) observeCatchUp(group *catalogv1.RolloutGroup, observed *catal
 		return false
 	}
 
-	expectsEarlierImages, stands := standsIgnoring(a.rollout, group, a.mutableRecord, a.machine.isCovered)
+	back, stands := a.standsInEdit(group)
 	switch {
 	case !stands:
 		// The refs have changed again since the rollout.
 		return a.rules.noteLateReturn(a, group)
-	case expectsEarlierImages:
+	case back:
 		// The group has completed its rollback.
 		a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_BACK,
 			storedtext.New("back-as-before", "back: %s: shows again what it did", group.Group))
@@ -507,6 +531,7 @@ func (a *advancer) observeUnreleased(group *catalogv1.RolloutGroup, observed *ca
 
 // observeReleased applies the observation of a group that was given the release, and has not delivered it yet.
 func (a *advancer) observeReleased(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) (phaseChanged bool) {
+	// A group that has finished its soak is not waited for while the release is only starting there again.
 	if observed.State == ObservedPending && a.staysSucceeded(group) {
 		a.succeedGroup(group)
 		return true
