@@ -19,20 +19,37 @@ import (
 // repeats reports whether r repeats an earlier rollout. It must have the same images, and all groups of the
 // earlier rollout. In addition, either the earlier rollout has missed a group, or r brings nothing new.
 func repeats(r, earlier *catalogv1.Rollout) bool {
-	images := slices.Concat(r.Items, r.Unchanged)
-	earlierImages := slices.Concat(earlier.Items, earlier.Unchanged)
-	isOtherImage := func(it *catalogv1.RolloutItem) bool { return !hasImage(images, it) }
-	if len(images) != len(earlierImages) || slices.ContainsFunc(earlierImages, isOtherImage) {
+	if !haveSameImages(r, earlier) {
 		return false
 	}
-	isOtherGroup := func(g *catalogv1.RolloutGroup) bool { return !hasGroup(r, g.Group) }
-	if slices.ContainsFunc(earlier.Groups, isOtherGroup) {
-		return false
+	for _, g := range earlier.Groups {
+		if !hasGroup(r, g.Group) {
+			return false
+		}
 	}
 
 	wasMissed := func(g *catalogv1.RolloutGroup) bool { return g.Phase != GroupSucceeded }
-	isNew := func(it *catalogv1.RolloutItem) bool { return introducesUncovered(r, it.Target.GetDigest()) }
-	return slices.ContainsFunc(earlier.Groups, wasMissed) || !slices.ContainsFunc(r.Items, isNew)
+	if slices.ContainsFunc(earlier.Groups, wasMissed) {
+		return true
+	}
+	isNewToSomeGroup := func(it *catalogv1.RolloutItem) bool { return introducesUncovered(r, it.Target.GetDigest()) }
+	return !slices.ContainsFunc(r.Items, isNewToSomeGroup)
+}
+
+// haveSameImages reports whether two rollouts promote the same images under the same refs. The unchanged refs
+// count, too.
+func haveSameImages(a, b *catalogv1.Rollout) bool {
+	imagesOfA := slices.Concat(a.Items, a.Unchanged)
+	imagesOfB := slices.Concat(b.Items, b.Unchanged)
+	if len(imagesOfA) != len(imagesOfB) {
+		return false
+	}
+	for _, it := range imagesOfB {
+		if !hasImage(imagesOfA, it) {
+			return false
+		}
+	}
+	return true
 }
 
 // hasImage reports whether one of the items has the same ref and the same image as the given item.
@@ -43,35 +60,42 @@ func hasImage(items []*catalogv1.RolloutItem, item *catalogv1.RolloutItem) bool 
 }
 
 // repeatedBy returns the earlier rollouts that r repeats, and that are therefore rolled back together with r.
-// It builds a set, which begins with r alone. A rollout that r repeats joins the set if all of these hold:
-//
-//   - It has ended, and is not settled.
-//   - A rollout of the set covers at least one of its items.
-//   - Each other item is covered by a rollout of the set, too, or by a rollout with the same image.
-func (s *state) repeatedBy(r *catalogv1.Rollout) (out []*catalogv1.Rollout) {
+func (s *state) repeatedBy(r *catalogv1.Rollout) (repeated []*catalogv1.Rollout) {
 	rolledBackTogether := map[string]bool{r.Id: true}
-	isCoveredWithinSet := func(it *catalogv1.RolloutItem) bool { return rolledBackTogether[s.coveredBy(it)] }
-	isCoveredElsewhere := func(it *catalogv1.RolloutItem) bool { return !isCoveredWithinSet(it) && !s.isCoveredBySameImage(it) }
 
 	// Each rollout that joins the set may cover further ones, so search until a pass finds nothing.
-	for found := true; found; {
-		found = false
+	for {
+		countBefore := len(repeated)
 		s.rollouts.Scan(func(earlier *catalogv1.Rollout) bool {
-			if rolledBackTogether[earlier.Id] || !Ended(earlier) || earlier.Settled {
-				return true
-			}
-
-			isBelowSet := slices.ContainsFunc(earlier.Items, isCoveredWithinSet) &&
-				!slices.ContainsFunc(earlier.Items, isCoveredElsewhere)
-			if isBelowSet && repeats(r, earlier) {
+			if s.canJoinRollback(earlier, rolledBackTogether) && repeats(r, earlier) {
 				rolledBackTogether[earlier.Id] = true
-				found = true
-				out = append(out, earlier)
+				repeated = append(repeated, earlier)
 			}
 			return true
 		})
+		if len(repeated) == countBefore {
+			return repeated
+		}
 	}
-	return out
+}
+
+// canJoinRollback reports whether an earlier rollout can be added to a set of rollouts that are rolled back
+// together. It must have ended without settling, and the set must cover at least one of its items. A rollout
+// outside the set may cover the other items, but only with the same image.
+func (s *state) canJoinRollback(earlier *catalogv1.Rollout, set map[string]bool) bool {
+	if set[earlier.Id] || !Ended(earlier) || earlier.Settled {
+		return false
+	}
+
+	isCoveredBySet := false
+	for _, it := range earlier.Items {
+		if set[s.coveredBy(it)] {
+			isCoveredBySet = true
+		} else if !s.isCoveredBySameImage(it) {
+			return false
+		}
+	}
+	return isCoveredBySet
 }
 
 // isCoveredBySameImage reports whether the rollout that covers an item has the same image.
@@ -80,10 +104,10 @@ func (s *state) isCoveredBySameImage(it *catalogv1.RolloutItem) bool {
 }
 
 // anyRepetition reports whether match returns true for any repetition of r. A repetition is a rollout that covers
-// and repeats r. The repetitions of a repetition count, too. find returns the rollout that covers an item, or nil
-// to ignore the item.
+// and repeats r. The repetitions of a repetition count, too. coverOf returns the rollout that covers an item, or
+// nil to ignore the item.
 func anyRepetition(
-	r *catalogv1.Rollout, find func(*catalogv1.RolloutItem) *catalogv1.Rollout, match func(*catalogv1.Rollout) bool,
+	r *catalogv1.Rollout, coverOf func(*catalogv1.RolloutItem) *catalogv1.Rollout, match func(*catalogv1.Rollout) bool,
 ) bool {
 	// This is a breadth-first search. Covers can form a cycle, because a rollback can hand an image to another
 	// rollout out of order: see insertLayers.
@@ -94,7 +118,7 @@ func anyRepetition(
 		queue = queue[1:]
 
 		for _, it := range earlier.Items {
-			later := find(it)
+			later := coverOf(it)
 			if later == nil || seen[later.Id] || !repeats(later, earlier) {
 				continue
 			}
@@ -108,14 +132,17 @@ func anyRepetition(
 	return false
 }
 
-// isBeingRepeated reports whether r has a repetition that is running, or that the new rollout top has just
-// superseded.
-func (e *edit) isBeingRepeated(r, top *catalogv1.Rollout) bool {
-	find := func(it *catalogv1.RolloutItem) *catalogv1.Rollout {
-		if it.SupersededBy == top.Id {
+// isBeingRepeated reports whether r has a repetition that is running, or that was running until newRollout took
+// its refs. newRollout is the rollout that is starting now, and does not count as a repetition itself.
+func (e *edit) isBeingRepeated(r, newRollout *catalogv1.Rollout) bool {
+	coverExceptNew := func(it *catalogv1.RolloutItem) *catalogv1.Rollout {
+		if it.SupersededBy == newRollout.Id {
 			return nil
 		}
 		return e.readRollout(it.SupersededBy)
 	}
-	return anyRepetition(r, find, func(by *catalogv1.Rollout) bool { return !Ended(by) || by.SupersededBy == top.Id })
+	wasRunning := func(repetition *catalogv1.Rollout) bool {
+		return !Ended(repetition) || repetition.SupersededBy == newRollout.Id
+	}
+	return anyRepetition(r, coverExceptNew, wasRunning)
 }

@@ -48,24 +48,33 @@ func isUnsettledAndEndedBy(r *catalogv1.Rollout, t time.Time) bool {
 func (s *Snapshot) SettleDue(r *catalogv1.Rollout, now time.Time) bool { return s.isSettleDue(r, now) }
 
 func (s *state) isSettleDue(r *catalogv1.Rollout, now time.Time) bool {
-	findUnsettledCover := func(it *catalogv1.RolloutItem) *catalogv1.Rollout {
-		if by := s.rollout(s.coveredBy(it)); !by.GetSettled() {
-			return by
-		}
-		return nil
+	cutoff := now.Add(-s.holdTime())
+	if !isUnsettledAndEndedBy(r, cutoff) {
+		return false
 	}
 
-	cutoff := now.Add(-s.holdTime())
-	isNotDue := func(repetition *catalogv1.Rollout) bool { return !isUnsettledAndEndedBy(repetition, cutoff) }
-	return isUnsettledAndEndedBy(r, cutoff) && !anyRepetition(r, findUnsettledCover, isNotDue)
+	// Wait for each unsettled repetition that is running, or that ended after the cutoff.
+	unsettledCoverOf := func(it *catalogv1.RolloutItem) *catalogv1.Rollout {
+		cover := s.rollout(s.coveredBy(it))
+		if cover.GetSettled() {
+			return nil
+		}
+		return cover
+	}
+	isTooRecent := func(repetition *catalogv1.Rollout) bool { return !isUnsettledAndEndedBy(repetition, cutoff) }
+	return !anyRepetition(r, unsettledCoverOf, isTooRecent)
 }
 
 // settleOld settles the rollouts that are due by their age, and reports whether there were any. It settles
 // none while the leader doubts its clock.
 func (e *edit) settleOld() (settledAny bool) {
+	if e.machine.timeDoubted {
+		return false
+	}
+
 	var due []string
 	e.machine.rollouts.Scan(func(r *catalogv1.Rollout) bool {
-		if !e.machine.timeDoubted && e.machine.isSettleDue(r, e.machine.clock) {
+		if e.machine.isSettleDue(r, e.machine.clock) {
 			due = append(due, r.Id)
 		}
 		return true
@@ -88,56 +97,69 @@ func (e *edit) settleAll(rec *catalogv1.Record) {
 // layer in the record either settles, or stays below the new layer, so that it can still be rolled back after
 // top.
 func (e *edit) settleBelow(rec *catalogv1.Record, top *catalogv1.Rollout) {
-	layers := slices.Clone(rec.GetReleases())
+	ref := RefOf(rec)
+	layers := slices.Clone(rec.GetReleases()) // Settling a rollout changes rec.Releases.
 	for i, l := range layers {
 		lower := e.readRollout(l.Rollout)
 		if lower == nil {
 			continue
 		}
-
-		ref := RefOf(rec)
-		// The record has room while it uses at most half of its limits for layers and for referrers.
-		hasRoom := len(rec.Releases) <= maxReleases/2 && countReferrers(rec) <= maxReferrers/2
 		isRecent := countRollouts(layers[i+1:]) < maxUnsettledBelow
-		canBeRolledBack := !lower.Settled && Ended(lower) && lower.Phase != RolloutRolledBack
-
-		// top may "follow up" the lower rollout: it then covers that rollout without settling it, so that both can
-		// be rolled back. That is allowed in two cases:
-		//
-		//   - top brings the same image to more groups.
-		//   - The lower rollout is recent, and no rollout in the stack is running.
-		hasSameImage := sameTarget(l.Target, itemOf(top, ref).GetTarget())
-		isRecentInIdleStack := isRecent && e.allEnded(layers)
-		isFollowedUp := hasSameImage || isRecentInIdleStack
 
 		switch {
 		case lower.SupersededBy == top.Id:
 			// top has just ended the lower rollout. That rollout must not settle, since its other refs have reached
 			// only some groups.
-		case !hasRoom:
+			continue
+		case !hasRoomForUnsettled(rec):
 			e.settle(lower.Id)
 		case haveNoCommonGroup(lower, top):
-			// The two rollouts do not affect each other, so the lower one stays as it is.
+			continue // The two rollouts do not affect each other.
 		case e.isBeingRepeated(lower, top):
-		// The lower rollout stays as it is, since it would be rolled back together with its repetition.
+			continue // The lower rollout would be rolled back together with its repetition.
 		case isRecent && e.isBelowUnsettled(lower, ref, top):
-			// Another unsettled rollout covers the lower one already, so it stays as it is.
-		case canBeRolledBack && isFollowedUp:
-			it := itemOf(e.mutableRollout(lower.Id), ref)
-			if it != nil && !e.machine.isCovered(it) {
-				e.cover(it, top.Id)
-			}
+			continue // Another unsettled rollout covers the lower one already.
+		case !isOpenToRollback(lower):
+			e.settle(lower.Id)
+		case sameTarget(l.Target, itemOf(top, ref).GetTarget()):
+			// top brings the same image to more groups.
+			e.coverWithoutSettling(lower, ref, top)
+		case isRecent && e.allEnded(layers):
+			// top is the next release after a recent one.
+			e.coverWithoutSettling(lower, ref, top)
 		default:
 			e.settle(lower.Id)
 		}
 	}
 }
 
+// hasRoomForUnsettled reports whether a record uses at most half of its limits for layers and for referrers.
+func hasRoomForUnsettled(rec *catalogv1.Record) bool {
+	return len(rec.Releases) <= maxReleases/2 && countReferrers(rec) <= maxReferrers/2
+}
+
+// isOpenToRollback reports whether a rollout has ended, and is neither settled nor rolled back.
+func isOpenToRollback(r *catalogv1.Rollout) bool {
+	return Ended(r) && !r.Settled && r.Phase != RolloutRolledBack
+}
+
+// coverWithoutSettling lets top cover the lower rollout at a ref, unless another rollout does so already. Both can
+// then be rolled back, one after the other.
+func (e *edit) coverWithoutSettling(lower *catalogv1.Rollout, ref Ref, top *catalogv1.Rollout) {
+	it := itemOf(e.mutableRollout(lower.Id), ref)
+	if it != nil && !e.machine.isCovered(it) {
+		e.cover(it, top.Id)
+	}
+}
+
 // haveNoCommonGroup reports whether two rollouts have no group in common. It returns false if either is for
 // all groups.
 func haveNoCommonGroup(a, b *catalogv1.Rollout) bool {
-	return !a.GetPlan().GetAllGroups() && !b.GetPlan().GetAllGroups() &&
-		!slices.ContainsFunc(a.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return hasGroup(b, g.Group) })
+	if a.GetPlan().GetAllGroups() || b.GetPlan().GetAllGroups() {
+		return false
+	}
+	isInB := func(g *catalogv1.RolloutGroup) bool { return hasGroup(b, g.Group) }
+	return !slices.ContainsFunc(a.GetGroups(), isInB)
 }
 
 // isBelowUnsettled reports whether r has ended, and its item for a ref is covered by an unsettled rollout
@@ -149,30 +171,17 @@ func (e *edit) isBelowUnsettled(r *catalogv1.Rollout, ref Ref, top *catalogv1.Ro
 
 // allEnded reports whether the rollouts of all layers have ended.
 func (e *edit) allEnded(layers []*layer) bool {
-	return !slices.ContainsFunc(layers, func(l *layer) bool {
-		r := e.readRollout(l.Rollout)
-		return r != nil && !Ended(r)
-	})
+	for _, l := range layers {
+		if r := e.readRollout(l.Rollout); r != nil && !Ended(r) {
+			return false
+		}
+	}
+	return true
 }
 
 // limitEnded settles the oldest ended rollouts if there are more than maxEnded, and may drop them.
 func (e *edit) limitEnded() {
-	// Collect the ended rollouts. The edit's copy of a rollout replaces the stored one.
-	var ended []*catalogv1.Rollout
-	addIfEnded := func(r *catalogv1.Rollout) {
-		if Ended(r) {
-			ended = append(ended, r)
-		}
-	}
-	e.machine.rollouts.Scan(func(r *catalogv1.Rollout) bool {
-		if _, touched := e.rollouts[r.Id]; !touched {
-			addIfEnded(r)
-		}
-		return true
-	})
-	for _, r := range e.rollouts {
-		addIfEnded(r)
-	}
+	ended := e.endedRollouts()
 	if len(ended) <= maxEnded {
 		return
 	}
@@ -182,6 +191,23 @@ func (e *edit) limitEnded() {
 		e.settle(r.Id)
 		e.rules.dropEnded(e, r, len(ended)-i)
 	}
+}
+
+// endedRollouts returns the ended rollouts in no particular order. The edit's copy of a rollout replaces the
+// stored one.
+func (e *edit) endedRollouts() (ended []*catalogv1.Rollout) {
+	e.machine.rollouts.Scan(func(r *catalogv1.Rollout) bool {
+		if _, hasCopy := e.rollouts[r.Id]; !hasCopy && Ended(r) {
+			ended = append(ended, r)
+		}
+		return true
+	})
+	for _, r := range e.rollouts {
+		if Ended(r) {
+			ended = append(ended, r)
+		}
+	}
+	return ended
 }
 
 // dropEnded is called for r, the oldest ended rollout. ended is the number of ended rollouts, including r. It drops r
@@ -218,66 +244,87 @@ func (currentRules) isForAllGroups(s *state, r *catalogv1.Rollout) bool {
 // fold simplifies a record's stack of layers after a rollout has settled. It removes the images to which no
 // group can return any more. If the rollout has succeeded and is meant for all groups, its image becomes the
 // base.
-//
-// It has four steps: it removes hidden groups from the lower layers, changes the base, merges the layers that have
-// the rollout's image, and drops the layers that have become useless.
 func (e *edit) fold(rec *catalogv1.Record, rollout *catalogv1.Rollout) {
 	ownIndex := layerIndex(rec, rollout.Id)
 	if ownIndex < 0 {
 		return
 	}
 	own := rec.Releases[ownIndex]
-	ref := RefOf(rec)
+	firstFoldable, firstAfterBase := e.foldBoundaries(rec.Releases[:ownIndex], RefOf(rec))
+	// These are copies of the lists, since changeBase may insert a layer into rec.Releases.
+	keptApart := slices.Clone(rec.Releases[:firstFoldable])
+	foldable := slices.Clone(rec.Releases[firstFoldable:ownIndex])
 
-	firstFoldable, firstAfterBase := e.foldBoundaries(rec.Releases[:ownIndex], ref)
+	removeHiddenGroups(foldable, own)
 
-	// The rollout's image becomes the base if it has succeeded for all groups, and no later image has become
-	// the base. If the rollout left out groups, the record must also have room for a layer with the old base.
-	namesAllGroups := len(own.Groups) == len(rollout.Groups)
-	succeededForAll := rollout.Phase == RolloutSucceeded && e.rules.isForAllGroups(&e.machine.state, rollout)
-	fitsAsBase := namesAllGroups || e.rules.canLeaveOut(rec, own)
-	becomesBase := succeededForAll && !e.machine.isReplaced(itemOf(rollout, ref)) && fitsAsBase
-
-	// Remove a group from a lower layer if a higher layer names it, too, and no rollback can expose the lower
-	// one again.
-	for i, l := range rec.Releases[:ownIndex] {
-		for _, higher := range rec.Releases[i+1 : ownIndex+1] {
-			isNewBase := higher == own && becomesBase
-			if i >= firstFoldable || isNewBase {
-				l.Groups = without(l.Groups, higher.Groups)
-			}
+	if e.becomesBase(rec, rollout, own) {
+		// The new base replaces the older layers for good, so no rollback can expose them to its groups again.
+		for _, l := range keptApart {
+			l.Groups = without(l.Groups, own.Groups)
 		}
+		e.markReplaced(RefOf(rec), keptApart, rollout.Id)
+		e.changeBase(rec, rollout, ownIndex, firstAfterBase)
 	}
 
-	if becomesBase {
-		e.markReplaced(ref, rec.Releases[:firstFoldable], rollout.Id)
-		if namesAllGroups {
-			own.Groups = nil // removeUselessLayers drops a layer without groups.
-		} else {
-			// The groups that the rollout left out keep the old base, in a new layer.
-			oldBase := e.layerForLeftOut(rec, rollout, ownIndex, firstAfterBase)
-			if len(oldBase.Groups) > 0 {
-				rec.Releases = slices.Insert(rec.Releases, firstAfterBase, oldBase)
-				// The new layer has shifted both indexes.
-				firstFoldable++
-				ownIndex++
-			}
-		}
-		e.notePromotionForAll(rec)
-		rebase(rec, own)
-	}
+	mergeSameImage(foldable, own)
+	e.removeUselessLayers(rec)
+	e.updateBefore(rec)
+}
 
-	// Merge the foldable layers that have the same image into the rollout's layer.
-	for _, l := range rec.Releases[firstFoldable:ownIndex] {
+// removeHiddenGroups removes a group from each foldable layer if a higher layer hides it, by naming that group,
+// too. own is the layer directly above the foldable ones.
+func removeHiddenGroups(foldable []*layer, own *layer) {
+	for i, l := range foldable {
+		for _, higher := range foldable[i+1:] {
+			l.Groups = without(l.Groups, higher.Groups)
+		}
+		l.Groups = without(l.Groups, own.Groups)
+	}
+}
+
+// becomesBase reports whether the image of a settled rollout becomes the base. own is the rollout's layer.
+func (e *edit) becomesBase(rec *catalogv1.Record, rollout *catalogv1.Rollout, own *layer) bool {
+	if rollout.Phase != RolloutSucceeded || !e.rules.isForAllGroups(&e.machine.state, rollout) {
+		return false
+	}
+	if e.machine.isReplaced(itemOf(rollout, RefOf(rec))) {
+		return false // A later image has become the base already.
+	}
+	// If the rollout left out groups, the record needs room for a layer with the old base.
+	return namesAllGroups(own, rollout) || e.rules.canLeaveOut(rec, own)
+}
+
+// namesAllGroups reports whether the layer of a rollout names all groups of that rollout.
+func namesAllGroups(own *layer, rollout *catalogv1.Rollout) bool {
+	return len(own.Groups) == len(rollout.Groups)
+}
+
+// changeBase makes the image of a rollout the base. ownIndex is the index of the rollout's layer. The groups that
+// the rollout left out keep the old base in a new layer, which is inserted at firstAfterBase.
+func (e *edit) changeBase(rec *catalogv1.Record, rollout *catalogv1.Rollout, ownIndex, firstAfterBase int) {
+	own := rec.Releases[ownIndex]
+	if namesAllGroups(own, rollout) {
+		own.Groups = nil // removeUselessLayers drops a layer without groups.
+	} else {
+		oldBase := e.layerForLeftOut(rec, rollout, ownIndex, firstAfterBase)
+		if len(oldBase.Groups) > 0 {
+			rec.Releases = slices.Insert(rec.Releases, firstAfterBase, oldBase)
+		}
+	}
+	e.notePromotionForAll(rec)
+	rebase(rec, own)
+}
+
+// mergeSameImage moves the groups and the referrers of the foldable layers that have the image of own into own.
+// It does nothing if own names no group.
+func mergeSameImage(foldable []*layer, own *layer) {
+	for _, l := range foldable {
 		if sameTarget(l.Target, own.Target) && len(own.Groups) > 0 {
 			own.Groups = mergeSorted(own.Groups, l.Groups)
 			own.Referrers = uniteDescriptors(own.Referrers, l.Referrers)
 			l.Groups = nil
 		}
 	}
-
-	e.removeUselessLayers(rec)
-	e.updateBefore(rec)
 }
 
 // foldBoundaries returns two indexes into lower, the layers of a ref below a rollout that has just settled:
@@ -292,7 +339,7 @@ func (e *edit) foldBoundaries(lower []*layer, ref Ref) (firstFoldable, firstAfte
 			continue
 		}
 		firstFoldable = i + 1
-		if e.machine.isReplaced(itemOf(e.readRollout(l.Rollout), ref)) {
+		if e.isOlderThanBase(l, ref) {
 			firstAfterBase = i + 1
 		}
 	}
@@ -361,7 +408,9 @@ func (e *edit) removeUselessLayers(rec *catalogv1.Record) {
 		case e.marksRelease(rec, l):
 			// The layer is the only evidence that the tag was promoted for its groups.
 			i++
-		case l.Target.GetDigest() == TagDigest(rec) && !e.rules.isTopOfSeveral(rec, i) && !e.mayHide(rec, i):
+		case e.rules.isTopOfSeveral(rec, i):
+			i++
+		case l.Target.GetDigest() == TagDigest(rec) && !e.mayHide(rec, i):
 			// The layer has the image of the base, so the base takes over its referrers.
 			rec.Referrers = uniteDescriptors(rec.Referrers, l.Referrers)
 			rec.Releases = slices.Delete(rec.Releases, i, i+1)
@@ -392,10 +441,19 @@ func (currentRules) isTopOfSeveral(rec *catalogv1.Record, i int) bool {
 // layer now if both name the same group. It may do so later if the lower layer is unsettled, and the base has
 // not replaced it.
 func (e *edit) mayHide(rec *catalogv1.Record, i int) bool {
-	return slices.ContainsFunc(rec.Releases[:i], func(l *layer) bool {
-		if overlaps(l.Groups, rec.Releases[i].Groups) {
+	for _, lower := range rec.Releases[:i] {
+		if overlaps(lower.Groups, rec.Releases[i].Groups) {
 			return true
 		}
-		return e.rules.isUnsettled(e, l) && !e.machine.isReplaced(itemOf(e.readRollout(l.Rollout), RefOf(rec)))
-	})
+		if e.rules.isUnsettled(e, lower) && !e.isOlderThanBase(lower, RefOf(rec)) {
+			return true
+		}
+	}
+	return false
+}
+
+// isOlderThanBase reports whether the base of a ref has replaced an unsettled layer. That happens when the image
+// of a later rollout becomes the base.
+func (e *edit) isOlderThanBase(l *layer, ref Ref) bool {
+	return e.machine.isReplaced(itemOf(e.readRollout(l.Rollout), ref))
 }

@@ -3,6 +3,7 @@ package catalog
 import (
 	"maps"
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -48,41 +49,58 @@ func (s *Snapshot) Shared(r *catalogv1.Rollout) map[string]string {
 func (currentRules) imageUsers(
 	s *state, rollout *catalogv1.Rollout, repeated []*catalogv1.Rollout,
 ) map[int][]*catalogv1.Rollout {
-	// A user must have started no earlier than the first rollout of the release.
-	since := rollout.GetStarted().AsTime()
+	releaseStart := rollout.GetStarted().AsTime()
 	for _, other := range repeated {
-		if at := other.Started.AsTime(); at.Before(since) {
-			since = at
+		if at := other.Started.AsTime(); at.Before(releaseStart) {
+			releaseStart = at
 		}
 	}
 
-	out := map[int][]*catalogv1.Rollout{}
-	onlyAliases := true
-	for i, it := range rollout.GetItems() {
-		s.rollouts.Scan(func(other *catalogv1.Rollout) bool {
-			if other.Id != rollout.Id && !other.Started.AsTime().Before(since) && usesImage(other, rollout, it) {
-				out[i] = append(out[i], other)
-				onlyAliases = onlyAliases && len(other.Items) == 0
+	usersByItem := map[int][]*catalogv1.Rollout{}
+	anyUserChangedRef := false
+	for i, item := range rollout.GetItems() {
+		for _, user := range s.usersSince(releaseStart, rollout, item) {
+			usersByItem[i] = append(usersByItem[i], user)
+			if len(user.Items) > 0 {
+				anyUserChangedRef = true
 			}
-			return true
-		})
-		slices.SortStableFunc(out[i], func(a, b *catalogv1.Rollout) int {
-			return a.Started.AsTime().Compare(b.Started.AsTime())
-		})
+		}
 	}
 
-	if onlyAliases && len(out) == len(rollout.GetItems()) {
+	everyImageHasUser := len(usersByItem) == len(rollout.GetItems())
+	if everyImageHasUser && !anyUserChangedRef {
 		return nil
 	}
-	return out
+	return usersByItem
+}
+
+// usersSince returns the users of the image of an item that belongs to the rollout owner, sorted by their start.
+// It leaves out the rollouts that started before since.
+func (s *state) usersSince(
+	since time.Time, owner *catalogv1.Rollout, item *catalogv1.RolloutItem,
+) (users []*catalogv1.Rollout) {
+	s.rollouts.Scan(func(other *catalogv1.Rollout) bool {
+		if other.Id == owner.Id || other.Started.AsTime().Before(since) {
+			return true
+		}
+		if usesImage(other, owner, item) {
+			users = append(users, other)
+		}
+		return true
+	})
+	slices.SortStableFunc(users, func(a, b *catalogv1.Rollout) int {
+		return a.Started.AsTime().Compare(b.Started.AsTime())
+	})
+	return users
 }
 
 // usesImage reports whether the rollout user needs the image of an item that belongs to the rollout owner.
 func usesImage(user, owner *catalogv1.Rollout, item *catalogv1.RolloutItem) bool {
-	switch {
-	case !hasImage(user.Unchanged, item), UndoneOf(user) != nil:
+	wasRolledBack := UndoneOf(user) != nil
+	if !hasImage(user.Unchanged, item) || wasRolledBack {
 		return false
-	case len(user.Items) == 0:
+	}
+	if len(user.Items) == 0 {
 		// The user changed no ref, so it needs the image only if it is another product. Two release files with
 		// the same name belong to the same product.
 		return user.GetRelease().GetName() != owner.GetRelease().GetName()
@@ -93,87 +111,102 @@ func usesImage(user, owner *catalogv1.Rollout, item *catalogv1.RolloutItem) bool
 // shareImages prepares the rollback of a release, which consists of rollout and of the rollouts that it has
 // repeated. It gives layers to the users of the release's images, so that their groups keep these images.
 func (e *edit) shareImages(rollout *catalogv1.Rollout, repeated []*catalogv1.Rollout) {
-	users := e.machine.groupRules().imageUsers(&e.machine.state, rollout, repeated)
-	for _, i := range slices.Sorted(maps.Keys(users)) {
+	usersByItem := e.machine.groupRules().imageUsers(&e.machine.state, rollout, repeated)
+	for _, i := range slices.Sorted(maps.Keys(usersByItem)) {
 		item := rollout.Items[i]
-		own := e.layerOf(rollout, item)
-		if own == nil {
+		ownLayer := e.layerOf(rollout, item)
+		if ownLayer == nil {
 			continue
 		}
 
 		// Collect the groups that got the image from any rollout of the release.
-		reached := own.Groups
+		reached := ownLayer.Groups
 		for _, other := range repeated {
 			reached = mergeSorted(reached, e.layerOf(other, item).GetGroups())
 		}
-		usersWithLayer := e.insertLayers(rollout, item, reached, users[i])
+
+		usersWithLayer := e.insertLayers(rollout, item, reached, usersByItem[i])
 		item.Shared = len(usersWithLayer) > 0
 		if !item.Shared {
 			continue
 		}
 
-		// Each of these rollouts is now covered by the next layer above its own.
-		for _, other := range append(usersWithLayer, rollout) {
-			if own := itemOf(other, itemRef(item)); own != nil {
-				e.cover(own, e.rolloutAbove(other, own))
-			}
+		for _, user := range usersWithLayer {
+			e.coverByLayerAbove(user, itemRef(item))
 		}
+		e.coverByLayerAbove(rollout, itemRef(item))
 		e.rules.setCover(item, &catalogv1.Cover{Kind: catalogv1.Cover_KIND_SHARED})
 	}
 }
 
-// insertLayers inserts a layer for each user of an item's image, directly above the layer of rollout. reached
-// contains the groups that got the image from that release. It returns the users that got a layer.
+// coverByLayerAbove records that r's item for a ref is covered by the rollout with the next higher layer, if any.
+// It does nothing for a settled user, which gets a layer but no item.
+func (e *edit) coverByLayerAbove(r *catalogv1.Rollout, ref Ref) {
+	if item := itemOf(r, ref); item != nil {
+		e.cover(item, e.rolloutAbove(r, item))
+	}
+}
+
+// insertLayers inserts a layer for each user of an item's image, directly above the layer of rollout and in the
+// order of the users. reached contains the groups that got the image from that release. It returns the users that
+// got a layer.
 func (e *edit) insertLayers(
 	rollout *catalogv1.Rollout, item *catalogv1.RolloutItem, reached []string, users []*catalogv1.Rollout,
 ) (usersWithLayer []*catalogv1.Rollout) {
-	rec := e.mutableRecord(itemRef(item))
-	own := e.layerOf(rollout, item)
+	ref := itemRef(item)
+	rec := e.mutableRecord(ref)
+	ownLayer := e.layerOf(rollout, item)
 	below := e.recordBelow(rollout, item)
+	insertAt := layerIndex(rec, rollout.Id) + 1
 
-	// All settled users share one layer, since a record has no room for one layer each.
+	// All settled users share the layer of the first one, since a record has no room for one layer each.
 	var settledLayer *layer
 	for _, user := range users {
-		// The user's layer names the groups that have its release, or all its groups if it is settled.
-		var groups []string
-		for _, g := range user.Groups {
-			if user.Settled || keepsRelease(g) {
-				groups = append(groups, g.Group)
-			}
-		}
-		groups = sortedOnce(groups)
-
+		groups := groupsNeedingImage(user)
 		if user.Settled && settledLayer != nil {
 			settledLayer.Groups = mergeSorted(settledLayer.Groups, groups)
 			continue
 		}
-		// An ended user needs no layer if the rollback reaches none of its groups. If the record is full, the
-		// user gets none either.
-		isUnaffected := !overlaps(reached, groups) && Ended(user)
-		if isUnaffected || len(rec.Releases) >= maxReleases {
-			continue
+		if Ended(user) && !overlaps(reached, groups) {
+			continue // The rollback reaches none of the user's groups.
+		}
+		if len(rec.Releases) >= maxReleases {
+			continue // The record is full.
 		}
 
-		l := &layer{
-			Target:      own.Target,
-			Referrers:   own.Referrers,
+		userLayer := &layer{
+			Target:      ownLayer.Target,
+			Referrers:   ownLayer.Referrers,
 			Rollout:     user.Id,
 			Traceparent: user.Traceparent,
 			Groups:      groups,
 		}
-		rec.Releases = slices.Insert(rec.Releases, layerIndex(rec, rollout.Id)+len(usersWithLayer)+1, l)
+		rec.Releases = slices.Insert(rec.Releases, insertAt, userLayer)
+		insertAt++
 
-		user = e.reviseRollout(user.Id)
-		e.warn(user, storedtext.New("taken-from-rollback", "%s: taken over from rollout %s, which goes back",
-			itemRef(item), rollout.Id))
-		if user.Settled {
-			settledLayer = l
+		mutableUser := e.reviseRollout(user.Id)
+		e.warn(mutableUser, storedtext.New("taken-from-rollback", "%s: taken over from rollout %s, which goes back",
+			ref, rollout.Id))
+		if mutableUser.Settled {
+			settledLayer = userLayer
 		} else {
-			adoptUnchangedRef(user, itemRef(item), below)
+			adoptUnchangedRef(mutableUser, ref, below)
 		}
-		usersWithLayer = append(usersWithLayer, user)
+		usersWithLayer = append(usersWithLayer, mutableUser)
 	}
 	return usersWithLayer
+}
+
+// groupsNeedingImage returns the sorted groups that the layer of a user must name. These are the groups that have
+// the user's release, or all its groups if it is settled.
+func groupsNeedingImage(user *catalogv1.Rollout) []string {
+	var groups []string
+	for _, g := range user.Groups {
+		if user.Settled || keepsRelease(g) {
+			groups = append(groups, g.Group)
+		}
+	}
+	return sortedOnce(groups)
 }
 
 // adoptUnchangedRef turns an unchanged ref of a rollout into an item, so that a rollback of that rollout
@@ -187,24 +220,14 @@ func adoptUnchangedRef(rollout *catalogv1.Rollout, ref Ref, below *catalogv1.Rec
 	}
 }
 
-// endAliases marks the later rollouts that changed no ref as rolled back, if one of their images goes back
-// with r.
+// endAliases marks the aliases of r as rolled back, for the same reason as r.
 func (e *edit) endAliases(r *catalogv1.Rollout) {
-	goesBack := func(unchanged *catalogv1.RolloutItem) bool {
-		it := itemOf(r, itemRef(unchanged))
-		return it != nil && !it.Shared && !e.machine.isCovered(it) && sameTarget(it.Target, unchanged.Target)
-	}
-
-	e.machine.rollouts.Scan(func(alias *catalogv1.Rollout) bool {
-		if len(alias.Items) > 0 || UndoneOf(alias) != nil {
-			return true
-		}
-		isEarlier := alias.Started.AsTime().Before(r.Started.AsTime())
-		if isEarlier || !slices.ContainsFunc(alias.Unchanged, goesBack) {
+	e.machine.rollouts.Scan(func(other *catalogv1.Rollout) bool {
+		if !e.goesBackAsAlias(other, r) {
 			return true
 		}
 
-		alias = e.reviseRollout(alias.Id)
+		alias := e.reviseRollout(other.Id)
 		alias.Phase = RolloutRolledBack
 		alias.Reason = r.Reason
 		alias.Why = r.Why
@@ -216,4 +239,29 @@ func (e *edit) endAliases(r *catalogv1.Rollout) {
 			storedtext.New("bringer-goes-back", "rollout %s, which had brought its images, goes back", r.Id))
 		return true
 	})
+}
+
+// goesBackAsAlias reports whether the rollback of r also rolls back the rollout other. It does if other is a later
+// rollout that changed no ref, and the rollback takes one of its images away.
+func (e *edit) goesBackAsAlias(other, r *catalogv1.Rollout) bool {
+	if len(other.Items) > 0 {
+		return false
+	}
+	if UndoneOf(other) != nil {
+		return false // It was rolled back already.
+	}
+	if other.Started.AsTime().Before(r.Started.AsTime()) {
+		return false
+	}
+
+	for _, unchanged := range other.Unchanged {
+		item := itemOf(r, itemRef(unchanged))
+		if item == nil || item.Shared || e.machine.isCovered(item) {
+			continue // The rollback does not take the image of this ref away.
+		}
+		if sameTarget(item.Target, unchanged.Target) {
+			return true
+		}
+	}
+	return false
 }
