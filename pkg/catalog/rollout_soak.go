@@ -12,6 +12,8 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
+// A soak is the time for which a wave watches the release before the next wave begins.
+//
 // In a wave that awaits health, each group has its own soak. A group's soak advances while the release is
 // healthy there, regardless of the other groups. It restarts if the group loses a pod. The wave has finished
 // its soak when all groups that run the release have finished theirs.
@@ -24,31 +26,36 @@ const maxSoakRestarts = 2
 // delivery, and the release is healthy there. Such a group is in the phase "offline" if one of its sites is
 // missing.
 func isHealthyTester(g *catalogv1.RolloutGroup) bool {
-	isDone := g.Phase == GroupSucceeded || g.Phase == GroupOffline
-	return isDone && g.GetRunning().GetState() == running.Healthy
+	return isSucceededOrOffline(g) && g.GetRunning().GetState() == running.Healthy
 }
 
 // addGroupSoaks adds elapsed time to the soaks of the healthy groups in the current wave. observed contains
 // the observed state of the groups, by path.
 func addGroupSoaks(r *catalogv1.Rollout, elapsed time.Duration, observed map[string]*catalogv1.ObservedGroup) {
+	if isRollingBack(r) {
+		return
+	}
 	for g := range groupsOf(r, r.Wave) {
-		remaining := running.SoakLeft(r, g)
-		if !running.SoaksByGroup(r, g) || isRollingBack(r) {
+		if !running.SoaksByGroup(r, g) || !isHealthyTester(g) {
 			continue
 		}
-		if !isHealthyTester(g) || remaining <= 0 {
+		remaining := running.SoakLeft(r, g)
+		if remaining <= 0 {
 			continue
 		}
 
-		// A soak may end only when the group has just confirmed that it is healthy and has lost no pod.
-		// Without that confirmation, hold back the last nanosecond, so that the soak stays unfinished.
-		o := observed[g.Group]
-		isConfirmed := o.GetConfirmed() && o.GetRunning().GetState() == running.Healthy && !hasNewLoss(g, o)
-		if !isConfirmed {
+		// Without a confirmation, hold back the last nanosecond, so that the soak stays unfinished.
+		if !confirmsSoak(g, observed[g.Group]) {
 			remaining -= time.Nanosecond
 		}
 		g.Soaked = addElapsed(g.Soaked, min(elapsed, remaining))
 	}
+}
+
+// confirmsSoak reports whether an observation allows a group's soak to end. The group must have answered a request
+// that was sent after its soak time, must be healthy, and must have lost no pod.
+func confirmsSoak(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
+	return o.GetConfirmed() && o.GetRunning().GetState() == running.Healthy && !hasNewLoss(g, o)
 }
 
 // hasNewLoss reports whether an observation reports the loss of a pod that the rollout has not recorded yet.
@@ -56,44 +63,67 @@ func hasNewLoss(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 	return o.GetRunning().GetLastLoss().AsTime().After(g.LastLoss.AsTime())
 }
 
-// observeSoak applies an observation to a group that has its own soak. It adds the items whose images have been
-// healthy in the group to the wave's list Tested, which has indexes of Rollout.Items. If the group has lost a pod,
-// its soak restarts. After too many restarts, the group fails.
+// observeSoak applies an observation to a group that has its own soak. It reports whether that has failed the
+// group.
 func (a *advancer) observeSoak(group *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup) (hasFailed bool) {
 	if !running.SoaksByGroup(a.rollout, group) || !a.isInOpenWave(group) {
 		return false
 	}
 
 	wave := a.rollout.Waves[group.Wave]
-	for _, item := range observed.Tested {
-		at, known := slices.BinarySearch(wave.Tested, item)
-		if !known && int(item) < len(a.rollout.Items) {
-			wave.Tested = slices.Insert(wave.Tested, at, item)
-		}
-	}
+	a.noteTestedItems(wave, observed.Tested)
+	a.keepUpWhileAway(group, wave)
 
-	// The soak of an absent group keeps up with the soak of its wave. Among hundreds of groups, one is always returning
-	// from an outage. If each of them had to begin at zero, the wave would never end.
-	isAbsent := a.isAway(group) && !isHealthyTester(group)
-	isBehindWave := group.Soaked.AsDuration() < wave.Soaked.AsDuration()
-	if isAbsent && isBehindWave && wave.Phase == WaveSoaking {
-		group.Soaked = wave.Soaked
-	}
-
-	// A new loss restarts a soak that has begun and is not over yet.
 	if !hasNewLoss(group, observed) {
 		return false
 	}
 	group.LastLoss = observed.Running.LastLoss
-	isLeftOut := group.Phase == GroupFailed || group.Phase == GroupSkipped
-	hasBegunSoak := group.Soaked.AsDuration() != 0
-	if isLeftOut || !hasBegunSoak || running.SoakLeft(a.rollout, group) <= 0 {
+	if !a.isInMidSoak(group) {
 		return false
 	}
+	return a.restartSoak(group, observed.Running.Reason)
+}
 
+// noteTestedItems records in a wave which of the rollout's images have been healthy in one of its groups. Both
+// itemIndexes and the sorted list wave.Tested contain indexes of Rollout.Items.
+func (a *advancer) noteTestedItems(wave *catalogv1.RolloutWave, itemIndexes []uint32) {
+	for _, index := range itemIndexes {
+		at, known := slices.BinarySearch(wave.Tested, index)
+		if !known && int(index) < len(a.rollout.Items) {
+			wave.Tested = slices.Insert(wave.Tested, at, index)
+		}
+	}
+}
+
+// keepUpWhileAway lets the soak of a group that is offline or frozen keep up with the soak of its wave. Among
+// hundreds of groups, one is always returning from an outage. If each of them had to begin at zero, the wave would
+// never end.
+func (a *advancer) keepUpWhileAway(group *catalogv1.RolloutGroup, wave *catalogv1.RolloutWave) {
+	if wave.Phase != WaveSoaking || !a.isAway(group) {
+		return
+	}
+	if isHealthyTester(group) {
+		return // Its soak advances by itself.
+	}
+	if group.Soaked.AsDuration() < wave.Soaked.AsDuration() {
+		group.Soaked = wave.Soaked
+	}
+}
+
+// isInMidSoak reports whether a group still takes part in its wave, and has begun but not finished its soak.
+func (a *advancer) isInMidSoak(group *catalogv1.RolloutGroup) bool {
+	if group.Phase == GroupFailed || group.Phase == GroupSkipped {
+		return false
+	}
+	return group.Soaked.AsDuration() != 0 && running.SoakLeft(a.rollout, group) > 0
+}
+
+// restartSoak restarts the soak of a group that has lost a pod. After too many restarts, it fails the group.
+func (a *advancer) restartSoak(group *catalogv1.RolloutGroup, reason string) (hasFailed bool) {
 	group.Soaked = nil
 	group.SoakRestarts++
-	why := storedtext.Quote(observed.Running.Reason)
+
+	why := storedtext.Quote(reason)
 	if group.SoakRestarts > maxSoakRestarts {
 		what := storedtext.New("soak-losses", "lost pods %s times during its soak", group.SoakRestarts)
 		a.failGroup(group, storedtext.Colon(what, why))
@@ -109,20 +139,27 @@ func (a *advancer) observeSoak(group *catalogv1.RolloutGroup, observed *catalogv
 // The group can still fail later.
 func (a *advancer) staysSucceeded(g *catalogv1.RolloutGroup) bool {
 	hasSoaked := g.Soaked.AsDuration() > 0 && running.SoakLeft(a.rollout, g) <= 0
+	if !hasSoaked || g.Running.GetState() != running.Starting {
+		return false
+	}
 	isHealthyInWave := func(other *catalogv1.RolloutGroup) bool { return other.Wave == g.Wave && isHealthyTester(other) }
-	return hasSoaked && g.Running.GetState() == running.Starting && slices.ContainsFunc(a.rollout.Groups, isHealthyInWave)
+	return slices.ContainsFunc(a.rollout.Groups, isHealthyInWave)
 }
 
 // takeShortestSoak sets the soak of the open wave to the shortest soak of its groups. If no group runs the
 // release, the wave keeps its own time.
 func (a *advancer) takeShortestSoak(w *catalogv1.RolloutWave) {
+	if !w.SoaksByGroup || w.Phase != WaveSoaking {
+		return
+	}
+
 	var soaks []time.Duration
 	for g := range a.groupsOf(a.rollout.Wave) {
 		if isHealthyTester(g) || g.Phase == GroupRunning {
 			soaks = append(soaks, g.Soaked.AsDuration())
 		}
 	}
-	if w.SoaksByGroup && w.Phase == WaveSoaking && len(soaks) > 0 {
+	if len(soaks) > 0 {
 		w.Soaked = durationpb.New(slices.Min(soaks))
 	}
 }

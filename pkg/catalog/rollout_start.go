@@ -40,8 +40,10 @@ func (s *Snapshot) WhyHeld(ref Ref) string {
 	return ""
 }
 
+// whyHeld returns the message of WhyHeld for the rollout r. Its wording depends on the group's feature level.
 func (s *state) whyHeld(ref Ref, r *catalogv1.Rollout) string { return s.groupRules().whyHeld(ref, r) }
 
+// whyHeld returns the wording of the latest feature level.
 func (currentRules) whyHeld(ref Ref, r *catalogv1.Rollout) string {
 	return fmt.Sprintf("%s is under rollout %s, which is %s: wait for its end, abort it, or push a fix under another tag "+
 		"and run: fanoutctl promote %s:TAG --as %s --supersede --others finish", ref, r.Id, r.Phase, ref.Repository, ref.Tag)
@@ -72,6 +74,7 @@ func (m *Machine) startRollout(start *catalogv1.StartRollout, actor string) ([]R
 	}
 
 	e := m.newEdit(RolloutPublisher(given.Id))
+	// The rules depend on the feature level. For the latest level, this calls currentRules.start below.
 	if err := e.rules.start(e, start, actor); err != nil {
 		return nil, err
 	}
@@ -92,24 +95,13 @@ func (currentRules) start(e *edit, start *catalogv1.StartRollout, actor string) 
 	}
 
 	rollout := e.newRollout(start.Rollout, actor)
-	if err := validateReleaseFile(start.Rollout.Release); err != nil {
+	if err := e.copyNewerFields(rollout, start.Rollout); err != nil {
 		return err
 	}
-	rollout.Release = proto.CloneOf(start.Rollout.Release)
-	rollout.Urgent = start.Rollout.Urgent && e.machine.level >= feature.Lifecycle
-	for _, it := range start.Rollout.Unchanged {
-		rollout.Unchanged = append(rollout.Unchanged, proto.CloneOf(it))
-	}
+	e.clearItemRelations(rollout)
 
-	// Only the machine may set the fields that relate an item to other rollouts, so clear any values that came
-	// with the command.
-	for _, it := range rollout.Items {
-		e.cover(it, noRollout)
-		it.Replaced = false
-		it.Shared = false
-	}
-
-	// Make room among the layers of earlier rollouts, and then put the new layer on top.
+	// Make room by settling earlier rollouts, which makes them final and merges their layers. Then put the new
+	// layer on top.
 	for i, it := range rollout.Items {
 		e.settleBelow(e.mutableRecord(itemRef(it)), rollout)
 		if err := e.addLayer(rollout, i); err != nil {
@@ -127,8 +119,32 @@ func (currentRules) start(e *edit, start *catalogv1.StartRollout, actor string) 
 			storedtext.New("started-despite-rollback", "started although images were rolled back: %s",
 				storedtext.Quote(start.DespiteRollback)))
 	}
-	e.advance(rollout, observation{})
+	e.advance(rollout, observation{} /* the leader has observed nothing yet */)
 	return nil
+}
+
+// copyNewerFields copies the fields of the given rollout that the oldest feature levels do not have. newRollout
+// leaves them out, since all levels use it.
+func (e *edit) copyNewerFields(rollout, given *catalogv1.Rollout) *Refusal {
+	if err := validateReleaseFile(given.Release); err != nil {
+		return err
+	}
+	rollout.Release = proto.CloneOf(given.Release)
+	rollout.Urgent = given.Urgent && e.machine.level >= feature.Lifecycle
+	for _, it := range given.Unchanged {
+		rollout.Unchanged = append(rollout.Unchanged, proto.CloneOf(it))
+	}
+	return nil
+}
+
+// clearItemRelations clears the fields that relate the items of a new rollout to other rollouts. Only the machine
+// may set these fields, so values that came with the command must not stay.
+func (e *edit) clearItemRelations(rollout *catalogv1.Rollout) {
+	for _, it := range rollout.Items {
+		e.cover(it, noRollout) // No later rollout controls the item's ref.
+		it.Replaced = false
+		it.Shared = false
+	}
 }
 
 // refuseTooMany refuses a new rollout if too many rollouts are running. ending is the number of running
@@ -179,7 +195,7 @@ func (e *edit) newRollout(given *catalogv1.Rollout, actor string) *catalogv1.Rol
 				Group:  g,
 				Wave:   uint32(i),
 				Phase:  GroupPending,
-				Before: make([]string, len(rollout.Items)), // addLayer fills it.
+				Before: make([]string, len(rollout.Items)), // addLayer fills in the earlier digests.
 			})
 		}
 	}

@@ -44,9 +44,11 @@ func (m *Machine) steerRollout(steer *catalogv1.SteerRollout, actor string) ([]R
 	}
 
 	rollout.Version++
+	// The rules depend on the feature level. For the latest level, this calls currentRules.steer below.
 	if err := e.rules.steer(&advancer{edit: e, rollout: rollout}, steer, actor); err != nil {
 		return nil, err
 	}
+	// Take the steps that the command has made possible, without waiting for the leader's next observation.
 	e.advance(rollout, observation{})
 	return e.commit(Ref{} /* no ref goes first */), nil
 }
@@ -93,11 +95,13 @@ var kindOfVerb = map[string]catalogv1.RolloutStep_Kind{
 
 // noteSteering adds the step that records an operator's command.
 func (a *advancer) noteSteering(s *catalogv1.SteerRollout, actor string) {
+	// s.Past names what the operator has chosen to ignore, such as a check or the freezes of groups.
 	text := s.Verb
 	isRollbackPastFreezes := s.Verb == SteerRollback && s.Past == PastFreezes
 	if s.Verb == SteerContinue || isRollbackPastFreezes {
 		text += " past " + s.Past
 	}
+	// The step reads "verb: group: reason".
 	command := storedtext.Colon(storedtext.Quote(text), storedtext.Value(s.Group))
 	what := storedtext.Colon(command, storedtext.Quote(s.Reason))
 
@@ -123,8 +127,8 @@ func (a *advancer) steerPause(s *catalogv1.SteerRollout, actor string) *Refusal 
 	return nil
 }
 
-// steerResume resumes a paused rollout. That accepts the failures that paused it, lets failed gates try again,
-// and restarts the deadlines of the groups that wait for content.
+// steerResume resumes a paused rollout, which returns to the phase that it had before. That accepts the failures
+// that paused it.
 func (a *advancer) steerResume() *Refusal {
 	rollout := a.rollout
 	if rollout.Phase != RolloutPaused {
@@ -142,37 +146,43 @@ func (a *advancer) steerResume() *Refusal {
 
 	// Regain the refs that a later rollout had taken over, if that rollout was rolled back or released nothing.
 	a.uncover(rollout)
-	if int(rollout.Wave) >= len(rollout.Waves) {
-		return nil
-	}
 
-	// Let the failed gates of the current wave try again.
-	wave := rollout.Waves[rollout.Wave]
-	wave.Reason = ""
-	wave.Why = nil
-	for _, g := range wave.Gates {
-		if g.Result == GateFailed {
-			g.Result = GateWaiting
-			g.Waited = durationpb.New(0)
-			g.At = a.now()
-			g.Good = 0
-			g.Bad = 0
-			if gateOfWave(rollout.Plan.Waves[rollout.Wave], g).GetApproval() != nil {
-				// The steps still record who rejected the gate, and why.
-				g.By = ""
-				g.Detail = ""
-			}
-		}
-	}
-
-	// Restart the deadlines of the groups that wait for content.
-	for g := range a.groupsOf(rollout.Wave) {
-		if g.Phase == GroupStaging {
-			g.Since = a.now()
-			g.Waited = nil
-		}
+	if hasCurrentWave := int(rollout.Wave) < len(rollout.Waves); hasCurrentWave {
+		a.resumeCurrentWave()
 	}
 	return nil
+}
+
+// resumeCurrentWave lets the failed gates of the current wave try again, and restarts the deadlines of its groups
+// that wait for content.
+func (a *advancer) resumeCurrentWave() {
+	wave := a.rollout.Waves[a.rollout.Wave]
+	plan := a.rollout.Plan.Waves[a.rollout.Wave]
+	wave.Reason = ""
+	wave.Why = nil
+
+	for _, gate := range wave.Gates {
+		if gate.Result != GateFailed {
+			continue
+		}
+		gate.Result = GateWaiting
+		gate.Waited = durationpb.New(0)
+		gate.At = a.now()
+		gate.Good = 0
+		gate.Bad = 0
+		if gateOfWave(plan, gate).GetApproval() != nil {
+			// The steps still record who rejected the gate, and why.
+			gate.By = ""
+			gate.Detail = ""
+		}
+	}
+
+	for group := range a.groupsOf(a.rollout.Wave) {
+		if group.Phase == GroupStaging {
+			group.Since = a.now()
+			group.Waited = nil
+		}
+	}
 }
 
 // decideApproval approves or rejects the approval gate at which the rollout waits.
@@ -239,7 +249,7 @@ func (a *advancer) retryGroup(group *catalogv1.RolloutGroup) *Refusal {
 		return refuse(ErrInvalid, "%s has not failed: it is %s", group.Group, group.Phase)
 	case isRollingBack(a.rollout):
 		return refuse(ErrInvalid, "rollout %s is being rolled back", a.rollout.Id)
-	case group.Wave > a.rollout.Wave, group.Wave == a.rollout.Wave && a.rollout.Waves[group.Wave].Opened == nil:
+	case a.isWaveStillToOpen(group.Wave):
 		// The group was skipped before its wave opened, so it simply waits for that wave again.
 		a.setGroupState(group, GroupPending, nil /* reason */)
 		return nil
@@ -248,11 +258,9 @@ func (a *advancer) retryGroup(group *catalogv1.RolloutGroup) *Refusal {
 			quote(a.rollout.Waves[group.Wave].Name))
 	}
 
-	// Start the group again. Setting Moved makes its earlier observations void. Clearing Counted makes its next
-	// failure count as a new one.
 	a.setGroupState(group, GroupStaging, nil /* reason */)
-	group.Moved = a.rollout.Version
-	group.Counted = false
+	group.Moved = a.rollout.Version // Observations of the group from before this version are ignored.
+	group.Counted = false           // Its next failure counts as a new one.
 
 	// Give each record a new revision, so that a site that has failed tries again immediately.
 	for _, it := range a.rollout.Items {
@@ -266,6 +274,14 @@ func (a *advancer) retryGroup(group *catalogv1.RolloutGroup) *Refusal {
 		a.setWavePhase(w, WaveRunning)
 	}
 	return nil
+}
+
+// isWaveStillToOpen reports whether a wave comes after the current one, or is the current one and has not opened.
+func (a *advancer) isWaveStillToOpen(wave uint32) bool {
+	if wave == a.rollout.Wave {
+		return a.rollout.Waves[wave].Opened == nil
+	}
+	return wave > a.rollout.Wave
 }
 
 // steerAbort applies an operator's command to end a rollout. The groups keep the images that they were given.

@@ -12,6 +12,9 @@ import (
 
 // This file checks the form and the size of rollouts. validateStart checks what a command provides: the items,
 // which are the refs to change, and the plan. validateRollout also checks the progress of a stored rollout.
+//
+// The types Wave and Gate are parts of the plan. RolloutWave, RolloutGate and RolloutGroup record the progress.
+// The functions that check them are named accordingly.
 
 // These constants limit a rollout. They keep the rollout, and each record that it changes, smaller than
 // MaxItem, the largest entry of a snapshot.
@@ -61,7 +64,8 @@ func validateStart(r *catalogv1.Rollout, actor string) *Refusal {
 		return err
 	}
 
-	// The unchanged refs count, too, since they can become items later: see shareImages.
+	// r.Unchanged lists the refs whose images all groups have already. They count, too, since they can become
+	// items later: see shareImages.
 	refs := len(r.Items) + len(r.Unchanged)
 	if n := countPlanGroups(r.Plan) * refs; n > maxBefore {
 		return refuse(ErrInvalid, "%d refs at %d groups, at most %d together: promote fewer at once",
@@ -342,35 +346,14 @@ func validateRolloutDetails(where string, rollout *catalogv1.Rollout) *Refusal {
 
 // validateRolloutWave checks the state of a wave against its plan.
 func validateRolloutWave(where string, wave *catalogv1.RolloutWave, plan *catalogv1.Wave) *Refusal {
-	if wave.GetName() != plan.Name || !slices.Contains(wavePhases, wave.Phase) ||
-		len(wave.Gates) > len(plan.Before)+len(plan.After) {
+	matchesPlan := wave.GetName() == plan.Name && len(wave.Gates) <= len(plan.Before)+len(plan.After)
+	if !matchesPlan || !slices.Contains(wavePhases, wave.Phase) {
 		return refuse(ErrInvalid, "%s: wave %s, phase %s, %d gates", where, quote(wave.GetName()),
 			quote(wave.GetPhase()), len(wave.GetGates()))
 	}
 
 	for _, gate := range wave.Gates {
-		gates := plan.Before
-		if gate.GetAfter() {
-			gates = plan.After
-		}
-		if int(gate.GetIndex()) >= len(gates) || !slices.Contains(gateResults, gate.Result) {
-			return refuse(ErrInvalid, "%s: wave %s: gate %d of %d, %s", where, quote(wave.Name), gate.GetIndex(),
-				len(gates), quote(gate.GetResult()))
-		}
-
-		if err := validateText(gate.By, gate.Detail, gate.Skipped); err != nil {
-			return err
-		}
-		if err := validateAnswers(where, gate.Answers...); err != nil {
-			return err
-		}
-		if err := validateTime(where, gate.At); err != nil {
-			return err
-		}
-		if err := validateDuration(where, gate.Took, 0, maxElapsed); err != nil {
-			return err
-		}
-		if err := validateDuration(where, gate.Waited, 0, maxElapsed); err != nil {
+		if err := validateRolloutGate(where, gate, plan); err != nil {
 			return err
 		}
 	}
@@ -393,6 +376,32 @@ func validateRolloutWave(where string, wave *catalogv1.RolloutWave, plan *catalo
 		return err
 	}
 	return validateText(wave.Reason)
+}
+
+// validateRolloutGate checks the state of a gate against the plan of its wave.
+func validateRolloutGate(where string, gate *catalogv1.RolloutGate, plan *catalogv1.Wave) *Refusal {
+	plannedGates := plan.Before
+	if gate.GetAfter() {
+		plannedGates = plan.After
+	}
+	if int(gate.GetIndex()) >= len(plannedGates) || !slices.Contains(gateResults, gate.Result) {
+		return refuse(ErrInvalid, "%s: wave %s: gate %d of %d, %s", where, quote(plan.Name), gate.GetIndex(),
+			len(plannedGates), quote(gate.GetResult()))
+	}
+
+	if err := validateText(gate.By, gate.Detail, gate.Skipped); err != nil {
+		return err
+	}
+	if err := validateAnswers(where, gate.Answers...); err != nil {
+		return err
+	}
+	if err := validateTime(where, gate.At); err != nil {
+		return err
+	}
+	if err := validateDuration(where, gate.Took, 0, maxElapsed); err != nil {
+		return err
+	}
+	return validateDuration(where, gate.Waited, 0, maxElapsed)
 }
 
 // validateRolloutGroup checks the state of a group. path and wave are the values that the plan has at this
@@ -419,13 +428,23 @@ func validateRolloutGroup(where string, group *catalogv1.RolloutGroup, path stri
 		}
 	}
 
-	// A receipt confirms that a site has got the release, or has returned to its earlier images. The receipts
-	// must be sorted by site.
-	if len(group.Receipts) > maxReceipts {
-		return refuse(ErrInvalid, "%s: group %s has receipts of %d sites", where, path, len(group.Receipts))
+	if err := validateRolloutReceipts(where, path, group.Receipts); err != nil {
+		return err
 	}
-	for i, receipt := range group.Receipts {
-		isOutOfOrder := i > 0 && receipt.GetSite() <= group.Receipts[i-1].Site
+	if err := validateDuration(where, group.Waited, 0, maxElapsed); err != nil {
+		return err
+	}
+	return validateText(group.Reason)
+}
+
+// validateRolloutReceipts checks the receipts of the group at path, which must be sorted by site. A receipt confirms
+// that a site has got the release, or has returned to its earlier images.
+func validateRolloutReceipts(where, path string, receipts []*catalogv1.RolloutReceipt) *Refusal {
+	if len(receipts) > maxReceipts {
+		return refuse(ErrInvalid, "%s: group %s has receipts of %d sites", where, path, len(receipts))
+	}
+	for i, receipt := range receipts {
+		isOutOfOrder := i > 0 && receipt.GetSite() <= receipts[i-1].Site
 		if receipt.GetSite() == "" || isOutOfOrder {
 			return refuse(ErrInvalid, "%s: group %s has a receipt of %s out of its order", where, path,
 				quote(receipt.GetSite()))
@@ -439,9 +458,5 @@ func validateRolloutGroup(where string, group *catalogv1.RolloutGroup, path stri
 			return err
 		}
 	}
-
-	if err := validateDuration(where, group.Waited, 0, maxElapsed); err != nil {
-		return err
-	}
-	return validateText(group.Reason)
+	return nil
 }

@@ -61,35 +61,35 @@ type rules interface {
 type currentRules struct{}
 
 // rulesOf returns the rules of rollouts for a feature level. No other code chooses among the implementations.
+// Levels share an implementation if no rule changed between them.
 func rulesOf(level uint32) rules {
 	switch {
-	case level >= feature.TypedReasons:
+	case level >= feature.TypedReasons: // Level 6 and later.
 		return currentRules{}
-	case level >= feature.TypedRollouts:
+	case level >= feature.TypedRollouts: // Levels 4 and 5.
 		return level5Rules{}
-	case level == feature.FlexibleRollouts:
+	case level == feature.FlexibleRollouts: // Level 3.
 		return level3Rules{}
 	}
-	return level0Rules{}
+	return level0Rules{} // Levels 0 to 2.
 }
 
 // groupRules returns the rules of the group's feature level. They determine how the stored state is
 // interpreted.
 func (s *state) groupRules() rules { return rulesOf(s.groupLevel) }
 
-// commandRules returns the rules by which the current command changes the state. A command carries the feature
-// level at which its leader wrote it (m.level). That may differ from the group's level, which can rise just
-// afterwards.
+// commandRules returns the rules by which the current command changes the state.
 //
-// From feature.TypedRollouts on, rollouts store facts in typed fields that earlier levels had only in texts.
-// So there are two cases:
-//
-//   - The group has reached that level. Every command must fill the typed fields, so it uses the group's rules.
-//   - The group is below that level. No command may fill them, so it uses the rules of its own level, but at
-//     most those of the level before feature.TypedRollouts.
+// Two levels matter. m.groupLevel is the level that the group has reached. m.level is the level at which the
+// leader wrote the command. They may differ, since the group's level can rise just after the command.
 func (m *Machine) commandRules() rules {
+	// From feature.TypedRollouts on, rollouts store facts in typed fields that earlier levels had only in texts.
+	// Once the group has that level, every command must fill these fields, even one from an earlier level.
 	if m.groupLevel >= feature.TypedRollouts {
 		return m.groupRules()
 	}
-	return rulesOf(min(m.level, feature.TypedRollouts-1))
+
+	// Until then, no command may fill them, even one from a later level.
+	const lastUntypedLevel = feature.TypedRollouts - 1
+	return rulesOf(min(m.level, lastUntypedLevel))
 }
