@@ -32,17 +32,11 @@ const ReferrersEvery = 12
 // requestsWithReferrers is about how many requests a worker needs to check a ref and its referrers.
 const requestsWithReferrers = 3
 
-// chooseQueueCause returns the cause with which a ref is queued: queue.SweptWhole if its referrers must be checked, and
-// otherwise queue.Swept. fallbacks contains the digest of each fallback tag, by the digest of its subject.
+// chooseQueueCause returns the cause with which the ref of a record is queued: queue.SweptWhole if its referrers
+// must be checked, and otherwise queue.Swept. It also remembers the ref's fingerprint for the next sweep.
 //
-// It also updates the ref's fingerprint in s.referrerFingerprints. That string has everything that the lists show
-// about the ref's referrers. The ref counts as changed if its fingerprint or its record has changed.
-//
-// The referrers of a deleted tag are never checked. Those of other tags must be checked in these cases:
-//
-//   - The list of tags could not be read, so tags is nil.
-//   - The registry has a referrers API, and the sweep is urgent, the ref has changed, or the ref has its turn.
-//   - The ref has changed, and its fingerprint shows that it has or had referrers.
+// tags is the repository's list of tags, or nil if it could not be read. fallbacks contains the digest of each
+// fallback tag, by the digest of its subject.
 func (s *Sweeper) chooseQueueCause(
 	ctx context.Context, rec *catalogv1.Record, tags, fallbacks map[string]string,
 ) queue.Cause {
@@ -50,36 +44,53 @@ func (s *Sweeper) chooseQueueCause(
 		return queue.Swept
 	}
 	if tags == nil {
-		return queue.SweptWhole
+		return queue.SweptWhole // Without the list, nothing is known about the referrers.
 	}
 
 	ref := catalog.RefOf(rec)
-	fingerprint := s.fallbackTagsUnder(ctx, rec, fallbacks)
+	fallbackTags := s.fallbackTagsUnder(ctx, rec, fallbacks)
 	s.probeReferrersAPI(ctx, rec)
-	if !s.hasReferrersAPI && len(rec.GetReferrers()) > 0 {
-		// After a restart, the last fingerprint is empty. If all fallback tags are lost, the new one would be
-		// empty, too, and the loss would go unnoticed. So a record with referrers never gets an empty one.
-		fingerprint += " signed"
+	fingerprint := s.fingerprintOf(rec, fallbackTags)
+	lastFingerprint := s.swapFingerprint(ref, fingerprint)
+
+	isRecordNew := rec.GetRevision() > s.changedAfter
+	changed := isRecordNew || fingerprint != lastFingerprint
+	showsReferrers := fingerprint != ""
+	if changed && showsReferrers {
+		return queue.SweptWhole
+	}
+	if !s.hasReferrersAPI {
+		return queue.Swept // The fallback tags show all referrers.
 	}
 
-	lastFingerprint, _ := s.referrerFingerprints.Get(ref)
+	// No list shows the referrers behind the API. So they are also checked in each urgent sweep, and in turn.
+	isUrgent := s.depth != depthRegular
+	if changed || isUrgent || s.isReferrerCheckDue(ref) {
+		return queue.SweptWhole
+	}
+	return queue.Swept
+}
+
+// fingerprintOf returns a text with all that is known about the referrers of a record without requesting them.
+// It is empty if there is no sign of any. fallbackTags is the result of fallbackTagsUnder.
+func (s *Sweeper) fingerprintOf(rec *catalogv1.Record, fallbackTags string) string {
+	needsFallbackTags := !s.hasReferrersAPI && len(rec.GetReferrers()) > 0
+	if needsFallbackTags {
+		// The suffix keeps the fingerprint from being empty if the registry has lost all fallback tags. That
+		// loss would otherwise go unnoticed after a restart, when the last fingerprint is empty, too.
+		return fallbackTags + " signed"
+	}
+	return fallbackTags
+}
+
+// swapFingerprint remembers the new fingerprint of a ref, and returns its last one. Empty ones are not stored.
+func (s *Sweeper) swapFingerprint(ref catalog.Ref, fingerprint string) (last string) {
+	last, _ = s.referrerFingerprints.Get(ref)
 	s.referrerFingerprints.Remove(ref)
 	if fingerprint != "" {
 		s.referrerFingerprints.Add(ref, fingerprint)
 	}
-
-	changed := lastFingerprint != fingerprint || rec.GetRevision() > s.changedAfter
-
-	// No list shows a change of the referrers behind the API, so they are also checked in turn.
-	if s.hasReferrersAPI {
-		if s.depth != depthRegular || changed || s.isReferrerCheckDue(ref) {
-			return queue.SweptWhole
-		}
-	}
-	if changed && fingerprint != "" {
-		return queue.SweptWhole
-	}
-	return queue.Swept
+	return last
 }
 
 // isReferrerCheckDue reports whether it is a ref's turn for two checks: of its referrers, and of the manifests
@@ -87,7 +98,8 @@ func (s *Sweeper) chooseQueueCause(
 // repository has not changed. A round is the series of sweeps that requests every tag once. In a small
 // registry, that is one sweep.
 func (s *Sweeper) isReferrerCheckDue(ref catalog.Ref) bool {
-	hasTurn := hashOf(ref.String())%ReferrersEvery == s.share.Number%ReferrersEvery
+	completedRounds := s.share.Number
+	hasTurn := hashOf(ref.String())%ReferrersEvery == completedRounds%ReferrersEvery
 	return hasTurn && s.Changes.referrersMayHaveChanged(ref.Repository)
 }
 
@@ -106,27 +118,23 @@ func (s *Sweeper) fallbackTagsUnder(ctx context.Context, rec *catalogv1.Record, 
 		return ""
 	}
 
-	var found []string
-	add := func(subject string) {
-		if served := fallbacks[subject]; served != "" {
-			found = append(found, subject+"="+served)
-		}
-	}
 	getManifest := func(ctx context.Context, d string) (registry.Manifest, error) {
 		m, err := s.Content.ReadManifest(ctx, rec.GetRepository(), d)
 		return registry.Manifest(m), err
 	}
 
+	var found []string
 	for _, target := range desired.Targets(rec) {
+		// The keys of a closure are the digests of the target and of everything under it.
 		closure, err := s.Content.Closure(ctx, target, getManifest)
 		if err != nil {
-			// The manifests under the target are not known at this site, so only the target itself is looked
-			// up.
-			add(target.GetDigest())
-			continue
+			// This site does not know the manifests under the target, so only the target is looked up.
+			closure = map[string]bool{target.GetDigest(): true}
 		}
-		for digest := range closure {
-			add(digest)
+		for subject := range closure {
+			if served := fallbacks[subject]; served != "" {
+				found = append(found, subject+"="+served)
+			}
 		}
 	}
 

@@ -40,7 +40,8 @@ import (
 //   - The repository is deferred: some of its records still wait for room in the queue.
 //   - The queue is full, and the sweep is whole or has found many differences.
 func (s *Sweeper) sweepRepository(ctx context.Context, repo string) {
-	// If an urgent sweep has skipped this repository, it is now swept with the depth of that sweep.
+	// If an urgent sweep has skipped this repository, the depth of that sweep is still owed to it. The greater
+	// depth applies only until this function returns.
 	sweepDepth := s.depth
 	defer func() { s.depth = sweepDepth }()
 	s.depth = max(s.depth, s.owedDepth[repo])
@@ -60,8 +61,8 @@ func (s *Sweeper) sweepRepository(ctx context.Context, repo string) {
 		return
 	}
 
-	tags, err := s.listTags(ctx, repo)
-	if local.IsClosed(err) {
+	tags, listErr := s.listTags(ctx, repo)
+	if local.IsClosed(listErr) {
 		// The registry can't have this repository: it is in a proxy cache, or another repository has its name.
 		// Its refs are queued, so that the workers report that.
 		for ref := range s.Desired.Catalog().Refs(repo) {
@@ -72,23 +73,30 @@ func (s *Sweeper) sweepRepository(ctx context.Context, repo string) {
 	}
 
 	s.current = s.compareNames(repo, tags)
-	hasMuchWork := err == nil && !s.current.isQuiet && s.current.differences > fewDifferences
+	if listErr != nil {
+		// The records are swept even without the list of tags.
+		recordsErr := s.sweepRecords(ctx, repo, nil /* fallbacks */)
+		s.finishRepository(ctx, repo, cmp.Or(listErr, recordsErr))
+		return
+	}
+
+	hasMuchWork := !s.current.isQuiet && s.current.differences > fewDifferences
 	if hasMuchWork && s.isQueueFull() {
 		s.postpone(repo)
 		return
 	}
 
-	// The records are swept even if the tags could not be listed.
-	var fallbacks map[string]string
-	if err == nil {
-		s.current.hasPullRules = s.needsPullRuleCheck(ctx, repo)
-		fallbacks, err = s.sweepTags(ctx, repo, tags)
-	}
+	s.current.hasPullRules = s.needsPullRuleCheck(ctx, repo)
+	fallbacks, tagsErr := s.sweepTags(ctx, repo, tags)
 	recordsErr := s.sweepRecords(ctx, repo, fallbacks)
-	err = cmp.Or(err, recordsErr)
-	delete(s.quietChecksums, repo)
+	s.finishRepository(ctx, repo, cmp.Or(tagsErr, recordsErr))
+}
 
+// finishRepository records for the next sweep how the sweep of a repository has ended. err is its first error.
+func (s *Sweeper) finishRepository(ctx context.Context, repo string, err error) {
+	delete(s.quietChecksums, repo)
 	if err != nil {
+		// The repository still needs an urgent sweep, so its next sweep gets the depth of this one.
 		if s.depth != depthRegular {
 			s.owedDepth[repo] = s.depth
 		}
@@ -113,7 +121,7 @@ func (s *Sweeper) sweepRecords(ctx context.Context, repo string, fallbacks map[s
 		_, listed := s.current.tags[ref.Tag]
 		isDueAndListed := due && listed
 		if s.current.isQuiet && !isDueAndListed {
-			continue
+			continue // In a quiet repository, only a request for an existing tag can show something new.
 		}
 
 		rec, _ := snap.Get(ref)
@@ -180,11 +188,12 @@ func (s *Sweeper) sweepTags(
 	for tag, served := range tags {
 		ref := catalog.Ref{Repository: repo, Tag: tag}
 		if s.isFirstSweep {
+			// Note which blobs the registry has, so that deliveries can mount them instead of fetching them.
 			s.Reconciler.Index(ctx, ref)
 		}
 
+		// Fallback tags are never skipped, because the result must have all of them.
 		subject, isFallback := registry.IsFallbackTag(tag)
-
 		if s.current.isQuiet && !isFallback && !s.isDue(ref, noRecord) {
 			continue
 		}
@@ -221,20 +230,24 @@ func (s *Sweeper) sweepTags(
 		}
 	}
 
-	// Only headquarters looks for deleted old tags, and neither in a quiet repository nor in a quick sweep.
+	oldTagsErr := s.queueDeletedOldTags(repo, tags)
+	return fallbacks, cmp.Or(firstErr, oldTagsErr)
+}
+
+// queueDeletedOldTags queues the old tags that are no longer listed, so that their stored states are removed. A
+// tag is old if a registry of headquarters had it before the agent was installed. The search is left out in a
+// quiet repository and in a quick sweep.
+func (s *Sweeper) queueDeletedOldTags(repo string, tags map[string]string) error {
 	if !s.Config.Headquarters() || s.current.isQuiet || s.depth == depthQuick {
-		return fallbacks, firstErr
+		return nil
 	}
 
-	// Queue the old tags that have been deleted, so that their stored states are removed. A tag is old if the
-	// registry had it before the agent was installed.
-	err := s.Refs.EachOf(repo, func(tag string, st refs.Stored) bool {
+	return s.Refs.EachOf(repo, func(tag string, st refs.Stored) bool {
 		if _, listed := tags[tag]; st.IsOld() && !listed {
 			s.Queue.AddFor(queue.Key{Repository: repo, Tag: tag}, queue.Swept)
 		}
 		return true
 	})
-	return fallbacks, cmp.Or(firstErr, err)
 }
 
 // readFallbackTag returns the digest of a fallback tag. served is its digest in the list of tags, or empty. If
@@ -273,30 +286,33 @@ func (s *Sweeper) sweepTagWithoutRecord(ctx context.Context, ref catalog.Ref, se
 		return err
 	}
 
-	isNew := !stored.Known && s.Baseline.HasBaseline(ref.Repository) && s.Desired.Publishes(ref)
-	isUnpublishedPush := stored.Known && !stored.IsOld() && s.Desired.Publishes(ref)
-	isPush := isNew || isUnpublishedPush
-	if !isPush && served == "" && !s.isDue(ref, noRecord) {
-		return nil
-	}
-	if !isNew {
-		if isUpToDate, err := s.Reconciler.IsUpToDate(ref, served); isUpToDate || err != nil {
+	// Without the baseline, which lists the tags from before the agent was installed, an unknown tag may be old.
+	isNewPush := !stored.Known && s.Baseline.HasBaseline(ref.Repository) && s.Desired.Publishes(ref)
+	if isNewPush {
+		s.noteMissedPush()
+		if err := s.pace.Wait(ctx, 1); err != nil {
 			return err
 		}
+		s.Queue.AddUnlessWaiting(queue.KeyOf(ref))
+		return nil
 	}
 
-	if isPush {
+	isUnpublishedPush := stored.Known && !stored.IsOld() && s.Desired.Publishes(ref)
+	needsExamining := isUnpublishedPush || served != "" || s.isDue(ref, noRecord)
+	if !needsExamining {
+		return nil
+	}
+	if isUpToDate, err := s.Reconciler.IsUpToDate(ref, served); isUpToDate || err != nil {
+		return err
+	}
+
+	if isUnpublishedPush {
 		s.noteMissedPush()
 	}
-
 	if err := s.pace.Wait(ctx, 1); err != nil {
 		return err
 	}
-	if isNew {
-		s.Queue.AddUnlessWaiting(queue.KeyOf(ref))
-	} else {
-		s.Queue.AddFor(queue.KeyOf(ref), queue.SweptOld)
-	}
+	s.Queue.AddFor(queue.KeyOf(ref), queue.SweptOld)
 	return nil
 }
 
@@ -315,27 +331,42 @@ func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bo
 	// From here on, rec describes the tag as this site's group should have it.
 	rec = s.Desired.Project(rec)
 	served, listed := tags[ref.Tag]
-	if tags != nil && !listed {
+	hasList := tags != nil
+	if hasList && !listed {
 		return s.sweepMissing(ref, rec, due)
 	}
 
-	// unserved is the digest of the tag's image if a rule of the registry refuses to serve that image. A worker
-	// already polls such a ref, so skip it unless the list shows another image.
-	unserved := s.Refs.Unserved(ref)
-	mayBeSameImage := served == "" || served == unserved
-	if listed && unserved != "" && mayBeSameImage {
-		return nil
-	}
-
-	// Continue only if the tag may differ from its record, or is due anyway.
-	if listed && s.mayDiffer(rec, served) {
+	switch {
+	case listed && s.hasRefusedImage(ref, served):
+		return nil // A worker already polls the ref.
+	case listed && s.mayDiffer(rec, served):
 		s.current.foundWork = true
-	} else if !due {
-		if s.depth == depthQuick && listed && served == "" {
-			s.current.noteMovable(rec)
-		}
-		return nil
+		return s.queueUnlessUpToDate(ctx, ref, rec, fallbacks)
+	case due:
+		return s.queueUnlessUpToDate(ctx, ref, rec, fallbacks)
+	case listed && served == "" && s.depth == depthQuick:
+		// A list without digests does not show whether the tag has moved. sweepRecords queues the likeliest.
+		s.current.noteMovable(rec)
 	}
+	return nil
+}
+
+// hasRefusedImage reports whether a rule of the registry has refused to serve the image of a tag, and the list
+// shows no other image. served is the tag's digest in the list, or empty.
+func (s *Sweeper) hasRefusedImage(ref catalog.Ref, served string) bool {
+	refused := s.Refs.Unserved(ref)
+	if refused == "" {
+		return false
+	}
+	return served == "" || served == refused
+}
+
+// queueUnlessUpToDate queues a ref that is due or may differ from rec. fallbacks is the result of sweepTags.
+func (s *Sweeper) queueUnlessUpToDate(
+	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, fallbacks map[string]string,
+) error {
+	tags := s.current.tags
+	served := tags[ref.Tag]
 
 	// Unless the referrers or the pull rules must be checked, the list may be enough to show that the ref is
 	// up to date.
@@ -361,7 +392,9 @@ func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bo
 		return err
 	}
 
-	if tags != nil && isRequired(rec) && s.isReferrerCheckDue(ref) {
+	// The platforms of a ref have their turn together with its referrers.
+	hasList := tags != nil
+	if hasList && isRequired(rec) && s.isReferrerCheckDue(ref) {
 		if err := s.CheckPlatforms(ctx, rec); err != nil {
 			return err
 		}
@@ -417,30 +450,38 @@ func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record, due bool)
 	}
 	if s.depth == depthQuick && !due && !catalog.Optional(rec) {
 		// The tag should be missing, and its record is not recent. This site processes such a record without
-		// the sweep (see "bookmark" in DESIGN.md), so a quick sweep skips it.
+		// the sweep, as it follows the catalog. So a quick sweep skips it.
 		return nil
 	}
 
 	stored, err := s.Refs.Stored(ref)
-	if catalog.Optional(rec) && !stored.TagMayExist() {
-		return err // The record has expired, and this site did not have the tag.
+	if err != nil {
+		// A record that requires the deletion of its tag goes to a worker even without the stored state.
+		if rec.GetDeleted() && !catalog.Optional(rec) {
+			s.current.foundWork = true
+			s.Queue.AddFor(key, queue.Swept)
+		}
+		return err
 	}
-	if rec.GetDeleted() {
-		if stored.Base == "" && stored.HasApplied(s.Desired.Catalog(), rec) {
-			return nil // This site has deleted the tag itself.
-		}
-	} else {
-		if err != nil {
-			return err
-		}
-		if !stored.Known {
-			return nil // The group keeps only newer tags, and this tag was never here.
-		}
+	if !s.explainsAbsence(stored, rec) {
+		s.current.foundWork = true
+		s.Queue.AddFor(key, queue.Swept)
 	}
+	return nil
+}
 
-	s.current.foundWork = true
-	s.Queue.AddFor(key, queue.Swept)
-	return err
+// explainsAbsence reports whether the stored state of a ref already accounts for the absence of its tag.
+func (s *Sweeper) explainsAbsence(stored refs.Stored, rec *catalogv1.Record) bool {
+	switch {
+	case catalog.Optional(rec) && !stored.TagMayExist():
+		return true // The record has expired, and this site did not have the tag.
+	case rec.GetDeleted():
+		// This site must have deleted the tag itself.
+		return stored.Base == "" && stored.HasApplied(s.Desired.Catalog(), rec)
+	default:
+		// A tag without a stored state was never here, because the group keeps only newer tags.
+		return !stored.Known
+	}
 }
 
 // CheckPlatforms checks that the registry still has the manifests of all platforms under the index of a

@@ -50,17 +50,23 @@ func newShare(e *env.Env, spread time.Duration) share {
 // begin starts a sweep. If it is the first sweep of a round, the round is planned for the number of tags that
 // the previous sweep has found. If includesAll is set, the sweep requests all tags, and is a round of its own.
 func (r *share) begin(includesAll bool) {
-	if includesAll || r.Part == 0 {
-		r.Part = 0
-		r.Parts = 1
-		r.Began = time.Now()
-		if !includesAll {
-			r.Parts = uint32(max(1, (r.Tags+r.limit-1)/r.limit)) //nolint:gosec // no registry has so many tags
-		}
+	switch {
+	case includesAll:
+		r.beginRound(1)
+	case r.Part == 0:
+		sweepsNeeded := (r.Tags + r.limit - 1) / r.limit // rounded up
+		r.beginRound(uint32(max(1, sweepsNeeded)))       //nolint:gosec // no registry has so many tags
 	}
 
 	r.Tags = 0
 	r.includesAll = includesAll
+}
+
+// beginRound starts a round of the given number of sweeps.
+func (r *share) beginRound(parts uint32) {
+	r.Part = 0
+	r.Parts = parts
+	r.Began = time.Now()
 }
 
 // isOutgrown reports whether this sweep has found more than twice as many tags as the round was planned for,
@@ -86,16 +92,16 @@ func (r *share) includes(ref catalog.Ref, repoTagCount int) bool {
 		name = ref.String()
 	}
 
-	// isReferrerCheckDue selects refs by the same hash, modulo ReferrersEvery. The division removes that
-	// remainder, so that the two selections are independent.
-	part := hashOf(name) / ReferrersEvery % r.Parts
-	return part == r.Part
+	// The remainder hash%ReferrersEvery already selects the round in which the referrers of a ref (such as its
+	// signatures) are checked. The quotient selects the sweep, so that the two choices are independent.
+	quotient := hashOf(name) / ReferrersEvery
+	return quotient%r.Parts == r.Part
 }
 
 // end completes a sweep during which the registry has answered, and advances the round.
 func (r *share) end() {
 	if r.isOutgrown() {
-		r.Part = 0
+		r.Part = 0 // The round is abandoned, and the next sweep plans a longer one.
 		return
 	}
 

@@ -52,85 +52,113 @@ func (s *Sweeper) Run(ctx context.Context) {
 	s.Node.UnlessSuspended(ctx, s.sweepForever)
 }
 
+// schedule is what sweepForever remembers from one attempt to the next. An attempt is a sweep, or a retry of the
+// repositories that the last sweep could not read.
+type schedule struct {
+	nextSweep time.Time // when the next sweep is due
+	urgent    bool      // whether that sweep is urgent
+	failures  int       // how many attempts have failed in a row
+}
+
 // sweepForever runs sweeps and the retries between them, until ctx ends. The first sweep is urgent.
 func (s *Sweeper) sweepForever(ctx context.Context) {
 	s.loadProgress()
-	urgent := true
-	nextSweep := time.Now() // when the next complete sweep is due
-	failures := 0           // how many sweeps or retries have failed in a row
+	plan := &schedule{nextSweep: time.Now(), urgent: true}
 
 	for {
-		// Before the next sweep is due, only retry what the last one could not read.
-		began := time.Now()
-		isSweepDue := !began.Before(nextSweep)
-		var err error
-		if !isSweepDue {
-			err = s.retryUnread(ctx)
-		}
-		// errListReadable is no failure: with it, the retry asks for a complete sweep.
-		if isSweepDue || errors.Is(err, errListReadable) {
-			if urgent {
-				s.comparisonStep.Store(stepSweeping)
-			}
-			err = s.Sweep(ctx, urgent)
-			nextSweep = s.nextSweepTime(began)
-			s.reportCost(err, time.Since(began))
-		}
+		err := s.sweepOrRetry(ctx, plan)
 		if ctx.Err() != nil {
 			return
 		}
 		// Questions counts the requests that sweeps send to the registry.
 		s.Counts.Questions.Add(float64(s.requests))
 
-		// After an error, try again with a backoff. If the sweep has failed entirely, all of it is repeated.
-		delay := time.Until(nextSweep)
-		unread := UnreadOf(err)
-		failedEntirely := err != nil && unread == nil
-		if err != nil {
-			backoff := queue.Delay(s.Env, failures, queue.BackoffMax, 0 /* minDelay */)
-			delay = max(min(delay, backoff), registry.RetryAfter(err))
-		}
-		if failedEntirely {
-			nextSweep = time.Now().Add(delay)
-		}
-
-		// Advance the comparison before reportResult. A sweep that leaves no work is then reported with a
-		// complete comparison.
-		s.advanceComparison()
-		wakeAt := time.Now().Add(delay)
-		wasQuick := s.depth == depthQuick
-		// drain sweeps the postponed repositories, and waits for the comparison to complete.
-		needsDrain := len(s.postponed) > 0 || wasQuick || s.losses > s.stored.Losses
-		s.reportResult(err, failures, delay)
-		if err != nil {
-			failures++
-		} else {
-			failures = 0
-		}
-
-		if needsDrain {
-			s.drain(ctx, wakeAt)
-		}
-		if wasQuick && err == nil {
-			// A regular sweep follows at once, and begins to request the tags that the quick sweep has left out.
-			nextSweep = time.Now()
-			wakeAt = time.Now().Add(minSweepPause)
-		}
+		delay := s.planNextAttempt(plan, err)
+		wakeAt := s.finishAttempt(ctx, plan, err, delay)
 
 		// Another part of the agent can request a sweep by setting s.Stale.
 		isRequested, alive := s.Stale.Wait(ctx, minSweepPause, time.Until(wakeAt))
 		if !alive {
 			return
 		}
-
-		// A requested sweep is urgent, and so is the repetition of an urgent sweep that has failed.
-		urgent = urgent && failedEntirely
 		if isRequested {
-			urgent = true
-			nextSweep = time.Now()
+			plan.urgent = true
+			plan.nextSweep = time.Now()
 		}
 		s.advanceComparison()
 	}
+}
+
+// sweepOrRetry runs a sweep if one is due. Otherwise it retries only what the last sweep could not read. If that
+// retry finds the list of repositories readable again, a sweep follows at once.
+func (s *Sweeper) sweepOrRetry(ctx context.Context, plan *schedule) error {
+	began := time.Now()
+	if began.Before(plan.nextSweep) {
+		if err := s.retryUnread(ctx); !errors.Is(err, errListReadable) {
+			return err
+		}
+	}
+
+	if plan.urgent {
+		s.comparisonStep.Store(stepSweeping)
+	}
+	err := s.Sweep(ctx, plan.urgent)
+	plan.nextSweep = s.nextSweepTime(began)
+	s.reportCost(err, time.Since(began))
+	return err
+}
+
+// planNextAttempt updates the plan after an attempt that has ended with err, and returns the time until the next
+// attempt. After an error, that time is a backoff.
+func (s *Sweeper) planNextAttempt(plan *schedule, err error) (delay time.Duration) {
+	delay = time.Until(plan.nextSweep)
+	if err != nil {
+		backoff := queue.Delay(s.Env, plan.failures, queue.BackoffMax, 0 /* minDelay */)
+		delay = max(min(delay, backoff), registry.RetryAfter(err))
+	}
+
+	if hasFailedEntirely(err) {
+		// All of the sweep is repeated, and an urgent one stays urgent.
+		plan.nextSweep = time.Now().Add(delay)
+	} else {
+		plan.urgent = false
+	}
+	return delay
+}
+
+// hasFailedEntirely reports whether an attempt has failed as a whole, and not only for some repositories or for
+// their list.
+func hasFailedEntirely(err error) bool {
+	return err != nil && UnreadOf(err) == nil
+}
+
+// finishAttempt reports the result of an attempt, and uses the delay for the work that the attempt has left. It
+// returns when the next attempt should begin.
+func (s *Sweeper) finishAttempt(ctx context.Context, plan *schedule, err error, delay time.Duration) (wakeAt time.Time) {
+	// Advance the comparison first, so that a sweep that leaves no work is reported with a complete comparison.
+	s.advanceComparison()
+	wakeAt = time.Now().Add(delay)
+	s.reportResult(err, plan.failures, delay)
+	if err != nil {
+		plan.failures++
+	} else {
+		plan.failures = 0
+	}
+
+	// drain sweeps the postponed repositories, and waits until the workers have completed the comparison. Only
+	// then is a loss of the registry's content stored as handled.
+	wasQuick := s.depth == depthQuick
+	hasUnhandledLoss := s.losses > s.stored.Losses
+	if len(s.postponed) > 0 || wasQuick || hasUnhandledLoss {
+		s.drain(ctx, wakeAt)
+	}
+
+	if wasQuick && err == nil {
+		// A regular sweep follows at once, and begins to request the tags that the quick sweep has left out.
+		plan.nextSweep = time.Now()
+		return time.Now().Add(minSweepPause)
+	}
+	return wakeAt
 }
 
 // nextSweepTime returns when the next sweep is due, after a sweep that began at the given time has just ended. The
@@ -166,13 +194,14 @@ func (s *Sweeper) reportResult(err error, failures int, delay time.Duration) {
 // time since which every tag has been compared.
 func (s *Sweeper) reportCost(err error, took time.Duration) {
 	s.Counts.Sweep.Observe(took.Seconds())
-	if err != nil && UnreadOf(err) == nil {
+	if hasFailedEntirely(err) {
 		return
 	}
 
 	s.Checks.Update(func(r *local.RegistryState) {
 		r.Sweep = local.SweepCost{Requests: s.requests, Took: took, Tags: s.share.Tags, Sweeps: int(s.share.Parts)}
-		if !IsListingFailure(err) && !s.skipped && len(s.postponed) == 0 {
+		coveredAll := !IsListingFailure(err) && !s.skipped && len(s.postponed) == 0
+		if coveredAll {
 			r.Compared = s.share.Since
 		}
 	})
@@ -337,6 +366,7 @@ func (s *Sweeper) Sweep(ctx context.Context, urgent bool) error {
 
 	s.isFirstSweep = neverSwept && !s.Config.Headquarters()
 	s.Begin(urgent)
+	// The marker is a small image in the registry that reveals a wipe or a restore.
 	if _, err := s.CheckMarker(ctx); err != nil {
 		s.noteFailure(ctx, registry.MarkerRepository, fmt.Errorf("checking the marker: %w", err))
 	}
@@ -388,7 +418,7 @@ func (s *Sweeper) sweepRepositories(ctx context.Context, repos []string) error {
 		}
 		inThisSweep[repo] = true
 
-		// A repository that the last sweep could not read is left to the second loop.
+		// A repository that the last sweep could not read comes last, because it may take a long time again.
 		if s.unreadBefore[repo] != nil {
 			continue
 		}
@@ -398,8 +428,12 @@ func (s *Sweeper) sweepRepositories(ctx context.Context, repos []string) error {
 		}
 	}
 	maps.DeleteFunc(s.quietChecksums, func(repo string, _ uint64) bool { return !inThisSweep[repo] })
+	return s.sweepUnreadBefore(ctx, inThisSweep)
+}
 
-	// The repositories that the last sweep could not read come last, because each may take a long time again.
+// sweepUnreadBefore sweeps the repositories of this sweep that the last sweep could not read. It returns an
+// error only if ctx has ended.
+func (s *Sweeper) sweepUnreadBefore(ctx context.Context, inThisSweep map[string]bool) error {
 	deadline := time.Now().Add(maxRetryTime)
 	for repo, lastErr := range s.unreadBefore {
 		if !inThisSweep[repo] {
