@@ -13,7 +13,11 @@ import (
 )
 
 // unreadError is the error of a sweep that could not read some parts of a registry that answers. Everything
-// else was read. A part is a repository, or the list of repositories.
+// else was read. A part is one of these:
+//
+//   - a repository;
+//   - the list of repositories;
+//   - the repository of the marker, a small image by which the agent detects a wipe or a restore.
 //
 // Until the next sweep is due, retryUnread tries only these parts again. Meanwhile they are in
 // Sweeper.unreadBefore, and new failures go to Sweeper.unread.
@@ -68,8 +72,11 @@ func (e *unreadError) allowsReadiness(failures int) bool {
 	if e == nil {
 		return false
 	}
+	if attempts := failures + 1; attempts >= readAttempts {
+		return true
+	}
 	for _, err := range e.parts {
-		if errors.Is(err, registry.ErrUnavailable) && failures+1 < readAttempts {
+		if errors.Is(err, registry.ErrUnavailable) {
 			return false
 		}
 	}
@@ -94,15 +101,15 @@ func (s *Sweeper) noteFailure(ctx context.Context, part string, err error) {
 		}
 	}
 
-	// Below headquarters, a failure does not fail the sweep: each ref reports its own failure, and other
-	// repositories are only read to find blobs to mount. The exception is the marker, a small image by which the
-	// agent detects a wipe or a restore.
-	if !s.Config.Headquarters() && part != registry.MarkerRepository {
-		s.skipped = true
-		s.Logger.Debug("a sweep could not read everything", "repository", part, "error", err)
+	if s.Config.Headquarters() || part == registry.MarkerRepository {
+		s.unread[part] = err
 		return
 	}
-	s.unread[part] = err
+
+	// Below headquarters, the other parts do not fail the sweep. Each ref of the catalog reports its own failure,
+	// and repositories without records are read only to find blobs that deliveries can reuse.
+	s.skipped = true
+	s.Logger.Debug("a sweep could not read everything", "repository", part, "error", err)
 }
 
 // unreadErr returns an unreadError for the parts that this sweep could not read, or nil if there are none.
@@ -116,19 +123,22 @@ func (s *Sweeper) unreadErr() error {
 // retryUnread reads only the parts that the last sweep could not read. It returns errListReadable if a
 // complete sweep is needed instead.
 func (s *Sweeper) retryUnread(ctx context.Context) error {
-	// A retry does not count as a sweep. So it must change neither the number of the sweep nor s.share, which
-	// selects the tags whose turn it is. It requests all tags of the repositories that it reads.
-	savedNumber := s.number
-	savedShare := s.share
 	deadline := time.Now().Add(maxRetryTime)
+
+	// Begin moves the errors from s.unread to s.unreadBefore. It also counts a sweep, which a retry is not.
+	savedNumber := s.number
 	s.Begin(false /* urgent */)
 	s.number = savedNumber
+
+	// s.share selects the tags whose turn it is. A retry requests all tags of its repositories, and must not
+	// change the turns of the sweeps.
+	savedShare := s.share
 	s.share.begin(true /* includesAll */)
 	defer func() { s.share = savedShare }()
 
 	for part, lastErr := range s.unreadBefore {
 		if time.Now().After(deadline) {
-			s.unread[part] = lastErr
+			s.unread[part] = lastErr // There is no time left, so the part keeps its error.
 			continue
 		}
 

@@ -107,7 +107,8 @@ func (c *Collector) Run(ctx context.Context) {
 
 	// The first round starts after only one sweep interval. Otherwise an agent that is restarted often might
 	// never reach it.
-	for pause := c.Config.Sweep.Interval; wait.Sleep(ctx, pause); {
+	pause := c.Config.Sweep.Interval
+	for wait.Sleep(ctx, pause) {
 		c.warn(ctx, c.removeUnused(ctx))
 		c.warn(ctx, c.tidy(ctx))
 		pause = max(c.Config.Sweep.Interval, c.Node.Catalog().HoldTime()/roundsPerHold)
@@ -127,8 +128,8 @@ func (c *Collector) canExpire() bool {
 	return c.Config.Headquarters() && c.Node.IsRoot() && c.Node.Catalog().Level() >= feature.Lifecycle
 }
 
-// runExpiry lets records and silent clusters expire soon after they are due, until ctx ends. It pauses briefly
-// before each pass, so that many records go into one change.
+// runExpiry lets records expire soon after they are due, until ctx ends. It also forgets the clusters that have
+// stopped reporting. It pauses briefly before each pass, so that many records go into one change.
 func (c *Collector) runExpiry(ctx context.Context) {
 	changed, stop := c.Node.Watch()
 	defer stop()
@@ -156,6 +157,7 @@ func (c *Collector) expire(ctx context.Context) error {
 	snap := c.Node.Catalog()
 	rules := snap.Expiry()
 	var due []uint64
+	// A deletion records that the registry of one site has deleted a tag that is still in the catalog.
 	for deletion := range snap.AllDeletions() {
 		ref := catalog.Ref{Repository: deletion.GetRepository(), Tag: deletion.GetTag()}
 		if rec, _ := snap.Get(ref); rules.Due(rec) {
@@ -181,16 +183,19 @@ func (c *Collector) removeUnused(ctx context.Context) error {
 
 	snap := c.Node.Catalog()
 	rules := snap.Expiry()
-	// Marked includes all expired records. MayLeave rules out, for example, the images that are pinned or live.
-	var expired, unused []uint64
+	// Marked yields the few records in a special state, which include all expired ones. MayLeave selects the
+	// expired records whose images are neither pinned nor a live release.
+	var expired []uint64
 	for rec := range snap.Marked() {
 		if rules.MayLeave(rec) {
 			expired = append(expired, rec.GetRevision())
 		}
 	}
 
+	epoch := snap.Position().GetEpoch()
+	var unused []uint64
 	for batch := range slices.Chunk(expired, maxRevisionsPerRequest) {
-		unused = append(unused, c.findUnused(ctx, snap.Position().GetEpoch(), batch, false /* onlyThisSite */)...)
+		unused = append(unused, c.findUnused(ctx, epoch, batch, false /* onlyThisSite */)...)
 	}
 
 	n, err := c.proposeExpire(ctx, unused, true /* unused */)

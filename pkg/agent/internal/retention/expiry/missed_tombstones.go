@@ -56,92 +56,121 @@ func (p searchProgress) appliesTo(snap *catalog.Snapshot) bool {
 	return p.Epoch == pos.GetEpoch() && p.Scope == pos.GetScope()
 }
 
+// searchState is what applyMissed remembers from one pass to the next.
+type searchState struct {
+	progress searchProgress
+	// saved is the progress that is in the store.
+	saved searchProgress
+	// searchedAt is the time of the last successful search.
+	searchedAt time.Time
+	// missed contains the tombstones that this search has found, and that are not applied yet.
+	missed map[catalog.Ref]*catalogv1.Record
+}
+
 // applyMissed finds the tombstones that were pruned before this site applied them, and has the reconciler
 // remove their tags. It runs until ctx ends. A search reads the stored states of all refs, so its progress is
 // saved to avoid repeating it after a restart.
-//
-// Each pass searches if necessary, drops the tombstones that are applied by now, and saves the progress if none is
-// left. Desired.SetMissed makes the tombstones visible to the reconciler, as if the catalog still had them.
 func (c *Collector) applyMissed(ctx context.Context) {
-	var savedProgress searchProgress
-	if err := c.Store.ReadValue(searchProgressKey, &savedProgress); err != nil {
+	var saved searchProgress
+	if err := c.Store.ReadValue(searchProgressKey, &saved); err != nil {
 		c.warn(ctx, err)
-		savedProgress = searchProgress{}
+		saved = searchProgress{}
 	}
+	state := &searchState{progress: saved, saved: saved}
 
-	var missed map[catalog.Ref]*catalogv1.Record
-	var searchedAt time.Time
-	progress := savedProgress
-	for pause := time.Second; wait.Sleep(ctx, pause); {
+	pause := time.Second
+	for wait.Sleep(ctx, pause) {
 		snap := c.Node.Catalog()
-
-		// A search covers only the repositories that the group gets, and Scope is their hash. So start again
-		// if Scope or the epoch has changed.
-		if !progress.appliesTo(snap) {
-			pos := snap.Position()
-			progress = searchProgress{Epoch: pos.GetEpoch(), Scope: pos.GetScope()}
-			missed = nil
-		}
-
-		// Tombstones may be missing if they were pruned beyond the revision that this site has seen.
-		isBehindPrune := progress.Seen < snap.Pruned()
-		// The group may have pruned a tombstone early, while this site was online but still failing to apply
-		// it. So an early prune also causes a search.
-		isRecheckDue := progress.Early != snap.PrunedEarly() && time.Since(searchedAt) > minSearchInterval
-		needsSearch := isBehindPrune || isRecheckDue
-		if desired.IsComplete(snap) && needsSearch {
-			found, err := c.findMissed(ctx, snap)
-			if err != nil {
-				c.warn(ctx, err)
-				pause = min(max(2*pause, missedCheckInterval), maxMissedRetryDelay)
-				continue
-			}
-
-			c.Desired.SetMissed(found)
-			for ref, rec := range found {
-				c.Refs.Want(ref, rec.GetRevision())
-				c.Queue.Renew(queue.KeyOf(ref))
-			}
-			missed = found
-			progress.Early = snap.PrunedEarly()
-			searchedAt = time.Now()
-		}
-		// All tombstones up to now were either found by a search, or are still in the catalog.
-		if desired.IsComplete(snap) {
-			progress.Seen = snap.Position().GetRevision()
-		}
-
-		missed = c.dropApplied(missed)
-		pause = missedCheckInterval
-		c.Desired.SetMissed(missed)
-
-		// Save the progress only when all missed tombstones are applied, because a restarted agent must find
-		// the remaining ones again. Seen changes often, so also skip the write while savedProgress is recent
-		// enough to avoid a search.
-		if len(missed) == 0 && progress.covers(snap) && !savedProgress.covers(snap) {
-			err := c.Store.WriteValue(searchProgressKey, progress)
+		if err := c.advanceSearch(ctx, state, snap); err != nil {
 			c.warn(ctx, err)
-			if err == nil {
-				savedProgress = progress
-			}
+			pause = min(max(2*pause, missedCheckInterval), maxMissedRetryDelay)
+			continue
 		}
+		pause = missedCheckInterval
+
+		state.missed = c.dropApplied(state.missed)
+		c.Desired.SetMissed(state.missed)
+		c.warn(ctx, c.saveProgressIfNeeded(state, snap))
 	}
+}
+
+// advanceSearch brings the progress up to the catalog in snap. If tombstones may be missing, it searches for
+// them first, and queues their refs.
+func (c *Collector) advanceSearch(ctx context.Context, state *searchState, snap *catalog.Snapshot) error {
+	pos := snap.Position()
+	if !state.progress.appliesTo(snap) {
+		state.progress = searchProgress{Epoch: pos.GetEpoch(), Scope: pos.GetScope()}
+		state.missed = nil
+	}
+	if !desired.IsComplete(snap) {
+		return nil // Records are still arriving, so a tag without one means nothing yet.
+	}
+
+	if state.needsSearch(snap) {
+		found, err := c.findMissed(ctx, snap)
+		if err != nil {
+			return err
+		}
+		c.queueMissed(found)
+		state.missed = found
+		state.progress.Early = snap.PrunedEarly()
+		state.searchedAt = time.Now()
+	}
+
+	// All tombstones up to now were either found by a search, or are still in the catalog.
+	state.progress.Seen = pos.GetRevision()
+	return nil
+}
+
+// needsSearch reports whether the catalog in snap may have pruned a tombstone that this site has not applied.
+func (s *searchState) needsSearch(snap *catalog.Snapshot) bool {
+	if s.progress.Seen < snap.Pruned() {
+		return true // The catalog is pruned beyond the revision that this site has seen.
+	}
+
+	// An early prune may have removed a tombstone that this site has seen, but was still failing to apply.
+	hasNewEarlyPrune := s.progress.Early != snap.PrunedEarly()
+	return hasNewEarlyPrune && time.Since(s.searchedAt) > minSearchInterval
+}
+
+// queueMissed shows the missed tombstones to the reconciler as if the catalog still had them, and queues their
+// refs.
+func (c *Collector) queueMissed(missed map[catalog.Ref]*catalogv1.Record) {
+	c.Desired.SetMissed(missed)
+	for ref, rec := range missed {
+		c.Refs.Want(ref, rec.GetRevision())
+		c.Queue.Renew(queue.KeyOf(ref))
+	}
+}
+
+// saveProgressIfNeeded writes the progress to the store, if that spares a restarted agent a search.
+func (c *Collector) saveProgressIfNeeded(state *searchState, snap *catalog.Snapshot) error {
+	if len(state.missed) > 0 || !state.progress.covers(snap) {
+		return nil // Work is left, which a restarted agent must find again.
+	}
+	if state.saved.covers(snap) {
+		return nil // The saved progress is recent enough.
+	}
+
+	if err := c.Store.WriteValue(searchProgressKey, state.progress); err != nil {
+		return err
+	}
+	state.saved = state.progress
+	return nil
 }
 
 // findMissed asks headquarters for the tombstones that this site may have missed. It asks about the delivered
 // tags that have no record, in the repositories to which the group subscribes.
 func (c *Collector) findMissed(ctx context.Context, snap *catalog.Snapshot) (map[catalog.Ref]*catalogv1.Record, error) {
-	// Collect each such tag with the revision of the record that this site has applied (Base), or began to
-	// apply (Intent). A pruned tombstone must be newer than that revision, so the revision must lie before
-	// snap.Pruned. snap.Demand has the patterns of the repositories that the group requests from its parent.
+	// delivered has each such tag with the revision of the record that this site has applied (Base), or began to
+	// apply (Intent).
 	delivered := map[catalog.Ref]uint64{}
 	err := c.Refs.Each(func(ref catalog.Ref, st refs.Stored) bool {
 		st = st.InEpochOf(snap)
 		revision := max(st.BaseRevision, st.IntentRevision)
-		if st.TagMayExist() && revision > 0 && revision < snap.Pruned() {
-			if _, ok := snap.Get(ref); !ok && catalog.MatchScope(snap.Demand(), ref.Repository) {
-				delivered[ref] = revision
-			}
+		isDelivered := st.TagMayExist() && revision > 0
+		if isDelivered && mayHavePrunedTombstone(snap, ref, revision) {
+			delivered[ref] = revision
 		}
 		return ctx.Err() == nil
 	})
@@ -155,6 +184,19 @@ func (c *Collector) findMissed(ctx context.Context, snap *catalog.Snapshot) (map
 		found[catalog.RefOf(rec)] = rec
 	}
 	return found, err
+}
+
+// mayHavePrunedTombstone reports whether the catalog may have pruned the tombstone of a tag that was delivered
+// at the given revision.
+func mayHavePrunedTombstone(snap *catalog.Snapshot, ref catalog.Ref, revision uint64) bool {
+	if revision >= snap.Pruned() {
+		return false // A tombstone would be newer than the delivery, and so would not be pruned yet.
+	}
+	if _, hasRecord := snap.Get(ref); hasRecord {
+		return false
+	}
+	// The demand has the repositories that the group requests from its parent. Others have no records anyway.
+	return catalog.MatchScope(snap.Demand(), ref.Repository)
 }
 
 // dropApplied returns the tombstones in missed that are not applied yet. For each tombstone that is applied,

@@ -9,6 +9,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 const (
@@ -26,55 +27,78 @@ const (
 // group keeps the newest three tags, a fourth one makes the oldest record needless. A record is dropped only
 // when no member has its tag, because a site never removes a tag for which it has no record.
 //
-// Only the leader sheds, and not while the group receives its catalog again in a resync. runShedding also lets
-// silent clusters expire.
+// Below headquarters, this loop also forgets the clusters that have stopped reporting.
 func (c *Collector) runShedding(ctx context.Context) {
-	// lastPosition is the catalog's position at the latest search for changed repositories.
+	// lastPosition is the catalog's position in the previous pass. It is nil if that pass could not shed.
 	var lastPosition *catalogv1.Position
-	// nextCheck contains the repositories to check, each with the earliest time for that.
-	nextCheck := map[string]time.Time{}
+	schedule := shedSchedule{}
 
 	for wait.Sleep(ctx, shedInterval) {
 		c.warn(ctx, c.ForgetClusters(ctx))
 
 		snap := c.Node.Catalog()
-		if snap.Partial() == nil || snap.Resyncing() != "" || !c.Node.IsRoot() {
+		if !c.canShed(snap) {
 			lastPosition = nil
-			clear(nextCheck)
+			clear(schedule)
 			continue
 		}
 
-		// Repositories that have changed since the previous pass are checked at once. All are checked if the
-		// epoch or the scope (the hash of the repositories that the group gets) has changed.
-		checkedRevision := lastPosition.GetRevision()
-		if snap.Position().GetScope() != lastPosition.GetScope() || snap.Position().GetEpoch() != lastPosition.GetEpoch() {
-			checkedRevision = 0
-		}
-		atOnce := time.Time{}
-		for rec := range snap.Since(checkedRevision) {
-			nextCheck[rec.GetRepository()] = atOnce
-		}
+		schedule.addChanged(snap, lastPosition)
 		lastPosition = snap.Position()
-
-		var candidates []uint64
-		for _, repo := range slices.Sorted(maps.Keys(nextCheck)) {
-			if time.Now().Before(nextCheck[repo]) {
-				continue
-			}
-			needless := snap.Needless(repo, lastPosition.GetRevision())
-			nextCheck[repo] = time.Now().Add(shedRetryDelay)
-			if len(needless) == 0 {
-				delete(nextCheck, repo)
-			}
-			candidates = append(candidates, needless...)
-		}
-
-		// The candidates are ordered by repository. That keeps the number of repositories in a batch low,
-		// which matters because the catalog's state machine reads each of them.
-		for batch := range slices.Chunk(candidates, shedBatchSize) {
-			c.warn(ctx, c.shed(ctx, lastPosition, batch))
+		for batch := range slices.Chunk(schedule.checkDue(snap), shedBatchSize) {
+			c.warn(ctx, c.shed(ctx, snap.Position(), batch))
 		}
 	}
+}
+
+// canShed reports whether this site may shed records now. Only the leader of a group with a partial catalog
+// does, and not while the group receives its catalog again in a resync.
+func (c *Collector) canShed(snap *catalog.Snapshot) bool {
+	isPartial := snap.Partial() != nil
+	isResyncing := snap.Resyncing() != ""
+	return isPartial && !isResyncing && c.Node.IsRoot()
+}
+
+// shedSchedule contains the repositories to check for needless records, each with the earliest time for that.
+type shedSchedule map[string]time.Time
+
+// addChanged schedules an immediate check of the repositories that have changed since the position last.
+func (s shedSchedule) addChanged(snap *catalog.Snapshot, last *catalogv1.Position) {
+	var since uint64 // From revision 0, all repositories count as changed.
+	if hasSameEpochAndScope(last, snap.Position()) {
+		since = last.GetRevision()
+	}
+	for rec := range snap.Since(since) {
+		s[rec.GetRepository()] = time.Time{}
+	}
+}
+
+// hasSameEpochAndScope reports whether two positions belong to the same history (epoch) and the same set of
+// repositories (scope). Only then do the records between their revisions show all that has changed.
+func hasSameEpochAndScope(a, b *catalogv1.Position) bool {
+	return a.GetEpoch() == b.GetEpoch() && a.GetScope() == b.GetScope()
+}
+
+// checkDue checks the repositories that are due, and returns the revisions of their needless records. A
+// repository that has any is scheduled again, since a member may still have one of their tags.
+//
+// The result is ordered by repository. That keeps the number of repositories in a batch low, which matters
+// because the catalog's state machine reads each of them.
+func (s shedSchedule) checkDue(snap *catalog.Snapshot) (revisions []uint64) {
+	for _, repo := range slices.Sorted(maps.Keys(s)) {
+		if time.Now().Before(s[repo]) {
+			continue
+		}
+
+		needless := snap.Needless(repo, snap.Position().GetRevision())
+		if len(needless) == 0 {
+			delete(s, repo)
+			continue
+		}
+		s[repo] = time.Now().Add(shedRetryDelay)
+		revisions = append(revisions, needless...)
+	}
+	return revisions
 }
 
 // shed proposes to drop the records with the given revisions. It leaves out a record if a site in this group
@@ -83,11 +107,11 @@ func (c *Collector) runShedding(ctx context.Context) {
 func (c *Collector) shed(ctx context.Context, seen *catalogv1.Position, revisions []uint64) error {
 	slices.Sort(revisions)
 	unused := c.findUnused(ctx, seen.GetEpoch(), revisions, false /* onlyThisSite */)
-	change := &catalogv1.Shed{Revisions: unused, Seen: seen.GetRevision()}
-	if len(change.Revisions) == 0 {
+	if len(unused) == 0 {
 		return nil
 	}
 
+	change := &catalogv1.Shed{Revisions: unused, Seen: seen.GetRevision()}
 	_, err := c.Node.ChangeOrReason(ctx, "retention", &catalogv1.Change{Kind: &catalogv1.Change_Shed{Shed: change}})
 	return err
 }

@@ -14,12 +14,13 @@ import (
 
 // toRuns returns the run-length encoding of sorted revisions.
 func toRuns(revisions []uint64) (runs []uint64) {
-	next := uint64(0)
+	next := uint64(0) // the revision that would continue the last run
 	for _, r := range revisions {
-		if r != next || runs == nil {
-			runs = append(runs, r-next, 0)
+		if len(runs) > 0 && r == next {
+			runs[len(runs)-1]++
+		} else {
+			runs = append(runs, r-next, 1)
 		}
-		runs[len(runs)-1]++
 		next = r + 1
 	}
 	return runs
@@ -35,6 +36,7 @@ func fromRuns(runs []uint64, limit int) (revisions []uint64, ok bool) {
 	next := uint64(0)
 	for pair := range slices.Chunk(runs, 2) {
 		skip, count := pair[0], pair[1]
+		// The runs may come from another agent. These bounds keep next+skip from overflowing.
 		if skip > math.MaxInt64 || next > math.MaxInt64 {
 			return nil, false
 		}

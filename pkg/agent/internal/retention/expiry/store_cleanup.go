@@ -1,7 +1,6 @@
 package expiry
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"hash/maphash"
@@ -47,32 +46,21 @@ func (c *Collector) tidy(ctx context.Context) error {
 		return err
 	}
 
-	used := usedDigests{store: c.Store.Store, seed: maphash.MakeSeed(), hashes: map[uint64]bool{}}
-
-	// An image is in use if a record has it, or if the site has last stored it for one of its tags (Base).
-	err := c.Refs.Each(func(_ catalog.Ref, st refs.Stored) bool {
-		used.add(st.Base)
-		return ctx.Err() == nil
-	})
-	err = cmp.Or(err, used.addRecords(ctx, snap, 0 /* after */), ctx.Err())
-	if err != nil {
+	used := usedDigests{store: c.Store.Store, seed: maphash.MakeSeed(), hashes: map[uint64]digestUse{}}
+	if err := c.addImagesInUse(ctx, used, snap); err != nil {
 		return err
 	}
-
 	if err := c.tidyIndexBatches(ctx, used.has); err != nil {
 		return err
 	}
 
-	// Checking the index takes time, so add the records that have arrived meanwhile. If the epoch or the scope
-	// (the hash of the repositories that the group gets) has changed, add all records again.
+	// Checking the index takes time, so add the records that have arrived meanwhile.
 	latest := c.Node.Catalog()
-	before := snap.Position()
-	now := latest.Position()
-	addedThrough := before.GetRevision()
-	if now.GetEpoch() != before.GetEpoch() || now.GetScope() != before.GetScope() {
-		addedThrough = 0
+	var after uint64 // From revision 0, all records are added again.
+	if hasSameEpochAndScope(snap.Position(), latest.Position()) {
+		after = snap.Position().GetRevision()
 	}
-	if err := used.addRecords(ctx, latest, addedThrough); err != nil {
+	if err := used.addRecords(ctx, latest, after); err != nil {
 		return err
 	}
 	if c.OnDemand != nil {
@@ -84,21 +72,43 @@ func (c *Collector) tidy(ctx context.Context) error {
 	return c.Store.DropManifests(used.has)
 }
 
+// addImagesInUse adds to used the image that this site has last set for each tag, and the images of all records.
+func (c *Collector) addImagesInUse(ctx context.Context, used usedDigests, snap *catalog.Snapshot) error {
+	err := c.Refs.Each(func(_ catalog.Ref, st refs.Stored) bool {
+		used.add(st.Base)
+		return ctx.Err() == nil
+	})
+	if err != nil {
+		return err
+	}
+	if err := used.addRecords(ctx, snap, 0 /* after */); err != nil {
+		return err
+	}
+	return ctx.Err()
+}
+
+// digestUse says whether a digest is in usedDigests, and as what.
+type digestUse uint8
+
+const (
+	notUsed digestUse = iota
+	usedAsBlob
+	usedAsManifest // The manifest has been read, so it need not be visited again.
+)
+
 // usedDigests is the set of the manifests and blobs that belong to some images, as far as the cached manifests
 // list them. It stores only hashes of the digests, since there may be millions.
 type usedDigests struct {
-	store *store.Store
-	seed  maphash.Seed
-	// hashes has a key for each digest in the set. The value is true for a manifest that add has visited, and
-	// false for a blob.
-	hashes map[uint64]bool
+	store  *store.Store
+	seed   maphash.Seed
+	hashes map[uint64]digestUse
 }
 
+// hash returns the key of a digest. store.Stored converts it to the form in which the store passes it to has.
 func (u usedDigests) hash(digest string) uint64 { return maphash.String(u.seed, store.Stored(digest)) }
 
 func (u usedDigests) has(digest string) bool {
-	_, ok := u.hashes[u.hash(digest)]
-	return ok
+	return u.hashes[u.hash(digest)] != notUsed
 }
 
 // addRecords adds the images of the records whose revisions are greater than after.
@@ -122,12 +132,14 @@ func (u usedDigests) addRecord(rec *catalogv1.Record) {
 
 // add adds the given manifests, and all manifests and blobs to which they refer directly or indirectly.
 func (u usedDigests) add(digests ...string) {
-	for queue := slices.Clone(digests); len(queue) > 0; queue = queue[1:] {
+	queue := slices.Clone(digests)
+	for len(queue) > 0 {
 		digest := queue[0]
-		if u.hashes[u.hash(digest)] {
+		queue = queue[1:]
+		if u.hashes[u.hash(digest)] == usedAsManifest {
 			continue
 		}
-		u.hashes[u.hash(digest)] = true
+		u.hashes[u.hash(digest)] = usedAsManifest
 
 		// A manifest that can't be read is treated as empty.
 		manifest, _ := u.store.PeekManifest(digest)
@@ -135,10 +147,9 @@ func (u usedDigests) add(digests ...string) {
 		for _, child := range parsed.Children {
 			queue = append(queue, child.GetDigest())
 		}
-		// Add the blobs with the value false, but never overwrite the true of a visited manifest.
 		for _, blob := range slices.Concat(parsed.Blobs, parsed.Foreign) {
-			if h := u.hash(blob.GetDigest()); !u.hashes[h] {
-				u.hashes[h] = false
+			if h := u.hash(blob.GetDigest()); u.hashes[h] == notUsed {
+				u.hashes[h] = usedAsBlob
 			}
 		}
 	}
@@ -170,34 +181,45 @@ func (c *Collector) tidyNextIndexBatch(ctx context.Context, inUse func(string) b
 		return false, err
 	}
 
-	// Only an unavailable registry or the end of ctx stops the batch. After any other error, the entry just
-	// stays.
+	gone, err := c.findGone(ctx, places)
+	isLastBatch := len(places) < indexBatchSize
+	if err == nil && isLastBatch {
+		c.indexCursor = "" // The next check starts at the beginning.
+	}
+
+	// The entries that were found to be gone are removed even if the batch was cut short.
+	removed := 0
+	for repo, digests := range gone {
+		removed += len(digests)
+		err = errors.Join(err, c.Store.ForgetAll(repo, digests...))
+	}
+	hasFurtherEntries := c.indexCursor != ""
+	return hasFurtherEntries && removed > indexBatchSize/2, err
+}
+
+// findGone asks the registry for each of the given index entries, and advances c.indexCursor. It returns the
+// digests that the registry no longer has, by repository.
+//
+// If ctx ends or the registry is unavailable, it returns the error with what it has found so far. After any
+// other error, the entry does not count as gone.
+func (c *Collector) findGone(ctx context.Context, places []store.Place) (map[string][]string, error) {
 	pace := wait.NewPace(indexBatchSize, c.Config.Sweep.Interval, nil /* hurry */)
 	gone := map[string][]string{}
 	for _, place := range places {
-		if err = pace.Wait(ctx, 1); err != nil {
-			break
+		if err := pace.Wait(ctx, 1); err != nil {
+			return gone, err
 		}
-		err = c.checkExists(ctx, place)
+
+		err := c.checkExists(ctx, place)
 		if errors.Is(err, registry.ErrUnavailable) {
-			break
+			return gone, err
 		}
 		if errors.Is(err, registry.ErrNotFound) {
 			gone[place.Repository] = append(gone[place.Repository], place.Digest)
 		}
 		c.indexCursor = place.Digest
-		err = nil
 	}
-	if err == nil && len(places) < indexBatchSize {
-		c.indexCursor = "" // The end of the index is reached.
-	}
-
-	forgotten := 0
-	for name, digests := range gone {
-		forgotten += len(digests)
-		err = errors.Join(err, c.Store.ForgetAll(name, digests...))
-	}
-	return c.indexCursor != "" && forgotten > indexBatchSize/2, err
+	return gone, nil
 }
 
 // checkExists asks the registry for the blob or manifest of an index entry. It returns registry.ErrNotFound if

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/registry"
@@ -68,12 +69,16 @@ func (c *Collector) findUnused(ctx context.Context, epoch string, candidates []u
 		return nil
 	}
 
-	isListed := c.newTagChecker(ctx)
-	candidates = slices.DeleteFunc(slices.Clone(candidates), func(r uint64) bool { return c.mayHave(snap, r, isListed) })
+	lists := tagLists{}
+	absentHere := slices.DeleteFunc(slices.Clone(candidates), func(r uint64) bool { return c.mayHave(ctx, snap, r, lists) })
 	if onlyThisSite {
-		return candidates
+		return absentHere
 	}
+	return c.absentAtAllPeers(ctx, snap, absentHere)
+}
 
+// absentAtAllPeers asks the peers about the candidates, and returns those whose tags no peer has.
+func (c *Collector) absentAtAllPeers(ctx context.Context, snap *catalog.Snapshot, candidates []uint64) []uint64 {
 	// unanswered collects the revisions that a silent peer may have. They stay among the candidates until the end,
 	// so that the other peers are still asked. The answers of those peers are then known in the next round.
 	var unanswered []uint64
@@ -103,33 +108,26 @@ func (c *Collector) findUnused(ctx context.Context, epoch string, candidates []u
 }
 
 // mayHave reports whether this site's registry may have the tag of the record with the given revision. It
-// returns true when in doubt. isListed comes from newTagChecker.
-func (c *Collector) mayHave(snap *catalog.Snapshot, revision uint64, isListed func(catalog.Ref) bool) bool {
+// returns true when in doubt.
+func (c *Collector) mayHave(ctx context.Context, snap *catalog.Snapshot, revision uint64, lists tagLists) bool {
 	if revision > snap.Position().GetRevision() {
-		return true
+		return true // The record has not arrived here yet.
 	}
 	rec := snap.At(revision)
-	if rec == nil || c.Registry == nil {
-		// Without a record, the group does not subscribe to the ref, or the record has changed since.
-		return false
+	if rec == nil {
+		return false // The group does not subscribe to the ref, or the record has changed since.
+	}
+	if c.Registry == nil {
+		return false // This site is a witness.
 	}
 	if c.Comparing() {
+		return true // The stored states may differ from the registry.
+	}
+	if c.mayBeOnItsWay(rec, revision) {
 		return true
 	}
 
 	ref := catalog.RefOf(rec)
-
-	// catalog.Optional means that a record has expired. Any other record may still be delivered. Reached is the
-	// revision up to which this site has processed the records.
-	if !catalog.Optional(rec) {
-		if revision > c.Refs.Reached() || c.Refs.Pending(ref) != nil {
-			return true // The image may be on its way.
-		}
-	}
-	if c.Refs.IsRunning(ref) {
-		return true // The running delivery sets the tag, even if the group no longer keeps it.
-	}
-
 	st, err := c.Refs.Stored(ref)
 	if err != nil {
 		return true
@@ -145,28 +143,54 @@ func (c *Collector) mayHave(snap *catalog.Snapshot, revision uint64, isListed fu
 	if err != nil {
 		return true
 	}
-	return indexed && isListed(ref)
+	return indexed && c.mayBeListed(ctx, ref, lists)
 }
 
-// newTagChecker returns a function that reports whether the registry lists a tag. The function lists each
-// repository only once, and returns true if that fails.
-func (c *Collector) newTagChecker(ctx context.Context) func(catalog.Ref) bool {
-	// listFailed has an entry for each repository that was requested. The value is true if the request has
-	// failed.
-	listFailed := map[string]bool{}
-	tags := map[catalog.Ref]bool{}
+// mayBeOnItsWay reports whether this site may still set the tag of rec, the record with the given revision.
+func (c *Collector) mayBeOnItsWay(rec *catalogv1.Record, revision uint64) bool {
+	ref := catalog.RefOf(rec)
 
-	return func(ref catalog.Ref) bool {
-		repo := ref.Repository
-		if _, asked := listFailed[repo]; !asked {
-			listFailed[repo] = false
-			for tag, err := range c.Registry.Tags(ctx, repo) {
-				tags[catalog.Ref{Repository: repo, Tag: tag}] = true
-				listFailed[repo] = err != nil && !errors.Is(err, registry.ErrNotFound)
-			}
+	// No new delivery begins for a record that has expired.
+	if hasExpired := catalog.Optional(rec); !hasExpired {
+		isUnprocessed := revision > c.Refs.Reached()
+		if isUnprocessed || c.Refs.Pending(ref) != nil {
+			return true
 		}
-		return listFailed[repo] || tags[ref]
 	}
+
+	// A running delivery sets the tag, even if the group no longer keeps it.
+	return c.Refs.IsRunning(ref)
+}
+
+// tagLists caches the registry's lists of tags, by repository.
+type tagLists map[string]tagList
+
+type tagList struct {
+	tags   map[string]bool
+	failed bool // whether the list could not be read
+}
+
+// mayBeListed reports whether the registry lists a tag, or has failed to list its repository. It requests the
+// list only if lists does not have it yet.
+func (c *Collector) mayBeListed(ctx context.Context, ref catalog.Ref, lists tagLists) bool {
+	list, ok := lists[ref.Repository]
+	if !ok {
+		list = c.readTagList(ctx, ref.Repository)
+		lists[ref.Repository] = list
+	}
+	return list.failed || list.tags[ref.Tag]
+}
+
+// readTagList requests the tags of a repository. A repository that does not exist has none.
+func (c *Collector) readTagList(ctx context.Context, repo string) tagList {
+	tags := map[string]bool{}
+	for tag, err := range c.Registry.Tags(ctx, repo) {
+		if err != nil {
+			return tagList{tags: tags, failed: !errors.Is(err, registry.ErrNotFound)}
+		}
+		tags[tag] = true
+	}
+	return tagList{tags: tags}
 }
 
 // peers returns the other members that have a registry, and the child groups. A group further down also counts
@@ -174,10 +198,10 @@ func (c *Collector) newTagChecker(ctx context.Context) func(catalog.Ref) bool {
 func (c *Collector) peers(snap *catalog.Snapshot) (all []peer) {
 	epoch := snap.Position().GetEpoch()
 
-	// Leave out a member that has no incarnation (the ID of its data directory), and a witness, whose registry
-	// type is "none".
 	for _, m := range snap.Members() {
-		if m.GetSite() != c.Config.Site && m.GetIncarnation() != "" && m.GetRegistryType() != "none" {
+		hasData := m.GetIncarnation() != "" // The incarnation is the ID of the member's data directory.
+		isWitness := m.GetRegistryType() == "none"
+		if m.GetSite() != c.Config.Site && hasData && !isWitness {
 			all = append(all, peer{epoch: epoch, site: m.GetSite()})
 		}
 	}
@@ -188,10 +212,14 @@ func (c *Collector) peers(snap *catalog.Snapshot) (all []peer) {
 	}
 
 	for g := range snap.Groups() {
-		_, hasParent := snap.Group(grouppath.Parent(g.GetPath()))
-		isChild := !hasParent || grouppath.Parent(g.GetPath()) == c.Config.Group || attached[g.GetPath()]
-		if isChild && grouppath.Below(g.GetPath(), c.Config.Group) {
-			all = append(all, peer{epoch: epoch, group: g.GetPath()})
+		path := g.GetPath()
+		if !grouppath.Below(path, c.Config.Group) {
+			continue
+		}
+		parent := grouppath.Parent(path)
+		_, isParentKnown := snap.Group(parent)
+		if parent == c.Config.Group || attached[path] || !isParentKnown {
+			all = append(all, peer{epoch: epoch, group: path})
 		}
 	}
 	return all
@@ -245,13 +273,15 @@ func (c *Collector) askAbsent(ctx context.Context, p peer, asked []uint64) ([]ui
 	defer cancel()
 
 	client := c.Router.Child(p.group)
-	if p.site != "" {
+	isMember := p.site != ""
+	if isMember {
 		client = c.Router.Site(ctx, p.site)
 	}
-	req := &adminv1.UnusedRequest{Epoch: p.epoch, Runs: toRuns(asked), Here: p.site != ""}
+	// With Here, a member answers only for its own site.
+	req := &adminv1.UnusedRequest{Epoch: p.epoch, Runs: toRuns(asked), Here: isMember}
 	resp, err := client.Unused(peers.OnBehalf(ctx, "site "+c.Config.Site), req)
 
-	// Ignore revisions in the answer that were not in the request.
+	// Return the intersection of the request and the answer, which could name other revisions.
 	absent, _ := fromRuns(resp.GetRuns(), maxRevisionsPerRequest)
 	present := without(asked, absent)
 	return without(asked, present), err
