@@ -140,6 +140,7 @@ func (t *Tracker) Run(ctx context.Context) {
 		}
 
 		delay := time.Until(t.nextDroppedSearch)
+		// Search again soon if this search gave no result, or while outdated tags wait for their removal.
 		if t.searchedCatalog == nil || len(t.outdated) > 0 {
 			delay = minRecheckDelay
 		}
@@ -148,7 +149,7 @@ func (t *Tracker) Run(ctx context.Context) {
 			return
 		case <-changes:
 		case <-t.Removed:
-			t.searchedCatalog = nil
+			t.searchedCatalog = nil // The next search covers everything.
 		case <-time.After(delay):
 		}
 	}
@@ -156,7 +157,7 @@ func (t *Tracker) Run(ctx context.Context) {
 
 // update searches for the leftovers that may have changed since the last search, and returns the new report.
 // It returns nil if the leftovers are not known, because the catalog is incomplete or the search has failed.
-func (t *Tracker) update(ctx context.Context, snap *catalog.Snapshot) (_ *treev1.Leftovers, err error) {
+func (t *Tracker) update(ctx context.Context, snap *catalog.Snapshot) (*treev1.Leftovers, error) {
 	// searchedCatalog is set again only on success. After an early return, the next search covers everything.
 	previous := t.searchedCatalog
 	t.searchedCatalog = nil
@@ -164,48 +165,75 @@ func (t *Tracker) update(ctx context.Context, snap *catalog.Snapshot) (_ *treev1
 		return nil, nil
 	}
 
-	// Search everything again if there is no earlier result, or if the group now gets other repositories or
-	// tags.
-	if previous == nil || !isSameSelection(previous, snap) {
-		previous = nil
+	isFullSearch := previous == nil || !isSameSelection(previous, snap)
+	if isFullSearch {
 		t.droppedSearchDelay = minRecheckDelay
 		t.nextDroppedSearch = time.Time{}
 		// The search may take a while, and the old report is no longer valid.
 		t.report.Store(nil)
 	}
-
-	if !time.Now().Before(t.nextDroppedSearch) {
-		t.dropped, err = t.findDropped(ctx, snap)
-		if err != nil {
-			return nil, err
-		}
-		// The first pauses are short, since a delivery or a deletion may still have been under way.
-		t.nextDroppedSearch = time.Now().Add(t.droppedSearchDelay)
-		t.droppedSearchDelay = min(2*t.droppedSearchDelay, cmp.Or(t.Config.Sweep.Interval, config.DefaultSweep))
-	}
-
-	if err := t.updateOutdated(previous, snap); err != nil {
+	if err := t.updateDropped(ctx, snap); err != nil {
 		return nil, err
 	}
-	t.searchedCatalog = snap
 
-	outdated := slices.Concat(slices.Collect(maps.Values(t.outdated))...)
+	if isFullSearch {
+		t.outdated = map[string][]deliveredTag{}
+	}
+	if desired.KeepsOnlySomeTags(snap) {
+		var repos []string
+		if isFullSearch {
+			repos = slices.Collect(snap.Repositories("**"))
+		} else {
+			repos = t.repositoriesToRecheck(previous, snap)
+		}
+		if err := t.updateOutdated(snap, repos); err != nil {
+			return nil, err
+		}
+	}
+
+	t.searchedCatalog = snap
+	return t.buildReport(snap), nil
+}
+
+// updateDropped updates t.dropped, if the next search for dropped tags is due.
+func (t *Tracker) updateDropped(ctx context.Context, snap *catalog.Snapshot) (err error) {
+	if time.Now().Before(t.nextDroppedSearch) {
+		return nil
+	}
+	t.dropped, err = t.findDropped(ctx, snap)
+	if err != nil {
+		return err
+	}
+
+	// The first pauses are short, since a delivery or a deletion may still have been under way.
+	maxDelay := cmp.Or(t.Config.Sweep.Interval, config.DefaultSweep)
+	t.nextDroppedSearch = time.Now().Add(t.droppedSearchDelay)
+	t.droppedSearchDelay = min(2*t.droppedSearchDelay, maxDelay)
+	return nil
+}
+
+// buildReport returns the report of t.outdated and t.dropped, which were found for the catalog in snap.
+func (t *Tracker) buildReport(snap *catalog.Snapshot) *treev1.Leftovers {
+	var outdated []deliveredTag
+	for _, tags := range t.outdated {
+		outdated = append(outdated, tags...)
+	}
 	slices.SortFunc(outdated, newestFirst)
 	// The readers of the report rely on the outdated tags coming first.
 	report := summarize(slices.Concat(outdated, t.dropped))
 
-	// The report also says for which subscription the list was made. Followed is the group's demand, and FilterSum
-	// is the hash of subscribe.tags. With subscribe.keep, Revision says how far the catalog was searched.
+	// The remaining fields say for which subscription the list was made.
 	report.Followed = snap.Demand()
 	if report.Followed == nil || proto.Size(report.Followed) > maxDemandBytes {
 		// If Followed is empty, the groups above use the demand in the group's own report.
 		report.Followed = &catalogv1.Scope{}
 	}
-	report.FilterSum = tagfilter.Sum(snap.KeepRule().GetTags())
+	report.FilterSum = tagfilter.Sum(snap.KeepRule().GetTags()) // the hash of subscribe.tags
 	if snap.Keep() != 0 {
+		// With subscribe.keep, each new record can make a tag outdated. So say how far the catalog was searched.
 		report.Revision = snap.Position().GetRevision()
 	}
-	return report, nil
+	return report
 }
 
 // isSameSelection reports whether two catalogs have the same epoch, the same scope (the hash of the
@@ -254,19 +282,20 @@ func (t *Tracker) findDropped(ctx context.Context, snap *catalog.Snapshot) (foun
 		found = append(found, t.stillListed(ctx, repo, tags)...)
 	}
 
-	// The tags that the report lists get the digests that the registry serves now.
 	slices.SortFunc(found, newestFirst)
-	reportedCount := min(len(found), maxTags)
-	for i := range reportedCount {
-		served, _ := t.Registry.Observe(ctx, found[i].Ref)
-		found[i].digest = cmp.Or(served, found[i].digest)
+	newest := found[:min(len(found), maxTags)]
+	others := found[len(newest):]
+
+	// The report lists the newest tags, with the digests that the registry serves now.
+	for i, tag := range newest {
+		served, _ := t.Registry.Observe(ctx, tag.Ref)
+		newest[i].digest = cmp.Or(served, tag.digest)
 	}
 
 	// The report names only the repositories of the other tags, so one tag for each repository is enough.
-	others := found[reportedCount:]
 	slices.SortFunc(others, func(x, y deliveredTag) int { return x.Compare(y.Ref) })
 	others = slices.CompactFunc(others, func(x, y deliveredTag) bool { return x.Repository == y.Repository })
-	return slices.Concat(found[:reportedCount], others), nil
+	return slices.Concat(newest, others), nil
 }
 
 // stillListed returns the tags that the registry still lists in a repository. It returns all of them if the
@@ -286,28 +315,20 @@ func (t *Tracker) stillListed(ctx context.Context, repo string, tags []delivered
 	})
 }
 
-// updateOutdated updates t.outdated. Outdated tags stay in the registry during a freeze, and until newer
-// images have arrived. previous is the catalog of the last search. If it is nil, all repositories are
-// searched.
-func (t *Tracker) updateOutdated(previous, snap *catalog.Snapshot) error {
-	if previous == nil {
-		t.outdated = map[string][]deliveredTag{}
-	}
-	if !desired.KeepsOnlySomeTags(snap) {
-		return nil
-	}
-
-	// Check the repositories that had outdated tags, and those that have changed.
+// repositoriesToRecheck returns the repositories that had outdated tags, and those that have changed between the
+// catalogs previous and snap. The result may contain duplicates.
+func (t *Tracker) repositoriesToRecheck(previous, snap *catalog.Snapshot) []string {
 	repos := slices.Collect(maps.Keys(t.outdated))
-	if previous == nil {
-		repos = slices.Collect(snap.Repositories("**"))
-	} else {
-		for record := range snap.Since(previous.Position().GetRevision()) {
-			repos = append(repos, record.GetRepository())
-		}
+	for record := range snap.Since(previous.Position().GetRevision()) {
+		repos = append(repos, record.GetRepository())
 	}
-	slices.Sort(repos)
+	return repos
+}
 
+// updateOutdated updates t.outdated for the given repositories. The site removes outdated tags by itself, but
+// they stay in the registry during a freeze, and until newer images have arrived.
+func (t *Tracker) updateOutdated(snap *catalog.Snapshot, repos []string) error {
+	slices.Sort(repos)
 	for _, repo := range slices.Compact(repos) {
 		tags, err := t.deliveredTags(repo)
 		if err != nil {
@@ -332,13 +353,14 @@ func (t *Tracker) isOutdated(snap *catalog.Snapshot, tag deliveredTag) bool {
 		return false
 	}
 
-	// A tombstone, the record of a deleted tag, assigns no image to the group.
+	// ShownBy returns the digest that the record assigns to the group. A tombstone, the record of a deleted tag,
+	// assigns none.
 	hasOtherImage := !catalog.Tombstone(record) && catalog.ShownBy(record, t.Config.Group) != tag.digest
 	isSelected := t.Desired.IsSelectedAt(t.Config.Group, tag.Ref)
-	if isSelected && !hasOtherImage {
-		return false
+	if hasOtherImage || !isSelected {
+		return !t.Desired.KeepsIn(snap, tag.Ref)
 	}
-	return !t.Desired.KeepsIn(snap, tag.Ref)
+	return false
 }
 
 // summarize returns a report that lists the first maxTags tags. For the other tags it names only their

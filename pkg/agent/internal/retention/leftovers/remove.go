@@ -14,14 +14,14 @@ import (
 // dropped if the group no longer gets it. Remove returns the number of deleted tags. After an error or a
 // crash, it can be called again to delete the rest.
 func (t *Tracker) Remove(ctx context.Context, patterns []string) (removed uint32, _ error) {
-	defer t.Removed.Set()
+	defer t.Removed.Set() // Run then searches for leftovers again.
 	repos, err := t.Repositories()
 	if err != nil {
 		return 0, err
 	}
 
 	for _, repo := range repos {
-		if !catalog.MatchPatterns(patterns, nil, repo) || !desired.IsDropped(t.Desired.Catalog(), repo) {
+		if !catalog.MatchPatterns(patterns, nil /* exclude */, repo) || !desired.IsDropped(t.Desired.Catalog(), repo) {
 			continue
 		}
 
@@ -58,7 +58,8 @@ func (t *Tracker) removeTag(ctx context.Context, ref catalog.Ref) (deleted bool,
 		return false, err
 	}
 
-	if served == "" || !st.IsOwn(served) {
+	isGone := served == ""
+	if isGone || !st.IsOwn(served) {
 		return false, t.Refs.Forget(ref)
 	}
 
@@ -66,6 +67,7 @@ func (t *Tracker) removeTag(ctx context.Context, ref catalog.Ref) (deleted bool,
 	if err != nil && !errors.Is(err, registry.ErrNotFound) {
 		return false, err
 	}
+	// A tag is "trimmed" if the site has removed it because the group no longer wants it.
 	t.Events.Normal("Trimmed", ref.String(), served)
 	return true, t.Refs.MarkTrimmed(ref, 0)
 }
@@ -84,9 +86,14 @@ func (t *Tracker) checkUnwanted(repo string) error {
 
 	subscription := snap.Settings().GetSubscribe()
 	subscribed := catalog.MatchPatterns(subscription.GetRepositories(), subscription.GetExclude(), repo)
-	provenUngranted := !catalog.MayHave(snap.Access(), t.Config.Group, repo) && t.Config.Trust.Records != "signed"
-	if subscribed && !provenUngranted {
-		return errors.New("the group still subscribes to the repository; add it to subscribe.exclude")
+	if !subscribed {
+		return nil
 	}
-	return nil
+
+	hasGrant := catalog.MayHave(snap.Access(), t.Config.Group, repo)
+	trustsParent := t.Config.Trust.Records != "signed"
+	if !hasGrant && trustsParent {
+		return nil
+	}
+	return errors.New("the group still subscribes to the repository; add it to subscribe.exclude")
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// This file deletes a purged image from the registry without harming other images. classifyTags finds out which
+// This file deletes a purged image from the registry without harming other images. findUsage finds out which
 // manifests the rest of the repository needs, and deleteManifests deletes the image's other manifests.
 //
 // A hold is a tag that the agent puts on an image, so that the registry does not collect it.
@@ -54,30 +54,37 @@ func (rm *removal) deleteManifests(ctx context.Context) error {
 		return err
 	}
 
-	tagsToDelete, needed, users, err := rm.classifyTags(ctx, tags)
-	switch {
-	case err != nil:
+	usage, err := rm.findUsage(ctx, tags)
+	if err != nil {
 		return err
-	case needed.has[rm.digest]:
-		users.needsWholeImage = true
-		return users
-	case rm.isKept():
-		// The image was pushed again meanwhile.
-		return errBusy
+	}
+	if usage.needed[rm.digest] {
+		usage.users.needsWholeImage = true
+		return usage.users
+	}
+	if rm.isKept() {
+		return errBusy // The image was pushed again meanwhile.
 	}
 
 	// The reconciler must check the tags that go with the image. defer queues them only after the deletions.
-	for _, ref := range tagsToDelete {
+	for _, ref := range usage.tagsToDelete {
 		defer rm.Queue.Add(queue.KeyOf(ref))
 	}
 
-	for _, digest := range needed.notContained(rm.note.Manifests) {
-		// A registry without the referrers API lists a manifest's referrers under a fallback tag. That list is
-		// deleted first.
-		err := rm.deleteManifest(ctx, tags[registry.FallbackTag(digest)])
-		if err == nil {
-			err = rm.deleteManifest(ctx, digest)
-		}
+	if err := rm.deleteUnneeded(ctx, usage, tags); err != nil {
+		return err
+	}
+	if len(usage.users.all()) > 0 {
+		return usage.users
+	}
+	return nil
+}
+
+// deleteUnneeded deletes the image's manifests that are not in usage.needed. If the registry refuses because
+// another index lists a manifest, that is no error: the index is added to usage.users.
+func (rm *removal) deleteUnneeded(ctx context.Context, usage *repositoryUsage, tags map[string]string) error {
+	for _, digest := range usage.needed.notContained(rm.note.Manifests) {
+		err := rm.deleteWithReferrerList(ctx, digest, tags)
 		if err == nil {
 			continue
 		}
@@ -91,17 +98,22 @@ func (rm *removal) deleteManifests(ctx context.Context) error {
 			return err
 		}
 		for _, index := range indexes {
-			users.addImage(rm.repo + "@" + index)
+			usage.users.addImage(rm.repo + "@" + index)
 		}
 		if digest == rm.digest {
 			break // The parts of the image can't be deleted either.
 		}
 	}
-
-	if len(users.all()) > 0 {
-		return users
-	}
 	return nil
+}
+
+// deleteWithReferrerList deletes a manifest. A registry without the referrers API lists the manifest's referrers
+// under a fallback tag. If tags has that tag, the list is deleted first.
+func (rm *removal) deleteWithReferrerList(ctx context.Context, digest string, tags map[string]string) error {
+	if err := rm.deleteManifest(ctx, tags[registry.FallbackTag(digest)]); err != nil {
+		return err
+	}
+	return rm.deleteManifest(ctx, digest)
 }
 
 // deleteManifest deletes a manifest, and verifies that it is gone. It does nothing for an empty digest. It
@@ -113,19 +125,23 @@ func (rm *removal) deleteManifest(ctx context.Context, digest string) error {
 	}
 
 	exists, err := rm.hasManifest(ctx, digest)
-	if exists {
-		err = ignoreAbsent(rm.Registry.DeleteManifest(ctx, rm.repo, digest))
-		if err == nil {
-			exists, err = rm.hasManifest(ctx, digest)
-		}
-	}
 	if err != nil {
 		return err
 	}
-	if exists {
-		return fmt.Errorf("%s: %w", digest, errNotDeleted)
+	if !exists {
+		return rm.Store.Forget(rm.repo, digest)
 	}
 
+	if err := ignoreAbsent(rm.Registry.DeleteManifest(ctx, rm.repo, digest)); err != nil {
+		return err
+	}
+	stillExists, err := rm.hasManifest(ctx, digest)
+	if err != nil {
+		return err
+	}
+	if stillExists {
+		return fmt.Errorf("%s: %w", digest, errNotDeleted)
+	}
 	return rm.Store.Forget(rm.repo, digest)
 }
 
@@ -175,80 +191,97 @@ func (rm *removal) readTags(ctx context.Context) (map[string]string, error) {
 	return tags, nil
 }
 
-// classifyTags determines what may be deleted. tags maps each tag of the repository to its digest. The results
-// are:
-//
-//   - tagsToDelete: the tags that are deleted together with the image.
-//   - needed: the manifests that the repository's other tags, records and holds need.
-//   - users: the other tags, records and holds that share a manifest with the image.
-//
-// It also sets rm.displayRef, and queues each tag that points to the image but may not be deleted.
-func (rm *removal) classifyTags(
-	ctx context.Context, tags map[string]string,
-) (tagsToDelete []catalog.Ref, needed *contentSet, users *inUseError, err error) {
-	needed = new(contentSet)
-	users = new(inUseError)
+// repositoryUsage describes what the rest of the repository needs, and what goes with the purged image.
+type repositoryUsage struct {
+	// needed contains the manifests that the repository's other tags, records and holds need.
+	needed digestSet
+	// users names those of them that share a manifest with the purged image.
+	users *inUseError
+	// tagsToDelete are the tags that are deleted together with the image.
+	tagsToDelete []catalog.Ref
+	// readErr is the first error of addUser in reading a manifest. The other fields are then incomplete.
+	readErr error
+}
+
+// findUsage examines the records, the tags and the holds of the repository. tags maps each tag to its digest.
+func (rm *removal) findUsage(ctx context.Context, tags map[string]string) (*repositoryUsage, error) {
+	usage := &repositoryUsage{needed: digestSet{}, users: new(inUseError)}
 	holds, err := rm.Registry.HoldsFor(rm.repo)
 	if err != nil {
-		return nil, nil, nil, err
+		return nil, err
 	}
 
-	// addUser marks the manifests under targets as needed. If one of them belongs to the purged image, it also
-	// adds name to list. It stores a failure in err, and does nothing after that.
-	addUser := func(list *[]string, name string, targets ...string) {
-		if err != nil {
-			return
-		}
-		var userContent contentSet
-		err = userContent.addRecursive(ctx, rm.readManifest, targets...)
-		needed.include(userContent.manifests, nil /* blobs */)
-		sharesManifest := len(userContent.notContained(rm.note.Manifests)) < len(rm.note.Manifests)
-		if sharesManifest && !slices.Contains(users.all(), name) {
-			*list = append(*list, name)
-		}
-	}
-
-	// Every image that a record of the repository assigns to a group is needed.
-	var recordTargets contentSet
+	// Every image that a record assigns to a group is needed.
+	recordTargets := digestSet{}
 	for rec := range rm.Node.Catalog().Repository(rm.repo) {
-		addUser(&users.records, pasted.FormatPins(catalog.RefOf(rec).String()), assignedTargets(rec)...)
-		recordTargets.include(assignedTargets(rec), nil /* blobs */)
+		name := pasted.FormatPins(catalog.RefOf(rec).String())
+		targets := assignedTargets(rec)
+		rm.addUser(ctx, usage, &usage.users.records, name, targets...)
+		recordTargets.add(targets...)
 	}
 
-	// The content of a tag in the registry is needed, unless the tag is deleted with the image.
 	for _, tag := range slices.Sorted(maps.Keys(tags)) {
-		ref := catalog.Ref{Repository: rm.repo, Tag: tag}
 		served := tags[tag]
-		if _, fallback := registry.IsFallbackTag(tag); fallback || served == "" {
-			continue
-		}
-		if registry.IsHoldTag(tag) {
+		_, isFallback := registry.IsFallbackTag(tag)
+		switch {
+		case served == "":
+			// The tag was deleted after it was listed.
+		case isFallback:
+			// The tag only lists the referrers of another manifest.
+		case registry.IsHoldTag(tag):
 			holds[served] = true
-			continue
-		}
-		if served == rm.digest {
-			managed, err := rm.isManaged(ref)
-			if err != nil {
-				return nil, nil, nil, err
+		default:
+			if err := rm.classifyTag(ctx, usage, catalog.Ref{Repository: rm.repo, Tag: tag}, served); err != nil {
+				return nil, err
 			}
-			if managed {
-				tagsToDelete = append(tagsToDelete, ref)
-				rm.displayRef = ref
-				continue
-			}
-			// The purge must not delete this tag. Queue it for the reconciler, which may remove or publish it.
-			rm.Queue.Add(queue.KeyOf(ref))
 		}
-		addUser(&users.tags, pasted.FormatPins(ref.String()), served)
 	}
 
 	// A held image that no record has is needed, too, unless the purge ends its hold.
 	for _, held := range recordTargets.notContained(slices.Sorted(maps.Keys(holds))) {
 		if !rm.endsHold(held) {
-			addUser(&users.images, rm.repo+"@"+held, held)
+			rm.addUser(ctx, usage, &usage.users.images, rm.repo+"@"+held, held)
 		}
 	}
-	return tagsToDelete, needed, users, err
+	return usage, usage.readErr
+}
+
+// classifyTag adds a tag that points to served either to the tags that are deleted with the image, or to the
+// users whose content is needed.
+func (rm *removal) classifyTag(ctx context.Context, usage *repositoryUsage, ref catalog.Ref, served string) error {
+	if served == rm.digest {
+		managed, err := rm.isManaged(ref)
+		if err != nil {
+			return err
+		}
+		if managed {
+			usage.tagsToDelete = append(usage.tagsToDelete, ref)
+			rm.displayRef = ref // Messages name the image by this tag.
+			return nil
+		}
+		// The purge must not delete this tag. Queue it for the reconciler, which may remove or publish it.
+		rm.Queue.Add(queue.KeyOf(ref))
+	}
+
+	rm.addUser(ctx, usage, &usage.users.tags, pasted.FormatPins(ref.String()), served)
+	return nil
+}
+
+// addUser marks the manifests under targets as needed. If one of them belongs to the purged image, it also adds
+// name to list, which is one of the lists in usage.users. It does nothing once usage.readErr is set.
+func (rm *removal) addUser(ctx context.Context, usage *repositoryUsage, list *[]string, name string, targets ...string) {
+	if usage.readErr != nil {
+		return
+	}
+
+	var content contentSet
+	usage.readErr = content.addRecursive(ctx, rm.readManifest, targets...)
+	usage.needed.add(content.manifests...)
+
+	sharesManifest := slices.ContainsFunc(rm.note.Manifests, func(d string) bool { return content.has[d] })
+	if sharesManifest && !slices.Contains(usage.users.all(), name) {
+		*list = append(*list, name)
+	}
 }
 
 // endsHold reports whether the purge ends the hold of a manifest:
@@ -285,8 +318,8 @@ func (rm *removal) isManaged(ref catalog.Ref) (bool, error) {
 
 	st, err := rm.Refs.Stored(ref)
 	isOwn := st.IsOwn(rm.digest) && !st.IsOld()
-	delivered := isOwn && st.InEpochOf(snap).BaseRevision <= snap.Position().GetRevision()
-	if delivered {
+	isRecordReached := st.InEpochOf(snap).BaseRevision <= snap.Position().GetRevision()
+	if isOwn && isRecordReached {
 		return true, err
 	}
 	return !rm.Config.Headquarters() && rm.isOrWasImageOf(rec), err

@@ -101,6 +101,8 @@ func (rm *removal) remove(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	// Remove the image if the registry has it, or if no earlier removal was verified. The caches and the
+	// manifests of its parts may then still be left.
 	if present || !rm.note.Checked {
 		if err := rm.removeAll(ctx, present); err != nil {
 			return "", err
@@ -210,6 +212,7 @@ func (rm *removal) removeAll(ctx context.Context, present bool) error {
 	needed, err := rm.dropCached()
 	if rm.Registry != nil {
 		deleteErr := rm.deleteManifests(ctx)
+		// Release removes the image's hold, a tag that keeps the registry from collecting it.
 		releaseErr := rm.Registry.Releaser().Release(ctx, rm.repo, rm.digest)
 		err = errors.Join(deleteErr, releaseErr, err)
 	}
@@ -234,41 +237,64 @@ func (rm *removal) removeAll(ctx context.Context, present bool) error {
 	return rm.Store.WriteValue(rm.noteKey(), rm.note)
 }
 
-// recordContents adds all manifests and blobs of the image and its referrers to the note, and stores the note.
-// It also resets the note's progress, since a new removal begins. An earlier removal turns into Returned.
+// recordContents begins a new removal: it stores a fresh note that lists all manifests and blobs of the image
+// and its referrers.
 func (rm *removal) recordContents(ctx context.Context) error {
-	var found contentSet
-	targets := []string{rm.digest}
-	if rm.rec.GetTarget().GetDigest() == rm.digest {
-		targets = digestsOf(desired.Targets(rm.rec))
-	}
-
-	// A referrer can have referrers of its own, so repeat until no new ones are found.
-	asked := 0 // The number of manifests in found whose referrers were requested.
-	for len(targets) > 0 {
-		if err := found.addRecursive(ctx, rm.readManifest, targets...); err != nil {
-			return err
-		}
-
-		targets = nil
-		for ; rm.Registry != nil && asked < len(found.manifests); asked++ {
-			referrers, err := rm.Registry.Referrers(ctx, rm.repo, found.manifests[asked])
-			if err := ignoreAbsent(err); err != nil && !errors.Is(err, registry.ErrPullRule) {
-				return err
-			}
-			targets = append(targets, digestsOf(referrers)...)
-		}
+	found, err := rm.findContents(ctx)
+	if err != nil {
+		return err
 	}
 
 	// Keep what earlier attempts have found, since some manifests may be deleted already.
 	found.include(rm.note.Manifests, rm.note.Blobs)
-	rm.note = purgeNote{Manifests: found.manifests, Blobs: found.blobs, Returned: rm.note.Removed || rm.note.Returned}
+	wasRemovedBefore := rm.note.Removed || rm.note.Returned
+	rm.note = purgeNote{Manifests: found.manifests, Blobs: found.blobs, Returned: wasRemovedBefore}
 	return rm.Store.WriteValue(rm.noteKey(), rm.note)
+}
+
+// findContents returns the manifests and blobs of the image and of its referrers, such as signatures.
+func (rm *removal) findContents(ctx context.Context) (*contentSet, error) {
+	targets := []string{rm.digest}
+	if rm.rec.GetTarget().GetDigest() == rm.digest {
+		// The record describes this image, so it also names its referrers.
+		targets = digestsOf(desired.Targets(rm.rec))
+	}
+
+	// A referrer can have referrers of its own, so repeat until no new ones are found.
+	found := new(contentSet)
+	for len(targets) > 0 {
+		firstNew := len(found.manifests)
+		if err := found.addRecursive(ctx, rm.readManifest, targets...); err != nil {
+			return nil, err
+		}
+		referrers, err := rm.referrersOf(ctx, found.manifests[firstNew:])
+		if err != nil {
+			return nil, err
+		}
+		targets = referrers
+	}
+	return found, nil
+}
+
+// referrersOf returns the digests of the referrers that the registry lists for the given manifests. It is no
+// error if a manifest is gone, or if a rule of the registry refuses the pull.
+func (rm *removal) referrersOf(ctx context.Context, manifests []string) (digests []string, _ error) {
+	if rm.Registry == nil {
+		return nil, nil
+	}
+	for _, manifest := range manifests {
+		referrers, err := rm.Registry.Referrers(ctx, rm.repo, manifest)
+		if ignoreAbsent(err) != nil && !errors.Is(err, registry.ErrPullRule) {
+			return nil, err
+		}
+		digests = append(digests, digestsOf(referrers)...)
+	}
+	return digests, nil
 }
 
 // dropCached removes from the spool and from the cache of manifests everything that only this image needs. It
 // returns the digests that stay because a record needs them.
-func (rm *removal) dropCached() (needed *contentSet, _ error) {
+func (rm *removal) dropCached() (needed digestSet, _ error) {
 	spool := rm.Store.Spool()
 	blobs := rm.note.Blobs
 	// If the image's manifest is not known here, its layers are unknown, too. So treat every complete blob in
@@ -305,12 +331,14 @@ func (rm *removal) withDeltas(blobs []string) (all []string) {
 	}
 
 	for _, b := range rm.Store.Spool().List() {
-		if r, err := rm.Store.Spool().Open(b.Digest); err == nil {
-			if layerdelta.LeadsTo(r, blobs) {
-				all = append(all, b.Digest)
-			}
-			r.Close()
+		r, err := rm.Store.Spool().Open(b.Digest)
+		if err != nil {
+			continue
 		}
+		if layerdelta.LeadsTo(r, blobs) {
+			all = append(all, b.Digest)
+		}
+		r.Close()
 	}
 	return append(all, blobs...)
 }
@@ -332,7 +360,7 @@ func (rm *removal) checkCollected(ctx context.Context) (string, error) {
 	note.Blobs = rm.neededByCatalog(note.Blobs).notContained(note.Blobs)
 
 	// Drop the blobs that are gone from the list, and stop at the first one that still exists.
-	for ; len(note.Blobs) > 0; note.Blobs = note.Blobs[1:] {
+	for len(note.Blobs) > 0 {
 		_, err := rm.Registry.StatBlob(ctx, rm.repo, note.Blobs[0])
 		if err == nil {
 			break
@@ -340,6 +368,7 @@ func (rm *removal) checkCollected(ctx context.Context) (string, error) {
 		if ignoreAbsent(err) != nil {
 			return "", fmt.Errorf("asking for the layers of %s: %w", rm.digest, err)
 		}
+		note.Blobs = note.Blobs[1:]
 	}
 
 	note.AskAt = rm.Env.Now().Add(rm.blobCheckInterval())
@@ -366,7 +395,8 @@ func (p *Purger) blobCheckInterval() time.Duration {
 // removeEndedNotes removes from the store the notes of the images that no task lists any more.
 func (p *Purger) removeEndedNotes() error {
 	notes, err := p.Store.Values(noteKeyPrefix)
-	// Take the notes that are still needed out of the map. The remaining ones are deleted from the store.
+	// The keys of notes lack the prefix. Take the notes that are still needed out of the map, and then delete the
+	// remaining ones from the store.
 	for ref, t := range p.tasks {
 		for _, digest := range t.rec.GetLifecycle().GetPurged() {
 			delete(notes, ref.Repository+"@"+digest)
