@@ -71,13 +71,13 @@ func (e *evaluation) callWithValue(name string, arg value) (any, error) {
 		// The errors of strconv quote the string. They are replaced, because users may not read the answer.
 		i, err := strconv.ParseInt(text, 10, 64)
 		if err != nil {
-			return nil, errors.New("asInt needs a string with a whole number")
+			return i, errors.New("asInt needs a string with a whole number")
 		}
 		return i, nil
 	case "asFloat":
 		f, err := strconv.ParseFloat(text, 64)
 		if err != nil {
-			return nil, errors.New("asFloat needs a string with a number")
+			return f, errors.New("asFloat needs a string with a number")
 		}
 		return f, nil
 	case "len":

@@ -57,6 +57,9 @@ type History struct {
 // HistoryOf returns the history of a catalog.
 func HistoryOf(c Catalog) History { return History{c.Position().GetEpoch(), c.Ancestors()} }
 
+// hasRestore reports whether headquarters was ever restored in this history.
+func (h History) hasRestore() bool { return len(h.Ancestors) > 0 }
+
 // ancestorIndex returns the index of an epoch in h.Ancestors, or -1 if it is not an ancestor.
 func (h History) ancestorIndex(epoch string) int {
 	return slices.IndexFunc(h.Ancestors, func(a *catalogv1.Ancestor) bool { return a.GetPosition().GetEpoch() == epoch })
@@ -94,7 +97,10 @@ func (h History) Compare(x, y *catalogv1.Decision) int {
 // A change without an epoch or a revision is never lost. Nor is any change if h was never restored.
 func (h History) IsLost(change *catalogv1.Decision) bool {
 	isUndated := change.GetEpoch() == "" || change.GetRevision() == 0
-	if isUndated || change.GetEpoch() == h.Epoch || len(h.Ancestors) == 0 {
+	if isUndated || !h.hasRestore() {
+		return false
+	}
+	if change.GetEpoch() == h.Epoch {
 		return false
 	}
 
@@ -143,40 +149,47 @@ func (h History) DecisionFor(rec *catalogv1.Record, digest string) *catalogv1.De
 		return d
 	}
 
-	// An image without a stored decision is as new as the record. The record has only a revision, so find its
-	// epoch: the oldest ancestor whose backup includes that revision, or else the current epoch.
-	d := &catalogv1.Decision{Digest: digest, Epoch: h.Epoch, Revision: rec.GetRevision()}
-	for _, a := range slices.Backward(h.Ancestors) {
-		if d.Revision <= a.GetPosition().GetRevision() {
-			d.Epoch = a.GetPosition().GetEpoch()
+	// An image without a stored decision is as new as the record, which stores its revision but not its epoch.
+	return &catalogv1.Decision{Digest: digest, Epoch: h.epochOf(rec.GetRevision()), Revision: rec.GetRevision()}
+}
+
+// epochOf returns the epoch in which a revision of the catalog was made. That is the oldest ancestor whose backup
+// includes the revision, or else the current epoch.
+func (h History) epochOf(revision uint64) string {
+	for _, a := range h.Ancestors {
+		if revision <= a.GetPosition().GetRevision() {
+			return a.GetPosition().GetEpoch()
 		}
 	}
-	return d
+	return h.Epoch
 }
 
 // IsRestored reports whether an image of a record was chosen before the last restore. The record may be nil.
 func (h History) IsRestored(rec *catalogv1.Record, digest string) bool {
-	return rec != nil && len(h.Ancestors) > 0 && h.DecisionFor(rec, digest).GetEpoch() != h.Epoch
+	if rec == nil || !h.hasRestore() {
+		return false
+	}
+	return h.DecisionFor(rec, digest).GetEpoch() != h.Epoch
 }
 
 // KeepsDelivered reports whether a site keeps the image that it has delivered for a tag, although rec now
 // assigns it the image wanted. This keeps a restore from moving a tag back. delivered is the change that chose
 // the site's image.
-//
-// The site keeps its image if all of these hold:
-//   - The restore has lost that change, and the site's image differs from wanted.
-//   - The site's image was not purged.
-//   - That change is later than the decision for wanted, and later than any rollback of the site's image.
 func (h History) KeepsDelivered(delivered *catalogv1.Decision, rec *catalogv1.Record, wanted string) bool {
 	digest := delivered.GetDigest()
-	if !h.IsLost(delivered) || digest == wanted || slices.Contains(rec.GetLifecycle().GetPurged(), digest) {
+	if !h.IsLost(delivered) {
+		return false // Headquarters knows that change, so rec already takes it into account.
+	}
+	if digest == wanted || slices.Contains(rec.GetLifecycle().GetPurged(), digest) {
 		return false
 	}
 
-	// withdrawn is the change that rolled the delivered image back. It is nil, and so the earliest, if there
-	// was none.
-	withdrawn := Find(rec.GetLifecycle().GetWithdrawn(), digest)
-	return h.Compare(h.DecisionFor(rec, wanted), delivered) < 0 && h.Compare(withdrawn, delivered) < 0
+	// The lost change counts only if nothing has been decided against it since. rollback is the change that
+	// rolled the delivered image back. It is nil, and so the earliest, if there was none.
+	rollback := Find(rec.GetLifecycle().GetWithdrawn(), digest)
+	isLaterThanWanted := h.Compare(delivered, h.DecisionFor(rec, wanted)) > 0
+	isLaterThanRollback := h.Compare(delivered, rollback) > 0
+	return isLaterThanWanted && isLaterThanRollback
 }
 
 // IsSuperseded reports whether an image of a record is from before the last restore, and a rollout has begun
@@ -186,12 +199,19 @@ func (h History) IsSuperseded(rec *catalogv1.Record, digest string) bool {
 	// A rejected candidate also predates the restore: some groups had that image at the restore, and a person
 	// has chosen another image since.
 	predatesRestore := h.IsRestored(rec, digest) || isRejectedCandidate(rec, digest)
-	// Look for a rollout whose image was chosen after the restore. A release is an entry of the record that
-	// assigns an image to some groups. A release without a rollout ID is only a staged push, and does not
-	// count.
-	return predatesRestore && slices.ContainsFunc(rec.GetReleases(), func(release *catalogv1.Release) bool {
-		return release.GetRollout() != "" && !h.IsRestored(rec, release.GetTarget().GetDigest())
-	})
+	return predatesRestore && h.hasRolloutSinceRestore(rec)
+}
+
+// hasRolloutSinceRestore reports whether a record has a rollout whose image was chosen after the last restore.
+func (h History) hasRolloutSinceRestore(rec *catalogv1.Record) bool {
+	// A release assigns an image to some groups. It comes from a rollout or from a staged push.
+	for _, release := range rec.GetReleases() {
+		isOfRollout := release.GetRollout() != ""
+		if isOfRollout && !h.IsRestored(rec, release.GetTarget().GetDigest()) {
+			return true
+		}
+	}
+	return false
 }
 
 // EpochChecksum returns the checksum that represents an epoch in the report of a site. It is 0 for the empty

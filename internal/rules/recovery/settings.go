@@ -38,6 +38,9 @@ func versionOf(table *catalogv1.Access) *catalogv1.Decision {
 	return &catalogv1.Decision{Epoch: table.GetEpoch(), Revision: table.GetVersion()}
 }
 
+// hasOrigins reports whether a table stores origins. It does so only if its headquarters was restored.
+func hasOrigins(table *catalogv1.Access) bool { return len(table.GetOrigins()) > 0 }
+
 // originsOf returns the origins that a table has for one kind. If the table has none, all settings are as new
 // as the table.
 func (h History) originsOf(table *catalogv1.Access, kind string) origins {
@@ -106,7 +109,7 @@ func RestoredOrigins(saved Catalog, table *catalogv1.Access) (list []*catalogv1.
 //
 // The catalog's state machine calls it, so its result must not change within a feature level.
 func NoteChanges(before, next *catalogv1.Access) {
-	if len(next.GetOrigins()) == 0 {
+	if !hasOrigins(next) {
 		return
 	}
 
@@ -128,13 +131,22 @@ func NoteChanges(before, next *catalogv1.Access) {
 // confirms the whole kind. Confirm changes nothing if the table has no origins, or if the setting was already
 // decided since the restore.
 func Confirm(table *catalogv1.Access, kind, name string) {
-	isDecided := slices.ContainsFunc(table.GetOrigins(), func(o *catalogv1.SettingOrigin) bool {
-		coversSetting := o.GetName() == name || o.GetName() == wholeKind
-		return o.GetKind() == kind && coversSetting && o.GetEpoch() == table.GetEpoch()
-	})
-	if len(table.GetOrigins()) > 0 && !isDecided {
+	if hasOrigins(table) && !isDecidedSinceRestore(table, kind, name) {
 		setOrigin(table, kind, name)
 	}
+}
+
+// isDecidedSinceRestore reports whether a setting, or its whole kind, has an origin in the table's own epoch.
+func isDecidedSinceRestore(table *catalogv1.Access, kind, name string) bool {
+	for _, o := range table.GetOrigins() {
+		if o.GetKind() != kind || o.GetEpoch() != table.GetEpoch() {
+			continue
+		}
+		if o.GetName() == name || o.GetName() == wholeKind {
+			return true
+		}
+	}
+	return false
 }
 
 // setOrigin makes the current version of a table the origin of a setting. If name is empty, or if the origins
@@ -173,7 +185,7 @@ func compareOrigins(x, y *catalogv1.SettingOrigin) int {
 //
 // MergeSettings returns table itself if it has no origins, or if the two tables are not related by a restore.
 func (h History) MergeSettings(table, other *catalogv1.Access) *catalogv1.Access {
-	if len(table.GetOrigins()) == 0 || !h.isRelated(table, other) {
+	if !hasOrigins(table) || !h.isRelated(table, other) {
 		return table
 	}
 
@@ -182,17 +194,13 @@ func (h History) MergeSettings(table, other *catalogv1.Access) *catalogv1.Access
 	merged.Origins = nil
 	for _, k := range kinds {
 		ownOrigins := h.originsOf(table, k.name)
-		otherOrigins := h.originsOf(other, k.name)
-		if k.mayBeLeftOut != nil && k.mayBeLeftOut(other) {
-			otherOrigins = nil // Without origins, no setting of other is newer.
-		}
-		isNewer := func(name string) bool {
+		otherOrigins := h.trustedOrigins(other, k)
+		isNewerInOther := func(name string) bool {
 			return h.Compare(h.originOf(otherOrigins, name), h.originOf(ownOrigins, name)) > 0
 		}
 
-		// Merge the settings.
 		ownSettings := k.read(table)
-		mergedSettings := k.merge(ownSettings, k.read(otherWithoutRevoked), isNewer)
+		mergedSettings := k.merge(ownSettings, k.read(otherWithoutRevoked), isNewerInOther)
 		if !slices.EqualFunc(ownSettings, mergedSettings, setting.equal) {
 			k.write(merged, mergedSettings)
 			merged.Merged = append(merged.Merged, k.name)
@@ -202,23 +210,37 @@ func (h History) MergeSettings(table, other *catalogv1.Access) *catalogv1.Access
 				merged.ChangedBy = other.GetChangedBy()
 			}
 		}
-
-		// Merge the origins into ownOrigins. If the result is too large, use only the origins that table had
-		// before, so that a group can't fill the table.
-		for name, version := range otherOrigins {
-			ownOrigins[name] = h.later(ownOrigins[name], version)
-		}
-		encoded := h.encodeOrigins(k.name, ownOrigins)
-		if proto.Size(&catalogv1.Access{Origins: encoded}) > 2*maxOriginBytes {
-			encoded = h.encodeOrigins(k.name, h.originsOf(table, k.name))
-		}
-		merged.Origins = append(merged.Origins, encoded...)
+		merged.Origins = append(merged.Origins, h.mergeOrigins(k.name, ownOrigins, otherOrigins)...)
 	}
 
 	slices.SortStableFunc(merged.Origins, compareOrigins)
 	merged.Merged = slices.Compact(slices.Sorted(slices.Values(merged.Merged)))
 	merged.PullHashes = neededHashes(merged, slices.Concat(table.GetPullHashes(), other.GetPullHashes()))
 	return merged
+}
+
+// trustedOrigins is like originsOf, but returns nil if a group could have stripped the kind from the table
+// unnoticed. Without origins, none of the table's settings counts as newer.
+func (h History) trustedOrigins(table *catalogv1.Access, k kind) origins {
+	if k.mayBeLeftOut != nil && k.mayBeLeftOut(table) {
+		return nil
+	}
+	return h.originsOf(table, k.name)
+}
+
+// mergeOrigins returns the later origin of each setting, in the form in which a table stores them. If the result
+// is too large, it returns only own, so that a group can't fill the table.
+func (h History) mergeOrigins(kind string, own, other origins) []*catalogv1.SettingOrigin {
+	merged := maps.Clone(own)
+	for name, version := range other {
+		merged[name] = h.later(own[name], version)
+	}
+
+	encoded := h.encodeOrigins(kind, merged)
+	if proto.Size(&catalogv1.Access{Origins: encoded}) > 2*maxOriginBytes {
+		return h.encodeOrigins(kind, own)
+	}
+	return encoded
 }
 
 // isRelated reports whether other comes from a headquarters that was saved in a backup or restored from one. A
@@ -233,49 +255,66 @@ func (h History) isRelated(table, other *catalogv1.Access) bool {
 		return o.GetEpoch() == other.GetEpoch() && o.GetEpoch() != table.GetEpoch()
 	})
 	isAncestor := h.ancestorIndex(other.GetEpoch()) >= 0
-	wasRestored := len(other.GetOrigins()) > 0
+	wasRestored := hasOrigins(other)
 	return isContinued || isAncestor || wasRestored
 }
 
-// merge combines two lists of settings of this kind, and returns the newer version of each setting. isNewer
-// reports whether the version in other is the newer one. That may also be the deletion of the setting.
-func (k kind) merge(own, other []setting, isNewer func(name string) bool) (merged []setting) {
-	ownValues := byName(own)
+// merge combines two lists of settings of this kind, and returns the newer version of each setting. That may
+// also be the deletion of the setting.
+func (k kind) merge(own, other []setting, isNewerInOther func(name string) bool) []setting {
 	otherValues := byName(other)
-
-	// kept has the settings of own that other neither replaces nor deletes.
-	kept := slices.DeleteFunc(slices.Clone(own), func(s setting) bool {
-		// The absence of a setting in other deletes it, unless the kind only grows.
-		otherCanOverride := otherValues[s.name] != nil || !k.onlyGrows
-		return isNewer(s.name) && otherCanOverride
-	})
-
-	// The rest of this function puts the settings in order. That matters only for Group documents, whose order
-	// follows "fanoutctl apply". All other kinds are sorted at the end. The loop visits each place in other:
-	//   - If other's setting is newer, it keeps that place.
-	//   - Otherwise, if own has the setting too, the next entry of kept fills that place.
-	//
-	// A kept setting that other lacks has no such place. appendOwnOnly appends it as soon as it is first in
-	// kept.
-	appendOwnOnly := func() {
-		for len(kept) > 0 && otherValues[kept[0].name] == nil {
-			merged = append(merged, kept[0])
-			kept = kept[1:]
-		}
-	}
-	appendOwnOnly()
-	for _, s := range other {
-		if isNewer(s.name) {
-			merged = append(merged, s)
-		} else if ownValues[s.name] != nil && len(kept) > 0 {
-			merged = append(merged, kept[0])
-			kept = kept[1:]
-			appendOwnOnly()
+	var kept []setting
+	for _, s := range own {
+		isInOther := otherValues[s.name] != nil
+		switch {
+		case !isNewerInOther(s.name):
+			kept = append(kept, s)
+		case !isInOther && k.onlyGrows:
+			kept = append(kept, s) // This kind ignores deletions.
 		}
 	}
 
+	merged := interleave(own, kept, other, isNewerInOther)
+	// Only Group documents have an order of their own, which follows "fanoutctl apply".
 	if k.name != Groups {
 		sortByName(merged)
 	}
 	return merged
+}
+
+// interleave returns kept, which is a part of own, together with the newer settings of other. The settings of
+// each list stay in their order. For example, if own is [a, x, b], and other is [a, c, b] with a newer c, the
+// result is [a, x, c, b].
+func interleave(own, kept, other []setting, isNewerInOther func(name string) bool) (merged []setting) {
+	ownValues := byName(own)
+	otherValues := byName(other)
+
+	// The places in other determine the order. A setting that other lacks has no such place, so it stays at the
+	// start, or right after its predecessor in kept.
+	n := countLeadingAbsent(kept, otherValues)
+	merged = append(merged, kept[:n]...)
+	kept = kept[n:]
+
+	for _, s := range other {
+		isInOwn := ownValues[s.name] != nil
+		switch {
+		case isNewerInOther(s.name):
+			merged = append(merged, s)
+		case isInOwn && len(kept) > 0:
+			// The next kept setting takes this place.
+			n := 1 + countLeadingAbsent(kept[1:], otherValues)
+			merged = append(merged, kept[:n]...)
+			kept = kept[n:]
+		}
+	}
+	return merged
+}
+
+// countLeadingAbsent returns how many settings at the start of list are absent from values.
+func countLeadingAbsent(list []setting, values map[string]proto.Message) int {
+	n := 0
+	for n < len(list) && values[list[n].name] == nil {
+		n++
+	}
+	return n
 }

@@ -65,18 +65,19 @@ type Image struct {
 // it. A CronJob is an example.
 func IsTemplate(role catalogv1.WorkloadRole) bool { return role == Scheduled || role == Stopped }
 
-// mayHaveFailedEarlier reports whether the entry has a failure that may be older than a release. There are two
-// cases:
-//   - The workload is Stopped, and its state is not Healthy.
-//   - The state is Failing, and the workload is a Job or its digest is unknown.
-//
-// For such an entry, the field Since is the revision at which the failure was first reported.
+// mayHaveFailedEarlier reports whether the entry has a failure that may be older than a release. Such a failure
+// must not fail the release. So for these entries, Remember sets Since to the revision at which the failure was
+// first reported.
 func (im Image) mayHaveFailedEarlier() bool {
-	if im.Role == Stopped {
-		return im.State != Healthy
+	switch {
+	case im.Role == Stopped:
+		return im.State != Healthy // The service may have stopped before the release.
+	case im.Role == Job:
+		return im.State == Failing // The run may have ended before the release.
+	case im.Digest == "":
+		return im.State == Failing // Only the tag is known, which may have had another image when this began.
 	}
-	mayPredateRelease := im.Role == Job || im.Digest == ""
-	return im.State == Failing && mayPredateRelease
+	return false
 }
 
 // Reported is an entry of a report in the form in which a reporter sends it.
@@ -98,20 +99,22 @@ type Reported interface {
 func ReadImage(reported Reported) (Image, error) {
 	name := reported.GetName()
 	image := Image{
-		Digest:   reported.GetDigest(),
-		State:    reported.GetState(),
-		Ready:    reported.GetReady(),
-		Total:    reported.GetTotal(),
-		Reason:   ShortText(reported.GetReason()),
-		Workload: ShortText(reported.GetWorkload()),
-		Role:     reported.GetRole(),
-		Hook:     reported.GetHook(),
-		LastLoss: reported.GetLastLoss(),
+		Digest:     reported.GetDigest(),
+		State:      reported.GetState(),
+		Ready:      reported.GetReady(),
+		Total:      reported.GetTotal(),
+		Reason:     ShortText(reported.GetReason()),
+		Workload:   ShortText(reported.GetWorkload()),
+		Role:       reported.GetRole(),
+		Hook:       reported.GetHook(),
+		LastLoss:   reported.GetLastLoss(),
+		CannotPull: reported.GetCannotPull(),
 	}
-	image.CannotPull = reported.GetCannotPull()
 	image.Repository, image.Tag = splitName(name)
 
 	hasValidState := image.State == Healthy || image.State == Starting || image.State == Failing
+	// A template runs nothing, so it may be healthy without a digest.
+	needsDigest := image.State == Healthy && !IsTemplate(image.Role)
 	switch {
 	case image.Repository == "" || len(name) > maxNameBytes || strings.Contains(name, "@"):
 		return Image{}, fmt.Errorf("%.80q is not a valid image name: write [HOST/]REPOSITORY[:TAG]", name)
@@ -119,7 +122,7 @@ func ReadImage(reported Reported) (Image, error) {
 		return Image{}, fmt.Errorf("%q has the state %.20q: write healthy, starting or failing", name, image.State)
 	case image.Digest != "" && !digests.Valid(image.Digest):
 		return Image{}, fmt.Errorf("%q has the digest %.80q: write sha256: and 64 hexadecimal digits", name, image.Digest)
-	case image.Digest == "" && image.State == Healthy && !IsTemplate(image.Role):
+	case image.Digest == "" && needsDigest:
 		return Image{}, fmt.Errorf("%q is reported as healthy without a digest: a tag does not say which image runs, "+
 			"so add the digest", name)
 	}

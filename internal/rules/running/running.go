@@ -63,20 +63,24 @@ func Compare(a, b *catalogv1.Running) int {
 // times at which they last lost a pod, and up to MaxWithoutTag workloads from WithoutTag of both. If one
 // result is nil, it returns the other. It modifies neither.
 func Worst(a, b *catalogv1.Running) *catalogv1.Running {
-	if a == nil || b == nil {
-		return cmp.Or(a, b)
+	if a == nil {
+		return b
 	}
+	if b == nil {
+		return a
+	}
+	worse, better := a, b
 	if Compare(b, a) < 0 {
-		a, b = b, a
+		worse, better = b, a
 	}
 
-	combined := proto.CloneOf(a)
-	combined.Ready += b.Ready
-	combined.Total += b.Total
-	if b.LastLoss.AsTime().After(a.LastLoss.AsTime()) {
-		combined.LastLoss = b.LastLoss
+	combined := proto.CloneOf(worse)
+	combined.Ready += better.Ready
+	combined.Total += better.Total
+	if better.LastLoss.AsTime().After(worse.LastLoss.AsTime()) {
+		combined.LastLoss = better.LastLoss
 	}
-	for _, name := range b.WithoutTag {
+	for _, name := range better.WithoutTag {
 		if len(combined.WithoutTag) < MaxWithoutTag && !slices.Contains(combined.WithoutTag, name) {
 			combined.WithoutTag = append(combined.WithoutTag, name)
 		}

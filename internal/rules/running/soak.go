@@ -11,31 +11,39 @@ import (
 // package.
 const phaseRunning, phaseSucceeded = "running", "succeeded"
 
-// SoakIsStopped reports whether the clock of the current wave's soak is stopped. The soak is the time that a
-// rollout waits after a wave.
+// SoakIsStopped reports whether the clock of the current wave's soak is stopped. A wave is a set of groups that
+// get a release together, and its soak is the time that the rollout then waits before the next wave.
 //
-// The clock stops if the wave waits for a group that can't get the release now, or if the wave awaits health
-// and one of its groups is not healthy now. If each group has its own soak, the soaks of the other groups
-// continue meanwhile.
+// One group of the wave is enough to stop the clock. If each group has its own soak, the soaks of the other
+// groups continue meanwhile.
 func SoakIsStopped(r *catalogv1.Rollout) bool {
-	return slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool {
-		// In a wave that awaits health, a group keeps the phase "running" until the release is healthy there.
-		notHealthy := AwaitsHealth(r, g) && g.GetPhase() == phaseRunning
-		// GetAwaited is true if the wave waits for the group although the group can't get the release now.
-		stopsSoak := g.GetAwaited() || notHealthy
-		return g.GetWave() == r.GetWave() && stopsSoak
-	})
+	for _, g := range r.GetGroups() {
+		isInCurrentWave := g.GetWave() == r.GetWave()
+		if isInCurrentWave && stopsSoak(r, g) {
+			return true
+		}
+	}
+	return false
+}
+
+// stopsSoak reports whether a group stops the clock of its wave's soak.
+func stopsSoak(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
+	if g.GetAwaited() {
+		return true // The group can't get the release now, and the wave waits for it.
+	}
+	// In a wave that awaits health, a group keeps the phase "running" until the release is healthy there.
+	return AwaitsHealth(r, g) && g.GetPhase() == phaseRunning
 }
 
 // AwaitsHealth reports whether the wave of a group waits until the release is healthy in that group.
 func AwaitsHealth(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
-	waves := r.GetPlan().GetWaves()
+	waves := r.GetPlan().GetWaves() // The plan has the settings of each wave.
 	return int(g.GetWave()) < len(waves) && waves[g.GetWave()].GetAwaitHealthy()
 }
 
 // SoaksByGroup reports whether a group has its own soak time, instead of sharing the soak time of its wave.
 func SoaksByGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
-	waves := r.GetWaves()
+	waves := r.GetWaves() // The rollout itself has the progress of each wave.
 	return int(g.GetWave()) < len(waves) && waves[g.GetWave()].GetSoaksByGroup()
 }
 
@@ -52,19 +60,29 @@ func SoakLeft(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) time.Duration {
 // Untested returns the refs of a rollout that have passed the first wave that awaits health, although no group
 // of that wave ran them.
 func Untested(r *catalogv1.Rollout) (refs []string) {
-	// Find the first wave that awaits health. Only such a wave has SoaksByGroup set, and records what it has
-	// tested.
-	first := slices.IndexFunc(r.GetWaves(), (*catalogv1.RolloutWave).GetSoaksByGroup)
-	if first < 0 || r.Waves[first].Phase != phaseSucceeded {
+	wave := firstHealthWave(r)
+	if wave == nil || wave.Phase != phaseSucceeded {
 		return nil
 	}
 
-	// An item is one ref of the rollout, and Tested holds indexes of items. An item is skipped if a later
-	// rollout has taken its ref over (SupersededBy).
+	// An item is one ref of the rollout.
 	for i, item := range r.Items {
-		if item.SupersededBy == "" && !slices.Contains(r.Waves[first].Tested, uint32(i)) {
+		isTakenOver := item.SupersededBy != "" // by a later rollout
+		isTested := slices.Contains(wave.Tested, uint32(i))
+		if !isTakenOver && !isTested {
 			refs = append(refs, item.Repository+":"+item.Tag)
 		}
 	}
 	return refs
+}
+
+// firstHealthWave returns the first opened wave that awaits health, or nil if there is none. Only such a wave
+// records which items it has tested.
+func firstHealthWave(r *catalogv1.Rollout) *catalogv1.RolloutWave {
+	for _, wave := range r.GetWaves() {
+		if wave.GetSoaksByGroup() { // The catalog sets this when a wave that awaits health opens.
+			return wave
+		}
+	}
+	return nil
 }

@@ -67,23 +67,26 @@ type Subject struct {
 //   - The entry has another image of the subject's repository: digest identifies that image, and isRelevant is true.
 //   - The entry belongs to another repository: isRelevant is false.
 func (c Cluster) digestOf(entry Image, subject Subject) (digest string, isRelevant bool) {
-	digest = entry.Digest
+	if slices.Contains(subject.Digests, entry.Digest) {
+		return subject.Digest, true // A digest counts under any name.
+	}
 	hasRepositoryName := entry.Repository == subject.Repository || entry.Repository == subject.LocalName
-	inRepository := hasRepositoryName || slices.Contains(subject.OtherDigests, digest)
-
-	if inRepository && !slices.Contains(subject.Digests, digest) {
-		tagDigest := c.expectedDigest(entry.Tag, subject)
-		// Use the digest of the entry's tag if the image was not pulled yet, or if the runtime reports the
-		// same image under the digest of an earlier build.
-		if digest == "" || subject.Same(digest, tagDigest) {
-			digest = tagDigest
-		}
+	inRepository := hasRepositoryName || slices.Contains(subject.OtherDigests, entry.Digest)
+	if !inRepository {
+		return entry.Digest, false
 	}
 
-	if slices.Contains(subject.Digests, digest) {
+	// The entry counts as the image of its tag if nothing was pulled yet, or if the runtime reports that image
+	// under the digest of an earlier build.
+	tagDigest := c.expectedDigest(entry.Tag, subject)
+	hasImageOfTag := entry.Digest == "" || subject.Same(entry.Digest, tagDigest)
+	if !hasImageOfTag {
+		return entry.Digest, true
+	}
+	if slices.Contains(subject.Digests, tagDigest) {
 		return subject.Digest, true
 	}
-	return digest, inRepository
+	return tagDigest, true
 }
 
 // expectedDigest returns the image that a tag of the subject's repository should have, or "" if that is unknown.
@@ -156,76 +159,109 @@ func Summarize(clusters []Cluster, subject Subject) (combined *catalogv1.Running
 //   - Unknown, if the report is older than the release.
 //   - Otherwise, the worst state among the workloads that run the release or must move to it.
 func (c Cluster) releaseState(entries []Image, subject Subject) *catalogv1.Running {
-	// The loop sorts the workloads into three results, of which the worst one decides. services and jobs are the
-	// worst states of the workloads that run the release. unmoved is the first workload that must still move.
-	var services, jobs, unmoved *catalogv1.Running
-	var hasRepository, hasService, namesWorkloads bool
 	// A report is stale if it arrived before the group's catalog had the release.
 	isStale := c.CatalogDigest(subject.Repository, subject.Tag) != subject.Digest
 
+	var tally releaseTally
 	for _, entry := range entries {
 		digest, isRelevant := c.digestOf(entry, subject)
-		// Skip a successful hook of a first release: it proves nothing, since the service may never be
-		// installed. A hook is a Job that Helm or Argo CD runs during an installation.
-		precedesFirstService := entry.Hook && entry.State == Healthy && len(subject.Replaced) == 0
-		if !isRelevant || precedesFirstService {
+		if !isRelevant || subject.isPassedFirstHook(entry) {
 			continue
 		}
+		if entry.State == Unknown {
+			return c.stateOf(entry, subject.Digest) // The report has expired.
+		}
 
-		hasRepository = true
-		namesWorkloads = entry.Workload != ""
-		hasService = hasService || entry.Role == Service || entry.Role == Stopped
-
-		state := c.stateOf(entry, subject.Digest)
-		// A template only names the image and does not run it, as in a CronJob.
-		isTemplate := IsTemplate(entry.Role)
-		failedBefore := entry.mayHaveFailedEarlier() && entry.Since < subject.ReleasedRevision
+		tally.noteEntry(entry)
 		switch {
-		case entry.State == Unknown:
-			// The report has expired.
-			return state
-		case entry.Role == Present, isTemplate && isStale:
-			continue // An old pod, or a template in a stale report, proves nothing about the release.
-		case digest != subject.Digest:
-			// The workload has another image of the repository.
-			if subject.mustMove(entry, digest) {
-				unmoved = cmp.Or(unmoved, c.notDeployed(entry, subject))
-			}
-		case isTemplate && entry.State == Healthy:
-			continue // The template has moved to the release, but does not test it.
-		case entry.Role != Service && failedBefore:
-			continue // The failure is older than the release.
-		case entry.Role == Job:
-			jobs = Worst(jobs, state)
-		case failedBefore:
-			// The service was already failing, and the release may be its fix. So it counts as Starting, not
-			// as Failing.
-			state.State = Starting
-			services = Worst(services, state)
-		default:
-			services = Worst(services, state)
+		case entry.Role == Present:
+			// Such a pod, for example an old one, proves nothing about the release.
+		case IsTemplate(entry.Role) && isStale:
+			// Nor does a template, such as that of a CronJob, in a stale report.
+		case digest == subject.Digest:
+			tally.addMoved(entry, c.stateOf(entry, subject.Digest), subject.ReleasedRevision)
+		case subject.mustMove(entry, digest):
+			tally.unmoved = cmp.Or(tally.unmoved, c.notDeployed(entry, subject))
 		}
 	}
 
-	// If the report names no workloads, all its entries count as one service. Once any entry runs the release,
-	// that service has moved, so the entries with old images are ignored.
-	if services != nil && !namesWorkloads {
-		unmoved = nil
-	}
-	// If the cluster has a service of the repository, only the service can prove the release healthy. So
-	// successful jobs are ignored.
-	if hasService && jobs.GetState() == Healthy {
-		jobs = nil
-	}
-
-	combined := Worst(Worst(services, jobs), unmoved)
+	worst := tally.worst()
 	switch {
-	case combined == nil && hasRepository:
+	case !tally.hasRepository:
+		return nil
+	case worst == nil:
 		return &catalogv1.Running{State: Unused}
-	case combined != nil && isStale:
+	case isStale:
 		return &catalogv1.Running{State: Unknown, Cluster: c.Name, Digest: subject.Digest, Reason: ReasonStale}
 	}
-	return combined
+	return worst
+}
+
+// isPassedFirstHook reports whether an entry is a successful hook of a first release. A hook is a Job that Helm
+// or Argo CD runs during an installation. Its success proves nothing, since the service may never be installed.
+func (s Subject) isPassedFirstHook(entry Image) bool {
+	isFirstRelease := len(s.Replaced) == 0
+	return isFirstRelease && entry.Hook && entry.State == Healthy
+}
+
+// releaseTally collects what the entries of one report say about a release.
+type releaseTally struct {
+	services *catalogv1.Running // the worst state of the services that have the release
+	jobs     *catalogv1.Running // the worst state of the Jobs that have the release
+	unmoved  *catalogv1.Running // the first workload that must still move
+
+	hasRepository  bool // some entry belongs to the release's repository
+	hasService     bool // one of those entries is a service, running or stopped
+	namesWorkloads bool // the entries are by workload, and not only by image
+}
+
+// noteEntry records that the report has an entry of the release's repository.
+func (t *releaseTally) noteEntry(entry Image) {
+	t.hasRepository = true
+	t.namesWorkloads = entry.Workload != ""
+	if entry.Role == Service || entry.Role == Stopped {
+		t.hasService = true
+	}
+}
+
+// addMoved counts a workload that has the release. state is the entry's state, which addMoved may modify.
+func (t *releaseTally) addMoved(entry Image, state *catalogv1.Running, releasedRevision uint64) {
+	if IsTemplate(entry.Role) && entry.State == Healthy {
+		return // A template only names the image, and does not test it.
+	}
+
+	failedBeforeRelease := entry.mayHaveFailedEarlier() && entry.Since < releasedRevision
+	if failedBeforeRelease {
+		// The release is not to blame. It may even fix a failing service, which therefore counts as Starting.
+		if entry.Role != Service {
+			return
+		}
+		state.State = Starting
+	}
+
+	if entry.Role == Job {
+		t.jobs = Worst(t.jobs, state)
+	} else {
+		t.services = Worst(t.services, state)
+	}
+}
+
+// worst returns the worst state among the workloads that count, or nil if none counts.
+func (t *releaseTally) worst() *catalogv1.Running {
+	// If the report names no workloads, all its entries count as one service. Once any entry runs the release,
+	// that service has moved, so the entries with old images are ignored.
+	unmoved := t.unmoved
+	if t.services != nil && !t.namesWorkloads {
+		unmoved = nil
+	}
+
+	// If the cluster has a service of the repository, only the service can prove the release healthy. So
+	// successful jobs are ignored.
+	jobs := t.jobs
+	if t.hasService && jobs.GetState() == Healthy {
+		jobs = nil
+	}
+	return Worst(Worst(t.services, jobs), unmoved)
 }
 
 // mustMove reports whether a rollout waits for a workload to move to the subject. digest is the image that the
@@ -271,14 +307,14 @@ func (c Cluster) stateAfterRollback(entries []Image, subject Subject) (combined 
 		}
 
 		state := c.stateOf(entry, subject.Digest)
-		switch {
-		case isTagGone && entry.Tag == subject.Tag && entry.Role != Present:
-			// The workload uses the removed tag, so it is listed whichever image it runs.
+		usesRemovedTag := isTagGone && entry.Tag == subject.Tag && entry.Role != Present
+		if usesRemovedTag {
 			state.WithoutTag = []string{cmp.Or(entry.Workload, c.Name)}
-		case digest != subject.Digest, IsTemplate(entry.Role):
-			continue // The workload does not run the release.
 		}
-		combined = Worst(combined, state)
+		runsRelease := digest == subject.Digest && !IsTemplate(entry.Role)
+		if usesRemovedTag || runsRelease {
+			combined = Worst(combined, state)
+		}
 	}
 	return combined
 }
