@@ -14,28 +14,13 @@ import (
 // report. stored is the list from the previous report, and revision is the current revision of the group's
 // catalog.
 func Remember(stored []*catalogv1.ClusterWorkload, entries []Image, revision uint64) (next []*catalogv1.ClusterWorkload) {
-	byName := map[string][]*catalogv1.ClusterWorkload{}
+	storedByName := map[string][]*catalogv1.ClusterWorkload{}
 	for _, workload := range stored {
-		byName[workload.Name] = append(byName[workload.Name], workload)
+		storedByName[workload.Name] = append(storedByName[workload.Name], workload)
 	}
 
 	for i, entry := range entries {
-		// Failing is true for a failure that may be older than a release, such as that of a Job. When Failing
-		// changes, hasSameImage no longer matches the stored entry. So Since restarts, and dates the failure.
-		workload := &catalogv1.ClusterWorkload{
-			Name:       entry.Workload,
-			Repository: entry.Repository,
-			Tag:        entry.Tag,
-			Digest:     entry.Digest,
-			Since:      revision,
-			Failing:    entry.mayHaveFailedEarlier(),
-		}
-		for _, old := range byName[entry.Workload] {
-			if hasSameImage(workload, old) {
-				workload.Since = min(workload.Since, old.Since)
-				workload.Digest = cmp.Or(workload.Digest, old.Digest)
-			}
-		}
+		workload := toWorkload(entry, storedByName[entry.Workload], revision)
 		entries[i].Since = workload.Since
 
 		// A short-lived workload is stored only if it is failing, because each change of the stored list adds
@@ -50,11 +35,33 @@ func Remember(stored []*catalogv1.ClusterWorkload, entries []Image, revision uin
 	return slices.CompactFunc(next, SameWorkload)
 }
 
-// hasSameImage reports whether w has the same image, and the same value of Failing, as the stored entry old.
-// An empty digest matches any digest, because a new pod has no digest until it has pulled its image.
-func hasSameImage(w, old *catalogv1.ClusterWorkload) bool {
-	sameDigest := w.Digest == old.Digest || w.Digest == "" || old.Digest == ""
-	return w.Repository == old.Repository && w.Tag == old.Tag && sameDigest && w.Failing == old.Failing
+// toWorkload converts an entry of a report to its stored form. stored has the earlier entries of the same
+// workload. Since comes from the oldest of them that still applies. If there is none, it is revision.
+func toWorkload(entry Image, stored []*catalogv1.ClusterWorkload, revision uint64) *catalogv1.ClusterWorkload {
+	workload := &catalogv1.ClusterWorkload{
+		Name:       entry.Workload,
+		Repository: entry.Repository,
+		Tag:        entry.Tag,
+		Digest:     entry.Digest,
+		Since:      revision,
+		// Failing marks only the failures that may be older than a release, such as that of a Job.
+		Failing: entry.mayHaveFailedEarlier(),
+	}
+	for _, old := range stored {
+		// Since starts again when such a failure begins, so that it shows whether the release came first.
+		if hasSameImage(workload, old) && workload.Failing == old.Failing {
+			workload.Since = min(workload.Since, old.Since)
+			workload.Digest = cmp.Or(workload.Digest, old.Digest)
+		}
+	}
+	return workload
+}
+
+// hasSameImage reports whether two entries have the same image. An empty digest matches any digest, because a
+// new pod has no digest until it has pulled its image.
+func hasSameImage(a, b *catalogv1.ClusterWorkload) bool {
+	sameDigest := a.Digest == b.Digest || a.Digest == "" || b.Digest == ""
+	return a.Repository == b.Repository && a.Tag == b.Tag && sameDigest
 }
 
 func compareWorkloads(a, b *catalogv1.ClusterWorkload) int {

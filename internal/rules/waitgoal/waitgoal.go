@@ -28,7 +28,7 @@ func Check(goal *adminv1.WaitGoal) error {
 
 	numPatterns := 0
 	for _, p := range goal.GetGroups() {
-		const unknownHeadquarters = ""
+		const unknownHeadquarters = "" // The name of headquarters, with which all paths of groups begin.
 		if err := pattern.Groups(unknownHeadquarters).Check(p); err != nil {
 			return err
 		}
@@ -91,6 +91,7 @@ func Evaluate(goal *adminv1.WaitGoal, sites []*adminv1.SiteRef) (result Result) 
 // the staged image counts as delivered.
 func countedState(goal *adminv1.WaitGoal, site *adminv1.SiteRef) states.Ref {
 	state := states.Of(site)
+	// A staged image is already at the site, but its tag is held back until a rollout releases it.
 	hasStagedImage := state == states.Held && site.GetHeld() != ""
 	if goal.GetStaged() && hasStagedImage {
 		return states.Delivered
@@ -111,9 +112,10 @@ func wantedSites(goal *adminv1.WaitGoal, awaited, offline int) int {
 	byPercent := ((awaited+offline)*int(goal.GetMinPercent()) + 99) / 100
 	minimum := max(int(goal.GetMinSites()), byPercent)
 
-	// A goal without a minimum, or one that skips offline sites, requires all awaited sites. It requires at
-	// least one site, so that it is not met when no site is awaited.
-	if minimum == 0 || goal.GetSkipOffline() {
+	hasMinimum := minimum > 0
+	requiresAllAwaited := !hasMinimum || goal.GetSkipOffline()
+	if requiresAllAwaited {
+		// At least one site is required, so that the goal is not met when no site is awaited.
 		return max(minimum, awaited, 1)
 	}
 	return minimum
@@ -156,8 +158,14 @@ func (r Result) HasEnded() bool {
 	if r.IsMet() {
 		return true
 	}
+	if r.active > 0 {
+		return false
+	}
+	if r.Unmatched != "" {
+		return true // A goal with such a pattern is never met.
+	}
 
-	// r.Left counts the sites that will not get the ref until a person or a rollout acts.
-	isUnreachable := r.Unmatched != "" || r.Sites-r.Left < r.Wanted
-	return r.active == 0 && isUnreachable
+	// r.Left counts the sites that are left alone: they will not get the ref until a person or a rollout acts.
+	maxDelivered := r.Sites - r.Left
+	return maxDelivered < r.Wanted
 }

@@ -27,47 +27,59 @@ var tableEntry = regexp.MustCompile(`"([a-z.-]+)": \[?("(?:[^"\\]|\\.)*")`)
 
 // Load reads the tables from the JavaScript files of the web page.
 func Load(page fs.FS) (*Table, error) {
-	t := &Table{}
-	tablesByFile := map[string]*map[string]string{
-		"translations.js": &t.sentences,
-		"problems.js":     &t.problems,
-		"words.js":        &t.words,
+	sentences, err := readTexts(page, "translations.js")
+	if err != nil {
+		return nil, err
+	}
+	problems, err := readTexts(page, "problems.js")
+	if err != nil {
+		return nil, err
+	}
+	words, err := readTexts(page, "words.js")
+	if err != nil {
+		return nil, err
+	}
+	return &Table{sentences: sentences, problems: problems, words: words}, nil
+}
+
+// readTexts returns the entries of the tables in one JavaScript file, by key.
+func readTexts(page fs.FS, name string) (map[string]string, error) {
+	source, err := fs.ReadFile(page, name)
+	if err != nil {
+		return nil, err
 	}
 
-	for name, texts := range tablesByFile {
-		source, err := fs.ReadFile(page, name)
+	texts := map[string]string{}
+	for _, match := range tableEntry.FindAllStringSubmatch(string(source), -1) {
+		key, quoted := match[1], match[2]
+		text, err := strconv.Unquote(quoted)
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("%s in %s: %w", key, name, err)
 		}
-
-		*texts = map[string]string{}
-		for _, m := range tableEntry.FindAllStringSubmatch(string(source), -1) {
-			text, err := strconv.Unquote(m[2])
-			if err != nil {
-				return nil, fmt.Errorf("%s in %s: %w", m[1], name, err)
-			}
-			(*texts)[m[1]] = text
-		}
+		texts[key] = text
 	}
-	return t, nil
+	return texts, nil
 }
 
 // Text translates a sentence and its arguments. Two kinds of text stay in English: a quote, which wraps a text
 // such as an error, and a sentence with an unknown ID, which may come from a newer agent.
 func (t *Table) Text(s *sentence.Sentence) string {
-	format, known := t.sentences[s.GetId()]
+	// The placeholders of a format are {0}, {1}, and so on.
 	args := map[string]string{}
 	for i, arg := range s.GetArgs() {
 		args[strconv.Itoa(i)] = t.Text(arg)
 	}
 
-	first := args["0"]
-	switch {
-	case s.GetId() == "state":
-		// The only argument is the name of a state or a phase, which is looked up as a single word.
-		return cmp.Or(t.words["state."+first], t.words["needs."+first], first)
-	case !known:
-		return cmp.Or(s.GetText(), first)
+	if s.GetId() == "state" {
+		// The only argument is the name of a state or a phase. The page lists such words under two prefixes.
+		word := args["0"]
+		return cmp.Or(t.words["state."+word], t.words["needs."+word], word)
+	}
+
+	format, known := t.sentences[s.GetId()]
+	if !known {
+		// Rollouts store a nested sentence without its English text. A quote still has it as its only argument.
+		return cmp.Or(s.GetText(), args["0"])
 	}
 	return fill(format, args)
 }

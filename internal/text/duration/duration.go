@@ -19,22 +19,33 @@ var withDays = regexp.MustCompile(`^(\d+)d([\d.].*)?$`)
 
 // Parse is like time.ParseDuration, but the duration may begin with whole days: 90s, 1d, 1d12h. A day has 24
 // hours.
-func Parse(text string) (d time.Duration, err error) {
-	days := 0
-	rest := text
-	if m := withDays.FindStringSubmatch(text); m != nil {
-		days, err = strconv.Atoi(m[1])
-		rest = "0s" + m[2] // The prefix makes an empty rest valid.
-	}
-	if err == nil {
-		d, err = time.ParseDuration(rest)
-	}
-
-	isRestTooLong := days > 0 && d > maxDays*day
-	if err != nil || days > maxDays || isRestTooLong {
+func Parse(text string) (time.Duration, error) {
+	d, ok := parse(text)
+	if !ok {
 		return 0, fmt.Errorf("%q is not a valid duration, such as 30s, 12h or 1d", text)
 	}
-	return d + time.Duration(days)*day, nil
+	return d, nil
+}
+
+func parse(text string) (d time.Duration, ok bool) {
+	match := withDays.FindStringSubmatch(text)
+	if match == nil {
+		d, err := time.ParseDuration(text)
+		return d, err == nil
+	}
+
+	days, err := strconv.Atoi(match[1])
+	if err != nil || days > maxDays {
+		return 0, false
+	}
+	rest, err := time.ParseDuration("0s" + match[2]) // The prefix makes an empty rest valid.
+	if err != nil {
+		return 0, false
+	}
+	if days > 0 && rest > maxDays*day {
+		return 0, false // The sum could overflow.
+	}
+	return time.Duration(days)*day + rest, true
 }
 
 // InHours rewrites a duration with days in the form that time.ParseDuration accepts. It returns any other text

@@ -38,16 +38,8 @@ var (
 
 // Running describes how an image runs, such as "failing in cluster east, 0 of 2 ready: CrashLoopBackOff".
 func Running(r *catalogv1.Running) *sentence.Sentence {
-	s := sentence.State(r.GetState())
-	switch r.GetState() {
-	case running.NotDeployed:
-		s = sentence.New("running-not-deployed", "not deployed")
-	case running.Unused:
-		s = sentence.New("running-unused", "the group does not run this product")
-	case running.Unknown:
-		s = sentence.New("running-unknown", "health unknown")
-	}
-
+	// The sentence begins with the state, and each step below extends it.
+	s := runningState(r.GetState())
 	if r.GetCluster() != "" && r.GetState() != running.Healthy {
 		s = sentence.New("running-in", "%s in cluster %s", s, r.GetCluster())
 	}
@@ -64,15 +56,34 @@ func Running(r *catalogv1.Running) *sentence.Sentence {
 	return s
 }
 
+// runningState describes the state of a running image.
+func runningState(state string) *sentence.Sentence {
+	switch state {
+	case running.NotDeployed:
+		return sentence.New("running-not-deployed", "not deployed")
+	case running.Unused:
+		return sentence.New("running-unused", "the group does not run this product")
+	case running.Unknown:
+		return sentence.New("running-unknown", "health unknown")
+	}
+	return sentence.State(state)
+}
+
 // RunningReason converts the reason in a catalogv1.Running to a sentence. A reason that fanout has written
 // gets its ID, so that it can be translated. A reason that comes from a cluster is never translated.
 func RunningReason(text string) *sentence.Sentence {
-	possible := []*sentence.Sentence{
+	ownReasons := []*sentence.Sentence{
 		sentence.New("running-silent", "its reporter is silent"),
 		sentence.New("running-stale", "it has not reported since the release"),
 		NoReporter, NotAnswered, NoDigest, TooManyImages, GroupUnreachable(),
 	}
+	for _, reason := range ownReasons {
+		if reason.GetText() == text {
+			return reason
+		}
+	}
 
-	// The last candidate always matches, so a reason from a cluster becomes a plain value instead of a quote.
-	return sentence.Of(text, append(possible, sentence.Value(text))...)
+	// The reason comes from a cluster. Protobuf can send only valid UTF-8, so Value replaces all other bytes. Of
+	// then makes a quote, because the texts differ.
+	return sentence.Of(text, sentence.Value(text))
 }

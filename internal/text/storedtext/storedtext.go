@@ -31,21 +31,33 @@ func New(id, format string, args ...any) *Text {
 	t := &Text{Id: id}
 	texts := make([]any, len(args))
 	for i, arg := range args {
-		part, isText := arg.(*Text)
-		if !isText {
-			part = &Text{Text: strings.ToValidUTF8(fmt.Sprint(arg), "?")}
-		}
+		part := toText(arg)
 		texts[i] = part.GetText()
-
-		// Store an argument with an ID without its English text, and a nil argument as an empty Text.
-		if part == nil || part.Id != "" {
-			part = &Text{Id: part.GetId(), Args: part.GetArgs()}
-		}
-		t.Args = append(t.Args, part)
+		t.Args = append(t.Args, storedArgument(part))
 	}
 
 	t.Text = fmt.Sprintf(format, texts...)
 	return t
+}
+
+// toText converts an argument of New to a Text. A plain value becomes a Text without an ID.
+func toText(arg any) *Text {
+	if t, isText := arg.(*Text); isText {
+		return t
+	}
+	// Protobuf can't encode a string that is not valid UTF-8.
+	return Value(strings.ToValidUTF8(fmt.Sprint(arg), "?"))
+}
+
+// storedArgument returns the form in which t is stored as an argument of another text.
+func storedArgument(t *Text) *Text {
+	switch {
+	case t == nil:
+		return &Text{}
+	case t.Id == "":
+		return t // A plain value has nothing but its text.
+	}
+	return &Text{Id: t.Id, Args: t.Args}
 }
 
 // Quote returns a Text for words that have no ID of their own, such as an error. It returns nil if text is

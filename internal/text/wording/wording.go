@@ -56,21 +56,17 @@ func describe(err error) string {
 
 	// The text of a wrapping error usually contains the texts of the errors that it wraps. Find them from left
 	// to right, and replace each with its description.
-	text := err.Error()
-	offset := 0
+	described := ""
+	rest := err.Error()
 	for _, inner := range wrappedErrors(err) {
-		original := inner.Error()
-		i := strings.Index(text[offset:], original)
-		if i < 0 || original == "" {
-			continue
+		innerText := inner.Error()
+		before, after, found := strings.Cut(rest, innerText)
+		if found && innerText != "" {
+			described += before + describe(inner)
+			rest = after
 		}
-
-		i += offset
-		replacement := describe(inner)
-		text = text[:i] + replacement + text[i+len(original):]
-		offset = i + len(replacement)
 	}
-	return text
+	return described + rest
 }
 
 // wrappedErrors returns the errors that err wraps directly.
@@ -115,13 +111,7 @@ func describeKnown(err error) (string, bool) {
 	case interface{ GRPCStatus() *status.Status }:
 		return describeStatus(e.GRPCStatus()), true
 	case *url.Error:
-		// net/http puts the name of a Go function before a TLS alert of the server. Describe only the alert.
-		inner := e.Err
-		var remote *net.OpError
-		if errors.As(inner, &remote) && remote.Op == "remote error" {
-			inner = remote
-		}
-		return e.URL + ": " + describe(inner), true
+		return describeRequest(e), true
 	case *net.OpError:
 		return describeConnection(e), true
 	case *net.DNSError:
@@ -170,10 +160,22 @@ func describeStatus(st *status.Status) string {
 	return st.Message()
 }
 
+// describeRequest describes why an HTTP request failed.
+func describeRequest(e *url.Error) string {
+	// net/http puts the name of a Go function before a TLS alert of the server. Describe only the alert.
+	var opErr *net.OpError
+	if errors.As(e.Err, &opErr) && isTLSAlert(opErr) {
+		return e.URL + ": " + describe(opErr)
+	}
+	return e.URL + ": " + describe(e.Err)
+}
+
+// isTLSAlert reports whether e is the form in which crypto/tls returns an alert from the server.
+func isTLSAlert(e *net.OpError) bool { return e.Op == "remote error" }
+
 // describeConnection describes an error of a connection. It includes the address only if the dial has failed.
 func describeConnection(e *net.OpError) string {
-	// This is how crypto/tls reports an alert from the server.
-	if e.Op == "remote error" {
+	if isTLSAlert(e) {
 		if callerr.IsCertificateRefused(e) {
 			return textCertificateRejected
 		}
@@ -190,6 +192,7 @@ func describeConnection(e *net.OpError) string {
 // describeDNS describes why a host name could not be resolved. If the DNS server does not answer, Go's text
 // contains the addresses and ports of the request. They are omitted, because they differ each time.
 func describeDNS(e *net.DNSError) string {
+	// A failed read or write names both ends, as in "read udp 10.0.0.5:41234->10.0.0.2:53".
 	isUnanswered := e.IsTimeout || strings.Contains(e.Err, "->"+e.Server)
 	if e.Server != "" && isUnanswered {
 		return "name " + e.Name + ": the DNS server " + e.Server + " does not answer"
@@ -213,28 +216,33 @@ func describeTLS(err error) (string, bool) {
 	return "", false
 }
 
+// partSeparator stands between the parts of a text that combines several errors.
+const partSeparator = "; "
+
 // removeRepetitions removes repeated parts from the text of an error. They arise because each layer of a call
 // adds the address or the kind of the error again, and because some calls are made twice.
-func removeRepetitions(text string) string {
-	const separator = "; "
+func removeRepetitions(text string) string { return mergeEqualNeighbors(dropRepeatedEnd(text)) }
 
-	// Drop the end of the text if it repeats what precedes it: "dial: refused; refused" becomes "dial: refused".
-	for i := range text {
-		tail, isSeparator := strings.CutPrefix(text[i:], separator)
-		if !isSeparator {
-			continue
-		}
-		if head := text[:i]; head == tail || strings.HasSuffix(head, " "+tail) {
-			text = head
-			break
+// dropRepeatedEnd drops the end of a text if it repeats what precedes it: "dial: refused; refused" becomes
+// "dial: refused".
+func dropRepeatedEnd(text string) string {
+	parts := strings.Split(text, partSeparator)
+	for i := 1; i < len(parts); i++ {
+		head := strings.Join(parts[:i], partSeparator)
+		tail := strings.Join(parts[i:], partSeparator)
+		if head == tail || strings.HasSuffix(head, " "+tail) {
+			return head
 		}
 	}
+	return text
+}
 
-	// Merge equal neighbors: "a: a: b; c; c" becomes "a: b; c".
-	parts := strings.Split(text, separator)
+// mergeEqualNeighbors turns a text such as "a: a: b; c; c" into "a: b; c".
+func mergeEqualNeighbors(text string) string {
+	parts := strings.Split(text, partSeparator)
 	for i, p := range parts {
 		segments := slices.Compact(strings.Split(p, ": "))
 		parts[i] = strings.Join(segments, ": ")
 	}
-	return strings.Join(slices.Compact(parts), separator)
+	return strings.Join(slices.Compact(parts), partSeparator)
 }
