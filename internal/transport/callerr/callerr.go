@@ -173,8 +173,8 @@ type watchedConn struct {
 	failures *failureLog
 	attempt  int // the number of the attempt that has made this connection
 
-	// bytesRead counts the bytes received. It stops counting once the type of the first frame has arrived.
-	bytesRead int
+	hasReceived  bool // the server has sent at least one byte
+	bytesChecked int  // the bytes that checkProtocol has looked at
 
 	readFailedOnce sync.Once
 	readFailed     chan struct{} // closed after the first error of Read
@@ -195,13 +195,9 @@ const (
 // Read implements net.Conn.
 func (w *watchedConn) Read(p []byte) (int, error) {
 	n, err := w.Conn.Read(p)
-
-	// Check that the server speaks HTTP/2. The first frame may arrive in several reads.
-	if w.bytesRead <= frameTypeOffset && n > 0 {
-		if i := frameTypeOffset - w.bytesRead; i < n && p[i] != settingsFrameType {
-			w.failures.recordFailure(w.attempt, ErrProtocol)
-		}
-		w.bytesRead += n
+	if n > 0 {
+		w.hasReceived = true
+		w.checkProtocol(p[:n])
 	}
 
 	if err != nil {
@@ -211,6 +207,20 @@ func (w *watchedConn) Read(p []byte) (int, error) {
 		w.readFailedOnce.Do(func() { close(w.readFailed) })
 	}
 	return n, err
+}
+
+// checkProtocol records ErrProtocol if the server's first frame is not a SETTINGS frame. received has the bytes
+// of one Read. The start of that frame may arrive in several reads.
+func (w *watchedConn) checkProtocol(received []byte) {
+	if w.bytesChecked > frameTypeOffset {
+		return // An earlier Read had the frame's type.
+	}
+
+	typeIndex := frameTypeOffset - w.bytesChecked
+	if typeIndex < len(received) && received[typeIndex] != settingsFrameType {
+		w.failures.recordFailure(w.attempt, ErrProtocol)
+	}
+	w.bytesChecked += len(received)
 }
 
 // Write implements net.Conn. After a failure, it gives Read time to find the cause. See alertTimeout.
@@ -233,20 +243,24 @@ func (w *watchedConn) Write(p []byte) (int, error) {
 // working connection on purpose.
 func (w *watchedConn) causeOf(err error) error {
 	var remote *net.OpError
-	switch {
-	case errors.As(err, &remote) && remote.Op == "remote error":
+	if errors.As(err, &remote) && remote.Op == "remote error" {
 		return remote // The server has sent a TLS alert.
-	case errors.Is(err, net.ErrClosed) && w.bytesRead == 0:
+	}
+
+	closedByThisSide := errors.Is(err, net.ErrClosed)
+	switch {
+	case closedByThisSide && !w.hasReceived:
 		return ErrSilent // gRPC closes a connection on which nothing arrives in time.
-	case errors.Is(err, net.ErrClosed):
+	case closedByThisSide:
 		return nil
-	case w.bytesRead == 0:
+	case !w.hasReceived:
 		return ErrClosed
 	}
 	return ErrLost
 }
 
 // callState records whether the server has ended a call with a status. It is reset when gRPC retries the call.
+// The interceptors put it into the call's context, answerTracker sets it, and addCause reads it.
 type callState struct{ answered atomic.Bool }
 
 // callKey is the context key for the *callState of a call.

@@ -26,48 +26,81 @@ func Ask[T any](ctx context.Context, addrs []string, call func(ctx context.Conte
 		return zero, errors.New("no address of another agent is known")
 	}
 
-	// Deferred calls run in reverse order, so the remaining calls are canceled first, and then awaited.
-	var calls sync.WaitGroup
-	defer calls.Wait()
+	calls := &callSet[T]{
+		addrs:   addrs,
+		call:    call,
+		results: make(chan callResult[T], len(addrs)),
+		errs:    make([]error, len(addrs)),
+	}
+	// On return, the remaining calls are first canceled, and then awaited.
+	defer calls.running.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	type result struct {
-		index int
-		value T
-		err   error
-	}
-	results := make(chan result, len(addrs)) // A send never blocks, since each address has one call at a time.
-	start := func(i int) {
-		calls.Go(func() {
-			value, err := call(ctx, addrs[i])
-			results <- result{i, value, err}
-		})
-	}
-
-	errs := make([]error, len(addrs)) // the last error of each address, or nil if it has not failed yet
-	var toRetry []int                 // the indexes of the addresses that may be called again
-
-	// Each round starts the next address, and waits for one result or for headStart. The loop ends when every
-	// address has an error.
-	for next := 0; slices.Contains(errs, nil); next++ {
-		if next < len(addrs) {
-			start(next)
-		}
-
+	for !calls.haveAllFailed() {
+		calls.startNext(ctx)
 		select {
-		case r := <-results:
+		case r := <-calls.results:
 			if r.err == nil {
 				return r.value, nil
 			}
-			errs[r.index] = fmt.Errorf("%s: %w", addrs[r.index], r.err)
-			toRetry = append(toRetry, r.index)
+			calls.recordFailure(r)
 		case <-time.After(headStart):
-			for _, i := range toRetry {
-				start(i)
-			}
-			toRetry = nil
+			calls.retryFailed(ctx)
 		}
 	}
-	return zero, errors.Join(errs...)
+	return zero, errors.Join(calls.errs...)
 }
+
+// callSet tracks the calls of one Ask. It identifies an address by its index in addrs.
+type callSet[T any] struct {
+	addrs []string
+	call  func(ctx context.Context, addr string) (T, error)
+
+	running sync.WaitGroup
+	// results has room for one result of each address. An address has one call at a time, so a send never blocks.
+	results chan callResult[T]
+
+	next    int     // the first address that was not called yet
+	errs    []error // the last error of each address, or nil if it has not failed yet
+	toRetry []int   // the addresses that have failed, and were not called again yet
+}
+
+// callResult is the outcome of one call.
+type callResult[T any] struct {
+	index int
+	value T
+	err   error
+}
+
+// startNext calls the first address that was not called yet, if there is one.
+func (s *callSet[T]) startNext(ctx context.Context) {
+	if s.next < len(s.addrs) {
+		s.start(ctx, s.next)
+		s.next++
+	}
+}
+
+// retryFailed calls the addresses again whose last call has failed.
+func (s *callSet[T]) retryFailed(ctx context.Context) {
+	for _, index := range s.toRetry {
+		s.start(ctx, index)
+	}
+	s.toRetry = nil
+}
+
+// start calls one address in the background.
+func (s *callSet[T]) start(ctx context.Context, index int) {
+	s.running.Go(func() {
+		value, err := s.call(ctx, s.addrs[index])
+		s.results <- callResult[T]{index, value, err}
+	})
+}
+
+func (s *callSet[T]) recordFailure(r callResult[T]) {
+	s.errs[r.index] = fmt.Errorf("%s: %w", s.addrs[r.index], r.err)
+	s.toRetry = append(s.toRetry, r.index)
+}
+
+// haveAllFailed reports whether each address has failed at least once.
+func (s *callSet[T]) haveAllFailed() bool { return !slices.Contains(s.errs, nil) }

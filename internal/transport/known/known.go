@@ -5,8 +5,8 @@
 // lists:
 //
 //   - The members of the parent group. The leader gets them from the parent, and passes them to the other members.
-//   - The members of the fallback parent, which are learned in the same way. Normally this list describes the
-//     parent's own parent. While the group is attached to a fallback parent, it describes that group.
+//   - The members of the fallback parent, which is the group higher up that is used while the parent is down. They
+//     are learned in the same way. The list describes the fallback parent in use, or else the parent's own parent.
 //   - The other voters of the site's own group, from raft. A member needs them when it has lost its log.
 //
 // A new list replaces the old one, so removed members are forgotten. Each list is stored with the configuration
@@ -95,11 +95,7 @@ type groupAbove struct {
 // Open loads the book from the file at path, and drops the lists that were learned under another configuration
 // than cfg. A missing or damaged file gives an empty book.
 func Open(path string, cfg Config) *Book {
-	var loaded state
-	data, err := files.ReadFile(path)
-	if err == nil {
-		err = json.Unmarshal(data, &loaded)
-	}
+	loaded, err := readState(path)
 	if err != nil || loaded.Group != cfg.Group {
 		loaded = state{Group: cfg.Group}
 	}
@@ -122,6 +118,16 @@ func Open(path string, cfg Config) *Book {
 	}
 
 	return &Book{path: path, changed: wait.NewNotifier(), state: loaded, saved: loaded.encode()}
+}
+
+func readState(path string) (state, error) {
+	data, err := files.ReadFile(path)
+	if err != nil {
+		return state{}, err
+	}
+	var s state
+	err = json.Unmarshal(data, &s)
+	return s, err
 }
 
 func (s *state) encode() []byte {
@@ -176,17 +182,22 @@ func (b *Book) Learn(role Role, group string, addrs []string) {
 	}
 
 	b.changed.Set()
-	isMember := func(addr string) bool { return slices.Contains(addrs, addr) }
-	departed := slices.DeleteFunc(slices.Concat(above.Members, above.Departed), isMember)
 	above.Group = group
-	above.Members = addrs
-	above.Departed = departed[:min(len(departed), maxDeparted)]
+	above.replaceMembers(addrs)
+}
 
-	// A configured address that a member also advertises leads to that member. Record that, unless the address
-	// already has a route. noteRoute ignores the addresses that are not configured.
-	for _, addr := range addrs {
-		if above.LeadsTo[addr] == "" {
-			above.noteRoute(addr, addr)
+// replaceMembers sets the advertised addresses of the group's members. The earlier addresses that are not among
+// them count as departed.
+func (g *groupAbove) replaceMembers(addrs []string) {
+	isMember := func(addr string) bool { return slices.Contains(addrs, addr) }
+	departed := slices.DeleteFunc(slices.Concat(g.Members, g.Departed), isMember)
+	g.Members = addrs
+	g.Departed = departed[:min(len(departed), maxDeparted)]
+
+	// A configured address that a member advertises leads to that member, unless it is known to lead elsewhere.
+	for _, configured := range g.Configured {
+		if isMember(configured) && g.LeadsTo[configured] == "" {
+			g.noteRoute(configured, configured)
 		}
 	}
 }
@@ -246,7 +257,7 @@ type Addresses struct {
 	// Learned has the addresses of the members to which no configured address leads. It is empty if no address is
 	// configured, unless EnableFallback has enabled the group.
 	Learned []string
-	// Former has the configured addresses of members that have left the group, or have moved.
+	// Former is the part of Configured that led to members which have since left the group, or have moved.
 	Former []string
 
 	// Group is the path of the group whose members were learned.
@@ -276,15 +287,25 @@ func (b *Book) Addresses(role Role) Addresses {
 	}
 
 	for _, addr := range above.Configured {
-		// A configured address belongs in Former if it once led to a member, and that member's address is no
-		// longer listed.
-		wasMember := above.LeadsTo[addr] != "" && len(above.Members) > 0
-		isMember := slices.Contains(above.Members, above.LeadsTo[addr]) || slices.Contains(above.Members, addr)
-		if wasMember && !isMember {
+		if above.ledToFormerMember(addr) {
 			out.Former = append(out.Former, addr)
 		}
 	}
 	return out
+}
+
+// ledToFormerMember reports whether a configured address once led to a member that is no longer listed.
+func (g *groupAbove) ledToFormerMember(configured string) bool {
+	advertised := g.LeadsTo[configured]
+	switch {
+	case advertised == "":
+		return false // The address is not known to have led to any member.
+	case len(g.Members) == 0:
+		return false // The members were not learned yet.
+	case slices.Contains(g.Members, configured):
+		return false // A current member advertises this very address.
+	}
+	return !slices.Contains(g.Members, advertised)
 }
 
 // Above has the addresses of both groups to which a site may connect.
