@@ -52,6 +52,18 @@ type endedParts struct {
 	rollout bool
 }
 
+// add adds the parts of r that have ended by now.
+func (e *endedParts) add(r *catalogv1.Rollout) {
+	for i, w := range r.GetWaves() {
+		if w.GetClosed() != nil {
+			e.waves[i] = true
+		}
+	}
+	if catalog.Ended(r) {
+		e.rollout = true
+	}
+}
+
 // update records spans for the waves and rollouts that have ended since the last update. The first update
 // records none.
 func (s *spanRecorder) update(list []*catalogv1.Rollout) {
@@ -60,31 +72,34 @@ func (s *spanRecorder) update(list []*catalogv1.Rollout) {
 	}
 
 	isFirstUpdate := s.ended == nil
-	rollouts := map[string]*endedParts{}
+	// The map is rebuilt, so that it drops the rollouts that are no longer listed.
+	listed := map[string]*endedParts{}
 	for _, r := range list {
 		ended := s.ended[r.GetId()]
 		if ended == nil {
 			ended = &endedParts{waves: map[int]bool{}}
 		}
-		rollouts[r.GetId()] = ended
-
-		for i, w := range r.GetWaves() {
-			if w.GetClosed() != nil && !ended.waves[i] {
-				ended.waves[i] = true
-				if !isFirstUpdate && w.GetOpened() != nil {
-					s.recordWave(r, i)
-				}
-			}
+		if !isFirstUpdate {
+			s.recordNewlyEnded(r, ended)
 		}
+		ended.add(r)
+		listed[r.GetId()] = ended
+	}
+	s.ended = listed
+}
 
-		if catalog.Ended(r) && !ended.rollout {
-			ended.rollout = true
-			if !isFirstUpdate {
-				s.recordRollout(r)
-			}
+// recordNewlyEnded records a span for each part of r that has ended, and is not in earlier.
+func (s *spanRecorder) recordNewlyEnded(r *catalogv1.Rollout, earlier *endedParts) {
+	for i, w := range r.GetWaves() {
+		// A wave that was closed without being opened has no start, and so gets no span.
+		hasRun := w.GetOpened() != nil && w.GetClosed() != nil
+		if hasRun && !earlier.waves[i] {
+			s.recordWave(r, i)
 		}
 	}
-	s.ended = rollouts
+	if catalog.Ended(r) && !earlier.rollout {
+		s.recordRollout(r)
+	}
 }
 
 // start starts a span in the trace of the rollout's promotion. If the promotion has no trace, it returns nil,
