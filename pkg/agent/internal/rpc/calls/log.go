@@ -16,6 +16,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"time"
 
@@ -93,11 +94,8 @@ func Open(e *env.Env, dir string, logger *slog.Logger) (*Log, error) {
 	}
 
 	// New IDs continue after the highest ID in the existing files.
-	for _, name := range []string{previousFileName, fileName} {
-		err := l.read(name, func(c Call) { l.nextID = max(l.nextID, c.ID+1) })
-		if err != nil {
-			return nil, fmt.Errorf("opening the log of calls: %w", err)
-		}
+	if err := l.readAll(func(c Call) { l.nextID = max(l.nextID, c.ID+1) }); err != nil {
+		return nil, fmt.Errorf("opening the log of calls: %w", err)
 	}
 
 	if err := l.openCurrent(); err != nil {
@@ -119,12 +117,13 @@ func (l *Log) openCurrent() error {
 	}
 	l.file = file
 	l.size = info.Size()
+	if l.size == 0 {
+		return nil
+	}
 
-	lastByte := []byte{'\n'} // an empty file counts as properly ended
-	if l.size > 0 {
-		if _, err := file.ReadAt(lastByte, l.size-1); err != nil {
-			return errors.Join(err, file.Close())
-		}
+	lastByte := make([]byte, 1)
+	if _, err := file.ReadAt(lastByte, l.size-1); err != nil {
+		return errors.Join(err, file.Close())
 	}
 	if lastByte[0] != '\n' {
 		n, err := file.Write([]byte{'\n'})
@@ -147,39 +146,45 @@ func (l *Log) Close() error {
 // If the disk fails, the entry goes to the agent's ordinary log and the call proceeds, so that a full disk
 // does not keep people from freeing space.
 func (l *Log) Begin(call Call) (end func(result, message string)) {
-	if len(call.Subjects) > maxSubjects {
-		omitted := fmt.Sprintf("and %d more", len(call.Subjects)-maxSubjects)
-		call.Subjects = append(call.Subjects[:maxSubjects:maxSubjects], omitted)
-	}
-	for i, s := range call.Subjects {
-		call.Subjects[i] = phrase.Clip(s, maxSubjectLength)
-	}
+	call.Subjects = limitSubjects(call.Subjects)
 
 	l.mu.Lock()
 	call.ID = l.nextID
 	l.nextID++
 	l.mu.Unlock()
 	call.At = l.env.Now().UTC()
+	l.write(call)
 
-	if call.Result != "" { // the call has already ended
-		l.write(call)
+	if call.Result != "" {
 		return func(string, string) {}
 	}
-
-	l.write(call)
 	return func(result, message string) {
-		call.Result = result
-		call.Message = phrase.Clip(message, MaxText)
-		// The second line has neither Identity nor From, and Calls recognizes it by that.
+		// This is the result line. It must have neither Identity nor From: see isResultLine.
 		l.write(Call{
 			ID:      call.ID,
 			At:      l.env.Now().UTC(),
 			User:    call.User,
 			Action:  call.Action,
-			Result:  call.Result,
-			Message: call.Message,
+			Result:  result,
+			Message: phrase.Clip(message, MaxText),
 		})
 	}
+}
+
+// isResultLine reports whether c is the second line of a call, which only adds the result to the line with
+// the same ID.
+func isResultLine(c Call) bool { return c.Identity == "" && c.From == "" }
+
+// limitSubjects applies maxSubjects and maxSubjectLength. It may shorten the elements of subjects in place.
+func limitSubjects(subjects []string) []string {
+	if len(subjects) > maxSubjects {
+		omitted := fmt.Sprintf("and %d more", len(subjects)-maxSubjects)
+		subjects = append(slices.Clone(subjects[:maxSubjects]), omitted)
+	}
+	for i, s := range subjects {
+		subjects[i] = phrase.Clip(s, maxSubjectLength)
+	}
+	return subjects
 }
 
 // write appends an entry to the log. If that fails, it reports the entry through the logger.
@@ -230,42 +235,45 @@ func (l *Log) Calls(since time.Time, keep func(Call) bool) ([]Call, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	// A call usually has two lines with the same ID. The second line contributes only the result and the
-	// message.
+	calls, err := l.readMerged(since)
+	if err != nil {
+		return nil, fmt.Errorf("reading the log of calls: %w", err)
+	}
+
+	// A result line is left over if its call began before since, or in a file that is gone.
+	return slices.DeleteFunc(calls, func(c Call) bool { return isResultLine(c) || !keep(c) }), nil
+}
+
+// readMerged returns the entries that were written at or after since. It merges each result line into the
+// entry with the same ID, if there is one.
+func (l *Log) readMerged(since time.Time) ([]Call, error) {
 	var calls []Call
 	indexByID := map[uint64]int{}
-	for _, name := range []string{previousFileName, fileName} {
-		err := l.read(name, func(c Call) {
-			if i, begun := indexByID[c.ID]; begun {
-				calls[i].Result = c.Result
-				calls[i].Message = c.Message
-				return
-			}
-			if c.At.Before(since) {
-				return
-			}
-
-			if c.Result == "" {
-				c.Result = Unknown
-			}
-			indexByID[c.ID] = len(calls)
-			calls = append(calls, c)
-		})
-		if err != nil {
-			return nil, fmt.Errorf("reading the log of calls: %w", err)
+	err := l.readAll(func(c Call) {
+		if i, begun := indexByID[c.ID]; begun {
+			calls[i].Result = c.Result
+			calls[i].Message = c.Message
+			return
 		}
-	}
-
-	// Drop the entries that consist only of a call's second line, which has neither Identity nor From. The
-	// first line of such a call is older than since, or was in a file that is gone.
-	kept := calls[:0]
-	for _, c := range calls {
-		hasFirstLine := c.Identity != "" || c.From != ""
-		if hasFirstLine && keep(c) {
-			kept = append(kept, c)
+		if c.At.Before(since) {
+			return
 		}
+
+		if c.Result == "" {
+			c.Result = Unknown
+		}
+		indexByID[c.ID] = len(calls)
+		calls = append(calls, c)
+	})
+	return calls, err
+}
+
+// readAll calls add for each valid entry of both files, in the order in which they were written.
+func (l *Log) readAll(add func(Call)) error {
+	if err := l.read(previousFileName, add); err != nil {
+		return err
 	}
-	return kept, nil
+	return l.read(fileName, add)
 }
 
 // read calls add for each valid entry of a file, and skips damaged lines. A file that does not exist counts as
