@@ -22,7 +22,8 @@ type Author struct {
 }
 
 // AuthorOf returns the author for a stored name and the time of the action. The author's teams were not
-// stored, so a person who logged in with OIDC counts as a member of every team in the access table.
+// stored, so a person who logged in with OIDC counts as a member of every team that the access table binds to
+// a role.
 func AuthorOf(table *catalogv1.Access, name string, actedAt time.Time) Author {
 	a := Author{Person: access.Person{Name: name}, Certified: actedAt}
 	if strings.HasPrefix(name, access.OIDC) {
@@ -37,23 +38,13 @@ func AuthorOf(table *catalogv1.Access, name string, actedAt time.Time) Author {
 // "was revoked by bob". It returns "" if the author still could. hq is the path of headquarters, where the
 // author acted.
 func (a Author) WhyUnauthorized(table *catalogv1.Access, hq string, action access.Action) string {
-	// Find the identity of the author's certificate from the author's name:
-	//   - "GROUP/USER" is a user of a group.
-	//   - "USER" is a user without a group. path.Dir returns "." for it, which is trimmed to "".
-	//   - "site SITE" is an agent.
-	id := identity.ID{Group: strings.TrimSuffix(path.Dir(a.Name), "."), User: path.Base(a.Name)}
-	site, isAgent := strings.CutPrefix(a.Name, "site ")
-	switch {
 	// The user of the agent's own machine may do everything.
-	case a.Name == access.Local:
+	if a.Name == access.Local {
 		return ""
-	case a.Name == access.NameOf("", access.Local): // a user with a certificate whose name happens to be "local"
-		id.Group = ""
-	case isAgent:
-		id = identity.ID{Group: hq, Site: site}
 	}
 
 	// A revocation covers only the certificates that were issued before it.
+	id, isAgent := a.certificateID(hq)
 	for _, r := range table.GetRevocations() {
 		if r.GetId() == id.String() && a.Certified.Before(r.GetAt().AsTime()) {
 			return "was revoked by " + r.GetBy()
@@ -65,4 +56,21 @@ func (a Author) WhyUnauthorized(table *catalogv1.Access, hq string, action acces
 		return fmt.Sprintf("no longer has the role to %s", action.Verb)
 	}
 	return ""
+}
+
+// certificateID derives the identity in the author's certificate from the author's name. That name is
+// "site SITE" for an agent of headquarters, and "GROUP/USER" or "USER" for a person.
+func (a Author) certificateID(hq string) (id identity.ID, isAgent bool) {
+	if site, ok := strings.CutPrefix(a.Name, "site "); ok {
+		return identity.ID{Group: hq, Site: site}, true
+	}
+
+	// A user whose certificate says "local" is called "user/local", to differ from access.Local. That prefix
+	// is not a group.
+	if a.Name == access.NameOf("" /* group */, access.Local) {
+		return identity.ID{User: access.Local}, false
+	}
+
+	group := strings.TrimSuffix(path.Dir(a.Name), ".") // path.Dir returns "." for a name without a group.
+	return identity.ID{Group: group, User: path.Base(a.Name)}, false
 }

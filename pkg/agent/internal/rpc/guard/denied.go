@@ -31,12 +31,16 @@ func permissionDenied(err error) error {
 // stay pure: it may use no clock, goroutines or I/O, not even through another package.
 func denialSentence(err error) *sentence.Sentence {
 	denial, ok := errors.AsType[*access.Denied](err)
+	if !ok {
+		return nil
+	}
+
+	// Both cases arise while the access table has no bindings, which give roles to people.
 	switch {
-	// Open means that the access table has no bindings, which give roles to people.
-	case ok && denial.Open:
+	case denial.Open:
 		return sentence.New("denied-without-roles", "%s is not allowed to %s: until roles apply, people who log in with "+
 			"OIDC can only view; an administrator gives roles with 'fanoutctl apply -f FILE'", denial.Person, denial.Action.Verb)
-	case ok && denial.OnlyAdmin != "":
+	case denial.OnlyAdmin != "":
 		return sentence.New("denied-without-bindings", "%s is not allowed to administer: the access table has grants but "+
 			"no bindings, so only %s and users of an agent's own machine may; one of them gives roles with "+
 			"'fanoutctl apply -f FILE'", denial.Person, denial.OnlyAdmin)

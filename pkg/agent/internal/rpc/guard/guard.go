@@ -196,29 +196,17 @@ func (g *Guard) interceptStream(
 		ServerStream: ss,
 		ctx:          ctx,
 		cancel:       cancel,
-		limitAnswer:  func(answer any) any { return caller.limitAnswer(rules, answer) },
+		guard:        g,
+		info:         info,
+		rules:        rules,
+		caller:       caller,
 	}
-
-	logResult := func(any, error) {} // replaced when the request is checked
-	// The stream calls checkRequest when the request arrives. That admits and logs the call, and prepares the two
-	// things that can end it later: the loss of the role, and the end of the login.
-	stream.checkRequest = func(req any) error {
-		err := g.admit(ss.Context(), rules, caller, req)
-		stream.checkRole = g.newRoleCheck(rules, caller, req)
-		if !caller.watchDeadline.IsZero() && isWatch(req) {
-			timer := time.AfterFunc(g.Env.Until(caller.watchDeadline), func() { cancel(errLoginEnded) })
-			context.AfterFunc(ctx, func() { timer.Stop() })
-		}
-		logResult = g.beginLog(ss.Context(), info.FullMethod, rules, caller, req, err)
-		return err
-	}
-
 	if info.IsClientStream {
 		// A call with a stream of requests is checked at its start, by its method alone.
 		if err := stream.checkRequest(nil /* req */); err != nil {
 			return err
 		}
-		stream.checkRequest = nil
+
 	}
 
 	err = handler(srv, stream)
@@ -228,7 +216,9 @@ func (g *Guard) interceptStream(
 	if errors.Is(cause, errLoginEnded) || status.Code(cause) == codes.PermissionDenied {
 		err = cause
 	}
-	logResult(nil /* resp */, err)
+	if stream.logResult != nil {
+		stream.logResult(nil /* resp */, err)
+	}
 	return caller.limitError(explainOmittedTeams(ctx, err))
 }
 
@@ -239,12 +229,34 @@ type checkedStream struct {
 	ctx    context.Context
 	cancel context.CancelCauseFunc
 
-	// limitAnswer returns the part of an answer that the caller may view, or nil. See Caller.limitAnswer.
-	limitAnswer func(any) any
-	// checkRequest checks and logs the request. It is nil for a stream of requests, which was checked at its start.
-	checkRequest func(any) error
-	// checkRole checks the request against the caller's current roles. It is nil until the request was checked.
+	guard  *Guard
+	info   *grpc.StreamServerInfo
+	rules  access.Method
+	caller Caller
+
+	// The following fields are nil until checkRequest has run.
+
+	// checkRole checks the request against the caller's current roles.
 	checkRole func() error
+	// logResult writes the result of the call to the log of calls.
+	logResult func(resp any, err error)
+}
+
+// checkRequest admits and logs the call. It also prepares the two things that can end the call later: the loss
+// of the role, and the end of the login.
+func (s *checkedStream) checkRequest(req any) error {
+	g := s.guard
+	incomingCtx := s.ServerStream.Context()
+	refusal := g.admit(incomingCtx, s.rules, s.caller, req)
+
+	s.checkRole = g.newRoleCheck(s.rules, s.caller, req)
+	if deadline := s.caller.watchDeadline; !deadline.IsZero() && isWatch(req) {
+		timer := time.AfterFunc(g.Env.Until(deadline), func() { s.cancel(errLoginEnded) })
+		context.AfterFunc(s.ctx, func() { timer.Stop() })
+	}
+
+	s.logResult = g.beginLog(incomingCtx, s.info.FullMethod, s.rules, s.caller, req, refusal)
+	return refusal
 }
 
 // Context implements grpc.ServerStream.
@@ -255,10 +267,11 @@ func (s *checkedStream) RecvMsg(m any) error {
 	if err := s.ServerStream.RecvMsg(m); err != nil {
 		return err
 	}
-	if s.checkRequest != nil {
-		return s.checkRequest(m)
+	if s.info.IsClientStream {
+		// The call was checked at its start.
+		return s.cancelIfRoleLost()
 	}
-	return s.cancelIfRoleLost()
+	return s.checkRequest(m)
 }
 
 // SendMsg implements grpc.ServerStream. It drops an answer of which the caller may view nothing.
@@ -266,7 +279,7 @@ func (s *checkedStream) SendMsg(m any) error {
 	if err := s.cancelIfRoleLost(); err != nil {
 		return err
 	}
-	if limited := s.limitAnswer(m); limited != nil {
+	if limited := s.caller.limitAnswer(s.rules, m); limited != nil {
 		return s.ServerStream.SendMsg(limited)
 	}
 	return nil
@@ -313,68 +326,67 @@ func (g *Guard) identify(ctx context.Context, method string) (access.Method, Cal
 	return rules, caller, err
 }
 
-// findCaller returns the access rules of a method, and the caller. The first case that applies identifies the caller:
-//
-//   - At Login, the caller is the person who logged in.
-//   - At Socket, the caller is access.Local.
-//   - Without TLS, the caller is the forwarded name, or else access.Local.
-//   - With a user's certificate, the caller is that user.
-//   - With an agent's certificate, the caller is that agent, or the person whose call the agent forwards.
-//
-// It returns an error if the caller can't be authenticated, or is an agent that may never call the method.
+// findCaller returns the access rules of a method, and the caller. It returns an error if the caller can't be
+// authenticated, or is an agent that may never call the method.
 func (g *Guard) findCaller(ctx context.Context, method string) (access.Method, Caller, error) {
 	rules, known := access.Methods[method]
 	if !known {
 		return rules, Caller{}, status.Errorf(codes.Unimplemented, "%s is not known", method)
 	}
 
-	if g.EntryPoint == Login {
+	switch {
+	case g.EntryPoint == Login:
 		caller, err := g.loggedInCaller(ctx)
 		return rules, caller, err
+	case g.EntryPoint == Tunnel && !allowsAgents(rules, access.Above):
+		return rules, g.localCaller(), status.Errorf(codes.PermissionDenied, "groups above may not call %s", method)
+	case g.EntryPoint == Socket:
+		return rules, g.localCaller(), nil
+	case !g.TLS:
+		return rules, g.callerWithoutTLS(ctx), nil
 	}
+	caller, err := g.callerByCertificate(ctx, method, rules)
+	return rules, caller, err
+}
 
-	// The caller is access.Local, the user of the agent's own machine, unless a certificate or a forwarded
-	// name identifies somebody else.
-	caller := Caller{Person: access.Person{Name: access.Local}, guard: g}
-	// rules.Agents is a bit set of the kinds of agents that may call the method.
-	if g.EntryPoint == Tunnel && rules.Agents&access.Above == 0 {
-		return rules, caller, status.Errorf(codes.PermissionDenied, "groups above may not call %s", method)
-	}
-	if g.EntryPoint == Socket {
-		return rules, caller, nil
-	}
+// allowsAgents reports whether agents with the given relation to this one may call a method. rules.Agents is a
+// bit set of relations.
+func allowsAgents(rules access.Method, relation access.Agents) bool {
+	return rules.Agents&relation != 0
+}
 
-	// Without TLS, every user of this machine may do everything, and the name that an agent forwards is trusted.
-	if !g.TLS {
-		if user := peers.ForwardedActor(ctx); user != "" {
-			caller.Person = access.Person{Name: user, Teams: forwardedTeams(ctx)}
-			caller.isTrusted = true
-		}
-		return rules, caller, nil
-	}
+// localCaller returns access.Local, the user of the agent's own machine. A call that is refused before its
+// caller is known is also logged under that name.
+func (g *Guard) localCaller() Caller {
+	return Caller{Person: access.Person{Name: access.Local}, guard: g}
+}
 
+// callerWithoutTLS returns the person whose call an agent forwards, or else the local user. Without TLS, every
+// user of this machine may do everything, so the forwarded name is trusted.
+func (g *Guard) callerWithoutTLS(ctx context.Context) Caller {
+	user := peers.ForwardedActor(ctx)
+	if user == "" {
+		return g.localCaller()
+	}
+	return Caller{Person: access.Person{Name: user, Teams: forwardedTeams(ctx)}, guard: g, isTrusted: true}
+}
+
+// callerByCertificate returns the user or the agent that the client's certificate names. If the agent forwards
+// a person's call, it returns that person.
+func (g *Guard) callerByCertificate(ctx context.Context, method string, rules access.Method) (Caller, error) {
 	id, cert, ok := identity.PeerCertificate(ctx)
 	if !ok {
-		return rules, caller, status.Error(codes.Unauthenticated, "the client showed no certificate with an identity")
+		return g.localCaller(), status.Error(codes.Unauthenticated, "the client showed no certificate with an identity")
 	}
 	if id.User != "" {
-		caller.Name = access.NameOf(id.Group, id.User)
-		caller.Certified = identity.IssuedAt(cert)
-		return rules, caller, nil
+		user := access.Person{Name: access.NameOf(id.Group, id.User)}
+		return Caller{Person: user, Certified: identity.IssuedAt(cert), guard: g}, nil
 	}
 
-	// The certificate belongs to an agent.
-	caller.Name = "site " + id.Site
-	caller.Agent = id
+	agent := Caller{Person: access.Person{Name: "site " + id.Site}, Agent: id, guard: g}
 	relation := g.relationTo(id)
-	if rules.Agents&relation == 0 {
-		// The agent is refused. People may call only the methods that have a verb, so only for those does the
-		// error advise a user's certificate.
-		if rules.Verb == "" {
-			return rules, caller, status.Errorf(codes.PermissionDenied, "%s may not call %s here", id, method)
-		}
-		return rules, caller, status.Errorf(codes.PermissionDenied, "%s is an agent of another group; use a user's certificate",
-			id)
+	if !allowsAgents(rules, relation) {
+		return agent, agentRefusal(id, method, rules)
 	}
 
 	// Members and the groups above may forward a person's call. The name that they send is trusted, because an agent
@@ -382,10 +394,19 @@ func (g *Guard) findCaller(ctx context.Context, method string) (access.Method, C
 	mayForward := relation&(access.Members|access.Above) != 0
 	if mayForward && peers.Forwarded(ctx) {
 		if user := peers.ForwardedActor(ctx); user != "" {
-			return rules, g.forwardedCaller(ctx, user, relation), nil
+			return g.forwardedCaller(ctx, user, relation), nil
 		}
 	}
-	return rules, caller, nil
+	return agent, nil
+}
+
+// agentRefusal returns the error for an agent that may not call a method. It advises a user's certificate only
+// if the method has a verb, because people may call no other.
+func agentRefusal(id identity.ID, method string, rules access.Method) error {
+	if rules.Verb == "" {
+		return status.Errorf(codes.PermissionDenied, "%s may not call %s here", id, method)
+	}
+	return status.Errorf(codes.PermissionDenied, "%s is an agent of another group; use a user's certificate", id)
 }
 
 // forwardedCaller returns the user in whose name an agent calls. relation is how that agent is related to this one.
@@ -393,6 +414,7 @@ func (g *Guard) forwardedCaller(ctx context.Context, user string, relation acces
 	// The roles are checked again only if a member forwards a person's own call. A group above has checked them
 	// already, and an agent, whose name begins with "site ", needs none.
 	isForAgent := strings.HasPrefix(user, "site ")
+	// WithPriorPermission marks the calls whose roles were checked when the person acted.
 	hasPriorPermission := len(metadata.ValueFromIncomingContext(ctx, allowedKey)) > 0
 
 	caller := Caller{

@@ -19,13 +19,13 @@ import (
 // This prevents DNS rebinding, in which a web site points its own name at this agent, and reads the answers in
 // a visitor's browser.
 func OnlyHosts(c config.HTTP, next http.Handler) http.Handler {
-	hosts := c.Hosts
-	allowed := []string{"", "localhost"} // health checks with HTTP 1.0 name no host
-	for _, name := range hosts.List() {
-		allowed = append(allowed, origin.Host(name))
-	}
-	if hosts == "" {
+	if c.Hosts == "" {
 		return next
+	}
+
+	allowed := []string{"", "localhost"} // health checks with HTTP 1.0 name no host
+	for _, name := range c.Hosts.List() {
+		allowed = append(allowed, origin.Host(name))
 	}
 
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -29,7 +29,36 @@ func (g *Guard) beginLog(
 		return noop
 	}
 
-	entry := calls.Call{
+	entry, reason := g.newLogEntry(ctx, method, caller, req)
+	if refusal != nil {
+		g.logRefusal(entry, refusal)
+		return noop
+	}
+
+	logResult := g.Log.Begin(entry)
+	return func(resp any, err error) {
+		if err != nil {
+			logResult(resultOfError(err), status.Convert(err).Message())
+			return
+		}
+
+		// An entry has one message. That is the first warning if there is one, and otherwise the user's reason.
+		if warnings := warningsOf(resp); len(warnings) > 0 {
+			logResult(calls.Done, warnings[0])
+			g.logFurtherWarnings(entry, warnings[1:])
+		} else {
+			logResult(calls.Done, reason)
+		}
+
+		if applied, ok := resp.(*adminv1.ApplySettingsResponse); ok {
+			g.logKinds(entry, applied)
+		}
+	}
+}
+
+// newLogEntry returns the entry for a call, without a result, and the reason that the user gave, if any.
+func (g *Guard) newLogEntry(ctx context.Context, method string, caller Caller, req any) (entry calls.Call, reason string) {
+	entry = calls.Call{
 		User:     caller.Name,
 		Identity: caller.identity,
 		Action:   method[strings.LastIndexByte(method, '/')+1:],
@@ -44,44 +73,37 @@ func (g *Guard) beginLog(
 		entry.Identity = id.String()
 	}
 	entry.From = g.originOf(ctx)
+	return entry, reason
+}
 
-	if refusal != nil {
-		entry.Result = calls.Denied
-		entry.Message = status.Convert(refusal).Message()
-		// A client may retry endlessly, so a refusal with the same key is not logged each time.
-		key := strings.Join(append(entry.Subjects, entry.Identity, entry.Action), " ")
-		if g.loggedRefusals.ShouldLog(key) {
-			// The entry already has its result, so the function that Begin returns is not needed.
-			g.Log.Begin(entry)
-		}
-		return noop
+// logRefusal logs a call that the guard has refused. A client may retry endlessly, so the same refusal is not
+// logged each time.
+func (g *Guard) logRefusal(entry calls.Call, refusal error) {
+	entry.Result = calls.Denied
+	entry.Message = status.Convert(refusal).Message()
+	key := strings.Join(append(entry.Subjects, entry.Identity, entry.Action), " ")
+	if g.loggedRefusals.ShouldLog(key) {
+		// The entry already has its result, so the function that Begin returns is not needed.
+		g.Log.Begin(entry)
 	}
+}
 
-	logResult := g.Log.Begin(entry)
-	return func(resp any, err error) {
-		warnings := warningsOf(resp)
-		switch {
-		case err == nil && len(warnings) > 0:
-			// An entry has one message, so each further warning gets an entry of its own.
-			logResult(calls.Done, warnings[0])
-			entry.Action += " continued"
-			entry.Result = calls.Done
-			for _, warning := range warnings[1:] {
-				entry.Message = warning
-				g.Log.Begin(entry)
-			}
-		case err == nil:
-			logResult(calls.Done, reason)
-		case status.Code(err) == codes.PermissionDenied:
-			logResult(calls.Denied, status.Convert(err).Message())
-		default:
-			logResult(calls.Failed, status.Convert(err).Message())
-		}
-
-		if applied, ok := resp.(*adminv1.ApplySettingsResponse); ok && err == nil {
-			g.logKinds(entry, applied)
-		}
+// logFurtherWarnings logs each warning as a complete entry that continues the given one.
+func (g *Guard) logFurtherWarnings(entry calls.Call, warnings []string) {
+	entry.Action += " continued"
+	entry.Result = calls.Done
+	for _, warning := range warnings {
+		entry.Message = warning
+		g.Log.Begin(entry)
 	}
+}
+
+// resultOfError returns the result to log for a call whose handler has returned err.
+func resultOfError(err error) string {
+	if status.Code(err) == codes.PermissionDenied {
+		return calls.Denied
+	}
+	return calls.Failed
 }
 
 // needsLogEntry reports whether a call belongs in the log of calls. refusal is as for beginLog.
@@ -173,10 +195,21 @@ func optionsAndReason(req any) (options, reason string) {
 	return options, reason
 }
 
-// subjectsOf returns the names that a request is about, such as refs, groups and sites. For a rollout, it also
-// returns the rollout's refs.
-func (g *Guard) subjectsOf(req any) (subjects []string) {
-	// These fields are common to many requests.
+// subjectsOf returns the names that a request is about, such as refs, groups and sites.
+func (g *Guard) subjectsOf(req any) []string {
+	subjects := append(g.commonSubjects(req), particularSubjects(req)...)
+	if r, ok := req.(interface{ GetAll() bool }); ok && r.GetAll() {
+		// "**" is the pattern that matches everything.
+		subjects = append(subjects, "**")
+	}
+
+	// Drop the fields that were not set.
+	return slices.DeleteFunc(subjects, func(s string) bool { return s == "" })
+}
+
+// commonSubjects returns the names in the fields that many kinds of requests have. An ID is that of a rollout,
+// whose refs are returned, too.
+func (g *Guard) commonSubjects(req any) (subjects []string) {
 	if r, ok := req.(interface{ GetRef() string }); ok {
 		subjects = append(subjects, r.GetRef())
 	}
@@ -202,47 +235,44 @@ func (g *Guard) subjectsOf(req any) (subjects []string) {
 	if r, ok := req.(interface{ GetUser() string }); ok {
 		subjects = append(subjects, r.GetUser())
 	}
+	return subjects
+}
 
-	// These fields belong to particular requests.
+// particularSubjects returns the names in the fields that belong to one kind of request.
+func particularSubjects(req any) []string {
 	switch r := req.(type) {
 	case *adminv1.CreateTokenRequest:
-		subjects = append(subjects, r.GetRegistryHosts()...)
+		subjects := slices.Clone(r.GetRegistryHosts())
 		if t := r.GetReporter(); t != nil {
 			subjects = append(subjects, "reporter/"+t.GetName())
 		}
+		return subjects
 	case *adminv1.ReportClusterRequest:
-		subjects = append(subjects, r.GetCluster())
+		return []string{r.GetCluster()}
 	case *adminv1.SetFreezeRequest:
-		subjects = append(subjects, r.GetException().GetRollout())
+		return []string{r.GetException().GetRollout()}
 	case *adminv1.StartRolloutRequest:
-		// Add the refs that the rollout writes, if it promotes to another repository or tag.
-		for _, ref := range r.GetRefs() {
-			if r.GetTo() != "" || r.GetAs() != "" {
-				ref, _, _ = strings.Cut(ref, "@")
-				repository, tag, _ := strings.Cut(ref, ":")
-				subjects = append(subjects, cmp.Or(r.GetTo(), repository)+":"+cmp.Or(r.GetAs(), tag))
-			}
-		}
+		return destinationRefs(r)
 	case *adminv1.TakeOverRequest:
-		subjects = slices.Concat(subjects, []string{r.GetRule()}, r.GetSites(), r.GetRepositories())
+		return slices.Concat([]string{r.GetRule()}, r.GetSites(), r.GetRepositories())
 	case *adminv1.ChangePullAccountRequest:
-		subjects = slices.Concat(subjects, []string{r.GetName()}, r.GetGroups(), r.GetRepositories())
+		return slices.Concat([]string{r.GetName()}, r.GetGroups(), r.GetRepositories())
 	case *adminv1.AcceptEpochRequest:
-		subjects = append(subjects, r.GetEpoch())
-	default:
-		subjects = append(subjects, settingsSubjects(req)...)
+		return []string{r.GetEpoch()}
 	}
-	if r, ok := req.(interface{ GetAll() bool }); ok && r.GetAll() {
-		// "**" is the pattern that matches everything.
-		subjects = append(subjects, "**")
-	}
+	return settingsSubjects(req)
+}
 
-	// Drop the fields that were not set.
-	kept := subjects[:0]
-	for _, s := range subjects {
-		if s != "" {
-			kept = append(kept, s)
-		}
+// destinationRefs returns the refs that a rollout writes if it promotes to another repository (To) or to
+// another tag (As). Otherwise it returns nil.
+func destinationRefs(r *adminv1.StartRolloutRequest) (refs []string) {
+	if r.GetTo() == "" && r.GetAs() == "" {
+		return nil
 	}
-	return kept
+	for _, source := range r.GetRefs() {
+		withoutDigest, _, _ := strings.Cut(source, "@")
+		repository, tag, _ := strings.Cut(withoutDigest, ":")
+		refs = append(refs, cmp.Or(r.GetTo(), repository)+":"+cmp.Or(r.GetAs(), tag))
+	}
+	return refs
 }

@@ -35,7 +35,9 @@ func (g *Guard) logKinds(entry calls.Call, resp *adminv1.ApplySettingsResponse) 
 				changes = append(changes, c.GetName()+" "+c.GetAction())
 			}
 		}
-		// List the option first, as settingsSubjects does for a call of SetGroupConfigs.
+
+		// The subjects must be those that a call of the kind's own method would log. SetGroupConfigs lists its
+		// option first, even if no group has changed.
 		if kind == settings.KindGroup && resp.GetAllowsRemovals() {
 			subjects = slices.Insert(subjects, 0, "--allow-removals")
 		}
@@ -43,7 +45,8 @@ func (g *Guard) logKinds(entry calls.Call, resp *adminv1.ApplySettingsResponse) 
 		if len(subjects) == 0 {
 			continue
 		}
-		if kind == settings.KindAccess { // use the same subject as a call of SetAccess
+		// SetAccess names no documents, so its subject is this agent's group.
+		if kind == settings.KindAccess {
 			subjects = []string{g.Group}
 		}
 

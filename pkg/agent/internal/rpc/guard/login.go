@@ -78,11 +78,14 @@ func (g *Guard) Invoke(ctx context.Context, method string, req any, handler grpc
 // makes.
 func (g *Guard) Check(ctx context.Context, method string, req any, extraCheck func(context.Context) error) error {
 	rules, caller, err := g.identify(ctx, method)
-	if err == nil {
-		err = g.checkRole(rules, caller, req)
+	if err != nil {
+		return err
 	}
-	if err == nil && extraCheck != nil {
-		err = extraCheck(withCaller(ctx, caller))
+	if err := g.checkRole(rules, caller, req); err != nil {
+		return err
 	}
-	return err
+	if extraCheck == nil {
+		return nil
+	}
+	return extraCheck(withCaller(ctx, caller))
 }

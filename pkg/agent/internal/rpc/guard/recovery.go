@@ -43,7 +43,10 @@ var recoveryMethods = map[string]bool{
 //   - users who may have been revoked, unless they only view a headquarters that has no records yet.
 func (g *Guard) checkRecovery(method string, rules access.Method, caller Caller) error {
 	hq := g.Headquarters
-	if hq == nil || rules.Anybody || recoveryMethods[method] || !hq.Suspended() {
+	if rules.Anybody || recoveryMethods[method] {
+		return nil
+	}
+	if hq == nil || !hq.Suspended() {
 		return nil
 	}
 
@@ -51,20 +54,20 @@ func (g *Guard) checkRecovery(method string, rules access.Method, caller Caller)
 		return status.Error(codes.Unavailable, "headquarters waits for its restore, or was replaced: run 'fanoutctl status' there")
 	}
 
-	// A catalog is founded once this group has started one as headquarters.
 	snap := hq.Catalog()
-	if rules.Verb == access.Publish && !snap.Founded() {
+	hasCatalog := snap.Founded()
+	if rules.Verb == access.Publish && !hasCatalog {
 		return status.Error(codes.FailedPrecondition, "headquarters has no catalog, and waits for its restore: see 'fanoutctl status'")
 	}
 
-	// The last rule is only for users, since they may have been revoked.
-	isUser := !caller.isAgent() && caller.Name != access.Local && !caller.isTrusted
-	if !isUser {
+	// The last rule is only for the users whose permissions this agent must check. It spares agents, the user
+	// of this machine, and callers who were checked earlier.
+	if caller.isAgent() || caller.Name == access.Local || caller.isTrusted {
 		return nil
 	}
 
-	// Any user may view a headquarters that has no records yet.
-	if rules.Verb == access.View && !snap.Founded() && !snap.Restoring() {
+	hasRecords := hasCatalog || snap.Restoring()
+	if rules.Verb == access.View && !hasRecords {
 		return nil
 	}
 

@@ -26,27 +26,33 @@ func RegionOf(ctx context.Context) *region.Region {
 // time, because they may change during a watch.
 func (c Caller) region() *region.Region {
 	g := c.guard
-	knowsGroups := g != nil && g.Catalog != nil
-	needsRole := !c.isTrusted && !c.isAgent()
-	if !knowsGroups || !needsRole {
-		return nil
+	if g == nil || g.Catalog == nil {
+		return nil // A region can't be built without the catalog, which lists the groups.
+	}
+	if c.isTrusted || c.isAgent() {
+		return nil // These callers need no role here.
 	}
 
+	// A role for a group also covers the groups below it, so a role for this agent's group covers all.
 	patterns, viewsAll := access.Views(g.Tables.Access(), c.Person)
 	if viewsAll || catalog.MatchPatterns(patterns, nil /* exclude */, g.Group) {
 		return nil
 	}
 
-	// A role for a group also covers the groups below it. So a group is in the region if a pattern matches the
-	// group or one of its ancestors below this agent's group.
-	return region.New(g.Catalog(), func(group string) bool {
-		for ; grouppath.Below(group, g.Group); group = grouppath.Parent(group) {
-			if catalog.MatchPatterns(patterns, nil /* exclude */, group) {
-				return true
-			}
+	mayView := func(group string) bool { return g.matchesGroupOrAncestor(patterns, group) }
+	return region.New(g.Catalog(), mayView)
+}
+
+// matchesGroupOrAncestor reports whether a pattern matches a group or one of its ancestors. It considers only
+// the groups below this agent's.
+func (g *Guard) matchesGroupOrAncestor(patterns []string, group string) bool {
+	for grouppath.Below(group, g.Group) {
+		if catalog.MatchPatterns(patterns, nil /* exclude */, group) {
+			return true
 		}
-		return false
-	})
+		group = grouppath.Parent(group)
+	}
+	return false
 }
 
 // isAnsweredByRegion reports whether a request has no field for a group, and is answered for the caller's

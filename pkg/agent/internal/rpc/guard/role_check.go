@@ -20,6 +20,7 @@ import (
 // admit resolves the names in a person's request, and then checks the person's roles. The requests of agents
 // already use the names of the catalog, and need no resolving.
 func (g *Guard) admit(ctx context.Context, rules access.Method, caller Caller, req any) error {
+	// A name that begins with "site " is that of an agent whose call another agent has forwarded.
 	isFromAgent := g.EntryPoint == Tunnel || caller.isAgent() || strings.HasPrefix(caller.Name, "site ")
 	if g.ResolveNames == nil || req == nil || isFromAgent {
 		return g.checkRole(rules, caller, req)
@@ -42,13 +43,16 @@ func (g *Guard) checkRole(rules access.Method, caller Caller, req any) error {
 // newRoleCheck returns a function that checks a request against the caller's roles. The function reads the
 // roles each time it runs, so a stream can use it to notice that a role was removed.
 func (g *Guard) newRoleCheck(rules access.Method, caller Caller, req any) func() error {
+	allow := func() error { return nil }
+	if caller.isAgent() || caller.isTrusted || rules.Anybody {
+		return allow
+	}
+
 	// A method without a verb is only for agents, and for the user of the agent's own machine.
-	isAgentMethod := rules.Verb == ""
-	isExempt := caller.isAgent() || caller.isTrusted || rules.Anybody
-	switch {
-	case isExempt, isAgentMethod && caller.Name == access.Local:
-		return func() error { return nil }
-	case isAgentMethod:
+	if rules.Verb == "" {
+		if caller.Name == access.Local {
+			return allow
+		}
 		return func() error {
 			return status.Errorf(codes.PermissionDenied, "%s is a user, and only agents may call this", caller.Name)
 		}
@@ -56,28 +60,33 @@ func (g *Guard) newRoleCheck(rules access.Method, caller Caller, req any) func()
 
 	req = g.withDefaultGroup(req)
 	action := g.actionOf(rules.VerbFor(req), req)
+	return func() error { return g.checkAction(caller, req, action) }
+}
 
-	return func() error {
-		// Refuse the call while the access table is out of date, because an empty table would allow everything.
-		if g.Ready != nil && caller.Name != access.Local {
-			if err := g.Ready(); err != nil {
-				return err
-			}
+// checkAction returns an error unless a person's current roles allow the action that req asks for.
+func (g *Guard) checkAction(caller Caller, req any, action access.Action) error {
+	// Refuse the call while the access table is out of date, because an empty table would allow everything.
+	if g.Ready != nil && caller.Name != access.Local {
+		if err := g.Ready(); err != nil {
+			return err
 		}
+	}
 
-		// The answer will be limited to the caller's region, so a region with at least one group is enough.
-		if isAnsweredByRegion(req) && caller.region().Top() != "" {
+	// The answer will be limited to the caller's region, the groups that the caller may view. So one such group
+	// is enough.
+	if isAnsweredByRegion(req) {
+		if hasGroup := caller.region().Top() != ""; hasGroup {
 			return nil
 		}
-
-		table := g.Tables.Access()
-		if isFilteredByHandler(req) {
-			if groups, _ := access.Views(table, caller.Person); len(groups) > 0 {
-				return nil
-			}
-		}
-		return permissionDenied(access.Check(table, caller.Person, action))
 	}
+
+	table := g.Tables.Access()
+	if isFilteredByHandler(req) {
+		if groups, _ := access.Views(table, caller.Person); len(groups) > 0 {
+			return nil
+		}
+	}
+	return permissionDenied(access.Check(table, caller.Person, action))
 }
 
 // withDefaultGroup returns the request against which roles are checked. Usually that is req itself.
@@ -90,8 +99,10 @@ func (g *Guard) withDefaultGroup(req any) any {
 		// The verb of AddMember depends on the group.
 		return &adminv1.AddMemberRequest{Group: cmp.Or(r.GetGroup(), g.Group)}
 	case *adminv1.AllowDeletionsRequest:
-		// A role for a whole group is needed if the request names a group, or if this agent is below headquarters.
-		if r.GetGroup() != "" || grouppath.Parent(g.Group) != "" {
+		// The stand-in names no repositories, so it requires a role for the whole group. Only a request at
+		// headquarters that names no group is checked as it is.
+		isBelowHeadquarters := grouppath.Parent(g.Group) != ""
+		if r.GetGroup() != "" || isBelowHeadquarters {
 			return &adminv1.AllowDeletionsRequest{Group: cmp.Or(r.GetGroup(), g.Group)}
 		}
 	}
@@ -147,39 +158,41 @@ func (g *Guard) actionOf(verb access.Verb, req any) access.Action {
 		action.AnyRepository = true // only the handler can find the repositories of the image IDs
 		return action
 	}
+	if r, ok := req.(interface{ GetAll() bool }); ok && r.GetAll() {
+		return action // An action without repositories covers all of them.
+	}
 
+	action.Repositories = g.namedRepositories(req)
+	return action
+}
+
+// namedRepositories returns the repositories that a request names, directly or through refs or a rollout.
+func (g *Guard) namedRepositories(req any) (repositories []string) {
 	if r, ok := req.(interface{ GetRef() string }); ok && r.GetRef() != "" {
-		action.Repositories = append(action.Repositories, repositoryOf(r.GetRef()))
+		repositories = append(repositories, repositoryOf(r.GetRef()))
 	}
 	if r, ok := req.(interface{ GetExactRef() string }); ok && r.GetExactRef() != "" {
-		action.Repositories = append(action.Repositories, repositoryOf(r.GetExactRef()))
+		repositories = append(repositories, repositoryOf(r.GetExactRef()))
 	}
 	// Look is a ref that a PublishRequest only asks about, without publishing it.
 	if r, ok := req.(interface{ GetLook() string }); ok && r.GetLook() != "" {
-		action.Repositories = append(action.Repositories, repositoryOf(r.GetLook()))
+		repositories = append(repositories, repositoryOf(r.GetLook()))
 	}
-
-	if r, ok := req.(interface{ GetAll() bool }); ok && r.GetAll() {
-		// The request covers all repositories, whatever else it names. An empty list stands for all.
-		action.Repositories = nil
-		return action
-	}
-
 	if r, ok := req.(interface{ GetRefs() []string }); ok {
 		for _, ref := range r.GetRefs() {
-			action.Repositories = append(action.Repositories, repositoryOf(ref))
+			repositories = append(repositories, repositoryOf(ref))
 		}
 	}
 	if r, ok := req.(interface{ GetRepositories() []string }); ok {
-		action.Repositories = append(action.Repositories, r.GetRepositories()...)
+		repositories = append(repositories, r.GetRepositories()...)
 	}
-	// The ID is that of a rollout, so the action covers the repositories of the rollout's items.
+	// The ID is that of a rollout, whose items are the refs that it moves.
 	if r, ok := req.(interface{ GetId() string }); ok {
 		for _, item := range g.Tables.Rollout(r.GetId()).GetItems() {
-			action.Repositories = append(action.Repositories, item.GetRepository())
+			repositories = append(repositories, item.GetRepository())
 		}
 	}
-	return action
+	return repositories
 }
 
 // repositoryOf returns the repository of a ref as people write it, with a tag, a digest or neither.
