@@ -81,9 +81,9 @@ func (s *linkStats) TagRPC(ctx context.Context, info *stats.RPCTagInfo) context.
 	case s.linkKind != nil:
 		call.link = s.linkKind()
 	case method == "Attach":
-		call.link = LinkChild
+		call.link = LinkChild // Only a child group attaches.
 	case method == "Follow", method == "Propose":
-		call.link = LinkMember
+		call.link = LinkMember // A member calls these methods at its leader.
 	}
 
 	return context.WithValue(ctx, linkKey{}, call)
@@ -111,6 +111,7 @@ func (s *linkStats) HandleRPC(ctx context.Context, e stats.RPCStats) {
 func (s *linkStats) linkOf(request any) string {
 	switch r := request.(type) {
 	case interface{ GetCaller() *transferv1.Caller }:
+		// A request for content names its caller, which is a site of this group or of one below it.
 		if r.GetCaller().GetGroup() != s.ownGroup {
 			return LinkChild
 		}

@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"slices"
 	"sync"
 	"time"
 
@@ -142,8 +141,7 @@ func (p *Peers) Tunnel(_ context.Context, addr string) (grpc.ClientConnInterface
 	return p.connInLane(laneTunnel, addr)
 }
 
-// connInLane returns the connection to an address in a lane, and creates it if the pool has none. Without TLS,
-// only loopback addresses are allowed.
+// connInLane returns the connection to an address in a lane, and creates it if the pool has none.
 func (p *Peers) connInLane(lane lane, addr string) (grpc.ClientConnInterface, error) {
 	key := peerKey{addr, lane}
 
@@ -159,15 +157,20 @@ func (p *Peers) connInLane(lane lane, addr string) (grpc.ClientConnInterface, er
 		return conn.ClientConn, nil
 	}
 
-	var creds credentials.TransportCredentials
-	if p.identity != nil {
-		tlsConfig := p.identity.ClientTLS(p.checkRelated)
-		creds = p.identity.Watched(credentials.NewTLS(tlsConfig), p.checkRelated)
-	} else {
-		if ok, err := identity.IsLoopback(addr); err != nil || !ok {
-			return nil, fmt.Errorf("%q is not a loopback address, and without tls the agent connects to no other", addr)
-		}
-		creds = insecure.NewCredentials()
+	conn, err := p.newConn(lane, addr)
+	if err != nil {
+		return nil, err
+	}
+	p.evictIfFull()
+	p.conns[key] = &peerConn{conn, p.useCount}
+	return conn, nil
+}
+
+// newConn creates a connection, without adding it to the pool.
+func (p *Peers) newConn(lane lane, addr string) (*grpc.ClientConn, error) {
+	creds, err := p.credentialsFor(addr)
+	if err != nil {
+		return nil, err
 	}
 
 	opts := append(transfer.DialOptions(), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(tree.MaxMessage)))
@@ -184,10 +187,19 @@ func (p *Peers) connInLane(lane lane, addr string) (grpc.ClientConnInterface, er
 	if err != nil {
 		return nil, fmt.Errorf("dialling %s: %w", addr, err)
 	}
-
-	p.evictIfFull()
-	p.conns[key] = &peerConn{conn, p.useCount}
 	return conn, nil
+}
+
+// credentialsFor returns the credentials for a connection. Without TLS, only loopback addresses are allowed.
+func (p *Peers) credentialsFor(addr string) (credentials.TransportCredentials, error) {
+	if p.identity != nil {
+		tlsConfig := p.identity.ClientTLS(p.checkRelated)
+		return p.identity.Watched(credentials.NewTLS(tlsConfig), p.checkRelated), nil
+	}
+	if ok, err := identity.IsLoopback(addr); err != nil || !ok {
+		return nil, fmt.Errorf("%q is not a loopback address, and without tls the agent connects to no other", addr)
+	}
+	return insecure.NewCredentials(), nil
 }
 
 // evictIfFull closes one connection if the pool is full. The caller must hold p.mu.
@@ -196,16 +208,17 @@ func (p *Peers) evictIfFull() {
 		return
 	}
 
-	// The zero key is not in the pool, so the first connection becomes the first candidate.
-	var victim peerKey
+	var victim *peerConn
+	var victimKey peerKey
 	for key, conn := range p.conns {
-		if candidate := p.conns[victim]; candidate == nil || conn.isEvictedBefore(candidate) {
-			victim = key
+		if victim == nil || conn.isEvictedBefore(victim) {
+			victim = conn
+			victimKey = key
 		}
 	}
 
-	p.discard(p.conns[victim])
-	delete(p.conns, victim)
+	p.discard(victim)
+	delete(p.conns, victimKey)
 }
 
 // isEvictedBefore reports whether c is a better choice for eviction than other. A connection that is not
@@ -259,13 +272,15 @@ func (p *Peers) Renewed() {
 	clear(p.conns)
 
 	// A connection that is not established can be closed at once.
-	p.retired = slices.DeleteFunc(p.retired, func(c *peerConn) bool {
-		isUnused := c.GetState() != connectivity.Ready
-		if isUnused {
+	var established []*peerConn
+	for _, c := range p.retired {
+		if c.GetState() == connectivity.Ready {
+			established = append(established, c)
+		} else {
 			p.discard(c)
 		}
-		return isUnused
-	})
+	}
+	p.retired = established
 
 	// Keep at most maxPeers retired connections, by closing those that were retired first.
 	for len(p.retired) > maxPeers {

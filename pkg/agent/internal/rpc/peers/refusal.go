@@ -36,8 +36,11 @@ func connectionFailure(err error) error {
 // connection because of that agent's group. Otherwise it returns nil.
 func RefusedPeer(err error) *treev1.IdentifyResponse {
 	var unrelated *UnrelatedError
-	if !errors.As(connectionFailure(err), &unrelated) || unrelated.Peer.Site == "" {
+	if !errors.As(connectionFailure(err), &unrelated) {
 		return nil
+	}
+	if unrelated.Peer.Site == "" {
+		return nil // The certificate was not an agent's.
 	}
 	return &treev1.IdentifyResponse{Group: unrelated.Peer.Group, Site: unrelated.Peer.Site}
 }
@@ -78,8 +81,11 @@ var handshakeFailures = []struct {
 // other side answered. It returns empty strings if err does not show that the other side has answered.
 func ExplainHandshake(err error) (detail, fix string) {
 	cause := connectionFailure(err)
+	if cause == nil {
+		return "", ""
+	}
 	for _, failure := range handshakeFailures {
-		if cause != nil && failure.matches(cause) {
+		if failure.matches(cause) {
 			return failure.detail, failure.fix
 		}
 	}
