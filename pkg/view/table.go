@@ -48,6 +48,8 @@ func (s Style) paint(code, text string) string {
 // stateColor returns the color for a state of a site or a ref. The color is only a hint: the name of the state
 // is always displayed, too.
 func stateColor(state string) string {
+	// The caller does not say which of the two it is, so each case checks both. A ref can also be in a state of
+	// a purge, which removes an image from all sites.
 	ref := states.Ref(state)
 	site := states.Site(state)
 
@@ -96,25 +98,22 @@ func labeledNumber(text string) cell { return cell{text: text, alignRight: true,
 // continue in separate lines below each row.
 func table(s Style, head []string, rows [][]cell) string {
 	widths := columnWidths(head, rows, s.Width)
-	alignRight := make([]bool, len(head))
 	for _, row := range rows {
 		for i := range row {
 			row[i].text = Clean(row[i].text)
-			alignRight[i] = alignRight[i] || row[i].alignRight
 		}
 	}
 
 	fitCount := countFittingColumns(widths, s.Width)
-	filledHead, filledRows, hasEmptyColumns := withoutEmptyColumns(head, rows)
-	if fitCount < len(widths) && hasEmptyColumns {
-		return table(s, filledHead, filledRows)
+	if fitCount < len(head) {
+		// Start again without the empty columns. That call finds no more of them, so it is the last.
+		if keptHead, keptRows, removedAny := withoutEmptyColumns(head, rows); removedAny {
+			return table(s, keptHead, keptRows)
+		}
 	}
 
 	var b strings.Builder
-	headRow := make([]cell, len(head))
-	for i, h := range head {
-		headRow[i] = cell{text: h, alignRight: alignRight[i]}
-	}
+	headRow := headingCells(head, rows)
 	headLine := strings.TrimSuffix(s.formatRow(headRow[:fitCount], widths), "\n")
 	b.WriteString(s.paint(bold, headLine) + "\n")
 
@@ -128,8 +127,23 @@ func table(s Style, head []string, rows [][]cell) string {
 	return b.String()
 }
 
-// columnWidths returns the width of each column. On a terminal, a row with a single cell is a summary that
-// spans all columns, so it does not widen the first column.
+// headingCells returns the headings as cells. A heading is right-aligned if any cell of its column is.
+func headingCells(head []string, rows [][]cell) []cell {
+	headings := make([]cell, len(head))
+	for i, h := range head {
+		headings[i] = plain(h)
+	}
+	for _, row := range rows {
+		for i, c := range row {
+			if c.alignRight {
+				headings[i].alignRight = true
+			}
+		}
+	}
+	return headings
+}
+
+// columnWidths returns the width of each column. terminalWidth is 0 if the text is not for a terminal.
 func columnWidths(head []string, rows [][]cell, terminalWidth int) []int {
 	// CellCount returns the width of a text on a terminal, where a Chinese character takes two places.
 	widths := make([]int, len(head))
@@ -138,8 +152,9 @@ func columnWidths(head []string, rows [][]cell, terminalWidth int) []int {
 	}
 
 	for _, row := range rows {
-		if terminalWidth > 0 && len(row) == 1 {
-			continue
+		isSummary := len(row) == 1
+		if isSummary && terminalWidth > 0 {
+			continue // On a terminal, a summary spans all columns, so it does not widen the first one.
 		}
 		for i, c := range row {
 			widths[i] = max(widths[i], pb.CellCount(Clean(c.text)))
@@ -180,10 +195,12 @@ func countFittingColumns(widths []int, terminalWidth int) int {
 		return len(widths)
 	}
 
-	// The first column has no gap before it.
-	used := -len(columnGap)
+	used := 0
 	for i, w := range widths {
-		used += len(columnGap) + w
+		if i > 0 {
+			used += len(columnGap)
+		}
+		used += w
 		if used > terminalWidth {
 			return max(i, 1)
 		}
@@ -270,13 +287,18 @@ func Fit(text string, width int) string {
 // fits into width. If even the first word is too wide, it returns the index of the space after that word. It
 // returns -1 if the line has only one word.
 func lineBreakIndex(line string, width int) int {
-	breakAt := -1
-	begin := len(line) - len(strings.TrimLeft(line, " "))
-	for i := begin; i < len(line); i++ {
+	indent := len(line) - len(strings.TrimLeft(line, " "))
+	firstWordLen := strings.IndexByte(line[indent:], ' ')
+	if firstWordLen < 0 {
+		return -1
+	}
+
+	breakAt := indent + firstWordLen
+	for i := breakAt + 1; i < len(line); i++ {
 		if line[i] != ' ' {
 			continue
 		}
-		if breakAt >= 0 && pb.CellCount(line[:i]) > width {
+		if pb.CellCount(line[:i]) > width {
 			break
 		}
 		breakAt = i

@@ -23,42 +23,18 @@ func (w Where) Text(s Style) string {
 		return Images{Images: w.Tags}.Text(s) + "\nTo see each site, run: fanoutctl where " + Clean(w.Tags[0].Ref) + "\n"
 	}
 
-	// The heading names the image that the tag should point to.
-	target := w.Digest
-	summary := SitesSummary(w.Sites)
-	switch {
-	case w.Held != "":
-		// A new image waits for a promotion or a wave.
-		target = cmp.Or(target, "none") + " → " + w.Held + " (held)"
-	case len(w.Purged) > 0:
-		target = "purge of " + strings.Join(w.Purged, ", ")
-		summary = PurgeSummary(w.Sites)
-	case target == "":
-		// The ref is deleted. The state "delivered" then means that a site has deleted the tag.
-		delivered, total := countDelivered(w.Sites)
-		target = "deleted"
-		summary = fmt.Sprintf("deleted at %d of %s", delivered, Plural(total, "site"))
-	}
-	head := fmt.Sprintf("%s  %s  revision %s\n\n", s.paint(bold, Clean(w.Ref)), Clean(target), countText(w.Revision))
-
 	// A long table displays the sites that need attention, and only counts the others.
 	displayed := w.Sites
-	hidden := []Site(nil)
+	var hidden []Site
 	if s.shouldFold(len(w.Sites)) {
 		displayed, hidden = triage(w.Sites, Site.concern)
 		displayed, hidden = hideRepeatedWaiting(displayed, hidden)
 	}
 
-	// Collect the fixes (Site.Mend) for the section "What to do".
-	var todo todos
-	for _, site := range slices.Concat(displayed, hidden) {
-		// The fix for an unpublished push is displayed with that push, by unpublishedText.
-		if states.Ref(site.State) != states.Unpublished {
-			todo.add(site.Site, site.Mend)
-		}
-	}
-
-	text := head + w.sitesText(s, displayed, hidden) + todo.text(s, maxTodos) + "\n"
+	target, summary := w.targetAndSummary()
+	text := fmt.Sprintf("%s  %s  revision %s\n\n", s.paint(bold, Clean(w.Ref)), Clean(target), countText(w.Revision))
+	text += w.sitesText(s, displayed, hidden)
+	text += siteFixesText(s, slices.Concat(displayed, hidden)) + "\n"
 	text += summary + asOfSuffix(w.AsOf) + "\n"
 	text += unconfirmedText(s, w.Sites)
 	text += unpublishedText(s, w.Unpublished, w.Sites, w.AsOf)
@@ -66,6 +42,34 @@ func (w Where) Text(s Style) string {
 		text += s.paint(yellow, Clean(note)) + "\n"
 	}
 	return text + w.Limits.text(s, w.AsOf) + unreadText(s, w.Unread, w.AsOf) + w.runningText(s)
+}
+
+// targetAndSummary describes what the tag should point to, and how many sites have got that far.
+func (w Where) targetAndSummary() (target, summary string) {
+	switch {
+	case w.Held != "":
+		// A new image waits for a promotion or a wave.
+		return cmp.Or(w.Digest, "none") + " → " + w.Held + " (held)", SitesSummary(w.Sites)
+	case len(w.Purged) > 0:
+		return "purge of " + strings.Join(w.Purged, ", "), PurgeSummary(w.Sites)
+	case w.Digest == "":
+		// The ref is deleted. The state "delivered" then means that a site has deleted the tag.
+		deleted, total := countDelivered(w.Sites)
+		return "deleted", fmt.Sprintf("deleted at %d of %s", deleted, Plural(total, "site"))
+	}
+	return w.Digest, SitesSummary(w.Sites)
+}
+
+// siteFixesText returns the section "What to do", with the fix (Mend) that each site reports.
+func siteFixesText(s Style, sites []Site) string {
+	var todo todos
+	for _, site := range sites {
+		// The fix for an unpublished push is displayed with that push, by unpublishedText.
+		if states.Ref(site.State) != states.Unpublished {
+			todo.add(site.Site, site.Mend)
+		}
+	}
+	return todo.text(s, maxTodos)
 }
 
 // hideRepeatedWaiting shortens the list of displayed sites. Of the sites that wait for the same reason, it
@@ -91,7 +95,7 @@ func hideRepeatedWaiting(displayed, hidden []Site) (stillDisplayed, nowHidden []
 func (w Where) sitesText(s Style, displayed, hidden []Site) string {
 	var hiddenStates []string
 	for _, x := range hidden {
-		hiddenStates = append(hiddenStates, cmp.Or(x.Purge, x.State))
+		hiddenStates = append(hiddenStates, x.displayedState())
 	}
 	if len(displayed) == 0 && len(hidden) > 0 {
 		return foldedText("site", hiddenStates, false /* hasDisplayedRows */)
@@ -99,9 +103,13 @@ func (w Where) sitesText(s Style, displayed, hidden []Site) string {
 	return SitesText(s, displayed, w.AsOf) + foldedText("site", hiddenStates, true /* hasDisplayedRows */)
 }
 
-// concern returns how much attention the row of the site needs.
+// displayedState returns the state of the ref at the site. If the ref was purged, which removes its image from all
+// sites, it returns the state of that purge instead.
+func (x Site) displayedState() string { return cmp.Or(x.Purge, x.State) }
+
+// concern returns how much attention the row of the site needs. A long table is sorted and shortened by it.
 func (x Site) concern() concern {
-	switch states.Ref(cmp.Or(x.Purge, x.State)) {
+	switch states.Ref(x.displayedState()) {
 	case states.Failed, states.Drifted, states.Unpublished, PurgeKept, PurgeRefused, PurgeTooOld:
 		return concernFailed
 	case states.Delivering:
@@ -112,7 +120,7 @@ func (x Site) concern() concern {
 	case states.Held, states.Accepted, PurgeAwaitsGC:
 		return concernIdle
 	case states.Delivered:
-		if x.Reason != "" {
+		if x.Reason != "" { // The site has the ref, but has a remark about it.
 			return concernIdle
 		}
 		return concernNone
@@ -149,42 +157,42 @@ func unconfirmedText(s Style, sites []Site) string {
 // SitesText returns a table with the state of a ref at each site. Ages are relative to now. If now is nil, the
 // table has times instead of ages.
 func SitesText(s Style, sites []Site, now *time.Time) string {
-	rows := make([][]cell, 0, len(sites))
-	head := []string{"SITE", "GROUP", "STATE", "DIGEST", "BYTES LEFT", "FOR", "REASON"}
-
-	// The column IN REGISTRY appears only if the repository has another name at some site.
-	const registryRefColumn = 2
+	// Some columns appear only if a site needs them: IN REGISTRY if the repository has another name there, and
+	// RECEIVED and SAVED if deltas have saved bytes there.
 	hasRegistryRefs := slices.ContainsFunc(sites, func(x Site) bool { return x.RegistryRef != "" })
-	if hasRegistryRefs {
-		head = slices.Insert(head, registryRefColumn, "IN REGISTRY")
-	}
+	hasSavings := slices.ContainsFunc(sites, func(x Site) bool { return x.BytesSaved > 0 })
 
+	head := []string{"SITE", "GROUP"}
+	if hasRegistryRefs {
+		head = append(head, "IN REGISTRY")
+	}
+	head = append(head, "STATE", "DIGEST", "BYTES LEFT", "FOR")
+	if hasSavings {
+		head = append(head, "RECEIVED", "SAVED")
+	}
+	head = append(head, "REASON")
+
+	rows := make([][]cell, 0, len(sites))
 	for _, site := range sites {
-		row := []cell{
-			plain(site.Site),
-			plain(site.Group),
-			stateCell(cmp.Or(site.Purge, site.State)),
+		row := []cell{plain(site.Site), plain(site.Group)}
+		if hasRegistryRefs {
+			row = append(row, plain(cmp.Or(site.RegistryRef, "same")))
+		}
+		row = append(row,
+			stateCell(site.displayedState()),
 			plain(site.digestText()),
 			number(bytesText(site.BytesLeft)),
 			plain(elapsed(now, site.Since)),
-			plain(site.reasonText(now)),
+		)
+		if hasSavings {
+			row = append(row, labeledNumber(bytesText(site.BytesReceived)), labeledNumber(bytesText(site.BytesSaved)))
 		}
-		if hasRegistryRefs {
-			row = slices.Insert(row, registryRefColumn, plain(cmp.Or(site.RegistryRef, "same")))
-		}
+		row = append(row, plain(site.reasonText(now)))
 		rows = append(rows, row)
 	}
 
-	// The columns RECEIVED and SAVED appear only if deltas have saved bytes at some site.
-	if slices.ContainsFunc(sites, func(x Site) bool { return x.BytesSaved > 0 }) {
-		reasonColumn := len(head) - 1
-		for i, site := range sites {
-			received := labeledNumber(bytesText(site.BytesReceived))
-			saved := labeledNumber(bytesText(site.BytesSaved))
-			rows[i] = slices.Insert(rows[i], reasonColumn, received, saved)
-		}
-		head = slices.Insert(head, reasonColumn, "RECEIVED", "SAVED")
-		head, rows, _ = withoutEmptyColumns(head, rows)
+	if hasSavings {
+		head, rows, _ = withoutEmptyColumns(head, rows) // This makes room for the two extra columns.
 	}
 	return table(s, head, rows)
 }
@@ -195,8 +203,11 @@ func (x Site) digestText() string {
 	current := cmp.Or(x.Digest, x.LastDigest)
 	// Held is a new image that waits for a promotion or a wave.
 	next := cmp.Or(x.Held, x.Want)
-	if next == "" || next == current || states.Ref(x.State) == states.Unpublished {
+	if next == "" || next == current {
 		return digests.Short(current)
+	}
+	if states.Ref(x.State) == states.Unpublished {
+		return digests.Short(current) // The site's own image is the newer one, and waits to be published.
 	}
 	return cmp.Or(digests.Short(current), x.missingDigestText()) + " → " + digests.Short(next)
 }
@@ -262,45 +273,50 @@ func SitesSummary(sites []Site) string {
 func (d Images) Text(s Style) string {
 	rows := make([][]cell, 0, len(d.Images))
 	for _, image := range d.Images {
-		digest := digests.Short(image.Digest)
-		size := ""
-		color := ""
-		if image.Size > 0 {
-			size = Bytes(image.Size)
-		}
-
-		switch {
-		case image.Held != "":
-			digest = cmp.Or(digest, "none") + " → " + digests.Short(image.Held)
-		case image.Deleted:
-			digest = "deleted"
-			color = dim
-		}
-
-		sites := ""
-		if image.Delivered != nil {
-			sites = fmt.Sprintf("%d of %d", *image.Delivered, image.Sites)
-		}
-		if image.Expired {
-			sites = "expired"
-			color = dim
-		}
-
-		rows = append(rows, []cell{
-			{text: image.Ref, color: color},
-			{text: digest, color: color},
-			number(sites),
-			number(size),
-			number(countText(image.Revision)),
-			number(nonzeroText(uint64(image.Referrers))),
-			plain(timeText(image.PublishedAt)),
-			plain(image.PublishedBy),
-			plain(image.Origin),
-		})
+		rows = append(rows, image.row())
 	}
 
 	head := []string{"REF", "DIGEST", "SITES", "SIZE", "REVISION", "REFERRERS", "PUBLISHED", "BY", "ORIGIN"}
 	return table(s, head, rows)
+}
+
+// row returns the cells of the image. A deleted or expired image is dimmed.
+func (image Image) row() []cell {
+	color := ""
+	digest := digests.Short(image.Digest)
+	switch {
+	case image.Held != "":
+		digest = cmp.Or(digest, "none") + " → " + digests.Short(image.Held)
+	case image.Deleted:
+		digest = "deleted"
+		color = dim
+	}
+
+	sites := ""
+	switch {
+	case image.Expired:
+		sites = "expired"
+		color = dim
+	case image.Delivered != nil:
+		sites = fmt.Sprintf("%d of %d", *image.Delivered, image.Sites)
+	}
+
+	size := ""
+	if image.Size > 0 {
+		size = Bytes(image.Size)
+	}
+
+	return []cell{
+		{text: image.Ref, color: color},
+		{text: digest, color: color},
+		number(sites),
+		number(size),
+		number(countText(image.Revision)),
+		number(nonzeroText(uint64(image.Referrers))),
+		plain(timeText(image.PublishedAt)),
+		plain(image.PublishedBy),
+		plain(image.Origin),
+	}
 }
 
 // Text returns the event as one line. The first columns have fixed widths, so that the lines of several events
@@ -433,7 +449,8 @@ func (p Publish) Text(s Style) string {
 
 	// A pin is an image that is published by its digest. Clean writes its ref as REPOSITORY@DIGEST, so the "@"
 	// identifies a pin.
-	if p.PinnedUntil == nil && strings.Contains(Clean(p.Ref), "@") {
+	isPin := strings.Contains(Clean(p.Ref), "@")
+	if isPin && p.PinnedUntil == nil {
 		line += "  pinned without an end"
 	}
 

@@ -35,26 +35,38 @@ func (t *todos) add(subject, fix string) {
 	t.subjectsByFix[fix] = append(t.subjectsByFix[fix], Clean(subject))
 }
 
-// text returns the section, or "" if there is nothing to do. It lists at most limit fixes. A limit of 0 lists
-// all fixes and all their subjects.
+// text returns the section, or "" if there is nothing to do. A positive limit selects the short form, which has
+// at most that many fixes. A limit of 0 selects the complete form.
 func (t *todos) text(s Style, limit int) string {
 	if len(t.fixes) == 0 {
 		return ""
 	}
 
-	text := "\n" + s.paint(bold, "What to do") + "\n"
-	for i, fix := range t.fixes {
-		if limit > 0 && i == limit {
-			return text + Plural(len(t.fixes)-limit, "more action") + "; to see them, run: fanoutctl describe SITE\n"
-		}
+	heading := "\n" + s.paint(bold, "What to do") + "\n"
+	if limit > 0 {
+		return heading + t.shortText(limit)
+	}
+	return heading + t.completeText()
+}
 
-		subjects := t.subjectsByFix[fix]
-		about := strings.Join(subjects, "; ")
-		if limit > 0 {
-			// The callers that set a limit add sites as subjects, and there can be many of them.
-			about = phrase.List(subjects, maxTodoSites)
-		}
-		text += about + ": " + Clean(fix) + "\n"
+// shortText lists the first limit fixes, and counts the others. It is meant for subjects that are sites. A fix
+// can have many of them, so their list is shortened, too.
+func (t *todos) shortText(limit int) string {
+	text := ""
+	for _, fix := range t.fixes[:min(len(t.fixes), limit)] {
+		text += phrase.List(t.subjectsByFix[fix], maxTodoSites) + ": " + Clean(fix) + "\n"
+	}
+	if omitted := len(t.fixes) - limit; omitted > 0 {
+		text += Plural(omitted, "more action") + "; to see them, run: fanoutctl describe SITE\n"
+	}
+	return text
+}
+
+// completeText lists all fixes with all their subjects.
+func (t *todos) completeText() string {
+	text := ""
+	for _, fix := range t.fixes {
+		text += strings.Join(t.subjectsByFix[fix], "; ") + ": " + Clean(fix) + "\n"
 	}
 	return text
 }

@@ -38,7 +38,7 @@ func NewTokenOf(r *adminv1.CreateTokenResponse, secret string) NewToken {
 		flags = []string{"--user", created.GetUser()}
 	}
 
-	// A standby is a witness, so it has no registry.
+	// A standby is a member that can take the place of headquarters. It runs without a registry.
 	if created.GetStandby() {
 		flags = append(flags, "--registry", "none")
 	}
@@ -172,10 +172,11 @@ func (d JoinedSite) Text(Style) string {
 		joined += " before"
 	}
 
+	needsManualStart := d.Start != ""
 	switch {
-	case d.Start != "" && !d.Changed:
+	case needsManualStart && !d.Changed:
 		return joined + ". Nothing was changed. To start its agent, run as the user who owns these files:\n  " + d.Start + "\n"
-	case d.Start != "":
+	case needsManualStart:
 		return joined + ". Start its agent, as the user who owns these files:\n  " + d.Start + "\n"
 	case !d.Changed:
 		return joined + ". Nothing was changed.\n"

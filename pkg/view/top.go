@@ -145,26 +145,10 @@ func (d Top) Text(s Style) string {
 	case len(d.Transfers) == 0:
 		b.WriteString("No transfers.\n")
 	default:
-		var rows [][]cell
-		for _, l := range d.Links {
-			rows = append(rows, []cell{
-				plain(cmp.Or(l.From, "?") + " → " + l.To),
-				number(countText(uint64(l.Transfers))),
-				number(cmp.Or(rateText(l.Rate), "0 B/s")),
-				number(bytesText(l.BytesLeft)),
-				number(timeLeftText(l.BytesLeft, l.Rate)),
-			})
+		if len(d.Links) > 0 {
+			b.WriteString(d.linksTable(s) + "\n")
 		}
-		if len(rows) > 0 {
-			b.WriteString(table(s, []string{"LINK", "BLOBS", "RATE", "BYTES LEFT", "ETA"}, rows) + "\n")
-		}
-
-		rows = nil
-		for _, t := range d.Transfers {
-			rows = append(rows, t.row(d.AsOf))
-		}
-		head := []string{"SITE", "FROM", "REF", "BLOB", "DONE", "OF", "PIECES", "RATE", "FOR", "STATE"}
-		b.WriteString(table(s, head, rows))
+		b.WriteString(d.transfersTable(s))
 	}
 
 	if d.LeftOut > 0 {
@@ -174,6 +158,28 @@ func (d Top) Text(s Style) string {
 		fmt.Fprintf(&b, "%s did not respond: %s\n", s.paint(yellow, Clean(cmp.Or(a.Site, a.Group))), Clean(a.Reason))
 	}
 	return b.String()
+}
+
+func (d Top) linksTable(s Style) string {
+	var rows [][]cell
+	for _, l := range d.Links {
+		rows = append(rows, []cell{
+			plain(cmp.Or(l.From, "?") + " → " + l.To),
+			number(countText(uint64(l.Transfers))),
+			number(cmp.Or(rateText(l.Rate), "0 B/s")),
+			number(bytesText(l.BytesLeft)),
+			number(timeLeftText(l.BytesLeft, l.Rate)),
+		})
+	}
+	return table(s, []string{"LINK", "BLOBS", "RATE", "BYTES LEFT", "ETA"}, rows)
+}
+
+func (d Top) transfersTable(s Style) string {
+	var rows [][]cell
+	for _, t := range d.Transfers {
+		rows = append(rows, t.row(d.AsOf))
+	}
+	return table(s, []string{"SITE", "FROM", "REF", "BLOB", "DONE", "OF", "PIECES", "RATE", "FOR", "STATE"}, rows)
 }
 
 // row returns the cells of the transfer. Its duration is measured up to now.
