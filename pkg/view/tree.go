@@ -51,41 +51,57 @@ func (p Picture) Text(s Style) string {
 func (p Picture) todos() *todos {
 	var out todos
 	for _, prob := range p.Problems() {
-		// A fix makes sense alone only if a row of the table describes the problem. Two kinds of problem may
-		// have no such row, so their summary goes before the fix: a problem without a site, and a notice. A
-		// notice is less severe than an error, and its fix needs more than a command.
-		kind := problem.KindOf(prob.Cause)
-		isNotice := kind.StatusHasFix && kind.Severity != problem.Error
-		needsSummary := prob.Subject.Site == "" || isNotice
-
-		switch {
-		case prob.State != "":
-			// The problem is the state of a site or a group, which its row already describes.
-			out.add(prob.Subject.name(), prob.Fix)
-		case kind.NotInTree:
-			// The problem does not concern delivery, so the tree leaves it out.
-		case prob.concernsOnlyAffected():
-			for _, group := range prob.Affected {
-				out.add(group, prob.Summary+"; "+prob.Fix)
-			}
-		case needsSummary && prob.Fix != "":
-			out.add(prob.Subject.name(), prob.Summary+"; "+prob.Fix)
-		case prob.Severity != SeverityDecision: // Decisions are printed in paragraphs of their own.
-			out.add(prob.Subject.name(), prob.Fix)
-		}
+		addProblemFix(&out, prob)
 	}
 
-	// Add the fixes (Mend) that sites report without having a problem, for example while they wait. Skip
-	// silent sites, because their last report may be out of date.
+	// Add the fixes (Mend) that sites report without having a problem, for example while they wait.
 	for _, g := range p.Groups {
 		for _, m := range g.Members {
+			if states.Site(m.State).IsSilent() {
+				continue // Its last report may be out of date.
+			}
 			isListed := slices.Contains(out.subjectsByFix[m.Mend], Clean(m.Site))
-			if !isListed && !states.Site(m.State).IsSilent() {
+			if !isListed {
 				out.add(m.Site, m.Mend)
 			}
 		}
 	}
 	return &out
+}
+
+// addProblemFix adds the fix for a problem to the section "What to do". A fix makes sense alone only if a row of
+// the table describes the problem. Otherwise the summary of the problem goes before it.
+func addProblemFix(out *todos, prob Problem) {
+	fixWithSummary := prob.Summary + "; " + prob.Fix
+	switch {
+	case prob.State != "":
+		// The problem is the state of a site or a group, which its row already describes.
+		out.add(prob.Subject.name(), prob.Fix)
+	case problem.KindOf(prob.Cause).NotInTree:
+		// The problem does not concern delivery, so the tree leaves it out.
+	case prob.concernsOnlyAffected():
+		for _, group := range prob.Affected {
+			out.add(group, fixWithSummary)
+		}
+	case mayLackRow(prob) && prob.Fix != "":
+		out.add(prob.Subject.name(), fixWithSummary)
+	case prob.Severity == SeverityDecision:
+		// Decisions are printed in paragraphs of their own.
+	default:
+		out.add(prob.Subject.name(), prob.Fix)
+	}
+}
+
+// mayLackRow reports whether the table may have no row that describes the problem.
+func mayLackRow(prob Problem) bool {
+	if prob.Subject.Site == "" {
+		return true
+	}
+
+	// A site's row may also say nothing of a notice, which is less severe than an error, and whose fix needs more
+	// than a command (StatusHasFix).
+	kind := problem.KindOf(prob.Cause)
+	return kind.StatusHasFix && kind.Severity != problem.Error
 }
 
 // table returns the table of groups and sites. If the style folds long tables, healthy groups may only be
@@ -100,8 +116,8 @@ func (p Picture) table(s Style) string {
 	rows := p.rows()
 	hiddenHealthy := 0
 	if s.shouldFold(len(rows)) {
-		p, hiddenHealthy = p.problemsFirst()
-		rows = p.rows()
+		rows = p.problemsFirst().rows()
+		hiddenHealthy = p.countFoldableGroups()
 	}
 
 	if !p.Wide {
@@ -113,21 +129,15 @@ func (p Picture) table(s Style) string {
 }
 
 // problemsFirst returns a copy of p that hides healthy subtrees, and lists unhealthy subtrees before their
-// siblings. hiddenHealthy counts the groups that only the copy hides. It leaves out the groups that the options
-// Depth and Unhealthy already hide.
-func (p Picture) problemsFirst() (_ Picture, hiddenHealthy int) {
+// siblings.
+func (p Picture) problemsFirst() Picture {
 	all := p.arrange()
 	concerns := map[string]concern{}
 	for i, placed := range all {
-		if !p.allHealthy(all[i:subtreeEnd(all, i)]) {
+		if p.allHealthy(all[i:subtreeEnd(all, i)]) {
+			concerns[placed.group.Group] = concernNone
+		} else {
 			concerns[placed.group.Group] = concernWarning
-			continue
-		}
-
-		concerns[placed.group.Group] = concernNone
-		isWithinDepth := p.Depth == 0 || placed.depth < p.Depth
-		if !p.Unhealthy && placed.depth > 0 && isWithinDepth {
-			hiddenHealthy++
 		}
 	}
 
@@ -135,57 +145,83 @@ func (p Picture) problemsFirst() (_ Picture, hiddenHealthy int) {
 	unhealthyGroups, healthyGroups := triage(p.Groups, func(g Group) concern { return concerns[g.Group] })
 	p.Groups = slices.Concat(unhealthyGroups, healthyGroups)
 	p.Fold = true
-	return p, hiddenHealthy
+	return p
+}
+
+// countFoldableGroups counts the groups that Fold hides, without those that the options Depth and Unhealthy hide
+// anyway.
+func (p Picture) countFoldableGroups() int {
+	if p.Unhealthy {
+		return 0 // It hides all groups that Fold hides.
+	}
+
+	count := 0
+	all := p.arrange()
+	for i, placed := range all {
+		isTop := placed.depth == 0
+		isWithinDepth := p.Depth == 0 || placed.depth < p.Depth
+		if !isTop && isWithinDepth && p.allHealthy(all[i:subtreeEnd(all, i)]) {
+			count++
+		}
+	}
+	return count
 }
 
 // rows returns a row for each displayed group and site. Hidden subtrees that follow each other at the same
 // depth share one summary row.
 func (p Picture) rows() (rows [][]cell) {
-	all := p.arrange()
-	// folded collects the hidden subtrees for the next summary row, and flush writes that row.
-	var folded foldedGroups
-	flush := func() {
-		if folded.groups > 0 {
-			rows = append(rows, folded.row())
-		}
-		folded = foldedGroups{}
-	}
-
-	for i := 0; i < len(all); {
-		placed := all[i]
-		end := subtreeEnd(all, i)
-		hide := p.hidesSubtree(all[i:end])
-
-		continuesFold := hide && folded.depth == placed.depth
-		if folded.groups > 0 && !continuesFold {
-			flush()
-		}
-
-		if hide {
-			folded.depth = placed.depth
-			for _, x := range all[i:end] {
-				folded.addGroup(x.group)
-			}
-			i = end
+	remaining := p.arrange()
+	for len(remaining) > 0 {
+		if hidden := p.leadingHiddenSubtrees(remaining); len(hidden) > 0 {
+			rows = append(rows, hiddenGroupsRow(hidden))
+			remaining = remaining[len(hidden):]
 			continue
 		}
 
-		rows = append(rows, p.groupRow(placed))
-		healthySites := foldedGroups{depth: placed.depth + 1} // The option Unhealthy hides these sites.
-		for _, m := range placed.group.Members {
-			if p.Unhealthy && problem.SiteIsHealthy(m.facts(), p.AsOf) {
-				healthySites.addSite(m)
-			} else {
-				rows = append(rows, p.memberRow(placed, m))
-			}
-		}
-		if healthySites.sites > 0 {
-			rows = append(rows, healthySites.row())
-		}
-		i++
+		rows = append(rows, p.groupRow(remaining[0]))
+		rows = append(rows, p.siteRows(remaining[0])...)
+		remaining = remaining[1:]
 	}
+	return rows
+}
 
-	flush()
+// leadingHiddenSubtrees returns the beginning of groups, as far as it consists of hidden subtrees at the depth
+// of the first group. The result is empty if the first group is displayed.
+func (p Picture) leadingHiddenSubtrees(groups []placedGroup) []placedGroup {
+	end := 0
+	for end < len(groups) && groups[end].depth == groups[0].depth {
+		subtree := groups[end:subtreeEnd(groups, end)]
+		if !p.hidesSubtree(subtree) {
+			break
+		}
+		end += len(subtree)
+	}
+	return groups[:end]
+}
+
+// hiddenGroupsRow returns the summary row for hidden groups, indented like the first of them.
+func hiddenGroupsRow(hidden []placedGroup) []cell {
+	folded := foldedGroups{depth: hidden[0].depth}
+	for _, placed := range hidden {
+		folded.addGroup(placed.group)
+	}
+	return folded.row()
+}
+
+// siteRows returns the rows for the sites of a group. With the option Unhealthy, the healthy sites share one
+// summary row at the end.
+func (p Picture) siteRows(placed placedGroup) (rows [][]cell) {
+	healthySites := foldedGroups{depth: placed.depth + 1}
+	for _, m := range placed.group.Members {
+		if p.Unhealthy && problem.SiteIsHealthy(m.facts(), p.AsOf) {
+			healthySites.addSite(m)
+		} else {
+			rows = append(rows, p.memberRow(placed, m))
+		}
+	}
+	if healthySites.sites > 0 {
+		rows = append(rows, healthySites.row())
+	}
 	return rows
 }
 
@@ -295,7 +331,8 @@ func (f *foldedGroups) text() string {
 func (p Picture) groupRow(placed placedGroup) []cell {
 	group := placed.group
 	name := nonEmptyJoin(group.Group, " ", group.DisplayName)
-	if pathParent := parentPath(group.Group); group.Parent != "" && group.Parent != pathParent {
+	hasUnusualParent := group.Parent != "" && group.Parent != parentPath(group.Group)
+	if hasUnusualParent {
 		name += " (attached to " + group.Parent + ")"
 	}
 
@@ -342,23 +379,28 @@ func hasNeverReported(state string, revision uint64) bool {
 	return revision == 0 && states.Site(state).IsSilent()
 }
 
-// memberRow returns the row of the site m, which is a member of the placed group. The row marks the group's
-// leader as "(root)".
-func (p Picture) memberRow(placed placedGroup, m Member) []cell {
-	group := placed.group
+// nameWithRoles returns the name of the site, followed by its roles in its group.
+func (m Member) nameWithRoles(group Group) string {
 	name := m.Site
-	if m.Site == group.Root {
+	switch m.Site {
+	case group.Root: // the leader
 		name += " (root)"
-	}
-	if m.Site == group.Carrier && group.Carrier != group.Root {
+	case group.Carrier: // the member that fetches content from the parent group
 		name += " (carrier)"
 	}
+
+	// A witness is a member without a registry. It needs no mark if the column STATE already says "witness".
+	isWitness := m.RegistryType == "none"
 	if m.Standby {
 		name += " (standby)"
-	} else if m.RegistryType == "none" && states.Site(m.State) != states.Witness {
+	} else if isWitness && states.Site(m.State) != states.Witness {
 		name += " (witness)"
 	}
+	return name
+}
 
+// memberRow returns the row of the site m, which is a member of the placed group.
+func (p Picture) memberRow(placed placedGroup, m Member) []cell {
 	lag := ""
 	if m.Lag > 0 || m.LagSeconds >= 1 {
 		lag = lagText(m.Lag, m.LagSeconds)
@@ -369,7 +411,7 @@ func (p Picture) memberRow(placed placedGroup, m Member) []cell {
 	}
 
 	row := []cell{
-		plain(strings.Repeat("  ", placed.depth+1) + name),
+		plain(strings.Repeat("  ", placed.depth+1) + m.nameWithRoles(placed.group)),
 		stateCell(m.State),
 		number(revision),
 		number(lag),
@@ -455,16 +497,17 @@ func (m Member) remarks(now *time.Time) []string {
 // disksText returns the free and total space on the disk of the spool, and on the disk of an embedded
 // registry. The second disk is left out if its text is the same.
 func disksText(m Member) string {
-	var out []string
+	var texts []string
 	for _, d := range []*Disk{m.Disk, m.RegistryDisk} {
-		if d != nil {
-			text := Bytes(d.Free) + " of " + Bytes(d.Total)
-			if len(out) == 0 || out[0] != text {
-				out = append(out, text)
-			}
+		if d == nil {
+			continue
+		}
+		text := Bytes(d.Free) + " of " + Bytes(d.Total)
+		if !slices.Contains(texts, text) {
+			texts = append(texts, text)
 		}
 	}
-	return strings.Join(out, ", registry ")
+	return strings.Join(texts, ", registry ")
 }
 
 // untilText describes an expiry time relative to now. It returns the time itself if now is nil, and "" if then
@@ -555,17 +598,29 @@ type placedGroup struct {
 
 // arrange returns the groups in depth-first order, so that each group is followed by the groups below it.
 // t.Groups may be in any order.
-//
-// A group without a known parent is at the top level. Groups can name each other as parents while the tree
-// changes. The first of them is then at the top level, too.
 func (t Tree) arrange() []placedGroup {
+	tops, children := t.topsAndChildren()
+	walk := groupWalk{children: children, seen: map[string]bool{}}
+	for _, g := range tops {
+		walk.visit(g, 0)
+	}
+
+	// Groups can name each other as parents while the tree changes. No top group leads to such a cycle, so the
+	// first group that is still left goes to the top level, too.
+	for _, g := range t.Groups {
+		walk.visit(g, 0)
+	}
+	return walk.placed
+}
+
+// topsAndChildren returns the groups without a known parent, and the other groups by the path of their parent.
+func (t Tree) topsAndChildren() (tops []Group, children map[string][]Group) {
 	known := map[string]bool{}
 	for _, g := range t.Groups {
 		known[g.Group] = true
 	}
 
-	children := map[string][]Group{}
-	var tops []Group
+	children = map[string][]Group{}
 	for _, g := range t.Groups {
 		parent := g.Parent
 		if parent == "" && !g.Answers {
@@ -579,31 +634,26 @@ func (t Tree) arrange() []placedGroup {
 		}
 		children[parent] = append(children[parent], g)
 	}
+	return tops, children
+}
 
-	var out []placedGroup
-	seen := map[string]bool{}
-	var walk func(g Group, depth int)
-	walk = func(g Group, depth int) {
-		if seen[g.Group] {
-			return
-		}
-		seen[g.Group] = true
-		out = append(out, placedGroup{group: g, depth: depth})
-		for _, child := range children[g.Group] {
-			walk(child, depth+1)
-		}
-	}
+// groupWalk collects groups in depth-first order.
+type groupWalk struct {
+	children map[string][]Group
+	seen     map[string]bool
+	placed   []placedGroup
+}
 
-	for _, g := range tops {
-		walk(g, 0)
+// visit places a group and the groups below it. It skips the groups that already have a place.
+func (w *groupWalk) visit(g Group, depth int) {
+	if w.seen[g.Group] {
+		return
 	}
-
-	// Groups whose parents form a cycle can't be reached from a top group, so start a walk at each group that
-	// is left.
-	for _, g := range t.Groups {
-		walk(g, 0)
+	w.seen[g.Group] = true
+	w.placed = append(w.placed, placedGroup{group: g, depth: depth})
+	for _, child := range w.children[g.Group] {
+		w.visit(child, depth+1)
 	}
-	return out
 }
 
 // parentPath returns the path of a group without its last element. It returns "" for headquarters.

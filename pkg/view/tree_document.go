@@ -78,7 +78,8 @@ type Group struct {
 	// OpenProjects lists the projects that are private at headquarters, but that a site of the group serves
 	// without a login.
 	OpenProjects []string `json:"openProjects,omitempty"`
-	// MixedProjects, MixedSettings and LostTags describe differences between the registries of headquarters.
+	// MixedProjects, MixedSettings and LostTags describe how the registries of headquarters differ from each
+	// other.
 	MixedProjects []mixedProject `json:"mixedProjects,omitempty"`
 	MixedSettings []mixedSetting `json:"mixedSettings,omitempty"`
 	LostTags      []lostTags     `json:"lostTags,omitempty"`
@@ -104,8 +105,8 @@ type Group struct {
 	// Sentences contains the texts above in a form that can be translated.
 	Sentences Sentences `json:"sentences,omitzero"`
 
-	// ownReason is Reason without the part that is the reason of a member. The table displays it in the row of
-	// the group. It is nil if the response comes from an older agent.
+	// ownReason is the part of Reason that concerns the group itself, and not one of its members. The table
+	// displays it in the row of the group. It is nil if the response comes from an older agent.
 	ownReason *string
 }
 
@@ -199,7 +200,8 @@ type Member struct {
 
 	// CauseSince is when Cause began, which may be later than Since. It is nil if that is not known.
 	CauseSince *time.Time `json:"causeSince,omitempty"`
-	// OtherCauses lists the conditions that the site reports in addition to Cause.
+	// OtherCauses lists the conditions that the site reports in addition to Cause. It is a pointer so that a
+	// Member can be compared with ==.
 	OtherCauses *[]OtherCause `json:"otherCauses,omitempty"`
 	// Sentences contains the texts above in a form that can be translated.
 	Sentences Sentences `json:"sentences,omitzero"`

@@ -68,20 +68,7 @@ func (u Unpublish) Text(style Style) string {
 		return u.purgeText(style)
 	}
 
-	ref := style.paint(bold, Clean(u.Ref))
-	text := fmt.Sprintf("%s was deleted as revision %s; all sites will delete the tag. Previous digest: %s",
-		ref, countText(u.Revision), Clean(u.Digest))
-	if u.Already {
-		text = fmt.Sprintf("%s is already deleted, as revision %s", ref, countText(u.Revision))
-		if u.DeletedBy != "" {
-			text += " by " + Clean(u.DeletedBy)
-		}
-		if u.DeletedAt != nil {
-			text += " at " + timeText(u.DeletedAt)
-		}
-		text += "; nothing was changed. Previous digest: " + Clean(u.Digest)
-	}
-
+	text := u.deletionText(style)
 	if u.Sites != nil {
 		gone, total := countDelivered(*u.Sites)
 		text += fmt.Sprintf("\nDeleted at %d of %s", gone, Plural(total, "site"))
@@ -90,6 +77,24 @@ func (u Unpublish) Text(style Style) string {
 		text += "\nTo restore it until " + timeText(u.UndoUntil) + ", run: fanoutctl undo " + Clean(u.Ref)
 	}
 	return text + "\n"
+}
+
+// deletionText reports in one line that the tag was deleted, by this command or earlier.
+func (u Unpublish) deletionText(style Style) string {
+	ref := style.paint(bold, Clean(u.Ref))
+	if !u.Already {
+		return fmt.Sprintf("%s was deleted as revision %s; all sites will delete the tag. Previous digest: %s",
+			ref, countText(u.Revision), Clean(u.Digest))
+	}
+
+	text := fmt.Sprintf("%s is already deleted, as revision %s", ref, countText(u.Revision))
+	if u.DeletedBy != "" {
+		text += " by " + Clean(u.DeletedBy)
+	}
+	if u.DeletedAt != nil {
+		text += " at " + timeText(u.DeletedAt)
+	}
+	return text + "; nothing was changed. Previous digest: " + Clean(u.Digest)
 }
 
 // countDelivered returns the number of sites at which a ref matches the catalog, and the number of all sites
@@ -112,7 +117,8 @@ type Changed struct {
 	Settled uint32 `json:"settled,omitempty"`
 	// Losers are the digests that lost in the resolved conflicts.
 	Losers []string `json:"losers,omitempty"`
-	// Waiting are the sites that serve the ref only after a promotion, since a policy stages the repository.
+	// Waiting are the sites that serve the new digest only after a person has promoted it. A policy can require
+	// that for a repository.
 	Waiting []string `json:"waiting,omitempty"`
 	// RolledBack is set if the image should not be promoted, because it was rolled back or refused before.
 	RolledBack *RolledBack `json:"rolledBack,omitempty"`
@@ -149,7 +155,11 @@ func (c Changed) Text(style Style) string {
 	const maxNames, noIndent = 5, 0
 	waitingText := fmt.Sprintf("%s still without it: %s. ", Plural(len(c.Waiting), "site"), shortList(c.Waiting, maxNames))
 	if c.RolledBack != nil {
-		return text + wrap(waitingText+Clean(c.RolledBack.Text())+". Push a fixed image and promote that.", noIndent, textWidth)
+		// The image was rolled back or refused before, so do not suggest promoting it.
+		advice := Clean(c.RolledBack.Text()) + ". Push a fixed image and promote that."
+		return text + wrap(waitingText+advice, noIndent, textWidth)
 	}
-	return text + wrap(waitingText+"To bring it there, run:", noIndent, textWidth) + "  fanoutctl promote " + Clean(c.Ref) + "\n"
+
+	text += wrap(waitingText+"To bring it there, run:", noIndent, textWidth)
+	return text + "  fanoutctl promote " + Clean(c.Ref) + "\n"
 }
