@@ -13,7 +13,8 @@ import (
 )
 
 // Unpublished is a push to a registry at headquarters that is not published yet. No other site gets the image
-// until it is published.
+// until it is published. Three special cases have the same type: a deleted tag (Digest is empty), new referrers
+// (Referrers), and a ref that can't be read (Unread).
 type Unpublished struct {
 	Ref  string `json:"ref"`
 	Site string `json:"site"`
@@ -66,26 +67,28 @@ func unpublishedOf(list []*treev1.PendingRef) (out []Unpublished) {
 
 // text describes what was pushed, to which site, and when.
 func (u Unpublished) text(now *time.Time) string {
-	description := u.Site + " shows " + digests.Short(u.Digest)
+	since := sinceText(now, u.Since)
 	switch {
 	case u.Unread:
-		description = u.Site + " can't read it"
+		return u.Site + " can't read it" + since
 	case u.Referrers:
-		description = u.Site + " has new referrers of " + digests.Short(u.Digest)
+		return u.Site + " has new referrers of " + digests.Short(u.Digest) + since
 	case u.Digest == "":
-		description = "the deletion at " + u.Site
+		return "the deletion at " + u.Site + since
 	}
-	return description + sinceText(now, u.Since)
+	return u.Site + " shows " + digests.Short(u.Digest) + since
 }
 
-// reasonText returns the reason and the time of the next attempt, in the same words as the table of sites.
+// reasonText returns the reason and the time of the next attempt.
 func (u Unpublished) reasonText(now *time.Time) string {
-	return Site{
+	// Describe the push as a row of the table of sites, so that both use the same words.
+	row := Site{
 		State:       string(states.Unpublished),
 		Reason:      cmp.Or(u.Summary, u.Reason),
 		Attempts:    u.Attempts,
 		NextAttempt: u.NextAttempt,
-	}.reasonText(now)
+	}
+	return row.reasonText(now)
 }
 
 // unpublishedText lists the unpublished pushes of a ref, with their fixes. It omits the reason of a push if

@@ -8,8 +8,8 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// UnreadRegistry is a registry at headquarters that may have received pushes that its agent has not seen. If
-// neither Silent nor Polled is set, the agent can't read the registry.
+// UnreadRegistry is a registry at headquarters that may have received pushes that its agent has not seen. There
+// are three possible reasons: Silent, Polled, or, if neither is set, that the agent can't read the registry.
 type UnreadRegistry struct {
 	Site string `json:"site"`
 	// Since is the time after which pushes may be unknown.
@@ -36,14 +36,15 @@ func UnreadOf(list []*treev1.UnreadRegistry) (out []UnreadRegistry) {
 
 // Text explains why pushes may be unknown. Ages are relative to now, which can be nil.
 func (r UnreadRegistry) Text(now *time.Time) string {
-	since := sinceText(now, r.Since)
-	reason := "its registry can't be read" + since
+	var reason string
 	switch {
 	case r.Polled:
 		reason = "its registry was last read" + timeWithAgeText(" at ", now, r.Since) +
 			", and no notification has arrived since"
 	case r.Silent:
-		reason = "it doesn't respond" + since
+		reason = "it doesn't respond" + sinceText(now, r.Since)
+	default:
+		reason = "its registry can't be read" + sinceText(now, r.Since)
 	}
 	return "newer pushes to " + r.Site + " are not known: " + reason
 }

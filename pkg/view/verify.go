@@ -13,7 +13,8 @@ const (
 	VerifyEqual       = "equal"
 	VerifyDifferent   = "different"
 	VerifyUnreachable = "unreachable"
-	VerifyWitness     = "witness"
+	// VerifyWitness means that the site has no registry to check.
+	VerifyWitness = "witness"
 	// VerifyUnknown means that no difference was found, but the check was not complete.
 	VerifyUnknown = "unknown"
 	// VerifyAccepted means that all differences are local changes that the configuration accepts.
@@ -75,18 +76,7 @@ type Difference struct {
 // Add adds one message of the response stream to the document. The messages of several sites may be
 // interleaved.
 func (v *Verify) Add(m *adminv1.VerifyResponse) {
-	i := slices.IndexFunc(v.Sites, func(site VerifiedSite) bool { return site.Site == m.GetSite() })
-	if i < 0 {
-		i = len(v.Sites)
-		v.Sites = append(v.Sites, VerifiedSite{
-			Site:        m.GetSite(),
-			Group:       m.GetGroup(),
-			State:       VerifyUnknown,
-			Differences: []Difference{},
-		})
-	}
-
-	site := &v.Sites[i]
+	site := v.findOrAddSite(m.GetSite(), m.GetGroup())
 	switch {
 	case m.GetRef() != nil:
 		site.refs = append(site.refs, m.GetRef())
@@ -115,6 +105,19 @@ func (v *Verify) Add(m *adminv1.VerifyResponse) {
 		site.Bytes = d.GetBytes()
 		site.Repaired = d.GetRepaired()
 	}
+}
+
+// findOrAddSite returns the entry of a site. A new entry has the state VerifyUnknown, until the site reports that
+// it is done.
+func (v *Verify) findOrAddSite(name, group string) *VerifiedSite {
+	for i := range v.Sites {
+		if v.Sites[i].Site == name {
+			return &v.Sites[i]
+		}
+	}
+
+	v.Sites = append(v.Sites, VerifiedSite{Site: name, Group: group, State: VerifyUnknown, Differences: []Difference{}})
+	return &v.Sites[len(v.Sites)-1]
 }
 
 // Sort sorts the sites, with parents before children.

@@ -127,8 +127,7 @@ func (c VersionChange) changesAnyWave() bool {
 }
 
 // text returns the version of the image, or its digest if it has no version, followed by the day of its build.
-// other is the image that is displayed next to v. If the two are different images with the same version, the
-// digest is added to distinguish them.
+// other is the image that is displayed next to v.
 func (v ImageVersion) text(other ImageVersion) string {
 	if v.Digest == "" {
 		return "none"
@@ -136,9 +135,12 @@ func (v ImageVersion) text(other ImageVersion) string {
 
 	digest := strings.TrimPrefix(digests.Short(v.Digest), "sha256:")
 	text := v.Version
-	isAmbiguous := v.Version == other.Version && v.Digest != other.Digest
-	if text == "" || isAmbiguous {
-		text = strings.TrimPrefix(text+" "+digest, " ")
+	switch {
+	case v.Version == "":
+		text = digest
+	case v.Version == other.Version && v.Digest != other.Digest:
+		// Two different images have the same version, so the digest has to tell them apart.
+		text = strings.TrimPrefix(v.Version+" "+digest, " ")
 	}
 
 	if v.Created != nil {
@@ -178,7 +180,7 @@ func ReleaseDiffOf(f *catalogv1.ReleaseFile, r *adminv1.StartRolloutResponse) Re
 	}
 	doc.Warnings = append(doc.Warnings, r.GetWarnings()...)
 
-	if r.GetExisting() {
+	if r.GetExisting() { // A rollout was already started from this file.
 		doc.Rollout = r.GetRollout().GetId()
 		doc.Phase = r.GetRollout().GetPhase()
 		doc.LeftOut = LeftOut(r.GetRollout())
@@ -206,38 +208,47 @@ func ChangedSince(r *adminv1.RolloutsResponse) (refs []string) {
 	if len(r.GetRollouts()) == 0 || r.GetRollouts()[0].GetPhase() != catalog.RolloutSucceeded {
 		return nil
 	}
-
-	// The index i is also valid for the refs of each site, because a site lists them in the same order: first
-	// the refs that the rollout moves (its items), and then the unchanged refs.
 	rollout := r.GetRollouts()[0]
-	for i, item := range slices.Concat(rollout.GetItems(), rollout.GetUnchanged()) {
-		isReplacedAt := func(site *adminv1.RolloutSite) bool {
-			if i >= len(site.GetRefs()) {
-				return false
-			}
-			ref := site.GetRefs()[i]
-			if states.Of(ref).Is(states.Unsubscribed, states.Unknown) {
-				return false
-			}
-			return ref.GetWant() != item.GetTarget().GetDigest() && groupHadImage(rollout, site.GetGroup(), i)
-		}
 
-		if slices.ContainsFunc(r.GetSites(), isReplacedAt) {
-			refs = append(refs, item.GetRepository()+":"+item.GetTag())
+	// Each site lists its refs in this order: first the refs that the rollout moves (its items), and then the
+	// unchanged refs.
+	allRefs := slices.Concat(rollout.GetItems(), rollout.GetUnchanged())
+	for refIndex, item := range allRefs {
+		for _, site := range r.GetSites() {
+			isReplaced := wantsOtherImage(site, refIndex, item.GetTarget().GetDigest()) &&
+				groupHadImage(rollout, site.GetGroup(), refIndex)
+			if isReplaced {
+				refs = append(refs, item.GetRepository()+":"+item.GetTag())
+				break
+			}
 		}
 	}
 	return refs
 }
 
+// wantsOtherImage reports whether a site is known to want another image than digest for its ref at refIndex.
+func wantsOtherImage(site *adminv1.RolloutSite, refIndex int, digest string) bool {
+	if refIndex >= len(site.GetRefs()) {
+		return false
+	}
+	ref := site.GetRefs()[refIndex]
+	if states.Of(ref).Is(states.Unsubscribed, states.Unknown) {
+		return false
+	}
+	return ref.GetWant() != digest
+}
+
 // groupHadImage reports whether a group had an image of a rollout, because it got the release or already
 // served the image before. refIndex is an index into the rollout's items, followed by its unchanged refs.
 func groupHadImage(r *catalogv1.Rollout, group string, refIndex int) bool {
-	if refIndex >= len(r.GetItems()) {
-		// All groups served an unchanged ref when the rollout started. So the group had the image unless a
-		// step records that it joined later.
-		return !slices.ContainsFunc(r.GetSteps(), func(s *catalogv1.RolloutStep) bool {
+	isUnchangedRef := refIndex >= len(r.GetItems())
+	if isUnchangedRef {
+		// All groups served this image when the rollout started. The steps, which are the rollout's history,
+		// record the groups that joined later.
+		joinedLater := slices.ContainsFunc(r.GetSteps(), func(s *catalogv1.RolloutStep) bool {
 			return catalog.TypedStep(s).GetJoined() == group
 		})
+		return !joinedLater
 	}
 
 	return slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool {
@@ -266,24 +277,28 @@ func (d ReleaseDiff) Text(s Style) string {
 	text := head + "\n"
 	if len(changes) > 0 {
 		text += "\n" + versionsText(s, changes, "-o json")
-	}
-
-	// If the rollout has succeeded and images still differ, explain why.
-	if len(changes) > 0 && d.Phase == catalog.RolloutSucceeded {
-		reasons := ""
-		if len(d.LeftOut) > 0 {
-			reasons = "The rollout left out " + shortList(d.LeftOut, maxNamesInNote) + ". "
+		if d.Phase == catalog.RolloutSucceeded {
+			text += "\n" + d.stillDifferentNote()
 		}
-		if len(d.ChangedSince) > 0 {
-			reasons += "Other images replaced " + shortList(d.ChangedSince, maxNamesInNote) + " since. "
-		}
-		text += "\n" + wrap(reasons+"To release the file again, run release apply with --again.", 0 /* indent */, textWidth)
 	}
 
 	if same := len(d.Versions) - len(changes); same > 0 {
 		text += fmt.Sprintf("\nNo difference: %s.\n", Plural(same, "image"))
 	}
 	return text + warningsText(s, d.Warnings)
+}
+
+// stillDifferentNote explains why images differ although the rollout has succeeded, and what to do about it.
+func (d ReleaseDiff) stillDifferentNote() string {
+	note := ""
+	if len(d.LeftOut) > 0 {
+		note += "The rollout left out " + shortList(d.LeftOut, maxNamesInNote) + ". "
+	}
+	if len(d.ChangedSince) > 0 {
+		note += "Other images replaced " + shortList(d.ChangedSince, maxNamesInNote) + " since. "
+	}
+	note += "To release the file again, run release apply with --again."
+	return wrap(note, 0 /* indent */, textWidth)
 }
 
 // warningsText returns an empty line followed by the warnings, or "" if there are none.

@@ -8,7 +8,7 @@ import (
 
 const (
 	// foldRefsAbove is the number of refs that the preview of a promotion lists individually. If there are
-	// more, it combines the refs that change in the same way.
+	// more, it combines the refs that change in the same way into sets, and lists at most this many sets.
 	foldRefsAbove = 20
 	// fewRefs is the number of refs that a preview with many refs names before it describes the changes.
 	fewRefs = 5
@@ -17,13 +17,16 @@ const (
 )
 
 // versionsText returns a table of the images that each wave serves before and after a promotion. Waves that
-// serve the same image share a row. A row that names no wave applies to all waves.
+// serve the same image share a row. A row that names no wave applies to all waves. For example:
 //
-// If there are many refs, the refs that need attention come first, and refs that change in the same way share
-// their rows. showAllOption is the command-line option that lists every ref, for the hint below the table.
+//	REF            NOW    THEN   WAVES
+//	shop/web:live  2.4.1  2.5.0  canary
+//	  and 7 more   2.4.0  2.5.0  cities, villages
+//
+// If there are many refs, the list is folded: the refs that change in the same way form a set that shares its
+// rows, as above. showAllOption is the command-line option that lists every ref, for the hint below the table.
 func versionsText(s Style, list []VersionChange, showAllOption string) string {
-	// The refs in each set share their rows. Unless the list is folded, each ref is a set of its own.
-	sets := make([][]VersionChange, 0, len(list))
+	var sets [][]VersionChange
 	if len(list) > foldRefsAbove && !s.All {
 		sets = foldVersions(list)
 	} else {
@@ -32,76 +35,84 @@ func versionsText(s Style, list []VersionChange, showAllOption string) string {
 		}
 	}
 
+	// There can be too many sets, too. Those that need attention come first, so the last ones are left out.
 	var rows [][]cell
-	omitted := 0
-	for i, refs := range sets {
-		if i >= foldRefsAbove && !s.All {
-			omitted += len(refs)
-			continue
+	omittedRefs := 0
+	for i, set := range sets {
+		if i < foldRefsAbove || s.All {
+			rows = append(rows, versionRows(set)...)
+		} else {
+			omittedRefs += len(set)
 		}
-
-		// The first row names the first ref of the set, and the second row counts the other refs.
-		setRows := versionRows(refs)
-		if n := len(refs) - 1; n > 0 {
-			if len(setRows) == 1 {
-				setRows = append(setRows, []cell{{}})
-			}
-			setRows[1][0] = plain(fmt.Sprintf("  and %d more", n))
-		}
-		rows = append(rows, setRows...)
 	}
 
 	text := table(s, []string{"REF", "NOW", "THEN", "WAVES"}, rows)
+	someRefsShareRows := len(sets) < len(list)
 	switch {
-	case omitted > 0:
-		text += fmt.Sprintf("… and %d more; to see all of them, use %s\n", omitted, showAllOption)
-	case len(sets) < len(list):
+	case omittedRefs > 0:
+		text += fmt.Sprintf("… and %d more; to see all of them, use %s\n", omittedRefs, showAllOption)
+	case someRefsShareRows:
 		text += fmt.Sprintf("To see all %d refs, use %s\n", len(list), showAllOption)
 	}
 	return text
 }
 
 // versionRows returns the rows for a set of refs that change in the same way. There is a row for each image
-// that some waves serve now, and the first row names the first ref. If the refs have different texts for a
-// cell, the cell has only their common version, or "various images".
+// that some waves serve now.
 //
 // The set must come from foldVersions or have a single ref, so that all refs have the same waves in Now.
-func versionRows(refs []VersionChange) (rows [][]cell) {
-	first := refs[0]
-	for i, current := range first.Now {
-		beforeText, afterText := current.texts(first.To)
-		for _, other := range refs[1:] {
-			otherBeforeText, otherAfterText := other.Now[i].texts(other.To)
-			if otherBeforeText != beforeText {
-				beforeText = cmp.Or(current.Image.Version, "various images")
-			}
-			if otherAfterText != afterText {
-				afterText = cmp.Or(first.To.Version, "various images")
-			}
-		}
-
-		color := ""
-		switch {
-		case current.Same(first.To):
-			color = dim
-		case current.Backwards:
-			afterText += " (older)"
-			color = yellow
-		}
-
-		waves := ""
-		if len(first.Now) > 1 {
-			waves = shortList(current.Waves, maxWaveNames)
-		}
-		rows = append(rows, []cell{plain(""), plain(beforeText), {text: afterText, color: color}, plain(waves)})
+func versionRows(set []VersionChange) (rows [][]cell) {
+	first := set[0]
+	for nowIndex := range first.Now {
+		rows = append(rows, currentImageRow(set, nowIndex))
 	}
-
 	if len(first.Now) == 0 {
 		rows = append(rows, []cell{plain(""), plain("in no group"), plain(first.To.text(ImageVersion{}))})
 	}
-	// The column REF is empty, except in the first row.
-	rows[0][0] = cell{text: first.Ref, color: bold}
+
+	// In the column REF, the first row names the first ref, and the second row counts the others.
+	const refColumn = 0
+	rows[0][refColumn] = cell{text: first.Ref, color: bold}
+	if otherRefs := len(set) - 1; otherRefs > 0 {
+		if len(rows) == 1 {
+			rows = append(rows, []cell{plain("")})
+		}
+		rows[1][refColumn] = plain(fmt.Sprintf("  and %d more", otherRefs))
+	}
 	return rows
+}
+
+// currentImageRow returns the row for the waves in the entry Now[nowIndex] of a set. It leaves the column REF empty.
+func currentImageRow(set []VersionChange, nowIndex int) []cell {
+	first := set[0]
+	current := first.Now[nowIndex]
+
+	// If the refs have different texts for a cell, the cell has only the version, which all refs of a set share.
+	beforeText, afterText := current.texts(first.To)
+	for _, other := range set[1:] {
+		otherBeforeText, otherAfterText := other.Now[nowIndex].texts(other.To)
+		if otherBeforeText != beforeText {
+			beforeText = cmp.Or(current.Image.Version, "various images")
+		}
+		if otherAfterText != afterText {
+			afterText = cmp.Or(first.To.Version, "various images")
+		}
+	}
+
+	color := ""
+	switch {
+	case current.Same(first.To):
+		color = dim
+	case current.Backwards:
+		afterText += " (older)"
+		color = yellow
+	}
+
+	waves := ""
+	if len(first.Now) > 1 {
+		waves = shortList(current.Waves, maxWaveNames)
+	}
+	return []cell{plain(""), plain(beforeText), {text: afterText, color: color}, plain(waves)}
 }
 
 // texts describes the images that the waves serve before and after the promotion.
@@ -112,15 +123,16 @@ func (n VersionNow) texts(promoted ImageVersion) (beforeText, afterText string) 
 		afterText = "the same"
 	}
 
-	// If the ref is new, the current image belongs to another tag, so name that tag.
-	switch n.Tag {
-	case "":
-	case n.Image.Version: // The text already begins with the name of the tag.
-		beforeText = "tag " + beforeText
-	default:
-		beforeText = "tag " + n.Tag + ", " + beforeText
+	if n.Tag == "" {
+		return beforeText, afterText
 	}
-	return beforeText, afterText
+
+	// The ref is new in these waves, and n.Image belongs to another tag of the repository. Name that tag, unless
+	// the text already begins with it.
+	if n.Tag == n.Image.Version {
+		return "tag " + beforeText, afterText
+	}
+	return "tag " + n.Tag + ", " + beforeText, afterText
 }
 
 // foldVersions divides refs into sets that change in the same way: between the same versions, and in the same
@@ -146,8 +158,10 @@ func foldVersions(list []VersionChange) (out [][]VersionChange) {
 func (c VersionChange) foldKey() string {
 	key := fmt.Sprintf("%q", c.To.Version)
 	for _, n := range c.Now {
+		hasNoImage := n.Image.Digest == ""
+		isOfOtherTag := n.Tag != ""
 		key += fmt.Sprintf(" %q %q %t %t %t %t",
-			n.Waves, n.Image.Version, n.Same(c.To), n.Image.Digest == "", n.Tag != "", n.Backwards)
+			n.Waves, n.Image.Version, n.Same(c.To), hasNoImage, isOfOtherTag, n.Backwards)
 	}
 	return key
 }

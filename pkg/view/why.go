@@ -269,13 +269,14 @@ func stateMark(state states.Ref) string {
 
 // causeText explains why the ref is not delivered at the hop. It returns "" if no explanation is needed.
 func (h Hop) causeText() string {
-	switch {
-	case h.isOnlySilent():
+	if h.isOnlySilent() {
 		return "" // The line "no response" already says so.
-	case h.Summary == "":
-		return h.Reason // This is the full error.
-	case states.Ref(h.State) == states.Delivered:
-		return ""
+	}
+	if h.Summary == "" {
+		return h.Reason // There is no shorter text than the full error.
+	}
+	if states.Ref(h.State) == states.Delivered {
+		return "" // The cause in Summary has not kept the ref from arriving.
 	}
 	return h.Summary
 }
@@ -308,7 +309,9 @@ func (h Hop) groupFacts(now *time.Time) (facts []string) {
 		// The hop has just answered, so the time of its last report does not matter.
 	case h.LastContact != nil:
 		facts = append(facts, "last report "+ago(now, h.LastContact))
-	case h.Away == "": // If Away is set, its text is printed instead, and contains the time.
+	case h.Away != "":
+		// The line "no response" is printed instead, and contains the time.
+	default:
 		facts = append(facts, "no report yet")
 	}
 	return facts
@@ -345,11 +348,7 @@ func (h Hop) details(now *time.Time, isLast bool) (lines []string) {
 	}
 
 	if h.Blob != "" {
-		line := fmt.Sprintf("blob %s: %s of %s", digests.Short(h.Blob), Bytes(h.BytesDone), Bytes(h.BytesTotal))
-		if h.Source != "" {
-			line += " from " + h.Source
-		}
-		add("%s, %s", line, cmp.Or(rateText(h.Rate), h.blobWaitText(now)))
+		add("%s", h.blobText(now))
 	}
 	if h.BytesLeft > 0 {
 		add("%s left in total", Bytes(h.BytesLeft))
@@ -357,19 +356,29 @@ func (h Hop) details(now *time.Time, isLast bool) (lines []string) {
 	return lines
 }
 
+// blobText describes the blob that the site waits for: its progress, its source, and its rate. If there is no
+// rate, it says why.
+func (h Hop) blobText(now *time.Time) string {
+	progress := fmt.Sprintf("blob %s: %s of %s", digests.Short(h.Blob), Bytes(h.BytesDone), Bytes(h.BytesTotal))
+	if h.Source != "" {
+		progress += " from " + h.Source
+	}
+	return fmt.Sprintf("%s, %s", progress, cmp.Or(rateText(h.Rate), h.blobWaitText(now)))
+}
+
 // blobWaitText describes the state of the blob for the case that no data is arriving.
 func (h Hop) blobWaitText(now *time.Time) string {
-	text := "no data received"
-	if now != nil && h.BlobSince != nil && now.Sub(*h.BlobSince) < blobRequestGrace {
-		text = "just requested"
-	}
-
+	// The blob may be sent as a delta, which is its difference from a similar layer, and wait for that work.
 	for _, step := range states.DeltaSteps {
 		if step.Name == h.DeltaStep {
-			text = step.Sentence.GetText()
+			return step.Sentence.GetText()
 		}
 	}
-	return text
+
+	if now != nil && h.BlobSince != nil && now.Sub(*h.BlobSince) < blobRequestGrace {
+		return "just requested"
+	}
+	return "no data received"
 }
 
 // blobRequestGrace is how long a blob without data is described as "just requested" instead of "no data
