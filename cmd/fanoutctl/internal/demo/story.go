@@ -255,21 +255,24 @@ func (s *stage) printInvitation() {
 		fmt.Fprintf(s, "  %-6s %-24s http://%s\n", site.Name, site.Group, site.Registry)
 	}
 
-	s.print("\nIn another terminal, see whether all is well, and open the web page:\n" +
-		exampleLine(program, s.targetFlag+" status") +
-		exampleLine(program, s.targetFlag+" ui") +
+	s.print(fmt.Sprintf(`
+In another terminal, see whether all is well, and open the web page:
+%[3]s%[4]sPush your own image to headquarters, and see where it is:
+  crane copy IMAGE %[1]s/my/app:1.0
+  docker tag IMAGE %[1]s/my/app:1.0 && \
+      docker push %[1]s/my/app:1.0
+%[5]sThe agent at headquarters also answers at its own addresses:
+%[6]s  http://%[2]s/ in a browser
 
-		"Push your own image to headquarters, and see where it is:\n" +
-		"  crane copy IMAGE " + hq.Registry + "/my/app:1.0\n" +
-		"  docker tag IMAGE " + hq.Registry + "/my/app:1.0 && \\\n" +
-		"      docker push " + hq.Registry + "/my/app:1.0\n" +
-		exampleLine(program, s.targetFlag+" where my/app:1.0") +
-
-		"The agent at headquarters also answers at its own addresses:\n" +
-		exampleLine(program, "--server "+hq.Fabric+" tree") +
-		"  http://" + hq.HTTP + "/ in a browser\n" +
-
-		"\nPress Ctrl-C to stop the demo.\n")
+Press Ctrl-C to stop the demo.
+`,
+		hq.Registry, // [1]
+		hq.HTTP,     // [2]
+		exampleLine(program, s.targetFlag+" status"),           // [3]
+		exampleLine(program, s.targetFlag+" ui"),               // [4]
+		exampleLine(program, s.targetFlag+" where my/app:1.0"), // [5]
+		exampleLine(program, "--server "+hq.Fabric+" tree"),    // [6]
+	))
 }
 
 // exampleLine returns an indented command for the user to copy. A long command continues after a backslash.
