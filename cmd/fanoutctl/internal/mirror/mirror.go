@@ -83,13 +83,12 @@ func (m *Mirror) Text(view.Style) string {
 
 	if m.Dir == "" {
 		b.WriteString("\nPut these files on each node, or write them with --script or --dir:\n")
+		for _, f := range m.Files {
+			fmt.Fprintf(&b, "\n==> %s <==\n%s", f.Path, f.Content)
+		}
 	} else {
 		fmt.Fprintf(&b, "\nThese files are now below %s. Each node needs them at these paths:\n", view.Clean(m.Dir))
-	}
-	for _, f := range m.Files {
-		if m.Dir == "" {
-			fmt.Fprintf(&b, "\n==> %s <==\n%s", f.Path, f.Content)
-		} else {
+		for _, f := range m.Files {
 			fmt.Fprintf(&b, "  %s\n", f.Path)
 		}
 	}

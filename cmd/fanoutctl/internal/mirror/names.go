@@ -26,53 +26,67 @@ var validProject = regexp.MustCompile(`^[a-z0-9]+([._-][a-z0-9]+)*$`)
 // setNames sets m.Names and m.Projects from the values of --name. Each value is HOST for headquarters, or
 // HOST=PROJECT for a foreign registry. If there is no value for headquarters, the addresses of the registries
 // of the group hq are used.
-func (m *Mirror) setNames(hq *adminv1.TreeGroup, names []string) error {
-	isHeadquarters := func(name string) bool { return !strings.Contains(name, "=") }
-	if !slices.ContainsFunc(names, isHeadquarters) {
-		var headquartersURLs []string
-		for _, s := range hq.GetMembers() {
-			headquartersURLs = append(headquartersURLs, registryURLs(s)...)
+func (m *Mirror) setNames(hq *adminv1.TreeGroup, values []string) error {
+	isHeadquarters := func(value string) bool { return !strings.Contains(value, "=") }
+	if !slices.ContainsFunc(values, isHeadquarters) {
+		defaults, err := m.headquartersURLs(hq)
+		if err != nil {
+			return err
 		}
-		if len(headquartersURLs) == 0 {
-			return &advice.Error{
-				What: "this agent knows no host name of headquarters' registry",
-				Hint: "Name the registry that your manifests use, such as: --name hq.example.com:5000",
-			}
-		}
-		names = slices.Concat(headquartersURLs, m.externalURLs(hq), names)
+		values = slices.Concat(defaults, values)
 	}
 
-	for _, name := range names {
-		if err := m.addName(name); err != nil {
+	for _, value := range values {
+		if err := m.addName(value); err != nil {
 			return fmt.Errorf("--name: %w", err)
 		}
 	}
 	return nil
 }
 
+// headquartersURLs returns all known addresses of the registries of headquarters.
+func (m *Mirror) headquartersURLs(hq *adminv1.TreeGroup) ([]string, error) {
+	var urls []string
+	for _, member := range hq.GetMembers() {
+		urls = append(urls, registryURLs(member)...)
+	}
+	if len(urls) == 0 {
+		return nil, &advice.Error{
+			What: "this agent knows no host name of headquarters' registry",
+			Hint: "Name the registry that your manifests use, such as: --name hq.example.com:5000",
+		}
+	}
+	return append(urls, m.externalURLs(hq)...), nil
+}
+
 // externalURLs returns the external_url of each Harbor of headquarters, if other machines can reach it. Behind
 // a load balancer, Kubernetes manifests use these addresses, and not the addresses at which the agents reach
 // their Harbors.
 func (m *Mirror) externalURLs(hq *adminv1.TreeGroup) (urls []string) {
-	hasHarbor := false
-	for _, s := range hq.GetMembers() {
-		hasHarbor = hasHarbor || s.GetRegistryType() == "harbor"
-		if _, err := parseAddress(s.GetExternalUrl()); err == nil {
-			urls = append(urls, s.GetExternalUrl())
+	anyIsKnown := false
+	for _, member := range hq.GetMembers() {
+		external := member.GetExternalUrl()
+		if _, err := parseAddress(external); err != nil {
+			continue // the member has reported none, or an unusable one
+		}
+		anyIsKnown = true
+		if hosts.IsRemote(hosts.OfURL(external)) {
+			urls = append(urls, external)
 		}
 	}
 
-	if hasHarbor && len(urls) == 0 {
+	isHarbor := func(member *adminv1.TreeMember) bool { return member.GetRegistryType() == "harbor" }
+	if !anyIsKnown && slices.ContainsFunc(hq.GetMembers(), isHarbor) {
 		m.warn("the external_url of headquarters' Harbor is not known, so the files may lack the name that your " +
 			"manifests use; if they do, give it with --name")
 	}
-	return slices.DeleteFunc(urls, func(u string) bool { return !hosts.IsRemote(hosts.OfURL(u)) })
+	return urls
 }
 
 // addName adds one name, which is given as HOST or HOST=PROJECT. It ignores a name that was already added with
 // the same meaning.
-func (m *Mirror) addName(name string) error {
-	address, project, isForeign := strings.Cut(name, "=")
+func (m *Mirror) addName(value string) error {
+	address, project, isForeign := strings.Cut(value, "=")
 	u, err := parseAddress(address)
 	if err != nil {
 		return err
@@ -96,32 +110,36 @@ func (m *Mirror) addName(name string) error {
 
 // rulesFor returns the rules that find the images of one name, such as docker.io, in the source's registry. The
 // first rule that matches applies.
-//
-// For a name of headquarters, these are simply the source's rules. For a foreign name, two steps are combined:
-// headquarters keeps the repository REPO as PROJECT/REPO, and the source's rules may rename that again. For
-// example, with docker.io=hub, the source's rule "hub/** as cache/**" becomes "** as cache/**".
-func (m *Mirror) rulesFor(name string, source Source) (rules []rename.Rule) {
-	project := m.Projects[name]
-	if project == "" {
+func (m *Mirror) rulesFor(name string, source Source) []rename.Rule {
+	project, isForeign := m.Projects[name]
+	if !isForeign {
 		return source.rules
 	}
+	return m.foreignRules(name, project, source)
+}
 
+// foreignRules returns the rules for a foreign name. They combine two steps: headquarters keeps the repository
+// REPO as PROJECT/REPO, and the source's rules may rename that again. The examples are for docker.io=hub.
+func (m *Mirror) foreignRules(name, project string, source Source) (rules []rename.Rule) {
 	for _, rule := range source.rules {
-		firstPart, rest, hasSlash := strings.Cut(rule.Match, "/")
-		prefix, keepsName := strings.CutSuffix(rule.As, "**")
-		switch {
-		case firstPart == project && hasSlash:
-			// The rule is about this project. Foreign image names lack the project, so remove it from the
-			// pattern.
-			rules = append(rules, rename.Rule{Match: rest, As: rule.As})
-			if rest == "**" {
+		// A rule for the project loses the project from its pattern, because foreign image names lack it:
+		// "hub/library/** as base/**" becomes "library/** as base/**".
+		if inProject, ok := strings.CutPrefix(rule.Match, project+"/"); ok {
+			rules = append(rules, rename.Rule{Match: inProject, As: rule.As})
+			if inProject == "**" {
 				return rules // it matches everything, so no later rule applies
 			}
-		case rule.Match == "**" && keepsName:
-			// The rule puts a prefix before all repositories, and so also before the project.
+			continue
+		}
+
+		// A rule that puts a prefix before all repositories also puts it before the project:
+		// "** as cache/**" becomes "** as cache/hub/**".
+		if prefix, ok := strings.CutSuffix(rule.As, "**"); ok && rule.Match == "**" {
 			return append(rules, rename.Rule{Match: "**", As: path.Join(prefix, project, "**")})
-		case rule.Match == "**", hasSlash && strings.Contains(firstPart, "*"):
-			// The rule may apply to the project, but can't be translated.
+		}
+
+		// Any other rule with a wildcard in place of the project may apply, but can't be translated.
+		if hasWildcardProject(rule.Match) {
 			m.warn("the files for %s ignore the rule of %s that stores %s as %s", name, source.Site, rule.Match, rule.As)
 		}
 	}
@@ -130,9 +148,17 @@ func (m *Mirror) rulesFor(name string, source Source) (rules []rename.Rule) {
 	return append(rules, rename.Rule{Match: "**", As: project + "/**"})
 }
 
-// namePattern matches a line with a name in a file that lists all names: a prefix in registries.conf, or a key
-// under "mirrors" in registries.yaml. Its second group is the name. The script for the nodes uses the same
-// expression.
+// hasWildcardProject reports whether a pattern has a wildcard where a repository's name has its project.
+func hasWildcardProject(pattern string) bool {
+	firstPart, _, hasSlash := strings.Cut(pattern, "/")
+	return pattern == "**" || (hasSlash && strings.Contains(firstPart, "*"))
+}
+
+// namePattern finds the names in a generated file. Its second group is the name. The script for the nodes uses
+// the same expression. It matches these lines:
+//
+//	prefix = "docker.io"    (in registries.conf)
+//	  "docker.io":          (under "mirrors" in registries.yaml)
 const namePattern = `^(prefix = |  )"([^"/]+)`
 
 // warnOfDroppedNames warns of each name that the old content of a file has, and that the new file will lack.

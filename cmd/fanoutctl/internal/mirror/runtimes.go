@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/fanout-io/fanout/internal/names/rename"
 )
 
 // This file generates the files of each container runtime. They send the pulls for each name to the sources:
@@ -80,28 +82,35 @@ type prefixRule struct {
 	wildcard string
 }
 
+// A ruleFilter reports whether a runtime's files can express a rule, in addition to the rules accepted so far.
+type ruleFilter func(rule prefixRule, accepted []prefixRule) bool
+
 // prefixRules returns the rules for a name at a source that the runtime can follow, and warns of the other
 // rules.
 //
-// A site applies its first matching rule, so its widest rule comes last. prefixRules visits and returns the
-// rules in reverse, widest first. canFollow decides on each rule, and also gets the rules accepted so far.
-func (m *Mirror) prefixRules(
-	name string, source Source, canFollow func(rule prefixRule, accepted []prefixRule) bool,
-) (accepted []prefixRule) {
+// The result has the widest rule first, so that a narrow rule never displaces a wide one in canFollow. That is
+// the reverse of the site's order, in which the first matching rule applies.
+func (m *Mirror) prefixRules(name string, source Source, canFollow ruleFilter) (accepted []prefixRule) {
 	for _, siteRule := range slices.Backward(m.rulesFor(name, source)) {
-		from, fromWildcard := splitWildcard(siteRule.Match)
-		to, toWildcard := splitWildcard(siteRule.As)
-		onlyReplacesPrefix := fromWildcard == toWildcard && !strings.Contains(from+to, "*")
-
-		rule := prefixRule{from: from, to: to, wildcard: fromWildcard}
-		if onlyReplacesPrefix && canFollow(rule, accepted) {
-			accepted = append(accepted, rule)
+		rule, ok := toPrefixRule(siteRule)
+		if !ok || !canFollow(rule, accepted) {
+			m.warn("%s can't follow the rule of %s that stores %s as %s; nodes must pull these images as %s/%[4]s",
+				m.Runtime, source.Site, siteRule.Match, siteRule.As, source.host)
 			continue
 		}
-		m.warn("%s can't follow the rule of %s that stores %s as %s; nodes must pull these images as %s/%[4]s",
-			m.Runtime, source.Site, siteRule.Match, siteRule.As, source.host)
+		accepted = append(accepted, rule)
 	}
 	return accepted
+}
+
+// toPrefixRule converts a site's rule. It returns false if the rule does more than replace a prefix.
+func toPrefixRule(siteRule rename.Rule) (_ prefixRule, ok bool) {
+	from, fromWildcard := splitWildcard(siteRule.Match)
+	to, toWildcard := splitWildcard(siteRule.As)
+	if fromWildcard != toWildcard || strings.Contains(from+to, "*") {
+		return prefixRule{}, false
+	}
+	return prefixRule{from: from, to: to, wildcard: fromWildcard}, true
 }
 
 // splitWildcard splits off the last part of a pattern if that is "*" or "**". Otherwise wildcard is empty.
@@ -123,7 +132,7 @@ func hasPathPrefix(repository, prefix string) bool {
 func (m *Mirror) addCAFile(dir string) {
 	all := ""
 	for _, s := range m.Sources {
-		if !strings.Contains(all, s.caPEM) {
+		if !strings.Contains(all, s.caPEM) { // sources often share a CA
 			all += s.caPEM
 		}
 	}
@@ -160,38 +169,43 @@ const dialTimeoutLine = `dial_timeout = "2s"` + "\n"
 // hostsFileContent returns the hosts.toml for a name.
 //
 // containerd tries each "host" table in turn, and then the "server", which is the original registry by
-// default. So the last source becomes the server, and the other sources become hosts. A single source is both,
-// because containerd 1.6 needs at least one host.
+// default. So the last source becomes the server, and the other sources become hosts.
 func (m *Mirror) hostsFileContent(name string) string {
-	// hosts.toml can only put the same prefix before all repositories.
-	appliesToAll := func(rule prefixRule, _ []prefixRule) bool { return rule.from == "" && rule.wildcard == "**" }
+	const hostTableFormat = "\n[host.%q]\n%s"
+	last := len(m.Sources) - 1
 
-	var serverKeys, hostTables string
-	for i, s := range m.Sources {
-		address := s.URL
-		keys := `capabilities = ["pull", "resolve"]` + "\n" + m.loginHeader()
-		for _, rule := range m.prefixRules(name, s, appliesToAll) {
-			address = s.URL + path.Join("/v2", rule.to)
-			keys += "override_path = true\n" // containerd then adds no "/v2" of its own
-		}
-		if s.caPEM != "" {
-			keys += fmt.Sprintf("ca = %q\n", caFileName)
-		}
+	hostTables := ""
+	for _, s := range m.Sources[:last] {
+		address, keys := m.hostSettings(name, s)
+		hostTables += fmt.Sprintf(hostTableFormat, address, keys+dialTimeoutLine)
+	}
 
-		isLast := i == len(m.Sources)-1
-		if !isLast {
-			keys += dialTimeoutLine
-		}
-		if !isLast || len(m.Sources) == 1 {
-			hostTables += fmt.Sprintf("\n[host.%q]\n%s", address, keys)
-		}
-		if isLast {
-			serverKeys = fmt.Sprintf("server = %q\n%s", address, keys)
-		}
+	address, keys := m.hostSettings(name, m.Sources[last])
+	if len(m.Sources) == 1 {
+		// containerd 1.6 needs at least one host, so a single source is both the host and the server.
+		hostTables = fmt.Sprintf(hostTableFormat, address, keys)
 	}
 
 	// In TOML, the top-level keys must come before all tables.
-	return serverKeys + hostTables
+	return fmt.Sprintf("server = %q\n%s", address, keys) + hostTables
+}
+
+// hostSettings returns the address and the TOML keys with which containerd pulls a name's images from a source.
+func (m *Mirror) hostSettings(name string, s Source) (address, keys string) {
+	address = s.URL
+	keys = `capabilities = ["pull", "resolve"]` + "\n" + m.loginHeader()
+
+	// hosts.toml can only put the same prefix before all repositories, by adding it to the address.
+	appliesToAll := func(rule prefixRule, _ []prefixRule) bool { return rule.from == "" && rule.wildcard == "**" }
+	for _, rule := range m.prefixRules(name, s, appliesToAll) {
+		address = s.URL + path.Join("/v2", rule.to)
+		keys += "override_path = true\n" // containerd then adds no "/v2" of its own
+	}
+
+	if s.caPEM != "" {
+		keys += fmt.Sprintf("ca = %q\n", caFileName)
+	}
+	return address, keys
 }
 
 // addContainersFiles adds the files of Podman and CRI-O: registries.conf, the node's login and the CAs.
@@ -229,24 +243,24 @@ func (m *Mirror) registryTables(name string) (text string) {
 		}
 	}
 
-	// location returns the TOML keys that send the repositories below prefix to m.Sources[i].
-	location := func(i int, prefix string) string {
-		stored := storedPrefix(prefix, rulesBySource[i])
-		keys := fmt.Sprintf("location = %q\n", path.Join(m.Sources[i].host, stored))
-		if strings.HasPrefix(m.Sources[i].URL, "http://") {
-			keys += "insecure = true\n"
-		}
-		return keys
-	}
-
 	last := len(m.Sources) - 1
 	for _, prefix := range prefixes {
-		text += fmt.Sprintf("\n[[registry]]\nprefix = %q\n%s", path.Join(name, prefix), location(last, prefix))
-		for i := range last {
-			text += "[[registry.mirror]]\n" + location(i, prefix)
+		location := locationKeys(m.Sources[last], rulesBySource[last], prefix)
+		text += fmt.Sprintf("\n[[registry]]\nprefix = %q\n%s", path.Join(name, prefix), location)
+		for i, s := range m.Sources[:last] {
+			text += "[[registry.mirror]]\n" + locationKeys(s, rulesBySource[i], prefix)
 		}
 	}
 	return text
+}
+
+// locationKeys returns the TOML keys that send the repositories below prefix to a source with the given rules.
+func locationKeys(s Source, rules []prefixRule, prefix string) string {
+	keys := fmt.Sprintf("location = %q\n", path.Join(s.host, storedPrefix(prefix, rules)))
+	if strings.HasPrefix(s.URL, "http://") {
+		keys += "insecure = true\n"
+	}
+	return keys
 }
 
 // storedPrefix returns the prefix under which a source stores the repositories below prefix. rules is the
@@ -263,64 +277,76 @@ func storedPrefix(prefix string, rules []prefixRule) string {
 // addRancherFiles adds the files of k3s or RKE2: registries.yaml, the setting that turns off the fallback to
 // the original registry, and the CAs. It removes from m.Sources the sources that these runtimes can't use.
 func (m *Mirror) addRancherFiles() {
-	dir := path.Dir(RegistriesFile(m.Runtime))
+	m.dropSourcesWithOtherRules()
 
-	// registries.yaml has one set of rewrites for all endpoints of a name. So drop each source whose rules
-	// differ from the rules of the first source.
+	dir := path.Dir(RegistriesFile(m.Runtime))
+	m.addFile(RegistriesFile(m.Runtime), m.mirrorsSection()+m.configsSection(dir))
+	m.addFile(dir+"/config.yaml.d/50-fanout.yaml", "disable-default-registry-endpoint: true\n")
+	m.addCAFile(dir)
+}
+
+// dropSourcesWithOtherRules keeps only the sources that have the same rules as the first one, because
+// registries.yaml has one set of rewrites for all endpoints of a name.
+func (m *Mirror) dropSourcesWithOtherRules() {
 	first := m.Sources[0]
-	m.Sources = slices.DeleteFunc(m.Sources, func(s Source) bool {
-		differs := !slices.Equal(s.rules, first.rules)
-		if differs {
+	var kept []Source
+	for _, s := range m.Sources {
+		if slices.Equal(s.rules, first.rules) {
+			kept = append(kept, s)
+		} else {
 			m.warn("%s is left out, because %s can't follow other registry.names there than at %s", s.Site, m.Runtime, first.Site)
 		}
-		return differs
-	})
+	}
+	m.Sources = kept
+}
 
-	// Each source is an endpoint of every name. It also gets an entry under "configs" if it needs a CA or a
-	// login.
+// mirrorsSection returns the section "mirrors" of registries.yaml. Each source is an endpoint of every name.
+func (m *Mirror) mirrorsSection() string {
 	endpoints := "    endpoint:\n"
-	configs := ""
 	for _, s := range m.Sources {
 		endpoints += fmt.Sprintf("    - %q\n", s.URL)
+	}
+
+	text := "mirrors:\n"
+	for _, name := range m.Names {
+		text += fmt.Sprintf("  %q:\n%s%s", name, endpoints, m.rewrites(name, m.Sources[0]))
+	}
+	return text
+}
+
+// configsSection returns the section "configs" of registries.yaml, with an entry for each source that needs a CA
+// or a login. It returns "" if none does. caDir is the directory of the file with the CAs.
+func (m *Mirror) configsSection(caDir string) string {
+	entries := ""
+	for _, s := range m.Sources {
 		keys := ""
 		if s.caPEM != "" {
-			keys += fmt.Sprintf("    tls: {ca_file: %s}\n", path.Join(dir, caFileName))
+			keys += fmt.Sprintf("    tls: {ca_file: %s}\n", path.Join(caDir, caFileName))
 		}
 		if m.account != "" {
 			keys += fmt.Sprintf("    auth: {auth: %q}\n", loginPlaceholder)
 		}
 		if keys != "" {
-			configs += fmt.Sprintf("  %q:\n%s", s.host, keys)
+			entries += fmt.Sprintf("  %q:\n%s", s.host, keys)
 		}
 	}
 
-	text := "mirrors:\n"
-	for _, name := range m.Names {
-		text += fmt.Sprintf("  %q:\n%s%s", name, endpoints, m.rewrites(name, first))
+	if entries == "" {
+		return ""
 	}
-	if configs != "" {
-		text += "configs:\n" + configs
-	}
-
-	m.addFile(RegistriesFile(m.Runtime), text)
-	m.addFile(dir+"/config.yaml.d/50-fanout.yaml", "disable-default-registry-endpoint: true\n")
-	m.addCAFile(dir)
+	return "configs:\n" + entries
 }
 
 // rewrites returns the section "rewrite" for a name in registries.yaml, or "" if no rule applies. The runtime
 // tries the rewrites in no fixed order, so a rule that overlaps with a wider rule is left out.
-func (m *Mirror) rewrites(name string, s Source) (text string) {
-	isDisjoint := func(rule prefixRule, accepted []prefixRule) bool {
-		example := path.Join(rule.from, strings.ReplaceAll(rule.wildcard, "*", "x")) // a repository that rule matches
-		return !slices.ContainsFunc(accepted, func(other prefixRule) bool {
-			return regexp.MustCompile(other.pattern()).MatchString(example)
-		})
+func (m *Mirror) rewrites(name string, s Source) string {
+	rules := m.prefixRules(name, s, isDisjoint)
+	if len(rules) == 0 {
+		return ""
 	}
 
-	for i, rule := range m.prefixRules(name, s, isDisjoint) {
-		if i == 0 {
-			text += "    rewrite:\n"
-		}
+	text := "    rewrite:\n"
+	for _, rule := range rules {
 		replacement := rule.to
 		if rule.wildcard != "" {
 			replacement = path.Join(rule.to, "$1")
@@ -328,6 +354,18 @@ func (m *Mirror) rewrites(name string, s Source) (text string) {
 		text += fmt.Sprintf("      %q: %q\n", rule.pattern(), replacement)
 	}
 	return text
+}
+
+// isDisjoint reports whether a rule overlaps with none of the wider rules. It tries them on one made-up
+// repository that the rule matches, such as shop/xx for shop/**.
+func isDisjoint(rule prefixRule, wider []prefixRule) bool {
+	example := path.Join(rule.from, strings.ReplaceAll(rule.wildcard, "*", "x"))
+	for _, other := range wider {
+		if regexp.MustCompile(other.pattern()).MatchString(example) {
+			return false
+		}
+	}
+	return true
 }
 
 // pattern returns a regular expression for the repositories that the rule renames. If the rule has a wildcard, the

@@ -13,6 +13,18 @@ import (
 // Each file begins with a head of two lines: a marker, and the checksum of the rest. So "2s" and "2d" in sed
 // address the checksum, and "tail -n +3" prints the rest. The function "recorded" prints the checksum in the head.
 //
+// The script first calls "check" for all files, and then "put". The branches of "check" decide on an existing
+// file in this order:
+//
+//  1. It already has the new content, with or without the checksum: accept it.
+//  2. It lacks the marker, so somebody else has written it: refuse.
+//  3. The user has edited it: refuse if there is new content for it. Otherwise "put" leaves it alone.
+//  4. It has a login that the new content lacks: refuse.
+//  5. The new content is a guess, because the site $silent has not answered: refuse.
+//
+// "warn_of_losses" warns of each registry host that only the old file redirects. It also copies an old file
+// without a checksum if one of its lines is missing in the new file.
+//
 // The text is part of the command's output, including its comments.
 const scriptFunctions = `set -eu
 umask 022
@@ -120,8 +132,16 @@ put() {
 func (m *Mirror) Script() string {
 	var b strings.Builder
 	b.WriteString("#!/bin/sh\n# Run this script as root on each node.\n")
+	m.writeVariables(&b)
+	b.WriteString(scriptFunctions)
+	m.writeMain(&b)
+	return b.String()
+}
 
+// writeVariables writes the definitions of the variables that scriptFunctions uses.
+func (m *Mirror) writeVariables(b *strings.Builder) {
 	variables := []struct{ name, value string }{
+		// "names" are the registry hosts whose pulls the files redirect.
 		{"names", strings.Join(m.Names, " ")},
 		// "silent" is a site that could not be asked for its settings, or "" if there is none.
 		{"silent", m.unansweredSite},
@@ -148,33 +168,36 @@ func (m *Mirror) Script() string {
 		{"falls_back", fallbackWarning},
 	}
 	for _, v := range variables {
-		fmt.Fprintf(&b, "%s=%s\n", v.name, shellQuote(v.value))
+		fmt.Fprintf(b, "%s=%s\n", v.name, shellQuote(v.value))
 	}
-	b.WriteString(scriptFunctions)
+}
 
-	// All work is done in main. A shell reads a function to its end before it runs it, so a script that was
-	// cut off in transit changes nothing.
+// writeMain writes the function main, and the call of it. All work is done there. A shell reads a function to its
+// end before it runs it, so a script that was cut off in transit changes nothing.
+func (m *Mirror) writeMain(b *strings.Builder) {
 	b.WriteString("\nmain() {\n")
 	if m.account != "" {
 		b.WriteString("read_login\n")
 	}
 
-	// main first builds and checks all files, so that a refusal leaves the node unchanged. The login is
-	// inserted on the node, so the checksum is computed there, too.
+	// main first builds and checks all files, so that a refusal leaves the node unchanged. Their contents go into
+	// the variables file0, file1 and so on. The login is inserted on the node, so the checksum is computed there, too.
+	const insertLogin = `'"$login"'` // closes the single quotes, expands $login, and opens them again
 	for i, f := range m.Files {
-		body := strings.ReplaceAll(shellQuote(f.body), loginPlaceholder, `'"$login"'`)
-		fmt.Fprintf(&b, "body=%s\nfile%d=$(content %s \"$body\")\n", body, i, shellQuote(f.headFormat))
-		fmt.Fprintf(&b, "check %s \"$file%d\"\n", shellQuote(f.Path), i)
+		body := strings.ReplaceAll(shellQuote(f.body), loginPlaceholder, insertLogin)
+		fmt.Fprintf(b, "body=%s\nfile%d=$(content %s \"$body\")\n", body, i, shellQuote(f.headFormat))
+		fmt.Fprintf(b, "check %s \"$file%d\"\n", shellQuote(f.Path), i)
 	}
 
 	// A file in m.Files may refer to later files, as hosts.toml refers to its CA file. Write in reverse order,
 	// so that those files exist first.
 	for i, f := range slices.Backward(m.Files) {
-		fmt.Fprintf(&b, "put %s \"$file%d\"\n", shellQuote(f.Path), i)
+		fmt.Fprintf(b, "put %s \"$file%d\"\n", shellQuote(f.Path), i)
 	}
 
-	fmt.Fprintf(&b, "printf '%%s\\n' %s\nwarn_of_fallbacks\n}\nmain\n", shellQuote(strings.Join(m.Steps, "\n")))
-	return b.String()
+	// Last, main prints what the user still has to do.
+	steps := shellQuote(strings.Join(m.Steps, "\n"))
+	fmt.Fprintf(b, "printf '%%s\\n' %s\nwarn_of_fallbacks\n}\nmain\n", steps)
 }
 
 // shellQuote quotes a text so that a shell reads it as one word, and expands nothing in it.

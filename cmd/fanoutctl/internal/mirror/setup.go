@@ -55,24 +55,19 @@ func SetupFile(runtime string) string { return "/etc/fanout-node/" + runtime + "
 // addSetup adds the file with the Setup for a node of the given group. It must be called last, because it
 // lists the files that were added before.
 func (m *Mirror) addSetup(group string) error {
-	setup := Setup{Group: group, Forbidden: grouppath.Headquarters(group), Account: m.account}
+	setup := Setup{Group: group, Forbidden: m.forbiddenGroup(group), Account: m.account}
 	for _, name := range m.Names {
-		if m.Projects[name] == "" {
-			setup.Names = append(setup.Names, name)
-		} else {
+		if _, isForeign := m.Projects[name]; isForeign {
 			setup.Foreign = append(setup.Foreign, name)
+		} else {
+			setup.Names = append(setup.Names, name)
 		}
 	}
 	for _, f := range m.Files {
 		setup.Files = append(setup.Files, f.Path)
 	}
-
 	for _, s := range m.Sources {
-		if s.group == setup.Forbidden {
-			// The nodes are meant to pull from headquarters, so no group is forbidden.
-			setup.Forbidden = ""
-		}
-		if s.group == group {
+		if s.group == group { // with --parent, some sources belong to the parent group
 			setup.Registries = append(setup.Registries, m.describeRegistry(s))
 		}
 	}
@@ -83,6 +78,17 @@ func (m *Mirror) addSetup(group string) error {
 	}
 	m.addFile(SetupFile(m.Runtime), "# Only \"fanoutctl node check\" reads this file.\n"+string(text))
 	return nil
+}
+
+// forbiddenGroup returns the headquarters of a group, or "" if the nodes are meant to pull from there.
+func (m *Mirror) forbiddenGroup(group string) string {
+	headquarters := grouppath.Headquarters(group)
+	for _, s := range m.Sources {
+		if s.group == headquarters {
+			return ""
+		}
+	}
+	return headquarters
 }
 
 // describeRegistry returns the entry in the Setup for a registry from which the nodes pull. Its repositories
@@ -105,20 +111,26 @@ func (m *Mirror) describeRegistry(s Source) Registry {
 
 // caPath returns the path of the file from which the runtime reads the CAs of a source. It returns "" if the
 // source has none.
-func (m *Mirror) caPath(s Source) (found string) {
+func (m *Mirror) caPath(s Source) string {
 	if s.caPEM == "" {
 		return ""
 	}
 
+	var candidates []string
 	for _, f := range m.Files {
-		if path.Base(f.Path) != caFileName || !strings.Contains(f.Content, s.caPEM) {
-			continue
-		}
-		// Some runtimes have a file for each source, in a directory with the source's host. That file is
-		// preferred.
-		if found == "" || path.Base(path.Dir(f.Path)) == s.host {
-			found = f.Path
+		if path.Base(f.Path) == caFileName && strings.Contains(f.Content, s.caPEM) {
+			candidates = append(candidates, f.Path)
 		}
 	}
-	return found
+	if len(candidates) == 0 {
+		return ""
+	}
+
+	// Some runtimes have a file for each source, in a directory with the source's host. That file is preferred.
+	for _, candidate := range candidates {
+		if path.Base(path.Dir(candidate)) == s.host {
+			return candidate
+		}
+	}
+	return candidates[0]
 }

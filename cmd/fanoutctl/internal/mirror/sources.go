@@ -75,19 +75,9 @@ func New(tree []*adminv1.TreeGroup, opts Options) (*Mirror, error) {
 		return nil, err
 	}
 	if opts.Parent {
-		parent := grouppath.Parent(siteGroup.GetGroup())
-		if groups[parent] == nil {
-			return nil, &advice.Error{
-				What: "this agent knows no group above " + siteGroup.GetGroup(),
-				Hint: "Leave out --parent, or ask an agent of a group above.",
-			}
-		}
-		// opts.Site and opts.Address apply only to the nodes' own group.
-		if err := m.addGroup(groups[parent], Options{Authority: opts.Authority}); err != nil {
+		if err := m.addParentOf(siteGroup.GetGroup(), groups, opts); err != nil {
 			return nil, err
 		}
-		m.warn("nodes get from %s what %s lacks. That bypasses the wave, the freezes and the subscription of %[2]s, and "+
-			"each node pulls whole layers over its link, outside its budget", parent, siteGroup.GetGroup())
 	}
 
 	headquarters := groups[grouppath.Headquarters(siteGroup.GetGroup())]
@@ -102,6 +92,26 @@ func New(tree []*adminv1.TreeGroup, opts Options) (*Mirror, error) {
 	addRuntimeFiles(m)
 	m.addCommonSteps()
 	return m, m.addSetup(siteGroup.GetGroup())
+}
+
+// addParentOf adds the registries of a group's parent as sources, and warns of the consequences. groups has all
+// known groups by their paths.
+func (m *Mirror) addParentOf(group string, groups map[string]*adminv1.TreeGroup, opts Options) error {
+	parent := grouppath.Parent(group)
+	if groups[parent] == nil {
+		return &advice.Error{
+			What: "this agent knows no group above " + group,
+			Hint: "Leave out --parent, or ask an agent of a group above.",
+		}
+	}
+
+	// opts.Site and opts.Address apply only to the nodes' own group.
+	if err := m.addGroup(groups[parent], Options{Authority: opts.Authority}); err != nil {
+		return err
+	}
+	m.warn("nodes get from %s what %s lacks. That bypasses the wave, the freezes and the subscription of %[2]s, and "+
+		"each node pulls whole layers over its link, outside its budget", parent, group)
+	return nil
 }
 
 // groupOfSite returns the last group in tree that has the site as a member, or nil if there is none.
@@ -192,48 +202,61 @@ func (m *Mirror) addSite(group string, member *adminv1.TreeMember, address strin
 	if !hosts.IsRemote(parsed.Hostname()) {
 		m.warn("only a node on the machine of %s reaches %s; for other nodes, use --address", source.Site, source.URL)
 	}
-	// An empty Registry shows that the tree has no recent report of the site. The site's rename rules are then
-	// unknown, so the files are only a guess.
-	if member.GetRegistry() == "" {
+	// Without a recent report, the site's rename rules are unknown, so the files are only a guess.
+	hasReportedLately := member.GetRegistry() != "" // only the site's own report fills this field
+	if !hasReportedLately {
 		m.unansweredSite = source.Site // keeps the guess from replacing existing files
 		m.warn("%s has not reported lately, so the files ignore its registry.names, if it has any", source.Site)
 	}
 
 	if parsed.Scheme == "https" {
-		source.caPEM, err = m.fetchCAs(source, opts)
+		certs, err := m.fetchCAs(source, opts)
+		if err != nil {
+			return err
+		}
+		m.warnIfCAAllowsNoSuccessor(source, certs)
+		source.caPEM = encodePEM(certs)
 	}
 	m.Sources = append(m.Sources, source)
-	return err
+	return nil
 }
 
-// fetchCAs returns the CA certificates of a source's registry in PEM. If the site can't be asked, it adds a
+// fetchCAs returns the CA certificates of a source's registry in DER. If the site can't be asked, it adds a
 // warning and assumes the defaults: the fabric's CA for an embedded registry, and no special CA for any other.
-func (m *Mirror) fetchCAs(source Source, opts Options) (text string, err error) {
+func (m *Mirror) fetchCAs(source Source, opts Options) ([][]byte, error) {
 	certs, err := opts.Authority(source.Site)
-	if err != nil {
-		m.unansweredSite = source.Site
-		m.warn("%s can't be asked for its certificate authority. If it sets registry.caFile or registry.tls, run the "+
-			"command again later: %v", source.Site, err)
-		if !source.embedded {
-			return "", nil
-		}
-		const fabricCA = "" // in place of a site's name
-		certs, err = opts.Authority(fabricCA)
+	if err == nil {
+		return certs, nil
 	}
 
+	m.unansweredSite = source.Site
+	m.warn("%s can't be asked for its certificate authority. If it sets registry.caFile or registry.tls, run the "+
+		"command again later: %v", source.Site, err)
+	if !source.embedded {
+		return nil, nil
+	}
+	const fabricCA = "" // in place of a site's name
+	return opts.Authority(fabricCA)
+}
+
+// warnIfCAAllowsNoSuccessor warns if the only CA of an embedded registry has the path length 0. Such a CA can't
+// sign its successor, so the nodes would not trust the registry after a rotation.
+func (m *Mirror) warnIfCAAllowsNoSuccessor(source Source, certs [][]byte) {
+	if !source.embedded || len(certs) != 1 {
+		return
+	}
+	if cert, err := x509.ParseCertificate(certs[0]); err == nil && cert.MaxPathLenZero {
+		m.warn("after 'fanoutctl ca rotate', nodes refuse %s until they get these files again, because its authority "+
+			"allows no successor; see docs/upgrade.md", source.Site)
+	}
+}
+
+// encodePEM converts certificates from DER to one text in PEM.
+func encodePEM(certs [][]byte) (text string) {
 	for _, der := range certs {
 		text += string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
-
-		// Warn if the only CA of an embedded registry has the path length 0. Such a CA can't sign its
-		// successor, so the nodes would not trust the registry after a rotation.
-		cert, parseErr := x509.ParseCertificate(der)
-		allowsNoSuccessor := parseErr == nil && cert.MaxPathLenZero
-		if source.embedded && len(certs) == 1 && allowsNoSuccessor {
-			m.warn("after 'fanoutctl ca rotate', nodes refuse %s until they get these files again, because its authority "+
-				"allows no successor; see docs/upgrade.md", source.Site)
-		}
 	}
-	return text, err
+	return text
 }
 
 // registryURLs returns the addresses of a member's registry. If other machines can reach some of them, it
@@ -264,14 +287,28 @@ func parseAddress(address string) (*url.URL, error) {
 		host = normalized
 	}
 
-	// If u.Host differs from host, the address also has a path, a user or something similar.
-	u, err := url.Parse(scheme + "://" + host)
-	isOnlyHost := err == nil && u.Host == host
-	hasValidHost := isOnlyHost && !strings.HasSuffix(host, ":") && hosts.Valid(u.Hostname())
-	hasValidScheme := scheme == "https" || scheme == "http"
-	if !hasValidHost || !hasValidScheme {
+	u, ok := parseSchemeAndHost(scheme, host)
+	if !ok {
 		return nil, fmt.Errorf("%.300q is not the address of a registry; write a host and perhaps a port, such as "+
 			"registry.example.com:5000", address)
 	}
 	return u, nil
+}
+
+// parseSchemeAndHost returns the URL with the given scheme and HOST[:PORT], and whether both are valid.
+func parseSchemeAndHost(scheme, host string) (_ *url.URL, ok bool) {
+	if scheme != "https" && scheme != "http" {
+		return nil, false
+	}
+	u, err := url.Parse(scheme + "://" + host)
+	if err != nil {
+		return nil, false
+	}
+	if u.Host != host {
+		return nil, false // there is also a path, a user or something similar
+	}
+	if strings.HasSuffix(host, ":") {
+		return nil, false // the port is empty
+	}
+	return u, hosts.Valid(u.Hostname())
 }
