@@ -59,7 +59,7 @@ func (c *checker) contactRegistry(ctx context.Context, reg mirror.Registry) cont
 	now := c.now()
 	siteNow, err := http.ParseTime(resp.Header.Get("Date"))
 	if err != nil {
-		siteNow = now
+		siteNow = now // without the site's time, assume that the clocks agree
 	}
 	if resp.TLS != nil {
 		host := resp.Request.URL.Hostname()
@@ -68,6 +68,7 @@ func (c *checker) contactRegistry(ctx context.Context, reg mirror.Registry) cont
 		}
 	}
 
+	// Other errors, such as 401, come from a working registry that wants a login.
 	if resp.StatusCode >= http.StatusInternalServerError || resp.StatusCode == http.StatusNotFound {
 		return contactResult{problem: &problem{
 			cause:  "no-answer",
@@ -96,10 +97,13 @@ func (c *checker) caPool(r mirror.Registry) (*x509.CertPool, error) {
 	}
 
 	data, err := files.ReadFile(filepath.Join(c.root, r.CA))
-	if err == nil && !roots.AppendCertsFromPEM(data) {
-		err = fmt.Errorf("%s has no certificate", r.CA)
+	if err != nil {
+		return roots, err
 	}
-	return roots, err
+	if !roots.AppendCertsFromPEM(data) {
+		return roots, fmt.Errorf("%s has no certificate", r.CA)
+	}
+	return roots, nil
 }
 
 // ping requests /v2/ from the registry at url, and returns the response with its body closed.

@@ -25,14 +25,15 @@ type containerd struct {
 // inspect implements runtime. It returns a bad setting even if containerd does not answer, since the setting
 // may be the reason.
 func (c containerd) inspect(ctx context.Context) (*problem, error) {
-	_, err := c.cri.inspect(ctx)
-	dump, dumpErr := c.dumpConfig(ctx)
-	if dumpErr != nil {
+	_, noAnswerErr := c.cri.inspect(ctx) // the CRI only shows whether containerd answers
+
+	dump, err := c.dumpConfig(ctx)
+	if err != nil {
 		// Skip the check of the settings: the command containerd may just not be in PATH. The test pulls still
 		// show whether the runtime uses the node's files.
-		return nil, err
+		return nil, noAnswerErr
 	}
-	return badContainerdSetting(dump, c.configFile()), err
+	return badContainerdSetting(dump, c.configFile()), noAnswerErr
 }
 
 func (c containerd) configFile() string { return cmp.Or(c.configPath, "/etc/containerd/config.toml") }
@@ -45,8 +46,8 @@ func (c containerd) dumpConfig(ctx context.Context) ([]byte, error) {
 	return commandOutput(ctx, "containerd", "--config", c.configFile(), "config", "dump")
 }
 
-// pauseImage implements runtime. It reads the image from the configuration, where versions 1 and 2 have
-// different keys for it.
+// pauseImage implements runtime. It returns the image that each pod needs for its sandbox, or "" if that is not
+// known. Versions 1 and 2 of the configuration have different keys for it.
 func (c containerd) pauseImage(ctx context.Context) string {
 	var config struct {
 		Plugins map[string]struct {
@@ -76,15 +77,10 @@ const (
 func badContainerdSetting(dump []byte, file string) *problem {
 	var config struct {
 		Disabled []string `toml:"disabled_plugins"`
-		Plugins  map[string]struct {
-			Registry struct {
-				ConfigPath string `toml:"config_path"`
-				Mirrors    map[string]any
-			}
-		}
+		Plugins  map[string]struct{ Registry registrySettings }
 	}
 	if toml.Unmarshal(dump, &config) != nil {
-		return nil
+		return nil // settings that can't be read are not checked
 	}
 
 	plugin := imagePluginV1
@@ -93,19 +89,32 @@ func badContainerdSetting(dump []byte, file string) *problem {
 		plugin = imagePluginV2
 	}
 
-	settings := config.Plugins[plugin].Registry
-	dirs := strings.Split(settings.ConfigPath, ":")
-	isMirrorDir := func(dir string) bool { return path.Clean(dir) == mirror.ContainerdDir }
-	isCRI := func(name string) bool { return name == "cri" || name == imagePluginV1 || name == plugin }
-	setPathHint := fmt.Sprintf("set config_path = %q for the registries in %s, and restart containerd", mirror.ContainerdDir, file)
-
-	switch {
-	case slices.ContainsFunc(config.Disabled, isCRI):
+	// The kubelet needs the plugin that pulls images, and in both versions also the plugin that serves the CRI.
+	// That one has the name imagePluginV1, or the short name "cri".
+	isNeeded := func(name string) bool { return name == plugin || name == imagePluginV1 || name == "cri" }
+	if slices.ContainsFunc(config.Disabled, isNeeded) {
 		return &problem{
 			cause:  "cri-disabled",
 			detail: "containerd's plugin for Kubernetes is disabled",
 			fix:    "remove it from disabled_plugins in " + file + ", and restart containerd",
 		}
+	}
+	return badRegistrySetting(config.Plugins[plugin].Registry, isVersion2, file)
+}
+
+// registrySettings is the table "registry" of the plugin that pulls images.
+type registrySettings struct {
+	ConfigPath string `toml:"config_path"` // the directories with hosts.toml files, separated by colons
+	Mirrors    map[string]any
+}
+
+// badRegistrySetting is the part of badContainerdSetting that checks where containerd looks for hosts.toml.
+func badRegistrySetting(settings registrySettings, isVersion2 bool, file string) *problem {
+	dirs := strings.Split(settings.ConfigPath, ":")
+	isMirrorDir := func(dir string) bool { return path.Clean(dir) == mirror.ContainerdDir }
+	setPathHint := fmt.Sprintf("set config_path = %q for the registries in %s, and restart containerd", mirror.ContainerdDir, file)
+
+	switch {
 	case len(settings.Mirrors) > 0:
 		return &problem{
 			cause:  "registry-mirrors",

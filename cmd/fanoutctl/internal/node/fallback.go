@@ -16,40 +16,30 @@ import (
 // not a warning, because even a healthy node gets this state if headquarters uses a Harbor.
 const checkUnknown = "unknown"
 
-// checkFallback checks that the runtime does not fall back to headquarters for images that the site lacks. mayPass
-// is false only if it has proven a fallback.
+// checkFallback checks that the runtime does not fall back to headquarters for images that the site lacks. It
+// reports whether it has found a fallback.
 //
 // The test uses the probe, an empty test image that embedded registries serve. Each tag of the probe is served by
-// only one group. checkFallback pulls a tag for the group of headquarters (c.setup.Forbidden) under each host of
-// headquarters (c.setup.Names). So a successful pull is a fallback.
+// only one group. checkFallback pulls a tag that only headquarters serves, so a successful pull is a fallback. It
+// tries each of c.setup.Names, which are the hosts of headquarters in the names of images.
 //
-// badSetting is a setting that makes the runtime ignore the node's files, or nil. Such a setting is reported
-// with its own fix, so a fallback is then reported without a fix.
-func (c *checker) checkFallback(ctx context.Context, badSetting *problem) (mayPass bool) {
-	if c.setup.Forbidden == "" {
-		// The node is set up to pull from headquarters, so that is not a fallback.
-		return true
+// badSetting is a setting that makes the runtime ignore the node's files, or nil.
+func (c *checker) checkFallback(ctx context.Context, badSetting *problem) (fallsBack bool) {
+	if c.mayPullFromHeadquarters() {
+		return false
 	}
+	headquarters := c.setup.Forbidden
 
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 
 	for _, name := range c.setup.Names {
-		image := name + "/" + newProbeRef(c.setup.Forbidden)
-		if err := c.pullAndRemove(ctx, image, c.givenLogin()); err != nil {
-			// The pull has failed, as it should.
-			continue
+		image := name + "/" + newProbeRef(headquarters)
+		isPulled := c.pullAndRemove(ctx, image, c.givenLogin()) == nil
+		if isPulled {
+			c.reportFallback(name, badSetting)
+			return true
 		}
-
-		p := &problem{
-			cause:  "fallback",
-			detail: "the runtime gets from headquarters what the site lacks, also before its wave",
-		}
-		if badSetting == nil {
-			p.fix = "remove other sources for " + name + " from the runtime's settings, and " + c.runtime.reloadHint()
-		}
-		c.report("fallback "+name, view.CheckFail, p)
-		return false
 	}
 
 	// The failed pulls prove that there is no fallback only if headquarters serves the probe now. Otherwise
@@ -61,7 +51,24 @@ func (c *checker) checkFallback(ctx context.Context, badSetting *problem) (mayPa
 			})
 		}
 	}
-	return true
+	return false
+}
+
+// mayPullFromHeadquarters reports whether the node is set up to pull from headquarters, so that such a pull is
+// no fallback. For any other node, the setup names the group of headquarters as forbidden.
+func (c *checker) mayPullFromHeadquarters() bool { return c.setup.Forbidden == "" }
+
+// reportFallback records that the runtime has pulled from headquarters under the host name. If there is a bad
+// setting, it gives no fix, because that setting is reported with its own.
+func (c *checker) reportFallback(name string, badSetting *problem) {
+	p := &problem{
+		cause:  "fallback",
+		detail: "the runtime gets from headquarters what the site lacks, also before its wave",
+	}
+	if badSetting == nil {
+		p.fix = "remove other sources for " + name + " from the runtime's settings, and " + c.runtime.reloadHint()
+	}
+	c.report("fallback "+name, view.CheckFail, p)
 }
 
 // headquartersServesProbe reports whether the original host of a registry name serves the probe of
@@ -79,7 +86,7 @@ func (c *checker) headquartersServesProbe(ctx context.Context, name string) bool
 func (c *checker) checkRegistriesFile() {
 	file := mirror.RegistriesFile(c.runtimeName)
 	if file == "" {
-		return
+		return // the runtime is neither k3s nor RKE2
 	}
 
 	names, err := c.fallbackEntries(file)
@@ -90,14 +97,15 @@ func (c *checker) checkRegistriesFile() {
 			detail: "not checked, because " + file + " can't be read",
 			fix:    "run this command as root, or correct that file",
 		})
+		return
 	}
 
 	for _, name := range names {
-		// A fallback to headquarters is a failure, since it bypasses the waves. Any other fallback is only a
-		// warning.
+		// A fallback to headquarters is a failure, since the node could get a release before the site's turn in a
+		// rollout. Any other fallback, such as to docker.io, is only a warning.
 		state := view.CheckWarn
-		bypassesWaves := c.setup.Forbidden != "" && slices.Contains(c.setup.Names, name)
-		if bypassesWaves {
+		isHeadquarters := slices.Contains(c.setup.Names, name)
+		if isHeadquarters && !c.mayPullFromHeadquarters() {
 			state = view.CheckFail
 		}
 		c.report("configs "+name, state, &problem{

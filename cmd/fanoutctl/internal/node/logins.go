@@ -25,6 +25,8 @@ import (
 // pod. The node's own login is in the runtime's files, and is used for pulls that have no such secret.
 type login struct{ user, password string }
 
+func (l login) isNone() bool { return l.user == "" }
+
 // givenLogin returns the login from the command line. The test pulls use it in place of a pod's pull secret.
 func (c *checker) givenLogin() login { return login{c.User, c.Password} }
 
@@ -53,7 +55,12 @@ func (c *checker) checkAllLogins(ctx context.Context, usable []mirror.Registry) 
 	givenWorks := c.checkLogin(ctx, usable, c.givenLogin(), "correct --username or --password-file")
 	ownWorks := c.checkLogin(ctx, usable, c.ownLogin(), fixOwnLogin)
 
-	if ownWorks && !c.filesHaveLogin(c.ownLogin()) {
+	if !ownWorks {
+		return false
+	}
+
+	// The runtime does not read the secret's file, but a copy of the secret in its own files. That may be outdated.
+	if !c.filesHaveLogin(c.ownLogin()) {
 		c.report("login "+c.setup.Account, view.CheckFail, &problem{
 			cause:  "password",
 			fix:    setUpAgainHint,
@@ -61,19 +68,19 @@ func (c *checker) checkAllLogins(ctx context.Context, usable []mirror.Registry) 
 		})
 		return false
 	}
-	return givenWorks && ownWorks
+	return givenWorks
 }
 
 // filesHaveLogin reports whether one of the runtime's files contains the given login. It returns true for the
 // zero login, which needs no file.
 func (c *checker) filesHaveLogin(account login) bool {
-	if account.user == "" {
+	if account.isNone() {
 		return true
 	}
 
 	encoded := base64.StdEncoding.EncodeToString([]byte(account.user + ":" + account.password))
 	return slices.ContainsFunc(c.setup.Files, func(file string) bool {
-		content, _ := files.ReadFile(filepath.Join(c.root, file))
+		content, _ := files.ReadFile(filepath.Join(c.root, file)) // a file that can't be read counts as empty
 		return strings.Contains(string(content), encoded)
 	})
 }
@@ -82,17 +89,19 @@ func (c *checker) filesHaveLogin(account login) bool {
 // registry client would not notice that, because it sends a login only when the registry asks for one. So this
 // function sends the login unasked. It returns false if the registry can't be reached, or always needs a login.
 func (c *checker) openRegistryRefuses(ctx context.Context, r mirror.Registry, account login) bool {
-	anonymous, err := ping(ctx, r.URL)
-	if err != nil || anonymous.StatusCode != http.StatusOK {
+	anonymousResp, err := ping(ctx, r.URL)
+	if err != nil || anonymousResp.StatusCode != http.StatusOK {
 		return false
 	}
 
+	// Repeat the same request with the login, and with the header that marks the login of a node.
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	req := anonymous.Request.Clone(ctx)
+	req := anonymousResp.Request.Clone(ctx)
 	req.SetBasicAuth(account.user, account.password)
 	req.Header.Set(probe.NodeLoginHeader, "1")
 
+	// Unlike ping, this request has a secret, so it verifies the registry's certificate.
 	roots, _ := c.caPool(r) // the registry is usable, so its CAs can be read
 	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: roots}}
 	resp, err := transport.RoundTrip(req)
@@ -107,7 +116,7 @@ func (c *checker) openRegistryRefuses(ctx context.Context, r mirror.Registry, ac
 // failure with the advice fix, and returns false. Other errors, such as a timeout, are ignored. The zero login
 // is always accepted.
 func (c *checker) checkLogin(ctx context.Context, usable []mirror.Registry, account login, fix string) (passed bool) {
-	if account.user == "" {
+	if account.isNone() {
 		return true
 	}
 
@@ -127,22 +136,28 @@ func (c *checker) checkLogin(ctx context.Context, usable []mirror.Registry, acco
 	return true
 }
 
+// giveLoginHint is the end of the advice for an image that the node may not pull by itself.
+const giveLoginHint = "give the node a login for it with 'fanoutctl mirror --pull-account'"
+
 // checkPullsWithoutPodSecret checks the pulls that the node must make without the secret of a pod: the images
 // of foreign registries such as docker.io, and the pause image. hasProbe is true if the site serves the probe,
 // the test image of embedded registries.
 func (c *checker) checkPullsWithoutPodSecret(ctx context.Context, r mirror.Registry, hasProbe bool) {
-	const giveLogin = "give the node a login for it with 'fanoutctl mirror --pull-account'"
 	for _, name := range c.setup.Foreign {
 		if err := c.tryForeignPull(ctx, r, name, hasProbe); err != nil {
 			c.report("login "+name, view.CheckFail, &problem{
 				cause:  "node-login",
 				err:    err,
 				detail: fmt.Sprintf("the node may not pull the images of %s without the secret of a pod", name),
-				fix:    "check that the site has their project, and " + giveLogin,
+				fix:    "check that the site has their project, and " + giveLoginHint,
 			})
 		}
 	}
+	c.checkPauseImage(ctx)
+}
 
+// checkPauseImage checks that the runtime can pull the pause image, which each pod of Kubernetes needs.
+func (c *checker) checkPauseImage(ctx context.Context) {
 	pause := c.runtime.pauseImage(ctx)
 	host, _, _ := strings.Cut(pause, "/")
 	if !slices.Contains(slices.Concat(c.setup.Names, c.setup.Foreign), host) {
@@ -155,7 +170,7 @@ func (c *checker) checkPullsWithoutPodSecret(ctx context.Context, r mirror.Regis
 			cause:  "pause-image",
 			err:    err,
 			detail: "the runtime does not get " + pause + ", so no pod starts on a new node",
-			fix:    "copy the image to headquarters, and if its project is private, " + giveLogin,
+			fix:    "copy the image to headquarters, and if its project is private, " + giveLoginHint,
 		})
 		return
 	}
@@ -173,10 +188,11 @@ func (c *checker) tryForeignPull(ctx context.Context, r mirror.Registry, name st
 
 	// Without the probe, the runtime has nothing to pull in that project, so the registry is asked directly.
 	// The tag does not exist there, so only a refusal counts as an error.
-	if r.Foreign[name] == "" {
+	repository := r.Foreign[name]
+	if repository == "" {
 		return nil // the node's files are from an older version, which recorded no repository for this test
 	}
-	if err := c.resolveTag(ctx, r, c.ownLogin(), r.Foreign[name], tag); isRefusal(err) {
+	if err := c.resolveTag(ctx, r, c.ownLogin(), repository, tag); isRefusal(err) {
 		return err
 	}
 	return nil

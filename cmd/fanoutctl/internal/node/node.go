@@ -14,7 +14,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -46,7 +45,7 @@ type Options struct {
 	// User and Password are a login at the site's registry, if it needs one.
 	User, Password string
 
-	// Tests replace the following fields.
+	// Only tests, which build a checker themselves, use other values for the following fields.
 
 	root        string                   // the directory that is used in place of /
 	now         func() time.Time         // the node's clock
@@ -70,7 +69,7 @@ func Check(ctx context.Context, opts Options) (*view.Node, error) {
 
 		setup, err := readSetup(filepath.Join(opts.root, mirror.SetupFile(name)))
 		if errors.Is(err, fs.ErrNotExist) {
-			continue
+			continue // the node is not set up for this runtime
 		}
 		if err != nil {
 			return nil, &advice.Error{What: err.Error(), Hint: "To repair it, " + setUpAgainHint + "."}
@@ -121,7 +120,7 @@ func parseSetup(data []byte) (setup mirror.Setup, err error) {
 	return setup, nil
 }
 
-// A problem describes why a check did not pass, and how to fix that.
+// A problem describes why a check did not pass, and how to fix that. For a check that passes, only detail is set.
 type problem struct {
 	cause  string // a fixed word for scripts; docs/reference/node-check.md lists these words
 	detail string
@@ -161,46 +160,52 @@ func (c *checker) run(ctx context.Context) {
 
 	c.checkRegistriesFile()
 	usable := c.checkRegistries(ctx)
+	badSetting, runtimeAnswers := c.checkRuntime(ctx)
+	loginsWork := c.checkAllLogins(ctx, usable)
 
-	inspectCtx, cancel := context.WithTimeout(ctx, requestTimeout)
+	pullsFromSite := false
+	if runtimeAnswers && len(usable) > 0 && loginsWork {
+		pullsFromSite = c.checkPulls(ctx, usable, badSetting)
+	}
+
+	// A bad setting is reported last, because the test pulls decide how serious it is. If they have worked, the
+	// setting does not affect this version of the runtime, or the runtime has not read it yet.
+	if badSetting != nil {
+		state := view.CheckFail
+		if pullsFromSite {
+			state = view.CheckWarn
+		}
+		c.report("settings", state, badSetting)
+	}
+}
+
+// checkRuntime reports whether the runtime answers, and records a failure if it does not. It also returns a
+// setting that makes the runtime ignore the node's files, or nil if it finds none.
+func (c *checker) checkRuntime(ctx context.Context) (badSetting *problem, answers bool) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	// badSetting is a setting that makes the runtime ignore the node's files, or nil. It is reported last,
-	// because the test pulls decide how serious it is.
-	badSetting, runtimeErr := c.runtime.inspect(inspectCtx)
-	if runtimeErr != nil {
+
+	badSetting, err := c.runtime.inspect(ctx)
+	if err != nil {
 		c.report("runtime", view.CheckFail, &problem{
 			cause:  "runtime",
 			detail: c.runtimeName + " does not answer",
 			fix:    c.runtime.startHint(),
-			err:    runtimeErr,
+			err:    err,
 		})
+		return badSetting, false // the setting may be the reason
 	}
-
-	// A test pull needs a runtime that answers, a usable registry and valid logins.
-	pullsFromSite := false
-	loginsWork := c.checkAllLogins(ctx, usable)
-	if runtimeErr == nil && len(usable) > 0 && loginsWork {
-		pullsFromSite = c.checkPulls(ctx, usable, badSetting)
-	}
-
-	if badSetting == nil {
-		return
-	}
-	if pullsFromSite {
-		// The test pulls have worked, so only warn. The setting does not affect this version of the runtime,
-		// or the runtime has not read the setting yet.
-		c.report("settings", view.CheckWarn, badSetting)
-	} else {
-		c.report("settings", view.CheckFail, badSetting)
-	}
+	return badSetting, true
 }
 
 // checkFiles reports whether the node has all files that its setup file lists. If not, it records a failure.
 func (c *checker) checkFiles() (passed bool) {
-	missing := slices.DeleteFunc(slices.Clone(c.setup.Files), func(file string) bool {
-		_, err := os.Stat(filepath.Join(c.root, file))
-		return err == nil
-	})
+	var missing []string
+	for _, file := range c.setup.Files {
+		if _, err := os.Stat(filepath.Join(c.root, file)); err != nil {
+			missing = append(missing, file)
+		}
+	}
 	if len(missing) > 0 {
 		c.report("files", view.CheckFail, &problem{
 			cause:  "files",

@@ -27,28 +27,46 @@ type testImage struct {
 	isMarker bool
 }
 
-// checkPulls makes the test pulls, one under each registry host that the node redirects to its site. It
-// reports whether the runtime has pulled the test image from the site and has not fallen back to headquarters.
-// c.setup.Names has the hosts of headquarters, and c.setup.Foreign has the others, such as docker.io.
+// checkPulls makes the test pulls. It reports whether the runtime has pulled the test image from the site and
+// has not fallen back to headquarters.
 //
 // usable are the site's registries that answer, and must not be empty. badSetting is a setting that makes the
 // runtime ignore the node's files, or nil.
 func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, badSetting *problem) (pullsFromSite bool) {
-	image, noImageProblem := c.findTestImage(ctx, usable)
-	if noImageProblem != nil {
-		if c.User != "" && isRefusal(noImageProblem.err) {
-			// The user has passed a login in order to get the test pull, so the refusal is a failure.
-			noImageProblem.cause = "password"
-			c.report("pull", view.CheckFail, noImageProblem)
-		} else {
-			c.report("pull", view.CheckWarn, noImageProblem)
-		}
-		// There is no test image, but these checks work without one.
+	image, noImage := c.findTestImage(ctx, usable)
+	if noImage != nil {
+		c.reportNoTestImage(noImage)
+
+		// These checks work without a test image.
 		c.checkPullsWithoutPodSecret(ctx, usable[0], false /* hasProbe */)
 		c.checkFallback(ctx, badSetting)
 		return false
 	}
 
+	if !c.pullUnderEachName(ctx, image, badSetting) {
+		return false
+	}
+	hasProbe := !image.isMarker
+	c.checkPullsWithoutPodSecret(ctx, usable[0], hasProbe)
+	fallsBack := c.checkFallback(ctx, badSetting)
+	return !fallsBack
+}
+
+// reportNoTestImage records why there is no test image. That is only a warning, unless the registry has refused
+// a login that the user has passed in order to get the test pull.
+func (c *checker) reportNoTestImage(p *problem) {
+	if !c.givenLogin().isNone() && isRefusal(p.err) {
+		p.cause = "password"
+		c.report("pull", view.CheckFail, p)
+		return
+	}
+	c.report("pull", view.CheckWarn, p)
+}
+
+// pullUnderEachName pulls the test image under each registry host that the node redirects to its site.
+// c.setup.Names has the hosts of headquarters, and c.setup.Foreign has the others, such as docker.io. It returns
+// false after the first failed pull.
+func (c *checker) pullUnderEachName(ctx context.Context, image testImage, badSetting *problem) (passed bool) {
 	for _, name := range slices.Concat(c.setup.Names, c.setup.Foreign) {
 		check := "pull " + name
 		if image.isMarker && slices.Contains(c.setup.Foreign, name) {
@@ -65,10 +83,7 @@ func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, badS
 		}
 		c.pass(check, "comes from "+image.source)
 	}
-
-	hasProbe := !image.isMarker
-	c.checkPullsWithoutPodSecret(ctx, usable[0], hasProbe)
-	return c.checkFallback(ctx, badSetting)
+	return true
 }
 
 // failedPullProblem explains a failed pull. If there is a bad setting, the problem has no fix, because the
@@ -159,31 +174,43 @@ func (c *checker) findTestImage(ctx context.Context, usable []mirror.Registry) (
 			return testImage{refs: []string{probe.Repository + ":" + tag}, source: c.setup.Group}, nil
 		}
 	}
+	return c.findMarker(ctx, usable, account)
+}
 
-	noImage := &problem{cause: "unproven"}
+// findMarker returns the marker of the first registry that serves its own. If none does, it returns the problem
+// of the last registry.
+func (c *checker) findMarker(ctx context.Context, usable []mirror.Registry, account login) (testImage, *problem) {
 	if goruntime.GOARCH != "amd64" {
-		noImage.detail = "not tried, because the site's marker is an image for amd64"
-		return testImage{}, noImage
+		return testImage{}, &problem{cause: "unproven", detail: "not tried, because the site's marker is an image for amd64"}
 	}
 
+	var lastProblem *problem
 	for _, r := range usable {
 		tag := registry.MarkerTag(r.Site)
-		noImage.err = c.resolveTag(ctx, r, account, r.Marker, tag)
-		if noImage.err == nil {
-			// The site may store the marker under another repository name (r.Marker). The node's files may or
-			// may not translate the usual name to that one, so both are tried.
-			refs := slices.Compact([]string{registry.MarkerRepository + ":" + tag, r.Marker + ":" + tag})
-			return testImage{refs: refs, source: r.Site, isMarker: true}, nil
+		if err := c.resolveTag(ctx, r, account, r.Marker, tag); err != nil {
+			lastProblem = noMarkerProblem(r, err)
+			continue
 		}
 
-		noImage.detail = fmt.Sprintf("not tried, because %s does not serve the marker of %s", r.URL, r.Site)
-		noImage.fix = "check that this is the site's registry, and run: fanoutctl doctor " + r.Site
-		if isRefusal(noImage.err) {
-			noImage.detail = fmt.Sprintf("not tried, because %s needs a valid login for %s", r.URL, r.Marker)
-			noImage.fix = "pass --username and --password-file of an account that may pull " + r.Marker
-		}
+		// The site may store the marker under another repository name (r.Marker). The node's files may or may not
+		// translate the usual name to that one, so both are tried.
+		refs := slices.Compact([]string{registry.MarkerRepository + ":" + tag, r.Marker + ":" + tag})
+		return testImage{refs: refs, source: r.Site, isMarker: true}, nil
 	}
-	return testImage{}, noImage
+	return testImage{}, lastProblem
+}
+
+// noMarkerProblem explains the error with which a registry has answered the request for its marker.
+func noMarkerProblem(r mirror.Registry, err error) *problem {
+	p := &problem{cause: "unproven", err: err}
+	if isRefusal(err) {
+		p.detail = fmt.Sprintf("not tried, because %s needs a valid login for %s", r.URL, r.Marker)
+		p.fix = "pass --username and --password-file of an account that may pull " + r.Marker
+	} else {
+		p.detail = fmt.Sprintf("not tried, because %s does not serve the marker of %s", r.URL, r.Site)
+		p.fix = "check that this is the site's registry, and run: fanoutctl doctor " + r.Site
+	}
+	return p
 }
 
 // resolveTag looks up a tag directly in a registry, without the runtime. It returns nil if the registry serves
@@ -207,7 +234,7 @@ func (c *checker) withRegistryClient(
 	if r.CA != "" {
 		config.CAFile = filepath.Join(c.root, r.CA)
 	}
-	if account.user != "" {
+	if !account.isNone() {
 		config.Username = account.user
 		config.Password = func() (string, error) { return account.password, nil }
 	}
