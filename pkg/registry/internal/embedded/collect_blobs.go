@@ -2,7 +2,9 @@ package embedded
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
@@ -10,6 +12,10 @@ import (
 
 	"github.com/fanout-io/fanout/internal/registry/oci"
 )
+
+// The storage has each blob once, under its SHA-256 digest. A repository has a link, which is a small file, to
+// each of its blobs and manifests. This file has the last step of a garbage collection, which runs after the
+// unneeded links are gone.
 
 // collectBlobs removes the blobs to which no repository links, and that were last used before the cutoff.
 func (c *collector) collectBlobs(ctx context.Context, cutoff time.Time) (sum Collection, err error) {
@@ -39,12 +45,9 @@ func (c *collector) collectBlobs(ctx context.Context, cutoff time.Time) (sum Col
 				continue
 			}
 
-			// The size is only for the statistics, so an error is ignored.
-			var size int64
-			if fi, err := os.Stat(filepath.Join(dir, blob.Name(), dataFile)); err == nil {
-				size = fi.Size()
-			}
-			removed, err := c.removeIfUnused(filepath.Join(dir, blob.Name()), dataFile, cutoff)
+			blobDir := filepath.Join(dir, blob.Name())
+			size := blobSizeOrZero(blobDir)
+			removed, err := c.removeIfUnused(blobDir, dataFile, cutoff)
 			if err != nil {
 				return sum, err
 			}
@@ -57,6 +60,16 @@ func (c *collector) collectBlobs(ctx context.Context, cutoff time.Time) (sum Col
 	return sum, nil
 }
 
+// blobSizeOrZero returns the size of the blob in blobDir. The size is only for the statistics, so an error is
+// ignored.
+func blobSizeOrZero(blobDir string) int64 {
+	fi, err := os.Stat(filepath.Join(blobDir, dataFile))
+	if err != nil {
+		return 0
+	}
+	return fi.Size()
+}
+
 // linkedDigests returns all digests to which any repository links, as a blob or as a manifest.
 func (c *collector) linkedDigests(ctx context.Context) (map[string]bool, error) {
 	repos, err := c.repositories()
@@ -66,33 +79,44 @@ func (c *collector) linkedDigests(ctx context.Context) (map[string]bool, error) 
 
 	linked := map[string]bool{}
 	for _, repo := range repos {
+		// The links to blobs are called "layers", and the links to manifests "revisions".
 		for _, dir := range []string{c.layersPath(repo), c.revisionsPath(repo)} {
 			if ctx.Err() != nil {
 				return nil, ctx.Err()
 			}
-			list, err := listEntries(dir, linkFile)
-			if err != nil {
+			if err := addLinkedDigests(linked, dir); err != nil {
 				return nil, err
-			}
-
-			for _, e := range list {
-				if !e.exists {
-					continue
-				}
-				linked[e.digest] = true
-				if strings.HasPrefix(e.digest, "sha256:") {
-					continue
-				}
-
-				// A link by another algorithm contains the SHA-256 digest under which the blob is stored.
-				target, err := readLink(filepath.Join(dir, digestPath(e.digest), linkFile))
-				if err == nil {
-					linked[target] = true
-				} else if ignoreNotExist(err) != nil {
-					return nil, err
-				}
 			}
 		}
 	}
 	return linked, nil
+}
+
+// addLinkedDigests adds the digests of the links below dir to linked.
+func addLinkedDigests(linked map[string]bool, dir string) error {
+	links, err := listEntries(dir, linkFile)
+	if err != nil {
+		return err
+	}
+
+	for _, link := range links {
+		if !link.exists {
+			continue // only the directory of the link is left
+		}
+		linked[link.digest] = true
+		if strings.HasPrefix(link.digest, "sha256:") {
+			continue
+		}
+
+		// A link by another algorithm contains the SHA-256 digest under which the blob is stored.
+		stored, err := readLink(filepath.Join(dir, digestPath(link.digest), linkFile))
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		linked[stored] = true
+	}
+	return nil
 }

@@ -102,7 +102,11 @@ func (v *repositoryView) read(cutoff time.Time) error {
 			v.deletedManifests = append(v.deletedManifests, e.digest)
 		}
 	}
+	return v.readTags()
+}
 
+// readTags loads the tags of the repository from the storage.
+func (v *repositoryView) readTags() error {
 	tagDirs, err := os.ReadDir(v.collector.tagsPath(v.repo))
 	if err != nil {
 		return ignoreNotExist(err)
@@ -137,10 +141,11 @@ func (v *repositoryView) read(cutoff time.Time) error {
 // subject. Unless the tag has moved since the cutoff, it stays only if its subject stays. mark returns the
 // fallback tags that do not stay.
 func (v *repositoryView) mark(keepDigests map[string]bool, cutoff time.Time) (orphanedTags []tagLink, err error) {
+	var oldFallbackTags []tagLink
 	for _, t := range v.tags {
 		_, isFallback := oci.IsFallbackTag(t.name)
 		if isFallback && t.movedAt.Before(cutoff) {
-			orphanedTags = append(orphanedTags, t)
+			oldFallbackTags = append(oldFallbackTags, t)
 			continue
 		}
 		if err := v.markKept(t.digest); err != nil {
@@ -155,9 +160,14 @@ func (v *repositoryView) mark(keepDigests map[string]bool, cutoff time.Time) (or
 			}
 		}
 	}
+	return v.markAllReferrers(oldFallbackTags)
+}
 
-	// Mark the referrers of the marked manifests. A referrer can have referrers itself, so repeat this until a
-	// round marks nothing new.
+// markAllReferrers marks the referrers of the marked manifests. It finds them through the given fallback tags,
+// and through the subject fields of the manifests. It returns the tags whose subjects remain unmarked.
+func (v *repositoryView) markAllReferrers(fallbackTags []tagLink) (orphanedTags []tagLink, err error) {
+	orphanedTags = fallbackTags
+	// A referrer can have referrers itself, so repeat until a round marks nothing new.
 	for {
 		withoutSubject, err := v.markFallbackTags(orphanedTags)
 		if err != nil {
@@ -199,8 +209,11 @@ func (v *repositoryView) markReferrers() (markedAny bool, err error) {
 			continue
 		}
 		refs, err := v.referencesOf(digest)
-		if err != nil || !v.kept[refs.subject] {
+		if err != nil {
 			continue // an unreadable manifest that nothing needs may be removed
+		}
+		if !v.kept[refs.subject] {
+			continue
 		}
 
 		if err := v.markKept(digest); err != nil {
@@ -343,73 +356,93 @@ func (v *repositoryView) pruneTagHistory(cutoff time.Time) error {
 
 // removeLayers removes the links to the blobs that no manifest of the repository refers to, and returns their
 // number. The links for keepDigests and unrepaired stay.
-//
-// It lists the manifests again, because some that were selected for removal may have been used and kept in the
-// meantime. A manifest that is put after this listing is safe too, since its put marks the blobs to which it
-// refers as used.
 func (v *repositoryView) removeLayers(ctx context.Context, keepDigests, unrepaired map[string]bool,
 	cutoff time.Time) (n int, err error) {
-	manifests, err := listEntries(v.collector.revisionsPath(v.repo), linkFile)
+	needed, err := v.referencedDigests()
+	if err != nil {
+		return 0, err
+	}
+	maps.Copy(needed, unrepaired)
+
+	layers, err := listEntries(v.collector.layersPath(v.repo), linkFile)
+	if err != nil {
+		return 0, err
+	}
+	for _, l := range layers {
+		if keepDigests[l.digest] || !l.lastUsed.Before(cutoff) {
+			needed[l.digest] = true
+		}
+	}
+
+	// The registry serves a blob by its SHA-512 digest only if it has both the link by SHA-512 (the "long link")
+	// and the link by SHA-256. So a long link must never remain alone. The descending order removes it first.
+	slices.SortStableFunc(layers, func(a, b entry) int { return strings.Compare(b.digest, a.digest) })
+	unresolved, err := v.addLongLinkTargets(needed, layers)
 	if err != nil {
 		return 0, err
 	}
 
+	var unneeded []string
+	for _, l := range layers {
+		if !needed[l.digest] && oci.IsSupportedDigest(l.digest) {
+			unneeded = append(unneeded, l.digest)
+		}
+	}
+
+	// The blob of an unresolved long link may be among the unneeded ones. Only its content can identify it.
+	removable, err := v.resolveByContent(ctx, unresolved, unneeded)
+	if err != nil {
+		return 0, err
+	}
+	return v.removeLinks(ctx, removable, v.collector.layerPath, cutoff)
+}
+
+// referencedDigests returns the digests to which the repository's manifests refer.
+//
+// It lists the manifests again, because some that were selected for removal may have been used and kept in the
+// meantime. A manifest that is put after this listing is safe too, since its put marks the blobs to which it
+// refers as used.
+func (v *repositoryView) referencedDigests() (map[string]bool, error) {
+	manifests, err := listEntries(v.collector.revisionsPath(v.repo), linkFile)
+	if err != nil {
+		return nil, err
+	}
+
 	referenced := map[string]bool{}
-	maps.Copy(referenced, unrepaired)
 	for _, m := range manifests {
 		if !m.exists {
 			continue // the manifest was deleted, or is not written yet
 		}
 		refs, err := v.referencesOf(m.digest)
 		if err != nil {
-			return 0, err
+			return nil, err
 		}
 		for _, d := range refs.all {
 			referenced[d] = true
 		}
 	}
+	return referenced, nil
+}
 
-	layers, err := listEntries(v.collector.layersPath(v.repo), linkFile)
-	if err != nil {
-		return 0, err
-	}
-
-	// Sort in descending order, so that the links by SHA-512 ("long links") are removed before the links by
-	// SHA-256. The registry needs both links to serve a blob by its SHA-512 digest, so a long link must never
-	// remain alone.
-	slices.SortStableFunc(layers, func(a, b entry) int { return strings.Compare(b.digest, a.digest) })
-	mustStay := func(l entry) bool { return referenced[l.digest] || keepDigests[l.digest] || !l.lastUsed.Before(cutoff) }
-
-	// For each long link that stays, keep the link by SHA-256, too. The file of a long link normally contains
-	// that SHA-256 digest. If the file does not, the link is "unresolved". resolveByContent, which is called
-	// below, then looks for its blob among the unneeded ones.
+// addLongLinkTargets reads the SHA-256 digest from each needed long link among layers, and adds it to needed.
+// It returns the "unresolved" long links, whose files contain no such digest.
+func (v *repositoryView) addLongLinkTargets(needed map[string]bool, layers []entry) (map[string]bool, error) {
 	unresolved := map[string]bool{}
 	for _, l := range layers {
-		if !digests.IsSHA512(l.digest) || !l.exists || !mustStay(l) {
+		if !digests.IsSHA512(l.digest) || !l.exists || !needed[l.digest] {
 			continue
 		}
 		stored, err := v.collector.readLongLink(v.repo, l.digest)
 		switch {
 		case err == nil:
-			referenced[stored] = true
+			needed[stored] = true
 		case errors.Is(err, errUnresolved):
 			unresolved[l.digest] = true
 		case !errors.Is(err, fs.ErrNotExist):
-			return 0, err
+			return nil, err
 		}
 	}
-
-	var unneeded []string
-	for _, l := range layers {
-		if !mustStay(l) && oci.IsSupportedDigest(l.digest) {
-			unneeded = append(unneeded, l.digest)
-		}
-	}
-	unneeded, err = v.resolveByContent(ctx, unresolved, unneeded)
-	if err != nil {
-		return 0, err
-	}
-	return v.removeLinks(ctx, unneeded, v.collector.layerPath, cutoff)
+	return unresolved, nil
 }
 
 // removeEmptyRepository removes the directories of a repository if they contain no file and have not changed
@@ -418,29 +451,22 @@ func (c *collector) removeEmptyRepository(repo string, cutoff time.Time) error {
 	var dirs []string
 	repoDir := c.repositoryPath(repo)
 	for _, subdir := range []string{"_manifests", "_layers", "_uploads"} {
-		err := filepath.WalkDir(filepath.Join(repoDir, subdir), func(path string, d fs.DirEntry, err error) error {
-			if err != nil {
-				return ignoreNotExist(err)
-			}
-			fi, err := d.Info()
-			if err != nil {
-				return err
-			}
-			if !d.IsDir() || !fi.ModTime().Before(cutoff) {
-				return errInUse
-			}
-			dirs = append(dirs, path)
-			return nil
-		})
+		unused, err := listUnusedDirs(filepath.Join(repoDir, subdir), cutoff)
 		if errors.Is(err, errInUse) {
 			return nil
 		}
 		if err != nil {
 			return ignoreNotExist(err)
 		}
+		dirs = append(dirs, unused...)
 	}
-	if fi, err := os.Stat(repoDir); err != nil || !fi.ModTime().Before(cutoff) {
+
+	fi, err := os.Stat(repoDir)
+	if err != nil {
 		return ignoreNotExist(err)
+	}
+	if !fi.ModTime().Before(cutoff) {
+		return nil
 	}
 
 	// Remove children before their parents. If a request has written into a directory meanwhile, os.Remove
@@ -460,5 +486,26 @@ func (c *collector) removeEmptyRepository(repo string, cutoff time.Time) error {
 	return nil
 }
 
-// errInUse stops the walk in removeEmptyRepository at a file or at a recently changed directory.
+// errInUse means that a tree of directories contains a file, or has changed since the cutoff.
 var errInUse = errors.New("in use")
+
+// listUnusedDirs returns root and all directories below it, parents first. It returns errInUse if the tree is
+// in use.
+func listUnusedDirs(root string, cutoff time.Time) ([]string, error) {
+	var dirs []string
+	err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
+		if err != nil {
+			return ignoreNotExist(err)
+		}
+		fi, err := d.Info()
+		if err != nil {
+			return err
+		}
+		if !d.IsDir() || !fi.ModTime().Before(cutoff) {
+			return errInUse
+		}
+		dirs = append(dirs, path)
+		return nil
+	})
+	return dirs, err
+}

@@ -20,47 +20,61 @@ func (e *Registry) collectForever(ctx context.Context) {
 	}
 
 	for {
+		if err := e.waitUntilCollectionDue(ctx); err != nil {
+			return
+		}
+		if err := e.runScheduledCollection(ctx); err != nil {
+			return
+		}
+	}
+}
+
+// waitUntilCollectionDue waits until an interval has passed since the last collection. It fails only if ctx
+// ends.
+func (e *Registry) waitUntilCollectionDue(ctx context.Context) error {
+	// Read the time again after each wait, since another process may have collected meanwhile.
+	for {
 		last, err := e.collector.lastRun()
 		if err != nil {
 			e.log.Warn("garbage is not collected", "error", err, "retry_in", e.cfg.Collect)
 			last = time.Now()
 		}
 
-		// Wait until the interval has passed. Then read the time again, since another process may have
-		// collected meanwhile.
-		if pause := e.cfg.Collect - time.Since(last); pause > 0 {
-			if wait.For(ctx, min(pause, e.cfg.Collect)) != nil {
-				return
-			}
-			continue
+		remaining := e.cfg.Collect - time.Since(last)
+		if remaining <= 0 {
+			return nil
 		}
-
-		result, err := e.Collect(ctx)
-		if ctx.Err() != nil {
-			return
+		// Wait at most one interval, even if the recorded time is in the future.
+		if err := wait.For(ctx, min(remaining, e.cfg.Collect)); err != nil {
+			return err
 		}
-
-		// The collection could not run, or could not finish. Try again after a tenth of the interval, and at
-		// least a millisecond.
-		if errors.Is(err, errCollecting) || errors.Is(err, errKeepUnknown) {
-			e.log.Debug("garbage is collected later", "error", err)
-			retryDelay := e.cfg.Collect/10 + time.Millisecond
-			if wait.For(ctx, retryDelay) != nil {
-				return
-			}
-			continue
-		}
-
-		// After any other error, the collection counts as done, so that it is not repeated before the next interval.
-		if err := e.collector.recordRun(); err != nil {
-			// lastRun still returns the old time, so wait here. Otherwise the next collection would start at once.
-			e.log.Warn("recording the time of the garbage collection failed", "error", err)
-			if wait.For(ctx, e.cfg.Collect) != nil {
-				return
-			}
-		}
-		e.reportCollection(result, err)
 	}
+}
+
+// runScheduledCollection collects garbage once, records the time and reports the result. If the time is not
+// recorded, the next collection is due at once, so it pauses before it returns. It fails only if ctx ends.
+func (e *Registry) runScheduledCollection(ctx context.Context) error {
+	result, collectErr := e.Collect(ctx)
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+
+	// Another process is collecting, or it is not known yet what must stay. Try again after a tenth of the
+	// interval, and at least a millisecond.
+	if errors.Is(collectErr, errCollecting) || errors.Is(collectErr, errKeepUnknown) {
+		e.log.Debug("garbage is collected later", "error", collectErr)
+		return wait.For(ctx, e.cfg.Collect/10+time.Millisecond)
+	}
+
+	// After any other error, the collection counts as done, so that it is not repeated before the next interval.
+	if err := e.collector.recordRun(); err != nil {
+		e.log.Warn("recording the time of the garbage collection failed", "error", err)
+		if err := wait.For(ctx, e.cfg.Collect); err != nil {
+			return err
+		}
+	}
+	e.reportCollection(result, collectErr)
+	return nil
 }
 
 // reportCollection logs the result of a collection, and passes it to Config.Collected.

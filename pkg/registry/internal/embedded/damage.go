@@ -21,8 +21,11 @@ import (
 func (e *Registry) DropDamaged(ctx context.Context, digest string) (bool, error) {
 	// The storage has the content under its SHA-256 digest, even if digest is a SHA-512 digest.
 	stored, err := e.collector.storedAs(digest)
-	if err != nil || stored == "" {
+	if err != nil {
 		return false, err
+	}
+	if stored == "" { // no repository knows this SHA-512 digest
+		return false, nil
 	}
 
 	path := filepath.Join(e.collector.blobPath(stored), dataFile)
@@ -36,13 +39,13 @@ func (e *Registry) DropDamaged(ctx context.Context, digest string) (bool, error)
 	defer f.Close()
 
 	h := digests.New(digest)
-	_, err = io.Copy(h, contextReader{ctx, f})
+	_, readErr := io.Copy(h, contextReader{ctx, f})
 	if ctx.Err() != nil {
 		return false, ctx.Err()
 	}
 	// Keep the file only if it is readable and matches the digest. A file that the disk cannot read is lost as
 	// well.
-	if err == nil && digests.Sum(h) == digest {
+	if readErr == nil && digests.Sum(h) == digest {
 		return false, nil
 	}
 

@@ -117,19 +117,7 @@ func New(cfg Config) (*Registry, error) {
 		e.log = slog.New(slog.DiscardHandler)
 	}
 
-	e.collector = &collector{
-		usage:        newUsage(filepath.Join(cfg.Dir, "data", "docker", "registry", "v2"), cfg.Grace),
-		dir:          cfg.Dir,
-		grace:        cfg.Grace,
-		keep:         cfg.Keep,
-		forget:       cfg.Forget,
-		keepPrevious: cfg.KeepPrevious,
-	}
-	e.collector.env = cfg.Env
-	if cfg.LeftOut != nil {
-		e.collector.usage.leftOut = cfg.LeftOut
-	}
-
+	e.collector = newCollector(cfg)
 	if e.gate, err = newGate(e); err != nil {
 		return nil, fmt.Errorf("users of the embedded registry: %w", err)
 	}
@@ -148,19 +136,44 @@ func New(cfg Config) (*Registry, error) {
 	return e, nil
 }
 
+// newCollector returns the garbage collector for the storage in cfg.Dir.
+func newCollector(cfg Config) *collector {
+	u := newUsage(filepath.Join(cfg.Dir, "data", "docker", "registry", "v2"), cfg.Grace)
+	u.env = cfg.Env
+	if cfg.LeftOut != nil {
+		u.leftOut = cfg.LeftOut
+	}
+	return &collector{
+		usage:        u,
+		dir:          cfg.Dir,
+		grace:        cfg.Grace,
+		keep:         cfg.Keep,
+		forget:       cfg.Forget,
+		keepPrevious: cfg.KeepPrevious,
+	}
+}
+
 // persistentSecret returns the secret that signs the state of uploads, and creates it if necessary. It is
 // stored at path, so that uploads survive a restart.
 func persistentSecret(path string) (string, error) {
 	content, err := os.ReadFile(path)
-	// A complete file has two hex digits for each byte of the secret.
-	if err == nil && len(strings.TrimSpace(string(content))) == 2*secretBytes {
-		return strings.TrimSpace(string(content)), nil
+	if errors.Is(err, os.ErrNotExist) {
+		return createSecret(path, false /* replace */)
 	}
-	if err != nil && !errors.Is(err, os.ErrNotExist) {
+	if err != nil {
 		return "", err
 	}
-	fileIsIncomplete := err == nil
 
+	secret := strings.TrimSpace(string(content))
+	if len(secret) != 2*secretBytes { // an earlier write was interrupted
+		return createSecret(path, true /* replace */)
+	}
+	return secret, nil
+}
+
+// createSecret stores a new secret at path, and returns it. Another registry with the same folder may create
+// the file first. Unless replace is true, that registry's secret then stays, and is returned.
+func createSecret(path string, replace bool) (string, error) {
 	var b [secretBytes]byte
 	if _, err := rand.Read(b[:]); err != nil {
 		return "", err
@@ -172,23 +185,24 @@ func persistentSecret(path string) (string, error) {
 	}
 	defer os.Remove(temp)
 
-	if fileIsIncomplete { // an earlier write was interrupted
+	if replace {
 		return secret, os.Rename(temp, path)
 	}
 
-	// Unlike a rename, a hard link does not replace the secret of another registry that starts at the same
-	// time.
-	err = os.Link(temp, path)
-	if errors.Is(err, os.ErrExist) {
-		if _, err := os.Stat(path); err != nil {
-			return "", fmt.Errorf("%s is a broken link, so remove it: %w", path, err)
-		}
-		return persistentSecret(path) // another registry with this folder has created the secret first
+	// Unlike a rename, a hard link does not replace an existing file.
+	err := os.Link(temp, path)
+	if err == nil {
+		return secret, nil
 	}
-	if err != nil { // a file system without hard links
-		err = os.Rename(temp, path)
+	if !errors.Is(err, os.ErrExist) { // a file system without hard links
+		return secret, os.Rename(temp, path)
 	}
-	return secret, err
+
+	// Something exists at path. Read it, unless it is a broken symbolic link, which would look missing again.
+	if _, err := os.Stat(path); err != nil {
+		return "", fmt.Errorf("%s is a broken link, so remove it: %w", path, err)
+	}
+	return persistentSecret(path)
 }
 
 // Addr returns the address of the listener.
@@ -240,6 +254,24 @@ func (e *Registry) Run(ctx context.Context) error {
 		hooks.run(hookCtx)
 	}()
 
+	server := e.newServer(app, hooks)
+
+	collectCtx, stopCollecting := context.WithCancel(ctx)
+	var collecting sync.WaitGroup
+	collecting.Go(func() { e.collectForever(collectCtx) })
+	collecting.Go(func() { e.expireUploads(collectCtx) })
+
+	serveErr := e.serve(ctx, server)
+
+	stopCollecting()
+	collecting.Wait()
+	stopHooks()
+	<-hooksDone
+	return errors.Join(serveErr, stopApp())
+}
+
+// newServer returns the HTTP server for app, which is the handler of the distribution registry.
+func (e *Registry) newServer(app http.Handler, hooks *hookSender) *http.Server {
 	// Wrap the distribution registry from the inside out. A request passes these handlers in the reverse order.
 	handler := keepLongDigest(app)                            // answers with the SHA-512 digest if the request has used one
 	handler = hooks.watch(handler)                            // sends notifications of changes
@@ -263,37 +295,33 @@ func (e *Registry) Run(ctx context.Context) error {
 		ErrorLog:          slog.NewLogLogger(e.log.Handler(), slog.LevelDebug),
 	}
 	halfopen.CloseUnused(server)
+	return server
+}
 
-	collectCtx, stopCollecting := context.WithCancel(ctx)
-	var collecting sync.WaitGroup
-	collecting.Go(func() { e.collectForever(collectCtx) })
-	collecting.Go(func() { e.expireUploads(collectCtx) })
-
+// serve runs server on both listeners, until one of them fails or ctx ends. It returns when both have stopped.
+func (e *Registry) serve(ctx context.Context, server *http.Server) error {
 	served := make(chan error, 2)
 	go func() { served <- server.Serve(e.listener()) }()
 	go func() { served <- server.Serve(e.inProcess) }()
 	e.log.Info("the embedded registry is serving", "address", e.URL())
 
 	select {
-	case err = <-served:
-		err = fmt.Errorf("embedded registry: %w", err)
+	case err := <-served:
 		server.Close()
+		<-served // the other listener
+		return fmt.Errorf("embedded registry: %w", err)
 	case <-ctx.Done():
 		shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
 		if server.Shutdown(shutdownCtx) != nil {
 			server.Close()
 		}
 		cancel()
-		<-served
-		err = nil
-	}
-	<-served // the second listener
 
-	stopCollecting()
-	collecting.Wait()
-	stopHooks()
-	<-hooksDone
-	return errors.Join(err, stopApp())
+		// Wait for both listeners.
+		<-served
+		<-served
+		return nil
+	}
 }
 
 // listener returns the listener for clients outside this process, with TLS if that is configured.
