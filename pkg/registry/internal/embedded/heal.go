@@ -26,50 +26,64 @@ var errBadLink = errors.New("not a digest")
 // heal removes the damaged files that the request has used.
 func (e *Registry) heal(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// A repository name may contain slashes, so read the path from its end: REPO/manifests/REFERENCE or
-		// REPO/blobs/DIGEST.
-		parts := strings.Split(strings.TrimPrefix(r.URL.Path, "/v2/"), "/")
-		n := len(parts)
-		isManifest := n >= 3 && parts[n-2] == "manifests"
-		isBlobHead := n >= 3 && parts[n-2] == "blobs" && r.Method == http.MethodHead
-		if !isManifest && !isBlobHead {
+		repo, reference, ok := healableReference(r)
+		if !ok {
 			next.ServeHTTP(w, r)
 			return
 		}
 
-		repo := strings.Join(parts[:n-2], "/")
-		reference := parts[n-1]
-		next.ServeHTTP(&serverErrorWriter{
-			ResponseWriter: w,
-			onError: func() {
-				if oci.ValidRepository(repo) {
-					e.healReference(r.Context(), repo, reference)
-				}
-			},
-		}, r)
+		onError := func() { e.healReference(r.Context(), repo, reference) }
+		next.ServeHTTP(&serverErrorWriter{ResponseWriter: w, onError: onError}, r)
 	})
+}
+
+// healableReference returns the repository and the tag or digest that a request names. ok is false unless it is
+// a request for a manifest, or a HEAD request for a blob.
+func healableReference(r *http.Request) (repo, reference string, ok bool) {
+	// A repository name may contain slashes, so read the path from its end: REPO/manifests/REFERENCE or
+	// REPO/blobs/DIGEST.
+	parts := strings.Split(strings.TrimPrefix(r.URL.Path, "/v2/"), "/")
+	n := len(parts)
+	if n < 3 {
+		return "", "", false
+	}
+	repo = strings.Join(parts[:n-2], "/")
+	kind := parts[n-2]
+	reference = parts[n-1]
+
+	isBlobHead := kind == "blobs" && r.Method == http.MethodHead
+	return repo, reference, kind == "manifests" || isBlobHead
 }
 
 // healReference removes the damaged files that belong to a tag or a digest: its links and, for a manifest, its
 // content. The directory of a tag stays, so that the tag is still listed and does not look deleted.
 func (e *Registry) healReference(ctx context.Context, repo, reference string) {
-	u := e.collector.usage
-	// For a tag, check the tag's link, and continue with the digest to which the tag points.
-	if oci.ValidTag(reference) {
-		reference = u.readOrDropLink(filepath.Join(u.tagPath(repo, reference), currentLink))
+	if !oci.ValidRepository(repo) {
+		return
 	}
-	if !oci.IsSupportedDigest(reference) {
+	u := e.collector.usage
+
+	// For a tag, check the tag's link, and continue with the digest to which the tag points.
+	digest := reference
+	if oci.ValidTag(reference) {
+		digest = u.readOrDropLink(filepath.Join(u.tagPath(repo, reference), currentLink))
+	}
+	if !oci.IsSupportedDigest(digest) {
 		return
 	}
 
-	// The digest may belong to a blob or to a manifest, so drop either link if it is damaged. The content is
-	// checked only if the repository has an intact link to it as a manifest.
-	u.readOrDropLink(filepath.Join(u.layerPath(repo, reference), linkFile))
-	if u.readOrDropLink(filepath.Join(u.revisionPath(repo, reference), linkFile)) == "" {
+	// The digest may belong to a blob or to a manifest, so drop either link if it is damaged.
+	blobLink := filepath.Join(u.layerPath(repo, digest), linkFile)
+	manifestLink := filepath.Join(u.revisionPath(repo, digest), linkFile)
+	u.readOrDropLink(blobLink)
+	isManifest := u.readOrDropLink(manifestLink) != ""
+	if !isManifest {
 		return
 	}
-	if _, err := e.DropDamaged(ctx, reference); err != nil {
-		e.log.Warn("a manifest could not be checked", "repository", repo, "digest", reference, "error", err)
+
+	// DropDamaged removes the content of the manifest if it does not match the digest.
+	if _, err := e.DropDamaged(ctx, digest); err != nil {
+		e.log.Warn("a manifest could not be checked", "repository", repo, "digest", digest, "error", err)
 	}
 }
 
@@ -77,15 +91,17 @@ func (e *Registry) healReference(ctx context.Context, repo, reference string) {
 // file. It returns "" then, and also if the file is missing or unreadable.
 func (u *usage) readOrDropLink(path string) string {
 	digest, err := readLink(path)
-	if errors.Is(err, errBadLink) {
-		u.mu.Lock()
-		defer u.mu.Unlock()
+	if !errors.Is(err, errBadLink) {
+		return digest
+	}
 
-		// Read the link again, since a request may have rewritten it in the meantime.
-		digest, err = readLink(path)
-		if errors.Is(err, errBadLink) {
-			_ = os.Remove(path) // if this fails, the next request fails too
-		}
+	// The lock lets only one request at a time drop a link. Read the link again under it, since another request
+	// may have dropped and rewritten it in the meantime.
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	digest, err = readLink(path)
+	if errors.Is(err, errBadLink) {
+		_ = os.Remove(path) // if this fails, the next request fails too
 	}
 	return digest
 }

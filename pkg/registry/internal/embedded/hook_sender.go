@@ -164,36 +164,45 @@ func (s *hookSender) watch(next http.Handler) http.Handler {
 			return
 		}
 
-		event := hookEvent{
-			ID:        rand.Text(),
-			Timestamp: s.env.Now().UTC(),
-			Action:    "push",
-			Target:    hookTarget{Repository: repo},
-			Request: hookRequest{
-				Addr:      r.RemoteAddr,
-				Host:      r.Host,
-				Method:    r.Method,
-				UserAgent: r.UserAgent(),
-			},
-		}
-		if oci.ValidDigest(reference) {
-			event.Target.Digest = reference
-		} else {
-			event.Target.Tag = reference
-		}
-		if r.Method == http.MethodDelete {
-			event.Action = "delete"
-		} else {
-			event.Target.Digest = w.Header().Get("Docker-Content-Digest")
-			event.Target.MediaType = oci.MediaType(r.Header)
-		}
-
+		event := s.newEvent(r, w.Header(), repo, reference)
 		select {
 		case s.queue <- event:
 		default:
 			s.log.Warn("notification of the embedded registry dropped: the queue is full")
 		}
 	})
+}
+
+// newEvent describes the successful put or deletion r. response has the headers of its response, and reference
+// is the tag or the digest in its path.
+func (s *hookSender) newEvent(r *http.Request, response http.Header, repo, reference string) hookEvent {
+	event := hookEvent{
+		ID:        rand.Text(),
+		Timestamp: s.env.Now().UTC(),
+		Target:    hookTarget{Repository: repo},
+		Request: hookRequest{
+			Addr:      r.RemoteAddr,
+			Host:      r.Host,
+			Method:    r.Method,
+			UserAgent: r.UserAgent(),
+		},
+	}
+	if oci.ValidDigest(reference) {
+		event.Target.Digest = reference
+	} else {
+		event.Target.Tag = reference
+	}
+
+	if r.Method == http.MethodDelete {
+		event.Action = "delete"
+		return event
+	}
+
+	// A push always names the digest, even if it was by tag. The response has that digest.
+	event.Action = "push"
+	event.Target.Digest = response.Get("Docker-Content-Digest")
+	event.Target.MediaType = oci.MediaType(r.Header)
+	return event
 }
 
 // changedBy returns the manifest that a request puts or deletes, or the blob that it deletes. ok is false for
@@ -203,6 +212,7 @@ func changedBy(r *http.Request) (repo, reference string, ok bool) {
 		return "", "", false
 	}
 	repo = rawRepositoryOf(r)
+	// The path is /v2/REPO/KIND/REFERENCE.
 	kind, reference, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/v2/"+repo+"/"), "/")
 	deletesBlob := kind == "blobs" && r.Method == http.MethodDelete && oci.ValidDigest(reference)
 	return repo, reference, kind == "manifests" || deletesBlob

@@ -23,6 +23,7 @@ func (e missingEntriesError) Error() string {
 func (u *usage) checkIndex(repo string, entries []string) error {
 	var missing missingEntriesError
 	for _, d := range entries {
+		// A repository's links to manifests are called "revisions", and its links to blobs "layers".
 		if !u.hasLinkedContent(u.revisionPath(repo, d)) && !u.hasLinkedContent(u.layerPath(repo, d)) {
 			missing = append(missing, d)
 		}

@@ -56,27 +56,34 @@ func (g *gate) authenticate(r *http.Request, rules *pullRules) (client, error) {
 // verifyPassword checks a name and a password, and returns the client and the stored hash that the password
 // matches. It returns errPassword if there is no such hash.
 //
-// A user of the htpasswd file and a pull account may have the same name. The password then decides which of
-// them has logged in.
+// An unknown name also goes through one call of Verify, so that the response time does not reveal which names
+// exist.
 func (g *gate) verifyPassword(ctx context.Context, rules *pullRules, name, password string) (_ client, hash []byte, err error) {
-	// Try the users first, unless the name belongs only to a pull account. An unknown name also goes through
-	// Verify, so that the response time does not reveal which names exist.
+	if g.users == nil { // there is no htpasswd file
+		return verifyAccount(ctx, rules, name, password)
+	}
 	isAccount := rules.accounts.Has(name)
-	if g.users != nil {
-		mayBeUser := g.users.Get().Has(name) || !isAccount
-		if mayBeUser {
-			hash, err = g.users.Get().Verify(ctx, name, password)
-			if hash != nil || err != nil {
-				return client{isUser: hash != nil}, hash, err
-			}
-		}
+	if isAccount && !g.users.Get().Has(name) {
+		return verifyAccount(ctx, rules, name, password)
 	}
 
-	if g.users != nil && !isAccount {
-		return client{}, nil, errPassword
+	hash, err = g.users.Get().Verify(ctx, name, password)
+	if err != nil {
+		return client{}, nil, err
+	}
+	if hash != nil {
+		return client{isUser: true}, hash, nil
 	}
 
-	// Try the pull accounts. Without an htpasswd file, an unknown name goes through this Verify instead.
+	// A user and a pull account may have the same name. The password is not the user's, so try the account.
+	if isAccount {
+		return verifyAccount(ctx, rules, name, password)
+	}
+	return client{}, nil, errPassword
+}
+
+// verifyAccount is like verifyPassword, but tries only the pull accounts.
+func verifyAccount(ctx context.Context, rules *pullRules, name, password string) (_ client, hash []byte, err error) {
 	hash, err = rules.accounts.Verify(ctx, name, password)
 	if err != nil {
 		return client{}, nil, err
@@ -129,11 +136,11 @@ func (g *gate) refuse(w http.ResponseWriter, r *http.Request, rules *pullRules, 
 
 // anotherLoginMayHelp reports whether a client whose request is refused with err should be asked to log in.
 func (g *gate) anotherLoginMayHelp(r *http.Request, rules *pullRules, err error) bool {
-	// isPush looks only at the method, but a request for a token changes nothing.
-	isWrite := isPush(r) && r.URL.Path != tokenPath
-	pullAccountHelps := rules.restrictsPulls() && !isWrite
-	passwordHelps := g.users != nil || pullAccountHelps
-	if !passwordHelps || errors.Is(err, errAccountPushes) {
+	if !g.hasLoginsFor(r, rules) {
+		return false
+	}
+	// The push of a pull account is refused for good.
+	if errors.Is(err, errAccountPushes) {
 		return false
 	}
 
@@ -143,6 +150,16 @@ func (g *gate) anotherLoginMayHelp(r *http.Request, rules *pullRules, err error)
 		return r.Header.Get(probe.NodeLoginHeader) != ""
 	}
 	return true
+}
+
+// hasLoginsFor reports whether the registry has a kind of login that could allow the request r.
+func (g *gate) hasLoginsFor(r *http.Request, rules *pullRules) bool {
+	if g.users != nil {
+		return true // the users of the htpasswd file may do everything
+	}
+	// Pull accounts help only with reads. A request for a token counts as a read, whatever its method is.
+	isRead := !isPush(r) || r.URL.Path == tokenPath
+	return isRead && rules.restrictsPulls()
 }
 
 // expectsToken reports whether a refused client should get a bearer challenge. That is the case if it has

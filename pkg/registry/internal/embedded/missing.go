@@ -60,7 +60,7 @@ func (e *Registry) missAnswerFor(r *http.Request, repo, kind, reference string) 
 	switch kind {
 	case "manifests":
 		if e.gate.isCheckBeforePush(r) {
-			return nil // the client must get the 404, or it would skip its upload
+			return nil // the client asks whether it must push the manifest, and would skip that without the 404
 		}
 		if oci.ValidTag(reference) || digests.Valid(reference) {
 			return e.answerManifest
@@ -77,28 +77,23 @@ func (e *Registry) missAnswerFor(r *http.Request, repo, kind, reference string) 
 // answerManifest responds to the pull of a manifest that the registry lacks, with the manifest from
 // Config.Missing or with the reason for its absence. It returns false, and writes nothing, if it has neither.
 func (e *Registry) answerManifest(w http.ResponseWriter, r *http.Request, repo, reference string) (answered bool) {
-	// Ask Config.Missing first. An error of the type Miss explains why the manifest is missing.
-	miss := &registry.Miss{}
+	var fetchErr error
 	if e.cfg.Missing != nil {
 		m, err := e.cfg.Missing.Manifest(r.Context(), repo, reference)
 		if err == nil {
 			serveContent(w, r, m.MediaType, m.Digest, bytes.NewReader(m.Content))
 			return true
 		}
-		errors.As(err, &miss) // after any other error, miss stays without a reason
+		fetchErr = err
 	}
 
-	// If there is no reason yet, ask Config.WhyMissing. It is not asked about digests, or about tags that are
-	// derived from a digest.
-	isImageTag := oci.ValidTag(reference) && !oci.IsDigestTag(reference)
-	if miss.Reason == "" && isImageTag && e.cfg.WhyMissing != nil {
-		miss = &registry.Miss{Reason: e.cfg.WhyMissing(repo, reference)}
-	}
-	if miss.Reason == "" {
+	miss, explained := e.explainMiss(repo, reference, fetchErr)
+	if !explained {
 		return false
 	}
 
-	// containerd does not print the body of this response, so send the reason in the status line.
+	// When containerd looks up an image at a mirror, it does not print the body of the response. So send the
+	// reason in the status line.
 	if resolvesAtMirror(r) {
 		if written := writeStatusLine(w, miss.Reason); written {
 			return true
@@ -111,6 +106,22 @@ func (e *Registry) answerManifest(w http.ResponseWriter, r *http.Request, repo, 
 	}
 	serveMiss(w, errcode.ErrorCodeManifestUnknown, miss, detail)
 	return true
+}
+
+// explainMiss finds the reason why a manifest is missing. It takes the reason from fetchErr, which is the error
+// of Config.Missing or nil. If that has none, it asks Config.WhyMissing.
+func (e *Registry) explainMiss(repo, reference string, fetchErr error) (_ *registry.Miss, explained bool) {
+	if miss, ok := errors.AsType[*registry.Miss](fetchErr); ok && miss.Reason != "" {
+		return miss, true
+	}
+
+	// WhyMissing is not asked about digests, or about tags that are derived from a digest.
+	isImageTag := oci.ValidTag(reference) && !oci.IsDigestTag(reference)
+	if !isImageTag || e.cfg.WhyMissing == nil {
+		return nil, false
+	}
+	reason := e.cfg.WhyMissing(repo, reference)
+	return &registry.Miss{Reason: reason}, reason != ""
 }
 
 // answerBlob is like answerManifest, for a blob.

@@ -27,8 +27,7 @@ func (u *usage) recordPreviousTarget(repo, tag, digest string) error {
 }
 
 // eachPrevious calls visit for each manifest that must stay because a tag has recently pointed to it. It skips
-// deleted manifests. It also skips the history of fallback tags, which consists of old lists of referrers and
-// not of images.
+// fallback tags. Such a tag points to the list of an image's referrers, so its history has no images.
 func (v *repositoryView) eachPrevious(visit func(entry) error) error {
 	if v.collector.keepPrevious == nil {
 		return nil
@@ -47,11 +46,7 @@ func (v *repositoryView) eachPrevious(visit func(entry) error) error {
 			return err
 		}
 		for _, e := range history {
-			_, manifestExists := v.revisions[e.digest]
-			// In a history, lastUsed is the time at which the tag moved away. The protection has ended if that
-			// is longer ago than keepPrevious, or if Reclaim has ended it early with previousUntil.
-			isExpired := e.lastUsed.Before(since) || !e.lastUsed.After(v.collector.previousUntil)
-			if !manifestExists || !e.exists || isExpired {
+			if !v.isProtectedPrevious(e, since) {
 				continue
 			}
 			if err := visit(e); err != nil {
@@ -60,4 +55,18 @@ func (v *repositoryView) eachPrevious(visit func(entry) error) error {
 		}
 	}
 	return nil
+}
+
+// isProtectedPrevious reports whether an entry of a tag's history keeps its manifest. since is the beginning of
+// the period Config.KeepPrevious.
+func (v *repositoryView) isProtectedPrevious(e entry, since time.Time) bool {
+	if _, manifestExists := v.revisions[e.digest]; !manifestExists || !e.exists {
+		return false // the manifest or the entry was deleted
+	}
+	movedAway := e.lastUsed
+	if movedAway.Before(since) {
+		return false
+	}
+	// If the disk is short of space, Reclaim ends the protection early for the moves up to previousUntil.
+	return movedAway.After(v.collector.previousUntil)
 }

@@ -33,38 +33,54 @@ func (p privateRepository) contains(name string) bool {
 }
 
 // guard wraps a handler, and restricts clients outside this process. It refuses their requests to the private
-// repository, and does not let them mount a blob from a repository that they may not read.
+// repository, does not let them mount a blob from a hidden repository, and has their lists filtered.
 func (p privateRepository) guard(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if isInProcess(r.Context()) {
 			next.ServeHTTP(w, r)
 			return
 		}
-
-		isHidden := func(repo string) bool { return p.contains(repo) || !isReadable(r.Context(), repo) }
-		switch {
-		case p.contains(strings.TrimPrefix(r.URL.Path, "/v2/")):
-			// To a pull, the private repository looks as if it did not exist. A push is denied with a reason.
-			refusal := errcode.ErrorCodeNameUnknown.WithDetail(nil)
-			if isPush(r) {
-				refusal = errcode.ErrorCodeDenied.WithMessage("fanout reserves this repository; use another name")
-			}
-			w.Header().Set("Docker-Distribution-Api-Version", "registry/2.0")
-			_ = errcode.ServeJSON(w, refusal)
+		if p.contains(strings.TrimPrefix(r.URL.Path, "/v2/")) {
+			refusePrivate(w, r)
 			return
-		case r.Method == http.MethodPost && slices.ContainsFunc(r.URL.Query()["from"], isHidden):
-			r = r.Clone(r.Context())
-			query := r.URL.Query()
-			// The client wants to mount a blob from a hidden repository. Remove "from", so that the registry
-			// begins an upload, as for any blob that can't be mounted.
-			query.Del("from")
-			r.URL.RawQuery = query.Encode()
-		case r.Method == http.MethodGet:
+		}
+
+		switch r.Method {
+		case http.MethodPost:
+			r = p.withoutHiddenMount(r)
+		case http.MethodGet:
 			// This makes hidingDriver.List filter the tags.
 			r = r.WithContext(context.WithValue(r.Context(), filterListsKey{}, true))
 		}
 		next.ServeHTTP(w, r)
 	})
+}
+
+// refusePrivate answers a request to the private repository. To a pull, the repository looks as if it did not
+// exist. A push is denied with a reason.
+func refusePrivate(w http.ResponseWriter, r *http.Request) {
+	refusal := errcode.ErrorCodeNameUnknown.WithDetail(nil)
+	if isPush(r) {
+		refusal = errcode.ErrorCodeDenied.WithMessage("fanout reserves this repository; use another name")
+	}
+	w.Header().Set("Docker-Distribution-Api-Version", "registry/2.0")
+	_ = errcode.ServeJSON(w, refusal)
+}
+
+// withoutHiddenMount returns r, unless r mounts a blob from a repository that is private or that the client may
+// not read. It then returns a copy without the parameter "from". So the registry begins an upload, as for any
+// blob that can't be mounted.
+func (p privateRepository) withoutHiddenMount(r *http.Request) *http.Request {
+	query := r.URL.Query()
+	isHidden := func(repo string) bool { return p.contains(repo) || !isReadable(r.Context(), repo) }
+	if !slices.ContainsFunc(query["from"], isHidden) {
+		return r
+	}
+
+	query.Del("from")
+	upload := r.Clone(r.Context())
+	upload.URL.RawQuery = query.Encode()
+	return upload
 }
 
 // middlewareName is the name of hidingDriver among the storage middleware of the distribution registry. It is
@@ -74,18 +90,20 @@ const middlewareName = "fanout-private"
 // usageOption is the key of the middleware's option that contains the *usage for the linkingDriver.
 const usageOption = "usage"
 
-// registerMiddleware registers hidingDriver, around a linkingDriver, as a storage middleware of the
-// distribution registry.
+// registerMiddleware registers wrapStorage as a storage middleware of the distribution registry.
 var registerMiddleware = sync.OnceFunc(func() {
 	// Register fails only if the name is taken.
-	_ = middleware.Register(middlewareName, func(_ context.Context, d driver.StorageDriver,
-		options map[string]any) (driver.StorageDriver, error) {
-		p, _ := options[middlewareName].(privateRepository)
-		u, _ := options[usageOption].(*usage)
-		linking := linkingDriver{StorageDriver: d, usage: u}
-		return hidingDriver{StorageDriver: linking, private: p}, nil
-	})
+	_ = middleware.Register(middlewareName, wrapStorage)
 })
+
+// wrapStorage wraps the storage driver of the distribution registry in both drivers of this package.
+// linkingDriver corrects the links of blobs that are mounted by SHA-512, and hidingDriver filters the lists.
+func wrapStorage(_ context.Context, d driver.StorageDriver, options map[string]any) (driver.StorageDriver, error) {
+	p, _ := options[middlewareName].(privateRepository)
+	u, _ := options[usageOption].(*usage)
+	linking := linkingDriver{StorageDriver: d, usage: u}
+	return hidingDriver{StorageDriver: linking, private: p}, nil
+}
 
 // hidingDriver is a storage driver whose lists omit hold tags, the private repository, and the repositories
 // that the client may not read. It filters a list before the registry divides it into pages, so the pages are
@@ -105,6 +123,7 @@ func (h hidingDriver) hides(ctx context.Context, file string) bool {
 		return true
 	}
 
+	// Without a private repository, the hold tags are not hidden either.
 	if h.private == "" || isInProcess(ctx) {
 		return false
 	}

@@ -10,9 +10,10 @@ import (
 // A request without a port in Host is ambiguous. Its client may have used the default port, or a proxy may have dropped
 // the port, as nginx does with "proxy_set_header Host $host". The addresses in a response must be right in both cases:
 //
-//   - A Link is always relative.
-//   - A Location is made relative: see makeLocationRelative.
-//   - The realm for tokens must be absolute, so the client is asked for its port: see askForPort.
+//   - The header Link, which leads to the next page of a list, is always relative.
+//   - The header Location, which continues an upload, is made relative: see makeLocationRelative.
+//   - The URL at which a client gets a token must be absolute, so the client is asked for its port: see
+//     askForPort.
 //
 // X-Forwarded-Port does not help. Behind a port mapping, proxies set it to a port that clients can't reach.
 
@@ -32,9 +33,13 @@ func addressOf(r *http.Request) *url.URL {
 		address.Host = strings.TrimSpace(h)
 	}
 
+	if r.URL.RawQuery != askedForPort {
+		return address
+	}
+
 	// After a redirect by askForPort, Referer contains the URL that the client has used, including its port.
 	referer, err := url.Parse(r.Referer())
-	if err != nil || r.URL.RawQuery != askedForPort {
+	if err != nil {
 		return address
 	}
 
@@ -73,7 +78,8 @@ func askForPort(w http.ResponseWriter, r *http.Request) {
 // stays absolute, because scripts use it as it is.
 func makeLocationRelative(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if isPush(r) || strings.Contains(r.URL.Path, "/blobs/uploads/") { // a pull gets no Location
+		// Only the responses to a push, and to a request for the status of an upload, have a Location.
+		if isPush(r) || strings.Contains(r.URL.Path, "/blobs/uploads/") {
 			w = relativeLocation{w}
 		}
 		next.ServeHTTP(w, r)
