@@ -1,7 +1,6 @@
 package embedded
 
 import (
-	"maps"
 	"sync"
 	"time"
 )
@@ -67,13 +66,29 @@ func (p *pushTracker) prune() {
 	}
 	p.lastPruned = time.Now()
 
-	maps.DeleteFunc(p.lastWrite, func(_ string, lastUsed time.Time) bool { return time.Since(lastUsed) > minPartProtection })
-	// A part stays protected for minPartProtection after its last use. After that it stays only while the
-	// writes to its repository continue, and at most for abandonedAfter.
-	maps.DeleteFunc(p.parts, func(part pushPart, lastUsed time.Time) bool {
-		pushContinues := time.Since(p.lastWrite[part.repo]) < maxPushPause && time.Since(lastUsed) < abandonedAfter
-		return time.Since(lastUsed) > minPartProtection && !pushContinues
-	})
+	for repo, written := range p.lastWrite {
+		if time.Since(written) > minPartProtection {
+			delete(p.lastWrite, repo)
+		}
+	}
+	for part, lastUsed := range p.parts {
+		if !p.isProtected(part, lastUsed) {
+			delete(p.parts, part)
+		}
+	}
+}
+
+// isProtected reports whether a part may still belong to a running push. The caller must hold mu.
+func (p *pushTracker) isProtected(part pushPart, lastUsed time.Time) bool {
+	unusedFor := time.Since(lastUsed)
+	if unusedFor <= minPartProtection {
+		return true
+	}
+	if unusedFor >= abandonedAfter { // even an upload is removed after this time
+		return false
+	}
+	// In between, the part stays while the writes to its repository continue.
+	return time.Since(p.lastWrite[part.repo]) < maxPushPause
 }
 
 // forget ends the protection of some parts.

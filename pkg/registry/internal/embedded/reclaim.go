@@ -42,9 +42,9 @@ func (c *collector) forReclaim(opts ReclaimOptions) *collector {
 		return keep, err
 	}
 
+	// IgnoreKeep must free space even if the disk is full, where forget fails because it cannot store anything.
 	if opts.IgnoreKeep && c.forget != nil {
 		reclaiming.forget = func(repo string, digests ...string) error {
-			// Ignore the error, since forget cannot store anything on a full disk.
 			_ = c.forget(repo, digests...)
 			return nil
 		}
@@ -57,19 +57,7 @@ func (c *collector) forReclaim(opts ReclaimOptions) *collector {
 func (e *Registry) Reclaim(ctx context.Context, opts ReclaimOptions) error {
 	c := e.collector.forReclaim(opts)
 
-	isSpared := func(repo, id string) bool {
-		// Spare an empty upload: removing it would free no space, and its owner is not known before the first
-		// write.
-		data, err := os.Stat(filepath.Join(c.repositoryPath(repo), "_uploads", id, dataFile))
-		if err != nil || data.Size() == 0 {
-			return true
-		}
-		// Spare an upload that belongs to a client's unfinished push.
-		if c.pushes.partsIn(repo)[id] {
-			return true
-		}
-		return opts.Uploading != nil && opts.Uploading(repo, id)
-	}
+	isSpared := func(repo, id string) bool { return c.sparesUpload(repo, id, opts) }
 	uploadsErr := c.removeUploads(c.cutoff(opts.Grace), isSpared)
 
 	if e.cfg.Collect <= 0 {
@@ -82,6 +70,21 @@ func (e *Registry) Reclaim(ctx context.Context, opts ReclaimOptions) error {
 		e.reportCollection(result, err)
 	}
 	return errors.Join(uploadsErr, err)
+}
+
+// sparesUpload reports whether Reclaim must leave an upload alone, however old it is.
+func (c *collector) sparesUpload(repo, id string, opts ReclaimOptions) bool {
+	// Spare an empty upload: removing it would free no space, and its owner is not known before the first
+	// write.
+	data, err := os.Stat(filepath.Join(c.repositoryPath(repo), "_uploads", id, dataFile))
+	if err != nil || data.Size() == 0 {
+		return true
+	}
+	// Spare an upload that belongs to a client's unfinished push.
+	if c.pushes.partsIn(repo)[id] {
+		return true
+	}
+	return opts.Uploading != nil && opts.Uploading(repo, id)
 }
 
 // Reclaimable contains the numbers of bytes that Reclaim could free:
@@ -108,29 +111,15 @@ func (e *Registry) Reclaimable(ctx context.Context, opts ReclaimOptions,
 	}
 
 	c := e.collector.forReclaim(opts)
-	repos, err := c.repositories()
+	survey, err := c.surveyRetention(ctx, expendable)
+	if err != nil {
+		return sum, err
+	}
+	linked, err := c.linkedDigests(ctx)
 	if err != nil {
 		return sum, err
 	}
 
-	// Repositories share blobs, so first find out what keeps each digest in any of them.
-	survey := retentionSurvey{
-		needed:     map[string]bool{},
-		expendable: map[string]bool{},
-		replacedAt: map[string]time.Time{},
-	}
-	for _, repo := range repos {
-		if err := errors.Join(ctx.Err(), survey.addRepository(c, repo, expendable)); err != nil {
-			return sum, err
-		}
-	}
-	for _, repo := range repos {
-		survey.followLongLinks(c, repo)
-	}
-
-	// Add the size of each blob that need not stay to one of the three sums. If linkedDigests fails, there is
-	// nothing to add, and its error is returned below.
-	linked, err := c.linkedDigests(ctx)
 	for digest := range linked {
 		if survey.needed[digest] {
 			continue
@@ -150,7 +139,7 @@ func (e *Registry) Reclaimable(ctx context.Context, opts ReclaimOptions,
 			sum.Garbage += blob.Size()
 		}
 	}
-	return sum, err
+	return sum, nil
 }
 
 // retentionSurvey records, for all repositories together, why the storage keeps each digest.
@@ -164,25 +153,55 @@ type retentionSurvey struct {
 	replacedAt map[string]time.Time
 }
 
+// surveyRetention finds out what keeps each digest. Repositories share blobs, so one survey covers them all.
+func (c *collector) surveyRetention(ctx context.Context,
+	expendable func(repo, tag string) bool) (retentionSurvey, error) {
+	repos, err := c.repositories()
+	if err != nil {
+		return retentionSurvey{}, err
+	}
+
+	survey := retentionSurvey{
+		needed:     map[string]bool{},
+		expendable: map[string]bool{},
+		replacedAt: map[string]time.Time{},
+	}
+	for _, repo := range repos {
+		if err := errors.Join(ctx.Err(), survey.addRepository(c, repo, expendable)); err != nil {
+			return retentionSurvey{}, err
+		}
+	}
+	for _, repo := range repos {
+		survey.followLongLinks(c, repo)
+	}
+	return survey, nil
+}
+
 // addRepository adds the content of one repository to the survey.
 func (s retentionSurvey) addRepository(c *collector, repo string, expendable func(repo, tag string) bool) error {
-	needed, err := c.keep(repo)
+	keepDigests, err := c.keep(repo)
 	if err != nil {
 		return err
 	}
-	maps.Copy(s.needed, needed)
+	maps.Copy(s.needed, keepDigests)
 
-	if err := s.markRepository(c, repo, needed, expendable); err == nil {
-		return nil
+	if err := s.markRepository(c, repo, keepDigests, expendable); err != nil {
+		// A collection removes nothing from a repository that it can't mark.
+		return s.addAllAsNeeded(c, repo)
 	}
+	return nil
+}
 
-	// The repository could not be marked. A collection removes nothing from such a repository, so count all
-	// its blobs as needed.
+// addAllAsNeeded counts all blobs of a repository as needed.
+func (s retentionSurvey) addAllAsNeeded(c *collector, repo string) error {
 	layers, err := listEntries(c.layersPath(repo), linkFile)
+	if err != nil {
+		return err
+	}
 	for _, l := range layers {
 		s.needed[l.digest] = true
 	}
-	return err
+	return nil
 }
 
 // followLongLinks copies the survey's results for each SHA-512 digest in a repository to the SHA-256 digest
@@ -203,9 +222,9 @@ func (s retentionSurvey) followLongLinks(c *collector, repo string) {
 }
 
 // markRepository marks the content of a repository as a collection would after the grace period, and records
-// the results in the survey. To mark a manifest is to add it and all content below it to view.kept. needed
-// contains the digests that must stay although no tag needs them.
-func (s retentionSurvey) markRepository(c *collector, repo string, needed map[string]bool,
+// the results in the survey. To mark a manifest is to add it and all content below it to view.kept.
+// keepDigests contains the digests that must stay although no tag needs them.
+func (s retentionSurvey) markRepository(c *collector, repo string, keepDigests map[string]bool,
 	expendable func(repo, tag string) bool) error {
 	view := &repositoryView{collector: c, repo: repo, references: map[string]references{}, kept: map[string]bool{}}
 	// With a cutoff in the future, no content stays merely because it was used recently.
@@ -217,7 +236,7 @@ func (s retentionSurvey) markRepository(c *collector, repo string, needed map[st
 	// Content that is marked without the expendable tags must stay.
 	allTags := view.tags
 	view.tags = slices.DeleteFunc(slices.Clone(allTags), func(t tagLink) bool { return expendable(repo, t.name) })
-	if _, err := view.mark(needed, cutoff); err != nil {
+	if _, err := view.mark(keepDigests, cutoff); err != nil {
 		return err
 	}
 	maps.Copy(s.needed, view.kept)
@@ -230,15 +249,21 @@ func (s retentionSurvey) markRepository(c *collector, repo string, needed map[st
 	}
 	maps.Copy(s.expendable, view.kept)
 
-	// Mark each previous image separately, to find the content that belongs to it.
-	return view.eachPrevious(func(image entry) error {
-		view.kept = map[string]bool{}
-		err := view.markKept(image.digest)
-		for digest := range view.kept {
-			if image.lastUsed.After(s.replacedAt[digest]) {
-				s.replacedAt[digest] = image.lastUsed
-			}
+	// view.tags still lacks the expendable tags, so their previous images do not count.
+	return view.eachPrevious(func(image entry) error { return s.addPreviousImage(view, image) })
+}
+
+// addPreviousImage records for all content of a previous image when the tag moved away, which is
+// image.lastUsed. To find that content, it clears the marks of view, and marks only this image.
+func (s retentionSurvey) addPreviousImage(view *repositoryView, image entry) error {
+	view.kept = map[string]bool{}
+	err := view.markKept(image.digest)
+
+	// Record what was marked, even if a part of the image is unreadable.
+	for digest := range view.kept {
+		if image.lastUsed.After(s.replacedAt[digest]) {
+			s.replacedAt[digest] = image.lastUsed
 		}
-		return err
-	})
+	}
+	return err
 }

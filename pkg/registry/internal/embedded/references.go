@@ -3,17 +3,20 @@ package embedded
 import (
 	"encoding/json"
 	"errors"
+	"slices"
 )
 
 // references contains the digests to which a manifest refers.
 type references struct {
 	// all contains the blobs and the manifests below the manifest. It does not include the subject.
 	all []string
-	// indexEntries contains the entries of an index, except those that have URLs of their own.
+	// indexEntries contains the entries of an index that the repository must have. An entry with URLs of its own
+	// is stored elsewhere, and is left out.
 	indexEntries []string
 	// subject is the manifest to which this one is attached as a referrer. It is empty if there is none.
 	subject string
-	// aliases are other digests by which referrers may refer to this manifest. Only collector.readReferences sets them.
+	// aliases are the forms of the manifest's own SHA-512 digest, by which referrers may name it. parseReferences
+	// leaves them empty, and collector.readReferences adds them.
 	aliases []string
 }
 
@@ -31,15 +34,17 @@ func parseReferences(content []byte) (refs references, err error) {
 		Blobs     []target `json:"blobs"`
 		Manifests []target `json:"manifests"`
 	}
-	if err := json.Unmarshal(content, &manifest); err != nil && !errors.As(err, new(*json.UnmarshalTypeError)) {
+	// After a field of a wrong type, Unmarshal still fills all other fields.
+	err = json.Unmarshal(content, &manifest)
+	var wrongType *json.UnmarshalTypeError
+	if err != nil && !errors.As(err, &wrongType) {
 		return refs, err
 	}
 
-	for _, list := range [][]target{{manifest.Config}, manifest.Layers, manifest.Blobs, manifest.Manifests} {
-		for _, t := range list {
-			if anyDigest.MatchString(t.Digest) {
-				refs.all = append(refs.all, t.Digest)
-			}
+	below := slices.Concat([]target{manifest.Config}, manifest.Layers, manifest.Blobs, manifest.Manifests)
+	for _, t := range below {
+		if anyDigest.MatchString(t.Digest) {
+			refs.all = append(refs.all, t.Digest)
 		}
 	}
 	for _, t := range manifest.Manifests {

@@ -41,12 +41,16 @@ type linkingDriver struct {
 // PutContent implements driver.StorageDriver. Instead of a long link that would point to itself, it writes a
 // resolved link. If that fails, the registry begins an upload instead of the mount.
 func (d linkingDriver) PutContent(ctx context.Context, path string, content []byte) error {
-	repo, link, isLongLink := strings.Cut(strings.TrimPrefix(path, repositoriesInDriver), "/_layers/sha512/")
-	pointsToItself := isLongLink && link == digests.Hex(string(content))+"/"+linkFile
-	if !pointsToItself {
-		return d.StorageDriver.PutContent(ctx, path, content)
+	// The path of a long link ends in REPO/_layers/sha512/LONG/link.
+	repo, rest, isLongLink := strings.Cut(strings.TrimPrefix(path, repositoriesInDriver), "/_layers/sha512/")
+	if isLongLink {
+		target := string(content)
+		pointsToItself := rest == digests.Hex(target)+"/"+linkFile
+		if pointsToItself {
+			return d.usage.resolveLongLink(repo, target)
+		}
 	}
-	return d.usage.resolveLongLink(repo, string(content))
+	return d.StorageDriver.PutContent(ctx, path, content)
 }
 
 // longLinks returns the SHA-512 digests for which a repository has links.
@@ -81,10 +85,10 @@ func (u *usage) storedAs(digest string) (string, error) {
 	}
 	for _, repo := range repos {
 		stored, err := u.readLongLink(repo, digest)
-		leadsNowhere := errors.Is(err, fs.ErrNotExist) || errors.Is(err, errUnresolved) || errors.Is(err, errBadLink)
-		if !leadsNowhere {
-			return stored, err
+		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, errUnresolved) || errors.Is(err, errBadLink) {
+			continue // this repository has no intact link, but another may have one
 		}
+		return stored, err
 	}
 	return "", nil
 }
@@ -136,8 +140,7 @@ func writeLink(dir, target string) error {
 // before a collection, which may remove the last intact link to a blob.
 //
 // It returns the digests whose repair has failed, for example on a full disk. The links for these digests must
-// stay in all repositories. If no repository has an intact link, the digest is not returned: resolveByContent
-// handles it later.
+// stay in all repositories.
 func (c *collector) repairLongLinks(repos []string) (unrepaired map[string]bool) {
 	unrepaired = map[string]bool{}
 	for _, repo := range repos {
@@ -146,7 +149,11 @@ func (c *collector) repairLongLinks(repos []string) (unrepaired map[string]bool)
 			if _, err := c.readLongLink(repo, digest); !errors.Is(err, errUnresolved) {
 				continue
 			}
-			if err := c.resolveLongLink(repo, digest); err != nil && !errors.Is(err, errUnresolved) {
+			err := c.resolveLongLink(repo, digest)
+			if errors.Is(err, errUnresolved) {
+				continue // no repository has an intact link, so resolveByContent looks for the blob later
+			}
+			if err != nil {
 				unrepaired[digest] = true
 			}
 		}
@@ -166,9 +173,14 @@ func (v *repositoryView) resolveByContent(ctx context.Context, unresolved map[st
 
 	for _, stored := range unneeded {
 		longDigest, err := v.collector.longDigestOf(ctx, stored)
-		if ignoreNotExist(err) != nil {
+		if errors.Is(err, fs.ErrNotExist) { // the link leads to no blob
+			removable = append(removable, stored)
+			continue
+		}
+		if err != nil {
 			return nil, err
 		}
+
 		if unresolved[longDigest] {
 			_ = v.collector.writeLongLink(v.repo, longDigest, stored) // if this fails, the next collection tries again
 		} else {

@@ -57,20 +57,32 @@ func (t tokenSigner) sign(text string, hash []byte) string {
 // owner returns the user to whom a token was issued. valid is true if the token has not expired, and the user
 // is in users and still has the password for which it was issued.
 func (t tokenSigner) owner(token string, users *htpasswd.Users, now time.Time) (user string, valid bool) {
-	// The token has the form USER.EXPIRY.SIGNATURE. If it has no dot, lastDot is -1 and Cut fails, so the
-	// slices further below are safe.
+	// The token has the form USER.EXPIRY.SIGNATURE, and the signature covers the text before it.
 	lastDot := strings.LastIndex(token, ".")
-	encoded, expiry, ok := strings.Cut(token[:max(lastDot, 0)], ".")
-	name, err := base64.RawURLEncoding.DecodeString(encoded)
-	if !ok || err != nil {
+	if lastDot < 0 {
 		return "", false
 	}
+	text := token[:lastDot]
+	signature := token[lastDot+1:]
 
-	signed := slices.ContainsFunc(users.Hashes(string(name)), func(hash []byte) bool {
-		return hmac.Equal([]byte(token[lastDot+1:]), []byte(t.sign(token[:lastDot], hash)))
+	encodedUser, expiry, ok := strings.Cut(text, ".")
+	if !ok {
+		return "", false
+	}
+	name, err := base64.RawURLEncoding.DecodeString(encodedUser)
+	if err != nil {
+		return "", false
+	}
+	user = string(name)
+
+	isSigned := slices.ContainsFunc(users.Hashes(user), func(hash []byte) bool {
+		return hmac.Equal([]byte(signature), []byte(t.sign(text, hash)))
 	})
 	until, err := strconv.ParseInt(expiry, 10, 64)
-	return string(name), signed && err == nil && now.Before(time.Unix(until, 0))
+	if err != nil {
+		return user, false
+	}
+	return user, isSigned && now.Before(time.Unix(until, 0))
 }
 
 // scopesOf returns the scopes in a request for a token, such as "repository:shop/web:pull".
@@ -80,18 +92,38 @@ func scopesOf(form url.Values) []string { return strings.Fields(strings.Join(for
 // request without a scope, which "docker login" sends.
 func requestsOnlyPulls(form url.Values) bool {
 	scopes := scopesOf(form)
-	isNoPull := func(scope string) bool { return !strings.HasSuffix(scope, ":pull") }
-	return len(scopes) > 0 && !slices.ContainsFunc(scopes, isNoPull)
+	for _, scope := range scopes {
+		if !strings.HasSuffix(scope, ":pull") {
+			return false
+		}
+	}
+	return len(scopes) > 0
 }
 
 // scopesNeedLogin reports whether the scopes of a token request need a login. Every scope other than a pull
 // does, and so does a request without a scope. A pull needs a login if its repository does. The probe's
 // repository is exempt: it has an empty image with which a node tests where its pulls go.
 func scopesNeedLogin(form url.Values, rules *pullRules) bool {
-	return !requestsOnlyPulls(form) || slices.ContainsFunc(scopesOf(form), func(scope string) bool {
+	if !requestsOnlyPulls(form) {
+		return true
+	}
+	for _, scope := range scopesOf(form) {
 		repo := strings.TrimSuffix(strings.TrimPrefix(scope, "repository:"), ":pull")
-		return rules.needsLogin(repo) && path.Base(repo) != probe.Repository
-	})
+		isProbe := path.Base(repo) == probe.Repository
+		if rules.needsLogin(repo) && !isProbe {
+			return true
+		}
+	}
+	return false
+}
+
+// loginOf returns the name and the password in a request for a token, whose form must be parsed. An OAuth
+// client sends them in the form, and other clients use Basic authentication.
+func loginOf(r *http.Request) (name, password string, ok bool) {
+	if r.PostForm.Get("grant_type") == "password" {
+		return r.PostForm.Get("username"), r.PostForm.Get("password"), true
+	}
+	return r.BasicAuth()
 }
 
 // serveToken is the token endpoint. A client with a correct password gets a signed token, and a client without
@@ -111,19 +143,16 @@ func (g *gate) serveToken(w http.ResponseWriter, r *http.Request, rules *pullRul
 
 	token := anonymousToken
 	now := g.env.Now()
-	name, password, hasLogin := r.BasicAuth()
-	if r.PostForm.Get("grant_type") == "password" {
-		name = r.PostForm.Get("username")
-		password = r.PostForm.Get("password")
-		hasLogin = true
-	}
-
-	if hasLogin {
-		if _, hash, err := g.verifyPassword(r.Context(), rules, name, password); err == nil {
+	if name, password, ok := loginOf(r); ok {
+		_, hash, err := g.verifyPassword(r.Context(), rules, name, password)
+		switch {
+		case err == nil:
 			token = g.tokens.issue(name, hash, now)
-		} else if scopesNeedLogin(r.Form, rules) {
+		case scopesNeedLogin(r.Form, rules):
 			g.refuse(w, r, rules, err)
 			return
+		default:
+			// The login is wrong, but these pulls need none. The client gets the anonymous token.
 		}
 	}
 

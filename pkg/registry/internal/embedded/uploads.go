@@ -26,7 +26,10 @@ const (
 
 // expireUploads removes abandoned uploads until ctx ends. It also runs if garbage collection is off.
 func (e *Registry) expireUploads(ctx context.Context) {
-	for pause := firstUploadCheckDelay; wait.Sleep(ctx, pause); pause = uploadCheckInterval {
+	pause := firstUploadCheckDelay
+	for wait.Sleep(ctx, pause) { // Sleep returns false when ctx ends
+		pause = uploadCheckInterval
+
 		// The times of files mean nothing while the machine's clock may be wrong.
 		if e.cfg.Env.ClockDoubt() != nil {
 			continue
@@ -43,20 +46,25 @@ func (e *Registry) expireUploads(ctx context.Context) {
 // removeUploads removes the uploads of all repositories whose last write was before the cutoff, unless
 // isSpared returns true for them. It continues after an error, and returns all errors.
 func (c *collector) removeUploads(cutoff time.Time, isSpared func(repo, id string) bool) error {
+	// A listing that fails may still return some entries. errors.Join drops the errors that are nil.
 	repos, err := c.repositories()
 	errs := []error{err}
 	for _, repo := range repos {
-		parent := filepath.Join(c.repositoryPath(repo), "_uploads")
-		uploads, err := os.ReadDir(parent)
+		uploadsDir := filepath.Join(c.repositoryPath(repo), "_uploads")
+		uploads, err := os.ReadDir(uploadsDir)
 		errs = append(errs, ignoreNotExist(err))
 
 		for _, upload := range uploads {
-			dir := filepath.Join(parent, upload.Name())
-			written, _, err := usedAt(dir, dataFile)
-			if err == nil && written.Before(cutoff) && !isSpared(repo, upload.Name()) {
-				err = os.RemoveAll(dir)
+			id := upload.Name()
+			dir := filepath.Join(uploadsDir, id)
+			lastWrite, _, err := usedAt(dir, dataFile)
+			if err != nil {
+				errs = append(errs, ignoreNotExist(err)) // the upload may have ended since the listing
+				continue
 			}
-			errs = append(errs, ignoreNotExist(err))
+			if lastWrite.Before(cutoff) && !isSpared(repo, id) {
+				errs = append(errs, ignoreNotExist(os.RemoveAll(dir)))
+			}
 		}
 	}
 	return errors.Join(errs...)

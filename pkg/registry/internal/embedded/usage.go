@@ -46,7 +46,8 @@ type usage struct {
 	env *env.Env // may be nil
 	// root is the top directory of the storage, .../docker/registry/v2.
 	root string
-	// renewAfter is the minimum age at which a modification time is renewed. A newer time is left as it is.
+	// renewAfter is the minimum age at which a modification time is renewed. A newer time is left as it is, which
+	// saves a write. renewAfter is a small part of the grace period, so the object is still protected.
 	renewAfter time.Duration
 	// leftOut returns the entries of an index that a repository need not have.
 	leftOut func(index []byte) map[string]bool
@@ -110,23 +111,20 @@ func (u *usage) renewOnUse(next http.Handler) http.Handler {
 			defer done()
 		}
 
-		// If the renewal fails because the disk can't be written, serve a pull anyway.
 		err := u.renewForRequest(r)
-		isPullFromBadDisk := err != nil && !isPush(r) && files.IsDiskError(err)
-		if err == nil || isPullFromBadDisk {
-			next.ServeHTTP(w, r)
-			return
-		}
-
 		var missing missingEntriesError
-		if errors.As(err, &missing) {
+		switch {
+		case err == nil:
+			next.ServeHTTP(w, r)
+		case !isPush(r) && files.IsDiskError(err):
+			// The disk can't be written, but a pull is served anyway.
+			next.ServeHTTP(w, r)
+		case errors.As(err, &missing):
 			missing.writeResponse(w)
-			return
+		default:
+			// Without the renewal, a response could promise an object that the collector is removing.
+			http.Error(w, "recording the use of content: "+err.Error(), http.StatusServiceUnavailable)
 		}
-
-		// Refuse the request. Without the renewal, a response could promise an object that the collector is
-		// removing.
-		http.Error(w, "recording the use of content: "+err.Error(), http.StatusServiceUnavailable)
 	})
 }
 
@@ -140,37 +138,41 @@ func (u *usage) renewForRequest(r *http.Request) error {
 		return nil
 	}
 
-	// A repository name may contain slashes, so the path is read from its end. repoWithoutLast(2) returns
-	// the path without its last two parts. The paths are:
+	// A repository name may contain slashes, so the path is read from its end. The paths are:
 	//
 	//	REPO/manifests/REFERENCE
 	//	REPO/blobs/uploads/ID
 	//	REPO/blobs/DIGEST
-	parts := strings.Split(path, "/")
-	n := len(parts)
-	last := parts[n-1]
-	repoWithoutLast := func(tail int) string { return strings.Join(parts[:max(0, n-tail)], "/") }
-	isManifest := n >= 3 && parts[n-2] == "manifests"
-	isUpload := n >= 4 && parts[n-3] == "blobs" && parts[n-2] == "uploads"
-	isBlob := n >= 3 && parts[n-2] == "blobs"
+	slash := strings.LastIndexByte(path, '/')
+	if slash < 0 {
+		return nil
+	}
+	dir := path[:slash]
+	last := path[slash+1:]
 
-	switch {
-	case isManifest && oci.ValidRepository(repoWithoutLast(2)):
-		return u.renewForManifest(r, repoWithoutLast(2), last)
-	case isUpload && oci.ValidRepository(repoWithoutLast(3)):
-		return u.renewForUpload(r, repoWithoutLast(3), last)
-	case isBlob && oci.ValidRepository(repoWithoutLast(2)) && oci.IsSupportedDigest(last):
-		if r.Method == http.MethodDelete {
-			return nil
-		}
-		// A pushing client asks with HEAD, and does not upload a blob that the registry already has. So the
-		// blob may be a part of its push.
-		if r.Method == http.MethodHead {
-			u.recordPushPart(r, repoWithoutLast(2), last)
-		}
-		return u.renewBlob(repoWithoutLast(2), last)
+	if repo, ok := strings.CutSuffix(dir, "/manifests"); ok && oci.ValidRepository(repo) {
+		return u.renewForManifest(r, repo, last)
+	}
+	if repo, ok := strings.CutSuffix(dir, "/blobs/uploads"); ok && oci.ValidRepository(repo) {
+		return u.renewForUpload(r, repo, last)
+	}
+	if repo, ok := strings.CutSuffix(dir, "/blobs"); ok && oci.ValidRepository(repo) {
+		return u.renewForBlob(r, repo, last)
 	}
 	return nil
+}
+
+// renewForBlob renews the objects for a request to a blob.
+func (u *usage) renewForBlob(r *http.Request, repo, digest string) error {
+	if !oci.IsSupportedDigest(digest) || r.Method == http.MethodDelete {
+		return nil
+	}
+	// A pushing client asks with HEAD, and does not upload a blob that the registry already has. So the blob may
+	// be a part of its push.
+	if r.Method == http.MethodHead {
+		u.recordPushPart(r, repo, digest)
+	}
+	return u.renewBlob(repo, digest)
 }
 
 // recordPushPart records that the push of a client outside this process may rely on some content, so that
@@ -236,12 +238,8 @@ func (u *usage) prepareManifestPut(r *http.Request, repo, reference string) erro
 	}
 
 	u.healBeforePut(repo, content, refs.all)
-	errs := []error{u.renewManifest(repo, oci.DigestOf(content))}
-	// A digest may belong to a blob or to a manifest. Renewing a file that does not exist has no effect.
-	for _, d := range refs.all {
-		errs = append(errs, u.renewBlob(repo, d), u.renewManifest(repo, d))
-	}
-	if err := errors.Join(errs...); err != nil {
+	digest := oci.DigestOf(content)
+	if err := u.renewWithContent(repo, digest, refs.all); err != nil {
 		return err
 	}
 
@@ -249,9 +247,9 @@ func (u *usage) prepareManifestPut(r *http.Request, repo, reference string) erro
 	// is put by digest is itself such a part, until a tag or an index refers to it.
 	u.pushes.forget(repo, refs.all...)
 	if oci.ValidTag(reference) {
-		u.pushes.forget(repo, oci.DigestOf(content))
+		u.pushes.forget(repo, digest)
 	} else {
-		u.recordPushPart(r, repo, oci.DigestOf(content))
+		u.recordPushPart(r, repo, digest)
 	}
 
 	// Check the entries of an index only after they were renewed, so that the collector cannot remove them
@@ -259,6 +257,16 @@ func (u *usage) prepareManifestPut(r *http.Request, repo, reference string) erro
 	optional := u.leftOut(content)
 	entries := slices.DeleteFunc(refs.indexEntries, func(d string) bool { return optional[d] })
 	return u.checkIndex(repo, entries)
+}
+
+// renewWithContent renews a manifest, and the content to which it refers.
+func (u *usage) renewWithContent(repo, manifest string, referenced []string) error {
+	errs := []error{u.renewManifest(repo, manifest)}
+	// A digest may belong to a blob or to a manifest. Renewing a file that does not exist has no effect.
+	for _, d := range referenced {
+		errs = append(errs, u.renewBlob(repo, d), u.renewManifest(repo, d))
+	}
+	return errors.Join(errs...)
 }
 
 // replayedBody is a request body that returns the bytes that were already read, and then the rest.
