@@ -133,13 +133,11 @@ func (v ImageVersion) text(other ImageVersion) string {
 		return "none"
 	}
 
-	digest := strings.TrimPrefix(digests.Short(v.Digest), "sha256:")
+	// If two different images have the same version, the digest has to tell them apart.
+	isAmbiguous := v.Version == other.Version && v.Digest != other.Digest
 	text := v.Version
-	switch {
-	case v.Version == "":
-		text = digest
-	case v.Version == other.Version && v.Digest != other.Digest:
-		// Two different images have the same version, so the digest has to tell them apart.
+	if v.Version == "" || isAmbiguous {
+		digest := strings.TrimPrefix(digests.Short(v.Digest), "sha256:")
 		text = strings.TrimPrefix(v.Version+" "+digest, " ")
 	}
 

@@ -26,25 +26,24 @@ func joinWrapped(indent int, separator string, parts []string) string {
 // wrap makes an untrusted text safe to print, and breaks it at spaces into indented lines of the given width.
 // It returns "" for an empty text.
 func wrap(text string, indent, width int) string {
-	var b strings.Builder
-	line := ""
-	flush := func() {
-		if line != "" {
-			b.WriteString(strings.Repeat(" ", indent) + line + "\n")
-		}
+	words := strings.Fields(Clean(text))
+	if len(words) == 0 {
+		return ""
 	}
 
-	for word := range strings.FieldsSeq(Clean(text)) {
+	var b strings.Builder
+	margin := strings.Repeat(" ", indent)
+	line := words[0]
+	for _, word := range words[1:] {
+		// CellCount returns the width of a text on a terminal.
 		widthWithWord := indent + pb.CellCount(line) + 1 + pb.CellCount(word)
-		if line != "" && widthWithWord > width {
-			flush()
-			line = ""
+		if widthWithWord > width {
+			b.WriteString(margin + line + "\n")
+			line = word
+			continue
 		}
-		if line != "" {
-			line += " "
-		}
-		line += word
+		line += " " + word
 	}
-	flush()
+	b.WriteString(margin + line + "\n")
 	return b.String()
 }
