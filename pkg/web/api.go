@@ -35,12 +35,14 @@ type Trouble struct {
 
 // errorDocument converts an error, which is usually a gRPC status, to its document.
 func errorDocument(err error) Trouble {
-	st, ok := status.FromError(err)
-	if !ok && errors.Is(err, context.DeadlineExceeded) {
+	st, isStatus := status.FromError(err)
+	if !isStatus && errors.Is(err, context.DeadlineExceeded) {
 		st = status.FromContextError(err)
 	}
 
 	doc := Trouble{Code: st.Code().String(), Message: view.Clean(st.Message())}
+
+	// An agent may attach the message in a form that can be translated.
 	for _, detail := range st.Details() {
 		if s, ok := detail.(*sentence.Sentence); ok {
 			doc.Sentences.Message = view.SentenceOf(doc.Message, s)
@@ -93,119 +95,164 @@ func (s *Server) routes() map[string]http.HandlerFunc {
 		"GET /api/v1/watch": s.watch,
 	}
 
-	// get adds the route of a document. It passes the reader's own Fabric, which returns only what that reader may view.
-	get := func(pattern string, answer func(*http.Request, Fabric) (any, error)) {
+	hasLogins := s.cfg.Readers != nil
+	if hasLogins {
+		for pattern, document := range s.readerRoutes() {
+			routes[pattern] = s.documentHandler(document)
+		}
+	}
+
+	// A reader is the person who uses the page. Each reader has a Fabric that returns only what they may view.
+	for pattern, document := range fabricDocuments {
 		routes["GET /api/v1/"+pattern] = s.documentHandler(func(r *http.Request, reader *Reader) (any, error) {
-			return answer(r, reader.Fabric)
+			return document(r, reader.Fabric)
 		})
 	}
-
-	if s.cfg.Readers != nil {
-		for pattern, answer := range s.readerRoutes() {
-			routes[pattern] = s.documentHandler(answer)
-		}
-	}
-
-	get("tree", func(r *http.Request, f Fabric) (any, error) {
-		return lastDocument(view.TreeOf, func(keep func(*adminv1.TreeResponse) error) error {
-			return f.Tree(r.Context(), &adminv1.TreeRequest{Group: r.FormValue("group")}, keep)
-		})
-	})
-	get("where", func(r *http.Request, f Fabric) (any, error) {
-		return lastDocument(view.WhereOf, func(keep func(*adminv1.WhereResponse) error) error {
-			return f.Where(r.Context(), &adminv1.WhereRequest{Ref: r.FormValue("ref"), Running: true}, keep)
-		})
-	})
-	get("pending", func(r *http.Request, f Fabric) (any, error) {
-		return lastDocument(view.PendingOf, func(keep func(*adminv1.PendingResponse) error) error {
-			return f.Pending(r.Context(), &adminv1.PendingRequest{Site: r.FormValue("site")}, keep)
-		})
-	})
-	get("why", func(r *http.Request, f Fabric) (any, error) {
-		w, err := f.Why(r.Context(), &adminv1.WhyRequest{Ref: r.FormValue("ref"), Site: r.FormValue("site")})
-		if err != nil {
-			return nil, err
-		}
-		return view.WhyOf(w), nil
-	})
-
-	get("rollouts", func(r *http.Request, f Fabric) (any, error) {
-		return lastDocument(view.RolloutsOf, func(keep func(*adminv1.RolloutsResponse) error) error {
-			return f.Rollouts(r.Context(), &adminv1.RolloutsRequest{}, keep)
-		})
-	})
-	get("rollouts/{id}", func(r *http.Request, f Fabric) (any, error) {
-		return lastDocument(rolloutOf, func(keep func(*adminv1.RolloutsResponse) error) error {
-			return f.Rollouts(r.Context(), &adminv1.RolloutsRequest{Id: r.PathValue("id")}, keep)
-		})
-	})
-
-	get("links", func(r *http.Request, f Fabric) (any, error) {
-		return fetchLinks(r.Context(), f, r.FormValue("group"))
-	})
-	get("images", listImages)
-	get("events", func(r *http.Request, f Fabric) (any, error) {
-		doc := EventList{SchemaVersion: view.SchemaVersion, Events: []view.Event{}}
-		err := f.Events(r.Context(), &adminv1.EventsRequest{}, func(e *adminv1.EventsResponse) error {
-			doc.Events = append(doc.Events, view.EventOf(e))
-			return nil
-		})
-		return doc, err
-	})
-
-	get("conflicts", func(r *http.Request, f Fabric) (any, error) {
-		resp, err := f.Conflicts(r.Context())
-		return view.ConflictsOf(resp), err
-	})
-	get("deletions", func(r *http.Request, f Fabric) (any, error) {
-		resp, err := f.Deletions(r.Context())
-		return view.DeletionsOf(resp), err
-	})
-	get("version", func(r *http.Request, f Fabric) (any, error) {
-		v, err := f.Version(r.Context())
-		return view.ServerVersion{Version: v.GetVersion(), Site: v.GetSite(), Group: v.GetGroup()}, err
-	})
-
 	return routes
+}
+
+// fabricDocuments has the function that returns each document, by the document's path below /api/v1/.
+var fabricDocuments = map[string]func(*http.Request, Fabric) (any, error){
+	"tree":          getTree,
+	"where":         getWhere,
+	"pending":       getPending,
+	"why":           getWhy,
+	"rollouts":      listRollouts,
+	"rollouts/{id}": getRollout,
+	"links":         listLinks,
+	"images":        listImages,
+	"events":        listEvents,
+	"conflicts":     listConflicts,
+	"deletions":     listDeletions,
+	"version":       getVersion,
+}
+
+func getTree(r *http.Request, f Fabric) (any, error) {
+	req := &adminv1.TreeRequest{Group: r.FormValue("group")}
+	resp, err := lastResponse(r.Context(), f.Tree, req)
+	if err != nil {
+		return nil, err
+	}
+	return view.TreeOf(resp), nil
+}
+
+func getWhere(r *http.Request, f Fabric) (any, error) {
+	req := &adminv1.WhereRequest{Ref: r.FormValue("ref"), Running: true}
+	resp, err := lastResponse(r.Context(), f.Where, req)
+	if err != nil {
+		return nil, err
+	}
+	return view.WhereOf(resp), nil
+}
+
+func getPending(r *http.Request, f Fabric) (any, error) {
+	req := &adminv1.PendingRequest{Site: r.FormValue("site")}
+	resp, err := lastResponse(r.Context(), f.Pending, req)
+	if err != nil {
+		return nil, err
+	}
+	return view.PendingOf(resp), nil
+}
+
+func getWhy(r *http.Request, f Fabric) (any, error) {
+	resp, err := f.Why(r.Context(), &adminv1.WhyRequest{Ref: r.FormValue("ref"), Site: r.FormValue("site")})
+	if err != nil {
+		return nil, err
+	}
+	return view.WhyOf(resp), nil
+}
+
+func listRollouts(r *http.Request, f Fabric) (any, error) {
+	resp, err := lastResponse(r.Context(), f.Rollouts, &adminv1.RolloutsRequest{})
+	if err != nil {
+		return nil, err
+	}
+	return view.RolloutsOf(resp), nil
+}
+
+func getRollout(r *http.Request, f Fabric) (any, error) {
+	req := &adminv1.RolloutsRequest{Id: r.PathValue("id")}
+	resp, err := lastResponse(r.Context(), f.Rollouts, req)
+	if err != nil {
+		return nil, err
+	}
+	return rolloutOf(resp), nil
+}
+
+func listLinks(r *http.Request, f Fabric) (any, error) {
+	return fetchLinks(r.Context(), f, r.FormValue("group"))
+}
+
+func listEvents(r *http.Request, f Fabric) (any, error) {
+	doc := EventList{SchemaVersion: view.SchemaVersion, Events: []view.Event{}}
+	err := f.Events(r.Context(), &adminv1.EventsRequest{}, func(e *adminv1.EventsResponse) error {
+		doc.Events = append(doc.Events, view.EventOf(e))
+		return nil
+	})
+	return doc, err
+}
+
+func listConflicts(r *http.Request, f Fabric) (any, error) {
+	resp, err := f.Conflicts(r.Context())
+	return view.ConflictsOf(resp), err
+}
+
+func listDeletions(r *http.Request, f Fabric) (any, error) {
+	resp, err := f.Deletions(r.Context())
+	return view.DeletionsOf(resp), err
+}
+
+func getVersion(r *http.Request, f Fabric) (any, error) {
+	v, err := f.Version(r.Context())
+	return view.ServerVersion{Version: v.GetVersion(), Site: v.GetSite(), Group: v.GetGroup()}, err
 }
 
 // documentHandler returns a handler that identifies the reader, calls document, and writes the result or the
 // error as JSON.
 func (s *Server) documentHandler(document func(*http.Request, *Reader) (any, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		var doc any
 		reader, err := s.readerOf(r)
-		if err == nil {
-			doc, err = document(r, reader)
+		if err != nil {
+			writeError(w, r, err)
+			return
 		}
 
-		switch {
-		case errors.Is(err, errNotLoggedIn):
-			writeJSON(w, r, http.StatusUnauthorized, errorDocument(err))
-		case err != nil:
-			writeJSON(w, r, httpStatus(status.Code(err)), errorDocument(err))
-		default:
-			writeJSON(w, r, http.StatusOK, doc)
+		doc, err := document(r, reader)
+		if err != nil {
+			writeError(w, r, err)
+			return
 		}
+		writeJSON(w, r, http.StatusOK, doc)
 	}
 }
 
-// lastDocument runs a streaming request, and converts its last message to a document. request must pass each
-// message to keep. It is an error if there is no message.
-func lastDocument[M, D any](convert func(*M) D, request func(keep func(*M) error) error) (any, error) {
-	var lastMessage *M
-	keep := func(message *M) error {
-		lastMessage = message
-		return nil
+// writeError writes the document of an error, with the HTTP status code that fits it.
+func writeError(w http.ResponseWriter, r *http.Request, err error) {
+	code := httpStatus(status.Code(err))
+	if errors.Is(err, errNotLoggedIn) {
+		code = http.StatusUnauthorized
 	}
-	if err := request(keep); err != nil {
+	writeJSON(w, r, code, errorDocument(err))
+}
+
+// lastResponse calls a streaming method of a Fabric, and returns its last message. It is an error if there is no
+// message.
+func lastResponse[Request, Response any](
+	ctx context.Context, method func(context.Context, *Request, func(*Response) error) error, req *Request,
+) (*Response, error) {
+	var last *Response
+	err := method(ctx, req, func(resp *Response) error {
+		last = resp
+		return nil
+	})
+	if err != nil {
 		return nil, err
 	}
 
-	if lastMessage == nil {
+	if last == nil {
 		return nil, status.Error(codes.Internal, "the response was empty")
 	}
-	return convert(lastMessage), nil
+	return last, nil
 }
 
 // rolloutOf converts the response to a request for one rollout. It returns an empty document unless the
@@ -229,53 +276,78 @@ func listImages(r *http.Request, f Fabric) (any, error) {
 	// A missing or invalid value counts as false.
 	includeHidden, _ := strconv.ParseBool(r.FormValue("all"))
 
-	// Without the parameter, limit is 0, which means no limit.
-	limit, err := strconv.Atoi(r.FormValue("limit"))
-	hasValidLimit := err == nil && limit >= 1
-	if r.FormValue("limit") != "" && !hasValidLimit {
-		return nil, status.Error(codes.InvalidArgument, "limit is not a positive number")
+	limit, err := parseLimit(r.FormValue("limit"))
+	if err != nil {
+		return nil, err
 	}
 
-	sortByNewest := r.FormValue("sort") == "newest"
 	req := &adminv1.ImagesRequest{Repository: r.FormValue("repository"), All: includeHidden, Contains: r.FormValue("contains")}
-	if sortByNewest && limit > 0 && limit < math.MaxInt32 {
-		// Request one extra image, to find out whether there are more.
-		req.Newest = uint32(limit) + 1
+	if r.FormValue("sort") == "newest" {
+		return newestImages(r.Context(), f, req, limit)
 	}
+	return firstImages(r.Context(), f, req, limit)
+}
 
+// noLimit is the limit of a request for all images.
+const noLimit = 0
+
+// parseLimit parses the parameter "limit". It returns noLimit if the parameter is missing.
+func parseLimit(param string) (int, error) {
+	if param == "" {
+		return noLimit, nil
+	}
+	limit, err := strconv.Atoi(param)
+	if err != nil || limit < 1 {
+		return 0, status.Error(codes.InvalidArgument, "limit is not a positive number")
+	}
+	return limit, nil
+}
+
+// firstImages returns up to limit images in the order in which the Fabric sends them, which is by name.
+func firstImages(ctx context.Context, f Fabric, req *adminv1.ImagesRequest, limit int) (ImageList, error) {
 	// A leader of an older version ignores the filter and sends all images, so they are filtered here, too.
 	matches := pasted.Finder(req.Contains)
 	doc := ImageList{Images: view.Images{SchemaVersion: view.SchemaVersion, Images: []view.Image{}}}
-	err = f.Images(r.Context(), req, func(m *adminv1.ImagesResponse) error {
+	err := f.Images(ctx, req, func(m *adminv1.ImagesResponse) error {
 		if !matches(m.GetRef(), m.GetDigest()) {
 			return nil
 		}
-		// In the order by name, the stream can be stopped at the limit.
-		isFull := limit > 0 && len(doc.Images.Images) == limit
-		if isFull && !sortByNewest {
+		if limit != noLimit && len(doc.Images.Images) == limit {
 			doc.More = true
-			return errLimitReached // not a failure: it only stops the stream
+			return errLimitReached
 		}
 		doc.Images.Images = append(doc.Images.Images, view.ImageOf(m))
 		return nil
 	})
 	if errors.Is(err, errLimitReached) {
-		err = nil
-	}
-
-	// The newest images are known only after the whole stream, so the limit is applied after sorting.
-	if sortByNewest {
-		doc.Sort()
-		doc.More = limit > 0 && len(doc.Images.Images) > limit
-		if doc.More {
-			doc.Images.Images = doc.Images.Images[:limit]
-		}
+		return doc, nil
 	}
 	return doc, err
 }
 
-// writeJSON writes doc as the response, with the HTTP status code. It writes the refs of pins as
-// REPOSITORY@DIGEST, and compresses the body if the client accepts gzip and that makes it smaller.
+// newestImages returns up to limit images, the newest first.
+func newestImages(ctx context.Context, f Fabric, req *adminv1.ImagesRequest, limit int) (ImageList, error) {
+	if limit != noLimit && limit < math.MaxInt32 {
+		// Request one extra image, to find out whether there are more.
+		req.Newest = uint32(limit) + 1
+	}
+
+	// The newest images are known only after the whole stream, so the limit is applied after sorting.
+	doc, err := firstImages(ctx, f, req, noLimit)
+	if err != nil {
+		return ImageList{}, err
+	}
+	doc.Sort()
+	if limit != noLimit && len(doc.Images.Images) > limit {
+		doc.Images.Images = doc.Images.Images[:limit]
+		doc.More = true
+	}
+	return doc, nil
+}
+
+// writeJSON writes doc as the response, with the HTTP status code. It writes the refs of pins (images that are
+// published by their digest) as REPOSITORY@DIGEST. It compresses the body if the client accepts gzip and that
+// makes it smaller.
 func writeJSON(w http.ResponseWriter, r *http.Request, code int, doc any) {
 	var b bytes.Buffer
 	enc := json.NewEncoder(&b)

@@ -51,9 +51,12 @@ var (
 	rolloutVerbs = []string{
 		catalog.SteerApprove, catalog.SteerReject, catalog.SteerPause, catalog.SteerResume, catalog.SteerRollback,
 	}
-	// allVerbs are the verbs of all buttons. "settle" resolves a conflict. "allow" and "restore" decide about
-	// deletions of tags that wait for approval: the first lets them reach all sites, and the second brings the
-	// tags back. "thaw" ends a freeze.
+	// allVerbs are the verbs of all buttons. These do not concern a rollout:
+	//
+	//   - "settle" resolves a conflict.
+	//   - "allow" lets deletions of tags that wait for approval reach all sites. "restore" brings the tags back.
+	//   - "override" replaces the bandwidth limit of a link for a while, and "end-override" ends that.
+	//   - "freeze" stops all changes of a group's tags for a while, and "thaw" ends that.
 	allVerbs = append(slices.Clone(rolloutVerbs), catalog.SteerRetry, catalog.SteerSkip, catalog.SteerAbort,
 		"settle", "allow", "restore", "override", "end-override", "freeze", "thaw")
 
@@ -71,9 +74,10 @@ func steerChange(verb string, form url.Values) Change {
 	return Change{verb, adminv1.AdminService_SteerRollout_FullMethodName, req, &adminv1.SteerRolloutResponse{}}
 }
 
-// changeOf returns the change that a verb and a form ask for. It returns errNoAction for an unknown verb. If a
-// value in the form is invalid, it returns both a change and an error. That change may only be used to check
-// roles.
+// changeOf returns the change that a verb and a form ask for. It returns errNoAction for an unknown verb.
+//
+// If a value in the form is invalid, it returns an error, but also the change. allowedActions needs that to check
+// the reader's roles before the form is filled in. Such a change must not be made.
 func changeOf(verb string, form url.Values) (Change, error) {
 	group := form.Get("group")
 	reason := form.Get("reason")
@@ -91,24 +95,17 @@ func changeOf(verb string, form url.Values) (Change, error) {
 		req := &adminv1.RestoreDeletionsRequest{Refs: strings.Fields(form.Get("ref"))}
 		method := adminv1.AdminService_RestoreDeletions_FullMethodName
 		return Change{verb, method, req, &adminv1.RestoreDeletionsResponse{}}, nil
-	case "override", "end-override":
-		var err error
-
+	case "override":
+		override, formErr := overrideOf(form)
+		return overrideChange(verb, &adminv1.OverrideRateRequest{Group: group, Override: override}), formErr
+	case "end-override":
 		// A request without an override ends the current one.
-		req := &adminv1.OverrideRateRequest{Group: group}
-		if verb == "override" {
-			req.Override, err = overrideOf(form)
-		}
-		method := adminv1.AdminService_OverrideRate_FullMethodName
-		return Change{verb, method, req, &adminv1.OverrideRateResponse{}}, err
-	case "freeze", "thaw":
-		var err error
-		req := &adminv1.SetFreezeRequest{Group: group, Thaw: verb == "thaw", Reason: reason}
-		if verb == "freeze" {
-			req.Until, err = endTimeOf(form)
-		}
-		method := adminv1.AdminService_SetFreeze_FullMethodName
-		return Change{verb, method, req, &adminv1.SetFreezeResponse{}}, err
+		return overrideChange(verb, &adminv1.OverrideRateRequest{Group: group}), nil
+	case "freeze":
+		until, formErr := endTimeOf(form)
+		return freezeChange(verb, &adminv1.SetFreezeRequest{Group: group, Until: until, Reason: reason}), formErr
+	case "thaw":
+		return freezeChange(verb, &adminv1.SetFreezeRequest{Group: group, Thaw: true, Reason: reason}), nil
 	}
 
 	// All other known verbs apply to a rollout.
@@ -116,6 +113,14 @@ func changeOf(verb string, form url.Values) (Change, error) {
 		return Change{}, errNoAction
 	}
 	return steerChange(verb, form), nil
+}
+
+func overrideChange(verb string, req *adminv1.OverrideRateRequest) Change {
+	return Change{verb, adminv1.AdminService_OverrideRate_FullMethodName, req, &adminv1.OverrideRateResponse{}}
+}
+
+func freezeChange(verb string, req *adminv1.SetFreezeRequest) Change {
+	return Change{verb, adminv1.AdminService_SetFreeze_FullMethodName, req, &adminv1.SetFreezeResponse{}}
 }
 
 // overrideOf parses the form for an override, which replaces the bandwidth limit of a link for a limited time.
@@ -168,22 +173,27 @@ func (s *Server) applyChange(r *http.Request, reader *Reader, change Change) (an
 	// Let the watched documents display the change soon.
 	s.hub.markAllStale()
 
-	// Despite its name, RolloutAction is the response to every change. Except counts the refs to which the
-	// change does not fully apply. For "allow", these refs have changed since their deletion. For "freeze", their
-	// policy shortens the freeze.
+	return resultOf(change), nil
+}
+
+// resultOf describes the result of a change that was made. Despite its name, RolloutAction is the document for
+// every kind of change. Its field Except counts the refs to which the change does not fully apply.
+func resultOf(change Change) RolloutAction {
 	doc := RolloutAction{SchemaVersion: view.SchemaVersion}
 	switch resp := change.Response.(type) {
 	case *adminv1.SteerRolloutResponse:
 		doc.Phase = resp.GetRollout().GetPhase()
 		doc.Unchanged = view.Clean(resp.GetUnchanged())
 	case *adminv1.AllowDeletionsResponse:
+		// These refs have changed since their deletion.
 		doc.Except = uint64(resp.GetChanged())
 	case *adminv1.SetFreezeResponse:
+		// The policy of these refs shortens the freeze.
 		for _, shorter := range resp.GetShorter() {
 			doc.Except += shorter.GetRefs()
 		}
 	}
-	return doc, nil
+	return doc
 }
 
 // changes returns the reader's Changes. If the reader has none, it returns an adapter for the older interface

@@ -27,10 +27,20 @@ func (s steeringAdapter) steerRequest(c Change) *adminv1.SteerRolloutRequest {
 
 // Allowed implements Changes. It modifies the slice that it is given.
 func (s steeringAdapter) Allowed(ctx context.Context, changes []Change) []Change {
-	return slices.DeleteFunc(changes, func(c Change) bool {
-		req := s.steerRequest(c)
-		return req.GetId() == "" || !slices.Contains(s.steering.Verbs(ctx, req.GetId()), c.Verb)
-	})
+	return slices.DeleteFunc(changes, func(c Change) bool { return !s.allows(ctx, c) })
+}
+
+// allows reports whether Steering can make the change, and the reader may apply its verb to the rollout.
+func (s steeringAdapter) allows(ctx context.Context, c Change) bool {
+	req := s.steerRequest(c)
+	if req == nil {
+		return false
+	}
+	rolloutID := req.GetId()
+	if rolloutID == "" {
+		return false // Steering can only be asked about a certain rollout.
+	}
+	return slices.Contains(s.steering.Verbs(ctx, rolloutID), c.Verb)
 }
 
 // Make implements Changes.
@@ -41,8 +51,9 @@ func (s steeringAdapter) Make(ctx context.Context, c Change) error {
 	}
 
 	resp, err := s.steering.Steer(ctx, req.GetId(), c.Verb)
-	if err == nil {
-		proto.Merge(c.Response, resp)
+	if err != nil {
+		return err
 	}
-	return err
+	proto.Merge(c.Response, resp) // c.Response is empty, so this copies resp into it.
+	return nil
 }

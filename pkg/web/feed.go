@@ -35,6 +35,8 @@ type part struct {
 	json []byte
 }
 
+func (p part) isDeleted() bool { return p.json == nil }
+
 // feed holds the latest version of a watched document, divided into parts. A source, which is a function that
 // asks the Fabric, updates it. Watchers (the clients of /api/v1/watch) read it in frames: a frame is one
 // message with all parts that a watcher lacks.
@@ -92,30 +94,29 @@ func (f *feed) update(parts map[string][]byte, replaceAll bool) {
 	// The first result counts as a change even if it is empty, so that the watchers get a first message.
 	changed := !f.hasResult
 	f.hasResult = true
-	next := f.seq + 1
+	seq := f.seq + 1
 
 	for key, data := range parts {
-		old, exists := f.parts[key]
-		if exists && old.json != nil && bytes.Equal(old.json, data) {
+		if f.hasPart(key) && bytes.Equal(f.parts[key].json, data) {
 			continue
 		}
-		if exists && old.json == nil {
-			f.deletedCount--
-		}
-		f.parts[key] = part{seq: next, json: data}
+		f.setPart(key, data, seq)
 		changed = true
 	}
 
 	if replaceAll {
 		for key, p := range f.parts {
-			if _, isKept := parts[key]; !isKept && p.json != nil {
-				f.markDeleted(key, next)
-				changed = true
+			if _, isKept := parts[key]; isKept || p.isDeleted() {
+				continue
 			}
+			f.markDeleted(key, seq)
+			changed = true
 		}
 	}
 
-	f.commitIfChanged(changed, next)
+	if changed {
+		f.commit(seq)
+	}
 }
 
 // remove deletes the parts with these keys as one change, and wakes the watchers.
@@ -124,13 +125,30 @@ func (f *feed) remove(keys ...string) {
 	defer f.mu.Unlock()
 
 	changed := false
+	seq := f.seq + 1
 	for _, key := range keys {
-		if f.parts[key].json != nil {
-			f.markDeleted(key, f.seq+1)
+		if f.hasPart(key) {
+			f.markDeleted(key, seq)
 			changed = true
 		}
 	}
-	f.commitIfChanged(changed, f.seq+1)
+	if changed {
+		f.commit(seq)
+	}
+}
+
+// hasPart reports whether the feed has a part with this key that is not deleted. The caller must hold f.mu.
+func (f *feed) hasPart(key string) bool {
+	p, exists := f.parts[key]
+	return exists && !p.isDeleted()
+}
+
+// setPart records that change seq gives a part new content. The caller must hold f.mu.
+func (f *feed) setPart(key string, data []byte, seq uint64) {
+	if old, exists := f.parts[key]; exists && old.isDeleted() {
+		f.deletedCount--
+	}
+	f.parts[key] = part{seq: seq, json: data}
 }
 
 // markDeleted records that change seq deletes a part. If there are too many deleted parts, it forgets all of
@@ -141,16 +159,12 @@ func (f *feed) markDeleted(key string, seq uint64) {
 	if f.deletedCount > maxDeletedParts {
 		f.deletedCount = 0
 		f.forgottenUpTo = seq
-		maps.DeleteFunc(f.parts, func(_ string, p part) bool { return p.json == nil })
+		maps.DeleteFunc(f.parts, func(_ string, p part) bool { return p.isDeleted() })
 	}
 }
 
-// commitIfChanged makes seq the number of the last change and wakes the watchers. It does nothing unless
-// changed is set. The caller must hold f.mu.
-func (f *feed) commitIfChanged(changed bool, seq uint64) {
-	if !changed {
-		return
-	}
+// commit makes seq the number of the last change, and wakes the watchers. The caller must hold f.mu.
+func (f *feed) commit(seq uint64) {
 	f.seq = seq
 	for w := range f.watchers {
 		w.wake()
@@ -184,7 +198,8 @@ func (f *feed) frameSince(after uint64) (frame []byte, next uint64) {
 		after = 0
 	}
 
-	if f.frame == nil || f.frameFrom != after || f.frameTo != f.seq {
+	isCached := f.frame != nil && f.frameFrom == after && f.frameTo == f.seq
+	if !isCached {
 		f.frame = f.encodeFrame(after, whole)
 		f.frameFrom = after
 		f.frameTo = f.seq
@@ -207,15 +222,18 @@ func (f *feed) encodeFrame(after uint64, whole bool) []byte {
 		switch {
 		case p.seq <= after:
 			// The watcher already has this change.
-		case p.json != nil:
+		case !p.isDeleted():
 			set = append(set, key)
-		case !whole:
+		case whole:
+			// The whole document replaces all that the watcher has, so deletions need no mention.
+		default:
 			gone = append(gone, key)
 		}
 	}
 	slices.Sort(set)
 	slices.Sort(gone)
 
+	// The parts are already encoded, so the object is put together by hand.
 	var b bytes.Buffer
 	position := f.id + "." + strconv.FormatUint(f.seq, 10)
 	b.WriteString(`{"feed":` + quoteJSON(f.name) + `,"at":` + quoteJSON(position))

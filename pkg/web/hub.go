@@ -95,7 +95,7 @@ func (h *hub) removeWatcher(w *watcher) {
 		remaining := len(f.watchers)
 		f.mu.Unlock()
 
-		if remaining == 0 && h.feeds[f.key] == f {
+		if remaining == 0 && h.hasFeedLocked(f) {
 			f.idleTimer = time.AfterFunc(h.cfg.Linger, func() { h.stopIfIdle(f) })
 		}
 	}
@@ -107,44 +107,35 @@ func (h *hub) stopIfIdle(f *feed) {
 	defer h.mu.Unlock()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if h.feeds[f.key] == f && len(f.watchers) == 0 {
+	if h.hasFeedLocked(f) && len(f.watchers) == 0 {
 		delete(h.feeds, f.key)
 		f.cancel()
 	}
 }
 
-// subscribe adds a watcher to the feed with this name, and starts the feed if necessary. Readers who may view
-// the same data share a feed. position is the value of "at" in the last message that the client received, or
-// "" if there was none.
+// hasFeedLocked reports whether f has not been stopped yet. It compares the feeds themselves, because a new feed
+// may have taken the key of a stopped one. The caller must hold h.mu.
+func (h *hub) hasFeedLocked(f *feed) bool { return h.feeds[f.key] == f }
+
+// subscribe adds a watcher to the feed with this name, and starts the feed if necessary. position is how far the
+// client has received the feed in an earlier connection, or "" if it has not.
 //
 // It returns false if the name is invalid, if there are too many feeds, or if the hub is not running.
 func (h *hub) subscribe(w *watcher, reader *Reader, name, position string) (subscribed bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
+	// Sees identifies what the reader may view, so only readers who may view the same data share a feed.
 	key := reader.Sees + "\n" + name
 	f := h.feeds[key]
 	if f == nil {
 		source := sourceOf(name, reader.Fabric)
-		if source == nil || h.ctx == nil || len(h.feeds) >= maxFeeds {
+		isValidName := source != nil
+		isHubRunning := h.ctx != nil
+		if !isValidName || !isHubRunning || len(h.feeds) >= maxFeeds {
 			return false
 		}
-
-		ctx, cancel := context.WithCancel(h.ctx)
-		f = &feed{
-			name:     name,
-			key:      key,
-			id:       rand.Text()[:feedIDLength],
-			parts:    map[string]part{},
-			watchers: map[*watcher]bool{},
-			cancel:   cancel,
-			stale:    make(chan struct{}, 1),
-		}
-		h.feeds[key] = f
-		h.running.Go(func() {
-			defer cancel()
-			h.runFeed(ctx, f, source)
-		})
+		f = h.startFeedLocked(key, name, source)
 	}
 
 	if f.idleTimer != nil {
@@ -155,17 +146,40 @@ func (h *hub) subscribe(w *watcher, reader *Reader, name, position string) (subs
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.watchers[w] = true
-
-	// A position counts only if it is from this instance of the feed. Otherwise the watcher gets the whole
-	// document.
-	var receivedSeq uint64
-	id, seq, ok := strings.Cut(position, ".")
-	if ok && id == f.id {
-		// A number that can't be parsed also leads to the whole document.
-		receivedSeq, _ = strconv.ParseUint(seq, 10, 64)
-	}
-	w.subscriptions = append(w.subscriptions, &subscription{feed: f, receivedSeq: receivedSeq})
+	w.subscriptions = append(w.subscriptions, &subscription{feed: f, receivedSeq: f.seqAt(position)})
 	return true
+}
+
+// startFeedLocked adds a new feed to the hub, and starts its source. The caller must hold h.mu, and the hub must
+// be running.
+func (h *hub) startFeedLocked(key, name string, source source) *feed {
+	ctx, cancel := context.WithCancel(h.ctx)
+	f := &feed{
+		name:     name,
+		key:      key,
+		id:       rand.Text()[:feedIDLength],
+		parts:    map[string]part{},
+		watchers: map[*watcher]bool{},
+		cancel:   cancel,
+		stale:    make(chan struct{}, 1),
+	}
+	h.feeds[key] = f
+	h.running.Go(func() {
+		defer cancel()
+		h.runFeed(ctx, f, source)
+	})
+	return f
+}
+
+// seqAt returns the number of the last change that a client at a position has received. A position has the form
+// ID.NUMBER. If it is not from this instance of the feed, the result is 0, and the client gets the whole document.
+func (f *feed) seqAt(position string) uint64 {
+	id, number, ok := strings.Cut(position, ".")
+	if !ok || id != f.id {
+		return 0
+	}
+	seq, _ := strconv.ParseUint(number, 10, 64) // A number that can't be parsed also leads to the whole document.
+	return seq
 }
 
 // runFeed keeps a feed up to date until ctx ends. Whenever the source returns, it is called again after

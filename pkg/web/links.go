@@ -37,7 +37,8 @@ func fetchLinks(ctx context.Context, fabric Fabric, group string) (view.Links, e
 }
 
 // linkSource returns the source of the feeds "links" and "links:GROUP". The feed has a part for each link, and
-// a part for the rest of the document.
+// a part for the rest of the document. A feed is a document that clients watch, and they get only the parts that
+// have changed. Each call of the source polls once, and the hub calls it again after it has returned.
 func linkSource(fabric Fabric, group string) source {
 	return func(ctx context.Context, f *feed) error {
 		doc, err := fetchLinks(ctx, fabric, group)
@@ -55,11 +56,11 @@ func linkSource(fabric Fabric, group string) source {
 			return err
 		}
 
-		// Wait before the next request. After a reader's change, wait only until the agent's cached response
-		// has expired.
+		// Wait before the next request.
 		select {
 		case <-ctx.Done():
 		case <-f.stale:
+			// A person has changed something on the page. Wait only until the agent's cached response has expired.
 			return wait.For(ctx, linksCacheTime)
 		case <-time.After(linksInterval):
 		}
