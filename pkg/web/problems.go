@@ -12,8 +12,9 @@ import (
 // less often, because each poll reads all its groups and rollouts.
 const pausePerGroup = 15 * time.Millisecond
 
-// problemSource returns the source of the feed "problems", which has a part for each problem. It polls instead
-// of watching, because a problem can also begin only because time has passed.
+// problemSource returns the source of the feed "problems", a watched document with a part for each problem. It
+// polls instead of watching, because a problem can also begin only because time has passed. Each call of the source
+// polls once, and the hub calls it again after it has returned.
 func problemSource(fabric Fabric) source {
 	return func(ctx context.Context, f *feed) error {
 		var tree view.Tree
@@ -25,37 +26,44 @@ func problemSource(fabric Fabric) source {
 			return err
 		}
 
-		var rollouts view.Rollouts
-		var conflicts *adminv1.ConflictsResponse
-		var deletions *adminv1.DeletionsResponse
-		hasLeader := tree.NoRoot == "" // NoRoot is the reason why the agent's group has no leader.
-		if hasLeader {
-			// Errors are ignored here, because only headquarters answers these requests, and not for every
-			// reader. The problems of sites are displayed in any case.
-			_ = fabric.Rollouts(ctx, &adminv1.RolloutsRequest{}, func(r *adminv1.RolloutsResponse) error {
-				rollouts.Rollouts = append(rollouts.Rollouts, view.RolloutsOf(r).Rollouts...)
-				return nil
-			})
-			if conflicts, err = fabric.Conflicts(ctx); err == nil {
-				deletions, _ = fabric.Deletions(ctx)
-			}
-		}
-
 		p := parts{}
-		problems := view.ProblemsOf(tree, rollouts, view.ConflictsOf(conflicts), view.DeletionsOf(deletions))
-		for _, problem := range problems {
+		for _, problem := range collectProblems(ctx, fabric, tree) {
 			p.put(problem.ID, problem)
 		}
 		if err := p.storeIn(f); err != nil {
 			return err
 		}
 
-		// Wait before the next poll, unless a reader changes something.
+		// Wait before the next poll.
 		select {
 		case <-ctx.Done():
-		case <-f.stale:
+		case <-f.stale: // A person has changed something on the page.
 		case <-time.After(time.Duration(len(tree.Groups)) * pausePerGroup):
 		}
 		return ctx.Err()
 	}
+}
+
+// collectProblems returns the problems of the tree, and those of the rollouts, conflicts and deletions if it can
+// get them. Only headquarters answers the requests for these three, and not for every user. So their errors are
+// ignored, and the problems of the tree are displayed in any case.
+func collectProblems(ctx context.Context, fabric Fabric, tree view.Tree) []view.Problem {
+	var rollouts view.Rollouts
+	var conflicts *adminv1.ConflictsResponse
+	var deletions *adminv1.DeletionsResponse
+
+	hasLeader := tree.NoRoot == "" // NoRoot is the reason why the agent's group has no leader.
+	if hasLeader {
+		_ = fabric.Rollouts(ctx, &adminv1.RolloutsRequest{}, func(r *adminv1.RolloutsResponse) error {
+			rollouts.Rollouts = append(rollouts.Rollouts, view.RolloutsOf(r).Rollouts...)
+			return nil
+		})
+
+		var err error
+		conflicts, err = fabric.Conflicts(ctx)
+		if err == nil { // An agent that refuses one of the two lists is not asked for the other.
+			deletions, _ = fabric.Deletions(ctx)
+		}
+	}
+	return view.ProblemsOf(tree, rollouts, view.ConflictsOf(conflicts), view.DeletionsOf(deletions))
 }

@@ -22,8 +22,8 @@ type Readers interface {
 type Reader struct {
 	// User is the name of the person.
 	User string
-	// Sees is a key for what the reader may view. Readers with the same key share their feeds (the documents
-	// that /api/v1/watch streams), so it may be equal only for readers who may view the same data.
+	// Sees is a key for what the reader may view. Readers with the same key share the documents that
+	// /api/v1/watch streams. So two readers who may view different data must have different keys.
 	Sees string
 	// Fabric returns only the data that the reader may view.
 	Fabric Fabric
@@ -61,8 +61,8 @@ type RolloutActions struct {
 	Actions       []string `json:"actions"`
 }
 
-// RolloutAction is the response to any change that a reader makes. Phase is the new phase of the rollout, or
-// empty if the change does not concern a rollout.
+// RolloutAction is the response to any change that a reader makes, even if it does not concern a rollout. Phase is
+// the new phase of the rollout, or empty if there is none.
 type RolloutAction struct {
 	SchemaVersion int    `json:"schemaVersion"`
 	Phase         string `json:"phase"`
@@ -94,7 +94,7 @@ func (s *Server) indexFile(r *http.Request) string {
 	if s.cfg.Readers == nil {
 		return "index.html"
 	}
-	if s.cfg.KeyLogin {
+	if s.cfg.KeyLogin { // The scripts log in by themselves, with a secret from the page's URL.
 		return indexKeyLogin
 	}
 	if s.cfg.Readers.Reader(r) == nil {
@@ -111,6 +111,7 @@ func (s *Server) readerRoutes() map[string]func(*http.Request, *Reader) (any, er
 			return Session{SchemaVersion: view.SchemaVersion, User: reader.User, TeamsOmitted: reader.TeamsOmitted}, nil
 		},
 
+		// These two routes cover all buttons. A form names the rollout, the refs or the group.
 		"GET /api/v1/actions": func(r *http.Request, reader *Reader) (any, error) {
 			return allowedActions(r.Context(), reader, allVerbs, r.URL.Query()), nil
 		},
@@ -125,6 +126,7 @@ func (s *Server) readerRoutes() map[string]func(*http.Request, *Reader) (any, er
 			return s.applyChange(r, reader, c)
 		},
 
+		// These two routes cover only the buttons for a whole rollout, which the path names.
 		"GET /api/v1/rollouts/{id}/actions": func(r *http.Request, reader *Reader) (any, error) {
 			form := url.Values{"rollout": {r.PathValue("id")}}
 			return allowedActions(r.Context(), reader, rolloutVerbs, form), nil

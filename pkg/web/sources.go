@@ -73,8 +73,8 @@ func sourceOf(name string, fabric Fabric) source {
 	return nil
 }
 
-// rolloutListSource returns the source of the feed "rollouts", which has a part for each rollout. Below headquarters,
-// it has the part regionalKey instead.
+// rolloutListSource returns the source of the feed "rollouts", which has a part for each rollout. Only headquarters
+// has the rollouts. Below it, the feed has the single part regionalKey, with what the region knows of them.
 func rolloutListSource(fabric Fabric) source {
 	return func(ctx context.Context, f *feed) error {
 		req := &adminv1.RolloutsRequest{Watch: true, Regional: true}
@@ -150,14 +150,16 @@ func (p parts) put(key string, doc any) { p[key] = doc }
 func (p parts) storeIn(f *feed) error {
 	out := make(map[string][]byte, len(p))
 	for key, doc := range p {
-		b, isEncoded := doc.([]byte)
-		if !isEncoded {
-			var err error
-			if b, err = marshal(doc); err != nil {
-				return err
-			}
+		if encoded, ok := doc.([]byte); ok {
+			out[key] = encoded
+			continue
 		}
-		out[key] = b
+
+		encoded, err := marshal(doc)
+		if err != nil {
+			return err
+		}
+		out[key] = encoded
 	}
 
 	f.update(out, true /* replaceAll */)
@@ -193,50 +195,66 @@ type accessPart struct {
 
 // treeSource returns the source of the feed "tree". The feed has a part for each group, and the parts
 // limitsKey, accessKey and unpublishedKey if they have content.
-//
-// Some values, such as the time of the last contact, change in almost every response. The source keeps the
-// previous part of a group while only such values have changed a little, so that the group is not sent to the
-// watchers again.
 func treeSource(fabric Fabric) source {
 	return func(ctx context.Context, f *feed) error {
-		type encodedGroup struct {
-			group view.Group
-			json  []byte
-		}
-		previous := map[string]encodedGroup{}
-
+		var previous map[string]encodedGroup
 		return fabric.Tree(ctx, &adminv1.TreeRequest{Watch: true}, func(r *adminv1.TreeResponse) error {
 			doc := view.TreeOf(r)
-			p := parts{}
-
-			next := make(map[string]encodedGroup, len(doc.Groups))
-			for _, g := range doc.Groups {
-				part, ok := previous[g.Group]
-				if !ok || !nearlySameGroup(part.group, g) {
-					b, err := marshal(g)
-					if err != nil {
-						return err
-					}
-					part = encodedGroup{group: g, json: b}
-				}
-				next[g.Group] = part
-				p.put(g.Group, part.json)
+			groups, err := encodeGroups(doc.Groups, previous)
+			if err != nil {
+				return err
 			}
-			previous = next
-
-			if doc.Limits != (view.Limits{}) || len(doc.Unread) > 0 {
-				p.put(limitsKey, limitsPart{Limits: doc.Limits, Unread: doc.Unread})
-			}
-			if doc.AccessOpenSince != nil {
-				p.put(accessKey, accessPart{Since: doc.AccessOpenSince})
-			}
-			if doc.UnpublishedTotal > 0 {
-				pushes := append([]view.Unpublished{}, doc.Unpublished...)
-				p.put(unpublishedKey, unpublishedPart{Pushes: pushes, Total: doc.UnpublishedTotal})
-			}
-			return p.storeIn(f)
+			previous = groups
+			return treeParts(doc, groups).storeIn(f)
 		})
 	}
+}
+
+// encodedGroup is a state of a group, together with its JSON.
+type encodedGroup struct {
+	group view.Group
+	json  []byte
+}
+
+// encodeGroups encodes groups, and returns them by their paths.
+//
+// Some values, such as the time of the last contact, change in almost every response. While only such values have
+// changed a little, a group keeps its entry from previous, so that it is not sent to the watchers again.
+func encodeGroups(groups []view.Group, previous map[string]encodedGroup) (map[string]encodedGroup, error) {
+	encoded := make(map[string]encodedGroup, len(groups))
+	for _, g := range groups {
+		if old, ok := previous[g.Group]; ok && nearlySameGroup(old.group, g) {
+			encoded[g.Group] = old
+			continue
+		}
+
+		b, err := marshal(g)
+		if err != nil {
+			return nil, err
+		}
+		encoded[g.Group] = encodedGroup{group: g, json: b}
+	}
+	return encoded, nil
+}
+
+// treeParts splits a tree into parts. It takes the parts of the groups from groups.
+func treeParts(doc view.Tree, groups map[string]encodedGroup) parts {
+	p := parts{}
+	for path, g := range groups {
+		p.put(path, g.json)
+	}
+
+	if doc.Limits != (view.Limits{}) || len(doc.Unread) > 0 {
+		p.put(limitsKey, limitsPart{Limits: doc.Limits, Unread: doc.Unread})
+	}
+	if doc.AccessOpenSince != nil {
+		p.put(accessKey, accessPart{Since: doc.AccessOpenSince})
+	}
+	if doc.UnpublishedTotal > 0 {
+		pushes := append([]view.Unpublished{}, doc.Unpublished...) // An empty list must be encoded as [], not null.
+		p.put(unpublishedKey, unpublishedPart{Pushes: pushes, Total: doc.UnpublishedTotal})
+	}
+	return p
 }
 
 // nearlySameGroup reports whether two states of a group are equal, except for small changes of the values that change
@@ -267,20 +285,22 @@ func nearlySameMember(a, b view.Member) bool {
 		return false
 	}
 
-	// Clear the fields that were compared above, so that == compares only the other fields. Note that ==
-	// compares the remaining pointers, such as CauseSince, by address. So a member always counts as changed if
-	// such a pointer is set.
-	for _, m := range []*view.Member{&a, &b} {
-		m.LastContact = nil
-		m.CertificateExpires = nil
-		m.Disk = nil
-		m.RegistryDisk = nil
-		m.LagSeconds = 0
-		m.Since = nil
-		m.RegistryOpenSince = nil
-		m.ExistingSince = nil
-	}
-	return a == b
+	// The remaining pointers, such as CauseSince, are compared by address. So a member always counts as changed
+	// if one of them is set.
+	return otherMemberFields(a) == otherMemberFields(b)
+}
+
+// otherMemberFields returns a copy of a member without the fields that nearlySameMember compares one by one.
+func otherMemberFields(m view.Member) view.Member {
+	m.LastContact = nil
+	m.LagSeconds = 0
+	m.CertificateExpires = nil
+	m.Since = nil
+	m.RegistryOpenSince = nil
+	m.ExistingSince = nil
+	m.Disk = nil
+	m.RegistryDisk = nil
+	return m
 }
 
 // nearlySameContact reports whether two times are both nil, or differ by less than contactTolerance.
@@ -338,8 +358,8 @@ func rolloutParts(rollout view.Rollout) parts {
 		}
 		wave.Groups = nil
 
-		// While a window is open, WindowNext is the time of the response. Truncate it, so that the part does not change
-		// with every response.
+		// A window is a time span in which the wave may move tags. While it is open, WindowNext is the time of the
+		// response. Truncate that, so that the part does not change with every response.
 		isWindowOpen := wave.WindowNext != nil && asOf != nil && !wave.WindowNext.After(*asOf)
 		if isWindowOpen {
 			truncated := wave.WindowNext.Truncate(time.Minute)
@@ -417,35 +437,49 @@ func eventSource(fabric Fabric) source {
 			return err
 		}
 
-		// keys has the keys of the parts, with the least recently updated part first.
-		var keys []string
+		latest := latestEvents{feed: f}
 		return fabric.Events(ctx, &adminv1.EventsRequest{Follow: true}, func(r *adminv1.EventsResponse) error {
-			event := view.EventOf(r)
-
-			// A repeated event has the same time of its first occurrence, so it gets the same key.
-			var first int64
-			if event.First != nil {
-				first = event.First.UnixNano()
-			}
-			key := fmt.Sprintf("%d/%s/%s/%s", first, event.Reason, event.Ref, event.Message)
-			b, err := marshal(event)
-			if err != nil {
-				return err
-			}
-
-			if i := slices.Index(keys, key); i >= 0 {
-				keys = slices.Delete(keys, i, i+1)
-			}
-			keys = append(keys, key)
-			f.update(map[string][]byte{key: b}, false /* replaceAll */)
-
-			if n := len(keys) - maxFeedEvents; n > 0 {
-				f.remove(keys[:n]...)
-				keys = slices.Clone(keys[n:])
-			}
-			return nil
+			return latest.add(view.EventOf(r))
 		})
 	}
+}
+
+// latestEvents keeps the last maxFeedEvents events in a feed.
+type latestEvents struct {
+	feed *feed
+	// keys has the keys of the parts, with the least recently updated part first.
+	keys []string
+}
+
+// add stores an event in the feed, and removes the oldest events if there are too many.
+func (l *latestEvents) add(event view.Event) error {
+	key := eventKey(event)
+	b, err := marshal(event)
+	if err != nil {
+		return err
+	}
+
+	if i := slices.Index(l.keys, key); i >= 0 {
+		l.keys = slices.Delete(l.keys, i, i+1)
+	}
+	l.keys = append(l.keys, key)
+	l.feed.update(map[string][]byte{key: b}, false /* replaceAll */)
+
+	if excess := len(l.keys) - maxFeedEvents; excess > 0 {
+		l.feed.remove(l.keys[:excess]...)
+		l.keys = slices.Clone(l.keys[excess:])
+	}
+	return nil
+}
+
+// eventKey returns the key of an event's part. A repeated event keeps the time of its first occurrence, so it gets
+// the same key.
+func eventKey(event view.Event) string {
+	var first int64
+	if event.First != nil {
+		first = event.First.UnixNano()
+	}
+	return fmt.Sprintf("%d/%s/%s/%s", first, event.Reason, event.Ref, event.Message)
 }
 
 // marshal encodes a document as JSON. It writes the refs of pins, which are images that are published by their

@@ -79,83 +79,106 @@ func (s *Server) watch(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 
-	out := s.startStream(w, r)
-	hasSameAccess := func() bool {
-		current, err := s.readerOf(r)
-		return err == nil && current.Sees == reader.Sees
+	sender := &changeSender{
+		client:     client,
+		out:        s.startStream(w, r),
+		hubStopped: hubStopped,
+		hasSameAccess: func() bool {
+			current, err := s.readerOf(r)
+			return err == nil && current.Sees == reader.Sees
+		},
 	}
-	err = s.sendChanges(r.Context(), hubStopped, hasSameAccess, client, out)
-	if err != nil && r.Context().Err() == nil {
+	err = sender.run(r.Context(), s.cfg.Tick, s.cfg.Pause)
+	if err != nil && r.Context().Err() == nil { // A client that has left by itself does not count.
 		s.droppedWatchers.Inc()
 		s.cfg.Logger.Info("a client of the web page was disconnected", "error", err)
 	}
 }
 
-// sendChanges sends the changes of the client's feeds, and a tick (an event with the server's time) in each
-// Config.Tick. It returns an error if a write fails, for example because the client does not read.
+// changeSender sends the changes of a watcher's feeds to its stream.
+type changeSender struct {
+	client *watcher
+	out    *eventStream
+	// hubStopped is closed when the hub, which runs the feeds, stops.
+	hubStopped <-chan struct{}
+	// hasSameAccess reports whether the user may still view the same data as when the stream began.
+	hasSameAccess func() bool
+}
+
+// run sends changes, with at least minPause between two rounds. It also sends a tick (an event with the server's
+// time) in each tickInterval. It returns an error if a write fails, for example because the client does not read.
 //
-// It returns nil when the client disconnects (ctx ends) or the hub stops (stopped is closed). It also returns
-// nil when hasSameAccess, which is called at each tick, reports that what the reader may view has changed. The
-// page then connects again.
-func (s *Server) sendChanges(
-	ctx context.Context, stopped <-chan struct{}, hasSameAccess func() bool, client *watcher, out *eventStream,
-) error {
-	tick := time.NewTicker(s.cfg.Tick)
+// It returns nil when the client disconnects (ctx ends), when the hub stops, or when a tick finds that the user's
+// access has changed. In the last case, the page connects again.
+func (c *changeSender) run(ctx context.Context, tickInterval, minPause time.Duration) error {
+	tick := time.NewTicker(tickInterval)
 	defer tick.Stop()
-	pause := time.NewTimer(0)
+	pause := time.NewTimer(0) // There is no pause before the first round.
 	defer pause.Stop()
 
-	if err := out.sendTick(); err != nil {
+	if err := c.out.sendTick(); err != nil {
 		return err
 	}
 
 	for {
-		// Wait until the pause is over and there is something to send. Ticks are sent in the meantime.
-		pauseIsOver := false
-		hasChanges := false
-		for !pauseIsOver || !hasChanges {
-			// Once a change is known, stop receiving signals, so that they stay in the channel. A nil channel
-			// is never selected.
-			wake := client.ready
-			if hasChanges {
-				wake = nil
-			}
-
-			select {
-			case <-ctx.Done():
-				return nil
-			case <-stopped:
-				return nil
-			case <-tick.C:
-				if !hasSameAccess() {
-					return nil
-				}
-				if err := out.sendTick(); err != nil {
-					return err
-				}
-			case <-pause.C:
-				pauseIsOver = true
-				// The changes that a feed had before the subscription are not signaled, so check the feeds, too.
-				hasChanges = hasChanges || client.hasChanges()
-			case <-wake:
-				hasChanges = true
-			}
-		}
-
-		for _, sub := range client.subscriptions {
-			frame, next := sub.feed.frameSince(sub.receivedSeq)
-			sub.receivedSeq = next
-			if frame != nil {
-				if err := out.send("part", frame); err != nil {
-					return err
-				}
-			}
-		}
-		if err := out.flush(); err != nil {
+		hasEnded, err := c.awaitChanges(ctx, tick, pause)
+		if err != nil || hasEnded {
 			return err
 		}
-		pause.Reset(s.cfg.Pause)
+		if err := c.sendFrames(); err != nil {
+			return err
+		}
+		pause.Reset(minPause)
 	}
+}
+
+// awaitChanges waits until the pause is over and there is something to send. It sends ticks in the meantime.
+// hasEnded means that the stream has to end instead.
+func (c *changeSender) awaitChanges(ctx context.Context, tick *time.Ticker, pause *time.Timer) (hasEnded bool, err error) {
+	pauseIsOver := false
+	hasChanges := false
+	wake := c.client.ready
+	for {
+		select {
+		case <-ctx.Done():
+			return true, nil
+		case <-c.hubStopped:
+			return true, nil
+		case <-tick.C:
+			if !c.hasSameAccess() {
+				return true, nil
+			}
+			if err := c.out.sendTick(); err != nil {
+				return true, err
+			}
+		case <-pause.C:
+			pauseIsOver = true
+			// The changes that a feed had before the subscription are not signaled, so check the feeds, too.
+			hasChanges = hasChanges || c.client.hasChanges()
+		case <-wake:
+			hasChanges = true
+			wake = nil // A nil channel is never selected, so a further signal stays for the next round.
+		}
+
+		if pauseIsOver && hasChanges {
+			return false, nil
+		}
+	}
+}
+
+// sendFrames sends a frame for each feed that has changed, and flushes the stream.
+func (c *changeSender) sendFrames() error {
+	for _, sub := range c.client.subscriptions {
+		frame, next := sub.feed.frameSince(sub.receivedSeq)
+		sub.receivedSeq = next
+		if frame == nil {
+			continue
+		}
+		if err := c.out.send("part", frame); err != nil {
+			return err
+		}
+	}
+	return c.out.flush()
 }
 
 // hasChanges reports whether any feed has changes that the watcher has not received.

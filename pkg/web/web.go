@@ -94,6 +94,7 @@ type Config struct {
 type Server struct {
 	cfg Config
 	mux *http.ServeMux
+	// hub runs the feeds, and keeps track of their watchers.
 	hub *hub
 	// crossOrigin rejects the changes that other web sites request.
 	crossOrigin *http.CrossOriginProtection
@@ -117,12 +118,8 @@ var assets embed.FS
 // Files returns the scripts and styles of the page. Their names and contents may change in any version.
 func Files() (fs.FS, error) { return fs.Sub(assets, "assets") }
 
-// New returns a Server. It sends no requests to the Fabric yet.
-func New(cfg Config) (*Server, error) {
-	if cfg.Fabric == nil {
-		return nil, fmt.Errorf("web: no fabric to show")
-	}
-
+// withDefaults returns a copy of cfg in which the fields that are not set have their defaults.
+func (cfg Config) withDefaults() Config {
 	if cfg.MaxWatchers <= 0 {
 		cfg.MaxWatchers = DefaultMaxWatchers
 	}
@@ -139,6 +136,15 @@ func New(cfg Config) (*Server, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
+	return cfg
+}
+
+// New returns a Server. It sends no requests to the Fabric yet.
+func New(cfg Config) (*Server, error) {
+	if cfg.Fabric == nil {
+		return nil, fmt.Errorf("web: no fabric to show")
+	}
+	cfg = cfg.withDefaults()
 
 	s := &Server{cfg: cfg, mux: http.NewServeMux(), hub: newHub(cfg), crossOrigin: http.NewCrossOriginProtection()}
 	if err := s.registerMetrics(cfg.Registerer); err != nil {
