@@ -194,7 +194,7 @@ var files = sync.OnceValue(func() map[string]file {
 		all[e.Name()] = newFile(e.Name(), body)
 	}
 
-	// Replace the embedded file with the finished page that manualPage makes from it.
+	// The embedded file of the manual is only a frame. manualPage inserts the text into it.
 	all[manualFile] = newFile(manualFile, manualPage(all[manualFile].body))
 
 	// The variants of index.html differ only in the attribute data-login, which the scripts read.
