@@ -26,11 +26,12 @@ func (n Notifier) Set() {
 // Wait waits until n is set or maxWait has passed. It always waits at least min(minWait, maxWait), even if n
 // is already set. notified is true if n has ended the wait. alive is false if ctx has ended the wait.
 func (n Notifier) Wait(ctx context.Context, minWait, maxWait time.Duration) (notified, alive bool) {
-	if !Sleep(ctx, min(minWait, maxWait)) {
+	minWait = min(minWait, maxWait)
+	if !Sleep(ctx, minWait) {
 		return false, false
 	}
 
-	t := time.NewTimer(maxWait - min(minWait, maxWait))
+	t := time.NewTimer(maxWait - minWait)
 	defer t.Stop()
 	select {
 	case <-ctx.Done():

@@ -44,7 +44,9 @@ func NewPace(requests int, within time.Duration, hurry Notifier) *Pace {
 func (p *Pace) Wait(ctx context.Context, n int) error {
 	p.Requests += n
 	now := time.Now()
-	p.Unpaced = p.Unpaced || now.After(p.deadline)
+	if now.After(p.deadline) {
+		p.Unpaced = true
+	}
 	if p.Unpaced {
 		return ctx.Err()
 	}
@@ -61,7 +63,8 @@ func (p *Pace) Wait(ctx context.Context, n int) error {
 		return ctx.Err()
 	case <-p.hurry:
 		p.Unpaced = true
-		p.hurry.Set() // Restore the notification, so that the next sweep also begins without a delay.
+		// The receive has consumed the notification. Restore it, so that the next sweep also begins at once.
+		p.hurry.Set()
 	case <-t.C:
 	}
 	return nil

@@ -131,14 +131,7 @@ func Check(table *catalogv1.Access, person Person, action Action) error {
 		return nil
 	}
 
-	// Collect the bindings that give the person a sufficient role in the group.
-	var bindings []*catalogv1.AccessBinding
-	for _, b := range table.GetBindings() {
-		if slices.Contains(rolesByVerb[action.Verb], b.GetRole()) && bindsPerson(b, person) && coversGroup(b, action) {
-			bindings = append(bindings, b)
-		}
-	}
-
+	bindings := allowingBindings(table, person, action)
 	denied := &Denied{Person: person.Name, Action: action, Role: rolesByVerb[action.Verb][0]}
 	if len(bindings) == 0 {
 		if len(action.Repositories) > 0 {
@@ -170,6 +163,18 @@ func Check(table *catalogv1.Access, person Person, action Action) error {
 	return nil
 }
 
+// allowingBindings returns the bindings that give a person a role which allows the action's verb in the action's
+// group. It does not look at repositories.
+func allowingBindings(table *catalogv1.Access, person Person, action Action) (bindings []*catalogv1.AccessBinding) {
+	for _, b := range table.GetBindings() {
+		allowsVerb := slices.Contains(rolesByVerb[action.Verb], b.GetRole())
+		if allowsVerb && bindsPerson(b, person) && coversGroup(b, action) {
+			bindings = append(bindings, b)
+		}
+	}
+	return bindings
+}
+
 // checkOpenTable implements Check for a table without bindings.
 func checkOpenTable(table *catalogv1.Access, person Person, action Action) error {
 	// A person with a login may only view, because the login server may have accounts for many people who do
@@ -182,11 +187,13 @@ func checkOpenTable(table *catalogv1.Access, person Person, action Action) error
 	// with the person who changed the table.
 	changedBy := table.GetChangedBy()
 	hasOnlyAdmin := len(table.GetGrants()) > 0 && changedBy != ""
-	mayAdminister := person.Name == changedBy || person.Name == Local
-	if action.Verb == Administer && hasOnlyAdmin && !mayAdminister {
-		return &Denied{Person: person.Name, Action: action, Role: catalog.RoleAdmin, OnlyAdmin: changedBy}
+	if action.Verb != Administer || !hasOnlyAdmin {
+		return nil
 	}
-	return nil
+	if person.Name == changedBy || person.Name == Local {
+		return nil
+	}
+	return &Denied{Person: person.Name, Action: action, Role: catalog.RoleAdmin, OnlyAdmin: changedBy}
 }
 
 // bindsPerson reports whether a binding applies to a person: by name, through Everybody, or through one of the
@@ -219,6 +226,7 @@ func NameOf(group, user string) string {
 	if group == "" && user == Local {
 		return "user/" + user
 	}
+	// Without a group, the name is only the user.
 	return strings.TrimPrefix(group+"/"+user, "/")
 }
 

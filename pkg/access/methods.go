@@ -202,18 +202,19 @@ func revokeVerb(request any) Verb {
 // newSiteVerb returns the verb that is needed to add a site. At headquarters that is Administer, since each of
 // its members can issue certificates, including certificates for administrators.
 func newSiteVerb(request any) Verb {
-	r, ok := request.(interface{ GetGroup() string })
-	isForHeadquarters := ok && r.GetGroup() != "" && grouppath.Parent(r.GetGroup()) == ""
-	if isForHeadquarters {
+	if r, ok := request.(interface{ GetGroup() string }); ok && isHeadquarters(r.GetGroup()) {
 		return Administer
 	}
 	return Operate
 }
 
+// isHeadquarters reports whether a path names headquarters, which is the group without a parent.
+func isHeadquarters(group string) bool { return group != "" && grouppath.Parent(group) == "" }
+
 // tokenVerb returns the verb for CreateToken, which depends on the kind of token:
 //   - A user's token needs Administer, since it gives its holder all roles of that user.
 //   - A standby's token needs Administer, since a standby receives the keys of headquarters.
-//   - A reporter's token needs Operate.
+//   - A reporter's token needs Operate. A reporter tells a site which images run in a cluster.
 //   - A site's token needs the verb of newSiteVerb.
 func tokenVerb(request any) Verb {
 	if r, ok := request.(interface{ GetUser() string }); ok && r.GetUser() != "" {
@@ -222,17 +223,20 @@ func tokenVerb(request any) Verb {
 	if r, ok := request.(interface{ GetStandby() bool }); ok && r.GetStandby() {
 		return Administer
 	}
-	if r, ok := request.(reporterRequest); ok && r.GetReporter() != nil && r.GetSite() == "" {
+	if isForReporterOnly(request) {
 		// Operate is enough even at headquarters, since a reporter gets none of the keys of headquarters.
 		return Operate
 	}
 	return newSiteVerb(request)
 }
 
-// reporterRequest is a request that may ask for the token of a reporter.
-type reporterRequest interface {
-	GetReporter() *catalogv1.ReporterToken
-	GetSite() string
+// isForReporterOnly reports whether a request asks for the token of a reporter, and does not also name a site.
+func isForReporterOnly(request any) bool {
+	r, ok := request.(interface {
+		GetReporter() *catalogv1.ReporterToken
+		GetSite() string
+	})
+	return ok && r.GetReporter() != nil && r.GetSite() == ""
 }
 
 // allowDeletionsVerb returns the verb for AllowDeletions. A request that names a group approves a change of

@@ -18,14 +18,17 @@ func MayApprove(table *catalogv1.Access, approver Person, startedBy string) erro
 		return nil
 	}
 
-	same, listed := samePerson(table, approver.Name, startedBy)
-	switch {
-	case !same:
-		return nil
-	case approver.Name == startedBy:
+	if approver.Name == startedBy {
 		return fmt.Errorf("%s started this rollout, so another person has to approve it", approver.Name)
-	case listed:
+	}
+
+	// One person can have several names, for example that of a certificate and that of a login. Each entry in
+	// the table's list of people has the names of one person.
+	if slices.Contains(namesOf(table, approver.Name), startedBy) {
 		return fmt.Errorf("%s started this rollout as %s, so another person has to approve it", approver.Name, startedBy)
+	}
+	if !mayBeSamePerson(table, approver.Name, startedBy) {
+		return nil
 	}
 
 	// The names are only similar, so the error suggests an entry that declares them different people. Each
@@ -39,34 +42,27 @@ func MayApprove(table *catalogv1.Access, approver Person, startedBy string) erro
 		startedBy, approver.Name, unlistedName)
 }
 
-// samePerson reports whether two names belong to the same person. One person can have several names, for
-// example that of a certificate and that of a login.
-//
-// The table's list of people decides first: each of its entries contains the names of one person. If the list
-// does not decide, the names count as one person if they are similar (see shortName). listed is false if the
-// result is such a guess.
-func samePerson(table *catalogv1.Access, a, b string) (same, listed bool) {
+// mayBeSamePerson guesses whether two names that share no entry in the list of people still belong to one
+// person. That is assumed if they are similar, unless the list declares them different people.
+func mayBeSamePerson(table *catalogv1.Access, a, b string) bool {
 	namesOfA := namesOf(table, a)
 	namesOfB := namesOf(table, b)
-	switch {
-	case a == b, slices.Contains(namesOfA, b):
-		return true, true
-	case len(namesOfA) == 1, len(namesOfB) == 1:
-		// An entry with a single name declares that all other names belong to other people.
-		return false, true
-	case len(namesOfA) > 0 && len(namesOfB) > 0:
-		// The names are in different entries.
-		return false, true
+	if len(namesOfA) == 1 || len(namesOfB) == 1 {
+		return false // An entry with a single name declares that all other names belong to other people.
+	}
+	if len(namesOfA) > 0 && len(namesOfB) > 0 {
+		return false // The names are in different entries.
 	}
 
-	// At most one of the names is listed, so guess by similarity. The other names in the listed name's entry
-	// are compared, too.
+	// At most one of the names is listed. The other names in its entry are compared, too.
 	for _, x := range append(namesOfA, a) {
 		for _, y := range append(namesOfB, b) {
-			same = same || shortName(x) == shortName(y)
+			if shortName(x) == shortName(y) {
+				return true
+			}
 		}
 	}
-	return same, false
+	return false
 }
 
 // namesOf returns all names in the entry of the table's list of people that contains name. It returns nil if

@@ -91,47 +91,51 @@ func (d *Dialer) dialByBestRoute(ctx context.Context, addr string) (net.Conn, er
 		return d.dial(ctx, "tcp", addr)
 	}
 
-	// Each of these two functions remembers its route if it succeeds.
-	dialDirect := func() (net.Conn, error) {
-		dialCtx, cancel := context.WithTimeout(ctx, directTimeout)
-		defer cancel()
-		conn, err := d.dial(dialCtx, "tcp", addr)
-		if err != nil {
-			return nil, err
-		}
-		d.remember(addr, Route{})
-		onCut := func() { d.remember(addr, Route{directFailedAt: time.Now()}) }
-		return &unverifiedConn{Conn: conn, onCut: onCut}, nil
-	}
-
-	dialProxy := func(directFailed time.Time) (net.Conn, error) {
-		conn, err := d.tunnel(ctx, proxy, addr)
-		if err != nil {
-			return nil, fmt.Errorf("%w %s of the environment: %w", ErrProxy, proxyName(proxy), err)
-		}
-		d.remember(addr, Route{Proxy: proxyName(proxy), directFailedAt: directFailed})
-		return conn, nil
-	}
-
 	// After a recent failure of the direct route, try the proxy first.
 	failedAt := d.LastRoute(addr).directFailedAt
 	if !failedAt.IsZero() && time.Since(failedAt) < preferProxyFor {
 		// Keep the old time, so that the direct route gets its next try when preferProxyFor has passed.
-		conn, err := dialProxy(failedAt)
+		conn, err := d.dialThroughProxy(ctx, proxy, addr, failedAt)
 		if err == nil || ctx.Err() != nil {
 			return conn, err
 		}
-		return dialDirect()
+		return d.dialDirect(ctx, addr)
 	}
 
-	conn, err := dialDirect()
-	if err == nil || ctx.Err() != nil {
-		return conn, err
+	conn, directErr := d.dialDirect(ctx, addr)
+	if directErr == nil || ctx.Err() != nil {
+		return conn, directErr
 	}
-	conn, proxyErr := dialProxy(time.Now())
+	conn, proxyErr := d.dialThroughProxy(ctx, proxy, addr, time.Now())
 	if proxyErr != nil {
-		return nil, fmt.Errorf("%w; nor %w", err, proxyErr)
+		return nil, fmt.Errorf("%w; nor %w", directErr, proxyErr)
 	}
+	return conn, nil
+}
+
+// dialDirect connects to an address without the proxy, and remembers that route if it succeeds.
+func (d *Dialer) dialDirect(ctx context.Context, addr string) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, directTimeout)
+	defer cancel()
+	conn, err := d.dial(ctx, "tcp", addr)
+	if err != nil {
+		return nil, err
+	}
+
+	d.remember(addr, Route{})
+	onCut := func() { d.remember(addr, Route{directFailedAt: time.Now()}) }
+	return &unverifiedConn{Conn: conn, onCut: onCut}, nil
+}
+
+// dialThroughProxy connects to an address through the proxy, and remembers that route if it succeeds.
+func (d *Dialer) dialThroughProxy(
+	ctx context.Context, proxy *url.URL, addr string, directFailedAt time.Time,
+) (net.Conn, error) {
+	conn, err := d.tunnel(ctx, proxy, addr)
+	if err != nil {
+		return nil, fmt.Errorf("%w %s of the environment: %w", ErrProxy, proxyName(proxy), err)
+	}
+	d.remember(addr, Route{Proxy: proxyName(proxy), directFailedAt: directFailedAt})
 	return conn, nil
 }
 
@@ -155,10 +159,13 @@ func (d *Dialer) LastRoute(addr string) Route {
 // proxyName returns the address of a proxy without its user name and password.
 func proxyName(proxy *url.URL) string { return proxy.Scheme + "://" + proxy.Host }
 
+// defaultPorts has the default port of each scheme that a proxy may have.
+var defaultPorts = map[string]string{"http": "80", "https": "443"}
+
 // tunnel connects to an address through a proxy, with an HTTP CONNECT request.
 func (d *Dialer) tunnel(ctx context.Context, proxy *url.URL, addr string) (_ net.Conn, err error) {
-	port := map[string]string{"http": "80", "https": "443"}[proxy.Scheme]
-	if port == "" {
+	port, isSupported := defaultPorts[proxy.Scheme]
+	if !isSupported {
 		return nil, errors.New("only proxies of http:// and https:// can be used")
 	}
 	if proxy.Port() != "" {
@@ -190,37 +197,45 @@ func (d *Dialer) tunnel(ctx context.Context, proxy *url.URL, addr string) (_ net
 			Time:       d.Now,
 		})
 	}
+	if err := requestTunnel(conn, proxy.User, addr); err != nil {
+		return nil, err
+	}
+	return conn, nil
+}
 
+// requestTunnel asks the proxy at the other end of conn to connect to addr, and checks its answer. user is the
+// login at the proxy, or nil.
+func requestTunnel(conn net.Conn, user *url.Userinfo, addr string) error {
 	req := &http.Request{
 		Method: http.MethodConnect,
 		URL:    &url.URL{Opaque: addr},
 		Host:   addr,
 		Header: http.Header{},
 	}
-	if u := proxy.User; u != nil {
-		password, _ := u.Password()
-		login := base64.StdEncoding.EncodeToString([]byte(u.Username() + ":" + password))
+	if user != nil {
+		password, _ := user.Password()
+		login := base64.StdEncoding.EncodeToString([]byte(user.Username() + ":" + password))
 		req.Header.Set("Proxy-Authorization", "Basic "+login)
 	}
 
 	if err := req.Write(conn); err != nil {
-		return nil, err
+		return err
 	}
 	reader := bufio.NewReader(conn)
 	resp, err := http.ReadResponse(reader, req)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	resp.Body.Close()
 
 	switch {
 	case resp.StatusCode != http.StatusOK:
-		return nil, fmt.Errorf("it refuses with %d %s", resp.StatusCode, http.StatusText(resp.StatusCode))
+		return fmt.Errorf("it refuses with %d %s", resp.StatusCode, http.StatusText(resp.StatusCode))
 	case reader.Buffered() > 0:
 		// The caller reads from conn itself, so the buffered bytes would be lost.
-		return nil, errors.New("it sends more than its answer")
+		return errors.New("it sends more than its answer")
 	}
-	return conn, nil
+	return nil
 }
 
 // unverifiedConn is a direct connection to an address for which a proxy is available, too. A successful dial
@@ -236,11 +251,16 @@ type unverifiedConn struct {
 // Read implements net.Conn.
 func (c *unverifiedConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
+	if c.decided {
+		return n, err
+	}
+
 	switch {
-	case c.decided:
 	case n > 0:
 		c.decided = true
-	case err != nil && !errors.Is(err, net.ErrClosed):
+	case errors.Is(err, net.ErrClosed):
+		// This side has closed the connection, which says nothing about the route.
+	case err != nil:
 		c.decided = true
 		c.onCut()
 	}

@@ -53,9 +53,9 @@ func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 	began := time.Now()
 	resp, err := pool.RoundTrip(req)
 	if err != nil {
-		// Replace the pool, unless the caller has canceled the request early. That is no sign of a dead
-		// connection.
-		if time.Since(began) >= minWaitForFailure || !isCanceledByCaller(req.Context()) {
+		// A request that the caller has canceled early is no sign of a dead connection.
+		canceledEarly := time.Since(began) < minWaitForFailure && isCanceledByCaller(req.Context())
+		if !canceledEarly {
 			t.replacePool(pool)
 		}
 		return nil, err
