@@ -131,7 +131,7 @@ type Agent struct {
 	// Deprecated: Queue is internal to the agent.
 	Queue *releasedQueue
 
-	// These fields come from the options, the configuration and the data directory. See emptyAgent and load.
+	// These fields come from the options, the configuration and the data directory. See emptyAgent and open.
 	opts          Options
 	env           *env.Env
 	recentLog     *bugreport.Log                  // the latest lines of Logger, for bug reports
@@ -250,21 +250,25 @@ type Agent struct {
 // New opens the data directory and creates the parts of an agent, but starts nothing. The caller must then
 // call either Run or Close. New does not repair a damaged data directory, and does not wait for a failing
 // disk. Use a Supervisor for that.
-func New(cfg *config.Config, opts Options) (_ *Agent, err error) {
-	// This check comes first, so that a start refuses nothing that 'fanoutd --check' accepts.
-	const anyTime = false // The site's certificate must be valid now.
-	if err := setup.Check(cfg, anyTime); err != nil {
+func New(cfg *config.Config, opts Options) (*Agent, error) {
+	// This is the check of 'fanoutd --check'. The site's certificate must be valid now.
+	const acceptExpired = false
+	if err := setup.Check(cfg, acceptExpired); err != nil {
 		return nil, err
 	}
 
 	a := emptyAgent(cfg, opts, new(bugreport.Log))
-	if a.Identity, err = setup.LoadIdentity(a.env, cfg, anyTime, a.Logger); err != nil {
+	id, err := setup.LoadIdentity(a.env, cfg, acceptExpired, a.Logger)
+	if err != nil {
 		return nil, err
 	}
+	a.Identity = id
 
-	a.embedded = newHostedRegistry(cfg, opts, a.Identity, a.Logger, func() *Agent { return a })
-	const keepIncarnation = ""
-	if err := a.open(keepIncarnation); err != nil {
+	// Without a Supervisor, the running agent is always this one.
+	runningAgent := func() *Agent { return a }
+	a.embedded = newHostedRegistry(cfg, opts, id, a.Logger, runningAgent)
+
+	if err := a.open("" /* keep the stored incarnation */); err != nil {
 		return nil, err
 	}
 	return a, nil
@@ -299,7 +303,10 @@ func emptyAgent(cfg *config.Config, opts Options, log *bugreport.Log) *Agent {
 // open opens the data directory and creates the parts. If incarnation is not empty, it replaces the stored
 // incarnation, which is the random ID of this member's data.
 func (a *Agent) open(incarnation string) error {
-	if err := a.load(incarnation); err != nil {
+	if err := a.loadFiles(); err != nil {
+		return err
+	}
+	if err := a.openDataDir(incarnation); err != nil {
 		return err
 	}
 	if err := a.build(); err != nil {
@@ -308,8 +315,8 @@ func (a *Agent) open(incarnation string) error {
 	return nil
 }
 
-// load reads the files that the configuration refers to, and opens the store. incarnation is as for open.
-func (a *Agent) load(incarnation string) error {
+// loadFiles reads the files that the configuration refers to.
+func (a *Agent) loadFiles() error {
 	cfg := a.Config
 	cert, err := setup.LoadHTTPCert(cfg)
 	if err != nil {
@@ -334,10 +341,13 @@ func (a *Agent) load(incarnation string) error {
 		}
 		a.webhookSecret = textfile.Value(secret)
 	}
-	if a.initialAccess, err = setup.LoadInitialAccess(cfg); err != nil {
-		return err
-	}
+	a.initialAccess, err = setup.LoadInitialAccess(cfg)
+	return err
+}
 
+// openDataDir creates the data directory if necessary, and opens the store in it. incarnation is as for open.
+func (a *Agent) openDataDir(incarnation string) (err error) {
+	cfg := a.Config
 	if err := os.MkdirAll(cfg.DataDir, 0o750); err != nil {
 		return fmt.Errorf("making dataDir: %w", err)
 	}
@@ -398,9 +408,9 @@ func (a *Agent) run(ctx context.Context, onStarted func()) error {
 		return err
 	}
 
+	group, groupCtx := errgroup.WithContext(ctx)
 	// When ctx ends, the node first transfers its leadership, and the servers must run until it has done so.
 	// They therefore get their own context, which ends when the node has stopped.
-	group, groupCtx := errgroup.WithContext(ctx)
 	serveCtx, stopServing := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopServing()
 	defer a.deltas.Close()
@@ -423,8 +433,9 @@ func (a *Agent) run(ctx context.Context, onStarted func()) error {
 	group.Go(func() error { return a.sites.Fetcher.Run(groupCtx) })
 
 	if a.Identity != nil {
-		// Refuse installs the check that rejects the connections of revoked certificates.
-		a.Identity.Refuse(a.issuer.Refuse)
+		// From now on, the connections of revoked certificates are rejected.
+		checkRevoked := a.issuer.Refuse
+		a.Identity.Refuse(checkRevoked)
 	}
 	for _, run := range a.loops() {
 		group.Go(func() error {
@@ -438,9 +449,8 @@ func (a *Agent) run(ctx context.Context, onStarted func()) error {
 	onStarted()
 
 	err = group.Wait()
-	hasNoFailure := err == nil || errors.Is(err, context.Canceled)
-	if ctx.Err() != nil && hasNoFailure {
-		return nil
+	if ctx.Err() != nil && errors.Is(err, context.Canceled) {
+		return nil // The caller has stopped the agent.
 	}
 	return err
 }

@@ -95,14 +95,9 @@ func (e *hostedRegistry) open() (_ *registry.Embedded, err error) {
 		return nil, err
 	}
 
-	// The last known roles are optional, so a missing or damaged file is ignored.
-	settings := e.config.Registry
-	roles := &catalogv1.Access{}
-	data, err := os.ReadFile(filepath.Join(settings.Data, rolesFile))
-	if err == nil && protojson.Unmarshal(data, roles) == nil {
-		e.lastRoles.Store(roles)
-	}
+	e.loadLastRoles()
 
+	settings := e.config.Registry
 	platforms, err := registry.ParsePlatforms(e.config.Subscribe.Platforms)
 	if err != nil {
 		return nil, err
@@ -118,78 +113,94 @@ func (e *hostedRegistry) open() (_ *registry.Embedded, err error) {
 		Collect:   settings.GC.Interval,
 		Grace:     settings.GC.Grace,
 		Platforms: platforms,
-		Private:   naming.RenameRules(settings.Names.List()).Name(registry.HeldRepository),
+		// The agent's own repository is hidden from clients, under the name that it has in this registry.
+		Private: naming.RenameRules(settings.Names.List()).Name(registry.HeldRepository),
+
+		// These callbacks look up the running agent at each call, and handle the case that there is none.
+		Pulls:        e.pullRules,
+		Keep:         e.digestsToKeep,
+		KeepPrevious: e.keepPreviousFor,
+		Forget:       e.forgetDigests,
+		Collected:    e.countCollection,
+		Admit:        e.admitUpload,
+		Missing:      missingContent{e.agent},
+		WhyMissing:   e.whyMissing,
+		Notify:       e.notifyAgent,
 	}
-	e.setCallbacks(&cfg)
 	e.registry, err = registry.NewEmbedded(cfg)
 	return e.registry, err
 }
 
-// setCallbacks sets the functions through which the registry calls the agent. Each of them looks up the
-// running agent when it is called, and handles the case that there is none.
-func (e *hostedRegistry) setCallbacks(cfg *registry.EmbeddedConfig) {
-	cfg.Pulls = func() *registry.EmbeddedPulls {
-		if a := e.agent(); a != nil {
-			a.updatePullRules()
-		}
-		return e.pulls.Pulls()
+// pullRules returns the restrictions of pulls. Without an agent, the stored ones apply.
+func (e *hostedRegistry) pullRules() *registry.EmbeddedPulls {
+	if a := e.agent(); a != nil {
+		a.updatePullRules()
 	}
+	return e.pulls.Pulls()
+}
 
-	// These callbacks steer the garbage collection. Only an agent can decide which content is still needed.
-	cfg.Keep = func(repo string) (map[string]bool, error) {
-		a := e.agent()
-		if a == nil {
-			return nil, errNoAgent
-		}
-		if a.member.Suspended() {
-			return nil, errSuspended
-		}
-		return a.collection.Keep(repo)
+// digestsToKeep returns the digests that a garbage collection must keep in a repository. Only an agent can decide
+// which content is still needed, so without one the collection ends with an error.
+func (e *hostedRegistry) digestsToKeep(repo string) (map[string]bool, error) {
+	a := e.agent()
+	if a == nil {
+		return nil, errNoAgent
 	}
-	cfg.Forget = func(repo string, digests ...string) error {
-		if a := e.agent(); a != nil {
-			// The store uses the repository names of the registry, so repo needs no translation.
-			return a.Store.ForgetAll(repo, digests...)
-		}
-		return errNoAgent
+	if a.member.Suspended() {
+		return nil, errSuspended
 	}
-	cfg.KeepPrevious = func() time.Duration {
-		if a := e.agent(); a != nil {
-			return a.desired.Catalog().HoldTime()
-		}
-		return math.MaxInt64 // Without an agent, the earlier images of tags stay.
-	}
+	return a.collection.Keep(repo)
+}
 
-	// These callbacks concern uploads, and pulls of content that the registry does not have.
-	cfg.Admit = func(ctx context.Context, bytes int64, own bool) error {
-		if a := e.agent(); a != nil {
-			return a.space.Admit(ctx, bytes, own)
-		}
-		return e.disk().Check(bytes)
+// keepPreviousFor returns how long an image stays after a tag has moved away from it.
+func (e *hostedRegistry) keepPreviousFor() time.Duration {
+	if a := e.agent(); a != nil {
+		return a.desired.Catalog().HoldTime()
 	}
-	cfg.Missing = missingContent{e.agent}
-	cfg.WhyMissing = func(name, tag string) string {
-		if a := e.agent(); a != nil {
-			return a.overview.WhyMissing(a.Names, name, tag)
-		}
-		return errNoAgent.Error()
-	}
+	return math.MaxInt64 // Without an agent, the earlier images of tags stay.
+}
 
-	cfg.Collected = func(result registry.Collection, err error) {
-		if a := e.agent(); a != nil {
-			a.countCollection(a.Events, result, err)
-		}
+// forgetDigests drops content from the agent's store before a garbage collection removes it.
+func (e *hostedRegistry) forgetDigests(repo string, digests ...string) error {
+	if a := e.agent(); a != nil {
+		// The store uses the repository names of the registry, so repo needs no translation.
+		return a.Store.ForgetAll(repo, digests...)
 	}
+	return errNoAgent
+}
 
-	// The notification of a push or a deletion waits until an agent runs.
-	cfg.Notify = func(ctx context.Context, body []byte) error {
-		for {
-			if a := e.agent(); a != nil {
-				return a.handleWebhook(ctx, registry.ParseDistribution, body)
-			}
-			if err := wait.For(ctx, agentPollInterval); err != nil {
-				return err
-			}
+// countCollection passes the result of a garbage collection to the running agent.
+func (e *hostedRegistry) countCollection(result registry.Collection, err error) {
+	if a := e.agent(); a != nil {
+		a.countCollection(a.Events, result, err)
+	}
+}
+
+// admitUpload returns an error if the disk has no space for further bytes of an upload. own is true if the agent
+// itself uploads them.
+func (e *hostedRegistry) admitUpload(ctx context.Context, bytes int64, own bool) error {
+	if a := e.agent(); a != nil {
+		return a.space.Admit(ctx, bytes, own)
+	}
+	return e.disk().Check(bytes)
+}
+
+// whyMissing explains to a client why the registry lacks a tag.
+func (e *hostedRegistry) whyMissing(name, tag string) string {
+	if a := e.agent(); a != nil {
+		return a.overview.WhyMissing(a.Names, name, tag)
+	}
+	return errNoAgent.Error()
+}
+
+// notifyAgent passes the notification of a push or a deletion to the agent. It waits until an agent runs.
+func (e *hostedRegistry) notifyAgent(ctx context.Context, body []byte) error {
+	for {
+		if a := e.agent(); a != nil {
+			return a.handleWebhook(ctx, registry.ParseDistribution, body)
+		}
+		if err := wait.For(ctx, agentPollInterval); err != nil {
+			return err
 		}
 	}
 }
@@ -249,20 +260,22 @@ func (e *hostedRegistry) close() error {
 //   - A running agent has the current table: rolesFor returns that table.
 //   - Without the current table, a push gets an error.
 //   - Without the current table, a pull uses the last known one. The pull gets an error if there is none, if the
-//     stored rules may be out of date, or if the table revokes the certificate.
+//     stored rules may come from an old backup (InDoubt), or if the table revokes the certificate.
 func (e *hostedRegistry) rolesFor(conn tls.ConnectionState, isPush bool) (*catalogv1.Access, error) {
-	table, reason := e.currentRoles()
-	if reason == nil {
-		return table, nil
+	current, whyUnavailable := e.currentRoles()
+	if whyUnavailable == nil {
+		return current, nil
 	}
 
-	table = e.lastRoles.Load()
-	if isPush || table == nil || e.pulls.InDoubt() {
-		return nil, errors.New(wording.Of(reason))
+	last := e.lastRoles.Load()
+	mayUseLast := !isPush && last != nil && !e.pulls.InDoubt()
+	if !mayUseLast {
+		return nil, errors.New(wording.Of(whyUnavailable))
 	}
 
-	id, err := identity.ConnID(conn)
-	return table, cmp.Or(err, issuer.CheckRevoked(table, id, conn.PeerCertificates[0]))
+	id, idErr := identity.ConnID(conn)
+	revokedErr := issuer.CheckRevoked(last, id, conn.PeerCertificates[0])
+	return last, cmp.Or(idErr, revokedErr)
 }
 
 // currentRoles returns the access table of the running agent, or the reason why that table is not available.
@@ -289,27 +302,23 @@ func (e *hostedRegistry) persistRoles(ctx context.Context, groupMember *member.M
 	changed, stop := groupMember.Watch()
 	defer stop()
 
-	path := filepath.Join(e.config.Registry.Data, rolesFile)
-	emptyTable := &catalogv1.Access{}
-	stored := e.lastRoles.Load()
+	inFile := e.lastRoles.Load() // the table that rolesFile has, or nil if it has none
 	for {
-		var retry <-chan time.Time
 		areRolesKnown := groupMember.CheckRoles() == nil
-		table := cmp.Or(pull.WithoutAccounts(groupMember.Catalog().Access()), emptyTable)
-		if areRolesKnown && !proto.Equal(table, stored) {
-			e.lastRoles.Store(table)
-			stored = table
+		table := pull.WithoutAccounts(groupMember.Catalog().Access())
+		if table == nil {
+			table = &catalogv1.Access{} // In lastRoles, nil would mean that the roles were never known.
+		}
 
-			data, err := protojson.Marshal(table)
-			if err == nil {
-				err = atomicfile.Replace(path, data, 0o600)
-			}
-			if err != nil {
-				// Remove the old file, since it may admit somebody who is revoked now. Clearing stored makes
-				// the next round write the file again.
-				_ = os.Remove(path)
-				stored = nil
+		var retry <-chan time.Time
+		if areRolesKnown && !proto.Equal(table, inFile) {
+			e.lastRoles.Store(table)
+			if err := e.writeRolesFile(table); err != nil {
+				_ = os.Remove(e.rolesPath()) // The old file may admit somebody who is revoked now.
+				inFile = nil
 				retry = time.After(time.Minute)
+			} else {
+				inFile = table
 			}
 		}
 
@@ -320,4 +329,27 @@ func (e *hostedRegistry) persistRoles(ctx context.Context, groupMember *member.M
 		case <-retry:
 		}
 	}
+}
+
+func (e *hostedRegistry) rolesPath() string { return filepath.Join(e.config.Registry.Data, rolesFile) }
+
+func (e *hostedRegistry) writeRolesFile(table *catalogv1.Access) error {
+	data, err := protojson.Marshal(table)
+	if err != nil {
+		return err
+	}
+	return atomicfile.Replace(e.rolesPath(), data, 0o600)
+}
+
+// loadLastRoles reads rolesFile into lastRoles. These roles are optional, so a missing or damaged file is ignored.
+func (e *hostedRegistry) loadLastRoles() {
+	data, err := os.ReadFile(e.rolesPath())
+	if err != nil {
+		return
+	}
+	table := &catalogv1.Access{}
+	if err := protojson.Unmarshal(data, table); err != nil {
+		return
+	}
+	e.lastRoles.Store(table)
 }

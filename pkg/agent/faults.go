@@ -24,31 +24,32 @@ func (a *Agent) watchFaults(ctx context.Context) {
 	loggedAt := time.Now()
 	for {
 		current := a.faults.All()
-		isRepeatDue := time.Since(loggedAt) >= faultRepeatInterval
-		for _, f := range current {
-			if isRepeatDue || !slices.Contains(previous, f) {
-				a.Logger.Warn("a setting can't do what its author meant", "reason", f.Text, "to_do", f.Fix)
-				loggedAt = time.Now()
-			}
+		appeared := faultsNotIn(current, previous)
+		corrected := faultsNotIn(previous, current)
+		previous = current
+
+		toLog := appeared
+		if time.Since(loggedAt) >= faultRepeatInterval {
+			toLog = current
+		}
+		for _, f := range toLog {
+			a.Logger.Warn("a setting can't do what its author meant", "reason", f.Text, "to_do", f.Fix)
+			loggedAt = time.Now()
 		}
 
-		corrected := slices.DeleteFunc(previous, func(f faults.Fault) bool { return slices.Contains(current, f) })
 		for _, f := range corrected {
 			a.Logger.Info("a faulty setting was corrected", "reason", f.Text)
 		}
 		if len(corrected) > 0 {
-			for _, p := range a.refs.AllUnpublished() {
-				a.queue.Add(queue.Key{Repository: p.GetRepository(), Tag: p.GetTag()})
-			}
+			a.requeueUnpublished()
 		}
-		previous = current
 
 		// The pause limits the checks to one per second, however often the node changes.
 		if !wait.Sleep(ctx, time.Second) {
 			return
 		}
-		var repeat <-chan time.Time
-		if len(previous) > 0 {
+		var repeat <-chan time.Time // stays nil, and never fires, if there is no fault to repeat
+		if len(current) > 0 {
 			repeat = time.After(faultRepeatInterval - time.Since(loggedAt))
 		}
 		select {
@@ -58,5 +59,17 @@ func (a *Agent) watchFaults(ctx context.Context) {
 		case <-a.reloaded:
 		case <-repeat:
 		}
+	}
+}
+
+// faultsNotIn returns the faults of list that other lacks.
+func faultsNotIn(list, other []faults.Fault) []faults.Fault {
+	return slices.DeleteFunc(slices.Clone(list), func(f faults.Fault) bool { return slices.Contains(other, f) })
+}
+
+// requeueUnpublished adds each push that is not published yet to the work queue, so that it is tried again.
+func (a *Agent) requeueUnpublished() {
+	for _, push := range a.refs.AllUnpublished() {
+		a.queue.Add(queue.Key{Repository: push.GetRepository(), Tag: push.GetTag()})
 	}
 }

@@ -39,21 +39,7 @@ func (s *AccessHandlers) Calls(
 		return err
 	}
 	if !req.GetHere() {
-		var mu sync.Mutex
-		var wg sync.WaitGroup
-		for _, m := range s.otherMembers() {
-			wg.Go(func() {
-				list, err := s.memberCalls(stream.Context(), m.Addr, actor, req)
-				if err != nil {
-					list = append(list, &adminv1.CallsResponse{Site: m.Site, Missing: true, Message: wording.Of(err)})
-				}
-
-				mu.Lock()
-				defer mu.Unlock()
-				all = append(all, list...)
-			})
-		}
-		wg.Wait()
+		all = append(all, s.otherMembersCalls(stream.Context(), actor, req)...)
 	}
 
 	slices.SortStableFunc(all, func(a, b *adminv1.CallsResponse) int {
@@ -70,17 +56,11 @@ func (s *AccessHandlers) Calls(
 // ownCalls returns the entries of this member's audit log that match the time, the user and the ref of a
 // request. If reading the log fails, it returns the error together with any entries that were read.
 func (s *AccessHandlers) ownCalls(req *adminv1.CallsRequest) ([]*adminv1.CallsResponse, error) {
-	matchesRef := func(subject string) bool { return callSubjectMatches(subject, req.GetRef()) }
 	var since time.Time
 	if req.GetSince() != nil {
 		since = req.GetSince().AsTime()
 	}
-	list, err := s.CallLog.Calls(since, func(c calls.Call) bool {
-		if req.GetUser() != "" && req.GetUser() != c.User {
-			return false
-		}
-		return req.GetRef() == "" || slices.ContainsFunc(c.Subjects, matchesRef)
-	})
+	list, err := s.CallLog.Calls(since, func(c calls.Call) bool { return callMatches(c, req) })
 
 	out := make([]*adminv1.CallsResponse, 0, len(list))
 	for _, c := range list {
@@ -99,26 +79,63 @@ func (s *AccessHandlers) ownCalls(req *adminv1.CallsRequest) ([]*adminv1.CallsRe
 	return out, err
 }
 
-// callSubjectMatches reports whether a logged call concerns ref. subject is what the call acted on, and its
-// repository may be a pattern. If the repositories match, the result is true in three cases:
-//   - ref has no tag, so it asks for the whole repository.
-//   - The tags are equal.
-//   - subject is a pattern without a tag. The ref "shop/web:1.4" matches the subject "shop/*", but not the
-//     subject "shop/web".
-func callSubjectMatches(subject, ref string) bool {
-	subject, _, _ = strings.Cut(subject, "@")
-	repository, tag, _ := strings.Cut(subject, ":")
-	wantedRepository, wantedTag, _ := strings.Cut(ref, ":")
-	if subject == ref {
+// callMatches reports whether a logged call has the user and the ref that a request asks for. An empty user or
+// ref matches every call.
+func callMatches(c calls.Call, req *adminv1.CallsRequest) bool {
+	if req.GetUser() != "" && req.GetUser() != c.User {
+		return false
+	}
+	if req.GetRef() == "" {
 		return true
 	}
+	return slices.ContainsFunc(c.Subjects, func(subject string) bool { return callSubjectMatches(subject, req.GetRef()) })
+}
+
+// callSubjectMatches reports whether a logged call concerns ref. subject is what the call acted on, in the form
+// REPOSITORY[:TAG][@DIGEST]. Its repository may be a pattern, and its digest is ignored.
+func callSubjectMatches(subject, ref string) bool {
+	subjectRef, _, _ := strings.Cut(subject, "@")
+	if subjectRef == ref {
+		return true
+	}
+
+	repository, tag, _ := strings.Cut(subjectRef, ":")
+	wantedRepository, wantedTag, _ := strings.Cut(ref, ":")
 	if !catalog.MatchPatterns([]string{repository}, nil /* exclude */, wantedRepository) {
 		return false
 	}
-	if wantedTag == "" || tag == wantedTag {
-		return true
+
+	switch {
+	case wantedTag == "":
+		return true // ref asks for the whole repository.
+	case tag == "":
+		// Only a pattern covers all tags: "shop/web:1.4" matches the subject "shop/*", but not "shop/web".
+		return plan.IsPattern(repository)
 	}
-	return tag == "" && plan.IsPattern(repository)
+	return tag == wantedTag
+}
+
+// otherMembersCalls asks all other connected members concurrently for their matching entries. For each member
+// that fails, it adds an entry with the field Missing.
+func (s *AccessHandlers) otherMembersCalls(
+	ctx context.Context, actor string, req *adminv1.CallsRequest,
+) (all []*adminv1.CallsResponse) {
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	for _, m := range s.otherMembers() {
+		wg.Go(func() {
+			list, err := s.memberCalls(ctx, m.Addr, actor, req)
+			if err != nil {
+				list = append(list, &adminv1.CallsResponse{Site: m.Site, Missing: true, Message: wording.Of(err)})
+			}
+
+			mu.Lock()
+			defer mu.Unlock()
+			all = append(all, list...)
+		})
+	}
+	wg.Wait()
+	return all
 }
 
 // memberCalls returns the matching entries in the audit log of the member at the address addr. If the stream
@@ -129,9 +146,11 @@ func (s *AccessHandlers) memberCalls(
 	ctx, cancel := context.WithTimeout(ctx, callsTimeout)
 	defer cancel()
 
-	stream, err := s.Router.Member(ctx, addr).Calls(peers.OnBehalf(ctx, actor),
-		&adminv1.CallsRequest{Since: req.GetSince(), User: req.GetUser(), Ref: req.GetRef(), Here: true})
-	err = route.Relay(stream, err, func(c *adminv1.CallsResponse) error {
+	// Here keeps the member from asking the other members in turn.
+	forwarded := &adminv1.CallsRequest{Since: req.GetSince(), User: req.GetUser(), Ref: req.GetRef(), Here: true}
+	stream, openErr := s.Router.Member(ctx, addr).Calls(peers.OnBehalf(ctx, actor), forwarded)
+	// Relay returns openErr if it is not nil. Otherwise it passes each message to the function.
+	err = route.Relay(stream, openErr, func(c *adminv1.CallsResponse) error {
 		out = append(out, c)
 		return nil
 	})

@@ -66,6 +66,7 @@ func atHeadquarters[Req, Res any](
 		return nil, err
 	}
 
+	// At the leader, AtLeader runs the function. At any other member, it forwards req to the leader with call.
 	return route.AtLeader(ctx, s.Router, actor, kind, req, call,
 		func(ctx context.Context) (*Res, error) { return handle(ctx, req, actor) })
 }
@@ -110,7 +111,8 @@ func atGroupBelow[Req, Res any](
 	}
 
 	return route.AtLeader(ctx, s.Router, actor, route.Ask, req, call, func(ctx context.Context) (*Res, error) {
-		if len(s.Node.Subtree(group)) == 0 {
+		isKnown := len(s.Node.Subtree(group)) > 0
+		if !isKnown {
 			return nil, s.Overview.UnknownGroup(s.Node.Health(), group)
 		}
 		resp, err := route.ChangeGroup(ctx, s.Router, group, actor, req, call)
