@@ -57,24 +57,33 @@ func (s *BugReportHandlers) BugReport(
 		return s.sendOwnReport(ctx, req, actor, stream.Send)
 	}
 
-	forward := func() error {
-		if !s.Router.KnowsSite(site) {
-			return s.Overview.UnknownSite(s.Node.Health(), site, "bug-report")
-		}
-		from, err := s.Router.Site(ctx, site).BugReport(peers.OnBehalf(ctx, actor), req)
-		return route.Relay(from, err, stream.Send)
-	}
 	if s.inOwnGroup(site) {
-		err = forward()
+		err = s.relayReport(ctx, req, actor, stream.Send)
 	} else {
-		err = route.StreamAtLeader(s.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.BugReport, forward)
+		// The leader runs the function. Any other member forwards the call to the leader.
+		err = route.StreamAtLeader(s.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.BugReport,
+			func() error { return s.relayReport(ctx, req, actor, stream.Send) })
 	}
 
+	// If the call did not get through to the site, say where it got stuck. The error for a group without a leader
+	// already says that.
 	if isUnanswered(err) && !route.IsNoLeader(err) {
 		why, fix := s.whyUnanswered(site, err)
 		return status.Errorf(codes.FailedPrecondition, "%s can't be asked: %s; %s", site, why, fix)
 	}
 	return err
+}
+
+// relayReport asks the site that the request names for its archive, and passes each chunk to send.
+func (s *BugReportHandlers) relayReport(
+	ctx context.Context, req *adminv1.BugReportRequest, actor string, send func(*adminv1.BugReportResponse) error,
+) error {
+	site := req.GetSite()
+	if !s.Router.KnowsSite(site) {
+		return s.Overview.UnknownSite(s.Node.Health(), site, "bug-report")
+	}
+	chunks, err := s.Router.Site(ctx, site).BugReport(peers.OnBehalf(ctx, actor), req)
+	return route.Relay(chunks, err, send)
 }
 
 // sendOwnReport builds the archive for this site, and sends it in chunks.
@@ -102,21 +111,8 @@ func (s *BugReportHandlers) reportSources(req *adminv1.BugReportRequest, actor s
 	sources := []bugreport.Source{
 		bugreport.Text("versions.txt", func() string { return s.versionsText(req.GetClientVersion()) }),
 		bugreport.Config(s.ActiveConfig()),
-		bugreport.Message("checks.json", func(ctx context.Context) proto.Message {
-			ctx, cancel := context.WithTimeout(ctx, diagnose.MemberTimeout)
-			defer cancel()
-
-			// Only the checks are included. The rest of the response contains checksums, against which
-			// somebody could test guessed secrets.
-			resp := s.Sites.examineMember(ctx, s.Config.Site, examination{actor: actor})
-			return &adminv1.DoctorResponse{Checks: resp.GetChecks()}
-		}),
-		bugreport.Message("health.json", func(context.Context) proto.Message {
-			health := proto.CloneOf(s.Node.SiteHealth(s.Config.Site))
-			// These checksums could also be used to test guessed secrets.
-			clear(health.GetSafekeeping().GetChecksums())
-			return health
-		}),
+		bugreport.Message("checks.json", func(ctx context.Context) proto.Message { return s.doctorChecks(ctx, actor) }),
+		bugreport.Message("health.json", func(context.Context) proto.Message { return s.healthWithoutChecksums() }),
 		bugreport.JSON("problems.json", func(context.Context) ([]byte, error) { return json.Marshal(s.problems()) }),
 		s.Log.Warnings(),
 		s.Log.All(),
@@ -130,6 +126,23 @@ func (s *BugReportHandlers) reportSources(req *adminv1.BugReportRequest, actor s
 		sources = append(sources, bugreport.CPUProfile())
 	}
 	return sources
+}
+
+// doctorChecks runs the checks of "fanoutctl doctor" for this site. It omits the rest of the doctor's response,
+// which contains checksums against which somebody could test guessed secrets.
+func (s *BugReportHandlers) doctorChecks(ctx context.Context, actor string) proto.Message {
+	ctx, cancel := context.WithTimeout(ctx, diagnose.MemberTimeout)
+	defer cancel()
+	resp := s.Sites.examineMember(ctx, s.Config.Site, examination{actor: actor})
+	return &adminv1.DoctorResponse{Checks: resp.GetChecks()}
+}
+
+// healthWithoutChecksums returns what this site reports about itself. It omits the checksums, against which
+// somebody could test guessed secrets.
+func (s *BugReportHandlers) healthWithoutChecksums() proto.Message {
+	health := proto.CloneOf(s.Node.SiteHealth(s.Config.Site))
+	clear(health.GetSafekeeping().GetChecksums())
+	return health
 }
 
 // versionsText returns the content of versions.txt. client is the version of the caller's fanoutctl.

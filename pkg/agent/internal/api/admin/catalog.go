@@ -54,12 +54,15 @@ func (s *CatalogHandlers) SaveCatalog(
 
 	// The epoch is empty until the site has a catalog. During a resync, the group is receiving the catalog
 	// again from its parent.
-	if snap.Position().GetEpoch() == "" || snap.Resyncing() != "" {
+	hasCatalog := snap.Position().GetEpoch() != ""
+	isResyncing := snap.Resyncing() != ""
+	if !hasCatalog || isResyncing {
 		return status.Errorf(codes.FailedPrecondition,
 			"site %s has no complete catalog now: it is being created, received or restored", s.Config.Site)
 	}
 
 	send := func(part []byte) error { return stream.Send(&adminv1.SaveCatalogResponse{Data: part}) }
+	// The portable form can be restored by a group at any feature level.
 	_, err = snap.Portable().WriteTo(partWriter(send))
 	return err
 }
@@ -99,11 +102,12 @@ func (r *partReader) Read(b []byte) (int, error) {
 	return n, nil
 }
 
+// restoreStream is the stream on which a client uploads a saved catalog.
+type restoreStream = grpc.ClientStreamingServer[adminv1.RestoreCatalogRequest, adminv1.RestoreCatalogResponse]
+
 // RestoreCatalog receives a catalog that SaveCatalog has written, and restores it at the leader of
 // headquarters. Other members relay the upload to the leader.
-func (s *CatalogHandlers) RestoreCatalog(
-	stream grpc.ClientStreamingServer[adminv1.RestoreCatalogRequest, adminv1.RestoreCatalogResponse],
-) error {
+func (s *CatalogHandlers) RestoreCatalog(stream restoreStream) error {
 	ctx := stream.Context()
 	actor, err := s.actor(ctx)
 	if err != nil {
@@ -127,7 +131,11 @@ func (s *CatalogHandlers) RestoreCatalog(
 		to, err := leader.RestoreCatalog(peers.OnBehalf(ctx, actor))
 		return route.RelayUp(stream, to, err)
 	}
+	return s.restoreUpload(ctx, actor, stream)
+}
 
+// restoreUpload implements RestoreCatalog at the leader.
+func (s *CatalogHandlers) restoreUpload(ctx context.Context, actor string, stream restoreStream) error {
 	// The whole upload is validated before anything changes. The catalog would not fit into memory twice, so
 	// the upload is copied to a temporary file, from which the restore reads it again.
 	file, err := os.CreateTemp(s.Config.DataDir, "restore-")
@@ -138,50 +146,65 @@ func (s *CatalogHandlers) RestoreCatalog(
 	// The open file is unlinked at once, so that a crash leaves nothing behind.
 	_ = os.Remove(file.Name())
 
-	upload := &partReader{next: func() ([]byte, error) {
-		r, err := stream.Recv()
-		return r.GetData(), err
-	}}
-
-	// To save memory, the catalog that Scan returns lacks most records. They are only counted here.
-	records := 0
-	saved, err := catalog.Scan(io.TeeReader(upload, file), func(*catalogv1.Record) error {
-		records++
-		return nil
-	})
+	saved, numRecords, err := receiveCatalog(stream, file)
 	if err != nil {
 		return catalogStatus(err)
 	}
 
-	// Supersede runs the restore, and then removes any saved catalog that still waits on the disk, since
-	// loading it would undo the restore.
-	var position *catalogv1.Position // the epoch and the revision from which the restored catalog continues
-	err = s.Boot.Supersede(ctx, func() (err error) {
-		position, err = s.Node.RestoreRecords(ctx, actor, saved, boot.RecordsIn(file))
-		return err
-	})
+	position, err := s.restoreFromFile(ctx, actor, saved, file)
 	if err != nil {
 		s.Logger.Warn("restoring a catalog", "actor", actor, "error", err)
 		return catalogStatus(err)
 	}
-
-	savedPosition := saved.Position()
-	s.Events.Normal("CatalogRestored", noRef,
-		fmt.Sprintf("%s restored a catalog of %s, %s and %s, saved in epoch %s; it continues from revision %d in epoch %s",
-			actor, phrase.Count(records, "record"), phrase.Count(len(saved.Policies()), "policy", "policies"),
-			phrase.Count(len(saved.Rollouts()), "rollout"),
-			savedPosition.GetEpoch(), position.GetRevision(), position.GetEpoch()))
+	s.Events.Normal("CatalogRestored", noRef, describeRestore(actor, saved, numRecords, position))
 
 	// A dry run of FinishRestore provides the report for the response. Its error is ignored, because the
 	// restore itself has succeeded.
 	report, _ := s.Node.FinishRestore(ctx, actor, &treev1.RecoveryOrder{DryRun: true})
 	return stream.SendAndClose(&adminv1.RestoreCatalogResponse{
 		Epoch:    position.GetEpoch(),
-		From:     savedPosition.GetEpoch(),
+		From:     saved.Position().GetEpoch(),
 		Revision: position.GetRevision(),
-		Records:  uint64(records),
+		Records:  uint64(numRecords),
 		Report:   report,
 	})
+}
+
+// receiveCatalog validates an uploaded catalog, and copies its bytes to file. To save memory, saved lacks most
+// records. They are only counted.
+func receiveCatalog(stream restoreStream, file io.Writer) (saved *catalog.Snapshot, numRecords int, err error) {
+	upload := &partReader{next: func() ([]byte, error) {
+		r, err := stream.Recv()
+		return r.GetData(), err
+	}}
+	saved, err = catalog.Scan(io.TeeReader(upload, file), func(*catalogv1.Record) error {
+		numRecords++
+		return nil
+	})
+	return saved, numRecords, err
+}
+
+// restoreFromFile restores the catalog saved, whose records are in file. It returns the epoch and the revision
+// from which the restored catalog continues.
+func (s *CatalogHandlers) restoreFromFile(
+	ctx context.Context, actor string, saved *catalog.Snapshot, file *os.File,
+) (position *catalogv1.Position, err error) {
+	// Supersede runs the function, and then removes any saved catalog that still waits on the disk, since
+	// loading it would undo the restore.
+	err = s.Boot.Supersede(ctx, func() (restoreErr error) {
+		position, restoreErr = s.Node.RestoreRecords(ctx, actor, saved, boot.RecordsIn(file))
+		return restoreErr
+	})
+	return position, err
+}
+
+// describeRestore returns the text of the event for a restore that continues from position.
+func describeRestore(actor string, saved *catalog.Snapshot, numRecords int, position *catalogv1.Position) string {
+	records := phrase.Count(numRecords, "record")
+	policies := phrase.Count(len(saved.Policies()), "policy", "policies")
+	rollouts := phrase.Count(len(saved.Rollouts()), "rollout")
+	return fmt.Sprintf("%s restored a catalog of %s, %s and %s, saved in epoch %s; it continues from revision %d in epoch %s",
+		actor, records, policies, rollouts, saved.Position().GetEpoch(), position.GetRevision(), position.GetEpoch())
 }
 
 // catalogStatus converts an error from saving or restoring the catalog into a gRPC status error. It returns

@@ -153,36 +153,79 @@ func (s *RecordHandlers) trySettle(
 		Settles:    digestsToSettle(conflicts),
 	}
 
-	// Find the descriptor of the image to keep.
+	// Put the image to keep into the change, or forward the request to a site that has that image.
 	keep := req.GetKeep()
-	loserIndex := slices.IndexFunc(conflicts, func(c *catalogv1.Conflict) bool { return c.GetTarget().GetDigest() == keep })
+	loserSite, isLoser := siteOfLoser(conflicts, keep)
 	switch {
 	case catalog.TagDigest(served) == keep:
 		// The user keeps the image that the ref has now.
 		change.Target = served.GetTarget()
-	case loserIndex >= 0 && conflicts[loserIndex].GetSite() != s.Config.Site:
+	case isLoser && loserSite != s.Config.Site:
 		// The user keeps a loser that was pushed at another site. A hold tag protects the image there, so that
 		// site must handle the call.
-		return s.settleAt(ctx, conflicts[loserIndex].GetSite(), actor, req)
-	case loserIndex >= 0:
+		return s.settleAt(ctx, loserSite, actor, req)
+	case isLoser:
 		// The user keeps a loser that was pushed at this site.
 		change.Target, change.Referrers, err = s.restoreLocalImage(ctx, ref, keep)
-	case slices.ContainsFunc(conflicts, func(c *catalogv1.Conflict) bool { return c.GetWinner() == keep }):
+		if err != nil {
+			return nil, err
+		}
+	case wasWinner(conflicts, keep):
 		// The user keeps a former winner, which has been replaced since. No site protects that image, so look
 		// in this site's registry first, and then ask the other members.
 		change.Target, change.Referrers, err = s.restoreLocalImage(ctx, ref, keep)
-		if status.Code(err) == codes.FailedPrecondition && !peers.Forwarded(ctx) {
+		isMissingHere := status.Code(err) == codes.FailedPrecondition
+		if isMissingHere && !peers.Forwarded(ctx) {
 			return s.settleAtAnyMember(ctx, ref, actor, req, conflicts)
 		}
+		if err != nil {
+			return nil, err
+		}
 	default:
-		err = status.Errorf(codes.InvalidArgument, "%q is none of the digests that %s is in conflict over: keep %s",
+		return nil, status.Errorf(codes.InvalidArgument, "%q is none of the digests that %s is in conflict over: keep %s",
 			keep, ref, describeChoices(served, conflicts, "" /* unavailable */))
 	}
+
+	published, err := s.proposeSettlement(ctx, ref, change, served.GetTraceparent(), actor)
 	if err != nil {
 		return nil, err
 	}
+	if published.GetRevision() == record.GetRevision() {
+		return nil, causes.ErrChanged // The change had no effect, since another call has resolved the conflict.
+	}
 
-	published, err := s.Tracer.TracePublish(ctx, telemetry.SpanSettle, ref, served.GetTraceparent(), actor,
+	s.Events.Normal("ConflictSettled", ref.String(), fmt.Sprintf("%s is kept, by %s", keep, actor))
+	return &adminv1.SettleConflictResponse{
+		Ref:      ref.String(),
+		Digest:   keep,
+		Revision: published.GetRevision(),
+		Settled:  countSettled(conflicts, change.GetSettles()),
+		Losers:   change.GetSettles(),
+	}, nil
+}
+
+// siteOfLoser returns the site at which a losing image was pushed. isLoser is false if the digest has lost none
+// of the conflicts.
+func siteOfLoser(conflicts []*catalogv1.Conflict, digest string) (site string, isLoser bool) {
+	for _, c := range conflicts {
+		if c.GetTarget().GetDigest() == digest {
+			return c.GetSite(), true
+		}
+	}
+	return "", false
+}
+
+// wasWinner reports whether a digest has won one of the conflicts.
+func wasWinner(conflicts []*catalogv1.Conflict, digest string) bool {
+	return slices.ContainsFunc(conflicts, func(c *catalogv1.Conflict) bool { return c.GetWinner() == digest })
+}
+
+// proposeSettlement applies a change to the catalog within a span for tracing, and returns the resulting record.
+// The error is either causes.ErrChanged, or one for the caller.
+func (s *RecordHandlers) proposeSettlement(
+	ctx context.Context, ref catalog.Ref, change *catalogv1.Publish, traceparent, actor string,
+) (*catalogv1.Record, error) {
+	published, err := s.Tracer.TracePublish(ctx, telemetry.SpanSettle, ref, traceparent, actor,
 		func(ctx context.Context) (*catalogv1.Record, error) {
 			return s.Publisher.ProposePublish(ctx, change, actor)
 		})
@@ -191,24 +234,18 @@ func (s *RecordHandlers) trySettle(
 		return nil, causes.ErrChanged
 	case err != nil:
 		return nil, s.Explainer.CallerError(ctx, ref, err)
-	case published.GetRevision() == record.GetRevision():
-		return nil, causes.ErrChanged // Another call has resolved the conflict.
 	}
+	return published, nil
+}
 
-	resolved := 0
+// countSettled returns the number of conflicts whose losing digest is among the settled ones.
+func countSettled(conflicts []*catalogv1.Conflict, settled []string) (n uint32) {
 	for _, c := range conflicts {
-		if slices.Contains(change.Settles, c.GetTarget().GetDigest()) {
-			resolved++
+		if slices.Contains(settled, c.GetTarget().GetDigest()) {
+			n++
 		}
 	}
-	s.Events.Normal("ConflictSettled", ref.String(), fmt.Sprintf("%s is kept, by %s", keep, actor))
-	return &adminv1.SettleConflictResponse{
-		Ref:      ref.String(),
-		Digest:   keep,
-		Revision: published.GetRevision(),
-		Settled:  uint32(resolved),
-		Losers:   change.GetSettles(),
-	}, nil
+	return n
 }
 
 // digestsToSettle returns the distinct losing digests of conflicts, up to maxSettled of them.
@@ -250,11 +287,11 @@ func describeChoices(rec *catalogv1.Record, conflicts []*catalogv1.Conflict, una
 func (s *RecordHandlers) settleAt(
 	ctx context.Context, site, actor string, req *adminv1.SettleConflictRequest,
 ) (*adminv1.SettleConflictResponse, error) {
+	mayForward := !peers.Forwarded(ctx) // A second hop could send the call in a circle.
 	for _, m := range s.otherMembers() {
-		if m.Site != site || peers.Forwarded(ctx) {
-			continue
+		if m.Site == site && mayForward {
+			return s.Router.Member(ctx, m.Addr).SettleConflict(peers.OnBehalf(ctx, actor), req)
 		}
-		return s.Router.Member(ctx, m.Addr).SettleConflict(peers.OnBehalf(ctx, actor), req)
 	}
 	return nil, status.Errorf(codes.Unavailable,
 		"%s is only at site %s, which is not connected now; try again when it is back", req.GetKeep(), site)

@@ -49,25 +49,17 @@ func (s *PublishHandlers) countCopies(refStatus *adminv1.WhereResponse, skipOffl
 	byStorage := map[string][]*adminv1.SiteRef{}
 	var below []*adminv1.SiteRef
 	for _, site := range refStatus.GetSites() {
-		state := states.Of(site)
-		// A site in a "left alone" state does not work on the ref until a person or a rollout acts, so it
-		// can't provide a copy. There is one exception: at the start of a rollout, a site in the state "held"
-		// may already serve the image.
-		servesImage := state == states.Held && site.GetDigest() == refStatus.GetDigest()
-		canHaveImage := servesImage || !state.IsLeftAlone()
-
 		switch {
-		case state == states.Unsubscribed: // The site never gets the image.
+		case states.Of(site) == states.Unsubscribed:
+			// The site never gets the image.
 		case site.GetGroup() != s.Config.Group:
 			below = append(below, site)
-		case canHaveImage && !s.Desired.ProbablySharesWith(site.GetSite()):
-			// This is a member of headquarters that does not seem to share this member's storage. Count it
-			// under its own storage, or under that of its stand-in.
-			//
-			// A stand-in is a member that reports for the site because both use one registry. This member may
-			// not know yet that the two share a storage.
-			reportingSite := cmp.Or(site.GetStandIn(), site.GetSite())
-			storage := s.Desired.Storage(reportingSite)
+		case !memberCanHaveImage(site, refStatus.GetDigest()):
+			// The member can't provide a copy.
+		case s.Desired.ProbablySharesWith(site.GetSite()):
+			// The member seems to use this agent's storage, so it is no further copy.
+		default:
+			storage := s.storageOfMember(site)
 			byStorage[storage] = append(byStorage[storage], site)
 		}
 	}
@@ -77,6 +69,23 @@ func (s *PublishHandlers) countCopies(refStatus *adminv1.WhereResponse, skipOffl
 	}
 	count.addBelow(below, refStatus.GetDigest())
 	return count
+}
+
+// memberCanHaveImage reports whether a member of headquarters has an image, or may still get it by itself.
+func memberCanHaveImage(site *adminv1.SiteRef, digest string) bool {
+	state := states.Of(site)
+	if state == states.Held && site.GetDigest() == digest {
+		return true // At the start of a rollout, a site that is held back may already serve the image.
+	}
+	// A site that is left alone does not work on the ref until a person or a rollout acts.
+	return !state.IsLeftAlone()
+}
+
+// storageOfMember returns the storage under which a member of headquarters counts.
+func (s *PublishHandlers) storageOfMember(site *adminv1.SiteRef) string {
+	// A stand-in is another member that reports for the site, because both use one registry. This agent may not
+	// know yet that the two share a storage, so it uses that of the stand-in.
+	return s.Desired.Storage(cmp.Or(site.GetStandIn(), site.GetSite()))
 }
 
 // addRegistry counts one registry of headquarters, given the status of all members that use it.
@@ -98,20 +107,13 @@ func (c *copyCount) addBelow(sites []*adminv1.SiteRef, digest string) {
 	candidates := map[string]bool{}
 	counted := map[string]bool{}
 	for _, site := range sites {
-		state := states.Of(site)
-		group := site.GetGroup()
-
-		// The image is "staged" if a rollout still holds it back, but the site already fetches its content.
-		isStaged := state == states.Held && site.GetHeld() == digest
-		// KeepsWhole is nil while the answer is unknown. The site is then a candidate, but not yet a copy.
-		keepsOnlyPart := site.KeepsWhole != nil && !site.GetKeepsWhole()
-		willNotGetImage := state.IsLeftAlone() && !isStaged
-		if keepsOnlyPart || willNotGetImage {
+		if !mayBecomeCopy(site, digest) {
 			continue
 		}
+		group := site.GetGroup()
 		candidates[group] = true
 
-		isCopy := site.GetKeepsWhole() && !site.GetOffline() && state.HasContent()
+		isCopy := site.GetKeepsWhole() && !site.GetOffline() && states.Of(site).HasContent()
 		isNeeded := c.skipOffline && len(c.copiesBelow) < c.neededBelow()
 		if isCopy && isNeeded && !counted[group] {
 			counted[group] = true
@@ -119,6 +121,20 @@ func (c *copyCount) addBelow(sites []*adminv1.SiteRef, digest string) {
 		}
 	}
 	c.candidates = len(candidates)
+}
+
+// mayBecomeCopy reports whether a site below headquarters keeps the whole image, or may do so.
+func mayBecomeCopy(site *adminv1.SiteRef, digest string) bool {
+	// KeepsWhole is nil while the answer is unknown, and the site then remains a candidate.
+	if site.KeepsWhole != nil && !site.GetKeepsWhole() {
+		return false
+	}
+
+	state := states.Of(site)
+	if state == states.Held && site.GetHeld() == digest {
+		return true // A rollout still holds the image back, but the site already fetches its content.
+	}
+	return !state.IsLeftAlone()
 }
 
 // total returns the number of copies that exist, at headquarters and below.
@@ -140,12 +156,13 @@ func (c copyCount) neededBelow() int {
 func (c copyCount) canReplaceOffline() bool { return c.candidates >= c.neededBelow() }
 
 // describeTooFewRegistries returns a note for the user if headquarters has fewer registries than
-// publish.copies, or else "". A single registry is a normal setup, so it gets a note only if the setting is above
-// its default. shared is true if members share a storage.
+// publish.copies, or else "". shared is true if members share a storage.
 func (c copyCount) describeTooFewRegistries(shared bool) string {
-	isNormal := c.configured <= config.DefaultCopies && c.registries > 0
-	if c.registries >= c.configured || isNormal {
+	if c.registries >= c.configured {
 		return ""
+	}
+	if c.registries > 0 && c.configured <= config.DefaultCopies {
+		return "" // A single registry is a normal setup, unless somebody has raised the setting.
 	}
 
 	note := fmt.Sprintf("publish.copies is %d, but headquarters has %s that can have it", c.configured,

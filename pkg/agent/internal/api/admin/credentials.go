@@ -31,12 +31,14 @@ type person struct {
 }
 
 // hasName reports whether a name belongs to the person.
+//
+// Package access compares names only within MayApprove, which refuses people who approve their own rollout under
+// any of their names. So hasName asks whether name could approve a rollout that the person has started.
 func (p person) hasName(name string) bool {
-	// Reuse the comparison of names in MayApprove, which refuses a person who approves their own rollout under
-	// any of their names. So an error means that both names belong to one person. The empty binding is needed
-	// because MayApprove applies this rule only to a table with at least one binding.
+	// A table without bindings would allow every approval, so this one gets an empty binding.
 	table := &catalogv1.Access{People: p.people, Bindings: []*catalogv1.AccessBinding{{}}}
-	return access.MayApprove(table, access.Person{Name: name}, p.name) != nil
+	selfApprovalErr := access.MayApprove(table, access.Person{Name: name}, p.name)
+	return selfApprovalErr != nil
 }
 
 // Credentials finds the credentials of a person that stay valid when their certificates are revoked, such as
@@ -53,25 +55,15 @@ func (s *AccessHandlers) Credentials(
 }
 
 // gatherCredentials searches this group and all groups below it for the credentials of a person. It must run
-// at the leader. Each child group searches its own subtree, so each link carries only one request.
+// at the leader.
 func (s *AccessHandlers) gatherCredentials(ctx context.Context, who person) *adminv1.CredentialsResponse {
 	ctx, cancel := route.WithTierTimeout(ctx, credentialsTimeout)
 	defer cancel()
-
-	const asAgent = "" // The request is not made on behalf of a user, because users may not call Credentials.
-	everyMember := func(*treev1.SiteHealth) bool { return true }
-	everyGroup := func(string) bool { return true }
-	answers, absent := route.Each(ctx, s.Router, asAgent, everyMember, everyGroup,
-		func(ctx context.Context, c adminv1.AdminServiceClient, group string) (*adminv1.CredentialsResponse, error) {
-			return c.Credentials(ctx, &adminv1.CredentialsRequest{
-				User:   who.name,
-				People: who.people,
-				Here:   group == s.Config.Group,
-			})
-		})
+	answers, absent := s.askOthersForCredentials(ctx, who)
 
 	found := s.ownCredentials(who)
 	found.Absent = absent
+	// The tokens of cluster reporters belong to the group, so only the leader adds them.
 	for _, t := range s.reporterTokens() {
 		if who.hasName(t.GetCreatedBy()) {
 			reporter := &adminv1.CredentialsResponse_Reporter{Group: s.Config.Group, Token: t}
@@ -80,9 +72,27 @@ func (s *AccessHandlers) gatherCredentials(ctx context.Context, who person) *adm
 	}
 
 	for _, answer := range answers {
-		proto.Merge(found, answer)
+		proto.Merge(found, answer) // This appends the lists of answer to those of found.
 	}
 	return found
+}
+
+// askOthersForCredentials calls Credentials at the other members of this group, and at its child groups. absent
+// lists those that did not answer.
+func (s *AccessHandlers) askOthersForCredentials(
+	ctx context.Context, who person,
+) (answers []*adminv1.CredentialsResponse, absent []*adminv1.Absent) {
+	ask := func(ctx context.Context, c adminv1.AdminServiceClient, group string) (*adminv1.CredentialsResponse, error) {
+		// A member searches only itself. A child group searches its own subtree, so each link carries only one
+		// request.
+		isMember := group == s.Config.Group
+		return c.Credentials(ctx, &adminv1.CredentialsRequest{User: who.name, People: who.people, Here: isMember})
+	}
+
+	const asAgent = "" // The request is not made on behalf of a user, because users may not call Credentials.
+	everyMember := func(*treev1.SiteHealth) bool { return true }
+	everyGroup := func(string) bool { return true }
+	return route.Each(ctx, s.Router, asAgent, everyMember, everyGroup, ask)
 }
 
 // ownCredentials returns the credentials of a person that this member's own files contain. A file that can't
@@ -90,6 +100,7 @@ func (s *AccessHandlers) gatherCredentials(ctx context.Context, who person) *adm
 func (s *AccessHandlers) ownCredentials(who person) *adminv1.CredentialsResponse {
 	found := &adminv1.CredentialsResponse{}
 	if server := s.Config.OIDC.Issuer; server != "" {
+		// Only the login server knows whether the person has an account there, so it is always listed.
 		found.LoginServers = []string{server}
 	}
 
@@ -114,7 +125,7 @@ func (s *AccessHandlers) addPasswords(found *adminv1.CredentialsResponse, who pe
 
 	content, err := files.ReadFile(file)
 	if s.Config.Raft.Standby && errors.Is(err, fs.ErrNotExist) {
-		return nil
+		return nil // A standby has a path for the file even if it has no such file.
 	}
 	if err != nil {
 		return err
@@ -147,6 +158,7 @@ func (s *AccessHandlers) addTokenCalls(found *adminv1.CredentialsResponse, who p
 		return nil
 	}
 
+	// After an error, the entries that were read are still added.
 	entries, err := s.ownCalls(&adminv1.CallsRequest{})
 	for _, c := range entries {
 		switch {
