@@ -206,7 +206,6 @@ func (g *Guard) interceptStream(
 		if err := stream.checkRequest(nil /* req */); err != nil {
 			return err
 		}
-
 	}
 
 	err = handler(srv, stream)
