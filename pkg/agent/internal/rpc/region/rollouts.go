@@ -14,45 +14,60 @@ import (
 
 // limitRollouts returns the rollouts that bring an image to the region, and removes the details about other
 // regions from each of them. It changes the rollouts in place.
-//
-// A rollout and each of its waves store their reason twice: Reason is the text, and Why is its structured
-// form.
 func (r *Region) limitRollouts(list []*catalogv1.Rollout) (kept []*catalogv1.Rollout) {
-	isUnsubscribed := func(it *catalogv1.RolloutItem) bool { return !r.SubscribesTo(it.GetRepository()) }
-
 	for _, rollout := range list {
 		rollout.Groups = keepInRegion(r, rollout.Groups)
-		// An archived rollout is listed without Groups, so it also counts if its plan includes the region.
 		isPlanned := r.limitWaves(rollout)
-		// Unchanged lists the promoted refs whose image all groups already served. They count like items.
-		regionItems := slices.DeleteFunc(slices.Concat(rollout.Items, rollout.Unchanged), isUnsubscribed)
+
+		// An archived rollout is listed without Groups, so it also counts if its plan includes the region.
 		includesRegion := len(rollout.Groups) > 0 || isPlanned
-		if len(regionItems) == 0 || !includesRegion {
+		if !includesRegion || !r.subscribesToAnyRef(rollout) {
 			continue
 		}
 
 		rollout.Steps = nil
-		rollout.Reason, rollout.Why = r.limitReason(rollout.Reason, rollout.Why)
-		if g := failedGroup(rollout); g != nil && rollout.Why == nil {
-			// The reason was cut, or belonged to a wave of other regions. Use the region's own failure instead.
-			why := storedtext.New("colon", "%s: %s", storedtext.New("group-failed", "%s: failed", g.Group), storedtext.Of(g))
-			rollout.Reason, rollout.Why = r.limitReason(why.Text, why)
-		}
-		// Undone describes the rollback, if there was one.
-		if rollout.Undone != nil {
-			rollout.Undone.Reason, _ = r.limitReason(rollout.Undone.Reason, nil /* why */)
-		}
-
+		r.limitRolloutReasons(rollout)
 		kept = append(kept, rollout)
 	}
 	return kept
 }
 
+// subscribesToAnyRef reports whether the region subscribes to one of a rollout's refs. Items are the refs that
+// the rollout moves, and Unchanged are those whose image all groups already served.
+func (r *Region) subscribesToAnyRef(rollout *catalogv1.Rollout) bool {
+	for _, item := range slices.Concat(rollout.Items, rollout.Unchanged) {
+		if r.SubscribesTo(item.GetRepository()) {
+			return true
+		}
+	}
+	return false
+}
+
+// limitRolloutReasons limits the reason of a rollout, and that of its rollback. A rollout and each of its waves
+// store their reason twice: Reason is the text, and Why is its structured form.
+func (r *Region) limitRolloutReasons(rollout *catalogv1.Rollout) {
+	rollout.Reason, rollout.Why = r.limitReason(rollout.Reason, rollout.Why)
+
+	// Why is nil if the reason was cut, or belonged to a wave of other regions. If a group of the region has
+	// failed, name that failure instead.
+	if g := failedGroup(rollout); g != nil && rollout.Why == nil {
+		why := storedtext.New("colon", "%s: %s", storedtext.New("group-failed", "%s: failed", g.Group), storedtext.Of(g))
+		rollout.Reason, rollout.Why = r.limitReason(why.Text, why)
+	}
+
+	if rollback := rollout.Undone; rollback != nil {
+		rollback.Reason, _ = r.limitReason(rollback.Reason, nil /* why */)
+	}
+}
+
 // failedGroup returns the first group that has failed in a paused rollout. It returns nil if there is none, or
 // if the rollout is not paused.
 func failedGroup(rollout *catalogv1.Rollout) *catalogv1.RolloutGroup {
+	if rollout.Phase != catalog.RolloutPaused {
+		return nil
+	}
 	for _, g := range rollout.Groups {
-		if g.Phase == catalog.GroupFailed && rollout.Phase == catalog.RolloutPaused {
+		if g.Phase == catalog.GroupFailed {
 			return g
 		}
 	}
@@ -60,10 +75,7 @@ func failedGroup(rollout *catalogv1.Rollout) *catalogv1.RolloutGroup {
 }
 
 // limitWaves removes the other regions from the waves of a rollout, in place. isPlanned is true if any wave
-// includes the region.
-//
-// A wave of other regions keeps its phase, because the region waits for that wave. Its gates and reasons are
-// removed.
+// includes the region. Each wave has its definition in the plan, and its state at the same index of rollout.Waves.
 func (r *Region) limitWaves(rollout *catalogv1.Rollout) (isPlanned bool) {
 	for i, plan := range rollout.GetPlan().GetWaves() {
 		plan.Groups = r.keepPaths(plan.Groups)
@@ -80,24 +92,30 @@ func (r *Region) limitWaves(rollout *catalogv1.Rollout) (isPlanned bool) {
 		}
 		wave := rollout.Waves[i]
 		wave.Reason, wave.Why = r.limitReason(wave.Reason, wave.Why)
-		if includesRegion {
-			continue
-		}
-
-		// The wave has only groups of other regions, so remove its gates and its reason.
-		plan.Before = nil
-		plan.After = nil
-		wave.Gates = nil
-		wave.Reason = ""
-		wave.Why = nil
-
-		// If this is the current wave, the rollout's reason is about it, and is removed, too.
-		if int(rollout.GetWave()) == i {
-			rollout.Reason = ""
-			rollout.Why = nil
+		if !includesRegion {
+			hideWave(rollout, i)
 		}
 	}
 	return isPlanned
+}
+
+// hideWave removes the gates and the reason of a wave that has only groups of other regions. The wave keeps its
+// phase, because the region waits for it.
+func hideWave(rollout *catalogv1.Rollout, i int) {
+	plan := rollout.Plan.Waves[i]
+	plan.Before = nil
+	plan.After = nil
+
+	wave := rollout.Waves[i]
+	wave.Gates = nil
+	wave.Reason = ""
+	wave.Why = nil
+
+	// If this is the current wave, the rollout's reason is about it, and is removed, too.
+	if int(rollout.GetWave()) == i {
+		rollout.Reason = ""
+		rollout.Why = nil
+	}
 }
 
 // limitReason cuts the text of a reason after the first mention of another region, because the rest contains
