@@ -30,7 +30,7 @@ func Each[R any](
 ) (answers []R, absent []*adminv1.Absent) {
 	ctx = peers.OnBehalf(ctx, actor)
 
-	var mu sync.Mutex
+	var mu sync.Mutex // guards answers and absent
 	var workers errgroup.Group
 	workers.SetLimit(AgentsAtOnce)
 	startAsk := func(c adminv1.AdminServiceClient, group, site string) {
@@ -55,19 +55,21 @@ func Each[R any](
 		}
 	}
 
+	// A child group is asked through its tunnel, the connection that it has opened to this agent.
 	isAttached := map[string]bool{}
 	for _, tunnel := range router.Node.Tunnels() {
 		isAttached[tunnel.Group] = true
 		if selectsGroup(tunnel.Group) {
-			startAsk(adminv1.NewAdminServiceClient(tunnel.Conn), tunnel.Group, "")
+			startAsk(adminv1.NewAdminServiceClient(tunnel.Conn), tunnel.Group, "" /* site */)
 		}
 	}
 	_ = workers.Wait() // errors are collected in absent
 
 	// A child group without a tunnel could not be asked.
-	for child := range router.Node.Catalog().Groups() {
-		path := child.GetPath()
-		if grouppath.Parent(path) == router.Config.Group && selectsGroup(path) && !isAttached[path] {
+	for group := range router.Node.Catalog().Groups() {
+		path := group.GetPath()
+		isChild := grouppath.Parent(path) == router.Config.Group
+		if isChild && selectsGroup(path) && !isAttached[path] {
 			absent = append(absent, &adminv1.Absent{Group: path, Reason: "not attached here"})
 		}
 	}

@@ -74,19 +74,22 @@ func AtLeader[Req, Res any](
 		defer cancel()
 	}
 
+	attempt := func() (res *Res, sentToLeader bool, err error) {
+		leader, err := r.Leader(ctx, kind)
+		if err != nil {
+			return nil, false, err
+		}
+		if leader == nil { // This member is the leader.
+			res, err = handleLocally(ctx)
+			return res, false, err
+		}
+		res, err = call(leader, peers.OnBehalf(ctx, actor), req)
+		return res, true, err
+	}
+
 	began := time.Now()
 	for {
-		var res *Res
-		leader, err := r.Leader(ctx, kind)
-		switch {
-		case err != nil: // the check below decides whether to retry
-		case leader != nil:
-			res, err = call(leader, peers.OnBehalf(ctx, actor), req)
-		default:
-			res, err = handleLocally(ctx)
-		}
-
-		sentToLeader := leader != nil
+		res, sentToLeader, err := attempt()
 		if !kind.awaitRetry(ctx, began, sentToLeader, err) {
 			return res, err
 		}
@@ -106,7 +109,7 @@ func StreamAtLeader[Req, Res any](
 		if err != nil {
 			return err
 		}
-		if leader == nil {
+		if leader == nil { // This member is the leader.
 			return handleLocally()
 		}
 
@@ -135,54 +138,70 @@ func WatchAtLeader[Req, Res any](
 	r *Router, actor string, kind Call, req *Req, watch bool, stream grpc.ServerStreamingServer[Res],
 	call StreamMethod[Req, Res], sendStatus func(noLeaderReason string) error,
 ) error {
-	// answerLocally answers as the leader, or in place of a missing leader. It returns errLeaderChanged as
-	// soon as that role no longer applies to this member.
-	answerLocally := func(withoutLeader bool) error {
-		return r.Repeat(stream.Context(), watch, kind.refreshInterval, func() error {
-			noLeaderReason := r.WhyNoLeader()
-			isLeaderMissing := noLeaderReason != ""
-			if withoutLeader != isLeaderMissing {
-				return errLeaderChanged
-			}
-			if !withoutLeader && !r.Node.IsRoot() {
-				return errLeaderChanged
-			}
+	ctx := stream.Context()
+	local := localStatus{router: r, watch: watch, refreshInterval: kind.refreshInterval, send: sendStatus}
+	began := time.Now()
 
-			err := sendStatus(noLeaderReason)
-			if withoutLeader && status.Code(err) == codes.NotFound {
-				// The object may exist although this member does not know it, so report Unavailable in place
-				// of NotFound.
-				return status.Error(codes.Unavailable, status.Convert(err).Message())
-			}
-			return err
-		})
+	askLeader := func() (shouldRetry bool, err error) {
+		leader, err := r.Leader(ctx, kind)
+		if err != nil {
+			return false, err
+		}
+		if leader == nil { // This member is the leader.
+			return false, local.answerAsLeader(ctx)
+		}
+		answered, err := relayStatus(r, leader, actor, req, stream, call)
+		return !answered && kind.awaitRetry(ctx, began, true /* sentToLeader */, err), err
 	}
 
-	began := time.Now()
+	// Each round decides again which member answers.
 	for {
-		leader, err := r.Leader(stream.Context(), kind)
-		switch {
-		case err != nil: // handled below
-		case leader != nil:
-			var answered bool
-			answered, err = relayStatus(r, leader, actor, req, stream, call)
-			if !answered && kind.awaitRetry(stream.Context(), began, true /* sentToLeader */, err) {
-				continue
-			}
-		default:
-			err = answerLocally(false /* withoutLeader */)
+		shouldRetry, err := askLeader()
+		if shouldRetry {
+			continue
 		}
-
-		// If the group has no leader, this member answers from its own state.
 		if IsNoLeader(err) && r.WhyNoLeader() != "" {
-			err = answerLocally(true /* withoutLeader */)
+			err = local.answerWithoutLeader(ctx)
 		}
-
-		// Only a change of the leader starts another round, which decides again which member answers.
 		if !errors.Is(err, errLeaderChanged) {
 			return err
 		}
 	}
+}
+
+// localStatus answers a call of WatchAtLeader from this member's own state.
+type localStatus struct {
+	router          *Router
+	watch           bool
+	refreshInterval time.Duration
+	send            func(noLeaderReason string) error
+}
+
+// answerAsLeader sends the status. It returns errLeaderChanged once this member no longer leads.
+func (s localStatus) answerAsLeader(ctx context.Context) error {
+	return s.router.Repeat(ctx, s.watch, s.refreshInterval, func() error {
+		if s.router.WhyNoLeader() != "" || !s.router.Node.IsRoot() {
+			return errLeaderChanged
+		}
+		return s.send("" /* noLeaderReason */)
+	})
+}
+
+// answerWithoutLeader sends the status. It returns errLeaderChanged once the group has a leader again.
+func (s localStatus) answerWithoutLeader(ctx context.Context) error {
+	return s.router.Repeat(ctx, s.watch, s.refreshInterval, func() error {
+		noLeaderReason := s.router.WhyNoLeader()
+		if noLeaderReason == "" {
+			return errLeaderChanged
+		}
+
+		err := s.send(noLeaderReason)
+		if status.Code(err) == codes.NotFound {
+			// The object may exist although this member does not know it.
+			return status.Error(codes.Unavailable, status.Convert(err).Message())
+		}
+		return err
+	})
 }
 
 // relayStatus forwards a call to the leader and relays its answers. answered reports whether at least one
@@ -220,7 +239,7 @@ func relayStatus[Req, Res any](
 }
 
 // awaitOtherLeader waits until site is no longer the group's leader, whether or not another member has taken
-// over. hasChanged is false if ctx ends first.
+// over. hasChanged is false if ctx ends first. If site is empty, it does not wait.
 func (r *Router) awaitOtherLeader(ctx context.Context, site string) (hasChanged bool) {
 	changed, stop := r.Node.WatchRoster()
 	defer stop()
@@ -261,14 +280,8 @@ func Relay[T any](upstream grpc.ServerStreamingClient[T], err error, send func(*
 func RelayUp[Req, Res any](
 	incoming grpc.ClientStreamingServer[Req, Res], outgoing grpc.ClientStreamingClient[Req, Res], err error,
 ) error {
-	for err == nil {
-		var m *Req
-		m, err = incoming.Recv()
-		if err == nil {
-			err = outgoing.Send(m)
-		} else if !errors.Is(err, io.EOF) {
-			return err
-		}
+	if err == nil {
+		err = forwardRequests(incoming, outgoing)
 	}
 
 	// io.EOF from Recv marks the end of the requests. io.EOF from Send means that the other side has ended the
@@ -284,6 +297,21 @@ func RelayUp[Req, Res any](
 	return incoming.SendAndClose(res)
 }
 
+// forwardRequests copies requests from incoming to outgoing, and returns the first error of Recv or Send.
+func forwardRequests[Req, Res any](
+	incoming grpc.ClientStreamingServer[Req, Res], outgoing grpc.ClientStreamingClient[Req, Res],
+) error {
+	for {
+		m, err := incoming.Recv()
+		if err != nil {
+			return err
+		}
+		if err := outgoing.Send(m); err != nil {
+			return err
+		}
+	}
+}
+
 // Leader returns a client of the group's leader, or nil if this member is the leader. If this member is the
 // leader and kind.syncsFirst is set, Leader first waits for a current catalog. Every error that Leader returns
 // satisfies IsNoLeader.
@@ -291,41 +319,39 @@ func (r *Router) Leader(ctx context.Context, kind Call) (adminv1.AdminServiceCli
 	began := time.Now()
 	for {
 		site, conn, err := r.dialLeader(ctx)
-
-		var leader adminv1.AdminServiceClient
-		if conn != nil {
-			// A forwarded call does not wait, since the member that forwarded it looks for the next leader itself.
-			if !peers.Forwarded(ctx) && !awaitConnected(ctx, conn) {
-				// The leader may have failed just now, so wait for the election of the next one.
-				if time.Since(began) < electionTimeout && wait.Sleep(ctx, WatchInterval) {
-					continue
-				}
-				// The wait is over, so report that there is no leader, although the roster still names one. A
-				// standby holds no election, so its roster keeps a lost leader for a while.
-				return nil, leaderNotFoundError{r.noLeaderError()}
-			}
-			leader = adminv1.NewAdminServiceClient(leaderConn{conn: conn, router: r, site: site})
+		if err != nil {
+			return nil, leaderNotFoundError{err}
 		}
 
-		switch {
-		case err != nil:
-			return nil, leaderNotFoundError{err}
-		case leader != nil && kind.forwardsOnce && peers.Forwarded(ctx):
-			// The call was forwarded to this member, which is not the leader, and must not be forwarded again.
+		if isLeader := conn == nil; isLeader {
+			if !kind.syncsFirst {
+				return nil, nil
+			}
+			if err := r.Sync(ctx); err != nil {
+				return nil, leaderNotFoundError{err}
+			}
+			if r.Node.IsRoot() {
+				return nil, nil
+			}
+			continue // This member has lost the leadership during the sync.
+		}
+
+		isForwarded := peers.Forwarded(ctx)
+		if isForwarded && kind.forwardsOnce {
+			// Another member took this one for the leader, and the call must not be forwarded again.
 			return nil, leaderNotFoundError{status.Errorf(codes.Unavailable, "the root of group %s has just changed",
 				r.Config.Group)}
-		case leader != nil || !kind.syncsFirst:
-			// Another member is the leader, or this member is the leader and needs no sync.
-			return leader, nil
+		}
+		// A forwarded call does not wait, since the member that forwarded it looks for the next leader itself.
+		if isForwarded || awaitConnected(ctx, conn) {
+			return adminv1.NewAdminServiceClient(leaderConn{conn: conn, router: r, site: site}), nil
 		}
 
-		// This member is the leader, and the call requires a current catalog. If the member loses the
-		// leadership during the sync, the loop looks for the new leader.
-		if err := r.Sync(ctx); err != nil {
-			return nil, leaderNotFoundError{err}
-		}
-		if r.Node.IsRoot() {
-			return nil, nil // A nil client tells the caller to answer locally.
+		// The leader may have failed just now, so wait for the election of the next one.
+		if time.Since(began) >= electionTimeout || !wait.Sleep(ctx, WatchInterval) {
+			// Report that there is no leader, although the roster still names one. A standby holds no
+			// election, so its roster keeps a lost leader for a while.
+			return nil, leaderNotFoundError{r.noLeaderError()}
 		}
 	}
 }
@@ -391,7 +417,8 @@ func (r *Router) electedRoster(ctx context.Context) (tree.Roster, error) {
 
 	for {
 		roster := r.Node.Roster()
-		if roster.IsRoot || roster.Root != r.Config.Site {
+		isElectedButNotReady := roster.Root == r.Config.Site && !roster.IsRoot
+		if !isElectedButNotReady {
 			return roster, nil
 		}
 

@@ -71,6 +71,8 @@ func (c leaderConn) NewStream(
 func (c leaderConn) cancelOnLeaderLoss(ctx context.Context) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() {
+		// awaitOtherLeader blocks while the member leads. Afterwards it returns true at once, so the loop keeps
+		// probing the former leader until the call ends.
 		for c.router.awaitOtherLeader(ctx, c.site) {
 			if !c.isResponsive(ctx) {
 				cancel(errLeaderLost)
@@ -93,8 +95,8 @@ func (c leaderConn) isResponsive(ctx context.Context) bool {
 
 	timeout := time.AfterFunc(probeTimeout, cancel)
 	_, _ = adminv1.NewAdminServiceClient(c.conn).Version(ctx, &adminv1.VersionRequest{})
-	// Stop returns true if the timer has not fired.
-	return timeout.Stop()
+	endedInTime := timeout.Stop() // Stop returns false if the timer has fired.
+	return endedInTime
 }
 
 // explainError replaces the error of a call that cancelOnLeaderLoss has canceled with a message for the user.

@@ -35,6 +35,12 @@ type Answer[R any] struct {
 	Done  bool // whether the call to the site has ended
 }
 
+// indexedAnswer is an Answer with the index of its site in the poll.
+type indexedAnswer[R any] struct {
+	Answer[R]
+	index int
+}
+
 // Poll calls ask concurrently with the index of each site, and returns the answers in the order of sites.
 // timeout bounds each call.
 //
@@ -43,21 +49,16 @@ type Answer[R any] struct {
 func Poll[R any](
 	ctx context.Context, poller *Poller, sites []string, timeout time.Duration, ask func(context.Context, int) (R, error),
 ) []Answer[R] {
-	type result struct {
-		Answer[R]
-		index int // in sites
-	}
-
 	began := time.Now()
-	results := make(chan result, len(sites))
+	results := make(chan indexedAnswer[R], len(sites))
 	slots := make(chan struct{}, maxConcurrentAsks)
 
 	// The calls outlive the poll, so that the latency of slow sites is measured. They are canceled only if ctx
 	// has ended by the time the poll returns.
-	askCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	allCallsCtx, cancelAllCalls := context.WithCancel(context.WithoutCancel(ctx))
 	defer func() {
 		if ctx.Err() != nil {
-			cancel()
+			cancelAllCalls()
 		}
 	}()
 
@@ -65,43 +66,49 @@ func Poll[R any](
 		go func() {
 			slots <- struct{}{}
 			defer func() { <-slots }()
-			ctx, cancel := context.WithTimeout(askCtx, timeout)
+			callCtx, cancel := context.WithTimeout(allCallsCtx, timeout)
 			defer cancel()
 
 			askedAt := time.Now()
-			value, err := ask(ctx, i)
-			if !errors.Is(ctx.Err(), context.Canceled) {
+			value, err := ask(callCtx, i)
+			// A canceled call says nothing about the site's latency.
+			if !errors.Is(callCtx.Err(), context.Canceled) {
 				poller.recordLatency(site, time.Since(askedAt), err == nil)
 			}
-			results <- result{Answer: Answer[R]{Value: value, Err: err, Done: true}, index: i}
+			results <- indexedAnswer[R]{Answer: Answer[R]{Value: value, Err: err, Done: true}, index: i}
 		}()
 	}
+	return collectAnswers(ctx, poller, sites, began, results)
+}
 
+// collectAnswers receives the results of a poll until all sites have answered, the wait for the last 10 % is
+// over, or ctx ends.
+func collectAnswers[R any](
+	ctx context.Context, poller *Poller, sites []string, began time.Time, results <-chan indexedAnswer[R],
+) []Answer[R] {
 	answers := make([]Answer[R], len(sites))
-	// graceEnd and waitEnd are offsets from began. graceEnd is set when 90 % of the sites have answered.
-	var graceEnd time.Duration
-	for numPending := len(sites); numPending > 0; numPending-- {
-		var waitOver <-chan time.Time
-		if numPending <= len(sites)/10 {
-			if graceEnd == 0 {
-				graceEnd = time.Since(began) + max(time.Since(began), minGrace)
-			}
+	numPending := len(sites)
 
-			// A site may have been slow the last time, too. So wait for at least twice the last latency of
-			// each pending site.
-			waitEnd := graceEnd
-			for i, site := range sites {
-				if !answers[i].Done {
-					waitEnd = max(waitEnd, 2*poller.lastLatency(site))
-				}
-			}
-			waitOver = time.After(waitEnd - time.Since(began))
-		}
-
+	// Wait without a limit for the first 90 %.
+	for ; numPending > len(sites)/10; numPending-- {
 		select {
 		case r := <-results:
 			answers[r.index] = r.Answer
-		case <-waitOver:
+		case <-ctx.Done():
+			return answers
+		}
+	}
+
+	// The others get as much time again. A site that was slow the last time gets twice its last latency, if
+	// that is more. Both limits count from began.
+	elapsed := time.Since(began)
+	usualLimit := elapsed + max(elapsed, minGrace)
+	for ; numPending > 0; numPending-- {
+		limit := max(usualLimit, 2*slowestPending(poller, sites, answers))
+		select {
+		case r := <-results:
+			answers[r.index] = r.Answer
+		case <-time.After(limit - time.Since(began)):
 			return answers
 		case <-ctx.Done():
 			return answers
@@ -110,19 +117,30 @@ func Poll[R any](
 	return answers
 }
 
+// slowestPending returns the highest recorded latency among the sites that have not answered yet.
+func slowestPending[R any](poller *Poller, sites []string, answers []Answer[R]) (latency time.Duration) {
+	for i, site := range sites {
+		if !answers[i].Done {
+			latency = max(latency, poller.lastLatency(site))
+		}
+	}
+	return latency
+}
+
 // recordLatency stores how long a site took to answer. If the site did not answer, it removes the stored
 // latency instead.
 func (p *Poller) recordLatency(site string, latency time.Duration, answered bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
+	if !answered {
+		delete(p.latencies, site)
+		return
+	}
 	if p.latencies == nil {
 		p.latencies = map[string]time.Duration{}
 	}
 	p.latencies[site] = latency
-	if !answered {
-		delete(p.latencies, site)
-	}
 }
 
 // lastLatency returns how long the last answer of a site took, or 0 if none is recorded.
