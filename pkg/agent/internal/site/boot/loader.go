@@ -57,10 +57,7 @@ func (l *Loader) Run(ctx context.Context) {
 	defer l.hasEnded.Store(true)
 
 	if l.foundEmpty {
-		condition := causes.FoundEmpty(l.config.DataDir)
-		l.Events.AddSentence("Warning", "DataLost", nil /* refs */, causes.Summary(condition), "" /* errorText */)
-		l.Logger.Warn("the data directory is empty, although this agent has run before",
-			"path", l.config.DataDir, "to_do", condition.GetMend())
+		l.reportDataLoss()
 	}
 
 	// The note is written only once, even if that fails.
@@ -82,14 +79,26 @@ func (l *Loader) Run(ctx context.Context) {
 			}
 		}
 
-		isPending := snap.Restoring() || recovery.IsPending(snap.Recovery())
-		if noteAttempted && !isPending && !l.HasSavedCatalog() {
+		// noteAttempted also means that the agent has a catalog.
+		if noteAttempted && !l.hasRestoreToDo(snap) {
 			return
 		}
 		if !wait.Sleep(ctx, pause) {
 			return
 		}
 	}
+}
+
+func (l *Loader) reportDataLoss() {
+	condition := causes.FoundEmpty(l.config.DataDir)
+	l.Events.AddSentence("Warning", "DataLost", nil /* refs */, causes.Summary(condition), "" /* errorText */)
+	l.Logger.Warn("the data directory is empty, although this agent has run before",
+		"path", l.config.DataDir, "to_do", condition.GetMend())
+}
+
+// hasRestoreToDo reports whether a restore has begun and is not finished, or a saved catalog waits for one.
+func (l *Loader) hasRestoreToDo(snap *catalog.Snapshot) bool {
+	return snap.Restoring() || recovery.IsPending(snap.Recovery()) || l.HasSavedCatalog()
 }
 
 // load restores the saved catalog, if the file exists and the group is ready for it. If headquarters already
@@ -104,22 +113,25 @@ func (l *Loader) load(ctx context.Context) (err error) {
 
 	l.refreshHasSavedCatalog()
 	snap := l.Node.Catalog()
-	wasUsed := snap.Position().GetRevision() > 0 || snap.Recovery() != nil
-	switch {
-	case !l.HasSavedCatalog():
-		return nil
-	case wasUsed && !recovery.IsPending(snap.Recovery()):
-		l.Logger.Warn("the saved catalog is removed, since this headquarters has a catalog", "path", l.savedCatalogPath())
-		return l.removeSavedCatalog()
-	case len(snap.Members()) > 1 && !l.canRestore(snap):
-		// In this text, "root" means the leader.
-		return errors.New("this member must be the root, and all members must be upgraded")
-	case !l.canRestore(snap):
-		// This is the only member of its group. It just has to wait, for example for its election, and Run
-		// tries again.
+	if !l.HasSavedCatalog() {
 		return nil
 	}
 
+	// The catalog was used if it has recorded a change, or the state of an earlier recovery.
+	wasUsed := snap.Position().GetRevision() > 0 || snap.Recovery() != nil
+	if wasUsed && !recovery.IsPending(snap.Recovery()) {
+		l.Logger.Warn("the saved catalog is removed, since this headquarters has a catalog", "path", l.savedCatalogPath())
+		return l.removeSavedCatalog()
+	}
+
+	if !l.canRestore(snap) {
+		if len(snap.Members()) > 1 {
+			// In this text, "root" means the leader.
+			return errors.New("this member must be the root, and all members must be upgraded")
+		}
+		// The only member of a group just has to wait, for example for its election. Run tries again.
+		return nil
+	}
 	return l.restoreFile(ctx)
 }
 
@@ -151,12 +163,18 @@ func (l *Loader) restoreFile(ctx context.Context) error {
 	l.Events.AddSentence("Normal", "CatalogRestored", nil /* refs */, message, "" /* errorText */)
 	l.clearDataLoss()
 
-	loaded, _ := file.Stat()
-	if current, err := os.Stat(l.savedCatalogPath()); err == nil && !os.SameFile(loaded, current) {
-		// Another backup has replaced the file meanwhile, so keep the new file.
+	if wasReplaced(file, l.savedCatalogPath()) {
+		// Another backup has arrived meanwhile, so keep the new file.
 		return nil
 	}
 	return l.removeSavedCatalog()
+}
+
+// wasReplaced reports whether path now names another file than the open one.
+func wasReplaced(file *os.File, path string) bool {
+	opened, _ := file.Stat() // If Stat fails, SameFile reports false.
+	current, err := os.Stat(path)
+	return err == nil && !os.SameFile(opened, current)
 }
 
 func (l *Loader) removeSavedCatalog() error {
@@ -225,7 +243,8 @@ func (l *Loader) StartFresh(ctx context.Context) error {
 			"a backup waits to be restored; to do without it, delete %s", l.savedCatalogPath())
 	}
 
-	// With ranBefore cleared, AwaitsRestore is false, so the leader founds an empty catalog.
+	// An agent that has run before waits for a restore (State.AwaitsRestore). Make it count as new, so that the
+	// leader founds an empty catalog.
 	l.ranBefore.Store(false)
 	for !l.Node.Catalog().Founded() {
 		if err := wait.For(ctx, pollInterval); err != nil {

@@ -14,8 +14,8 @@ import (
 // dataLossNoticeTime is how long a site reports the loss of its data directory if it recovers without help.
 const dataLossNoticeTime = 24 * time.Hour
 
-// Problem returns the condition of a headquarters that does not work as usual (see Member.Unofficial). That covers
-// two cases:
+// Problem returns the condition of a headquarters that does not work as usual (see Member.Unofficial).
+// That covers two cases:
 //
 //   - Headquarters is suspended: it has lost its data, is being restored, or was replaced.
 //   - Headquarters was restored, and no group follows it yet.
@@ -27,20 +27,24 @@ func (l *Loader) Problem() *treev1.Trouble {
 	}
 
 	snap := l.Node.Catalog()
-	loading, err := l.Loading()
+	fileWaits, loadErr := l.Loading()
 	state := snap.Recovery()
+	recoveryHasBegun := state != nil
+	// formerAlive is set if the headquarters that this one is to replace was found to be still running.
+	formerAlive := state.GetFormerAlive()
 	switch {
 	case recovery.IsReplaced(state):
 		return causes.Replaced(state.GetSuccessor())
 	case recovery.IsUnfollowed(state):
 		return causes.RestoreUnfollowed()
-	case state.GetFormerAlive() != "":
-		return causes.FormerHeadquartersAlive(state.GetFormerAlive())
-	case err != nil:
-		return causes.RestoreFailed(l.savedCatalogPath(), err)
-	case !loading && isPartlyLoaded(snap):
+	case formerAlive != "":
+		return causes.FormerHeadquartersAlive(formerAlive)
+	case loadErr != nil:
+		return causes.RestoreFailed(l.savedCatalogPath(), loadErr)
+	case !fileWaits && isPartlyLoaded(snap):
+		// The load has not finished, and there is no saved catalog from which to repeat it.
 		return causes.RestoreIncomplete()
-	case loading || state != nil:
+	case fileWaits || recoveryHasBegun:
 		return causes.RestoreUnfinished()
 	}
 	return causes.DataLost(l.config.DataDir)
