@@ -35,21 +35,28 @@ func Check(all, given []*catalogv1.Budget, headquarters string) error {
 			continue
 		}
 
-		// "Local" is refused, since it would mean another zone on each machine.
-		if _, err := time.LoadLocation(candidate.GetTimezone()); err != nil || candidate.GetTimezone() == "Local" {
-			return fmt.Errorf("budget %s: %q is not a known time zone; write one such as Asia/Shanghai", candidate.GetName(),
-				candidate.GetTimezone())
-		}
-		for _, p := range candidate.GetGroups() {
-			if err := pattern.Groups(headquarters).Check(p); err != nil {
-				return fmt.Errorf("budget %s: %w", candidate.GetName(), err)
-			}
+		if err := checkZoneAndPatterns(candidate, headquarters); err != nil {
+			return err
 		}
 
 		hidesCandidate := func(earlier selection) bool { return earlier.hides(candidate) }
 		if first := slices.IndexFunc(selections[:i], hidesCandidate); first >= 0 {
 			return fmt.Errorf("budget %s would never apply, because the earlier budget %s selects all of its groups; %s",
 				candidate.GetName(), all[first].GetName(), reorderAdvice)
+		}
+	}
+	return nil
+}
+
+func checkZoneAndPatterns(b *catalogv1.Budget, headquarters string) error {
+	// "Local" is refused, since it would mean another zone on each machine.
+	zone := b.GetTimezone()
+	if _, err := time.LoadLocation(zone); err != nil || zone == "Local" {
+		return fmt.Errorf("budget %s: %q is not a known time zone; write one such as Asia/Shanghai", b.GetName(), zone)
+	}
+	for _, p := range b.GetGroups() {
+		if err := pattern.Groups(headquarters).Check(p); err != nil {
+			return fmt.Errorf("budget %s: %w", b.GetName(), err)
 		}
 	}
 	return nil
@@ -75,10 +82,16 @@ func selectionOf(b *catalogv1.Budget) selection {
 // labels of the later budget satisfy the label selector of s, and a pattern of s covers each pattern of the
 // later budget.
 func (s selection) hides(later *catalogv1.Budget) bool {
-	isNotHidden := func(p string) bool { return len(s.groups.Hiders(p)) == 0 }
 	// s.labels has no group patterns, so Selects compares only the labels, and needs no group.
-	labelsMatch := budget.Selects(s.labels, "" /* group */, later.GetMatchLabels())
-	return labelsMatch && !slices.ContainsFunc(patternsOf(later), isNotHidden)
+	if !budget.Selects(s.labels, "" /* group */, later.GetMatchLabels()) {
+		return false
+	}
+	for _, p := range patternsOf(later) {
+		if isCovered := len(s.groups.Hiders(p)) > 0; !isCovered {
+			return false
+		}
+	}
+	return true
 }
 
 // patternsOf returns the group patterns of a budget. A budget without patterns matches all groups.
@@ -94,17 +107,17 @@ func patternsOf(b *catalogv1.Budget) []string {
 // settings that are applied together with the budgets. It is nil if there are none.
 func (c *Commands) Warnings(all []*catalogv1.Budget, next *catalogv1.GroupConfigs) []string {
 	snap := c.Node.Catalog()
-	labels := groupconfig.Labels(snap, c.Config.Group, next)
-	warnings := faults.FabricOf(snap, c.Config.Group).WithLabels(labels).Budgets(all)
+	labelsByGroup := groupconfig.Labels(snap, c.Config.Group, next)
+	// Begin with the general warnings about how the budgets fit the existing groups and their labels.
+	warnings := faults.FabricOf(snap, c.Config.Group).WithLabels(labelsByGroup).Budgets(all)
 
 	isEffective := map[string]bool{} // by name of the budget
 	isLimited := map[string]bool{}   // by group
-	for group, labels := range labels {
-		// applied is the budget that applies to the group. It is nil if there is none.
-		applied := budget.For(all, group, labels)
-		limitsOwnLink := len(applied.GetLink()) > 0 && group != c.Config.Group // headquarters has no link to a parent
-		isLimited[group] = len(applied.GetChildren()) > 0 || limitsOwnLink
-		isEffective[applied.GetName()] = isEffective[applied.GetName()] || isLimited[group]
+	for group, labels := range labelsByGroup {
+		if applied := budget.For(all, group, labels); c.limitsAnyLink(applied, group) {
+			isEffective[applied.GetName()] = true
+			isLimited[group] = true
+		}
 	}
 	for _, b := range all {
 		if !isEffective[b.GetName()] {
@@ -124,4 +137,14 @@ func (c *Commands) Warnings(all []*catalogv1.Budget, next *catalogv1.GroupConfig
 			"headquarters: "+phrase.List(otherVersions, maxListed))
 	}
 	return warnings
+}
+
+// limitsAnyLink reports whether a budget, which may be nil, limits a link of the group to which it applies.
+func (c *Commands) limitsAnyLink(applied *catalogv1.Budget, group string) bool {
+	if len(applied.GetChildren()) > 0 {
+		return true
+	}
+	// Budgets are set at headquarters, which has no link to a parent.
+	isHeadquarters := group == c.Config.Group
+	return len(applied.GetLink()) > 0 && !isHeadquarters
 }

@@ -41,31 +41,40 @@ func NewLimits(snap *catalog.Snapshot, ownGroup string, reports []*treev1.GroupH
 	return l
 }
 
-// groupLimits returns the limits that the budgets and the override set for a group.
+// groupLimits returns the limits that the budgets and the override set for a group. It caches the result.
 func (l *Limits) groupLimits(group string) budget.Group {
 	if g, ok := l.cache[group]; ok {
 		return g
 	}
 
 	all := l.snap.Budgets()
-	labels := l.snap.Settings().GetLabels()
-	if group != l.ownGroup {
-		g, known := l.snap.Group(group)
-		labels = g.GetLabels()
-
-		// The catalog does not know a group above this one, nor its labels. A budget with a label selector may or
-		// may not apply to that group, and would hide all later budgets. So use only the budgets before it.
-		dependsOnLabels := func(b *catalogv1.Budget) bool {
-			// With the budget's own labels, Selects tests only the group's path.
-			return len(b.GetMatchLabels()) > 0 && budget.Selects(b, group, b.GetMatchLabels())
-		}
-		if i := slices.IndexFunc(all, dependsOnLabels); !known && i >= 0 {
-			all = all[:i]
-		}
+	labels, known := l.labelsOf(group)
+	if !known {
+		all = decidableWithoutLabels(all, group)
 	}
-
 	l.cache[group] = budget.Of(all, group, labels, l.health[group].GetRateOverride())
 	return l.cache[group]
+}
+
+// labelsOf returns the labels of a group. The catalog does not know the groups above the agent's own.
+func (l *Limits) labelsOf(group string) (labels map[string]string, known bool) {
+	if group == l.ownGroup {
+		return l.snap.Settings().GetLabels(), true
+	}
+	g, known := l.snap.Group(group)
+	return g.GetLabels(), known
+}
+
+// decidableWithoutLabels returns the budgets before the first one that applies to a group only if the group has
+// certain labels. That budget may or may not apply, and if it does, it hides all later ones.
+func decidableWithoutLabels(all []*catalogv1.Budget, group string) []*catalogv1.Budget {
+	for i, b := range all {
+		// With the budget's own labels, Selects tests only the group's path.
+		if len(b.GetMatchLabels()) > 0 && budget.Selects(b, group, b.GetMatchLabels()) {
+			return all[:i]
+		}
+	}
+	return all
 }
 
 // To returns the limits that some content must pass to reach a group. It follows the links upward, to the
@@ -73,36 +82,16 @@ func (l *Limits) groupLimits(group string) budget.Group {
 // whether a group on the way still needs the content. If urgent is true, the limits that urgent content may
 // exceed are left out.
 func (l *Limits) To(group string, urgent bool, lacksContent func(group string) bool) (route Route) {
-	for isFirst := true; grouppath.Parent(group) != ""; isFirst = false {
-		// The link to the first group always counts. A link further up counts only if content must still cross it.
-		if !isFirst {
-			needsContent := grouppath.Within(group, l.ownGroup) && lacksContent(group)
-			if !needsContent {
-				break
-			}
-		}
+	if !hasParent(group) {
+		return nil
+	}
 
-		parent := l.currentParent(group)
-
-		// Two limits apply to a link: the child's limit for this link, and the parent's total for all
-		// children.
-		childLimits := l.groupLimits(group)
-		parentLimits := l.groupLimits(parent)
-		linkLimit := Limit{
-			Schedule:      childLimits.Link,
-			group:         group,
-			budget:        childLimits.Name,
-			urgentExceeds: childLimits.UrgentExceeds,
-		}
-		totalLimit := Limit{
-			Schedule:      parentLimits.Children,
-			group:         parent,
-			budget:        parentLimits.Name,
-			isTotal:       true,
-			urgentExceeds: parentLimits.UrgentExceeds,
-		}
-		route = append(route, linkLimit, totalLimit)
-		group = parent
+	// The link to the group itself always counts. A link further up counts only if content must still cross it.
+	route = l.limitsOfLinkTo(group)
+	above := l.currentParent(group)
+	for hasParent(above) && grouppath.Within(above, l.ownGroup) && lacksContent(above) {
+		route = append(route, l.limitsOfLinkTo(above)...)
+		above = l.currentParent(above)
 	}
 
 	return slices.DeleteFunc(route, func(limit Limit) bool {
@@ -112,8 +101,34 @@ func (l *Limits) To(group string, urgent bool, lacksContent func(group string) b
 	})
 }
 
-// currentParent returns the group to which a group is connected: the fallback parent higher up that it reports, or
-// else the parent in its path.
+// hasParent reports whether a group is below headquarters.
+func hasParent(group string) bool { return grouppath.Parent(group) != "" }
+
+// limitsOfLinkTo returns the two limits of the link from a group's parent to the group: the group's limit for
+// this link, and the parent's total for all children.
+func (l *Limits) limitsOfLinkTo(group string) Route {
+	parent := l.currentParent(group)
+	childLimits := l.groupLimits(group)
+	parentLimits := l.groupLimits(parent)
+	return Route{
+		{
+			Schedule:      childLimits.Link,
+			group:         group,
+			budget:        childLimits.Name,
+			urgentExceeds: childLimits.UrgentExceeds,
+		},
+		{
+			Schedule:      parentLimits.Children,
+			group:         parent,
+			budget:        parentLimits.Name,
+			isTotal:       true,
+			urgentExceeds: parentLimits.UrgentExceeds,
+		},
+	}
+}
+
+// currentParent returns the group to which a group is connected. That is usually the parent in its path. But a
+// group that can't reach that parent may fall back to a group higher up, and then says so in its report.
 func (l *Limits) currentParent(group string) string {
 	if reported := l.health[group].GetParent(); reported != "" && grouppath.Below(group, reported) {
 		return reported

@@ -146,26 +146,49 @@ func (t *Throttle) apply(now time.Time) time.Duration {
 			budget.FormatRate(total))
 	}
 
-	sleep := maxSleep
-	linkLimit := Limit{
+	linkBudget, linkValidFor := t.linkBudgetAt(now, limits)
+	t.applyLinkBudget(linkBudget, roster)
+	shareValidFor := t.applyShare(now, total, roster, limits)
+
+	validFor := min(maxSleep, linkValidFor, shareValidFor)
+	if next := limits.Children.Next(now); !next.IsZero() {
+		validFor = min(validFor, next.Sub(now))
+	}
+	return validFor
+}
+
+// linkBudgetAt returns the budget of the link to the parent at the time now, and how long it stays valid.
+func (t *Throttle) linkBudgetAt(now time.Time, limits budget.Group) (_ transfer.Budget, validFor time.Duration) {
+	limit := Limit{
 		Schedule:      limits.Link,
 		group:         t.Config.Group,
 		budget:        limits.Name,
 		urgentExceeds: limits.UrgentExceeds,
 	}
-	linkBudget := linkLimit.transferBudget(now, 1 /* shares */)
-	if next := limits.Link.Next(now); !next.IsZero() {
-		sleep = min(sleep, next.Sub(now))
-		willFall := budget.Lower(link, limits.Link.At(next)) != link
-		if willFall && next.Sub(now) <= drainTime {
-			// Request nothing until the rate has fallen.
-			linkBudget = transfer.Budget{Limited: true, UrgentExceeds: limits.UrgentExceeds}
-		} else if willFall {
-			// Wake up drainTime before the rate falls.
-			sleep = min(sleep, next.Sub(now)-drainTime)
-		}
+	current := limit.transferBudget(now, 1 /* shares */)
+
+	nextChange := limits.Link.Next(now)
+	if nextChange.IsZero() {
+		return current, maxSleep // The schedule has no further change.
 	}
 
+	untilChange := nextChange.Sub(now)
+	rate := limits.Link.At(now)
+	willFall := budget.Lower(rate, limits.Link.At(nextChange)) != rate
+	switch {
+	case !willFall:
+		return current, untilChange
+	case untilChange > drainTime:
+		// The current budget ends drainTime before the rate falls.
+		return current, untilChange - drainTime
+	default:
+		// Request nothing until the rate has fallen.
+		return transfer.Budget{Limited: true, UrgentExceeds: limits.UrgentExceeds}, untilChange
+	}
+}
+
+// applyLinkBudget sets the budget of the link to the parent, for both directions.
+func (t *Throttle) applyLinkBudget(linkBudget transfer.Budget, roster tree.Roster) {
 	t.Fetcher.SetBudget(linkBudget)
 	t.Server.SetUpwardBudget(linkBudget)
 
@@ -179,16 +202,12 @@ func (t *Throttle) apply(now time.Time) time.Duration {
 	// Only the carrier, the member that fetches content for the group, may use a limited link. So any other
 	// member reroutes its fetches once. Otherwise a former carrier would finish its blobs at the full rate, in
 	// addition to the new carrier.
-	leavesLinkToCarrier := linkBudget.Limited && roster.Carrier != "" && !roster.IsCarrier
+	anotherIsCarrier := roster.Carrier != "" && !roster.IsCarrier
+	leavesLinkToCarrier := linkBudget.Limited && anotherIsCarrier
 	if leavesLinkToCarrier && !t.rerouted {
 		t.Fetcher.Reroute()
 	}
 	t.rerouted = leavesLinkToCarrier
-
-	if next := limits.Children.Next(now); !next.IsZero() {
-		sleep = min(sleep, next.Sub(now))
-	}
-	return min(sleep, t.applyShare(now, total, roster, limits))
 }
 
 // applyShare gives this site its share of the total rate for the group's children. The members that are
@@ -211,10 +230,12 @@ func (t *Throttle) applyShare(now time.Time, total int64, roster tree.Roster, li
 
 	sleep := maxSleep
 	sending := false
-	if total > 0 {
+	if hasRateToShare := total > 0; hasRateToShare { // The total is neither unlimited nor 0.
 		// This site counts as sending if it has sent a piece recently. At a low rate the pauses between pieces
 		// are long, so "recently" includes the time that two pieces take.
-		twoPieces := 2 * bitsPerByte * store.PieceSize * time.Second / time.Duration(max(total/senders, 1))
+		const pieceBits = bitsPerByte * store.PieceSize
+		bitsPerSecond := max(total/senders, 1)
+		twoPieces := 2 * pieceBits * time.Second / time.Duration(bitsPerSecond)
 		sleep = sendingPollInterval
 		sending = time.Since(t.Server.LastSent()) < minSendingTime+twoPieces
 	}
