@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash"
 	"hash/fnv"
 	"slices"
 	"time"
@@ -138,12 +139,10 @@ func (r *Reports) awaitChange(ctx context.Context, req *adminv1.RunningRequest) 
 	}
 }
 
-// buildAnswer computes the answer to a request from a view of the clusters. The checksum of the answer covers
-// only the facts whose change should wake a waiting caller.
+// buildAnswer computes the answer to a request from a view of the clusters.
 func (r *Reports) buildAnswer(current view, req *adminv1.RunningRequest) *adminv1.RunningAnswer {
 	answer := &adminv1.RunningAnswer{}
-	// A request without subjects gets all silent clusters. For a request with subjects, the loop below lists
-	// only the silent clusters that concern a subject.
+	// A request without subjects gets all silent clusters. Any other gets only those that concern a subject.
 	if len(req.GetSubjects()) == 0 {
 		answer.Silent = current.silent
 	}
@@ -153,31 +152,42 @@ func (r *Reports) buildAnswer(current view, req *adminv1.RunningRequest) *adminv
 	for _, asked := range req.GetSubjects() {
 		subject := r.expandSubject(asked)
 		subject.Same = same
-		for _, c := range current.clusters {
-			isSilentAndUnlisted := slices.Contains(current.silent, c.Name) && !slices.Contains(answer.Silent, c.Name)
-			if isSilentAndUnlisted && c.Concerns(subject) {
-				answer.Silent = append(answer.Silent, c.Name)
-			}
-		}
+		answer.Silent = current.appendSilent(answer.Silent, subject)
 
 		result := &adminv1.RunningResult{Subject: asked, Running: running.Summarize(current.clusters, subject)}
 		if req.GetDetails() {
 			result.Details = running.Details(current.clusters, subject)
 		}
 		answer.Results = append(answer.Results, result)
-
-		if subject.RolledBack {
-			// A rolled-back image may crash and restart for weeks, but only the end of its use matters. So the
-			// checksum leaves out its state. It covers whether the image still runs, and how many workloads name
-			// a tag that the rollback has removed.
-			fmt.Fprintln(checksum, result.Running != nil, len(result.Running.GetWithoutTag()))
-		} else {
-			fmt.Fprintln(checksum, result.Running.GetState(), result.Running.GetLastLoss().GetSeconds())
-		}
+		addToChecksum(checksum, result)
 	}
 
 	answer.Checksum = checksum.Sum64()
 	return answer
+}
+
+// appendSilent appends to names the silent clusters that concern a subject, unless they are listed already.
+func (v view) appendSilent(names []string, subject running.Subject) []string {
+	for _, c := range v.clusters {
+		if slices.Contains(v.silent, c.Name) && !slices.Contains(names, c.Name) && c.Concerns(subject) {
+			names = append(names, c.Name)
+		}
+	}
+	return names
+}
+
+// addToChecksum writes those facts of a result whose change should wake a waiting caller.
+func addToChecksum(checksum hash.Hash, result *adminv1.RunningResult) {
+	state := result.GetRunning()
+	if !result.GetSubject().GetRolledBack() {
+		fmt.Fprintln(checksum, state.GetState(), state.GetLastLoss().GetSeconds())
+		return
+	}
+
+	// A rolled-back image may crash and restart for weeks, but only the end of its use matters. So the checksum
+	// covers only whether it still runs, and how many workloads name a tag that the rollback has removed.
+	stillRuns := state != nil
+	fmt.Fprintln(checksum, stillRuns, len(state.GetWithoutTag()))
 }
 
 // expandSubject converts an image of a request, and adds the other names and digests under which a cluster may
@@ -244,8 +254,8 @@ func (r *Reports) platforms(digest string) (digests []string) {
 	return digests
 }
 
-// newImageMatcher returns the function for running.Subject.Same. The function caches the indexes that it
-// reads, so use it for one answer only.
+// newImageMatcher returns a function that decides whether a digest that a cluster has reported stands for an
+// image. The function caches the indexes that it reads, so use it for one answer only.
 //
 // A reported digest matches an image if it is the image, one of its platforms, or an index with the same
 // platforms. The last case occurs because a build from a cache gives the same platforms a new index.
@@ -259,12 +269,17 @@ func (r *Reports) newImageMatcher() func(reported, image string) bool {
 	}
 
 	return func(reported, image string) bool {
-		switch {
-		case reported == "" || image == "":
+		if reported == "" || image == "" {
 			return false
-		case reported == image || slices.Contains(platforms(image), reported):
+		}
+		if reported == image {
 			return true
 		}
-		return len(platforms(image)) > 0 && slices.Equal(platforms(reported), platforms(image))
+
+		imagePlatforms := platforms(image)
+		if len(imagePlatforms) == 0 {
+			return false
+		}
+		return slices.Contains(imagePlatforms, reported) || slices.Equal(platforms(reported), imagePlatforms)
 	}
 }

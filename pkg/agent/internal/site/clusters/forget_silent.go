@@ -13,10 +13,17 @@ import (
 	"github.com/fanout-io/fanout/internal/rules/running"
 )
 
-// overdueGrace is how long a leader waits for a report of an overdue cluster before it forgets the cluster. A
-// cluster is overdue if it has not reported for running.ForgetAfter. The site may have been switched off, and a
-// working reporter reports within overdueGrace.
-const overdueGrace = running.MaxTTL
+const (
+	// overdueAge is the age of its stored report at which a cluster is overdue. It includes storeInterval, because
+	// an unchanged report is stored only that often, so the last report may be newer than the stored one.
+	overdueAge = running.ForgetAfter + storeInterval
+	// overdueGrace is how long a leader waits for a report of an overdue cluster before it forgets the cluster.
+	// The site may have been switched off, and a working reporter reports within overdueGrace.
+	overdueGrace = running.MaxTTL
+
+	// retentionActor is the name under which the changes of ForgetSilent are recorded.
+	retentionActor = "retention"
+)
 
 // overdueKey identifies a stored report that the leader has found too old. It includes the report's time and
 // the raft term, so that overdueGrace starts again after a new report or an election.
@@ -48,29 +55,37 @@ func (r *Reports) ForgetSilent(ctx context.Context) (errs error) {
 	for _, cluster := range r.Node.Catalog().Clusters() {
 		age := now.Sub(cluster.GetReportedAt().AsTime())
 		if age < -storeInterval {
-			// A wrong clock has dated the report in the future. Date it again, so that its age counts from now.
-			dated := proto.CloneOf(cluster)
-			dated.ReportedAt = timestamppb.New(now)
-			// "retention" is the actor of the change, here and in the call of forget below.
-			errs = errors.Join(errs, r.commitCluster(ctx, "retention", &catalogv1.NoteCluster{Cluster: dated}))
+			// A wrong clock has dated the report in the future.
+			errs = errors.Join(errs, r.redate(ctx, cluster, now))
+			continue
 		}
-
-		// Unchanged reports are not stored, so the last report may be up to storeInterval newer than the
-		// stored one. So add storeInterval to the age at which a cluster is overdue.
-		if age < running.ForgetAfter+storeInterval {
+		if age < overdueAge {
 			continue
 		}
 
-		// The cluster is overdue. Forget it once this leader has waited overdueGrace for a new report.
-		key := overdueKey{cluster: cluster.GetName(), reportedAt: cluster.GetReportedAt().GetSeconds(), term: r.Node.Term()}
-		since, seen := previous[key]
-		if !seen {
-			since = time.Now()
-		}
-		r.overdueSince[key] = since
+		since := r.markOverdue(cluster, previous)
 		if time.Since(since) >= overdueGrace {
-			errs = errors.Join(errs, r.forget(ctx, "retention", cluster.GetName()))
+			errs = errors.Join(errs, r.forget(ctx, retentionActor, cluster.GetName()))
 		}
 	}
 	return errs
+}
+
+// redate stores a cluster's report again, so that its age counts from now.
+func (r *Reports) redate(ctx context.Context, cluster *catalogv1.Cluster, now time.Time) error {
+	dated := proto.CloneOf(cluster)
+	dated.ReportedAt = timestamppb.New(now)
+	return r.commitCluster(ctx, retentionActor, &catalogv1.NoteCluster{Cluster: dated})
+}
+
+// markOverdue adds a cluster to r.overdueSince, and returns when this leader first found it overdue. previous
+// is r.overdueSince as the last call of ForgetSilent left it.
+func (r *Reports) markOverdue(cluster *catalogv1.Cluster, previous map[overdueKey]time.Time) time.Time {
+	key := overdueKey{cluster: cluster.GetName(), reportedAt: cluster.GetReportedAt().GetSeconds(), term: r.Node.Term()}
+	since, seen := previous[key]
+	if !seen {
+		since = time.Now()
+	}
+	r.overdueSince[key] = since
+	return since
 }

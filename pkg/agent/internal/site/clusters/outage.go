@@ -23,11 +23,14 @@ func (r *Reports) excuseFailedPulls(received report) {
 		return
 	}
 
-	for _, entries := range [][]running.Image{received.images, received.workloads} {
-		for i, im := range entries {
-			if im.CannotPull && im.State == running.Failing {
-				entries[i].State = running.Starting
-			}
+	markFailedPullsStarting(received.images)
+	markFailedPullsStarting(received.workloads)
+}
+
+func markFailedPullsStarting(entries []running.Image) {
+	for i, im := range entries {
+		if im.CannotPull && im.State == running.Failing {
+			entries[i].State = running.Starting
 		}
 	}
 }

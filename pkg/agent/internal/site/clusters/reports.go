@@ -154,49 +154,61 @@ func readEntries(cluster string, entries []*adminv1.ReportedImage, limit int) (i
 }
 
 // store writes the images and workloads of a report to the raft log, unless the same ones were written within
-// storeInterval.
-//
-// It also changes the entries of received in place, even if it writes nothing: running.Remember notes the catalog
-// revision since which each workload has had its image.
+// storeInterval. Even if it writes nothing, it changes the entries of received: see rememberWorkloads.
 func (r *Reports) store(ctx context.Context, name string, received report, actor string) error {
 	now := r.Env.Believed()
-	next := &catalogv1.Cluster{Name: name, ReportedAt: timestamppb.New(now)}
-	for _, im := range received.images {
-		if im.Digest != "" {
-			next.Images = append(next.Images, &catalogv1.ClusterImage{Repository: im.Repository, Digest: im.Digest})
-		}
-	}
-	slices.SortFunc(next.Images, compareImages)
-	next.Images = slices.CompactFunc(next.Images, sameImage)
+	next := &catalogv1.Cluster{Name: name, ReportedAt: timestamppb.New(now), Images: distinctImages(received.images)}
 
 	if err := r.storeLock.Lock(ctx); err != nil {
 		return err
 	}
 	defer r.storeLock.Unlock()
 
-	var stored *catalogv1.Cluster
-	for _, c := range r.Node.Catalog().Clusters() {
-		if c.GetName() == name {
-			stored = c
-		}
-	}
-
-	// If the report lists no workloads, its images stand in for them.
-	entries := received.workloads
-	if len(entries) == 0 {
-		entries = received.images
-	}
-	workloads := running.Remember(stored.GetWorkloads(), entries, received.catalog.Position().GetRevision())
-	if received.catalog.Level() >= feature.Workloads {
+	stored := r.storedCluster(name)
+	workloads := rememberWorkloads(stored, received)
+	if received.catalog.Level() >= feature.Workloads { // The catalog stores workloads only from this level on.
 		next.Workloads = workloads
 	}
 
 	isRecent := now.Sub(stored.GetReportedAt().AsTime()).Abs() < storeInterval
 	sameImages := slices.EqualFunc(stored.GetImages(), next.Images, sameImage)
-	if isRecent && sameImages && slices.EqualFunc(stored.GetWorkloads(), next.Workloads, running.SameWorkload) {
+	sameWorkloads := slices.EqualFunc(stored.GetWorkloads(), next.Workloads, running.SameWorkload)
+	if isRecent && sameImages && sameWorkloads {
 		return nil
 	}
 	return r.commitCluster(ctx, actor, &catalogv1.NoteCluster{Cluster: next})
+}
+
+// distinctImages returns the images whose digest is known, sorted and without duplicates.
+func distinctImages(reported []running.Image) (images []*catalogv1.ClusterImage) {
+	for _, im := range reported {
+		if im.Digest != "" {
+			images = append(images, &catalogv1.ClusterImage{Repository: im.Repository, Digest: im.Digest})
+		}
+	}
+	slices.SortFunc(images, compareImages)
+	return slices.CompactFunc(images, sameImage)
+}
+
+// storedCluster returns the catalog's summary of a cluster, or nil.
+func (r *Reports) storedCluster(name string) (stored *catalogv1.Cluster) {
+	for _, c := range r.Node.Catalog().Clusters() {
+		if c.GetName() == name {
+			stored = c
+		}
+	}
+	return stored
+}
+
+// rememberWorkloads returns the workloads to store for a report. It also notes in the report's entries, in
+// place, the catalog revision since which each workload has had its image.
+func rememberWorkloads(stored *catalogv1.Cluster, received report) []*catalogv1.ClusterWorkload {
+	// If the report lists no workloads, its images stand in for them.
+	entries := received.workloads
+	if len(entries) == 0 {
+		entries = received.images
+	}
+	return running.Remember(stored.GetWorkloads(), entries, received.catalog.Position().GetRevision())
 }
 
 // commitCluster commits a change that stores or forgets a cluster in the catalog.
@@ -250,6 +262,7 @@ func (r *Reports) currentView() view {
 			last = report{images: unknownImages(c), catalog: snap}
 		}
 
+		// A tag in a report means the image that the group served when the report arrived.
 		servedDigest := func(repository, tag string) string { return r.servedDigest(last.catalog, repository, tag) }
 		result.clusters = append(result.clusters, running.Cluster{
 			Name:          c.GetName(),

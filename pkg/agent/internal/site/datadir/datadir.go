@@ -33,29 +33,42 @@ func Repair(cfg *config.Config, log *slog.Logger) (incarnation string, err error
 	treeConfig := setup.ConfiguredTree(cfg)
 	treeConfig.Logger = log
 
-	var damage error
+	var storeDamage error
+	stored, err := readIncarnation(dir)
+	switch {
+	case errors.Is(err, store.ErrDamaged):
+		storeDamage = err
+	case err != nil:
+		return "", err
+	default:
+		treeConfig.Incarnation = stored
+	}
+
+	// tree.Repair checks the raft log, and decides whether the stored incarnation stays. Call it before the store
+	// is moved: it fails if a newer version has written the raft log, and nothing may be moved in that case.
+	incarnation, err = tree.Repair(treeConfig)
+	if err != nil {
+		return incarnation, err
+	}
+	if storeDamage != nil {
+		return incarnation, MoveStoreAside(cfg.DataDir, storeDamage, log)
+	}
+	return incarnation, nil
+}
+
+// readIncarnation returns the incarnation of the store in dir. A malformed one counts as store.ErrDamaged.
+func readIncarnation(dir string) (string, error) {
 	stored, err := store.IncarnationIn(dir)
 	switch {
 	case errors.Is(err, boltfile.ErrLocked):
 		return "", fmt.Errorf("%w: %s: stop the other agent, or give this one a directory of its own",
 			store.ErrLocked, dir)
-	case errors.Is(err, store.ErrDamaged):
-		damage = err
 	case err != nil:
 		return "", err
 	case !validIncarnation.MatchString(stored):
-		damage = fmt.Errorf("%w: %.64q is not an incarnation", store.ErrDamaged, stored)
-	default:
-		treeConfig.Incarnation = stored
+		return "", fmt.Errorf("%w: %.64q is not an incarnation", store.ErrDamaged, stored)
 	}
-
-	// Call tree.Repair before the store is moved. It fails if a newer version has written the raft log, and
-	// nothing may be moved in that case.
-	incarnation, err = tree.Repair(treeConfig)
-	if err == nil && damage != nil {
-		err = MoveStoreAside(cfg.DataDir, damage, log)
-	}
-	return incarnation, err
+	return stored, nil
 }
 
 // MoveStoreAside moves meta.db, the store's main database, aside because it is damaged. The store must be
@@ -91,19 +104,12 @@ const probeSize = 256 << 10
 func Diagnose(dir string, err error) error {
 	switch {
 	case Unusable(err), errors.Is(err, tree.ErrLogNeeded), errors.Is(err, tree.ErrBroken):
-		return err
+		return err // The data is the cause.
 	case errors.Is(err, store.ErrLocked), errors.Is(err, syscall.EADDRINUSE):
-		return nil
-	case errors.Is(err, syscall.EROFS):
-		// If no agent has used the directory, or if the directory is writable, the disk has not failed. The
-		// configuration only names a read-only place, so return nil, and the program exits.
-		_, statErr := os.Stat(filepath.Join(dir, "store"))
-		if statErr != nil || probeWrite(dir) == nil {
-			return nil
-		}
-	}
-
-	if files.IsDiskError(err) {
+		return nil // Another process has the directory or the address.
+	case errors.Is(err, syscall.EROFS) && !hasBecomeUnwritable(dir):
+		return nil // The disk has not failed: the configuration only names a read-only place.
+	case files.IsDiskError(err):
 		return err
 	}
 
@@ -112,6 +118,14 @@ func Diagnose(dir string, err error) error {
 		return fmt.Errorf("%w: %w", err, probeErr)
 	}
 	return nil
+}
+
+// hasBecomeUnwritable reports whether an agent has used dir before, and can't write to it now.
+func hasBecomeUnwritable(dir string) bool {
+	if _, err := os.Stat(filepath.Join(dir, "store")); err != nil {
+		return false
+	}
+	return probeWrite(dir) != nil
 }
 
 // probeWrite tests the disk by writing a temporary file in dir.
