@@ -65,7 +65,7 @@ func (i *Issuer) Authority(ctx context.Context) (*identity.Authority, error) {
 	if err != nil || !isNewer {
 		return authority, err
 	}
-	if i.Node.Roster().Root == "" {
+	if !i.groupHasLeader() {
 		// Without a leader the catalog can't change. A later call announces the new authority.
 		return authority, nil
 	}
@@ -81,32 +81,42 @@ func (i *Issuer) Authority(ctx context.Context) (*identity.Authority, error) {
 		return authority, err
 	}
 
-	// The files are still newer, so announce them. The log of calls records only a replacement, not the first
-	// authority.
+	if err := i.announceAuthority(ctx, authority); err != nil {
+		return nil, err
+	}
+	return authority, nil
+}
+
+// announceAuthority makes this agent's authority the active one in the catalog. The log of calls records only a
+// replacement, not the first authority.
+func (i *Issuer) announceAuthority(ctx context.Context, authority *identity.Authority) error {
 	isFirst := i.activeAuthority() == nil
 	setAuthority := &catalogv1.SetAuthority{Authority: describeAuthority(authority)}
 	change := &catalogv1.Change{Kind: &catalogv1.Change_SetAuthority{SetAuthority: setAuthority}}
 	if err := i.Node.Change(ctx, actor, change); err != nil {
-		return nil, err
+		return err
 	}
 	if !isFirst {
 		i.Calls.Begin(calls.Call{
 			User:     actor,
 			Action:   "ReplaceAuthority",
 			Subjects: []string{i.Config.Site},
-			From:     dir,
+			From:     i.Config.Authority.Dir,
 			Result:   calls.Done,
 			Message:  "the files of the authority were changed there",
 		})
 	}
-	return authority, nil
+	return nil
 }
+
+func (i *Issuer) groupHasLeader() bool { return i.Node.Roster().Root != "" }
 
 // AuthoritySums returns the checksums of the authority's keys, by which a new site recognizes the fabric. It
 // prefers the active authority to this agent's TLS files. Just after the authority was replaced, those files
 // still contain the old authority, whose key may be stolen.
 func (i *Issuer) AuthoritySums(ctx context.Context) (sums [][]byte) {
 	a, err := i.Authority(ctx)
+	// The TLS files follow the authority only if the agent renews them itself.
 	if err != nil || !i.Config.TLS.Renew {
 		return i.Identity.AuthoritySums()
 	}
@@ -186,32 +196,51 @@ func (i *Issuer) AuthorityProblem() string {
 // ends. When the local files change, it announces the new authority to all groups. When another member has
 // newer files, it copies them.
 func (i *Issuer) WatchAuthority(ctx context.Context) {
-	for pause := authorityCheckEvery; wait.Sleep(ctx, pause); {
-		lastPause := pause
-		pause = authorityCheckEvery
-
-		// Authority also announces the local files if they are newer.
-		_, err := i.Authority(ctx)
-		if errors.Is(err, errOutdated) || i.lacksAuthority() {
-			// Try again later if the group has no leader (Root), or does not list this member. The other
-			// members would refuse to send the authority.
-			if i.Node.Roster().Root == "" || i.Node.Catalog().Member(i.Config.Site) == nil {
-				continue
-			}
-			if err = i.copyAuthority(ctx); err != nil {
-				pause = min(2*lastPause, maxCopyPause)
-			}
-		}
-
+	pause := authorityCheckEvery
+	for wait.Sleep(ctx, pause) {
+		copyFailed := i.refreshAuthority(ctx)
 		if ctx.Err() != nil {
 			return
 		}
-		text := wording.Error(err)
-		if text != "" && text != i.AuthorityProblem() {
-			i.Logger.Warn("this agent issues no certificates", "error", err)
+		if copyFailed {
+			pause = min(2*pause, maxCopyPause)
+		} else {
+			pause = authorityCheckEvery
 		}
-		i.authorityProblem.Store(&text)
 	}
+}
+
+// refreshAuthority compares the local files with the active authority once, and announces or replaces them.
+func (i *Issuer) refreshAuthority(ctx context.Context) (copyFailed bool) {
+	// Authority also announces the local files if they are newer.
+	_, loadErr := i.Authority(ctx)
+	needsCopy := errors.Is(loadErr, errOutdated) || i.lacksAuthority()
+	if !needsCopy {
+		i.setAuthorityProblem(ctx, loadErr)
+		return false
+	}
+
+	// The other members would refuse to send the authority while the group has no leader, or does not list this
+	// member.
+	if !i.groupHasLeader() || i.Node.Catalog().Member(i.Config.Site) == nil {
+		return false
+	}
+	copyErr := i.copyAuthority(ctx)
+	i.setAuthorityProblem(ctx, copyErr)
+	return copyErr != nil
+}
+
+// setAuthorityProblem stores err as the result of AuthorityProblem, and logs it if it is new. A nil err clears
+// the problem. It does nothing after ctx has ended.
+func (i *Issuer) setAuthorityProblem(ctx context.Context, err error) {
+	if ctx.Err() != nil {
+		return
+	}
+	text := wording.Error(err)
+	if text != "" && text != i.AuthorityProblem() {
+		i.Logger.Warn("this agent issues no certificates", "error", err)
+	}
+	i.authorityProblem.Store(&text)
 }
 
 // lacksAuthority reports whether the authority's directory has no CA certificate yet. It is for agents that
@@ -236,26 +265,32 @@ func (i *Issuer) copyAuthority(ctx context.Context) error {
 			continue
 		}
 
-		files := identity.AuthorityFiles{
-			Certificates: res.GetCertificates(),
-			Key:          res.GetKey(),
-			Retired:      res.GetRetired(),
-		}
-		authority, err := i.Identity.ParseAuthority(files, active.GetChangedAt().AsTime())
-		if err == nil && !catalog.SameAuthority(describeAuthority(authority), active) {
-			err = errors.New("it has another authority than the current one")
-		}
-		if err == nil {
-			err = i.installAuthority(ctx, authority)
+		if err := i.acceptCopy(ctx, res, active); err != nil {
+			errs = append(errs, fmt.Errorf("%s: %w", addr, err))
+			continue
 		}
 
-		if err == nil {
-			i.Logger.Info("this agent issues certificates, too: it got the authority from another member", "address", addr)
-			return nil
-		}
-		errs = append(errs, fmt.Errorf("%s: %w", addr, err))
+		i.Logger.Info("this agent issues certificates, too: it got the authority from another member", "address", addr)
+		return nil
 	}
 	return fmt.Errorf("getting the current authority from another member: %w", errors.Join(errs...))
+}
+
+// acceptCopy installs the authority that another member has sent, after checking that it is the active one.
+func (i *Issuer) acceptCopy(ctx context.Context, res *joinv1.CopyAuthorityResponse, active *catalogv1.Authority) error {
+	files := identity.AuthorityFiles{
+		Certificates: res.GetCertificates(),
+		Key:          res.GetKey(),
+		Retired:      res.GetRetired(),
+	}
+	authority, err := i.Identity.ParseAuthority(files, active.GetChangedAt().AsTime())
+	if err != nil {
+		return err
+	}
+	if !catalog.SameAuthority(describeAuthority(authority), active) {
+		return errors.New("it has another authority than the current one")
+	}
+	return i.installAuthority(ctx, authority)
 }
 
 // installAuthority replaces the files of this agent's authority with a. It keeps the files in two cases:
