@@ -2,6 +2,7 @@ package catalog
 
 import (
 	"iter"
+	"math"
 	"strings"
 
 	"github.com/fanout-io/fanout/internal/sorted"
@@ -20,9 +21,11 @@ type recordSet struct {
 	// marked contains the records that are deleted, expired or pins, or that give some groups another image.
 	// It is sorted by revision and then by ref.
 	marked sorted.Set[packed]
-	// whole contains the messages of the whole records. Each record has an entry with the ID noRollout, by which
-	// decode finds it. It also has an entry for each of its rollouts. That is how the groups below headquarters
-	// find the refs of a rollout, since only headquarters stores the rollouts themselves.
+	// whole contains the messages of the whole records. Each record has several entries:
+	//
+	//   - One under noRollout, the empty ID, by which decode finds the message.
+	//   - One under the ID of each of its rollouts. That is how the groups below headquarters find the refs of a
+	//     rollout, since only headquarters stores the rollouts themselves.
 	whole sorted.Set[wholeRecord]
 	// live is the number of records that are not tombstones, which are the records of deleted tags.
 	live int
@@ -164,8 +167,7 @@ func (r *recordSet) withPrefix(repository, prefix string) iter.Seq[packed] {
 // sorted by revision.
 func afterRevision(tree sorted.Set[packed], revision uint64) iter.Seq[packed] {
 	return func(yield func(packed) bool) {
-		// If revision+1 overflows, no record can follow, so nothing is yielded.
-		if revision+1 != 0 {
+		if revision < math.MaxUint64 { // Otherwise revision+1 would overflow.
 			tree.Ascend(revisionKey(revision+1), yield)
 		}
 	}
@@ -181,14 +183,23 @@ func (s *state) get(ref Ref) (*catalogv1.Record, bool) {
 
 // at returns the record that has a revision, or nil.
 func (s *state) at(revision uint64) *catalogv1.Record {
-	// Only the first record from that revision on can match.
-	for p := range afterRevision(s.records.byRevision, revision-1) {
-		if p.revision() == revision {
-			return s.records.decode(p)
-		}
-		break
+	if revision == 0 {
+		return nil // Revisions begin at 1.
 	}
-	return nil
+	p, ok := firstFrom(s.records.byRevision, revisionKey(revision))
+	if !ok || p.revision() != revision {
+		return nil
+	}
+	return s.records.decode(p)
+}
+
+// firstFrom returns the first record of a tree that does not sort before key, and whether there is one.
+func firstFrom(tree sorted.Set[packed], key packed) (first packed, ok bool) {
+	tree.Ascend(key, func(p packed) bool {
+		first, ok = p, true
+		return false
+	})
+	return first, ok
 }
 
 // Len returns the number of records, including tombstones.
@@ -234,12 +245,7 @@ func (s *Snapshot) Repositories(pattern string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		from := prefix
 		for {
-			// Find the first repository that does not sort before from.
-			repo := ""
-			s.records.byRef.Ascend(refKey(Ref{Repository: from}), func(p packed) bool {
-				repo = p.ref().Repository
-				return false
-			})
+			repo := s.records.firstRepositoryFrom(from)
 			if repo == "" || !strings.HasPrefix(repo, prefix) {
 				return
 			}
@@ -247,10 +253,18 @@ func (s *Snapshot) Repositories(pattern string) iter.Seq[string] {
 			if MatchPatterns([]string{pattern}, nil /* exclude */, repo) && !yield(repo) {
 				return
 			}
-			// In a key, a zero byte follows the repository. So this sorts after all its keys, and before the next name.
+			// Skip the other records of repo. Their keys begin with repo+"\x00", so they all sort before this.
 			from = repo + "\x01"
 		}
 	}
+}
+
+// firstRepositoryFrom returns the first repository that does not sort before name, or "" if there is none.
+func (r *recordSet) firstRepositoryFrom(name string) string {
+	if p, ok := firstFrom(r.byRef, refKey(Ref{Repository: name})); ok {
+		return p.ref().Repository
+	}
+	return ""
 }
 
 // Since yields the records with a higher revision than the given one, in revision order, including
@@ -271,8 +285,11 @@ func (s *Snapshot) MarkedSince(revision uint64) iter.Seq[*catalogv1.Record] {
 // InRollout yields the records that have a layer of a rollout, ordered by ref.
 func (s *Snapshot) InRollout(id string) iter.Seq[*catalogv1.Record] {
 	return func(yield func(*catalogv1.Record) bool) {
+		if id == noRollout {
+			return // The entries under this ID exist only for decode.
+		}
 		s.records.whole.Ascend(wholeRecord{rollout: id}, func(w wholeRecord) bool {
-			return id != noRollout && w.rollout == id && yield(w.rec)
+			return w.rollout == id && yield(w.rec)
 		})
 	}
 }

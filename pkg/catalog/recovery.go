@@ -103,51 +103,28 @@ func (s *state) checkPolicyKnown(repository string) *Refusal {
 // takeBack replaces a restored record with a later one that the groups have returned. It returns the refs that
 // changed.
 func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
-	if !m.isHeadquarters || m.recovery == nil || recovery.IsReplaced(m.recovery) {
-		return nil, refuse(ErrStale, "this is no restored headquarters")
-	}
-	stored, known := m.get(RefOf(request.GetRecord()))
-	// After the restore has finished, new pushes can change the record. So a group's late answer may then replace
-	// it only if the request names the record's current revision.
-	if known && !recovery.IsPending(m.recovery) && request.GetExpect() != stored.Revision {
-		return nil, refuse(ErrConflict, "%s has a record, and the restore is finished", RefOf(stored))
-	}
-	if request.GetRecord() == nil || request.GetDecided() == nil {
-		return nil, refuse(ErrInvalid, "a record to take back is incomplete")
-	}
-	if err := validateRecord(request.Record); err != nil {
+	ref := RefOf(request.GetRecord())
+	stored, _ := m.get(ref)
+	if err := m.checkTakeBack(request, stored); err != nil {
 		return nil, err
 	}
 
-	rec := proto.CloneOf(request.Record)
-	ref := RefOf(request.Record)
-	rec.Origin = "" // No registry of this headquarters may treat the record as its own push.
-	rec.Signature = nil
+	returned := proto.CloneOf(request.Record)
+	returned.Origin = "" // No registry of this headquarters may treat the record as its own push.
+	returned.Signature = nil
 
-	// Below feature.RecoverKeptImages, the machine refuses a purged image. From that level on, it leaves this check
-	// to the leader.
-	//
-	// The reason is that purges are taken back before all other records. A purge is suspended while another tag
-	// has the image, but the image looks purged until that tag is back. Only the leader can distinguish such a tag
-	// from an outdated record.
-	if m.level < feature.RecoverKeptImages {
-		for _, image := range Content(rec) {
-			if err := m.checkNotPurged(ref, image.Descriptor.GetDigest()); err != nil {
-				return nil, err
-			}
-		}
-	}
-
-	e := m.newEdit(rec.PublishedBy)
+	e := m.newEdit(returned.PublishedBy)
 	if request.Undecided {
-		return e.addCandidates(stored, rec, request.Decided)
+		return e.addCandidates(stored, returned, request.Decided)
 	}
-	// KeepRollouts means that the restored record gives all groups the returned image already, so its rollouts
-	// stay. Otherwise the rollouts end, and can't be rolled back.
+
+	rec := returned
 	restored := e.mutableRecord(ref)
 	if restored != nil && request.KeepRollouts {
-		rec = withRolloutsOf(restored, rec)
+		// The restored record gives all groups the returned image already, so its rollouts stay.
+		rec = withRolloutsOf(restored, returned)
 	} else {
+		// The restored rollouts end, and can no longer be rolled back.
 		e.abortRollouts(restored)
 		e.settleAll(restored)
 	}
@@ -162,6 +139,38 @@ func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
 	return e.commit(ref), nil
 }
 
+// checkTakeBack checks that a request is valid and may replace stored, the current record of its ref or nil.
+func (m *Machine) checkTakeBack(request *catalogv1.TakeBack, stored *catalogv1.Record) *Refusal {
+	if !m.isHeadquarters || m.recovery == nil || recovery.IsReplaced(m.recovery) {
+		return refuse(ErrStale, "this is no restored headquarters")
+	}
+	// After the restore has finished, new pushes can change the record. So a group's late answer may then replace
+	// it only if the request names the record's current revision.
+	isFinished := !recovery.IsPending(m.recovery)
+	if isFinished && stored != nil && request.GetExpect() != stored.Revision {
+		return refuse(ErrConflict, "%s has a record, and the restore is finished", RefOf(stored))
+	}
+	if request.GetRecord() == nil || request.GetDecided() == nil {
+		return refuse(ErrInvalid, "a record to take back is incomplete")
+	}
+	if err := validateRecord(request.Record); err != nil {
+		return err
+	}
+
+	// At the newer feature levels, the leader checks for purged images, since the machine would refuse too many.
+	// A purge does not apply while another tag has the image. But purges are taken back first, so the image looks
+	// purged until that tag is back.
+	if m.level >= feature.RecoverKeptImages {
+		return nil
+	}
+	for _, image := range Content(request.Record) {
+		if err := m.checkNotPurged(RefOf(request.Record), image.Descriptor.GetDigest()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // addCandidates takes back a tag for which a person must choose among several images, the candidates.
 //   - stored is the current record, or nil.
 //   - returned is the record that the groups have returned. It has a layer for each candidate. These layers
@@ -171,6 +180,7 @@ func (e *edit) addCandidates(stored, returned *catalogv1.Record, decision *catal
 	ref := RefOf(returned)
 	rec := e.mutableRecord(ref)
 	if rec == nil {
+		// A new record starts as a deleted tag, so that only the layers of the candidates have images.
 		rec = copyRecord(returned)
 		rec.Deleted = true
 		rec.Releases = nil
@@ -178,7 +188,8 @@ func (e *edit) addCandidates(stored, returned *catalogv1.Record, decision *catal
 
 	e.abortRollouts(rec)
 	e.settleAll(rec)
-	expireOnlyBase(stored, rec)
+	expireOnlyBase(stored, rec) // The candidates must not inherit an expiry.
+
 	isReplaced := func(l *layer) bool { return l.Rollout == noRollout || recovery.IsCandidate(l) }
 	rec.Releases = slices.DeleteFunc(rec.Releases, isReplaced)
 	rec.Releases = append(rec.Releases, returned.Releases...)
@@ -187,30 +198,36 @@ func (e *edit) addCandidates(stored, returned *catalogv1.Record, decision *catal
 		return nil, err
 	}
 
-	// Each candidate gets the given decision, unless the stored record has one for that image that is at least
-	// as new.
-	history := e.machine.recoveryHistory()
-	for _, l := range returned.Releases {
-		digest := l.Target.GetDigest()
-		isNew := stored == nil || !slices.Contains(servedDigests(stored), digest)
-		if isNew || history.Compare(history.DecisionFor(stored, digest), decision) < 0 {
-			e.recordDecision(ref, &catalogv1.Decision{Digest: digest, Epoch: decision.Epoch, Revision: decision.Revision})
-		}
-	}
-
+	e.recordCandidateDecisions(stored, returned, decision)
 	e.records[ref] = rec
 	e.touched[ref] = true
 	e.lostDigests = returned.History
 	return e.commit(ref), nil
 }
 
+// recordCandidateDecisions gives the decision to each candidate in returned. An image that stored has already keeps
+// its own decision, unless that is older.
+func (e *edit) recordCandidateDecisions(stored, returned *catalogv1.Record, decision *catalogv1.Decision) {
+	ref := RefOf(returned)
+	history := e.machine.recoveryHistory()
+	for _, candidate := range returned.Releases {
+		digest := candidate.Target.GetDigest()
+		isStored := stored != nil && slices.Contains(servedDigests(stored), digest)
+		if isStored && history.Compare(history.DecisionFor(stored, digest), decision) >= 0 {
+			continue
+		}
+		e.recordDecision(ref, &catalogv1.Decision{Digest: digest, Epoch: decision.Epoch, Revision: decision.Revision})
+	}
+}
+
 // Undecided returns the records for which a person must choose an image after a restore, ordered by ref.
 func (s *Snapshot) Undecided() (records []*catalogv1.Record) {
+	// The index "whole" is sorted by rollout ID, and the IDs of all candidates share a prefix.
 	s.records.whole.Ascend(wholeRecord{rollout: recovery.CandidatePrefix}, func(w wholeRecord) bool {
-		// The entries of candidates are adjacent, since their rollout IDs share a prefix.
 		if !strings.HasPrefix(w.rollout, recovery.CandidatePrefix) {
 			return false
 		}
+		// A later rollout decides the tag, unless it ends without success.
 		if recovery.IsUndecided(w.rec) || s.lastRolloutGaveUp(w.rec) {
 			records = append(records, w.rec)
 		}

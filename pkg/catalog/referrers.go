@@ -26,11 +26,15 @@ func (s *Snapshot) ReferrersLeft(rec *catalogv1.Record, target string) int {
 		}
 	}
 
-	if copies == 0 && !s.isStaged(rec.GetRepository()) {
-		return maxReferrers // The publish replaces the base and all releases, with their referrers.
+	room := max(0, maxReferrers-countReferrers(rec))
+	switch {
+	case copies > 0:
+		return room / copies
+	case s.isStaged(rec.GetRepository()):
+		// The image is new and waits for a promotion. It gets one new release, and all old referrers stay.
+		return room
+	default:
+		// The image is new, and replaces the base and all releases with their referrers.
+		return maxReferrers
 	}
-
-	// Divide the remaining room by the number of copies. A staged push of a new image makes one copy, in its
-	// new release.
-	return max(0, maxReferrers-countReferrers(rec)) / max(1, copies)
 }

@@ -47,7 +47,7 @@ func Project(rec *catalogv1.Record, group string) *catalogv1.Record {
 	out.Releases = nil
 	if r := releaseOf(rec, group); r != nil {
 		out.Traceparent = r.Traceparent
-		out.Deleted = r.Target == nil
+		out.Deleted = r.Target == nil // A release without a target removes the tag from its groups.
 		if !out.Deleted {
 			out.Target = r.Target
 			out.Referrers = r.Referrers
@@ -58,8 +58,8 @@ func Project(rec *catalogv1.Record, group string) *catalogv1.Record {
 		setExpiry(out, rec.PublishedAt)
 	}
 
-	// Only images expire, not deletions. So clear the expiry: a site that has missed a rollback must still
-	// remove the tag.
+	// A site may keep the tag of an expired (Optional) record. But if the group should not have the tag, for example
+	// after a rollback, its sites must remove it. So clear the expiry.
 	if out.Deleted && Optional(out) {
 		setExpiry(out, nil)
 	}
@@ -102,28 +102,29 @@ func ShownBy(rec *catalogv1.Record, group string) string { return servedDigest(r
 // each digest once. The target of a deleted base is not included. Every site that subscribes to the ref keeps
 // all these images, and protects them with hold tags if its own tag has another image.
 func Content(rec *catalogv1.Record) []Target {
-	var out []Target
-	add := func(target *catalogv1.Descriptor, referrers []*catalogv1.Descriptor) {
-		if target == nil {
-			return
-		}
-		i := slices.IndexFunc(out, func(t Target) bool {
-			return t.Descriptor.GetDigest() == target.GetDigest()
-		})
-		if i < 0 {
-			out = append(out, Target{target, referrers})
-			return
-		}
-		out[i].Referrers = uniteDescriptors(out[i].Referrers, referrers)
-	}
-
+	var images []Target
 	if !rec.GetDeleted() {
-		add(rec.GetTarget(), rec.GetReferrers())
+		images = appendImage(images, Target{rec.GetTarget(), rec.GetReferrers()})
 	}
 	for _, r := range rec.GetReleases() {
-		add(r.Target, r.Referrers)
+		images = appendImage(images, Target{r.Target, r.Referrers})
 	}
-	return out
+	return images
+}
+
+// appendImage appends an image to a list. If the list has that digest already, it only adds the referrers. It ignores
+// an image without a descriptor.
+func appendImage(images []Target, image Target) []Target {
+	if image.Descriptor == nil {
+		return images
+	}
+	for i := range images {
+		if sameTarget(images[i].Descriptor, image.Descriptor) {
+			images[i].Referrers = uniteDescriptors(images[i].Referrers, image.Referrers)
+			return images
+		}
+	}
+	return append(images, image)
 }
 
 // Tombstone reports whether a record is deleted for all groups: its base is deleted, and it has no releases.
@@ -240,30 +241,10 @@ func validateReleases(where string, rec *catalogv1.Record) *Refusal {
 
 	pathBytes := 0
 	for _, release := range rec.Releases {
-		if release.GetTarget() != nil {
-			if err := validateDescriptor(where, release.Target); err != nil {
-				return err
-			}
-		}
-		if err := validateReferrers(where, release.GetReferrers()); err != nil {
+		if err := validateOneRelease(where, release); err != nil {
 			return err
 		}
-		if err := validateText(release.GetTraceparent()); err != nil {
-			return err
-		}
-		if release.GetRollout() != "" {
-			if err := validateID("rollout", release.Rollout); err != nil {
-				return err
-			}
-		}
-
-		for i, g := range release.GetGroups() {
-			if err := validateGroupPath(g); err != nil {
-				return err
-			}
-			if i > 0 && release.Groups[i-1] >= g {
-				return refuse(ErrInvalid, "%s: the groups of a release are not sorted", where)
-			}
+		for _, g := range release.GetGroups() {
 			pathBytes += len(g)
 		}
 	}
@@ -273,4 +254,33 @@ func validateReleases(where string, rec *catalogv1.Record) *Refusal {
 			maxReleasePathBytes)
 	}
 	return validateDuration(where+": max_freeze", rec.MaxFreeze, 0, maxWait)
+}
+
+func validateOneRelease(where string, release *catalogv1.Release) *Refusal {
+	if release.GetTarget() != nil {
+		if err := validateDescriptor(where, release.Target); err != nil {
+			return err
+		}
+	}
+	if err := validateReferrers(where, release.GetReferrers()); err != nil {
+		return err
+	}
+	if err := validateText(release.GetTraceparent()); err != nil {
+		return err
+	}
+	if release.GetRollout() != "" {
+		if err := validateID("rollout", release.Rollout); err != nil {
+			return err
+		}
+	}
+
+	for i, g := range release.GetGroups() {
+		if err := validateGroupPath(g); err != nil {
+			return err
+		}
+		if i > 0 && release.Groups[i-1] >= g {
+			return refuse(ErrInvalid, "%s: the groups of a release are not sorted", where)
+		}
+	}
+	return nil
 }

@@ -27,7 +27,7 @@ func validateReleaseFile(f *catalogv1.ReleaseFile) *Refusal {
 	switch {
 	case f == nil:
 		return nil
-	case f.Name == "" || f.Version == "" || !isHex(f.Sha256, 2*keyOrChecksumBytes): // Each byte has two digits.
+	case f.Name == "" || f.Version == "" || !isHex(f.Sha256, digestHexDigits):
 		return refuse(ErrInvalid, "release %s %s without a name, a version or a sum", quote(f.Name), quote(f.Version))
 	case len(f.Notes) > maxNotes || !utf8.ValidString(f.Notes) || strings.ContainsFunc(f.Notes, isForbiddenInNotes):
 		return refuse(ErrInvalid, "release %s: notes of %d bytes, or with control characters; at most %d are kept",
@@ -62,7 +62,7 @@ func (m *Machine) rememberReleaseFile(rollout *catalogv1.Rollout) {
 		},
 	}
 
-	list := slices.Clone(m.released)
+	list := slices.Clone(m.released) // Snapshots share the old list.
 	if i >= 0 {
 		list[i] = entry
 	} else {

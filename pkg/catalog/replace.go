@@ -15,7 +15,7 @@ func (m *Machine) replaceRecords(request *catalogv1.ReplaceRecords) ([]Ref, *Ref
 	switch {
 	case m.level < feature.ReplaceRecords:
 		return nil, refuse(ErrUnknown, "a member of this group is too old to replace records: upgrade its agent")
-	case m.isHeadquarters || m.restoreID != "":
+	case m.isHeadquarters || m.restoreID != "": // A group that restores a catalog is becoming headquarters.
 		return nil, refuse(ErrFounded, "headquarters imports nothing")
 	}
 
@@ -28,12 +28,14 @@ func (m *Machine) replaceRecords(request *catalogv1.ReplaceRecords) ([]Ref, *Ref
 		}
 	}
 
-	// A record that has changed since the leader checked it stays as it is.
 	var refs []Ref
 	for _, replacement := range request.GetRecords() {
 		ref := RefOf(replacement.Record)
 		stored, ok := m.get(ref)
-		if !ok || stored.Revision != replacement.Expect || proto.Equal(stored, replacement.Record) {
+		if !ok || stored.Revision != replacement.Expect {
+			continue // The record has changed since the leader checked it.
+		}
+		if proto.Equal(stored, replacement.Record) {
 			continue
 		}
 		m.put(proto.CloneOf(replacement.Record))

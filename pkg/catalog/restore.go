@@ -22,33 +22,16 @@ func (m *Machine) restoreCatalog(part *catalogv1.RestoreCatalog) ([]Ref, *Refusa
 	if err := m.validateRestore(part); err != nil {
 		return nil, err
 	}
-	// Below feature.Plans, the applied release files are not restored, so an error in them does not matter.
-	if err := validateReleased(part.Released); err != nil && m.level >= feature.Plans {
-		return nil, err
+	// The list of applied release files is restored only from feature.Plans on.
+	if m.level >= feature.Plans {
+		if err := validateReleased(part.Released); err != nil {
+			return nil, err
+		}
 	}
 
 	var refs []Ref
 	if part.Begin {
-		// Drop the remains of an earlier attempt.
-		for p := range m.records.byRef.Scan {
-			refs = append(refs, p.ref())
-		}
-		m.records = newRecordSet()
-		m.sums.Clear()
-		m.deletions.Clear()
-		m.recent = nil
-		m.rollouts.Clear()
-		m.position = &catalogv1.Position{}
-		m.ancestors = nil
-		m.isHeadquarters = false
-		m.restoreID = part.Id
-		m.acceptedEpoch = ""
-		m.demand = nil
-		m.freezesAbove = nil
-		m.tokens = nil
-		m.released = nil
-		m.undone = nil
-		m.recovery = nil
+		refs = m.beginRestore(part.Id)
 	}
 
 	for _, rec := range part.Records {
@@ -63,18 +46,52 @@ func (m *Machine) restoreCatalog(part *catalogv1.RestoreCatalog) ([]Ref, *Refusa
 			panic(err) // validateRestore has checked the group.
 		}
 	}
-	for _, x := range part.Rollouts {
-		m.rollouts.Set(m.migrated(x))
+	for _, rollout := range part.Rollouts {
+		m.rollouts.Set(m.migrated(rollout))
 	}
 
-	if !part.End {
-		return refs, nil
+	if part.End {
+		m.applyLastPart(part)
+	}
+	return refs, nil
+}
+
+// beginRestore starts the restore with an ID. It drops the remains of an earlier attempt, and returns the refs of the
+// dropped records.
+func (m *Machine) beginRestore(id string) (dropped []Ref) {
+	for p := range m.records.byRef.Scan {
+		dropped = append(dropped, p.ref())
 	}
 
-	// This is the last part. Its ancestors are the earlier epochs that the new epoch continues. The last
-	// ancestor has the position (epoch, revision and sum) at which the catalog was saved. validateRestore has
-	// checked that there is at least one.
-	saved := part.Ancestors[len(part.Ancestors)-1].Position
+	m.records = newRecordSet()
+	m.sums.Clear()
+	m.deletions.Clear()
+	m.recent = nil
+	m.rollouts.Clear()
+	m.position = &catalogv1.Position{}
+	m.ancestors = nil
+	m.isHeadquarters = false
+	m.restoreID = id
+	m.acceptedEpoch = ""
+	m.demand = nil
+	m.freezesAbove = nil
+	m.tokens = nil
+	m.released = nil
+	m.undone = nil
+	m.recovery = nil
+	return dropped
+}
+
+// savedPosition returns the position at which the catalog was saved, given the last part of a restore. The part's
+// ancestors are the earlier epochs that the new epoch continues, and the last of them ends at that position.
+func savedPosition(part *catalogv1.RestoreCatalog) *catalogv1.Position {
+	return part.Ancestors[len(part.Ancestors)-1].Position
+}
+
+// applyLastPart applies the fields that only the last part has. It starts the new epoch at the saved position, and
+// makes this group headquarters.
+func (m *Machine) applyLastPart(part *catalogv1.RestoreCatalog) {
+	saved := savedPosition(part)
 	m.ancestors = make([]*catalogv1.Ancestor, len(part.Ancestors))
 	for i, a := range part.Ancestors {
 		m.ancestors[i] = proto.CloneOf(a)
@@ -104,44 +121,16 @@ func (m *Machine) restoreCatalog(part *catalogv1.RestoreCatalog) ([]Ref, *Refusa
 	}
 
 	m.haltRollouts()
-	return refs, nil
 }
 
-// haltRollouts pauses the rollouts that were running when the catalog was saved. The groups may have made
+// haltRollouts stops the rollouts that were running when the catalog was saved. The groups may have made
 // progress since then, so an operator must check the groups first.
-//
-// A rollout can't continue if a saved record lacks its layer, the entry of Record.Releases with its image.
-// haltRollouts aborts such a rollout instead.
 func (m *Machine) haltRollouts() {
 	e := m.newEdit(fanoutActor)
-	reason := storedtext.New("restored-look",
-		"headquarters' catalog was restored: look at what the groups show now, then resume, abort "+
-			"or roll back")
-
 	for _, rollout := range m.rollouts.Items() {
-		if Ended(rollout) {
-			continue
-		}
-		a := &advancer{edit: e, rollout: e.reviseRollout(rollout.Id)}
-		if m.level >= feature.UndecidedTags && !isRollingBack(rollout) {
-			a.rollout.Restored = true
-		}
-
-		// An item that a later rollout has taken over (covered) needs no layer.
-		lacksLayer := func(it *catalogv1.RolloutItem) bool { return !m.isCovered(it) && e.layerOf(rollout, it) == nil }
-		switch {
-		case slices.ContainsFunc(rollout.Items, lacksLayer):
-			e.endRollout(a.rollout, RolloutAborted,
-				storedtext.New("restored-without-records", "headquarters' catalog was restored without the records of this rollout"))
-			a.rollout.Settled = true
-			e.addStopStep(a.rollout, catalogv1.RolloutStep_KIND_ABORTED, storedtext.Of(a.rollout))
-		case rollout.Phase == RolloutPaused:
-			// The rollout is paused already, so only its reason changes.
-			a.rollout.Reason, a.rollout.Why = e.textFields(reason, maxText)
-			e.addStopStep(a.rollout, catalogv1.RolloutStep_KIND_PAUSED, storedtext.Of(a.rollout))
-		default:
-			a.pause(reason)
-			e.addStopStep(a.rollout, catalogv1.RolloutStep_KIND_PAUSED, storedtext.Of(a.rollout))
+		if !Ended(rollout) {
+			a := &advancer{edit: e, rollout: e.reviseRollout(rollout.Id)}
+			a.haltAfterRestore()
 		}
 	}
 
@@ -151,16 +140,47 @@ func (m *Machine) haltRollouts() {
 	}
 }
 
+// haltAfterRestore pauses a restored rollout, or aborts it if it can't continue.
+func (a *advancer) haltAfterRestore() {
+	rollout := a.rollout
+	if a.machine.level >= feature.UndecidedTags && !isRollingBack(rollout) {
+		rollout.Restored = true // A later rollback must assume that any group may have the release.
+	}
+
+	// The rollout needs its layer, the entry of Record.Releases with its image, in the record of each of its items.
+	// The exception is an item that a later rollout has taken over (covered).
+	lacksLayer := func(it *catalogv1.RolloutItem) bool { return !a.machine.isCovered(it) && a.layerOf(rollout, it) == nil }
+	if slices.ContainsFunc(rollout.Items, lacksLayer) {
+		a.endRollout(rollout, RolloutAborted,
+			storedtext.New("restored-without-records", "headquarters' catalog was restored without the records of this rollout"))
+		rollout.Settled = true // It can't be rolled back either.
+		a.addStopStep(rollout, catalogv1.RolloutStep_KIND_ABORTED, storedtext.Of(rollout))
+		return
+	}
+
+	reason := storedtext.New("restored-look",
+		"headquarters' catalog was restored: look at what the groups show now, then resume, abort "+
+			"or roll back")
+	if rollout.Phase == RolloutPaused {
+		rollout.Reason, rollout.Why = a.textFields(reason, maxText) // Only its reason changes.
+	} else {
+		a.pause(reason)
+	}
+	a.addStopStep(rollout, catalogv1.RolloutStep_KIND_PAUSED, storedtext.Of(rollout))
+}
+
 // validateRestore checks that this machine may restore a catalog, and that the given part is valid.
 func (m *Machine) validateRestore(part *catalogv1.RestoreCatalog) *Refusal {
 	if err := validateID("restore", part.GetId()); err != nil {
 		return err
 	}
+	// A restored catalog may be replaced by another one as long as its recovery is pending.
+	isInUse := m.isHeadquarters && m.position.Revision > 0 && !recovery.IsPending(m.recovery)
 	switch {
 	case m.position.Epoch != "" && !m.isHeadquarters:
 		return refuse(ErrNotHeadquarters, "this group follows epoch %s: a catalog is restored at headquarters",
 			m.position.Epoch)
-	case m.isHeadquarters && m.position.Revision > 0 && !recovery.IsPending(m.recovery):
+	case isInUse:
 		return refuse(ErrFounded, "this catalog is at revision %d: a saved one is restored into an empty "+
 			"headquarters only", m.position.Revision)
 	case !part.Begin && m.restoreID != part.Id:
@@ -169,26 +189,9 @@ func (m *Machine) validateRestore(part *catalogv1.RestoreCatalog) *Refusal {
 		return refuse(ErrInvalid, "more than %d groups", maxGroups)
 	}
 
-	// Each revision must belong to one ref only, in this part and in the earlier parts together.
-	refByRevision := map[uint64]Ref{}
-	for _, rec := range part.Records {
-		if err := validateRecord(rec); err != nil {
-			return err
-		}
-		ref := RefOf(rec)
-		other, isTaken := refByRevision[rec.Revision]
-		// A first part drops all stored records, so only later parts are compared with them.
-		if stored := m.at(rec.Revision); stored != nil && !part.Begin && !isTaken {
-			other = RefOf(stored)
-			isTaken = true
-		}
-		if isTaken && other != ref {
-			return refuse(ErrInvalid, "revision %d belongs to both %s and %s: this is not a catalog of "+
-				"headquarters", rec.Revision, other, ref)
-		}
-		refByRevision[rec.Revision] = ref
+	if err := m.validateRestoredRecords(part); err != nil {
+		return err
 	}
-
 	for _, g := range part.Groups {
 		if err := validateGroup(g); err != nil {
 			return err
@@ -209,6 +212,29 @@ func (m *Machine) validateRestore(part *catalogv1.RestoreCatalog) *Refusal {
 	}
 
 	return m.validateLastPart(part)
+}
+
+// validateRestoredRecords checks the records of a part. Each revision must belong to one ref only, in this part and
+// in the earlier parts together.
+func (m *Machine) validateRestoredRecords(part *catalogv1.RestoreCatalog) *Refusal {
+	seen := map[uint64]*catalogv1.Record{} // the records of this part so far, by revision
+	for _, rec := range part.Records {
+		if err := validateRecord(rec); err != nil {
+			return err
+		}
+
+		other := seen[rec.Revision]
+		// A first part drops all stored records, so only later parts are compared with them.
+		if other == nil && !part.Begin {
+			other = m.at(rec.Revision)
+		}
+		if other != nil && RefOf(other) != RefOf(rec) {
+			return refuse(ErrInvalid, "revision %d belongs to both %s and %s: this is not a catalog of "+
+				"headquarters", rec.Revision, RefOf(other), RefOf(rec))
+		}
+		seen[rec.Revision] = rec
+	}
+	return nil
 }
 
 // validateLastPart checks the fields that are set only in the last part of a restore.
@@ -232,7 +258,7 @@ func (m *Machine) validateLastPart(part *catalogv1.RestoreCatalog) *Refusal {
 	}
 
 	// No record may be newer than the saved position.
-	savedRevision := part.Ancestors[len(part.Ancestors)-1].Position.Revision
+	savedRevision := savedPosition(part).Revision
 	highest := uint64(0)
 	if p, ok := m.records.byRevision.Max(); ok && !part.Begin {
 		highest = p.revision()

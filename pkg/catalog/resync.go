@@ -83,41 +83,46 @@ func (v View) resyncFor(id string, childPosition *catalogv1.Position, child Chil
 		prunedThrough: v.snap.prunedThrough,
 	}
 
-	follows := v.snap.relationTo(childPosition) == RelationFollows
-	holding := child.Holding
-	canSendDifference := follows && v.canLeaveOut(holding, childPosition)
+	isInHistory := v.snap.relationTo(childPosition) == RelationFollows
+	isDifference := isInHistory && v.canLeaveOut(child.Holding, childPosition) && !v.isCheaperToResend(child)
+	if !isDifference {
+		child.Holding = nil // Only a difference uses the holding.
+	}
 
-	// A child with a partial catalog has and needs only a few records. If it is far behind, sending all of
-	// these costs less than sending the changes since its position. Far behind means by more revisions than
-	// twice the number of its refs, plus shortBacklog.
-	knowsPartialRefs := v.partial != nil && child.Refs != nil
-	isFarBehind := canSendDifference && knowsPartialRefs &&
-		v.snap.position.Revision-holding.Revision > uint64(2*child.Refs.len()+shortBacklog)
-
-	// Choose the revision from which the newest changes are sent. Only a difference uses the holding.
+	// Choose the revision from which the newest changes are sent.
 	switch {
-	case canSendDifference && !isFarBehind:
-		// Send a difference: the changes after the holding.
-		resync.position.Revision = holding.Revision
-		resync.position.Sum = holding.Sum
-	case knowsPartialRefs:
+	case isDifference:
+		// Send the changes after the holding.
+		resync.position.Revision = child.Holding.Revision
+		resync.position.Sum = child.Holding.Sum
+	case v.knowsPartialRefs(child):
 		// Send no past changes. The records that the partial catalog needs come as older records.
 		resync.position = v.Position()
-		child.Holding = nil
-	case follows:
+	case isInHistory:
 		// Send the changes after the child's position first, and then the older records.
 		resync.position.Revision = childPosition.GetRevision()
 		resync.position.Sum = childPosition.GetSum()
-		child.Holding = nil
 	default:
 		// Send all records as changes, from revision 0.
-		child.Holding = nil
 	}
 
 	resync.startRevision = resync.position.Revision
 	resync.since = resync.position.Revision
 	resync.missing = newMissingRecords(v, child, resync.since, v.snap.position.Revision)
 	return resync
+}
+
+// knowsPartialRefs reports whether the child gets a partial catalog, and has reported which refs it has.
+func (v View) knowsPartialRefs(child Child) bool { return v.partial != nil && child.Refs != nil }
+
+// isCheaperToResend reports whether sending all records that a child needs costs less than sending the changes after
+// its holding. That is so for a partial catalog, which has only a few records, if it is far behind.
+func (v View) isCheaperToResend(child Child) bool {
+	if !v.knowsPartialRefs(child) {
+		return false
+	}
+	backlog := v.snap.position.Revision - child.Holding.Revision
+	return backlog > uint64(2*child.Refs.len()+shortBacklog)
 }
 
 // canLeaveOut reports whether a resync may leave out the records that a child's holding describes. The child
@@ -163,10 +168,12 @@ func (v View) resumeFor(progress *catalogv1.ResyncProgress, child Child) *Resync
 // Continues reports whether a view can send the rest of the resync. It must have the same epoch and the same
 // scope hash.
 func (r *Resync) Continues(v View) bool {
-	// If a tombstone was pruned before the child got it, the child would keep the deleted record. So continue
-	// only if the child has all pruned tombstones, or if none was pruned since the last part.
-	lostNoTombstone := v.snap.prunedThrough <= r.position.GetRevision() || v.snap.prunedThrough == r.prunedThrough
-	return lostNoTombstone && r.position.GetEpoch() == v.snap.position.Epoch && r.position.GetScope() == v.hash
+	// If a tombstone was pruned before the child got it, the child would keep the deleted record.
+	prunedSinceLastPart := v.snap.prunedThrough != r.prunedThrough
+	if prunedSinceLastPart && v.snap.prunedThrough > r.position.GetRevision() {
+		return false
+	}
+	return r.position.GetEpoch() == v.snap.position.Epoch && r.position.GetScope() == v.hash
 }
 
 // Next returns the next part of the resync. The part has the newest changes if there are any, and otherwise
@@ -179,18 +186,20 @@ func (r *Resync) Next(v View, fits func(*catalogv1.Record) bool) ResyncPart {
 	hasChanges := len(records) > 0
 	isUpToDate := at.Revision == v.snap.position.Revision
 
+	// Search on for the older records that the child lacks. They are sent once all are known.
 	isScanDone := r.missing.scan(v, r.startRevision)
 	if isScanDone && !hasChanges {
 		records = r.missing.takeNewest(v, fits)
 	}
 
-	// The records that a partial catalog needs were computed for this snapshot only. So the older records count as
-	// progress only once the child has all changes up to the snapshot. Until then, since returns to its start.
-	canCountProgress := isUpToDate || v.partial == nil
-	switch {
-	case isScanDone && canCountProgress:
+	// The child now has all older records above the newest one that is still pending.
+	if isScanDone {
 		r.since = r.missing.newestPending()
-	case v.partial != nil:
+	}
+	// But which records a partial catalog needs was computed for this snapshot only. So they count as progress only
+	// once all are known, and the child has all changes up to the snapshot.
+	isCertain := isScanDone && isUpToDate
+	if v.partial != nil && !isCertain {
 		r.since = r.startRevision
 	}
 

@@ -137,55 +137,69 @@ func (m *missingRecords) mayLackRecordsOf(repo string) bool {
 // scan reads the next repositories, and reports whether all missing records are known now. It ignores the
 // records after the revision newestChangesAfter, because the resync sends those as the newest changes.
 func (m *missingRecords) scan(v View, newestChangesAfter uint64) (isDone bool) {
-	before := len(m.pending)
-
-	// The changes since the last call may have made a partial catalog need more of the older records.
+	wasDone := len(m.unreadRepos) == 0
+	pendingBefore := len(m.pending)
 	if v.partial != nil {
-		for repo := range v.changedRepositories(m.checkedThrough) {
-			if m.mayLackRecordsOf(repo) {
-				m.addNeeded(v, v.snap.recordsUpToPosition(repo), newestChangesAfter, m.childHasPredicate(v, repo))
-			}
-		}
-		m.checkedThrough = max(m.checkedThrough, v.snap.position.Revision)
+		m.addNewlyNeeded(v, newestChangesAfter)
+	}
+	if wasDone && len(m.pending) == pendingBefore {
+		return true // Nothing was added, so pending is still sorted.
 	}
 
-	needsSorting := len(m.unreadRepos) > 0 || len(m.pending) > before
 	recordsRead := 0
 	for recordsRead < maxRecordsReadPerPart && len(m.unreadRepos) > 0 {
 		recordsRead += m.scanRepository(v, m.unreadRepos[0])
 		m.unreadRepos = m.unreadRepos[1:]
 	}
-
-	if needsSorting && len(m.unreadRepos) == 0 {
-		slices.Sort(m.pending)
-		m.pending = slices.Compact(m.pending)
+	if len(m.unreadRepos) > 0 {
+		return false
 	}
-	return len(m.unreadRepos) == 0
+
+	slices.Sort(m.pending)
+	m.pending = slices.Compact(m.pending)
+	return true
+}
+
+// addNewlyNeeded adds the older records, up to the revision through, that a partial catalog needs because of the
+// changes since the last call. For example, after a deletion it needs the next older tag.
+func (m *missingRecords) addNewlyNeeded(v View, through uint64) {
+	for repo := range v.changedRepositories(m.checkedThrough) {
+		if m.mayLackRecordsOf(repo) {
+			m.addNeeded(v, v.snap.recordsUpToPosition(repo), through, m.childHasPredicate(v, repo))
+		}
+	}
+	m.checkedThrough = max(m.checkedThrough, v.snap.position.Revision)
 }
 
 // scanRepository adds the records that the child lacks in a repository to the pending revisions. It returns
 // the cost of that, as a number of decoded records.
 func (m *missingRecords) scanRepository(v View, repo string) (cost int) {
-	isKnownToChild := m.childHasRepository(repo)
-
-	// A repository that is new to the child is sent completely. The exception is a child that gets a partial
-	// catalog and has described its records.
-	isChildUnknown := m.Holding == nil && m.Refs == nil
-	sendsAll := v.partial == nil || isChildUnknown
-	if !isKnownToChild && sendsAll {
-		before := len(m.pending)
-		for _, revision := range v.snap.Refs(repo) {
-			if revision <= m.maxRevision {
-				m.pending = append(m.pending, revision)
-			}
-		}
-		// These records were not decoded, so each counts as only a tenth of a decoded record.
-		const recordsPerDecoded = 10
-		return (len(m.pending) - before) / recordsPerDecoded
+	if m.childHasRepository(repo) {
+		return m.scanHeldRepository(v, repo)
+	}
+	hasDescribedRecords := m.Holding != nil || m.Refs != nil
+	if v.partial != nil && hasDescribedRecords {
+		return m.scanNewRepositoryForPartial(v, repo)
 	}
 
+	// The repository is new to the child, and is sent completely.
+	added := 0
+	for _, revision := range v.snap.Refs(repo) {
+		if revision <= m.maxRevision {
+			m.pending = append(m.pending, revision)
+			added++
+		}
+	}
+	// These records were not decoded, so each counts as only a tenth of a decoded record.
+	const recordsPerDecoded = 10
+	return added / recordsPerDecoded
+}
+
+// scanHeldRepository is scanRepository for a repository that the child's holding includes. The child has some of its
+// records already.
+func (m *missingRecords) scanHeldRepository(v View, repo string) (cost int) {
 	// The child lacks nothing if neither the repository nor the choice of tags has changed.
-	if isKnownToChild && proto.Equal(m.Holding.Partial, v.partial) && m.isUnchanged(v, repo) {
+	if proto.Equal(m.Holding.Partial, v.partial) && m.isUnchanged(v, repo) {
 		return 0
 	}
 
@@ -193,26 +207,33 @@ func (m *missingRecords) scanRepository(v View, repo string) (cost int) {
 	childHas := m.childHasPredicate(v, repo)
 	if v.partial != nil {
 		m.addNeeded(v, records, m.maxRevision, childHas)
+		return len(records)
 	}
 
-	// With a full catalog, the child must be sent every record that it lacks. With a partial catalog,
-	// addNeeded has just listed the needed records.
-	//
-	// In a repository outside the child's holding, the end of the resync drops every record that was not sent. So
-	// for such a repository, also send the records that the child has already, and the recent tombstones. Older
-	// tombstones are left out, since they would be pruned anyway in a tree where all groups are connected.
-	recent := v.snap.clock.Add(-DefaultHoldTime)
-	mustSend := func(rec *catalogv1.Record) bool {
-		if v.partial == nil && !childHas(rec) {
-			return true
-		}
-		if isKnownToChild {
-			return false
-		}
-		return m.Refs.has(RefOf(rec)) || wasDeletedAfter(rec, recent)
-	}
+	// The child changes to a full catalog, so it gets every record that it may lack.
 	for _, rec := range records {
-		if rec.Revision <= m.maxRevision && mustSend(rec) {
+		if rec.Revision <= m.maxRevision && !childHas(rec) {
+			m.pending = append(m.pending, rec.Revision)
+		}
+	}
+	return len(records)
+}
+
+// scanNewRepositoryForPartial is scanRepository for a repository outside the holding, if the child gets a partial
+// catalog.
+func (m *missingRecords) scanNewRepositoryForPartial(v View, repo string) (cost int) {
+	records := v.snap.recordsUpToPosition(repo)
+	m.addNeeded(v, records, m.maxRevision, m.childHasPredicate(v, repo))
+
+	// In such a repository, the end of the resync drops every record that was not sent. So also send the records
+	// that the child has reported, and the recent tombstones. Older tombstones are left out, since they would be
+	// pruned anyway in a tree where all groups are connected.
+	recent := v.snap.clock.Add(-DefaultHoldTime)
+	for _, rec := range records {
+		if rec.Revision > m.maxRevision {
+			continue
+		}
+		if m.Refs.has(RefOf(rec)) || wasDeletedAfter(rec, recent) {
 			m.pending = append(m.pending, rec.Revision)
 		}
 	}
@@ -243,6 +264,7 @@ func (m *missingRecords) isUnchanged(v View, repo string) bool {
 			return false
 		}
 	}
+	// A deletion after the holding would no longer show if its tombstone was pruned.
 	return v.snap.prunedThrough <= m.Holding.Revision
 }
 
@@ -254,8 +276,10 @@ func (m *missingRecords) childHasPredicate(v View, repo string) func(*catalogv1.
 	case !m.childHasRepository(repo):
 		return func(*catalogv1.Record) bool { return false }
 	case m.isUnchanged(v, repo):
+		// The child has what its partial catalog needs in this snapshot, too.
 		return v.snap.neededPredicate(m.Holding.Partial, repo)
 	}
+	// The child chose among other records than this snapshot has, so only those that it always needs are certain.
 	return alwaysNeededPredicate(m.Holding.Partial, repo)
 }
 

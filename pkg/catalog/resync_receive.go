@@ -19,9 +19,11 @@ import (
 // validateDifference checks an import that belongs to a difference or to a partial catalog. It accepts all other
 // imports. A difference is valid only if the group has the records that it leaves out.
 func (m *Machine) validateDifference(im *catalogv1.Import) *Refusal {
-	switch {
-	case !im.Difference && im.Partial == nil:
+	if !im.Difference && im.Partial == nil {
 		return nil
+	}
+
+	switch {
 	case im.Resync == "" || m.level < feature.Lifecycle:
 		return refuse(ErrInvalid, "a difference or a partial catalog needs a resync at feature level %d", feature.Lifecycle)
 	case im.Difference && !m.canApplyDifference(im):
@@ -39,9 +41,8 @@ func (m *Machine) canApplyDifference(im *catalogv1.Import) bool {
 	return m.hasAllOfDemand() && !replacesEpoch
 }
 
-// hasAllOfDemand reports whether the group has all records of its demand, up to its position. A resync removes
-// nothing before its end. So this stays true during a resync, and during another resync that replaces the
-// first.
+// hasAllOfDemand reports whether the group has all records of its demand, up to its position: either it is complete
+// now, or it was when the current resync began. The latter is enough, since a resync removes nothing before its end.
 func (s *state) hasAllOfDemand() bool { return s.wasComplete || s.isComplete() }
 
 // Holding describes the records that the group has received completely, so that its parent can leave them out
@@ -62,13 +63,17 @@ func (s *Snapshot) Holding() *catalogv1.Holding {
 func (m *Machine) beginResync(im *catalogv1.Import) {
 	m.wasComplete = m.level >= feature.Lifecycle && m.hasAllOfDemand()
 	m.resyncIsDifference = im.Difference
-	if m.resyncID == "" && m.isComplete() && m.partial == nil {
+
+	// The served scope begins as the old demand, if the group has all records of that. If a resync is in progress
+	// already, its served scope carries over. Either is narrowed to the new demand below.
+	isResyncing := m.resyncID != ""
+	hasAllRecords := m.isComplete() && m.partial == nil
+	if !isResyncing && hasAllRecords {
 		m.served = &catalogv1.Served{Position: m.position, Demand: m.demand}
 	}
 
 	// A new resync replaces an unfinished one. Forget which refs the old resync has sent, since that proves nothing
-	// about the new parent's catalog. Their records can stay until the new resync ends: none of them is older than
-	// a record that the new resync may send.
+	// about the new parent's catalog. Their records stay until the new resync ends.
 	m.resyncID = im.Resync
 	m.resyncSeen = newRefSet()
 	m.progress = nil
@@ -111,7 +116,8 @@ func (m *Machine) noteProgress(im *catalogv1.Import) {
 		p.Scope = served.Position.Scope
 		m.served = &catalogv1.Served{Position: p, Demand: served.Demand}
 	} else if served.Position.Epoch != im.Position.Epoch {
-		m.served = nil // The stored ancestors now belong to the new epoch.
+		// The served position is in the old epoch, but the stored history (m.ancestors) now describes the new one.
+		m.served = nil
 	}
 }
 
@@ -167,27 +173,29 @@ func (s *Snapshot) Served() *Snapshot {
 
 // Received returns the part of the given demand whose records this group has received:
 //
-//   - An empty scope means none. That is so during a resync without a served scope, and while a partial catalog may
-//     lack tags that the group now keeps.
-//   - nil means all. It is also the result if the answer is not known, because a parent that runs version 0.1.0
-//     doesn't report which records it leaves out.
+//   - nil means all of it, or that the answer is not known.
+//   - An empty scope means none.
 //   - Otherwise the result is the demand for which the group has received its records, which lacks a part of the
 //     given one.
 func (s *Snapshot) Received(demand *catalogv1.Scope) *catalogv1.Scope {
-	s = s.Served()
+	served := s.Served()
 	switch {
-	case s.resyncID != "", s.mayLackKeptTags():
+	case served.resyncID != "":
+		// A resync is in progress, and there is no served scope.
 		return &catalogv1.Scope{}
-	case s.position.Scope == "":
+	case served.mayLackKeptTags():
+		// The partial catalog was received for other tags than the group now keeps.
+		return &catalogv1.Scope{}
+	case served.position.Scope == "":
 		// The scope hash is empty at headquarters, and before the first import.
 		return nil
-	case !s.isComplete():
-		// The parent leaves out records, and it is not known which.
+	case !served.isComplete():
+		// The parent runs version 0.1.0, and does not report which records it leaves out.
 		return nil
-	case proto.Equal(s.demand, demand), covers(s.demand, demand):
+	case proto.Equal(served.demand, demand), covers(served.demand, demand):
 		return nil
 	}
-	return s.demand
+	return served.demand
 }
 
 // restoreResync restores the state of a resync, and the description of a partial catalog, from the header of a
@@ -206,36 +214,42 @@ func (m *Machine) restoreResync(header *catalogv1.SnapshotHeader) error {
 	m.partial = header.Partial
 	m.wasComplete = header.WasComplete
 	m.resyncIsDifference = header.Difference
+	return m.restoreProgress(header)
+}
+
+// restoreProgress restores the progress and the served scope of a resync from the header of a snapshot.
+func (m *Machine) restoreProgress(header *catalogv1.SnapshotHeader) error {
 	if header.Progress == nil && header.Served == nil {
 		return nil
 	}
-
 	isOfOtherResync := header.Progress != nil && header.Progress.Id != header.Resync
 	if header.Resync == "" || isOfOtherResync {
 		return corrupt("the progress of a resync that is not in progress")
 	}
 
-	check := func(p *catalogv1.Position, demand *catalogv1.Scope) error {
-		if err := validatePosition(p); err != nil {
-			return corrupt("%v", err)
-		}
-		if err := ValidateScope(demand); err != nil {
-			return corrupt("%v", err)
-		}
-		return nil
-	}
 	if p := header.Progress; p != nil {
-		if err := check(p.Position, p.Demand); err != nil {
+		if err := checkPositionAndDemand(p.Position, p.Demand); err != nil {
 			return err
 		}
 	}
 	if s := header.Served; s != nil {
-		if err := check(s.Position, s.Demand); err != nil {
+		if err := checkPositionAndDemand(s.Position, s.Demand); err != nil {
 			return err
 		}
 	}
 
 	m.progress = header.Progress
 	m.served = header.Served
+	return nil
+}
+
+// checkPositionAndDemand reports an invalid position or demand as damage to the snapshot.
+func checkPositionAndDemand(p *catalogv1.Position, demand *catalogv1.Scope) error {
+	if err := validatePosition(p); err != nil {
+		return corrupt("%v", err)
+	}
+	if err := ValidateScope(demand); err != nil {
+		return corrupt("%v", err)
+	}
 	return nil
 }

@@ -36,32 +36,33 @@ func (s *state) lastRollback(digest string) *catalogv1.Rollout {
 // lastFailure returns the latest rollout that introduced an image and for which failed returns true. It
 // ignores a rollout if the image has since succeeded in the same groups, and returns nil if none is left.
 func (s *state) lastFailure(digest string, failed func(*catalogv1.Rollout) bool) *catalogv1.Rollout {
-	// Collect the rollouts in which the image has failed or succeeded, newest first.
-	var decided []*catalogv1.Rollout
-	s.rollouts.Scan(func(r *catalogv1.Rollout) bool {
-		switch {
-		case failed(r) && s.introduces(r, digest):
-			decided = append(decided, r)
-		case r.Phase == RolloutSucceeded && introducesUncovered(r, digest):
-			decided = append(decided, r)
+	var laterSuccesses []*catalogv1.Rollout
+	for _, r := range s.failuresAndSuccesses(digest, failed) {
+		if !failed(r) {
+			laterSuccesses = append(laterSuccesses, r)
+			continue
 		}
-		return true
-	})
-	slices.SortStableFunc(decided, func(a, b *catalogv1.Rollout) int {
-		return b.Started.AsTime().Compare(a.Started.AsTime())
-	})
-
-	// Return the newest failure that no later success has cancelled. The archived rollouts are searched last.
-	var succeeded []*catalogv1.Rollout
-	for _, r := range decided {
-		switch {
-		case !failed(r): // So it is a success.
-			succeeded = append(succeeded, r)
-		case !hasSucceededLater(r, digest, succeeded):
+		if !hasSucceededLater(r, digest, laterSuccesses) {
 			return r
 		}
 	}
-	return s.lastArchivedFailure(digest, failed, succeeded)
+	return s.lastArchivedFailure(digest, failed, laterSuccesses)
+}
+
+// failuresAndSuccesses returns the rollouts that introduced an image and then failed or succeeded, newest first.
+func (s *state) failuresAndSuccesses(digest string, failed func(*catalogv1.Rollout) bool) []*catalogv1.Rollout {
+	var rollouts []*catalogv1.Rollout
+	for r := range s.rollouts.Scan {
+		isFailure := failed(r) && s.introduces(r, digest)
+		isSuccess := r.Phase == RolloutSucceeded && introducesUncovered(r, digest)
+		if isFailure || isSuccess {
+			rollouts = append(rollouts, r)
+		}
+	}
+	slices.SortStableFunc(rollouts, func(a, b *catalogv1.Rollout) int {
+		return b.Started.AsTime().Compare(a.Started.AsTime())
+	})
+	return rollouts
 }
 
 // hasSucceededLater reports whether an image has succeeded since it failed. failure is the rollout in which it failed.
@@ -140,9 +141,9 @@ func introducesUncovered(r *catalogv1.Rollout, digest string) bool {
 	return anyItemIntroduces(r, digest, func(it *catalogv1.RolloutItem) bool { return it.SupersededBy == "" })
 }
 
-// introduces reports whether a rollout brought an image to a group that did not have it. The image counts even
-// if a hotfix has replaced it. It does not count if another rollout needs the image (Shared), or has promoted
-// the same image.
+// introduces reports whether a rollout introduces an image that is its own, so that its failure counts against the
+// image. Unlike in introducesUncovered, the image counts even if a hotfix has replaced it. It is not the rollout's
+// own if another rollout needs the image (Shared), or has promoted the same image.
 func (s *state) introduces(r *catalogv1.Rollout, digest string) bool {
 	isOwn := func(it *catalogv1.RolloutItem) bool { return !it.Shared && !s.isCoveredBySameImage(it) }
 	return anyItemIntroduces(r, digest, isOwn)
@@ -166,22 +167,34 @@ func anyItemIntroduces(r *catalogv1.Rollout, digest string, selects func(*catalo
 // somebody pushed the tag itself.
 func Kept(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) (refs []string) {
 	// The phase of the rollout counts, too, since the rollback may have begun before the group's wave.
-	isUndone := r.GetPhase() == RolloutRollingBack || r.GetPhase() == RolloutRolledBack
-	if !isUndone && g.GetPhase() != GroupRolledBack {
+	hasRollback := r.GetPhase() == RolloutRollingBack || r.GetPhase() == RolloutRolledBack || g.GetPhase() == GroupRolledBack
+	if !hasRollback {
 		return nil
 	}
 
 	for i, it := range r.GetItems() {
-		digest := it.GetTarget().GetDigest()
-		hadOlderImage := func(other *catalogv1.RolloutGroup) bool {
-			return i < len(other.Before) && other.Before[i] != "" && other.Before[i] != digest
+		if it.GetSupersededBy() != "" {
+			continue // A covered item does not go back.
 		}
-		hadImage := i < len(g.Before) && g.Before[i] == digest
-		if it.GetSupersededBy() == "" && hadImage && slices.ContainsFunc(r.Groups, hadOlderImage) {
+		digest := it.GetTarget().GetDigest()
+		if hadBefore(g, i, digest) && anyGroupHadOtherImage(r, i, digest) {
 			refs = append(refs, itemRef(it).String())
 		}
 	}
 	return refs
+}
+
+// hadBefore reports whether a group had an image for an item before the rollout.
+func hadBefore(g *catalogv1.RolloutGroup, itemIndex int, digest string) bool {
+	return itemIndex < len(g.Before) && g.Before[itemIndex] == digest
+}
+
+// anyGroupHadOtherImage reports whether some group had an item's tag before the rollout, but not with this digest.
+func anyGroupHadOtherImage(r *catalogv1.Rollout, itemIndex int, digest string) bool {
+	return slices.ContainsFunc(r.Groups, func(g *catalogv1.RolloutGroup) bool {
+		hadTag := itemIndex < len(g.Before) && g.Before[itemIndex] != ""
+		return hadTag && g.Before[itemIndex] != digest
+	})
 }
 
 // UndoneOf returns who rolled a rollout back, when and why. It returns nil if the rollout was not rolled back.
@@ -227,10 +240,11 @@ func DescribeFault(r *catalogv1.Rollout) string {
 // If several images were rolled back together, nobody knows which of them was bad. So they may ship again
 // together with a new version of one of them: see Fixes.
 func (m *Machine) refuseRolledBack(start *catalogv1.StartRollout) *Refusal {
-	// DespiteRollback is the person's reason for overriding the policy. An invalid reason is refused. With a valid
-	// one, err is nil, and returning it allows the start.
-	if err := validateText(start.DespiteRollback); err != nil || start.DespiteRollback != "" {
+	if err := validateText(start.DespiteRollback); err != nil {
 		return err
+	}
+	if start.DespiteRollback != "" {
+		return nil // A person has given a reason to override the policy.
 	}
 
 	// The unchanged refs count, too, since all groups may have the fixed image already.
@@ -260,18 +274,21 @@ func Fixes(items []*catalogv1.RolloutItem, undoneRollout *catalogv1.Rollout) boo
 			continue
 		}
 
-		wasServedBefore := func(digest string) bool {
-			return slices.ContainsFunc(undoneRollout.Groups, func(g *catalogv1.RolloutGroup) bool {
-				return i < len(g.Before) && g.Before[i] == digest
-			})
-		}
-		isNewVersion := func(it *catalogv1.RolloutItem) bool {
-			return it.Repository == undoneItem.Repository && it.Target.Digest != undoneItem.Target.Digest &&
-				!wasServedBefore(it.Target.Digest)
-		}
-		if slices.ContainsFunc(items, isNewVersion) {
-			return true
+		for _, it := range items {
+			if it.Repository == undoneItem.Repository && isNewImageFor(undoneRollout, i, it.Target.Digest) {
+				return true
+			}
 		}
 	}
 	return false
+}
+
+// isNewImageFor reports whether an image is neither that of a rollout's item, nor one that a group had for that item
+// before the rollout.
+func isNewImageFor(r *catalogv1.Rollout, itemIndex int, digest string) bool {
+	if digest == r.Items[itemIndex].Target.Digest {
+		return false
+	}
+	hadImage := func(g *catalogv1.RolloutGroup) bool { return hadBefore(g, itemIndex, digest) }
+	return !slices.ContainsFunc(r.Groups, hadImage)
 }

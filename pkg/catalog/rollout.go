@@ -165,7 +165,7 @@ func (s *Snapshot) Changes(plan *catalogv1.Plan, item *catalogv1.RolloutItem) bo
 			}
 		}
 	}
-	if plan.GetAllGroups() && !s.reachesNewGroups(rec, item.GetTarget()) {
+	if plan.GetAllGroups() && s.digestForNewGroups(rec) != item.GetTarget().GetDigest() {
 		return true
 	}
 
@@ -178,25 +178,24 @@ func (s *Snapshot) Changes(plan *catalogv1.Plan, item *catalogv1.RolloutItem) bo
 	return true
 }
 
-// reachesNewGroups reports whether the groups that join later get the image target. They get the image of the
-// latest rollout that is meant for all groups and still accepts new groups (TakesIn). Without such a rollout, they
-// get the base.
-func (s *state) reachesNewGroups(rec *catalogv1.Record, target *catalogv1.Descriptor) bool {
-	for _, rel := range slices.Backward(rec.GetReleases()) {
-		r := s.rollout(rel.Rollout)
+// digestForNewGroups returns the image that a record gives to the groups that join later. That is the image of the
+// latest rollout that is meant for all groups and still accepts new groups (TakesIn), or else the base.
+func (s *state) digestForNewGroups(rec *catalogv1.Record) string {
+	for _, l := range slices.Backward(rec.GetReleases()) {
+		r := s.rollout(l.Rollout)
 		if s.groupRules().isForAllGroups(s, r) && TakesIn(r) {
-			return sameTarget(rel.Target, target)
+			return l.Target.GetDigest()
 		}
 	}
-	return TagDigest(rec) == target.GetDigest()
+	return TagDigest(rec)
 }
 
 // activeRolloutOf returns the running rollout that controls a record, or nil if there is none. A running
 // rollout has a layer in the record of each of its refs, even before it reaches a group. But it does not
 // control a ref that a later rollout covers.
 func (s *state) activeRolloutOf(rec *catalogv1.Record) *catalogv1.Rollout {
-	for _, rel := range rec.GetReleases() {
-		r := s.rollout(rel.Rollout)
+	for _, l := range rec.GetReleases() {
+		r := s.rollout(l.Rollout)
 		if r != nil && !Ended(r) && !s.isCovered(itemOf(r, RefOf(rec))) {
 			return r
 		}

@@ -88,19 +88,7 @@ func (e *edit) advance(rollout *catalogv1.Rollout, observed observation) {
 	}
 	e.rules.releaseToLateGroups(a)
 	e.nameGroups(rollout, slices.Sorted(maps.Keys(a.releasedGroups)))
-
-	// A covered rollout must wait in each group that this rollout has not reached yet. If the unreached groups have
-	// changed, give the covered rollouts a new version, so that the leader observes them again.
-	//
-	// Compare with the stored rollout, because an operator's command may have changed the edit's copy before this
-	// call.
-	if len(covered) > 0 && !maps.Equal(Unreached(e.machine.rollout(rollout.Id)), Unreached(rollout)) {
-		for id := range covered {
-			if !Ended(e.readRollout(id)) {
-				e.reviseRollout(id)
-			}
-		}
-	}
+	e.wakeCovered(rollout, covered)
 
 	// Clean up after a rollout that has ended. Otherwise derive its phase from its current wave.
 	switch {
@@ -124,6 +112,25 @@ func (e *edit) advance(rollout *catalogv1.Rollout, observed observation) {
 		e.afterEnd(rollout, covered)
 	case rollout.Phase != RolloutPaused && rollout.Phase != RolloutRollingBack:
 		rollout.Phase = a.phaseFromWave()
+	}
+}
+
+// wakeCovered gives the running rollouts that top covers a new version, so that the leader observes them again. They
+// wait in each group that top has not reached, so it does that only if these groups have changed.
+func (e *edit) wakeCovered(top *catalogv1.Rollout, covered map[string][]string) {
+	if len(covered) == 0 {
+		return
+	}
+	// The machine still has top as it was before the whole command.
+	before := e.machine.rollout(top.Id)
+	if maps.Equal(Unreached(before), Unreached(top)) {
+		return
+	}
+
+	for id := range covered {
+		if !Ended(e.readRollout(id)) {
+			e.reviseRollout(id)
+		}
 	}
 }
 
@@ -195,6 +202,23 @@ func (a *advancer) isInWindow() bool {
 	return a.hasException(PastWindow)
 }
 
+// wavePass is the state of one pass of runWave over the groups of the open wave.
+type wavePass struct {
+	// mayRelease is true if the wave has no window, or if its window is open.
+	mayRelease bool
+	// hasBaselines is true if the wave's baselines are measured, or if it needs none.
+	hasBaselines bool
+	// runningGroups is the number of groups that count against the plan's MaxConcurrent.
+	runningGroups int
+
+	// mustWait is true if the wave can't end yet, because of an unfinished group or an awaited canary.
+	mustWait bool
+	// mustMeasure is true if a group could get the release but for the baselines, or if they are being measured.
+	mustMeasure bool
+	// releasedAny is true if a group has got the release in this pass.
+	releasedAny bool
+}
+
 // runWave releases to the groups of the open wave, as many at once as the plan allows, and waits for them.
 // When no group is left to wait for, the wave begins its soak.
 //
@@ -208,95 +232,92 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) (c
 		return a.failWave(a.rollout.Wave, plan.OnFailure, reason)
 	}
 
-	// waitReasons counts the reasons for which the wave can't end yet: one for awaited canaries, and one for
-	// each unfinished group.
-	waitReasons := 0
-	if a.awaitCanaries() {
-		waitReasons++
+	awaitsCanaries := a.awaitCanaries()
+	pass := &wavePass{
+		mayRelease:    plan.Window == nil || a.isInWindow(),
+		hasBaselines:  a.hasMeasuredBaselines(wave, plan),
+		runningGroups: a.countRunning(),
+		mustWait:      awaitsCanaries,
+		mustMeasure:   a.isMeasuringBaselines(wave, plan),
 	}
-	mayRelease := plan.Window == nil || a.isInWindow()
-	hasBaselines := a.hasMeasuredBaselines(wave, plan)
-	mustMeasure := a.isMeasuringBaselines(wave, plan)
-	runningGroups := a.countRunning()
-
 	for group := range a.groupsOf(a.rollout.Wave) {
-		if group.Phase == GroupRunning {
-			waitReasons++
-			continue
-		}
-		if !awaitsRelease(group) {
-			continue
-		}
-
-		// A group is ready for the release if it has the content, or if it is offline or frozen and the plan
-		// does not wait for such groups.
-		isAway := a.isAway(group)
-		isStaged := group.Phase == GroupStaged
-		canBeSkipped := isAway && plan.OnOffline == OnOfflineSkip
-		isReady := isStaged || canBeSkipped
-
-		otherID := a.waitsFor[group.Group]
-		if otherID != "" {
-			group.Waited = nil // Its deadline begins when the other rollout has reached it.
-		}
-		awaitsContent := !isAway && !isStaged
-
 		switch {
-		case otherID != "" && !awaitsContent:
-			// Another rollout must reach the group first.
-			a.setGroupState(group, group.Phase, waitsForRolloutReason(otherID))
-			waitReasons++
-		case group.Awaited:
-			// The group is an absent canary. It gets the release only when it is back, so that windows, pauses
-			// and baselines apply to it.
-		case mayRelease && !hasBaselines && isReady:
-			// The group could get the release now, but the baselines must be measured first.
-			mustMeasure = true
-			waitReasons++
-		case mayRelease && canBeSkipped:
-			// The release includes the group, so that it gets the images when it is back. But the rollout doesn't
-			// wait for that.
-			a.addToRelease(group)
-			a.setGroupPhase(group, GroupOffline)
-			a.warn(a.rollout, storedtext.New("not-waited-for", "%s: not waited for: %s", group.Group, storedtext.Of(group)))
-			changed = true
-		case mayRelease && isStaged && runningGroups < int(plan.MaxConcurrent):
-			// The usual case: the group has the content, and gets the release now.
-			runningGroups++
-			waitReasons++
-			a.addToRelease(group)
-			a.setGroupState(group, GroupRunning, nil /* reason */)
-			changed = true
-		default:
-			// The group waits for its content, for the window, or for a free place below MaxConcurrent.
-			waitReasons++
+		case group.Phase == GroupRunning:
+			pass.mustWait = true
+		case awaitsRelease(group):
+			a.releaseIfReady(group, plan, pass)
 		}
 	}
 
-	// The baselines are measured when a group is ready for the release, or when no group is left to wait for.
-	// While the window is closed, they are not measured, and those that would become stale are dropped.
-	gatesAreDue := mustMeasure || waitReasons == 0
-	if !mayRelease && waitReasons > 0 {
-		a.forgetBaselines(wave, plan)
-	} else if !hasBaselines && gatesAreDue {
-		_, changed = a.passGates(wave, plan.Before, beforeWave)
-		return changed
+	// The gates that measure baselines must also pass if no group is left to wait for.
+	baselinesAreDue := pass.mustMeasure || !pass.mustWait
+	switch {
+	case pass.mustWait && !pass.mayRelease:
+		a.forgetBaselines(wave, plan) // They would be stale when the window opens.
+	case baselinesAreDue && !pass.hasBaselines:
+		_, gatesChanged := a.passGates(wave, plan.Before, beforeWave)
+		return gatesChanged
 	}
 
-	// The wave stays open while it waits for anything. Otherwise it begins its soak, or closes if the plan has
-	// none.
-	if waitReasons > 0 {
-		phaseChanged := a.rules.updateWindowPhase(a, wave, mayRelease)
-		return changed || phaseChanged
-	}
-	if changed {
+	switch {
+	case pass.mustWait:
+		phaseChanged := a.rules.updateWindowPhase(a, wave, pass.mayRelease)
+		return pass.releasedAny || phaseChanged
+	case pass.releasedAny:
 		return true // The next call can move the wave on.
-	}
-
-	if plan.Soak.AsDuration() > 0 {
+	case plan.Soak.AsDuration() > 0:
 		return a.setWavePhase(wave, WaveSoaking)
 	}
 	return a.closeWave(wave, plan)
+}
+
+// releaseIfReady gives the release to a group that awaits it, unless something prevents that. It notes the result
+// in pass.
+func (a *advancer) releaseIfReady(group *catalogv1.RolloutGroup, plan *catalogv1.Wave, pass *wavePass) {
+	isAway := a.isAway(group)
+	hasContent := group.Phase == GroupStaged
+
+	if otherID := a.waitsFor[group.Group]; otherID != "" {
+		// Another rollout must reach the group first, and only then does the group's deadline begin.
+		group.Waited = nil
+		// Name that rollout as the reason, unless the group is still fetching its content anyway.
+		if hasContent || isAway {
+			a.setGroupState(group, group.Phase, waitsForRolloutReason(otherID))
+			pass.mustWait = true
+			return
+		}
+	}
+	if group.Awaited {
+		// The group is an absent canary. It gets the release only when it is back, so that windows, pauses
+		// and baselines apply to it.
+		return
+	}
+
+	canBeSkipped := isAway && plan.OnOffline == OnOfflineSkip
+	isReady := hasContent || canBeSkipped
+	switch {
+	case !isReady, !pass.mayRelease:
+		pass.mustWait = true
+	case !pass.hasBaselines:
+		pass.mustMeasure = true
+		pass.mustWait = true
+	case canBeSkipped:
+		// The release includes the group, so that it gets the images when it is back. But the rollout doesn't
+		// wait for that.
+		a.addToRelease(group)
+		a.setGroupPhase(group, GroupOffline)
+		a.warn(a.rollout, storedtext.New("not-waited-for", "%s: not waited for: %s", group.Group, storedtext.Of(group)))
+		pass.releasedAny = true
+	case pass.runningGroups >= int(plan.MaxConcurrent):
+		pass.mustWait = true
+	default:
+		// The usual case: the group has the content, and gets the release now.
+		a.addToRelease(group)
+		a.setGroupState(group, GroupRunning, nil /* reason */)
+		pass.runningGroups++
+		pass.releasedAny = true
+		pass.mustWait = true
+	}
 }
 
 // wasReleasedTo reports whether a group has ever got the release, even if it was rolled back since.
@@ -429,30 +450,37 @@ func gateReason(gate *catalogv1.Gate, g *catalogv1.RolloutGate) *storedtext.Text
 }
 
 // failOverdue fails the groups of the open wave that have missed their deadline, and reports whether there
-// were any. It does nothing in a paused rollback. A group has a deadline in two cases:
-//
-//   - It is running, so it has the release.
-//   - It waits for its content. This does not count while the rollout is paused, or while another rollout must
-//     reach the group first.
+// were any. It does nothing in a paused rollback.
 func (a *advancer) failOverdue() (failedAny bool) {
 	hasOpenWave := int(a.rollout.Wave) < len(a.rollout.Waves) && a.rollout.Waves[a.rollout.Wave].Opened != nil
 	if !hasOpenWave || a.rollout.ResumePhase == RolloutRollingBack {
 		return false
 	}
-
 	limit := a.rollout.Plan.Waves[a.rollout.Wave].Deadline.AsDuration()
-	for group := range a.groupsOf(a.rollout.Wave) {
-		isStaging := group.Phase == GroupStaging && a.rollout.Phase != RolloutPaused && a.waitsFor[group.Group] == ""
-		hasDeadline := group.Phase == GroupRunning || isStaging
-		if limit <= 0 || !hasDeadline || group.Waited.AsDuration() < limit {
-			continue
-		}
+	if limit <= 0 {
+		return false // The wave has no deadline.
+	}
 
-		reason := a.overdueReason(group, limit)
-		a.failGroup(group, storedtext.Colon(reason, storedtext.Of(group)))
-		failedAny = true
+	for group := range a.groupsOf(a.rollout.Wave) {
+		if a.deadlineAppliesTo(group) && group.Waited.AsDuration() >= limit {
+			reason := a.overdueReason(group, limit)
+			a.failGroup(group, storedtext.Colon(reason, storedtext.Of(group)))
+			failedAny = true
+		}
 	}
 	return failedAny
+}
+
+// deadlineAppliesTo reports whether a group of the open wave can miss its deadline now.
+func (a *advancer) deadlineAppliesTo(group *catalogv1.RolloutGroup) bool {
+	switch group.Phase {
+	case GroupRunning:
+		return true
+	case GroupStaging:
+		// The wait for content does not count during a pause, or while another rollout must reach the group first.
+		return a.rollout.Phase != RolloutPaused && a.waitsFor[group.Group] == ""
+	}
+	return false
 }
 
 // overdueReason describes what a group that is staging or running has not achieved within its deadline.
@@ -497,7 +525,11 @@ func (a *advancer) tooManyFailures(wave uint32) (reason *storedtext.Text, tooMan
 	if len(failed) <= int(plan.MaxFailures) {
 		return nil, false
 	}
+	return a.failedGroupsReason(failed, plan), true
+}
 
+// failedGroupsReason describes that too many groups of a wave have failed. failed has their paths.
+func (a *advancer) failedGroupsReason(failed []string, plan *catalogv1.Wave) *storedtext.Text {
 	const maxNamed = 3
 	names := strings.Join(failed[:min(maxNamed, len(failed))], ", ")
 	if len(failed) > maxNamed {
@@ -515,12 +547,12 @@ func (a *advancer) tooManyFailures(wave uint32) (reason *storedtext.Text, tooMan
 	case a.machine.level < feature.Lifecycle:
 		// The text is part of the replicated state, so it must equal the text that older members compute.
 		return storedtext.New("groups-failed-old", "failed are %s of at most %s groups: %s",
-			len(failed), plan.MaxFailures, list), true
+			len(failed), plan.MaxFailures, list)
 	case len(failed) == 1:
-		return storedtext.New("one-group-failed", "1 group failed, and the limit is 0: %s", list), true
+		return storedtext.New("one-group-failed", "1 group failed, and the limit is 0: %s", list)
 	}
 	return storedtext.New("groups-failed", "%s groups failed, and the limit is %s: %s",
-		len(failed), plan.MaxFailures, list), true
+		len(failed), plan.MaxFailures, list)
 }
 
 // failWave handles the failure of a wave. Depending on onFailure, it ends the rollout, rolls it back or pauses

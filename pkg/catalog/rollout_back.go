@@ -46,18 +46,8 @@ func (a *advancer) steerRollback(steer *catalogv1.SteerRollout, actor string) *R
 		return refuse(ErrInvalid, "rollout %s can't be rolled back: %s", rollout.Id, a.machine.whyFinal(rollout))
 	}
 
-	// Regain the refs whose covering rollout is gone. Then check that the rollout can go back.
-	a.uncover(rollout)
-	for _, it := range rollout.Items {
-		other := a.machine.activeRolloutAt(itemRef(it))
-		if other != nil && other.Id != rollout.Id && !a.machine.isCovered(it) {
-			return underRollout(itemRef(it), other)
-		}
-	}
-	if a.machine.allCovered(rollout) {
-		return refuse(ErrInvalid, "rollout %s can't be rolled back: %s", rollout.Id, a.machine.whyFinal(rollout))
-	}
-	if err := a.rules.refuseRollback(a); err != nil {
+	a.uncover(rollout) // Regain the refs whose covering rollout is gone.
+	if err := a.checkMayRollBack(); err != nil {
 		return err
 	}
 
@@ -67,7 +57,7 @@ func (a *advancer) steerRollback(steer *catalogv1.SteerRollout, actor string) *R
 	// rollBackRelease has handed the shared images to the rollouts that need them. If that leaves no ref to
 	// roll back, refuse the command. The refusal discards the whole edit, including the rollback that has just
 	// begun.
-	i := slices.IndexFunc(rollout.Items, (*catalogv1.RolloutItem).GetShared)
+	i := slices.IndexFunc(rollout.Items, func(it *catalogv1.RolloutItem) bool { return it.GetShared() })
 	if i >= 0 && a.machine.allCovered(rollout) {
 		return refuse(ErrInvalid, "rollout %s can't be rolled back: rollout %s needs the same images: roll that one back first",
 			rollout.Id, rollout.Items[i].SupersededBy)
@@ -82,6 +72,23 @@ func (a *advancer) steerRollback(steer *catalogv1.SteerRollout, actor string) *R
 	return nil
 }
 
+// checkMayRollBack refuses a rollback that other rollouts prevent, or that would have no effect.
+func (a *advancer) checkMayRollBack() *Refusal {
+	rollout := a.rollout
+	for _, it := range rollout.Items {
+		if a.machine.isCovered(it) {
+			continue // The ref does not go back.
+		}
+		if other := a.machine.activeRolloutAt(itemRef(it)); other != nil && other.Id != rollout.Id {
+			return underRollout(itemRef(it), other)
+		}
+	}
+	if a.machine.allCovered(rollout) {
+		return refuse(ErrInvalid, "rollout %s can't be rolled back: %s", rollout.Id, a.machine.whyFinal(rollout))
+	}
+	return a.rules.refuseRollback(a) // The other checks depend on the feature level.
+}
+
 // extendRollback extends a rollback that has already begun to the frozen groups. freezeException is nil if the
 // operator has not asked for that. It refuses a command that would have no effect.
 func (a *advancer) extendRollback(freezeException *catalogv1.Exception) *Refusal {
@@ -91,7 +98,7 @@ func (a *advancer) extendRollback(freezeException *catalogv1.Exception) *Refusal
 		return refuse(ErrUnchanged, "rollout %s is %s", rollout.Id, rollout.Phase)
 	}
 
-	rollout.Undone = UndoneOf(rollout)
+	rollout.Undone = UndoneOf(rollout) // An old rollout lacks the field, and UndoneOf then derives it.
 	rollout.Undone.Frozen = freezeException
 	for _, g := range rollout.Groups {
 		if g.Phase == GroupSkipped && keepsRelease(g) {
@@ -101,37 +108,49 @@ func (a *advancer) extendRollback(freezeException *catalogv1.Exception) *Refusal
 	return nil
 }
 
-// refuseRollback refuses to roll back an ended rollout if a later rollout has fixed it, or if it changed
-// nothing. A fix is a follow-up that changes only refs of this rollout. If the rollout went back and the fix
-// stayed, groups would serve a set of images that nobody has released.
+// refuseRollback refuses to roll back an ended rollout if a later rollout has fixed it, or if it changed nothing.
 func (currentRules) refuseRollback(a *advancer) *Refusal {
 	rollout := a.rollout
 	if !Ended(rollout) {
 		return nil
 	}
 
-	// Refuse if a follow-up has replaced one of the images, and changes no ref outside this rollout.
-	isOtherRef := func(it *catalogv1.RolloutItem) bool { return itemOf(rollout, itemRef(it)) == nil }
+	// If the rollout went back and its fix stayed, groups would serve a set of images that nobody has released.
 	for _, it := range rollout.Items {
-		fix := a.readRollout(it.SupersededBy)
-		if fix == nil || !a.rules.isFollowUp(rollout, it) || UndoneOf(fix) != nil {
-			continue
-		}
-		if !hasImage(fix.Items, it) && !slices.ContainsFunc(fix.Items, isOtherRef) {
+		if fix := a.fixOf(it); fix != nil {
 			return refuse(ErrInvalid, "rollout %s can't be rolled back: rollout %s took its place: roll that one back",
 				rollout.Id, fix.Id)
 		}
 	}
 
-	// Refuse if all groups had the images before this rollout. That needs another rollout that brought them, so
-	// that the message can say which one to roll back instead.
-	changed := func(it *catalogv1.RolloutItem) bool {
+	bringsNewImage := func(it *catalogv1.RolloutItem) bool {
 		return !a.machine.isCovered(it) && introducesUncovered(rollout, it.Target.GetDigest())
 	}
-	if !slices.ContainsFunc(rollout.Items, changed) && a.machine.lastToIntroduce(rollout) != nil {
+	if slices.ContainsFunc(rollout.Items, bringsNewImage) {
+		return nil
+	}
+	// All groups had the images before. Refuse only if the message can name the rollout that brought them, which is
+	// the one to roll back instead.
+	if a.machine.lastToIntroduce(rollout) != nil {
 		return refuse(ErrInvalid, "rollout %s can't be rolled back: %s", rollout.Id, a.machine.explainUnchanged(rollout))
 	}
 	return nil
+}
+
+// fixOf returns the rollout that has fixed an item, or nil if none has. A fix is a follow-up that has replaced the
+// item's image, changes only refs of the item's rollout, and was not rolled back.
+func (a *advancer) fixOf(it *catalogv1.RolloutItem) *catalogv1.Rollout {
+	later := a.readRollout(it.SupersededBy)
+	if later == nil || !a.rules.isFollowUp(a.rollout, it) {
+		return nil
+	}
+
+	wasRolledBack := UndoneOf(later) != nil
+	isOtherRef := func(laterItem *catalogv1.RolloutItem) bool { return itemOf(a.rollout, itemRef(laterItem)) == nil }
+	if wasRolledBack || hasImage(later.Items, it) || slices.ContainsFunc(later.Items, isOtherRef) {
+		return nil
+	}
+	return later
 }
 
 // rollBackRelease starts a rollback that a person has asked for. It also rolls back the earlier rollouts that

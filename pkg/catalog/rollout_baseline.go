@@ -60,9 +60,11 @@ func gateOfWave(plan *catalogv1.Wave, g *catalogv1.RolloutGate) *catalogv1.Gate 
 	return gates[g.Index]
 }
 
+// measuresBaseline reports whether a gate's definition says that it measures a baseline, at any feature level.
 func measuresBaseline(g *catalogv1.Gate) bool { return g.GetCheck().GetBaseline() == BaselineMeasure }
 
-// measuresBaseline reports whether a gate measures a baseline under the rules of the current feature level.
+// measuresBaseline reports whether a gate measures a baseline at the current feature level. The machine must use this
+// form when it advances a rollout, since the rules of the older levels ignore baselines.
 func (a *advancer) measuresBaseline(g *catalogv1.Gate) bool {
 	return a.rules.conditionsOf(g.GetCheck()).GetBaseline() == BaselineMeasure
 }
@@ -93,24 +95,32 @@ func (a *advancer) hasMeasuredBaselines(w *catalogv1.RolloutWave, plan *catalogv
 // in plan.After.
 func (a *advancer) isMeasuringBaselines(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 	isAtGate := w.Phase == WaveChecking || w.Phase == WaveAwaitingApproval
-	return isAtGate && a.firstBaselineGate(plan) < len(plan.Before) &&
-		!slices.ContainsFunc(w.Gates, (*catalogv1.RolloutGate).GetAfter)
+	hasBaselineGate := a.firstBaselineGate(plan) < len(plan.Before)
+	if !isAtGate || !hasBaselineGate {
+		return false
+	}
+
+	isAfterWave := func(g *catalogv1.RolloutGate) bool { return g.GetAfter() }
+	return !slices.ContainsFunc(w.Gates, isAfterWave)
 }
 
 // forgetBaselines drops the baselines of the open wave, so that they are measured again when its window opens.
 // The caller has found that the window is not known to be open.
-//
-// The baselines stay if a group of the wave has got the release, since a new measurement would no longer be from
-// before the release. They also stay if the command is not an observation by the leader, since only the leader can
-// find the window closed. A gate that a person has skipped always stays.
 func (a *advancer) forgetBaselines(w *catalogv1.RolloutWave, plan *catalogv1.Wave) {
+	if !a.isByLeader {
+		return // Only an observation by the leader can show that the window is closed.
+	}
 	for g := range a.groupsOf(a.rollout.Wave) {
-		if wasReleasedTo(g) || !a.isByLeader {
-			return
+		if wasReleasedTo(g) {
+			return // A new measurement would no longer be from before the release.
 		}
 	}
+
 	w.Gates = slices.DeleteFunc(w.Gates, func(g *catalogv1.RolloutGate) bool {
-		return g.Skipped == "" && a.measuresBaseline(gateOfWave(plan, g))
+		if g.Skipped != "" {
+			return false // A person's decision to skip the gate stays.
+		}
+		return a.measuresBaseline(gateOfWave(plan, g))
 	})
 }
 
@@ -122,10 +132,10 @@ func (a *advancer) passWithoutBaseline(gate *catalogv1.Gate, g *catalogv1.Rollou
 		return
 	}
 
-	if b := Baseline(a.rollout, check.Url); b.GetSkipped() != "" {
+	if measuringGate := Baseline(a.rollout, check.Url); measuringGate.GetSkipped() != "" {
 		g.Result = GatePassed
-		g.By = b.By
-		g.Skipped = b.Skipped
+		g.By = measuringGate.By
+		g.Skipped = measuringGate.Skipped
 		g.Detail = "there is no baseline"
 		a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_CHECKED,
 			storedtext.New("check-skipped", "check %s skipped: there is no baseline", check.Url))

@@ -58,14 +58,16 @@ func hasTestedFor(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, wave uint32) 
 // canTest reports whether a group can serve as a canary for a wave. Every group below headquarters can.
 // Headquarters can only for a wave that has no other group.
 func canTest(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, wave uint32) bool {
-	alone := g.Wave == wave && len(r.Plan.Waves[wave].Groups) == 1
-	return alone || grouppath.Parent(g.Group) != ""
+	isAloneInWave := g.Wave == wave && len(r.Plan.Waves[wave].Groups) == 1
+	return isAloneInWave || isBelowHeadquarters(g.Group)
 }
+
+func isBelowHeadquarters(group string) bool { return grouppath.Parent(group) != "" }
 
 // servesRelease reports whether a group is known to serve the images of a rollout. There are two cases:
 //
-//   - The group is staged, and had all these images before the rollout. A group with NothingToStage does not
-//     count, since it is staged without having the content.
+//   - The group is staged, which means that it has the content, and it served all these images before the rollout.
+//     A group with NothingToStage does not count, since it is in that phase without having the content.
 //   - One of its sites has confirmed the release with a receipt, and the group has not failed.
 func servesRelease(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	if g.Phase == GroupStaged {
@@ -78,14 +80,16 @@ func servesRelease(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 // awaitCanaries marks the groups that the open wave waits for, and reports whether there are any. These are
 // the absent canaries, or else the groups that have the images but do not run them.
 func (a *advancer) awaitCanaries() (mustWait bool) {
-	needsTest := a.rollout.Plan.Waves[a.rollout.Wave].NeedsCanary || a.rollout.Waves[a.rollout.Wave].SoaksByGroup
+	plan := a.rollout.Plan.Waves[a.rollout.Wave]
+	wave := a.rollout.Waves[a.rollout.Wave]
+	needsTest := plan.NeedsCanary || wave.SoaksByGroup // SoaksByGroup is set if the wave awaits health.
 	if a.machine.level < feature.Canaries || !needsTest {
 		return false
 	}
 
 	awaited := a.absentCanaries()
-	if len(awaited) > 0 && !a.rollout.Plan.Waves[a.rollout.Wave].AwaitHealthy && a.wasTestedEarlier() {
-		// An earlier rollout has tested the same images, so the wave need not wait for the absent canaries.
+	// The test in an earlier rollout replaces the absent canaries, unless the wave needs a healthy group of its own.
+	if len(awaited) > 0 && !plan.AwaitHealthy && a.wasTestedEarlier() {
 		awaited = nil
 	}
 	if len(awaited) == 0 {
@@ -112,18 +116,12 @@ func (a *advancer) markAwaited(awaited []*catalogv1.RolloutGroup) {
 	}
 
 	first := awaited[0]
-	why := storedtext.New("none-tested", "no group has tested the release: %s", whyAbsent(first))
-	if a.rollout.Waves[a.rollout.Wave].Phase == WaveSoaking {
-		why = storedtext.New("none-tests", "no group tests the release: %s", whyAbsent(first))
-	}
-	if more := len(awaited) - 1; more > 0 {
-		why = storedtext.New("more-absent", "%s, and %s more can't test it either", why, more)
-	}
-
-	// Add a step only when the wait begins.
+	why := a.whyUntested(awaited)
 	wasWaiting := a.rollout.Reason != ""
 	a.rollout.Reason, a.rollout.Why = a.textFields(storedtext.New("waits-for-canary",
 		"waits because %s; to continue without that group, run: fanoutctl rollout skip %s %s", why, a.rollout.Id, first.Group), maxText)
+
+	// Add a step to the rollout's history only when the wait begins.
 	if !wasWaiting {
 		a.addStep(a.rollout, &catalogv1.RolloutStep{
 			Actor:   fanoutActor,
@@ -133,6 +131,19 @@ func (a *advancer) markAwaited(awaited []*catalogv1.RolloutGroup) {
 			Awaited: first.Group,
 		})
 	}
+}
+
+// whyUntested describes why none of the awaited groups tests the release. It names only the first of them.
+func (a *advancer) whyUntested(awaited []*catalogv1.RolloutGroup) *storedtext.Text {
+	first := awaited[0]
+	why := storedtext.New("none-tested", "no group has tested the release: %s", whyAbsent(first))
+	if a.rollout.Waves[a.rollout.Wave].Phase == WaveSoaking {
+		why = storedtext.New("none-tests", "no group tests the release: %s", whyAbsent(first))
+	}
+	if more := len(awaited) - 1; more > 0 {
+		why = storedtext.New("more-absent", "%s, and %s more can't test it either", why, more)
+	}
+	return why
 }
 
 // absentCanaries returns the canaries of the open wave that can't get the release now. It returns nil if
@@ -172,7 +183,7 @@ func (a *advancer) wasTestedEarlier() bool {
 			continue
 		}
 		for _, g := range earlier.Groups {
-			if grouppath.Parent(g.Group) != "" && servesRelease(earlier, g) && a.servesAllImages(g.Group) {
+			if isBelowHeadquarters(g.Group) && servesRelease(earlier, g) && a.servesAllImages(g.Group) {
 				return true
 			}
 		}
@@ -210,7 +221,8 @@ func whyAbsent(g *catalogv1.RolloutGroup) *storedtext.Text {
 // deadline then count again. If a wave awaits health, the same applies to each of its groups that has the
 // release.
 func (a *advancer) hasCanaryReturned(g *catalogv1.RolloutGroup) bool {
-	if a.machine.level < feature.Canaries || g.Phase != GroupOffline || a.isAway(g) {
+	isBack := g.Phase == GroupOffline && !a.isAway(g) // The stored phase is offline, but the observation is not.
+	if a.machine.level < feature.Canaries || !isBack {
 		return false
 	}
 	if g.Awaited {
@@ -220,6 +232,7 @@ func (a *advancer) hasCanaryReturned(g *catalogv1.RolloutGroup) bool {
 		return false
 	}
 
-	mustBeHealthy := running.AwaitsHealth(a.rollout, g) && len(g.Receipts) > 0
+	hasConfirmedRelease := len(g.Receipts) > 0
+	mustBeHealthy := running.AwaitsHealth(a.rollout, g) && hasConfirmedRelease
 	return mustBeHealthy || IsCanary(a.rollout, g)
 }

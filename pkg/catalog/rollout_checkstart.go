@@ -5,42 +5,46 @@ import (
 )
 
 // CheckStart returns the error with which the machine would refuse to start a rollout, or nil if the rollout
-// would start. It changes nothing.
+// would start. It changes nothing, since it tries the start on a scratch machine.
 func (s *Snapshot) CheckStart(start *catalogv1.StartRollout, actor string) error {
-	// Try the start on a scratch machine. It shares the snapshot's state, except for the collections that a
-	// start may modify. These begin empty.
-	m := New()
-	records := m.records
-	rollouts := m.rollouts
-	deletions := m.deletions
-	m.state = s.state
-	m.level = s.groupLevel
-	m.records = records
-	m.rollouts = rollouts
-	m.deletions = deletions
+	m := s.scratchMachine()
 
-	// Copy all rollouts, but only the records of the new rollout and of the rollouts that are not settled
-	// (final).
-	copyRecordOf := func(it *catalogv1.RolloutItem) {
-		if rec, ok := s.get(itemRef(it)); ok {
-			m.put(rec)
-		}
-	}
-	for _, it := range start.GetRollout().GetItems() {
-		copyRecordOf(it)
-	}
-	s.rollouts.Scan(func(r *catalogv1.Rollout) bool {
+	// Copy all rollouts, but only the records that the start may touch: its own, and those of the rollouts that
+	// are not settled (final).
+	s.copyRecordsTo(m, start.GetRollout().GetItems())
+	for r := range s.rollouts.Scan {
 		m.rollouts.Set(r)
-		for _, it := range r.Items {
-			if !r.Settled {
-				copyRecordOf(it)
-			}
+		if !r.Settled {
+			s.copyRecordsTo(m, r.Items)
 		}
-		return true
-	})
+	}
 
+	// Do not return the result directly, since an error that contains a nil *Refusal is not nil.
 	if _, err := m.startRollout(start, actor); err != nil {
 		return err
 	}
 	return nil
+}
+
+// scratchMachine returns a machine that shares the snapshot's state, except for the collections that the start of a
+// rollout may modify. These are empty.
+func (s *Snapshot) scratchMachine() *Machine {
+	m := New()
+	empty := m.state
+
+	m.state = s.state
+	m.level = s.groupLevel
+	m.records = empty.records
+	m.rollouts = empty.rollouts
+	m.deletions = empty.deletions
+	return m
+}
+
+// copyRecordsTo stores the snapshot's records for the refs of the items in m.
+func (s *Snapshot) copyRecordsTo(m *Machine, items []*catalogv1.RolloutItem) {
+	for _, it := range items {
+		if rec, ok := s.get(itemRef(it)); ok {
+			m.put(rec)
+		}
+	}
 }

@@ -29,8 +29,24 @@ func (a *advancer) steerContinue(steer *catalogv1.SteerRollout, actor string) *R
 		return refuse(ErrInvalid, "rollout %s waits for nothing: it is %s", rollout.Id, rollout.Phase)
 	}
 
+	if err := a.ignoreBlocker(steer, actor); err != nil {
+		return err
+	}
+	if rollout.Phase == RolloutPaused {
+		return a.steerResume()
+	}
+	return nil
+}
+
+// ignoreBlocker stores the decision to ignore the blocker steer.Past in the current wave. It refuses if the wave has
+// no such blocker. A skipped check is stored in its gate. The other decisions become exceptions, which apply to the
+// rest of the wave.
+func (a *advancer) ignoreBlocker(steer *catalogv1.SteerRollout, actor string) *Refusal {
+	rollout := a.rollout
 	wave := rollout.Waves[rollout.Wave]
 	plan := rollout.Plan.Waves[rollout.Wave]
+	exception := &catalogv1.Exception{Past: steer.Past, By: actor, At: a.now(), Reason: steer.Reason}
+
 	switch steer.Past {
 	case PastCheck:
 		g := unpassedCheck(wave, plan)
@@ -45,6 +61,7 @@ func (a *advancer) steerContinue(steer *catalogv1.SteerRollout, actor string) *R
 		if plan.Window == nil || wave.Phase != WaveAwaitingWindow || a.hasException(PastWindow) {
 			return refuse(ErrInvalid, "rollout %s waits for no window: it is %s", rollout.Id, rollout.Phase)
 		}
+		wave.Exceptions = append(wave.Exceptions, exception)
 	case PastFailures:
 		hasFailedInWave := func(g *catalogv1.RolloutGroup) bool { return g.Wave == rollout.Wave && g.Phase == GroupFailed }
 		switch {
@@ -53,17 +70,9 @@ func (a *advancer) steerContinue(steer *catalogv1.SteerRollout, actor string) *R
 		case !slices.ContainsFunc(rollout.Groups, hasFailedInWave):
 			return refuse(ErrInvalid, "rollout %s: no group of wave %s has failed", rollout.Id, quote(wave.Name))
 		}
+		wave.Exceptions = append(wave.Exceptions, exception)
 	default:
 		return refuse(ErrInvalid, "rollout %s: past %s: say check, window or failures", rollout.Id, quote(steer.Past))
-	}
-
-	// A skipped check is stored in its gate. The other decisions apply to the rest of the wave.
-	if steer.Past != PastCheck {
-		exception := &catalogv1.Exception{Past: steer.Past, By: actor, At: a.now(), Reason: steer.Reason}
-		wave.Exceptions = append(wave.Exceptions, exception)
-	}
-	if rollout.Phase == RolloutPaused {
-		return a.steerResume()
 	}
 	return nil
 }
@@ -85,6 +94,7 @@ func (a *advancer) hasException(past string) bool {
 	return a.machine.groupRules().hasException(a.rollout.Waves[a.rollout.Wave], past)
 }
 
+// hasException is the rule of the latest feature level. The rules of older levels override it.
 func (currentRules) hasException(w *catalogv1.RolloutWave, past string) bool {
 	return slices.ContainsFunc(w.Exceptions, func(x *catalogv1.Exception) bool { return x.Past == past })
 }

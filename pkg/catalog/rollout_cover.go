@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"iter"
 	"maps"
 	"slices"
 	"strings"
@@ -38,7 +39,8 @@ const (
 	OthersRollback = "rollback"
 )
 
-// coveredBy returns the ID of the rollout that covers an item, or "" if none does.
+// coveredBy returns the ID of the rollout that covers an item, or "" if none does. Like the other methods of
+// currentRules, it is the rule of the latest feature level, which the rules of older levels override.
 func (currentRules) coveredBy(it *catalogv1.RolloutItem) string { return it.GetSupersededBy() }
 
 func (s *state) coveredBy(it *catalogv1.RolloutItem) string { return s.groupRules().coveredBy(it) }
@@ -72,7 +74,7 @@ func (e *edit) cover(it *catalogv1.RolloutItem, topID string) {
 	switch {
 	case topID == noRollout:
 		e.rules.setCover(it, nil)
-	case it.SupersededBy == "":
+	case it.SupersededBy == "": // The cover is new.
 		e.rules.setCover(it, &catalogv1.Cover{Kind: catalogv1.Cover_KIND_FOLLOW_UP})
 	}
 	it.SupersededBy = topID
@@ -104,26 +106,14 @@ func (e *edit) takeOver(start *catalogv1.StartRollout, actor string) *Refusal {
 		return refuse(ErrInvalid, "others: %s: write %s or %s", quote(start.Others), OthersFinish, OthersRollback)
 	}
 
-	controlling := map[string]bool{}
-	for _, it := range start.Rollout.Items {
-		ref := itemRef(it)
-		r := e.machine.activeRolloutAt(ref)
-		switch {
-		case r == nil:
-			// The ref is free.
-		case start.Supersede:
-			controlling[r.Id] = true
-		case sameTarget(itemOf(r, ref).GetTarget(), it.Target):
-			return refuse(ErrUnderRollout, "%s is under rollout %s, which is %s and brings the same image: wait for its end",
-				ref, r.Id, r.Phase)
-		default:
-			return refuse(ErrUnderRollout, "%s", e.machine.whyHeld(ref, r))
-		}
+	superseded, err := e.rolloutsToSupersede(start)
+	if err != nil {
+		return err
 	}
 
 	// The superseded rollouts end at once, and so do not count against the limit, unless start.Others lets them
 	// finish or go back.
-	ending := len(controlling)
+	ending := len(superseded)
 	if start.Others != "" {
 		ending = 0
 	}
@@ -131,22 +121,46 @@ func (e *edit) takeOver(start *catalogv1.StartRollout, actor string) *Refusal {
 		return err
 	}
 
-	// If another running rollout lost one of these refs in an earlier takeover, its cover passes to the new
-	// rollout.
 	for _, it := range start.Rollout.Items {
-		stored, _ := e.machine.get(itemRef(it))
-		for _, l := range stored.GetReleases() {
-			r := e.readRollout(l.Rollout)
-			if !Ended(r) && e.machine.mayBeUncovered(itemOf(r, itemRef(it))) {
-				e.cover(itemOf(e.mutableRollout(r.Id), itemRef(it)), start.Rollout.Id)
-			}
-		}
+		e.inheritCovers(itemRef(it), start.Rollout.Id)
 	}
-
-	for _, id := range slices.Sorted(maps.Keys(controlling)) {
+	for _, id := range superseded {
 		e.takeFrom(e.reviseRollout(id), start, actor)
 	}
 	return nil
+}
+
+// rolloutsToSupersede returns the sorted IDs of the running rollouts that control refs of a new rollout. Without
+// start.Supersede, it refuses the start if there is one.
+func (e *edit) rolloutsToSupersede(start *catalogv1.StartRollout) ([]string, *Refusal) {
+	ids := map[string]bool{}
+	for _, it := range start.Rollout.Items {
+		ref := itemRef(it)
+		r := e.machine.activeRolloutAt(ref)
+		switch {
+		case r == nil:
+			// The ref is free.
+		case start.Supersede:
+			ids[r.Id] = true
+		case sameTarget(itemOf(r, ref).GetTarget(), it.Target):
+			return nil, refuse(ErrUnderRollout, "%s is under rollout %s, which is %s and brings the same image: wait for its end",
+				ref, r.Id, r.Phase)
+		default:
+			return nil, refuse(ErrUnderRollout, "%s", e.machine.whyHeld(ref, r))
+		}
+	}
+	return slices.Sorted(maps.Keys(ids)), nil
+}
+
+// inheritCovers makes the rollout topID cover a ref in the running rollouts that lost it in an earlier takeover.
+func (e *edit) inheritCovers(ref Ref, topID string) {
+	stored, _ := e.machine.get(ref)
+	for _, l := range stored.GetReleases() {
+		r := e.readRollout(l.Rollout)
+		if !Ended(r) && e.machine.mayBeUncovered(itemOf(r, ref)) {
+			e.cover(itemOf(e.mutableRollout(r.Id), ref), topID)
+		}
+	}
 }
 
 // takeFrom takes the refs of a new rollout from a running rollout. Depending on start.Others, the running
@@ -274,13 +288,18 @@ func (e *edit) coveredRefs(top *catalogv1.Rollout) map[string][]string {
 	return refs
 }
 
-// forEachBelow calls do for each rollout in covered, which is a result of coveredRefs. It skips the rollouts
-// that are being rolled back. do gets an advancer with a new version of the rollout, and the covered refs as a
-// comma-separated text.
-func (e *edit) forEachBelow(covered map[string][]string, do func(below *advancer, refs string)) {
-	for _, id := range slices.Sorted(maps.Keys(covered)) {
-		if !isRollingBack(e.readRollout(id)) {
-			do(&advancer{edit: e, rollout: e.reviseRollout(id)}, strings.Join(covered[id], ", "))
+// rolloutsBelow yields an advancer with a new version of each rollout in covered, which is a result of coveredRefs.
+// With it come the covered refs, as a comma-separated text. It skips the rollouts that are being rolled back.
+func (e *edit) rolloutsBelow(covered map[string][]string) iter.Seq2[*advancer, string] {
+	return func(yield func(*advancer, string) bool) {
+		for _, id := range slices.Sorted(maps.Keys(covered)) {
+			if isRollingBack(e.readRollout(id)) {
+				continue
+			}
+			below := &advancer{edit: e, rollout: e.reviseRollout(id)}
+			if !yield(below, strings.Join(covered[id], ", ")) {
+				return
+			}
 		}
 	}
 }
@@ -296,34 +315,33 @@ func (e *edit) afterEnd(top *catalogv1.Rollout, covered map[string][]string) {
 		return
 	}
 
-	e.forEachBelow(covered, func(below *advancer, refs string) {
+	for below, refs := range e.rolloutsBelow(covered) {
 		if releasedToNoGroup {
 			e.uncover(below.rollout)
 		}
-		if !hasJustFailed || Ended(below.rollout) {
-			return
+		if hasJustFailed && !Ended(below.rollout) {
+			what := storedtext.New("taker-ended", "rollout %s, which had taken over %s, ended as %s",
+				top.Id, refs, storedtext.State(top.Phase))
+			reason := storedtext.New("resume-without", "%s: resume to go on without it, or roll back", what)
+			if paused := below.pauseForDecision(reason); !paused {
+				e.warn(below.rollout, what) // It was paused already.
+			}
 		}
-
-		what := storedtext.New("taker-ended", "rollout %s, which had taken over %s, ended as %s",
-			top.Id, refs, storedtext.State(top.Phase))
-		reason := storedtext.New("resume-without", "%s: resume to go on without it, or roll back", what)
-		if paused := below.pauseForDecision(reason); !paused {
-			e.warn(below.rollout, what)
-		}
-	})
+	}
 }
 
 // afterRollback updates the rollouts that were covered by top, whose layers have been removed. The ended ones
 // regain their refs at once. The running ones are paused, and regain their refs when a person resumes them or
 // rolls them back.
 func (e *edit) afterRollback(top *catalogv1.Rollout, covered map[string][]string) {
-	e.forEachBelow(covered, func(below *advancer, refs string) {
+	for below, refs := range e.rolloutsBelow(covered) {
 		reason := storedtext.New("taker-rolled-back", "rollout %s, which had taken over %s, was rolled back: resume to go on with "+
 			"all refs, or roll back", top.Id, refs)
 		if paused := below.pauseForDecision(reason); paused {
-			return
+			continue
 		}
 
+		// The rollout was paused already, or has ended.
 		e.addStep(below.rollout, &catalogv1.RolloutStep{
 			Actor:      fanoutActor,
 			Kind:       catalogv1.RolloutStep_KIND_BACK,
@@ -333,7 +351,7 @@ func (e *edit) afterRollback(top *catalogv1.Rollout, covered map[string][]string
 		if Ended(below.rollout) {
 			e.uncover(below.rollout)
 		}
-	})
+	}
 
 	e.uncoverSettled(top)
 }
@@ -345,16 +363,19 @@ func (e *edit) uncoverSettled(top *catalogv1.Rollout) {
 	isCoveredByTop := func(it *catalogv1.RolloutItem) bool {
 		return e.machine.mayBeUncovered(it) && it.SupersededBy == top.Id
 	}
-	e.machine.rollouts.Scan(func(r *catalogv1.Rollout) bool {
-		if r.Settled && r.Phase != RolloutRolledBack && slices.ContainsFunc(r.Items, isCoveredByTop) {
-			for _, it := range e.reviseRollout(r.Id).Items {
-				if isCoveredByTop(it) {
-					e.cover(it, noRollout)
-				}
+	for r := range e.machine.rollouts.Scan {
+		if !r.Settled || r.Phase == RolloutRolledBack {
+			continue
+		}
+		if !slices.ContainsFunc(r.Items, isCoveredByTop) {
+			continue // Do not give an unchanged rollout a new version.
+		}
+		for _, it := range e.reviseRollout(r.Id).Items {
+			if isCoveredByTop(it) {
+				e.cover(it, noRollout)
 			}
 		}
-		return true
-	})
+	}
 }
 
 // pauseForDecision pauses a running rollout until a person decides how it continues. It returns false if the
@@ -399,9 +420,8 @@ func releasedNothing(r *catalogv1.Rollout) bool {
 	return Ended(r) && !slices.ContainsFunc(r.Groups, wasReleasedTo)
 }
 
-// markReplaced is called when the image of a rollout becomes the base of a ref. by is the ID of that rollout, which
-// so replaces the given layers for good. For each unsettled layer, markReplaced marks the item of that layer's
-// rollout as covered and Replaced.
+// markReplaced is called when the image of the rollout with the ID by becomes the base of a ref, and so replaces the
+// given layers for good. It marks the ref's item as covered and Replaced in each of their rollouts that is not settled.
 func (e *edit) markReplaced(ref Ref, layers []*layer, by string) {
 	for _, l := range layers {
 		if e.rules.isUnsettled(e, l) {
