@@ -108,7 +108,7 @@ func patternsOf(b *catalogv1.Budget) []string {
 func (c *Commands) Warnings(all []*catalogv1.Budget, next *catalogv1.GroupConfigs) []string {
 	snap := c.Node.Catalog()
 	labelsByGroup := groupconfig.Labels(snap, c.Config.Group, next)
-	// Begin with the general warnings about how the budgets fit the existing groups and their labels.
+	// Begin with the warnings about patterns that match no group, links that do not exist, and time zones.
 	warnings := faults.FabricOf(snap, c.Config.Group).WithLabels(labelsByGroup).Budgets(all)
 
 	isEffective := map[string]bool{} // by name of the budget
