@@ -18,7 +18,7 @@ import (
 )
 
 func (a *app) accessCommand() *cobra.Command {
-	cmd := parentCommand(&cobra.Command{
+	return parentCommand(&cobra.Command{
 		Use:   "access",
 		Short: "Manage who may do what",
 		Long: `Give roles to people, and repositories to groups. The roles are viewer, operator (of a subtree),
@@ -27,9 +27,12 @@ copy. Until a file is applied, everybody with a user certificate may do everythi
 		Example: `  fanoutctl apply -f access.yaml
   fanoutctl access list
   fanoutctl access can ci promote app/web:1.4`,
-	}, a.accessApplyCommand(), a.accessCanCommand())
+	}, a.accessApplyCommand(), a.accessCanCommand(), a.accessListCommand(), a.accessDeleteCommand(),
+		a.schemaCommand("access", "the file", schemas.Access))
+}
 
-	cmd.AddCommand(&cobra.Command{
+func (a *app) accessListCommand() *cobra.Command {
+	return &cobra.Command{
 		Use:               "list",
 		Short:             "List roles and grants",
 		Args:              noArgs,
@@ -45,7 +48,11 @@ copy. Until a file is applied, everybody with a user certificate may do everythi
 				return a.print(view.AccessOf(r.GetAccess()))
 			})
 		},
-	}, &cobra.Command{
+	}
+}
+
+func (a *app) accessDeleteCommand() *cobra.Command {
+	return &cobra.Command{
 		Use:               "delete",
 		Short:             "Allow everything to everybody again",
 		Args:              noArgs,
@@ -55,8 +62,7 @@ copy. Until a file is applied, everybody with a user certificate may do everythi
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.setAccess(cmd.Context(), &adminv1.SetAccessRequest{})
 		},
-	}, a.schemaCommand("access", "the file", schemas.Access))
-	return cmd
+	}
 }
 
 // fetchAccess returns the roles and grants that the agent has, and the name of the calling user.
@@ -174,7 +180,9 @@ func requiredVerb(command, group string) access.Verb {
 	if strings.HasPrefix(command, "seed ") {
 		service = "/fanout.seed.v1.SeedService/"
 	}
-	return access.Methods[service+method].VerbFor(sampleRequestOf(command, method, group))
+	// For some methods, the permission also depends on the content of the request.
+	request := sampleRequestOf(command, method, group)
+	return access.Methods[service+method].VerbFor(request)
 }
 
 // sampleRequestOf returns a request like the one that command sends to method. It returns nil if the permission
@@ -257,6 +265,7 @@ for the user. The exit code is 0 if the command is allowed, and 1 if not.`,
 // splitCommand splits the arguments of "access can" into the name of a command, such as "rollout approve", and
 // its subject, which is a ref or a group. The subject is empty if the arguments have none.
 func (a *app) splitCommand(root *cobra.Command, args []string) (command, subject string, err error) {
+	// The name of the command may be one quoted argument, or several arguments.
 	fields := slices.Concat(strings.Fields(args[0]), args[1:])
 	found, rest, err := root.Find(fields)
 	if err != nil || found == root {
@@ -265,39 +274,53 @@ func (a *app) splitCommand(root *cobra.Command, args []string) (command, subject
 
 	command = strings.TrimPrefix(found.CommandPath(), root.Name()+" ")
 	// A flag can be part of the command's name, as in "verify --repair".
-	if len(rest) > 0 && commandMethods[command+" "+rest[0]] != "" {
-		command = command + " " + rest[0]
-		rest = rest[1:]
+	if len(rest) > 0 {
+		longerName := command + " " + rest[0]
+		if _, isListed := commandMethods[longerName]; isListed {
+			command = longerName
+			rest = rest[1:]
+		}
 	}
 
 	if found.HasSubCommands() || len(rest) > 1 {
 		return "", "", wrongUsage(`"`+strings.Join(fields, " ")+`" is not one command with one REF or GROUP`, "To see the commands, run: fanoutctl help "+command)
 	}
-	return command, strings.Join(rest, ""), nil
+	if len(rest) == 1 {
+		subject = rest[0]
+	}
+	return command, subject, nil
 }
 
-// checkPermission returns a document that says whether the roles in table allow person to run command.
-//
-// subject is a ref for commands about images, such as app/web:1.4, and a group for the others, such as hq/gd.
-// It may be empty. Unless subject names a group, the check is for agentGroup, the group of the agent that was
-// called.
+// checkPermission returns a document that says whether the roles in table allow person to run command for
+// subject.
 func checkPermission(table *catalogv1.Access, person access.Person, command, subject, agentGroup string) view.Permission {
-	action := access.Action{Verb: requiredVerb(command, cmp.Or(subject, agentGroup)), Group: agentGroup}
-	switch {
-	case subject == "", command == "ca revoke user", command == "token create --user":
-		// There is no subject, or the command is about a user, so neither a repository nor another group applies.
-	case action.Verb == access.Publish || action.Verb == access.Approve:
-		repository, _, _ := strings.Cut(subject, ":")
-		action.Repositories = []string{repository}
-	case !strings.Contains(subject, ":"):
-		// The subject has no tag, so it is the path of a group.
-		action.Group = subject
-	}
-
 	doc := view.Permission{SchemaVersion: view.SchemaVersion, User: person.Name, Command: command, Allowed: true}
-	if err := access.Check(table, person, action); err != nil {
+	if err := access.Check(table, person, actionOfCommand(command, subject, agentGroup)); err != nil {
 		doc.Allowed = false
 		doc.Reason = err.Error()
 	}
 	return doc
+}
+
+// actionOfCommand returns the permission that command needs, and where it needs it. subject is a ref such as
+// app/web:1.4, a group such as hq/gd, or empty. Unless it is a group, the action takes place in agentGroup,
+// the group of the agent that was called.
+func actionOfCommand(command, subject, agentGroup string) access.Action {
+	verb := requiredVerb(command, cmp.Or(subject, agentGroup))
+	action := access.Action{Verb: verb, Group: agentGroup}
+
+	isAboutUser := command == "ca revoke user" || command == "token create --user"
+	if subject == "" || isAboutUser {
+		return action // There is neither a repository nor another group to check.
+	}
+
+	repository, _, hasTag := strings.Cut(subject, ":")
+	isAboutImages := verb == access.Publish || verb == access.Approve
+	if isAboutImages {
+		action.Repositories = []string{repository}
+	} else if !hasTag {
+		// For the other commands, a subject without a tag is the path of a group.
+		action.Group = subject
+	}
+	return action
 }

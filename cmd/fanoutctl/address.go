@@ -16,7 +16,7 @@ func ownAddress() string {
 	routes, _ := os.ReadFile("/proc/net/route")
 	defaultName := defaultInterface(string(routes))
 
-	first := ""
+	fallback := ""
 	interfaces, _ := net.Interfaces()
 	for _, iface := range interfaces {
 		// Skip interfaces that are not running, such as the bridge of a Docker without containers.
@@ -24,25 +24,33 @@ func ownAddress() string {
 			continue
 		}
 
-		addrs, _ := iface.Addrs()
-		for _, addr := range addrs {
-			network, ok := addr.(*net.IPNet)
-			if !ok || !network.IP.IsGlobalUnicast() {
-				continue
-			}
-			if iface.Name == defaultName {
-				return network.IP.String()
-			}
-			if first == "" {
-				first = network.IP.String()
-			}
+		address, ok := globalUnicastAddress(iface)
+		if !ok {
+			continue
+		}
+		if iface.Name == defaultName {
+			return address
+		}
+		if fallback == "" {
+			fallback = address
 		}
 	}
 
-	if first == "" {
+	if fallback == "" {
 		return "127.0.0.1"
 	}
-	return first
+	return fallback
+}
+
+// globalUnicastAddress returns the first global unicast address of iface, if it has one.
+func globalUnicastAddress(iface net.Interface) (string, bool) {
+	addrs, _ := iface.Addrs() // An interface whose addresses can't be read counts as having none.
+	for _, addr := range addrs {
+		if network, ok := addr.(*net.IPNet); ok && network.IP.IsGlobalUnicast() {
+			return network.IP.String(), true
+		}
+	}
+	return "", false
 }
 
 // defaultInterface returns the name of the interface that has the default route with the lowest metric. table

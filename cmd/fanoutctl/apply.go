@@ -79,13 +79,15 @@ func (a *app) readSettings(opts applyFlags) (settings.Settings, error) {
 	for _, path := range opts.paths {
 		// Files needs all paths to skip a linked file that another path includes, too.
 		files, err := reader.Files(path, opts.paths...)
-		errs = append(errs, err)
-		for _, file := range files {
-			data, err := a.readInput(file)
-			if err == nil {
-				err = reader.Add(file, data)
-			}
+		if err != nil {
 			errs = append(errs, err)
+		}
+
+		for _, file := range files {
+			if err := a.addSettingsFile(&reader, file); err != nil {
+				errs = append(errs, err)
+			}
+			// The limits apply to all files together, so further files would exceed them, too.
 			if err := reader.CheckLimits(); err != nil {
 				return reader.Settings, fmt.Errorf("%s: %w", file, err)
 			}
@@ -106,6 +108,15 @@ func (a *app) readSettings(opts applyFlags) (settings.Settings, error) {
 		return reader.Settings, errors.New("the files have no settings; to print the current ones, run: fanoutctl get -o yaml")
 	}
 	return a.warnAndGetSettings(reader), nil
+}
+
+// addSettingsFile adds the documents in file to reader. The file "-" is stdin.
+func (a *app) addSettingsFile(reader *settings.Reader, file string) error {
+	data, err := a.readInput(file)
+	if err != nil {
+		return err
+	}
+	return reader.Add(file, data)
 }
 
 // warnAndGetSettings prints the warnings that reader has collected, and returns the settings that it has read.
@@ -191,10 +202,7 @@ func (a *app) apply(ctx context.Context, c *client.Client, files settings.Settin
 }
 
 // applyOnce makes a dry run, asks for confirmation if documents would be deleted, and then applies the files.
-//
-// Without --yes, the command may delete only the documents that the dry run has listed. So if the request can
-// delete documents, and the stored settings have changed since the dry run, applyOnce returns the gRPC code
-// Aborted. That tells apply to start again.
+// It returns the gRPC code Aborted if the dry run has become outdated, and the caller must start again.
 func (a *app) applyOnce(ctx context.Context, call applyFunc, files settings.Settings, opts applyFlags) error {
 	req := files.Request()
 	req.Prune = opts.prune
@@ -217,21 +225,21 @@ func (a *app) applyOnce(ctx context.Context, call applyFunc, files settings.Sett
 		return a.print(view.AppliedOf(preview, opts.dryRun))
 	}
 
-	hasDeletions := slices.ContainsFunc(preview.GetChanges(), func(c *adminv1.SettingChange) bool {
-		return c.GetAction() == view.SettingDeleted
-	})
-	// Even if the dry run deletes nothing, pruning would delete a document that somebody adds after the dry run.
-	mayDelete := hasDeletions || opts.prune || opts.pruneAll
-	if mayDelete && !opts.yes {
-		// With this checksum of the previewed settings, the real call fails with Aborted if they have changed.
-		req.Expect = preview.GetChecksum()
-	}
+	// Without --yes, the command may delete only what the user has seen and confirmed. With Expect, the real
+	// call fails with Aborted if the stored settings have changed since the dry run.
 	var displayedWarnings []string
-	if hasDeletions && !opts.yes {
+	switch {
+	case opts.yes:
+		// The user accepts all deletions.
+	case deletesDocuments(preview):
 		if err := a.confirmApply(ctx, preview); err != nil {
 			return err
 		}
 		displayedWarnings = preview.GetWarnings()
+		req.Expect = preview.GetChecksum()
+	case opts.prune || opts.pruneAll:
+		// There is nothing to confirm, but pruning would delete a document that somebody adds meanwhile.
+		req.Expect = preview.GetChecksum()
 	}
 
 	req.DryRun = false
@@ -241,8 +249,12 @@ func (a *app) applyOnce(ctx context.Context, call applyFunc, files settings.Sett
 	}
 
 	// Do not repeat the warnings that the user saw before confirming.
-	wasDisplayed := func(warning string) bool { return slices.Contains(displayedWarnings, warning) }
-	newWarnings := slices.DeleteFunc(slices.Clone(resp.GetWarnings()), wasDisplayed)
+	var newWarnings []string
+	for _, warning := range resp.GetWarnings() {
+		if !slices.Contains(displayedWarnings, warning) {
+			newWarnings = append(newWarnings, warning)
+		}
+	}
 	a.printWarnings(newWarnings)
 	return a.print(view.AppliedOf(resp, false /* dryRun */))
 }
@@ -252,6 +264,13 @@ func (a *app) applyOnce(ctx context.Context, call applyFunc, files settings.Sett
 func changesSettings(r *adminv1.ApplySettingsResponse) bool {
 	return r.GetAllowsRemovals() || slices.ContainsFunc(r.GetChanges(), func(c *adminv1.SettingChange) bool {
 		return c.GetAction() != view.SettingUnchanged
+	})
+}
+
+// deletesDocuments reports whether the response deletes a document.
+func deletesDocuments(r *adminv1.ApplySettingsResponse) bool {
+	return slices.ContainsFunc(r.GetChanges(), func(c *adminv1.SettingChange) bool {
+		return c.GetAction() == view.SettingDeleted
 	})
 }
 

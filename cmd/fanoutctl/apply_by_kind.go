@@ -26,28 +26,29 @@ func (a *app) applyByKind(
 		return nil, err
 	}
 
-	// merged has the settings that result from req (Next), one request for each kind that changes (Requests),
-	// and the response that a newer agent would send (Response).
+	// Compute here what a newer agent would compute: the resulting settings, the requests that store them,
+	// and the response.
 	merged, err := settings.Merge(stored, req)
 	if err != nil {
 		return nil, err
 	}
+	requests := merged.Requests
 
 	// Refuse Group documents that require a login for pulls. Newer sites would enforce the login, but this
 	// headquarters is too old to have pull accounts, so nobody could log in.
-	if pull.AnyRequiresLogin(merged.Requests.GetGroups().GetConfigs()) {
+	if pull.AnyRequiresLogin(requests.GetGroups().GetConfigs()) {
 		return nil, status.Error(codes.FailedPrecondition, "settings that require a login for pulls can't be stored yet: "+
 			"upgrade all members of headquarters first")
 	}
 
-	// The agent refuses roles that would take the role admin from the caller. A caller who is not an admin has
-	// no such role to lose, so Force turns that check off for the dry run.
-	isAdmin := access.Check(stored.Access, access.Person{Name: user}, access.Action{Verb: access.Administer}) == nil
-	if merged.Requests.Access != nil && req.GetDryRun() && !isAdmin {
-		merged.Requests.Access.Force = true
+	// Without Force, the agent refuses new roles under which the caller is no admin. That would also fail the
+	// dry run of a caller who is no admin now, and so has nothing to lose.
+	changesRoles := requests.Access != nil
+	if req.GetDryRun() && changesRoles && !hasAdminRole(stored, user) {
+		requests.Access.Force = true
 	}
 
-	checked, err := client.Call(ctx, c.CheckSettings, merged.Requests)
+	checked, err := client.Call(ctx, c.CheckSettings, requests)
 	if err != nil {
 		return nil, err
 	}
@@ -59,19 +60,30 @@ func (a *app) applyByKind(
 	if req.GetDryRun() {
 		return resp, nil
 	}
+	return resp, a.storeByKind(ctx, c, merged)
+}
 
-	// Do not store unchanged Group documents. The requests included them only so that CheckSettings warns
+// hasAdminRole reports whether the stored roles let user administer the fabric.
+func hasAdminRole(stored settings.Settings, user string) bool {
+	return access.Check(stored.Access, access.Person{Name: user}, access.Action{Verb: access.Administer}) == nil
+}
+
+// storeByKind stores the changes in merged. If that fails, it tells the user that some may have been stored.
+func (a *app) storeByKind(ctx context.Context, c *client.Client, merged *settings.Merged) error {
+	// Unchanged Group documents need not be stored. They are in the requests only so that CheckSettings warns
 	// about them.
 	if !merged.SetsGroups {
 		merged.Requests.Groups = nil
 	}
-	err = a.sendByKind(ctx, c, merged.Requests)
-	// Warn that the settings may be partly applied. PermissionDenied needs no warning: all requests need the
-	// same role, so the first one was refused.
-	if err != nil && status.Code(err) != codes.PermissionDenied {
+
+	err := a.sendByKind(ctx, c, merged.Requests)
+	if status.Code(err) == codes.PermissionDenied {
+		return err // All requests need the same role, so the first one was refused, and nothing has changed.
+	}
+	if err != nil {
 		fmt.Fprintln(a.stderr, "Some changes may have been made. The same command makes the rest.")
 	}
-	return resp, err
+	return err
 }
 
 // sendByKind sends the requests in req one by one, in the order of settings.Kinds, and stops at the first

@@ -28,7 +28,12 @@ stops content; records, health, rollbacks and revocations still pass. The first 
 a group applies.`,
 		Example: `  fanoutctl apply -f budgets.yaml
   fanoutctl budget override hq/guangdong --rate unlimited --for 2h`,
-	}, a.budgetApplyCommand(), &cobra.Command{
+	}, a.budgetApplyCommand(), a.budgetListCommand(), a.budgetDeleteCommand(), a.budgetOverrideCommand(),
+		a.schemaCommand("budget", "a budget", schemas.Budget))
+}
+
+func (a *app) budgetListCommand() *cobra.Command {
+	return &cobra.Command{
 		Use:               "list",
 		Short:             "List the budgets in order of precedence",
 		Long:              `List the budgets with their schedules. The first one that selects a group applies.`,
@@ -44,7 +49,11 @@ a group applies.`,
 				return a.print(view.BudgetsOf(list))
 			})
 		},
-	}, &cobra.Command{
+	}
+}
+
+func (a *app) budgetDeleteCommand() *cobra.Command {
+	return &cobra.Command{
 		Use:   "delete NAME…",
 		Short: "Delete budgets",
 		Long: `Delete budgets. The next budget that selects a group then applies to it; without one, its links
@@ -56,7 +65,7 @@ have no limit.`,
 			// Upsert keeps the other budgets. Without it, the empty list in the request would replace them.
 			return a.setBudgets(cmd.Context(), &adminv1.SetBudgetsRequest{Upsert: true, Remove: names})
 		},
-	}, a.budgetOverrideCommand(), a.schemaCommand("budget", "a budget", schemas.Budget))
+	}
 }
 
 // fetchBudgets returns the stored budgets in order of precedence.
@@ -113,37 +122,19 @@ unreachable.`,
 		Args:              argsBetween(1, 1, "one GROUP"),
 		ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := &adminv1.OverrideRateRequest{Group: args[0]}
-			// The error is examined below, because --rate may rightly be empty: --end takes no rate.
-			bitsPerSecond, err := budget.ParseRate(rate)
-			hasRateOrPeriod := rate != "" || period != 0
-			switch {
-			case end && hasRateOrPeriod:
-				return wrongUsage("--end can't be combined with --rate or --for", "")
-			case end:
-				// A request without an override ends the current one.
-			case rate == "" || period == 0:
-				return wrongUsage("an override needs --rate and --for", "To end one, use --end.")
-			case err != nil:
-				return wrongUsage("--rate "+err.Error(), "")
-			case period < time.Second || period > catalog.MaxRateOverride:
-				return wrongUsage(fmt.Sprintf("--for %v is not between 1s and %.0fh", period, catalog.MaxRateOverride.Hours()),
-					"For a longer time, change the budget at headquarters.")
-			default:
-				req.Override = &catalogv1.RateOverride{
-					Rate:   bitsPerSecond,
-					Reason: reason,
-					Until:  timestamppb.New(time.Now().Add(period)),
+			group := args[0]
+			if end {
+				if rate != "" || period != 0 {
+					return wrongUsage("--end can't be combined with --rate or --for", "")
 				}
+				return a.setRateOverride(cmd.Context(), group, nil /* override */)
 			}
 
-			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				r, err := client.Call(ctx, c.OverrideRate, req)
-				if err != nil {
-					return err
-				}
-				return a.print(view.BudgetOverrideOf(r))
-			})
+			override, err := parseRateOverride(rate, period, reason)
+			if err != nil {
+				return err
+			}
+			return a.setRateOverride(cmd.Context(), group, override)
 		},
 	}
 
@@ -152,6 +143,39 @@ unreachable.`,
 	cmd.Flags().StringVar(&reason, "reason", "", "reason for the override")
 	cmd.Flags().BoolVar(&end, "end", false, "end the override, so that the budget applies again")
 	return cmd
+}
+
+// parseRateOverride checks the values of --rate and --for, and returns an override that starts now.
+func parseRateOverride(rate string, period time.Duration, reason string) (*catalogv1.RateOverride, error) {
+	if rate == "" || period == 0 {
+		return nil, wrongUsage("an override needs --rate and --for", "To end one, use --end.")
+	}
+	bitsPerSecond, err := budget.ParseRate(rate)
+	if err != nil {
+		return nil, wrongUsage("--rate "+err.Error(), "")
+	}
+	if period < time.Second || period > catalog.MaxRateOverride {
+		return nil, wrongUsage(fmt.Sprintf("--for %v is not between 1s and %.0fh", period, catalog.MaxRateOverride.Hours()),
+			"For a longer time, change the budget at headquarters.")
+	}
+
+	return &catalogv1.RateOverride{
+		Rate:   bitsPerSecond,
+		Reason: reason,
+		Until:  timestamppb.New(time.Now().Add(period)),
+	}, nil
+}
+
+// setRateOverride sets the override for the link of group, and prints the result. A nil override ends the
+// current one.
+func (a *app) setRateOverride(ctx context.Context, group string, override *catalogv1.RateOverride) error {
+	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
+		r, err := client.Call(ctx, c.OverrideRate, &adminv1.OverrideRateRequest{Group: group, Override: override})
+		if err != nil {
+			return err
+		}
+		return a.print(view.BudgetOverrideOf(r))
+	})
 }
 
 // printWarnings prints each warning on its own line on stderr.
