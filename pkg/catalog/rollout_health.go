@@ -123,7 +123,7 @@ func (a *advancer) mustRegainHealth(g *catalogv1.RolloutGroup, o *catalogv1.Obse
 		return false
 	}
 	if o.State == ObservedDelivered || o.Running == nil {
-		return false // The group has all that the wave asks for, or no health was observed.
+		return false // The observation shows no lack of health.
 	}
 	if running.IsDone(o.Running.State) {
 		return false // The release is healthy there, or nothing uses it.

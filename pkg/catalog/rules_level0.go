@@ -31,10 +31,10 @@ const maxItemsAtLevel0 = 32
 // start aborts the rollouts that a new rollout supersedes, settles all rollouts below it, and adds its layers.
 func (l level0Rules) start(e *edit, start *catalogv1.StartRollout, actor string) *Refusal {
 	given := start.Rollout
-	switch n := len(given.Items); {
-	case n == 0:
+	if len(given.Items) == 0 {
 		return refuse(ErrInvalid, "no refs change")
-	case n > maxItemsAtLevel0:
+	}
+	if n := len(given.Items); n > maxItemsAtLevel0 {
 		return refuse(ErrInvalid, "%d refs: 1 to %d move together; upgrade all members of headquarters to move up "+
 			"to %d", n, maxItemsAtLevel0, maxItems)
 	}
@@ -83,8 +83,8 @@ func (level0Rules) supersede(e *edit, start *catalogv1.StartRollout, actor strin
 }
 
 // steer supports neither the verb continue nor a rollback past freezes. An abort stops a rollback halfway.
-// When a rollout is resumed, a rejected gate keeps the name and the reason of its rejection.
 func (l level0Rules) steer(a *advancer, steer *catalogv1.SteerRollout, actor string) *Refusal {
+	// Past names what the operator wants to ignore, such as freezes. These levels do not know that field.
 	steer = proto.CloneOf(steer)
 	steer.Past = ""
 
@@ -97,16 +97,28 @@ func (l level0Rules) steer(a *advancer, steer *catalogv1.SteerRollout, actor str
 		a.noteSteering(steer, actor)
 		return nil
 	case steer.Verb == SteerResume && int(a.rollout.Wave) < len(a.rollout.Waves):
-		// The later rules clear By and Detail of a rejected gate. The deferred calls restore both fields after
-		// the call of level3Rules.steer below.
-		for _, g := range a.rollout.Waves[a.rollout.Wave].Gates {
-			defer func(by, detail string) {
-				g.By = by
-				g.Detail = detail
-			}(g.By, g.Detail)
-		}
+		return l.resumeKeepingRejections(a, steer, actor)
 	}
 	return l.level3Rules.steer(a, steer, actor)
+}
+
+// resumeKeepingRejections resumes a rollout that has a current wave. The later rules clear who rejected a gate
+// and why, but these levels keep that. So it saves both fields of each gate, and restores them afterwards.
+func (l level0Rules) resumeKeepingRejections(a *advancer, steer *catalogv1.SteerRollout, actor string) *Refusal {
+	type rejection struct{ by, detail string }
+	gates := a.rollout.Waves[a.rollout.Wave].Gates
+	saved := make([]rejection, len(gates))
+	for i, g := range gates {
+		saved[i] = rejection{by: g.By, detail: g.Detail}
+	}
+
+	refusal := l.level3Rules.steer(a, steer, actor)
+
+	for i, g := range gates {
+		g.By = saved[i].by
+		g.Detail = saved[i].detail
+	}
+	return refusal
 }
 
 func (level0Rules) whyHeld(ref Ref, r *catalogv1.Rollout) string { return underRollout(ref, r).Message }
@@ -137,7 +149,8 @@ func (level0Rules) imageUsers(*state, *catalogv1.Rollout, []*catalogv1.Rollout) 
 // once as the wave allows.
 func (level0Rules) rollBackGroups(a *advancer) (changed bool) {
 	for wave, plan := range slices.Backward(a.rollout.Plan.Waves) {
-		changed = a.failOverdueRollbacks(uint32(wave), plan)
+		failedAny := a.failOverdueRollbacks(uint32(wave), plan)
+
 		inProgress := 0
 		for g := range a.groupsOf(uint32(wave)) {
 			if g.Phase == GroupRollingBack {
@@ -145,16 +158,20 @@ func (level0Rules) rollBackGroups(a *advancer) (changed bool) {
 			}
 		}
 
+		startedAny := false
 		for g := range a.groupsOf(uint32(wave)) {
 			if a.releasedGroups[g.Group] && inProgress < int(plan.MaxConcurrent) {
 				a.removeFromRelease(g)
 				inProgress++
-				changed = true
+				startedAny = true
 			}
 		}
 
-		if changed || inProgress > 0 {
-			return changed
+		if failedAny || startedAny {
+			return true
+		}
+		if inProgress > 0 {
+			return false // The earlier waves must wait for this one.
 		}
 	}
 	a.endRollback()

@@ -67,6 +67,7 @@ func ValidateScope(scope *catalogv1.Scope) error {
 		all = append(all, s.GetRepositories()...)
 		all = append(all, s.GetExclude()...)
 	}
+	// Do not return the result directly, since an error that contains a nil *Refusal is not nil.
 	if err := validatePatterns("scope", all); err != nil {
 		return err
 	}
@@ -113,12 +114,21 @@ func Union(scopes ...*catalogv1.Scope) *catalogv1.Scope {
 
 	out := &catalogv1.Scope{}
 	for i, s := range subs {
-		absorbsIt := func(other *catalogv1.Subscription) bool { return absorbs(other, s) }
-		if !slices.ContainsFunc(subs[:i], absorbsIt) && !slices.ContainsFunc(subs[i+1:], absorbsIt) {
+		if !isAbsorbedByOther(subs, i) {
 			out.AnyOf = append(out.AnyOf, s)
 		}
 	}
 	return out
+}
+
+// isAbsorbedByOther reports whether another subscription in the list makes subs[i] redundant.
+func isAbsorbedByOther(subs []*catalogv1.Subscription, i int) bool {
+	for j, other := range subs {
+		if j != i && absorbs(other, subs[i]) {
+			return true
+		}
+	}
+	return false
 }
 
 // canonicalSubscription returns a copy of s with sorted and unique patterns, and without a filter of tags. It
@@ -169,24 +179,31 @@ func keepsAsManyTags(a, b *catalogv1.Subscription) bool {
 // ScopeHash returns the scope hash for the position of a group with the given demand. parentHash is the scope
 // hash in its parent's position, which is empty if the parent is headquarters. parentDemand is the demand from
 // which that hash was computed, or nil if it is not known.
-//
-// There are two cases:
-//
-//   - Usually the parent has all records of the demand, since its own demand includes those of the groups below it.
-//     The hash then depends only on the demand, so the group can move to a parent further up without a resync.
-//   - If the parent's scope is narrower or not known, the hash also depends on the parent's hash. It then changes
-//     whenever a scope on the path to headquarters changes.
 func ScopeHash(parentHash string, parentDemand, demand *catalogv1.Scope) string {
-	own := scopeHash(noParentHash, demand)
-	if parentHash == "" {
-		return own
+	// This is the usual case, since a parent's demand includes those of the groups below it. The hash then depends
+	// only on the demand, so the group can move to a parent further up without a resync.
+	if parentHasAllOf(demand, parentHash, parentDemand) {
+		return scopeHash(noParentHash, demand)
 	}
 
-	parentHasItsDemand := parentDemand != nil && parentHash == scopeHash(noParentHash, parentDemand)
-	if parentHasItsDemand && covers(parentDemand, demand) {
-		return own
-	}
+	// The group may get only a part of its demand. So its hash must change whenever a scope on the path to
+	// headquarters changes.
 	return scopeHash(parentHash, demand)
+}
+
+// parentHasAllOf reports whether a parent is known to have all records of a demand. The other arguments are as for
+// ScopeHash.
+func parentHasAllOf(demand *catalogv1.Scope, parentHash string, parentDemand *catalogv1.Scope) bool {
+	if parentHash == "" {
+		return true // The parent is headquarters.
+	}
+	if parentDemand == nil {
+		return false // The parent's scope is not known.
+	}
+	if parentHash != scopeHash(noParentHash, parentDemand) {
+		return false // The parent itself may get only a part of its demand.
+	}
+	return covers(parentDemand, demand)
 }
 
 // Covers reports whether outer selects everything that inner selects. It only compares their patterns, so it
@@ -209,10 +226,9 @@ func covers(outer, inner *catalogv1.Scope) bool {
 
 	// outer may have merged the remaining subscriptions with others (see Combine), so compare single patterns.
 	patterns := newCoverage(outerSubs)
-	anyPattern := func(int, string) bool { return true }
 	for _, s := range remaining {
 		for _, p := range s.Repositories {
-			if !patterns.covers(p, s, anyPattern) {
+			if !patterns.covers(p, s) {
 				return false
 			}
 		}

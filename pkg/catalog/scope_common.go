@@ -17,40 +17,47 @@ import (
 // A pattern "covers" another if it selects at least the same repositories and tags. If the patterns of other cover
 // a subscription of scope, that subscription stays as it is.
 func Common(scope, other *catalogv1.Scope) *catalogv1.Scope {
-	others := Union(other).AnyOf
-	patterns := newCoverage(others)
-	anyPattern := func(int, string) bool { return true }
+	otherSubs := Union(other).AnyOf
+	otherPatterns := newCoverage(otherSubs)
 
-	// coveredSubs gets the patterns of scope that other covers completely. For each remaining pattern of
-	// scope, narrowedSubs gets the patterns of other that lie within it, with the exclusions of both.
 	var coveredSubs, narrowedSubs []*catalogv1.Subscription
 	for _, s := range Union(scope).AnyOf {
-		covered := &catalogv1.Subscription{Exclude: s.Exclude, Keep: s.Keep}
-		var uncovered []string
+		var covered, uncovered []string
 		for _, p := range s.Repositories {
-			if patterns.covers(p, s, anyPattern) {
-				covered.Repositories = append(covered.Repositories, p)
+			if otherPatterns.covers(p, s) {
+				covered = append(covered, p)
 			} else {
 				uncovered = append(uncovered, p)
 			}
 		}
-		coveredSubs = append(coveredSubs, covered)
+
+		// A covered pattern, such as lib/base in the example, is common as a whole.
+		coveredSubs = append(coveredSubs, &catalogv1.Subscription{Repositories: covered, Exclude: s.Exclude, Keep: s.Keep})
 		if len(uncovered) == 0 {
 			continue
 		}
 
-		isUncovered := func(p string) bool { return slices.Contains(uncovered, p) }
-		for _, o := range others {
-			part := &catalogv1.Subscription{Exclude: slices.Concat(s.Exclude, o.Exclude), Keep: s.Keep}
-			for _, narrow := range o.Repositories {
-				if slices.ContainsFunc(append(widerThan(narrow), narrow), isUncovered) {
-					part.Repositories = append(part.Repositories, narrow)
-				}
-			}
-			narrowedSubs = append(narrowedSubs, part)
+		// An uncovered pattern, such as app/**, is narrowed to the patterns of other that lie within it.
+		for _, o := range otherSubs {
+			narrowedSubs = append(narrowedSubs, &catalogv1.Subscription{
+				Repositories: patternsWithin(o.Repositories, uncovered),
+				Exclude:      slices.Concat(s.Exclude, o.Exclude),
+				Keep:         s.Keep,
+			})
 		}
 	}
 	return unionWithoutCovered(coveredSubs, narrowedSubs)
+}
+
+// patternsWithin returns those of the patterns that are equal to, or clearly narrower than, one of the bounds.
+func patternsWithin(patterns, bounds []string) (within []string) {
+	isBound := func(p string) bool { return slices.Contains(bounds, p) }
+	for _, p := range patterns {
+		if slices.ContainsFunc(sameOrWider(p), isBound) {
+			within = append(within, p)
+		}
+	}
+	return within
 }
 
 // unionWithoutCovered returns the union of two lists of subscriptions. It keeps fixedSubs as they are, and
@@ -61,15 +68,16 @@ func unionWithoutCovered(fixedSubs, optionalSubs []*catalogv1.Subscription) *cat
 	patterns := newCoverage(all)
 	kept := Union(&catalogv1.Scope{AnyOf: fixedSubs}).AnyOf
 	for i, s := range all {
-		if _, found := slices.BinarySearchFunc(kept, s, compareSubscriptions); found {
+		if _, isKept := slices.BinarySearchFunc(kept, s, compareSubscriptions); isKept {
 			continue
 		}
 
 		remaining := &catalogv1.Subscription{Exclude: s.Exclude, Keep: s.Keep}
 		for _, p := range s.Repositories {
-			// A pattern does not cover itself. Of equal patterns, the first covers the later ones.
-			isOtherOrEarlier := func(by int, pattern string) bool { return pattern != p || by < i }
-			if !patterns.covers(p, s, isOtherOrEarlier) {
+			// p must not be dropped in favour of itself. If several subscriptions have p, only an earlier one may
+			// cover a later one, so that one of them keeps it.
+			mayCover := func(subIndex int, pattern string) bool { return pattern != p || subIndex < i }
+			if !patterns.coversAmong(p, s, mayCover) {
 				remaining.Repositories = append(remaining.Repositories, p)
 			}
 		}

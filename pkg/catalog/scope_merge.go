@@ -39,19 +39,7 @@ func Patterns(scope *catalogv1.Scope) (n int) {
 // mergeSubscriptions returns a scope in canonical form that selects the same as the given scope, with fewer
 // patterns.
 func mergeSubscriptions(scope *catalogv1.Scope) *catalogv1.Scope {
-	// Merge the subscriptions that have the same exclusions and the same keep.
-	var subs []*catalogv1.Subscription
-	indexByKey := map[string]int{}
-	for _, s := range scope.GetAnyOf() {
-		key := fmt.Sprintf("%d %q", s.Keep, s.Exclude)
-		i, found := indexByKey[key]
-		if !found {
-			i = len(subs)
-			indexByKey[key] = i
-			subs = append(subs, &catalogv1.Subscription{Exclude: s.Exclude, Keep: s.Keep})
-		}
-		subs[i].Repositories = append(subs[i].Repositories, s.Repositories...)
-	}
+	subs := mergeByExclusionsAndKeep(scope.GetAnyOf())
 
 	// Remove each pattern that another pattern covers.
 	patterns := newCoverage(subs)
@@ -59,14 +47,31 @@ func mergeSubscriptions(scope *catalogv1.Scope) *catalogv1.Scope {
 	for i, s := range subs {
 		remaining := &catalogv1.Subscription{Exclude: s.Exclude, Keep: s.Keep}
 		for _, p := range s.Repositories {
-			isOtherPattern := func(by int, pattern string) bool { return by != i || pattern != p }
-			if !patterns.covers(p, s, isOtherPattern) {
+			// The index also contains p itself, which must not count.
+			isOtherPattern := func(subIndex int, pattern string) bool { return subIndex != i || pattern != p }
+			if !patterns.coversAmong(p, s, isOtherPattern) {
 				remaining.Repositories = append(remaining.Repositories, p)
 			}
 		}
 		out.AnyOf = append(out.AnyOf, remaining)
 	}
 	return Union(out)
+}
+
+// mergeByExclusionsAndKeep merges the subscriptions that have the same exclusions and keep the same number of tags.
+func mergeByExclusionsAndKeep(subs []*catalogv1.Subscription) (merged []*catalogv1.Subscription) {
+	byKey := map[string]*catalogv1.Subscription{}
+	for _, s := range subs {
+		key := fmt.Sprintf("%d %q", s.Keep, s.Exclude)
+		into := byKey[key]
+		if into == nil {
+			into = &catalogv1.Subscription{Exclude: s.Exclude, Keep: s.Keep}
+			byKey[key] = into
+			merged = append(merged, into)
+		}
+		into.Repositories = append(into.Repositories, s.Repositories...)
+	}
+	return merged
 }
 
 // coverage is an index of the patterns in a list of subscriptions. It finds out whether one of them covers a
@@ -93,15 +98,19 @@ func newCoverage(subs []*catalogv1.Subscription) coverage {
 // covers reports whether an indexed pattern selects everything that pattern selects. pattern belongs to the
 // subscription s. The subscription of the indexed pattern must keep at least as many tags as s, and must have no
 // exclusion that s lacks.
-//
-// Only the indexed patterns for which isCandidate returns true are considered. isCandidate gets the index of a
-// subscription, and one of its patterns.
-func (c coverage) covers(pattern string, s *catalogv1.Subscription,
-	isCandidate func(by int, pattern string) bool) bool {
-	for _, wider := range append(widerThan(pattern), pattern) {
-		for _, i := range c.byPattern[wider] {
+func (c coverage) covers(pattern string, s *catalogv1.Subscription) bool {
+	anyPattern := func(int, string) bool { return true }
+	return c.coversAmong(pattern, s, anyPattern)
+}
+
+// coversAmong is like covers, but considers only the indexed patterns for which isCandidate returns true.
+// isCandidate gets the index of a subscription in c.subs, and one of its patterns.
+func (c coverage) coversAmong(pattern string, s *catalogv1.Subscription,
+	isCandidate func(subIndex int, pattern string) bool) bool {
+	for _, covering := range sameOrWider(pattern) {
+		for _, i := range c.byPattern[covering] {
 			other := c.subs[i]
-			if isCandidate(i, wider) && keepsAsManyTags(other, s) && isSubset(other.Exclude, s.Exclude) {
+			if isCandidate(i, covering) && keepsAsManyTags(other, s) && isSubset(other.Exclude, s.Exclude) {
 				return true
 			}
 		}
@@ -109,21 +118,28 @@ func (c coverage) covers(pattern string, s *catalogv1.Subscription,
 	return false
 }
 
-// widerThan returns patterns that select everything that the given pattern selects, and more. For "a/b/*",
-// these are "**", "a/**" and "a/b/**".
-func widerThan(pattern string) []string {
+// sameOrWider returns patterns that select everything that the given pattern selects. For "a/b/*", these are "**",
+// "a/**", "a/b/**" and the pattern itself.
+func sameOrWider(pattern string) []string {
 	var out []string
 	if pattern != everything {
 		out = append(out, everything)
 	}
 
-	// Each slash before the first special character ends a literal prefix.
-	for i := 0; i < len(pattern) && !strings.ContainsRune(`*?[{\`, rune(pattern[i])); i++ {
-		if pattern[i] == '/' && pattern[i+1:] != everything {
-			out = append(out, pattern[:i+1]+everything)
+	// Each slash before the first special character ends a directory, which is widened with "**".
+	literal := pattern
+	if i := strings.IndexAny(pattern, `*?[{\`); i >= 0 {
+		literal = pattern[:i]
+	}
+	for i := range len(literal) {
+		if literal[i] != '/' {
+			continue
+		}
+		if wider := literal[:i+1] + everything; wider != pattern {
+			out = append(out, wider)
 		}
 	}
-	return out
+	return append(out, pattern)
 }
 
 // isSubset reports whether each pattern in a is also in b. Both lists must be sorted.

@@ -21,7 +21,7 @@ func (s *Snapshot) SignaturesOf(
 	rec *catalogv1.Record, image string, children func(index *catalogv1.Descriptor) []string,
 ) (found []*catalogv1.Record) {
 	repo := rec.GetRepository()
-	if image == "" || !s.hasFallbackPrefix(repo) {
+	if image == "" || !s.mayHaveSignatureTags(repo) {
 		return nil
 	}
 
@@ -31,7 +31,8 @@ func (s *Snapshot) SignaturesOf(
 	for i := 0; i < len(subjects); i++ {
 		candidates := s.records.withPrefix(repo, fallbackPrefix+subjects[i])
 		for signature := range s.records.decodeAll(candidates) {
-			if SignedDigest(signature.GetTag()) == "" || Tombstone(signature) {
+			isCosignTag := SignedDigest(signature.GetTag()) != ""
+			if !isCosignTag || Tombstone(signature) {
 				continue
 			}
 			found = append(found, signature)
@@ -44,8 +45,9 @@ func (s *Snapshot) SignaturesOf(
 	return found
 }
 
-// hasFallbackPrefix reports whether a repository has any tag that begins with "sha256-", as cosign's tags do.
-func (s *Snapshot) hasFallbackPrefix(repo string) bool {
+// mayHaveSignatureTags reports whether a repository has any tag that begins with fallbackPrefix, "sha256-", as
+// cosign's tags do.
+func (s *Snapshot) mayHaveSignatureTags(repo string) bool {
 	for range s.records.withPrefix(repo, fallbackPrefix) {
 		return true
 	}
@@ -55,24 +57,30 @@ func (s *Snapshot) hasFallbackPrefix(repo string) bool {
 // partsOf returns the short digests of an image, of its children and of its referrers, sorted. The arguments
 // are as for SignaturesOf.
 func partsOf(rec *catalogv1.Record, image string, children func(*catalogv1.Descriptor) []string) []string {
-	parts := []string{shortDigest(image)}
-	isListed := false
+	shortImage := shortDigest(image)
+	parts := []string{shortImage}
+
+	// The record may list the children of an index. That list has short digests already.
+	areChildrenListed := false
 	for _, index := range rec.GetLifecycle().GetIndexes() {
-		if index.GetDigest() == parts[0] {
+		if index.GetDigest() == shortImage {
 			parts = append(parts, index.GetChildren()...)
-			isListed = true
+			areChildrenListed = true
 		}
 	}
 
-	for _, c := range Content(rec) {
-		if c.Descriptor.GetDigest() != image {
+	// Find the image among those of the record, which has several during a rollout.
+	for _, target := range Content(rec) {
+		if target.Descriptor.GetDigest() != image {
 			continue
 		}
-		for _, referrer := range c.Referrers {
+		for _, referrer := range target.Referrers {
 			parts = append(parts, shortDigest(referrer.GetDigest()))
 		}
-		if isIndex(c.Descriptor) && !isListed && children != nil {
-			for _, child := range children(c.Descriptor) {
+
+		needsChildren := isIndex(target.Descriptor) && !areChildrenListed
+		if needsChildren && children != nil {
+			for _, child := range children(target.Descriptor) {
 				parts = append(parts, shortDigest(child))
 			}
 		}

@@ -17,6 +17,8 @@ import (
 // has all changes, the "sum" (a hash over these changes), and the "scope hash" (a hash of the repositories
 // that it receives). A group that can't continue from its position gets a "resync", in which its parent sends
 // the records that it lacks.
+//
+// An "epoch" is the ID of one history of revisions. A new one begins when headquarters is founded or restored.
 type Snapshot struct {
 	state
 	// sums contains the sums of recent revisions: see SumAt.
@@ -44,7 +46,8 @@ func (s *Snapshot) Resyncing() string { return s.resyncID }
 func (s *Snapshot) Restoring() bool { return s.restoreID != "" }
 
 // Accepted returns the epoch that an operator has accepted in place of the current one, until the group has
-// received it completely. It returns "" if there is no such epoch.
+// received it completely. It returns "" if there is no such epoch. A group needs that consent to follow a catalog
+// whose history is foreign to its own.
 func (s *Snapshot) Accepted() string { return s.acceptedEpoch }
 
 // EpochOf returns the epoch to which the revision of a record belongs. The record must come from this
@@ -59,15 +62,20 @@ func (s *Snapshot) EpochOf(rec *catalogv1.Record) string {
 	}
 
 	stored, ok := s.get(RefOf(rec))
-	if !ok || s.isOfReplacedEpoch(RefOf(rec)) {
+	if !ok {
 		return ""
 	}
+	if s.isOfReplacedEpoch(RefOf(rec)) {
+		return "" // A resync is replacing the catalog, and has not sent this ref yet.
+	}
+
 	// rec belongs to the current epoch only if the stored record is the same change, or a later one.
-	isOtherChange := stored.Revision == rec.GetRevision() && !bytes.Equal(stored.Sum, rec.GetSum())
-	if stored.Revision < rec.GetRevision() || isOtherChange {
-		return ""
+	isSameChange := stored.Revision == rec.GetRevision() && bytes.Equal(stored.Sum, rec.GetSum())
+	isLaterChange := stored.Revision > rec.GetRevision()
+	if isSameChange || isLaterChange {
+		return s.position.Epoch
 	}
-	return s.position.Epoch
+	return ""
 }
 
 // Demand returns the group's demand: the repositories that it has asked of its parent, and from which the
@@ -84,22 +92,29 @@ func (s *Snapshot) PrunedEarly() uint64 { return s.prunedEarly }
 // Whole reports whether the catalog has all records of headquarters, up to its position.
 func (s *Snapshot) Whole() bool {
 	all := &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: []string{everything}}}}
-	return s.isHeadquarters || s.position.Scope == scopeHash(noParentHash, all)
+	receivesAll := s.position.Scope == scopeHash(noParentHash, all)
+	return s.isHeadquarters || receivesAll
 }
 
 // NeverLostRecords reports whether headquarters has never lost a record. If so, a ref that was published and
 // has no record at headquarters must have been deleted. It returns false once headquarters has been restored
 // from only a part of the catalog.
 func (s *Snapshot) NeverLostRecords() bool {
-	return !slices.ContainsFunc(s.ancestors, func(a *catalogv1.Ancestor) bool { return !a.GetWhole() })
+	for _, a := range s.ancestors {
+		if !a.GetWhole() {
+			return false
+		}
+	}
+	return true
 }
 
 // Members returns the members of the group ordered by site, without those that were removed.
 func (s *Snapshot) Members() []*catalogv1.Member {
-	if !slices.ContainsFunc(s.members, (*catalogv1.Member).GetRemoved) {
+	isRemoved := func(m *catalogv1.Member) bool { return m.GetRemoved() }
+	if !slices.ContainsFunc(s.members, isRemoved) {
 		return s.members
 	}
-	return slices.DeleteFunc(slices.Clone(s.members), (*catalogv1.Member).GetRemoved)
+	return slices.DeleteFunc(slices.Clone(s.members), isRemoved)
 }
 
 // AllMembers is like Members, but includes the members that were removed.
@@ -140,7 +155,9 @@ func (s *Snapshot) SumAt(revision uint64) ([]byte, bool) {
 	if at, ok := s.sums.Get(revisionSum{revision: revision}); ok {
 		return at.sum, true
 	}
-	sum := s.at(revision).GetSum()
+	// Each record has the sum at its own revision. rec is nil if no stored record has this revision.
+	rec := s.at(revision)
+	sum := rec.GetSum()
 	return sum, sum != nil
 }
 
@@ -170,8 +187,9 @@ func (s *Snapshot) relationTo(child *catalogv1.Position) Relation {
 
 	// Two catalogs can have the same epoch and different histories, if one was restored from a backup and has
 	// changed since. So the child is foreign if both sums are known and differ.
-	sum, known := s.SumAt(child.Revision)
-	if known && !bytes.Equal(sum, child.Sum) && len(child.Sum) > 0 {
+	ownSum, hasOwnSum := s.SumAt(child.Revision)
+	areBothKnown := hasOwnSum && len(child.Sum) > 0
+	if areBothKnown && !bytes.Equal(ownSum, child.Sum) {
 		return RelationForeign
 	}
 	return RelationFollows

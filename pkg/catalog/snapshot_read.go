@@ -45,6 +45,7 @@ func Scan(r io.Reader, each func(*catalogv1.Record) error) (*Snapshot, error) {
 
 		last = RefOf(rec)
 		rec = m.withTracesRestored(rec)
+		// The check of the running rollouts at the end of the stream needs these records.
 		if len(rec.Releases) > 0 {
 			m.put(rec)
 		}
@@ -138,14 +139,15 @@ func readLength(r *bufio.Reader) (size uint64, prefix []byte, err error) {
 
 		isLastByte := b < 0x80 // In a varint, the high bit means that another byte follows.
 		if isLastByte {
-			size, n := protowire.ConsumeVarint(prefix)
-			if n != len(prefix) {
-				break
-			}
-			return size, prefix, nil
+			break
 		}
 	}
-	return 0, nil, fmt.Errorf("%w: not a length: % x", ErrCorrupt, prefix)
+
+	size, n := protowire.ConsumeVarint(prefix) // n is negative if the varint has not ended.
+	if n != len(prefix) {
+		return 0, nil, fmt.Errorf("%w: not a length: % x", ErrCorrupt, prefix)
+	}
+	return size, prefix, nil
 }
 
 // corrupt returns an error that wraps ErrCorrupt.
@@ -160,52 +162,43 @@ func (m *Machine) restoreItem(item *catalogv1.SnapshotItem, first bool) error {
 		return corrupt("the header comes first, once")
 	}
 
-	var refusal *Refusal
 	switch k := item.Kind.(type) {
 	case *catalogv1.SnapshotItem_Header:
 		return m.restoreHeader(k.Header)
 	case *catalogv1.SnapshotItem_Record:
-		refusal = validateRecord(k.Record)
-		if refusal == nil {
-			if _, exists := m.records.find(RefOf(k.Record)); exists {
-				return corrupt("%s twice", RefOf(k.Record))
-			}
-			m.put(m.withTracesRestored(k.Record))
-		}
-	case *catalogv1.SnapshotItem_Member:
-		refusal = m.setMember(k.Member)
-	case *catalogv1.SnapshotItem_Group:
-		refusal = m.setGroup(k.Group)
-	case *catalogv1.SnapshotItem_Conflict:
-		refusal = validateConflict(k.Conflict)
-		if refusal == nil {
-			m.conflicts.Set(k.Conflict)
-		}
-	case *catalogv1.SnapshotItem_Deletion:
-		refusal = validateDeletion(k.Deletion)
-		if refusal == nil {
-			m.deletions.Set(k.Deletion)
-		}
+		return m.restoreRecordItem(k.Record)
 	case *catalogv1.SnapshotItem_Rollout:
-		refusal = validateRollout(k.Rollout)
-		if refusal == nil {
-			if !m.isHeadquarters && m.restoreID == "" {
-				return corrupt("a rollout below headquarters")
-			}
-			m.rollouts.Set(k.Rollout)
+		return m.restoreRolloutItem(k.Rollout)
+	case *catalogv1.SnapshotItem_Member:
+		if err := m.setMember(k.Member); err != nil {
+			return corrupt("%v", err)
 		}
+	case *catalogv1.SnapshotItem_Group:
+		if err := m.setGroup(k.Group); err != nil {
+			return corrupt("%v", err)
+		}
+	case *catalogv1.SnapshotItem_Conflict:
+		if err := validateConflict(k.Conflict); err != nil {
+			return corrupt("%v", err)
+		}
+		m.conflicts.Set(k.Conflict)
+	case *catalogv1.SnapshotItem_Deletion:
+		if err := validateDeletion(k.Deletion); err != nil {
+			return corrupt("%v", err)
+		}
+		m.deletions.Set(k.Deletion)
 	case *catalogv1.SnapshotItem_Archived:
 		m.archived = append(m.archived, k.Archived) // finishRestore checks these together.
 	case *catalogv1.SnapshotItem_FreezeBelow:
-		refusal = validateWholeFreeze(k.FreezeBelow)
-		if refusal == nil {
-			m.setFreezeBelow(k.FreezeBelow)
+		if err := validateWholeFreeze(k.FreezeBelow); err != nil {
+			return corrupt("%v", err)
 		}
+		m.setFreezeBelow(k.FreezeBelow)
 	case *catalogv1.SnapshotItem_FrozenTag:
-		refusal = validateFrozenTags(k.FrozenTag)
-		if refusal == nil {
-			m.setFrozenTag(k.FrozenTag)
+		if err := validateFrozenTags(k.FrozenTag); err != nil {
+			return corrupt("%v", err)
 		}
+		m.setFrozenTag(k.FrozenTag)
 	case *catalogv1.SnapshotItem_Episode:
 		m.episodes.Set(k.Episode)
 	case *catalogv1.SnapshotItem_ReporterToken:
@@ -223,46 +216,41 @@ func (m *Machine) restoreItem(item *catalogv1.SnapshotItem, first bool) error {
 	default:
 		return fmt.Errorf("%w: an item of an unknown kind", ErrNewer)
 	}
+	return nil
+}
 
-	if refusal != nil {
-		return corrupt("%v", refusal)
+// restoreRecordItem checks a record of a snapshot, and adds it to the machine.
+func (m *Machine) restoreRecordItem(rec *catalogv1.Record) error {
+	if err := validateRecord(rec); err != nil {
+		return corrupt("%v", err)
 	}
+	if _, exists := m.records.find(RefOf(rec)); exists {
+		return corrupt("%s twice", RefOf(rec))
+	}
+	m.put(m.withTracesRestored(rec)) // A snapshot leaves out some traces of a record: see trace.go.
+	return nil
+}
+
+// restoreRolloutItem checks a rollout of a snapshot, and adds it to the machine.
+func (m *Machine) restoreRolloutItem(r *catalogv1.Rollout) error {
+	if err := validateRollout(r); err != nil {
+		return corrupt("%v", err)
+	}
+	isBecomingHeadquarters := m.restoreID != ""
+	if !m.isHeadquarters && !isBecomingHeadquarters {
+		return corrupt("a rollout below headquarters")
+	}
+	m.rollouts.Set(r)
 	return nil
 }
 
 // restoreHeader checks the header of a snapshot, and sets the machine's state from it.
 func (m *Machine) restoreHeader(header *catalogv1.SnapshotHeader) error {
-	switch {
-	case header.Format > formatWithLevel:
-		return fmt.Errorf("%w: format %d, and this version reads up to %d: upgrade it", ErrNewer, header.Format,
-			formatWithLevel)
-	case header.Level > feature.Latest:
-		return fmt.Errorf("%w: feature level %d, and this version knows %d: upgrade it", ErrNewer, header.Level,
-			feature.Latest)
-	case header.Format < formatWithoutLevel, header.Format == formatWithoutLevel && header.Level > feature.FirstRelease:
-		return corrupt("format %d at feature level %d", header.Format, header.Level)
+	if err := checkHeaderFormat(header); err != nil {
+		return err
 	}
-
-	position := header.Position
-	if position == nil {
-		return corrupt("no position")
-	}
-	if err := validateHeaderPosition(header); err != nil {
-		return corrupt("%v", err)
-	}
-	if err := validateAncestors(header.Ancestors); err != nil {
-		return corrupt("%v", err)
-	}
-
-	cannotResync := header.Founded || position.Epoch == ""
-	if header.Resync != "" && cannotResync {
-		return corrupt("headquarters, or a catalog without an epoch, in a resync")
-	}
-	if !isHeaderConsistent(header) {
-		return corrupt("its header is inconsistent")
-	}
-	if err := ValidateScope(header.Demand); err != nil {
-		return corrupt("%v", err)
+	if err := checkHeaderHistory(header); err != nil {
+		return err
 	}
 
 	if header.Settings != nil {
@@ -296,11 +284,60 @@ func (m *Machine) restoreHeader(header *catalogv1.SnapshotHeader) error {
 	m.prunedEarly = header.PrunedEarly
 	m.recovery = header.Recovery
 
-	// Call setPosition only if the position has a sum, the hash over all changes so far, since it adds that to the
-	// recent sums. An empty catalog or a new resync has none.
-	m.position = position
-	if len(position.Sum) == sumSize {
-		m.setPosition(position)
+	// A position usually has a sum, the hash over all changes so far. An empty catalog or a new resync has none.
+	if len(header.Position.Sum) == sumSize {
+		m.setPosition(header.Position) // This also adds the sum to the recent sums.
+	} else {
+		m.position = header.Position
+	}
+	return nil
+}
+
+// checkHeaderFormat checks that this version can read a snapshot's format and its feature level, and that the two
+// fit together.
+func checkHeaderFormat(header *catalogv1.SnapshotHeader) error {
+	if header.Format > formatWithLevel {
+		return fmt.Errorf("%w: format %d, and this version reads up to %d: upgrade it", ErrNewer, header.Format,
+			formatWithLevel)
+	}
+	if header.Level > feature.Latest {
+		return fmt.Errorf("%w: feature level %d, and this version knows %d: upgrade it", ErrNewer, header.Level,
+			feature.Latest)
+	}
+
+	minFormat := uint32(formatWithoutLevel)
+	if header.Level > feature.FirstRelease {
+		minFormat = formatWithLevel
+	}
+	if header.Format < minFormat {
+		return corrupt("format %d at feature level %d", header.Format, header.Level)
+	}
+	return nil
+}
+
+// checkHeaderHistory checks the fields of a header that say which catalog the group has, and how it gets it. A
+// group either has founded the catalog as headquarters, or receives it from its parent. It may be in a "resync",
+// in which the parent sends the records that it lacks.
+func checkHeaderHistory(header *catalogv1.SnapshotHeader) error {
+	if header.Position == nil {
+		return corrupt("no position")
+	}
+	if err := validateHeaderPosition(header); err != nil {
+		return corrupt("%v", err)
+	}
+	if err := validateAncestors(header.Ancestors); err != nil {
+		return corrupt("%v", err)
+	}
+
+	cannotResync := header.Founded || header.Position.Epoch == ""
+	if header.Resync != "" && cannotResync {
+		return corrupt("headquarters, or a catalog without an epoch, in a resync")
+	}
+	if !isHeaderConsistent(header) {
+		return corrupt("its header is inconsistent")
+	}
+	if err := ValidateScope(header.Demand); err != nil {
+		return corrupt("%v", err)
 	}
 	return nil
 }
@@ -338,7 +375,10 @@ func isHeaderConsistent(header *catalogv1.SnapshotHeader) bool {
 
 	// Headquarters follows no parent.
 	hasFollowerFields := header.Accepted != "" || header.Demand != nil
-	return !header.Founded || !hasFollowerFields
+	if header.Founded && hasFollowerFields {
+		return false
+	}
+	return true
 }
 
 // restoreDelivery checks and restores the fields of a header that control the delivery of images: the
@@ -378,25 +418,24 @@ func (m *Machine) restoreDelivery(header *catalogv1.SnapshotHeader) error {
 		return corrupt("%v", err)
 	}
 
-	m.policies = header.Policies
-	m.freeze = header.Freeze
-	m.freezesAbove = header.FreezesAbove
 	if err := validateReleased(header.Released); err != nil {
 		return corrupt("%v", err)
 	}
 	if err := validateUndone(header.Undone); err != nil {
 		return corrupt("%v", err)
 	}
+	if err := validateRateOverride(header.RateOverride); err != nil {
+		return corrupt("%v", err)
+	}
 
+	m.policies = header.Policies
+	m.freeze = header.Freeze
+	m.freezesAbove = header.FreezesAbove
 	m.putAccess(header.Access)
 	m.tokens = header.Tokens
 	m.plans = header.Plans
 	m.archived = header.Archived
 	m.released = header.Released
-
-	if err := validateRateOverride(header.RateOverride); err != nil {
-		return corrupt("%v", err)
-	}
 	m.undone = header.Undone
 	m.rateOverride = header.RateOverride
 	return nil
@@ -406,9 +445,13 @@ func (m *Machine) restoreDelivery(header *catalogv1.SnapshotHeader) error {
 // for the refs that a later rollout has taken over.
 func (m *Machine) checkRollouts() (err error) {
 	m.rollouts.Scan(func(r *catalogv1.Rollout) bool {
+		if Ended(r) {
+			return true
+		}
 		for _, it := range r.Items {
 			rec, _ := m.get(itemRef(it))
-			if !Ended(r) && !m.isCovered(it) && layerIndex(rec, r.Id) < 0 {
+			hasEntry := layerIndex(rec, r.Id) >= 0
+			if !hasEntry && !m.isCovered(it) {
 				err = corrupt("rollout %s is running, but %s has no release of it", r.Id, itemRef(it))
 			}
 		}
@@ -441,11 +484,12 @@ func (m *Machine) finishRestore(in *itemReader, trailer *catalogv1.SnapshotTrail
 		}
 	}
 
-	if _, err := in.reader.ReadByte(); !errors.Is(err, io.EOF) {
-		if err != nil {
-			return err
-		}
-		return corrupt("more after its end")
+	_, err := in.reader.ReadByte()
+	switch {
+	case errors.Is(err, io.EOF):
+		return nil
+	case err != nil:
+		return err
 	}
-	return nil
+	return corrupt("more after its end")
 }
