@@ -92,7 +92,9 @@ func (s *Snapshot) header() *catalogv1.SnapshotHeader {
 		header.Format = formatWithLevel
 	}
 	if s.groupLevel >= feature.RolloutArchive {
-		header.Archived = nil // From this level on, each archived rollout is an item of its own.
+		// Earlier levels keep the latest archived rollouts in the header. From this level on, each archived
+		// rollout is an item of its own.
+		header.Archived = nil
 	}
 	if !s.clock.IsZero() {
 		header.Clock = timestamppb.New(s.clock)
@@ -110,23 +112,7 @@ func (s *Snapshot) forEachItem(put func(*catalogv1.SnapshotItem)) {
 	for g := range s.Groups() {
 		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Group{Group: g}})
 	}
-
-	// The refs that the current resync has sent are written in batches.
-	seen := &catalogv1.ResyncSeen{}
-	flush := func() {
-		if len(seen.Refs) > 0 {
-			put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_ResyncSeen{ResyncSeen: seen}})
-			seen.Refs = seen.Refs[:0]
-		}
-	}
-	s.resyncSeen.Scan(func(ref Ref) bool {
-		seen.Refs = append(seen.Refs, ref.String())
-		if len(seen.Refs) == seenRefsPerItem {
-			flush()
-		}
-		return true
-	})
-	flush()
+	s.putResyncSeen(put)
 
 	for c := range s.AllConflicts() {
 		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Conflict{Conflict: c}})
@@ -165,6 +151,24 @@ func (s *Snapshot) forEachItem(put func(*catalogv1.SnapshotItem)) {
 	// The records must follow the rollouts, from which a reader restores their traces: see trace.go.
 	for rec := range s.Records() {
 		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Record{Record: s.withoutTraces(rec)}})
+	}
+}
+
+// putResyncSeen calls put for batches of the refs that the current resync has sent. A resync is a series of
+// messages in which the parent sends the records that this group lacks.
+func (s *Snapshot) putResyncSeen(put func(*catalogv1.SnapshotItem)) {
+	batch := &catalogv1.ResyncSeen{}
+	item := &catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_ResyncSeen{ResyncSeen: batch}}
+	s.resyncSeen.Scan(func(ref Ref) bool {
+		batch.Refs = append(batch.Refs, ref.String())
+		if len(batch.Refs) == seenRefsPerItem {
+			put(item)
+			batch.Refs = batch.Refs[:0]
+		}
+		return true
+	})
+	if len(batch.Refs) > 0 {
+		put(item)
 	}
 }
 

@@ -14,7 +14,7 @@ import (
 // The caller must add the tags sorted by repository and tag, which is the order of [Snapshot.Records]. The
 // zero value is an empty Tally. It is not safe for concurrent use.
 type Tally struct {
-	// total hashes the names and digests of the finished repositories. It is created when it is first needed.
+	// total hashes the names and digests of the finished repositories: see totalHash.
 	total hash.Hash
 
 	// repo is the repository whose tags are being added.
@@ -24,7 +24,8 @@ type Tally struct {
 	// hasTags is true if repoContent is not empty.
 	hasTags bool
 
-	// If yield is not nil, it receives the digest of each repository, and total is not used.
+	// yield is set only by View.Digests, which needs the digest of each repository and no total. It then receives
+	// these digests, and total is not used.
 	yield func(repository, digest string) bool
 	// stopped is true once yield has returned false.
 	stopped bool
@@ -50,19 +51,20 @@ func (t *Tally) Add(repository, tag, target string, referrers ...string) {
 // with its target and referrers.
 //
 // But during a rollout or after a staged push, a record has Releases: further images, each with the groups
-// that should serve it in place of the record's own image, the base. Such a record is added under names that
-// no tag can have, so it never has the same digest as a plain tag.
+// that should serve it in place of the record's own image, the base. Such a record is added as several entries:
+// one for the base, and two for each release. Their names contain a space, which no tag can have. So the record
+// never has the same digest as a plain tag.
 func (t *Tally) AddRecord(rec *catalogv1.Record) {
 	if len(rec.GetReleases()) == 0 {
 		t.Add(rec.GetRepository(), rec.GetTag(), rec.GetTarget().GetDigest(), ReferrersOf(rec)...)
 		return
 	}
 
-	base := "base "
+	basePrefix := "base "
 	if rec.GetDeleted() {
-		base = "no base "
+		basePrefix = "no base " // The ref exists only for the groups of its releases.
 	}
-	t.Add(rec.GetRepository(), base+rec.GetTag(), rec.GetTarget().GetDigest(), ReferrersOf(rec)...)
+	t.Add(rec.GetRepository(), basePrefix+rec.GetTag(), rec.GetTarget().GetDigest(), ReferrersOf(rec)...)
 	for _, r := range rec.GetReleases() {
 		t.Add(rec.GetRepository(), "release "+rec.GetTag(), r.GetTarget().GetDigest(),
 			digestsOf(r.GetReferrers())...)
@@ -82,27 +84,28 @@ func (t *Tally) flush() {
 	t.hasTags = false
 	digest := hex.EncodeToString(sum[:])
 
-	if t.yield != nil {
-		if !t.stopped {
-			t.stopped = !t.yield(t.repo, digest)
-		}
-		return
+	switch {
+	case t.yield == nil:
+		var e encoder
+		e.text(t.repo)
+		e.text(digest)
+		t.totalHash().Write(e.Bytes())
+	case !t.stopped:
+		wantsMore := t.yield(t.repo, digest)
+		t.stopped = !wantsMore
 	}
+}
 
+// totalHash returns t.total. It creates that hash on the first call, so that the zero Tally is ready for use.
+func (t *Tally) totalHash() hash.Hash {
 	if t.total == nil {
 		t.total = sha256.New()
 	}
-	var e encoder
-	e.text(t.repo)
-	e.text(digest)
-	t.total.Write(e.Bytes())
+	return t.total
 }
 
 // Digest returns the digest of all tags that were added. The caller must not add further tags afterwards.
 func (t *Tally) Digest() string {
 	t.flush()
-	if t.total == nil {
-		t.total = sha256.New()
-	}
-	return hex.EncodeToString(t.total.Sum(nil))
+	return hex.EncodeToString(t.totalHash().Sum(nil))
 }

@@ -6,18 +6,19 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A record can carry the context of a trace (a traceparent) for its deletion, and in each "release". In this
-// file, a release is an element of Record.Releases: the image of a rollout or of a staged push. The snapshots
-// of headquarters leave these two fields out, so that members of an older version compute the same state.
+// This file removes two fields from the records in the snapshots of headquarters. Both contain the context of a
+// trace (a traceparent):
 //
-// An older member does not have these fields. It would keep them as unknown data of a record, but lose them
-// whenever it copies the record. So on that member alone, each observation of a rollout would seem to change
-// the record, and would give it a new revision.
+//   - Release.Traceparent. A "release" is an element of Record.Releases: the image of a rollout or of a staged
+//     push. When the snapshot is read, the field is restored from the rollout or from the record.
+//   - Record.RemovalTraceparent, for the deletion of the ref. It is stored nowhere else, and is lost. A group that
+//     gets the record without it removes the tag in a trace of its own.
 //
-// When a snapshot is read, the trace of a release is restored from its rollout. A rollout can keep its trace
-// in a snapshot, since no revision depends on a comparison of rollouts. The trace of a deletion is stored
-// nowhere else, and is lost. If a group learns of the deletion from a member that was restored from a
-// snapshot, it removes the tag in a trace of its own.
+// The reason is that members of an older version must compute the same state, but do not know these fields. Such
+// a member would read them from the snapshot as unknown data, and lose them in each copy of the record. The copy
+// would then differ from the original, and get a new revision on that member alone.
+//
+// Rollouts keep their traces in a snapshot, since no revision depends on a comparison of rollouts.
 
 // editsRecords reports whether this group is headquarters, or is being restored as headquarters. Only such a
 // group edits records and has rollouts.
@@ -33,7 +34,8 @@ func (s *state) withoutTraces(rec *catalogv1.Record) *catalogv1.Record {
 		return rec
 	}
 
-	out := withTraces(rec, func(*catalogv1.Release) string { return "" })
+	noTrace := func(*catalogv1.Release) string { return "" }
+	out := withTraces(rec, noTrace)
 	out.RemovalTraceparent = ""
 	return out
 }

@@ -16,38 +16,27 @@ import (
 // maxUndone is the maximum number of undone images that are remembered.
 const maxUndone = 1000
 
-// rememberUndone updates the list of undone images. It is called for each rollout that is archived or dropped,
-// oldest first. If the rollout was rolled back or refused by a gate, it adds the images that the rollout
-// introduced. If the rollout has succeeded, it removes the images that have now succeeded in the same groups.
+// rememberUndone updates the list of undone images with the outcome of a rollout. It is called for each rollout
+// that is archived or dropped, oldest first.
 func (m *Machine) rememberUndone(r *catalogv1.Rollout) {
-	// Treat a refusal by a gate like a rollback by the machine. refusingWave stays empty in all other cases.
-	undone := UndoneOf(r)
-	refusingWave := ""
-	if w := RefusedBy(r); undone == nil && w != nil {
-		undone = &catalogv1.Undone{By: fanoutActor, At: r.Ended, Reason: w.Reason}
-		refusingWave = w.Name
-	}
+	undone, refusingWave := howUndone(r)
 	if undone == nil && r.GetPhase() != RolloutSucceeded {
-		return
+		return // The rollout says nothing about its images.
 	}
 
-	// Remove the earlier entries of the images that this rollout has brought to the same groups again. Its outcome
-	// replaces theirs. hasSucceededLater compares only groups and refs, so it also works if r has failed.
-	list := slices.DeleteFunc(slices.Clone(m.undone), func(image *catalogv1.UndoneImage) bool {
+	// Remove the earlier entries that this outcome replaces.
+	wasRefusedByGate := refusingWave != ""
+	list := slices.DeleteFunc(slices.Clone(m.undone), func(entry *catalogv1.UndoneImage) bool {
 		// A refusal by a gate must not replace a rollback, since policies consider only rollbacks.
-		if refusingWave != "" && image.Wave == "" {
+		isRollback := entry.Wave == ""
+		if wasRefusedByGate && isRollback {
 			return false
 		}
-		return introducesUncovered(r, image.Digest) &&
-			hasSucceededLater(m.archivedOutline(image.Rollout), image.Digest, []*catalogv1.Rollout{r})
+		return m.hasTriedAgain(r, entry)
 	})
 
-	// If the rollout was rolled back or refused, list each image that it introduced, once. Only the newest
-	// maxUndone entries are kept.
-	for i, it := range r.Items {
-		digest := it.GetTarget().GetDigest()
-		hasSameImage := func(other *catalogv1.RolloutItem) bool { return other.GetTarget().GetDigest() == digest }
-		if undone != nil && !slices.ContainsFunc(r.Items[:i], hasSameImage) && m.introduces(r, digest) {
+	if undone != nil {
+		for _, digest := range m.introducedDigests(r) {
 			list = append(list, &catalogv1.UndoneImage{
 				Digest:  digest,
 				Rollout: r.Id,
@@ -60,10 +49,45 @@ func (m *Machine) rememberUndone(r *catalogv1.Rollout) {
 			})
 		}
 	}
+
+	// Keep only the newest entries.
 	if len(list) > maxUndone {
 		list = list[len(list)-maxUndone:]
 	}
 	m.undone = list
+}
+
+// howUndone returns who has undone the images of a rollout, when and why, or nil if nobody has. A refusal by a gate
+// counts as undone by the machine, and only then refusingWave is set to the name of the gate's wave.
+func howUndone(r *catalogv1.Rollout) (undone *catalogv1.Undone, refusingWave string) {
+	if rollback := UndoneOf(r); rollback != nil {
+		return rollback, ""
+	}
+	if w := RefusedBy(r); w != nil {
+		return &catalogv1.Undone{By: fanoutActor, At: r.Ended, Reason: w.Reason}, w.Name
+	}
+	return nil, ""
+}
+
+// hasTriedAgain reports whether r has introduced the image of an entry again, for the same groups and refs as the
+// rollout of that entry.
+func (m *Machine) hasTriedAgain(r *catalogv1.Rollout, entry *catalogv1.UndoneImage) bool {
+	if !introducesUncovered(r, entry.Digest) {
+		return false
+	}
+	// Despite its name, hasSucceededLater compares only groups and refs. So it also works if r has failed.
+	return hasSucceededLater(m.archivedOutline(entry.Rollout), entry.Digest, []*catalogv1.Rollout{r})
+}
+
+// introducedDigests returns the digests of the images that a rollout has introduced, each once.
+func (m *Machine) introducedDigests(r *catalogv1.Rollout) (digests []string) {
+	for _, it := range r.Items {
+		digest := it.GetTarget().GetDigest()
+		if !slices.Contains(digests, digest) && m.introduces(r, digest) {
+			digests = append(digests, digest)
+		}
+	}
+	return digests
 }
 
 // archivedOutline returns an archived rollout without its groups and steps. It returns nil if the archive does
@@ -80,9 +104,11 @@ func (s *state) archivedOutline(id string) *catalogv1.Rollout {
 	return r
 }
 
-// lastArchivedFailure searches the list of undone images for a digest. It returns the latest rollout of that
-// image for which failed returns true, or nil if there is none. succeeded contains the later rollouts that
-// have succeeded with the image. A failure is ignored if one of them reached the same groups.
+// lastArchivedFailure searches the list of undone images for a digest. It returns the latest rollout in which that
+// image has failed, or nil if there is none. failed selects the kind of failure, such as a rollback.
+//
+// succeeded contains the later rollouts that have succeeded with the image. A failure is ignored if one of them
+// reached the same groups.
 func (s *state) lastArchivedFailure(
 	digest string, failed func(*catalogv1.Rollout) bool, succeeded []*catalogv1.Rollout,
 ) *catalogv1.Rollout {
@@ -93,7 +119,7 @@ func (s *state) lastArchivedFailure(
 
 		rollout := standInRollout(image)
 
-		// Prefer the whole rollout, if the archive still has it.
+		// Prefer the whole rollout, if the archive still has it and it shows the failure.
 		if at := s.archivedIndex(image.Rollout); at >= 0 {
 			if whole, err := Unarchive(s.archived[at]); err == nil && failed(whole) {
 				rollout = whole

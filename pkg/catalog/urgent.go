@@ -33,11 +33,13 @@ func setUrgent(rec *catalogv1.Record, until *timestamppb.Timestamp) {
 // makeUrgent makes a record urgent for urgentDuration, and reports whether it has changed the record. It
 // changes nothing if the record was made urgent within the last hour, or below feature.Lifecycle.
 func (e *edit) makeUrgent(rec *catalogv1.Record) (changed bool) {
-	wasJustMadeUrgent := Urgent(rec, e.machine.clock.Add(urgentDuration-time.Hour))
+	// If the urgency lasts until less than an hour before its new end, it was set within the last hour.
+	until := e.machine.clock.Add(urgentDuration)
+	wasJustMadeUrgent := Urgent(rec, until.Add(-time.Hour))
 	if e.machine.level < feature.Lifecycle || wasJustMadeUrgent {
 		return false
 	}
-	setUrgent(rec, timestamppb.New(e.machine.clock.Add(urgentDuration)))
+	setUrgent(rec, timestamppb.New(until))
 	return true
 }
 
@@ -45,11 +47,15 @@ func (e *edit) makeUrgent(rec *catalogv1.Record) (changed bool) {
 // record. So the urgency is renewed whenever that rollout changes the record: at its start, at each wave, and
 // in a rollback.
 func (e *edit) makeUrgentForRollout(rec *catalogv1.Record) {
+	// The edit of a rollout has that rollout as its publisher. For all other edits, r is nil.
 	r := e.readRollout(RolloutOfPublisher(e.publisher))
 	if !r.GetUrgent() || r.Settled {
 		return
 	}
-	if it := itemOf(r, RefOf(rec)); it != nil && !e.machine.isCovered(it) {
+
+	// The rollout controls each of its refs until a later rollout "covers" it, by taking it over.
+	item := itemOf(r, RefOf(rec))
+	if item != nil && !e.machine.isCovered(item) {
 		e.makeUrgent(rec)
 	}
 }

@@ -1,7 +1,6 @@
 package catalog
 
 import (
-	"cmp"
 	"slices"
 	"strconv"
 	"strings"
@@ -105,20 +104,16 @@ func validPathComponent(s string) bool {
 		return false
 	}
 
-	for i := 0; i < len(s); i++ {
-		if isLowerAlphanumeric(s[i]) {
+	// Check what stands between each letter or digit and the previous one.
+	previous := 0
+	for i := 1; i < len(s); i++ {
+		if !isLowerAlphanumeric(s[i]) {
 			continue
 		}
-
-		// A separator begins at i. The search for its end terminates, since the last byte is alphanumeric.
-		j := i
-		for !isLowerAlphanumeric(s[j]) {
-			j++
-		}
-		if !validSeparator(s[i:j]) {
+		if sep := s[previous+1 : i]; sep != "" && !validSeparator(sep) {
 			return false
 		}
-		i = j // s[j] is alphanumeric, so the loop may skip it.
+		previous = i
 	}
 	return true
 }
@@ -250,7 +245,10 @@ func validatePublish(publish *catalogv1.Publish, actor string) *Refusal {
 		}
 	}
 
-	if err := cmp.Or(validateTime(where, publish.PushedAt), validateTime(where, publish.OrderedAt)); err != nil {
+	if err := validateTime(where, publish.PushedAt); err != nil {
+		return err
+	}
+	if err := validateTime(where, publish.OrderedAt); err != nil {
 		return err
 	}
 	if publish.Group != "" {
@@ -345,6 +343,7 @@ func validateImport(im *catalogv1.Import) *Refusal {
 		return err
 	}
 
+	// An import may be a part of a resync, in which the parent sends all records that the group lacks.
 	if im.Resync != "" {
 		if err := validateID("resync", im.Resync); err != nil {
 			return err
