@@ -55,41 +55,52 @@ func (s *Snapshot) View(scope *catalogv1.Scope) View {
 
 // view returns the view for a scope in canonical form, with the given scope hash.
 func (s *Snapshot) view(scope *catalogv1.Scope, hash string) View {
-	all := len(scope.AnyOf) == 1 && len(scope.AnyOf[0].Exclude) == 0 &&
-		scope.AnyOf[0].Repositories[0] == everything
-	return View{snap: s, scope: scope, matchesAll: all, hash: hash}
+	return View{snap: s, scope: scope, matchesAll: isOnlyEverything(scope), hash: hash}
+}
+
+// isOnlyEverything reports whether a scope in canonical form is a single subscription to all repositories.
+func isOnlyEverything(scope *catalogv1.Scope) bool {
+	if len(scope.AnyOf) != 1 {
+		return false
+	}
+	only := scope.AnyOf[0]
+	return len(only.Exclude) == 0 && only.Repositories[0] == everything
 }
 
 // Part returns the part of a child's demand whose records this group has. If the child subscribes to more
 // repositories, this group may first have to get them from its own parent. Meanwhile the child continues with
 // this part, so it needs only one resync.
 func (s *Snapshot) Part(demand *catalogv1.Scope) *catalogv1.Scope {
-	if !s.receivesKnownDemand() {
-		return Union(demand)
+	if s.isUnscoped() {
+		return Union(demand) // Headquarters has all records.
+	}
+	if !s.isComplete() {
+		return Union(demand) // This group can't tell which records it has.
 	}
 	return Common(demand, s.demand)
 }
 
-// receivesKnownDemand reports whether the group's demand describes the records that it has. That is false in two
-// cases. Headquarters has all records, and no demand. And a group that receives only a part of its demand can't
-// tell which records it has.
-func (s *Snapshot) receivesKnownDemand() bool {
-	isBelowHeadquarters := s.position.Scope != ""
-	return isBelowHeadquarters && s.isComplete()
-}
+// isUnscoped reports whether the snapshot's position has no scope hash, as at headquarters.
+func (s *Snapshot) isUnscoped() bool { return s.position.Scope == "" }
 
 // isComplete reports whether the group receives its whole demand, so that its scope hash depends on that
 // demand alone. A group may receive less if its parent runs version 0.1.0 and lacks some of the repositories.
 // Only the scope hash then identifies the records that the group has.
 func (s *state) isComplete() bool {
-	return s.demand != nil && s.position.Scope == partialHash(scopeHash(noParentHash, s.demand), s.partial)
+	if s.demand == nil {
+		return false
+	}
+	// If the group has a partial catalog, its hash also includes the description of that catalog.
+	hashOfWholeDemand := partialHash(scopeHash(noParentHash, s.demand), s.partial)
+	return s.position.Scope == hashOfWholeDemand
 }
 
 // Offer returns the view that a child receives, given the result of [Snapshot.Part]. Its hash depends only on
 // that part, so the child can move to any other parent that has the same part. But if this group does not
 // receive its own whole demand, the hash may also depend on this group's scope hash.
 func (s *Snapshot) Offer(part *catalogv1.Scope) View {
-	if s.position.Scope != "" && !s.isComplete() {
+	hasAllOfPart := s.isUnscoped() || s.isComplete()
+	if !hasAllOfPart {
 		return s.View(part)
 	}
 	v := s.view(Union(part), scopeHash(noParentHash, part))
@@ -182,28 +193,34 @@ func (v View) Since(revision uint64) iter.Seq[*catalogv1.Record] {
 // A group that continues from the returned position misses nothing. If a ref changes before the next batch,
 // its record gets a higher revision, and so comes in a later batch.
 func (v View) Batch(after uint64, limit int) (records []*catalogv1.Record, reached *catalogv1.Position) {
-	return v.batchThatFits(after, func(*catalogv1.Record) bool {
-		limit--
-		return limit >= 0
-	})
+	roomLeft := limit
+	takeRoom := func(*catalogv1.Record) bool {
+		roomLeft--
+		return roomLeft >= 0
+	}
+	return v.batchThatFits(after, takeRoom)
 }
 
-// batchThatFits is like Batch, but calls fits for one record after another, and stops at the first record for
-// which it returns false. The first record is always included.
+// batchThatFits is like Batch, but lets takeRoom decide where the batch ends. takeRoom is called once for each
+// record in turn. It deducts the record from the room that is left, and reports whether the record fits. The first
+// record is included even if it does not fit.
 func (v View) batchThatFits(
-	after uint64, fits func(*catalogv1.Record) bool,
+	after uint64, takeRoom func(*catalogv1.Record) bool,
 ) (records []*catalogv1.Record, reached *catalogv1.Position) {
 	for rec := range v.Since(after) {
-		if !fits(rec) && len(records) > 0 {
-			last := records[len(records)-1]
-			return records, &catalogv1.Position{
-				Epoch:    v.snap.position.Epoch,
-				Revision: last.Revision,
-				Sum:      last.Sum,
-				Scope:    v.hash,
-			}
+		fits := takeRoom(rec)
+		if fits || len(records) == 0 {
+			records = append(records, rec)
+			continue
 		}
-		records = append(records, rec)
+
+		last := records[len(records)-1]
+		return records, &catalogv1.Position{
+			Epoch:    v.snap.position.Epoch,
+			Revision: last.Revision,
+			Sum:      last.Sum,
+			Scope:    v.hash,
+		}
 	}
 	return records, v.Position()
 }
@@ -234,8 +251,11 @@ func (v View) Relation(child *catalogv1.Position) Relation {
 // not affect the content.
 func (v View) Digests() iter.Seq2[string, string] {
 	return func(yield func(repository, digest string) bool) {
+		// The tally calls yield whenever a repository is complete, and sets stopped if yield returns false.
 		tally := Tally{yield: yield}
 		kept := v.keptTags()
+
+		// The records are sorted by repository, so the scope is matched only once for each.
 		repo := ""
 		isInScope := false
 		for rec := range v.snap.Records() {
@@ -255,7 +275,7 @@ func (v View) Digests() iter.Seq2[string, string] {
 		}
 
 		if !tally.stopped {
-			tally.flush()
+			tally.flush() // This yields the last repository.
 		}
 	}
 }

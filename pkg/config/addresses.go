@@ -72,9 +72,8 @@ func (c *Config) validateAddresses(v *validator) {
 	}
 }
 
-// checkAddress checks that addr, the value of the key at path, has the form HOST:PORT. If the key ends in
-// "advertise", the address must have a host and a fixed port. If the key ends in "listen", a machine must be
-// able to listen on the address.
+// checkAddress checks that addr, the value of the key at path, has the form HOST:PORT. Further rules apply to the
+// keys that end in "advertise" or in "listen".
 func (v *validator) checkAddress(path, addr string, required bool) {
 	if addr == "" {
 		if required {
@@ -85,18 +84,21 @@ func (v *validator) checkAddress(path, addr string, required bool) {
 
 	host, port, err := net.SplitHostPort(addr)
 	hasInvalidHost := host != "" && !ValidHost(host)
-	isMalformed := err != nil || port == "" || hasInvalidHost
-
-	// Other agents connect to an advertised address, so it needs a host and a fixed port.
-	isConnectable := host != "" && port != "0"
-	isBadAdvertise := strings.HasSuffix(path, "advertise") && !isConnectable
-	if isMalformed || isBadAdvertise {
+	if err != nil || port == "" || hasInvalidHost {
 		v.fail(path, "%q is not a valid address; write HOST:PORT", addr)
 		return
 	}
 
-	if err := checkBindable(host, port); err != nil && strings.HasSuffix(path, "listen") {
-		v.fail(path, "can't listen on %q: %v; write HOST:PORT", addr, err)
+	switch {
+	case strings.HasSuffix(path, "advertise"):
+		// Other agents connect to this address, so it needs a host and a fixed port.
+		if host == "" || port == "0" {
+			v.fail(path, "%q is not a valid address; write HOST:PORT", addr)
+		}
+	case strings.HasSuffix(path, "listen"):
+		if err := checkBindable(host, port); err != nil {
+			v.fail(path, "can't listen on %q: %v; write HOST:PORT", addr, err)
+		}
 	}
 }
 
@@ -105,6 +107,7 @@ func ValidHost(host string) bool {
 	if _, err := netip.ParseAddr(host); err == nil {
 		return true
 	}
+	// A dotted quad that is no IP address, such as 10.0.0.256, must not pass as a host name.
 	if host == "" || dottedQuad.MatchString(host) {
 		return false
 	}
@@ -198,6 +201,7 @@ func (c *Config) validateLoopback(v *validator) {
 	}
 	checkListen("raft.listen", c.Raft.Listen, "tls")
 	checkListen("fabric.listen", c.Fabric.Listen, "tls")
+	// These two listeners may have certificates of their own.
 	if c.Registry.TLS.Cert == "" {
 		checkListen("registry.listen", c.Registry.Listen, "registry.tls or tls")
 	}

@@ -95,24 +95,28 @@ const maxQuotedValue = 100
 func translateWrongType(name string, doc *yaml.Node, m []string) error {
 	line := m[1]
 	tag := m[2]
-	value := strings.TrimSuffix(m[3], "...")
+	valueStart := strings.TrimSuffix(m[3], "...") // The decoder shortens a long value.
 	goType := m[4]
-
-	// Find the key whose value the message describes. The decoder shortens the value in its message, so the
-	// callback also replaces value with the whole text from the document, unless that is too long.
-	path := findPath(doc, func(path string, _, node *yaml.Node) bool {
-		matchesMessage := strconv.Itoa(node.Line) == line && node.ShortTag() == tag && strings.HasPrefix(node.Value, value)
-		found := matchesMessage && keyHasType(path, goType)
-		if found && len(node.Value) < maxQuotedValue {
-			value = node.Value
-		}
-		return found
-	})
 	if goType == "config.Config" {
 		return fmt.Errorf("%s:%s: the file is not a mapping; write keys such as site and group, each on its own line",
 			name, line)
 	}
 
+	// Find the key and the value that the message describes.
+	var found *yaml.Node
+	path := findPath(doc, func(path string, _, node *yaml.Node) bool {
+		matchesMessage := strconv.Itoa(node.Line) == line && node.ShortTag() == tag && strings.HasPrefix(node.Value, valueStart)
+		if !matchesMessage || !keyHasType(path, goType) {
+			return false
+		}
+		found = node
+		return true
+	})
+
+	value := valueStart
+	if found != nil && len(found.Value) < maxQuotedValue {
+		value = found.Value
+	}
 	return fmt.Errorf("%s:%s: %s: %s is not %s", name, line, path, describeActual(tag, value), describeExpected(goType))
 }
 
@@ -148,42 +152,73 @@ func findPath(n *yaml.Node, match func(path string, key, value *yaml.Node) bool)
 // findPathBelow implements findPath. prefix is the path of n followed by a dot, or empty at the top of the
 // tree.
 func findPathBelow(prefix string, n *yaml.Node, match func(path string, key, value *yaml.Node) bool) string {
-	if n.Kind == yaml.DocumentNode && len(n.Content) > 0 {
-		n = n.Content[0]
-	}
-
-	if n.Kind == yaml.SequenceNode {
-		for _, value := range n.Content {
-			path := strings.TrimSuffix(prefix, ".")
-			if match(path, &yaml.Node{}, value) {
+	n = unwrapDocument(n)
+	switch n.Kind {
+	case yaml.SequenceNode:
+		path := strings.TrimSuffix(prefix, ".")
+		for _, item := range n.Content {
+			if match(path, &yaml.Node{}, item) {
 				return path
 			}
-			if below := findPathBelow(prefix, value, match); below != "" {
+			if below := findPathBelow(prefix, item, match); below != "" {
 				return below
 			}
 		}
-	}
-
-	// The content of a mapping alternates between keys and values.
-	for i := 0; n.Kind == yaml.MappingNode && i+1 < len(n.Content); i += 2 {
-		key := n.Content[i]
-		value := n.Content[i+1]
-		path := prefix + key.Value
-		if match(path, key, value) {
-			return path
-		}
-		if below := findPathBelow(path+".", value, match); below != "" {
-			return below
+	case yaml.MappingNode:
+		// The content of a mapping alternates between keys and values.
+		for i := 0; i+1 < len(n.Content); i += 2 {
+			key := n.Content[i]
+			value := n.Content[i+1]
+			path := prefix + key.Value
+			if match(path, key, value) {
+				return path
+			}
+			if below := findPathBelow(path+".", value, match); below != "" {
+				return below
+			}
 		}
 	}
 	return ""
 }
 
+// unwrapDocument returns the top-level value of a YAML document. It returns any other node as it is.
+func unwrapDocument(n *yaml.Node) *yaml.Node {
+	if n.Kind == yaml.DocumentNode && len(n.Content) > 0 {
+		return n.Content[0]
+	}
+	return n
+}
+
 // keyHasType reports whether the configuration key at the dotted path has the Go type typeName. For a list or
 // a map, the type of its elements also matches.
 func keyHasType(path, typeName string) bool {
+	t, ok := typeOfKey(path)
+	if !ok {
+		return false
+	}
+
+	// Names and Renames are strings, but are decoded through slices. The decoder's messages name these slices.
+	switch t {
+	case reflect.TypeFor[Names]():
+		t = reflect.TypeFor[[]string]()
+	case reflect.TypeFor[Renames]():
+		t = reflect.TypeFor[[]Rename]()
+	}
+
+	// Sections (structs) and durations, rates and sizes (Int64) have no elements, so the whole name must match.
+	if t.Kind() == reflect.Struct || t.Kind() == reflect.Int64 {
+		return t.String() == typeName
+	}
+	// The name of a list or a map ends with that of its elements, so "[]string" matches both itself and "string".
+	return strings.HasSuffix(t.String(), typeName)
+}
+
+// typeOfKey returns the type of the field of Config that holds the key at a dotted path. It reports false for an
+// unknown key.
+func typeOfKey(path string) (reflect.Type, bool) {
 	t := reflect.TypeFor[Config]()
-	for _, name := range strings.Split(path, ".") {
+	for _, key := range strings.Split(path, ".") {
+		// A path has no indexes, so the key after a list belongs to the elements of that list.
 		if t.Kind() == reflect.Slice && t.Elem().Kind() == reflect.Struct {
 			t = t.Elem()
 		}
@@ -191,34 +226,22 @@ func keyHasType(path, typeName string) bool {
 			break // The rest of the path is not a field, but the key of a map, for example.
 		}
 
-		field, ok := t.FieldByNameFunc(func(f string) bool {
-			sf, _ := t.FieldByName(f)
-			key, _, _ := strings.Cut(sf.Tag.Get("yaml"), ",")
-			return key == name
-		})
+		field, ok := fieldWithYAMLKey(t, key)
 		if !ok {
-			return false
+			return nil, false
 		}
 		t = field.Type
 	}
+	return t, true
+}
 
-	// Names and Renames are decoded as slices, so compare with the slice types, which the decoder's messages
-	// name.
-	switch t {
-	case reflect.TypeFor[Names]():
-		t = reflect.TypeFor[[]string]()
-	case reflect.TypeFor[Renames]():
-		t = reflect.TypeFor[[]Rename]()
-	}
-	if t.String() == typeName {
-		return true
-	}
-
-	// typeName may also be the element type of a list or a map, which ends the name of that type: "[]string" ends
-	// with "string". Sections (structs) and durations, rates and sizes (Int64) have no elements, so their names
-	// must not match that way.
-	mayHaveElements := t.Kind() != reflect.Struct && t.Kind() != reflect.Int64
-	return mayHaveElements && strings.HasSuffix(t.String(), typeName)
+// fieldWithYAMLKey returns the field of a struct whose yaml tag names the given key.
+func fieldWithYAMLKey(structType reflect.Type, key string) (reflect.StructField, bool) {
+	return structType.FieldByNameFunc(func(fieldName string) bool {
+		field, _ := structType.FieldByName(fieldName)
+		keyInTag, _, _ := strings.Cut(field.Tag.Get("yaml"), ",")
+		return keyInTag == key
+	})
 }
 
 // wrongTypeError returns the error for a value that doesn't fit the named type of this package. It imitates

@@ -25,8 +25,8 @@ import (
 // findFaults fills c.Faults for a configuration that has no errors. Where a fault would make a restriction
 // ineffective, it also changes c so that the restriction applies.
 func (c *Config) findFaults(v *validator) {
-	v.checkSelection("publish", c.Publish.Repositories, &c.Publish.Exclude)
-	v.checkSelection("subscribe", c.Subscribe.Repositories, &c.Subscribe.Exclude)
+	c.Publish.Exclude = v.checkSelection("publish", c.Publish.Repositories, c.Publish.Exclude)
+	c.Subscribe.Exclude = v.checkSelection("subscribe", c.Subscribe.Repositories, c.Subscribe.Exclude)
 	v.checkRate("limits.download", c.Limits.Download)
 	v.checkRate("limits.upload", c.Limits.Upload)
 	v.checkNumber("subscribe.keep", c.Subscribe.Keep)
@@ -51,53 +51,53 @@ func (c *Config) findFaults(v *validator) {
 }
 
 // checkSelection checks the repository patterns below key, which is publish or subscribe. It reports each
-// faulty pattern, and may change exclude:
-//
-//   - A faulty pattern in exclude is replaced with the patterns that its author probably meant.
-//   - A faulty pattern in include stays as it is, so it selects no more than in older versions.
-//   - If a pattern in include begins with "!", the patterns that it probably meant are added to exclude.
-func (v *validator) checkSelection(key string, include []string, exclude *[]string) {
+// faulty pattern, and returns the exclusions that the agent should use in place of exclude.
+func (v *validator) checkSelection(key string, include, exclude []string) (repairedExclude []string) {
 	for _, path := range []string{key + ".repositories", key + ".exclude"} {
 		if list := v.valueAt(path); list != nil && slices.ContainsFunc(list.Content, isNull) {
 			v.fail(path, "has an entry without a value; write a pattern there, or remove the entry")
 		}
 	}
 
-	// Keep the valid exclusions. The loops below add the probable meanings of the faulty patterns.
-	written := *exclude
+	// A faulty exclusion is replaced with the patterns that its author probably meant.
 	isFaulty := func(p string) bool { return pattern.Repositories.Check(p) != nil }
-	*exclude = slices.DeleteFunc(slices.Clone(written), isFaulty)
-
-	// excludeIntended adds the probable meaning of the faulty pattern p to exclude. It returns a remark about
-	// that for the text of the fault.
-	excludeIntended := func(p string) string {
-		intended := pattern.Repositories.GuessIntended(p)
-		for _, m := range intended {
-			if !slices.Contains(*exclude, m) {
-				*exclude = append(*exclude, m)
-			}
-		}
-		return " (until then the agent excludes " + strings.Join(intended, ", ") + ")"
-	}
-
-	for i, p := range written {
+	repairedExclude = slices.DeleteFunc(slices.Clone(exclude), isFaulty)
+	for i, p := range exclude {
 		if err := pattern.Repositories.Check(p); err != nil {
-			remark := excludeIntended(p)
-			v.failItem(key+".exclude", i, "%v%s", err, remark)
+			intended := pattern.Repositories.GuessIntended(p)
+			repairedExclude = appendMissing(repairedExclude, intended)
+			v.failItem(key+".exclude", i, "%v%s", err, exclusionRemark(intended))
 		}
 	}
 
+	// A faulty pattern in include stays as it is, so it selects no more than in older versions. But one that
+	// begins with "!" was meant as an exclusion, and is also added as one.
 	for i, p := range include {
-		err := pattern.Repositories.Check(p)
-		switch {
-		case strings.HasPrefix(p, "!"):
-			remark := excludeIntended(p)
+		if strings.HasPrefix(p, "!") {
+			intended := pattern.Repositories.GuessIntended(p)
+			repairedExclude = appendMissing(repairedExclude, intended)
 			v.failItem(key+".repositories", i, "%q has '!', but a pattern can't be negated; list it in %s.exclude%s",
-				p, key, remark)
-		case err != nil:
+				p, key, exclusionRemark(intended))
+		} else if err := pattern.Repositories.Check(p); err != nil {
 			v.failItem(key+".repositories", i, "%v", err)
 		}
 	}
+	return repairedExclude
+}
+
+// appendMissing appends those of the patterns that list does not contain yet.
+func appendMissing(list, patterns []string) []string {
+	for _, p := range patterns {
+		if !slices.Contains(list, p) {
+			list = append(list, p)
+		}
+	}
+	return list
+}
+
+// exclusionRemark returns the end of a fault's text, which says what the agent excludes until the fault is fixed.
+func exclusionRemark(patterns []string) string {
+	return " (until then the agent excludes " + strings.Join(patterns, ", ") + ")"
 }
 
 // checkRate reports a fault if the rate at path has no value, or has a unit in bytes, such as 10MBps. The
@@ -146,38 +146,39 @@ var (
 
 // checkLabels finds mistyped labels, by which no rollout plan would select the group.
 func (v *validator) checkLabels(labels map[string]string) {
-	isStray := func(r rune) bool { return isSpaceOrInvisible(r) || strings.ContainsRune("“”„‘’，、", r) }
-	written := valuesOf(v.valueAt("labels"))
-
+	valueNodes := valuesOf(v.valueAt("labels"))
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
-		value := labels[key]
-		problem := ""
-		pair := pairInKey.FindStringSubmatch(key)
-		switch {
-		case pair != nil && value == "":
-			problem = fmt.Sprintf("%q is read as a label without a value; write a colon and a space: {%s: %s}",
-				key, pair[1], pair[2])
-		case isNull(written[key]):
-			problem = fmt.Sprintf(`%q has no value; write one, or "" for an empty label`, key)
-		case pairInValue.MatchString(value):
-			problem = fmt.Sprintf("%q is read as one value; write ', ' between labels", value)
-		case strings.TrimFunc(key, isStray) != key || strings.TrimFunc(value, isStray) != value:
-			problem = fmt.Sprintf("%+q: %+q begins or ends with a quotation mark, a comma or an invisible character; remove it",
-				key, value)
-		default:
-			continue
+		if fault := labelFault(key, labels[key], valueNodes[key]); fault != "" {
+			v.failAtLine("labels", lineOf(v.doc, []string{"labels", key}), fault)
 		}
-		v.failAtLine("labels", lineOf(v.doc, []string{"labels", key}), problem)
 	}
+}
+
+// labelFault describes how a label is mistyped, or returns "" if it is not. valueNode is the YAML node of its value.
+func labelFault(key, value string, valueNode *yaml.Node) string {
+	if pair := pairInKey.FindStringSubmatch(key); pair != nil && value == "" {
+		return fmt.Sprintf("%q is read as a label without a value; write a colon and a space: {%s: %s}",
+			key, pair[1], pair[2])
+	}
+	if isNull(valueNode) {
+		return fmt.Sprintf(`%q has no value; write one, or "" for an empty label`, key)
+	}
+	if pairInValue.MatchString(value) {
+		return fmt.Sprintf("%q is read as one value; write ', ' between labels", value)
+	}
+
+	isStray := func(r rune) bool { return isSpaceOrInvisible(r) || strings.ContainsRune("“”„‘’，、", r) }
+	if strings.TrimFunc(key, isStray) != key || strings.TrimFunc(value, isStray) != value {
+		return fmt.Sprintf("%+q: %+q begins or ends with a quotation mark, a comma or an invisible character; remove it",
+			key, value)
+	}
+	return ""
 }
 
 // valueAt returns the YAML node that the decoder uses for the key at a dotted path. It returns nil if the file
 // does not have that key.
 func (v *validator) valueAt(path string) *yaml.Node {
-	n := v.doc
-	if n.Kind == yaml.DocumentNode && len(n.Content) > 0 {
-		n = n.Content[0]
-	}
+	n := unwrapDocument(v.doc)
 	for key := range strings.SplitSeq(path, ".") {
 		n = valuesOf(n)[key]
 	}

@@ -43,49 +43,73 @@ func (c *Config) validateNotify(v *validator) {
 
 	seen := map[string]bool{}
 	for _, target := range c.Notify {
-		u, err := url.Parse(target.URL)
-		isValidURL := err == nil && isHTTPURL(u)
-		address := cmp.Or(target.URLFile, target.URL)
-		switch {
-		case target.URL != "" && target.URLFile != "":
-			v.fail("notify", "has both url and urlFile %s; remove one of them", target.URLFile)
-		case target.URLFile == "" && !isValidURL:
-			v.fail("notify", "%q is not a valid address; write https://HOST[:PORT]/PATH", target.URL)
-		case target.URLFile == "" && u.User != nil:
-			v.fail("notify", "the address at %s contains a user; remove it, and use secretFile to authenticate", u.Host)
-		case seen[address]:
-			v.fail("notify", "%q is listed twice; remove one of them", address)
+		if isValid := v.checkNotifyAddress(target); isValid && seen[target.urlOrFile()] {
+			v.fail("notify", "%q is listed twice; remove one of them", target.urlOrFile())
 		}
-		seen[address] = true
+		seen[target.urlOrFile()] = true
 
 		c.validateNotifyFilter(v, target)
+		v.checkNotifyFormat(target)
+	}
+}
 
-		signature, known := notifyFormats[cmp.Or(target.Format, "cloudevents")]
-		switch {
-		case !known:
-			formats := slices.Sorted(maps.Keys(notifyFormats))
-			v.fail("notify", "%q is not a format; write one of %s", target.Format, strings.Join(formats, ", "))
-		case signature == signatureRequired && target.SecretFile == "":
-			v.fail("notify", "%q has no secretFile; set a file with the secret that signs the notifications, or set the format of a chat", address)
-		case signature == signatureUnsupported && target.SecretFile != "":
-			v.fail("notify", "%s needs no secretFile, since its secret is in the url; remove it", target.Format)
-		}
+// urlOrFile identifies a target by the name of the file with its URL, or else by the URL itself.
+func (n Notify) urlOrFile() string { return cmp.Or(n.URLFile, n.URL) }
+
+// formatOrDefault returns the format of a target. The default is cloudevents, and all other formats are for chats.
+func (n Notify) formatOrDefault() string { return cmp.Or(n.Format, "cloudevents") }
+
+// checkNotifyAddress checks the keys url and urlFile of one target. It does not read the file.
+func (v *validator) checkNotifyAddress(n Notify) (isValid bool) {
+	if n.URL != "" && n.URLFile != "" {
+		v.fail("notify", "has both url and urlFile %s; remove one of them", n.URLFile)
+		return false
+	}
+	if n.URLFile != "" {
+		return true
+	}
+
+	u, err := url.Parse(n.URL)
+	if err != nil || !isHTTPURL(u) {
+		v.fail("notify", "%q is not a valid address; write https://HOST[:PORT]/PATH", n.URL)
+		return false
+	}
+	if u.User != nil {
+		v.fail("notify", "the address at %s contains a user; remove it, and use secretFile to authenticate", u.Host)
+		return false
+	}
+	return true
+}
+
+// checkNotifyFormat checks the format of one target, and that its secretFile fits that format.
+func (v *validator) checkNotifyFormat(n Notify) {
+	signature, known := notifyFormats[n.formatOrDefault()]
+	switch {
+	case !known:
+		formats := slices.Sorted(maps.Keys(notifyFormats))
+		v.fail("notify", "%q is not a format; write one of %s", n.Format, strings.Join(formats, ", "))
+	case signature == signatureRequired && n.SecretFile == "":
+		v.fail("notify", "%q has no secretFile; set a file with the secret that signs the notifications, or set the format of a chat",
+			n.urlOrFile())
+	case signature == signatureUnsupported && n.SecretFile != "":
+		v.fail("notify", "%s needs no secretFile, since its secret is in the url; remove it", n.Format)
 	}
 }
 
 // validateNotifyFilter checks the keys about, language and group of one target.
 func (c *Config) validateNotifyFilter(v *validator, n Notify) {
+	includesRollouts := n.About != "problems" // The default includes rollouts, too.
 	switch {
 	case !slices.Contains([]string{"", "rollouts", "problems", "all"}, n.About):
 		v.fail("notify", "about is %q; write rollouts, problems or all", n.About)
-	case n.About != "problems" && !c.Headquarters():
+	case includesRollouts && !c.Headquarters():
 		v.fail("notify", "is only for headquarters if it is about rollouts; write about: problems, or remove it")
 	}
 
 	switch {
 	case !slices.Contains([]string{"", "en", "zh"}, n.Language):
 		v.fail("notify", "language is %q; write en or zh", n.Language)
-	case n.Language == "zh" && cmp.Or(n.Format, "cloudevents") == "cloudevents":
+	case n.Language == "zh" && n.formatOrDefault() == "cloudevents":
 		v.fail("notify", "language is only for chats; set format, or remove it")
 	}
 

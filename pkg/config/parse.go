@@ -28,8 +28,10 @@ var variableReference = regexp.MustCompile(`\$\{([A-Za-z_][A-Za-z0-9_]*)\}`)
 // Parse parses and validates a configuration. name is the file name that errors show. lookup returns the value
 // of the environment variable in a reference such as ${NAME}.
 //
-// The returned error joins all errors, one per line, in the format "name:line: key: problem; fix". Faults are
-// not errors for Parse. It lists them in Config.Faults.
+// The returned error joins all errors, one per line, in the format "name:line: key: problem; fix".
+//
+// A "fault" is a setting that can't do what its author meant, but that older versions accepted. Faults are not
+// errors for Parse. It lists them in Config.Faults.
 func Parse(name string, data []byte, lookup func(string) (string, bool)) (*Config, error) {
 	c, _, err := parse(name, data, lookup)
 	return c, err
@@ -46,7 +48,27 @@ func Check(
 		return nil, err
 	}
 
-	type keyedFile struct{ key, file string }
+	for _, f := range c.filesToCheck() {
+		if f.file == "" {
+			continue
+		}
+		if err := read(f.file); err != nil {
+			v.fail(f.key, "can't be read: %v; create the file, or set another one", err)
+		}
+	}
+
+	// The validator still contains the faults, so they are returned together with the unreadable files.
+	if err := v.err(); err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+// keyedFile is the name of a file together with the configuration key that contains it.
+type keyedFile struct{ key, file string }
+
+// filesToCheck returns the files that Check reads. The name of a file is empty if its key is not set.
+func (c *Config) filesToCheck() []keyedFile {
 	files := []keyedFile{
 		{"registry.passwordFile", c.Registry.PasswordFile},
 		{"registry.caFile", c.Registry.CAFile},
@@ -69,21 +91,7 @@ func Check(
 			files = append(files, keyedFile{"rollouts.logins", file})
 		}
 	}
-
-	for _, f := range files {
-		if f.file == "" {
-			continue
-		}
-		if err := read(f.file); err != nil {
-			v.fail(f.key, "can't be read: %v; create the file, or set another one", err)
-		}
-	}
-
-	// The validator still contains the faults, so they are returned together with the unreadable files.
-	if err := v.err(); err != nil {
-		return nil, err
-	}
-	return c, nil
+	return files
 }
 
 // Readable returns an error if a file can't be read. It can be passed to Check as the argument read.
@@ -131,6 +139,7 @@ func parseText(name string, data []byte, lookup func(string) (string, bool)) (*C
 	// The text is first parsed into a tree of nodes, which provides the line numbers for errors.
 	var doc yaml.Node
 	if err := yaml.Unmarshal(data, &doc); err != nil {
+		// If missing quotes are the cause, report that in place of the parser's own message.
 		if invalid := textfile.FindUnquoted(data); invalid != nil {
 			return nil, nil, fmt.Errorf("%s:%d: is not valid YAML: %s", name, invalid.Line, invalid.Text)
 		}
@@ -147,6 +156,7 @@ func parseText(name string, data []byte, lookup func(string) (string, bool)) (*C
 	if err := dec.Decode(&c); err != nil && !errors.Is(err, io.EOF) { // io.EOF means that the file is empty.
 		return nil, nil, decodeError(name, &doc, err)
 	}
+	// Nothing may follow the first document.
 	if err := dec.Decode(new(yaml.Node)); !errors.Is(err, io.EOF) {
 		return nil, nil, fmt.Errorf("%s: has more than one document; keep one, and remove the '---' line and the other documents", name)
 	}
@@ -187,23 +197,30 @@ func decoderSpelling(path string, v *yaml.Node) string {
 // It edits the text and not the nodes of doc, because the decoder refuses unknown keys only when it decodes a text.
 // All lines keep their numbers.
 func respell(data []byte, doc *yaml.Node) []byte {
-	var values []*yaml.Node
-	spellings := map[*yaml.Node]string{}
-	findPath(doc, func(path string, _, v *yaml.Node) bool {
-		if spelling := decoderSpelling(path, v); spelling != v.Value {
-			spellings[v] = spelling
-			values = append(values, v)
+	type replacement struct {
+		node     *yaml.Node
+		spelling string
+	}
+	var replacements []replacement
+	// findPath visits all values in the order of the text, since the callback never reports a match.
+	findPath(doc, func(path string, _, node *yaml.Node) bool {
+		if spelling := decoderSpelling(path, node); spelling != node.Value {
+			replacements = append(replacements, replacement{node, spelling})
 		}
-		return false // Visit all values.
+		return false
 	})
 
-	// An edit shifts the rest of its line, so the values are edited from last to first.
+	// A replacement shifts the rest of its line, so they are made from last to first.
 	lines := strings.Split(string(data), "\n")
-	for _, v := range slices.Backward(values) {
-		i := min(v.Line, len(lines)) - 1
+	for _, r := range slices.Backward(replacements) {
+		// A node counts its line and its column from 1, and the column in characters.
+		i := min(r.node.Line, len(lines)) - 1
 		line := []rune(lines[i])
-		at := min(v.Column-1, len(line))
-		lines[i] = string(line[:at]) + strings.Replace(string(line[at:]), v.Value, spellings[v], 1)
+		start := min(r.node.Column-1, len(line))
+
+		before := string(line[:start])
+		fromValue := string(line[start:]) // This may begin with a quotation mark.
+		lines[i] = before + strings.Replace(fromValue, r.node.Value, r.spelling, 1)
 	}
 	return []byte(strings.Join(lines, "\n"))
 }
@@ -211,40 +228,57 @@ func respell(data []byte, doc *yaml.Node) []byte {
 // expandVariables replaces each ${NAME} with the value that lookup returns. It works line by line, so that
 // errors can name the line. It skips the lines that are comments.
 func expandVariables(name string, data []byte, lookup func(string) (string, bool)) ([]byte, error) {
-	var errs []error
-	size := len(data)
+	x := &variableExpander{fileName: name, lookup: lookup, size: len(data)}
 	lines := strings.Split(string(data), "\n")
 	for i, line := range lines {
 		if strings.HasPrefix(strings.TrimSpace(line), "#") {
 			continue
 		}
 
+		lineNumber := i + 1
 		lines[i] = variableReference.ReplaceAllStringFunc(line, func(reference string) string {
-			key := reference[len("${") : len(reference)-len("}")]
-			value, ok := lookup(key)
-			if !ok {
-				errs = append(errs, fmt.Errorf("%s:%d: the environment variable ${%s} is not set; set it, or write the value here",
-					name, i+1, key))
-			}
-
-			size += len(value)
-			if size > maxExpandedBytes {
-				return "" // The check after this line's replacements reports the error.
-			}
-			if strings.ContainsAny(value, "\n\r") {
-				errs = append(errs, fmt.Errorf("%s:%d: the environment variable ${%s} contains a line break; use a single-line value",
-					name, i+1, key))
-			}
-			return value
+			return x.expand(reference, lineNumber)
 		})
-		if size > maxExpandedBytes {
+		if x.isTooLarge() {
 			return nil, fmt.Errorf("%s:%d: environment variables make the file larger than %d bytes; use shorter values",
-				name, i+1, maxExpandedBytes)
+				name, lineNumber, maxExpandedBytes)
 		}
 	}
 
-	errs = errs[:min(len(errs), textfile.MaxErrors)]
-	return []byte(strings.Join(lines, "\n")), errors.Join(errs...)
+	firstErrs := x.errs[:min(len(x.errs), textfile.MaxErrors)]
+	return []byte(strings.Join(lines, "\n")), errors.Join(firstErrs...)
+}
+
+// variableExpander looks up the environment variables of one file, and collects the errors.
+type variableExpander struct {
+	fileName string
+	lookup   func(string) (string, bool)
+	// size is the size of the file plus that of all values that were looked up so far.
+	size int
+	errs []error
+}
+
+func (x *variableExpander) isTooLarge() bool { return x.size > maxExpandedBytes }
+
+// expand returns the text that replaces a reference such as ${NAME}. It returns "" once the file is too large,
+// so that a line with many references can't use up the memory.
+func (x *variableExpander) expand(reference string, lineNumber int) string {
+	variable := reference[len("${") : len(reference)-len("}")]
+	value, ok := x.lookup(variable)
+	if !ok {
+		x.errs = append(x.errs, fmt.Errorf("%s:%d: the environment variable ${%s} is not set; set it, or write the value here",
+			x.fileName, lineNumber, variable))
+	}
+
+	x.size += len(value)
+	if x.isTooLarge() {
+		return ""
+	}
+	if strings.ContainsAny(value, "\n\r") {
+		x.errs = append(x.errs, fmt.Errorf("%s:%d: the environment variable ${%s} contains a line break; use a single-line value",
+			x.fileName, lineNumber, variable))
+	}
+	return value
 }
 
 // fillDefaults sets the defaults that depend on other keys.
