@@ -58,7 +58,8 @@ func (c *Config) validateProjects(v *validator) {
 	if p.Metadata != Same && p.Metadata != None {
 		v.fail(key+".metadata", "%q is not one of same, none", p.Metadata)
 	}
-	if p.Quota != Same && p.StorageLimit() == 0 {
+	_, sizeErr := ParseSize(p.Quota)
+	if p.Quota != Same && p.Quota != Unlimited && sizeErr != nil {
 		v.fail(key+".quota", "%q is not a quota; write same, unlimited, or a size such as 50GiB", p.Quota)
 	}
 }

@@ -42,15 +42,9 @@ func (r *Renames) UnmarshalYAML(node *yaml.Node) error {
 		return err
 	}
 
-	// Decode does not refuse unknown keys here. So they are reported in the decoder's own words, which
-	// translateMessage recognizes.
-	for _, item := range node.Content {
-		for i := 0; item.Kind == yaml.MappingNode && i < len(item.Content); i += 2 {
-			key := item.Content[i]
-			if key.Value != "match" && key.Value != "as" {
-				msg := fmt.Sprintf("line %d: field %s not found in type config.Rename", key.Line, key.Value)
-				return &yaml.TypeError{Errors: []string{msg}}
-			}
+	for _, rule := range node.Content {
+		if err := refuseUnknownRenameKeys(rule); err != nil {
+			return err
 		}
 	}
 
@@ -59,6 +53,23 @@ func (r *Renames) UnmarshalYAML(node *yaml.Node) error {
 		lines.WriteString(rule.Match + "\t" + rule.As + "\n")
 	}
 	*r = Renames(lines.String())
+	return nil
+}
+
+// refuseUnknownRenameKeys returns an error if the node of a rule has an unknown key, which Node.Decode would
+// ignore. The error has the decoder's own words, so that translateMessage recognizes it.
+func refuseUnknownRenameKeys(rule *yaml.Node) error {
+	if rule.Kind != yaml.MappingNode {
+		return nil
+	}
+	// The content of a mapping alternates between keys and values.
+	for i := 0; i < len(rule.Content); i += 2 {
+		key := rule.Content[i]
+		if key.Value != "match" && key.Value != "as" {
+			msg := fmt.Sprintf("line %d: field %s not found in type config.Rename", key.Line, key.Value)
+			return &yaml.TypeError{Errors: []string{msg}}
+		}
+	}
 	return nil
 }
 
@@ -80,29 +91,15 @@ func (c *Config) validateRenames(v *validator) {
 		return
 	}
 
-	// A pattern is valid if it becomes a valid repository name when its wildcards are replaced with a letter.
-	rules := make([]rename.Rule, len(list))
-	valid := true
-	example := strings.NewReplacer("**", "x", "*", "x")
-	for i, r := range list {
-		rules[i] = rename.Rule(r)
-		for _, p := range []string{r.Match, r.As} {
-			if p == "" || repositoryName.MatchString(example.Replace(p)) {
-				continue
-			}
-
-			why := ""
-			if err := pattern.Repositories.Check(p); err != nil {
-				why = " (" + err.Error() + ")"
-			}
-			v.failItem(key, i, "%q is not a valid repository pattern; write a lower-case name without a host or tag, with * for one part and ** for any number%s", p, why)
-			valid = false
-		}
-	}
-	if !valid {
+	if allValid := v.checkRenamePatterns(key, list); !allValid {
 		return
 	}
 
+	// Check each rule by itself, and only then whether the rules contradict each other.
+	rules := make([]rename.Rule, len(list))
+	for i, r := range list {
+		rules[i] = rename.Rule(r)
+	}
 	mapper, problems := rename.New(rules)
 	if len(problems) == 0 {
 		problems = mapper.Contradictions()
@@ -110,4 +107,31 @@ func (c *Config) validateRenames(v *validator) {
 	for _, p := range problems {
 		v.failItem(key, p.Rule, "%s", p.Text)
 	}
+}
+
+// checkRenamePatterns checks both patterns of each rule in the list at key. A pattern is valid if it becomes a
+// valid repository name when its wildcards are replaced with a letter.
+func (v *validator) checkRenamePatterns(key string, list []Rename) (allValid bool) {
+	allValid = true
+	wildcardsToLetter := strings.NewReplacer("**", "x", "*", "x")
+	for i, r := range list {
+		for _, p := range []string{r.Match, r.As} {
+			if p == "" {
+				continue // rename.New reports a missing pattern.
+			}
+			if repositoryName.MatchString(wildcardsToLetter.Replace(p)) {
+				continue
+			}
+
+			// The general check of patterns may be able to name the mistake.
+			detail := ""
+			if err := pattern.Repositories.Check(p); err != nil {
+				detail = " (" + err.Error() + ")"
+			}
+			v.failItem(key, i, "%q is not a valid repository pattern; write a lower-case name without a host or tag, with * for one part and ** for any number%s",
+				p, detail)
+			allValid = false
+		}
+	}
+	return allValid
 }

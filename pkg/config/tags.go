@@ -48,7 +48,8 @@ func (t Tags) Filter() *catalogv1.TagFilter {
 	return f
 }
 
-// validateTags checks subscribe.tags.
+// validateTags checks subscribe.tags. It reads the YAML nodes and not the decoded lists, because the decoder
+// silently drops an entry without a value.
 func (c *Config) validateTags(v *validator) {
 	const key = "subscribe.tags"
 	node := v.valueAt(key)
@@ -61,43 +62,57 @@ func (c *Config) validateTags(v *validator) {
 		return
 	case isNull(node):
 		v.fail(key, "has no value; indent include, exclude or rules below it, or remove it")
+		return
 	case size > tagfilter.MaxBytes:
 		v.fail(key, "has %d bytes, and at most %d fit; write fewer and wider patterns", size, tagfilter.MaxBytes)
 		return
 	}
 
 	v.checkTagLists(key, node)
-	for i, item := range v.listItems(key+".rules", valuesOf(node)["rules"]) {
-		path := fmt.Sprintf("%s.rules[%d]", key, i)
-		v.checkTagLists(path, item)
-		repositories := valuesOf(item)["repositories"]
-		if repositories == nil {
-			v.failAtLine(path, item.Line, "names no repositories; add repositories, such as [team/**]")
-		}
-		v.checkEntries(path+".repositories", repositories, pattern.Repositories.Check)
+	rules := v.checkListItems(key+".rules", valuesOf(node)["rules"])
+	for i, rule := range rules {
+		v.checkTagRule(fmt.Sprintf("%s.rules[%d]", key, i), rule)
 	}
+}
+
+// checkTagRule checks the YAML mapping of a TagRule at path.
+func (v *validator) checkTagRule(path string, rule *yaml.Node) {
+	v.checkTagLists(path, rule)
+
+	repositories := valuesOf(rule)["repositories"]
+	if repositories == nil {
+		v.failAtLine(path, rule.Line, "names no repositories; add repositories, such as [team/**]")
+		return
+	}
+	v.checkEntries(path+".repositories", repositories, pattern.Repositories.Check)
 }
 
 // checkTagLists checks the lists include and exclude in the YAML mapping at path.
 func (v *validator) checkTagLists(path string, mapping *yaml.Node) {
-	for _, name := range []string{"include", "exclude"} {
-		list := valuesOf(mapping)[name]
-		isEmptyList := list != nil && list.Kind == yaml.SequenceNode && len(list.Content) == 0
-		if name == "exclude" && isEmptyList {
-			continue // "exclude: []" excludes nothing, just as its author expects.
-		}
+	values := valuesOf(mapping)
+	v.checkTagList(path+".include", values["include"])
 
-		entries := v.checkEntries(path+"."+name, list, tagfilter.Check)
-		if err := tagfilter.CheckTogether(entries); err != nil {
-			v.failAtLine(path+"."+name, list.Line, err.Error())
-		}
+	// An empty list is usually an error. But "exclude: []" excludes nothing, just as its author expects.
+	exclude := values["exclude"]
+	isEmptyList := exclude != nil && exclude.Kind == yaml.SequenceNode && len(exclude.Content) == 0
+	if !isEmptyList {
+		v.checkTagList(path+".exclude", exclude)
+	}
+}
+
+// checkTagList checks each entry of a list of tag patterns, and then the valid entries together. list is nil if
+// the file does not have it.
+func (v *validator) checkTagList(path string, list *yaml.Node) {
+	validEntries := v.checkEntries(path, list, tagfilter.Check)
+	if err := tagfilter.CheckTogether(validEntries); err != nil {
+		v.failAtLine(path, list.Line, err.Error())
 	}
 }
 
 // checkEntries calls check for each entry of a YAML list. It reports the invalid entries, and returns the
 // valid ones.
 func (v *validator) checkEntries(path string, list *yaml.Node, check func(string) error) (valid []string) {
-	for _, item := range v.listItems(path, list) {
+	for _, item := range v.checkListItems(path, list) {
 		if err := check(item.Value); err != nil {
 			v.failAtLine(path, item.Line, err.Error())
 		} else {
@@ -107,10 +122,9 @@ func (v *validator) checkEntries(path string, list *yaml.Node, check func(string
 	return valid
 }
 
-// listItems returns the items of a YAML list, with aliases resolved. It returns nil if list is nil. If the
-// list is empty or an item has no value, it reports an error and returns nil. The check needs the YAML nodes,
-// because the decoder silently drops an item without a value.
-func (v *validator) listItems(path string, list *yaml.Node) (items []*yaml.Node) {
+// checkListItems returns the items of a YAML list, with aliases resolved. It returns nil if list is nil. If the
+// list is empty or an item has no value, it reports an error and returns nil.
+func (v *validator) checkListItems(path string, list *yaml.Node) (items []*yaml.Node) {
 	if list == nil {
 		return nil
 	}

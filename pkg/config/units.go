@@ -53,10 +53,13 @@ var sizeUnits = map[string]float64{
 // refuses a unit with a capital B, such as MBps, because that stands for bytes.
 func ParseRate(s string) (Rate, error) {
 	r, err := parseBits(s)
-	if err == nil && hasByteUnit(s) {
+	if err != nil {
+		return 0, err
+	}
+	if hasByteUnit(s) {
 		return 0, bytesError(s, r)
 	}
-	return r, err
+	return r, nil
 }
 
 // hasByteUnit reports whether the valid rate s has a unit that stands for bytes, such as MBps. A valid unit with a

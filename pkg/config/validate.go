@@ -35,7 +35,8 @@ const (
 )
 
 // validator collects the errors in one configuration file, so that all of them can be reported at once. If the
-// file has no errors, findFaults then uses the same validator to collect the faults.
+// file has no errors, findFaults then uses the same validator to collect the faults: the settings that can't do
+// what their author meant, but do not stop the agent.
 type validator struct {
 	fileName string
 	doc      *yaml.Node // the parsed file, in which line numbers are looked up
@@ -110,49 +111,46 @@ func (v *validator) failAtLine(path string, line int, text string) {
 
 // lineOf returns the line of the key at path. If the file does not have that key, it returns the line of the
 // key's closest ancestor, such as registry for registry.gc.grace. It returns 0 if the file has no ancestor either.
-func lineOf(n *yaml.Node, path []string) int {
+func lineOf(doc *yaml.Node, path []string) int {
 	line := 0
-	if n.Kind == yaml.DocumentNode && len(n.Content) > 0 {
-		n = n.Content[0]
-	}
-
-	for _, key := range path {
-		found := false
-		// The content of a mapping alternates between keys and values.
-		for i := 0; n.Kind == yaml.MappingNode && i+1 < len(n.Content); i += 2 {
-			if n.Content[i].Value == key {
-				line = n.Content[i].Line
-				n = n.Content[i+1]
-				found = true
-				break
-			}
-		}
-		if !found {
+	n := unwrapDocument(doc)
+	for _, name := range path {
+		key, value := mappingEntry(n, name)
+		if key == nil {
 			break
 		}
+		line = key.Line
+		n = value
 	}
 	return line
 }
 
 // hasKey reports whether the file has the key at path.
-func hasKey(n *yaml.Node, path ...string) bool {
-	if n.Kind == yaml.DocumentNode && len(n.Content) > 0 {
-		n = n.Content[0]
-	}
-
-	for _, key := range path {
-		found := false
-		for i := 0; n.Kind == yaml.MappingNode && i+1 < len(n.Content) && !found; i += 2 {
-			if n.Content[i].Value == key {
-				n = n.Content[i+1]
-				found = true
-			}
-		}
-		if !found {
+func hasKey(doc *yaml.Node, path ...string) bool {
+	n := unwrapDocument(doc)
+	for _, name := range path {
+		key, value := mappingEntry(n, name)
+		if key == nil {
 			return false
 		}
+		n = value
 	}
 	return true
+}
+
+// mappingEntry returns the key with the given name in n, and its value. Both are nil if n is no mapping, or does not
+// have that key.
+func mappingEntry(n *yaml.Node, name string) (key, value *yaml.Node) {
+	if n.Kind != yaml.MappingNode {
+		return nil, nil
+	}
+	// The content of a mapping alternates between keys and values.
+	for i := 0; i+1 < len(n.Content); i += 2 {
+		if n.Content[i].Value == name {
+			return n.Content[i], n.Content[i+1]
+		}
+	}
+	return nil, nil
 }
 
 // validate checks the whole configuration, and adds its errors to v.
@@ -175,7 +173,8 @@ func (c *Config) validate(v *validator) {
 	}
 
 	c.validateAddresses(v)
-	c.validateTree(v)
+	c.validateMembers(v)
+	c.validateParents(v)
 	c.validateRegistry(v)
 	c.validatePolicy(v)
 	c.validateTLS(v)
@@ -211,8 +210,8 @@ func (c *Config) validateWebhook(v *validator) {
 	}
 }
 
-// validateTree checks the members of the group, and the place of the group in the tree.
-func (c *Config) validateTree(v *validator) {
+// validateMembers checks the members of the group, and this site's place among them.
+func (c *Config) validateMembers(v *validator) {
 	if len(c.Raft.Members) > 0 {
 		addr, isListed := c.Raft.Members[c.Site]
 		switch {
@@ -238,9 +237,11 @@ func (c *Config) validateTree(v *validator) {
 	if len(c.Raft.Members) > maxMembers {
 		v.fail("raft.members", "has %d members; a group can have at most 7", len(c.Raft.Members))
 	}
+}
 
-	// c.Headquarters is true if fabric.parents is empty. That must agree with the path of the group, which has
-	// several parts only below headquarters.
+// validateParents checks that the configured parents agree with the path of the group. c.Headquarters is true if
+// fabric.parents is empty, and a path has several parts only below headquarters.
+func (c *Config) validateParents(v *validator) {
 	hasParentPath := strings.Contains(c.Group, "/")
 	if hasParentPath && c.Headquarters() {
 		parentPath := c.Group[:strings.LastIndex(c.Group, "/")]
@@ -256,8 +257,8 @@ func (c *Config) validateTree(v *validator) {
 	}
 }
 
-// validateRegistry checks the keys below registry.
-func (c *Config) validateRegistry(v *validator) {
+// validateRegistryType checks registry.type, and that the registry has the kind of address that its type needs.
+func (c *Config) validateRegistryType(v *validator) {
 	registry := c.Registry
 	switch registry.Type {
 	case "harbor", "oci":
@@ -294,13 +295,18 @@ func (c *Config) validateRegistry(v *validator) {
 	default:
 		v.fail("registry.type", "%q is not one of harbor, oci, embedded, none", registry.Type)
 	}
+}
 
+// validateRegistry checks the keys below registry.
+func (c *Config) validateRegistry(v *validator) {
+	c.validateRegistryType(v)
 	c.validateTokenService(v)
 	c.validateRenames(v)
 	c.validateProjects(v)
 	c.validateGC(v)
 	c.validateRegistryAccess(v)
 
+	registry := c.Registry
 	if (registry.Username == "") != (registry.PasswordFile == "") {
 		v.fail("registry.username", "must be set together with registry.passwordFile; set both, or neither to use ~/.docker/config.json")
 	}
@@ -395,18 +401,13 @@ func (c *Config) validateGC(v *validator) {
 // validatePolicy checks the keys that select which images the site publishes and receives, and how it treats
 // them. It also checks http.pageFrom and the keys for deltas.
 func (c *Config) validatePolicy(v *validator) {
-	oneOf := func(path, value string, allowed ...string) {
-		if !slices.Contains(allowed, value) {
-			v.fail(path, "%q is not one of %s", value, strings.Join(allowed, ", "))
-		}
-	}
-	oneOf("http.pageFrom", cmp.Or(c.HTTP.PageFrom, "anywhere"), "anywhere", "loopback")
-	oneOf("publish.existing", c.Publish.Existing, "ignore", "publish")
-	oneOf("publish.deletes", c.Publish.Deletes, "ignore", "propagate")
-	oneOf("drift.changed", c.Drift.Changed, "repair", "report", "accept")
-	oneOf("drift.deleted", c.Drift.Deleted, "repair", "report", "accept")
-	oneOf("holds.staged", c.Holds.Staged, "pullable", "private")
-	oneOf("delta", cmp.Or(c.Delta, "auto"), "auto", "always", "never")
+	v.checkOneOf("http.pageFrom", cmp.Or(c.HTTP.PageFrom, "anywhere"), "anywhere", "loopback")
+	v.checkOneOf("publish.existing", c.Publish.Existing, "ignore", "publish")
+	v.checkOneOf("publish.deletes", c.Publish.Deletes, "ignore", "propagate")
+	v.checkOneOf("drift.changed", c.Drift.Changed, "repair", "report", "accept")
+	v.checkOneOf("drift.deleted", c.Drift.Deleted, "repair", "report", "accept")
+	v.checkOneOf("holds.staged", c.Holds.Staged, "pullable", "private")
+	v.checkOneOf("delta", cmp.Or(c.Delta, "auto"), "auto", "always", "never")
 
 	if m := c.Limits.DeltaMemory; m != 0 && m < LeastDeltaMemory {
 		v.fail("limits.deltaMemory", "is too small; write at least 128MiB, or turn deltas off with \"delta: never\"")
@@ -415,29 +416,56 @@ func (c *Config) validatePolicy(v *validator) {
 		v.fail("holds.duration", "is %s; write a duration from 1m to 8760h, such as 168h", d)
 	}
 
-	checkPatterns := func(path string, list []string) {
-		if len(list) > maxPatterns {
-			v.fail(path, "has %d patterns; write at most %d", len(list), maxPatterns)
-			return
-		}
-		for _, p := range list {
-			if p == "" || !doublestar.ValidatePattern(p) {
-				v.fail(path, "%q is not a valid pattern; write a repository, with * for one part and ** for any number", p)
-			} else if err := pattern.CheckSyntax(p); err != nil {
-				v.fail(path, "%v", err)
-			}
-		}
+	c.validateRepositoryPatterns(v)
+	c.validatePublishing(v)
+	c.validateSubscription(v)
+
+	if c.Sweep.Interval <= 0 {
+		v.fail("sweep.interval", "is %s; write a duration such as 5m", c.Sweep.Interval)
 	}
-	checkPatterns("publish.repositories", c.Publish.Repositories)
-	checkPatterns("publish.exclude", c.Publish.Exclude)
+	if c.Scrub.Interval <= 0 {
+		v.fail("scrub.interval", "is %s; write a duration such as 168h", c.Scrub.Interval)
+	}
+}
+
+// checkOneOf checks that the key at path has one of the allowed values.
+func (v *validator) checkOneOf(path, value string, allowed ...string) {
+	if !slices.Contains(allowed, value) {
+		v.fail(path, "%q is not one of %s", value, strings.Join(allowed, ", "))
+	}
+}
+
+// validateRepositoryPatterns checks the lists of repository patterns below publish and subscribe.
+func (c *Config) validateRepositoryPatterns(v *validator) {
+	v.checkPatternSyntax("publish.repositories", c.Publish.Repositories)
+	v.checkPatternSyntax("publish.exclude", c.Publish.Exclude)
+	// This list gets the strict check at once. For the other lists, findFaults makes that check.
 	for i, p := range c.Publish.Digests {
 		if err := pattern.Repositories.Check(p); err != nil {
 			v.failItem("publish.digests", i, "%v", err)
 		}
 	}
-	checkPatterns("subscribe.repositories", c.Subscribe.Repositories)
-	checkPatterns("subscribe.exclude", c.Subscribe.Exclude)
+	v.checkPatternSyntax("subscribe.repositories", c.Subscribe.Repositories)
+	v.checkPatternSyntax("subscribe.exclude", c.Subscribe.Exclude)
+}
 
+// checkPatternSyntax checks the number and the syntax of the patterns at path.
+func (v *validator) checkPatternSyntax(path string, list []string) {
+	if len(list) > maxPatterns {
+		v.fail(path, "has %d patterns; write at most %d", len(list), maxPatterns)
+		return
+	}
+	for _, p := range list {
+		if p == "" || !doublestar.ValidatePattern(p) {
+			v.fail(path, "%q is not a valid pattern; write a repository, with * for one part and ** for any number", p)
+		} else if err := pattern.CheckSyntax(p); err != nil {
+			v.fail(path, "%v", err)
+		}
+	}
+}
+
+// validatePublishing checks that only headquarters has the section publish, and checks its numbers.
+func (c *Config) validatePublishing(v *validator) {
 	if !c.Headquarters() && hasKey(v.doc, "publish") {
 		v.fail("publish", "is only for headquarters; remove it")
 	}
@@ -447,7 +475,10 @@ func (c *Config) validatePolicy(v *validator) {
 	if c.Publish.Copies < 1 {
 		v.fail("publish.copies", "is %d; write at least 1", c.Publish.Copies)
 	}
+}
 
+// validateSubscription checks the keys below subscribe that limit the tags and the platforms.
+func (c *Config) validateSubscription(v *validator) {
 	if c.Headquarters() && c.Subscribe.Keep > 0 {
 		v.fail("subscribe.keep", "is only for groups below headquarters, because headquarters keeps all published images; remove it")
 	}
@@ -455,13 +486,6 @@ func (c *Config) validatePolicy(v *validator) {
 	c.validateTags(v)
 	if c.Subscribe.Keep < 0 {
 		v.fail("subscribe.keep", "is %d; write the number of tags to keep, or 0 for all", c.Subscribe.Keep)
-	}
-
-	if c.Sweep.Interval <= 0 {
-		v.fail("sweep.interval", "is %s; write a duration such as 5m", c.Sweep.Interval)
-	}
-	if c.Scrub.Interval <= 0 {
-		v.fail("scrub.interval", "is %s; write a duration such as 168h", c.Scrub.Interval)
 	}
 }
 
