@@ -62,7 +62,6 @@ func (c *Config) validateTags(v *validator) {
 		return
 	case isNull(node):
 		v.fail(key, "has no value; indent include, exclude or rules below it, or remove it")
-		return
 	case size > tagfilter.MaxBytes:
 		v.fail(key, "has %d bytes, and at most %d fit; write fewer and wider patterns", size, tagfilter.MaxBytes)
 		return
