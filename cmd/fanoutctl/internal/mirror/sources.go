@@ -203,7 +203,7 @@ func (m *Mirror) addSite(group string, member *adminv1.TreeMember, address strin
 		m.warn("only a node on the machine of %s reaches %s; for other nodes, use --address", source.Site, source.URL)
 	}
 	// Without a recent report, the site's rename rules are unknown, so the files are only a guess.
-	hasReportedLately := member.GetRegistry() != "" // only the site's own report fills this field
+	hasReportedLately := member.GetRegistry() != ""
 	if !hasReportedLately {
 		m.unansweredSite = source.Site // keeps the guess from replacing existing files
 		m.warn("%s has not reported lately, so the files ignore its registry.names, if it has any", source.Site)

@@ -45,7 +45,7 @@ type Options struct {
 	// User and Password are a login at the site's registry, if it needs one.
 	User, Password string
 
-	// Only tests, which build a checker themselves, use other values for the following fields.
+	// The following fields exist for tests. Check itself sets now and originalURL.
 
 	root        string                   // the directory that is used in place of /
 	now         func() time.Time         // the node's clock
