@@ -27,7 +27,8 @@ type runtime interface {
 	reloadHint() string
 }
 
-// newRuntime returns the runtime with the given name, which is one of mirror.Runtimes.
+// newRuntime returns the runtime with the given name, which is one of mirror.Runtimes. The runtimes of Kubernetes
+// are used through the Container Runtime Interface (CRI) at their socket, and the others through their command.
 func newRuntime(name string, opts Options) runtime {
 	const rancherSocket = "/run/k3s/containerd/containerd.sock" // RKE2 uses it, too
 	criAt := func(socket, reload string) cri {
@@ -36,7 +37,10 @@ func newRuntime(name string, opts Options) runtime {
 
 	switch name {
 	case "containerd":
-		return containerd{criAt("/run/containerd/containerd.sock", "restart containerd"), opts.ContainerdConfig}
+		return containerd{
+			cri:        criAt("/run/containerd/containerd.sock", "restart containerd"),
+			configPath: opts.ContainerdConfig,
+		}
 	case "k3s":
 		return criAt(rancherSocket, "restart k3s or k3s-agent")
 	case "rke2":
@@ -44,9 +48,10 @@ func newRuntime(name string, opts Options) runtime {
 	case "cri-o":
 		return criAt("/run/crio/crio.sock", "reload CRI-O")
 	case "docker":
-		return docker{cliRuntime{name, "restart Docker"}}
+		return docker{cliRuntime{name: name, reload: "restart Docker"}}
+	default: // Podman
+		return cliRuntime{name: name, reload: "check that no other registries.conf of Podman replaces the one from fanout"}
 	}
-	return cliRuntime{name, "check that no other registries.conf of Podman replaces the one from fanout"}
 }
 
 // cliRuntime is a runtime that is used through its command, such as Docker or Podman. The command pulls with
@@ -56,6 +61,7 @@ type cliRuntime struct {
 	reload string // the result of reloadHint
 }
 
+// inspect implements runtime. It checks no settings, and lists the images only to see whether the runtime answers.
 func (p cliRuntime) inspect(ctx context.Context) (*problem, error) {
 	_, err := commandOutput(ctx, p.name, "images", "--quiet")
 	return nil, err
@@ -85,13 +91,14 @@ func commandOutput(ctx context.Context, name string, args ...string) ([]byte, er
 	cmd := exec.CommandContext(ctx, name, args...)
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
-	cmd.WaitDelay = time.Second
+	cmd.WaitDelay = time.Second // a child of the command may keep its output open
 
 	out, err := cmd.Output()
 	if err == nil {
 		return out, nil
 	}
 
+	// If ctx has ended, that is a better explanation than the signal that has killed the command.
 	err = fmt.Errorf("%s %s: %w", name, args[0], cmp.Or(ctx.Err(), err))
 	if message := bytes.TrimSpace(stderr.Bytes()); len(message) > 0 {
 		err = fmt.Errorf("%w: %s", err, message)

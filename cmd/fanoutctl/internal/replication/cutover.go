@@ -14,7 +14,8 @@ import (
 )
 
 // A cutover replaces replication rules of Harbor by fanout, and an undo reverses that. This file carries out both.
-// They follow a plan, which has one change for each rule, and they leave their progress in two places:
+// During the migration, the sites are in shadow mode: they only compare and report. Both operations follow a plan,
+// which has one change for each rule, and they leave their progress in two places:
 //
 //   - A takeover is an entry at headquarters that makes sites deliver a rule's repositories although they are in shadow
 //     mode. Each site reports the names of the takeovers that it applies.
@@ -48,15 +49,17 @@ func (m Migration) Cutover(ctx context.Context, req Request, force bool) ([]view
 		}
 	}
 
-	var docs []view.Cutover
-	disabled, err := m.disable(ctx, planned)
-	if err == nil {
-		docs, err = m.takeOver(ctx, current, planned)
+	const nextStep = "Run the command again, or with --undo to go back."
+	if disabled, err := m.disable(ctx, planned); err != nil {
+		m.reportUnfinished(disabled, nextStep)
+		return nil, err
 	}
+	docs, err := m.takeOver(ctx, current, planned)
 	if err != nil {
-		m.reportUnfinished(disabled, "Run the command again, or with --undo to go back.")
+		m.reportUnfinished(planned, nextStep)
+		return nil, err
 	}
-	return docs, err
+	return docs, nil
 }
 
 // takeOver makes the sites deliver in place of the rules, which the caller has disabled. It returns one
@@ -85,20 +88,29 @@ func (m Migration) takeOver(ctx context.Context, s *state, planned changes) (doc
 	}
 
 	for _, c := range planned {
-		doc := c.document()
-		// Masters are the destination sites to which users push, too. Ended are the patterns that fanout no longer
-		// delivers, and Waiting are the sites that can't be reached.
-		doc.Masters = s.writableDestinations(c.harborRule)
-		doc.Ended = s.leftOverPatterns(c.harborRule)
-		doc.Waiting, err = m.waitForSites(ctx, c.affectedSites, func(site member) bool {
-			return !inShadowMode(site) || slices.Contains(site.takeovers, c.takeoverName)
-		})
+		unreachable, err := m.waitForSites(ctx, c.affectedSites, c.hasStartedAt)
 		if err != nil {
 			return nil, err
 		}
-		docs = append(docs, doc)
+		docs = append(docs, s.cutoverDocument(c, unreachable))
 	}
 	return docs, nil
+}
+
+// hasStartedAt reports whether a site delivers in place of the change's rule. A site that is not in shadow mode
+// needs no takeover for that.
+func (c *change) hasStartedAt(site member) bool {
+	return !inShadowMode(site) || slices.Contains(site.takeovers, c.takeoverName)
+}
+
+// hasStoppedAt reports whether a site applies none of the takeovers that the change ends.
+func (c *change) hasStoppedAt(site member) bool {
+	for _, name := range c.takeoversToEnd {
+		if slices.Contains(site.takeovers, name) {
+			return false
+		}
+	}
+	return true
 }
 
 // Undo gives replaced rules back to Harbor, and returns one document for each rule. The sites stop delivering
@@ -113,43 +125,31 @@ func (m Migration) Undo(ctx context.Context, req Request) (docs []view.Cutover, 
 		return nil, err
 	}
 
-	replaced := filter(planned, (*change).endsAnyTakeover)
-	waiting, err := m.giveBack(ctx, current, replaced)
+	// A rule without a takeover is not replaced, so there is nothing to give back.
+	replaced := filter(planned, func(c *change) bool { return c.endsAnyTakeover() })
+	unreachable, err := m.giveBack(ctx, current, replaced)
 	if err != nil {
 		// An advice.Error already lists the disabled rules, so list them only for other errors.
-		if !errors.As(err, new(*advice.Error)) {
+		var adviceErr *advice.Error
+		if !errors.As(err, &adviceErr) {
 			m.reportUnfinished(replaced.withExistingRules(), "Run the command again.")
 		}
 		return nil, err
 	}
 
 	for _, c := range planned {
-		doc := c.document()
-		doc.Undone = true
-		if c.deleted {
-			doc.Deleted = true
-			doc.Waiting = waiting[c]
-			// These sites continue to deliver, because they need no takeover.
-			doc.Live = current.fabric.nonShadowSites(c.affectedSites)
-		} else {
-			doc.Ended = current.leftOverPatterns(c.harborRule)
-			doc.Disabled = c.wasDisabled
-			doc.Unchanged = !c.endsAnyTakeover()
-		}
-		docs = append(docs, doc)
+		docs = append(docs, current.undoDocument(c, unreachable[c]))
 	}
 	return docs, nil
 }
 
 // giveBack ends the takeovers, waits until the sites have stopped delivering, and then restores the rules. A
-// restored rule is enabled, unless a person had disabled it before the cutover.
-//
-// giveBack returns the unreachable sites of each change. Such a site may still deliver, so it causes an error
-// if there is any rule to restore.
-func (m Migration) giveBack(ctx context.Context, s *state, planned changes) (waiting map[*change][]string, err error) {
+// restored rule is enabled, unless a person had disabled it before the cutover. giveBack returns the unreachable
+// sites of each change.
+func (m Migration) giveBack(ctx context.Context, s *state, planned changes) (map[*change][]string, error) {
 	// Disable the rules first, because somebody may have enabled a rule or removed its cutover note.
-	inHarbor := planned.withExistingRules()
-	if _, err := m.disable(ctx, inHarbor); err != nil {
+	toRestore := planned.withExistingRules()
+	if _, err := m.disable(ctx, toRestore); err != nil {
 		return nil, err
 	}
 
@@ -157,34 +157,60 @@ func (m Migration) giveBack(ctx context.Context, s *state, planned changes) (wai
 		return nil, err
 	}
 
-	waiting = map[*change][]string{}
+	unreachable := map[*change][]string{}
 	for _, c := range planned {
-		isEnding := func(name string) bool { return slices.Contains(c.takeoversToEnd, name) }
-		waiting[c], err = m.waitForSites(ctx, c.affectedSites, func(site member) bool {
-			return !slices.ContainsFunc(site.takeovers, isEnding)
-		})
+		sites, err := m.waitForSites(ctx, c.affectedSites, c.hasStoppedAt)
 		if err != nil {
 			return nil, err
 		}
 
-		if len(waiting[c]) > 0 && len(inHarbor) > 0 {
+		// An unreachable site may still deliver. That is harmless only if no rule is about to send again.
+		if len(sites) > 0 && len(toRestore) > 0 {
 			return nil, &advice.Error{
-				What: strings.Join(waiting[c], ", ") + " can't be reached, and may not know yet that Harbor has these " +
-					"repositories again; disabled until then: " + inHarbor.names(),
+				What: strings.Join(sites, ", ") + " can't be reached, and may not know yet that Harbor has these " +
+					"repositories again; disabled until then: " + toRestore.names(),
 				Hint: "Run the command again when the sites are back.",
 			}
 		}
+		unreachable[c] = sites
 	}
 
-	if err := s.checkForeignTakeovers(inHarbor); err != nil {
+	// The rules also stay disabled while fanout delivers their images in place of another Harbor's rules.
+	if err := s.checkForeignTakeovers(toRestore); err != nil {
 		return nil, err
 	}
-	for _, c := range inHarbor {
+	for _, c := range toRestore {
 		if err := m.Harbor.Restore(ctx, c.policy.ID); err != nil {
 			return nil, err
 		}
 	}
-	return waiting, nil
+	return unreachable, nil
+}
+
+// cutoverDocument returns the result of a cutover for one rule.
+func (s *state) cutoverDocument(c *change, unreachableSites []string) view.Cutover {
+	doc := c.document()
+	doc.Masters = s.writableDestinations(c.harborRule) // the destination sites to which users push, too
+	doc.Ended = s.leftOverPatterns(c.harborRule)       // the patterns that fanout no longer delivers
+	doc.Waiting = unreachableSites
+	return doc
+}
+
+// undoDocument returns the result of an undo for one rule.
+func (s *state) undoDocument(c *change, unreachableSites []string) view.Cutover {
+	doc := c.document()
+	doc.Undone = true
+	if c.deleted {
+		doc.Deleted = true
+		doc.Waiting = unreachableSites
+		doc.Live = s.fabric.nonShadowSites(c.affectedSites) // they need no takeover, and so continue to deliver
+		return doc
+	}
+
+	doc.Ended = s.leftOverPatterns(c.harborRule)
+	doc.Disabled = c.wasDisabled
+	doc.Unchanged = !c.endsAnyTakeover()
+	return doc
 }
 
 // document returns the part of the result that a cutover and an undo have in common.
@@ -251,6 +277,7 @@ func (m Migration) publish(ctx context.Context, patterns []string) error {
 	refs = filter(refs, func(ref catalog.Ref) bool {
 		return catalog.MatchPatterns(patterns, nil /* exclude */, ref.Repository)
 	})
+	// callForEach makes the calls in parallel. They have no results besides their errors.
 	_, err = callForEach(ctx, refs, func(ctx context.Context, ref catalog.Ref) (struct{}, error) {
 		return struct{}{}, m.Fabric.Publish(ctx, ref)
 	})
@@ -260,13 +287,16 @@ func (m Migration) publish(ctx context.Context, patterns []string) error {
 // waitForRuns waits until no run of a rule can change the destination any more. A run is one execution of the
 // rule by Harbor.
 func (m Migration) waitForRuns(ctx context.Context, rule harborRule) error {
-	for first := true; ; first = false {
+	for attempt := 1; ; attempt++ {
 		mayWrite, err := m.mayStillWrite(ctx, rule)
-		if err != nil || !mayWrite {
+		if err != nil {
 			return err
 		}
+		if !mayWrite {
+			return nil
+		}
 
-		if first {
+		if attempt == 1 {
 			m.Notify("The rule is disabled. Waiting for its last run; Harbor repeats a failed one for up to two minutes.")
 		}
 		if err := wait.For(ctx, pollInterval); err != nil {

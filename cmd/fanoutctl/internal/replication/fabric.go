@@ -39,12 +39,15 @@ func fabricOf(resp *adminv1.TreeResponse) fabric {
 		renameRules:         map[string][]rename.Rule{},
 	}
 
-	// TreeOf keeps the order of groups and members, so the same indexes are valid in resp and in tree.
+	// tree lacks the takeovers and the rename rules, so they are read from resp. TreeOf keeps the order of groups
+	// and members, so the same indexes are valid in both.
 	for i, g := range f.groups {
 		for j, m := range resp.GetGroups()[i].GetMembers() {
 			site := m.GetSite()
 			f.members = append(f.members, member{Member: g.Members[j], takeovers: m.GetShadow().GetTakenOver()})
-			f.isBelowHeadquarters[site] = f.isBelowHeadquarters[site] || isBelowHeadquarters(g)
+			if isBelowHeadquarters(g) {
+				f.isBelowHeadquarters[site] = true
+			}
 			for _, n := range m.GetRegistryNames() {
 				f.renameRules[site] = append(f.renameRules[site], rename.Rule{Match: n.GetMatch(), As: n.GetAs()})
 			}
@@ -67,12 +70,13 @@ func (f fabric) membersNamed(sites []string) []member {
 	return filter(f.members, func(m member) bool { return slices.Contains(sites, m.Site) })
 }
 
-// shadowMembers returns the sites that have a registry and are in shadow mode.
+// shadowMembers returns the sites that are in shadow mode, without witnesses, which have no registry.
 func (f fabric) shadowMembers() []member {
 	return filter(f.members, func(m member) bool { return inShadowMode(m) && m.RegistryType != "none" })
 }
 
-// nonShadowSites returns those of the given sites that have reported a registry and are not in shadow mode.
+// nonShadowSites returns those of the given sites that are known to deliver without a takeover. They are not in
+// shadow mode, and have reported the address of a registry.
 func (f fabric) nonShadowSites(sites []string) (names []string) {
 	for _, m := range f.membersNamed(sites) {
 		if !inShadowMode(m) && m.Registry != "" {

@@ -56,21 +56,8 @@ func (m Migration) readState(ctx context.Context) (*state, error) {
 // readDeliveryFacts reads the settings and other facts that determine what headquarters would deliver in place
 // of the listed rules.
 func (m Migration) readDeliveryFacts(ctx context.Context, s *state, list []harborRule) (facts deliveryFacts, err error) {
-	// Only headquarters and the groups at either end of a rule are needed.
-	headquarters := ""
-	groups := []string{}
-	for _, g := range s.fabric.groups {
-		isEndOfRule := func(rule harborRule) bool { return rule.sendsToGroup(g) || rule.sendsFromGroup(g) }
-		switch {
-		case !isBelowHeadquarters(g):
-			headquarters = g.Group
-			groups = append(groups, g.Group)
-		case slices.ContainsFunc(list, isEndOfRule):
-			groups = append(groups, g.Group)
-		}
-	}
-
-	if facts.groups, err = callForEach(ctx, groups, m.Fabric.Group); err != nil {
+	headquarters, needed := s.groupsToDescribe(list)
+	if facts.groups, err = callForEach(ctx, needed, m.Fabric.Group); err != nil {
 		return facts, err
 	}
 	facts.publish = facts.groups[headquarters].GetSettings().GetPublish()
@@ -90,6 +77,23 @@ func (m Migration) readDeliveryFacts(ctx context.Context, s *state, list []harbo
 	return facts, nil
 }
 
+// groupsToDescribe returns the paths of the groups whose settings matter for the listed rules: headquarters, and
+// the groups at either end of a rule. It also returns the path of headquarters by itself.
+func (s *state) groupsToDescribe(list []harborRule) (headquarters string, needed []string) {
+	for _, g := range s.fabric.groups {
+		isHeadquarters := !isBelowHeadquarters(g)
+		if isHeadquarters {
+			headquarters = g.Group
+		}
+
+		endsAtGroup := func(rule harborRule) bool { return rule.sendsToGroup(g) || rule.sendsFromGroup(g) }
+		if isHeadquarters || slices.ContainsFunc(list, endsAtGroup) {
+			needed = append(needed, g.Group)
+		}
+	}
+	return headquarters, needed
+}
+
 // readRepositories returns the repositories of Harbor, without those of proxy caches.
 func (m Migration) readRepositories(ctx context.Context) ([]string, error) {
 	projects, err := m.Harbor.Projects(ctx)
@@ -98,12 +102,16 @@ func (m Migration) readRepositories(ctx context.Context) ([]string, error) {
 	}
 
 	names, err := m.Harbor.Repositories(ctx)
+	if err != nil {
+		return nil, err
+	}
+
 	isProxyCache := func(name string) bool {
 		// Harbor.Projects omits proxy caches, so a project that it does not list is a proxy cache.
 		project, _, _ := strings.Cut(name, "/")
 		return !slices.ContainsFunc(projects, func(p harbor.Project) bool { return p.Name == project })
 	}
-	return slices.DeleteFunc(names, isProxyCache), err
+	return slices.DeleteFunc(names, isProxyCache), nil
 }
 
 // firstWithTags returns the first maxNamed repositories that have tags, which is as many as a message to the
@@ -124,9 +132,8 @@ func (m Migration) firstWithTags(ctx context.Context, repositories []string) (fo
 	return found, nil
 }
 
-// observe reads the refs that differ from the catalog at each site, and the runs of the rules since the given
-// time. For a rule that selects images by label, it also reads the labels of the differing images. It can't do
-// that for a rule that pulls, since those images are in another Harbor.
+// observe reads the refs that differ from the catalog at each site, the runs of the rules since the given time,
+// and the labels of the differing images.
 func (m Migration) observe(ctx context.Context, s *state, since time.Time) (observed observation, err error) {
 	var sites []string
 	for _, site := range s.fabric.shadowMembers() {
@@ -139,61 +146,79 @@ func (m Migration) observe(ctx context.Context, s *state, since time.Time) (obse
 		return observed, err
 	}
 
-	var needLabels []image
 	observed.runs = map[int64][]harbor.Execution{}
 	for _, rule := range s.rules {
 		if observed.runs[rule.policy.ID], err = m.readRuns(ctx, rule, since); err != nil {
 			return observed, err
 		}
-		if rule.ByLabel() && !rule.policy.Pulls() {
-			for _, d := range observed.differencesOf(rule) {
-				needLabels = append(needLabels, rule.imageOf(d))
-			}
-		}
 	}
 
-	observed.labels, err = callForEach(ctx, needLabels, func(ctx context.Context, i image) (labels, error) {
-		names, err := m.Harbor.Labels(ctx, i.repository, i.reference)
-		if harbor.IsNotFound(err) {
-			return labels{missing: true}, nil
-		}
-		return labels{names: names}, err
-	})
+	observed.labels, err = callForEach(ctx, observed.imagesThatNeedLabels(s.rules), m.readLabels)
 	return observed, err
+}
+
+// imagesThatNeedLabels returns the differing images of the rules that select images by label. It skips a rule that
+// pulls, since its images and their labels are in another Harbor.
+func (o observation) imagesThatNeedLabels(list []harborRule) (images []image) {
+	for _, rule := range list {
+		if !rule.ByLabel() || rule.policy.Pulls() {
+			continue
+		}
+		for _, d := range o.differencesOf(rule) {
+			images = append(images, rule.imageOf(d))
+		}
+	}
+	return images
+}
+
+// readLabels returns the labels of an image in Harbor. A missing image is not an error.
+func (m Migration) readLabels(ctx context.Context, img image) (labels, error) {
+	names, err := m.Harbor.Labels(ctx, img.repository, img.reference)
+	if harbor.IsNotFound(err) {
+		return labels{missing: true}, nil
+	}
+	return labels{names: names}, err
 }
 
 // readBacklog returns the refs for which a site's registry differs from the catalog. It marks the result as
 // partial if the site counts more refs than it lists.
 func (m Migration) readBacklog(ctx context.Context, site string) (result backlog, err error) {
-	listed := uint64(0)
+	var listed, total uint64
 	err = m.Fabric.Pending(ctx, site, func(page *adminv1.PendingResponse) {
 		listed += uint64(len(page.GetRefs()))
-		result.partial = page.GetRefsTotal() > listed
+		total = page.GetRefsTotal()
+		result.differences = append(result.differences, m.readDifferences(ctx, site, page.GetRefs())...)
+	})
+	result.partial = total > listed
+	return result, err
+}
+
+// readDifferences returns a difference for each ref that a site has reported as pending, unless its registry has
+// caught up since.
+func (m Migration) readDifferences(
+	ctx context.Context, site string, pending []*adminv1.PendingAtSite,
+) (differences []view.ShadowDifference) {
+	served := m.readServedDigests(ctx, site, pending)
+	for _, entry := range pending {
+		siteReport := entry.GetAt()
+		d := view.ShadowDifference{
+			Ref:    entry.GetRef(),
+			Site:   site,
+			Digest: siteReport.GetDigest(), // the image that the registry has
+			Want:   siteReport.GetWant(),   // the image that it should have
+			Reason: siteReport.GetReason(),
+		}
 
 		// Prefer the digest that the registry serves now to the one that the site has reported.
-		served := m.readServedDigests(ctx, site, page.GetRefs())
-		for _, pending := range page.GetRefs() {
-			// In the site's report on the ref, Digest is the image that the registry has, and Want is the
-			// image that it should have.
-			siteReport := pending.GetAt()
-			digest, wasLookedUp := served[pending.GetRef()]
-			if !wasLookedUp {
-				digest = siteReport.GetDigest()
-			} else if digest == siteReport.GetWant() {
-				// The registry has caught up since the site's report, so this is no difference.
+		if digest, ok := served[d.Ref]; ok {
+			if digest == d.Want {
 				continue
 			}
-
-			result.differences = append(result.differences, view.ShadowDifference{
-				Ref:    pending.GetRef(),
-				Site:   site,
-				Digest: digest,
-				Want:   siteReport.GetWant(),
-				Reason: siteReport.GetReason(),
-			})
+			d.Digest = digest
 		}
-	})
-	return result, err
+		differences = append(differences, d)
+	}
+	return differences
 }
 
 // readServedDigests returns the digests that a site's registry serves now for the pending refs, by ref. The
@@ -224,8 +249,11 @@ func (m Migration) readServedDigests(
 // readRuns returns the runs of a rule that have started since the given time, newest first.
 func (m Migration) readRuns(ctx context.Context, rule harborRule, since time.Time) (runs []harbor.Execution, err error) {
 	for run, err := range m.Harbor.Executions(ctx, rule.policy.ID) {
-		if err != nil || run.Started.Before(since) {
+		if err != nil {
 			return runs, err
+		}
+		if run.Started.Before(since) {
+			break
 		}
 		runs = append(runs, run)
 	}

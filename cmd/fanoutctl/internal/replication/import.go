@@ -33,14 +33,15 @@ func Import[S RuleSource](ctx context.Context, dir string, sources []S) (doc vie
 		}
 	}
 
-	// The files are read later, perhaps from another working directory, so they need absolute paths.
+	// Paths inside the files must be absolute, because the files are read later, perhaps from another working
+	// directory. The result for the user keeps dir as it was given.
 	absolute, err := filepath.Abs(dir)
 	if err != nil {
 		return doc, err
 	}
 	files, err := rules.ConvertInto(absolute, harbors)
 	if errors.Is(err, rules.ErrNoRules) {
-		err = &advice.Error{
+		return doc, &advice.Error{
 			What: err.Error(),
 			Hint: "If other Harbors have the rules, give their addresses, too.",
 			Err:  err,
@@ -74,6 +75,7 @@ func writeRules(dir string, files []rules.File) (view.ImportedRules, error) {
 	doc := view.ImportedRules{SchemaVersion: view.SchemaVersion}
 	for _, f := range files {
 		path := filepath.Join(dir, f.Name())
+		// A path that can't be examined counts as taken, too.
 		if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
 			return doc, &advice.Error{
 				What: path + " exists; it is not overwritten",
@@ -95,8 +97,8 @@ func writeRules(dir string, files []rules.File) (view.ImportedRules, error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return doc, err
 	}
-	for i, f := range files {
-		if err := atomicfile.Create(doc.Files[i].File, f.Text, 0o644); err != nil {
+	for _, f := range files {
+		if err := atomicfile.Create(filepath.Join(dir, f.Name()), f.Text, 0o644); err != nil {
 			return doc, err
 		}
 	}

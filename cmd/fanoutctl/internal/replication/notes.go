@@ -60,6 +60,7 @@ func (s *state) review(rule harborRule, facts deliveryFacts) *review {
 	r.checkSource()
 	r.checkLeftOver()
 	r.checkSettings()
+	r.checkDeletions()
 	r.checkWritableDestinations()
 	r.checkSelection()
 	r.checkNames()
@@ -109,9 +110,11 @@ func whyUnreliable(m member) string {
 	case states.SiteUnknown:
 		return m.Site + " has not reported yet what it shows"
 	case states.Degraded:
-		// Mend is the advice on how to fix the site. If Mend is empty, TrimSuffix removes its introduction.
-		const fix = ". To fix it, "
-		return strings.TrimSuffix(m.Site+" is degraded: "+m.Reason+fix+m.Mend, fix)
+		text := m.Site + " is degraded: " + m.Reason
+		if m.Mend != "" {
+			text += ". To fix it, " + m.Mend
+		}
+		return text
 	}
 	return ""
 }
@@ -140,10 +143,10 @@ func (r *review) checkLeftOver() {
 	r.noteList(text, r.leftOverPatterns(r.rule))
 }
 
-// checkSettings adds notes for the rule's filters and triggers that fanout does not have, and if only one of
-// the rule and fanout propagates deletions.
+// checkSettings adds notes for the rule's filters and triggers that fanout does not have.
 func (r *review) checkSettings() {
-	// Tag filters make no difference if the destination groups have the same filters.
+	// Tag filters make no difference if the destination groups have the same filters. They are then left out of a
+	// copy of the rule.
 	policy := *r.rule.policy
 	if r.tagFiltersAgree() {
 		policy.Filters = slices.DeleteFunc(slices.Clone(policy.Filters),
@@ -152,14 +155,20 @@ func (r *review) checkSettings() {
 	for _, text := range rules.Differences(&policy) {
 		r.note("the rule %s", text)
 	}
+}
+
+// checkDeletions adds a note if only one of the rule and fanout propagates deletions.
+func (r *review) checkDeletions() {
+	if r.facts.publish == nil {
+		return // fanout's setting is not known
+	}
 
 	fanoutDeletes := r.facts.publish.GetDeletes() == "propagate"
+	ruleDeletes := r.rule.policy.Deletes()
 	switch {
-	case r.facts.publish == nil || fanoutDeletes == r.rule.policy.Deletes():
-		// No difference is known.
-	case fanoutDeletes:
+	case fanoutDeletes && !ruleDeletes:
 		r.note("the rule keeps what headquarters deletes, and fanout deletes it everywhere: see publish.deletes")
-	default:
+	case ruleDeletes && !fanoutDeletes:
 		r.note("the rule deletes what headquarters deletes, and fanout keeps it, " +
 			"unless headquarters has publish: {deletes: propagate}")
 	}
@@ -167,9 +176,9 @@ func (r *review) checkSettings() {
 
 // checkWritableDestinations adds a note if the rule sends to another registry of headquarters.
 func (r *review) checkWritableDestinations() {
-	if masters := r.writableDestinations(r.rule); len(masters) > 0 {
+	if sites := r.writableDestinations(r.rule); len(sites) > 0 {
 		r.note("users also push to %s. If that Harbor has a rule that sends images back, "+
-			"it may move tags back to older images: replace it right afterwards", strings.Join(masters, ", "))
+			"it may move tags back to older images: replace it right afterwards", strings.Join(sites, ", "))
 	}
 }
 
@@ -180,42 +189,55 @@ func (r *review) checkSelection() {
 	r.noteList("of the repositories like %s, fanout would only deliver those that exist now", r.rule.individualRepositories)
 }
 
-// checkNames adds at most one note, about a repository to which fanout would give another name at a site than
-// the rule does.
-//
-// Usually the site's setting registry.names can fix the difference, and the first such repository is noted. The
-// setting can't fix a collision, where the rule gives two repositories the same name. A collision is noted
-// only if there is no other difference.
+// nameDifference is a repository to which fanout would give another name at a site than the rule does.
+type nameDifference struct {
+	site, repository     string
+	ruleName, fanoutName string
+	// collidesWith is another repository to which both the rule and fanout give ruleName, or "".
+	collidesWith string
+}
+
+// checkNames adds at most one note about the names of repositories at the destination. It prefers a difference
+// that the site's setting registry.names can fix. That setting can't fix a collision, where the rule gives two
+// repositories the same name.
 func (r *review) checkNames() {
-	collisionNote := ""
+	var lastCollision *nameDifference
 	for _, site := range r.rule.destinationSites {
-		// The site has already validated its rename rules.
-		renames, _ := rename.New(r.fabric.renameRules[site])
-
-		// A name is agreed if the rule and fanout both give it to the same repository. If the rule also gives
-		// that name to a second repository, that is a collision.
-		repositoryByAgreedName := r.rule.agreedNames(renames.Name)
-
-		for _, repository := range r.rule.selectedRepositories {
-			ruleName, ok := r.rule.Destination(repository)
-			fanoutName := renames.Name(repository)
-			switch {
-			case !ok || fanoutName == ruleName:
-				// The rule does not send the repository, or the names agree.
-			case repositoryByAgreedName[ruleName] != "":
-				collisionNote = fmt.Sprintf("the rule mixes %s and %s in %s; fanout does not: at %s, the first is %s",
-					repository, repositoryByAgreedName[ruleName], ruleName, site, fanoutName)
-			default:
+		for _, d := range r.nameDifferencesAt(site) {
+			if d.collidesWith == "" {
 				r.note("at %s, fanout names a repository %s, and the rule %s. "+
-					"Set registry.names there; fanoutctl harbor import-rules writes it", site, fanoutName, ruleName)
+					"Set registry.names there; fanoutctl harbor import-rules writes it", d.site, d.fanoutName, d.ruleName)
 				return
 			}
+			lastCollision = &d
 		}
 	}
 
-	if collisionNote != "" {
-		r.notes = append(r.notes, collisionNote)
+	if d := lastCollision; d != nil {
+		r.note("the rule mixes %s and %s in %s; fanout does not: at %s, the first is %s",
+			d.repository, d.collidesWith, d.ruleName, d.site, d.fanoutName)
 	}
+}
+
+// nameDifferencesAt returns the rule's repositories to which fanout would give another name at a site.
+func (r *review) nameDifferencesAt(site string) (differences []nameDifference) {
+	renames, _ := rename.New(r.fabric.renameRules[site]) // the site has already validated its rename rules
+	repositoryByAgreedName := r.rule.agreedNames(renames.Name)
+
+	for _, repository := range r.rule.selectedRepositories {
+		ruleName, isSent := r.rule.Destination(repository)
+		fanoutName := renames.Name(repository)
+		if isSent && fanoutName != ruleName {
+			differences = append(differences, nameDifference{
+				site:         site,
+				repository:   repository,
+				ruleName:     ruleName,
+				fanoutName:   fanoutName,
+				collidesWith: repositoryByAgreedName[ruleName],
+			})
+		}
+	}
+	return differences
 }
 
 // agreedNames finds the repositories to which the rule and fanoutName give the same name at the destination.
@@ -231,62 +253,70 @@ func (r harborRule) agreedNames(fanoutName func(repository string) string) map[s
 	return repositories
 }
 
-// checkGroups adds notes for the images that a destination group would not get because of its grant or its
-// subscription. It skips headquarters, which gets everything.
+// checkGroups checks each destination group. It skips headquarters, which gets everything.
 func (r *review) checkGroups() {
 	for _, g := range r.fabric.groups {
-		if !isBelowHeadquarters(g) || !r.rule.sendsToGroup(g) {
-			continue
-		}
-
-		// Demand has the repositories to which the group and the groups below it subscribe. nil means all.
-		description := r.facts.groups[g.Group]
-		isGranted := func(name string) bool { return catalog.MayHave(r.access, g.Group, name) }
-		isSubscribed := func(name string) bool {
-			return description.GetDemand() == nil || catalog.MatchScope(description.GetDemand(), name)
-		}
-		isWithheld := func(name string) bool { return !isGranted(name) || !isSubscribed(name) }
-		if slices.ContainsFunc(r.rule.selectedRepositories, isWithheld) {
-			r.mayDiffer = true
-		}
-
-		r.noteList("nobody would deliver %s to %s, since headquarters does not grant it: see fanoutctl get access -o yaml",
-			r.rule.undelivered(isGranted), g.Group)
-		r.noteList("nobody would deliver %s to %s, which does not subscribe to it: "+
-			"add it to subscribe.repositories of all agents there, and restart them", r.rule.undelivered(isSubscribed), g.Group)
-
-		// Keep is how many of the newest tags of each repository the group keeps. 0 means all.
-		if keep := int(description.GetKeep()); keep > 0 && r.maxTagCount() > keep {
-			r.note("%s keeps only the newest tags of each repository (subscribe.keep: %d), and the rule sends all",
-				g.Group, keep)
+		if isBelowHeadquarters(g) && r.rule.sendsToGroup(g) {
+			r.checkGroup(g.Group)
 		}
 	}
 }
 
-// undelivered returns the repositories of the rule that a group does not get. isDelivered reports whether the
-// group gets a repository.
-//
-// For a pattern of the rule such as "shop/**", the result has:
-//   - the pattern, if the group gets nothing of shop;
-//   - the pattern, if the group gets all existing repositories of shop, but would not get new ones;
-//   - otherwise the missing repositories, such as "shop/db".
+// checkGroup adds notes for the images that a group would not get because of its grant or its subscription.
+func (r *review) checkGroup(group string) {
+	// demand has the repositories to which the group and the groups below it subscribe. nil means all.
+	demand := r.facts.groups[group].GetDemand()
+	isSubscribed := func(name string) bool { return demand == nil || catalog.MatchScope(demand, name) }
+	isGranted := func(name string) bool { return catalog.MayHave(r.access, group, name) }
+
+	// The sites compare only the repositories that their group gets.
+	isWithheld := func(name string) bool { return !isGranted(name) || !isSubscribed(name) }
+	if slices.ContainsFunc(r.rule.selectedRepositories, isWithheld) {
+		r.mayDiffer = true
+	}
+
+	r.noteList("nobody would deliver %s to %s, since headquarters does not grant it: see fanoutctl get access -o yaml",
+		r.rule.undelivered(isGranted), group)
+	r.noteList("nobody would deliver %s to %s, which does not subscribe to it: "+
+		"add it to subscribe.repositories of all agents there, and restart them", r.rule.undelivered(isSubscribed), group)
+
+	// keep is how many of the newest tags of each repository the group keeps. 0 means all.
+	if keep := int(r.facts.groups[group].GetKeep()); keep > 0 && r.maxTagCount() > keep {
+		r.note("%s keeps only the newest tags of each repository (subscribe.keep: %d), and the rule sends all",
+			group, keep)
+	}
+}
+
+// undelivered returns the repositories and patterns of the rule that a group does not get. isDelivered reports
+// whether the group gets a repository.
 func (r harborRule) undelivered(isDelivered func(string) bool) (names []string) {
 	for _, pattern := range r.patterns {
-		matching := filter(r.selectedRepositories, func(name string) bool {
-			return catalog.MatchPatterns([]string{pattern}, nil /* exclude */, name)
-		})
-		missing := filter(matching, func(name string) bool { return !isDelivered(name) })
-
-		// A star in a pattern also matches a literal star. So a pattern without other wildcards can be passed to
-		// isDelivered like the name of a repository.
-		isPatternUndelivered := !strings.ContainsAny(pattern, `{[?\`) && !isDelivered(pattern)
-		missesAllOrNone := len(missing) == len(matching) || len(missing) == 0
-		if isPatternUndelivered && missesAllOrNone {
-			missing = []string{pattern}
-		}
-		names = append(names, missing...)
+		names = append(names, r.undeliveredOf(pattern, isDelivered)...)
 	}
 	return distinct(names)
+}
+
+// undeliveredOf returns what a group does not get of one pattern, such as "shop/**". That is either a list of
+// existing repositories, such as "shop/db", or the pattern itself.
+func (r harborRule) undeliveredOf(pattern string, isDelivered func(string) bool) []string {
+	matching := filter(r.selectedRepositories, func(name string) bool {
+		return catalog.MatchPatterns([]string{pattern}, nil /* exclude */, name)
+	})
+	missing := filter(matching, func(name string) bool { return !isDelivered(name) })
+
+	// To learn whether the group would get new repositories, the pattern is tried as the name of one. That works
+	// only if its wildcards are stars, because a star also matches a literal star.
+	hasOnlyStars := !strings.ContainsAny(pattern, `{[?\`)
+	missesNewRepositories := hasOnlyStars && !isDelivered(pattern)
+	if !missesNewRepositories {
+		return missing
+	}
+
+	// The pattern says it best if the group gets nothing of it, or misses only the new repositories.
+	if len(missing) == len(matching) || len(missing) == 0 {
+		return []string{pattern}
+	}
+	return missing
 }
 
 // maxTagCount returns the largest number of tags that one of the rule's repositories has at headquarters.
@@ -304,7 +334,11 @@ func (r *review) maxTagCount() (maxCount int) {
 // checkUnpublished adds a note if the rule sends repositories that are not in the catalog.
 func (r *review) checkUnpublished() {
 	names := r.facts.unpublished[r.rule.policy.ID]
-	r.mayDiffer = r.mayDiffer || len(names) > 0
+	if len(names) == 0 {
+		return
+	}
+
+	r.mayDiffer = true
 	if r.sendsFromHeadquarters() {
 		r.noteList("nobody would deliver %s, which headquarters has not published: see fanoutctl publish --existing", names)
 	} else {
@@ -320,7 +354,8 @@ func (s *state) unpublishedRepositories(rule harborRule, repositories []string) 
 		return nil
 	}
 
-	// The agent's own repositories count as known, although they are not in the catalog.
+	// known has names in the rule's source registry, into which rule.Source translates those of headquarters. The
+	// agent's own repositories count as known, although they are not in the catalog.
 	known := map[string]bool{
 		rule.Source(registry.MarkerRepository):  true,
 		rule.Source(registry.ScratchRepository): true,
@@ -349,15 +384,21 @@ func (r *review) checkDoubleDelivery() {
 			`in shadow mode: %s. Set "mode: shadow" there and restart the agents, or replace the rule`, nonShadow)
 	default:
 		// This rule is not replaced, but fanout may deliver the same images in place of other rules.
-		others := ruleNames(r.overlappingRules(rule, r.isReplaced))
-		for _, t := range r.overlappingTakeovers(rule) {
-			if name := r.displayName(t); !slices.Contains(others, name) {
-				others = append(others, name)
-			}
-		}
 		r.noteList("Harbor and fanout both deliver some images, and their tags may go back to older ones, "+
-			"since fanout has replaced %s: replace this rule, too", others)
+			"since fanout has replaced %s: replace this rule, too", r.replacedOverlaps())
 	}
+}
+
+// replacedOverlaps returns the names of the replaced rules that send some of the same images as this rule. Rules
+// that this Harbor does not have are found through their takeovers.
+func (r *review) replacedOverlaps() []string {
+	names := ruleNames(r.overlappingRules(r.rule, r.isReplaced))
+	for _, t := range r.overlappingTakeovers(r.rule) {
+		if name := r.displayName(t); !slices.Contains(names, name) {
+			names = append(names, name)
+		}
+	}
+	return names
 }
 
 // checkHolds adds a note if the rule copies holds. These are the extra tags with which the agent of the source
@@ -369,6 +410,7 @@ func (r *review) checkHolds() {
 		return
 	}
 
+	// A site in shadow mode creates holds only once it delivers under a takeover.
 	createsHolds := func(m member) bool { return !inShadowMode(m) || len(m.takeovers) > 0 }
 	if slices.ContainsFunc(r.fabric.membersNamed(r.rule.sourceSites), createsHolds) {
 		r.note("the rule also copies the tags %s*, by which fanout keeps deleted images for some days. "+
