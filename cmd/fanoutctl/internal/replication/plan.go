@@ -72,17 +72,10 @@ func (cs changes) endsTakeover(t takeover) bool {
 	return slices.ContainsFunc(cs, func(c *change) bool { return slices.Contains(c.takeoversToEnd, t.name) })
 }
 
-// findChanges returns a change for each rule that the request names. For an undo, the rule may have been
-// deleted in Harbor.
-func (s *state) findChanges(req Request, undo bool) (planned changes, err error) {
+// findChanges returns a change for each rule that the request names.
+func (s *state) findChanges(req Request, undo bool) (planned changes, _ error) {
 	for _, name := range distinct(req.Rules) {
-		var c *change
-		i := slices.IndexFunc(s.rules, func(rule harborRule) bool { return rule.policy.Name == name })
-		if i >= 0 {
-			c, err = s.newChange(s.rules[i], req.Sites)
-		} else {
-			c, err = s.changeForDeletedRule(name, undo)
-		}
+		c, err := s.findChange(name, req.Sites, undo)
 		if err != nil {
 			return nil, err
 		}
@@ -98,6 +91,28 @@ func (s *state) findChanges(req Request, undo bool) (planned changes, err error)
 		}
 	}
 	return planned, nil
+}
+
+// findChange returns the change for the rule with the given name. Only an undo accepts a rule that was deleted in
+// Harbor.
+func (s *state) findChange(name string, sites []string, undo bool) (*change, error) {
+	for _, rule := range s.rules {
+		if rule.policy.Name == name {
+			return s.newChange(rule, sites)
+		}
+	}
+	if undo {
+		return s.changeForDeletedRule(name)
+	}
+
+	// The rule may have been deleted after its cutover, so that only its takeover is left.
+	extraHint := ""
+	for _, t := range s.localOrphans() {
+		if s.isCalled(t, name) && s.hasEffect(t) {
+			extraHint += "\nfanout still delivers in place of " + name + ". To end that, use --undo."
+		}
+	}
+	return nil, s.unknownRuleError(name, extraHint)
 }
 
 // newChange returns the change for a rule that exists in Harbor. If the user has named sites, they replace the
@@ -118,29 +133,11 @@ func (s *state) newChange(rule harborRule, sites []string) (*change, error) {
 	return &change{harborRule: rule}, nil
 }
 
-// changeForDeletedRule handles a name that no rule in Harbor has. For an undo, it returns the change that ends
-// the takeover of that name. For a cutover, or if there is no such takeover, it returns an error that lists
-// the existing rules.
-func (s *state) changeForDeletedRule(name string, undo bool) (*change, error) {
-	hint := "It has no rules."
-	if len(s.rules) > 0 {
-		hint = "It has: " + strings.Join(ruleNames(s.rules), ", ")
-	}
-
+// changeForDeletedRule returns the change that ends the orphaned takeover with the given name.
+func (s *state) changeForDeletedRule(name string) (*change, error) {
 	var otherOrphans []string
-	for _, t := range s.orphanedTakeovers() {
-		if s.isForeign(t) {
-			continue
-		}
-
-		displayName := s.displayName(t)
-		isRequested := name == displayName || name == t.name
-		if !isRequested {
-			otherOrphans = append(otherOrphans, displayName)
-			continue
-		}
-
-		if undo {
+	for _, t := range s.localOrphans() {
+		if s.isCalled(t, name) {
 			rule := harborRule{
 				policy:           &harbor.Policy{Name: name},
 				takeoverName:     t.name,
@@ -149,16 +146,33 @@ func (s *state) changeForDeletedRule(name string, undo bool) (*change, error) {
 			}
 			return &change{harborRule: rule, deleted: true}, nil
 		}
-		if s.hasEffect(t) {
-			// A cutover was requested, but the rule is deleted and only its takeover is left.
-			hint += "\nfanout still delivers in place of " + name + ". To end that, use --undo."
-		}
+		otherOrphans = append(otherOrphans, s.displayName(t))
 	}
 
-	if undo && len(otherOrphans) > 0 {
-		hint += "\nfanout also delivers in place of rules that it does not have: " + shortList(otherOrphans)
+	extraHint := ""
+	if len(otherOrphans) > 0 {
+		extraHint = "\nfanout also delivers in place of rules that it does not have: " + shortList(otherOrphans)
 	}
-	return nil, &advice.Error{What: fmt.Sprintf("%s has no replication rule %q", s.url, name), Hint: hint}
+	return nil, s.unknownRuleError(name, extraHint)
+}
+
+// localOrphans returns the orphaned takeovers that are not foreign.
+func (s *state) localOrphans() []takeover {
+	return filter(s.orphanedTakeovers(), func(t takeover) bool { return !s.isForeign(t) })
+}
+
+// isCalled reports whether a name from the user means the takeover. The user may leave out this Harbor's host.
+func (s *state) isCalled(t takeover, name string) bool {
+	return name == s.displayName(t) || name == t.name
+}
+
+// unknownRuleError returns the error for a name that no rule has. Its hint lists the rules, followed by extraHint.
+func (s *state) unknownRuleError(name, extraHint string) error {
+	hint := "It has no rules."
+	if len(s.rules) > 0 {
+		hint = "It has: " + strings.Join(ruleNames(s.rules), ", ")
+	}
+	return &advice.Error{What: fmt.Sprintf("%s has no replication rule %q", s.url, name), Hint: hint + extraHint}
 }
 
 // planCutover returns the changes that replace the requested rules. Its error explains why they can't be
@@ -178,13 +192,8 @@ func (s *state) planCutover(req Request) (changes, error) {
 			}
 		}
 
-		if others := s.unplannedOverlaps(planned, c.harborRule, harborRule.isEnabled); len(others) > 0 {
-			return nil, &advice.Error{
-				What: fmt.Sprintf("%s also sends repositories of %s to %s",
-					strings.Join(ruleNames(others), ", "), c.policy.Name, c.destination),
-				Hint: "Harbor would still put older images there. Replace them together: " +
-					s.commandFor(s.overlapClosure(planned, others, harborRule.isEnabled)),
-			}
+		if err := s.checkCutoverIsComplete(planned, c); err != nil {
+			return nil, err
 		}
 
 		for _, t := range s.supersededTakeovers(c.harborRule) {
@@ -193,6 +202,22 @@ func (s *state) planCutover(req Request) (changes, error) {
 		c.wasDisabled = s.wasDisabledByPerson(c)
 	}
 	return planned, nil
+}
+
+// checkCutoverIsComplete returns an error if the planned cutover omits an enabled rule that overlaps with c's rule.
+func (s *state) checkCutoverIsComplete(planned changes, c *change) error {
+	isEnabled := func(rule harborRule) bool { return rule.isEnabled() }
+	omitted := s.unplannedOverlaps(planned, c.harborRule, isEnabled)
+	if len(omitted) == 0 {
+		return nil
+	}
+
+	allRules := s.overlapClosure(planned, omitted, isEnabled)
+	return &advice.Error{
+		What: fmt.Sprintf("%s also sends repositories of %s to %s",
+			strings.Join(ruleNames(omitted), ", "), c.policy.Name, c.destination),
+		Hint: "Harbor would still put older images there. Replace them together: " + s.commandFor(allRules),
+	}
 }
 
 // checkSameDelivery returns an error if fanout would deliver more or less than the rules.
@@ -224,6 +249,7 @@ func (s *state) planUndo(req Request) (changes, error) {
 		c.takeoversToEnd, c.affectedSites = s.takeoversFor(c)
 		c.wasDisabled = s.wasDisabledByPerson(c)
 	}
+	// This check needs the takeovers of all changes, so it has a loop of its own.
 	for _, c := range planned {
 		if err := s.checkUndoIsComplete(planned, c); err != nil {
 			return nil, err
@@ -233,11 +259,9 @@ func (s *state) planUndo(req Request) (changes, error) {
 	// An enabled rule that was never replaced has no takeover of its own. But other takeovers of this Harbor
 	// may deliver its images, so end those.
 	for _, c := range planned {
-		if !c.endsAnyTakeover() && c.isEnabled() {
-			for _, t := range s.overlappingTakeovers(c.harborRule) {
-				if !s.isForeign(t) {
-					c.takeoversToEnd = append(c.takeoversToEnd, t.name)
-				}
+		if c.isEnabled() && !c.endsAnyTakeover() {
+			for _, t := range s.localOverlaps(c.harborRule) {
+				c.takeoversToEnd = append(c.takeoversToEnd, t.name)
 			}
 		}
 	}
@@ -246,6 +270,11 @@ func (s *state) planUndo(req Request) (changes, error) {
 		return nil, err
 	}
 	return planned, nil
+}
+
+// localOverlaps returns the takeovers that deliver images of the rule to its sites, and are not foreign.
+func (s *state) localOverlaps(rule harborRule) []takeover {
+	return filter(s.overlappingTakeovers(rule), func(t takeover) bool { return !s.isForeign(t) })
 }
 
 // checkSitesCanStop returns an error if an undo affects a site that has left shadow mode. That site would
@@ -315,18 +344,20 @@ func (s *state) wasDisabledByPerson(c *change) bool {
 		return c.policy.DisabledBefore()
 	}
 
-	// The rule is disabled and has no cutover note. If the rule was created after the takeover of its name, the
-	// cutover behind that takeover can't have disabled it.
-	predatesRule := func(t takeover) bool {
-		return t.isNamedAfter(c.harborRule) && !t.changedAt.IsZero() && c.policy.Created.After(t.changedAt)
+	// The rule is disabled and has no cutover note. Either a person has disabled it, or a cutover has, and somebody
+	// has removed the note since.
+	for _, t := range s.takeovers {
+		isOlderThanRule := !t.changedAt.IsZero() && t.changedAt.Before(c.policy.Created)
+		if t.isNamedAfter(c.harborRule) && isOlderThanRule {
+			return true // that cutover has replaced an earlier rule of the same name
+		}
 	}
-	if slices.ContainsFunc(s.takeovers, predatesRule) {
-		return true
+	for _, m := range s.fabric.members {
+		if len(c.takeoversReportedBy(m)) > 0 {
+			return false // a site delivers in place of the rule, so there was a cutover
+		}
 	}
-
-	// A cutover has disabled the rule only if some site delivers in its place.
-	delivers := func(m member) bool { return len(c.takeoversReportedBy(m)) > 0 }
-	return !slices.ContainsFunc(s.fabric.members, delivers)
+	return true
 }
 
 // checkUndoIsComplete returns an error if the planned undo omits a rule or a takeover of this Harbor that
@@ -334,28 +365,31 @@ func (s *state) wasDisabledByPerson(c *change) bool {
 func (s *state) checkUndoIsComplete(planned changes, c *change) error {
 	hasNothingToDo := !c.endsAnyTakeover() && !c.isEnabled()
 	if c.deleted || hasNothingToDo {
-		return nil
+		return nil // the undo does not make this rule send
 	}
 
-	replacedRules := s.unplannedOverlaps(planned, c.harborRule, s.isReplaced)
-	names := ruleNames(replacedRules)
-	var takeoverNames []string
-	for _, t := range s.overlappingTakeovers(c.harborRule) {
+	omittedRules := s.unplannedOverlaps(planned, c.harborRule, s.isReplaced)
+	omittedRuleNames := ruleNames(omittedRules)
+
+	// A takeover is listed only if none of those rules stands for it.
+	var omittedTakeovers []string
+	for _, t := range s.localOverlaps(c.harborRule) {
 		name := s.displayName(t)
-		if !planned.endsTakeover(t) && !s.isForeign(t) && !slices.Contains(names, name) {
-			takeoverNames = append(takeoverNames, name)
+		if !planned.endsTakeover(t) && !slices.Contains(omittedRuleNames, name) {
+			omittedTakeovers = append(omittedTakeovers, name)
 		}
 	}
-	names = append(names, takeoverNames...)
 
-	if len(names) == 0 {
+	omitted := slices.Concat(omittedRuleNames, omittedTakeovers)
+	if len(omitted) == 0 {
 		return nil
 	}
+	allRules := s.overlapClosure(planned, omittedRules, s.isReplaced)
 	return &advice.Error{
 		What: fmt.Sprintf("fanout has also replaced %s, which sends repositories of %s to the same place",
-			strings.Join(names, ", "), c.policy.Name),
+			strings.Join(omitted, ", "), c.policy.Name),
 		Hint: "Harbor and fanout would both deliver them. Undo them together: " +
-			s.commandFor(s.overlapClosure(planned, replacedRules, s.isReplaced), takeoverNames...) + " --undo",
+			s.commandFor(allRules, omittedTakeovers...) + " --undo",
 	}
 }
 
@@ -395,19 +429,24 @@ func (s *state) unplannedOverlaps(planned changes, rule harborRule, match func(h
 	})
 }
 
-// overlapClosure returns all rules that must be handled together. overlapping has unplanned rules that overlap
-// with the plan. The result has the planned rules, then overlapping, and then the rules that overlap with those,
-// directly or indirectly. Only rules that satisfy match are added in the last step.
-func (s *state) overlapClosure(planned changes, overlapping []harborRule, match func(harborRule) bool) []harborRule {
-	list := append(planned.rules(), overlapping...)
-	isNewMatch := func(rule harborRule) bool { return !slices.ContainsFunc(list, rule.isSameRule) && match(rule) }
+// overlapClosure returns all rules that must be handled together: the planned rules, the omitted rules that
+// overlap with them, and each further rule that satisfies match and overlaps with an omitted one, directly or
+// indirectly.
+func (s *state) overlapClosure(planned changes, omitted []harborRule, match func(harborRule) bool) []harborRule {
+	all := append(planned.rules(), omitted...)
+	queue := slices.Clone(omitted) // the rules whose overlaps are still to be added
+	for len(queue) > 0 {
+		rule := queue[0]
+		queue = queue[1:]
 
-	// The loop skips the planned rules. The list grows during the loop, so the added rules are visited, too.
-	for i := len(planned); i < len(list); i++ {
-		found := s.overlappingRules(list[i], isNewMatch)
-		list = append(list, found...)
+		for _, other := range s.overlappingRules(rule, match) {
+			if !slices.ContainsFunc(all, other.isSameRule) {
+				all = append(all, other)
+				queue = append(queue, other)
+			}
+		}
 	}
-	return list
+	return all
 }
 
 // commandFor returns the cutover command for the listed rules of this Harbor, and for additional takeovers.

@@ -11,6 +11,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
+// This file builds the report on Harbor's replication rules, while the sites are in shadow mode: they only compare
+// their registries with the catalog. A cutover replaces a rule by a takeover, under which the sites deliver in its
+// place.
+
 // Report compares the destinations of all rules with what fanout would deliver there. It also lists the runs
 // of the rules that have failed since the given time.
 func (m Migration) Report(ctx context.Context, since time.Time) (doc view.ShadowReport, err error) {
@@ -38,7 +42,7 @@ func Differs(doc view.ShadowReport) bool {
 
 // IsIncomplete reports whether some images were not compared. That is so in two cases:
 //
-//   - The report has notes about sites of headquarters.
+//   - The report has notes of its own. Each is about a site of headquarters whose report is unreliable or partial.
 //   - A rule is marked as Unknown, because its sites may serve other images than they report.
 func IsIncomplete(doc view.ShadowReport) bool {
 	return len(doc.Notes) > 0 || slices.ContainsFunc(doc.Rules, func(r view.ShadowRule) bool { return r.Unknown })
@@ -84,13 +88,8 @@ func (o observation) differencesOf(rule harborRule) []view.ShadowDifference {
 // report builds the report from the gathered facts.
 func (s *state) report(facts deliveryFacts, observed observation) view.ShadowReport {
 	doc := view.ShadowReport{SchemaVersion: view.SchemaVersion, AsOf: s.fabric.asOf, Rules: []view.ShadowRule{}}
-	listed := map[view.ShadowDifference]bool{}
 	for _, rule := range s.rules {
-		part := s.reportRule(rule, facts, observed)
-		doc.Rules = append(doc.Rules, part)
-		for _, d := range part.Differences {
-			listed[d] = true
-		}
+		doc.Rules = append(doc.Rules, s.reportRule(rule, facts, observed))
 	}
 
 	// List the rules that were deleted in this Harbor while their takeovers remain, so that fanout still
@@ -101,7 +100,20 @@ func (s *state) report(facts deliveryFacts, observed observation) view.ShadowRep
 		}
 	}
 
-	// List the differences that belong to no rule.
+	s.addDifferencesWithoutRule(&doc, observed)
+	return doc
+}
+
+// addDifferencesWithoutRule adds the differences that none of doc.Rules lists: to doc.Headquarters for the sites
+// of headquarters, and to doc.Others for the rest. For headquarters, it also notes why the list may be incomplete.
+func (s *state) addDifferencesWithoutRule(doc *view.ShadowReport, observed observation) {
+	listed := map[view.ShadowDifference]bool{}
+	for _, rule := range doc.Rules {
+		for _, d := range rule.Differences {
+			listed[d] = true
+		}
+	}
+
 	for _, m := range s.fabric.shadowMembers() {
 		siteBacklog := observed.backlogs[m.Site]
 		unlisted := filter(siteBacklog.differences, func(d view.ShadowDifference) bool { return !listed[d] })
@@ -118,7 +130,6 @@ func (s *state) report(facts deliveryFacts, observed observation) view.ShadowRep
 			doc.Notes = append(doc.Notes, m.Site+" has more differences than it reports")
 		}
 	}
-	return doc
 }
 
 // reportRule builds the part of the report about one rule.
@@ -135,7 +146,9 @@ func (s *state) reportRule(rule harborRule, facts deliveryFacts, observed observ
 		Partial:      slices.ContainsFunc(rule.destinationSites, isPartial),
 	}
 
+	// The review collects notes on where fanout would act differently than the rule. The checks below add to them.
 	r := s.review(rule, facts)
+
 	// A cutover first disables the rule and writes the cutover note into its description. Then it lets fanout
 	// deliver. The cutover is unfinished if it was interrupted between these steps.
 	out.Unfinished = rule.hasCutoverNote() && !out.Replaced && !out.Enabled
@@ -150,7 +163,9 @@ func (s *state) reportRule(rule harborRule, facts deliveryFacts, observed observ
 
 	out.Notes = r.notes
 	out.Unknown = r.mayDiffer
-	isInSync := len(out.Sites) > 0 && len(out.Differences) == 0 && !out.Partial && !out.Unknown
+
+	isFullyCompared := len(out.Sites) > 0 && !out.Partial && !out.Unknown
+	isInSync := isFullyCompared && len(out.Differences) == 0
 	out.Failures = failedRuns(observed.runs[rule.policy.ID], isInSync)
 	return out
 }
@@ -165,21 +180,23 @@ func (r *review) filterByLabels(
 		return differences
 	}
 
+	kept := []view.ShadowDifference{}
 	missing := 0
-	differences = slices.DeleteFunc(differences, func(d view.ShadowDifference) bool {
+	for _, d := range differences {
 		imageLabels := labelsByImage[r.rule.imageOf(d)]
-		if imageLabels.missing {
+		switch {
+		case imageLabels.missing:
 			missing++
-			return false
+			kept = append(kept, d)
+		case r.rule.Labels(imageLabels.names): // the rule selects these labels
+			kept = append(kept, d)
 		}
-		isSelected := r.rule.Labels(imageLabels.names)
-		return !isSelected
-	})
+	}
 
 	if missing > 0 {
 		r.note("this Harbor does not have %d of the images below, so their labels were not compared", missing)
 	}
-	return differences
+	return kept
 }
 
 // failedRuns returns the failed runs among runs, which are ordered newest first. isInSync means that the

@@ -67,20 +67,13 @@ type harborRule struct {
 
 // ruleOf relates a rule of Harbor to the fabric. The takeovers and repositories of s must already be set.
 func (s *state) ruleOf(policy *harbor.Policy) harborRule {
-	source := harbor.Registry{URL: s.url}
-	destination := policy.Destination
-	if policy.Pulls() {
-		destination = source
-		source = policy.Source
-	}
-
+	source, destination := s.registriesOf(policy)
 	rule := harborRule{
 		policy:           policy,
 		takeoverName:     s.takeoverName(policy),
 		sourceSites:      s.fabric.sitesAt(source),
 		destination:      cleanURL(destination.URL),
 		destinationSites: s.fabric.sitesAt(destination),
-		destinationNames: map[string]bool{},
 	}
 
 	// If no site has the destination's address, the user may have named the sites in an earlier cutover. The
@@ -89,20 +82,37 @@ func (s *state) ruleOf(policy *harbor.Policy) harborRule {
 		rule.destinationSites = t.sites
 	}
 
+	// The rule's filters use the names in the sending registry. Its sites share it, so the first one tells how
+	// those names differ from the names at headquarters.
 	var sourceRenames []rename.Rule
 	if len(rule.sourceSites) > 0 {
 		sourceRenames = s.fabric.renameRules[rule.sourceSites[0]]
 	}
 	rule.Selection = rules.Select(policy, sourceRenames)
-	rule.selectedRepositories = filter(s.repositories, rule.Repository)
-	rule.patterns, rule.extraRepositories, rule.individualRepositories = rule.Patterns(s.repositories)
+	rule.selectFrom(s.repositories)
+	return rule
+}
 
-	for _, repository := range rule.selectedRepositories {
-		if name, ok := rule.Destination(repository); ok {
-			rule.destinationNames[name] = true
+// registriesOf returns the sending and the receiving registry of a rule. One of them is this Harbor.
+func (s *state) registriesOf(policy *harbor.Policy) (source, destination harbor.Registry) {
+	thisHarbor := harbor.Registry{URL: s.url}
+	if policy.Pulls() {
+		return policy.Source, thisHarbor
+	}
+	return thisHarbor, policy.Destination
+}
+
+// selectFrom applies the rule's Selection to the repositories of headquarters, and stores the results in r.
+func (r *harborRule) selectFrom(repositories []string) {
+	r.selectedRepositories = filter(repositories, r.Selection.Repository)
+	r.patterns, r.extraRepositories, r.individualRepositories = r.Selection.Patterns(repositories)
+
+	r.destinationNames = map[string]bool{}
+	for _, repository := range r.selectedRepositories {
+		if name, ok := r.Selection.Destination(repository); ok {
+			r.destinationNames[name] = true
 		}
 	}
-	return rule
 }
 
 // isSameRule reports whether r and other are the same rule in Harbor.
@@ -127,6 +137,8 @@ func (r harborRule) overlaps(other harborRule) bool {
 	if r.destination != other.destination {
 		return false
 	}
+
+	// Compare the existing repositories first, and then the filters, which also cover future ones.
 	for name := range r.destinationNames {
 		if other.destinationNames[name] {
 			return true
@@ -144,17 +156,25 @@ func (s *state) overlappingRules(rule harborRule, match func(harborRule) bool) [
 
 // writableDestinations returns the rule's destination sites that belong to headquarters, so that users push
 // there, too. The Harbor of such a site usually has a reverse rule, which sends images back and can't be seen
-// from this Harbor.
-//
-// It returns nil if a takeover delivers to a source site of the rule, because fanout has then already replaced
-// the reverse rule.
+// from this Harbor. The user must be warned of that rule, unless fanout has replaced it. The result is nil then.
 func (s *state) writableDestinations(rule harborRule) []string {
-	for _, t := range catalog.Takeovers(s.access) {
-		if slices.ContainsFunc(rule.sourceSites, func(site string) bool { return slices.Contains(t.Sites, site) }) {
-			return nil
-		}
+	if s.isReverseRuleReplaced(rule) {
+		return nil
 	}
 	return filter(rule.destinationSites, func(site string) bool { return !s.fabric.isBelowHeadquarters[site] })
+}
+
+// isReverseRuleReplaced reports whether fanout has replaced a rule that sends images back to the given rule's
+// source. That is assumed if any takeover delivers to a site of that source.
+func (s *state) isReverseRuleReplaced(rule harborRule) bool {
+	for _, t := range catalog.Takeovers(s.access) {
+		for _, site := range rule.sourceSites {
+			if slices.Contains(t.Sites, site) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // ruleNames returns the names that rules have in Harbor.

@@ -60,57 +60,101 @@ func containsAll(list, wanted []string) bool {
 }
 
 // checkTags compares the rule's tag filters with subscribe.tags of its destination groups, for every image at
-// headquarters. It adds notes for the images that only fanout would deliver, and for those that only the rule
-// delivers.
+// headquarters. It adds notes for the images that only fanout would deliver ("extra"), and for those that only the
+// rule delivers ("missing").
 func (r *review) checkTags() {
-	destinationGroups := filter(r.fabric.groups, r.rule.sendsToGroup)
-	sourceGroups := filter(r.fabric.groups, r.rule.sendsFromGroup)
+	c := &tagComparison{
+		review:            r,
+		sourceGroups:      filter(r.fabric.groups, r.rule.sendsFromGroup),
+		destinationGroups: filter(r.fabric.groups, r.rule.sendsToGroup),
+		filters:           map[groupRepository]func(string) bool{},
+	}
 
-	filters := &tagFilterCache{review: r, filters: map[groupRepository]func(string) bool{}}
-
-	var extraRefs []string               // the images that only fanout would deliver
-	missingRefs := map[string][]string{} // the images that only the rule delivers, by group
+	var extraRefs []string
+	missingRefs := map[string][]string{} // by group
 	for _, ref := range r.images {
 		if !r.rule.Repository(ref.Repository) {
-			continue
+			continue // the rule does not send this repository
 		}
-
-		// The rule can only send a tag that passes its own filters, and that its source has subscribed to.
-		ruleSends := r.rule.Tag(ref.Tag)
-		sourceHasTag := filters.allSelect(sourceGroups, ref)
-
-		// A ref is extra if only fanout would deliver it. Without a known destination group, fanout would
-		// deliver every tag, so each tag that the rule omits is extra.
-		isExtra := !ruleSends && len(destinationGroups) == 0
-		for _, g := range destinationGroups {
-			selects := filters.get(g, ref.Repository)
-			switch {
-			case selects == nil:
-				// The group gets all tags.
-				isExtra = isExtra || !ruleSends
-			case !catalog.IsRelease(ref.Tag):
-				// The tag belongs to a signature or a pin. These follow their image whatever the filter is, so
-				// the tag is neither extra nor missing.
-			case selects(ref.Tag):
-				// The group subscribes to the tag. Several of Harbor's rules may send to the group, and its one
-				// filter replaces them all. So the tag is extra only if none of those rules sends it.
-				isExtra = isExtra || !r.anyRuleSends(ref, g)
-			case ruleSends && sourceHasTag:
-				// The group's filter rejects a tag that the rule sends.
-				missingRefs[g.Group] = append(missingRefs[g.Group], ref.String())
-			}
-		}
-		if isExtra {
+		if c.isExtra(ref) {
 			extraRefs = append(extraRefs, ref.String())
+		}
+		for _, g := range c.destinationGroups {
+			if c.isMissingAt(g, ref) {
+				missingRefs[g.Group] = append(missingRefs[g.Group], ref.String())
+				r.mayDiffer = true
+			}
 		}
 	}
 
 	r.noteList("fanout would also deliver %s", extraRefs)
-	r.mayDiffer = r.mayDiffer || len(missingRefs) > 0
-	for _, g := range destinationGroups {
+	for _, g := range c.destinationGroups {
 		r.noteList("nobody would deliver %s to %s, whose subscribe.tags does not select it: "+
 			"change that at all agents there, and restart them", missingRefs[g.Group], g.Group)
 	}
+}
+
+// tagComparison decides for checkTags whether an image is extra or missing.
+type tagComparison struct {
+	*review
+	sourceGroups, destinationGroups []view.Group
+	// filters caches the results of filterFor.
+	filters map[groupRepository]func(tag string) bool
+}
+
+type groupRepository struct{ group, repository string }
+
+// isExtra reports whether only fanout would deliver the ref to one of the destination groups.
+func (c *tagComparison) isExtra(ref catalog.Ref) bool {
+	if len(c.destinationGroups) == 0 {
+		return !c.rule.Tag(ref.Tag) // no filter is known, so fanout would deliver every tag
+	}
+	return slices.ContainsFunc(c.destinationGroups, func(g view.Group) bool { return c.isExtraAt(g, ref) })
+}
+
+// isExtraAt reports whether only fanout would deliver the ref to the group.
+func (c *tagComparison) isExtraAt(g view.Group, ref catalog.Ref) bool {
+	selects := c.filterFor(g, ref.Repository)
+	if selects == nil {
+		return !c.rule.Tag(ref.Tag) // the group gets all tags
+	}
+	if !catalog.IsRelease(ref.Tag) {
+		return false // a signature or a pin follows its image, whatever the filter is
+	}
+
+	// Several of Harbor's rules may send to the group, and its one filter replaces them all.
+	return selects(ref.Tag) && !c.anyRuleSends(ref, g)
+}
+
+// isMissingAt reports whether the rule delivers the ref to the group, and the group's filter rejects it.
+func (c *tagComparison) isMissingAt(g view.Group, ref catalog.Ref) bool {
+	if !catalog.IsRelease(ref.Tag) || c.subscribes(g, ref) {
+		return false
+	}
+
+	// The rule can only send a tag that its source has subscribed to, and that passes its own filters.
+	for _, source := range c.sourceGroups {
+		if !c.subscribes(source, ref) {
+			return false
+		}
+	}
+	return c.rule.Tag(ref.Tag)
+}
+
+// subscribes reports whether the tag of ref passes the group's filter.
+func (c *tagComparison) subscribes(g view.Group, ref catalog.Ref) bool {
+	selects := c.filterFor(g, ref.Repository)
+	return selects == nil || selects(ref.Tag)
+}
+
+// filterFor returns the tag filter of a group for a repository, or nil if the group gets all tags of that
+// repository. It builds each filter only once.
+func (c *tagComparison) filterFor(g view.Group, repository string) func(tag string) bool {
+	key := groupRepository{g.Group, repository}
+	if _, ok := c.filters[key]; !ok {
+		c.filters[key] = tagfilter.For(c.tagFilterOf(g), repository)
+	}
+	return c.filters[key]
 }
 
 // anyRuleSends reports whether any of Harbor's rules sends the ref to the group.
@@ -118,33 +162,6 @@ func (r *review) anyRuleSends(ref catalog.Ref, g view.Group) bool {
 	return slices.ContainsFunc(r.rules, func(rule harborRule) bool {
 		return rule.sendsToGroup(g) && rule.Repository(ref.Repository) && rule.Tag(ref.Tag)
 	})
-}
-
-// tagFilterCache builds the tag filter of each group for each repository only once.
-type tagFilterCache struct {
-	review  *review
-	filters map[groupRepository]func(tag string) bool
-}
-
-type groupRepository struct{ group, repository string }
-
-// get returns the tag filter of a group for a repository, or nil if the group gets all tags of that repository.
-func (c *tagFilterCache) get(g view.Group, repository string) func(tag string) bool {
-	key := groupRepository{g.Group, repository}
-	if _, ok := c.filters[key]; !ok {
-		c.filters[key] = tagfilter.For(c.review.tagFilterOf(g), repository)
-	}
-	return c.filters[key]
-}
-
-// allSelect reports whether the tag of ref passes the filters of all the groups.
-func (c *tagFilterCache) allSelect(groups []view.Group, ref catalog.Ref) bool {
-	for _, g := range groups {
-		if selects := c.get(g, ref.Repository); selects != nil && !selects(ref.Tag) {
-			return false
-		}
-	}
-	return true
 }
 
 // sendsFromGroup reports whether the rule's source registry belongs to a member of the group.
