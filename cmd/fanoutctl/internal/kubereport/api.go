@@ -126,7 +126,7 @@ func (c *Cluster) read(ctx context.Context) (*objects, error) {
 	// the error is kept only for a warning.
 	all.cronJobs, err = list[cronJob](ctx, sess, cronJobResource)
 	if errors.Is(err, errForbidden) {
-		all.listErr = err
+		all.cronJobsErr = err
 	} else if err != nil {
 		return nil, err
 	}

@@ -59,8 +59,8 @@ func TestRead_PagesWithANewToken(t *testing.T) {
 	if err != nil || len(all.pods) != 2 || all.pods[1].ref() != (ref{kindPod, "shop", "second"}) {
 		t.Fatalf("got %+v, %v", all, err)
 	}
-	if !strings.Contains(fmt.Sprint(all.listErr), "listing cronjobs") {
-		t.Errorf("what it may not list is named as %v", all.listErr)
+	if !strings.Contains(fmt.Sprint(all.cronJobsErr), "listing cronjobs") {
+		t.Errorf("what it may not list is named as %v", all.cronJobsErr)
 	}
 }
 

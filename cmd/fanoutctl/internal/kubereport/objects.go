@@ -13,8 +13,8 @@ type objects struct {
 	replicaSets []object
 	pods        []pod
 	cronJobs    []cronJob
-	// listErr is set if the reporter was not allowed to list the CronJobs. It can report without them.
-	listErr error
+	// cronJobsErr is set if the reporter was not allowed to list the CronJobs. It can report without them.
+	cronJobsErr error
 }
 
 // These are the kinds of the objects that the reporter reads.

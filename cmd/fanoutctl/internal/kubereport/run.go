@@ -127,8 +127,8 @@ func (r *reporter) round(ctx context.Context) (pause time.Duration, _ error) {
 		r.warnIncomplete(fmt.Errorf(
 			"the workloads have %d images, and only %d can be told apart: divide the namespaces among several reporters",
 			n, running.MaxWorkloads))
-	} else if all.listErr != nil {
-		r.warnIncomplete(all.listErr)
+	} else if all.cronJobsErr != nil {
+		r.warnIncomplete(all.cronJobsErr)
 	}
 
 	report.Ttl = durationpb.New(ttlFactor * pause)

@@ -14,11 +14,11 @@ import (
 
 // fabric is a snapshot of the tree of groups and sites.
 type fabric struct {
-	asOf                *time.Time
-	groups              []view.Group
-	members             []member                 // the sites of all groups
-	isBelowHeadquarters map[string]bool          // by site
-	renameRules         map[string][]rename.Rule // the setting registry.names, by site
+	asOf                    *time.Time
+	groups                  []view.Group
+	members                 []member                 // the sites of all groups
+	isSiteBelowHeadquarters map[string]bool          // by site
+	renameRules             map[string][]rename.Rule // the setting registry.names, by site
 }
 
 // member is a site of the tree.
@@ -33,10 +33,10 @@ type member struct {
 func fabricOf(resp *adminv1.TreeResponse) fabric {
 	tree := view.TreeOf(resp)
 	f := fabric{
-		asOf:                tree.AsOf,
-		groups:              tree.Groups,
-		isBelowHeadquarters: map[string]bool{},
-		renameRules:         map[string][]rename.Rule{},
+		asOf:                    tree.AsOf,
+		groups:                  tree.Groups,
+		isSiteBelowHeadquarters: map[string]bool{},
+		renameRules:             map[string][]rename.Rule{},
 	}
 
 	// tree lacks the takeovers and the rename rules, so they are read from resp. TreeOf keeps the order of groups
@@ -46,7 +46,7 @@ func fabricOf(resp *adminv1.TreeResponse) fabric {
 			site := m.GetSite()
 			f.members = append(f.members, member{Member: g.Members[j], takeovers: m.GetShadow().GetTakenOver()})
 			if isBelowHeadquarters(g) {
-				f.isBelowHeadquarters[site] = true
+				f.isSiteBelowHeadquarters[site] = true
 			}
 			for _, n := range m.GetRegistryNames() {
 				f.renameRules[site] = append(f.renameRules[site], rename.Rule{Match: n.GetMatch(), As: n.GetAs()})

@@ -83,7 +83,7 @@ func (r *review) noteList(format string, names []string, args ...any) {
 
 // sendsFromHeadquarters reports whether the rule's source registry is known to belong to headquarters.
 func (r *review) sendsFromHeadquarters() bool {
-	return len(r.rule.sourceSites) > 0 && !r.fabric.isBelowHeadquarters[r.rule.sourceSites[0]]
+	return len(r.rule.sourceSites) > 0 && !r.fabric.isSiteBelowHeadquarters[r.rule.sourceSites[0]]
 }
 
 // checkSites adds a note for each destination site whose report is unreliable.

@@ -117,7 +117,7 @@ func (s *state) addDifferencesWithoutRule(doc *view.ShadowReport, observed obser
 	for _, m := range s.fabric.shadowMembers() {
 		siteBacklog := observed.backlogs[m.Site]
 		unlisted := filter(siteBacklog.differences, func(d view.ShadowDifference) bool { return !listed[d] })
-		if s.fabric.isBelowHeadquarters[m.Site] {
+		if s.fabric.isSiteBelowHeadquarters[m.Site] {
 			doc.Others = append(doc.Others, unlisted...)
 			continue
 		}

@@ -161,7 +161,7 @@ func (s *state) writableDestinations(rule harborRule) []string {
 	if s.isReverseRuleReplaced(rule) {
 		return nil
 	}
-	return filter(rule.destinationSites, func(site string) bool { return !s.fabric.isBelowHeadquarters[site] })
+	return filter(rule.destinationSites, func(site string) bool { return !s.fabric.isSiteBelowHeadquarters[site] })
 }
 
 // isReverseRuleReplaced reports whether fanout has replaced a rule that sends images back to the given rule's
