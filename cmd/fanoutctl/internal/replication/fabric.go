@@ -39,8 +39,8 @@ func fabricOf(resp *adminv1.TreeResponse) fabric {
 		renameRules:             map[string][]rename.Rule{},
 	}
 
-	// tree lacks the takeovers and the rename rules, so they are read from resp. TreeOf keeps the order of groups
-	// and members, so the same indexes are valid in both.
+	// The lists of takeovers and rename rules are read from resp itself. TreeOf keeps the order of groups and
+	// members, so the same indexes are valid in resp and in tree.
 	for i, g := range f.groups {
 		for j, m := range resp.GetGroups()[i].GetMembers() {
 			site := m.GetSite()
