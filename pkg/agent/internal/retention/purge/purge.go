@@ -52,6 +52,10 @@ const (
 //   - PurgeRefused: a person must act.
 var statesBestFirst = []string{states.Purged, states.PurgeAwaitsGC, states.PurgeKept, states.PurgeWaits, states.PurgeRefused}
 
+func isWorse(state, other string) bool {
+	return slices.Index(statesBestFirst, state) > slices.Index(statesBestFirst, other)
+}
+
 // Node is this site's member of its group. *tree.Node implements it.
 type Node interface {
 	Catalog() *catalog.Snapshot
@@ -105,20 +109,20 @@ func (p *Purger) Run(ctx context.Context) {
 	defer stop()
 
 	for {
-		var due <-chan time.Time
+		var next *task
 		if snap := p.Node.Catalog(); desired.IsComplete(snap) {
 			p.syncTasks(snap)
-			if len(p.tasks) > 0 {
-				// Take the task that is due first, and among equals the newest purge.
-				next := slices.MinFunc(slices.Collect(maps.Values(p.tasks)), func(x, y *task) int {
-					return cmp.Or(x.due.Compare(y.due), cmp.Compare(y.rec.GetRevision(), x.rec.GetRevision()))
-				})
-				if !next.due.After(time.Now()) && ctx.Err() == nil {
-					p.attempt(ctx, next)
-					continue
-				}
-				due = time.After(time.Until(next.due))
+			next = p.nextTask()
+		}
+
+		var due <-chan time.Time // Without a task, it never fires.
+		if next != nil {
+			isDue := !next.due.After(time.Now())
+			if isDue && ctx.Err() == nil {
+				p.attempt(ctx, next)
+				continue
 			}
+			due = time.After(time.Until(next.due))
 		}
 
 		select {
@@ -130,8 +134,19 @@ func (p *Purger) Run(ctx context.Context) {
 	}
 }
 
-// syncTasks updates the tasks to match the purges in snap. A task becomes due when a record in its repository
-// changes, because that record may now need the image, or no longer need it.
+// nextTask returns the task that is due first, and among equals the newest. It returns nil if there is none.
+func (p *Purger) nextTask() *task {
+	if len(p.tasks) == 0 {
+		return nil
+	}
+	return slices.MinFunc(slices.Collect(maps.Values(p.tasks)), func(x, y *task) int {
+		return cmp.Or(x.due.Compare(y.due), newestFirst(x, y))
+	})
+}
+
+func newestFirst(x, y *task) int { return cmp.Compare(y.rec.GetRevision(), x.rec.GetRevision()) }
+
+// syncTasks updates the tasks to match the purges in snap.
 func (p *Purger) syncTasks(snap *catalog.Snapshot) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -139,48 +154,62 @@ func (p *Purger) syncTasks(snap *catalog.Snapshot) {
 	// Start again from the first record if the epoch or the scope (the hash of the repositories that the group
 	// gets) has changed.
 	pos := snap.Position()
-	syncedRevision := p.position.GetRevision()
 	isNewCatalog := pos.GetEpoch() != p.position.GetEpoch() || pos.GetScope() != p.position.GetScope()
 	if isNewCatalog {
 		p.tasks = map[catalog.Ref]*task{}
-		syncedRevision = 0
+		p.addTasksLocked(snap, 0 /* after */)
+	} else {
+		p.addTasksLocked(snap, p.position.GetRevision())
+		p.wakeTasksLocked(snap, p.position.GetRevision())
 	}
-
-	// MarkedSince skips the ordinary records, but yields every purge.
-	for rec := range snap.MarkedSince(syncedRevision) {
-		if catalog.IsPurge(rec) && rec.GetRevision() <= pos.GetRevision() {
-			p.tasks[catalog.RefOf(rec)] = &task{rec: rec, state: states.PurgeWaits}
-		}
-	}
-
-	changed := map[string]bool{}
-	if !isNewCatalog { // Otherwise all tasks are new, and already due.
-		for rec := range snap.Since(syncedRevision) {
-			changed[rec.GetRepository()] = true
-		}
-	}
-
-	ended := false
-	for ref, t := range p.tasks {
-		rec, _ := snap.Get(ref)
-		if !catalog.IsPurge(rec) {
-			delete(p.tasks, ref)
-			ended = true
-			continue
-		}
-		t.rec = rec
-		if changed[ref.Repository] && t.due.After(time.Now()) {
-			t.due = time.Now()
-		}
-	}
+	hasEnded := p.refreshTasksLocked(snap)
 
 	// Remove the stored progress (the notes) of the purges that have left the catalog.
-	if ended || isNewCatalog {
+	if hasEnded || isNewCatalog {
 		if err := p.removeEndedNotes(); err != nil {
 			p.Logger.Warn("the notes of ended purges stay in the store", "error", err)
 		}
 	}
 	p.position = pos
+}
+
+// addTasksLocked adds a task for each purge after the given revision. A new task is due at once.
+func (p *Purger) addTasksLocked(snap *catalog.Snapshot, after uint64) {
+	// MarkedSince skips the ordinary records, but yields every purge.
+	for rec := range snap.MarkedSince(after) {
+		if catalog.IsPurge(rec) && rec.GetRevision() <= snap.Position().GetRevision() {
+			p.tasks[catalog.RefOf(rec)] = &task{rec: rec, state: states.PurgeWaits}
+		}
+	}
+}
+
+// wakeTasksLocked makes a task due if a record in its repository has changed after the given revision. That
+// record may now need the image, or no longer need it.
+func (p *Purger) wakeTasksLocked(snap *catalog.Snapshot, after uint64) {
+	changed := map[string]bool{}
+	for rec := range snap.Since(after) {
+		changed[rec.GetRepository()] = true
+	}
+	for ref, t := range p.tasks {
+		if changed[ref.Repository] && t.due.After(time.Now()) {
+			t.due = time.Now()
+		}
+	}
+}
+
+// refreshTasksLocked gives each task its current record, and removes the tasks whose purges have left the
+// catalog. It reports whether it has removed any.
+func (p *Purger) refreshTasksLocked(snap *catalog.Snapshot) (removed bool) {
+	for ref, t := range p.tasks {
+		rec, _ := snap.Get(ref)
+		if catalog.IsPurge(rec) {
+			t.rec = rec
+		} else {
+			delete(p.tasks, ref)
+			removed = true
+		}
+	}
+	return removed
 }
 
 // attempt removes what is left of a task's images, updates the task's state, and schedules its next attempt.
@@ -200,13 +229,14 @@ func (p *Purger) attempt(ctx context.Context, t *task) {
 			p.Logger.Debug("a purge is not complete", "ref", ref.String(), "digest", digest, "error", err)
 			state, imageCondition = p.explain(imageRemoval.displayRef, err, t.failures)
 		}
-		if slices.Index(statesBestFirst, state) > slices.Index(statesBestFirst, worst) {
+		if isWorse(state, worst) {
 			worst = state
 			condition = imageCondition
 		}
 	}
 
-	if worst == states.PurgeRefused && t.state != worst {
+	isNewRefusal := worst == states.PurgeRefused && t.state != states.PurgeRefused
+	if isNewRefusal {
 		p.Events.Warning("PurgeRefused", ref.String(), condition.GetSummary())
 	}
 
@@ -214,19 +244,25 @@ func (p *Purger) attempt(ctx context.Context, t *task) {
 	defer p.mu.Unlock()
 	t.state = worst
 	t.condition = condition
-	if worst == states.PurgeWaits || worst == states.PurgeRefused {
+	p.scheduleLocked(t)
+	p.Changed.Set()
+}
+
+// scheduleLocked sets the time of a task's next attempt, according to the state in which the last one has left it.
+func (p *Purger) scheduleLocked(t *task) {
+	if t.state == states.PurgeWaits || t.state == states.PurgeRefused {
 		t.due = time.Now().Add(queue.Delay(p.Env, t.failures, maxRetryDelay, 0 /* minDelay */))
 		t.failures++
-	} else {
-		// Even a complete purge is checked again, since the image may return.
-		delay := cmp.Or(p.Config.Sweep.Interval, config.DefaultSweep)
-		if worst == states.PurgeAwaitsGC {
-			delay = min(delay, max(p.blobCheckInterval(), time.Second))
-		}
-		t.due = time.Now().Add(delay)
-		t.failures = 0
+		return
 	}
-	p.Changed.Set()
+
+	// Even a complete purge is checked again, since the image may return.
+	delay := cmp.Or(p.Config.Sweep.Interval, config.DefaultSweep)
+	if t.state == states.PurgeAwaitsGC {
+		delay = min(delay, max(p.blobCheckInterval(), time.Second))
+	}
+	t.due = time.Now().Add(delay)
+	t.failures = 0
 }
 
 // explain returns the state of a purge after an attempt has failed with err, and a condition that tells a
@@ -299,7 +335,6 @@ func (p *Purger) Report() *treev1.PurgeReport {
 	report := &treev1.PurgeReport{Revision: p.position.GetRevision()}
 	// The explanations are counted by state, so that many kept images can't crowd out a refusal.
 	described := map[string]int{}
-	newestFirst := func(x, y *task) int { return cmp.Compare(y.rec.GetRevision(), x.rec.GetRevision()) }
 	for _, t := range slices.SortedFunc(maps.Values(p.tasks), newestFirst) {
 		if t.state == states.Purged {
 			report.Done = append(report.Done, t.rec.GetRevision())
