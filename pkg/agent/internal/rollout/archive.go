@@ -42,11 +42,7 @@ func (a *archiver) update(ctx context.Context, now time.Time, snap *catalog.Snap
 			continue
 		}
 
-		packed, err := catalog.Archive(r)
-		if err == nil {
-			archive := &catalogv1.Change_ArchiveRollout{ArchiveRollout: &catalogv1.ArchiveRollout{Rollout: packed}}
-			err = a.propose(ctx, "fanout", &catalogv1.Change{Kind: archive})
-		}
+		err := a.archive(ctx, r)
 		if ctx.Err() != nil {
 			return
 		}
@@ -58,6 +54,16 @@ func (a *archiver) update(ctx context.Context, now time.Time, snap *catalog.Snap
 			a.logger.Warn("a rollout can't be archived", "rollout", r.GetId(), "error", err)
 		}
 	}
+}
+
+// archive compresses a rollout, and proposes to replace it with the result.
+func (a *archiver) archive(ctx context.Context, r *catalogv1.Rollout) error {
+	packed, err := catalog.Archive(r)
+	if err != nil {
+		return err
+	}
+	change := &catalogv1.Change_ArchiveRollout{ArchiveRollout: &catalogv1.ArchiveRollout{Rollout: packed}}
+	return a.propose(ctx, "fanout", &catalogv1.Change{Kind: change})
 }
 
 // ArchivedOutlines yields the archived rollouts, newest first, without their groups and steps. It unpacks each
@@ -111,24 +117,42 @@ func List(
 	resp := &adminv1.RolloutsResponse{Rollouts: snap.Rollouts(), AsOf: timestamppb.New(now)}
 	slices.Reverse(resp.Rollouts)
 	for i, r := range resp.Rollouts {
-		resp.Rollouts[i] = WithKept(snap, r)
+		resp.Rollouts[i] = WithKept(snap, r) // adds the images that groups still serve after a rollback
 	}
 	if !req.GetArchived() {
 		return send(resp)
 	}
 
-	inParts := req.GetParts() && !req.GetWatch()
+	// In a watch, each further message is a new list, so it can't be sent in parts.
+	archived := ArchivedOutlines(snap, logger)
+	if req.GetParts() && !req.GetWatch() {
+		return sendInParts(resp, archived, send)
+	}
+
 	size := 0
-	for r := range ArchivedOutlines(snap, logger) {
+	for r := range archived {
 		size += proto.Size(r)
-		if inParts && size > maxListPartBytes {
+		if size > maxListBytes {
+			break
+		}
+		resp.Rollouts = append(resp.Rollouts, r)
+	}
+	return send(resp)
+}
+
+// sendInParts sends resp followed by the archived rollouts, in messages of about maxListPartBytes.
+func sendInParts(
+	resp *adminv1.RolloutsResponse, archived iter.Seq[*catalogv1.Rollout], send func(*adminv1.RolloutsResponse) error,
+) error {
+	size := 0
+	for r := range archived {
+		size += proto.Size(r)
+		if size > maxListPartBytes {
 			if err := send(resp); err != nil {
 				return err
 			}
 			resp = &adminv1.RolloutsResponse{AsOf: resp.GetAsOf()}
 			size = 0
-		} else if size > maxListBytes {
-			break
 		}
 		resp.Rollouts = append(resp.Rollouts, r)
 	}

@@ -51,25 +51,8 @@ func whyRightLost(
 	}
 
 	// Look for somebody who has taken the person's place.
-	pausedForPerson := false
-	for _, step := range r.GetSteps() {
-		step = catalog.TypedStep(step)
-		pausedForPerson = pausedForPerson || step.GetLostRight() == person
-		kind := step.GetKind()
-		resumed := kind == catalogv1.RolloutStep_KIND_RESUMED || kind == catalogv1.RolloutStep_KIND_CONTINUED
-		stepAt := step.GetAt().AsTime()
-		if !resumed || stepAt.Before(actedAt) {
-			continue
-		}
-
-		// A resume counts only if it came after the loss of the right. That is certain after a pause for this
-		// person, or after the last change of the access rules.
-		isAfterLoss := pausedForPerson || stepAt.After(rules.GetChangedAt().AsTime())
-		if !isAfterLoss {
-			continue
-		}
-
-		successor := guard.AuthorOf(rules, step.GetActor(), stepAt)
+	for _, resume := range resumesAfterLoss(rules, r, person, actedAt) {
+		successor := guard.AuthorOf(rules, resume.GetActor(), resume.GetAt().AsTime())
 		if successor.WhyUnauthorized(rules, hq, action) != "" {
 			continue
 		}
@@ -78,6 +61,32 @@ func whyRightLost(
 		}
 	}
 	return why
+}
+
+// resumesAfterLoss returns the steps in a rollout's history that resumed it after a person lost the right that
+// they had used at actedAt. The time of the loss is not stored. But a step certainly came later if it follows a
+// pause for that loss, or the last change of the access rules.
+func resumesAfterLoss(
+	rules *catalogv1.Access, r *catalogv1.Rollout, person string, actedAt time.Time,
+) (resumes []*catalogv1.RolloutStep) {
+	pausedForLoss := false
+	for _, stored := range r.GetSteps() {
+		step := catalog.TypedStep(stored) // Older versions stored only the text of a step, without its kind.
+		if step.GetLostRight() == person {
+			pausedForLoss = true
+		}
+
+		kind := step.GetKind()
+		isResume := kind == catalogv1.RolloutStep_KIND_RESUMED || kind == catalogv1.RolloutStep_KIND_CONTINUED
+		stepAt := step.GetAt().AsTime()
+		if !isResume || stepAt.Before(actedAt) {
+			continue
+		}
+		if pausedForLoss || stepAt.After(rules.GetChangedAt().AsTime()) {
+			resumes = append(resumes, step)
+		}
+	}
+	return resumes
 }
 
 // LostApproval returns why the last approval of a rollout is no longer valid. It returns "" if the approval is
@@ -115,6 +124,17 @@ func lostApprover(rules *catalogv1.Access, hq string, r *catalogv1.Rollout) (per
 		last.GetBy(), why, r.GetId())
 }
 
+// lostStarter returns the person who started a rollout, and why they no longer may. Both are empty if they still
+// may, or have a successor.
+func lostStarter(rules *catalogv1.Access, hq string, r *catalogv1.Rollout) (person, why string) {
+	person = r.GetActor()
+	why = whyRightLost(rules, hq, r, access.Publish, person, r.GetStarted().AsTime())
+	if why == "" {
+		return "", ""
+	}
+	return person, fmt.Sprintf("%s, who started it, %s; check the release, then resume it or roll it back", person, why)
+}
+
 // pauseIfUnauthorized pauses a rollout if the person who started or approved it has lost the right to do so.
 // mustPause is true even if proposing the pause has failed.
 func (c *Controller) pauseIfUnauthorized(
@@ -125,11 +145,8 @@ func (c *Controller) pauseIfUnauthorized(
 	}
 
 	person, reason := lostApprover(rules, c.Group, r)
-	whyStarterLost := whyRightLost(rules, c.Group, r, access.Publish, r.GetActor(), r.GetStarted().AsTime())
-	if reason == "" && whyStarterLost != "" {
-		person = r.GetActor()
-		reason = fmt.Sprintf("%s, who started it, %s; check the release, then resume it or roll it back",
-			r.GetActor(), whyStarterLost)
+	if reason == "" {
+		person, reason = lostStarter(rules, c.Group, r)
 	}
 	if reason == "" {
 		return false

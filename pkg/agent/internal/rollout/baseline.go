@@ -67,10 +67,16 @@ func loadBaseline(
 		return fetchValue(ctx, client, check, baselineTime(r), timeout)
 	}
 
+	errNotMeasured := errors.New("it was not measured")
+	answers := catalog.Baseline(r, check.GetUrl()).GetAnswers()
+	if len(answers) == 0 {
+		return nil, 0, errNotMeasured
+	}
+
 	var document any
-	measured := catalog.Baseline(r, check.GetUrl()).GetAnswers()
-	if len(measured) == 0 || json.Unmarshal(measured[len(measured)-1].GetDocument(), &document) != nil {
-		return nil, 0, errors.New("it was not measured")
+	latest := answers[len(answers)-1]
+	if err := json.Unmarshal(latest.GetDocument(), &document); err != nil {
+		return nil, 0, errNotMeasured
 	}
 	return document, condition.Document, nil
 }
@@ -87,20 +93,23 @@ func measureBaseline(
 	}
 
 	// Only the parts of the document that the later checks compare are stored.
-	var comparing []*catalogv1.Check
-	for _, w := range p.GetWaves() {
-		for _, g := range slices.Concat(w.GetBefore(), w.GetAfter()) {
-			if c := g.GetCheck(); c.GetBaseline() == catalog.BaselineCompare && c.GetUrl() == check.GetUrl() {
-				comparing = append(comparing, c)
-			}
-		}
-	}
-
-	answer, err = baselineFor(document, comparing...)
+	answer, err = baselineFor(document, comparingChecks(p, check.GetUrl())...)
 	if err != nil {
 		return nil, oneLine(err.Error())
 	}
 	return answer, "baseline " + answer.Value
+}
+
+// comparingChecks returns the checks of a plan that compare the answer of url with its baseline.
+func comparingChecks(p *catalogv1.Plan, url string) (checks []*catalogv1.Check) {
+	for _, w := range p.GetWaves() {
+		for _, g := range slices.Concat(w.GetBefore(), w.GetAfter()) {
+			if c := g.GetCheck(); c.GetBaseline() == catalog.BaselineCompare && c.GetUrl() == url {
+				checks = append(checks, c)
+			}
+		}
+	}
+	return checks
 }
 
 // baselineFor returns an answer with the parts of a document that the checks need as their baseline. It
@@ -117,15 +126,15 @@ func baselineFor(document any, checks ...*catalogv1.Check) (*catalogv1.GateAnswe
 		allConditions = append(allConditions, nonNil(success, failure)...)
 
 		// Try the conditions with the document as both result and baseline. Only an error matters, not the
-		// verdict.
+		// verdict. It is returned after the loop, because its text describes the values of all conditions.
 		if _, _, err := evaluate(success, failure, document, document); err != nil {
 			evalErr = err
 		}
 	}
 
-	answer := &catalogv1.GateAnswer{Value: condition.DescribeBaseline(document, allConditions...), Verdict: catalog.AnswerGood}
+	description := condition.DescribeBaseline(document, allConditions...)
 	if evalErr != nil {
-		return nil, fmt.Errorf("baseline %s: %w", answer.Value, evalErr)
+		return nil, fmt.Errorf("baseline %s: %w", description, evalErr)
 	}
 
 	data, err := json.Marshal(condition.BaselineParts(document, allConditions...))
@@ -136,6 +145,5 @@ func baselineFor(document any, checks ...*catalogv1.Check) (*catalogv1.GateAnswe
 		return nil, fmt.Errorf("the conditions compare %d bytes of the answer, more than %d; name single values",
 			len(data), catalog.MaxBaseline)
 	}
-	answer.Document = data
-	return answer, nil
+	return &catalogv1.GateAnswer{Value: description, Verdict: catalog.AnswerGood, Document: data}, nil
 }

@@ -18,31 +18,44 @@ import (
 // catalog does not count such waiting time toward the group's deadline.
 func (o *observer) budgetBlocker(r *catalogv1.Rollout, group string) *sentence.Sentence {
 	if o.snap.Level() < feature.Lifecycle {
+		return nil // Not all members of headquarters know this kind of waiting yet.
+	}
+	if !o.groupLacksContent(r, group) {
 		return nil
 	}
 
-	// The rollout counts as urgent only if all its images are.
-	urgent := true
-	for _, it := range r.GetItems() {
-		rec, _ := o.snap.Get(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
-		urgent = urgent && catalog.Urgent(rec, o.now)
-	}
-
-	groupLacksContent := func(group string) bool {
-		for _, h := range o.sites[group] {
-			if states.OfSite(h) != states.Unreachable && !o.lacksContent(r, h) {
-				return false // The other members can get the content from this site.
-			}
-		}
-		return true
-	}
-
-	why, stops := o.limits.To(group, urgent, groupLacksContent).Explain(o.now)
-	if !stops || !groupLacksContent(group) {
+	// Collect the limits of the links between the group and the nearest group above it that has the content.
+	lacksContent := func(above string) bool { return o.groupLacksContent(r, above) }
+	limits := o.limits.To(group, o.isUrgent(r), lacksContent)
+	why, stops := limits.Explain(o.now)
+	if !stops {
 		return nil
 	}
 	// The text must begin with the prefix catalog.WaitsForBudget.
 	return sentence.New("waits-for-budget", "waits for a budget: %s", causes.Summary(why))
+}
+
+// isUrgent reports whether all images of a rollout are urgent. Urgent content may exceed some budgets.
+func (o *observer) isUrgent(r *catalogv1.Rollout) bool {
+	for _, it := range r.GetItems() {
+		rec, _ := o.snap.Get(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
+		if !catalog.Urgent(rec, o.now) {
+			return false
+		}
+	}
+	return true
+}
+
+// groupLacksContent reports whether no reachable site of a group has the content of a rollout. One such site is
+// enough, because the other members can get the content from it.
+func (o *observer) groupLacksContent(r *catalogv1.Rollout, group string) bool {
+	for _, site := range o.sites[group] {
+		isReachable := states.OfSite(site) != states.Unreachable
+		if isReachable && !o.lacksContent(r, site) {
+			return false
+		}
+	}
+	return true
 }
 
 // lacksContent reports whether a site still has to fetch content for a rollout. It is also true if the site

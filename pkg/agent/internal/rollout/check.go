@@ -131,12 +131,7 @@ func (c *Controller) startDueCheck(ctx context.Context, p *progress, now time.Ti
 	if key != p.gate {
 		p.stopCheck()
 		p.gate = key
-		p.nextAttemptAt = now
-		if gate.GetGood()+gate.GetBad() > 0 {
-			// The gate already has good or bad answers, for example from the previous leader. So wait for one
-			// interval.
-			p.nextAttemptAt = now.Add(check.GetInterval().AsDuration())
-		}
+		p.nextAttemptAt = firstAttemptTime(now, gate, check)
 	}
 
 	// Only one attempt runs at a time, and its result must be proposed before the next one starts.
@@ -145,15 +140,8 @@ func (c *Controller) startDueCheck(ctx context.Context, p *progress, now time.Ti
 		return
 	}
 
-	// Schedule the next attempt, and limit this one to the time that the check has left. gate.Waited covers
-	// only the time up to the last proposal, so also subtract the time since then.
 	p.nextAttemptAt = now.Add(check.GetInterval().AsDuration())
-	timeLeft := check.GetTimeout().AsDuration() - gate.GetWaited().AsDuration()
-	if !p.proposedAt.IsZero() {
-		timeLeft -= now.Sub(p.proposedAt)
-	}
-	timeout := min(maxAttemptTime, max(timeLeft, minAttemptTime))
-
+	timeout := p.attemptTimeout(now, gate, check)
 	p.attempt++
 	attempt := p.attempt
 	attemptCtx, cancel := context.WithCancel(ctx)
@@ -172,6 +160,26 @@ func (c *Controller) startDueCheck(ctx context.Context, p *progress, now time.Ti
 		case <-attemptCtx.Done():
 		}
 	})
+}
+
+// firstAttemptTime returns when this leader makes its first attempt for a gate. That is at once, unless the gate
+// already has good or bad answers, for example from the previous leader.
+func firstAttemptTime(now time.Time, gate *catalogv1.RolloutGate, check *catalogv1.Check) time.Time {
+	if gate.GetGood()+gate.GetBad() > 0 {
+		return now.Add(check.GetInterval().AsDuration())
+	}
+	return now
+}
+
+// attemptTimeout returns the timeout of an attempt that begins now. It is the time that the check has left,
+// within the bounds minAttemptTime and maxAttemptTime.
+func (p *progress) attemptTimeout(now time.Time, gate *catalogv1.RolloutGate, check *catalogv1.Check) time.Duration {
+	timeLeft := check.GetTimeout().AsDuration() - gate.GetWaited().AsDuration()
+	if !p.proposedAt.IsZero() {
+		// gate.Waited covers only the time up to the controller's last proposal to the catalog.
+		timeLeft -= now.Sub(p.proposedAt)
+	}
+	return min(maxAttemptTime, max(timeLeft, minAttemptTime))
 }
 
 // stopCheck cancels the running attempt of a check, and discards a result that was not proposed yet.
@@ -257,15 +265,20 @@ func httpGet(
 	req.Header.Set("User-Agent", "fanoutd")
 
 	resp, err := client.Do(req)
-	if err == nil {
-		err = read(resp)
-		_ = resp.Body.Close()
+	if err != nil {
+		return displayableError(err, timeout)
 	}
+	err = read(resp)
+	_ = resp.Body.Close()
+	if err != nil {
+		return displayableError(err, timeout)
+	}
+	return nil
+}
 
-	switch {
-	case err == nil:
-		return nil
-	case errors.Is(err, context.DeadlineExceeded):
+// displayableError turns the error of a request with the given timeout into a short line for users.
+func displayableError(err error, timeout time.Duration) error {
+	if errors.Is(err, context.DeadlineExceeded) {
 		return fmt.Errorf("no answer within %s", timeout.Round(100*time.Millisecond))
 	}
 	return errors.New(oneLine(describeRequestError(wording.WithoutURL(err))))

@@ -35,50 +35,35 @@ type allowedTransport struct {
 
 // RoundTrip implements http.RoundTripper.
 func (t *allowedTransport) RoundTrip(req *http.Request) (*http.Response, error) {
-	if t.allowed == nil || origin.Allows(t.allowed, req.URL) {
-		if login := loginFor(t.logins, req); login != nil {
-			return roundTripWithLogin(t.env, login, req)
+	isAllowed := t.allowed == nil || origin.Allows(t.allowed, req.URL)
+	if !isAllowed {
+		text := origin.Text(req.URL) + " is not in rollouts.checks of headquarters' configuration"
+		if isRedirected := req.Response != nil; isRedirected {
+			text = "redirected, but " + text
 		}
-		return t.RoundTripper.RoundTrip(req)
+		return nil, checkError(text)
 	}
 
-	text := origin.Text(req.URL) + " is not in rollouts.checks of headquarters' configuration"
-	if req.Response != nil {
-		text = "redirected, but " + text
+	if login := loginFor(t.logins, req); login != nil {
+		return roundTripWithLogin(t.env, login, req)
 	}
-	return nil, checkError(text)
+	return t.RoundTripper.RoundTrip(req)
 }
 
-// AllowedChecks returns an error that names the checks of a plan whose addresses are not in allowed. A nil
-// list allows every address for a plain check.
-//
-// A check with conditions has two further requirements:
-//
-//   - Its address must always be listed, because users can see a part of the answer.
-//   - level must be at least feature.GateConditions.
+// AllowedChecks returns an error that names the checks of a plan whose addresses headquarters may not ask.
+// allowed lists the allowed origins. level is the feature level of headquarters, which must also support
+// conditions if a check has any.
 func AllowedChecks(allowed []string, level uint32, p *catalogv1.Plan) error {
-	var refused, missingOrigins []string
+	var refused []string
 	for _, wave := range p.GetWaves() {
 		for _, gate := range slices.Concat(wave.GetBefore(), wave.GetAfter()) {
-			address := gate.GetCheck().GetUrl()
-			isConditional := catalog.Conditional(gate.GetCheck())
-			if isConditional && level < feature.GateConditions {
+			check := gate.GetCheck()
+			if catalog.Conditional(check) && level < feature.GateConditions {
 				return errors.New("the plan has gates with conditions, which older versions don't know; " +
 					"upgrade all members of headquarters first")
 			}
-
-			isUnrestricted := allowed == nil && !isConditional
-			if isUnrestricted || address == "" || slices.Contains(refused, address) {
-				continue
-			}
-			u, err := url.Parse(address)
-			if err == nil && origin.Allows(allowed, u) {
-				continue
-			}
-
-			refused = append(refused, address)
-			if err == nil && !slices.Contains(missingOrigins, origin.Text(u)) {
-				missingOrigins = append(missingOrigins, origin.Text(u))
+			if !isCheckAllowed(allowed, check) && !slices.Contains(refused, check.GetUrl()) {
+				refused = append(refused, check.GetUrl())
 			}
 		}
 	}
@@ -88,5 +73,31 @@ func AllowedChecks(allowed []string, level uint32, p *catalogv1.Plan) error {
 	}
 	return fmt.Errorf("the plan has checks of addresses that headquarters may not ask: %s; "+
 		"use another address, or add %s to rollouts.checks in the configuration of headquarters' agents",
-		strings.Join(refused, ", "), strings.Join(missingOrigins, ", "))
+		strings.Join(refused, ", "), strings.Join(originsOf(refused), ", "))
+}
+
+// isCheckAllowed reports whether headquarters may ask the address of a check.
+func isCheckAllowed(allowed []string, check *catalogv1.Check) bool {
+	if check.GetUrl() == "" {
+		return true // The gate is of another kind, and asks no address.
+	}
+	// Without a list, a plain check may ask any address. The address of a check with conditions must always be
+	// listed, because users can see a part of the answer.
+	if allowed == nil && !catalog.Conditional(check) {
+		return true
+	}
+
+	u, err := url.Parse(check.GetUrl())
+	return err == nil && origin.Allows(allowed, u)
+}
+
+// originsOf returns the origins of the valid addresses in a list, each once.
+func originsOf(addresses []string) (origins []string) {
+	for _, address := range addresses {
+		u, err := url.Parse(address)
+		if err == nil && !slices.Contains(origins, origin.Text(u)) {
+			origins = append(origins, origin.Text(u))
+		}
+	}
+	return origins
 }

@@ -46,20 +46,16 @@ func roundTripWithLogin(e *env.Env, login *config.CheckLogin, req *http.Request)
 		transport.TLSClientConfig.RootCAs = pool
 	}
 
-	// At most one of the two files is set, so this is its name.
-	file := login.TokenFile + login.PasswordFile
-	if req.Response != nil || file == "" {
-		// req.Response is set after a redirect. Another server chose the address of such a request, so it gets
-		// no credentials.
+	// Another server has chosen the address of a redirected request, so that request gets no credentials.
+	if isRedirected := req.Response != nil; isRedirected {
 		return transport.RoundTrip(req)
 	}
 
-	data, err := files.ReadFile(file)
-	secret := textfile.Value(data)
-	if err == nil && secret == "" {
-		// The file can be empty while it is being replaced.
-		err = errors.New(file + " is empty")
+	secretFile := login.TokenFile + login.PasswordFile // At most one of the two is set.
+	if secretFile == "" {
+		return transport.RoundTrip(req) // The login has no credentials.
 	}
+	secret, err := readSecret(secretFile)
 	if err != nil {
 		return nil, checkError("rollouts.logins: " + err.Error())
 	}
@@ -71,4 +67,18 @@ func roundTripWithLogin(e *env.Env, login *config.CheckLogin, req *http.Request)
 		req.SetBasicAuth(login.Username, secret)
 	}
 	return transport.RoundTrip(req)
+}
+
+// readSecret returns the token or the password in a file.
+func readSecret(file string) (string, error) {
+	data, err := files.ReadFile(file)
+	if err != nil {
+		return "", err
+	}
+	secret := textfile.Value(data)
+	if secret == "" {
+		// The file can be empty while it is being replaced.
+		return "", errors.New(file + " is empty")
+	}
+	return secret, nil
 }

@@ -37,12 +37,36 @@ func TryChecks(ctx context.Context, e *env.Env, c config.Rollouts, p *catalogv1.
 	defer cancel()
 	client := newMeasureClient(e, c.Checks, c.Logins...)
 
-	var tried []*catalogv1.Check
 	var warnings []string
 	var mu sync.Mutex
 	var tries errgroup.Group
 	tries.SetLimit(maxConcurrentTries)
 
+	for _, t := range checksToTry(p) {
+		tries.Go(func() error {
+			if err := tryCheck(ctx, client, t.check); err != nil {
+				mu.Lock()
+				defer mu.Unlock()
+				warnings = append(warnings,
+					fmt.Sprintf("the gate of wave %s can't judge %s now: %v", t.wave, t.check.GetUrl(), err))
+			}
+			return nil
+		})
+	}
+
+	_ = tries.Wait() // The group only limits the concurrency. No try returns an error.
+	slices.Sort(warnings)
+	return warnings
+}
+
+// checkToTry is a check, with the name of the first wave that has it.
+type checkToTry struct {
+	wave  string
+	check *catalogv1.Check
+}
+
+// checksToTry returns the checks of a plan that have conditions, each once.
+func checksToTry(p *catalogv1.Plan) (list []checkToTry) {
 	for _, w := range p.GetWaves() {
 		for _, g := range slices.Concat(w.GetBefore(), w.GetAfter()) {
 			check := g.GetCheck()
@@ -51,26 +75,13 @@ func TryChecks(ctx context.Context, e *env.Env, c config.Rollouts, p *catalogv1.
 			if !catalog.Conditional(check) || check.GetBaseline() == catalog.BaselineMeasure {
 				continue
 			}
-			if slices.ContainsFunc(tried, func(c *catalogv1.Check) bool { return proto.Equal(c, check) }) {
-				continue
+			isDuplicate := slices.ContainsFunc(list, func(t checkToTry) bool { return proto.Equal(t.check, check) })
+			if !isDuplicate {
+				list = append(list, checkToTry{wave: w.GetName(), check: check})
 			}
-
-			tried = append(tried, check)
-			tries.Go(func() error {
-				if err := tryCheck(ctx, client, check); err != nil {
-					mu.Lock()
-					defer mu.Unlock()
-					warnings = append(warnings,
-						fmt.Sprintf("the gate of wave %s can't judge %s now: %v", w.GetName(), check.GetUrl(), err))
-				}
-				return nil
-			})
 		}
 	}
-
-	_ = tries.Wait()
-	slices.Sort(warnings)
-	return warnings
+	return list
 }
 
 // tryCheck returns an error if the conditions of a check can't be evaluated now. The rollout has not started,
@@ -83,6 +94,7 @@ func tryCheck(ctx context.Context, client *http.Client, check *catalogv1.Check) 
 	}
 
 	if check.GetBaseline() == catalog.BaselineCompare {
+		// baselineFor evaluates the conditions, and also checks that the baseline is small enough to be stored.
 		if _, err := baselineFor(result, check); err != nil {
 			return errors.New(oneLine(err.Error()))
 		}
@@ -94,7 +106,9 @@ func tryCheck(ctx context.Context, client *http.Client, check *catalogv1.Check) 
 		return err
 	}
 	if _, _, err := evaluate(success, failure, result, result); err != nil {
-		return errors.New(cmp.Or(describeEmptyAnswer(result, nil /* baseline */), oneLine(err.Error())))
+		// If a query has returned no value, the hint about that helps more than the error.
+		hint := describeEmptyAnswer(result, nil /* baseline */)
+		return errors.New(cmp.Or(hint, oneLine(err.Error())))
 	}
 	return nil
 }

@@ -99,13 +99,8 @@ type progress struct {
 	// this term.
 	proposedAt time.Time
 
-	// The following fields describe the last full observation that was proposed.
-	groups         []*catalogv1.ObservedGroup
-	version        uint64 // The version of the rollout that was observed.
-	fullProposedAt time.Time
-	wave           uint32
-	windowOpen     bool
-	joined         []*catalogv1.JoinedGroup
+	// lastFull describes the last observation that was proposed in full.
+	lastFull fullProposal
 
 	// gate is the gate whose check is due.
 	gate gateKey
@@ -117,6 +112,16 @@ type progress struct {
 	attempt int
 	// result is the result of the latest attempt, until it is proposed.
 	result *catalogv1.ObservedCheck
+}
+
+// fullProposal is what the controller remembers of an observation that it has proposed in full.
+type fullProposal struct {
+	at         time.Time // when it was proposed, by the monotonic clock
+	version    uint64    // the version of the rollout that was observed
+	wave       uint32
+	windowOpen bool
+	groups     []*catalogv1.ObservedGroup
+	joined     []*catalogv1.JoinedGroup
 }
 
 // checkResult is the result of one attempt of a check.
@@ -215,37 +220,17 @@ func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (gr
 		c.joinCheckedAt = now
 	}
 
-	// Select the rollouts to observe, and the refs whose states are needed for them: their items, and the
-	// signature tags of their images.
 	var toObserve []*catalogv1.Rollout
-	var refs []catalog.Ref
-	isObserved := map[string]bool{}
-	signatureRefs := map[string][]catalog.Ref{}
 	for _, r := range snap.Rollouts() {
 		// A rollout that still accepts new groups (catalog.TakesIn) is observed for joins, even if it is not
 		// active.
 		mayGainGroups := checksJoins && catalog.TakesIn(r)
-		if !isActive(snap, r, believed) && !mayGainGroups {
-			continue
-		}
-		toObserve = append(toObserve, r)
-		isObserved[r.GetId()] = true
-		for _, it := range r.GetItems() {
-			refs = append(refs, catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
-		}
-		signatureRefs[r.GetId()] = c.signatures.requiredRefs(snap, r)
-		refs = append(refs, signatureRefs[r.GetId()]...)
-	}
-
-	// Forget the state of all other rollouts.
-	for id, p := range c.active {
-		if !isObserved[id] {
-			p.stopCheck()
-			delete(c.active, id)
+		if isActive(snap, r, believed) || mayGainGroups {
+			toObserve = append(toObserve, r)
 		}
 	}
-	c.failures.retain(isObserved)
-	c.exceptions.retain(isObserved)
+	refs, signatureRefs := c.refsToObserve(snap, toObserve)
+	c.forgetAllExcept(toObserve)
 	if len(toObserve) == 0 {
 		return 0
 	}
@@ -264,6 +249,39 @@ func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (gr
 		c.observe(ctx, o, r)
 	}
 	return len(o.groups)
+}
+
+// refsToObserve returns all refs whose states at the sites matter to the given rollouts: their own refs, and
+// the signature tags of their images. signatureRefs lists only the latter, by rollout ID.
+func (c *Controller) refsToObserve(
+	snap *catalog.Snapshot, rollouts []*catalogv1.Rollout,
+) (all []catalog.Ref, signatureRefs map[string][]catalog.Ref) {
+	signatureRefs = map[string][]catalog.Ref{}
+	for _, r := range rollouts {
+		for _, it := range r.GetItems() {
+			all = append(all, catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
+		}
+		signatureRefs[r.GetId()] = c.signatures.requiredRefs(snap, r)
+		all = append(all, signatureRefs[r.GetId()]...)
+	}
+	return all, signatureRefs
+}
+
+// forgetAllExcept drops the controller's state of all rollouts but the given ones, and stops their checks.
+func (c *Controller) forgetAllExcept(rollouts []*catalogv1.Rollout) {
+	isObserved := map[string]bool{}
+	for _, r := range rollouts {
+		isObserved[r.GetId()] = true
+	}
+
+	for id, p := range c.active {
+		if !isObserved[id] {
+			p.stopCheck()
+			delete(c.active, id)
+		}
+	}
+	c.failures.retain(isObserved)
+	c.exceptions.retain(isObserved)
 }
 
 // isActive reports whether a rollout must be observed. That is true in these cases:
@@ -312,13 +330,54 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 	}
 	c.startDueCheck(ctx, p, o.monotonic, r)
 
+	observation := c.buildObservation(ctx, o, p, r)
+	if c.skipShadowGroups(ctx, r, observation.GetGroups()) {
+		return // Skipping a group in shadow mode changes the rollout, so this observation is outdated.
+	}
+	// Between two checks for groups that have joined, repeat the last result.
+	observation.Joined = p.lastFull.joined
+	if o.checksJoins {
+		observation.Joined = o.joinedGroups(r)
+	}
+
+	switch p.neededProposal(o, r, observation) {
+	case proposeNothing:
+	case proposeElapsed:
+		c.proposeObservation(ctx, p, o.monotonic, &catalogv1.ObserveRollout{
+			Id:         observation.Id,
+			Seen:       observation.Seen,
+			Elapsed:    observation.Elapsed,
+			WindowOpen: observation.WindowOpen,
+		})
+	case proposeAll:
+		if !c.proposeObservation(ctx, p, o.monotonic, observation) {
+			return
+		}
+		p.result = nil
+		p.lastFull = fullProposal{
+			at:         o.monotonic,
+			version:    observation.Seen,
+			wave:       r.GetWave(),
+			windowOpen: observation.WindowOpen,
+			groups:     observation.Groups,
+			joined:     observation.Joined,
+		}
+	}
+}
+
+// buildObservation returns the current observation of a rollout, without the groups that have joined. It also
+// starts the requests to frozen groups that a rollback needs.
+func (c *Controller) buildObservation(
+	ctx context.Context, o *observer, p *progress, r *catalogv1.Rollout,
+) *catalogv1.ObserveRollout {
 	observation := &catalogv1.ObserveRollout{
 		Id:         r.GetId(),
 		Seen:       r.GetVersion(),
 		Check:      p.result,
 		WindowOpen: c.isWindowOpen(r, o.now),
 	}
-	// confirmed is true for the groups that have confirmed their health after the end of their soak.
+	// confirmed is true for the groups that have confirmed their health after the end of their soak, which is the
+	// time for which a wave waits after its release.
 	var confirmed map[string]bool
 	// Time is measured between two proposals, so the first observation of a term has no elapsed time.
 	if !p.proposedAt.IsZero() {
@@ -330,66 +389,44 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 	for _, g := range r.GetGroups() {
 		group := o.observeGroup(r, g)
 		c.requestFreezeExceptions(ctx, o, r, g, group)
-		c.addRunning(o, r, g, group)
+		c.addRunning(o, r, g, group) // adds how the release runs in the group's clusters
 		group.Confirmed = confirmed[g.GetGroup()]
 		reason := phrase.PrintableLine(group.GetReason(), maxGroupReason)
 		group.Reason, group.Why = storedtext.Fields(reason, group.GetWhy())
 		observation.Groups = append(observation.Groups, group)
 	}
-	// Skipping a group changes the rollout, so this observation is then outdated.
-	if c.skipShadowGroups(ctx, r, observation.GetGroups()) {
-		return
-	}
-	// Between two checks for groups that have joined, repeat the last result.
-	observation.Joined = p.joined
-	if o.checksJoins {
-		observation.Joined = o.joinedGroups(r)
-	}
+	return observation
+}
 
-	kind := p.neededProposal(o, r, observation)
-	if kind == proposeNothing {
-		return
-	}
-	sent := observation
-	if kind == proposeElapsed {
-		sent = &catalogv1.ObserveRollout{
-			Id:         observation.Id,
-			Seen:       observation.Seen,
-			Elapsed:    observation.Elapsed,
-			WindowOpen: observation.WindowOpen,
-		}
-	}
-
-	change := &catalogv1.Change{Kind: &catalogv1.Change_ObserveRollout{ObserveRollout: sent}}
+// proposeObservation proposes an observation that was made at now, and updates p.proposedAt. done is false if
+// what was observed must be proposed again.
+func (c *Controller) proposeObservation(
+	ctx context.Context, p *progress, now time.Time, observation *catalogv1.ObserveRollout,
+) (done bool) {
+	change := &catalogv1.Change{Kind: &catalogv1.Change_ObserveRollout{ObserveRollout: observation}}
 	err := c.Propose(ctx, change)
+
 	var refusal *catalog.Refusal
 	switch {
 	case err == nil:
+		p.proposedAt = now
+		return true
 	case errors.As(err, &refusal):
 		// The same observation would be refused again, so it counts as proposed.
-		c.Logger.Warn("the catalog refused an update of a rollout", "rollout", r.GetId(), "error", err)
+		c.Logger.Warn("the catalog refused an update of a rollout", "rollout", observation.GetId(), "error", err)
+		p.proposedAt = now
+		return true
 	case errors.Is(err, tree.ErrUnknownOutcome):
 		// The observation may be in the catalog. So advance proposedAt, or its elapsed time could be counted
 		// twice.
-		p.proposedAt = o.monotonic
-		return
+		p.proposedAt = now
+		return false
 	default:
 		if ctx.Err() == nil {
-			c.Logger.Warn("can't update a rollout in the catalog; retrying every second", "rollout", r.GetId(),
+			c.Logger.Warn("can't update a rollout in the catalog; retrying every second", "rollout", observation.GetId(),
 				"error", err)
 		}
-		return
-	}
-
-	p.proposedAt = o.monotonic
-	if kind == proposeAll {
-		p.groups = observation.Groups
-		p.version = observation.Seen
-		p.fullProposedAt = o.monotonic
-		p.wave = r.GetWave()
-		p.windowOpen = observation.WindowOpen
-		p.result = nil
-		p.joined = observation.GetJoined()
+		return false
 	}
 }
 

@@ -27,6 +27,7 @@ const reportedFreezeAge = time.Minute
 func (f *freezeReporter) update(
 	now time.Time, ownGroup string, groups func() []*treev1.GroupHealth, events Events,
 ) {
+	// With Abs, a clock that is set back does not stop the updates.
 	if now.Sub(f.updatedAt).Abs() < observeInterval {
 		return
 	}
@@ -36,34 +37,47 @@ func (f *freezeReporter) update(
 	freezes := map[string]string{}
 	overrides := map[string]string{}
 	for _, g := range groups() {
-		freeze := g.GetFreeze()
 		group := g.GetGroup()
-		if override := g.GetRateOverride(); override.GetUntil().AsTime().After(now) {
-			overrides[group] = budgets.DescribeOverride(override)
-			if overrides[group] != f.overrides[group] {
-				events.Normal("GroupRateOverridden", "", group+": "+overrides[group])
-			}
+		if isOverridden := g.GetRateOverride().GetUntil().AsTime().After(now); isOverridden {
+			overrides[group] = f.reportOverride(g, events)
 		}
-
-		if group == ownGroup || !freeze.GetUntil().AsTime().After(now) {
-			continue
-		}
-		text := fmt.Sprintf("%s is frozen until %s by %s: %s", group,
-			freeze.GetUntil().AsTime().UTC().Format(time.RFC3339), freeze.GetBy(), freeze.GetReason())
-		freezes[group] = text
-		isOld := now.Sub(freeze.GetSince().AsTime()) > reportedFreezeAge
-		reportedByPreviousLeader := isFirstUpdate && isOld
-		if f.freezes[group] != text && !reportedByPreviousLeader {
-			events.Warning("GroupFrozen", "", text)
+		isFrozen := g.GetFreeze().GetUntil().AsTime().After(now)
+		if isFrozen && group != ownGroup {
+			freezes[group] = f.reportFreeze(g, now, isFirstUpdate, events)
 		}
 	}
 
 	for _, group := range slices.Sorted(maps.Keys(f.freezes)) {
-		if freezes[group] == "" {
+		if _, isStillFrozen := freezes[group]; !isStillFrozen {
 			events.Normal("GroupThawed", "", group+" is no longer frozen: its tags change again")
 		}
 	}
 
 	f.freezes = freezes
 	f.overrides = overrides
+}
+
+// reportOverride returns the description of a group's override, and records an event if that is new.
+func (f *freezeReporter) reportOverride(g *treev1.GroupHealth, events Events) string {
+	text := budgets.DescribeOverride(g.GetRateOverride())
+	if text != f.overrides[g.GetGroup()] {
+		events.Normal("GroupRateOverridden", "", g.GetGroup()+": "+text)
+	}
+	return text
+}
+
+// reportFreeze returns the description of a group's freeze, and records an event if that is new.
+func (f *freezeReporter) reportFreeze(g *treev1.GroupHealth, now time.Time, isFirstUpdate bool, events Events) string {
+	freeze := g.GetFreeze()
+	text := fmt.Sprintf("%s is frozen until %s by %s: %s", g.GetGroup(),
+		freeze.GetUntil().AsTime().UTC().Format(time.RFC3339), freeze.GetBy(), freeze.GetReason())
+
+	isOld := now.Sub(freeze.GetSince().AsTime()) > reportedFreezeAge
+	if isFirstUpdate && isOld {
+		return text // The previous leader has reported it.
+	}
+	if text != f.freezes[g.GetGroup()] {
+		events.Warning("GroupFrozen", "", text)
+	}
+	return text
 }

@@ -77,49 +77,66 @@ func (c *Controller) requestFreezeExceptions(
 	ctx context.Context, o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup,
 	observed *catalogv1.ObservedGroup,
 ) {
-	// frozenRollback is nil unless a person has ordered the rollback with --frozen.
-	frozenRollback := r.GetUndone().GetFrozen()
-	frozen := observed.GetState() == catalog.ObservedFrozen
-	if frozenRollback == nil || !everReleased(g) {
-		return
-	}
-	if !frozen && !o.groupKeepsImage(r, g.GetGroup()) {
-		return
-	}
-	isUnfinished := func(g *catalogv1.RolloutGroup) bool { return isGroupUnfinished(r, g) }
-	if catalog.Ended(r) && !slices.ContainsFunc(r.GetGroups(), isUnfinished) {
-		// The rollout is still observed only to see whether clusters run the release. So request no exception
-		// from a later freeze.
+	isGroupFrozen := observed.GetState() == catalog.ObservedFrozen
+	if !o.needsFreezeException(r, g, isGroupFrozen) {
 		return
 	}
 
-	// The freeze of any group above also applies to this group.
-	lastError := ""
-	for path := g.GetGroup(); path != ""; path = grouppath.Parent(path) {
-		f := o.fabric.Freeze(path)
-		if !f.GetUntil().AsTime().After(o.now) || catalog.Excepts(f, r.GetId()) {
-			continue
-		}
-		exception := &catalogv1.FreezeException{
-			Rollout: r.GetId(),
-			Reason:  frozenRollback.GetReason(),
-			Returns: frozenReturnsOf(r, path),
-		}
-		failure := c.startExceptionRequest(ctx, path, frozenRollback.GetBy(), exception)
-		lastError = cmp.Or(lastError, failure)
+	lastError := c.requestExceptionsUpward(ctx, o, r, g.GetGroup())
+	if !isGroupFrozen {
+		return // A freeze only keeps the image at some site, so the group's state stays as it is.
 	}
 
 	freeze := sentence.Stored(observed.GetReason(), observed.GetWhy())
-	switch {
-	case !frozen:
-		// The group as a whole is not frozen, but a freeze keeps the image at some site. The state stays as it is.
-	case lastError == "":
-		// The exception is granted or on its way, so the rollback waits for the group.
-		setState(observed, catalog.ObservedPending, sentence.New("despite-freeze", "in spite of the freeze %s", freeze))
-		observed.Obstacle = catalogv1.Obstacle_OBSTACLE_NONE
-	default:
-		setState(observed, observed.GetState(), sentence.Join(freeze, sentence.Quote(lastError)))
+	if lastError != "" {
+		setState(observed, catalog.ObservedFrozen, sentence.Join(freeze, sentence.Quote(lastError)))
+		return
 	}
+	// The exception is granted or on its way, so the rollback waits for the group.
+	setState(observed, catalog.ObservedPending, sentence.New("despite-freeze", "in spite of the freeze %s", freeze))
+	observed.Obstacle = catalogv1.Obstacle_OBSTACLE_NONE
+}
+
+// needsFreezeException reports whether a freeze stands in the way of a group's rollback, and must give way.
+func (o *observer) needsFreezeException(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, isGroupFrozen bool) bool {
+	if r.GetUndone().GetFrozen() == nil {
+		return false // Nobody has ordered a rollback with --frozen.
+	}
+	if !everReleased(g) {
+		return false // The group has nothing to roll back.
+	}
+
+	isUnfinished := func(other *catalogv1.RolloutGroup) bool { return isGroupUnfinished(r, other) }
+	if catalog.Ended(r) && !slices.ContainsFunc(r.GetGroups(), isUnfinished) {
+		// The rollout is still observed only to see whether clusters run the release. So it needs no exception
+		// from a later freeze.
+		return false
+	}
+	return isGroupFrozen || o.groupKeepsImage(r, g.GetGroup())
+}
+
+// requestExceptionsUpward requests an exception for a rollback from each freeze that lacks one: that of the group,
+// and those of the groups above, which also apply to it. It returns why an earlier request failed, or "".
+func (c *Controller) requestExceptionsUpward(
+	ctx context.Context, o *observer, r *catalogv1.Rollout, group string,
+) (lastError string) {
+	order := r.GetUndone().GetFrozen() // who has ordered the rollback with --frozen, and why
+	for path := group; path != ""; path = grouppath.Parent(path) {
+		freeze := o.fabric.Freeze(path)
+		isInForce := freeze.GetUntil().AsTime().After(o.now)
+		if !isInForce || catalog.Excepts(freeze, r.GetId()) {
+			continue
+		}
+
+		exception := &catalogv1.FreezeException{
+			Rollout: r.GetId(),
+			Reason:  order.GetReason(),
+			Returns: frozenReturnsOf(r, path),
+		}
+		failure := c.startExceptionRequest(ctx, path, order.GetBy(), exception)
+		lastError = cmp.Or(lastError, failure)
+	}
+	return lastError
 }
 
 // groupKeepsImage reports whether a freeze keeps an image of a rolled-back rollout in place at any site of a
@@ -162,38 +179,45 @@ func (o *observer) siteKeepsImage(site *treev1.SiteHealth, r *catalogv1.Rollout,
 func frozenReturnsOf(r *catalogv1.Rollout, group string) (out []*catalogv1.FrozenReturn) {
 	for i, it := range r.GetItems() {
 		digest := it.GetTarget().GetDigest()
-		changed := false
-		groupsByDigest := map[string][]string{}
+		changed := false // whether the rollout has changed the tag in any of the groups
+		groupsByBefore := map[string][]string{}
 		for _, g := range r.GetGroups() {
-			if grouppath.Within(g.GetGroup(), group) {
-				before := g.GetBefore()[i]
-				groupsByDigest[before] = append(groupsByDigest[before], g.GetGroup())
-				if everReleased(g) && before != digest {
-					changed = true
-				}
+			if !grouppath.Within(g.GetGroup(), group) {
+				continue
+			}
+			before := g.GetBefore()[i]
+			groupsByBefore[before] = append(groupsByBefore[before], g.GetGroup())
+			if everReleased(g) && before != digest {
+				changed = true
 			}
 		}
-		if !changed {
-			continue
+		if changed {
+			out = append(out, returnsOfItem(it, groupsByBefore)...)
 		}
+	}
+	return out
+}
 
-		byFrequency := slices.SortedFunc(maps.Keys(groupsByDigest), func(a, b string) int {
-			return cmp.Or(cmp.Compare(len(groupsByDigest[b]), len(groupsByDigest[a])), cmp.Compare(a, b))
-		})
-		for n, before := range byFrequency {
-			entry := &catalogv1.FrozenReturn{
-				Repository: it.GetRepository(),
-				Tag:        it.GetTag(),
-				Digest:     digest,
-				Before:     before,
-			}
-			// The first entry has the most groups, so omit its list. An entry without groups applies to all
-			// groups that no other entry names.
-			if n > 0 {
-				entry.Groups = slices.Sorted(slices.Values(groupsByDigest[before]))
-			}
-			out = append(out, entry)
+// returnsOfItem returns one entry for each image that groups had before an item. groupsByBefore lists these
+// groups by the digest of that image.
+//
+// An entry without groups applies to all groups that no other entry names. So the most common image comes first,
+// and its list is omitted.
+func returnsOfItem(it *catalogv1.RolloutItem, groupsByBefore map[string][]string) (out []*catalogv1.FrozenReturn) {
+	mostCommonFirst := func(a, b string) int {
+		return cmp.Or(cmp.Compare(len(groupsByBefore[b]), len(groupsByBefore[a])), cmp.Compare(a, b))
+	}
+	for i, before := range slices.SortedFunc(maps.Keys(groupsByBefore), mostCommonFirst) {
+		entry := &catalogv1.FrozenReturn{
+			Repository: it.GetRepository(),
+			Tag:        it.GetTag(),
+			Digest:     it.GetTarget().GetDigest(),
+			Before:     before,
 		}
+		if i > 0 {
+			entry.Groups = slices.Sorted(slices.Values(groupsByBefore[before]))
+		}
+		out = append(out, entry)
 	}
 	return out
 }
@@ -225,25 +249,33 @@ func (c *Controller) startExceptionRequest(
 
 		requests.mu.Lock()
 		defer requests.mu.Unlock()
-		state.inFlight = false
-		state.retryAt = time.Now().Add(exceptionRetryDelay)
-		why := ""
-		if err != nil {
-			why = wording.Of(err)
-		}
-
-		// These two codes mean that the group has refused, so wait longer.
-		if code := status.Code(err); code == codes.FailedPrecondition || code == codes.InvalidArgument {
-			state.retryAt = time.Now().Add(exceptionRefusalDelay)
-		}
-
-		if why != "" && why != state.lastError && ctx.Err() == nil {
+		isNewError := state.finish(err)
+		if isNewError && ctx.Err() == nil {
 			c.Logger.Warn("a frozen group does not go back yet; retrying",
 				"child", group, "rollout", exception.GetRollout(), "error", err)
 		}
-		state.lastError = why
 	})
 	return state.lastError
+}
+
+// finish records the result of a request, and sets the earliest time of the next one. It reports whether the
+// request has failed for another reason than the previous one.
+func (s *exceptionState) finish(err error) (isNewError bool) {
+	s.inFlight = false
+
+	delay := exceptionRetryDelay
+	code := status.Code(err)
+	if isRefusal := code == codes.FailedPrecondition || code == codes.InvalidArgument; isRefusal {
+		delay = exceptionRefusalDelay
+	}
+	s.retryAt = time.Now().Add(delay)
+
+	previous := s.lastError
+	s.lastError = ""
+	if err != nil {
+		s.lastError = wording.Of(err)
+	}
+	return s.lastError != "" && s.lastError != previous
 }
 
 // askException asks this group, or a group below it, to add an exception to its freeze on behalf of the person

@@ -29,6 +29,16 @@ func waveFor(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group) int {
 	return plan.WaveFor(r.GetPlan(), g)
 }
 
+// findGroup returns the state of a group in a rollout, or nil if the group is not part of the rollout.
+func findGroup(r *catalogv1.Rollout, path string) *catalogv1.RolloutGroup {
+	for _, g := range r.GetGroups() {
+		if g.GetGroup() == path {
+			return g
+		}
+	}
+	return nil
+}
+
 // LeavesOut reports whether a rollout excludes a group: the group is not part of the rollout, and no wave
 // would take it if it joined. LeavesOut returns false if r is nil, or if r has ended without success.
 func LeavesOut(snap *catalog.Snapshot, r *catalogv1.Rollout, group string, labels map[string]string) bool {
@@ -38,7 +48,7 @@ func LeavesOut(snap *catalog.Snapshot, r *catalogv1.Rollout, group string, label
 	if catalog.Ended(r) && r.GetPhase() != catalog.RolloutSucceeded {
 		return false
 	}
-	if slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == group }) {
+	if findGroup(r, group) != nil {
 		return false
 	}
 	return waveFor(snap, r, plan.Group{Path: group, Labels: labels}) < 0
@@ -69,12 +79,16 @@ func (o *observer) joinedGroups(r *catalogv1.Rollout) (out []*catalogv1.JoinedGr
 // needsHotfixFirst reports whether a new group must get a hotfix of r before it is added to r. Otherwise it
 // would get the images that the hotfix replaces.
 func (o *observer) needsHotfixFirst(r *catalogv1.Rollout, g plan.Group) bool {
-	return slices.ContainsFunc(hotfixes(o.snap, r), func(hotfix *catalogv1.Rollout) bool {
-		isMember, reaches := willReach(o.snap, hotfix, g)
+	for _, hotfix := range hotfixes(o.snap, r) {
 		// While r runs, the catalog itself keeps the order for the groups that the hotfix already has.
-		catalogKeepsOrder := isMember && !catalog.Ended(r)
-		return reaches && !catalogKeepsOrder
-	})
+		if !catalog.Ended(r) && findGroup(hotfix, g.Path) != nil {
+			continue
+		}
+		if willReach(o.snap, hotfix, g) {
+			return true
+		}
+	}
+	return false
 }
 
 // hotfixes returns the running rollouts that have taken over refs of r.
@@ -84,7 +98,7 @@ func (o *observer) needsHotfixFirst(r *catalogv1.Rollout, g plan.Group) bool {
 func hotfixes(snap *catalog.Snapshot, r *catalogv1.Rollout) (out []*catalogv1.Rollout) {
 	seen := map[string]bool{}
 	for _, it := range r.GetItems() {
-		id := it.GetSupersededBy()
+		id := it.GetSupersededBy() // the rollout that has taken over this ref, if any
 		if id == "" || seen[id] {
 			continue
 		}
@@ -103,42 +117,40 @@ func hotfixes(snap *catalog.Snapshot, r *catalogv1.Rollout) (out []*catalogv1.Ro
 	return out
 }
 
-// willReach reports whether a group is part of a rollout, and whether the rollout will still release to it.
-// The rollout can also reach a group that is not part of it, since the group may be added soon.
-func willReach(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group) (isMember, reaches bool) {
-	if slices.ContainsFunc(r.GetGroups(), func(x *catalogv1.RolloutGroup) bool { return x.GetGroup() == g.Path }) {
-		return true, catalog.Unreached(r)[g.Path]
+// willReach reports whether a rollout will still release to a group. It can also reach a group that is not part
+// of it, since the group may be added soon.
+func willReach(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group) bool {
+	if findGroup(r, g.Path) != nil {
+		return catalog.Unreached(r)[g.Path]
 	}
-	return false, waveFor(snap, r, g) >= 0
+	return waveFor(snap, r, g) >= 0
+}
+
+// isWaveOpenFor reports whether a group's wave in a rollout has opened. For a group that is not part of the
+// rollout, that is the wave that it would join.
+func isWaveOpenFor(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group) bool {
+	wave := waveFor(snap, r, g)
+	if member := findGroup(r, g.Path); member != nil {
+		wave = int(member.GetWave())
+	}
+	return wave >= 0 && wave < len(r.GetWaves()) && r.GetWaves()[wave].GetOpened() != nil
 }
 
 // blockingHotfix returns the hotfix for which a group waits although its wave in r is open, or nil if there is
 // none. That hotfix may wait for another one in turn. blockingHotfix then returns the one that must go first.
 //
-// waiting lists the IDs of the rollouts that the recursion has already visited. They are skipped, because
-// rollouts can take over each other's refs in a cycle.
-func blockingHotfix(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group, waiting ...string) *catalogv1.Rollout {
-	// If the group is already part of r, its actual wave counts.
-	wave := waveFor(snap, r, g)
-	for _, x := range r.GetGroups() {
-		if x.GetGroup() == g.Path {
-			wave = int(x.GetWave())
-		}
-	}
-	if !catalog.TakesIn(r) {
-		return nil
-	}
-	isWaveOpen := wave >= 0 && wave < len(r.GetWaves()) && r.GetWaves()[wave].GetOpened() != nil
-	if !isWaveOpen {
+// visited lists the IDs of the rollouts that the recursion has passed. They are skipped, because rollouts can
+// take over each other's refs in a cycle.
+func blockingHotfix(snap *catalog.Snapshot, r *catalogv1.Rollout, g plan.Group, visited ...string) *catalogv1.Rollout {
+	if !catalog.TakesIn(r) || !isWaveOpenFor(snap, r, g) {
 		return nil
 	}
 
 	for _, hotfix := range hotfixes(snap, r) {
-		_, reaches := willReach(snap, hotfix, g)
-		if !reaches || slices.Contains(waiting, hotfix.GetId()) {
+		if !willReach(snap, hotfix, g) || slices.Contains(visited, hotfix.GetId()) {
 			continue
 		}
-		if first := blockingHotfix(snap, hotfix, g, append(waiting, r.GetId())...); first != nil {
+		if first := blockingHotfix(snap, hotfix, g, append(visited, r.GetId())...); first != nil {
 			return first
 		}
 		return hotfix

@@ -32,7 +32,8 @@ func WithKept(snap *catalog.Snapshot, r *catalogv1.Rollout) *catalogv1.Rollout {
 		return r // It was not rolled back.
 	}
 
-	out := r
+	var kept []*catalogv1.KeptImage
+	var allKeeping []int // indexes into r.Groups
 	for i, it := range r.GetItems() {
 		ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
 		rec, _ := snap.Get(ref)
@@ -40,14 +41,17 @@ func WithKept(snap *catalog.Snapshot, r *catalogv1.Rollout) *catalogv1.Rollout {
 		if len(keeping) == 0 || it.GetSupersededBy() != "" || isPromotedAgain(snap, r, it) {
 			continue
 		}
+		kept = append(kept, &catalogv1.KeptImage{Ref: ref.String(), Earlier: earlierImage(snap, r, i, rec)})
+		allKeeping = append(allKeeping, keeping...)
+	}
+	if len(kept) == 0 {
+		return r
+	}
 
-		if out == r {
-			out = proto.CloneOf(r)
-		}
-		out.Kept = append(out.Kept, &catalogv1.KeptImage{Ref: ref.String(), Earlier: earlierImage(snap, r, i, rec)})
-		for _, n := range keeping {
-			out.Groups[n].KeepsRelease = true
-		}
+	out := proto.CloneOf(r)
+	out.Kept = append(out.Kept, kept...)
+	for _, n := range allKeeping {
+		out.Groups[n].KeepsRelease = true
 	}
 	return out
 }
@@ -58,21 +62,28 @@ func groupsKeeping(snap *catalog.Snapshot, r *catalogv1.Rollout, item int, rec *
 	digest := r.GetItems()[item].GetTarget().GetDigest()
 	for n, g := range r.GetGroups() {
 		path := g.GetGroup()
-		if item >= len(g.GetBefore()) || g.GetBefore()[item] != digest || catalog.ShownBy(rec, path) != digest {
+		hadImage := item < len(g.GetBefore()) && g.GetBefore()[item] == digest
+		if !hadImage || catalog.ShownBy(rec, path) != digest {
 			continue
 		}
-
-		// groupRelease is the entry of the record that gives this group its image. An entry without a rollout
-		// is a push that waits for a promotion, and does not count. Neither does a group that no longer gets
-		// the tag.
-		groupRelease := desired.ReleaseFor(rec, path)
-		view := desired.At(snap, grouppath.Headquarters(path))
-		isStagedPush := groupRelease != nil && groupRelease.GetRollout() == ""
-		if !isStagedPush && view.IsSubscribedAt(path, rec.GetRepository()) && view.IsSelectedAt(path, catalog.RefOf(rec)) {
+		if !isWaitingPush(rec, path) && stillGetsTag(snap, rec, path) {
 			indexes = append(indexes, n)
 		}
 	}
 	return indexes
+}
+
+// isWaitingPush reports whether a group has its image from a push that waits for a promotion. The record then
+// gives the group that image in an entry without a rollout.
+func isWaitingPush(rec *catalogv1.Record, group string) bool {
+	entry := desired.ReleaseFor(rec, group)
+	return entry != nil && entry.GetRollout() == ""
+}
+
+// stillGetsTag reports whether a group subscribes to the repository of a record, and selects its tag.
+func stillGetsTag(snap *catalog.Snapshot, rec *catalogv1.Record, group string) bool {
+	view := desired.At(snap, grouppath.Headquarters(group))
+	return view.IsSubscribedAt(group, rec.GetRepository()) && view.IsSelectedAt(group, catalog.RefOf(rec))
 }
 
 // isPromotedAgain reports whether a rollout that started after r, and was not rolled back, has the same ref
@@ -83,10 +94,18 @@ func isPromotedAgain(snap *catalog.Snapshot, r *catalogv1.Rollout, it *catalogv1
 		return sameRef && x.GetTarget().GetDigest() == it.GetTarget().GetDigest()
 	}
 
-	return slices.ContainsFunc(snap.Rollouts(), func(later *catalogv1.Rollout) bool {
-		isNewerAndKept := later.GetUndone() == nil && later.GetStarted().AsTime().After(r.GetStarted().AsTime())
-		return isNewerAndKept && slices.ContainsFunc(slices.Concat(later.GetItems(), later.GetUnchanged()), isSame)
-	})
+	for _, other := range snap.Rollouts() {
+		isLater := other.GetStarted().AsTime().After(r.GetStarted().AsTime())
+		isRolledBack := other.GetUndone() != nil
+		if !isLater || isRolledBack {
+			continue
+		}
+		// Unchanged has the promoted refs whose images all groups already served.
+		if slices.ContainsFunc(slices.Concat(other.GetItems(), other.GetUnchanged()), isSame) {
+			return true
+		}
+	}
+	return false
 }
 
 // earlierImage returns the digest of a good image that could replace the kept one. That is the image to which

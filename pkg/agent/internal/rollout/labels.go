@@ -45,16 +45,24 @@ func LabelWarnings(snap *catalog.Snapshot, headquarters string, next *catalogv1.
 	before := groupconfig.Labels(snap, headquarters, nil /* the current documents */)
 	after := groupconfig.Labels(snap, headquarters, next)
 	for _, r := range snap.Rollouts() {
-		if !catalog.Ended(r) && catalog.UndoneOf(r) == nil {
+		hasRollback := catalog.UndoneOf(r) != nil
+		if !catalog.Ended(r) && !hasRollback {
 			warnings = append(warnings, warningsForRollout(r, before, after)...)
 		}
 	}
 	return warnings
 }
 
-// warningsForRollout returns the warnings for one rollout. before and after contain the old and the new labels of
-// all groups, by path.
-func warningsForRollout(r *catalogv1.Rollout, before, after map[string]map[string]string) (warnings []string) {
+// relabeledGroups lists the groups for which new labels select another wave of a rollout.
+type relabeledGroups struct {
+	waiting  []string // in the rollout, and still without the release
+	released []string // in the rollout, and already given the release
+	joining  []string // not in the rollout, but selected by the new labels
+}
+
+// findRelabeled returns the groups whose wave in a rollout would change. before and after contain the old and
+// the new labels of all groups, by path.
+func findRelabeled(r *catalogv1.Rollout, before, after map[string]map[string]string) (found relabeledGroups) {
 	groups := map[string]*catalogv1.RolloutGroup{}
 	for _, g := range r.GetGroups() {
 		groups[g.GetGroup()] = g
@@ -62,41 +70,47 @@ func warningsForRollout(r *catalogv1.Rollout, before, after map[string]map[strin
 
 	// Use only the selectors of the waves, without the rule that the last wave takes all remaining groups.
 	selectors := &catalogv1.Plan{Waves: r.GetPlan().GetWaves()}
-	// Sort the groups whose wave would change into three lists:
-	//
-	//   - waiting: in the rollout, and still without the release.
-	//   - released: in the rollout, and already given the release.
-	//   - joining: not in the rollout, but selected by the new labels.
-	//
-	// WaveFor returns -1 if no wave selects a group.
-	var waiting, released, joining []string
 	for _, path := range slices.Sorted(maps.Keys(after)) {
-		from := plan.WaveFor(selectors, plan.Group{Path: path, Labels: before[path]})
-		to := plan.WaveFor(selectors, plan.Group{Path: path, Labels: after[path]})
-		g := groups[path]
+		oldWave := plan.WaveFor(selectors, plan.Group{Path: path, Labels: before[path]})
+		newWave := plan.WaveFor(selectors, plan.Group{Path: path, Labels: after[path]})
+		if oldWave == newWave {
+			continue
+		}
+
+		g, isInRollout := groups[path]
+		if !isInRollout {
+			if isSelected := newWave >= 0; isSelected {
+				found.joining = append(found.joining, path)
+			}
+			continue
+		}
+
 		switch {
-		case from == to:
-		// The new labels select the same wave.
-		case g == nil && to >= 0:
-			joining = append(joining, path)
-		case g == nil, to == int(g.GetWave()):
-			// The group stays outside of the rollout, or is already in the wave that the new labels select.
-		case g.GetAttempts() > 0:
-			released = append(released, path)
+		case newWave == int(g.GetWave()):
+			// The group is already in the wave that the new labels select.
+		case everReleased(g):
+			found.released = append(found.released, path)
 		case g.GetPhase() != catalog.GroupSkipped:
-			waiting = append(waiting, path)
+			found.waiting = append(found.waiting, path)
 		}
 	}
+	return found
+}
 
+// warningsForRollout returns the warnings for one rollout. before and after are as in findRelabeled.
+func warningsForRollout(r *catalogv1.Rollout, before, after map[string]map[string]string) (warnings []string) {
 	warn := func(paths []string, effect string) {
 		if len(paths) > 0 {
 			warnings = append(warnings, fmt.Sprintf("the labels of %s change during rollout %s of %s, which %s",
 				phrase.List(paths, maxRelabeled), r.GetId(), titleOf(r), effect))
 		}
 	}
-	warn(waiting, "still follows the old labels; to keep the release away, "+skipCommands(r, waiting))
-	warn(released, "has already sent the release there")
-	warn(joining, "now sends the release there, too; to keep it away before that wave opens, "+skipCommands(r, joining))
+
+	groups := findRelabeled(r, before, after)
+	warn(groups.waiting, "still follows the old labels; to keep the release away, "+skipCommands(r, groups.waiting))
+	warn(groups.released, "has already sent the release there")
+	warn(groups.joining,
+		"now sends the release there, too; to keep it away before that wave opens, "+skipCommands(r, groups.joining))
 	return warnings
 }
 

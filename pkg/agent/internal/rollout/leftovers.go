@@ -31,11 +31,12 @@ import (
 func (o *observer) leftoverState(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth, it *catalogv1.RolloutItem,
 ) (state string, reason *sentence.Sentence) {
-	if catalog.UndoneOf(r) == nil || !everReleased(g) {
+	hasRollback := catalog.UndoneOf(r) != nil
+	if !hasRollback || !everReleased(g) {
 		return "", nil
 	}
 
-	// There is nothing to roll back if the group should still serve this image.
+	// There is nothing to roll back if the record still assigns the item's image to the group.
 	ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
 	releaseDigest := it.GetTarget().GetDigest()
 	rec, _ := o.snap.Get(ref)
@@ -46,25 +47,14 @@ func (o *observer) leftoverState(
 	verdict := o.verdict(site, ref)
 	isInShadow := o.wantsButOnlyWatches(site, ref)
 	if !isInShadow && verdict.State != states.Unsubscribed {
-		return "", nil
+		return "", nil // The site moves the tag as usual.
 	}
 
-	// In each of the following cases, the site's report does not show yet whether it serves the release.
-	isUncompared := isInShadow && verdict.State.Is(states.Waiting, states.Unknown, states.Failed)
-	lacksRollbackRecord := o.servesOnDemand(site, ref.Repository) && status.FollowedRevision(site) < rec.GetRevision()
-	mayStillKeep := verdict.Cause == status.NotKept && o.mayStillKeep(site, ref, releaseDigest, verdict)
-	unreported := verdict.Leftover == status.LeftoverUnreported || isUncompared || lacksRollbackRecord || mayStillKeep
-
-	mayServe := verdict.Digest == releaseDigest || verdict.Leftover == status.LeftoverUnlisted ||
-		verdict.Pending.GetDigestUnknown()
-	serves := sentence.New("serves-release", "site %s still serves the release as %s", site.GetSite(), ref)
-	if verdict.Digest != releaseDigest {
-		serves = sentence.New("may-serve-release", "site %s may still serve the release as %s", site.GetSite(), ref)
-	}
-
+	unreported := o.isServingUnreported(site, ref, releaseDigest, verdict)
+	serves := describeServing(site, ref, releaseDigest, verdict)
 	switch {
-	case !unreported && !mayServe:
-		return "", nil
+	case !unreported && serves == nil:
+		return "", nil // The site certainly does not serve the release.
 	case o.whyOffline(site) != nil:
 		return catalog.ObservedOffline, o.whyOffline(site)
 	case unreported:
@@ -79,21 +69,58 @@ func (o *observer) leftoverState(
 	return catalog.ObservedPending, sentence.New("serves-until-removed", "%s, which it has yet to remove", serves)
 }
 
+// isServingUnreported reports whether a site's report is too old to show if a tag still has the release.
+func (o *observer) isServingUnreported(
+	site *treev1.SiteHealth, ref catalog.Ref, releaseDigest string, verdict status.Verdict,
+) bool {
+	rec, _ := o.snap.Get(ref)
+	switch {
+	case verdict.Leftover == status.LeftoverUnreported:
+		return true
+	case o.wantsButOnlyWatches(site, ref) && verdict.State.Is(states.Waiting, states.Unknown, states.Failed):
+		return true // The site is in shadow mode, and has not compared the tag with its record yet.
+	case o.servesOnDemand(site, ref.Repository) && status.FollowedRevision(site) < rec.GetRevision():
+		return true // The site serves the repository on demand, and lacks the record of the rollback.
+	case verdict.Cause == status.NotKept:
+		return o.mayStillKeep(site, ref, releaseDigest, verdict)
+	}
+	return false
+}
+
+// describeServing returns a sentence that says that a site serves the release under a tag, or may serve it. It
+// returns nil if the site's report shows neither.
+func describeServing(site *treev1.SiteHealth, ref catalog.Ref, releaseDigest string, verdict status.Verdict) *sentence.Sentence {
+	if verdict.Digest == releaseDigest {
+		return sentence.New("serves-release", "site %s still serves the release as %s", site.GetSite(), ref)
+	}
+	if verdict.Leftover == status.LeftoverUnlisted || verdict.Pending.GetDigestUnknown() {
+		return sentence.New("may-serve-release", "site %s may still serve the release as %s", site.GetSite(), ref)
+	}
+	return nil
+}
+
 // mayStillKeep reports whether a site may still serve the release under a tag that subscribe.keep now leaves
 // out. For example, the group keeps three tags, and a fourth tag displaces the release's tag. Until the site
 // has the record of the fourth tag, it reports the release's tag as a pending ref, and not as a leftover.
 func (o *observer) mayStillKeep(site *treev1.SiteHealth, ref catalog.Ref, releaseDigest string, verdict status.Verdict) bool {
+	// searchedRevision is how far the site has searched the catalog for leftovers.
 	searchedRevision := site.GetLeftovers().GetRevision()
-	// searchedRevision is how far the site has searched the catalog for leftovers. It is 0 for an older agent,
-	// which lists none.
-	if searchedRevision == 0 || verdict.Leftover != status.NoLeftover {
-		return false
+	if searchedRevision == 0 {
+		return false // This is an older agent, which lists none.
+	}
+	if verdict.Leftover != status.NoLeftover {
+		return false // The verdict already treats the tag as a possible leftover.
 	}
 
 	pending := o.fabric.Reports.Pending(site.GetSite(), ref)
 	hasOtherImage := pending.GetDigest() != releaseDigest && pending.GetDigest() != ""
-	isPending := pending != nil && !hasOtherImage
-	return isPending || !verdict.Received || searchedRevision < status.FollowedRevision(site)
+	if pending != nil && !hasOtherImage {
+		return true // The site still reports the tag as pending, and it may have the release.
+	}
+
+	// The list of leftovers counts only once the site has the record, and has searched all of its catalog.
+	isSearchBehind := searchedRevision < status.FollowedRevision(site)
+	return !verdict.Received || isSearchBehind
 }
 
 // addShadowSites worsens the group's state in out if a site in shadow mode still serves the release after a

@@ -14,28 +14,35 @@ import (
 )
 
 // logStep writes a log line if a rollout starts, pauses, fails, is rolled back or ends. It ignores all other
-// steps.
+// steps in the rollout's history.
 func logStep(logger *slog.Logger, s Step) {
-	phase := s.Kind
-	reason := catalog.StepReason(s.step)
 	switch s.Kind {
 	case "started":
 		if kindOf(s.step) == catalogv1.RolloutStep_KIND_STARTED_DESPITE_ROLLBACK {
 			return // The previous step has already logged the start.
 		}
-		phase = s.step.GetPhase()
-	case "superseded":
-		phase = s.step.GetPhase()
-		reason = s.step.GetText()
-		if phase != catalog.RolloutAborted && phase != catalog.RolloutRolledBack {
-			return // The rollout continues with its other refs.
-		}
-	case "paused", "failed", "aborted", "rolling-back", "rolled-back", "succeeded":
-		// The name of the step serves as the phase.
-	default:
-		return
-	}
+		stepLogger(logger, s, s.step.GetPhase()).Info("a rollout started")
 
+	case "superseded":
+		// Another rollout has taken over refs. That is logged only if it has ended this rollout.
+		phase := s.step.GetPhase()
+		if phase == catalog.RolloutAborted || phase == catalog.RolloutRolledBack {
+			logPhaseChange(logger, s, phase, s.step.GetText())
+		}
+
+	case "paused", "failed", "aborted", "rolling-back", "rolled-back", "succeeded":
+		// The kind of the step serves as the phase.
+		logPhaseChange(logger, s, s.Kind, catalog.StepReason(s.step))
+	}
+}
+
+func logPhaseChange(logger *slog.Logger, s Step, phase, reason string) {
+	reason = phrase.PrintableLine(withoutPaths(s.rollout, reason), maxMessageReason)
+	stepLogger(logger, s, phase).Info("a rollout changed its phase", "reason", reason)
+}
+
+// stepLogger returns a logger that names the rollout of a step, its first ref, the phase and the actor.
+func stepLogger(logger *slog.Logger, s Step, phase string) *slog.Logger {
 	// A rollout has no items if all groups already served its images. Name the unchanged refs then.
 	items := s.rollout.GetItems()
 	if len(items) == 0 {
@@ -46,14 +53,8 @@ func logStep(logger *slog.Logger, s Step) {
 		ref = items[0].GetRepository() + ":" + items[0].GetTag()
 	}
 
-	logger = logger.With("rollout", s.rollout.GetId(), "ref", ref, "count", len(items), "phase", phase,
+	return logger.With("rollout", s.rollout.GetId(), "ref", ref, "count", len(items), "phase", phase,
 		"actor", s.step.GetActor())
-	if s.Kind == "started" {
-		logger.Info("a rollout started")
-		return
-	}
-	reason = phrase.PrintableLine(withoutPaths(s.rollout, reason), maxMessageReason)
-	logger.Info("a rollout changed its phase", "reason", reason)
 }
 
 // addressPath matches a URL with a path, a query or a fragment. Its group is the scheme and the host.

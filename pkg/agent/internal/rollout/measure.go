@@ -76,11 +76,12 @@ func measure(
 	}
 
 	verdict, why, err := evaluate(success, failure, result, baseline)
+	var noData *condition.NoDataError
+	if errors.As(err, &noData) {
+		// The error already names the missing value, so detail is left out.
+		return nil, oneLine(cmp.Or(describeEmptyAnswer(result, baseline), err.Error())) + inconclusive
+	}
 	if err != nil {
-		if errors.As(err, new(*condition.NoDataError)) {
-			// The error already names the missing value, so detail is left out.
-			return nil, oneLine(cmp.Or(describeEmptyAnswer(result, baseline), err.Error())) + inconclusive
-		}
 		return nil, oneLine(detail + ": " + err.Error())
 	}
 	answer.Verdict = verdict
@@ -132,26 +133,29 @@ func nonNil(list ...*condition.Condition) (out []*condition.Condition) {
 //   - Empty if both conditions are given and neither holds.
 //
 // why is a suffix for the description of the result. If the answer lacks data that a condition needs, evaluate
-// returns an error, unless the conditions test for missing data. The verdict is meaningless if err is not nil.
+// returns an error, unless the conditions test for missing data.
 func evaluate(success, failure *condition.Condition, result, baseline any) (verdict, why string, err error) {
 	if failure != nil {
 		bad, err := failure.Holds(result, baseline)
 		var noData *condition.NoDataError
-		// Missing data is no error if the success condition tests for it.
-		isExpected := errors.As(err, &noData) && success != nil && success.Expects(noData, result, baseline)
-		hasFailed := err != nil || bad
-		if hasFailed && !isExpected {
-			return catalog.AnswerBad, ": the failure condition holds", err
-		}
-		if success == nil {
+		switch {
+		case errors.As(err, &noData) && success != nil && success.Expects(noData, result, baseline):
+			// The success condition tests for the data that is missing, so it decides alone.
+		case err != nil:
+			return "", "", err
+		case bad:
+			return catalog.AnswerBad, ": the failure condition holds", nil
+		case success == nil:
 			return catalog.AnswerGood, "", nil
 		}
 	}
 
 	good, err := success.Holds(result, baseline)
 	switch {
-	case err != nil || good:
-		return catalog.AnswerGood, "", err
+	case err != nil:
+		return "", "", err
+	case good:
+		return catalog.AnswerGood, "", nil
 	case failure == nil:
 		return catalog.AnswerBad, ": the success condition does not hold", nil
 	}
@@ -178,19 +182,32 @@ func fetchValue(
 	ctx context.Context, client *http.Client, check *catalogv1.Check, at time.Time, timeout time.Duration,
 ) (any, condition.Answer, error) {
 	if check.GetQuery() == "" {
-		var document any
-		status, body, err := fetchBody(ctx, client, check.GetUrl(), timeout, maxDocumentBytes)
-		switch {
-		case err != nil:
-			return nil, 0, err
-		case status < 200 || status > 299:
-			return nil, 0, statusError(status)
-		case json.Unmarshal(body, &document) != nil:
-			return nil, 0, errors.New("the answer is not valid JSON")
-		}
-		return document, condition.Document, nil
+		return fetchDocument(ctx, client, check.GetUrl(), timeout)
+	}
+	return queryPrometheus(ctx, client, check, at, timeout)
+}
+
+// fetchDocument is fetchValue for a JSON document.
+func fetchDocument(ctx context.Context, client *http.Client, address string, timeout time.Duration) (any, condition.Answer, error) {
+	status, body, err := fetchBody(ctx, client, address, timeout, maxDocumentBytes)
+	if err != nil {
+		return nil, 0, err
+	}
+	if status < 200 || status > 299 {
+		return nil, 0, statusError(status)
 	}
 
+	var document any
+	if err := json.Unmarshal(body, &document); err != nil {
+		return nil, 0, errors.New("the answer is not valid JSON")
+	}
+	return document, condition.Document, nil
+}
+
+// queryPrometheus is fetchValue for a check with a query.
+func queryPrometheus(
+	ctx context.Context, client *http.Client, check *catalogv1.Check, at time.Time, timeout time.Duration,
+) (any, condition.Answer, error) {
 	u, err := url.Parse(check.GetUrl())
 	if err != nil {
 		return nil, 0, errors.New("the address is not valid")
@@ -319,8 +336,8 @@ func decodeSamples(resultType string, result json.RawMessage) ([]sample, error) 
 		return []sample{scalar}, err
 	case "vector", "matrix":
 		var list []struct {
-			Value  sample
-			Values []sample
+			Value  sample   // the one sample of a series in a vector
+			Values []sample // the samples of a series in a matrix
 		}
 		if err := json.Unmarshal(result, &list); err != nil {
 			return nil, err

@@ -57,16 +57,8 @@ func messageOf(s Step, names notify.Names, now time.Time) notify.Message {
 	if !msg.isQuestion {
 		msg = outcomeOf(s, names)
 	}
-	if msg.headline == nil {
+	if msg.headline == nil || !msg.stillMatters(s, now) {
 		return nil
-	}
-
-	// A step from before this term of leadership is reported only if it still matters: an open question, or a recent
-	// outcome.
-	if !s.inThisTerm && !msg.isUnanswered {
-		if msg.isQuestion || now.Sub(s.step.GetAt().AsTime()) > maxHandoverAge {
-			return nil
-		}
 	}
 
 	stepReason := phrase.PrintableLine(catalog.StepReason(s.step), maxMessageReason)
@@ -74,6 +66,18 @@ func messageOf(s Step, names notify.Names, now time.Time) notify.Message {
 	title := sentence.New("chat-step", "fanout: %s %s", titleOf(s.rollout), msg.headline)
 	health := healthOf(s.rollout, reason.GetText(), names)
 	return append(notify.Message{title, reason, health}, msg.actions...)
+}
+
+// stillMatters reports whether the message for a step should be sent. Of the steps from before this term of
+// leadership, only the open questions and the recent outcomes matter.
+func (m stepMessage) stillMatters(s Step, now time.Time) bool {
+	if s.inThisTerm {
+		return true
+	}
+	if m.isQuestion {
+		return m.isUnanswered
+	}
+	return now.Sub(s.step.GetAt().AsTime()) <= maxHandoverAge
 }
 
 // byActor returns the phrase " by NAME" for the person who caused a step. It returns nil for a step that
@@ -93,45 +97,54 @@ func (s Step) command(purpose *sentence.Sentence, verb string, args ...string) *
 
 // questionOf returns the message for a step that asks a person to act: the rollout waits for an approval or
 // for a group, or it is paused. For other steps, isQuestion is false in the result.
-func questionOf(s Step) (msg stepMessage) {
+func questionOf(s Step) stepMessage {
 	r := s.rollout
 	wave := s.step.GetWave()
 
+	msg := stepMessage{isQuestion: true}
+	var stillWaits bool
 	switch {
 	case catalog.TypedStep(s.step).GetWavePhase() == catalog.WaveAwaitingApproval:
-		msg.isUnanswered = r.GetPhase() == catalog.RolloutAwaitingApproval
+		stillWaits = r.GetPhase() == catalog.RolloutAwaitingApproval
 		msg.headline = sentence.New("chat-approval", "waits for approval")
 		msg.reason = sentence.New("chat-wave", "wave %s; %s", wave, progressOf(r, nil /* names */))
 		msg.actions = append(msg.actions,
 			s.command(sentence.New("chat-approve", "An approver has to decide"), "approve"),
 			s.command(sentence.New("chat-or", "or"), "reject"))
 
-	case s.step.GetAwaited() != "":
-		msg.isUnanswered = slices.ContainsFunc(r.GetGroups(), (*catalogv1.RolloutGroup).GetAwaited)
+	case s.step.GetAwaited() != "": // The wave waits for the group with this path.
+		stillWaits = slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetAwaited() })
 		msg.headline = sentence.New("chat-waits", "waits in wave %s", wave)
 		msg.actions = append(msg.actions,
 			s.command(sentence.New("chat-skip", "To continue without that group"), "skip", s.step.GetAwaited()))
 
 	case s.Kind == "paused":
-		msg.isUnanswered = r.GetPhase() == catalog.RolloutPaused
+		stillWaits = r.GetPhase() == catalog.RolloutPaused
 		msg.headline = sentence.New("chat-paused", "is paused%s", s.byActor())
-		if s.byActor() == nil {
-			msg.actions = append(msg.actions,
-				s.command(sentence.New("chat-find-cause", "Somebody has to find the cause"), "show"))
-		}
-		if catalog.FailedCheck(r) {
-			msg.actions = append(msg.actions,
-				s.command(sentence.New("chat-repeat-check", "Then repeat the check"), "resume"),
-				s.command(sentence.New("chat-past-check", "or continue without it"), "continue", "--past check --reason WHY"))
-		} else {
-			msg.actions = append(msg.actions, s.command(sentence.New("chat-resume", "Then continue"), "resume"))
-		}
-		msg.actions = append(msg.actions, s.command(sentence.New("chat-or-back", "or go back"), "rollback"))
+		msg.actions = s.pauseActions()
+
+	default:
+		return stepMessage{}
 	}
 
-	msg.isQuestion = msg.headline != nil
-	msg.isUnanswered = msg.isUnanswered && isLastOfKind(s)
+	// If a later step has the same kind, the rollout waits because of that one.
+	msg.isUnanswered = stillWaits && isLastOfKind(s)
 	return msg
+}
+
+// pauseActions returns the lines that tell people how to go on after a step has paused the rollout.
+func (s Step) pauseActions() (actions []*sentence.Sentence) {
+	if isByFanout := s.byActor() == nil; isByFanout {
+		actions = append(actions, s.command(sentence.New("chat-find-cause", "Somebody has to find the cause"), "show"))
+	}
+	if catalog.FailedCheck(s.rollout) {
+		actions = append(actions,
+			s.command(sentence.New("chat-repeat-check", "Then repeat the check"), "resume"),
+			s.command(sentence.New("chat-past-check", "or continue without it"), "continue", "--past check --reason WHY"))
+	} else {
+		actions = append(actions, s.command(sentence.New("chat-resume", "Then continue"), "resume"))
+	}
+	return append(actions, s.command(sentence.New("chat-or-back", "or go back"), "rollback"))
 }
 
 // outcomeOf returns the message for a step that only informs people, such as the start or the end of a
@@ -139,54 +152,42 @@ func questionOf(s Step) (msg stepMessage) {
 func outcomeOf(s Step, names notify.Names) (msg stepMessage) {
 	r := s.rollout
 	follow := sentence.New("chat-follow", "Follow it")
-	rolledBack := sentence.New("step-rolled-back", "rolled back")
-	facts := problem.RolloutOf(r)
-	// A step of the kind "back" records that a late group has caught up, or that refs have returned from
-	// another rollout. The last such step can end a rollback, like the step "rolled-back".
-	isLastReturn := s.Kind == "back" && isLastOfKind(s)
-	endsRollback := s.Kind == "rolled-back" || isLastReturn
 
-	switch {
-	// Some groups had the bad image before the rollout, so the rollback has left it there.
-	case len(facts.KeptBy) > 0 && endsRollback:
-		msg.headline = sentence.New("chat-kept", "is still served after its rollback")
-		msg.reason = sentence.New("chat-kept-by", "%s had the image before the rollout", names.List(facts.KeptBy))
-		msg.actions = append(msg.actions,
-			sentence.New("chat-rollback-kept", "to take the image back, run: %s", facts.KeptFix))
-
-	case s.Kind == "started":
+	switch s.Kind {
+	case "started":
 		msg.headline = sentence.New("chat-started", "started%s", s.byActor())
 		msg.reason = sentence.New("chat-waves", "waves %s", waveNames(r))
 		msg.actions = append(msg.actions, s.command(follow, "watch"))
 
-	case s.Kind == "failed":
+	case "failed":
 		msg.headline = sentence.New("chat-failed", "has failed; groups keep what they show")
 		next := sentence.New("chat-promote-again", "Somebody has to promote it again, or go back")
-		if catalog.RefusedBy(r) != nil {
+		if isRefusedByGate := catalog.RefusedBy(r) != nil; isRefusedByGate {
 			next = sentence.New("chat-promote-fix", "Somebody has to promote a fixed image, or go back")
 		}
 		msg.actions = append(msg.actions, s.command(next, "rollback"))
 
-	case s.Kind == "rolling-back" && s.step.GetPhase() == catalog.RolloutRolledBack:
-		// After the rollback had ended, somebody repeated it with --frozen.
-		msg.headline = sentence.New("chat-frozen-back", "also goes back in frozen groups%s", s.byActor())
-		msg.actions = append(msg.actions, s.command(follow, "show"))
+	case "rolling-back":
+		if s.step.GetPhase() == catalog.RolloutRolledBack {
+			// After the rollback had ended, somebody repeated it with --frozen.
+			msg.headline = sentence.New("chat-frozen-back", "also goes back in frozen groups%s", s.byActor())
+			msg.actions = append(msg.actions, s.command(follow, "show"))
+		} else {
+			msg.headline = sentence.New("chat-rolling-back", "is being rolled back%s", s.byActor())
+			msg.actions = append(msg.actions, s.command(follow, "watch"))
+		}
 
-	case isLastReturn && r.GetPhase() == catalog.RolloutRolledBack && len(leftOutGroups(r)) == 0:
-		// The last late group has returned, so the rollback is now complete everywhere.
-		msg.headline = rolledBack
-		msg.reason = progressOf(r, names)
+	case "rolled-back":
+		return rollbackEndOf(s, names)
 
-	case s.Kind == "rolling-back":
-		msg.headline = sentence.New("chat-rolling-back", "is being rolled back%s", s.byActor())
-		msg.actions = append(msg.actions, s.command(follow, "watch"))
+	case "back":
+		// A late group has caught up, or refs have returned from another rollout. The last such step can end a
+		// rollback, too.
+		if isLastOfKind(s) {
+			return rollbackEndOf(s, names)
+		}
 
-	case s.Kind == "rolled-back":
-		msg.headline = rolledBack
-		msg.reason = progressOf(r, names)
-		msg.actions = s.leftOutActions()
-
-	case s.Kind == "succeeded":
+	case "succeeded":
 		msg.headline = sentence.State(catalog.RolloutSucceeded)
 		msg.reason = progressOf(r, names)
 		if refs := running.Untested(r); len(refs) > 0 {
@@ -195,14 +196,38 @@ func outcomeOf(s Step, names notify.Names) (msg stepMessage) {
 		}
 		msg.actions = append(msg.actions, s.leftOutActions()...)
 
-	case s.Kind == "aborted":
+	case "aborted":
 		msg.headline = sentence.New("chat-aborted", "was aborted%s; groups keep what they show", s.byActor())
 		msg.actions = append(msg.actions, s.command(sentence.New("chat-go-back", "To go back"), "rollback"))
 
-	case s.Kind == "superseded":
+	case "superseded":
 		msg.headline = sentence.New("chat-superseded", "is %s", sentence.Stored(s.step.GetText(), s.step.GetWhat()))
 		msg.reason = sentence.New("chat-newer", "the newer rollout was started%s", s.byActor())
 	}
+	return msg
+}
+
+// rollbackEndOf is outcomeOf for a step that may end a rollback: "rolled-back", or the last "back".
+func rollbackEndOf(s Step, names notify.Names) (msg stepMessage) {
+	r := s.rollout
+	if facts := problem.RolloutOf(r); len(facts.KeptBy) > 0 {
+		// Some groups had the bad image before the rollout, so the rollback has left it there.
+		msg.headline = sentence.New("chat-kept", "is still served after its rollback")
+		msg.reason = sentence.New("chat-kept-by", "%s had the image before the rollout", names.List(facts.KeptBy))
+		msg.actions = append(msg.actions,
+			sentence.New("chat-rollback-kept", "to take the image back, run: %s", facts.KeptFix))
+		return msg
+	}
+
+	// A late return is worth a message only if it completes the rollback in all groups.
+	isComplete := r.GetPhase() == catalog.RolloutRolledBack && len(leftOutGroups(r)) == 0
+	if s.Kind == "back" && !isComplete {
+		return stepMessage{}
+	}
+
+	msg.headline = sentence.New("step-rolled-back", "rolled back")
+	msg.reason = progressOf(r, names)
+	msg.actions = s.leftOutActions()
 	return msg
 }
 
@@ -334,23 +359,23 @@ func isShortOfGoal(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 //
 // names may be nil while the rollout runs.
 func progressOf(r *catalogv1.Rollout, names notify.Names) *sentence.Sentence {
-	out := leftOutGroups(r)
-	all := len(r.GetGroups())
-
-	switch {
-	case !catalog.Ended(r):
-		return sentence.New("chat-done", "%s of %s done", all-len(out), countGroups(all))
-	case len(out) == 0:
-		var keep []string
-		for _, g := range r.GetGroups() {
-			if len(catalog.Kept(r, g)) > 0 {
-				keep = append(keep, g.GetGroup())
-			}
-		}
-		if len(keep) > 0 {
-			return sentence.New("chat-all-except", "in all groups, except where the image was before: %s", names.List(keep))
-		}
-		return sentence.New("chat-all", "in all groups")
+	leftOut := leftOutGroups(r)
+	if !catalog.Ended(r) {
+		all := len(r.GetGroups())
+		return sentence.New("chat-done", "%s of %s done", all-len(leftOut), countGroups(all))
 	}
-	return sentence.New("chat-not-in", "not in %s", names.List(out))
+	if len(leftOut) > 0 {
+		return sentence.New("chat-not-in", "not in %s", names.List(leftOut))
+	}
+
+	var keeping []string
+	for _, g := range r.GetGroups() {
+		if len(catalog.Kept(r, g)) > 0 {
+			keeping = append(keeping, g.GetGroup())
+		}
+	}
+	if len(keeping) > 0 {
+		return sentence.New("chat-all-except", "in all groups, except where the image was before: %s", names.List(keeping))
+	}
+	return sentence.New("chat-all", "in all groups")
 }

@@ -230,19 +230,13 @@ func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup)
 		return out
 	}
 
-	// If something else was published after the rollout had ended, the group's tags no longer reflect the
-	// rollout. The group then counts as delivered if it has completed a rollback, and otherwise as pending.
-	if catalog.Ended(r) {
-		getRecord := func(ref catalog.Ref) *catalogv1.Record {
-			rec, _ := o.snap.Get(ref)
-			return rec
+	if o.isOvertaken(r, g) {
+		// The group counts as delivered only if it has completed a rollback.
+		hasReturned := r.GetPhase() == catalog.RolloutRolledBack && o.isRolledBack(r, g)
+		if !hasReturned {
+			setState(out, catalog.ObservedPending, sentence.New("shows-newer", "it shows something newer than this rollout"))
 		}
-		if _, stands := catalog.Stands(r, g, getRecord); !stands {
-			if r.GetPhase() != catalog.RolloutRolledBack || !o.isRolledBack(r, g) {
-				setState(out, catalog.ObservedPending, sentence.New("shows-newer", "it shows something newer than this rollout"))
-			}
-			return out
-		}
+		return out
 	}
 
 	sites, allInShadow := o.participatingSites(r, groupReport)
@@ -261,33 +255,7 @@ func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup)
 	var unreachable *sentence.Sentence
 	for _, site := range sites {
 		unreachable = cmp.Or(unreachable, o.whyOffline(site))
-		// worsen sets the group's state if the given state is worse. In a group with several sites, it adds
-		// the site's name to the reason. The reason for an offline site already has that name.
-		worsen := func(state string, reason *sentence.Sentence) {
-			namesSite := state == catalog.ObservedOffline
-			if len(sites) > 1 && reason != nil && !namesSite {
-				reason = sentence.Colon(site.GetSite(), reason)
-			}
-			if observedRank[state] > observedRank[out.GetState()] {
-				setState(out, state, reason)
-			}
-		}
-
-		if unreleased {
-			if states.OfSite(site) == states.SiteUnknown {
-				// The site may be down, and then it could not serve the release.
-				worsen(catalog.ObservedPending, noReport)
-			}
-			for _, ref := range o.signatureRefs[r.GetId()] {
-				worsen(o.signatureState(r, g, site, ref))
-			}
-		}
-
-		servesAll := o.observeItems(r, g, site, worsen)
-		// out.Sites lists the sites that have carried out the release or its rollback.
-		if servesAll && !unreleased && everReleased(g) {
-			out.Sites = append(out.Sites, site.GetSite())
-		}
+		o.observeSite(out, r, g, site, len(sites) > 1 /* hasSeveralSites */)
 	}
 	o.addShadowSites(out, r, g, sites)
 	slices.Sort(out.Sites)
@@ -305,6 +273,54 @@ func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup)
 		out.State = catalog.ObservedStaged
 	}
 	return out
+}
+
+// isOvertaken reports whether something else was published for a group after its rollout had ended. The group's
+// tags then no longer reflect the rollout.
+func (o *observer) isOvertaken(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
+	if !catalog.Ended(r) {
+		return false
+	}
+	getRecord := func(ref catalog.Ref) *catalogv1.Record {
+		rec, _ := o.snap.Get(ref)
+		return rec
+	}
+	_, stands := catalog.Stands(r, g, getRecord)
+	return !stands
+}
+
+// observeSite worsens the group's state in out if one site has a worse one. It adds the site to out.Sites if the
+// site has carried out the release or its rollback.
+func (o *observer) observeSite(
+	out *catalogv1.ObservedGroup, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth,
+	hasSeveralSites bool,
+) {
+	worsen := func(state string, reason *sentence.Sentence) {
+		if observedRank[state] <= observedRank[out.GetState()] {
+			return
+		}
+		// Among several sites, the reason must name this one. The reason for an offline site already does.
+		if hasSeveralSites && reason != nil && state != catalog.ObservedOffline {
+			reason = sentence.Colon(site.GetSite(), reason)
+		}
+		setState(out, state, reason)
+	}
+
+	unreleased := isUnreleased(g)
+	if unreleased {
+		if states.OfSite(site) == states.SiteUnknown {
+			// The site may be down, and then it could not serve the release.
+			worsen(catalog.ObservedPending, noReport)
+		}
+		for _, ref := range o.signatureRefs[r.GetId()] {
+			worsen(o.signatureState(r, g, site, ref))
+		}
+	}
+
+	isComplete := o.observeItems(r, g, site, worsen)
+	if isComplete && !unreleased && everReleased(g) {
+		out.Sites = append(out.Sites, site.GetSite())
+	}
 }
 
 // wantsAny reports whether a group subscribes to any item of a rollout, and keeps that item's tag.
@@ -386,8 +402,10 @@ func (o *observer) whyUnknown(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *
 // isNewGroup reports whether a group has attached, but its sites or its subscription are not known yet.
 func (o *observer) isNewGroup(h *treev1.GroupHealth) bool {
 	if len(h.GetSites()) == 0 {
+		// The group has reported no members. It is new unless it is headquarters, or a site of it has reported.
 		return h.GetGroup() != o.ownGroup && len(o.sites[h.GetGroup()]) == 0
 	}
+	// The group has reported members. It is new as long as its entry in the catalog has none.
 	stored, ok := o.snap.Group(h.GetGroup())
 	return ok && len(stored.GetSites()) == 0
 }
@@ -439,30 +457,39 @@ func (o *observer) addBlocker(
 func (o *observer) isRolledBack(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	for _, site := range o.sites[g.GetGroup()] {
 		for _, it := range r.GetItems() {
-			ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
-			leftover, _ := o.leftoverState(r, g, site, it)
-			if leftover != "" || o.siteKeepsImage(site, r, it) {
-				return false
-			}
-
-			verdict := o.verdict(site, ref)
-			if it.GetSupersededBy() != "" || verdict.State == states.Unsubscribed {
-				continue
-			}
-			known := verdict.Received && verdict.State.Is(states.Delivered, states.Held, states.Accepted, states.Expired)
-			if !known || verdict.Pending.GetDigestUnknown() {
-				return false
-			}
-
-			rec, _ := o.snap.Get(ref)
-			releasedAgain := o.snap.Level() >= feature.LeftBehindGroups &&
-				catalog.ShownBy(rec, g.GetGroup()) == verdict.Digest
-			if verdict.Digest == it.GetTarget().GetDigest() && !releasedAgain {
+			if !o.isItemRolledBack(r, g, site, it) {
 				return false
 			}
 		}
 	}
 	return true
+}
+
+// isItemRolledBack is isRolledBack for one item at one site.
+func (o *observer) isItemRolledBack(
+	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth, it *catalogv1.RolloutItem,
+) bool {
+	leftover, _ := o.leftoverState(r, g, site, it)
+	if leftover != "" || o.siteKeepsImage(site, r, it) {
+		return false // The image may remain under a tag that the site does not move, or in a freeze.
+	}
+
+	ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
+	verdict := o.verdict(site, ref)
+	if it.GetSupersededBy() != "" || verdict.State == states.Unsubscribed {
+		return true // Another rollout moves the tag, or the group does not get it.
+	}
+	isConclusive := verdict.Received && verdict.State.Is(states.Delivered, states.Held, states.Accepted, states.Expired)
+	if !isConclusive || verdict.Pending.GetDigestUnknown() {
+		return false
+	}
+	if verdict.Digest != it.GetTarget().GetDigest() {
+		return true
+	}
+
+	// The site serves the item's image. That is right only if a later release has assigned it to the group again.
+	rec, _ := o.snap.Get(ref)
+	return o.snap.Level() >= feature.LeftBehindGroups && catalog.ShownBy(rec, g.GetGroup()) == verdict.Digest
 }
 
 // isUnreleased reports whether a group has not got the release yet.
@@ -554,25 +581,33 @@ func (o *observer) refState(
 
 	// The settings accept that the site differs from the record, so no wave waits for it.
 	accepted := verdict.Received && verdict.State.Is(states.Accepted, states.Expired)
-	isHeldPush := verdict.State == states.Held && pending.GetPushed()
-	hasUserPush := isHeldPush || verdict.State == states.Unpublished
-	wasReleased := everReleased(g)
-	exactCause := causes.Exact(pending.GetTrouble())
 
 	switch {
 	case accepted && causes.IsShadow(pending.GetTrouble()) && !OnlyWatches(o.takeovers, site, ref.Repository):
 		// The site acts as in shadow mode, although fanout has taken over the repository there.
 		return catalog.ObservedPending,
 			sentence.New("takeover-unknown", "does not know yet that fanout took over %s", ref.Repository)
-	case verdict.IsTagCorrect() && wasReleased && causes.IsPullRule(pending.GetTrouble()):
+	case verdict.IsTagCorrect() && everReleased(g) && causes.IsPullRule(pending.GetTrouble()):
 		// A rule of the registry forbids pulling the image. The site reports the ref as held, because it can't
 		// distinguish a rollback from a wave that will replace the refused image. The tag is correct, but
 		// nobody can pull it, so it does not count as delivered.
 		return catalog.ObservedPending, sentence.Colon(ref, causes.ReasonField(pending))
 	case verdict.State == states.Unsubscribed, verdict.IsTagCorrect(), accepted:
 		return catalog.ObservedDelivered, nil
+	}
 
-	// The site's report is missing or not conclusive, or the site can't work at the moment.
+	if state, reason := o.inconclusiveState(site, verdict, outage); state != "" {
+		return state, reason
+	}
+	return o.differingTagState(g, ref, verdict, failures)
+}
+
+// inconclusiveState is refState for a site whose report is missing or not conclusive, or that can't work at the
+// moment. The state is empty for any other site. outage describes a registry that is down, and may be nil.
+func (o *observer) inconclusiveState(
+	site *treev1.SiteHealth, verdict status.Verdict, outage *sentence.Sentence,
+) (state string, reason *sentence.Sentence) {
+	switch {
 	case verdict.Cause == status.Cloned:
 		return catalog.ObservedPending, causes.ReasonField(site)
 	case states.OfSite(site) == states.SiteUnknown:
@@ -593,8 +628,22 @@ func (o *observer) refState(
 		return catalog.ObservedStaged, causes.ReasonField(verdict.SiteRef())
 	case !verdict.Certain:
 		return catalog.ObservedPending, causes.ReasonField(verdict.SiteRef())
+	}
+	return "", nil
+}
 
-	// The site has the record, and its report shows why the tag differs.
+// differingTagState is refState for a site that has the record, and whose report shows why the tag differs.
+// failures is the number of failed attempts that count against the release.
+func (o *observer) differingTagState(
+	g *catalogv1.RolloutGroup, ref catalog.Ref, verdict status.Verdict, failures uint32,
+) (state string, reason *sentence.Sentence) {
+	pending := verdict.Pending
+	isHeldPush := verdict.State == states.Held && pending.GetPushed()
+	hasUserPush := isHeldPush || verdict.State == states.Unpublished
+	wasReleased := everReleased(g)
+	exactCause := causes.Exact(pending.GetTrouble())
+
+	switch {
 	case hasUserPush && wasReleased:
 		// The registry had the release, and a user pushed something else over it. No agent reverts that during the
 		// rollout.

@@ -57,54 +57,68 @@ const (
 )
 
 // neededProposal compares an observation with the last one that was proposed, and returns how much of it to
-// propose:
-//
-//   - If new groups have joined, all of it.
-//   - If the rollout has ended, all of it when it changes a group or the rollout is due to settle. Otherwise nothing.
-//   - If the rollout runs and something has changed, all of it. New reasons alone wait for reasonInterval.
-//   - If only time has passed, proposalForElapsed decides.
+// propose.
 func (p *progress) neededProposal(
 	o *observer, r *catalogv1.Rollout, observation *catalogv1.ObserveRollout,
 ) proposalKind {
-	isSameJoin := func(a, b *catalogv1.JoinedGroup) bool { return proto.Equal(a, b) }
-	if len(observation.GetJoined()) > 0 && !slices.EqualFunc(p.joined, observation.GetJoined(), isSameJoin) {
+	if p.hasNewJoins(observation) {
 		return proposeAll
 	}
 
-	statesChanged, reasonsChanged := compareObservations(p.groups, observation.GetGroups())
 	if catalog.Ended(r) {
-		isNew := statesChanged || p.version != r.GetVersion()
-		if isNew && changesEndedRollout(r, observation) {
-			return proposeAll
-		}
-		if o.snap.SettleDue(r, o.believed) {
-			// The result of the rollout is due to become final, which only an observation brings about.
+		// To settle is to make the result of the rollout final, which only an observation brings about.
+		if p.hasNewsForEnded(r, observation) || o.snap.SettleDue(r, o.believed) {
 			return proposeAll
 		}
 		return proposeNothing
 	}
 
-	// A group "moves" when it is released, rolled back or retried. Moved is the version of the rollout in
-	// which that last happened.
-	groupMoved := slices.ContainsFunc(r.GetGroups(),
-		func(g *catalogv1.RolloutGroup) bool { return g.GetMoved() > p.version })
-	switch {
-	case p.proposedAt.IsZero():
-		// This is the first observation of the term.
-		return proposeAll
-	case r.GetVersion() != r.GetObserved(), groupMoved:
-		// The rollout has changed since the last observation.
-		return proposeAll
-	case statesChanged, observation.GetCheck() != nil:
-		return proposeAll
-	case reasonsChanged && o.monotonic.Sub(p.fullProposedAt) >= reasonInterval:
-		return proposeAll
-	case observation.GetWindowOpen() != p.windowOpen, observation.GetWindowOpen() && p.wave != r.GetWave():
-		// The window has opened or closed, or the open window is that of another wave.
+	if p.hasNewsForRunning(r, observation, o.monotonic) {
 		return proposeAll
 	}
 	isCheckRunning := p.cancelAttempt != nil
 	return proposalForElapsed(r, observation.GetElapsed().AsDuration(), isCheckRunning)
+}
+
+// hasNewJoins reports whether an observation lists groups that have joined, and that list was not proposed yet.
+func (p *progress) hasNewJoins(observation *catalogv1.ObserveRollout) bool {
+	isSameJoin := func(a, b *catalogv1.JoinedGroup) bool { return proto.Equal(a, b) }
+	joined := observation.GetJoined()
+	return len(joined) > 0 && !slices.EqualFunc(p.lastFull.joined, joined, isSameJoin)
+}
+
+// hasNewsForEnded reports whether an observation of an ended rollout was not proposed yet, and changes a group.
+func (p *progress) hasNewsForEnded(r *catalogv1.Rollout, observation *catalogv1.ObserveRollout) bool {
+	statesChanged, _ := compareObservations(p.lastFull.groups, observation.GetGroups())
+	isNew := statesChanged || p.lastFull.version != r.GetVersion()
+	return isNew && changesEndedRollout(r, observation)
+}
+
+// hasNewsForRunning reports whether more than time has changed for a running rollout since the last full
+// proposal.
+func (p *progress) hasNewsForRunning(r *catalogv1.Rollout, observation *catalogv1.ObserveRollout, now time.Time) bool {
+	last := p.lastFull
+	statesChanged, reasonsChanged := compareObservations(last.groups, observation.GetGroups())
+	// Moved is the version of the rollout in which a group was last released, rolled back or retried.
+	hasMoved := func(g *catalogv1.RolloutGroup) bool { return g.GetMoved() > last.version }
+
+	switch {
+	case p.proposedAt.IsZero():
+		return true // This is the first observation in this term of leadership.
+	case r.GetVersion() != r.GetObserved():
+		return true // The rollout has changed since the catalog applied the last observation.
+	case slices.ContainsFunc(r.GetGroups(), hasMoved), statesChanged:
+		return true
+	case observation.GetCheck() != nil:
+		return true // An attempt of a check has a result.
+	case reasonsChanged && now.Sub(last.at) >= reasonInterval:
+		return true
+	case observation.GetWindowOpen() != last.windowOpen:
+		return true // The window, which is the hours in which a wave may move tags, has opened or closed.
+	case observation.GetWindowOpen() && r.GetWave() != last.wave:
+		return true // The open window is that of another wave.
+	}
+	return false
 }
 
 // changesEndedRollout reports whether an observation matters to a rollout that has ended. It does if the release now
@@ -149,8 +163,9 @@ func compareObservations(before, after []*catalogv1.ObservedGroup) (statesChange
 		if !sameTags || !sameHealth || current.GetConfirmed() {
 			statesChanged = true
 		}
-		reasonsChanged = reasonsChanged || old.GetReason() != current.GetReason() ||
-			!proto.Equal(old.GetRunning(), current.GetRunning())
+		if old.GetReason() != current.GetReason() || !proto.Equal(old.GetRunning(), current.GetRunning()) {
+			reasonsChanged = true
+		}
 	}
 	return statesChanged, reasonsChanged
 }
@@ -219,13 +234,13 @@ func nextDeadline(r *catalogv1.Rollout) (left, step time.Duration, found bool) {
 
 		groupLeft := limit - g.GetWaited().AsDuration()
 		groupStep := deadlineStep.clamp(limit / deadlineParts)
-		if !found {
+		if !found || groupLeft < left {
 			left = groupLeft
-			step = groupStep
-			found = true
 		}
-		left = min(left, groupLeft)
-		step = min(step, groupStep)
+		if !found || groupStep < step {
+			step = groupStep
+		}
+		found = true
 	}
 	return left, step, found
 }
