@@ -14,11 +14,27 @@ import (
 // busyRate is that of a busy link, in bytes per second.
 const busyRate = 128 << 10
 
-// pushBuilds fills a link of busyRate for more than five minutes.
-func (d *demandTree) pushBuilds() {
+// pushBuilds fills a link of busyRate for more than five minutes. It returns the digests of the builds' layers.
+func (d *demandTree) pushBuilds() (layers []string) {
 	for i := range 40 {
-		d.hq.push(fmt.Sprintf("ci/app%d:1", i), image(mib, 1))
+		build := image(mib, 1)
+		d.hq.push(fmt.Sprintf("ci/app%d:1", i), build)
+		layers = append(layers, registry.DigestOf(build.Blobs[len(build.Blobs)-1]))
 	}
+	return layers
+}
+
+// receivedBytes returns how many bytes of the builds' layers the site has, in its registry or in its spool.
+func (s *site) receivedBytes(layers []string) (n int64) {
+	for i, layer := range layers {
+		if _, err := s.agent.Registry.Manifest(s.t.Context(), fmt.Sprint("ci/app", i), "1"); err == nil {
+			n += mib
+			continue
+		}
+		status, _ := s.agent.Store.Spool().Stat(layer)
+		n += status.Received
+	}
+	return n
 }
 
 // arrivedBuilds counts those of pushBuilds at the city, without asking as a client.
@@ -41,21 +57,27 @@ func testPullGoesBeforePushes(t *testing.T, busy string) {
 	const size = 12 * mib
 	d := startDemandTree(t)
 	d.pushOld(image(size, 1))
-	link := d.gd.linkTo(d.sz)
+	sender, receiver := d.gd, d.sz
 	if busy == "upper" {
-		link = d.hq.linkTo(d.gd)
+		sender, receiver = d.hq, d.gd
 	}
-	link.Shape(busyRate, 10*time.Millisecond)
-	d.pushBuilds()
+	sender.linkTo(receiver).Shape(busyRate, 10*time.Millisecond)
+	layers := d.pushBuilds()
 	time.Sleep(5 * time.Second)
-	began, before, pulled := time.Now(), d.arrivedBuilds(), make(chan error, 1)
+
+	began := time.Now()
+	before := receiver.receivedBytes(layers)
+	pulled := make(chan error, 1)
 	go func() { pulled <- d.pull("1") }()
 	time.Sleep(30 * time.Second)
 	d.hq.requireWhy("app/web:1", "sz", "a client waits")
 	must(t, <-pulled)
-	ratio, builds := time.Since(began).Seconds()/(size/busyRate), d.arrivedBuilds()-before
-	t.Logf("the pull takes %.2f times what its bytes need, and %d builds arrive meanwhile", ratio, builds)
-	if ratio > 1.6 || builds < 3 {
+
+	// The share of the pushes is counted in bytes, because several builds may be unfinished when the pull ends.
+	ratio := time.Since(began).Seconds() / (size / busyRate)
+	pushed := receiver.receivedBytes(layers) - before
+	t.Logf("the pull takes %.2f times what its bytes need, and %d KiB of builds arrive meanwhile", ratio, pushed>>10)
+	if ratio > 1.6 || pushed < 3*mib {
 		t.Error("want three quarters of the link for the pull, and one for the pushes")
 	}
 }
