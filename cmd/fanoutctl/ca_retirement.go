@@ -18,7 +18,8 @@ type retirement struct {
 	currentCA uint32
 	// oldCAs lists the earlier CAs, which are still trusted.
 	oldCAs []uint32
-	// leaked is set by --leaked. Certificates of the old CAs can then no longer be renewed.
+	// leaked is set by --leaked, which says that an old key was stolen. Certificates of the old CAs can then no
+	// longer be renewed.
 	leaked bool
 }
 
@@ -34,35 +35,38 @@ func (r retirement) containsOldCA(ids []uint32) bool {
 	return slices.ContainsFunc(ids, func(id uint32) bool { return slices.Contains(r.oldCAs, id) })
 }
 
-// mayBeSameFabric reports whether the fabric in tree may use these CAs. That is so in two cases:
-//
-//   - A site trusts the current CA or an old one.
-//   - Sites have certificates, but no site has reported its CAs, as with older agents.
-//
-// Otherwise the tree belongs to an unrelated fabric.
+// mayBeSameFabric reports whether the fabric in tree may use these CAs. It guards against judging the
+// retirement by the sites of an unrelated fabric.
 func (r retirement) mayBeSameFabric(tree *adminv1.TreeResponse) bool {
-	var hasCertificates, hasReports bool
-	for _, g := range tree.GetGroups() {
-		for _, m := range g.GetMembers() {
-			trusted := m.GetAuthorities().GetTrusted()
+	var anyHasCertificate, anyReportsCAs bool
+	for _, group := range tree.GetGroups() {
+		for _, member := range group.GetMembers() {
+			trusted := member.GetAuthorities().GetTrusted()
 			if r.containsOldCA(trusted) || slices.Contains(trusted, r.currentCA) {
 				return true
 			}
-			hasCertificates = hasCertificates || m.GetCertificateExpires() != nil
-			hasReports = hasReports || m.GetAuthorities() != nil
+			if member.GetCertificateExpires() != nil {
+				anyHasCertificate = true
+			}
+			if reportsCAs(member) {
+				anyReportsCAs = true
+			}
 		}
 	}
-	return hasCertificates && !hasReports
+
+	if anyReportsCAs {
+		return false // The sites trust only other CAs.
+	}
+	// Older agents do not report their CAs, so their certificates may come from these.
+	return anyHasCertificate
 }
 
 // affectedSites returns the sites for which a person must act, because they can't renew their own certificate.
-// It leaves out revoked sites. The result has three lists, and a site in TrustOld can be in another one, too:
+// It leaves out revoked sites. For a site that is offline, it uses the last report. The result has three lists:
 //
+//   - Unknown: the site has not reported its CAs, so it may be cut off.
 //   - CutOff: it has no certificate of the current CA, so it could no longer connect.
-//   - Unknown: it has not reported its CAs, so it may be cut off.
-//   - TrustOld: it would, or might, continue to trust an old CA.
-//
-// For a site that is offline, affectedSites uses the last report.
+//   - TrustOld: it would, or might, continue to trust an old CA. It can be in another list, too.
 func (r retirement) affectedSites(tree *adminv1.TreeResponse) (sites view.RotationSites) {
 	for _, group := range tree.GetGroups() {
 		// A group without members has not reported since the leader of headquarters changed, so the whole
@@ -72,27 +76,40 @@ func (r retirement) affectedSites(tree *adminv1.TreeResponse) (sites view.Rotati
 		}
 
 		for _, member := range group.GetMembers() {
-			authorities := member.GetAuthorities()
-			hasNewCertificate := slices.Contains(authorities.GetIssuers(), r.currentCA)
-			renewalAllowed := hasNewCertificate || !r.leaked
-			canRenew := member.GetCertificateRenews() && renewalAllowed
-			// Trouble is the condition that the site reports about itself.
 			isRevoked := member.GetTrouble().GetExactCause() == cause.Revoked
-			if canRenew || isRevoked {
+			if isRevoked || r.canRenew(member) {
 				continue
 			}
 
 			site := view.RotationSite{Site: member.GetSite(), Group: group.GetGroup()}
-			switch {
-			case authorities == nil:
+			if !reportsCAs(member) {
 				sites.Unknown = append(sites.Unknown, site)
-			case !hasNewCertificate:
+				sites.TrustOld = append(sites.TrustOld, site)
+				continue
+			}
+			if !r.hasCurrentCertificate(member) {
 				sites.CutOff = append(sites.CutOff, site)
 			}
-			if authorities == nil || r.containsOldCA(authorities.GetTrusted()) {
+			if r.containsOldCA(member.GetAuthorities().GetTrusted()) {
 				sites.TrustOld = append(sites.TrustOld, site)
 			}
 		}
 	}
 	return sites
 }
+
+// canRenew reports whether member can renew its certificate by itself after the retirement.
+func (r retirement) canRenew(member *adminv1.TreeMember) bool {
+	if r.leaked && !r.hasCurrentCertificate(member) {
+		return false // A certificate of a leaked CA is not renewed.
+	}
+	return member.GetCertificateRenews()
+}
+
+// hasCurrentCertificate reports whether member is known to have a certificate of the current CA.
+func (r retirement) hasCurrentCertificate(member *adminv1.TreeMember) bool {
+	return slices.Contains(member.GetAuthorities().GetIssuers(), r.currentCA)
+}
+
+// reportsCAs reports whether member has said which CAs it trusts, and which have issued its certificate.
+func reportsCAs(member *adminv1.TreeMember) bool { return member.GetAuthorities() != nil }

@@ -76,13 +76,8 @@ prevent that, run the second command immediately after the first, and let all si
 	return cmd
 }
 
-// finishRotation ends the trust in the old CAs in dir. It first asks an agent about the affected sites:
-//
-//   - If a site may be cut off, it refuses.
-//   - If the check fails, and the user or a configuration file names the agent, it refuses.
-//   - If the check fails, and only the default agent was tried, it warns and continues.
-//
-// With yes or leaked, it continues instead of refusing. A leaked key must be retired in any case.
+// finishRotation ends the trust in the old CAs in dir. It first asks an agent about the affected sites, and
+// refuses if a site may be cut off.
 func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) error {
 	// Without a trust domain, LoadAuthority takes the one in the CA's certificate.
 	authority, err := identity.LoadAuthority(dir, "" /* trustDomain */)
@@ -97,33 +92,19 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 		}
 	}
 
-	// The sites must be checked if the user has chosen an agent, or if one is known to use the directory.
-	mustCheck := a.flags.server != "" || a.flags.context != ""
-	socket := socketOfIssuer(dir)
-	if socket != "" && !mustCheck {
-		a.flags.server = "unix:" + socket
-		mustCheck = true
+	// Unless the user has chosen an agent, ask the one that issues certificates with this CA.
+	issuerSocket := socketOfIssuer(dir)
+	if issuerSocket != "" && !a.flagsNameAgent() {
+		a.flags.server = "unix:" + issuerSocket
 	}
 
-	isForced := yes || leaked
-	sites, err := a.fetchAffectedSites(ctx, retiring)
-	if ctx.Err() != nil {
-		return context.Cause(ctx)
-	}
+	force := yes || leaked // A leaked key must be retired in any case.
+	sites, wasChecked, err := a.checkAffectedSites(ctx, retiring, force)
 	if err != nil {
-		if mustCheck && !isForced {
-			return &advice.Error{
-				What: "can't tell which sites would be cut off: " + err.Error(),
-				Hint: "Nothing was changed. Start the agent, or name another one of headquarters with --server. To finish anyway, use --yes.",
-			}
-		}
-		fmt.Fprintln(a.stderr, "Warning: the sites were not checked: "+screen.Clean(err.Error())+"\n"+
-			"A site that does not renew its certificate needs one from the new CA, and the new ca.crt.")
+		return err
 	}
-
-	wasChecked := err == nil
 	mayCutOff := len(sites.CutOff) > 0 || len(sites.Unknown) > 0
-	if wasChecked && mayCutOff && !isForced {
+	if mayCutOff && !force {
 		return refuseToFinish(dir, sites)
 	}
 
@@ -132,7 +113,7 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 	}
 	fmt.Fprintln(a.stderr, "Warning: users and pipelines with a certificate of the old CA can't connect any more, which may include you.\n"+
 		"To give one a new certificate, run this on a machine of headquarters:\n"+
-		"  fanoutctl token create --user NAME --server "+phrase.ShellQuote("unix:"+cmp.Or(socket, dataSocket)))
+		"  fanoutctl token create --user NAME --server "+phrase.ShellQuote("unix:"+cmp.Or(issuerSocket, dataSocket)))
 
 	rotated := view.RotatedAuthority{SchemaVersion: view.SchemaVersion, Dir: dir, Finished: true}
 	return a.print(view.FinishedRotation{
@@ -140,6 +121,34 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 		Checked:          wasChecked,
 		RotationSites:    sites,
 	})
+}
+
+// flagsNameAgent reports whether --server or --context selects the agent to connect to.
+func (a *app) flagsNameAgent() bool { return a.flags.server != "" || a.flags.context != "" }
+
+// checkAffectedSites returns the sites that the retirement affects. If the agent can't tell, it either returns
+// an error, or prints a warning and returns no sites, with wasChecked false.
+func (a *app) checkAffectedSites(
+	ctx context.Context, retiring retirement, force bool,
+) (sites view.RotationSites, wasChecked bool, err error) {
+	sites, err = a.fetchAffectedSites(ctx, retiring)
+	if ctx.Err() != nil {
+		return view.RotationSites{}, false, context.Cause(ctx)
+	}
+	if err == nil {
+		return sites, true, nil
+	}
+
+	// An agent that was chosen for this CA must answer. The default agent was only a guess.
+	if a.flagsNameAgent() && !force {
+		return view.RotationSites{}, false, &advice.Error{
+			What: "can't tell which sites would be cut off: " + err.Error(),
+			Hint: "Nothing was changed. Start the agent, or name another one of headquarters with --server. To finish anyway, use --yes.",
+		}
+	}
+	fmt.Fprintln(a.stderr, "Warning: the sites were not checked: "+screen.Clean(err.Error())+"\n"+
+		"A site that does not renew its certificate needs one from the new CA, and the new ca.crt.")
+	return view.RotationSites{}, false, nil
 }
 
 // socketOfIssuer returns the socket of the agent that issues certificates with the CA in dir. It looks for
@@ -177,12 +186,14 @@ func (a *app) fetchAffectedSites(ctx context.Context, retiring retirement) (view
 		tree, err = client.ReceiveOne(ctx, c.Tree, &adminv1.TreeRequest{})
 		return err
 	})
+	if err != nil {
+		return view.RotationSites{}, err
+	}
 
 	// The tier is the level of a group in the tree, and headquarters is at the top.
 	isHeadquarters := func(g *adminv1.TreeGroup) bool { return g.GetTier() == 0 }
 	switch {
-	case err != nil:
-		return view.RotationSites{}, err
+
 	case tree.GetNoRoot() != "":
 		// The agent's group has no leader, and NoRoot gives the reason. Only a leader knows the other sites.
 		return view.RotationSites{}, errors.New("the agent knows only itself: " + tree.GetNoRoot())

@@ -121,32 +121,7 @@ the command reports which part it is and requires --yes.`,
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			ctx, cancel := a.withTimeout(cmd.Context())
-			defer cancel()
-
-			file, cleanUp, err := createTempCatalog(service.DataDir)
-			if err != nil {
-				return err
-			}
-			defer cleanUp()
-
-			// withClient connects to the agent that --server names, so point that flag at the source during
-			// the download.
-			server := a.flags.server
-			a.flags.server = from
-			err = a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
-				_, err := a.downloadCatalog(ctx, c, file)
-				return err
-			})
-			a.flags.server = server
-			if err != nil {
-				return err
-			}
-
-			if _, err := file.Seek(0, io.SeekStart); err != nil {
-				return err
-			}
-			return a.restoreCatalog(ctx, file, from, yes)
+			return a.adoptCatalog(cmd.Context(), from, yes)
 		},
 	}
 
@@ -154,6 +129,36 @@ the command reports which part it is and requires --yes.`,
 	cmd.Flags().BoolVar(&yes, "yes", false, "restore the catalog even if the group has only a part of it")
 	requireFlags(cmd, "from")
 	return cmd
+}
+
+// adoptCatalog downloads the catalog of the agent at the address from, and restores it at headquarters.
+func (a *app) adoptCatalog(ctx context.Context, from string, yes bool) error {
+	ctx, cancel := a.withTimeout(ctx)
+	defer cancel()
+
+	file, cleanUp, err := createTempCatalog(service.DataDir)
+	if err != nil {
+		return err
+	}
+	defer cleanUp()
+
+	// withClient connects to the agent that --server names, so point that flag at the source during the
+	// download.
+	headquarters := a.flags.server
+	a.flags.server = from
+	err = a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
+		_, err := a.downloadCatalog(ctx, c, file)
+		return err
+	})
+	a.flags.server = headquarters
+	if err != nil {
+		return err
+	}
+
+	if _, err := file.Seek(0, io.SeekStart); err != nil {
+		return err
+	}
+	return a.restoreCatalog(ctx, file, from, yes)
 }
 
 // completeFiles lets the shell complete file names.
@@ -179,85 +184,98 @@ func checkCatalog(r io.Reader) (c checkedCatalog, err error) {
 	return c, err
 }
 
+// catalogCheckResult holds the results of checkCatalog.
+type catalogCheckResult struct {
+	saved checkedCatalog
+	err   error
+}
+
+// startCatalogCheck runs checkCatalog in a goroutine, on the data that the caller writes to the returned pipe.
+// The caller must close the pipe, and can then receive the result.
+func startCatalogCheck() (*io.PipeWriter, <-chan catalogCheckResult) {
+	pipeReader, pipeWriter := io.Pipe()
+	result := make(chan catalogCheckResult, 1)
+	go func() {
+		saved, err := checkCatalog(pipeReader)
+		// Closing the pipe unblocks the writer if the check has stopped early. It never fails.
+		pipeReader.CloseWithError(err)
+		result <- catalogCheckResult{saved, err}
+	}()
+	return pipeWriter, result
+}
+
 // downloadCatalog writes the agent's catalog to w, and checks at the same time that it is complete.
 func (a *app) downloadCatalog(ctx context.Context, c *client.Client, w io.Writer) (*checkedCatalog, error) {
 	// The agent first catches up with the leader of its group, if it can.
 	mayBeStale := a.catchUp(ctx, c)
 
-	// A goroutine checks a copy of the data, which it reads from a pipe.
-	type checkResult struct {
-		saved checkedCatalog
-		err   error
-	}
-	pipeReader, pipeWriter := io.Pipe()
-	result := make(chan checkResult, 1)
-	go func() {
-		saved, err := checkCatalog(pipeReader)
-		// Closing the pipe unblocks the writer if the check has stopped early. It never fails.
-		pipeReader.CloseWithError(err)
-		result <- checkResult{saved, err}
-	}()
-
+	checkInput, checkResult := startCatalogCheck()
 	writePart := func(r *adminv1.SaveCatalogResponse) error {
 		if _, err := w.Write(r.GetData()); err != nil {
 			return err
 		}
-		_, err := pipeWriter.Write(r.GetData())
+		_, err := checkInput.Write(r.GetData())
 		return err
 	}
 	err := client.ReceiveEach(ctx, client.ResponseTimeout, c.SaveCatalog, &adminv1.SaveCatalogRequest{}, writePart)
-	pipeWriter.CloseWithError(err) // This never fails. If err is nil, the reader gets io.EOF.
 
-	checked := <-result
-	switch {
-	case err != nil:
+	// End the check and wait for it, even if the download has failed.
+	checkInput.CloseWithError(err) // This never fails. If err is nil, the check reads io.EOF.
+	checked := <-checkResult
+	if err != nil {
 		return nil, err
-	case checked.err != nil:
+	}
+	if checked.err != nil {
 		return nil, fmt.Errorf("the agent sent an incomplete or damaged catalog: %w", checked.err)
 	}
+
 	checked.saved.mayBeStale = mayBeStale
 	return &checked.saved, nil
 }
 
 // saveCatalog writes the agent's catalog to the named file, or to stdout if name is "-", and prints a summary.
 func (a *app) saveCatalog(ctx context.Context, c *client.Client, name string) error {
-	summarize := func(snap *checkedCatalog) view.SavedCatalog {
-		if snap.Partial() != nil {
-			fmt.Fprintf(a.stderr, "Warning: this catalog has only %s. Save that of a group above to get all tags.\n",
-				screen.Clean(describeKeptTags(snap.Partial())))
-		}
-
-		at := snap.Position()
-		return view.SavedCatalog{
-			SchemaVersion: view.SchemaVersion,
-			File:          name,
-			Epoch:         at.GetEpoch(),
-			Revision:      at.GetRevision(),
-			Records:       snap.records,
-		}
-	}
-
-	if name == "-" {
-		snap, err := a.downloadCatalog(ctx, c, a.stdout)
-		if err == nil {
-			fmt.Fprint(a.stderr, summarize(snap).Text(a.style()))
-		}
+	saved, err := a.downloadCatalogTo(ctx, c, name)
+	if err != nil {
 		return err
 	}
+	if saved.Partial() != nil {
+		fmt.Fprintf(a.stderr, "Warning: this catalog has only %s. Save that of a group above to get all tags.\n",
+			screen.Clean(describeKeptTags(saved.Partial())))
+	}
 
-	var snap *checkedCatalog
+	summary := view.SavedCatalog{
+		SchemaVersion: view.SchemaVersion,
+		File:          name,
+		Epoch:         saved.Position().GetEpoch(),
+		Revision:      saved.Position().GetRevision(),
+		Records:       saved.records,
+	}
+	if name == "-" {
+		// The catalog itself is on stdout.
+		fmt.Fprint(a.stderr, summary.Text(a.style()))
+		return nil
+	}
+	return a.print(summary)
+}
+
+// downloadCatalogTo writes the agent's catalog to the named file, or to stdout if name is "-". An existing file
+// is replaced only by a complete catalog.
+func (a *app) downloadCatalogTo(ctx context.Context, c *client.Client, name string) (*checkedCatalog, error) {
+	if name == "-" {
+		return a.downloadCatalog(ctx, c, a.stdout)
+	}
+
+	var saved *checkedCatalog
 	err := replaceFile(name, func(w io.Writer) (err error) {
-		snap, err = a.downloadCatalog(ctx, c, w)
+		saved, err = a.downloadCatalog(ctx, c, w)
 		if err != nil {
 			return err
 		}
 		// Refuse to replace an older file that a restore may need, or move that file aside.
-		return a.protectFile(name, snap)
+		return a.protectFile(name, saved)
 	})
-	if err != nil {
-		return err
-	}
-	return a.print(summarize(snap))
+	return saved, err
 }
 
 // createTempCatalog creates a temporary file for a catalog. It uses dataDir if the system's temporary
@@ -295,30 +313,41 @@ func (a *app) restoreCatalog(ctx context.Context, in io.Reader, name string, yes
 		// may forbid this user to read it.
 		currentCA := currentAuthority(ctx, c)
 
+		// uploadCatalog sends the data while check reads it. If check fails, the agent changes nothing.
 		var saved checkedCatalog
-		r, err := uploadCatalog(ctx, c, in, func(r io.Reader) (err error) {
-			if saved, err = checkCatalog(r); err != nil {
+		check := func(data io.Reader) (err error) {
+			if saved, err = checkCatalog(data); err != nil {
 				return damagedCatalogError(name, err)
 			}
 			return a.checkRestorable(saved, name, yes)
-		})
+		}
+		resp, err := uploadCatalog(ctx, c, in, check)
 		if err != nil {
 			return err
 		}
 
-		// The report lists the changes since the backup that headquarters has recovered from the groups. An
-		// older agent recovers none, and sends no report.
-		if r.GetReport() != nil {
-			fmt.Fprint(a.stderr, a.textOf(restored.Of(r.GetReport()), a.stderrCaps))
-			fmt.Fprintln(a.stderr, "Warning: policies, plans and budgets since the backup are lost. Apply them again.")
-		} else if len(saved.Rollouts()) > 0 || saved.Access() != nil {
-			fmt.Fprintln(a.stderr, "Warning: headquarters has an older agent, so settings, promotions and rollbacks since the backup are lost.\n"+
-				"Repeat them before the groups accept the epoch.")
-		}
+		a.printChangesSinceBackup(resp, saved)
 		a.listStoppedRollouts(saved)
 		a.warnOfOtherAuthority(saved.Access().GetAuthority(), currentCA)
-		return a.print(view.RestoredOf(r))
+		return a.print(view.RestoredOf(resp))
 	})
+}
+
+// printChangesSinceBackup tells the user which changes since the backup headquarters has recovered from the
+// groups, and which are lost.
+func (a *app) printChangesSinceBackup(resp *adminv1.RestoreCatalogResponse, saved checkedCatalog) {
+	if report := resp.GetReport(); report != nil {
+		fmt.Fprint(a.stderr, a.textOf(restored.Of(report), a.stderrCaps))
+		fmt.Fprintln(a.stderr, "Warning: policies, plans and budgets since the backup are lost. Apply them again.")
+		return
+	}
+
+	// Only an older agent sends no report. It recovers nothing.
+	usesRolloutsOrSettings := len(saved.Rollouts()) > 0 || saved.Access() != nil
+	if usesRolloutsOrSettings {
+		fmt.Fprintln(a.stderr, "Warning: headquarters has an older agent, so settings, promotions and rollbacks since the backup are lost.\n"+
+			"Repeat them before the groups accept the epoch.")
+	}
 }
 
 // damagedCatalogError returns the error for a saved catalog that can't be read. name identifies its source.

@@ -47,13 +47,14 @@ func (a *app) catchUp(ctx context.Context, c *client.Client) (mayBeStale bool) {
 func (a *app) protectFile(name string, newCatalog *checkedCatalog) error {
 	oldCatalog := readSavedCatalog(name)
 	if oldCatalog == nil || oldCatalog.Position().GetEpoch() == "" {
-		return nil
+		return nil // The file has no catalog, or one without any history, so there is nothing to protect.
 	}
 
 	oldPosition := oldCatalog.Position()
 	newPosition := newCatalog.Position()
 
-	// The file has data, and the agent's catalog is unrelated: headquarters may have lost its data.
+	// The file has images, and the agent's catalog is unrelated to it: headquarters may have lost its data.
+	// Revision 0 means that nothing has been published yet.
 	fileHasImages := oldPosition.GetRevision() > 0
 	if fileHasImages && !newCatalog.sharesHistory(oldCatalog) {
 		return keptFileError(fmt.Sprintf("%s has a catalog of epoch %s, and the agent's catalog does not continue that one",
@@ -65,10 +66,8 @@ func (a *app) protectFile(name string, newCatalog *checkedCatalog) error {
 		return keptFileError(name + " has the catalog of headquarters, and this agent does not")
 	}
 
-	// A file of another epoch may have data that the new catalog lacks, so keep both. There are two such cases:
-	//
-	//   - The catalog was restored after the file was saved, perhaps from the wrong backup.
-	//   - The file is unrelated and has no images, but it may have settings.
+	// A file of another epoch may have data that the new catalog lacks, so keep both. The agent's catalog may
+	// have been restored from the wrong backup, and even a file without images may have settings.
 	if oldPosition.GetEpoch() != newPosition.GetEpoch() {
 		return a.moveAside(name, oldPosition)
 	}

@@ -67,6 +67,7 @@ func takesPath(f *pflag.Flag) bool {
 func completeSettingNames[T interface{ GetName() string }](
 	a *app, list func(context.Context, *client.Client) ([]T, error),
 ) completer {
+	// This is no method of app only because a method can't have a type parameter.
 	return func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 		var names []string
 		a.withCompletionClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
@@ -114,11 +115,10 @@ func (a *app) completeRepositories(cmd *cobra.Command, args []string, prefix str
 		if colon := strings.LastIndexByte(ref, ':'); colon >= 0 {
 			repository = ref[:colon]
 		}
-		// The refs are sorted, so comparing with the previous repository is enough to skip duplicates.
-		if len(repositories) == 0 || repositories[len(repositories)-1] != repository {
-			repositories = append(repositories, repository)
-		}
+		repositories = append(repositories, repository)
 	}
+	// The refs are sorted, so equal repositories are next to each other.
+	repositories = slices.Compact(repositories)
 	return withPrefix(repositories, prefix), noFiles
 }
 
@@ -143,13 +143,7 @@ func (a *app) completeGroups(cmd *cobra.Command, args []string, prefix string) (
 func (a *app) refsWithPrefix(ctx context.Context, prefix string) (refs []string) {
 	a.withCompletionClient(ctx, func(ctx context.Context, c *client.Client) error {
 		// Local lets the agent answer without asking the leader of its group.
-		req := &adminv1.ImagesRequest{Local: true}
-		if repository, _, hasTag := strings.Cut(prefix, ":"); hasTag {
-			req.Repository = repository
-		} else if prefix != "" {
-			// This pattern matches the repositories that start with prefix, at any depth.
-			req.Repository = "{" + prefix + "*," + prefix + "*/**}"
-		}
+		req := &adminv1.ImagesRequest{Local: true, Repository: repositoryPatternFor(prefix)}
 
 		// The call needs no timeout of its own, because ctx ends after completionTimeout.
 		return client.ReceiveEach(ctx, 0 /* timeout */, c.Images, req, func(r *adminv1.ImagesResponse) error {
@@ -163,6 +157,19 @@ func (a *app) refsWithPrefix(ctx context.Context, prefix string) (refs []string)
 		})
 	})
 	return refs
+}
+
+// repositoryPatternFor returns a pattern for the repositories whose refs can start with prefix. The empty
+// pattern selects all repositories.
+func repositoryPatternFor(prefix string) string {
+	if prefix == "" {
+		return ""
+	}
+	if repository, _, hasTag := strings.Cut(prefix, ":"); hasTag {
+		return repository
+	}
+	// "*" does not match a slash, so the second alternative adds the deeper repositories.
+	return "{" + prefix + "*," + prefix + "*/**}"
 }
 
 // errStopReading is returned by a callback to stop reading a stream once it has enough results.

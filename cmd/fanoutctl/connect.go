@@ -38,47 +38,24 @@ type target struct {
 	trustDomainErr error
 }
 
-// resolveTarget determines the agent to connect to, and the TLS files to use. It takes the address from the
-// first of these that is set: --server, the context that --context names, FANOUT_SERVER, the current context,
-// and the default socket.
-//
-// A context is a named entry in the user's configuration file, with an address and TLS files. The TLS flags and
-// the environment take precedence over these files.
+// resolveTarget determines the agent to connect to, and the TLS files to use. They come from the flags, the
+// environment, or a context, which is a named entry in the user's configuration file.
 func (a *app) resolveTarget() (target, error) {
-	conf, err := userconf.Load(userconf.Path(a.env))
+	contextName, savedContext, hasContext, err := a.selectedContext()
 	if err != nil {
-		return target{}, &advice.Error{What: err.Error(), Hint: "Fix the file, or delete it.", Err: err}
+		return target{}, err
 	}
-
-	contextName := a.flags.context
-	if contextName == "" {
-		contextName = conf.Current
-	}
-	savedContext, hasContext := conf.Contexts[contextName]
-	if a.flags.context != "" && !hasContext {
-		return target{}, &advice.Error{
-			What:  fmt.Sprintf("context %q does not exist", a.flags.context),
-			Hint:  "To list the contexts, run: fanoutctl config contexts",
-			Usage: true,
-			Err:   userconf.ErrNoContext,
-		}
-	}
-
-	t := target{tls: userconf.TLS{
-		Cert:        cmp.Or(a.flags.tls.Cert, a.env("FANOUT_TLS_CERT")),
-		Key:         cmp.Or(a.flags.tls.Key, a.env("FANOUT_TLS_KEY")),
-		CA:          cmp.Or(a.flags.tls.CA, a.env("FANOUT_TLS_CA")),
-		TrustDomain: cmp.Or(a.flags.tls.TrustDomain, a.env("FANOUT_TRUST_DOMAIN")),
-	}}
 
 	server, isServerFromContext, err := a.chooseServer(savedContext, hasContext)
 	if err != nil {
 		return target{}, err
 	}
-	if t.servers, err = client.ParseAddresses(server); err != nil {
+	servers, err := client.ParseAddresses(server)
+	if err != nil {
 		return target{}, &advice.Error{What: err.Error(), Usage: true, Err: err}
 	}
 
+	t := target{servers: servers, tls: a.tlsFromFlagsAndEnv()}
 	if isServerFromContext && !t.isSocket() {
 		t.members = userconf.MembersOf(userconf.Path(a.env), contextName, savedContext)
 	}
@@ -96,7 +73,40 @@ func (a *app) resolveTarget() (target, error) {
 	return t, nil
 }
 
-// chooseServer returns the addresses of the agents to connect to, and whether they come from savedContext.
+// selectedContext returns the context that --context names, which must exist. Without that flag, it returns
+// the current context, if there is one.
+func (a *app) selectedContext() (name string, saved userconf.Context, exists bool, err error) {
+	conf, err := userconf.Load(userconf.Path(a.env))
+	if err != nil {
+		return "", userconf.Context{}, false, &advice.Error{What: err.Error(), Hint: "Fix the file, or delete it.", Err: err}
+	}
+
+	name = cmp.Or(a.flags.context, conf.Current)
+	saved, exists = conf.Contexts[name]
+	if a.flags.context != "" && !exists {
+		return "", userconf.Context{}, false, &advice.Error{
+			What:  fmt.Sprintf("context %q does not exist", a.flags.context),
+			Hint:  "To list the contexts, run: fanoutctl config contexts",
+			Usage: true,
+			Err:   userconf.ErrNoContext,
+		}
+	}
+	return name, saved, exists, nil
+}
+
+// tlsFromFlagsAndEnv returns the TLS settings that the flags set, or else the environment.
+func (a *app) tlsFromFlagsAndEnv() userconf.TLS {
+	return userconf.TLS{
+		Cert:        cmp.Or(a.flags.tls.Cert, a.env("FANOUT_TLS_CERT")),
+		Key:         cmp.Or(a.flags.tls.Key, a.env("FANOUT_TLS_KEY")),
+		CA:          cmp.Or(a.flags.tls.CA, a.env("FANOUT_TLS_CA")),
+		TrustDomain: cmp.Or(a.flags.tls.TrustDomain, a.env("FANOUT_TRUST_DOMAIN")),
+	}
+}
+
+// chooseServer returns the addresses of the agents to connect to, and whether they come from savedContext. It
+// takes the first of these that is set: --server, the context that --context names, FANOUT_SERVER, the current
+// context, and the socket of the local agent.
 func (a *app) chooseServer(savedContext userconf.Context, hasContext bool) (server string, isFromContext bool, err error) {
 	if a.flags.server != "" {
 		return a.flags.server, false, nil
@@ -113,7 +123,7 @@ func (a *app) chooseServer(savedContext userconf.Context, hasContext bool) (serv
 		return savedContext.Server, true, nil
 	}
 
-	// A context without a server stands for the agent on this machine.
+	// A context without a server stands for the agent on this machine, so the address then counts as its own.
 	server, err = a.localAgentAddress()
 	return server, hasContext, err
 }
@@ -142,7 +152,8 @@ func fillTLSFromContext(tls, saved userconf.TLS) userconf.TLS {
 	tls.Key = cmp.Or(tls.Key, saved.Key)
 	tls.CA = cmp.Or(tls.CA, saved.CA)
 
-	// The context's trust domain applies only to the context's files. Other files may belong to another fabric.
+	// The context's trust domain applies only if its certificate or its CA is used. Other files may belong to
+	// another fabric.
 	hasSameCert := tls.Cert != "" && tls.Cert == saved.Cert
 	hasSameCA := tls.CA == saved.CA
 	if hasSameCert || hasSameCA {
@@ -226,36 +237,41 @@ func (a *app) connect() (*client.Client, error) {
 //   - Otherwise it uses the user's certificate.
 func (a *app) connectTo(t target) (_ *client.Client, err error) {
 	cfg := a.clientConfig(t)
-	switch {
-	case t.isSocket() || t.tls == (userconf.TLS{}):
-	// No credentials are needed.
-	case t.usesLogin():
+	if t.isSocket() || t.tls == (userconf.TLS{}) {
+		return client.New(cfg)
+	}
+
+	if t.usesLogin() {
 		cfg.Login, err = a.savedLogin(t.tls)
-		if err != nil {
-			return nil, err
-		}
-	default:
-		if err := t.checkTLSFlags(); err != nil {
-			return nil, err
-		}
-		cfg.Identity, err = identity.Load(identity.Files{
-			Cert:        t.tls.Cert,
-			Key:         t.tls.Key,
-			CA:          t.tls.CA,
-			TrustDomain: t.tls.TrustDomain,
-		}, slog.New(slog.DiscardHandler))
-		if err != nil {
-			return nil, explainExpiry(err)
-		}
-		a.warnOfExpiry(cfg.Identity, t.tls.Cert)
+	} else {
+		cfg.Identity, err = a.loadUserCertificate(t)
+	}
+	if err != nil {
+		return nil, err
 	}
 	return client.New(cfg)
 }
 
+// loadUserCertificate loads the TLS files of t, and warns if the certificate expires soon.
+func (a *app) loadUserCertificate(t target) (*identity.Source, error) {
+	if err := t.checkTLSFlags(); err != nil {
+		return nil, err
+	}
+
+	paths := identity.Files{Cert: t.tls.Cert, Key: t.tls.Key, CA: t.tls.CA, TrustDomain: t.tls.TrustDomain}
+	source, err := identity.Load(paths, slog.New(slog.DiscardHandler))
+	if err != nil {
+		return nil, explainExpiry(err)
+	}
+	a.warnOfExpiry(source, t.tls.Cert)
+	return source, nil
+}
+
 // checkTLSFlags returns an error if t lacks a TLS file, or if its trust domain could not be read.
 func (t target) checkTLSFlags() error {
-	// If only the CA is set, the user wants a login, but the trust domain could not be read from the CA.
-	hasOnlyCA := t.tls == userconf.TLS{CA: t.tls.CA}
+	// A user who sets only the CA wants a login, and needs no certificate. The real fault is then that the
+	// trust domain could not be read from the CA.
+	hasOnlyCA := t.tls.Cert == "" && t.tls.Key == "" && t.tls.TrustDomain == ""
 	if hasOnlyCA {
 		return t.trustDomainErr
 	}

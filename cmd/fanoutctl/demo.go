@@ -41,14 +41,7 @@ story. DIR/fabric.json lists the name, group and addresses of each site.`,
 				opts.Story = a.stdoutCaps.Terminal
 			}
 
-			// The demo must also clean up when its pipe or its terminal is closed, so these signals must not
-			// kill the process.
-			signal.Ignore(syscall.SIGPIPE)
-			ctx := cmd.Context()
-			stop := func() {}
-			if !signal.Ignored(syscall.SIGHUP) {
-				ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
-			}
+			ctx, stop := handleClosedOutput(cmd.Context())
 			defer stop()
 
 			opts.Contexts = userconf.Path(a.env)
@@ -59,6 +52,17 @@ story. DIR/fabric.json lists the name, group and addresses of each site.`,
 	cmd.Flags().StringVar(&opts.Dir, "dir", "", "keep the data of the demo in this directory")
 	cmd.Flags().BoolVar(&opts.Story, "story", false, "tell the whole story (default on a terminal)")
 	return cmd
+}
+
+// handleClosedOutput keeps the process from being killed when its pipe or its terminal is closed, so that the
+// demo can still clean up. The returned context ends when the terminal is closed.
+func handleClosedOutput(ctx context.Context) (_ context.Context, stop func()) {
+	signal.Ignore(syscall.SIGPIPE)
+	if signal.Ignored(syscall.SIGHUP) {
+		// The process was started to outlive its terminal, for example by nohup.
+		return ctx, func() {}
+	}
+	return signal.NotifyContext(ctx, syscall.SIGHUP)
 }
 
 // runInDemo runs a fanoutctl command for the demo, inside this process. It hides the FANOUT_ environment

@@ -70,25 +70,28 @@ func (a *app) diff(ctx context.Context, c *client.Client, nameA, nameB string) (
 		return view.Diff{}, err
 	}
 
-	compare := func(listRefs bool) (view.Diff, error) {
-		var both [2]view.VerifiedSite
-		for i, site := range sites {
-			req := &adminv1.VerifyRequest{Site: site, List: listRefs, Within: scopes}
-			both[i], err = a.fetchSiteTags(ctx, c, req)
-			if err != nil {
-				return view.Diff{}, err
-			}
-		}
-		return view.DiffOf(both[0], both[1]), nil
-	}
-
 	// Each site reports one digest that covers all its refs. Compare only these first, and fetch the lists of
 	// refs only if the comparison finds a difference.
-	d, err := compare(false /* listRefs */)
+	d, err := a.compareSites(ctx, c, sites, scopes, false /* listRefs */)
 	if err != nil || d.Equal {
 		return d, err
 	}
-	return compare(true /* listRefs */)
+	return a.compareSites(ctx, c, sites, scopes, true /* listRefs */)
+}
+
+// compareSites compares the tags of two sites in the repositories that all scopes include.
+func (a *app) compareSites(
+	ctx context.Context, c *client.Client, sites [2]string, scopes []*catalogv1.Scope, listRefs bool,
+) (view.Diff, error) {
+	var answers [2]view.VerifiedSite
+	for i, site := range sites {
+		answer, err := a.fetchSiteTags(ctx, c, &adminv1.VerifyRequest{Site: site, List: listRefs, Within: scopes})
+		if err != nil {
+			return view.Diff{}, err
+		}
+		answers[i] = answer
+	}
+	return view.DiffOf(answers[0], answers[1]), nil
 }
 
 // fetchSiteTags asks the site that req names to compare the tags in its registry with its catalog, without
@@ -161,7 +164,7 @@ func resolveSite(tree *adminv1.TreeResponse, name string) (string, error) {
 // representativeOf returns the leader of g if it has a registry, and otherwise the first member that has one. It
 // returns "" if no member has a registry.
 func representativeOf(g *adminv1.TreeGroup) string {
-	leader := g.GetRoot()
+	leader := g.GetRoot() // The API calls the leader of a group its root.
 	first := ""
 	for _, m := range g.GetMembers() {
 		if m.GetRegistryType() == "none" {
@@ -178,34 +181,42 @@ func representativeOf(g *adminv1.TreeGroup) string {
 }
 
 // differingScopes returns the scopes to which the comparison of two sites must be limited. A scope is the set
-// of repositories that a site's group subscribes to.
-//
-// If both sites have the same scope, no limit is needed, and the result is nil. A site of headquarters has all
-// repositories, so it adds no scope to the result.
+// of repositories that a site's group subscribes to. If both sites have the same scope, no limit is needed,
+// and the result is nil.
 func (a *app) differingScopes(ctx context.Context, c *client.Client, sites [2]string) ([]*catalogv1.Scope, error) {
-	var knownScopes []*catalogv1.Scope
-	var scopeOfSite [2]*catalogv1.Scope
-	for i, site := range sites {
-		siteView, err := client.Call(ctx, c.View, &adminv1.ViewRequest{Site: site})
-		if client.IsUnavailable(err) {
-			// Either the site or the called agent is unreachable. Call fetchSiteTags only for its error, which
-			// has the exit code exitPartial if the site is the unreachable one.
-			if _, siteErr := a.fetchSiteTags(ctx, c, &adminv1.VerifyRequest{Site: site}); siteErr != nil {
-				return nil, siteErr
-			}
-		}
-		if err != nil {
-			return nil, err
-		}
-
-		scopeOfSite[i] = siteView.GetScope()
-		if scopeOfSite[i] != nil {
-			knownScopes = append(knownScopes, scopeOfSite[i])
-		}
+	scopeA, err := a.fetchSiteScope(ctx, c, sites[0])
+	if err != nil {
+		return nil, err
 	}
-
-	if proto.Equal(scopeOfSite[0], scopeOfSite[1]) {
+	scopeB, err := a.fetchSiteScope(ctx, c, sites[1])
+	if err != nil {
+		return nil, err
+	}
+	if proto.Equal(scopeA, scopeB) {
 		return nil, nil
 	}
-	return knownScopes, nil
+
+	var limits []*catalogv1.Scope
+	for _, scope := range []*catalogv1.Scope{scopeA, scopeB} {
+		if scope != nil {
+			limits = append(limits, scope)
+		}
+	}
+	return limits, nil
+}
+
+// fetchSiteScope returns the scope of site. It is nil at headquarters, which has all repositories.
+func (a *app) fetchSiteScope(ctx context.Context, c *client.Client, site string) (*catalogv1.Scope, error) {
+	siteView, err := client.Call(ctx, c.View, &adminv1.ViewRequest{Site: site})
+	if client.IsUnavailable(err) {
+		// err does not tell whether the site or the called agent is unreachable. The error of fetchSiteTags
+		// does, and has the right exit code for each case, so prefer that one.
+		if _, siteErr := a.fetchSiteTags(ctx, c, &adminv1.VerifyRequest{Site: site}); siteErr != nil {
+			return nil, siteErr
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	return siteView.GetScope(), nil
 }

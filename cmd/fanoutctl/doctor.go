@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -48,26 +47,12 @@ Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 		},
 		ValidArgsFunction: a.completeSites(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			name := ""
+			if len(args) > 0 {
+				name = args[0]
+			}
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				var doc *view.Doctor
-				// args has at most one element. For a user who may view only one region, retryInRegion
-				// replaces an empty name by that region.
-				name := strings.Join(args, "")
-				err := retryInRegion(ctx, c, &name, func() (err error) {
-					doc, err = runChecks(ctx, c, req, name)
-					return err
-				})
-				if err != nil {
-					return err
-				}
-
-				if err := a.print(doc); err != nil {
-					return err
-				}
-				if doc.Count(view.CheckFail) > 0 {
-					return &exitError{code: exitFailed}
-				}
-				return nil
+				return a.runDoctor(ctx, c, req, name)
 			})
 		},
 	}
@@ -78,29 +63,63 @@ Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 	return cmd
 }
 
-// runChecks runs the checks of the site or group called name. If name is empty, it checks the agent's own
-// group.
-func runChecks(ctx context.Context, c *client.Client, req *adminv1.DoctorRequest, name string) (*view.Doctor, error) {
-	doc := &view.Doctor{SchemaVersion: view.SchemaVersion, Sites: []view.CheckedSite{}}
-	if name == "" || req.GetHere() || req.GetTestNotify() {
-		return doc, client.ReceiveEach(ctx, client.ResponseTimeout, c.Doctor, req, func(r *adminv1.DoctorResponse) error {
-			// An older agent ignores TestNotify, and runs its usual checks instead.
-			isUsualCheck := func(c *adminv1.Check) bool { return c.GetName() == "configuration" }
-			if req.GetTestNotify() && slices.ContainsFunc(r.GetChecks(), isUsualCheck) {
-				return &advice.Error{
-					What: "the agent of " + view.Clean(r.GetSite()) + " is too old for --test-notify",
-					Hint: "Upgrade it.",
-				}
-			}
-			doc.Add(r)
-			return nil
-		})
+// runDoctor runs the checks of the site or group called name, and prints the results. If name is empty, it
+// checks the agent's own group.
+func (a *app) runDoctor(ctx context.Context, c *client.Client, req *adminv1.DoctorRequest, name string) error {
+	// A user may be allowed to view only one region, which is a group with the groups below it. If the agent
+	// refuses such a user, retryInRegion sets an empty name to that region, and calls the function again.
+	var doc *view.Doctor
+	err := retryInRegion(ctx, c, &name, func() (err error) {
+		doc, err = runChecks(ctx, c, req, name)
+		return err
+	})
+	if err != nil {
+		return err
 	}
 
-	// Doctor covers only the agent's own group. Examine also reaches a site or a group below it.
+	if err := a.print(doc); err != nil {
+		return err
+	}
+	if doc.Count(view.CheckFail) > 0 {
+		return &exitError{code: exitFailed}
+	}
+	return nil
+}
+
+// runChecks chooses between two gRPC methods. Doctor covers only the agent's own group, and takes the flags in
+// req. Examine takes only a name, but also reaches the sites and groups below.
+func runChecks(ctx context.Context, c *client.Client, req *adminv1.DoctorRequest, name string) (*view.Doctor, error) {
+	// --here and --test-notify apply to the agent's own group, even if name was set to the user's region.
+	if name == "" || req.GetHere() || req.GetTestNotify() {
+		return checkOwnGroup(ctx, c, req)
+	}
+
+	doc := &view.Doctor{SchemaVersion: view.SchemaVersion, Sites: []view.CheckedSite{}}
 	resp, err := client.Call(ctx, c.Examine, &adminv1.ExamineRequest{Site: name})
-	for _, r := range resp.GetSites() {
-		doc.Add(r)
+	for _, site := range resp.GetSites() {
+		doc.Add(site)
 	}
 	return doc, err
+}
+
+// checkOwnGroup calls the gRPC method Doctor, which sends one response for each checked member.
+func checkOwnGroup(ctx context.Context, c *client.Client, req *adminv1.DoctorRequest) (*view.Doctor, error) {
+	doc := &view.Doctor{SchemaVersion: view.SchemaVersion, Sites: []view.CheckedSite{}}
+	err := client.ReceiveEach(ctx, client.ResponseTimeout, c.Doctor, req, func(site *adminv1.DoctorResponse) error {
+		// An older agent ignores TestNotify, and runs its usual checks instead.
+		if req.GetTestNotify() && hasUsualChecks(site) {
+			return &advice.Error{
+				What: "the agent of " + view.Clean(site.GetSite()) + " is too old for --test-notify",
+				Hint: "Upgrade it.",
+			}
+		}
+		doc.Add(site)
+		return nil
+	})
+	return doc, err
+}
+
+// hasUsualChecks reports whether site has run its usual checks, which include that of the configuration.
+func hasUsualChecks(site *adminv1.DoctorResponse) bool {
+	return slices.ContainsFunc(site.GetChecks(), func(check *adminv1.Check) bool { return check.GetName() == "configuration" })
 }
