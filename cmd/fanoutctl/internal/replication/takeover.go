@@ -13,12 +13,13 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A takeover makes sites in shadow mode deliver repositories in place of one of Harbor's replication rules. A
-// cutover creates the takeover, and adds a cutover note to the rule's description. Headquarters stores the
-// takeover in its access table, beside the grants.
+// A takeover makes sites deliver repositories in place of one of Harbor's replication rules, although the sites
+// are in shadow mode, in which they otherwise only compare and report. Headquarters stores the takeovers in its
+// access table, which also has the roles and grants.
 //
-// Somebody may later delete the rule in Harbor, or create it again with another name or without the note. So
-// this file works out which takeovers belong to which rules.
+// A cutover, the switch from a rule to fanout, creates the takeover. It also writes the takeover's name into the
+// rule's description, as the "cutover note". Somebody may later delete the rule in Harbor, or create it again
+// with another name or without the note. So this file works out which takeovers belong to which rules.
 //
 // The name of a takeover is RULE@HOST, because several Harbors may have rules of the same name. Older versions
 // used only RULE.
@@ -34,43 +35,61 @@ type takeover struct {
 // takeoversOf returns the takeovers in the access table, and also those that only sites report. A takeover can
 // be missing from the table because the user may not see the whole table, or because it has just ended and a
 // site has not stopped yet.
-func takeoversOf(table *catalogv1.Access, members []member) (all []takeover) {
-	findOrAdd := func(name string) *takeover {
-		i := slices.IndexFunc(all, func(t takeover) bool { return t.name == name })
-		if i < 0 {
-			i = len(all)
-			all = append(all, takeover{name: name})
-		}
-		return &all[i]
-	}
+func takeoversOf(table *catalogv1.Access, members []member) []takeover {
+	stored := storedTakeovers(table)
+	onlyReported := filter(reportedTakeovers(members), func(t takeover) bool {
+		return indexOfTakeover(stored, t.name) < 0
+	})
+	return append(stored, onlyReported...)
+}
 
-	for _, stored := range catalog.Takeovers(table) {
-		t := findOrAdd(stored.Rule)
-		t.repositories = append(t.repositories, stored.Repository)
-		if stored.At.After(t.changedAt) {
-			t.changedAt = stored.At
+// storedTakeovers returns the takeovers in the access table. The table has an entry for each repository
+// pattern, so entries with the same name are merged.
+func storedTakeovers(table *catalogv1.Access) (list []takeover) {
+	for _, entry := range catalog.Takeovers(table) {
+		i := indexOfTakeover(list, entry.Rule)
+		if i < 0 {
+			i = len(list)
+			list = append(list, takeover{name: entry.Rule})
 		}
-		for _, site := range stored.Sites {
+
+		t := &list[i]
+		t.repositories = append(t.repositories, entry.Repository)
+		if entry.At.After(t.changedAt) {
+			t.changedAt = entry.At
+		}
+		for _, site := range entry.Sites {
 			if !slices.Contains(t.sites, site) {
 				t.sites = append(t.sites, site)
 			}
 		}
 	}
+	return list
+}
 
+// reportedTakeovers returns the takeovers that the reachable sites report. A site reports only their names.
+func reportedTakeovers(members []member) (list []takeover) {
 	for _, m := range members {
 		if isUnreachable(m) {
 			continue
 		}
 		for _, name := range m.takeovers {
-			t := findOrAdd(name)
-			isInTable := len(t.repositories) > 0
-			if !isInTable { // otherwise the table has all its sites
-				t.sites = append(t.sites, m.Site)
+			if i := indexOfTakeover(list, name); i >= 0 {
+				list[i].sites = append(list[i].sites, m.Site)
+			} else {
+				list = append(list, takeover{name: name, sites: []string{m.Site}})
 			}
 		}
 	}
-	return all
+	return list
 }
+
+// indexOfTakeover returns the index of the takeover with the given name, or -1.
+func indexOfTakeover(list []takeover, name string) int {
+	return slices.IndexFunc(list, func(t takeover) bool { return t.name == name })
+}
+
+func (t takeover) hasKnownRepositories() bool { return len(t.repositories) > 0 }
 
 // isNamedAfter reports whether the takeover has the name of the rule, with or without a host.
 func (t takeover) isNamedAfter(rule harborRule) bool {
@@ -84,7 +103,7 @@ func (t takeover) isWithinSitesOf(rule harborRule) bool {
 
 // findTakeover returns the takeover with the given name, and reports whether it exists.
 func (s *state) findTakeover(name string) (takeover, bool) {
-	if i := slices.IndexFunc(s.takeovers, func(t takeover) bool { return t.name == name }); i >= 0 {
+	if i := indexOfTakeover(s.takeovers, name); i >= 0 {
 		return s.takeovers[i], true
 	}
 	return takeover{}, false
@@ -116,7 +135,8 @@ func (s *state) isForeign(t takeover) bool { return strings.Contains(t.name, "@"
 // hasEffect reports whether any site of a takeover may still need it. A site with a registry no longer needs
 // the takeover once it has left shadow mode.
 func (s *state) hasEffect(t takeover) bool {
-	return len(s.fabric.nonShadowSites(t.sites)) < len(t.sites)
+	allHaveLeftShadowMode := len(s.fabric.nonShadowSites(t.sites)) >= len(t.sites)
+	return !allHaveLeftShadowMode
 }
 
 // displayName returns the name by which users refer to a takeover.
@@ -139,7 +159,7 @@ func (s *state) supersededTakeovers(rule harborRule) []takeover {
 		if !s.isOwn(t) || !t.isWithinSitesOf(rule) {
 			return false
 		}
-		return len(t.repositories) > 0 && rules.CoverPatterns(rule.patterns, t.repositories)
+		return t.hasKnownRepositories() && rules.CoverPatterns(rule.patterns, t.repositories)
 	})
 }
 
@@ -157,8 +177,8 @@ func (s *state) takeoverOverlaps(t takeover, rule harborRule) bool {
 	}
 	commonSite := t.sites[i]
 
-	if len(t.repositories) == 0 {
-		// The takeover's repositories are not known, so only its name can be compared.
+	if !t.hasKnownRepositories() {
+		// Only its name can be compared.
 		return t.isNamedAfter(rule)
 	}
 	if rules.OverlapPatterns(t.repositories, rule.patterns) {
@@ -189,19 +209,22 @@ func (s *state) isReplaced(rule harborRule) bool {
 // not send them. That happens if somebody has changed the rule or reused its name. Both a cutover and an undo
 // end the delivery of these patterns.
 func (s *state) leftOverPatterns(rule harborRule) []string {
-	// If there is no such takeover, t has no repositories, and the result is empty.
-	t, _ := s.findTakeover(rule.takeoverName)
+	t, ok := s.findTakeover(rule.takeoverName)
+	if !ok {
+		return nil
+	}
 
-	// If the rule has no cutover note and omits a site of the takeover, even the patterns that the rule covers
-	// are left over.
-	sendsElsewhere := !rule.hasCutoverNote() && !t.isWithinSitesOf(rule)
+	// A plain name without wildcards delivers nothing unless headquarters has that repository.
+	delivered := filter(t.repositories, func(pattern string) bool {
+		return plan.IsPattern(pattern) || slices.Contains(s.repositories, pattern)
+	})
 
-	return filter(t.repositories, func(pattern string) bool {
-		// A plain name without wildcards delivers nothing unless headquarters has that repository.
-		mayMatch := plan.IsPattern(pattern) || slices.Contains(s.repositories, pattern)
-		if !mayMatch {
-			return false
-		}
-		return sendsElsewhere || !rules.CoverPatterns(rule.patterns, []string{pattern})
+	// A rule that lacks both the cutover note and a site of the takeover only shares the takeover's name.
+	// So all patterns are left over, even those that the rule covers.
+	if !rule.hasCutoverNote() && !t.isWithinSitesOf(rule) {
+		return delivered
+	}
+	return filter(delivered, func(pattern string) bool {
+		return !rules.CoverPatterns(rule.patterns, []string{pattern})
 	})
 }

@@ -109,7 +109,8 @@ type textBuilder struct{ strings.Builder }
 func (l *textBuilder) add(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
 	words := strings.TrimLeft(text, " ")
-	l.WriteString(text[:len(text)-len(words)] + view.Clean(words) + "\n")
+	indentation := strings.TrimSuffix(text, words)
+	l.WriteString(indentation + view.Clean(words) + "\n")
 }
 
 // addNames appends a line with names as the only argument for format. It does nothing if names is empty.
@@ -192,22 +193,29 @@ func (r Report) addUndecided(out *textBuilder) {
 	}
 
 	for _, ref := range r.Undecided {
-		for _, image := range ref.Images {
-			out.add("  %s: %s", ref.Ref, image)
-			if ref.Rollout == "" {
-				out.add("    %s", ref.commandToChoose(image))
-			}
-		}
-		if ref.Rollout != "" {
-			// A restored rollout decides this ref, so offer the rollout's commands instead of one for each
-			// image.
-			out.add("    fanoutctl rollout resume %s", ref.Rollout)
-			out.add("    fanoutctl rollout rollback %s", ref.Rollout)
-		}
+		ref.addChoices(out)
 	}
 
 	if more := r.UndecidedTotal - len(r.Undecided); more > 0 {
 		out.add("  and %d more, which this command lists after those", more)
+	}
+}
+
+// addChoices appends the images of an undecided ref, and the commands that choose among them.
+func (r Ref) addChoices(out *textBuilder) {
+	if r.Rollout != "" {
+		// A restored rollout decides this ref, so the choice is whether to resume it or to roll it back.
+		for _, image := range r.Images {
+			out.add("  %s: %s", r.Ref, image)
+		}
+		out.add("    fanoutctl rollout resume %s", r.Rollout)
+		out.add("    fanoutctl rollout rollback %s", r.Rollout)
+		return
+	}
+
+	for _, image := range r.Images {
+		out.add("  %s: %s", r.Ref, image)
+		out.add("    %s", r.commandToChoose(image))
 	}
 }
 

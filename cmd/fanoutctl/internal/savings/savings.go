@@ -48,28 +48,20 @@ type deltaTask struct {
 
 // Run computes the cost of an update from the image oldRef to the image newRef.
 func (j *Job) Run(ctx context.Context, oldRef, newRef string) (doc view.Savings, err error) {
-	var platforms registry.PlatformSelector
-	if j.Platform != "all" {
-		if platforms, err = registry.ParsePlatforms([]string{j.Platform}); err != nil {
-			return doc, &advice.Error{
-				Usage: true,
-				What:  fmt.Sprintf("--platform %q is not valid: write OS/ARCHITECTURE[/VARIANT], such as linux/arm64", j.Platform),
-			}
-		}
+	platforms, err := parsePlatform(j.Platform)
+	if err != nil {
+		return doc, err
 	}
-
 	if j.oldSource, err = parseSource(oldRef); err != nil {
 		return doc, err
 	}
 	if j.newSource, err = parseSource(newRef); err != nil {
 		return doc, err
 	}
+
 	for _, s := range []*source{j.oldSource, j.newSource} {
-		err := s.load(ctx, j, platforms)
-		if s.client != nil {
-			defer s.client.CloseIdleConnections()
-		}
-		if err != nil {
+		defer s.close()
+		if err := s.load(ctx, j, platforms); err != nil {
 			return doc, s.explain(err)
 		}
 	}
@@ -86,11 +78,27 @@ func (j *Job) Run(ctx context.Context, oldRef, newRef string) (doc view.Savings,
 		if err := j.measure(ctx, t); err != nil {
 			return doc, err
 		}
-		doc.SentBytes -= t.row.Bytes - t.row.SentBytes
+		savedBytes := t.row.Bytes - t.row.SentBytes
+		doc.SentBytes -= savedBytes
 		doc.RebuildSeconds += t.row.RebuildSeconds
 		doc.Factor = float64(doc.ChangedBytes) / float64(doc.SentBytes)
 	}
 	return doc, nil
+}
+
+// parsePlatform parses the value of Job.Platform.
+func parsePlatform(platform string) (registry.PlatformSelector, error) {
+	if platform == "all" {
+		return registry.PlatformSelector{}, nil // the zero selector selects all platforms
+	}
+	selector, err := registry.ParsePlatforms([]string{platform})
+	if err != nil {
+		return selector, &advice.Error{
+			Usage: true,
+			What:  fmt.Sprintf("--platform %q is not valid: write OS/ARCHITECTURE[/VARIANT], such as linux/arm64", platform),
+		}
+	}
+	return selector, nil
 }
 
 // plan returns the result as it would be without any deltas, and the deltas to try. Each task points to its
@@ -113,8 +121,8 @@ func (j *Job) plan() (doc view.Savings, tasks []deltaTask) {
 	}
 
 	for _, newImage := range j.newSource.images {
-		oldIndex := slices.IndexFunc(j.oldSource.images, newImage.Fits)
-		if oldIndex < 0 {
+		oldImage, ok := j.oldSource.imageForPlatformOf(newImage)
+		if !ok {
 			doc.NewPlatforms = append(doc.NewPlatforms, newImage.Platform)
 			continue
 		}
@@ -122,8 +130,10 @@ func (j *Job) plan() (doc view.Savings, tasks []deltaTask) {
 		rows := make([]view.SavingsLayer, len(newImage.Layers))
 		for i, layer := range newImage.Layers {
 			row := &rows[i]
-			*row = view.SavingsLayer{Digest: layer.Digest, Bytes: layer.Size, Reason: skipReasons[layer]}
-			if row.Reason != "" {
+			row.Digest = layer.Digest
+			row.Bytes = layer.Size
+			if reason, isSkipped := skipReasons[layer]; isSkipped {
+				row.Reason = reason
 				continue
 			}
 
@@ -136,7 +146,7 @@ func (j *Job) plan() (doc view.Savings, tasks []deltaTask) {
 				continue
 			}
 
-			bases := layerdelta.Candidates(j.oldSource.images[oldIndex], newImage, i)
+			bases := layerdelta.Candidates(oldImage, newImage, i)
 			if len(bases) == 0 {
 				row.Reason = view.NoDeltaBase
 				continue
@@ -162,19 +172,11 @@ func (j *Job) mostSimilarBase(ctx context.Context, target layerdelta.Blob, bases
 		return bases[0]
 	}
 
-	sketchOf := func(s *source, b layerdelta.Blob) layerdelta.Sketch {
-		if _, known := j.sketches[b]; !known {
-			// An error is ignored here, because making the delta reports it.
-			j.sketches[b], _ = layerdelta.SketchOf(ctx, j.opener(ctx, s, b))
-		}
-		return j.sketches[b]
-	}
-
+	targetSketch := j.sketchOf(ctx, j.newSource, target)
 	best := bases[0]
 	bestShare := -1.0 // lower than any real share
 	for _, b := range bases {
-		targetSketch := sketchOf(j.newSource, target)
-		share, unrelated := targetSketch.Similarity(sketchOf(j.oldSource, b))
+		share, unrelated := targetSketch.Similarity(j.sketchOf(ctx, j.oldSource, b))
 		if share > bestShare && !unrelated {
 			best = b
 			bestShare = share
@@ -184,6 +186,15 @@ func (j *Job) mostSimilarBase(ctx context.Context, target layerdelta.Blob, bases
 		}
 	}
 	return best
+}
+
+// sketchOf returns the sketch of a layer. It downloads the layer unless the sketch is cached.
+func (j *Job) sketchOf(ctx context.Context, s *source, layer layerdelta.Blob) layerdelta.Sketch {
+	if _, known := j.sketches[layer]; !known {
+		// An error is ignored here, because making the delta reports it.
+		j.sketches[layer], _ = layerdelta.SketchOf(ctx, j.opener(ctx, s, layer))
+	}
+	return j.sketches[layer]
 }
 
 // measure makes the delta of a layer within the default limits of an agent, and writes the outcome into
@@ -203,12 +214,7 @@ func (j *Job) measure(ctx context.Context, task deltaTask) error {
 		return j.oldSource.explain(err)
 	}
 	defer baseTar.Close()
-	blob, err := j.opener(ctx, j.oldSource, base)()
-	if err == nil {
-		err = layerdelta.Unpack(ctx, blob, base.Digest, baseTar)
-		blob.Close()
-	}
-	if err != nil {
+	if err := j.unpackBase(ctx, base, baseTar); err != nil {
 		return j.oldSource.explain(fmt.Errorf("layer %s: %w", digests.Short(base.Digest), err))
 	}
 
@@ -243,6 +249,17 @@ func (j *Job) measure(ctx context.Context, task deltaTask) error {
 		row.Reason = view.NoDeltaDifferent
 	}
 	return delta.Close()
+}
+
+// unpackBase downloads a layer of the old image, and writes it to dst without its compression.
+func (j *Job) unpackBase(ctx context.Context, base layerdelta.Blob, dst layerdelta.File) error {
+	open := j.opener(ctx, j.oldSource, base)
+	blob, err := open()
+	if err != nil {
+		return err
+	}
+	defer blob.Close()
+	return layerdelta.Unpack(ctx, blob, base.Digest, dst)
 }
 
 // opener returns a function that opens a layer. Reading from the layer reports the progress of the job.

@@ -64,88 +64,137 @@ func isLoopback(host string) bool {
 	return strings.HasSuffix("."+name, ".localhost") || net.ParseIP(name).IsLoopback()
 }
 
-// connect creates the registry client, which refuses all writes, and returns the manifest of the source. It
-// falls back to plain HTTP only if TLS gets no answer, and only for a loopback host or an insecure job.
-func (s *source) connect(ctx context.Context, j *Job) (m registry.Manifest, err error) {
+// connect creates the registry client, and returns the manifest of the source. It falls back to plain HTTP
+// only if TLS gets no answer, and only for a loopback host or an insecure job.
+func (s *source) connect(ctx context.Context, j *Job) (registry.Manifest, error) {
+	m, err := s.connectTo(ctx, j, "https://"+s.Host)
 	allowsPlainHTTP := j.Insecure || isLoopback(s.Host)
-	for _, scheme := range []string{"https://", "http://"} {
-		s.client, err = registry.New(registry.Config{
-			URL:                scheme + s.Host,
-			CAFile:             j.CAFile,
-			InsecureSkipVerify: j.Insecure,
-			MayWrite:           func(string) (func(), bool) { return nil, false },
-		})
-		if err != nil {
-			return m, err
-		}
-
-		m, err = s.client.Manifest(ctx, s.Repository, cmp.Or(s.Digest, s.Tag))
-		registryErr, _ := errors.AsType[*registry.Error](err)
-		gotNoResponse := registryErr != nil && registryErr.Status == 0
-		connectionFailed := gotNoResponse && !isUntrusted(err)
-		if !connectionFailed || !allowsPlainHTTP {
-			break
-		}
+	if allowsPlainHTTP && gotNoAnswer(err) {
+		return s.connectTo(ctx, j, "http://"+s.Host)
 	}
 	return m, err
+}
+
+// connectTo sets s.client to a client for registryURL that refuses all writes, and returns the manifest of
+// the source.
+func (s *source) connectTo(ctx context.Context, j *Job, registryURL string) (m registry.Manifest, err error) {
+	s.client, err = registry.New(registry.Config{
+		URL:                registryURL,
+		CAFile:             j.CAFile,
+		InsecureSkipVerify: j.Insecure,
+		MayWrite:           func(string) (func(), bool) { return nil, false },
+	})
+	if err != nil {
+		return m, err
+	}
+	return s.client.Manifest(ctx, s.Repository, cmp.Or(s.Digest, s.Tag))
+}
+
+// close closes the connections to the registry, if there are any.
+func (s *source) close() {
+	if s.client != nil {
+		s.client.CloseIdleConnections()
+	}
+}
+
+// gotNoAnswer reports whether a request has failed before the registry answered. A certificate counts as an
+// answer, even if it is not trusted.
+func gotNoAnswer(err error) bool {
+	if isUntrusted(err) {
+		return false
+	}
+	registryErr, ok := errors.AsType[*registry.Error](err)
+	return ok && registryErr.Status == 0 // there was no HTTP response
 }
 
 // isUntrusted reports whether err is a failed verification of the registry's certificate.
 func isUntrusted(err error) bool { return errors.As(err, new(*tls.CertificateVerificationError)) }
 
-// load reads the images of the selected platforms.
+// load connects to the registry, and reads the images of the selected platforms into s.images.
 func (s *source) load(ctx context.Context, j *Job, platforms registry.PlatformSelector) error {
-	topManifest, err := s.connect(ctx, j)
+	top, err := s.connect(ctx, j)
 	if err != nil {
 		return err
 	}
-	if platforms.SelectsNone(topManifest.Content) {
-		available := strings.Join(registry.Platforms(topManifest.Content), ", ")
+	if platforms.SelectsNone(top.Content) {
+		available := strings.Join(registry.Platforms(top.Content), ", ")
 		return fmt.Errorf("it has no image for %s, only for %s", platforms, available)
 	}
 
-	manifests := map[string][]byte{}
-	getManifest := func(ctx context.Context, digest string) (registry.Manifest, error) {
-		if digest == topManifest.Digest {
-			return topManifest, nil
-		}
-		return s.client.Manifest(ctx, s.Repository, digest)
+	manifests, err := s.fetchManifests(ctx, top, platforms)
+	if err != nil {
+		return err
 	}
-	storeManifest := func(_ *registry.Descriptor, image registry.Manifest, _ registry.Parsed) error {
-		manifests[image.Digest] = image.Content
-		return nil
-	}
-	err = platforms.Walk(ctx, getManifest, &registry.Descriptor{Digest: topManifest.Digest}, storeManifest)
+	// Images needs no platform filter, because it skips the manifests that were not fetched.
+	lookUp := func(digest string) ([]byte, error) { return manifests[digest], nil }
+	images, err := layerdelta.Images(top.Digest, "" /* platform */, lookUp)
 	if err != nil {
 		return err
 	}
 
-	// Walk has fetched only the manifests of the selected platforms, and Images skips the others. So Images
-	// needs no platform filter. Its error is returned after the loop.
-	storedManifest := func(digest string) ([]byte, error) { return manifests[digest], nil }
-	images, err := layerdelta.Images(topManifest.Digest, "" /* platform */, storedManifest)
 	for _, image := range images {
-		if image.Platform == "unknown/unknown" {
-			// This is an attestation, and not an image.
-			continue
+		if err := s.addImage(ctx, image); err != nil {
+			return err
 		}
-		if image.Platform == "" {
-			// Read the platform from the config, or the image would be compared with every image of an index.
-			if image.Platform, err = s.platformOf(ctx, image.Config); err != nil {
-				return err
-			}
-		}
-		// Normalize the name of the platform.
-		if p, err := registry.ParsePlatforms([]string{image.Platform}); err == nil {
-			image.Platform = p.String()
-		}
-		s.images = append(s.images, image)
 	}
-
-	if err == nil && len(s.images) == 0 {
+	if len(s.images) == 0 {
 		return errors.New("it has no layers")
 	}
-	return err
+	return nil
+}
+
+// fetchManifests returns the content of top and of its manifests for the selected platforms, by digest.
+func (s *source) fetchManifests(
+	ctx context.Context, top registry.Manifest, platforms registry.PlatformSelector,
+) (map[string][]byte, error) {
+	fetch := func(ctx context.Context, digest string) (registry.Manifest, error) {
+		if digest == top.Digest {
+			return top, nil
+		}
+		return s.client.Manifest(ctx, s.Repository, digest)
+	}
+
+	manifests := map[string][]byte{}
+	collect := func(_ *registry.Descriptor, m registry.Manifest, _ registry.Parsed) error {
+		manifests[m.Digest] = m.Content
+		return nil
+	}
+	err := platforms.Walk(ctx, fetch, &registry.Descriptor{Digest: top.Digest}, collect)
+	return manifests, err
+}
+
+// addImage appends an image to s.images, with the normalized name of its platform. It skips attestations,
+// which an index lists like images.
+func (s *source) addImage(ctx context.Context, image layerdelta.Image) error {
+	const attestationPlatform = "unknown/unknown"
+	if image.Platform == attestationPlatform {
+		return nil
+	}
+
+	// An image without a platform would be compared with every image of an index, so consult its config.
+	if image.Platform == "" {
+		platform, err := s.platformOf(ctx, image.Config)
+		if err != nil {
+			return err
+		}
+		image.Platform = platform
+	}
+	if normalized, err := registry.ParsePlatforms([]string{image.Platform}); err == nil {
+		image.Platform = normalized.String()
+	}
+
+	s.images = append(s.images, image)
+	return nil
+}
+
+// imageForPlatformOf returns the first image of s whose platform fits that of other.
+func (s *source) imageForPlatformOf(other layerdelta.Image) (layerdelta.Image, bool) {
+	for _, image := range s.images {
+		if other.Fits(image) {
+			return image, true
+		}
+	}
+	return layerdelta.Image{}, false
 }
 
 // platformOf returns the platform that the config of an image names, or "" if it names none.
@@ -173,8 +222,15 @@ func (s *source) explain(err error) error {
 		p.Hint = "Give the authority of the certificate with --ca-file, or use --insecure."
 	case errors.Is(err, registry.ErrUnavailable):
 		p.Hint = "Check the host. A registry on another machine needs --insecure for plain HTTP."
-	case errors.As(err, new(*fs.PathError)) && s.client != nil:
+	case s.isTempFileError(err):
 		p.Hint = "Set TMPDIR to a directory with space for the unpacked layer."
 	}
 	return p
+}
+
+// isTempFileError reports whether err concerns a temporary file. The only other file is the CA file, which is
+// read before the client exists.
+func (s *source) isTempFileError(err error) bool {
+	_, isFileError := errors.AsType[*fs.PathError](err)
+	return isFileError && s.client != nil
 }

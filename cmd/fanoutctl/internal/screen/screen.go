@@ -88,41 +88,28 @@ type Frame struct {
 	out  io.Writer
 	caps Caps
 
-	// The following fields describe the text that was drawn last.
-
-	lineCount int
-	lastLines []string
-	width     int // the width of the terminal at that time
+	drawnLines []string // the text that was drawn last; the cursor is on the line below it
+	drawnWidth int      // the width of the terminal at that time
 }
 
 // NewFrame returns a frame on w, which must be a terminal.
 func NewFrame(w io.Writer, caps Caps) *Frame { return &Frame{out: w, caps: caps} }
 
-// Draw replaces the text. It writes only changed lines, to avoid flicker. Lines that are too long are cut,
-// because a wrapped line would take more than one line on the terminal.
+// Draw replaces the text. It writes only changed lines, to avoid flicker.
 func (f *Frame) Draw(text string) error {
 	width, height := f.caps.Size()
-	lines := strings.Split(strings.TrimSuffix(text, "\n"), "\n")
-
-	// The text must fit on the screen. If it is too long, cut it so that two lines remain: one for a notice,
-	// and one for the cursor.
-	if height > 2 && len(lines) > height-1 {
-		hidden := len(lines) - (height - 2)
-		lines = append(lines[:height-2:height-2], fmt.Sprintf("… %d more lines; enlarge the window to see them", hidden))
-	}
-	for i := range lines {
-		lines[i] = Clip(lines[i], width)
-	}
-	if f.lineCount > 0 && width == f.width && slices.Equal(lines, f.lastLines) {
+	lines := fitToScreen(text, width, height)
+	isSameWidth := width == f.drawnWidth // after a resize, all lines are drawn again
+	if isSameWidth && slices.Equal(lines, f.drawnLines) {
 		return nil
 	}
 
 	var buf strings.Builder
-	if f.lineCount > 0 {
-		fmt.Fprintf(&buf, cursorUpFormat, f.lineCount)
+	if len(f.drawnLines) > 0 {
+		fmt.Fprintf(&buf, cursorUpFormat, len(f.drawnLines))
 	}
 	for i, line := range lines {
-		isUnchanged := width == f.width && i < f.lineCount && line == f.lastLines[i]
+		isUnchanged := isSameWidth && i < len(f.drawnLines) && line == f.drawnLines[i]
 		if isUnchanged {
 			buf.WriteByte('\n')
 			continue
@@ -130,15 +117,32 @@ func (f *Frame) Draw(text string) error {
 		// Erase first. Erasing after a line of full width would remove its last character.
 		buf.WriteString(eraseLine + line + "\n")
 	}
-	if len(lines) < f.lineCount {
+	if len(lines) < len(f.drawnLines) {
 		buf.WriteString(eraseBelow)
 	}
 
-	f.lineCount = len(lines)
-	f.lastLines = lines
-	f.width = width
+	f.drawnLines = lines
+	f.drawnWidth = width
 	_, err := io.WriteString(f.out, buf.String())
 	return err
+}
+
+// fitToScreen splits text into lines, and replaces those that do not fit on the screen by a notice. It cuts
+// long lines, because a wrapped line would take more than one line on the terminal.
+func fitToScreen(text string, width, height int) []string {
+	lines := strings.Split(strings.TrimSuffix(text, "\n"), "\n")
+
+	maxLines := height - 1 // the cursor needs a line
+	kept := maxLines - 1   // and so does the notice; this is negative if the height is unknown
+	if len(lines) > maxLines && kept > 0 {
+		notice := fmt.Sprintf("… %d more lines; enlarge the window to see them", len(lines)-kept)
+		lines = append(lines[:kept], notice)
+	}
+
+	for i := range lines {
+		lines[i] = Clip(lines[i], width)
+	}
+	return lines
 }
 
 // Clip cuts a line to a width in columns. Escape sequences do not count. A width of 0 means no limit.

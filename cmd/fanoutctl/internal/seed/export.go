@@ -40,7 +40,7 @@ const reserveFile = tempDir + "/reserve"
 const noTimeout = 0
 
 var (
-	// errDiskFull tells exportImage that a file does not fit. It does not end the export.
+	// errDiskFull means that a file does not fit. It does not end the export.
 	errDiskFull       = errors.New("the disk is full")
 	errDigestMismatch = errors.New("the agent sent content that does not match its digest; 'fanoutctl verify' checks its registry")
 )
@@ -162,15 +162,7 @@ func (j *Job) Export(ctx context.Context, group string, earlierDisks []string) (
 // exportImages records the group on the disk, reserves space for the metadata, and writes the images. It stops at the
 // first error. A full disk is not an error.
 func (j *Job) exportImages(ctx context.Context, group string, images []*seedv1.ListSeedResponse) error {
-	// The reserve is twice as large as the metadata, so that a second run finds enough space on a full disk.
-	const (
-		reserveBase        = 512 << 10
-		reservePerManifest = 1024
-		reservePerBlob     = 160
-	)
-	reserveBytes := int64(reserveBase)
 	for _, image := range images {
-		reserveBytes += reservePerManifest*int64(len(image.GetManifests())) + reservePerBlob*int64(len(image.GetBlobs()))
 		for _, b := range image.GetBlobs() {
 			j.totalBytes += b.GetSize()
 		}
@@ -179,7 +171,7 @@ func (j *Job) exportImages(ctx context.Context, group string, images []*seedv1.L
 	if err := j.addGroup(group); err != nil {
 		return err
 	}
-	if err := j.reserveSpace(reserveBytes); err != nil {
+	if err := j.reserveSpace(reserveSize(images)); err != nil {
 		return err
 	}
 
@@ -290,6 +282,21 @@ func (j *Job) createLayout(ctx context.Context) (err error) {
 	return err
 }
 
+// reserveSize returns the size of reserveFile. It is twice as large as the metadata of the images, so that a
+// second run finds enough space on a full disk.
+func reserveSize(images []*seedv1.ListSeedResponse) int64 {
+	const (
+		baseBytes        = 512 << 10
+		bytesPerManifest = 1024
+		bytesPerBlob     = 160
+	)
+	size := int64(baseBytes)
+	for _, image := range images {
+		size += bytesPerManifest*int64(len(image.GetManifests())) + bytesPerBlob*int64(len(image.GetBlobs()))
+	}
+	return size
+}
+
 // reserveSpace writes reserveFile with the given size. If that does not fit, it records that no blob fits
 // either, and returns nil.
 func (j *Job) reserveSpace(size int64) error {
@@ -319,8 +326,6 @@ func isDiskFull(err error) bool {
 
 // exportImage writes the blobs of an image, the smallest first, and then its manifests. Once the free space is
 // known, it writes an image only if all its blobs fit, so that few images are split between disks.
-//
-// It first calls pruneDamagedFiles, which marks the intact files on the disk in j.disk.verified.
 func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) error {
 	if image.GetProblem() != "" {
 		j.addProblem(image.GetRef(), "" /* blob */, image.GetProblem())
@@ -334,53 +339,87 @@ func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) e
 		return err
 	}
 
-	isFull := neededBytes > j.maxFreeBytes
-	for i, b := range slices.Concat(image.GetBlobs(), image.GetManifests()) {
-		isManifest := i >= len(image.GetBlobs())
-		wasPresent := j.disk.verified[b.GetDigest()]
-		doneBefore := j.doneBytes
-
-		var err error
-		switch {
-		case wasPresent:
-			// There is nothing to write.
-		case isFull:
-			err = errDiskFull
-		default:
-			req := &seedv1.ReadSeedRequest{Ref: image.GetRef(), Digest: b.GetDigest(), Manifest: isManifest}
-			err = j.exportFile(ctx, req, b.GetSize())
-		}
-		isFull = isFull || errors.Is(err, errDiskFull)
-
-		// Neither a problem with this file alone nor a full disk ends the export.
-		reason, isProblem := fileProblem(err, b.GetSize())
-		if err != nil && !isProblem && !errors.Is(err, errDiskFull) {
+	w := imageWriter{job: j, ref: image.GetRef(), isFull: neededBytes > j.maxFreeBytes}
+	for _, blob := range image.GetBlobs() {
+		outcome, err := w.write(ctx, blob, false /* isManifest */)
+		if err != nil {
 			return err
 		}
-
-		// Record the outcome.
-		switch {
-		case isProblem:
-			j.addProblem(image.GetRef(), b.GetDigest(), reason)
-		case isManifest:
-		// An import does not need manifests, so they are not counted.
-		case errors.Is(err, errDiskFull):
-			j.countNotTransferred(image.GetRef(), b.GetSize())
-		case wasPresent:
-			countBlob(&j.doc.Present, b.GetSize())
-		default:
-			countBlob(&j.doc.Copied, b.GetSize())
-		}
-
-		// Each blob adds exactly its size to the progress, however much of it was written, so undo what
-		// exportFile has added. pruneDamagedFiles has already added the blobs that were present.
-		j.doneBytes = doneBefore
-		if !isManifest && !wasPresent {
-			j.advance(b.GetSize())
+		j.recordBlob(image.GetRef(), blob.GetSize(), outcome)
+	}
+	// An import does not need manifests, so the result does not count them.
+	for _, manifest := range image.GetManifests() {
+		if _, err := w.write(ctx, manifest, true /* isManifest */); err != nil {
+			return err
 		}
 	}
 
 	return j.exportWrapper(ctx, image)
+}
+
+// fileOutcome is what an export has done with one blob or manifest.
+type fileOutcome int
+
+const (
+	fileFailed  fileOutcome = iota // it could not be exported
+	filePresent                    // the disk had it already
+	fileCopied                     // it was written to the disk
+	fileLeftOut                    // the disk is too full
+)
+
+// imageWriter writes the files of one image, until one of them does not fit.
+type imageWriter struct {
+	job    *Job
+	ref    string
+	isFull bool // no more files of this image are written
+}
+
+// write exports a blob or manifest, unless the disk has it or is full. A problem with this file alone is added
+// to the result. An error is returned only if it must end the export.
+func (w *imageWriter) write(ctx context.Context, file *catalogv1.Descriptor, isManifest bool) (fileOutcome, error) {
+	j := w.job
+	if j.disk.verified[file.GetDigest()] {
+		return filePresent, nil
+	}
+	if w.isFull {
+		return fileLeftOut, nil
+	}
+
+	// The progress moves during the download, but only recordBlob decides how much of it stays.
+	doneBefore := j.doneBytes
+	req := &seedv1.ReadSeedRequest{Ref: w.ref, Digest: file.GetDigest(), Manifest: isManifest}
+	err := j.exportFile(ctx, req, file.GetSize())
+	j.doneBytes = doneBefore
+
+	if err == nil {
+		return fileCopied, nil
+	}
+	if errors.Is(err, errDiskFull) {
+		w.isFull = true
+		return fileLeftOut, nil
+	}
+	if reason, ok := fileProblem(err, file.GetSize()); ok {
+		j.addProblem(w.ref, file.GetDigest(), reason)
+		return fileFailed, nil
+	}
+	return fileFailed, err
+}
+
+// recordBlob counts a blob in the result. It adds the blob's whole size to the progress, however much of it
+// was written.
+func (j *Job) recordBlob(ref string, size int64, outcome fileOutcome) {
+	switch outcome {
+	case filePresent:
+		countBlob(&j.doc.Present, size)
+		return // pruneDamagedFiles has added it to the progress
+	case fileCopied:
+		countBlob(&j.doc.Copied, size)
+	case fileLeftOut:
+		j.countNotTransferred(ref, size)
+	case fileFailed:
+		// The result lists it as a problem.
+	}
+	j.advance(size)
 }
 
 // fileProblem reports whether err concerns only one file of the given size, and returns the reason for the user.
@@ -396,31 +435,40 @@ func fileProblem(err error, size int64) (reason string, ok bool) {
 	return "", false
 }
 
-// pruneDamagedFiles verifies the files of an image that are already on the disk, and removes the damaged ones. It adds the
-// intact blobs to the progress, and returns the total size of the blobs that must still be written.
+// pruneDamagedFiles verifies the files of an image that are already on the disk. It removes the damaged ones,
+// which only waste space, and marks the intact ones in j.disk.verified. It adds the intact blobs to the
+// progress, and returns the total size of the blobs that must still be written.
 func (j *Job) pruneDamagedFiles(ctx context.Context, image *seedv1.ListSeedResponse) (neededBytes int64, _ error) {
-	for i, b := range slices.Concat(image.GetBlobs(), image.GetManifests()) {
-		isBlob := i < len(image.GetBlobs())
-
-		// checkBlob advances the progress while it reads, but only an intact blob should count. So compute the
-		// right value in done, and set it afterwards.
-		done := j.doneBytes
-		isIntact := j.checkBlob(ctx, j.disk, b, j.advance)
-		switch {
-		case isIntact && isBlob:
-			done += b.GetSize()
-		case ctx.Err() != nil:
-			return 0, ctx.Err()
-		case !isIntact:
-			// The file is missing or damaged. Remove a damaged file, since it only wastes space.
-			_ = j.disk.Remove(blobPath(b.GetDigest()))
-			if isBlob {
-				neededBytes += b.GetSize()
-			}
+	for _, blob := range image.GetBlobs() {
+		if j.hasIntactFile(ctx, blob) {
+			j.doneBytes += blob.GetSize()
+			continue
 		}
-		j.doneBytes = done
+		if err := ctx.Err(); err != nil {
+			return 0, err // the check was interrupted, so the file may be intact
+		}
+		_ = j.disk.Remove(blobPath(blob.GetDigest()))
+		neededBytes += blob.GetSize()
+	}
+
+	for _, manifest := range image.GetManifests() {
+		isIntact := j.hasIntactFile(ctx, manifest)
+		if err := ctx.Err(); err != nil {
+			return 0, err
+		}
+		if !isIntact {
+			_ = j.disk.Remove(blobPath(manifest.GetDigest()))
+		}
 	}
 	return neededBytes, nil
+}
+
+// hasIntactFile checks a file on j.disk. The progress moves while the file is read, and is then set back.
+func (j *Job) hasIntactFile(ctx context.Context, file *catalogv1.Descriptor) bool {
+	doneBefore := j.doneBytes
+	isIntact := j.checkBlob(ctx, j.disk, file, j.advance)
+	j.doneBytes = doneBefore
+	return isIntact
 }
 
 // exportWrapper writes the wrapper of a tagged image in Docker's format. The wrapper is an OCI index that
@@ -449,44 +497,53 @@ func (j *Job) exportWrapper(ctx context.Context, image *seedv1.ListSeedResponse)
 	return err
 }
 
-// exportFile writes one blob or manifest to a partial file, and renames that file once it is complete and
-// verified. It continues an existing partial file, and keeps the partial file if the export is interrupted. It
-// returns errDiskFull if the file does not fit.
+// exportFile writes one blob or manifest. It continues an existing partial file, and keeps the partial file if
+// the export is interrupted. It returns errDiskFull if the file does not fit.
 func (j *Job) exportFile(ctx context.Context, req *seedv1.ReadSeedRequest, size int64) error {
-	temp := path.Join(tempDir, digests.Hex(req.GetDigest()))
-	name := blobPath(req.GetDigest())
-
-	var written int64
-	f, err := j.disk.OpenFile(temp, os.O_RDWR|os.O_CREATE, 0o644)
+	partial := path.Join(tempDir, digests.Hex(req.GetDigest()))
+	written, err := j.completeAndRename(ctx, partial, req, size)
 	if err == nil {
-		written, err = j.completeFile(ctx, f, req, size)
-		err = cmp.Or(err, f.Close())
-	}
-	if err == nil {
-		err = j.disk.MkdirAll(path.Dir(name), 0o755)
-	}
-	if err == nil {
-		err = j.disk.Rename(temp, name)
+		j.maxFreeBytes -= size
+		j.disk.verified[req.GetDigest()] = true
+		return nil
 	}
 
 	if isDiskFull(err) || errors.Is(err, errDigestMismatch) || errors.Is(err, syscall.EFBIG) {
 		// The partial file is useless. If it can't be removed now, the end of the export removes it.
-		_ = j.disk.Remove(temp)
+		_ = j.disk.Remove(partial)
 	}
-	switch {
-	case errors.Is(err, errDigestMismatch) && req.GetOffset() > 0:
-		// A power failure may have damaged the partial file that was continued, so start again without it.
+
+	wasContinued := req.GetOffset() > 0 // completeFile has set the offset
+	if wasContinued && errors.Is(err, errDigestMismatch) {
+		// A power failure may have damaged the partial file, so start again without it.
 		return j.exportFile(ctx, req, size)
-	case isDiskFull(err):
+	}
+	if isDiskFull(err) {
 		// The disk was full after the written bytes, so at most that much is free. The bound is kept below
 		// size, because the file did not fit.
 		j.maxFreeBytes = min(written, size-1)
 		return errDiskFull
-	case err == nil:
-		j.maxFreeBytes -= size
-		j.disk.verified[req.GetDigest()] = true
 	}
 	return err
+}
+
+// completeAndRename completes the file partial, which it creates if necessary, and gives it its final name. It
+// returns the size that the file has reached, even with an error.
+func (j *Job) completeAndRename(ctx context.Context, partial string, req *seedv1.ReadSeedRequest, size int64) (int64, error) {
+	f, err := j.disk.OpenFile(partial, os.O_RDWR|os.O_CREATE, 0o644)
+	if err != nil {
+		return 0, err
+	}
+	written, err := j.completeFile(ctx, f, req, size)
+	if err := cmp.Or(err, f.Close()); err != nil {
+		return written, err
+	}
+
+	name := blobPath(req.GetDigest())
+	if err := j.disk.MkdirAll(path.Dir(name), 0o755); err != nil {
+		return written, err
+	}
+	return written, j.disk.Rename(partial, name)
 }
 
 // completeFile downloads the rest of a partial file, verifies the whole content and syncs it. It sets
@@ -501,7 +558,11 @@ func (j *Job) completeFile(ctx context.Context, file *os.File, req *seedv1.ReadS
 	// Hash what the file already has. That also moves its position to the end, where the download continues.
 	written, err := io.Copy(hash, file)
 	req.Offset = written
-	if err == nil && written < size {
+	if err != nil {
+		return written, err
+	}
+
+	if written < size {
 		j.advance(written)
 		err = client.ReceiveEach(ctx, noTimeout, j.Agent.ReadSeed, req, func(part *seedv1.ReadSeedResponse) error {
 			if written+int64(len(part.GetData())) > size {
@@ -513,12 +574,12 @@ func (j *Job) completeFile(ctx context.Context, file *os.File, req *seedv1.ReadS
 			j.advance(int64(n))
 			return err
 		})
+		if err != nil {
+			return written, err
+		}
 	}
 
-	switch {
-	case err != nil:
-		return written, err
-	case digests.Sum(hash) != req.GetDigest():
+	if digests.Sum(hash) != req.GetDigest() {
 		return written, errDigestMismatch
 	}
 	return written, file.Sync()
