@@ -47,7 +47,7 @@ func (j *Job) Import(ctx context.Context) (_ view.Seed, refused bool, err error)
 	}
 	j.advance(j.totalBytes) // completes the progress, which advance limits to the total
 
-	// Report what the agent still lacks.
+	// Report what the agent still lacks. If the listing fails midway, report the part that has arrived.
 	images, err = j.listMissing(ctx, agentsOwnGroup)
 	for _, image := range images {
 		if image.GetProblem() != "" {
@@ -63,57 +63,75 @@ func (j *Job) Import(ctx context.Context) (_ view.Seed, refused bool, err error)
 // serveImport runs the stream of an import until the agent ends it. The agent drives the import: it requests
 // ranges of blobs, and reports the outcome for each blob.
 func (j *Job) serveImport(ctx context.Context) (refused bool, _ error) {
-	// The inventory lists the blobs that this disk should have. A missing file is a problem only if it is listed
-	// there, since any other blob may be on another disk. The inventory is optional, so the error is ignored.
-	expected, _ := readInventory(filepath.Join(j.Dir, InventoryFile))
+	// The inventory lists the blobs that this disk should have. It is optional, so the error is ignored.
+	inventory, _ := readInventory(filepath.Join(j.Dir, InventoryFile))
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := j.Agent.ImportSeed(ctx)
-	for err == nil {
-		var msg *seedv1.ImportSeedResponse
-		if msg, err = stream.Recv(); err != nil {
-			break
+	if err != nil {
+		return false, ignoreEOF(err)
+	}
+
+	for {
+		msg, err := stream.Recv()
+		if err != nil {
+			return refused, ignoreEOF(err)
 		}
 
-		digest := msg.GetBlob().GetDigest()
-		addFileProblem := func(reason string) {
-			j.addProblem(msg.GetRef(), filepath.Join(j.Dir, blobPath(digest)), reason)
-		}
 		switch msg.GetKind() {
 		case seedv1.ImportSeedResponse_KIND_IMPORTED:
 			countBlob(&j.doc.Copied, msg.GetBlob().GetSize())
 		case seedv1.ImportSeedResponse_KIND_DAMAGED:
-			addFileProblem("the file is damaged: its content does not match its name")
+			j.addFileProblem(msg, "the file is damaged: its content does not match its name")
 		case seedv1.ImportSeedResponse_KIND_REFUSED:
 			refused = true
-			j.addProblem(msg.GetRef(), digest, msg.GetReason())
+			j.addProblem(msg.GetRef(), msg.GetBlob().GetDigest(), msg.GetReason())
 		case seedv1.ImportSeedResponse_KIND_READ:
-			if !digests.Valid(digest) || msg.GetLength() < 0 || msg.GetLength() > maxReadBytes {
-				return refused, fmt.Errorf("the agent asks for %d bytes of %q, which is not valid", msg.GetLength(), digest)
-			}
-
-			data, readErr := j.readRange(msg)
-			if errors.Is(readErr, fs.ErrNotExist) {
-				if expected[digest] {
-					addFileProblem("the file is missing")
-				}
-			} else if readErr != nil {
-				addFileProblem(readErr.Error())
-			}
-			j.advance(int64(len(data)))
-
-			err = stream.Send(&seedv1.ImportSeedRequest{Data: data, Absent: readErr != nil})
-			if errors.Is(err, io.EOF) {
-				err = nil // the stream has ended, and the next Recv returns the reason
+			if err := j.serveRead(stream, msg, inventory); err != nil {
+				return refused, err
 			}
 		}
 	}
+}
 
-	if errors.Is(err, io.EOF) {
-		return refused, nil
+// serveRead sends the agent the range that msg requests. If the range can't be read, it tells the agent that
+// the blob is absent, and the import continues.
+func (j *Job) serveRead(
+	stream seedv1.SeedService_ImportSeedClient, msg *seedv1.ImportSeedResponse, inventory map[string]bool,
+) error {
+	digest := msg.GetBlob().GetDigest()
+	if !digests.Valid(digest) || msg.GetLength() < 0 || msg.GetLength() > maxReadBytes {
+		return fmt.Errorf("the agent asks for %d bytes of %q, which is not valid", msg.GetLength(), digest)
 	}
-	return refused, err
+
+	data, readErr := j.readRange(msg)
+	switch {
+	case errors.Is(readErr, fs.ErrNotExist):
+		// A blob that is not in the inventory may be on another disk, so its absence is no problem.
+		if inventory[digest] {
+			j.addFileProblem(msg, "the file is missing")
+		}
+	case readErr != nil:
+		j.addFileProblem(msg, readErr.Error())
+	}
+	j.advance(int64(len(data)))
+
+	// If the stream has ended, Send returns io.EOF, and the next Recv returns the reason.
+	return ignoreEOF(stream.Send(&seedv1.ImportSeedRequest{Data: data, Absent: readErr != nil}))
+}
+
+// addFileProblem adds a problem with the file of the blob that msg is about.
+func (j *Job) addFileProblem(msg *seedv1.ImportSeedResponse, reason string) {
+	file := filepath.Join(j.Dir, blobPath(msg.GetBlob().GetDigest()))
+	j.addProblem(msg.GetRef(), file, reason)
+}
+
+func ignoreEOF(err error) error {
+	if errors.Is(err, io.EOF) {
+		return nil
+	}
+	return err
 }
 
 // readRange reads the range of a blob that the agent requests.

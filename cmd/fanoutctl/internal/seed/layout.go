@@ -83,14 +83,23 @@ func (l layout) isIntact(ctx context.Context, b *catalogv1.Descriptor, progress 
 	}
 	defer f.Close()
 
-	hash := digests.New(b.GetDigest())
-	for err == nil && ctx.Err() == nil {
-		var n int64
-		n, err = io.CopyN(hash, f, maxReadBytes)
+	ok := matchesDigest(ctx, f, b.GetDigest(), progress)
+	l.verified[b.GetDigest()] = ok
+	return ok
+}
+
+// matchesDigest reports whether r can be read to its end, and its content has the digest want. It reads in
+// parts, so that it can report progress and stop when ctx ends.
+func matchesDigest(ctx context.Context, r io.Reader, want string, progress func(int64)) bool {
+	hash := digests.New(want)
+	for ctx.Err() == nil {
+		n, err := io.CopyN(hash, r, maxReadBytes)
 		progress(n)
+		if err != nil {
+			return errors.Is(err, io.EOF) && digests.Sum(hash) == want
+		}
 	}
-	l.verified[b.GetDigest()] = errors.Is(err, io.EOF) && digests.Sum(hash) == b.GetDigest()
-	return l.verified[b.GetDigest()]
+	return false
 }
 
 // groups returns the groups for which the disk was written. It returns no groups if the disk has no valid list
@@ -112,6 +121,7 @@ func isMeantFor(diskGroups []string, group string) bool {
 		return true
 	}
 	return slices.ContainsFunc(diskGroups, func(diskGroup string) bool {
+		// The added slashes make only whole parts of a path match.
 		isSameOrBelow := strings.Contains("/"+group+"/", "/"+diskGroup+"/")
 		isShortName := strings.HasSuffix(diskGroup, "/"+group)
 		return isSameOrBelow || isShortName
@@ -202,55 +212,62 @@ func (l layout) writeMetadata(ctx context.Context, images []*seedv1.ListSeedResp
 	)
 }
 
-// index returns the content of index.json, which lists the images that are complete on this disk. For an
-// incomplete multi-platform image, it lists the complete platforms, without a tag.
+// index returns the content of index.json, which lists the images that are complete on this disk.
 func (l layout) index(ctx context.Context, images []*seedv1.ListSeedResponse) v1.Index {
 	index := v1.Index{
 		Versioned: specs.Versioned{SchemaVersion: 2},
 		MediaType: v1.MediaTypeImageIndex,
 		Manifests: []v1.Descriptor{},
 	}
-
 	for _, image := range images {
-		manifests := image.GetManifests()
-		mediaTypes := map[string]string{}
-		for _, manifest := range manifests {
-			mediaTypes[manifest.GetDigest()] = manifest.GetMediaType()
-		}
-
-		// The image's top manifest comes last. If that is complete, list only that one.
-		isImageComplete := len(manifests) > 0 && l.isComplete(ctx, manifests[len(manifests)-1], mediaTypes)
-		if isImageComplete {
-			manifests = manifests[len(manifests)-1:]
-		}
-
-		for _, manifest := range manifests {
-			if !isImageComplete && !l.isComplete(ctx, manifest, mediaTypes) {
-				continue
-			}
-			entry := v1.Descriptor{
-				MediaType: manifest.GetMediaType(),
-				Digest:    digest.Digest(manifest.GetDigest()),
-				Size:      manifest.GetSize(),
-			}
-			isTagged := isImageComplete && image.GetTagged()
-			if isTagged {
-				entry.Annotations = map[string]string{v1.AnnotationRefName: image.GetRef()}
-			}
-			index.Manifests = append(index.Manifests, entry)
-
-			// A tagged image in Docker's format gets a second entry with the same tag, for the OCI index that
-			// wraps it.
-			wrapper, _ := l.wrapper(manifest)
-			if wrapper != nil && isTagged && l.verified[wrapper.GetDigest()] {
-				entry.MediaType = wrapper.GetMediaType()
-				entry.Digest = digest.Digest(wrapper.GetDigest())
-				entry.Size = wrapper.GetSize()
-				index.Manifests = append(index.Manifests, entry)
-			}
-		}
+		index.Manifests = append(index.Manifests, l.indexEntries(ctx, image)...)
 	}
 	return index
+}
+
+// indexEntries returns the entries of index.json for one image. A complete image is listed by its top
+// manifest. Of an incomplete multi-platform image, the complete platforms are listed, without a tag.
+func (l layout) indexEntries(ctx context.Context, image *seedv1.ListSeedResponse) (entries []v1.Descriptor) {
+	manifests := image.GetManifests()
+	if len(manifests) == 0 {
+		return nil
+	}
+	mediaTypes := map[string]string{}
+	for _, manifest := range manifests {
+		mediaTypes[manifest.GetDigest()] = manifest.GetMediaType()
+	}
+
+	top := manifests[len(manifests)-1] // children are listed before their parents
+	if l.isComplete(ctx, top, mediaTypes) {
+		if image.GetTagged() {
+			return l.taggedEntries(top, image.GetRef())
+		}
+		return []v1.Descriptor{ociDescriptor(top)}
+	}
+
+	for _, manifest := range manifests {
+		if l.isComplete(ctx, manifest, mediaTypes) {
+			entries = append(entries, ociDescriptor(manifest))
+		}
+	}
+	return entries
+}
+
+// taggedEntries returns the entries of index.json that carry the name ref: one for the top manifest, and one
+// for its wrapper if the disk has that.
+func (l layout) taggedEntries(top *catalogv1.Descriptor, ref string) []v1.Descriptor {
+	entries := []v1.Descriptor{ociDescriptor(top)}
+	if wrapper, _ := l.wrapper(top); wrapper != nil && l.verified[wrapper.GetDigest()] {
+		entries = append(entries, ociDescriptor(wrapper))
+	}
+	for i := range entries {
+		entries[i].Annotations = map[string]string{v1.AnnotationRefName: ref}
+	}
+	return entries
+}
+
+func ociDescriptor(d *catalogv1.Descriptor) v1.Descriptor {
+	return v1.Descriptor{MediaType: d.GetMediaType(), Digest: digest.Digest(d.GetDigest()), Size: d.GetSize()}
 }
 
 // wrapper returns the descriptor and the content of an OCI index that lists the images of a manifest in
@@ -262,12 +279,9 @@ func (l layout) wrapper(m *catalogv1.Descriptor) (*catalogv1.Descriptor, []byte)
 	var index v1.Index
 	switch m.GetMediaType() {
 	case registry.MediaTypeDockerManifest:
-		index.Manifests = []v1.Descriptor{{
-			MediaType: m.GetMediaType(),
-			Digest:    digest.Digest(m.GetDigest()),
-			Size:      m.GetSize(),
-		}}
+		index.Manifests = []v1.Descriptor{ociDescriptor(m)}
 	case registry.MediaTypeDockerList:
+		// Docker's list has the same fields as an OCI index, so only its media type must change.
 		content, err := l.ReadFile(blobPath(m.GetDigest()))
 		if err != nil || json.Unmarshal(content, &index) != nil {
 			return nil, nil

@@ -3,7 +3,6 @@ package ui
 import (
 	"cmp"
 	"context"
-	"slices"
 	"strings"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
@@ -89,44 +88,83 @@ func (a Agent) Make(ctx context.Context, c web.Change) error {
 // them locally, as "fanoutctl access can" does. Once a call to the agent has failed, it drops all remaining
 // changes. It modifies the slice changes.
 func (a Agent) Allowed(ctx context.Context, changes []web.Change) []web.Change {
+	allowed := changes[:0]
 	roles, err := client.Call(ctx, a.Client.Access, &adminv1.AccessRequest{})
+	if err != nil {
+		return allowed
+	}
 
 	// The right to steer a rollout, such as to pause or approve it, depends on that rollout. So keep the
 	// rollout that was read last, and ask the agent again only for a change with another rollout ID.
 	var rollout *catalogv1.Rollout
-	storeRollout := func(r *adminv1.RolloutsResponse) error {
-		if list := r.GetRollouts(); len(list) > 0 {
+	for _, change := range changes {
+		if id := steeredRolloutID(change); id != "" && id != rollout.GetId() {
+			found, err := a.readRollout(ctx, id)
+			if err != nil {
+				return allowed
+			}
+			if found != nil {
+				rollout = found
+			}
+		}
+		if isAllowed(roles, a.Group, rollout, change) {
+			allowed = append(allowed, change)
+		}
+	}
+	return allowed
+}
+
+// steeredRolloutID returns the ID of the rollout that a change steers, or "" for any other change.
+func steeredRolloutID(change web.Change) string {
+	if req, ok := change.Request.(*adminv1.SteerRolloutRequest); ok {
+		return req.GetId()
+	}
+	return ""
+}
+
+// readRollout returns the rollout with the given ID, or nil if the agent sends none.
+func (a Agent) readRollout(ctx context.Context, id string) (*catalogv1.Rollout, error) {
+	var rollout *catalogv1.Rollout
+	store := func(resp *adminv1.RolloutsResponse) error {
+		if list := resp.GetRollouts(); len(list) > 0 {
 			rollout = list[0]
 		}
 		return nil
 	}
-
-	return slices.DeleteFunc(changes, func(c web.Change) bool {
-		steer, _ := c.Request.(*adminv1.SteerRolloutRequest)
-		needsOtherRollout := steer.GetId() != "" && steer.GetId() != rollout.GetId()
-		if err == nil && needsOtherRollout {
-			req := &adminv1.RolloutsRequest{Id: steer.GetId()}
-			err = client.ReceiveEach(ctx, client.ResponseTimeout, a.Client.Rollouts, req, storeRollout)
-		}
-		return err != nil || !isAllowed(roles, a.Group, rollout, c)
-	})
+	err := client.ReceiveEach(ctx, client.ResponseTimeout, a.Client.Rollouts, &adminv1.RolloutsRequest{Id: id}, store)
+	return rollout, err
 }
 
 // isAllowed reports whether the caller's roles allow a change at an agent of the given group. If the change
 // steers a rollout, rollout must be that rollout.
 func isAllowed(roles *adminv1.AccessResponse, group string, rollout *catalogv1.Rollout, change web.Change) bool {
 	table := roles.GetAccess()
-	person := access.Person{Name: roles.GetCaller()}
-	if strings.HasPrefix(person.Name, access.OIDC) {
-		// Only the agent knows the teams of a user who logs in with OpenID Connect, so assume that the user is
-		// in all teams.
-		for _, b := range table.GetBindings() {
-			person.Teams = append(person.Teams, b.GetTeams()...)
+	caller := callerOf(roles)
+	if err := access.Check(table, caller, actionOf(change, group, rollout)); err != nil {
+		return false
+	}
+	if change.Verb == catalog.SteerApprove {
+		// An approval also depends on who has started the rollout.
+		return access.MayApprove(table, caller, rollout.GetActor()) == nil
+	}
+	return true
+}
+
+// callerOf returns the user whose roles the agent has sent. Only the agent knows the teams of a user who logs
+// in with OpenID Connect, so such a user is assumed to be in all teams.
+func callerOf(roles *adminv1.AccessResponse) access.Person {
+	caller := access.Person{Name: roles.GetCaller()}
+	if strings.HasPrefix(caller.Name, access.OIDC) {
+		for _, b := range roles.GetAccess().GetBindings() {
+			caller.Teams = append(caller.Teams, b.GetTeams()...)
 		}
 	}
+	return caller
+}
 
-	// Find the group and the repositories that the change affects.
-	action := access.Action{Verb: access.Methods[change.Method].VerbFor(change.Request), Group: group}
+// actionOf returns what a change does, and which group and repositories it affects.
+func actionOf(change web.Change, agentGroup string, rollout *catalogv1.Rollout) access.Action {
+	action := access.Action{Verb: access.Methods[change.Method].VerbFor(change.Request), Group: agentGroup}
 	var refs []string
 	switch req := change.Request.(type) {
 	case *adminv1.SteerRolloutRequest:
@@ -138,20 +176,14 @@ func isAllowed(roles *adminv1.AccessResponse, group string, rollout *catalogv1.R
 	case interface{ GetRefs() []string }:
 		refs = req.GetRefs()
 	case interface{ GetGroup() string }:
-		action.Group = cmp.Or(req.GetGroup(), group)
+		action.Group = cmp.Or(req.GetGroup(), agentGroup)
 	}
+
 	for _, ref := range refs {
 		repository, _, _ := strings.Cut(ref, ":")
 		action.Repositories = append(action.Repositories, repository)
 	}
-
-	if access.Check(table, person, action) != nil {
-		return false
-	}
-	if change.Verb == catalog.SteerApprove {
-		return access.MayApprove(table, person, rollout.GetActor()) == nil
-	}
-	return true
+	return action
 }
 
 // Episodes returns the data for the history page.

@@ -52,11 +52,11 @@ func (s *Server) Serve(ctx context.Context, listener net.Listener) error {
 	server := &http.Server{Handler: s, ReadHeaderTimeout: 10 * time.Second}
 	serveErr := make(chan error, 1)
 	go func() {
-		defer cancel()
+		defer cancel() // if the server fails, this ends s.page.Run
 		serveErr <- server.Serve(listener)
 	}()
 
-	_ = s.page.Run(ctx) // it returns no error
+	_ = s.page.Run(ctx) // blocks until ctx ends, and returns no error
 	_ = server.Close()
 	if err := <-serveErr; err != http.ErrServerClosed {
 		return err
@@ -67,7 +67,6 @@ func (s *Server) Serve(ctx context.Context, listener net.Listener) error {
 // ServeHTTP implements http.Handler.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	host := (&url.URL{Host: r.Host}).Hostname()
-	isLogin := r.Method == http.MethodPost && r.URL.Path == "/login"
 	switch {
 	case host != "127.0.0.1" && host != "localhost":
 		// A web site can point its own DNS name at this machine, so other names are refused.
@@ -75,14 +74,21 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case isCrossOrigin(r) && r.URL.Path != "/":
 		// Only the start page is exempt: it contains no data, and a link on another site may lead to it.
 		http.Error(w, "this request comes from another web site", http.StatusForbidden)
-	case !isLogin:
-		s.page.ServeHTTP(w, r)
-	case s.redeemSecret(r.Header.Get(keyHeader)):
-		w.Header().Set("Cache-Control", "no-store")
-		_, _ = io.WriteString(w, s.key)
+	case r.Method == http.MethodPost && r.URL.Path == "/login":
+		s.serveLogin(w, r)
 	default:
-		http.Error(w, "this address was used already; run fanoutctl ui again", http.StatusForbidden)
+		s.page.ServeHTTP(w, r)
 	}
+}
+
+// serveLogin exchanges the secret for the key.
+func (s *Server) serveLogin(w http.ResponseWriter, r *http.Request) {
+	if !s.redeemSecret(r.Header.Get(keyHeader)) {
+		http.Error(w, "this address was used already; run fanoutctl ui again", http.StatusForbidden)
+		return
+	}
+	w.Header().Set("Cache-Control", "no-store")
+	_, _ = io.WriteString(w, s.key)
 }
 
 // redeemSecret reports whether secret is right and has not been used yet. If so, it marks the secret as used.
@@ -107,7 +113,7 @@ func (s *Server) Reader(r *http.Request) *web.Reader {
 // counts as another origin.
 func isCrossOrigin(r *http.Request) bool {
 	if site := r.Header.Get("Sec-Fetch-Site"); site != "" {
-		return site != "same-origin" && site != "none"
+		return site != "same-origin" && site != "none" // "none" means that the user has opened the address
 	}
 	origin := r.Header.Get("Origin")
 	return origin != "" && origin != "http://"+r.Host

@@ -67,11 +67,13 @@ func (k Known) Check(addr, group, site string) error {
 	switch {
 	case err != nil:
 		return fmt.Errorf("reading %s: %w", k.Path, err)
-	case knownGroup == "":
+	case knownGroup == "": // the first contact
 		k.appendLine(addr, group)
 	case knownGroup != group:
 		return &OtherAgentError{Addr: addr, Now: "of group " + group, Before: "of " + knownGroup, Path: k.Path}
-	case knownSite != "" && knownSite != anySite && knownSite != site:
+	case knownSite == "" || knownSite == anySite:
+		// The address is not tied to one site.
+	case knownSite != site:
 		return &OtherAgentError{Addr: addr, Now: site, Before: knownSite, Path: k.Path}
 	}
 	return nil
