@@ -58,22 +58,22 @@ func (a *app) finishRestore(ctx context.Context, c *client.Client, flags *finish
 	return a.print(restored.Of(r.GetReport()))
 }
 
-// confirmFinish returns nil if the request to finish the restore should be sent. Usually it prints the report and
-// asks for confirmation. It does not ask with --yes, or if the agent is going to refuse the request anyway.
+// confirmFinish prints the report, and asks whether to finish the restore. It returns nil if the request to
+// finish should be sent.
 func (a *app) confirmFinish(ctx context.Context, report *treev1.RecoveryReport, flags *finishFlags) error {
-	// The agent will refuse to finish in these two cases, so skip the question. The report explains the error
-	// that the agent then returns.
-	oldHeadquartersAnswers := report.GetFormer() != ""
-	lacksGroups := len(report.GetMissing()) > 0 && !flags.order.SkipOffline
-	if oldHeadquartersAnswers || lacksGroups {
-		fmt.Fprint(a.stderr, a.textOf(restored.Of(report), a.stderrCaps))
+	printReport := func() { fmt.Fprint(a.stderr, a.textOf(restored.Of(report), a.stderrCaps)) }
+
+	if willRefuseFinish(report, flags.order.SkipOffline) {
+		// A question would be pointless. The request is still sent, so that the user gets the agent's error,
+		// which the report explains.
+		printReport()
 		return nil
 	}
 	if flags.yes {
 		return nil
 	}
 
-	fmt.Fprint(a.stderr, a.textOf(restored.Of(report), a.stderrCaps))
+	printReport()
 	if !a.canAsk {
 		return wrongUsage("confirmation is required, but this is not a terminal",
 			"To finish without confirmation, use --yes.")
@@ -82,29 +82,35 @@ func (a *app) confirmFinish(ctx context.Context, report *treev1.RecoveryReport, 
 		"the restore is not finished")
 }
 
-// awaitAnswers polls the restored headquarters for its report, and returns the last one. It waits for the
-// backup to load, and then until one of these is true:
-//
-//   - All groups directly below headquarters have reported their records.
-//   - The restore is already finished.
-//   - The old headquarters still answers.
-//   - groupAnswerTimeout has passed. This is not an error: the report names the missing groups.
+// willRefuseFinish reports whether the agent is going to refuse to finish the restore.
+func willRefuseFinish(report *treev1.RecoveryReport, skipOffline bool) bool {
+	if oldHeadquartersAnswers(report) {
+		return true
+	}
+	return len(report.GetMissing()) > 0 && !skipOffline
+}
+
+// oldHeadquartersAnswers reports whether the headquarters that the restore should replace is still reachable.
+// Former is the address at which it answers.
+func oldHeadquartersAnswers(report *treev1.RecoveryReport) bool { return report.GetFormer() != "" }
+
+// awaitAnswers waits until the restored headquarters has loaded the backup, and the groups directly below it
+// have reported their records. It returns the latest report. If groupAnswerTimeout passes first, that is not an
+// error: the report names the missing groups.
 func (a *app) awaitAnswers(ctx context.Context, c *client.Client) (*treev1.RecoveryReport, error) {
 	deadline := time.Now().Add(groupAnswerTimeout)
 	for first := true; ; first = false {
-		// A dry run only fetches the report. After an error r is nil, so isFinal is true and err is returned.
+		// A dry run only fetches the report.
 		r, err := client.Call(ctx, c.FinishRestore, &adminv1.FinishRestoreRequest{Order: &treev1.RecoveryOrder{DryRun: true}})
-		report := r.GetReport()
+		if err != nil {
+			return nil, err
+		}
+
 		if r.GetLoading() {
 			// The groups' time to answer begins only when the backup is loaded.
 			deadline = time.Now().Add(groupAnswerTimeout)
-		}
-
-		oldHeadquartersAnswers := report.GetFormer() != ""
-		moreMayCome := len(report.GetMissing()) > 0 && !report.GetFinished() && !oldHeadquartersAnswers
-		isFinal := !r.GetLoading() && !moreMayCome
-		if isFinal || time.Now().After(deadline) {
-			return report, err
+		} else if !needsMoreAnswers(r.GetReport()) || time.Now().After(deadline) {
+			return r.GetReport(), nil
 		}
 
 		if first {
@@ -114,4 +120,15 @@ func (a *app) awaitAnswers(ctx context.Context, c *client.Client) (*treev1.Recov
 			return nil, context.Cause(ctx)
 		}
 	}
+}
+
+// needsMoreAnswers reports whether it is worth waiting for groups that have not answered yet.
+func needsMoreAnswers(report *treev1.RecoveryReport) bool {
+	if report.GetFinished() {
+		return false
+	}
+	if oldHeadquartersAnswers(report) {
+		return false // The restore can't be finished, whatever the groups answer.
+	}
+	return len(report.GetMissing()) > 0
 }

@@ -53,7 +53,7 @@ const (
 // standbySite is a standby that becomes the first site of a new headquarters.
 type standbySite struct {
 	// firstSite is the state of "fanoutctl init", whose steps for setting up a registry are reused here. Its field
-	// config is the parsed configuration file, and its method Config generates the text of a new one.
+	// config is the parsed configuration: first that of the standby, and after leaveStandby that of headquarters.
 	firstSite
 	// configFile is the path of the standby's configuration, and configText is the content that it had when the
 	// command started.
@@ -84,16 +84,11 @@ its registry are those of "fanoutctl init". See docs/standby.md.`
 
 	checkArgs := cmd.Args
 	run := cmd.RunE
-	cmd.Args = func(cmd *cobra.Command, given []string) (err error) {
+	cmd.Args = func(cmd *cobra.Command, given []string) error {
 		if *fromStandby {
 			return noArgs(cmd, given)
 		}
-		standbyFlags.VisitAll(func(f *pflag.Flag) {
-			if f.Changed {
-				err = errors.New("--" + f.Name + " needs --from-standby")
-			}
-		})
-		return cmp.Or(err, checkArgs(cmd, given))
+		return cmp.Or(rejectStandbyFlags(standbyFlags), checkArgs(cmd, given))
 	}
 
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -102,6 +97,16 @@ its registry are those of "fanoutctl init". See docs/standby.md.`
 		}
 		return run(cmd, args)
 	}
+}
+
+// rejectStandbyFlags returns an error if the user has set one of the flags that need --from-standby.
+func rejectStandbyFlags(flags *pflag.FlagSet) (err error) {
+	flags.VisitAll(func(f *pflag.Flag) {
+		if f.Changed {
+			err = errors.New("--" + f.Name + " needs --from-standby")
+		}
+	})
+	return err
 }
 
 // restoreFromStandby turns the standby on this machine into headquarters: it replaces the configuration, waits
@@ -225,21 +230,7 @@ func (a *app) leaveStandby(ctx context.Context, c *client.Client, standby *stand
 		return err
 	}
 
-	// Build the configuration of headquarters, and check that the agent can start with it. The check reads the
-	// registry's certificate and login, so protectRegistry creates them first.
-	newConfigText, err := standby.Config()
-	if err == nil {
-		newConfigText, err = backup.AsHeadquarters(standby.configText, newConfigText)
-	}
-	if err == nil {
-		err = standby.protectRegistry()
-	}
-	if err == nil {
-		standby.config, err = config.Check(standby.configFile, newConfigText, os.LookupEnv, config.Readable)
-	}
-	if err == nil {
-		err = agent.Check(standby.config)
-	}
+	newConfigText, err := standby.prepareHeadquartersConfig()
 	if err != nil {
 		return &advice.Error{
 			What: err.Error(),
@@ -252,18 +243,47 @@ func (a *app) leaveStandby(ctx context.Context, c *client.Client, standby *stand
 	return atomicfile.Replace(standby.configFile, newConfigText, 0o600)
 }
 
+// prepareHeadquartersConfig returns the text of the configuration with which the site becomes headquarters,
+// and checks that the agent can start with it. It replaces s.config, but not the configuration file.
+func (s *standbySite) prepareHeadquartersConfig() ([]byte, error) {
+	// Generate a configuration as "fanoutctl init" does. Its registry and the settings of its group are then
+	// copied into the standby's configuration.
+	generated, err := s.Config()
+	if err != nil {
+		return nil, err
+	}
+	text, err := backup.AsHeadquarters(s.configText, generated)
+	if err != nil {
+		return nil, err
+	}
+
+	// The checks read the registry's certificate and login, so create those first.
+	if err := s.protectRegistry(); err != nil {
+		return nil, err
+	}
+	s.config, err = config.Check(s.configFile, text, os.LookupEnv, config.Readable)
+	if err != nil {
+		return nil, err
+	}
+	if err := agent.Check(s.config); err != nil {
+		return nil, err
+	}
+	return text, nil
+}
+
 // chooseRegistry completes the settings of the registry from the flags. Unlike "fanoutctl init", it rejects a
 // registry that does not work, because all groups are waiting for this headquarters.
 func (a *app) chooseRegistry(ctx context.Context, standby *standbySite) error {
 	// Without a password, discover.Registry reads the password file.
 	found, err := discover.Registry(ctx, &standby.Registry, "" /* password */, standby.configFile)
-	works := found.Login == discover.LoginWorks || found.Login == discover.LoginNotNeeded
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case standby.Registry.Type == "none":
+	}
+	if standby.Registry.Type == "none" {
 		return wrongUsage("headquarters needs a registry", "Name one with --registry, or leave that out for the embedded one.")
-	case standby.Registry.URL != "" && !works:
+	}
+	works := found.Login == discover.LoginWorks || found.Login == discover.LoginNotNeeded
+	if standby.hasExternalRegistry() && !works {
 		return &advice.Error{
 			What: found.Text,
 			Hint: "Nothing was changed. Check --registry, --registry-username, --registry-password-file and --registry-ca-file.",
@@ -277,6 +297,9 @@ func (a *app) chooseRegistry(ctx context.Context, standby *standbySite) error {
 	}
 	return a.copyFilesForService(ctx, &standby.firstSite)
 }
+
+// hasExternalRegistry reports whether the new headquarters uses another registry than the embedded one.
+func (s *standbySite) hasExternalRegistry() bool { return s.Registry.URL != "" }
 
 // saveStandbyCatalog fetches the catalog from the standby's agent, and saves it in the data directory. It also
 // copies the group's current settings from that catalog to standby.Settings.
@@ -300,7 +323,7 @@ func (a *app) saveStandbyCatalog(ctx context.Context, c *client.Client, standby 
 	publish := standby.Settings.GetPublish()
 	// An external registry may already have old tags, which headquarters must not publish as new pushes.
 	mayPublishOldTags := publish != nil && publish.Existing != "ignore"
-	if standby.Registry.URL != "" && mayPublishOldTags {
+	if standby.hasExternalRegistry() && mayPublishOldTags {
 		publish.Existing = "ignore"
 		a.addNote(&standby.firstSite, "publish.existing is set to ignore, so that the old tags of that registry are not taken for pushes.")
 	}
@@ -382,7 +405,8 @@ func (s *standbySite) adviceForPipelines() []string {
 	cfg := s.config
 	lines := []string{"", cfg.Site + " is headquarters now. Change this in your pipelines:",
 		"  Push to:    " + cmp.Or(strings.Join(serving.URLs(cfg), ", "), cfg.Registry.Listen)}
-	if config.Readable(s.pushPasswordFile) == nil {
+	hasPushPassword := config.Readable(s.pushPasswordFile) == nil
+	if hasPushPassword {
 		lines = append(lines, "  Log in as:  "+s.user+", with the password in "+s.pushPasswordFile)
 	} else if cfg.Registry.Auth.Htpasswd != "" {
 		lines = append(lines, "  Log in:     with the same passwords")

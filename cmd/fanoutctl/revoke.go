@@ -51,23 +51,7 @@ A site of headquarters has the CA, too. If it was stolen, then replace that with
 			}
 
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				r, err := client.Call(ctx, c.Revoke, req)
-				if client.IsUnavailable(err) && req.GetUser() != "" && !undo {
-					return &advice.Error{What: c.Explain(err).Error(), Err: err, Hint: hintAfterLostRevocation}
-				}
-				if err != nil {
-					return err
-				}
-
-				warnings := append([]string{}, r.GetWarnings()...) // JSON output must have an empty list, and not null.
-				err = a.print(view.Revocation{
-					SchemaVersion: view.SchemaVersion,
-					ID:            r.GetId(),
-					Revoked:       !undo,
-					Warnings:      &warnings,
-				})
-				a.printWarnings(warnings)
-				return err
+				return a.sendRevocation(ctx, c, req)
 			})
 		},
 	}
@@ -81,4 +65,26 @@ key was stolen, don't use this command, but give the site or user a new certific
 	}
 	cmd.Flags().StringVar(&req.Group, "group", "", "group of the site, if headquarters does not know the site any more")
 	return cmd
+}
+
+// sendRevocation asks the agent to revoke certificates, or to undo that, and prints the result.
+func (a *app) sendRevocation(ctx context.Context, c *client.Client, req *adminv1.RevokeRequest) error {
+	r, err := client.Call(ctx, c.Revoke, req)
+	if err != nil {
+		revokesUser := req.GetUser() != "" && !req.GetUndo()
+		if revokesUser && client.IsUnavailable(err) {
+			return &advice.Error{What: c.Explain(err).Error(), Err: err, Hint: hintAfterLostRevocation}
+		}
+		return err
+	}
+
+	warnings := append([]string{}, r.GetWarnings()...) // JSON output must have an empty list, and not null.
+	err = a.print(view.Revocation{
+		SchemaVersion: view.SchemaVersion,
+		ID:            r.GetId(),
+		Revoked:       !req.GetUndo(),
+		Warnings:      &warnings,
+	})
+	a.printWarnings(warnings)
+	return err
 }

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
@@ -59,31 +58,40 @@ An agent below headquarters lists how far the recent rollouts are in its region,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				r, err := listRollouts(ctx, c, archived)
-
-				// An agent below headquarters refuses the request. For text output, print its regional list
-				// instead. JSON and YAML output get the error, because the regional list has no phases: a
-				// script that filters by phase would find nothing, and continue.
-				isBelowHeadquarters := status.Code(err) == codes.FailedPrecondition
-				isForScript := a.flags.output == "json" || a.flags.output == "yaml"
-				if isBelowHeadquarters && !archived && !isForScript {
-					doc, err := listRegionalRollouts(ctx, c)
-					if err != nil {
-						return err
-					}
-					return a.print(doc)
-				}
-
-				if err != nil {
-					return err
-				}
-				return a.print(view.RolloutsOf(r))
+				return a.printRolloutList(ctx, c, archived)
 			})
 		},
 	}
 
 	cmd.Flags().BoolVar(&archived, "all", false, "also list rollouts that ended up to a year ago")
 	return cmd
+}
+
+// printRolloutList runs "rollout list". Only headquarters has the full list. Below headquarters, it prints how
+// far the recent rollouts are in the agent's region instead.
+func (a *app) printRolloutList(ctx context.Context, c *client.Client, archived bool) error {
+	list, err := listRollouts(ctx, c, archived)
+	if err == nil {
+		return a.print(view.RolloutsOf(list))
+	}
+
+	isBelowHeadquarters := status.Code(err) == codes.FailedPrecondition
+	if !isBelowHeadquarters {
+		return err
+	}
+	if archived {
+		return err // The regional list has only recent rollouts.
+	}
+	if a.flags.output == "json" || a.flags.output == "yaml" {
+		// The regional list has no phases, so a script that filters by phase would find nothing, and continue.
+		return err
+	}
+
+	regional, err := listRegionalRollouts(ctx, c)
+	if err != nil {
+		return err
+	}
+	return a.print(regional)
 }
 
 // getRollouts returns the current state of the rollout with the given ID. If id is "", it returns all rollouts
@@ -195,39 +203,57 @@ were offline, skipped or failed; 5 timed out (--timeout).`,
 // isActiveRollout reports whether a rollout has not ended yet.
 func isActiveRollout(r *catalogv1.Rollout) bool { return !catalog.Ended(r) }
 
-// completeRollouts returns the shell completion for a command whose first argument is a rollout. It offers the rollouts
-// for which include returns true. If withGroups is true, it offers the groups of that rollout as the second argument.
+// completeRollouts returns the shell completion for a command whose first argument is a rollout. It offers the
+// rollouts for which include returns true. If withGroups is true, it offers the groups of that rollout as the
+// second argument.
 func (a *app) completeRollouts(include func(*catalogv1.Rollout) bool, withGroups bool) completer {
 	return func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
-		completesRollout := len(args) == 0
-		completesGroup := len(args) == 1 && withGroups
-		if !completesRollout && !completesGroup {
-			return nil, noFiles
+		switch {
+		case len(args) == 0:
+			return a.suggestRollouts(cmd.Context(), include, prefix), noFiles
+		case len(args) == 1 && withGroups:
+			return a.suggestRolloutGroups(cmd.Context(), args[0], prefix), noFiles
+		}
+		return nil, noFiles
+	}
+}
+
+// suggestRollouts returns the IDs and refs that begin with prefix, of the rollouts that include selects.
+func (a *app) suggestRollouts(ctx context.Context, include func(*catalogv1.Rollout) bool, prefix string) []string {
+	var words []string
+	a.withCompletionClient(ctx, func(ctx context.Context, c *client.Client) error {
+		r, err := getRollouts(ctx, c, "" /* all rollouts */)
+		for _, rollout := range r.GetRollouts() {
+			if include(rollout) {
+				words = appendRolloutCompletions(words, rollout, prefix)
+			}
+		}
+		return err
+	})
+	return withPrefix(words, prefix)
+}
+
+// suggestRolloutGroups returns the groups that begin with prefix, of the rollout that the user has named.
+func (a *app) suggestRolloutGroups(ctx context.Context, rolloutName, prefix string) []string {
+	var groups []string
+	a.withCompletionClient(ctx, func(ctx context.Context, c *client.Client) error {
+		id, err := resolveRolloutID(ctx, c, rolloutName)
+		if err != nil {
+			return err
 		}
 
-		var words []string
-		a.withCompletionClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-			// args has at most one element. Without one, the ID is empty, which asks for all rollouts.
-			id, err := resolveRolloutID(ctx, c, strings.Join(args, ""))
-			if err != nil {
-				return err
+		r, err := getRollouts(ctx, c, id)
+		for _, rollout := range r.GetRollouts() {
+			if rollout.GetId() != id {
+				continue
 			}
-
-			r, err := getRollouts(ctx, c, id)
-			for _, rollout := range r.GetRollouts() {
-				switch {
-				case completesGroup && rollout.GetId() == id:
-					for _, g := range rollout.GetGroups() {
-						words = append(words, g.GetGroup())
-					}
-				case completesRollout && include(rollout):
-					words = appendRolloutCompletions(words, rollout, prefix)
-				}
+			for _, g := range rollout.GetGroups() {
+				groups = append(groups, g.GetGroup())
 			}
-			return err
-		})
-		return withPrefix(words, prefix), noFiles
-	}
+		}
+		return err
+	})
+	return withPrefix(groups, prefix)
 }
 
 // appendRolloutCompletions appends the words that name a rollout: its ID, and those of its refs that words lacks.

@@ -20,8 +20,8 @@ import (
 // The functions whose names end in Verdict turn the result of a rollout into the result of the command: nil
 // for success, or an exitError with the exit code.
 
-// errRolloutEnded is the signal with which followRollout stops its stream when the rollout has ended. It is no
-// failure, and the user never sees it.
+// errRolloutEnded stops the stream of states when the rollout has ended. It is no failure, and the user never
+// sees it.
 var errRolloutEnded = errors.New("the rollout has ended")
 
 // followMode is the purpose for which a command follows a rollout. It determines what is printed, and which result
@@ -35,17 +35,28 @@ const (
 	awaitSuccess
 	// awaitRollback is like awaitSuccess, but a completed rollback counts as success.
 	awaitRollback
-	// awaitFrozen is like awaitRollback, for a "rollback --frozen" after an earlier rollback. That one has skipped
-	// the frozen groups, and has ended the rollout. So this mode does not stop at the end of the rollout, but
-	// waits until each group is rolled back or has failed.
+	// awaitFrozen is like awaitRollback, for a "rollback --frozen" that follows an ordinary rollback. The ordinary
+	// rollback has already ended the rollout, but has skipped the frozen groups. This mode waits for those groups.
 	awaitFrozen
 )
+
+// isDone reports whether a command in this mode has nothing more to wait for.
+func (m followMode) isDone(r view.Rollout) bool {
+	if !r.Over() {
+		return false
+	}
+	if m == awaitFrozen {
+		// Each group must be rolled back, or have failed.
+		return len(groupsNotRolledBack(r, catalog.GroupFailed /* except */)) == 0
+	}
+	return true
+}
 
 // followRollout prints the progress of a rollout until it ends, and returns an error with the exit code for
 // its result. It reconnects if the connection is lost.
 func (a *app) followRollout(ctx context.Context, c *client.Client, id string, mode followMode) error {
 	// With --wait and JSON or YAML output, stdout is reserved for the final document.
-	watcher := &rolloutWatcher{app: a, progressToStdout: mode == watchAll || a.flags.output == "table"}
+	watcher := &rolloutWatcher{app: a, mode: mode, progressToStdout: mode == watchAll || a.flags.output == "table"}
 	if mode != watchAll {
 		watcher.log = &rolloutLog{}
 		defer watcher.log.pacer.Stop()
@@ -54,87 +65,17 @@ func (a *app) followRollout(ctx context.Context, c *client.Client, id string, mo
 		watcher.display = a.newDisplay()
 	}
 
-	// note reports a lost connection. Unless the table is redrawn in place, each message is printed only once.
-	printed := textSet{}
-	note := func(text string) {
-		if watcher.drawsInPlace() {
-			watcher.display.note(text)
-		} else if printed.add(text) {
-			fmt.Fprintln(a.stderr, screen.Clean(text))
-		}
-	}
-
-	responded := false
-	onResponse := func(r *adminv1.RolloutsResponse) error {
-		doc, err := rolloutDocument(r, id)
-		if err != nil {
-			return err
-		}
-		responded = true
-		if err := watcher.show(doc); err != nil {
-			return err
-		}
-
-		if !doc.Over() {
-			return nil
-		}
-		// Keep waiting while some groups have neither been rolled back nor failed.
-		if mode == awaitFrozen && len(groupsNotRolledBack(doc, catalog.GroupFailed /* except */)) > 0 {
-			return nil
-		}
-		return errRolloutEnded
-	}
-
-	err := a.retryOnDisconnect(ctx, c, &responded, note, func(ctx context.Context) error {
-		const noTimeout = 0 // A rollout may not change for a long time.
-		err := client.ReceiveEach(ctx, noTimeout, c.Rollouts, &adminv1.RolloutsRequest{Id: id, Watch: true}, onResponse)
-		if err == nil {
-			err = errors.New("the agent closed the connection before the rollout ended; to see its state, run: fanoutctl rollout show " + id)
-		}
-		return err
-	})
-	err = explainError(ctx, c, err)
-
-	// The rollout has ended. Print the result, and convert it to an exit code.
+	err := watcher.showUntilEnd(ctx, c, id)
 	if errors.Is(err, errRolloutEnded) {
-		if !watcher.progressToStdout {
-			if err := a.print(*watcher.last); err != nil {
-				return err
-			}
-		}
-		a.printHealth(*watcher.last)
-		if mode == awaitRollback || mode == awaitFrozen {
-			a.printFailedGroups(*watcher.last)
-			return rollbackVerdict(*watcher.last)
-		}
-		return rolloutVerdict(*watcher.last)
+		return watcher.reportEnd()
 	}
-
-	// The command stops waiting before the end, because of a timeout, an interruption or an error.
-	if watcher.last == nil {
-		return err
-	}
-	// The rollout itself has ended, so a timeout only means that some groups are not rolled back yet.
-	if mode == awaitFrozen && errors.Is(err, errTimeout) {
-		return rollbackVerdict(*watcher.last)
-	}
-	if errors.Is(err, errTimeout) {
-		return &exitError{
-			code: exitTimeout,
-			text: fmt.Sprintf("timed out after %s (--timeout): rollout %s is %s and continues",
-				a.flags.timeout, id, watcher.last.Phase),
-			hint: "To watch it, run: fanoutctl rollout watch " + screen.Clean(id),
-		}
-	}
-	if ctx.Err() != nil {
-		fmt.Fprintf(a.stderr, "Rollout %s continues. To watch it, run: fanoutctl rollout watch %s\n", screen.Clean(id), screen.Clean(id))
-	}
-	return err
+	return watcher.reportEarlyStop(ctx, id, err)
 }
 
 // rolloutWatcher prints the successive states of a rollout that a command follows.
 type rolloutWatcher struct {
-	app *app
+	app  *app
+	mode followMode
 
 	// progressToStdout is true if the progress is written to stdout. Otherwise it is written to stderr, and stdout gets
 	// only the final JSON or YAML document.
@@ -146,16 +87,98 @@ type rolloutWatcher struct {
 
 	// last is the latest state of the rollout. It is nil until the first response.
 	last *view.Rollout
+	// printedNotes has the messages about a lost connection that were printed already.
+	printedNotes textSet
+}
+
+// showUntilEnd prints each state of the rollout that the agent sends. It always returns an error:
+// errRolloutEnded at the end of the rollout, and otherwise the reason why it has stopped earlier.
+func (w *rolloutWatcher) showUntilEnd(ctx context.Context, c *client.Client, id string) error {
+	responded := false // retryOnDisconnect reconnects only to an agent that has responded.
+	onResponse := func(r *adminv1.RolloutsResponse) error {
+		doc, err := rolloutDocument(r, id)
+		if err != nil {
+			return err
+		}
+		responded = true
+		if err := w.show(doc); err != nil {
+			return err
+		}
+		if w.mode.isDone(doc) {
+			return errRolloutEnded
+		}
+		return nil
+	}
+
+	err := w.app.retryOnDisconnect(ctx, c, &responded, w.noteDisconnect, func(ctx context.Context) error {
+		const noTimeout = 0 // A rollout may not change for a long time.
+		req := &adminv1.RolloutsRequest{Id: id, Watch: true}
+		if err := client.ReceiveEach(ctx, noTimeout, c.Rollouts, req, onResponse); err != nil {
+			return err
+		}
+		return errors.New("the agent closed the connection before the rollout ended; to see its state, run: fanoutctl rollout show " + id)
+	})
+	return explainError(ctx, c, err)
+}
+
+// reportEnd prints the result of a rollout that has ended, and returns the result of the command.
+func (w *rolloutWatcher) reportEnd() error {
+	rollout := *w.last
+	if !w.progressToStdout {
+		if err := w.app.print(rollout); err != nil {
+			return err
+		}
+	}
+	w.app.printHealth(rollout)
+
+	if w.mode == awaitRollback || w.mode == awaitFrozen {
+		w.app.printFailedGroups(rollout)
+		return rollbackVerdict(rollout)
+	}
+	return rolloutVerdict(rollout)
+}
+
+// reportEarlyStop returns the result of a command that has stopped waiting before the end. err is the reason:
+// a timeout, an interruption or a failure.
+func (w *rolloutWatcher) reportEarlyStop(ctx context.Context, id string, err error) error {
+	if w.last == nil {
+		return err // Nothing is known about the rollout.
+	}
+
+	if errors.Is(err, errTimeout) {
+		if w.mode == awaitFrozen {
+			// The rollout itself has ended, so the timeout only means that some groups are not rolled back yet.
+			return rollbackVerdict(*w.last)
+		}
+		return &exitError{
+			code: exitTimeout,
+			text: fmt.Sprintf("timed out after %s (--timeout): rollout %s is %s and continues",
+				w.app.flags.timeout, id, w.last.Phase),
+			hint: "To watch it, run: fanoutctl rollout watch " + screen.Clean(id),
+		}
+	}
+
+	wasInterrupted := ctx.Err() != nil
+	if wasInterrupted {
+		fmt.Fprintf(w.app.stderr, "Rollout %s continues. To watch it, run: fanoutctl rollout watch %s\n",
+			screen.Clean(id), screen.Clean(id))
+	}
+	return err
+}
+
+// noteDisconnect reports a lost connection. Unless the table is redrawn in place, it prints each text only once.
+func (w *rolloutWatcher) noteDisconnect(text string) {
+	if w.drawsInPlace() {
+		w.display.note(text)
+	} else if w.printedNotes.add(text) {
+		fmt.Fprintln(w.app.stderr, screen.Clean(text))
+	}
 }
 
 // drawsInPlace reports whether each state replaces the previous one on a terminal.
 func (w *rolloutWatcher) drawsInPlace() bool { return w.display != nil && w.display.frame != nil }
 
-// show prints a new state of the rollout. The form depends on the output:
-//
-//   - On a terminal, a table replaces the previous table.
-//   - With JSON or YAML progress, a document is printed if the rollout has changed or ended.
-//   - Otherwise a line is printed for each change.
+// show prints a new state of the rollout, in the form that suits the output.
 func (w *rolloutWatcher) show(doc view.Rollout) error {
 	old := w.last
 	w.last = &doc
@@ -164,22 +187,31 @@ func (w *rolloutWatcher) show(doc view.Rollout) error {
 	case w.drawsInPlace():
 		return w.display.show(doc)
 	case w.progressToStdout && w.app.flags.output != "table":
-		changed := old == nil || len(doc.Changes(old)) > 0 || len(old.Steps) != len(doc.Steps)
-		if !changed && !doc.Over() {
-			return nil
-		}
+		return w.printDocument(doc, old)
+	}
+	return w.printChanges(doc, old)
+}
+
+// printDocument prints doc as JSON or YAML if the rollout has changed or ended. old is the previous state, or nil.
+func (w *rolloutWatcher) printDocument(doc view.Rollout, old *view.Rollout) error {
+	changed := old == nil || len(doc.Changes(old)) > 0 || len(old.Steps) != len(doc.Steps)
+	if changed || doc.Over() {
 		return w.app.printLine(doc)
 	}
+	return nil
+}
 
-	out := w.app.stdout
-	if !w.progressToStdout {
-		out = w.app.stderr
+// printChanges prints a line of text for each change. old is the previous state, or nil.
+func (w *rolloutWatcher) printChanges(doc view.Rollout, old *view.Rollout) error {
+	out := w.app.stderr
+	if w.progressToStdout {
+		out = w.app.stdout
 	}
+
 	lines := doc.Changes(old)
 	if w.log != nil {
 		lines = w.log.changes(doc, w.app.stderr)
 	}
-
 	for _, line := range lines {
 		if _, err := fmt.Fprintln(out, line); err != nil {
 			return err
@@ -235,7 +267,7 @@ func rollbackVerdict(r view.Rollout) error {
 }
 
 // keptImageVerdict returns an error if some groups keep the release after a rollback, because they had the
-// same image before the rollout.
+// same image before the rollout. r.KeptBy lists those groups, and r.KeptFix is the command that removes it.
 func keptImageVerdict(r view.Rollout) error {
 	if len(r.KeptBy) == 0 {
 		return nil
