@@ -14,33 +14,38 @@ import (
 func (a *app) printHealth(rollout view.Rollout) {
 	isRolledBack := rollout.Undone != nil
 
-	// g.Running is what the clusters of a group have reported about the release. It is nil without such reports.
 	var lines, groupsNotRunning []string
 	for _, w := range rollout.Waves {
 		for _, g := range w.Groups {
-			if g.Running == nil {
+			// Running is what the clusters of the group have reported about the release, if anything.
+			workloads := g.Running
+			if workloads == nil {
 				continue
 			}
-			if g.Running.State == running.Unused {
+			if workloads.State == running.Unused {
 				groupsNotRunning = append(groupsNotRunning, g.Group)
 				continue
 			}
-			if warning := healthWarning(g.Running.State, isRolledBack); warning != "" {
-				lines = append(lines, fmt.Sprintf("Warning: the release %s in %s: %s", warning, g.Group, g.Running.Summary))
+			if warning := healthWarning(workloads.State, isRolledBack); warning != "" {
+				lines = append(lines, fmt.Sprintf("Warning: the release %s in %s: %s", warning, g.Group, workloads.Summary))
 			}
 		}
 	}
 
+	// Each line so far is about one group. Their number has the same limit as a list of sites.
 	if more := len(lines) - maxSitesNamed; more > 0 {
 		rest := fmt.Sprintf("… and %d more; to see them, run: fanoutctl rollout show %s", more, rollout.ID)
 		lines = append(lines[:maxSitesNamed], rest)
 	}
 
-	if len(groupsNotRunning) > 0 && !isRolledBack {
-		lines = append(lines, "These groups do not run the release: "+formatSiteNames(groupsNotRunning))
-	}
-	if len(rollout.Untested) > 0 && !isRolledBack {
-		lines = append(lines, "Warning: no canary ran these images: "+strings.Join(rollout.Untested, ", "))
+	// After a rollback the release should not run, so these two facts no longer matter.
+	if !isRolledBack {
+		if len(groupsNotRunning) > 0 {
+			lines = append(lines, "These groups do not run the release: "+formatSiteNames(groupsNotRunning))
+		}
+		if len(rollout.Untested) > 0 {
+			lines = append(lines, "Warning: no canary ran these images: "+strings.Join(rollout.Untested, ", "))
+		}
 	}
 
 	for _, line := range lines {

@@ -32,101 +32,121 @@ type rolloutLog struct {
 	last *view.Rollout
 }
 
-// changes returns the lines to print for a new state of the rollout. From time to time, it also writes the number of
-// completed groups to progress.
-//
-// It works in three steps:
-//
-//  1. Copy the state, with only the groups that the log names.
-//  2. Compare that copy with the previous one, which gives a line for each change.
-//  3. Drop the lines that were printed before.
-func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) (lines []string) {
-	// During a rollback the log leaves out the workloads, because the output at its end names those that still
-	// run. Undone is set once somebody has rolled the rollout back.
-	wasRolledBack := l.last != nil && l.last.Undone != nil
+// changes returns the lines to print for a new state of the rollout. From time to time, it also writes the number
+// of completed groups to progress.
+func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) []string {
+	l.reportCompletedGroups(doc, progress)
 
-	// Count all groups, and keep only those that the log names.
-	groupsByPhase := map[string]int{}
-	total := 0
-	doc.Waves = slices.Clone(doc.Waves)
-	for i, w := range doc.Waves {
-		doc.Waves[i].Groups = nil
-		total += len(w.Groups)
-		for _, g := range w.Groups {
-			// Awaited has the groups that hold up the wave and can't get the release now. Such a group does not
-			// count as completed, even if it succeeded before it stopped answering.
-			if !slices.Contains(doc.Awaited, g.Group) {
-				groupsByPhase[g.Phase]++
-			}
-
-			isNamed := l.admitFailedGroup(g)
-			if !isNamed && !wasRolledBack {
-				isNamed = l.admitUnhealthyGroup(w, g)
-			}
-			if isNamed {
-				doc.Waves[i].Groups = append(doc.Waves[i].Groups, g)
-			}
-		}
+	// doc is a copy, so the caller keeps all groups.
+	doc.Waves = l.keepNamedGroups(doc.Waves)
+	l.hideMinorChanges(doc)
+	if l.needsRepetition(doc) {
+		l.printed.texts.Clear()
 	}
 
-	// Until the rollout ends, report how many groups have completed the rollout or the rollback.
+	// Changes begins each line with the time in AsOf, which would make a repeated line look new. So get the same
+	// lines a second time, without the time, and use those as the keys of l.printed.
+	withTime := doc.Changes(l.last)
+	doc.AsOf = nil
+	withoutTime := doc.Changes(l.last)
+	l.last = &doc
+
+	var lines []string
+	for i, key := range withoutTime {
+		if l.printed.add(key) {
+			lines = append(lines, withTime[i])
+		}
+	}
+	return lines
+}
+
+// reportCompletedGroups writes how many groups have completed the rollout or its rollback, as often as the pacer
+// allows. It writes nothing more once the rollout has ended.
+func (l *rolloutLog) reportCompletedGroups(doc view.Rollout, progress io.Writer) {
+	if doc.Over() {
+		l.pacer.Stop()
+		return
+	}
+
 	donePhase := catalog.GroupSucceeded
 	if doc.Phase == catalog.RolloutRollingBack {
 		donePhase = catalog.GroupRolledBack
 	}
-	if doc.Over() {
-		l.pacer.Stop()
-	} else if done := groupsByPhase[donePhase]; done > 0 {
-		text := screen.Clean(fmt.Sprintf("rollout %s: %d of %s %s", doc.ID, done, view.Plural(total, "group"), donePhase))
-		l.pacer.Set(text, func() { fmt.Fprintln(progress, text) })
-	}
 
-	l.prepareComparison(doc)
-
-	// Compute the changes twice, so that a repeated line is recognized despite its new timestamp. withTime has
-	// the lines to print. With AsOf cleared, Changes returns the same lines in the same order but without
-	// timestamps, and those are the keys of l.printed.
-	withTime := doc.Changes(l.last)
-	doc.AsOf = nil
-	for i, text := range doc.Changes(l.last) {
-		if l.printed.add(text) {
-			lines = append(lines, withTime[i])
+	done, total := 0, 0
+	for _, w := range doc.Waves {
+		total += len(w.Groups)
+		for _, g := range w.Groups {
+			// Awaited has the groups that hold up the wave and can't get the release now. Such a group does not
+			// count as completed, even if it succeeded before it stopped answering.
+			if g.Phase == donePhase && !slices.Contains(doc.Awaited, g.Group) {
+				done++
+			}
 		}
 	}
 
-	l.last = &doc
-	return lines
+	if done > 0 {
+		text := screen.Clean(fmt.Sprintf("rollout %s: %d of %s %s", doc.ID, done, view.Plural(total, "group"), donePhase))
+		l.pacer.Set(text, func() { fmt.Fprintln(progress, text) })
+	}
 }
 
-// prepareComparison adjusts the previous state and the set of printed lines before they are compared with doc. This
-// hides changes that are not worth a line, and allows lines that are worth repeating.
-func (l *rolloutLog) prepareComparison(doc view.Rollout) {
+// keepNamedGroups returns a copy of waves with only the groups that the log names. The other groups then cause
+// no lines when two states are compared.
+func (l *rolloutLog) keepNamedGroups(waves []view.RolloutWave) []view.RolloutWave {
+	// During a rollback the log leaves out the workloads, because the output at its end names those that still
+	// run. Undone is set once somebody has rolled the rollout back.
+	wasRolledBack := l.last != nil && l.last.Undone != nil
+
+	reduced := slices.Clone(waves)
+	for i, w := range waves {
+		var named []view.RolloutGroup
+		for _, g := range w.Groups {
+			if l.admitFailedGroup(g) {
+				named = append(named, g)
+			} else if !wasRolledBack && l.admitUnhealthyGroup(w, g) {
+				named = append(named, g)
+			}
+		}
+		reduced[i].Groups = named
+	}
+	return reduced
+}
+
+// hideMinorChanges copies the parts of doc whose change is not worth a line to the previous state, so that the
+// comparison finds no change there.
+func (l *rolloutLog) hideMinorChanges(doc view.Rollout) {
 	if l.last == nil {
-		if doc.Undone != nil {
-			// The log begins with a rollback. Start from the current waves, so that their earlier progress
-			// gets no lines.
+		beginsWithRollback := doc.Undone != nil
+		if beginsWithRollback {
+			// The progress that the waves made before the rollback gets no lines.
 			l.last = &view.Rollout{Waves: doc.Waves}
 		}
 		return
 	}
 
-	// Hide a change of only Reason, the text that explains the phase, by copying it to the previous state. The
-	// change does get a line if the wave waits for particular groups, because a person may then have to act.
+	// Reason is the text that explains the phase. Its change matters only while the wave waits for particular
+	// groups, because a person may then have to act.
 	if len(doc.Awaited) == 0 {
 		l.last.Reason = doc.Reason
 	}
+}
 
-	// When a pause ends, forget the printed lines, so that the phase before the pause is reported again.
-	if l.last.Phase == catalog.RolloutPaused && doc.Phase != l.last.Phase {
-		l.printed.texts.Clear()
+// needsRepetition reports whether lines that were printed before may be printed again from the state doc on.
+func (l *rolloutLog) needsRepetition(doc view.Rollout) bool {
+	if l.last == nil {
+		return false
 	}
 
-	// Also forget the printed lines when the soak time of a wave stops advancing. Otherwise the last line of
-	// the log could claim that the soak continues.
+	// When a pause ends, the phase from before the pause must be reported again.
+	if l.last.Phase == catalog.RolloutPaused && doc.Phase != catalog.RolloutPaused {
+		return true
+	}
+
+	// A wave soaks (waits to see problems) before the next one starts. When that time stops advancing, the last
+	// line of the log must not claim that it continues.
 	isStopped := func(w view.RolloutWave) bool { return w.SoakStopped }
-	if slices.ContainsFunc(doc.Waves, isStopped) && !slices.ContainsFunc(l.last.Waves, isStopped) {
-		l.printed.texts.Clear()
-	}
+	return slices.ContainsFunc(doc.Waves, isStopped) && !slices.ContainsFunc(l.last.Waves, isStopped)
 }
 
 // admitFailedGroup adds a failed group to failedGroups, unless that list is full or has the group already. It
@@ -150,13 +170,18 @@ func (l *rolloutLog) admitFailedGroup(g view.RolloutGroup) (added bool) {
 // states, too, so that the log shows how its workloads change.
 func (l *rolloutLog) admitUnhealthyGroup(w view.RolloutWave, g view.RolloutGroup) (isListed bool) {
 	if g.Running == nil {
-		return false
+		return false // No cluster of the group reports its workloads.
+	}
+	if slices.Contains(l.unhealthyGroups, g.Group) {
+		return true
 	}
 
 	delaysWave := w.AwaitHealthy && !running.IsDone(g.Running.State)
 	needsAttention := g.Running.State == running.Failing || delaysWave
-	if needsAttention && len(l.unhealthyGroups) < maxFailuresLogged && !slices.Contains(l.unhealthyGroups, g.Group) {
-		l.unhealthyGroups = append(l.unhealthyGroups, g.Group)
+	isFull := len(l.unhealthyGroups) >= maxFailuresLogged
+	if isFull || !needsAttention {
+		return false
 	}
-	return slices.Contains(l.unhealthyGroups, g.Group)
+	l.unhealthyGroups = append(l.unhealthyGroups, g.Group)
+	return true
 }

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
@@ -31,9 +30,8 @@ func (a *app) withRollout(ctx context.Context, name string, f func(ctx context.C
 }
 
 // resolveRolloutID returns the ID of the rollout that a user means by name, which is an ID, a prefix of an ID,
-// a ref or a repository. It searches the archived rollouts only if no recent one matches. It returns an error
-// if several rollouts match, or if none has the ref. An unknown ID is returned unchanged, and the agent then
-// rejects it.
+// a ref or a repository. It returns an error if several rollouts match, or if none has the ref. An unknown ID
+// is returned unchanged, and the agent then rejects it.
 func resolveRolloutID(ctx context.Context, c *client.Client, name string) (string, error) {
 	isRef := strings.ContainsAny(name, ":/")
 	mayBePrefix := len(name) >= minIDPrefixLength && len(name) < rolloutIDLength
@@ -42,6 +40,7 @@ func resolveRolloutID(ctx context.Context, c *client.Client, name string) (strin
 		return name, nil
 	}
 
+	// Search the recent rollouts first, and the archived ones only if none of those matches.
 	for _, archived := range []bool{false, true} {
 		list, err := listRollouts(ctx, c, archived)
 		if err != nil {
@@ -67,22 +66,35 @@ func resolveRolloutID(ctx context.Context, c *client.Client, name string) (strin
 	return name, nil
 }
 
-// matchingRolloutIDs returns the IDs of the rollouts that name may mean. A prefix matches all IDs that begin with it. A
-// ref or a repository matches its newest rollout, and all its rollouts that are still active.
+// matchingRolloutIDs returns the IDs of the rollouts that name may mean. A prefix matches all IDs that begin with
+// it. A ref or a repository matches its newest rollout, and all its rollouts that are still active.
 func matchingRolloutIDs(newestFirst []view.RolloutSummary, name string) (ids []string) {
-	matchesName := func(ref view.RolloutRef) bool {
-		isRepositoryOfRef := strings.Contains(name, "/") && strings.HasPrefix(ref.Ref, name+":")
-		// Source is the ref from which the image was promoted, such as app/web:1.4 for app/web:live.
-		return ref.Ref == name || ref.Source == name || isRepositoryOfRef
-	}
-
 	for _, r := range newestFirst {
-		// The list is sorted, so the first match is the newest rollout.
-		isNewestOrActive := ids == nil || r.Ended == nil
-		matchesByRef := isNewestOrActive && slices.ContainsFunc(r.Refs, matchesName)
-		if strings.HasPrefix(r.ID, name) || matchesByRef {
+		if strings.HasPrefix(r.ID, name) {
+			ids = append(ids, r.ID)
+			continue
+		}
+
+		isNewestMatch := len(ids) == 0
+		isActive := r.Ended == nil
+		if hasRefNamed(r, name) && (isNewestMatch || isActive) {
 			ids = append(ids, r.ID)
 		}
 	}
 	return ids
+}
+
+// hasRefNamed reports whether name is one of the refs of a rollout, the source of such a ref, or its repository.
+func hasRefNamed(r view.RolloutSummary, name string) bool {
+	for _, ref := range r.Refs {
+		// Source is the ref from which the image was promoted, such as app/web:1.4 for app/web:live.
+		if name == ref.Ref || name == ref.Source {
+			return true
+		}
+		// Only a name with a slash counts as a repository.
+		if strings.Contains(name, "/") && strings.HasPrefix(ref.Ref, name+":") {
+			return true
+		}
+	}
+	return false
 }

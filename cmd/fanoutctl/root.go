@@ -157,30 +157,11 @@ func (a *app) rootCommand() *cobra.Command {
 		Example: `  fanoutctl status
   fanoutctl publish team/app:1.4 --wait
   fanoutctl where team/app:1.4 -o json`,
-		SilenceErrors: true,
-		SilenceUsage:  true,
-		Args:          noArgs,
-		RunE:          func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
-		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error {
-			// "-o wide" is accepted as in kubectl, and means a table with --wide.
-			if a.flags.output == "wide" {
-				a.flags.output = "table"
-				_ = cmd.Flags().Set("wide", "true") // A command without that flag prints all columns anyway.
-			}
-
-			extraFormats := strings.Fields(cmd.Annotations[extraFormatsAnnotation])
-			formats := append([]string{"table", "json", "yaml"}, extraFormats...)
-			if !slices.Contains(formats, a.flags.output) {
-				last := len(formats) - 1
-				return fmt.Errorf("--output %q is not valid: use %s or %s",
-					a.flags.output, strings.Join(formats[:last], ", "), formats[last])
-			}
-
-			if a.flags.timeout < 0 {
-				return fmt.Errorf("--timeout %s is negative: use a duration such as 30s, or 0 for no limit", a.flags.timeout)
-			}
-			return nil
-		},
+		SilenceErrors:     true,
+		SilenceUsage:      true,
+		Args:              noArgs,
+		RunE:              func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error { return a.checkGlobalFlags(cmd) },
 	}
 
 	root.SetFlagErrorFunc(flagError)
@@ -189,17 +170,7 @@ func (a *app) rootCommand() *cobra.Command {
 	root.SetErr(a.stderr)
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
 
-	f := root.PersistentFlags()
-	f.StringVar(&a.flags.server, "server", "", "address of the agent: HOST:PORT[,HOST:PORT...] or unix:PATH ($FANOUT_SERVER)")
-	f.StringVar(&a.flags.context, "context", "", "context to use instead of the current one")
-	f.StringVarP(&a.flags.output, "output", "o", "table", "output format: table, json or yaml")
-	durationFlag(f, &a.flags.timeout, "timeout", "time limit for the command, such as 30s; 0 means no limit")
-	f.StringVar(&a.flags.tls.Cert, "tls-cert", "", "file with your certificate ($FANOUT_TLS_CERT)")
-	f.StringVar(&a.flags.tls.Key, "tls-key", "", "file with the private key of your certificate ($FANOUT_TLS_KEY)")
-	f.StringVar(&a.flags.tls.CA, "tls-ca", "", "file with the CA of the fabric ($FANOUT_TLS_CA)")
-	f.StringVar(&a.flags.tls.TrustDomain, "trust-domain", "", "trust domain of the fabric; by default that of the certificate ($FANOUT_TRUST_DOMAIN)")
-	a.completeFlag(root, "output", fixedCompletion("table", "json", "yaml"))
-	a.completeFlag(root, "context", a.completeContexts)
+	a.addGlobalFlags(root)
 
 	groups := a.commands()
 	for _, group := range groups {
@@ -213,11 +184,49 @@ func (a *app) rootCommand() *cobra.Command {
 	root.InitDefaultCompletionCmd()
 	describeCompletion(root)
 
-	setRootHelp(root, groups[0].commands)
+	dailyCommands := groups[0].commands
+	setRootHelp(root, dailyCommands)
 	registerPathCompletion(root)
 	useDecimalFlags(root)
 	a.recordStartOnRun(root)
 	return root
+}
+
+// addGlobalFlags adds the flags that all commands inherit from root.
+func (a *app) addGlobalFlags(root *cobra.Command) {
+	f := root.PersistentFlags()
+	f.StringVar(&a.flags.server, "server", "", "address of the agent: HOST:PORT[,HOST:PORT...] or unix:PATH ($FANOUT_SERVER)")
+	f.StringVar(&a.flags.context, "context", "", "context to use instead of the current one")
+	f.StringVarP(&a.flags.output, "output", "o", "table", "output format: table, json or yaml")
+	durationFlag(f, &a.flags.timeout, "timeout", "time limit for the command, such as 30s; 0 means no limit")
+	f.StringVar(&a.flags.tls.Cert, "tls-cert", "", "file with your certificate ($FANOUT_TLS_CERT)")
+	f.StringVar(&a.flags.tls.Key, "tls-key", "", "file with the private key of your certificate ($FANOUT_TLS_KEY)")
+	f.StringVar(&a.flags.tls.CA, "tls-ca", "", "file with the CA of the fabric ($FANOUT_TLS_CA)")
+	f.StringVar(&a.flags.tls.TrustDomain, "trust-domain", "", "trust domain of the fabric; by default that of the certificate ($FANOUT_TRUST_DOMAIN)")
+	a.completeFlag(root, "output", fixedCompletion("table", "json", "yaml"))
+	a.completeFlag(root, "context", a.completeContexts)
+}
+
+// checkGlobalFlags validates --output and --timeout before cmd runs.
+func (a *app) checkGlobalFlags(cmd *cobra.Command) error {
+	// "-o wide" is accepted as in kubectl, and means a table with --wide.
+	if a.flags.output == "wide" {
+		a.flags.output = "table"
+		_ = cmd.Flags().Set("wide", "true") // A command without that flag prints all columns anyway.
+	}
+
+	extraFormats := strings.Fields(cmd.Annotations[extraFormatsAnnotation])
+	formats := append([]string{"table", "json", "yaml"}, extraFormats...)
+	if !slices.Contains(formats, a.flags.output) {
+		last := len(formats) - 1
+		return fmt.Errorf("--output %q is not valid: use %s or %s",
+			a.flags.output, strings.Join(formats[:last], ", "), formats[last])
+	}
+
+	if a.flags.timeout < 0 {
+		return fmt.Errorf("--timeout %s is negative: use a duration such as 30s, or 0 for no limit", a.flags.timeout)
+	}
+	return nil
 }
 
 // describeCompletion replaces the help of the "completion" command that cobra adds.
@@ -352,8 +361,7 @@ func (a *app) withTimeout(ctx context.Context) (context.Context, context.CancelF
 }
 
 // withClient calls f with a client for the agent, and with a context that is limited by --timeout. It passes
-// the error of f through explainError. After a success, it records whether the address belongs to one site or
-// to a load balancer. Later commands use that to check that the expected agent answers there.
+// the error of f through explainError.
 func (a *app) withClient(ctx context.Context, f func(context.Context, *client.Client) error) error {
 	c, err := a.connect()
 	if err != nil {
@@ -367,6 +375,8 @@ func (a *app) withClient(ctx context.Context, f func(context.Context, *client.Cl
 		return explainError(ctx, c, err)
 	}
 
+	// Record whether the address belongs to one site or to a load balancer, so that later commands can check
+	// that the expected agent answers there.
 	a.peers.learn(ctx, c)
 	return nil
 }
@@ -405,11 +415,11 @@ const (
 	minRetryDelay = maxRetryDelay / 10
 )
 
-// retryOnDisconnect runs call, and runs it again each time the connection is lost. It retries only if the agent has
-// responded at least once. Otherwise, and for any other error, it returns the error.
+// retryOnDisconnect runs call, and runs it again each time the connection is lost. Before each retry, it passes
+// a message for the user to onDisconnect. Any other result of call is returned.
 //
-// call must set *responded when it receives a response, and retryOnDisconnect clears it before each run.
-// onDisconnect gets a message for the user before each retry.
+// call must set *responded whenever it receives a response, and retryOnDisconnect clears it before each run. An
+// agent that has never responded gets no retry, and a run with a response resets the delay between retries.
 func (a *app) retryOnDisconnect(
 	ctx context.Context, c *client.Client, responded *bool, onDisconnect func(reason string), call func(context.Context) error,
 ) error {
@@ -423,7 +433,8 @@ func (a *app) retryOnDisconnect(
 			delay = minRetryDelay
 		}
 
-		if err == nil || !everResponded || !client.IsUnavailable(err) {
+		lostConnection := err != nil && everResponded && client.IsUnavailable(err)
+		if !lostConnection {
 			return err
 		}
 		if ctx.Err() != nil {

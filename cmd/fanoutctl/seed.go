@@ -59,7 +59,7 @@ The exit code is 1 if the disk is full, or if something could not be read.`,
 			switch {
 			case err != nil:
 				return err
-			case doc.Left.Blobs > 0: // Left counts the blobs that did not fit.
+			case doc.Left.Blobs > 0: // These blobs were left out, because they did not fit.
 				return &exitError{
 					code: exitFailed,
 					text: "the disk is full",
@@ -99,13 +99,17 @@ or if the disk was written for another group and this one needed nothing from it
 		Args:              argsBetween(1, 1, "one DIR"),
 		ValidArgsFunction: completeFiles,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			refused := false
-			doc, err := a.runSeed(cmd.Context(), args[0], func(ctx context.Context, job *seed.Job) (doc view.Seed, err error) {
-				doc, refused, err = job.Import(ctx)
-				return doc, err
+			registryRefused := false
+			doc, err := a.runSeed(cmd.Context(), args[0], func(ctx context.Context, job *seed.Job) (view.Seed, error) {
+				result, refused, err := job.Import(ctx)
+				registryRefused = refused
+				return result, err
 			})
+			if err != nil {
+				return err
+			}
 
-			if err == nil && refused {
+			if registryRefused {
 				return &exitError{
 					code: exitFailed,
 					text: "the registry refused some content",
@@ -114,7 +118,7 @@ or if the disk was written for another group and this one needed nothing from it
 			}
 
 			// The disk was written for another group, and this group needed nothing from it.
-			if err == nil && doc.OtherGroup && doc.Copied.Blobs == 0 {
+			if doc.OtherGroup && doc.Copied.Blobs == 0 {
 				return &exitError{
 					code: exitFailed,
 					text: screen.Clean("this agent belongs to " + doc.ImportedAt + ", and the disk is for " +
@@ -122,7 +126,7 @@ or if the disk was written for another group and this one needed nothing from it
 					hint: "Run the import at an agent of that group, or name one with --server or --context.",
 				}
 			}
-			return err
+			return nil
 		},
 	}
 }
@@ -131,52 +135,68 @@ or if the disk was written for another group and this one needed nothing from it
 // meanwhile, and prints the result.
 func (a *app) runSeed(
 	ctx context.Context, dir string, run func(context.Context, *seed.Job) (view.Seed, error),
-) (doc view.Seed, err error) {
+) (view.Seed, error) {
 	if dir == "" {
-		return doc, errors.New("the name of the directory is empty")
+		return view.Seed{}, errors.New("the name of the directory is empty")
 	}
 
-	// bar is nil until there is something to copy.
-	var bar *progress
-	show := func(done, total int64) {
-		if total == 0 {
-			return
-		}
-		if bar == nil {
-			bar = a.newProgress([]string{dir}, false /* wait */)
-		}
-
-		const dirIndex = 0 // The progress has only one entry.
-		text := "of " + view.Bytes(total)
-		if bar.board == nil {
-			// Without a terminal, print a line for every 10 percent. note skips repeated texts.
-			percent := 10 * (10 * done / total)
-			bar.note(dirIndex, fmt.Sprintf("%d%% %s", percent, text))
-			return
-		}
-		bar.show(dirIndex, float64(done)/float64(total), text, total-done)
-	}
-
-	err = a.withClient(ctx, func(ctx context.Context, c *client.Client) (err error) {
+	var doc view.Seed
+	copying := &seedProgress{app: a, dir: dir}
+	err := a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		// Ask the agent for its group, which is part of the version response. Ignore PermissionDenied: a user
 		// whose role covers only a lower group is denied this call, but may still export.
 		agentInfo, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{})
 		if err != nil && status.Code(err) != codes.PermissionDenied {
 			return err
 		}
-		doc, err = run(ctx, &seed.Job{Agent: c.Seed(), Group: agentInfo.GetGroup(), Dir: dir, Progress: show})
+		doc, err = run(ctx, &seed.Job{Agent: c.Seed(), Group: agentInfo.GetGroup(), Dir: dir, Progress: copying.show})
 		return err
 	})
-
-	if bar != nil {
-		bar.close()
-		if err != nil {
-			fmt.Fprintln(a.stderr, "What was copied is kept. To continue, run the same command again.")
-		}
-	}
+	copying.close()
 
 	if err != nil {
+		if copying.hasBegun() {
+			fmt.Fprintln(a.stderr, "What was copied is kept. To continue, run the same command again.")
+		}
 		return doc, err
 	}
 	return doc, a.print(doc)
+}
+
+// seedProgress displays how much was copied to or from the disk in dir. It displays nothing until there is
+// something to copy.
+type seedProgress struct {
+	app *app
+	dir string
+	bar *progress // It is nil until the copying begins.
+}
+
+func (p *seedProgress) hasBegun() bool { return p.bar != nil }
+
+// show displays that done of total bytes are copied.
+func (p *seedProgress) show(done, total int64) {
+	if total == 0 {
+		return
+	}
+	if !p.hasBegun() {
+		p.bar = p.app.newProgress([]string{p.dir}, false /* wait */)
+	}
+
+	const dirIndex = 0 // The progress has only one entry.
+	text := "of " + view.Bytes(total)
+	hasTerminal := p.bar.board != nil
+	if hasTerminal {
+		p.bar.show(dirIndex, float64(done)/float64(total), text, total-done)
+		return
+	}
+
+	// note skips repeated texts, so rounding down gives one line for every 10 percent.
+	percent := 10 * (10 * done / total)
+	p.bar.note(dirIndex, fmt.Sprintf("%d%% %s", percent, text))
+}
+
+func (p *seedProgress) close() {
+	if p.hasBegun() {
+		p.bar.close()
+	}
 }

@@ -27,7 +27,8 @@ the default. Only headquarters shows rollouts, and it shows conflicts only for t
 		ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				doc, noLeaderReason, err := fetchStatus(ctx, c, strings.Join(args, ""))
+				group := strings.Join(args, "") // There is at most one argument.
+				doc, noLeaderReason, err := fetchStatus(ctx, c, group)
 				if err != nil {
 					return err
 				}
@@ -64,22 +65,41 @@ func fetchStatus(ctx context.Context, c *client.Client, group string) (_ view.St
 		return view.Status{}, "", err
 	}
 
-	// Conflicts and deletions are listed only for the whole fabric. For a region, only its rollouts are added.
-	rollouts := &adminv1.RolloutsResponse{}
-	conflicts := &adminv1.ConflictsResponse{}
-	deletions := &adminv1.DeletionsResponse{}
 	if tree.WholeFabric() {
-		rollouts, err = listRollouts(ctx, c, false /* archived */)
-		if err == nil {
-			conflicts, err = client.Call(ctx, c.Conflicts, &adminv1.ConflictsRequest{})
-		}
-		if err == nil {
-			deletions, err = client.Call(ctx, c.Deletions, &adminv1.DeletionsRequest{Limit: deletionsPageSize})
-		}
-	} else if group != "" && noLeaderReason == "" && len(tree.Groups) > 0 {
-		rollouts, err = rolloutsInRegion(ctx, c, tree.Groups[0].Group)
+		doc, err := fetchFabricStatus(ctx, c, tree)
+		return doc, noLeaderReason, err
 	}
 
-	doc := view.StatusOf(tree, view.RolloutsOf(rollouts), view.ConflictsOf(conflicts), view.DeletionsOf(deletions))
-	return doc, noLeaderReason, err
+	// The tree has only a part of the fabric. If that is a region, its rollouts are shown too.
+	rollouts := &adminv1.RolloutsResponse{}
+	hasLeader := noLeaderReason == ""
+	isRegion := group != "" && len(tree.Groups) > 0
+	if hasLeader && isRegion {
+		topGroup := tree.Groups[0].Group
+		if rollouts, err = rolloutsInRegion(ctx, c, topGroup); err != nil {
+			return view.Status{}, "", err
+		}
+	}
+
+	noConflicts := view.ConflictsOf(&adminv1.ConflictsResponse{})
+	noDeletions := view.DeletionsOf(&adminv1.DeletionsResponse{})
+	return view.StatusOf(tree, view.RolloutsOf(rollouts), noConflicts, noDeletions), noLeaderReason, nil
+}
+
+// fetchFabricStatus returns the status for a tree that has the whole fabric. Only this status has the conflicts
+// and the deletions.
+func fetchFabricStatus(ctx context.Context, c *client.Client, tree view.Tree) (view.Status, error) {
+	rollouts, err := listRollouts(ctx, c, false /* archived */)
+	if err != nil {
+		return view.Status{}, err
+	}
+	conflicts, err := client.Call(ctx, c.Conflicts, &adminv1.ConflictsRequest{})
+	if err != nil {
+		return view.Status{}, err
+	}
+	deletions, err := client.Call(ctx, c.Deletions, &adminv1.DeletionsRequest{Limit: deletionsPageSize})
+	if err != nil {
+		return view.Status{}, err
+	}
+	return view.StatusOf(tree, view.RolloutsOf(rollouts), view.ConflictsOf(conflicts), view.DeletionsOf(deletions)), nil
 }

@@ -139,10 +139,18 @@ func activeOutsidePhase(phase string) func(*catalogv1.Rollout) bool {
 	return func(r *catalogv1.Rollout) bool { return isActiveRollout(r) && r.GetPhase() != phase }
 }
 
+// steerFlags are the flags of an action that are not fields of its request. Only "rollback" has --frozen and --wait.
+type steerFlags struct {
+	yes, frozen, wait bool
+}
+
+// takesPast reports whether the action has the flag --past. It then requires that flag, and --reason.
+func (s steerAction) takesPast() bool { return len(s.pastValues) > 0 }
+
 // steerCommand builds the subcommand for an action.
 func (a *app) steerCommand(action steerAction) *cobra.Command {
 	req := &adminv1.SteerRolloutRequest{Verb: action.verb}
-	var yes, frozen, wait bool
+	var flags steerFlags
 
 	use := action.verb + " ID"
 	argsText := "the ID of a rollout"
@@ -154,9 +162,9 @@ func (a *app) steerCommand(action steerAction) *cobra.Command {
 		argCount = 2
 		exampleArgs = "7f3a9c hq/guangdong"
 	}
-	if len(action.pastValues) > 0 {
-		use = use + " --past " + strings.Join(action.pastValues, "|") + " --reason R"
-		exampleArgs = exampleArgs + " --past " + action.pastValues[0]
+	if action.takesPast() {
+		use += " --past " + strings.Join(action.pastValues, "|") + " --reason R"
+		exampleArgs += " --past " + action.pastValues[0]
 	}
 
 	cmd := &cobra.Command{
@@ -170,56 +178,27 @@ func (a *app) steerCommand(action steerAction) *cobra.Command {
 			if action.takesGroup {
 				req.Group = args[1]
 			}
-			if frozen {
-				req.Past = catalog.PastFreezes
-				action.confirmation = "Roll back rollout %s? All groups return to their previous images, also frozen ones."
-			}
-
-			if len(action.pastValues) > 0 && strings.TrimSpace(req.GetReason()) == "" {
-				return wrongUsage("--reason is empty", "Say why the rollout continues; the reason stays in its history.")
-			}
-			if action.confirmation != "" && !yes && !a.canAsk {
-				verb := strings.Replace(action.verb, "rollback", "roll back", 1)
-				return wrongUsage("confirmation is required, but this is not a terminal",
-					"To "+verb+" without confirmation, use --yes.")
-			}
-
-			return a.withRollout(cmd.Context(), args[0], func(ctx context.Context, c *client.Client, id string) error {
-				if id != args[0] {
-					fmt.Fprintf(a.stderr, "%s names rollout %s.\n", screen.Clean(args[0]), screen.Clean(id))
-				}
-				req.Id = id
-
-				if action.confirmation != "" && !yes {
-					if err := a.confirmSteer(ctx, c, action, req.GetId()); err != nil {
-						return err
-					}
-				}
-				if yes && action.verb == catalog.SteerRollback {
-					a.warnOfIncompleteRollouts(ctx, c, id)
-				}
-				return a.steerRollout(ctx, c, req, wait)
-			})
+			return a.runSteer(cmd.Context(), action, args[0], req, flags)
 		},
 	}
 
 	cmd.Flags().StringVar(&req.Reason, "reason", "", "reason to show in the history of the rollout")
-	if len(action.pastValues) > 0 {
+	if action.takesPast() {
 		cmd.Flags().StringVar(&req.Past, "past", "", "what to ignore: "+strings.Join(action.pastValues, ", ")+" (required)")
 		requireFlags(cmd, "past", "reason")
 		a.completeFlag(cmd, "past", fixedCompletion(action.pastValues...))
 	}
 	if action.verb == catalog.SteerRollback {
 		cmd.Aliases = []string{"undo"}
-		cmd.Flags().BoolVar(&frozen, "frozen", false, "also roll back groups that are frozen; needs the role operator, too")
-		cmd.Flags().BoolVar(&wait, "wait", false, "return when the rollback has ended")
+		cmd.Flags().BoolVar(&flags.frozen, "frozen", false, "also roll back groups that are frozen; needs the role operator, too")
+		cmd.Flags().BoolVar(&flags.wait, "wait", false, "return when the rollback has ended")
 	}
 
 	yesHelp := "accepted for scripts; this command asks for no confirmation"
 	if action.confirmation != "" {
 		yesHelp = "do not ask for confirmation"
 	}
-	cmd.Flags().BoolVar(&yes, "yes", false, yesHelp)
+	cmd.Flags().BoolVar(&flags.yes, "yes", false, yesHelp)
 	return cmd
 }
 
@@ -227,10 +206,48 @@ func (a *app) steerCommand(action steerAction) *cobra.Command {
 // reason, so it has no example without --reason.
 func (s steerAction) example(args string) string {
 	withReason := fmt.Sprintf("  fanoutctl rollout %s %s --reason \"seen on the dashboard\"", s.verb, args)
-	if len(s.pastValues) > 0 {
+	if s.takesPast() {
 		return withReason
 	}
 	return fmt.Sprintf("  fanoutctl rollout %s %s\n", s.verb, args) + withReason
+}
+
+// runSteer applies an action to the rollout that the user has named. It checks the flags, asks for confirmation
+// if the action needs that, and then sends req.
+func (a *app) runSteer(
+	ctx context.Context, action steerAction, rolloutName string, req *adminv1.SteerRolloutRequest, flags steerFlags,
+) error {
+	if flags.frozen {
+		req.Past = catalog.PastFreezes
+		action.confirmation = "Roll back rollout %s? All groups return to their previous images, also frozen ones."
+	}
+
+	if action.takesPast() && strings.TrimSpace(req.GetReason()) == "" {
+		return wrongUsage("--reason is empty", "Say why the rollout continues; the reason stays in its history.")
+	}
+	mustConfirm := action.confirmation != "" && !flags.yes
+	if mustConfirm && !a.canAsk {
+		verb := strings.Replace(action.verb, "rollback", "roll back", 1)
+		return wrongUsage("confirmation is required, but this is not a terminal",
+			"To "+verb+" without confirmation, use --yes.")
+	}
+
+	return a.withRollout(ctx, rolloutName, func(ctx context.Context, c *client.Client, id string) error {
+		if id != rolloutName {
+			fmt.Fprintf(a.stderr, "%s names rollout %s.\n", screen.Clean(rolloutName), screen.Clean(id))
+		}
+		req.Id = id
+
+		if mustConfirm {
+			if err := a.confirmSteer(ctx, c, action, id); err != nil {
+				return err
+			}
+		}
+		if flags.yes && action.verb == catalog.SteerRollback {
+			a.warnOfIncompleteRollouts(ctx, c, id)
+		}
+		return a.steerRollout(ctx, c, req, flags.wait)
+	})
 }
 
 // confirmSteer prints the rollout, and asks whether to carry out the action.
@@ -301,7 +318,8 @@ func describeRollbackEffects(rollout view.Rollout) string {
 	// refsByRollout has the refs that stay, by the ID of the rollout that is the reason.
 	refsByRollout := map[string][]string{}
 	for _, ref := range slices.Sorted(maps.Keys(rollout.SharedWith)) {
-		refsByRollout[rollout.SharedWith[ref]] = append(refsByRollout[rollout.SharedWith[ref]], ref)
+		id := rollout.SharedWith[ref]
+		refsByRollout[id] = append(refsByRollout[id], ref)
 	}
 	for _, ref := range rollout.Refs {
 		if ref.SupersededBy != "" {
@@ -391,37 +409,46 @@ func (a *app) steerRollout(ctx context.Context, c *client.Client, req *adminv1.S
 	if err != nil {
 		return err
 	}
+	rollout := resp.GetRollout()
+	isRollback := req.GetVerb() == catalog.SteerRollback
 
-	// Unchanged is the reason why the action had no effect. Undone records the rollback, and its field Frozen
-	// is set if the rollback includes frozen groups.
-	changed := resp.GetUnchanged() == ""
-	includesFrozen := resp.GetRollout().GetUndone().GetFrozen() != nil
-	if !changed {
-		fmt.Fprintln(a.stderr, "Nothing was changed: "+screen.Clean(resp.GetUnchanged())+".")
-	}
-	if req.GetPast() == catalog.PastFreezes && changed && !includesFrozen {
+	if reason := resp.GetUnchanged(); reason != "" {
+		fmt.Fprintln(a.stderr, "Nothing was changed: "+screen.Clean(reason)+".")
+	} else if req.GetPast() == catalog.PastFreezes && !rollsBackFrozenGroups(rollout) {
 		fmt.Fprintln(a.stderr, "Frozen groups keep their tags: headquarters is too old to take them back. Upgrade its agents.")
 	}
-	// Groups that had the image before the rollout keep it. If the agent lists such images in Kept, the command's
-	// error reports them later (keptImageVerdict). Otherwise find them here, and warn of them.
-	if req.GetVerb() == catalog.SteerRollback && len(resp.GetRollout().GetKept()) == 0 {
-		a.warnOfKeptImages(resp.GetRollout())
+
+	// Groups that had the image before the rollout keep it after a rollback. If headquarters lists those images,
+	// the command's error names them at the end. Otherwise they are worked out here.
+	listsKeptImages := len(rollout.GetKept()) > 0
+	if isRollback && !listsKeptImages {
+		a.warnOfKeptImages(rollout)
 	}
 
 	if wait {
-		mode := awaitRollback
-
-		// --frozen was added to a rollback that has already ended, so wait for the frozen groups.
-		if changed && catalog.Ended(resp.GetRollout()) && includesFrozen {
-			mode = awaitFrozen
-		}
-		return a.followRollout(ctx, c, req.GetId(), mode)
+		return a.followRollout(ctx, c, req.GetId(), rollbackFollowMode(resp))
 	}
 
 	now := time.Now()
-	doc := view.RolloutOf(resp.GetRollout(), nil /* sites */, &now)
-	if err := a.print(doc); err != nil || req.GetVerb() != catalog.SteerRollback {
+	doc := view.RolloutOf(rollout, nil /* sites */, &now)
+	if err := a.print(doc); err != nil {
 		return err
 	}
-	return keptImageVerdict(doc)
+	if isRollback {
+		return keptImageVerdict(doc)
+	}
+	return nil
+}
+
+// rollsBackFrozenGroups reports whether the record of a rollout's rollback (Undone) includes the frozen groups.
+func rollsBackFrozenGroups(r *catalogv1.Rollout) bool { return r.GetUndone().GetFrozen() != nil }
+
+// rollbackFollowMode returns what --wait waits for after headquarters has accepted a rollback.
+func rollbackFollowMode(resp *adminv1.SteerRolloutResponse) followMode {
+	hadEffect := resp.GetUnchanged() == ""
+	if hadEffect && catalog.Ended(resp.GetRollout()) && rollsBackFrozenGroups(resp.GetRollout()) {
+		// --frozen was added to a rollback that has already ended, so only the frozen groups remain.
+		return awaitFrozen
+	}
+	return awaitRollback
 }
