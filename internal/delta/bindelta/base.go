@@ -15,8 +15,8 @@ const (
 )
 
 // baseCache reads the base, which is the old file, through a small cache of blocks. It keeps the first read
-// error in err, so that callers need to check for errors only once for each frame. After an error, the bytes
-// that it returns are meaningless. It is not safe for concurrent use.
+// error in err, so that callers can check once after many reads. After an error, the bytes that it returns are
+// meaningless. It is not safe for concurrent use.
 type baseCache struct {
 	base io.ReaderAt
 	size int64
@@ -53,7 +53,12 @@ func (c *baseCache) bytesAt(offset int64) []byte {
 func (c *baseCache) read(p []byte, offset int64) {
 	if len(p) >= blockSize {
 		c.readDirect(p, offset)
-	} else if n := copy(p, c.bytesAt(offset)); n < len(p) {
+		return
+	}
+
+	// The range is smaller than a block, so it lies in at most two blocks.
+	n := copy(p, c.bytesAt(offset))
+	if n < len(p) {
 		copy(p[n:], c.bytesAt(offset+int64(n)))
 	}
 }

@@ -35,33 +35,27 @@ func Diff(
 		return fmt.Errorf("cannot make a delta from a base of %d bytes with %d bytes of memory", baseSize, memory)
 	}
 
-	// A frame takes at most 1/32 of the memory, rounded down to a power of 2. The index takes at most two
-	// fifths.
-	frameSize := min(maxFrame, int64(1)<<(bits.Len64(uint64(memory))-6))
+	maxIndexMemory := memory * 2 / 5
 	var index *seedIndex
 	err := cores.Run(func() (err error) {
-		index, err = newSeedIndex(ctx, &baseCache{base: base, size: baseSize}, memory*2/5)
+		index, err = newSeedIndex(ctx, &baseCache{base: base, size: baseSize}, maxIndexMemory)
 		return err
 	})
 	if err != nil {
 		return err
 	}
 
-	// The workers share the memory that remains after these parts:
-	//   - the index, with 4 bytes for each entry;
-	//   - 6 MiB and four frames for zstd, which has two windows of two frames each;
-	//   - two frames that wait in the pipeline.
-	//
-	// A worker needs five frames and 2 MiB for its frame, draft, matches, sections and hash tables.
-	spareMemory := memory - int64(len(index.entries))*4 - 6<<20 - 6*frameSize
-	memoryPerWorker := 5*frameSize + 2<<20
-	workers = max(1, int(min(int64(workers), spareMemory/memoryPerWorker)))
+	frameSize := frameSizeFor(memory)
+	workers = limitWorkers(workers, memory-index.memory(), frameSize)
 
 	in := frameReader{target: target, size: int(frameSize), free: make(chan []byte, workers+3)}
 	out := frameWriter{delta: delta, window: 2 * int(frameSize)}
 	newWorker := func() func([]byte) (encodedFrame, error) {
 		e := &encoder{searcher: searcher{base: baseCache{base: base, size: baseSize}, index: index}}
-		return func(frame []byte) (encodedFrame, error) { return e.encode(ctx, frame), e.base.err }
+		return func(frame []byte) (encodedFrame, error) {
+			encoded := e.encode(ctx, frame)
+			return encoded, e.base.err
+		}
 	}
 	emit := func(frame encodedFrame) error {
 		err := out.write(frame)
@@ -69,14 +63,31 @@ func Diff(
 		return err
 	}
 
-	err = cores.Map(ctx, workers, in.next, newWorker, emit)
-	if err == nil {
-		err = context.Cause(ctx)
+	if err := cores.Map(ctx, workers, in.next, newWorker, emit); err != nil {
+		return err
 	}
-	if err != nil {
+	// An encoder cuts its search short when ctx ends, and does not report that.
+	if err := context.Cause(ctx); err != nil {
 		return err
 	}
 	return out.close()
+}
+
+// frameSizeFor returns the size of a full frame for a memory limit.
+func frameSizeFor(memory int64) int64 {
+	roundedDown := int64(1) << (bits.Len64(uint64(memory)) - 1) // to a power of 2
+	return min(maxFrame, roundedDown/32)
+}
+
+// limitWorkers returns how many of the requested workers fit into memory, next to the other stages of the
+// pipeline. The result is at least 1.
+func limitWorkers(requested int, memory, frameSize int64) int {
+	forZstd := 6<<20 + 4*frameSize // two windows of two frames each
+	forWaitingFrames := 2 * frameSize
+	perWorker := 2<<20 + 5*frameSize // its hash tables, frame, draft, matches and sections
+
+	fitting := (memory - forZstd - forWaitingFrames) / perWorker
+	return max(1, int(min(int64(requested), fitting)))
 }
 
 // frameReader cuts the target into frames. Each frame has wordSize bytes of spare capacity, for its padding.
@@ -85,35 +96,31 @@ type frameReader struct {
 	size   int         // the size of a full frame
 	free   chan []byte // buffers of frames that have been written, for reuse
 
-	// hasAllocated is false until the first buffer is allocated. That buffer is small, since the target may be
-	// short. All later buffers hold a full frame.
-	hasAllocated bool
+	hasAllocated bool // newBuffer has been called
 	atEOF        bool
 }
 
 // next returns the next frame, or io.EOF after the last one.
-func (r *frameReader) next() (frame []byte, err error) {
+func (r *frameReader) next() ([]byte, error) {
+	var frame []byte
 	select {
-	case frame = <-r.free:
+	case buffer := <-r.free:
+		frame = buffer[:0]
 	default:
 	}
 
 	// This loop does not use io.ReadFull. That function reports a short last frame as io.ErrUnexpectedEOF, and
 	// so would hide a target that fails with the same error.
-	for frame = frame[:0]; len(frame) < r.size && !r.atEOF; {
+	for len(frame) < r.size && !r.atEOF {
 		if len(frame)+wordSize >= cap(frame) {
-			size := 64 << 10
-			if r.hasAllocated {
-				size = r.size
-			}
-			frame = append(make([]byte, 0, size+wordSize), frame...)
-			r.hasAllocated = true
+			frame = append(r.newBuffer(), frame...)
 		}
 
 		n, err := r.target.Read(frame[len(frame) : cap(frame)-wordSize])
 		frame = frame[:len(frame)+n]
-		r.atEOF = err == io.EOF
-		if err != nil && !r.atEOF {
+		if err == io.EOF {
+			r.atEOF = true
+		} else if err != nil {
 			return nil, fmt.Errorf("read the target: %w", err)
 		}
 	}
@@ -122,6 +129,16 @@ func (r *frameReader) next() (frame []byte, err error) {
 		return nil, io.EOF
 	}
 	return frame, nil
+}
+
+// newBuffer allocates an empty buffer. The first one is small, since the target may be short. All later ones
+// hold a full frame.
+func (r *frameReader) newBuffer() []byte {
+	if !r.hasAllocated {
+		r.hasAllocated = true
+		return make([]byte, 0, 64<<10+wordSize)
+	}
+	return make([]byte, 0, r.size+wordSize)
 }
 
 // encodedFrame is a frame that is split into its sections, but not yet compressed.
@@ -147,16 +164,28 @@ type encoder struct {
 func (e *encoder) encode(ctx context.Context, frame []byte) encodedFrame {
 	matches := e.search(ctx, frame)
 
-	out := &e.sections
-	for i := range out {
-		out[i] = out[i][:0]
+	for i := range e.sections {
+		e.sections[i] = e.sections[i][:0]
 	}
+	matchedBytes := e.appendMatches(matches)
 
-	// Record the matches, and build the same draft that Patch will build from them.
 	padded := append(frame, make([]byte, wordSize)...)
-	e.draft = append(e.draft[:0], padded...)
+	e.buildDraft(padded, matches)
+
+	// The sections may not be larger than the frame. The literals take the unmatched bytes, so the other
+	// sections must fit into the matched ones. If they do not, the whole frame becomes literals.
+	if fits := e.appendEdits(padded, matches, matchedBytes); !fits {
+		onlyLiterals := encodedFrame{size: len(frame), body: frame}
+		onlyLiterals.sectionSizes[literals] = len(frame)
+		return onlyLiterals
+	}
+	return e.joinSections(frame, matches)
+}
+
+// appendMatches appends the matches to their four sections, and returns the number of bytes that they cover.
+func (e *encoder) appendMatches(matches []match) (matchedBytes int) {
+	out := &e.sections
 	previousEnd := 0
-	unmatched := len(frame)
 	recent := recentDiagonals{}
 	for _, m := range matches {
 		origin, _ := recent.nearest(m.diagonal)
@@ -164,97 +193,105 @@ func (e *encoder) encode(ctx context.Context, frame []byte) encodedFrame {
 		out[lengths] = binary.AppendUvarint(out[lengths], uint64(m.end-m.start))
 		out[origins] = append(out[origins], byte(origin))
 		out[seeks] = binary.AppendVarint(out[seeks], m.diagonal-recent[origin])
+
 		recent.use(m.diagonal)
-		e.base.read(e.draft[m.start:m.end], int64(m.start)+m.diagonal)
 		previousEnd = m.end
-		unmatched -= m.end - m.start
+		matchedBytes += m.end - m.start
 	}
+	return matchedBytes
+}
 
-	// The sections may not be larger than the frame. The literals take the unmatched bytes, and the other
-	// sections must fit into the rest. If they do not, the whole frame becomes literals.
-	result := encodedFrame{size: len(frame), body: frame}
-	if !e.appendEdits(padded, matches, len(frame)-unmatched) {
-		result.sectionSizes[literals] = len(frame)
-		return result
+// buildDraft builds the same draft that Patch will build from the matches.
+func (e *encoder) buildDraft(frame []byte, matches []match) {
+	e.draft = append(e.draft[:0], frame...)
+	for _, m := range matches {
+		e.base.read(e.draft[m.start:m.end], int64(m.start)+m.diagonal)
 	}
+}
 
-	// The draft now equals the frame, so the frame may be overwritten. The literals are taken from the draft.
-	result.body = frame[:0]
-	result.sectionSizes[literals] = unmatched
-	for i, section := range out[:literals] { // all sections before the literals, which come last
+// joinSections overwrites the frame with its sections. It takes the literals from the draft, which must equal
+// the frame by now.
+func (e *encoder) joinSections(frame []byte, matches []match) encodedFrame {
+	result := encodedFrame{size: len(frame), body: frame[:0]}
+	for i, section := range e.sections[:literals] { // all sections before the literals, which come last
 		result.body = append(result.body, section...)
 		result.sectionSizes[i] = len(section)
 	}
 
-	previousEnd = 0
+	literalsStart := len(result.body)
+	previousEnd := 0
 	for _, m := range matches {
 		result.body = append(result.body, e.draft[previousEnd:m.start]...)
 		previousEnd = m.end
 	}
 	result.body = append(result.body, e.draft[previousEnd:len(frame)]...)
+	result.sectionSizes[literals] = len(result.body) - literalsStart
 	return result
 }
 
 // appendEdits turns the draft into the frame, and appends the necessary edits to the sections. It reports
 // whether all sections except the literals fit into maxSize bytes, and stops early if they do not.
 //
-// It must update the model in the same way as patcher.applyEdits.
+// A reference is a word that looks like a relative address in machine code. In Patch, the model corrects
+// references by itself. So a reference needs an edit if that correction is wrong, even if it equals the draft.
+// Any other word needs an edit if it differs from the draft.
+//
+// The model must be updated in the same way as in patcher.applyEdits.
 func (e *encoder) appendEdits(frame []byte, matches []match, maxSize int) (fits bool) {
 	e.model = model{}
 	out := &e.sections
 	draft := e.draft
-	model := &e.model
-	maxSize -= len(out[skips]) + len(out[lengths]) + len(out[origins]) + len(out[seeks])
+	roomForEdits := maxSize - len(out[skips]) - len(out[lengths]) - len(out[origins]) - len(out[seeks])
 
-	// Visit each word of a match that differs from the draft, and each reference that the model might change.
-	// A reference is a word that looks like a relative address in machine code. The model corrects these by
-	// itself, up to model.searchEnd, so a reference can need an edit even if it equals the draft.
 	pos, lastEditEnd := 0, 0
 	for _, m := range matches {
-		nextDifference := -1
+		nextDifference := -1 // not searched yet
 		for pos = max(pos, m.start); pos < m.end; pos += wordSize {
+			// Move to the next reference or the next difference, whichever comes first.
 			if nextDifference < pos {
 				nextDifference = pos + commonPrefix(frame[pos:m.end], draft[pos:m.end])
 			}
-			pos = model.nextReference(draft, pos, nextDifference)
+			pos = e.model.nextReference(draft, pos, nextDifference)
 			if pos == m.end {
 				break
 			}
 
-			value := le.Uint32(frame[pos:]) - le.Uint32(draft[pos:])
-			if pos < model.searchEnd && isReference(draft, pos) && model.predictCorrection(draft, pos, m.diagonal) == value {
-				// Patch makes the same prediction, so this word needs no edit.
-				model.applyCorrection(draft, pos, m.diagonal, value)
+			change := le.Uint32(frame[pos:]) - le.Uint32(draft[pos:])
+			if e.model.predicts(draft, pos, m.diagonal, change) {
+				e.model.applyCorrection(draft, pos, m.diagonal, change)
 				continue
 			}
 
-			// Choose the code that tells Patch where to find the value. In order of preference, that is
-			// model.similar (codeSimilar), model.seen (a seenCode), or the values section (codeNew). Only
-			// codeNew takes extra bytes. The bias is subtracted first, since Patch adds it by itself.
-			value -= editBias(draft, pos, m.diagonal)
-			code := seenCode(value)
-			if *model.similarEntry(draft, pos) == value {
-				code = codeSimilar
-			} else if model.seen[code] != value {
-				code = codeNew
-				difference := int32(value - *model.roughEntry(draft, pos))
-				out[values] = binary.AppendVarint(out[values], int64(difference))
-			}
-
+			value := change - editBias(draft, pos, m.diagonal) // Patch adds the bias by itself
 			out[gaps] = binary.AppendUvarint(out[gaps], uint64(pos-lastEditEnd))
-			out[codes] = append(out[codes], code)
-			if len(out[gaps])+len(out[codes])+len(out[values]) > maxSize {
+			e.appendEditValue(pos, value)
+			if len(out[gaps])+len(out[codes])+len(out[values]) > roomForEdits {
 				return false
 			}
 
-			model.applyEdit(draft, pos, m.diagonal, value)
+			e.model.applyEdit(draft, pos, m.diagonal, value)
 			lastEditEnd = pos + wordSize
 		}
 	}
 
-	// maxSize is negative if the sections of the matches alone are too large. The loop misses that if there is
-	// no edit.
-	return maxSize >= 0
+	// The sections of the matches alone may be too large. The loop misses that if there is no edit.
+	return roomForEdits >= 0
+}
+
+// appendEditValue appends the code that tells Patch where to find the value of the edit at pos. The value itself
+// is stored only if the model does not remember it from an earlier edit.
+func (e *encoder) appendEditValue(pos int, value uint32) {
+	out := &e.sections
+	switch {
+	case *e.model.similarEntry(e.draft, pos) == value:
+		out[codes] = append(out[codes], codeSimilar)
+	case e.model.seen[seenCode(value)] == value:
+		out[codes] = append(out[codes], seenCode(value))
+	default:
+		out[codes] = append(out[codes], codeNew)
+		difference := int32(value - *e.model.roughEntry(e.draft, pos))
+		out[values] = binary.AppendVarint(out[values], int64(difference))
+	}
 }
 
 // frameWriter compresses all frames as one zstd stream, so that a frame can refer to the bytes of earlier
@@ -305,17 +342,24 @@ func (w *frameWriter) write(frame encodedFrame) error {
 		}
 	}
 
-	_, err := w.zstd.Write(header)
+	if _, err := w.zstd.Write(header); err != nil {
+		return err
+	}
+
+	rest := frame.body
 	for _, sectionSize := range frame.sectionSizes {
-		if err == nil {
-			_, err = w.zstd.Write(frame.body[:sectionSize])
+		if _, err := w.zstd.Write(rest[:sectionSize]); err != nil {
+			return err
 		}
-		frame.body = frame.body[sectionSize:]
-		if err == nil && sectionSize >= minOwnBlock {
-			err = w.zstd.Flush()
+		rest = rest[sectionSize:]
+
+		if sectionSize >= minOwnBlock {
+			if err := w.zstd.Flush(); err != nil {
+				return err
+			}
 		}
 	}
-	return err
+	return nil
 }
 
 // close writes the end mark, and finishes the zstd stream.

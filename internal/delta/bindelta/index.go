@@ -9,6 +9,9 @@ import (
 // find a place in the base where a match may begin.
 const seedSize = 24
 
+// entrySize is the number of bytes in an entry of a seedIndex.
+const entrySize = 4
+
 // seedIndex is a hash table that maps a seed to its offset in the base.
 //
 // It contains only the seeds that begin at a multiple of a stride, which makes it quick to build. With a
@@ -29,26 +32,14 @@ type seedIndex struct {
 
 // newSeedIndex reads the whole base, and returns an index of it that takes at most memory bytes.
 func newSeedIndex(ctx context.Context, base *baseCache, memory int64) (*seedIndex, error) {
-	const (
-		entrySize      = 4
-		minStrideShift = 4
-		readSize       = 128 << 10
-	)
+	const readSize = 128 << 10
 
-	// Choose the smallest stride for which the entries fit into memory.
-	index := &seedIndex{strideShift: minStrideShift}
-	maxEntries := min(memory/entrySize, 1<<26)
-	for base.size>>index.strideShift > maxEntries {
-		index.strideShift++
-	}
-
-	// The table gets 1.5 entries for each seed, as far as the memory allows.
-	seeds := base.size>>index.strideShift + 1
-	index.entries = make([]uint32, min(seeds*3/2, maxEntries))
-	index.numberMask = 1<<bits.Len64(uint64(seeds)) - 1
+	index := emptySeedIndex(base.size, memory)
+	stride := 1 << index.strideShift
 
 	// Read the base in chunks. The buffer is longer by one seed, so that a seed may cross the end of its chunk.
-	chunkSize := max(readSize, int64(1)<<index.strideShift)
+	// A stride that is larger than readSize gives chunks with a single seed, of which only the start is read.
+	chunkSize := int64(max(readSize, stride))
 	buf := make([]byte, min(readSize+seedSize, base.size))
 	lastHash := uint64(0)
 	for start := int64(0); start < base.size && base.err == nil; start += chunkSize {
@@ -59,12 +50,10 @@ func newSeedIndex(ctx context.Context, base *baseCache, memory int64) (*seedInde
 		buf = buf[:min(int64(len(buf)), base.size-start)]
 		base.readDirect(buf, start)
 
-		number := uint32(start >> index.strideShift)
-		for i := 0; i+seedSize <= len(buf) && int64(i) < chunkSize; i += 1 << index.strideShift {
-			number++
+		for i := 0; i+seedSize <= len(buf) && int64(i) < chunkSize; i += stride {
 			// Of a run of equal seeds, index only the first, since the longest match begins there.
 			if hash := hashSeed(buf[i:]); hash != lastHash {
-				*index.entry(hash) = uint32(hash)&^index.numberMask | number
+				index.add(hash, start+int64(i))
 				lastHash = hash
 			}
 		}
@@ -73,22 +62,57 @@ func newSeedIndex(ctx context.Context, base *baseCache, memory int64) (*seedInde
 	return index, base.err
 }
 
+// emptySeedIndex allocates an index for a base of baseSize bytes. It chooses the smallest stride for which the
+// entries fit into memory.
+func emptySeedIndex(baseSize, memory int64) *seedIndex {
+	const minStrideShift = 4
+
+	maxEntries := min(memory/entrySize, 1<<26)
+	strideShift := minStrideShift
+	for baseSize>>strideShift > maxEntries {
+		strideShift++
+	}
+
+	// The table gets 1.5 entries for each seed, as far as the memory allows.
+	seeds := (baseSize >> strideShift) + 1
+	numberBits := bits.Len64(uint64(seeds))
+	return &seedIndex{
+		entries:     make([]uint32, min(seeds*3/2, maxEntries)),
+		strideShift: strideShift,
+		numberMask:  (1 << numberBits) - 1,
+	}
+}
+
+// memory returns the number of bytes that the index takes.
+func (x *seedIndex) memory() int64 { return int64(len(x.entries)) * entrySize }
+
 // entry returns the entry for a hash. It scales the high 32 bits of the hash to the size of the table.
 func (x *seedIndex) entry(hash uint64) *uint32 {
-	return &x.entries[hash>>32*uint64(len(x.entries))>>32]
+	high := hash >> 32
+	return &x.entries[(high*uint64(len(x.entries)))>>32]
+}
+
+// checkBits returns the bits of a hash that an entry stores above the seed's number.
+func (x *seedIndex) checkBits(hash uint64) uint32 { return uint32(hash) &^ x.numberMask }
+
+// add records that the base has a seed with this hash at offset. It replaces any other seed in the same entry.
+func (x *seedIndex) add(hash uint64, offset int64) {
+	number := uint32(offset>>x.strideShift) + 1
+	*x.entry(hash) = x.checkBits(hash) | number
 }
 
 // find returns the offset at which the base probably has the seed, or a negative number if the index has no
 // entry for it. The caller must compare the bytes.
 func (x *seedIndex) find(seed []byte) int64 {
-	h := hashSeed(seed)
-
-	// If the hash bits of the entry are those of this seed, the XOR clears them and leaves only the number.
-	// The number 0 of an unused entry gives a negative offset.
-	if e := *x.entry(h) ^ uint32(h)&^x.numberMask; e <= x.numberMask {
-		return (int64(e) - 1) << x.strideShift
+	hash := hashSeed(seed)
+	entry := *x.entry(hash)
+	if entry&^x.numberMask != x.checkBits(hash) {
+		return -1
 	}
-	return -1
+
+	// The number 0 of an unused entry gives a negative offset.
+	number := int64(entry & x.numberMask)
+	return (number - 1) << x.strideShift
 }
 
 // prefetch brings the entries for the seeds at every step-th byte of b into the processor's cache. The

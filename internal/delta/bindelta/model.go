@@ -49,9 +49,9 @@ const (
 // final, and the bytes from p on are still the draft. The draft at p was copied from the offset p+diagonal of
 // the base.
 type model struct {
-	// These hash tables record how far the regions of the base have moved. A fine region has 64 bytes, and a coarse
-	// region has 16 KiB. The coarse table is used if the fine table has no entry for a destination.
-	fineMoves, coarseMoves [1 << moveBits]move
+	// A fine region of the base has 64 bytes, and a coarse region has 16 KiB. The coarse table is used if the
+	// fine table has no entry for a destination.
+	fineMoves, coarseMoves moveTable
 
 	// These hash tables hold the values of earlier edits.
 	similar [1 << similarBits]uint32 // by the high 20 bits of the edited word
@@ -62,10 +62,23 @@ type model struct {
 	searchEnd int
 }
 
-// A move records how far a region of the base has moved.
+// moveTable is a hash table that records how far the regions of the base have moved. A new entry replaces any
+// other in the same slot.
+type moveTable [1 << moveBits]move
+
+// A move is an entry of a moveTable.
 type move struct {
-	key   uint32 // the number of the region plus 1, so that an unused entry matches no region
+	key   uint32 // identifies the region (see regionKeys)
 	shift uint32 // the position of the region in the frame minus its offset in the base
+}
+
+func (t *moveTable) slot(key uint32) *move { return &t[hash32(key)>>(32-moveBits)] }
+
+func (t *moveTable) set(key, shift uint32) { *t.slot(key) = move{key, shift} }
+
+func (t *moveTable) get(key uint32) (shift uint32, found bool) {
+	entry := t.slot(key)
+	return entry.shift, entry.key == key
 }
 
 // isReference reports whether the word at p looks like the relative address of a call, or of an operand in
@@ -75,34 +88,21 @@ func isReference(frame []byte, p int) bool {
 		return false
 	}
 	followsOpcode := frame[p-1] == callOpcode || frame[p-1]&modRMMask == modRMRelative
+	if !followsOpcode {
+		return false
+	}
 
-	// The address is a signed distance. It must be within 64 MiB, so its top byte is from -4 to 3, and it must be outside
-	// -256 to 256. Both additions wrap around, which lets one comparison check a signed range.
-	return followsOpcode && frame[p+3]+4 < 8 && le.Uint32(frame[p:])+256 > 512
+	// The address is a signed distance, which must be neither tiny nor huge.
+	const near, far = 256, 64 << 20
+	distance := int32(le.Uint32(frame[p:]))
+	return (-far <= distance && distance < -near) || (near < distance && distance < far)
 }
 
 // nextReference returns the position of the first reference in frame[p:end] that begins before m.searchEnd. It
 // returns end if there is none.
 func (m *model) nextReference(frame []byte, p, end int) int {
-	const (
-		ones  = 0x0101010101010101 // a byte times ones is that byte in all 8 places
-		highs = 0x8080808080808080 // the top bit of each byte
-	)
-
 	for limit := min(end, m.searchEnd); p < limit; p++ {
-		// Skip ahead to the next position that follows an opcode, testing 8 bytes at once. The XOR turns each
-		// wanted byte into zero, and (x-ones)&^x&highs has its lowest set bit in the first zero byte of x.
-		for p > 0 && p+8 <= limit {
-			word := le.Uint64(frame[p-1:])
-			call := word ^ callOpcode*ones
-			operand := word&(modRMMask*ones) ^ modRMRelative*ones
-			if found := ((call-ones)&^call | (operand-ones)&^operand) & highs; found != 0 {
-				p += firstByte(found)
-				break
-			}
-			p += 8
-		}
-
+		p = skipToOpcode(frame, p, limit)
 		if p < limit && isReference(frame, p) {
 			return p
 		}
@@ -110,14 +110,38 @@ func (m *model) nextReference(frame []byte, p, end int) int {
 	return end
 }
 
-// moveEntries returns the entries of both tables for the destination of the reference at p. An entry belongs
-// to that destination only if it has the key that is returned with it.
-func (m *model) moveEntries(frame []byte, p int, diagonal int64) (fine, coarse *move, fineKey, coarseKey uint32) {
+// skipToOpcode speeds up the search for references. It advances p to the next position that follows an opcode,
+// testing 8 bytes at once. It stops early if fewer than 8 bytes remain before limit.
+func skipToOpcode(frame []byte, p, limit int) int {
+	for p > 0 && p+8 <= limit {
+		preceding := le.Uint64(frame[p-1:])
+		calls := markFirstByte(preceding, callOpcode)
+		operands := markFirstByte(preceding&(modRMMask*everyByte), modRMRelative)
+		if marks := calls | operands; marks != 0 {
+			return p + firstByte(marks)
+		}
+		p += 8
+	}
+	return p
+}
+
+// everyByte times a byte is that byte in all 8 places of a uint64.
+const everyByte = 0x0101010101010101
+
+// markFirstByte returns 0 if no byte of word equals wanted. Otherwise the lowest set bit of the result is in the
+// first such byte.
+func markFirstByte(word uint64, wanted byte) uint64 {
+	// The XOR turns the wanted bytes into zeros. Subtracting 1 from a zero sets its top bit, which was clear.
+	const topBits = 0x80 * everyByte
+	x := word ^ (uint64(wanted) * everyByte)
+	return (x - everyByte) &^ x & topBits
+}
+
+// regionKeys returns the keys of the fine and the coarse region to which the reference at p points. A key is the
+// number of the region plus 1, so that an unused entry of a moveTable matches no region.
+func regionKeys(frame []byte, p int, diagonal int64) (fineKey, coarseKey uint32) {
 	destination := uint32(int64(p)+diagonal) + le.Uint32(frame[p:]) // an offset in the base
-	fineKey = destination>>6 + 1
-	coarseKey = destination>>14 + 1
-	return &m.fineMoves[hash32(fineKey)>>(32-moveBits)], &m.coarseMoves[hash32(coarseKey)>>(32-moveBits)],
-		fineKey, coarseKey
+	return destination/64 + 1, destination/(16<<10) + 1
 }
 
 // predictCorrection returns the amount to add to the reference at p, or 0 if the model has no move for its
@@ -126,25 +150,33 @@ func (m *model) moveEntries(frame []byte, p int, diagonal int64) (fine, coarse *
 // A relative address grows by the shift of its destination, and shrinks by the shift of the reference itself.
 // The reference has shifted by -diagonal.
 func (m *model) predictCorrection(frame []byte, p int, diagonal int64) uint32 {
-	fine, coarse, fineKey, coarseKey := m.moveEntries(frame, p, diagonal)
-	switch {
-	case fine.key == fineKey:
-		return fine.shift + uint32(diagonal)
-	case coarse.key == coarseKey:
-		return coarse.shift + uint32(diagonal)
+	fineKey, coarseKey := regionKeys(frame, p, diagonal)
+	if shift, found := m.fineMoves.get(fineKey); found {
+		return shift + uint32(diagonal)
+	}
+	if shift, found := m.coarseMoves.get(coarseKey); found {
+		return shift + uint32(diagonal)
 	}
 	return 0
+}
+
+// predicts reports whether the word at p is a reference that the model corrects by exactly this amount.
+func (m *model) predicts(frame []byte, p int, diagonal int64, correction uint32) bool {
+	return p < m.searchEnd && isReference(frame, p) && m.predictCorrection(frame, p, diagonal) == correction
 }
 
 // applyCorrection adds a result of predictCorrection to the reference at p. The prediction may have come from
 // the coarse table, so it also records the move in the fine table. A correction of 0 changes nothing.
 func (m *model) applyCorrection(frame []byte, p int, diagonal int64, correction uint32) {
-	if correction != 0 {
-		fine, _, key, _ := m.moveEntries(frame, p, diagonal)
-		*fine = move{key, correction - uint32(diagonal)}
-		le.PutUint32(frame[p:], le.Uint32(frame[p:])+correction)
-		m.searchEnd = p + referenceReach
+	if correction == 0 {
+		return
 	}
+	fineKey, _ := regionKeys(frame, p, diagonal)
+	shift := correction - uint32(diagonal)
+	m.fineMoves.set(fineKey, shift)
+
+	le.PutUint32(frame[p:], le.Uint32(frame[p:])+correction)
+	m.searchEnd = p + referenceReach
 }
 
 // editBias returns the amount that an edit at p adds to the word in addition to its value. For a reference
@@ -160,9 +192,9 @@ func editBias(frame []byte, p int, diagonal int64) uint32 {
 // applyEdit adds value and the editBias to the word at p, and records the value for later predictions.
 func (m *model) applyEdit(frame []byte, p int, diagonal int64, value uint32) {
 	if isReference(frame, p) {
-		fine, coarse, fineKey, coarseKey := m.moveEntries(frame, p, diagonal)
-		*fine = move{fineKey, value}
-		*coarse = move{coarseKey, value}
+		fineKey, coarseKey := regionKeys(frame, p, diagonal)
+		m.fineMoves.set(fineKey, value)
+		m.coarseMoves.set(coarseKey, value)
 	}
 
 	// The entries are chosen by the old word, so they are set before the word changes.
@@ -187,7 +219,10 @@ func (m *model) roughEntry(frame []byte, p int) *uint32 {
 }
 
 // seenCode hashes a value to its index in model.seen, which is from firstSeenCode to 255.
-func seenCode(value uint32) byte { return byte(firstSeenCode + hash32(value)>>16%(256-firstSeenCode)) }
+func seenCode(value uint32) byte {
+	const numSeenCodes = 256 - firstSeenCode
+	return byte(firstSeenCode + (hash32(value)>>16)%numSeenCodes)
+}
 
 // hash32 is a multiplicative hash. Its high bits are mixed best, so callers use those.
 func hash32(v uint32) uint32 { return v * 0x9e3779b1 }

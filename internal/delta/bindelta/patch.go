@@ -120,43 +120,56 @@ func grow(b []byte, n int) []byte {
 // readFrame reads the next frame, and returns the size of its part of the target and its sections. It returns
 // io.EOF at the end mark.
 func (r *patcher) readFrame() (int, sections, error) {
-	var frameSections sections
 	size, err := binary.ReadUvarint(r.decompressed)
 	if err != nil {
-		return 0, frameSections, readError(err)
+		return 0, sections{}, readError(err)
 	}
 	if isEndMark := size == 0; isEndMark {
-		return 0, frameSections, r.checkEnd()
+		return 0, sections{}, r.checkEnd()
 	}
 
 	// Only the last frame may be short, so no frame may follow a short one. r.frame still holds the previous
 	// frame.
 	followsShortFrame := r.frame != nil && len(r.frame) < minFrame+wordSize
 	if size > maxFrame || followsShortFrame {
-		return 0, frameSections, errCorrupt
+		return 0, sections{}, errCorrupt
 	}
 
-	// Section i is r.body[ends[i]:ends[i+1]]. All sections together may have at most size bytes.
-	var ends [numSections + 1]uint64
-	for i := range frameSections {
-		n, err := binary.ReadUvarint(r.decompressed)
-		if err != nil {
-			return 0, frameSections, readError(err)
-		}
-		if n > size-ends[i] {
-			return 0, frameSections, errCorrupt
-		}
-		ends[i+1] = ends[i] + n
-	}
-
-	r.body = grow(r.body, int(ends[numSections]))
-	if _, err := io.ReadFull(r.decompressed, r.body); err != nil {
-		return 0, frameSections, readError(err)
-	}
-	for i := range frameSections {
-		frameSections[i] = r.body[ends[i]:ends[i+1]]
+	frameSections, err := r.readSections(size)
+	if err != nil {
+		return 0, sections{}, err
 	}
 	return int(size), frameSections, nil
+}
+
+// readSections reads the sizes of a frame's sections, and then the sections into r.body. Together they may have
+// at most maxSize bytes.
+func (r *patcher) readSections(maxSize uint64) (sections, error) {
+	var sizes [numSections]uint64
+	var total uint64
+	for i := range sizes {
+		size, err := binary.ReadUvarint(r.decompressed)
+		if err != nil {
+			return sections{}, readError(err)
+		}
+		if size > maxSize-total {
+			return sections{}, errCorrupt
+		}
+		sizes[i] = size
+		total += size
+	}
+
+	r.body = grow(r.body, int(total))
+	if _, err := io.ReadFull(r.decompressed, r.body); err != nil {
+		return sections{}, readError(err)
+	}
+
+	var result sections
+	rest := r.body
+	for i, size := range sizes {
+		result[i], rest = rest[:size], rest[size:]
+	}
+	return result, nil
 }
 
 // checkEnd returns io.EOF if the delta ends after its end mark, and another error otherwise. Reading to the end also
@@ -177,11 +190,12 @@ func (r *patcher) checkEnd() error {
 func (r *patcher) buildDraft(in parser, size int) (valid bool) {
 	literalsLeft := in.sections[literals]
 	previousEnd := 0
-	for len(in.sections[skips]) > 0 {
+	for in.hasMatch() {
 		m := in.nextMatch()
 		if in.invalid || m.end > size || m.start-previousEnd > len(literalsLeft) {
 			return false
 		}
+		// The match is copied from the offset m.start+m.diagonal. The sum is avoided here, since it may overflow.
 		isOutsideBase := m.diagonal < -int64(m.start) || m.diagonal > r.base.size-int64(m.end)
 		if isOutsideBase {
 			return false
@@ -199,18 +213,17 @@ func (r *patcher) buildDraft(in parser, size int) (valid bool) {
 	return len(literalsLeft) == size-previousEnd && unusedBytes == 0
 }
 
-// applyEdits turns the draft in r.frame into the target. It applies the edits of the delta, and between them
-// the corrections that the model predicts. It reports whether the edits are valid.
+// applyEdits turns the draft in r.frame into the target, and reports whether the edits are valid.
 //
-// It must update the model in the same way as encoder.appendEdits.
+// Between the edits of the delta, it corrects the references: words that look like relative addresses in machine
+// code. The model predicts their corrections, and the delta has an edit only where a prediction is wrong. So the
+// model must be updated in the same way as in encoder.appendEdits.
 func (r *patcher) applyEdits(in parser) (valid bool) {
 	r.model = model{}
-	frame := r.frame
-	model := &r.model
 
 	pos := 0
 	editPos := in.nextEdit(0 /* previousEnd */)
-	for len(in.sections[skips]) > 0 {
+	for in.hasMatch() {
 		m := in.nextMatch()
 		for pos = max(pos, m.start); pos < m.end; pos += wordSize {
 			// An edit that the loop has passed is invalid: it begins in the literals, or overlaps an earlier
@@ -219,36 +232,38 @@ func (r *patcher) applyEdits(in parser) (valid bool) {
 				return false
 			}
 
-			pos = model.nextReference(frame, pos, min(editPos, m.end))
+			// Move to the next reference, the next edit or the end of the match, whichever comes first.
+			pos = r.model.nextReference(r.frame, pos, min(editPos, m.end))
 			if pos == m.end {
 				break
 			}
-			if pos < editPos {
-				// This is a reference, a word that looks like a relative address in machine code. It has no
-				// edit, so the model's prediction is right.
-				correction := model.predictCorrection(frame, pos, m.diagonal)
-				model.applyCorrection(frame, pos, m.diagonal, correction)
-				continue
-			}
 
-			// pos has reached the next edit. Its code says where its value comes from.
-			var value uint32
-			code := in.readByte(codes)
-			switch code {
-			case codeNew:
-				value = *model.roughEntry(frame, pos) + uint32(in.readVarint(values))
-			case codeSimilar:
-				value = *model.similarEntry(frame, pos)
-			default:
-				value = model.seen[code]
+			if pos == editPos {
+				value := r.readEditValue(&in, pos)
+				r.model.applyEdit(r.frame, pos, m.diagonal, value)
+				editPos = in.nextEdit(pos + wordSize)
+			} else {
+				correction := r.model.predictCorrection(r.frame, pos, m.diagonal)
+				r.model.applyCorrection(r.frame, pos, m.diagonal, correction)
 			}
-			model.applyEdit(frame, pos, m.diagonal, value)
-			editPos = in.nextEdit(pos + wordSize)
 		}
 	}
 
 	unusedBytes := len(in.sections[codes]) + len(in.sections[values])
 	return !in.invalid && editPos == noEdit && unusedBytes == 0
+}
+
+// readEditValue returns the value of the edit at pos. The edit's code says which of the model's tables of earlier
+// values it comes from. A new value is stored as its difference from an earlier one.
+func (r *patcher) readEditValue(in *parser, pos int) uint32 {
+	switch code := in.readByte(codes); code {
+	case codeNew:
+		return *r.model.roughEntry(r.frame, pos) + uint32(in.readVarint(values))
+	case codeSimilar:
+		return *r.model.similarEntry(r.frame, pos)
+	default:
+		return r.model.seen[code]
+	}
 }
 
 // parser reads numbers from the sections of a frame, and removes them from its copy of the slices. If a number
@@ -260,7 +275,13 @@ type parser struct {
 	invalid      bool
 }
 
+// hasMatch reports whether a match is left to read.
+func (in *parser) hasMatch() bool { return len(in.sections[skips]) > 0 }
+
 // nextMatch reads the next match. The caller must check that it lies within the frame and the base.
+//
+// The match's diagonal is its offset in the base minus its position in the frame. It is stored as the index of a
+// recent diagonal (the origin), and the difference from that one (the seek).
 func (in *parser) nextMatch() (m match) {
 	m.start = in.lastMatchEnd + in.readLength(skips)
 	m.end = m.start + in.readLength(lengths)

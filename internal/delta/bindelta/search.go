@@ -48,6 +48,9 @@ const (
 
 	// maxScoreDrop ends the extension of a match, once its gain has fallen that far below the best gain so far.
 	maxScoreDrop = 64
+
+	// maxJoinedGap is the largest gap between two matches on the same diagonal that are joined into one.
+	maxJoinedGap = 8
 )
 
 // searcher finds the matches of one frame. A match is a range of the frame that is mostly equal to a range of
@@ -71,6 +74,9 @@ type searcher struct {
 	recent      recentDiagonals
 	tableSearch tableSearch
 
+	// Where nothing matches, the search advances by step bytes. The entries of the index for these steps have
+	// been prefetched up to the position batchEnd.
+	step, batchEnd int
 	// prefetchSum takes the results of seedIndex.prefetch, so that the compiler does not remove its loads.
 	prefetchSum uint32
 
@@ -83,61 +89,26 @@ type searcher struct {
 // search returns the matches of a frame, in order. They are valid until the next call. If ctx ends, it returns
 // the matches that it has found so far.
 func (s *searcher) search(ctx context.Context, frame []byte) []match {
-	// Begin with an empty match on diagonal 0, so that there always is a last match.
-	s.frame = frame
-	s.matches = append(s.matches[:0], match{})
-	s.recent = recentDiagonals{}
-	s.nearStart = 0
-	s.nearEnd = 0
-	clear(s.near[:])
-	s.tableSearch = tableSearch{baseBuf: s.tableSearch.baseBuf}
-
 	const checkContextEvery = 4096
 	maxMatches := len(frame)/64 + 16 // this limit bounds the memory
-	step := 1
-	// batchEnd is the position up to which the entries of the index have been prefetched.
-	batchEnd := 0
-	for pos, steps := 0, 0; pos+seedSize <= len(frame) && len(s.matches) <= maxMatches; steps++ {
-		if steps%checkContextEvery == 0 && ctx.Err() != nil {
+
+	s.reset(frame)
+	pos := 0
+	for round := 0; pos+seedSize <= len(frame) && len(s.matches) <= maxMatches; round++ {
+		if round%checkContextEvery == 0 && ctx.Err() != nil {
 			break
 		}
 
-		// Choose a diagonal for pos. In order of preference, that is:
-		//  1. the diagonal of a table of addresses;
-		//  2. the current diagonal, if it still matches well;
-		//  3. a better diagonal.
-		//
-		// The next length bytes then belong to the match, even if they differ.
-		unmatched := pos - s.lastMatch().end
-		length := tableWindow / 2
-		diagonal, found := s.tableDiagonal(pos)
+		diagonal, minLength, found := s.chooseDiagonal(pos)
 		if !found {
-			diagonal = s.lastMatch().diagonal
-			length = minMatch
-			found = unmatched <= maxResumeGap && s.score(pos, diagonal, goodWindow) >= goodScore
-		}
-		if !found {
-			diagonal, found = s.findBetterDiagonal(pos, unmatched)
-		}
-
-		if !found {
-			if pos >= batchEnd {
-				// The longer nothing has matched, the larger is the step, so new data is skipped quickly. The
-				// step is odd and the stride of the index is a power of 2, so some position still meets an
-				// indexed seed.
-				step = min(unmatched>>6, maxStep) | 1
-				batchEnd = pos + prefetchBatch*step
-				batch := frame[min(pos+step, len(frame)):min(batchEnd+seedSize, len(frame))]
-				s.prefetchSum += s.index.prefetch(batch, step)
-			}
-			pos += step
+			pos = s.skipUnmatched(pos)
 			continue
 		}
 
 		s.followDiagonal(pos, diagonal)
-		pos = s.skipEqual(pos+length, diagonal)
+		pos = s.skipEqual(pos+minLength, diagonal)
 		s.lastMatch().end = pos
-		batchEnd = 0
+		s.batchEnd = 0 // the next unmatched bytes begin a new batch
 	}
 	s.lastMatch().end = s.extendForward(*s.lastMatch(), len(frame))
 
@@ -151,67 +122,129 @@ func (s *searcher) search(ctx context.Context, frame []byte) []match {
 	return kept
 }
 
+// reset prepares the searcher for a new frame. It begins with an empty match on diagonal 0, so that there always
+// is a last match.
+func (s *searcher) reset(frame []byte) {
+	s.frame = frame
+	s.matches = append(s.matches[:0], match{})
+	s.recent = recentDiagonals{}
+	s.tableSearch = tableSearch{baseBuf: s.tableSearch.baseBuf}
+	s.step = 1
+	s.batchEnd = 0
+	s.nearStart = 0
+	s.nearEnd = 0
+	clear(s.near[:])
+}
+
+// chooseDiagonal returns the diagonal for a match at pos. The next minLength bytes belong to that match, even if
+// they differ from the base.
+func (s *searcher) chooseDiagonal(pos int) (diagonal int64, minLength int, found bool) {
+	if diagonal, found := s.tableDiagonal(pos); found {
+		return diagonal, tableWindow / 2, true
+	}
+
+	current := s.lastMatch().diagonal
+	unmatched := pos - s.lastMatch().end
+	if unmatched <= maxResumeGap && s.score(pos, current, goodWindow) >= goodScore {
+		return current, minMatch, true
+	}
+
+	diagonal, found = s.findBetterDiagonal(pos, unmatched)
+	return diagonal, minMatch, found
+}
+
+// skipUnmatched returns the next position to try, after nothing has matched at pos. Once for each batch of
+// steps, it chooses their size, and prefetches the entries of the index that they will look up.
+func (s *searcher) skipUnmatched(pos int) int {
+	if pos >= s.batchEnd {
+		// The longer nothing has matched, the larger is the step, so new data is skipped quickly. The step is
+		// odd and the index has a seed at every multiple of a power of 2, so some position still meets one.
+		unmatched := pos - s.lastMatch().end
+		s.step = min(unmatched>>6, maxStep) | 1
+		s.batchEnd = pos + prefetchBatch*s.step
+
+		start := min(pos+s.step, len(s.frame))
+		end := min(s.batchEnd+seedSize, len(s.frame))
+		s.prefetchSum += s.index.prefetch(s.frame[start:end], s.step)
+	}
+	return pos + s.step
+}
+
 func (s *searcher) lastMatch() *match { return &s.matches[len(s.matches)-1] }
+
+// contest compares the candidates for the diagonal at one position of the frame.
+type contest struct {
+	pos  int
+	word uint64 // the 8 bytes of the frame at pos
+
+	current      int64 // the current diagonal
+	currentScore int   // its score, or unknownScore until the first candidate needs it
+
+	best     int64 // the best candidate so far, if bestGain is positive
+	bestGain int
+}
+
+const unknownScore = -1
 
 // findBetterDiagonal looks for a diagonal that is worth a new match at pos, and returns the best candidate.
 // unmatched is the number of bytes since the end of the last match.
 func (s *searcher) findBetterDiagonal(pos, unmatched int) (diagonal int64, found bool) {
-	current := s.lastMatch().diagonal
-	word := le.Uint64(s.frame[pos:])
-	bestGain := 0
-	// currentScore is computed only when the first candidate needs it.
-	currentScore := -1
+	c := contest{pos: pos, word: le.Uint64(s.frame[pos:]), current: s.lastMatch().diagonal, currentScore: unknownScore}
 
-	// try keeps the diagonal d if its first 8 bytes are equal, and it gains more than the earlier candidates.
-	try := func(d int64) {
-		baseBytes := s.base.bytesAt(int64(pos) + d)
-		if len(baseBytes) < 8 || le.Uint64(baseBytes) != word {
-			return
-		}
-
-		if currentScore < 0 {
-			currentScore = s.score(pos, current, scoreWindow)
-		}
-		gain := s.switchGain(pos, d, currentScore)
-		// The current diagonal gains nothing over itself, but is acceptable if half of its bytes are equal.
-		if d == current && currentScore >= scoreWindow/2 {
-			gain = 1
-		}
-		if gain > bestGain {
-			bestGain = gain
-			diagonal = d
-		}
-	}
-
-	// Search near the current diagonal only while the last match is not far behind.
 	if unmatched < maxNearGap {
-		baseOffset := int64(pos) + current
-
-		// Refill the table every 64 bytes, and when the offset comes close to its end.
-		if unmatched&63 == 0 || baseOffset+64 > s.nearEnd {
-			s.addNear(baseOffset)
-		}
-		try(current)
-
-		// The table has only the low 32 bits of each offset, so the distance is computed in 32 bits. Ignore
-		// entries that remain from distant parts of the base, since trying them would cost a read.
-		distance := int64(int32(s.near[hashNear(word)] - uint32(baseOffset)))
-		if max(distance, -distance) < maxNearShift {
-			try(current + distance)
-		}
-
-		if unmatched < maxRecentGap {
-			// The first of the recent diagonals is the current one. Try the three that were used before it.
-			for _, d := range s.recent[1:4] {
-				try(d)
-			}
+		s.tryNearDiagonals(&c, unmatched)
+	}
+	if unmatched < maxRecentGap {
+		// The first of the recent diagonals is the current one. Try the three that were used before it.
+		for _, recent := range s.recent[1:4] {
+			s.tryDiagonal(&c, recent)
 		}
 	}
-
 	if offset := s.index.find(s.frame[pos:]); offset >= 0 {
-		try(offset - int64(pos))
+		s.tryDiagonal(&c, offset-int64(pos))
 	}
-	return diagonal, bestGain > 0
+	return c.best, c.bestGain > 0
+}
+
+// tryNearDiagonals tries the current diagonal, and the one that s.near has for the word at c.pos.
+func (s *searcher) tryNearDiagonals(c *contest, unmatched int) {
+	// Refill the table every 64 bytes, and when the offset comes close to its end.
+	baseOffset := int64(c.pos) + c.current
+	if unmatched%64 == 0 || baseOffset+64 > s.nearEnd {
+		s.addNear(baseOffset)
+	}
+
+	s.tryDiagonal(c, c.current)
+
+	// The table has only the low 32 bits of each offset, so the distance is computed in 32 bits. Ignore entries
+	// that remain from distant parts of the base, since trying them would cost a read.
+	distance := int64(int32(s.near[hashNear(c.word)] - uint32(baseOffset)))
+	if max(distance, -distance) < maxNearShift {
+		s.tryDiagonal(c, c.current+distance)
+	}
+}
+
+// tryDiagonal makes a candidate the best of the contest if its first 8 bytes are equal, and it gains more than
+// the earlier candidates.
+func (s *searcher) tryDiagonal(c *contest, candidate int64) {
+	baseBytes := s.base.bytesAt(int64(c.pos) + candidate)
+	if len(baseBytes) < 8 || le.Uint64(baseBytes) != c.word {
+		return
+	}
+
+	if c.currentScore == unknownScore {
+		c.currentScore = s.score(c.pos, c.current, scoreWindow)
+	}
+	gain := s.switchGain(c.pos, candidate, c.currentScore)
+	// The current diagonal gains nothing over itself, but is acceptable if half of its bytes are equal.
+	if candidate == c.current && c.currentScore >= scoreWindow/2 {
+		gain = 1
+	}
+
+	if gain > c.bestGain {
+		c.best = candidate
+		c.bestGain = gain
+	}
 }
 
 // switchGain estimates how much a change to the given diagonal at p saves, in equal bytes. It compares the
@@ -284,64 +317,77 @@ func (s *searcher) skipEqual(p int, diagonal int64) int {
 	}
 }
 
-// followDiagonal makes the given diagonal the current one, for a match that continues at pos. It divides the
-// bytes before pos among that match, the earlier matches and literals, so that the total cost is low.
+// followDiagonal makes sure that the last match is on the given diagonal, so that the caller can extend it beyond
+// pos. It divides the bytes before pos among that match, the earlier matches and literals, so that the total cost
+// is low.
 func (s *searcher) followDiagonal(pos int, diagonal int64) {
-	// A gap of up to maxGap bytes between two matches on the same diagonal becomes part of one match.
-	const maxGap = 8
 	last := s.lastMatch()
-	if last.diagonal == diagonal && pos-last.end <= maxGap && int64(last.start)+diagonal >= 0 {
+	startsInBase := int64(last.start)+diagonal >= 0
+	if last.canJoin(pos, diagonal) && startsInBase {
 		return
 	}
 
-	// Finish the last match. The new match may take over up to maxLookBack bytes from earlier matches, unless
-	// it is on the same diagonal as the last one.
 	last.end = s.extendForward(*last, pos)
+	start := s.extendBackward(pos, diagonal)
+
+	// Remove the matches that the new one covers completely.
+	for len(s.matches) > 1 && s.lastMatch().start >= start {
+		s.matches = s.matches[:len(s.matches)-1]
+	}
+	s.recent.use(diagonal)
+
+	previous := s.lastMatch()
+	if previous.canJoin(start, diagonal) {
+		return
+	}
+	previous.end = min(previous.end, start)
+	s.matches = append(s.matches, match{start, pos, diagonal})
+}
+
+// canJoin reports whether a match that begins at start on the given diagonal can become a part of m.
+func (m match) canJoin(start int, diagonal int64) bool {
+	return m.diagonal == diagonal && start-m.end <= maxJoinedGap
+}
+
+// extendBackward returns the best start for a new match that continues at pos. It walks back from pos, and
+// compares for each byte the new diagonal with the match or literal that covers the byte now. The best start is
+// where the total gain is highest.
+func (s *searcher) extendBackward(pos int, diagonal int64) (start int) {
+	// The new match may take over bytes from earlier matches, unless it is on the same diagonal as the last one.
+	last := *s.lastMatch()
 	minStart := max(last.end-maxLookBack, 0)
 	if last.diagonal == diagonal {
 		minStart = last.end
 	}
 
-	// Find the best start for the new match. Walk back from pos, and compare for each byte the new diagonal
-	// with the match or literal that covers the byte now. The match starts where the total gain is highest.
-	start := pos
-	matchIndex := len(s.matches) - 1 // the last match that starts at q or before
+	start = pos
+	matchIndex := len(s.matches) - 1 // the last match that starts at p or before
 	gain, bestGain := 0, 0
-	for q := pos - 1; q >= minStart && int64(q)+diagonal >= 0 && gain > bestGain-maxScoreDrop; q-- {
-		for matchIndex > 0 && q < s.matches[matchIndex].start {
+	for p := pos - 1; p >= minStart && int64(p)+diagonal >= 0; p-- {
+		for matchIndex > 0 && p < s.matches[matchIndex].start {
 			matchIndex--
 		}
-		m := s.matches[matchIndex]
 
-		gain += s.byteGain(q, diagonal)
-		if q >= m.start && q < m.end {
-			gain -= s.byteGain(q, m.diagonal)
-			if q == m.start {
-				gain += nearCost // that match is no longer needed
+		gain += s.byteGain(p, diagonal)
+		if earlier := s.matches[matchIndex]; earlier.start <= p && p < earlier.end {
+			gain -= s.byteGain(p, earlier.diagonal)
+			if p == earlier.start {
+				gain += nearCost // the earlier match is no longer needed
 			}
 		}
-
 		if gain > bestGain {
-			start = q
+			start = p
 			bestGain = gain
-		} else if q < last.end-128 && q < start-128 {
-			break // the walk is well inside the earlier matches, and has gained nothing for a while
+		}
+
+		// Give up well inside the earlier matches if the walk has gained nothing for a while.
+		const patience = 128
+		isStalled := p < last.end-patience && p < start-patience
+		if isStalled || gain <= bestGain-maxScoreDrop {
+			break
 		}
 	}
-
-	// Remove the matches that the new one covers completely, and shorten the match that it covers in part.
-	for len(s.matches) > 1 && s.lastMatch().start >= start {
-		s.matches = s.matches[:len(s.matches)-1]
-	}
-	s.recent.use(diagonal)
-	last = s.lastMatch()
-
-	// Start a new match, unless the last one is on the same diagonal and close enough. The caller then extends
-	// that one.
-	if last.diagonal != diagonal || start-last.end > maxGap {
-		last.end = min(last.end, start)
-		s.matches = append(s.matches, match{start, pos, diagonal})
-	}
+	return start
 }
 
 // extendForward returns the best end for a match, from m.end up to limit. That is the position at which the
@@ -372,15 +418,18 @@ func (s *searcher) byteGain(p int, diagonal int64) int {
 func commonPrefix(a, b []byte) int {
 	n := min(len(a), len(b))
 	i := 0
-	for ; i+8 <= n; i += 8 {
+	for i+8 <= n {
 		if x := le.Uint64(a[i:]) ^ le.Uint64(b[i:]); x != 0 {
 			return i + firstByte(x)
 		}
+		i += 8
 
-		// After 64 equal bytes, try steps of 256 bytes. Comparing them as strings uses vector instructions,
-		// and copies nothing.
-		for i&63 == 56 && i+264 <= n && string(a[i+8:i+264]) == string(b[i+8:i+264]) {
-			i += 256
+		// After every 64 equal bytes, try steps of 256 bytes. Comparing them as strings uses vector
+		// instructions, and copies nothing.
+		if i%64 == 0 {
+			for i+256 <= n && string(a[i:i+256]) == string(b[i:i+256]) {
+				i += 256
+			}
 		}
 	}
 

@@ -14,6 +14,8 @@ const (
 	tableWindow = 384
 	// lowVariety is the variety up to which the current diagonal is kept without a search.
 	lowVariety = 28
+	// maxVariety is the variety at which the rating of the current diagonal stops counting.
+	maxVariety = 4 * lowVariety
 	// maxTableFailures limits tableSearch.failures.
 	maxTableFailures = 7
 )
@@ -35,60 +37,88 @@ type tableSearch struct {
 // no diagonal fits it, or if the search is skipped to limit the work.
 func (s *searcher) tableDiagonal(pos int) (diagonal int64, found bool) {
 	state := &s.tableSearch
-	// The words are compared from the last multiple of 4 on.
-	aligned := pos &^ 3
-	baseOffset := int64(aligned) + s.lastMatch().diagonal
-	if pos < state.nextAttempt || pos+tableWindow > len(s.frame) {
+	if pos < state.nextAttempt || !s.isTableAt(pos) {
 		return 0, false
 	}
+
+	diagonal, found = s.alignRows(pos)
+	if !found {
+		state.nextAttempt = pos + (64 << state.failures)
+		state.failures = min(state.failures+1, maxTableFailures)
+		return 0, false
+	}
+	state.failures = 0
+	return diagonal, true
+}
+
+// wordStart rounds a position down to a multiple of 4. The words of a table are compared from there on.
+func wordStart(pos int) int { return pos &^ 3 }
+
+// isTableAt reports whether the frame seems to have a table at pos, and both the frame and the base have a whole
+// tableWindow to rate the current diagonal.
+func (s *searcher) isTableAt(pos int) bool {
+	if pos+tableWindow > len(s.frame) {
+		return false
+	}
+	baseOffset := int64(wordStart(pos)) + s.lastMatch().diagonal
 	if baseOffset < 0 || baseOffset+tableWindow > s.base.size {
-		return 0, false
+		return false
 	}
 
-	// In a table, at least half of the bytes are equal to those of the next row. Test that on two rows, and
-	// give up if this is no table.
-	if countEqual(s.frame[pos:], s.frame[pos+rowSize:], 2*rowSize) < rowSize {
-		return 0, false
-	}
+	// In a table, at least half of the bytes are equal to those of the next row. Test that on two rows.
+	return countEqual(s.frame[pos:], s.frame[pos+rowSize:], 2*rowSize) >= rowSize
+}
 
-	// Rate the current diagonal first.
-	rows := s.frame[aligned : aligned+tableWindow]
-	state.baseBuf = resize(state.baseBuf, tableWindow)
-	s.base.read(state.baseBuf, baseOffset)
-	bestVariety := variety(rows, state.baseBuf, 4*lowVariety)
+// alignRows returns the current diagonal if it fits the table at pos, and otherwise looks for a better one.
+func (s *searcher) alignRows(pos int) (diagonal int64, found bool) {
+	rowsStart := wordStart(pos)
+	current := s.lastMatch().diagonal
+	baseRows := s.readBaseRows(int64(rowsStart)+current, tableWindow)
+	currentVariety := variety(s.frame[rowsStart:rowsStart+tableWindow], baseRows, maxVariety)
+	if currentVariety <= lowVariety {
+		return current, true
+	}
 
 	// The limit on the work grows with pos, so that later tables get their share.
 	maxDiagonals := 16<<10 + pos/8
-	if bestVariety <= lowVariety {
-		diagonal = s.lastMatch().diagonal
-		found = true
-	} else if state.diagonalsTried < maxDiagonals {
-		// Rate the diagonals around the current one. Files in a tar and tables in a file are aligned, so only multiples
-		// of 8 are candidates.
-		radius := int64(512) << state.failures
-		start := max(baseOffset-radius, 0)&^7 + int64(aligned&7)
-		state.baseBuf = resize(state.baseBuf, int(min(baseOffset+radius+tableWindow, s.base.size)-start))
-		s.base.read(state.baseBuf, start)
-		state.diagonalsTried += len(state.baseBuf) / 8
+	if s.tableSearch.diagonalsTried >= maxDiagonals {
+		return 0, false
+	}
 
-		// Another diagonal must be better than the current one by at least a quarter.
-		bestVariety = bestVariety * 3 / 4
-		for i := 0; i+tableWindow <= len(state.baseBuf); i += 8 {
-			if n := variety(rows, state.baseBuf[i:], bestVariety); n < bestVariety {
-				bestVariety = n
-				diagonal = start + int64(i-aligned)
-				found = true
-			}
+	// Another diagonal must be better than the current one by at least a quarter.
+	return s.leastVariedDiagonal(rowsStart, currentVariety*3/4)
+}
+
+// leastVariedDiagonal rates the diagonals around the current one, for the rows at rowsStart in the frame. It
+// returns the one with the lowest variety, if that is below limit.
+func (s *searcher) leastVariedDiagonal(rowsStart, limit int) (diagonal int64, found bool) {
+	// Files in a tar and tables in a file are aligned, so only diagonals that are multiples of 8 are candidates.
+	// For that, the range of the base starts at the same distance from a multiple of 8 as the rows do.
+	center := int64(rowsStart) + s.lastMatch().diagonal
+	radius := int64(512) << s.tableSearch.failures
+	baseStart := (max(center-radius, 0) &^ 7) + int64(rowsStart%8)
+	baseEnd := min(center+radius+tableWindow, s.base.size)
+	baseRows := s.readBaseRows(baseStart, int(baseEnd-baseStart))
+	s.tableSearch.diagonalsTried += len(baseRows) / 8
+
+	rows := s.frame[rowsStart : rowsStart+tableWindow]
+	lowest := limit
+	for i := 0; i+tableWindow <= len(baseRows); i += 8 {
+		if n := variety(rows, baseRows[i:], lowest); n < lowest {
+			lowest = n
+			diagonal = baseStart + int64(i-rowsStart)
+			found = true
 		}
 	}
-
-	if found {
-		state.failures = 0
-	} else {
-		state.nextAttempt = pos + 64<<state.failures
-		state.failures = min(state.failures+1, maxTableFailures)
-	}
 	return diagonal, found
+}
+
+// readBaseRows returns size bytes of the base at offset. They are valid until the next call.
+func (s *searcher) readBaseRows(offset int64, size int) []byte {
+	state := &s.tableSearch
+	state.baseBuf = resize(state.baseBuf, size)
+	s.base.read(state.baseBuf, offset)
+	return state.baseBuf
 }
 
 // variety subtracts each 32-bit word of b from that of a, and estimates the number of distinct differences. A
