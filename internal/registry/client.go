@@ -117,9 +117,9 @@ type Config struct {
 	// projects are private.
 	NewProject func(ctx context.Context, repository string) (ProjectSettings, error)
 	// MayWrite is called before each request that changes a repository, with the caller's name of the
-	// repository (see Rename). If ok is false, the request is not sent, and fails with ErrShadow. Otherwise
-	// the client calls done after the request. If MayWrite is nil, all requests are sent. It must be safe for
-	// concurrent use.
+	// repository (see Rename). It lets an agent in shadow mode, which only watches its registry, forbid
+	// changes. If ok is false, the request is not sent, and fails with ErrShadow. Otherwise the client calls
+	// done after the request. If MayWrite is nil, all requests are sent. It must be safe for concurrent use.
 	MayWrite func(repository string) (done func(), ok bool)
 
 	// ChunkBytes is the maximum size of an upload request. The default is DefaultChunkBytes.
@@ -147,7 +147,9 @@ type Client struct {
 	newProject func(context.Context, string) (ProjectSettings, error)
 	mayWrite   func(string) (func(), bool)
 
-	auth      *authenticator
+	// auth provides the transports that add credentials. Requests are sent through these.
+	auth *authenticator
+	// transport is the transport below all of them, which owns the connections.
 	transport http.RoundTripper
 	// rateLimit is nil unless Config.ObeyRateLimit is set.
 	rateLimit *rateLimit
@@ -206,7 +208,7 @@ func New(cfg Config) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	inner, err := newTransport(cfg)
+	transport, err := newTransport(cfg)
 	if err != nil {
 		return nil, err
 	}
@@ -214,7 +216,7 @@ func New(cfg Config) (*Client, error) {
 	c := &Client{
 		log:              cfg.Logger,
 		baseURL:          base,
-		transport:        inner,
+		transport:        transport,
 		isHarbor:         cfg.Type == TypeHarbor,
 		chunkBytes:       orDefault(cfg.ChunkBytes, DefaultChunkBytes),
 		commitTimeout:    orDefault(cfg.CommitTimeout, DefaultCommitTimeout),
@@ -227,24 +229,12 @@ func New(cfg Config) (*Client, error) {
 	if c.log == nil {
 		c.log = slog.New(slog.DiscardHandler)
 	}
-
-	userAgent := orDefault(cfg.UserAgent, DefaultUserAgent)
-	if c.isHarbor {
-		userAgent = HarborUserAgent
-	}
 	c.auth = &authenticator{
 		registry:           reg,
 		creds:              newCredentials(cfg, reg),
 		configuredAsHarbor: c.isHarbor,
 		tokenService:       tokenService,
-		outbound: &outbound{
-			inner:         inner,
-			userAgent:     userAgent,
-			host:          base.Host,
-			scheme:        base.Scheme,
-			headerTimeout: orDefault(cfg.HeaderTimeout, DefaultHeaderTimeout),
-			stallTimeout:  orDefault(cfg.StallTimeout, DefaultStallTimeout),
-		},
+		outbound:           newOutbound(cfg, base, transport),
 	}
 
 	if cfg.ObeyRateLimit {
@@ -253,11 +243,32 @@ func New(cfg Config) (*Client, error) {
 	return c, nil
 }
 
+// newOutbound wraps inner in the transport that sets the User-Agent and enforces the timeouts of cfg. base is
+// the address of the registry.
+func newOutbound(cfg Config, base *url.URL, inner http.RoundTripper) *outbound {
+	userAgent := orDefault(cfg.UserAgent, DefaultUserAgent)
+	if cfg.Type == TypeHarbor {
+		userAgent = HarborUserAgent
+	}
+	return &outbound{
+		inner:         inner,
+		userAgent:     userAgent,
+		host:          base.Host,
+		scheme:        base.Scheme,
+		headerTimeout: orDefault(cfg.HeaderTimeout, DefaultHeaderTimeout),
+		stallTimeout:  orDefault(cfg.StallTimeout, DefaultStallTimeout),
+	}
+}
+
 // CloseIdleConnections closes the connections that no request uses. The client stays usable.
 func (c *Client) CloseIdleConnections() {
-	client := &http.Client{Transport: c.transport}
-	client.CloseIdleConnections()
+	if t, ok := c.transport.(interface{ CloseIdleConnections() }); ok {
+		t.CloseIdleConnections()
+	}
 }
+
+// CloseIdle is another name for CloseIdleConnections.
+func (c *Client) CloseIdle() { c.CloseIdleConnections() }
 
 // orDefault returns v, or fallback if v is the zero value.
 func orDefault[T comparable](v, fallback T) T {
@@ -306,17 +317,8 @@ func (c *Client) Ping(ctx context.Context) error {
 	defer closeBody(resp)
 
 	if isHTML(resp.Header) {
+		// A web page, such as a login page, has answered. invalidResponse has its own message for that.
 		return req.invalidResponse(resp, "" /* message */)
 	}
 	return nil
-}
-
-// CloseIdle has the same effect as CloseIdleConnections. Call either of them at the end of a program or a
-// test.
-func (c *Client) CloseIdle() {
-	if out, ok := c.auth.outbound.(*outbound); ok {
-		if t, ok := out.inner.(interface{ CloseIdleConnections() }); ok {
-			t.CloseIdleConnections()
-		}
-	}
 }

@@ -27,10 +27,11 @@ type VisitFunc func(desc *Descriptor, m Manifest, p Parsed) error
 // manifests that it lists. Walk verifies the digest of each manifest that get returns, and also its size if
 // the descriptor has one. It does not go from a signature or another referrer to its subject, or back.
 func Walk(ctx context.Context, get GetFunc, root *Descriptor, visit VisitFunc) error {
-	return PlatformSelector{}.Walk(ctx, get, root, visit)
+	var allPlatforms PlatformSelector
+	return allPlatforms.Walk(ctx, get, root, visit)
 }
 
-// walker holds the state of one call of Walk.
+// walker holds the state of one walk. PlatformSelector.Walk creates it.
 type walker struct {
 	get      GetFunc
 	visit    VisitFunc
@@ -59,24 +60,10 @@ func (w *walker) walk(ctx context.Context, desc *Descriptor, depth int) error {
 	}
 	w.seen[desc.GetDigest()] = true
 
-	if err := ctx.Err(); err != nil {
-		return err
-	}
-	manifest, err := w.get(ctx, desc.GetDigest())
+	manifest, err := w.getVerified(ctx, desc)
 	if err != nil {
 		return err
 	}
-
-	if !hasDigest(manifest.Content, desc.GetDigest()) {
-		return fmt.Errorf("manifest %s: got content with digest %s: %w", desc.GetDigest(), DigestOf(manifest.Content),
-			ErrDigest)
-	}
-	if desc.GetSize() > 0 && desc.GetSize() != int64(len(manifest.Content)) {
-		return fmt.Errorf("manifest %s: has %d bytes and is named with %d: %w", desc.GetDigest(),
-			len(manifest.Content), desc.GetSize(), ErrInvalid)
-	}
-	manifest.Digest = desc.GetDigest()
-
 	w.totalBytes += int64(len(manifest.Content))
 	if w.totalBytes > MaxClosureBytes {
 		return fmt.Errorf("manifest %s: manifests exceed %d bytes together: %w", desc.GetDigest(),
@@ -97,6 +84,29 @@ func (w *walker) walk(ctx context.Context, desc *Descriptor, depth int) error {
 	return w.visit(desc, manifest, parsed)
 }
 
+// getVerified returns the manifest of desc, after checking that it has the digest and the size that desc states.
+func (w *walker) getVerified(ctx context.Context, desc *Descriptor) (Manifest, error) {
+	if err := ctx.Err(); err != nil {
+		return Manifest{}, err
+	}
+	digest := desc.GetDigest()
+	manifest, err := w.get(ctx, digest)
+	if err != nil {
+		return Manifest{}, err
+	}
+
+	if !hasDigest(manifest.Content, digest) {
+		return Manifest{}, fmt.Errorf("manifest %s: got content with digest %s: %w", digest,
+			DigestOf(manifest.Content), ErrDigest)
+	}
+	if desc.GetSize() > 0 && desc.GetSize() != int64(len(manifest.Content)) {
+		return Manifest{}, fmt.Errorf("manifest %s: has %d bytes and is named with %d: %w", digest,
+			len(manifest.Content), desc.GetSize(), ErrInvalid)
+	}
+	manifest.Digest = digest
+	return manifest, nil
+}
+
 // Closure is a manifest together with all manifests and blobs below it. It does not include referrers.
 type Closure struct {
 	// Manifests lists the manifests, children before parents.
@@ -115,58 +125,73 @@ type Closure struct {
 // Collect returns the closure of root for all platforms, with the content of each manifest. Use
 // PlatformSelector.Survey if you don't need that content.
 func Collect(ctx context.Context, get GetFunc, root *Descriptor) (Closure, error) {
-	return collect(ctx, PlatformSelector{}, get, root, func(m Manifest) Manifest { return m })
+	return collect(ctx, PlatformSelector{}, get, root, true /* keepContent */)
 }
 
 // Survey returns the closure of root for the selected platforms. The returned manifests have no Content, since
 // that could add up to MaxClosureBytes. So only one manifest is in memory at a time.
 func (s PlatformSelector) Survey(ctx context.Context, get GetFunc, root *Descriptor) (Closure, error) {
-	return collect(ctx, s, get, root, func(m Manifest) Manifest {
-		return Manifest{MediaType: m.MediaType, Digest: m.Digest}
-	})
+	return collect(ctx, s, get, root, false /* keepContent */)
 }
 
-// collect returns the closure of root for the selected platforms. keep returns the form in which a manifest is
-// stored in the closure.
+// collect returns the closure of root for the selected platforms. Its manifests have their Content only if
+// keepContent is true.
 func collect(ctx context.Context, selector PlatformSelector, get GetFunc, root *Descriptor,
-	keep func(Manifest) Manifest) (Closure, error) {
-	var closure Closure
-	blobSizes := map[string]int64{}
-	foreign := map[string]*Descriptor{}
-
-	err := selector.Walk(ctx, get, root, func(_ *Descriptor, m Manifest, parsed Parsed) error {
-		closure.Manifests = append(closure.Manifests, keep(m))
-		closure.LeftOut = append(closure.LeftOut, parsed.LeftOut...)
-		closure.ManifestBytes += int64(len(m.Content))
-
-		for _, blob := range parsed.Blobs {
-			size, seen := blobSizes[blob.Digest]
-			if seen && size != blob.Size {
-				return fmt.Errorf("blob %s has two sizes, %d and %d: %w", blob.Digest, size, blob.Size, ErrInvalid)
-			}
-			if !seen {
-				blobSizes[blob.Digest] = blob.Size
-				closure.Blobs = append(closure.Blobs, blob)
-			}
-		}
-
-		for _, layer := range parsed.Foreign {
-			if foreign[layer.Digest] == nil {
-				foreign[layer.Digest] = layer
-				closure.Foreign = append(closure.Foreign, layer)
-			}
-		}
-		return nil
-	})
-	if err != nil {
+	keepContent bool) (Closure, error) {
+	builder := closureBuilder{
+		keepContent: keepContent,
+		blobSizes:   map[string]int64{},
+		seenForeign: map[string]bool{},
+	}
+	if err := selector.Walk(ctx, get, root, builder.addManifest); err != nil {
 		return Closure{}, err
 	}
 
 	// A layer that is foreign in one manifest may be an ordinary blob in another. The registry must then have
 	// it.
+	closure := builder.closure
 	closure.Foreign = slices.DeleteFunc(closure.Foreign, func(layer *Descriptor) bool {
-		_, needed := blobSizes[layer.Digest]
-		return needed
+		_, isAlsoBlob := builder.blobSizes[layer.Digest]
+		return isAlsoBlob
 	})
 	return closure, nil
+}
+
+// closureBuilder builds a Closure from the manifests that a walk visits.
+type closureBuilder struct {
+	closure     Closure
+	keepContent bool
+	// blobSizes has the size of each entry of closure.Blobs, by digest.
+	blobSizes map[string]int64
+	// seenForeign has the digests of closure.Foreign.
+	seenForeign map[string]bool
+}
+
+// addManifest is a VisitFunc that adds a manifest, with those of its blobs that the closure does not have yet.
+func (b *closureBuilder) addManifest(_ *Descriptor, m Manifest, parsed Parsed) error {
+	b.closure.ManifestBytes += int64(len(m.Content))
+	if !b.keepContent {
+		m.Content = nil
+	}
+	b.closure.Manifests = append(b.closure.Manifests, m)
+	b.closure.LeftOut = append(b.closure.LeftOut, parsed.LeftOut...)
+
+	for _, blob := range parsed.Blobs {
+		size, seen := b.blobSizes[blob.Digest]
+		if seen && size != blob.Size {
+			return fmt.Errorf("blob %s has two sizes, %d and %d: %w", blob.Digest, size, blob.Size, ErrInvalid)
+		}
+		if !seen {
+			b.blobSizes[blob.Digest] = blob.Size
+			b.closure.Blobs = append(b.closure.Blobs, blob)
+		}
+	}
+
+	for _, layer := range parsed.Foreign {
+		if !b.seenForeign[layer.Digest] {
+			b.seenForeign[layer.Digest] = true
+			b.closure.Foreign = append(b.closure.Foreign, layer)
+		}
+	}
+	return nil
 }

@@ -175,26 +175,20 @@ func (c *credentials) ensureLoaded() error {
 		return nil
 	}
 	config, err := c.load()
-	if err == nil {
-		c.set(config)
+	if err != nil {
+		return err
 	}
-	return err
+	c.set(config)
+	return nil
 }
 
-// set stores the credentials, and reports whether they replace different ones. For new credentials, it resets
-// the results of earlier logins. c.mu must be held.
-func (c *credentials) set(config authn.AuthConfig) (changed bool) {
-	if c.loaded {
-		// Keep the current credentials if the new ones are the same, or only lack the password. A password
-		// file is empty for a moment while it is being written.
-		isSameUser := config.Username != "" && config.Username == c.config.Username
-		isBeingWritten := isSameUser && config.Password == ""
-		if config == c.config || isBeingWritten {
-			return false
-		}
+// set stores credentials that were just loaded. If they are new, they begin a new generation, which is
+// unchecked. c.mu must be held.
+func (c *credentials) set(config authn.AuthConfig) {
+	if c.loaded && !c.isChange(config) {
+		return
 	}
 
-	changed = c.loaded
 	c.loaded = true
 	c.config = config
 	c.generation++
@@ -207,7 +201,15 @@ func (c *credentials) set(config authn.AuthConfig) (changed bool) {
 	c.retriedEarly = false
 
 	c.secrets.add(config)
-	return changed
+}
+
+// isChange reports whether config must replace the current credentials. c.mu must be held.
+func (c *credentials) isChange(config authn.AuthConfig) bool {
+	isSameUser := config.Username != "" && config.Username == c.config.Username
+	if isSameUser && config.Password == "" {
+		return false // A password file is empty for a moment while it is being written.
+	}
+	return config != c.config
 }
 
 // reload loads the credentials again, and reports whether they have changed since the given generation.
@@ -223,21 +225,22 @@ func (c *credentials) reload(generation int) (changed bool, err error) {
 	return c.generation != generation, nil
 }
 
-// loginState is a snapshot of the credentials' counters, taken when a request or a login begins.
+// loginState is a snapshot of the credentials' counters, taken when a request or a login begins. When that
+// ends, the snapshot shows what has happened in the meantime.
 type loginState struct {
-	// generation and loginsStarted are copies of the fields of credentials. In the result of startLogin,
-	// loginsStarted is therefore the number of that login.
-	generation, loginsStarted int
+	// generation identifies the credentials that were current.
+	generation int
+	// loginsStarted is the number of the newest login. In the result of startLogin, that is the login itself.
+	loginsStarted int
 	// accepted is true if a request may be sent without another login. See refreshState.
 	accepted bool
 }
 
-// refreshState loads the credentials if necessary, and returns the current loginState. Its field accepted is
-// true if a login with a number greater than afterLogin has succeeded, or if there are no credentials to check.
-// Logins are numbered from 1, so with afterLogin 0 any successful login counts.
+// refreshState loads the credentials if necessary, and returns the current loginState. While the credentials
+// are refused and the wait for the next login is not over, it returns the refusal as its error.
 //
-// While the credentials are refused and the wait for the next login is not over, it returns the refusal as its
-// error. It first loads the credentials again, so that changed ones are used at once.
+// The state is accepted if a login with a number greater than afterLogin has succeeded, or if there are no
+// credentials to check. Logins are numbered from 1, so with afterLogin 0 any successful login counts.
 func (c *credentials) refreshState(afterLogin int) (loginState, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -248,21 +251,7 @@ func (c *credentials) refreshState(afterLogin int) (loginState, error) {
 
 	now := time.Now()
 	if c.refusal != nil && now.After(c.nextLoad) {
-		// If loading fails, the refusal stays. Changed credentials clear it.
-		config, err := c.load()
-		if err == nil {
-			c.set(config)
-		}
-
-		// If the password was stored again, the account may have been repaired, so allow the next login now.
-		if c.passwordWritten != nil && !c.passwordWritten().Equal(c.writtenAtLastLogin) {
-			c.nextLogin = now
-		}
-
-		// After a slow load, pause the loading. See slowLoadThreshold.
-		if took := time.Since(now); took > slowLoadThreshold {
-			c.nextLoad = time.Now().Add(slowLoadPauseFactor * took)
-		}
+		c.reloadRefused(now) // This may clear the refusal, or end the wait.
 	}
 	if c.refusal != nil && now.Before(c.nextLogin) {
 		return loginState{}, c.copyRefusal()
@@ -274,6 +263,25 @@ func (c *credentials) refreshState(afterLogin int) (loginState, error) {
 		loginsStarted: c.loginsStarted,
 		accepted:      anonymous || c.lastAcceptedLogin > afterLogin,
 	}, nil
+}
+
+// reloadRefused loads the refused credentials again, to find out whether somebody has repaired them. c.mu must
+// be held.
+func (c *credentials) reloadRefused(now time.Time) {
+	// Changed credentials clear the refusal. If loading fails, the refusal stays.
+	if config, err := c.load(); err == nil {
+		c.set(config)
+	}
+
+	// If the password was stored again, the account may have been repaired, so allow the next login now.
+	if c.passwordWritten != nil && !c.passwordWritten().Equal(c.writtenAtLastLogin) {
+		c.nextLogin = now
+	}
+
+	// A slow source must not delay every request.
+	if took := time.Since(now); took > slowLoadThreshold {
+		c.nextLoad = time.Now().Add(slowLoadPauseFactor * took)
+	}
 }
 
 // copyRefusal returns a copy of c.refusal, which must not be nil. c.mu must be held.
@@ -360,26 +368,37 @@ func (c *credentials) waitAfterRefusal() time.Duration {
 // claimLoginCheck reports whether the caller must check the credentials with a login, because they may be the
 // reason why a request failed with e. state is the state from before the request.
 //
-// Most 403 responses are caused by a missing right. For such a 403, claimLoginCheck records the time when it
-// returns true, and then returns false for deniedCheckInterval.
+// A 403 that gives no hint about its cause is checked only once in deniedCheckInterval. The caller that gets true
+// has used up that check.
 func (c *credentials) claimLoginCheck(state loginState, e *Error) (mustLogIn bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	switch {
-	case e.Status == http.StatusUnauthorized:
+	if e.Status == http.StatusUnauthorized {
 		// Harbor also answers 401 for a path that it does not serve, whatever the credentials are.
 		return !e.isUnknownHarborPath()
-	case e.Status != http.StatusForbidden || !e.sentPassword:
-		return false // Only a 403 for a request with the password can concern the password.
-	case e.Is(ErrQuota), e.Is(ErrReadOnly), e.Is(ErrProxyCache), e.Is(ErrImmutable):
-		return false // The 403 has another known cause.
-	case c.generation != state.generation || e.messageHas("expired"):
-		return true // The credentials were replaced in the meantime, or have expired.
-	case time.Since(c.lastDeniedCheck) < deniedCheckInterval:
-		return false // A login has recently checked such a 403.
+	}
+	if !mayDenyPassword(e) {
+		return false
 	}
 
+	wereReplaced := c.generation != state.generation
+	if wereReplaced || e.messageHas("expired") {
+		return true
+	}
+
+	if time.Since(c.lastDeniedCheck) < deniedCheckInterval {
+		return false
+	}
 	c.lastDeniedCheck = time.Now()
 	return true
+}
+
+// mayDenyPassword reports whether e is a 403 that the password may have caused.
+func mayDenyPassword(e *Error) bool {
+	if e.Status != http.StatusForbidden || !e.sentPassword {
+		return false
+	}
+	hasOtherCause := e.Is(ErrQuota) || e.Is(ErrReadOnly) || e.Is(ErrProxyCache) || e.Is(ErrImmutable)
+	return !hasOtherCause
 }

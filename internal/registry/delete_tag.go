@@ -43,7 +43,7 @@ func (c *Client) DeleteTag(ctx context.Context, repo, tag string) error {
 	}
 
 	req := c.deleteCall(OpDeleteTag, repo, tag)
-	// Harbor deletes a single tag through its own API.
+	// Harbor deletes a single tag through its own API, so it needs no placeholder.
 	if c.isHarbor {
 		path, err := c.harborArtifactPath(repo, tag)
 		if err != nil {
@@ -119,22 +119,16 @@ func (c *Client) markDeletionUnsupported(e *Error) error {
 func (c *Client) deleteByPlaceholder(ctx context.Context, repo, tag string) error {
 	tagPlaceholder := placeholder(repo, tag)
 	current, err := c.resolveByPull(ctx, repo, tag, c.pullScopes(repo))
-	// Ignore the errors of an invalid manifest, because its tag can still be deleted. current is nil then.
-	if err != nil && !errors.Is(err, ErrInvalid) && !errors.Is(err, ErrDigest) {
+	// The tag of an invalid manifest can still be deleted. current is nil then.
+	isInvalidManifest := errors.Is(err, ErrInvalid) || errors.Is(err, ErrDigest)
+	if err != nil && !isInvalidManifest {
 		return err
 	}
 
 	// Move the tag to the placeholder, unless an interrupted deletion has already done that.
 	if current.GetDigest() != tagPlaceholder.Digest {
 		if err := c.probeDeletion(ctx, repo); err != nil {
-			var e *Error
-			if errors.As(err, &e) {
-				// The error may be a cached refusal for another repository, so make it name this tag.
-				e.Op = string(OpDeleteTag)
-				e.Repository = repo
-				e.Reference = tag
-			}
-			return err
+			return attributeToTagDeletion(err, repo, tag)
 		}
 		if _, err := c.sendManifest(ctx, repo, tag, tagPlaceholder); err != nil {
 			return err
@@ -150,47 +144,75 @@ func (c *Client) deleteByPlaceholder(ctx context.Context, repo, tag string) erro
 	return nil
 }
 
-// probeDeletion checks that the registry deletes manifests, by pushing and deleting a manifest without a tag.
-// This must happen before a tag is moved, because a placeholder that can't be deleted would replace the image
-// permanently. A refusal is remembered for deletionRefusalTTL.
-func (c *Client) probeDeletion(ctx context.Context, repo string) error {
-	c.mu.Lock()
-	lastRefusal := c.deletionRefusal
-	refusedAt := c.deletionRefusedAt
-	c.mu.Unlock()
-	if lastRefusal != nil && time.Since(refusedAt) < deletionRefusalTTL {
-		e := *lastRefusal
-		return &e
-	}
-
-	// The placeholder of the empty tag belongs to no real tag, so it can serve as the test manifest.
-	probe := placeholder(repo, "" /* tag */)
-	_, err := c.sendManifest(ctx, repo, probe.Digest, probe)
-	if err == nil {
-		err = c.deleteManifest(ctx, repo, probe.Digest)
-	}
-
+// attributeToTagDeletion makes an error of probeDeletion name the tag that was to be deleted, and returns it.
+// Otherwise it would name the test manifest, possibly in another repository.
+func attributeToTagDeletion(err error, repo, tag string) error {
 	var e *Error
-	if !errors.As(err, &e) || e.Status/100 != 4 {
-		return err
+	if errors.As(err, &e) {
+		e.Op = string(OpDeleteTag)
+		e.Repository = repo
+		e.Reference = tag
+	}
+	return err
+}
+
+// probeDeletion checks that the registry deletes manifests. This must happen before a tag is moved, because a
+// placeholder that can't be deleted would replace the image permanently. A refusal is remembered for
+// deletionRefusalTTL.
+func (c *Client) probeDeletion(ctx context.Context, repo string) error {
+	if refusal := c.recentDeletionRefusal(); refusal != nil {
+		return refusal
 	}
 
-	// Return these refusals without remembering them. They may be temporary, or the right may be missing only
-	// in this repository, so the registry may still be able to delete manifests.
-	isTemporary := errors.Is(err, ErrTooMany) || errors.Is(err, ErrReadOnly)
-	lacksRight := errors.Is(err, ErrUnauthorized) || errors.Is(err, ErrDenied)
-	if isTemporary || lacksRight {
+	err := c.pushAndDeleteTestManifest(ctx, repo)
+	var e *Error
+	if errors.As(err, &e) && provesDeletionUnsupported(e) {
+		unsupported := c.markDeletionUnsupported(e)
+		c.rememberDeletionRefusal(*e)
+		return unsupported
+	}
+	return err
+}
+
+// pushAndDeleteTestManifest pushes a manifest without a tag, and deletes it again.
+func (c *Client) pushAndDeleteTestManifest(ctx context.Context, repo string) error {
+	// The placeholder of the empty tag belongs to no real tag, so it can serve as the test manifest.
+	m := placeholder(repo, "" /* tag */)
+	if _, err := c.sendManifest(ctx, repo, m.Digest, m); err != nil {
 		return err
 	}
+	return c.deleteManifest(ctx, repo, m.Digest)
+}
 
-	// Any other 4xx status means that the registry can't delete manifests. Remember that.
-	err = c.markDeletionUnsupported(e)
-	refusal := *e
+// provesDeletionUnsupported reports whether a probe that has failed with e shows that the registry can't delete
+// manifests at all.
+func provesDeletionUnsupported(e *Error) bool {
+	if errors.Is(e, ErrTooMany) || errors.Is(e, ErrReadOnly) {
+		return false // The refusal may be temporary.
+	}
+	if errors.Is(e, ErrUnauthorized) || errors.Is(e, ErrDenied) {
+		return false // The right may be missing only in this repository.
+	}
+	return e.Status/100 == 4
+}
+
+// recentDeletionRefusal returns a copy of the remembered refusal, or nil if there was none within
+// deletionRefusalTTL.
+func (c *Client) recentDeletionRefusal() *Error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.deletionRefusal == nil || time.Since(c.deletionRefusedAt) >= deletionRefusalTTL {
+		return nil
+	}
+	refusal := *c.deletionRefusal
+	return &refusal
+}
+
+func (c *Client) rememberDeletionRefusal(refusal Error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.deletionRefusal = &refusal
 	c.deletionRefusedAt = time.Now()
-	return err
 }
 
 func (c *Client) deleteManifest(ctx context.Context, repo, digest string) error {

@@ -17,7 +17,8 @@ var diskFullPattern = regexp.MustCompile(
 //
 // When its storage fails, the distribution registry returns the code UNKNOWN with a fixed message, and puts
 // the real error into the detail. The detail is then a string, the error of a storage driver, or the fields of
-// a Go error with the system's error number.
+// a Go error with the system's error number. These forms may be nested. For example, the detail
+// {"Enclosed": {"Op": "write", "Err": 28}} gives "write: no space left on device".
 func detailText(detail json.RawMessage) string {
 	var text string
 	if json.Unmarshal(detail, &text) == nil {
@@ -33,17 +34,17 @@ func detailText(detail json.RawMessage) string {
 		Err json.RawMessage
 	}
 	if json.Unmarshal(detail, &fields) != nil {
-		return ""
+		return "" // This also ends the recursion, because an absent field is not valid JSON.
 	}
 
-	for _, inner := range []json.RawMessage{fields.Detail, fields.Enclosed} {
-		if text := detailText(inner); text != "" {
-			return text
-		}
+	if wrapped := detailText(fields.Detail); wrapped != "" {
+		return wrapped
 	}
-
-	if n, err := strconv.ParseUint(string(fields.Err), 10, 16); err == nil && n > 0 {
-		return fields.Op + ": " + syscall.Errno(n).Error()
+	if wrapped := detailText(fields.Enclosed); wrapped != "" {
+		return wrapped
+	}
+	if errno, err := strconv.ParseUint(string(fields.Err), 10, 16); err == nil && errno > 0 {
+		return fields.Op + ": " + syscall.Errno(errno).Error()
 	}
 	return detailText(fields.Err)
 }

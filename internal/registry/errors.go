@@ -79,7 +79,8 @@ var (
 	ErrTooLarge = errors.New("request too large")
 	// ErrDigest means that content doesn't match its digest.
 	ErrDigest = errors.New("digest mismatch")
-	// ErrShadow means that Config.MayWrite has forbidden a change of the repository.
+	// ErrShadow means that Config.MayWrite has forbidden a change of the repository, for example because the agent
+	// is in shadow mode, in which it only watches its registry.
 	ErrShadow = errors.New("shadow mode")
 	// ErrInvalid means that a response of the registry, some content, or a name is invalid.
 	ErrInvalid = errors.New("invalid")
@@ -132,8 +133,9 @@ func (e *Error) Error() string {
 	b.WriteString(e.Op)
 	if e.Repository != "" {
 		b.WriteString(" " + e.Repository)
+		isDigest := strings.Contains(e.Reference, ":")
 		switch {
-		case strings.Contains(e.Reference, ":"):
+		case isDigest:
 			b.WriteString("@" + e.Reference)
 		case e.Reference != "":
 			b.WriteString(":" + e.Reference)
@@ -174,25 +176,46 @@ func (e *Error) Unwrap() error { return e.cause }
 // Registries report the same situation in different ways, so most kinds are derived from the status, the code
 // and the message together.
 //
-// Code that has found out more than the response says sets e.kind, which can also rule out a derived kind. For
-// example, Harbor answers 401 for a missing project. With the kind ErrNotFound, that error does not match
-// ErrUnauthorized.
+// Code that has found out more than the response says sets e.kind. The error then matches that kind, and no
+// longer matches the kinds that the response only seemed to mean.
 func (e *Error) Is(target error) bool {
 	if e.kind != nil && e.kind == target {
 		return true
 	}
 	if e.kind == ErrStorage {
-		return target == ErrUnavailable
+		return target == ErrUnavailable // The response is not the registry's, so nothing is derived from it.
 	}
+	return !e.kindRulesOut(target) && e.responseMeans(target)
+}
 
+// kindRulesOut reports whether e.kind shows that the error is not of the kind target, whatever the response says.
+func (e *Error) kindRulesOut(target error) bool {
 	switch target {
 	case ErrNotFound:
-		// A 404 for a manifest that names missing content, or for a refused build cache, does not mean that
-		// the object of the request is missing.
-		lacksContent := e.Code == codeManifestBlobUnknown || e.kind == ErrBlobUnknown
-		return e.Status == http.StatusNotFound && !lacksContent && e.kind != ErrBuildCache
+		// Some registries refuse a manifest with 404, although the object of the request is not missing.
+		return e.kind == ErrBlobUnknown || e.kind == ErrBuildCache
 	case ErrUnauthorized:
-		return e.Status == http.StatusUnauthorized && e.kind != ErrNotFound
+		// Harbor answers 401 for a missing project.
+		return e.kind == ErrNotFound
+	case ErrBlobUnknown:
+		// Registries report the layers of such a manifest as missing when they refuse the manifest itself.
+		return e.kind == ErrForeignLayer || e.kind == ErrBuildCache
+	case ErrDigest:
+		// The digest is refused for its algorithm, and not for a mismatch.
+		return e.kind == ErrDigestAlgorithm
+	}
+	return false
+}
+
+// responseMeans reports whether the registry's response, or the lack of one, indicates the kind target.
+func (e *Error) responseMeans(target error) bool {
+	isClientError := e.Status/100 == 4
+	switch target {
+	case ErrNotFound:
+		// With this code, what is missing is content that a pushed manifest names.
+		return e.Status == http.StatusNotFound && e.Code != codeManifestBlobUnknown
+	case ErrUnauthorized:
+		return e.Status == http.StatusUnauthorized
 	case ErrDenied:
 		return e.Status == http.StatusForbidden
 	case ErrQuota:
@@ -201,40 +224,36 @@ func (e *Error) Is(target error) bool {
 		}
 		return e.Status == http.StatusForbidden && e.messageHas("exceed the configured upper limit", "quota")
 	case ErrImmutable:
-		// Harbor uses the status 412 for an immutable tag, but also for ErrPullRule and ErrReferenced, so rule
-		// those out first.
+		// Harbor uses the status 412 for an immutable tag, but also for ErrPullRule and ErrReferenced.
 		if e.Is(ErrPullRule) || e.Is(ErrReferenced) {
 			return false
 		}
 		if e.Status == http.StatusPreconditionFailed {
 			return true
 		}
-		return e.Status/100 == 4 && e.messageHas("immutable")
+		return isClientError && e.messageHas("immutable")
 	case ErrReferenced:
 		return e.Code == codeForeignKey
 	case ErrPullRule:
 		if e.Status != http.StatusPreconditionFailed {
 			return false
 		}
+		// The other meanings of a 412 concern changes, so a read needs no code. The response to a HEAD has none.
 		return e.isRead || e.Code == codePolicyViolation
 	case ErrReadOnly:
 		isRefused := e.Status == http.StatusForbidden || e.Status == http.StatusMethodNotAllowed
 		return isRefused && e.messageHas("read only", "read-only", "readonly")
 	case ErrProxyCache:
-		return e.Status/100 == 4 && e.messageHas("proxy project", "proxy cache", "proxy-cache")
+		return isClientError && e.messageHas("proxy project", "proxy cache", "proxy-cache")
 	case ErrTooMany:
 		return e.Status == http.StatusTooManyRequests || e.Code == "TOOMANYREQUESTS"
 	case ErrBlobUnknown:
-		return e.Code == codeManifestBlobUnknown && e.kind != ErrForeignLayer && e.kind != ErrBuildCache
+		return e.Code == codeManifestBlobUnknown
 	case ErrUnsupported:
 		return e.Code == codeUnsupported || e.Status == http.StatusMethodNotAllowed ||
 			e.Status == http.StatusNotImplemented
 	case ErrUnavailable:
-		hasNoResponse := e.Status == 0 && e.cause != nil && e.kind == nil
-
-		// The distribution registry refuses foreign layers with the status 500, which is no outage.
-		isServerError := e.Status >= http.StatusInternalServerError && e.kind != ErrForeignLayer
-		return hasNoResponse || isServerError || e.Status == http.StatusRequestTimeout
+		return e.isOutage()
 	case ErrDiskFull:
 		if e.Status == http.StatusInsufficientStorage {
 			return true
@@ -245,9 +264,22 @@ func (e *Error) Is(target error) bool {
 	case ErrTooLarge:
 		return e.Status == http.StatusRequestEntityTooLarge
 	case ErrDigest:
-		return e.Code == codeDigestInvalid && e.kind != ErrDigestAlgorithm
+		return e.Code == codeDigestInvalid
 	}
 	return false
+}
+
+// isOutage reports whether the registry has not answered, or has answered that it fails.
+func (e *Error) isOutage() bool {
+	switch {
+	case e.Status == 0:
+		// There was no response. An error with a kind has another explanation for that, such as a refused name.
+		return e.cause != nil && e.kind == nil
+	case e.Status >= http.StatusInternalServerError:
+		// The distribution registry refuses foreign layers with the status 500, which is no outage.
+		return e.kind != ErrForeignLayer
+	}
+	return e.Status == http.StatusRequestTimeout
 }
 
 // These are the error codes that this package distinguishes. Most come from the OCI distribution
