@@ -138,26 +138,31 @@ func (c *Client) explainCreationError(err error, project string) error {
 		return err
 	}
 
-	lacksRight := errors.Is(err, ErrDenied) || errors.Is(err, ErrUnauthorized)
-	// Harbor checks the right before the name, so an invalid name can appear as a missing right. Report
-	// the name then, because granting the right would not help.
-	rightWouldNotHelp := lacksRight && !harborProjectName.MatchString(project)
-	if e.Status == http.StatusBadRequest || rightWouldNotHelp {
+	if e.Status == http.StatusBadRequest {
 		e.kind = ErrProjectName
 		return e
 	}
-	if lacksRight {
-		e.Message = c.clean(fmt.Sprintf("project %s does not exist, and the account of the agent may not create it: "+
-			"create it in Harbor, or use a system robot account that may create projects (%s)", project, e.Message))
-		e.kind = ErrNoProject
+	lacksRight := errors.Is(err, ErrDenied) || errors.Is(err, ErrUnauthorized)
+	if !lacksRight {
+		return err
+	}
+
+	// Harbor checks the right before the name, so an invalid name can appear as a missing right. Report
+	// the name then, because granting the right would not help.
+	if !harborProjectName.MatchString(project) {
+		e.kind = ErrProjectName
 		return e
 	}
-	return err
+	e.Message = c.clean(fmt.Sprintf("project %s does not exist, and the account of the agent may not create it: "+
+		"create it in Harbor, or use a system robot account that may create projects (%s)", project, e.Message))
+	e.kind = ErrNoProject
+	return e
 }
 
-// errProjectNotFound marks a request that was refused because its Harbor project doesn't exist. It is the signal
-// for withProject to create the project. If the account may not do that, the error of withProject matches
-// ErrNoProject, but not errProjectNotFound.
+// errProjectNotFound marks a request that was refused because its Harbor project doesn't exist.
+// diagnoseMissingProject sets this mark, and withProject answers it by creating the project.
+//
+// Code in this package can't test for ErrNoProject instead, because a refused creation matches that too.
 var errProjectNotFound = fmt.Errorf("%w: %w", ErrNoProject, ErrNotFound)
 
 // isUnknownHarborPath reports whether Harbor has refused a request because it does not serve that path, as
@@ -167,19 +172,24 @@ func (e *Error) isUnknownHarborPath() bool {
 	return e.Status == http.StatusUnauthorized && !e.hasChallenge && e.messageHas("un-recognized request")
 }
 
-// diagnoseMissingProject finds out whether a request failed with e because its project doesn't exist. Harbor
-// reports a missing project with a 401 that has no challenge (WWW-Authenticate header). For such a response,
-// diagnoseMissingProject asks Harbor for the project:
+// mayLackProject reports whether req may have failed with e because its Harbor project doesn't exist. Harbor
+// answers a request with a token for such a project with a 401 that has no challenge (WWW-Authenticate header).
+func (c *Client) mayLackProject(req call, e *Error) bool {
+	if !c.isHarbor || req.repo == "" {
+		return false
+	}
+	usedToken := !req.basicAuth
+	return usedToken && e.Status == http.StatusUnauthorized && !e.hasChallenge
+}
+
+// diagnoseMissingProject finds out whether a request failed with e because its project doesn't exist. If that is
+// possible, it asks Harbor for the project:
 //
 //   - If the project is missing, it marks e with errProjectNotFound, and returns false.
 //   - If the project exists, it was created in the meantime. The result is true, because the request may now succeed.
 //   - If the question fails, it leaves e unchanged, and returns false.
 func (c *Client) diagnoseMissingProject(ctx context.Context, req call, e *Error) (retry bool) {
-	// Only a request with a token, for a repository of Harbor, is examined.
-	if !c.isHarbor || req.basicAuth || req.repo == "" {
-		return false
-	}
-	if e.Status != http.StatusUnauthorized || e.hasChallenge {
+	if !c.mayLackProject(req, e) {
 		return false
 	}
 
@@ -202,7 +212,7 @@ func (c *Client) diagnoseMissingProject(ctx context.Context, req call, e *Error)
 	delete(c.existingProjects, project)
 	c.mu.Unlock()
 
-	e.kind = ErrNotFound
+	e.kind = ErrNotFound // With this kind, the 401 no longer matches ErrUnauthorized.
 	e.cause = errProjectNotFound
 	if e.Message == "" {
 		e.Message = "project " + project + " is not there"
@@ -285,14 +295,23 @@ func (c *Client) harborArtifact(ctx context.Context, repo, reference string) (*D
 	return &Descriptor{MediaType: artifact.MediaType, Digest: artifact.Digest}, nil
 }
 
-// harborArtifactPath returns the path of an artifact in Harbor's API. reference is a tag or a digest. If it is
-// empty, the result is the path of the repository's list of artifacts, followed by a slash. The path is
-// meaningless if the error is not nil.
+// harborArtifactPath returns the path of an artifact in Harbor's API. reference is a tag or a digest.
 func (c *Client) harborArtifactPath(repo, reference string) (string, error) {
+	listPath, err := c.harborArtifactListPath(repo)
+	if err != nil {
+		return "", err
+	}
+	return listPath + "/" + reference, nil
+}
+
+// harborArtifactListPath returns the path of a repository's list of artifacts in Harbor's API.
+func (c *Client) harborArtifactListPath(repo string) (string, error) {
 	project, name, err := c.splitProject(repo)
+	if err != nil {
+		return "", err
+	}
 
 	// The name is escaped twice, in case a proxy unescapes it once.
 	escapedName := url.PathEscape(url.PathEscape(name))
-	repositoryPath := harborAPI + "/projects/" + url.PathEscape(project) + "/repositories/" + escapedName
-	return repositoryPath + "/artifacts/" + reference, err
+	return harborAPI + "/projects/" + url.PathEscape(project) + "/repositories/" + escapedName + "/artifacts", nil
 }

@@ -73,13 +73,11 @@ type PushedTag struct {
 // PushedAfter returns the tags of a repository that were pushed after the given time. The account must be
 // allowed to list artifacts. The tags of signatures are missing, because Harbor does not list them.
 //
-// It reads the artifacts from the newest to the oldest, and stops after the first page that ends with an older
-// artifact. So a repository without new images costs only one request. In return, a new tag of an older image
-// is certain to be found only if that image is among the hundred newest.
+// It reads the artifacts from the newest to the oldest, in pages of a hundred. It stops after the first page that
+// ends with an artifact from before the given time, so a repository without new images costs only one request.
+// It therefore misses a new tag of an old image if that image is on a later page.
 func (d *Dates) PushedAfter(ctx context.Context, repo string, after time.Time) ([]PushedTag, error) {
-	// Without a reference, this is the path of the list of artifacts, followed by a slash. The request below
-	// cuts off that slash.
-	path, err := d.client.harborArtifactPath(repo, "")
+	path, err := d.client.harborArtifactListPath(repo)
 	if err != nil {
 		return nil, err
 	}
@@ -93,10 +91,10 @@ func (d *Dates) PushedAfter(ctx context.Context, repo string, after time.Time) (
 		} `json:"tags"`
 	}
 
-	req := call{op: OpListTags, repo: repo, path: path[:len(path)-len("/")]}
+	req := call{op: OpListTags, repo: repo, path: path}
 	query := url.Values{
-		"q":        {"tags=*"},
-		"sort":     {"-push_time"},
+		"q":        {"tags=*"},     // only the artifacts that have a tag
+		"sort":     {"-push_time"}, // the newest first
 		"with_tag": {"true"},
 	}
 
@@ -112,6 +110,7 @@ func (d *Dates) PushedAfter(ctx context.Context, repo string, after time.Time) (
 			}
 		}
 
+		// An older artifact may have a new tag, so read the page that has already arrived to its end.
 		itemsRead++
 		endsPage := itemsRead%harborPageSize == 0
 		if endsPage && !item.Pushed.After(after) {

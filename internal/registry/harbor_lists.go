@@ -98,6 +98,9 @@ func (c *Client) checkTracksChanges(ctx context.Context) error {
 	return nil
 }
 
+// unknownDigest is the value in the result of TagDigests for a tag whose digest was not found out.
+const unknownDigest = ""
+
 // TagDigests returns the tags of a repository, each with the digest to which it points. An empty digest means
 // that the caller must resolve that tag itself. This happens if
 //
@@ -106,7 +109,6 @@ func (c *Client) checkTracksChanges(ctx context.Context) error {
 //   - the tag belongs to a signature, which Harbor does not list, or
 //   - the tag has moved during the call.
 func (c *Client) TagDigests(ctx context.Context, repo string) (map[string]string, error) {
-	const unknownDigest = ""
 	tags := map[string]string{}
 	for tag, err := range c.Tags(ctx, repo) {
 		if err != nil {
@@ -118,11 +120,18 @@ func (c *Client) TagDigests(ctx context.Context, repo string) (map[string]string
 		return tags, nil
 	}
 
-	// Without a reference, this is the path of the list of artifacts, followed by a slash. The request below
-	// cuts off that slash.
-	path, err := c.harborArtifactPath(repo, "" /* reference */)
-	if err != nil {
+	if err := c.fillTagDigests(ctx, repo, tags); err != nil {
 		return nil, err
+	}
+	return tags, nil
+}
+
+// fillTagDigests sets the digests in tags from Harbor's list of artifacts. It adds no tags. A failure of that
+// list is no error, because the caller of TagDigests resolves the remaining tags itself.
+func (c *Client) fillTagDigests(ctx context.Context, repo string, tags map[string]string) error {
+	path, err := c.harborArtifactListPath(repo)
+	if err != nil {
+		return err
 	}
 	type entry struct {
 		Digest string `json:"digest"`
@@ -138,7 +147,7 @@ func (c *Client) TagDigests(ctx context.Context, repo string) (map[string]string
 		"with_label":         {"false"},
 		"with_scan_overview": {"false"},
 	}
-	req := call{op: OpListTags, repo: repo, path: path[:len(path)-len("/")]}
+	req := call{op: OpListTags, repo: repo, path: path}
 
 	var moved []string
 	for artifact, err := range apiPages[entry](ctx, c, req, query) {
@@ -147,10 +156,15 @@ func (c *Client) TagDigests(ctx context.Context, repo string) (map[string]string
 			break
 		}
 		for _, tag := range artifact.Tags {
-			earlierDigest, isListed := tags[tag.Name]
+			earlierDigest, isWanted := tags[tag.Name]
+			if !isWanted {
+				continue
+			}
 			if earlierDigest != unknownDigest && earlierDigest != artifact.Digest {
 				moved = append(moved, tag.Name)
-			} else if isListed && ValidDigest(artifact.Digest) {
+				continue
+			}
+			if ValidDigest(artifact.Digest) {
 				tags[tag.Name] = artifact.Digest
 			}
 		}
@@ -160,14 +174,14 @@ func (c *Client) TagDigests(ctx context.Context, repo string) (map[string]string
 	for _, tag := range moved {
 		tags[tag] = unknownDigest
 	}
-	return tags, nil
+	return nil
 }
 
 // apiPages yields the entries of all pages of a list in Harbor's API. req.path is the path of the list,
 // without a query. An error ends the list.
 func apiPages[T any](ctx context.Context, c *Client, req call, query url.Values) iter.Seq2[T, error] {
 	req.method = http.MethodGet
-	req.basicAuth = true
+	req.basicAuth = true // Harbor's API accepts no token.
 	req.okStatuses = []int{http.StatusOK}
 	path := req.path
 
@@ -178,11 +192,12 @@ func apiPages[T any](ctx context.Context, c *Client, req call, query url.Values)
 			query.Set("page", strconv.Itoa(pageNumber))
 			req.path = path + "?" + query.Encode()
 			resp, err := c.do(ctx, req)
-			var page []T
-			if err == nil {
-				err = c.decodeJSON(ctx, req, resp, &page)
-			}
 			if err != nil {
+				yield(zero, err)
+				return
+			}
+			var page []T
+			if err := c.decodeJSON(ctx, req, resp, &page); err != nil {
 				yield(zero, err)
 				return
 			}

@@ -75,14 +75,39 @@ func ForBlobs(t *http.Transport) {
 
 // RoundTrip implements http.RoundTripper.
 func (o *outbound) RoundTrip(original *http.Request) (*http.Response, error) {
-	trace, _ := original.Context().Value(traceKey{}).(*requestTrace)
+	trace, _ := original.Context().Value(traceKey{}).(*requestTrace) // nil unless Client.send is the sender
 	headerTimeout := o.headerTimeout
 	if trace != nil {
 		headerTimeout += trace.extraTimeout
 	}
-	ctx, cancel := context.WithCancelCause(original.Context())
-	progressWatchdog := &watchdog{cancel: cancel, stallTimeout: o.stallTimeout, headerTimeout: headerTimeout}
 
+	// After a success, the context must live until the response's body is closed, so cancel is not deferred.
+	ctx, cancel := context.WithCancelCause(original.Context())
+	watch := &watchdog{cancel: cancel, stallTimeout: o.stallTimeout, headerTimeout: headerTimeout}
+	req, err := o.prepareRequest(ctx, original, watch)
+	if err != nil {
+		cancel(nil)
+		return nil, err
+	}
+
+	watch.startSendTimer()
+	resp, err := o.inner.RoundTrip(req)
+	watch.stopSendTimer()
+	if err != nil {
+		cancel(nil)
+		return nil, watch.explainError(err)
+	}
+
+	if trace != nil && resp.StatusCode >= http.StatusBadRequest {
+		trace.retryAfter = retryAfter(resp.Header)
+	}
+	resp.Request = req
+	resp.Body = &responseBody{ReadCloser: resp.Body, watchdog: watch}
+	return resp, nil
+}
+
+// prepareRequest returns the copy of original that is really sent. Its body reports its progress to watch.
+func (o *outbound) prepareRequest(ctx context.Context, original *http.Request, watch *watchdog) (*http.Request, error) {
 	req := original.Clone(ctx)
 	req.Header.Set("User-Agent", o.userAgent)
 	req.Header.Del("Expect")
@@ -97,37 +122,29 @@ func (o *outbound) RoundTrip(original *http.Request) (*http.Response, error) {
 	if original.GetBody != nil && original.ContentLength > 0 {
 		body, err := original.GetBody()
 		if err != nil {
-			cancel(nil)
 			return nil, err
 		}
-		req.Body = &requestBody{ReadCloser: body, watchdog: progressWatchdog}
+		req.Body = &requestBody{ReadCloser: body, watchdog: watch}
 	}
-
-	progressWatchdog.timer = time.AfterFunc(headerTimeout, progressWatchdog.fire)
-	resp, err := o.inner.RoundTrip(req)
-	progressWatchdog.stopSendTimer()
-	if err != nil {
-		cancel(nil)
-		return nil, progressWatchdog.explainError(err)
-	}
-
-	if trace != nil && resp.StatusCode >= http.StatusBadRequest {
-		trace.retryAfter = retryAfter(resp.Header)
-	}
-	resp.Request = req
-	resp.Body = &responseBody{ReadCloser: resp.Body, watchdog: progressWatchdog}
-	return resp, nil
+	return req, nil
 }
 
-// watchdog cancels a request that makes no progress. While a body is sent or read, each step may take
-// stallTimeout. After the request was sent, the response must begin within headerTimeout. There is no limit
-// for the whole request, because a blob may have any size.
+// watchdog cancels a request that makes no progress. There is no limit for the whole request, because a blob may
+// have any size. Instead, one timer limits each of three phases:
+//
+//  1. While the request's body is sent, each step may take stallTimeout.
+//  2. The response must then begin within headerTimeout.
+//  3. Each read of the response's body may take stallTimeout.
+//
+// The methods named after the "send timer" serve the first two phases. responseBody serves the third.
 type watchdog struct {
 	cancel                      context.CancelCauseFunc
 	stallTimeout, headerTimeout time.Duration
 	// fired is true once the watchdog has cancelled the request.
 	fired atomic.Bool
 
+	// mu guards answered, and keeps the transport from restarting the timer once answered is true. From then on,
+	// only responseBody uses the timer, so it needs no lock.
 	mu    sync.Mutex
 	timer *time.Timer
 	// answered is true once the wait for the response has ended.
@@ -138,6 +155,11 @@ type watchdog struct {
 func (w *watchdog) fire() {
 	w.fired.Store(true)
 	w.cancel(context.DeadlineExceeded)
+}
+
+// startSendTimer creates the timer. It must be called before the request is sent.
+func (w *watchdog) startSendTimer() {
+	w.timer = time.AfterFunc(w.headerTimeout, w.fire)
 }
 
 // stopSendTimer stops the timer when the wait for the response has ended. The transport may still be sending
@@ -181,6 +203,7 @@ func (b *requestBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
+// Close also begins the wait for the response, because the transport need not read the body up to io.EOF.
 func (b *requestBody) Close() error {
 	b.watchdog.resetSendTimer(b.watchdog.headerTimeout)
 	return b.ReadCloser.Close()

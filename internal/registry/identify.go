@@ -22,24 +22,22 @@ var errNoRegistry = errors.New("this is not the address of a registry")
 
 // Identify finds out the type of the registry, and whether it asks for a login. It sends no credentials.
 func (c *Client) Identify(ctx context.Context) (Identity, error) {
-	detector := &webPageDetector{inner: noRedirects{c.auth.outbound, &c.auth.creds.secrets}}
-	challenge, err := transport.Ping(ctx, c.auth.registry, detector)
+	// transport.Ping does not return the response, so the detector looks at it on the way.
+	anonymous := noRedirects{inner: c.auth.outbound, secrets: &c.auth.creds.secrets}
+	detector := &webPageDetector{inner: anonymous}
 
 	// A registry answers the ping with success or with a challenge, which is a 401 that says how to log in.
-	// transport.Ping returns no error for either. A registry never answers with a web page.
+	// transport.Ping returns an error for any other status. Only a server error can also come from a registry.
+	challenge, err := transport.Ping(ctx, c.auth.registry, detector)
 	var refusal *transport.Error
-	isWebPage := err == nil && detector.sawWebPage.Load()
-	isRefused := errors.As(err, &refusal) && refusal.StatusCode < http.StatusInternalServerError
-	switch {
-	case isWebPage || isRefused:
-		return Identity{}, &Error{
-			Op:      string(OpPing),
-			Message: errNoRegistry.Error(),
-			kind:    ErrInvalid,
-			cause:   errNoRegistry,
-		}
-	case err != nil:
+	if errors.As(err, &refusal) && refusal.StatusCode < http.StatusInternalServerError {
+		return Identity{}, noRegistryError()
+	}
+	if err != nil {
 		return Identity{}, c.requestError(ctx, call{op: OpPing}, &requestTrace{}, err)
+	}
+	if detector.sawWebPage.Load() {
+		return Identity{}, noRegistryError()
 	}
 
 	id := Identity{Type: TypeOCI, Login: challenge.Scheme != ""}
@@ -47,6 +45,16 @@ func (c *Client) Identify(ctx context.Context) (Identity, error) {
 		id.Type = TypeHarbor
 	}
 	return id, nil
+}
+
+// noRegistryError returns errNoRegistry as the error of a ping. It matches ErrInvalid.
+func noRegistryError() error {
+	return &Error{
+		Op:      string(OpPing),
+		Message: errNoRegistry.Error(),
+		kind:    ErrInvalid,
+		cause:   errNoRegistry,
+	}
 }
 
 // webPageDetector is a transport that records whether any response was a web page. It is safe for concurrent

@@ -13,7 +13,7 @@ type keyedLock struct {
 
 // keyLock is the mutex for one key of a keyedLock.
 type keyLock struct {
-	// held contains a value while the lock is held.
+	// held contains a value while the lock is held. Unlike with a sync.Mutex, a wait for it can be cancelled.
 	held chan struct{}
 	// users counts the goroutines that hold the lock or wait for it. It is guarded by keyedLock.mu.
 	users int
@@ -22,7 +22,24 @@ type keyLock struct {
 // lock waits for the lock of the key, and returns the function that releases it. If ctx ends first, lock
 // returns the context's cause.
 func (k *keyedLock) lock(ctx context.Context, key string) (unlock func(), err error) {
+	entry := k.addUser(key)
+	select {
+	case entry.held <- struct{}{}:
+		return func() {
+			<-entry.held
+			k.removeUser(key, entry)
+		}, nil
+	case <-ctx.Done():
+		k.removeUser(key, entry)
+		return nil, context.Cause(ctx)
+	}
+}
+
+// addUser counts the caller as a user of the key's entry, and returns that entry. The first user creates it.
+func (k *keyedLock) addUser(key string) *keyLock {
 	k.mu.Lock()
+	defer k.mu.Unlock()
+
 	if k.locks == nil {
 		k.locks = map[string]*keyLock{}
 	}
@@ -32,26 +49,16 @@ func (k *keyedLock) lock(ctx context.Context, key string) (unlock func(), err er
 		k.locks[key] = entry
 	}
 	entry.users++
-	k.mu.Unlock()
+	return entry
+}
 
-	// The last user removes the entry, so that the map does not grow with every key.
-	dropUser := func() {
-		k.mu.Lock()
-		defer k.mu.Unlock()
-		entry.users--
-		if entry.users == 0 {
-			delete(k.locks, key)
-		}
-	}
+// removeUser undoes addUser. The last user removes the entry, so that the map does not grow with every key.
+func (k *keyedLock) removeUser(key string, entry *keyLock) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
 
-	select {
-	case entry.held <- struct{}{}:
-		return func() {
-			<-entry.held
-			dropUser()
-		}, nil
-	case <-ctx.Done():
-		dropUser()
-		return nil, context.Cause(ctx)
+	entry.users--
+	if entry.users == 0 {
+		delete(k.locks, key)
 	}
 }

@@ -14,6 +14,8 @@ import (
 const (
 	// pageSize is the number of names that the client asks for in one page of tags or repositories.
 	pageSize = 500
+	// pageSizeParam is the query parameter of the registry API that states the size of a page.
+	pageSizeParam = "n"
 	// harborPageSize is the number of entries in one page of Harbor's API.
 	harborPageSize = 100
 	// maxPages limits the length of a list, in case the pages of a registry form a cycle.
@@ -30,7 +32,11 @@ func (c *Client) Repositories(ctx context.Context) iter.Seq2[string, error] {
 			// repositories that such an account may see.
 			isRefused := errors.Is(err, ErrUnauthorized) || errors.Is(err, ErrDenied)
 			if isFirst && c.isHarbor && isRefused {
-				c.harborRepositories(ctx)(yield) // pass all its entries on to the caller
+				for name, err := range c.harborRepositories(ctx) {
+					if !yield(name, err) {
+						break
+					}
+				}
 				return
 			}
 
@@ -81,17 +87,14 @@ func (c *Client) listNames(ctx context.Context, req call, isValid func(string) b
 	path := req.path
 
 	return func(yield func(string, error) bool) {
-		query := url.Values{"n": {strconv.Itoa(pageSize)}}
+		query := url.Values{pageSizeParam: {strconv.Itoa(pageSize)}}
 		seenQueries := map[string]bool{}
 		for range maxPages {
 			req.path = path + "?" + query.Encode()
 			seenQueries[query.Encode()] = true
 			resp, err := c.do(ctx, req)
-
-			var e *Error
-			if errors.As(err, &e) && e.Code == "PAGINATION_NUMBER_INVALID" && query.Has("n") {
-				// The registry refuses pages of this size, so let it choose the size.
-				query.Del("n")
+			if refusesPageSize(err) && query.Has(pageSizeParam) {
+				query.Del(pageSizeParam) // Let the registry choose the size.
 				continue
 			}
 			if err != nil {
@@ -111,12 +114,11 @@ func (c *Client) listNames(ctx context.Context, req call, isValid func(string) b
 			}
 
 			next, err := nextPage(resp.Header)
-			isCycle := next != nil && seenQueries[next.Encode()]
-			if err != nil || isCycle {
-				yield("", req.invalidResponse(resp, "the pages of its list form a cycle or lead nowhere"))
-				return
+			if err == nil && next == nil {
+				return // This was the last page.
 			}
-			if next == nil {
+			if err != nil || seenQueries[next.Encode()] {
+				yield("", req.invalidResponse(resp, "the pages of its list form a cycle or lead nowhere"))
 				return
 			}
 			query = next
@@ -126,8 +128,16 @@ func (c *Client) listNames(ctx context.Context, req call, isValid func(string) b
 	}
 }
 
+// refusesPageSize reports whether the registry has refused a request for a list because of the size of its pages.
+func refusesPageSize(err error) bool {
+	var e *Error
+	return errors.As(err, &e) && e.Code == "PAGINATION_NUMBER_INVALID"
+}
+
 // nextPage returns the query of the next page from the Link header, or nil if there is no next page. It
-// ignores the host and the path of the link.
+// ignores the host and the path of the link. Such a header looks like this:
+//
+//	</v2/app/tags/list?n=500&last=v7>; rel="next"
 func nextPage(h http.Header) (url.Values, error) {
 	links := strings.Join(h.Values("Link"), ",")
 	for _, link := range strings.Split(links, ",") {
