@@ -8,11 +8,11 @@ import (
 // keyedLock is a set of mutexes, one for each key. The zero value is ready to use.
 type keyedLock struct {
 	mu    sync.Mutex
-	locks map[string]*keyLock
+	locks map[string]*lockEntry
 }
 
-// keyLock is the mutex for one key of a keyedLock.
-type keyLock struct {
+// lockEntry is the mutex for one key of a keyedLock.
+type lockEntry struct {
 	// held contains a value while the lock is held. Unlike with a sync.Mutex, a wait for it can be cancelled.
 	held chan struct{}
 	// users counts the goroutines that hold the lock or wait for it. It is guarded by keyedLock.mu.
@@ -36,16 +36,16 @@ func (k *keyedLock) lock(ctx context.Context, key string) (unlock func(), err er
 }
 
 // addUser counts the caller as a user of the key's entry, and returns that entry. The first user creates it.
-func (k *keyedLock) addUser(key string) *keyLock {
+func (k *keyedLock) addUser(key string) *lockEntry {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 
 	if k.locks == nil {
-		k.locks = map[string]*keyLock{}
+		k.locks = map[string]*lockEntry{}
 	}
 	entry := k.locks[key]
 	if entry == nil {
-		entry = &keyLock{held: make(chan struct{}, 1)}
+		entry = &lockEntry{held: make(chan struct{}, 1)}
 		k.locks[key] = entry
 	}
 	entry.users++
@@ -53,7 +53,7 @@ func (k *keyedLock) addUser(key string) *keyLock {
 }
 
 // removeUser undoes addUser. The last user removes the entry, so that the map does not grow with every key.
-func (k *keyedLock) removeUser(key string, entry *keyLock) {
+func (k *keyedLock) removeUser(key string, entry *lockEntry) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 
