@@ -35,25 +35,33 @@ func SplitServers(list string) []string {
 // loadServers replaces the single address of each context with its whole list from servers.json, if that list
 // starts with the single address. config is the path of the configuration file.
 func (f *File) loadServers(config string) error {
-	b, err := files.ReadFile(serversPath(config))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	var lists map[string]string
-	if err == nil {
-		err = json.Unmarshal(b, &lists)
-	}
+	lists, err := readServerLists(serversPath(config))
 	if err != nil {
 		return fmt.Errorf("reading configuration %s: %w", serversPath(config), err)
 	}
 
 	for name, c := range f.Contexts {
-		if SplitServers(lists[name])[0] == c.Server {
-			c.Server = lists[name]
+		list := lists[name]
+		if first := SplitServers(list)[0]; first == c.Server {
+			c.Server = list
 			f.Contexts[name] = c
 		}
 	}
 	return nil
+}
+
+// readServerLists returns the comma-separated addresses in servers.json, by the name of their context. A
+// missing file is not an error.
+func readServerLists(path string) (lists map[string]string, _ error) {
+	b, err := files.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	err = json.Unmarshal(b, &lists)
+	return lists, err
 }
 
 // saveServers writes the lists of addresses to servers.json. It returns a copy of f in which each context has
@@ -69,7 +77,7 @@ func (f *File) saveServers(config string) (*File, error) {
 		stripped.Contexts[name] = c
 	}
 
-	// Do not create the file if there is nothing to store.
+	// Do not create the file if there is nothing to store. But rewrite an existing file, to drop its old lists.
 	if _, err := os.Stat(serversPath(config)); err != nil && len(lists) == 0 {
 		return stripped, nil
 	}

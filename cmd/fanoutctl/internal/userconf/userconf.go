@@ -91,14 +91,20 @@ func Load(path string) (*File, error) {
 	// Relative paths are relative to the directory of the file.
 	dir := filepath.Dir(path)
 	for name, ctx := range file.Contexts {
-		for _, p := range []*string{&ctx.TLS.Cert, &ctx.TLS.Key, &ctx.TLS.CA} {
-			if *p != "" && !filepath.IsAbs(*p) {
-				*p = filepath.Join(dir, *p)
-			}
-		}
+		ctx.TLS.Cert = resolvePath(dir, ctx.TLS.Cert)
+		ctx.TLS.Key = resolvePath(dir, ctx.TLS.Key)
+		ctx.TLS.CA = resolvePath(dir, ctx.TLS.CA)
 		file.Contexts[name] = ctx
 	}
 	return file, nil
+}
+
+// resolvePath puts dir in front of a relative path. An empty path stays empty.
+func resolvePath(dir, path string) string {
+	if path == "" || filepath.IsAbs(path) {
+		return path
+	}
+	return filepath.Join(dir, path)
 }
 
 // Parse parses a configuration. Unknown keys are errors.
@@ -215,15 +221,16 @@ func replaceFile(path string, data []byte) error {
 	}
 	defer os.Remove(tmp.Name())
 
-	_, err = tmp.Write(data)
-	if err == nil {
-		err = tmp.Sync()
+	if _, err := tmp.Write(data); err != nil {
+		_ = tmp.Close()
+		return err
 	}
-	if closeErr := tmp.Close(); err == nil {
-		err = closeErr
+	if err := tmp.Sync(); err != nil {
+		_ = tmp.Close()
+		return err
 	}
-	if err == nil {
-		err = os.Rename(tmp.Name(), path)
+	if err := tmp.Close(); err != nil {
+		return err
 	}
-	return err
+	return os.Rename(tmp.Name(), path)
 }
