@@ -62,7 +62,10 @@ If you can't reach headquarters, replace the addresses by that of any other agen
 
 			ctx, cancel := a.withTimeout(cmd.Context())
 			defer cancel()
-			return a.joinAs(ctx, enrollment, user, out)
+			if out != "" {
+				return a.joinForPipeline(ctx, enrollment, user, out)
+			}
+			return a.joinAsContext(ctx, enrollment, user)
 		},
 	}
 
@@ -77,69 +80,88 @@ If you can't reach headquarters, replace the addresses by that of any other agen
 	return cmd
 }
 
-// joinAs gets a certificate for user and writes it to outDir. If outDir is empty, it writes the certificate
-// next to fanoutctl's configuration file, and adds a context that uses it.
-func (a *app) joinAs(ctx context.Context, enrollment *join.Enrollment, user, outDir string) error {
-	dir := outDir
-	configPath := userconf.Path(a.env)
-	if outDir == "" {
-		if configPath == "" {
-			return wrongUsage("HOME is not set, so there is no place for a context", "Choose a directory with --out.")
-		}
-		// Check the configuration file before the token is used up.
-		if _, err := userconf.Load(configPath); err != nil {
-			return &advice.Error{What: err.Error(), Hint: "Fix the file, or delete it.", Err: err}
-		}
-		// The name includes the start of the CA's checksum, so that each fabric gets its own directory.
-		dir = filepath.Join(filepath.Dir(configPath), "users", fmt.Sprintf("%s-%.4x", user, enrollment.Authorities[0]))
+// joinForPipeline gets a certificate for user, writes it to dir, and prints how a pipeline uses it.
+func (a *app) joinForPipeline(ctx context.Context, enrollment *join.Enrollment, user, dir string) error {
+	server, tlsFiles, err := a.obtainCertificate(ctx, enrollment, user, dir)
+	if err != nil {
+		return err
 	}
 
-	// server is the address of the agent that has answered.
-	server, err := enrollment.EnrollUser(ctx, user, dir)
+	members := a.fetchMembers(ctx, server, tlsFiles)
+	servers := serverList(server, slices.Concat(enrollment.Addresses, members.Addresses))
+	fmt.Fprintf(a.stderr, "In the pipeline, set FANOUT_SERVER=%s, and name these files in\nFANOUT_TLS_CERT, FANOUT_TLS_KEY and FANOUT_TLS_CA.\n",
+		screen.Clean(servers))
+	return nil
+}
+
+// joinAsContext gets a certificate for user, and writes it next to fanoutctl's configuration file. It adds a
+// context to that file, a named entry with the addresses and the certificate, and makes it the current one.
+func (a *app) joinAsContext(ctx context.Context, enrollment *join.Enrollment, user string) error {
+	configPath := userconf.Path(a.env)
+	if configPath == "" {
+		return wrongUsage("HOME is not set, so there is no place for a context", "Choose a directory with --out.")
+	}
+	// Check the configuration file before the token is used up.
+	if _, err := userconf.Load(configPath); err != nil {
+		return &advice.Error{What: err.Error(), Hint: "Fix the file, or delete it.", Err: err}
+	}
+
+	// The name includes the start of the CA's checksum, so that each fabric gets its own directory.
+	dir := filepath.Join(filepath.Dir(configPath), "users", fmt.Sprintf("%s-%.4x", user, enrollment.Authorities[0]))
+	server, tlsFiles, err := a.obtainCertificate(ctx, enrollment, user, dir)
+	if err != nil {
+		return err
+	}
+
+	// The context keeps the given addresses that are not a member's, such as a forwarded port, because only
+	// the user knows them. The members' addresses go into a cache instead, which forgets removed members.
+	members := a.fetchMembers(ctx, server, tlsFiles)
+	var extraAddresses []string
+	for _, addr := range enrollment.Addresses {
+		if !slices.Contains(members.Addresses, addr) {
+			extraAddresses = append(extraAddresses, addr)
+		}
+	}
+
+	joined := userconf.Context{Server: serverList(server, extraAddresses), TLS: tlsFiles}
+	preferredName := cmp.Or(strings.TrimLeft(user, "._-"), "user") // a context's name can't start with these
+	name, err := a.addCurrentContext(preferredName, joined)
+	if err != nil {
+		return err
+	}
+	userconf.MembersOf(configPath, name, joined).Store(members)
+
+	fmt.Fprintf(a.stderr, "The current context is now %s, at %s. Try: fanoutctl tree\n", name, server)
+	return nil
+}
+
+// obtainCertificate exchanges the token for a certificate, writes that to dir, and prints a description of it.
+// server is the address of the agent that has answered.
+func (a *app) obtainCertificate(
+	ctx context.Context, enrollment *join.Enrollment, user, dir string,
+) (server string, _ userconf.TLS, err error) {
+	server, err = enrollment.EnrollUser(ctx, user, dir)
 	if errors.Is(err, join.ErrNoAnswer) {
-		return &advice.Error{
+		return "", userconf.TLS{}, &advice.Error{
 			What: err.Error(),
 			Hint: "Run the same command again when an agent can be reached.",
 			Err:  err,
 		}
 	}
 	if err != nil {
-		return err
+		return "", userconf.TLS{}, err
 	}
 
 	doc, err := describeCertificate(dir)
 	if err != nil {
-		return err
+		return "", userconf.TLS{}, err
 	}
 	if err := a.print(doc); err != nil {
-		return err
+		return "", userconf.TLS{}, err
 	}
 
 	_, domain, _ := identity.ParseID(doc.ID)
-	tlsFiles := userconf.TLS{Cert: doc.Cert, Key: doc.Key, CA: doc.CA, TrustDomain: domain}
-	members := a.fetchMembers(ctx, server, tlsFiles)
-	if outDir != "" {
-		servers := serverList(server, slices.Concat(enrollment.Addresses, members.Addresses))
-		fmt.Fprintf(a.stderr, "In the pipeline, set FANOUT_SERVER=%s, and name these files in\nFANOUT_TLS_CERT, FANOUT_TLS_KEY and FANOUT_TLS_CA.\n",
-			screen.Clean(servers))
-		return nil
-	}
-
-	// The context stores the address that has answered, and each given address that is not a member's, such as
-	// a forwarded port. Only the user knows those routes. The members' addresses go into the member cache
-	// instead, which forgets removed members.
-	isMemberAddress := func(addr string) bool { return slices.Contains(members.Addresses, addr) }
-	extraAddresses := slices.DeleteFunc(slices.Clone(enrollment.Addresses), isMemberAddress)
-	joined := userconf.Context{Server: serverList(server, extraAddresses), TLS: tlsFiles}
-	preferredName := cmp.Or(strings.TrimLeft(user, "._-"), "user")
-	name, err := a.addCurrentContext(preferredName, joined)
-	if err != nil {
-		return err
-	}
-
-	userconf.MembersOf(userconf.Path(a.env), name, joined).Store(members)
-	fmt.Fprintf(a.stderr, "The current context is now %s, at %s. Try: fanoutctl tree\n", name, server)
-	return nil
+	return server, userconf.TLS{Cert: doc.Cert, Key: doc.Key, CA: doc.CA, TrustDomain: domain}, nil
 }
 
 // fetchMembers returns the addresses of the members of the group that the agent at server belongs to. The

@@ -143,31 +143,34 @@ func (a *app) savedLogin(t userconf.TLS) (*client.Login, error) {
 //   - Otherwise the token is renewed, and the new one is saved and returned. While the OpenID Connect server is
 //     down, the old token is returned until it expires.
 func loadOrRenewToken(ctx context.Context, path string) (string, error) {
-	isFresh := func(l *userconf.Login) bool {
-		return l != nil && time.Until(login.Expiry(l.IDToken)) > renewBefore
-	}
-
 	saved, err := userconf.LoadLogin(path)
-	if err != nil || isFresh(saved) {
-		return tokenOf(saved), err
+	if err != nil {
+		return "", err
 	}
-	// Without a refresh token, use the ID token as it is. The agent reports when it has expired.
-	if saved != nil && saved.RefreshToken == "" {
+	if saved != nil && (remainingValidity(saved) > renewBefore || saved.RefreshToken == "") {
 		return saved.IDToken, nil
 	}
+	return renewToken(ctx, path)
+}
 
-	// Lock the file and read it again, because another process may have renewed the token meanwhile.
+// renewToken renews the ID token of the login that is saved at path, and returns the token to use.
+func renewToken(ctx context.Context, path string) (string, error) {
 	unlock, err := userconf.LockLogin(path)
 	if err != nil {
 		return "", err
 	}
 	defer unlock()
-	saved, err = userconf.LoadLogin(path)
-	if err != nil || isFresh(saved) {
-		return tokenOf(saved), err
+
+	// Read the login under the lock, because another process may have renewed it meanwhile.
+	saved, err := userconf.LoadLogin(path)
+	if err != nil {
+		return "", err
 	}
 	if saved == nil {
 		return "", errors.New("you are not logged in")
+	}
+	if remainingValidity(saved) > renewBefore {
+		return saved.IDToken, nil
 	}
 
 	provider, err := login.New(login.Config{
@@ -182,7 +185,7 @@ func loadOrRenewToken(ctx context.Context, path string) (string, error) {
 	defer provider.Close()
 
 	tokens, _, err := provider.Refresh(ctx, saved.RefreshToken)
-	if errors.Is(err, login.ErrUnavailable) && time.Until(login.Expiry(saved.IDToken)) > 0 {
+	if errors.Is(err, login.ErrUnavailable) && remainingValidity(saved) > 0 {
 		return saved.IDToken, nil
 	}
 	if err != nil {
@@ -194,13 +197,8 @@ func loadOrRenewToken(ctx context.Context, path string) (string, error) {
 	return saved.IDToken, saved.Save(path)
 }
 
-// tokenOf returns the ID token of l, or "" if l is nil.
-func tokenOf(l *userconf.Login) string {
-	if l == nil {
-		return ""
-	}
-	return l.IDToken
-}
+// remainingValidity returns the time until the ID token of l expires.
+func remainingValidity(l *userconf.Login) time.Duration { return time.Until(login.Expiry(l.IDToken)) }
 
 // login logs the user in at the OpenID Connect server, saves the tokens, and prints the user's name and roles
 // as the agent sees them.
@@ -209,35 +207,11 @@ func (a *app) login(ctx context.Context, opts loginFlags) error {
 	if err != nil {
 		return err
 	}
-	if t.trustDomainErr != nil {
-		return t.trustDomainErr
-	}
-	if t.isSocket() || !t.usesLogin() {
-		what := "login needs an agent's address and its certificate authority"
-		if t.tls.Cert != "" {
-			what = "you use a certificate for " + t.servers.String() + ", so no login is needed"
-		}
-		return &advice.Error{
-			What:  what,
-			Usage: true,
-			Hint:  "Set --server HOST:PORT and --tls-ca without a certificate, or use a context that has them (fanoutctl config set).",
-		}
-	}
-
-	if err := files.Abs(&opts.conf.CAFile); err != nil {
+	if err := t.checkCanLogIn(); err != nil {
 		return err
 	}
-	if opts.secretFile != "" {
-		secret, err := files.ReadFile(opts.secretFile)
-		if err != nil {
-			return err
-		}
-		opts.conf.ClientSecret = textfile.Value(secret)
-	}
-	if opts.conf.Issuer == "" || opts.conf.ClientID == "" {
-		if err := a.findIssuer(ctx, t, &opts.conf); err != nil {
-			return err
-		}
+	if err := a.completeLoginConfig(ctx, t, &opts); err != nil {
+		return err
 	}
 
 	provider, err := login.New(opts.conf)
@@ -267,26 +241,71 @@ func (a *app) login(ctx context.Context, opts loginFlags) error {
 		if err != nil {
 			return err
 		}
-		doc := view.Login{
-			SchemaVersion: view.SchemaVersion,
-			User:          r.GetCaller(),
-			Teams:         append([]string{}, person.Teams...),
-			Roles:         []string{},
-			Issuer:        person.Issuer,
-			TrustDomain:   t.tls.TrustDomain,
-		}
-
-		if person.TeamsOmitted {
-			doc.Warning = login.TeamsOmittedText
-		}
-		caller := access.Person{Name: r.GetCaller(), Teams: person.Teams}
-		for _, b := range access.About(r.GetAccess(), caller).GetBindings() {
-			if !slices.Contains(doc.Roles, b.GetRole()) {
-				doc.Roles = append(doc.Roles, b.GetRole())
-			}
-		}
-		return a.print(doc)
+		return a.print(describeLogin(r, person, t.tls.TrustDomain))
 	})
+}
+
+// checkCanLogIn returns an error unless the connection to t would use a login.
+func (t target) checkCanLogIn() error {
+	if t.trustDomainErr != nil {
+		return t.trustDomainErr
+	}
+	if t.usesLogin() && !t.isSocket() {
+		return nil
+	}
+
+	what := "login needs an agent's address and its certificate authority"
+	if t.tls.Cert != "" {
+		what = "you use a certificate for " + t.servers.String() + ", so no login is needed"
+	}
+	return &advice.Error{
+		What:  what,
+		Usage: true,
+		Hint:  "Set --server HOST:PORT and --tls-ca without a certificate, or use a context that has them (fanoutctl config set).",
+	}
+}
+
+// completeLoginConfig adds to opts.conf the client's secret from its file, and the agent's defaults.
+func (a *app) completeLoginConfig(ctx context.Context, t target, opts *loginFlags) error {
+	// The path is saved with the login, and later commands may run in another directory.
+	if err := files.Abs(&opts.conf.CAFile); err != nil {
+		return err
+	}
+	if opts.secretFile != "" {
+		secret, err := files.ReadFile(opts.secretFile)
+		if err != nil {
+			return err
+		}
+		opts.conf.ClientSecret = textfile.Value(secret)
+	}
+	if opts.conf.Issuer == "" || opts.conf.ClientID == "" {
+		return a.findIssuer(ctx, t, &opts.conf)
+	}
+	return nil
+}
+
+// describeLogin returns the output of a successful login. The user's name and roles come from the agent's
+// response r, and the teams from the ID token.
+func describeLogin(r *adminv1.AccessResponse, person *login.Person, trustDomain string) view.Login {
+	doc := view.Login{
+		SchemaVersion: view.SchemaVersion,
+		User:          r.GetCaller(),
+		Teams:         append([]string{}, person.Teams...),
+		Roles:         []string{},
+		Issuer:        person.Issuer,
+		TrustDomain:   trustDomain,
+	}
+	if person.TeamsOmitted {
+		doc.Warning = login.TeamsOmittedText
+	}
+
+	caller := access.Person{Name: r.GetCaller(), Teams: person.Teams}
+	for _, b := range access.About(r.GetAccess(), caller).GetBindings() {
+		if !slices.Contains(doc.Roles, b.GetRole()) {
+			doc.Roles = append(doc.Roles, b.GetRole())
+		}
+	}
+	return doc
 }
 
 // findIssuer fills the issuer, the client ID and the scopes in conf with the agent's values, where they are
@@ -306,15 +325,9 @@ func (a *app) findIssuer(ctx context.Context, t target, conf *login.Config) erro
 	_, err = fetchAccess(ctx, c)
 	for _, d := range status.Convert(err).Details() {
 		if r, ok := d.(*adminv1.LoginRequired); ok {
-			if conf.Issuer == "" {
-				conf.Issuer = r.GetIssuer()
-			}
-			if conf.ClientID == "" {
-				conf.ClientID = r.GetClientId()
-			}
-			if conf.Scopes == "" {
-				conf.Scopes = r.GetScopes()
-			}
+			conf.Issuer = cmp.Or(conf.Issuer, r.GetIssuer())
+			conf.ClientID = cmp.Or(conf.ClientID, r.GetClientId())
+			conf.Scopes = cmp.Or(conf.Scopes, r.GetScopes())
 			return nil
 		}
 	}

@@ -23,21 +23,29 @@ import (
 func (a *app) authenticate(
 	ctx context.Context, provider *login.Provider, opts loginFlags,
 ) (login.Tokens, *login.Person, error) {
-	if opts.device || !a.hasBrowser() {
-		device, err := provider.BeginDevice(ctx)
-		if err == nil {
-			fmt.Fprintf(a.stderr, "Open %s on any device, and enter the code %s\n",
-				screen.Clean(device.Address()), screen.Clean(device.Code()))
-			return provider.FinishDevice(ctx, device)
-		}
-		if opts.device || !errors.Is(err, login.ErrNoDeviceFlow) {
-			return login.Tokens{}, nil, err
-		}
-		// The server offers no codes, so continue with the browser.
+	mayUseBrowser := !opts.device
+	if mayUseBrowser && a.hasBrowser() {
+		return a.authenticateInBrowser(ctx, provider, opts.port)
 	}
 
-	// After the login, the server redirects the browser to this local port, with its answer in the query.
-	listener, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", opts.port))
+	device, err := provider.BeginDevice(ctx)
+	if mayUseBrowser && errors.Is(err, login.ErrNoDeviceFlow) {
+		return a.authenticateInBrowser(ctx, provider, opts.port)
+	}
+	if err != nil {
+		return login.Tokens{}, nil, err
+	}
+	fmt.Fprintf(a.stderr, "Open %s on any device, and enter the code %s\n",
+		screen.Clean(device.Address()), screen.Clean(device.Code()))
+	return provider.FinishDevice(ctx, device)
+}
+
+// authenticateInBrowser lets the user log in with a browser on this machine. After the login, the OpenID
+// Connect server redirects the browser to the given local port, with its answer in the query.
+func (a *app) authenticateInBrowser(
+	ctx context.Context, provider *login.Provider, port uint16,
+) (login.Tokens, *login.Person, error) {
+	listener, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port))
 	if err != nil {
 		return login.Tokens{}, nil, err
 	}
@@ -47,17 +55,8 @@ func (a *app) authenticate(
 	}
 
 	answers := make(chan url.Values, 1)
-	server := &http.Server{ReadHeaderTimeout: callbackHeaderTimeout, Handler: callbackHandler(attempt, answers)}
-	done := make(chan error, 1)
-	go func() { done <- server.Serve(listener) }()
-	defer func() {
-		shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), callbackShutdownTimeout)
-		defer cancel()
-		if server.Shutdown(shutdownCtx) != nil {
-			_ = server.Close()
-		}
-		<-done
-	}()
+	stop := startCallbackServer(ctx, listener, callbackHandler(attempt, answers))
+	defer stop()
 
 	fmt.Fprintf(a.stderr, "To log in, open this address in a browser on this machine:\n%s\n", attempt.URL)
 	a.openBrowser(ctx, attempt.URL)
@@ -66,6 +65,23 @@ func (a *app) authenticate(
 		return provider.Finish(ctx, attempt, answer)
 	case <-ctx.Done():
 		return login.Tokens{}, nil, context.Cause(ctx)
+	}
+}
+
+// startCallbackServer serves handler in the background until stop is called. Even if ctx has ended, stop gives
+// the browser a moment to receive its response.
+func startCallbackServer(ctx context.Context, listener net.Listener, handler http.Handler) (stop func()) {
+	server := &http.Server{ReadHeaderTimeout: callbackHeaderTimeout, Handler: handler}
+	done := make(chan error, 1)
+	go func() { done <- server.Serve(listener) }()
+
+	return func() {
+		shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), callbackShutdownTimeout)
+		defer cancel()
+		if err := server.Shutdown(shutdownCtx); err != nil {
+			_ = server.Close()
+		}
+		<-done
 	}
 }
 

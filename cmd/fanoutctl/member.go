@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -39,6 +38,7 @@ joins, and gets its vote when it has caught up.`,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.callAndPrint(cmd.Context(), func(ctx context.Context, c *client.Client) (document, error) {
+				// For a user who may view only one region, callInRegion retries with that region in req.Group.
 				req := &adminv1.MembersRequest{}
 				r, err := callInRegion(ctx, c, c.Members, req, &req.Group)
 				return view.MembersOf(r), err
@@ -112,12 +112,11 @@ func unreachableChildWarnings(ctx context.Context, c *client.Client) []string {
 		return nil // The removal does not depend on the tree, and reports its own errors.
 	}
 
-	mayBeUp := func(m *adminv1.TreeMember) bool { return m.GetState() != string(states.Unreachable) }
+	ownGroup := groups[0].GetGroup() // the tree starts at the agent's group
 	var unreachable []string
 	for _, g := range groups {
-		// The first group of the tree is the agent's own.
-		isChild := grouppath.Parent(g.GetGroup()) == groups[0].GetGroup()
-		if isChild && !slices.ContainsFunc(g.GetMembers(), mayBeUp) {
+		isChild := grouppath.Parent(g.GetGroup()) == ownGroup
+		if isChild && areAllUnreachable(g.GetMembers()) {
 			unreachable = append(unreachable, g.GetGroup())
 		}
 	}
@@ -127,6 +126,15 @@ func unreachableChildWarnings(ctx context.Context, c *client.Client) []string {
 	}
 	return []string{"these groups are unreachable, and can't learn the current members: " + phrase.List(unreachable, maxNamed) +
 		"; if one has been away since before the remaining members joined, add their addresses to its fabric.parents"}
+}
+
+func areAllUnreachable(members []*adminv1.TreeMember) bool {
+	for _, m := range members {
+		if m.GetState() != string(states.Unreachable) {
+			return false
+		}
+	}
+	return true
 }
 
 func (a *app) memberLeadCommand() *cobra.Command {

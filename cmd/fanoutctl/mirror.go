@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -113,6 +112,7 @@ func buildMirror(ctx context.Context, c *client.Client, opts mirror.Options) (*m
 		return nil, err
 	}
 
+	// mirror.New decides which sites it must ask, and does so through these two functions.
 	opts.Authority = func(site string) ([][]byte, error) {
 		r, err := queryRegistry(ctx, c, &adminv1.RegistryAuthorityRequest{Site: site})
 		return r.GetCertificates(), err
@@ -123,16 +123,20 @@ func buildMirror(ctx context.Context, c *client.Client, opts mirror.Options) (*m
 			Projects:    projects,
 			PullAccount: opts.PullAccount,
 		})
-		if err == nil && r.GetLogins() == nil {
+		if err != nil {
+			return nil, err
+		}
+		if r.GetLogins() == nil {
 			return nil, errors.New("its agent is too old; upgrade it")
 		}
-		return r.GetLogins(), err
+		return r.GetLogins(), nil
 	}
 
-	// mirror.New calls the two functions above for the sites that it needs. If ctx has ended meanwhile, that
-	// error takes precedence.
 	m, err := mirror.New(tree.GetGroups(), opts)
-	return m, cmp.Or(ctx.Err(), err)
+	if ctx.Err() != nil {
+		return m, ctx.Err() // the queries may have failed only because ctx has ended
+	}
+	return m, err
 }
 
 // queryRegistry asks a site for the data that clients of its registry need: the certificates of its CA, and

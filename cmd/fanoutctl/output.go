@@ -25,6 +25,7 @@ func styleOf(caps screen.Caps) view.Style {
 func (a *app) textOf(doc document, caps screen.Caps) string {
 	style := styleOf(caps)
 	style.All = a.flags.all
+	// Folding hides the healthy rows of a long table. A command enables it with addFoldFlag.
 	style.Fold = caps.Terminal && !style.All && a.foldsHealthy
 
 	switch doc.(type) {
@@ -45,26 +46,26 @@ func (a *app) addFoldFlag(cmd *cobra.Command, help string) {
 // document is the output of a command. It is printed as JSON, as YAML, or as the text that Text returns.
 type document interface{ Text(view.Style) string }
 
-// print writes a document to stdout, in the format of --output.
-func (a *app) print(doc document) error { return a.writeDocument(doc, true /* indent */) }
+// print writes a document to stdout, in the format of --output: "json", "yaml", or "table" for text.
+func (a *app) print(doc document) error { return a.writeDocument(doc, false /* compact */) }
 
-// printLine is like print for one of a series of documents. Each JSON document takes a single line.
-func (a *app) printLine(doc document) error { return a.writeDocument(doc, false /* indent */) }
+// printLine is like print, but compact, for a stream of documents: JSON takes a single line, and no blank line
+// precedes text.
+func (a *app) printLine(doc document) error { return a.writeDocument(doc, true /* compact */) }
 
-// writeDocument implements print and printLine. If indent is true, JSON is indented, and a blank line
-// separates text from the previous document.
-func (a *app) writeDocument(doc document, indent bool) error {
+// writeDocument implements print and printLine.
+func (a *app) writeDocument(doc document, compact bool) error {
 	defer func() { a.hasPrinted = true }()
 
 	switch a.flags.output {
 	case "json":
-		return view.JSON(a.stdout, doc, indent)
+		return view.JSON(a.stdout, doc, !compact /* indent */)
 	case "yaml":
 		return view.YAML(a.stdout, doc)
 	}
 
 	text := a.textOf(doc, a.stdoutCaps)
-	if a.hasPrinted && indent {
+	if a.hasPrinted && !compact {
 		text = "\n" + text
 	}
 	_, err := io.WriteString(a.stdout, text)
@@ -92,15 +93,15 @@ func (a *app) newDisplay() *display {
 
 // show prints the next document.
 func (d *display) show(doc document) error {
-	if d.frame == nil {
-		if d.app.flags.output == "table" {
-			return d.app.print(doc)
-		}
+	switch {
+	case d.frame != nil:
+		d.lastText = d.app.textOf(doc, d.app.stdoutCaps)
+		return d.frame.Draw(d.lastText)
+	case d.app.flags.output == "table":
+		return d.app.print(doc)
+	default:
 		return d.app.printLine(doc)
 	}
-
-	d.lastText = d.app.textOf(doc, d.app.stdoutCaps)
-	return d.frame.Draw(d.lastText)
 }
 
 // note prints a message below the current document on a terminal, and otherwise to stderr.

@@ -45,7 +45,7 @@ func newPeers(known userconf.Known, servers client.Addresses) peers {
 func (all peers) allow(addr client.Address, id identity.ID) error {
 	p := all[addr]
 	if p == nil {
-		return nil
+		return nil // The address is not tracked.
 	}
 	p.lastID.Store(&id)
 	return p.known.Check(p.addr, id.Group, id.Site)
@@ -56,15 +56,25 @@ func (all peers) allow(addr client.Address, id identity.ID) error {
 // recorded. It ignores errors, so the next command tries again.
 func (all peers) learn(ctx context.Context, c *client.Client) {
 	p := all[c.Server()]
-	if p == nil || p.lastID.Load() == nil || p.known.IsComplete(p.addr) {
+	if p == nil {
+		return // The address is not tracked.
+	}
+	hasAnswered := p.lastID.Load() != nil
+	if !hasAnswered || p.known.IsComplete(p.addr) {
 		return
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, learnTimeout)
 	defer cancel()
 	v, err := c.Version(ctx, &adminv1.VersionRequest{})
+	if err != nil {
+		return
+	}
+
+	// The call may have opened a new connection, so read the identity only now. The reported address counts
+	// only if it comes from the site with that identity.
 	id := p.lastID.Load()
-	if err == nil && v.GetSite() == id.Site {
+	if v.GetSite() == id.Site {
 		p.known.Learn(p.addr, id.Group, id.Site, v.GetFabricAddress())
 	}
 }

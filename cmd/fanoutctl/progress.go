@@ -17,7 +17,7 @@ const maxBars = 100
 // draws a bar for each ref, unless there are more than maxBars. Otherwise it writes a log with a few lines for
 // each ref. Its methods identify a ref by its index in refs. It is safe for concurrent use.
 //
-// Call update with a response of the gRPC method Publish, show with any other state, and note with a message
+// Call update with a response of the gRPC method Publish, show with any other state, and announce with a text
 // that must appear at once. The log may delay or skip a state.
 type progress struct {
 	app  *app
@@ -29,8 +29,8 @@ type progress struct {
 	board *screen.Board
 	// logs has the state of the log of each ref.
 	logs []refLog
-	// printedNotes has the texts that note has printed, so that a note about all refs appears only once.
-	printedNotes textSet
+	// announced has the texts that announce has printed, so that a text about all refs appears only once.
+	announced textSet
 
 	// mu guards the output and maxBytesLeft.
 	mu sync.Mutex
@@ -41,6 +41,7 @@ type progress struct {
 // refLog is the state of the log of one ref. The Pacer limits how often a line is printed.
 type refLog struct {
 	screen.Pacer
+	// printedNotes has the parts of the agent's messages that were printed, so that each appears only once.
 	printedNotes textSet
 }
 
@@ -81,35 +82,47 @@ func (a *app) newProgress(refs []string, wait bool) *progress {
 
 // update displays the state of ref i from a response of the agent.
 func (p *progress) update(i int, r *adminv1.PublishResponse) {
+	if p.hasBars() {
+		p.updateBar(i, r)
+	} else {
+		p.updateLog(i, r)
+	}
+}
+
+func (p *progress) hasBars() bool { return p.board != nil }
+
+func (p *progress) updateBar(i int, r *adminv1.PublishResponse) {
 	p.mu.Lock()
 	maxBytesLeft := max(p.maxBytesLeft[i], r.GetBytesLeft())
 	p.maxBytesLeft[i] = maxBytesLeft
 	p.mu.Unlock()
 
-	text := progressText(r, p.wait)
-	if p.board != nil {
-		done := completedFraction(r, p.wait, maxBytesLeft)
-		p.show(i, done, withNotes(text, r.GetMessage()), r.GetBytesLeft())
-		return
+	text := withNotes(progressText(r, p.wait), r.GetMessage())
+	p.show(i, completedFraction(r, p.wait, maxBytesLeft), text, r.GetBytesLeft())
+}
+
+func (p *progress) updateLog(i int, r *adminv1.PublishResponse) {
+	if r.GetDone() {
+		return // The command prints the result itself.
+	}
+	if !reportsPublished(r) && r.GetMessage() == "" {
+		return // There is nothing to tell yet.
 	}
 
-	// Log neither the last response, whose result the command prints itself, nor an empty one.
-	hasContent := reportsPublished(r) || r.GetMessage() != ""
-	if !r.GetDone() && hasContent {
-		log := &p.logs[i]
-		// The Pacer calls the function when the log may have its next line. The first argument only identifies
-		// the state, so that the Pacer can ignore a repetition.
-		log.Set(text+r.GetMessage(), func() {
-			newNotes := log.printedNotes.addNotes(r.GetMessage())
-			p.printLine(i, withNotes(text, newNotes))
-		})
-	}
+	log := &p.logs[i]
+	text := progressText(r, p.wait)
+	stateKey := text + r.GetMessage() // lets the Pacer ignore a repetition
+	log.Set(stateKey, func() {
+		// The Pacer may skip this line, so the notes count as printed only here.
+		newNotes := log.printedNotes.addNotes(r.GetMessage())
+		p.printLine(i, withNotes(text, newNotes))
+	})
 }
 
 // show displays text as the state of ref i. done is the completed fraction, from 0 to 1. Only a bar uses done
 // and bytesLeft.
 func (p *progress) show(i int, done float64, text string, bytesLeft int64) {
-	if p.board == nil {
+	if !p.hasBars() {
 		p.logs[i].Set(text, func() { p.printLine(i, text) })
 		return
 	}
@@ -122,11 +135,11 @@ func (p *progress) show(i int, done float64, text string, bytesLeft int64) {
 	p.board.Set(i, done, text)
 }
 
-// note displays text for ref i immediately. The log prints each text only once, whichever ref it is about.
+// announce displays text for ref i immediately. The log prints each text only once, whichever ref it is about.
 func (p *progress) note(i int, text string) {
-	if p.board != nil {
+	if p.hasBars() {
 		p.show(i, 0 /* done */, text, 0 /* bytesLeft */)
-	} else if p.printedNotes.add(text) {
+	} else if p.announced.add(text) {
 		p.printLine(i, text)
 	}
 }
@@ -150,7 +163,7 @@ func (p *progress) close() {
 	for i := range p.logs {
 		p.logs[i].Stop()
 	}
-	if p.board != nil {
+	if p.hasBars() {
 		// If writing to stderr fails, there is nowhere to report the error.
 		_ = p.board.Close()
 	}
@@ -206,7 +219,8 @@ func completedFraction(r *adminv1.PublishResponse, wait bool, maxBytesLeft int64
 	completed := min(float64(reached)/float64(want), 1)
 	// Fill the rest of the bar in proportion to the bytes that have been transferred.
 	if maxBytesLeft > 0 {
-		completed += (1 - completed) * (1 - float64(r.GetBytesLeft())/float64(maxBytesLeft))
+		transferred := 1 - float64(r.GetBytesLeft())/float64(maxBytesLeft)
+		completed += (1 - completed) * transferred
 	}
 
 	const almostDone = 0.999 // The bar is full only when the agent reports that it is done.

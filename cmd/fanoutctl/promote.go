@@ -149,7 +149,11 @@ func (a *app) preparePromotion(p *promotion, args []string) error {
 	if err := a.checkCanConfirm(p, p.plan); err != nil {
 		return err
 	}
+	return a.addPlanToRequest(p)
+}
 
+// addPlanToRequest puts the plan of --plan into p.req, either as the name of a stored plan or as a file's text.
+func (a *app) addPlanToRequest(p *promotion) error {
 	if p.plan == "" {
 		return nil
 	}
@@ -225,104 +229,113 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 	// With --wait, a running rollout of the same images and plan is as good as a new one.
 	p.req.AcceptRunning = p.wait
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
-		isTextOutput := a.flags.output == "table"
-
-		// The preview is a dry run at the agent. It is skipped only for --yes with JSON or YAML output.
-		var previewWarnings []string
-		if p.req.GetDryRun() || !p.yes || isTextOutput {
-			req := proto.CloneOf(p.req)
-			req.DryRun = true
-			// If the rollout exists already, the preview is the command's only call. So the preview must publish
-			// new signatures and other referrers, unless the user has asked for --dry-run.
-			req.PublishReferrers = !p.req.GetDryRun()
-			preview, err := a.callStartRollout(ctx, c, req)
-			if err != nil {
-				return err
-			}
-			if preview.GetExisting() {
-				return a.finishExisting(ctx, c, p, preview)
-			}
-
-			now := time.Now()
-			doc := view.PromotionOf(preview, true /* dryRun */, &now)
-			previewWarnings = doc.Warnings
-			switch {
-			case p.req.GetDryRun():
-				return a.print(doc)
-			case isTextOutput:
-				err = a.print(doc)
-			default:
-				// With JSON or YAML, stdout is reserved for the document of the started rollout.
-				_, err = io.WriteString(a.stderr, a.textOf(doc, a.stderrCaps))
-			}
-			if err != nil {
-				return err
-			}
-
-			if !p.yes {
-				if err := a.confirmPromotion(ctx, p.req, doc.RolledBack, preview.GetSuperseded()); err != nil {
-					return err
-				}
-			}
-			// The real call must promote exactly the images that the user has seen.
-			addPreviewedDigests(p.req, preview.GetRollout())
+		if a.needsPreview(p) {
+			return a.previewAndStartRollout(ctx, c, p)
 		}
-
-		// This call starts the rollout.
-		started, err := a.callStartRollout(ctx, c, p.req)
-		if client.IsUnavailable(err) {
-			return &advice.Error{
-				What: c.Explain(err).Error(),
-				Hint: "The rollout may have started anyway; to check, run: fanoutctl rollout list",
-				Err:  err,
-			}
-		}
-		if err != nil {
-			return err
-		}
-		if started.GetExisting() {
-			return a.finishExisting(ctx, c, p, started)
-		}
-
-		now := time.Now()
-		doc := view.PromotionOf(started, false /* dryRun */, &now)
-		a.printUnseenWarnings(p, doc.Warnings, previewWarnings, doc.RolledBack)
-		if isTextOutput {
-			doc.Warnings = nil // They are printed already.
-		}
-
-		if !p.wait {
-			return a.print(doc)
-		}
-		fmt.Fprintf(a.stderr, "Rollout %s has started.\n", screen.Clean(doc.ID))
-		rolloutErr := a.followRollout(ctx, c, doc.ID, awaitSuccess)
-		return a.finishPromotion(ctx, c, p, started, rolloutErr)
+		return a.startAndReportRollout(ctx, c, p, nil /* previewWarnings */)
 	})
 }
 
-// printUnseenWarnings prints on stderr the warnings about a started rollout that the user would otherwise miss.
-// With text output, it may overwrite the elements of warnings. With JSON or YAML, it prints only after --yes,
-// because that flag has skipped the preview.
-func (a *app) printUnseenWarnings(p *promotion, warnings, previewWarnings []string, rolledBack []view.RolledBack) {
-	if a.flags.output == "table" {
-		// Do not repeat the warnings of the preview.
-		wasPreviewed := func(warning string) bool { return slices.Contains(previewWarnings, warning) }
-		a.printWarnings(slices.DeleteFunc(warnings, wasPreviewed))
-		return
+// needsPreview reports whether the user gets a preview. Only --yes with JSON or YAML output skips it.
+func (a *app) needsPreview(p *promotion) bool {
+	return p.req.GetDryRun() || !p.yes || a.flags.output == "table"
+}
+
+// previewAndStartRollout prints the result of a dry run at the agent. Unless --dry-run is set, it then gets
+// the user's confirmation, and starts the rollout.
+func (a *app) previewAndStartRollout(ctx context.Context, c *client.Client, p *promotion) error {
+	req := proto.CloneOf(p.req)
+	req.DryRun = true
+	// If the rollout exists already, the preview is the command's only call. So the preview must publish new
+	// signatures and other referrers, unless the user has asked for --dry-run.
+	req.PublishReferrers = !p.req.GetDryRun()
+	preview, err := a.callStartRollout(ctx, c, req)
+	if err != nil {
+		return err
+	}
+	if preview.GetExisting() {
+		return a.finishExisting(ctx, c, p, preview)
+	}
+
+	now := time.Now()
+	doc := view.PromotionOf(preview, true /* dryRun */, &now)
+	if p.req.GetDryRun() {
+		return a.print(doc)
+	}
+	if err := a.printPreview(doc); err != nil {
+		return err
 	}
 	if !p.yes {
-		return // The user has seen the preview.
+		if err := a.confirmPromotion(ctx, p.req, doc.RolledBack, preview.GetSuperseded()); err != nil {
+			return err
+		}
 	}
 
-	if p.wait {
-		// The document that is printed after the wait has no warnings.
+	// The real call must promote exactly the images that the user has seen.
+	addPreviewedDigests(p.req, preview.GetRollout())
+	return a.startAndReportRollout(ctx, c, p, doc.Warnings)
+}
+
+// printPreview prints a preview as text. With JSON or YAML output it uses stderr, because stdout is reserved
+// for the document of the started rollout.
+func (a *app) printPreview(doc document) error {
+	if a.flags.output == "table" {
+		return a.print(doc)
+	}
+	_, err := io.WriteString(a.stderr, a.textOf(doc, a.stderrCaps))
+	return err
+}
+
+// startAndReportRollout starts the rollout and prints it. With --wait, it follows the rollout instead.
+// previewWarnings are the warnings that the user has seen already.
+func (a *app) startAndReportRollout(ctx context.Context, c *client.Client, p *promotion, previewWarnings []string) error {
+	started, err := a.callStartRollout(ctx, c, p.req)
+	if client.IsUnavailable(err) {
+		return &advice.Error{
+			What: c.Explain(err).Error(),
+			Hint: "The rollout may have started anyway; to check, run: fanoutctl rollout list",
+			Err:  err,
+		}
+	}
+	if err != nil {
+		return err
+	}
+	if started.GetExisting() {
+		return a.finishExisting(ctx, c, p, started)
+	}
+
+	now := time.Now()
+	doc := view.PromotionOf(started, false /* dryRun */, &now)
+	a.printUnseenWarnings(p, doc.Warnings, previewWarnings, doc.RolledBack)
+	if a.flags.output == "table" {
+		doc.Warnings = nil // They are printed already.
+	}
+
+	if !p.wait {
+		return a.print(doc)
+	}
+	fmt.Fprintf(a.stderr, "Rollout %s has started.\n", screen.Clean(doc.ID))
+	rolloutErr := a.followRollout(ctx, c, doc.ID, awaitSuccess)
+	return a.finishPromotion(ctx, c, p, started, rolloutErr)
+}
+
+// printUnseenWarnings prints on stderr the warnings about a started rollout that the user would otherwise miss.
+func (a *app) printUnseenWarnings(p *promotion, warnings, previewWarnings []string, rolledBack []view.RolledBack) {
+	switch {
+	case a.flags.output == "table":
+		wasPreviewed := func(warning string) bool { return slices.Contains(previewWarnings, warning) }
+		a.printWarnings(slices.DeleteFunc(slices.Clone(warnings), wasPreviewed))
+	case a.needsPreview(p):
+		// The user has seen the preview on stderr.
+	case p.wait:
+		// There was no preview, and the document that is printed after the wait has no warnings.
 		a.printWarnings(warnings)
-		return
-	}
-
-	// Nobody was asked about images that were rolled back, so warn that they are promoted again.
-	for _, list := range groupByRollout(rolledBack) {
-		fmt.Fprintf(a.stderr, "Warning: %s\n", describeRolledBack(list))
+	default:
+		// The JSON or YAML document has the warnings. But nobody was asked about images that were rolled
+		// back, so warn that they are promoted again.
+		for _, list := range groupByRollout(rolledBack) {
+			fmt.Fprintf(a.stderr, "Warning: %s\n", describeRolledBack(list))
+		}
 	}
 }
 
@@ -377,11 +390,13 @@ func (a *app) callStartRollout(
 // addPreviewedDigests adds the digests from the displayed preview to the refs in req, so that the rollout ignores
 // pushes that happen after the preview.
 func addPreviewedDigests(req *adminv1.StartRolloutRequest, displayed *catalogv1.Rollout) {
-	// The patterns of a release file may match more images by now, so list exactly the displayed ones. Items
-	// are the refs that the rollout changes, and Unchanged those that all groups serve already.
+	// Items are the refs that the rollout changes, and Unchanged those that all groups serve already.
+	items := slices.Concat(displayed.GetItems(), displayed.GetUnchanged())
+
+	// The patterns of a release file may match more images by now, so list exactly the displayed ones.
 	if req.GetRelease() != nil {
 		req.Refs = nil
-		for _, item := range slices.Concat(displayed.GetItems(), displayed.GetUnchanged()) {
+		for _, item := range items {
 			source := item.GetSourceRepository() + ":" + item.GetSourceTag()
 			req.Refs = append(req.Refs, source+"@"+item.GetTarget().GetDigest())
 		}
@@ -389,15 +404,14 @@ func addPreviewedDigests(req *adminv1.StartRolloutRequest, displayed *catalogv1.
 	}
 
 	for i, ref := range req.GetRefs() {
-		name, _, hasDigest := strings.Cut(ref, "@")
-		if hasDigest {
-			continue
+		if strings.Contains(ref, "@") {
+			continue // The user has given a digest.
 		}
-		for _, item := range slices.Concat(displayed.GetItems(), displayed.GetUnchanged()) {
+		for _, item := range items {
 			source := item.GetSourceRepository() + ":" + item.GetSourceTag()
 			digest := item.GetTarget().GetDigest()
-			if source == name && digest != "" {
-				req.Refs[i] = name + "@" + digest
+			if source == ref && digest != "" {
+				req.Refs[i] = ref + "@" + digest
 			}
 		}
 	}
