@@ -136,7 +136,7 @@ func (p *progress) show(i int, done float64, text string, bytesLeft int64) {
 }
 
 // announce displays text for ref i immediately. The log prints each text only once, whichever ref it is about.
-func (p *progress) note(i int, text string) {
+func (p *progress) announce(i int, text string) {
 	if p.hasBars() {
 		p.show(i, 0 /* done */, text, 0 /* bytesLeft */)
 	} else if p.announced.add(text) {

@@ -22,7 +22,7 @@ func TestProgress_ShortLog(t *testing.T) {
 		}
 		for n := range uint32(330) {
 			p.update(0, &adminv1.PublishResponse{Revision: 7, Sites: 330, Delivered: n, Message: "a note"})
-			p.note(0, "retrying")
+			p.announce(0, "retrying")
 			time.Sleep(5 * time.Second)
 		}
 		time.Sleep(time.Hour) // the state in which it is stuck appears without another update

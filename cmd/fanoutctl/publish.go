@@ -186,7 +186,7 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 				}
 
 				update := func(resp *adminv1.PublishResponse) { progress.update(i, resp) }
-				note := func(text string) { progress.note(i, text) }
+				note := func(text string) { progress.announce(i, text) }
 				results[i] = a.publishOne(ctx, c, req, releasePublishSlot, watchSlots, update, note)
 				if progress.board != nil {
 					return nil // The progress bars occupy the terminal until all refs are done.

@@ -111,7 +111,7 @@ func (a *app) awaitPurge(ctx context.Context, c *client.Client, ref string, doc 
 		return errDone
 	}
 
-	note := func(text string) { progress.note(refIndex, text) }
+	note := func(text string) { progress.announce(refIndex, text) }
 	err := a.retryOnDisconnect(ctx, c, &responded, note, func(ctx context.Context) error {
 		const noTimeout = 0
 		return client.ReceiveEach(ctx, noTimeout, c.Where, &adminv1.WhereRequest{Ref: ref, Watch: true}, onResponse)

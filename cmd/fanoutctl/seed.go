@@ -192,7 +192,7 @@ func (p *seedProgress) show(done, total int64) {
 
 	// note skips repeated texts, so rounding down gives one line for every 10 percent.
 	percent := 10 * (10 * done / total)
-	p.bar.note(dirIndex, fmt.Sprintf("%d%% %s", percent, text))
+	p.bar.announce(dirIndex, fmt.Sprintf("%d%% %s", percent, text))
 }
 
 func (p *seedProgress) close() {

@@ -135,7 +135,7 @@ func (a *app) unpublish(ctx context.Context, ref string, wait, ask bool) error {
 			}
 			progress.show(refIndex, completedShare(t.Delivered, t.Sites), text, 0 /* bytesLeft */)
 		}
-		note := func(text string) { progress.note(refIndex, text) }
+		note := func(text string) { progress.announce(refIndex, text) }
 		last, waitErr := a.awaitDeletion(ctx, c, cmp.Or(resp.GetRef(), ref), resp.GetRevision(), show, note)
 		progress.close()
 
