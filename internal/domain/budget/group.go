@@ -20,15 +20,20 @@ type Group struct {
 	UrgentExceeds bool
 }
 
-// Of returns the limits of the group with the given path and labels. override is the temporary limit of the
-// group's link to its parent, and may be nil.
+// Of returns the limits of the group with the given path and labels. They come from the first budget that
+// selects the group. override is the temporary limit of the group's link to its parent, and may be nil.
 func Of(budgets []*catalogv1.Budget, group string, labels map[string]string, override *catalogv1.RateOverride) Group {
-	b := For(budgets, group, labels)
-	unlimited := Schedule{Zone: zoneOf(b)}
-	g := Group{Name: b.GetName(), Link: unlimited, Children: unlimited, UrgentExceeds: b.GetUrgentExceeds()}
+	b := For(budgets, group, labels) // a nil budget has no periods, and so no limits
+	zone := zoneOf(b)
+	g := Group{
+		Name:          b.GetName(),
+		Link:          Schedule{Zone: zone},
+		Children:      Schedule{Zone: zone, Periods: b.GetChildren()},
+		UrgentExceeds: b.GetUrgentExceeds(),
+	}
 
-	g.Children.Periods = b.GetChildren()
-	if grouppath.Parent(group) != "" { // headquarters has no link
+	hasParent := grouppath.Parent(group) != ""
+	if hasParent {
 		g.Link.Periods = b.GetLink()
 		g.Link.Override = override
 	}
@@ -40,8 +45,12 @@ var (
 	rateInBytes = regexp.MustCompile(`^[0-9.]+ ?[kKMG]?Bps$`)
 )
 
-// ParseRate parses a rate in the syntax of the configuration, such as "2Mbps" or "unlimited". It also accepts
-// "0", which stops all content.
+// ParseRate parses a rate such as "2Mbps", and returns it in bits per second. It has the syntax of
+// config.ParseRate, with these differences:
+//
+//   - "0" is valid, and stops all content.
+//   - "unlimited" results in Unlimited, and not in 0.
+//   - An empty text is an error.
 func ParseRate(text string) (int64, error) {
 	if zeroRate.MatchString(text) {
 		return 0, nil
@@ -69,11 +78,13 @@ func FormatRate(rate int64) string {
 		return "0"
 	}
 
-	n := float64(rate)
 	units := []string{"bps", "kbps", "Mbps", "Gbps"}
-	for n >= 1000 && len(units) > 1 {
+	unit := 0
+	n := float64(rate)
+	for n >= 1000 && unit < len(units)-1 {
 		n /= 1000
-		units = units[1:]
+		unit++
 	}
-	return strconv.FormatFloat(n, 'f', -1, 32) + units[0]
+	// The precision of a float32 hides the rounding errors of the divisions.
+	return strconv.FormatFloat(n, 'f', -1, 32) + units[unit]
 }
