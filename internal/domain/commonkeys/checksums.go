@@ -29,7 +29,7 @@ func Checksums(c *config.Config) map[string]string {
 	if c.Headquarters() {
 		v.addHeadquarters(c)
 	}
-	if !c.Witness() {
+	if !c.Witness() { // a witness only votes, and has no registry
 		v.addRegistry(c)
 	}
 
@@ -50,9 +50,10 @@ func Checksum(lines ...string) string {
 // linesByKey maps each key of the configuration to the lines from which its checksum is computed.
 type linesByKey map[string][]string
 
-// add appends lines to a key. Without lines, it only makes sure that the key exists.
+// add appends lines to a key.
 func (v linesByKey) add(key string, lines ...string) { v[key] = append(v[key], lines...) }
 
+// addOIDC adds the keys for the login at an identity provider. The scopes count only at headquarters.
 func (v linesByKey) addOIDC(c *config.Config) {
 	v.add("oidc", c.OIDC.Issuer, c.OIDC.ClientID, c.OIDC.UsernameClaim, c.OIDC.TeamsClaim)
 	if c.Headquarters() {
@@ -64,10 +65,14 @@ func (v linesByKey) addOIDC(c *config.Config) {
 	}
 }
 
+// addNotify adds the keys of the targets of notifications. Each key gets one line for each target. The targets
+// are sorted, so that their order in the configuration does not matter.
 func (v linesByKey) addNotify(targets []config.Notify) {
-	byTarget := func(a, b config.Notify) int { return strings.Compare(targetLine(a), targetLine(b)) }
-	v.add("notify") // a member without targets gets a checksum, too
-	for _, n := range slices.SortedFunc(slices.Values(targets), byTarget) {
+	sorted := slices.Clone(targets)
+	slices.SortFunc(sorted, func(a, b config.Notify) int { return strings.Compare(targetLine(a), targetLine(b)) })
+
+	v["notify"] = nil // a member without targets gets a checksum, too
+	for _, n := range sorted {
 		v.add("notify", targetLine(n))
 		v.add("notify.format", cmp.Or(n.Format, "cloudevents"))
 		v.add("notify.language", cmp.Or(n.Language, "en"))
@@ -96,20 +101,23 @@ func readSecret(file string) string {
 
 // addHeadquarters adds the keys that only the members of headquarters use.
 func (v linesByKey) addHeadquarters(c *config.Config) {
-	v.add("rollouts.checks", slices.Sorted(slices.Values(c.Rollouts.Checks))...)
-	// A missing list must get another checksum than an empty list.
+	// A missing list allows checks at any address, and an empty list at none. So their checksums must differ.
 	if c.Rollouts.Checks == nil {
 		v.add("rollouts.checks", "any")
+	} else {
+		v.add("rollouts.checks", slices.Sorted(slices.Values(c.Rollouts.Checks))...)
 	}
 
-	v.add("rollouts.logins") // a member without logins gets a checksum, too
-	// The secrets are left out, since each member may have a token of its own.
+	// The secrets of the logins are left out, since each member may have a token of its own.
+	var logins []string
 	for _, l := range c.Rollouts.Logins {
-		v.add("rollouts.logins", l.URL+" "+l.Username)
+		logins = append(logins, l.URL+" "+l.Username)
 	}
-	slices.Sort(v["rollouts.logins"])
+	slices.Sort(logins)
+	v.add("rollouts.logins", logins...)
 
-	if c.Authority.Dir != "" {
+	hasCA := c.Authority.Dir != ""
+	if hasCA {
 		v.add("authority.lifetime", c.Authority.Lifetime.String())
 	}
 }
@@ -128,9 +136,11 @@ func (v linesByKey) addRegistry(c *config.Config) {
 	}
 }
 
-// PasswordFile returns the path of a member's file with the passwords for pushes, and whether the member needs
-// that file. A standby has no registry yet. It keeps the file beside the directory of the CA, where its
-// registry will look after a takeover.
+// PasswordFile returns the path of the file with the passwords for pushes, and whether the member needs that
+// file. Like the keys above, the file should be equal at all members.
+//
+// A standby is a member that waits to take over from a lost headquarters, and has no registry until then. It
+// keeps the file beside the directory of the CA, where its future registry will look for it.
 func PasswordFile(c *config.Config) (file string, needed bool) {
 	if c.Raft.Standby {
 		return filepath.Join(filepath.Dir(c.Authority.Dir), htpasswd.FileName), true
@@ -138,9 +148,9 @@ func PasswordFile(c *config.Config) (file string, needed bool) {
 	return c.Registry.Auth.Htpasswd, c.Registry.Auth.Enabled()
 }
 
-// SigningKeyVersion returns the version of the signing key in the file that trust.key names, or 0 if the file
-// can't be read or decoded. It ignores the keys that the member has learned from others, since a leader signs
-// with the key in its own file.
+// SigningKeyVersion returns the version of the member's signing key, which should also be equal at all members.
+// It returns 0 if the file that trust.key names can't be read or decoded. Only this file counts, since a leader
+// signs with it. The member may have learned of newer keys from others.
 func SigningKeyVersion(c *config.Config) uint64 {
 	data, err := files.ReadFile(c.Trust.Key)
 	if err != nil {

@@ -44,6 +44,7 @@ func Encode(c *config.Config) ([]byte, error) {
 	keys := &Keys{
 		Notify:       c.Notify,
 		OIDC:         c.OIDC,
+		Logins:       commonLogins(c),
 		RegistryType: c.Registry.Type,
 		Mode:         c.Mode,
 		Projects:     c.Registry.Projects,
@@ -51,10 +52,7 @@ func Encode(c *config.Config) ([]byte, error) {
 		Files:        map[string][]byte{},
 	}
 
-	// Leave out the values that belong to this machine: its own address, and the account of its own registry.
-	keys.OIDC.RedirectURL = ""
-	usesRegistryAccount := func(l config.CheckLogin) bool { return isSameFile(l.PasswordFile, c.Registry.PasswordFile) }
-	keys.Logins = slices.DeleteFunc(slices.Clone(c.Rollouts.Logins), usesRegistryAccount)
+	keys.OIDC.RedirectURL = "" // this address belongs to the sender's machine
 
 	for _, path := range keys.filePaths() {
 		content, err := files.ReadFile(*path)
@@ -64,12 +62,22 @@ func Encode(c *config.Config) ([]byte, error) {
 		keys.Files[*path] = content
 	}
 
-	// If Marshal fails, data is empty, so its error is returned at the end.
 	data, err := json.Marshal(keys)
+	if err != nil {
+		return nil, err
+	}
 	if len(data) > maxEncodedBytes {
 		return nil, fmt.Errorf("their files take more than %d bytes; keep only the needed certificates in each caFile", maxEncodedBytes)
 	}
-	return data, err
+	return data, nil
+}
+
+// commonLogins returns the logins with which rollouts run their checks. It leaves out those that use the
+// account of the member's own registry, since that account belongs to this machine.
+func commonLogins(c *config.Config) []config.CheckLogin {
+	return slices.DeleteFunc(slices.Clone(c.Rollouts.Logins), func(l config.CheckLogin) bool {
+		return isSameFile(l.PasswordFile, c.Registry.PasswordFile)
+	})
 }
 
 // isSameFile reports whether two paths lead to the same existing file.
@@ -85,7 +93,8 @@ func Decode(data []byte) (*Keys, error) {
 	return k, json.Unmarshal(data, k)
 }
 
-// filePaths returns pointers to the values that are paths of files. It leaves out empty values.
+// filePaths returns the fields of k that name a file, except the empty ones. It returns pointers, so that
+// WriteFiles can change the fields.
 func (k *Keys) filePaths() []*string {
 	paths := []*string{&k.OIDC.ClientSecretFile, &k.OIDC.CAFile}
 	for i := range k.Notify {
@@ -100,25 +109,30 @@ func (k *Keys) filePaths() []*string {
 // WriteFiles writes the received files into dir, and changes the paths in k to the new files. A file keeps its
 // name unless that name is taken. No existing file is overwritten, and a repeated join writes no second copy.
 func (k *Keys) WriteFiles(dir string) error {
-	localPaths := map[string]string{} // from the path at the sender to the path in dir
-	nameCount := map[string]int{}     // how many files have had each base name
+	written := map[string]string{} // from the path at the sender to the path in dir
+	nameCount := map[string]int{}  // how many files have had each base name
 
-	for _, path := range k.filePaths() {
-		if localPaths[*path] == "" {
-			name := filepath.Base(*path)
-			nameCount[name]++
-			// Two notify targets must not refer to the same file, even if their files have equal contents.
-			if n := nameCount[name]; n > 1 {
-				name = fmt.Sprintf("%d-%s", n, name)
-			}
-
-			file, err := atomicfile.CreateBeside(filepath.Join(dir, name), k.Files[*path], 0o600)
-			if err != nil {
-				return err
-			}
-			localPaths[*path] = file
+	for _, field := range k.filePaths() {
+		senderPath := *field
+		if localPath, ok := written[senderPath]; ok {
+			*field = localPath
+			continue
 		}
-		*path = localPaths[*path]
+
+		// Number the files that have the same base name. CreateBeside would merge them if their contents
+		// are equal, but two notify targets must not refer to the same file.
+		name := filepath.Base(senderPath)
+		nameCount[name]++
+		if n := nameCount[name]; n > 1 {
+			name = fmt.Sprintf("%d-%s", n, name)
+		}
+
+		localPath, err := atomicfile.CreateBeside(filepath.Join(dir, name), k.Files[senderPath], 0o600)
+		if err != nil {
+			return err
+		}
+		written[senderPath] = localPath
+		*field = localPath
 	}
 	return nil
 }
