@@ -32,27 +32,31 @@ import (
 //	wanted      the own values, completed by the documents: what the group should have
 //	active      the settings that are stored in the group's catalog now
 //
+// GroupSettings has a value for each key, even if that is the default. GroupValues has only the keys that one
+// source sets.
+//
 // For example, the file sets subscribe.keep to 5, and a document sets it to 3 and adds a label. Then the wanted
-// settings have the value 5 and the label, and their field Own has only the value 5. That field is nil if the
-// documents change nothing, because the settings themselves then show the own values.
+// settings have the value 5 and the label, and their field Own has only the value 5.
 
 const (
 	allRepositories = "**"     // the default of subscribe.repositories
 	driftRepair     = "repair" // the default of drift.changed and drift.deleted
 )
 
-// Own returns the values that a group's configuration sets to something other than the default. settings may
-// be the settings of the configuration, or the active settings in the catalog.
+// Own returns the own values of a group. settings may be its configured, wanted or active settings.
 func Own(settings *catalogv1.GroupSettings) *catalogv1.GroupValues {
-	// The field Own is nil if the documents change nothing. The own values are then derived from the settings.
-	if settings.GetOwn() != nil {
+	if isChangedByDocuments(settings) {
 		return settings.GetOwn()
 	}
-	return ownFromSettings(settings)
+	return nonDefaultValues(settings)
 }
 
-// ownFromSettings returns the values of settings that differ from the defaults. It ignores the field Own.
-func ownFromSettings(settings *catalogv1.GroupSettings) *catalogv1.GroupValues {
+// isChangedByDocuments reports whether settings contain a value from a document. The field Own is set only in
+// that case, because the own values can otherwise be read from the settings themselves.
+func isChangedByDocuments(settings *catalogv1.GroupSettings) bool { return settings.GetOwn() != nil }
+
+// nonDefaultValues returns the values of settings that differ from the defaults. It ignores the field Own.
+func nonDefaultValues(settings *catalogv1.GroupSettings) *catalogv1.GroupValues {
 	values := &catalogv1.GroupValues{Labels: settings.GetLabels(), Tags: settings.GetSubscribe().GetTags()}
 	sub := settings.GetSubscribe()
 	if sub != nil && !slices.Equal(sub.GetRepositories(), []string{allRepositories}) {
@@ -111,14 +115,16 @@ func fillUnset(dst, src *catalogv1.GroupValues) {
 	labels := map[string]string{}
 	maps.Copy(labels, src.GetLabels())
 	maps.Copy(labels, dst.Labels)
+	dst.Labels = labels
 
+	// Any other field is copied as a whole. Range visits only the fields that src sets.
+	to := dst.ProtoReflect()
 	src.ProtoReflect().Range(func(field protoreflect.FieldDescriptor, value protoreflect.Value) bool {
-		if to := dst.ProtoReflect(); !to.Has(field) {
+		if !to.Has(field) {
 			to.Set(field, value)
 		}
 		return true
 	})
-	dst.Labels = labels
 }
 
 // Subscription returns the subscription that v describes. By default, it covers all repositories.
@@ -131,7 +137,7 @@ func Subscription(v *catalogv1.GroupValues) *catalogv1.Subscription {
 	if v.GetRepositories() != nil {
 		s.Repositories = v.GetRepositories().GetPatterns()
 	}
-	if proto.Size(v.GetTags()) > 0 {
+	if proto.Size(v.GetTags()) > 0 { // an empty filter selects all tags, like no filter
 		s.Tags = v.GetTags()
 	}
 	return s
@@ -151,15 +157,13 @@ func withValues(s *catalogv1.GroupSettings, v *catalogv1.GroupValues) *catalogv1
 	return s
 }
 
-// withOwn modifies s: it sets s.Own to own, the values of the configuration, and returns s. If headquarters has
-// changed nothing, s itself shows these values, so s.Own is set to nil instead.
-func withOwn(s *catalogv1.GroupSettings, own *catalogv1.GroupValues) *catalogv1.GroupSettings {
-	if proto.Equal(ownFromSettings(s), own) {
+// recordOwn stores the group's own values in s.Own if s differs from them. Otherwise it clears s.Own.
+func recordOwn(s *catalogv1.GroupSettings, own *catalogv1.GroupValues) {
+	if proto.Equal(nonDefaultValues(s), own) {
 		s.Own = nil
 	} else {
 		s.Own = own
 	}
-	return s
 }
 
 // Wanted returns the settings that a group should have. configured holds the settings of its configuration,
@@ -171,23 +175,24 @@ func Wanted(configured *catalogv1.GroupSettings, snap *catalog.Snapshot, group s
 
 	own := Own(configured)
 	resolved := Resolve(own, snap.GroupConfigs(), group)
-	s := withOwn(withValues(configured, resolved), own)
-	if documentsChangeSomething := s.Own != nil; documentsChangeSomething {
-		return s
+	wanted := withValues(configured, resolved)
+	recordOwn(wanted, own)
+	if !isChangedByDocuments(wanted) {
+		return configured
 	}
-	return configured
+	return wanted
 }
 
-// Configured returns the active settings of a group without the values that headquarters has set.
+// Configured returns the active settings of a group without the values that come from documents.
 func Configured(active *catalogv1.GroupSettings) *catalogv1.GroupSettings {
-	if active.GetOwn() == nil {
+	if !isChangedByDocuments(active) {
 		return active
 	}
 	return withValues(active, active.GetOwn())
 }
 
-// HoldSubscription returns the settings to use while a change of subscribe.keep or subscribe.tags is held
-// back. They equal wanted, except that subscribe.keep and subscribe.tags keep their active values.
+// HoldSubscription returns the settings to use while a change of subscribe.keep or subscribe.tags waits for
+// approval. They equal wanted, except that these two keys keep their active values.
 //
 // If headquarters has made the change, the whole subscription keeps its active value. Holding back only the two
 // keys would not be enough: the group would fetch all tags of newly subscribed repositories, and lose track of
@@ -196,7 +201,8 @@ func HoldSubscription(wanted, active *catalogv1.GroupSettings) *catalogv1.GroupS
 	s := proto.CloneOf(wanted)
 	if ChangedByHeadquarters(wanted, active) {
 		s.Subscribe = active.GetSubscribe()
-		return withOwn(s, Own(wanted))
+		recordOwn(s, Own(wanted))
+		return s
 	}
 
 	s.Subscribe.Keep = active.GetSubscribe().GetKeep()
@@ -204,9 +210,9 @@ func HoldSubscription(wanted, active *catalogv1.GroupSettings) *catalogv1.GroupS
 	return s
 }
 
-// InvolvesHeadquarters reports whether headquarters sets a key of the wanted or the active settings.
+// InvolvesHeadquarters reports whether the wanted or the active settings contain a value from a document.
 func InvolvesHeadquarters(wanted, active *catalogv1.GroupSettings) bool {
-	return wanted.GetOwn() != nil || active.GetOwn() != nil
+	return isChangedByDocuments(wanted) || isChangedByDocuments(active)
 }
 
 // ChangedByHeadquarters reports whether a change of subscribe.keep or subscribe.tags is due to headquarters
@@ -216,25 +222,21 @@ func ChangedByHeadquarters(wanted, active *catalogv1.GroupSettings) bool {
 		return false
 	}
 
-	// The change is the group's own if its configuration sets a key to another value than the active one.
 	own := Own(wanted)
-	current := active.GetSubscribe()
-	if own.Keep != nil && own.GetKeep() != current.GetKeep() {
-		return false
-	}
-	return own.Tags == nil || proto.Equal(own.Tags, current.GetTags())
+	groupChangesKeep := own.Keep != nil && own.GetKeep() != active.GetSubscribe().GetKeep()
+	groupChangesTags := own.Tags != nil && !proto.Equal(own.Tags, active.GetSubscribe().GetTags())
+	return !groupChangesKeep && !groupChangesTags
 }
 
 // Labels returns the labels of topGroup and of all groups below it, by path. snap is the catalog of topGroup.
 // The labels are computed from the documents in next, or from the stored documents if next is nil. It does not
 // matter whether a group has received the documents yet.
 func Labels(snap *catalog.Snapshot, topGroup string, next *catalogv1.GroupConfigs) map[string]map[string]string {
-	next = cmp.Or(next, snap.GroupConfigs())
+	documents := cmp.Or(next, snap.GroupConfigs())
 	labels := map[string]map[string]string{}
-	top := &catalogv1.Group{Path: topGroup, Labels: snap.Settings().GetLabels(), Own: Own(snap.Settings())}
-
-	for _, g := range slices.AppendSeq([]*catalogv1.Group{top}, snap.Groups()) {
-		labels[g.GetPath()] = labelsUnder(next, g)
+	labels[topGroup] = Resolve(Own(snap.Settings()), documents, topGroup).GetLabels()
+	for g := range snap.Groups() {
+		labels[g.GetPath()] = labelsUnder(documents, g)
 	}
 	return labels
 }
@@ -256,8 +258,11 @@ func HasGrandparent(group string) bool { return grouppath.Parent(grouppath.Paren
 func DisplayNames(documents *catalogv1.GroupConfigs) map[string]string {
 	names := map[string]string{}
 	for _, c := range documents.GetConfigs() {
-		if c.GetDisplayName() != "" && len(c.GetGroups()) == 1 {
-			names[c.Groups[0]] = cmp.Or(names[c.Groups[0]], c.GetDisplayName())
+		if c.GetDisplayName() == "" || len(c.GetGroups()) != 1 {
+			continue
+		}
+		if group := c.Groups[0]; names[group] == "" {
+			names[group] = c.GetDisplayName()
 		}
 	}
 	return names

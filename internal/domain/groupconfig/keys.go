@@ -54,7 +54,7 @@ func (k Key) ValueIn(c *catalogv1.GroupConfig) any {
 // DecidingDocument returns the first document that sets the key for a group. It returns nil if there is none,
 // or if the group's depth is less than the key's Tier. The getters of a nil document return zero values.
 func (k Key) DecidingDocument(documents *catalogv1.GroupConfigs, group string) *catalogv1.GroupConfig {
-	if strings.Count(group, "/") < k.Tier {
+	if depth := strings.Count(group, "/"); depth < k.Tier {
 		return nil
 	}
 

@@ -22,34 +22,39 @@ type Value struct {
 }
 
 // Values returns the settings of a group, each with its source, sorted by key. own holds the values of the
-// group's configuration.
+// group's configuration. They override the Group documents of headquarters, which override the defaults.
 func Values(own *catalogv1.GroupValues, documents *catalogv1.GroupConfigs, group string) []Value {
 	values := map[string]Value{}
 	for key, text := range formatValues(defaults) {
 		values[key] = Value{Key: key, Text: text}
 	}
-	for key, text := range formatValues(own) {
-		values[key] = Value{Key: key, Text: text, Own: true}
-	}
 
-	setByEarlierDocument := map[string]bool{}
-	for name, documentValues := range Selecting(documents, group) {
-		for key, text := range formatValues(documentValues) {
-			v := values[key]
-			switch {
-			case setByEarlierDocument[key]: // only the first document counts
-			case !v.Own:
-				// The document replaces the default.
-				values[key] = Value{Key: key, Text: text, Document: name}
-			case v.Text != text:
-				// The configuration overrides the document. Keep the own value, and name the document.
-				values[key] = Value{Key: key, Text: v.Text, Own: true, Document: name}
-			}
-			setByEarlierDocument[key] = true
+	fromDocuments := documentValues(documents, group)
+	maps.Copy(values, fromDocuments)
+
+	for key, text := range formatValues(own) {
+		v := Value{Key: key, Text: text, Own: true}
+		if overridden, ok := fromDocuments[key]; ok && overridden.Text != text {
+			v.Document = overridden.Document
 		}
+		values[key] = v
 	}
 
 	return slices.SortedFunc(maps.Values(values), func(a, b Value) int { return strings.Compare(a.Key, b.Key) })
+}
+
+// documentValues returns the values that the documents give to a group, by key. The first document that sets
+// a key wins.
+func documentValues(documents *catalogv1.GroupConfigs, group string) map[string]Value {
+	values := map[string]Value{}
+	for name, v := range Selecting(documents, group) {
+		for key, text := range formatValues(v) {
+			if _, isSet := values[key]; !isSet {
+				values[key] = Value{Key: key, Text: text, Document: name}
+			}
+		}
+	}
+	return values
 }
 
 // defaults holds the values of the keys that neither the configuration nor a document sets.
@@ -62,31 +67,46 @@ var defaults = &catalogv1.GroupValues{
 	DriftDeleted: driftRepair,
 }
 
-// formatValues returns the keys that v sets, with their values formatted for people.
+// formatValues returns the keys that v sets, with their values formatted for people. v may be nil.
 func formatValues(v *catalogv1.GroupValues) map[string]string {
 	out := map[string]string{}
-	add := func(key string, isSet bool, text string) {
-		if isSet {
-			out[key] = text
-		}
+	if v == nil {
+		return out
 	}
 
-	for key, value := range v.GetLabels() {
+	for key, value := range v.Labels {
 		out["labels."+key] = value
 	}
-	add("subscribe.repositories", v.GetRepositories() != nil, formatList(v.GetRepositories().GetPatterns(), "none"))
-	add("subscribe.exclude", v.GetExclude() != nil, formatList(v.GetExclude().GetPatterns(), "none"))
-	add("subscribe.keep", v != nil && v.Keep != nil, fmt.Sprint(v.GetKeep()))
-	add("drift.changed", v.GetDriftChanged() != "", v.GetDriftChanged())
-	add("drift.deleted", v.GetDriftDeleted() != "", v.GetDriftDeleted())
-
-	tags := []string{formatFilter(v.GetTags().GetInclude(), v.GetTags().GetExclude())}
-	for _, r := range v.GetTags().GetRules() {
-		ruleFilter := formatFilter(r.GetInclude(), r.GetExclude())
-		tags = append(tags, "in "+formatList(r.GetRepositories(), "" /* ifEmpty */)+": "+ruleFilter)
+	if v.Repositories != nil {
+		out["subscribe.repositories"] = formatList(v.Repositories.Patterns, "none")
 	}
-	add("subscribe.tags", v.GetTags() != nil, strings.Join(tags, "; "))
+	if v.Exclude != nil {
+		out["subscribe.exclude"] = formatList(v.Exclude.Patterns, "none")
+	}
+	if v.Keep != nil {
+		out["subscribe.keep"] = fmt.Sprint(*v.Keep)
+	}
+	if v.Tags != nil {
+		out["subscribe.tags"] = formatTags(v.Tags)
+	}
+	if v.DriftChanged != "" {
+		out["drift.changed"] = v.DriftChanged
+	}
+	if v.DriftDeleted != "" {
+		out["drift.deleted"] = v.DriftDeleted
+	}
 	return out
+}
+
+// formatTags describes the general filter for tags, followed by the rules for certain repositories. An example
+// is "all; in shop/**: v* except *-rc".
+func formatTags(tags *catalogv1.TagFilter) string {
+	parts := []string{formatFilter(tags.GetInclude(), tags.GetExclude())}
+	for _, rule := range tags.GetRules() {
+		repositories := strings.Join(rule.GetRepositories(), ", ")
+		parts = append(parts, "in "+repositories+": "+formatFilter(rule.GetInclude(), rule.GetExclude()))
+	}
+	return strings.Join(parts, "; ")
 }
 
 func formatList(items []string, ifEmpty string) string {
@@ -95,5 +115,6 @@ func formatList(items []string, ifEmpty string) string {
 
 // formatFilter describes a filter for tags, such as "all" or "v* except *-rc".
 func formatFilter(include, exclude []string) string {
-	return strings.TrimSuffix(formatList(include, "all")+" except "+formatList(exclude, "" /* ifEmpty */), " except ")
+	text := formatList(include, "all") + " except " + strings.Join(exclude, ", ")
+	return strings.TrimSuffix(text, " except ") // the text ends like this if nothing is excluded
 }
