@@ -12,11 +12,12 @@ import (
 // other problems. For example, if hq/gd is down, the list gets one problem for it, and the groups below it are
 // only marked as affected. It relies on the order of the tree, in which parents come before their children.
 //
-// A site or a group is silent if there is no contact with it.
+// A site is silent if there is no contact with it, and a group is down if all its sites are silent. A condition
+// is a fact that a site or a group reports about itself. The API calls it a Trouble.
 func (l *list) addGroups() {
-	// Sites also report conflicts and waiting deletions as conditions. Skip these conditions if List has
-	// already added a problem for each ref.
-	causeIsListedPerRef := map[string]bool{
+	// List may have added a problem for each ref with a conflict or a waiting deletion. The conditions of the
+	// sites would then only repeat these problems. Look this up now, because the loop adds to l.hasCause.
+	isListedPerRef := map[string]bool{
 		cause.Conflict:      l.hasCause[cause.Conflict],
 		cause.DeletionWaits: l.hasCause[cause.DeletionWaits],
 	}
@@ -32,36 +33,38 @@ func (l *list) addGroups() {
 			continue
 		}
 
-		silenceExplained := l.addOutage(g, outages)
+		hasOutage := l.addOutage(g, outages)
 		for _, s := range g.Members {
 			for _, p := range OfSite(s, g.Group, l.now) {
-				isAlreadyExplained := silenceExplained && p.isSilence()
-				if causeIsListedPerRef[p.Cause] || isAlreadyExplained {
+				if isListedPerRef[p.Cause] {
 					continue
+				}
+				if hasOutage && p.isSilence() {
+					continue // the one problem of the outage stands for all silent sites
 				}
 				l.addSiteProblem(g, s, p)
 			}
 			l.addSharedExpiries(g, s, sharedExpiries)
 		}
 
-		if !silenceExplained && HasOwnProblem(g) {
+		if !hasOutage && HasOwnProblem(g) {
 			l.addGroupProblems(g)
 		}
 	}
 
+	// The outage of groups that are allowed to be offline is only advice.
 	l.downgradeAllowedOutages(outages)
 }
 
 // addSiteProblem adds the problem p of the site s, which is a member of g. It leaves p out if another problem
 // of the site or the group explains p. If p concerns the whole group, p is added as a problem of the group.
-//
-// g.Troubles has the conditions that the leader reports about the group as a whole.
 func (l *list) addSiteProblem(g *group, s *site, p Problem) {
+	groupHasCondition := len(g.Troubles) > 0
 	switch {
-	case p.Cause == string(states.Behind) && len(g.Troubles) > 0:
+	case p.Cause == string(states.Behind) && groupHasCondition:
 		// Leave p out: the site is behind only because the whole group gets no records.
 	case p.Cause == cause.RefusedByCatalog && Condition(s, cause.PolicyLost) != nil:
-		// Leave p out: the refused push waits for the lost policy, which has its own problem.
+		// Leave p out: the site's push is refused only because the policy is lost, which is listed by itself.
 	case isSuspension(p) || p.Cause == cause.PolicyLost:
 		// All members report this problem. Remove the site from the subject, so that add lists it only once.
 		p.Subject.Site = ""
@@ -69,8 +72,10 @@ func (l *list) addSiteProblem(g *group, s *site, p Problem) {
 	case p.Cause == cause.Unheard && IsAwaited(s):
 		// The site may well be healthy, so list only that the new leader still waits for reports.
 		l.add(awaitedReportsProblem(g.Group, s))
-	default:
+	case p.Cause == cause.SubscriptionWaits:
 		l.add(subscriptionAsDecision(p))
+	default:
+		l.add(p)
 	}
 }
 
@@ -104,11 +109,14 @@ func (l *list) addSharedExpiries(g *group, s *site, sharedExpiries map[expiryKey
 
 	for _, p := range reportedExpiryProblems(s, l.now, notice.Authority, notice.SigningKey) {
 		p.Subject.Group = g.Group
-		key := expiryKey{p.Cause, p.expiresAt.Unix()}
-		if _, listed := sharedExpiries[key]; !listed {
-			sharedExpiries[key] = l.addEarliest(p)
+		key := expiryKey{cause: p.Cause, expiresAt: p.expiresAt.Unix()}
+		i, listed := sharedExpiries[key]
+		if !listed {
+			// If the sites of one group report different times, the group's problem shows the earliest.
+			i = l.addEarliest(p)
+			sharedExpiries[key] = i
 		}
-		l.markAffected(sharedExpiries[key], g.Group)
+		l.markAffected(i, g.Group)
 	}
 }
 
@@ -151,14 +159,9 @@ func FixDetached(group string) *sentence.Sentence {
 		grouppath.Parent(group), group)
 }
 
-// subscriptionAsDecision converts a site's problem that a changed subscription waits for approval. The result
-// is a Decision about the whole group, so that it is listed once and not for each site. Any other problem is
-// returned unchanged.
+// subscriptionAsDecision takes a site's problem with the cause SubscriptionWaits, and turns it into a Decision
+// about the whole group. So it is listed once, and not for each site.
 func subscriptionAsDecision(p Problem) Problem {
-	if p.Cause != cause.SubscriptionWaits {
-		return p
-	}
-
 	return Problem{
 		Cause:    p.Cause,
 		Severity: Decision,

@@ -5,8 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"google.golang.org/protobuf/types/known/timestamppb"
-
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
@@ -21,59 +19,58 @@ import (
 // part of the parent's outage.
 const sameOutageTolerance = 5 * time.Minute
 
-// addOutage adds the one problem that explains why all sites of g are silent, or marks g as affected if that
-// problem is already listed. It reports whether there is such a problem. The cases are, in this order:
-//
-//  1. g is the top group, and has no leader.
-//  2. g is not down, so there is no outage.
-//  3. g is a part of its parent's outage.
-//  4. A new leader still waits for the first reports of all sites of g.
-//  5. g has an outage of its own.
-//
-// Reports travel through the parent, so a group that is down hides all groups below it. outages maps each
-// group that is down to the index of the problem that explains it, and addOutage adds g to this map.
-func (l *list) addOutage(g *group, outages map[string]int) (silenceExplained bool) {
-	// Case 1: only a leader has the reports of the whole subtree, so a top group without a leader explains all
-	// silence. NoRoot is the reason why there is no leader. It is empty if a leader has answered.
-	if reason := l.Tree.GetNoRoot(); reason != "" && l.parentInTree(g) == "" {
+// addOutage makes sure that the outage of g is listed, and reports whether g has one. outages maps each group
+// that is down to the index of its outage in l.problems. addOutage adds g to this map, and expects that it was
+// called for the groups above g before.
+func (l *list) addOutage(g *group, outages map[string]int) (hasOutage bool) {
+	parent := l.parentInTree(g)
+
+	// Only a leader has the reports of the whole subtree. So a top group without a leader explains all silence.
+	isTopGroup := parent == ""
+	whyNoLeader := l.Tree.GetNoRoot() // empty if a leader has answered
+	if isTopGroup && whyNoLeader != "" {
 		outages[g.Group] = l.add(Problem{
 			Cause:   cause.NoLeader,
 			Subject: Subject{Group: g.Group},
 			State:   g.State,
-			Summary: sentence.Quote(reason),
+			Summary: sentence.Quote(whyNoLeader),
 		})
 		return true
 	}
 
-	// Case 2: there is no outage.
 	if !IsDown(g) {
 		return false
 	}
 
-	// Case 3: the outage of the parent explains the silence, unless g was down before that outage began.
-	parent := l.parentInTree(g)
-	if i, isParentDown := outages[parent]; isParentDown && !wasDownBefore(g, l.problems[i].Since) {
-		outages[g.Group] = i
+	parentOutage, isParentDown := outages[parent]
+	switch {
+	case isParentDown && !wasDownBefore(g, l.problems[parentOutage].Since):
+		// Reports travel through the parent, so its outage hides g too.
+		l.extendOutage(parentOutage, g, parent)
+		outages[g.Group] = parentOutage
+	case areAllAwaited(g.Members):
+		// After an election, g may be healthy although it has not reported to the new leader yet. That is the
+		// leader of the parent, or of g itself if g is the top group.
+		groupWithNewLeader := cmp.Or(parent, g.Group)
+		i := l.add(awaitedReportsProblem(groupWithNewLeader, g.Members[0]))
 		l.markAffected(i, g.Group)
-		// NoFallback means that g could have bypassed its parent if a setting had allowed that. So suggest
-		// the setting.
-		if g.NoFallback && l.problems[i].Subject.Group == parent {
-			l.problems[i].suggestFallback()
-		}
-		return true
+		outages[g.Group] = i
+	default:
+		outages[g.Group] = l.add(ownOutageProblem(g))
 	}
-
-	// Case 4: after an election, g may be healthy although it has not reported to the new leader yet.
-	if areAllAwaited(g.Members) {
-		waitingGroup := cmp.Or(parent, g.Group)
-		outages[g.Group] = l.add(awaitedReportsProblem(waitingGroup, g.Members[0]))
-		l.markAffected(outages[g.Group], g.Group)
-		return true
-	}
-
-	// Case 5: g has an outage of its own.
-	outages[g.Group] = l.add(ownOutageProblem(g))
 	return true
+}
+
+// extendOutage marks g as affected by the outage at index i, which has hit its parent.
+func (l *list) extendOutage(i int, g *group, parent string) {
+	l.markAffected(i, g.Group)
+
+	// With the setting "fallback", g could have connected to the group above its parent. That would have helped
+	// only if the outage begins at the parent.
+	outage := &l.problems[i]
+	if g.NoFallback && outage.Subject.Group == parent {
+		outage.suggestFallback()
+	}
 }
 
 // wasDownBefore reports whether g became silent clearly before an outage began. It returns false if either time
@@ -95,8 +92,9 @@ func areAllAwaited(sites []*site) bool {
 	return true
 }
 
-// ownOutageProblem returns the problem that stands for the outage of g, which must have a member. Its subject is
-// the group if one of several members is silent for an unknown reason, and otherwise the first member.
+// ownOutageProblem returns the problem for an outage that begins at g, which must have a member. The problem of
+// the first member stands for the outage if g has no other member, or if the reasons for all members' silence
+// are known. Otherwise the subject is the group.
 func ownOutageProblem(g *group) Problem {
 	if len(g.Members) > 1 && slices.ContainsFunc(g.Members, IsOnlySilent) {
 		return groupStateProblem(g)
@@ -107,29 +105,38 @@ func ownOutageProblem(g *group) Problem {
 // downgradeAllowedOutages lowers the severity of an outage to Advice if the setting maxOffline allows all of its
 // groups to be offline. outages is the map that addOutage has filled.
 func (l *list) downgradeAllowedOutages(outages map[string]int) {
-	// Collect, by the index of the problem, until when each of its groups may be offline. The time is nil for
-	// a group that may not be offline.
-	deadlinesByProblem := map[int][]*timestamppb.Timestamp{}
+	groupsByOutage := map[int][]*group{}
 	for _, g := range l.Tree.GetGroups() {
 		if i, isDown := outages[g.Group]; isDown {
-			deadlinesByProblem[i] = append(deadlinesByProblem[i], g.MayBeOfflineUntil)
+			groupsByOutage[i] = append(groupsByOutage[i], g)
 		}
 	}
 
-	for i, deadlines := range deadlinesByProblem {
+	for i, groups := range groupsByOutage {
 		p := &l.problems[i]
-		if p.Cause != cause.Unreachable || slices.Contains(deadlines, nil) {
+		until, allowed := mayBeOfflineUntil(groups)
+		if p.Cause != cause.Unreachable || !allowed {
 			continue
 		}
 
-		until := slices.MinFunc(deadlines, func(a, b *timestamppb.Timestamp) int {
-			return a.AsTime().Compare(b.AsTime())
-		})
 		p.Severity = Advice
 		p.Fix = nil
 		p.Args = nil
-		p.Summary = sentence.New("may-be-offline", "it may be offline until %s", until.AsTime().Format(time.DateTime+"Z"))
+		p.Summary = sentence.New("may-be-offline", "it may be offline until %s", until.Format(time.DateTime+"Z"))
 	}
+}
+
+// mayBeOfflineUntil reports whether all groups are allowed to be offline, and when that ends for the first one.
+func mayBeOfflineUntil(groups []*group) (until time.Time, allowed bool) {
+	for i, g := range groups {
+		if g.MayBeOfflineUntil == nil {
+			return time.Time{}, false
+		}
+		if end := g.MayBeOfflineUntil.AsTime(); i == 0 || end.Before(until) {
+			until = end
+		}
+	}
+	return until, true
 }
 
 // parentInTree returns the path of the nearest group above g that is in the tree, which is the group through
@@ -137,10 +144,15 @@ func (l *list) downgradeAllowedOutages(outages map[string]int) {
 // contain a level at which no group exists.
 func (l *list) parentInTree(g *group) string {
 	path := cmp.Or(g.Parent, grouppath.Parent(g.Group))
-	for path != "" && len(l.filterInTree([]string{path})) == 0 {
+	for path != "" && !l.isInTree(path) {
 		path = grouppath.Parent(path)
 	}
 	return path
+}
+
+// isInTree reports whether the tree has a group with the given path.
+func (l *list) isInTree(path string) bool {
+	return slices.ContainsFunc(l.Tree.GetGroups(), func(g *group) bool { return g.Group == path })
 }
 
 // Outages maps each group that can't report because of an outage above it to that outage. problems is the
@@ -168,9 +180,10 @@ func IsOutage(exactCause, state string) bool {
 const SettingArg = "setting"
 
 // suggestFallback extends the fix for an unreachable group with a hint: the groups below it could have stayed
-// connected through a fallback parent. It adds the hint only once, and ignores other problems.
+// connected by bypassing it. It adds the hint only once, and ignores other problems.
 func (p *Problem) suggestFallback() {
-	if p.Cause != cause.Unreachable || p.Args[SettingArg] != "" {
+	hasHint := p.Args[SettingArg] != ""
+	if p.Cause != cause.Unreachable || hasHint {
 		return
 	}
 	p.Args = map[string]string{SettingArg: "fallback"}
@@ -201,11 +214,19 @@ func awaitedReportsProblem(group string, s *site) Problem {
 	}
 }
 
-// IsDown reports whether a group has sites, and none of them answers. g.Answers means that the group's leader
-// can be reached.
+// IsDown reports whether a group has sites, and none of them answers.
 func IsDown(g *group) bool {
-	answers := func(s *site) bool { return !states.OfSite(s).IsSilent() }
-	return !g.Answers && len(g.Members) > 0 && !slices.ContainsFunc(g.Members, answers)
+	leaderAnswers := g.Answers
+	if leaderAnswers || len(g.Members) == 0 {
+		return false
+	}
+
+	for _, s := range g.Members {
+		if !states.OfSite(s).IsSilent() {
+			return false
+		}
+	}
+	return true
 }
 
 // isSilence reports whether the problem is only that a site or a group does not answer, without a known

@@ -87,42 +87,10 @@ func List(facts Facts) []Problem {
 		l.addRollout(r)
 	}
 
-	// The refs must be listed before the groups, because addGroups then omits what sites report about them.
-	for _, c := range facts.Conflicts {
-		l.add(Problem{
-			Cause:    cause.Conflict,
-			Severity: Decision,
-			Subject:  Subject{Ref: c.Name},
-			Since:    c.Since,
-			Summary:  sentence.Quote("two pushes to the same tag conflict"),
-			Command:  "fanoutctl conflicts",
-		})
-	}
-	for _, d := range facts.HeldDeletions {
-		l.add(Problem{
-			Cause:    cause.DeletionWaits,
-			Severity: Decision,
-			Subject:  Subject{Ref: d.Name},
-			Since:    d.Since,
-			Summary:  sentence.Quote("the deletion waits for approval"),
-			Command:  "fanoutctl deletions list",
-		})
-	}
-
+	// The order of these three steps matters: each leaves out what the step before it has listed.
+	l.addWaitingRefs()
 	l.addGroups()
-
-	// CutOff names a group that is not attached to its parent: the top group of this tree, or a group above
-	// it. addGroups does not see the groups above, so add the problem here if it is still missing.
-	if c := facts.Tree.GetCutOff(); c != nil && !l.hasCause[cause.NoParent] {
-		l.add(Problem{
-			Cause:   cause.NoParent,
-			Subject: Subject{Group: c.GetGroup()},
-			Since:   timeOrNil(c.GetSince()),
-			Summary: sentence.Quote("not attached to a parent"),
-			Fix:     FixDetached(c.GetGroup()),
-			Command: doctorCommand,
-		})
-	}
+	l.addCutOff()
 
 	if since := timeOrNil(facts.Tree.GetAccessOpenSince()); since != nil {
 		l.add(Problem{
@@ -147,6 +115,48 @@ func List(facts Facts) []Problem {
 	return l.problems
 }
 
+// addWaitingRefs adds a problem for each tag that waits for a person to settle a conflict or approve a deletion.
+func (l *list) addWaitingRefs() {
+	for _, c := range l.Conflicts {
+		l.add(Problem{
+			Cause:    cause.Conflict,
+			Severity: Decision,
+			Subject:  Subject{Ref: c.Name},
+			Since:    c.Since,
+			Summary:  sentence.Quote("two pushes to the same tag conflict"),
+			Command:  "fanoutctl conflicts",
+		})
+	}
+	for _, d := range l.HeldDeletions {
+		l.add(Problem{
+			Cause:    cause.DeletionWaits,
+			Severity: Decision,
+			Subject:  Subject{Ref: d.Name},
+			Since:    d.Since,
+			Summary:  sentence.Quote("the deletion waits for approval"),
+			Command:  "fanoutctl deletions list",
+		})
+	}
+}
+
+// addCutOff adds a problem if the tree is cut off from headquarters: its top group, or a group above that, is
+// not attached to a parent. addGroups may have listed this already, but it does not see the groups above.
+func (l *list) addCutOff() {
+	cutOff := l.Tree.GetCutOff()
+	if cutOff == nil || l.hasCause[cause.NoParent] {
+		return
+	}
+
+	l.add(Problem{
+		Cause:   cause.NoParent,
+		Subject: Subject{Group: cutOff.GetGroup()},
+		Since:   timeOrNil(cutOff.GetSince()),
+		Summary: sentence.Quote("not attached to a parent"),
+		Fix:     FixDetached(cutOff.GetGroup()),
+		Command: doctorCommand,
+	})
+}
+
 // list collects the problems while List runs, and removes duplicates.
 type list struct {
 	Facts
@@ -159,7 +169,7 @@ type list struct {
 }
 
 // add appends a problem unless the list already contains a problem with the same ID. In both cases it returns
-// the index of the listed problem.
+// the index of the listed problem. Some fields that p leaves empty get the defaults for its cause.
 func (l *list) add(p Problem) int {
 	id := p.ID()
 	if _, listed := l.indexByID[id]; !listed {

@@ -73,7 +73,7 @@ var expiryTexts = map[notice.Kind]struct {
 	cause     string
 	name, fix *sentence.Sentence
 }{
-	notice.Fabric: {
+	notice.Fabric: { // the certificate with which the site connects to other agents
 		cause: cause.CertificateExpires,
 		name:  sentence.New("the-certificate", "its certificate"),
 		fix: sentence.New("fix-certificate-expires",
@@ -114,24 +114,24 @@ var expiryTexts = map[notice.Kind]struct {
 func OfExpiry(kind notice.Kind, end time.Time, lifetime time.Duration, now time.Time) []Problem {
 	remaining := end.Sub(now)
 	level := kind.Level(remaining, lifetime)
-	texts := expiryTexts[kind]
 	if end.IsZero() || level == notice.None {
 		return nil
 	}
 
-	// The problem began with the period of notice before the end. Start with the text for something that has
-	// expired.
+	texts := expiryTexts[kind]
+	noticeStart := end.Add(-kind.Period(lifetime)) // from this time on, the coming expiry counts as a problem
 	p := Problem{
 		Cause:     texts.cause,
 		Severity:  severityByLevel[level],
-		Since:     new(end.Add(-kind.Period(lifetime))),
+		Since:     &noticeStart,
 		Args:      map[string]string{"end": end.Format(time.RFC3339)},
 		expiresAt: end,
-		Summary:   sentence.New("has-expired", "%s has expired", texts.name),
 		Fix:       texts.fix,
 	}
 
-	if level != notice.Over {
+	if level == notice.Over {
+		p.Summary = sentence.New("has-expired", "%s has expired", texts.name)
+	} else {
 		p.Summary = sentence.New("expires-in", "%s expires in %s", texts.name, phrase.Span(remaining))
 		p.Command = doctorCommand
 	}
@@ -141,35 +141,45 @@ func OfExpiry(kind notice.Kind, end time.Time, lifetime time.Duration, now time.
 // reportedExpiryProblems applies OfExpiry to the expiry times of the given kinds that a site has reported. It
 // returns no problems if now is nil.
 func reportedExpiryProblems(s *site, now *time.Time, kinds ...notice.Kind) (out []Problem) {
+	if now == nil {
+		return nil
+	}
+
 	for _, kind := range kinds {
-		var reported *treev1.Expiry // stays nil if the site has reported none of this kind
-		for _, e := range s.GetExpiries() {
-			if notice.Kind(e.GetKind()) == kind {
-				reported = e
-			}
-		}
-
-		end := reported.GetNotAfter()
-		if kind == notice.Fabric {
-			end = cmp.Or(s.GetCertificateExpires(), end) // older agents report only the field CertificateExpires
-		}
-
-		if end.IsValid() && now != nil {
-			lifetime := time.Duration(reported.GetLifetimeSeconds()) * time.Second
-			out = append(out, OfExpiry(kind, end.AsTime(), lifetime, *now)...)
+		if end, lifetime, ok := reportedExpiry(s, kind); ok {
+			out = append(out, OfExpiry(kind, end, lifetime, *now)...)
 		}
 	}
 	return out
 }
 
+// reportedExpiry returns the end and the lifetime that a site has reported for one kind of certificate, key or
+// account. ok is false if the site has reported no end.
+func reportedExpiry(s *site, kind notice.Kind) (end time.Time, lifetime time.Duration, ok bool) {
+	var reported *treev1.Expiry
+	for _, e := range s.GetExpiries() {
+		if notice.Kind(e.GetKind()) == kind {
+			reported = e
+		}
+	}
+
+	notAfter := reported.GetNotAfter()
+	if kind == notice.Fabric {
+		notAfter = cmp.Or(s.GetCertificateExpires(), notAfter) // older agents report only CertificateExpires
+	}
+	if !notAfter.IsValid() {
+		return time.Time{}, 0, false
+	}
+	return notAfter.AsTime(), time.Duration(reported.GetLifetimeSeconds()) * time.Second, true
+}
+
 // ownExpiryProblems returns the problems of the certificates and the account that belong to this site alone.
 // addSharedExpiries handles the CA and the signing key, which sites share.
 func ownExpiryProblems(s *site, group string, now *time.Time) (out []Problem) {
-	// notice.Fabric is the certificate with which the site connects to other agents. An expired certificate
-	// has the severity Error, and is always a problem. One that expires soon is a problem only if it does not
-	// renew itself.
+	// Until it has expired, the agent's own certificate is a problem only if it does not renew itself.
 	for _, p := range reportedExpiryProblems(s, now, notice.Fabric) {
-		if p.Severity == Error {
+		hasExpired := p.Severity == Error
+		if hasExpired {
 			out = append(out, p)
 		} else if !s.GetCertificateRenews() {
 			p.Command = "fanoutctl ca issue --ca-dir DIR --out DIR --group " + group + " --site " + s.GetSite()

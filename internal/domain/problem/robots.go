@@ -40,19 +40,18 @@ const (
 	RobotImpossible RobotState = "impossible"
 )
 
-// mismatchStates are the states in which Harbor is known to allow or refuse the wrong requests. They are
-// sorted by severity, with the worst state last.
-var mismatchStates = []RobotState{
+// faultStates are the states in which Harbor is known to allow or refuse the wrong requests. They are sorted by
+// severity, with the worst state last.
+var faultStates = []RobotState{
 	RobotTooNarrow, RobotDisabled, RobotMissing, RobotTooWide, RobotSecretRevoked, RobotRevoked,
 }
 
-// Rank returns how severe a mismatch is: a worse state has a higher rank. It returns -1 for a state that is no
-// mismatch.
-func (s RobotState) Rank() int { return slices.Index(mismatchStates, s) }
+// Rank returns how severe a fault is: a worse state has a higher rank. It returns -1 for a state that is no fault.
+func (s RobotState) Rank() int { return slices.Index(faultStates, s) }
 
-// IsFault reports whether the state is one of mismatchStates. The other states mean only that the robot is not
+// IsFault reports whether the state is one of faultStates. The other states mean only that the robot is not
 // verified, and lead to advice.
-func (s RobotState) IsFault() bool { return slices.Contains(mismatchStates, s) }
+func (s RobotState) IsFault() bool { return slices.Contains(faultStates, s) }
 
 // Cause returns the cause of the problem that is listed for a robot in this state.
 func (s RobotState) Cause() string {
@@ -62,9 +61,10 @@ func (s RobotState) Cause() string {
 	return cause.RobotNotVerified
 }
 
-// AllowsTooMuch reports whether Harbor grants access that the pull account does not allow. That is true of
-// RobotTooWide, and of the states after it in mismatchStates.
-func (s RobotState) AllowsTooMuch() bool { return s.Rank() >= RobotTooWide.Rank() }
+// AllowsTooMuch reports whether Harbor grants access that the pull account does not allow.
+func (s RobotState) AllowsTooMuch() bool {
+	return s == RobotTooWide || s == RobotSecretRevoked || s == RobotRevoked
+}
 
 // Robot is a difference between the Harbor of a site and a pull account.
 type Robot struct {
@@ -119,14 +119,16 @@ func (r Robot) Fix(setup string) *sentence.Sentence {
 		return sentence.New("fix-robots-not-compared", "upgrade its agent if it is older, and run fanoutctl doctor there")
 	}
 
-	needsSecret := r.State != RobotRevoked && r.State != RobotTooWide
-	if needsSecret {
+	// "harbor setup" repairs all other cases. It needs the secret of the account, unless it only has to take
+	// access away.
+	onlyRemovesAccess := r.State == RobotRevoked || r.State == RobotTooWide
+	if !onlyRemovesAccess {
 		setup += " --pull-account '" + r.Account + "' --pull-secret-file FILE"
 	}
 	return sentence.New("fix-robot-setup", "at that site, run %s", setup)
 }
 
-// robotProblems returns at most two problems for the robots in a site's Harbor: one for all mismatches, and
+// robotProblems returns at most two problems for the robots in a site's Harbor: one for all faults, and
 // one for all robots that are not verified. Sites report the worst robot first, so each problem takes the fix
 // of its first robot.
 func robotProblems(s *site) (out []Problem) {

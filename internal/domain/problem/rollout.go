@@ -17,7 +17,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Rollout contains the facts about an active or ended rollout from which its problems are derived.
+// Rollout contains the facts about an active or ended rollout from which its problems are derived. A rollout
+// gives a release, which is a set of images, to the groups in several steps that are called waves.
 type Rollout struct {
 	ID string
 	// Title names the images of the rollout. See the function Title.
@@ -70,20 +71,13 @@ func RolloutOf(r *catalogv1.Rollout) Rollout {
 		ID:      r.GetId(),
 		Title:   Title(r),
 		Phase:   r.GetPhase(),
+		Since:   phaseStart(r),
 		Ended:   r.GetEnded() != nil,
 		Reason:  sentence.Stored(r.GetReason(), r.GetWhy()),
 		KeptFix: commandsToReplaceKept(r.GetKept()),
 	}
 	if i := int(r.GetWave()); i < len(r.GetWaves()) {
 		facts.Wave = fmt.Sprintf("%d/%d %s", i+1, len(r.GetWaves()), r.GetWaves()[i].GetName())
-	}
-
-	// Go back through the steps to find the one with which the current phase began.
-	for _, step := range slices.Backward(r.GetSteps()) {
-		if step.GetPhase() != r.GetPhase() {
-			break
-		}
-		facts.Since = timeOrNil(step.GetAt())
 	}
 
 	for _, item := range r.GetItems() {
@@ -93,6 +87,18 @@ func RolloutOf(r *catalogv1.Rollout) Rollout {
 		facts.addGroup(r, g)
 	}
 	return facts
+}
+
+// phaseStart returns when the current phase of a rollout began, or nil if that is unknown. The steps are the
+// rollout's history, and several steps in a row can have the same phase.
+func phaseStart(r *catalogv1.Rollout) (start *time.Time) {
+	for _, step := range slices.Backward(r.GetSteps()) {
+		if step.GetPhase() != r.GetPhase() {
+			break
+		}
+		start = timeOrNil(step.GetAt())
+	}
+	return start
 }
 
 // addGroup adds the group g of the rollout r to each list in facts that applies to g.
@@ -188,15 +194,16 @@ func Title(r *catalogv1.Rollout) string {
 //   - refCount is the number of all refs.
 func TitleOf(release, ref, source string, refCount int) string {
 	repository, tag, _ := strings.Cut(ref, ":")
-	_, version, _ := strings.Cut(source, ":")
+	_, sourceTag, _ := strings.Cut(source, ":")
 
 	title := ref
 	switch {
 	case release != "":
 		title = release + ": " + ref
-	case version != "" && version != tag:
-		// Add the source, and omit its repository if that is the repository of ref.
-		title += " (" + strings.TrimPrefix(pasted.FormatPins(source), repository+":") + ")"
+	case sourceTag != "" && sourceTag != tag:
+		// Add the source in the form that people write. Omit its repository if that is the repository of ref.
+		shortSource := strings.TrimPrefix(pasted.FormatPins(source), repository+":")
+		title += " (" + shortSource + ")"
 	}
 
 	if refCount > 1 {
@@ -247,14 +254,10 @@ func (l *list) addRollout(r Rollout) {
 // addWaitingRollout adds the reason why an active rollout does not continue by itself, if there is one. p has the
 // fields that all problems of the rollout share.
 func (l *list) addWaitingRollout(r Rollout, p Problem) {
-	// An agent below headquarters sees only its own region, so the top group of its tree has a parent.
-	groups := l.Tree.GetGroups()
-	isRegion := len(groups) > 0 && grouppath.Parent(groups[0].GetGroup()) != ""
-	waitsOutsideRegion := isRegion && len(l.filterInTree(slices.Concat(r.Awaited, r.Failed))) == 0
-	if waitsOutsideRegion {
-		// No group of this region is awaited or has failed. A wait for another region or for an approval at
-		// headquarters is no problem here. So list only the region's own groups whose health is unknown.
-		isElsewhere := func(x UnknownHealth) bool { return len(l.filterInTree([]string{x.Group})) == 0 }
+	// A wait for another region, or for an approval at headquarters, is no problem of this region. In that case,
+	// list only the region's own groups whose health is unknown.
+	if l.isRegion() && !l.hasAwaitedOrFailedGroup(r) {
+		isElsewhere := func(x UnknownHealth) bool { return !l.isInTree(x.Group) }
 		r.UnknownHealth = slices.DeleteFunc(slices.Clone(r.UnknownHealth), isElsewhere)
 		l.addUnknownHealth(r, p)
 		return
@@ -280,6 +283,21 @@ func (l *list) addWaitingRollout(r Rollout, p Problem) {
 	l.add(p)
 }
 
+// isRegion reports whether the tree begins below headquarters. An agent there sees only its own region.
+func (l *list) isRegion() bool {
+	groups := l.Tree.GetGroups()
+	if len(groups) == 0 {
+		return false
+	}
+	top := groups[0]
+	return grouppath.Parent(top.GetGroup()) != ""
+}
+
+// hasAwaitedOrFailedGroup reports whether the tree has a group that the rollout waits for, or that has failed.
+func (l *list) hasAwaitedOrFailedGroup(r Rollout) bool {
+	return slices.ContainsFunc(r.Awaited, l.isInTree) || slices.ContainsFunc(r.Failed, l.isInTree)
+}
+
 // groupsLeftBehind returns the groups that a rollback has not reached. It includes a group only if the group
 // is still in the tree, and fanout may change a tag of the rollout at one of its sites.
 func (l *list) groupsLeftBehind(r Rollout) (groups []string) {
@@ -295,16 +313,19 @@ func (l *list) groupsLeftBehind(r Rollout) (groups []string) {
 	return groups
 }
 
-// mayChangeTags reports whether fanout may change the tags of a repository at a site. A site in shadow mode
-// may change only the repositories that it has taken over from Harbor's replication. The field Shadow is nil
-// for any other site.
+// mayChangeTags reports whether fanout may change the tags of a repository at a site. Only shadow mode limits
+// that. In this mode, Harbor's own replication still delivers the images, except in the repositories that the
+// site has taken over.
 func mayChangeTags(s *site, repository string) bool {
-	if patterns := s.GetShadow().GetRepositories(); len(patterns) > 0 {
+	shadow := s.GetShadow()
+	if shadow == nil {
+		return true // the site is not in shadow mode
+	}
+	if patterns := shadow.GetRepositories(); len(patterns) > 0 {
 		return catalog.MatchPatterns(patterns, nil /* exclude */, repository)
 	}
 
-	// There are no patterns. Either the site is not in shadow mode, or it names only the replication rules
-	// that it has taken over, as an older agent does. Such a rule may cover any repository, so one rule is
-	// enough.
-	return s.GetShadow() == nil || len(s.GetShadow().GetTakenOver()) > 0
+	// An older agent names only the replication rules that it has taken over. Such a rule may cover any
+	// repository.
+	return len(shadow.GetTakenOver()) > 0
 }

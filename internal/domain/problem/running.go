@@ -11,23 +11,26 @@ import (
 // maxNamedGroups limits the number of groups that a summary or a fix names.
 const maxNamedGroups = 3
 
-// addStillRunning adds a problem if clusters still run, or may still run, a release that was rolled back. p
-// has the fields that all problems of the rollout share.
+// addStillRunning adds a problem if clusters still run a release that was rolled back. It also counts the
+// groups that may still run it: they ran it before the rollback, and have no current report. p has the fields
+// that all problems of the rollout share.
 func (l *list) addStillRunning(r Rollout, p Problem) {
 	stillRunning := l.filterInTree(r.StillRunning)
 	mayStillRun := l.filterInTree(r.MayStillRun)
-	p.Cause = cause.RollbackStillRuns
-	p.Affected = slices.Concat(stillRunning, mayStillRun)
-	if len(p.Affected) == 0 {
+	if len(stillRunning) == 0 && len(mayStillRun) == 0 {
 		return
 	}
 
-	p.Summary = sentence.New("rollback-may-run", "may still run %s, which was rolled back", r.Title)
+	p.Cause = cause.RollbackStillRuns
+	p.Affected = slices.Concat(stillRunning, mayStillRun)
 	if len(stillRunning) > 0 {
 		p.Summary = sentence.New("rollback-still-runs", "still runs %s, which was rolled back", r.Title)
 		p.Fix = sentence.New("fix-rollback-still-runs", "let the clusters deploy the previous release, or stop those workloads")
+	} else {
+		p.Summary = sentence.New("rollback-may-run", "may still run %s, which was rolled back", r.Title)
 	}
 
+	// Name the workloads that refer to a tag which the rollback has removed.
 	if len(r.WithoutTag) > 0 {
 		workloads := sentence.List(r.WithoutTag, running.MaxWithoutTag)
 		p.Summary = sentence.Join(p.Summary, sentence.New("rollback-removed-tag",
@@ -43,32 +46,31 @@ func (l *list) addStillRunning(r Rollout, p Problem) {
 	l.add(p)
 }
 
-// addUnknownHealth adds a problem if the health reports of some groups are overdue. If the reports are still
-// missing at the deadline of the wave, even a good release fails. p has the fields that all problems of the
-// rollout share.
+// addUnknownHealth adds a problem if some groups are late in reporting whether the release is healthy there. If
+// the reports are still missing at the deadline of the rollout's current wave, even a good release fails. p has
+// the fields that all problems of the rollout share.
 func (l *list) addUnknownHealth(r Rollout, p Problem) {
+	var overdue []UnknownHealth
 	for _, g := range r.UnknownHealth {
 		// A report is valid for DefaultTTL, so a working reporter would have sent one in that time.
-		isOverdue := l.now != nil && l.now.Sub(g.Since) >= running.DefaultTTL
-		if !isOverdue {
-			continue
+		if l.now != nil && l.now.Sub(g.Since) >= running.DefaultTTL {
+			overdue = append(overdue, g)
 		}
+	}
+	if len(overdue) == 0 {
+		return
+	}
 
-		// The first overdue group provides the time and the summary.
-		if len(p.Affected) == 0 {
-			p.Since = &g.Since
-			p.Summary = sentence.Colon(sentence.Value(g.Group), g.Reason)
-		}
+	for _, g := range overdue {
 		p.Affected = append(p.Affected, g.Group)
 	}
-
-	if len(p.Affected) > 0 {
-		// The wave waits for a group to test the release, so the cause is the same as for a canary.
-		p.Cause = cause.RolloutCanary
-		p.State = r.Phase
-		p.Fix = fixCheckReporters(p.Affected)
-		l.add(p)
-	}
+	first := overdue[0]
+	p.Cause = cause.RolloutCanary // this cause covers any wait for a group to test the release
+	p.State = r.Phase
+	p.Since = &first.Since
+	p.Summary = sentence.Colon(sentence.Value(first.Group), first.Reason)
+	p.Fix = fixCheckReporters(p.Affected)
+	l.add(p)
 }
 
 // fixCheckReporters returns the fix for groups whose clusters do not report which images they run.

@@ -20,8 +20,12 @@ const BackupAge = 7 * 24 * time.Hour
 // if no other group depends on headquarters yet.
 func (l *list) addSafekeeping(g *group) {
 	isHeadquarters := grouppath.Parent(g.Group) == ""
-	servesOthers := isHeadquarters && len(l.Tree.GetGroups()) > 1
-	if !servesOthers || len(g.Members) == 0 || l.now == nil {
+	hasGroupsBelow := len(l.Tree.GetGroups()) > 1
+	if !isHeadquarters || !hasGroupsBelow {
+		return
+	}
+	// Without the members or the current time, nothing can be said about backups.
+	if len(g.Members) == 0 || l.now == nil {
 		return
 	}
 	// A suspended headquarters has lost its data, is being restored, or was replaced. It has no data that is
@@ -30,12 +34,7 @@ func (l *list) addSafekeeping(g *group) {
 		return
 	}
 
-	// Advise a backup only if all members are known to lack a recent one. A member that does not report on its
-	// backups may have one.
-	mayHaveBackup := func(s *site) bool {
-		return s.Safekeeping == nil || l.now.Sub(s.Safekeeping.LastBackup.AsTime()) <= BackupAge
-	}
-	if !slices.ContainsFunc(g.Members, mayHaveBackup) {
+	if allLackRecentBackup(g.Members, *l.now) {
 		l.add(Problem{
 			Cause:   cause.BackupMissing,
 			Subject: Subject{Group: g.Group},
@@ -56,11 +55,25 @@ func (l *list) addSafekeeping(g *group) {
 	}
 }
 
+// allLackRecentBackup reports whether each of the members is known to have no backup within BackupAge.
+func allLackRecentBackup(members []*site, now time.Time) bool {
+	for _, s := range members {
+		if s.Safekeeping == nil {
+			return false // the member does not report on its backups, so it may have one
+		}
+		if now.Sub(s.Safekeeping.LastBackup.AsTime()) <= BackupAge {
+			return false
+		}
+	}
+	return true
+}
+
 // addMemberDifferences adds a problem for each member of headquarters whose configuration differs from the
 // majority. The majority is not necessarily right. Only members of headquarters report checksums, so other
 // groups get no such problem.
 //
-// A silent member is ignored, because its configuration may have been corrected since its last report.
+// A silent member, with which there is no contact, is ignored. Its configuration may have been corrected since
+// its last report.
 func (l *list) addMemberDifferences(g *group) {
 	sums := MemberChecksums{}
 	for _, s := range g.Members {
@@ -92,10 +105,7 @@ func (l *list) addMemberDifferences(g *group) {
 type MemberChecksums map[string]map[string]string
 
 // Differences returns the configuration keys for which a site does not have the most common value, and the
-// members that have the most common values of these keys. Both lists are sorted.
-//
-// The sites are counted in the order of their names. If several values are equally common, the value that has
-// reached this count first wins. So if hq-a and hq-b disagree, only hq-b differs.
+// sites that have the most common values of these keys. Both lists are sorted.
 func (c MemberChecksums) Differences(site string) (keys, majoritySites []string) {
 	for _, key := range slices.Sorted(maps.Keys(c[site])) {
 		if majority := c.sitesWithCommonestValue(key); !slices.Contains(majority, site) {
@@ -109,6 +119,9 @@ func (c MemberChecksums) Differences(site string) (keys, majoritySites []string)
 }
 
 // sitesWithCommonestValue returns the sites that have the most common value of a configuration key.
+//
+// It counts the sites in the order of their names. In a tie, the value that reaches the count first wins. So if
+// hq-a and hq-b disagree, it returns hq-a.
 func (c MemberChecksums) sitesWithCommonestValue(key string) (majority []string) {
 	byValue := map[string][]string{}
 	for _, site := range slices.Sorted(maps.Keys(c)) {

@@ -20,7 +20,8 @@ import (
 // push puts all sites behind for a short time.
 const lagTolerance = time.Minute
 
-// syncStatus is the part of the status that sites and groups have in common.
+// syncStatus is the part of the status that sites and groups have in common. A group has the same states as a
+// site, so states.OfSite reads the state of both.
 type syncStatus interface {
 	GetState() string
 	GetLagSeconds() float64
@@ -32,8 +33,11 @@ func hasHealthyState(x syncStatus) bool {
 	switch states.OfSite(x) {
 	case states.Synced, states.Witness, states.Syncing:
 		return true
+	case states.Behind:
+		return x.GetLagSeconds() < lagTolerance.Seconds()
+	default:
+		return false
 	}
-	return states.OfSite(x) == states.Behind && x.GetLagSeconds() < lagTolerance.Seconds()
 }
 
 // Report is a message that contains the conditions of a site. GetTrouble returns the condition that determines
@@ -68,22 +72,37 @@ func SiteIsHealthy(s *site, now *time.Time) bool {
 
 // GroupIsHealthy reports whether a group and all its sites are healthy.
 func GroupIsHealthy(g *group, now *time.Time) bool {
-	isUnhealthy := func(s *site) bool { return !SiteIsHealthy(s, now) }
-	return hasHealthyState(g) && !slices.ContainsFunc(g.GetMembers(), isUnhealthy)
+	if !hasHealthyState(g) {
+		return false
+	}
+
+	for _, s := range g.GetMembers() {
+		if !SiteIsHealthy(s, now) {
+			return false
+		}
+	}
+	return true
 }
 
 // HasOwnProblem reports whether a group has a problem that none of its sites explains: the group reports a
 // condition, or its state is unhealthy while the states of all its sites are healthy.
 //
-// For example, a group's catalog may be from another epoch than the catalog of headquarters. Each site then
-// matches the group's catalog and looks healthy, so only the group shows the problem.
+// For example, a group's catalog may no longer follow the catalog of headquarters. Each site then matches the
+// group's catalog and looks healthy, so only the group shows the problem.
 func HasOwnProblem(g *group) bool {
 	if len(g.GetTroubles()) > 0 {
 		return true
 	}
+	if hasHealthyState(g) {
+		return false
+	}
 
-	hasUnhealthyState := func(s *site) bool { return !hasHealthyState(s) }
-	return !hasHealthyState(g) && !slices.ContainsFunc(g.GetMembers(), hasUnhealthyState)
+	for _, s := range g.GetMembers() {
+		if !hasHealthyState(s) {
+			return false // this site explains the state of the group
+		}
+	}
+	return true
 }
 
 // OfSite returns the problems of one site. Unlike List, it includes problems that are only effects of others.
@@ -107,6 +126,7 @@ func OfSite(s *site, group string, now *time.Time) (out []Problem) {
 		robotProblems(s),
 	)
 
+	// Complete the problems: set their subject, and fill in the defaults for their cause, such as the severity.
 	for i, p := range out {
 		p.Subject = Subject{Group: group, Site: s.GetSite()}
 		out[i] = p.withKindDefaults()
@@ -130,9 +150,9 @@ func conditionProblem(t *treev1.Trouble) Problem {
 }
 
 // siteStateProblem returns the problem that explains why a site is not in a healthy state. It is based on the
-// first condition of the site, or on the state alone if the site reports no condition.
+// condition that determines that state, or on the state alone if the site reports no condition.
 func siteStateProblem(s *site, group string) Problem {
-	p := conditionProblem(s.GetTrouble())
+	p := conditionProblem(s.GetTrouble()) // without a condition, p has no cause, time or summary yet
 	p.Cause = cmp.Or(p.Cause, causeOfState(s))
 	p.Severity = Error
 	p.State = s.GetState()
