@@ -38,7 +38,8 @@ const maxAccountBytes = 64 << 10
 // It excludes the colon, which HTTP basic authentication does not allow in a name.
 var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._+$@#-]{0,127}$`)
 
-// Edit is one request to change an account.
+// Edit is one request to change a pull account, which is a name and a secret with which nodes may pull. The
+// request carries a secret only as its bcrypt hash.
 type Edit struct {
 	Request      *adminv1.ChangePullAccountRequest
 	Actor        string // the user who makes the change
@@ -58,7 +59,7 @@ func (e Edit) Apply(t Table) (*catalogv1.Change, error) {
 	}
 
 	name := e.Request.GetName()
-	account := proto.CloneOf(t.Account(name))
+	account := proto.CloneOf(t.Account(name)) // a copy, since the steps below modify it
 	if account == nil {
 		return e.applyToMissingAccount(t)
 	}
@@ -102,7 +103,7 @@ func (e Edit) applyToMissingAccount(t Table) (*catalogv1.Change, error) {
 	name := e.Request.GetName()
 	verb := e.Request.GetVerb()
 	if verb == Create {
-		return e.changeThatStores(t, nil /* a new account */)
+		return e.changeThatStores(t, &catalogv1.PullAccount{Name: name})
 	}
 
 	_, wasRevoked := t.revokedUntil[name]
@@ -127,7 +128,9 @@ func (e Edit) validate() error {
 			"as in 'robot$clusters'", req.GetName())
 	case verb == Create && !hasGroupsAndRepositories:
 		return invalid("a pull account needs groups and repositories; write '**' for all")
-	case e.addsSecret():
+	}
+
+	if e.addsSecret() {
 		if err := htpasswd.CheckHash(req.GetHash()); err != nil {
 			return invalid("the hash of the secret %v", err)
 		}
@@ -153,8 +156,13 @@ func (e Edit) addsSecret() bool {
 // hasAddedSecretTo reports whether an earlier attempt of this edit has already added its secret to the
 // account. Each hash has its own salt, so an equal hash can only come from the same request.
 func (e Edit) hasAddedSecretTo(a *catalogv1.PullAccount) bool {
+	if !e.addsSecret() {
+		return false
+	}
+
+	// An account stores only the SHA-256 checksum of each hash.
 	sum := sha256.Sum256(e.Request.GetHash())
-	return e.addsSecret() && slices.ContainsFunc(a.GetSecrets(), func(s *catalogv1.PullSecret) bool {
+	return slices.ContainsFunc(a.GetSecrets(), func(s *catalogv1.PullSecret) bool {
 		return bytes.Equal(s.GetHashSum(), sum[:])
 	})
 }
@@ -163,6 +171,7 @@ func (e Edit) hasAddedSecretTo(a *catalogv1.PullAccount) bool {
 // clock has gone back. So a revocation covers all secrets of the account, and no earlier revocation covers a
 // new secret.
 func (e Edit) nextTime(t Table) time.Time {
+	// The table has no revoked secrets. So if the account has a secret, that is newer than its revocation.
 	latest := t.revokedUntil[e.Request.GetName()]
 	if secrets := t.Account(e.Request.GetName()).GetSecrets(); len(secrets) > 0 {
 		latest = secrets[len(secrets)-1].GetCreatedAt().AsTime()
@@ -184,14 +193,10 @@ func (e Edit) changeThatRevokes(until time.Time) *catalogv1.Change {
 	return &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{SetRevocation: set}}
 }
 
-// changeThatStores returns the change that stores an account with the patterns and the secret of the edit, or nil
-// if the account stays the same. account is a copy that it may modify, or nil for a new account.
+// changeThatStores gives account the groups, the repositories and the secret that the request has, if any. It
+// returns the change that stores the result in t, or nil if t already has exactly that account.
 func (e Edit) changeThatStores(t Table, account *catalogv1.PullAccount) (*catalogv1.Change, error) {
 	req := e.Request
-	if account == nil {
-		account = &catalogv1.PullAccount{Name: req.GetName()}
-	}
-
 	if len(req.GetGroups()) > 0 {
 		account.Groups = req.GetGroups()
 	}
@@ -206,28 +211,37 @@ func (e Edit) changeThatStores(t Table, account *catalogv1.PullAccount) (*catalo
 			CreatedAt: timestamppb.New(e.nextTime(t)),
 			CreatedBy: e.Actor,
 		})
-		t.hashes = maps.Clone(t.hashes) // the caller's table shares the map
-		t.hashes[sum] = req.GetHash()
+		t = t.withHash(sum, req.GetHash())
 	}
 
 	if proto.Equal(account, t.Account(req.GetName())) {
-		return nil, nil // the edit changes nothing
+		return nil, nil
 	}
 
-	// Put the account into a copy of the list, since the caller's table shares the slice.
-	i, found := t.find(req.GetName())
-	t.Accounts = slices.Clone(t.Accounts)
-	if found {
-		t.Accounts[i] = account
-	} else {
-		t.Accounts = slices.Insert(t.Accounts, i, account)
-	}
-
+	t = t.withAccount(account)
 	if size := t.accountBytes(); size > maxAccountBytes {
 		return nil, status.Errorf(codes.InvalidArgument, "%d pull accounts take %d bytes, and at most %d are kept; revoke some, "+
 			"or select groups and repositories by fewer patterns", len(t.Accounts), size, maxAccountBytes)
 	}
 	return t.Change(), nil
+}
+
+// withHash returns a copy of t that also has the hash of a secret, under the checksum sum.
+func (t Table) withHash(sum [sha256.Size]byte, hash []byte) Table {
+	t.hashes = maps.Clone(t.hashes)
+	t.hashes[sum] = hash
+	return t
+}
+
+// withAccount returns a copy of t in which account is added, or replaces the account with the same name.
+func (t Table) withAccount(account *catalogv1.PullAccount) Table {
+	t.Accounts = slices.Clone(t.Accounts)
+	if i, found := t.find(account.GetName()); found {
+		t.Accounts[i] = account
+	} else {
+		t.Accounts = slices.Insert(t.Accounts, i, account)
+	}
+	return t
 }
 
 // accountBytes returns the encoded size of the accounts with one secret each. Second secrets do not count,

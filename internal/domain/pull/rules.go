@@ -5,9 +5,11 @@
 //   - The Group documents define which repositories need a login at which groups.
 //   - The list of public projects. All other projects count as private, so a group that lacks the list exposes
 //     nothing by mistake.
-//   - The pull accounts, each with one or two secrets. Every group gets the signed accounts, which contain only a
-//     checksum of each secret's hash. The hash itself goes only to the groups at which its account can be valid,
-//     and to the groups above them.
+//   - The pull accounts, each with one or two secrets.
+//
+// A registry checks a secret against its bcrypt hash. That hash goes only to the groups at which the account can
+// be valid, and to the groups above them. The account itself goes to all groups, so it contains only a checksum
+// of the hash.
 //
 // A secret ends by a revocation, like a certificate. After headquarters is restored from a backup, the groups below
 // send their revocations back to it. So a secret stays invalid even if the backup still contains it.
@@ -61,10 +63,8 @@ func Setting(documents *catalogv1.GroupConfigs, group string) *catalogv1.PullRul
 // IgnoredLogins finds the documents whose pull.login has no effect at a group. Only the first document that
 // sets this key for the group counts, and first is its name. ignored names each later document whose patterns
 // the first document does not cover.
-//
-// An empty list in the first document exempts the group on purpose, so ignored is then empty.
 func IgnoredLogins(documents *catalogv1.GroupConfigs, group string) (first string, ignored []string) {
-	var activePatterns []string
+	var firstPatterns []string
 	for _, c := range documents.GetConfigs() {
 		login := c.GetPull().GetLogin()
 		if login == nil || !catalog.MatchPatterns(c.GetGroups(), nil /* exclude */, group) {
@@ -74,8 +74,10 @@ func IgnoredLogins(documents *catalogv1.GroupConfigs, group string) (first strin
 		switch {
 		case first == "":
 			first = c.GetName()
-			activePatterns = login.GetPatterns()
-		case len(activePatterns) > 0 && !pattern.Covers(activePatterns, login.GetPatterns()):
+			firstPatterns = login.GetPatterns()
+		case len(firstPatterns) == 0:
+			// An empty list in the first document exempts the group on purpose, so report no later document.
+		case !pattern.Covers(firstPatterns, login.GetPatterns()):
 			ignored = append(ignored, c.GetName())
 		}
 	}
@@ -146,8 +148,8 @@ type Account struct {
 	Hashes []string `json:"hashes"`
 }
 
-// For returns the rules of a group under the given Group documents. It leaves out accounts for which the table
-// has no hash.
+// For returns the rules of a group. They combine the given Group documents with the public projects and the
+// accounts in t. It leaves out accounts for which t has no hash, since their logins can't be checked.
 func (t Table) For(documents *catalogv1.GroupConfigs, group string) Rules {
 	setting := Setting(documents, group)
 	rules := Rules{Private: setting.GetPrivate() == PrivateLogin, Login: setting.GetLogin().GetPatterns()}
@@ -182,7 +184,8 @@ func (r Rules) RequiresAnyLogin() bool { return r.Private || len(r.Login) > 0 }
 // Empty reports whether the rules require no login and have no account.
 func (r Rules) Empty() bool { return !r.RequiresAnyLogin() && len(r.Accounts) == 0 }
 
-// NeedsLogin reports whether a repository can't be pulled without a login.
+// NeedsLogin reports whether a repository can't be pulled without a login. There are two reasons for that: its
+// project is private, or a pattern in r.Login matches it.
 func (r Rules) NeedsLogin(repository string) bool {
 	project, _, inProject := strings.Cut(repository, "/")
 	_, listed := slices.BinarySearch(r.PublicProjects, project)
@@ -203,6 +206,7 @@ func (r Rules) RequiresLoginInProject(project string) bool {
 // reachesSubtree reports whether one of the patterns can match path, or a name below it.
 func reachesSubtree(patterns []string, path string) bool {
 	for _, p := range patterns {
+		// Expand the braces, as in "{a,b}/**", and test each alternative by itself.
 		for _, alternative := range pattern.Alternatives(p) {
 			if pattern.Overlap(alternative, path+"/**") {
 				return true

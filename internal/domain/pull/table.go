@@ -27,28 +27,24 @@ const (
 
 // Table is the decoded part of an access table that concerns pulls: the public projects and the pull accounts.
 // It leaves out revoked secrets and accounts.
-//
-// Four of its fields matter only after a restore of headquarters, when neither the list of public projects nor
-// Harbor is sure to be current:
-//
-//  1. RestoreChange drops the list of the backup, and sets ProjectsUnknown if a document depends on that list.
-//  2. RestoreProjects may bring back a list from before the restore, and then sets ProjectsRestored.
-//  3. WithProjects takes the list that Harbor reports, and clears both flags. If Harbor disagrees with a restored
-//     list, WithProjects fills WithheldProjects, and its caller fills AbsentProjects.
 type Table struct {
 	// PublicProjects lists the projects that are public in the Harbor of headquarters. It is sorted.
 	PublicProjects []string
-	// ProjectsUnknown is true if PublicProjects is empty only because headquarters has lost the list in a
-	// restore.
+
+	// The next four fields matter only after headquarters was restored from a backup. Both the saved list of
+	// public projects and Harbor may then be out of date, so neither is simply trusted.
+
+	// ProjectsUnknown is true if PublicProjects is empty only because RestoreChange has dropped the list.
 	ProjectsUnknown bool
-	// ProjectsRestored is true if PublicProjects is from before a restore, and has not been compared with
-	// Harbor since.
+	// ProjectsRestored is true if RestoreProjects has brought back a list from before the restore, and
+	// WithProjects has not yet compared that list with Harbor.
 	ProjectsRestored bool
 	// WithheldProjects are public in Harbor, but were private before a restore. They still count as private,
 	// because Harbor may have been restored from an older backup.
 	WithheldProjects []string
 	// AbsentProjects are the public projects from before a restore that Harbor has not listed since. They stay
-	// public, because a new Harbor gets its projects only when their images return.
+	// public, because a new Harbor gets its projects only when their images return. The caller of WithProjects
+	// maintains this field.
 	AbsentProjects []string
 
 	// Accounts are sorted by name. Each has at least one secret.
@@ -95,9 +91,9 @@ func TableOf(access *catalogv1.Access) Table {
 
 	// Drop the revoked secrets, and then the accounts that have no secret left.
 	for _, a := range stored.GetAccounts() {
-		a.Secrets = slices.DeleteFunc(a.Secrets, func(s *catalogv1.PullSecret) bool {
-			return !s.GetCreatedAt().AsTime().After(t.revokedUntil[a.GetName()])
-		})
+		revokedUntil := t.revokedUntil[a.GetName()] // the zero time if the account has no revocation
+		isRevoked := func(s *catalogv1.PullSecret) bool { return !s.GetCreatedAt().AsTime().After(revokedUntil) }
+		a.Secrets = slices.DeleteFunc(a.Secrets, isRevoked)
 		if len(a.Secrets) > 0 {
 			t.Accounts = append(t.Accounts, a)
 		}
@@ -212,29 +208,37 @@ func WithoutAccounts(access *catalogv1.Access) *catalogv1.Access {
 	return access
 }
 
-// WithProjects returns a copy of the table with a new list of public projects. Projects that exceed
-// maxProjectBytes are returned in leftOut, and count as private.
-//
-// A project that was private before a restore is withheld: it counts as private although Harbor lists it in
-// public. The project stays withheld until a later call omits it from public.
+// WithProjects returns a copy of the table for the projects that Harbor now lists as public. Two kinds of them
+// still count as private: those that exceed maxProjectBytes, which it returns in leftOut, and those that it
+// puts into WithheldProjects.
 func (t Table) WithProjects(public []string) (_ Table, leftOut []string) {
-	public, leftOut = splitAtSizeLimit(slices.Compact(slices.Sorted(slices.Values(public))))
+	sorted := slices.Compact(slices.Sorted(slices.Values(public)))
+	fitting, leftOut := splitAtSizeLimit(sorted)
 
-	before := t
-	t.PublicProjects = nil
-	t.WithheldProjects = nil
-	t.ProjectsUnknown = false
-	t.ProjectsRestored = false
+	next := t
+	next.PublicProjects = nil
+	next.WithheldProjects = nil
+	next.ProjectsUnknown = false
+	next.ProjectsRestored = false
 
-	for _, project := range public {
-		wasPrivate := before.ProjectsRestored && !slices.Contains(before.PublicProjects, project)
-		if wasPrivate || slices.Contains(before.WithheldProjects, project) {
-			t.WithheldProjects = append(t.WithheldProjects, project)
+	for _, project := range fitting {
+		if t.wasPrivateBeforeRestore(project) {
+			next.WithheldProjects = append(next.WithheldProjects, project)
 		} else {
-			t.PublicProjects = append(t.PublicProjects, project)
+			next.PublicProjects = append(next.PublicProjects, project)
 		}
 	}
-	return t, leftOut
+	return next, leftOut
+}
+
+// wasPrivateBeforeRestore reports whether t shows that a project was private before a restore. Right after the
+// restore, the restored list shows that. Later WithheldProjects does, for as long as Harbor lists the project as
+// public.
+func (t Table) wasPrivateBeforeRestore(project string) bool {
+	if t.ProjectsRestored && !slices.Contains(t.PublicProjects, project) {
+		return true
+	}
+	return slices.Contains(t.WithheldProjects, project)
 }
 
 // splitAtSizeLimit returns the first projects, which fit into maxProjectBytes, and the remaining ones.
@@ -270,18 +274,21 @@ func RestoreProjects(access *catalogv1.Access, saved Table) {
 	t.ProjectsUnknown = false
 	t.ProjectsRestored = true
 
+	// Change is called only to encode the table. The result goes directly into access.
 	set := t.Change().GetSetPullAccess()
 	access.Pull = set.Pull
 	access.PullHashes = set.Hashes
 }
 
 // RestoreChange returns the change that gives a new headquarters the accounts of a saved catalog, or nil if
-// there is nothing to store. It leaves out the public projects, since a project may have become private after
-// the backup. RestoreProjects adds them in the cases where the groups below can correct an outdated list.
+// there is nothing to store. It is the first step of a restore.
+//
+// It drops the public projects, since a project may have become private after the backup. A later step may add
+// them with RestoreProjects, if the groups below can correct an outdated list.
 func RestoreChange(saved *catalog.Snapshot) *catalogv1.Change {
 	t := TableOf(saved.Access())
 	t.PublicProjects = nil
-	t.ProjectsUnknown = NeedsProjects(saved.GroupConfigs())
+	t.ProjectsUnknown = NeedsProjects(saved.GroupConfigs()) // the loss matters only if a document needs the list
 	t.ProjectsRestored = false
 	t.AbsentProjects = nil
 	t.version = 0 // the new catalog counts its own versions
