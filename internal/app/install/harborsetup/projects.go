@@ -11,9 +11,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// setUpProjects prepares fanout's own project in Harbor, and adds a note about each rule for retention or
-// immutable tags that interferes with the agent. The agent works without either step, so a failure only
-// results in a note.
+// setUpProjects prepares fanout's own project in Harbor, and checks the rules of the projects. The agent works
+// without either step, so a failure only results in a note.
+//
+// fanout's own project is the one in which the agent holds images: it gives them extra tags there, which protect
+// them from garbage collection.
 func (s *Setup) setUpProjects(ctx context.Context) {
 	projects, err := s.harbor.ProjectDetails(ctx)
 	if err != nil {
@@ -21,24 +23,28 @@ func (s *Setup) setUpProjects(ctx context.Context) {
 		return
 	}
 
-	// ownRepos[0] is the repository in which the agent holds images, such as "fanout/held". Its project, here
-	// "fanout", is fanout's own project.
 	ownRepos := tagrules.OwnRepositories(s.agent.config)
-	if name, _, inProject := strings.Cut(ownRepos[0], "/"); inProject {
-		if err := s.setUpOwnProject(ctx, projects, name, ownRepos); err != nil {
-			s.note("Make sure that the project %s is private and has no quota. That failed here: %s", name, view.Clean(err.Error()))
+	heldRepo := ownRepos[0] // such as "fanout/held"
+	if ownProject, _, hasProject := strings.Cut(heldRepo, "/"); hasProject {
+		if err := s.setUpOwnProject(ctx, projects, ownProject, ownRepos); err != nil {
+			s.note("Make sure that the project %s is private and has no quota. That failed here: %s",
+				ownProject, view.Clean(err.Error()))
 		}
 	}
 
-	// used maps each project to the repositories that the agent uses there. Those are not known here, so the
-	// lists are nil. Examine then checks the rules of a project against example repositories.
+	s.noteHarmfulRules(ctx, projects)
+}
+
+// noteHarmfulRules adds a note about each rule for retention or immutable tags that interferes with the agent.
+func (s *Setup) noteHarmfulRules(ctx context.Context, projects []harbor.ProjectDetails) {
 	used := tagrules.Usage{}
 	for _, p := range projects {
 		if s.agent.mayUse(p.Name) {
-			used[p.Name] = nil
+			used[p.Name] = nil // the repositories are unknown, so Examine checks the rules against examples
 		}
 	}
 
+	// After an error, findings still covers the projects that were read.
 	findings, err := tagrules.Examine(ctx, s.harbor, s.agent.config, projects, used)
 	for _, f := range findings {
 		intro := "Warning: in"
@@ -86,12 +92,15 @@ func (s *Setup) setUpOwnProject(ctx context.Context, projects []harbor.ProjectDe
 	}
 
 	if isPublic {
-		err = s.changeProject(name, "made private", func() error { return s.harbor.MakePrivate(ctx, project) })
+		err := s.changeProject(name, "made private", func() error { return s.harbor.MakePrivate(ctx, project) })
+		if err != nil {
+			return err
+		}
 	}
-	if hasQuota && err == nil {
-		err = s.changeProject(name, "freed of its quota", func() error { return s.harbor.RemoveQuota(ctx, project) })
+	if hasQuota {
+		return s.changeProject(name, "freed of its quota", func() error { return s.harbor.RemoveQuota(ctx, project) })
 	}
-	return err
+	return nil
 }
 
 // changeProject calls change unless this is a dry run, and adds a note. what describes the change, as in "made
@@ -114,7 +123,8 @@ func (s *Setup) changeProject(name, what string, change func() error) error {
 // be decided, because there is no configuration or because registry.names renames the repositories.
 func (a agent) mayUse(project string) bool {
 	cfg := a.config
-	if !a.isConfigured() || cfg.Registry.Names != "" {
+	renamesRepos := cfg.Registry.Names != ""
+	if !a.isConfigured() || renamesRepos {
 		return true
 	}
 
@@ -128,6 +138,7 @@ func (a agent) mayUse(project string) bool {
 		return false
 	}
 	for _, p := range patterns {
+		// Overlap does not accept braces, so "{a,b}/x" is first expanded to "a/x" and "b/x".
 		for _, alternative := range pattern.Alternatives(p) {
 			if pattern.Overlap(alternative, wholeProject) {
 				return true

@@ -49,43 +49,29 @@ type pullState struct {
 // Socket returns the socket that the agent's configuration names, or "" if there is no configuration.
 func (s *Setup) Socket() string { return s.agent.config.Fabric.Socket }
 
-// readPullState fills s.pulls: it reads the robots from Harbor and the pull accounts from the agent, and
-// checks the accounts that the user has named. If the user has named none, a failure only results in a note,
-// since the agent works without these robots. It does nothing if fabric is nil.
+// readPullState fills s.pulls with the robots in Harbor and the pull accounts of the agent. If the user has named
+// accounts, it also plans their robots, and any failure is an error. It does nothing if fabric is nil.
 func (s *Setup) readPullState(ctx context.Context, fabric Fabric) error {
 	if fabric == nil {
 		return nil
 	}
+	if len(s.opts.PullAccounts) == 0 {
+		s.tryReadPullState(ctx, fabric)
+		return nil
+	}
 
-	hasNamedAccounts := len(s.opts.PullAccounts) > 0
 	if err := s.readRobots(ctx); err != nil {
-		if hasNamedAccounts {
-			return err
-		}
-		s.note("The robots of pull accounts were not checked: %s", view.Clean(err.Error()))
-		return nil
+		return err
 	}
-
-	marked := s.markedRobotNames()
-	if !hasNamedAccounts && len(marked) == 0 && !fabric.Expected() {
-		return nil
-	}
-
-	// Ask the agent. If it gives no answer, that is an error for named accounts, a warning if Harbor has
-	// marked robots, and harmless otherwise.
-	var err error
-	s.pulls.site, err = s.fetchPullAccounts(ctx, fabric)
-	switch {
-	case err != nil && hasNamedAccounts:
+	site, err := s.fetchPullAccounts(ctx, fabric)
+	if err != nil {
 		return &advice.Error{
 			What: "--pull-account needs an answer of the agent: " + err.Error(),
 			Err:  err,
 			Hint: "Run the command without it first, and start the agent. For an agent on another machine, set --server.",
 		}
-	case err != nil && len(marked) > 0:
-		s.note("Warning: these robots were not compared with their pull accounts, and work even if those are revoked: %s.\n"+
-			"  The agent gave no answer: %s", view.Clean(strings.Join(marked, ", ")), view.Clean(err.Error()))
 	}
+	s.pulls.site = site
 
 	for _, named := range s.opts.PullAccounts {
 		w, err := s.planRobot(ctx, fabric, named)
@@ -95,6 +81,30 @@ func (s *Setup) readPullState(ctx context.Context, fabric Fabric) error {
 		s.pulls.wanted = append(s.pulls.wanted, w)
 	}
 	return nil
+}
+
+// tryReadPullState is readPullState for a user who has named no pull account. A failure results in at most a
+// note, since the agent works without the robots of pull accounts.
+func (s *Setup) tryReadPullState(ctx context.Context, fabric Fabric) {
+	if err := s.readRobots(ctx); err != nil {
+		s.note("The robots of pull accounts were not checked: %s", view.Clean(err.Error()))
+		return
+	}
+
+	marked := s.markedRobotNames()
+	if len(marked) == 0 && !fabric.Expected() {
+		return
+	}
+
+	site, err := s.fetchPullAccounts(ctx, fabric)
+	if err != nil {
+		if len(marked) > 0 {
+			s.note("Warning: these robots were not compared with their pull accounts, and work even if those are revoked: %s.\n"+
+				"  The agent gave no answer: %s", view.Clean(strings.Join(marked, ", ")), view.Clean(err.Error()))
+		}
+		return
+	}
+	s.pulls.site = site
 }
 
 // readRobots reads the projects and all robots from Harbor into s.pulls.harbor.
@@ -167,6 +177,11 @@ func (s *Setup) fetchPullAccounts(ctx context.Context, fabric Fabric) (*pullrobo
 	return site, nil
 }
 
+// isWanted reports whether the user has named the pull account of a robot.
+func (p pullState) isWanted(robotName string) bool {
+	return slices.ContainsFunc(p.wanted, func(w wantedRobot) bool { return w.Name == robotName })
+}
+
 // hasProjectRobots reports whether any pull account has the name of a robot that belongs to a single project.
 func (p pullState) hasProjectRobots() bool {
 	return p.site != nil && slices.ContainsFunc(p.site.Names(), pullrobot.IsProjectRobot)
@@ -181,8 +196,7 @@ func (s *Setup) setUpPullRobots(ctx context.Context) error {
 
 	var errs []error // a failure with one robot must not leave another robot with too many rights
 	for _, r := range s.pulls.harbor.Robots {
-		isWanted := slices.ContainsFunc(s.pulls.wanted, func(w wantedRobot) bool { return w.Name == r.Name })
-		if !isWanted {
+		if !s.pulls.isWanted(r.Name) {
 			errs = append(errs, s.restrictRobot(ctx, &r))
 		}
 	}
@@ -190,14 +204,14 @@ func (s *Setup) setUpPullRobots(ctx context.Context) error {
 		errs = append(errs, s.setUpRobot(ctx, w))
 	}
 
+	// The report lists every account that should have a robot in this Harbor, even if the user has not named it.
 	s.report.WantedPullAccounts = s.pulls.site.Wanted(s.pulls.harbor)
 	errs = append(errs, s.noteDifferences(ctx))
 	return errors.Join(errs...)
 }
 
-// noteDifferences adds a warning for each robot that still differs from its pull account, except for the
-// agent's own robot. If the setup has changed robots, it first reads them again from Harbor. A dry run omits
-// the warning for robots that a real run would have changed.
+// noteDifferences adds a warning for each robot that still differs from its pull account. If the setup has
+// changed robots, it first reads them again from Harbor.
 func (s *Setup) noteDifferences(ctx context.Context) error {
 	var changed []string
 	for _, a := range s.report.PullAccounts {
@@ -212,49 +226,59 @@ func (s *Setup) noteDifferences(ctx context.Context) error {
 	}
 
 	for _, difference := range s.pulls.site.Compare(s.pulls.harbor) {
-		wouldChange := s.opts.DryRun && slices.Contains(changed, difference.Account)
-		if !wouldChange && difference.Account != s.agent.username {
-			fix := difference.Fix("fanoutctl harbor setup --url " + s.want.url)
-			s.note("Warning: %s.\n  Fix: %s", view.Clean(difference.Summary().GetText()), view.Clean(fix.GetText()))
+		if s.opts.DryRun && slices.Contains(changed, difference.Account) {
+			continue // a real run would have changed the robot
 		}
+		if difference.Account == s.agent.username {
+			continue // the robot of that name is the agent's own login
+		}
+		fix := difference.Fix("fanoutctl harbor setup --url " + s.want.url)
+		s.note("Warning: %s.\n  Fix: %s", view.Clean(difference.Summary().GetText()), view.Clean(fix.GetText()))
 	}
 	return nil
 }
 
 // restrictRobot makes sure that a robot allows no more than its pull account. It never adds a right.
 func (s *Setup) restrictRobot(ctx context.Context, robot *harbor.Robot) error {
-	site := s.pulls.site
 	mark, marked := pullrobot.MarkOf(robot)
-	account := site.Account(robot.Name)
-	// endReason says why the robot must no longer work, such as a revoked account. It is "" if the robot may
-	// work.
-	endReason := site.EndReason(robot)
-
 	if !marked {
-		// The robot was made by hand, so it may have another purpose. Disable it only if an earlier run has
-		// linked it to the account by recording a secret in its description.
-		hasRecordedSecret := !pullrobot.RecordedSecret(robot).IsZero()
-		if hasRecordedSecret && endReason != "" && robot.Usable() {
-			return s.disableRobot(ctx, robot, endReason)
-		}
-		return nil
+		return s.restrictHandMadeRobot(ctx, robot)
 	}
 
-	// A robot of another group is skipped, unless this is the agent's own Harbor.
+	// In a Harbor that is not the agent's own, a robot of another group is left to the sites of that group.
+	site := s.pulls.site
 	if mark.Group != site.Group && !s.agent.usesThisHarbor {
 		s.note("%s was not checked, since it is for %s, and not for %s. Run the command at a site of that group.",
 			view.Clean(robot.Name), view.Clean(mark.Group), site.Group)
 		return nil
 	}
 
-	if endReason != "" {
-		return s.deleteRobot(ctx, robot, endReason)
+	// EndReason says why the robot must no longer work, such as a revoked account.
+	if why := site.EndReason(robot); why != "" {
+		return s.deleteRobot(ctx, robot, why)
 	}
+
+	account := site.Account(robot.Name)
 	if account == nil {
 		s.note("%s stays, although the agent knows no such pull account. If there is none, delete it in Harbor.", view.Clean(robot.Name))
 		return nil
 	}
 	return s.narrowRobot(ctx, robot, account)
+}
+
+// restrictHandMadeRobot disables a robot that was made by hand, if it still works although it must not.
+func (s *Setup) restrictHandMadeRobot(ctx context.Context, robot *harbor.Robot) error {
+	// The robot may have another purpose. It belongs to the account only if an earlier run has recorded a secret
+	// in its description.
+	belongsToAccount := !pullrobot.RecordedSecret(robot).IsZero()
+	if !belongsToAccount || !robot.Usable() {
+		return nil
+	}
+
+	if why := s.pulls.site.EndReason(robot); why != "" {
+		return s.disableRobot(ctx, robot, why)
+	}
+	return nil
 }
 
 // narrowRobot removes the rights of a marked robot that its account does not allow. If none remain, it deletes

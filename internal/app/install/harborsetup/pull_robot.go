@@ -60,52 +60,74 @@ func IsSecretAccepted(secret string) bool {
 
 // planRobot returns the robot that a named pull account should have, or an error that explains why it can't
 // have one. It changes nothing.
-func (s *Setup) planRobot(ctx context.Context, fabric Fabric, named PullAccount) (wanted wantedRobot, err error) {
-	site := s.pulls.site
-	wanted = wantedRobot{
+func (s *Setup) planRobot(ctx context.Context, fabric Fabric, named PullAccount) (wantedRobot, error) {
+	wanted := wantedRobot{
 		PullAccount: named,
-		account:     site.Account(named.Name),
+		account:     s.pulls.site.Account(named.Name),
 		robot:       s.pulls.harbor.Robot(named.Name),
 	}
-	ownerProject, short, validName := s.pulls.harbor.SplitName(named.Name)
+	if err := s.checkNamedAccount(wanted); err != nil {
+		return wanted, err
+	}
+
+	var err error
+	if wanted.secretCreated, err = s.checkSecret(ctx, fabric, named); err != nil {
+		return wanted, err
+	}
+	if s.hasNameOfAgent(wanted) {
+		return wanted, &advice.Error{
+			What: wanted.Name + " is the name of an agent's account",
+			Hint: "Create a pull account with another name.",
+		}
+	}
+
+	if wanted.hasSecret, err = s.robotHasSecret(ctx, wanted); err != nil {
+		return wanted, err
+	}
+	wanted.keepsRights = s.keepsRights(wanted.robot)
+	if wanted.keepsRights {
+		return wanted, s.checkHandMadeRobot(wanted)
+	}
+
+	ownerProject, shortName, _ := s.pulls.harbor.SplitName(named.Name) // checkNamedAccount has checked the name
+	wanted.shortName = shortName
+	wanted.ofProject = ownerProject != ""
+	wanted.projects, err = s.projectsFor(wanted.account, ownerProject)
+	return wanted, err
+}
+
+// checkNamedAccount returns an error unless the account exists, is valid here, and has a name and a secret that
+// Harbor accepts.
+func (s *Setup) checkNamedAccount(wanted wantedRobot) error {
+	site := s.pulls.site
+	_, _, validName := s.pulls.harbor.SplitName(wanted.Name)
 
 	switch {
 	case wanted.account == nil:
-		return wanted, &advice.Error{
-			What: "there is no pull account " + named.Name,
+		return &advice.Error{
+			What: "there is no pull account " + wanted.Name,
 			Hint: "To list the accounts, run: fanoutctl pull-account list\nPut a name with a dollar sign in single quotes.",
 		}
 	case !pull.ValidAt(wanted.account, site.Group) && !site.IsOriginal(wanted.robot):
 		// The original at headquarters may get the secret even if the account is valid only at other groups.
-		return wanted, &advice.Error{
-			What: fmt.Sprintf("the pull account %s is not valid at %s", named.Name, site.Group),
+		return &advice.Error{
+			What: fmt.Sprintf("the pull account %s is not valid at %s", wanted.Name, site.Group),
 			Hint: "At headquarters, add the group with 'fanoutctl pull-account update'.",
 		}
 	case !validName:
-		return wanted, &advice.Error{
-			What: named.Name + " can't be the name of a robot in this Harbor",
+		return &advice.Error{
+			What: wanted.Name + " can't be the name of a robot in this Harbor",
 			Hint: fmt.Sprintf("The name must begin with %s, and continue with small letters and digits, as in '%sclusters'.\n"+
 				"Create a pull account with such a name, or change \"Robot Name Prefix\" in Harbor's configuration, which "+
 				"renames all its robots.", s.robotPrefix, s.robotPrefix),
 		}
-	case !IsSecretAccepted(named.Secret):
-		return wanted, &advice.Error{
-			What: "Harbor does not accept the secret of " + named.Name,
+	case !IsSecretAccepted(wanted.Secret):
+		return &advice.Error{
+			What: "Harbor does not accept the secret of " + wanted.Name,
 			Hint: "It needs a capital letter, a small letter and a digit. 'fanoutctl pull-account rotate' makes such a secret.",
 		}
 	}
-
-	if wanted.secretCreated, err = s.checkSecret(ctx, fabric, named); err != nil {
-		return wanted, err
-	}
-	if err := s.examineRobot(ctx, &wanted); err != nil || wanted.keepsRights {
-		return wanted, err
-	}
-
-	wanted.shortName = short
-	wanted.ofProject = ownerProject != ""
-	wanted.projects, err = s.projectsFor(wanted.account, ownerProject)
-	return wanted, err
+	return nil
 }
 
 // checkSecret asks the agent whether named.Secret is a valid secret of the account, and returns an error if it
@@ -129,51 +151,61 @@ func (s *Setup) checkSecret(ctx context.Context, fabric Fabric, named PullAccoun
 	return answer.GetSecret().GetCreatedAt().AsTime(), nil
 }
 
-// examineRobot examines the existing robot with the account's name, if there is one, and sets wanted.hasSecret
-// and wanted.keepsRights. It returns an error if the setup must not change that robot.
-func (s *Setup) examineRobot(ctx context.Context, wanted *wantedRobot) (err error) {
-	agentNames := s.agent.accountNames(s.opts.Robot, s.robotPrefix)
-	isReservedForAgent := slices.Contains(agentNames, strings.TrimPrefix(wanted.Name, s.robotPrefix))
-	isAgentRobot := wanted.robot != nil && s.isAgent(wanted.robot)
-	if isReservedForAgent || isAgentRobot {
-		return &advice.Error{
-			What: wanted.Name + " is the name of an agent's account",
-			Hint: "Create a pull account with another name.",
-		}
+// hasNameOfAgent reports whether the account's name is reserved for this agent, or is that of a robot with which
+// any agent logs in.
+func (s *Setup) hasNameOfAgent(wanted wantedRobot) bool {
+	reserved := s.agent.accountNames(s.opts.Robot, s.robotPrefix)
+	if slices.Contains(reserved, strings.TrimPrefix(wanted.Name, s.robotPrefix)) {
+		return true
 	}
+	return wanted.robot != nil && s.isAgent(wanted.robot)
+}
+
+// robotHasSecret reports whether the robot exists, and is known to have the secret that the user has given.
+func (s *Setup) robotHasSecret(ctx context.Context, wanted wantedRobot) (bool, error) {
 	if wanted.robot == nil {
+		return false, nil
+	}
+	if wanted.robot.Usable() {
+		return tryLogin(ctx, s.want.url, s.want.caFile, wanted.Name, wanted.Secret)
+	}
+
+	// The robot is disabled or expired, so no login can test its secret. An original stays in that state, so rely
+	// on the time that its description records.
+	if s.pulls.site.IsOriginal(wanted.robot) && wanted.isSecretVerified() {
+		return pullrobot.RecordedSecret(wanted.robot).Equal(wanted.secretCreated), nil
+	}
+	return false, nil
+}
+
+// keepsRights reports whether a robot was made by hand, and the setup does not take it over. robot may be nil.
+func (s *Setup) keepsRights(robot *harbor.Robot) bool {
+	if robot == nil {
+		return false
+	}
+	if _, marked := pullrobot.MarkOf(robot); marked {
+		return false
+	}
+	knownBelowHeadquarters := s.agent.usesThisHarbor && !s.agent.config.Headquarters()
+	return !knownBelowHeadquarters
+}
+
+// checkHandMadeRobot returns an error if a robot that keeps its rights has another secret, which the setup must
+// not replace.
+func (s *Setup) checkHandMadeRobot(wanted wantedRobot) error {
+	if wanted.hasSecret || s.mayReplaceSecret(wanted) {
 		return nil
 	}
-
-	// Find out whether the robot already has the secret. A login tests that, if the robot is usable.
-	if wanted.robot.Usable() {
-		wanted.hasSecret, err = tryLogin(ctx, s.want.url, s.want.caFile, wanted.Name, wanted.Secret)
-		if err != nil {
-			return err
-		}
-	} else if s.pulls.site.IsOriginal(wanted.robot) {
-		// The original is disabled or expired, and stays so. No login can test its secret, so rely on the time
-		// that its description records.
-		wanted.hasSecret = wanted.isSecretVerified() && pullrobot.RecordedSecret(wanted.robot).Equal(wanted.secretCreated)
+	return &advice.Error{
+		What: wanted.Name + " exists in Harbor, and does not log in with this secret",
+		Hint: "The command has not created this robot, and can't tell that it belongs to the account.\n" +
+			"Change the robot in Harbor, or delete it there and run the command again.",
 	}
-
-	// A robot that was made by hand keeps its rights, unless this Harbor is known to be below headquarters.
-	_, marked := pullrobot.MarkOf(wanted.robot)
-	knownBelowHeadquarters := s.agent.usesThisHarbor && !s.agent.config.Headquarters()
-	wanted.keepsRights = !marked && !knownBelowHeadquarters
-	if wanted.keepsRights && !wanted.hasSecret && !s.mayReplaceSecret(wanted) {
-		return &advice.Error{
-			What: wanted.Name + " exists in Harbor, and does not log in with this secret",
-			Hint: "The command has not created this robot, and can't tell that it belongs to the account.\n" +
-				"Change the robot in Harbor, or delete it there and run the command again.",
-		}
-	}
-	return nil
 }
 
 // mayReplaceSecret reports whether a robot that was made by hand may get the secret of its account. A robot
 // with the same name may have another purpose, so something must show that it belongs to the account.
-func (s *Setup) mayReplaceSecret(wanted *wantedRobot) bool {
+func (s *Setup) mayReplaceSecret(wanted wantedRobot) bool {
 	if !wanted.isSecretVerified() {
 		return false
 	}
@@ -200,7 +232,6 @@ func (s *Setup) projectsFor(account *catalogv1.PullAccount, ownerProject string)
 	layout := s.pulls.site.Layout
 	existing := s.pulls.harbor.ProjectNames()
 	projects, missing, err := layout.Projects(account, existing)
-
 	if err != nil {
 		return nil, &advice.Error{
 			What: err.Error(),
@@ -225,7 +256,8 @@ func (s *Setup) projectsFor(account *catalogv1.PullAccount, ownerProject string)
 		}
 
 		// The robot of a project can pull only from that project. Add a note if the account allows more.
-		if !slices.Equal(projects, []string{ownerProject}) || len(missing) > 0 {
+		allowsOnlyOwner := slices.Equal(projects, []string{ownerProject}) && len(missing) == 0
+		if !allowsOnlyOwner {
 			s.note("%s belongs to the project %s, so Harbor lets it pull from no other one.", account.GetName(), ownerProject)
 		}
 		return []string{ownerProject}, nil
@@ -340,35 +372,39 @@ func (s *Setup) setUpHandMadeRobot(ctx context.Context, wanted wantedRobot) erro
 
 // writeRobot creates or updates the robot of a pull account in Harbor, with mark as its description.
 //
-// Harbor accepts a secret only in a separate request. So writeRobot first stores the rights, with a
-// description that marks the robot as unfinished, then sets the secret, and finally stores mark. In this
-// order, the secret never grants more rights than the account has.
-func (s *Setup) writeRobot(ctx context.Context, wanted wantedRobot, mark pullrobot.Mark) (err error) {
-	robot := wanted.robot
-	// A mark without the time of a secret means "unfinished".
-	unfinished := pullrobot.Mark{Group: mark.Group}.String()
-
-	// Step 1: store the rights. An existing robot that already has the secret skips steps 1 and 2, and gets
-	// its rights in step 3.
-	if robot == nil {
-		robot, err = s.harbor.CreatePullRobot(ctx, wanted.shortName, unfinished, wanted.projects, wanted.ofProject)
-	} else {
-		robot.LimitToPulls(wanted.projects)
-		if !wanted.hasSecret {
-			robot.Description = unfinished
-			err = s.harbor.StoreRobot(ctx, robot)
-		}
+// Harbor accepts a secret only in a separate request. So a robot that lacks the secret first gets its rights,
+// then the secret, and finally the mark. In this order, the secret never grants more rights than the account has.
+func (s *Setup) writeRobot(ctx context.Context, wanted wantedRobot, mark pullrobot.Mark) error {
+	if wanted.hasSecret {
+		wanted.robot.LimitToPulls(wanted.projects)
+		return s.storeFinishedRobot(ctx, wanted.robot, mark)
 	}
 
-	// Step 2: set the secret.
-	if err == nil && !wanted.hasSecret {
-		err = s.harbor.SetSecret(ctx, robot, wanted.Secret)
-	}
+	robot, err := s.storeUnfinishedRobot(ctx, wanted, mark.Group)
 	if err != nil {
 		return err
 	}
+	if err := s.harbor.SetSecret(ctx, robot, wanted.Secret); err != nil {
+		return err
+	}
+	return s.storeFinishedRobot(ctx, robot, mark)
+}
 
-	// Step 3: store the final description, and enable the robot.
+// storeUnfinishedRobot creates or updates a robot with the planned rights. Its description says that it still
+// lacks its secret.
+func (s *Setup) storeUnfinishedRobot(ctx context.Context, wanted wantedRobot, group string) (*harbor.Robot, error) {
+	unfinished := pullrobot.Mark{Group: group}.String() // this mark has no time of a secret
+	if wanted.robot == nil {
+		return s.harbor.CreatePullRobot(ctx, wanted.shortName, unfinished, wanted.projects, wanted.ofProject)
+	}
+
+	wanted.robot.LimitToPulls(wanted.projects)
+	wanted.robot.Description = unfinished
+	return wanted.robot, s.harbor.StoreRobot(ctx, wanted.robot)
+}
+
+// storeFinishedRobot enables a robot that has its secret, and stores it with mark as its description.
+func (s *Setup) storeFinishedRobot(ctx context.Context, robot *harbor.Robot, mark pullrobot.Mark) error {
 	robot.Description = mark.String()
 	robot.Enable()
 	return s.harbor.StoreRobot(ctx, robot)

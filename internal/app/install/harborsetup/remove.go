@@ -25,11 +25,12 @@ func (s *Setup) remove(ctx context.Context) (*view.HarborSetup, error) {
 		return nil, err
 	}
 
-	errs := []error{s.removeWebhooks(ctx), s.removeHookSecret()}
+	webhooksErr := s.removeWebhooks(ctx)
+	secretErr := s.removeHookSecret()
 	if ctx.Err() == nil {
 		s.noteRemainingRobots(ctx)
 	}
-	return s.result(), errors.Join(errs...)
+	return s.result(), errors.Join(webhooksErr, secretErr)
 }
 
 // removeAccount deletes the site's account. It tries the names that the account can have, and deletes the
@@ -45,24 +46,26 @@ func (s *Setup) removeAccount(ctx context.Context) error {
 		PasswordChange: unchanged,
 	}
 
-	report := &s.report.Account
+	isNamedByUser := s.opts.Robot != ""
+	hasReportedRobot := false
 	for _, name := range names {
 		acct, err := s.readAccount(ctx, name)
 		if err != nil {
 			return err
 		}
 		if acct.robot == nil {
-			continue
+			continue // Harbor has no robot of this name
 		}
 
-		isNamedByUser := s.opts.Robot != ""
 		if isNamedByUser || s.agent.owns(acct.robot) {
 			return s.deleteAccount(ctx, acct)
 		}
-		if report.Note == "" {
-			// The robot stays. The report names only the first such robot.
-			report.Name = acct.login
-			report.Note = "Other agents may use this account, so it stays. To delete it, add --robot " + name + "."
+
+		// The robot stays. The report has room for one account, so it names only the first such robot.
+		if !hasReportedRobot {
+			s.report.Account.Name = acct.login
+			s.report.Account.Note = "Other agents may use this account, so it stays. To delete it, add --robot " + name + "."
+			hasReportedRobot = true
 		}
 	}
 	return nil
@@ -72,7 +75,8 @@ func (s *Setup) removeAccount(ctx context.Context) error {
 // results in a note, since the password no longer works.
 func (s *Setup) deleteAccount(ctx context.Context, acct *account) error {
 	// Only a login shows which file has the password, so look for the file while the account still exists.
-	file, fileErr := s.findPasswordFile(ctx, acct)
+	// A failed search does not prevent the deletion.
+	file, searchErr := s.findPasswordFile(ctx, acct)
 
 	if !s.opts.DryRun {
 		if err := s.harbor.DeleteRobot(ctx, acct.robot); err != nil {
@@ -82,16 +86,28 @@ func (s *Setup) deleteAccount(ctx context.Context, acct *account) error {
 	report := &s.report.Account
 	report.Name = acct.login
 	report.Change = removed
-	report.Note = ""
+	report.Note = "" // it may be about an earlier robot that stays
 
-	if file != "" {
-		report.PasswordFile = file
-		report.PasswordChange, fileErr = s.removeFile(file)
-	}
-	if fileErr != nil {
-		s.note("Warning: the file with the account's password stays, so remove it yourself: %s", view.Clean(fileErr.Error()))
+	if searchErr != nil {
+		s.notePasswordFileStays(searchErr)
+	} else if file != "" {
+		s.removePasswordFile(file)
 	}
 	return nil
+}
+
+// removePasswordFile removes the file with the password of a deleted account, and adds the result to the report.
+func (s *Setup) removePasswordFile(file string) {
+	change, err := s.removeFile(file)
+	if err != nil {
+		s.notePasswordFileStays(err)
+	}
+	s.report.Account.PasswordFile = file
+	s.report.Account.PasswordChange = change
+}
+
+func (s *Setup) notePasswordFileStays(cause error) {
+	s.note("Warning: the file with the account's password stays, so remove it yourself: %s", view.Clean(cause.Error()))
 }
 
 // findPasswordFile returns the file with the password of an account, or "" if none is known. It finds the
@@ -110,6 +126,8 @@ func (s *Setup) findPasswordFile(ctx context.Context, acct *account) (string, er
 	if err != nil || secret == "" {
 		return "", err
 	}
+
+	// A setup stores the password in the usual file, or in a second one if the usual file has another password.
 	for _, path := range []string{s.want.passwordFile, s.otherPasswordFile()} {
 		if f := readSecret(path); f.err == nil && f.text == secret {
 			return path, nil
@@ -132,14 +150,18 @@ func (s *Setup) removeHookSecret() (err error) {
 // removeFile removes a file unless this is a dry run. It returns removed, or unchanged if the file does not
 // exist.
 func (s *Setup) removeFile(path string) (change string, err error) {
-	if _, err = os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
+	_, err = os.Lstat(path)
+	if errors.Is(err, fs.ErrNotExist) {
 		return unchanged, nil
-	}
-	if err == nil && !s.opts.DryRun {
-		err = os.Remove(path)
 	}
 	if err != nil {
 		return unchanged, err
+	}
+
+	if !s.opts.DryRun {
+		if err := os.Remove(path); err != nil {
+			return unchanged, err
+		}
 	}
 	return removed, nil
 }

@@ -51,22 +51,29 @@ func (s *Setup) removeWebhooks(ctx context.Context) error {
 		change := s.disableWebhook(ctx, p)
 		removals = append(removals, &hookRemoval{project: p, change: change})
 	}
-	ctxErr := s.deleteWebhooks(ctx, removals)
+	s.deleteWebhooks(ctx, removals)
+	s.reportRemovals(removals)
 
-	var failed []*hookRemoval
+	if err := context.Cause(ctx); err != nil {
+		return err
+	}
+	for _, r := range removals {
+		if r.err != nil {
+			return removalError(r) // the other failures are only in the report
+		}
+	}
+	return nil
+}
+
+// reportRemovals adds the result for each project to the report.
+func (s *Setup) reportRemovals(removals []*hookRemoval) {
 	for _, r := range removals {
 		result := view.HarborProject{Project: r.project.Name, Change: string(r.change)}
 		if r.err != nil {
 			result.Error = r.err.Error()
-			failed = append(failed, r)
 		}
 		s.report.Webhook.Projects = append(s.report.Webhook.Projects, result)
 	}
-
-	if ctxErr != nil || len(failed) == 0 {
-		return ctxErr
-	}
-	return removalError(failed[0])
 }
 
 // disableWebhook disables the site's webhook in a project, so that Harbor starts no more jobs for it. A
@@ -84,8 +91,8 @@ func (s *Setup) disableWebhook(ctx context.Context, p harbor.Project) harbor.Cha
 }
 
 // deleteWebhooks tries each deletion, and retries the webhooks with unfinished jobs for at most jobsTimeout.
-// The results are in removals. It returns an error only if ctx ends.
-func (s *Setup) deleteWebhooks(ctx context.Context, removals []*hookRemoval) error {
+// It gives up earlier if ctx ends. The results are in removals.
+func (s *Setup) deleteWebhooks(ctx context.Context, removals []*hookRemoval) {
 	busy := s.tryDeletions(ctx, removals)
 	if len(busy) > 0 && s.opts.Waiting != nil {
 		s.opts.Waiting(fmt.Sprintf("Harbor still has jobs for the webhook of project %s. Waiting for them, at most %.0f minutes.",
@@ -95,11 +102,10 @@ func (s *Setup) deleteWebhooks(ctx context.Context, removals []*hookRemoval) err
 	deadline := time.Now().Add(jobsTimeout)
 	for len(busy) > 0 && time.Now().Before(deadline) {
 		if err := wait.For(ctx, deletionPause); err != nil {
-			break
+			return
 		}
 		busy = s.tryDeletions(ctx, busy)
 	}
-	return context.Cause(ctx)
 }
 
 // tryDeletions tries each deletion once, and returns the removals that Harbor has refused because of
@@ -108,6 +114,7 @@ func (s *Setup) tryDeletions(ctx context.Context, removals []*hookRemoval) (busy
 	for _, r := range removals {
 		change, err := s.harbor.RemoveWebhook(ctx, r.project, s.webhook(), s.opts.DryRun)
 		r.err = err
+		// If nothing was deleted, the report must still show that the webhook was disabled.
 		if change == harbor.Removed {
 			r.change = change
 		}
