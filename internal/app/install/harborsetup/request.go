@@ -54,11 +54,11 @@ func (r *Request) Check(reg config.Registry, isFlagSet func(flag string) bool) e
 		return nil
 	}
 
-	hasAddress := reg.URL != "" && reg.URL != "embedded" && reg.URL != "none"
+	// In place of an address, reg.URL can be "none" for no registry, or "embedded" for the agent's built-in one.
 	switch {
 	case reg.URL == "none" || reg.Type == "none":
 		return usageError("--harbor-setup is not for a witness or a standby, which has no registry", "Leave the flag out.")
-	case !hasAddress:
+	case reg.URL == "" || reg.URL == "embedded":
 		return usageError("--harbor-setup needs the address of a Harbor", "Set it, as in: --registry https://harbor.example.com")
 	case reg.Type != "" && reg.Type != registry.TypeHarbor:
 		return usageError("--harbor-setup needs a Harbor, but the registry's type is "+reg.Type, "Leave out the flag or the type.")

@@ -25,6 +25,7 @@ type setting struct{ section, key, have, want string }
 
 // missingSettings compares the agent's current configuration with d, and returns the settings that differ.
 func (d desiredConfig) missingSettings(have *config.Config) []setting {
+	// d.url is in its clean form. Clean the current URL, too, so that another spelling is no difference.
 	r := have.Registry
 	if u, err := harbor.CleanURL(r.URL); err == nil {
 		r.URL = u
@@ -38,15 +39,16 @@ func (d desiredConfig) missingSettings(have *config.Config) []setting {
 		{"registry", "caFile", r.CAFile, d.caFile},
 	}
 
-	// http.listen is widened only so that Harbor can send webhooks. The web page is on the same port, and must
-	// not become readable from more places than before. So an empty pageFrom is set to "loopback".
+	needsWebhooks := d.hookURL != ""
 	changesListen := d.listen != "" && d.listen != have.HTTP.Listen
-	if d.hookURL != "" && changesListen {
+	if needsWebhooks && changesListen {
+		// The agent has listened only on loopback, and must now accept Harbor's webhooks on all addresses. That
+		// would expose the web page on the same port, since an empty pageFrom means "anywhere".
 		all = append(all,
 			setting{"http", "listen", have.HTTP.Listen, d.listen},
 			setting{"http", "pageFrom", have.HTTP.PageFrom, cmp.Or(have.HTTP.PageFrom, "loopback")})
 	}
-	if d.hookURL != "" {
+	if needsWebhooks {
 		all = append(all,
 			setting{"webhook", "url", have.Webhook.URL, d.hookURL},
 			setting{"webhook", "secretFile", have.Webhook.SecretFile, d.hookSecretFile})
@@ -82,15 +84,8 @@ func (a agent) editConfig(settings []setting) (text string, removed []string, er
 	text = string(decoded)
 
 	if a.config.Registry.Type == "embedded" {
-		for _, key := range embeddedKeys {
-			before := text
-			const removeKey = ""
-			if text, err = yamledit.Set(text, "registry", key, removeKey); err != nil {
-				return "", nil, err
-			}
-			if text != before {
-				removed = append(removed, "registry."+key)
-			}
+		if text, removed, err = removeEmbeddedKeys(text); err != nil {
+			return "", nil, err
 		}
 	}
 
@@ -98,6 +93,21 @@ func (a agent) editConfig(settings []setting) (text string, removed []string, er
 		if text, err = yamledit.Set(text, x.section, x.key, x.want); err != nil {
 			return "", nil, err
 		}
+	}
+	return text, removed, nil
+}
+
+// removeEmbeddedKeys returns the text of a configuration without embeddedKeys, and the keys that it has removed.
+func removeEmbeddedKeys(text string) (_ string, removed []string, _ error) {
+	for _, key := range embeddedKeys {
+		edited, err := yamledit.Set(text, "registry", key, "") // an empty value removes the key
+		if err != nil {
+			return "", nil, err
+		}
+		if edited != text {
+			removed = append(removed, "registry."+key)
+		}
+		text = edited
 	}
 	return text, removed, nil
 }
@@ -110,15 +120,11 @@ func (s *Setup) writeConfig(settings []setting) error {
 	}
 
 	text, removed, err := s.agent.editConfig(settings)
-	if err == nil {
-		_, err = config.Parse(s.agent.file, []byte(text), s.opts.Env)
-	}
 	if err != nil {
-		return &advice.Error{
-			What: fmt.Sprintf("%s was not changed: %v", s.agent.file, err),
-			Hint: "Set these lines yourself.",
-			Err:  err,
-		}
+		return editError(s.agent.file, err)
+	}
+	if _, err := config.Parse(s.agent.file, []byte(text), s.opts.Env); err != nil {
+		return editError(s.agent.file, err)
 	}
 
 	// Replace the file that a symbolic link points to, and not the link.
@@ -137,4 +143,14 @@ func (s *Setup) writeConfig(settings []setting) error {
 	s.report.Written = true
 	s.report.Removed = removed
 	return nil
+}
+
+// editError returns the error for a configuration that can't be edited. Its hint refers to the missing settings,
+// which the report lists.
+func editError(file string, cause error) error {
+	return &advice.Error{
+		What: fmt.Sprintf("%s was not changed: %v", file, cause),
+		Hint: "Set these lines yourself.",
+		Err:  cause,
+	}
 }

@@ -145,36 +145,36 @@ func New(opts Options) (*Setup, error) {
 	s := &Setup{opts: opts, agent: a}
 	if s.agent.isConfigured() {
 		s.systemd = opts.FindService(filepath.Dir(s.agent.file))
-	} else if opts.NeedConfig || opts.Write {
-		return nil, &advice.Error{
-			What: s.agent.file + " does not exist",
-			Hint: "Name the agent's configuration with --config. " +
-				"Without --config and --write, the command prints what to set elsewhere.",
-		}
 	}
-	if opts.FollowPrivate && s.agent.isConfigured() && s.agent.config.Headquarters() {
-		return nil, &advice.Error{
-			What:  "--follow-private is for a Harbor below headquarters",
-			Usage: true,
-			Hint:  "fanout never changes which projects are private at headquarters. Leave the flag out here.",
-		}
+	if err := opts.checkAgainst(s.agent); err != nil {
+		return nil, err
 	}
-
 	if s.want, err = desiredConfigOf(opts, url, s.agent); err != nil {
 		return nil, err
 	}
-	if opts.Site != "" && opts.Site != s.agent.config.Site {
-		// The user removes another site. Replace the data of the local agent by that site's name, so that the
-		// removal can't touch the local agent's account, webhooks or files.
-		s.agent = agent{file: s.agent.file, config: &config.Config{Site: opts.Site}}
-		s.want = desiredConfig{url: url, caFile: s.want.caFile}
-		s.systemd = nil
-	}
 
+	removesOtherSite := opts.Site != "" && opts.Site != s.agent.config.Site
+	if removesOtherSite {
+		s.switchToSite(opts.Site)
+	}
+	s.startReport()
+	return s, nil
+}
+
+// switchToSite replaces the data of the local agent by the name of another site, so that the removal of that site
+// can't touch the local agent's account, webhooks or files. Only the way to reach Harbor stays.
+func (s *Setup) switchToSite(site string) {
+	s.agent = agent{file: s.agent.file, config: &config.Config{Site: site}}
+	s.want = desiredConfig{url: s.want.url, caFile: s.want.caFile}
+	s.systemd = nil
+}
+
+// startReport fills in the parts of the report that are known before the first step.
+func (s *Setup) startReport() {
 	s.report = view.HarborSetup{
 		SchemaVersion: view.SchemaVersion,
-		DryRun:        opts.DryRun,
-		Deleted:       opts.Remove,
+		DryRun:        s.opts.DryRun,
+		Deleted:       s.opts.Remove,
 		Config:        s.agent.file,
 		ConfigMissing: !s.agent.isConfigured(),
 	}
@@ -188,7 +188,6 @@ func New(opts Options) (*Setup, error) {
 			Projects:   []view.HarborProject{},
 		}
 	}
-	return s, nil
 }
 
 // harborURL returns the address that the user has given, or else that of the agent's Harbor.
@@ -224,43 +223,35 @@ func (o Options) checkSite() error {
 	return nil
 }
 
+// checkAgainst returns an error if the options do not suit the agent's configuration, or need a missing one.
+func (o Options) checkAgainst(a agent) error {
+	needsConfig := o.NeedConfig || o.Write
+	if needsConfig && !a.isConfigured() {
+		return &advice.Error{
+			What: a.file + " does not exist",
+			Hint: "Name the agent's configuration with --config. " +
+				"Without --config and --write, the command prints what to set elsewhere.",
+		}
+	}
+	if o.FollowPrivate && a.isConfigured() && a.config.Headquarters() {
+		return &advice.Error{
+			What:  "--follow-private is for a Harbor below headquarters",
+			Usage: true,
+			Hint:  "fanout never changes which projects are private at headquarters. Leave the flag out here.",
+		}
+	}
+	return nil
+}
+
 // desiredConfigOf returns the desired configuration for the Harbor at url. The options come first, then the
 // values in the agent's configuration, and then defaults. It leaves username empty, since the account is not
 // known yet.
 func desiredConfigOf(opts Options, url string, a agent) (want desiredConfig, err error) {
-	have := a.config
-	dir := filepath.Dir(a.file)
-	passwordFile := have.Registry.PasswordFile
-	hookSecretFile := have.Webhook.SecretFile
-	if opts.SecretsDir != "" {
-		// The user's directory overrides the files that the configuration names.
-		dir = opts.SecretsDir
-		passwordFile = ""
-		hookSecretFile = ""
-	}
+	want = desiredConfig{url: url, caFile: cmp.Or(opts.CAFile, a.config.Registry.CAFile)}
+	want.passwordFile, want.hookSecretFile = desiredSecretFiles(opts, a)
 
-	want = desiredConfig{
-		url:            url,
-		caFile:         cmp.Or(opts.CAFile, have.Registry.CAFile),
-		hookURL:        opts.Webhook,
-		passwordFile:   cmp.Or(opts.PasswordFile, passwordFile, filepath.Join(dir, "registry-password")),
-		hookSecretFile: cmp.Or(hookSecretFile, filepath.Join(dir, "webhook-secret")),
-	}
-
-	// Headquarters needs webhooks, even if the user has named no address for them.
-	if a.isConfigured() && have.Headquarters() {
-		want.hookURL = cmp.Or(want.hookURL, have.Webhook.URL)
-		if want.hookURL == "" {
-			want.hookURL = hookAddress(have, url)
-			want.listen = listenValueForHook(have, want.hookURL)
-		}
-		if want.hookURL == "" && !opts.Remove {
-			return want, &advice.Error{
-				What:  "Harbor can't reach this agent at " + have.Fabric.Advertise,
-				Hint:  "Set --webhook to an address that it can reach.",
-				Usage: true,
-			}
-		}
+	if want.hookURL, want.listen, err = desiredHookURL(opts, url, a); err != nil {
+		return want, err
 	}
 	if want.hookURL != "" && !strings.HasSuffix(want.hookURL, harbor.HookPath) {
 		return want, &advice.Error{
@@ -270,7 +261,49 @@ func desiredConfigOf(opts Options, url string, a agent) (want desiredConfig, err
 		}
 	}
 
-	return want, files.Abs(&want.passwordFile, &want.caFile, &want.hookSecretFile)
+	err = files.Abs(&want.passwordFile, &want.caFile, &want.hookSecretFile)
+	return want, err
+}
+
+// desiredSecretFiles returns the files for the secret of the account and for that of the webhooks.
+func desiredSecretFiles(opts Options, a agent) (passwordFile, hookSecretFile string) {
+	dir := cmp.Or(opts.SecretsDir, filepath.Dir(a.file))
+	passwordFile = filepath.Join(dir, "registry-password")
+	hookSecretFile = filepath.Join(dir, "webhook-secret")
+
+	// The files that the configuration names stay, unless the user has chosen a directory.
+	if opts.SecretsDir == "" {
+		passwordFile = cmp.Or(a.config.Registry.PasswordFile, passwordFile)
+		hookSecretFile = cmp.Or(a.config.Webhook.SecretFile, hookSecretFile)
+	}
+	return cmp.Or(opts.PasswordFile, passwordFile), hookSecretFile
+}
+
+// desiredHookURL returns the address to which the Harbor at url should send webhooks, or "" for no webhooks. If it
+// has to derive that address, it also returns the value that http.listen needs for it.
+func desiredHookURL(opts Options, url string, a agent) (hookURL, listen string, _ error) {
+	if opts.Webhook != "" {
+		return opts.Webhook, "", nil
+	}
+
+	// Only headquarters needs webhooks even if the user has named no address for them.
+	have := a.config
+	if !a.isConfigured() || !have.Headquarters() {
+		return "", "", nil
+	}
+	if have.Webhook.URL != "" {
+		return have.Webhook.URL, "", nil
+	}
+
+	hookURL = hookAddress(have, url)
+	if hookURL == "" && !opts.Remove { // a removal also finds the webhooks by their name
+		return "", "", &advice.Error{
+			What:  "Harbor can't reach this agent at " + have.Fabric.Advertise,
+			Hint:  "Set --webhook to an address that it can reach.",
+			Usage: true,
+		}
+	}
+	return hookURL, listenValueForHook(have, hookURL), nil
 }
 
 // URL returns the address of the Harbor.
@@ -306,13 +339,13 @@ func (s *Setup) Run(ctx context.Context, h Harbor, fabric Fabric) (report *view.
 	pullsErr := s.setUpPullRobots(ctx)
 	s.wakeAgent(acct) // a running agent now reads its rights and the robots again
 	s.setUpProjects(ctx)
-	err = s.connectAgent(ctx)
-	if pullsErr != nil {
-		err = errors.Join(pullsErr, err)
-	}
+	connectErr := s.connectAgent(ctx)
 
 	s.report.Settings = formatSettings(s.want.missingSettings(s.agent.config))
-	return s.result(), err
+	if pullsErr != nil {
+		return s.result(), errors.Join(pullsErr, connectErr)
+	}
+	return s.result(), connectErr
 }
 
 // result returns the report. It sets report.Changed if the account, a secret, a webhook, a robot or the
@@ -358,9 +391,9 @@ func (s *Setup) connectAgent(ctx context.Context) (err error) {
 		return err
 	}
 
-	webhookFailure, err := s.setUpWebhooks(ctx, projects, hook)
-	if err != nil {
-		return err
+	projectErr, ctxErr := s.setUpWebhooks(ctx, projects, hook)
+	if ctxErr != nil {
+		return ctxErr
 	}
 
 	if s.opts.Write && !s.opts.DryRun {
@@ -368,7 +401,7 @@ func (s *Setup) connectAgent(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	return webhookFailure
+	return projectErr
 }
 
 // adoptFiles copies the secrets and the CA file into the directory of the configuration if the agent's service

@@ -21,37 +21,16 @@ func (s *Setup) webhook() harbor.Webhook {
 	return harbor.Webhook{Name: harbor.WebhookName(s.agent.config.Site), Address: s.want.hookURL}
 }
 
-// setUpHookSecret returns the secret that Harbor sends with each webhook. It keeps a secret that is already in
-// use, because the agents at the webhook's address accept no other one.
-//
-// It reads two files, which are usually the same:
-//   - agentFile is the file that the configuration names now.
-//   - wantedFile is the file that the configuration should name after the setup. If wantedFile is missing or
-//     empty, the secret is stored there. If it has a different secret, that is an error.
+// setUpHookSecret returns the secret that Harbor sends with each webhook, and stores it in the file that the
+// configuration should name after the setup. It returns an error if that file already has a different secret.
 func (s *Setup) setUpHookSecret(ctx context.Context, projects []harbor.Project) (string, error) {
 	wantedFile := readSecret(s.want.hookSecretFile)
 	if wantedFile.err != nil {
 		return "", wantedFile.err
 	}
-
-	var agentFile secretFile
-	if path := s.agent.config.Webhook.SecretFile; path != "" {
-		agentFile = readSecret(path)
-	}
-	// A file that this user may not read does not stop the setup, since Harbor may have the secret, too.
-	if agentFile.err != nil && !errors.Is(agentFile.err, fs.ErrPermission) {
-		return "", agentFile.err
-	}
-
-	// If no file has the secret, or the agent's file can't be read, prefer the secret of the existing webhooks
-	// in Harbor. Create a new secret only if none is found.
-	secret := cmp.Or(agentFile.text, wantedFile.text)
-	if secret == "" || agentFile.err != nil {
-		inHarbor, err := s.harbor.WebhookSecret(ctx, projects, s.want.hookURL)
-		if err != nil {
-			return "", err
-		}
-		secret = cmp.Or(inHarbor, secret, rand.Text())
+	secret, err := s.chooseHookSecret(ctx, projects, wantedFile)
+	if err != nil {
+		return "", err
 	}
 
 	isMissing := wantedFile.text == ""
@@ -72,9 +51,35 @@ func (s *Setup) setUpHookSecret(ctx context.Context, projects []harbor.Project) 
 	return secret, nil
 }
 
+// chooseHookSecret returns the secret that is already in use, because the agents at the webhook's address accept
+// no other one. It creates a secret only if neither a file nor Harbor has one.
+func (s *Setup) chooseHookSecret(ctx context.Context, projects []harbor.Project, wantedFile secretFile) (string, error) {
+	// agentFile is the file that the configuration names now. It is usually the same as wantedFile.
+	var agentFile secretFile
+	if path := s.agent.config.Webhook.SecretFile; path != "" {
+		agentFile = readSecret(path)
+	}
+	inFiles := cmp.Or(agentFile.text, wantedFile.text)
+
+	switch {
+	case errors.Is(agentFile.err, fs.ErrPermission):
+		// This user may not read the agent's secret, but the existing webhooks in Harbor may have it, too.
+	case agentFile.err != nil:
+		return "", agentFile.err
+	case inFiles != "":
+		return inFiles, nil
+	}
+
+	inHarbor, err := s.harbor.WebhookSecret(ctx, projects, s.want.hookURL)
+	if err != nil {
+		return "", err
+	}
+	return cmp.Or(inHarbor, inFiles, rand.Text()), nil
+}
+
 // setUpWebhooks gives each project the webhook. A failure in one project does not stop the others, and the
-// first such failure is returned as firstFailure. err is only set if ctx has ended.
-func (s *Setup) setUpWebhooks(ctx context.Context, projects []harbor.Project, hook harbor.Webhook) (firstFailure, err error) {
+// first such failure is returned as projectErr. If ctx ends, setUpWebhooks stops, and returns only ctxErr.
+func (s *Setup) setUpWebhooks(ctx context.Context, projects []harbor.Project, hook harbor.Webhook) (projectErr, ctxErr error) {
 	for _, p := range projects {
 		change, err := s.harbor.EnsureWebhook(ctx, p, hook, s.opts.DryRun)
 		result := view.HarborProject{Project: p.Name, Change: string(change)}
@@ -83,7 +88,9 @@ func (s *Setup) setUpWebhooks(ctx context.Context, projects []harbor.Project, ho
 				return nil, context.Cause(ctx)
 			}
 			result.Error = err.Error()
-			firstFailure = cmp.Or(firstFailure, webhookError(p, err))
+			if projectErr == nil {
+				projectErr = webhookError(p, err)
+			}
 		}
 		s.report.Webhook.Projects = append(s.report.Webhook.Projects, result)
 	}
@@ -92,7 +99,7 @@ func (s *Setup) setUpWebhooks(ctx context.Context, projects []harbor.Project, ho
 		s.note("Warning: if Harbor runs in containers, it can't reach %s, and pushes wait for the next sweep. "+
 			"Set --webhook to an address of this machine that it can reach.", hook.Address)
 	}
-	return firstFailure, nil
+	return projectErr, nil
 }
 
 // webhookError returns the error for a webhook that could not be set up in a project, with a hint for the
@@ -111,14 +118,7 @@ func webhookError(p harbor.Project, err error) error {
 func hookAddress(cfg *config.Config, harborURL string) string {
 	listenHost, port, _ := net.SplitHostPort(cfg.HTTP.Listen)
 	host := reachableHost(listenHost, cfg.Fabric.Advertise)
-
-	// If http.hosts applies to webhooks, the agent refuses all other DNS names, so use the first listed name.
-	names := cfg.HTTP.Hosts.List()
-	restrictsNames := len(names) > 0 && !cfg.HTTP.HostsOnlyForPage
-	isDNSName := net.ParseIP(host) == nil && !isLoopbackHost(host)
-	if restrictsNames && isDNSName {
-		host = names[0]
-	}
+	host = acceptedHost(cfg, host)
 
 	if isLoopbackHost(host) {
 		if !isLoopbackURL(harborURL) {
@@ -137,8 +137,9 @@ func hookAddress(cfg *config.Config, harborURL string) string {
 	return scheme + "://" + net.JoinHostPort(host, port) + harbor.HookPath
 }
 
-// reachableHost returns listenHost, unless that is a wildcard or loopback. Then it returns the host of advertise,
-// at which other agents reach the agent. A Harbor on this machine also needs that host, as it runs in containers.
+// reachableHost returns the host at which Harbor can connect to an agent that listens on listenHost. A wildcard
+// names no host, and even a Harbor on this machine can't reach loopback from its containers. In both cases, the
+// result is the host of advertise, the address at which other agents reach the agent.
 func reachableHost(listenHost, advertise string) string {
 	isWildcard := listenHost == "" || net.ParseIP(listenHost).IsUnspecified()
 	if !isWildcard && !isLoopbackHost(listenHost) {
@@ -147,6 +148,19 @@ func reachableHost(listenHost, advertise string) string {
 
 	host, _, _ := net.SplitHostPort(advertise)
 	return host
+}
+
+// acceptedHost returns a host under which the agent accepts webhooks. If http.hosts restricts the DNS names under
+// which the agent answers, a DNS name is replaced by the first one in that list.
+func acceptedHost(cfg *config.Config, host string) string {
+	listed := cfg.HTTP.Hosts.List()
+	if len(listed) == 0 || cfg.HTTP.HostsOnlyForPage {
+		return host // webhooks may use any name
+	}
+	if net.ParseIP(host) != nil || isLoopbackHost(host) {
+		return host // IP addresses and localhost are always accepted
+	}
+	return listed[0]
 }
 
 // listenValueForHook returns the value that http.listen needs, so that the agent can be reached at the URL hook.

@@ -38,17 +38,7 @@ func (p *Pod) Load() (*config.Config, error) {
 		return nil, err
 	}
 
-	isEmbedded := getValue(chart, "registry.type") == "embedded"
-	for _, key := range volumeKeys {
-		// The registry's keys on the volume apply only to the embedded registry.
-		if strings.HasPrefix(key, "registry.") && !isEmbedded {
-			continue
-		}
-		if value := getValue(volume, key); value != nil && getValue(chart, key) == nil {
-			setValue(chart, key, value)
-		}
-	}
-
+	addVolumeKeys(chart, volume)
 	text, err := yaml.Marshal(chart)
 	if err != nil {
 		return nil, err
@@ -62,6 +52,20 @@ func (p *Pod) Load() (*config.Config, error) {
 			"group %s; correct the values, or delete the volume", volume["site"], volume["group"], cfg.Site, cfg.Group)
 	}
 	return cfg, nil
+}
+
+// addVolumeKeys copies from volume to chart those volumeKeys that chart does not set.
+func addVolumeKeys(chart, volume mapping) {
+	isEmbedded := getValue(chart, "registry.type") == "embedded"
+	for _, key := range volumeKeys {
+		// The registry's keys on the volume apply only to the embedded registry.
+		if strings.HasPrefix(key, "registry.") && !isEmbedded {
+			continue
+		}
+		if value := getValue(volume, key); value != nil && getValue(chart, key) == nil {
+			setValue(chart, key, value)
+		}
+	}
 }
 
 // PublishesExisting reports whether the chart's values let the agent publish the images that its registry

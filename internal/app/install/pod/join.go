@@ -37,11 +37,8 @@ type Joiner struct {
 	Logger *slog.Logger
 }
 
-// Run blocks until the pod is a site, and then returns nil. Meanwhile it tries to join, and logs what it is
-// waiting for. A pod also becomes a site when "fanoutctl init" or "fanoutctl restore" writes its files. If the
-// pod is a site from the start, Run only tries a new token, if there is one.
-//
-// Run returns an error if ctx ends, or if the release can't be read.
+// Run blocks until the pod is a site, and then returns nil. If the pod is a site from the start, Run only tries
+// a new token, if there is one. It returns an error if ctx ends, or if the release can't be read.
 func (j *Joiner) Run(ctx context.Context) error {
 	release, err := j.Release()
 	if err != nil {
@@ -51,38 +48,51 @@ func (j *Joiner) Run(ctx context.Context) error {
 		j.rejoin(ctx, release)
 		return ctx.Err()
 	}
+	return j.joinUntilSite(ctx, release)
+}
 
+// joinUntilSite tries to join until the pod is a site, and logs what it is waiting for. The pod also becomes a
+// site without joining, when "fanoutctl init" or "fanoutctl restore" writes its files.
+func (j *Joiner) joinUntilSite(ctx context.Context, release *Release) error {
 	var (
-		failedRelease *Release // the release that the last failed attempt has used
-		retryAt       time.Time
-		lastLogged    string
+		failed       failedAttempt // the zero value makes the first attempt due
+		loggedReason string        // the same reason is not logged twice in a row
 	)
 	for !j.IsSite() {
-		// A changed release, which may have a new token, is tried at once.
-		hasReleaseChanged := !reflect.DeepEqual(release, failedRelease)
-		if hasReleaseChanged || time.Now().After(retryAt) {
+		if failed.isRetryDue(release) {
 			err := j.join(ctx, release)
 			if err == nil {
 				return nil
 			}
+			failed = failedAttempt{release: release, retryAt: time.Now().Add(retryPause(err))}
 
-			failedRelease = release
-			retryAt = time.Now().Add(retryPause(err))
-
-			if err.Error() != lastLogged && ctx.Err() == nil {
-				lastLogged = err.Error()
-				j.Logger.Warn("this pod is not a site yet, and waits", "reason", lastLogged, "to_do", j.advice(release, err))
+			if reason := err.Error(); reason != loggedReason && ctx.Err() == nil {
+				j.Logger.Warn("this pod is not a site yet, and waits", "reason", reason, "to_do", j.advice(release, err))
+				loggedReason = reason
 			}
 		}
 
 		if err := wait.For(ctx, pollInterval); err != nil {
 			return err
 		}
-		if release, err = j.Release(); err != nil {
+		current, err := j.Release()
+		if err != nil {
 			return err
 		}
+		release = current
 	}
 	return nil
+}
+
+// failedAttempt describes the last attempt to join.
+type failedAttempt struct {
+	release *Release // the release that the attempt has used
+	retryAt time.Time
+}
+
+// isRetryDue reports whether to try again now. A changed release may have a new token, so it is tried at once.
+func (f failedAttempt) isRetryDue(current *Release) bool {
+	return !reflect.DeepEqual(current, f.release) || time.Now().After(f.retryAt)
 }
 
 // retryPause returns how long to wait after an attempt to join has failed with err.
@@ -140,21 +150,24 @@ func (j *Joiner) join(ctx context.Context, release *Release) error {
 // pod would wait forever for the members in it. The registry keeps its images.
 func (j *Joiner) dropOldLog() error {
 	members, err := tree.MembersIn(j.DataDir)
-	if err != nil || len(members) < 2 {
-		// Keep the log in both cases. The agent repairs a log that can't be read, and a group with one member
-		// continues with its own log.
-		return nil
+	if err != nil {
+		return nil // the agent repairs a log that can't be read
+	}
+	if len(members) < 2 {
+		return nil // the log names no other member to wait for
 	}
 
 	j.Logger.Info("this pod starts with an empty raft log, and keeps its images")
 	// startedFile shows that the agent has run before. Remove it, or the agent would report the empty data
 	// directory as lost data.
 	startedFile := filepath.Join(j.Dir, "started-"+j.Name)
-	// The peers file has the known addresses of the old members. The log is removed last, so that the next call
-	// still finds it after a crash, and repeats these steps.
+	// peersFile has the known addresses of the old members.
+	peersFile := filepath.Join(j.Dir, "peers-"+j.Name+".json")
+
+	// The log is removed last, so that the next call still finds it after a crash, and repeats these steps.
 	return errors.Join(
 		os.RemoveAll(startedFile),
-		os.RemoveAll(filepath.Join(j.Dir, "peers-"+j.Name+".json")),
+		os.RemoveAll(peersFile),
 		os.RemoveAll(filepath.Join(j.DataDir, "store")),
 		os.RemoveAll(filepath.Join(j.DataDir, "raft")),
 	)
@@ -166,7 +179,8 @@ func (j *Joiner) dropOldLog() error {
 func (j *Joiner) rejoin(ctx context.Context, release *Release) {
 	// If the file can't be read, the token counts as new.
 	usedTokenID, _ := os.ReadFile(filepath.Join(j.Dir, usedTokenFile))
-	if release.Tokens[j.Name] == "" || string(usedTokenID) == j.tokenID(release) {
+	hasNewToken := release.Tokens[j.Name] != "" && j.tokenID(release) != string(usedTokenID)
+	if !hasNewToken {
 		return
 	}
 
