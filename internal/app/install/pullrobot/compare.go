@@ -44,14 +44,16 @@ func (h Harbor) Robot(name string) *harbor.Robot {
 // ProjectNames returns the sorted names of the projects, without proxy caches.
 func (h Harbor) ProjectNames() (names []string) {
 	for _, p := range h.Projects {
-		// Only a proxy cache has an upstream registry, so 0 means an ordinary project.
-		if p.Upstream == 0 {
+		if !isProxyCache(p) {
 			names = append(names, p.Name)
 		}
 	}
 	slices.Sort(names)
 	return names
 }
+
+// isProxyCache reports whether a project only caches the images of an upstream registry.
+func isProxyCache(p harbor.ProjectDetails) bool { return p.Upstream != 0 }
 
 // robotNamePattern matches the login of a robot after Harbor's prefix: "name" or "project+name". It captures
 // the project, if there is one, and the name.
@@ -68,14 +70,17 @@ func (h Harbor) SplitName(login string) (owner, short string, ok bool) {
 	return parts[1], parts[2], true
 }
 
-// IsOriginal reports whether a robot was made by hand at headquarters, the group without a parent. Such a robot
-// belongs to the pull account of the same name, even if that account is not valid at headquarters. r may be nil.
+// isHeadquarters reports whether the site is at headquarters, the group without a parent.
+func (s Site) isHeadquarters() bool { return grouppath.Parent(s.Group) == "" }
+
+// IsOriginal reports whether a robot was made by hand at headquarters. Such a robot belongs to the pull account
+// of the same name, even if that account is not valid at headquarters. r may be nil.
 func (s Site) IsOriginal(r *harbor.Robot) bool {
 	if r == nil {
 		return false
 	}
 	_, marked := MarkOf(r)
-	return !marked && grouppath.Parent(s.Group) == ""
+	return !marked && s.isHeadquarters()
 }
 
 // Wanted returns the names of the accounts that should and can have a robot in a Harbor.
@@ -138,24 +143,22 @@ func (s Site) Compare(h Harbor) (found []problem.Robot) {
 	return found
 }
 
-// stateWithoutRobot returns the state of an account that has no robot in h:
-//   - RobotNotVisible if a robot that matters may exist, but the caller is not permitted to list it;
-//   - RobotMissing if the account should have a robot;
-//   - RobotImpossible if no robot can represent the account;
-//   - "" if the account needs no robot.
+// stateWithoutRobot returns the state of an account that has no robot in h, or "" if the account needs none.
 func (s Site) stateWithoutRobot(name string, h Harbor) problem.RobotState {
-	// A robot matters in three cases: the account is revoked (nil), so its robot must not work; the account
-	// should have a robot; or this is headquarters, where the account may have an original.
 	account := s.Account(name)
 	projects, exact := s.expectedProjects(account, h)
+	needsRobot := len(projects) > 0
+
+	// A hidden robot matters if it should exist, if it must no longer work, or if it may be an original.
 	_, _, validName := h.SplitName(name)
-	mayHaveOriginal := grouppath.Parent(s.Group) == ""
-	robotMatters := account == nil || len(projects) > 0 || mayHaveOriginal
+	mayHaveHiddenRobot := validName && slices.Contains(h.Hidden, name)
+	isRevoked := account == nil
+	robotMatters := needsRobot || isRevoked || s.isHeadquarters()
 
 	switch {
-	case validName && robotMatters && slices.Contains(h.Hidden, name):
+	case mayHaveHiddenRobot && robotMatters:
 		return problem.RobotNotVisible
-	case len(projects) > 0:
+	case needsRobot:
 		return problem.RobotMissing
 	case !exact:
 		return problem.RobotImpossible
@@ -166,21 +169,17 @@ func (s Site) stateWithoutRobot(name string, h Harbor) problem.RobotState {
 // compareRobot returns how a robot differs from the pull account of the same name, or "" if they agree. For
 // the state RobotTooNarrow, it also returns a project that the robot lacks.
 func (s Site) compareRobot(robot *harbor.Robot, h Harbor) (_ problem.RobotState, missingProject string) {
-	account := s.Account(robot.Name) // nil if the account is revoked
-	_, marked := MarkOf(robot)
-
-	// If the account is revoked or is not valid here, the only question is whether the robot still works
-	// although it must not.
-	validHere := pull.ValidAt(account, s.Group)
-	isAccountsOriginal := account != nil && s.IsOriginal(robot)
-	standsForAccount := validHere || isAccountsOriginal
-	if !standsForAccount {
-		if robot.Usable() && s.EndReason(robot) != "" {
+	account := s.Account(robot.Name)
+	if !s.represents(robot, account) {
+		// The only question is whether the robot still works although it must not.
+		mustNotWork := s.EndReason(robot) != ""
+		if mustNotWork && robot.Usable() {
 			return problem.RobotRevoked, ""
 		}
 		return "", ""
 	}
 
+	_, marked := MarkOf(robot)
 	secretState := s.secretState(robot, account)
 	switch {
 	case marked && RecordedSecret(robot).IsZero():
@@ -189,25 +188,39 @@ func (s Site) compareRobot(robot *harbor.Robot, h Harbor) (_ problem.RobotState,
 	case !robot.Usable():
 		return unusableRobotState(secretState), ""
 	case secretState == problem.RobotSecretRevoked:
-		return secretState, ""
-	case validHere && s.IsTooWide(robot):
+		return problem.RobotSecretRevoked, ""
+	case pull.ValidAt(account, s.Group) && s.IsTooWide(robot):
 		return problem.RobotTooWide, ""
 	}
 
-	// A project that the robot lacks is only reported if somebody can add it: either "harbor setup", or the
-	// person who maintains an original.
-	lackedProject := s.missingProject(robot, account, h)
-	expected, exact := s.expectedProjects(account, h)
-	setupCanAdd := exact || slices.Contains(expected, lackedProject)
-	canBeExtended := setupCanAdd || s.IsOriginal(robot)
-
-	switch {
-	case lackedProject != "" && canBeExtended:
-		return problem.RobotTooNarrow, lackedProject
-	case marked && !exact:
+	// A missing project is only reported if somebody can add it.
+	missingProject = s.missingProject(robot, account, h)
+	if missingProject != "" && s.canGetProject(robot, account, missingProject, h) {
+		return problem.RobotTooNarrow, missingProject
+	}
+	if _, exact := s.expectedProjects(account, h); marked && !exact {
 		return problem.RobotImpossible, ""
 	}
-	return secretState, ""
+	return secretState, "" // the secret is valid, or not verified
+}
+
+// represents reports whether a robot is meant to work for an account at this site. account is nil if it is
+// revoked.
+func (s Site) represents(robot *harbor.Robot, account *catalogv1.PullAccount) bool {
+	if account == nil {
+		return false
+	}
+	return pull.ValidAt(account, s.Group) || s.IsOriginal(robot)
+}
+
+// canGetProject reports whether somebody can give a robot a project that its account allows.
+func (s Site) canGetProject(robot *harbor.Robot, account *catalogv1.PullAccount, project string, h Harbor) bool {
+	if s.IsOriginal(robot) {
+		return true // the person who maintains the robot can add any project
+	}
+	// "harbor setup" adds the expected projects. If those are exact, they are all that the account allows.
+	expected, exact := s.expectedProjects(account, h)
+	return exact || slices.Contains(expected, project)
 }
 
 // unusableRobotState returns the state of a robot that does not work, given the state of its secret.
@@ -223,15 +236,17 @@ func unusableRobotState(secretState problem.RobotState) problem.RobotState {
 // RobotSecretRevoked, or RobotSecretNotVerified if the robot's secret is unknown.
 func (s Site) secretState(r *harbor.Robot, a *catalogv1.PullAccount) problem.RobotState {
 	recorded := RecordedSecret(r)
-	until, hasRevoked := s.RevokedUntil[r.Name]
-	// until is the creation time of the account's newest revoked secret. A robot that has not changed since
-	// then can't have a later secret, so its secret counts as revoked.
-	predatesRevoked := hasRevoked && !r.Updated.After(until.AsTime())
-
-	switch {
-	case hasSecret(a, recorded):
+	if hasSecret(a, recorded) {
 		return ""
-	case !recorded.IsZero(), predatesRevoked:
+	}
+	if !recorded.IsZero() {
+		return problem.RobotSecretRevoked // the account no longer has the recorded secret
+	}
+
+	// No secret is recorded. But a robot that has not changed since the account's newest revoked secret was
+	// created can't have a later one.
+	newestRevoked, hasRevoked := s.RevokedUntil[r.Name]
+	if hasRevoked && !r.Updated.After(newestRevoked.AsTime()) {
 		return problem.RobotSecretRevoked
 	}
 	return problem.RobotSecretNotVerified
@@ -246,8 +261,10 @@ func (s Site) missingProject(r *harbor.Robot, a *catalogv1.PullAccount, h Harbor
 	}
 
 	for _, p := range h.Projects {
-		needsRight := p.Metadata.Public != "true" && p.Upstream == 0 && p.Name != s.Layout.localProject(ownProject)
-		if needsRight && !slices.Contains(pullable, p.Name) && s.Layout.Allows(a, p.Name) {
+		if p.Metadata.Public == "true" || isProxyCache(p) || p.Name == s.Layout.localProject(ownProject) {
+			continue
+		}
+		if s.Layout.Allows(a, p.Name) && !slices.Contains(pullable, p.Name) {
 			return p.Name
 		}
 	}

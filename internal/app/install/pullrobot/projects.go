@@ -54,32 +54,49 @@ func (l Layout) localProject(project string) string {
 	return projectOf(l.names.Name(project + "/image"))
 }
 
-// sourcesOf returns the projects of headquarters whose images are in a local project. If the local project has
-// no images yet, sourcesOf predicts its sources. The candidates are the projects that the account names, and
-// the project with the same name. A candidate is a source if registry.names maps it to the local project.
-func (l Layout) sourcesOf(a *catalogv1.PullAccount, project string) []string {
-	if sources := l.sources[project]; len(sources) > 0 {
-		return sources
+// sourcesOf returns the projects of headquarters whose images are in a local project, or are expected there.
+func (l Layout) sourcesOf(a *catalogv1.PullAccount, local string) (sources []string) {
+	if known := l.sources[local]; len(known) > 0 {
+		return known
 	}
-	candidates := append(namedProjects(a), project)
-	return slices.DeleteFunc(candidates, func(p string) bool { return l.localProject(p) != project })
+
+	// The local project has no images yet, and the rules map names in one direction only. So try the likely
+	// sources: the projects that the account names, and the project with the same name.
+	for _, candidate := range append(namedProjects(a), local) {
+		if l.localProject(candidate) == local {
+			sources = append(sources, candidate)
+		}
+	}
+	return sources
 }
 
-// Allows reports whether an account may pull every repository of a local project. project may be
+// Allows reports whether an account may pull every repository of a local project. local may be
 // harbor.AllProjects.
-func (l Layout) Allows(a *catalogv1.PullAccount, project string) bool {
+func (l Layout) Allows(a *catalogv1.PullAccount, local string) bool {
 	whole, _ := wholeProjects(a)
 	allowsEverything := slices.Contains(whole, "*")
 	if allowsEverything {
 		return true
 	}
-	if project == harbor.AllProjects {
+	if local == harbor.AllProjects {
 		return false
 	}
 
-	sources := l.sourcesOf(a, project)
-	isForbidden := func(p string) bool { return !catalog.MatchPatterns(whole, nil /* exclude */, p) }
-	return len(sources) > 0 && !slices.ContainsFunc(sources, isForbidden)
+	sources := l.sourcesOf(a, local)
+	if len(sources) == 0 {
+		return false // nothing shows that the project has images of the account
+	}
+	return countMatches(whole, sources) == len(sources)
+}
+
+// countMatches returns how many of the projects match one of the patterns.
+func countMatches(patterns, projects []string) (n int) {
+	for _, p := range projects {
+		if catalog.MatchPatterns(patterns, nil /* exclude */, p) {
+			n++
+		}
+	}
+	return n
 }
 
 // Projects returns the sorted local projects from which the robot of an account may pull. existing are the
@@ -95,25 +112,30 @@ func (l Layout) Projects(account *catalogv1.PullAccount, existing []string) (pro
 		return nil, nil, fmt.Errorf("%s may pull %s, and Harbor can allow only whole projects", account.GetName(), narrower[0])
 	}
 
-	isAllowed := func(p string) bool { return catalog.MatchPatterns(whole, nil /* exclude */, p) }
-	for _, p := range slices.Sorted(slices.Values(existing)) {
-		sources := l.sourcesOf(account, p)
-		switch {
-		case l.Allows(account, p):
-			projects = append(projects, p)
-		case slices.ContainsFunc(sources, isAllowed):
+	for _, local := range slices.Sorted(slices.Values(existing)) {
+		if l.Allows(account, local) {
+			projects = append(projects, local)
+			continue
+		}
+		// The robot does not get this project, so the account must allow none of its sources.
+		if sources := l.sourcesOf(account, local); countMatches(whole, sources) > 0 {
 			return nil, nil, fmt.Errorf("registry.names puts %s into the project %s, and %s may pull only some of them",
-				strings.Join(sources, ", "), p, account.GetName())
+				strings.Join(sources, ", "), local, account.GetName())
 		}
 	}
+	return projects, l.missingLocalProjects(account, existing), nil
+}
 
+// missingLocalProjects returns the local projects that an account needs for the projects that it names, and that
+// are not among existing.
+func (l Layout) missingLocalProjects(account *catalogv1.PullAccount, existing []string) (missing []string) {
 	for _, p := range namedProjects(account) {
 		local := l.localProject(p)
 		if !slices.Contains(existing, local) && !slices.Contains(missing, local) {
 			missing = append(missing, local)
 		}
 	}
-	return projects, missing, nil
+	return missing
 }
 
 // wholeProjects divides the repository patterns of an account. whole has patterns for the names of the
@@ -121,6 +143,7 @@ func (l Layout) Projects(account *catalogv1.PullAccount, existing []string) (pro
 // repository patterns that select only a part of a project, such as "shop/web".
 func wholeProjects(a *catalogv1.PullAccount) (whole, narrower []string) {
 	for _, p := range a.GetRepositories() {
+		// The alternatives of "{a,b}/**" are "a/**" and "b/**".
 		for _, alternative := range pattern.Alternatives(p) {
 			project, rest, _ := strings.Cut(alternative, "/")
 			switch {

@@ -60,6 +60,8 @@ func MarkOf(r *harbor.Robot) (Mark, bool) {
 	if !marked {
 		return Mark{}, false
 	}
+
+	// rest is a group with one of two endings. An unfinished mark leaves stamp empty.
 	rest = strings.TrimSuffix(rest, markUnfinished)
 	group, stamp, _ := strings.Cut(rest, markSecret)
 	secret, _ := time.Parse(time.RFC3339Nano, stamp) // the time is zero if the description has none
@@ -84,8 +86,9 @@ func RecordedSecret(r *harbor.Robot) time.Time {
 // WithRecord returns the description of a robot that was made by hand, with a record of the time of its
 // secret. It replaces an earlier record.
 func WithRecord(description string, secret time.Time) string {
-	own, _ := cutRecord(description)
-	return strings.TrimSpace(own + " " + recordStart + secret.UTC().Format(time.RFC3339Nano) + "]")
+	remainder, _ := cutRecord(description)
+	record := recordStart + secret.UTC().Format(time.RFC3339Nano) + "]"
+	return strings.TrimSpace(remainder + " " + record)
 }
 
 // cutRecord returns a description without its record, and the time in that record.
@@ -154,13 +157,19 @@ func (s Site) Names() []string {
 // EndReason returns why a robot must no longer work, or "" if it may. A robot whose account is unknown to the
 // site may still work, because the site's group may not have received the accounts yet.
 func (s Site) EndReason(r *harbor.Robot) string {
-	mark, marked := MarkOf(r)
-	account := s.Account(r.Name)
-
-	switch {
-	case slices.Contains(s.Revoked, r.Name):
+	if slices.Contains(s.Revoked, r.Name) {
 		return "its pull account is revoked"
-	case !marked || account == nil: // the cases below only apply to a robot that "harbor setup" manages
+	}
+
+	// The other reasons only apply to a robot that "harbor setup" manages.
+	mark, marked := MarkOf(r)
+	if !marked {
+		return ""
+	}
+
+	account := s.Account(r.Name)
+	switch {
+	case account == nil: // the account is unknown
 		return ""
 	case !pull.ValidAt(account, s.Group):
 		return "its pull account is not valid at " + s.Group
@@ -225,7 +234,9 @@ func (s Site) Checksum() uint32 {
 func (s Site) FullChecksum() uint32 {
 	sum := s.Checksum()
 	for _, a := range s.Accounts {
-		if secrets := a.GetSecrets(); len(secrets) > 1 && pull.ValidAt(a, s.Group) {
+		secrets := a.GetSecrets() // the oldest is first
+		isRotating := len(secrets) > 1
+		if isRotating && pull.ValidAt(a, s.Group) {
 			sum = crc32.Update(sum, crc32.IEEETable, secrets[1].GetHashSum())
 		}
 	}

@@ -13,8 +13,8 @@ import (
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
 )
 
-// hiddenDirs are the directories that the unit hides from the agent, each with the systemd setting that makes
-// it visible.
+// hiddenDirs are the directories that the sandbox of the service's systemd unit hides from the agent, each with
+// the setting that makes it visible.
 var hiddenDirs = []struct{ dir, setting string }{
 	{"/home", "ProtectHome=read-only"},
 	{"/root", "ProtectHome=read-only"},
@@ -50,49 +50,49 @@ func LoginFiles(password, caFile *string) []File {
 // Adopt copies the files that the service can't read into dir, the directory of its configuration, and changes
 // their paths to the copies. It never replaces a file in dir, since the agent may use that file. It returns a
 // note for the user about each copy.
-func (s *Systemd) Adopt(ctx context.Context, dir string, files []File) (notes []string, err error) {
-	for _, f := range files {
-		note, err := adoptFile(ctx, f.Path, dir, f.Name)
+func (s *Systemd) Adopt(ctx context.Context, dir string, needed []File) (notes []string, err error) {
+	for _, f := range needed {
+		if !needsCopy(ctx, *f.Path, dir) {
+			continue
+		}
+
+		text, err := files.ReadFileUpTo(*f.Path, files.MaxBundle)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue // the file is created later
+		}
 		if err != nil {
 			return notes, err
 		}
-		if note != "" {
-			notes = append(notes, note)
+		copyPath, err := writeCopy(dir, f.Name, text)
+		if err != nil {
+			return notes, err
 		}
+
+		notes = append(notes, fmt.Sprintf("The service can't read %s where it is, so it uses the copy %s.", *f.Path, copyPath))
+		*f.Path = copyPath
 	}
 	return notes, nil
 }
 
-// adoptFile copies one file for Adopt, if that is needed, and returns the note for the user. It returns "" if
-// it makes no copy.
-func adoptFile(ctx context.Context, file *string, dir, name string) (string, error) {
-	if *file == "" || filepath.Dir(*file) == dir {
-		return "", nil
+// needsCopy reports whether the service can't read a file where it is. dir is the directory of its configuration.
+func needsCopy(ctx context.Context, file, dir string) bool {
+	if file == "" {
+		return false // no such file is configured
 	}
-	isVisible := unhideSetting(*file) == ""
-	if isVisible && isReadableByAgent(ctx, *file) {
-		return "", nil
+	if filepath.Dir(file) == dir {
+		return false // the file already is where its copy would be
 	}
+	isHidden := unhideSetting(file) != ""
+	return isHidden || !isReadableByAgent(ctx, file)
+}
 
-	text, err := files.ReadFileUpTo(*file, files.MaxBundle)
-	if errors.Is(err, fs.ErrNotExist) { // the file is created later
-		return "", nil
-	}
-	if err != nil {
-		return "", err
-	}
-
+// writeCopy writes text to a file in dir, and returns its path. If name is taken by another file, the copy gets
+// a similar name.
+func writeCopy(dir, name string, text []byte) (string, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", err
 	}
-	copyPath, err := atomicfile.CreateBeside(filepath.Join(dir, name), text, 0o600)
-	if err != nil {
-		return "", err
-	}
-
-	note := fmt.Sprintf("The service can't read %s where it is, so it uses the copy %s.", *file, copyPath)
-	*file = copyPath
-	return note, nil
+	return atomicfile.CreateBeside(filepath.Join(dir, name), text, 0o600)
 }
 
 // isReadableByAgent reports whether the user of the service has the permission to read a file.

@@ -89,29 +89,14 @@ func (s *Systemd) StartCommand() (command string, ready bool) {
 // owner of the configuration's directory dir, and installs the unit. It also lets the agent write to dataDirs.
 // It ignores empty strings in dataDirs, and may overwrite the slice.
 func (s *Systemd) Install(ctx context.Context, dir string, dataDirs ...string) error {
-	if _, err := user.Lookup(serviceUser); err != nil {
-		err := runCommand(ctx, "useradd", "--system", "--user-group", "--home-dir", DataDir, "--no-create-home",
-			"--shell", "/usr/sbin/nologin", serviceUser)
-		if err != nil {
-			return err
-		}
-	}
-
-	err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
-		if err != nil {
-			return err
-		}
-		return chownToAgent(path)
-	})
-	if err != nil {
+	if err := ensureUser(ctx); err != nil {
 		return err
 	}
-
-	if !s.HasUnit(ctx) { // no package has installed the unit
-		err := atomicfile.Create(filepath.Join(s.UnitDir, Name+".service"), deploy.Unit, 0o644)
-		if err != nil && !errors.Is(err, fs.ErrExist) {
-			return err
-		}
+	if err := chownTreeToAgent(dir); err != nil {
+		return err
+	}
+	if err := s.ensureUnit(ctx); err != nil {
+		return err
 	}
 
 	// The unit itself allows writes below DataDir.
@@ -126,6 +111,27 @@ func (s *Systemd) Install(ctx context.Context, dir string, dataDirs ...string) e
 		return err
 	}
 	return s.checkLoaded(ctx)
+}
+
+// ensureUser creates the agent's Unix user, unless it exists.
+func ensureUser(ctx context.Context) error {
+	if _, err := user.Lookup(serviceUser); err == nil {
+		return nil
+	}
+	return runCommand(ctx, "useradd", "--system", "--user-group", "--home-dir", DataDir, "--no-create-home",
+		"--shell", "/usr/sbin/nologin", serviceUser)
+}
+
+// ensureUnit writes the unit file, unless a package or an administrator has installed one.
+func (s *Systemd) ensureUnit(ctx context.Context) error {
+	if s.HasUnit(ctx) {
+		return nil
+	}
+	err := atomicfile.Create(filepath.Join(s.UnitDir, Name+".service"), deploy.Unit, 0o644)
+	if errors.Is(err, fs.ErrExist) {
+		return nil
+	}
+	return err
 }
 
 // checkLoaded returns an error if systemd refuses the unit. Versions before 239 refuse fanout's unit.
@@ -159,20 +165,29 @@ func (s *Systemd) allowWrites(dirs []string) error {
 		return nil
 	}
 
-	text := "[Service]\nReadWritePaths="
-	for i, dir := range dirs {
+	for _, dir := range dirs {
 		if err := os.MkdirAll(dir, 0o750); err != nil {
 			return err
 		}
 		if err := chownToAgent(dir); err != nil {
 			return err
 		}
-		if i > 0 {
-			text += " "
-		}
-		text += strings.ReplaceAll(strconv.Quote(dir), "%", "%%") // in a unit, "%" begins a specifier
 	}
-	text += "\n"
+
+	dropInDir := filepath.Join(s.UnitDir, Name+".service.d")
+	if err := os.MkdirAll(dropInDir, 0o755); err != nil {
+		return err
+	}
+	return atomicfile.Replace(filepath.Join(dropInDir, "data-dir.conf"), []byte(dropInText(dirs)), 0o644)
+}
+
+// dropInText returns the text of a drop-in file that lets the service write to dirs.
+func dropInText(dirs []string) string {
+	var quoted []string
+	for _, dir := range dirs {
+		quoted = append(quoted, strings.ReplaceAll(strconv.Quote(dir), "%", "%%")) // in a unit, "%" begins a specifier
+	}
+	text := "[Service]\nReadWritePaths=" + strings.Join(quoted, " ") + "\n"
 
 	// The unit's sandbox hides some directories from the agent. Add the settings that make them visible, each
 	// only once.
@@ -185,12 +200,7 @@ func (s *Systemd) allowWrites(dirs []string) error {
 			added[setting] = true
 		}
 	}
-
-	dropInDir := filepath.Join(s.UnitDir, Name+".service.d")
-	if err := os.MkdirAll(dropInDir, 0o755); err != nil {
-		return err
-	}
-	return atomicfile.Replace(filepath.Join(dropInDir, "data-dir.conf"), []byte(text), 0o644)
+	return text
 }
 
 // Start starts the service, and enables it to start with the machine. It does not wait until the agent works.
@@ -236,6 +246,16 @@ func (s *Systemd) Failure(ctx context.Context) string {
 		}
 	}
 	return why
+}
+
+// chownTreeToAgent makes the agent's user the owner of a directory, and of everything below it.
+func chownTreeToAgent(dir string) error {
+	return filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		return chownToAgent(path)
+	})
 }
 
 // chownToAgent makes the agent's user the owner of a file or directory. It is not recursive.

@@ -31,10 +31,22 @@ var (
 //   - drift.deleted is the agent's reaction when a tag is deleted in its registry: it delivers the image again,
 //     which is the default, or it only reports that ("report"), or it allows it ("accept").
 type repoChecker struct {
-	cfg *config.Config
-	Repository
-	retention, immutable []rule
+	cfg        *config.Config
+	Repository // what the site keeps in the repository, such as its Images, of which the newest is first
+
+	retention, immutable []rule // the rules that apply to the repository
 }
+
+// keptCount returns how many of the newest images the site keeps, or unlimited if it keeps all of them.
+func (c repoChecker) keptCount() int {
+	if keep := c.cfg.Subscribe.Keep; keep > 0 {
+		return keep
+	}
+	return unlimited
+}
+
+// acceptsDeletions reports whether the agent lets a tag stay deleted.
+func (c repoChecker) acceptsDeletions() bool { return c.cfg.Drift.Deleted == "accept" }
 
 // runChecks returns the results of all checks, including zero Findings.
 func (c repoChecker) runChecks() []Finding {
@@ -66,19 +78,24 @@ func (c repoChecker) retainedCount(tags ...string) (n int) {
 	}
 
 	for _, r := range c.retention {
-		switch {
-		case !r.selects(tags...): // the rule does not apply to the image
-		case r.template == templateAlways:
+		if !r.selects(tags...) {
+			continue
+		}
+		switch r.template {
+		case templateAlways:
 			return unlimited
-		case r.template == templateLatestPushed:
+		case templateLatestPushed:
 			n = max(n, r.amount/c.artifactsPerImage(r))
 		}
 	}
 	return n
 }
 
+// canDelete reports whether retention can ever delete an image that has only the given tag.
+func (c repoChecker) canDelete(tag string) bool { return c.retainedCount(tag) < unlimited }
+
 // artifactsPerImage returns how many artifacts a rule counts for one image: the image itself, and each of its
-// attestations and SBOMs that the rule selects.
+// attestations and SBOMs that the rule selects. c.Attached has the tags of those.
 func (c repoChecker) artifactsPerImage(r rule) int {
 	n := 1
 	for _, tag := range c.Attached {
@@ -121,8 +138,8 @@ func (c repoChecker) minRetainedCount() int {
 // deletingRule returns the retention rule that a finding names as the cause of a deletion. It prefers a rule
 // that does not retain always. The repository must have a retention rule.
 func (c repoChecker) deletingRule() rule {
-	canDelete := func(r rule) bool { return r.template != templateAlways }
-	if r, found := findRule(c.retention, canDelete); found {
+	hasLimit := func(r rule) bool { return r.template != templateAlways }
+	if r, found := findRule(c.retention, hasLimit); found {
 		return r
 	}
 	return c.retention[0]
@@ -144,7 +161,7 @@ func (c repoChecker) ruleRetainingNewest(n int) rule {
 // or make their tags immutable.
 func (c repoChecker) checkOwnRepository() (out []Finding) {
 	const fix = ", or let it exclude fanout's own repositories held, marker and doctor"
-	if min(c.retainedCount(holdTag), c.retainedCount(markerTag)) < unlimited {
+	if c.canDelete(holdTag) || c.canDelete(markerTag) {
 		out = append(out, Finding{
 			Fix: "delete the retention rule" + fix,
 			Problem: fmt.Sprintf(
@@ -163,26 +180,22 @@ func (c repoChecker) checkOwnRepository() (out []Finding) {
 }
 
 // checkDeletesRequired finds a rule that deletes images which the site must have. After each run of the rule,
-// the agent would deliver the images again, or report them as drift. There is no finding at headquarters, at a
-// site that accepts deletions, or if the rules retain all images that the site keeps.
+// the agent would deliver the images again, or report them as drift.
 func (c repoChecker) checkDeletesRequired() Finding {
+	if c.cfg.Headquarters() || c.acceptsDeletions() {
+		return Finding{}
+	}
 	retained := c.minRetainedCount()
-	keep := c.cfg.Subscribe.Keep
-	drift := c.cfg.Drift.Deleted
-	toleratesDeletions := c.cfg.Headquarters() || drift == "accept"
-	retainsEnough := keep > 0 && retained >= keep
-	if toleratesDeletions || retained == unlimited || retainsEnough {
+	if retained >= c.keptCount() {
 		return Finding{}
 	}
 
 	consequence := "delivers them again"
-	if drift == "report" {
+	if c.cfg.Drift.Deleted == "report" {
 		consequence = "reports them as drift"
 	}
-	fix := c.deletesRequiredFix(retained)
-
 	return Finding{
-		Fix: fix,
+		Fix: c.deletesRequiredFix(retained),
 		Problem: fmt.Sprintf(
 			"the rule %s deletes images that this site must have, and after each run the agent %s%s", c.deletingRule(), consequence,
 			c.attachedNote()),
@@ -207,7 +220,7 @@ func (c repoChecker) deletesRequiredFix(retained int) string {
 // accepts deletions.
 func (c repoChecker) checkRetainsTooFew() Finding {
 	keep := c.cfg.Subscribe.Keep
-	if c.cfg.Drift.Deleted != "accept" || c.minRetainedCount() >= keep {
+	if !c.acceptsDeletions() || c.minRetainedCount() >= keep {
 		return Finding{}
 	}
 	return Finding{
@@ -220,8 +233,13 @@ func (c repoChecker) checkRetainsTooFew() Finding {
 // checkDeletesNewest finds a rule that can delete the newest image, because it retains by age or by pulls, or
 // only retains other tags.
 func (c repoChecker) checkDeletesNewest() Finding {
-	// A site with subscribe.keep is skipped, since checkDeletesRequired or checkRetainsTooFew reports the rule.
-	if len(c.Images) == 0 || c.retainedCountWithAttached(c.Images[0]) > 0 || c.cfg.Subscribe.Keep > 0 {
+	if len(c.Images) == 0 {
+		return Finding{}
+	}
+	if c.cfg.Subscribe.Keep > 0 {
+		return Finding{} // checkDeletesRequired or checkRetainsTooFew reports the rule
+	}
+	if newest := c.Images[0]; c.retainedCountWithAttached(newest) > 0 {
 		return Finding{}
 	}
 
@@ -267,7 +285,7 @@ func (c repoChecker) ownTagsFinding(r rule, effect, fix string) Finding {
 	return Finding{
 		Problem: fmt.Sprintf("the rule %s %s the tags %s", r, effect, tags),
 		Fix:     fix,
-		Latent:  !c.Pins && !c.Holds,
+		Latent:  !c.Pins && !c.Holds, // the rule does no harm until the repository has such tags
 	}
 }
 
@@ -275,27 +293,30 @@ func (c repoChecker) ownTagsFinding(r rule, effect, fix string) Finding {
 // finding. A rule may count these tags among the images that it retains, so that fewer of the users' images
 // stay. Or the rules may delete these tags.
 func (c repoChecker) checkOwnTagsRetained() Finding {
-	var effects, fixes []string
 	countsOwnTags := func(r rule) bool { return r.retainsByCount() && r.selects(c.ownTags()...) }
-	blamedRule, counted := findRule(c.retention, countsOwnTags)
-	if counted && c.minRetainedCount() < unlimited {
-		effects = append(effects, "counts")
-		fixes = append(fixes,
-			"let that rule exclude the tags "+ownPattern+" with "+untaggedBox+" ticked")
+	countingRule, found := findRule(c.retention, countsOwnTags)
+	displacesImages := found && c.minRetainedCount() < unlimited
+	deletesOwnTags := slices.ContainsFunc(c.ownTags(), c.canDelete)
+
+	var blamedRule rule
+	switch {
+	case displacesImages:
+		blamedRule = countingRule
+	case deletesOwnTags:
+		blamedRule = c.deletingRule()
+	default:
+		return Finding{}
 	}
 
-	canBeDeleted := func(tag string) bool { return c.retainedCount(tag) < unlimited }
-	if slices.ContainsFunc(c.ownTags(), canBeDeleted) {
-		if len(effects) == 0 {
-			blamedRule = c.deletingRule()
-		}
+	var effects, fixes []string
+	if displacesImages {
+		effects = append(effects, "counts")
+		fixes = append(fixes, "let that rule exclude the tags "+ownPattern+" with "+untaggedBox+" ticked")
+	}
+	if deletesOwnTags {
 		effects = append(effects, "can delete")
 		retainingRule := rule{template: templateAlways, repositories: blamedRule.repositories, tags: selector{pattern: ownPattern}}
 		fixes = append(fixes, "add the rule "+retainingRule.describeAsNew())
-	}
-
-	if len(effects) == 0 {
-		return Finding{}
 	}
 	return c.ownTagsFinding(blamedRule, strings.Join(effects, " and "), strings.Join(fixes, ", and "))
 }
@@ -308,45 +329,37 @@ func (c repoChecker) checkPinsDisplaceNewest() Finding {
 		return Finding{}
 	}
 	retained := c.retainedCount(c.Images[0]...)
-	// There is no finding if the rules retain more images than were redated. If they retain none, the newest
-	// image is unsafe even without pins, and other checks report that.
-	if retained == 0 || retained > c.Redated {
+	if retained == 0 {
+		return Finding{} // the newest image is unsafe even without pins, and other checks report that
+	}
+	// Redated is the number of older images that were pinned after the push of the newest one.
+	if retained > c.Redated {
 		return Finding{}
 	}
 
+	blamedRule := c.deletingRule()
+	neededArtifacts := (retained + c.Redated) * c.artifactsPerImage(blamedRule)
 	return Finding{
 		Problem: fmt.Sprintf("Harbor dates an image by its newest tag, so the rule %s takes %s of %s for newer than the "+
-			"newest release", c.deletingRule(), phrase.Count(c.Redated, "pinned image"), c.Name),
-		Fix: fmt.Sprintf("let the rule retain %d artifacts", (retained+c.Redated)*c.artifactsPerImage(c.deletingRule())),
+			"newest release", blamedRule, phrase.Count(c.Redated, "pinned image"), c.Name),
+		Fix: fmt.Sprintf("let the rule retain %d artifacts", neededArtifacts),
 	}
 }
 
 // checkCountsUntagged finds a rule that counts untagged artifacts, so that they displace tagged images. There
 // can be any number of such artifacts.
 func (c repoChecker) checkCountsUntagged() Finding {
-	countsUntagged := func(r rule) bool { return r.template == templateLatestPushed && r.untagged }
+	if !c.Untagged {
+		return Finding{} // no image of the repository loses its last tag
+	}
 	r, found := findRule(c.retention, countsUntagged)
-	if !found || !c.Untagged {
+	if !found {
 		return Finding{}
 	}
 
-	// wanted is the number of images that must stay safe: as many as without untagged artifacts, but no more
-	// than subscribe.keep.
-	wanted := c.minRetainedCount()
-	if keep := c.cfg.Subscribe.Keep; keep > 0 {
-		wanted = min(wanted, keep)
-	}
-
-	// Assume that untagged artifacts use up the numbers of these rules, and check whether enough images are
-	// still retained.
-	worstCase := c
-	worstCase.retention = slices.Clone(c.retention)
-	for i, r := range worstCase.retention {
-		if countsUntagged(r) {
-			worstCase.retention[i].amount = min(r.amount, c.artifactsPerImage(r)) // only the newest image is safe
-		}
-	}
-	if worstCase.minRetainedCount() >= wanted {
+	// Untagged artifacts must not displace an image that the site keeps, and that is safe without them.
+	mustStay := min(c.minRetainedCount(), c.keptCount())
+	if c.floodedWithUntagged().minRetainedCount() >= mustStay {
 		return Finding{}
 	}
 
@@ -355,6 +368,22 @@ func (c repoChecker) checkCountsUntagged() Finding {
 		Problem: fmt.Sprintf("the rule %s also counts untagged artifacts, so it "+
 			"deletes releases to retain the images that a moving tag has left", r),
 	}
+}
+
+// countsUntagged reports whether untagged artifacts count among the most recently pushed ones that a rule retains.
+func countsUntagged(r rule) bool { return r.template == templateLatestPushed && r.untagged }
+
+// floodedWithUntagged returns a copy of c for the worst case, in which untagged artifacts use up the number of
+// each rule that counts them. Such a rule then retains at most the newest image.
+func (c repoChecker) floodedWithUntagged() repoChecker {
+	flooded := c
+	flooded.retention = slices.Clone(c.retention)
+	for i, r := range c.retention {
+		if countsUntagged(r) {
+			flooded.retention[i].amount = min(r.amount, c.artifactsPerImage(r))
+		}
+	}
+	return flooded
 }
 
 // checkKeepsUntagged finds a rule that is meant for fanout's tags, but also retains all untagged artifacts.
