@@ -46,7 +46,7 @@ If another Harbor sends the same repositories back, cut its rule over, too.`,
 
 				// A single document is indented. Several documents take one line of JSON each.
 				for _, doc := range docs {
-					if err := a.writeDocument(doc, len(docs) == 1); err != nil {
+					if err := a.writeDocument(doc, len(docs) > 1 /* compact */); err != nil {
 						return err
 					}
 				}
