@@ -33,10 +33,11 @@ func (a *app) askOthers(ctx context.Context, req *adminv1.StartRolloutRequest, s
 
 	var partlyReleasedRefs []string
 	for _, s := range superseded {
-		// Left has the other refs, and Released is the number of groups that have them already.
-		if s.GetReleased() > 0 && len(s.GetLeft()) > 0 {
+		otherRefs := s.GetLeft()
+		groupsReached := s.GetReleased()
+		if groupsReached > 0 && len(otherRefs) > 0 {
 			partlyReleasedRefs = append(partlyReleasedRefs, fmt.Sprintf("%s, which rollout %s released to %d of %d groups",
-				strings.Join(s.GetLeft(), ", "), s.GetId(), s.GetReleased(), s.GetGroups()))
+				strings.Join(otherRefs, ", "), s.GetId(), groupsReached, s.GetGroups()))
 		}
 	}
 	if len(partlyReleasedRefs) == 0 {
@@ -57,6 +58,7 @@ func (a *app) askOthers(ctx context.Context, req *adminv1.StartRolloutRequest, s
 		return err
 	}
 
+	// The request has no word for "leave". That is what an empty Others means.
 	if answer != leaveAnswer {
 		req.Others = answer
 	}

@@ -75,6 +75,7 @@ func (a *app) tokenCreateCommand() *cobra.Command {
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		PreRun: func(cmd *cobra.Command, _ []string) {
+			// Which flags are required depends on whom the token is for. Cobra checks them after PreRun.
 			if req.Standby {
 				requireFlags(cmd, "site")
 			} else if req.User == "" && reporter == "" {
@@ -88,21 +89,17 @@ func (a *app) tokenCreateCommand() *cobra.Command {
 				})
 			}
 
-			forSite := req.Group != "" || req.Site != "" || len(req.RegistryHosts) > 0
-			switch {
-			case req.User != "" && forSite:
-				return wrongUsage("--user can't be used with --group, --site or --registry-host", "The access file limits a user to groups.")
-			case req.User == "" && certTTL != 0:
-				return wrongUsage("--cert-ttl is only for --user", "The certificates of sites renew themselves.")
-			case certTTL != 0:
-				req.CertificateLifetime = durationpb.New(time.Duration(certTTL))
-			}
-
-			if err := helm.check(cmd.Flags(), req); err != nil {
-				return err
-			}
 			if ttl != 0 {
 				req.Valid = durationpb.New(time.Duration(ttl))
+			}
+			if certTTL != 0 {
+				req.CertificateLifetime = durationpb.New(time.Duration(certTTL))
+			}
+			if err := checkUserOrSite(req); err != nil {
+				return err
+			}
+			if err := helm.check(cmd.Flags(), req); err != nil {
+				return err
 			}
 
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
@@ -133,6 +130,19 @@ func (a *app) tokenCreateCommand() *cobra.Command {
 	return cmd
 }
 
+// checkUserOrSite returns an error if req mixes the flags for a user with those for a site.
+func checkUserOrSite(req *adminv1.CreateTokenRequest) error {
+	isForUser := req.User != ""
+	hasSiteFlags := req.Group != "" || req.Site != "" || len(req.RegistryHosts) > 0
+	if isForUser && hasSiteFlags {
+		return wrongUsage("--user can't be used with --group, --site or --registry-host", "The access file limits a user to groups.")
+	}
+	if !isForUser && req.CertificateLifetime != nil {
+		return wrongUsage("--cert-ttl is only for --user", "The certificates of sites renew themselves.")
+	}
+	return nil
+}
+
 // printNewToken creates a join token for a site or a user, and prints the command line that uses it. The token
 // is generated here. Headquarters gets only a key that is derived from it, and so never stores the secret.
 func (a *app) printNewToken(ctx context.Context, c *client.Client, req *adminv1.CreateTokenRequest, helm *helmLine) error {
@@ -149,30 +159,39 @@ func (a *app) printNewToken(ctx context.Context, c *client.Client, req *adminv1.
 		return err
 	}
 
-	// An older agent ignores Standby and RegistryHosts, so check that the stored token has them.
-	// "Root" in the error texts means the leader.
-	if req.Standby && !resp.GetToken().GetStandby() {
-		return &advice.Error{
-			What: "the root of headquarters is too old for --standby",
-			Hint: "Upgrade the agents of headquarters.",
-		}
+	if err := checkTokenStoredAsRequested(req, resp); err != nil {
+		return err
 	}
+
 	if hosts := resp.GetToken().GetRegistryHosts(); len(hosts) > 0 {
 		fmt.Fprintln(a.stderr, screen.Clean("Anybody on the site's network will be able to pull from "+strings.Join(hosts, ", ")+
 			", except for what needs a login by the settings."))
-	} else if len(req.RegistryHosts) > 0 {
-		return &advice.Error{
-			What: "the root of headquarters is too old for --registry-host",
-			Hint: "Upgrade the agents of headquarters.",
-		}
 	}
-
 	a.printWarnings(resp.GetWarnings())
 	doc := view.NewTokenOf(resp, string(token))
 	if helm.enabled {
 		doc.Command = helm.command(resp, token)
 	}
 	return a.print(doc)
+}
+
+// checkTokenStoredAsRequested returns an error if the stored token lacks the requested Standby or RegistryHosts,
+// which an older agent ignores. "Root" in the error texts means the leader.
+func checkTokenStoredAsRequested(req *adminv1.CreateTokenRequest, resp *adminv1.CreateTokenResponse) error {
+	stored := resp.GetToken()
+	if req.Standby && !stored.GetStandby() {
+		return &advice.Error{
+			What: "the root of headquarters is too old for --standby",
+			Hint: "Upgrade the agents of headquarters.",
+		}
+	}
+	if len(req.RegistryHosts) > 0 && len(stored.GetRegistryHosts()) == 0 {
+		return &advice.Error{
+			What: "the root of headquarters is too old for --registry-host",
+			Hint: "Upgrade the agents of headquarters.",
+		}
+	}
+	return nil
 }
 
 const (
@@ -237,17 +256,21 @@ Headquarters has those of sites and users. Each group has those of its own repor
 }
 
 // listTokens returns the tokens that the agent's group stores. If group is set, it returns the reporter tokens
-// of that group instead. It returns an error if the agent is too old for that, and so names no group in its
-// response.
+// of that group instead.
 func listTokens(ctx context.Context, c *client.Client, group string) (*adminv1.TokensResponse, error) {
 	r, err := client.Call(ctx, c.Tokens, &adminv1.TokensRequest{Group: group})
-	if err == nil && group != "" && r.GetGroup() == "" {
+	if err != nil {
+		return nil, err
+	}
+
+	// An older agent ignores the group in the request, and names none in its response.
+	if group != "" && r.GetGroup() == "" {
 		return nil, &advice.Error{
 			What: "the root of headquarters is too old for --group",
 			Hint: "Upgrade the agents of headquarters.",
 		}
 	}
-	return r, err
+	return r, nil
 }
 
 func (a *app) tokenDeleteCommand() *cobra.Command {

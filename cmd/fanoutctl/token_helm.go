@@ -95,12 +95,9 @@ func splitPodName(name string) (prefix string, number int, ok bool) {
 	return parts[1], number, true
 }
 
-// adaptToGroup adjusts h and req to the pods that the group already has:
-//
-//   - It raises h.replicas to cover those pods, so that the upgrade does not remove them.
-//   - If req has no registry hosts, it copies the hosts of those pods, because all pods share one Service.
-//
-// It returns an error if the group's members don't fit the Helm release.
+// adaptToGroup adjusts h and req to the pods that the group already has. If req has no registry hosts, it gets
+// the hosts of those pods, because all pods share one Service. It returns an error if the group's members don't
+// fit the Helm release.
 func (h *helmLine) adaptToGroup(ctx context.Context, c *client.Client, req *adminv1.CreateTokenRequest) error {
 	req.ShareHosts = true // Otherwise headquarters would refuse a host that another pod of the group has.
 
@@ -116,24 +113,16 @@ func (h *helmLine) adaptToGroup(ctx context.Context, c *client.Client, req *admi
 		}
 	}
 
-	for _, m := range members {
-		prefix, number, _ := splitPodName(m.GetSite()) // The prefix is empty if the member is not a pod.
-		if prefix != h.podPrefix {
-			return &advice.Error{
-				What: fmt.Sprintf("%s has the member %s, which is not a pod of the release %s",
-					req.GetGroup(), m.GetSite(), h.release),
-				Hint: "A group is one release. Correct --group or --site. If that member is gone, run: fanoutctl group forget " + req.GetGroup(),
-			}
-		}
-		h.replicas = max(h.replicas, number+1)
+	if err := h.coverExistingPods(req.GetGroup(), members); err != nil {
+		return err
 	}
-
 	if len(req.RegistryHosts) == 0 {
 		if req.RegistryHosts, err = commonHosts(members); err != nil {
 			return err
 		}
 	}
 
+	// An upgrade needs a release that exists, and an installation can create only the first pod.
 	switch {
 	case !h.isInstall() && len(members) == 0:
 		return &advice.Error{
@@ -145,6 +134,22 @@ func (h *helmLine) adaptToGroup(ctx context.Context, c *client.Client, req *admi
 			What: req.GetGroup() + " has several pods already",
 			Hint: "To give one of them a token, leave out --image. If their cluster is gone, run: fanoutctl group forget " + req.GetGroup(),
 		}
+	}
+	return nil
+}
+
+// coverExistingPods raises h.replicas so that an upgrade removes none of the group's members. It returns an error
+// if a member is not a pod of the release.
+func (h *helmLine) coverExistingPods(group string, members []*adminv1.TreeMember) error {
+	for _, m := range members {
+		prefix, number, isPod := splitPodName(m.GetSite())
+		if !isPod || prefix != h.podPrefix {
+			return &advice.Error{
+				What: fmt.Sprintf("%s has the member %s, which is not a pod of the release %s", group, m.GetSite(), h.release),
+				Hint: "A group is one release. Correct --group or --site. If that member is gone, run: fanoutctl group forget " + group,
+			}
+		}
+		h.replicas = max(h.replicas, number+1)
 	}
 	return nil
 }
@@ -177,36 +182,44 @@ func commonHosts(members []*adminv1.TreeMember) (common []string, err error) {
 
 // command returns the helm command line for a token that headquarters has stored.
 func (h *helmLine) command(resp *adminv1.CreateTokenResponse, token join.Token) string {
-	stored := resp.GetToken()
-	list := func(items []string) string { return "{" + strings.Join(items, ",") + "}" }
-
 	words := []string{"helm", "upgrade", h.release, h.chart, "-n", h.namespace, "--reuse-values"}
-	// These values are passed with --set-string, because a token can look like a number.
-	var stringValues []string
 	if h.isInstall() {
 		words = []string{"helm", "install", h.release, h.chart, "-n", h.namespace, "--create-namespace"}
-		stringValues = append(stringValues, "image="+h.image, "fullnameOverride="+h.podPrefix, "group="+stored.GetGroup())
-		if len(stored.GetRegistryHosts()) > 0 {
-			stringValues = append(stringValues, "registry.type=embedded")
+	}
+	words = append(words,
+		"--set", fmt.Sprintf("join.enabled=true,replicas=%d", h.replicas),
+		"--set-string", strings.Join(h.stringValues(resp, token), ","))
+
+	for i, word := range words {
+		words[i] = phrase.ShellQuote(word)
+	}
+	return strings.Join(words, " ")
+}
+
+// stringValues returns the values of the chart that are strings, each as KEY=VALUE. They must be passed with
+// --set-string, because a token can look like a number.
+func (h *helmLine) stringValues(resp *adminv1.CreateTokenResponse, token join.Token) (values []string) {
+	stored := resp.GetToken()
+	registryHosts := stored.GetRegistryHosts()
+	helmList := func(items []string) string { return "{" + strings.Join(items, ",") + "}" }
+
+	// An upgrade reuses these values from the installation.
+	if h.isInstall() {
+		values = append(values, "image="+h.image, "fullnameOverride="+h.podPrefix, "group="+stored.GetGroup())
+		if len(registryHosts) > 0 {
+			values = append(values, "registry.type=embedded")
 		}
 	}
-	if len(stored.GetRegistryHosts()) > 0 {
-		stringValues = append(stringValues, "expose.hosts="+list(stored.GetRegistryHosts()))
+	if len(registryHosts) > 0 {
+		values = append(values, "expose.hosts="+helmList(registryHosts))
 	}
 
 	var caChecksums []string
 	for _, sum := range resp.GetAuthorities() {
 		caChecksums = append(caChecksums, join.FormatChecksum(sum))
 	}
-	stringValues = append(stringValues, "join.addresses="+list(resp.GetAddresses()), "join.authorities="+list(caChecksums),
+	return append(values,
+		"join.addresses="+helmList(resp.GetAddresses()),
+		"join.authorities="+helmList(caChecksums),
 		"join.tokens."+stored.GetSite()+"="+string(token))
-
-	words = append(words,
-		"--set", fmt.Sprintf("join.enabled=true,replicas=%d", h.replicas),
-		"--set-string", strings.Join(stringValues, ","))
-
-	for i, word := range words {
-		words[i] = phrase.ShellQuote(word)
-	}
-	return strings.Join(words, " ")
 }

@@ -37,32 +37,42 @@ const (
 	maxOldSigningKeys = 4
 )
 
-// keyChange returns the new list of valid signing keys, given the old list. Both lists have the newest key
-// first. A keyChange may also replace the private key that signing points to.
-type keyChange func(signing *ed25519.PrivateKey, old []ed25519.PublicKey) ([]ed25519.PublicKey, error)
+// signingKeySet has the keys that "trust rotate", "trust retire" and "trust renew" work on.
+type signingKeySet struct {
+	// current is the key with which headquarters signs.
+	current ed25519.PrivateKey
+	// valid has the public keys whose signatures the sites accept, the newest first.
+	valid []ed25519.PublicKey
+}
+
+// keyChange returns the keys that replace old.
+type keyChange func(old signingKeySet) (signingKeySet, error)
 
 // rotateKeys is the keyChange of "trust rotate". It creates a new signing key, and keeps the latest old ones valid.
-func rotateKeys(signing *ed25519.PrivateKey, old []ed25519.PublicKey) ([]ed25519.PublicKey, error) {
+func rotateKeys(old signingKeySet) (signingKeySet, error) {
 	public, private, err := ed25519.GenerateKey(nil)
-	*signing = private
-	kept := old[:min(len(old), maxOldSigningKeys)]
-	return append([]ed25519.PublicKey{public}, kept...), err
+	if err != nil {
+		return signingKeySet{}, err
+	}
+	kept := old.valid[:min(len(old.valid), maxOldSigningKeys)]
+	return signingKeySet{current: private, valid: append([]ed25519.PublicKey{public}, kept...)}, nil
 }
 
 // retireKeys is the keyChange of "trust retire". Only the current signing key stays valid.
-func retireKeys(signing *ed25519.PrivateKey, _ []ed25519.PublicKey) ([]ed25519.PublicKey, error) {
-	return []ed25519.PublicKey{signing.Public().(ed25519.PublicKey)}, nil
+func retireKeys(old signingKeySet) (signingKeySet, error) {
+	public := old.current.Public().(ed25519.PublicKey)
+	return signingKeySet{current: old.current, valid: []ed25519.PublicKey{public}}, nil
 }
 
-// renewKeys is the keyChange of "trust renew". The list stays the same, and only gets a later expiry.
-func renewKeys(_ *ed25519.PrivateKey, old []ed25519.PublicKey) ([]ed25519.PublicKey, error) {
+// renewKeys is the keyChange of "trust renew". The keys stay the same, and their list only gets a later expiry.
+func renewKeys(old signingKeySet) (signingKeySet, error) {
 	return old, nil
 }
 
 func (a *app) trustCommand() *cobra.Command {
-	changeCommand := func(use, short, long string, keys keyChange) *cobra.Command {
+	changeCommand := func(use, short, long string, change keyChange) *cobra.Command {
 		return a.trustFileCommand(use, short, long, func(dir string, ttl time.Duration) (view.SigningKeys, error) {
-			return changeKeys(dir, ttl, keys)
+			return changeKeys(dir, ttl, change)
 		})
 	}
 
@@ -154,22 +164,7 @@ func createKeys(dir string, ttl time.Duration) (view.SigningKeys, error) {
 		return view.SigningKeys{}, err
 	}
 
-	encodedRootKey, err := trust.EncodePrivate(rootKey, nil)
-	if err != nil {
-		return view.SigningKeys{}, err
-	}
-	encodedRootPublic, err := trust.EncodePublic(rootPublic)
-	if err != nil {
-		return view.SigningKeys{}, err
-	}
-
-	rootPublicPath := filepath.Join(dir, rootPublicFile)
-	err = errors.Join(
-		writeKeyFile(filepath.Join(dir, rootKeyFile), encodedRootKey),
-		writeKeyFile(rootPublicPath, encodedRootPublic),
-		os.Chmod(rootPublicPath, 0o644),
-	)
-	if err != nil {
+	if err := writeRootKey(dir, rootKey, rootPublic); err != nil {
 		return view.SigningKeys{}, err
 	}
 
@@ -178,58 +173,95 @@ func createKeys(dir string, ttl time.Duration) (view.SigningKeys, error) {
 	return writeSigningKey(dir, rootKey, signingKey, keyList)
 }
 
+// writeRootKey writes the private and the public root key to their files in dir. Everybody may read the public one.
+func writeRootKey(dir string, private ed25519.PrivateKey, public ed25519.PublicKey) error {
+	encodedPrivate, err := trust.EncodePrivate(private, nil)
+	if err != nil {
+		return err
+	}
+	encodedPublic, err := trust.EncodePublic(public)
+	if err != nil {
+		return err
+	}
+
+	publicPath := filepath.Join(dir, rootPublicFile)
+	return errors.Join(
+		writeKeyFile(filepath.Join(dir, rootKeyFile), encodedPrivate),
+		writeKeyFile(publicPath, encodedPublic),
+		os.Chmod(publicPath, 0o644),
+	)
+}
+
 // changeKeys applies change to the signing keys in dir. It signs the new list with the root key, valid for ttl, and
 // replaces the file of the signing key.
-func changeKeys(dir string, ttl time.Duration, change keyChange) (none view.SigningKeys, err error) {
-	data, err := files.ReadFile(filepath.Join(dir, rootKeyFile))
+func changeKeys(dir string, ttl time.Duration, change keyChange) (view.SigningKeys, error) {
+	rootKey, err := readRootKey(dir)
 	if err != nil {
-		return none, fmt.Errorf("reading the root key: %w", err)
+		return view.SigningKeys{}, err
 	}
-	rootKey, _, err := trust.DecodePrivate(data)
+	signingKey, oldList, err := readSigningKey(dir, rootKey.Public().(ed25519.PublicKey))
 	if err != nil {
-		return none, fmt.Errorf("%s: %w", filepath.Join(dir, rootKeyFile), err)
+		return view.SigningKeys{}, err
 	}
 
+	keys, err := change(signingKeySet{current: signingKey, valid: slices.Clone(oldList.Keys)})
+	if err != nil {
+		return view.SigningKeys{}, err
+	}
+	newList := &trust.Document{Version: oldList.Version + 1, Ends: time.Now().Add(ttl), Keys: keys.valid}
+	return writeSigningKey(dir, rootKey, keys.current, newList)
+}
+
+// readRootKey reads the private root key in dir.
+func readRootKey(dir string) (ed25519.PrivateKey, error) {
+	path := filepath.Join(dir, rootKeyFile)
+	data, err := files.ReadFile(path)
+	if err != nil {
+		return nil, fmt.Errorf("reading the root key: %w", err)
+	}
+	key, _, err := trust.DecodePrivate(data)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	return key, nil
+}
+
+// readSigningKey reads the signing key in dir, and the list of valid keys from the same file. It returns an error
+// unless the root key has signed that list.
+func readSigningKey(dir string, rootPublic ed25519.PublicKey) (ed25519.PrivateKey, *trust.Document, error) {
 	path := filepath.Join(dir, signingKeyFile)
-	if data, err = files.ReadFile(path); err != nil {
-		return none, fmt.Errorf("reading the signing key: %w", err)
-	}
-	rootPublic := rootKey.Public().(ed25519.PublicKey)
-	// The file of the signing key also has the current list. DecodeSigning verifies it with the root key.
-	_, _, current, err := trust.DecodeSigning([]ed25519.PublicKey{rootPublic}, data)
+	data, err := files.ReadFile(path)
 	if err != nil {
-		return none, fmt.Errorf("%s: %w", path, err)
-	}
-	signingKey, _, err := trust.DecodePrivate(data)
-	if err != nil {
-		return none, err
+		return nil, nil, fmt.Errorf("reading the signing key: %w", err)
 	}
 
-	next := &trust.Document{Version: current.Version + 1, Ends: time.Now().Add(ttl)}
-	if next.Keys, err = change(&signingKey, slices.Clone(current.Keys)); err != nil {
-		return none, err
+	_, _, keyList, err := trust.DecodeSigning([]ed25519.PublicKey{rootPublic}, data)
+	if err != nil {
+		return nil, nil, fmt.Errorf("%s: %w", path, err)
 	}
-	return writeSigningKey(dir, rootKey, signingKey, next)
+	key, _, err := trust.DecodePrivate(data)
+	if err != nil {
+		return nil, nil, err
+	}
+	return key, keyList, nil
 }
 
 // writeSigningKey signs keyList with the root key, and writes it together with the signing key to dir. It returns the
-// document that the command prints.
-func writeSigningKey(
-	dir string, rootKey, signingKey ed25519.PrivateKey, keyList *trust.Document,
-) (none view.SigningKeys, err error) {
+// summary that the command prints.
+func writeSigningKey(dir string, rootKey, signingKey ed25519.PrivateKey, keyList *trust.Document) (view.SigningKeys, error) {
 	keyList.Ends = keyList.Ends.UTC().Truncate(time.Second)
-	signed, err := keyList.Sign(rootKey)
+	signedList, err := keyList.Sign(rootKey)
 	if err != nil {
-		return none, err
+		return view.SigningKeys{}, err
 	}
 
-	file, err := trust.EncodePrivate(signingKey, signed)
+	data, err := trust.EncodePrivate(signingKey, signedList)
 	if err != nil {
-		return none, err
+		return view.SigningKeys{}, err
 	}
 	path := filepath.Join(dir, signingKeyFile)
-	if err := writeKeyFile(path, file); err != nil {
-		return none, err
+	if err := writeKeyFile(path, data); err != nil {
+		return view.SigningKeys{}, err
 	}
 
 	doc := view.SigningKeys{
