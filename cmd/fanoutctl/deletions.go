@@ -1,11 +1,9 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -27,25 +25,7 @@ const deletionsPageSize = 5000
 
 func (a *app) deletionsCommand() *cobra.Command {
 	var group string
-	list := func(cmd *cobra.Command, _ []string) error {
-		return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-			all := &adminv1.DeletionsResponse{}
-			for more := true; more; more = all.Next != "" {
-				req := &adminv1.DeletionsRequest{Limit: deletionsPageSize, After: all.Next, Group: group}
-				// For a user who may view only one region, callInRegion sets req.Group to that region.
-				page, err := callInRegion(ctx, c, c.Deletions, req, &req.Group)
-				if err := cmp.Or(err, checkGroupSupport(req.GetGroup(), page.GetGroup())); err != nil {
-					return err
-				}
-
-				all.Group = page.GetGroup()
-				all.Subscriptions = page.GetSubscriptions()
-				all.Deletions = append(all.Deletions, page.GetDeletions()...)
-				all.Next = page.GetNext()
-			}
-			return a.print(view.DeletionsOf(all))
-		})
-	}
+	list := func(cmd *cobra.Command, _ []string) error { return a.listDeletions(cmd.Context(), group) }
 
 	cmd := &cobra.Command{
 		Use:   "deletions",
@@ -76,29 +56,87 @@ live release, or all tags of many repositories. Correct the setting, or allow it
 		Example:           "  fanoutctl deletions list\n  fanoutctl deletions list -o json",
 	}
 
-	for _, sub := range []*cobra.Command{listCommand, a.allowDeletionsCommand(&group)} {
-		sub.Flags().StringVar(&group, "group", "", "group whose changed subscription waits")
-		_ = sub.RegisterFlagCompletionFunc("group", a.completeGroups) // This fails only for a flag that does not exist.
-		cmd.AddCommand(sub)
-	}
+	a.addDeletionsGroupFlag(listCommand, &group)
 
-	cmd.AddCommand(a.decideDeletionsCommand("restore", "Restore the tags in the registry they were deleted from",
-		`Restore the tags in the registry they were deleted from, with the images that the catalog has for
+	cmd.AddCommand(listCommand, a.allowDeletionsCommand(), a.restoreDeletionsCommand())
+	return cmd
+}
+
+// addDeletionsGroupFlag adds the flag --group to cmd.
+func (a *app) addDeletionsGroupFlag(cmd *cobra.Command, group *string) {
+	cmd.Flags().StringVar(group, "group", "", "group whose changed subscription waits")
+	_ = cmd.RegisterFlagCompletionFunc("group", a.completeGroups) // This fails only for a flag that does not exist.
+}
+
+// listDeletions fetches all pages of the deletions that wait for a decision, and prints them.
+func (a *app) listDeletions(ctx context.Context, group string) error {
+	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
+		all := &adminv1.DeletionsResponse{}
+		after := ""
+		for {
+			req := &adminv1.DeletionsRequest{Limit: deletionsPageSize, After: after, Group: group}
+			// For a user who may view only one group and those below it, callInRegion sets an empty req.Group
+			// to that group.
+			page, err := callInRegion(ctx, c, c.Deletions, req, &req.Group)
+			if err != nil {
+				return err
+			}
+			if err := checkGroupSupport(req.GetGroup(), page.GetGroup()); err != nil {
+				return err
+			}
+
+			all.Group = page.GetGroup()
+			all.Subscriptions = page.GetSubscriptions()
+			all.Deletions = append(all.Deletions, page.GetDeletions()...)
+			if page.GetNext() == "" {
+				return a.print(view.DeletionsOf(all))
+			}
+			after = page.GetNext()
+		}
+	})
+}
+
+func (a *app) restoreDeletionsCommand() *cobra.Command {
+	var all bool
+	cmd := &cobra.Command{
+		Use:   "restore REF… | --all",
+		Short: "Restore the tags in the registry they were deleted from",
+		Long: `Restore the tags in the registry they were deleted from, with the images that the catalog has for
 them.
 
 --all restores the deletions that are held, and the tags that one registry of headquarters has lost,
 for example by a restore of its database. "fanoutctl deletions list" marks both.`,
-		func(ctx context.Context, c *client.Client, refs []string, all bool) (*view.Settled, error) {
-			r, err := client.Call(ctx, c.RestoreDeletions, &adminv1.RestoreDeletionsRequest{Refs: refs, All: all})
-			return &view.Settled{Settled: r.GetSettled(), What: "will be restored"}, err
-		}))
+		Example: "  fanoutctl deletions restore team/app:1.4\n  fanoutctl deletions restore --all",
+		Args: func(cmd *cobra.Command, args []string) error {
+			return requireRefsOrAll(cmd, args, all)
+		},
+		ValidArgsFunction: a.completeRefs(0 /* maxArgs */),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			refs, err := parseDeletedRefs(args)
+			if err != nil {
+				return err
+			}
+
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+				r, err := client.Call(ctx, c.RestoreDeletions, &adminv1.RestoreDeletionsRequest{Refs: refs, All: all})
+				if err != nil {
+					return err
+				}
+				return a.print(view.Settled{SchemaVersion: view.SchemaVersion, Settled: r.GetSettled(), What: "will be restored"})
+			})
+		},
+	}
+	cmd.Flags().BoolVar(&all, "all", false, "all deletions that need a decision")
 	return cmd
 }
 
-// allowDeletionsCommand returns the command "deletions allow". group points to the value of its flag --group.
-func (a *app) allowDeletionsCommand(group *string) *cobra.Command {
-	allow := a.decideDeletionsCommand("allow", "Delete the tags at every site",
-		`Delete the tags at every site, as with "fanoutctl unpublish". Within holds.duration, "fanoutctl undo"
+func (a *app) allowDeletionsCommand() *cobra.Command {
+	var all bool
+	var group string
+	cmd := &cobra.Command{
+		Use:   "allow REF… | --all",
+		Short: "Delete the tags at every site",
+		Long: `Delete the tags at every site, as with "fanoutctl unpublish". Within holds.duration, "fanoutctl undo"
 restores a tag. --all selects only the deletions that are held, so name the tags that are lost.
 
 With --group, or with --all at an agent below headquarters, allow the changed subscription of that
@@ -106,29 +144,60 @@ group. Only its sites remove tags then.
 
 With --group and names or patterns of repositories, remove the tags that stayed in that group when
 the repositories left its subscription. Tags that were pushed at its sites stay.`,
-		func(ctx context.Context, c *client.Client, refs []string, all bool) (*view.Settled, error) {
-			// Never set All together with Group. An older agent ignores Group, and would then allow all
-			// deletions at headquarters.
-			req := &adminv1.AllowDeletionsRequest{Refs: refs, All: all && *group == "", Group: *group}
-			r, err := client.Call(ctx, c.AllowDeletions, req)
-
-			outcome := "deleted at every site"
-			// With a group, refs names repositories that have left the group's subscription, and the agent has
-			// removed their tags. With a group alone, the agent has allowed the changed subscription.
-			if r.GetGroup() != "" && len(refs) > 0 {
-				outcome = "removed at " + r.GetGroup()
-				fmt.Fprintln(a.stderr, "Warning: the images can still be pulled by their digests until the registries collect them, and no\n"+
-					"purge will report that. If one has leaked, let the group get the repository again until the purge is done.")
-			} else if r.GetGroup() != "" {
-				outcome = "will be removed at " + r.GetGroup()
+		Example: "  fanoutctl deletions allow team/app:1.4\n  fanoutctl deletions allow --all" +
+			"\n  fanoutctl deletions allow --group hq/guangdong 'tools/**'",
+		Args: func(cmd *cobra.Command, args []string) error {
+			if group != "" {
+				return requireOnlyRepositories(args)
+			}
+			return requireRefsOrAll(cmd, args, all)
+		},
+		ValidArgsFunction: a.completeRefs(0 /* maxArgs */),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if group != "" {
+				// With a group, Refs holds names or patterns of repositories. All must stay unset: an older
+				// agent ignores Group, and would then allow all deletions at headquarters.
+				return a.allowDeletions(cmd.Context(), &adminv1.AllowDeletionsRequest{Group: group, Refs: args})
 			}
 
-			return &view.Settled{Settled: r.GetSettled(), Changed: r.GetChanged(), What: outcome},
-				cmp.Or(err, checkGroupSupport(*group, r.GetGroup()))
-		})
+			refs, err := parseDeletedRefs(args)
+			if err != nil {
+				return err
+			}
+			return a.allowDeletions(cmd.Context(), &adminv1.AllowDeletionsRequest{Refs: refs, All: all})
+		},
+	}
+	cmd.Flags().BoolVar(&all, "all", false, "all deletions that need a decision")
+	a.addDeletionsGroupFlag(cmd, &group)
+	return cmd
+}
 
-	allow.Example += "\n  fanoutctl deletions allow --group hq/guangdong 'tools/**'"
-	return allow
+// allowDeletions sends req, and prints what happens to the tags.
+func (a *app) allowDeletions(ctx context.Context, req *adminv1.AllowDeletionsRequest) error {
+	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
+		r, err := client.Call(ctx, c.AllowDeletions, req)
+		if err != nil {
+			return err
+		}
+		if err := checkGroupSupport(req.GetGroup(), r.GetGroup()); err != nil {
+			return err
+		}
+
+		doc := view.Settled{SchemaVersion: view.SchemaVersion, Settled: r.GetSettled(), Changed: r.GetChanged()}
+		switch {
+		case r.GetGroup() == "":
+			doc.What = "deleted at every site"
+		case len(req.GetRefs()) == 0:
+			// The agent has allowed the changed subscription of the group.
+			doc.What = "will be removed at " + r.GetGroup()
+		default:
+			// The agent has removed the tags of the named repositories, which have left the subscription.
+			doc.What = "removed at " + r.GetGroup()
+			fmt.Fprintln(a.stderr, "Warning: the images can still be pulled by their digests until the registries collect them, and no\n"+
+				"purge will report that. If one has leaked, let the group get the repository again until the purge is done.")
+		}
+		return a.print(doc)
+	})
 }
 
 // checkGroupSupport returns an error if a request named a group and the response does not. That means that the
@@ -140,68 +209,39 @@ func checkGroupSupport(requested, answered string) error {
 	return nil
 }
 
-// decideDeletionsFunc asks the agent to allow or to revert the deletions of refs, or of all tags that wait for a
-// decision.
-type decideDeletionsFunc func(ctx context.Context, c *client.Client, refs []string, all bool) (*view.Settled, error)
-
-// decideDeletionsCommand builds the command "deletions allow" or "deletions restore". The two take the same
-// arguments, and differ in their help and in the call that decide makes.
-func (a *app) decideDeletionsCommand(name, short, long string, decide decideDeletionsFunc) *cobra.Command {
-	var all bool
-	cmd := &cobra.Command{
-		Use:               name + " REF… | --all",
-		Short:             short,
-		Long:              long,
-		ValidArgsFunction: a.completeRefs(0 /* maxArgs */),
-		Example:           "  fanoutctl deletions " + name + " team/app:1.4\n  fanoutctl deletions " + name + " --all",
-		Args: func(cmd *cobra.Command, given []string) error {
-			group, _ := cmd.Flags().GetString("group") // Only "deletions allow" has this flag.
-			isRef := func(text string) bool { return strings.ContainsAny(text, ":@") }
-			if group != "" && slices.ContainsFunc(given, isRef) {
-				return errors.New("a subscription is allowed as a whole; give no refs with --group, or only repositories")
-			}
-			if group != "" {
-				return nil
-			}
-
-			// Exactly one of --all and a list of refs is required.
-			if all == (len(given) > 0) {
-				return errors.New("give one or more refs, or --all")
-			}
-			for _, text := range given {
-				if err := requireTaggedRef(cmd, []string{text}); err != nil {
-					return err
-				}
-			}
-			return nil
-		},
-		RunE: func(cmd *cobra.Command, given []string) error {
-			var refs []string
-			group, _ := cmd.Flags().GetString("group")
-			for _, text := range given {
-				// With --group, the arguments are names or patterns of repositories, not refs.
-				if group != "" {
-					refs = append(refs, text)
-					continue
-				}
-				ref, err := parseRef(text)
-				if err != nil {
-					return err
-				}
-				refs = append(refs, ref)
-			}
-
-			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				r, err := decide(ctx, c, refs, all)
-				if err != nil {
-					return err
-				}
-				r.SchemaVersion = view.SchemaVersion
-				return a.print(*r)
-			})
-		},
+// requireRefsOrAll requires either refs with tags, or the flag --all, but not both.
+func requireRefsOrAll(cmd *cobra.Command, args []string, all bool) error {
+	hasRefs := len(args) > 0
+	if hasRefs == all {
+		return errors.New("give one or more refs, or --all")
 	}
+	for _, arg := range args {
+		if err := requireTaggedRef(cmd, []string{arg}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
 
-	cmd.Flags().BoolVar(&all, "all", false, "all deletions that need a decision")
-	return cmd
+// requireOnlyRepositories returns an error if an argument has a tag or a digest.
+func requireOnlyRepositories(args []string) error {
+	for _, arg := range args {
+		if strings.ContainsAny(arg, ":@") {
+			return errors.New("a subscription is allowed as a whole; give no refs with --group, or only repositories")
+		}
+	}
+	return nil
+}
+
+// parseDeletedRefs parses the arguments that name deleted tags.
+func parseDeletedRefs(args []string) ([]string, error) {
+	var refs []string
+	for _, arg := range args {
+		ref, err := parseRef(arg)
+		if err != nil {
+			return nil, err
+		}
+		refs = append(refs, ref)
+	}
+	return refs, nil
 }

@@ -68,14 +68,9 @@ listed as a NotAsked event. If a name is ambiguous, write group/NAME, site/NAME 
 				return err
 			}
 
-			err := a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				output := a.newDisplay()
-				output.frame = nil // Print notes as lines of their own, also on a terminal.
-				printEvents := func(ctx context.Context) error { return events.printEvents(ctx, c) }
-				return a.retryOnDisconnect(ctx, c, &events.responded, output.note, printEvents)
-			})
+			err := a.withClient(cmd.Context(), events.printWithReconnects)
 			if events.follow && errors.Is(err, errTimeout) {
-				return nil
+				return nil // A timeout is the normal end of --follow.
 			}
 			return err
 		},
@@ -108,7 +103,8 @@ type eventList struct {
 	// historyReq is the next request for the history. Its start moves forward with each response. Its field Of
 	// is the value of --for.
 	historyReq adminv1.EpisodesRequest
-	// firstHistory is the first history that the agent has sent. It is nil until that has arrived.
+	// firstHistory is the first history that the agent has sent. Unlike later ones, it covers the whole
+	// requested period. It is nil until it has arrived.
 	firstHistory *view.History
 
 	// mu guards the output and the following fields.
@@ -125,10 +121,14 @@ type eventList struct {
 	agentCursor view.EventCursor
 }
 
+// hasSince reports whether --since is set. The history is then required. Otherwise it only adds to the events of
+// the agents.
+func (l *eventList) hasSince() bool { return l.since != "" }
+
 // parseSince sets the start of historyReq from --since. It sends a duration as a duration, not as a time,
 // because the clock of this machine may differ from the agent's.
 func (l *eventList) parseSince() error {
-	if l.since == "" {
+	if !l.hasSince() {
 		l.historyReq.Last = durationpb.New(defaultHistoryPeriod)
 		return nil
 	}
@@ -144,57 +144,80 @@ func (l *eventList) parseSince() error {
 	return err
 }
 
+// printWithReconnects runs printEvents, and runs it again each time the connection is lost.
+func (l *eventList) printWithReconnects(ctx context.Context, c *client.Client) error {
+	output := l.app.newDisplay()
+	output.frame = nil // Print notes as lines of their own, also on a terminal.
+	return l.app.retryOnDisconnect(ctx, c, &l.responded, output.note, func(ctx context.Context) error {
+		return l.printEvents(ctx, c)
+	})
+}
+
 // printEvents prints events until there are no more, or until the connection is lost. With --follow, it keeps
 // waiting for new ones.
 func (l *eventList) printEvents(ctx context.Context, c *client.Client) error {
 	history, err := l.fetchHistory(ctx, c)
-	switch {
-	case err != nil && l.since == "":
-		// Without --since, the history is optional, so print only the agents' events. Those are available even
-		// from an older agent, or in a group without a leader.
-		return l.printAgentEvents(ctx, c, false /* skipHistoryEvents */)
-	case status.Code(err) == codes.Unimplemented:
-		return &advice.Error{
-			What: "the agent or the leader of its group is too old for --since",
-			Hint: "Upgrade the agents of that group, or run the command without --since.",
+	if err != nil {
+		if l.hasSince() {
+			return explainHistoryError(err)
 		}
-	case err != nil:
-		return err
+		// The agents' events are available even from an older agent, or in a group without a leader.
+		return l.printAgentEvents(ctx, c, false /* skipHistoryEvents */)
 	}
 
+	// The response names no group if --for names a ref, which has no history, or an unknown name, which the
+	// next call refuses.
+	hasHistory := history.GetGroup() != ""
 	if l.firstHistory == nil {
 		l.firstHistory = new(view.HistoryOf(history))
-		if l.since != "" && history.GetGroup() != "" {
+		if l.hasSince() && hasHistory {
 			printHistoryLimits(l.app.stderr, *l.firstHistory)
 		}
 	}
 
-	// There is no history if the response names no group, so print only the agents' events. That happens if
-	// --for names a ref, or an unknown name, which the agent then refuses.
-	if history.GetGroup() == "" {
+	if !hasHistory {
 		return l.printAgentEvents(ctx, c, false /* skipHistoryEvents */)
 	}
+	return l.printWithHistory(ctx, c, history.GetGroup())
+}
 
-	// Print the agents' events with the history merged in, or print the history alone. With --follow, also poll
-	// the history at the same time.
-	g, ctx := errgroup.WithContext(ctx)
-	wantsAgentEvents := l.since == "" || l.all
-	if wantsAgentEvents {
-		g.Go(func() error { return l.printAgentEvents(ctx, c, l.selectsWholeGroup(history.GetGroup())) })
-	} else if err := l.flush(); err != nil {
+// explainHistoryError adds advice to the error of a request for the history, if the agent is too old for it.
+func explainHistoryError(err error) error {
+	if status.Code(err) != codes.Unimplemented {
 		return err
 	}
-	if l.follow {
-		g.Go(func() error { return l.followHistory(ctx, c) })
+	return &advice.Error{
+		What: "the agent or the leader of its group is too old for --since",
+		Hint: "Upgrade the agents of that group, or run the command without --since.",
 	}
-	if err := g.Wait(); err != nil {
+}
+
+// printWithHistory prints the history of group, which is in l.pending, either alone or merged with the agents'
+// events. With --follow, it polls the history at the same time.
+func (l *eventList) printWithHistory(ctx context.Context, c *client.Client, group string) error {
+	tasks, ctx := errgroup.WithContext(ctx)
+	if l.hasSince() && !l.all {
+		// Only the history is wanted, so its events need not wait for those of the agents.
+		if err := l.flush(); err != nil {
+			return err
+		}
+	} else {
+		// Only the history of a whole group can replace the agents' own events about outages.
+		skipHistoryEvents := l.selectsWholeGroup(group)
+		tasks.Go(func() error { return l.printAgentEvents(ctx, c, skipHistoryEvents) })
+	}
+	if l.follow {
+		tasks.Go(func() error { return l.followHistory(ctx, c) })
+	}
+
+	if err := tasks.Wait(); err != nil {
 		return err
 	}
 	return l.flush()
 }
 
 // selectsWholeGroup reports whether --for selects the whole group with this path, and not just one of its
-// sites.
+// sites. --for may give only the end of the path, such as "guangdong" for hq/guangdong.
 func (l *eventList) selectsWholeGroup(path string) bool {
 	name := strings.TrimPrefix(l.historyReq.GetOf(), "group/")
 	return name == "" || strings.HasSuffix("/"+path, "/"+name)
@@ -217,7 +240,7 @@ func printHistoryLimits(out io.Writer, h view.History) {
 // fetchHistory requests the history, adds its new events to pending, and prepares historyReq for the next
 // call.
 func (l *eventList) fetchHistory(ctx context.Context, c *client.Client) (*adminv1.EpisodesResponse, error) {
-	if l.since == "" && !l.follow {
+	if !l.hasSince() && !l.follow {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, historyTimeout)
 		defer cancel()
@@ -239,7 +262,9 @@ func (l *eventList) fetchHistory(ctx context.Context, c *client.Client) (*adminv
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	// With --follow, a response with the history is enough to allow reconnecting later.
-	l.responded = l.responded || l.follow
+	if l.follow {
+		l.responded = true
+	}
 	l.pending = append(l.pending, l.historyCursor.Events(r)...)
 	return r, nil
 }
@@ -266,43 +291,48 @@ func (l *eventList) followHistory(ctx context.Context, c *client.Client) error {
 	return ctx.Err()
 }
 
-// printAgentEvents prints the events that agents keep in memory. Before each event, it prints the earlier
-// pending events of the history. If skipHistoryEvents is set, it skips the events that the history also
-// reports, such as the loss of a group or a member.
+// printAgentEvents prints the events that agents keep in memory. If skipHistoryEvents is set, it skips the
+// events that the history also reports, such as the loss of a group or a member.
 func (l *eventList) printAgentEvents(ctx context.Context, c *client.Client, skipHistoryEvents bool) error {
-	// After a reconnect, the agent sends old events again. resumeAt marks the last events that were handled,
-	// so that the repeated ones are skipped.
+	// After a reconnect, the agent sends old events again. resumeAt marks the last events that were handled
+	// on earlier connections.
 	resumeAt := l.agentCursor.Clone()
-	req := &adminv1.EventsRequest{Follow: l.follow, Of: l.historyReq.GetOf()}
-	printEvent := func(r *adminv1.EventsResponse) error {
+	receive := func(r *adminv1.EventsResponse) error {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		l.responded = true
-		if !resumeAt.Before(r) {
-			// This event was handled on an earlier connection.
+		if isNew := resumeAt.Before(r); !isNew {
 			return nil
 		}
 		l.agentCursor.Note(r)
-
-		event := view.EventOf(r)
-		at := r.GetTime().AsTime()
-		reportedByHistory := skipHistoryEvents && l.firstHistory.Tells(event)
-		tooOld := l.since != "" && at.Before(l.firstHistory.Since)
-		if reportedByHistory || tooOld {
-			return nil
-		}
-
-		isDue := func(pending view.Event) bool { return !pending.Time.After(at) }
-		if err := l.printPending(isDue); err != nil {
-			return err
-		}
-		return l.app.printLine(event)
+		return l.printAgentEvent(r, skipHistoryEvents)
 	}
 
-	// For a user who may view only one region, retryInRegion sets an empty req.Of to that region.
+	// For a user who may view only one group and those below it, retryInRegion sets an empty req.Of to that
+	// group.
+	req := &adminv1.EventsRequest{Follow: l.follow, Of: l.historyReq.GetOf()}
 	return retryInRegion(ctx, c, &req.Of, func() error {
-		return client.ReceiveEach(ctx, silenceLimit(l.follow), c.Events, req, printEvent)
+		return client.ReceiveEach(ctx, silenceLimit(l.follow), c.Events, req, receive)
 	})
+}
+
+// printAgentEvent prints one event of an agent, after the pending events of the history that precede it. The
+// caller must hold l.mu.
+func (l *eventList) printAgentEvent(r *adminv1.EventsResponse, skipHistoryEvents bool) error {
+	event := view.EventOf(r)
+	at := r.GetTime().AsTime()
+	if skipHistoryEvents && l.firstHistory.Tells(event) {
+		return nil // The history reports the same event.
+	}
+	if l.hasSince() && at.Before(l.firstHistory.Since) {
+		return nil // The event is older than --since.
+	}
+
+	isDue := func(pending view.Event) bool { return !pending.Time.After(at) }
+	if err := l.printPending(isDue); err != nil {
+		return err
+	}
+	return l.app.printLine(event)
 }
 
 // flush prints all pending events.

@@ -32,15 +32,22 @@ func (a *app) warnOfUnreached(ctx context.Context, c *client.Client, req *adminv
 	}
 }
 
-// detachedGroups returns the groups of a subtree that are not connected to its top group, because they are
-// offline or bypass it through a fallback parent. subtree must begin with the top group, and list parents
-// before their children.
+// detachedGroups returns the groups of a subtree that are not connected to its top group. Such a group is
+// offline, or is below a detached group, or uses a fallback parent outside the subtree. A fallback parent is a
+// group higher up, to which a group connects while its own parent is down.
+//
+// subtree must begin with the top group, and list parents before their children.
 func detachedGroups(subtree []*adminv1.TreeGroup) (detached []string) {
-	connected := map[string]bool{}
-	for i, g := range subtree {
-		isTop := i == 0
-		throughTop := connected[g.GetParent()] && states.OfSite(g) != states.Unreachable
-		if isTop || throughTop {
+	if len(subtree) == 0 {
+		return nil
+	}
+
+	top := subtree[0]
+	connected := map[string]bool{top.GetGroup(): true}
+	for _, g := range subtree[1:] {
+		isOnline := states.OfSite(g) != states.Unreachable
+		// GetParent is the group that g is attached to now, which may be a fallback parent.
+		if isOnline && connected[g.GetParent()] {
 			connected[g.GetGroup()] = true
 		} else {
 			detached = append(detached, g.GetGroup())

@@ -49,18 +49,9 @@ print them as "fanoutctl apply" reads them. Only an agent of headquarters has al
 		Args:              cobra.ArbitraryArgs,
 		ValidArgsFunction: fixedCompletion("groups", "budgets", "policies", "plans", "access"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			kind := ""
-			if len(args) > 0 {
-				word := strings.ToLower(args[0])
-				kind = kindNames[word]
-				args = args[1:]
-				if kind == "" {
-					hint := "Use groups, budgets, policies, plans or access."
-					if other := listCommands[strings.TrimSuffix(word, "s")]; other != "" {
-						hint = "Run: fanoutctl " + other
-					}
-					return wrongUsage(fmt.Sprintf("%q is no kind of setting", word), hint)
-				}
+			kind, names, err := parseGetArgs(args)
+			if err != nil {
+				return err
 			}
 
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
@@ -69,15 +60,9 @@ print them as "fanoutctl apply" reads them. Only an agent of headquarters has al
 					return err
 				}
 
-				docs := slices.DeleteFunc(stored.Documents(), func(d settings.Document) bool {
-					isOtherKind := kind != "" && d.Kind != kind
-					isOtherName := len(args) > 0 && !slices.Contains(args, d.Name)
-					return isOtherKind || isOtherName
-				})
-				for _, name := range args {
-					if !slices.ContainsFunc(docs, func(d settings.Document) bool { return d.Name == name }) {
-						return fmt.Errorf("there is no %s %q; 'fanoutctl get' lists what there is", kind, name)
-					}
+				docs, err := selectDocuments(stored.Documents(), kind, names)
+				if err != nil {
+					return err
 				}
 				return a.printSettings(docs)
 			})
@@ -85,32 +70,76 @@ print them as "fanoutctl apply" reads them. Only an agent of headquarters has al
 	}
 }
 
-// printSettings prints documents in the format of --output. YAML is the documents as "apply" reads them, JSON
-// is a list of their contents, and the table has only their kinds and names.
-func (a *app) printSettings(docs []settings.Document) error {
-	var text strings.Builder
-	items := make([]map[string]any, len(docs))
-	for i, d := range docs {
-		switch a.flags.output {
-		case "yaml":
-			text.WriteString("---\n" + d.Text)
-		case "json":
-			if err := yaml.Unmarshal([]byte(d.Text), &items[i]); err != nil {
-				return fmt.Errorf("%s %s: %w", d.Kind, d.Name, err)
-			}
-		default:
-			fmt.Fprintf(&text, "%-7s %s\n", d.Kind, view.Clean(d.Name))
+// parseGetArgs splits the arguments [KIND [NAME…]]. kind is empty if there are no arguments.
+func parseGetArgs(args []string) (kind string, names []string, err error) {
+	if len(args) == 0 {
+		return "", nil, nil
+	}
+
+	word := strings.ToLower(args[0])
+	if kind, ok := kindNames[word]; ok {
+		return kind, args[1:], nil
+	}
+
+	hint := "Use groups, budgets, policies, plans or access."
+	if command, ok := listCommands[strings.TrimSuffix(word, "s")]; ok {
+		hint = "Run: fanoutctl " + command
+	}
+	return "", nil, wrongUsage(fmt.Sprintf("%q is no kind of setting", word), hint)
+}
+
+// selectDocuments returns the documents that have the given kind and one of the names. An empty kind, or an
+// empty list of names, matches all documents. It returns an error if a name matches none.
+func selectDocuments(all []settings.Document, kind string, names []string) ([]settings.Document, error) {
+	var selected []settings.Document
+	for _, d := range all {
+		matchesKind := kind == "" || d.Kind == kind
+		matchesName := len(names) == 0 || slices.Contains(names, d.Name)
+		if matchesKind && matchesName {
+			selected = append(selected, d)
 		}
 	}
 
-	switch {
-	case a.flags.output == "json":
-		return view.JSON(a.stdout, map[string]any{"schemaVersion": view.SchemaVersion, "items": items}, true /* indent */)
-	case len(docs) == 0:
+	for _, name := range names {
+		if !slices.ContainsFunc(selected, func(d settings.Document) bool { return d.Name == name }) {
+			return nil, fmt.Errorf("there is no %s %q; 'fanoutctl get' lists what there is", kind, name)
+		}
+	}
+	return selected, nil
+}
+
+// printSettings prints documents in the format of --output. YAML is the documents as "apply" reads them, JSON
+// is a list of their contents, and the table has only their kinds and names.
+func (a *app) printSettings(docs []settings.Document) error {
+	if a.flags.output == "json" {
+		return a.printSettingsAsJSON(docs)
+	}
+
+	if len(docs) == 0 {
 		fmt.Fprintln(a.stderr, "No settings.")
-	case a.flags.output == "table":
+	} else if a.flags.output == "table" {
 		fmt.Fprintln(a.stdout, "KIND    NAME")
+	}
+
+	var text strings.Builder
+	for _, d := range docs {
+		if a.flags.output == "yaml" {
+			text.WriteString("---\n" + d.Text)
+		} else {
+			fmt.Fprintf(&text, "%-7s %s\n", d.Kind, view.Clean(d.Name))
+		}
 	}
 	_, err := io.WriteString(a.stdout, text.String())
 	return err
+}
+
+// printSettingsAsJSON converts the YAML text of each document, and prints the results as one JSON list.
+func (a *app) printSettingsAsJSON(docs []settings.Document) error {
+	items := make([]map[string]any, len(docs))
+	for i, d := range docs {
+		if err := yaml.Unmarshal([]byte(d.Text), &items[i]); err != nil {
+			return fmt.Errorf("%s %s: %w", d.Kind, d.Name, err)
+		}
+	}
+	return view.JSON(a.stdout, map[string]any{"schemaVersion": view.SchemaVersion, "items": items}, true /* indent */)
 }

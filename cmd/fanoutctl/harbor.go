@@ -52,6 +52,7 @@ func (a *app) addHarborFlags(cmd *cobra.Command) *harborFlags {
 
 // addHarborLoginFlags adds only the flags for the login to one Harbor to cmd.
 func addHarborLoginFlags(cmd *cobra.Command) *harborFlags {
+	// There is only one Harbor, so each flag sets the single element of its list.
 	f := &harborFlags{usernames: make([]string, 1), passwordFiles: make([]string, 1)}
 	cmd.Flags().StringVar(&f.usernames[0], "username", "admin", "name of an administrator")
 	cmd.Flags().StringVar(&f.passwordFiles[0], "password-file", "",
@@ -82,37 +83,46 @@ func (a *app) addHarborAddressFlags(cmd *cobra.Command, f *harborFlags) {
 // clients.
 func (a *app) harborClients(flags *harborFlags, urls ...string) ([]*harbor.Client, error) {
 	// Validate the arguments first, so that the user does not type a password in vain.
-	for _, u := range urls {
-		if _, err := harbor.CleanURL(u); err != nil {
-			return nil, wrongUsage(err.Error(), "" /* hint */)
-		}
-	}
-	for _, given := range [][]string{flags.usernames, flags.passwordFiles} {
-		if len(given) > 1 && len(given) != len(urls) {
-			return nil, wrongUsage(fmt.Sprintf("there are %d logins, and the number of Harbors is %d", len(given), len(urls)),
-				"Give --username and --password-file once for all Harbors, or once for each, in the order of their addresses.")
-		}
+	if err := flags.validate(urls); err != nil {
+		return nil, err
 	}
 
 	var clients []*harbor.Client
-	password := ""
-	for i, u := range urls {
+	previousPassword := ""
+	for i, url := range urls {
 		username := valueForHarbor(flags.usernames, i)
 		passwordFile := valueForHarbor(flags.passwordFiles, i)
-		previousPassword := password
-		var err error
-		password, err = a.harborPassword(username, passwordFile, u, i+1, previousPassword)
+		password, err := a.harborPassword(username, passwordFile, url, i+1, previousPassword)
 		if err != nil {
 			return nil, err
 		}
 
-		c, err := harbor.New(harbor.Config{URL: u, Username: username, Password: password, CAFile: flags.caFile})
+		c, err := harbor.New(harbor.Config{URL: url, Username: username, Password: password, CAFile: flags.caFile})
 		if err != nil {
 			return nil, err
 		}
 		clients = append(clients, c)
+		previousPassword = password
 	}
 	return clients, nil
+}
+
+// validate returns a usage error if a URL is invalid, or if a repeated flag does not have one value for each URL.
+func (f *harborFlags) validate(urls []string) error {
+	for _, url := range urls {
+		if _, err := harbor.CleanURL(url); err != nil {
+			return wrongUsage(err.Error(), "" /* hint */)
+		}
+	}
+
+	for _, values := range [][]string{f.usernames, f.passwordFiles} {
+		isRepeated := len(values) > 1
+		if isRepeated && len(values) != len(urls) {
+			return wrongUsage(fmt.Sprintf("there are %d logins, and the number of Harbors is %d", len(values), len(urls)),
+				"Give --username and --password-file once for all Harbors, or once for each, in the order of their addresses.")
+		}
+	}
+	return nil
 }
 
 // withMigration connects to the Harbor that flags names and to the agent, and calls f with a Migration that

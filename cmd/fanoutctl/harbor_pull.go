@@ -14,6 +14,9 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
+// This file supplies "harbor setup" with what it needs for pull accounts. A pull account is a login with which
+// clients pull images. In Harbor, it becomes a robot account.
+
 // setupAgentTimeout is how long "harbor setup" waits for the agent to list the pull accounts. The command is
 // also used to repair an agent that is stuck, so it must not wait forever.
 const setupAgentTimeout = 20 * time.Second
@@ -54,8 +57,10 @@ func (s setupAgent) isChosenByUser() bool {
 // Expected implements harborsetup.Fabric. An agent is expected to answer if the user has chosen one, or if the
 // socket may exist.
 func (s setupAgent) Expected() bool {
+	// Another error, such as a lack of permission, leaves open whether the socket exists.
 	_, err := os.Stat(s.socket)
-	return s.isChosenByUser() || !errors.Is(err, fs.ErrNotExist)
+	isSocketMissing := errors.Is(err, fs.ErrNotExist)
+	return s.isChosenByUser() || !isSocketMissing
 }
 
 // withClient is like app.withClient, but prefers the socket from the agent's configuration to the current
@@ -89,5 +94,6 @@ func (s setupAgent) Repositories(ctx context.Context) (repositories []string, er
 		}
 		return err
 	})
+	// The agent sorts the refs by name, so equal repositories are next to each other.
 	return slices.Compact(repositories), err
 }

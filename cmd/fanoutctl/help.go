@@ -41,13 +41,15 @@ var commandSuggestions = map[string]string{
 // suggestCommand returns the command that the user probably intended with words, which are not a subcommand of
 // parent. The result is empty if there is no suggestion.
 func suggestCommand(parent *cobra.Command, words []string) string {
-	// kubectl puts the verb first, as in "delete plan", and accepts the plural.
-	if !parent.HasParent() && len(words) > 1 {
-		verb := words[0]
-		for _, noun := range []string{words[1], strings.TrimSuffix(words[1], "s")} {
-			cmd, rest, err := parent.Find([]string{noun, verb})
-			if err == nil && len(rest) == 0 {
-				return noun + " " + cmd.Name()
+	isRoot := !parent.HasParent()
+	if isRoot && len(words) > 1 {
+		// kubectl puts the verb first and accepts the plural, as in "delete plans" for "plan delete".
+		verb, noun := words[0], words[1]
+		singular := strings.TrimSuffix(noun, "s")
+		for _, candidate := range []string{noun, singular} {
+			cmd, unmatched, err := parent.Find([]string{candidate, verb})
+			if err == nil && len(unmatched) == 0 {
+				return candidate + " " + cmd.Name()
 			}
 		}
 	}
@@ -56,8 +58,7 @@ func suggestCommand(parent *cobra.Command, words []string) string {
 	return commandSuggestions[typed]
 }
 
-// setRootHelp replaces the top-level help. The new help describes the daily commands first, and lists all
-// other commands by name only. Subcommands keep cobra's default help.
+// setRootHelp replaces the top-level help by rootHelpText. Subcommands keep cobra's default help.
 func setRootHelp(root *cobra.Command, daily []*cobra.Command) {
 	defaultHelp := root.HelpFunc()
 	root.SetHelpFunc(func(cmd *cobra.Command, args []string) {
@@ -65,30 +66,41 @@ func setRootHelp(root *cobra.Command, daily []*cobra.Command) {
 			defaultHelp(cmd, args)
 			return
 		}
-
-		var help strings.Builder
-		help.WriteString("Usage: fanoutctl COMMAND [flags]\n\n" + dailyCommandsTitle + "\n")
-		for _, child := range daily {
-			fmt.Fprintf(&help, "  %-8s %s\n", child.Name(), child.Short)
-		}
-
-		// The first group is the daily commands. The group with an empty ID collects the commands that have no
-		// group.
-		for _, group := range append(root.Groups()[1:], &cobra.Group{Title: "Other Commands:"}) {
-			var names []string
-			for _, child := range root.Commands() {
-				if child.GroupID == group.ID && child.IsAvailableCommand() {
-					names = append(names, child.Name())
-				}
-			}
-
-			// Fit indents the continuation lines by two more spaces. Align them with the first line again.
-			list := view.Fit("  "+strings.Join(names, ", ")+"\n", helpWidth)
-			help.WriteString("\n" + group.Title + "\n" + strings.ReplaceAll(list, "\n    ", "\n  "))
-		}
-
-		fmt.Fprintf(&help, "\nFor more about a command, run: fanoutctl COMMAND --help\n\nExamples:\n%s\n\n%s\n\nFlags:\n%s",
-			root.Example, root.Long, root.LocalFlags().FlagUsagesWrapped(helpWidth))
-		fmt.Fprint(root.OutOrStdout(), view.Fit(help.String(), helpWidth))
+		fmt.Fprint(root.OutOrStdout(), rootHelpText(root, daily))
 	})
+}
+
+// rootHelpText returns the top-level help. It describes the daily commands, which must be the first of root's
+// groups of commands. It lists all other commands by name only.
+func rootHelpText(root *cobra.Command, daily []*cobra.Command) string {
+	var help strings.Builder
+	help.WriteString("Usage: fanoutctl COMMAND [flags]\n\n" + dailyCommandsTitle + "\n")
+	for _, child := range daily {
+		fmt.Fprintf(&help, "  %-8s %s\n", child.Name(), child.Short)
+	}
+
+	for _, group := range root.Groups()[1:] {
+		help.WriteString(commandNamesSection(root, group.Title, group.ID))
+	}
+	help.WriteString(commandNamesSection(root, "Other Commands:", "" /* groupID */))
+
+	fmt.Fprintf(&help, "\nFor more about a command, run: fanoutctl COMMAND --help\n\nExamples:\n%s\n\n%s\n\nFlags:\n%s",
+		root.Example, root.Long, root.LocalFlags().FlagUsagesWrapped(helpWidth))
+	return view.Fit(help.String(), helpWidth)
+}
+
+// commandNamesSection returns a section of the help with the names of the commands in one group. An empty
+// groupID selects the commands that have no group.
+func commandNamesSection(root *cobra.Command, title, groupID string) string {
+	var names []string
+	for _, child := range root.Commands() {
+		if child.GroupID == groupID && child.IsAvailableCommand() {
+			names = append(names, child.Name())
+		}
+	}
+
+	// Fit wraps the list, and indents the continuation lines by two more spaces. Align them with the first line.
+	wrapped := view.Fit("  "+strings.Join(names, ", ")+"\n", helpWidth)
+	aligned := strings.ReplaceAll(wrapped, "\n    ", "\n  ")
+	return "\n" + title + "\n" + aligned
 }

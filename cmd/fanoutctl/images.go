@@ -39,29 +39,7 @@ to list what this agent has, which may be out of date.`,
 			}
 
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				var trailer metadata.MD
-				doc, err := listImages(ctx, c, req, grpc.Trailer(&trailer))
-				if err != nil {
-					return err
-				}
-
-				// A partial catalog has only the tags that the agent's group keeps. The note about that is
-				// deferred, so that it appears below the list.
-				if len(trailer.Get("fanout-partial-catalog")) > 0 {
-					defer fmt.Fprintln(a.stderr, "This group has a partial catalog, because of subscribe.keep or subscribe.tags. "+
-						"To list all images, ask an agent of a group above.")
-				}
-
-				if a.flags.output == "table" {
-					doc.Sort() // A table has the newest images first. JSON and YAML stay sorted by name.
-				}
-				if err := a.print(doc); err != nil {
-					return err
-				}
-				if len(doc.Images) > 0 {
-					return nil
-				}
-				return a.suggestRepositoriesBelow(ctx, c, req)
+				return a.printImages(ctx, c, req)
 			})
 		},
 	}
@@ -71,11 +49,41 @@ to list what this agent has, which may be out of date.`,
 	return cmd
 }
 
+// printImages prints the images that req selects, followed by notes on what the list may lack.
+func (a *app) printImages(ctx context.Context, c *client.Client, req *adminv1.ImagesRequest) error {
+	var trailer metadata.MD
+	doc, err := listImages(ctx, c, req, grpc.Trailer(&trailer))
+	if err != nil {
+		return err
+	}
+
+	// A partial catalog has only the tags that the agent's group keeps. The agent reports that in a gRPC
+	// trailer, because an empty list has no message that could carry it.
+	isPartialCatalog := len(trailer.Get("fanout-partial-catalog")) > 0
+	if isPartialCatalog {
+		// The note is deferred, so that it appears below all other output.
+		defer fmt.Fprintln(a.stderr, "This group has a partial catalog, because of subscribe.keep or subscribe.tags. "+
+			"To list all images, ask an agent of a group above.")
+	}
+
+	if a.flags.output == "table" {
+		doc.Sort() // A table has the newest images first. JSON and YAML stay sorted by name.
+	}
+	if err := a.print(doc); err != nil {
+		return err
+	}
+	if len(doc.Images) == 0 {
+		return a.suggestRepositoriesBelow(ctx, c, req)
+	}
+	return nil
+}
+
 // suggestRepositoriesBelow is called when req has matched no image. If req names a prefix of other
 // repositories, such as a Harbor project, it prints the command that lists them. It modifies req.
 func (a *app) suggestRepositoriesBelow(ctx context.Context, c *client.Client, req *adminv1.ImagesRequest) error {
 	name := strings.TrimRight(req.GetRepository(), "/")
-	if name == "" || strings.ContainsAny(name, `*?[{\`) {
+	isPattern := strings.ContainsAny(name, `*?[{\`)
+	if name == "" || isPattern {
 		return nil
 	}
 

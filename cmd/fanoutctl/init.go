@@ -182,8 +182,8 @@ func defaultUser(env func(string) string) string {
 	return name
 }
 
-// createFirstSite creates the first site of a fabric and starts its agent. It asks its questions and detects the
-// settings before it writes anything. isFlagSet reports whether the user has set a flag.
+// createFirstSite gathers the settings of the first site of a fabric, writes its files, and starts its agent.
+// isFlagSet reports whether the user has set a flag.
 func (a *app) createFirstSite(ctx context.Context, s *firstSite, isFlagSet func(flag string) bool) error {
 	if err := s.preparePaths(); err != nil {
 		return err
@@ -213,7 +213,8 @@ func (a *app) createFirstSite(ctx context.Context, s *firstSite, isFlagSet func(
 		return a.printFirstSite(ctx, s, text)
 	}
 
-	if err := ctx.Err(); err != nil {
+	// If the user has pressed Ctrl-C, stop before the site is written.
+	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
 	if err := a.writeFirstSite(ctx, s, text); err != nil {
@@ -317,7 +318,8 @@ func (a *app) printFirstSite(ctx context.Context, s *firstSite, text []byte) err
 // planPushLogin chooses the files for a push password if the embedded registry serves the network and the
 // settings don't define who may push. writePushLogin creates the files later.
 func (s *firstSite) planPushLogin() {
-	if len(s.RegistryHosts) > 0 && !s.Registry.Auth.Enabled() {
+	servesNetwork := len(s.RegistryHosts) > 0
+	if servesNetwork && !s.Registry.Auth.Enabled() {
 		s.Registry.Auth.Htpasswd = filepath.Join(s.Dir, htpasswd.FileName)
 		s.pushPasswordFile = filepath.Join(filepath.Dir(s.adminTLS().Cert), "password")
 	}
@@ -340,10 +342,9 @@ func (a *app) checkInitFlags(s *firstSite) error {
 	}
 
 	if s.printOnly {
-		return nil
+		return nil // With --print, no context is added, so the file with the contexts does not matter.
 	}
-	_, err := userconf.Load(userconf.Path(a.env))
-	if err != nil {
+	if _, err := userconf.Load(userconf.Path(a.env)); err != nil {
 		return &advice.Error{
 			What: err.Error(),
 			Hint: "The new site gets a context there. Fix the file, or move it away.",
@@ -356,7 +357,8 @@ func (a *app) checkInitFlags(s *firstSite) error {
 // checkNames validates the names of the site and of headquarters. Answers are validated when they are typed,
 // but the names may also come from flags.
 func (s *firstSite) checkNames() error {
-	if grouppath.Parent(s.Group) != "" {
+	isBelowHeadquarters := grouppath.Parent(s.Group) != ""
+	if isBelowHeadquarters {
 		return wrongUsage("--group "+s.Group+" is not headquarters", `Use a name without a slash. Other groups join with "fanoutctl token create".`)
 	}
 
@@ -432,9 +434,8 @@ func (a *app) addNote(s *firstSite, note string) {
 	}
 }
 
-// preparePaths sets the paths of the site's files and the lifetime of certificates. With --print, that is all.
-// Otherwise it also finds out whether systemd will run the agent, and checks s.Dir. That directory must be
-// writable and have no configuration yet, but --if-missing accepts one that has a configuration.
+// preparePaths sets the paths of the site's files and the lifetime of certificates. Unless --print is set, it
+// also finds out whether systemd will run the agent, and checks that s.Dir can take the site.
 func (s *firstSite) preparePaths() error {
 	if err := files.Abs(&s.Dir, &s.DataDir, &s.Registry.Data); err != nil {
 		return err
@@ -450,38 +451,48 @@ func (s *firstSite) preparePaths() error {
 		return nil
 	}
 
-	startCommand := s.startCommand()
 	if !s.noService {
 		s.systemd = service.Find(s.Dir)
 	}
+	return s.checkDir()
+}
+
+// checkDir returns an error unless s.Dir has no configuration yet, and is writable. With --if-missing, it also
+// accepts a directory that has a configuration.
+func (s *firstSite) checkDir() error {
+	_, err := os.Lstat(s.configFile())
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		if err := checkWritable(s.Dir); err != nil {
+			return &advice.Error{
+				What: err.Error(),
+				Hint: "Run the command as root, or choose another directory with --dir.",
+				Err:  err,
+			}
+		}
+		return nil
+	case err == nil && s.ifMissing:
+		return nil
+	default:
+		// The configuration exists, or can't be examined, so refuse to overwrite it.
+		return &advice.Error{What: s.configFile() + " exists; it is not overwritten", Hint: s.existingSiteHint(), Err: err}
+	}
+}
+
+// existingSiteHint returns the advice for a user who has run "init" in the directory of an existing site.
+func (s *firstSite) existingSiteHint() string {
+	startCommand := s.startCommand()
 	if s.systemd != nil {
 		startCommand, _ = s.systemd.StartCommand()
 	}
+	hint := "To start its agent, run: " + startCommand + "\nFor another site, choose another directory with --dir." +
+		"\nIn a script that may run twice, add --if-missing."
 
-	_, err := os.Lstat(s.configFile())
-	if err == nil && s.ifMissing {
-		return nil
+	// The error is ignored: an invalid configuration just gets no further hint.
+	if site, _ := existing.Read(s.Dir, os.LookupEnv); site != nil {
+		hint = strings.TrimSpace(hint + "\n" + site.RegistryHint(s.Registry))
 	}
-	if !errors.Is(err, fs.ErrNotExist) {
-		// The configuration exists, or can't be examined, so refuse to overwrite it.
-		hint := "To start its agent, run: " + startCommand + "\nFor another site, choose another directory with --dir." +
-			"\nIn a script that may run twice, add --if-missing."
-
-			// The error is ignored: an invalid configuration just gets no further hint.
-		if site, _ := existing.Read(s.Dir, os.LookupEnv); site != nil {
-			hint = strings.TrimSpace(hint + "\n" + site.RegistryHint(s.Registry))
-		}
-		return &advice.Error{What: s.configFile() + " exists; it is not overwritten", Hint: hint, Err: err}
-	}
-
-	if err := checkWritable(s.Dir); err != nil {
-		return &advice.Error{
-			What: err.Error(),
-			Hint: "Run the command as root, or choose another directory with --dir.",
-			Err:  err,
-		}
-	}
-	return nil
+	return hint
 }
 
 // checkWritable returns an error if files can't be created in dir, which need not exist yet. It leaves nothing

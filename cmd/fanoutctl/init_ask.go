@@ -51,7 +51,8 @@ func (a *app) askFirstSite(ctx context.Context, s *firstSite, isFlagSet func(fla
 		}
 	}
 
-	if s.Registry.URL == "" && !isFlagSet("registry") && !isFlagSet("registry-type") {
+	isRegistryGiven := s.Registry.URL != "" || isFlagSet("registry") || isFlagSet("registry-type")
+	if !isRegistryGiven {
 		s.Registry.URL, err = a.askQuestion(ctx,
 			"Address of your registry here, or embedded if the agent is to run one", "embedded", validateRegistry)
 	}
@@ -97,76 +98,90 @@ func validateRegistry(address string) error {
 // logs in to Harbor as the administrator.
 func (a *app) discoverRegistry(ctx context.Context, s *firstSite) error {
 	s.Registry.URL = s.harbor.Address(s.Registry.URL)
-	reg := &s.Registry
-	// Probes and answers change reg, so keep a copy of its initial values.
-	initial := s.Registry
+	// Probes and answers change these two fields, so note what the user has set at the start.
+	givenType := s.Registry.Type
+	isPasswordFileGiven := s.Registry.PasswordFile != ""
 
-	// Each attempt probes the registry, and then handles one of the four cases below. If the user supplies a
-	// CA file or a login, the next attempt probes again with it.
 	for attempt := 1; ; attempt++ {
 		// Detect the type again in each attempt, because the registry may reveal more once the CA or the login
 		// is known.
-		reg.Type = initial.Type
-		probe, err := discover.Registry(ctx, reg, s.registryPassword, s.configFile())
+		s.Registry.Type = givenType
+		probe, err := discover.Registry(ctx, &s.Registry, s.registryPassword, s.configFile())
 		if err != nil {
 			return err
 		}
 
-		isLoginMissing := probe.Login == discover.LoginMissing
-		needsLogin := isLoginMissing || probe.Login == discover.LoginRefused
-		needsHarborAccount := reg.Type == registry.TypeHarbor && isLoginMissing && reg.Username == ""
 		mayAsk := s.interactive && !s.printOnly && attempt <= maxLoginAttempts
+		needsCA := probe.Untrusted && s.Registry.CAFile == ""
+		hasLoginFailed := probe.Login == discover.LoginMissing || probe.Login == discover.LoginRefused
+		needsLogin := hasLoginFailed && !isPasswordFileGiven
 
+		var probeAgain bool
 		switch {
-		case mayAsk && probe.Untrusted && reg.CAFile == "":
-			// The registry's certificate is not trusted, so ask for its CA.
-			a.addNote(s, probe.Text)
-			reg.CAFile, err = a.askQuestion(ctx,
-				"File with the certificate of that authority, or Enter to add it later",
-				"" /* defaultAnswer */, validateOptionalFile)
-			if err != nil {
-				return err
-			}
-			if reg.CAFile != "" {
-				continue
-			}
-			if s.harbor.Wanted {
-				return s.connectHarbor(ctx, probe)
-			}
+		case mayAsk && needsCA:
+			probeAgain, err = a.handleUntrustedRegistry(ctx, s, probe)
 		case s.harbor.Wanted:
 			// The setup of Harbor will create the agent's account, so no login is asked for.
 			return s.connectHarbor(ctx, probe)
-		case mayAsk && initial.PasswordFile == "" && needsLogin:
-			// The agent needs a login. For a Harbor, first offer to create the account. Unless the user accepts
-			// that offer, ask for an existing account.
-			a.addNote(s, probe.Text)
-			if needsHarborAccount {
-				if err := a.offerHarborSetup(ctx, s); err != nil {
-					return err
-				}
-				if s.harbor.Wanted {
-					return s.connectHarbor(ctx, probe)
-				}
-				a.addNote(s, `Press Enter to let "fanoutctl harbor setup" create the agent's account afterwards. It needs none of a person.`)
-			}
-
-			answered, err := a.askLogin(ctx, s)
-			if err != nil {
-				return err
-			}
-			if answered {
-				continue
-			}
+		case mayAsk && needsLogin:
+			probeAgain, err = a.handleFailedLogin(ctx, s, probe)
 		default:
 			// There is nothing to ask, or asking is not allowed, so only report the result of the probe.
 			a.addNote(s, probe.String())
 			return nil
 		}
-
-		// The user has skipped the question, so explain what to add to the configuration later.
-		a.addNote(s, probe.Fix)
-		return nil
+		if err != nil || !probeAgain {
+			return err
+		}
 	}
+}
+
+// handleUntrustedRegistry asks for the CA of a registry whose certificate this machine does not trust.
+// probeAgain is true if the user has named a file.
+func (a *app) handleUntrustedRegistry(ctx context.Context, s *firstSite, probe discover.Finding) (probeAgain bool, err error) {
+	a.addNote(s, probe.Text)
+	s.Registry.CAFile, err = a.askQuestion(ctx,
+		"File with the certificate of that authority, or Enter to add it later",
+		"" /* defaultAnswer */, validateOptionalFile)
+	if err != nil {
+		return false, err
+	}
+	if s.Registry.CAFile != "" {
+		return true, nil
+	}
+
+	// The user has skipped the question.
+	if s.harbor.Wanted {
+		return false, s.connectHarbor(ctx, probe)
+	}
+	a.addNote(s, probe.Fix) // Fix explains what to add to the configuration later.
+	return false, nil
+}
+
+// handleFailedLogin asks for the agent's login at the registry. If the agent has no account at a Harbor, it
+// first offers to create one. probeAgain is true if the user has entered a login.
+func (a *app) handleFailedLogin(ctx context.Context, s *firstSite, probe discover.Finding) (probeAgain bool, err error) {
+	a.addNote(s, probe.Text)
+
+	hasNoAccount := probe.Login == discover.LoginMissing && s.Registry.Username == ""
+	if s.Registry.Type == registry.TypeHarbor && hasNoAccount {
+		if err := a.offerHarborSetup(ctx, s); err != nil {
+			return false, err
+		}
+		if s.harbor.Wanted { // The user has accepted the offer.
+			return false, s.connectHarbor(ctx, probe)
+		}
+		a.addNote(s, `Press Enter to let "fanoutctl harbor setup" create the agent's account afterwards. It needs none of a person.`)
+	}
+
+	answered, err := a.askLogin(ctx, s)
+	if err != nil {
+		return false, err
+	}
+	if !answered {
+		a.addNote(s, probe.Fix)
+	}
+	return answered, nil
 }
 
 // askLogin asks for the agent's account and password at the registry, and stores them in s. It returns false

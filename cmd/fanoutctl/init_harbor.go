@@ -10,6 +10,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
+// This file has the steps of "init" that create the agent's account and webhooks in Harbor. For a new site,
+// offerHarborSetup asks the user, connectHarbor logs in, and setUpHarbor makes the changes. For an existing
+// site, resumeHarbor does what an earlier run has left undone.
+
 // offerHarborSetup asks whether the command should create the agent's account in the Harbor that it has
 // detected, and if so for the name of an administrator. It stores the answers in s.harbor.
 func (a *app) offerHarborSetup(ctx context.Context, s *firstSite) error {
@@ -45,8 +49,11 @@ func (s *firstSite) connectHarbor(ctx context.Context, found discover.Finding) (
 // site has no account yet. It returns nil if there was nothing to do.
 func (a *app) resumeHarbor(ctx context.Context, s *firstSite, site *existing.Site) (*view.HarborSetup, error) {
 	installer, err := s.harbor.Resume(ctx, site.File, site.Config)
-	if err != nil || installer == nil {
+	if err != nil {
 		return nil, err
+	}
+	if installer == nil {
+		return nil, nil // The setup is not wanted, or was done before.
 	}
 
 	ctx, cancel := a.withTimeout(ctx)
@@ -55,11 +62,11 @@ func (a *app) resumeHarbor(ctx context.Context, s *firstSite, site *existing.Sit
 }
 
 // setUpHarbor creates the agent's account and webhooks in Harbor, and returns the configuration text with the
-// settings for them added. It returns text unchanged if the user has not asked for the setup. With --print it
-// changes nothing in Harbor.
+// settings for them added. It stores a description of the changes in s.harborResult. With --print it changes
+// nothing in Harbor.
 func (a *app) setUpHarbor(ctx context.Context, s *firstSite, text []byte) (_ []byte, err error) {
 	if s.installer == nil {
-		return text, nil
+		return text, nil // The user has not asked for the setup, so connectHarbor was not called.
 	}
 
 	ctx, cancel := a.withTimeout(ctx)

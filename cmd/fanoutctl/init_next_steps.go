@@ -46,30 +46,36 @@ func exampleRepository(p config.Publish, project string) string {
 }
 
 // fillPattern turns a repository pattern into a name. It replaces * and ** in the first path component by
-// project, and elsewhere by word. A ? becomes "a". For example, "*/{a,b}-*" becomes project+"/a-"+word, and
-// "**" alone becomes project+"/"+word. For unusual patterns the result may not match the pattern, so the
-// caller must check it.
+// project, and elsewhere by word. For example, "*/{a,b}-*" becomes project+"/a-"+word. For unusual patterns the
+// result may not match the pattern, so the caller must check it.
 func fillPattern(pattern, project, word string) string {
-	// Replace each {a,b} by its first alternative.
+	pattern = chooseFirstAlternatives(pattern)
+	if pattern == "**" {
+		return project + "/" + word
+	}
+
+	first, rest, hasRest := strings.Cut(pattern, "/")
+	name := fillWildcards(first, project)
+	if hasRest {
+		name += "/" + fillWildcards(rest, word)
+	}
+	return name
+}
+
+// chooseFirstAlternatives replaces each list of alternatives in pattern, such as {a,b}, by its first one.
+func chooseFirstAlternatives(pattern string) string {
 	for {
-		before, rest, found := strings.Cut(pattern, "{")
-		alternatives, after, closed := strings.Cut(rest, "}")
-		if !found || !closed {
-			break
+		before, rest, isOpened := strings.Cut(pattern, "{")
+		alternatives, after, isClosed := strings.Cut(rest, "}")
+		if !isOpened || !isClosed {
+			return pattern
 		}
 		first, _, _ := strings.Cut(alternatives, ",")
 		pattern = before + first + after
 	}
+}
 
-	parts := strings.Split(pattern, "/")
-	for i, part := range parts {
-		fill := word
-		if i == 0 && part == "**" && len(parts) == 1 {
-			fill = project + "/" + word
-		} else if i == 0 {
-			fill = project
-		}
-		parts[i] = strings.NewReplacer("**", fill, "*", fill, "?", "a").Replace(part)
-	}
-	return strings.Join(parts, "/")
+// fillWildcards replaces each * and ** in pattern by word, and each ? by the letter "a".
+func fillWildcards(pattern, word string) string {
+	return strings.NewReplacer("**", word, "*", word, "?", "a").Replace(pattern)
 }

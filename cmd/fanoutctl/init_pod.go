@@ -19,12 +19,56 @@ import (
 )
 
 // createFirstPod implements "init" in a pod of the Helm chart that is waiting to become a site. The chart's
-// values describe the site. The keys for signed records come from a Kubernetes secret, so the command does not
-// create them, and the root key is never in the cluster.
+// values describe the site.
 func (a *app) createFirstPod(ctx context.Context, s *firstSite, ownPod *pod.Pod, flags *pflag.FlagSet) error {
+	if err := checkPodFlags(flags); err != nil {
+		return err
+	}
+	if err := s.readFromPod(ownPod); err != nil {
+		return err
+	}
+	if err := s.preparePaths(); err != nil {
+		return err
+	}
+
+	// The keys for signed records come from a Kubernetes secret, so that the root key is never in the cluster.
+	// Without their paths, writeFirstSite does not create them.
+	s.Trust = ""
+	s.TrustKey = ""
+
+	if err := a.checkInitFlags(s); err != nil {
+		return err
+	}
+	if err := a.adoptTrustDomain(s, flags.Changed("trust-domain")); err != nil {
+		return err
+	}
+
+	s.planPushLogin()
+	configText, err := s.Config()
+	if err != nil {
+		return err
+	}
+	if err := a.writeFirstSite(ctx, s, configText); err != nil {
+		return err
+	}
+	if err := a.printFirstPod(s); err != nil {
+		return err
+	}
+
+	// Remove the user's certificate, because nothing could copy its files out of the pod. The user gets a
+	// certificate with a join token instead.
+	if err := os.RemoveAll(filepath.Join(s.Dir, "users")); err != nil {
+		return err
+	}
+	return a.awaitPod(ctx)
+}
+
+// checkPodFlags returns a usage error if the user has set a flag that has no use in a pod.
+func checkPodFlags(flags *pflag.FlagSet) error {
 	var unsupported []string
 	flags.Visit(func(f *pflag.Flag) {
-		if f.Name != "user" && f.Name != "trust-domain" && f.Name != "output" {
+		isSupported := f.Name == "user" || f.Name == "trust-domain" || f.Name == "output"
+		if !isSupported {
 			unsupported = append(unsupported, "--"+f.Name)
 		}
 	})
@@ -32,7 +76,12 @@ func (a *app) createFirstPod(ctx context.Context, s *firstSite, ownPod *pod.Pod,
 		return wrongUsage("in a pod, the chart's values replace "+strings.Join(unsupported, ", "),
 			"Give only --user and --trust-domain.")
 	}
+	return nil
+}
 
+// readFromPod takes the settings of the site from the pod and its Helm release. It returns an error if the pod
+// must not create a fabric.
+func (s *firstSite) readFromPod(ownPod *pod.Pod) error {
 	helmRelease, err := ownPod.Release()
 	if err != nil {
 		return err
@@ -53,29 +102,11 @@ func (a *app) createFirstPod(ctx context.Context, s *firstSite, ownPod *pod.Pod,
 	s.Host = ownPod.Host(helmRelease)
 	s.RegistryHosts = helmRelease.RegistryHosts
 	s.noService = true
-	if err := s.preparePaths(); err != nil {
-		return err
-	}
+	return nil
+}
 
-	// Empty paths make writeFirstSite skip the keys for signed records, which the chart takes from its secret.
-	s.Trust = ""
-	s.TrustKey = ""
-	if err := a.checkInitFlags(s); err != nil {
-		return err
-	}
-	if err := a.adoptTrustDomain(s, flags.Changed("trust-domain")); err != nil {
-		return err
-	}
-
-	s.planPushLogin()
-	text, err := s.Config()
-	if err != nil {
-		return err
-	}
-	if err := a.writeFirstSite(ctx, s, text); err != nil {
-		return err
-	}
-
+// printFirstPod describes the new site, including the password for pushes if one was created.
+func (a *app) printFirstPod(s *firstSite) error {
 	doc := view.FirstPod{SchemaVersion: view.SchemaVersion, Site: s.Name, Group: s.Group, User: s.user}
 	if s.pushPasswordFile != "" {
 		password, err := os.ReadFile(s.pushPasswordFile)
@@ -84,16 +115,7 @@ func (a *app) createFirstPod(ctx context.Context, s *firstSite, ownPod *pod.Pod,
 		}
 		doc.Password = strings.TrimSpace(string(password))
 	}
-	if err := a.print(doc); err != nil {
-		return err
-	}
-
-	// Remove the user's certificate, because nothing could copy its files out of the pod. The user gets a
-	// certificate with a join token instead.
-	if err := os.RemoveAll(filepath.Join(s.Dir, "users")); err != nil {
-		return err
-	}
-	return a.awaitPod(ctx)
+	return a.print(doc)
 }
 
 // awaitPod waits until the pod has noticed its new files and its agent has become the leader. The user's next

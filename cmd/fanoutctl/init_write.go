@@ -43,59 +43,31 @@ func (a *app) writeFirstSite(ctx context.Context, s *firstSite, text []byte) err
 	if err := os.MkdirAll(s.Dir, 0o700); err != nil {
 		return err
 	}
-
-	// Create the CA, and the certificates of the site and of the administrator.
-	if err := identity.InitCA(s.Authority, s.TrustDomain); err != nil && !errors.Is(err, identity.ErrExists) {
+	if err := s.writeCertificates(); err != nil {
 		return err
 	}
-	names, ips := hosts.Split(s.RegistryHosts)
-	siteOpts := identity.IssueOptions{OutDir: s.Dir, TTL: config.DefaultCertificate, DNS: names, IPs: ips}
-	if err := identity.Issue(s.Authority, identity.ID{Group: s.Group, Site: s.Name}, siteOpts); err != nil {
-		return err
-	}
-	adminOpts := identity.IssueOptions{OutDir: filepath.Dir(s.adminTLS().Cert), TTL: adminTTL}
-	if err := identity.Issue(s.Authority, identity.ID{User: s.user}, adminOpts); err != nil {
-		return err
-	}
-
 	if err := s.writePushLogin(); err != nil {
 		return err
 	}
-
-	// Create the keys for signed records, unless they exist already. TrustKey is empty if they come from a
-	// pod's secret.
-	if _, err := os.Lstat(s.TrustKey); s.TrustKey != "" && errors.Is(err, fs.ErrNotExist) {
-		if _, err := createKeys(filepath.Dir(s.TrustKey), defaultKeysTTL); err != nil {
-			return err
-		}
-	}
-
-	// Give the user the role admin. The name is quoted, because YAML could read it as a number.
-	roles := fmt.Sprintf("# Change it with: fanoutctl apply -f FILE\napiVersion: fanout/v1\nkind: Access\nmetadata: {name: default}\n"+
-		"spec:\n  bindings:\n  - {role: admin, users: [%q]}\n", s.user)
-	if err := atomicfile.Replace(s.Access, []byte(roles), 0o600); err != nil {
+	if err := s.writeSigningKeys(); err != nil {
 		return err
 	}
-
-	if s.registryPassword != "" {
-		oldPasswordFile, err := atomicfile.Supersede(s.Registry.PasswordFile, []byte(s.registryPassword+"\n"))
-		if err != nil {
-			return err
-		}
-		if oldPasswordFile != "" {
-			a.addNote(s, "The earlier content of "+s.Registry.PasswordFile+" is in "+oldPasswordFile+".")
-		}
+	if err := s.writeFirstRoles(); err != nil {
+		return err
+	}
+	if err := a.writeRegistryPassword(s); err != nil {
+		return err
 	}
 
 	// Change Harbor only if the configuration is valid. The setup adds settings, so check the result again.
 	if err := s.checkConfig(text); err != nil {
 		return err
 	}
-	text, err := a.setUpHarbor(ctx, s, text)
+	finalText, err := a.setUpHarbor(ctx, s, text)
 	if err != nil {
 		return err
 	}
-	if err := s.checkConfig(text); err != nil {
+	if err := s.checkConfig(finalText); err != nil {
 		return err
 	}
 	for _, warning := range agent.Doubts(s.config) {
@@ -103,28 +75,90 @@ func (a *app) writeFirstSite(ctx context.Context, s *firstSite, text []byte) err
 	}
 
 	if s.systemd != nil {
-		if err := s.systemd.Install(ctx, s.Dir, s.DataDir, s.Registry.Data); err != nil {
-			return &advice.Error{
-				What: "preparing the service: " + err.Error(),
-				Err:  err,
-				Hint: "Correct that, and run the command again. Or run the agent without a service: add --no-service.",
-			}
-		}
-		if err := s.systemd.EnableBackups(ctx); err != nil {
-			a.addNote(s, "Warning: "+err.Error())
+		if err := a.installFirstService(ctx, s); err != nil {
+			return err
 		}
 	}
-	return atomicfile.Create(s.configFile(), text, 0o600)
+	return atomicfile.Create(s.configFile(), finalText, 0o600)
+}
+
+// writeCertificates creates the CA, unless it exists, and the certificates of the site and of the administrator.
+func (s *firstSite) writeCertificates() error {
+	if err := identity.InitCA(s.Authority, s.TrustDomain); err != nil && !errors.Is(err, identity.ErrExists) {
+		return err
+	}
+
+	names, ips := hosts.Split(s.RegistryHosts)
+	siteOpts := identity.IssueOptions{OutDir: s.Dir, TTL: config.DefaultCertificate, DNS: names, IPs: ips}
+	if err := identity.Issue(s.Authority, identity.ID{Group: s.Group, Site: s.Name}, siteOpts); err != nil {
+		return err
+	}
+
+	adminOpts := identity.IssueOptions{OutDir: filepath.Dir(s.adminTLS().Cert), TTL: adminTTL}
+	return identity.Issue(s.Authority, identity.ID{User: s.user}, adminOpts)
+}
+
+// writeSigningKeys creates the keys with which headquarters signs the records of the catalog.
+func (s *firstSite) writeSigningKeys() error {
+	if s.TrustKey == "" {
+		return nil // In a pod, the keys come from a Kubernetes secret.
+	}
+	if _, err := os.Lstat(s.TrustKey); !errors.Is(err, fs.ErrNotExist) {
+		return nil // Keep the keys that may exist already.
+	}
+	_, err := createKeys(filepath.Dir(s.TrustKey), defaultKeysTTL)
+	return err
+}
+
+// writeFirstRoles writes the file that gives the user the role admin.
+func (s *firstSite) writeFirstRoles() error {
+	// The name is quoted, because YAML could read it as a number.
+	roles := fmt.Sprintf("# Change it with: fanoutctl apply -f FILE\napiVersion: fanout/v1\nkind: Access\nmetadata: {name: default}\n"+
+		"spec:\n  bindings:\n  - {role: admin, users: [%q]}\n", s.user)
+	return atomicfile.Replace(s.Access, []byte(roles), 0o600)
+}
+
+// writeRegistryPassword stores the agent's password for the site's registry, if the user has typed one. An
+// earlier password is kept in another file.
+func (a *app) writeRegistryPassword(s *firstSite) error {
+	if s.registryPassword == "" {
+		return nil
+	}
+
+	oldPasswordFile, err := atomicfile.Supersede(s.Registry.PasswordFile, []byte(s.registryPassword+"\n"))
+	if err != nil {
+		return err
+	}
+	if oldPasswordFile != "" {
+		a.addNote(s, "The earlier content of "+s.Registry.PasswordFile+" is in "+oldPasswordFile+".")
+	}
+	return nil
+}
+
+// installFirstService prepares the agent's systemd service and its backups, but does not start the agent.
+func (a *app) installFirstService(ctx context.Context, s *firstSite) error {
+	if err := s.systemd.Install(ctx, s.Dir, s.DataDir, s.Registry.Data); err != nil {
+		return &advice.Error{
+			What: "preparing the service: " + err.Error(),
+			Err:  err,
+			Hint: "Correct that, and run the command again. Or run the agent without a service: add --no-service.",
+		}
+	}
+	if err := s.systemd.EnableBackups(ctx); err != nil {
+		a.addNote(s, "Warning: "+err.Error())
+	}
+	return nil
 }
 
 // writePushLogin creates the administrator's password for the embedded registry, and the htpasswd file with
 // its hash. It creates nothing if no password is wanted, or if the htpasswd file exists already.
 func (s *firstSite) writePushLogin() error {
-	_, err := os.Lstat(s.Registry.Auth.Htpasswd)
-	htpasswdExists := err == nil
-	if s.pushPasswordFile == "" || htpasswdExists {
-		// The command prints pushPasswordFile, so clear the path unless an earlier attempt has written that
-		// file.
+	if s.pushPasswordFile == "" {
+		return nil
+	}
+	if _, err := os.Lstat(s.Registry.Auth.Htpasswd); err == nil {
+		// An earlier attempt may have written the password file. If not, clear its path, so that the command
+		// does not point the user to a missing file.
 		if config.Readable(s.pushPasswordFile) != nil {
 			s.pushPasswordFile = ""
 		}
@@ -200,7 +234,9 @@ func freeContextName(conf *userconf.File, preferredName, cert string) string {
 			return name
 		}
 		suffix := "-" + strconv.Itoa(n)
-		name = preferredName[:min(len(preferredName), userconf.MaxName-len(suffix))] + suffix
+		// Shorten the name if the suffix would make it too long.
+		length := min(len(preferredName), userconf.MaxName-len(suffix))
+		name = preferredName[:length] + suffix
 	}
 }
 
@@ -270,9 +306,13 @@ func (a *app) startFirstSite(ctx context.Context, s *firstSite, doc *view.FirstS
 // after agentStartTimeout.
 func (a *app) awaitAgent(ctx context.Context, s *firstSite) error {
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
-		for began := time.Now(); ; {
+		began := time.Now()
+		for {
 			_, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{})
-			if !client.IsUnavailable(err) || time.Since(began) > agentStartTimeout {
+			if !client.IsUnavailable(err) {
+				return err // The agent has answered, or has failed in a way that waiting does not cure.
+			}
+			if time.Since(began) > agentStartTimeout {
 				return err
 			}
 
