@@ -5,7 +5,6 @@ import (
 	"context"
 	"io"
 	"runtime"
-	"sync"
 
 	"golang.org/x/sync/errgroup"
 )
@@ -36,75 +35,104 @@ func Run(fn func() error) error {
 func Map[J, R any](
 	ctx context.Context, n int, next func() (J, error), newWorker func() func(J) (R, error), emit func(R) error,
 ) error {
-	type task struct {
-		job    J
-		result chan R
-	}
-
 	n = max(n, 1)
 	group, ctx := errgroup.WithContext(ctx)
-	start := func(fn func() error) { group.Go(func() error { return Run(fn) }) }
-
-	// Each task has its own channel for its result. order holds these channels in the order of the jobs, and
-	// its capacity limits how far next can run ahead of emit.
-	tasks := make(chan task)
-	order := make(chan chan R, n)
-
-	worker := func() error {
-		work := sync.OnceValue(newWorker)
-		for t := range tasks {
-			r, err := work()(t.job)
-			if err != nil {
-				return err
-			}
-			t.result <- r
-		}
-		return nil
+	p := &pipeline[J, R]{
+		group:      group,
+		maxWorkers: n,
+		newWorker:  newWorker,
+		toWorkers:  make(chan task[J, R]),
+		inOrder:    make(chan chan R, n),
 	}
 
-	// Read the jobs. Workers are started one by one, so a short input needs only a few threads.
-	start(func() error {
-		defer close(tasks)
-		for i := 0; ctx.Err() == nil; i++ {
-			job, err := next()
-			if err == io.EOF {
-				close(order)
-				return nil
-			}
-			if err != nil {
-				return err
-			}
-
-			if i < n {
-				start(worker)
-			}
-			t := task{job, make(chan R, 1)} // with this buffer, a worker does not wait for emit
-			send(ctx, order, t.result)
-			send(ctx, tasks, t)
-		}
-		return context.Cause(ctx)
-	})
-
-	// Emit the results.
-	start(func() error {
-		for {
-			result, err := receive(ctx, order)
-			// result is nil in two cases: order was closed after the last job (err is nil), or ctx has ended.
-			if result == nil {
-				return err
-			}
-
-			r, err := receive(ctx, result)
-			if err == nil {
-				err = emit(r)
-			}
-			if err != nil {
-				return err
-			}
-		}
-	})
-
+	p.start(func() error { return p.readJobs(ctx, next) })
+	p.start(func() error { return p.emitResults(ctx, emit) })
 	return group.Wait()
+}
+
+// A task is a job with its own channel for the result.
+type task[J, R any] struct {
+	job    J
+	result chan R
+}
+
+// pipeline connects the stages of one call of Map.
+type pipeline[J, R any] struct {
+	group      *errgroup.Group // the first error of a stage ends the context of all stages
+	maxWorkers int
+	newWorker  func() func(J) (R, error)
+
+	toWorkers chan task[J, R]
+	// inOrder has the result channels of the tasks, in the order of their jobs. Its capacity limits how far
+	// readJobs can run ahead of emitResults.
+	inOrder chan chan R
+}
+
+// start runs a stage on its own thread of low priority.
+func (p *pipeline[J, R]) start(stage func() error) {
+	p.group.Go(func() error { return Run(stage) })
+}
+
+// readJobs passes each job from next to the workers. It starts them one by one, so a short input needs only a
+// few threads.
+func (p *pipeline[J, R]) readJobs(ctx context.Context, next func() (J, error)) error {
+	defer close(p.toWorkers)
+	for i := 0; ctx.Err() == nil; i++ {
+		job, err := next()
+		if err == io.EOF {
+			// Only the regular end closes inOrder. After an error, emitResults stops because ctx ends.
+			close(p.inOrder)
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+
+		if i < p.maxWorkers {
+			p.start(p.work)
+		}
+		result := make(chan R, 1) // with this buffer, a worker does not wait for emitResults
+		send(ctx, p.inOrder, result)
+		send(ctx, p.toWorkers, task[J, R]{job, result})
+	}
+	return context.Cause(ctx)
+}
+
+// work is one worker. It calls newWorker only once it has a job, since the other workers may take all of them.
+func (p *pipeline[J, R]) work() error {
+	var process func(J) (R, error)
+	for t := range p.toWorkers {
+		if process == nil {
+			process = p.newWorker()
+		}
+		r, err := process(t.job)
+		if err != nil {
+			return err
+		}
+		t.result <- r
+	}
+	return nil
+}
+
+// emitResults waits for the result of one job after another, and passes it to emit.
+func (p *pipeline[J, R]) emitResults(ctx context.Context, emit func(R) error) error {
+	for {
+		result, err := receive(ctx, p.inOrder)
+		if err != nil {
+			return err
+		}
+		if result == nil {
+			return nil // inOrder was closed after the last job
+		}
+
+		r, err := receive(ctx, result)
+		if err != nil {
+			return err
+		}
+		if err := emit(r); err != nil {
+			return err
+		}
+	}
 }
 
 // send sends v on a channel, unless ctx ends first.

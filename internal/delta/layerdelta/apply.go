@@ -29,53 +29,66 @@ type parsedLevel struct {
 }
 
 // parseDelta reads the header of a delta, and checks that its sizes are plausible. targetSize is the size of
-// the target blob. Errors wrap ErrDamaged.
-func parseDelta(delta *io.SectionReader, targetSize int64) (p parsedDelta, err error) {
+// the target blob. Errors wrap ErrDamaged. The package comment describes the format.
+func parseDelta(delta *io.SectionReader, targetSize int64) (parsedDelta, error) {
 	var header [headerSize + levelHeaderSize*maxLevels]byte
 	// The error is ignored, since the check of n below rejects a header that is incomplete.
 	n, _ := delta.ReadAt(header[:], 0)
-	// The byte at methodOffset has the number of levels in its high 4 bits, and the compression method in its
-	// low 4 bits.
+
+	// The number of levels and the compression method share one byte.
 	levelCount := int(header[methodOffset] >> 4)
-	offset := int64(headerSize + levelHeaderSize*levelCount) // of the next part
-	if string(header[:len(magic)]) != magic || levelCount > maxLevels || int64(n) < offset {
-		return p, fmt.Errorf("%w: it has no header of version 1 or 2", ErrDamaged)
+	method := header[methodOffset] & 0x0f
+	headerEnd := headerSize + levelHeaderSize*levelCount
+	if string(header[:len(magic)]) != magic || levelCount > maxLevels || n < headerEnd {
+		return parsedDelta{}, fmt.Errorf("%w: it has no header of version 1 or 2", ErrDamaged)
 	}
 
 	tarSize := binary.BigEndian.Uint64(header[tarSizeOffset:])
 	// The maker of a delta refuses a blob that unpacks to more than maxGrowth times its size.
 	if tarSize/maxGrowth > uint64(targetSize) {
-		return p, fmt.Errorf("%w: it names a tar of %d bytes", ErrDamaged, tarSize)
+		return parsedDelta{}, fmt.Errorf("%w: it names a tar of %d bytes", ErrDamaged, tarSize)
 	}
 
-	// nextPart returns the next part, whose size is in the header at sizeOffset. If the delta is too short, it
-	// returns nil and sets err, which parseDelta returns at its end.
-	nextPart := func(sizeOffset int) *io.SectionReader {
-		size := binary.BigEndian.Uint64(header[sizeOffset:])
-		if size > uint64(delta.Size()-offset) {
-			err = fmt.Errorf("%w: it names a part of %d bytes", ErrDamaged, size)
-			return nil
-		}
-		part := io.NewSectionReader(delta, offset, int64(size))
-		offset += int64(size)
-		return part
-	}
-
-	p = parsedDelta{method: header[methodOffset] & 15, tarSize: int64(tarSize)}
-	p.recipe = nextPart(recipeSizeOffset)
+	parsed := parsedDelta{method: method, tarSize: int64(tarSize)}
+	parts := partCutter{delta: delta, offset: int64(headerEnd)}
+	parsed.recipe = parts.next(binary.BigEndian.Uint64(header[recipeSizeOffset:]))
 	for i := range levelCount {
-		list := nextPart(headerSize + levelHeaderSize*i)
-		recipe := nextPart(headerSize + levelHeaderSize*i + 8)
-		p.levels = append(p.levels, parsedLevel{list: list, recipe: recipe})
+		sizes := header[headerSize+levelHeaderSize*i:]
+		list := parts.next(binary.BigEndian.Uint64(sizes))
+		recipe := parts.next(binary.BigEndian.Uint64(sizes[8:]))
+		parsed.levels = append(parsed.levels, parsedLevel{list: list, recipe: recipe})
 	}
-	p.diff = io.NewSectionReader(delta, offset, delta.Size()-offset)
-	return p, err
+	parsed.diff = parts.rest()
+	return parsed, parts.err
+}
+
+// partCutter cuts the bytes after a delta's header into consecutive parts.
+type partCutter struct {
+	delta  *io.SectionReader
+	offset int64 // where the next part begins
+	err    error // set if a part did not fit into the delta
+}
+
+// next returns the next part. If the delta is too short for it, next returns nil and sets c.err.
+func (c *partCutter) next(size uint64) *io.SectionReader {
+	if size > uint64(c.delta.Size()-c.offset) {
+		c.err = fmt.Errorf("%w: it names a part of %d bytes", ErrDamaged, size)
+		return nil
+	}
+	part := io.NewSectionReader(c.delta, c.offset, int64(size))
+	c.offset += int64(size)
+	return part
+}
+
+// rest returns the last part, which reaches to the end of the delta.
+func (c *partCutter) rest() *io.SectionReader {
+	return io.NewSectionReader(c.delta, c.offset, c.delta.Size()-c.offset)
 }
 
 // Apply rebuilds the target blob from a delta, and writes it to target. base is the tar of the base layer, and
 // targetSize is the size of the target blob. The caller must check the digest of the result.
 func Apply(ctx context.Context, base File, delta *io.SectionReader, targetSize int64, target io.Writer, opts Options) error {
-	parts, err := parseDelta(delta, targetSize)
+	parsed, err := parseDelta(delta, targetSize)
 	if err != nil {
 		return err
 	}
@@ -83,47 +96,72 @@ func Apply(ctx context.Context, base File, delta *io.SectionReader, targetSize i
 	var temporary files
 	defer func() { _ = temporary.close() }()
 
-	// Unpack the same streams of the base as the maker of the delta did, from the outer level inwards.
-	maxSize := maxUnpacked(base.Size())
-	for _, level := range parts.levels {
-		base, err = temporary.write(opts, func(w io.Writer) error {
-			return unpackListed(ctx, base, level.list, &limitedWriter{w, maxSize})
-		})
-		if err != nil {
-			return err
-		}
+	unpackedBase, err := parsed.unpackBase(ctx, base, &temporary, opts)
+	if err != nil {
+		return err
 	}
 
-	// The patch yields the target's tar with its streams unpacked. Pack them again, from the inner level
-	// outwards.
-	patch := bindelta.Patch(base, base.Size(), parts.diff)
-	defer patch.Close()
-	var content io.Reader = patch
-	for _, level := range slices.Backward(parts.levels) {
-		maxSize := maxUnpacked(parts.tarSize)
+	unpackedTarget := bindelta.Patch(unpackedBase, unpackedBase.Size(), parsed.diff)
+	defer unpackedTarget.Close()
+
+	targetTar, err := parsed.packTarget(ctx, unpackedTarget, &temporary, opts)
+	if err != nil {
+		return err
+	}
+	return parsed.compressTar(ctx, targetTar, target, targetSize, opts.Workers)
+}
+
+// unpackBase unpacks the same streams of the base as the maker of the delta did, from the outer level inwards.
+// Each level adds a file to temporary. Without levels, it returns the tar itself.
+func (p parsedDelta) unpackBase(ctx context.Context, tar File, temporary *files, opts Options) (File, error) {
+	maxSize := maxUnpacked(tar.Size())
+	current := tar
+	for _, level := range p.levels {
+		unpacked, err := temporary.write(opts, func(w io.Writer) error {
+			return unpackListed(ctx, current, level.list, &limitedWriter{w, maxSize})
+		})
+		if err != nil {
+			return nil, err
+		}
+		current = unpacked
+	}
+	return current, nil
+}
+
+// packTarget packs the streams of the target again, from the inner level outwards, and returns the target's tar.
+// Each level adds a file to temporary.
+func (p parsedDelta) packTarget(
+	ctx context.Context, unpacked io.Reader, temporary *files, opts Options,
+) (io.Reader, error) {
+	maxSize := maxUnpacked(p.tarSize)
+	current := unpacked
+	for _, level := range slices.Backward(p.levels) {
 		packed, err := temporary.write(opts, func(w io.Writer) error {
-			return reflate.Join(ctx, io.LimitReader(content, maxSize), level.recipe, &limitedWriter{w, maxSize}, opts.Workers)
+			return reflate.Join(ctx, io.LimitReader(current, maxSize), level.recipe, &limitedWriter{w, maxSize}, opts.Workers)
 		})
 		if err != nil {
-			return err
+			return nil, err
 		}
-		content = newFileReader(packed)
+		current = newFileReader(packed)
 	}
+	return current, nil
+}
 
-	// Compress the tar as the layer's builder did. The recipe has the information for that.
+// compressTar follows the recipe to compress the tar as the layer's builder did. It checks that the target is
+// complete, and that no bytes remain after the tar.
+func (p parsedDelta) compressTar(ctx context.Context, tar io.Reader, target io.Writer, targetSize int64, workers int) error {
 	out := &limitedWriter{dst: target, remaining: targetSize}
-	err = cores.Run(func() error {
-		return join(ctx, parts.method, io.LimitReader(content, parts.tarSize), parts.recipe, out, opts.Workers)
+	err := cores.Run(func() error {
+		return join(ctx, p.method, io.LimitReader(tar, p.tarSize), p.recipe, out, workers)
 	})
 	if err != nil {
 		return err
 	}
 
-	// Check that the target is complete, and that no content remains after the tar.
 	if out.remaining > 0 {
 		return fmt.Errorf("%w: its target lacks %d of %d bytes", ErrDamaged, out.remaining, targetSize)
 	}
-	if _, err := io.ReadFull(content, make([]byte, 1)); err != io.EOF {
+	if _, err := io.ReadFull(tar, make([]byte, 1)); err != io.EOF {
 		return fmt.Errorf("%w: it does not end with its tar", ErrDamaged)
 	}
 	return nil

@@ -48,7 +48,8 @@ type Estimate struct {
 	// Builder describes for people how the target is compressed.
 	Builder string
 
-	// Size, Recipe and Tar are the sizes in bytes of the whole delta, of its recipe, and of the target's tar.
+	// Size, Recipe and Tar are the sizes in bytes of the whole delta, of its recipe, and of the target's tar. The
+	// recipe is the part of the delta that tells how to compress that tar to exactly the target blob.
 	Size, Recipe, Tar int64
 
 	// Make is the time that one ordinary core needs to make the delta, and Rebuild is the time to apply it.
@@ -105,46 +106,57 @@ func findTime(streams []stream) (sum time.Duration) {
 func EstimateFromHeads(
 	ctx context.Context, baseHead, targetHead []byte, targetSize int64, libraries recompress.Set,
 ) (estimate Estimate, err error) {
-	const (
-		sampleSize = 2 << 20 // bytes of the target's tar that are compared
-		diffMemory = 32 << 20
-	)
-
-	err = cores.Run(func() error {
-		// Take the first method, which is the best.
-		var m method
-		for m, err = range methodsFor(targetHead, libraries) {
-			break
-		}
-		if err != nil {
-			return err
-		}
-
-		baseTar, _ := unpackHead(baseHead, 3*sampleSize)
-		targetTar, usedBlobBytes := unpackHead(targetHead, sampleSize)
-		diff := &countingWriter{dst: io.Discard}
-		baseReader := bytes.NewReader(baseTar)
-		err := bindelta.Diff(ctx, baseReader, baseReader.Size(), bytes.NewReader(targetTar), diff, diffMemory, 1)
-		if err != nil {
-			return err
-		}
-
-		scale := float64(targetSize) / float64(max(usedBlobBytes, 1))
-		estimate = m.estimate(int64(scale*float64(len(targetTar))), int64(m.recipeShare*float64(targetSize)))
-		diffSize := int64(scale * float64(diff.written))
-		estimate.Size += diffSize
-		estimate.Make += diffTime(estimate.Tar, diffSize)
-
-		// Version 2 of the format also searches both tars for compressed streams. Only the target is searched
-		// here, so its time is doubled to cover the base. unpackBudget(0) is the smallest limit for the bytes
-		// to unpack.
-		if libraries&Version2 != 0 {
-			streams := findStreams(ctx, bytes.NewReader(targetTar), []span{{0, int64(len(targetTar))}}, unpackBudget(0))
-			estimate.Make += time.Duration(2 * scale * float64(findTime(streams)))
-		}
-		return nil
+	err = cores.Run(func() (err error) {
+		estimate, err = extrapolate(ctx, baseHead, targetHead, targetSize, libraries)
+		return err
 	})
 	return estimate, err
+}
+
+// extrapolate does the work of EstimateFromHeads on the current thread.
+func extrapolate(
+	ctx context.Context, baseHead, targetHead []byte, targetSize int64, libraries recompress.Set,
+) (Estimate, error) {
+	const sampleSize = 2 << 20 // bytes of the target's tar that are compared
+
+	m, err := bestMethodFor(targetHead, libraries)
+	if err != nil {
+		return Estimate{}, err
+	}
+
+	baseSample, _ := unpackHead(baseHead, 3*sampleSize)
+	targetSample, usedBlobBytes := unpackHead(targetHead, sampleSize)
+	sampleDiffSize, err := measureDiff(ctx, baseSample, targetSample)
+	if err != nil {
+		return Estimate{}, err
+	}
+
+	scale := float64(targetSize) / float64(max(usedBlobBytes, 1))
+	tarSize := int64(scale * float64(len(targetSample)))
+	diffSize := int64(scale * float64(sampleDiffSize))
+	recipeSize := int64(m.recipeShare * float64(targetSize))
+
+	estimate := m.estimate(tarSize, recipeSize)
+	estimate.Size += diffSize
+	estimate.Make += diffTime(tarSize, diffSize)
+
+	// Version 2 of the format also searches both tars for compressed streams. Only the target is searched
+	// here, so its time is doubled to cover the base.
+	if libraries&Version2 != 0 {
+		wholeSample := []span{{0, int64(len(targetSample))}}
+		smallestBudget := unpackBudget(0 /* tarSize */)
+		streams := findStreams(ctx, bytes.NewReader(targetSample), wholeSample, smallestBudget)
+		estimate.Make += time.Duration(2 * scale * float64(findTime(streams)))
+	}
+	return estimate, nil
+}
+
+// measureDiff returns the size of the difference between two samples.
+func measureDiff(ctx context.Context, base, target []byte) (int64, error) {
+	const memory, workers = 32 << 20, 1
+	diff := &countingWriter{dst: io.Discard}
+	err := bindelta.Diff(ctx, bytes.NewReader(base), int64(len(base)), bytes.NewReader(target), diff, memory, workers)
+	return diff.written, err
 }
 
 // unpackHead decompresses the start of a blob. It returns up to limit bytes of the tar, and roughly how many

@@ -32,45 +32,51 @@ const maxManifests = 10_000
 func Images(digest, platform string, get func(digest string) ([]byte, error)) (images []Image, err error) {
 	seen := map[indexEntry]bool{}
 	imageByDigest := map[string]Image{} // an index may list one manifest for many platforms
-	for queue := []indexEntry{{Digest: digest}}; len(queue) > 0 && len(seen) < maxManifests; queue = queue[1:] {
+	queue := []indexEntry{{Digest: digest}}
+	for len(queue) > 0 && len(seen) < maxManifests {
 		entry := queue[0]
-		entryPlatform := entry.platformName()
-		if seen[entry] || !platformsFit(entryPlatform, platform) {
+		queue = queue[1:]
+		if seen[entry] || !platformsFit(entry.platformName(), platform) {
 			continue
 		}
 		seen[entry] = true
 
-		digest := entry.Digest
-		image, wasRead := imageByDigest[digest]
-		if !wasRead {
-			content, err := get(digest)
+		if _, wasRead := imageByDigest[entry.Digest]; !wasRead {
+			content, err := get(entry.Digest)
 			if err != nil {
 				return nil, err
 			}
 			if content == nil {
 				continue
 			}
-
-			// A manifest has either layers or further manifests.
-			var manifest struct {
-				Image
-				Manifests []indexEntry
+			image, children, err := parseManifest(entry.Digest, content)
+			if err != nil {
+				return nil, err
 			}
-			if err := json.Unmarshal(content, &manifest); err != nil {
-				return nil, fmt.Errorf("manifest %s: %w", digest, err)
-			}
-			image = manifest.Image
-			imageByDigest[digest] = manifest.Image
-			queue = append(queue, manifest.Manifests...)
+			imageByDigest[entry.Digest] = image
+			queue = append(queue, children...)
 		}
 
-		if len(image.Layers) > 0 {
-			image.Platform = entryPlatform
+		// An index has no layers, and so is not listed itself.
+		if image := imageByDigest[entry.Digest]; len(image.Layers) > 0 {
+			image.Platform = entry.platformName()
 			images = append(images, image)
 		}
 	}
 
 	return images, nil
+}
+
+// parseManifest returns the image that a manifest describes, or the entries of an index.
+func parseManifest(digest string, content []byte) (Image, []indexEntry, error) {
+	var manifest struct {
+		Image
+		Manifests []indexEntry
+	}
+	if err := json.Unmarshal(content, &manifest); err != nil {
+		return Image{}, nil, fmt.Errorf("manifest %s: %w", digest, err)
+	}
+	return manifest.Image, manifest.Manifests, nil
 }
 
 // indexEntry is an entry in the list of manifests of an index.
@@ -111,23 +117,24 @@ func platformsFit(a, b string) bool { return a == b || a == "" || b == "" }
 func Candidates(oldImage, newImage Image, i int) []Blob {
 	target := newImage.Layers[i]
 
-	// The layers are sorted by distance: the number of doublings between the two sizes. firstDistance is below
-	// all such numbers, and sharedLayerPenalty is above them.
-	const firstDistance, sharedLayerPenalty = -1, 64
-	distance := func(b Blob) float64 {
+	// The layers are sorted by their rank, the lowest first. It is the number of doublings between the sizes of
+	// the layer and the target, except in the two cases that go before and after all such numbers.
+	const beforeAll, afterAll = -1, 64
+	rank := func(b Blob) float64 {
 		doublings := math.Abs(math.Log2(float64(b.Size) / float64(max(target.Size, 1))))
-		if slices.Contains(newImage.Layers, b) {
-			return doublings + sharedLayerPenalty
-		}
 		hasSamePosition := len(oldImage.Layers) == len(newImage.Layers) && b == oldImage.Layers[i]
-		if hasSamePosition && doublings < 0.5 {
-			return firstDistance
+		switch {
+		case slices.Contains(newImage.Layers, b):
+			return afterAll + doublings
+		case hasSamePosition && doublings < 0.5:
+			return beforeAll
+		default:
+			return doublings
 		}
-		return doublings
 	}
 
 	isUnusable := func(b Blob) bool { return b.Size < MinLayerSize/2 || b == target }
 	layers := slices.DeleteFunc(slices.Clone(oldImage.Layers), isUnusable)
-	slices.SortStableFunc(layers, func(a, b Blob) int { return cmp.Compare(distance(a), distance(b)) })
+	slices.SortStableFunc(layers, func(a, b Blob) int { return cmp.Compare(rank(a), rank(b)) })
 	return layers
 }

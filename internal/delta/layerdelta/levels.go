@@ -50,7 +50,8 @@ func maxUnpacked(tarSize int64) int64 { return tarSize + maxLevels*unpackBudget(
 // replaces the file by a copy in which the changed streams are unpacked.
 type side struct {
 	File              // the file at the current level
-	maxTextSize int64 // the unpackBudget of the original tar
+	tar         File  // the original file
+	maxTextSize int64 // the unpackBudget of the tar
 	temporary   files // one file for each unpacked level
 
 	// These describe the next level.
@@ -60,7 +61,7 @@ type side struct {
 }
 
 func newSide(tar File) *side {
-	return &side{File: tar, maxTextSize: unpackBudget(tar.Size()), spans: []span{{0, tar.Size()}}}
+	return &side{File: tar, tar: tar, maxTextSize: unpackBudget(tar.Size()), spans: []span{{0, tar.Size()}}}
 }
 
 // findStreams looks for the streams of the next level.
@@ -135,48 +136,50 @@ func (s *side) unpackStreams(opts Options, unpack func(io.Writer) error) error {
 
 // computeDiff computes the difference of the two tars, and stores it in the delta.
 //
-// There are two ways to compare the tars: as they are, or with their changed streams unpacked. Each way reads
-// both tars completely. So computeDiff begins with the more promising way, and tries the other only if that
-// may give a smaller delta.
+// There are two ways to compare the tars: plain, which means as they are, or with their changed streams unpacked.
+// Each way reads both tars completely. So computeDiff begins with the more promising way, and tries the other
+// only if that may give a smaller delta.
 func (d *Delta) computeDiff(ctx context.Context, baseTar, targetTar File, opts Options) error {
-	// levelCost is roughly the number of bytes that one level adds to a delta: 4 KiB, plus 1/8192 of the size
-	// of the target's tar.
-	levelCost := 4<<10 + d.Tar>>13
-	// plainRebuildTime is the time to apply a delta without levels. It is saved here, since tryUnpackedDiff
-	// may raise d.Rebuild.
-	plainRebuildTime := d.Rebuild
-
-	baseSide := newSide(baseTar)
-	targetSide := newSide(targetTar)
-	changedBytes := d.findChangedStreams(ctx, baseSide, targetSide)
+	base := newSide(baseTar)
+	target := newSide(targetTar)
+	changedBytes := d.findChangedStreams(ctx, base, target)
 	// similarity is the estimated share of the target's changed text that the base's streams have, too.
-	similarity, _ := targetSide.sketch.Similarity(baseSide.sketch)
+	similarity, _ := target.sketch.Similarity(base.sketch)
 
-	// Unpack first if the changed streams resemble those of the base, and are large enough to pay for a level.
-	unpacksFirst := similarity > 0 && changedBytes >= max(levelCost, d.Tar/manyChangesRatio)
-	if unpacksFirst {
-		minChanged := max(levelCost, changedBytes/minorPartRatio)
-		err := d.tryUnpackedDiff(ctx, baseSide, targetSide, minChanged, opts)
-
-		// If the lists and recipes of the levels are large, they may cost more than they save. In that case,
-		// and after an error, continue with the tars as they are.
-		levelsAreCheap := d.levels.size() <= d.Size/minorPartRatio
-		if err == nil && levelsAreCheap {
-			return nil
-		}
+	hasManyChanges := changedBytes >= max(d.levelCost(), d.Tar/manyChangesRatio)
+	if hasManyChanges && similarity > 0 {
+		return d.diffUnpackedFirst(ctx, base, target, changedBytes, opts)
 	}
+	return d.diffPlainFirst(ctx, base, target, changedBytes, opts)
+}
 
-	// Compare the tars as they are, without levels.
-	if err := d.tryDiff(ctx, baseTar, targetTar, nil /* levels */, plainRebuildTime, opts); err != nil {
+// levelCost returns roughly how many bytes one level adds to the delta.
+func (d *Delta) levelCost() int64 { return 4<<10 + d.Tar/8192 }
+
+// diffUnpackedFirst compares the tars with their streams unpacked. It compares the plain tars too if that fails,
+// or if the lists and recipes of the levels are so large that they may cost more than they save.
+func (d *Delta) diffUnpackedFirst(ctx context.Context, base, target *side, changedBytes int64, opts Options) error {
+	plainRebuildTime := d.Rebuild // tryUnpackedDiff may raise it
+
+	minChanged := max(d.levelCost(), changedBytes/minorPartRatio)
+	err := d.tryUnpackedDiff(ctx, base, target, minChanged, opts)
+	if err == nil && d.levels.size() <= d.Size/minorPartRatio {
+		return nil
+	}
+	return d.tryDiff(ctx, base.tar, target.tar, nil /* levels */, plainRebuildTime, opts)
+}
+
+// diffPlainFirst compares the plain tars. It unpacks their streams too if the difference is large enough to pay
+// for a level, and the changed streams may account for much of it.
+func (d *Delta) diffPlainFirst(ctx context.Context, base, target *side, changedBytes int64, opts Options) error {
+	if err := d.tryDiff(ctx, base.tar, target.tar, nil /* levels */, d.Rebuild, opts); err != nil {
 		return err
 	}
 
-	// Unpack second if that was not tried yet, and the changed streams may account for much of the difference.
-	minChanged := max(levelCost, d.diff.Size()/minorPartRatio)
-	unpackingMayPay := d.diff.Size() >= levelCost && changedBytes >= minChanged
-	if !unpacksFirst && unpackingMayPay {
+	minChanged := max(d.levelCost(), d.diff.Size()/minorPartRatio)
+	if d.diff.Size() >= d.levelCost() && changedBytes >= minChanged {
 		// An error is ignored, since the delta already has a valid difference.
-		_ = d.tryUnpackedDiff(ctx, baseSide, targetSide, minChanged, opts)
+		_ = d.tryUnpackedDiff(ctx, base, target, minChanged, opts)
 	}
 	return nil
 }
@@ -218,8 +221,11 @@ func (d *Delta) tryUnpackedDiff(ctx context.Context, base, target *side, minChan
 	var levels files
 	rebuildTime := d.Rebuild
 	for level := range maxLevels {
-		if level > 0 && d.findChangedStreams(ctx, base, target) < minChanged {
-			break
+		if level > 0 {
+			changedBytes := d.findChangedStreams(ctx, base, target)
+			if changedBytes < minChanged {
+				break
+			}
 		}
 		if err := unpackLevel(ctx, base, target, &levels, opts); err != nil {
 			return errors.Join(err, levels.close())
@@ -271,15 +277,18 @@ func unpackLevel(ctx context.Context, base, target *side, parts *files, opts Opt
 		})
 	})
 
-	offsets := make([]int64, len(target.streams))
-	for i, s := range target.streams {
-		offsets[i] = s.offset
-	}
-	_, err = parts.write(opts, func(recipe io.Writer) error {
-		return target.unpackStreams(opts, func(w io.Writer) error {
-			return reflate.SplitStreams(ctx, newFileReader(target.File), target.Size(), offsets, w, recipe, opts.Workers)
-		})
-	})
+	_, targetErr := parts.write(opts, func(recipe io.Writer) error { return target.unpackWithRecipe(ctx, recipe, opts) })
+	baseErr := g.Wait()
+	return errors.Join(targetErr, baseErr)
+}
 
-	return errors.Join(err, g.Wait())
+// unpackWithRecipe moves the side to the next level, and writes the recipe that packs its streams again.
+func (s *side) unpackWithRecipe(ctx context.Context, recipe io.Writer, opts Options) error {
+	offsets := make([]int64, len(s.streams))
+	for i, found := range s.streams {
+		offsets[i] = found.offset
+	}
+	return s.unpackStreams(opts, func(w io.Writer) error {
+		return reflate.SplitStreams(ctx, newFileReader(s.File), s.Size(), offsets, w, recipe, opts.Workers)
+	})
 }

@@ -104,9 +104,12 @@ func UnpackAndMake(ctx context.Context, unpack Unpacker, open Opener, opts Optio
 			return d, err
 		}
 	}
+	return makeStreaming(ctx, unpack, open, opts)
+}
 
-	// Make a delta of version 1. That compares the target's tar while it is being unpacked, so it needs no
-	// disk space for that tar.
+// makeStreaming makes a delta of version 1. It compares the target's tar while that is being unpacked, so it
+// needs no disk space for that tar.
+func makeStreaming(ctx context.Context, unpack Unpacker, open Opener, opts Options) (*Delta, error) {
 	base, err := unpack(ctx)
 	if err != nil {
 		return nil, err
@@ -120,47 +123,52 @@ func UnpackAndMake(ctx context.Context, unpack Unpacker, open Opener, opts Optio
 		return nil, err
 	}
 
-	// In version 1, the filter has written the finished difference, so store it in the delta.
-	d.Make += diffTime(d.Tar, d.filterOutput.Size())
-	d.setDiffIfSmaller(nil /* levels */, d.filterOutput, d.Rebuild)
+	diff := d.filterOutput
+	d.Make += diffTime(d.Tar, diff.Size())
+	d.setDiffIfSmaller(nil /* levels */, diff, d.Rebuild)
 	return d.Delta, nil
 }
 
-// makeInFiles writes both tars to temporary files, at the same time, and then compares them. Version 2 of the
-// format needs these files, since it reads the tars several times.
+// makeInFiles writes both tars to temporary files, and then compares them. Version 2 of the format needs these
+// files, since it reads the tars several times.
 func makeInFiles(ctx context.Context, unpack Unpacker, open Opener, opts Options) (*Delta, error) {
-	var base File
-	var d *draft
-	g, groupCtx := errgroup.WithContext(ctx)
-	g.Go(func() (err error) {
-		base, err = unpack(groupCtx)
-		return err
-	})
-	g.Go(func() (err error) {
-		d, err = splitTarget(groupCtx, open, opts, func(ctx context.Context, tar io.Reader, file io.Writer) error {
-			return copyAll(ctx, file, tar)
-		})
-		return err
-	})
-
-	// One goroutine may have succeeded although the other has failed. So take care of their files before
-	// looking at err.
-	err := g.Wait()
-	if base != nil {
-		defer base.Close()
+	baseTar, d, err := writeTars(ctx, unpack, open, opts)
+	if baseTar != nil {
+		defer baseTar.Close()
 	}
 	if d == nil {
 		return nil, err
 	}
-	defer d.filterOutput.Close()
+	targetTar := d.filterOutput
+	defer targetTar.Close()
 
-	if err == nil {
-		err = d.computeDiff(ctx, base, d.filterOutput, opts)
+	// If ctx has ended, its cause is reported in place of any other result.
+	if err != nil {
+		return nil, errors.Join(cmp.Or(context.Cause(ctx), err), d.Close())
 	}
-	if err := cmp.Or(context.Cause(ctx), err); err != nil {
+	diffErr := d.computeDiff(ctx, baseTar, targetTar, opts)
+	if err := cmp.Or(context.Cause(ctx), diffErr); err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
 	return d.Delta, nil
+}
+
+// writeTars unpacks the base and splits the target, at the same time. If only one of the two fails, it returns
+// the result of the other together with the error, and the caller must close its files.
+func writeTars(ctx context.Context, unpack Unpacker, open Opener, opts Options) (baseTar File, d *draft, err error) {
+	copyTar := func(ctx context.Context, tar io.Reader, file io.Writer) error { return copyAll(ctx, file, tar) }
+
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() (err error) {
+		baseTar, err = unpack(ctx)
+		return err
+	})
+	g.Go(func() (err error) {
+		d, err = splitTarget(ctx, open, opts, copyTar)
+		return err
+	})
+	err = g.Wait()
+	return baseTar, d, err
 }
 
 // setDiffIfSmaller stores the given levels and difference in the delta, if the delta has no difference yet or
@@ -199,53 +207,58 @@ func (d *draft) discard() error { return files{d.recipe, d.filterOutput}.close()
 type tarFilter func(ctx context.Context, tar io.Reader, output io.Writer) error
 
 // splitTarget splits the target blob into a recipe and its tar, which it passes through filter.
-//
-// A method is a way to reproduce the blob's compression. The methods are chosen by the start of the blob, but
-// a method that fits the start may not fit the rest. So splitTarget tries one method after another until a
-// recipe is small, and returns the draft with the smallest recipe.
-//
-// If a later method fails, splitTarget still returns the draft of an earlier method. It returns an error instead
-// if ctx has ended, or the temporary files have no more room.
-func splitTarget(ctx context.Context, open Opener, opts Options, filter tarFilter) (best *draft, err error) {
+func splitTarget(ctx context.Context, open Opener, opts Options, filter tarFilter) (*draft, error) {
 	head, err := readHead(open)
 	if err != nil {
 		return nil, err
 	}
 
-	for m, methodErr := range methodsFor(head, opts.Libraries) {
-		var candidate *draft
-		err = methodErr
-		if err == nil {
-			candidate, err = splitWith(ctx, m, open, opts, filter)
-		}
-
-		best = keepSmallerDraft(best, candidate)
-
-		if err == nil && !best.hasLargeRecipe {
-			break
-		}
-		// ErrDiffers means only that this method does not fit. Any other error ends the search.
-		if err != nil && !errors.Is(err, recompress.ErrDiffers) {
-			break
-		}
-	}
-
+	best, lastErr := tryMethods(ctx, head, open, opts, filter)
 	if best == nil {
-		return nil, err
+		return nil, lastErr
 	}
-	if ctx.Err() != nil || errors.Is(err, ErrNoScratch) {
-		return nil, errors.Join(cmp.Or(context.Cause(ctx), err), best.discard())
+
+	// The draft of an earlier method is still good if a later one has failed, unless the work can't go on.
+	if ctx.Err() != nil || errors.Is(lastErr, ErrNoScratch) {
+		return nil, errors.Join(cmp.Or(context.Cause(ctx), lastErr), best.discard())
 	}
 	return best, nil
 }
 
-// keepSmallerDraft returns the draft with the smaller recipe, and discards the other one. Either may be nil.
+// tryMethods splits the target with one method after another, until a recipe is small. A method is a way to
+// reproduce the blob's compression. The methods are chosen by the head of the blob, but may not fit the rest.
+//
+// best is the draft with the smallest recipe, or nil if no method has worked. lastErr is the error of the last
+// method that was tried, so both may be set.
+func tryMethods(
+	ctx context.Context, head []byte, open Opener, opts Options, filter tarFilter,
+) (best *draft, lastErr error) {
+	for m, err := range methodsFor(head, opts.Libraries) {
+		if err != nil {
+			return best, err
+		}
+
+		candidate, err := splitWith(ctx, m, open, opts, filter)
+		lastErr = err
+		if errors.Is(err, recompress.ErrDiffers) {
+			continue // only this method does not fit
+		}
+		if err != nil {
+			return best, err
+		}
+
+		best = keepSmallerDraft(best, candidate)
+		if !best.hasLargeRecipe {
+			return best, nil
+		}
+	}
+	return best, lastErr
+}
+
+// keepSmallerDraft returns the draft with the smaller recipe, and discards the other one. best may be nil.
 func keepSmallerDraft(best, candidate *draft) *draft {
 	if best == nil {
 		return candidate
-	}
-	if candidate == nil {
-		return best
 	}
 
 	if candidate.Recipe < best.Recipe {
@@ -267,7 +280,7 @@ func readHead(open Opener) ([]byte, error) {
 }
 
 // splitWith splits the target blob with one method, and passes its tar through filter.
-func splitWith(ctx context.Context, m method, open Opener, opts Options, filter tarFilter) (_ *draft, err error) {
+func splitWith(ctx context.Context, m method, open Opener, opts Options, filter tarFilter) (*draft, error) {
 	target, err := open()
 	if err != nil {
 		return nil, err
@@ -290,17 +303,19 @@ func splitWith(ctx context.Context, m method, open Opener, opts Options, filter 
 		return m.split(ctx, blob, open, tarCounter, d.recipe, opts.Workers)
 	}
 	consume := func(ctx context.Context, tar io.Reader) error { return filter(ctx, tar, d.filterOutput) }
-	err = pipe(ctx, split, consume)
-	if err == nil && tarCounter.written/maxGrowth > blobCounter.written {
-		err = fmt.Errorf("%w: it unpacks to more than %d times its size", ErrNoRecipe, maxGrowth)
+	if err := pipe(ctx, split, consume); err != nil {
+		return nil, errors.Join(err, d.discard())
 	}
-	if err != nil {
+
+	tarSize, blobSize := tarCounter.written, blobCounter.written
+	if tarSize/maxGrowth > blobSize {
+		err := fmt.Errorf("%w: it unpacks to more than %d times its size", ErrNoRecipe, maxGrowth)
 		return nil, errors.Join(err, d.discard())
 	}
 
 	const recipeAllowance = 1000 // bytes that any recipe may have, however small the blob is
-	d.hasLargeRecipe = float64(d.recipe.Size()) > recipeAllowance+m.maxShare*float64(blobCounter.written)
-	d.Estimate = m.estimate(tarCounter.written, d.recipe.Size())
+	d.hasLargeRecipe = float64(d.recipe.Size()) > recipeAllowance+m.maxShare*float64(blobSize)
+	d.Estimate = m.estimate(tarSize, d.recipe.Size())
 	return d, nil
 }
 

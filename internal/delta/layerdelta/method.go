@@ -59,48 +59,69 @@ type method struct {
 
 // methodsFor yields the methods that fit head, which is the start of a blob, the best method first. They use
 // only the given libraries. The last value may be an error that wraps ErrNoRecipe.
+//
+// Finding a method takes trial compressions, so each one is looked for only when the caller asks for it.
 func methodsFor(head []byte, libraries recompress.Set) iter.Seq2[method, error] {
 	return func(yield func(method, error) bool) {
-		// First try to reproduce the blob with its library. For a library in recompress.Guides, the output
-		// must equal the blob: if it differs at all, methodGuided gives a smaller recipe than methodLibrary.
-		// The other libraries can't be guides, so their output may need small corrections.
-		encoder, ok := recompress.Identify(head, libraries&^recompress.Guides)
-		if !ok {
-			encoder, ok = recompress.IdentifyBy(head, libraries&recompress.Guides, exactOnly)
+		if m, ok := libraryMethod(head, libraries); ok && !yield(m, nil) {
+			return
 		}
-		if ok {
-			library := method{
-				id:       methodLibrary,
-				builder:  encoder.String(),
-				encoder:  encoder,
-				maxShare: libraryMaxShare,
-				speed:    encoder.Speed(),
-			}
-			if !yield(library, nil) {
-				return
-			}
+		if m, ok := guidedMethod(head, libraries); ok && !yield(m, nil) {
+			return
 		}
-
-		// Then try a library that finds the same repeated strings in the tar, but may write them with other
-		// Huffman codes.
-		disagreement := func(head, output []byte, _ bool) (float64, bool) { return reflate.Disagreement(head, output) }
-		encoder, ok = recompress.IdentifyBy(head, libraries&recompress.Guides, disagreement)
-		if ok {
-			guided := method{
-				id:          methodGuided,
-				builder:     encoder.String(),
-				encoder:     encoder,
-				recipeShare: guidedShare,
-				maxShare:    guidedMaxShare,
-				speed:       guidedSpeed,
-			}
-			if !yield(guided, nil) {
-				return
-			}
-		}
-
 		yield(methodWithoutLibrary(head))
 	}
+}
+
+// bestMethodFor returns the first value of methodsFor, which always yields at least one.
+func bestMethodFor(head []byte, libraries recompress.Set) (m method, err error) {
+	for m, err = range methodsFor(head, libraries) {
+		break
+	}
+	return m, err
+}
+
+// libraryMethod returns a methodLibrary, if one of the libraries reproduces head.
+func libraryMethod(head []byte, libraries recompress.Set) (method, bool) {
+	guides := libraries & recompress.Guides // the libraries that methodGuided can use
+	others := libraries &^ recompress.Guides
+
+	// The output of the other libraries may need small corrections. That of a guide must equal the blob: if it
+	// differs at all, methodGuided gives a smaller recipe.
+	encoder, ok := recompress.Identify(head, others)
+	if !ok {
+		encoder, ok = recompress.IdentifyBy(head, guides, exactOnly)
+	}
+	if !ok {
+		return method{}, false
+	}
+
+	return method{
+		id:       methodLibrary,
+		builder:  encoder.String(),
+		encoder:  encoder,
+		maxShare: libraryMaxShare,
+		speed:    encoder.Speed(),
+	}, true
+}
+
+// guidedMethod returns a methodGuided, if one of the libraries finds the same repeated strings in the tar as the
+// builder did. It may write them with other Huffman codes.
+func guidedMethod(head []byte, libraries recompress.Set) (method, bool) {
+	disagreement := func(head, output []byte, _ bool) (float64, bool) { return reflate.Disagreement(head, output) }
+	encoder, ok := recompress.IdentifyBy(head, libraries&recompress.Guides, disagreement)
+	if !ok {
+		return method{}, false
+	}
+
+	return method{
+		id:          methodGuided,
+		builder:     encoder.String(),
+		encoder:     encoder,
+		recipeShare: guidedShare,
+		maxShare:    guidedMaxShare,
+		speed:       guidedSpeed,
+	}, true
 }
 
 // exactOnly is a recompress.Distance that accepts an encoder only if its output equals the blob, as far as
@@ -136,25 +157,36 @@ func methodWithoutLibrary(head []byte) (method, error) {
 
 // split reads a blob, and writes its tar and its recipe. open must open the same blob, which methodGuided
 // reads a second time.
-func (m method) split(ctx context.Context, blob io.Reader, open Opener, tar, recipe io.Writer, workers int) (err error) {
+func (m method) split(ctx context.Context, blob io.Reader, open Opener, tar, recipe io.Writer, workers int) error {
 	switch m.id {
 	case methodPlain:
 		return copyAll(ctx, tar, blob)
 	case methodLibrary:
 		return recompress.Split(ctx, m.encoder, blob, tar, recipe, workers)
 	case methodPredicted:
-		err = reflate.Split(ctx, blob, tar, recipe, workers)
+		return declinedAsNoRecipe(reflate.Split(ctx, blob, tar, recipe, workers))
 	case methodGuided:
-		if _, err := recipe.Write([]byte{m.encoder.ID()}); err != nil {
-			return err
-		}
-		err = withTar(open, func(text io.Reader) error {
-			return withGuide(ctx, m.encoder, text, func(ctx context.Context, guide io.Reader) error {
-				return reflate.SplitGuided(ctx, blob, guide, tar, recipe, workers)
-			})
-		})
+		return m.splitGuided(ctx, blob, open, tar, recipe, workers)
+	}
+	return nil
+}
+
+// splitGuided is split for methodGuided. It unpacks a second reader of the blob, and compresses that copy of the
+// tar again to get the guide.
+func (m method) splitGuided(ctx context.Context, blob io.Reader, open Opener, tar, recipe io.Writer, workers int) error {
+	if _, err := recipe.Write([]byte{m.encoder.ID()}); err != nil {
+		return err
 	}
 
+	split := func(ctx context.Context, guide io.Reader) error {
+		return reflate.SplitGuided(ctx, blob, guide, tar, recipe, workers)
+	}
+	err := withTar(open, func(tarCopy io.Reader) error { return withGuide(ctx, m.encoder, tarCopy, split) })
+	return declinedAsNoRecipe(err)
+}
+
+// declinedAsNoRecipe adds ErrNoRecipe to an error by which reflate declines a blob.
+func declinedAsNoRecipe(err error) error {
 	if errors.Is(err, reflate.ErrDeclined) {
 		return fmt.Errorf("%w: %w", ErrNoRecipe, err)
 	}

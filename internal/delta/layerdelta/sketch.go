@@ -104,11 +104,8 @@ func (s *sketcher) sketch() (sketch Sketch) {
 	return sketch
 }
 
-// read hashes text, which is the tar at level 0 and the content of a stream at higher levels. Where it finds
-// the header of a deflate stream, it calls itself to hash the unpacked content of that stream.
-//
-// Some bytes only look like a header. read does not go back after such a false start, so the few bytes that
-// the decoder has consumed are not hashed.
+// read hashes text, which is the tar at level 0 and the content of a stream at higher levels. A stream is a
+// deflate-compressed part of the text, such as an entry of a jar. It is unpacked and hashed at the next level.
 func (s *sketcher) read(ctx context.Context, text io.Reader, level int) error {
 	if s.readers[level] == nil {
 		s.readers[level] = bufio.NewReaderSize(nil, 32<<10)
@@ -119,37 +116,43 @@ func (s *sketcher) read(ctx context.Context, text io.Reader, level int) error {
 
 	for s.remaining > 0 && ctx.Err() == nil {
 		buf, err := in.Peek(max(in.Buffered(), 2*maxStreamHeader))
-		n := len(buf)
-		headerLen := int64(0)
-		if n == 0 {
+		if len(buf) == 0 {
 			return source.errUnlessEOF() // the text has ended, or can't be read
 		}
+		searchEnd := len(buf)
 		if err == nil {
 			// More bytes follow. Leave the last ones for the next round, since a header in them may be incomplete.
-			n -= maxStreamHeader
+			searchEnd -= maxStreamHeader
 		}
 
-		// Hash the bytes up to the next header, and skip the header.
+		// Hash the bytes up to the next stream, and skip its header. The deepest level is not searched.
+		plainLen, headerLen := searchEnd, int64(0)
 		if level < maxLevels {
-			n, headerLen = nextStreamHeader(buf, n)
+			plainLen, headerLen = nextStreamHeader(buf, searchEnd)
 		}
-		_, _ = s.Write(buf[:n])
-		_, _ = in.Discard(n + int(headerLen))
-		if headerLen == 0 {
-			continue
-		}
+		_, _ = s.Write(buf[:plainLen])
+		_, _ = in.Discard(plainLen + int(headerLen))
 
-		// Hash the content of the stream. Errors are ignored, since the header may have been a false start.
-		// Each attempt counts as trialCost hashed bytes, which limits the work for false starts.
-		s.remaining -= trialCost
-		if s.decoders[level] == nil {
-			s.decoders[level] = flate.NewReader(in)
+		if headerLen > 0 {
+			s.readStream(ctx, in, level)
 		}
-		_ = s.decoders[level].(flate.Resetter).Reset(in, nil)
-		_ = s.read(ctx, s.decoders[level], level+1)
 	}
 
 	return context.Cause(ctx)
+}
+
+// readStream hashes the unpacked content of the stream at the start of in, which is the reader of the given level.
+//
+// Some bytes only look like a header, so errors are ignored. The few bytes that the decoder has consumed in such
+// a false start are not hashed. Each attempt counts as trialCost hashed bytes, which limits the work for them.
+func (s *sketcher) readStream(ctx context.Context, in *bufio.Reader, level int) {
+	s.remaining -= trialCost
+	if s.decoders[level] == nil {
+		s.decoders[level] = flate.NewReader(in)
+	}
+	decoder := s.decoders[level]
+	_ = decoder.(flate.Resetter).Reset(in, nil)
+	_ = s.read(ctx, decoder, level+1)
 }
 
 // stickyErrorReader returns the first error of src from every later Read. A bufio.Reader alone returns an
@@ -197,8 +200,12 @@ func (s *sketcher) Write(p []byte) (int, error) {
 // s.limit.
 func (s *sketcher) add(hash uint64) uint64 {
 	if i, found := slices.BinarySearch(s.lowest, hash); !found {
-		s.lowest = slices.Insert(s.lowest[:min(len(s.lowest), sketchHashes-1)], i, hash)
+		if len(s.lowest) == sketchHashes {
+			s.lowest = s.lowest[:sketchHashes-1]
+		}
+		s.lowest = slices.Insert(s.lowest, i, hash)
 	}
+
 	if len(s.lowest) < sketchHashes {
 		return math.MaxUint64
 	}
@@ -212,28 +219,7 @@ func (s *sketcher) add(hash uint64) uint64 {
 // the sketches allow no conclusion: a sketch may be missing, or the base may be so much larger that its sketch
 // ends below most of the layer's hashes.
 func (s Sketch) Similarity(base Sketch) (share float64, unrelated bool) {
-	// Walk through both sorted lists until one ends. A sketch has all hashes of its content up to its last
-	// one, so in this range the base's sketch shows exactly which hashes the base has. The hashes are compared
-	// as integers, since positive floats have the same order as their bits.
-	shared, compared := 0, 0
-	for len(s) >= hashSize && len(base) >= hashSize {
-		if shared == 0 && compared >= maxUnshared {
-			break
-		}
-
-		layerHash := binary.BigEndian.Uint32(s)
-		baseHash := binary.BigEndian.Uint32(base)
-		if layerHash == baseHash {
-			shared++
-		}
-		if layerHash <= baseHash {
-			s = s[hashSize:]
-			compared++
-		}
-		if baseHash <= layerHash {
-			base = base[hashSize:]
-		}
-	}
+	shared, compared := countShared(s, base)
 
 	// The extra 1 avoids a division by zero, and keeps the share below 1.
 	share = float64(shared) / float64(compared+1)
@@ -241,4 +227,31 @@ func (s Sketch) Similarity(base Sketch) (share float64, unrelated bool) {
 		return share, false
 	}
 	return 0, compared >= minCompared
+}
+
+// countShared returns how many hashes of the layer it has compared with the base, and how many of them the base
+// has too. It stops where either sketch ends, since a sketch says nothing about the hashes above its last one.
+func countShared(layer, base Sketch) (shared, compared int) {
+	for len(layer) >= hashSize && len(base) >= hashSize {
+		if shared == 0 && compared >= maxUnshared {
+			break
+		}
+
+		// The hashes are compared as integers, since positive floats have the same order as their bits.
+		layerHash := binary.BigEndian.Uint32(layer)
+		baseHash := binary.BigEndian.Uint32(base)
+		switch {
+		case layerHash < baseHash:
+			compared++
+			layer = layer[hashSize:]
+		case layerHash > baseHash:
+			base = base[hashSize:]
+		default:
+			compared++
+			shared++
+			layer = layer[hashSize:]
+			base = base[hashSize:]
+		}
+	}
+	return shared, compared
 }

@@ -32,6 +32,9 @@ const (
 // A span is a range of bytes in a file.
 type span struct{ offset, size int64 }
 
+// skip returns the span without its first n bytes. Its size is negative if it has fewer.
+func (s span) skip(n int64) span { return span{s.offset + n, s.size - n} }
+
 // A stream is a raw deflate stream in a file, such as the content of a zip entry or of a .gz file. Its span
 // covers the compressed bytes without any header. Its uncompressed content is called its text.
 type stream struct {
@@ -42,65 +45,82 @@ type stream struct {
 }
 
 // findStreams returns the streams within the given spans of a file, in order. It recognizes the headers of zip
-// entries, gzip and zlib. To find the end of a stream, it unpacks the stream, unless a zip file declares its
-// sizes. It stops after about budget bytes of text.
+// entries, gzip and zlib. It stops after about budget bytes of text.
 //
 // It reports no errors, since a stream that it misses only makes a delta larger.
-func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int64) (found []stream) {
-	in := newInflater(file)
-	buf := make([]byte, bufferSize)
-
-	for _, within := range spans {
-		end := within.offset + within.size
-		for at := within.offset; at < end && ctx.Err() == nil; {
-			n, _ := file.ReadAt(buf[:min(int64(len(buf)), end-at)], at)
-			if n == 0 {
-				return found
+func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int64) []stream {
+	f := streamFinder{file: file, inflater: newInflater(file), buf: make([]byte, bufferSize), budget: budget}
+	for _, rest := range spans {
+		for rest.size > 0 && ctx.Err() == nil {
+			searched, stop := f.searchStart(ctx, rest)
+			if stop {
+				return f.found
 			}
-
-			// If the buffer is full, leave its last bytes for the next round, since a header in them may be incomplete.
-			searchEnd := n
-			if n == len(buf) {
-				searchEnd -= maxStreamHeader
-			}
-
-			// Each round finds the next header in the buffer, and then the end of its stream. buf begins at the
-			// offset "at" of the file.
-			bufPos := int64(0)
-			for ; bufPos < int64(searchEnd); bufPos++ {
-				skipped, headerLen := nextStreamHeader(buf[bufPos:n], searchEnd-int(bufPos))
-				bufPos += int64(skipped)
-				if headerLen == 0 {
-					break
-				}
-
-				// Use the sizes that a zip file declares. If there are none, or they exceed the budget, unpack
-				// the stream to measure it.
-				rest := span{at + bufPos + headerLen, end - at - bufPos - headerLen}
-				s, valid := declaredStream(buf[bufPos:n], headerLen, rest)
-				if !valid || s.textSize > budget {
-					s, valid = in.measure(ctx, rest, budget)
-				}
-
-				budget -= max(s.size, s.textSize, trialCost)
-				if budget < 0 || len(found) == maxStreams {
-					return found
-				}
-				if !valid {
-					continue
-				}
-
-				// Continue after the stream, which may end beyond the buffer. The -1 makes up for the loop's
-				// increment.
-				bufPos += headerLen + s.size - 1
-				if s.size >= minStreamSize {
-					found = append(found, s)
-				}
-			}
-			at += bufPos
+			rest = rest.skip(searched)
 		}
 	}
-	return found
+	return f.found
+}
+
+// streamFinder is the state of one call of findStreams.
+type streamFinder struct {
+	file     io.ReaderAt
+	inflater *inflater
+	buf      []byte
+	budget   int64 // how many more bytes of text it may find or unpack
+	found    []stream
+}
+
+// searchStart reads one buffer from the start of a span, and adds the streams that begin in it to f.found. It
+// returns the number of bytes that are done. That is more than the buffer has if the last stream ends beyond it.
+//
+// stop is true if the file can't be read, or a limit is reached.
+func (f *streamFinder) searchStart(ctx context.Context, within span) (searched int64, stop bool) {
+	n, _ := f.file.ReadAt(f.buf[:min(int64(len(f.buf)), within.size)], within.offset)
+	if n == 0 {
+		return 0, true
+	}
+
+	// If the buffer is full, leave its last bytes for the next call, since a header in them may be incomplete.
+	searchEnd := int64(n)
+	if n == len(f.buf) {
+		searchEnd -= maxStreamHeader
+	}
+
+	pos := int64(0)
+	for pos < searchEnd {
+		skipped, headerLen := nextStreamHeader(f.buf[pos:n], int(searchEnd-pos))
+		pos += int64(skipped)
+		if headerLen == 0 {
+			break
+		}
+
+		s, valid := f.streamAfterHeader(ctx, f.buf[pos:n], headerLen, within.skip(pos+headerLen))
+		f.budget -= max(s.size, s.textSize, trialCost)
+		if f.budget < 0 || len(f.found) == maxStreams {
+			return 0, true
+		}
+		if !valid {
+			pos++ // a real header may begin inside the false one
+			continue
+		}
+
+		if s.size >= minStreamSize {
+			f.found = append(f.found, s)
+		}
+		pos += headerLen + s.size
+	}
+	return pos, false
+}
+
+// streamAfterHeader returns the stream whose header is at the start of b. rest is the part of the file after that
+// header. It uses the sizes that a zip file declares. If there are none, or they exceed the budget, it unpacks
+// the stream to measure it.
+func (f *streamFinder) streamAfterHeader(ctx context.Context, b []byte, headerLen int64, rest span) (s stream, valid bool) {
+	if declared, ok := declaredStream(b, headerLen, rest); ok && declared.textSize <= f.budget {
+		return declared, true
+	}
+	return f.inflater.measure(ctx, rest, f.budget)
 }
 
 // nextStreamHeader returns the position and the length of the first stream header that begins in b[:end]. If there
@@ -134,23 +154,32 @@ func streamHeaderLen(b []byte) int64 {
 		extraLen := binary.LittleEndian.Uint16(b[zipExtraLenOffset:])
 		return zipFixedHeaderLen + int64(nameLen) + int64(extraLen)
 
-	// gzip (RFC 1952), without any of the reserved flags. The flags announce optional fields after the fixed part.
+	// gzip (RFC 1952), without any of the reserved flags.
 	case string(b[:3]) == "\x1f\x8b\x08" && b[3] < 32:
-		const hasSum, hasExtra, hasName, hasComment = 2, 4, 8, 16
-		b := b[:min(len(b), maxStreamHeader)]
-		flags := b[3]
-		n := 10 // the size of the fixed part
-		if flags&hasExtra != 0 {
-			n += 2 + int(binary.LittleEndian.Uint16(b[n:]))
-		}
-		for _, flag := range []byte{hasName, hasComment} {
-			if flags&flag != 0 {
-				n += bytes.IndexByte(b[min(n, len(b)):], 0) + 1 // the field ends with a zero byte
-			}
-		}
-		return int64(n + int(flags&hasSum)) // the checksum has 2 bytes, which is also the value of its flag
+		return gzipHeaderLen(b[:min(len(b), maxStreamHeader)])
 	}
 	return 0
+}
+
+// gzipHeaderLen returns the length of the gzip header at the start of b. Its flags announce optional fields after
+// the fixed part.
+func gzipHeaderLen(b []byte) int64 {
+	const hasSum, hasExtra, hasName, hasComment = 2, 4, 8, 16
+	flags := b[3]
+
+	n := 10 // the size of the fixed part
+	if flags&hasExtra != 0 {
+		n += 2 + int(binary.LittleEndian.Uint16(b[n:]))
+	}
+	for _, flag := range []byte{hasName, hasComment} {
+		if flags&flag != 0 {
+			n += bytes.IndexByte(b[min(n, len(b)):], 0) + 1 // the field ends with a zero byte
+		}
+	}
+	if flags&hasSum != 0 {
+		n += 2
+	}
+	return int64(n)
 }
 
 // An inflater unpacks the streams of a file, one after another, with the same decoder and buffers.
@@ -181,25 +210,33 @@ func (f *inflater) measure(ctx context.Context, within span, limit int64) (s str
 func (f *inflater) inflate(ctx context.Context, within span, w io.Writer) (s stream, err error) {
 	section := io.NewSectionReader(f.file, within.offset, max(within.size, 0))
 	f.in.Reset(section)
-	err = f.decoder.(flate.Resetter).Reset(f.in, nil)
-
-	for err == nil {
-		var n int
-		n, err = f.decoder.Read(f.buf)
-		s.textSize += int64(n)
-		_, writeErr := w.Write(f.buf[:n])
-		if writeErr != nil || ctx.Err() != nil {
-			err = errors.Join(writeErr, context.Cause(ctx))
-		}
-	}
+	s.textSize, err = f.decode(ctx, w)
 
 	// The stream ends where the decoder has stopped, which is before the bytes that are still buffered.
 	read, _ := section.Seek(0, io.SeekCurrent)
 	s.span = span{within.offset, read - int64(f.in.Buffered())}
-	if err == io.EOF {
-		return s, nil
-	}
 	return s, err
+}
+
+// decode unpacks the stream at the start of f.in, and writes its text to w.
+func (f *inflater) decode(ctx context.Context, w io.Writer) (textSize int64, err error) {
+	if err := f.decoder.(flate.Resetter).Reset(f.in, nil); err != nil {
+		return 0, err
+	}
+
+	for {
+		n, readErr := f.decoder.Read(f.buf)
+		textSize += int64(n)
+		_, writeErr := w.Write(f.buf[:n])
+		switch {
+		case writeErr != nil || ctx.Err() != nil:
+			return textSize, errors.Join(writeErr, context.Cause(ctx))
+		case readErr == io.EOF:
+			return textSize, nil
+		case readErr != nil:
+			return textSize, readErr
+		}
+	}
 }
 
 // writeList writes the positions of the streams. Each is a uvarint with the distance from the end of the
