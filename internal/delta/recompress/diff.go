@@ -45,15 +45,18 @@ func (q *bitQueue) len() int { return 8*len(q.buf) - q.pos }
 
 // peek returns peekBits bits, starting at the i-th unread bit. Bits beyond the end are zero.
 func (q *bitQueue) peek(i int) uint64 {
-	i += q.pos
-	p := q.buf[i>>3:]
+	bit := q.pos + i
+	p := q.buf[bit>>3:]
 	if len(p) < 8 {
 		var padded [8]byte
 		copy(padded[:], p)
 		p = padded[:]
 	}
-	return binary.LittleEndian.Uint64(p) >> (i & 7) & (1<<peekBits - 1)
+	return lowBits(binary.LittleEndian.Uint64(p)>>(bit&7), peekBits)
 }
+
+// lowBits returns the lowest n bits of v.
+func lowBits(v uint64, n int) uint64 { return v & (1<<n - 1) }
 
 // A differ compares a blob with its prediction, which is the encoder's output for the same plain text. It
 // writes the edits that turn the prediction into the blob. Each edit copies some equal bits, skips some bits
@@ -79,13 +82,27 @@ func (d *differ) add(blob, prediction []byte, isLast bool) error {
 	d.blobSize += int64(len(blob))
 	d.crc = crc32.Update(d.crc, crc32.IEEETable, blob)
 
-	limit := int64(maxShare * float64(d.blobSize))
+	maxCost := int64(maxShare * float64(d.blobSize))
 	if !isLast {
-		limit += costAllowance
+		maxCost += costAllowance
+	}
+	d.compare(maxCost, isLast)
+
+	lagBits := max(d.blob.len(), d.prediction.len())
+	if d.cost > maxCost || lagBits > 8*maxLag {
+		return fmt.Errorf("%w: too much differs in its first %d bytes", ErrDiffers, d.blobSize)
 	}
 
-	// Each round passes a run of equal bits, and then the difference that ends it.
-	for d.cost <= limit {
+	if isLast {
+		d.finish()
+	}
+	return nil
+}
+
+// compare turns the queued bits into edits, until it needs more input or the cost exceeds maxCost. Each round
+// passes a run of equal bits, and then the difference that ends it.
+func (d *differ) compare(maxCost int64, isLast bool) {
+	for d.cost <= maxCost {
 		n := d.countEqual(0 /* blobBit */, 0 /* predictionBit */, d.blob.len())
 		d.equalBits += uint64(n)
 		d.blob.pos += n
@@ -95,25 +112,21 @@ func (d *differ) add(blob, prediction []byte, isLast bool) error {
 		needsMoreInput := !isLast && min(d.blob.len(), d.prediction.len()) < lookahead
 		isDone := d.blob.len()+d.prediction.len() == 0
 		if needsMoreInput || isDone {
-			break
+			return
 		}
 		insert, skip := d.findDifferenceEnd()
 		d.cost += int64(d.appendEdit(insert, skip))
 	}
+}
 
-	if d.cost > limit || max(d.blob.len(), d.prediction.len()) > 8*maxLag {
-		return fmt.Errorf("%w: too much differs in its first %d bytes", ErrDiffers, d.blobSize)
+// finish appends the end of the recipe.
+func (d *differ) finish() {
+	// The equal bits at the end need an edit that only copies.
+	if d.equalBits > 0 {
+		d.appendEdit(0 /* insert */, 0 /* skip */)
 	}
-
-	if isLast {
-		// The equal bits at the end need an edit that only copies.
-		if d.equalBits > 0 {
-			d.appendEdit(0 /* insert */, 0 /* skip */)
-		}
-		d.recipe = append(d.recipe, 0, 0, 0) // the end mark
-		d.recipe = binary.LittleEndian.AppendUint32(d.recipe, d.crc)
-	}
-	return nil
+	d.recipe = append(d.recipe, 0, 0, 0) // the end mark
+	d.recipe = binary.LittleEndian.AppendUint32(d.recipe, d.crc)
 }
 
 // countEqual returns the length of the run of equal bits that starts at the given unread bits of the blob
@@ -131,46 +144,59 @@ func (d *differ) countEqual(blobBit, predictionBit, limit int) int {
 // findDifferenceEnd finds the end of the difference at the front of both queues. The two agree again after insert
 // bits of the blob and skip bits of the prediction. If it finds no such place, it returns a range to replace as a
 // whole.
-//
-// It searches short ranges first, because most differences are short, and because a distant match in
-// repetitive data is often the wrong one.
 func (d *differ) findDifferenceEnd() (insert, skip int) {
-	// The range grows by a factor of 8 in each of four rounds.
-	for searchRange := lookahead >> 9; searchRange <= lookahead; searchRange <<= 3 {
-		insert = min(searchRange, d.blob.len())
-		skip = min(searchRange, d.prediction.len())
-
-		// Put every 64th position of the blob into a hash table, which has at least twice as many slots. The loop
-		// runs backwards, so the earliest position wins.
-		hashBits := bits.Len(uint(insert / 32))
-		// slot hashes a word to an index of the table, by multiplication with a large odd constant.
-		slot := func(v uint64) uint64 { return v * 0x9e3779b97f4a7c15 >> (64 - hashBits) }
-		table := make([]int32, 1<<hashBits)
-		for i := (insert - minMatch) &^ 63; i >= 0; i -= 64 {
-			table[slot(d.blob.peek(i))] = int32(i)
-		}
-
-		// Look up every position of the prediction in the table.
-		for j := 0; j+minMatch <= skip; j++ {
-			word := d.prediction.peek(j)
-			i := int(table[slot(word)])
-			if d.blob.peek(i) == word && d.countEqual(i, j, minMatch) == minMatch {
-				// The equal run may begin before the position that the table has.
-				for i > 0 && j > 0 && d.countEqual(i-1, j-1, 1) == 1 {
-					i--
-					j--
-				}
-				return i, j
-			}
+	// Search short ranges first, because most differences are short, and because a distant match in repetitive
+	// data is often the wrong one.
+	for _, searchRange := range [...]int{lookahead / 512, lookahead / 64, lookahead / 8, lookahead} {
+		if blobBit, predictionBit, found := d.findEqualRun(searchRange); found {
+			return blobBit, predictionBit
 		}
 	}
 
-	// Nothing agrees. If both ranges have the full size of lookahead, replace only their first halves, since
-	// the second halves may still agree with bits beyond the ranges.
-	if insert == lookahead && skip == lookahead {
-		return insert / 2, skip / 2
+	// Nothing agrees. If both ranges had the full size, replace only their first halves, since the second halves
+	// may still agree with bits beyond the ranges.
+	if d.blob.len() >= lookahead && d.prediction.len() >= lookahead {
+		return lookahead / 2, lookahead / 2
 	}
-	return insert, skip
+	return min(lookahead, d.blob.len()), min(lookahead, d.prediction.len())
+}
+
+// findEqualRun looks for a run of minMatch equal bits within the next searchRange bits of both queues, and returns
+// where it begins in each.
+func (d *differ) findEqualRun(searchRange int) (blobBit, predictionBit int, found bool) {
+	blobRange := min(searchRange, d.blob.len())
+	predictionRange := min(searchRange, d.prediction.len())
+
+	// Put every 64th position of the blob into a hash table, which has at least twice as many slots. The loop
+	// runs backwards, so the earliest position wins.
+	hashBits := bits.Len(uint(blobRange / 32))
+	table := make([]int32, 1<<hashBits)
+	lastPosition := (blobRange - minMatch) &^ 63
+	for i := lastPosition; i >= 0; i -= 64 {
+		table[hashWord(d.blob.peek(i), hashBits)] = int32(i)
+	}
+
+	// Look up every position j of the prediction, which gives a position i of the blob to compare it with.
+	for j := 0; j+minMatch <= predictionRange; j++ {
+		word := d.prediction.peek(j)
+		i := int(table[hashWord(word, hashBits)])
+		if d.blob.peek(i) != word || d.countEqual(i, j, minMatch) < minMatch {
+			continue
+		}
+
+		// The run may begin before the position that the table has.
+		for i > 0 && j > 0 && d.countEqual(i-1, j-1, 1) == 1 {
+			i--
+			j--
+		}
+		return i, j, true
+	}
+	return 0, 0, false
+}
+
+// hashWord returns a hash of hashBits bits, by multiplication with a large odd constant.
+func hashWord(word uint64, hashBits int) uint64 {
+	return (word * 0x9e3779b97f4a7c15) >> (64 - hashBits)
 }
 
 // appendEdit appends an edit that copies d.equalBits bits, skips skip bits of the prediction, and inserts the
@@ -181,7 +207,8 @@ func (d *differ) appendEdit(insert, skip int) int {
 		d.recipe = binary.AppendUvarint(d.recipe, n)
 	}
 	for i := 0; i < insert; i += 8 {
-		d.recipe = append(d.recipe, byte(d.blob.peek(i)&(1<<min(8, insert-i)-1)))
+		count := min(8, insert-i) // the last byte is padded with zeros
+		d.recipe = append(d.recipe, byte(lowBits(d.blob.peek(i), count)))
 	}
 
 	d.equalBits = 0

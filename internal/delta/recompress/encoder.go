@@ -124,56 +124,89 @@ func (s *spec) newWriter(w io.Writer) (io.WriteCloser, error) {
 //
 // If the compressor can't be created, each call of the function returns that error.
 func (e Encoder) newChunkCompressor() func(chunk) (chunk, error) {
-	encoderSpec := e.spec()
-	isGzip := encoderSpec.library != klauspostZstd
-	var out bytes.Buffer
-	w, createErr := encoderSpec.newWriter(&out)
-
-	return func(c chunk) (chunk, error) {
-		if createErr != nil {
-			return c, createErr
-		}
-
-		out.Reset()
-		if c.first && isGzip {
-			out.WriteString(encoderSpec.header)
-		}
-		err := encoderSpec.write(w, &out, c)
-		if c.last && isGzip {
-			// The trailer has the checksum and then the size of the plain text.
-			out.Write(binary.LittleEndian.AppendUint64(nil, uint64(c.size)<<32|uint64(c.crc)))
-		}
-
-		c.plain = nil
-		c.prediction = bytes.Clone(out.Bytes())
-		return c, err
+	out := new(bytes.Buffer)
+	w, err := e.spec().newWriter(out)
+	if err != nil {
+		return func(c chunk) (chunk, error) { return c, err }
 	}
+	compressor := &chunkCompressor{spec: e.spec(), w: w, out: out}
+	return compressor.compress
 }
 
-// write passes a chunk to the compressor w, and ends blocks where the imitated program does. out is the
-// destination of w.
-func (s *spec) write(w io.WriteCloser, out io.Writer, c chunk) error {
-	if s.cuts == parallelCuts {
-		// pgzip starts each chunk afresh, with the end of the previous chunk as its dictionary.
-		w.(*flate.Writer).ResetDict(out, c.dict)
+// chunkCompressor keeps the library's compressor between the chunks.
+type chunkCompressor struct {
+	spec *spec
+	w    io.WriteCloser // the library's compressor, which writes to out
+	out  *bytes.Buffer  // the output for the current chunk
+}
+
+// compress replaces the plain text of a chunk by the encoder's output. For gzip, it adds the header and the trailer.
+func (k *chunkCompressor) compress(c chunk) (chunk, error) {
+	isGzip := k.spec.library != klauspostZstd
+
+	k.out.Reset()
+	if c.first && isGzip {
+		k.out.WriteString(k.spec.header)
 	}
-	if s.cuts == sniffedCut && c.first && len(c.plain) >= sniffedSize {
-		_, writeErr := w.Write(c.plain[:sniffedSize])
-		flushErr := w.(*zstd.Encoder).Flush()
-		if err := errors.Join(writeErr, flushErr); err != nil {
-			return err
-		}
-		c.plain = c.plain[sniffedSize:]
+	err := k.write(c)
+	if c.last && isGzip {
+		trailer := binary.LittleEndian.AppendUint32(nil, c.crc)
+		trailer = binary.LittleEndian.AppendUint32(trailer, c.size)
+		k.out.Write(trailer)
 	}
 
-	_, err := w.Write(c.plain)
-	isCompleteChunk := c.last || len(c.plain) == chunkSize
-	if err == nil && s.cuts == parallelCuts && isCompleteChunk {
-		err = w.(*flate.Writer).Flush()
+	c.plain = nil
+	c.prediction = bytes.Clone(k.out.Bytes())
+	return c, err
+}
+
+// write passes a chunk to the library, and ends blocks where the imitated program does.
+func (k *chunkCompressor) write(c chunk) error {
+	var err error
+	switch {
+	case k.spec.cuts == parallelCuts:
+		err = k.writeLikePgzip(c)
+	case k.spec.cuts == sniffedCut && c.first && len(c.plain) >= sniffedSize:
+		err = k.writeSniffed(c.plain)
+	default:
+		_, err = k.w.Write(c.plain)
 	}
-	if err == nil && c.last {
-		err = w.Close()
+	if err != nil {
+		return err
 	}
+
+	if c.last {
+		return k.w.Close()
+	}
+	return nil
+}
+
+// writeLikePgzip starts afresh, with the end of the previous chunk as the dictionary, and ends a block after the
+// chunk.
+func (k *chunkCompressor) writeLikePgzip(c chunk) error {
+	w := k.w.(*flate.Writer)
+	w.ResetDict(k.out, c.dict)
+	if _, err := w.Write(c.plain); err != nil {
+		return err
+	}
+
+	// A chunk that predict has cut short goes on in the real text, so its block does not end here.
+	if isCutShort := !c.last && len(c.plain) != chunkSize; isCutShort {
+		return nil
+	}
+	return w.Flush()
+}
+
+// writeSniffed writes the start of a plain text, and ends a block after its first sniffedSize bytes.
+func (k *chunkCompressor) writeSniffed(plain []byte) error {
+	w := k.w.(*zstd.Encoder)
+	_, writeErr := w.Write(plain[:sniffedSize])
+	flushErr := w.Flush()
+	if err := errors.Join(writeErr, flushErr); err != nil {
+		return err
+	}
+
+	_, err := w.Write(plain[sniffedSize:])
 	return err
 }
 
@@ -182,12 +215,17 @@ func (s *spec) write(w io.WriteCloser, out io.Writer, c chunk) error {
 func (e Encoder) predict(plain []byte, isComplete bool) (out []byte, err error) {
 	chunks := chunker{src: bytes.NewReader(plain)}
 	compress := e.newChunkCompressor()
-	for err == nil && !chunks.prev.last {
+	for !chunks.isDone {
 		c, _ := chunks.next() // reading from memory cannot fail
-		// If plain is only the start of a text, the encoder must not finish its output after the final chunk.
-		c.last = c.last && isComplete
-		c, err = compress(c)
-		out = append(out, c.prediction...)
+		if !isComplete {
+			c.last = false // so the encoder does not finish its output
+		}
+
+		compressed, err := compress(c)
+		out = append(out, compressed.prediction...)
+		if err != nil {
+			return out, err
+		}
 	}
-	return out, err
+	return out, nil
 }

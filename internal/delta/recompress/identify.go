@@ -25,12 +25,7 @@ type Distance func(head, output []byte, isComplete bool) (share float64, known b
 // compresses the result again with each encoder whose header fits, and returns the encoder with the smallest
 // distance. It returns false if no distance is known and at most maxShare.
 func IdentifyBy(head []byte, allowed Set, distance Distance) (Encoder, bool) {
-	var candidates []Encoder
-	for id, s := range specs {
-		if s.library&allowed != 0 && s.matchesHeader(head) && s.library&Available() != 0 {
-			candidates = append(candidates, Encoder{byte(id)})
-		}
-	}
+	candidates := candidatesFor(head, allowed)
 	if len(candidates) == 0 {
 		return Encoder{}, false
 	}
@@ -49,37 +44,68 @@ func IdentifyBy(head []byte, allowed Set, distance Distance) (Encoder, bool) {
 	}
 
 	var plain bytes.Buffer
-	var shares [len(specs)]float64
+
 	for _, size := range []int{blockSize, chunkSize + 4*blockSize} {
 		// An error is expected, since head is usually cut off. It only means that there is no more text.
 		// io.EOF means that head is the whole blob.
 		_, err := io.CopyN(&plain, text, int64(size-plain.Len()))
-		isComplete := err == io.EOF
-		isLastRound := err != nil || size > blockSize
+		r := round{head: head, plain: plain.Bytes(), isComplete: err == io.EOF, isLast: err != nil || size > blockSize}
 
-		// Drop the encoders that fail or differ too much. An encoder that can't be judged yet stays for the
-		// next round.
-		candidates = slices.DeleteFunc(candidates, func(e Encoder) bool {
-			output, predictErr := e.predict(plain.Bytes(), isComplete)
-			share, known := distance(head, output, isComplete)
-			shares[e.id] = share
-			if predictErr != nil {
-				return true
-			}
-			if !known {
-				return isLastRound
-			}
-			return share > maxShare
-		})
+		candidates = r.survivors(candidates, distance)
 		if len(candidates) == 0 {
 			return Encoder{}, false
 		}
-		if isLastRound {
+		if r.isLast {
 			break
 		}
 	}
 
-	return slices.MinFunc(candidates, func(a, b Encoder) int { return cmp.Compare(shares[a.id], shares[b.id]) }), true
+	best := slices.MinFunc(candidates, func(a, b candidate) int { return cmp.Compare(a.share, b.share) })
+	return best.Encoder, true
+}
+
+// A candidate is an encoder that may have written the blob.
+type candidate struct {
+	Encoder
+	share float64 // its Distance from the blob in the latest round
+}
+
+// candidatesFor returns the allowed and available encoders that could have written the header of a blob.
+func candidatesFor(head []byte, allowed Set) (candidates []candidate) {
+	for id, s := range specs {
+		// Available comes last, since its first call is slow.
+		if s.library&allowed != 0 && s.matchesHeader(head) && s.library&Available() != 0 {
+			candidates = append(candidates, candidate{Encoder: Encoder{byte(id)}})
+		}
+	}
+	return candidates
+}
+
+// A round compresses the start of the plain text with each candidate, and compares the output with the blob.
+type round struct {
+	head       []byte // the start of the blob
+	plain      []byte // the start of its plain text
+	isComplete bool   // plain is the whole text
+	isLast     bool   // no round follows
+}
+
+// survivors rates the candidates, and returns those that may still fit.
+func (r round) survivors(candidates []candidate, distance Distance) (kept []candidate) {
+	for _, c := range candidates {
+		output, err := c.predict(r.plain, r.isComplete)
+		share, known := distance(r.head, output, r.isComplete)
+		if err != nil {
+			continue
+		}
+		if known && share > maxShare {
+			continue
+		}
+		if !known && r.isLast {
+			continue // no later round can judge it
+		}
+		kept = append(kept, candidate{c.Encoder, share})
+	}
+	return kept
 }
 
 // matchesHeader reports whether the header of a blob could have been written by this encoder.
@@ -100,7 +126,10 @@ func (s *spec) matchesHeader(head []byte) bool {
 	// Bytes 4 to 7 are the timestamp. Zero is the default of Go's own gzip. So a blob with a zero timestamp
 	// matches only the encoders whose header has a zero timestamp too.
 	zeroTime := goHeader[4:8]
-	return string(head[4:8]) != zeroTime || s.header[4:8] == zeroTime
+	if string(head[4:8]) == zeroTime {
+		return s.header[4:8] == zeroTime
+	}
+	return true
 }
 
 // isShortZstdHeader reports whether head begins with a header that klauspost/zstd writes for a short text. The library
@@ -122,9 +151,9 @@ func editShare(head, output []byte, isComplete bool) (share float64, known bool)
 	const minCompared = 64 // bytes
 	if !isComplete {
 		head = head[:min(len(head), len(output))]
-	}
-	if !isComplete && len(head) < minCompared {
-		return 0, false
+		if len(head) < minCompared {
+			return 0, false
+		}
 	}
 
 	var d differ

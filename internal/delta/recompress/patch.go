@@ -24,14 +24,15 @@ func badRecipe(err error) error {
 }
 
 // A patcher applies the edits of a recipe to the prediction, which is the encoder's output, and writes the
-// blob. The package comment describes the edits.
+// blob. Each edit copies some bits of the prediction, skips some, and inserts some bits from the recipe. The
+// package comment has the format.
 type patcher struct {
 	ctx    context.Context
 	recipe *bufio.Reader
 	blob   io.Writer
 
-	// These are the numbers of bits that the current edit has yet to copy, to skip and to insert, in that order.
-	keep, skip, insert uint64
+	// These are the numbers of bits that are left of the current edit. They are 0 before the first edit.
+	toCopy, toSkip, toInsert uint64
 
 	out          []byte // whole bytes of the blob that are not written yet
 	pendingBits  uint64 // the bits after out, which do not fill a byte yet
@@ -39,31 +40,26 @@ type patcher struct {
 	crc          uint32 // the CRC-32 of the bytes that are written
 }
 
-// add applies edits to the next bytes of the prediction, until these bytes are used up. If isLast is true, the
-// prediction ends here, and the recipe must end too.
+// add applies edits to the next bytes of the prediction, until these bytes are used up. An edit may span several
+// calls. If isLast is true, the prediction ends here, and the recipe must end too.
 func (p *patcher) add(predictedBytes []byte, isLast bool) error {
 	prediction := bitQueue{buf: predictedBytes}
 	for p.ctx.Err() == nil {
-		// Copy and skip for the current edit. Before the first edit, all three numbers are 0, so nothing happens.
-		p.keep -= p.copyBits(&prediction, p.keep)
-		skipped := min(p.skip, uint64(prediction.len()))
-		prediction.pos += int(skipped)
-		p.skip -= skipped
-
-		// If the edit is not finished, it needs more of the prediction, so return and wait for the next call.
-		if p.keep > 0 || p.skip > 0 {
+		if needsMore := p.copyAndSkip(&prediction); needsMore {
 			if isLast {
 				return errMismatch
 			}
 			return p.flush()
 		}
-
-		if err := p.nextEdit(); err != nil {
+		if err := p.insert(); err != nil {
 			return err
 		}
 
-		isEndMark := p.keep|p.skip|p.insert == 0
-		if isEndMark {
+		if err := p.readEdit(); err != nil {
+			return err
+		}
+		if isEndMark := p.toCopy == 0 && p.toSkip == 0 && p.toInsert == 0; isEndMark {
+			// The edits must have used up the prediction, and the blob must end with a whole byte.
 			if !isLast || prediction.len() > 0 || p.pendingCount > 0 {
 				return errMismatch
 			}
@@ -79,21 +75,37 @@ func (p *patcher) add(predictedBytes []byte, isLast bool) error {
 	return context.Cause(p.ctx)
 }
 
-// nextEdit finishes the current edit by inserting its bits, and then reads the three numbers of the next edit.
-func (p *patcher) nextEdit() (err error) {
-	inserted := bitQueue{buf: make([]byte, (p.insert+7)/8)}
+// copyAndSkip does the first two steps of the current edit, as far as the prediction reaches. It reports whether
+// they need more of the prediction.
+func (p *patcher) copyAndSkip(prediction *bitQueue) (needsMore bool) {
+	p.toCopy -= p.copyBits(prediction, p.toCopy)
+
+	skipped := min(p.toSkip, uint64(prediction.len()))
+	prediction.pos += int(skipped)
+	p.toSkip -= skipped
+
+	return p.toCopy > 0 || p.toSkip > 0
+}
+
+// insert does the last step of the current edit. Its bits follow in the recipe, padded to whole bytes.
+func (p *patcher) insert() error {
+	inserted := bitQueue{buf: make([]byte, (p.toInsert+7)/8)}
 	if _, err := io.ReadFull(p.recipe, inserted.buf); err != nil {
 		return badRecipe(err)
 	}
-	p.copyBits(&inserted, p.insert)
+	p.copyBits(&inserted, p.toInsert)
+	return nil
+}
 
-	for _, n := range []*uint64{&p.keep, &p.skip, &p.insert} {
+// readEdit reads the three numbers of the next edit, which becomes the current one.
+func (p *patcher) readEdit() (err error) {
+	for _, n := range []*uint64{&p.toCopy, &p.toSkip, &p.toInsert} {
 		if *n, err = binary.ReadUvarint(p.recipe); err != nil {
 			return badRecipe(err)
 		}
 	}
-	if p.insert > maxInsert {
-		return badRecipe(fmt.Errorf("an edit inserts %d bits, and the limit is %d", p.insert, maxInsert))
+	if p.toInsert > maxInsert {
+		return badRecipe(fmt.Errorf("an edit inserts %d bits, and the limit is %d", p.toInsert, maxInsert))
 	}
 	return nil
 }
@@ -103,14 +115,16 @@ func (p *patcher) copyBits(q *bitQueue, limit uint64) uint64 {
 	limit = min(limit, uint64(q.len()))
 	for remaining := int(limit); remaining > 0; remaining -= peekBits {
 		n := min(remaining, peekBits)
-		p.pendingBits |= q.peek(0) & (1<<n - 1) << p.pendingCount
+		p.pendingBits |= lowBits(q.peek(0), n) << p.pendingCount
 		q.pos += n
 		p.pendingCount += n
 
 		// Append all 8 bytes, but keep only the complete ones. The remaining bits stay pending.
-		p.out = binary.LittleEndian.AppendUint64(p.out, p.pendingBits)[:len(p.out)+p.pendingCount/8]
-		p.pendingBits >>= p.pendingCount &^ 7
-		p.pendingCount &= 7
+		completeBytes := p.pendingCount / 8
+		newLen := len(p.out) + completeBytes
+		p.out = binary.LittleEndian.AppendUint64(p.out, p.pendingBits)[:newLen]
+		p.pendingBits >>= 8 * completeBytes
+		p.pendingCount -= 8 * completeBytes
 	}
 	return limit
 }

@@ -77,21 +77,21 @@ func Split(ctx context.Context, e Encoder, blob io.Reader, plain, recipe io.Writ
 			return c, source.classifyError(err)
 		}
 
-		c.blobBytes = source.copied
-		source.copied = make([]byte, 0, len(c.blobBytes))
+		c.blobBytes = source.takeCopied()
 		_, err = plain.Write(c.plain)
 		return c, err
 	}
 
 	d := differ{recipe: []byte{version, e.id}}
-	return e.run(ctx, workers, next, func(c chunk) error {
+	writeEdits := func(c chunk) error {
 		if err := d.add(c.blobBytes, c.prediction, c.last); err != nil {
 			return err
 		}
 		_, err := recipe.Write(d.recipe)
 		d.recipe = d.recipe[:0]
 		return err
-	})
+	}
+	return e.run(ctx, workers, next, writeEdits)
 }
 
 // Join writes the blob from which [Split] made the plain text and the recipe. It refuses a recipe whose
@@ -153,31 +153,36 @@ type chunk struct {
 
 // chunker cuts a plain text into chunks.
 type chunker struct {
-	src io.Reader
-	// prev is the previous chunk without its plain text. Its dict is the dictionary for the next chunk.
-	prev chunk
+	src        io.Reader
+	hasStarted bool // the first chunk has been returned
+	isDone     bool // the last chunk has been returned
+
+	// These describe the plain text so far.
+	dict      []byte // its last dictSize bytes
+	crc, size uint32
 }
 
 // next returns the next chunk, or io.EOF after the last one.
 func (k *chunker) next() (chunk, error) {
-	if k.prev.last {
+	if k.isDone {
 		return chunk{}, io.EOF
 	}
 
-	// Only the first chunk has no dictionary. Its buffer grows as needed, since the whole text may be short.
-	c := chunk{dict: k.prev.dict, first: k.prev.dict == nil}
+	// The buffer of the first chunk grows as needed, since the whole text may be short.
 	var buf bytes.Buffer
-	if !c.first {
-		buf.Grow(chunkSize + bytes.MinRead)
+	if k.hasStarted {
+		buf.Grow(chunkSize + bytes.MinRead) // ReadFrom wants MinRead spare bytes
 	}
 	n, err := buf.ReadFrom(io.LimitReader(k.src, chunkSize))
+	plain := buf.Bytes()
 
-	c.plain = buf.Bytes()
-	c.last = n < chunkSize
-	c.crc = crc32.Update(k.prev.crc, crc32.IEEETable, c.plain)
-	c.size = k.prev.size + uint32(n)
+	k.crc = crc32.Update(k.crc, crc32.IEEETable, plain)
+	k.size += uint32(n)
+	k.isDone = n < chunkSize
+	c := chunk{plain: plain, dict: k.dict, first: !k.hasStarted, last: k.isDone, crc: k.crc, size: k.size}
 
-	k.prev = chunk{dict: bytes.Clone(c.plain[max(0, n-dictSize):]), last: c.last, crc: c.crc, size: c.size}
+	k.hasStarted = true
+	k.dict = bytes.Clone(plain[max(0, n-dictSize):])
 	return c, err
 }
 
@@ -186,7 +191,7 @@ func (k *chunker) next() (chunk, error) {
 type tapReader struct {
 	ctx    context.Context
 	src    io.Reader
-	copied []byte // the bytes that were read since the caller last took them
+	copied []byte // the bytes that were read since the last call of takeCopied
 	err    error  // the first error of src or ctx
 }
 
@@ -209,9 +214,16 @@ func (t *tapReader) Read(p []byte) (n int, err error) {
 
 	t.copied = append(t.copied, p[:n]...)
 	if n > 0 {
-		return n, nil
+		return n, nil // if there was an error too, the next call returns it
 	}
 	return 0, t.err
+}
+
+// takeCopied returns the bytes that were read since its last call.
+func (t *tapReader) takeCopied() []byte {
+	taken := t.copied
+	t.copied = make([]byte, 0, len(taken))
+	return taken
 }
 
 // classifyError returns the error to report after the decoder has returned err. If reading the blob has
