@@ -281,10 +281,10 @@ func RestoreProjects(access *catalogv1.Access, saved Table) {
 }
 
 // RestoreChange returns the change that gives a new headquarters the accounts of a saved catalog, or nil if
-// there is nothing to store. It is the first step of a restore.
+// there is nothing to store.
 //
-// It drops the public projects, since a project may have become private after the backup. A later step may add
-// them with RestoreProjects, if the groups below can correct an outdated list.
+// It drops the public projects, since a project may have become private after the backup. A later step of the
+// restore may add them with RestoreProjects, if the groups below can correct an outdated list.
 func RestoreChange(saved *catalog.Snapshot) *catalogv1.Change {
 	t := TableOf(saved.Access())
 	t.PublicProjects = nil
