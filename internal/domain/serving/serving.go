@@ -17,41 +17,50 @@ import (
 
 // URLs returns the addresses under which clients reach the site's registry:
 //
-//   - For an external registry, it returns the configured URL.
+//   - For an external registry, it returns the configured URL, if there is one.
 //   - For the embedded registry with plain HTTP, it returns the machine's host, unless that host is only local.
 //   - For the embedded registry with TLS, it returns the hosts that the certificate names, which may be none.
-func URLs(cfg *config.Config) (urls []string) {
-	registry := cfg.Registry
-	if registry.Type != "embedded" {
-		return strings.Fields(registry.URL)
+func URLs(cfg *config.Config) []string {
+	if cfg.Registry.Type != "embedded" {
+		return strings.Fields(cfg.Registry.URL) // a list of one URL, or an empty list
 	}
 
-	listenHost, port, _ := net.SplitHostPort(registry.Listen)
-	machineHost, _, _ := net.SplitHostPort(cmp.Or(cfg.Fabric.Advertise, cfg.Fabric.Listen))
-	// Prefer the host on which the registry listens. If it listens on all addresses, listenHost is not valid,
-	// so the host of the fabric stays.
+	machineHost, port := embeddedAddress(cfg)
+	// The error is ignored, because the agent does not start with an unreadable file.
+	chain, _ := ReadCertificates(CertFile(cfg))
+	if len(chain) > 0 {
+		return certificateURLs(chain[0], machineHost, port)
+	}
+
+	if !hosts.IsRemote(machineHost) {
+		return nil
+	}
+	return []string{"http://" + net.JoinHostPort(machineHost, port)}
+}
+
+// embeddedAddress returns the host and the port on which the embedded registry listens. If it listens on all
+// addresses, as with ":5000", the host is the one under which other agents reach this machine.
+func embeddedAddress(cfg *config.Config) (host, port string) {
+	listenHost, port, _ := net.SplitHostPort(cfg.Registry.Listen)
 	if hosts.Valid(origin.Host(listenHost)) {
-		machineHost = listenHost
+		return listenHost, port
 	}
 
-	// The error is ignored, because the agent does not start with an unreadable file. No certificate means
-	// plain HTTP.
-	certs, _ := ReadCertificates(CertFile(cfg))
-	if len(certs) == 0 {
-		if !hosts.IsRemote(machineHost) {
-			return nil
-		}
-		return []string{"http://" + net.JoinHostPort(machineHost, port)}
-	}
+	agentHost, _, _ := net.SplitHostPort(cmp.Or(cfg.Fabric.Advertise, cfg.Fabric.Listen))
+	return agentHost, port
+}
 
-	for _, host := range hosts.Of(certs[0]) {
+// certificateURLs returns a URL for each host that a certificate names, but at most hosts.Max.
+func certificateURLs(cert *x509.Certificate, machineHost, port string) (urls []string) {
+	for _, host := range hosts.Of(cert) {
 		// A wildcard is no address. Use the machine's own host instead, if the certificate is valid for it.
-		if strings.HasPrefix(host, "*.") && certs[0].VerifyHostname(machineHost) == nil {
+		if strings.HasPrefix(host, "*.") && cert.VerifyHostname(machineHost) == nil {
 			host = machineHost
 		}
-		host = origin.Host(host)
-		if hosts.Valid(host) {
-			address := strings.TrimSuffix(net.JoinHostPort(host, port), ":443")
+
+		normalized := origin.Host(host)
+		if hosts.Valid(normalized) {
+			address := strings.TrimSuffix(net.JoinHostPort(normalized, port), ":443")
 			urls = append(urls, "https://"+address)
 		}
 	}
@@ -88,7 +97,8 @@ func DescribeClients(cfg *config.Config) string {
 	if hasLogins && !registry.Auth.AnonymousPull {
 		return "clients with a login can pull from " + urls
 	}
-	if hasLogins && registry.Auth.Htpasswd == "" {
+	hasPasswords := registry.Auth.Htpasswd != "" // without them, a user can log in only with a certificate
+	if hasLogins && !hasPasswords {
 		return "anybody on this network can pull from " + urls + "; a push needs a user's certificate, or registry.auth.htpasswd"
 	}
 	return "anybody on this network can pull from " + urls
@@ -127,12 +137,18 @@ func ReadCertificates(file string) (certs []*x509.Certificate, err error) {
 		return nil, nil
 	}
 
-	// After an error there is no content, so the loop does nothing and the error is returned.
 	content, err := files.ReadFile(file)
+	if err != nil {
+		return nil, err
+	}
+
 	for block, rest := pem.Decode(content); block != nil; block, rest = pem.Decode(rest) {
-		if cert, err := x509.ParseCertificate(block.Bytes); err == nil && block.Type == "CERTIFICATE" {
+		if block.Type != "CERTIFICATE" {
+			continue
+		}
+		if cert, err := x509.ParseCertificate(block.Bytes); err == nil {
 			certs = append(certs, cert)
 		}
 	}
-	return certs, err
+	return certs, nil
 }
