@@ -12,9 +12,9 @@ import (
 // stores or sends to others, and for comparisons with such times. time.Now is only for measuring how long
 // something takes.
 //
-// Times of day must not be mixed with time.Now, since the two differ during a doubt. A doubt begins when the
-// machine's clock disagrees with the expected time. The expected time is the last time that the agent believed,
-// plus how long the agent has run since.
+// The reason is that the machine's clock may be wrong. The agent believes that clock as long as it agrees with
+// the expected time: the last time that the agent believed, plus how long the agent has run since. A period in
+// which the two disagree is called a doubt.
 //
 // Without a doubt, the following methods all return the machine's time. During a doubt they return:
 //
@@ -74,26 +74,32 @@ func (e *Env) ClockDoubt() *clock.Doubt {
 }
 
 // Pause returns how long to wait for time t, for a caller that checks the time again afterwards. Normally it
-// equals Until. During a doubt, the result is positive and at most maxPauseInDoubt, because the time can jump
-// when the doubt ends.
+// equals Until. During a doubt, the result is positive and at most maxPauseInDoubt.
 func (e *Env) Pause(t time.Time) time.Duration {
 	d := e.Until(t)
 	if e.ClockDoubt() == nil {
 		return d
 	}
-	if d <= 0 || d > maxPauseInDoubt {
+
+	// A caller that compares t with Believed still waits, although Now has passed t. It must not spin.
+	if d <= 0 {
 		return maxPauseInDoubt
 	}
-	return d
+	// The time can jump when the doubt ends, so the caller must check it again soon.
+	return min(d, maxPauseInDoubt)
 }
 
 // Latest returns the latest time that may be the true time. Use it instead of Now as the start of something
 // that must last for a minimum time.
-//
-// During a doubt, a machine's clock that is ahead may be right, unless another site has contradicted it. In
-// that case Latest returns the machine's time. Otherwise it equals Now.
 func (e *Env) Latest() time.Time {
-	if d := e.ClockDoubt(); d != nil && d.RefutedBy == "" && d.Offset > 0 {
+	doubt := e.ClockDoubt()
+	if doubt == nil {
+		return e.Now()
+	}
+
+	machineIsAhead := doubt.Offset > 0
+	machineMayBeRight := doubt.RefutedBy == "" // no other site has contradicted its clock
+	if machineIsAhead && machineMayBeRight {
 		return e.Machine()
 	}
 	return e.Now()
