@@ -50,12 +50,15 @@ func CreateBeside(path string, data []byte, mode os.FileMode) (string, error) {
 
 		err := Create(name, data, mode)
 		if !errors.Is(err, fs.ErrExist) {
-			return name, err
+			return name, err // nil if the file was created
 		}
 
 		existing, err := os.ReadFile(name)
-		if err != nil || bytes.Equal(bytes.TrimSpace(existing), bytes.TrimSpace(data)) {
+		if err != nil {
 			return name, err
+		}
+		if bytes.Equal(bytes.TrimSpace(existing), bytes.TrimSpace(data)) {
+			return name, nil
 		}
 	}
 }
@@ -87,9 +90,6 @@ func Supersede(path string, data []byte) (oldPath string, err error) {
 
 // write writes data to a temporary file, syncs it, and calls moveIntoPlace to give it the name path. It sets
 // the modification time unless modTime is zero.
-//
-// If the process runs as root, the file gets the owner of the file that it replaces, or else of the directory.
-// An agent that runs as its own user must be able to read the files that fanoutctl writes for it.
 func write(
 	path string, data []byte, mode os.FileMode, modTime time.Time, moveIntoPlace func(from, to string) error,
 ) (err error) {
@@ -100,19 +100,7 @@ func write(
 	}
 	defer os.Remove(temp.Name()) // no longer there after a rename
 
-	_, err = temp.Write(data)
-	if err == nil {
-		err = temp.Chmod(mode)
-	}
-	if err == nil && os.Geteuid() == 0 {
-		keepOwner(temp, path, dir)
-	}
-	if err == nil && !modTime.IsZero() {
-		err = os.Chtimes(temp.Name(), modTime, modTime)
-	}
-	if err == nil {
-		err = temp.Sync()
-	}
+	err = fillAndSync(temp, path, data, mode, modTime)
 	if closeErr := temp.Close(); err == nil {
 		err = closeErr
 	}
@@ -124,6 +112,29 @@ func write(
 		return err
 	}
 	return SyncDir(dir)
+}
+
+// fillAndSync gives the temporary file for path its content and its attributes, and syncs it.
+func fillAndSync(temp *os.File, path string, data []byte, mode os.FileMode, modTime time.Time) error {
+	if _, err := temp.Write(data); err != nil {
+		return err
+	}
+	if err := temp.Chmod(mode); err != nil {
+		return err
+	}
+
+	// An agent that runs as its own user must be able to read the files that root writes for it with fanoutctl.
+	// So the file gets the owner of the file that it replaces, or else of the directory.
+	if os.Geteuid() == 0 {
+		keepOwner(temp, path, filepath.Dir(path))
+	}
+
+	if !modTime.IsZero() {
+		if err := os.Chtimes(temp.Name(), modTime, modTime); err != nil {
+			return err
+		}
+	}
+	return temp.Sync()
 }
 
 // SyncDir makes the names in a directory durable. It does nothing on Windows, which refuses to sync a directory.
