@@ -73,8 +73,9 @@ func Open(path string, options *bolt.Options, log *slog.Logger) (*bolt.DB, error
 // Compact replaces the file of a database with a compact copy if most of the file is free space. Nothing else
 // may use db during the call.
 //
-// If replaced is true, Compact has closed db, and the caller must open the database again unless err is set.
-// If the copy fails, for example on a full disk, Compact only logs a warning, and db stays usable.
+// If replaced is true, Compact has closed db, even if it also returns an error. The caller must open the new
+// file to continue. If the copy fails, for example on a full disk, Compact only logs a warning, and db stays
+// usable.
 func Compact(db *bolt.DB, log *slog.Logger) (replaced bool, err error) {
 	path, err := filepath.EvalSymlinks(db.Path())
 	if err != nil {
@@ -83,16 +84,10 @@ func Compact(db *bolt.DB, log *slog.Logger) (replaced bool, err error) {
 	temp := path + ".compact"
 	_ = os.Remove(temp) // a crash may have left an unfinished copy
 
-	var size int64
-	err = db.View(func(tx *bolt.Tx) error {
-		size = tx.Size()
-		return nil
-	})
+	size, free, err := measure(db)
 	if err != nil {
 		return false, err
 	}
-	stats := db.Stats()
-	free := int64(stats.FreePageN+stats.PendingPageN) * int64(db.Info().PageSize)
 	if free <= smallBytes || free <= size/2 {
 		return false, nil
 	}
@@ -105,23 +100,45 @@ func Compact(db *bolt.DB, log *slog.Logger) (replaced bool, err error) {
 	log.Info("compacted a database", "path", path, "freed", free)
 
 	// Without this sync, a power failure could bring the old file back after the new one was written to.
-	dir, err := os.Open(filepath.Dir(path))
-	if err == nil {
-		err = errors.Join(dir.Sync(), dir.Close())
+	syncErr := syncDir(filepath.Dir(path))
+	return true, errors.Join(syncErr, db.Close())
+}
+
+// measure returns the size of a database, and how many of these bytes are free.
+func measure(db *bolt.DB) (size, free int64, err error) {
+	err = db.View(func(tx *bolt.Tx) error {
+		size = tx.Size()
+		return nil
+	})
+	if err != nil {
+		return 0, 0, err
 	}
-	return true, errors.Join(err, db.Close())
+
+	stats := db.Stats()
+	free = int64(stats.FreePageN+stats.PendingPageN) * int64(db.Info().PageSize)
+	return size, free, nil
+}
+
+func syncDir(path string) error {
+	dir, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	return errors.Join(dir.Sync(), dir.Close())
 }
 
 // replaceWithCompactCopy copies the contents of db into a new database at temp, and renames that to path.
 func replaceWithCompactCopy(db *bolt.DB, temp, path string) (err error) {
 	// Turn a memory fault in the mapped file into a panic, until this function returns.
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+	previous := debug.SetPanicOnFault(true)
+	defer debug.SetPanicOnFault(previous)
 	defer func() { // bbolt panics on a damaged page
 		if p := recover(); p != nil {
 			err = fmt.Errorf("%v", p)
 		}
 	}()
 
+	// The copy is synced once at the end, and not after each transaction.
 	compacted, err := bolt.Open(temp, 0o600, &bolt.Options{NoSync: true, NoGrowSync: true})
 	if err != nil {
 		return err

@@ -31,12 +31,12 @@ func Check(path string, checkContent func(*bolt.Tx) error) error {
 
 // check implements Check. It uses only the fields Timeout and OpenFile of options.
 func check(path string, options *bolt.Options, checkContent func(*bolt.Tx) error) (err error) {
-	damagedError := func(reason any) error { return fmt.Errorf("%s is %w: %v", path, ErrDamaged, reason) }
-	// Turn a memory fault into a panic, until this function returns.
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+	// A bad sector in a mapped file causes a memory fault. Turn that into a panic, and the panic into an error.
+	previous := debug.SetPanicOnFault(true)
+	defer debug.SetPanicOnFault(previous)
 	defer func() {
-		if p := recover(); p != nil { // a bad sector in a mapped file is a memory fault
-			err = damagedError(p)
+		if p := recover(); p != nil {
+			err = damagedError(path, p)
 		}
 	}()
 
@@ -50,25 +50,9 @@ func check(path string, options *bolt.Options, checkContent func(*bolt.Tx) error
 	}
 	defer file.Close()
 
-	if fi, err := file.Stat(); err == nil && fi.Size() == 0 {
-		return damagedError("it is empty")
-	}
-	if m, intact := readMeta(file, 0 /* offset */); intact && m.Version > formatVersion {
-		return fmt.Errorf("%s: %w: bbolt format %d", path, ErrNewer, m.Version)
-	}
-
-	// With these options, bbolt only locks the file and reads the meta pages.
-	db, err := bolt.Open(path, 0o600, &bolt.Options{
-		ReadOnly: true,
-		Timeout:  options.Timeout,
-		OpenFile: func(string, int, os.FileMode) (*os.File, error) { return file, nil },
-	})
-	// A lock or an error of the system says nothing about the content. Any other error means damage.
-	if errors.Is(err, ErrLocked) || errors.As(err, new(syscall.Errno)) {
-		return fmt.Errorf("opening %s: %w", path, err)
-	}
+	db, err := openReadOnly(path, file, options.Timeout)
 	if err != nil {
-		return damagedError(err)
+		return err
 	}
 	defer db.Close()
 
@@ -77,38 +61,75 @@ func check(path string, options *bolt.Options, checkContent func(*bolt.Tx) error
 	case errors.Is(err, ErrNewer):
 		return fmt.Errorf("%s: %w", path, err)
 	case err != nil:
-		return damagedError(err)
+		return damagedError(path, err)
 	}
 	return nil
 }
 
-// checkTransaction finds the meta page of tx, checks all pages that it refers to, and then calls checkContent.
+// openReadOnly opens the database in file, which is the open file at path. In this mode, bbolt only locks the
+// file and reads the meta pages. These are the first two pages, and each describes one of the last two
+// transactions.
+func openReadOnly(path string, file *os.File, lockTimeout time.Duration) (*bolt.DB, error) {
+	if fi, err := file.Stat(); err == nil && fi.Size() == 0 {
+		return nil, damagedError(path, "it is empty")
+	}
+	if m, intact := readMeta(file, 0 /* offset */); intact && m.Version > formatVersion {
+		return nil, fmt.Errorf("%s: %w: bbolt format %d", path, ErrNewer, m.Version)
+	}
+
+	db, err := bolt.Open(path, 0o600, &bolt.Options{
+		ReadOnly: true,
+		Timeout:  lockTimeout,
+		// bbolt must use the same file whose pages are checked.
+		OpenFile: func(string, int, os.FileMode) (*os.File, error) { return file, nil },
+	})
+	// A lock or an error of the system says nothing about the content. Any other error means damage.
+	if errors.Is(err, ErrLocked) || errors.As(err, new(syscall.Errno)) {
+		return nil, fmt.Errorf("opening %s: %w", path, err)
+	}
+	if err != nil {
+		return nil, damagedError(path, err)
+	}
+	return db, nil
+}
+
+func damagedError(path string, reason any) error {
+	return fmt.Errorf("%s is %w: %v", path, ErrDamaged, reason)
+}
+
+// checkTransaction checks all pages that tx refers to, and then calls checkContent.
 func checkTransaction(file *os.File, tx *bolt.Tx, checkContent func(*bolt.Tx) error) error {
 	fi, err := file.Stat()
 	if err != nil {
 		return err
 	}
+	m, found := findMeta(file, tx)
+	if !found {
+		return errors.New("its meta pages do not match")
+	}
+	if err := checkPages(file, fi.Size(), m); err != nil {
+		return err
+	}
+
+	// bbolt gives the meta pages of a new file the transaction IDs 0 and 1. Such a file has no content yet. It
+	// remains if the process crashes before its first commit.
+	isNew := m.TxID <= 1
+	if checkContent == nil || isNew {
+		return nil
+	}
+	return checkContent(tx)
+}
+
+// findMeta returns the meta page from which bbolt has started tx.
+func findMeta(file *os.File, tx *bolt.Tx) (_ meta, found bool) {
 	pageSize := int64(tx.DB().Info().PageSize)
 	for i := range int64(metaPages) {
 		m, intact := readMeta(file, i*pageSize)
-		isMetaOfTx := intact && m.TxID == uint64(tx.ID()) && int64(m.PageSize) == pageSize
-		if !isMetaOfTx {
-			continue
+		if intact && m.TxID == uint64(tx.ID()) && int64(m.PageSize) == pageSize {
+			return m, true
 		}
-
-		if err := checkPages(file, fi.Size(), m); err != nil {
-			return err
-		}
-
-		// A new file has the transaction IDs 0 and 1. It stays empty if the process crashes before its first
-		// commit, so there is no content to check.
-		isNew := m.TxID < metaPages
-		if checkContent == nil || isNew {
-			return nil
-		}
-		return checkContent(tx)
 	}
-	return errors.New("its meta pages do not match")
+	return meta{}, false
 }
 
 // FlatBucket returns the bucket with the given name. It fails if the bucket is missing, or contains a nested
@@ -131,18 +152,19 @@ func FlatBucket(tx *bolt.Tx, name []byte) (*bolt.Bucket, error) {
 // stay in resident memory.
 func All(b *bolt.Bucket) iter.Seq2[[]byte, []byte] {
 	return func(yield func(key, value []byte) bool) {
+		// Reads releases the pages after a certain number of reads. Each full 4 KiB of entries counts as one.
 		const bytesPerRead = 4096
 		var reads Reads
-		c := b.Cursor()
-		size := 0 // the bytes that have not been counted as a read yet
+		uncountedBytes := 0
 
+		c := b.Cursor()
 		for k, v := c.First(); k != nil; k, v = c.Next() {
 			if !yield(k, v) {
 				return
 			}
-			size += len(k) + len(v)
-			reads.Add(b.Tx(), uint32(size/bytesPerRead))
-			size %= bytesPerRead
+			uncountedBytes += len(k) + len(v)
+			reads.Add(b.Tx(), uint32(uncountedBytes/bytesPerRead))
+			uncountedBytes %= bytesPerRead
 		}
 	}
 }

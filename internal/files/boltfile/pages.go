@@ -79,12 +79,16 @@ func readMeta(file io.ReaderAt, offset int64) (m meta, intact bool) {
 
 // page is a page together with its overflow pages, or the page of an inline bucket.
 type page struct {
-	head    []byte            // the first bytes of content, which usually are all of it
+	head    []byte            // the bytes that are in memory: all but those of the overflow pages
 	content *io.SectionReader // the whole page, including its header
 }
 
-func (p page) kind() uint16 { return native.Uint16(p.head[8:]) }
-func (p page) count() int64 { return int64(native.Uint16(p.head[10:])) }
+// These methods return the fields of the header. See headerSize for the layout.
+
+func (p page) id() uint64       { return native.Uint64(p.head) }
+func (p page) kind() uint16     { return native.Uint16(p.head[8:]) }
+func (p page) count() int64     { return int64(native.Uint16(p.head[10:])) }
+func (p page) overflow() uint64 { return uint64(native.Uint32(p.head[12:])) }
 
 // read returns size bytes at an offset in the page. It fails if they reach beyond the page.
 func (p page) read(offset, size int64) ([]byte, error) {
@@ -116,23 +120,22 @@ func (p page) element(i, keyAt int64) (elem element, err error) {
 		return elem, err
 	}
 
-	// field returns the element's n-th field of 4 bytes. See elementSize for the layout.
-	field := func(n int) int64 { return int64(native.Uint32(data[4*n:])) }
-	var offset, keySize, valueSize int64
+	// See elementSize for the layout. keyOffset is the distance from the element to its key.
+	var keyOffset, keySize, valueSize int64
 	if p.kind() == branchPage {
-		offset = field(0)
-		keySize = field(1)
+		keyOffset = int64(native.Uint32(data[0:]))
+		keySize = int64(native.Uint32(data[4:]))
 		elem.child = native.Uint64(data[8:])
 	} else {
-		offset = field(1)
-		keySize = field(2)
-		valueSize = field(3)
-		elem.isBucket = field(0)&bucketFlag != 0
+		elem.isBucket = native.Uint32(data[0:])&bucketFlag != 0
+		keyOffset = int64(native.Uint32(data[4:]))
+		keySize = int64(native.Uint32(data[8:]))
+		valueSize = int64(native.Uint32(data[12:]))
 	}
 
 	elem.valueAt = keyAt + keySize
 	elem.end = keyAt + keySize + valueSize
-	if elementAt+offset != keyAt || elem.end > p.content.Size() {
+	if elementAt+keyOffset != keyAt || elem.end > p.content.Size() {
 		return elem, errors.New("an element is out of place")
 	}
 	if keySize == 0 || keySize > bolt.MaxKeySize {
@@ -201,24 +204,23 @@ func (c *checker) load(id uint64) (page, error) {
 		return page{}, err
 	}
 
-	head := make([]byte, c.pageSize)
+	p := page{head: make([]byte, c.pageSize)}
 	offset := int64(id) * c.pageSize
-	if _, err := c.file.ReadAt(head, offset); err != nil {
+	if _, err := c.file.ReadAt(p.head, offset); err != nil {
 		return page{}, err
 	}
-	if native.Uint64(head) != id {
+	if p.id() != id {
 		return page{}, fmt.Errorf("page %d has another ID", id)
 	}
 
-	overflow := uint64(native.Uint32(head[12:]))
-	for i := range overflow {
+	for i := range p.overflow() {
 		if err := c.claim(id + 1 + i); err != nil {
 			return page{}, err
 		}
 	}
 
-	content := io.NewSectionReader(c.file, offset, int64(1+overflow)*c.pageSize)
-	return page{head: head, content: content}, nil
+	p.content = io.NewSectionReader(c.file, offset, int64(1+p.overflow())*c.pageSize)
+	return p, nil
 }
 
 // checkTree checks a page and all pages below it. firstKey is the key under which the parent lists the page,
@@ -236,20 +238,9 @@ func (c *checker) checkTree(id uint64, walk *bucketWalk, firstKey []byte, depth 
 
 // checkNode is like checkTree, for a branch page or a leaf page that is already loaded.
 func (c *checker) checkNode(p page, walk *bucketWalk, firstKey []byte, depth int) error {
-	isLeaf := p.kind() == leafPage
-	isBranch := p.kind() == branchPage && !walk.isInline
-	isRoot := firstKey == nil // only the root page of a bucket may be empty
-	if isLeaf && walk.leafDepth == 0 {
-		walk.leafDepth = depth
-	}
-
-	switch {
-	case !isLeaf && !isBranch:
-		return errors.New("it is of the wrong kind")
-	case depth > maxDepth, isLeaf && depth != walk.leafDepth:
-		return errors.New("it is at the wrong depth")
-	case isBranch && p.count() < 2, !isRoot && p.count() == 0:
-		return errors.New("it has too few keys")
+	isRoot := firstKey == nil
+	if err := walk.checkShape(p, isRoot, depth); err != nil {
+		return err
 	}
 
 	// The first key follows the last element, and each further key follows the previous value.
@@ -265,7 +256,7 @@ func (c *checker) checkNode(p page, walk *bucketWalk, firstKey []byte, depth int
 			return errors.New("its first key differs from that in its parent")
 		}
 
-		if isBranch {
+		if p.kind() == branchPage {
 			err = c.checkTree(elem.child, walk, elem.key, depth+1)
 		} else {
 			err = c.checkLeafElement(p, elem, walk, depth)
@@ -278,6 +269,37 @@ func (c *checker) checkNode(p page, walk *bucketWalk, firstKey []byte, depth int
 	return nil
 }
 
+// checkShape checks that the kind, the depth and the number of keys of a page fit its place in the bucket.
+func (walk *bucketWalk) checkShape(p page, isRoot bool, depth int) error {
+	isLeaf := p.kind() == leafPage
+	isAllowedBranch := p.kind() == branchPage && !walk.isInline // an inline bucket is a single leaf
+	if !isLeaf && !isAllowedBranch {
+		return errors.New("it is of the wrong kind")
+	}
+
+	// The first leaf determines the depth of all leaves.
+	if isLeaf && walk.leafDepth == 0 {
+		walk.leafDepth = depth
+	}
+	if depth > maxDepth || (isLeaf && depth != walk.leafDepth) {
+		return errors.New("it is at the wrong depth")
+	}
+
+	var minKeys int64
+	switch {
+	case !isLeaf:
+		minKeys = 2
+	case isRoot:
+		minKeys = 0 // the bucket may be empty
+	default:
+		minKeys = 1
+	}
+	if p.count() < minKeys {
+		return errors.New("it has too few keys")
+	}
+	return nil
+}
+
 // checkLeafElement checks the order of an element's key. If the element is a nested bucket, it checks that
 // bucket, too.
 func (c *checker) checkLeafElement(p page, elem element, walk *bucketWalk, depth int) error {
@@ -286,22 +308,28 @@ func (c *checker) checkLeafElement(p page, elem element, walk *bucketWalk, depth
 	}
 	walk.lastKey = elem.key
 
-	size := elem.end - elem.valueAt
-	switch {
-	case !elem.isBucket && walk.isTop:
-		return errors.New("it has a value in place of a bucket")
-	case !elem.isBucket:
+	if !elem.isBucket {
+		if walk.isTop {
+			return errors.New("it has a value in place of a bucket")
+		}
 		return nil
-	case walk.isInline, size < bucketHeaderSize, size > c.pageSize:
-		return errors.New("it has a malformed bucket")
 	}
 
+	size := elem.end - elem.valueAt
+	if walk.isInline || size < bucketHeaderSize || size > c.pageSize {
+		return errors.New("it has a malformed bucket")
+	}
 	value, err := p.read(elem.valueAt, size)
 	if err != nil {
 		return err
 	}
+	return c.checkNestedBucket(value, depth+1)
+}
+
+// checkNestedBucket checks the bucket that is stored as value. See bucketHeaderSize for the layout.
+func (c *checker) checkNestedBucket(value []byte, depth int) error {
 	if root := native.Uint64(value); root != 0 {
-		return c.checkTree(root, &bucketWalk{}, nil /* firstKey */, depth+1)
+		return c.checkTree(root, &bucketWalk{}, nil /* firstKey */, depth)
 	}
 
 	// The bucket has no root page, so its only page follows inline.
@@ -309,8 +337,8 @@ func (c *checker) checkLeafElement(p page, elem element, walk *bucketWalk, depth
 	if len(inline) < headerSize {
 		return errors.New("it has a bucket without a page")
 	}
-	content := io.NewSectionReader(bytes.NewReader(inline), 0, int64(len(inline)))
-	return c.checkNode(page{inline, content}, &bucketWalk{isInline: true}, nil /* firstKey */, depth+1)
+	p := page{head: inline, content: io.NewSectionReader(bytes.NewReader(inline), 0, int64(len(inline)))}
+	return c.checkNode(p, &bucketWalk{isInline: true}, nil /* firstKey */, depth)
 }
 
 // checkFreelist claims all free pages. That detects a stale list, which contains pages that are in use. bbolt
@@ -335,9 +363,13 @@ func (c *checker) checkFreelist(id uint64) error {
 	}
 
 	ids, err := p.read(offset, pageIDSize*int64(count))
-	for err == nil && len(ids) > 0 {
-		err = c.claim(native.Uint64(ids))
-		ids = ids[pageIDSize:]
+	if err != nil {
+		return err
 	}
-	return err
+	for i := 0; i < len(ids); i += pageIDSize {
+		if err := c.claim(native.Uint64(ids[i:])); err != nil {
+			return err
+		}
+	}
+	return nil
 }
