@@ -52,23 +52,25 @@ func ArtifactOf(manifest []byte) (Artifact, error) {
 		return Artifact{}, err
 	}
 
+	isContainerImage := m.ArtifactType == "" && slices.Contains(imageConfigs, m.Config.MediaType)
+
 	var a Artifact
 	switch {
 	case m.Config.MediaType == chartConfig:
 		a.IsChart = true
-		tag := strings.ReplaceAll(m.Annotations[versionKey], "+", "_")
+		tag := strings.ReplaceAll(m.Annotations[versionKey], "+", "_") // a tag can't contain a plus sign
 		if IsChartTag(tag) {
 			a.ChartTag = tag
 		}
-	case m.ArtifactType != "" || !slices.Contains(imageConfigs, m.Config.MediaType):
-		// The manifest is not that of a container image, so its layers may be files of any kind.
+	case !isContainerImage:
+		// The layers may be files of any kind. Keep those that are worth reading.
 		a.Layers = slices.DeleteFunc(m.Layers, func(l Layer) bool { return !l.mayHaveManifests() })
 	}
 	return a, nil
 }
 
-// mayHaveManifests reports whether a layer may contain Kubernetes manifests. It trusts the name of a file more
-// than its media type, because the tool oras gives every file the media type of a tar archive.
+// mayHaveManifests reports whether a layer may contain Kubernetes manifests. The media type of an archive counts
+// only if the layer has no file name, because the tool oras gives that type to every file.
 func (l Layer) mayHaveManifests() bool {
 	title := l.Annotations[titleKey]
 	switch {

@@ -90,20 +90,25 @@ func (r *reader) readDocument(file string, document []byte) error {
 func (r *reader) findImages(node *yaml.Node) {
 	for i, child := range node.Content {
 		r.findImages(child)
-		// The content of a mapping alternates between keys and values. So a value has an odd index, and its
-		// key is at i-1.
-		isValue := node.Kind == yaml.MappingNode && i%2 == 1
-		if !isValue {
-			continue
-		}
 
-		for _, entry := range child.Content {
-			switch node.Content[i-1].Value {
-			case "containers", "initContainers", "ephemeralContainers":
-				r.addImage(field(entry, "image").Value)
-			case "volumes":
-				r.addImage(field(field(entry, "image"), "reference").Value)
-			}
+		// The content of a mapping alternates between keys and values.
+		if node.Kind == yaml.MappingNode && i%2 == 1 {
+			key := node.Content[i-1].Value
+			r.addImagesOfList(key, child)
+		}
+	}
+}
+
+// addImagesOfList collects the images in list, if its key shows that it is a list of containers or volumes.
+func (r *reader) addImagesOfList(key string, list *yaml.Node) {
+	switch key {
+	case "containers", "initContainers", "ephemeralContainers":
+		for _, container := range list.Content {
+			r.addImage(field(container, "image").Value)
+		}
+	case "volumes":
+		for _, volume := range list.Content {
+			r.addImage(field(field(volume, "image"), "reference").Value)
 		}
 	}
 }
@@ -119,10 +124,13 @@ func field(n *yaml.Node, key string) *yaml.Node {
 		if pair[0].Value != key {
 			continue
 		}
-		if pair[1].Alias != nil {
-			return &yaml.Node{Kind: yaml.ScalarNode, Value: pair[1].Alias.Value}
+
+		value := pair[1]
+		if value.Alias != nil {
+			// Take only the text of the alias's target, and none of its children.
+			return &yaml.Node{Kind: yaml.ScalarNode, Value: value.Alias.Value}
 		}
-		return pair[1]
+		return value
 	}
 	return &yaml.Node{}
 }
@@ -130,13 +138,14 @@ func field(n *yaml.Node, key string) *yaml.Node {
 // addImage collects the image that text refers to. It ignores invalid references and duplicates.
 func (r *reader) addImage(text string) {
 	im, ok := parseImage(text)
-	switch {
-	case !ok || r.images[im]:
-	case len(r.images) >= maxImages:
-		r.recordError(errTooManyImages)
-	default:
-		r.images[im] = true
+	if !ok || r.images[im] {
+		return
 	}
+	if len(r.images) >= maxImages {
+		r.recordError(errTooManyImages)
+		return
+	}
+	r.images[im] = true
 }
 
 // override is an entry of the list "images" in a kustomization.yaml. It replaces all images with a certain
@@ -144,6 +153,16 @@ func (r *reader) addImage(text string) {
 type override struct {
 	name        string
 	replacement Image
+}
+
+// applyTo returns the image that takes the place of im. An override that changes only the name keeps the tag
+// and the digest of im.
+func (o override) applyTo(im Image) Image {
+	if o.replacement.Tag == "" && o.replacement.Digest == "" {
+		im.Name = o.replacement.Name
+		return im
+	}
+	return o.replacement
 }
 
 // addOverrides collects the entries of the list "images" of a kustomization.
@@ -154,19 +173,21 @@ func (r *reader) addOverrides(list *yaml.Node) {
 			return
 		}
 
-		// value limits the length of a field. A text that was cut is still one byte too long, so parseImage
-		// rejects it.
-		value := func(key string) string {
-			text := field(entry, key).Value
-			return text[:min(len(text), maxReferenceBytes+1)]
-		}
+		name := clippedField(entry, "name")
 		replacement := Image{
-			Name:   cmp.Or(value("newName"), value("name")),
-			Tag:    value("newTag"),
-			Digest: value("digest"),
+			Name:   cmp.Or(clippedField(entry, "newName"), name),
+			Tag:    clippedField(entry, "newTag"),
+			Digest: clippedField(entry, "digest"),
 		}
-		r.overrides = append(r.overrides, override{name: value("name"), replacement: replacement})
+		r.overrides = append(r.overrides, override{name: name, replacement: replacement})
 	}
+}
+
+// clippedField returns the text of a key in the mapping n, and cuts it if it is too long for a reference. The
+// cut text is still one byte too long, so that parseImage rejects it.
+func clippedField(n *yaml.Node, key string) string {
+	text := field(n, key).Value
+	return text[:min(len(text), maxReferenceBytes+1)]
 }
 
 // applyOverrides replaces r.images by the images that the pods really get, and returns them sorted.
@@ -178,16 +199,11 @@ func (r *reader) applyOverrides() []Image {
 	for _, image := range original {
 		replaced := false
 		for _, o := range r.overrides {
-			if o.name != image.Name {
-				continue
+			if o.name == image.Name {
+				// addImage parses the text, and so drops a replacement that is no valid reference.
+				r.addImage(o.applyTo(image).String())
+				replaced = true
 			}
-			// An override that changes only the name keeps the tag and the digest of the image.
-			if o.replacement.Tag == "" && o.replacement.Digest == "" {
-				o.replacement.Tag = image.Tag
-				o.replacement.Digest = image.Digest
-			}
-			r.addImage(o.replacement.String())
-			replaced = true
 		}
 
 		if !replaced {

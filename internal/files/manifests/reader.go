@@ -75,37 +75,49 @@ func (r *reader) recordError(err error) {
 	}
 }
 
-// readLayer collects the images in a layer, which is a file or a tar archive, and may be compressed with gzip.
-// It recognizes the format by the first bytes.
-func (r *reader) readLayer(name string, blob io.Reader) error {
-	const (
-		gzipMagic  = "\x1f\x8b"
-		tarMagic   = "ustar"
-		tarMagicAt = 257
-	)
+// The first bytes of a layer show its format.
+const (
+	gzipMagic  = "\x1f\x8b"
+	tarMagic   = "ustar"
+	tarMagicAt = 257
+)
 
-	data, err := readAtMost(blob, r.remainingBytes)
-	packedSize := len(data)
-	if err == nil && bytes.HasPrefix(data, []byte(gzipMagic)) {
-		data, err = gunzip(data, r.remainingBytes)
-	}
-	// The bytes count even after an error, so that invalid layers can't cause unlimited work.
-	r.remainingBytes -= int64(max(packedSize, len(data)))
+// readLayer collects the images in a layer, which is a file or a tar archive, and may be compressed with gzip.
+func (r *reader) readLayer(name string, blob io.Reader) error {
+	data, err := r.readUnpacked(blob)
 	if err != nil {
 		return err
 	}
 
-	if len(data) > tarMagicAt && bytes.HasPrefix(data[tarMagicAt:], []byte(tarMagic)) {
+	isArchive := len(data) > tarMagicAt && bytes.HasPrefix(data[tarMagicAt:], []byte(tarMagic))
+	if isArchive {
 		return r.readArchive(data)
 	}
 	r.readFile(name, data)
 	return nil
 }
 
+// readUnpacked returns the content of a blob, and decompresses it if necessary. It deducts the larger of the
+// packed and the unpacked size from r.remainingBytes. It does so even after an error, so that invalid layers
+// can't cause unlimited work.
+func (r *reader) readUnpacked(blob io.Reader) ([]byte, error) {
+	packed, err := readAtMost(blob, r.remainingBytes)
+	if err != nil || !bytes.HasPrefix(packed, []byte(gzipMagic)) {
+		r.remainingBytes -= int64(len(packed))
+		return packed, err
+	}
+
+	unpacked, err := gunzip(packed, r.remainingBytes)
+	r.remainingBytes -= int64(max(len(packed), len(unpacked)))
+	return unpacked, err
+}
+
 // readArchive collects the images in the YAML and JSON files of a tar archive.
 func (r *reader) readArchive(data []byte) error {
 	archive := tar.NewReader(bytes.NewReader(data))
-	remainingBytes := int64(len(data)) // sparse files can be larger than their archive
+	// Only the size of the archive was counted toward maxBytes. Sparse files can be larger than their archive,
+	// so limit all files together to that size.
+	leftInArchive := int64(len(data))
 	for {
 		header, err := archive.Next()
 		if errors.Is(err, io.EOF) {
@@ -118,11 +130,11 @@ func (r *reader) readArchive(data []byte) error {
 		if !isManifestFile(header.Name) {
 			continue
 		}
-		file, err := readAtMost(archive, remainingBytes)
+		file, err := readAtMost(archive, leftInArchive)
 		if err != nil {
 			return err
 		}
-		remainingBytes -= int64(len(file))
+		leftInArchive -= int64(len(file))
 		r.readFile(header.Name, file)
 	}
 }
