@@ -52,28 +52,35 @@ func (v *Reloaded[T]) Get() T {
 	}
 	v.checkedAt = time.Now()
 
-	contents, err := v.read()
-	if err == nil {
-		if slices.EqualFunc(contents, v.lastContents, bytes.Equal) {
-			return v.value
-		}
-		v.lastContents = contents
-
-		var next T
-		if next, err = v.parse(contents); err == nil {
-			v.value = next
-			v.lastFailure = ""
-			v.log.Info("a changed file was read again", "files", v.files)
-			return v.value
-		}
-	}
-
-	// Reading or parsing has failed. Keep the last good value, and do not log the same error twice in a row.
-	if reason := err.Error(); reason != v.lastFailure {
-		v.lastFailure = reason
+	// Do not log the same error twice in a row.
+	if err := v.reloadLocked(); err != nil && err.Error() != v.lastFailure {
+		v.lastFailure = err.Error()
 		v.log.Warn("a changed file can't be used, so the previous content stays in use", "error", err)
 	}
 	return v.value
+}
+
+// reloadLocked reads the files, and replaces v.value if they have changed. After an error, v.value stays as it
+// is. v.mu must be held.
+func (v *Reloaded[T]) reloadLocked() error {
+	contents, err := v.read()
+	if err != nil {
+		return err
+	}
+	if slices.EqualFunc(contents, v.lastContents, bytes.Equal) {
+		return nil
+	}
+
+	v.lastContents = contents // even invalid contents are parsed only once
+	next, err := v.parse(contents)
+	if err != nil {
+		return err
+	}
+
+	v.value = next
+	v.lastFailure = ""
+	v.log.Info("a changed file was read again", "files", v.files)
+	return nil
 }
 
 // read returns the contents of the files, in order.
