@@ -21,23 +21,38 @@ type InvalidLine struct {
 // Decode returns a file's text as UTF-8 without a byte-order mark. It decodes UTF-16 only with that mark. Any
 // other encoding is an error, because guessing it could change the text. The result may share memory with data.
 func Decode(data []byte) ([]byte, *InvalidLine) {
-	if text, ok := bytes.CutPrefix(data, []byte("\xEF\xBB\xBF")); ok {
-		data = text
-	} else if text, ok := bytes.CutPrefix(data, []byte("\xFF\xFE")); ok {
-		data = fromUTF16(text, binary.LittleEndian)
-	} else if text, ok := bytes.CutPrefix(data, []byte("\xFE\xFF")); ok {
-		data = fromUTF16(text, binary.BigEndian)
-	}
+	text := decodeByMark(data)
 
 	// If several files were concatenated, each of them may begin with a byte-order mark. Remove those marks,
 	// too.
 	innerMark := []byte("\n\uFEFF")
-	if bytes.Contains(data, innerMark) {
-		data = bytes.ReplaceAll(data, innerMark, []byte("\n"))
+	if bytes.Contains(text, innerMark) {
+		text = bytes.ReplaceAll(text, innerMark, []byte("\n"))
 	}
 
-	for i := 0; i < len(data); {
-		r, size := utf8.DecodeRune(data[i:])
+	if invalid := findInvalidCharacter(text); invalid != nil {
+		return nil, invalid
+	}
+	return text, nil
+}
+
+// decodeByMark removes the byte-order mark at the start of data, and converts the rest to UTF-8 if the mark is
+// that of UTF-16. Without a mark, it returns data unchanged.
+func decodeByMark(data []byte) []byte {
+	if rest, ok := bytes.CutPrefix(data, []byte("\xFF\xFE")); ok {
+		return fromUTF16(rest, binary.LittleEndian)
+	}
+	if rest, ok := bytes.CutPrefix(data, []byte("\xFE\xFF")); ok {
+		return fromUTF16(rest, binary.BigEndian)
+	}
+	return bytes.TrimPrefix(data, []byte("\xEF\xBB\xBF")) // the mark of UTF-8
+}
+
+// findInvalidCharacter returns the first line that is not UTF-8 or has a forbidden control character. It
+// returns nil if there is none.
+func findInvalidCharacter(text []byte) *InvalidLine {
+	for i := 0; i < len(text); {
+		r, size := utf8.DecodeRune(text[i:])
 		reason := ""
 		switch {
 		case r == utf8.RuneError && size == 1:
@@ -48,12 +63,12 @@ func Decode(data []byte) ([]byte, *InvalidLine) {
 			reason = fmt.Sprintf("has the control character %U; remove it, and save the file as UTF-8", r)
 		}
 		if reason != "" {
-			line := bytes.Count(data[:i], []byte("\n")) + 1
-			return nil, &InvalidLine{Line: line, Text: reason}
+			line := bytes.Count(text[:i], []byte("\n")) + 1
+			return &InvalidLine{Line: line, Text: reason}
 		}
 		i += size
 	}
-	return data, nil
+	return nil
 }
 
 // isForbiddenControl reports whether r is a control character other than a tab or a line break.
@@ -87,13 +102,17 @@ func Value(data []byte) string {
 // spaceLookalikes matches characters that look like a space or are invisible, but are no white space in YAML.
 const spaceLookalikes = `[\x{A0}\x{2000}-\x{200B}\x{202F}\x{3000}\x{FEFF}]`
 
-// These expressions match the mistakes that FindLookalike reports. otherSpace and otherQuote match only at the
-// edge of a key or a value, where YAML would expect syntax. Of the two groups in otherSpace, one is always empty.
+// These expressions match the mistakes that FindLookalike reports.
 var (
-	tabIndent  = regexp.MustCompile(`^ *\t\s*[^\s#]`)
+	// tabIndent matches a tab in the indentation.
+	tabIndent = regexp.MustCompile(`^ *\t\s*[^\s#]`)
+	// otherSpace matches a lookalike of a space at the start (group 1) or the end (group 2) of a key or a value.
 	otherSpace = regexp.MustCompile(`(?:^|[\s:,\[{-])(` + spaceLookalikes + `)|(` + spaceLookalikes + `)(?:[\s:,\]}]|$)`)
-	wideColon  = regexp.MustCompile(`^\s*(?:- +)?[\w./-]+\s*：`)
-	wideComma  = regexp.MustCompile(`[\[{][^\]}"']*，`)
+	// wideColon matches a full-width colon after a key.
+	wideColon = regexp.MustCompile(`^\s*(?:- +)?[\w./-]+\s*：`)
+	// wideComma matches a full-width comma inside brackets or braces, before any quoted text.
+	wideComma = regexp.MustCompile(`[\[{][^\]}"']*，`)
+	// otherQuote matches a typographic quotation mark at the start of a key or a value.
 	otherQuote = regexp.MustCompile(`(?:^|[\s:,\[{])([“”„‘’])`)
 )
 
@@ -107,30 +126,36 @@ func FindLookalike(text []byte) *InvalidLine {
 		if strings.HasPrefix(strings.TrimSpace(line), "#") {
 			continue
 		}
-		line, _, _ = strings.Cut(line, " #")
-
-		if tabIndent.MatchString(line) {
-			return &InvalidLine{i + 1, "is indented by a tab; write spaces"}
-		}
-		if m := otherSpace.FindStringSubmatch(line); m != nil {
-			r, _ := utf8.DecodeRuneInString(m[1] + m[2])
-			name := "a character that looks like a space or like nothing"
-			if r == 0xa0 {
-				name = "a no-break space"
-			}
-			return &InvalidLine{i + 1, fmt.Sprintf("has %s (%U); write a normal space, or none", name, r)}
-		}
-
-		if wideColon.MatchString(line) {
-			return &InvalidLine{i + 1, "has a full-width colon after the key; write ': '"}
-		}
-		if wideComma.MatchString(line) {
-			return &InvalidLine{i + 1, "has a full-width comma in a list; write ', '"}
-		}
-		if m := otherQuote.FindStringSubmatch(line); m != nil {
-			return &InvalidLine{i + 1, fmt.Sprintf("has the quotation mark %s, which is not one in YAML; write a "+
-				"straight one", m[1])}
+		withoutComment, _, _ := strings.Cut(line, " #")
+		if mistake := describeLookalike(withoutComment); mistake != "" {
+			return &InvalidLine{Line: i + 1, Text: mistake}
 		}
 	}
 	return nil
+}
+
+// describeLookalike describes a lookalike in a line, and how to fix it. It returns "" if there is none.
+func describeLookalike(line string) string {
+	if tabIndent.MatchString(line) {
+		return "is indented by a tab; write spaces"
+	}
+	if m := otherSpace.FindStringSubmatch(line); m != nil {
+		r, _ := utf8.DecodeRuneInString(m[1] + m[2]) // only one of the groups has matched
+		name := "a character that looks like a space or like nothing"
+		if r == 0xa0 {
+			name = "a no-break space"
+		}
+		return fmt.Sprintf("has %s (%U); write a normal space, or none", name, r)
+	}
+
+	if wideColon.MatchString(line) {
+		return "has a full-width colon after the key; write ': '"
+	}
+	if wideComma.MatchString(line) {
+		return "has a full-width comma in a list; write ', '"
+	}
+	if m := otherQuote.FindStringSubmatch(line); m != nil {
+		return fmt.Sprintf("has the quotation mark %s, which is not one in YAML; write a straight one", m[1])
+	}
+	return ""
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -22,19 +23,20 @@ func YAMLError(err error) (line int, message string) {
 		return 0, err.Error()
 	}
 	line, _ = strconv.Atoi(m[1]) // a missing number gives 0
-
-	// These errors come from the decoder's parser, which counts lines from 0, unlike its scanner. So add 1.
-	if strings.HasPrefix(m[2], "did not find expected") {
-		line++
-		if strings.HasSuffix(m[2], "key") {
-			return line, m[2] + "; check the indentation of this line and the next"
-		}
-		// The message names two tokens, as in "did not find expected ',' or ']'".
-		if strings.Contains(m[2], "or") {
-			return line, m[2] + "; close the bracket that was opened there"
-		}
+	message = m[2]
+	if !strings.HasPrefix(message, "did not find expected") {
+		return line, message
 	}
-	return line, m[2]
+
+	// These messages come from the decoder's parser. It counts lines from 0, unlike the rest of the decoder.
+	line++
+	switch {
+	case strings.HasSuffix(message, "key"): // "did not find expected key"
+		message += "; check the indentation of this line and the next"
+	case strings.Contains(message, "or"): // as in "did not find expected ',' or ']'"
+		message += "; close the bracket that was opened there"
+	}
+	return line, message
 }
 
 const (
@@ -77,32 +79,36 @@ func lineError(invalid *InvalidLine) error {
 
 // FindOversized returns the line at which aliases make a document larger than maxExpanded, or nil if they do not.
 func FindOversized(doc *yaml.Node) *InvalidLine {
-	// An anchor comes before its aliases, so its size is known when an alias needs it.
-	anchorSizes := map[*yaml.Node]int{}
-	var invalid *InvalidLine
+	_, invalid := expandedSize(doc, map[*yaml.Node]int{})
+	return invalid
+}
 
-	// size returns the expanded size of n. It sets invalid and stops as soon as the limit is exceeded.
-	var size func(n *yaml.Node) int
-	size = func(n *yaml.Node) int {
-		// n.Alias is nil unless n is an alias, and the size for nil is 0.
-		sum := valueBytes + len(n.Value) + anchorSizes[n.Alias]
-		for _, child := range n.Content {
-			sum += size(child)
-			if invalid == nil && sum > maxExpanded {
-				invalid = &InvalidLine{child.Line, fmt.Sprintf("aliases expand to more than %d MiB; use fewer", maxExpanded>>20)}
-			}
-			if invalid != nil {
-				return 0
-			}
-		}
-		if n.Anchor != "" {
-			anchorSizes[n] = sum
-		}
-		return sum
+// expandedSize returns the size that n has if each alias is replaced by its value. It stops at the line at which
+// the size exceeds maxExpanded, and returns that line instead.
+//
+// It stores the size of each node with an anchor in anchorSizes. An anchor comes before its aliases, so its size
+// is known when an alias needs it.
+func expandedSize(n *yaml.Node, anchorSizes map[*yaml.Node]int) (int, *InvalidLine) {
+	size := valueBytes + len(n.Value)
+	if n.Alias != nil {
+		size += anchorSizes[n.Alias]
 	}
 
-	size(doc) // only its effect on invalid matters
-	return invalid
+	for _, child := range n.Content {
+		childSize, invalid := expandedSize(child, anchorSizes)
+		if invalid != nil {
+			return 0, invalid
+		}
+		size += childSize
+		if size > maxExpanded {
+			return 0, &InvalidLine{child.Line, fmt.Sprintf("aliases expand to more than %d MiB; use fewer", maxExpanded>>20)}
+		}
+	}
+
+	if n.Anchor != "" {
+		anchorSizes[n] = size
+	}
+	return size, nil
 }
 
 // FindUndecodable returns the first mistake in a document that would cost the YAML decoder much time or memory,
@@ -144,7 +150,8 @@ const MaxErrors = 100
 func Shorten(err error) error {
 	typeErr := new(yaml.TypeError)
 	if errors.As(err, &typeErr) && len(typeErr.Errors) > MaxErrors {
-		return &yaml.TypeError{Errors: append(typeErr.Errors[:MaxErrors:MaxErrors], "more errors are not shown")}
+		shown := slices.Clone(typeErr.Errors[:MaxErrors])
+		return &yaml.TypeError{Errors: append(shown, "more errors are not shown")}
 	}
 	return err
 }
