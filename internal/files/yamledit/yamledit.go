@@ -34,17 +34,8 @@ func Set(text, section, key, value string) (string, error) {
 		top = doc.Content[0]
 	}
 
-	// Make the change in the decoded values, to compare the edited text with them.
-	keys, ok := want[section].(map[string]any)
-	if !ok {
-		keys = map[string]any{}
-		want[section] = keys
-	}
-	keys[key] = value
-	if value == "" {
-		delete(keys, key)
-	}
-
+	// Make the same change in the decoded values and in the text. Both must have the same result.
+	setDecoded(want, section, key, value)
 	edited := edit(text, top, section, key, value)
 	got := map[string]any{}
 	if err := yaml.Unmarshal([]byte(edited), &got); err != nil || !reflect.DeepEqual(got, want) {
@@ -53,30 +44,57 @@ func Set(text, section, key, value string) (string, error) {
 	return edited, nil
 }
 
+// setDecoded is like Set, for the decoded values of a file. It modifies values.
+func setDecoded(values map[string]any, section, key, value string) {
+	keys, ok := values[section].(map[string]any)
+	if !ok {
+		keys = map[string]any{}
+		values[section] = keys
+	}
+
+	if value == "" {
+		delete(keys, key)
+	} else {
+		keys[key] = value
+	}
+}
+
 // edit returns the changed text. top is the parsed top-level mapping of text. If edit does not understand the
 // layout, the result has wrong values, which Set detects.
 func edit(text string, top *yaml.Node, section, key, value string) string {
-	lines := strings.SplitAfter(text, "\n")
 	sectionKey, mapping := lookup(top, section)
+	switch {
+	case sectionKey == nil:
+		return appendSection(text, section, key, value)
+	case mapping.Kind == yaml.MappingNode && mapping.Style&yaml.FlowStyle != 0:
+		return editFlow(text, mapping, key, value)
+	default:
+		return editBlock(text, sectionKey, mapping, key, value)
+	}
+}
+
+// appendSection is like edit, for a section that does not exist yet.
+func appendSection(text, section, key, value string) string {
+	if value == "" {
+		return text // there is no key to remove
+	}
+	if text != "" && !strings.HasSuffix(text, "\n") {
+		text += "\n"
+	}
+	return text + section + ":\n  " + key + ": " + formatScalar(value) + "\n"
+}
+
+// editBlock is like edit, for a section that has one key per line, or is still empty. The nodes count lines
+// from 1, so the line of a node n is lines[n.Line-1].
+func editBlock(text string, sectionKey, mapping *yaml.Node, key, value string) string {
+	lines := strings.SplitAfter(text, "\n")
+	keyNode, valueNode := lookup(mapping, key)
+	exists := keyNode != nil
 	removes := value == ""
 	switch {
-	case sectionKey == nil && removes:
+	case !exists && removes:
 		return text
-	case sectionKey == nil:
-		if text != "" && !strings.HasSuffix(text, "\n") {
-			text += "\n"
-		}
-		return text + section + ":\n  " + key + ": " + formatScalar(value) + "\n"
-	case mapping.Kind == yaml.MappingNode && mapping.Style&yaml.FlowStyle != 0:
-		return editFlow(text, lines, mapping, key, value)
-	}
-
-	// The section has one key per line, or is still empty.
-	keyNode, valueNode := lookup(mapping, key)
-	switch {
-	case keyNode == nil && removes:
-		return text
-	case keyNode == nil:
+	case !exists:
 		after, indent := insertionPoint(sectionKey, mapping)
 		if !strings.HasSuffix(lines[after-1], "\n") {
 			lines[after-1] += "\n"
@@ -84,7 +102,9 @@ func edit(text string, top *yaml.Node, section, key, value string) string {
 		lines = slices.Insert(lines, after, indent+key+": "+formatScalar(value)+"\n")
 	case removes:
 		lines = slices.Delete(lines, keyNode.Line-1, lastLine(valueNode))
-	case valueNode.Line == keyNode.Line: // a value on a later line stays, so Set returns ErrLayout
+	case valueNode.Line != keyNode.Line:
+		return text // a value on a later line is not supported
+	default:
 		lines[keyNode.Line-1] = replaceValue(lines[keyNode.Line-1], valueNode, value)
 	}
 	return strings.Join(lines, "")
@@ -114,26 +134,24 @@ func replaceValue(line string, old *yaml.Node, value string) string {
 	rest := line[start:]
 
 	// The old value ends before the comment, and before any white space.
-	end := len(rest)
+	commentAt := len(rest)
 	if old.LineComment != "" {
-		end = max(strings.LastIndex(rest, old.LineComment), 0)
+		commentAt = max(strings.LastIndex(rest, old.LineComment), 0)
 	}
-	end = len(strings.TrimRight(rest[:end], " \t\r\n"))
+	oldValue := strings.TrimRight(rest[:commentAt], " \t\r\n")
+	after := rest[len(oldValue):]
 
 	if !strings.HasSuffix(before, " ") {
 		before += " "
 	}
-	return before + formatScalar(value) + rest[end:]
+	return before + formatScalar(value) + after
 }
 
 // editFlow is like edit, for a section that is written in braces, such as {url: x}. It modifies mapping, and
 // replaces the braces and their content with the encoded mapping. If it can't make the change, it returns text
 // unchanged, and Set then returns ErrLayout.
-func editFlow(text string, lines []string, mapping *yaml.Node, key, value string) string {
-	start := columnOffset(lines[mapping.Line-1], mapping.Column)
-	for _, l := range lines[:mapping.Line-1] {
-		start += len(l)
-	}
+func editFlow(text string, mapping *yaml.Node, key, value string) string {
+	start := nodeOffset(text, mapping)
 	end := endOfBraces(text, start)
 	if strings.Contains(text[start:end], " #") { // a comment would get lost
 		return text
@@ -212,6 +230,16 @@ func lastLine(n *yaml.Node) int {
 		last = max(last, lastLine(c))
 	}
 	return last
+}
+
+// nodeOffset returns the byte offset in text at which n begins.
+func nodeOffset(text string, n *yaml.Node) int {
+	lines := strings.SplitAfter(text, "\n")
+	offset := 0
+	for _, line := range lines[:n.Line-1] {
+		offset += len(line)
+	}
+	return offset + columnOffset(lines[n.Line-1], n.Column)
 }
 
 // columnOffset returns the byte offset of a column in a line. Columns count characters from 1.
