@@ -21,13 +21,18 @@ const (
 
 // Valid reports whether s is a digest of a supported algorithm in its canonical form.
 func Valid(s string) bool {
-	sum, ok := strings.CutPrefix(s, prefix256)
-	size := sha256.Size
-	if !ok {
-		sum, ok = strings.CutPrefix(s, prefix512)
-		size = sha512.Size
+	if sum, ok := strings.CutPrefix(s, prefix256); ok {
+		return isLowerHex(sum, sha256.Size)
 	}
-	return ok && len(sum) == 2*size && strings.Trim(sum, "0123456789abcdef") == ""
+	if sum, ok := strings.CutPrefix(s, prefix512); ok {
+		return isLowerHex(sum, sha512.Size)
+	}
+	return false
+}
+
+// isLowerHex reports whether s encodes size bytes in lower-case hex digits.
+func isLowerHex(s string, size int) bool {
+	return len(s) == 2*size && strings.Trim(s, "0123456789abcdef") == ""
 }
 
 // IsSHA512 reports whether a digest uses SHA-512.
