@@ -31,6 +31,8 @@ func Valid(host string) bool {
 	if ip := net.ParseIP(host); ip != nil {
 		return !ip.IsUnspecified()
 	}
+
+	// A text of only digits and dots, such as 10.0.0.256, is an invalid IP address and not a name.
 	isNumeric := strings.Trim(host, "0123456789.") == ""
 	return len(host) <= maxLength && dnsName.MatchString(host) && !isNumeric
 }
@@ -88,5 +90,8 @@ func Split(list []string) (names []string, ips []net.IP) {
 // IsRemote reports whether a host can lead to another machine, that is, whether it is neither localhost nor a
 // loopback address.
 func IsRemote(host string) bool {
-	return !strings.HasSuffix("."+host, ".localhost") && !net.ParseIP(host).IsLoopback()
+	if host == "localhost" || strings.HasSuffix(host, ".localhost") {
+		return false
+	}
+	return !net.ParseIP(host).IsLoopback()
 }
