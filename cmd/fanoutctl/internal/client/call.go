@@ -40,7 +40,7 @@ func CallWithin[Req, Resp any](ctx context.Context, timeout time.Duration,
 func (c *Client) Invoke(ctx context.Context, method string, req, resp any) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, ResponseTimeout, ErrNoAnswer)
 	defer cancel()
-	return mapNoAnswer(ctx, router{c}.Invoke(ctx, method, req, resp))
+	return mapNoAnswer(ctx, router{client: c}.Invoke(ctx, method, req, resp))
 }
 
 // ReceiveOne calls a streaming method and returns its last message. It is meant for a method that can watch
@@ -68,14 +68,7 @@ func ReceiveEach[Req, Resp any](ctx context.Context, timeout time.Duration,
 	if timeout > 0 {
 		timer := time.AfterFunc(timeout, func() { cancel(ErrNoAnswer) })
 		defer timer.Stop()
-
-		// The timeout applies to each message, and the time that handle takes does not count.
-		callerHandle := handle
-		handle = func(msg *Resp) error {
-			timer.Stop()
-			defer timer.Reset(timeout)
-			return callerHandle(msg)
-		}
+		handle = withTimerRestart(handle, timer, timeout)
 	}
 
 	stream, err := method(ctx, req)
@@ -97,11 +90,25 @@ func ReceiveEach[Req, Resp any](ctx context.Context, timeout time.Duration,
 	}
 }
 
+// withTimerRestart returns a handler that stops timer while handle runs, and restarts it afterwards. So each
+// message gets the full timeout, and the time that handle takes does not count against the agent.
+func withTimerRestart[Resp any](handle func(*Resp) error, timer *time.Timer, timeout time.Duration) func(*Resp) error {
+	return func(msg *Resp) error {
+		timer.Stop()
+		defer timer.Reset(timeout)
+		return handle(msg)
+	}
+}
+
 // mapNoAnswer returns ErrNoAnswer in place of err if the call was canceled because the agent did not respond.
-// An error that already has an explanation for the user is returned unchanged.
 func mapNoAnswer(ctx context.Context, err error) error {
-	explained := errors.As(err, new(*advice.Error))
-	if err != nil && !explained && errors.Is(context.Cause(ctx), ErrNoAnswer) {
+	if err == nil {
+		return nil
+	}
+	if _, isExplained := errors.AsType[*advice.Error](err); isExplained {
+		return err // It already tells the user what has happened.
+	}
+	if errors.Is(context.Cause(ctx), ErrNoAnswer) {
 		return ErrNoAnswer
 	}
 	return err

@@ -59,6 +59,9 @@ type probeResult struct {
 	err error
 }
 
+// isReady reports whether the member can answer for its group.
+func (p probeResult) isReady() bool { return p.err == nil }
+
 // choice is the member that was chosen to get the calls, with the result of the probe that led to the choice.
 type choice struct {
 	probeResult
@@ -69,6 +72,9 @@ type choice struct {
 	endTenure context.CancelFunc
 }
 
+// isLastResort reports whether the member was chosen only because no member was ready.
+func (c *choice) isLastResort() bool { return !c.isReady() }
+
 // probe asks one member whether it is ready to answer for its group. If confirmLeader is true, the member
 // first checks that it still reaches its leader.
 func (c *Client) probe(ctx context.Context, m *member, confirmLeader bool) probeResult {
@@ -76,6 +82,7 @@ func (c *Client) probe(ctx context.Context, m *member, confirmLeader bool) probe
 	version, err := adminv1.NewAdminServiceClient(m.conn).Version(ctx, req)
 	switch status.Code(err) {
 	case codes.OK:
+		// The response is examined below.
 	case codes.Unauthenticated, codes.PermissionDenied, codes.Unimplemented:
 		// Count the member as ready, because any other member would refuse too. The actual call then fails
 		// with a better error.
@@ -94,61 +101,85 @@ func (c *Client) probe(ctx context.Context, m *member, confirmLeader bool) probe
 	return probeResult{member: m, version: version, isUp: true}
 }
 
-// probeUntilReady probes the members until one is ready, and returns the latest result of each, in the order
-// of members. It starts with the first member, and adds the next whenever headStart has passed or a member has
-// failed for the first time.
+// probeUntilReady probes the members until one is ready, or until it gives up. It returns the latest result of
+// each, in the order of members.
 //
-// It gives up when all members have turned out to be down. While some members are up but none is ready, it
-// continues until electionTimeout has passed, since they may be electing a leader.
+// It starts with the first member, and adds the next whenever headStart has passed or a member has failed for
+// the first time. So an earlier member is preferred, but a silent one causes little delay.
 func (c *Client) probeUntilReady(ctx context.Context, members []*member, electionTimeout time.Duration) []probeResult {
 	var probing sync.WaitGroup
 	defer probing.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	// A member counts as silent until its first probe has ended.
-	results := make([]probeResult, len(members))
-	for i, m := range members {
-		results[i] = probeResult{member: m, err: m.wrapError(errNoResponse)}
-	}
-
+	search := newMemberSearch(members)
+	notStarted := members
 	answers := make(chan probeResult)
-	hasResult := map[*member]bool{}
 	startNext := time.After(0)
 	electionDeadline := time.After(electionTimeout)
-	nextIndex := 0
-	mayWaitForElection := true
 	for {
 		select {
 		case <-ctx.Done():
-			return results
+			return search.results
 		case <-electionDeadline:
-			mayWaitForElection = false
+			search.hasElectionTimedOut = true
 		case <-startNext:
-			if nextIndex < len(members) {
-				m := members[nextIndex]
+			if len(notStarted) > 0 {
+				m := notStarted[0]
+				notStarted = notStarted[1:]
 				probing.Go(func() { c.keepProbing(ctx, m, answers) })
-				nextIndex++
 				startNext = time.After(headStart)
 			}
 		case result := <-answers:
-			results[slices.Index(members, result.member)] = result
-			if result.err == nil {
-				return results
+			isFirstResult := !search.hasResult[result.member]
+			search.record(result)
+			if result.isReady() {
+				return search.results
 			}
-			if !hasResult[result.member] {
-				startNext = time.After(0) // a member that has failed needs no head start
+			if isFirstResult {
+				startNext = time.After(0) // A member that has failed needs no head start.
 			}
-			hasResult[result.member] = true
 		}
 
-		someUp := slices.ContainsFunc(results, func(p probeResult) bool { return p.isUp })
-		allDown := !someUp && len(hasResult) == len(members)
-		electionTimedOut := someUp && !mayWaitForElection
-		if allDown || electionTimedOut {
-			return results
+		if search.shouldGiveUp() {
+			return search.results
 		}
 	}
+}
+
+// memberSearch holds what probeUntilReady has found out so far.
+type memberSearch struct {
+	members []*member
+	// results has the latest result of each member, at the member's index.
+	results []probeResult
+	// hasResult has the members whose first probe has ended.
+	hasResult           map[*member]bool
+	hasElectionTimedOut bool
+}
+
+// newMemberSearch returns a search in which each member counts as silent until its first probe has ended.
+func newMemberSearch(members []*member) *memberSearch {
+	s := &memberSearch{members: members, results: make([]probeResult, len(members)), hasResult: map[*member]bool{}}
+	for i, m := range members {
+		s.results[i] = probeResult{member: m, err: m.wrapError(errNoResponse)}
+	}
+	return s
+}
+
+// record stores result as the latest one of its member.
+func (s *memberSearch) record(result probeResult) {
+	s.results[slices.Index(s.members, result.member)] = result
+	s.hasResult[result.member] = true
+}
+
+// shouldGiveUp reports whether it is useless to wait any longer for a ready member.
+func (s *memberSearch) shouldGiveUp() bool {
+	if slices.ContainsFunc(s.results, func(p probeResult) bool { return p.isUp }) {
+		// The members that are up may be electing a leader, and then become ready.
+		return s.hasElectionTimedOut
+	}
+	// No member is up so far. Once each has a result, all are known to be down.
+	return len(s.hasResult) == len(s.members)
 }
 
 // keepProbing probes a member repeatedly and sends each result to answers, until ctx ends.
@@ -199,22 +230,14 @@ func (c *Client) choose(ctx context.Context, previous *choice) (*choice, error) 
 		return nil, err
 	}
 
-	// Wait for an election for at most half of the caller's time, and not at all if there is only one member.
 	members := c.candidates()
-	electionTimeout := maxElectionWait
-	if deadline, ok := ctx.Deadline(); ok {
-		electionTimeout = min(electionTimeout, time.Until(deadline)/2)
-	}
-	if len(members) == 1 {
-		electionTimeout = 0
-	}
-	results := c.probeUntilReady(ctx, members, electionTimeout)
+	results := c.probeUntilReady(ctx, members, electionTimeoutFor(ctx, len(members)))
 	if ctx.Err() != nil {
 		return nil, status.FromContextError(ctx.Err()).Err()
 	}
 
 	// Prefer a ready member to one that is only up.
-	best := slices.IndexFunc(results, func(p probeResult) bool { return p.err == nil })
+	best := slices.IndexFunc(results, func(p probeResult) bool { return p.isReady() })
 	if best < 0 {
 		best = slices.IndexFunc(results, func(p probeResult) bool { return p.isUp })
 	}
@@ -229,6 +252,18 @@ func (c *Client) choose(ctx context.Context, previous *choice) (*choice, error) 
 		c.cfg.Note(fmt.Sprintf("Using %s at %s instead: %v", site, chosen.member.addr, c.Explain(results[0].err)))
 	}
 	return c.setCurrent(results[best]), nil
+}
+
+// electionTimeoutFor returns how long a choice among memberCount members may wait for an election.
+func electionTimeoutFor(ctx context.Context, memberCount int) time.Duration {
+	if memberCount == 1 {
+		return 0 // The only member is chosen whether it is ready or not.
+	}
+	if deadline, ok := ctx.Deadline(); ok {
+		// Leave half of the caller's time for the call itself.
+		return min(maxElectionWait, time.Until(deadline)/2)
+	}
+	return maxElectionWait
 }
 
 // setCurrent makes the member of a probe's result current, and returns the new choice. The first choice starts
@@ -281,10 +316,8 @@ func (c *Client) monitor() {
 		cancel()
 		c.learnMembers(result)
 
-		// A member that was not ready when it was chosen was only a last resort, so look for a better one.
-		isReady := result.err == nil
-		wasLastResort := current.err != nil
-		shouldReconsider := !isReady || wasLastResort
+		// A last resort is reconsidered each time, because a better member may have become available.
+		shouldReconsider := !result.isReady() || current.isLastResort()
 		if shouldReconsider && c.hasSeveralMembers() {
 			_, _ = c.choose(c.lifetime, current) // if no member answers, the current member keeps getting the calls
 		}
@@ -322,6 +355,8 @@ func (c *Client) checkGroup(m *member, reportedGroup string) error {
 		return nil
 	}
 
+	// The client's group is that of the current member, or else the one that earlier commands have learned.
+	// If neither is known, any group is accepted.
 	want := c.cfg.Known.Group
 	if current != nil {
 		want = cmp.Or(current.version.GetGroup(), want)

@@ -80,6 +80,7 @@ func ParseAddresses(list string) (all Addresses, err error) {
 		if err != nil {
 			return nil, err
 		}
+		// SplitServers does not split a list that begins with unix:, so a socket can't be followed by more.
 		if addr.Socket != "" && len(all) > 0 {
 			return nil, fmt.Errorf("server %q has a socket in a list; use unix:PATH alone, or HOST:PORT,HOST:PORT", list)
 		}
@@ -101,7 +102,12 @@ func (all Addresses) String() string {
 
 // AreLoopback reports whether all agents are on this machine.
 func (all Addresses) AreLoopback() bool {
-	return !slices.ContainsFunc(all, func(a Address) bool { return !a.IsLoopback() })
+	for _, a := range all {
+		if !a.IsLoopback() {
+			return false
+		}
+	}
+	return true
 }
 
 func (a Address) String() string {
@@ -131,7 +137,8 @@ type Config struct {
 	Identity *identity.Source
 	// Login identifies the user by a token instead of a certificate.
 	Login *Login
-	// Reporter is the token with which a reporter authenticates. It takes precedence over Identity and Login.
+	// Reporter is the token of "fanoutctl report", which reports on a Kubernetes cluster. It takes precedence
+	// over Identity and Login.
 	Reporter reporter.Token
 
 	// ConnectTimeout is the time limit for establishing a connection. If it is 0, the default is used.
@@ -181,8 +188,9 @@ func (l *Login) RequireTransportSecurity() bool { return true }
 func (c *Config) isPlaintext() bool { return c.Identity == nil && c.Login == nil && c.Reporter == "" }
 
 // Client is a client of a group. It knows the configured addresses in Config.Servers, and the learned addresses,
-// which the group has reported. It has one connection for each address, of the type member. All calls go to the
-// current member. They pass through router, which fails over to another member.
+// which the group has reported. For each address it has one member, which holds the connection.
+//
+// All calls go to the current member. If that one is unavailable, the client fails over to another member.
 //
 // A Client connects with the first call, and is safe for concurrent use.
 type Client struct {
@@ -223,6 +231,7 @@ func New(cfg Config) (*Client, error) {
 	}
 
 	c := &Client{cfg: cfg, members: map[Address]*member{}}
+	// router sends each call to the current member, and handles the failover.
 	c.AdminServiceClient = adminv1.NewAdminServiceClient(router{c})
 	c.lifetime, c.endLifetime = context.WithCancel(context.Background())
 
@@ -245,10 +254,11 @@ func (c *Client) addMember(addr Address) error {
 		return nil
 	}
 	m, err := newMember(&c.cfg, addr, c.checkAgent)
-	if err == nil {
-		c.members[addr] = m
+	if err != nil {
+		return err
 	}
-	return err
+	c.members[addr] = m
+	return nil
 }
 
 // checkAgent returns an error if id, the identity in the certificate at a member's address, is not acceptable.

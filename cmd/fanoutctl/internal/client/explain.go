@@ -57,7 +57,11 @@ func (c *Client) Explain(err error) error {
 		target = failed.member
 		err = failed.error
 	}
+	return c.explainStatus(target, callStatus, err)
+}
 
+// explainStatus explains err, the error of a call to target, by its gRPC status.
+func (c *Client) explainStatus(target *member, callStatus *status.Status, err error) error {
 	server := target.addr.String()
 	message := screen.Clean(callStatus.Message())
 	advise := func(what, hint string) error { return &advice.Error{What: what, Hint: hint, Err: err} }
@@ -110,109 +114,157 @@ func (c *Client) Explain(err error) error {
 // explainUnavailable explains an error with the code UNAVAILABLE: either the agent can't answer now, or the
 // connection has failed. server is the member's address as the user sees it.
 func (m *member) explainUnavailable(server string, err error) error {
-	advise := func(what, hint string) error { return &advice.Error{What: what, Hint: hint, Err: err} }
-	message := screen.Clean(wording.Of(err))
+	f := unavailableCall{member: m, server: server, err: err, message: screen.Clean(wording.Of(err))}
 
-	// A callerr.Error says how far the call got. If the agent has answered, or the connection was lost during
-	// the call, then connecting has worked, and the agent just can't answer now. An error without these details
-	// gets the same explanation. "Root" in the hint means the leader.
-	var callErr *callerr.Error
-	hasCallError := errors.As(err, &callErr)
-	if !hasCallError || callErr.WasAnswered() || errors.Is(callErr.Cause(), callerr.ErrLost) {
-		return advise("the agent at "+server+" can't answer now: "+message,
+	cause, failedToConnect := connectErrorOf(err)
+	if !failedToConnect {
+		// "Root" in the hint means the leader.
+		return f.advise("the agent at "+server+" can't answer now: "+f.message,
 			"It may be starting or stopping, or its group may have no root. Try again, or run: fanoutctl tree\n"+
 				"If machines are lost, see docs/emergencies.md.")
 	}
 
-	cause := callErr.Cause()
-	isTCP := m.addr.Socket == ""
-	isPlaintextTCP := m.cfg.isPlaintext() && isTCP
-	var (
-		handshakeErr *callerr.HandshakeError
-		otherAgent   *userconf.OtherAgentError
-		otherGroup   *otherGroupError
-	)
-	closedOrWrongProtocol := errors.Is(cause, callerr.ErrClosed) || errors.Is(cause, callerr.ErrProtocol)
-
-	// A cause may match several cases, so the more specific cases come first.
-	switch {
-	case errors.Is(cause, reporter.ErrUnknownToken):
-		return advise("the agent at "+server+" does not know this token", unknownTokenHint)
-	case errors.Is(cause, reporter.ErrNoReporters):
-		return advise(server+" takes no tokens of reporters",
-			"Upgrade its agent. If a proxy is in front of it, that must pass TLS through.")
-	case errors.As(cause, &otherGroup):
-		return advise(otherGroup.Error(), "All addresses must be those of one group's members.")
-	case errors.As(cause, &otherAgent):
-		return advise(otherAgent.Error(), otherAgent.Fix())
-	case errors.Is(cause, proxydial.ErrProxy):
-		return advise("can't reach the agent at "+server+": "+message,
-			"Check the address, and HTTPS_PROXY and NO_PROXY. The proxy must allow CONNECT to that port.")
-
-	// The server has accepted the connection, but has not responded like an agent.
-	case isPlaintextTCP && closedOrWrongProtocol && m.speaksTLS():
-		return advise("the agent at "+server+" requires TLS",
-			"Set --tls-cert, --tls-key and --tls-ca, or use a context that has them (fanoutctl config set).")
-	case errors.Is(cause, callerr.ErrSilent):
-		return advise(fmt.Sprintf("%s accepts connections, but did not respond like an agent within %s", server, m.cfg.ConnectTimeout),
-			"Check that this is the fabric.listen address of fanoutd. If it is, fanoutd may be stuck.")
-	case errors.Is(cause, callerr.ErrClosed) && isTCP:
-		return advise(server+" accepts connections but closes them without a response",
-			"The agent, or the agent behind a proxy at that address, may be down or starting. Or another program uses that address.")
-	case errors.Is(cause, callerr.ErrProtocol):
-		return advise(server+" is not a fanout agent", "Check that this is the fabric.listen address of fanoutd.")
-
-	// TLS has failed.
-	case errors.Is(cause, identity.ErrNoLogin):
-		return advise("the agent at "+server+" takes no logins",
-			"Set oidc in its configuration, or use a certificate: --tls-cert and --tls-key.")
-	case callerr.IsCertificateRefused(cause):
-		return advise("the agent at "+server+" rejected your certificate",
-			"The certificate in --tls-cert was revoked, or has ended, or is not from the agent's certificate authority and trust domain. An administrator can give you another one with 'fanoutctl token create --user NAME', or from the files of the CA: fanoutctl ca issue")
-	case callerr.IsTerminatedByProxy(cause):
-		return advise("can't reach the agent at "+server+": "+message, "What to do: "+callerr.TerminatedFix)
-	case errors.As(cause, &handshakeErr) && isUntrustedCertificate(cause):
-		return advise("the agent at "+server+" is not trusted: "+message,
-			"Check --tls-ca and --trust-domain, and the agent's certificate.")
-	case errors.As(cause, &handshakeErr):
-		return advise("TLS handshake with "+server+" failed: "+message,
-			"The agent may not use TLS, or another program uses that address.")
+	// A cause may match several explanations, so the more specific ones come first.
+	if explanation := f.explainRefusal(cause); explanation != nil {
+		return explanation
 	}
-	return m.explainDialFailure(server, message, cause, err)
+	if explanation := f.explainWrongResponse(cause); explanation != nil {
+		return explanation
+	}
+	if explanation := f.explainTLSFailure(cause); explanation != nil {
+		return explanation
+	}
+	return f.explainDialFailure(cause)
 }
 
-// explainDialFailure is the last part of explainUnavailable. It explains why no usable connection was established.
-// err is the error of the call, message is its text, and cause is the error of the connection.
-func (m *member) explainDialFailure(server, message string, cause, err error) error {
-	advise := func(what, hint string) error { return &advice.Error{What: what, Hint: hint, Err: err} }
-	isSocket := m.addr.Socket != ""
+// connectErrorOf reports whether a call is known to have failed while connecting, and if so returns the cause.
+func connectErrorOf(err error) (cause error, failedToConnect bool) {
+	callErr, ok := errors.AsType[*callerr.Error](err)
+	if !ok {
+		return nil, false // Only a callerr.Error says how far the call got.
+	}
+	if callErr.WasAnswered() || errors.Is(callErr.Cause(), callerr.ErrLost) {
+		return nil, false // The agent has answered, or the connection was lost later, so connecting has worked.
+	}
+	return callErr.Cause(), true
+}
+
+// unavailableCall holds what the explanations of a call with the code UNAVAILABLE have in common.
+type unavailableCall struct {
+	member  *member
+	server  string // the member's address as the user sees it
+	err     error  // the error of the call
+	message string // the text of err, cleaned for display
+}
+
+// advise returns an explanation that wraps the error of the call.
+func (f unavailableCall) advise(what, hint string) error {
+	return &advice.Error{What: what, Hint: hint, Err: f.err}
+}
+
+// explainRefusal explains that the agent has refused the token, that the client has refused the agent, or that
+// the HTTP proxy has failed. It returns nil for other causes.
+func (f unavailableCall) explainRefusal(cause error) error {
+	var otherAgent *userconf.OtherAgentError
+	var otherGroup *otherGroupError
+
+	switch {
+	case errors.Is(cause, reporter.ErrUnknownToken):
+		return f.advise("the agent at "+f.server+" does not know this token", unknownTokenHint)
+	case errors.Is(cause, reporter.ErrNoReporters):
+		return f.advise(f.server+" takes no tokens of reporters",
+			"Upgrade its agent. If a proxy is in front of it, that must pass TLS through.")
+	case errors.As(cause, &otherGroup):
+		return f.advise(otherGroup.Error(), "All addresses must be those of one group's members.")
+	case errors.As(cause, &otherAgent):
+		return f.advise(otherAgent.Error(), otherAgent.Fix())
+	case errors.Is(cause, proxydial.ErrProxy):
+		return f.advise("can't reach the agent at "+f.server+": "+f.message,
+			"Check the address, and HTTPS_PROXY and NO_PROXY. The proxy must allow CONNECT to that port.")
+	}
+	return nil
+}
+
+// explainWrongResponse explains that the server has accepted the connection, but has not responded like an
+// agent. It returns nil for other causes.
+func (f unavailableCall) explainWrongResponse(cause error) error {
+	isTCP := f.member.addr.Socket == ""
+	isPlaintextTCP := isTCP && f.member.cfg.isPlaintext()
+	wasClosed := errors.Is(cause, callerr.ErrClosed)
+	isWrongProtocol := errors.Is(cause, callerr.ErrProtocol)
+	mayRequireTLS := isPlaintextTCP && (wasClosed || isWrongProtocol)
+
+	switch {
+	case mayRequireTLS && f.member.speaksTLS():
+		return f.advise("the agent at "+f.server+" requires TLS",
+			"Set --tls-cert, --tls-key and --tls-ca, or use a context that has them (fanoutctl config set).")
+	case errors.Is(cause, callerr.ErrSilent):
+		return f.advise(
+			fmt.Sprintf("%s accepts connections, but did not respond like an agent within %s", f.server, f.member.cfg.ConnectTimeout),
+			"Check that this is the fabric.listen address of fanoutd. If it is, fanoutd may be stuck.")
+	case wasClosed && isTCP:
+		return f.advise(f.server+" accepts connections but closes them without a response",
+			"The agent, or the agent behind a proxy at that address, may be down or starting. Or another program uses that address.")
+	case isWrongProtocol:
+		return f.advise(f.server+" is not a fanout agent", "Check that this is the fabric.listen address of fanoutd.")
+	}
+	return nil
+}
+
+// explainTLSFailure explains why the TLS handshake has failed. It returns nil for other causes.
+func (f unavailableCall) explainTLSFailure(cause error) error {
+	_, isHandshakeError := errors.AsType[*callerr.HandshakeError](cause)
+
+	switch {
+	case errors.Is(cause, identity.ErrNoLogin):
+		return f.advise("the agent at "+f.server+" takes no logins",
+			"Set oidc in its configuration, or use a certificate: --tls-cert and --tls-key.")
+	case callerr.IsCertificateRefused(cause):
+		return f.advise("the agent at "+f.server+" rejected your certificate",
+			"The certificate in --tls-cert was revoked, or has ended, or is not from the agent's certificate authority and trust domain. An administrator can give you another one with 'fanoutctl token create --user NAME', or from the files of the CA: fanoutctl ca issue")
+	case callerr.IsTerminatedByProxy(cause):
+		return f.advise("can't reach the agent at "+f.server+": "+f.message, "What to do: "+callerr.TerminatedFix)
+	case isHandshakeError && isUntrustedCertificate(cause):
+		return f.advise("the agent at "+f.server+" is not trusted: "+f.message,
+			"Check --tls-ca and --trust-domain, and the agent's certificate.")
+	case isHandshakeError:
+		return f.advise("TLS handshake with "+f.server+" failed: "+f.message,
+			"The agent may not use TLS, or another program uses that address.")
+	}
+	return nil
+}
+
+// explainDialFailure explains why no connection was established. It has a general explanation for any cause that
+// it does not know.
+func (f unavailableCall) explainDialFailure(cause error) error {
+	isSocket := f.member.addr.Socket != ""
 	var dnsErr *net.DNSError
 
 	switch {
 	case errors.Is(cause, fs.ErrNotExist) && isSocket:
-		return advise("can't reach the agent at "+server+": the socket does not exist",
+		return f.advise("can't reach the agent at "+f.server+": the socket does not exist",
 			"Check that fanoutd is running on this machine. To use another agent, set --server HOST:PORT or unix:PATH, or run: fanoutctl config use NAME"+readyCheckHint)
 	case errors.Is(cause, fs.ErrPermission) && isSocket:
-		return advise("can't reach the agent at "+server+": permission denied",
+		return f.advise("can't reach the agent at "+f.server+": permission denied",
 			"Only root, the user of fanoutd and the members of fabric.socketGroup may use its socket. Run the command with sudo, or use --server HOST:PORT with a certificate.")
 	case errors.Is(cause, syscall.ECONNREFUSED):
-		return advise("can't reach the agent at "+server+": connection refused",
+		return f.advise("can't reach the agent at "+f.server+": connection refused",
 			"Check that fanoutd is running there and that this is its fabric.listen address."+readyCheckHint)
 	case errors.As(cause, &dnsErr):
-		return advise("can't reach the agent at "+server+": "+message,
+		return f.advise("can't reach the agent at "+f.server+": "+f.message,
 			"Check the host name in --server, or use an IP address.")
 	case isTimeout(cause):
-		return advise(fmt.Sprintf("can't reach the agent at %s: no response within %s", server, m.cfg.ConnectTimeout),
+		return f.advise(fmt.Sprintf("can't reach the agent at %s: no response within %s", f.server, f.member.cfg.ConnectTimeout),
 			"Check the address, and that no firewall blocks the connection.")
 	case errors.Is(cause, errNotLoopback):
 		return &advice.Error{
 			What:  cause.Error(),
 			Hint:  "fanoutctl connects to other machines only with TLS: set --tls-cert, --tls-key and --tls-ca.",
 			Usage: true,
-			Err:   err,
+			Err:   f.err,
 		}
 	}
-	return advise("can't reach the agent at "+server+": "+message,
+	return f.advise("can't reach the agent at "+f.server+": "+f.message,
 		"Check that fanoutd is running there and that no other program uses that address.")
 }
 

@@ -57,8 +57,8 @@ func (r router) Invoke(ctx context.Context, method string, req, reply any, opts 
 			return nil
 		}
 
-		mayBeSent := reachedPeer.Addr != nil
-		if mayBeSent && !call.repeatable {
+		mayHaveBeenSent := reachedPeer.Addr != nil
+		if mayHaveBeenSent && !call.repeatable {
 			return call.unknownOutcomeError(ctx, err)
 		}
 		if err := call.prepareRetry(ctx, err); err != nil {
@@ -91,8 +91,7 @@ type routedCall struct {
 	// repeatable is true if the request may be sent again after an agent may have acted on it.
 	repeatable bool
 
-	// choice has the member that gets the next attempt. It is nil if the call has no failover, and goes only
-	// to the first configured address.
+	// choice has the member that gets the next attempt. It is nil if the call can't fail over.
 	choice *choice
 	// attempts counts the attempts that were started.
 	attempts int
@@ -104,10 +103,11 @@ type routedCall struct {
 func (c *Client) newCall(ctx context.Context, method string, req any) (_ *routedCall, err error) {
 	call := &routedCall{client: c, method: method, req: req, repeatable: isRepeatable(method, req)}
 	if isAboutOneAgent(req) {
-		return call, nil
+		return call, nil // The request would mean something else at another member.
 	}
-	if c.cfg.Learn == nil && !c.hasSeveralMembers() {
-		return call, nil // there is no other member, and the client won't learn of any
+	learnsMembers := c.cfg.Learn != nil
+	if !learnsMembers && !c.hasSeveralMembers() {
+		return call, nil // There will never be another member.
 	}
 
 	if call.repeatable {
@@ -121,19 +121,25 @@ func (c *Client) newCall(ctx context.Context, method string, req any) (_ *routed
 		return nil, err
 	}
 
-	// If the request starts a rollout, give it an ID, which makes the call repeatable. Older agents support no
-	// such IDs. They also send no member addresses in their answer to a probe, which is how to recognize them.
-	supportsRolloutIDs := len(call.choice.version.GetMemberAddresses()) > 0
-	if supportsRolloutIDs && c.hasSeveralMembers() {
+	// If the request starts a rollout, give it an ID, which makes the call repeatable at another member.
+	if supportsRolloutIDs(call.choice) && c.hasSeveralMembers() {
 		call.req = withRolloutID(req)
 		call.repeatable = isRepeatable(method, call.req)
 	}
 	return call, nil
 }
 
+// supportsRolloutIDs reports whether the chosen agent accepts a rollout ID from the client. Older agents do not.
+// They can be recognized because their answer to a probe lists no member addresses.
+func supportsRolloutIDs(chosen *choice) bool { return len(chosen.version.GetMemberAddresses()) > 0 }
+
+// canFailOver reports whether the call follows the current member. Otherwise it goes only to the first
+// configured address.
+func (c *routedCall) canFailOver() bool { return c.choice != nil }
+
 // member returns the member that gets the current attempt.
 func (c *routedCall) member() *member {
-	if c.choice == nil {
+	if !c.canFailOver() {
 		return c.client.first
 	}
 	return c.choice.member
@@ -154,9 +160,11 @@ func (c *routedCall) request() any {
 func (c *routedCall) startAttempt(ctx context.Context) (_ context.Context, done func()) {
 	c.attempts++
 	ctx, cancel := context.WithCancel(ctx)
-	if c.choice != nil && c.repeatable {
-		stop := context.AfterFunc(c.choice.tenure, cancel)
-		context.AfterFunc(ctx, func() { stop() })
+	if c.canFailOver() && c.repeatable {
+		// The tenure is a context that ends when another member becomes current. Watch it only as long as
+		// the attempt lasts.
+		stopWatching := context.AfterFunc(c.choice.tenure, cancel)
+		context.AfterFunc(ctx, func() { stopWatching() })
 	}
 	return ctx, cancel
 }
@@ -165,9 +173,10 @@ func (c *routedCall) startAttempt(ctx context.Context) (_ context.Context, done 
 // context.
 func (c *routedCall) attemptError(ctx context.Context, err error) error {
 	// An attempt that was canceled by a change of the current member, and not by the caller, counts as
-	// UNAVAILABLE. The tenure of a choice ends when another member becomes current.
-	replaced := c.choice != nil && c.choice.tenure.Err() != nil
-	if replaced && ctx.Err() == nil && status.Code(err) == codes.Canceled {
+	// UNAVAILABLE, so that it is retried.
+	wasReplaced := c.canFailOver() && c.choice.tenure.Err() != nil
+	isCallerWaiting := ctx.Err() == nil
+	if status.Code(err) == codes.Canceled && wasReplaced && isCallerWaiting {
 		err = errReplaced
 	}
 
@@ -178,34 +187,45 @@ func (c *routedCall) attemptError(ctx context.Context, err error) error {
 	return err
 }
 
-// prepareRetry decides whether the call is sent again after an attempt has failed with err. If so, it chooses
-// the member for the next attempt, and returns nil. Otherwise it returns the final error of the call.
-func (c *routedCall) prepareRetry(ctx context.Context, err error) error {
-	err = c.attemptError(ctx, err)
-	if c.choice == nil || !IsUnavailable(err) || !c.client.hasSeveralMembers() {
-		return err
+// prepareRetry decides whether the call is sent again after an attempt has failed with attemptErr. If so, it
+// chooses the member for the next attempt, and returns nil. Otherwise it returns the final error of the call.
+func (c *routedCall) prepareRetry(ctx context.Context, attemptErr error) error {
+	callErr := c.attemptError(ctx, attemptErr)
+	if !c.shouldRetry(callErr) {
+		return callErr
 	}
-
-	if isAgentAnswer(err) {
-		// The member itself has answered with UNAVAILABLE. Retry once, since its leader may just have failed.
-		if c.lastRefusedBy == c.choice.member {
-			return err // It has refused before, so something else is unavailable, such as a site.
-		}
-		wasLastResort := c.choice.err != nil
-		if wasLastResort {
-			return err // No member was ready when this one was chosen.
-		}
+	if isAgentAnswer(callErr) {
 		c.lastRefusedBy = c.choice.member
-	}
-	if c.attempts == maxAttempts {
-		return err
 	}
 
 	next, err := c.client.choose(ctx, c.choice)
-	if err == nil {
-		c.choice = next
+	if err != nil {
+		return err
 	}
-	return err
+	c.choice = next
+	return nil
+}
+
+// shouldRetry reports whether another attempt may succeed after the latest one has failed with err.
+func (c *routedCall) shouldRetry(err error) bool {
+	if !IsUnavailable(err) || c.attempts == maxAttempts {
+		return false
+	}
+	if !c.canFailOver() || !c.client.hasSeveralMembers() {
+		return false
+	}
+	if !isAgentAnswer(err) {
+		return true // The connection has failed, and that to another member may work.
+	}
+
+	// The member itself has answered with UNAVAILABLE.
+	if c.lastRefusedBy == c.choice.member {
+		return false // It has refused before, so something else is unavailable, such as a site.
+	}
+	if c.choice.isLastResort() {
+		return false // No member was ready when this one was chosen.
+	}
+	return true // Its leader may just have failed.
 }
 
 // unknownOutcomeError returns the error of a call that was sent and must not be repeated. If the member was

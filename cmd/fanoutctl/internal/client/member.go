@@ -42,28 +42,19 @@ func newMember(cfg *Config, addr Address, allow func(*member, identity.ID) error
 	}
 
 	m := &member{addr: addr, cfg: cfg, tcpDialer: proxydial.New(cfg.Proxy, cfg.Dial)}
-	accept := func(id identity.ID) error { return allow(m, id) }
-	creds := insecure.NewCredentials()
+	creds, loginToken, err := m.transportCredentials(func(id identity.ID) error { return allow(m, id) })
+	if err != nil {
+		return nil, err
+	}
 
 	options := []grpc.DialOption{
 		grpc.WithChainUnaryInterceptor(m.interceptUnary),
 		grpc.WithChainStreamInterceptor(m.interceptStream),
 	}
-	switch {
-	case addr.Socket != "": // a unix socket needs no TLS
-	case cfg.Reporter != "":
-		creds = credentials.NewTLS(cfg.Reporter.ClientTLS())
-	case cfg.Identity != nil:
-		creds = credentials.NewTLS(cfg.Identity.ClientTLS(accept))
-	case cfg.Login != nil:
-		conf, err := identity.LoginClientTLS(cfg.Login.CAFile, cfg.Login.TrustDomain, login.Protocol, accept)
-		if err != nil {
-			return nil, err
-		}
-		creds = credentials.NewTLS(conf)
-		options = append(options, grpc.WithPerRPCCredentials(cfg.Login))
+	if loginToken != nil {
+		options = append(options, grpc.WithPerRPCCredentials(loginToken))
 	}
-
+	// These options set the dialer and the credentials, and record in each error how far the call got.
 	options = append(options, callerr.Options(m.dial, creds)...)
 	options = append(options,
 		grpc.WithConnectParams(grpc.ConnectParams{
@@ -86,6 +77,30 @@ func newMember(cfg *Config, addr Address, allow func(*member, identity.ID) error
 	}
 	m.conn = conn
 	return m, nil
+}
+
+// transportCredentials returns the credentials for the member's connection. accept checks the agent's identity.
+// loginToken is nil unless the user is identified by a login, whose token must then be sent with each call.
+func (m *member) transportCredentials(
+	accept func(identity.ID) error,
+) (creds credentials.TransportCredentials, loginToken *Login, err error) {
+	cfg := m.cfg
+	switch {
+	case m.addr.Socket != "":
+		return insecure.NewCredentials(), nil, nil // A unix socket needs no TLS.
+	case cfg.Reporter != "":
+		return credentials.NewTLS(cfg.Reporter.ClientTLS()), nil, nil
+	case cfg.Identity != nil:
+		return credentials.NewTLS(cfg.Identity.ClientTLS(accept)), nil, nil
+	case cfg.Login != nil:
+		conf, err := identity.LoginClientTLS(cfg.Login.CAFile, cfg.Login.TrustDomain, login.Protocol, accept)
+		if err != nil {
+			return nil, nil, err
+		}
+		return credentials.NewTLS(conf), cfg.Login, nil
+	default:
+		return insecure.NewCredentials(), nil, nil
+	}
 }
 
 // memberError is the error of a call, together with the member that the call was sent to.
@@ -126,8 +141,11 @@ func (m *member) dialOnce(ctx context.Context) (net.Conn, error) {
 	}
 
 	conn, err := m.tcpDialer.Connect(ctx, m.addr.HostPort)
-	if err != nil || !m.cfg.isPlaintext() {
+	if err != nil {
 		return conn, err
+	}
+	if !m.cfg.isPlaintext() {
+		return conn, nil
 	}
 
 	// newMember has checked only the text of the address, and a name may resolve to another machine.
@@ -138,24 +156,25 @@ func (m *member) dialOnce(ctx context.Context) (net.Conn, error) {
 	return conn, nil
 }
 
-// awaitReroute decides whether to repeat a call that has ended with err. A call is repeated only if a firewall
-// cut the direct connection at once, because then nothing was sent. In that case, awaitReroute first waits up to
-// ConnectTimeout for the next connection, which goes through the HTTP proxy.
-func (m *member) awaitReroute(ctx context.Context, err error) (shouldRepeat bool) {
-	if status.Code(err) != codes.Unavailable || !m.tcpDialer.LastRoute(m.addr.HostPort).WasCut() {
-		return false
-	}
+// wasCut reports whether a call has failed with err because a firewall accepted the direct connection, and cut
+// it at once. Nothing was sent then, so the call can be repeated. m.tcpDialer makes the next connection through
+// the HTTP proxy.
+func (m *member) wasCut(err error) bool {
+	return status.Code(err) == codes.Unavailable && m.tcpDialer.LastRoute(m.addr.HostPort).WasCut()
+}
 
+// awaitConnection waits until gRPC has connected again, but at most for ConnectTimeout.
+func (m *member) awaitConnection(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, m.cfg.ConnectTimeout)
 	defer cancel()
+
 	state := m.conn.GetState()
 	for state != connectivity.Ready {
 		if !m.conn.WaitForStateChange(ctx, state) {
-			break
+			return
 		}
 		state = m.conn.GetState()
 	}
-	return true
 }
 
 // interceptUnary is a gRPC interceptor. It repeats a call once through the proxy if the direct connection was cut.
@@ -164,7 +183,8 @@ func (m *member) interceptUnary(
 	cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
 ) error {
 	err := invoke(ctx, method, req, reply, cc, opts...)
-	if m.awaitReroute(ctx, err) {
+	if m.wasCut(err) {
+		m.awaitConnection(ctx)
 		return invoke(ctx, method, req, reply, cc, opts...)
 	}
 	return err
@@ -176,7 +196,8 @@ func (m *member) interceptStream(
 	method string, open grpc.Streamer, opts ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
 	s, err := open(ctx, desc, cc, method, opts...)
-	if m.awaitReroute(ctx, err) {
+	if m.wasCut(err) {
+		m.awaitConnection(ctx)
 		return open(ctx, desc, cc, method, opts...)
 	}
 	return s, err

@@ -110,18 +110,31 @@ func createFabric(dir, file string) (*Fabric, error) {
 	return fabric, os.WriteFile(file, append(data, '\n'), 0o600)
 }
 
-// newFabric chooses the addresses and the paths of all sites. It prefers the usual ports in the first subnet of
+// newFabric chooses the addresses and the paths of all sites.
+func newFabric(dir string) (*Fabric, error) {
+	sites, err := chooseAddresses()
+	if err != nil {
+		return nil, err
+	}
+	fabric := &Fabric{SchemaVersion: schemaVersion, Sites: sites}
+	return fabric, fabric.setPaths(dir)
+}
+
+// chooseAddresses returns the sites with free addresses. It prefers the usual ports in the first subnet of
 // 127.0.0.0/8 in which they are free. If there is none, for example because the system has only 127.0.0.1, it uses
 // any free ports.
-func newFabric(dir string) (*Fabric, error) {
+func chooseAddresses() ([]Site, error) {
 	for subnet := 1; subnet <= maxSubnets; subnet++ {
 		if sites, ok := sitesInSubnet(subnet); ok {
-			fabric := &Fabric{SchemaVersion: schemaVersion, Sites: sites}
-			return fabric, fabric.setPaths(dir)
+			return sites, nil
 		}
 	}
+	return sitesOnAnyPorts()
+}
 
-	fabric := &Fabric{SchemaVersion: schemaVersion}
+// sitesOnAnyPorts gives the sites ports of 127.0.0.1 that the operating system chooses.
+func sitesOnAnyPorts() ([]Site, error) {
+	var sites []Site
 	for _, planned := range demoSites {
 		site := Site{Name: planned.name, Group: planned.group}
 		for _, addr := range []*string{&site.Registry, &site.Fabric, &site.Raft, &site.HTTP} {
@@ -129,21 +142,22 @@ func newFabric(dir string) (*Fabric, error) {
 			if err != nil {
 				return nil, err
 			}
-			defer listener.Close() // it stays open until all ports are chosen, so that they differ
+			defer listener.Close() // It stays open until all ports are chosen, so that they differ.
 			*addr = listener.Addr().String()
 		}
-		fabric.Sites = append(fabric.Sites, site)
+		sites = append(sites, site)
 	}
-	return fabric, fabric.setPaths(dir)
+	return sites, nil
 }
 
 // sitesInSubnet gives each site its own address in 127.0.SUBNET.0/24, with the usual ports. It returns false
-// if an address is not free. The registries listen on 127.0.0.1 instead, because only there do all clients
-// push without TLS by default. So each subnet has its own range of ten ports for them.
+// if an address is not free.
 func sitesInSubnet(subnet int) (sites []Site, ok bool) {
 	for i, planned := range demoSites {
 		host := fmt.Sprintf("127.0.%d.%d", subnet, i+1)
-		registryPort := 5000 + 10*(subnet-1) + i + 1 // 5001 to 5009 for the first subnet
+		// All registries listen on 127.0.0.1, because only there do all clients push without TLS by default.
+		// So they need different ports: 5001 to 5009 for the first subnet, 5011 to 5019 for the second.
+		registryPort := 5000 + 10*(subnet-1) + i + 1
 		site := Site{
 			Name:     planned.name,
 			Group:    planned.group,

@@ -73,6 +73,8 @@ func Run(ctx context.Context, opts Options) (err error) {
 	defer logFile.Close()
 	logger := slog.New(slog.NewTextHandler(logFile, nil))
 
+	// The stage holds what the story needs. The story runs commands of fanoutctl, and targetFlag directs
+	// them to the first site of headquarters.
 	server := fabric.Sites[headquartersIndex].Fabric
 	demoStage := &stage{
 		Options:    opts,
@@ -90,29 +92,36 @@ func Run(ctx context.Context, opts Options) (err error) {
 		defer func() { err = errors.Join(err, remove()) }()
 	}
 
-	group, groupCtx := errgroup.WithContext(ctx)
-	for i, site := range fabric.Sites {
+	runErr := runAgentsAndStory(ctx, demoStage, logger)
+	wasStoppedByUser := ctx.Err() != nil
+	wasOutputClosed := errors.Is(runErr, syscall.EPIPE)
+	if runErr == nil || wasStoppedByUser || wasOutputClosed {
+		return nil
+	}
+	keepDir = true
+	return fmt.Errorf("%w; see the log in %s", runErr, logFile.Name())
+}
+
+// runAgentsAndStory runs the agents of all sites together with the story, until ctx ends or one of them fails.
+func runAgentsAndStory(ctx context.Context, demoStage *stage, logger *slog.Logger) error {
+	tasks, ctx := errgroup.WithContext(ctx)
+	for i, site := range demoStage.Fabric.Sites {
 		machine := env.Real()
 		if i == shenzhenIndex {
 			// Shenzhen dials through the link, so that the story can cut it off from its parent.
 			machine.Dial = demoStage.link.dial
 		}
-		group.Go(func() error {
-			agentOpts := agent.Options{Version: opts.Version, Logger: logger, Env: machine}
-			if err := site.run(groupCtx, fabric, agentOpts); err != nil {
+
+		agentOpts := agent.Options{Version: demoStage.Version, Logger: logger, Env: machine}
+		tasks.Go(func() error {
+			if err := site.run(ctx, demoStage.Fabric, agentOpts); err != nil {
 				return fmt.Errorf("site %s: %w", site.Name, err)
 			}
 			return nil
 		})
 	}
-	group.Go(func() error { return demoStage.runStory(groupCtx) })
-
-	// It is no failure if the user has stopped the demo, or if the reader of its output has gone.
-	if err := group.Wait(); err != nil && !errors.Is(err, syscall.EPIPE) && ctx.Err() == nil {
-		keepDir = true
-		return fmt.Errorf("%w; see the log in %s", err, logFile.Name())
-	}
-	return nil
+	tasks.Go(func() error { return demoStage.runStory(ctx) })
+	return tasks.Wait()
 }
 
 // run runs the site's agent until ctx ends.
@@ -181,11 +190,12 @@ func (s Site) writeConfig(fabric *Fabric) (*config.Config, error) {
 	// members and parents are lines of YAML, which are already indented for their places in the text below.
 	members := ""
 	parents := ""
+	parentGroup := filepath.Dir(s.Group)
 	for _, other := range fabric.Sites {
 		if other.Group == s.Group {
 			members += fmt.Sprintf("    %s: %s\n", other.Name, other.Raft)
 		}
-		if other.Group == filepath.Dir(s.Group) {
+		if other.Group == parentGroup {
 			parents += fmt.Sprintf("    - %s\n", other.Fabric)
 		}
 	}
