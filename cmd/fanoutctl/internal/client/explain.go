@@ -116,8 +116,9 @@ func (c *Client) explainStatus(target *member, callStatus *status.Status, err er
 func (m *member) explainUnavailable(server string, err error) error {
 	f := unavailableCall{member: m, server: server, err: err, message: screen.Clean(wording.Of(err))}
 
-	cause, failedToConnect := connectErrorOf(err)
-	if !failedToConnect {
+	callErr, hasDetails := errors.AsType[*callerr.Error](err)
+	if !hasDetails || hasConnected(callErr) {
+		// Nothing suggests that connecting has failed, so assume that the agent just can't answer now.
 		// "Root" in the hint means the leader.
 		return f.advise("the agent at "+server+" can't answer now: "+f.message,
 			"It may be starting or stopping, or its group may have no root. Try again, or run: fanoutctl tree\n"+
@@ -125,6 +126,7 @@ func (m *member) explainUnavailable(server string, err error) error {
 	}
 
 	// A cause may match several explanations, so the more specific ones come first.
+	cause := callErr.Cause()
 	if explanation := f.explainRefusal(cause); explanation != nil {
 		return explanation
 	}
@@ -137,16 +139,10 @@ func (m *member) explainUnavailable(server string, err error) error {
 	return f.explainDialFailure(cause)
 }
 
-// connectErrorOf reports whether a call is known to have failed while connecting, and if so returns the cause.
-func connectErrorOf(err error) (cause error, failedToConnect bool) {
-	callErr, ok := errors.AsType[*callerr.Error](err)
-	if !ok {
-		return nil, false // Only a callerr.Error says how far the call got.
-	}
-	if callErr.WasAnswered() || errors.Is(callErr.Cause(), callerr.ErrLost) {
-		return nil, false // The agent has answered, or the connection was lost later, so connecting has worked.
-	}
-	return callErr.Cause(), true
+// hasConnected reports whether a failed call got as far as a working connection. That is so if the agent has
+// answered, or if the connection was lost during the call.
+func hasConnected(callErr *callerr.Error) bool {
+	return callErr.WasAnswered() || errors.Is(callErr.Cause(), callerr.ErrLost)
 }
 
 // unavailableCall holds what the explanations of a call with the code UNAVAILABLE have in common.
