@@ -10,30 +10,34 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// This file keeps the index of the content of this site's registry, in bucketBlobs of cache.db. An entry is
-// called a place: it records that one repository has one digest. A digest can be both a blob and a manifest in
-// one repository, for example if a saved manifest is used as a layer. So the two have separate keys:
+// This file keeps the index of the content of this site's registry, in bucketBlobs of cache.db. The key of an
+// entry is a digest followed by a place, which says where the registry has that digest. A place is the name of
+// a repository and a suffix:
 //
-//	digest repository            a blob; the value is blobFlag and, if it is known, the size in eight bytes
-//	digest repository "@" mark   a manifest; the mark names a fact about it, such as HasManifest
+//	entry        suffix                           value
+//	blob         none                             blobFlag, and the size in eight bytes if it is known
+//	manifest     "@" and a Mark: see marks.go     empty
+//	old entry    none                             empty
 //
-// Functions with the parameter suffix take "" for a blob, and "@" with the mark for a manifest.
+// The suffix is needed because a digest can be both a blob and a manifest in one repository, for example if a
+// saved manifest is used as a layer.
 //
-// The first version of fanout wrote the key without a mark for blobs and manifests alike, with an empty value.
-// Such an entry makes the repository a possible source of a mount (BlobRepositories), but HasBlob ignores it.
+// Old entries come from the first version of fanout, and may describe a blob or a manifest. So they count for
+// BlobRepositories, which lists candidates, but not for HasBlob.
 
 const (
+	// blobSuffix is the suffix of a blob's place.
+	blobSuffix = ""
 	// blobFlag is the first byte of the value of a blob's entry.
 	blobFlag = 1
 	// sizedBlobValueLen is the length of such a value if the size follows the flag.
 	sizedBlobValueLen = 1 + 8
 )
 
-// placeKey returns the database key for a digest and a place, which is a repository with an optional mark.
-func placeKey(k key, place string) []byte { return append(k[:len(k):len(k)], place...) }
+// placeKey returns the database key for a digest and a place.
+func placeKey(digest key, place string) []byte { return append(digest[:], place...) }
 
-// placeKeys returns the database keys of digests in a repository. suffix is "" for blobs, and the suffix of a
-// Mark for manifests.
+// placeKeys returns one database key for each digest. All have the same place: repo followed by suffix.
 func placeKeys(repo, suffix string, digests []string) ([][]byte, error) {
 	if err := checkName("repository", repo); err != nil {
 		return nil, err
@@ -76,7 +80,7 @@ func (s *Store) placeValue(repo, suffix, digest string) (value []byte, err error
 	}
 
 	err = s.cache.view("cache.blobs.get", func(tx *bolt.Tx) error {
-		value = nil
+		value = nil // view may run this function twice
 		if v := tx.Bucket(bucketBlobs).Get(keys[0]); v != nil {
 			value = append([]byte{}, v...)
 		}
@@ -88,26 +92,30 @@ func (s *Store) placeValue(repo, suffix, digest string) (value []byte, err error
 	return value, nil
 }
 
-// placesOf returns the places of a digest in key order. Each is the rest of a key after the digest: a
-// repository, with or without a mark.
-func placesOf(b *bolt.Bucket, k key) (places []string) {
+// placesOf returns the places of a digest in key order.
+func placesOf(b *bolt.Bucket, digest key) (places []string) {
+	prefix := digest[:]
 	cursor := b.Cursor()
-	for p, _ := cursor.Seek(k[:]); bytes.HasPrefix(p, k[:]); p, _ = cursor.Next() {
-		places = append(places, string(p[len(k):]))
+	for k, _ := cursor.Seek(prefix); bytes.HasPrefix(k, prefix); k, _ = cursor.Next() {
+		places = append(places, string(k[len(prefix):]))
 	}
 	return places
 }
 
+// isBlobValue reports whether v is the value of a blob's entry. It is false for an old entry, whose value is
+// empty.
+func isBlobValue(v []byte) bool { return len(v) > 0 }
+
 // AddBlobs records that this site's registry has these blobs in repo. This is a hint: it may be outdated or
 // lost, and only the registry can confirm it.
 func (s *Store) AddBlobs(repo string, digests ...string) error {
-	keys, err := placeKeys(repo, "", digests)
+	keys, err := placeKeys(repo, blobSuffix, digests)
 	if err != nil {
 		return err
 	}
 
 	err = s.updatePlaces("cache.blobs.put", keys, func(b *bolt.Bucket, _ int, k []byte) error {
-		if len(b.Get(k)) > 0 {
+		if isBlobValue(b.Get(k)) {
 			return nil // keep the existing entry, which may contain the size
 		}
 		return b.Put(k, []byte{blobFlag})
@@ -122,7 +130,7 @@ func (s *Store) AddBlobs(repo string, digests ...string) error {
 // digest to its size.
 func (s *Store) AddSizedBlobs(repo string, sizes map[string]int64) error {
 	digests := slices.Sorted(maps.Keys(sizes))
-	keys, err := placeKeys(repo, "", digests)
+	keys, err := placeKeys(repo, blobSuffix, digests)
 	if err != nil {
 		return err
 	}
@@ -140,7 +148,7 @@ func (s *Store) AddSizedBlobs(repo string, sizes map[string]int64) error {
 // RemoveBlob removes the record that repo has these blobs. The records of manifests with the same digests
 // stay.
 func (s *Store) RemoveBlob(repo string, digests ...string) error {
-	return s.forget(repo, digests, "")
+	return s.forget(repo, digests, blobSuffix)
 }
 
 // ForgetBlobs removes all records of which repositories have which blobs and manifests. Call it when the
@@ -190,7 +198,9 @@ func (s *Store) BlobRepositories(digest string) (repos []string, err error) {
 	}
 
 	err = s.cache.view("cache.blobs.list", func(tx *bolt.Tx) error {
-		repos = slices.DeleteFunc(placesOf(tx.Bucket(bucketBlobs), k), isManifestPlace)
+		// The places that remain have no suffix, so they are the names of repositories.
+		places := placesOf(tx.Bucket(bucketBlobs), k)
+		repos = slices.DeleteFunc(places, isManifestPlace)
 		return nil
 	})
 	if err != nil {
@@ -199,17 +209,17 @@ func (s *Store) BlobRepositories(digest string) (repos []string, err error) {
 	return repos, nil
 }
 
-// HasBlob reports whether this site's registry is known to have a blob in repo. An entry with an empty value
-// does not count: it is from the first version of fanout, and may describe a manifest.
+// HasBlob reports whether this site's registry is known to have a blob in repo. An entry from the first
+// version of fanout does not count, because it may describe a manifest.
 func (s *Store) HasBlob(repo, digest string) (bool, error) {
-	v, err := s.placeValue(repo, "", digest)
-	return len(v) > 0, err
+	v, err := s.placeValue(repo, blobSuffix, digest)
+	return isBlobValue(v), err
 }
 
 // BlobSize returns the size of a blob in this site's registry. It returns known = false if the blob or its
 // size is not known.
 func (s *Store) BlobSize(repo, digest string) (size int64, known bool, err error) {
-	v, err := s.placeValue(repo, "", digest)
+	v, err := s.placeValue(repo, blobSuffix, digest)
 	if err != nil || len(v) != sizedBlobValueLen {
 		return 0, false, err
 	}

@@ -30,14 +30,12 @@ var (
 	keyManifestBytes = []byte("manifest-bytes")
 )
 
-// cache is the database cache.db, which holds data that can be obtained again. Its transactions do not wait
-// for the disk (there is no fsync). A killed process loses nothing. But if the machine crashes while the cache
-// is open, the whole cache is discarded: see openMarker. A transaction that finds damage discards the file,
-// and runs again on an empty database.
+// cache is the database cache.db, which holds data that can be obtained again. So it is simply emptied when it
+// can't be trusted:
 //
-// A checkpoint is the saved state of the hash of a blob that is still arriving. It refers to files that are
-// not synced either. So it is valid only within one boot of the machine, even after a clean stop. initBuckets
-// removes the checkpoints of the previous boot, before any other transaction runs.
+//   - After a crash of the machine, because transactions do not sync the file: see openMarker. A killed process
+//     loses nothing.
+//   - When a transaction finds damage. That transaction then runs again on the empty database.
 type cache struct {
 	path          string
 	markerPath    string
@@ -93,18 +91,24 @@ func openCache(dir, boot string, manifestLimit int64, disk disk, log *slog.Logge
 		return nil, fmt.Errorf("opening the cache: %w", err)
 	}
 
-	err := c.openDB()
-	if errors.Is(err, ErrDamaged) {
-		log.Warn("the cache is damaged; starting with an empty one", "error", err)
-		err = disk.remove("cache.remove", c.path)
-		if err == nil {
-			err = c.openDB()
-		}
-	}
-	if err != nil {
+	if err := c.openOrRecreateDB(); err != nil {
 		return nil, fmt.Errorf("opening the cache: %w", err)
 	}
 	return c, nil
+}
+
+// openOrRecreateDB is like openDB, but starts a new file if the existing one is damaged.
+func (c *cache) openOrRecreateDB() error {
+	err := c.openDB()
+	if !errors.Is(err, ErrDamaged) {
+		return err
+	}
+
+	c.log.Warn("the cache is damaged; starting with an empty one", "error", err)
+	if err := c.disk.remove("cache.remove", c.path); err != nil {
+		return err
+	}
+	return c.openDB()
 }
 
 // writeMarker durably records that the cache is open. It must be called before anything is written to the
@@ -137,8 +141,8 @@ func bootID() string {
 // catchDamage calls fn, and returns ErrDamaged if fn panics or causes a memory fault, as bbolt does on a
 // damaged file.
 func catchDamage(fn func() error) (err error) {
-	// The inner call runs now and turns faults into panics. The deferred call restores the previous setting.
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+	previous := debug.SetPanicOnFault(true)
+	defer debug.SetPanicOnFault(previous)
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("%w: %v", ErrDamaged, p)
@@ -167,32 +171,36 @@ func (c *cache) openDB() error {
 		}
 		return db.Update(c.initBuckets)
 	})
-
-	if err == nil {
-		c.db = db
-		return nil
-	}
-
-	// Close the database, unless it is damaged. Close could then wait forever for a lock that the failed
-	// transaction still holds.
-	if db != nil && !errors.Is(err, ErrDamaged) {
-		_ = db.Close()
-	}
-
-	// Return known damage, a lock timeout, an error of the file system, and a full disk as they are. Every
-	// other error counts as damage.
-	var pathErr *os.PathError
-	if errors.Is(err, ErrDamaged) || errors.Is(err, berrors.ErrTimeout) || errors.As(err, &pathErr) {
+	if errors.Is(err, ErrDamaged) {
+		// Leave db open. Close could wait forever for a lock that the failed transaction still holds.
 		return diskErr(err)
 	}
-	if err := diskErr(err); errors.Is(err, ErrNoSpace) {
-		return err
+	if err != nil {
+		if db != nil {
+			_ = db.Close()
+		}
+		if isEnvironmentErr(err) {
+			return diskErr(err)
+		}
+		return fmt.Errorf("%w: %w", ErrDamaged, err)
 	}
-	return fmt.Errorf("%w: %w", ErrDamaged, err)
+
+	c.db = db
+	return nil
+}
+
+// isEnvironmentErr reports whether err comes from a lock timeout, the file system or a full disk, and so says
+// nothing about the content of the database.
+func isEnvironmentErr(err error) bool {
+	var pathErr *os.PathError
+	return errors.Is(err, berrors.ErrTimeout) || errors.As(err, &pathErr) || errors.Is(diskErr(err), ErrNoSpace)
 }
 
 // initBuckets creates the missing buckets. In a new boot, it also removes all checkpoints and records that
 // boot.
+//
+// A checkpoint is the saved state of the hash of a blob that is still arriving. The files of that blob are not
+// synced, so the checkpoint is valid only within one boot of the machine, even after a clean stop.
 func (c *cache) initBuckets(tx *bolt.Tx) error {
 	buckets := [][]byte{
 		bucketState, bucketBlobs, bucketManifests, bucketManifestUse, bucketManifestLRU, bucketCheckpoints, bucketSketches,
@@ -238,17 +246,20 @@ func (c *cache) runWithRecovery(op string, fn func(*bolt.DB) error) error {
 		return err
 	}
 
-	db, err := c.runOnce(fn)
-	if errors.Is(err, ErrDamaged) {
-		if err := c.replace(db, err); err != nil {
-			return err
-		}
-		_, err = c.runOnce(fn)
+	usedDB, err := c.runOnce(fn)
+	if !errors.Is(err, ErrDamaged) {
+		return dbErr(err)
 	}
+
+	if err := c.replace(usedDB, err); err != nil {
+		return err
+	}
+	_, err = c.runOnce(fn)
 	return dbErr(err)
 }
 
-// runOnce calls fn with the current database, and returns that database together with fn's error.
+// runOnce calls fn with the current database. It also returns that database, so that replace can tell whether
+// it is still the current one.
 func (c *cache) runOnce(fn func(*bolt.DB) error) (*bolt.DB, error) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
@@ -261,7 +272,7 @@ func (c *cache) runOnce(fn func(*bolt.DB) error) (*bolt.DB, error) {
 
 	err := catchDamage(func() error { return fn(c.db) })
 	if errors.Is(err, berrors.ErrIncompatibleValue) {
-		// A stale page has a bucket in place of a value.
+		// bbolt found a bucket where a value belongs. That is damage too: the file has an outdated page.
 		err = fmt.Errorf("%w: %w", ErrDamaged, err)
 	}
 	return c.db, err
@@ -296,7 +307,7 @@ func (c *cache) replace(damaged *bolt.DB, cause error) error {
 
 // close syncs and closes the database, and then removes the marker.
 func (c *cache) close() error {
-	// An error only makes the order in which manifests are evicted less exact.
+	// Store the recent uses of manifests. A failure only makes the order of their eviction less exact.
 	_ = c.flushTouched()
 
 	c.mu.Lock()

@@ -39,12 +39,15 @@ func IncarnationIn(dir string) (incarnation string, err error) {
 
 // checkMeta checks the format version and the buckets of meta.db, and that every ref state can be decoded.
 func checkMeta(tx *bolt.Tx) error {
+	// Check the version first, because a newer format may have other buckets. A missing bucketState is
+	// reported below.
 	if state := tx.Bucket(bucketState); state != nil {
 		if err := checkFormat(state.Get(keyFormat)); err != nil {
 			return err
 		}
 	}
 
+	// Each bucket must exist, and must contain no other buckets.
 	for _, name := range [][]byte{bucketState, bucketRefs, bucketValues} {
 		if _, err := boltfile.FlatBucket(tx, name); err != nil {
 			return err

@@ -24,20 +24,22 @@ const (
 
 // parseDigest returns the key of a digest, or ErrInvalid.
 func parseDigest(digest string) (key, error) {
-	var k key
 	if digests.IsSHA512(digest) && digests.Valid(digest) {
 		return sha256.Sum256([]byte(digest)), nil
 	}
 
-	h, ok := strings.CutPrefix(digest, digestPrefix)
-	if !ok || !parseHex(&k, h) {
-		if len(digest) > maxQuotedDigest {
-			digest = digest[:maxQuotedDigest] + "…"
-		}
-		return key{}, fmt.Errorf("%w: %q is not a digest: it must be sha256: and 64, or sha512: and 128 "+
-			"lower-case hex digits", ErrInvalid, digest)
+	var k key
+	hexDigits, isSHA256 := strings.CutPrefix(digest, digestPrefix)
+	if isSHA256 && parseHex(&k, hexDigits) {
+		return k, nil
 	}
-	return k, nil
+
+	quoted := digest
+	if len(quoted) > maxQuotedDigest {
+		quoted = quoted[:maxQuotedDigest] + "…"
+	}
+	return key{}, fmt.Errorf("%w: %q is not a digest: it must be sha256: and 64, or sha512: and 128 "+
+		"lower-case hex digits", ErrInvalid, quoted)
 }
 
 // parseHex decodes the hex digits h into k, and reports whether they are valid. It accepts only lower case, so

@@ -64,8 +64,11 @@ func (d disk) readDir(op, path string) ([]os.DirEntry, error) {
 }
 
 func (d disk) syncDir(op, path string) error {
-	if err := d.injectedError(op); err != nil || d.noSync {
+	if err := d.injectedError(op); err != nil {
 		return err
+	}
+	if d.noSync {
+		return nil
 	}
 
 	f, err := os.Open(path)
@@ -127,8 +130,11 @@ func (f *file) truncate(size int64) error {
 }
 
 func (f *file) sync() error {
-	if err := f.disk.injectedError(f.label + ".sync"); err != nil || f.disk.noSync {
+	if err := f.disk.injectedError(f.label + ".sync"); err != nil {
 		return err
+	}
+	if f.disk.noSync {
+		return nil
 	}
 	return diskErr(f.osFile.Sync())
 }
@@ -168,7 +174,7 @@ func diskErr(err error) error {
 		return nil
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
 		if errors.Is(err, ErrNoSpace) {
-			return err
+			return err // already wrapped
 		}
 		return fmt.Errorf("%w: %w", ErrNoSpace, err)
 	case errors.Is(err, os.ErrClosed):

@@ -71,11 +71,13 @@ type entry struct {
 	waiters      []*waiter // the readers' calls that wait for a piece
 
 	// hashing works as a lock for hash: only the goroutine that has set it may use the hash, and can do so
-	// without holding mu. That goroutine writes hashed and checkpointed with mu held. A checkpoint is the
-	// state of the hash, saved in cache.db so that a restarted process can continue from there.
-	hashing      bool
-	hash         hash.Hash
-	hashed       int64 // the number of hashed bytes; always whole pieces, or size
+	// without holding mu.
+	hashing bool
+	hash    hash.Hash
+	hashed  int64 // the number of hashed bytes; always whole pieces, or size
+
+	// A checkpoint is the state of the hash, saved in cache.db so that a restarted process can continue from
+	// there.
 	checkpointed int64 // the number of bytes that the stored checkpoint covers
 	resumed      bool  // true if the hash was restored from a checkpoint
 }
@@ -192,19 +194,28 @@ func (e *entry) available(off int64) int64 {
 	return e.offset(nextMissing) - off
 }
 
-// markPresent marks the pieces [i,j) as present and wakes the readers waiting for them. The caller holds mu.
-func (e *entry) markPresent(i, j int) {
-	e.present.setRange(i, j)
-	e.received += e.offset(j) - e.offset(i)
-	// If these pieces have filled the first gap, find the next gap.
-	if e.firstMissing >= i && e.firstMissing < j {
-		e.firstMissing = e.present.nextClear(j, e.numPieces)
+// markPresent marks the pieces [start,end) as present, and wakes the readers that wait for them. The caller
+// holds mu.
+func (e *entry) markPresent(start, end int) {
+	e.present.setRange(start, end)
+	e.received += e.offset(end) - e.offset(start)
+
+	fillsFirstGap := start <= e.firstMissing && e.firstMissing < end
+	if fillsFirstGap {
+		e.firstMissing = e.present.nextClear(end, e.numPieces)
 	}
 
+	e.wakeWaiters(func(w *waiter) bool {
+		piece := int(w.off / PieceSize)
+		return start <= piece && piece < end
+	})
+}
+
+// wakeWaiters wakes and removes the waiters for which shouldWake returns true. The caller holds mu.
+func (e *entry) wakeWaiters(shouldWake func(*waiter) bool) {
 	keep := e.waiters[:0]
 	for _, w := range e.waiters {
-		piece := int(w.off / PieceSize)
-		if piece >= i && piece < j {
+		if shouldWake(w) {
 			w.wake()
 		} else {
 			keep = append(keep, w)
@@ -278,20 +289,26 @@ func (e *entry) install(state ingestState) error {
 	e.checkpointed = state.checkpoint.hashed
 	e.resumed = state.checkpoint.hashed > 0
 
-	// markPresent computes received and firstMissing from each run of present pieces.
-	e.received = 0
-	e.firstMissing = 0
-	for i := e.present.nextSet(0, e.numPieces); i < e.numPieces; {
-		j := e.present.nextClear(i, e.numPieces)
-		e.markPresent(i, j)
-		i = e.present.nextSet(j, e.numPieces)
-	}
-
+	e.recountPresent()
 	if e.updated.IsZero() {
 		e.updated = e.started
 	}
 	e.ready = true
 	return nil
+}
+
+// recountPresent computes received and firstMissing from the present pieces, by marking each series of them
+// again. The caller holds mu.
+func (e *entry) recountPresent() {
+	e.received = 0
+	e.firstMissing = 0
+
+	start := e.present.nextSet(0, e.numPieces)
+	for start < e.numPieces {
+		end := e.present.nextClear(start, e.numPieces)
+		e.markPresent(start, end)
+		start = e.present.nextSet(end, e.numPieces)
+	}
 }
 
 // prepare makes the entry usable for a reader or a writer. It opens the files if they are closed, restores an
@@ -301,26 +318,29 @@ func (e *entry) prepare() error {
 	defer e.prepareMu.Unlock()
 
 	e.mu.Lock()
-	committed := e.committed
 	err := e.err
-	isLoaded := committed || e.ready
+	isCommitted := e.committed
+	isReady := e.ready
 	isOpen := e.data != nil
 	e.mu.Unlock()
-
-	// Do only the steps that are still missing. A committed blob only needs its file to be opened. An ingest
-	// needs its files to be opened, and its state to be loaded once.
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case isLoaded && isOpen:
-		return nil
-	case committed:
-		return e.openCommitted()
-	case !isOpen:
-		err = e.openIngest()
 	}
-	if err != nil || isLoaded {
-		return err
+
+	if isCommitted {
+		if isOpen {
+			return nil
+		}
+		return e.openCommitted()
+	}
+
+	if !isOpen {
+		if err := e.openIngest(); err != nil {
+			return err
+		}
+	}
+	if isReady {
+		return nil
 	}
 	return e.load()
 }

@@ -160,21 +160,40 @@ func decodeCheckpoint(b []byte) (checkpoint, error) {
 	c.size = int64(binary.LittleEndian.Uint64(b[checkpointBlobSizeAt:]))
 	c.hashed = int64(binary.LittleEndian.Uint64(b[checkpointHashedAt:]))
 
-	isSizeValid := c.size >= 0 && c.size <= maxBlobSize
-	isWithinBlob := c.hashed >= 0 && c.hashed <= c.size
-	isAtPieceEnd := c.hashed%PieceSize == 0 || c.hashed == c.size
-	if !isSizeValid || !isWithinBlob || !isAtPieceEnd {
+	if !c.hasValidPosition() {
 		return checkpoint{}, fmt.Errorf("%w: checkpoint at byte %d of %d", ErrDamaged, c.hashed, c.size)
 	}
 
-	// The checkpoint does not name its algorithm, so try both. Both may refuse a hash state from another
-	// version of Go. The caller then hashes the blob from the start.
-	var err error
-	for _, h := range []hash.Hash{sha256.New(), sha512.New()} {
-		if err = h.(encoding.BinaryUnmarshaler).UnmarshalBinary(body[checkpointFixedSize:]); err == nil {
-			c.hash = h
-			return c, nil
-		}
+	restored, err := restoreHash(body[checkpointFixedSize:])
+	if err != nil {
+		return checkpoint{}, fmt.Errorf("%w: checkpoint's hash state: %w", ErrDamaged, err)
 	}
-	return checkpoint{}, fmt.Errorf("%w: checkpoint's hash state: %w", ErrDamaged, err)
+	c.hash = restored
+	return c, nil
+}
+
+// hasValidPosition reports whether the checkpoint is at the end of a piece, in a blob of a possible size.
+func (c checkpoint) hasValidPosition() bool {
+	if c.size < 0 || c.size > maxBlobSize {
+		return false
+	}
+	if c.hashed < 0 || c.hashed > c.size {
+		return false
+	}
+	return c.hashed%PieceSize == 0 || c.hashed == c.size
+}
+
+// restoreHash returns a hash with the saved state. A checkpoint does not name its algorithm, so restoreHash
+// tries SHA-256 and then SHA-512. Both may refuse a state from another version of Go.
+func restoreHash(state []byte) (hash.Hash, error) {
+	h256 := sha256.New()
+	if err := h256.(encoding.BinaryUnmarshaler).UnmarshalBinary(state); err == nil {
+		return h256, nil
+	}
+
+	h512 := sha512.New()
+	if err := h512.(encoding.BinaryUnmarshaler).UnmarshalBinary(state); err != nil {
+		return nil, err
+	}
+	return h512, nil
 }
