@@ -112,6 +112,9 @@ func (e *entry) blobPath() string {
 	return e.spool.blobPath(e.key, e.size)
 }
 
+// isRemoved reports whether the entry was removed from the spool. The caller holds Spool.mu.
+func (e *entry) isRemoved() bool { return e.lruElem == nil }
+
 // failure returns the reason why the entry can no longer be used, or nil.
 func (e *entry) failure() error {
 	e.mu.Lock()

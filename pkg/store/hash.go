@@ -28,45 +28,39 @@ var piecePool = sync.Pool{New: func() any { return new([PieceSize]byte) }}
 func getPiece() *[PieceSize]byte  { return piecePool.Get().(*[PieceSize]byte) }
 func putPiece(b *[PieceSize]byte) { piecePool.Put(b) }
 
-// advanceHash hashes the next pieces until one is missing, or budget bytes have been hashed. written is the
-// data that was just written at the offset writtenAt, and is hashed from memory. It may be nil. Other pieces
-// are read from disk.
-//
-// If another goroutine is already hashing, advanceHash leaves the work to it, because that goroutine checks
-// for more work after each piece.
-func (e *entry) advanceHash(written []byte, writtenAt, budget int64) error {
+// inMemory is a part of a blob that was just written, and so can be hashed without reading it back. The zero
+// value has no bytes.
+type inMemory struct {
+	off   int64
+	bytes []byte
+}
+
+// slice returns the n bytes at the offset off of the blob. ok is false unless m has all of them.
+func (m inMemory) slice(off, n int64) (p []byte, ok bool) {
+	start := off - m.off
+	if start < 0 || start+n > int64(len(m.bytes)) {
+		return nil, false
+	}
+	return m.bytes[start : start+n], true
+}
+
+// advanceHash hashes the next pieces until one is missing, or budget bytes have been hashed. It reads the
+// pieces that are not in written from disk.
+func (e *entry) advanceHash(written inMemory, budget int64) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 
-	for budget > 0 {
-		// n is the length of the next piece to hash, or 0 if that piece is missing or the blob is fully
-		// hashed.
-		n := min(e.offset(e.firstMissing)-e.hashed, PieceSize)
-		if e.hashing || e.err != nil || n <= 0 {
-			return nil
+	for budget > 0 && e.err == nil {
+		if e.hashing {
+			return nil // the goroutine that is hashing checks for more work after each piece
+		}
+		firstGap := e.offset(e.firstMissing)
+		if e.hashed >= firstGap {
+			return nil // the next piece is missing, or the whole blob is hashed
 		}
 
-		e.hashing = true
-		from := e.hashed
-		data := e.data
-		e.mu.Unlock()
-
-		// Hash without the lock, so that readers and other writers can continue.
-		err := e.hashPiece(written, writtenAt, from, n, data)
-		hashed := from
-		if err == nil {
-			hashed += n
-			isCheckpointDue := hashed-e.checkpointed >= e.spool.checkpointEvery
-			if isCheckpointDue && hashed < e.size {
-				e.saveCheckpoint(hashed)
-			}
-		}
-
-		e.mu.Lock()
-		e.hashing = false
-		e.hashed = hashed
-		e.cond.Broadcast()
-		if err != nil {
+		n := min(firstGap-e.hashed, PieceSize)
+		if err := e.hashNextPiece(written, n); err != nil {
 			return err
 		}
 		budget -= n
@@ -74,14 +68,39 @@ func (e *entry) advanceHash(written []byte, writtenAt, budget int64) error {
 	return nil
 }
 
-// hashPiece adds the n bytes of the blob at the offset pieceAt to the hash. written, which may be nil, is a
-// part of the blob that starts at the offset writtenAt. hashPiece takes the bytes from there if it can, and
-// otherwise reads them from data. If it fails, the hash is unchanged. Only the goroutine that has set hashing
-// may call it.
-func (e *entry) hashPiece(written []byte, writtenAt, pieceAt, n int64, data *file) error {
-	isInMemory := pieceAt >= writtenAt && pieceAt+n <= writtenAt+int64(len(written))
-	if isInMemory {
-		e.hash.Write(written[pieceAt-writtenAt:][:n])
+// hashNextPiece hashes the piece after the hashed part of the blob, which has n bytes. The caller holds mu.
+// hashNextPiece releases it during the work, so that readers and other writers can continue.
+func (e *entry) hashNextPiece(written inMemory, n int64) error {
+	e.hashing = true
+	off := e.hashed
+	data := e.data
+	e.mu.Unlock()
+
+	err := e.hashPiece(written, data, off, n)
+	if err == nil && e.isCheckpointDue(off+n) {
+		e.saveCheckpoint(off + n)
+	}
+
+	e.mu.Lock()
+	if err == nil {
+		e.hashed = off + n
+	}
+	e.hashing = false
+	e.cond.Broadcast()
+	return err
+}
+
+// isCheckpointDue reports whether to save a checkpoint after the first hashed bytes. None is due at the end of
+// the blob. Only the goroutine that has set hashing may call it.
+func (e *entry) isCheckpointDue(hashed int64) bool {
+	return hashed-e.checkpointed >= e.spool.checkpointEvery && hashed < e.size
+}
+
+// hashPiece adds the n bytes at the offset off to the hash. It takes them from written if it can, and otherwise
+// reads them from data. If it fails, the hash is unchanged. Only the goroutine that has set hashing may call it.
+func (e *entry) hashPiece(written inMemory, data *file, off, n int64) error {
+	if piece, ok := written.slice(off, n); ok {
+		e.hash.Write(piece)
 		e.spool.hashedBytes.Add(n)
 		return nil
 	}
@@ -91,12 +110,12 @@ func (e *entry) hashPiece(written []byte, writtenAt, pieceAt, n int64, data *fil
 	}
 	buf := getPiece()
 	defer putPiece(buf)
-	read, err := data.readFull(buf[:n], pieceAt)
+	read, err := data.readFull(buf[:n], off)
 	if err != nil {
-		return fmt.Errorf("reading back %s at %d: %w", e.digest(), pieceAt, err)
+		return fmt.Errorf("reading back %s at %d: %w", e.digest(), off, err)
 	}
 	if int64(read) < n {
-		return fmt.Errorf("reading back %s at %d: %w: %w", e.digest(), pieceAt, ErrDamaged, io.ErrUnexpectedEOF)
+		return fmt.Errorf("reading back %s at %d: %w: %w", e.digest(), off, ErrDamaged, io.ErrUnexpectedEOF)
 	}
 
 	e.hash.Write(buf[:n])
@@ -104,7 +123,7 @@ func (e *entry) hashPiece(written []byte, writtenAt, pieceAt, n int64, data *fil
 	return nil
 }
 
-// acquireHash waits until no other goroutine is hashing, and reserves the hash until releaseHash is called.
+// acquireHash waits until no other goroutine is hashing, and sets hashing until releaseHash is called.
 func (e *entry) acquireHash() {
 	e.mu.Lock()
 	for e.hashing {
@@ -124,7 +143,7 @@ func (e *entry) releaseHash() {
 // finishHash hashes the rest of the blob. All pieces must be present.
 func (e *entry) finishHash() error {
 	const unlimitedBudget = math.MaxInt64
-	if err := e.advanceHash(nil /* written */, 0 /* writtenAt */, unlimitedBudget); err != nil {
+	if err := e.advanceHash(inMemory{}, unlimitedBudget); err != nil {
 		return err
 	}
 
@@ -140,7 +159,7 @@ func (e *entry) finishHash() error {
 }
 
 // saveCheckpoint stores the state of the hash, which covers the first hashed bytes of the blob. Only the
-// goroutine that has reserved the hash may call it. A failure is only logged: without the checkpoint, a
+// goroutine that has set hashing may call it. A failure is only logged: without the checkpoint, a
 // restarted process just has to read and hash more.
 func (e *entry) saveCheckpoint(hashed int64) {
 	e.mu.Lock()
@@ -163,15 +182,25 @@ func (e *entry) saveCheckpoint(hashed int64) {
 	e.mu.Unlock()
 }
 
+// mayHaveCheckpoint reports whether cache.db may have a checkpoint of this entry. The caller holds mu.
+func (e *entry) mayHaveCheckpoint() bool {
+	if e.nonce == (nonce{}) {
+		return false // the blob was already committed when the store was opened, or its ingest never began
+	}
+	if !e.ready {
+		return true // the ingest was found on disk, and its checkpoint has not been read
+	}
+	return e.checkpointed != 0
+}
+
 // forgetCheckpoint removes the checkpoint of this ingest. It leaves the checkpoint of a later ingest of the
 // same blob, which has another nonce (the random ID of an ingest).
 func (e *entry) forgetCheckpoint() {
 	e.mu.Lock()
 	ingestNonce := e.nonce
-	hasNoIngest := e.nonce == nonce{}
-	hasSavedNothing := e.ready && e.checkpointed == 0
+	mayHaveCheckpoint := e.mayHaveCheckpoint()
 	e.mu.Unlock()
-	if hasNoIngest || hasSavedNothing {
+	if !mayHaveCheckpoint {
 		return
 	}
 

@@ -52,9 +52,7 @@ func (in *Ingest) Missing() []Range {
 func (in *Ingest) WriteAt(p []byte, off int64) (n int, err error) {
 	e := in.entry
 	end := off + int64(len(p))
-	isWithinBlob := off >= 0 && off <= e.size && end <= e.size
-	endsAtPieceEnd := end%PieceSize == 0 || end == e.size
-	if !isWithinBlob || off%PieceSize != 0 || !endsAtPieceEnd {
+	if !e.isWholePieces(off, end) {
 		return 0, fmt.Errorf("%w: write of %d bytes at %d into %s of %d bytes is not whole pieces of it",
 			ErrInvalid, len(p), off, e.digest(), e.size)
 	}
@@ -65,132 +63,151 @@ func (in *Ingest) WriteAt(p []byte, off int64) (n int, err error) {
 		return 0, fmt.Errorf("writing %s: %w", e.digest(), ErrClosed)
 	}
 
-	first := int(off / PieceSize)
 	endPiece := pieceCount(end)
-	for i := first; i < endPiece; {
-		next, wrote, err := e.writeNextRun(i, endPiece, p[e.offset(i)-off:])
+	for piece := int(off / PieceSize); piece < endPiece; {
+		next, written, err := e.writeNextRun(piece, endPiece, p[n:])
 		if err != nil {
-			return int(e.offset(i) - off), fmt.Errorf("writing %s at %d: %w", e.digest(), e.offset(i), err)
+			return n, fmt.Errorf("writing %s at %d: %w", e.digest(), e.offset(piece), err)
 		}
+		piece = next
+		n = int(e.offset(next) - off)
 
-		// Hash newly written pieces from memory. For a piece that was already present, run stays nil, so that
-		// it is hashed from disk: its stored bytes may differ from p.
-		var run []byte
-		if wrote {
-			run = p[e.offset(i)-off : e.offset(next)-off]
+		// Only the bytes that were written are hashed from memory. A piece that was already present is hashed
+		// from disk, because its stored bytes may differ from p.
+		budget := int64(len(written.bytes)) + maxCatchUpBytes
+		if err := e.advanceHash(written, budget); err != nil {
+			return n, fmt.Errorf("writing %s: %w", e.digest(), err)
 		}
-		if err := e.advanceHash(run, e.offset(i), int64(len(run))+maxCatchUpBytes); err != nil {
-			return int(e.offset(next) - off), fmt.Errorf("writing %s: %w", e.digest(), err)
-		}
-		i = next
 	}
 	return len(p), nil
 }
 
-// maxRun is the maximum number of pieces in a run, which is a series of adjacent pieces that are written to
-// disk at once.
+// isWholePieces reports whether the bytes [off,end) are whole pieces of the blob.
+func (e *entry) isWholePieces(off, end int64) bool {
+	if off < 0 || off > e.size || end > e.size {
+		return false
+	}
+	endsAtPieceEnd := end%PieceSize == 0 || end == e.size
+	return off%PieceSize == 0 && endsAtPieceEnd
+}
+
+// pieceRun is a run: the adjacent pieces [start,end), which are written to disk at once.
+type pieceRun struct {
+	start, end int
+	// data and marks are the entry's two files. They are nil if the entry has closed them.
+	data, marks *file
+}
+
+// maxRun is the maximum number of pieces in a run.
 const maxRun = 16
 
 // marksPool holds buffers for the marks of one run.
 var marksPool = sync.Pool{New: func() any { return new([maxRun * markSize]byte) }}
 
-// writeNextRun ensures that piece i is present, and returns the index of the next piece to process. p has the
-// content of the pieces from i up to, but not including, end.
-//
-// If piece i is already present, writeNextRun writes nothing, and wrote is false. Otherwise it writes all
-// pieces from i up to next.
-func (e *entry) writeNextRun(i, end int, p []byte) (next int, wrote bool, err error) {
+// writeNextRun writes the run that begins at the piece start, or skips that piece if it is already present. p
+// has the content of the pieces [start,limit). It returns the next piece to process, and the bytes that it has
+// written.
+func (e *entry) writeNextRun(start, limit int, p []byte) (next int, written inMemory, err error) {
+	run, isPresent, err := e.reserveRun(start, limit)
+	if err != nil {
+		return 0, inMemory{}, err
+	}
+	if isPresent {
+		return start + 1, inMemory{}, nil
+	}
+
+	content := p[:e.offset(run.end)-e.offset(start)]
+	err = e.writeRun(run, content)
+	e.releaseRun(run, err == nil)
+	return run.end, inMemory{off: e.offset(start), bytes: content}, err
+}
+
+// reserveRun marks the longest possible run within the pieces [start,limit) as busy, so that it can be written
+// without the lock. If the piece start is already present, it reserves nothing.
+func (e *entry) reserveRun(start, limit int) (run pieceRun, isPresent bool, err error) {
 	e.mu.Lock()
+	defer e.mu.Unlock()
+
 	// If another call is writing the piece, wait for its result.
-	for e.err == nil && e.busy.isSet(i) && !e.present.isSet(i) {
+	for e.err == nil && e.busy.isSet(start) && !e.present.isSet(start) {
 		e.cond.Wait()
 	}
 	if e.err != nil {
-		err = e.err
-		e.mu.Unlock()
-		return 0, false, err
+		return pieceRun{}, false, e.err
 	}
-	if e.present.isSet(i) {
-		e.mu.Unlock()
-		return i + 1, false, nil
+	if e.present.isSet(start) {
+		return pieceRun{}, true, nil
 	}
 
-	// Reserve the run by marking its pieces as busy, so that it can be written without the lock.
-	j := i
-	runLimit := min(end, i+maxRun)
-	for j < runLimit && !e.busy.isSet(j) && !e.present.isSet(j) {
-		e.busy.set(j)
-		j++
+	end := start
+	maxEnd := min(limit, start+maxRun)
+	for end < maxEnd && !e.busy.isSet(end) && !e.present.isSet(end) {
+		e.busy.set(end)
+		end++
 	}
-	data := e.data
-	marks := e.piecesFile
-	e.mu.Unlock()
+	return pieceRun{start: start, end: end, data: e.data, marks: e.piecesFile}, false, nil
+}
 
-	err = e.writeRun(data, marks, i, j, p[:e.offset(j)-e.offset(i)])
-
+// releaseRun ends the reservation of a run. Its pieces become present if they were written.
+func (e *entry) releaseRun(run pieceRun, wasWritten bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	for k := i; k < j; k++ {
-		e.busy.clear(k)
+	for i := run.start; i < run.end; i++ {
+		e.busy.clear(i)
 	}
-	if err == nil {
-		e.markPresent(i, j)
+	if wasWritten {
+		e.markPresent(run.start, run.end)
 		e.updated = time.Now()
 	}
 	e.cond.Broadcast()
-	return j, true, err
 }
 
-// writeRun writes the pieces [i,j), whose content is p. It writes the data before the marks, so that the
-// pieces count as missing if the process is killed in between.
-func (e *entry) writeRun(data, marks *file, i, j int, p []byte) error {
-	if data == nil || marks == nil {
+// writeRun writes a run, whose content is p. It writes the data before the marks, so that the pieces count as
+// missing if the process is killed in between.
+func (e *entry) writeRun(run pieceRun, p []byte) error {
+	if run.data == nil || run.marks == nil {
 		return ErrClosed
 	}
-	if err := data.writeAt(p, e.offset(i)); err != nil {
+	if err := run.data.writeAt(p, e.offset(run.start)); err != nil {
 		return err
 	}
 
 	buf := marksPool.Get().(*[maxRun * markSize]byte)
 	defer marksPool.Put(buf)
-	b := buf[:0]
-	for k := i; k < j; k++ {
-		at := e.offset(k) - e.offset(i)
-		b = binary.LittleEndian.AppendUint32(b, pieceMark(p[at:at+e.pieceLen(k)]))
+	encoded := buf[:0]
+	for i := run.start; i < run.end; i++ {
+		at := e.offset(i) - e.offset(run.start)
+		encoded = binary.LittleEndian.AppendUint32(encoded, pieceMark(p[at:at+e.pieceLen(i)]))
 	}
-	return marks.writeAt(b, headerSize+int64(i)*markSize)
+	return run.marks.writeAt(encoded, headerSize+int64(run.start)*markSize)
 }
 
 // NewReader opens a reader of the same blob. It always returns a reader. If the blob can no longer be read,
 // the reader's methods return the error.
 func (in *Ingest) NewReader() *Reader {
 	e := in.entry
-	sp := in.entry.spool
-
-	sp.mu.Lock()
-	// Count the reader as a user of the entry, so that the blob is not evicted.
-	var err error
-	switch {
-	case sp.closed:
-		err = ErrClosed
-	case e.lruElem == nil:
-		// The entry was removed from the spool, and e.err is the reason.
-		e.mu.Lock()
-		err = e.err
-		e.mu.Unlock()
-	default:
-		e.openCount++
-	}
-	sp.mu.Unlock()
-	if err != nil {
+	if err := e.spool.addReader(e); err != nil {
 		return failedReader(e, err)
 	}
-
 	if err := e.prepare(); err != nil {
-		sp.release(e)
+		e.spool.release(e)
 		return failedReader(e, err)
 	}
 	return &Reader{entry: e}
+}
+
+// addReader counts one more user of an entry, so that the blob is not evicted until release is called.
+func (sp *Spool) addReader(e *entry) error {
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+	if sp.closed {
+		return ErrClosed
+	}
+	if e.isRemoved() {
+		return e.failure()
+	}
+	e.openCount++
+	return nil
 }
 
 // Commit verifies the size and the digest of the blob, marks it as complete, and ends the ingest. If pieces
@@ -220,21 +237,10 @@ func (in *Ingest) Commit() error {
 		return fmt.Errorf("committing %s: %w", e.digest(), err)
 	}
 
-	// Writing e.committed requires both locks: see entry.
-	sp.mu.Lock()
-	e.mu.Lock()
-	e.committed = true
-	marks := e.piecesFile
-	e.piecesFile = nil
-	e.present = nil
-	e.busy = nil
-	e.hash = nil
-	e.mu.Unlock()
-	sp.mu.Unlock()
-	marks.close()
+	e.markCommitted()
 
-	// The blob is committed now. The next Open of the store repairs anything that fails from here on, so Commit
-	// does not return such an error.
+	// The next Open of the store repairs anything that fails from here on, so Commit does not return such an
+	// error.
 	if err := sp.disk.remove("commit.pieces.remove", sp.piecesPath(e.key)); err != nil {
 		sp.log.Warn("removing a committed blob's pieces", "digest", e.digest(), "error", err)
 	}
@@ -243,6 +249,23 @@ func (in *Ingest) Commit() error {
 	in.done = true
 	sp.releaseWriter(e)
 	return nil
+}
+
+// markCommitted records that the blob is committed, and releases what only an unfinished blob needs.
+func (e *entry) markCommitted() {
+	// Writing e.committed requires both locks, so that it can be read with either.
+	e.spool.mu.Lock()
+	e.mu.Lock()
+	e.committed = true
+	marks := e.piecesFile
+	e.piecesFile = nil
+	e.present = nil
+	e.busy = nil
+	e.hash = nil
+	e.mu.Unlock()
+	e.spool.mu.Unlock()
+
+	marks.close()
 }
 
 // verify hashes the rest of the blob, and checks its size and digest.
@@ -275,21 +298,20 @@ func (in *Ingest) verify() error {
 	if length != e.size {
 		return fmt.Errorf("%w: the file has %d bytes, not %d", ErrDamaged, length, e.size)
 	}
+	return e.checkDigest(data)
+}
 
+// checkDigest returns ErrDigestMismatch unless the finished hash matches the digest. The caller has called
+// acquireHash.
+func (e *entry) checkDigest(data *file) error {
 	if digests.Sum(e.hash) == e.digest() {
 		return nil
 	}
 	if e.resumed {
 		// The hash was restored from a checkpoint, which an earlier process saved. The checkpoint may be wrong
 		// although the content is right. So hash everything again from disk before reporting a mismatch.
-		e.hash = digests.New(e.digest())
-		for off := int64(0); off < e.size; off += PieceSize {
-			if err := e.hashPiece(nil /* written */, 0 /* writtenAt */, off, min(PieceSize, e.size-off), data); err != nil {
-				// The new hash is incomplete. Leave resumed set, so that the next Commit hashes everything
-				// again.
-				e.resumed = true
-				return err
-			}
+		if err := e.rehashFromDisk(data); err != nil {
+			return err // resumed stays set, so the next Commit replaces the incomplete hash
 		}
 		e.resumed = false
 		if digests.Sum(e.hash) == e.digest() {
@@ -299,6 +321,17 @@ func (in *Ingest) verify() error {
 
 	e.spool.mismatches.Add(1)
 	return fmt.Errorf("%w: it is %s", ErrDigestMismatch, digests.Sum(e.hash))
+}
+
+// rehashFromDisk replaces the hash with a new one of the whole content of data.
+func (e *entry) rehashFromDisk(data *file) error {
+	e.hash = digests.New(e.digest())
+	for i := range e.numPieces {
+		if err := e.hashPiece(inMemory{}, data, e.offset(i), e.pieceLen(i)); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Abort ends the ingest and removes the content. Readers get an error that wraps ErrAborted and err. After
@@ -331,10 +364,17 @@ func (in *Ingest) Close() error {
 		return nil
 	}
 	in.done = true
-	e := in.entry
-	sp := in.entry.spool
 
-	// Save the state of the hash as a checkpoint, so that the next process does not hash the same bytes again.
+	e := in.entry
+	e.saveHashProgress()
+	e.spool.dropIfEmptyAndUnread(e)
+	e.spool.releaseWriter(e)
+	return nil
+}
+
+// saveHashProgress saves the state of the hash as a checkpoint, so that the next process does not hash the
+// same bytes again.
+func (e *entry) saveHashProgress() {
 	e.acquireHash()
 	e.mu.Lock()
 	hashed := e.hashed
@@ -344,16 +384,16 @@ func (in *Ingest) Close() error {
 		e.saveCheckpoint(hashed)
 	}
 	e.releaseHash()
+}
 
-	// Remove the blob if it is empty and has no reader. This writer still counts in openCount, so 1 means that
-	// there is no reader.
+// dropIfEmptyAndUnread removes a blob that has no content and no reader. The caller is the blob's writer.
+func (sp *Spool) dropIfEmptyAndUnread(e *entry) {
 	sp.mu.Lock()
 	var trash []droppedEntry
-	if e.openCount == 1 && e.status().Received == 0 {
+	isWriterOnlyUser := e.openCount == 1
+	if isWriterOnlyUser && e.status().Received == 0 {
 		trash = sp.dropLocked(e, fmt.Errorf("%w: nothing of %s was received", ErrNotFound, e.digest()))
 	}
 	sp.mu.Unlock()
 	sp.deleteDropped(trash)
-	sp.releaseWriter(e)
-	return nil
 }

@@ -18,9 +18,10 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
-// This file restores the spool from disk, in two steps. When the store opens, Spool.load lists the blobs without
-// reading their content. When an ingest (an unfinished blob) is first used, entry.load checks which of its pieces
-// are really present.
+// This file restores the spool from disk, in two steps:
+//
+//  1. When the store opens, Spool.load lists the blobs without reading their content.
+//  2. When an ingest (an unfinished blob) is first used, entry.restore checks which of its pieces are present.
 //
 // An ingest has a .data file with the content, and a .pieces file with a mark for each piece: its checksum, or 0 if
 // it is missing. It may also have a checkpoint in cache.db, which is the state of the hash after the first pieces.
@@ -56,6 +57,23 @@ func (sp *Spool) load(newBoot bool) error {
 		}
 	}
 
+	if err := sp.loadEntries(); err != nil {
+		return err
+	}
+	if err := sp.pruneCheckpoints(); err != nil {
+		return err
+	}
+
+	// The limit may be lower than in the last run. Reserving 0 bytes evicts blobs until the spool is within
+	// the limit.
+	trash, err := sp.reserveLocked("" /* digest */, 0 /* size */)
+	sp.deleteDropped(trash)
+	return err
+}
+
+// loadEntries adds an entry for each blob on disk. The caller is the only user of the spool, so it needs no
+// lock.
+func (sp *Spool) loadEntries() error {
 	blobs, err := sp.loadBlobs(sp.blobDir(), false /* isUnverified */)
 	if err != nil {
 		return err
@@ -72,7 +90,8 @@ func (sp *Spool) load(newBoot bool) error {
 		return err
 	}
 
-	// Restore the order of eviction from the files' modification times.
+	// So far the entries are only in sp.entries. addLocked also counts their sizes and queues them for eviction,
+	// so it must get the least recently used entry first.
 	all := slices.Concat(blobs, ingests, unverified)
 	slices.SortStableFunc(all, func(a, b foundEntry) int {
 		return cmp.Compare(a.lastUsed.UnixNano(), b.lastUsed.UnixNano())
@@ -80,16 +99,7 @@ func (sp *Spool) load(newBoot bool) error {
 	for _, f := range all {
 		sp.addLocked(f.entry)
 	}
-
-	if err := sp.pruneCheckpoints(); err != nil {
-		return err
-	}
-
-	// The limit may be lower than in the last run. Reserving 0 bytes evicts blobs until the spool is within
-	// the limit.
-	trash, err := sp.reserveLocked("" /* digest */, 0 /* size */)
-	sp.deleteDropped(trash)
-	return err
+	return nil
 }
 
 // emptyTrash deletes the files that an earlier process has left in the trash directory.
@@ -154,7 +164,9 @@ func (sp *Spool) loadBlobs(dir string, isUnverified bool) ([]foundEntry, error) 
 		if err != nil {
 			return nil, err
 		}
-		if !info.Mode().IsRegular() || info.Size() != size || sp.entries[k] != nil {
+		isIntact := info.Mode().IsRegular() && info.Size() == size
+		isDuplicate := sp.entries[k] != nil
+		if !isIntact || isDuplicate {
 			sp.log.Warn("removed a committed blob of the wrong size, or its duplicate", "digest", k.String(),
 				"size", info.Size(), "want", size)
 			if err := sp.disk.remove("blob.remove", filepath.Join(dir, dirEntry.Name())); err != nil {
@@ -176,59 +188,78 @@ func (sp *Spool) loadBlobs(dir string, isUnverified bool) ([]foundEntry, error) 
 // loadIngests adds the unfinished ingests to sp.entries, and returns them. It deletes the files of an ingest
 // that lacks one of its two files, is damaged, or belongs to a committed blob.
 func (sp *Spool) loadIngests() ([]foundEntry, error) {
-	files, err := sp.disk.readDir("ingest.list", sp.ingestDir())
+	filesByKey, err := sp.listIngestFiles()
 	if err != nil {
 		return nil, err
 	}
 
-	// Find out which of its two files each ingest has.
-	const (
-		hasData   = 1
-		hasPieces = 2
-	)
-	filesByKey := make(map[key]int)
-	for _, de := range files {
-		var k key
-		h, kind, _ := strings.Cut(de.Name(), ".")
-		switch {
-		case parseHex(&k, h) && kind == "data":
-			filesByKey[k] |= hasData
-		case parseHex(&k, h) && kind == "pieces":
-			filesByKey[k] |= hasPieces
-		default:
-			sp.warnUnknownFile(sp.ingestDir(), de)
-		}
-	}
-
 	var ingests []foundEntry
-	for k, present := range filesByKey {
-		hasBothFiles := present == hasData|hasPieces
-		if hasBothFiles && sp.entries[k] == nil {
-			e, err := sp.loadIngest(k)
-			if err == nil {
-				ingests = append(ingests, foundEntry{entry: e, lastUsed: e.updated})
-				sp.entries[k] = e
-				continue
-			}
-			if !errors.Is(err, ErrDamaged) {
+	for k, files := range filesByKey {
+		isCommitted := sp.entries[k] != nil
+		if !files.hasData || !files.hasPieces || isCommitted {
+			if err := sp.removeIngestFiles(k); err != nil {
 				return nil, err
 			}
-			sp.log.Warn("removed an ingest that cannot be continued", "digest", k.String(), "error", err)
+			continue
 		}
 
-		// The ingest lacks a file, is damaged, or belongs to a committed blob. Remove its files.
-		piecesErr := sp.disk.remove("ingest.pieces.remove", sp.piecesPath(k))
-		dataErr := sp.disk.remove("ingest.data.remove", sp.dataPath(k))
-		if err := errors.Join(piecesErr, dataErr); err != nil {
+		e, err := sp.readIngestEntry(k)
+		switch {
+		case errors.Is(err, ErrDamaged):
+			sp.log.Warn("removed an ingest that cannot be continued", "digest", k.String(), "error", err)
+			if err := sp.removeIngestFiles(k); err != nil {
+				return nil, err
+			}
+		case err != nil:
 			return nil, err
+		default:
+			ingests = append(ingests, foundEntry{entry: e, lastUsed: e.updated})
+			sp.entries[k] = e
 		}
 	}
 	return ingests, nil
 }
 
-// loadIngest returns the entry of an unfinished ingest. It trusts the marks in the .pieces file for now.
-// entry.load checks them against the data when the ingest is opened.
-func (sp *Spool) loadIngest(k key) (*entry, error) {
+// ingestFiles records which of its two files an ingest has.
+type ingestFiles struct{ hasData, hasPieces bool }
+
+// listIngestFiles groups the files in the directory of ingests by their blob.
+func (sp *Spool) listIngestFiles() (map[key]ingestFiles, error) {
+	dirEntries, err := sp.disk.readDir("ingest.list", sp.ingestDir())
+	if err != nil {
+		return nil, err
+	}
+
+	filesByKey := make(map[key]ingestFiles)
+	for _, de := range dirEntries {
+		var k key
+		hexPart, extension, _ := strings.Cut(de.Name(), ".")
+		isKey := parseHex(&k, hexPart)
+
+		files := filesByKey[k]
+		switch {
+		case isKey && extension == "data":
+			files.hasData = true
+		case isKey && extension == "pieces":
+			files.hasPieces = true
+		default:
+			sp.warnUnknownFile(sp.ingestDir(), de)
+			continue
+		}
+		filesByKey[k] = files
+	}
+	return filesByKey, nil
+}
+
+func (sp *Spool) removeIngestFiles(k key) error {
+	piecesErr := sp.disk.remove("ingest.pieces.remove", sp.piecesPath(k))
+	dataErr := sp.disk.remove("ingest.data.remove", sp.dataPath(k))
+	return errors.Join(piecesErr, dataErr)
+}
+
+// readIngestEntry returns the entry of an unfinished ingest. It trusts the marks in the .pieces file for now.
+// entry.restore checks them against the data when the ingest is opened.
+func (sp *Spool) readIngestEntry(k key) (*entry, error) {
 	f, err := sp.disk.open("ingest.pieces", sp.piecesPath(k), os.O_RDONLY)
 	if err != nil {
 		return nil, err
@@ -299,8 +330,8 @@ type ingestState struct {
 	checkpoint checkpoint
 }
 
-// load restores an ingest from disk. The caller holds prepareMu. The files must be open, and there must be no
-// active writer.
+// load reads the state of an ingest from disk, and makes the entry ready. The caller holds prepareMu. The
+// files must be open, and there must be no active writer.
 func (e *entry) load() error {
 	e.mu.Lock()
 	data := e.data
@@ -329,7 +360,7 @@ func (e *entry) load() error {
 	if cp.hashed > length {
 		e.spool.log.Warn("an ingest is shorter than its checkpoint; reading it again from the start",
 			"digest", e.digest())
-		cp = checkpoint{hash: digests.New(e.digest())}
+		cp = e.emptyCheckpoint()
 	}
 
 	if length != e.size {
@@ -338,15 +369,17 @@ func (e *entry) load() error {
 		}
 	}
 
-	state := ingestState{header: hdr, present: newBitset(e.numPieces), checkpoint: cp}
-	if err := e.findPresentPieces(data, marks, state); err != nil {
+	present, err := e.findPresentPieces(data, marks, cp)
+	if err != nil {
 		return err
 	}
-	return e.install(state)
+	return e.install(ingestState{header: hdr, present: present, checkpoint: cp})
 }
 
-// readCheckpoint returns the checkpoint of this ingest. If there is no valid checkpoint, it returns one at
-// offset 0.
+// emptyCheckpoint returns a checkpoint that covers no bytes.
+func (e *entry) emptyCheckpoint() checkpoint { return checkpoint{hash: digests.New(e.digest())} }
+
+// readCheckpoint returns the checkpoint of this ingest, or an empty one if none is valid.
 func (e *entry) readCheckpoint(h header) (checkpoint, error) {
 	var raw []byte
 	err := e.spool.cache.view("checkpoint.get", func(tx *bolt.Tx) error {
@@ -358,20 +391,24 @@ func (e *entry) readCheckpoint(h header) (checkpoint, error) {
 	}
 
 	cp, err := decodeCheckpoint(raw)
+	if err != nil {
+		return e.emptyCheckpoint(), nil // the checkpoint is missing or damaged
+	}
+
 	// The nonce is the random ID of an ingest. A checkpoint with another one is left from an earlier ingest of
 	// this blob.
-	belongsToIngest := cp.nonce == h.nonce && cp.size == h.size
-	if raw == nil || err != nil || !belongsToIngest {
-		return checkpoint{hash: digests.New(e.digest())}, nil
+	if cp.nonce != h.nonce || cp.size != h.size {
+		return e.emptyCheckpoint(), nil
 	}
 	return cp, nil
 }
 
-// findPresentPieces fills state.present. It trusts the pieces that the checkpoint covers. Any other piece
-// counts as present only if its data matches its mark.
-func (e *entry) findPresentPieces(data *file, marks []uint32, state ingestState) error {
-	trusted := pieceCount(state.checkpoint.hashed)
-	state.present.setRange(0, trusted)
+// findPresentPieces returns the pieces that are present. It trusts those that the checkpoint covers. Any other
+// piece counts as present only if its data matches its mark.
+func (e *entry) findPresentPieces(data *file, marks []uint32, cp checkpoint) (bitset, error) {
+	present := newBitset(e.numPieces)
+	trusted := pieceCount(cp.hashed)
+	present.setRange(0, trusted)
 
 	buf := getPiece()
 	defer putPiece(buf)
@@ -379,23 +416,24 @@ func (e *entry) findPresentPieces(data *file, marks []uint32, state ingestState)
 		if marks[i] == missingMark {
 			continue
 		}
+		// Reading takes long, so stop if the entry was removed or closed in the meantime.
 		if err := e.failure(); err != nil {
-			return err
+			return nil, err
 		}
 
 		p := buf[:e.pieceLen(i)]
 		n, err := data.readFull(p, e.offset(i))
 		if err != nil {
-			return err
+			return nil, err
 		}
 		e.spool.readBackBytes.Add(int64(n))
 		if n == len(p) && pieceMark(p) == marks[i] {
-			state.present.set(i)
+			present.set(i)
 		} else {
 			e.spool.log.Warn("a piece is damaged on disk and counts as missing", "digest", e.digest(), "piece", i)
 		}
 	}
-	return nil
+	return present, nil
 }
 
 // pruneCheckpoints removes the checkpoints of ingests that no longer exist.

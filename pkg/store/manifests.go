@@ -50,17 +50,9 @@ func (s *Store) PutManifests(manifests ...Manifest) error {
 		if err != nil {
 			return err
 		}
-		switch {
-		case len(m.Content) > MaxManifestBytes:
-			return fmt.Errorf("%w: manifest %s has %d bytes, at most %d are kept", ErrTooLarge, k,
-				len(m.Content), MaxManifestBytes)
-		case len(m.MediaType) > maxMediaType:
-			return fmt.Errorf("%w: media type of manifest %s has %d bytes, at most %d", ErrInvalid, k,
-				len(m.MediaType), maxMediaType)
-		case digests.Of(m.Content, m.Digest) != m.Digest:
-			return fmt.Errorf("%w: manifest %s", ErrDigestMismatch, k)
+		if err := checkManifest(k, m); err != nil {
+			return err
 		}
-
 		keys[i] = k
 		total += manifestCost(m)
 	}
@@ -88,6 +80,46 @@ func (s *Store) PutManifests(manifests ...Manifest) error {
 	return nil
 }
 
+// checkManifest returns an error if a manifest exceeds a limit, or does not match its digest.
+func checkManifest(k key, m Manifest) error {
+	switch {
+	case len(m.Content) > MaxManifestBytes:
+		return fmt.Errorf("%w: manifest %s has %d bytes, at most %d are kept", ErrTooLarge, k,
+			len(m.Content), MaxManifestBytes)
+	case len(m.MediaType) > maxMediaType:
+		return fmt.Errorf("%w: media type of manifest %s has %d bytes, at most %d", ErrInvalid, k,
+			len(m.MediaType), maxMediaType)
+	case digests.Of(m.Content, m.Digest) != m.Digest:
+		return fmt.Errorf("%w: manifest %s", ErrDigestMismatch, k)
+	}
+	return nil
+}
+
+// encodeManifest returns the value of a manifest in bucketManifests.
+func encodeManifest(m Manifest) []byte {
+	v := make([]byte, 0, 1+len(m.MediaType)+len(m.Content))
+	v = append(v, byte(len(m.MediaType)))
+	v = append(v, m.MediaType...)
+	return append(v, m.Content...)
+}
+
+// decodeManifest returns a copy of the manifest in a value of bucketManifests. ok is false if the value is
+// missing or too short.
+func decodeManifest(digest string, v []byte) (m Manifest, ok bool) {
+	if len(v) == 0 {
+		return Manifest{}, false
+	}
+	contentAt := 1 + int(v[0])
+	if len(v) < contentAt {
+		return Manifest{}, false
+	}
+	return Manifest{
+		Digest:    digest,
+		MediaType: string(v[1:contentAt]),
+		Content:   append([]byte{}, v[contentAt:]...),
+	}, true
+}
+
 // Manifest returns a manifest after verifying its digest, or ErrNotFound.
 func (s *Store) Manifest(digest string) (Manifest, error) {
 	return s.manifest(digest, true /* countsAsUse */)
@@ -105,23 +137,10 @@ func (s *Store) manifest(digest string, countsAsUse bool) (Manifest, error) {
 		return Manifest{}, err
 	}
 
-	m := Manifest{Digest: digest}
+	var m Manifest
 	found := false
 	err = s.cache.view("cache.manifests.get", func(tx *bolt.Tx) error {
-		v := tx.Bucket(bucketManifests).Get(k[:])
-		if len(v) == 0 {
-			found = false
-			return nil
-		}
-
-		// The first byte is the length of the media type, which the content follows. A value that is too short
-		// for that length counts as not found.
-		contentAt := 1 + int(v[0])
-		found = len(v) >= contentAt
-		if found {
-			m.MediaType = string(v[1:contentAt])
-			m.Content = append([]byte{}, v[contentAt:]...)
-		}
+		m, found = decodeManifest(digest, tx.Bucket(bucketManifests).Get(k[:]))
 		return nil
 	})
 	if err != nil {
@@ -152,10 +171,10 @@ func (s *Store) RemoveManifests(digests ...string) error {
 	err := s.cache.update("cache.manifests.delete", func(tx *bolt.Tx) error {
 		for _, digest := range digests {
 			k, err := parseDigest(digest)
-			if err == nil {
-				err = manifestTx{tx}.remove(k)
-			}
 			if err != nil {
+				return err
+			}
+			if err := (manifestTx{tx}).remove(k); err != nil {
 				return err
 			}
 		}
@@ -234,11 +253,7 @@ func (t manifestTx) put(k key, m Manifest) error {
 		}
 	}
 
-	v := make([]byte, 0, 1+len(m.MediaType)+len(m.Content))
-	v = append(v, byte(len(m.MediaType)))
-	v = append(v, m.MediaType...)
-	v = append(v, m.Content...)
-	if err := t.tx.Bucket(bucketManifests).Put(k[:], v); err != nil {
+	if err := t.tx.Bucket(bucketManifests).Put(k[:], encodeManifest(m)); err != nil {
 		return err
 	}
 
@@ -262,8 +277,9 @@ func (t manifestTx) appendToLRU(k key, cost int64) error {
 		return err
 	}
 
-	// Limiting the capacity makes the append copy seqKey, which bbolt uses until the transaction ends.
-	use := binary.BigEndian.AppendUint64(seqKey[:uint64Size:uint64Size], uint64(cost))
+	use := make([]byte, useValueSize)
+	binary.BigEndian.PutUint64(use, seq)
+	binary.BigEndian.PutUint64(use[uint64Size:], uint64(cost))
 	return t.tx.Bucket(bucketManifestUse).Put(k[:], use)
 }
 
@@ -321,22 +337,26 @@ func (t manifestTx) addTotal(n int64) error {
 // evict removes the least recently used manifests until the total cost is within the limit.
 func (t manifestTx) evict(limit int64) error {
 	for t.total() > limit {
-		seq, v := t.tx.Bucket(bucketManifestLRU).Cursor().First()
-		if len(v) != len(key{}) {
+		seq, digest := t.tx.Bucket(bucketManifestLRU).Cursor().First()
+		if len(digest) != len(key{}) {
 			return nil // no manifest is left to evict
 		}
+		oldest := key(digest)
 
-		// Check that the two buckets agree. remove finds the entry of bucketManifestLRU through
-		// bucketManifestUse, so otherwise that entry would stay, and this loop would never end.
-		use := t.tx.Bucket(bucketManifestUse).Get(v)
-		if len(use) != useValueSize || string(use[:uint64Size]) != string(seq) {
+		// remove deletes the sequence number of the manifest's last use. If that were not seq, then seq would
+		// stay first, and this loop would never end.
+		if !t.isLastUse(oldest, seq) {
 			return fmt.Errorf("%w: the order of the manifests does not match their last use", ErrDamaged)
 		}
-
-		oldest := key(append([]byte{}, v...))
 		if err := t.remove(oldest); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// isLastUse reports whether bucketManifestUse has seq as the sequence number of a manifest's last use.
+func (t manifestTx) isLastUse(k key, seq []byte) bool {
+	use := t.tx.Bucket(bucketManifestUse).Get(k[:])
+	return len(use) == useValueSize && string(use[:uint64Size]) == string(seq)
 }
