@@ -345,7 +345,7 @@ func (e *entry) prepare() error {
 	if isReady {
 		return nil
 	}
-	return e.load()
+	return e.restore()
 }
 
 // openCommitted opens the file of a committed blob. It verifies the content first if the blob is unverified.

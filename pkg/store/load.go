@@ -330,9 +330,9 @@ type ingestState struct {
 	checkpoint checkpoint
 }
 
-// load reads the state of an ingest from disk, and makes the entry ready. The caller holds prepareMu. The
+// restore reads the state of an ingest from disk, and makes the entry ready. The caller holds prepareMu. The
 // files must be open, and there must be no active writer.
-func (e *entry) load() error {
+func (e *entry) restore() error {
 	e.mu.Lock()
 	data := e.data
 	marksFile := e.piecesFile
