@@ -30,6 +30,8 @@ func failedReader(e *entry, err error) *Reader {
 
 // waiter represents a call of Reader.Wait that is blocked until the byte at off arrives. A waiter is either in
 // entry.waiters or has been woken, but never both.
+//
+// Waiters are not pooled: in tests with package synctest, a channel must not pass from one test to another.
 type waiter struct {
 	woken  chan struct{}
 	off    int64
@@ -67,50 +69,56 @@ func (r *Reader) Wait(ctx context.Context, off int64) (n int64, err error) {
 	}
 
 	for {
-		e.mu.Lock()
-		if err := r.failure(); err != nil {
-			e.mu.Unlock()
+		available, w, err := r.availableOrAddWaiter(off)
+		if err != nil {
 			return 0, fmt.Errorf("reading %s: %w", e.digest(), err)
 		}
-		available := e.available(off)
-		if available > 0 || off == e.size {
-			e.mu.Unlock()
-			return available, nil
+		if w == nil {
+			return available, nil // there is nothing to wait for
 		}
-
-		// Waiters are not pooled: in tests with package synctest, a channel must not pass from one test to another.
-		w := &waiter{woken: make(chan struct{}, 1), off: off, reader: r}
-		e.waiters = append(e.waiters, w)
-		e.mu.Unlock()
 
 		select {
 		case <-w.woken:
 		case <-ctx.Done():
 			e.removeWaiter(w)
-			err = context.Cause(ctx)
-		}
-		if err != nil {
-			return 0, err
+			return 0, context.Cause(ctx)
 		}
 	}
 }
 
-// removeWaiter removes a waiter whose context has ended. If the waiter has just been woken, removeWaiter
-// receives the wake-up instead.
+// availableOrAddWaiter returns the number of contiguous bytes at off. If the byte at off has yet to arrive, it
+// adds and returns a waiter instead. Both happen under one lock, so that the arrival can't be missed.
+func (r *Reader) availableOrAddWaiter(off int64) (available int64, w *waiter, err error) {
+	e := r.entry
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if err := r.failure(); err != nil {
+		return 0, nil, err
+	}
+
+	available = e.available(off)
+	if available > 0 || off == e.size {
+		return available, nil, nil
+	}
+
+	w = &waiter{woken: make(chan struct{}, 1), off: off, reader: r}
+	e.waiters = append(e.waiters, w)
+	return 0, w, nil
+}
+
+// removeWaiter removes a waiter whose context has ended.
 func (e *entry) removeWaiter(w *waiter) {
 	e.mu.Lock()
+	defer e.mu.Unlock()
 	i := slices.Index(e.waiters, w)
-	if i >= 0 {
-		last := len(e.waiters) - 1
-		e.waiters[i] = e.waiters[last]
-		e.waiters[last] = nil
-		e.waiters = e.waiters[:last]
-	}
-	e.mu.Unlock()
-
 	if i < 0 {
-		<-w.woken
+		return // the waiter has just been woken, which has removed it
 	}
+
+	last := len(e.waiters) - 1
+	e.waiters[i] = e.waiters[last]
+	e.waiters[last] = nil
+	e.waiters = e.waiters[:last]
 }
 
 // ReadAt reads the bytes that are present, and does not wait for more. If it returns fewer bytes than
@@ -123,7 +131,7 @@ func (r *Reader) ReadAt(p []byte, off int64) (int, error) {
 
 	e.mu.Lock()
 	err := r.failure()
-	avail := e.available(off)
+	available := e.available(off)
 	data := e.data
 	e.mu.Unlock()
 	if err != nil {
@@ -136,28 +144,31 @@ func (r *Reader) ReadAt(p []byte, off int64) (int, error) {
 	if off == e.size {
 		return 0, io.EOF
 	}
-	if avail == 0 {
+	if available == 0 {
 		return 0, ErrAbsent
 	}
 	if data == nil {
 		return 0, fmt.Errorf("reading %s: %w", e.digest(), ErrClosed)
 	}
 
-	want := p[:min(int64(len(p)), avail)]
-	n, err := data.readAt(want, off)
+	n, err := e.readPresent(data, p[:min(int64(len(p)), available)], off)
+	switch {
+	case err != nil:
+		return n, err
+	case n == len(p):
+		return n, nil
+	case off+int64(n) == e.size:
+		return n, io.EOF
+	}
+	return n, ErrAbsent
+}
+
+// readPresent fills p with bytes that are known to be present. So a file that ends before them is damaged.
+func (e *entry) readPresent(data *file, p []byte, off int64) (int, error) {
+	n, err := data.readAt(p, off)
 	if n == len(p) {
 		return n, nil
 	}
-
-	// All bytes that are present were read, but they do not fill p. The blob either ends here or has a gap.
-	if n == len(want) {
-		if off+int64(n) == e.size {
-			return n, io.EOF
-		}
-		return n, ErrAbsent
-	}
-
-	// Bytes that should be present could not be read. If the file ends before them, it is damaged.
 	if errors.Is(err, io.EOF) {
 		err = fmt.Errorf("%w: its file ends at %d", ErrDamaged, off+int64(n))
 	}
@@ -223,16 +234,7 @@ func (r *Reader) Close() error {
 	// Wake this reader's waiters. They will find that it is closed.
 	e := r.entry
 	e.mu.Lock()
-	keep := e.waiters[:0]
-	for _, w := range e.waiters {
-		if w.reader == r {
-			w.wake()
-		} else {
-			keep = append(keep, w)
-		}
-	}
-	clear(e.waiters[len(keep):])
-	e.waiters = keep
+	e.wakeWaiters(func(w *waiter) bool { return w.reader == r })
 	e.mu.Unlock()
 
 	e.spool.release(e)

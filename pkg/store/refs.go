@@ -40,11 +40,11 @@ type RefState struct {
 	Epoch          string    `json:"epoch,omitempty"`
 	At             time.Time `json:"at"`
 
-	// Existing means that the registry had the tag before the agent did, and that the tag's content has not
-	// been read yet.
+	// Existing means that the registry had the tag before the agent was installed, and that the tag's content
+	// has not been read yet.
 	Existing bool `json:"existing,omitempty"`
-	// Gone means that the registry had the tag before the agent did, and that the tag was missing at the last
-	// check.
+	// Gone means that the registry had the tag before the agent was installed, and that the tag was missing at
+	// the last check.
 	Gone bool `json:"gone,omitempty"`
 
 	// Receipt describes how the image in Base came to this site. It is nil if that is unknown.
@@ -132,21 +132,26 @@ func (s *Store) LastReceipt() (last time.Time, err error) {
 		last, known = lastReceipt(tx)
 		return nil
 	})
-	if known || err != nil {
+	if err != nil {
 		return last, err
+	}
+	if known {
+		return last, nil
 	}
 
 	err = s.RefStates(func(_ string, st RefState) bool {
-		if r := st.Receipt; r != nil && r.At.After(last) {
-			last = r.At
+		if st.Receipt != nil && st.Receipt.At.After(last) {
+			last = st.Receipt.At
 		}
 		return true
 	})
-	if err == nil {
-		// If this write fails, for example on a full disk, the next call reads all states again.
-		_ = s.update("meta.receipt.put", func(tx *bolt.Tx) error { return putLastReceipt(tx, last) })
+	if err != nil {
+		return last, err
 	}
-	return last, err
+
+	// If this write fails, for example on a full disk, the next call reads all states again.
+	_ = s.update("meta.receipt.put", func(tx *bolt.Tx) error { return putLastReceipt(tx, last) })
+	return last, nil
 }
 
 // lastReceipt returns the stored time of the latest receipt. known is false if no time has been stored yet.
@@ -192,48 +197,70 @@ func (s *Store) RefStates(yield func(ref string, st RefState) bool) error {
 	return s.refStates(nil /* prefix */, yield)
 }
 
+const (
+	// listBatchSize is the number of states that refStates reads in one transaction.
+	listBatchSize = 256
+	// statesPerPage estimates how many states fit into one page of the database.
+	statesPerPage = 8
+)
+
+// refAndState is a ref with its state.
+type refAndState struct {
+	ref   string
+	state RefState
+}
+
+// refStateScan reads the states of the refs that start with prefix, one batch at a time.
+type refStateScan struct {
+	prefix []byte
+	next   []byte        // the key at which the next batch starts
+	batch  []refAndState // the batch that was read last
+	done   bool          // true if no refs follow that batch
+}
+
 // refStates is like RefStates, but lists only the refs that start with prefix.
 func (s *Store) refStates(prefix []byte, yield func(ref string, st RefState) bool) error {
-	type item struct {
-		ref string
-		st  RefState
-	}
-	const batchSize = 256
-	// statesPerPage estimates how many states fit into one page of the database. s.reads counts the pages that
-	// were read, and releases their memory from time to time.
-	const statesPerPage = 8
-
-	items := make([]item, 0, batchSize)
-	next := prefix
-	for more := true; more; {
-		items = items[:0]
+	scan := refStateScan{prefix: prefix, next: prefix, batch: make([]refAndState, 0, listBatchSize)}
+	for !scan.done {
 		err := s.view("meta.ref.list", func(tx *bolt.Tx) error {
-			c := tx.Bucket(bucketRefs).Cursor()
-			k, v := c.Seek(next)
-			for ; k != nil && bytes.HasPrefix(k, prefix) && len(items) < batchSize; k, v = c.Next() {
-				it := item{ref: string(k)}
-				if err := decodeRefState(it.ref, v, &it.st); err != nil {
-					return err
-				}
-				items = append(items, it)
+			if err := scan.readBatch(tx); err != nil {
+				return err
 			}
-			s.reads.Add(tx, uint32(len(items)/statesPerPage))
-
-			next = slices.Clone(k)
-			more = k != nil && bytes.HasPrefix(k, prefix)
+			// Count the pages that were read, so that their memory is released from time to time.
+			s.reads.Add(tx, uint32(len(scan.batch)/statesPerPage))
 			return nil
 		})
 		if err != nil {
 			return fmt.Errorf("listing ref states: %w", err)
 		}
 
-		// yield runs outside of the transaction.
-		for _, it := range items {
-			if !yield(it.ref, it.st) {
+		// yield runs outside of the transaction, so that it may use the store.
+		for _, item := range scan.batch {
+			if !yield(item.ref, item.state) {
 				return nil
 			}
 		}
 	}
+	return nil
+}
+
+// readBatch replaces the batch with the next one.
+func (scan *refStateScan) readBatch(tx *bolt.Tx) error {
+	scan.batch = scan.batch[:0]
+	c := tx.Bucket(bucketRefs).Cursor()
+	for k, v := c.Seek(scan.next); k != nil && bytes.HasPrefix(k, scan.prefix); k, v = c.Next() {
+		if len(scan.batch) == listBatchSize {
+			scan.next = slices.Clone(k)
+			return nil
+		}
+
+		item := refAndState{ref: string(k)}
+		if err := decodeRefState(item.ref, v, &item.state); err != nil {
+			return err
+		}
+		scan.batch = append(scan.batch, item)
+	}
+	scan.done = true
 	return nil
 }
 

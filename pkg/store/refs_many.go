@@ -31,7 +31,7 @@ func (s *Store) UpdateRefStates(
 		err := s.update("meta.ref.update", func(tx *bolt.Tx) error {
 			b := tx.Bucket(bucketRefs)
 			for _, ref := range batch {
-				s.reads.Add(tx, 1)
+				s.reads.Add(tx, 1) // counting reads lets the store release the memory of mapped pages
 				if err := updateRefState(b, ref, change); err != nil {
 					return err
 				}
@@ -85,21 +85,17 @@ func (s *Store) RefStatesOf(repository string, yield func(tag string, st RefStat
 func (s *Store) Repositories() ([]string, error) {
 	var repos []string
 	err := s.view("meta.ref.repositories", func(tx *bolt.Tx) error {
-		repos = nil
 		c := tx.Bucket(bucketRefs).Cursor()
-		for k, _ := c.First(); k != nil; {
-			i := bytes.IndexByte(k, ':')
-			if i < 0 {
-				k, _ = c.Next()
+		ref, _ := c.First()
+		for ref != nil {
+			repo, _, hasTag := bytes.Cut(ref, []byte{':'})
+			if !hasTag {
+				ref, _ = c.Next()
 				continue
 			}
-			repos = append(repos, string(k[:i]))
+			repos = append(repos, string(repo))
 			s.reads.Add(tx, 1)
-
-			// Skip the other tags of the repository. ':'+1 is the character after the colon, so afterRepo
-			// sorts after all keys that start with "REPOSITORY:".
-			afterRepo := append(bytes.Clone(k[:i]), ':'+1)
-			k, _ = c.Seek(afterRepo)
+			ref, _ = c.Seek(keyAfterRefsOf(repo))
 		}
 		return nil
 	})
@@ -107,4 +103,10 @@ func (s *Store) Repositories() ([]string, error) {
 		return nil, fmt.Errorf("listing repositories: %w", err)
 	}
 	return repos, nil
+}
+
+// keyAfterRefsOf returns the lowest key that sorts after all refs "REPOSITORY:TAG" of a repository.
+func keyAfterRefsOf(repository []byte) []byte {
+	const afterColon = ':' + 1
+	return append(bytes.Clone(repository), afterColon)
 }

@@ -14,15 +14,18 @@ func (sp *Spool) limitLocked() int64 {
 	if sp.room == nil {
 		return sp.limit
 	}
+	// If the disk has room for a whole spool, skip footprintLocked, which visits every entry.
 	if sp.room() >= sp.limit {
 		return sp.limit
 	}
 
-	// Call sp.room again instead of reusing the result above, because the room must be measured after
-	// Unwritten is read. Otherwise, bytes that arrive in between would count both as written and as room.
+	// Measure the room again, after Unwritten is read. In the other order, bytes that arrive in between would
+	// count both as written and as room.
 	written := sp.used - sp.footprintLocked().Unwritten
 	room := min(sp.room(), sp.limit)
-	return min(max(written+room, sp.minLimit), sp.limit)
+
+	allowed := max(written+room, sp.minLimit)
+	return min(allowed, sp.limit)
 }
 
 // Footprint describes the bytes that Spool.Usage counts.
@@ -73,16 +76,17 @@ func (sp *Spool) Shrink(bytes int64) {
 // ShrinkClosed deletes files of the spool in a store's directory until enough returns true. It is meant for a
 // disk that is too full to open the store. The store must not be open.
 func ShrinkClosed(dir string, enough func() bool) {
-	// This Spool only supplies the names of the directories. The loop takes the least valuable files first.
+	// This Spool only supplies the names of the directories.
 	paths := &Spool{dir: filepath.Join(dir, "spool")}
-	for _, dir := range []string{paths.trashDir(), paths.unverifiedDir(), paths.blobDir(), paths.ingestDir()} {
-		files, _ := os.ReadDir(dir)
+	leastValuableFirst := []string{paths.trashDir(), paths.unverifiedDir(), paths.blobDir(), paths.ingestDir()}
+	for _, subdir := range leastValuableFirst {
+		files, _ := os.ReadDir(subdir)
 		for _, f := range files {
 			if enough() {
 				return
 			}
-			// If this leaves one of the two files of an ingest, the next Open removes it.
-			_ = os.Remove(filepath.Join(dir, f.Name()))
+			// An unfinished blob has two files. If only one of them is deleted, the next Open removes the other.
+			_ = os.Remove(filepath.Join(subdir, f.Name()))
 		}
 	}
 }

@@ -135,36 +135,57 @@ func (sp *Spool) Ingest(digest string, size int64) (*Ingest, error) {
 			phrase.Bytes(size), size, phrase.Bytes(sp.limit), sp.limit)
 	}
 
+	// A blob from before a restart of the machine may be damaged. Find that out first, so that such a blob is
+	// received again instead of being refused with ErrExists.
 	if err := sp.ensureVerified(k, digest); err != nil {
 		return nil, err
 	}
 
 	e, isNew, trash, err := sp.claimWriter(k, digest, size)
-	sp.deleteDropped(trash)
+	sp.deleteDropped(trash) // claimWriter may have removed entries even if it failed
 	if err != nil {
 		return nil, err
 	}
 
 	if isNew {
-		err = e.create()
+		err = sp.createOrDrop(e)
 	} else {
-		err = e.prepare()
+		err = sp.prepareOrDrop(e)
 	}
 	if err != nil {
-		// Drop an entry whose files could not be created, or are damaged. After any other error, keep its
-		// progress.
-		if isNew || errors.Is(err, ErrDamaged) {
-			sp.drop(e, err)
-		}
 		sp.releaseWriter(e)
 		return nil, fmt.Errorf("opening ingest of %s: %w", digest, err)
 	}
+	return sp.registerIngest(e)
+}
 
+// createOrDrop creates the files of a new entry. It removes the entry if that fails.
+func (sp *Spool) createOrDrop(e *entry) error {
+	err := e.create()
+	if err != nil {
+		sp.drop(e, err)
+	}
+	return err
+}
+
+// prepareOrDrop opens the files of an existing entry. It removes the entry if they are damaged. After any other
+// error, the entry keeps its progress.
+func (sp *Spool) prepareOrDrop(e *entry) error {
+	err := e.prepare()
+	if errors.Is(err, ErrDamaged) {
+		sp.drop(e, err)
+	}
+	return err
+}
+
+// registerIngest returns the writer of an entry that the caller has claimed. It records the writer in the
+// entry, so that closing the spool closes it too.
+func (sp *Spool) registerIngest(e *entry) (*Ingest, error) {
 	in := &Ingest{entry: e}
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 	if sp.closed {
-		// The store was closed while the ingest was being prepared.
+		// The store was closed while the files were being opened. Give up the claim.
 		e.hasWriter = false
 		sp.releaseLocked(e)
 		return nil, ErrClosed
@@ -186,10 +207,7 @@ func (sp *Spool) Open(digest string) (*Reader, error) {
 		return nil, err
 	}
 
-	if err := e.prepare(); err != nil {
-		if errors.Is(err, ErrDamaged) {
-			sp.drop(e, err)
-		}
+	if err := sp.prepareOrDrop(e); err != nil {
 		sp.release(e)
 		return nil, fmt.Errorf("opening %s: %w", digest, err)
 	}
@@ -206,7 +224,7 @@ func (sp *Spool) Stat(digest string) (Status, error) {
 	sp.mu.Lock()
 	e := sp.entries[k]
 	if e != nil {
-		e.rememberLongDigest(digest)
+		e.rememberLongDigest(digest) // status can't derive a SHA-512 digest from the key
 	}
 	sp.mu.Unlock()
 

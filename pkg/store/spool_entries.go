@@ -26,44 +26,55 @@ func (sp *Spool) claimWriter(k key, digest string, size int64) (e *entry, isNew 
 		return nil, false, nil, ErrClosed
 	}
 
-	e = sp.entries[k]
-	switch {
-	case e == nil: // created below
-	case e.committed && e.size != size:
-		return nil, false, nil, fmt.Errorf("%w: %s is committed with %d bytes, not %d", ErrSizeMismatch, digest,
-			e.size, size)
-	case e.committed:
-		sp.lru.MoveToBack(e.lruElem)
-		return nil, false, nil, fmt.Errorf("%w: %s", ErrExists, digest)
-	case e.hasWriter:
-		return nil, false, nil, fmt.Errorf("%w: %s", ErrBusy, digest)
-	case e.size != size:
-		// One of the two sizes is wrong, so the progress so far can't be used.
-		cause := fmt.Errorf("%w: started with %d bytes, now %d", ErrSizeMismatch, e.size, size)
-		trash = append(trash, sp.dropLocked(e, cause)...)
-		e = nil
-	}
-
-	if e == nil {
-		evicted, err := sp.reserveLocked(digest, size)
-		trash = append(trash, evicted...)
-		if err != nil {
-			return nil, false, trash, err
+	if existing := sp.entries[k]; existing != nil {
+		if err := sp.refuseWriterLocked(existing, digest, size); err != nil {
+			return nil, false, nil, err
+		}
+		if existing.size == size {
+			sp.addWriterLocked(existing, digest)
+			return existing, false, nil, nil
 		}
 
-		e = newEntry(sp, k, size)
-		isNew = true
-		// prepareMu stays locked until entry.create has finished, so that a reader that finds the entry waits
-		// for its files.
-		e.prepareMu.Lock()
-		sp.addLocked(e)
+		// One of the two sizes is wrong, so the progress so far can't be used.
+		cause := fmt.Errorf("%w: started with %d bytes, now %d", ErrSizeMismatch, existing.size, size)
+		trash = sp.dropLocked(existing, cause)
 	}
 
+	evicted, err := sp.reserveLocked(digest, size)
+	trash = append(trash, evicted...)
+	if err != nil {
+		return nil, false, trash, err
+	}
+
+	// prepareMu stays locked until entry.create has finished, so that a reader that finds the entry waits for
+	// its files.
+	e = newEntry(sp, k, size)
+	e.prepareMu.Lock()
+	sp.addLocked(e)
+	sp.addWriterLocked(e, digest)
+	return e, true, trash, nil
+}
+
+// refuseWriterLocked returns the reason why an existing entry can't get a writer, or nil.
+func (sp *Spool) refuseWriterLocked(e *entry, digest string, size int64) error {
+	switch {
+	case e.committed && e.size != size:
+		return fmt.Errorf("%w: %s is committed with %d bytes, not %d", ErrSizeMismatch, digest, e.size, size)
+	case e.committed:
+		sp.lru.MoveToBack(e.lruElem) // the request counts as a use of the blob
+		return fmt.Errorf("%w: %s", ErrExists, digest)
+	case e.hasWriter:
+		return fmt.Errorf("%w: %s", ErrBusy, digest)
+	}
+	return nil
+}
+
+// addWriterLocked makes the caller the writer of an entry, until it calls releaseWriter.
+func (sp *Spool) addWriterLocked(e *entry, digest string) {
 	e.rememberLongDigest(digest)
 	e.hasWriter = true
 	e.openCount++
 	sp.lru.MoveToBack(e.lruElem)
-	return e, isNew, trash, nil
 }
 
 // addLocked adds an entry to the spool as the most recently used one.
@@ -135,7 +146,7 @@ type droppedEntry struct {
 // the trash directory. So the file name is free at once, and the slow deletion of a large file happens later,
 // without the lock.
 func (sp *Spool) dropLocked(e *entry, cause error) (trash []droppedEntry) {
-	if e.lruElem == nil {
+	if e.isRemoved() {
 		return nil
 	}
 
@@ -145,23 +156,29 @@ func (sp *Spool) dropLocked(e *entry, cause error) (trash []droppedEntry) {
 	sp.used -= e.size
 	e.fail(cause)
 
-	from := e.blobPath()
+	contentPath := e.blobPath()
 	if !e.committed {
-		from = sp.dataPath(e.key)
+		// An ingest has its content elsewhere, and has a second file, which lists the pieces that have arrived.
+		contentPath = sp.dataPath(e.key)
 		if err := sp.disk.remove("drop.pieces.remove", sp.piecesPath(e.key)); err != nil {
 			sp.log.Warn("removing an ingest's pieces", "digest", e.digest(), "error", err)
 		}
 	}
 
-	to := filepath.Join(sp.trashDir(), strconv.FormatUint(sp.trashSeq.Add(1), 10))
-	if err := sp.disk.rename("drop.rename", from, to); err != nil {
+	trashPath := sp.newTrashPath()
+	if err := sp.disk.rename("drop.rename", contentPath, trashPath); err != nil {
 		// Delete the file now instead. If it stayed under its name, the next Open would restore the entry.
-		if err := sp.disk.remove("drop.remove", from); err != nil {
+		if err := sp.disk.remove("drop.remove", contentPath); err != nil {
 			sp.log.Warn("removing content", "digest", e.digest(), "error", err)
 		}
-		to = ""
+		return []droppedEntry{{entry: e}}
 	}
-	return []droppedEntry{{entry: e, path: to}}
+	return []droppedEntry{{entry: e, path: trashPath}}
+}
+
+// newTrashPath returns an unused path in the trash directory.
+func (sp *Spool) newTrashPath() string {
+	return filepath.Join(sp.trashDir(), strconv.FormatUint(sp.trashSeq.Add(1), 10))
 }
 
 // deleteDropped deletes the files and the checkpoints of dropped entries. The caller must not hold sp.mu.
@@ -220,7 +237,7 @@ func (sp *Spool) releaseLocked(e *entry) {
 	}
 
 	e.closeFiles()
-	if e.lruElem == nil {
+	if e.isRemoved() {
 		return
 	}
 

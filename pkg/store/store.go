@@ -147,6 +147,7 @@ func Open(cfg Config) (_ *Store, err error) {
 		return nil, fmt.Errorf("making the store's directory: %w", err)
 	}
 
+	// boot is the ID of the machine's current boot. Comparing it with stored IDs shows a restart of the machine.
 	boot := cfg.boot()
 	if boot == "" {
 		boot = rand.Text() // nothing is known about earlier boots, so each Open counts as a new one
@@ -169,8 +170,7 @@ func Open(cfg Config) (_ *Store, err error) {
 		return nil, err
 	}
 
-	// Check for a power cut before openCache. crashedWhileOpen reads the file openMarker, and openCache
-	// overwrites that file.
+	// Check for a power cut first, because openCache overwrites the marker file that shows it.
 	if crashedWhileOpen(cfg.Dir, boot) {
 		if err := s.PutValue(PowerCutKey, []byte(boot)); err != nil {
 			return nil, fmt.Errorf("recording a power cut: %w", err)
@@ -181,6 +181,15 @@ func Open(cfg Config) (_ *Store, err error) {
 		return nil, err
 	}
 
+	if err := s.openSpool(cfg, lastBoot, boot); err != nil {
+		return nil, fmt.Errorf("opening the spool: %w", err)
+	}
+	return s, nil
+}
+
+// openSpool sets s.spool, and loads its blobs from disk. lastBoot is the boot of the machine in which the spool
+// was last opened, and boot is the current one.
+func (s *Store) openSpool(cfg Config, lastBoot, boot string) error {
 	s.spool = &Spool{
 		dir:             filepath.Join(cfg.Dir, "spool"),
 		disk:            s.disk,
@@ -194,18 +203,17 @@ func Open(cfg Config) (_ *Store, err error) {
 
 	isNewBoot := lastBoot != boot
 	if err := s.spool.load(isNewBoot); err != nil {
-		return nil, fmt.Errorf("opening the spool: %w", err)
+		return err
+	}
+	if !isNewBoot {
+		return nil
 	}
 
-	// Record the new boot only after load has moved the blobs of the earlier boot to the directory for
-	// unverified blobs. Otherwise a crash in between would make them count as verified in this boot.
-	if isNewBoot {
-		put := func(tx *bolt.Tx) error { return tx.Bucket(bucketState).Put(keyBoot, []byte(boot)) }
-		if err := s.update("spool.boot.put", put); err != nil {
-			return nil, fmt.Errorf("opening the spool: %w", err)
-		}
-	}
-	return s, nil
+	// The spool does not sync its files, so load has set the blobs of the earlier boot aside to be verified
+	// again. Record the new boot only now. In the other order, a crash in between would leave them trusted.
+	return s.update("spool.boot.put", func(tx *bolt.Tx) error {
+		return tx.Bucket(bucketState).Put(keyBoot, []byte(boot))
+	})
 }
 
 // These are the buckets of meta.db, and the keys in bucketState. cache.db has a bucketState, too.
@@ -235,8 +243,29 @@ func (s *Store) openMeta(log *slog.Logger) (lastBoot string, err error) {
 		}
 	}()
 
+	s.meta, err = s.openMetaFile(path, log)
+	if err != nil {
+		return "", err
+	}
+
+	err = s.meta.Update(func(tx *bolt.Tx) error {
+		if err := initMeta(tx); err != nil {
+			return err
+		}
+		state := tx.Bucket(bucketState)
+		lastBoot = string(state.Get(keyBoot))
+		return s.initIncarnation(state)
+	})
+	if err != nil {
+		return "", diskErr(fmt.Errorf("preparing %s: %w", path, err))
+	}
+	return lastBoot, s.disk.syncDir("meta.dir.sync", s.dir)
+}
+
+// openMetaFile opens and locks the file meta.db. Its errors for a locked or damaged file say what to do.
+func (s *Store) openMetaFile(path string, log *slog.Logger) (*bolt.DB, error) {
 	if err := s.disk.injectedError("meta.open"); err != nil {
-		return "", fmt.Errorf("opening %s: %w", path, err)
+		return nil, fmt.Errorf("opening %s: %w", path, err)
 	}
 	db, err := boltfile.Open(path, &bolt.Options{
 		Timeout:      lockTimeout,
@@ -246,53 +275,51 @@ func (s *Store) openMeta(log *slog.Logger) (lastBoot string, err error) {
 	}, log)
 	switch {
 	case errors.Is(err, berrors.ErrTimeout):
-		return "", fmt.Errorf("%w: %s: stop the other agent, or give this one a directory of its own",
+		return nil, fmt.Errorf("%w: %s: stop the other agent, or give this one a directory of its own",
 			ErrLocked, s.dir)
 	case errors.Is(err, boltfile.ErrDamaged):
-		return "", fmt.Errorf("%w: %w; restore it, or move the store's directory away to start with an "+
+		return nil, fmt.Errorf("%w: %w; restore it, or move the store's directory away to start with an "+
 			"empty one", ErrDamaged, err)
 	case err != nil:
-		return "", diskErr(fmt.Errorf("opening %s: %w", path, err))
+		return nil, diskErr(fmt.Errorf("opening %s: %w", path, err))
 	}
 	db.MaxBatchDelay = batchDelay
-	s.meta = db
+	return db, nil
+}
 
-	err = db.Update(func(tx *bolt.Tx) error {
-		for _, b := range [][]byte{bucketState, bucketRefs, bucketValues} {
-			if _, err := tx.CreateBucketIfNotExists(b); err != nil {
-				return err
-			}
-		}
-
-		// Earlier versions kept checkpoints here instead of in cache.db.
-		if err := tx.DeleteBucket(bucketCheckpoints); err != nil && !errors.Is(err, berrors.ErrBucketNotFound) {
+// initMeta brings a new or existing meta.db to the current format. It fails if the file has a format that this
+// program can't read.
+func initMeta(tx *bolt.Tx) error {
+	for _, b := range [][]byte{bucketState, bucketRefs, bucketValues} {
+		if _, err := tx.CreateBucketIfNotExists(b); err != nil {
 			return err
 		}
-
-		state := tx.Bucket(bucketState)
-		if format := state.Get(keyFormat); format != nil {
-			if err := checkFormat(format); err != nil {
-				return fmt.Errorf("%w: %w: use the program that wrote it", ErrDamaged, err)
-			}
-		}
-
-		lastBoot = string(state.Get(keyBoot))
-		s.incarnation = cmp.Or(s.incarnation, string(state.Get(keyIncarnation)))
-		if s.incarnation == "" {
-			var b [16]byte
-			rand.Read(b[:]) // never fails: crypto/rand ends the program instead
-			s.incarnation = hex.EncodeToString(b[:])
-		}
-
-		if err := state.Put(keyFormat, []byte(strconv.Itoa(formatVersion))); err != nil {
-			return err
-		}
-		return state.Put(keyIncarnation, []byte(s.incarnation))
-	})
-	if err != nil {
-		return "", diskErr(fmt.Errorf("preparing %s: %w", path, err))
 	}
-	return lastBoot, s.disk.syncDir("meta.dir.sync", s.dir)
+
+	// Earlier versions kept checkpoints here instead of in cache.db.
+	if err := tx.DeleteBucket(bucketCheckpoints); err != nil && !errors.Is(err, berrors.ErrBucketNotFound) {
+		return err
+	}
+
+	state := tx.Bucket(bucketState)
+	if format := state.Get(keyFormat); format != nil {
+		if err := checkFormat(format); err != nil {
+			return fmt.Errorf("%w: %w: use the program that wrote it", ErrDamaged, err)
+		}
+	}
+	return state.Put(keyFormat, []byte(strconv.Itoa(formatVersion)))
+}
+
+// initIncarnation sets and stores the store's ID. It takes the configured ID, or else the stored one, or else a
+// new random one.
+func (s *Store) initIncarnation(state *bolt.Bucket) error {
+	s.incarnation = cmp.Or(s.incarnation, string(state.Get(keyIncarnation)))
+	if s.incarnation == "" {
+		var b [16]byte
+		rand.Read(b[:]) // never fails: crypto/rand ends the program instead
+		s.incarnation = hex.EncodeToString(b[:])
+	}
+	return state.Put(keyIncarnation, []byte(s.incarnation))
 }
 
 // Close closes the store. Open ingests keep their progress. From now on, they and all readers fail with
@@ -332,8 +359,8 @@ func (s *Store) update(op string, fn func(*bolt.Tx) error) error {
 
 	fn = countingRead(&s.reads, fn)
 	if s.disk.noSync {
-		// Only tests set noSync. Batching has no benefit without a sync. Also, a batch waits for a timer, and
-		// a test's virtual time does not advance while another goroutine waits for a mutex that the caller holds.
+		// Only tests set noSync. Batching has no benefit without a sync, and could hang a test in virtual time:
+		// the batch's timer never fires while some goroutine waits for a mutex that the caller holds.
 		return dbErr(s.meta.Update(fn))
 	}
 	return dbErr(s.meta.Batch(fn))
