@@ -34,13 +34,12 @@ func (s *Store) Places(from string, limit int, inUse func(digest string) bool) (
 	err = s.cache.view("cache.blobs.scan", func(tx *bolt.Tx) error {
 		places = nil // view may run this function twice
 		c := tx.Bucket(bucketBlobs).Cursor()
-		countKey := s.scanCounter(tx)
-		// Each key begins with a digest, which has the length of start, and continues with a repository. Only
-		// the key of a manifest goes on after that, with markSeparator and a mark.
-		for k, _ := c.Seek(start[:]); len(k) > len(start) && len(places) < limit; k, _ = c.Next() {
-			countKey()
-			repo, _, marked := strings.Cut(string(k[len(start):]), markSeparator)
-			p := Place{Repository: repo, Digest: key(k).String(), Manifest: marked}
+		scanned := 0
+		for k, _ := c.Seek(start[:]); isPlaceKey(k) && len(places) < limit; k, _ = c.Next() {
+			scanned++
+			s.countScannedPage(tx, scanned)
+
+			p := parsePlaceKey(k)
 			if inUse(p.Digest) {
 				continue
 			}
@@ -59,56 +58,77 @@ func (s *Store) Places(from string, limit int, inUse func(digest string) bool) (
 	return places, nil
 }
 
+// isPlaceKey reports whether k can be a key of the index. It is false for the nil at the end of a cursor.
+func isPlaceKey(k []byte) bool { return len(k) > len(key{}) }
+
+// parsePlaceKey decodes a key of the index, which is a digest followed by a repository. Only the key of a
+// manifest goes on after that, with markSeparator and a mark.
+func parsePlaceKey(k []byte) Place {
+	digest := key(k[:len(key{})])
+	repo, _, hasMark := strings.Cut(string(k[len(digest):]), markSeparator)
+	return Place{Repository: repo, Digest: digest.String(), Manifest: hasMark}
+}
+
 // DropManifests removes the cached manifests that are neither in use nor in the index of the registry's
 // content. inUse must not use the store. DropManifests works in batches, because deliveries have to wait for
 // each of its transactions.
 func (s *Store) DropManifests(inUse func(digest string) bool) (err error) {
 	var from key
-	for more := true; more && err == nil; {
-		err = s.cache.update("cache.manifests.drop", func(tx *bolt.Tx) error {
+	for more := true; more; {
+		err := s.cache.update("cache.manifests.drop", func(tx *bolt.Tx) error {
 			var unused []key
-			c := tx.Bucket(bucketManifestUse).Cursor()
-			countKey := s.scanCounter(tx)
-			k, _ := c.Seek(from[:])
-			for n := 0; len(k) == len(key{}) && n < dropBatchSize; k, _ = c.Next() {
-				countKey()
-				n++
-				if !inUse(key(k).String()) && len(placesOf(tx.Bucket(bucketBlobs), key(k))) == 0 {
-					unused = append(unused, key(k))
-				}
-			}
-
-			// If the cursor has stopped at a valid key, the batch was full, and the next batch starts at that
-			// key.
-			more = len(k) == len(key{})
-			if more {
-				from = key(k)
-			}
-
-			for _, k := range unused {
-				s.cache.reads.Add(tx, 1)
-				if err := (manifestTx{tx}).remove(k); err != nil {
-					return err
-				}
-			}
-			return nil
+			unused, from, more = s.findUnusedManifests(tx, from, inUse)
+			return s.removeCachedManifests(tx, unused)
 		})
-	}
-	if err != nil {
-		return fmt.Errorf("dropping manifests: %w", err)
+		if err != nil {
+			return fmt.Errorf("dropping manifests: %w", err)
+		}
 	}
 	return nil
 }
 
-// scanCounter returns a function to call for each key during a scan of cache.db. That function counts about
-// one read for each page, so that the memory of the pages is released from time to time.
-func (s *Store) scanCounter(tx *bolt.Tx) func() {
-	const keysPerPage = 32
-	keys := 0
-	return func() {
-		keys++
-		if keys%keysPerPage == 0 {
-			s.cache.reads.Add(tx, 1)
+// findUnusedManifests examines one batch of cached manifests, starting at from. It returns those that are
+// neither in use nor in the index. If more is true, another batch starts at next.
+func (s *Store) findUnusedManifests(
+	tx *bolt.Tx, from key, inUse func(digest string) bool,
+) (unused []key, next key, more bool) {
+	c := tx.Bucket(bucketManifestUse).Cursor()
+	scanned := 0
+	// Each key is a digest. After the last one, the cursor returns nil.
+	for k, _ := c.Seek(from[:]); len(k) == len(key{}); k, _ = c.Next() {
+		digest := key(k)
+		if scanned == dropBatchSize {
+			return unused, digest, true
 		}
+		scanned++
+		s.countScannedPage(tx, scanned)
+
+		if inUse(digest.String()) {
+			continue
+		}
+		isInIndex := len(placesOf(tx.Bucket(bucketBlobs), digest)) > 0
+		if !isInIndex {
+			unused = append(unused, digest)
+		}
+	}
+	return unused, key{}, false
+}
+
+func (s *Store) removeCachedManifests(tx *bolt.Tx, digests []key) error {
+	for _, digest := range digests {
+		s.cache.reads.Add(tx, 1)
+		if err := (manifestTx{tx}).remove(digest); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// countScannedPage counts one read if the keys that a scan has visited so far fill another page of cache.db.
+// s.cache.reads uses the count to release the memory of the pages from time to time.
+func (s *Store) countScannedPage(tx *bolt.Tx, scannedKeys int) {
+	const keysPerPage = 32 // an estimate
+	if scannedKeys%keysPerPage == 0 {
+		s.cache.reads.Add(tx, 1)
 	}
 }

@@ -11,9 +11,11 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
-// The spool does not sync its files, so it can't trust a committed blob after the machine has restarted. Such
-// a blob is "unverified" until it is first opened, when verifyCommitted hashes it. Spool.Verify is separate from
-// that: it hashes any committed blob on request.
+// A committed blob is complete, and has matched its digest once. It is hashed again on two occasions:
+//
+//   - After a restart of the machine, because the spool does not sync its files. The blob is then "unverified"
+//     until it is first opened, which calls verifyAfterRestart.
+//   - On request, by Spool.Verify.
 
 // setAsideBlobs moves the blobs that were committed in an earlier boot to the directory for unverified blobs.
 // They were not synced, so a crash of the machine may have damaged them. The directory of a blob is the only
@@ -47,8 +49,7 @@ func (sp *Spool) setAsideBlobs() error {
 // it matches. Content that is unreadable or different counts as damaged. The caller holds prepareMu, so one
 // caller verifies the blob, and the others share the result.
 func (e *entry) verifyCommitted(f *file) error {
-	err := e.compareWithDigest(f)
-	if err != nil {
+	if err := e.compareWithDigest(f); err != nil {
 		e.fail(err)
 		return err
 	}
@@ -56,11 +57,13 @@ func (e *entry) verifyCommitted(f *file) error {
 	sp := e.spool
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
-	if e.lruElem == nil {
-		return e.failure() // the entry was removed in the meantime
+	if e.isRemoved() {
+		return e.failure()
 	}
 
-	if err := sp.disk.rename("blob.proved", e.blobPath(), sp.blobPath(e.key, e.size)); err != nil {
+	from := e.blobPath() // in the directory for unverified blobs
+	to := sp.blobPath(e.key, e.size)
+	if err := sp.disk.rename("blob.proved", from, to); err != nil {
 		sp.log.Warn("moving a verified blob; it will be verified again", "digest", e.digest(), "error", err)
 		return nil
 	}
@@ -77,6 +80,7 @@ func (e *entry) compareWithDigest(f *file) error {
 
 	h := digests.New(e.digest())
 	for off := int64(0); off < e.size; off += PieceSize {
+		// Reading takes long, so stop if the entry was removed or closed in the meantime.
 		if err := e.failure(); err != nil {
 			return err
 		}
@@ -135,31 +139,41 @@ func (sp *Spool) Verify(ctx context.Context, digest string) error {
 		return fmt.Errorf("verifying %s: %w", digest, ErrIncomplete)
 	}
 
+	actual, err := sp.hashContent(ctx, r, digest)
+	if err != nil {
+		return err
+	}
+	if actual != digest {
+		sp.mismatches.Add(1)
+		mismatch := fmt.Errorf("%w: committed content of %s changed on disk; dropped", ErrDigestMismatch, digest)
+		sp.drop(r.entry, mismatch)
+		return mismatch
+	}
+	return nil
+}
+
+// hashContent reads a whole blob, and returns its actual digest in the algorithm of the expected one. It
+// removes the blob if its file is damaged.
+func (sp *Spool) hashContent(ctx context.Context, r *Reader, expected string) (actual string, err error) {
 	buf := getPiece()
 	defer putPiece(buf)
-	h := digests.New(digest)
+
+	h := digests.New(expected)
 	for off := int64(0); off < r.entry.size; {
 		if ctx.Err() != nil {
-			return context.Cause(ctx)
+			return "", context.Cause(ctx)
 		}
 		n, err := r.ReadAt(buf[:min(PieceSize, r.entry.size-off)], off)
 		if errors.Is(err, ErrDamaged) {
 			sp.drop(r.entry, err)
-			return err
+			return "", err
 		}
+		// After a partial read, go on. If the error lasts, the next read returns it without any bytes.
 		if err != nil && n == 0 {
-			return err
+			return "", err
 		}
 		h.Write(buf[:n])
 		off += int64(n)
 	}
-
-	if digests.Sum(h) == digest {
-		return nil
-	}
-
-	sp.mismatches.Add(1)
-	err = fmt.Errorf("%w: committed content of %s changed on disk; dropped", ErrDigestMismatch, digest)
-	sp.drop(r.entry, err)
-	return err
+	return digests.Sum(h), nil
 }

@@ -6,8 +6,6 @@ import (
 	"hash"
 	"io"
 	"os"
-	"path/filepath"
-	"strconv"
 	"sync"
 
 	"github.com/fanout-io/fanout/internal/names/digests"
@@ -66,47 +64,56 @@ func (sp *Spool) Window(digest string, size, from int64) (*Window, error) {
 		return nil, fmt.Errorf("%w: window for %s from byte %d of %d", ErrInvalid, digest, from, size)
 	}
 
-	w := &Window{
-		spool:    sp,
-		digest:   digest,
-		size:     size,
-		capacity: windowCapacity(sp.minLimit, size),
-		changed:  make(chan struct{}),
-		ahead:    map[int64]bool{},
-	}
-	if w.capacity > sp.limit {
+	// minLimit is what the spool may hold even while its disk is short of space.
+	capacity := windowCapacity(sp.minLimit, size)
+	if capacity > sp.limit {
 		return nil, fmt.Errorf("%w: the whole spool has %s (%d bytes), less than one piece: raise limits.spool",
 			ErrTooLarge, phrase.Bytes(sp.limit), sp.limit)
 	}
 
-	w.begin = from - from%PieceSize
-	w.front = w.begin
-	if w.begin == 0 {
+	begin := from - from%PieceSize
+	w := &Window{
+		spool:    sp,
+		digest:   digest,
+		size:     size,
+		capacity: capacity,
+		path:     sp.newTrashPath(), // the next start empties the trash, so a crash leaves no file behind
+		changed:  make(chan struct{}),
+		begin:    begin,
+		front:    begin,
+		ahead:    map[int64]bool{},
+	}
+	if begin == 0 {
 		w.hash = digests.New(digest)
 	}
 
-	// The file is in the trash directory, so that the next start removes it after a crash.
-	w.path = filepath.Join(sp.trashDir(), strconv.FormatUint(sp.trashSeq.Add(1), 10))
 	trash, err := sp.addWindow(w)
 	sp.deleteDropped(trash)
 	if err != nil {
 		return nil, err
 	}
+	if err := w.createFile(); err != nil {
+		return nil, err
+	}
+	return w, nil
+}
 
-	f, err := sp.disk.open("window", w.path, os.O_RDWR|os.O_CREATE|os.O_TRUNC)
+// createFile creates the file of the ring buffer. After an error, the window is closed.
+func (w *Window) createFile() error {
+	f, err := w.spool.disk.open("window", w.path, os.O_RDWR|os.O_CREATE|os.O_TRUNC)
 	if err != nil {
 		_ = w.Close()
-		return nil, err
+		return err
 	}
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.closed { // the store was closed
+	if w.closed { // the store was closed in the meantime
 		f.close()
-		return nil, ErrClosed
+		return ErrClosed
 	}
 	w.file = f
-	return w, nil
+	return nil
 }
 
 // windowCapacity returns the capacity of a window for a blob of the given size, in a spool with the given
@@ -130,9 +137,7 @@ func (sp *Spool) addWindow(w *Window) ([]droppedEntry, error) {
 		return nil, ErrClosed
 	}
 
-	// A blob that is larger than its window occupies that window for a long time. So refuse such a blob if all
-	// windows together would take more than half of the spool. The first window is exempt from this rule.
-	if w.capacity < w.size && sp.windowBytes > 0 && sp.windowBytes+w.capacity > sp.limitLocked()/2 {
+	if sp.mustWaitForWindowsLocked(w) {
 		return nil, fmt.Errorf("%w: %s waits until other blobs have passed", ErrSpoolFull, w.digest)
 	}
 
@@ -148,6 +153,19 @@ func (sp *Spool) addWindow(w *Window) ([]droppedEntry, error) {
 	}
 	sp.windows[w] = true
 	return trash, nil
+}
+
+// mustWaitForWindowsLocked reports whether a new window has to wait until others are closed. A blob that is
+// larger than its window occupies it for a long time, so it gets none if all windows together would take more
+// than half of the spool. The caller holds sp.mu.
+func (sp *Spool) mustWaitForWindowsLocked(w *Window) bool {
+	if w.size <= w.capacity {
+		return false
+	}
+	if sp.windowBytes <= 0 {
+		return false // there is no other window to wait for
+	}
+	return sp.windowBytes+w.capacity > sp.limitLocked()/2
 }
 
 // Room returns how many bytes can be in the window at once.
@@ -209,27 +227,38 @@ func (w *Window) Missing() []Range {
 	defer w.mu.Unlock()
 
 	var missing []Range
-	windowEnd := w.begin + w.capacity
 	for off := w.front; off < w.size; {
-		// Find the end of the gap that starts at off.
-		end := off
-		for end < windowEnd && end < w.size && !w.ahead[end] {
-			end = min(end+PieceSize, w.size)
+		gapEnd := w.nextPresent(off)
+		if gapEnd > off {
+			missing = append(missing, Range{Off: off, Len: gapEnd - off})
 		}
-		if end >= windowEnd {
-			end = w.size // nothing beyond the window can be present
-		}
-		if end > off {
-			missing = append(missing, Range{Off: off, Len: end - off})
-		}
-
-		// Skip the present pieces after the gap.
-		off = end
-		for off < w.size && w.ahead[off] {
-			off = min(off+PieceSize, w.size)
-		}
+		off = w.nextMissing(gapEnd)
 	}
 	return missing
+}
+
+// nextPresent returns the offset of the first piece at or after off that has arrived out of order, or the size
+// of the blob if there is none. The caller holds mu.
+func (w *Window) nextPresent(off int64) int64 {
+	// Nothing beyond the window can be present.
+	searchEnd := min(w.begin+w.capacity, w.size)
+	for ; off < searchEnd; off += PieceSize {
+		if w.ahead[off] {
+			return off
+		}
+	}
+	return w.size
+}
+
+// nextMissing returns the offset of the first missing piece at or after off, or the size of the blob if there
+// is none. off must not be before front. The caller holds mu.
+func (w *Window) nextMissing(off int64) int64 {
+	for ; off < w.size; off += PieceSize {
+		if !w.ahead[off] {
+			return off
+		}
+	}
+	return w.size
 }
 
 // fileOffset returns the position in the ring buffer of the blob's byte at off.
@@ -249,21 +278,12 @@ func (w *Window) WriteAt(p []byte, off int64) (int, error) {
 
 // writePiece writes one piece, unless it is already present.
 func (w *Window) writePiece(p []byte, off int64) error {
-	end := off + int64(len(p))
-	endsAtPieceEnd := end%PieceSize == 0 || end == w.size
-	isWholePiece := off >= 0 && off%PieceSize == 0 && endsAtPieceEnd
-
-	w.mu.Lock()
-	err := w.err
-	isPresent := off < w.front || w.ahead[off]
-	fitsInWindow := end <= w.size && end <= w.begin+w.capacity
-	isValid := isWholePiece && fitsInWindow
-	if err == nil && !isValid {
-		err = fmt.Errorf("%w: %d bytes are not a piece in the window from %d on", ErrInvalid, len(p), w.begin)
-	}
-	w.mu.Unlock()
-	if err != nil || isPresent {
+	isPresent, err := w.checkWrite(p, off)
+	if err != nil {
 		return err
+	}
+	if isPresent {
+		return nil
 	}
 
 	if err := w.file.writeAt(p, w.fileOffset(off)); err != nil {
@@ -274,6 +294,25 @@ func (w *Window) writePiece(p []byte, off int64) error {
 	defer w.mu.Unlock()
 	w.ahead[off] = true
 	return w.advance(p, off)
+}
+
+// checkWrite returns an error unless p may be written as the piece at off. It also reports whether that piece
+// has already arrived.
+func (w *Window) checkWrite(p []byte, off int64) (isPresent bool, err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.err != nil {
+		return false, w.err
+	}
+
+	end := off + int64(len(p))
+	startsAtPiece := off >= 0 && off%PieceSize == 0
+	endsAtPieceEnd := end%PieceSize == 0 || end == w.size
+	fitsInWindow := end <= min(w.begin+w.capacity, w.size)
+	if !startsAtPiece || !endsAtPieceEnd || !fitsInWindow {
+		return false, fmt.Errorf("%w: %d bytes are not a piece in the window from %d on", ErrInvalid, len(p), w.begin)
+	}
+	return off < w.front || w.ahead[off], nil
 }
 
 // advance moves front past the pieces that are present, and hashes them. p is the piece that was just written
@@ -303,28 +342,35 @@ func (w *Window) hashPiece(written []byte, writtenAt, n int64) error {
 		return nil
 	}
 
+	piece := written
 	if writtenAt != w.front {
 		buf := getPiece()
 		defer putPiece(buf)
-		written = buf[:n]
-		read, err := w.file.readFull(written, w.fileOffset(w.front))
-		if err != nil {
+		piece = buf[:n]
+		if _, err := w.readRing(piece, w.fileOffset(w.front)); err != nil {
 			return err
-		}
-		if int64(read) < n {
-			return fmt.Errorf("%w: %w", ErrDamaged, io.ErrUnexpectedEOF)
 		}
 	}
 
-	w.hash.Write(written)
+	w.hash.Write(piece)
 	w.spool.hashedBytes.Add(n)
 	return nil
+}
+
+// readRing fills p from the position at of the ring buffer. It returns ErrDamaged if the file ends too early.
+func (w *Window) readRing(p []byte, at int64) (int, error) {
+	n, err := w.file.readFull(p, at)
+	if err == nil && n < len(p) {
+		return n, fmt.Errorf("%w: %w", ErrDamaged, io.ErrUnexpectedEOF)
+	}
+	return n, err
 }
 
 // readableEnd returns the offset up to which the reader may read. The last piece becomes readable only after
 // Commit, so the reader never gets all of a blob that fails the verification. The caller holds mu.
 func (w *Window) readableEnd() int64 {
-	if w.front < w.size || w.committed || w.size == 0 {
+	hasLastPiece := w.size > 0 && w.front >= w.size
+	if !hasLastPiece || w.committed {
 		return w.front
 	}
 	lastPieceStart := (w.size - 1) / PieceSize * PieceSize
@@ -372,11 +418,8 @@ func (w *Window) ReadAt(p []byte, off int64) (n int, err error) {
 		partLen := min(want-int64(n), w.capacity-at)
 		part := p[n : int64(n)+partLen]
 
-		read, err := w.file.readFull(part, at)
+		read, err := w.readRing(part, at)
 		n += read
-		if err == nil && read < len(part) {
-			err = fmt.Errorf("%w: %w", ErrDamaged, io.ErrUnexpectedEOF)
-		}
 		if err != nil {
 			return n, fmt.Errorf("reading %s at %d: %w", w.digest, off+int64(n), diskErr(err))
 		}
@@ -416,27 +459,26 @@ func (w *Window) Commit() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	sum := ""
 	switch {
 	case w.err != nil:
 		return fmt.Errorf("committing %s: %w", w.digest, w.err)
 	case w.front != w.size:
 		return fmt.Errorf("%w: %d of %d bytes of %s have arrived", ErrIncomplete, w.front, w.size, w.digest)
-	case w.hash != nil:
-		sum = digests.Sum(w.hash)
 	}
 
 	// A window without a hash did not start at the first byte, so it is committed without a check.
-	if w.hash == nil || sum == w.digest {
-		w.committed = true
-		w.notifyChange()
-		return nil
+	if w.hash != nil {
+		if sum := digests.Sum(w.hash); sum != w.digest {
+			w.spool.mismatches.Add(1)
+			w.err = fmt.Errorf("%w: it is %s", ErrDigestMismatch, sum)
+			w.notifyChange()
+			return fmt.Errorf("committing %s: %w", w.digest, w.err)
+		}
 	}
 
-	w.spool.mismatches.Add(1)
-	w.err = fmt.Errorf("%w: it is %s", ErrDigestMismatch, sum)
+	w.committed = true
 	w.notifyChange()
-	return fmt.Errorf("committing %s: %w", w.digest, w.err)
+	return nil
 }
 
 // Abort makes the reader fail with an error that wraps ErrAborted and err, and releases the window's space.

@@ -13,8 +13,8 @@ import (
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 )
 
-// endedCounter is a span processor that counts the sampled spans that have ended, including those that do not
-// fit into the queue.
+// endedCounter is a span processor that counts the sampled spans that have ended. This includes the spans that
+// are dropped because the queue for the exporter is full.
 type endedCounter struct{ *counts }
 
 func (c endedCounter) OnStart(context.Context, sdktrace.ReadWriteSpan) {}
@@ -76,41 +76,50 @@ func errorWithoutURL(err error) string {
 // ordinary words.
 const minSecretLength = 4
 
-// findSecrets returns the secrets in the environment variables that configure the exporter. These are the values
-// of headers, and the user, password and query of a URL.
+// findSecrets returns the secrets in the environment variables that configure the exporter.
 func findSecrets(lookup func(string) (string, bool)) []string {
-	var out []string
-	add := func(s string) {
-		s = strings.TrimSpace(s)
-		if len(s) >= minSecretLength {
-			out = append(out, s)
-		}
-	}
-
+	var candidates []string
 	for _, key := range []string{"OTEL_EXPORTER_OTLP_HEADERS", "OTEL_EXPORTER_OTLP_TRACES_HEADERS"} {
 		headers, _ := lookup(key)
 		for header := range strings.SplitSeq(headers, ",") {
-			_, value, _ := strings.Cut(header, "=")
-			add(value)
-			if decoded, err := url.PathUnescape(value); err == nil {
-				add(decoded)
-				_, token, _ := strings.Cut(strings.TrimSpace(decoded), " ") // Bearer TOKEN
-				add(token)
-			}
+			candidates = append(candidates, secretsInHeader(header)...)
 		}
 	}
-
 	for _, key := range []string{"OTEL_EXPORTER_OTLP_ENDPOINT", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"} {
 		endpoint, _ := lookup(key)
-		_, query, _ := strings.Cut(endpoint, "?")
-		add(query)
-		if u, err := url.Parse(endpoint); err == nil {
-			password, _ := u.User.Password()
-			add(password)
-			add(u.User.String())
+		candidates = append(candidates, secretsInURL(endpoint)...)
+	}
+
+	var secrets []string
+	for _, candidate := range candidates {
+		if secret := strings.TrimSpace(candidate); len(secret) >= minSecretLength {
+			secrets = append(secrets, secret)
 		}
 	}
-	return out
+	return secrets
+}
+
+// secretsInHeader returns the forms in which an error may quote the value of a header "NAME=VALUE": as it is
+// written, without its percent-encoding, and as the bare token of a value such as "Bearer TOKEN".
+func secretsInHeader(header string) []string {
+	_, value, _ := strings.Cut(header, "=")
+	decoded, err := url.PathUnescape(value)
+	if err != nil {
+		return []string{value}
+	}
+	_, token, _ := strings.Cut(strings.TrimSpace(decoded), " ")
+	return []string{value, decoded, token}
+}
+
+// secretsInURL returns the query, the password and the whole "USER:PASSWORD" of a URL.
+func secretsInURL(endpoint string) []string {
+	_, query, _ := strings.Cut(endpoint, "?")
+	u, err := url.Parse(endpoint)
+	if err != nil {
+		return []string{query}
+	}
+	password, _ := u.User.Password()
+	return []string{query, password, u.User.String()}
 }
 
 // redact replaces each secret in text with an ellipsis.
