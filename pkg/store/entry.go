@@ -361,7 +361,7 @@ func (e *entry) openCommitted() error {
 	}
 
 	if isUnverified {
-		if err := e.verifyCommitted(f); err != nil {
+		if err := e.verifyAfterRestart(f); err != nil {
 			f.close()
 			return err
 		}

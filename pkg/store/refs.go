@@ -129,7 +129,7 @@ func (s *Store) PutRefState(ref string, st RefState) error {
 func (s *Store) LastReceipt() (last time.Time, err error) {
 	known := false
 	err = s.view("meta.receipt.get", func(tx *bolt.Tx) error {
-		last, known = lastReceipt(tx)
+		last, known = getLastReceipt(tx)
 		return nil
 	})
 	if err != nil {
@@ -154,15 +154,15 @@ func (s *Store) LastReceipt() (last time.Time, err error) {
 	return last, nil
 }
 
-// lastReceipt returns the stored time of the latest receipt. known is false if no time has been stored yet.
-func lastReceipt(tx *bolt.Tx) (at time.Time, known bool) {
+// getLastReceipt returns the stored time of the latest receipt. known is false if no time has been stored yet.
+func getLastReceipt(tx *bolt.Tx) (at time.Time, known bool) {
 	err := at.UnmarshalText(tx.Bucket(bucketState).Get(keyLastReceipt))
 	return at, err == nil
 }
 
 // advanceLastReceipt stores at as the time of the latest receipt, if it is later than the stored time.
 func advanceLastReceipt(tx *bolt.Tx, at time.Time) error {
-	last, known := lastReceipt(tx)
+	last, known := getLastReceipt(tx)
 	if !known {
 		// The first call of LastReceipt will compute the time from all states.
 		return nil

@@ -45,10 +45,10 @@ func (sp *Spool) setAsideBlobs() error {
 	return nil
 }
 
-// verifyCommitted hashes the content of an unverified blob, and moves the file back to the committed blobs if
+// verifyAfterRestart hashes the content of an unverified blob, and moves the file back to the committed blobs if
 // it matches. Content that is unreadable or different counts as damaged. The caller holds prepareMu, so one
 // caller verifies the blob, and the others share the result.
-func (e *entry) verifyCommitted(f *file) error {
+func (e *entry) verifyAfterRestart(f *file) error {
 	if err := e.compareWithDigest(f); err != nil {
 		e.fail(err)
 		return err
