@@ -12,17 +12,35 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// reportActiveRollout is reportEarlierRollout for an earlier rollout that has not ended. With --wait, it
-// follows the rollout to its end, except in a dry run. Otherwise it prints the current state.
+// reportEarlierRollout handles a "promote" or "release apply" whose rollout exists already, because the same
+// release file or the same images were used before. earlier is the response of headquarters with that rollout.
+// reportEarlierRollout prints the rollout, and returns its result: nil, or an error with the exit code.
+func (a *app) reportEarlierRollout(ctx context.Context, c *client.Client, p *promotion, earlier *adminv1.StartRolloutResponse) error {
+	rollout := earlier.GetRollout()
+	hasReleaseFile := p.req.GetRelease() != nil
+	switch {
+	case !catalog.Ended(rollout):
+		return a.reportActiveRollout(ctx, c, p, earlier)
+	case !hasReleaseFile:
+		return a.reportEndedPromotion(ctx, c, p, earlier)
+	case rollout.GetPhase() == catalog.RolloutSucceeded:
+		return a.reportSucceededRelease(ctx, c, p, earlier)
+	default:
+		return a.reportUnsuccessfulRelease(earlier)
+	}
+}
+
+// reportActiveRollout reports an earlier rollout that has not ended. With --wait, it follows the rollout to its
+// end, except in a dry run. Otherwise it prints the current state.
 func (a *app) reportActiveRollout(ctx context.Context, c *client.Client, p *promotion, earlier *adminv1.StartRolloutResponse) error {
 	rollout := earlier.GetRollout()
 	id := screen.Clean(rollout.GetId())
 	state := describeActivePhase(rollout.GetPhase(), id)
-	if release := rollout.GetRelease(); release != nil {
-		name := screen.Clean(release.GetName() + " " + release.GetVersion())
-		fmt.Fprintf(a.stderr, "Release %s was applied before; its rollout %s %s.\n", name, id, state)
+	if rollout.GetRelease() != nil {
+		fmt.Fprintf(a.stderr, "Release %s was applied before; its rollout %s %s.\n", releaseNameOf(rollout), id, state)
 	} else {
 		fmt.Fprintf(a.stderr, "These images were promoted before; their rollout %s %s.\n", id, state)
 	}
@@ -35,57 +53,37 @@ func (a *app) reportActiveRollout(ctx context.Context, c *client.Client, p *prom
 	return a.print(view.PromotionOf(earlier, false /* dryRun */, &now))
 }
 
-// reportEarlierRollout handles a "promote" or "release apply" whose rollout exists already, because the same
-// release file or the same images were used before. earlier is the response of headquarters with that rollout.
-// reportEarlierRollout prints the rollout, and returns its result: nil, or an error with the exit code.
-func (a *app) reportEarlierRollout(ctx context.Context, c *client.Client, p *promotion, earlier *adminv1.StartRolloutResponse) error {
-	if !catalog.Ended(earlier.GetRollout()) {
-		return a.reportActiveRollout(ctx, c, p, earlier)
-	}
-	if p.req.GetRelease() == nil {
-		return a.reportEndedPromotion(ctx, c, p, earlier)
-	}
-	return a.reportEndedRelease(ctx, c, p, earlier)
-}
-
-// reportEndedPromotion is reportEarlierRollout for a promotion without a release file, if the earlier rollout
-// has ended.
+// reportEndedPromotion reports the ended rollout of a promotion without a release file. Except in a dry run, it
+// returns an error if a site fails to serve an image now. With --wait, the rollout's own result also counts.
 func (a *app) reportEndedPromotion(ctx context.Context, c *client.Client, p *promotion, earlier *adminv1.StartRolloutResponse) error {
 	rollout := earlier.GetRollout()
+	// unservedText describes the sites that don't serve the images, and is empty if there are none.
 	unservedText, servingErr := checkImagesServed(ctx, c, rollout, earlier.GetVersions())
 	fmt.Fprintln(a.stderr, cmp.Or(unservedText, "Nothing to do: rollout "+screen.Clean(rollout.GetId())+" has brought these images."))
 
 	now := time.Now()
 	doc := view.PromotionOf(earlier, p.req.GetDryRun(), &now)
-	if err := a.print(doc); err != nil || p.req.GetDryRun() {
+	if err := a.print(doc); err != nil {
 		return err
 	}
 
-	// Without --wait, only a site that fails to serve an image is an error.
-	if servingErr != nil || !p.wait {
+	switch {
+	case p.req.GetDryRun():
+		return nil
+	case servingErr != nil:
 		return servingErr
+	case p.wait:
+		return rolloutVerdict(doc.Rollout) // It is an error if, for example, the rollout has left out a group.
 	}
-	// With --wait, groups that the rollout has left out also count, and may give the exit code exitPartial.
-	return rolloutVerdict(doc.Rollout)
+	return nil
 }
 
-// reportEndedRelease is reportEarlierRollout for a release file, if the earlier rollout has ended. It returns
-// an error in these cases:
-//
-//   - The rollout has not succeeded.
-//   - With --wait, the rollout has left out a group, or a site fails to serve an image.
-func (a *app) reportEndedRelease(ctx context.Context, c *client.Client, p *promotion, earlier *adminv1.StartRolloutResponse) error {
+// reportSucceededRelease reports a release file whose earlier rollout has succeeded. Only with --wait, it
+// returns an error if a site fails to serve an image now, or if the rollout has left out a group.
+func (a *app) reportSucceededRelease(ctx context.Context, c *client.Client, p *promotion, earlier *adminv1.StartRolloutResponse) error {
 	rollout := earlier.GetRollout()
-	name := screen.Clean(rollout.GetRelease().GetName() + " " + rollout.GetRelease().GetVersion())
-	id := screen.Clean(rollout.GetId())
-	wait := p.wait && !p.req.GetDryRun()
-
-	var servingErr error
-	if rollout.GetPhase() == catalog.RolloutSucceeded {
-		var unservedText string
-		unservedText, servingErr = checkImagesServed(ctx, c, rollout, nil /* all images */)
-		fmt.Fprintln(a.stderr, describeSucceededRelease(ctx, c, earlier, name, unservedText))
-	}
+	unservedText, servingErr := checkImagesServed(ctx, c, rollout, nil /* all images */)
+	fmt.Fprintln(a.stderr, describeSucceededRelease(ctx, c, earlier, releaseNameOf(rollout), unservedText))
 
 	now := time.Now()
 	doc := view.PromotionOf(earlier, false /* dryRun */, &now)
@@ -93,17 +91,32 @@ func (a *app) reportEndedRelease(ctx context.Context, c *client.Client, p *promo
 		return err
 	}
 
-	if rollout.GetPhase() != catalog.RolloutSucceeded {
-		return &exitError{
-			code: exitFailed,
-			text: fmt.Sprintf("release %s was applied before, and its rollout %s is %s", name, id, rollout.GetPhase()),
-			hint: "To release the same file again, add --again.",
-		}
-	}
-	if wait {
+	if p.wait && !p.req.GetDryRun() {
 		return cmp.Or(servingErr, rolloutVerdict(doc.Rollout))
 	}
 	return nil
+}
+
+// reportUnsuccessfulRelease reports a release file whose earlier rollout has ended without success. It always
+// returns an error.
+func (a *app) reportUnsuccessfulRelease(earlier *adminv1.StartRolloutResponse) error {
+	now := time.Now()
+	if err := a.print(view.PromotionOf(earlier, false /* dryRun */, &now)); err != nil {
+		return err
+	}
+
+	rollout := earlier.GetRollout()
+	return &exitError{
+		code: exitFailed,
+		text: fmt.Sprintf("release %s was applied before, and its rollout %s is %s",
+			releaseNameOf(rollout), screen.Clean(rollout.GetId()), rollout.GetPhase()),
+		hint: "To release the same file again, add --again.",
+	}
+}
+
+// releaseNameOf returns the name and the version of a rollout's release, safe to print.
+func releaseNameOf(rollout *catalogv1.Rollout) string {
+	return screen.Clean(rollout.GetRelease().GetName() + " " + rollout.GetRelease().GetVersion())
 }
 
 // describeSucceededRelease returns the most important message about the named release, whose earlier rollout has

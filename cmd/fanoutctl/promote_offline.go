@@ -51,7 +51,8 @@ func (a *app) applySkipOffline(
 	ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse, rolloutErr error,
 ) error {
 	partialErr, isExit := errors.AsType[*exitError](rolloutErr)
-	if !p.req.SkipOffline || !isExit || partialErr.code != exitPartial {
+	isPartialSuccess := isExit && partialErr.code == exitPartial
+	if !p.req.SkipOffline || !isPartialSuccess {
 		return rolloutErr
 	}
 
@@ -81,24 +82,26 @@ func (a *app) applySkipOffline(
 // does not excuse.
 func (a *app) awaitOnlineSites(ctx context.Context, c *client.Client, id string) (missingSites, error) {
 	lastWithoutOutage := time.Now()
-	for first := true; ; first = false {
-		// err is checked below. After an error, missing is computed but has no meaning.
+	printedNote := false
+	for {
 		resp, err := getRollouts(ctx, c, id)
+		if err != nil {
+			return missingSites{}, err
+		}
 		missing := missingSitesOf(resp)
 
-		// An outage that lasts longer than outageTimeout counts as a failure, and ends the wait.
 		if !missing.hasFailingRegistry {
 			lastWithoutOutage = time.Now()
 		}
 		if time.Since(lastWithoutOutage) > outageTimeout {
 			missing.hasOtherFailure = true
 		}
-
-		if err != nil || missing.hasOtherFailure || len(missing.online) == 0 {
-			return missing, err
+		if missing.hasOtherFailure || len(missing.online) == 0 {
+			return missing, nil
 		}
 
-		if first {
+		if !printedNote {
+			printedNote = true
 			fmt.Fprintln(a.stderr, "Waiting for "+formatSiteNames(missing.online))
 		}
 		if !wait.Sleep(ctx, sitePollInterval) {
@@ -151,30 +154,46 @@ func missingSitesOf(resp *adminv1.RolloutsResponse) (result missingSites) {
 
 	for _, site := range resp.GetSites() {
 		missingRefs := slices.DeleteFunc(slices.Clone(site.GetRefs()), hasNothingToDo)
-		switch {
-		case len(missingRefs) == 0:
-			// The site has the whole release.
-		case missingRefs[0].GetOffline():
-			// Offline and Outage describe the whole site, so the first ref is enough.
-			result.offline = append(result.offline, site.GetSite())
-			if outage := missingRefs[0].GetOutage(); outage != "" {
-				result.outages = append(result.outages, site.GetSite()+": "+outage)
-			}
-		case slices.ContainsFunc(missingRefs, hasOutage):
-			// The site will soon either count as offline or get the release, so wait for it.
-			result.hasFailingRegistry = true
-			result.online = append(result.online, site.GetSite())
-		case offlineGroups[site.GetGroup()] && !slices.ContainsFunc(missingRefs, isStuck):
-			// The rollout did not wait for this site, but the site is still receiving the release.
-			result.online = append(result.online, site.GetSite())
-		case offlineGroups[site.GetGroup()], slices.ContainsFunc(missingRefs, isUnserved):
-			// The site is online, but needs a person's help, has failed, or refuses to serve an image.
-			result.hasOtherFailure = true
+		if len(missingRefs) > 0 {
+			result.addSite(site.GetSite(), missingRefs, offlineGroups[site.GetGroup()])
 		}
-		// Any other site is ignored: it reports no failure, and the rollout did not leave out its group as offline.
+	}
+	return result
+}
+
+// addSite classifies a site that lacks at least one ref. inOfflineGroup means that the rollout did not wait for
+// the site's group.
+func (m *missingSites) addSite(site string, missingRefs []*adminv1.SiteRef, inOfflineGroup bool) {
+	// Offline and Outage describe the whole site, so the first ref is enough.
+	if first := missingRefs[0]; first.GetOffline() {
+		m.offline = append(m.offline, site)
+		if first.GetOutage() != "" {
+			m.outages = append(m.outages, site+": "+first.GetOutage())
+		}
+		return
 	}
 
-	return result
+	if slices.ContainsFunc(missingRefs, hasOutage) {
+		// The site will soon either count as offline or get the release, so wait for it.
+		m.hasFailingRegistry = true
+		m.online = append(m.online, site)
+		return
+	}
+
+	if inOfflineGroup {
+		// The rollout did not wait for this online site. So wait now, unless the site needs a person's help.
+		if slices.ContainsFunc(missingRefs, isStuck) {
+			m.hasOtherFailure = true
+		} else {
+			m.online = append(m.online, site)
+		}
+		return
+	}
+
+	// The rollout has already judged the site's group, so only a failure that the site reports still counts.
+	if slices.ContainsFunc(missingRefs, isUnserved) {
+		m.hasOtherFailure = true
+	}
 }
 
 // hasNothingToDo reports whether a site is finished with a ref: either the site serves the wanted image, or it

@@ -37,13 +37,13 @@ func (a *app) finishPromotion(
 // returns the result of the promotion.
 func (a *app) finishExisting(ctx context.Context, c *client.Client, p *promotion, earlier *adminv1.StartRolloutResponse) error {
 	if earlier.GetRollout().GetPhase() != catalog.RolloutSucceeded {
-		// reportEarlierRollout prints the earlier rollout, and returns its result as an error with an exit code.
+		// Use the same order as for a new rollout: first its result, and then the signatures.
 		rolloutErr := a.reportEarlierRollout(ctx, c, p, earlier)
 		return a.finishPromotion(ctx, c, p, earlier, rolloutErr)
 	}
 
-	// Wait for the signatures first. Otherwise the output would report that a site does not serve the image,
-	// although the site is only receiving a signature.
+	// The rollout has succeeded, so wait for the signatures first. Otherwise the output would report that a site
+	// does not serve the image, although the site is only receiving a signature.
 	signaturesErr := a.awaitEarlierSignatures(ctx, c, p, earlier)
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
@@ -115,44 +115,27 @@ func imagesOfItems(items []*catalogv1.RolloutItem) (images []*adminv1.VersionCha
 }
 
 // awaitImageSignatures waits until no site of a rollout is still receiving a part of an image, such as a signature.
-// It returns the sites that lack a part then, because they are offline or have failed.
+// It returns the sites that lack a part then, because they are offline or need a person's help.
 func (a *app) awaitImageSignatures(
 	ctx context.Context, c *client.Client, rollout *catalogv1.Rollout, image *adminv1.VersionChange,
 ) ([]*adminv1.SiteRef, error) {
-	// The wait covers only the sites that are in the rollout, have something pending, and should have this image.
-	needsNoWait := func(s *adminv1.SiteRef) bool {
-		isPending := states.Of(s).Is(states.Waiting, states.Delivering, states.Failed)
-		wantsImage := s.GetWant() == image.GetTo().GetDigest()
-		needsWait := isGroupInRollout(rollout, s.GetGroup()) && isPending && wantsImage
-		return !needsWait
-	}
-	isStillReceiving := func(s *adminv1.SiteRef) bool { return !s.GetOffline() && !isStuck(s) }
-
 	printedNote := false
 	for {
-		// Reported asks for the sites' latest reports, so that the poll does not contact each site.
-		resp, err := client.ReceiveOne(ctx, c.Where, &adminv1.WhereRequest{Ref: image.GetRef(), Reported: true})
-		lacking := slices.DeleteFunc(resp.GetSites(), needsNoWait)
-
-		// NoRoot is set if the agent's group has no leader. The agent then does not have the current state of
-		// the other sites.
-		isCurrent := err == nil && resp.GetNoRoot() == ""
-		switch {
-		case status.Code(err) == codes.NotFound:
-			return nil, nil // The ref was deleted in the meantime.
-		case err != nil && !client.IsUnavailable(err) && ctx.Err() == nil:
-			// Waiting does not repair this error.
+		sites, isKnown, err := pollSiteStates(ctx, c, image.GetRef())
+		if err != nil {
 			return nil, err
-		case !isCurrent:
-			// The agent is unavailable or has no leader, so ask again after the sleep. If ctx has ended, the sleep
-			// notices that.
-		case !slices.ContainsFunc(lacking, isStillReceiving):
-			// The remaining sites, if any, are offline or need a person's help, so stop waiting.
-			return lacking, nil
-		case !printedNote:
-			printedNote = true
-			fmt.Fprintf(a.stderr, "Waiting for %s with its signatures at %s\n",
-				screen.Clean(image.GetRef()), formatSitesOf(lacking))
+		}
+
+		if isKnown {
+			lacking := sitesLackingImage(sites, rollout, image)
+			if !slices.ContainsFunc(lacking, isStillReceiving) {
+				return lacking, nil
+			}
+			if !printedNote {
+				printedNote = true
+				fmt.Fprintf(a.stderr, "Waiting for %s with its signatures at %s\n",
+					screen.Clean(image.GetRef()), formatSitesOf(lacking))
+			}
 		}
 
 		if !wait.Sleep(ctx, sitePollInterval) {
@@ -160,6 +143,45 @@ func (a *app) awaitImageSignatures(
 		}
 	}
 }
+
+// pollSiteStates returns the state of a ref at each site. If isKnown is false, the caller should ask again
+// later. It returns an error only if waiting does not repair it.
+func pollSiteStates(ctx context.Context, c *client.Client, ref string) (_ []*adminv1.SiteRef, isKnown bool, _ error) {
+	// Reported asks for the sites' latest reports, so that the poll does not contact each site.
+	resp, err := client.ReceiveOne(ctx, c.Where, &adminv1.WhereRequest{Ref: ref, Reported: true})
+	if err == nil {
+		// Without a leader in its group, the agent does not have the current state of the other sites.
+		hasLeader := resp.GetNoRoot() == ""
+		return resp.GetSites(), hasLeader, nil
+	}
+
+	switch {
+	case status.Code(err) == codes.NotFound:
+		return nil, true, nil // The ref was deleted in the meantime, so no site lacks it.
+	case client.IsUnavailable(err):
+		return nil, false, nil
+	case ctx.Err() != nil:
+		return nil, false, nil // The caller reports why ctx has ended.
+	}
+	return nil, false, err
+}
+
+// sitesLackingImage returns those sites of a rollout that should have the image, and still lack a part of it.
+func sitesLackingImage(
+	sites []*adminv1.SiteRef, rollout *catalogv1.Rollout, image *adminv1.VersionChange,
+) (lacking []*adminv1.SiteRef) {
+	for _, s := range sites {
+		wantsImage := s.GetWant() == image.GetTo().GetDigest()
+		isPending := states.Of(s).Is(states.Waiting, states.Delivering, states.Failed)
+		if isGroupInRollout(rollout, s.GetGroup()) && wantsImage && isPending {
+			lacking = append(lacking, s)
+		}
+	}
+	return lacking
+}
+
+// isStillReceiving reports whether a site that lacks a ref will get it without a person's help.
+func isStillReceiving(s *adminv1.SiteRef) bool { return !s.GetOffline() && !isStuck(s) }
 
 // isGroupInRollout reports whether the group with this path takes part in the rollout.
 func isGroupInRollout(rollout *catalogv1.Rollout, path string) bool {

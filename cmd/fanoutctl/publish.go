@@ -115,18 +115,9 @@ func (a *app) publishCommand() *cobra.Command {
 				return a.pinFile(cmd.Context(), &pins)
 			}
 
-			var refs []string
-			for _, arg := range args {
-				ref, err := parseRef(arg)
-				if err != nil {
-					return err
-				}
-				if pins.period > 0 && hasTagAndDigest(ref) {
-					fmt.Fprintf(a.stderr, "%s: --for pins the digest; the tag is not published.\n", ref)
-				}
-				if !slices.Contains(refs, ref) {
-					refs = append(refs, ref)
-				}
+			refs, err := a.parsePublishArgs(args, pins)
+			if err != nil {
+				return err
 			}
 			return a.publish(cmd.Context(), refs, options)
 		},
@@ -140,75 +131,32 @@ func (a *app) publishCommand() *cobra.Command {
 	return cmd
 }
 
-// publish publishes the refs concurrently, and prints their results in the order of refs. options is the
-// template for the request of each ref. The returned error covers all refs, and has the exit code.
-func (a *app) publish(ctx context.Context, refs []string, options *adminv1.PublishRequest) error {
-	results := make([]publishResult, len(refs))
-	wait := options.GetWait()
+// parsePublishArgs returns the distinct refs in args. It warns of each tag that --for ignores.
+func (a *app) parsePublishArgs(args []string, pins pinFlags) (refs []string, _ error) {
+	for _, arg := range args {
+		ref, err := parseRef(arg)
+		if err != nil {
+			return nil, err
+		}
+		if pins.period > 0 && hasTagAndDigest(ref) {
+			fmt.Fprintf(a.stderr, "%s: --for pins the digest; the tag is not published.\n", ref)
+		}
+		if !slices.Contains(refs, ref) {
+			refs = append(refs, ref)
+		}
+	}
+	return refs, nil
+}
 
-	err := a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
+// publish publishes the refs, and prints their results. options is the template for the request of each ref.
+// The returned error covers all refs, and has the exit code.
+func (a *app) publish(ctx context.Context, refs []string, options *adminv1.PublishRequest) error {
+	var results []publishResult
+	err := a.withClient(ctx, func(ctx context.Context, c *client.Client) (err error) {
 		if err := checkGoal(ctx, c, options.GetGoal()); err != nil {
 			return err
 		}
-
-		progress := a.newProgress(refs, wait)
-		emitter := &orderedEmitter{
-			ready: make([]bool, len(refs)),
-			emit: func(i int) error {
-				notes := progress.finish(i, results[i].lastResponse.GetMessage())
-				return a.printPublished(refs[i], results[i], notes)
-			},
-		}
-
-		var group errgroup.Group
-		publishSlots := make(semaphore, maxConcurrentPublishes)
-		watchSlots := make(semaphore, maxWatchedRefs)
-		for i, ref := range refs {
-			// Take a publish slot. publishOne releases it as soon as the ref is published, so that the next
-			// ref can start. If acquire fails, ctx has ended. publishOne is then still called, so that it
-			// records that error as the ref's result.
-			releasePublishSlot := func() {}
-			if err := publishSlots.acquire(ctx); err == nil {
-				releasePublishSlot = sync.OnceFunc(publishSlots.release)
-			}
-
-			group.Go(func() error {
-				defer releasePublishSlot()
-
-				req := proto.CloneOf(options)
-				req.Ref = ref
-
-				// The text REPOSITORY:TAG@DIGEST has two meanings. In Ref, it pins the digest, which only --for
-				// asks for. In ExactRef, it publishes the tag if the tag has that digest.
-				if hasTagAndDigest(ref) && req.GetPinFor() == nil {
-					req.Ref = ""
-					req.ExactRef = ref
-				}
-
-				update := func(resp *adminv1.PublishResponse) { progress.update(i, resp) }
-				note := func(text string) { progress.announce(i, text) }
-				results[i] = a.publishOne(ctx, c, req, releasePublishSlot, watchSlots, update, note)
-				if progress.board != nil {
-					return nil // The progress bars occupy the terminal until all refs are done.
-				}
-				return emitter.markReady(i)
-			})
-		}
-
-		err := group.Wait()
-		progress.close()
-
-		// The terminal is free now, so print the remaining results. Also warn about each ref that was
-		// published without the urgency that --urgent asked for.
-		for i := range refs {
-			last := results[i].lastResponse
-			if options.GetUrgent() && reportsPublished(last) && !isUrgent(last) {
-				a.warnNotUrgent(refs[i])
-			}
-			if err == nil {
-				err = emitter.markReady(i)
-			}
-		}
+		results, err = a.publishConcurrently(ctx, c, refs, options)
 		return err
 	})
 	if err != nil {
@@ -222,7 +170,80 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 		}
 		return ctx.Err()
 	}
-	return publishVerdict(refs, results, wait)
+	return publishVerdict(refs, results, options.GetWait())
+}
+
+// publishConcurrently runs a refPublisher for each ref, and prints the results in the order of refs. The error
+// of a ref is part of its result, so the returned error is one from printing.
+func (a *app) publishConcurrently(
+	ctx context.Context, c *client.Client, refs []string, options *adminv1.PublishRequest,
+) ([]publishResult, error) {
+	results := make([]publishResult, len(refs))
+	progress := a.newProgress(refs, options.GetWait())
+	emitter := &orderedEmitter{
+		ready: make([]bool, len(refs)),
+		emit: func(i int) error {
+			notes := progress.finish(i, results[i].lastResponse.GetMessage())
+			return a.printPublished(refs[i], results[i], notes)
+		},
+	}
+
+	var group errgroup.Group
+	publishSlots := make(semaphore, maxConcurrentPublishes)
+	watchSlots := make(semaphore, maxWatchedRefs)
+	for i, ref := range refs {
+		// If ctx has ended, the ref gets no slot. It still runs, so that its result records that error.
+		releasePublishSlot := func() {}
+		if err := publishSlots.acquire(ctx); err == nil {
+			releasePublishSlot = sync.OnceFunc(publishSlots.release)
+		}
+
+		publisher := &refPublisher{
+			app:                a,
+			client:             c,
+			req:                publishRequestFor(ref, options),
+			progress:           progress,
+			index:              i,
+			releasePublishSlot: releasePublishSlot,
+			watchSlots:         watchSlots,
+		}
+		group.Go(func() error {
+			defer releasePublishSlot()
+			results[i] = publisher.run(ctx)
+			if progress.hasBars() {
+				return nil // The bars occupy the terminal until all refs are done.
+			}
+			return emitter.markReady(i)
+		})
+	}
+	printErr := group.Wait()
+	progress.close()
+
+	// The terminal is free now, so print the warnings and the remaining results.
+	for i, ref := range refs {
+		last := results[i].lastResponse
+		if options.GetUrgent() && reportsPublished(last) && !isUrgent(last) {
+			a.warnNotUrgent(ref)
+		}
+		if printErr == nil {
+			printErr = emitter.markReady(i)
+		}
+	}
+	return results, printErr
+}
+
+// publishRequestFor returns a copy of options that names ref.
+func publishRequestFor(ref string, options *adminv1.PublishRequest) *adminv1.PublishRequest {
+	req := proto.CloneOf(options)
+	req.Ref = ref
+
+	// The text REPOSITORY:TAG@DIGEST has two meanings. In Ref, it pins the digest, which only --for asks for. In
+	// ExactRef, it publishes the tag if the tag has that digest.
+	if hasTagAndDigest(ref) && req.GetPinFor() == nil {
+		req.Ref = ""
+		req.ExactRef = ref
+	}
+	return req
 }
 
 // semaphore limits how many goroutines do something at the same time. Its capacity is the number of slots.
@@ -251,110 +272,128 @@ func (s semaphore) tryAcquire() bool {
 // release frees a slot that was acquired.
 func (s semaphore) release() { <-s }
 
-// errNoWatchSlot is a signal within publishOne, which the user never sees. It ends the stream of a published ref
+// errNoWatchSlot is a signal within refPublisher, which the user never sees. It ends the stream of a published ref
 // when maxWatchedRefs refs are watched already. The stream is opened again when a slot is free.
 var errNoWatchSlot = errors.New("too many refs are followed")
 
-// publishOne publishes one ref, and watches its progress until the agent reports that it is done.
+// refPublisher publishes one ref, and watches its progress until the agent reports that it is done.
 //
-// If the agent has more to report after the ref is published, publishOne calls releasePublishSlot, and needs a
-// slot of watchSlots to continue. It calls update with each response, and note with messages for the user.
-//
-// With --wait, it reconnects and continues if the connection is lost after the ref was published. That is safe because
-// publishing the same ref again is harmless.
-func (a *app) publishOne(
-	ctx context.Context, c *client.Client, req *adminv1.PublishRequest,
-	releasePublishSlot func(), watchSlots semaphore,
-	update func(*adminv1.PublishResponse), note func(string),
-) (result publishResult) {
-	outerCtx := ctx
-	ref := cmp.Or(req.GetRef(), req.GetExactRef())
-	wait := req.GetWait()
-	if deadline, ok := ctx.Deadline(); ok && wait {
+// With --wait, it reconnects and continues if the connection is lost after the ref was published. That is safe
+// because publishing the same ref again is harmless.
+type refPublisher struct {
+	app      *app
+	client   *client.Client
+	req      *adminv1.PublishRequest
+	progress *progress
+	index    int // identifies the ref in progress
+
+	releasePublishSlot func() // lets the next ref start; it may be called more than once
+	watchSlots         semaphore
+	holdsWatchSlot     bool
+
+	// mayReconnect tells retryOnDisconnect that the wait for the sites has begun, and may be resumed.
+	mayReconnect bool
+	lastResponse *adminv1.PublishResponse
+}
+
+// run does the work, and returns its result.
+func (p *refPublisher) run(ctx context.Context) publishResult {
+	streamCtx := ctx
+	if deadline, ok := ctx.Deadline(); ok && p.req.GetWait() {
 		// End the wait early, so that there is time left to ask which sites lack the ref. Reserve a fifth of
 		// the remaining time for that, but at most maxReservedTime.
 		remaining := time.Until(deadline)
 		reserved := min(remaining/5, maxReservedTime)
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeoutCause(ctx, remaining-reserved, errTimeout)
+		streamCtx, cancel = context.WithTimeoutCause(ctx, remaining-reserved, errTimeout)
 		defer cancel()
 	}
-
-	// retryOnDisconnect reconnects only after mayRetry has been set, which happens with --wait when the ref is
-	// published.
-	mayRetry := false
-	holdsWatchSlot := false
 	defer func() {
-		if holdsWatchSlot {
-			watchSlots.release()
+		if p.holdsWatchSlot {
+			p.watchSlots.release()
 		}
 	}()
 
-	callPublish := func(ctx context.Context) error {
-		const noTimeout = 0
-		return client.ReceiveEach(a.withTrace(ctx), noTimeout, c.Publish, req, func(resp *adminv1.PublishResponse) error {
-			mayRetry = wait && reportsPublished(resp)
-			result.lastResponse = resp
-			if reportsPublished(resp) {
-				// Resumed tells the agent that the ref is published, so that a repeated call only continues to
-				// wait. The client keeps req, so the flag also applies when it fails over to another member.
-				req.Resumed = true
-			}
-			update(resp)
-
-			// An agent that supports goals sets SitesWanted, so 0 means that the agent ignores the goal.
-			ignoresGoal := req.GetGoal() != nil && resp.GetSitesWanted() == 0
-			if mayRetry && ignoresGoal && !resp.GetDone() {
-				note("an agent of headquarters is too old to wait for fewer sites, so it waits for all; upgrade it")
-			}
-
-			// A ref needs a watch slot only between its publication and its last response, and takes the slot
-			// only once.
-			if !reportsPublished(resp) || resp.GetDone() || holdsWatchSlot {
-				return nil
-			}
-
-			// The ref is published, and the rest of the stream only reports its progress.
-			releasePublishSlot()
-			holdsWatchSlot = watchSlots.tryAcquire()
-			if !holdsWatchSlot {
-				return errNoWatchSlot
-			}
-			return nil
-		})
-	}
-
-	// attempt calls the agent. If the ref was published but no slot was free, it waits for a slot and calls
-	// again.
-	attempt := func(ctx context.Context) error {
-		err := callPublish(ctx)
-		if errors.Is(err, errNoWatchSlot) {
-			if err := watchSlots.acquire(ctx); err != nil {
-				return err
-			}
-			holdsWatchSlot = true
-			err = callPublish(ctx)
-		}
-
-		// An older agent ignores ExactRef, so it rejects the request for having no ref.
-		if req.GetExactRef() != "" && status.Code(err) == codes.InvalidArgument {
-			return &advice.Error{
-				What: fmt.Sprintf("the agent at %s is too old to publish a tag with its digest", c.Server()),
-				Hint: "Upgrade all agents of headquarters. Or write REPOSITORY:TAG to publish the tag, or REPOSITORY@DIGEST to pin the image.",
-			}
-		}
-		if err == nil && !result.lastResponse.GetDone() {
-			err = errors.New("the agent closed the connection before the publish was complete; to see its state, run: fanoutctl where " + ref)
-		}
-		return err
-	}
-
-	err := a.retryOnDisconnect(ctx, c, &mayRetry, note, attempt)
-	result.err = explainError(ctx, c, err)
-	if wait && reportsPublished(result.lastResponse) {
-		result.addSiteStates(outerCtx, c, ref, req.GetGoal())
+	err := p.app.retryOnDisconnect(streamCtx, p.client, &p.mayReconnect, p.announce, p.attempt)
+	result := publishResult{lastResponse: p.lastResponse, err: explainError(streamCtx, p.client, err)}
+	if p.req.GetWait() && reportsPublished(p.lastResponse) {
+		result.addSiteStates(ctx, p.client, p.ref(), p.req.GetGoal())
 	}
 	return result
+}
+
+func (p *refPublisher) ref() string { return cmp.Or(p.req.GetRef(), p.req.GetExactRef()) }
+
+func (p *refPublisher) announce(text string) { p.progress.announce(p.index, text) }
+
+// attempt calls the agent. If the ref was published but no watch slot was free, it waits for a slot and calls
+// again.
+func (p *refPublisher) attempt(ctx context.Context) error {
+	err := p.callAgent(ctx)
+	if errors.Is(err, errNoWatchSlot) {
+		if err := p.watchSlots.acquire(ctx); err != nil {
+			return err
+		}
+		p.holdsWatchSlot = true
+		err = p.callAgent(ctx)
+	}
+
+	// An older agent ignores ExactRef, so it rejects the request for having no ref.
+	if p.req.GetExactRef() != "" && status.Code(err) == codes.InvalidArgument {
+		return &advice.Error{
+			What: fmt.Sprintf("the agent at %s is too old to publish a tag with its digest", p.client.Server()),
+			Hint: "Upgrade all agents of headquarters. Or write REPOSITORY:TAG to publish the tag, or REPOSITORY@DIGEST to pin the image.",
+		}
+	}
+	if err != nil {
+		return err
+	}
+	if !p.lastResponse.GetDone() {
+		return errors.New("the agent closed the connection before the publish was complete; to see its state, run: fanoutctl where " + p.ref())
+	}
+	return nil
+}
+
+func (p *refPublisher) callAgent(ctx context.Context) error {
+	const noTimeout = 0
+	return client.ReceiveEach(p.app.withTrace(ctx), noTimeout, p.client.Publish, p.req, p.handleResponse)
+}
+
+func (p *refPublisher) handleResponse(resp *adminv1.PublishResponse) error {
+	p.lastResponse = resp
+	p.mayReconnect = p.req.GetWait() && reportsPublished(resp)
+	p.progress.update(p.index, resp)
+	if !reportsPublished(resp) {
+		return nil
+	}
+
+	// Resumed tells the agent that the ref is published, so that a repeated call only continues to wait. The
+	// client keeps the request, so the flag also applies when it fails over to another member.
+	p.req.Resumed = true
+	if resp.GetDone() {
+		return nil
+	}
+
+	// An agent that supports goals sets SitesWanted, so 0 means that the agent ignores the goal.
+	ignoresGoal := p.req.GetGoal() != nil && resp.GetSitesWanted() == 0
+	if p.req.GetWait() && ignoresGoal {
+		p.announce("an agent of headquarters is too old to wait for fewer sites, so it waits for all; upgrade it")
+	}
+	return p.switchToWatchSlot()
+}
+
+// switchToWatchSlot exchanges the publish slot for a watch slot, unless that has happened already. It returns
+// errNoWatchSlot if none is free.
+func (p *refPublisher) switchToWatchSlot() error {
+	if p.holdsWatchSlot {
+		return nil
+	}
+	p.releasePublishSlot()
+	if !p.watchSlots.tryAcquire() {
+		return errNoWatchSlot
+	}
+	p.holdsWatchSlot = true
+	return nil
 }
 
 // orderedEmitter emits numbered results in order, each as soon as it and all earlier ones are ready. It is safe for
@@ -377,8 +416,9 @@ func (o *orderedEmitter) markReady(i int) error {
 
 	o.ready[i] = true
 	for o.next < len(o.ready) && o.ready[o.next] {
-		o.next++
-		if err := o.emit(o.next - 1); err != nil {
+		current := o.next
+		o.next++ // A result whose output fails is not emitted again.
+		if err := o.emit(current); err != nil {
 			return err
 		}
 	}

@@ -68,15 +68,18 @@ func (a *app) publishExisting(ctx context.Context, patterns []string, dryRun boo
 		slices.SortStableFunc(refs, compareRefsByVersion)
 		err = a.publish(ctx, refs, options)
 	}
+	if err != nil {
+		return err
+	}
 
-	if err == nil && incompleteReason != "" {
+	if incompleteReason != "" {
 		return &exitError{
 			code: exitPartial,
 			text: screen.Clean(incompleteReason),
 			hint: "Run the command again when all registries at headquarters are available.",
 		}
 	}
-	return err
+	return nil
 }
 
 // compareRefsByVersion orders refs by repository, and then by the version in the tag, the lowest first.
@@ -93,9 +96,9 @@ func (a *app) listExisting(ctx context.Context, patterns []string) (refs []strin
 	err = a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		done := false
 		// With Existing, the method Publish only lists refs. It sends one in each response, and then a last
-		// one with Done.
+		// one with Done. The message of the last one says why the list may be incomplete.
 		req := &adminv1.PublishRequest{Existing: true, Repositories: patterns}
-		err := client.ReceiveEach(ctx, 0, c.Publish, req, func(r *adminv1.PublishResponse) error {
+		err := client.ReceiveEach(ctx, 0 /* no timeout */, c.Publish, req, func(r *adminv1.PublishResponse) error {
 			done = r.GetDone()
 			incompleteReason = r.GetMessage()
 			if r.GetRef() != "" {

@@ -35,32 +35,41 @@ func (f *goalFlags) add(cmd *cobra.Command) {
 // parse returns the goal, or nil if no flag sets one.
 func (f *goalFlags) parse(cmd *cobra.Command, wait bool) (*adminv1.WaitGoal, error) {
 	if cmd.Flags().Changed("min") {
-		number, percent := strings.CutSuffix(f.min, "%")
-		n, err := strconv.ParseUint(number, 10, 31)
-		isOver100Percent := percent && n > 100
-		switch {
-		case err != nil || n == 0 || isOver100Percent:
-			return nil, wrongUsage(fmt.Sprintf("--min %q is not valid", f.min),
-				"Use a number of sites, such as 300, or a whole percentage from 1% to 100%.")
-		case percent:
-			f.goal.MinPercent = uint32(n)
-		default:
-			f.goal.MinSites = uint32(n)
+		if err := f.parseMin(); err != nil {
+			return nil, err
 		}
 	}
-
-	err := waitgoal.Check(&f.goal)
-	switch {
-	case proto.Size(&f.goal) == 0:
-		// The goal is empty, because none of the flags is set.
+	if isEmpty := proto.Size(&f.goal) == 0; isEmpty {
 		return nil, nil
-	case !wait:
+	}
+
+	if !wait {
 		return nil, wrongUsage("--group, --min, --skip-offline and --staged require --wait",
 			"Add --wait. These flags only say what to wait for; the image goes to all sites that subscribe to it.")
-	case err != nil:
+	}
+	// The minimum is valid by now, so only the patterns of --group can fail this check.
+	if err := waitgoal.Check(&f.goal); err != nil {
 		return nil, wrongUsage("--group: "+err.Error(), groupHint)
 	}
 	return &f.goal, nil
+}
+
+// parseMin puts the value of --min into the goal.
+func (f *goalFlags) parseMin() error {
+	number, isPercent := strings.CutSuffix(f.min, "%")
+	n, err := strconv.ParseUint(number, 10, 31)
+	isOver100Percent := isPercent && n > 100
+	if err != nil || n == 0 || isOver100Percent {
+		return wrongUsage(fmt.Sprintf("--min %q is not valid", f.min),
+			"Use a number of sites, such as 300, or a whole percentage from 1% to 100%.")
+	}
+
+	if isPercent {
+		f.goal.MinPercent = uint32(n)
+	} else {
+		f.goal.MinSites = uint32(n)
+	}
+	return nil
 }
 
 const groupHint = "Write the whole path of a group, such as 'hq/guangdong/**'. To list the groups, run: fanoutctl tree"
@@ -73,25 +82,13 @@ func checkGoal(ctx context.Context, c *client.Client, goal *adminv1.WaitGoal) er
 	}
 
 	return client.ReceiveEach(ctx, client.ResponseTimeout, c.Tree, &adminv1.TreeRequest{}, func(t *adminv1.TreeResponse) error {
-		// List one entry for each site with a registry, which excludes witnesses. The check needs only their
-		// groups.
-		var sites []*adminv1.SiteRef
-		for _, g := range t.GetGroups() {
-			for _, m := range g.GetMembers() {
-				if m.GetRegistryType() != "none" {
-					sites = append(sites, &adminv1.SiteRef{Group: g.GetGroup()})
-				}
-			}
-		}
-
-		// Only headquarters (tier 0) knows all sites, and only while it has a leader (NoRoot is empty).
-		seesWholeFabric := t.GetNoRoot() == "" && len(sites) > 0 && t.GetGroups()[0].GetTier() == 0
-		result := waitgoal.Evaluate(goal, sites)
-		if !seesWholeFabric {
+		sites := sitesWithRegistry(t)
+		if len(sites) == 0 || !showsWholeFabric(t) {
 			// The goal can't be checked. The publish itself will fail, and report the reason.
 			return nil
 		}
 
+		result := waitgoal.Evaluate(goal, sites)
 		switch {
 		case result.Unmatched != "":
 			return wrongUsage(fmt.Sprintf("--group %q matches no site; nothing was published", result.Unmatched), groupHint)
@@ -101,6 +98,27 @@ func checkGoal(ctx context.Context, c *client.Client, goal *adminv1.WaitGoal) er
 		}
 		return nil
 	})
+}
+
+// sitesWithRegistry returns an entry for each site of a tree that can store an image. An entry has only the
+// site's group, which is all that checkGoal needs.
+func sitesWithRegistry(t *adminv1.TreeResponse) (sites []*adminv1.SiteRef) {
+	for _, g := range t.GetGroups() {
+		for _, m := range g.GetMembers() {
+			if m.GetRegistryType() != "none" {
+				sites = append(sites, &adminv1.SiteRef{Group: g.GetGroup()})
+			}
+		}
+	}
+	return sites
+}
+
+// showsWholeFabric reports whether a tree, which must not be empty, has all sites. Only headquarters knows
+// them all, and only while it has a leader.
+func showsWholeFabric(t *adminv1.TreeResponse) bool {
+	startsAtHeadquarters := t.GetGroups()[0].GetTier() == 0
+	hasLeader := t.GetNoRoot() == ""
+	return startsAtHeadquarters && hasLeader
 }
 
 // publishWaitOf converts the result of a goal for the output. Its lists are never nil, so JSON shows them as [].
@@ -140,23 +158,26 @@ func outagesOf(sites []*adminv1.SiteRef) map[string]string {
 // exitPartial.
 func (p publishResult) goalVerdict() (code int, text string) {
 	r := p.goalResult
-	missing := tallyOf(view.SitesOf(p.goalResult.Missing))
+	if r.IsMet() {
+		return exitOK, ""
+	}
 
 	text = fmt.Sprintf("published as revision %d, but ", p.lastResponse.GetRevision())
-	switch {
-	case r.IsMet():
-		return exitOK, ""
-	case r.Unmatched != "":
+	if r.Unmatched != "" {
 		return exitPartial, text + fmt.Sprintf("--group %q leaves no site: its sites are offline or don't subscribe to the image", r.Unmatched)
 	}
 
 	text += fmt.Sprintf("it is ready at %s instead of %d; ", view.Plural(r.Delivered, "site"), r.Wanted)
-	switch {
-	case errors.Is(p.err, errTimeout) && !r.HasEnded() && !missing.hasOnlyRetriesLeft():
-		// The time ran out, and a longer wait could still have met the goal.
+	missing := tallyOf(view.SitesOf(r.Missing))
+
+	// A longer wait is futile if no online site can make progress, or if only failed sites remain.
+	isWaitFutile := r.HasEnded() || missing.hasOnlyRetriesLeft()
+	if errors.Is(p.err, errTimeout) && !isWaitFutile {
 		return exitTimeout, "timed out: " + text + "delivery to the others continues"
-	case missing.Failed+missing.Left > 0:
-		// Some sites have failed, or leave the ref alone until a person or a rollout acts (Left).
+	}
+
+	leftAlone := missing.Left // These sites don't change the ref until a person or a rollout acts.
+	if missing.Failed+leftAlone > 0 {
 		return exitPartial, text + missing.describeUndelivered()
 	}
 	return exitPartial, text + "the others are offline or don't subscribe to the image"
