@@ -63,8 +63,8 @@ func (f *pinFlags) wrapArgsCheck(next cobra.PositionalArgs) cobra.PositionalArgs
 		}
 
 		lacksDigest := func(ref string) bool { return pasted.Parse(ref).Digest == "" }
-		hasPeriod := f.period > 0
-		if hasPeriod && (isSet("existing") || slices.ContainsFunc(given, lacksDigest)) {
+		publishesTags := isSet("existing") || slices.ContainsFunc(given, lacksDigest)
+		if f.period > 0 && publishesTags {
 			return errors.New("--for is only for digests; write REPOSITORY@DIGEST, or use --file")
 		}
 		return next(cmd, given)
@@ -79,43 +79,55 @@ func (f *pinFlags) duration() *durationpb.Duration {
 	return durationpb.New(time.Duration(f.period))
 }
 
-// parseImageIDs returns the distinct image IDs in a text, without the prefixes of container runtimes, such as
-// "docker-pullable://". IDs are separated by spaces, quotes, commas or semicolons, and "#" starts a comment.
+// parseImageIDs returns the distinct image IDs in a text. "#" starts a comment.
 func parseImageIDs(text []byte) (ids []string) {
-	// Treat an empty field and kubectl's placeholder "<none>" as seen, so that they are not returned.
-	seen := map[string]bool{"": true, "<none>": true}
-	isSeparator := func(r rune) bool { return unicode.IsSpace(r) || strings.ContainsRune("\"',;\uFEFF\u200B", r) }
+	const placeholder = "<none>" // kubectl prints this in place of a missing value.
 
+	seen := map[string]bool{}
 	for line := range bytes.Lines(text) {
 		line, _, _ = bytes.Cut(line, []byte("#"))
-		for field := range bytes.FieldsFuncSeq(line, isSeparator) {
-			id := strings.ToValidUTF8(string(field[:min(len(field), maxIDLength)]), "")
-			if _, rest, ok := strings.Cut(id, "://"); ok {
-				id = rest
-			} else if !strings.Contains(id, "]:") {
-				// Remove the brackets of a list. An ID with "]:" keeps its brackets, because they enclose an
-				// IPv6 address.
-				id = strings.Trim(id, "[]")
+		for field := range bytes.FieldsFuncSeq(line, isIDSeparator) {
+			id := cleanImageID(field)
+			if id == "" || id == placeholder || seen[id] {
+				continue
 			}
-
-			if !seen[id] {
-				ids = append(ids, id)
-				seen[id] = true
-			}
+			seen[id] = true
+			ids = append(ids, id)
 		}
 	}
 	return ids
 }
 
+// isIDSeparator reports whether r separates image IDs: a space, a quote, a comma or a semicolon. A byte order
+// mark and a zero-width space count too, since they are invisible.
+func isIDSeparator(r rune) bool {
+	return unicode.IsSpace(r) || strings.ContainsRune("\"',;\uFEFF\u200B", r)
+}
+
+// cleanImageID removes from an image ID the prefix of a container runtime, such as "docker-pullable://", or
+// else the brackets of a surrounding list.
+func cleanImageID(field []byte) string {
+	id := strings.ToValidUTF8(string(field[:min(len(field), maxIDLength)]), "")
+	if _, withoutPrefix, ok := strings.Cut(id, "://"); ok {
+		return withoutPrefix
+	}
+	if strings.Contains(id, "]:") {
+		return id // These brackets enclose an IPv6 address.
+	}
+	return strings.Trim(id, "[]")
+}
+
 // readImageIDs reads the image IDs in a file, or in stdin if name is "-". It returns an error if there are
 // none.
 func (a *app) readImageIDs(name string) ([]string, error) {
-	read := func() ([]byte, error) { return files.ReadFileUpTo(name, maxIDBytes) }
+	var data []byte
+	var err error
 	if name == "-" {
 		name = "stdin"
-		read = func() ([]byte, error) { return files.Read("stdin", a.stdin, maxIDBytes) }
+		data, err = files.Read(name, a.stdin, maxIDBytes)
+	} else {
+		data, err = files.ReadFileUpTo(name, maxIDBytes)
 	}
-	data, err := read()
 	if err != nil {
 		return nil, err
 	}
@@ -147,30 +159,7 @@ func (a *app) pinFile(ctx context.Context, flags *pinFlags) error {
 	err = a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		for batch := range slices.Chunk(ids, idsPerCall) {
 			req := &adminv1.PublishRequest{ImageIds: batch, PinFor: flags.duration()}
-			// If another member takes over the call, that member reports all images again, so skip repeated
-			// responses.
-			reported := textSet{}
-			err := client.ReceiveEach(ctx, 0 /* no timeout */, c.Publish, req, func(r *adminv1.PublishResponse) error {
-				if !reported.add(r.GetImageId() + " " + r.GetRef()) {
-					return nil
-				}
-
-				counts[r.GetOutcome()]++
-				isOmitted := r.GetOutcome() == "unchanged" && a.flags.output == "table"
-				if r.GetDone() || isOmitted {
-					return nil
-				}
-				return a.printLine(view.PinOf(r))
-			})
-
-			// An older agent ignores ImageIds, so it rejects the request for having no ref.
-			if status.Code(err) == codes.InvalidArgument {
-				return &advice.Error{
-					What: fmt.Sprintf("the agent at %s is too old to pin digests", c.Server()),
-					Hint: "Upgrade all agents of headquarters.",
-				}
-			}
-			if err != nil {
+			if err := a.pinBatch(ctx, c, req, counts); err != nil {
 				return err
 			}
 		}
@@ -187,4 +176,33 @@ func (a *app) pinFile(ctx context.Context, flags *pinFlags) error {
 	}
 	fmt.Fprintln(a.stderr, summary+".")
 	return nil
+}
+
+// pinBatch sends one request with image IDs. It prints the outcome for each image, and adds it to counts.
+func (a *app) pinBatch(ctx context.Context, c *client.Client, req *adminv1.PublishRequest, counts map[string]int) error {
+	var seen textSet
+	err := client.ReceiveEach(ctx, 0 /* no timeout */, c.Publish, req, func(r *adminv1.PublishResponse) error {
+		// If the call fails over to another agent of the group, that agent reports all images again.
+		if isNew := seen.add(r.GetImageId() + " " + r.GetRef()); !isNew {
+			return nil
+		}
+
+		counts[r.GetOutcome()]++
+		if r.GetDone() {
+			return nil // The last response is not about an image.
+		}
+		if r.GetOutcome() == "unchanged" && a.flags.output == "table" {
+			return nil
+		}
+		return a.printLine(view.PinOf(r))
+	})
+
+	// An older agent ignores ImageIds, so it rejects the request for having no ref.
+	if status.Code(err) == codes.InvalidArgument {
+		return &advice.Error{
+			What: fmt.Sprintf("the agent at %s is too old to pin digests", c.Server()),
+			Hint: "Upgrade all agents of headquarters.",
+		}
+	}
+	return err
 }

@@ -66,7 +66,8 @@ func (p *publishResult) addSiteStates(ctx context.Context, c *client.Client, ref
 // agent's group has no leader.
 func getSiteStates(ctx context.Context, c *client.Client, ref string) []*adminv1.SiteRef {
 	r, err := client.ReceiveOne(ctx, c.Where, &adminv1.WhereRequest{Ref: ref})
-	if err != nil || r.GetNoRoot() != "" {
+	lacksLeader := r.GetNoRoot() != ""
+	if err != nil || lacksLeader {
 		return nil
 	}
 	return r.GetSites()
@@ -98,12 +99,23 @@ func (a *app) printPublished(ref string, result publishResult, notes string) err
 		return err
 	}
 
-	listsSites := a.flags.output == "table" && result.goalResult == nil && result.sites != nil
-	if listsSites && countMissingSites(*result.sites) > 0 {
+	if a.flags.output == "table" && result.needsSiteTable() {
 		_, err := fmt.Fprintln(a.stdout, "\n"+view.SitesText(a.style(), *result.sites, nil /* now */))
 		return err
 	}
 	return nil
+}
+
+// needsSiteTable reports whether the text output lists all sites. It does if a wait for all sites has ended,
+// and some still lack the ref.
+func (p publishResult) needsSiteTable() bool {
+	if p.sites == nil {
+		return false
+	}
+	if p.goalResult != nil {
+		return false // The result of a goal names the sites that were left out.
+	}
+	return countMissingSites(*p.sites) > 0
 }
 
 // countMissingSites counts the sites that don't have a ref although they subscribe to it.
@@ -159,7 +171,17 @@ func (p publishResult) verdict(ref string, wait bool) (code int, text, hint stri
 	}
 
 	if errors.Is(p.err, errTimeout) {
-		return p.timeoutVerdict(ref, wait, counts, whereHint)
+		// Tell in which stage the time ran out: the publish, the wait for copies, or the wait for sites.
+		if !reportsPublished(p.lastResponse) {
+			return exitTimeout, "timed out before the image was published",
+				"It may still be published; to check, run: fanoutctl where " + ref
+		}
+		waitedForAllSites := wait && p.goalResult == nil
+		if !waitedForAllSites {
+			return exitTimeout, p.describeMissingCopies(), whereHint
+		}
+		code, text = p.siteTimeoutVerdict(counts)
+		return code, text, whereHint
 	}
 	if p.err != nil {
 		text, hint = p.describeFailure()
@@ -173,35 +195,29 @@ func (p publishResult) verdict(ref string, wait bool) (code int, text, hint stri
 	return exitOK, "", ""
 }
 
-// timeoutVerdict is the part of verdict for a call that has timed out, and that no goal has decided.
-func (p publishResult) timeoutVerdict(ref string, wait bool, counts siteTally, whereHint string) (code int, text, hint string) {
-	if !reportsPublished(p.lastResponse) {
-		return exitTimeout, "timed out before the image was published",
-			"It may still be published; to check, run: fanoutctl where " + ref
-	}
-
-	// Without --wait, the command waits only for the copies at headquarters. With a goal, verdict calls this
-	// function only if copies are missing.
-	wasWaitingForCopies := !wait || p.goalResult != nil
-	if wasWaitingForCopies {
-		copiesWanted := view.Plural(int(p.lastResponse.GetCopiesWanted()), "copy", "copies")
-		return exitTimeout, fmt.Sprintf("published as revision %d, but timed out with %d of %s at headquarters (publish.copies)",
-			p.lastResponse.GetRevision(), p.lastResponse.GetCopies(), copiesWanted), whereHint
-	}
-
-	// All remaining sites have failed.
+// siteTimeoutVerdict returns the exit code and the error text for a wait for all sites that has timed out.
+func (p publishResult) siteTimeoutVerdict(counts siteTally) (code int, text string) {
 	summary := p.describeDelivery(counts)
 	if counts.hasOnlyRetriesLeft() {
-		return exitPartial, summary + counts.describeUndelivered() + "; failed sites are retried", whereHint
+		return exitPartial, summary + counts.describeUndelivered() + "; failed sites are retried"
 	}
 
-	// The last site may have got the ref just after the wait ended, which is a success. But if the agent has used
-	// a goal, its totals do not cover all sites, so they prove nothing.
+	// The last site may have got the ref just after the wait ended, which is a success. But the totals of an
+	// agent that has used a goal do not cover all sites, so they prove nothing.
+	allSitesHaveRef := counts.Sites > 0 && counts.IsComplete()
 	agentUsedGoal := p.lastResponse.GetSitesWanted() != 0
-	if counts.Sites > 0 && counts.IsComplete() && !agentUsedGoal {
-		return exitOK, "", ""
+	if allSitesHaveRef && !agentUsedGoal {
+		return exitOK, ""
 	}
-	return exitTimeout, "timed out: " + summary + "delivery to the others continues", whereHint
+	return exitTimeout, "timed out: " + summary + "delivery to the others continues"
+}
+
+// describeMissingCopies returns the error text for a timeout while too few registries at headquarters had the
+// image.
+func (p publishResult) describeMissingCopies() string {
+	copiesWanted := view.Plural(int(p.lastResponse.GetCopiesWanted()), "copy", "copies")
+	return fmt.Sprintf("published as revision %d, but timed out with %d of %s at headquarters (publish.copies)",
+		p.lastResponse.GetRevision(), p.lastResponse.GetCopies(), copiesWanted)
 }
 
 // countSites counts the sites by their state. If the state of each site is not known, it uses the totals of the

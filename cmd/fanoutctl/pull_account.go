@@ -98,7 +98,8 @@ func (a *app) pullAccountUpdateCommand() *cobra.Command {
 		Long:    "Replace all repositories of an account, or all its groups, or both. Its secrets stay.",
 		Example: "  fanoutctl pull-account update guangdong --repository 'payroll/**' --repository 'shop/**'",
 	}
-	a.addScopeFlags(cmd, a.setUpPullAccountChange(cmd, pull.Update).req)
+	change := a.setUpPullAccountChange(cmd, pull.Update)
+	a.addScopeFlags(cmd, change.req)
 	return cmd
 }
 
@@ -116,6 +117,7 @@ If the second secret is lost or has leaked, withdraw it with --abort. The older 
 	}
 
 	change := a.setUpPullAccountChange(cmd, pull.Rotate)
+	// --finish and --abort are verbs of their own, and are known only once the flags are parsed.
 	cmd.PreRun = func(*cobra.Command, []string) {
 		if finish {
 			change.req.Verb = pull.Finish
@@ -169,20 +171,15 @@ named while a robot there is missing, or differs from its account.`,
 // sent. If the secret was generated here, the output includes it.
 func (a *app) changePullAccount(ctx context.Context, change *pullAccountChange) error {
 	req := change.req
-	generatedSecret := ""
-
-	// Refuse a name that the shell has probably shortened. Harbor's robots have names such as
-	// "robot$clusters". Without single quotes, the shell reads "$clusters" as a variable, and leaves only
-	// "robot". Of a project's robot, such as "robot$shop+ci", it leaves "robot+ci".
-	isCutAtDollar := req.Name == "robot" || strings.HasPrefix(req.Name, "robot+")
 	switch {
-	case req.Verb == pull.Create && isCutAtDollar:
+	case req.Verb == pull.Create && looksCutByShell(req.Name):
 		return wrongUsage(fmt.Sprintf("the name is %q, so the shell has probably removed a part of it", req.Name),
 			"Put the name in single quotes, as in 'robot$clusters'.")
 	case req.Verb == pull.Update && len(req.Groups)+len(req.Repositories) == 0:
 		return wrongUsage("nothing to change", "Pass --repository, --group, or both.")
 	}
 
+	generatedSecret := ""
 	if req.Verb == pull.Create || req.Verb == pull.Rotate {
 		secret, err := a.readOrGenerateSecret(change.secretFile)
 		if err != nil {
@@ -211,6 +208,13 @@ func (a *app) changePullAccount(ctx context.Context, change *pullAccountChange) 
 		}
 		return a.print(doc)
 	})
+}
+
+// looksCutByShell reports whether the shell has probably shortened a name. Harbor's robots have names such as
+// "robot$clusters". Without single quotes, the shell reads "$clusters" as a variable, and leaves only "robot".
+// Of a project's robot, such as "robot$shop+ci", it leaves "robot+ci".
+func looksCutByShell(name string) bool {
+	return name == "robot" || strings.HasPrefix(name, "robot+")
 }
 
 // readOrGenerateSecret reads the secret from a file, and checks it. If file is empty, it generates a new secret.

@@ -57,8 +57,11 @@ func (a *app) purge(ctx context.Context, ref string, wait, ask bool) error {
 // not ask if the ref is purged already.
 func (a *app) confirmPurge(ctx context.Context, c *client.Client, ref string) error {
 	r, err := client.Call(ctx, c.Purge, &adminv1.PurgeRequest{Ref: ref, DryRun: true})
-	if err != nil || r.GetDeletion().GetAlready() {
+	if err != nil {
 		return err
+	}
+	if r.GetDeletion().GetAlready() {
+		return nil
 	}
 
 	fmt.Fprintln(a.stderr, "Images: "+view.Clean(strings.Join(r.GetPurged(), ", ")))
@@ -80,49 +83,63 @@ func (a *app) awaitPurge(ctx context.Context, c *client.Client, ref string, doc 
 		ref = catalog.PinRef(repository, doc.Purged[0]).String()
 	}
 
-	const refIndex = 0 // The progress has only one ref.
-	progress := a.newProgress([]string{doc.Ref}, true /* wait */)
-	defer progress.close()
+	w := &purgeWatcher{client: c, ref: ref, doc: doc, progress: a.newProgress([]string{doc.Ref}, true /* wait */)}
+	defer w.progress.close()
 
-	responded := false
-	// errDone only stops the stream. The user never sees it.
-	errDone := errors.New("over")
-	onResponse := func(resp *adminv1.WhereResponse) error {
-		responded = true
-		if resp.GetNoRoot() != "" || resp.GetRevision() < doc.Revision {
-			// Keep waiting: the agent's group has no leader, or the agent does not have the purge yet.
-			return nil
-		}
-		if len(resp.GetPurged()) == 0 {
-			// The ref's current record is no longer a purge.
-			return fmt.Errorf("it was published again in the meantime, as revision %d", resp.GetRevision())
-		}
-
-		sites := view.SitesOf(resp.GetSites())
-		asOf := resp.GetAsOf().AsTime().Truncate(time.Second)
-		doc.Sites = &sites
-		doc.AsOf = &asOf
-
-		counts := tallyOf(sites)
-		progress.show(refIndex, completedShare(counts.Delivered, counts.Sites), view.PurgeSummary(sites), 0 /* bytesLeft */)
-		if slices.ContainsFunc(sites, isPurgePending) {
-			return nil
-		}
-		return errDone
-	}
-
-	note := func(text string) { progress.announce(refIndex, text) }
-	err := a.retryOnDisconnect(ctx, c, &responded, note, func(ctx context.Context) error {
-		const noTimeout = 0
-		return client.ReceiveEach(ctx, noTimeout, c.Where, &adminv1.WhereRequest{Ref: ref, Watch: true}, onResponse)
-	})
-	if errors.Is(err, errDone) {
+	err := a.retryOnDisconnect(ctx, c, &w.responded, w.announce, w.watch)
+	if errors.Is(err, errPurgeDone) {
 		return nil
 	}
 	if err == nil {
-		err = errors.New("the agent closed the connection")
+		err = errors.New("the agent closed the connection") // A watch has no end of its own.
 	}
 	return explainError(ctx, c, err)
+}
+
+// errPurgeDone stops the watch of a purge when no site is pending. The user never sees it.
+var errPurgeDone = errors.New("over")
+
+// purgeWatcher follows the state of a purged ref at the sites.
+type purgeWatcher struct {
+	client    *client.Client
+	ref       string
+	doc       *view.Unpublish // receives the state of the sites
+	progress  *progress       // has only one ref, with the index 0
+	responded bool            // tells retryOnDisconnect that the agent has answered
+}
+
+func (w *purgeWatcher) announce(text string) { w.progress.announce(0 /* index */, text) }
+
+func (w *purgeWatcher) watch(ctx context.Context) error {
+	const noTimeout = 0
+	req := &adminv1.WhereRequest{Ref: w.ref, Watch: true}
+	return client.ReceiveEach(ctx, noTimeout, w.client.Where, req, w.handleResponse)
+}
+
+func (w *purgeWatcher) handleResponse(resp *adminv1.WhereResponse) error {
+	w.responded = true
+	lacksLeader := resp.GetNoRoot() != ""
+	predatesPurge := resp.GetRevision() < w.doc.Revision
+	if lacksLeader || predatesPurge {
+		return nil // The response is not current, so wait for the next one.
+	}
+	if len(resp.GetPurged()) == 0 {
+		// The ref's current record is no longer a purge.
+		return fmt.Errorf("it was published again in the meantime, as revision %d", resp.GetRevision())
+	}
+
+	sites := view.SitesOf(resp.GetSites())
+	asOf := resp.GetAsOf().AsTime().Truncate(time.Second)
+	w.doc.Sites = &sites
+	w.doc.AsOf = &asOf
+
+	counts := tallyOf(sites)
+	done := completedShare(counts.Delivered, counts.Sites)
+	w.progress.show(0 /* index */, done, view.PurgeSummary(sites), 0 /* bytesLeft */)
+	if slices.ContainsFunc(sites, isPurgePending) {
+		return nil
+	}
+	return errPurgeDone
 }
 
 // isPurgePending reports whether the command must still wait for a site: the site subscribes to the ref, and
@@ -150,10 +167,9 @@ func purgeVerdict(doc view.Unpublish, waitErr error) error {
 		}
 	}
 
-	// Without --wait, the state of the sites is unknown. Here, a "missing" site is one that lacks the purge.
-	sitesUnknown := doc.Sites == nil
-	someSitesNotPurged := !sitesUnknown && countMissingSites(*doc.Sites) > 0
-	mayBeIncomplete := sitesUnknown || someSitesNotPurged
+	// The state of the sites is known only after a wait. Here, a "missing" site is one that lacks the purge.
+	areSitesKnown := doc.Sites != nil
+	areAllSitesPurged := areSitesKnown && countMissingSites(*doc.Sites) == 0
 
 	switch {
 	case len(doc.KeptBy) > 0:
@@ -162,9 +178,11 @@ func purgeVerdict(doc view.Unpublish, waitErr error) error {
 		return fail(exitTimeout, "not all sites had carried it out at the timeout; they continue")
 	case waitErr != nil:
 		return fail(exitFailed, "the wait ended: "+waitErr.Error())
-	case len(doc.SharedWith) > 0 && mayBeIncomplete:
+	case areAllSitesPurged:
+		return nil
+	case len(doc.SharedWith) > 0:
 		return fail(exitPartial, "a part of the image stays, since "+doc.SharedWith[0]+" has it, too")
-	case someSitesNotPurged:
+	case areSitesKnown:
 		return fail(exitPartial, "it is "+view.PurgeSummary(*doc.Sites))
 	}
 	return nil

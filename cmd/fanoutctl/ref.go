@@ -17,29 +17,24 @@ import (
 // parseRef parses a ref in any form that people paste, such as with the host of a registry or as the address
 // of a Harbor page. The default tag is "latest". Every error that it returns is a usage error.
 func parseRef(text string) (string, error) {
-	ref, tagged, err := parseRefWithoutDefault(text)
-	if err != nil || tagged {
-		return ref, err
+	ref, namesImage, err := parseRefWithoutDefault(text)
+	if err != nil {
+		return "", err
+	}
+	if namesImage {
+		return ref, nil
 	}
 	return ref + ":latest", nil
 }
 
-// parseRefWithoutDefault is like parseRef, but adds no default tag. tagged reports whether the text has a tag
-// or a digest, or is the address of a Harbor page.
+// parseRefWithoutDefault is like parseRef, but adds no default tag. namesImage reports whether the text needs
+// none: it has a tag or a digest, or is the address of a Harbor page.
 //
 // Some questions are left for the agent to resolve: whether the first part of the name is a host, which tag
 // has a given digest, and which project a Harbor page belongs to.
-func parseRefWithoutDefault(text string) (ref string, tagged bool, err error) {
+func parseRefWithoutDefault(text string) (ref string, namesImage bool, _ error) {
 	name := pasted.Parse(text)
-	tagged = name.Tag != "" || name.Digest != ""
-
-	if name.Digest != "" && !registry.ValidDigest(name.Digest) {
-		err = fmt.Errorf("%q: %q is not a digest (sha256: and 64 hexadecimal digits)", text, name.Digest)
-	} else if repository := name.FullRepository(); repository != "" || name.Digest == "" {
-		// Validate the repository and the tag. Only a digest without a repository skips this check.
-		_, _, err = registry.ParseRef(pasted.Join(repository, name.Tag, ""))
-	}
-	if err != nil {
+	if err := checkPastedName(text, name); err != nil {
 		return "", false, &advice.Error{
 			What:  err.Error(),
 			Hint:  "Write REPOSITORY:TAG, such as team/app:1.4.",
@@ -48,7 +43,22 @@ func parseRefWithoutDefault(text string) (ref string, tagged bool, err error) {
 		}
 	}
 
-	return name.String(), tagged || name.IsHarborPage, nil
+	namesImage = name.Tag != "" || name.Digest != "" || name.IsHarborPage
+	return name.String(), namesImage, nil
+}
+
+// checkPastedName validates the digest, the repository and the tag of name, which was parsed from text.
+func checkPastedName(text string, name pasted.Name) error {
+	if name.Digest != "" {
+		if !registry.ValidDigest(name.Digest) {
+			return fmt.Errorf("%q: %q is not a digest (sha256: and 64 hexadecimal digits)", text, name.Digest)
+		}
+		if name.FullRepository() == "" {
+			return nil // A digest needs no repository.
+		}
+	}
+	_, _, err := registry.ParseRef(pasted.Join(name.FullRepository(), name.Tag, "" /* digest */))
+	return err
 }
 
 // hasTagAndDigest reports whether a ref has the form REPOSITORY:TAG@DIGEST.
@@ -61,15 +71,17 @@ func hasTagAndDigest(ref string) bool {
 // has a digest or lacks a tag, because the agent resolves such a ref from the pushes that it has seen.
 func discoverPushes(ctx context.Context, c *client.Client, ref string) {
 	name := pasted.Parse(ref)
-	needsResolving := name.Tag == "" || name.Digest != ""
-	if needsResolving && !name.IsHarborPage && name.FullRepository() != "" {
+	if name.IsHarborPage || name.FullRepository() == "" {
+		return // Only the agent can tell the repository.
+	}
+	if name.Tag == "" || name.Digest != "" {
 		// Listing the tags triggers the search. The list itself is not needed.
 		tagsOf(ctx, c, name.FullRepository())
 	}
 }
 
-// tagsOf returns the images of a repository, the newest first. It returns nil if they can't be listed. The
-// caller then asks about the tag "latest", and that request reports the reason.
+// tagsOf returns the images of a repository, the newest first. It returns nil if they can't be listed, and
+// leaves it to the command's next request to report the reason.
 func tagsOf(ctx context.Context, c *client.Client, repository string) []view.Image {
 	doc, err := listImages(ctx, c, &adminv1.ImagesRequest{Repository: repository})
 	if err != nil {

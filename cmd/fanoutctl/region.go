@@ -28,26 +28,7 @@ func retryInRegion(ctx context.Context, c *client.Client, group *string, call fu
 		return err
 	}
 
-	// A binding gives a role to users, for some groups. For a regional user, the agent returns only that
-	// user's own bindings. If the call fails, no region is found, and the first error is returned.
-	accessResp, _ := fetchAccess(ctx, c)
-	var regions []string
-	for _, b := range accessResp.GetAccess().GetBindings() {
-		for _, pattern := range b.GetGroups() {
-			if path := strings.TrimSuffix(pattern, "/**"); !plan.IsPattern(path) {
-				regions = append(regions, path)
-			}
-		}
-	}
-
-	// Remove duplicates, and regions that lie inside another one.
-	slices.Sort(regions)
-	isNested := func(path string) bool {
-		return slices.ContainsFunc(regions, func(above string) bool { return above != path && grouppath.Within(path, above) })
-	}
-	distinct := slices.Compact(slices.Clone(regions))
-	regions = slices.DeleteFunc(distinct, isNested)
-
+	regions := fetchOwnRegions(ctx, c)
 	switch len(regions) {
 	case 0:
 		return err
@@ -60,6 +41,32 @@ func retryInRegion(ctx context.Context, c *client.Client, group *string, call fu
 		Err:  err,
 		Hint: "Name one of them: " + view.Clean(strings.Join(regions, ", ")),
 	}
+}
+
+// fetchOwnRegions returns the sorted regions for which the user has a role, except those inside another one.
+// It returns none if the agent can't be asked.
+func fetchOwnRegions(ctx context.Context, c *client.Client) (regions []string) {
+	// A binding gives a role to users, for some groups. A regional user gets only their own bindings.
+	resp, _ := fetchAccess(ctx, c)
+	var paths []string
+	for _, b := range resp.GetAccess().GetBindings() {
+		for _, pattern := range b.GetGroups() {
+			// Only PATH and PATH/** name a single region.
+			if path := strings.TrimSuffix(pattern, "/**"); !plan.IsPattern(path) {
+				paths = append(paths, path)
+			}
+		}
+	}
+	slices.Sort(paths)
+	paths = slices.Compact(paths)
+
+	for _, path := range paths {
+		isAbovePath := func(other string) bool { return other != path && grouppath.Within(path, other) }
+		if !slices.ContainsFunc(paths, isAbovePath) {
+			regions = append(regions, path)
+		}
+	}
+	return regions
 }
 
 // callInRegion is retryInRegion for a call with a single response. group must point to the field of req that

@@ -22,7 +22,8 @@ import (
 )
 
 // regionalRollouts is the document of "rollout list" at an agent below headquarters. Such an agent has the
-// state of each group in its region, but not the phases and waves of a rollout.
+// state of each group in its region, which is its own group and those below it. It lacks the phases and waves
+// of a rollout.
 type regionalRollouts []*adminv1.RegionalRollout
 
 // listRegionalRollouts asks an agent below headquarters for the recent rollouts in its region.
@@ -42,39 +43,44 @@ func (d regionalRollouts) Text(view.Style) string {
 	table := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "ID\tREFS\tVERSION\tGROUPS")
 	for _, rollout := range d {
-		counts := map[string]int{}
-		for _, state := range rollout.Groups {
-			counts[state]++
-		}
-
-		var refs, groups []string
-		version := ""
+		var refs []string
+		version := "" // the first version that a ref names
 		for _, ref := range rollout.GetRefs() {
 			refs = append(refs, ref.GetRef())
 			version = cmp.Or(version, ref.GetVersion())
 		}
 
-		for _, state := range slices.Sorted(maps.Keys(counts)) {
-			groups = append(groups, fmt.Sprintf("%d %s", counts[state], view.Clean(state)))
-		}
-
 		fmt.Fprintf(table, "%s\t%s\t%s\t%s\n",
-			view.Clean(rollout.GetId()), view.Clean(phrase.List(refs, 1)), view.Clean(version), strings.Join(groups, ", "))
+			view.Clean(rollout.GetId()), view.Clean(phrase.List(refs, 1)), view.Clean(version), countGroupsByState(rollout))
 	}
 
 	_ = table.Flush() // Writing to a strings.Builder never fails.
 	return text.String() + "\n" + footer
 }
 
+// countGroupsByState returns a text that says how many groups of a rollout are in each state.
+func countGroupsByState(rollout *adminv1.RegionalRollout) string {
+	counts := map[string]int{}
+	for _, state := range rollout.Groups {
+		counts[state]++
+	}
+
+	var parts []string
+	for _, state := range slices.Sorted(maps.Keys(counts)) {
+		parts = append(parts, fmt.Sprintf("%d %s", counts[state], view.Clean(state)))
+	}
+	return strings.Join(parts, ", ")
+}
+
 // rolloutsInRegion returns the rollouts that include a group of a region. It returns nil and no error if the
 // agent can't list rollouts, because it is below headquarters or is too old to answer a regional user.
 func rolloutsInRegion(ctx context.Context, c *client.Client, region string) (*adminv1.RolloutsResponse, error) {
-	// listRollouts never returns a nil response, so the filter below is safe after an error.
 	all, err := listRollouts(ctx, c, false /* archived */)
 	if code := status.Code(err); code == codes.FailedPrecondition || code == codes.PermissionDenied {
 		return nil, nil
 	}
 
+	// After any other error, all has the rollouts that have arrived so far. They are returned with the error.
 	isInside := func(g *catalogv1.RolloutGroup) bool { return grouppath.Within(g.GetGroup(), region) }
 	all.Rollouts = slices.DeleteFunc(all.Rollouts, func(r *catalogv1.Rollout) bool {
 		return !slices.ContainsFunc(r.GetGroups(), isInside)
