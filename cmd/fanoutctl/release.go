@@ -156,23 +156,7 @@ Exit codes: 0 no difference, 4 different.`,
 			}
 
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				r, err := a.callStartRollout(ctx, c, req)
-				if err != nil {
-					return err
-				}
-
-				doc := view.ReleaseDiffOf(req.GetRelease(), r)
-				if doc.Different && doc.Phase == catalog.RolloutSucceeded {
-					// An error is ignored: the output then only lacks the reason for the difference.
-					if full, err := getRollouts(ctx, c, doc.Rollout); err == nil {
-						doc.ChangedSince = view.ChangedSince(full)
-					}
-				}
-
-				if err := a.print(doc); err != nil || !doc.Different {
-					return err
-				}
-				return &exitError{code: exitNotEqual}
+				return a.releaseDiff(ctx, c, req)
 			})
 		},
 	}
@@ -180,6 +164,32 @@ Exit codes: 0 no difference, 4 different.`,
 	addReleaseFileFlag(cmd, &file)
 	cmd.Flags().BoolVar(&req.Again, "again", false, "compare with a new release of the file, although it was released before")
 	return cmd
+}
+
+// releaseDiff sends the dry run req, and prints what the release would change. It returns an error with the exit
+// code if there is a difference.
+func (a *app) releaseDiff(ctx context.Context, c *client.Client, req *adminv1.StartRolloutRequest) error {
+	r, err := a.callStartRollout(ctx, c, req)
+	if err != nil {
+		return err
+	}
+
+	// If the release has succeeded before and differs now, name the images that were replaced since. An error
+	// is ignored: the output then only lacks this reason for the difference.
+	doc := view.ReleaseDiffOf(req.GetRelease(), r)
+	if doc.Different && doc.Phase == catalog.RolloutSucceeded {
+		if earlier, err := getRollouts(ctx, c, doc.Rollout); err == nil {
+			doc.ChangedSince = view.ChangedSince(earlier)
+		}
+	}
+
+	if err := a.print(doc); err != nil {
+		return err
+	}
+	if doc.Different {
+		return &exitError{code: exitNotEqual}
+	}
+	return nil
 }
 
 func (a *app) releaseStatusCommand() *cobra.Command {
@@ -212,32 +222,12 @@ offline, skipped or failed; 4 not applied, or not at its end yet.`,
 // releaseStatus finds the newest rollout that was started from a release file, and prints it. It returns an
 // error with the exit code for the state of that rollout, or for the lack of one.
 func (a *app) releaseStatus(ctx context.Context, c *client.Client, release *catalogv1.ReleaseFile) error {
-	// The agent sends the newest rollouts first. Parts lets it send the list in several messages, so that it
-	// need not leave out the oldest ones.
-	var newestOfProduct, newestOfFile *catalogv1.Rollout
-	req := &adminv1.RolloutsRequest{Archived: true, Parts: true}
-	err := streamRollouts(ctx, c, req, func(r *adminv1.RolloutsResponse) error {
-		for _, rollout := range r.GetRollouts() {
-			if rollout.GetRelease().GetName() != release.GetName() {
-				continue
-			}
-			if newestOfProduct == nil {
-				newestOfProduct = rollout
-			}
-			if rollout.GetRelease().GetSha256() == release.GetSha256() {
-				newestOfFile = rollout
-				return errFound
-			}
-		}
-		return nil
-	})
-
-	// The rollout was found, so ignore err, which is errFound.
-	if newestOfFile != nil {
-		return a.printRelease(ctx, c, newestOfFile.GetId(), newestOfProduct)
-	}
+	newestOfFile, newestOfProduct, err := findReleaseRollouts(ctx, c, release)
 	if err != nil {
 		return err
+	}
+	if newestOfFile != nil {
+		return a.printRelease(ctx, c, newestOfFile.GetId(), newestOfProduct)
 	}
 
 	notApplied := &exitError{
@@ -250,6 +240,36 @@ func (a *app) releaseStatus(ctx context.Context, c *client.Client, release *cata
 			newestOfProduct.GetRelease().GetVersion(), newestOfProduct.GetId(), newestOfProduct.GetPhase())
 	}
 	return notApplied
+}
+
+// findReleaseRollouts returns the newest rollout of exactly this release file, and the newest rollout of any
+// file for the same product. Each is nil if there is none.
+func findReleaseRollouts(
+	ctx context.Context, c *client.Client, release *catalogv1.ReleaseFile,
+) (newestOfFile, newestOfProduct *catalogv1.Rollout, err error) {
+	// The agent sends the newest rollouts first. Parts lets it send the list in several messages, so that it
+	// need not leave out the oldest ones.
+	req := &adminv1.RolloutsRequest{Archived: true, Parts: true}
+	err = streamRollouts(ctx, c, req, func(r *adminv1.RolloutsResponse) error {
+		for _, rollout := range r.GetRollouts() {
+			isSameProduct := rollout.GetRelease().GetName() == release.GetName()
+			if !isSameProduct {
+				continue
+			}
+			if newestOfProduct == nil {
+				newestOfProduct = rollout
+			}
+			if rollout.GetRelease().GetSha256() == release.GetSha256() {
+				newestOfFile = rollout
+				return errFound
+			}
+		}
+		return nil
+	})
+	if newestOfFile != nil {
+		return newestOfFile, newestOfProduct, nil // err is only errFound.
+	}
+	return nil, newestOfProduct, err
 }
 
 // errFound stops reading a stream of rollouts when the wanted one is found.
@@ -270,7 +290,9 @@ func (a *app) printRelease(ctx context.Context, c *client.Client, id string, new
 
 	if newestOfProduct.GetId() != id {
 		fmt.Fprintf(a.stderr, "A later release followed: %s, with rollout %s, which is %s.\n",
-			screen.Clean(newestOfProduct.GetRelease().GetVersion()), screen.Clean(newestOfProduct.GetId()), screen.Clean(newestOfProduct.GetPhase()))
+			screen.Clean(newestOfProduct.GetRelease().GetVersion()),
+			screen.Clean(newestOfProduct.GetId()),
+			screen.Clean(newestOfProduct.GetPhase()))
 	} else if text := describeReplacedImages(resp); text != "" {
 		fmt.Fprintln(a.stderr, text)
 	}

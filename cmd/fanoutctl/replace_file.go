@@ -30,16 +30,21 @@ func replaceFile(name string, write func(io.Writer) error) error {
 		return err
 	}
 
-	if err = write(temp); err == nil {
-		err = temp.Sync()
+	if err := writeAndClose(temp, write); err != nil {
+		return errors.Join(err, os.Remove(temp.Name()))
 	}
-	if err = errors.Join(err, temp.Close()); err == nil {
-		err = os.Rename(temp.Name(), name)
-	}
-	if err != nil {
+	if err := os.Rename(temp.Name(), name); err != nil {
 		return errors.Join(err, os.Remove(temp.Name()))
 	}
 	return atomicfile.SyncDir(dir)
+}
+
+// writeAndClose fills f with the content that write produces, and syncs it. It closes f in any case.
+func writeAndClose(f *os.File, write func(io.Writer) error) error {
+	if err := write(f); err != nil {
+		return errors.Join(err, f.Close())
+	}
+	return errors.Join(f.Sync(), f.Close())
 }
 
 // fileToReplace returns the path that a rename must replace in order to write to name. It follows symbolic
@@ -57,6 +62,7 @@ func fileToReplace(name string) (string, error) {
 		return name, nil
 	}
 
+	// Unlike Lstat, Stat follows links. So it fails only for a link whose target can't be reached.
 	target, err := os.Stat(name)
 	if err != nil {
 		return "", &advice.Error{

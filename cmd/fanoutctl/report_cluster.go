@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -87,7 +86,7 @@ It needs a token from "fanoutctl token create --reporter", the role operator, or
 	f.BoolVar(&flags.kubernetes, "kubernetes", false, "keep reporting what runs in the Kubernetes cluster of this pod")
 	f.StringSliceVar(&flags.namespaces, "namespace", nil, "with --kubernetes: namespace whose workloads count; can be repeated")
 	durationFlag(f, &flags.grace, "grace", "with --kubernetes: how long failures may continue before an image fails")
-	f.Lookup("grace").DefValue = "1m"
+	f.Lookup("grace").DefValue = "1m" // This is only for the help. reportKubernetes applies the default.
 	return cmd
 }
 
@@ -154,24 +153,16 @@ func (r *reportFlags) images() (images []*adminv1.ReportedImage, _ error) {
 		state, reason string
 		refs          []string
 	}{
-		{running.Healthy, "", r.healthy},
-		{running.Starting, r.reason, r.starting},
-		{running.Failing, r.reason, r.failing},
+		{state: running.Healthy, refs: r.healthy},
+		{state: running.Starting, refs: r.starting, reason: r.reason},
+		{state: running.Failing, refs: r.failing, reason: r.reason},
 	}
 
 	for _, flag := range imageFlags {
 		for _, ref := range flag.refs {
-			name, digest, _ := strings.Cut(ref, "@")
-			image := &adminv1.ReportedImage{
-				Name:   name,
-				Digest: digest,
-				State:  flag.state,
-				Reason: running.ShortText(flag.reason),
-			}
-
-			// ReadImage is called only to validate the image. An error in the name takes precedence.
-			_, err := running.ReadImage(image)
-			if err := cmp.Or(checkReportedName(name, digest), err); err != nil {
+			image, err := parseReportedImage(ref, flag.state, flag.reason)
+			if err != nil {
+				// Each flag has the name of its state.
 				return nil, wrongUsage("--"+flag.state+": "+err.Error(), "Write NAME@DIGEST, and repeat the flag for each image.")
 			}
 			images = append(images, image)
@@ -187,6 +178,21 @@ func (r *reportFlags) images() (images []*adminv1.ReportedImage, _ error) {
 		return nil, wrongUsage("--empty and --retire say that nothing runs, but the report names images", "Leave out one or the other.")
 	}
 	return images, nil
+}
+
+// parseReportedImage returns the entry of a report for ref, which is NAME or NAME@DIGEST.
+func parseReportedImage(ref, state, reason string) (*adminv1.ReportedImage, error) {
+	name, digest, _ := strings.Cut(ref, "@")
+	if err := checkReportedName(name, digest); err != nil {
+		return nil, err
+	}
+
+	image := &adminv1.ReportedImage{Name: name, Digest: digest, State: state, Reason: running.ShortText(reason)}
+	// ReadImage is called only to validate the image.
+	if _, err := running.ReadImage(image); err != nil {
+		return nil, err
+	}
+	return image, nil
 }
 
 var (

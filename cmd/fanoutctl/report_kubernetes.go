@@ -27,7 +27,8 @@ func (a *app) reportKubernetes(cmd *cobra.Command, flags *reportFlags) error {
 	if err := flags.checkKubernetes(cmd); err != nil {
 		return err
 	}
-	baseReport, err := flags.request()
+	// request validates the cluster's name. Only that name is used, since kubereport writes the reports.
+	validated, err := flags.request()
 	if err != nil {
 		return err
 	}
@@ -37,7 +38,7 @@ func (a *app) reportKubernetes(cmd *cobra.Command, flags *reportFlags) error {
 	}
 
 	send := func(ctx context.Context, report *adminv1.ReportClusterRequest) error {
-		report.Cluster = baseReport.Cluster
+		report.Cluster = validated.Cluster
 		_, err := a.sendReport(ctx, flags.tokenFile, report)
 
 		// The error is only logged, so add the hint to its text.
@@ -55,12 +56,15 @@ func (a *app) reportKubernetes(cmd *cobra.Command, flags *reportFlags) error {
 // checkKubernetes returns a usage error unless the flags are valid for "report --kubernetes". It is called
 // only if --kubernetes, --namespace or --grace is set.
 func (r *reportFlags) checkKubernetes(cmd *cobra.Command) error {
+	if !r.kubernetes {
+		if r.grace != 0 {
+			return wrongUsage("--grace is only for --kubernetes", "Leave it out: an image that you report as failing fails at once.")
+		}
+		return wrongUsage("--namespace is only for --kubernetes", "Add that flag, or leave out --namespace.")
+	}
+
 	graceOutOfRange := r.grace < minGrace || r.grace > maxGrace
 	switch {
-	case !r.kubernetes && r.grace != 0:
-		return wrongUsage("--grace is only for --kubernetes", "Leave it out: an image that you report as failing fails at once.")
-	case !r.kubernetes:
-		return wrongUsage("--namespace is only for --kubernetes", "Add that flag, or leave out --namespace.")
 	case len(r.namespaces) == 0:
 		return wrongUsage("--kubernetes needs the namespaces whose workloads count", "Name them with --namespace.")
 	case cmd.Flags().Changed("grace") && graceOutOfRange:

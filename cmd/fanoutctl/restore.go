@@ -96,7 +96,7 @@ starts an empty catalog instead, without policies, roles and revocations. docs/b
 	cmd.Flags().BoolVar(&finish, "finish", false, "take back what the tree knows beyond the backup, and let the groups follow")
 	cmd.Flags().BoolVar(&fresh, "fresh", false, "start an empty catalog at a headquarters that has lost its data")
 	finishOptions.add(cmd)
-	a.addFromStandbyFlags(cmd, &finishOptions)
+	a.addFromStandbyFlags(cmd, &finishOptions) // This also adds the fourth form to the command.
 	return cmd
 }
 
@@ -123,9 +123,9 @@ func (a *app) restoreFiles(ctx context.Context, backupFile string, allowedDirs [
 		}
 	}
 
-	// ownPod is nil unless this command runs in a pod of the Helm chart.
 	ownPod := pod.Find(a.env)
-	if ownPod != nil {
+	runsInPod := ownPod != nil // a pod of the Helm chart
+	if runsInPod {
 		if err := checkBackupOfPod(archive, ownPod); err != nil {
 			return err
 		}
@@ -145,26 +145,14 @@ func (a *app) restoreFiles(ctx context.Context, backupFile string, allowedDirs [
 		Start:         "fanoutd --config " + phrase.ShellQuote(configFile),
 	}
 
-	// If the configuration is invalid, restore it but skip the catalog, because the data directory is unknown.
-	// A nil cfg stands for that case in the rest of the function.
-	var dataDirs []string
-	cfg, err := config.Parse(configFile, archive.Config.Data, os.LookupEnv)
-	if err != nil {
-		fmt.Fprintln(a.stderr, "Warning: the catalog is not restored. Correct this before you start the agent: "+screen.Clean(err.Error()))
-		cfg = nil
-	} else {
-		dataDirs = []string{cfg.DataDir, cfg.Registry.Data}
-	}
+	cfg := a.parseRestoredConfig(archive) // nil if it is invalid
 	doc.Next = nextRestoreCommand(cfg, backupFile)
 
+	// Set up the service before the files are written, because its account must exist to own them.
 	systemd := service.Find(filepath.Dir(configFile))
 	if systemd != nil && !noService {
-		// Set up the service before the files are written, because its account must exist to own them.
-		if err := prepareService(ctx, systemd, dataDirs); err != nil {
+		if err := a.setUpRestoredService(ctx, systemd, cfg); err != nil {
 			return err
-		}
-		if err := systemd.EnableBackups(ctx); err != nil {
-			fmt.Fprintln(a.stderr, "Warning: "+err.Error())
 		}
 		doc.Start, _ = systemd.StartCommand()
 	}
@@ -175,7 +163,7 @@ func (a *app) restoreFiles(ctx context.Context, backupFile string, allowedDirs [
 	}
 	doc.Written = append(doc.Written, written...)
 
-	if ownPod == nil {
+	if !runsInPod {
 		a.warnOfMissingAddress(cfg)
 		return a.print(doc)
 	}
@@ -186,6 +174,33 @@ func (a *app) restoreFiles(ctx context.Context, backupFile string, allowedDirs [
 		return err
 	}
 	return a.awaitPod(ctx)
+}
+
+// parseRestoredConfig returns the agent's configuration in a backup. If that is invalid, it warns and returns
+// nil. The files are then still restored, but the catalog is not, because the data directory is unknown.
+func (a *app) parseRestoredConfig(archive *backup.Archive) *config.Config {
+	cfg, err := config.Parse(archive.Config.Path, archive.Config.Data, os.LookupEnv)
+	if err != nil {
+		fmt.Fprintln(a.stderr, "Warning: the catalog is not restored. Correct this before you start the agent: "+screen.Clean(err.Error()))
+		return nil
+	}
+	return cfg
+}
+
+// setUpRestoredService installs the agent's service, and enables its backups. cfg is nil if the restored
+// configuration is not valid.
+func (a *app) setUpRestoredService(ctx context.Context, systemd *service.Systemd, cfg *config.Config) error {
+	var dataDirs []string
+	if cfg != nil {
+		dataDirs = []string{cfg.DataDir, cfg.Registry.Data}
+	}
+	if err := prepareService(ctx, systemd, dataDirs); err != nil {
+		return err
+	}
+	if err := systemd.EnableBackups(ctx); err != nil {
+		fmt.Fprintln(a.stderr, "Warning: "+err.Error())
+	}
+	return nil
 }
 
 // writeRestoredFiles writes the catalog, and the files of the backup that this machine lacks (plan.Missing).
@@ -321,7 +336,7 @@ func (a *app) readBackup(name string) (*backup.Archive, []byte, error) {
 	}
 	defer in.Close()
 
-	var savedCatalog bytes.Buffer
+	var savedCatalog bytes.Buffer // receives the catalog while checkCatalog reads it
 	archive, err := backup.Read(in)
 	if err == nil {
 		_, err = checkCatalog(io.TeeReader(archive.Catalog, &savedCatalog))
