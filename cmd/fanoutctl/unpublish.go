@@ -120,38 +120,45 @@ func (a *app) unpublish(ctx context.Context, ref string, wait, ask bool) error {
 		if err != nil {
 			return err
 		}
-		doc := view.UnpublishOf(resp)
 		if !wait {
-			return a.print(doc)
+			return a.print(view.UnpublishOf(resp))
 		}
-
-		const refIndex = 0 // The progress has only one ref.
-		progress := a.newProgress([]string{ref}, true /* wait */)
-		// For a deletion, a site counts as delivered when the tag is gone there.
-		show := func(t siteTally) {
-			text := fmt.Sprintf("revision %d, deleted at %d of %s", resp.GetRevision(), t.Delivered, view.Plural(t.Sites, "site"))
-			if t.Failed > 0 {
-				text += fmt.Sprintf(", %d failed", t.Failed)
-			}
-			progress.show(refIndex, completedShare(t.Delivered, t.Sites), text, 0 /* bytesLeft */)
-		}
-		note := func(text string) { progress.announce(refIndex, text) }
-		last, waitErr := a.awaitDeletion(ctx, c, cmp.Or(resp.GetRef(), ref), resp.GetRevision(), show, note)
-		progress.close()
-
-		if last != nil {
-			sites := view.SitesOf(last.GetSites())
-			asOf := last.GetAsOf().AsTime().Truncate(time.Second)
-			doc.Sites = &sites
-			doc.AsOf = &asOf
-		}
-		// The deletion is recorded even if the wait has failed, so it is printed before that error is
-		// returned.
-		if err := a.printDeletion(doc); err != nil {
-			return err
-		}
-		return deletionVerdict(ref, resp, last, waitErr)
+		return a.followDeletion(ctx, c, ref, resp)
 	})
+}
+
+// followDeletion displays the progress of the deletion that resp confirms, until the sites are done. It then
+// prints the result, and returns an error with the exit code unless all sites have deleted the tag.
+func (a *app) followDeletion(ctx context.Context, c *client.Client, ref string, resp *adminv1.UnpublishResponse) error {
+	const refIndex = 0 // The progress has only one ref.
+	progress := a.newProgress([]string{ref}, true /* wait */)
+	show := func(t siteTally) {
+		deleted := t.Delivered // A deletion is delivered to a site when the tag is gone there.
+		text := fmt.Sprintf("revision %d, deleted at %d of %s", resp.GetRevision(), deleted, view.Plural(t.Sites, "site"))
+		if t.Failed > 0 {
+			text += fmt.Sprintf(", %d failed", t.Failed)
+		}
+		progress.show(refIndex, completedShare(deleted, t.Sites), text, 0 /* bytesLeft */)
+	}
+	note := func(text string) { progress.announce(refIndex, text) }
+
+	// The agent may have resolved ref, as from a digest to its tag.
+	deletedRef := cmp.Or(resp.GetRef(), ref)
+	lastState, waitErr := a.awaitDeletion(ctx, c, deletedRef, resp.GetRevision(), show, note)
+	progress.close()
+
+	// The deletion is recorded even if the wait has failed, so print it in any case.
+	doc := view.UnpublishOf(resp)
+	if lastState != nil {
+		sites := view.SitesOf(lastState.GetSites())
+		asOf := lastState.GetAsOf().AsTime().Truncate(time.Second)
+		doc.Sites = &sites
+		doc.AsOf = &asOf
+	}
+	if err := a.printDeletion(doc); err != nil {
+		return err
+	}
+	return deletionVerdict(ref, resp, lastState, waitErr)
 }
 
 // printDeletion prints the result of a deletion or a purge. Text output also has a table of the sites, unless
@@ -201,32 +208,34 @@ func (a *app) confirmUnpublish(ctx context.Context, c *client.Client, ref string
 		"the tag was not deleted")
 }
 
-// tagBehindDigest returns the tagged ref that the agent would delete when it is given REPOSITORY@DIGEST. It
-// returns "" in three cases: ref has another form, the agent can't resolve ref to a tag, or the digest is or
-// was pinned.
+// tagBehindDigest returns the tag that the agent would delete when it is given REPOSITORY@DIGEST. It returns ""
+// if ref has another form, or does not stand for a tag.
 func tagBehindDigest(ctx context.Context, c *client.Client, ref string) string {
 	given := pasted.Parse(ref)
-	if given.Tag != "" || given.Digest == "" {
+	isBareDigest := given.Tag == "" && given.Digest != ""
+	if !isBareDigest {
 		return ""
 	}
 
-	// lookUp returns nil after an error, which reads as a ref without a record.
-	lookUp := func(ref string) *adminv1.WhereResponse {
-		found, _ := client.ReceiveOne(ctx, c.Where, &adminv1.WhereRequest{Ref: ref})
-		return found
-	}
-	resolved := pasted.Parse(lookUp(ref).GetRef())
+	found, _ := client.ReceiveOne(ctx, c.Where, &adminv1.WhereRequest{Ref: ref}) // After an error, no tag is known.
+	resolved := pasted.Parse(found.GetRef())
 	if resolved.Tag == "" {
 		return ""
 	}
 
-	// If the digest has a pin, even an ended one, the agent deletes the pin and not the tag.
-	pin := catalog.PinRef(resolved.FullRepository(), given.Digest)
-	hasPinRecord := lookUp(pin.String()).GetRevision() > 0
-	if hasPinRecord {
+	// If the digest is or was pinned, the agent deletes the pin and not the tag.
+	if hasPinRecord(ctx, c, resolved.FullRepository(), given.Digest) {
 		return ""
 	}
 	return view.Clean(resolved.String())
+}
+
+// hasPinRecord reports whether the catalog has a pin of a digest, even an ended one. A pin is a record that names
+// an image by its digest instead of by a tag. hasPinRecord returns false if the request fails.
+func hasPinRecord(ctx context.Context, c *client.Client, repository, digest string) bool {
+	pin := catalog.PinRef(repository, digest)
+	found, _ := client.ReceiveOne(ctx, c.Where, &adminv1.WhereRequest{Ref: pin.String()})
+	return found.GetRevision() > 0
 }
 
 // activeRolloutOf returns the ID of the active rollout that has a ref. It returns "" if there is none, or if
@@ -237,6 +246,7 @@ func activeRolloutOf(ctx context.Context, c *client.Client, ref string) (id stri
 		return "" // If there is such a rollout, the agent will refuse the deletion anyway.
 	}
 
+	// A rollout no longer controls a ref that a later rollout has superseded.
 	controlsRef := func(x view.RolloutRef) bool { return x.Ref == ref && x.SupersededBy == "" }
 	for _, r := range view.RolloutsOf(all).Rollouts {
 		if !r.Over() && slices.ContainsFunc(r.Refs, controlsRef) {

@@ -72,12 +72,12 @@ func (a *app) unpublishLost(ctx context.Context, c *client.Client, skipOffline, 
 	var toDelete []string
 	for _, ref := range refs {
 		reason, err := doc.reasonToSpare(ctx, c, ref, skipOffline)
-		switch {
-		case err != nil:
+		if err != nil {
 			return err
-		case reason != "":
+		}
+		if reason != "" {
 			doc.Spared = append(doc.Spared, sparedTag{ref, reason})
-		default:
+		} else {
 			toDelete = append(toDelete, ref)
 		}
 	}
@@ -94,10 +94,13 @@ func (a *app) unpublishLost(ctx context.Context, c *client.Client, skipOffline, 
 		}
 	}
 
-	if err := a.print(doc); err != nil || len(doc.Spared) == 0 {
+	if err := a.print(doc); err != nil {
 		return err
 	}
-	return &exitError{code: exitPartial, text: "spared " + phrase.Count(len(doc.Spared), "tag")}
+	if len(doc.Spared) > 0 {
+		return &exitError{code: exitPartial, text: "spared " + phrase.Count(len(doc.Spared), "tag")}
+	}
+	return nil
 }
 
 // deleteIfStillLost deletes a tag unless there is now a reason to spare it, and records the outcome in d. It
@@ -121,16 +124,18 @@ func (d *lostImages) deleteIfStillLost(ctx context.Context, c *client.Client, re
 
 // lostAtHeadquarters asks the members of headquarters for the refs whose content they can't find anywhere. It
 // returns those refs in sorted order. The report of one member is enough.
-func lostAtHeadquarters(ctx context.Context, c *client.Client) (refs []string, _ error) {
+func lostAtHeadquarters(ctx context.Context, c *client.Client) ([]string, error) {
 	tree, err := client.ReceiveOne(ctx, c.Tree, &adminv1.TreeRequest{})
 	if err != nil {
 		return nil, err
 	}
 	groups := tree.GetGroups()
-	if len(groups) == 0 || grouppath.Parent(groups[0].GetGroup()) != "" {
+	beginsAtHeadquarters := len(groups) > 0 && grouppath.Parent(groups[0].GetGroup()) == ""
+	if !beginsAtHeadquarters {
 		return nil, &advice.Error{What: "--lost needs to see the whole tree", Hint: "Run the command at headquarters."}
 	}
 
+	var refs []string
 	for _, m := range groups[0].GetMembers() {
 		// Trouble is the condition that a member reports about itself.
 		if m.GetTrouble().GetExactCause() == cause.RestoreUnfinished {
@@ -139,41 +144,41 @@ func lostAtHeadquarters(ctx context.Context, c *client.Client) (refs []string, _
 				Hint: "Run: fanoutctl status",
 			}
 		}
-		// Pending refs are those in which the member's registry differs from the catalog. Only they can be
-		// lost.
-		if m.GetPending() == 0 || states.OfSite(m).IsSilent() {
-			continue
-		}
-
-		req := &adminv1.PendingRequest{Site: m.GetSite(), All: true}
-		err := client.ReceiveEach(ctx, client.ResponseTimeout, c.Pending, req, func(page *adminv1.PendingResponse) error {
-			for _, p := range page.GetRefs() {
-				condition := p.GetTrouble()
-				if cause.IsContentLost(cmp.Or(condition.GetExactCause(), condition.GetCause())) {
-					refs = append(refs, p.GetRef())
-				}
-			}
-			return nil
-		})
+		lost, err := lostAtMember(ctx, c, m)
 		if err != nil {
 			return nil, err
 		}
+		refs = append(refs, lost...)
 	}
 
-	return slices.Compact(slices.Sorted(slices.Values(refs))), nil
+	slices.Sort(refs)
+	return slices.Compact(refs), nil
+}
+
+// lostAtMember returns the refs whose content one member can't find. It returns none for a silent member.
+func lostAtMember(ctx context.Context, c *client.Client, m *adminv1.TreeMember) (refs []string, err error) {
+	// Only a pending ref can be lost, which is one in which the member's registry differs from the catalog.
+	if m.GetPending() == 0 || states.OfSite(m).IsSilent() {
+		return nil, nil
+	}
+
+	req := &adminv1.PendingRequest{Site: m.GetSite(), All: true}
+	err = client.ReceiveEach(ctx, client.ResponseTimeout, c.Pending, req, func(page *adminv1.PendingResponse) error {
+		for _, p := range page.GetRefs() {
+			condition := p.GetTrouble()
+			if cause.IsContentLost(cmp.Or(condition.GetExactCause(), condition.GetCause())) {
+				refs = append(refs, p.GetRef())
+			}
+		}
+		return nil
+	})
+	return refs, err
 }
 
 const pushAgainHint = "push or promote an image to this tag"
 
 // reasonToSpare returns why the tag of a lost image must not be deleted, and what the user can do. It returns
-// "" if the tag may be deleted. A tag is spared in these cases:
-//
-//   - A site has the image, or serves an earlier image under the tag.
-//   - A site is silent (does not answer), and skipOffline is false.
-//   - An active rollout has the tag.
-//   - A site is silent, and the tag had other images before.
-//
-// Except in the first case, it also adds the silent sites to d.Silent.
+// "" if the tag may be deleted. If no site is known to serve the tag, it adds the silent sites to d.Silent.
 func (d *lostImages) reasonToSpare(ctx context.Context, c *client.Client, ref string, skipOffline bool) (string, error) {
 	where, err := client.ReceiveOne(ctx, c.Where, &adminv1.WhereRequest{Ref: ref})
 	if err != nil {
@@ -186,16 +191,11 @@ func (d *lostImages) reasonToSpare(ctx context.Context, c *client.Client, ref st
 
 	var silent []string
 	for _, site := range where.GetSites() {
-		// A site also counts as offline during an outage of its registry, as when that is read-only or full. Such
-		// a site is not silent if it still reports which image it serves.
-		knowsImage := site.GetOutage() != "" && site.GetDigest() != ""
-		isSilent := site.GetOffline() && !knowsImage
-
 		state := states.Of(site)
 		switch {
 		case state == states.Unsubscribed:
 			// The site does not get this tag.
-		case isSilent || state == states.Unknown:
+		case isSilentAboutRef(site):
 			silent = append(silent, site.GetSite())
 		case state.Is(states.Delivered, states.Held):
 			return site.GetSite() + " has the image; see: fanoutctl where " + ref, nil
@@ -204,30 +204,52 @@ func (d *lostImages) reasonToSpare(ctx context.Context, c *client.Client, ref st
 		}
 	}
 
-	d.Silent = append(d.Silent, silent...)
-	slices.Sort(d.Silent)
-	d.Silent = slices.Compact(d.Silent)
+	d.addSilent(silent)
 	if len(silent) > 0 && !skipOffline {
 		return phrase.List(silent, maxNamedLost) + " may have it; wait, or add --skip-offline", nil
 	}
-
 	if id := activeRolloutOf(ctx, c, ref); id != "" {
 		return "it is under a rollout; repeat this command after: fanoutctl rollout rollback " + id, nil
 	}
-	if len(silent) == 0 {
-		return "", nil
-	}
 
-	// Some sites are silent, and --skip-offline is set. That flag covers only the lost image. A silent site
-	// may still serve an earlier image of the tag, so spare the tag if it had other images.
-	described, err := client.Call(ctx, c.Describe, &adminv1.DescribeRequest{Name: ref})
-	if err != nil {
-		return "", err
-	}
-	rec := described.GetRecord()
-	hadOtherImages := len(rec.GetHistory()) > 0 || len(catalog.Content(rec)) > 1
-	if hadOtherImages {
-		return phrase.List(silent, maxNamedLost) + " may serve an earlier image; " + pushAgainHint, nil
+	// --skip-offline covers only the lost image. A silent site may still serve an earlier image of the tag.
+	if len(silent) > 0 {
+		hadOthers, err := tagHadOtherImages(ctx, c, ref)
+		if err != nil {
+			return "", err
+		}
+		if hadOthers {
+			return phrase.List(silent, maxNamedLost) + " may serve an earlier image; " + pushAgainHint, nil
+		}
 	}
 	return "", nil
+}
+
+// addSilent adds sites to d.Silent, which stays sorted and has each site once.
+func (d *lostImages) addSilent(sites []string) {
+	d.Silent = append(d.Silent, sites...)
+	slices.Sort(d.Silent)
+	d.Silent = slices.Compact(d.Silent)
+}
+
+// isSilentAboutRef reports whether a site has not said which image it serves for a ref.
+func isSilentAboutRef(site *adminv1.SiteRef) bool {
+	if states.Of(site) == states.Unknown {
+		return true
+	}
+	// A site also counts as offline during an outage of its registry, as when that is read-only or full. Such
+	// a site may still report which image it serves.
+	reportsImage := site.GetOutage() != "" && site.GetDigest() != ""
+	return site.GetOffline() && !reportsImage
+}
+
+// tagHadOtherImages reports whether a tag has or had more than one image: earlier ones in its history, or
+// different ones for different groups.
+func tagHadOtherImages(ctx context.Context, c *client.Client, ref string) (bool, error) {
+	described, err := client.Call(ctx, c.Describe, &adminv1.DescribeRequest{Name: ref})
+	if err != nil {
+		return false, err
+	}
+	rec := described.GetRecord()
+	return len(rec.GetHistory()) > 0 || len(catalog.Content(rec)) > 1, nil
 }

@@ -19,21 +19,54 @@ import (
 )
 
 // checkImagesServed checks whether the sites of a rollout that has succeeded still serve the given images. If
-// images is empty, it checks all images of the rollout.
+// images is empty, it checks all images of the rollout. A promotion calls it when it starts no new rollout,
+// because this earlier one has already brought its images.
 //
 // text is a message that names the sites that don't serve an image. It is empty if there are none. failure is
 // an error with an exit code if one of those sites has failed to store the image, or refuses to serve it.
 func checkImagesServed(
 	ctx context.Context, c *client.Client, rollout *catalogv1.Rollout, images []*adminv1.VersionChange,
 ) (text string, failure error) {
-	const (
-		maxConcurrentCalls = 8
-		maxLines           = 10
-	)
 	if len(images) == 0 {
 		// Items are the refs that the rollout has changed. Unchanged are those that all groups had already.
 		images = imagesOfItems(slices.Concat(rollout.GetItems(), rollout.GetUnchanged()))
 	}
+	sitesByImage := fetchSitesByImage(ctx, c, images)
+
+	var failedLines, otherLines []string
+	var lastFailedRef string
+	for i, image := range images {
+		for _, site := range sitesByImage[i] {
+			if !shouldServeRollout(site, rollout) || siteServes(site, image.GetTo().GetDigest()) {
+				continue
+			}
+
+			line := screen.Clean(fmt.Sprintf("%s at %s: %s", image.GetRef(), site.Site, cmp.Or(site.Reason, site.State)))
+			if states.Ref(site.State) == states.Failed || refusesPulls(site) {
+				failedLines = append(failedLines, line)
+				lastFailedRef = image.GetRef()
+			} else {
+				otherLines = append(otherLines, line)
+			}
+		}
+	}
+
+	// The failed sites come first, because a long list is cut off.
+	text = describeUnserved(rollout.GetId(), slices.Concat(failedLines, otherLines))
+	if len(failedLines) == 0 {
+		return text, nil
+	}
+	return text, &exitError{
+		code: exitPartial,
+		text: "not all sites serve the images of rollout " + screen.Clean(rollout.GetId()),
+		hint: "To see what to do, run: fanoutctl where " + screen.Clean(lastFailedRef),
+	}
+}
+
+// fetchSitesByImage returns the state of each image at all sites, in the order of images. An image whose request
+// has failed has no sites.
+func fetchSitesByImage(ctx context.Context, c *client.Client, images []*adminv1.VersionChange) [][]view.Site {
+	const maxConcurrentCalls = 8
 
 	sitesByImage := make([][]view.Site, len(images))
 	var g errgroup.Group
@@ -44,46 +77,37 @@ func checkImagesServed(
 			return nil
 		})
 	}
-	_ = g.Wait() // There are no errors. An image whose request has failed has no sites, and is left out.
+	_ = g.Wait() // No goroutine returns an error.
+	return sitesByImage
+}
 
-	isInRollout := func(group string) bool {
-		return slices.ContainsFunc(rollout.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == group })
+// shouldServeRollout reports whether a site subscribes to the image, has a registry, and is in a group of the
+// rollout.
+func shouldServeRollout(site view.Site, rollout *catalogv1.Rollout) bool {
+	if states.Ref(site.State).Is(states.Unsubscribed, states.NoRegistry) {
+		return false
 	}
+	return slices.ContainsFunc(rollout.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == site.Group })
+}
 
-	// Write one line for each site that should serve an image and does not. The failed sites are listed first.
-	var failedLines, otherLines []string
-	for i, image := range images {
-		for _, s := range sitesByImage[i] {
-			state := states.Ref(s.State)
-			// A site that has the image still does not serve it if its pull rules refuse the clients.
-			refused := s.Cause == cause.PullRule
-			needsImage := !state.Is(states.Unsubscribed, states.NoRegistry)
-			servesImage := s.Digest == image.GetTo().GetDigest() && !refused
-			if !needsImage || servesImage || !isInRollout(s.Group) {
-				continue
-			}
+// siteServes reports whether clients can pull the image with the given digest from a site.
+func siteServes(site view.Site, digest string) bool {
+	return site.Digest == digest && !refusesPulls(site)
+}
 
-			line := screen.Clean(fmt.Sprintf("%s at %s: %s", image.GetRef(), s.Site, cmp.Or(s.Reason, s.State)))
-			if state != states.Failed && !refused {
-				otherLines = append(otherLines, line)
-				continue
-			}
-			failedLines = append(failedLines, line)
-			failure = &exitError{
-				code: exitPartial,
-				text: "not all sites serve the images of rollout " + screen.Clean(rollout.GetId()),
-				hint: "To see what to do, run: fanoutctl where " + screen.Clean(image.GetRef()),
-			}
-		}
-	}
+// refusesPulls reports whether the pull rules of a site refuse its clients. The site may have the image all the same.
+func refusesPulls(site view.Site) bool { return site.Cause == cause.PullRule }
 
-	lines := slices.Concat(failedLines, otherLines)
+// describeUnserved returns the message with the first few lines about the sites, or "" if there are no lines.
+func describeUnserved(rolloutID string, lines []string) string {
+	const maxLines = 10
+
 	if len(lines) == 0 {
-		return "", nil
+		return ""
 	}
 	if more := len(lines) - maxLines; more > 0 {
 		lines = append(lines[:maxLines], fmt.Sprintf("and %d more", more))
 	}
 	return fmt.Sprintf("No rollout starts: rollout %s has brought these images. But some sites are not seen to serve them now:\n  %s",
-		screen.Clean(rollout.GetId()), strings.Join(lines, "\n  ")), failure
+		screen.Clean(rolloutID), strings.Join(lines, "\n  "))
 }

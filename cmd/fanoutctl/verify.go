@@ -64,7 +64,7 @@ leader doesn't answer; 1 unknown site, or the agent can't answer.`,
 func verifyVerdict(doc *view.Verify) error {
 	different := doc.Count(view.VerifyDifferent)
 	unreachable := doc.Count(view.VerifyUnreachable)
-	unknown := doc.Count(view.VerifyUnknown)
+	partlyChecked := doc.Count(view.VerifyUnknown)
 
 	switch {
 	case different > 0:
@@ -73,11 +73,12 @@ func verifyVerdict(doc *view.Verify) error {
 			text: fmt.Sprintf("%d of %s differ from the catalog",
 				different, view.Plural(len(doc.Sites), "site")),
 		}
-	case unknown > 0:
+	case partlyChecked > 0:
+		// An unreachable site was not checked completely either, so one message counts both kinds.
 		return &exitError{
 			code: exitPartial,
 			text: fmt.Sprintf("%d of %s could not be checked completely",
-				unreachable+unknown, view.Plural(len(doc.Sites), "site")),
+				unreachable+partlyChecked, view.Plural(len(doc.Sites), "site")),
 		}
 	case unreachable > 0:
 		return &exitError{
@@ -154,7 +155,8 @@ func getTree(ctx context.Context, c *client.Client) (tree *adminv1.TreeResponse,
 	err = retryInRegion(ctx, c, &req.Group, func() error {
 		return client.ReceiveEach(ctx, client.ResponseTimeout, c.Tree, req, func(t *adminv1.TreeResponse) error {
 			tree = t
-			return client.PartialAnswerError(t.GetNoRoot())
+			noLeaderReason := t.GetNoRoot()
+			return client.PartialAnswerError(noLeaderReason)
 		})
 	})
 	return tree, err

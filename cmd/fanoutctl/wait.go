@@ -15,9 +15,6 @@ import (
 
 // siteTally counts the sites that subscribe to a ref by their state. The commands that wait for a delivery or
 // a deletion use it.
-//
-// Count.Left is not the number of remaining sites. It counts the sites that leave the ref alone: it is not
-// delivered there, and won't be until a person or a rollout acts.
 type siteTally struct {
 	states.Count
 	// byState has the number of sites in each state. It is nil if only the totals in Count are known.
@@ -34,10 +31,15 @@ func tallyOf(sites []view.Site) siteTally {
 	return t
 }
 
+// leftAlone returns the number of sites at which the ref is not delivered, and won't be until a person or a
+// rollout acts.
+func (t siteTally) leftAlone() int { return t.Left }
+
 // hasOnlyRetriesLeft reports whether some sites have failed, and all others are finished. Further waiting then
 // helps only if a retry succeeds.
 func (t siteTally) hasOnlyRetriesLeft() bool {
-	return t.Failed > 0 && t.Delivered+t.Failed+t.Left >= t.Sites
+	finished := t.Delivered + t.leftAlone()
+	return t.Failed > 0 && finished+t.Failed >= t.Sites
 }
 
 // describeUndelivered returns a phrase that counts the sites that lack the ref, by reason.
@@ -49,13 +51,14 @@ func (t siteTally) describeUndelivered() string {
 		}
 	}
 
-	// Count.Left includes these three states. The rest of Count.Left are the sites at which somebody has
-	// changed the tag.
+	// A site leaves the ref alone for one of these four reasons.
 	held := t.byState[states.Held]
 	expired := t.byState[states.Expired]
 	unpublished := t.byState[states.Unpublished]
+	changedLocally := t.leftAlone() - held - expired - unpublished
+
 	addPart(t.Failed, "failed")
-	addPart(t.Left-held-expired-unpublished, "kept a tag that someone changed there")
+	addPart(changedLocally, "kept a tag that someone changed there")
 	addPart(held, "held by a wave, a freeze or a pending decision")
 	addPart(expired, "won't get it, since headquarters has deleted the tag")
 	addPart(unpublished, "with a newer push that is not published")
@@ -101,8 +104,9 @@ func (a *app) awaitDeletion(
 		return client.ReceiveEach(ctx, noTimeout, c.Where, &adminv1.WhereRequest{Ref: ref, Watch: true}, onResponse)
 	})
 	if errors.Is(err, errDone) {
-		err = nil
-	} else if err == nil {
+		return last, nil
+	}
+	if err == nil {
 		err = errors.New("the agent closed the connection before the tag was deleted everywhere; to see its state, run: fanoutctl where " + ref)
 	}
 	return last, explainError(ctx, c, err)
@@ -111,12 +115,24 @@ func (a *app) awaitDeletion(
 // deletionVerdict returns an error with the exit code unless a tag was deleted at all sites. last and waitErr
 // are the results of awaitDeletion. For a deletion, a site counts as delivered when the tag is gone there.
 func deletionVerdict(ref string, resp *adminv1.UnpublishResponse, last *adminv1.WhereResponse, waitErr error) error {
+	timedOut := errors.Is(waitErr, errTimeout)
+	if waitErr != nil && !timedOut {
+		failure := &exitError{
+			code: exitFailed,
+			text: fmt.Sprintf("%s: deletion recorded as revision %d, but: %s", ref, resp.GetRevision(), waitErr),
+		}
+		if advised, ok := errors.AsType[*advice.Error](waitErr); ok {
+			failure.hint = advised.Hint
+		}
+		return failure
+	}
+
 	counts := tallyOf(view.SitesOf(last.GetSites()))
 	whereHint := "To see the reason, run: fanoutctl where " + ref
 	summary := fmt.Sprintf("%s: deletion recorded as revision %d and complete at %d of %s; ",
 		ref, resp.GetRevision(), counts.Delivered, view.Plural(counts.Sites, "site"))
 
-	if waitErr == nil {
+	if !timedOut {
 		if counts.IsComplete() {
 			return nil
 		}
@@ -124,21 +140,6 @@ func deletionVerdict(ref string, resp *adminv1.UnpublishResponse, last *adminv1.
 		return &exitError{code: exitPartial, text: summary + counts.describeUndelivered(), hint: whereHint}
 	}
 
-	if !errors.Is(waitErr, errTimeout) {
-		// The wait has failed. Keep the hint of that error.
-		var adviceErr *advice.Error
-		hint := ""
-		if errors.As(waitErr, &adviceErr) {
-			hint = adviceErr.Hint
-		}
-		return &exitError{
-			code: exitFailed,
-			text: fmt.Sprintf("%s: deletion recorded as revision %d, but: %s", ref, resp.GetRevision(), waitErr),
-			hint: hint,
-		}
-	}
-
-	// The wait has timed out.
 	if last == nil {
 		return &exitError{
 			code: exitTimeout,

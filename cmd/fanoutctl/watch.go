@@ -17,28 +17,31 @@ func partialAnswerError(watch bool, noLeaderReason string) error {
 	return client.PartialAnswerError(noLeaderReason)
 }
 
-// streamDocuments connects to the agent, and runs call with a function that prints a document. If watch is true, the
-// documents replace each other on a terminal, and call is run again whenever the connection is lost.
-func (a *app) streamDocuments(
-	ctx context.Context, watch bool, call func(context.Context, *client.Client, func(document) error) error,
-) error {
-	if !watch {
-		return a.withClient(ctx, func(ctx context.Context, c *client.Client) error { return call(ctx, c, a.print) })
-	}
+// documentSource requests documents from the agent, and passes each of them to show.
+type documentSource func(ctx context.Context, c *client.Client, show func(document) error) error
 
-	// responded covers only the current attempt, because retryOnDisconnect resets it. everResponded covers all
-	// attempts.
-	responded := false
+// streamDocuments connects to the agent, and prints the documents of source, once or as a watch.
+func (a *app) streamDocuments(ctx context.Context, watch bool, source documentSource) error {
+	if watch {
+		return a.watchDocuments(ctx, source)
+	}
+	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error { return source(ctx, c, a.print) })
+}
+
+// watchDocuments displays the documents of source, which replace each other on a terminal. It runs source again
+// whenever the connection is lost.
+func (a *app) watchDocuments(ctx context.Context, source documentSource) error {
 	everResponded := false
 	err := a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		output := a.newDisplay()
-		return a.retryOnDisconnect(ctx, c, &responded, output.note, func(ctx context.Context) error {
-			return call(ctx, c, func(doc document) error {
-				responded = true
-				everResponded = true
-				return output.show(doc)
-			})
-		})
+		respondedToAttempt := false // retryOnDisconnect reads it, and clears it before each attempt.
+		show := func(doc document) error {
+			respondedToAttempt = true
+			everResponded = true
+			return output.show(doc)
+		}
+		attempt := func(ctx context.Context) error { return source(ctx, c, show) }
+		return a.retryOnDisconnect(ctx, c, &respondedToAttempt, output.note, attempt)
 	})
 
 	if everResponded && errors.Is(err, errTimeout) {

@@ -9,55 +9,59 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// displayWhere runs the "where" command: it calls display with the state of a ref at every site.
-//
-// If tagged is false, the request names only a repository, and the output depends on its tags:
-//
-//   - With --group, the agent chooses a tag.
-//   - With several tags and no watch, the tags are listed. JSON and YAML add the sites of "latest", if it exists.
-//   - Otherwise the sites of "latest" are displayed, or those of the newest tag if there is no "latest".
+// displayWhere runs the "where" command: it calls display with the state of a ref at every site. tagged is false
+// if the request names only a repository.
 func (a *app) displayWhere(
 	ctx context.Context, c *client.Client, req *adminv1.WhereRequest, tagged bool, display func(document) error,
 ) error {
-	ref := req.GetRef()
-	watch := req.GetWatch()
-
 	if tagged {
 		// A ref with a digest may refer to a push that headquarters has not seen yet.
-		discoverPushes(ctx, c, ref)
-	} else if req.GetGroup() == "" {
-		// There is no --group, so choose the tag here. With --group the list of tags would be misleading,
-		// because it counts the sites of all groups.
-		tags := tagsOf(ctx, c, ref)
-		hasLatest := slices.ContainsFunc(tags, func(x view.Image) bool { return x.Ref == ref+":latest" })
-		listsTags := len(tags) > 1 && !watch
-		// JSON and YAML output has the sites of "latest" too, if that tag exists.
-		omitsSites := a.flags.output == "table" || !hasLatest
+		discoverPushes(ctx, c, req.GetRef())
+		return displaySitesOfRef(ctx, c, req, nil /* tags */, display)
+	}
+	if req.GetGroup() != "" {
+		// With --group, the agent chooses the tag. A list of tags would be misleading, because it counts the
+		// sites of all groups.
+		return displaySitesOfRef(ctx, c, req, nil /* tags */, display)
+	}
+	return a.displayRepository(ctx, c, req, display)
+}
 
-		switch {
-		case listsTags && omitsSites:
-			// Display only the list of tags.
-			return display(view.Where{SchemaVersion: view.SchemaVersion, Ref: ref, Sites: []view.Site{}, Tags: tags})
-		case len(tags) > 0 && !hasLatest:
-			// There is no "latest", so use the newest tag.
+// displayRepository runs "where" for a repository. It lists the tags if there are several. A watch, or a
+// repository with at most one tag, gets the sites of one tag instead. It may change req.Ref to that tag.
+func (a *app) displayRepository(
+	ctx context.Context, c *client.Client, req *adminv1.WhereRequest, display func(document) error,
+) error {
+	repository := req.GetRef()
+	latest := repository + ":latest"
+	tags := tagsOf(ctx, c, repository) // The newest tag comes first.
+	hasLatest := slices.ContainsFunc(tags, func(x view.Image) bool { return x.Ref == latest })
+
+	if req.GetWatch() || len(tags) <= 1 {
+		req.Ref = latest
+		if len(tags) > 0 && !hasLatest {
 			req.Ref = tags[0].Ref
-		default:
-			req.Ref = ref + ":latest"
 		}
-
-		// Add the list of tags to the document with the sites of "latest".
-		if listsTags {
-			displayWithoutTags := display
-			display = func(doc document) error {
-				w, _ := doc.(view.Where)
-				w.Tags = tags
-				return displayWithoutTags(w)
-			}
-		}
+		return displaySitesOfRef(ctx, c, req, nil /* tags */, display)
 	}
 
+	// JSON and YAML output has the sites of "latest" besides the list.
+	if a.flags.output != "table" && hasLatest {
+		req.Ref = latest
+		return displaySitesOfRef(ctx, c, req, tags, display)
+	}
+	return display(view.Where{SchemaVersion: view.SchemaVersion, Ref: repository, Sites: []view.Site{}, Tags: tags})
+}
+
+// displaySitesOfRef sends req, and displays each answer of the agent. It adds the list of tags, which may be nil.
+func displaySitesOfRef(
+	ctx context.Context, c *client.Client, req *adminv1.WhereRequest, tags []view.Image, display func(document) error,
+) error {
+	watch := req.GetWatch()
 	return client.ReceiveEach(ctx, silenceLimit(watch), c.Where, req, func(r *adminv1.WhereResponse) error {
-		if err := display(view.WhereOf(r)); err != nil {
+		doc := view.WhereOf(r)
+		doc.Tags = tags
+		if err := display(doc); err != nil {
 			return err
 		}
 		// NoRoot is set if the agent's group has no leader, so that the answer covers only this agent.
