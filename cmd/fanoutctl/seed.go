@@ -184,13 +184,12 @@ func (p *seedProgress) show(done, total int64) {
 
 	const dirIndex = 0 // The progress has only one entry.
 	text := "of " + view.Bytes(total)
-	hasTerminal := p.bar.board != nil
-	if hasTerminal {
+	if p.bar.hasBars() {
 		p.bar.show(dirIndex, float64(done)/float64(total), text, total-done)
 		return
 	}
 
-	// note skips repeated texts, so rounding down gives one line for every 10 percent.
+	// announce skips repeated texts, so rounding down gives one line for every 10 percent.
 	percent := 10 * (10 * done / total)
 	p.bar.announce(dirIndex, fmt.Sprintf("%d%% %s", percent, text))
 }
