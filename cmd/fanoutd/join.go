@@ -26,8 +26,7 @@ import (
 )
 
 // joiner holds the flags and the state of "fanoutd join". The embedded Enrollment gets the certificate and
-// writes the configuration. Its field Site has the values of most flags, and its callbacks Waiting and Found
-// print messages for the user.
+// writes the configuration. Its field Site has the values of most flags.
 //
 // The command may be run again on a site that has joined. It then compares the flags with that site's
 // configuration, and does only the remaining steps.
@@ -156,43 +155,38 @@ func (j *joiner) run(cmd *cobra.Command, addresses []string) error {
 		return err
 	}
 
-	site := &j.Site
 	// systemd is nil if the agent can't be installed as a service.
-	systemd := service.Find(site.Dir)
+	systemd := service.Find(j.Site.Dir)
 	if j.service && systemd == nil {
 		return errors.New("--service needs systemd, root, and the usual --dir " + service.ConfigDir + "; run the command without it to run the agent here")
 	}
 
-	existingSite, err := existing.Read(site.Dir, j.Lookup)
+	existingSite, err := existing.Read(j.Site.Dir, j.Lookup)
 	if err != nil {
 		return err
 	}
-	if existingSite != nil {
-		if err := j.checkExistingSite(existingSite, cmd.Flags().Changed); err != nil {
-			return err
-		}
-	}
+	hasJoined := existingSite != nil
 
-	// The invitation consists of the addresses, the token and the CA checksums. It may be left out only with
-	// --if-missing, at a site that has already joined.
-	if existingSite == nil || !j.ifMissing {
-		if err := j.readInvitation(addresses, cmd.InOrStdin()); err != nil {
-			return err
-		}
+	j.setMessageCallbacks()
+	var configPath string
+	if hasJoined {
+		configPath, err = j.resumeSite(cmd, addresses, existingSite)
+	} else {
+		configPath, err = j.joinNewSite(cmd, addresses, systemd)
 	}
-	configPath, err := j.enroll(cmd.Context(), systemd, existingSite)
 	if err != nil {
 		return err
 	}
+	j.describeRegistryClients(configPath)
 
 	doc := view.JoinedSite{
 		SchemaVersion: view.SchemaVersion,
-		Site:          site.Name,
-		Group:         site.Group,
+		Site:          j.Site.Name,
+		Group:         j.Site.Group,
 		Config:        configPath,
 		Start:         "fanoutd --config " + phrase.ShellQuote(configPath),
-		Existed:       existingSite != nil,
-		Changed:       existingSite == nil,
+		Existed:       hasJoined,
+		Changed:       !hasJoined,
 	}
 	if err := j.setUpHarbor(cmd.Context(), systemd, &doc); err != nil {
 		return err
@@ -246,8 +240,8 @@ func (j *joiner) warnOfForeground(systemd *service.Systemd, file string) {
 	}
 }
 
-// readInvitation parses the addresses, the token and the CA checksums that "fanoutctl token create" has
-// printed.
+// readInvitation parses the invitation that "fanoutctl token create" has printed: the addresses, the token and
+// the CA checksums.
 func (j *joiner) readInvitation(addresses []string, stdin io.Reader) (err error) {
 	hasToken := j.token != "" || j.tokenFile != ""
 	if len(addresses) == 0 || !hasToken || len(j.caChecksums) == 0 {
@@ -273,17 +267,20 @@ func (j *joiner) readInvitation(addresses []string, stdin io.Reader) (err error)
 // anything, and sets doc.Start to the command that the user must still run, if there is one.
 func (j *joiner) setUpService(ctx context.Context, systemd *service.Systemd, doc *view.JoinedSite) error {
 	if doc.Existed && !systemd.HasUnit(ctx) {
-		doc.Changed = true
+		doc.Changed = true // The site has joined before, but gets its service only now.
 	}
 	if err := systemd.Install(ctx, j.Site.Dir, j.Site.DataDir, j.Site.Registry.Data); err != nil {
 		return err
 	}
 
-	isRunning := doc.Existed && systemd.IsStarted(ctx)
-	isAtHeadquarters := grouppath.Parent(j.Site.Group) == ""
+	if doc.Existed && systemd.IsStarted(ctx) {
+		doc.Start = ""
+		return nil
+	}
 
-	// Backups are enabled only at headquarters, and not at a standby or for a service that already runs.
-	if !isRunning && isAtHeadquarters && !isStandby(doc.Config) {
+	// Only the members of headquarters make backups, and a standby does not.
+	isAtHeadquarters := grouppath.Parent(j.Site.Group) == ""
+	if isAtHeadquarters && !isStandby(doc.Config) {
 		if err := systemd.EnableBackups(ctx); err != nil {
 			fmt.Fprintf(j.stderr, "Warning: %v\n", err)
 		}
@@ -291,22 +288,18 @@ func (j *joiner) setUpService(ctx context.Context, systemd *service.Systemd, doc
 
 	// canStart is false if systemd can't find the agent's program. command then installs the program first.
 	command, canStart := systemd.StartCommand()
-	switch {
-	case isRunning:
-		doc.Start = ""
-	case j.noStart || !canStart:
+	if j.noStart || !canStart {
 		doc.Start = command
-	default:
-		doc.Start = ""
-		doc.Changed = true
-		return systemd.Start(ctx)
+		return nil
 	}
-	return nil
+	doc.Start = ""
+	doc.Changed = true
+	return systemd.Start(ctx)
 }
 
-// enroll gets the certificate and writes the configuration, unless the site already has them. It returns the
-// path of the configuration. existingSite is nil if this machine has not joined yet.
-func (j *joiner) enroll(ctx context.Context, systemd *service.Systemd, existingSite *existing.Site) (_ string, err error) {
+// setMessageCallbacks sets the callbacks with which the Enrollment tells the user why it waits, and what it has
+// found out.
+func (j *joiner) setMessageCallbacks() {
 	// Print the reason for a retry only when it changes.
 	lastReason := ""
 	j.Waiting = func(why error) {
@@ -316,30 +309,59 @@ func (j *joiner) enroll(ctx context.Context, systemd *service.Systemd, existingS
 		}
 	}
 	j.Found = func(note string) { fmt.Fprintln(j.stderr, note) }
+}
 
-	isNew := existingSite == nil
-	if isNew {
-		err = j.prepareNewSite(ctx, systemd)
-	} else {
-		j.installer, err = j.harbor.Resume(ctx, existingSite.File, existingSite.Config)
+// joinNewSite gets the certificate and writes the configuration of a machine that has not joined yet. It returns
+// the path of the configuration.
+func (j *joiner) joinNewSite(cmd *cobra.Command, addresses []string, systemd *service.Systemd) (string, error) {
+	if err := j.readInvitation(addresses, cmd.InOrStdin()); err != nil {
+		return "", err
 	}
+	if err := j.prepareNewSite(cmd.Context(), systemd); err != nil {
+		return "", err
+	}
+	return j.Enroll(cmd.Context())
+}
+
+// resumeSite compares the flags with a site that has joined before, and connects to Harbor if its setup is
+// unfinished. It returns the path of the configuration.
+func (j *joiner) resumeSite(cmd *cobra.Command, addresses []string, site *existing.Site) (string, error) {
+	if err := j.checkExistingSite(site, cmd.Flags().Changed); err != nil {
+		return "", err
+	}
+	// The token is not used again, but only --if-missing allows the user to leave out the invitation.
+	if !j.ifMissing {
+		if err := j.readInvitation(addresses, cmd.InOrStdin()); err != nil {
+			return "", err
+		}
+	}
+
+	installer, err := j.harbor.Resume(cmd.Context(), site.File, site.Config)
 	if err != nil {
 		return "", err
 	}
+	j.installer = installer
 
-	file, err := j.Enroll(ctx)
+	// Enroll keeps the existing files. It fails if they belong to another site or group.
+	file, err := j.Enroll(cmd.Context())
 	if err != nil {
 		return "", err
 	}
-
-	if !isNew && !j.ifMissing {
+	if !j.ifMissing {
 		fmt.Fprintf(j.stderr, "This site joined before: %s is used, and not the token. To join again, remove that file first.\n", file)
 	}
-	// For an embedded registry, print who can reach it. DescribeClients is empty if there is nothing to print.
-	if cfg, err := loadConfig(file, nil /* checkReadable */); err == nil && serving.DescribeClients(cfg) != "" {
-		j.Found("Registry: " + serving.DescribeClients(cfg) + ". The settings of headquarters can require a login for pulls.")
-	}
 	return file, nil
+}
+
+// describeRegistryClients prints who can reach the embedded registry, if the site has one.
+func (j *joiner) describeRegistryClients(configPath string) {
+	cfg, err := loadConfig(configPath, nil /* checkReadable */)
+	if err != nil {
+		return
+	}
+	if clients := serving.DescribeClients(cfg); clients != "" {
+		j.Found("Registry: " + clients + ". The settings of headquarters can require a login for pulls.")
+	}
 }
 
 // prepareNewSite checks the data directory and the registry before the token is used. With --service, it also

@@ -17,22 +17,14 @@ import (
 // start of the agent, and an edited configuration must not prevent the start.
 func (j *joiner) checkExistingSite(site *existing.Site, isFlagSet func(flag string) bool) error {
 	want := j.Site
-	if !isFlagSet("data-dir") && want.DataDir == service.DataDir {
-		want.DataDir = "" // the user has chosen no directory, and an empty field matches every value
-	}
-	differences := site.Differences(want)
-	caFile := site.Config.TLS.CA
-	if len(j.caChecksums) > 0 && !hasAuthority(caFile, j.caChecksums) {
-		differences = append(differences, "--authority is not in "+caFile+", so it is of another fabric or was replaced")
-	}
+	differences := j.differencesFrom(site, isFlagSet)
+	registryHint := site.RegistryHint(want.Registry) // It is empty unless the registries differ.
+	namesOtherRegistry := registryHint != ""
 
-	// With --harbor-setup, it is always an error if the flags name another registry than the site's. Otherwise
-	// the user would believe that this other Harbor was set up. RegistryHint is empty unless the registries
-	// differ.
-	otherRegistryHint := site.RegistryHint(want.Registry)
-	setsUpOtherHarbor := j.harbor.Wanted && otherRegistryHint != ""
+	// With --harbor-setup, a warning is not enough: the user would believe that the other Harbor was set up.
+	setsUpOtherHarbor := j.harbor.Wanted && namesOtherRegistry
 	if j.ifMissing || setsUpOtherHarbor {
-		return site.Conflict(differences, want.Registry)
+		return site.Conflict(differences, want.Registry) // It is nil if there are no differences.
 	}
 
 	// Another name or group needs no warning, because Enroll refuses it.
@@ -40,11 +32,28 @@ func (j *joiner) checkExistingSite(site *existing.Site, isFlagSet func(flag stri
 	if isSameSite && len(differences) > 0 {
 		fmt.Fprintf(j.stderr, "Warning: some flags have no effect, because %s exists: %s.\n",
 			site.File, strings.Join(differences, "; "))
-		if otherRegistryHint != "" {
-			fmt.Fprintln(j.stderr, otherRegistryHint)
+		if namesOtherRegistry {
+			fmt.Fprintln(j.stderr, registryHint)
 		}
 	}
 	return nil
+}
+
+// differencesFrom describes each flag whose value does not match a site that has joined before.
+func (j *joiner) differencesFrom(site *existing.Site, isFlagSet func(flag string) bool) []string {
+	// The default data directory is not the user's choice, so clear it. An empty field matches every value.
+	// Both the flag and the file of --settings can choose a directory.
+	want := j.Site
+	if !isFlagSet("data-dir") && want.DataDir == service.DataDir {
+		want.DataDir = ""
+	}
+	differences := site.Differences(want)
+
+	caFile := site.Config.TLS.CA
+	if len(j.caChecksums) > 0 && !hasAuthority(caFile, j.caChecksums) {
+		differences = append(differences, "--authority is not in "+caFile+", so it is of another fabric or was replaced")
+	}
+	return differences
 }
 
 // hasAuthority reports whether a file contains a CA certificate with one of the checksums. It returns false if

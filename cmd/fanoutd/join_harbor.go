@@ -31,14 +31,15 @@ func secretPrompter(stdin io.Reader) func(context.Context, string) (string, erro
 // setUpHarbor creates the site's account in Harbor if the user has asked for that. Otherwise it records in doc
 // the command with which the user can do it later.
 func (j *joiner) setUpHarbor(ctx context.Context, systemd *service.Systemd, doc *view.JoinedSite) (err error) {
+	// There is an installer only with --harbor-setup, and only while the site has no account.
 	if j.installer == nil {
-		if cfg, err := loadConfig(doc.Config, nil); err == nil {
+		if cfg, err := loadConfig(doc.Config, nil /* checkReadable */); err == nil {
 			doc.HarborCommand = harborsetup.NextCommand(doc.Config, cfg.Registry)
 		}
 		return nil
 	}
 
-	// Without --service the agent is not a service, so Update gets no systemd.
+	// Update expects a systemd only if that will run the agent.
 	if !j.service {
 		systemd = nil
 	}
@@ -53,14 +54,20 @@ func (j *joiner) setUpHarbor(ctx context.Context, systemd *service.Systemd, doc 
 	return nil
 }
 
-// becomeAgent runs the agent in this process, with the given configuration file.
+// becomeAgent runs the agent in this process, with the given configuration file. The password of Harbor's
+// administrator must not stay in the agent's environment.
 func (j *joiner) becomeAgent(ctx context.Context, file string) error {
-	if !j.harbor.Wanted || os.Getenv(harborsetup.PasswordVariable) == "" {
-		return runAgent(ctx, j.stderr, configFile(file), j.logLevel)
+	hasAdminPassword := j.harbor.Wanted && os.Getenv(harborsetup.PasswordVariable) != ""
+	if hasAdminPassword {
+		return j.execAgentWithoutPassword(ctx, file)
 	}
+	return runAgent(ctx, j.stderr, configFile(file), j.logLevel)
+}
 
-	// The administrator's password is in the environment. The kernel keeps exposing the environment with which
-	// a program was started, so only executing the program again removes the password.
+// execAgentWithoutPassword executes this program again as the agent, without the administrator's password in its
+// environment. Unsetting the variable is not enough, because the kernel keeps exposing the environment with which
+// a program was started.
+func (j *joiner) execAgentWithoutPassword(ctx context.Context, file string) error {
 	program, err := os.Executable()
 	if err != nil {
 		return err

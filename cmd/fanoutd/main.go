@@ -62,7 +62,8 @@ func main() {
 	if os.Getenv("GOGC") == "" {
 		// Pause the garbage collector, or the growing ballast would cause several collections.
 		debug.SetGCPercent(-1)
-		defer runtime.KeepAlive(newBallast()) // allocates now, and keeps the ballast until main ends
+		ballast := newBallast()
+		defer runtime.KeepAlive(ballast)
 		debug.SetGCPercent(gcPercent)
 	}
 
@@ -169,12 +170,7 @@ func runSupervisor(ctx context.Context, stderr io.Writer, source configSource, c
 	grpcLoggerOnce.Do(func() {
 		grpclog.SetLoggerV2(grpcLogger{log: logger.With("site", cfg.Site, "group", cfg.Group)})
 	})
-	for _, key := range cfg.NotInForce() {
-		logger.Warn("this key has no effect in this version", "key", key)
-	}
-	for _, warning := range agent.Doubts(cfg) {
-		logger.Warn("the configuration may have a problem", "reason", warning)
-	}
+	logConfigWarnings(logger, cfg)
 
 	tracer, err := newTracer(ctx, cfg, logger)
 	if err != nil {
@@ -206,6 +202,7 @@ func runSupervisor(ctx context.Context, stderr io.Writer, source configSource, c
 	defer signal.Stop(hup)
 	go reloadOn(ctx, hup, func() { notifier.reload(reloadConfig) })
 
+	// Keep systemd informed: that the agent is ready, that it is still alive, and that it stops.
 	go notifier.reportHealth(ctx, supervisor.Serving(), supervisor.Alive)
 	cancelNotification := context.AfterFunc(ctx, func() {
 		// Do not report a stop when a standby becomes headquarters. The process continues then, and systemd
@@ -217,6 +214,16 @@ func runSupervisor(ctx context.Context, stderr io.Writer, source configSource, c
 	defer cancelNotification()
 
 	return notifier.explain(supervisor.Run(ctx))
+}
+
+// logConfigWarnings logs the settings that have no effect, or that may keep the agent from working as intended.
+func logConfigWarnings(logger *slog.Logger, cfg *config.Config) {
+	for _, key := range cfg.NotInForce() {
+		logger.Warn("this key has no effect in this version", "key", key)
+	}
+	for _, warning := range agent.Doubts(cfg) {
+		logger.Warn("the configuration may have a problem", "reason", warning)
+	}
 }
 
 // newTracer returns a tracer if the environment configures a collector, and otherwise nil.

@@ -31,16 +31,20 @@ func runAgent(ctx context.Context, stderr io.Writer, source configSource, level 
 			return fmt.Errorf("moving the data of the standby aside: %w", err)
 		}
 
+		// A standby is a site that can replace headquarters. "fanoutctl restore --from-standby" rewrites its
+		// configuration, and watchStandby then stops the agent.
 		agentCtx, stop := context.WithCancelCause(ctx)
 		if cfg.Raft.Standby {
 			go watchStandby(agentCtx, source, stop)
 		}
 		err = runSupervisor(agentCtx, stderr, source, cfg, level)
 		stop(nil)
-
-		// Start the agent again only if it has stopped cleanly in order to leave standby.
-		if err != nil || ctx.Err() != nil || !isLeavingStandby(agentCtx) {
+		if err != nil {
 			return err
+		}
+		restartsAsHeadquarters := ctx.Err() == nil && isLeavingStandby(agentCtx)
+		if !restartsAsHeadquarters {
+			return nil
 		}
 	}
 }

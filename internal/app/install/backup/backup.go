@@ -55,27 +55,13 @@ func List(file string, lookupEnv func(string) (string, bool)) (*Contents, error)
 		return nil, err
 	}
 
-	// Trust.Root is the file with the public root key. Names that are not set are dropped below.
+	// Trust.Root is the file with the public root key.
 	paths := []string{file, cfg.Trust.Root, cfg.Trust.Key, cfg.Access.Initial, cfg.OIDC.ClientSecretFile, cfg.OIDC.CAFile}
-	// config.Check is only called to collect the names of all other files. Its error is ignored, because the
-	// faults that it finds stop neither an agent nor its backup.
-	_, _ = config.Check(file, text, lookupEnv, func(name string) error {
-		paths = append(paths, name)
-		return nil
-	})
-
-	if dir := cfg.Authority.Dir; dir != "" {
-		paths = append(paths, filepath.Join(dir, identity.CACertFile), filepath.Join(dir, identity.CAKeyFile))
-		// These two files are optional. The file that ends in ".next" is left by an interrupted rotation of
-		// the CA.
-		for _, name := range []string{identity.RetiredFile, identity.CAKeyFile + ".next"} {
-			if _, err := os.Stat(filepath.Join(dir, name)); !errors.Is(err, fs.ErrNotExist) {
-				paths = append(paths, filepath.Join(dir, name))
-			}
-		}
-	}
+	paths = append(paths, checkedFiles(file, text, lookupEnv)...)
+	paths = append(paths, authorityFiles(cfg.Authority.Dir)...)
 	paths = append(paths, pushPasswordFiles(filepath.Dir(file))...)
 
+	// Keep each file once. A setting that is not used has an empty path.
 	contents := &Contents{Config: cfg}
 	for _, name := range paths {
 		if err := files.Abs(&name); err != nil {
@@ -87,6 +73,34 @@ func List(file string, lookupEnv func(string) (string, bool)) (*Contents, error)
 	}
 	contents.Catalog = catalogBeside(contents.Files[0])
 	return contents, nil
+}
+
+// checkedFiles returns the files that config.Check tests for a configuration, such as its certificates. Check
+// passes each of them to a callback, which here only collects the name.
+func checkedFiles(file string, text []byte, lookupEnv func(string) (string, bool)) (paths []string) {
+	// The error is ignored, because the faults that Check finds stop neither an agent nor its backup.
+	_, _ = config.Check(file, text, lookupEnv, func(name string) error {
+		paths = append(paths, name)
+		return nil
+	})
+	return paths
+}
+
+// authorityFiles returns the files of the CA in dir. It returns none if dir is empty, since the agent then has no CA.
+func authorityFiles(dir string) []string {
+	if dir == "" {
+		return nil
+	}
+
+	paths := []string{filepath.Join(dir, identity.CACertFile), filepath.Join(dir, identity.CAKeyFile)}
+	// These two files are optional. The file that ends in ".next" is left by an interrupted rotation of the CA.
+	for _, name := range []string{identity.RetiredFile, identity.CAKeyFile + ".next"} {
+		path := filepath.Join(dir, name)
+		if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
+			paths = append(paths, path)
+		}
+	}
+	return paths
 }
 
 // pushPasswordFiles returns the password files that "fanoutctl init" has generated below dir, the directory of
