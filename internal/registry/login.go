@@ -12,7 +12,7 @@ import (
 //
 // Logins are numbered from 1. A request that suspects the credentials needs a fresh login, so it asks for a number
 // above those of all earlier logins. The functions call each other in this order: sendWithLogin, ensureLogin,
-// tryLogin, sendCredentials.
+// runSharedLogin, tryLogin, sendCredentials.
 
 // anyLogin is the value of afterLogin with which any successful login is enough.
 const anyLogin = 0
@@ -21,14 +21,9 @@ const anyLogin = 0
 // waited for this login then start another one.
 var errLoginCanceled = errors.New("the login was cancelled")
 
-// sendWithLogin makes sure that the registry accepts the credentials, and then sends a request.
-//
-// If the request is refused, there are four outcomes:
-//
-//   - The credentials can't be the reason: it returns the request's error.
-//   - The credentials have been replaced: it repeats the request once with the new ones.
-//   - A new login is refused, or finds the registry unavailable: it returns the login's error.
-//   - Otherwise it returns the request's error, or repeats the request if its Harbor project has just been created.
+// sendWithLogin makes sure that the registry accepts the credentials, and then sends a request. If the request
+// is refused and the credentials may be the reason, it loads them again. If they have changed, it repeats the
+// request once. Otherwise examineRefusal decides the result.
 func (c *Client) sendWithLogin(ctx context.Context, req call) (*http.Response, error) {
 	c.endWaitIfOutageOver(ctx)
 
@@ -43,59 +38,71 @@ func (c *Client) sendWithLogin(ctx context.Context, req call) (*http.Response, e
 		if err != nil {
 			return nil, err
 		}
-
 		resp, err := c.send(ctx, req)
-		var regErr *Error
-		if err == nil || !errors.As(err, &regErr) {
-			return resp, err
+		if err == nil {
+			return resp, nil
 		}
-		// The storage to which the registry redirects never sees the credentials, so they can't be the cause.
-		if regErr.kind == ErrStorage {
-			return resp, err
+
+		// The storage to which the registry redirects never sees the credentials, so they can't cause its errors.
+		var regErr *Error
+		if !errors.As(err, &regErr) || regErr.kind == ErrStorage {
+			return nil, err
 		}
 		if regErr.Status == http.StatusForbidden && !regErr.sentPassword {
 			// A token keeps the rights with which it was issued. The next attempt gets a new token, in case
 			// the missing right has been granted by then.
 			c.auth.forgetTokens()
 		}
-
-		if !c.auth.creds.claimLoginCheck(state, regErr) {
+		if mustCheck := c.auth.creds.claimLoginCheck(state, regErr); !mustCheck {
 			return nil, err
 		}
 
-		// The password may have been replaced since it was loaded. If so, repeat the request once.
-		credentialsChanged, loadErr := c.auth.creds.reload(state.generation)
-		switch {
-		case loadErr != nil:
-			c.log.Warn("reading the registry's credentials again", "error", loadErr)
-		case credentialsChanged && !isRetry:
-			c.auth.reset()
-			continue
+		if changed := c.reloadCredentials(state); !changed || isRetry {
+			return c.examineRefusal(ctx, req, state, regErr)
 		}
-
-		if !regErr.sentPassword && c.auth.tokenProvesCredentials() {
-			// The transport has just fetched a new token for this request, which proves that the credentials
-			// are valid. So no login is needed.
-			return nil, regErr
-		}
-
-		// Only a new login can distinguish a refused password from the other possible causes: an outage, a
-		// missing right, a token that is not valid yet and, in Harbor, a missing project.
-		_, loginErr := c.ensureLogin(ctx, req, state.loginsStarted)
-		if errors.Is(loginErr, ErrUnauthorized) || errors.Is(loginErr, ErrUnavailable) {
-			return nil, loginErr
-		}
-
-		if retry := c.diagnoseMissingProject(ctx, req, regErr); retry {
-			return c.send(ctx, req)
-		}
-		return nil, regErr
+		c.auth.reset() // Drop the tokens of the old credentials.
 	}
 }
 
+// reloadCredentials loads the credentials again, and reports whether they have changed since state was taken.
+// If they can't be loaded, they count as unchanged.
+func (c *Client) reloadCredentials(state loginState) (changed bool) {
+	changed, err := c.auth.creds.reload(state.generation)
+	if err != nil {
+		c.log.Warn("reading the registry's credentials again", "error", err)
+		return false
+	}
+	return changed
+}
+
+// examineRefusal finds out whether the credentials are the reason why req was refused. state is the state from
+// before the request. There are three outcomes:
+//
+//   - A new login is refused, or finds the registry unavailable: it returns the login's error.
+//   - The request's Harbor project has just been created: it sends the request again.
+//   - Otherwise it returns refusal.
+func (c *Client) examineRefusal(ctx context.Context, req call, state loginState, refusal *Error) (*http.Response, error) {
+	if !refusal.sentPassword && c.auth.tokenProvesCredentials() {
+		// The transport has just fetched a new token for this request, which proves that the credentials
+		// are valid. So no login is needed.
+		return nil, refusal
+	}
+
+	// Only a new login can distinguish a refused password from the other possible causes: an outage, a
+	// missing right, a token that is not valid yet and, in Harbor, a missing project.
+	_, loginErr := c.ensureLogin(ctx, req, state.loginsStarted /* afterLogin */)
+	if errors.Is(loginErr, ErrUnauthorized) || errors.Is(loginErr, ErrUnavailable) {
+		return nil, loginErr
+	}
+
+	if retry := c.diagnoseMissingProject(ctx, req, refusal); retry {
+		return c.send(ctx, req)
+	}
+	return nil, refusal
+}
+
 // ensureLogin returns once a login with a number greater than afterLogin has succeeded, and logs in if
-// necessary. With afterLogin 0, any successful login is enough. Concurrent requests share one login, so that a
-// wrong password is sent only once. req is the request that needs the login, and is named in errors.
+// necessary. req is the request that needs the login, and is named in errors.
 func (c *Client) ensureLogin(ctx context.Context, req call, afterLogin int) (loginState, error) {
 	for {
 		state, err := c.auth.creds.refreshState(afterLogin)
@@ -110,14 +117,7 @@ func (c *Client) ensureLogin(ctx context.Context, req call, afterLogin int) (log
 		// that login was enough. It may have started too early for afterLogin.
 		const sharedKey = ""
 		done := c.auth.logins.DoChan(sharedKey, func() (any, error) {
-			if state, err := c.auth.creds.refreshState(afterLogin); err != nil || state.accepted {
-				return nil, err // Another login has ended since the check above.
-			}
-			err := c.tryLogin(ctx)
-			if ctx.Err() != nil {
-				return nil, errLoginCanceled
-			}
-			return nil, err
+			return nil, c.runSharedLogin(ctx, afterLogin)
 		})
 
 		select {
@@ -131,6 +131,25 @@ func (c *Client) ensureLogin(ctx context.Context, req call, afterLogin int) (log
 	}
 }
 
+// runSharedLogin performs the login for all waiting requests. ctx belongs to only one of them, so it returns
+// errLoginCanceled if ctx ends.
+func (c *Client) runSharedLogin(ctx context.Context, afterLogin int) error {
+	// Another login may have ended since the caller has checked the state.
+	state, err := c.auth.creds.refreshState(afterLogin)
+	if err != nil {
+		return err
+	}
+	if state.accepted {
+		return nil
+	}
+
+	err = c.tryLogin(ctx)
+	if ctx.Err() != nil {
+		return errLoginCanceled
+	}
+	return err
+}
+
 // tryLogin performs a login and records its result. If the credentials are refused and have changed in the
 // meantime, it tries once more with the new credentials.
 func (c *Client) tryLogin(ctx context.Context) error {
@@ -142,34 +161,32 @@ func (c *Client) tryLogin(ctx context.Context) error {
 			return nil
 		}
 
-		// If the registry could not answer, it is unknown whether the credentials are valid, so record no
-		// result.
 		var regErr *Error
-		if !errors.As(err, &regErr) || regErr.Status == 0 {
-			return err
+		if !errors.As(err, &regErr) || couldNotAnswer(regErr) {
+			return err // It is unknown whether the credentials are valid, so record no result.
 		}
-		if regErr.Status == http.StatusTooManyRequests || regErr.Status >= http.StatusInternalServerError {
-			return err
-		}
-
-		isRefusal := regErr.Status == http.StatusUnauthorized || regErr.Status == http.StatusForbidden
-		if !regErr.sentPassword || !isRefusal {
+		if !refusesPassword(regErr) {
 			// The error is not about the password, so count the login as accepted. The request that needs the
 			// login is then sent, and gets its own error.
 			c.auth.creds.recordAccepted(state)
 			return nil
 		}
 
-		// The password was refused. Try once more if it has been replaced in the meantime.
-		credentialsChanged, loadErr := c.auth.creds.reload(state.generation)
-		if loadErr != nil {
-			c.log.Warn("reading the registry's credentials again", "error", loadErr)
-		}
-		if !credentialsChanged || isRetry {
+		if changed := c.reloadCredentials(state); !changed || isRetry {
 			return c.handleRefusedLogin(ctx, state, regErr)
 		}
-		c.auth.reset()
+		c.auth.reset() // Drop the tokens of the old credentials.
 	}
+}
+
+// couldNotAnswer reports whether a login has failed because the registry is unreachable, busy or broken.
+func couldNotAnswer(e *Error) bool {
+	return e.Status == 0 || e.Status == http.StatusTooManyRequests || e.Status >= http.StatusInternalServerError
+}
+
+// refusesPassword reports whether a login has failed because the registry does not accept the password.
+func refusesPassword(e *Error) bool {
+	return e.sentPassword && (e.Status == http.StatusUnauthorized || e.Status == http.StatusForbidden)
 }
 
 // handleRefusedLogin records that the registry has refused a login with e, and returns the error for the
@@ -202,8 +219,9 @@ func (c *Client) sendCredentials(ctx context.Context) error {
 	}
 
 	resp, err := c.send(ctx, req)
-	if err == nil {
-		closeBody(resp)
+	if err != nil {
+		return err
 	}
-	return err
+	closeBody(resp)
+	return nil
 }

@@ -6,6 +6,10 @@ import (
 	"time"
 )
 
+// After a refused login, the client waits for up to several minutes before it sends the password again, so that
+// the account is not locked. But Harbor also refuses logins while its database is down. The client recognises such
+// an outage with a probe, which is a request without the password, and ends the wait when the outage is over.
+
 const (
 	// probeInterval is the minimum time between two probes of a Harbor that can't check passwords.
 	probeInterval = time.Second
@@ -82,5 +86,6 @@ func (c *credentials) endOutage() {
 // once until a login succeeds. Otherwise a Harbor with repeated outages would receive a wrong password often.
 // c.mu must be held.
 func (c *credentials) mayRetryEarly() bool {
-	return c.refusal != nil && c.refusal.kind == ErrUnavailable && !c.retriedEarly
+	wasRefusedInOutage := c.refusal != nil && c.refusal.kind == ErrUnavailable
+	return wasRefusedInOutage && !c.retriedEarly
 }

@@ -1,6 +1,7 @@
 package registry
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -102,13 +103,14 @@ func ParseManifest(m Manifest) (Parsed, error) {
 			clean(m.MediaType), clean(wire.MediaType), ErrInvalid)
 	}
 
-	parsed, err := wire.parse(mediaTypeOf(m.MediaType, wire.MediaType))
+	parsed, err := wire.parse(cmp.Or(m.MediaType, wire.MediaType))
 	if err != nil {
 		return Parsed{}, fmt.Errorf("manifest %s: %w", m.Digest, err)
 	}
 	return parsed, nil
 }
 
+// isSchema1 reports whether mediaType belongs to schema 1, Docker's obsolete format of manifests.
 func isSchema1(mediaType string) bool {
 	return strings.Contains(mediaType, "distribution.manifest.v1+")
 }
@@ -117,59 +119,68 @@ func schema1Error() error {
 	return fmt.Errorf("%w; push the image again with a current client: %w", ErrSchema1, ErrUnsupported)
 }
 
-// mediaTypeOf returns the media type with which a manifest was sent or, if that is empty, the media type that
-// its content declares.
-func mediaTypeOf(sent, declared string) string {
-	if sent != "" {
-		return sent
-	}
-	return declared
-}
-
 // parse interprets the fields as a manifest of the given media type.
 func (w *wireManifest) parse(mediaType string) (Parsed, error) {
-	parsed := Parsed{ArtifactType: w.ArtifactType, Annotations: w.Annotations}
 	if n := len(w.Layers) + len(w.Blobs) + len(w.Manifests); n > MaxEntries {
-		return parsed, fmt.Errorf("%d entries exceed %d: %w", n, MaxEntries, ErrInvalid)
+		return Parsed{}, fmt.Errorf("%d entries exceed %d: %w", n, MaxEntries, ErrInvalid)
 	}
 
+	var parsed Parsed
 	var err error
 	switch mediaType {
 	case MediaTypeOCIIndex, MediaTypeDockerList:
-		manifests, content := w.splitEntries()
-		parsed.Children, _, err = convertDescriptors("manifest", manifests) // only layers can be foreign
-		if err == nil {
-			parsed.Blobs, parsed.Foreign, err = convertDescriptors("entry", content)
-		}
+		parsed, err = w.parseIndex()
 	case MediaTypeOCIManifest, MediaTypeDockerManifest:
-		if w.Config == nil {
-			return parsed, fmt.Errorf("no config: %w", ErrInvalid)
-		}
-		if parsed.ArtifactType == "" {
-			parsed.ArtifactType = w.Config.MediaType
-		}
-		blobs := append([]wireDescriptor{*w.Config}, w.Layers...)
-		parsed.Blobs, parsed.Foreign, err = convertDescriptors("layer", blobs)
+		parsed, err = w.parseImage()
 	case MediaTypeOCIArtifact:
-		parsed.Blobs, parsed.Foreign, err = convertDescriptors("blob", w.Blobs)
+		parsed, err = w.parseArtifact()
 	case "":
-		return parsed, fmt.Errorf("no media type: %w", ErrInvalid)
+		err = fmt.Errorf("no media type: %w", ErrInvalid)
 	default:
-		return parsed, fmt.Errorf("media type %q is not supported: %w", clean(mediaType), ErrUnsupported)
+		err = fmt.Errorf("media type %q is not supported: %w", clean(mediaType), ErrUnsupported)
 	}
 	if err != nil {
-		return parsed, err
+		return Parsed{}, err
 	}
 	if w.hasFieldsOfOtherKind(mediaType) {
-		return parsed, fmt.Errorf("both an index and an image: %w", ErrInvalid)
+		return Parsed{}, fmt.Errorf("both an index and an image: %w", ErrInvalid)
 	}
 
+	// All kinds of manifests may have annotations and a subject.
+	parsed.Annotations = w.Annotations
 	if w.Subject != nil {
 		if parsed.Subject, err = w.Subject.descriptor("subject"); err != nil {
-			return parsed, err
+			return Parsed{}, err
 		}
 	}
 	return parsed, nil
+}
+
+// parseIndex interprets the fields of an index.
+func (w *wireManifest) parseIndex() (Parsed, error) {
+	manifests, content := w.splitEntries()
+	children, _, err := convertDescriptors("manifest", manifests) // only layers can be foreign
+	if err != nil {
+		return Parsed{}, err
+	}
+	blobs, foreign, err := convertDescriptors("entry", content)
+	return Parsed{Children: children, Blobs: blobs, Foreign: foreign, ArtifactType: w.ArtifactType}, err
+}
+
+// parseImage interprets the fields of an image manifest.
+func (w *wireManifest) parseImage() (Parsed, error) {
+	if w.Config == nil {
+		return Parsed{}, fmt.Errorf("no config: %w", ErrInvalid)
+	}
+	configAndLayers := append([]wireDescriptor{*w.Config}, w.Layers...)
+	blobs, foreign, err := convertDescriptors("layer", configAndLayers)
+	return Parsed{Blobs: blobs, Foreign: foreign, ArtifactType: cmp.Or(w.ArtifactType, w.Config.MediaType)}, err
+}
+
+// parseArtifact interprets the fields of an OCI artifact manifest.
+func (w *wireManifest) parseArtifact() (Parsed, error) {
+	blobs, foreign, err := convertDescriptors("blob", w.Blobs)
+	return Parsed{Blobs: blobs, Foreign: foreign, ArtifactType: w.ArtifactType}, err
 }
 
 // hasFieldsOfOtherKind reports whether w has fields that belong to another kind of manifest than mediaType.
@@ -186,8 +197,8 @@ func (w *wireManifest) hasFieldsOfOtherKind(mediaType string) bool {
 }
 
 // splitEntries splits the entries of an index into manifests and other content. A build cache is an index of
-// layers, and reading a layer as if it were a manifest could mean reading gigabytes. An entry without a media
-// type counts as a manifest.
+// layers, and reading a layer as if it were a manifest could mean reading gigabytes. An entry also counts as a
+// manifest if it has no media type, or an unsupported one with "manifest" in its name.
 func (w *wireManifest) splitEntries() (manifests, content []wireDescriptor) {
 	for _, d := range w.Manifests {
 		if d.MediaType == "" || isManifestType(d.MediaType) || strings.Contains(d.MediaType, "manifest") {
@@ -228,15 +239,22 @@ func convertDescriptors(role string, entries []wireDescriptor) (needed, foreign 
 	return needed, foreign, nil
 }
 
-// descriptor checks w and converts it to a Descriptor. role names w in errors. For the role "referrer", the
-// digest must be SHA-256.
-func (w *wireDescriptor) descriptor(role string) (*Descriptor, error) {
-	switch {
-	case !isSupportedDigest(w.Digest):
-		return nil, fmt.Errorf("%s has digest %q; only SHA-256 and SHA-512 are supported: %w", role,
-			clean(w.Digest), ErrInvalid)
-	case role == "referrer" && !ValidDigest(w.Digest):
+// referrerDescriptor is like descriptor, for an entry in a list of referrers. Its digest must not be SHA-512,
+// because referrers are always identified by SHA-256.
+func (w *wireDescriptor) referrerDescriptor() (*Descriptor, error) {
+	const role = "referrer"
+	isSHA512 := isSupportedDigest(w.Digest) && !ValidDigest(w.Digest)
+	if isSHA512 {
 		return nil, fmt.Errorf("%s has digest %q; a referrer must be listed by SHA-256: %w", role,
+			clean(w.Digest), ErrInvalid)
+	}
+	return w.descriptor(role)
+}
+
+// descriptor checks w and converts it to a Descriptor. role names w in errors.
+func (w *wireDescriptor) descriptor(role string) (*Descriptor, error) {
+	if !isSupportedDigest(w.Digest) {
+		return nil, fmt.Errorf("%s has digest %q; only SHA-256 and SHA-512 are supported: %w", role,
 			clean(w.Digest), ErrInvalid)
 	}
 	if w.Size < 0 {

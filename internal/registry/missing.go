@@ -18,123 +18,155 @@ const maxParallelLookups = 8
 // the manifest names, for example after a garbage collection. Registries report that with different codes, and
 // many name at most the first missing digest. So it looks up each blob and each child manifest.
 //
-// It always returns refusal as err. It modifies the *Error in refusal (regErr below), so that refusal matches
-// one of these kinds, if one applies:
+// It records its finding in the *Error in refusal, which then matches one of these kinds, if one applies:
 //
 //   - ErrBlobUnknown: content is missing. Error.Missing lists all missing digests.
 //   - ErrForeignLayer: the registry refuses foreign layers, which clients fetch from URLs outside the registry.
-//   - ErrBuildCache: the registry refuses an index that lists layers in place of manifests.
+//   - ErrBuildCache: the registry refuses a build cache, which is an index that lists layers in place of manifests.
 //   - ErrDigestAlgorithm: the registry refuses SHA-512 digests.
 //
 // isFalseAlarm is true if the registry claims that content is missing although all of it exists.
-func (c *Client) diagnoseRefusedManifest(ctx context.Context, repo string, m Manifest,
-	refusal error) (isFalseAlarm bool, err error) {
+func (c *Client) diagnoseRefusedManifest(ctx context.Context, repo string, m Manifest, refusal error) (isFalseAlarm bool) {
 	var regErr *Error
 	if !errors.As(refusal, &regErr) {
-		return false, refusal
+		return false
 	}
 	parsed, err := ParseManifest(m)
 	if err != nil {
-		return false, refusal
+		return false
 	}
 
-	// The distribution registry refuses the URLs of foreign layers with status 500, and lists these layers as missing.
-	onlyForeignMissing := len(regErr.Missing) > 0 && containsAllDigests(parsed.Foreign, regErr.Missing)
-	if onlyForeignMissing && regErr.Status == http.StatusInternalServerError {
+	// The distribution registry refuses the URLs of foreign layers with status 500.
+	if regErr.Status == http.StatusInternalServerError && missesOnlyForeignLayers(regErr, parsed) {
 		regErr.kind = ErrForeignLayer
+		return false
 	}
 	if !mayMeanMissingContent(regErr) {
-		return false, refusal
+		return false
 	}
 
-	// Some registries look for the layers of an index among their manifests, and wrongly report the layers as
-	// missing. So remove the layers from the reported list. The lookups below add those that are really
-	// missing.
-	isBuildCache := isIndex(m.MediaType) && len(parsed.Blobs) > 0
-	if isBuildCache {
+	// This is decided now, because the next step changes the registry's list of missing digests.
+	suspectedKind := suspectedKindOfRefusal(regErr, m, parsed)
+	if isBuildCache(m, parsed) {
+		// Some registries look for the layers among their manifests, and wrongly report them as missing. The
+		// lookups below add those that are really missing.
 		regErr.Missing = slices.DeleteFunc(regErr.Missing, func(digest string) bool {
 			return containsDigest(parsed.Blobs, digest)
 		})
 	}
 
-	// Look up all content that the manifest needs. In required, the blobs come before the child manifests.
+	missing, err := c.findMissingContent(ctx, repo, parsed)
+	switch {
+	case errors.Is(err, ErrDigestAlgorithm):
+		regErr.kind = ErrDigestAlgorithm
+	case err != nil:
+		c.log.Debug("content of a refused manifest not checked", "repository", repo, "error", err)
+	case len(missing) > 0:
+		regErr.kind = ErrBlobUnknown
+		regErr.addMissing(missing)
+	case suspectedKind != nil:
+		regErr.kind = suspectedKind // All content exists, so the suspicion is probably right.
+	case errors.Is(refusal, ErrBlobUnknown):
+		return true
+	default:
+		// The last possible cause is a SHA-512 digest among the content.
+		for _, desc := range slices.Concat(parsed.Blobs, parsed.Children) {
+			regErr.markIfSHA512Refused(desc.Digest)
+		}
+	}
+	return false
+}
+
+// suspectedKindOfRefusal returns the kind of error that explains the refusal e if no content is missing:
+// ErrForeignLayer or ErrBuildCache. It returns nil if the manifest has no feature that registries refuse.
+func suspectedKindOfRefusal(e *Error, m Manifest, parsed Parsed) error {
+	if missesOnlyForeignLayers(e, parsed) {
+		return ErrForeignLayer
+	}
+	// Gitea does not report which content it misses. So foreign layers are also suspected if e names none of them,
+	// unless the refusal is about the manifest's media type.
+	if len(parsed.Foreign) > 0 && e.Status != http.StatusUnsupportedMediaType {
+		return ErrForeignLayer
+	}
+	if isBuildCache(m, parsed) {
+		return ErrBuildCache
+	}
+	return nil
+}
+
+// missesOnlyForeignLayers reports whether e lists missing digests, and all are foreign layers of the manifest.
+func missesOnlyForeignLayers(e *Error, parsed Parsed) bool {
+	return len(e.Missing) > 0 && containsAllDigests(parsed.Foreign, e.Missing)
+}
+
+func isBuildCache(m Manifest, parsed Parsed) bool {
+	return isIndex(m.MediaType) && len(parsed.Blobs) > 0
+}
+
+// findMissingContent returns the digests of the blobs and the child manifests that the repository lacks.
+func (c *Client) findMissingContent(ctx context.Context, repo string, parsed Parsed) ([]string, error) {
 	required := slices.Concat(parsed.Blobs, parsed.Children)
 	isMissing := make([]bool, len(required))
+
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(maxParallelLookups)
 	for i, desc := range required {
+		isBlob := i < len(parsed.Blobs)
 		g.Go(func() (err error) {
-			if i < len(parsed.Blobs) {
+			if isBlob {
 				_, err = c.StatBlob(gctx, repo, desc.Digest)
 			} else {
 				_, err = c.Resolve(gctx, repo, desc.Digest)
 			}
-			isMissing[i] = errors.Is(err, ErrNotFound)
-			if isMissing[i] {
+			if errors.Is(err, ErrNotFound) {
+				isMissing[i] = true
 				return nil
 			}
 			return err
 		})
 	}
-	err = g.Wait()
-
-	if errors.Is(err, ErrDigestAlgorithm) {
-		regErr.kind = ErrDigestAlgorithm
-		return false, refusal
-	}
-	if err != nil {
-		c.log.Debug("content of a refused manifest not checked", "repository", repo, "error", err)
-		return false, refusal
+	if err := g.Wait(); err != nil {
+		return nil, err
 	}
 
-	// Add the content that was not found to the error.
+	var missing []string
 	for i, desc := range required {
 		if isMissing[i] {
-			regErr.kind = ErrBlobUnknown
-			if !slices.Contains(regErr.Missing, desc.Digest) {
-				regErr.Missing = append(regErr.Missing, desc.Digest)
-			}
+			missing = append(missing, desc.Digest)
 		}
 	}
-	if slices.Contains(isMissing, true) {
-		return false, refusal
-	}
-
-	// All content exists, so the registry probably refuses this kind of manifest. Gitea does not report which
-	// content it misses, so foreign layers count as the cause even if the error names none of them.
-	mayMissForeign := len(parsed.Foreign) > 0 && regErr.Status != http.StatusUnsupportedMediaType
-	switch {
-	case onlyForeignMissing || mayMissForeign:
-		regErr.kind = ErrForeignLayer
-		return false, refusal
-	case isBuildCache:
-		regErr.kind = ErrBuildCache
-		return false, refusal
-	case errors.Is(refusal, ErrBlobUnknown):
-		return true, refusal
-	}
-
-	// The last possible cause is a SHA-512 digest among the required content.
-	for _, desc := range required {
-		refusal = markSHA512Refusal(desc.Digest, refusal)
-	}
-	return false, refusal
+	return missing, nil
 }
 
-// markSHA512Refusal marks err as ErrDigestAlgorithm if digest is a SHA-512 digest and the status suggests that
-// the registry does not support it. Many registries don't. It returns err in any case.
+// addMissing adds those digests to e.Missing that it does not list yet.
+func (e *Error) addMissing(missing []string) {
+	for _, digest := range missing {
+		if !slices.Contains(e.Missing, digest) {
+			e.Missing = append(e.Missing, digest)
+		}
+	}
+}
+
+// markSHA512Refusal calls markIfSHA512Refused for the *Error in err, if there is one. It returns err in any case.
 func markSHA512Refusal(digest string, err error) error {
 	var e *Error
-	if !digests.IsSHA512(digest) || !errors.As(err, &e) || e.kind != nil {
-		return err
+	if errors.As(err, &e) {
+		e.markIfSHA512Refused(digest)
 	}
+	return err
+}
 
+// markIfSHA512Refused marks e as ErrDigestAlgorithm if digest is a SHA-512 digest and the status suggests that
+// the registry does not support it. Many registries don't. An error that already has a kind keeps it.
+func (e *Error) markIfSHA512Refused(digest string) {
+	if !digests.IsSHA512(digest) || e.kind != nil {
+		return
+	}
 	switch e.Status {
 	case http.StatusBadRequest, http.StatusMethodNotAllowed, http.StatusUnprocessableEntity,
 		http.StatusNotImplemented:
 		e.kind = ErrDigestAlgorithm
 	}
-	return err
 }
 
 func containsDigest(list []*Descriptor, digest string) bool {

@@ -79,55 +79,28 @@ func (r *entryReader) startEntry() { r.entryBytes = 0 }
 
 // decodeNames decodes a JSON object whose given field is an array of strings, and returns the strings that
 // keep accepts. It skips all other fields.
-func decodeNames(reader *entryReader, field string, keep func(string) bool) (names []string, err error) {
+func decodeNames(reader *entryReader, field string, keep func(string) bool) ([]string, error) {
 	decoder := json.NewDecoder(reader)
 	if err := expectDelim(decoder, '{'); err != nil {
 		return nil, err
 	}
 
+	var names []string
 	for decoder.More() {
 		reader.startEntry()
-		key, err := decoder.Token()
+		token, err := decoder.Token()
 		if err != nil {
 			return nil, err
 		}
-		if name, _ := key.(string); !strings.EqualFold(name, field) {
-			if err := skipValue(decoder, reader); err != nil {
-				return nil, err
-			}
-			continue
-		}
 
-		opening, err := decoder.Token()
+		// As in json.Unmarshal, the case of a key is ignored, and the last of two equal keys counts.
+		key, _ := token.(string)
+		if strings.EqualFold(key, field) {
+			names, err = decodeNameArray(decoder, reader, field, keep)
+		} else {
+			err = skipValue(decoder, reader)
+		}
 		if err != nil {
-			return nil, err
-		}
-		names = nil // If the field occurs twice, the last occurrence counts.
-		if opening == nil {
-			continue // The value null stands for an empty list.
-		}
-		if opening != json.Delim('[') {
-			return nil, fmt.Errorf("%s is %v, not a list", field, opening)
-		}
-
-		for n := 0; decoder.More(); n++ {
-			reader.startEntry()
-			if n == maxNames {
-				return nil, errLongList
-			}
-			token, err := decoder.Token()
-			if err != nil {
-				return nil, err
-			}
-			name, ok := token.(string)
-			if !ok {
-				return nil, fmt.Errorf("%s has an entry that is not a string", field)
-			}
-			if keep(name) {
-				names = append(names, name)
-			}
-		}
-		if err := expectDelim(decoder, ']'); err != nil {
 			return nil, err
 		}
 	}
@@ -141,28 +114,72 @@ func decodeNames(reader *entryReader, field string, keep func(string) bool) (nam
 	return names, nil
 }
 
-// expectDelim reads the next token, and returns an error unless it is the delimiter want.
-func expectDelim(d *json.Decoder, want json.Delim) error {
-	t, err := d.Token()
-	if err == io.EOF {
-		err = io.ErrUnexpectedEOF
+// decodeNameArray decodes the next JSON value as an array of strings, and returns the strings that keep accepts.
+// reader is the reader of decoder, and field names the array in errors.
+func decodeNameArray(decoder *json.Decoder, reader *entryReader, field string, keep func(string) bool) ([]string, error) {
+	opening, err := decoder.Token()
+	if err != nil {
+		return nil, err
 	}
-	if err == nil && t != want {
-		err = fmt.Errorf("%v where %v should be", t, want)
+	if opening == nil {
+		return nil, nil // The value null stands for an empty list.
 	}
-	return err
+	if opening != json.Delim('[') {
+		return nil, fmt.Errorf("%s is %v, not a list", field, opening)
+	}
+
+	var names []string
+	for count := 0; decoder.More(); count++ {
+		reader.startEntry()
+		if count == maxNames {
+			return nil, errLongList
+		}
+		token, err := decoder.Token()
+		if err != nil {
+			return nil, err
+		}
+		name, ok := token.(string)
+		if !ok {
+			return nil, fmt.Errorf("%s has an entry that is not a string", field)
+		}
+		if keep(name) {
+			names = append(names, name)
+		}
+	}
+
+	if err := expectDelim(decoder, ']'); err != nil {
+		return nil, err
+	}
+	return names, nil
 }
 
-// skipValue reads and discards the next JSON value, including all values nested in it. r is the reader of d.
-func skipValue(d *json.Decoder, r *entryReader) error {
-	for depth := 0; ; {
-		r.startEntry()
-		t, err := d.Token()
+// expectDelim reads the next token, and returns an error unless it is the delimiter want.
+func expectDelim(decoder *json.Decoder, want json.Delim) error {
+	token, err := decoder.Token()
+	if err == io.EOF {
+		return io.ErrUnexpectedEOF
+	}
+	if err != nil {
+		return err
+	}
+	if token != want {
+		return fmt.Errorf("%v where %v should be", token, want)
+	}
+	return nil
+}
+
+// skipValue reads and discards the next JSON value, including all values nested in it. reader is the reader of
+// decoder. Each token counts as one of its entries, so the value as a whole may have any size.
+func skipValue(decoder *json.Decoder, reader *entryReader) error {
+	depth := 0
+	for {
+		reader.startEntry()
+		token, err := decoder.Token()
 		if err != nil {
 			return err
 		}
 
-		switch t {
+		switch token {
 		case json.Delim('{'), json.Delim('['):
 			depth++
 		case json.Delim('}'), json.Delim(']'):

@@ -167,8 +167,7 @@ func (c *Client) sendManifest(ctx context.Context, repo, reference string, m Man
 	resp, err := c.do(ctx, req)
 	for try := 1; err != nil; try++ {
 		err = markSHA512Refusal(reference, err)
-		var isFalseAlarm bool
-		isFalseAlarm, err = c.diagnoseRefusedManifest(ctx, repo, m, err)
+		isFalseAlarm := c.diagnoseRefusedManifest(ctx, repo, m, err)
 		if !isFalseAlarm || try == connectionTries {
 			return false, addMediaType(err, m.MediaType)
 		}

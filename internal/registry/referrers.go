@@ -173,7 +173,7 @@ func (c *Client) queryReferrersAPI(ctx context.Context, repo,
 		}
 
 		for i := range index.Manifests {
-			d, err := index.Manifests[i].descriptor("referrer")
+			d, err := index.Manifests[i].referrerDescriptor()
 			if err != nil {
 				list.Invalid = append(list.Invalid, err)
 				continue

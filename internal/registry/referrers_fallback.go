@@ -98,7 +98,7 @@ func (c *Client) parseEntry(raw json.RawMessage) referrerEntry {
 		invalid := fmt.Errorf("referrer %s: %s: %w", c.clean(string(raw)), c.clean(err.Error()), ErrInvalid)
 		return referrerEntry{raw: raw, err: invalid}
 	}
-	d, err := w.descriptor("referrer")
+	d, err := w.referrerDescriptor()
 	return referrerEntry{digest: c.clean(w.Digest), desc: d, err: err, raw: raw}
 }
 
