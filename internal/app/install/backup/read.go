@@ -48,6 +48,16 @@ type File struct {
 	digest string
 }
 
+// isDamaged reports whether the content of f differs from its digest. A file without a valid digest can't be
+// checked, and counts as intact.
+func (f File) isDamaged() bool {
+	if !digests.Valid(f.digest) {
+		return false
+	}
+	actual := digests.Of(f.Data, f.digest) // The second argument only selects the algorithm.
+	return actual != f.digest
+}
+
 // Archive is a backup that is being read.
 type Archive struct {
 	// Config is the configuration of the agent, and Files are the files that it names.
@@ -65,7 +75,7 @@ func Read(r io.Reader) (*Archive, error) {
 		return nil, err
 	}
 	for _, f := range append([]File{archive.Config}, archive.Files...) {
-		if digests.Valid(f.digest) && digests.Of(f.Data, f.digest) != f.digest {
+		if f.isDamaged() {
 			return nil, fmt.Errorf("%w: %q does not match its checksum", errDamaged, f.Path)
 		}
 	}
@@ -116,19 +126,19 @@ func readUnverified(r io.Reader) (*Archive, error) {
 		if err != nil {
 			return nil, readError(err)
 		}
-		unpacked = append(unpacked, File{
-			Path:     path,
-			Data:     data,
-			Mode:     header.FileInfo().Mode().Perm(),
-			Modified: header.ModTime,
-			owner: owner{
-				user:  header.Uname,
-				group: header.Gname,
-				uid:   header.Uid,
-				gid:   header.Gid,
-			},
-			digest: header.PAXRecords[digestRecord],
-		})
+		unpacked = append(unpacked, fileOfEntry(path, header, data))
+	}
+}
+
+// fileOfEntry returns the File for an entry of the archive.
+func fileOfEntry(path string, header *tar.Header, data []byte) File {
+	return File{
+		Path:     path,
+		Data:     data,
+		Mode:     header.FileInfo().Mode().Perm(),
+		Modified: header.ModTime,
+		owner:    owner{user: header.Uname, group: header.Gname, uid: header.Uid, gid: header.Gid},
+		digest:   header.PAXRecords[digestRecord],
 	}
 }
 
@@ -151,9 +161,12 @@ func CatalogIn(r io.Reader) (io.Reader, error) {
 func isArchive(r *bufio.Reader) (bool, error) {
 	start, err := r.Peek(tarMagicOffset + len(tarMagic))
 	if errors.Is(err, io.EOF) {
-		return false, nil
+		return false, nil // The stream is too short.
 	}
-	return err == nil && bytes.HasSuffix(start, []byte(tarMagic)), err
+	if err != nil {
+		return false, err
+	}
+	return bytes.HasSuffix(start, []byte(tarMagic)), nil
 }
 
 // readError turns an end of input into errTruncated. Use it where the archive must continue.
@@ -173,21 +186,26 @@ type lastEntryReader struct {
 	finalErr error     // once it is set, all further reads return it
 }
 
-func (l *lastEntryReader) Read(p []byte) (n int, err error) {
+func (l *lastEntryReader) Read(p []byte) (int, error) {
 	if l.finalErr != nil {
 		return 0, l.finalErr
 	}
 
-	n, err = l.entry.Read(p)
-	switch {
-	case errors.Is(err, io.EOF):
-		l.finalErr = io.EOF
-		padding := (tarBlock - l.size%tarBlock) % tarBlock
-		if _, err := io.CopyN(io.Discard, l.rest, padding+2*tarBlock); err != nil {
-			l.finalErr = readError(err)
-		}
-	case err != nil:
+	n, err := l.entry.Read(p)
+	if errors.Is(err, io.EOF) {
+		l.finalErr = l.readEnd()
+	} else if err != nil {
 		l.finalErr = readError(err)
 	}
 	return n, l.finalErr
+}
+
+// readEnd reads what follows the entry: the padding that fills its last block, and the two blocks that end the
+// archive. It returns io.EOF if all of that is there.
+func (l *lastEntryReader) readEnd() error {
+	padding := (tarBlock - l.size%tarBlock) % tarBlock
+	if _, err := io.CopyN(io.Discard, l.rest, padding+2*tarBlock); err != nil {
+		return readError(err)
+	}
+	return io.EOF
 }

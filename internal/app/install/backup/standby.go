@@ -16,8 +16,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// A standby is a witness of headquarters at another place, which can replace headquarters. It becomes headquarters in
-// three steps, each of which may be repeated after a crash:
+// A standby is a site at another place that keeps a copy of the catalog of headquarters, and can replace
+// headquarters. It does so in three steps, each of which may be repeated after a crash:
 //
 //  1. fanoutctl saves the standby's catalog in the data directory. This step alone has no effect.
 //  2. fanoutctl replaces the configuration. This step commits the change.
@@ -36,8 +36,10 @@ const (
 // has not finished yet (step 3).
 func IsLeavingStandby(cfg *config.Config) bool {
 	_, err := os.Stat(filepath.Join(cfg.DataDir, StandbyCatalog))
-	isAlone := cfg.Headquarters() && len(cfg.Raft.Members) == 1
-	return err == nil && isAlone
+	hasSavedCatalog := err == nil
+	// The new configuration makes the site the only member of headquarters.
+	hasNewConfig := cfg.Headquarters() && len(cfg.Raft.Members) == 1
+	return hasSavedCatalog && hasNewConfig
 }
 
 // WasStandby reports whether the site was a standby whose configuration has been replaced (step 2), whether or
@@ -47,7 +49,8 @@ func WasStandby(cfg *config.Config) bool {
 		return true
 	}
 	_, err := os.Stat(filepath.Join(cfg.DataDir, formerStandbyDir))
-	return err == nil && !cfg.Raft.Standby
+	hasMovedDatabases := err == nil
+	return hasMovedDatabases && !cfg.Raft.Standby // The site may have become a standby again.
 }
 
 // LeaveStandby moves the standby's databases aside, and prepares its saved catalog to be restored (step 3). It
@@ -69,16 +72,7 @@ func LeaveStandby(cfg *config.Config) error {
 		return err
 	}
 	for _, name := range []string{"raft", "store"} {
-		from := filepath.Join(dir, name)
-		to := filepath.Join(formerDir, name)
-		if _, err := os.Lstat(from); errors.Is(err, fs.ErrNotExist) {
-			continue
-		}
-		// The destination exists if the machine was a standby once before.
-		if err := os.RemoveAll(to); err != nil {
-			return err
-		}
-		if err := os.Rename(from, to); err != nil {
+		if err := moveDatabase(filepath.Join(dir, name), filepath.Join(formerDir, name)); err != nil {
 			return err
 		}
 	}
@@ -91,6 +85,19 @@ func LeaveStandby(cfg *config.Config) error {
 		return err
 	}
 	return atomicfile.SyncDir(dir)
+}
+
+// moveDatabase renames the directory of a database. It does nothing if from is missing, as it is after an
+// interrupted attempt has moved it.
+func moveDatabase(from, to string) error {
+	if _, err := os.Lstat(from); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	// The destination exists if the machine was a standby once before.
+	if err := os.RemoveAll(to); err != nil {
+		return err
+	}
+	return os.Rename(from, to)
 }
 
 // AsHeadquarters converts the configuration of a standby, so that the site becomes the only member of
@@ -127,9 +134,11 @@ func AsHeadquarters(standby, source []byte) ([]byte, error) {
 // removeKey removes a key and its value from a YAML mapping, if the mapping has the key.
 func removeKey(mapping *yaml.Node, key string) {
 	// In Content, each key is followed by its value.
-	value := valueOf(mapping, key)
-	if at := slices.Index(mapping.Content, value); at > 0 {
-		mapping.Content = slices.Delete(mapping.Content, at-1, at+1)
+	for i := 0; i+1 < len(mapping.Content); i += 2 {
+		if mapping.Content[i].Value == key {
+			mapping.Content = slices.Delete(mapping.Content, i, i+2)
+			return
+		}
 	}
 }
 

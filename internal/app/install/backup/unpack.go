@@ -85,24 +85,7 @@ func (f File) Create() error {
 // It replaces a catalog that still waits there. It returns the path of the file, or "" if the same catalog was
 // already there.
 func (a *Archive) PlaceCatalog(cfg *config.Config, saved []byte) (string, error) {
-	// The data directory must belong to the agent's user. Assume that this is the owner of the TLS key. The
-	// owner of the configuration is only the fallback, because that file may belong to root.
-	agentOwner := a.Config.owner
-	for _, f := range a.Files {
-		if f.Path == cfg.TLS.Key {
-			agentOwner = f.owner
-		}
-	}
-
-	parentDir := filepath.Dir(filepath.Clean(cfg.DataDir))
-	if err := agentOwner.makeDir(parentDir); err != nil {
-		return "", err
-	}
-	err := os.Mkdir(cfg.DataDir, 0o750)
-	if err == nil {
-		err = agentOwner.chown(cfg.DataDir)
-	}
-	if err != nil && !errors.Is(err, fs.ErrExist) {
+	if err := a.agentOwner(cfg).makeDataDir(cfg.DataDir); err != nil {
 		return "", err
 	}
 
@@ -111,6 +94,18 @@ func (a *Archive) PlaceCatalog(cfg *config.Config, saved []byte) (string, error)
 		return "", nil
 	}
 	return path, atomicfile.Replace(path, saved, 0o600) // the file gets the owner of the directory
+}
+
+// agentOwner guesses the account under which the agent runs: the owner of its TLS key. The owner of the
+// configuration is only the fallback, because that file may belong to root.
+func (a *Archive) agentOwner(cfg *config.Config) owner {
+	guess := a.Config.owner
+	for _, f := range a.Files {
+		if f.Path == cfg.TLS.Key {
+			guess = f.owner
+		}
+	}
+	return guess
 }
 
 // owner is the Unix account to which a file belonged when the backup was made.
@@ -129,6 +124,23 @@ func (o owner) makeDir(dir string) error {
 		return err
 	}
 	if err := os.Mkdir(dir, 0o755); err != nil {
+		return err
+	}
+	return o.chown(dir)
+}
+
+// makeDataDir is like makeDir, but only o and its group may enter dir itself. An existing directory keeps its
+// mode and its owner.
+func (o owner) makeDataDir(dir string) error {
+	if err := o.makeDir(filepath.Dir(filepath.Clean(dir))); err != nil {
+		return err
+	}
+
+	err := os.Mkdir(dir, 0o750)
+	if errors.Is(err, fs.ErrExist) {
+		return nil
+	}
+	if err != nil {
 		return err
 	}
 	return o.chown(dir)

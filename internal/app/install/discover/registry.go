@@ -11,7 +11,6 @@ import (
 	"crypto/x509"
 	"errors"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -90,49 +89,68 @@ func (f finder) registry(ctx context.Context, reg *config.Registry, password str
 		return Finding{}, nil
 	}
 
-	// If the address has no scheme, try HTTPS and then HTTP.
-	address := strings.TrimRight(reg.URL, "/")
-	schemes := []string{""}
-	if !strings.Contains(address, "://") {
-		schemes = []string{"https://", "http://"}
-	}
-	reg.URL = schemes[0] + address
-
-	var firstErr error
-	for _, scheme := range schemes {
-		candidate := *reg
-		candidate.URL = scheme + address
-		id, err := f.identify(ctx, &candidate)
-		if err == nil {
-			*reg = candidate
-			if reg.Type == "" {
-				reg.Type = id.Type
-			}
-			found := f.checkLogin(ctx, *reg, id, password)
-			found.Type = id.Type
-			return found, nil
-		}
-
+	id, err := f.identifyWithScheme(ctx, reg)
+	if err != nil {
 		if ctx.Err() != nil {
 			return Finding{}, context.Cause(ctx)
 		}
-		if firstErr == nil {
-			firstErr = err
+
+		// The registry could not be identified, so fall back to the generic type, and explain the failure.
+		fix := ""
+		if reg.Type == "" {
+			reg.Type = registry.TypeOCI
+			fix = "If it is a Harbor, set registry.type to harbor."
 		}
-		// Do not try the next scheme if a server has answered with a bad certificate or an invalid response,
-		// or if the address itself is invalid.
-		if isCertificateError(err) || errors.Is(err, registry.ErrInvalid) {
-			break
-		}
+		return f.explainFailure(*reg, err, fix), nil
 	}
 
-	// The registry could not be identified, so fall back to the generic type, and explain the failure.
-	fix := ""
 	if reg.Type == "" {
-		reg.Type = registry.TypeOCI
-		fix = "If it is a Harbor, set registry.type to harbor."
+		reg.Type = id.Type
 	}
-	return f.explainFailure(*reg, firstErr, fix), nil
+	found := f.checkLogin(ctx, *reg, id, password)
+	found.Type = id.Type
+	return found, nil
+}
+
+// identifyWithScheme is like identify, but also adds a missing scheme to reg.URL. It tries HTTPS and then HTTP.
+// If neither works, it keeps HTTPS, and returns the error of that attempt.
+func (f finder) identifyWithScheme(ctx context.Context, reg *config.Registry) (registry.Identity, error) {
+	address := strings.TrimRight(reg.URL, "/")
+	if strings.Contains(address, "://") {
+		reg.URL = address
+		return f.identify(ctx, reg)
+	}
+
+	reg.URL = "https://" + address
+	id, httpsErr := f.identify(ctx, reg)
+	if httpsErr == nil {
+		return id, nil
+	}
+	if !mayTryHTTP(ctx, httpsErr) {
+		return registry.Identity{}, httpsErr
+	}
+
+	overHTTP := *reg
+	overHTTP.URL = "http://" + address
+	id, err := f.identify(ctx, &overHTTP)
+	if err != nil {
+		return registry.Identity{}, httpsErr
+	}
+	*reg = overHTTP
+	return id, nil
+}
+
+// mayTryHTTP reports whether HTTP is worth an attempt after HTTPS has failed with err.
+func mayTryHTTP(ctx context.Context, err error) bool {
+	switch {
+	case ctx.Err() != nil:
+		return false
+	case isCertificateError(err):
+		return false // The server does speak HTTPS.
+	case errors.Is(err, registry.ErrInvalid):
+		return false // A server has sent an invalid response, or the address itself is invalid.
+	}
+	return true
 }
 
 // explainFailure returns the finding for a registry that could not be identified because of err. defaultFix is
@@ -216,23 +234,16 @@ func (f finder) checkLogin(ctx context.Context, reg config.Registry, id registry
 		// A missing file means that there is no password yet.
 		data, _ := files.ReadFile(reg.PasswordFile)
 		password = textfile.Value(data)
-		if password == "" {
-			fix := "Set registry.passwordFile."
-			if reg.PasswordFile != "" {
-				fix = "Write the password into " + reg.PasswordFile + "."
-			}
-			return Finding{Text: text + ". It needs the password of " + reg.Username + ".", Fix: fix, Login: LoginMissing}
+	}
+	if password == "" {
+		fix := "Set registry.passwordFile."
+		if reg.PasswordFile != "" {
+			fix = "Write the password into " + reg.PasswordFile + "."
 		}
+		return Finding{Text: text + ". It needs the password of " + reg.Username + ".", Fix: fix, Login: LoginMissing}
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
-	defer cancel()
-	c, err := newClient(reg, password)
-	if err == nil {
-		defer c.CloseIdle()
-		err = c.Ping(ctx)
-	}
-
+	err := logIn(ctx, reg, password)
 	switch {
 	case err == nil:
 		return Finding{Text: text + ". The login of " + reg.Username + " works.", Login: LoginWorks}
@@ -244,6 +255,19 @@ func (f finder) checkLogin(ctx context.Context, reg config.Registry, id registry
 		}
 	}
 	return Finding{Text: text + ". The login could not be tried: " + wording.Of(err) + "."}
+}
+
+// logIn makes one attempt to log in to the registry with the settings reg.
+func logIn(ctx context.Context, reg config.Registry, password string) error {
+	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
+	defer cancel()
+
+	c, err := newClient(reg, password)
+	if err != nil {
+		return err
+	}
+	defer c.CloseIdle()
+	return c.Ping(ctx)
 }
 
 // newClient returns a client for the registry with the settings r. It treats every type but Harbor as a
@@ -264,6 +288,7 @@ func newClient(r config.Registry, password string) (*registry.Client, error) {
 // isCertificateError reports whether err means that a server was reached, but its certificate could not be
 // verified.
 func isCertificateError(err error) bool {
-	errorTypes := []any{new(x509.UnknownAuthorityError), new(x509.HostnameError), new(x509.CertificateInvalidError)}
-	return slices.ContainsFunc(errorTypes, func(target any) bool { return errors.As(err, target) })
+	return errors.As(err, new(x509.UnknownAuthorityError)) ||
+		errors.As(err, new(x509.HostnameError)) ||
+		errors.As(err, new(x509.CertificateInvalidError))
 }

@@ -81,10 +81,11 @@ func (s *Site) Conflict(differences []string, want config.Registry) error {
 // hint is the configuration, which the caller's message names.
 func (s *Site) RegistryHint(want config.Registry) string {
 	have := s.Config.Registry
-	hasAddress := want.URL != "" && want.URL != "embedded" && want.URL != "none"
 	sameCA := want.CAFile == "" || isSameFile(want.CAFile, have.CAFile)
-	same := isSameAddress(want.URL, have.URL) && sameCA
-	if !hasAddress || same {
+	if want.URL == "" || isTypeInPlaceOfURL(want.URL) {
+		return ""
+	}
+	if isSameAddress(want.URL, have.URL) && sameCA {
 		return ""
 	}
 
@@ -100,12 +101,15 @@ func (s *Site) RegistryHint(want config.Registry) string {
 	return "To change the site's registry, edit \"registry\" in that file, and restart the agent. For a Harbor, this edits it:\n  " + command
 }
 
+// isTypeInPlaceOfURL reports whether the value of --registry is not an address, but a type of registry that has none.
+func isTypeInPlaceOfURL(url string) bool { return url == "embedded" || url == "none" }
+
 // Differences returns a description of each flag whose value differs from the site's configuration. want has
 // the values of the flags. Its empty fields match every value.
 func (s *Site) Differences(want join.Site) (found []string) {
 	have := s.Config
 	registry := want.Registry
-	if registry.URL == "embedded" || registry.URL == "none" {
+	if isTypeInPlaceOfURL(registry.URL) {
 		registry.Type = registry.URL
 		registry.URL = ""
 	}
@@ -171,15 +175,15 @@ func isSameFile(want, have string) bool {
 }
 
 // missingHosts returns a description of each host name in want for which the site's certificate is not valid.
-// want are the names of the embedded registry, from --registry-host.
+// They are the names of the embedded registry, from --registry-host.
 func (s *Site) missingHosts(want []string) (found []string) {
-	want, err := hosts.Parse(want)
+	names, err := hosts.Parse(want)
 	if err != nil {
 		return []string{"--registry-host: " + err.Error()}
 	}
 
 	certs, _ := serving.ReadCertificates(s.Config.TLS.Cert) // without a certificate, all hosts are missing
-	for _, host := range want {
+	for _, host := range names {
 		if len(certs) == 0 || certs[0].VerifyHostname(host) != nil {
 			found = append(found, fmt.Sprintf("--registry-host is %s, but %s is not for that host", host, s.Config.TLS.Cert))
 		}
@@ -234,8 +238,13 @@ func normalizeScalars(n *yaml.Node) {
 
 	for i, child := range n.Content {
 		normalizeScalars(child)
+
+		// In a mapping, keys and values alternate. A key such as "on" is a name, and keeps its spelling.
 		isKey := n.Kind == yaml.MappingNode && i%2 == 0
-		if on, isBoolean := textfile.Boolean(child.Value); isBoolean && !isKey {
+		if isKey {
+			continue
+		}
+		if on, isBoolean := textfile.Boolean(child.Value); isBoolean {
 			child.Value = strconv.FormatBool(on)
 		}
 	}
