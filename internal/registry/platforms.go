@@ -71,7 +71,8 @@ func (p platform) normalize() platform {
 	}
 
 	// A variant that is only a number gets the prefix "v".
-	if p.Variant != "" && strings.Trim(p.Variant, "0123456789.") == "" {
+	isNumber := p.Variant != "" && strings.Trim(p.Variant, "0123456789.") == ""
+	if isNumber {
 		p.Variant = "v" + p.Variant
 	}
 
@@ -79,40 +80,48 @@ func (p platform) normalize() platform {
 	switch p.Architecture + "/" + p.Variant {
 	case "arm64/v8", "amd64/v1":
 		p.Variant = ""
-	case "arm/":
+	case "arm/": // arm without a variant
 		p.Variant = "v7"
 	}
 	return p
 }
 
+// variantsNewestFirst lists the variants of the architectures in which a machine can run its own variant and all
+// older ones. The oldest variant of amd64 is written as "", as normalize does.
+var variantsNewestFirst = map[string][]string{
+	"arm":   {"v8", "v7", "v6", "v5"},
+	"amd64": {"v4", "v3", "v2", ""},
+}
+
 // compatiblePlatforms returns the platforms whose images a machine of platform p can run, the best first. The
 // machine uses the first of these platforms that an index offers. p must be normalized.
 func (p platform) compatiblePlatforms() []platform {
-	// A machine can run its own variant, and all older variants, which follow it in these lists.
-	variantsByArchitecture := map[string][]string{
-		"arm":   {"v8", "v7", "v6", "v5"},
-		"amd64": {"v4", "v3", "v2", ""},
-	}
-	variants := variantsByArchitecture[p.Architecture]
-	if i := slices.Index(variants, p.Variant); i >= 0 {
-		var list []platform
-		for _, v := range variants[i:] {
-			list = append(list, platform{p.OS, p.Architecture, v})
-		}
-		return list
-	}
-
 	if p.Architecture != "arm64" {
-		return []platform{p}
+		return p.withOlderVariants()
 	}
 
 	// An arm64 machine can also run images for the default variant, and for 32-bit arm.
 	list := []platform{p}
 	if p.Variant != "" {
-		list = append(list, platform{p.OS, "arm64", ""})
+		list = append(list, platform{OS: p.OS, Architecture: "arm64"})
 	}
-	arm32 := platform{p.OS, "arm", "v8"}
-	return append(list, arm32.compatiblePlatforms()...)
+	arm32 := platform{OS: p.OS, Architecture: "arm", Variant: "v8"}
+	return append(list, arm32.withOlderVariants()...)
+}
+
+// withOlderVariants returns p, followed by the older variants of its architecture, if any are known.
+func (p platform) withOlderVariants() []platform {
+	variants := variantsNewestFirst[p.Architecture]
+	own := slices.Index(variants, p.Variant)
+	if own < 0 {
+		return []platform{p}
+	}
+
+	var list []platform
+	for _, variant := range variants[own:] {
+		list = append(list, platform{OS: p.OS, Architecture: p.Architecture, Variant: variant})
+	}
+	return list
 }
 
 // subjectAnnotation is the annotation with which Docker's builder marks an attestation in an index. An
@@ -184,8 +193,15 @@ func LeftOut(selector PlatformSelector, index []byte) map[string]bool {
 // platforms.
 func (s PlatformSelector) SelectsNone(index []byte) bool {
 	leftOut := LeftOut(s, index)
-	isSelected := func(e platformEntry) bool { return !leftOut[e.Digest] }
-	return len(leftOut) > 0 && !slices.ContainsFunc(platformEntries(index), isSelected)
+	if len(leftOut) == 0 {
+		return false // Everything is selected, or the index is empty or invalid.
+	}
+	for _, entry := range platformEntries(index) {
+		if !leftOut[entry.Digest] {
+			return false
+		}
+	}
+	return true
 }
 
 // removeUnselected removes the children that are not selected from parsed, which is the content of m. It
@@ -196,12 +212,12 @@ func (s PlatformSelector) removeUnselected(m Manifest, parsed *Parsed) (removed 
 	}
 
 	leftOut := LeftOut(s, m.Content)
-	parsed.Children = slices.DeleteFunc(parsed.Children, func(d *Descriptor) bool {
-		if leftOut[d.GetDigest()] {
-			removed = append(removed, d.GetDigest())
+	for _, child := range parsed.Children {
+		if leftOut[child.GetDigest()] {
+			removed = append(removed, child.GetDigest())
 		}
-		return leftOut[d.GetDigest()]
-	})
+	}
+	parsed.Children = slices.DeleteFunc(parsed.Children, func(d *Descriptor) bool { return leftOut[d.GetDigest()] })
 	return removed
 }
 

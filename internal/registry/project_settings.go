@@ -48,32 +48,11 @@ func (c *Client) ProjectSettings(ctx context.Context, repo string) (ProjectSetti
 		return settings, err
 	}
 
-	req := call{
-		op:         OpFindProject,
-		repo:       repo,
-		method:     http.MethodGet,
-		basicAuth:  true,
-		path:       harborAPI + "/projects/" + url.PathEscape(project),
-		header:     http.Header{"X-Is-Resource-Name": {"true"}}, // a name of digits is not a project's ID
-		okStatuses: []int{http.StatusOK},
-	}
-	resp, err := c.do(ctx, req)
+	metadata, err := c.projectMetadata(ctx, repo, project)
 	if err != nil {
 		return settings, err
 	}
-
-	var projectInfo struct {
-		Upstream int64             `json:"registry_id"` // Only a proxy cache has an upstream registry.
-		Metadata map[string]string `json:"metadata"`
-	}
-	if err := c.decodeJSON(ctx, req, resp, &projectInfo); err != nil {
-		return settings, err
-	}
-	if projectInfo.Upstream > 0 {
-		return settings, fmt.Errorf("project %s is a proxy cache: %w", project, ErrNotFound)
-	}
-
-	settings.Metadata = cleanMetadata(projectInfo.Metadata)
+	settings.Metadata = cleanMetadata(metadata)
 	if settings.Metadata["reuse_sys_cve_allowlist"] == "false" {
 		// The project has its own list of accepted vulnerabilities, which can't be copied when a project is
 		// created. Without that list, the setting "prevent_vul" would make the new project refuse pulls that
@@ -88,6 +67,35 @@ func (c *Client) ProjectSettings(ctx context.Context, repo string) (ProjectSetti
 	}
 	settings.StorageLimit = quota.Limit
 	return settings, nil
+}
+
+// projectMetadata reads all settings of the project of repo. It returns ErrNotFound for a proxy cache.
+func (c *Client) projectMetadata(ctx context.Context, repo, project string) (map[string]string, error) {
+	req := call{
+		op:         OpFindProject,
+		repo:       repo,
+		method:     http.MethodGet,
+		basicAuth:  true,
+		path:       harborAPI + "/projects/" + url.PathEscape(project),
+		header:     http.Header{"X-Is-Resource-Name": {"true"}}, // Harbor would take a name of digits for an ID.
+		okStatuses: []int{http.StatusOK},
+	}
+	resp, err := c.do(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+
+	var answer struct {
+		Upstream int64             `json:"registry_id"` // Only a proxy cache has an upstream registry.
+		Metadata map[string]string `json:"metadata"`
+	}
+	if err := c.decodeJSON(ctx, req, resp, &answer); err != nil {
+		return nil, err
+	}
+	if answer.Upstream > 0 {
+		return nil, fmt.Errorf("project %s is a proxy cache: %w", project, ErrNotFound)
+	}
+	return answer.Metadata, nil
 }
 
 // cleanMetadata returns the settings that may be copied to a new project. It drops other keys and invalid

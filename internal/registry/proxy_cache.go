@@ -54,8 +54,7 @@ func (c *Client) readsTags(req call) bool {
 	return strings.HasPrefix(subpath, "/manifests/") && !ValidDigest(req.ref)
 }
 
-// checkProxyCache returns ErrProxyCache for a request that would read tags in a proxy-cache project. It asks
-// Harbor for the kind of the project if that is not cached, or if the cache entry has expired.
+// checkProxyCache returns ErrProxyCache for a request that would read tags in a proxy-cache project.
 func (c *Client) checkProxyCache(ctx context.Context, req call) error {
 	if !c.isHarbor || !c.readsTags(req) {
 		return nil
@@ -65,21 +64,10 @@ func (c *Client) checkProxyCache(ctx context.Context, req call) error {
 		return err
 	}
 
-	c.mu.Lock()
-	kind := c.projectKinds[project]
-	c.mu.Unlock()
-	if !time.Now().Before(kind.expires) { // a missing entry has the zero time, so it counts as expired
-		if kind, err = c.fetchProjectKind(ctx, req, project); err != nil {
-			return err
-		}
-		c.mu.Lock()
-		if len(c.projectKinds) >= maxProjectKinds {
-			clear(c.projectKinds)
-		}
-		c.projectKinds[project] = kind
-		c.mu.Unlock()
+	kind, err := c.kindOfProject(ctx, req, project)
+	if err != nil {
+		return err
 	}
-
 	if !kind.isProxyCache {
 		return nil
 	}
@@ -92,6 +80,30 @@ func (c *Client) checkProxyCache(ctx context.Context, req call) error {
 	}
 }
 
+// kindOfProject returns the cached kind of a project. If that is missing or has expired, it asks Harbor, and caches
+// the answer. original is the request that needs the answer, and is named in errors.
+func (c *Client) kindOfProject(ctx context.Context, original call, project string) (projectKind, error) {
+	c.mu.Lock()
+	cached, ok := c.projectKinds[project]
+	c.mu.Unlock()
+	if ok && time.Now().Before(cached.expires) {
+		return cached, nil
+	}
+
+	kind, err := c.fetchProjectKind(ctx, original, project)
+	if err != nil {
+		return projectKind{}, err
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.projectKinds) >= maxProjectKinds {
+		clear(c.projectKinds)
+	}
+	c.projectKinds[project] = kind
+	return kind, nil
+}
+
 // forgetProjectKind drops the cached kind of a repository's project.
 func (c *Client) forgetProjectKind(repo string) {
 	if project, _, err := c.splitProject(repo); err == nil {
@@ -101,9 +113,24 @@ func (c *Client) forgetProjectKind(repo string) {
 	}
 }
 
-// fetchProjectKind asks Harbor whether a project is a proxy cache. A project that the account may not read
-// counts as an ordinary project. original is the request that needs the answer, and is named in errors.
+// fetchProjectKind asks Harbor whether a project is a proxy cache, and decides how long the answer is valid.
 func (c *Client) fetchProjectKind(ctx context.Context, original call, project string) (projectKind, error) {
+	isProxyCache, err := c.hasUpstreamRegistry(ctx, original, project)
+	isMissing := errors.Is(err, ErrNotFound)
+	if isProxyCache || isMissing {
+		return projectKind{isProxyCache: isProxyCache, expires: time.Now().Add(proxyOrMissingKindTTL)}, nil
+	}
+	if err != nil && isTransientError(err) {
+		return projectKind{}, err
+	}
+
+	// The project is ordinary, or counts as ordinary because the account can't read it.
+	return projectKind{expires: time.Now().Add(ordinaryKindTTL)}, nil
+}
+
+// hasUpstreamRegistry reads a project from Harbor's API, and reports whether it has an upstream registry. Only a
+// proxy cache has one.
+func (c *Client) hasUpstreamRegistry(ctx context.Context, original call, project string) (bool, error) {
 	req := call{
 		op:         original.op,
 		repo:       original.repo,
@@ -111,28 +138,19 @@ func (c *Client) fetchProjectKind(ctx context.Context, original call, project st
 		method:     http.MethodGet,
 		basicAuth:  true,
 		path:       harborAPI + "/projects/" + url.PathEscape(project),
-		header:     http.Header{"X-Is-Resource-Name": {"true"}}, // a name of digits is not a project's ID
+		header:     http.Header{"X-Is-Resource-Name": {"true"}}, // Harbor would take a name of digits for an ID.
 		okStatuses: []int{http.StatusOK},
 	}
-	var answer struct {
-		Upstream int64 `json:"registry_id"` // Only a proxy cache has an upstream registry.
-	}
 	resp, err := c.do(ctx, req)
-	if err == nil {
-		err = c.decodeJSON(ctx, req, resp, &answer)
+	if err != nil {
+		return false, err
 	}
 
-	switch {
-	case answer.Upstream > 0:
-		return projectKind{isProxyCache: true, expires: time.Now().Add(proxyOrMissingKindTTL)}, nil
-	case errors.Is(err, ErrNotFound):
-		return projectKind{expires: time.Now().Add(proxyOrMissingKindTTL)}, nil // The project is missing, so check again soon.
-	case err != nil && isTransientError(err):
-		return projectKind{}, err
+	var answer struct {
+		Upstream int64 `json:"registry_id"`
 	}
-
-	// The project is ordinary, or counts as ordinary because it can't be read.
-	return projectKind{expires: time.Now().Add(ordinaryKindTTL)}, nil
+	err = c.decodeJSON(ctx, req, resp, &answer)
+	return answer.Upstream > 0, err
 }
 
 // isTransientError reports whether a request for a project has failed for a reason that is unrelated to the project,

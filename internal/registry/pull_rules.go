@@ -14,7 +14,8 @@ import (
 // are three outcomes:
 //
 //   - The manifest may be pulled: only desc is set.
-//   - A rule forbids the pull: refusal is an ErrPullRule. desc is set only if Harbor's API provides the digest.
+//   - A rule forbids the pull: refusal is an ErrPullRule, and err is nil. desc is also set if Harbor's own API,
+//     to which the rule does not apply, provides the digest.
 //   - The lookup has failed: only err is set.
 func (c *Client) Look(ctx context.Context, repo, reference string) (desc *Descriptor, refusal, err error) {
 	return c.resolveWithRefusal(ctx, repo, reference, c.pullScopes(repo))
@@ -56,7 +57,7 @@ func (c *Client) PullRules(ctx context.Context, repo string) (PullRules, error) 
 		op:     OpFindProject,
 		repo:   repo,
 		path:   harborAPI + "/projects/" + url.PathEscape(project),
-		header: http.Header{"X-Is-Resource-Name": {"true"}},
+		header: http.Header{"X-Is-Resource-Name": {"true"}}, // Harbor would take a name of digits for an ID.
 	}, &answer)
 
 	isOn := func(key string) bool { return answer.Metadata[key] == "true" }
@@ -77,8 +78,8 @@ func (c *Client) EnsureScan(ctx context.Context, repo, digest string) (running b
 	if !c.isHarbor {
 		return false, fmt.Errorf("scan %s@%s: %w", repo, digest, ErrUnsupported)
 	}
-	path, err := c.harborArtifactPath(repo, digest)
-	if err = errors.Join(err, checkDigest(repo, digest)); err != nil {
+	path, pathErr := c.harborArtifactPath(repo, digest)
+	if err := errors.Join(pathErr, checkDigest(repo, digest)); err != nil {
 		return false, err
 	}
 
@@ -89,11 +90,11 @@ func (c *Client) EnsureScan(ctx context.Context, repo, digest string) (running b
 		} `json:"scan_overview"`
 	}
 	req := call{op: OpLookUp, repo: repo, ref: digest, path: path + "?with_scan_overview=true"}
-	err = c.getJSON(ctx, req, &artifact)
-	if err != nil {
+	if err := c.getJSON(ctx, req, &artifact); err != nil {
 		return false, err
 	}
 
+	// A new scan is needed only if there is no scan, or if all scans have failed long enough ago.
 	for _, scan := range artifact.Scans {
 		switch scan.Status {
 		case "Pending", "Scheduled", "Running":
@@ -101,7 +102,7 @@ func (c *Client) EnsureScan(ctx context.Context, repo, digest string) (running b
 		case "Error":
 			// Harbor also reports this status if the scanned copy of the image was deleted. The scan has no end time
 			// then, so it is repeated at once.
-			if time.Since(scan.Ended) < rescanAfter {
+			if failedRecently := time.Since(scan.Ended) < rescanAfter; failedRecently {
 				return false, nil
 			}
 		default:
@@ -109,21 +110,29 @@ func (c *Client) EnsureScan(ctx context.Context, repo, digest string) (running b
 		}
 	}
 
-	// Start a scan. A conflict counts as success, because it means that another scan has just begun.
+	if err := c.startScan(ctx, repo, digest, path); err != nil {
+		return false, err
+	}
+	return true, nil
+}
+
+// startScan starts a scan of the image at artifactPath in Harbor's API. A conflict counts as success, because it
+// means that another scan has just begun.
+func (c *Client) startScan(ctx context.Context, repo, digest, artifactPath string) error {
 	resp, err := c.do(ctx, call{
 		op:         OpLookUp,
 		repo:       repo,
 		ref:        digest,
 		method:     http.MethodPost,
 		basicAuth:  true,
-		path:       path + "/scan",
+		path:       artifactPath + "/scan",
 		okStatuses: []int{http.StatusAccepted, http.StatusConflict},
 	})
 	if err != nil {
-		return false, err
+		return err
 	}
 	closeBody(resp)
-	return true, nil
+	return nil
 }
 
 // getJSON sends req as a GET request to Harbor's API, and decodes the response into out.

@@ -18,6 +18,9 @@ import (
 //
 // Call PutManifest in the usual case. MoveTag skips the request that checks where the tag points. PutReferrer
 // leaves the fallback tag to the caller, who can then add many referrers with one push.
+//
+// All three push through the same steps, each of which calls the next: checkAndPut, putUnlessPresent,
+// sendManifest, doManifestPut.
 
 // PutManifest pushes a manifest by tag or by digest, with its original bytes. If the tag already points to
 // this manifest, nothing is pushed, because Harbor refuses even that for an immutable tag. If the manifest has
@@ -42,9 +45,13 @@ func (c *Client) putAndList(ctx context.Context, repo, reference string, m Manif
 	if err := checkReference(repo, reference); err != nil {
 		return err
 	}
-	parsed, subjectHandled, err := c.putManifest(ctx, repo, reference, &m, skipIfPresent)
-	if err != nil || parsed.Subject == nil || subjectHandled {
+	m = withDigest(m)
+	parsed, listedByRegistry, err := c.checkAndPut(ctx, repo, reference, m, skipIfPresent)
+	if err != nil {
 		return err
+	}
+	if parsed.Subject == nil || listedByRegistry {
+		return nil
 	}
 	return c.EnterReferrers(ctx, repo, parsed.Subject.Digest, m)
 }
@@ -53,43 +60,48 @@ func (c *Client) putAndList(ctx context.Context, repo, reference string, m Manif
 // has not listed it as a referrer by itself. The caller must then pass it to EnterReferrers, together with the
 // subject's other referrers.
 func (c *Client) PutReferrer(ctx context.Context, repo string, m Manifest) (listed bool, err error) {
-	if err := checkReference(repo, DigestOf(m.Content)); err != nil {
+	digest := DigestOf(m.Content)
+	if err := checkReference(repo, digest); err != nil {
 		return false, err
 	}
-	parsed, subjectHandled, err := c.putManifest(ctx, repo, DigestOf(m.Content), &m, false /* skipIfPresent */)
-	return subjectHandled || parsed.Subject == nil, err
+	parsed, listedByRegistry, err := c.checkAndPut(ctx, repo, digest, withDigest(m), false /* skipIfPresent */)
+	return listedByRegistry || parsed.Subject == nil, err
 }
 
-// putManifest checks and pushes a manifest, and creates its Harbor project if that is missing. It fills in
-// m.Digest if that is empty. subjectHandled is true if the registry has listed the manifest as a referrer of
-// its subject.
-func (c *Client) putManifest(ctx context.Context, repo, reference string,
-	m *Manifest, skipIfPresent bool) (parsed Parsed, subjectHandled bool, err error) {
+// withDigest returns m with the digest of its content, unless m already states a digest.
+func withDigest(m Manifest) Manifest {
+	if m.Digest == "" {
+		m.Digest = DigestOf(m.Content)
+	}
+	return m
+}
+
+// checkAndPut checks and pushes a manifest, and creates its Harbor project if that is missing. listedByRegistry is
+// true if the registry has listed the manifest as a referrer of its subject.
+func (c *Client) checkAndPut(ctx context.Context, repo, reference string, m Manifest,
+	skipIfPresent bool) (parsed Parsed, listedByRegistry bool, err error) {
 	parsed, err = checkManifest(repo, reference, m)
 	if err != nil {
 		return parsed, false, err
 	}
 
-	err = c.withProject(ctx, repo, func() error {
-		subjectHandled, err = c.putUnlessPresent(ctx, repo, reference, *m, skipIfPresent)
-		return err
+	err = c.withProject(ctx, repo, func() (putErr error) {
+		listedByRegistry, putErr = c.putUnlessPresent(ctx, repo, reference, m, skipIfPresent)
+		return putErr
 	})
-	return parsed, subjectHandled, err
+	return parsed, listedByRegistry, err
 }
 
 // checkManifest verifies that m is a valid manifest and matches its digest, and returns its parsed content. If
-// reference is a digest, m must match that too. It fills in m.Digest if that is empty.
-func checkManifest(repo, reference string, m *Manifest) (Parsed, error) {
-	if m.Digest == "" {
-		m.Digest = DigestOf(m.Content)
-	}
+// reference is a digest, m must match that too.
+func checkManifest(repo, reference string, m Manifest) (Parsed, error) {
 	matchesReference := !isSupportedDigest(reference) || hasDigest(m.Content, reference)
 	if !hasDigest(m.Content, m.Digest) || !matchesReference {
 		return Parsed{}, fmt.Errorf("put manifest %s %s: the content has digest %s, not %s: %w", repo,
 			reference, DigestOf(m.Content), m.Digest, ErrDigest)
 	}
 
-	parsed, err := ParseManifest(*m)
+	parsed, err := ParseManifest(m)
 	if err != nil {
 		return parsed, fmt.Errorf("put manifest %s %s: %w", repo, reference, err)
 	}
@@ -102,7 +114,7 @@ func checkManifest(repo, reference string, m *Manifest) (Parsed, error) {
 // putUnlessPresent is like sendManifest, but does not fail if an immutable tag already points to the manifest.
 // If skipIfPresent is true, it checks the tag first, and skips the push if the tag points to the manifest.
 func (c *Client) putUnlessPresent(ctx context.Context, repo, reference string, m Manifest,
-	skipIfPresent bool) (subjectHandled bool, err error) {
+	skipIfPresent bool) (listedByRegistry bool, err error) {
 	if skipIfPresent {
 		isPresent, err := c.tagPointsTo(ctx, repo, reference, m.Digest)
 		if err != nil || isPresent {
@@ -110,8 +122,9 @@ func (c *Client) putUnlessPresent(ctx context.Context, repo, reference string, m
 		}
 	}
 
-	subjectHandled, err = c.sendManifest(ctx, repo, reference, m)
-	if err != nil && !isSupportedDigest(reference) && errors.Is(err, ErrImmutable) {
+	listedByRegistry, err = c.sendManifest(ctx, repo, reference, m)
+	isTag := !isSupportedDigest(reference)
+	if isTag && errors.Is(err, ErrImmutable) {
 		// The refusal is harmless if the tag already points to the manifest. Another client may have pushed
 		// the same manifest, or the response to this client's own push was lost.
 		isPresent, checkErr := c.tagPointsTo(ctx, repo, reference, m.Digest)
@@ -119,7 +132,7 @@ func (c *Client) putUnlessPresent(ctx context.Context, repo, reference string, m
 			return false, nil
 		}
 	}
-	return subjectHandled, err
+	return listedByRegistry, err
 }
 
 // tagPointsTo reports whether a tag points to the digest, in preparation for a push. It ignores errors that
@@ -145,9 +158,9 @@ func (c *Client) tagPointsTo(ctx context.Context, repo, tag, digest string) (boo
 }
 
 // sendManifest sends a manifest to the registry, and verifies the digest in the response. If the registry
-// refuses the manifest, the error lists any content that the repository lacks. subjectHandled is true if the
+// refuses the manifest, the error lists any content that the repository lacks. listedByRegistry is true if the
 // registry confirms that it has listed the manifest as a referrer of its subject.
-func (c *Client) sendManifest(ctx context.Context, repo, reference string, m Manifest) (subjectHandled bool, err error) {
+func (c *Client) sendManifest(ctx context.Context, repo, reference string, m Manifest) (listedByRegistry bool, err error) {
 	req := call{
 		op:         OpPutManifest,
 		repo:       repo,
@@ -164,20 +177,9 @@ func (c *Client) sendManifest(ctx context.Context, repo, reference string, m Man
 		req.op = OpPutTag
 	}
 
-	resp, err := c.do(ctx, req)
-	for try := 1; err != nil; try++ {
-		err = markSHA512Refusal(reference, err)
-		isFalseAlarm := c.diagnoseRefusedManifest(ctx, repo, m, err)
-		if !isFalseAlarm || try == connectionTries {
-			return false, addMediaType(err, m.MediaType)
-		}
-
-		// The registry claims to miss content that it has. Version 2.8 of the distribution registry briefly fails to
-		// find a blob while that blob is being uploaded again, so the push is repeated.
-		if waitErr := wait.For(ctx, retryPause(try)); waitErr != nil {
-			return false, addMediaType(err, m.MediaType)
-		}
-		resp, err = c.do(ctx, req)
+	resp, err := c.doManifestPut(ctx, req, m)
+	if err != nil {
+		return false, addMediaType(err, m.MediaType)
 	}
 	closeBody(resp)
 
@@ -191,6 +193,28 @@ func (c *Client) sendManifest(ctx context.Context, repo, reference string, m Man
 		return false, e
 	}
 	return resp.Header.Get("OCI-Subject") != "", nil
+}
+
+// doManifestPut is like Client.do for the request that pushes m, but also finds out the reason for a refusal.
+//
+// It repeats the request a few times if the registry claims to miss content that it has. Version 2.8 of the
+// distribution registry briefly fails to find a blob while that blob is being uploaded again.
+func (c *Client) doManifestPut(ctx context.Context, req call, m Manifest) (*http.Response, error) {
+	for try := 1; ; try++ {
+		resp, err := c.do(ctx, req)
+		if err == nil {
+			return resp, nil
+		}
+
+		refusal := markSHA512Refusal(req.ref, err)
+		isFalseAlarm := c.diagnoseRefusedManifest(ctx, req.repo, m, refusal)
+		if !isFalseAlarm || try == connectionTries {
+			return nil, refusal
+		}
+		if err := wait.For(ctx, retryPause(try)); err != nil {
+			return nil, refusal
+		}
+	}
 }
 
 // addMediaType adds a manifest's media type to the message of err if the registry has refused that type. It returns

@@ -37,7 +37,8 @@ func (l *rateLimit) record(req call, err error) {
 		return
 	}
 
-	if l.lastLimitedPath != "" && l.lastLimitedPath != req.path {
+	otherPathWasLimited := l.lastLimitedPath != "" && l.lastLimitedPath != req.path
+	if otherPathWasLimited {
 		l.refusal = *e
 		l.pausedAt = time.Now()
 	}
@@ -56,13 +57,15 @@ func (l *rateLimit) check(req call, registryName string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	e := l.refusal
+	// Before the first pause, pausedAt is the zero time, so that pause counts as long over.
 	elapsed := time.Since(l.pausedAt)
-	pause := min(max(e.RetryAfter, shortestPause), longestPause)
+	pause := min(max(l.refusal.RetryAfter, shortestPause), longestPause)
 	if elapsed >= pause {
 		return nil
 	}
 
+	// Return a copy of the refusal that names req, and states what is left of the registry's Retry-After.
+	e := l.refusal
 	e.Op = string(req.op)
 	e.Repository = req.repo
 	e.registryName = registryName

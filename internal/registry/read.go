@@ -28,12 +28,13 @@ func (c *Client) Resolve(ctx context.Context, repo, reference string) (*Descript
 // token must grant, such as "repository:app/web:pull,push".
 func (c *Client) resolveWithScopes(ctx context.Context, repo, reference string, scopes []string) (*Descriptor, error) {
 	desc, refusal, err := c.resolveWithRefusal(ctx, repo, reference, scopes)
-
-	// A rule forbids the pull and the digest is unknown, so the refusal becomes the error.
-	if desc == nil && err == nil {
-		return nil, refusal
+	if err != nil {
+		return nil, err
 	}
-	return desc, err
+	if desc == nil {
+		return nil, refusal // A rule forbids the pull and the digest is unknown, so the refusal becomes the error.
+	}
+	return desc, nil
 }
 
 // resolveWithRefusal implements Resolve and Look. If a rule forbids pulling the manifest, refusal is the
@@ -46,18 +47,19 @@ func (c *Client) resolveWithRefusal(ctx context.Context, repo, reference string,
 
 	desc, err = c.resolveByPull(ctx, repo, reference, scopes)
 	if errors.Is(err, ErrPullRule) {
+		refusal = err
 		if c.isHarbor {
 			// The error is ignored, because the account may lack the right to read artifacts.
 			desc, _ = c.harborArtifact(ctx, repo, reference)
 		}
-		return desc, err /* refusal */, nil
+		return desc, refusal, nil
+	}
+	if err != nil {
+		return nil, nil, err
 	}
 
 	// A tag that an interrupted DeleteTag has left behind counts as missing.
-	if err == nil {
-		err = c.finishInterruptedDeletion(ctx, repo, reference, desc.GetDigest())
-	}
-	if err != nil {
+	if err := c.finishInterruptedDeletion(ctx, repo, reference, desc.GetDigest()); err != nil {
 		return nil, nil, err
 	}
 	return desc, nil, nil
@@ -85,7 +87,8 @@ func (c *Client) resolveByPull(ctx context.Context, repo, reference string,
 	}
 	hasKnownType := isManifestType(desc.MediaType) || isSchema1(desc.MediaType)
 	isComplete := ValidDigest(desc.Digest) && desc.Size > 0 && hasKnownType
-	if digests.IsSHA512(reference) || !isComplete {
+	// A complete response has a SHA-256 digest, which can't confirm a SHA-512 reference. Only the content can.
+	if !isComplete || digests.IsSHA512(reference) {
 		return c.resolveByGet(ctx, repo, reference, scopes)
 	}
 
@@ -164,30 +167,22 @@ func (c *Client) getManifest(ctx context.Context, repo, reference string, scopes
 		return Manifest{}, err
 	}
 
-	manifest := Manifest{MediaType: contentType(resp.Header), Digest: DigestOf(content), Content: content}
-	wantDigest := resp.Header.Get("Docker-Content-Digest")
-	if isSupportedDigest(reference) {
-		wantDigest = reference
-	}
 	if isHTML(resp.Header) {
 		return Manifest{}, req.invalidResponse(resp, "" /* message */)
 	}
+
+	manifest := Manifest{MediaType: contentType(resp.Header), Digest: DigestOf(content), Content: content}
 	if digests.IsSHA512(reference) {
 		manifest.Digest = digests.Of(content, reference)
 	}
 
+	// The content must match the requested digest or, for a tag, the digest that the registry states.
+	wantDigest := resp.Header.Get("Docker-Content-Digest")
+	if isSupportedDigest(reference) {
+		wantDigest = reference
+	}
 	if wantDigest != "" && !hasDigest(content, wantDigest) {
-		// The digest of a schema 1 manifest does not cover its signatures, so a mismatch is normal there:
-		// report ErrSchema1 instead of ErrDigest. Only parsing reveals such a manifest, because old registries
-		// send it as plain JSON.
-		if _, err := ParseManifest(manifest); errors.Is(err, ErrSchema1) && ValidDigest(wantDigest) {
-			manifest.Digest = wantDigest
-			return manifest, fmt.Errorf("manifest %s of %s: %w", reference, repo, err)
-		}
-		message := fmt.Sprintf("the content has digest %s, not %s", manifest.Digest, c.clean(wantDigest))
-		e := req.invalidResponse(resp, message)
-		e.kind = ErrDigest
-		return Manifest{}, e
+		return c.explainDigestMismatch(req, resp, manifest, wantDigest)
 	}
 
 	// If the Content-Type is not that of a manifest, the media type within the manifest is used.
@@ -201,6 +196,22 @@ func (c *Client) getManifest(ctx context.Context, repo, reference string, scopes
 		manifest.MediaType = inner.MediaType
 	}
 	return manifest, nil
+}
+
+// explainDigestMismatch returns the result of getManifest for a manifest that does not match wantDigest. That is
+// ErrDigest, except for a manifest in Docker's obsolete schema 1. Its digest does not cover its signatures, so a
+// mismatch is normal. Such a manifest is returned with wantDigest, together with ErrSchema1.
+func (c *Client) explainDigestMismatch(req call, resp *http.Response, m Manifest, wantDigest string) (Manifest, error) {
+	// Only parsing reveals schema 1, because old registries send it as plain JSON.
+	_, parseErr := ParseManifest(m)
+	if errors.Is(parseErr, ErrSchema1) && ValidDigest(wantDigest) {
+		m.Digest = wantDigest
+		return m, fmt.Errorf("manifest %s of %s: %w", req.ref, req.repo, parseErr)
+	}
+
+	e := req.invalidResponse(resp, fmt.Sprintf("the content has digest %s, not %s", m.Digest, c.clean(wantDigest)))
+	e.kind = ErrDigest
+	return Manifest{}, e
 }
 
 func contentType(h http.Header) string { return oci.MediaType(h) }
