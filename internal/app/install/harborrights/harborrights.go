@@ -45,11 +45,19 @@ func CheckVersion(version string) error {
 // or mishandles. If webhooks is true, the result includes the rights to manage webhooks.
 func For(version string, webhooks bool) []harbor.Right {
 	return slices.DeleteFunc(harbor.AgentRights(webhooks), func(r harbor.Right) bool {
-		isRefusedByHarbor := r.Resource == "robot" && harborversion.Before(version, 2, 12, 0)
-		isProjectOrQuota := r.Resource == "project" || r.Resource == "quota"
-		isIgnoredByHarbor := isProjectOrQuota && harborversion.Before(version, 2, 8, 0)
-		return isRefusedByHarbor || isIgnoredByHarbor || isHarmful(r, version)
+		return isUnsupported(r, version) || isHarmful(r, version)
 	})
+}
+
+// isUnsupported reports whether a version of Harbor is too old to give a robot a right.
+func isUnsupported(r harbor.Right, version string) bool {
+	switch r.Resource {
+	case "robot":
+		return harborversion.Before(version, 2, 12, 0) // Older versions refuse the right.
+	case "project", "quota":
+		return harborversion.Before(version, 2, 8, 0) // Older versions ignore the right.
+	}
+	return false
 }
 
 // RevokeHarmful removes from r the rights that break an account in a version of Harbor, and returns them. It
@@ -57,13 +65,16 @@ func For(version string, webhooks bool) []harbor.Right {
 func RevokeHarmful(r *harbor.Robot, version string) (revoked []harbor.Right) {
 	for i := range r.Permissions {
 		p := &r.Permissions[i]
-		p.Access = slices.DeleteFunc(p.Access, func(a harbor.Access) bool {
+		var kept []harbor.Access
+		for _, a := range p.Access {
 			right := harbor.Right{System: p.Kind == "system", Resource: a.Resource, Action: a.Action}
 			if isHarmful(right, version) {
 				revoked = append(revoked, right)
+			} else {
+				kept = append(kept, a)
 			}
-			return isHarmful(right, version)
-		})
+		}
+		p.Access = kept
 	}
 
 	r.Permissions = slices.DeleteFunc(r.Permissions, func(p harbor.Permission) bool { return len(p.Access) == 0 })

@@ -18,13 +18,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// This file sets up the robot account with which the agent logs in to Harbor. It compares two configurations: s.agent
-// is the agent as it is configured now, and s.want is what it should have afterwards.
+// This file sets up the robot account with which the agent logs in to Harbor. s.agent is the agent as it is
+// configured now, and s.want is what it should have afterwards.
 //
-// Harbor returns the secret of an account, its password, only when it creates or renews the secret. So the secret of
-// an existing account must be found in a password file on this machine. A renewal locks out everybody who has the
-// old secret. So the setup renews it only if the agent owns the account, which means that the account's description
-// names this site. Any other account may be shared with other agents.
+// The secret of an account is its password. Harbor returns it only when it creates or renews the secret, and a
+// renewal locks out everybody who has the old one. So the setup first looks for the secret on this machine.
 //
 // There are up to three password files:
 //   - s.want.passwordFile is the file that the agent should read afterwards.
@@ -43,6 +41,9 @@ type account struct {
 	// can't be tested, so it is only a guess.
 	secret string
 }
+
+// exists reports whether Harbor had the account when the setup looked it up.
+func (acct *account) exists() bool { return acct.robot != nil }
 
 // canLogIn reports whether the secret of the account is known, and the account is neither disabled nor
 // expired.
@@ -70,9 +71,10 @@ func (s *Setup) setUpAccount(ctx context.Context) (*account, error) {
 	}
 	rights = append(rights, s.optionalRights(acct, version)...)
 
+	// A missing account is created by setUpPassword, because Harbor returns the secret when it creates the account.
 	change := harbor.Created
 	missing := rights
-	if acct.robot != nil {
+	if acct.exists() {
 		missing = acct.robot.Lacks(rights)
 		if change, err = s.repairAccount(ctx, acct, missing, version); err != nil {
 			return nil, err
@@ -103,7 +105,7 @@ func (s *Setup) setUpAccount(ctx context.Context) (*account, error) {
 // private keeps that right. The account does not have to exist yet.
 func (s *Setup) optionalRights(acct *account, version string) (rights []harbor.Right) {
 	hasRight := func(r harbor.Right) bool {
-		return acct.robot != nil && len(acct.robot.Lacks([]harbor.Right{r})) == 0
+		return acct.exists() && len(acct.robot.Lacks([]harbor.Right{r})) == 0
 	}
 	if s.opts.FollowPrivate || hasRight(harborrights.MakePrivate) {
 		rights = append(rights, harborrights.MakePrivate)
@@ -168,11 +170,13 @@ func (s *Setup) findAccount(ctx context.Context) (*account, error) {
 	var candidates []*account
 	for _, name := range s.agent.accountNames(s.opts.Robot, s.robotPrefix) {
 		acct, err := s.readAccount(ctx, name)
-		if err == nil && acct.robot != nil {
-			acct.secret, err = s.findSecret(ctx, acct)
-		}
 		if err != nil {
 			return nil, err
+		}
+		if acct.exists() {
+			if acct.secret, err = s.findSecret(ctx, acct); err != nil {
+				return nil, err
+			}
 		}
 
 		candidates = append(candidates, acct)
@@ -203,14 +207,8 @@ func (s *Setup) unknownPasswordError(acct *account) error {
 // a login. It returns "" if no file has the secret. While the account is disabled or expired, no login can
 // succeed, so findSecret returns the first secret that it finds.
 func (s *Setup) findSecret(ctx context.Context, acct *account) (string, error) {
-	files := []string{s.want.passwordFile, s.agent.password.path}
-	if files[0] == files[1] {
-		// An earlier run may have left the agent's file alone, and stored the secret in the other file.
-		files[1] = s.otherPasswordFile()
-	}
-
-	triedSecrets := []string{""} // an empty secret is never tried
-	for _, path := range files {
+	var triedSecrets []string
+	for _, path := range s.possibleSecretFiles() {
 		// Skip a file with the password of another account, so that this password is never sent in a login.
 		if path == "" || s.agent.needsForOtherAccount(path, acct) {
 			continue
@@ -223,7 +221,7 @@ func (s *Setup) findSecret(ctx context.Context, acct *account) (string, error) {
 			}
 			return "", f.err
 		}
-		if slices.Contains(triedSecrets, f.text) {
+		if f.text == "" || slices.Contains(triedSecrets, f.text) {
 			continue
 		}
 		if !acct.robot.Usable() {
@@ -237,6 +235,16 @@ func (s *Setup) findSecret(ctx context.Context, acct *account) (string, error) {
 		triedSecrets = append(triedSecrets, f.text)
 	}
 	return "", nil
+}
+
+// possibleSecretFiles returns the password files that may have the secret of the site's account, in the order
+// in which to try them. A path is empty if the agent has no password file.
+func (s *Setup) possibleSecretFiles() []string {
+	if s.want.passwordFile == s.agent.password.path {
+		// An earlier run may have left the agent's file alone, and stored the secret in the other file.
+		return []string{s.want.passwordFile, s.otherPasswordFile()}
+	}
+	return []string{s.want.passwordFile, s.agent.password.path}
 }
 
 // tryLogin reports whether Harbor's registry accepts a login. A refused login is not an error.
@@ -263,53 +271,64 @@ func tryLogin(ctx context.Context, url, caFile, username, secret string) (bool, 
 // repairAccount brings an existing account up to date. It grants the missing rights, removes harmful rights,
 // enables the account, and removes an expiry that is near. It also marks the account as shared if another site
 // has created it.
-func (s *Setup) repairAccount(ctx context.Context, acct *account, missing []harbor.Right, version string) (
-	change harbor.Change, err error,
-) {
-	robot := acct.robot
+func (s *Setup) repairAccount(ctx context.Context, acct *account, missing []harbor.Right, version string) (harbor.Change, error) {
 	wasUsable := acct.robot.Usable()
+	hasRepairs := s.planRepairs(acct, version)
+	if !hasRepairs && len(missing) == 0 {
+		return harbor.Unchanged, nil
+	}
+	if s.opts.DryRun {
+		return harbor.Updated, nil
+	}
+
+	// UpdateRobot also enables the account, and removes an expiry that is near.
+	acct.robot.Grant(missing)
+	if err := s.harbor.UpdateRobot(ctx, acct.robot); err != nil {
+		return harbor.Updated, err
+	}
+	if wasUsable {
+		return harbor.Updated, nil
+	}
+
+	// The account can log in again, so test the secret that was only a guess.
+	secret, err := s.findSecret(ctx, acct)
+	acct.secret = secret
+	return harbor.Updated, err
+}
+
+// planRepairs adds a note for each repair that an account needs apart from missing rights, and reports whether
+// there is one. It changes the rights and the description in acct.robot, but sends nothing to Harbor.
+func (s *Setup) planRepairs(acct *account, version string) (hasRepairs bool) {
+	robot := acct.robot
 	tense := "is now"
 	if s.opts.DryRun {
 		tense = "would be"
 	}
 
-	revoked := harborrights.RevokeHarmful(robot, version)
-	for _, right := range revoked {
+	for _, right := range harborrights.RevokeHarmful(robot, version) {
+		hasRepairs = true
 		s.note("The right %s %s removed, since the account does not work with it in this version of Harbor.", right, tense)
 	}
 
 	if robot.Disable {
+		hasRepairs = true
 		s.note("The account was disabled, and %s enabled.", tense)
 	}
+
 	expiry := robot.Expiry().Format(time.DateOnly)
-	switch {
-	case robot.ExpiresSoon():
+	if robot.ExpiresSoon() {
+		hasRepairs = true
 		s.note("The account's expiry was %s, and %s set to never.", expiry, tense)
-	case !robot.Expiry().IsZero():
+	} else if !robot.Expiry().IsZero() {
 		s.note("The account expires on %s. Before that day, extend it in Harbor.", expiry)
 	}
 
-	createdByOtherSite := s.agent.usesOtherSitesAccount(acct)
-	if createdByOtherSite {
-		robot.Description = harborrights.AgentDescription
+	if s.agent.usesOtherSitesAccount(acct) {
+		hasRepairs = true
+		robot.Description = harborrights.AgentDescription // This description names no site as the owner.
 		s.note("Another site has created the account. It %s marked as shared, so that no site deletes it or changes its password.", tense)
 	}
-
-	rightsMatch := len(missing)+len(revoked) == 0
-	isUsableForLong := !robot.Disable && !robot.ExpiresSoon()
-	if rightsMatch && isUsableForLong && !createdByOtherSite {
-		return harbor.Unchanged, nil
-	}
-
-	if !s.opts.DryRun {
-		robot.Grant(missing)
-		err = s.harbor.UpdateRobot(ctx, robot)
-		if err == nil && !wasUsable {
-			// The account can log in again, so test the secret that was only a guess.
-			acct.secret, err = s.findSecret(ctx, acct)
-		}
-	}
-	return harbor.Updated, err
+	return hasRepairs
 }
 
 // setUpPassword stores the secret of an account in its password file, and sets s.want.passwordFile to that
@@ -321,10 +340,10 @@ func (s *Setup) setUpPassword(ctx context.Context, acct *account, rights []harbo
 		return "", err
 	}
 	s.want.passwordFile = accountFile.path
-	change := createdIf(acct.secret == "" || acct.secret != accountFile.text)
+	needsNewSecret := acct.secret == ""
+	change := createdIf(needsNewSecret || acct.secret != accountFile.text)
 
-	needsRenewal := acct.secret == "" && acct.robot != nil
-	if needsRenewal {
+	if needsNewSecret && acct.exists() {
 		if err := s.checkRenewal(acct); err != nil {
 			return "", err
 		}
@@ -333,7 +352,7 @@ func (s *Setup) setUpPassword(ctx context.Context, acct *account, rights []harbo
 		return change, nil
 	}
 
-	if acct.secret == "" {
+	if needsNewSecret {
 		if err := s.newSecret(ctx, acct, rights); err != nil {
 			return "", err
 		}
@@ -344,24 +363,37 @@ func (s *Setup) setUpPassword(ctx context.Context, acct *account, rights []harbo
 		}
 	}
 
-	// The running agent may read another file that still has an old password, so write the secret there, too.
-	// A lack of permission is ignored, because the agent works again as soon as it has the new configuration.
-	agentFile := s.agent.password
-	agentUsesAccount := s.agent.usesThisHarbor && s.agent.uses(acct)
-	isOutdated := agentFile.text != "" && agentFile.text != acct.secret
-	if agentFile.path != accountFile.path && agentUsesAccount && isOutdated {
-		if err := s.writeSecret(agentFile.path, acct.secret); !errors.Is(err, fs.ErrPermission) {
-			return change, err
-		}
+	// Until its restart, the running agent may read another file.
+	if s.agent.password.path != accountFile.path {
+		return change, s.refreshAgentPassword(acct)
 	}
 	return change, nil
+}
+
+// refreshAgentPassword writes the secret of acct to the file that the agent reads now, if that file has an old
+// password of the same account.
+func (s *Setup) refreshAgentPassword(acct *account) error {
+	agentUsesAccount := s.agent.usesThisHarbor && s.agent.uses(acct)
+	if !agentUsesAccount {
+		return nil
+	}
+	file := s.agent.password
+	if file.text == "" || file.text == acct.secret {
+		return nil
+	}
+
+	err := s.writeSecret(file.path, acct.secret)
+	if errors.Is(err, fs.ErrPermission) {
+		return nil // The agent works again as soon as it has the new configuration.
+	}
+	return err
 }
 
 // checkRenewal returns an error if the secret of an existing account must not be renewed. A renewal locks out
 // every agent that has the old secret.
 func (s *Setup) checkRenewal(acct *account) error {
 	if !s.agent.owns(acct.robot) {
-		// The account may be shared.
+		// The account's description does not name this site, so other agents may use it.
 		return s.unknownPasswordError(acct)
 	}
 
@@ -384,7 +416,7 @@ func (s *Setup) passwordFile(acct *account) (secretFile, error) {
 	file, ok := s.agent.choosePasswordFile(acct, usual, other)
 	if file.err == nil && !ok {
 		what := fmt.Sprintf("%s is not the password of %s", file.path, acct.login)
-		if acct.robot == nil {
+		if !acct.exists() {
 			what = fmt.Sprintf("%s exists, but the account %s does not, so the file is for another one", file.path, acct.login)
 		}
 		return file, &advice.Error{
@@ -393,8 +425,7 @@ func (s *Setup) passwordFile(acct *account) (secretFile, error) {
 		}
 	}
 
-	agentUsesUsualFile := usual.path == s.agent.password.path && s.agent.username != ""
-	if file.path != usual.path && agentUsesUsualFile {
+	if file.path != usual.path && s.agent.logsInWith(usual.path) {
 		s.note("The agent used the account %s. After its restart it no longer needs %s.", s.agent.username, usual.path)
 	}
 	return file, file.err
@@ -408,7 +439,7 @@ func (s *Setup) newSecret(ctx context.Context, acct *account, rights []harbor.Ri
 		return err
 	}
 
-	if acct.robot == nil {
+	if !acct.exists() {
 		acct.login, acct.secret, err = s.harbor.CreateRobot(ctx, acct.name, s.agent.description(), rights)
 	} else {
 		acct.secret, err = s.harbor.RenewSecret(ctx, acct.robot)

@@ -1,7 +1,6 @@
 package harborsetup
 
 import (
-	"cmp"
 	"errors"
 	"io/fs"
 	"regexp"
@@ -38,25 +37,26 @@ func readAgent(file string, text []byte, env func(string) (string, bool)) (a age
 
 	if text == nil {
 		text, err = files.ReadFile(a.file)
-	}
-	if errors.Is(err, fs.ErrNotExist) {
-		return a, nil
-	}
-	if err != nil {
-		return a, err
+		if errors.Is(err, fs.ErrNotExist) {
+			return a, nil
+		}
+		if err != nil {
+			return a, err
+		}
 	}
 	if a.config, err = config.Parse(a.file, text, env); err != nil {
 		return a, err
 	}
 
-	r := a.config.Registry
 	a.text = text
-	a.username = r.Username
-	if r.PasswordFile != "" {
-		err = files.Abs(&r.PasswordFile)
-		a.password = readSecret(r.PasswordFile)
+	a.username = a.config.Registry.Username
+	if path := a.config.Registry.PasswordFile; path != "" {
+		if err := files.Abs(&path); err != nil {
+			return a, err
+		}
+		a.password = readSecret(path)
 	}
-	return a, err
+	return a, nil
 }
 
 // isConfigured reports whether the agent has a configuration.
@@ -65,10 +65,13 @@ func (a agent) isConfigured() bool { return a.text != nil }
 // uses reports whether the agent's configuration names acct as its login.
 func (a agent) uses(acct *account) bool { return a.username == acct.login }
 
+// logsInWith reports whether the agent has a login, and reads its password from file.
+func (a agent) logsInWith(file string) bool { return a.username != "" && file == a.password.path }
+
 // needsForOtherAccount reports whether file is the agent's password file, and the agent logs in with an
 // account other than acct.
 func (a agent) needsForOtherAccount(file string, acct *account) bool {
-	return file == a.password.path && a.username != "" && !a.uses(acct)
+	return a.logsInWith(file) && !a.uses(acct)
 }
 
 // Each site has a robot account of its own. Harbor returns a secret only once. To share an account, a second
@@ -98,7 +101,8 @@ func (a agent) accountNames(chosen, prefix string) []string {
 	if site := a.config.Site; site != "" {
 		preferred = commonRobot + "-" + repeatedSeparators.ReplaceAllString(site, "-")
 	}
-	if used, found := strings.CutPrefix(a.username, prefix); found && used != "" {
+	// The two names may be the same, and Compact then drops one.
+	if used, isRobot := strings.CutPrefix(a.username, prefix); isRobot && used != "" {
 		return slices.Compact([]string{used, preferred})
 	}
 	return slices.Compact([]string{preferred, commonRobot})
@@ -107,8 +111,10 @@ func (a agent) accountNames(chosen, prefix string) []string {
 // description returns the description of the site's account in Harbor. It names the site, if that is known, so
 // that a later run can find out who uses the account.
 func (a agent) description() string {
-	// Without a site, the text ends in " at ", which is removed.
-	return strings.TrimSuffix(harborrights.AgentDescription+" at "+a.config.Site, " at ")
+	if a.config.Site == "" {
+		return harborrights.AgentDescription
+	}
+	return harborrights.AgentDescription + " at " + a.config.Site
 }
 
 // owns reports whether the description of the robot r names this agent's site. No other agent uses such a
@@ -120,41 +126,47 @@ func (a agent) owns(r *harbor.Robot) bool {
 // usesOtherSitesAccount reports whether the agent can log in with an account whose description names another
 // site as its owner. It returns false if the agent's own site is unknown.
 func (a agent) usesOtherSitesAccount(acct *account) bool {
-	ofOtherSite := strings.HasPrefix(acct.robot.Description, harborrights.AgentDescription+" at ") && !a.owns(acct.robot)
-	return a.config.Site != "" && acct.canLogIn() && ofOtherSite
+	if a.config.Site == "" || !acct.canLogIn() {
+		return false
+	}
+	namesSomeSite := strings.HasPrefix(acct.robot.Description, harborrights.AgentDescription+" at ")
+	return namesSomeSite && !a.owns(acct.robot)
 }
 
 // chooseAccount returns the site's account among the candidates, which must not be empty. It prefers an
-// account that can log in, then an account that can be repaired, and then one that does not exist yet. An
-// account can be repaired if this site owns it, or if its secret may be on this machine.
+// account that can log in, then an account that can be repaired, and then one that does not exist yet.
 //
 // ok is false if no candidate qualifies, because other agents may depend on all of them. acct is then the first
 // candidate, for the error message. isNamedByUser is true if the user has named the account with --robot.
 func (a agent) chooseAccount(candidates []*account, isNamedByUser bool) (acct *account, ok bool) {
-	var repairable, unused *account
-	for _, candidate := range candidates {
-		// A disabled or expired account can't log in, so its secret is untested. The secret may work once the
-		// account is enabled, so the account counts as repairable if the user or the configuration names it.
-		isRequested := isNamedByUser || a.uses(candidate)
-		hasPossibleSecret := candidate.secret != "" && isRequested
-
-		switch {
-		case candidate.robot == nil:
-			unused = cmp.Or(unused, candidate)
-		case candidate.canLogIn():
-			return candidate, true
-		case a.owns(candidate.robot), hasPossibleSecret:
-			repairable = cmp.Or(repairable, candidate)
+	for _, c := range candidates {
+		if c.exists() && c.canLogIn() {
+			return c, true
 		}
 	}
-
-	if repairable != nil {
-		return repairable, true
+	for _, c := range candidates {
+		if c.exists() && a.canRepair(c, isNamedByUser) {
+			return c, true
+		}
 	}
-	if unused != nil {
-		return unused, true
+	for _, c := range candidates {
+		if !c.exists() {
+			return c, true
+		}
 	}
 	return candidates[0], false
+}
+
+// canRepair reports whether the site can make an existing account work without locking out another agent.
+func (a agent) canRepair(acct *account, isNamedByUser bool) bool {
+	if a.owns(acct.robot) {
+		return true // The secret may be renewed.
+	}
+
+	// The secret of a disabled or expired account is untested, but may work once the account is enabled. That is
+	// tried only for an account that the user or the configuration names.
+	isRequested := isNamedByUser || a.uses(acct)
+	return isRequested && acct.secret != ""
 }
 
 // choosePasswordFile chooses the file for the secret of acct. It prefers usual, and falls back to other if usual
@@ -169,7 +181,7 @@ func (a agent) choosePasswordFile(acct *account, usual, other secretFile) (f sec
 	}
 
 	// The usual file holds another password. If the agent logs in with it, the agent needs it until its restart.
-	agentNeedsUsual := usual.path == a.password.path && a.username != ""
+	agentNeedsUsual := a.logsInWith(usual.path)
 	// An earlier run may already have stored the secret in the other file.
 	otherHasSecret := other.text != "" && other.text == acct.secret
 	if agentNeedsUsual || otherHasSecret {
@@ -180,7 +192,11 @@ func (a agent) choosePasswordFile(acct *account, usual, other secretFile) (f sec
 
 // mayStoreSecret reports whether the secret of acct can be written to f without losing another password.
 func (a agent) mayStoreSecret(acct *account, f secretFile) bool {
-	// The agent's own password for this same account may be overwritten with the account's current secret.
-	isAgentsOldPassword := a.usesThisHarbor && a.uses(acct) && f.text == a.password.text
-	return f.text == "" || f.text == acct.secret || isAgentsOldPassword
+	if f.text == "" || f.text == acct.secret {
+		return true
+	}
+
+	// The agent's old password for this same account may be overwritten with the account's current secret.
+	agentUsesAccount := a.usesThisHarbor && a.uses(acct)
+	return agentUsesAccount && f.text == a.password.text
 }

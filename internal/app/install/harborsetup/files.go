@@ -49,26 +49,24 @@ func (s *Setup) otherPasswordFile() string {
 	return filepath.Join(filepath.Dir(s.want.passwordFile), "robot-password")
 }
 
-// checkFiles returns an error if the setup could not write its files. It is called before Harbor is changed. It
-// checks these directories, and creates them if they are missing:
-//   - the directory of each secret file that is missing, empty or unreadable;
-//   - the directory of the configuration, if Options.Write is set.
-//
-// In a dry run it does nothing.
+// checkFiles returns an error if the setup could not write its secrets or the configuration. It is called before
+// Harbor is changed. It creates missing directories, so it does nothing in a dry run.
 func (s *Setup) checkFiles() error {
 	if s.opts.DryRun {
 		return nil
 	}
 
 	secretFiles := []string{s.want.passwordFile}
-	if s.want.hookURL != "" {
+	usesWebhooks := s.want.hookURL != ""
+	if usesWebhooks {
 		secretFiles = append(secretFiles, s.want.hookSecretFile)
 	}
 	for _, path := range secretFiles {
-		if f := readSecret(path); f.err != nil || f.text == "" {
-			if err := checkSecretFile(path); err != nil {
-				return err
-			}
+		if f := readSecret(path); f.err == nil && f.text != "" {
+			continue // The file has a secret, so it may not have to be written.
+		}
+		if err := checkSecretFile(path); err != nil {
+			return err
 		}
 	}
 

@@ -176,7 +176,7 @@ func (i *Installer) Complete(ctx context.Context, file string, text []byte, syst
 	if err != nil {
 		return nil, nil, err
 	}
-	s.report.Written = true
+	s.report.Written = true // The caller writes the text.
 	return []byte(edited), s.result(), nil
 }
 
@@ -210,16 +210,18 @@ func (i *Installer) run(ctx context.Context, opts Options, systemd *service.Syst
 	}
 
 	s, err := New(opts)
-	if err == nil {
-		// Without a Fabric, which is a connection to the agent, Run leaves the robots of pull accounts alone.
-		_, err = s.Run(ctx, i.client, nil /* fabric */)
-	}
 	if err != nil {
 		return nil, explainUnfinished(err)
 	}
+	// Without a Fabric, which is a connection to the agent, Run leaves the robots of pull accounts alone.
+	if _, err := s.Run(ctx, i.client, nil /* fabric */); err != nil {
+		return nil, explainUnfinished(err)
+	}
 
-	// The report must not suggest the usual command to restart the agent.
+	// "init" and "join" deal with the agent's start themselves, so the report must not suggest a restart.
 	s.report.Restart = ""
+
+	// The agent needs a new listen address if Harbor can't send its webhooks to the configured one.
 	opensPort := s.want.listen != "" && s.want.listen != s.agent.config.HTTP.Listen
 	if opensPort {
 		_, port, _ := net.SplitHostPort(s.want.listen)
