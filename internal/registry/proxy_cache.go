@@ -43,8 +43,8 @@ func (c *Client) InProxyCache(repo string) bool {
 // cache contact its upstream registry.
 func (c *Client) readsTags(req call) bool {
 	subpath, isRegistryAPI := strings.CutPrefix(req.path, c.repoPath(req.repo))
-	isRead := req.method == http.MethodGet || req.method == http.MethodHead
-	if !isRegistryAPI || req.repo == "" || !isRead {
+	readsRepository := isRegistryAPI && req.repo != "" && req.isRead()
+	if !readsRepository {
 		return false
 	}
 

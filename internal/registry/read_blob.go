@@ -56,13 +56,14 @@ func (c *Client) OpenBlob(ctx context.Context, repo, digest string, off, length 
 	}
 
 	req := c.blobCall(OpGetBlob, repo, digest, http.MethodGet)
-	if off > 0 || length > 0 {
+	readsToEnd := length < 0
+	isWholeBlob := off == 0 && readsToEnd
+	if !isWholeBlob {
 		req.okStatuses = []int{http.StatusOK, http.StatusPartialContent}
 		req.header = http.Header{"Range": {rangeHeader(off, length)}}
 	}
 	resp, err := c.do(ctx, req)
-	var e *Error
-	if errors.As(err, &e) && e.Status == http.StatusRequestedRangeNotSatisfiable && length < 0 {
+	if readsToEnd && refusesRange(err) {
 		// Not every registry supports a range without an end, so request the whole blob.
 		req.header = nil
 		req.okStatuses = []int{http.StatusOK}
@@ -75,6 +76,12 @@ func (c *Client) OpenBlob(ctx context.Context, repo, digest string, off, length 
 	return c.openRange(ctx, req, resp, off, length)
 }
 
+// refusesRange reports whether the registry has refused the Range header of a request.
+func refusesRange(err error) bool {
+	var e *Error
+	return errors.As(err, &e) && e.Status == http.StatusRequestedRangeNotSatisfiable
+}
+
 // rangeHeader returns the Range header for length bytes at offset off. A negative length means the rest of the
 // blob.
 func rangeHeader(off, length int64) string {
@@ -85,7 +92,7 @@ func rangeHeader(off, length int64) string {
 }
 
 // openRange returns a reader for the requested bytes of a blob, given the response to the request for them. It
-// also works if the registry has ignored the Range header.
+// also works if the registry has ignored the Range header. After an error, the response is closed.
 func (c *Client) openRange(ctx context.Context, req call, resp *http.Response, off,
 	length int64) (io.ReadCloser, error) {
 	// A web page from the registry's own address is no blob. After a redirect to another host, the content type
@@ -95,35 +102,44 @@ func (c *Client) openRange(ctx context.Context, req call, resp *http.Response, o
 		return nil, req.invalidResponse(resp, "" /* message */)
 	}
 
-	reader := &blobReader{client: c, ctx: ctx, req: req, body: resp.Body, remaining: length}
+	rest, err := c.advanceBodyTo(ctx, req, resp, off)
+	if err != nil {
+		return nil, err
+	}
+	if length < 0 {
+		length = rest
+	}
+	return &blobReader{client: c, ctx: ctx, req: req, body: resp.Body, remaining: length}, nil
+}
+
+// advanceBodyTo makes sure that the next byte of the response's body is the blob's byte at offset off. rest is the
+// number of bytes that the body has from there, or -1 if that is not known. After an error, the response is closed.
+func (c *Client) advanceBodyTo(ctx context.Context, req call, resp *http.Response, off int64) (rest int64, err error) {
 	if resp.StatusCode == http.StatusPartialContent {
-		start, ok := rangeStart(resp.Header.Get("Content-Range"))
-		if !ok || start != off {
+		contentRange := resp.Header.Get("Content-Range")
+		if start, ok := rangeStart(contentRange); !ok || start != off {
 			closeBody(resp)
-			return nil, req.invalidResponse(resp, fmt.Sprintf(
-				"asked for bytes from %d on, the answer has range %q", off,
-				c.clean(resp.Header.Get("Content-Range"))))
+			return 0, req.invalidResponse(resp, fmt.Sprintf(
+				"asked for bytes from %d on, the answer has range %q", off, c.clean(contentRange)))
 		}
-		if length < 0 {
-			reader.remaining = resp.ContentLength
-		}
-		return reader, nil
+		return resp.ContentLength, nil
 	}
 
 	// The registry sends the whole blob, so the bytes before the offset are skipped.
-	if resp.ContentLength >= 0 && off > resp.ContentLength {
+	isSizeKnown := resp.ContentLength >= 0
+	if isSizeKnown && off > resp.ContentLength {
 		closeBody(resp)
-		return nil, req.invalidResponse(resp, fmt.Sprintf("offset %d is after the end of the blob at %d", off,
+		return 0, req.invalidResponse(resp, fmt.Sprintf("offset %d is after the end of the blob at %d", off,
 			resp.ContentLength))
 	}
 	if _, err := io.CopyN(io.Discard, resp.Body, off); err != nil {
 		resp.Body.Close()
-		return nil, c.requestError(ctx, req, &requestTrace{}, err)
+		return 0, c.requestError(ctx, req, &requestTrace{}, err)
 	}
-	if length < 0 && resp.ContentLength >= 0 {
-		reader.remaining = resp.ContentLength - off
+	if !isSizeKnown {
+		return -1, nil
 	}
-	return reader, nil
+	return resp.ContentLength - off, nil
 }
 
 // rangeStart returns the first offset in a Content-Range header, such as the 5 in "bytes 5-9/20".
@@ -152,25 +168,32 @@ func (r *blobReader) Read(p []byte) (int, error) {
 	if r.remaining == 0 {
 		return 0, io.EOF
 	}
-	if r.remaining > 0 && int64(len(p)) > r.remaining {
+	if r.remaining < 0 {
+		// The size is not known, so the blob ends where the body ends.
+		n, err := r.body.Read(p)
+		return n, r.describeError(err)
+	}
+
+	if int64(len(p)) > r.remaining {
 		p = p[:r.remaining]
 	}
-
 	n, err := r.body.Read(p)
-	if r.remaining > 0 {
-		r.remaining -= int64(n)
-		if err == io.EOF && r.remaining > 0 {
-			err = io.ErrUnexpectedEOF
-		}
-		if r.remaining == 0 {
-			return n, nil
-		}
+	r.remaining -= int64(n)
+	if r.remaining == 0 {
+		return n, nil // All requested bytes have arrived, so an error no longer matters.
 	}
+	if err == io.EOF {
+		err = io.ErrUnexpectedEOF
+	}
+	return n, r.describeError(err)
+}
 
-	if err != nil && err != io.EOF {
-		err = r.client.requestError(r.ctx, r.req, &requestTrace{}, err)
+// describeError turns an error of the body into an error that names the request. It keeps nil and io.EOF.
+func (r *blobReader) describeError(err error) error {
+	if err == nil || err == io.EOF {
+		return err
 	}
-	return n, err
+	return r.client.requestError(r.ctx, r.req, &requestTrace{}, err)
 }
 
 func (r *blobReader) Close() error { return r.body.Close() }

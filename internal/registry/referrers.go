@@ -52,23 +52,38 @@ func (c *Client) ListReferrers(ctx context.Context, repo, digest string) (Referr
 	if err != nil {
 		return ReferrerList{}, err
 	}
-
-	index, err := c.readFallbackIndex(ctx, repo, digest, c.pullScopes(repo))
-	if errors.Is(err, ErrNoList) {
-		// The fallback tag contains something other than a list of referrers. That must not block the image,
-		// so continue with an empty index, and mark the list as partial.
-		list.Partial = true
-		// GitLab's registry answers every fallback tag with the subject itself, which is not reported as
-		// invalid.
-		if !errors.Is(err, errServesSubject) {
-			list.Invalid = append(list.Invalid, err)
-		}
-		index = &referrerIndex{}
-		err = nil
-	}
-	if err != nil {
+	if err := c.addFallbackReferrers(ctx, repo, digest, &list); err != nil {
 		return ReferrerList{}, err
 	}
+
+	// The API and the fallback tag may list the same referrer, and may report the same error.
+	list.Referrers = sortedUniqueReferrers(list.Referrers)
+	if n := len(list.Referrers); n > MaxEntries {
+		list.Referrers = list.Referrers[:MaxEntries]
+		list.Partial = true
+		list.Invalid = append(list.Invalid, tooManyReferrersError(n))
+	}
+	list.Invalid = sortedUniqueErrors(list.Invalid)
+	return list, nil
+}
+
+// addFallbackReferrers adds the entries under the fallback tag of digest to list. If that tag contains something
+// other than a list of referrers, it only marks list as partial, because that must not block the image.
+func (c *Client) addFallbackReferrers(ctx context.Context, repo, digest string, list *ReferrerList) error {
+	index, err := c.readFallbackIndex(ctx, repo, digest, c.pullScopes(repo))
+	switch {
+	case errors.Is(err, errServesSubject):
+		// GitLab's registry answers every fallback tag with the subject itself, so that is not reported as invalid.
+		list.Partial = true
+		return nil
+	case errors.Is(err, ErrNoList):
+		list.Partial = true
+		list.Invalid = append(list.Invalid, err)
+		return nil
+	case err != nil:
+		return err
+	}
+
 	for _, entry := range index.entries {
 		if entry.err != nil {
 			list.Invalid = append(list.Invalid, entry.err)
@@ -76,28 +91,25 @@ func (c *Client) ListReferrers(ctx context.Context, repo, digest string) (Referr
 		}
 		list.Referrers = append(list.Referrers, entry.desc)
 	}
+	return nil
+}
 
-	// The API and the fallback tag may list the same referrer.
-	slices.SortFunc(list.Referrers, func(a, b *Descriptor) int {
+// sortedUniqueReferrers sorts the referrers by digest. Of several entries with the same digest, it keeps the one
+// with the longest artifact type, which has the most information.
+func sortedUniqueReferrers(referrers []*Descriptor) []*Descriptor {
+	slices.SortFunc(referrers, func(a, b *Descriptor) int {
 		if a.Digest != b.Digest {
 			return strings.Compare(a.Digest, b.Digest)
 		}
-		// Of two entries for the same digest, the one with more information comes first.
 		return len(b.ArtifactType) - len(a.ArtifactType)
 	})
-	list.Referrers = slices.CompactFunc(list.Referrers,
-		func(a, b *Descriptor) bool { return a.Digest == b.Digest })
+	return slices.CompactFunc(referrers, func(a, b *Descriptor) bool { return a.Digest == b.Digest })
+}
 
-	if n := len(list.Referrers); n > MaxEntries {
-		list.Referrers = list.Referrers[:MaxEntries]
-		list.Partial = true
-		list.Invalid = append(list.Invalid, tooManyReferrersError(n))
-	}
-
-	slices.SortFunc(list.Invalid, func(a, b error) int { return strings.Compare(a.Error(), b.Error()) })
-	// The API and the fallback tag may report the same error.
-	list.Invalid = slices.CompactFunc(list.Invalid, func(a, b error) bool { return a.Error() == b.Error() })
-	return list, nil
+// sortedUniqueErrors sorts the errors by their texts, and keeps one error for each text.
+func sortedUniqueErrors(errs []error) []error {
+	slices.SortFunc(errs, func(a, b error) int { return strings.Compare(a.Error(), b.Error()) })
+	return slices.CompactFunc(errs, func(a, b error) bool { return a.Error() == b.Error() })
 }
 
 func tooManyReferrersError(n int) error {
@@ -111,8 +123,12 @@ func (c *Client) HasReferrersAPI(ctx context.Context, repo, digest string) (bool
 	if err := checkDigest(repo, digest); err != nil {
 		return false, err
 	}
-	if _, supported, err := c.queryReferrersAPI(ctx, repo, digest); err != nil || supported {
-		return supported, err
+	_, served, err := c.queryReferrersAPI(ctx, repo, digest)
+	if err != nil {
+		return false, err
+	}
+	if served {
+		return true, nil
 	}
 	// The list was not served. queryReferrersAPI has recorded whether that proves that the API is missing.
 	return !c.lacksReferrersAPI(), nil
@@ -129,10 +145,10 @@ func (c *Client) lacksReferrersAPI() bool {
 // entries by this much.
 const maxEmptyPages = 100
 
-// queryReferrersAPI reads all pages of a digest's referrers from the referrers API. supported is false if the
+// queryReferrersAPI reads all pages of a digest's referrers from the referrers API. served is false if the
 // registry does not serve the list.
 func (c *Client) queryReferrersAPI(ctx context.Context, repo,
-	digest string) (list ReferrerList, supported bool, err error) {
+	digest string) (list ReferrerList, served bool, err error) {
 	if c.lacksReferrersAPI() {
 		return list, false, nil
 	}
@@ -155,40 +171,23 @@ func (c *Client) queryReferrersAPI(ctx context.Context, repo,
 		if len(query) > 0 {
 			req.path += "?" + query.Encode()
 		}
-		resp, err := c.do(ctx, req)
+		resp, err := c.readReferrersPage(ctx, req, &list)
+		if errors.Is(err, errListNotServed) {
+			return ReferrerList{}, false, nil
+		}
 		if err != nil {
-			return ReferrerList{}, false, c.ignoreUnservedList(err)
-		}
-
-		var index struct {
-			Manifests []wireDescriptor `json:"manifests"`
-		}
-		if err := c.decodeJSON(ctx, req, resp, &index); err != nil {
-			// Invalid JSON is an error in Harbor, and in a response that claims to be JSON. Any other response
-			// may be a web page of a registry that lacks the API, which ignoreUnservedList decides.
-			if c.isHarbor || strings.Contains(resp.Header.Get("Content-Type"), "json") {
-				return ReferrerList{}, false, err
-			}
-			return ReferrerList{}, false, c.ignoreUnservedList(err)
-		}
-
-		for i := range index.Manifests {
-			d, err := index.Manifests[i].referrerDescriptor()
-			if err != nil {
-				list.Invalid = append(list.Invalid, err)
-				continue
-			}
-			list.Referrers = append(list.Referrers, d)
+			return ReferrerList{}, false, err
 		}
 
 		next, err := nextPage(resp.Header)
 		if err == nil && next == nil {
-			return list, true, nil
+			return list, true, nil // This was the last page.
 		}
 
 		// Pages without entries never reach MaxEntries, so they have their own limit.
 		entryCount := len(list.Referrers) + len(list.Invalid)
-		tooManyEmpty := len(seenQueries) >= entryCount+maxEmptyPages
+		followedLinks := len(seenQueries)
+		tooManyEmpty := followedLinks >= entryCount+maxEmptyPages
 		if err != nil || seenQueries[next.Encode()] || tooManyEmpty {
 			return ReferrerList{}, false, req.invalidResponse(resp, "its list of referrers does not end")
 		}
@@ -203,14 +202,48 @@ func (c *Client) queryReferrersAPI(ctx context.Context, repo,
 	}
 }
 
-// ignoreUnservedList returns nil if the error of a request to the referrers API means that the registry does not
-// serve the list, and err otherwise. If the error proves that the registry lacks the API, it remembers that.
-func (c *Client) ignoreUnservedList(err error) error {
-	var e *Error
-	if !errors.As(err, &e) || errors.Is(err, errProjectNotFound) {
-		return err
+// errListNotServed means that the registry does not serve a list of referrers through the referrers API.
+var errListNotServed = errors.New("the list of referrers is not served")
+
+// readReferrersPage sends req to the referrers API, and adds the entries of that page to list. It returns the
+// closed response, whose headers link to the next page. The error may be errListNotServed.
+func (c *Client) readReferrersPage(ctx context.Context, req call, list *ReferrerList) (*http.Response, error) {
+	resp, err := c.do(ctx, req)
+	if err != nil {
+		return nil, c.recognizeUnservedList(err)
 	}
-	if !isUnservedList(e) {
+
+	var index struct {
+		Manifests []wireDescriptor `json:"manifests"`
+	}
+	if err := c.decodeJSON(ctx, req, resp, &index); err != nil {
+		// Invalid JSON is an error in Harbor, and in a response that claims to be JSON. Any other response may be
+		// a web page of a registry that lacks the API.
+		if c.isHarbor || strings.Contains(resp.Header.Get("Content-Type"), "json") {
+			return nil, err
+		}
+		return nil, c.recognizeUnservedList(err)
+	}
+
+	for i := range index.Manifests {
+		d, err := index.Manifests[i].referrerDescriptor()
+		if err != nil {
+			list.Invalid = append(list.Invalid, err)
+			continue
+		}
+		list.Referrers = append(list.Referrers, d)
+	}
+	return resp, nil
+}
+
+// recognizeUnservedList returns errListNotServed if that is what the error of a request to the referrers API means,
+// and err otherwise. If the error even proves that the registry lacks the API, it remembers that.
+func (c *Client) recognizeUnservedList(err error) error {
+	if errors.Is(err, errProjectNotFound) {
+		return err // A missing project of Harbor says nothing about the API.
+	}
+	var e *Error
+	if !errors.As(err, &e) || !isUnservedList(e) {
 		return err
 	}
 
@@ -219,7 +252,7 @@ func (c *Client) ignoreUnservedList(err error) error {
 		defer c.mu.Unlock()
 		c.noReferrersAPIAt = time.Now()
 	}
-	return nil
+	return errListNotServed
 }
 
 // isUnservedList reports whether e means that the registry does not serve a list of referrers.

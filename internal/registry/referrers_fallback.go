@@ -24,8 +24,8 @@ const mergeTries = 5
 // referrerIndex is the content of a fallback tag. The entries and fields that other clients have written are
 // kept unchanged.
 type referrerIndex struct {
-	// digest identifies the index as it was read. It is empty if the tag doesn't exist.
-	digest string
+	// tagExists is false if the index is empty because the registry has no such tag.
+	tagExists bool
 	// fields contains the top-level JSON fields of the index.
 	fields  map[string]json.RawMessage
 	entries []referrerEntry
@@ -64,31 +64,36 @@ func (c *Client) readFallbackIndex(ctx context.Context, repo, subject string,
 	if err != nil {
 		return nil, err
 	}
+	index.tagExists = true
 
-	noListError := func(why string) error {
-		return fmt.Errorf("fallback tag %s:%s: %s: %w", repo, FallbackTag(subject), why, ErrNoList)
-	}
 	if hasDigest(manifest.Content, subject) {
 		return nil, fmt.Errorf("fallback tag %s:%s: %w", repo, FallbackTag(subject), errServesSubject)
 	}
 	if manifest.MediaType != MediaTypeOCIIndex {
-		return nil, noListError("it shows " + c.clean(manifest.MediaType) + ", not an index")
+		return nil, noListError(repo, subject, "it shows "+c.clean(manifest.MediaType)+", not an index")
 	}
 
 	if err := json.Unmarshal(manifest.Content, &index.fields); err != nil {
-		return nil, noListError(c.clean(err.Error()))
+		return nil, noListError(repo, subject, c.clean(err.Error()))
 	}
-	var raw []json.RawMessage
-	list := index.fields["manifests"] // an index without this field has no entries
-	if err := json.Unmarshal(list, &raw); err != nil && len(list) > 0 {
-		return nil, noListError(c.clean(err.Error()))
+	list := index.fields["manifests"]
+	if len(list) == 0 {
+		return index, nil // An index without this field has no entries.
 	}
 
-	for _, r := range raw {
-		index.entries = append(index.entries, c.parseEntry(r))
+	var rawEntries []json.RawMessage
+	if err := json.Unmarshal(list, &rawEntries); err != nil {
+		return nil, noListError(repo, subject, c.clean(err.Error()))
 	}
-	index.digest = manifest.Digest
+	for _, raw := range rawEntries {
+		index.entries = append(index.entries, c.parseEntry(raw))
+	}
 	return index, nil
+}
+
+// noListError returns an ErrNoList for the fallback tag of subject, with the reason why.
+func noListError(repo, subject, why string) error {
+	return fmt.Errorf("fallback tag %s:%s: %s: %w", repo, FallbackTag(subject), why, ErrNoList)
 }
 
 // parseEntry parses one entry of a fallback tag's index. If the entry is invalid, the result has an error.
@@ -161,7 +166,7 @@ func (c *Client) EnterReferrers(ctx context.Context, repo, subject string, manif
 		if listed[m.Digest] {
 			continue
 		}
-		listed[m.Digest] = true
+		listed[m.Digest] = true // A manifest that is passed twice gets only one entry.
 		entry, err := newReferrerEntry(m, parsed)
 		if err != nil {
 			return err
@@ -184,7 +189,7 @@ func (c *Client) mergeFallback(ctx context.Context, repo, subject string, entrie
 	}
 	defer unlock()
 
-	for try := 0; ; try++ {
+	for pushes := 0; ; pushes++ {
 		index, err := c.readFallbackIndex(ctx, repo, subject, c.pushScopes(repo))
 		if err != nil {
 			return err
@@ -195,26 +200,27 @@ func (c *Client) mergeFallback(ctx context.Context, repo, subject string, entrie
 			return nil
 		}
 
-		if try == mergeTries {
-			// Give up. If the tag is still missing after all pushes, the registry does not serve it. Otherwise
-			// other clients have overwritten it each time.
-			if index.digest == "" {
-				return fmt.Errorf(
-					"fallback tag %s:%s: the registry accepts the list but does not return it: %w", repo,
-					FallbackTag(subject), ErrNoList)
-			}
-			return &Error{
-				Op:         string(OpEnterReferrer),
-				Repository: repo,
-				Reference:  subject,
-				Message:    "other clients keep overwriting the fallback tag",
-				kind:       ErrUnavailable,
-			}
+		if pushes == mergeTries {
+			return lostEntriesError(repo, subject, index)
 		}
-
 		if err := c.putIndex(ctx, repo, subject, index, added); err != nil {
 			return err
 		}
+	}
+}
+
+// lostEntriesError explains why index, which was read after the last push of mergeFallback, lacks the new entries.
+func lostEntriesError(repo, subject string, index *referrerIndex) error {
+	if !index.tagExists {
+		return fmt.Errorf("fallback tag %s:%s: the registry accepts the list but does not return it: %w", repo,
+			FallbackTag(subject), ErrNoList)
+	}
+	return &Error{
+		Op:         string(OpEnterReferrer),
+		Repository: repo,
+		Reference:  subject,
+		Message:    "other clients keep overwriting the fallback tag",
+		kind:       ErrUnavailable,
 	}
 }
 
@@ -252,39 +258,53 @@ func (x *referrerIndex) dropAnnotations(added map[string]bool) (shorter bool) {
 	return shorter
 }
 
-// putIndex pushes index to the fallback tag of subject. added has the digests of the new entries. If the index
-// is too large, putIndex drops the annotations of the new entries. If the registry refuses the index because
-// the manifests of older entries are missing, putIndex removes these entries and tries again.
+// encodeToFit is like encode, but drops the annotations of the added entries if the index is too large with them.
+func (x *referrerIndex) encodeToFit(added map[string]bool) (Manifest, error) {
+	m, err := x.encode()
+	if !errors.Is(err, errIndexSize) {
+		return m, err
+	}
+	if shorter := x.dropAnnotations(added); !shorter {
+		return Manifest{}, err
+	}
+	return x.encode()
+}
+
+// remove removes the entries with the given digests, and reports whether there were any.
+func (x *referrerIndex) remove(digests []string) (removed bool) {
+	countBefore := len(x.entries)
+	x.entries = slices.DeleteFunc(x.entries, func(e referrerEntry) bool { return slices.Contains(digests, e.digest) })
+	return len(x.entries) < countBefore
+}
+
+// putIndex pushes index to the fallback tag of subject. added has the digests of the new entries. If the registry
+// refuses the index because the manifests of older entries are missing, putIndex removes these entries and tries
+// again.
 func (c *Client) putIndex(ctx context.Context, repo, subject string, index *referrerIndex,
 	added map[string]bool) error {
 	for {
-		m, err := index.encode()
-		if errors.Is(err, errIndexSize) && index.dropAnnotations(added) {
-			m, err = index.encode()
-		}
+		m, err := index.encodeToFit(added)
 		if err != nil {
 			return fmt.Errorf("fallback tag %s:%s: %w", repo, FallbackTag(subject), err)
 		}
 
 		_, err = c.sendManifest(ctx, repo, FallbackTag(subject), m)
-		var regErr *Error
-		if !errors.Is(err, ErrBlobUnknown) || !errors.As(err, &regErr) {
+		if err == nil {
+			return nil
+		}
+		var refusal *Error
+		if !errors.Is(err, ErrBlobUnknown) || !errors.As(err, &refusal) {
 			return err
 		}
 
-		// Remove the entries whose manifests the registry lacks, and try again. Give up if that changes
-		// nothing, or if the manifest of a new entry is missing.
-		countBefore := len(index.entries)
-		index.entries = slices.DeleteFunc(index.entries, func(entry referrerEntry) bool {
-			return slices.Contains(regErr.Missing, entry.digest)
-		})
-		removedNothing := len(index.entries) == countBefore
-		addedIsMissing := slices.ContainsFunc(regErr.Missing, func(digest string) bool { return added[digest] })
-		if removedNothing || addedIsMissing {
-			return err
+		if removed := index.remove(refusal.Missing); !removed {
+			return err // The same index would be refused again.
+		}
+		if slices.ContainsFunc(refusal.Missing, func(digest string) bool { return added[digest] }) {
+			return err // The manifest of a new entry is missing, so the caller's referrer can't be listed.
 		}
 		c.log.Warn("referrers that the registry lacks are left out of its fallback tag", "repository", repo,
-			"digest", subject, "missing", regErr.Missing)
+			"digest", subject, "missing", refusal.Missing)
 	}
 }
 

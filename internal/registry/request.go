@@ -79,21 +79,14 @@ type call struct {
 	extraTimeout time.Duration
 }
 
+// isRead reports whether the request changes nothing.
+func (req call) isRead() bool { return req.method == http.MethodGet || req.method == http.MethodHead }
+
 // do sends a request, and returns a response that has one of req.okStatuses, or an error. The caller must
 // close the response's body. do logs in if necessary, follows the redirects of reads, and repeats the request
 // a few times if the connection breaks.
 func (c *Client) do(ctx context.Context, req call) (*http.Response, error) {
-	if err := c.checkName(req); err != nil {
-		return nil, err
-	}
-	// Harbor requires a name of the form PROJECT/NAME.
-	if c.isHarbor && req.repo != "" {
-		if _, _, err := c.splitProject(req.repo); err != nil {
-			return nil, err
-		}
-	}
-	// Reading tags in a proxy-cache project would make Harbor contact its upstream registry.
-	if err := c.checkProxyCache(ctx, req); err != nil {
+	if err := c.checkCall(ctx, req); err != nil {
 		return nil, err
 	}
 
@@ -114,12 +107,7 @@ func (c *Client) do(ctx context.Context, req call) (*http.Response, error) {
 			return nil, canceledError(req.op, ctx)
 		}
 
-		var e *Error
-		hasNoResponse := errors.As(err, &e) && e.Status == 0 && e.cause != nil
-		if !hasNoResponse || !isBrokenConnection(e) {
-			return nil, err
-		}
-		if req.noRetry || try == connectionTries {
+		if !retryMayHelp(err) || req.noRetry || try == connectionTries {
 			return nil, err
 		}
 
@@ -128,6 +116,31 @@ func (c *Client) do(ctx context.Context, req call) (*http.Response, error) {
 			return nil, canceledError(req.op, ctx)
 		}
 	}
+}
+
+// checkCall returns an error if req must not be sent because of its repository.
+func (c *Client) checkCall(ctx context.Context, req call) error {
+	if err := c.checkName(req); err != nil {
+		return err
+	}
+	// Harbor requires a name of the form PROJECT/NAME.
+	if c.isHarbor && req.repo != "" {
+		if _, _, err := c.splitProject(req.repo); err != nil {
+			return err
+		}
+	}
+	// Reading tags in a proxy-cache project would make Harbor contact its upstream registry.
+	return c.checkProxyCache(ctx, req)
+}
+
+// retryMayHelp reports whether a request got no response because its connection broke.
+func retryMayHelp(err error) bool {
+	var e *Error
+	if !errors.As(err, &e) {
+		return false
+	}
+	hasNoResponse := e.Status == 0 && e.cause != nil
+	return hasNoResponse && isBrokenConnection(e)
 }
 
 // retryPause returns how long to wait after the given attempt of a request, counted from 1.
@@ -161,7 +174,12 @@ func (c *Client) send(ctx context.Context, req call) (*http.Response, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", req.op, err)
 	}
+	return c.followRedirects(ctx, req, trace, transport, target)
+}
 
+// followRedirects sends req to target, and then to the target of each redirect, until it gets another response.
+func (c *Client) followRedirects(ctx context.Context, req call, trace *requestTrace, transport http.RoundTripper,
+	target *url.URL) (*http.Response, error) {
 	for hop := 0; ; hop++ {
 		resp, err := transport.RoundTrip(req.httpRequest(ctx, target))
 		if err != nil {
@@ -182,14 +200,16 @@ func (c *Client) send(ctx context.Context, req call) (*http.Response, error) {
 		}
 
 		resp.Body.Close()
-		if req.method != http.MethodGet && req.method != http.MethodHead {
+		if !req.isRead() {
+			// A redirect of a write shows that the configured URL is wrong.
 			return nil, c.requestError(ctx, req, trace, c.auth.creds.secrets.redirectError(resp))
 		}
 		if hop == maxRedirects {
 			return nil, c.requestError(ctx, req, trace,
 				fmt.Errorf("more than %d redirects: %w", maxRedirects, ErrInvalid))
 		}
-		if target, transport, err = c.redirectTarget(target, resp, transport); err != nil {
+		target, transport, err = c.redirectTarget(target, resp, transport)
+		if err != nil {
 			return nil, c.requestError(ctx, req, trace, err)
 		}
 	}
@@ -201,7 +221,8 @@ func (c *Client) isStorageURL(req call, target *url.URL) bool {
 		return true
 	}
 
-	// A blob request with a query has a signed URL, which the registry's own proxy may pass on to the storage.
+	// The storage may also be behind the registry's own host. The client adds no query when it reads a blob, so a
+	// query shows that a redirect has led to a signed URL of the storage.
 	isBlobRead := req.op == OpGetBlob || req.op == OpStatBlob
 	return isBlobRead && target.RawQuery != ""
 }
@@ -219,8 +240,8 @@ func ForCleanup(ctx context.Context) context.Context {
 // refused. The caller must call done after the request. Reads, and the requests of a context from ForCleanup,
 // are always allowed.
 func (c *Client) beginWrite(ctx context.Context, req call) (done func(), err error) {
-	isRead := req.method == http.MethodGet || req.method == http.MethodHead
-	if c.mayWrite == nil || ctx.Value(cleanupKey{}) != nil || isRead {
+	isCleanup := ctx.Value(cleanupKey{}) != nil
+	if c.mayWrite == nil || isCleanup || req.isRead() {
 		return func() {}, nil
 	}
 
@@ -272,20 +293,27 @@ func (c *Client) redirectTarget(from *url.URL, resp *http.Response,
 		return location, transport, nil
 	}
 
+	if err := c.checkOtherHost(location); err != nil {
+		return nil, nil, err
+	}
+	// Drop any credentials in the URL, and use the transport that adds none.
+	location.User = nil
+	return location, c.auth.outbound, nil
+}
+
+// checkOtherHost returns an error if a redirect to location, which is not on the registry's host, is unsafe.
+func (c *Client) checkOtherHost(location *url.URL) error {
 	// Another host must use https, unless the registry itself uses plain http.
 	isSecure := location.Scheme == "https"
 	staysPlain := location.Scheme == "http" && c.baseURL.Scheme == "http"
 	if !isSecure && !staysPlain {
-		return nil, nil, fmt.Errorf("redirect from https to %s://%s is not followed: %w",
+		return fmt.Errorf("redirect from https to %s://%s is not followed: %w",
 			c.clean(location.Scheme), c.clean(location.Host), ErrInvalid)
 	}
 	if addr, err := netip.ParseAddr(location.Hostname()); err == nil && isForbiddenAddr(addr) {
-		return nil, nil, fmt.Errorf("redirect to %s is not followed: %w", addr, ErrInvalid)
+		return fmt.Errorf("redirect to %s is not followed: %w", addr, ErrInvalid)
 	}
-
-	// Drop any credentials in the URL, and use the transport that adds none.
-	location.User = nil
-	return location, c.auth.outbound, nil
+	return nil
 }
 
 // httpRequest builds the HTTP request that sends the call to target.
