@@ -31,7 +31,7 @@ func secretPrompter(stdin io.Reader) func(context.Context, string) (string, erro
 // setUpHarbor creates the site's account in Harbor if the user has asked for that. Otherwise it records in doc
 // the command with which the user can do it later.
 func (j *joiner) setUpHarbor(ctx context.Context, systemd *service.Systemd, doc *view.JoinedSite) (err error) {
-	// There is an installer only with --harbor-setup, and only while the site has no account.
+	// There is no installer without --harbor-setup, or if a site that has joined before already has an account.
 	if j.installer == nil {
 		if cfg, err := loadConfig(doc.Config, nil /* checkReadable */); err == nil {
 			doc.HarborCommand = harborsetup.NextCommand(doc.Config, cfg.Registry)
