@@ -17,10 +17,10 @@ const maxFiles = 5000
 
 // Files returns the YAML files in the directory path and below it, in the order of their names. It skips
 // hidden files and directories. It follows symbolic links, and adds a warning for each link that it can't
-// follow. If path is not a directory, Files returns path itself.
+// follow. If path is not a directory, or is "-" for standard input, Files returns path itself.
 //
 // allPaths are all paths that the command was given. A file behind a link is omitted if one of allPaths also
-// includes that file, so that no file is read twice.
+// includes that file, or if an earlier call has reached it through a link. So no file is read twice.
 func (r *Reader) Files(path string, allPaths ...string) ([]string, error) {
 	info, err := os.Stat(path)
 	if path == "-" || err != nil || !info.IsDir() {
@@ -32,21 +32,16 @@ func (r *Reader) Files(path string, allPaths ...string) ([]string, error) {
 		return nil, err
 	}
 
-	walker := dirWalker{roots: []string{root}, readElsewhere: slices.Clone(r.linkedDirs)}
-	for _, other := range allPaths {
-		// If a path can't be resolved, the caller gets the error when it reads that path.
-		if resolved, err := realPath(other); err == nil {
-			walker.readElsewhere = append(walker.readElsewhere, resolved)
-		}
-	}
+	walker := dirWalker{root: root, readElsewhere: slices.Concat(r.linkedDirs, realPaths(allPaths))}
 	if err := walker.visitDir(path); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 
 	r.Warnings = append(r.Warnings, walker.warnings...)
-	r.linkedDirs = append(r.linkedDirs, walker.roots[1:]...) // roots[0] is path itself
+	r.linkedDirs = append(r.linkedDirs, walker.linkedDirs...)
 	r.BrokenLinks = append(r.BrokenLinks, walker.brokenLinks...)
-	if walker.files == nil && !walker.skippedDuplicate {
+	hasYAMLFiles := len(walker.files) > 0 || walker.skippedDuplicate
+	if !hasYAMLFiles {
 		return nil, fmt.Errorf("%s has no files whose names end with .yaml or .yml", path)
 	}
 	return walker.files, nil
@@ -55,13 +50,14 @@ func (r *Reader) Files(path string, allPaths ...string) ([]string, error) {
 // dirWalker collects the YAML files below one directory. Symbolic links can lead to a file a second time, or
 // into a loop. The walker detects both by comparing "real paths": absolute paths without symbolic links.
 type dirWalker struct {
-	roots         []string // the real paths of that directory, and then of the linked directories that were entered
+	root          string   // the real path of that directory
 	readElsewhere []string // the real paths that the command also reads without these links
 	linkDepth     int      // the number of links that lead to the current directory
 
 	// These fields are the results.
 	files            []string
-	skippedDuplicate bool // a file was omitted, because the command reads it under another path
+	skippedDuplicate bool     // a file was omitted, because the command reads it under another path
+	linkedDirs       []string // the real paths of the linked directories that were entered
 	brokenLinks      []string
 	warnings         []plan.Warning
 }
@@ -77,6 +73,7 @@ func (w *dirWalker) visitDir(dir string) error {
 		path := filepath.Join(dir, e.Name())
 		switch {
 		case isHidden(e.Name()):
+			continue
 		case e.IsDir():
 			err = w.visitDir(path)
 		case e.Type()&fs.ModeSymlink != 0:
@@ -97,7 +94,8 @@ func (w *dirWalker) visitFile(path string) error {
 	if !slices.Contains([]string{".yaml", ".yml"}, extension) {
 		return nil
 	}
-	if w.linkDepth > 0 && w.isReadElsewhere(path) {
+	isBehindLink := w.linkDepth > 0
+	if isBehindLink && w.isReadElsewhere(path) {
 		w.skippedDuplicate = true
 		return nil
 	}
@@ -112,41 +110,50 @@ func (w *dirWalker) visitFile(path string) error {
 // isReadElsewhere reports whether one of the paths in w.readElsewhere includes the file at path.
 func (w *dirWalker) isReadElsewhere(path string) bool {
 	dir, err := realPath(filepath.Dir(path))
+	if err != nil {
+		return false
+	}
 	file := filepath.Join(dir, filepath.Base(path))
-	includesFile := func(root string) bool { return isReachable(root, file) }
-	return err == nil && slices.ContainsFunc(w.readElsewhere, includesFile)
+	return slices.ContainsFunc(w.readElsewhere, func(other string) bool { return isReachable(other, file) })
 }
 
-// visitLink follows a symbolic link. It skips a link to a directory inside one of w.roots, which would repeat
-// files, and a link to a directory above one of w.roots, which would never end.
+// visitLink follows a symbolic link to a file or a directory.
 func (w *dirWalker) visitLink(path string) error {
 	info, err := os.Stat(path)
 	if err != nil {
 		w.warnings = append(w.warnings, plan.Warning{File: path, Text: "is not read, because it is a broken link"})
 		w.brokenLinks = append(w.brokenLinks, path)
-	}
-	if err != nil || !info.IsDir() {
 		return w.visitFile(path) // a broken link with the name of a YAML file is an error when it is read
 	}
+	if info.IsDir() {
+		return w.visitLinkedDir(path)
+	}
+	return w.visitFile(path)
+}
 
+// visitLinkedDir enters the directory to which the link at path points, unless that would repeat files or never
+// end.
+func (w *dirWalker) visitLinkedDir(path string) error {
 	target, err := realPath(path)
 	if err != nil {
 		return err
 	}
-	for _, root := range w.roots {
-		if isReachable(root, target) {
+
+	enteredDirs := append([]string{w.root}, w.linkedDirs...)
+	for _, entered := range enteredDirs {
+		if isReachable(entered, target) {
 			return nil // the directory is read under another name
 		}
-		if isReachable(target, root) {
+		if isReachable(target, entered) { // the link leads into a loop
 			w.warnings = append(w.warnings, plan.Warning{
 				File: path,
-				Text: "is not read, because it links to a directory above " + root,
+				Text: "is not read, because it links to a directory above " + entered,
 			})
 			return nil
 		}
 	}
 
-	w.roots = append(w.roots, target)
+	w.linkedDirs = append(w.linkedDirs, target)
 	w.linkDepth++
 	defer func() { w.linkDepth-- }()
 	return w.visitDir(path)
@@ -165,6 +172,17 @@ func isReachable(from, to string) bool {
 }
 
 func isHidden(name string) bool { return strings.HasPrefix(name, ".") }
+
+// realPaths returns the real paths of paths. It omits those that can't be resolved, since the command gets that
+// error when it reads them.
+func realPaths(paths []string) (resolved []string) {
+	for _, path := range paths {
+		if p, err := realPath(path); err == nil {
+			resolved = append(resolved, p)
+		}
+	}
+	return resolved
+}
 
 // realPath returns the absolute form of a path, with all symbolic links resolved.
 func realPath(path string) (string, error) {

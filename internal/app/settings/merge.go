@@ -46,19 +46,12 @@ func Merge(stored Settings, req *adminv1.ApplySettingsRequest) (*Merged, error) 
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
 
-	// To prune a kind is to delete its stored documents that the request lacks. --prune-all affects all kinds
-	// except Access, and --prune only the kinds that occur in the request.
-	prunes := func(kind string) bool {
-		if req.GetPruneAll() && kind != KindAccess {
-			return true
-		}
-		return req.GetPrune() && given.hasKind(kind)
-	}
+	pruned := prunedKinds(req, given)
 	next := Settings{
-		Budgets:  mergeDocuments(stored.Budgets, given.Budgets, prunes(KindBudget)),
-		Policies: mergeDocuments(stored.Policies, given.Policies, prunes(KindPolicy)),
-		Plans:    mergeDocuments(stored.Plans, given.Plans, prunes(KindPlan)),
-		Groups:   mergeDocuments(stored.Groups, given.Groups, prunes(KindGroup)),
+		Budgets:  mergeDocuments(stored.Budgets, given.Budgets, pruned[KindBudget]),
+		Policies: mergeDocuments(stored.Policies, given.Policies, pruned[KindPolicy]),
+		Plans:    mergeDocuments(stored.Plans, given.Plans, pruned[KindPlan]),
+		Groups:   mergeDocuments(stored.Groups, given.Groups, pruned[KindGroup]),
 		Access:   cmp.Or(given.Access, stored.Access),
 	}
 	if err := next.CheckLimits(); err != nil {
@@ -70,7 +63,7 @@ func Merge(stored Settings, req *adminv1.ApplySettingsRequest) (*Merged, error) 
 	// Kept marks a document that survives the pruning although the request has no document of its kind.
 	if req.GetPrune() || req.GetPruneAll() {
 		for _, c := range changes {
-			c.Kept = !given.hasKind(c.Kind) && !prunes(c.Kind)
+			c.Kept = !given.hasKind(c.Kind) && !pruned[c.Kind]
 		}
 	}
 
@@ -86,28 +79,42 @@ func Merge(stored Settings, req *adminv1.ApplySettingsRequest) (*Merged, error) 
 	return merged, nil
 }
 
+// prunedKinds returns the kinds that a request prunes. To prune a kind is to delete its stored documents that the
+// request lacks. given are the settings in the request.
+func prunedKinds(req *adminv1.ApplySettingsRequest, given Settings) map[string]bool {
+	pruned := map[string]bool{}
+	for _, kind := range Kinds {
+		byPruneAll := req.GetPruneAll() && kind != KindAccess
+		byPrune := req.GetPrune() && given.hasKind(kind)
+		pruned[kind] = byPruneAll || byPrune
+	}
+	return pruned
+}
+
 // addGroups adds the request for the Group documents to m, if they change or req contains some.
 //
 // Group documents can make sites remove tags, for example by a lower subscribe.keep. A person must approve such
-// removals, and RemovalsAllowed stores the approval. Unchanged documents keep their stored approval. Changed
-// documents lose it, unless req approves the removals again.
+// removals, and m.Next.RemovalsAllowed stores the approval. It starts as false, so changed documents lose their
+// approval unless req gives it again.
 func (m *Merged) addGroups(stored Settings, req *adminv1.ApplySettingsRequest) {
 	changed := slices.ContainsFunc(m.Response.Changes, func(c *adminv1.SettingChange) bool {
 		return c.Kind == KindGroup && c.Action != view.SettingUnchanged
 	})
 	if !changed {
+		// Unchanged documents keep their stored approval.
 		m.Next.Groups = stored.Groups
 		m.Next.RemovalsAllowed = stored.RemovalsAllowed
-	}
-	if !changed && len(req.GetGroups()) == 0 {
-		return
+		if len(req.GetGroups()) == 0 {
+			return
+		}
 	}
 
-	if req.GetAllowRemovals() && !m.Next.RemovalsAllowed {
-		m.Response.AllowsRemovals = true
+	isNewApproval := req.GetAllowRemovals() && !m.Next.RemovalsAllowed
+	if isNewApproval {
 		m.Next.RemovalsAllowed = true
 	}
-	m.SetsGroups = changed || m.Response.AllowsRemovals
+	m.Response.AllowsRemovals = isNewApproval
+	m.SetsGroups = changed || isNewApproval
 	m.Requests.Groups = &adminv1.SetGroupConfigsRequest{
 		Configs: &catalogv1.GroupConfigs{Configs: m.Next.Groups, AllowRemovals: m.Next.RemovalsAllowed},
 	}
@@ -174,31 +181,32 @@ func mergeDocuments[T interface{ GetName() string }](stored, given []T, prune bo
 
 	isStored := namesOf(stored)
 	isGiven := namesOf(given)
-	// takeGiven moves the first given document to the result. takeNew repeats that as long as that document is
-	// new.
-	takeGiven := func() {
-		next = append(next, given[0])
-		given = given[1:]
-	}
-	takeNew := func() {
-		for len(given) > 0 && !isStored[given[0].GetName()] {
-			takeGiven()
-		}
-	}
 
-	takeNew()
+	newDocs, unplaced := cutLeadingNew(given, isStored)
+	next = append(next, newDocs...)
 	for _, d := range stored {
 		if !isGiven[d.GetName()] {
 			next = append(next, d)
 			continue
 		}
 
-		// The place of d goes to the next given document, which may be another one than d. given can't be
+		// The place of d goes to the next given document, which may be another one than d. unplaced can't be
 		// empty here, since it has one stored document for each such place.
-		takeGiven()
-		takeNew()
+		next = append(next, unplaced[0])
+		newDocs, unplaced = cutLeadingNew(unplaced[1:], isStored)
+		next = append(next, newDocs...)
 	}
 	return next
+}
+
+// cutLeadingNew splits docs before the first document that is already stored.
+func cutLeadingNew[T interface{ GetName() string }](docs []T, isStored map[string]bool) (newDocs, rest []T) {
+	for i, d := range docs {
+		if isStored[d.GetName()] {
+			return docs[:i], docs[i:]
+		}
+	}
+	return docs, nil
 }
 
 // namesOf returns the names of docs as a set.

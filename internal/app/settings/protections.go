@@ -18,6 +18,9 @@ import (
 // maxNamed is the maximum number of names that one warning lists.
 const maxNamed = 5
 
+// keepAll is the value of subscribe.keep with which a group keeps all images.
+const keepAll = 0
+
 // RemovedProtections returns one sentence for each protection that a change of the settings removes. A
 // protection is removed if the new settings allow something that the old ones prevent, such as a promotion
 // without an approval. groups are the groups of the fabric.
@@ -40,14 +43,7 @@ func RemovedProtections(before, after Settings, groups []*catalogv1.Group) []str
 	report.compareBudgets(before.Budgets, after.Budgets)
 	report.compareGroupValues()
 	report.comparePullRules(before.Groups, after.Groups)
-
-	// Begin each sentence about groups with the names of these groups.
-	for i, text := range report.sentences {
-		if paths := report.affectedGroups[text]; len(paths) > 0 {
-			report.sentences[i] = phrase.List(paths, maxNamed) + ": " + text
-		}
-	}
-	return report.sentences
+	return report.lines()
 }
 
 // group is a group of the fabric with its values before and after a change.
@@ -93,34 +89,55 @@ func (l *lossReport) addForGroup(g group, format string, args ...any) {
 	l.affectedGroups[text] = append(l.affectedGroups[text], g.path)
 }
 
+// lines returns the sentences. Each sentence about particular groups begins with the names of these groups.
+func (l *lossReport) lines() (lines []string) {
+	for _, text := range l.sentences {
+		if paths := l.affectedGroups[text]; len(paths) > 0 {
+			text = phrase.List(paths, maxNamed) + ": " + text
+		}
+		lines = append(lines, text)
+	}
+	return lines
+}
+
 // compareGroupValues reports the lost protections that keep images in a group's registry, or keep them out of
 // it.
 func (l *lossReport) compareGroupValues() {
 	for _, g := range l.groups {
-		before := g.before
-		after := g.after
+		l.compareKeep(g)
+		l.compareFilters(g)
+		l.compareDrift(g, "changed", g.before.GetDriftChanged(), g.after.GetDriftChanged())
+		l.compareDrift(g, "deleted", g.before.GetDriftDeleted(), g.after.GetDriftDeleted())
+	}
+}
 
-		if lowersKeep(before, after) {
-			l.addForGroup(g, "subscribe.keep is no longer %d but %d; older images are removed", before.GetKeep(), after.GetKeep())
-		}
-		if before.GetKeep() > 0 && after.GetKeep() == 0 {
-			l.addForGroup(g, "subscribe.keep no longer limits the number of images")
-		}
+// compareKeep reports a change of subscribe.keep, the number of newest images that a group keeps of each
+// repository. A lower number removes images, and without any limit the registry can fill up.
+func (l *lossReport) compareKeep(g group) {
+	if lowersKeep(g.before, g.after) {
+		l.addForGroup(g, "subscribe.keep is no longer %d but %d; older images are removed", g.before.GetKeep(), g.after.GetKeep())
+	}
+	if g.before.GetKeep() > 0 && g.after.GetKeep() == keepAll {
+		l.addForGroup(g, "subscribe.keep no longer limits the number of images")
+	}
+}
 
-		if limitsRepositories(before) && !limitsRepositories(after) {
-			l.addForGroup(g, "subscribe.repositories no longer limits the repositories")
-		}
-		if lost := uncovered(before.GetExclude().GetPatterns(), after.GetExclude().GetPatterns()); len(lost) > 0 {
-			l.addForGroup(g, "subscribe.exclude no longer keeps out %s", phrase.List(lost, maxNamed))
-		}
-		if limitsTags(before) && !limitsTags(after) {
-			l.addForGroup(g, "subscribe.tags no longer limits the tags")
-		} else if lost := missingFrom(before.GetTags().GetExclude(), after.GetTags().GetExclude()); len(lost) > 0 {
-			l.addForGroup(g, "subscribe.tags no longer excludes %s", phrase.List(lost, maxNamed))
-		}
+// compareFilters reports the repositories and tags that a group's subscription no longer keeps out.
+func (l *lossReport) compareFilters(g group) {
+	before, after := g.before, g.after
 
-		l.compareDrift(g, "changed", before.GetDriftChanged(), after.GetDriftChanged())
-		l.compareDrift(g, "deleted", before.GetDriftDeleted(), after.GetDriftDeleted())
+	if limitsRepositories(before) && !limitsRepositories(after) {
+		l.addForGroup(g, "subscribe.repositories no longer limits the repositories")
+	}
+	// uncovered returns the old patterns that match something which the new patterns do not.
+	if lost := uncovered(before.GetExclude().GetPatterns(), after.GetExclude().GetPatterns()); len(lost) > 0 {
+		l.addForGroup(g, "subscribe.exclude no longer keeps out %s", phrase.List(lost, maxNamed))
+	}
+
+	if limitsTags(before) && !limitsTags(after) {
+		l.addForGroup(g, "subscribe.tags no longer limits the tags")
+	} else if lost := missingFrom(before.GetTags().GetExclude(), after.GetTags().GetExclude()); len(lost) > 0 {
+		l.addForGroup(g, "subscribe.tags no longer excludes %s", phrase.List(lost, maxNamed))
 	}
 }
 
@@ -147,8 +164,6 @@ func (l *lossReport) comparePullRules(before, after []*catalogv1.GroupConfig) {
 
 // lowersKeep reports whether subscribe.keep was set, and now keeps fewer images.
 func lowersKeep(before, after *catalogv1.GroupValues) bool {
-	const keepAll = 0
-
 	wasSet := before.Keep != nil
 	if !wasSet || after.GetKeep() == keepAll {
 		return false
@@ -163,6 +178,7 @@ func limitsRepositories(v *catalogv1.GroupValues) bool {
 
 // limitsTags reports whether a group's filter for tags has any condition, apart from including all tags.
 func limitsTags(v *catalogv1.GroupValues) bool {
+	// Remove the condition that limits nothing from a copy. A message without any other field has the size 0.
 	filter := proto.CloneOf(v.GetTags())
 	if slices.Contains(filter.GetInclude(), "*") {
 		filter.Include = nil
@@ -176,10 +192,12 @@ func limitsTags(v *catalogv1.GroupValues) bool {
 func (l *lossReport) compareDrift(g group, key, before, after string) {
 	before = cmp.Or(before, "repair")
 	after = cmp.Or(after, "repair")
-	isLessStrict := before != after && before != "accept" && after != "repair"
-	if isLessStrict {
-		l.addForGroup(g, "a tag that is %s in the registry is no longer %sed", key, before)
+	wasLaxest := before == "accept"
+	isStrictest := after == "repair"
+	if before == after || wasLaxest || isStrictest {
+		return
 	}
+	l.addForGroup(g, "a tag that is %s in the registry is no longer %sed", key, before) // "repaired" or "reported"
 }
 
 // missingFrom returns the items that other does not contain. It compares plain strings, whereas uncovered

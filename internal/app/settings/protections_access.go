@@ -35,18 +35,21 @@ func (l *lossReport) compareAccess(before, after *catalogv1.Access) {
 	}
 
 	for _, role := range catalog.Roles {
-		oldHolders := holdersOf(before, role)
-		newHolders := holdersOf(after, role)
-		if newHolders.anywhere[access.Everybody] && !oldHolders.anywhere[access.Everybody] {
-			l.add("the role %s is no longer limited to named people; everybody has it", role)
+		l.compareRole(role, holdersOf(before, role), holdersOf(after, role))
+	}
+}
+
+// compareRole reports if everybody now has a role, or if a holder now has it for all groups or all repositories.
+func (l *lossReport) compareRole(role string, before, after roleHolders) {
+	if !before.includesEverybody() && after.includesEverybody() {
+		l.add("the role %s is no longer limited to named people; everybody has it", role)
+	}
+	for _, name := range before.names {
+		if !before.allGroups[name] && after.allGroups[name] {
+			l.add("the role %s of %s is no longer limited to some groups", role, name)
 		}
-		for _, name := range oldHolders.names {
-			if newHolders.allGroups[name] && !oldHolders.allGroups[name] {
-				l.add("the role %s of %s is no longer limited to some groups", role, name)
-			}
-			if newHolders.allRepositories[name] && !oldHolders.allRepositories[name] {
-				l.add("the role %s of %s is no longer limited to some repositories", role, name)
-			}
+		if !before.allRepositories[name] && after.allRepositories[name] {
+			l.add("the role %s of %s is no longer limited to some repositories", role, name)
 		}
 	}
 }
@@ -58,27 +61,31 @@ type roleHolders struct {
 	names []string
 
 	// These fields are sets of names.
-	anywhere        map[string]bool // the holders that have the role at all
 	allGroups       map[string]bool // the holders that have the role in all groups
 	allRepositories map[string]bool // the holders that have the role for all repositories
 }
 
-// holdersOf returns the users and teams to which an access table gives a role.
-func holdersOf(table *catalogv1.Access, role string) roleHolders {
-	h := roleHolders{anywhere: map[string]bool{}, allGroups: map[string]bool{}, allRepositories: map[string]bool{}}
+func (h roleHolders) includesEverybody() bool { return slices.Contains(h.names, access.Everybody) }
+
+// holdersOf returns the users and teams to which an access file gives a role.
+func holdersOf(file *catalogv1.Access, role string) roleHolders {
+	h := roleHolders{allGroups: map[string]bool{}, allRepositories: map[string]bool{}}
 	selectsAll := func(patterns []string) bool {
 		return len(patterns) == 0 || slices.Contains(patterns, pattern.Everything)
 	}
 
-	for _, b := range table.GetBindings() {
+	for _, b := range file.GetBindings() {
 		if b.GetRole() != role {
 			continue
 		}
 		for _, name := range slices.Concat(b.GetUsers(), b.GetTeams()) {
 			h.names = append(h.names, name)
-			h.anywhere[name] = true
-			h.allGroups[name] = h.allGroups[name] || selectsAll(b.GetGroups())
-			h.allRepositories[name] = h.allRepositories[name] || selectsAll(b.GetRepositories())
+			if selectsAll(b.GetGroups()) {
+				h.allGroups[name] = true
+			}
+			if selectsAll(b.GetRepositories()) {
+				h.allRepositories[name] = true
+			}
 		}
 	}
 	return h
@@ -90,22 +97,24 @@ func holdersOf(table *catalogv1.Access, role string) roleHolders {
 func (l *lossReport) comparePeople(before, after *catalogv1.Access) {
 	for _, aliases := range before.GetPeople() {
 		for _, name := range aliases.GetNames() {
-			// Ask whether this name may approve a rollout that was started under the person's first name.
-			person := access.Person{Name: name}
-			first := aliases.GetNames()[0]
-			wasRefused := access.MayApprove(before, person, first) != nil // the error is the refusal
-			if wasRefused && access.MayApprove(after, person, first) == nil {
+			first := aliases.GetNames()[0] // each name is compared with this one
+			if !mayApproveRolloutOf(before, name, first) && mayApproveRolloutOf(after, name, first) {
 				l.add("%s and %s no longer count as one person; one may approve the rollouts of the other", first, name)
 			}
 		}
 	}
 }
 
-// compareGrants reports the groups that may get more repositories than before.
+// mayApproveRolloutOf reports whether an access file lets approver approve a rollout that starter has started.
+func mayApproveRolloutOf(file *catalogv1.Access, approver, starter string) bool {
+	return access.MayApprove(file, access.Person{Name: approver}, starter) == nil
+}
+
+// compareGrants reports the groups that may get more repositories than before. A grant is an entry of the access
+// file that limits the repositories which some groups may read.
 func (l *lossReport) compareGrants(before, after *catalogv1.Access) {
-	oldGrants := &catalogv1.Access{Grants: before.GetGrants()}
-	newGrants := &catalogv1.Access{Grants: after.GetGrants()}
-	if proto.Equal(oldGrants, newGrants) {
+	// proto.Equal compares only messages, so wrap each list in one.
+	if proto.Equal(&catalogv1.Access{Grants: before.GetGrants()}, &catalogv1.Access{Grants: after.GetGrants()}) {
 		return
 	}
 	if len(after.GetGrants()) == 0 {
@@ -113,16 +122,18 @@ func (l *lossReport) compareGrants(before, after *catalogv1.Access) {
 		return
 	}
 
-	// Granted returns nil for a group that no grant limits.
 	for _, g := range l.groups {
 		oldGrant := catalog.Granted(before, g.path)
 		newGrant := catalog.Granted(after, g.path)
 		if oldGrant == nil {
-			continue
+			continue // no grant has limited the group
 		}
 		if newGrant == nil {
 			l.addForGroup(g, "grants no longer limit the repositories")
-		} else if added := uncovered(newGrant.GetRepositories(), oldGrant.GetRepositories()); len(added) > 0 {
+			continue
+		}
+		// added are the new patterns that match repositories which the old patterns did not.
+		if added := uncovered(newGrant.GetRepositories(), oldGrant.GetRepositories()); len(added) > 0 {
 			l.addForGroup(g, "grants no longer keep out %s", phrase.List(added, maxNamed))
 		}
 	}
@@ -148,9 +159,9 @@ func LostRoles(before, after *catalogv1.Access) []string {
 		"; if they still need their roles, add them again"}
 }
 
-// namesWithRole returns the sorted names of the users and teams that have any role in an access table.
-func namesWithRole(table *catalogv1.Access) (names []string) {
-	for _, b := range table.GetBindings() {
+// namesWithRole returns the sorted names of the users and teams that have any role in an access file.
+func namesWithRole(file *catalogv1.Access) (names []string) {
+	for _, b := range file.GetBindings() {
 		names = append(names, b.GetUsers()...)
 		for _, team := range b.GetTeams() {
 			names = append(names, "the team "+team)

@@ -36,6 +36,7 @@ func (l *lossReport) comparePlans(before, after Settings) {
 // with its successor, which is the same wave in the new plan, and compares the two. It then reports the groups
 // that get a release earlier, and the waves that have lost all their groups.
 func (l *lossReport) comparePlan(before, after *plan.Plan) {
+	sameZone := before.Timezone == after.Timezone
 	successors := successorsOf(before, after)
 	for i, oldWave := range before.Waves {
 		if successors[i] == noWave {
@@ -43,44 +44,59 @@ func (l *lossReport) comparePlan(before, after *plan.Plan) {
 			continue
 		}
 		newWave := after.Waves[successors[i]]
-		for _, loss := range waveLosses(oldWave, newWave, before.Timezone == after.Timezone) {
+		for _, loss := range waveLosses(oldWave, newWave, sameZone) {
 			l.add("plan %s: wave %s no longer %s", before.Name, oldWave.Name, loss)
 		}
 
-		// By default, a wave skips offline groups. It still waits for at least one group if it awaits health, or
-		// if another wave follows. An explicit "onOffline: skip" removes that minimum, which is a loss.
-		isDependedOn := oldWave.AwaitHealthy || i+1 < len(before.Waves)
-		waitedForOneGroup := oldWave.SkipsOfflineByDefault() && isDependedOn
-		alwaysSkips := newWave.OnOffline == "skip" && !newWave.SkipsOfflineByDefault()
-		if waitedForOneGroup && alwaysSkips {
+		isLastWave := i == len(before.Waves)-1
+		if waitsForOneGroup(oldWave, isLastWave) && skipsOfflineExplicitly(newWave) {
 			l.add("plan %s: wave %s no longer waits if all its groups are offline or frozen", before.Name, oldWave.Name)
 		}
 	}
 
-	l.compareWaveGroups(before, after, successors)
+	l.reportOvertakenWaves(before, after, successors)
+	l.reportEmptiedWaves(before, after, successors)
 }
 
-// compareWaveGroups reports the groups that move to an earlier wave, and the waves that have lost all their
-// groups. successors is the result of successorsOf.
-func (l *lossReport) compareWaveGroups(before, after *plan.Plan, successors []int) {
-	// These are the indexes of the waves that select a group, in the old and in the new plan.
-	hadGroups := map[int]bool{}
-	hasGroups := map[int]bool{}
+// waitsForOneGroup reports whether a wave skips offline groups, but still waits for at least one group. That is the
+// default for a wave that awaits health, or that another wave follows.
+func waitsForOneGroup(w plan.Wave, isLastWave bool) bool {
+	return w.SkipsOfflineByDefault() && (w.AwaitHealthy || !isLastWave)
+}
+
+// skipsOfflineExplicitly reports whether the plan sets "onOffline: skip" for a wave. Unlike the default, that lets
+// the wave skip all of its groups.
+func skipsOfflineExplicitly(w plan.Wave) bool {
+	return w.OnOffline == "skip" && !w.SkipsOfflineByDefault()
+}
+
+// reportOvertakenWaves reports each group that gets a release earlier, with the first wave that it no longer waits
+// for. For example, a group that moves from the third wave to the second has overtaken the second wave.
+func (l *lossReport) reportOvertakenWaves(before, after *plan.Plan, successors []int) {
 	for _, g := range l.groups {
-		oldWaveIndex := waveOf(before, g.path, g.before)
-		newWaveIndex := waveOf(after, g.path, g.after)
-		hadGroups[oldWaveIndex] = true
-		hasGroups[newWaveIndex] = true
-		if oldWaveIndex == noWave || newWaveIndex == noWave {
+		oldIndex := waveOf(before, g.path, g.before)
+		newIndex := waveOf(after, g.path, g.after)
+		if oldIndex == noWave || newIndex == noWave {
 			continue
 		}
 
-		// Report the first wave that the group no longer waits for. For example, a group that moves from the
-		// third wave to the second has overtaken the second wave.
-		isOvertaken := func(successor int) bool { return successor >= newWaveIndex }
-		if overtaken := slices.IndexFunc(successors[:oldWaveIndex], isOvertaken); overtaken >= 0 {
-			l.addForGroup(g, "a release with plan %s no longer waits for the wave %s", before.Name, before.Waves[overtaken].Name)
+		// The group used to wait for all waves before oldIndex. Now it only waits for those before newIndex.
+		for i, awaited := range before.Waves[:oldIndex] {
+			if successors[i] != noWave && successors[i] >= newIndex {
+				l.addForGroup(g, "a release with plan %s no longer waits for the wave %s", before.Name, awaited.Name)
+				break
+			}
 		}
+	}
+}
+
+// reportEmptiedWaves reports the waves that still exist, but have lost all their groups.
+func (l *lossReport) reportEmptiedWaves(before, after *plan.Plan, successors []int) {
+	hadGroups := map[int]bool{} // by the index of a wave in the old plan
+	hasGroups := map[int]bool{} // by the index of a wave in the new plan
+	for _, g := range l.groups {
+		hadGroups[waveOf(before, g.path, g.before)] = true
+		hasGroups[waveOf(after, g.path, g.after)] = true
 	}
 
 	for i, successor := range successors {
@@ -91,23 +107,30 @@ func (l *lossReport) compareWaveGroups(before, after *plan.Plan, successors []in
 }
 
 // successorsOf returns, for each wave of oldPlan, the index of the same wave in newPlan, or noWave if the wave is
-// gone. Waves are matched by name. A wave without a match counts as renamed if both of these are true:
-//   - newPlan has at least as many waves as oldPlan.
-//   - The wave at the same index in newPlan has a name that oldPlan lacks.
+// gone. Waves are matched by name, unless they seem to be renamed.
 func successorsOf(oldPlan, newPlan *plan.Plan) []int {
-	index := func(p *plan.Plan, name string) int {
-		return slices.IndexFunc(p.Waves, func(w plan.Wave) bool { return w.Name == name })
-	}
-
 	successors := make([]int, len(oldPlan.Waves))
 	for i, w := range oldPlan.Waves {
-		successors[i] = index(newPlan, w.Name)
-		mayBeRenamed := successors[i] == noWave && len(newPlan.Waves) >= len(oldPlan.Waves)
-		if mayBeRenamed && index(oldPlan, newPlan.Waves[i].Name) == noWave {
+		successors[i] = waveNamed(newPlan, w.Name)
+		if successors[i] == noWave && seemsRenamed(oldPlan, newPlan, i) {
 			successors[i] = i
 		}
 	}
 	return successors
+}
+
+// seemsRenamed reports whether the wave at index i in newPlan is probably the old wave at that index, under a name
+// that oldPlan lacks.
+func seemsRenamed(oldPlan, newPlan *plan.Plan, i int) bool {
+	if len(newPlan.Waves) < len(oldPlan.Waves) {
+		return false // a wave was removed, so the indexes may have shifted
+	}
+	return waveNamed(oldPlan, newPlan.Waves[i].Name) == noWave
+}
+
+// waveNamed returns the index of the wave with the given name, or noWave.
+func waveNamed(p *plan.Plan, name string) int {
+	return slices.IndexFunc(p.Waves, func(w plan.Wave) bool { return w.Name == name })
 }
 
 // waveOf returns the index of the first wave that selects the group with the given path and values, or noWave if
@@ -127,14 +150,15 @@ func waveLosses(oldWave, newWave plan.Wave, sameZone bool) []string {
 	lost := gateLosses(oldWave.Before, newWave.Before, "before it starts")
 	lost = append(lost, gateLosses(oldWave.After, newWave.After, "at its end")...)
 
-	switch {
-	case oldWave.Window == nil:
-	case newWave.Window == nil:
-		lost = append(lost, "waits for a window; it can start at any time")
-	case !sameZone || len(missingFrom(newWave.Window.GetAllow(), oldWave.Window.GetAllow())) > 0:
-		// The window has another time zone or a new entry, so it may allow other times. A window that only loses
-		// entries is stricter, and is not reported.
-		lost = append(lost, "has the same window")
+	// A window lists the times at which the wave may start. One that only loses entries is stricter, and is not
+	// reported.
+	if oldWave.Window != nil {
+		addedTimes := missingFrom(newWave.Window.GetAllow(), oldWave.Window.GetAllow())
+		if newWave.Window == nil {
+			lost = append(lost, "waits for a window; it can start at any time")
+		} else if !sameZone || len(addedTimes) > 0 {
+			lost = append(lost, "has the same window")
+		}
 	}
 
 	if newWave.Soak < oldWave.Soak {
@@ -210,7 +234,7 @@ func isAsStrict(newCheck, oldCheck *catalogv1.Check) bool {
 	sameQuestion := newCheck.GetUrl() == oldCheck.GetUrl() && newCheck.GetQuery() == oldCheck.GetQuery()
 	sameConditions := newCheck.GetSuccessCondition() == oldCheck.GetSuccessCondition() &&
 		newCheck.GetFailureCondition() == oldCheck.GetFailureCondition()
-	needsAsManyAnswers := max(newCheck.GetCount(), 1) >= oldCheck.GetCount()
+	needsAsManyAnswers := max(newCheck.GetCount(), 1) >= oldCheck.GetCount() // an unset count means 1
 	toleratesNoMoreFailures := newCheck.GetFailureLimit() <= oldCheck.GetFailureLimit()
 	return sameQuestion && sameConditions && needsAsManyAnswers && toleratesNoMoreFailures
 }

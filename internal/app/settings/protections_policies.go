@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -52,12 +53,27 @@ func ruleOf(text string, p *catalogv1.Policy) policyRule {
 // some microseconds.
 const maxComparisons = 100_000
 
-// comparisonCounter compares patterns, and counts the pairs that it has compared in full, to limit the work.
-type comparisonCounter int
+// overlapFinder finds the rules that have repositories in common, with a limit on its work.
+type overlapFinder struct {
+	comparisons int // the number of pairs of patterns that needed a full comparison
+}
 
-// findsOverlap reports whether a repository can match both rules. Once the counter exceeds maxComparisons, it only
-// finds the obvious cases: equal patterns, and the pattern that matches everything.
-func (n *comparisonCounter) findsOverlap(a, b policyRule) bool {
+// isExhausted reports whether the finder has skipped a comparison, and so may have missed an overlap.
+func (f *overlapFinder) isExhausted() bool { return f.comparisons > maxComparisons }
+
+// overlappingPatterns returns the patterns of those rules in others that overlap with r.
+func (f *overlapFinder) overlappingPatterns(r policyRule, others []policyRule) (patterns []string) {
+	for _, other := range others {
+		if f.overlap(r, other) {
+			patterns = append(patterns, other.pattern)
+		}
+	}
+	return patterns
+}
+
+// overlap reports whether a repository can match both rules. Once the finder is exhausted, it only finds the
+// obvious cases: equal patterns, and the pattern that matches everything.
+func (f *overlapFinder) overlap(a, b policyRule) bool {
 	if a.pattern == b.pattern || a.pattern == pattern.Everything || b.pattern == pattern.Everything {
 		return true
 	}
@@ -68,8 +84,8 @@ func (n *comparisonCounter) findsOverlap(a, b policyRule) bool {
 
 	for _, x := range a.alternatives {
 		for _, y := range b.alternatives {
-			*n++
-			if *n > maxComparisons {
+			f.comparisons++
+			if f.isExhausted() {
 				return false
 			}
 			if pattern.Overlap(x, y) {
@@ -84,62 +100,69 @@ func (n *comparisonCounter) findsOverlap(a, b policyRule) bool {
 // shop/** was staged, and a new first policy without staging matches shop/web, it reports that shop/web no
 // longer waits for a promotion.
 //
-// It compares patterns, so it also covers repositories that nobody has pushed yet. For each old rule, it goes
-// through the new rules that overlap with it, since these take over its repositories. If it can't decide
-// whether any repository passes from an old rule to a weaker new one, it warns.
+// It compares patterns, so it also covers repositories that nobody has pushed yet. If it can't decide whether
+// any repository passes from an old rule to a weaker new one, it warns.
 func (l *lossReport) comparePolicies(before, after []*catalogv1.Policy) {
-	// This shortcut compares pointers, so it only applies if both lists share their policies.
+	// Merge reuses the stored policies that a request leaves alone, so equal pointers show that nothing changes.
 	if slices.Equal(before, after) {
 		return
 	}
 
 	oldRules := rulesOf(before)
-	// The last new rule has no policy, and takes the repositories that no policy matches.
-	newRules := append(rulesOf(after), ruleOf(pattern.Everything, nil /* policy */))
-	var counter comparisonCounter
+	defaultRule := ruleOf(pattern.Everything, nil /* policy */)
+	newRules := append(rulesOf(after), defaultRule)
+
+	var finder overlapFinder
 	for i, oldRule := range oldRules {
-		// excluded has the patterns whose repositories can't pass from oldRule to newRule. It starts with the
-		// earlier old rules, whose repositories never belonged to oldRule. The loop then adds each new rule,
-		// since that rule takes its repositories before the later new rules can.
-		var excluded []string
-		for _, earlier := range oldRules[:i] {
-			if counter.findsOverlap(oldRule, earlier) {
-				excluded = append(excluded, earlier.pattern)
-			}
-		}
-
-		for _, newRule := range newRules {
-			if !counter.findsOverlap(oldRule, newRule) {
-				continue
-			}
-
-			lost := policyLosses(oldRule.policy, newRule.policy)
-
-			// Report the losses, unless excluded leaves no repository that could pass between the two rules.
-			if len(lost) > 0 && !covers(excluded, oldRule.pattern) && !covers(excluded, newRule.pattern) {
-				for _, loss := range lost {
-					l.add("%s %s", counter.describeShared(oldRule, newRule, excluded), loss)
-				}
-			}
-
-			if newRule.pattern == oldRule.pattern {
-				break // newRule takes all remaining repositories of oldRule
-			}
-			excluded = append(excluded, newRule.pattern)
-		}
+		// A repository that matches an earlier rule never belonged to oldRule.
+		takenBefore := finder.overlappingPatterns(oldRule, oldRules[:i])
+		l.compareRule(&finder, oldRule, takenBefore, newRules)
 	}
 
-	if counter > maxComparisons {
+	if finder.isExhausted() {
 		l.add("the policies have too many patterns that begin alike to compare them all; more protections may be gone")
 	}
 }
 
-// describeShared names the repositories that match both rules, and none of the patterns in excluded.
-func (n *comparisonCounter) describeShared(oldRule, newRule policyRule, excluded []string) string {
+// compareRule reports what the repositories of oldRule lose under the new rules that take them over. taken has the
+// patterns of the repositories that match oldRule, but are already accounted for.
+func (l *lossReport) compareRule(finder *overlapFinder, oldRule policyRule, taken []string, newRules []policyRule) {
+	for _, newRule := range newRules {
+		if !finder.overlap(oldRule, newRule) {
+			continue
+		}
+
+		lost := policyLosses(oldRule.policy, newRule.policy)
+		if len(lost) > 0 && mayShareRepositories(oldRule, newRule, taken) {
+			for _, loss := range lost {
+				l.add("%s %s", finder.describeShared(oldRule, newRule, taken), loss)
+			}
+		}
+
+		if newRule.pattern == oldRule.pattern {
+			return // newRule takes all remaining repositories of oldRule
+		}
+		taken = append(taken, newRule.pattern) // the later new rules can't get these repositories
+	}
+}
+
+// mayShareRepositories reports whether two overlapping rules may have a repository in common that matches none of
+// the patterns in taken.
+func mayShareRepositories(a, b policyRule, taken []string) bool {
+	return !covers(taken, a.pattern) && !covers(taken, b.pattern)
+}
+
+// describeShared names the repositories that match both rules, and none of the patterns in taken.
+func (f *overlapFinder) describeShared(oldRule, newRule policyRule, taken []string) string {
 	text := describeIntersection(oldRule.pattern, newRule.pattern)
 
-	isIrrelevant := func(p string) bool { return !n.findsOverlap(newRule, ruleOf(p, nil /* policy */)) }
-	except := slices.DeleteFunc(slices.Clone(excluded), isIrrelevant)
+	// Mention only the exceptions that matter for newRule.
+	var except []string
+	for _, p := range taken {
+		if f.overlap(newRule, ruleOf(p, nil /* policy */)) {
+			except = append(except, p)
+		}
+	}
 	if len(except) == 0 {
 		return text
 	}
@@ -179,21 +202,24 @@ func policyLosses(oldPolicy, newPolicy *catalogv1.Policy) (lost []string) {
 		lost = append(lost, "no longer refuses an image that was rolled back")
 	}
 
-	// maxFreeze is how long a freeze may delay these repositories, and 0 means no limit. A freeze protects a
-	// group from releases, and maxFreeze protects a fix from freezes. So a change in either direction removes
-	// a protection.
 	oldMaxFreeze := oldPolicy.GetMaxFreeze().AsDuration()
 	newMaxFreeze := newPolicy.GetMaxFreeze().AsDuration()
-	losesLimit := newMaxFreeze == 0
-	raisesLimit := oldMaxFreeze > 0 && newMaxFreeze > oldMaxFreeze
-	switch {
-	case oldMaxFreeze == newMaxFreeze:
-	case losesLimit, raisesLimit:
-		lost = append(lost, fmt.Sprintf("no longer passes a freeze after %s; a freeze can delay a fix for longer", durationText(oldMaxFreeze)))
-	default:
-		lost = append(lost, fmt.Sprintf("no longer waits for a freeze that lasts more than %s", durationText(newMaxFreeze)))
+	if oldMaxFreeze != newMaxFreeze {
+		lost = append(lost, maxFreezeLoss(oldMaxFreeze, newMaxFreeze))
 	}
 	return lost
+}
+
+// maxFreezeLoss describes a change of maxFreeze, which is how long a freeze may delay the repositories of a
+// policy. 0 means no limit. A freeze protects a group from releases, and maxFreeze protects a fix from freezes. So
+// a change in either direction removes a protection.
+func maxFreezeLoss(before, after time.Duration) string {
+	losesLimit := after == 0
+	raisesLimit := before > 0 && after > before
+	if losesLimit || raisesLimit {
+		return fmt.Sprintf("no longer passes a freeze after %s; a freeze can delay a fix for longer", durationText(before))
+	}
+	return fmt.Sprintf("no longer waits for a freeze that lasts more than %s", durationText(after))
 }
 
 // covers reports whether patterns together match all repositories that the pattern other matches. It returns
@@ -203,8 +229,8 @@ func covers(patterns []string, other string) bool {
 		return true
 	}
 
-	// Hiders returns the owners of the patterns that cover other, or nil if it finds no such patterns. Who the
-	// owners are does not matter here.
+	// A pattern.List tags each pattern with an owner. Hiders returns the owners of the patterns that together
+	// cover other, or nil if there are none. Only that difference matters here, so all get the same owner.
 	const anyOwner = 0
 	var list pattern.List
 	for _, p := range patterns {

@@ -14,8 +14,6 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
 	"github.com/fanout-io/fanout/internal/domain/budget"
 	"github.com/fanout-io/fanout/internal/files/textfile"
 	"github.com/fanout-io/fanout/pkg/access"
@@ -64,47 +62,68 @@ func (r *Reader) Add(name string, data []byte) error {
 // Parse returns the name of the last document, or "" for the kind Access, which has no name. Unlike Add, it
 // does not look for an earlier document with the same name.
 func (r *Reader) Parse(kind, file string, text []byte) (name string, err error) {
-	var warnings []plan.Warning
 	switch kind {
 	case KindGroup:
-		g, err := plan.ParseGroup(file, text)
-		r.Groups = append(r.Groups, g)
-		r.warnOfSuspectLabels(file, "Group "+g.GetName(), g.GetValues().GetLabels())
-		return g.GetName(), err
+		return r.parseGroup(file, text)
 	case KindBudget:
-		var list []*catalogv1.Budget
-		list, warnings, err = plan.ParseBudgets(file, text, time.LoadLocation, budget.ParseRate)
-		r.Budgets = append(r.Budgets, list...)
-		name = lastName(list)
-		for _, b := range list {
-			r.warnOfSuspectLabels(file, "budget "+b.GetName(), b.GetMatchLabels())
-		}
+		return r.parseBudgets(file, text)
 	case KindPolicy:
-		var list []*catalogv1.Policy
-		list, warnings, err = plan.ParsePolicies(file, text)
-		r.Policies = append(r.Policies, list...)
-		name = lastName(list)
+		return r.parsePolicies(file, text)
 	case KindPlan:
-		p, err := plan.Parse(file, text, time.LoadLocation)
-		if err != nil {
-			return "", err
-		}
-		r.Plans = append(r.Plans, Plan{Name: p.Name, File: file, Text: text})
-		name = p.Name
-		for _, w := range p.Waves {
-			r.warnOfSuspectLabels(file, "plan "+p.Name+", wave "+w.Name, w.MatchLabels)
-		}
+		return r.parsePlan(file, text)
 	case KindAccess:
-		r.Access, err = plan.ParseAccess(file, text)
-		// access.Open reports whether the table is open to everybody, because it has no bindings.
-		if err == nil && access.Open(r.Access) {
-			warnings = []plan.Warning{{Text: "the file has no bindings. With it, everybody with a user certificate may operate, " +
-				"publish and approve, and only you may administer."}}
-		}
+		return "", r.parseAccess(file, text)
 	}
+	return "", nil
+}
 
+func (r *Reader) parseGroup(file string, text []byte) (name string, err error) {
+	g, err := plan.ParseGroup(file, text)
+	r.Groups = append(r.Groups, g)
+	r.warnOfSuspectLabels(file, "Group "+g.GetName(), g.GetValues().GetLabels())
+	return g.GetName(), err
+}
+
+func (r *Reader) parseBudgets(file string, text []byte) (name string, err error) {
+	budgets, warnings, err := plan.ParseBudgets(file, text, time.LoadLocation, budget.ParseRate)
+	r.Budgets = append(r.Budgets, budgets...)
+	for _, b := range budgets {
+		r.warnOfSuspectLabels(file, "budget "+b.GetName(), b.GetMatchLabels())
+	}
 	r.Warnings = append(r.Warnings, warnings...)
-	return name, err
+	return lastName(budgets), err
+}
+
+func (r *Reader) parsePolicies(file string, text []byte) (name string, err error) {
+	policies, warnings, err := plan.ParsePolicies(file, text)
+	r.Policies = append(r.Policies, policies...)
+	r.Warnings = append(r.Warnings, warnings...)
+	return lastName(policies), err
+}
+
+func (r *Reader) parsePlan(file string, text []byte) (name string, err error) {
+	p, err := plan.Parse(file, text, time.LoadLocation)
+	if err != nil {
+		return "", err
+	}
+	r.Plans = append(r.Plans, Plan{Name: p.Name, File: file, Text: text})
+	for _, w := range p.Waves {
+		r.warnOfSuspectLabels(file, "plan "+p.Name+", wave "+w.Name, w.MatchLabels)
+	}
+	return p.Name, nil
+}
+
+func (r *Reader) parseAccess(file string, text []byte) (err error) {
+	if r.Access, err = plan.ParseAccess(file, text); err != nil {
+		return err
+	}
+	if access.Open(r.Access) { // it gives nobody a role, and so is open to everybody
+		r.Warnings = append(r.Warnings, plan.Warning{
+			Text: "the file has no bindings. With it, everybody with a user certificate may operate, " +
+				"publish and approve, and only you may administer.",
+		})
+	}
+	return nil
 }
 
 // warnOfSuspectLabels adds a warning for each label with a suspect character, such as a comma from a Chinese
@@ -157,13 +176,18 @@ func (r *Reader) addDocument(file string, doc document) error {
 	if err != nil {
 		return err
 	}
-	// Parse has just appended this plan. Headquarters stores the text of a plan, so trim the document marker
-	// and the empty lines from it.
 	if doc.kind == KindPlan {
-		r.Plans[len(r.Plans)-1].Text = doc.body()
+		// Headquarters stores the text of a plan, so trim the document marker and the empty lines from it.
+		added := &r.Plans[len(r.Plans)-1]
+		added.Text = doc.body()
 	}
+	return r.recordDefinition(doc.kind, name, where)
+}
 
-	key := strings.TrimSpace(doc.kind + " " + name)
+// recordDefinition records where a document is defined. It returns an error if an earlier document has the same
+// kind and name.
+func (r *Reader) recordDefinition(kind, name, where string) error {
+	key := strings.TrimSpace(kind + " " + name)
 	if first, isDefined := r.definedAt[key]; isDefined {
 		if name == "" { // only the kind Access has no name
 			return fmt.Errorf("%s: %s is also defined at %s; keep all roles in one document", where, key, first)
@@ -189,12 +213,13 @@ func (r *Reader) parseDocument(file string, doc document) (name string, err erro
 		return "", cmp.Or(errWithFileLines, err)
 	}
 
-	// Make the lines of the new warnings relative to the file. A warning without a line points to the start of
-	// the document.
+	// Make the lines of the new warnings relative to the file.
 	for i := firstNewWarning; i < len(r.Warnings); i++ {
-		if w := &r.Warnings[i]; w.Line > 0 {
+		w := &r.Warnings[i]
+		switch {
+		case w.Line > 0:
 			w.Line += doc.linesBefore
-		} else if w.File != "" {
+		case w.File != "": // the warning names a file but no line, so point to the start of the document
 			w.Line = doc.line
 		}
 	}
@@ -238,20 +263,18 @@ func splitDocuments(name string, data []byte) (docs []document, err error) {
 	}
 	text = bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n"))
 
-	// Each document ends where the next marker begins, and the last one at the end of the text.
-	ends := append(documentMarker.FindAllIndex(text, -1), []int{len(text)})
-	start, linesBefore := 0, 0
-	for _, next := range ends {
-		doc := document{text: text[start:next[0]], linesBefore: linesBefore}
-		start = next[0]
-		linesBefore += bytes.Count(doc.text, []byte("\n"))
+	linesBefore := 0
+	for _, part := range splitBeforeMarkers(text) {
+		doc := document{text: part, linesBefore: linesBefore}
+		linesBefore += bytes.Count(part, []byte("\n"))
 
 		var root yaml.Node
 		if err := yaml.Unmarshal(doc.text, &root); err != nil {
 			line, what := explainYAMLError(doc.text, err)
 			return nil, fmt.Errorf("%s:%d: is not valid YAML: %s", name, doc.linesBefore+max(line, 1), what)
 		}
-		if len(root.Content) == 0 || root.Content[0].ShortTag() == "!!null" {
+		isEmpty := len(root.Content) == 0 || root.Content[0].ShortTag() == "!!null"
+		if isEmpty {
 			continue
 		}
 
@@ -261,6 +284,17 @@ func splitDocuments(name string, data []byte) (docs []document, err error) {
 		docs = append(docs, doc)
 	}
 	return docs, nil
+}
+
+// splitBeforeMarkers cuts text before each documentMarker. Together, the parts are the whole text.
+func splitBeforeMarkers(text []byte) (parts [][]byte) {
+	start := 0
+	for _, marker := range documentMarker.FindAllIndex(text, -1) {
+		end := marker[0]
+		parts = append(parts, text[start:end])
+		start = end
+	}
+	return append(parts, text[start:])
 }
 
 // explainYAMLError returns the line and the reason why the parser has refused text with err. It prefers a more

@@ -90,7 +90,8 @@ func groupSpec(g *catalogv1.GroupConfig) any {
 		pull["login"] = append([]string{}, login.GetPatterns()...) // an empty list is written, too
 	}
 
-	// keys has the entries of groupconfig.Keys that the document sets. They are written directly under "spec".
+	// groupconfig.Keys lists further keys of the agent's configuration that a Group document can set. Those that
+	// this document sets are written directly under "spec".
 	keys := map[string]any{}
 	for _, key := range groupconfig.Keys {
 		if value := key.ValueIn(g); value != nil {
@@ -140,35 +141,49 @@ func budgetSpec(b *catalogv1.Budget) any {
 // minutesPerDay is the end of a period that lasts until midnight.
 const minutesPerDay = 24 * 60
 
-// scheduleSpec returns the periods of a budget's schedule as they are written in a file. It omits the days of a period
-// that applies to the whole week, and the times of a period that lasts the whole day.
+// periodSpec is one period of a budget's schedule, as it is written in a file.
+type periodSpec struct {
+	Days any    `yaml:"days,omitempty"` // one string or a list; it is omitted for the whole week
+	From string `yaml:"from,omitempty"` // From and To are omitted for the whole day
+	To   string `yaml:"to,omitempty"`
+	Rate string `yaml:"rate"`
+}
+
+// scheduleSpec returns the periods of a budget's schedule as they are written in a file.
 func scheduleSpec(periods []*catalogv1.RatePeriod) (list flowList) {
 	for _, p := range periods {
-		var period struct {
-			Days any    `yaml:"days,omitempty"`
-			From string `yaml:"from,omitempty"`
-			To   string `yaml:"to,omitempty"`
-			Rate string `yaml:"rate"`
-		}
-
-		if days := budget.FormatDays(p.GetDays()); len(days) > 1 {
-			period.Days = days
-		} else if len(days) == 1 && days[0] != "Mon-Sun" {
-			period.Days = days[0]
-		}
-		if p.GetFrom() > 0 || p.GetTo() != minutesPerDay {
+		period := periodSpec{Days: daysSpec(p), Rate: exactRateText(p)}
+		isWholeDay := p.GetFrom() == 0 && p.GetTo() == minutesPerDay
+		if !isWholeDay {
 			period.From = budget.FormatMinute(p.GetFrom())
 			period.To = budget.FormatMinute(p.GetTo())
-		}
-
-		period.Rate = budget.FormatRate(p.GetRate())
-		rate, err := budget.ParseRate(period.Rate)
-		if err != nil || rate != p.GetRate() { // FormatRate has rounded the rate, so write it exactly
-			period.Rate = fmt.Sprint(p.GetRate(), "bps")
 		}
 		list = append(list, period)
 	}
 	return list
+}
+
+// daysSpec returns the days of a period: nil for the whole week, a string for one day or one range of days, and
+// otherwise a list of such strings.
+func daysSpec(p *catalogv1.RatePeriod) any {
+	days := budget.FormatDays(p.GetDays())
+	switch {
+	case len(days) > 1:
+		return days
+	case len(days) == 1 && days[0] != "Mon-Sun":
+		return days[0]
+	}
+	return nil
+}
+
+// exactRateText returns the rate of a period as a text from which the same rate is read again.
+func exactRateText(p *catalogv1.RatePeriod) string {
+	text := budget.FormatRate(p.GetRate())
+	parsed, err := budget.ParseRate(text)
+	if err != nil || parsed != p.GetRate() { // FormatRate has rounded the rate
+		return fmt.Sprint(p.GetRate(), "bps")
+	}
+	return text
 }
 
 // policySpec returns the value to encode as the spec of a Policy document.

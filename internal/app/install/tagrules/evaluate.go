@@ -87,7 +87,7 @@ func Evaluate(cfg *config.Config, projects []Project) (findings []Finding) {
 		latent       bool
 	}
 
-	index := map[key]int{}
+	index := map[key]int{} // the position of each distinct finding in findings
 	for _, p := range projects {
 		for _, f := range evaluateProject(cfg, p) {
 			k := key{f.Problem, f.Fix, f.Latent}
@@ -111,56 +111,73 @@ func evaluateProject(cfg *config.Config, p Project) (findings []Finding) {
 	}
 
 	for _, repo := range repositories {
-		checker := repoChecker{
-			cfg:        cfg,
-			Repository: repo,
-			retention:  rulesFor(p.Retention, repo.Name),
-			immutable:  rulesFor(p.Immutable, repo.Name),
-		}
-		if repo.Describe != nil {
-			hasRules := len(checker.retention)+len(checker.immutable) > 0
-			if !hasRules {
-				continue
-			}
-			if ok := repo.Describe(&checker.Repository); !ok {
-				continue
-			}
-		}
-
-		// Of several findings with the same fix, keep the first one that is not latent.
-		for _, f := range checker.runChecks() {
-			i := slices.IndexFunc(findings, func(other Finding) bool { return other.Fix == f.Fix })
-			switch {
-			case f.Problem == "": // the check has found nothing
-			case i < 0: // the first finding with this fix
-				findings = append(findings, f)
-			case findings[i].Latent:
-				findings[i] = f
-			}
+		for _, f := range evaluateRepository(cfg, p, repo) {
+			findings = addFinding(findings, f)
 		}
 	}
 	return findings
 }
 
+// evaluateRepository returns the findings about the rules of p that apply to one of its repositories.
+func evaluateRepository(cfg *config.Config, p Project, repo Repository) []Finding {
+	retention := rulesFor(p.Retention, repo.Name)
+	immutable := rulesFor(p.Immutable, repo.Name)
+
+	// Describe collects the content of the repository, which is only needed if a rule applies.
+	if repo.Describe != nil {
+		if len(retention) == 0 && len(immutable) == 0 {
+			return nil
+		}
+		if ok := repo.Describe(&repo); !ok {
+			return nil
+		}
+	}
+
+	checker := repoChecker{cfg: cfg, Repository: repo, retention: retention, immutable: immutable}
+	foundNothing := func(f Finding) bool { return f.Problem == "" }
+	return slices.DeleteFunc(checker.runChecks(), foundNothing)
+}
+
+// addFinding adds f to findings, which has at most one finding for each fix. An earlier finding with the same fix
+// stays, unless it is only latent. Then f replaces it.
+func addFinding(findings []Finding, f Finding) []Finding {
+	i := slices.IndexFunc(findings, func(other Finding) bool { return other.Fix == f.Fix })
+	if i < 0 {
+		return append(findings, f)
+	}
+	if findings[i].Latent {
+		findings[i] = f
+	}
+	return findings
+}
+
 // exampleRepositories invents one repository for each rule of a project whose real repositories are unknown.
-// The authors of a retention rule presumably push tags that match the rule. So the newest image gets such a
-// tag for each retention rule, except for rules that retain always or that are meant for fanout's tags.
+// Each has a name that the rule selects, one image, and a tag that moves.
 func exampleRepositories(p Project) (out []Repository) {
 	for _, tagRule := range slices.Concat(p.Retention, p.Immutable) {
 		name := selectorOf(tagRule.Scope["repository"]).example()
-		newest := []string{"1.0"}
-		for _, r := range rulesFor(p.Retention, name) {
-			tag := r.tags.example()
-			if !strings.HasPrefix(tag, "fanout-") && r.template != templateAlways {
-				newest = append(newest, tag)
-			}
-		}
 		out = append(out, Repository{
 			Name:     name,
-			Images:   [][]string{newest},
+			Images:   [][]string{exampleTags(rulesFor(p.Retention, name))},
 			Moving:   []string{"latest"},
 			Untagged: true,
 		})
 	}
 	return out
+}
+
+// exampleTags invents the tags of an image in a repository with the given retention rules. The authors of a rule
+// presumably push tags that match it, so the image has a version, and such a tag for each rule. Rules that retain
+// always, or that are meant for fanout's tags, add no tag.
+func exampleTags(retention []rule) []string {
+	tags := []string{"1.0"}
+	for _, r := range retention {
+		tag := r.tags.example()
+		isFanoutsTag := strings.HasPrefix(tag, "fanout-")
+		if r.template == templateAlways || isFanoutsTag {
+			continue
+		}
+		tags = append(tags, tag)
+	}
+	return tags
 }

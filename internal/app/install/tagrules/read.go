@@ -34,8 +34,9 @@ func (u Usage) Add(r Repository) {
 	u[project] = append(u[project], r)
 }
 
-// OwnRepositories returns the names that fanout's own repositories have in a site's registry. The first name
-// is the repository for held content.
+// OwnRepositories returns the names that fanout's own repositories have in a site's registry, where the key
+// registry.names may rename them. The first is the repository in which the agent holds images, to protect them
+// from garbage collection.
 func OwnRepositories(cfg *config.Config) []string {
 	var rules []rename.Rule
 	for _, r := range cfg.Registry.Names.List() {
@@ -67,16 +68,18 @@ func Examine(ctx context.Context, h Harbor, cfg *config.Config, all []harbor.Pro
 	for i, p := range all {
 		repositories, isUsed := used[p.Name]
 		isProxyCache := p.Upstream != 0
-		if isUsed && !isProxyCache {
-			g.Go(func() error {
-				retention, immutable, err := h.TagRules(ctx, p)
-				if err != nil {
-					return fmt.Errorf("project %s: %w", p.Name, err)
-				}
-				projects[i] = Project{Name: p.Name, Retention: retention, Immutable: immutable, Repositories: repositories}
-				return nil
-			})
+		if !isUsed || isProxyCache {
+			continue
 		}
+
+		g.Go(func() error {
+			retention, immutable, err := h.TagRules(ctx, p)
+			if err != nil {
+				return fmt.Errorf("project %s: %w", p.Name, err)
+			}
+			projects[i] = Project{Name: p.Name, Retention: retention, Immutable: immutable, Repositories: repositories}
+			return nil
+		})
 	}
 	err := g.Wait()
 

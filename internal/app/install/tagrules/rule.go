@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/bmatcuk/doublestar"
-	linear "github.com/bmatcuk/doublestar/v4"
+	doublestarv4 "github.com/bmatcuk/doublestar/v4"
 
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/harbor"
@@ -25,8 +25,7 @@ const (
 	unlimited = math.MaxInt
 	// maxPatternLength is the length to which a pattern is shortened in a message.
 	maxPatternLength = 80
-	// maxStars is the maximum number of stars in a pattern that is matched with Harbor's algorithm. That
-	// algorithm takes exponential time, so a pattern with more stars is matched with version 4 of doublestar.
+	// maxStars is the maximum number of stars in a pattern that is matched with Harbor's algorithm.
 	maxStars = 12
 	// untaggedBox names the checkbox for untagged artifacts that each rule has on Harbor's web page.
 	untaggedBox = `the box "untagged artifacts"`
@@ -86,8 +85,7 @@ func selectorOf(list []harbor.Selector) selector {
 }
 
 // selectsUntagged reports whether a rule with the given tag selectors selects untagged artifacts. That depends
-// on its checkbox "untagged artifacts". In a "matching" rule a tick includes them, and in an "excluding" rule
-// a tick leaves them out. A rule from a version of Harbor without that checkbox selects them.
+// on its checkbox "untagged artifacts". A rule from a version of Harbor without that checkbox selects them.
 func selectsUntagged(tags []harbor.Selector) bool {
 	if len(tags) == 0 {
 		return true
@@ -97,22 +95,40 @@ func selectsUntagged(tags []harbor.Selector) bool {
 	if err := json.Unmarshal([]byte(tags[0].Extras), &extras); err != nil {
 		return true
 	}
-	return extras.Untagged != selectorOf(tags).excludes
-}
 
-// selects reports whether the selector selects a name. It uses the same version of the library doublestar as
-// Harbor. In that version, a/** does not match a, and [!0] matches both ! and 0.
-func (s selector) selects(name string) bool {
-	match := doublestar.Match
-	if strings.Count(s.pattern, "*") > maxStars {
-		match = linear.Match
+	isTicked := extras.Untagged
+	if selectorOf(tags).excludes {
+		return !isTicked // in an "excluding" rule, a tick leaves them out
 	}
-	matches, _ := match(s.pattern, name) // a malformed pattern matches nothing
-	return matches != s.excludes
+	return isTicked
 }
 
-// wildcard matches a wildcard in a pattern. Its groups capture the first choice of a list such as {a,b}, and
-// the first character of a class such as [ab].
+// selects reports whether the selector selects a name.
+func (s selector) selects(name string) bool {
+	if s.excludes {
+		return !matchLikeHarbor(s.pattern, name)
+	}
+	return matchLikeHarbor(s.pattern, name)
+}
+
+// matchLikeHarbor reports whether a name matches a pattern. A malformed pattern matches nothing.
+//
+// It uses the same old version of the library doublestar as Harbor. In that version, a/** does not match a, and
+// [!0] matches both ! and 0. But that version takes exponential time, so a pattern with more than maxStars stars
+// is matched with version 4.
+func matchLikeHarbor(pattern, name string) bool {
+	match := doublestar.Match
+	if strings.Count(pattern, "*") > maxStars {
+		match = doublestarv4.Match
+	}
+	matches, _ := match(pattern, name)
+	return matches
+}
+
+// wildcard matches a wildcard in a pattern, which has one of these forms:
+//   - a list such as {a,b}, whose first choice is captured as group 1;
+//   - a class such as [ab], whose first character is captured as group 2;
+//   - one or more stars, or a question mark.
 var wildcard = regexp.MustCompile(`\{([^{},]*)[^{}]*\}|\[(\w)[^]]*\]|\*+|\?`)
 
 // example returns a name that the selector is likely to select, such as "web-1" for "{web,api}-*".
@@ -120,11 +136,21 @@ func (s selector) example() string {
 	if s.excludes {
 		return "other"
 	}
-	return wildcard.ReplaceAllStringFunc(s.pattern, func(w string) string {
-		groups := wildcard.FindStringSubmatch(w)
-		firstChoice := selector{pattern: groups[1] + groups[2]} // a choice may contain wildcards itself
-		return cmp.Or(firstChoice.example(), "1")
-	})
+	return wildcard.ReplaceAllStringFunc(s.pattern, exampleOfWildcard)
+}
+
+// exampleOfWildcard returns a text to put in place of one wildcard.
+func exampleOfWildcard(w string) string {
+	groups := wildcard.FindStringSubmatch(w)
+	firstChoice, firstCharacter := groups[1], groups[2]
+
+	switch {
+	case firstChoice != "":
+		return wildcard.ReplaceAllStringFunc(firstChoice, exampleOfWildcard) // a choice may contain wildcards itself
+	case firstCharacter != "":
+		return firstCharacter
+	}
+	return "1"
 }
 
 func (s selector) String() string {
@@ -139,7 +165,7 @@ func (s selector) String() string {
 func (r rule) selects(tags ...string) bool { return slices.ContainsFunc(tags, r.tags.selects) }
 
 // retainsByCount reports whether a rule retains a fixed number of images, so that one image can displace
-// another.
+// another. The names of all such templates begin with "latest".
 func (r rule) retainsByCount() bool { return strings.HasPrefix(r.template, "latest") }
 
 // String returns the rule as Harbor's web page displays it.

@@ -50,8 +50,8 @@ func ReadSecret(ctx context.Context, in *os.File, out io.Writer) (string, error)
 		fmt.Fprintln(out)
 		return string(b), err
 	})
-	// The interrupted read is still blocked, and will not switch the terminal's echo on again.
 	if ctx.Err() != nil {
+		// ReadPassword has switched off the terminal's echo. It may still be blocked, so restore the echo here.
 		return "", errors.Join(context.Cause(ctx), term.Restore(fd, savedState))
 	}
 	if errors.Is(err, io.EOF) {
