@@ -79,6 +79,9 @@ type Doubt struct {
 	Began time.Time
 }
 
+// isRefuted reports whether other agents have refuted the machine's clock.
+func (d *Doubt) isRefuted() bool { return d.RefutedBy != "" }
+
 // Open returns a Clock that stores its time in the file at path. machineTime reads the machine's clock. If the
 // file is missing or damaged, the machine's clock is believed until Assume is called.
 func Open(path string, machineTime func() time.Time) *Clock {
@@ -144,16 +147,19 @@ func (c *Clock) advance() time.Time {
 	c.advancedAt = now
 
 	offset := machine.Sub(c.expected)
-	switch {
-	case offset.Abs() <= Tolerance:
+	if offset.Abs() <= Tolerance {
+		// The machine's clock is believed.
 		c.expected = machine.Round(0)
 		c.doubt = nil
 		c.isBorrowed = false
 		if c.expected.After(c.lastBelieved) {
 			c.lastBelieved = c.expected
 		}
-	case c.doubt == nil || (offset-c.doubt.Offset).Abs() > Tolerance:
-		// The machine's clock has left the expected time, or has jumped again during a doubt.
+		return machine
+	}
+
+	// A new doubt begins when the machine's clock leaves the expected time, and each time that it jumps again.
+	if c.doubt == nil || !offsetsAgree(offset, c.doubt.Offset) {
 		c.doubt = &Doubt{Offset: offset, Began: now}
 	}
 	return machine
@@ -213,14 +219,14 @@ type Reading struct {
 	// the expected time. Otherwise, two machines with dead batteries would confirm each other's early date.
 	Doubted bool
 	// Below is true if the agent is in a group below this one. Such a reading is trusted less, so that a group
-	// can't move its parent's time into the future at each boot of the parent. See Clock.refute for the rule.
+	// can't move its parent's time into the future at each boot of the parent. See Clock.mayFollow for the rule.
 	Below bool
 }
 
 // Compare lets the readings of other agents vote on a machine's clock that is in doubt:
 //   - If most votes confirm the clock, the doubt ends.
 //   - If most votes refute it, the doubt records that. Now may also move forward to the most reliable refuting
-//     reading (see refute). It never moves back, since that would make expired credentials valid again.
+//     reading (see mayFollow). It never moves back, since that would make expired credentials valid again.
 //   - After a tie, nothing changes.
 //
 // Compare does nothing without a doubt, or if c is nil.
@@ -237,25 +243,12 @@ func (c *Clock) Compare(readings ...Reading) {
 		return
 	}
 
-	// votes is the number of readings for the machine's clock minus the number against it.
-	votes := 0
-	var opponent Reading // the most reliable reading that contradicts the machine's clock
-	for _, reading := range readings {
-		agrees := timesAgree(reading.Time, machine)
-		switch {
-		case agrees && c.mayConfirm(reading):
-			votes++
-		case !agrees && !reading.Doubted:
-			votes--
-			if opponent.Site == "" || isMoreReliable(reading, opponent) {
-				opponent = reading
-			}
-		}
-	}
-
-	if votes > 0 {
+	confirming, refuting := c.splitVotes(machine, readings)
+	switch {
+	case len(confirming) > len(refuting):
 		c.acceptLocked(machine)
-	} else if votes < 0 {
+	case len(refuting) > len(confirming):
+		opponent := mostReliable(refuting)
 		// Blame this machine if there is more evidence than one reading: an earlier verdict, a jump of its
 		// clock, or a second location that agrees with the opponent.
 		blamed := c.doubt.Blamed || c.hasJumped(opponent) || isConfirmedElsewhere(opponent, readings)
@@ -263,14 +256,41 @@ func (c *Clock) Compare(readings ...Reading) {
 	}
 }
 
-// mayConfirm reports whether a reading that agrees with the machine's clock counts as a vote for that clock.
-// A doubted reading counts only if the clock is ahead, and no site has refuted it. The caller must hold c.mu,
-// and the clock must be in doubt.
+// splitVotes returns the readings that vote for the machine's clock, and those that vote against it. A doubted
+// reading may do neither. The caller must hold c.mu, and the clock must be in doubt.
+func (c *Clock) splitVotes(machine time.Time, readings []Reading) (confirming, refuting []Reading) {
+	for _, reading := range readings {
+		agrees := timesAgree(reading.Time, machine)
+		switch {
+		case agrees && c.mayConfirm(reading):
+			confirming = append(confirming, reading)
+		case !agrees && !reading.Doubted:
+			refuting = append(refuting, reading)
+		}
+	}
+	return confirming, refuting
+}
+
+// mayConfirm reports whether a reading that agrees with the machine's clock counts as a vote for that clock. The
+// caller must hold c.mu, and the clock must be in doubt.
 func (c *Clock) mayConfirm(reading Reading) bool {
 	if !reading.Doubted {
 		return true
 	}
-	return c.doubt.Offset > 0 && c.doubt.RefutedBy == ""
+	// After a long shutdown of all machines, each doubts a clock that is ahead, so they must confirm each other.
+	isAhead := c.doubt.Offset > 0
+	return isAhead && !c.doubt.isRefuted()
+}
+
+// mostReliable returns the most reliable of the readings.
+func mostReliable(readings []Reading) (best Reading) {
+	for _, reading := range readings {
+		hasNoneYet := best.Site == ""
+		if hasNoneYet || isMoreReliable(reading, best) {
+			best = reading
+		}
+	}
+	return best
 }
 
 // isMoreReliable reports whether reading should replace best, the most reliable reading so far. The first
@@ -283,16 +303,10 @@ func isMoreReliable(reading, best Reading) bool {
 	return !reading.Below || reading.Time.Before(best.Time)
 }
 
-// refute records that opponent contradicts the machine's clock. If the opponent's time is later than the
-// expected time, the expected time moves forward to it. A group below must not push its parent's time into the
-// future at each boot. So the time follows an opponent from below only in one of these cases:
-//   - The machine's clock is behind the expected time, as after a dead battery.
-//   - The opponent's time is earlier than the machine's clock.
-//
-// The caller must hold c.mu, and the clock must be in doubt.
+// refute records that opponent contradicts the machine's clock, and may move the expected time forward to the
+// opponent's time. The caller must hold c.mu, and the clock must be in doubt.
 func (c *Clock) refute(machine time.Time, opponent Reading, blamed bool) {
-	mayFollow := !opponent.Below || c.doubt.Offset < 0 || opponent.Time.Before(machine)
-	if mayFollow && opponent.Time.After(c.expected) {
+	if opponent.Time.After(c.expected) && c.mayFollow(machine, opponent) {
 		c.expected = opponent.Time
 		c.isBorrowed = true
 	}
@@ -307,11 +321,25 @@ func (c *Clock) refute(machine time.Time, opponent Reading, blamed bool) {
 		Began:      previous.Began,
 	}
 
-	// Keep the previous Doubt unless the verdict or the offset has really changed.
-	sameVerdict := previous.RefutedBy != "" && next.Corrected == previous.Corrected && next.Blamed == previous.Blamed
-	if !sameVerdict || (next.Offset-previous.Offset).Abs() > Tolerance {
-		c.doubt = next
+	// The offset varies a little with each comparison, and so may the refuting site. That is no new Doubt.
+	sameVerdict := previous.isRefuted() && next.Corrected == previous.Corrected && next.Blamed == previous.Blamed
+	if sameVerdict && offsetsAgree(next.Offset, previous.Offset) {
+		return
 	}
+	c.doubt = next
+}
+
+// mayFollow reports whether the expected time may move forward to the time of opponent. A group below must not
+// push its parent's time into the future at each boot of the parent, so it is followed only in two cases. The
+// caller must hold c.mu, and the clock must be in doubt.
+func (c *Clock) mayFollow(machine time.Time, opponent Reading) bool {
+	if !opponent.Below {
+		return true
+	}
+	if c.doubt.Offset < 0 {
+		return true // the machine's clock is behind the expected time, as after a dead battery
+	}
+	return opponent.Time.Before(machine) // the time stays earlier than the machine's own clock
 }
 
 // hasJumped reports whether the machine's clock has jumped away from a time that it shared with opponent. All
@@ -335,6 +363,9 @@ func isConfirmedElsewhere(reading Reading, readings []Reading) bool {
 		return elsewhere && !r.Doubted && timesAgree(r.Time, reading.Time)
 	})
 }
+
+// offsetsAgree reports whether two offsets differ by at most Tolerance.
+func offsetsAgree(a, b time.Duration) bool { return (a - b).Abs() <= Tolerance }
 
 // timesAgree reports whether two times differ by at most Tolerance.
 func timesAgree(a, b time.Time) bool { return a.Sub(b).Abs() <= Tolerance }

@@ -18,8 +18,11 @@ import (
 // second.
 const MaxCost = 14
 
-// hashLength is the length of every bcrypt hash.
-const hashLength = 60
+// Every bcrypt hash has this prefix and this length.
+const (
+	bcryptPrefix = "$2"
+	hashLength   = 60
+)
 
 // FileName is the name of the htpasswd file in a directory that "fanoutctl init" or "fanoutctl join" has
 // written.
@@ -33,7 +36,7 @@ type Users struct {
 	// response time does not reveal which users exist.
 	decoy []byte
 
-	verifier
+	verifier // the cache and the limits that Verify uses
 }
 
 // New returns a set of users that does not come from a file. hashes maps each user to the hashes of one or
@@ -81,16 +84,19 @@ func Parse(name string, data []byte) (*Users, error) {
 			continue
 		}
 
+		lineNumber := i + 1
 		user, hash, err := parseLine(name, line)
-		if first := lineOfUser[user]; err == nil && first > 0 {
-			err = fmt.Errorf("%s is also in line %d; remove one of the two", user, first)
-		}
 		if err != nil {
-			errs = append(errs, fmt.Errorf("%s:%d: %w", name, i+1, err))
+			errs = append(errs, fmt.Errorf("%s:%d: %w", name, lineNumber, err))
+			continue
+		}
+		if first, isDuplicate := lineOfUser[user]; isDuplicate {
+			err := fmt.Errorf("%s is also in line %d; remove one of the two", user, first)
+			errs = append(errs, fmt.Errorf("%s:%d: %w", name, lineNumber, err))
 			continue
 		}
 
-		lineOfUser[user] = i + 1
+		lineOfUser[user] = lineNumber
 		users.hashes[user] = [][]byte{hash}
 		users.decoy = hash
 	}
@@ -107,8 +113,8 @@ func parseLine(file, line string) (user string, hash []byte, err error) {
 	}
 
 	fix := fmt.Sprintf("write it again with: htpasswd -B %s %s", file, user)
-	if kind := weakHashKind(text); kind != "" {
-		return "", nil, fmt.Errorf("the password of %s is %s, which is not safe enough; %s", user, kind, fix)
+	if !strings.HasPrefix(text, bcryptPrefix) {
+		return "", nil, fmt.Errorf("the password of %s is %s, which is not safe enough; %s", user, weakHashKind(text), fix)
 	}
 
 	cost, err := bcrypt.Cost([]byte(text))
@@ -122,11 +128,9 @@ func parseLine(file, line string) (user string, hash []byte, err error) {
 	return user, []byte(text), nil
 }
 
-// weakHashKind describes a password field that is not a bcrypt hash, for an error message. It returns "" if
-// the field has the prefix of bcrypt.
+// weakHashKind describes a password field that is not a bcrypt hash, for an error message.
 func weakHashKind(text string) string {
 	kinds := []struct{ prefix, kind string }{
-		{"$2", ""}, // bcrypt
 		{"$apr1$", "an MD5 hash"},
 		{"$1$", "an MD5 hash"},
 		{"{SHA}", "a SHA-1 hash"},

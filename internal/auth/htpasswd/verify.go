@@ -26,7 +26,8 @@ const (
 var ErrBusy = errors.New("too many logins at once; try again later")
 
 // verifier caches the results of password checks, since bcrypt is slow on purpose and clients send the
-// password with each request. It stores only fingerprints, never the passwords.
+// password with each request. It stores only fingerprints, never the passwords. Users embeds a verifier, and adds
+// the hashes of each user's passwords.
 type verifier struct {
 	// key is the random HMAC key of the fingerprints.
 	key []byte
@@ -85,22 +86,30 @@ func (u *Users) Verify(ctx context.Context, user, password string) (hash []byte,
 		return hash, nil // another request has verified it in the meantime
 	}
 
+	hash, matches := u.findMatchingHash(user, password)
+	if !matches {
+		u.refused.Add(attempt, struct{}{})
+		return nil, nil // a refusal is not an error
+	}
+	u.cacheAccepted(user, hash, attempt)
+	return hash, nil
+}
+
+// findMatchingHash runs bcrypt to find the hash of a user that a password matches.
+func (u *Users) findMatchingHash(user, password string) (hash []byte, matches bool) {
 	// Spend as much time on an unknown user as on a wrong password, so that the response time does not reveal
 	// which users exist.
 	if !u.Has(user) {
 		_ = u.compare(u.decoy, []byte(password)) // decoy is another user's hash, so the result must not count
-	}
-	for _, hash := range u.hashes[user] {
-		if u.compare(hash, []byte(password)) == nil {
-			u.mu.Lock()
-			defer u.mu.Unlock()
-			u.accepted[user+":"+string(hash)] = attempt
-			return hash, nil
-		}
+		return nil, false
 	}
 
-	u.refused.Add(attempt, struct{}{})
-	return nil, nil // a refusal is not an error
+	for _, hash := range u.hashes[user] {
+		if u.compare(hash, []byte(password)) == nil {
+			return hash, true
+		}
+	}
+	return nil, false
 }
 
 // Hashes returns the hashes of a user's passwords.
@@ -115,6 +124,13 @@ func (u *Users) fingerprintOf(user, password string) (result fingerprint) {
 	mac.Write([]byte(user + "\x00" + password))
 	mac.Sum(result[:0])
 	return result
+}
+
+// cacheAccepted records that the password of an attempt matches one of the user's hashes.
+func (u *Users) cacheAccepted(user string, hash []byte, attempt fingerprint) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.accepted[user+":"+string(hash)] = attempt
 }
 
 // cachedResult returns the earlier result of Verify for an attempt. known is false if the cache has no result.

@@ -107,10 +107,13 @@ func (p *Provider) Finish(ctx context.Context, attempt *Attempt, query url.Value
 	}
 
 	tokens, person, err := p.verifyTokens(ctx, t, noRefreshToken)
-	if err == nil && person.nonce != attempt.nonce {
-		err = refuse("this login was not begun here; log in again")
+	if err != nil {
+		return tokens, person, err
 	}
-	return tokens, person, err
+	if person.nonce != attempt.nonce {
+		return tokens, person, refuse("this login was not begun here; log in again")
+	}
+	return tokens, person, nil
 }
 
 // Device is a login that a person confirms on another device. It uses the device flow of OAuth 2.0 (RFC 8628).
@@ -216,7 +219,7 @@ func (p *Provider) classifyError(err error) error {
 // isRefusal reports whether an error response of the issuer is a refusal, as opposed to a failure of the server.
 func isRefusal(err *oauth2.RetrieveError) bool {
 	if err.ErrorCode != "" {
-		return true
+		return true // the issuer has named an OAuth error, such as "invalid_grant"
 	}
 	return err.Response != nil && err.Response.StatusCode < http.StatusInternalServerError
 }
@@ -229,7 +232,7 @@ func (p *Provider) withHTTPClient(ctx context.Context) context.Context {
 // oauthConfig returns the configuration of the OAuth client, with the endpoints from the issuer's metadata.
 // redirectURL is empty for requests that involve no browser.
 func (p *Provider) oauthConfig(ctx context.Context, redirectURL string) (*oauth2.Config, error) {
-	m, err := p.metadata(ctx, keysMaxAge)
+	m, err := p.metadata(ctx, keysMaxAge) // the endpoints are cached together with the issuer's keys
 	if err != nil {
 		return nil, err
 	}

@@ -154,60 +154,75 @@ func (t limitedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	return resp, err
 }
 
-// metadata returns the issuer's metadata. If the cached copy is younger than maxAge, that is the result.
-// Otherwise it fetches the metadata again, but falls back to the stale copy in these cases:
-//   - Another call is fetching.
-//   - The last fetch succeeded, and began less than minFetchInterval ago.
-//   - The last fetch failed, and the copy is younger than keysMaxAgeInOutage.
-//
-// Fetches are at least minFetchInterval apart. All errors wrap ErrUnavailable.
+// metadata returns the issuer's metadata. If the cached copy is not younger than maxAge, it tries to fetch a new
+// one. If that is not possible now, it may return the stale copy. All errors wrap ErrUnavailable.
 func (p *Provider) metadata(ctx context.Context, maxAge time.Duration) (*metadata, error) {
-	cachedIfFresh := func() *metadata {
-		if m := p.cached.Load(); m != nil && p.cfg.Now().Sub(m.fetchedAt) < maxAge {
-			return m
-		}
-		return nil
-	}
-
-	if m := cachedIfFresh(); m != nil {
+	if m, ok := p.freshMetadata(maxAge); ok {
 		return m, nil
 	}
 
 	// Only one call fetches at a time. The others use the stale copy, and wait only if there is no copy yet.
-	if stale := p.cached.Load(); stale == nil {
-		if err := p.fetchLock.Lock(ctx); err != nil {
-			return nil, fmt.Errorf("%w: %w", ErrUnavailable, err)
+	if stale := p.cached.Load(); stale != nil {
+		if !p.fetchLock.TryLock() {
+			return stale, nil
 		}
-	} else if !p.fetchLock.TryLock() {
-		return stale, nil
+	} else if err := p.fetchLock.Lock(ctx); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
 	defer p.fetchLock.Unlock()
 
 	// Another call may have fetched the metadata in the meantime.
-	if m := cachedIfFresh(); m != nil {
+	if m, ok := p.freshMetadata(maxAge); ok {
 		return m, nil
 	}
+	if m, ok := p.refreshLocked(ctx); ok {
+		return m, nil
+	}
+	return p.staleMetadataLocked()
+}
 
+// freshMetadata returns the cached metadata, if it is younger than maxAge.
+func (p *Provider) freshMetadata(maxAge time.Duration) (_ *metadata, ok bool) {
+	m := p.cached.Load()
+	if m == nil || p.cfg.Now().Sub(m.fetchedAt) >= maxAge {
+		return nil, false
+	}
+	return m, true
+}
+
+// refreshLocked fetches the metadata and caches it. ok is false if the fetch fails, or if it is too early for
+// another one. The caller must hold p.fetchLock.
+func (p *Provider) refreshLocked(ctx context.Context) (_ *metadata, ok bool) {
 	now := p.cfg.Now()
-	if p.lastFetchAt.IsZero() || now.Sub(p.lastFetchAt) >= minFetchInterval {
-		p.lastFetchAt = now
-		m, err := p.fetchMetadata(ctx)
-		p.lastFetchErr = err
-		if err == nil {
-			m.fetchedAt = now
-			p.cached.Store(m)
-			return m, nil
-		}
+	hasTriedBefore := !p.lastFetchAt.IsZero()
+	if hasTriedBefore && now.Sub(p.lastFetchAt) < minFetchInterval {
+		return nil, false
 	}
 
-	// The fetch has failed, or it is too early for another one. Use the stale copy, unless the issuer is
-	// failing and the copy is too old.
-	if stale := p.cached.Load(); stale != nil {
-		if p.lastFetchErr == nil || p.cfg.Now().Sub(stale.fetchedAt) < keysMaxAgeInOutage {
-			return stale, nil
-		}
+	p.lastFetchAt = now
+	m, err := p.fetchMetadata(ctx)
+	p.lastFetchErr = err
+	if err != nil {
+		return nil, false
 	}
-	return nil, fmt.Errorf("%w: %w", ErrUnavailable, p.lastFetchErr)
+	m.fetchedAt = now
+	p.cached.Store(m)
+	return m, true
+}
+
+// staleMetadataLocked returns the cached metadata when no new copy is available. During an outage of the issuer,
+// it does so only up to the age keysMaxAgeInOutage. The caller must hold p.fetchLock.
+func (p *Provider) staleMetadataLocked() (*metadata, error) {
+	stale := p.cached.Load()
+	if stale == nil {
+		return nil, fmt.Errorf("%w: %w", ErrUnavailable, p.lastFetchErr)
+	}
+
+	isOutage := p.lastFetchErr != nil
+	if isOutage && p.cfg.Now().Sub(stale.fetchedAt) >= keysMaxAgeInOutage {
+		return nil, fmt.Errorf("%w: %w", ErrUnavailable, p.lastFetchErr)
+	}
+	return stale, nil
 }
 
 // fetchMetadata requests the discovery document of the issuer, and then the keys at the address that it
@@ -223,14 +238,30 @@ func (p *Provider) fetchMetadata(ctx context.Context) (*metadata, error) {
 	}
 
 	var discovery struct {
-		JWKS   string   `json:"jwks_uri"`
-		Scopes []string `json:"scopes_supported"`
+		KeysURL string   `json:"jwks_uri"`
+		Scopes  []string `json:"scopes_supported"`
 	}
 	if err := provider.Claims(&discovery); err != nil {
 		return nil, err
 	}
 
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, discovery.JWKS, nil)
+	keys, err := p.fetchKeys(ctx, discovery.KeysURL)
+	if err != nil {
+		return nil, err
+	}
+	m := &metadata{provider: provider, scopes: discovery.Scopes, unusableKeys: map[string]error{}}
+	for _, key := range keys {
+		m.addKey(key)
+	}
+	if len(m.signatureKeys()) == 0 {
+		return nil, fmt.Errorf("%s has no supported key for signatures; %s", discovery.KeysURL, useSupportedKey)
+	}
+	return m, nil
+}
+
+// fetchKeys requests the issuer's set of JSON web keys, and returns the keys without parsing them.
+func (p *Provider) fetchKeys(ctx context.Context, keysURL string) ([]json.RawMessage, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, keysURL, nil)
 	if err != nil {
 		return nil, fmt.Errorf("its address for keys: %w", err)
 	}
@@ -249,17 +280,9 @@ func (p *Provider) fetchMetadata(ctx context.Context) (*metadata, error) {
 	}
 	err = json.Unmarshal(body, &keySet)
 	if resp.StatusCode != http.StatusOK || err != nil {
-		return nil, fmt.Errorf("%s answers %s, and no keys", discovery.JWKS, resp.Status)
+		return nil, fmt.Errorf("%s answers %s, and no keys", keysURL, resp.Status)
 	}
-
-	m := &metadata{provider: provider, scopes: discovery.Scopes, unusableKeys: map[string]error{}}
-	for _, key := range keySet.Keys {
-		m.addKey(key)
-	}
-	if len(m.signatureKeys()) == 0 {
-		return nil, fmt.Errorf("%s has no supported key for signatures; %s", discovery.JWKS, useSupportedKey)
-	}
-	return m, nil
+	return keySet.Keys, nil
 }
 
 // addKey parses a JSON web key and adds it to m. A key that can't be parsed is only recorded in unusableKeys,

@@ -80,12 +80,7 @@ func (p *Provider) Verify(ctx context.Context, token string) (*Person, error) {
 		return nil, refuse("this is not an ID token; log in again")
 	}
 
-	isFromIssuer := claims.Issuer == p.cfg.Issuer
-	issuerMetadata, err := p.metadata(ctx, keysMaxAge)
-	if err == nil && isFromIssuer && !issuerMetadata.hasKey(claims.keyID) {
-		// The issuer may have a new key. So fetch its keys again, unless they are younger than minFetchInterval.
-		issuerMetadata, err = p.metadata(ctx, minFetchInterval)
-	}
+	issuerMetadata, err := p.metadataFor(ctx, claims)
 	if err != nil {
 		return nil, err
 	}
@@ -96,13 +91,31 @@ func (p *Provider) Verify(ctx context.Context, token string) (*Person, error) {
 	if err != nil {
 		// If the token names a key of the issuer that could not be parsed, report that key as the cause.
 		keyErr := issuerMetadata.unusableKeys[claims.keyID]
-		if keyErr != nil && isFromIssuer && !issuerMetadata.hasKey(claims.keyID) {
+		if keyErr != nil && p.namesMissingKey(claims, issuerMetadata) {
 			return nil, refuse("this login is signed with the key %q, which can't be used (%s); %s",
 				phrase.Clip(claims.keyID, maxNameLength), phrase.Clip(keyErr.Error(), maxNameLength), useSupportedKey)
 		}
 		return nil, p.explainRefusal(claims, err)
 	}
 	return p.personOf(idToken)
+}
+
+// metadataFor returns the issuer's metadata, which includes its public keys, to verify a token with these claims.
+func (p *Provider) metadataFor(ctx context.Context, claims *unverifiedClaims) (*metadata, error) {
+	m, err := p.metadata(ctx, keysMaxAge)
+	if err != nil {
+		return nil, err
+	}
+	if p.namesMissingKey(claims, m) {
+		// The issuer may have a new key. So fetch its keys again, unless they are younger than minFetchInterval.
+		return p.metadata(ctx, minFetchInterval)
+	}
+	return m, nil
+}
+
+// namesMissingKey reports whether a token claims to be signed by our issuer, with a key that m lacks.
+func (p *Provider) namesMissingKey(claims *unverifiedClaims, m *metadata) bool {
+	return claims.Issuer == p.cfg.Issuer && !m.hasKey(claims.keyID)
 }
 
 // unverifiedClaims are claims, the named values in a token, that were read without checking the token's
@@ -114,6 +127,14 @@ type unverifiedClaims struct {
 	keyID    string  // from the header of the token
 }
 
+// isFor reports whether the audience of the token, which is one string or a list of strings, includes clientID.
+func (c *unverifiedClaims) isFor(clientID string) bool {
+	if list, isList := c.Audience.([]any); isList {
+		return slices.Contains(list, any(clientID))
+	}
+	return c.Audience == clientID
+}
+
 // parseUnverified reads the claims of a token without verifying it. It returns nil if the token is not a JSON
 // web token.
 func parseUnverified(token string) *unverifiedClaims {
@@ -122,22 +143,27 @@ func parseUnverified(token string) *unverifiedClaims {
 		return nil
 	}
 
-	c := &unverifiedClaims{}
 	var header struct {
-		Key string `json:"kid"`
+		KeyID string `json:"kid"`
 	}
-	for i, target := range []any{&header, c} {
-		decoded, err := base64.RawURLEncoding.DecodeString(parts[i])
-		if err != nil {
-			return nil
-		}
-		if err := json.Unmarshal(decoded, target); err != nil {
-			return nil
-		}
+	if err := decodeTokenPart(parts[0], &header); err != nil {
+		return nil
 	}
 
-	c.keyID = header.Key
-	return c
+	claims := &unverifiedClaims{keyID: header.KeyID}
+	if err := decodeTokenPart(parts[1], claims); err != nil {
+		return nil
+	}
+	return claims
+}
+
+// decodeTokenPart decodes the header or the claims of a JSON web token into target.
+func decodeTokenPart(part string, target any) error {
+	decoded, err := base64.RawURLEncoding.DecodeString(part)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(decoded, target)
 }
 
 // Expiry returns when an ID token expires, or the zero time if the token can't be parsed. It does not verify
@@ -153,20 +179,16 @@ func Expiry(token string) time.Time {
 // explainRefusal converts err, the error of the token's verification, to a *RefusedError that a person can
 // understand.
 func (p *Provider) explainRefusal(claims *unverifiedClaims, err error) error {
-	// The audience of a token is either one string or a list of strings.
-	audience := fmt.Sprint(claims.Audience)
-	audiences, _ := claims.Audience.([]any)
 	var expired *oidc.TokenExpiredError
-
 	switch {
 	case claims.Issuer != p.cfg.Issuer:
 		return refuse("this login is from %q, and only %s is trusted here; log in again",
 			phrase.Clip(claims.Issuer, maxNameLength), p.cfg.Issuer)
 	case errors.As(err, &expired):
 		return refuse("this login ended at %s; log in again", expired.Expiry.UTC().Format(time.RFC3339))
-	case claims.Audience != p.cfg.ClientID && !slices.Contains(audiences, any(p.cfg.ClientID)):
+	case !claims.isFor(p.cfg.ClientID):
 		return refuse("this login is for the application %s, not for %s; log in again",
-			phrase.Clip(audience, maxNameLength), p.cfg.ClientID)
+			phrase.Clip(fmt.Sprint(claims.Audience), maxNameLength), p.cfg.ClientID)
 	}
 	// The remaining causes include a wrong signature, and a token that is not valid yet.
 	return refuse("%s has not signed this login, or not for now; log in again, and compare the clocks (%s)",
@@ -218,9 +240,9 @@ func isTrue(value any) bool { return value == true || value == "true" }
 // nameOf returns the name of a person from the claims. It refuses an email address that the issuer marks as
 // not verified.
 func (p *Provider) nameOf(claims map[string]any) (string, error) {
-	candidates := []string{p.cfg.UsernameClaim}
-	if candidates[0] == "" {
-		candidates = []string{"email", "preferred_username", "sub"}
+	candidates := []string{"email", "preferred_username", "sub"}
+	if p.cfg.UsernameClaim != "" {
+		candidates = []string{p.cfg.UsernameClaim}
 	}
 
 	for _, claim := range candidates {
@@ -229,9 +251,7 @@ func (p *Provider) nameOf(claims map[string]any) (string, error) {
 			continue
 		}
 
-		// Refuse an address only if the issuer marks it as not verified. A missing claim is accepted.
-		verified, hasVerifiedClaim := claims["email_verified"]
-		if claim == "email" && hasVerifiedClaim && !isTrue(verified) {
+		if claim == "email" && marksEmailUnverified(claims) {
 			return "", refuse("%s has not verified that %s is your address; verify it there, and log in again",
 				p.cfg.Issuer, phrase.Clip(name, maxNameLength))
 		}
@@ -243,6 +263,13 @@ func (p *Provider) nameOf(claims map[string]any) (string, error) {
 
 	return "", refuse("this login has no claim %s with a name; an administrator can choose another one with "+
 		"oidc.usernameClaim", strings.Join(candidates, ", "))
+}
+
+// marksEmailUnverified reports whether the claims say that the email address is not verified. Claims that say
+// nothing about it are accepted.
+func marksEmailUnverified(claims map[string]any) bool {
+	verified, isStated := claims["email_verified"]
+	return isStated && !isTrue(verified)
 }
 
 func isInvisible(r rune) bool { return !unicode.IsGraphic(r) }

@@ -72,11 +72,16 @@ type parts struct{ scheme, host, port string }
 func partsOf(u *url.URL) (parts, bool) {
 	p := parts{scheme: u.Scheme, host: Host(u.Hostname()), port: u.Port()}
 	if p.port == "" {
-		p.port = map[string]string{"http": "80", "https": "443"}[p.scheme]
+		switch p.scheme {
+		case "http":
+			p.port = "80"
+		case "https":
+			p.port = "443"
+		default:
+			return p, false // no default port is known
+		}
 	}
 
-	// Parsing also rejects an empty port, which remains if the URL has none and its scheme is neither http nor
-	// https.
 	_, err := strconv.ParseUint(p.port, 10, 16)
 	return p, err == nil && p.host != ""
 }
@@ -93,10 +98,14 @@ func parse(entry string) (parts, error) {
 		return parts{}, errNotOrigin
 	}
 
-	// A wildcard is allowed only at the start of the host, and not before an IP address.
 	p, ok := partsOf(u)
+	if !ok {
+		return parts{}, errNotOrigin
+	}
+
+	// A wildcard is allowed only at the start of the host, and not before an IP address.
 	name, isWildcard := strings.CutPrefix(p.host, wildcardPrefix)
-	if !ok || name == "" || strings.Contains(name, "*") {
+	if name == "" || strings.Contains(name, "*") {
 		return parts{}, errNotOrigin
 	}
 	if isWildcard && isIPAddress(name) {

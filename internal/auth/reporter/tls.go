@@ -13,6 +13,11 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// A reporter and an agent authenticate each other with a token, and without a CA. Two key pairs are derived from
+// the token: the reporter's key and the agent's key. Each side presents its key in a self-signed certificate, and
+// checks that the other side presents the other key. The agent does not have the token itself. Its
+// catalogv1.ReporterToken has the reporter's public key (Key), and the seed of the agent's key (AgentSeed).
+
 // Protocol is the TLS protocol (ALPN) that a reporter offers in the handshake.
 const Protocol = "fanout-report/1"
 
@@ -56,7 +61,7 @@ func ServerTLS(tokens func() []*catalogv1.ReporterToken) *tls.Config {
 		MinVersion:             tls.VersionTLS13,
 		NextProtos:             []string{Protocol},
 		SessionTicketsDisabled: true,
-		ClientAuth:             tls.RequireAnyClientCert,
+		ClientAuth:             tls.RequireAnyClientCert, // VerifyConnection checks the key in it
 		GetCertificate: func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 			for _, t := range tokens() {
 				if slices.Contains(hello.SupportedProtos, keyHint(t.GetKey())) {
