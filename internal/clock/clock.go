@@ -277,7 +277,8 @@ func (c *Clock) mayConfirm(reading Reading) bool {
 	if !reading.Doubted {
 		return true
 	}
-	// After a long shutdown of all machines, each doubts a clock that is ahead, so they must confirm each other.
+	// A clock that is ahead may only have been shut down for long. One that is behind may have a dead battery,
+	// like the machine of the doubted reading.
 	isAhead := c.doubt.Offset > 0
 	return isAhead && !c.doubt.isRefuted()
 }

@@ -90,8 +90,8 @@ func groupSpec(g *catalogv1.GroupConfig) any {
 		pull["login"] = append([]string{}, login.GetPatterns()...) // an empty list is written, too
 	}
 
-	// groupconfig.Keys lists further keys of the agent's configuration that a Group document can set. Those that
-	// this document sets are written directly under "spec".
+	// groupconfig.Keys lists further keys of a Group document, such as "maxOffline". Those that this document
+	// sets are written directly under "spec".
 	keys := map[string]any{}
 	for _, key := range groupconfig.Keys {
 		if value := key.ValueIn(g); value != nil {
