@@ -46,51 +46,62 @@ var (
 // parts are valid.
 func Parse(text string) Name {
 	text = extractReference(text)
+	// The URL of a page of fanout ends with an escaped reference.
 	if m := fanoutPage.FindStringSubmatch(text); m != nil {
 		if unescaped, err := url.PathUnescape(m[1]); err == nil {
 			text = unescaped
 		}
 	}
 
-	// The text may be a bare digest.
-	if digestPattern.FindString(text) == text && text != "" {
+	isBareDigest := text != "" && digestPattern.FindString(text) == text
+	if isBareDigest {
 		return Name{Digest: text, text: text}
 	}
-
 	if m := harborPage.FindStringSubmatch(text); m != nil {
-		n := Name{
-			Repository:   m[1],
+		return Name{
+			Repository:   unescapeHarborName(m[1]),
 			IsHarborPage: true,
 			Digest:       digestPattern.FindString(text),
 			text:         text,
 		}
-		for range 2 { // Harbor escapes the slashes of a name twice
-			if unescaped, err := url.PathUnescape(n.Repository); err == nil {
-				n.Repository = unescaped
-			}
-		}
-		return n
 	}
+	return parseReference(text)
+}
 
-	// Otherwise the text has the form [scheme://][host/]repository[:tag][@digest]. Cut off the scheme, the
-	// digest and the host, in this order.
+// unescapeHarborName decodes the name of a repository in a URL of Harbor, which escapes its slashes twice.
+func unescapeHarborName(name string) string {
+	for range 2 {
+		if unescaped, err := url.PathUnescape(name); err == nil {
+			name = unescaped
+		}
+	}
+	return name
+}
+
+// parseReference parses a text of the form [scheme://][host/]repository[:tag][@digest].
+func parseReference(text string) Name {
 	n := Name{text: text}
-	_, rest, hasScheme := strings.Cut(text, "://")
-	if hasScheme {
-		text = strings.TrimSuffix(rest, "/")
-	}
-	text, n.Digest, _ = strings.Cut(text, "@")
 
-	if first, rest, hasSlash := strings.Cut(text, "/"); hasSlash {
-		isCertainlyHost := hasScheme || isHost(first)
-		if isCertainlyHost || strings.Contains(first, ".") {
+	rest := text
+	_, afterScheme, hasScheme := strings.Cut(text, "://")
+	if hasScheme {
+		rest = strings.TrimSuffix(afterScheme, "/")
+	}
+	rest, n.Digest, _ = strings.Cut(rest, "@")
+
+	if first, afterFirst, hasSlash := strings.Cut(rest, "/"); hasSlash {
+		switch {
+		case hasScheme || isHost(first):
 			n.Host = first
-			n.HostIsAmbiguous = !isCertainlyHost
-			text = rest
+			rest = afterFirst
+		case strings.Contains(first, "."):
+			n.Host = first
+			n.HostIsAmbiguous = true
+			rest = afterFirst
 		}
 	}
 
-	n.Repository, n.Tag = cutTag(text)
+	n.Repository, n.Tag = cutTag(rest)
 	return n
 }
 
@@ -112,10 +123,10 @@ func extractReference(text string) string {
 	if len(words) == 0 {
 		return ""
 	}
-	if len(words) > 1 && !slices.Contains(words, "pull") && !slices.Contains(words, "image:") {
-		return strings.TrimSpace(text)
+	if len(words) == 1 || slices.Contains(words, "pull") || slices.Contains(words, "image:") {
+		return strings.Trim(words[len(words)-1], "\"'`")
 	}
-	return strings.Trim(words[len(words)-1], "\"'`")
+	return strings.TrimSpace(text)
 }
 
 // isHost reports whether the first part of a name is certainly a host: an IP address, localhost, or a name
@@ -138,7 +149,7 @@ func (n Name) FullRepository() string {
 
 // String returns the shortest text for the name. It leaves out a Host that is not ambiguous.
 func (n Name) String() string {
-	if n.IsHarborPage {
+	if n.IsHarborPage { // Repository lacks the project, so only the URL identifies the image
 		return n.text
 	}
 	return Join(n.FullRepository(), n.Tag, n.Digest)
@@ -197,11 +208,15 @@ func Finder(text string) func(ref, digest string) bool {
 
 	// An ambiguous host may or may not be a part of the repository's name, so both forms are tried.
 	const noDigest = "" // the digest is compared separately
-	names := []string{Join(parsed.FullRepository(), parsed.Tag, noDigest), Join(parsed.Repository, parsed.Tag, noDigest)}
+	withHost := Join(parsed.FullRepository(), parsed.Tag, noDigest)
+	withoutHost := Join(parsed.Repository, parsed.Tag, noDigest)
+
 	return func(ref, digest string) bool {
+		if !strings.Contains(digest, parsed.Digest) {
+			return false
+		}
+		// Parse takes a fragment of a digest for a name, so look for the name in the digest too.
 		searched := strings.ToLower(ref + " " + digest)
-		return strings.Contains(digest, parsed.Digest) && slices.ContainsFunc(names, func(name string) bool {
-			return strings.Contains(searched, name)
-		})
+		return strings.Contains(searched, withHost) || strings.Contains(searched, withoutHost)
 	}
 }
