@@ -43,7 +43,7 @@ func firstToken(pattern string) string {
 // charsOf returns the characters of nameChars that a token matches.
 func charsOf(token string) string {
 	if len(token) == 1 && strings.Contains(nameChars, token) {
-		return token
+		return token // a plain character matches only itself
 	}
 	return strings.Map(func(c rune) rune {
 		if doublestar.MatchUnvalidated(token, string(c)) {
@@ -60,15 +60,16 @@ func parseElements(pattern string) (elements []element) {
 
 	for pattern != "" {
 		switch {
-		case atPartStart && pattern == Everything:
+		case atPartStart && pattern == Everything: // the pattern ends with **
 			if len(elements) > 0 {
 				// a/** also matches a, so the slash and ** can be left out together.
 				elements[len(elements)-1].skip = 2
 			}
 			return append(elements, element{chars: nameChars, repeats: true})
 		case atPartStart && strings.HasPrefix(pattern, "**/"):
-			// **/ matches any text that ends with a slash, or nothing. The first element matches no character.
-			// It only allows skipping all three.
+			// **/ matches any text that ends with a slash, or nothing. The skip needs an element of its own,
+			// which matches no character. On the second element, it could also be taken after some characters,
+			// and **/b would then match "ab".
 			elements = append(elements,
 				element{repeats: true, skip: 3},
 				element{chars: nameChars, repeats: true},
@@ -106,14 +107,17 @@ func elementsOverlap(a, b []element) bool {
 	return common[0][0]
 }
 
-// suffixesOverlap computes common[i][j] for elementsOverlap. The entries for later positions must be known.
+// suffixesOverlap reports whether some text matches both a[i:] and b[j:]. common must hold the answers for all
+// later positions.
 func suffixesOverlap(a, b []element, i, j int, common [][]bool) bool {
-	if i == len(a) && j == len(b) {
+	aHasEnded := i == len(a)
+	bHasEnded := j == len(b)
+	if aHasEnded && bHasEnded {
 		return true // the empty text matches both
 	}
 
-	// One of the patterns may move on without matching a character.
-	if i < len(a) {
+	// One of the patterns may move on without matching a character: it leaves a repeating element, or skips.
+	if !aHasEnded {
 		if a[i].repeats && common[i+1][j] {
 			return true
 		}
@@ -121,7 +125,7 @@ func suffixesOverlap(a, b []element, i, j int, common [][]bool) bool {
 			return true
 		}
 	}
-	if j < len(b) {
+	if !bHasEnded {
 		if b[j].repeats && common[i][j+1] {
 			return true
 		}
@@ -130,11 +134,14 @@ func suffixesOverlap(a, b []element, i, j int, common [][]bool) bool {
 		}
 	}
 
-	// Otherwise both patterns must match the same character.
-	if i == len(a) || j == len(b) {
+	// Otherwise both patterns must match the same character, and overlap after it.
+	if aHasEnded || bHasEnded || !strings.ContainsAny(a[i].chars, b[j].chars) {
 		return false
 	}
-	return strings.ContainsAny(a[i].chars, b[j].chars) && common[i+a[i].step()][j+b[j].step()]
+	if a[i].repeats && b[j].repeats {
+		return false // neither pattern would move on, so the character gains nothing
+	}
+	return common[i+a[i].step()][j+b[j].step()]
 }
 
 // step returns how far the position moves when the element matches a character.

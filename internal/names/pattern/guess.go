@@ -40,56 +40,66 @@ func (k Kind) GuessIntended(pattern string) []string {
 		return []string{text}
 	}
 
-	// The text may be a list of several patterns, so repair each word separately.
-	var guesses []string
+	if guesses := k.repairList(text); len(guesses) > 0 {
+		return guesses
+	}
+	return []string{Everything}
+}
+
+// repairList reads text as a list of words, and turns each word into a valid pattern. It leaves out duplicates.
+func (k Kind) repairList(text string) (guesses []string) {
 	for _, alternative := range Alternatives(text) {
 		for word := range strings.FieldsFuncSeq(alternative, isSeparator) {
 			if !strings.ContainsFunc(word, isSignificant) {
 				continue
 			}
-			word = k.repair(word)
-			if !slices.Contains(guesses, word) {
-				guesses = append(guesses, word)
+			if guess := k.repairWord(word); !slices.Contains(guesses, guess) {
+				guesses = append(guesses, guess)
 			}
 		}
-	}
-
-	if len(guesses) == 0 {
-		return []string{Everything}
 	}
 	return guesses
 }
 
-// repair turns one word into a valid pattern. If nothing else works, it returns Everything.
-func (k Kind) repair(word string) string {
+// repairWord turns one word into a valid pattern. If nothing else works, it returns Everything.
+func (k Kind) repairWord(word string) string {
 	if k.Check(word) == nil {
 		return word
 	}
 
-	// Remove what does not belong to a name: the syntax of regular expressions, a host, a tag or a digest.
-	word = strings.ReplaceAll(strings.Trim(word, "!^$()[]"), `\`, "/")
-	word = hostPrefix.ReplaceAllString(word, "")
-	if end := strings.IndexAny(word, ":@"); end >= 0 {
-		word = word[:end]
-	}
-	if strings.HasSuffix(word, "/") {
-		word += Everything
+	name := extractName(word)
+	if strings.HasSuffix(name, "/") { // prod/ probably means prod/**
+		name += Everything
 	}
 
 	var parts []string
-	for part := range strings.SplitSeq(word, "/") {
+	for part := range strings.SplitSeq(name, "/") {
 		if part != "" && part != "." {
 			parts = append(parts, k.repairPart(part))
 		}
 	}
 
-	word = strings.Join(parts, "/")
-	for _, guess := range []string{word, "**/" + word} { // the path of a group may lack its start
-		if k.Check(guess) == nil {
-			return guess
-		}
+	guess := strings.Join(parts, "/")
+	if k.Check(guess) == nil {
+		return guess
+	}
+	// The path of a group may lack its start, as gd/sz does for hq/gd/sz.
+	if anywhere := "**/" + guess; k.Check(anywhere) == nil {
+		return anywhere
 	}
 	return Everything
+}
+
+// extractName removes from a word what does not belong to a name: the syntax of regular expressions around it,
+// a host, a tag or a digest. It also turns backslashes into slashes.
+func extractName(word string) string {
+	name := strings.Trim(word, "!^$()[]")
+	name = strings.ReplaceAll(name, `\`, "/")
+	name = hostPrefix.ReplaceAllString(name, "")
+	if end := strings.IndexAny(name, ":@"); end >= 0 {
+		return name[:end]
+	}
+	return name
 }
 
 // repairPart turns one part of a path into a valid pattern. If nothing else works, it returns "*".
@@ -98,7 +108,7 @@ func (k Kind) repairPart(part string) string {
 		return Everything
 	}
 
-	// partKind has no headquarters, because a single part need not begin with the name of headquarters.
+	// k may require that a path begins with the name of headquarters. That must not apply to a single part.
 	partKind := Kind{isGroup: k.isGroup}
 	if partKind.Check(part) == nil {
 		return part
@@ -115,7 +125,7 @@ func (k Kind) repairPart(part string) string {
 // white space into ' '. It drops invisible characters.
 func normalizeRune(c rune) rune {
 	switch {
-	case '！' <= c && c <= '～':
+	case '！' <= c && c <= '～': // the full-width forms of '!' to '~', in the same order
 		return c - '！' + '!'
 	case unicode.IsSpace(c):
 		return ' '

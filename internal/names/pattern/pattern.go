@@ -57,8 +57,12 @@ func CheckSyntax(pattern string) error {
 	case !doublestar.ValidatePattern(pattern):
 		return fmt.Errorf("pattern %s is malformed", quote(pattern))
 	}
+	return checkBraces(pattern)
+}
 
-	depth := 0
+// checkBraces returns an error if a pattern has nested braces, or expands to more than maxAlternatives patterns.
+func checkBraces(pattern string) error {
+	inBraces := false
 	choices := 1      // the alternatives in the current braces
 	combinations := 1 // the product of the alternatives in all closed braces
 	for i := 0; i < len(pattern); i++ {
@@ -66,17 +70,17 @@ func CheckSyntax(pattern string) error {
 		case '\\':
 			i++ // skip the escaped character
 		case '{':
-			depth++
-			if depth > 1 {
+			if inBraces {
 				return fmt.Errorf("pattern %s: braces within braces: write the patterns one by one", quote(pattern))
 			}
+			inBraces = true
 			choices = 1
 		case ',':
 			choices++
 		case '}':
-			if depth == 1 {
-				depth = 0
-				combinations = combinations * choices
+			if inBraces {
+				inBraces = false
+				combinations *= choices
 			}
 			if combinations > maxAlternatives {
 				return fmt.Errorf("pattern %s has more than %d alternatives: write several patterns",
@@ -103,14 +107,14 @@ func (k Kind) Check(pattern string) error {
 	}
 	for _, alternative := range Alternatives(pattern) {
 		reason := k.whyInvalid(alternative)
-		switch {
-		case reason == "":
-		case alternative == pattern:
-			return fmt.Errorf("no %s can match %s: it %s%s", noun, quote(pattern), reason, RegexpHint(pattern))
-		default:
-			return fmt.Errorf("no %s can match %s in %s: it %s%s",
-				noun, quote(alternative), quote(pattern), reason, RegexpHint(alternative))
+		if reason == "" {
+			continue
 		}
+		if alternative == pattern { // the pattern has no braces
+			return fmt.Errorf("no %s can match %s: it %s%s", noun, quote(pattern), reason, RegexpHint(pattern))
+		}
+		return fmt.Errorf("no %s can match %s in %s: it %s%s",
+			noun, quote(alternative), quote(pattern), reason, RegexpHint(alternative))
 	}
 	return nil
 }
@@ -119,7 +123,8 @@ func (k Kind) Check(pattern string) error {
 // app/web-*. For groups, it must also begin with the name of headquarters, if that is known, or with **.
 // Almost all patterns are plain, so this is a fast path for Check.
 func (k Kind) isPlain(pattern string) bool {
-	// Run the automaton that accepts valid names (see nameState), and treat a star as a letter.
+	// Run the automaton that accepts valid names, and treat a star as a letter. A valid name ends in the state
+	// inWord, that is, with a letter or a digit.
 	state := atStart
 	for i := 0; i < len(pattern) && state != invalid; i++ {
 		if c := pattern[i]; c == '*' {
@@ -147,10 +152,15 @@ func (k Kind) whyInvalid(pattern string) string {
 	}
 
 	elements := parseElements(pattern)
-	switch {
-	case !k.canMatch(elements):
+	if !k.canMatch(elements) {
 		return describeMisplacedChar(pattern)
-	case k.headquarters != "" && !elementsOverlap(elements, parseElements(k.headquarters+"/**")):
+	}
+
+	if k.headquarters == "" {
+		return ""
+	}
+	allGroups := parseElements(k.headquarters + "/**")
+	if !elementsOverlap(elements, allGroups) {
 		return fmt.Sprintf("does not begin with %s, as all groups do; write the whole path, such as %[1]s/%s",
 			k.headquarters, pattern)
 	}
@@ -162,23 +172,32 @@ func (k Kind) whyInvalid(pattern string) string {
 func describeForeignChar(pattern string) string {
 	inClass := false // whether c is between [ and ]
 	for i, c := range pattern {
-		isWildcard := c == '*' || c == '?'
-		isNegation := c == '!' || c == '^'
-		isCapital := 'A' <= c && c <= 'Z'
-
-		// The cases without a body accept the character.
 		switch {
-		case strings.ContainsRune(nameChars, c):
-		case c == '\\' && strings.IndexAny(pattern[i+1:], "._-/") == 0: // an escaped separator
-		case inClass && isNegation, inClass && isCapital: // as in [!A-Z] or [A-Za-z], which a name can match
-		case inClass && c == ']', !inClass && c == '[':
-			inClass = !inClass
-		case !inClass && isWildcard:
-		default:
+		case c == '[' && !inClass:
+			inClass = true
+		case c == ']' && inClass:
+			inClass = false
+		case c == '\\' && beginsWithSeparator(pattern[i+1:]):
+			// A separator may be escaped.
+		case !isAllowedChar(c, inClass):
 			return describeChar(c)
 		}
 	}
 	return ""
+}
+
+func beginsWithSeparator(s string) bool { return strings.IndexAny(s, "._-/") == 0 }
+
+// isAllowedChar reports whether a pattern can have c, inside or outside brackets, and still match a name.
+func isAllowedChar(c rune, inClass bool) bool {
+	if strings.ContainsRune(nameChars, c) {
+		return true
+	}
+	if inClass {
+		// Names have no capital letters, but they can match [!A-Z], [^A-Z] or [A-Za-z].
+		return c == '!' || c == '^' || ('A' <= c && c <= 'Z')
+	}
+	return c == '*' || c == '?'
 }
 
 // describeChar describes a character that is not allowed in names, and how to fix it.
@@ -206,7 +225,7 @@ func describeChar(c rune) string {
 // describeMisplacedChar explains why no name matches a pattern although all its characters are allowed.
 func describeMisplacedChar(pattern string) string {
 	switch {
-	case pattern == "":
+	case pattern == "": // an empty alternative, as in {a,}
 		return "is empty; remove the comma"
 	case pattern[0] == '/':
 		return "begins with '/'; remove that"
@@ -218,11 +237,13 @@ func describeMisplacedChar(pattern string) string {
 
 	for part := range strings.SplitSeq(pattern, "/") {
 		for i, c := range part {
-			switch {
-			case !strings.ContainsRune(wordSeparators, c):
-			case i == 0 || i == len(part)-1:
+			if !strings.ContainsRune(wordSeparators, c) {
+				continue
+			}
+			if i == 0 || i == len(part)-1 {
 				return fmt.Sprintf("has '%c' at the start or end of a part; write a letter, a digit or * there", c)
-			case isInvalidSeparatorPair(c, rune(part[i+1])):
+			}
+			if isInvalidSeparatorPair(c, rune(part[i+1])) {
 				return fmt.Sprintf("has '%c' after '%c'; write one of them", part[i+1], c)
 			}
 		}
@@ -281,8 +302,8 @@ func combine(starts []string, ends ...string) (out []string) {
 		}
 	}
 
-	// CheckSyntax counts too few alternatives if brackets contain a brace, so cut the result to the limit here,
-	// too.
+	// CheckSyntax does not always enforce the limit: it takes the first brace in {a,[}],b} for the closing one,
+	// and so counts too few alternatives.
 	return slices.Clip(out[:min(len(out), maxAlternatives)])
 }
 

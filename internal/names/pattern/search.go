@@ -11,7 +11,8 @@ import (
 //
 // Both searches treat a pattern as an automaton. The pattern is parsed into a slice of elements, each of which
 // matches one character or repeats. A position is an index in that slice: the elements before it have matched the
-// characters so far. Because of wildcards, the same characters can lead to several positions.
+// characters so far. Because of wildcards, the same characters can lead to several positions. Two moves need no
+// character: leaving an element that repeats, and skipping optional elements, such as "/**" at the end.
 
 // nameState is a state of the finite automaton that accepts valid names. The searches run it together with the
 // automata of the patterns, so that they consider only valid names.
@@ -33,52 +34,70 @@ func (k Kind) nextState(state nameState, c byte) nameState {
 		return inWord
 	case state == atStart:
 		return invalid
-	case c == '-' && state != afterUnderscore:
+	case k.isGroup && (c == '.' || c == '_'): // in a group, these behave like '-'
 		return afterDash
-	case k.isGroup && c == '.', k.isGroup && c == '_':
-		return afterDash
-	case state == inWord && c == '/', state == inWord && c == '.':
-		return atStart
-	case state == afterUnderscore && c == '_':
+
+	// A separator begins after a word.
+	case state == inWord && (c == '/' || c == '.'):
 		return atStart
 	case state == inWord && c == '_':
 		return afterUnderscore
+	case state == inWord && c == '-':
+		return afterDash
+
+	// A separator continues, as in "__" or "--".
+	case state == afterUnderscore && c == '_':
+		return atStart
+	case state == afterDash && c == '-':
+		return afterDash
 	}
 	return invalid
 }
 
-// canMatch reports whether some valid name matches a parsed pattern. It does a depth-first search over the
-// pairs of a position in the pattern and a state of the name.
+// canMatch reports whether some valid name matches a parsed pattern.
 func (k Kind) canMatch(elements []element) bool {
-	type node struct {
-		position int
-		state    nameState
+	s := nameSearch{kind: k, elements: elements, seen: map[nameNode]bool{}}
+	return s.reachesEnd(0, atStart)
+}
+
+// nameSearch is a depth-first search for a valid name that matches a pattern.
+type nameSearch struct {
+	kind     Kind
+	elements []element
+	seen     map[nameNode]bool
+}
+
+// nameNode is where the first characters of a name lead: to a position in the pattern, and a state of the name.
+type nameNode struct {
+	position int
+	state    nameState
+}
+
+// reachesEnd reports whether a name in the given state can be completed so that it matches s.elements[i:].
+func (s *nameSearch) reachesEnd(i int, state nameState) bool {
+	node := nameNode{position: i, state: state}
+	if state == invalid || s.seen[node] {
+		return false
 	}
-	seen := map[node]bool{}
+	s.seen[node] = true
+	if i == len(s.elements) {
+		return state == inWord
+	}
 
-	var search func(i int, state nameState) bool
-	search = func(i int, state nameState) bool {
-		if state == invalid || seen[node{i, state}] {
-			return false
-		}
-		seen[node{i, state}] = true
-		if i == len(elements) {
-			return state == inWord
-		}
-
-		// Try to move on without a character, and then with each character that the element matches.
-		e := elements[i]
-		if e.repeats && search(i+1, state) {
+	// Try to move on without a character, and then with each character that the element matches.
+	e := s.elements[i]
+	if e.repeats && s.reachesEnd(i+1, state) {
+		return true
+	}
+	if e.skip > 0 && s.reachesEnd(i+e.skip, state) {
+		return true
+	}
+	for _, c := range []byte(e.chars) {
+		if s.reachesEnd(i+e.step(), s.kind.nextState(state, c)) {
 			return true
 		}
-		if e.skip > 0 && search(i+e.skip, state) {
-			return true
-		}
-		return slices.ContainsFunc([]byte(e.chars), func(c byte) bool {
-			return search(i+e.step(), k.nextState(state, c))
-		})
 	}
-	return search(0, atStart)
+	return false
 }
 
 // The work of a List is counted in steps, and limited, since some patterns take exponential time to compare.
@@ -176,6 +195,7 @@ type searchState struct {
 
 // key encodes the state for use as the key of a map.
 func (s searchState) key() []byte {
+	// The length of inPattern shows where inList begins.
 	key := []byte{byte(s.name)}
 	for _, i := range slices.Concat([]int{len(s.inPattern)}, s.inPattern, s.inList) {
 		key = binary.AppendUvarint(key, uint64(i))
@@ -196,6 +216,7 @@ func (l *List) hidersOfAlternative(pattern string) (owners []int, isHidden bool)
 
 	// As in l.elements, an empty element marks the end. A name matches if it leads to that element.
 	elements := append(parseElements(pattern), element{})
+	end := len(elements) - 1
 	queue := []searchState{{
 		name:      atStart,
 		inPattern: reachable(elements, []int{0}),
@@ -203,19 +224,17 @@ func (l *List) hidersOfAlternative(pattern string) (owners []int, isHidden bool)
 	}}
 	seen := map[string]bool{}
 
-	for ; len(queue) > 0; queue = queue[1:] {
+	for len(queue) > 0 {
 		current := queue[0]
+		queue = queue[1:]
 
-		// If a name that ends here matches the pattern, find the first entry that matches it, too.
-		if current.name == inWord && slices.Contains(current.inPattern, len(elements)-1) {
-			i := slices.IndexFunc(current.inList, func(position int) bool {
-				_, isEnd := l.ownerAt[position]
-				return isEnd
-			})
-			if i < 0 {
+		nameMatchesPattern := current.name == inWord && slices.Contains(current.inPattern, end)
+		if nameMatchesPattern {
+			owner, found := l.firstOwnerAt(current.inList)
+			if !found {
 				return nil, false
 			}
-			owners = append(owners, l.ownerAt[current.inList[i]])
+			owners = append(owners, owner)
 		}
 
 		// Extend the name by each character with which it can still match the pattern.
@@ -228,7 +247,7 @@ func (l *List) hidersOfAlternative(pattern string) (owners []int, isHidden bool)
 				continue
 			}
 			if !l.spend(workPerTransition + len(current.inPattern) + len(current.inList)) {
-				return nil, false
+				return nil, false // the patterns are too complex
 			}
 
 			next.inList = advance(l.elements, current.inList, c)
@@ -239,6 +258,17 @@ func (l *List) hidersOfAlternative(pattern string) (owners []int, isHidden bool)
 		}
 	}
 	return owners, true
+}
+
+// firstOwnerAt returns the owner of the first entry that ends at one of the sorted positions. That is the first
+// entry that matches the name which has led to these positions.
+func (l *List) firstOwnerAt(positions []int) (owner int, found bool) {
+	for _, position := range positions {
+		if owner, isEnd := l.ownerAt[position]; isEnd {
+			return owner, true
+		}
+	}
+	return 0, false
 }
 
 // candidateStarts returns the start positions of the entries that may share a name with a pattern, judging by
