@@ -55,7 +55,7 @@ func (r rule) whyInvalid() string {
 		switch {
 		case text == "":
 			return `has no match or no as; set both, such as {match: "library/**", as: "mirror/**"}`
-		case countWildcards(pattern, "**") > 1:
+		case countDoubleStars(pattern) > 1:
 			return quote(text) + " has more than one **; use at most one"
 		}
 
@@ -67,7 +67,7 @@ func (r rule) whyInvalid() string {
 		}
 	}
 
-	if countWildcards(r.as, "*", "**") != countWildcards(r.match, "*", "**") {
+	if countWildcards(r.as) != countWildcards(r.match) {
 		return quote(strings.Join(r.as, "/")) + " does not have as many wildcards as " +
 			quote(strings.Join(r.match, "/")) + ", so several repositories would get one name; repeat each * " +
 			"and ** in as"
@@ -77,16 +77,20 @@ func (r rule) whyInvalid() string {
 
 func quote(s string) string { return `"` + s + `"` }
 
-// countWildcards counts the parts of a pattern that contain one of the given wildcards. "**" is always a part of
-// its own.
-func countWildcards(pattern []string, kinds ...string) (n int) {
+// countWildcards counts the parts of a pattern that have a wildcard of either kind.
+func countWildcards(pattern []string) (n int) {
 	for _, part := range pattern {
-		isDoubleStar := part == "**"
-		hasSingleStar := !isDoubleStar && strings.Contains(part, "*")
-		if isDoubleStar && slices.Contains(kinds, "**") {
+		if strings.Contains(part, "*") {
 			n++
 		}
-		if hasSingleStar && slices.Contains(kinds, "*") {
+	}
+	return n
+}
+
+// countDoubleStars counts the parts of a pattern that are "**".
+func countDoubleStars(pattern []string) (n int) {
+	for _, part := range pattern {
+		if part == "**" {
 			n++
 		}
 	}
@@ -116,40 +120,52 @@ func (m *Map) apply(repository string) (ruleIndex int, name string) {
 
 // capture matches the parts of a name against a pattern, and returns the text that each wildcard has matched.
 func capture(pattern, parts []string) (captured []string, ok bool) {
-	// A pattern has at most one "**". It spans all parts that the rest of the pattern leaves over.
-	if i := slices.Index(pattern, "**"); i >= 0 {
-		spanned := len(parts) - (len(pattern) - 1)
-		if spanned < 0 {
-			return nil, false
-		}
-		before, ok := capture(pattern[:i], parts[:i])
-		if !ok {
-			return nil, false
-		}
-		after, ok := capture(pattern[i+1:], parts[i+spanned:])
-		middle := strings.Join(parts[i:i+spanned], "/")
-		return slices.Concat(before, []string{middle}, after), ok
+	start := slices.Index(pattern, "**")
+	if start < 0 {
+		return capturePartByPart(pattern, parts)
 	}
 
+	// A valid pattern has only one "**". Each other part of the pattern takes one part of the name, so "**"
+	// takes those that are left over: parts[start:end].
+	patternAfter := pattern[start+1:]
+	end := len(parts) - len(patternAfter)
+	if end < start {
+		return nil, false
+	}
+
+	before, ok := capturePartByPart(pattern[:start], parts[:start])
+	if !ok {
+		return nil, false
+	}
+	after, ok := capture(patternAfter, parts[end:])
+	if !ok {
+		return nil, false
+	}
+	middle := strings.Join(parts[start:end], "/")
+	return slices.Concat(before, []string{middle}, after), true
+}
+
+// capturePartByPart is like capture, for a pattern without "**".
+func capturePartByPart(pattern, parts []string) (captured []string, ok bool) {
 	if len(pattern) != len(parts) {
 		return nil, false
 	}
-	for i, p := range pattern {
-		prefix, suffix, hasWildcard := strings.Cut(p, "*")
-		part := parts[i]
 
+	for i, part := range parts {
+		prefix, suffix, hasWildcard := strings.Cut(pattern[i], "*")
 		if !hasWildcard {
-			if p != part {
+			if pattern[i] != part {
 				return nil, false
 			}
 			continue
 		}
 
-		isLongEnough := len(part) >= len(prefix)+len(suffix)
-		if !isLongEnough || !strings.HasPrefix(part, prefix) || !strings.HasSuffix(part, suffix) {
+		rest, hasPrefix := strings.CutPrefix(part, prefix)
+		text, hasSuffix := strings.CutSuffix(rest, suffix)
+		if !hasPrefix || !hasSuffix {
 			return nil, false
 		}
-		captured = append(captured, part[len(prefix):len(part)-len(suffix)])
+		captured = append(captured, text)
 	}
 	return captured, true
 }
@@ -176,38 +192,51 @@ func fill(pattern, texts []string) string {
 
 // example returns a repository that a rule matches, with the given text for each wildcard.
 func (r rule) example(text string) string {
-	return fill(r.match, slices.Repeat([]string{text}, countWildcards(r.match, "*", "**")))
+	return fill(r.match, slices.Repeat([]string{text}, countWildcards(r.match)))
 }
 
 // Contradictions reports rules that never apply, and pairs of rules that give the same name to different
 // repositories. It ignores rules whose new names overlap only partly, because such a conflict depends on which
 // repositories exist. It compares every pair of rules. New must have returned no problems for m.
 func (m *Map) Contradictions() (problems []Problem) {
-	for i, r := range m.rules {
-		// Build an example in which each wildcard stands for 16 parts. If an earlier rule matches even that
-		// example, assume that the earlier rule matches all repositories of this rule.
-		longText := strings.Repeat("x/", 15) + "x"
-		if first, _ := m.apply(r.example(longText)); first < i {
-			problems = append(problems, Problem{i, "never applies, because rule " +
-				quote(strings.Join(m.rules[first].match, "/")) +
-				" above it matches the same repositories; move it above that rule, or remove it"})
-			continue
-		}
-
-		// Two rules contradict each other only if the example of each rule collides with a repository of the
-		// other. A collision in only one direction means that their new names overlap only partly.
-		for j := range i {
-			earlierRepo, laterRepo, name := m.findCollision(j, i)
-			_, _, reverseName := m.findCollision(i, j)
-			if name != "" && reverseName != "" {
-				problems = append(problems, Problem{
-					i, quote(earlierRepo) + " and " + quote(laterRepo) + " would both be " + quote(name) +
-						"; give the rules different names in as"})
-				break
-			}
+	for i := range m.rules {
+		if text := m.whyNeverApplies(i); text != "" {
+			problems = append(problems, Problem{i, text})
+		} else if text := m.whyCollides(i); text != "" {
+			problems = append(problems, Problem{i, text})
 		}
 	}
 	return problems
+}
+
+// whyNeverApplies describes the earlier rule that takes all repositories of rule i. It returns "" if there is
+// none.
+func (m *Map) whyNeverApplies(i int) string {
+	// Test one example, in which each wildcard stands for 16 parts. An earlier rule that matches a name this
+	// deep is assumed to be at least as general as rule i.
+	longText := strings.Repeat("x/", 15) + "x"
+	first, _ := m.apply(m.rules[i].example(longText))
+	if first >= i {
+		return ""
+	}
+	return "never applies, because rule " + quote(strings.Join(m.rules[first].match, "/")) +
+		" above it matches the same repositories; move it above that rule, or remove it"
+}
+
+// whyCollides describes the first earlier rule that produces the same new names as rule i. It returns "" if
+// there is none.
+func (m *Map) whyCollides(i int) string {
+	for earlier := range i {
+		// The example of each rule must collide with a repository of the other. A collision in only one
+		// direction means that their new names overlap only partly.
+		earlierRepo, laterRepo, name := m.findCollision(earlier, i)
+		_, _, reverseName := m.findCollision(i, earlier)
+		if name != "" && reverseName != "" {
+			return quote(earlierRepo) + " and " + quote(laterRepo) + " would both be " + quote(name) +
+				"; give the rules different names in as"
+		}
+	}
+	return ""
 }
 
 // findCollision takes an example repository of rule i, and looks for a repository of rule j that gets the same
@@ -215,14 +244,18 @@ func (m *Map) Contradictions() (problems []Problem) {
 func (m *Map) findCollision(i, j int) (repoI, repoJ, name string) {
 	repoI = m.rules[i].example("x")
 	ruleOfRepoI, name := m.apply(repoI)
-	captured, ok := capture(m.rules[j].as, strings.Split(name, "/"))
-	if ruleOfRepoI != i || !ok {
-		return "", "", ""
+	if ruleOfRepoI != i {
+		return "", "", "" // an earlier rule takes the example
 	}
 
-	// Apply rule j backwards to the new name, and check that the resulting repository really gets that name
-	// from rule j.
+	// Apply rule j backwards to the new name.
+	captured, ok := capture(m.rules[j].as, strings.Split(name, "/"))
+	if !ok {
+		return "", "", "" // rule j can't produce this name
+	}
 	repoJ = fill(m.rules[j].match, captured)
+
+	// Check that this repository really gets the name from rule j.
 	ruleOfRepoJ, nameOfRepoJ := m.apply(repoJ)
 	if ruleOfRepoJ != j || nameOfRepoJ != name {
 		return "", "", ""
