@@ -9,7 +9,8 @@ import (
 	"slices"
 )
 
-// Ref is the state of a ref at a site.
+// Ref is the state of a ref at a site. A ref is a repository with a tag, and its record in the catalog says
+// which image the tag should have.
 type Ref string
 
 // A site reports these states of the refs that are pending there.
@@ -66,8 +67,8 @@ func (s Ref) HasContent() bool { return s.Is(Delivered, Held) }
 // rollout acts.
 func (s Ref) IsLeftAlone() bool { return s.Is(Held, Drifted, Accepted, Unpublished, Expired) }
 
-// IsMissing reports whether a ref is neither delivered at a site nor unsubscribed. That includes the states in
-// which the site need not have the ref, such as Expired and NoRegistry.
+// IsMissing reports whether a site subscribes to a ref that is not delivered there. This need not be a fault:
+// it is also true for Expired and NoRegistry.
 func (s Ref) IsMissing() bool { return !s.Is(Delivered, Unsubscribed) }
 
 // Count counts the sites that subscribe to a ref, by the state of the ref. All commands that wait for a ref
@@ -76,8 +77,7 @@ type Count struct {
 	Sites     int // all sites that subscribe to the ref
 	Delivered int
 	Failed    int
-	// Left counts the sites that leave the ref alone: it is not delivered there, and that will not change
-	// until a person or a rollout acts. It is not the number of remaining sites.
+	// Left is short for "left alone". It counts the sites for whose state IsLeftAlone is true.
 	Left int
 }
 
@@ -127,9 +127,11 @@ func OfSite(m Message) Site { return cmp.Or(Site(m.GetState()), SiteUnknown) }
 // IsWorseThan reports whether s is worse than other. A group has the state of its worst site. A state that this
 // version does not know is never worse.
 func (s Site) IsWorseThan(other Site) bool {
-	// An unlisted state has the index -1. As other, it ranks like the best state.
-	return slices.Index(bySeverity, s) > max(slices.Index(bySeverity, other), 0)
+	return s.rank() > other.rank()
 }
+
+// rank returns the index of s in bySeverity. A state that is not listed there ranks like the best state.
+func (s Site) rank() int { return max(slices.Index(bySeverity, s), 0) }
 
 // IsSilent reports whether there is no contact with the site now.
 func (s Site) IsSilent() bool { return s == Unreachable || s == SiteUnknown || s == "" }
