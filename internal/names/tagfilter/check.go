@@ -22,8 +22,8 @@ var (
 	invalidCharacter = regexp.MustCompile(`[^\w.*?-]`)
 	// wildcardVersion matches a text such as 2.x. Other programs read it as a range, but here it is a plain tag.
 	wildcardVersion = regexp.MustCompile(`^(v?[0-9]+(?:\.[0-9]+)?)\.[xX](?:\.[xX])?$`)
-	// signatureOrPinTag matches a pattern for the tags of cosign's signatures or of pins. A site gets such a
-	// tag together with its image, so a filter does not apply to it.
+	// signatureOrPinTag matches a pattern for the tags of cosign's signatures, or of pins, which are images that
+	// were published by digest. A site gets such a tag together with its image, so a filter does not apply to it.
 	signatureOrPinTag = regexp.MustCompile(`^(sha256-|fanout-pin\.)|^\*+\.(sig|att|sbom)$`)
 
 	// versionNumber matches a version of up to three numbers within a range.
@@ -34,31 +34,38 @@ var (
 	versionSuffix = regexp.MustCompile(`[0-9][-+_]`)
 )
 
-// Check validates one entry of an include or exclude list. It returns an error if the entry is malformed or
-// can't do what its author meant, for example because no tag can match it. The error includes the fix.
+// Check validates one entry of an include or exclude list. An entry is a pattern such as v2.*, a range of
+// versions such as ">=2 <3", or a range followed by a pattern.
+//
+// It returns an error if the entry is malformed or can't do what its author meant, for example because no tag
+// can match it. The error includes the fix.
 func Check(text string) error {
-	parsed, parseErr := parse(text)
 	switch {
 	case text == "":
 		return errors.New("has an empty entry; write a pattern such as v*, or a range in quotes such as \">=2.0 <3\"")
 	case len(text) > maxEntryBytes:
 		return fmt.Errorf("%.40q has %d bytes; write at most %d", text, len(text), maxEntryBytes)
-	case parseErr != nil && longVersionNumber.MatchString(text):
-		return fmt.Errorf("%q is not a range of versions; write at most three numbers in each bound", text)
-	case parseErr != nil:
+	case IsRange(text):
+		return checkRange(text)
+	}
+
+	if err := checkPattern(text); err != nil {
+		return fmt.Errorf("%w%s", err, pattern.RegexpHint(text))
+	}
+	return nil
+}
+
+// checkRange is like Check for an entry that is a range, which a pattern may follow.
+func checkRange(text string) error {
+	parsed, err := parse(text)
+	if err != nil {
+		if longVersionNumber.MatchString(text) {
+			return fmt.Errorf("%q is not a range of versions; write at most three numbers in each bound", text)
+		}
 		return fmt.Errorf("%q is not a range of versions; write one such as \">=2.0 <3\", or a pattern such as v2.*. "+
 			"Regular expressions are not supported", text)
 	}
 
-	isOnlyPattern := parsed.versions == nil
-	if isOnlyPattern {
-		if err := checkPattern(text); err != nil {
-			return fmt.Errorf("%w%s", err, pattern.RegexpHint(text))
-		}
-		return nil
-	}
-
-	// The entry is a range, which a pattern may follow.
 	if versionSuffix.MatchString(parsed.bounds) {
 		return fmt.Errorf("%q has a version with a suffix, but a range compares only numbers; write the suffix as a "+
 			"pattern after the range, as in \">=2.0 <3 *-alpine\"", text)
@@ -90,6 +97,7 @@ func checkPattern(text string) error {
 	}
 
 	for _, alternative := range pattern.Alternatives(text) {
+		// A class matches one character, like "?". Replace it, so that its brackets do not count as invalid.
 		withoutClasses := characterClass.ReplaceAllString(alternative, "?")
 		invalid := invalidCharacter.FindString(withoutClasses)
 		switch {
@@ -104,6 +112,7 @@ func checkPattern(text string) error {
 		case withoutClasses == "" || withoutClasses[0] == '.' || withoutClasses[0] == '-':
 			return fmt.Errorf("no tag can match %q: a tag begins with a letter, a digit or '_'; write * for any text", text)
 		case wildcardVersion.MatchString(alternative):
+			// For 2.x, suggest 2.* and 2.[x].
 			numbers := wildcardVersion.FindStringSubmatch(alternative)[1]
 			last := len(alternative) - 1
 			return fmt.Errorf("%q matches only the tag of that name; write %s.* for its versions, or %s[%s] for that tag",
@@ -129,13 +138,18 @@ func CheckTogether(list []string) error {
 		}
 	}
 
-	versions := boundaryVersions(strings.Join(texts, " "))
-	coversAllAlone := func(c *semver.Constraints) bool { return areAllInRanges(versions, c) }
-	if areAllInRanges(versions, ranges...) && !slices.ContainsFunc(ranges, coversAllAlone) {
-		return fmt.Errorf("%q match every version together, since one matching entry is enough; write both bounds "+
-			"in one entry, as in \">=2.0 <3\"", texts)
+	// Ranges that contain all these samples contain every version.
+	samples := boundaryVersions(strings.Join(texts, " "))
+	if !areAllInRanges(samples, ranges...) {
+		return nil
 	}
-	return nil
+	for _, r := range ranges {
+		if areAllInRanges(samples, r) {
+			return nil // this range matches every version by itself
+		}
+	}
+	return fmt.Errorf("%q match every version together, since one matching entry is enough; write both bounds "+
+		"in one entry, as in \">=2.0 <3\"", texts)
 }
 
 // areAllInRanges reports whether each of the versions is in at least one of the ranges.

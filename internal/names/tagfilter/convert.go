@@ -9,9 +9,8 @@ import (
 // FromPattern converts a doublestar pattern for tags into entries of an include list or, if isExclusion is
 // true, of an exclude list. ok is false if no valid entries can express the pattern.
 //
-// A site always gets signatures and pins together with their images, whatever the filter says. So an
-// alternative in braces for such tags is dropped from an inclusion, and makes an exclusion impossible to
-// convert.
+// A pattern that is a valid entry stays as it is. Any other pattern is split at its braces, and each
+// alternative is converted by itself. For example, {2.x,v*} gives 2.[x] and v*.
 func FromPattern(text string, isExclusion bool) (entries []string, ok bool) {
 	if checkPattern(text) == nil {
 		return []string{text}, true
@@ -25,12 +24,19 @@ func FromPattern(text string, isExclusion bool) (entries []string, ok bool) {
 			// Check refuses 2.x because it looks like a range. 2.[x] matches the same tag, and is accepted.
 			alternative = strings.NewReplacer("x", "[x]", "X", "[X]").Replace(alternative)
 		}
+
 		switch {
 		case checkPattern(alternative) == nil:
 			entries = append(entries, alternative)
-		case isExclusion || !signatureOrPinTag.MatchString(alternative):
+		case signatureOrPinTag.MatchString(alternative):
+			// A site gets the tags of signatures and of pins (images published by digest) whatever the filter
+			// says. So including them needs no entry, and excluding them is impossible.
+			if isExclusion {
+				return nil, false
+			}
+		default:
 			return nil, false
 		}
 	}
-	return entries, entries != nil
+	return entries, len(entries) > 0
 }

@@ -39,15 +39,31 @@ func ForShort(f *catalogv1.TagFilter, repository string) func(tag string) bool {
 	return newSelector(f, repository, true /* shortOnly */)
 }
 
-// IsLongVersion reports whether a tag is a version with more than three numbers, or with a suffix that does
-// not begin with '-' or '_', such as .Final.
+// IsLongVersion reports whether a tag is a version with more than three numbers, such as 2.1.0.345, or with a
+// suffix that does not begin with '-' or '_', such as 5.6.Final.
 func IsLongVersion(tag string) bool {
 	return !versionTag.MatchString(tag) && longVersionTag.MatchString(tag)
 }
 
 // newSelector implements For and, if shortOnly is true, ForShort.
 func newSelector(f *catalogv1.TagFilter, repository string, shortOnly bool) func(tag string) bool {
-	// The rules that name the repository replace the filter's include list. Its exclude list always applies.
+	rules := rulesFor(f, repository)
+
+	// One rule is enough to select a tag, and a rule without entries selects all tags.
+	for _, r := range rules {
+		if len(r.include) == 0 && len(r.exclude) == 0 {
+			return nil
+		}
+	}
+	return func(tag string) bool {
+		return slices.ContainsFunc(rules, func(r rule) bool { return r.selects(tag, shortOnly) })
+	}
+}
+
+// rulesFor returns the rules that apply to a repository. A filter has a general include list and exclude list,
+// and may have rules for certain repositories. Such rules replace the general include list. The general exclude
+// list always applies.
+func rulesFor(f *catalogv1.TagFilter, repository string) []rule {
 	var rules []rule
 	for _, r := range f.GetRules() {
 		if slices.ContainsFunc(r.GetRepositories(), func(p string) bool { return matchesPattern(p, repository) }) {
@@ -55,18 +71,11 @@ func newSelector(f *catalogv1.TagFilter, repository string, shortOnly bool) func
 			rules = append(rules, newRule(r.GetInclude(), exclude))
 		}
 	}
-	if rules == nil {
-		rules = []rule{newRule(f.GetInclude(), f.GetExclude())}
-	}
 
-	// One rule is enough to select a tag, and a rule without entries selects all tags.
-	isEmpty := func(r rule) bool { return len(r.include)+len(r.exclude) == 0 }
-	if slices.ContainsFunc(rules, isEmpty) {
-		return nil
+	if len(rules) == 0 {
+		return []rule{newRule(f.GetInclude(), f.GetExclude())}
 	}
-	return func(tag string) bool {
-		return slices.ContainsFunc(rules, func(r rule) bool { return r.selects(tag, shortOnly) })
-	}
+	return rules
 }
 
 // rule is a parsed include list with its exclude list.
@@ -136,9 +145,8 @@ var (
 	longVersionTag = regexp.MustCompile(`^v?([0-9]+(?:\.[0-9]+){1,2})((?:\.[0-9]+)*)([-_].+|\.?[A-Za-z].*)?$`)
 )
 
-// matches reports whether a tag matches the entry. isExclusion is true for an entry of an exclude list, where
-// a range without a pattern matches versions with any suffix. If shortOnly is true, no range matches a long
-// version.
+// matches reports whether a tag matches the entry. isExclusion is true for an entry of an exclude list. If
+// shortOnly is true, no range matches a long version.
 func (e entry) matches(tag string, isExclusion, shortOnly bool) bool {
 	if e.versions == nil {
 		return matchesPattern(e.pattern, tag)
@@ -150,11 +158,7 @@ func (e entry) matches(tag string, isExclusion, shortOnly bool) bool {
 		return false // The tag is not a version.
 	}
 
-	if e.pattern != "" && !matchesPattern(e.pattern, tag) {
-		return false
-	}
-	allowsSuffix := e.pattern != "" || isExclusion
-	if suffix != "" && !allowsSuffix {
+	if !e.acceptsSuffix(tag, suffix, isExclusion) {
 		return false
 	}
 
@@ -163,16 +167,29 @@ func (e entry) matches(tag string, isExclusion, shortOnly bool) bool {
 		return e.versions.Check(version)
 	}
 
-	// 2.1.0.345 lies between 2.1.0 and 2.1.1, so it is compared like a prerelease of 2.1.1.
-	withPrereleases := *e.versions
-	withPrereleases.IncludePrerelease = true
-	asPrerelease := semver.New(version.Major(), version.Minor(), version.Patch()+1, "0", "")
-	if withPrereleases.Check(asPrerelease) {
+	// The tag is like 2.1.0.345, and version is 2.1.0. An entry that excludes 2.1.0 also excludes the tag.
+	if isExclusion && e.versions.Check(version) {
 		return true
 	}
+	return e.containsJustAbove(version)
+}
 
-	// An entry that excludes 2.1.0 also excludes 2.1.0.345.
-	return isExclusion && e.versions.Check(version)
+// acceptsSuffix reports whether a range accepts the suffix of a tag, such as "-alpine". suffix may be empty.
+func (e entry) acceptsSuffix(tag, suffix string, isExclusion bool) bool {
+	if e.pattern != "" {
+		return matchesPattern(e.pattern, tag)
+	}
+	// Without a pattern, ">=2" does not include 2.1-alpine, but it does exclude it.
+	return suffix == "" || isExclusion
+}
+
+// containsJustAbove reports whether a range contains the versions between v and the next patch version, such as
+// 2.1.0.345 for 2.1.0. Semantic versions have no fourth number, so it tests the prerelease 2.1.1-0, which lies
+// in the same gap.
+func (e entry) containsJustAbove(v *semver.Version) bool {
+	withPrereleases := *e.versions
+	withPrereleases.IncludePrerelease = true
+	return withPrereleases.Check(semver.New(v.Major(), v.Minor(), v.Patch()+1, "0", ""))
 }
 
 // splitVersion returns the first three numbers of a version, its remaining numbers and its suffix. All are empty
