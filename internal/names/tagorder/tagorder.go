@@ -22,7 +22,10 @@ func Compare(a, b string) int {
 }
 
 // IsVersion reports whether Compare treats a tag as a version. That includes "latest".
-func IsVersion(tag string) bool { return Compare(tag, "") > 0 }
+func IsVersion(tag string) bool {
+	const noVersion = "" // only versions are higher than this
+	return Compare(tag, noVersion) > 0
+}
 
 // splitVersion returns the numbers and the suffix of a tag such as 1.2, v1.2.3-rc1 or build-17. Both are empty for other
 // tags, such as main or sha-3fa9c1e.
@@ -36,12 +39,13 @@ func splitVersion(tag string) (numbers, suffix string) {
 	suffix = strings.TrimLeftFunc(tag[start:], func(r rune) bool { return isDigit(r) || r == '.' })
 	numbers = tag[start : len(tag)-len(suffix)]
 
-	// Digits in the middle of a word, as in the hash of a commit, are not a version. Numbers with a dot are a
-	// version even if letters follow directly, as in 1.2rc1.
-	isSeparator := func(c byte) bool { return c == '-' || c == '_' || c == '.' }
-	touchesPrefix := prefix != "" && !isSeparator(prefix[len(prefix)-1])
-	touchesSuffix := suffix != "" && !isSeparator(suffix[0]) && !strings.Contains(numbers, ".")
-	if touchesPrefix || touchesSuffix {
+	// Digits that continue a word, as in fa9c1e, are not a version.
+	if prefix != "" && !isSeparator(prefix[len(prefix)-1]) {
+		return "", ""
+	}
+	// Neither are digits that begin a word, as in 3fa9c1e. Numbers with a dot, as in 1.2rc1, are an exception.
+	beginsWord := suffix != "" && !isSeparator(suffix[0])
+	if beginsWord && !strings.Contains(numbers, ".") {
 		return "", ""
 	}
 	return numbers, suffix
@@ -51,30 +55,40 @@ func splitVersion(tag string) (numbers, suffix string) {
 // value. The numbers may have any length.
 func compareNatural(a, b string) int {
 	for a != "" && b != "" {
-		restA := strings.TrimLeftFunc(a, isDigit)
-		restB := strings.TrimLeftFunc(b, isDigit)
-		bothBeginWithDigit := len(restA) != len(a) && len(restB) != len(b)
-
-		order := 0
-		if !bothBeginWithDigit {
-			order = cmp.Compare(a[0], b[0])
-			restA = a[1:]
-			restB = b[1:]
-		} else {
-			// Without leading zeros, the longer number is the greater one.
-			numberA := strings.TrimLeft(a[:len(a)-len(restA)], "0")
-			numberB := strings.TrimLeft(b[:len(b)-len(restB)], "0")
-			order = cmp.Or(cmp.Compare(len(numberA), len(numberB)), strings.Compare(numberA, numberB))
+		digitsA := leadingDigits(a)
+		digitsB := leadingDigits(b)
+		if digitsA != "" && digitsB != "" {
+			if order := compareNumbers(digitsA, digitsB); order != 0 {
+				return order
+			}
+			a = a[len(digitsA):]
+			b = b[len(digitsB):]
+			continue
 		}
-		if order != 0 {
+
+		if order := cmp.Compare(a[0], b[0]); order != 0 {
 			return order
 		}
-
-		a = restA
-		b = restB
+		a = a[1:]
+		b = b[1:]
 	}
 	return cmp.Compare(len(a), len(b))
 }
+
+// leadingDigits returns the digits at the start of s.
+func leadingDigits(s string) string {
+	rest := strings.TrimLeftFunc(s, isDigit)
+	return s[:len(s)-len(rest)]
+}
+
+// compareNumbers compares two runs of digits by their value. Without leading zeros, the longer one is greater.
+func compareNumbers(a, b string) int {
+	a = strings.TrimLeft(a, "0")
+	b = strings.TrimLeft(b, "0")
+	return cmp.Or(cmp.Compare(len(a), len(b)), strings.Compare(a, b))
+}
+
+func isSeparator(c byte) bool { return c == '-' || c == '_' || c == '.' }
 
 func isDigit(r rune) bool { return '0' <= r && r <= '9' }
 
