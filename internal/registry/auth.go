@@ -154,12 +154,12 @@ func (a *authenticator) newSession(ctx context.Context, key string, scopes []str
 	}
 
 	if a.indicatesHarbor(challenge) && a.hasUntrustedRealm(challenge) {
-		// The token service must not get the credentials. So send them to Harbor itself with each request,
-		// which Harbor accepts in place of a token.
+		// The challenge names a token service that is not trusted with the credentials. So send them to Harbor
+		// itself with each request, which Harbor accepts in place of a token.
 		basic, err := a.basicTransport()
 		return session{transport: basic}, err
 	}
-	if !strings.EqualFold(challenge.Scheme, "bearer") {
+	if !asksForToken(challenge) { // the registry wants the password itself, or no login at all
 		rt, err := transport.FromToken(a.registry, a.creds, a.outbound, challenge, nil /* token */)
 		return session{transport: rt}, err
 	}
@@ -183,7 +183,15 @@ func (a *authenticator) newSession(ctx context.Context, key string, scopes []str
 func (a *authenticator) tokenProvesCredentials() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.challenge != nil && strings.EqualFold(a.challenge.Scheme, "bearer") && !a.indicatesHarbor(a.challenge)
+
+	if a.challenge == nil {
+		return false // it is not known yet how the registry authenticates
+	}
+	return asksForToken(a.challenge) && !a.indicatesHarbor(a.challenge)
+}
+
+func asksForToken(challenge *transport.Challenge) bool {
+	return strings.EqualFold(challenge.Scheme, "bearer")
 }
 
 // indicatesHarbor reports whether the configuration or the challenge identifies the registry as a Harbor.
@@ -246,9 +254,9 @@ func (s *secrets) redirectError(resp *http.Response) error {
 		s.clean(redactURL(resp.Header.Get("Location"))), ErrInvalid)
 }
 
-// addTokenServiceDetails copies the status, code and message of the token service's response into e. It also
-// marks e as the answer to a request that carried the password. It does nothing if err does not contain such a
-// response.
+// addTokenServiceDetails completes e, the Error for a request that has failed with err, if the request has
+// failed while it fetched its token. It copies the status, code and message of the token service's response
+// into e. For any other err, it does nothing.
 func (c *Client) addTokenServiceDetails(e *Error, err error) {
 	var serviceErr *transport.Error
 	if !errors.As(err, &serviceErr) {
@@ -256,6 +264,7 @@ func (c *Client) addTokenServiceDetails(e *Error, err error) {
 	}
 
 	e.Status = serviceErr.StatusCode
+	// The token service has seen the password, so its answer counts as the answer to a login.
 	e.hasChallenge = true
 	e.sentPassword = true
 	e.Message = "the registry's token service refuses"

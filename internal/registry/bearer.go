@@ -33,8 +33,7 @@ type bearerTransport struct {
 }
 
 // newTokenGrace is the age up to which a refused token may simply not be valid yet, because the clocks of the
-// registry and its token service differ. If the registry refuses such a young token and also its replacement,
-// the transport returns to the older token, which becomes valid first.
+// registry and its token service differ.
 const newTokenGrace = 15 * time.Second
 
 // maxTokenLife limits how long a token is used, because a token keeps the rights that the account had when it
@@ -44,7 +43,8 @@ const maxTokenLife = 5 * time.Minute
 // defaultTokenLife is the lifetime of a token that states none, as defined by the token specification.
 const defaultTokenLife = 60 * time.Second
 
-// maxExpiresIn limits the lifetime that a token states, in seconds, before it is converted to a time.Duration.
+// maxExpiresIn limits the seconds that a token states as its lifetime, so that they can't overflow a
+// time.Duration.
 const maxExpiresIn = 3600
 
 // RoundTrip implements http.RoundTripper.
@@ -55,9 +55,7 @@ func (b *bearerTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	b.mu.Unlock()
 
 	resp, err := b.send(req, token)
-	if err != nil || resp.StatusCode != http.StatusUnauthorized || resp.Header.Get("WWW-Authenticate") == "" {
-		// If a 401 has no challenge, another token would not help. This is how Harbor reports a missing
-		// project.
+	if err != nil || !asksForAnotherToken(resp) {
 		return resp, err
 	}
 	closeBody(resp)
@@ -70,15 +68,27 @@ func (b *bearerTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	resp, err = b.send(req, renewed)
 	refusedAgain := err == nil && resp.StatusCode == http.StatusUnauthorized
 	if refusedAgain && time.Since(issuedAt) < newTokenGrace {
-		// Return to the older token, which will become valid first. See newTokenGrace.
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		if b.token == renewed {
-			b.token = token
-			b.issuedAt = issuedAt
-		}
+		// Both tokens may not be valid yet. Keep the older one for later requests, since it becomes valid first.
+		b.undoRenewal(renewed, token, issuedAt)
 	}
 	return resp, err
+}
+
+// asksForAnotherToken reports whether a response is a 401 with a challenge. Without a challenge, another token
+// would not help. This is how Harbor reports a missing project.
+func asksForAnotherToken(resp *http.Response) bool {
+	return resp.StatusCode == http.StatusUnauthorized && resp.Header.Get("WWW-Authenticate") != ""
+}
+
+// undoRenewal goes back from the token renewed to the older token. It does nothing if another request has
+// replaced renewed in the meantime.
+func (b *bearerTransport) undoRenewal(renewed, older string, olderIssuedAt time.Time) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.token == renewed {
+		b.token = older
+		b.issuedAt = olderIssuedAt
+	}
 }
 
 // send sends a request, and adds the token only if the request is for the registry's own host.
@@ -137,13 +147,16 @@ func (b *bearerTransport) exchange(ctx context.Context, refusedToken string,
 	b.token = token.Token
 	b.issuedAt = time.Now()
 	b.scopes = scopes
+	return tokenLifetime(token.ExpiresIn), nil
+}
 
-	lifetime := defaultTokenLife
-	if token.ExpiresIn > 0 {
-		seconds := min(token.ExpiresIn, maxExpiresIn)
-		lifetime = min(time.Duration(seconds)*time.Second, maxTokenLife)
+// tokenLifetime returns how long to use a token that states the lifetime expiresIn, in seconds.
+func tokenLifetime(expiresIn int) time.Duration {
+	if expiresIn <= 0 {
+		return defaultTokenLife
 	}
-	return lifetime, nil
+	stated := time.Duration(min(expiresIn, maxExpiresIn)) * time.Second
+	return min(stated, maxTokenLife)
 }
 
 // scopeParameter matches the scope in a bearer challenge.
