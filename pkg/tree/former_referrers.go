@@ -45,12 +45,16 @@ func (f formerImage) reference() string { return f.ref.Tag + "@" + f.digest }
 func (f formerImage) isIn(snap *catalog.Snapshot) bool {
 	current, _ := snap.Get(f.ref)
 	records := append(snap.FormerRecords(f.ref), current)
-	return slices.ContainsFunc(records, func(rec *catalogv1.Record) bool {
-		// Project is given no group, because only the digests matter here. The target and the history of its
-		// result together have every digest of the record, also those of staged images.
-		all := catalog.Project(rec, "" /* group */)
-		return all.GetTarget().GetDigest() == f.digest || slices.Contains(all.GetHistory(), f.digest)
-	})
+	return slices.ContainsFunc(records, func(rec *catalogv1.Record) bool { return recordHasImage(rec, f.digest) })
+}
+
+// recordHasImage reports whether a digest is one of the current, staged or earlier images of a record.
+func recordHasImage(rec *catalogv1.Record, digest string) bool {
+	// Project makes one image of the record the target, and puts all others into the history. The group only
+	// selects the target, so it does not matter here.
+	const anyGroup = ""
+	projected := catalog.Project(rec, anyGroup)
+	return projected.GetTarget().GetDigest() == digest || slices.Contains(projected.GetHistory(), digest)
 }
 
 // FormerReferrers returns the referrers that the registries of headquarters have for an earlier image of a
@@ -72,7 +76,7 @@ func (n *Node) answerFormer(
 	ctx context.Context, req *treev1.FindRecordsRequest, image formerImage,
 ) (*catalogv1.Record, error) {
 	if !catalog.ValidDigest(image.digest) {
-		// The text names the request that is malformed.
+		// message.Errorf returns an error for a malformed message, and takes a description of that message.
 		return nil, message.Errorf("a search for a former image")
 	}
 
@@ -98,12 +102,7 @@ func (n *Node) answerFormer(
 // parents. At headquarters, it asks the members, and signs the answer if records are signed.
 func (n *Node) describeFormer(ctx context.Context, image formerImage) (*catalogv1.Record, error) {
 	if !n.cfg.isHeadquarters() {
-		// The timeout is doubled, so that it outlasts the time for which headquarters waits for its members.
-		ctx, cancel := context.WithTimeout(ctx, 2*formerReferrersTimeout)
-		defer cancel()
-		return known.Ask(ctx, n.Above().InOrder(), func(ctx context.Context, addr string) (*catalogv1.Record, error) {
-			return n.askForFormer(ctx, addr, image)
-		})
+		return n.askParentsForFormer(ctx, image)
 	}
 
 	snap := n.Catalog()
@@ -114,14 +113,25 @@ func (n *Node) describeFormer(ctx context.Context, image formerImage) (*catalogv
 	}
 
 	if signer != nil {
-		return catalog.WithSignature(answer, signer.SignRecord(answer, snap.Position().GetEpoch())), nil
+		signature := signer.SignRecord(answer, snap.Position().GetEpoch())
+		return catalog.WithSignature(answer, signature), nil
 	}
 	// This member can't sign. That is an error if the fabric has a list of signing keys, because the caller
 	// then accepts only signed answers.
-	if document, _ := n.trust.keysAndNewest(); document != nil {
+	if signingKeys, _ := n.trust.keysAndNewest(); signingKeys != nil {
 		return nil, refused("%s has no signing key", n.cfg.Site)
 	}
 	return answer, nil
+}
+
+// askParentsForFormer passes the question for a former image on to the known addresses of the groups above.
+func (n *Node) askParentsForFormer(ctx context.Context, image formerImage) (*catalogv1.Record, error) {
+	// The timeout is doubled, so that it outlasts the time for which headquarters waits for its members.
+	ctx, cancel := context.WithTimeout(ctx, 2*formerReferrersTimeout)
+	defer cancel()
+	return known.Ask(ctx, n.Above().InOrder(), func(ctx context.Context, addr string) (*catalogv1.Record, error) {
+		return n.askForFormer(ctx, addr, image)
+	})
 }
 
 // describeFormerInGroup asks all members of this group that have a registry, and merges the referrers in their
@@ -146,6 +156,14 @@ func (n *Node) describeFormerInGroup(ctx context.Context, image formerImage) (*c
 		return nil, errors.Join(errs...)
 	}
 
+	// The answers all describe the same image, so any of them can carry the result.
+	merged := answers[0]
+	merged.Referrers = distinctReferrers(answers)
+	return merged, nil
+}
+
+// distinctReferrers returns the referrers of all answers, each one once, sorted by digest.
+func distinctReferrers(answers []*catalogv1.Record) []*catalogv1.Descriptor {
 	var all []*catalogv1.Descriptor
 	for _, answer := range answers {
 		all = append(all, answer.GetReferrers()...)
@@ -153,12 +171,9 @@ func (n *Node) describeFormerInGroup(ctx context.Context, image formerImage) (*c
 	slices.SortFunc(all, func(x, y *catalogv1.Descriptor) int {
 		return strings.Compare(x.GetDigest(), y.GetDigest())
 	})
-
-	merged := answers[0]
-	merged.Referrers = slices.CompactFunc(all, func(x, y *catalogv1.Descriptor) bool {
+	return slices.CompactFunc(all, func(x, y *catalogv1.Descriptor) bool {
 		return x.GetDigest() == y.GetDigest()
 	})
-	return merged, nil
 }
 
 // describeFormerHere returns an unsigned answer with the referrers that this site's registry has for a former
@@ -177,7 +192,7 @@ func (n *Node) describeFormerHere(ctx context.Context, image formerImage) (*cata
 		Repository: image.ref.Repository,
 		Tag:        image.reference(),
 		Revision:   snap.Position().GetRevision(),
-		Deleted:    true,
+		Deleted:    true, // the answer has the form of a tombstone
 		Target:     &catalogv1.Descriptor{Digest: image.digest},
 		Referrers:  referrers,
 	}, nil

@@ -34,6 +34,7 @@ func readFormerSites(path string) formerSites {
 		return formerSites{}
 	}
 
+	// The JSON value null is no error, but sets the map to nil.
 	f := formerSites{}
 	if err := json.Unmarshal(data, &f); err != nil || f == nil {
 		return formerSites{}
@@ -47,7 +48,8 @@ func readFormerSites(path string) formerSites {
 // entries after the snapshot are applied again, with the same result.
 func (f formerSites) write(path string) error {
 	// An existing file is replaced even if f is empty, so that its old entries go away.
-	if _, err := os.Stat(path); len(f) == 0 && errors.Is(err, fs.ErrNotExist) {
+	_, statErr := os.Stat(path)
+	if len(f) == 0 && errors.Is(statErr, fs.ErrNotExist) {
 		return nil
 	}
 
@@ -65,19 +67,26 @@ func (f formerSites) write(path string) error {
 // former sites.
 func (f formerSites) update(before, after *catalog.Snapshot, groups []string) {
 	for _, path := range groups {
-		old, _ := before.Group(path)
-		current, exists := after.Group(path)
-		oldSites := siteNames(old.GetSites())
-		newSites := siteNames(current.GetSites())
-		former := f[path]
-
-		switch {
-		case !exists:
+		groupAfter, exists := after.Group(path)
+		if !exists {
 			delete(f, path) // the group was forgotten
-		case former != nil && haveCommonSite(former, newSites):
-			delete(f, path) // a former site is back
-		case former == nil && len(oldSites) > 0 && !haveCommonSite(oldSites, newSites):
-			f[path] = oldSites // all sites were replaced
+			continue
+		}
+		sitesAfter := siteNames(groupAfter.GetSites())
+
+		// A group keeps its former sites until one of them is back, even if its sites are replaced again.
+		if former := f[path]; former != nil {
+			if haveCommonSite(former, sitesAfter) {
+				delete(f, path)
+			}
+			continue
+		}
+
+		groupBefore, _ := before.Group(path)
+		sitesBefore := siteNames(groupBefore.GetSites())
+		allReplaced := len(sitesBefore) > 0 && !haveCommonSite(sitesBefore, sitesAfter)
+		if allReplaced {
+			f[path] = sitesBefore
 		}
 	}
 }
@@ -99,8 +108,8 @@ func changedGroups(cmd *catalogv1.Command) (paths []string) {
 	return paths
 }
 
-// apply applies a command to the catalog, and updates the former sites of the groups that it changes. The
-// caller must hold f.mu.
+// apply applies a command of the raft log to the catalog, and updates the former sites of the groups that it
+// changes. The caller must hold f.mu.
 func (f *fsm) apply(cmd *catalogv1.Command) []catalog.Result {
 	groups := changedGroups(cmd)
 	if len(groups) == 0 {
@@ -113,7 +122,7 @@ func (f *fsm) apply(cmd *catalogv1.Command) []catalog.Result {
 	return results
 }
 
-// replaceMachine replaces the catalog with one that was restored from a snapshot, and updates the former
+// replaceMachine replaces the catalog with one that was restored from a raft snapshot, and updates the former
 // sites. The caller must hold f.mu.
 func (f *fsm) replaceMachine(m *catalog.Machine) {
 	var groups []string

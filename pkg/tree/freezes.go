@@ -57,6 +57,18 @@ type freezeUpkeep struct {
 	nextTagCheck time.Time
 }
 
+// isTidyDue reports whether the catalog may have frozen tags that none of the active freezes needs.
+func (u *freezeUpkeep) isTidyDue(snap *catalog.Snapshot, active []*catalogv1.Freeze) bool {
+	if !snap.HasFrozenTags() {
+		return false
+	}
+	if !slices.Equal(active, u.activeAtTidy) {
+		return true
+	}
+	// Frozen tags can also arrive while nothing is frozen, from a parent that has not learned of a freeze's end.
+	return len(active) == 0 && time.Since(u.lastTidy) >= tidyInterval
+}
+
 // rememberFreezes stores in the catalog the freezes and the tags that frozen groups report, and drops the
 // frozen tags that are no longer needed. The leader calls it in each round of its reconcile loop.
 func (l *leadership) rememberFreezes(state *freezeUpkeep) error {
@@ -75,15 +87,9 @@ func (l *leadership) rememberFreezes(state *freezeUpkeep) error {
 		state.nextTagCheck = time.Now().Add(frozenTagsInterval + time.Duration(compared)*frozenTagCost)
 	}
 
-	// Any NoteFreezes change, even an empty one, drops the frozen tags that are no longer needed. That is due
-	// whenever the active freezes change. While no freeze is active, it is also due once per tidyInterval,
-	// because a parent that has not learned of a freeze's end may still send frozen tags.
-	mayBeLeftOver := len(active) == 0 && time.Since(state.lastTidy) >= tidyInterval
-	freezesChanged := !slices.Equal(active, state.activeAtTidy)
-	mustTidy := snap.HasFrozenTags() && (mayBeLeftOver || freezesChanged)
-
-	hasNews := proto.Size(note) > 0
-	if !hasNews && !mustTidy {
+	// Even an empty note drops the frozen tags that are no longer needed.
+	isEmpty := proto.Size(note) == 0
+	if isEmpty && !state.isTidyDue(snap, active) {
 		return nil
 	}
 
@@ -153,9 +159,7 @@ func (l *leadership) unexpectedTags(
 	now := l.node.cfg.Env.Now()
 
 	for _, g := range append(slices.Collect(snap.Groups()), ownGroup) {
-		freezes := slices.DeleteFunc(slices.Clone(active), func(f *catalogv1.Freeze) bool {
-			return !grouppath.Within(g.Path, f.GetGroup())
-		})
+		freezes := freezesApplyingTo(g.Path, active)
 		if len(freezes) == 0 {
 			continue
 		}
@@ -175,47 +179,55 @@ func (l *leadership) unexpectedTags(
 	return tags, compared
 }
 
-// unexpectedTag checks one pending ref of a site in a frozen group. If the site has a different image than the
-// tag had in the catalog when the freeze started, it returns the frozen tag to store. It returns nil
-// otherwise, and if the group's image is already stored. freezes are the active freezes that apply to the
-// group.
+// freezesApplyingTo returns those of the freezes that belong to a group or to a group above it.
+func freezesApplyingTo(group string, freezes []*catalogv1.Freeze) (applying []*catalogv1.Freeze) {
+	for _, f := range freezes {
+		if grouppath.Within(group, f.GetGroup()) {
+			applying = append(applying, f)
+		}
+	}
+	return applying
+}
+
+// unexpectedTag returns the frozen tag to store for one pending ref of a site in a frozen group, or nil if there
+// is nothing to store. freezes are the active freezes that apply to the group.
 func (l *leadership) unexpectedTag(
 	snap *catalog.Snapshot, freezes []*catalogv1.Freeze, frozenGroup *catalogv1.Group,
 	pending *treev1.PendingRef, now time.Time,
 ) *catalogv1.FrozenTag {
-	// Only images that fanout has delivered count, and not changes that somebody has made at the site: drift,
-	// even if accepted, and pushes or deletions that are not published yet.
-	if pending.GetDigest() == "" || states.Of(pending).Is(states.Drifted, states.Accepted) || Unpublished(pending) {
+	if !hasDeliveredImage(pending) {
 		return nil
 	}
-
 	ref := catalog.Ref{Repository: pending.GetRepository(), Tag: pending.GetTag()}
-	group := frozenGroup.GetPath()
 	rec, ok := snap.Get(ref)
-	freeze := catalog.FirstFreeze(freezes, rec, now)
-
-	// There is nothing to do if the ref has no record, if no freeze covers it, or if the group's image is
-	// already stored.
-	if !ok || freeze == nil || snap.ReportedFrozen(freeze, ref, group) != "" {
+	if !ok {
 		return nil
 	}
 
+	group := frozenGroup.GetPath()
+	freeze := catalog.FirstFreeze(freezes, rec, now)
+	if freeze == nil {
+		return nil // no freeze covers this tag
+	}
+	if snap.ReportedFrozen(freeze, ref, group) != "" {
+		return nil // the group's image is already stored
+	}
 	// Right after the start of a freeze, the site's report may be older than the freeze, and the tag may have
 	// moved just in time.
 	if now.Sub(freeze.GetSince().AsTime()) < reportDelay {
 		return nil
 	}
 
-	// Store nothing if the site has the expected image, or an image that the tag has never had.
-	//
-	// The expected image is the one that the group had to serve (ShownBy) when the freeze started. The tag's
-	// images come from the record as this group sees it (Project).
+	// The expected image is the one that the group had to serve when the freeze started.
 	recAtFreeze, _ := snap.AtFreeze(freeze, rec)
-	groupRecord := catalog.Project(rec, group)
-	newestFirst := append([]string{groupRecord.GetTarget().GetDigest()}, groupRecord.GetHistory()...)
+	expected := catalog.ShownBy(recAtFreeze, group)
 	digest := pending.GetDigest()
-	if digest == catalog.ShownBy(recAtFreeze, group) || !slices.Contains(newestFirst, digest) {
+	if digest == expected {
 		return nil
+	}
+	images := tagImagesNewestFirst(rec, group)
+	if !slices.Contains(images, digest) {
+		return nil // the tag has never had this image
 	}
 
 	if len(frozenGroup.GetSites()) > 1 {
@@ -226,8 +238,8 @@ func (l *leadership) unexpectedTag(
 		// when the site with the newest image loses the tag and stops reporting it.
 		served := append(l.servedImages(snap, rec, group), digest)
 		// The search always succeeds, because digest is in both lists.
-		newest := slices.IndexFunc(newestFirst, func(d string) bool { return slices.Contains(served, d) })
-		digest = newestFirst[newest]
+		newest := slices.IndexFunc(images, func(d string) bool { return slices.Contains(served, d) })
+		digest = images[newest]
 	}
 
 	report := &catalogv1.FrozenReport{Group: group, Digest: digest, Since: freeze.GetSince()}
@@ -236,6 +248,22 @@ func (l *leadership) unexpectedTag(
 		Tag:        ref.Tag,
 		Reports:    []*catalogv1.FrozenReport{report},
 	}
+}
+
+// hasDeliveredImage reports whether the site's tag has an image that fanout has delivered. That excludes the
+// changes that somebody has made at the site: drift, even if accepted, and pushes that are not published yet.
+func hasDeliveredImage(pending *treev1.PendingRef) bool {
+	if pending.GetDigest() == "" {
+		return false
+	}
+	changedAtSite := states.Of(pending).Is(states.Drifted, states.Accepted) || Unpublished(pending)
+	return !changedAtSite
+}
+
+// tagImagesNewestFirst returns the digests of the current and the earlier images of a tag, as a group sees it.
+func tagImagesNewestFirst(rec *catalogv1.Record, group string) []string {
+	groupRecord := catalog.Project(rec, group)
+	return append([]string{groupRecord.GetTarget().GetDigest()}, groupRecord.GetHistory()...)
 }
 
 // servedImages returns the digests of the images that the sites of a group are known to have under the tag of
@@ -314,15 +342,18 @@ func (s *childSender) frozenTags(msg *treev1.Records) (tags []*catalogv1.FrozenT
 	return tags
 }
 
-// newSizeCheck returns a function that is called for one record after another, and reports whether the record
-// still fits into the same message. It applies Node.newMessageSizeCheck to the records. The message is also full
-// once the frozen tags of its records exceed maxSendRecordBytes/sizeDivisor.
+// newSizeCheck returns a function that counts one record after another towards the size of a message, and
+// reports whether the record still fits. The records have the limits of Node.newMessageSizeCheck. The frozen
+// tags that travel with them have a limit of their own. sizeDivisor reduces the limits in bytes.
 func (s *childSender) newSizeCheck(sizeDivisor int) func(*catalogv1.Record) bool {
 	snap := s.leader.node.Catalog()
-	fits := s.leader.node.newMessageSizeCheck(sizeDivisor)
+	tryAddRecord := s.leader.node.newMessageSizeCheck(sizeDivisor)
 	frozenTagBytes := 0
 	return func(rec *catalogv1.Record) bool {
-		if frozenTagBytes > maxSendRecordBytes/sizeDivisor || !fits(rec) {
+		if frozenTagBytes > maxSendRecordBytes/sizeDivisor {
+			return false
+		}
+		if !tryAddRecord(rec) {
 			return false
 		}
 		// Assume that the child has seen no revision, which gives the largest possible size.
@@ -349,7 +380,11 @@ func (n *Node) changeToRestoreFreeze(freeze *catalogv1.Freeze) (_ *catalogv1.Cha
 // catalog. It must return before the first record is imported.
 func (a *attachClient) restoreFreezes(ctx context.Context, lost []*catalogv1.Freeze) error {
 	node := a.leader.node
-	if len(lost) == 0 || node.Catalog().Position().GetEpoch() != "" {
+	if len(lost) == 0 {
+		return nil
+	}
+	hasCatalog := node.Catalog().Position().GetEpoch() != ""
+	if hasCatalog {
 		return nil
 	}
 

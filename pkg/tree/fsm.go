@@ -24,8 +24,8 @@ import (
 // and gives raft no snapshot, so that a missing change is never treated as applied. The node's Run then
 // returns the error.
 type fsm struct {
-	// changed notifies when a command, a snapshot or a raft configuration was applied. Once logRead is set, it
-	// does not notify of a command that only adds episodes: see hasOnlyEpisodes.
+	// changed notifies when a command, a snapshot or a raft configuration was applied. It skips the commands
+	// that concern no watcher: see concernsWatchers.
 	changed notify.Notifier
 	// applied notifies after every applied command and every restored snapshot.
 	applied notify.Notifier
@@ -80,8 +80,8 @@ func newFSM(dataDir string, minSnapshotBytes int64) *fsm {
 	}
 }
 
-// snapshot returns the current state of the catalog. Snapshots are made only on request, so that replaying a
-// long log copies nothing.
+// snapshot returns the current state of the catalog, as an immutable value in memory. Such values are made only
+// on request, so that replaying a long log copies nothing. The snapshots that raft stores come from Snapshot.
 func (f *fsm) snapshot() *catalog.Snapshot {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -102,8 +102,9 @@ func (f *fsm) appliedIndex() uint64 {
 	return f.index
 }
 
-// isFromSnapshot reports whether the state comes from a restored snapshot, with no command applied since. The
-// last entry in a snapshot may not be a command, and then other members never report its index.
+// isFromSnapshot reports whether the state comes from a restored snapshot, with no command applied since. In
+// that case the applied index may belong to a log entry that is not a command. The members that have applied
+// the log itself never have such an applied index.
 func (f *fsm) isFromSnapshot() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -137,22 +138,35 @@ func (f *fsm) Apply(log *raft.Log) any {
 		f.queueChecksumRequest(checksumRequest{id: id, index: log.Index, snap: f.machine.Snapshot()})
 	}
 
-	f.appliedBytes += int64(len(log.Data))
+	f.countTowardsSnapshot(len(log.Data))
+
+	f.applied.Notify()
+	if f.concernsWatchers(cmd) {
+		f.changed.Notify()
+	}
+	return results
+}
+
+// countTowardsSnapshot adds the size of an applied command, and signals when a snapshot is due. The caller must
+// hold f.mu.
+func (f *fsm) countTowardsSnapshot(commandBytes int) {
+	f.appliedBytes += int64(commandBytes)
 	if f.appliedBytes > max(f.minSnapshotBytes, f.lastSnapshotBytes) {
 		select {
 		case f.snapshotDue <- struct{}{}:
 		default:
 		}
 	}
+}
 
-	f.applied.Notify()
-	// Skip the notification for a command that only adds episodes, because no watcher acts on them. The
-	// exception is the time after a start: watchers then wait for the last entry of the log, which may be such
-	// a command.
-	if !hasOnlyEpisodes(cmd) || !f.logRead.Load() {
-		f.changed.Notify()
+// concernsWatchers reports whether the watchers of f.changed must be notified of an applied command.
+func (f *fsm) concernsWatchers(cmd *catalogv1.Command) bool {
+	// After a start, watchers wait for the last entry of the log, whatever its command is.
+	if !f.logRead.Load() {
+		return true
 	}
-	return results
+	// No watcher acts on episodes.
+	return !hasOnlyEpisodes(cmd)
 }
 
 // hasOnlyEpisodes reports whether a command does nothing but add episodes, the entries of the history of
@@ -231,11 +245,11 @@ type fsmSnapshot struct {
 func (s *fsmSnapshot) Persist(sink raft.SnapshotSink) error {
 	// The former sites are written first. After the snapshot, raft may drop the log entries from which they
 	// were learned.
-	err := s.former.write(s.fsm.formerPath)
-	var size int64
-	if err == nil {
-		size, err = s.snap.WriteTo(sink)
+	if err := s.former.write(s.fsm.formerPath); err != nil {
+		_ = sink.Cancel() // the first error matters
+		return err
 	}
+	size, err := s.snap.WriteTo(sink)
 	if err != nil {
 		_ = sink.Cancel() // the first error matters
 		return err

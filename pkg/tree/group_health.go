@@ -47,15 +47,15 @@ func (n *Node) sendOwnHealth(
 	defer tick.Stop()
 
 	for {
-		for more := true; more; {
-			var update *treev1.HealthUpdate
-			update, more = n.ownTable.Diff(&cursor)
-			if update == nil {
-				update = &treev1.HealthUpdate{} // shows that this site is alive
-			}
-			if err := send(update); err != nil {
-				return
-			}
+		update, hasMore := n.ownTable.Diff(&cursor)
+		if update == nil {
+			update = &treev1.HealthUpdate{} // shows that this site is alive
+		}
+		if err := send(update); err != nil {
+			return
+		}
+		if hasMore {
+			continue // the changes did not fit into one update
 		}
 
 		select {
@@ -119,34 +119,8 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 		report.RateOverride = o
 	}
 
-	// The group has the state of its worst site.
-	for _, s := range report.Sites {
-		site, _ := l.table.Site(s.Site)
-		state := site.GetState()
-		reason := site.GetReason()
-		if site == nil {
-			state = health.Unknown
-			reason = fmt.Sprintf("no report yet since %s became root", node.cfg.Site)
-		}
-		if states.Site(state).IsWorseThan(states.OfSite(report)) {
-			report.State = state
-			report.Reason = s.Site + ": " + reason
-		}
-	}
-
-	state, reason := l.attach.status()
-	addGroupCondition(report, l.attach.cause(), state, reason)
-
-	// The parent may be attached and yet hold back the new records of headquarters.
-	if why := node.Withheld(); why != "" {
-		addGroupCondition(report, cause.Withheld, string(states.Degraded), why)
-	}
-
-	// A split means that the members have different catalogs, and that no majority agrees on one.
-	if split := l.roster.Load().GetSplit(); split != "" {
-		addGroupCondition(report, cause.StateDiffers, string(states.Degraded), split)
-	}
-
+	l.takeWorstSiteState(report)
+	l.addGroupConditions(report)
 	if report.Reason == "" {
 		report.Reason = l.redundancyWarning()
 	}
@@ -154,24 +128,59 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 	return report
 }
 
+// takeWorstSiteState gives a group's report the state and the reason of its worst site.
+func (l *leadership) takeWorstSiteState(report *treev1.GroupHealth) {
+	for _, s := range report.Sites {
+		site, _ := l.table.Site(s.Site)
+		state := site.GetState()
+		reason := site.GetReason()
+		if site == nil {
+			state = health.Unknown
+			reason = fmt.Sprintf("no report yet since %s became root", l.node.cfg.Site)
+		}
+		if states.Site(state).IsWorseThan(states.OfSite(report)) {
+			report.State = state
+			report.Reason = s.Site + ": " + reason
+		}
+	}
+}
+
+// addGroupConditions adds the facts that concern the whole group, and no single site, to the group's report.
+func (l *leadership) addGroupConditions(report *treev1.GroupHealth) {
+	linkState, linkReason := l.attach.status()
+	addGroupCondition(report, l.attach.cause(), linkState, linkReason)
+
+	// The parent may be attached and yet hold back the new records of headquarters.
+	if why := l.node.Withheld(); why != "" {
+		addGroupCondition(report, cause.Withheld, string(states.Degraded), why)
+	}
+
+	// A split means that the members have different catalogs, and that no majority agrees on one.
+	if split := l.roster.Load().GetSplit(); split != "" {
+		addGroupCondition(report, cause.StateDiffers, string(states.Degraded), split)
+	}
+}
+
 // addGroupCondition adds a fact about the whole group to the group's report. The fact may change the report's
 // state and reason. It is listed as a condition only if its state is Degraded.
 func addGroupCondition(report *treev1.GroupHealth, causeName, state, reason string) {
+	// The states are ordered from best to worst: witness, synced, syncing, behind, unknown, degraded, conflict,
+	// unreachable.
+	severity := states.Site(state)
+	isSerious := severity.IsWorseThan(states.SiteUnknown)
+
 	// Troubles is the report's list of conditions.
-	if states.Site(state) == states.Degraded {
+	if severity == states.Degraded {
 		report.Troubles = append(report.Troubles, &treev1.Trouble{Cause: causeName, Summary: message.Shorten(reason)})
 	}
 
-	// The group has the worst state of its sites and conditions.
-	if states.Site(state).IsWorseThan(states.OfSite(report)) {
+	switch {
+	case severity.IsWorseThan(states.OfSite(report)):
 		report.State = state
 		report.Reason = reason
-		return
-	}
-
-	// The group is already in this state or a worse one. A serious condition still replaces the reason. If the
-	// old reason came from a site, it is not lost, because the site's own report has it.
-	if states.Site(state).IsWorseThan(states.SiteUnknown) {
+	case isSerious:
+		// The group is already in this state or a worse one, so only the reason is replaced. If the old reason
+		// came from a site, it is not lost, because the site's own report has it.
 		report.Reason = reason
 	}
 }
