@@ -120,7 +120,7 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 	}
 
 	l.takeWorstSiteState(report)
-	l.addGroupConditions(report)
+	l.addLinkAndRosterState(report)
 	if report.Reason == "" {
 		report.Reason = l.redundancyWarning()
 	}
@@ -145,8 +145,8 @@ func (l *leadership) takeWorstSiteState(report *treev1.GroupHealth) {
 	}
 }
 
-// addGroupConditions adds the facts that concern the whole group, and no single site, to the group's report.
-func (l *leadership) addGroupConditions(report *treev1.GroupHealth) {
+// addLinkAndRosterState adds the facts that concern the whole group, and no single site, to the group's report.
+func (l *leadership) addLinkAndRosterState(report *treev1.GroupHealth) {
 	linkState, linkReason := l.attach.status()
 	addGroupCondition(report, l.attach.cause(), linkState, linkReason)
 
