@@ -123,6 +123,7 @@ func parse(text string) (e entry, err error) {
 		return entry{pattern: text}, nil
 	}
 
+	// A pattern after a range begins with a star, as in ">=2 <3 *-alpine".
 	e.bounds = text
 	if i := strings.LastIndex(text, " *"); i > 0 {
 		e.bounds = text[:i]
