@@ -25,17 +25,10 @@ func (c *Client) requestError(ctx context.Context, req call, trace *requestTrace
 		return canceledError(req.op, ctx)
 	}
 
-	// If err is already an *Error, it comes from the login for this request. Return a copy that names this
-	// request. Only the error of a refused password, which has a NextLogin, stays the same for all requests.
+	// If err is already an *Error, it comes from the login for this request.
 	var loginErr *Error
 	if errors.As(err, &loginErr) {
-		regErr := *loginErr
-		if regErr.NextLogin.IsZero() {
-			regErr.Op = string(req.op)
-			regErr.Repository = req.repo
-			regErr.Reference = req.ref
-		}
-		return &regErr
+		return req.adoptLoginError(loginErr)
 	}
 
 	regErr := &Error{
@@ -47,21 +40,38 @@ func (c *Client) requestError(ctx context.Context, req call, trace *requestTrace
 	}
 
 	c.addTokenServiceDetails(regErr, err)
-	if regErr.Status != 0 {
+	if tokenServiceAnswered := regErr.Status != 0; tokenServiceAnswered {
 		regErr.RetryAfter = trace.retryAfter
 	}
 
-	for _, kind := range []error{ErrInvalid, ErrUnauthorized} {
-		if errors.Is(err, kind) {
-			regErr.kind = kind
-		}
+	// Without a kind, an error that has no status counts as an outage. These two causes are none.
+	switch {
+	case errors.Is(err, ErrUnauthorized):
+		regErr.kind = ErrUnauthorized
+	case errors.Is(err, ErrInvalid):
+		regErr.kind = ErrInvalid
 	}
 	return regErr
 }
 
-// describeNoResponse returns the message for a request that got no response. To find out how to log in,
-// go-containerregistry tries both https and http, and joins the two errors into one text. outbound sends both
-// requests to the configured URL, so the first error is enough. Its URL is corrected to the configured scheme.
+// adoptLoginError returns a copy of the error of a login, which several requests may share. The copy names req.
+// Only the error of a refused password stays the same for all requests.
+func (req call) adoptLoginError(loginErr *Error) *Error {
+	e := *loginErr
+	isRefusedPassword := !e.NextLogin.IsZero()
+	if !isRefusedPassword {
+		e.Op = string(req.op)
+		e.Repository = req.repo
+		e.Reference = req.ref
+	}
+	return &e
+}
+
+// describeNoResponse returns the message for a request that got no response.
+//
+// To find out how to log in, go-containerregistry tries first https and then http, and joins the two errors. The
+// client's transport sends both requests with the configured scheme, so only the first error is reported, and the
+// https in its URL is replaced by that scheme.
 func (c *Client) describeNoResponse(err error) string {
 	var urlErr *url.Error
 	if !errors.As(err, &urlErr) || urlErr.Op == "parse" {
@@ -98,12 +108,13 @@ func (c *Client) responseError(req call, resp *http.Response) *Error {
 		Status:       resp.StatusCode,
 		RetryAfter:   retryAfter(resp.Header),
 		hasChallenge: resp.Header.Get("WWW-Authenticate") != "",
-		isRead:       req.method == http.MethodGet || req.method == http.MethodHead,
+		isRead:       req.isRead(),
 		sentPassword: strings.HasPrefix(resp.Request.Header.Get("Authorization"), "Basic "),
 	}
-	if req.method == http.MethodPost && !req.basicAuth && regErr.Status == http.StatusNotFound {
-		// A POST without basicAuth starts an upload. A 404 then means that the registry does not create the
-		// repository. For a read, the same status only means that nothing was pushed yet.
+	startsUpload := req.method == http.MethodPost && !req.basicAuth // A POST with basicAuth goes to Harbor's API.
+	if startsUpload && regErr.Status == http.StatusNotFound {
+		// The registry does not create the repository. For a read, the same status only means that nothing was
+		// pushed yet.
 		regErr.kind = ErrNoRepository
 	}
 
@@ -113,42 +124,48 @@ func (c *Client) responseError(req call, resp *http.Response) *Error {
 	}
 
 	var payload struct {
-		Errors []struct {
-			Code    string          `json:"code"`
-			Message string          `json:"message"`
-			Detail  json.RawMessage `json:"detail"`
-		} `json:"errors"`
+		Errors []errorEntry `json:"errors"`
 	}
 	if json.Unmarshal(body, &payload) != nil || len(payload.Errors) == 0 {
 		regErr.Message = c.plainMessage(resp, body)
 		return regErr
 	}
 
-	regErr.Code = c.clean(payload.Errors[0].Code)
-	regErr.Message = c.registryMessage(regErr.Code, payload.Errors[0].Message, payload.Errors[0].Detail)
+	first := payload.Errors[0]
+	regErr.Code = c.clean(first.Code)
+	regErr.Message = c.registryMessage(regErr.Code, first.Message, first.Detail)
+
 	// Harbor says that the project is a proxy cache. The cached kind of the project may be out of date, so
 	// drop it.
 	if c.isHarbor && req.repo != "" && errors.Is(regErr, ErrProxyCache) {
 		c.forgetProjectKind(req.repo)
 	}
 
-	// If any entry reports missing content, that becomes the error, and the digests of all such entries are
-	// collected.
-	for _, entry := range payload.Errors {
+	c.collectMissingContent(regErr, payload.Errors)
+	return regErr
+}
+
+// errorEntry is one entry in the JSON body of a registry's error response.
+type errorEntry struct {
+	Code    string          `json:"code"`
+	Message string          `json:"message"`
+	Detail  json.RawMessage `json:"detail"`
+}
+
+// collectMissingContent adds the digests that the entries report as missing to regErr.Missing. The first such
+// entry also provides the code and the message of regErr, in place of those of an unrelated entry before it.
+func (c *Client) collectMissingContent(regErr *Error, entries []errorEntry) {
+	for _, entry := range entries {
 		if entry.Code != codeManifestBlobUnknown {
 			continue
 		}
-		if regErr.Code != entry.Code {
+		if regErr.Code != codeManifestBlobUnknown {
 			regErr.Code = entry.Code
 			regErr.Message = c.registryMessage(entry.Code, entry.Message, entry.Detail)
 		}
-		for _, digest := range digestInText.FindAllString(string(entry.Detail)+" "+entry.Message, -1) {
-			if !slices.Contains(regErr.Missing, digest) {
-				regErr.Missing = append(regErr.Missing, digest)
-			}
-		}
+		text := string(entry.Detail) + " " + entry.Message
+		regErr.addMissing(digestInText.FindAllString(text, -1))
 	}
-	return regErr
 }
 
 // storageCode matches the error code in a response of S3 and of similar services.

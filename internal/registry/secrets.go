@@ -21,7 +21,7 @@ const (
 	// maxCredentials and maxTokens limit the number of stored texts. Each encoding of a secret counts as one
 	// text.
 	maxCredentials = 256
-	maxTokens      = 2 * maxSessions
+	maxTokens      = 2 * maxSessions // maxSessions is the number of tokens that the client caches.
 	// redacted is the text that replaces a secret.
 	redacted = "…"
 )
@@ -67,24 +67,29 @@ func base64Forms(text string) []string {
 // at most limit texts, and drops the oldest.
 func addEncodings(list []string, limit int, values []string) []string {
 	for _, value := range values {
-		quoted, _ := json.Marshal(value) // A string can always be encoded.
-		jsonEscaped := string(quoted[1 : len(quoted)-1])
-		encodings := []string{
-			value,
-			url.QueryEscape(value),
-			url.PathEscape(value),
-			jsonEscaped,
-			strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(value),
-			html.EscapeString(value),
-		}
-
-		for _, encoded := range encodings {
+		for _, encoded := range encodingsOf(value) {
 			if len(encoded) >= minSecretBytes && !slices.Contains(list, encoded) {
 				list = append(list, encoded)
 			}
 		}
 	}
 	return list[max(0, len(list)-limit):]
+}
+
+// encodingsOf returns value as it may appear in plain text, in a URL, in a quoted string and in a web page.
+func encodingsOf(value string) []string {
+	quoted, _ := json.Marshal(value) // A string can always be encoded.
+	jsonEscaped := string(quoted[1 : len(quoted)-1])
+	// Go's JSON encoder also escapes characters such as < and &, which other encoders leave as they are.
+	minimallyEscaped := strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(value)
+	return []string{
+		value,
+		url.QueryEscape(value),
+		url.PathEscape(value),
+		jsonEscaped,
+		minimallyEscaped,
+		html.EscapeString(value),
+	}
 }
 
 // redact replaces all recorded secrets in a text from the registry.
@@ -110,6 +115,7 @@ func (s *secrets) redact(text string) string {
 // secret behind.
 func (c *Client) clean(s string) string { return c.auth.creds.secrets.clean(s) }
 
+// clean implements Client.clean. The function clean that it calls only shortens and replaces control characters.
 func (s *secrets) clean(text string) string { return clean(s.redact(text)) }
 
 // redactURL removes the parts of a URL that may contain a signature or a secret: the query, the fragment and
@@ -129,5 +135,7 @@ func redactURL(address string) string {
 	}
 	u.Fragment = ""
 	u.RawFragment = ""
+
+	// URL.String escapes the replacement in the user's name, so make it readable again.
 	return strings.ReplaceAll(u.String(), url.PathEscape(redacted), redacted)
 }

@@ -63,12 +63,7 @@ func StoredSize(ctx context.Context, c *Client, repo, digest string, size int64)
 		return statedSize, nil
 	}
 
-	// If the registry itself reports that the blob is missing or that it is busy, return that error. An error
-	// of the storage to which the registry has redirected the read needs the checks below.
-	isFromStorage := errors.As(readErr, new(*RedirectError))
-	isMissing := errors.Is(readErr, ErrNotFound)
-	registryIsMissingOrBusy := !isFromStorage && (isMissing || asksToWait(readErr))
-	if registryIsMissingOrBusy || ctx.Err() != nil {
+	if registryLacksBlobOrIsBusy(readErr) || ctx.Err() != nil {
 		return 0, markSHA512Refusal(digest, readErr)
 	}
 
@@ -79,16 +74,13 @@ func StoredSize(ctx context.Context, c *Client, repo, digest string, size int64)
 		return 0, err
 	}
 
-	// A status of 500 means damage only if the registry can still send the beginning of the blob.
-	if !isFromStorage && IsInternal(readErr) && !c.startsSending(readCtx, repo, digest) {
-		return 0, readErr // The storage is down, and the HEAD request was answered from the registry's cache.
+	// The registry answers 500 for a damaged file, but also while its storage is down. The HEAD request does not
+	// distinguish these, because it may be answered from a cache. A read of the beginning of the blob does.
+	registryAnswered500 := !isFromStorage(readErr) && IsInternal(readErr)
+	if registryAnswered500 && !c.startsSending(readCtx, repo, digest) {
+		return 0, readErr
 	}
-
-	// The registry lists the blob. Report damage if the registry's own response broke off or had the status
-	// 500, or if the storage lacks the file (isMissing).
-	looksDamaged := MayBeDamage(readErr) || IsInternal(readErr)
-	registrySentDamage := !isFromStorage && looksDamaged
-	if registrySentDamage || isMissing {
+	if suggestsDamagedFile(readErr) {
 		return statedSize, fmt.Errorf("blob %s: %w", digest, ErrCutShort)
 	}
 
@@ -97,6 +89,30 @@ func StoredSize(ctx context.Context, c *Client, repo, digest string, size int64)
 		c.log.Warn("the last byte of a blob can't be read, so damaged files may go unnoticed", "error", readErr)
 	}
 	return statedSize, nil
+}
+
+// isFromStorage reports whether a read has failed at the storage to which the registry has redirected it, and not
+// at the registry itself.
+func isFromStorage(readErr error) bool {
+	_, ok := errors.AsType[*RedirectError](readErr)
+	return ok
+}
+
+// registryLacksBlobOrIsBusy reports whether the registry itself has answered a read by saying that the blob is
+// missing, or that the client must wait.
+func registryLacksBlobOrIsBusy(readErr error) bool {
+	if isFromStorage(readErr) {
+		return false
+	}
+	return errors.Is(readErr, ErrNotFound) || asksToWait(readErr)
+}
+
+// suggestsDamagedFile reports whether the failed read of a blob that the registry lists points to a damaged file.
+func suggestsDamagedFile(readErr error) bool {
+	if isFromStorage(readErr) {
+		return errors.Is(readErr, ErrNotFound) // The storage has lost the file.
+	}
+	return MayBeDamage(readErr) || IsInternal(readErr)
 }
 
 // asksToWait reports whether the registry has answered that it can't serve requests now.
@@ -170,17 +186,21 @@ func (c *Client) readLastByte(ctx context.Context, repo, digest string, size int
 	}
 	defer resp.Body.Close()
 
-	length := int64(1)
-	switch {
-	case resp.StatusCode == http.StatusRequestedRangeNotSatisfiable:
+	if resp.StatusCode == http.StatusRequestedRangeNotSatisfiable {
 		return 0, io.ErrUnexpectedEOF // The stored blob is shorter than size.
-	case isHTML(resp.Header) && resp.Request.URL.Host == c.baseURL.Host:
+	}
+	if isHTML(resp.Header) && resp.Request.URL.Host == c.baseURL.Host {
+		// A web page from the registry's own address, such as a login page, is no blob.
 		return 0, req.invalidResponse(resp, "" /* message */)
-	case resp.StatusCode == http.StatusOK: // The registry has ignored the range.
+	}
+
+	var length int64
+	if ignoredRange := resp.StatusCode == http.StatusOK; ignoredRange {
 		statedSize = resp.ContentLength
 		length = min(size, maxWholeRead)
-	default:
+	} else {
 		statedSize = rangeTotal(resp.Header.Get("Content-Range"))
+		length = 1
 	}
 
 	reader := &blobReader{client: c, ctx: ctx, req: req, body: resp.Body, remaining: length}

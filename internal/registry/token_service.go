@@ -68,8 +68,12 @@ func (a *authenticator) checkRealm(realm *url.URL) error {
 	}
 
 	isPrivate := addr.Unmap().IsPrivate() || addr.Unmap().IsLoopback()
-	if !isPrivate || realm.Host == a.registry.RegistryStr() || a.isTrustedRealm(realm) {
-		return nil // The address is public or trusted. go-containerregistry checks for other suspicious addresses.
+	if !isPrivate {
+		return nil // go-containerregistry checks for other suspicious addresses.
+	}
+	isRegistryItself := realm.Host == a.registry.RegistryStr()
+	if isRegistryItself || a.isConfiguredTokenService(realm) {
+		return nil
 	}
 	return &TokenServiceError{Service: a.creds.secrets.clean(realm.Scheme + "://" + realm.Host)}
 }
@@ -80,8 +84,8 @@ func (a *authenticator) hasUntrustedRealm(challenge *transport.Challenge) bool {
 	return err == nil && a.checkRealm(realm) != nil
 }
 
-// isTrustedRealm reports whether realm is the token service that Config.TokenService names.
-func (a *authenticator) isTrustedRealm(realm *url.URL) bool {
+// isConfiguredTokenService reports whether realm is the token service that Config.TokenService names.
+func (a *authenticator) isConfiguredTokenService(realm *url.URL) bool {
 	return a.tokenService != nil && sameOrigin(realm, a.tokenService)
 }
 
@@ -89,20 +93,10 @@ func (a *authenticator) isTrustedRealm(realm *url.URL) bool {
 // token should grant, such as "repository:app/web:pull".
 func (a *authenticator) fetchToken(ctx context.Context, scopes []string,
 	challenge *transport.Challenge) (*transport.Token, error) {
-	reg := a.registry
-	if realm, err := url.Parse(challenge.Parameters["realm"]); err == nil {
-		if err := a.checkRealm(realm); err != nil {
-			return nil, err
-		}
-		if a.isTrustedRealm(realm) {
-			// go-containerregistry sends credentials to a private address only if that is the registry's own
-			// address. So the trusted token service is passed to it as the registry.
-			if reg, err = name.NewRegistry(realm.Host, name.Insecure); err != nil {
-				return nil, fmt.Errorf("token service %s: %w: %w", a.tokenService, err, ErrInvalid)
-			}
-		}
+	reg, err := a.registryForExchange(challenge)
+	if err != nil {
+		return nil, err
 	}
-
 	token, err := transport.Exchange(ctx, reg, a.creds, a.outbound, scopes, challenge)
 	if err != nil {
 		return nil, err
@@ -110,18 +104,44 @@ func (a *authenticator) fetchToken(ctx context.Context, scopes []string,
 
 	a.creds.secrets.addToken(token)
 	if token.Token == "" {
-		token.Token = token.AccessToken
+		token.Token = token.AccessToken // This is the name that OAuth 2.0 uses for the token.
 	}
 	return token, nil
 }
 
+// registryForExchange checks the challenge's token service, and returns the registry to pass to transport.Exchange.
+//
+// transport.Exchange sends credentials to a private address only if that is the address of the registry that it is
+// given. So for the token service of Config.TokenService, the result is that service, and not the real registry.
+func (a *authenticator) registryForExchange(challenge *transport.Challenge) (name.Registry, error) {
+	realm, err := url.Parse(challenge.Parameters["realm"])
+	if err != nil {
+		return a.registry, nil // transport.Exchange will report the invalid URL.
+	}
+	if err := a.checkRealm(realm); err != nil {
+		return name.Registry{}, err
+	}
+	if !a.isConfiguredTokenService(realm) {
+		return a.registry, nil
+	}
+
+	service, err := name.NewRegistry(realm.Host, name.Insecure)
+	if err != nil {
+		return name.Registry{}, fmt.Errorf("token service %s: %w: %w", a.tokenService, err, ErrInvalid)
+	}
+	return service, nil
+}
+
 // sameOrigin reports whether two addresses have the same scheme, host and port.
 func sameOrigin(a, b *url.URL) bool {
-	port := func(u *url.URL) string {
-		if p := u.Port(); p != "" {
-			return p
-		}
-		return map[string]string{"http": "80", "https": "443"}[u.Scheme]
+	return a.Scheme == b.Scheme && a.Hostname() == b.Hostname() && effectivePort(a) == effectivePort(b)
+}
+
+// effectivePort returns the port of u, or the default port of its scheme if u states none.
+func effectivePort(u *url.URL) string {
+	if port := u.Port(); port != "" {
+		return port
 	}
-	return a.Scheme == b.Scheme && a.Hostname() == b.Hostname() && port(a) == port(b)
+	defaultPorts := map[string]string{"http": "80", "https": "443"}
+	return defaultPorts[u.Scheme]
 }

@@ -75,19 +75,18 @@ func (c *Client) PushBlob(ctx context.Context, repo, digest string, src BlobSour
 	if src.Size() < 0 {
 		return false, fmt.Errorf("push blob %s@%s: size %d: %w", repo, digest, src.Size(), ErrInvalid)
 	}
+	return c.pushWithRetries(ctx, repo, digest, src, mountFrom)
+}
 
+// pushWithRetries implements PushBlob. Whenever an upload loses its session, it starts another upload, until
+// uploadTries uploads have failed with the same strategy.
+func (c *Client) pushWithRetries(ctx context.Context, repo, digest string, src BlobSource,
+	mountFrom []string) (mounted bool, err error) {
 	trial := &strategyTrial{uploadStrategy: c.uploadStrategies.get(time.Now())}
-	for try := 1; ; try++ {
+	failures := 0 // with the current strategy
+	for {
 		strategyBefore := trial.uploadStrategy
-		attempt := &upload{
-			client:        c,
-			repo:          repo,
-			digest:        digest,
-			src:           src,
-			size:          src.Size(),
-			strategyTrial: trial,
-		}
-		attempt.passingSource, _ = src.(PassingSource) // nil for any other source
+		attempt := c.newUpload(repo, digest, src, trial)
 		mounted, err := attempt.run(ctx, mountFrom)
 		if err == nil {
 			if !mounted {
@@ -109,15 +108,17 @@ func (c *Client) PushBlob(ctx context.Context, repo, digest string, src BlobSour
 			return false, nil
 		}
 
-		if trial.uploadStrategy != strategyBefore {
-			try = 0 // A new strategy gets uploadTries attempts of its own. The loop continues with try 1.
+		if trial.uploadStrategy == strategyBefore {
+			failures++
+		} else {
+			failures = 0 // The attempt has switched to a strategy that has not failed yet.
 		}
-		if try == uploadTries {
+		if failures == uploadTries {
 			return false, err
 		}
 
 		c.log.Debug("upload begins again", "digest", digest, "error", err)
-		pause := time.Duration(try*try) * 50 * time.Millisecond
+		pause := time.Duration(failures*failures) * 50 * time.Millisecond
 		if err := wait.For(ctx, pause); err != nil {
 			return false, canceledError(OpPushBlob, ctx)
 		}
@@ -167,6 +168,22 @@ type upload struct {
 	bodyStarted bool
 }
 
+func (c *Client) newUpload(repo, digest string, src BlobSource, trial *strategyTrial) *upload {
+	passingSource, _ := src.(PassingSource)
+	return &upload{
+		client:        c,
+		repo:          repo,
+		digest:        digest,
+		src:           src,
+		passingSource: passingSource,
+		size:          src.Size(),
+		strategyTrial: trial,
+	}
+}
+
+// hasSession reports whether a session is open at the registry.
+func (u *upload) hasSession() bool { return u.location != "" }
+
 // newCall returns the call for a request of this upload.
 func (u *upload) newCall(method, path string, okStatuses ...int) call {
 	return call{
@@ -195,57 +212,76 @@ func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err
 	if err != nil {
 		return false, err
 	}
-	if u.location == "" {
+	// A failed mount or the step for a PassingSource may have opened the session already.
+	if !u.hasSession() {
 		if err := u.openSession(ctx); err != nil {
 			return false, err
 		}
 	}
+	return false, u.sendRest(ctx, available)
+}
 
-	// Each round sends one request. available is the number of bytes that the source has from u.offset
-	// onwards.
+// sendRest sends the blob from u.offset to its end, and closes the session. available is the number of bytes that
+// the source is known to have from u.offset onwards.
+func (u *upload) sendRest(ctx context.Context, available int64) (err error) {
 	for {
 		minSize, maxSize := u.requestSizeBounds()
-		if available, err = u.waitForBytes(ctx, available, minSize); err != nil {
-			return false, err
+		available, err = u.waitForBytes(ctx, available, minSize)
+		if err != nil {
+			return err
 		}
-		length := u.nextRequestSize(available, minSize, maxSize)
-		if u.streamsWholeBlob() {
-			length = u.size
-		}
+		availableEnd := u.offset + available
 
-		// The request that closes the session carries the last bytes. In the mode inOnePatch, it must be empty.
-		reachesEnd := u.offset+length == u.size
-		mayClose := length == 0 || u.mode != inOnePatch
-		isLast := reachesEnd && mayClose
-
-		if isLast {
-			err = u.commit(ctx, length)
-		} else {
-			err = u.patch(ctx, length)
+		closed, err := u.sendNext(ctx, u.nextRequestSize(available, minSize, maxSize))
+		if err != nil {
+			return err
 		}
-		if err == nil && isLast {
-			return false, nil
+		if closed {
+			return nil
 		}
-
-		offsetBefore := u.offset
-		if err == nil {
-			u.offset += length
-			u.resumes = 0
-			u.largestAccepted = max(u.largestAccepted, length)
-			u.reportProgress()
-		} else {
-			// If handleFailure returns nil, the session continues. It may have moved u.offset.
-			if err := u.handleFailure(ctx, length, err); err != nil {
-				return false, err
-			}
-			if u.offset > offsetBefore {
-				u.reportProgress()
-			}
-		}
-
-		// The bytes that the registry has acknowledged in this round no longer count as available.
-		available = max(0, offsetBefore+available-u.offset)
+		available = max(0, availableEnd-u.offset) // sendNext has moved u.offset.
 	}
+}
+
+// sendNext sends one request with the next n bytes, and moves u.offset to the byte with which the upload continues.
+// closed is true if that request has completed the upload. A failed request is no error if the session continues.
+func (u *upload) sendNext(ctx context.Context, n int64) (closed bool, err error) {
+	if u.isLastRequest(n) {
+		if err := u.commit(ctx, n); err != nil {
+			return false, u.continueAfter(ctx, n, err)
+		}
+		return true, nil
+	}
+
+	if err := u.patch(ctx, n); err != nil {
+		return false, u.continueAfter(ctx, n, err)
+	}
+	u.offset += n
+	u.resumes = 0
+	u.largestAccepted = max(u.largestAccepted, n)
+	u.reportProgress()
+	return false, nil
+}
+
+// isLastRequest reports whether the request with the next n bytes closes the session.
+func (u *upload) isLastRequest(n int64) bool {
+	if u.mode == inOnePatch && n != 0 {
+		return false // In this mode, the closing request must be empty.
+	}
+	return u.offset+n == u.size
+}
+
+// continueAfter tries to continue the session after a request with n bytes has failed with cause. It returns nil
+// if that is possible. The registry may have kept some of the bytes, which then count as progress.
+func (u *upload) continueAfter(ctx context.Context, n int64, cause error) error {
+	offsetBefore := u.offset
+	if err := u.handleFailure(ctx, n, cause); err != nil {
+		return err
+	}
+	if u.offset > offsetBefore {
+		u.reportProgress()
+	}
+	return nil
 }
 
 // bytesBeforeOpening returns how many bytes of the blob must have arrived before the session is opened.
@@ -273,22 +309,29 @@ func (u *upload) requestSizeBounds() (minSize, maxSize int64) {
 		return u.size, u.size
 	}
 
+	// The configuration and earlier refusals limit a part, but the minimum that the registry demands wins.
 	maxSize = u.client.chunkBytes
 	if u.maxPartSize > 0 {
 		maxSize = min(maxSize, u.maxPartSize)
 	}
 	maxSize = max(maxSize, u.minChunk)
+	if u.passingSource != nil {
+		maxSize = min(maxSize, u.maxPassingPart()) // A larger part would never be available at once.
+	}
+
+	// Wait for the registry's minimum, rounded up to a multiple of PartBytes.
 	roundedMinChunk := (u.minChunk + PartBytes - 1) / PartBytes * PartBytes
 	minSize = max(PartBytes, roundedMinChunk)
-	if u.passingSource != nil {
-		maxSize = min(maxSize, u.maxPassingPart())
-	}
 	return min(minSize, maxSize), maxSize
 }
 
-// nextRequestSize returns how many of the available bytes the next request carries. Except at the end of the
-// blob, that is a multiple of PartBytes if the bounds allow it.
+// nextRequestSize returns how many bytes the next request carries. Except at the end of the blob, that is a
+// multiple of PartBytes if the bounds allow it.
 func (u *upload) nextRequestSize(available, minSize, maxSize int64) int64 {
+	if u.streamsWholeBlob() {
+		return u.size // The request waits for the bytes that are not available yet.
+	}
+
 	n := min(available, maxSize)
 	rounded := n - n%PartBytes
 	if u.offset+n < u.size && rounded >= minSize {
@@ -321,42 +364,49 @@ func (u *upload) waitForBytes(ctx context.Context, available, needed int64) (int
 func (u *upload) mount(ctx context.Context, sourceRepos []string) (mounted bool, err error) {
 	tried := 0
 	for _, sourceRepo := range sourceRepos {
-		if sourceRepo == u.client.nameInRegistry(u.repo) || tried == maxMounts {
+		isTargetRepo := sourceRepo == u.client.nameInRegistry(u.repo)
+		if isTargetRepo || tried == maxMounts {
 			continue
 		}
 		tried++
+
 		u.cancel(ctx) // the session that the previous try has opened, if any
-
-		query := url.Values{"mount": {u.digest}, "from": {sourceRepo}}
-		path := u.client.repoPath(u.repo) + "/blobs/uploads/?" + query.Encode()
-		req := u.newCall(http.MethodPost, path, http.StatusCreated, http.StatusAccepted)
-		req.op = OpMountBlob
-		req.scopes = append(u.client.pushScopes(u.repo), "repository:"+sourceRepo+":pull")
-		var resp *http.Response
-		err := u.client.withProject(ctx, u.repo, func() (err error) {
-			resp, err = u.client.do(ctx, req)
-			return err
-		})
-
-		switch {
-		case err == nil && resp.StatusCode == http.StatusCreated:
-			closeBody(resp)
-			return true, u.checkStoredDigest(req, resp)
-		case err == nil:
-			closeBody(resp)
-			if err := u.adoptSession(req, resp); err != nil {
-				return false, err
-			}
-		case isMountRefusal(err):
-			// The account may not be allowed to read sourceRepo, so continue with the next repository or with
-			// the upload. Ignoring the error is safe: a cause that is not specific to the mount will also fail
-			// the upload.
-			u.client.log.Debug("mount refused", "digest", u.digest, "repository", sourceRepo, "error", err)
-		default:
-			return false, err
+		if mounted, err := u.tryMount(ctx, sourceRepo); mounted || err != nil {
+			return mounted, err
 		}
 	}
 	return false, nil
+}
+
+// tryMount asks the registry to mount the blob from sourceRepo. If the registry opens a session instead, that
+// becomes the session of the upload.
+func (u *upload) tryMount(ctx context.Context, sourceRepo string) (mounted bool, err error) {
+	query := url.Values{"mount": {u.digest}, "from": {sourceRepo}}
+	path := u.client.repoPath(u.repo) + "/blobs/uploads/?" + query.Encode()
+	req := u.newCall(http.MethodPost, path, http.StatusCreated, http.StatusAccepted)
+	req.op = OpMountBlob
+	req.scopes = append(u.client.pushScopes(u.repo), "repository:"+sourceRepo+":pull")
+
+	var resp *http.Response
+	err = u.client.withProject(ctx, u.repo, func() (err error) {
+		resp, err = u.client.do(ctx, req)
+		return err
+	})
+	if isMountRefusal(err) {
+		// The account may not be allowed to read sourceRepo. Ignoring the error is safe: a cause that is not
+		// specific to the mount will also fail the upload.
+		u.client.log.Debug("mount refused", "digest", u.digest, "repository", sourceRepo, "error", err)
+		return false, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	closeBody(resp)
+
+	if resp.StatusCode == http.StatusCreated {
+		return true, u.checkStoredDigest(req, resp)
+	}
+	return false, u.adoptSession(req, resp)
 }
 
 // isMountRefusal reports whether err may concern only the mount, so that an upload may still succeed.
@@ -527,6 +577,8 @@ func (u *upload) checkStoredDigest(req call, resp *http.Response) error {
 // send sends req with the n bytes from u.offset onwards as its body, and returns the response with its body
 // closed. When send returns, the source is no longer being read.
 func (u *upload) send(ctx context.Context, req call, n int64) (*http.Response, error) {
+	// The transport may go on reading after the response. A sourceReader can be stopped, and keeps the source's
+	// errors apart from those of the connection.
 	reader := &sourceReader{src: u.src}
 	defer reader.stop()
 
@@ -561,7 +613,7 @@ func (u *upload) send(ctx context.Context, req call, n int64) (*http.Response, e
 // cancel cancels the session at the registry, if a session is open. If that fails, the registry removes the
 // session later by itself.
 func (u *upload) cancel(ctx context.Context) {
-	if u.location == "" {
+	if !u.hasSession() {
 		return
 	}
 
