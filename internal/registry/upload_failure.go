@@ -13,12 +13,13 @@ import (
 // returns
 //
 //   - nil if the upload continues in this session, from u.offset,
-//   - an error that matches errSessionLost if the upload should start again in a new session, or
+//   - a sessionError, which matches errSessionLost, if the upload should start again in a new session, or
 //   - another error if the push has failed.
 //
-// If the failure suggests that the registry does not accept the current uploadStrategy, it changes the
-// strategy: it reduces the size of the parts, or switches to the next mode. A failure that may be an accident,
-// such as a broken connection, changes the strategy only if the push has had such a failure before.
+// The strategy of an upload is a maximum size of its parts, and a mode: inParts, or one of two modes that send the
+// whole blob in one request. If the failure suggests that the registry does not accept the strategy, handleFailure
+// reduces the size of the parts, or switches to the next mode. A failure that may be an accident, such as a
+// broken connection, changes the strategy only if the push has had such a failure before.
 func (u *upload) handleFailure(ctx context.Context, n int64, cause error) error {
 	var regErr *Error
 	if ctx.Err() != nil || !errors.As(cause, &regErr) {
@@ -34,9 +35,10 @@ func (u *upload) handleFailure(ctx context.Context, n int64, cause error) error 
 
 	sentInOneRequest := n == u.size || u.mode != inParts
 	if errors.Is(regErr, ErrDigest) && sentInOneRequest {
-		return cause // The content itself is wrong.
+		return cause // No parts can have been joined wrongly, so the content itself is wrong.
 	}
-	if regErr.Status == 0 && isBrokenConnection(regErr) {
+	hasNoResponse := regErr.Status == 0
+	if hasNoResponse && isBrokenConnection(regErr) {
 		return u.handleBrokenConnection(ctx, n, cause)
 	}
 	if !mayRefuseStrategy(regErr) {
@@ -47,8 +49,8 @@ func (u *upload) handleFailure(ctx context.Context, n int64, cause error) error 
 
 // handleBrokenConnection implements handleFailure for a request whose connection broke.
 func (u *upload) handleBrokenConnection(ctx context.Context, n int64, cause error) error {
-	// Some proxies break the connection when a request reaches their size limit. So reduce the parts if
-	// the request was larger than all accepted ones, and this is not the first ambiguous failure.
+	// Some proxies break the connection when a request reaches their size limit. That is possible if the request
+	// was larger than all accepted ones. The first such failure may be an accident, so only a repeated one counts.
 	mayExceedLimit := u.bodyStarted && n > u.largestAccepted
 	if mayExceedLimit {
 		if isRepeated := u.recordAmbiguousFailure(); isRepeated {
@@ -58,8 +60,12 @@ func (u *upload) handleBrokenConnection(ctx context.Context, n int64, cause erro
 
 	// Try to continue the session at the position that the registry has reached.
 	if u.mode == inParts {
-		if canResume, err := u.syncOffset(ctx, n); canResume || err != nil {
-			return err // nil if the session continues
+		canResume, err := u.syncOffset(ctx, n)
+		if err != nil {
+			return err
+		}
+		if canResume {
+			return nil
 		}
 	}
 	return sessionError{cause}
@@ -68,14 +74,20 @@ func (u *upload) handleBrokenConnection(ctx context.Context, n int64, cause erro
 // handleRefusal implements handleFailure for a refusal that may concern the strategy. regErr is the *Error in cause.
 func (u *upload) handleRefusal(ctx context.Context, n int64, regErr *Error, cause error) error {
 	// After a wrong offset, try to continue the session at the position that the registry has reached.
+	// The first part can't have a wrong offset, so there this status refuses the range as such.
 	isWrongOffset := regErr.Status == http.StatusRequestedRangeNotSatisfiable && u.offset > 0
 	if u.mode == inParts && isWrongOffset {
-		if canResume, err := u.syncOffset(ctx, n); canResume || err != nil {
-			return err // nil if the session continues
+		canResume, err := u.syncOffset(ctx, n)
+		if err != nil {
+			return err
+		}
+		if canResume {
+			return nil
 		}
 	}
 
-	// If the refusal may be an accident, the same mode gets one more chance.
+	// The refusal may concern only this session: the registry has forgotten it, it was resumed after an
+	// interruption, or its offset is wrong. The same mode then gets one more chance in a new session.
 	mayBeAccident := isSessionUnknown(regErr) || u.resumed || isWrongOffset
 	if mayBeAccident {
 		if isRepeated := u.recordAmbiguousFailure(); !isRepeated {
@@ -104,7 +116,9 @@ func (u *upload) tooLargeError(e *Error, n int64) error {
 	}
 
 	const mib = 1 << 20
-	neededMiB := max(PartBytes, n+mib-1) / mib
+	// The advice is the size of the request, rounded up, but at least the usual size of a part.
+	requestMiB := (n + mib - 1) / mib
+	neededMiB := max(requestMiB, PartBytes/mib)
 	e.Message += fmt.Sprintf("; raise the limit for request bodies of the registry, or of the proxy before "+
 		"it, to %d MiB or more", neededMiB)
 	return e

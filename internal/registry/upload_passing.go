@@ -30,14 +30,20 @@ type PassingSource interface {
 // noSession is the location that tells a PassingSource that there is no session to continue.
 const noSession = ""
 
+// canSpanPushes reports whether a later push could continue a session of this upload. Only a PassingSource
+// remembers a session, and only a blob that is sent in parts can be resumed.
+func (u *upload) canSpanPushes() bool {
+	return u.passingSource != nil && u.mode == inParts
+}
+
 // shouldKeepSession reports whether the session should stay open after the upload has failed with err, so that the
-// next push can continue it. That is only done if the blob is sent in parts, a PassingSource remembers the
-// session, and the cause of the failure may go away.
+// next push can continue it. That is only done if the source has remembered the session, and the cause of the
+// failure may go away.
 func (u *upload) shouldKeepSession(ctx context.Context, err error) bool {
-	if u.passingSource == nil || u.location == "" || u.mode != inParts {
+	if !u.canSpanPushes() || !u.hasSession() {
 		return false
 	}
-	if _, location := u.passingSource.Session(); location == "" {
+	if _, location := u.passingSource.Session(); location == noSession {
 		return false
 	}
 
@@ -65,64 +71,81 @@ func (u *upload) abandon(ctx context.Context) {
 }
 
 // resumeOrOpenSession continues the session that an earlier push from a PassingSource has left open. If there is no
-// such session, or the registry no longer has its bytes, it opens a new session. It does nothing for other
-// sources, if a session is already open, or if the blob is not sent in parts.
+// such session, or the registry no longer has its bytes, it opens a new session. It does nothing if a session is
+// already open, or if no other push could share one (see canSpanPushes).
 func (u *upload) resumeOrOpenSession(ctx context.Context) error {
-	if u.passingSource == nil || u.location != "" || u.mode != inParts {
+	if !u.canSpanPushes() || u.hasSession() {
 		return nil
 	}
 
-	off, location := u.passingSource.Session()
-	if location == "" {
+	freed, location := u.passingSource.Session()
+	if location == noSession {
 		// The session is opened before the source fetches anything, because the registry may refuse the upload.
 		return u.openSession(ctx)
 	}
 
-	// Ask the registry how many bytes the session has.
 	u.location = location
+	resumed, err := u.resumeSession(ctx, freed)
+	if err != nil {
+		return err
+	}
+	if resumed {
+		return nil
+	}
+	u.abandon(ctx)
+	return u.openSession(ctx)
+}
+
+// resumeSession asks the registry how many bytes the session at u.location has, and moves u.offset there. freed is
+// the number of bytes that the source no longer has. resumed is false if the session is useless. An error means
+// that a later push may still continue the session.
+func (u *upload) resumeSession(ctx context.Context, freed int64) (resumed bool, err error) {
 	req := u.newCall(http.MethodGet, u.location, http.StatusNoContent, http.StatusAccepted, http.StatusOK)
 	resp, err := u.client.do(ctx, req)
 	if err != nil {
 		if u.shouldKeepSession(ctx, err) {
-			return err
+			return false, err
 		}
 		u.client.log.Debug("upload session can't be continued", "digest", u.digest, "error", err)
-		u.abandon(ctx)
-		return u.openSession(ctx)
+		return false, nil
 	}
 	closeBody(resp)
 
-	// The session can continue only if the registry has all bytes that the source has freed, which are those
-	// before off.
 	end, ok := rangeEnd(resp.Header.Get("Range"))
-	received := end + 1
-	canContinue := ok && received >= off && received <= u.size
-	if canContinue && resp.Header.Get("Location") != "" {
-		locationErr := u.setLocation(req, resp)
-		canContinue = locationErr == nil
+	if !ok {
+		return false, nil
 	}
-	if !canContinue {
-		u.abandon(ctx)
-		return u.openSession(ctx)
+	// The registry must have all bytes that the source has freed.
+	received := end + 1
+	if received < freed || received > u.size {
+		return false, nil
+	}
+	if resp.Header.Get("Location") != "" {
+		if err := u.setLocation(req, resp); err != nil {
+			return false, nil // The new location is invalid, so the session can't be used.
+		}
 	}
 
 	u.offset = received
 	u.resumed = true
 	u.reportProgress()
-	return nil
+	return true, nil
 }
 
-// maxPassingPart returns the maximum size of the next part from a PassingSource.
+// maxPassingPart returns the maximum size of the next part from a PassingSource. That is usually the source's room.
 //
-// A source whose room is below PartBytes holds one piece of the blob at a time, of the size of that room. It
-// fetches the next piece only when the registry has received all of the current piece. After an interrupted
-// request, the upload resumes in the middle of a piece, and a part that reached into the next piece would wait
-// forever. So the part ends with the current piece, unless the registry would refuse such a short part.
+// A source whose room is below PartBytes divides the blob into pieces of the size of that room. It fetches the next
+// piece only when the registry has received all of the current one. So if an upload resumes in the middle of a
+// piece, its part must end with that piece, or it would wait forever.
 func (u *upload) maxPassingPart() int64 {
 	room := max(u.passingSource.Room(), 1)
-	restOfPiece := room - u.offset%room
-	if room >= PartBytes || restOfPiece < u.minChunk {
+	if room >= PartBytes {
 		return room
+	}
+
+	restOfPiece := room - u.offset%room
+	if restOfPiece < u.minChunk {
+		return room // The registry would refuse such a short part.
 	}
 	return restOfPiece
 }

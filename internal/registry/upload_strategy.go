@@ -91,12 +91,20 @@ func (c *strategyCache) record(now time.Time, worked uploadStrategy) {
 		return
 	}
 
-	// A recent strategy is only made more restrictive.
+	// A recent strategy is only made more restrictive: it moves to a later mode, or to smaller parts.
 	c.strategy.mode = max(c.strategy.mode, worked.mode)
-	lowersLimit := c.strategy.maxPartSize == 0 || worked.maxPartSize < c.strategy.maxPartSize
-	if worked.maxPartSize > 0 && lowersLimit {
-		c.strategy.maxPartSize = worked.maxPartSize
+	c.strategy.maxPartSize = stricterPartLimit(c.strategy.maxPartSize, worked.maxPartSize)
+}
+
+// stricterPartLimit returns the lower of two values of maxPartSize, in which 0 stands for no limit.
+func stricterPartLimit(a, b int64) int64 {
+	if a == 0 {
+		return b
 	}
+	if b == 0 {
+		return a
+	}
+	return min(a, b)
 }
 
 // strategyTrial is the strategy that one push is trying, together with the evidence for changing it. If the
@@ -120,8 +128,11 @@ func (t *strategyTrial) recordAmbiguousFailure() (isRepeated bool) {
 // reduceParts lowers the size of parts after a part of n bytes was refused. minChunk is the minimum size that
 // the registry demands. It returns false if no smaller size is left, or if the blob is not sent in parts.
 func (t *strategyTrial) reduceParts(n, minChunk int64) (reduced bool) {
+	if t.mode != inParts {
+		return false
+	}
 	for _, size := range partSizes {
-		if size < n && size >= minChunk && t.mode == inParts {
+		if size < n && size >= minChunk {
 			t.maxPartSize = size
 			return true
 		}

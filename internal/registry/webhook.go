@@ -158,22 +158,29 @@ func (d *harborData) events(action, actor string, when time.Time) ([]Event, erro
 	return events, firstErr
 }
 
-// cleanAndCheck returns ErrEvent if the event has an invalid name, or has neither a tag nor a SHA-256 digest. If the
-// event has a tag, an unusable digest is removed and is no error.
+// cleanAndCheck returns ErrEvent unless the event names a valid repository, and a valid tag or SHA-256 digest. A tag
+// is enough to find the change, so an unusable digest beside it is removed and is no error.
 func (e *Event) cleanAndCheck() error {
-	if e.Tag != "" && !ValidDigest(e.Digest) {
-		e.Digest = "" // The tag is enough to find the change.
+	hasTag := e.Tag != ""
+	if hasTag && !ValidDigest(e.Digest) {
+		e.Digest = ""
 	}
 
-	switch {
-	case !ValidRepository(e.Repository):
+	if !ValidRepository(e.Repository) {
 		return fmt.Errorf("webhook names repository %q: %w", clean(e.Repository), ErrEvent)
-	case e.Tag != "" && !ValidTag(e.Tag):
-		return fmt.Errorf("webhook names tag %q: %w", clean(e.Tag), ErrEvent)
-	case e.Digest != "" && !ValidDigest(e.Digest):
-		return fmt.Errorf("webhook names digest %q: %w", clean(e.Digest), ErrEvent)
-	case e.Tag == "" && e.Digest == "":
+	}
+	if hasTag {
+		if !ValidTag(e.Tag) {
+			return fmt.Errorf("webhook names tag %q: %w", clean(e.Tag), ErrEvent)
+		}
+		return nil
+	}
+
+	if e.Digest == "" {
 		return fmt.Errorf("webhook about %s names neither tag nor digest: %w", e.Repository, ErrEvent)
+	}
+	if !ValidDigest(e.Digest) {
+		return fmt.Errorf("webhook names digest %q: %w", clean(e.Digest), ErrEvent)
 	}
 	return nil
 }
@@ -229,10 +236,10 @@ func ParseDistribution(body []byte) ([]Event, error) {
 		firstErr error
 	)
 	for _, notification := range hook.Events {
-		if notification.Action != ActionPush && notification.Action != ActionDelete {
-			continue
-		}
-		if notification.Action == ActionPush && !isManifestType(notification.Target.MediaType) {
+		// The registry names these two actions as Event.Action does.
+		isManifestPush := notification.Action == ActionPush && isManifestType(notification.Target.MediaType)
+		isDeletion := notification.Action == ActionDelete
+		if !isManifestPush && !isDeletion {
 			continue
 		}
 

@@ -1,13 +1,18 @@
 package condition
 
+// keyPath leads to a part of a JSON value. Each element is the constant that a condition uses for one step: a
+// string for the field of an object, or an int for the index in a list. So baseline.pods[0] is {"pods", 0}. A
+// condition may also use a constant of another type, such as 1.5.
+type keyPath []any
+
 // BaselineParts returns a JSON document reduced to the parts that the conditions refer to under the name
-// "baseline". The baseline is the answer that a gate got before the release, and it is stored for later
-// comparisons.
+// "baseline". The baseline is the answer that a gate, an automatic check of a rollout, got before the release. It
+// is stored for later comparisons.
 //
 // The conditions give the same results for the reduced document as for the whole one. For example, the
 // condition result.errors <= baseline.errors reduces {"errors": 3, "pods": 20} to {"errors": 3}.
 func BaselineParts(document any, conditions ...*Condition) any {
-	var paths [][]any
+	var paths []keyPath
 	for _, c := range conditions {
 		for _, p := range c.paths {
 			if p.root == baselineName {
@@ -18,9 +23,9 @@ func BaselineParts(document any, conditions ...*Condition) any {
 	return prune(document, paths)
 }
 
-// prune returns the JSON value v with only the parts to which the paths lead. A path is a list of keys and
-// indexes. A path that leads to nothing in v also leads to nothing in the result.
-func prune(v any, paths [][]any) any {
+// prune returns the JSON value v with only the parts to which the paths lead. A path that leads to nothing in v
+// also leads to nothing in the result.
+func prune(v any, paths []keyPath) any {
 	// An empty path refers to v as a whole.
 	for _, p := range paths {
 		if len(p) == 0 {
@@ -30,25 +35,30 @@ func prune(v any, paths [][]any) any {
 
 	switch v := v.(type) {
 	case map[string]any:
-		pathsByKey := map[string][][]any{}
-		for _, p := range paths {
-			// A key that is not a string becomes "". That is harmless, because the evaluation of such a key
-			// fails whatever the object contains.
-			key, _ := p[0].(string)
-			pathsByKey[key] = append(pathsByKey[key], p[1:])
-		}
-
-		out := map[string]any{}
-		for key, subpaths := range pathsByKey {
-			if part, ok := v[key]; ok {
-				out[key] = prune(part, subpaths)
-			}
-		}
-		return out
+		return pruneObject(v, paths)
 	case []any:
 		return pruneList(v, paths)
 	}
 	return v
+}
+
+// pruneObject is prune for an object.
+func pruneObject(object map[string]any, paths []keyPath) map[string]any {
+	subpathsByKey := map[string][]keyPath{}
+	for _, p := range paths {
+		// A key that is not a string becomes "". That is harmless, because the evaluation of such a key
+		// fails whatever the object contains.
+		key, _ := p[0].(string)
+		subpathsByKey[key] = append(subpathsByKey[key], p[1:])
+	}
+
+	out := map[string]any{}
+	for key, subpaths := range subpathsByKey {
+		if part, ok := object[key]; ok {
+			out[key] = prune(part, subpaths)
+		}
+	}
+	return out
 }
 
 // pruneList is prune for a list. Paths count entries from the start of the list or, with a negative index,
@@ -57,41 +67,53 @@ func prune(v any, paths [][]any) any {
 // their indexes.
 //
 // For example, the indexes 1 and -1 reduce [a, b, c, d, e] to [null, b, e].
-func pruneList(list []any, paths [][]any) any {
-	size := len(list)
-	head := 0 // the number of entries to keep at the start
-	tail := 0 // the number of entries to keep at the end
-	pathsByIndex := map[int][][]any{}
+func pruneList(list []any, paths []keyPath) []any {
+	var indexes []int
+	subpathsByPosition := map[int][]keyPath{}
 	for _, p := range paths {
-		if _, isKey := p[0].(string); isKey {
+		switch key := p[0].(type) {
+		case int:
+			indexes = append(indexes, key)
+			position := key
+			if key < 0 {
+				position += len(list)
+			}
+			subpathsByPosition[position] = append(subpathsByPosition[position], p[1:])
+		case string:
 			// Asking a list for a field fails whatever the list contains, so this path needs no entry.
-			continue
+		default:
+			return list // The key is another constant, such as 1.5, so keep everything.
 		}
-		i, isIndex := p[0].(int)
-		if !isIndex { // the key is another constant, such as 1.5, so keep everything
-			return list
-		}
-
-		if i >= 0 {
-			head = max(head, min(i, size-1)+1)
-		} else {
-			tail = max(tail, min(-i, size))
-			i += size
-		}
-		pathsByIndex[i] = append(pathsByIndex[i], p[1:])
 	}
 
 	// Build the list at its full length, with null for each entry that no path needs.
-	out := make([]any, size)
-	for i := range list {
-		if subpaths := pathsByIndex[i]; subpaths != nil {
-			out[i] = prune(list[i], subpaths)
+	out := make([]any, len(list))
+	for position, entry := range list {
+		if subpaths, isNeeded := subpathsByPosition[position]; isNeeded {
+			out[position] = prune(entry, subpaths)
+		}
+	}
+	return keepHeadAndTail(out, indexes)
+}
+
+// keepHeadAndTail cuts out the middle of list. The head that remains reaches up to the highest index, and the tail
+// begins at the lowest negative index. An index outside the list keeps the whole list.
+func keepHeadAndTail(list []any, indexes []int) []any {
+	size := len(list)
+	headSize, tailSize := 0, 0
+	for _, index := range indexes {
+		if index >= size || index < -size {
+			return list
+		}
+		if index >= 0 {
+			headSize = max(headSize, index+1)
+		} else {
+			tailSize = max(tailSize, -index)
 		}
 	}
 
-	// Cut out the entries between the head and the tail.
-	if head+tail < size {
-		out = append(out[:head], out[size-tail:]...)
+	if headSize+tailSize >= size {
+		return list
 	}
-	return out
+	return append(list[:headSize], list[size-tailSize:]...)
 }

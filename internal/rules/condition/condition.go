@@ -56,11 +56,12 @@ func Parse(text string, form Answer) (*Condition, error) {
 	}
 
 	c := &Condition{tree: tree.Node, form: form}
-	if err := c.checkAndCollectPaths(tree.Node, form, false /* inLoop */); err != nil {
+	if err := c.checkAndCollectPaths(tree.Node, false /* inLoop */); err != nil {
 		return nil, err
 	}
 
-	// The expression is compiled only so that expr-lang checks its types. The program is never run.
+	// The expression is compiled only so that expr-lang checks its types. The program is never run, because this
+	// package evaluates the syntax tree itself. argoFunctions declares the functions that Argo Rollouts adds.
 	options := append(argoFunctions, expr.Env(environments[form]), expr.AsBool())
 	_, err = expr.Compile(text, options...)
 	if err != nil {
@@ -113,90 +114,103 @@ var (
 // checkAndCollectPaths walks the syntax tree from node down. It returns an error for any feature that conditions
 // do not support, and adds the parts of the answer that the condition uses to c.paths. inLoop is true within the
 // body of a loop, which is evaluated for each entry of a list.
-func (c *Condition) checkAndCollectPaths(node ast.Node, form Answer, inLoop bool) error {
+func (c *Condition) checkAndCollectPaths(node ast.Node, inLoop bool) error {
 	if p, ok := pathOf(node); ok {
-		// A loop's body must not use a value that can be as large as the answer, since the cost would be
-		// quadratic.
-		isWholeList := form == Values && len(p.keys) == 0
-		mayBeLarge := form == Document || isWholeList
-		if inLoop && mayBeLarge {
-			advice := map[string]string{
-				resultName:   "use # for the entry",
-				baselineName: "compare the max, min or sum of the list",
-			}
-			return fmt.Errorf("%s can't be used for each entry of a list; %s", p.root, advice[p.root])
-		}
-
-		if !slices.ContainsFunc(c.paths, p.equal) {
-			c.paths = append(c.paths, p)
-		}
-		return nil
+		return c.addPath(p, inLoop)
 	}
 
-	var children []ast.Node
-	switch n := node.(type) {
-	// Literals, and # for the current entry of a loop, are always allowed.
-	case *ast.NilNode, *ast.BoolNode, *ast.IntegerNode, *ast.FloatNode, *ast.StringNode, *ast.PointerNode:
-	case *ast.IdentifierNode:
-		// The type check in Parse rejects unknown names, but not $env, which is built into expr-lang.
-		if n.Value == "$env" {
-			return errors.New("$env is not supported; use result")
-		}
-	case *ast.UnaryNode:
-		children = []ast.Node{n.Node}
-	case *ast.ChainNode:
-		children = []ast.Node{n.Node}
-	case *ast.MemberNode:
-		if _, ok := constantValue(n.Property); !ok {
-			return errors.New("a key or an index must be written as a constant")
-		}
-		children = []ast.Node{n.Node}
-	case *ast.BinaryNode:
-		if !slices.Contains(operators, n.Operator) {
-			return fmt.Errorf("the operator %s is not supported", n.Operator)
-		}
-		children = []ast.Node{n.Left, n.Right}
-	case *ast.ConditionalNode:
-		children = []ast.Node{n.Cond, n.Exp1, n.Exp2}
-	case *ast.ArrayNode:
-		for _, x := range n.Nodes {
-			if _, ok := constantValue(x); !ok {
-				return errors.New("a list must consist of constants")
-			}
-		}
-	case *ast.CallNode:
-		if _, ok := n.Callee.(*ast.IdentifierNode); !ok {
-			return errors.New("an answer has no functions")
-		}
-		children = n.Arguments
-	case *ast.BuiltinNode:
-		if !slices.Contains(builtins, n.Name) {
-			return fmt.Errorf("the function %s is not supported", n.Name)
-		}
-		last := n.Arguments[len(n.Arguments)-1]
-		if isLoopBody(last) && !isPartOfAnswer(n.Arguments[0]) {
-			return fmt.Errorf("%s needs a list from the answer", n.Name)
-		}
-		children = n.Arguments
-	case *ast.PredicateNode:
-		// A predicate is the body of a loop.
-		return c.checkAndCollectPaths(n.Node, form, true /* inLoop */)
-	default:
-		return errors.New("only comparisons, arithmetic and functions are supported")
+	children, err := checkNode(node)
+	if err != nil {
+		return err
 	}
-
-	for _, n := range children {
-		if err := c.checkAndCollectPaths(n, form, inLoop); err != nil {
+	for _, child := range children {
+		if err := c.checkAndCollectPaths(child, inLoop || isLoopBody(node)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// isLoopBody reports whether the argument of a function is a predicate that is evaluated for each entry of a
-// list.
-func isLoopBody(argument ast.Node) bool {
-	_, ok := argument.(*ast.PredicateNode)
+// addPath adds a reference to a part of the answer, such as result.errors[0], to c.paths. In the body of a loop,
+// it refuses a part that can be as large as the answer, since the cost would be quadratic.
+func (c *Condition) addPath(p path, inLoop bool) error {
+	isWholeList := c.form == Values && len(p.keys) == 0
+	mayBeLarge := c.form == Document || isWholeList
+	if inLoop && mayBeLarge {
+		advice := map[string]string{
+			resultName:   "use # for the entry",
+			baselineName: "compare the max, min or sum of the list",
+		}
+		return fmt.Errorf("%s can't be used for each entry of a list; %s", p.root, advice[p.root])
+	}
+
+	if !slices.ContainsFunc(c.paths, p.equal) {
+		c.paths = append(c.paths, p)
+	}
+	return nil
+}
+
+// checkNode returns an error if node itself is a feature that conditions do not support. Otherwise it returns the
+// nodes below it that must be checked too.
+func checkNode(node ast.Node) (children []ast.Node, err error) {
+	switch n := node.(type) {
+	case *ast.NilNode, *ast.BoolNode, *ast.IntegerNode, *ast.FloatNode, *ast.StringNode:
+		return nil, nil
+	case *ast.PointerNode: // #, the current entry of a loop
+		return nil, nil
+	case *ast.IdentifierNode:
+		// The type check in Parse rejects unknown names, but not $env, which is built into expr-lang.
+		if n.Value == "$env" {
+			return nil, errors.New("$env is not supported; use result")
+		}
+		return nil, nil
+	case *ast.UnaryNode:
+		return []ast.Node{n.Node}, nil
+	case *ast.ChainNode: // a?.b
+		return []ast.Node{n.Node}, nil
+	case *ast.PredicateNode: // the body of a loop
+		return []ast.Node{n.Node}, nil
+	case *ast.MemberNode: // a.b or a[0]
+		if _, ok := constantValue(n.Property); !ok {
+			return nil, errors.New("a key or an index must be written as a constant")
+		}
+		return []ast.Node{n.Node}, nil
+	case *ast.BinaryNode:
+		if !slices.Contains(operators, n.Operator) {
+			return nil, fmt.Errorf("the operator %s is not supported", n.Operator)
+		}
+		return []ast.Node{n.Left, n.Right}, nil
+	case *ast.ConditionalNode:
+		return []ast.Node{n.Cond, n.Exp1, n.Exp2}, nil
+	case *ast.ArrayNode:
+		for _, entry := range n.Nodes {
+			if _, ok := constantValue(entry); !ok {
+				return nil, errors.New("a list must consist of constants")
+			}
+		}
+		return nil, nil
+	case *ast.CallNode: // a function that is not built into expr-lang
+		if _, isPlainName := n.Callee.(*ast.IdentifierNode); !isPlainName {
+			return nil, errors.New("an answer has no functions")
+		}
+		return n.Arguments, nil
+	case *ast.BuiltinNode:
+		if !slices.Contains(builtins, n.Name) {
+			return nil, fmt.Errorf("the function %s is not supported", n.Name)
+		}
+		// A loop has its list as the first argument, and its body as the last.
+		isLoop := isLoopBody(n.Arguments[len(n.Arguments)-1])
+		if isLoop && !isPartOfAnswer(n.Arguments[0]) {
+			return nil, fmt.Errorf("%s needs a list from the answer", n.Name)
+		}
+		return n.Arguments, nil
+	}
+	return nil, errors.New("only comparisons, arithmetic and functions are supported")
+}
+
+// isLoopBody reports whether node is a predicate, which a function evaluates for each entry of a list.
+func isLoopBody(node ast.Node) bool {
+	_, ok := node.(*ast.PredicateNode)
 	return ok
 }
 
