@@ -24,9 +24,9 @@ import (
 // forwardFunc sends a request to another agent, through the given client.
 type forwardFunc[Res any] = func(context.Context, joinv1.JoinServiceClient) (*Res, error)
 
-// answerOrForward answers a request with answerHere if this agent has the authority. Otherwise it forwards the
-// request: at headquarters to the other members, and in any other group to the group above. hops points to the
-// request's count of agents that it has passed, and is incremented.
+// answerOrForward answers a request with answerHere if this agent has the authority, the fabric's CA with its
+// key. Otherwise it forwards the request: at headquarters to the other members, and in any other group to the
+// group above. hops points to the request's count of agents that it has passed, and is incremented.
 func answerOrForward[Res any](
 	ctx context.Context, i *Issuer, hops *uint32, forward forwardFunc[Res],
 	answerHere func(context.Context, *identity.Authority) (*Res, error),
@@ -40,19 +40,20 @@ func answerOrForward[Res any](
 		return nil, status.Error(codes.FailedPrecondition, "the request goes round in circles; check fabric.parents")
 	}
 
-	var errs []error
-	if i.Config.Headquarters() {
-		a, err := i.Authority(ctx)
-		if err == nil {
-			return answerHere(ctx, a)
-		}
-		errs = append(errs, fmt.Errorf("%s: %w", i.Config.Site, err))
+	if !i.Config.Headquarters() {
+		return forwardToOthers(ctx, i, forward, nil /* errs */)
+	}
 
-		// If another member has forwarded the request, that member tries the others itself. So only report the
-		// failure.
-		if from, ok := identity.PeerID(ctx); ok && from.Group == i.Config.Group {
-			return nil, status.Error(codes.Unavailable, wording.Error(errors.Join(errs...)))
-		}
+	authority, err := i.Authority(ctx)
+	if err == nil {
+		return answerHere(ctx, authority)
+	}
+	errs := []error{fmt.Errorf("%s: %w", i.Config.Site, err)}
+
+	// If another member has forwarded the request, that member tries the others itself. So only report the
+	// failure.
+	if from, ok := identity.PeerID(ctx); ok && from.Group == i.Config.Group {
+		return nil, status.Error(codes.Unavailable, wording.Error(errors.Join(errs...)))
 	}
 	return forwardToOthers(ctx, i, forward, errs)
 }
@@ -98,13 +99,21 @@ func (i *Issuer) forwardAddresses() (addrs []string) {
 	}
 
 	addrs = i.Node.OtherAddresses()
-	// Root is the leader, and is empty while there is none.
-	if len(addrs) > 0 && i.Node.Roster().Root != "" {
+	if len(addrs) > 0 && i.hasLeader() {
 		return addrs
 	}
+	// The addresses are from the catalog. Until there is a leader, it may be empty or out of date.
+	return i.appendGuessedAddresses(addrs)
+}
 
-	// Until there is a leader, the catalog may be empty or contain old addresses. So add the hosts of the raft
-	// servers and of raft.members, with this site's fabric port. Members usually have the same port.
+// hasLeader reports whether this agent knows of a leader of its group.
+func (i *Issuer) hasLeader() bool {
+	return i.Node.Roster().Root != ""
+}
+
+// appendGuessedAddresses appends the likely fabric addresses of the other members, without duplicates. Each is
+// the host of a member's raft address with this site's fabric port, since members usually have the same port.
+func (i *Issuer) appendGuessedAddresses(addrs []string) []string {
 	_, port, _ := net.SplitHostPort(cmp.Or(i.Config.Fabric.Advertise, i.Config.Fabric.Listen))
 	add := func(site, raftAddr string) {
 		host, _, err := net.SplitHostPort(raftAddr)
@@ -138,12 +147,19 @@ func forwardTo[Res any](ctx context.Context, i *Issuer, addr string, call forwar
 		callCtx, cancel := context.WithTimeout(ctx, join.AskTimeout)
 		defer cancel()
 		res, err := call(callCtx, joinv1.NewJoinServiceClient(conn))
-		var callErr *callerr.Error
-		isUnanswered := errors.As(err, &callErr) && !callErr.WasAnswered()
-		if !isUnanswered || ctx.Err() != nil {
+		tryWithoutCert := isUnanswered(err) && ctx.Err() == nil
+		if !tryWithoutCert {
 			return res, err
 		}
 	}
 
-	return join.Ask(ctx, i.Peers.Dial, addr, i.Identity.OpenClientTLS(join.Protocol, join.Related(i.Config.Group)), call)
+	// The server must still prove that it is a site of this group, or of a group above.
+	tlsWithoutCert := i.Identity.OpenClientTLS(join.Protocol, join.Related(i.Config.Group))
+	return join.Ask(ctx, i.Peers.Dial, addr, tlsWithoutCert, call)
+}
+
+// isUnanswered reports whether err is the error of a call to which the server sent no answer.
+func isUnanswered(err error) bool {
+	callErr, ok := errors.AsType[*callerr.Error](err)
+	return ok && !callErr.WasAnswered()
 }

@@ -160,31 +160,21 @@ func (i *Service) admitSite(
 ) (*joinv1.JoinResponse, error) {
 	ctx, cancel := detachedContext(ctx)
 	defer cancel()
+	// The calls below are made in the name of the token's creator, who was allowed to admit the site.
 	ctx = guard.WithPriorPermission(ctx, token.GetCreatedBy())
 
-	res := &joinv1.JoinResponse{Members: map[string]string{application.GetSite(): application.GetRaftAddress()}, NewMember: true}
-	if application.GetGroup() != i.Config.Group {
+	res := &joinv1.JoinResponse{
+		Members:   map[string]string{application.GetSite(): application.GetRaftAddress()},
+		NewMember: true,
+	}
+	joinsHeadquarters := application.GetGroup() == i.Config.Group
+	if !joinsHeadquarters {
 		res.Parents = i.AddressesAbove(ctx, i.Groups, application.GetGroup())
 	}
 
 	if i.hasOtherMembers(application.ID) {
-		added, err := i.Groups.AddMember(ctx, &adminv1.AddMemberRequest{
-			Group:       application.GetGroup(),
-			Site:        application.GetSite(),
-			RaftAddress: application.GetRaftAddress(),
-			// Again accepts a site that is already a member.
-			Again: true,
-		})
-		if err != nil {
-			return nil, status.Errorf(status.Code(err), "adding the site to %s: %s", application.GetGroup(), wording.Of(err))
-		}
-		res.Settings = added.GetSettings()
-		// A member has no role in raft until it has joined, so an empty role marks a new member.
-		res.NewMember = added.GetMember().GetRole() == ""
-		for _, m := range added.GetMembers() {
-			if m.GetSite() != application.GetSite() && m.GetRole() != StandbyRole {
-				res.Members[m.GetSite()] = m.GetRaftAddress()
-			}
+		if err := i.addToGroup(ctx, res, application); err != nil {
+			return nil, err
 		}
 	}
 
@@ -195,7 +185,7 @@ func (i *Service) admitSite(
 	res.Chain = join.EncodeChain(chain)
 	res.Authorities = join.EncodeChain(authority.Certificates())
 
-	if application.GetGroup() == i.Config.Group {
+	if joinsHeadquarters {
 		if err := i.addHeadquartersSettings(res, authority, application, token); err != nil {
 			return nil, status.Error(codes.Internal, err.Error())
 		}
@@ -207,6 +197,31 @@ func (i *Service) admitSite(
 	i.Events.Normal("SiteJoined", "" /* ref */, fmt.Sprintf("%s of %s got its certificate, with a token of %s",
 		application.GetSite(), application.GetGroup(), token.GetCreatedBy()))
 	return res, nil
+}
+
+// addToGroup makes a site a member of its group. It puts the group's settings and the raft addresses of the
+// other members into the join response.
+func (i *Service) addToGroup(ctx context.Context, res *joinv1.JoinResponse, application *join.Application) error {
+	added, err := i.Groups.AddMember(ctx, &adminv1.AddMemberRequest{
+		Group:       application.GetGroup(),
+		Site:        application.GetSite(),
+		RaftAddress: application.GetRaftAddress(),
+		// Again accepts a site that is already a member.
+		Again: true,
+	})
+	if err != nil {
+		return status.Errorf(status.Code(err), "adding the site to %s: %s", application.GetGroup(), wording.Of(err))
+	}
+
+	res.Settings = added.GetSettings()
+	// A member has no role in raft until it has joined, so an empty role marks a new member.
+	res.NewMember = added.GetMember().GetRole() == ""
+	for _, m := range added.GetMembers() {
+		if m.GetSite() != application.GetSite() && m.GetRole() != StandbyRole {
+			res.Members[m.GetSite()] = m.GetRaftAddress()
+		}
+	}
+	return nil
 }
 
 // addTrustKeys adds the keys for signed records to a join response, if this headquarters signs its records.
@@ -253,25 +268,27 @@ func (i *Issuer) tokenOf(ctx context.Context, key []byte, id identity.ID) (*cata
 	}
 
 	snap := i.Node.Catalog()
-	for _, token := range snap.Tokens() {
-		if !slices.Equal(token.GetKey(), key) {
-			continue
-		}
+	tokens := snap.Tokens()
+	index := slices.IndexFunc(tokens, func(t *catalogv1.JoinToken) bool { return slices.Equal(t.GetKey(), key) })
+	if index < 0 {
+		return nil, status.Error(codes.PermissionDenied, "this token is not valid, or has ended; make another one")
+	}
+	token := tokens[index]
 
-		why := VoidReason(snap.Access(), token)
-		switch {
-		case why != "":
-			return nil, status.Errorf(codes.PermissionDenied, "this token is not valid: %s; make another one", why)
-		case idOf(token) == id:
-			// Two tokens with the same host may have been created at the same time, so check the hosts again.
-			// A token does not record whether it may share hosts within its group, so sharing is allowed here.
-			return token, i.checkHosts(token, true /* shareInGroup */)
-		case token.GetUser() != "":
+	if why := VoidReason(snap.Access(), token); why != "" {
+		return nil, status.Errorf(codes.PermissionDenied, "this token is not valid: %s; make another one", why)
+	}
+	if idOf(token) != id {
+		if token.GetUser() != "" {
 			return nil, status.Errorf(codes.PermissionDenied, "this token is for user %s", token.GetUser())
 		}
-		return nil, status.Errorf(codes.PermissionDenied, "this token is for site %s of group %s", token.GetSite(), token.GetGroup())
+		return nil, status.Errorf(codes.PermissionDenied, "this token is for site %s of group %s",
+			token.GetSite(), token.GetGroup())
 	}
-	return nil, status.Error(codes.PermissionDenied, "this token is not valid, or has ended; make another one")
+
+	// Two tokens with the same host may have been created at the same time, so check the hosts again.
+	// A token does not record whether it may share hosts within its group, so sharing is allowed here.
+	return token, i.checkHosts(token, true /* shareInGroup */)
 }
 
 // detachedContext returns a context for calls that this agent makes in its own name while it handles a
@@ -340,10 +357,7 @@ func (i *Issuer) issue(
 // signWith calls sign, which signs with the authority a. It returns an error instead if a has been replaced
 // since the request began.
 func (i *Issuer) signWith(a *identity.Authority, sign func() ([]*x509.Certificate, error)) ([]*x509.Certificate, error) {
-	own := describeAuthority(a)
-	active := i.activeAuthority()
-	wasReplaced := active != nil && !catalog.SameAuthority(own, active) && !catalog.NewerAuthority(own, active)
-	if wasReplaced {
+	if i.wasReplaced(a) {
 		return nil, status.Error(codes.Unavailable, "the authority was changed only now; try again")
 	}
 
@@ -354,9 +368,20 @@ func (i *Issuer) signWith(a *identity.Authority, sign func() ([]*x509.Certificat
 	return chain, nil
 }
 
+// wasReplaced reports whether the catalog names another authority as active, and a is not newer than that one.
+func (i *Issuer) wasReplaced(a *identity.Authority) bool {
+	own := describeAuthority(a)
+	active := i.activeAuthority()
+	if active == nil || catalog.SameAuthority(own, active) {
+		return false
+	}
+	return !catalog.NewerAuthority(own, active)
+}
+
 // compareClock passes the time in a site's request to this agent's clock. This agent may doubt its own machine's
 // time, and a site below headquarters can confirm that time. A site without a valid certificate can't be asked,
-// so its request is the only source of its time.
+// so its request is the only source of its time. The reading is marked as Doubted, since it is the raw clock of
+// the site's machine.
 func (i *Issuer) compareClock(id identity.ID, t *timestamppb.Timestamp) {
 	if id.Group != i.Config.Group && t.IsValid() {
 		i.Env.Clock.Compare(clock.Reading{Site: id.Site, Time: t.AsTime(), Doubted: true, Below: true})

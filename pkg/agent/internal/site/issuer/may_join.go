@@ -23,8 +23,8 @@ import (
 const userLifetime = 90 * 24 * time.Hour
 
 // NewToken checks a request for a join token, and returns a token with the fields that describe whom it
-// admits: a standby, a user or a site. The caller sets the remaining fields. The token must not be used if
-// there is an error.
+// admits: a user, a site, or a standby (a member of headquarters that never votes). The caller sets the
+// remaining fields. The token must not be used if there is an error.
 func (i *Issuer) NewToken(req *adminv1.CreateTokenRequest) (token *catalogv1.JoinToken, err error) {
 	if req.GetStandby() {
 		return i.newStandbyToken(req)
@@ -54,6 +54,7 @@ func (i *Issuer) newUserToken(req *adminv1.CreateTokenRequest, user identity.ID)
 		return nil, status.Error(codes.InvalidArgument, "the token of a user has only a name and a positive lifetime")
 	}
 
+	// A user has no group or site. The token has the path of headquarters and the user's ID in their place.
 	return &catalogv1.JoinToken{
 		Group:               i.Config.Group,
 		Site:                user.String(),
@@ -88,25 +89,20 @@ type takenHost struct {
 
 // takenHosts returns the hosts of this group's members, of the sites below, and of the tokens that have not ended.
 func (i *Issuer) takenHosts() (taken []takenHost) {
-	addURLs := func(group, site string, urls []string) {
-		const fix = "if that site is gone, remove it with 'fanoutctl member remove' or 'fanoutctl group forget'"
-		for _, url := range urls {
-			taken = append(taken, takenHost{group: group, site: site, host: hosts.OfURL(url), fix: fix})
-		}
-	}
-
 	snap := i.Node.Catalog()
 	for _, m := range snap.Members() {
-		addURLs(i.Config.Group, m.GetSite(), m.GetRegistryUrls())
+		taken = append(taken, hostsOfSite(i.Config.Group, m.GetSite(), m.GetRegistryUrls()...)...)
+
 		// The host of a member's fabric address is taken, too. "//" turns the address into a URL.
-		if address := "//" + m.GetFabricAddress(); hosts.IsRemote(hosts.OfURL(address)) {
-			addURLs(i.Config.Group, m.GetSite(), []string{address})
+		fabricURL := "//" + m.GetFabricAddress()
+		if hosts.IsRemote(hosts.OfURL(fabricURL)) {
+			taken = append(taken, hostsOfSite(i.Config.Group, m.GetSite(), fabricURL)...)
 		}
 	}
 
 	for g := range snap.Groups() {
 		for _, s := range g.GetSites() {
-			addURLs(g.GetPath(), s.GetSite(), s.GetRegistryUrls())
+			taken = append(taken, hostsOfSite(g.GetPath(), s.GetSite(), s.GetRegistryUrls()...)...)
 		}
 	}
 
@@ -117,6 +113,15 @@ func (i *Issuer) takenHosts() (taken []takenHost) {
 				taken = append(taken, takenHost{group: token.GetGroup(), site: token.GetSite(), host: host, fix: fix})
 			}
 		}
+	}
+	return taken
+}
+
+// hostsOfSite returns the host of each URL, as taken by an existing site.
+func hostsOfSite(group, site string, urls ...string) (taken []takenHost) {
+	const fix = "if that site is gone, remove it with 'fanoutctl member remove' or 'fanoutctl group forget'"
+	for _, url := range urls {
+		taken = append(taken, takenHost{group: group, site: site, host: hosts.OfURL(url), fix: fix})
 	}
 	return taken
 }

@@ -3,6 +3,7 @@ package issuer
 import (
 	"bytes"
 	"context"
+	"crypto/x509"
 	"errors"
 	"hash/fnv"
 	"time"
@@ -57,15 +58,33 @@ func (i *Issuer) Problem() string {
 type renewal struct {
 	// wasRevoked is true if the certificate was revoked at the last check.
 	wasRevoked bool
-	// isolatedSince is when the site lost its parent or its leader. It is zero while the site has both.
-	isolatedSince time.Time
-	// authorityChangedAt is when the site noticed that another authority is active. It is zero if the
-	// authority is unchanged.
-	authorityChangedAt time.Time
+	// isolated is true while the site has no parent or no leader.
+	isolated timedFlag
+	// authorityChanged is true while the active authority (the fabric's CA) is not the one that the site uses.
+	authorityChanged timedFlag
 	// renewedAt is when the certificate was last renewed.
 	renewedAt time.Time
 	// retryPause is the pause after the last failed attempt. It grows with each failure.
 	retryPause time.Duration
+}
+
+// timedFlag is a boolean that remembers since when it has been true.
+type timedFlag struct {
+	// since is zero while the flag is false.
+	since time.Time
+}
+
+func (f *timedFlag) set(value bool) {
+	if !value {
+		f.since = time.Time{}
+	} else if f.since.IsZero() {
+		f.since = time.Now()
+	}
+}
+
+// hasLasted reports whether the flag has been true for at least d.
+func (f *timedFlag) hasLasted(d time.Duration) bool {
+	return !f.since.IsZero() && time.Since(f.since) >= d
 }
 
 // KeepCertificate renews this site's certificate whenever that is due, until ctx ends. It is due when two
@@ -85,19 +104,13 @@ func (i *Service) KeepCertificate(ctx context.Context) {
 			if ctx.Err() != nil {
 				return
 			}
+			i.reportRenewal(reason, err)
+
 			if err == nil {
-				i.Logger.Info("the certificate was renewed", "reason", reason, "not_after", i.Identity.NotAfter())
-				i.renewalProblem.Store(nil)
 				*state = renewal{renewedAt: time.Now()}
 			} else {
-				text := wording.Error(err)
-				// Report each new error as the problem. The renewal of an isolated site is expected to fail,
-				// and is not reported.
-				if i.Problem() != text && reason != reasonIsolated {
-					i.Logger.Warn("the certificate could not be renewed", "reason", reason, "error", err)
-					i.renewalProblem.Store(&text)
-				}
-				state.retryPause = min(2*state.retryPause+time.Second, maxRenewPause, max(lifetime/20, time.Second))
+				longestPause := min(maxRenewPause, max(lifetime/20, time.Second))
+				state.retryPause = min(2*state.retryPause+time.Second, longestPause)
 				pause = max(pause, state.retryPause)
 			}
 		}
@@ -105,6 +118,22 @@ func (i *Service) KeepCertificate(ctx context.Context) {
 		if !wait.Sleep(ctx, pause) {
 			return
 		}
+	}
+}
+
+// reportRenewal logs the result of an attempt to renew the certificate, and updates [Issuer.Problem].
+func (i *Issuer) reportRenewal(reason string, err error) {
+	if err == nil {
+		i.Logger.Info("the certificate was renewed", "reason", reason, "not_after", i.Identity.NotAfter())
+		i.renewalProblem.Store(nil)
+		return
+	}
+	if reason == reasonIsolated {
+		return // such a renewal is expected to fail
+	}
+	if text := wording.Error(err); text != i.Problem() {
+		i.Logger.Warn("the certificate could not be renewed", "reason", reason, "error", err)
+		i.renewalProblem.Store(&text)
 	}
 }
 
@@ -117,12 +146,7 @@ const reasonIsolated = "no other agent accepts it"
 func (r *renewal) dueReason(i *Issuer, now time.Time, lifetime time.Duration) string {
 	cert := i.Identity.Certificate().Leaf
 	notAfter := i.Identity.NotAfter()
-
-	// jitter is a number from 0 to 1 that depends on the certificate. It delays the renewal, so that sites
-	// that joined together do not all renew together.
-	h := fnv.New32a()
-	_, _ = h.Write(cert.Raw)
-	jitter := float64(h.Sum32()) / (1 << 32)
+	jitter := jitterOf(cert)
 
 	// Renew when a third of the lifetime is left, or up to a fifteenth of the lifetime later.
 	renewAt := notAfter.Add(-lifetime/3 + time.Duration(jitter*float64(lifetime)/15))
@@ -134,10 +158,10 @@ func (r *renewal) dueReason(i *Issuer, now time.Time, lifetime time.Duration) st
 	if now.Before(cert.NotBefore) && i.Env.ClockDoubt() == nil {
 		return "it has not begun"
 	}
-	// The agent may doubt a machine clock that has jumped ahead. now is then the earlier time that the agent
-	// believes. The machine may still be right, so renew if the certificate has ended by the machine's clock, but
-	// at most once in confirmTime.
-	if now.Add(i.unconfirmedOffset()).After(notAfter) && time.Since(r.renewedAt) > confirmTime {
+	// If the machine's clock has jumped ahead, now is the earlier time that the agent still believes. The machine
+	// may be right, so its time counts too, but at most once in confirmTime.
+	machineNow := now.Add(i.unconfirmedOffset())
+	if machineNow.After(notAfter) && time.Since(r.renewedAt) > confirmTime {
 		return "it has ended by the clock of this machine, which may be right"
 	}
 
@@ -149,38 +173,42 @@ func (r *renewal) dueReason(i *Issuer, now time.Time, lifetime time.Duration) st
 	r.wasRevoked = revoked
 
 	// After a change of the authority, renew with a delay that differs from site to site.
+	r.authorityChanged.set(i.hasAuthorityChanged(table.GetAuthority()))
 	delay := time.Duration(jitter * float64(min(maxRenewSpread, lifetime/10)))
-	if i.hasAuthorityChanged(table.GetAuthority()) {
-		if r.authorityChangedAt.IsZero() {
-			r.authorityChangedAt = time.Now()
-		}
-		if time.Since(r.authorityChangedAt) >= delay {
-			return "the authority has changed"
-		}
-	} else {
-		r.authorityChangedAt = time.Time{}
+	if r.authorityChanged.hasLasted(delay) {
+		return "the authority has changed"
 	}
 
-	// A site without a leader or a parent renews after a while.
-	roster := i.Node.Roster()
-	hasLeader := roster.Root != ""
-	isAttached := i.Config.Headquarters() || roster.Parent != ""
-	if !hasLeader || !isAttached {
-		if r.isolatedSince.IsZero() {
-			r.isolatedSince = time.Now()
-		}
-		if time.Since(r.isolatedSince) >= min(maxIsolatedTime, lifetime/10) {
-			return reasonIsolated
-		}
-		return ""
+	isIsolated := i.isIsolated()
+	r.isolated.set(isIsolated)
+	if r.isolated.hasLasted(min(maxIsolatedTime, lifetime/10)) {
+		return reasonIsolated
 	}
-	r.isolatedSince = time.Time{}
+	if isIsolated {
+		return "" // the registry's certificate can wait until the site is connected
+	}
 
 	_, hasRegistryCert := i.Identity.RegistryCertificate()
 	if !hasRegistryCert && i.servesRegistry() && notAfter.Sub(now) < minServingValidity {
 		return "the registry needs a certificate that outlasts an outage"
 	}
 	return ""
+}
+
+// jitterOf returns a number from 0 to 1 that depends on a certificate. It delays the renewal, so that sites that
+// joined together do not all renew together.
+func jitterOf(cert *x509.Certificate) float64 {
+	h := fnv.New32a()
+	_, _ = h.Write(cert.Raw)
+	return float64(h.Sum32()) / (1 << 32)
+}
+
+// isIsolated reports whether this site's group has no leader, or has lost the link to its parent group.
+func (i *Issuer) isIsolated() bool {
+	roster := i.Node.Roster()
+	hasLeader := roster.Root != ""
+	isAttached := i.Config.Headquarters() || roster.Parent != ""
+	return !hasLeader || !isAttached
 }
 
 // unconfirmedOffset returns how far the machine's clock is ahead of the time that this agent believes. It returns 0
@@ -222,7 +250,8 @@ func (i *Issuer) hasAuthorityChanged(active *catalogv1.Authority) bool {
 // the other members first, even if it has an authority itself. They may have changed to another authority in
 // the meantime, or may have removed this site.
 func (i *Service) requestRenewal(ctx context.Context, req *joinv1.RenewRequest) (*joinv1.RenewResponse, error) {
-	if i.Config.Authority.Dir != "" && i.Node.Roster().Root == "" {
+	mayHaveAuthority := i.Config.Authority.Dir != "" // only members of headquarters can set this
+	if mayHaveAuthority && !i.hasLeader() {
 		forwardCtx, cancel := context.WithTimeout(ctx, join.AskTimeout)
 		defer cancel()
 		forward := func(ctx context.Context, c joinv1.JoinServiceClient) (*joinv1.RenewResponse, error) {
@@ -261,7 +290,7 @@ func (i *Service) RenewNow(ctx context.Context) error {
 
 	old := i.Identity.Certificate().Leaf
 	if chain[0].Equal(old) {
-		return nil
+		return nil // the certificate is unchanged
 	}
 	// Refuse a certificate without the registry's host names, as long as the old certificate is usable.
 	isOldUsable := i.Env.Now().Before(old.NotAfter) && bytes.Equal(old.AuthorityKeyId, chain[0].AuthorityKeyId)

@@ -37,20 +37,12 @@ func (i *Service) Renew(ctx context.Context, req *joinv1.RenewRequest) (*joinv1.
 	return answerOrForward(ctx, i.Issuer, &req.Hops, forward, answerHere)
 }
 
-// renewHere answers a renewal request at an agent that has the authority. chain is the site's current certificate chain.
+// renewHere answers a renewal request at a member of headquarters that has the authority, the fabric's CA. chain
+// is the site's current certificate chain.
 func (i *Service) renewHere(
 	ctx context.Context, authority *identity.Authority, chain []*x509.Certificate, req *joinv1.RenewRequest,
 ) (*joinv1.RenewResponse, error) {
-	id, err := authority.Verify(chain)
-	if own := i.Identity; chain[0].Equal(own.Certificate().Leaf) {
-		// This agent's own certificate may be from a replaced authority. It is accepted, since this agent has the
-		// active authority.
-		id = own.ID()
-		err = nil
-	}
-	if err == nil && !id.IsSite() {
-		err = fmt.Errorf("%s is not a site", id)
-	}
+	id, err := i.verifySite(authority, chain)
 	if err != nil {
 		return nil, status.Errorf(codes.PermissionDenied, "the certificate can't be renewed: %v", err)
 	}
@@ -77,35 +69,56 @@ func (i *Service) renewHere(
 	}
 
 	res := &joinv1.RenewResponse{Chain: join.EncodeChain(newChain), Authorities: join.EncodeChain(authority.Certificates())}
+	// A site whose certificate has the host names of its registry also gets a separate one for that registry.
 	if len(hosts.Of(chain[0])) > 0 {
 		res.RegistryCertificate, err = authority.IssueForRegistry(newChain[0])
 	}
 	return res, err
 }
 
-// checkMayRenew returns an error if a site was removed from its group, or if that can't be found out. issuedAt is the
-// time at which the site's current certificate was issued.
-//
-// It first waits for a current catalog, so that the caller also sees the newest revocations. That wait needs a leader.
-// If it fails, only members of headquarters get a certificate: they can't elect a leader with expired certificates.
+// verifySite verifies a certificate chain, and returns the site to which it belongs.
+func (i *Service) verifySite(authority *identity.Authority, chain []*x509.Certificate) (identity.ID, error) {
+	id, err := authority.Verify(chain)
+	if isOwn := chain[0].Equal(i.Identity.Certificate().Leaf); isOwn {
+		// This agent's own certificate may be from a replaced authority, and then fails the verification. It is
+		// accepted anyway, since this agent has the active authority.
+		id = i.Identity.ID()
+	} else if err != nil {
+		return identity.ID{}, err
+	}
+
+	if !id.IsSite() {
+		return identity.ID{}, fmt.Errorf("%s is not a site", id)
+	}
+	return id, nil
+}
+
+// checkMayRenew returns an error if a site was removed from its group, or if that can't be found out. issuedAt
+// is the time at which the site's current certificate was issued. It first waits for a current catalog, so that
+// the caller also sees the newest revocations.
 func (i *Service) checkMayRenew(ctx context.Context, id identity.ID, issuedAt time.Time) error {
 	syncCtx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
-	if err := i.Node.Sync(syncCtx); err != nil && id.Group != i.Config.Group {
-		// In this text, "root" means the leader.
-		return status.Error(codes.Unavailable, "headquarters has no root now: "+wording.Error(err))
-	}
+	syncErr := i.Node.Sync(syncCtx)
 
-	errRemoved := status.Errorf(codes.PermissionDenied, "%s is not a member of %s any more; let it join again with a new token",
-		id.Site, id.Group)
-	if id.Group == i.Config.Group {
+	if isAtHeadquarters := id.Group == i.Config.Group; isAtHeadquarters {
+		// Ignore syncErr. Sync needs a leader, and the members can't elect one with expired certificates.
 		if i.Node.Catalog().Member(id.Site).GetRemoved() {
-			return errRemoved
+			return removedError(id)
 		}
 		return nil
 	}
 
-	// The site is below headquarters. Accept it if the catalog lists it, or does not know its group at all.
+	if syncErr != nil {
+		// In this text, "root" means the leader.
+		return status.Error(codes.Unavailable, "headquarters has no root now: "+wording.Error(syncErr))
+	}
+	return i.checkMemberBelow(ctx, id, issuedAt)
+}
+
+// checkMemberBelow is checkMayRenew for a site in a group below headquarters.
+func (i *Service) checkMemberBelow(ctx context.Context, id identity.ID, issuedAt time.Time) error {
+	// Accept the site if the catalog lists it, or does not know its group at all.
 	g, known := i.Node.Catalog().Group(id.Group)
 	isListed := func(s *catalogv1.GroupSite) bool { return s.GetSite() == id.Site }
 	if !known || slices.ContainsFunc(g.GetSites(), isListed) {
@@ -116,15 +129,22 @@ func (i *Service) checkMayRenew(ctx context.Context, id identity.ID, issuedAt ti
 	ctx, stop := detachedContext(ctx)
 	defer stop()
 	resp, err := i.Groups.Members(ctx, &adminv1.MembersRequest{Group: id.Group})
-	switch {
-	case err != nil && i.mayHaveJoinedUnreported(id.Group, issuedAt):
-		// The group did not answer, but the site may be new. Accept it.
-		return nil
-	case err != nil:
+	if err != nil {
+		if i.mayHaveJoinedUnreported(id.Group, issuedAt) {
+			return nil // the group did not answer, but the site may be new
+		}
 		return status.Errorf(codes.Unavailable, "it is not known whether %s is a member of %s: %s",
 			id.Site, id.Group, wording.Of(err))
-	case !slices.ContainsFunc(resp.GetMembers(), func(m *adminv1.MemberInfo) bool { return m.GetSite() == id.Site }):
-		return errRemoved
+	}
+
+	if !slices.ContainsFunc(resp.GetMembers(), func(m *adminv1.MemberInfo) bool { return m.GetSite() == id.Site }) {
+		return removedError(id)
 	}
 	return nil
+}
+
+// removedError is the refusal for a site that was removed from its group.
+func removedError(id identity.ID) error {
+	return status.Errorf(codes.PermissionDenied, "%s is not a member of %s any more; let it join again with a new token",
+		id.Site, id.Group)
 }

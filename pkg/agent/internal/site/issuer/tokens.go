@@ -59,18 +59,7 @@ func Stamp(ctx context.Context, table *catalogv1.Access, token *catalogv1.JoinTo
 //   - Its creator has lost the right to create it.
 //   - Its site or user was revoked after its creation. A thief who has a site's key may also have its token.
 func VoidReason(table *catalogv1.Access, token *catalogv1.JoinToken) string {
-	created := token.GetCreatedAt().AsTime()
-	creator := guard.Author{
-		Person:    access.Person{Name: token.GetCreatedBy(), Teams: token.GetCreatorTeams()},
-		Certified: token.GetCreatorCertifiedAt().AsTime(),
-	}
-	isAgeUnknown := token.GetCreatedAt() == nil
-	if isAgeUnknown {
-		// An older version created the token, and did not store the time. Assume the earliest possible time.
-		created = token.GetEndsAt().AsTime().Add(-MaxTokenValid)
-		creator = guard.AuthorOf(table, token.GetCreatedBy(), created)
-	}
-
+	creator := creatorOf(table, token)
 	verb := access.Methods[adminv1.AdminService_CreateToken_FullMethodName].VerbFor(token)
 	action := access.Action{Verb: verb, Group: token.GetGroup()}
 	if why := creator.WhyUnauthorized(table, grouppath.Headquarters(token.GetGroup()), action); why != "" {
@@ -80,17 +69,42 @@ func VoidReason(table *catalogv1.Access, token *catalogv1.JoinToken) string {
 	// An unused token of unknown age may be the new token with which a revoked site joins again. So a
 	// revocation does not void it.
 	isUnused := len(token.GetUsedBy()) == 0
-	if isAgeUnknown && isUnused {
+	if isUnused && !isStamped(token) {
 		return ""
 	}
+
 	id := idOf(token)
-	if !isRevoked(table, id, created) {
+	if !isRevoked(table, id, creationTime(token)) {
 		return ""
 	}
 	if id.IsUser() {
 		return fmt.Sprintf("its user was revoked by %s", revocationOf(table, id).GetBy())
 	}
 	return fmt.Sprintf("its site was revoked by %s", revocationOf(table, id).GetBy())
+}
+
+// isStamped reports whether a token has the fields that Stamp sets. An older agent creates tokens without them.
+func isStamped(token *catalogv1.JoinToken) bool {
+	return token.GetCreatedAt() != nil
+}
+
+// creationTime returns when a token was created. If that is unknown, it returns the earliest possible time.
+func creationTime(token *catalogv1.JoinToken) time.Time {
+	if !isStamped(token) {
+		return token.GetEndsAt().AsTime().Add(-MaxTokenValid)
+	}
+	return token.GetCreatedAt().AsTime()
+}
+
+// creatorOf returns the person who created a token.
+func creatorOf(table *catalogv1.Access, token *catalogv1.JoinToken) guard.Author {
+	if !isStamped(token) {
+		return guard.AuthorOf(table, token.GetCreatedBy(), creationTime(token))
+	}
+	return guard.Author{
+		Person:    access.Person{Name: token.GetCreatedBy(), Teams: token.GetCreatorTeams()},
+		Certified: token.GetCreatorCertifiedAt().AsTime(),
+	}
 }
 
 // idOf returns the site or user that a token admits.
@@ -114,12 +128,13 @@ func (i *Issuer) DeleteVoidTokens(ctx context.Context) {
 	retry := time.NewTicker(deleteRetryEvery)
 	defer retry.Stop()
 
-	// checked is the access table under which all remaining tokens are known to be valid.
+	// checked is the access table (the roles and revocations) under which all remaining tokens are known to be
+	// valid. Each change replaces the table, so it is enough to compare pointers.
 	var checked *catalogv1.Access
 	for {
 		snap := i.Node.Catalog()
-		if !i.Node.IsRoot() {
-			checked = nil
+		if isLeader := i.Node.IsRoot(); !isLeader {
+			checked = nil // check again after this agent is elected
 		} else if snap.Access() != checked {
 			if err := i.deleteVoid(ctx, snap.Access(), snap.Tokens()); err == nil {
 				checked = snap.Access()
@@ -149,7 +164,7 @@ func (i *Issuer) deleteVoid(ctx context.Context, table *catalogv1.Access, tokens
 		if err != nil {
 			return err
 		}
-		if whyUnchanged == "" {
+		if wasDeleted := whyUnchanged == ""; wasDeleted {
 			i.Events.Normal("TokenDeleted", "" /* ref */, fmt.Sprintf("%s for %s of %s: %s", join.TokenID(t.GetKey()),
 				t.GetSite(), t.GetGroup(), why))
 		}

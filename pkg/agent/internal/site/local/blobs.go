@@ -39,9 +39,13 @@ func (r *Registry) IsBlobRecorded(repo, digest string, size int64) (bool, error)
 	}
 
 	recordedSize, known, err := r.Store.BlobSize(repo, digest)
-	if known || err != nil {
-		return known && recordedSize == size, err
+	if known {
+		return recordedSize == size, err
 	}
+	if err != nil {
+		return false, err
+	}
+	// The store may have a record of the blob without its size.
 	return r.Store.HasBlob(repo, digest)
 }
 
@@ -67,7 +71,8 @@ func (r *Registry) CheckBlob(ctx context.Context, repo, digest string, size int6
 	if err != nil && !isCut {
 		return 0, err
 	}
-	if !isCut && statedSize == size && !r.IsSuspect(digest) {
+	mayBeDamaged := isCut || statedSize != size || r.IsSuspect(digest)
+	if !mayBeDamaged {
 		return size, nil
 	}
 
@@ -112,13 +117,13 @@ func (r *Registry) verifyBlob(ctx context.Context, repo, digest string, statedSi
 	}
 	defer unlock()
 
-	// Skip the read in two cases. If the blob was found intact at the stated size, the manifest has the wrong
-	// size, and another read would show nothing new. And a damaged blob is not read again before nextRead.
 	last, known := r.anomalies.get(digest)
 	wasIntact := known && !last.isSuspect && last.bytesRead == statedSize
-	manifestIsWrong := wasIntact && statedSize != wantSize
-	if manifestIsWrong || time.Now().Before(last.nextRead) {
-		return last, nil
+	if wasIntact && statedSize != wantSize {
+		return last, nil // the manifest has the wrong size, so another read would show nothing new
+	}
+	if time.Now().Before(last.nextRead) {
+		return last, nil // the blob was damaged a short time ago; see rereadFactor
 	}
 
 	began := time.Now()
@@ -210,45 +215,49 @@ func IsUnrepairedDamage(err error) bool {
 func (r *Registry) PushBlob(
 	ctx context.Context, repo, digest string, src registry.BlobSource, mountFrom ...string,
 ) (mounted bool, err error) {
-	// A PassingSource frees the bytes that it has sent, so it gets only one attempt. Any other source gets
-	// two.
-	_, isLastAttempt := src.(registry.PassingSource)
-	for {
-		mounted, err = r.Client.PushBlob(ctx, repo, digest, src, mountFrom...)
-		if err != nil {
-			return false, err
-		}
+	mounted, uploadMayHelp, err := r.pushAndCheck(ctx, repo, digest, src, mountFrom...)
 
-		if r.IsSuspect(digest) {
-			// The push may have repaired the file, so allow CheckBlob to read it at once.
-			r.anomalies.edit(digest, func(b *blobAnomaly) { b.nextRead = time.Time{} })
-		}
-		_, err := r.CheckBlob(ctx, repo, digest, src.Size())
-		// A DamagedError means that the damaged file is still in the registry.
-		damaged, fileStays := errors.AsType[*causes.DamagedError](err)
-
-		// A registry's cache may confirm the mount of a file that is gone.
-		mountedNothing := mounted && errors.Is(err, registry.ErrNotFound)
-		switch {
-		case IsTemporary(err), IsUnrepairedDamage(err):
-			// The check failed for a temporary reason, or an earlier upload has already failed to replace the
-			// file.
-			return false, err
-		case !errors.Is(err, ErrDamaged) && !mountedNothing:
-			// The check found neither damage nor an empty mount, so the push has succeeded. That includes a
-			// check for which the account has no permission.
-			return mounted, nil
-		case !mounted && fileStays:
-			// The blob was uploaded, and the registry kept the damaged file. Another upload would not help.
-			r.anomalies.edit(digest, func(b *blobAnomaly) { b.survivedUpload = true })
-			damaged.SurvivedUpload = true
-			return false, damaged
-		case isLastAttempt:
-			return false, err
-		}
-
-		// Try once more, with an upload in place of a mount.
-		isLastAttempt = true
-		mountFrom = nil
+	// A PassingSource frees the bytes that it has sent, so it can't be uploaded again.
+	_, isPassing := src.(registry.PassingSource)
+	if uploadMayHelp && !isPassing {
+		mounted, _, err = r.pushAndCheck(ctx, repo, digest, src)
 	}
+	return mounted, err
+}
+
+// pushAndCheck makes one attempt of PushBlob. uploadMayHelp is true if it has failed in a way that another
+// upload may repair.
+func (r *Registry) pushAndCheck(
+	ctx context.Context, repo, digest string, src registry.BlobSource, mountFrom ...string,
+) (mounted, uploadMayHelp bool, err error) {
+	mounted, err = r.Client.PushBlob(ctx, repo, digest, src, mountFrom...)
+	if err != nil {
+		return false, false, err
+	}
+
+	if r.IsSuspect(digest) {
+		// The push may have repaired the file, so allow CheckBlob to read it at once.
+		r.anomalies.edit(digest, func(b *blobAnomaly) { b.nextRead = time.Time{} })
+	}
+	_, err = r.CheckBlob(ctx, repo, digest, src.Size())
+	if IsTemporary(err) || IsUnrepairedDamage(err) {
+		return false, false, err
+	}
+
+	// A registry's cache may confirm the mount of a file that is gone.
+	mountedNothing := mounted && errors.Is(err, registry.ErrNotFound)
+	isBroken := mountedNothing || errors.Is(err, ErrDamaged)
+	if !isBroken {
+		// Other errors of the check are ignored, since the account may lack the permission to read.
+		return mounted, false, nil
+	}
+
+	// A DamagedError means that the damaged file is still in the registry. If it has just survived an upload,
+	// it would survive another one.
+	if damaged, ok := errors.AsType[*causes.DamagedError](err); ok && !mounted {
+		r.anomalies.edit(digest, func(b *blobAnomaly) { b.survivedUpload = true })
+		damaged.SurvivedUpload = true
+		return false, false, damaged
+	}
+	return false, true, err
 }

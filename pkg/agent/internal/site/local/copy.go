@@ -32,38 +32,35 @@ func (r *Registry) manifestGetter(repo string) registry.GetFunc {
 // partsOf lists the parts of an image in a repository. It leaves out referrers that are incomplete or invalid.
 func (r *Registry) partsOf(ctx context.Context, repo, digest string) (parts imageParts, err error) {
 	seen := map[string]bool{}
-	markSeen := func(digest string) (isNew bool) {
-		wasSeen := seen[digest]
-		seen[digest] = true
-		return !wasSeen
-	}
 
 	// The queue starts with the image, and grows by the referrers of each manifest that is found.
 	queue := []string{digest}
-	for ; len(queue) > 0 && len(parts.manifests) < registry.MaxClosureManifests; queue = queue[1:] {
-		// The closure is the manifest with all manifests and blobs below it, for this site's platforms.
-		closure, err := r.Platforms.Survey(ctx, r.manifestGetter(repo), &registry.Descriptor{Digest: queue[0]})
-		isReferrer := queue[0] != digest
+	for len(queue) > 0 && len(parts.manifests) < registry.MaxClosureManifests {
+		next := queue[0]
+		queue = queue[1:]
 
-		// Any error of the image itself ends the search. For a referrer, only a temporary error does.
-		if err != nil && !isReferrer {
-			return parts, err
-		}
-		if IsTemporary(err) {
-			return parts, err
+		// The closure is the manifest with all manifests and blobs below it, for this site's platforms.
+		closure, err := r.Platforms.Survey(ctx, r.manifestGetter(repo), &registry.Descriptor{Digest: next})
+		if err != nil {
+			isBrokenReferrer := next != digest && !IsTemporary(err)
+			if !isBrokenReferrer {
+				return parts, err
+			}
 		}
 
 		for _, blob := range closure.Blobs {
-			if markSeen(blob.GetDigest()) {
+			if !seen[blob.GetDigest()] {
+				seen[blob.GetDigest()] = true
 				parts.blobs = append(parts.blobs, blob)
 			}
 		}
 		parts.foreign = append(parts.foreign, closure.Foreign...)
 
 		for _, m := range closure.Manifests {
-			if !markSeen(m.Digest) {
+			if seen[m.Digest] {
 				continue
 			}
+			seen[m.Digest] = true
 			parts.manifests = append(parts.manifests, m.Digest)
 
 			// After a permanent error, the manifest counts as having no referrers.
@@ -90,11 +87,14 @@ func (r *Registry) copyImage(ctx context.Context, sourceRepo, destinationRepo, d
 
 	// A foreign layer is copied only if the source repository has it.
 	for _, foreign := range parts.foreign {
-		if _, err := r.CheckBlob(ctx, sourceRepo, foreign.GetDigest(), foreign.GetSize()); err == nil {
-			parts.blobs = append(parts.blobs, foreign)
-		} else if ignoreNotFound(err) != nil {
+		_, err := r.CheckBlob(ctx, sourceRepo, foreign.GetDigest(), foreign.GetSize())
+		if errors.Is(err, registry.ErrNotFound) {
+			continue
+		}
+		if err != nil {
 			return parts, err
 		}
+		parts.blobs = append(parts.blobs, foreign)
 	}
 
 	err = wait.Each(ctx, len(parts.blobs), func(ctx context.Context, i int) error {
@@ -104,12 +104,13 @@ func (r *Registry) copyImage(ctx context.Context, sourceRepo, destinationRepo, d
 		return parts, err
 	}
 
+	getManifest := r.manifestGetter(sourceRepo)
 	for _, manifestDigest := range parts.manifests {
-		m, err := r.manifestGetter(sourceRepo)(ctx, manifestDigest)
-		if err == nil {
-			err = r.PutManifest(ctx, destinationRepo, manifestDigest, m)
-		}
+		m, err := getManifest(ctx, manifestDigest)
 		if err != nil {
+			return parts, err
+		}
+		if err := r.PutManifest(ctx, destinationRepo, manifestDigest, m); err != nil {
 			return parts, err
 		}
 	}

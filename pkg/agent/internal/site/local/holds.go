@@ -19,8 +19,8 @@ import (
 //   - A private hold is in registry.HeldRepository, fanout's own repository, together with a copy of the image.
 //   - Any other hold is in the image's own repository.
 //
-// In this package, location == repo therefore means that the hold is not private. While a hold is being moved, it
-// exists in both locations. The agent's store has a record of each hold that this site has put.
+// While a hold is being moved, it exists in both locations. The agent's store has a record of each hold that
+// this site has put.
 
 // These are the prefixes of the store's keys for holds in the image's repository and for private holds.
 // "repository@digest" follows the prefix.
@@ -54,6 +54,11 @@ const (
 	HoldImmutable HoldState = "immutable"
 )
 
+// isPrivateLocation reports whether a hold in location is private. repo is the image's own repository.
+func isPrivateLocation(location, repo string) bool {
+	return location != repo
+}
+
 // HoldTag returns the tag of a hold in the image's own repository.
 func HoldTag(digest string) string {
 	return registry.HoldPrefix + strings.TrimPrefix(digest, "sha256:")[:holdHexDigits]
@@ -62,7 +67,7 @@ func HoldTag(digest string) string {
 // HoldRef returns the ref of a hold in a location. The tag of a private hold consists of the hex digits of the
 // digest, a dot, and a hash of the name of the image's repository.
 func HoldRef(location, repo, digest string) catalog.Ref {
-	if location == repo {
+	if !isPrivateLocation(location, repo) {
 		return catalog.Ref{Repository: repo, Tag: HoldTag(digest)}
 	}
 	repoHash := digests.Hex(registry.DigestOf([]byte(repo)))[:holdHexDigits]
@@ -79,10 +84,10 @@ func HeldDigest(tag string) string {
 
 // holdKey returns the key under which the store records a hold.
 func holdKey(location, repo, digest string) string {
-	if location == repo {
-		return holdKeys + repo + "@" + digest
+	if isPrivateLocation(location, repo) {
+		return privateKeys + repo + "@" + digest
 	}
-	return privateKeys + repo + "@" + digest
+	return holdKeys + repo + "@" + digest
 }
 
 // holdState returns the recorded state of a hold in a location. It returns HoldAbsent if there is no record.
@@ -134,21 +139,26 @@ func (r *Registry) PutHold(ctx context.Context, repo, digest string, m registry.
 		return err
 	}
 
-	if location != repo {
-		// There is nothing to do if the private hold is recorded, and the registry still has its tag.
-		if r.LocationOf(repo, digest) == location {
-			if served, err := r.Observe(ctx, HoldRef(location, repo, digest)); err != nil || served == digest {
-				return err
-			}
-		}
+	if !isPrivateLocation(location, repo) {
+		return r.TagHold(ctx, location, repo, digest, m)
+	}
 
-		// After a permanent error, fall back to a hold in the image's repository.
-		if _, err := r.holdPrivately(ctx, repo, digest); err == nil || IsTemporary(err) {
+	if isRecorded := r.LocationOf(repo, digest) == location; isRecorded {
+		served, err := r.Observe(ctx, HoldRef(location, repo, digest))
+		if err != nil {
 			return err
+		}
+		if served == digest {
+			return nil // the registry still has the hold's tag
 		}
 	}
 
-	return r.TagHold(ctx, repo, repo, digest, m)
+	_, err = r.holdPrivately(ctx, repo, digest)
+	if err != nil && !IsTemporary(err) {
+		// A retry would fail too, so fall back to a hold in the image's own repository.
+		return r.TagHold(ctx, repo /* location */, repo, digest, m)
+	}
+	return err
 }
 
 // BeginHold records a hold in the store. Call it before writing anything to the registry for the hold, so that
@@ -157,7 +167,7 @@ func (r *Registry) PutHold(ctx context.Context, repo, digest string, m registry.
 // A hold in the image's own repository is recorded as the current time, which counts as HoldPut. A private
 // hold is recorded as HoldBegun, unless it already has a record.
 func (r *Registry) BeginHold(location, repo, digest string) error {
-	if location == repo {
+	if !isPrivateLocation(location, repo) {
 		return r.setHoldState(location, repo, digest, HoldState(time.Now().UTC().Format(time.RFC3339)))
 	}
 
@@ -170,32 +180,39 @@ func (r *Registry) BeginHold(location, repo, digest string) error {
 // TagHold puts the tag of a hold on a manifest, and records the hold. The location must already have all
 // content that the manifest refers to.
 func (r *Registry) TagHold(ctx context.Context, location, repo, digest string, m registry.Manifest) error {
-	if location != repo {
-		if err := r.private.tagLock.Lock(ctx); err != nil {
-			return err
-		}
-		defer r.private.tagLock.Unlock()
-		r.private.putCount++ // tells a Releaser that its list of tags is out of date
-
-		// The tag may point to a blob list, a placeholder manifest with which HoldBlobs protects the image's
-		// blobs. Nothing could find that list after the tag has moved, so delete it first.
-		if err := r.deleteBlobList(ctx, repo, digest); IsTemporary(err) {
-			return err
-		}
+	if !isPrivateLocation(location, repo) {
+		return r.beginAndTag(ctx, location, repo, digest, m)
 	}
 
+	// A Releaser, which deletes private holds, takes the same lock. putCount tells it that its list of tags is
+	// out of date.
+	if err := r.private.tagLock.Lock(ctx); err != nil {
+		return err
+	}
+	defer r.private.tagLock.Unlock()
+	r.private.putCount++
+
+	// The tag may point to a blob list, a placeholder manifest with which HoldBlobs protects the image's
+	// blobs. Nothing could find that list after the tag has moved, so delete it first.
+	if err := r.deleteBlobList(ctx, repo, digest); IsTemporary(err) {
+		return err
+	}
+
+	if err := r.beginAndTag(ctx, location, repo, digest, m); err != nil {
+		return err
+	}
+	return r.setHoldState(location, repo, digest, HoldPut)
+}
+
+// beginAndTag records a hold with BeginHold, and then puts its tag into the registry.
+func (r *Registry) beginAndTag(ctx context.Context, location, repo, digest string, m registry.Manifest) error {
 	if err := r.BeginHold(location, repo, digest); err != nil {
 		return err
 	}
 	if err := r.PutManifest(ctx, location, HoldRef(location, repo, digest).Tag, m); err != nil {
 		return fmt.Errorf("hold %s@%s: %w", repo, digest, err)
 	}
-
-	// For a hold in the image's repository, the record from BeginHold is already final.
-	if location == repo {
-		return nil
-	}
-	return r.setHoldState(location, repo, digest, HoldPut)
+	return nil
 }
 
 func (r *Registry) setHoldState(location, repo, digest string, state HoldState) error {
@@ -219,10 +236,10 @@ func (r *Registry) AdoptHold(ctx context.Context, repo, digest string) error {
 // NoteLostHold records that the registry no longer has the tag of a hold. A private hold goes back to
 // HoldBegun, because parts of it may be left. The record of any other hold is removed.
 func (r *Registry) NoteLostHold(location, repo, digest string) error {
-	if location == repo {
-		return r.Store.PutValue(holdKey(location, repo, digest), nil /* deletes the key */)
+	if isPrivateLocation(location, repo) {
+		return r.setHoldState(location, repo, digest, HoldBegun)
 	}
-	return r.setHoldState(location, repo, digest, HoldBegun)
+	return r.Store.PutValue(holdKey(location, repo, digest), nil /* deletes the key */)
 }
 
 // NoteImmutableHold records that a rule of the registry prevents the deletion of a hold's tag. It does nothing
@@ -272,7 +289,7 @@ func (r *Registry) LocationOf(repo, digest string) string {
 // HasHold reports whether the store records a hold of a digest in either location, including a hold that is
 // only begun.
 func (r *Registry) HasHold(repo, digest string) (bool, error) {
-	inRepo, err := r.holdState(repo, repo, digest)
+	inRepo, err := r.holdState(repo /* location */, repo, digest)
 	private, privateErr := r.holdState(registry.HeldRepository, repo, digest)
 	return inRepo != HoldAbsent || private != HoldAbsent, errors.Join(err, privateErr)
 }
@@ -301,7 +318,7 @@ func (r *Registry) releaseInRepository(ctx context.Context, repo, digest string)
 	if err := r.DeleteTag(ctx, r.Tenant(repo), HoldTag(digest)); ignoreNotFound(err) != nil {
 		return err
 	}
-	return r.NoteLostHold(repo, repo, digest)
+	return r.NoteLostHold(repo /* location */, repo, digest)
 }
 
 // ignoreNotFound returns nil if err is registry.ErrNotFound, and otherwise err.
