@@ -63,7 +63,8 @@ func (l limit) delay(now time.Time) time.Duration {
 
 // charge counts n bytes against the limit. A negative n refunds bytes that were charged but never arrived.
 func (l limit) charge(now time.Time, n int64) {
-	// A rate.Limiter accepts at most its burst in one reservation.
+	// A rate.Limiter accepts at most its burst in one reservation, so a large n takes several. A refund is one
+	// negative reservation. The rate may change at any time, so each iteration checks the limit again.
 	for n != 0 && l.applies() && l.Burst() > 0 {
 		part := min(n, int64(l.Burst()))
 		l.ReserveN(now, int(part))
@@ -76,18 +77,18 @@ const minLimitedRequest = 4 * blockSize
 
 // requestSize returns how many bytes to request at a time, as a power of two. A receiver can keep a limit only
 // by requesting less, since requested content arrives at the full speed of the link.
-//
-// The size is the largest of these three, rounded down:
-//
-//   - the bytes that the limit allows in half a second, but at most one piece (256 KiB);
-//   - the bytes that the limit allows in a tenth of a second;
-//   - minLimitedRequest.
 func (l limit) requestSize() int64 {
 	if !l.applies() {
 		return MaxBlob
 	}
 
+	// A request has the bytes of half a second, but at most one piece (256 KiB). If the limit allows more than
+	// a piece in a tenth of a second, a request has that many bytes instead.
 	perSecond := int64(min(l.Limit(), MaxBlob))
-	size := max(min(perSecond/2, store.PieceSize), perSecond/10, minLimitedRequest)
-	return 1 << (bits.Len64(uint64(size)) - 1) // round down to a power of two
+	size := min(perSecond/2, store.PieceSize)
+	size = max(size, perSecond/10)
+	return roundDownToPowerOfTwo(max(size, minLimitedRequest))
 }
+
+// roundDownToPowerOfTwo returns the largest power of two that is at most n, which must be positive.
+func roundDownToPowerOfTwo(n int64) int64 { return 1 << (bits.Len64(uint64(n)) - 1) }

@@ -63,18 +63,22 @@ func (e *OlderVersionError) status() error {
 }
 
 // OlderVersionIn finds an OlderVersionError in the text of an error, or returns nil. That is needed only for
-// agents that don't support the message transferv1.OlderVersion. They send or forward just the text, or they
-// refuse SHA-512 digests with a text of their own that names no site.
+// agents that don't support the message transferv1.OlderVersion, and so send or forward just the text.
 func OlderVersionIn(text string) *OlderVersionError {
 	if m := olderVersionPattern.FindStringSubmatch(text); m != nil {
 		site := strings.TrimPrefix(m[1], "another") // Error writes "another" for an unknown site
 		return &OlderVersionError{Site: site, What: m[2]}
 	}
-	if strings.Contains(text, "only sha256 is carried") ||
-		strings.Contains(text, "is not sha256:<64 hex digits>") {
+	if isLongDigestRefusal(text) {
 		return &OlderVersionError{What: LongDigests}
 	}
 	return nil
+}
+
+// isLongDigestRefusal reports whether text is from an agent that supports only SHA-256. Such an agent refuses a
+// SHA-512 digest with one of two texts of its own, which name no site.
+func isLongDigestRefusal(text string) bool {
+	return strings.Contains(text, "only sha256 is carried") || strings.Contains(text, "is not sha256:<64 hex digits>")
 }
 
 // fromOlderStatus returns the OlderVersionError in a gRPC status, or nil if there is none.
@@ -82,7 +86,7 @@ func fromOlderStatus(err error) error {
 	st := status.Convert(err)
 	for _, d := range st.Details() {
 		if older, ok := d.(*transferv1.OlderVersion); ok {
-			return &OlderVersionError{older.GetSite(), older.GetKind()}
+			return &OlderVersionError{Site: older.GetSite(), What: older.GetKind()}
 		}
 	}
 
@@ -101,7 +105,7 @@ func fromOlderStatus(err error) error {
 func (s Source) Blame(err error) error {
 	var older *OlderVersionError
 	if errors.As(err, &older) && older.Site == "" {
-		return &OlderVersionError{s.Site, older.What}
+		return &OlderVersionError{Site: s.Site, What: older.What}
 	}
 	return err
 }

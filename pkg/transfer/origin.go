@@ -22,8 +22,7 @@ type origin struct {
 }
 
 // findOrigin returns the place from which to serve a request, whose range ends at end. It tries in this order:
-// the complete blob in the spool, a running flight, this site's registry, and other sites. To follow a flight
-// means to serve its blob while it is still arriving.
+// the complete blob in the spool, a flight (a running fetch of the blob), this site's registry, and other sites.
 //
 // The flight comes before the registry, because a flight exists only if the registry lacks the blob. Otherwise
 // the registry would be asked in vain for every range of every child.
@@ -35,62 +34,92 @@ func (s *Server) findOrigin(
 		s.verifySuspect(ctx, req.GetDigest())
 	}
 
-	found, err := s.fromSpool(req)
-	if found != nil || err != nil {
+	if found, err := s.fromSpool(req); found != nil || err != nil {
 		return found, err
 	}
 
-	handle, hasFlight := s.lookupFlight(req.GetDigest())
-	if hasFlight && handle.flight.isPassage {
+	handle, arrivesLater := s.flightToFollow(req)
+	if handle != nil {
+		return s.fromFlight(ctx, handle, req)
+	}
+
+	found, registryErr := s.fromLocal(ctx, req, end)
+	if registryErr == nil {
+		return found, nil
+	}
+	// A larger blob shows that the requested size is wrong. A smaller one does not, because the registry may
+	// have lost the end of the blob.
+	if isLargerThanRequested(registryErr) {
+		return nil, registryErr
+	}
+
+	refusal := s.explainRefusal(req, registryErr, arrivesLater)
+	return s.fromOtherSites(ctx, req, end, out, refusal)
+}
+
+// flightToFollow returns a handle on the flight of the requested blob, if the caller may follow that flight. To
+// follow means to get the blob while it is still arriving. Otherwise the handle is nil, and arrivesLater reports
+// whether a flight is bringing the blob here all the same.
+func (s *Server) flightToFollow(req *transferv1.FetchRequest) (_ *Flight, arrivesLater bool) {
+	handle, ok := s.lookupFlight(req.GetDigest())
+	if !ok {
+		return nil, false
+	}
+	if handle.flight.isPassage {
 		// A passage is a flight that does not store its blob. Only the upload to the registry can read from it.
 		handle.Release()
-		hasFlight = false
+		return nil, false
 	}
-	if hasFlight {
-		if handle.flight.size == req.GetSize() && s.mayFollow(req.GetCaller(), handle) {
-			return s.fromFlight(ctx, handle, req)
-		}
-		handle.Release()
+	if handle.flight.size == req.GetSize() && s.mayFollow(req.GetCaller(), handle) {
+		return handle, false
 	}
 
-	// refusal is the error to return if no other place has the blob.
-	refusal := fmt.Errorf("%w: %s", ErrNotFound, req.GetDigest())
-	if hasFlight && !s.isSearchAtHeadquarters(handle.flight) {
-		// The caller may not follow the flight, but the blob will be here later.
-		refusal = fmt.Errorf("%w: %s is still arriving here, and %s cannot wait for it", ErrUnavailable,
-			req.GetDigest(), req.GetCaller().GetGroup())
-	}
+	handle.Release()
+	return nil, !s.isSearchAtHeadquarters(handle.flight)
+}
 
-	found, err = s.fromLocal(ctx, req, end)
+// isLargerThanRequested reports whether err says that a blob has more bytes than the request states.
+func isLargerThanRequested(err error) bool {
+	var sizeErr *sizeError
+	return errors.As(err, &sizeErr) && sizeErr.actual > sizeErr.requested
+}
+
+// explainRefusal returns the error that says why this site can't serve a request itself. registryErr is the
+// error of fromLocal, which is logged if the registry has failed.
+func (s *Server) explainRefusal(req *transferv1.FetchRequest, registryErr error, arrivesLater bool) error {
 	var sizeErr *sizeError
 	switch {
-	case err == nil:
-		return found, nil
-	case errors.As(err, &sizeErr):
-		if sizeErr.actual > sizeErr.requested {
-			return nil, err
-		}
-		// The registry has fewer bytes than requested. It may have lost the end of the blob, so try other
-		// sites before reporting the size as wrong.
-		refusal = err
-	case !errors.Is(err, ErrNotFound):
-		refusal = fmt.Errorf("%w: own registry: %w", ErrUnavailable, err)
-		s.log.Warn("reading from the own registry", "digest", req.GetDigest(), "error", err)
+	case errors.As(registryErr, &sizeErr):
+		return registryErr
+	case !errors.Is(registryErr, ErrNotFound):
+		s.log.Warn("reading from the own registry", "digest", req.GetDigest(), "error", registryErr)
+		return fmt.Errorf("%w: own registry: %w", ErrUnavailable, registryErr)
+	case arrivesLater:
+		return fmt.Errorf("%w: %s is still arriving here, and %s cannot wait for it", ErrUnavailable,
+			req.GetDigest(), req.GetCaller().GetGroup())
+	default:
+		return fmt.Errorf("%w: %s", ErrNotFound, req.GetDigest())
 	}
+}
 
-	// Other sites come last. A caller above this group gets the blob only from this group or below it.
+// fromOtherSites returns an origin that gets the blob from another site. refusal says why this site can't serve
+// the blob itself, and is the error to return if other sites do not help.
+func (s *Server) fromOtherSites(
+	ctx context.Context, req *transferv1.FetchRequest, end int64, out *sender, refusal error,
+) (*origin, error) {
+	// A caller above this group has lost the blob. It may get it from a near site: one in this group or below.
 	if s.isAbove(req.GetCaller()) && s.cfg.Near != nil {
-		if found, err := s.fromNear(ctx, req, end); err == nil || !errors.Is(err, ErrNotFound) {
+		if found, err := s.fromNear(ctx, req, end); !errors.Is(err, ErrNotFound) {
 			return found, err
 		}
 	}
 
-	// Other callers may ask this site to fetch the blob from its own sources.
+	// With ReadThrough, the caller asks this site to fetch the blob from its own sources.
 	if !req.GetReadThrough() || s.cfg.ReadThrough == nil {
 		return nil, refusal
 	}
-	found, err = s.readThrough(ctx, req, out)
-	// If the other sites lack the blob too, return the more specific error from this site.
+	found, err := s.readThrough(ctx, req, out)
+	// If the sources lack the blob too, return the more specific error from this site.
 	if errors.Is(err, ErrNotFound) && !errors.Is(refusal, ErrNotFound) {
 		return nil, refusal
 	}
@@ -180,12 +209,25 @@ type damageChecker interface {
 	CheckBlob(ctx context.Context, repository, digest string, size int64) (int64, error)
 }
 
-// localSize returns the size of the requested blob in this site's registry.
-func (s *Server) localSize(ctx context.Context, req *transferv1.FetchRequest) (int64, error) {
-	if c, ok := s.cfg.Local.(damageChecker); ok {
-		return c.CheckBlob(ctx, req.GetPurpose().GetRepository(), req.GetDigest(), req.GetSize())
+// checkLocalSize returns a *sizeError if the blob in this site's registry has another size than the requested
+// one. It returns ErrNotFound if a damageChecker does, because OpenBlob would open a damaged blob. It ignores any
+// other failure of the check, since OpenBlob may still succeed.
+func (s *Server) checkLocalSize(ctx context.Context, req *transferv1.FetchRequest) error {
+	var size int64
+	var err error
+	if checker, ok := s.cfg.Local.(damageChecker); ok {
+		size, err = checker.CheckBlob(ctx, req.GetPurpose().GetRepository(), req.GetDigest(), req.GetSize())
+		if errors.Is(err, ErrNotFound) {
+			return err
+		}
+	} else {
+		size, err = s.cfg.Local.StatBlob(ctx, req.GetPurpose().GetRepository(), req.GetDigest())
 	}
-	return s.cfg.Local.StatBlob(ctx, req.GetPurpose().GetRepository(), req.GetDigest())
+
+	if err == nil && size != req.GetSize() {
+		return &sizeError{digest: req.GetDigest(), actual: size, requested: req.GetSize()}
+	}
+	return nil
 }
 
 // smallReader is an optional interface of Local. It reads a small blob once for all callers. ReadSmall returns
@@ -194,8 +236,8 @@ type smallReader interface {
 	ReadSmall(ctx context.Context, repository, digest string, size int64) ([]byte, error)
 }
 
-// fromLocal returns an origin that reads the requested range from this site's registry. It also reads the
-// first byte, because some registries fail only then.
+// fromLocal returns an origin that reads the requested range from this site's registry. A registry has no
+// deltas.
 func (s *Server) fromLocal(ctx context.Context, req *transferv1.FetchRequest, end int64) (*origin, error) {
 	if s.cfg.Local == nil || req.GetDelta() != nil {
 		return nil, ErrNotFound
@@ -215,18 +257,17 @@ func (s *Server) fromLocal(ctx context.Context, req *transferv1.FetchRequest, en
 	}
 
 	// Check the size only for the first and the last range, so that a blob costs at most two extra requests.
-	// If the check itself fails, continue with OpenBlob. The exception is ErrNotFound from a damageChecker:
-	// return that error, because OpenBlob would open the damaged blob.
 	if req.GetOffset() == 0 || end == req.GetSize() {
-		size, err := s.localSize(ctx, req)
-		if _, checksDamage := s.cfg.Local.(damageChecker); checksDamage && errors.Is(err, ErrNotFound) {
+		if err := s.checkLocalSize(ctx, req); err != nil {
 			return nil, err
 		}
-		if err == nil && size != req.GetSize() {
-			return nil, &sizeError{digest: req.GetDigest(), actual: size, requested: req.GetSize()}
-		}
 	}
+	return s.openLocalRange(ctx, req, end)
+}
 
+// openLocalRange opens the requested range in this site's registry. It also reads the first byte, because some
+// registries fail only then.
+func (s *Server) openLocalRange(ctx context.Context, req *transferv1.FetchRequest, end int64) (*origin, error) {
 	blob, err := s.cfg.Local.OpenBlob(ctx, req.GetPurpose().GetRepository(), req.GetDigest(), req.GetOffset(),
 		end-req.GetOffset())
 	if err != nil {

@@ -15,9 +15,8 @@ import (
 //   - A probe is a small request that measures the round trip.
 //   - A link is long if its round trip is so high that one connection may be unable to fill it.
 const (
-	// The horizon is a queue time plus twice the round trip, or plus twice pacer.lookupTime if that is longer.
-	// The queue time is how long the link needs for two pieces, but within these bounds. For that long, more
-	// important content may have to share the link with content that was requested earlier.
+	// These bound the queue time, the part of the horizon for which content may wait in front of the link. For
+	// that long, more important content may have to share the link with content that was requested earlier.
 	minQueueTime = 250 * time.Millisecond
 	maxQueueTime = 2 * time.Second
 	// minRate is the rate of the slowest link that is expected, 64 kbit/s. The window always allows this rate, since
@@ -101,19 +100,22 @@ type lease struct {
 func (l *lease) isOpen() bool { return l.openBytes > 0 }
 
 // horizon returns the time for which the open requests should keep a link busy that carries rate bytes per
-// second.
+// second. It is twice the wait for an answer, plus a queue time in which the link carries about two pieces.
 func (p *pacer) horizon(rate float64) time.Duration {
 	twoPieces := time.Duration(2 * store.PieceSize / max(rate, minRate) * float64(time.Second))
 	queueTime := min(max(twoPieces, minQueueTime), maxQueueTime)
 	return 2*max(p.roundTrip, p.lookupTime) + queueTime
 }
 
+// longestHorizon returns the horizon of the slowest link that is expected.
+func (p *pacer) longestHorizon() time.Duration { return p.horizon(minRate) }
+
 // requestTimeout returns how long a request may keep its part of the window.
-func (p *pacer) requestTimeout() time.Duration { return 2 * p.horizon(minRate) }
+func (p *pacer) requestTimeout() time.Duration { return 2 * p.longestHorizon() }
 
 // setWindow sets the window to n bytes, but not below the window of a link with minRate.
 func (p *pacer) setWindow(n int64) {
-	p.window = max(n, int64(minRate*p.horizon(minRate).Seconds()))
+	p.window = max(n, int64(minRate*p.longestHorizon().Seconds()))
 }
 
 // requestSize returns the maximum size of one request. At least two requests fit into the window, so the link
@@ -172,7 +174,7 @@ func (p *pacer) openBytesFrom(minPriority transferv1.Priority) (n int64) {
 // isIdle reports whether no request of any priority is open.
 func (p *pacer) isIdle() bool { return p.openBytesFrom(anyPriority) == 0 }
 
-func (p *pacer) probeIsDue() bool { return time.Since(p.lastProbe) > probeEvery*p.horizon(minRate) }
+func (p *pacer) probeIsDue() bool { return time.Since(p.lastProbe) > probeEvery*p.longestHorizon() }
 
 func (p *pacer) makeProbeDue() { p.lastProbe = time.Time{} }
 
@@ -243,57 +245,62 @@ func (p *pacer) recordBytes(l *lease, n int64) {
 	}
 }
 
-// measure adapts the window and p.rate to the rate that the link has carried during a request:
-//
-//   - A request that ends within the horizon can only widen the window, since there may have been nothing more to
-//     request.
-//   - A slower request can only narrow the window, and only if its lease is still open.
-//
-// It works with three rates and two horizons:
-//
-//   - rate is the new sample. It counts the bytes of all requests that have arrived since l began.
-//   - p.peakRate follows the highest samples with a delay. A sample far above it means that the link speeds up.
-//   - p.rate is the estimate for the users of the pacer. It has no effect on the window.
-//   - The horizon for the sample decides whether the request was quick, and gives the window that fits.
-//   - The horizon for minRate is the longest one. It sets the delay of p.peakRate.
+// measure adapts the pacer to the rate that the link has carried during a request. That sample counts the bytes
+// of all requests that have arrived since l began.
 func (p *pacer) measure(l *lease) {
 	took := max(time.Since(l.began), time.Microsecond)
-	rate := float64(p.arrivedBytes-l.arrivedBefore) / took.Seconds()
-	horizon := p.horizon(rate)
+	sample := float64(p.arrivedBytes-l.arrivedBefore) / took.Seconds()
+	horizon := p.horizon(sample)
 	maxWindow := p.window + maxGrowth*l.size
 
-	// While the connections of a long link speed up, the window must stay ahead of them: see speedUpMinRate.
-	if p.isLong() && rate > speedUpMinRate && rate > speedUpGain*p.peakRate {
+	// While the connections of a long link speed up, the window must stay ahead of them.
+	if p.showsSpeedUp(sample) {
 		horizon += speedUpQueueTime
 		maxWindow = MaxBlob
 		p.lastGrowth = time.Now()
 	}
+	p.updatePeakRate(sample)
 
-	// Move peakRate towards a higher rate, by the fraction of a horizon that has passed since the last update.
-	weight := min(time.Since(p.peakUpdated).Seconds()/p.horizon(minRate).Seconds(), 1)
-	if rate > p.peakRate {
-		p.peakRate += (rate - p.peakRate) * weight
-	}
-	p.peakUpdated = time.Now()
-
-	fittingWindow := int64(min(rate*horizon.Seconds(), MaxBlob))
+	fittingWindow := int64(min(sample*horizon.Seconds(), MaxBlob))
 	switch {
 	case took <= horizon:
+		// A quick request can only widen the window, since there may have been nothing more to request.
 		p.setWindow(max(p.window, min(fittingWindow, maxWindow)))
 	case l.isOpen():
+		// A slow request can only narrow the window.
 		p.setWindow(min(p.window, fittingWindow))
 	}
 
 	// A lease that has already ended shows nothing about the rate of the link.
-	if !l.isOpen() {
-		return
+	if l.isOpen() {
+		p.updateRate(sample, took, horizon)
 	}
+}
 
-	// Only a request that took a good part of the horizon shows the rate of a full link. A quicker request can
-	// only show that the known rate is far too low, which makes it unknown again.
-	if took > horizon/2 && rate > 0 {
-		p.rate = int64(rate)
-	} else if int64(rate) > 2*p.rate {
+// showsSpeedUp reports whether a sample of the rate shows that the connections of a long link are getting
+// faster: it is far above the earlier samples.
+func (p *pacer) showsSpeedUp(sample float64) bool {
+	return p.isLong() && sample > speedUpMinRate && sample > speedUpGain*p.peakRate
+}
+
+// updatePeakRate moves p.peakRate towards a higher sample. It moves the whole way only if the longest horizon has
+// passed since the last update, and otherwise by the fraction that has passed.
+func (p *pacer) updatePeakRate(sample float64) {
+	weight := min(time.Since(p.peakUpdated).Seconds()/p.longestHorizon().Seconds(), 1)
+	if sample > p.peakRate {
+		p.peakRate += (sample - p.peakRate) * weight
+	}
+	p.peakUpdated = time.Now()
+}
+
+// updateRate updates p.rate, the estimate for the users of the pacer, which has no effect on the window.
+func (p *pacer) updateRate(sample float64, took, horizon time.Duration) {
+	switch {
+	case took > horizon/2 && sample > 0:
+		// Only a request that took a good part of the horizon shows the rate of a full link.
+		p.rate = int64(sample)
+	case int64(sample) > 2*p.rate:
+		// A quicker request can only show that the estimate is far too low. The rate is then unknown again.
 		p.rate = 0
 	}
 }

@@ -49,42 +49,49 @@ func (f *Fetcher) Pass(ctx context.Context, req Request, from int64) (*Passage, 
 		return nil, fmt.Errorf("%w: passage from byte %d of %d", ErrInvalid, from, req.Size)
 	}
 
+	handle, err := f.startPassage(ctx, req, from)
+	if err != nil {
+		return nil, err
+	}
+	handle.flight.addRemoteWaiter(ctx)
+	handle, err = handle.waitForStart(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	handle.flight.mu.Lock()
+	defer handle.flight.mu.Unlock()
+	return &Passage{handle: handle, window: handle.flight.window}, nil
+}
+
+// startPassage starts a passage and returns a handle on it. A blob has only one flight at a time, so it first
+// waits for the end of any other flight. It returns ErrElsewhere if that flight was expected to deliver the blob.
+func (f *Fetcher) startPassage(ctx context.Context, req Request, from int64) (*Flight, error) {
 	for {
-		handle, other, err := f.joinPassage(req, from)
+		handle, other, err := f.tryStartPassage(req, from)
 		if err != nil {
 			return nil, err
 		}
-
-		// Another flight of the blob has to end first. If that flight is already cancelled or failing, it
-		// won't deliver the blob, so this call then starts its own passage.
-		if handle == nil {
-			wanted := other.isWanted()
-			select {
-			case <-other.unregistered:
-			case <-ctx.Done():
-				return nil, context.Cause(ctx)
-			}
-			if wanted {
-				return nil, fmt.Errorf("%w: %s", ErrElsewhere, req.Digest)
-			}
-			continue
+		if other == nil {
+			return handle, nil
 		}
 
-		handle.flight.addRemoteWaiter(ctx)
-		handle, err = handle.waitForStart(ctx)
-		if err != nil {
-			return nil, err
+		// Ask before the wait, because a flight loses its holders when it is over.
+		otherMayDeliver := other.isWanted()
+		select {
+		case <-other.unregistered:
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
 		}
-
-		handle.flight.mu.Lock()
-		defer handle.flight.mu.Unlock()
-		return &Passage{handle: handle, window: handle.flight.window}, nil
+		if otherMayDeliver {
+			return nil, fmt.Errorf("%w: %s", ErrElsewhere, req.Digest)
+		}
 	}
 }
 
-// joinPassage starts a passage and returns a handle on it. If the digest already has a flight, joinPassage
-// instead returns that flight, which has to end first.
-func (f *Fetcher) joinPassage(req Request, from int64) (h *Flight, other *flight, err error) {
+// tryStartPassage starts a passage and returns a handle on it. If the digest already has a flight, it starts
+// nothing and returns that other flight.
+func (f *Fetcher) tryStartPassage(req Request, from int64) (h *Flight, other *flight, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.closed {
@@ -122,24 +129,21 @@ func (f *Fetcher) notePassed(digest string, end int64) {
 // flight holds no slot (one of the limited places for running flights), because the flights that use the space
 // may need a slot to finish.
 func (fl *flight) openWindow() error {
-	// Ask the flights of lower classes (priorities) for their space once, and again whenever this flight's
-	// class rises. askedClass is this flight's class when it last asked. It starts at the lowest class, so a
-	// flight of that class never asks.
+	// askedClass is the class (priority) that this flight had when it last asked flights of lower classes for
+	// their space. It starts at the lowest class, which has nobody to ask.
 	askedClass := Rank{Priority: transferv1.Priority_PRIORITY_BACKLOG}.class()
-	for pause := busyPause; ; pause = min(2*pause, maxRoundPause) {
+	pause := busyPause
+	for {
 		w, err := fl.fetcher.cfg.Spool.Window(fl.digest, fl.size, fl.windowStart)
 		if err == nil {
-			fl.mu.Lock()
-			fl.content = w
-			fl.window = w
-			fl.mu.Unlock()
-			fl.countPresent()
+			fl.useWindow(w)
 			return nil
 		}
 		if !errors.Is(err, store.ErrSpoolFull) {
 			return err
 		}
 
+		// Record why the flight waits. Ask for space once, and again whenever the class rises.
 		fl.setSource(Source{} /* no current source */, err)
 		if class := fl.rank().class(); class > askedClass {
 			askedClass = class
@@ -149,7 +153,17 @@ func (fl *flight) openWindow() error {
 		if err := fl.pause(pause); err != nil {
 			return err
 		}
+		pause = min(2*pause, maxRoundPause)
 	}
+}
+
+// useWindow makes w the place to which the flight writes.
+func (fl *flight) useWindow(w *store.Window) {
+	fl.mu.Lock()
+	fl.content = w
+	fl.window = w
+	fl.mu.Unlock()
+	fl.countPresent()
 }
 
 // closeWindow ends a window that has no reader any more, or whose flight has failed.

@@ -39,6 +39,7 @@ const (
 // for): backlog, push, pull, rollout, urgent. A higher class goes first. Older agents support only the
 // priorities, and treat a pull as a push.
 func (r Rank) class() int {
+	// A pull has the priority push, and takes the step above it. So the higher priorities move up by one too.
 	if r.ClientWaits || r.Priority > push {
 		return int(r.Priority) + 1
 	}
@@ -88,7 +89,7 @@ func rankOf(rankFunc func(Request) Rank, req Request) Rank {
 // names, if any, but at most the priority below urgent.
 func (s *Server) remoteRank(req *transferv1.FetchRequest) Rank {
 	r := rankOf(s.cfg.Rank, requestOf(req))
-	if asked := req.GetPriority(); asked > 0 && r.Priority != urgent {
+	if asked := req.GetPriority(); asked > transferv1.Priority_PRIORITY_UNSPECIFIED && r.Priority != urgent {
 		r.Priority = min(asked, urgent-1)
 	}
 	r.Left = max(req.GetLeft(), req.GetSize()-req.GetOffset())
@@ -118,20 +119,11 @@ type remoteRankKey struct{}
 const betweenRanges = 8 * time.Second
 
 // addRemoteWaiter records that another site waits for the flight, if ctx carries the rank of that site's
-// request. In any case it updates the flight's rank.
-//
-// The site's rank counts in two ways:
-//
-//   - While the site waits, its whole rank counts (waitingRanks).
-//   - After that, the flight keeps only the site's priority (remotePriority), and ranks last within that
-//     priority. So a flight that continues after the last site has left delays no other content of its class.
+// request. That rank counts until betweenRanges after the end of ctx. In any case it updates the flight's rank.
 func (fl *flight) addRemoteWaiter(ctx context.Context) {
 	if r, ok := ctx.Value(remoteRankKey{}).(Rank); ok {
 		fl.fetcher.mu.Lock()
-		if r.Priority >= fl.remotePriority.Priority || time.Since(fl.remotePriorityAt) > linger {
-			fl.remotePriority = Rank{Priority: r.Priority, Left: LastInClass}
-			fl.remotePriorityAt = time.Now()
-		}
+		fl.rememberPriority(r.Priority)
 		fl.waitingRanks = append(fl.waitingRanks, r)
 		fl.fetcher.mu.Unlock()
 
@@ -142,6 +134,18 @@ func (fl *flight) addRemoteWaiter(ctx context.Context) {
 	if risen := fl.updateRank(); risen {
 		fl.fetcher.applyRisenRanks()
 	}
+}
+
+// rememberPriority keeps the priority of another site's request for the time after that site has left. The
+// flight then continues for a while (linger), but ranks last within the priority, so that it delays no other
+// content of its class. The caller holds Fetcher.mu.
+func (fl *flight) rememberPriority(priority transferv1.Priority) {
+	// A lower priority does not replace one that was asked for recently.
+	if priority < fl.remotePriority.Priority && time.Since(fl.remotePriorityAt) <= linger {
+		return
+	}
+	fl.remotePriority = Rank{Priority: priority, Left: LastInClass}
+	fl.remotePriorityAt = time.Now()
 }
 
 // removeRemoteWaiter records that a site which waited with the rank r no longer waits for the flight.
@@ -157,30 +161,28 @@ func (fl *flight) removeRemoteWaiter(r Rank) {
 // rank returns the rank that updateRank found last.
 func (fl *flight) rank() Rank { return *fl.currentRank.Load() }
 
-// updateRank gives the flight the best rank among its holders and the sites that wait for it, and reports
-// whether the rank has risen. The caller must hold no lock.
+// updateRank gives the flight the best rank among the other sites that wait for it and this site's own requests.
+// It reports whether the rank has risen. The caller must hold no lock.
 func (fl *flight) updateRank() (risen bool) {
 	fl.rankMu.Lock()
 	defer fl.rankMu.Unlock()
 
 	fl.fetcher.mu.Lock()
-	best := fl.remotePriority
-	reqs := slices.Clone(fl.reqs)
-	for _, r := range fl.waitingRanks {
-		if r.compare(best) < 0 {
-			best = r
-		}
-	}
+	best := fl.bestRemoteRank()
+	ownRequests := slices.Clone(fl.reqs)
 	fl.fetcher.mu.Unlock()
 
-	for _, req := range reqs {
-		r := rankOf(fl.fetcher.cfg.Rank, req)
-		if r.Left == 0 && r.class() == best.class() {
-			continue // this site fetches the blob only for other sites, so their rank applies
+	for _, req := range ownRequests {
+		own := rankOf(fl.fetcher.cfg.Rank, req)
+		// If this site expects no bytes of the image for itself, it fetches the blob only for other sites. So
+		// within the same class, their rank applies.
+		isOnlyForOthers := own.Left == 0
+		if isOnlyForOthers && own.class() == best.class() {
+			continue
 		}
-		r.Left = max(r.Left, fl.bytesLeft())
-		if r.compare(best) < 0 {
-			best = r
+		own.Left = max(own.Left, fl.bytesLeft()) // the image lacks at least the rest of this blob
+		if own.compare(best) < 0 {
+			best = own
 		}
 	}
 
@@ -188,11 +190,25 @@ func (fl *flight) updateRank() (risen bool) {
 	return previous != nil && best.compare(*previous) < 0
 }
 
+// bestRemoteRank returns the best rank among the sites that wait now and the remembered priority. The caller
+// holds Fetcher.mu.
+func (fl *flight) bestRemoteRank() Rank {
+	best := fl.remotePriority
+	for _, r := range fl.waitingRanks {
+		if r.compare(best) < 0 {
+			best = r
+		}
+	}
+	return best
+}
+
 // Reorder calls FetcherConfig.Rank again for all flights. Call it when a priority may have risen.
 func (f *Fetcher) Reorder() {
 	risen := false
 	for _, fl := range f.allFlights() {
-		risen = fl.updateRank() || risen
+		if fl.updateRank() {
+			risen = true
+		}
 	}
 	if risen {
 		f.applyRisenRanks()
