@@ -76,7 +76,7 @@ func (f *Fetcher) startPassage(ctx context.Context, req Request, from int64) (*F
 			return handle, nil
 		}
 
-		// Ask before the wait, because a flight loses its holders when it is over.
+		// A flight that is already cancelled or failing won't deliver the blob, so try again after its end.
 		otherMayDeliver := other.isWanted()
 		select {
 		case <-other.unregistered:

@@ -35,12 +35,7 @@ const maxDeltaFailures = 2
 // If it returns false and no error, the caller downloads the whole blob. It returns the same kinds of errors
 // as downloadFrom.
 func (fl *flight) rebuild(src Source, req Request) (committed bool, err error) {
-	isDelta := req.Delta != (Delta{})
-	sourceHasDeltas := src.Upstream && src.ReadThrough
-	if fl.fetcher.cfg.Rebuild == nil || isDelta || !sourceHasDeltas {
-		return false, nil
-	}
-	if fl.deltaFailures >= maxDeltaFailures {
+	if !fl.mayTryDelta(src, req) {
 		return false, nil
 	}
 	if err := fl.fetcher.link.stopError(fl.rank()); err != nil {
@@ -63,6 +58,18 @@ func (fl *flight) rebuild(src Source, req Request) (committed bool, err error) {
 		fl.deltaFailures = maxDeltaFailures
 	}
 	return false, err
+}
+
+// mayTryDelta reports whether the flight may ask src for a delta instead of the blob.
+func (fl *flight) mayTryDelta(src Source, req Request) bool {
+	if fl.fetcher.cfg.Rebuild == nil {
+		return false
+	}
+	if req.Delta != (Delta{}) {
+		return false // the requested blob is itself a delta
+	}
+	sourceHasDeltas := src.Upstream && src.ReadThrough
+	return sourceHasDeltas && fl.deltaFailures < maxDeltaFailures
 }
 
 // Priority returns the current priority of the blob.
@@ -133,18 +140,24 @@ func (r *Rebuild) Fetch(
 	req.Delta = d
 	req.rebuilds = true
 
-	// An error counts towards maxDeltaFailures only if no byte has arrived, and if it is neither a
-	// cancellation nor ErrLater.
 	receivedBefore := r.received
-	defer func() {
-		if err == nil || ctx.Err() != nil {
-			return
-		}
-		if r.received == receivedBefore && !errors.Is(err, ErrLater) {
-			r.flight.deltaFailures++
-		}
-	}()
+	reader, err := r.fetchDelta(ctx, req, begun)
+	if err == nil {
+		return reader, nil
+	}
 
+	// The error counts towards maxDeltaFailures, unless there is a reason to expect more of another attempt.
+	madeProgress := r.received != receivedBefore
+	isWorthRetrying := ctx.Err() != nil || madeProgress || errors.Is(err, ErrLater)
+	if !isWorthRetrying {
+		r.flight.deltaFailures++
+	}
+	return reader, err
+}
+
+// fetchDelta fetches the delta that req describes, in a flight of its own, and opens it. It adds the bytes that
+// have arrived to r.received, even if it fails.
+func (r *Rebuild) fetchDelta(ctx context.Context, req Request, begun func() error) (*store.Reader, error) {
 	// Pass the blob's rank like the rank of another site's request, so that the delta's flight gets that rank.
 	handle, err := r.flight.fetcher.Fetch(context.WithValue(ctx, remoteRankKey{}, r.flight.rank()), req)
 	if err != nil {
@@ -162,7 +175,7 @@ func (r *Rebuild) Fetch(
 	if err != nil {
 		return nil, err
 	}
-	return r.flight.fetcher.cfg.Spool.Open(digest)
+	return r.flight.fetcher.cfg.Spool.Open(req.Digest)
 }
 
 // Write calls write, which must write the whole blob, and commits the blob if it matches its digest. deltaSize
@@ -175,39 +188,37 @@ func (r *Rebuild) Fetch(
 func (r *Rebuild) Write(ctx context.Context, deltaSize int64, write func(io.Writer) error) (saved int64, err error) {
 	fl := r.flight
 	writer := &pieceWriter{ctx: ctx, flight: fl, buf: make([]byte, 0, min(store.PieceSize, fl.size))}
-	err = write(writer)
-	if err == nil && writer.off < fl.size {
-		err = fmt.Errorf("%w: the delta gives %d of %d bytes", ErrCorrupt, writer.off+int64(len(writer.buf)), fl.size)
-	}
-
-	if err == nil {
-		err = fl.content.Commit()
-	}
+	err = writer.writeAndCommit(write)
 
 	switch {
 	case err == nil:
 		r.committed = true
 		return fl.finishRebuild(r.Source, deltaSize), nil
 	case ctx.Err() != nil && !errors.Is(err, store.ErrDigestMismatch):
-		// The rebuild was cancelled. The written bytes are kept.
+		// The rebuild was cancelled, so the written bytes are kept. A wrong digest is no such case: it may be the
+		// very reason why ctx has ended.
 		fl.countPresent()
 		return 0, context.Cause(ctx)
 	case writer.err != nil:
 		// The spool has failed, so the flight can't continue.
 		r.fatalErr = writer.err
 		return 0, writer.err
+	default:
+		return 0, r.rejectDelta(writer, deltaSize, err)
 	}
+}
 
-	// The delta did not produce the blob.
-	fl.fetcher.metrics.resent.WithLabelValues(resentDelta).Add(float64(deltaSize))
+// rejectDelta cleans up after a delta that did not produce the blob, and returns cause as an ErrCorrupt.
+func (r *Rebuild) rejectDelta(writer *pieceWriter, deltaSize int64, cause error) error {
+	r.flight.fetcher.metrics.resent.WithLabelValues(resentDelta).Add(float64(deltaSize))
 	if writer.off > 0 {
 		// Some of the wrong bytes have reached the spool. If they can't be dropped, the flight must end.
-		r.fatalErr = fl.dropContent(err)
+		r.fatalErr = r.flight.dropContent(cause)
 	}
-	if !errors.Is(err, ErrCorrupt) {
-		err = fmt.Errorf("%w: %w", ErrCorrupt, err)
+	if errors.Is(cause, ErrCorrupt) {
+		return cause
 	}
-	return 0, err
+	return fmt.Errorf("%w: %w", ErrCorrupt, cause)
 }
 
 // finishRebuild records that the blob was committed with the help of a delta, and returns how many bytes that
@@ -241,8 +252,22 @@ type pieceWriter struct {
 	err    error  // the first error of the spool
 }
 
+// writeAndCommit lets write produce the whole blob, and then commits it.
+func (w *pieceWriter) writeAndCommit(write func(io.Writer) error) error {
+	if err := write(w); err != nil {
+		return err
+	}
+	if w.off < w.flight.size {
+		return fmt.Errorf("%w: the delta gives %d of %d bytes", ErrCorrupt, w.collected(), w.flight.size)
+	}
+	return w.flight.content.Commit()
+}
+
+// collected returns how many bytes of the blob w has got so far.
+func (w *pieceWriter) collected() int64 { return w.off + int64(len(w.buf)) }
+
 func (w *pieceWriter) Write(p []byte) (int, error) {
-	if int64(len(p)) > w.flight.size-w.off-int64(len(w.buf)) {
+	if int64(len(p)) > w.flight.size-w.collected() {
 		return 0, fmt.Errorf("%w: the delta gives more than %d bytes", ErrCorrupt, w.flight.size)
 	}
 
@@ -251,7 +276,7 @@ func (w *pieceWriter) Write(p []byte) (int, error) {
 		w.buf = append(w.buf, rest[:n]...)
 		rest = rest[n:]
 
-		end := w.off + int64(len(w.buf))
+		end := w.collected()
 		isPieceComplete := len(w.buf) == cap(w.buf) || end == w.flight.size
 		if isPieceComplete {
 			w.err = w.flush(end)

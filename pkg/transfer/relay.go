@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/grpc"
+
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
@@ -29,10 +31,12 @@ const leasePause = 10 * time.Second
 
 // relayLease is the exclusive right of one site to have a blob relayed.
 type relayLease struct {
-	caller        string    // the group and the name of that site
-	users         int       // the number of ranges that are being relayed
-	lastUsed      time.Time // when the last range ended
-	relayedBefore int64     // the bytes before this offset had already passed this site when the lease began
+	caller   string    // the group and the name of that site
+	users    int       // the number of ranges that are being relayed
+	lastUsed time.Time // when the last range ended
+	// The bytes before the offset relayedBefore had already passed this site when the lease began. The metrics
+	// count them as resent.
+	relayedBefore int64
 }
 
 // acquire returns the lease of a blob for one range. It returns ErrLater if another site than the caller has
@@ -124,12 +128,13 @@ func (f *Fetcher) relayFrom(
 		return nil, fmt.Errorf("dialling: %w", err)
 	}
 
-	// The requesting site has already fitted the size of the range to its link. So the request waits only for
-	// the rate limits of this site's scheduler, and is not cut or paced.
+	// The range keeps the rank of the requesting site, if ctx carries one.
 	rank, ok := ctx.Value(remoteRankKey{}).(Rank)
 	if !ok {
 		rank = rankOf(f.cfg.Rank, blob)
 	}
+	// The requesting site has already fitted the size of the range to its link. So the request waits only for
+	// the rate limits of this site's scheduler, and is not cut or paced.
 	turn, err := f.link.acquire(ctx, turnRequest{
 		rank:     func() Rank { return rank },
 		off:      off,
@@ -141,16 +146,10 @@ func (f *Fetcher) relayFrom(
 	}
 
 	ctx, cancel := context.WithCancelCause(ctx)
-	peer := f.peers.acquire(src.Addr)
-	watchdog := newStallWatch(peer, f.cfg.Stall, cancel)
-	release := func() {
-		turn.end()
-		watchdog.disarm()
-		f.peers.release(src.Addr)
-		cancel(nil)
-	}
-
-	stream, err := client.Fetch(ctx, &transferv1.FetchRequest{
+	in := &relayInput{fetcher: f, source: src, digest: blob.Digest, lease: lease, turn: turn, cancel: cancel}
+	in.peer = f.peers.acquire(src.Addr)
+	in.watchdog = newStallWatch(in.peer, f.cfg.Stall, cancel)
+	in.stream, err = client.Fetch(ctx, &transferv1.FetchRequest{
 		Caller:      f.cfg.Self,
 		Purpose:     blob.Purpose(),
 		Digest:      blob.Digest,
@@ -164,49 +163,81 @@ func (f *Fetcher) relayFrom(
 		ClientWaits: rank.ClientWaits,
 	})
 	if err != nil {
-		release()
+		in.close()
 		return nil, wireError(ctx, err)
 	}
-	watchdog.watchConnectionOf(stream.Context())
+	in.watchdog.watchConnectionOf(in.stream.Context())
+	return in.startRelay(ctx, off, end)
+}
 
+// relayInput is the request with which a Relay gets its range from one source.
+type relayInput struct {
+	fetcher *Fetcher
+	source  Source
+	digest  string
+	lease   *relayLease
+
+	turn     *turn       // the scheduler's permission to use the link
+	peer     *peer       // records when the source last sent content
+	watchdog *stallWatch // cancels the stream if the source falls silent
+	stream   grpc.ClientStream
+	cancel   context.CancelCauseFunc // cancels the stream
+}
+
+// startRelay waits for the first bytes of the range, and returns the Relay that reads it. If that fails, it closes
+// the input but keeps the lease, which the next source needs. ctx is the context of the stream.
+func (in *relayInput) startRelay(ctx context.Context, off, end int64) (*Relay, error) {
 	relay := &Relay{remoteRange: remoteRange{expected: expectedRange{pos: off, end: end}}}
-	relay.recv = func(m any) error {
-		watchdog.arm()
-		defer watchdog.disarm()
-		err := stream.RecvMsg(m)
-		if cause := context.Cause(ctx); err != nil && errors.Is(cause, ErrStalled) {
-			return cause
-		}
-		if err == nil {
-			n := m.(*receivedMessage).size()
-			turn.recordBytes(int64(n))
-			f.countRelayed(src, peer, blob.Digest, relay.expected.pos, n, lease)
-		}
-		return err
-	}
-
+	relay.recv = func(m any) error { return in.receive(ctx, m, relay.expected.pos) }
 	if err := relay.next(ctx); err != nil {
-		release()
+		in.close()
 		return nil, err
 	}
+
 	relay.close = func() {
-		release()
-		f.relays.release(lease, true /* hasRelayed */)
+		in.close()
+		in.fetcher.relays.release(in.lease, true /* hasRelayed */)
 	}
 	return relay, nil
 }
 
+// receive reads the next message into m, a *receivedMessage, and counts its bytes. They belong at the offset off.
+func (in *relayInput) receive(ctx context.Context, m any, off int64) error {
+	in.watchdog.arm()
+	defer in.watchdog.disarm()
+	if err := in.stream.RecvMsg(m); err != nil {
+		if cause := context.Cause(ctx); errors.Is(cause, ErrStalled) {
+			return cause // the watchdog has cancelled the stream
+		}
+		return err
+	}
+
+	n := m.(*receivedMessage).size()
+	in.turn.recordBytes(int64(n))
+	in.countRelayed(off, n)
+	return nil
+}
+
+// close ends the request, and releases all that it holds except the lease.
+func (in *relayInput) close() {
+	in.turn.end()
+	in.watchdog.disarm()
+	in.fetcher.peers.release(in.source.Addr)
+	in.cancel(nil)
+}
+
 // countRelayed records n relayed bytes at the offset off in the metrics.
-func (f *Fetcher) countRelayed(src Source, peer *peer, digest string, off int64, n int, lease *relayLease) {
-	f.countReceived(src, peer, n)
-	if src.Upstream {
+func (in *relayInput) countRelayed(off int64, n int) {
+	f := in.fetcher
+	f.countReceived(in.source, in.peer, n)
+	if in.source.Upstream {
 		f.metrics.link.WithLabelValues(linkBlob).Add(float64(n))
 	}
 
 	f.mu.Lock()
-	f.notePassed(digest, off+int64(n))
+	f.notePassed(in.digest, off+int64(n))
 	f.mu.Unlock()
-	if off < lease.relayedBefore {
+	if off < in.lease.relayedBefore {
 		f.metrics.resent.WithLabelValues(resentPassed).Add(float64(n))
 	}
 }

@@ -81,7 +81,7 @@ type turn struct {
 	ready     chan struct{} // closed when the turn begins or is refused
 	err       error         // why the turn was refused; it is set before ready is closed
 
-	// The following fields are guarded by scheduler.mu. grant updates the first three for as long as the turn waits.
+	// The following fields are guarded by scheduler.mu. refreshWaiting updates the first three.
 	lastRank Rank // the last result of rank
 	// bytesLeft is the last result of missingBytes.
 	bytesLeft    int64
@@ -123,9 +123,8 @@ func (s *scheduler) update(fn func()) {
 	if s.timer != nil {
 		s.timer.Stop()
 	}
-	// A budget with a Stop refuses content instead of letting it wait.
-	if s.budget.Stop.Reason != "" {
-		s.waiting = slices.DeleteFunc(s.waiting, s.refuseIfBudgeted)
+	if s.budgetRefuses() {
+		s.refuseBudgetedTurns()
 	}
 
 	now := time.Now()
@@ -134,12 +133,14 @@ func (s *scheduler) update(fn func()) {
 			break
 		}
 	}
-	if len(s.waiting) == 0 {
-		return
+	if len(s.waiting) > 0 {
+		s.wakeUpAfterLimit(now)
 	}
+}
 
-	// Wake up when a rate limit allows the next turn. No timer is needed for a full pacer or a budget of 0,
-	// because update is called whenever a turn or the budget changes.
+// wakeUpAfterLimit sets the timer for when a rate limit allows the next turn. No timer is needed for a full pacer
+// or a budget of 0, because update is called whenever a turn or the budget changes. The caller holds s.mu.
+func (s *scheduler) wakeUpAfterLimit(now time.Time) {
 	delay := s.limitDelay(now)
 	if delay > 0 && delay != never {
 		// An update without a change only begins the turns that can begin by then.
@@ -158,16 +159,22 @@ func (s *scheduler) limitDelay(now time.Time) time.Duration {
 	return min(configuredDelay, configuredPoll)
 }
 
-// refuseIfBudgeted ends a waiting turn with the budget's StoppedError if the budget applies to the turn, and
-// reports whether it did. The caller holds s.mu.
-func (s *scheduler) refuseIfBudgeted(t *turn) (refused bool) {
-	t.lastRank = t.rank()
-	if !s.budgetApplies(t) {
-		return false
-	}
-	t.err = s.budget.Stop
-	close(t.ready)
-	return true
+// budgetRefuses reports whether the budget has a Stop, so that it refuses content instead of letting it wait. The
+// caller holds s.mu.
+func (s *scheduler) budgetRefuses() bool { return s.budget.Stop.Reason != "" }
+
+// refuseBudgetedTurns ends the waiting turns to which the budget applies, with the budget's StoppedError. The
+// caller holds s.mu.
+func (s *scheduler) refuseBudgetedTurns() {
+	s.waiting = slices.DeleteFunc(s.waiting, func(t *turn) bool {
+		t.lastRank = t.rank()
+		if !s.budgetApplies(t) {
+			return false
+		}
+		t.err = s.budget.Stop
+		close(t.ready)
+		return true
+	})
 }
 
 // grant begins the next turn, and reports whether there was a turn that could begin. The caller holds s.mu.
@@ -176,6 +183,17 @@ func (s *scheduler) grant(now time.Time) (granted bool) {
 		return false
 	}
 
+	s.refreshWaiting()
+	t, isOldest := s.nextTurn(now)
+	if t == nil {
+		return false
+	}
+	s.begin(t, isOldest, now)
+	return true
+}
+
+// refreshWaiting updates the values by which the waiting turns are ordered.
+func (s *scheduler) refreshWaiting() {
 	for _, t := range s.waiting {
 		t.lastRank = t.rank()
 		t.virtualStart = max(s.groupEnd[t.group], s.virtualTime)
@@ -183,23 +201,27 @@ func (s *scheduler) grant(now time.Time) (granted bool) {
 			t.bytesLeft = t.missingBytes()
 		}
 	}
+}
 
+// nextTurn returns the best turn that the budget and the pacer allow now, or nil. isOldest is as in bestTurn.
+func (s *scheduler) nextTurn(now time.Time) (_ *turn, isOldest bool) {
 	isBudgetSpent := s.budgetLimit.delay(now) > 0
-	mayBegin := func(t *turn) bool { return !isBudgetSpent || !s.budgetApplies(t) }
-	t, isOldest := s.nextTurn(mayBegin)
-	if t != nil && t.paced && !s.pacer.hasRoom(t.lastRank.Priority, s.sizeOf(t)) {
-		// The best turn is paced and must wait for room. No other paced turn may overtake it, so choose among
-		// the turns that are not paced.
-		t, isOldest = s.nextTurn(func(t *turn) bool { return !t.paced && mayBegin(t) })
+	budgetAllows := func(t *turn) bool { return !isBudgetSpent || !s.budgetApplies(t) }
+	best, isOldest := s.bestTurn(budgetAllows)
+	if best != nil && best.paced && !s.pacer.hasRoom(best.lastRank.Priority, s.sizeOf(best)) {
+		// The best turn must wait for room in the pacer's window. No other paced turn may overtake it, so choose
+		// among the turns that are not paced.
+		return s.bestTurn(func(t *turn) bool { return !t.paced && budgetAllows(t) })
 	}
-	if t == nil {
-		return false
-	}
+	return best, isOldest
+}
 
+// begin fixes the size of a waiting turn, counts it against the limits and the shares, and wakes its caller.
+func (s *scheduler) begin(t *turn, isOldest bool, now time.Time) {
 	t.size = s.sizeOf(t)
 	if t.paced {
 		t.lease = s.pacer.begin(t.lastRank.Priority, t.size)
-		t.size = t.lease.size
+		t.size = t.lease.size // the pacer may grant less
 		t.expiryTimer = time.AfterFunc(s.pacer.requestTimeout(), t.expire)
 	}
 
@@ -213,7 +235,6 @@ func (s *scheduler) grant(now time.Time) (granted bool) {
 
 	s.waiting = without(s.waiting, t)
 	close(t.ready)
-	return true
 }
 
 const (
@@ -236,15 +257,15 @@ func (s *scheduler) countPushCredit(t *turn) {
 	}
 }
 
-// nextTurn returns the turn to begin among those for which mayBegin returns true, or nil. isOldest reports
-// whether it has waited longest among the turns that were compared. If the best turn is a pull, but the other
-// classes have enough pushCredit, it returns the best of their turns instead.
-func (s *scheduler) nextTurn(mayBegin func(*turn) bool) (_ *turn, isOldest bool) {
+// bestTurn returns the turn that goes first among those for which mayBegin returns true, or nil. isOldest reports
+// whether it has waited longest among the turns that were compared, which s.share needs to know.
+func (s *scheduler) bestTurn(mayBegin func(*turn) bool) (_ *turn, isOldest bool) {
 	t, isOldest := pick(&s.share, s.waiting, mayBegin, (*turn).compare, s.sizeOf)
 	if t == nil || !t.lastRank.ClientWaits {
 		return t, isOldest
 	}
 
+	// The first turn is a pull. It lets the best turn of the other classes pass, if pushCredit covers that turn.
 	mayBeginAsNonPull := func(t *turn) bool { return !t.lastRank.ClientWaits && mayBegin(t) }
 	other, isOldestOther := pick(&s.share, s.waiting, mayBeginAsNonPull, (*turn).compare, s.sizeOf)
 	if other != nil && s.pushCredit >= pullBytesPerPushByte*s.sizeOf(other) {
@@ -338,8 +359,8 @@ func (s *scheduler) setBudget(b Budget) {
 
 		s.budget = b
 		s.budgetLimit = b.limit()
-		for t := range s.detached {
-			if b.Limited {
+		if b.Limited {
+			for t := range s.detached {
 				t.recall()
 			}
 		}
@@ -364,10 +385,10 @@ func (s *scheduler) isStopped() bool {
 func (s *scheduler) stopError(r Rank) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.budget.Stop.Reason == "" || !s.budgetAppliesToRank(r) {
-		return nil
+	if s.budgetRefuses() && s.budgetAppliesToRank(r) {
+		return s.budget.Stop
 	}
-	return s.budget.Stop
+	return nil
 }
 
 // reorder is called when a rank has risen. It recalls the affected requests that a source keeps waiting,
@@ -463,8 +484,9 @@ func (t *turn) recallIfOutdated() {
 	}
 
 	rank := t.rank()
-	noLongerLast := t.lastRank.Left >= LastInClass && rank.compare(t.lastRank) < 0
-	if t.abandoned || rank.class() > t.lastRank.class() || noLongerLast {
+	hasHigherClass := rank.class() > t.lastRank.class()
+	isNoLongerLast := t.lastRank.Left >= LastInClass && rank.compare(t.lastRank) < 0
+	if t.abandoned || hasHigherClass || isNoLongerLast {
 		t.recall()
 	}
 }

@@ -21,43 +21,27 @@ import (
 // blob, such as the spool or the registry), and then reads and sends piece by piece. Each piece first waits
 // for a turn, the permission of the link's scheduler.
 func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end int64, out *sender) error {
-	// If the budget stops the link, first wait for a turn of 0 bytes, so that nothing is fetched for a request
-	// that is refused.
+	// Check the budget first, so that nothing is fetched for a request that it refuses.
 	if out.callerIsBelow && s.link.isStopped() {
-		stop := s.reportWaiting(ctx, req, out)
-		err := out.waitForTurn(ctx, req.GetOffset(), 0 /* size */)
-		stop()
-		if err != nil {
+		if err := s.waitForBudget(ctx, req, out); err != nil {
 			return err
 		}
 	}
 
-	stop := s.reportWaiting(ctx, req, out)
+	stopReporting := s.reportWaiting(ctx, req, out)
 	began := time.Now()
 	blobOrigin, err := s.findOrigin(ctx, req, end, out)
-	stop()
+	stopReporting()
 	if err != nil {
 		return err
 	}
-
-	// Report a slow lookup in the registry to the receiver. The receiver measures its link by the time that a
-	// request takes, and would otherwise mistake a slow registry for a slow link.
-	took := time.Since(began)
-	if blobOrigin.name == "registry" && took > shortLookup {
-		// This fails only if a report of waiting was already sent, and then the receiver does not measure the request.
-		_ = out.stream.SetHeader(metadata.Pairs(lookupKey, took.Round(shortLookup).String()))
-	}
+	out.reportSlowLookup(blobOrigin, time.Since(began))
 	defer blobOrigin.close()
 
 	for pos := req.GetOffset(); pos < end; {
-		want := min(store.PieceSize-pos%store.PieceSize, end-pos)
-		buf := buffers.Get(int(want))
-		stop := s.reportWaiting(ctx, req, out)
-		n, err := blobOrigin.read(ctx, *buf, pos)
-		if err == nil {
-			err = out.waitForTurn(ctx, pos, int64(n))
-		}
-		stop()
+		restOfPiece := store.PieceSize - pos%store.PieceSize
+		buf := buffers.Get(int(min(restOfPiece, end-pos)))
+		n, err := s.readAndWaitForTurn(ctx, blobOrigin, *buf, pos, out)
 		if err != nil {
 			buffers.Put(buf)
 			return fmt.Errorf("reading %s at byte %d: %w", req.GetDigest(), pos, err)
@@ -72,12 +56,41 @@ func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end in
 	return nil
 }
 
+// waitForBudget waits until the budget lets the request pass, or refuses it. It asks for a turn of 0 bytes, which
+// costs nothing.
+func (s *Server) waitForBudget(ctx context.Context, req *transferv1.FetchRequest, out *sender) error {
+	stopReporting := s.reportWaiting(ctx, req, out)
+	defer stopReporting()
+	return out.waitForTurn(ctx, req.GetOffset(), 0 /* size */)
+}
+
+// readAndWaitForTurn reads bytes at the offset off into buf, and returns their number when they may be sent.
+func (s *Server) readAndWaitForTurn(ctx context.Context, from *origin, buf []byte, off int64, out *sender) (int, error) {
+	stopReporting := s.reportWaiting(ctx, out.req, out)
+	defer stopReporting()
+
+	n, err := from.read(ctx, buf, off)
+	if err != nil {
+		return 0, err
+	}
+	return n, out.waitForTurn(ctx, off, int64(n))
+}
+
 // In the header lookupKey, a source reports how long it has waited for its registry, if that was longer than
 // shortLookup.
 const (
 	lookupKey   = "fanout-lookup"
 	shortLookup = 100 * time.Millisecond
 )
+
+// reportSlowLookup tells the receiver if it took long to find the blob in the registry. The receiver measures its
+// link by the time that a request takes, and would otherwise mistake a slow registry for a slow link.
+func (s *sender) reportSlowLookup(from *origin, took time.Duration) {
+	if from.name == "registry" && took > shortLookup {
+		// This fails only if a report of waiting was already sent, and then the receiver does not measure the request.
+		_ = s.stream.SetHeader(metadata.Pairs(lookupKey, took.Round(shortLookup).String()))
+	}
+}
 
 // lookupOf returns the time in the header lookupKey of a stream, or 0 if there is none. The stream must
 // already have brought a message.
@@ -107,7 +120,9 @@ func (s *Server) reportWaiting(ctx context.Context, req *transferv1.FetchRequest
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		for d := firstWaiting; wait.For(ctx, d) == nil; d = nextWaiting {
+		pause := firstWaiting
+		for wait.For(ctx, pause) == nil {
+			pause = nextWaiting
 			if out.waitsForLimit.Load() || s.isArriving(req.GetCaller(), req.GetDigest()) {
 				// If this fails, sending the next piece fails with the same error.
 				_ = out.sendMsg(&transferv1.FetchResponse{Waiting: true})
