@@ -211,18 +211,8 @@ func (s *Server) fetch(
 	}
 	s.answeredUpTo.Remove(idOf(req)) // the caller may have used the ID before a restart
 
-	out := &sender{
-		server:        s,
-		stream:        stream,
-		req:           req,
-		rank:          s.remoteRank(req),
-		stuck:         make(chan struct{}),
-		callerIsBelow: !s.cfg.Fellow(req.GetCaller()) && s.isBelow(req.GetCaller()),
-	}
-	ctx = context.WithValue(ctx, remoteRankKey{}, out.rank)
-	markStuck := sync.OnceFunc(func() { close(out.stuck) })
-	out.timer = time.AfterFunc(s.cfg.SlowReader, markStuck)
-	out.timer.Stop() // sendMsg starts it for each message
+	out := s.newSender(req, stream)
+	ctx = context.WithValue(ctx, remoteRankKey{}, out.rank) // a flight that serves the request gets this rank
 
 	// Send in a separate goroutine, so that this handler can return when the peer accepts no data: gRPC ends
 	// a blocked send only when the handler returns. The goroutine then ends with the stream's context.
@@ -240,6 +230,23 @@ func (s *Server) fetch(
 		return fmt.Errorf("%w: the receiver accepted no data for %s; it can request the rest again",
 			ErrUnavailable, s.cfg.SlowReader)
 	}
+}
+
+// newSender returns the sender of the answer to req. It closes its channel stuck if the caller does not accept a
+// message within ServerConfig.SlowReader.
+func (s *Server) newSender(req *transferv1.FetchRequest, stream grpc.ServerStream) *sender {
+	out := &sender{
+		server:        s,
+		stream:        stream,
+		req:           req,
+		rank:          s.remoteRank(req),
+		stuck:         make(chan struct{}),
+		callerIsBelow: !s.cfg.Fellow(req.GetCaller()) && s.isBelow(req.GetCaller()),
+	}
+	markStuck := sync.OnceFunc(func() { close(out.stuck) })
+	out.timer = time.AfterFunc(s.cfg.SlowReader, markStuck)
+	out.timer.Stop() // sendMsg starts it for each message
+	return out
 }
 
 // FindMissing implements transferv1.TransferServiceServer. Digests that are still arriving are not among the
@@ -266,46 +273,19 @@ func (s *Server) findMissing(
 		return nil, err
 	}
 
-	const (
-		missing = iota
-		here
-		arriving
-	)
-	states := make([]int, len(digests))
-	var registryFailed atomic.Bool
-	group, groupCtx := errgroup.WithContext(ctx)
-	group.SetLimit(maxParallelStats)
-	for i, digest := range digests {
-		if st, err := s.cfg.Spool.Stat(digest); err == nil && st.Committed {
-			states[i] = here
-		} else if s.isArriving(req.GetCaller(), digest) && !req.GetAskSources() {
-			// A caller that sets AskSources needs to know whether the sources still have the blob. A running flight
-			// does not prove that, so the blob counts as arriving only for other callers.
-			states[i] = arriving
-		} else if s.cfg.Local != nil {
-			group.Go(func() error {
-				_, err := s.cfg.Local.StatBlob(groupCtx, req.GetPurpose().GetRepository(), digest)
-				if err == nil {
-					states[i] = here
-				} else if !errors.Is(err, ErrNotFound) {
-					registryFailed.Store(true)
-				}
-				return groupCtx.Err()
-			})
-		}
-	}
-	if err := group.Wait(); err != nil {
+	states, registryFailed, err := s.blobStates(ctx, req)
+	if err != nil {
 		return nil, err
 	}
 
 	resp := new(transferv1.FindMissingResponse)
 	for i, digest := range digests {
 		switch states[i] {
-		case missing:
+		case blobMissing:
 			if !s.isNear(ctx, req, digest) {
 				resp.Missing = append(resp.Missing, digest)
 			}
-		case arriving:
+		case blobArriving:
 			resp.Arriving = append(resp.Arriving, digest)
 		}
 	}
@@ -313,11 +293,64 @@ func (s *Server) findMissing(
 	if len(resp.Missing) > 0 && s.cfg.ConfirmMissing != nil {
 		resp.Missing, resp.Certain = s.cfg.ConfirmMissing(ctx, req, resp.Missing)
 		// A registry that could not answer may have the blob, so the result is usually not certain then.
-		if resp.Certain && registryFailed.Load() {
+		if resp.Certain && registryFailed {
 			resp.Certain = s.trustsSources(req)
 		}
 	}
 	return resp, nil
+}
+
+// blobState says whether this site has a blob.
+type blobState int
+
+const (
+	blobMissing  blobState = iota
+	blobHere               // the spool or the registry has the complete blob
+	blobArriving           // the blob has a flight that the caller may follow
+)
+
+// blobStates returns the state of each requested digest. A blob about which the registry could not answer counts
+// as missing, and registryFailed reports whether there was such a blob.
+func (s *Server) blobStates(
+	ctx context.Context, req *transferv1.FindMissingRequest,
+) (_ []blobState, registryFailed bool, _ error) {
+	states := make([]blobState, len(req.GetDigests()))
+	var anyStatFailed atomic.Bool
+	group, groupCtx := errgroup.WithContext(ctx)
+	group.SetLimit(maxParallelStats)
+	for i, digest := range req.GetDigests() {
+		states[i] = s.stateInSpool(req, digest)
+		if states[i] != blobMissing || s.cfg.Local == nil {
+			continue
+		}
+
+		group.Go(func() error {
+			_, err := s.cfg.Local.StatBlob(groupCtx, req.GetPurpose().GetRepository(), digest)
+			if err == nil {
+				states[i] = blobHere
+			} else if !errors.Is(err, ErrNotFound) {
+				anyStatFailed.Store(true)
+			}
+			return groupCtx.Err()
+		})
+	}
+	if err := group.Wait(); err != nil {
+		return nil, false, err
+	}
+	return states, anyStatFailed.Load(), nil
+}
+
+// stateInSpool returns the state of a blob without asking the registry.
+func (s *Server) stateInSpool(req *transferv1.FindMissingRequest, digest string) blobState {
+	if st, err := s.cfg.Spool.Stat(digest); err == nil && st.Committed {
+		return blobHere
+	}
+	// A caller that sets AskSources needs to know whether the sources still have the blob. A running flight does
+	// not prove that, so the blob counts as arriving only for other callers.
+	if s.isArriving(req.GetCaller(), digest) && !req.GetAskSources() {
+		return blobArriving
+	}
+	return blobMissing
 }
 
 // isNear reports whether the caller is above this group, and another site in this group or below it has the

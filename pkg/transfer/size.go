@@ -61,7 +61,7 @@ func SizeOf(err error) (size int64, known bool) {
 	return 0, false
 }
 
-// sizeStatus returns a status that includes the real size.
+// sizeStatus converts an ErrSize to a gRPC status. The real size, if it is known, is a detail of the status.
 func sizeStatus(err error) error {
 	st := status.New(codes.OutOfRange, err.Error()) // earlier versions treat this code as ErrInvalid
 	if size, known := SizeOf(err); known {
@@ -93,15 +93,10 @@ func (f *Fetcher) resolveSize(ctx context.Context, req Request) error {
 		return err
 	}
 
-	f.mu.Lock()
-	otherFlight := f.flights[req.Digest]
-	if otherFlight == nil || otherFlight.size == req.Size {
-		f.mu.Unlock()
-		return nil
+	otherFlight, otherReq := f.flightWithOtherSize(req)
+	if otherFlight == nil {
+		return nil // it has ended meanwhile
 	}
-	otherReq := otherFlight.reqs[0]
-	f.mu.Unlock()
-
 	if err := f.confirmSize(ctx, otherReq); errors.Is(err, ErrSize) {
 		otherFlight.cancel(err)
 	}
@@ -117,6 +112,18 @@ func (f *Fetcher) resolveSize(ctx context.Context, req Request) error {
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
+}
+
+// flightWithOtherSize returns the flight that fetches the digest of req with another size, and that flight's
+// oldest request. The flight is nil if there is none.
+func (f *Fetcher) flightWithOtherSize(req Request) (*flight, Request) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	fl := f.flights[req.Digest]
+	if fl == nil || fl.size == req.Size {
+		return nil, Request{}
+	}
+	return fl, fl.reqs[0]
 }
 
 // confirmSize asks the sources for the first byte of a blob with the requested size. It returns nil if one of

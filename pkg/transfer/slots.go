@@ -28,8 +28,10 @@ type slot struct {
 	ready  chan struct{} // closed when the flight may run
 }
 
+func (s *slot) hasLargeBlob() bool { return s.flight.size >= SmallBlob }
+
 // acquire waits for a slot. Unless it returns an error, the caller must call release. It returns errYielded if
-// another flight asks for this flight's space meanwhile.
+// a more important flight asks for this flight's space in the spool meanwhile.
 func (s *slots) acquire(fl *flight) (release func(), err error) {
 	fl.queued.Store(true)
 	defer fl.queued.Store(false)
@@ -73,12 +75,17 @@ func (s *slots) update(fn func()) {
 		entry.rank = entry.flight.rank()
 	}
 
-	// Element 0 of countsFor is the number of running flights that count against the entry.
+	s.startWaiting(&counts)
+}
+
+// startWaiting starts waiting flights until none of them has a free slot. The best rank usually goes first, but
+// s.share now and then prefers the flight that has waited longest. The caller holds s.mu.
+func (s *slots) startWaiting(counts *slotCounts) {
 	hasFreeSlot := func(entry *slot) bool {
-		if entry.flight.size >= SmallBlob {
-			return counts.countsFor(entry)[0] < s.large
+		if entry.hasLargeBlob() {
+			return counts.against(entry) < s.large
 		}
-		return counts.countsFor(entry)[0] < s.small
+		return counts.against(entry) < s.small
 	}
 	byRank := func(a, b *slot) int { return a.rank.compare(b.rank) }
 	// For the fair share, each flight counts as 1, whatever the size of its blob.
@@ -100,21 +107,30 @@ func (s *slots) update(fn func()) {
 // sizeClasses is the number of possible results of Rank.SizeClass: a size has at most 64 bits, and 64/3 is 21.
 const sizeClasses = 22
 
-// slotCounts has the number of running flights that count against a flight. Its three indexes describe that flight: 0
-// for a small blob or 1 for a large blob, its Rank.class, and its Rank.SizeClass.
-type slotCounts [2][maxClass + 1][sizeClasses]int
-
-// countsFor returns the count that applies to a slot, followed by the counts for all larger size classes.
-func (c *slotCounts) countsFor(s *slot) []int {
-	blobKind := min(s.flight.size/SmallBlob, 1)
-	return c[blobKind][s.rank.class()][s.rank.SizeClass():]
+// slotCounts counts the running flights, separately for large and for small blobs, and for each Rank.class.
+type slotCounts struct {
+	large, small [maxClass + 1]countsBySizeClass
 }
+
+// countsBySizeClass has, for each Rank.SizeClass, the number of running flights of that or a smaller size class.
+type countsBySizeClass [sizeClasses]int
+
+// countsFor returns the counts of the flights that use the same slots as s.
+func (c *slotCounts) countsFor(s *slot) *countsBySizeClass {
+	if s.hasLargeBlob() {
+		return &c.large[s.rank.class()]
+	}
+	return &c.small[s.rank.class()]
+}
+
+// against returns the number of running flights that count against s.
+func (c *slotCounts) against(s *slot) int { return c.countsFor(s)[s.rank.SizeClass()] }
 
 // add counts a running flight against its own size class and all larger size classes.
 func (c *slotCounts) add(s *slot) {
 	counts := c.countsFor(s)
-	for i := range counts {
-		counts[i]++
+	for sizeClass := s.rank.SizeClass(); sizeClass < sizeClasses; sizeClass++ {
+		counts[sizeClass]++
 	}
 }
 

@@ -124,6 +124,9 @@ func (w *stallWatch) check() {
 
 	now := time.Now()
 	streamSilence := now.Sub(w.armedAt)
+
+	// The other signs of life are content on any stream of the source, bytes on this stream's connection, and a
+	// report that the source waits. totalSilence is the time without any sign.
 	sinceContent := now.Sub(time.Unix(0, w.peer.lastReceived.Load()))
 	sinceTraffic := now.Sub(liveness.LastProgress(w.stream))
 	sinceWaitReport := now.Sub(w.lastWaitReport)

@@ -33,7 +33,9 @@ func (e StoppedError) Unwrap() error { return ErrLater }
 
 // StopOf returns the StoppedError in an error chain, even if only one of several sources returned it.
 func StopOf(err error) (stop StoppedError, found bool) {
-	if sourcesErr := new(SourcesError); errors.As(err, &sourcesErr) {
+	// A SourcesError does not unwrap to the errors of its sources, so join them for errors.As.
+	var sourcesErr *SourcesError
+	if errors.As(err, &sourcesErr) {
 		err = errors.Join(sourcesErr.Errs...)
 	}
 	found = errors.As(err, &stop)
@@ -44,6 +46,7 @@ func StopOf(err error) (stop StoppedError, found bool) {
 // fanout read it as ErrLater.
 func (e StoppedError) status() error {
 	detail := &transferv1.Stop{Reason: e.Reason, Fix: e.Fix, Sentences: []byte(e.Sentences)}
+	// In the message, 0 stands for a time that is not set. So a time that is set is at least a millisecond away.
 	if !e.Until.IsZero() {
 		detail.Seconds = max(time.Until(e.Until), time.Millisecond).Seconds()
 	}
@@ -74,10 +77,14 @@ func fromStopStatus(err error) error {
 		}
 
 		stop := StoppedError{
-			Reason:   detail.GetReason(),
-			Fix:      detail.GetFix(),
-			Until:    fromNow(detail.GetSeconds(), time.Second),
-			Imported: fromNow(detail.GetImported(), -time.Second),
+			Reason: detail.GetReason(),
+			Fix:    detail.GetFix(),
+		}
+		if seconds := detail.GetSeconds(); isValidStopSeconds(seconds) {
+			stop.Until = time.Now().Add(secondsToDuration(seconds))
+		}
+		if secondsAgo := detail.GetImported(); isValidStopSeconds(secondsAgo) {
+			stop.Imported = time.Now().Add(-secondsToDuration(secondsAgo))
 		}
 		if len(detail.GetSentences()) <= maxStopSentences {
 			stop.Sentences = string(detail.GetSentences())
@@ -87,13 +94,11 @@ func fromStopStatus(err error) error {
 	return nil
 }
 
-// fromNow returns the time that is n units from now, which is in the past if unit is negative. It returns the
-// zero time if n is not positive, or is too large.
-func fromNow(n float64, unit time.Duration) time.Time {
-	if n > 0 && n < maxStopSeconds {
-		return time.Now().Add(time.Duration(n * float64(unit)))
-	}
-	return time.Time{}
+// isValidStopSeconds reports whether a time that another site has sent is set, and within the limit.
+func isValidStopSeconds(seconds float64) bool { return seconds > 0 && seconds < maxStopSeconds }
+
+func secondsToDuration(seconds float64) time.Duration {
+	return time.Duration(seconds * float64(time.Second))
 }
 
 // NoteImport records that this site has imported content from a disk: see StoppedError.Imported.
@@ -122,6 +127,7 @@ func (s *Server) delayStopForOlder(ctx context.Context, out *sender, err error) 
 		return
 	}
 
+	// Report the wait to the agent, so that it does not treat the stream as stalled.
 	out.waitsForLimit.Store(true)
 	stopReporting := s.reportWaiting(ctx, out.req, out)
 	defer stopReporting()

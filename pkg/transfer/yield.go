@@ -22,31 +22,46 @@ const yieldPause = 2 * time.Second
 func (fl *flight) askForSpace() (othersWillFreeSpace bool) {
 	var askedFlights []*flight
 	for _, other := range fl.fetcher.allFlights() {
-		// Skip the flights that have no rank yet, and those whose class is not lower.
-		if r := other.currentRank.Load(); r == nil || r.class() >= fl.rank().class() {
+		if !fl.outranks(other) {
 			continue
 		}
-		if other.arrivedBytes.Load() > 0 {
-			othersWillFreeSpace = othersWillFreeSpace || other.bytesLeft() > 0
-			continue
-		}
-
-		askedFlights = append(askedFlights, other)
-		select {
-		case other.yieldRequest <- struct{}{}:
-		default: // that flight has been asked already
+		switch {
+		case other.arrivedBytes.Load() <= 0:
+			askedFlights = append(askedFlights, other)
+			other.requestYield()
+		case other.bytesLeft() > 0:
+			othersWillFreeSpace = true
 		}
 	}
 
-	// End their downloads, so that they notice the request.
 	for _, other := range askedFlights {
-		other.mu.Lock()
-		if other.cancelDownload != nil {
-			other.cancelDownload(errRerouted)
-		}
-		other.mu.Unlock()
+		other.interruptDownload()
 	}
 	return othersWillFreeSpace
+}
+
+// outranks reports whether fl has a higher class of priority than other. It is false while other has no rank yet.
+func (fl *flight) outranks(other *flight) bool {
+	otherRank := other.currentRank.Load()
+	return otherRank != nil && otherRank.class() < fl.rank().class()
+}
+
+// requestYield leaves a request to yield for the flight, which takeYieldRequest consumes.
+func (fl *flight) requestYield() {
+	select {
+	case fl.yieldRequest <- struct{}{}:
+	default: // the flight has been asked already
+	}
+}
+
+// interruptDownload ends the flight's current download, if there is one, so that the flight notices a request to
+// yield. With errRerouted, that does not count as a failure of the source.
+func (fl *flight) interruptDownload() {
+	fl.mu.Lock()
+	defer fl.mu.Unlock()
+	if fl.cancelDownload != nil {
+		fl.cancelDownload(errRerouted)
+	}
 }
 
 // takeYieldRequest consumes the request to yield, if there is one. It reports whether the flight must yield: it
