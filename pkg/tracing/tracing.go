@@ -80,7 +80,10 @@ func New(ctx context.Context, cfg Config) (*Tracer, error) {
 		return nil, nil
 	}
 
-	open := func() (sdktrace.SpanExporter, error) { return openExporter(context.WithoutCancel(ctx), cfg.Lookup) }
+	// reopeningExporter calls open again after each failed export, which may be after ctx has ended.
+	open := func() (sdktrace.SpanExporter, error) {
+		return openExporter(context.WithoutCancel(ctx), cfg.Lookup)
+	}
 	first, err := open()
 	if err != nil {
 		return nil, fmt.Errorf("setting up traces: %w", err)
@@ -95,7 +98,12 @@ func newTracer(ctx context.Context, cfg Config, exporter sdktrace.SpanExporter) 
 		t.logger = slog.New(slog.DiscardHandler)
 	}
 
-	logging := &loggingExporter{SpanExporter: exporter, counts: &t.counts, logger: t.logger, secrets: findSecrets(cfg.Lookup)}
+	logging := &loggingExporter{
+		SpanExporter: exporter,
+		counts:       &t.counts,
+		logger:       t.logger,
+		secrets:      findSecrets(cfg.Lookup),
+	}
 	t.provider = sdktrace.NewTracerProvider(
 		sdktrace.WithResource(newResource(ctx, cfg, t.logger)),
 		sdktrace.WithSpanProcessor(endedCounter{&t.counts}),

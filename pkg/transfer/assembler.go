@@ -13,6 +13,9 @@ import (
 // partialPiece.blocks.
 const blockSize = store.PieceSize / 64
 
+// startOfPiece returns the offset of the piece that contains the byte at off.
+func startOfPiece(off int64) int64 { return off - off%store.PieceSize }
+
 // expectedRange is the part of a requested range that has not arrived yet, from pos up to end.
 type expectedRange struct{ pos, end int64 }
 
@@ -52,6 +55,17 @@ type partialPiece struct {
 	blocks uint64 // a bit for each block that has arrived
 }
 
+// blockBit returns the bit of partialPiece.blocks for the block that contains the blob's byte at off.
+func blockBit(off int64) uint64 {
+	block := (off - startOfPiece(off)) / blockSize
+	return 1 << block
+}
+
+func (p *partialPiece) hasBlockAt(off int64) bool { return p.blocks&blockBit(off) != 0 }
+
+// isComplete reports whether the blocks that have arrived cover the whole piece.
+func (p *partialPiece) isComplete() bool { return bits.OnesCount64(p.blocks)*blockSize >= len(*p.buf) }
+
 func newAssembler(size int64) *assembler {
 	return &assembler{size: size, partials: map[int64]*partialPiece{}}
 }
@@ -69,7 +83,7 @@ func (a *assembler) keptUpTo(pos int64) int64 {
 // begin at the start of a block, and add its bytes in order.
 func (a *assembler) add(dst content, off int64, p []byte) error {
 	for len(p) > 0 {
-		pieceStart := off - off%store.PieceSize
+		pieceStart := startOfPiece(off)
 		n, completePiece := a.fill(pieceStart, off, p)
 		if completePiece != nil {
 			_, err := dst.WriteAt(*completePiece, pieceStart)
@@ -100,12 +114,12 @@ func (a *assembler) fill(pieceStart, off int64, p []byte) (n int, completePiece 
 	n = copy((*partial.buf)[off-pieceStart:], p)
 	// Mark the blocks that are now complete. The block that contains off counts too, because the stream has
 	// already added the bytes of that block before off.
-	for at := off - off%blockSize; at < a.keptUpTo(off+int64(n)); at += blockSize {
-		partial.blocks |= 1 << ((at - pieceStart) / blockSize)
+	completeEnd := a.keptUpTo(off + int64(n))
+	for block := off - off%blockSize; block < completeEnd; block += blockSize {
+		partial.blocks |= blockBit(block)
 	}
 
-	// The piece is unfinished as long as its marked blocks do not cover its buffer.
-	if bits.OnesCount64(partial.blocks)*blockSize < len(*partial.buf) {
+	if !partial.isComplete() {
 		return n, nil
 	}
 	delete(a.partials, pieceStart)
@@ -117,30 +131,39 @@ func (a *assembler) missing(stored content) (out []store.Range) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
-	for _, r := range stored.Missing() {
-		for off, end := r.Off, r.Off+r.Len; off < end; {
-			// Step through an unfinished piece block by block, and through any other piece at once.
-			partial := a.partials[off-off%store.PieceSize]
-			n := min(store.PieceSize, end-off)
-			if partial != nil {
-				n = min(blockSize, n)
-			}
-
-			hasArrived := partial != nil && partial.blocks&(1<<(off%store.PieceSize/blockSize)) != 0
-			last := len(out) - 1
-			// Skip bytes that have arrived. Missing bytes extend the last range if they follow it directly,
-			// and otherwise start a new range.
-			switch {
-			case hasArrived:
-			case last >= 0 && out[last].Off+out[last].Len == off:
-				out[last].Len += n
-			default:
-				out = append(out, store.Range{Off: off, Len: n})
-			}
-			off += n
+	// Each gap of the stored content consists of whole pieces.
+	for _, gap := range stored.Missing() {
+		gapEnd := gap.Off + gap.Len
+		for start := gap.Off; start < gapEnd; start += store.PieceSize {
+			out = a.appendMissingOfPiece(out, start, min(start+store.PieceSize, gapEnd))
 		}
 	}
 	return out
+}
+
+// appendMissingOfPiece appends the parts of the piece [start,end) that have not arrived. The caller holds a.mu.
+func (a *assembler) appendMissingOfPiece(out []store.Range, start, end int64) []store.Range {
+	partial := a.partials[start]
+	if partial == nil {
+		return appendOrExtend(out, store.Range{Off: start, Len: end - start})
+	}
+
+	for block := start; block < end; block += blockSize {
+		if !partial.hasBlockAt(block) {
+			out = appendOrExtend(out, store.Range{Off: block, Len: min(blockSize, end-block)})
+		}
+	}
+	return out
+}
+
+// appendOrExtend appends r to ranges, or extends the last range if r follows it directly.
+func appendOrExtend(ranges []store.Range, r store.Range) []store.Range {
+	last := len(ranges) - 1
+	if last >= 0 && ranges[last].Off+ranges[last].Len == r.Off {
+		ranges[last].Len += r.Len
+		return ranges
+	}
+	return append(ranges, r)
 }
 
 // isEmpty reports whether the assembler has no unfinished pieces.

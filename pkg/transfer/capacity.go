@@ -14,15 +14,17 @@ import (
 // The pacer limits the bytes that are requested but have not arrived yet. It estimates a rate, too, but that rate
 // can't serve as the capacity: one slow answer lowers it, and it stays too low if only deltas follow.
 //
-// Each download has a sample, which measure updates with every message. A sample is "steady" once it has run
-// for a while and its rate no longer grows. It is "ample" once it has many bytes. A short sample can only raise
-// the capacity, and a long or ample one can also lower it.
+// Each download has a sample, which measure updates with every message. A link carries at least the rate that
+// was observed, so it is safe to raise the capacity. Lowering it needs a long sample, because a short download
+// is also slow while its connections speed up, and while a processor at either end is busy.
 
 const (
-	// A sample can be steady only after both minSampleTime and sampleTrips round trips have passed. A sample of
-	// ampleSampleBytes is long enough however little time it took.
+	// The rate of a sample counts as steady only after both minSampleTime and sampleTrips round trips have
+	// passed. That time is divided into stepsUntilSteady steps.
 	minSampleTime    = 400 * time.Millisecond
 	sampleTrips      = 10
+	stepsUntilSteady = 4
+	// A sample of ampleSampleBytes counts as steady and long, however little time it took.
 	ampleSampleBytes = 16 << 20
 	// minSampleBytes is the size below which a sample is ignored.
 	minSampleBytes = 16 * blockSize
@@ -40,7 +42,8 @@ const (
 type sample struct {
 	whole    span  // the time since the first message
 	received int64 // the bytes of this download in that time
-	// accepted is true if this sample has set the link's capacity. Its later values then do so, too.
+	// accepted is true once a reliable estimate of this sample has set the link's capacity. Its later reliable
+	// estimates then do so too, even if they are lower.
 	accepted bool
 
 	// The download is also measured in short steps, to see whether its rate is still growing.
@@ -60,6 +63,48 @@ func (s span) rate(arrived int64) float64 {
 	return float64(arrived-s.bytesBefore) / max(time.Since(s.began), time.Millisecond).Seconds()
 }
 
+// isAmple reports whether the sample has so many bytes that its duration does not matter.
+func (sm *sample) isAmple() bool { return sm.received >= ampleSampleBytes }
+
+// isTooSmall reports whether the sample shows nothing yet. took is its duration.
+func (sm *sample) isTooSmall(took time.Duration) bool {
+	if sm.isAmple() {
+		return false
+	}
+	return took < minSampleTime || sm.received < minSampleBytes
+}
+
+// startStep ends the current step, and starts the next one.
+func (sm *sample) startStep(next span) {
+	sm.earlierRate = sm.recentRate
+	sm.recentRate = sm.step.rate(next.bytesBefore)
+	sm.step = next
+}
+
+// capacityEstimate is what a sample shows about the capacity of the link.
+type capacityEstimate struct {
+	perSecond int64
+	isSteady  bool // the rate has had time to settle, and no longer grows
+	mayLower  bool // the sample is long enough to show that the link has become slower
+}
+
+// estimate evaluates the sample, which has lasted for took and has the rate average.
+func (sm *sample) estimate(average float64, took, steadyAfter time.Duration) capacityEstimate {
+	perSecond := average
+	isGrowing := sm.recentRate > speedUpGain*average
+	if isGrowing {
+		// The average is too low, so use the recent rate. Take the slower of the last two steps, because one
+		// fast step may only be content that was buffered during a stall.
+		perSecond = max(average, min(sm.recentRate, sm.earlierRate))
+	}
+
+	return capacityEstimate{
+		perSecond: int64(perSecond),
+		isSteady:  sm.isAmple() || (took >= steadyAfter && !isGrowing),
+		mayLower:  sm.isAmple() || took >= longSampleTime,
+	}
+}
+
 // measure adds a message of n bytes to the sample of a download from outside the group. It updates the link's
 // capacity if the sample is good enough. isLast is true if the message completes the blob.
 func (s *scheduler) measure(current *sample, n int64, isLast bool) {
@@ -67,67 +112,62 @@ func (s *scheduler) measure(current *sample, n int64, isLast bool) {
 	defer s.mu.Unlock()
 
 	// The rates count the bytes of all downloads on the link, and not only those of this download.
-	spanFromNow := span{time.Now(), s.pacer.arrivedBytes}
-	if current.whole.began.IsZero() {
-		*current = sample{whole: spanFromNow, step: spanFromNow}
+	fromNow := span{began: time.Now(), bytesBefore: s.pacer.arrivedBytes}
+	isFirstMessage := current.whole.began.IsZero()
+	if isFirstMessage {
+		*current = sample{whole: fromNow, step: fromNow}
 		return
 	}
 
 	current.received += n
 	steadyAfter := max(minSampleTime, sampleTrips*s.pacer.roundTrip)
-	// Four steps fit into steadyAfter. Start the next step when the current step is over.
-	if time.Since(current.step.began) >= steadyAfter/4 {
-		current.earlierRate = current.recentRate
-		current.recentRate = current.step.rate(s.pacer.arrivedBytes)
-		current.step = spanFromNow
+	if time.Since(current.step.began) >= steadyAfter/stepsUntilSteady {
+		current.startStep(fromNow)
 	}
 
 	took := time.Since(current.whole.began)
-	perSecond := current.whole.rate(s.pacer.arrivedBytes)
-	isAmple := current.received >= ampleSampleBytes
-	tooSmall := took < minSampleTime || current.received < minSampleBytes
-	if tooSmall && !isAmple {
+	average := current.whole.rate(s.pacer.arrivedBytes)
+	if current.isTooSmall(took) || s.isNearLimit(average) {
 		return
 	}
-	// The zero Rank is not urgent, so all limits apply to it.
-	if limit := s.lowestLimit(Rank{}); limit != rate.Inf && perSecond >= limitedShare*float64(limit) {
-		return // the sample measures only the limit
+
+	estimate := current.estimate(average, took, steadyAfter)
+	if s.acceptEstimate(current, estimate, isLast) {
+		s.measuredRate = estimate.perSecond
+		s.measuredAt = fromNow.began
+	}
+}
+
+// isNearLimit reports whether a rate is so close to a rate limit that it measures the limit, and not the link.
+// The caller holds s.mu.
+func (s *scheduler) isNearLimit(perSecond float64) bool {
+	limit := s.lowestLimit(Rank{}) // the zero Rank is not urgent, so all limits apply to it
+	return limit != rate.Inf && perSecond >= limitedShare*float64(limit)
+}
+
+// acceptEstimate decides whether the estimate of a sample becomes the link's capacity, and may set the sample's
+// field accepted. The caller holds s.mu.
+func (s *scheduler) acceptEstimate(current *sample, estimate capacityEstimate, isLast bool) bool {
+	known := s.knownCapacity()
+	wouldRaise := estimate.perSecond > known
+
+	isReliable := estimate.isSteady && !s.pacer.isSpeedingUp()
+	if isReliable {
+		if wouldRaise || estimate.mayLower {
+			current.accepted = true
+		}
+		return current.accepted
 	}
 
-	lastStepIsFaster := current.recentRate > speedUpGain*perSecond
-	// The rate may still be growing, so that the average is too low. Use the recent rate then. Take the slower
-	// of the last two steps, because one fast step may only be content that was buffered during a stall.
-	if lastStepIsFaster {
-		perSecond = max(perSecond, min(current.recentRate, current.earlierRate))
+	// The estimate is only a lower bound, so it may only raise a known capacity.
+	if known > 0 {
+		return wouldRaise
 	}
 
-	// A link carries at least the rate that was observed, so it is safe to raise the capacity. Lowering it
-	// needs a long sample, because a short download is also slow while its connections speed up, and while a
-	// processor at either end is busy.
-	wouldRaise := int64(perSecond) > s.knownCapacity()
-	isSteady := took >= steadyAfter && !lastStepIsFaster
-	isLongEnough := isSteady || isAmple
-	var isUsable bool
-	switch {
-	case isLongEnough && !s.pacer.isSpeedingUp():
-		// The sample is reliable. Once it has set the capacity, its later values do so, too.
-		mayLower := took >= longSampleTime || isAmple
-		current.accepted = current.accepted || mayLower || wouldRaise
-		isUsable = current.accepted
-	case s.knownCapacity() > 0:
-		// The sample is only a lower bound, so it may only raise the capacity.
-		isUsable = wouldRaise
-	default:
-		// The link has no capacity yet. On a long link (one with a high round trip), a small blob ends before
-		// the rate is steady. That rate is better than none, since a site uses no deltas on a link that it has
-		// not measured.
-		isUsable = isLast && s.pacer.isLong()
-	}
-
-	if isUsable {
-		s.measuredRate = int64(perSecond)
-		s.measuredAt = spanFromNow.began
-	}
+	// The link has no capacity yet. On a long link (one with a high round trip), a small blob ends before the
+	// rate is steady. That rate is better than none, since a site uses no deltas on a link that it has not
+	// measured.
+	return isLast && s.pacer.isLong()
 }
 
 // knownCapacity returns the bytes per second that the link carries without limits. It returns 0 if there is no

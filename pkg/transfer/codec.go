@@ -132,13 +132,14 @@ func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 		return c.CodecV2.Unmarshal(data, v)
 	}
 
+	// The receiver uses one receivedMessage for all messages of a stream.
 	p.free()
 	proto.Reset(p.FetchResponse)
 	if decoded := p.decode(data); decoded {
 		return nil
 	}
 
-	p.free()
+	p.free() // decode may have taken data before it gave up
 	return c.CodecV2.Unmarshal(data, p.FetchResponse)
 }
 
@@ -149,35 +150,41 @@ const (
 	fieldCRC    = 3
 )
 
+// The protobuf tags of these fields. A tag has the field number above its three lowest bits, which are the
+// wire type.
+const (
+	tagOffset = fieldOffset<<3 | uint64(protowire.VarintType)
+	tagData   = fieldData<<3 | uint64(protowire.BytesType)
+	tagCRC    = fieldCRC<<3 | uint64(protowire.VarintType)
+)
+
 // decode reads a message that has only the fields offset, data and CRC, each at most once. Every FetchResponse
 // with data has this form. For any other message decode returns false.
 func (p *receivedMessage) decode(data mem.BufferSlice) (decoded bool) {
 	c := cursor{bufs: data, left: data.Len()}
-	var seen [fieldCRC + 1]bool
+	var hasOffset, hasCRC, hasData bool
 	for c.left > 0 {
-		// A protobuf tag has the field number above its three lowest bits, which are the wire type.
 		tag, ok := c.varint()
-		field := tag >> 3
-		isKnownField := field >= fieldOffset && field <= fieldCRC
-		if !ok || !isKnownField || seen[field] {
+		if !ok {
 			return false
 		}
-		seen[field] = true
-
-		n, ok := c.varint() // a value, or the length of data
+		n, ok := c.varint() // the field's value, or the length of the data
 		if !ok {
 			return false
 		}
 
-		switch tag {
-		case fieldOffset<<3 | uint64(protowire.VarintType):
+		switch {
+		case tag == tagOffset && !hasOffset:
+			hasOffset = true
 			p.Offset = int64(n)
-		case fieldCRC<<3 | uint64(protowire.VarintType):
+		case tag == tagCRC && !hasCRC:
+			hasCRC = true
 			p.Crc32C = uint32(n)
-		case fieldData<<3 | uint64(protowire.BytesType):
+		case tag == tagData && !hasData:
 			if n > uint64(c.left) {
 				return false
 			}
+			hasData = true
 			p.bufs = c.take(p.bufs, int(n))
 		default:
 			return false
@@ -193,13 +200,17 @@ type cursor struct {
 	left int // the number of unread bytes
 }
 
-// byte reads the next byte. It returns false at the end of the data.
-func (c *cursor) byte() (byte, bool) {
+// skipFinishedBuffers moves on to the first buffer that has unread bytes, if there is one.
+func (c *cursor) skipFinishedBuffers() {
 	for len(c.bufs) > 0 && c.pos == c.bufs[0].Len() {
 		c.bufs = c.bufs[1:]
 		c.pos = 0
 	}
+}
 
+// byte reads the next byte. It returns false at the end of the data.
+func (c *cursor) byte() (byte, bool) {
+	c.skipFinishedBuffers()
 	if len(c.bufs) == 0 {
 		return 0, false
 	}
@@ -230,16 +241,11 @@ func (c *cursor) varint() (uint64, bool) {
 func (c *cursor) take(out mem.BufferSlice, n int) mem.BufferSlice {
 	c.left -= n
 	for n > 0 {
-		m := min(n, c.bufs[0].Len()-c.pos)
-		if m > 0 {
-			out = append(out, c.bufs[0].Slice(c.pos, c.pos+m))
-			c.pos += m
-			n -= m
-		}
-		if n > 0 {
-			c.bufs = c.bufs[1:]
-			c.pos = 0
-		}
+		c.skipFinishedBuffers()
+		partLen := min(n, c.bufs[0].Len()-c.pos)
+		out = append(out, c.bufs[0].Slice(c.pos, c.pos+partLen))
+		c.pos += partLen
+		n -= partLen
 	}
 	return out
 }

@@ -64,18 +64,21 @@ type Deltas interface {
 func (s *Server) OfferDelta(
 	ctx context.Context, req *transferv1.OfferDeltaRequest,
 ) (*transferv1.OfferDeltaResponse, error) {
-	err := checkCaller(req.GetCaller(), req.GetPurpose())
-	if err == nil {
-		err = s.authorizeDelta(ctx, req.GetCaller(), req.GetPurpose(), req.GetDelta())
+	if err := checkCaller(req.GetCaller(), req.GetPurpose()); err != nil {
+		return nil, toStatus(err)
 	}
-	if err != nil {
+	if err := s.authorizeDelta(ctx, req.GetCaller(), req.GetPurpose(), req.GetDelta()); err != nil {
 		return nil, toStatus(err)
 	}
 
+	// Replace the priority that the caller names with the one that a fetch for the same record would get. So a
+	// caller can't make its own request urgent, which would let it exceed a budget.
 	rank := s.remoteRank(&transferv1.FetchRequest{Purpose: req.GetPurpose(), Priority: req.GetPriority()})
 	req.Priority = rank.Priority
-	// The budget applies only to callers outside this group. (Fellow reports whether the caller is a member.)
-	if !s.cfg.Fellow(req.GetCaller()) {
+
+	// Offer nothing while the link's budget stops this rank. The budget applies only to callers outside the group.
+	isMember := s.cfg.Fellow(req.GetCaller())
+	if !isMember {
 		if err := s.link.stopError(rank); err != nil {
 			return nil, toStatus(err)
 		}
@@ -104,8 +107,9 @@ func (s *Server) authorizeDelta(
 ) error {
 	// The base and its image are optional. The target stands in for a digest that is not set.
 	target := delta.GetTarget()
-	named := []string{cmp.Or(delta.GetBase(), target), cmp.Or(delta.GetBaseRoot(), target), target}
-	if err := checkDigests(named); err != nil {
+	base := cmp.Or(delta.GetBase(), target)
+	baseRoot := cmp.Or(delta.GetBaseRoot(), target)
+	if err := checkDigests([]string{base, baseRoot, target}); err != nil {
 		return err
 	}
 	if size := delta.GetTargetSize(); size <= 0 || size > MaxBlob {
@@ -128,16 +132,27 @@ func (s *Server) isMemberOrBelow(caller *transferv1.Caller) bool {
 // priority. Otherwise it returns nil.
 func (f *Fetcher) Stops(p transferv1.Priority) error { return f.link.stopError(Rank{Priority: p}) }
 
-// countLink moves the flight's uncountedBytes, which came from outside the group, to the link's metric. For a
-// delta, the label depends on whether this site rebuilds a blob from it or only forwards it. So a delta's
-// bytes are counted only once this site wants to rebuild from it, or when the flight ends.
+// countLink adds the bytes that the flight has received from outside the group since the last call to the
+// link's metric.
+//
+// The label of a delta changes once this site wants to rebuild a blob from it. So for a delta, call countLink
+// only from then on, or when the flight ends.
 func (fl *flight) countLink() {
-	reason := linkBlob
-	if fl.oldestRequest().Delta != (Delta{}) {
-		reason = linkForwarded
-		if fl.rebuilds.Load() {
-			reason = linkDelta
-		}
+	label := fl.linkLabel()
+	received := fl.uncountedBytes.Swap(0)
+	fl.fetcher.metrics.link.WithLabelValues(label).Add(float64(received))
+}
+
+// linkLabel returns the label of the flight's bytes in the link's metric: a whole blob, a delta from which this
+// site rebuilds a blob, or a delta that it only forwards.
+func (fl *flight) linkLabel() string {
+	isDelta := fl.oldestRequest().Delta != (Delta{})
+	switch {
+	case !isDelta:
+		return linkBlob
+	case fl.rebuilds.Load():
+		return linkDelta
+	default:
+		return linkForwarded
 	}
-	fl.fetcher.metrics.link.WithLabelValues(reason).Add(float64(fl.uncountedBytes.Swap(0)))
 }

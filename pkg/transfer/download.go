@@ -140,7 +140,8 @@ func (fl *flight) withSource(src Source, get func(context.Context) error) error 
 	fl.mu.Unlock()
 
 	// A request to yield may have come before cancelDownload was set.
-	if len(fl.yieldRequest) > 0 {
+	isAskedToYield := len(fl.yieldRequest) > 0
+	if isAskedToYield {
 		return &localError{errRerouted}
 	}
 
@@ -153,10 +154,6 @@ func (fl *flight) withSource(src Source, get func(context.Context) error) error 
 
 // download requests the missing ranges from src, until the blob is complete or hasEnough returns true.
 // hasEnough may be nil.
-//
-// It starts with one stream, and starts the other streams when the source has sent content. There is one
-// exception: a blob from outside the group starts with all its streams if it has a better rank than other
-// waiting blobs. Otherwise the waiting blobs would fill the link again while the first request is under way.
 func (fl *flight) download(ctx context.Context, src Source, req Request, hasEnough func() bool) error {
 	client, err := fl.fetcher.cfg.Dial(ctx, src.Addr)
 	if err != nil {
@@ -179,39 +176,49 @@ func (fl *flight) download(ctx context.Context, src Source, req Request, hasEnou
 		hasEnough: hasEnough,
 		segments:  newSegments(fl.assembler.missing(fl.content), fl.segmentSize()),
 	}
+	return d.runStreams(ctx)
+}
 
+// runStreams runs the streams of the download, and waits until all have ended. They start in three stages:
+//
+//  1. Stream 0 starts at once.
+//  2. The other usual streams start when the source has sent content.
+//  3. The additional streams of a long link start when a stream finds that the link is long.
+func (d *download) runStreams(ctx context.Context) error {
+	fl := d.flight
 	group, ctx := errgroup.WithContext(ctx)
 	d.segmentsCtx, d.markDrained = context.WithCancel(ctx)
 	defer d.markDrained()
 	d.admitCtx, d.stopAdmitting = context.WithCancelCause(ctx)
 	defer d.stopAdmitting(nil)
 
-	// starter returns a function whose first call starts the streams with the numbers from `from` up to, but not
-	// including, `to`.
-	starter := func(from, to int) func() {
-		return sync.OnceFunc(func() {
-			for n := from; n < to; n++ {
-				group.Go(func() error { return d.stream(ctx, n) })
-			}
-		})
-	}
-	streams := fl.fetcher.cfg.Streams
-	startMoreStreams := starter(1, streams)
-	d.startLongStreams = starter(streams, streamsPerConnection*fl.fetcher.longConnections())
+	usualStreams := fl.fetcher.cfg.Streams
+	allStreams := streamsPerConnection * fl.fetcher.longConnections()
+	startUsualStreams := sync.OnceFunc(func() { d.startStreams(ctx, group, 1, usualStreams) })
+	d.startLongStreams = sync.OnceFunc(func() { d.startStreams(ctx, group, usualStreams, allStreams) })
 	d.onContent = sync.OnceFunc(func() {
-		fl.upstream.Store(src.Upstream)
+		fl.upstream.Store(d.src.Upstream)
 		fl.markStarted()
-		startMoreStreams()
+		startUsualStreams()
 	})
 
 	group.Go(func() error {
-		if src.Upstream && fl.fetcher.link.overtakes(fl.rank()) {
-			startMoreStreams()
+		// A blob that overtakes other waiting blobs on the link does not wait for content before stage 2.
+		// Otherwise those blobs would fill the link again while its first request is under way.
+		if d.src.Upstream && fl.fetcher.link.overtakes(fl.rank()) {
+			startUsualStreams()
 		}
 		return d.stream(ctx, 0)
 	})
 	defer fl.upstream.Store(false)
 	return group.Wait()
+}
+
+// startStreams starts the streams with the numbers [first,end).
+func (d *download) startStreams(ctx context.Context, group *errgroup.Group, first, end int) {
+	for n := first; n < end; n++ {
+		group.Go(func() error { return d.stream(ctx, n) })
+	}
 }
 
 var (
@@ -252,8 +259,7 @@ func (d *download) stream(ctx context.Context, n int) error {
 	// On a long link, the streams of a large blob spread over several connections. Connection 0 is the common
 	// connection, which every stream uses at first.
 	connection := n % fetcher.longConnections()
-	isLargeFromUpstream := d.src.Upstream && d.flight.size >= SmallBlob
-	mayConnect := connection > 0 && isLargeFromUpstream && fetcher.cfg.DialMore != nil
+	mayConnect := connection > 0 && d.mayUseMoreConnections()
 
 	for {
 		if mayConnect && fetcher.link.isLong() {
@@ -272,7 +278,7 @@ func (d *download) stream(ctx context.Context, n int) error {
 		if d.flight.isPassage {
 			err := d.flight.window.Admit(d.admitCtx, seg.Off+seg.Len)
 			if context.Cause(d.admitCtx) == errEnough {
-				return nil
+				return nil // another stream has ended the download below
 			}
 			if err != nil {
 				return &localError{err}
@@ -291,6 +297,12 @@ func (d *download) stream(ctx context.Context, n int) error {
 	}
 }
 
+// mayUseMoreConnections reports whether the download uses additional connections if its link is long. Only a
+// large blob from outside the group does.
+func (d *download) mayUseMoreConnections() bool {
+	return d.src.Upstream && d.flight.size >= SmallBlob && d.flight.fetcher.cfg.DialMore != nil
+}
+
 // nextSize returns the maximum size of a stream's next segment. It is a power of two.
 //
 // After a packet loss, one connection of a long link can be twenty times as slow as the others. The registry
@@ -301,7 +313,9 @@ func (d *download) nextSize(last *streamState) int64 {
 	link := &d.flight.fetcher.link
 	// The offset and the size do not matter here: requestSize returns the largest size that a turn would get.
 	size := link.requestSize(d.turnRequest(0 /* off */, 0 /* size */))
-	if !d.src.Upstream || !link.isLong() || last.rate == 0 {
+	isOnLongLink := d.src.Upstream && link.isLong()
+	hasRate := last.rate != 0
+	if !isOnLongLink || !hasRate {
 		return size
 	}
 
@@ -372,29 +386,33 @@ type streamState struct {
 
 // fetch gets one segment. It needs several requests if the scheduler grants less than the whole segment at a
 // time. After an error, the complete blocks are kept.
-func (d *download) fetch(ctx context.Context, state *streamState, seg store.Range) (err error) {
+func (d *download) fetch(ctx context.Context, state *streamState, seg store.Range) error {
 	state.expectedRange = expectedRange{pos: seg.Off}
 	state.segmentEnd = seg.Off + seg.Len
-	for state.pos < state.segmentEnd && err == nil {
-		err = d.fetchInTurn(ctx, state)
+	for state.pos < state.segmentEnd {
+		err := d.fetchInTurn(ctx, state)
+
 		// The bytes of an incomplete last block are dropped, so the next request starts at that block.
 		keptEnd := d.flight.assembler.keptUpTo(state.pos)
 		d.countLost(state.pos - keptEnd)
 		state.pos = keptEnd
+		if err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }
 
 // fetchInTurn waits for a turn of the scheduler, and requests as much of the segment as the turn allows. It
 // returns nil if the request was recalled, so that the caller sends it again.
 func (d *download) fetchInTurn(ctx context.Context, state *streamState) (err error) {
-	// The request has its own context, because it may outlive ctx: see stopWatchingCtx below.
-	requestCtx, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
-	defer cancel(nil)
+	// The request has its own context, because it may outlive ctx: see stopRequest.
+	requestCtx, cancelRequest := context.WithCancelCause(context.WithoutCancel(ctx))
+	defer cancelRequest(nil)
 
 	d.flight.updateRank()
 	turnReq := d.turnRequest(state.pos, state.segmentEnd-state.pos)
-	turnReq.recall = func() { cancel(errRecalled) }
+	turnReq.recall = func() { cancelRequest(errRecalled) }
 	state.turn, err = d.flight.fetcher.link.acquire(ctx, turnReq)
 	if err != nil {
 		return err
@@ -409,45 +427,57 @@ func (d *download) fetchInTurn(ctx context.Context, state *streamState) (err err
 		return errEnough
 	}
 
-	state.end = state.pos + state.turn.size
+	state.end = state.pos + turn.size
 	state.id = d.flight.fetcher.lastRequestID.Add(1)
+	d.shareRestIfClientWaits(state)
 
-	// A waiting client reads the blob in order. If the link has become slower, this one stream would bring the client's
-	// next bytes at a fraction of the link's rate. So the other streams get the rest of the segment.
-	isShortened := state.end < state.segmentEnd
-	if turn.lastRank.ClientWaits && !d.flight.isPassage && isShortened {
-		d.segments.putBack(store.Range{Off: state.end, Len: state.segmentEnd - state.end})
-		state.segmentEnd = state.end
-	}
-
-	// End the request when ctx ends or the fetcher stops, with one exception. If the flight's last holder has
-	// left (ErrReleased), a request to a source outside the group (a paced request) continues. Its bytes cross
-	// the link anyway, so they are kept for the next flight.
-	stopWatchingCtx := context.AfterFunc(ctx, func() {
-		if turnReq.paced && context.Cause(ctx) == ErrReleased {
-			turn.abandon()
-		} else {
-			cancel(context.Cause(ctx))
-		}
-	})
+	stopWatchingCtx := context.AfterFunc(ctx, func() { d.stopRequest(turn, cancelRequest, context.Cause(ctx)) })
 	defer stopWatchingCtx()
-	stopWatchingFetcher := context.AfterFunc(d.flight.fetcher.ctx, func() { cancel(ErrClosed) })
+	stopWatchingFetcher := context.AfterFunc(d.flight.fetcher.ctx, func() { cancelRequest(ErrClosed) })
 	defer stopWatchingFetcher()
 
 	requestSpan := span{began: time.Now(), bytesBefore: state.pos}
 	err = d.sendRequest(requestCtx, state)
 	state.rate = requestSpan.rate(state.pos)
+	return d.finishRequest(state, err, context.Cause(requestCtx))
+}
 
-	cause := context.Cause(requestCtx)
-	switch {
-	case err != nil && (isLocalError(err) || isLocalError(cause)):
-		// The bytes under way are lost, because this stream (err) or another stream (cause) can't write to the
-		// spool. Count them like the bytes of a recalled request.
+// shareRestIfClientWaits gives the part of the segment after the current request to the other streams, if a
+// client waits for the blob. That client reads the blob in order. If the link has become slower, this one stream
+// would bring the client's next bytes at a fraction of the link's rate.
+func (d *download) shareRestIfClientWaits(state *streamState) {
+	if !state.turn.lastRank.ClientWaits || d.flight.isPassage {
+		return
+	}
+	if state.end < state.segmentEnd {
+		d.segments.putBack(store.Range{Off: state.end, Len: state.segmentEnd - state.end})
+		state.segmentEnd = state.end
+	}
+}
+
+// stopRequest is called when the download is cancelled with cause while a request is under way.
+func (d *download) stopRequest(t *turn, cancelRequest context.CancelCauseFunc, cause error) {
+	if d.src.Upstream && cause == ErrReleased {
+		// Nobody needs the blob any more, but the bytes under way cross the link anyway. So the request goes on
+		// until they have arrived, and they are kept for the next flight.
+		t.abandon()
+		return
+	}
+	cancelRequest(cause)
+}
+
+// finishRequest counts the bytes that an interrupted request has lost, and returns the result of fetchInTurn.
+// err is the error of the request, and cancelCause is why the request was cancelled. Both may be nil.
+func (d *download) finishRequest(state *streamState, err, cancelCause error) error {
+	// If this stream (err) or another stream (cancelCause) can't write to the spool, the bytes under way are
+	// lost like those of a recalled request.
+	if err != nil && (isLocalError(err) || isLocalError(cancelCause)) {
 		go d.countRecalled(*state)
-	case errors.Is(cause, errRecalled):
-		// The scheduler has recalled the request. That is no failure, so return nil: fetch requests the rest again.
+		return err
+	}
+	if errors.Is(cancelCause, errRecalled) {
 		go d.countRecalled(*state)
-		return nil
+		return nil // a recall is no failure
 	}
 	return err
 }
@@ -458,15 +488,9 @@ func isLocalError(err error) bool {
 	return errors.As(err, &local)
 }
 
-// sendRequest requests the range that state describes, and writes the answers. It fails if the source stalls.
-func (d *download) sendRequest(ctx context.Context, state *streamState) error {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	watchdog := newStallWatch(d.peer, d.flight.fetcher.cfg.Stall, cancel)
-	defer watchdog.disarm()
-	watchdog.arm()
-
-	stream, err := state.client.Fetch(ctx, &transferv1.FetchRequest{
+// requestMessage returns the message for the stream's current request.
+func (d *download) requestMessage(state *streamState) *transferv1.FetchRequest {
+	return &transferv1.FetchRequest{
 		Caller:        d.flight.fetcher.cfg.Self,
 		Purpose:       d.req.Purpose(),
 		Digest:        d.flight.digest,
@@ -481,7 +505,18 @@ func (d *download) sendRequest(ctx context.Context, state *streamState) error {
 		ClientWaits:   state.turn.lastRank.ClientWaits,
 		Delta:         d.req.Delta.Message(),
 		Id:            state.id,
-	})
+	}
+}
+
+// sendRequest requests the range that state describes, and writes the answers. It fails if the source stalls.
+func (d *download) sendRequest(ctx context.Context, state *streamState) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	watchdog := newStallWatch(d.peer, d.flight.fetcher.cfg.Stall, cancel)
+	defer watchdog.disarm()
+	watchdog.arm()
+
+	stream, err := state.client.Fetch(ctx, d.requestMessage(state))
 	if err != nil {
 		return wireError(ctx, err)
 	}
@@ -509,8 +544,10 @@ func (d *download) sendRequest(ctx context.Context, state *streamState) error {
 			continue
 		}
 
+		// The time that this site needs to handle the message does not count as a stall of the source.
 		watchdog.disarm()
-		if state.pos == begin {
+		if isFirstData := state.pos == begin; isFirstData {
+			// The source reports how long it has waited for its own registry.
 			state.turn.recordLookup(lookupOf(stream))
 		}
 		if err := d.handleMessage(state, msg); err != nil {
@@ -536,7 +573,13 @@ func (d *download) handleMessage(state *streamState, msg *receivedMessage) error
 		fl.fetcher.link.measure(&d.sample, int64(n), completesBlob)
 	}
 	d.onContent()
+	return d.writeMessage(state, msg)
+}
 
+// writeMessage passes the data of a message to the assembler, and advances state.pos. It counts the complete
+// blocks as arrived, even after an error.
+func (d *download) writeMessage(state *streamState, msg *receivedMessage) error {
+	fl := d.flight
 	before := fl.assembler.keptUpTo(state.pos)
 	err := msg.each(func(p []byte) error {
 		if err := fl.assembler.add(d.content, state.pos, p); err != nil {
@@ -561,7 +604,7 @@ func (d *download) handleMessage(state *streamState, msg *receivedMessage) error
 // dropped: the part before the current block, and the part after the end of the request. fetch and
 // countRecalled count the rest of the piece.
 func (d *download) lostOutsideRequest(state *streamState) int64 {
-	pieceStart := state.pos - state.pos%store.PieceSize
+	pieceStart := startOfPiece(state.pos)
 	pieceEnd := min(pieceStart+store.PieceSize, d.flight.size)
 
 	lost := d.flight.assembler.keptUpTo(state.pos) - pieceStart
@@ -574,6 +617,9 @@ func (d *download) lostOutsideRequest(state *streamState) int64 {
 // countReceived records n bytes at the offset off in the metrics and meters.
 func (d *download) countReceived(off int64, n int) {
 	d.flight.fetcher.countReceived(d.src, d.peer, n)
+
+	// The bytes count as resent if this site has had them before: in a blob that was evicted since, or in an
+	// earlier passage.
 	switch {
 	case d.flight.committedBefore:
 		d.flight.fetcher.metrics.resent.WithLabelValues(resentEvicted).Add(float64(n))
@@ -584,7 +630,9 @@ func (d *download) countReceived(off int64, n int) {
 	d.flight.meter.add(n)
 	if d.src.Upstream {
 		d.flight.uncountedBytes.Add(int64(n))
-		if d.req.Delta == (Delta{}) || d.flight.rebuilds.Load() {
+		// The bytes of a delta stay uncounted while it is unknown whether this site only forwards it.
+		isDelta := d.req.Delta != (Delta{})
+		if !isDelta || d.flight.rebuilds.Load() {
 			d.flight.countLink()
 		}
 	}
