@@ -1,7 +1,6 @@
 package transfer
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -60,6 +59,9 @@ func toStatus(err error) error {
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return status.Error(status.FromContextError(err).Code(), wording.Of(err))
 	}
+
+	// Two errors have statuses of their own: a site on the way runs a version that is too old for the content,
+	// or a budget has stopped the link.
 	if older := OlderVersionOf(err); older != nil {
 		return older.status()
 	}
@@ -85,7 +87,7 @@ func toStatus(err error) error {
 }
 
 // otherErrorStatus returns the status for an error that has no code of its own in toStatus. An error that
-// already has a status usually keeps it.
+// already has a status keeps it. Any other error becomes Unavailable.
 func otherErrorStatus(err error) error {
 	var statusErr interface{ GRPCStatus() *status.Status }
 	if !errors.As(err, &statusErr) {
@@ -94,7 +96,8 @@ func otherErrorStatus(err error) error {
 
 	st := statusErr.GRPCStatus()
 	if st.Code() == codes.Unavailable && len(st.Details()) == 0 {
-		// Without details, the caller would take the status to mean that this site did not answer.
+		// The caller takes a bare Unavailable to mean that this site did not answer. unavailableStatus adds the
+		// details which show that it did.
 		return unavailableStatus(err)
 	}
 	return st.Err()
@@ -104,8 +107,8 @@ func otherErrorStatus(err error) error {
 // again. Earlier versions of fanout treat it like any other ErrUnavailable.
 func laterStatus(err error) error {
 	st := status.New(codes.Unavailable, wording.Of(err))
-	if with, err := st.WithDetails(durationpb.New(laterPause)); err == nil {
-		st = with
+	if detailed, err := st.WithDetails(durationpb.New(laterPause)); err == nil {
+		st = detailed
 	}
 	return st.Err()
 }
@@ -126,8 +129,13 @@ func fromStatus(err error) error {
 	if err == nil {
 		return nil
 	}
-	if known := cmp.Or(fromOlderStatus(err), fromStopStatus(err)); known != nil {
-		return known
+
+	// An OlderVersionError and a StoppedError are not recognized by the code of their status alone.
+	if olderErr := fromOlderStatus(err); olderErr != nil {
+		return olderErr
+	}
+	if stoppedErr := fromStopStatus(err); stoppedErr != nil {
+		return stoppedErr
 	}
 
 	var sentinel error
@@ -153,7 +161,8 @@ func fromStatus(err error) error {
 	return fmt.Errorf("%w: %w", sentinel, err)
 }
 
-// errDataLoss means that the source itself reported its content as corrupt.
+// errDataLoss means that the source itself reported its content as corrupt. Unlike after a wrong CRC, all that
+// this source has sent must then be dropped.
 var errDataLoss = fmt.Errorf("%w, says the source", ErrCorrupt)
 
 // wireError converts the error of a stream to this package's errors. If ctx was cancelled because the source

@@ -1,7 +1,6 @@
 package transfer
 
 import (
-	"cmp"
 	"errors"
 	"slices"
 
@@ -13,8 +12,14 @@ import (
 )
 
 // A site that is asked for content may ask other sites in turn. If that fails, its error names the sites that
-// did not answer (silent sites), and the sites that answered but failed. So the site that asked first can name
-// the site that is down.
+// did not answer (silent sites), and the sites that answered but failed (failing sites). So the site that asked
+// first can name the site that is down.
+//
+// Between two sites, the names travel as two lists in the details of a gRPC status, the silent sites first.
+// unavailableStatus writes the lists, and reportedSites reads them.
+
+// senderItself stands in such a list for the site that sends it.
+const senderItself = ""
 
 const (
 	// maxFailedSites bounds how many sites are named in each of the two lists.
@@ -54,8 +59,8 @@ func failedSitesOf(err error) (sites failedSites) {
 	var silentErr *SilentError
 	switch {
 	case errors.As(err, &sourcesErr):
-		for i, err := range sourcesErr.Errs {
-			more := failedSitesOfSource(sourcesErr.Sources[i].Site, err)
+		for i, sourceErr := range sourcesErr.Errs {
+			more := failedSitesOfSource(sourcesErr.Sources[i].Site, sourceErr)
 			sites.silent = append(sites.silent, more.silent...)
 			sites.failing = append(sites.failing, more.failing...)
 		}
@@ -73,26 +78,13 @@ func sortAndBound(sites []string) []string {
 }
 
 // failedSitesOfSource returns the failed sites in the error of one source. site is the name of that source, or
-// empty if the error is from no particular source. The result is the first of these that applies:
-//
-//   - the sites that the source has reported in its status;
-//   - the sites that err itself names;
-//   - the source as a silent site, if it did not answer;
-//   - no site.
+// empty if the error is from no particular source.
 func failedSitesOfSource(site string, err error) failedSites {
-	// A source that has answered sends two lists with its status, the silent and the failing sites: see unavailableStatus.
-	var reported [][]string
-	for _, d := range status.Convert(err).Details() {
-		if list, ok := d.(*structpb.ListValue); ok {
-			reported = append(reported, namesIn(list, site))
-		}
+	if reported, ok := reportedSites(site, err); ok {
+		return reported
 	}
-	if len(reported) > 0 {
-		return failedSites{silent: reported[0], failing: slices.Concat(reported[1:]...)}
-	}
-
-	nested := failedSitesOf(err)
-	if !nested.isEmpty() {
+	// err may itself be a SourcesError or a SilentError.
+	if nested := failedSitesOf(err); !nested.isEmpty() {
 		return nested
 	}
 	if site != "" && isSilence(err) {
@@ -101,11 +93,26 @@ func failedSitesOfSource(site string, err error) failedSites {
 	return failedSites{}
 }
 
+// reportedSites returns the sites that sender has named in the status of err. ok is false if that status has
+// no lists.
+func reportedSites(sender string, err error) (sites failedSites, ok bool) {
+	var lists [][]string
+	for _, detail := range status.Convert(err).Details() {
+		if list, isList := detail.(*structpb.ListValue); isList {
+			lists = append(lists, namesIn(list, sender))
+		}
+	}
+	if len(lists) == 0 {
+		return failedSites{}, false
+	}
+	return failedSites{silent: lists[0], failing: slices.Concat(lists[1:]...)}, true
+}
+
 // isSilence reports whether the error of a source means that the source did not answer.
 func isSilence(err error) bool {
 	switch status.Code(err) {
 	case codes.Unknown, codes.Unavailable, codes.DeadlineExceeded:
-		// There was no connection, or the stream has stalled.
+		// There was no connection, or the stream has stalled. Unknown is the code of an error without a status.
 		return errors.Is(err, ErrUnavailable) || errors.Is(err, ErrStalled)
 	default:
 		// Any other code shows that the source has answered.
@@ -113,12 +120,15 @@ func isSilence(err error) bool {
 	}
 }
 
-// namesIn reads a list of sites that the site sender has sent. An empty name in the list means the sender
-// itself.
+// namesIn reads a list of sites that sender has sent. It leaves out the names that exceed the bounds.
 func namesIn(list *structpb.ListValue, sender string) (sites []string) {
 	values := list.GetValues()
 	for _, v := range values[:min(len(values), maxFailedSites)] {
-		if name := cmp.Or(v.GetStringValue(), sender); name != "" && len(name) <= maxSiteName {
+		name := v.GetStringValue()
+		if name == senderItself {
+			name = sender
+		}
+		if name != "" && len(name) <= maxSiteName {
 			sites = append(sites, name)
 		}
 	}
@@ -132,12 +142,12 @@ func unavailableStatus(err error) error {
 	sites := failedSitesOf(err)
 	// An error that is not ErrUnavailable counts as this site's own failure.
 	if !errors.Is(err, ErrUnavailable) {
-		sites.failing = append(sites.failing, "") // the empty name means this site
+		sites.failing = append(sites.failing, senderItself)
 	}
 
 	st := status.New(codes.Unavailable, wording.Of(err))
-	if with, err := st.WithDetails(listOf(sites.silent), listOf(sites.failing)); err == nil {
-		st = with
+	if detailed, err := st.WithDetails(listOf(sites.silent), listOf(sites.failing)); err == nil {
+		st = detailed
 	}
 	return st.Err()
 }

@@ -194,12 +194,15 @@ func NewFetcher(cfg FetcherConfig) (*Fetcher, error) {
 	}, nil
 }
 
+// sourceChooser returns the sites to ask for a blob, as FetcherConfig.Sources and FetcherConfig.Resort do.
+type sourceChooser func(context.Context, Request) ([]Source, error)
+
 // sourceChoosers returns the functions that choose sources, in the order in which they are tried.
-func (f *Fetcher) sourceChoosers() []func(context.Context, Request) ([]Source, error) {
+func (f *Fetcher) sourceChoosers() []sourceChooser {
 	if f.cfg.Resort == nil {
-		return []func(context.Context, Request) ([]Source, error){f.cfg.Sources}
+		return []sourceChooser{f.cfg.Sources}
 	}
-	return []func(context.Context, Request) ([]Source, error){f.cfg.Sources, f.cfg.Resort}
+	return []sourceChooser{f.cfg.Sources, f.cfg.Resort}
 }
 
 // Run runs all flights. It blocks until ctx ends and every flight has stopped; the spool keeps their pieces.
@@ -210,6 +213,7 @@ func (f *Fetcher) Run(ctx context.Context) error {
 		f.mu.Unlock()
 		return errors.New("transfer: Run called twice")
 	}
+	// The flights do not end with ctx itself, so that they fail with ErrClosed.
 	flightCtx, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	f.ctx = flightCtx
 	close(f.running)
@@ -238,33 +242,38 @@ func (f *Fetcher) Fetch(ctx context.Context, req Request) (*Flight, error) {
 			req.Size, limit)
 	}
 
+	handle, err := f.joinWhenPossible(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	// If this call serves another site, ctx has the rank of that site's request, which then counts for the flight.
+	handle.flight.addRemoteWaiter(ctx)
+	return handle.waitForStart(ctx)
+}
+
+// joinWhenPossible is like join, but waits for the end of a flight that is in the way.
+func (f *Fetcher) joinWhenPossible(ctx context.Context, req Request) (*Flight, error) {
 	for {
 		handle, previousDone, err := f.join(req)
-		// Two manifests state different sizes for this digest, so one size is wrong. Ask the sources for the
-		// true size, and join again unless that fails this request.
-		if errors.Is(err, errOtherSize) {
+		switch {
+		case errors.Is(err, errOtherSize):
+			// Two manifests state different sizes for this digest, so one size is wrong. resolveSize asks the
+			// sources, and returns nil once the other flight has ended.
 			if err := f.resolveSize(ctx, req); err != nil {
 				return nil, err
 			}
-			continue
-		}
-		if err != nil {
+		case err != nil:
 			return nil, err
-		}
-
-		// The previous flight of this digest is ending, and may still be writing to the spool. Wait for its
-		// end, and then join again.
-		if previousDone != nil {
+		case previousDone != nil:
+			// The previous flight of this digest is ending, and may still be writing to the spool.
 			select {
 			case <-previousDone:
-				continue
 			case <-ctx.Done():
 				return nil, context.Cause(ctx)
 			}
+		default:
+			return handle, nil
 		}
-
-		handle.flight.addRemoteWaiter(ctx)
-		return handle.waitForStart(ctx)
 	}
 }
 
@@ -317,20 +326,18 @@ func (f *Fetcher) join(req Request) (h *Flight, previousDone <-chan struct{}, er
 	}
 
 	fl := f.flights[req.Digest]
-	if fl != nil && !fl.isJoinable() {
-		return nil, fl.done, nil
-	}
-	if fl != nil && fl.isPassage {
-		return nil, nil, fmt.Errorf("%w: %s passes through this site in a window", store.ErrSpoolFull,
-			req.Digest)
-	}
-	if fl != nil && fl.size != req.Size {
-		return nil, nil, errOtherSize
-	}
-
-	if fl == nil {
+	switch {
+	case fl == nil:
 		fl = newFlight(f, req)
 		f.launch(fl)
+	case !fl.isJoinable():
+		return nil, fl.done, nil
+	case fl.isPassage:
+		// A window has only one reader, so a passage can't be shared.
+		return nil, nil, fmt.Errorf("%w: %s passes through this site in a window", store.ErrSpoolFull,
+			req.Digest)
+	case fl.size != req.Size:
+		return nil, nil, errOtherSize
 	}
 	return fl.addHolder(req), nil, nil
 }
